@@ -1,6 +1,7 @@
-//! The names of the topics in which a node keeps its own state.
+//! The names of the topics and policies in which a node keeps its own state.
 
-use strandline::Topic;
+use strandline::policy::DELETION_MARKER;
+use strandline::{PolicyName, Topic};
 
 /// The compacted topic of committed offsets.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
@@ -11,4 +12,16 @@ pub const BACKUP_TOPIC: &str = "strandline:offsets";
 
 pub(crate) fn topic(name: &'static str) -> Topic {
     Topic::new(name).expect("a short name")
+}
+
+pub(crate) fn has_internal_name(topic: &Topic) -> bool {
+    [OFFSETS_TOPIC, STATE_TOPIC, BACKUP_TOPIC].iter().any(|name| name.as_bytes() == topic.as_bytes())
+}
+
+pub(crate) const CREATION_MARKER: &str = "strandline:creating:";
+
+/// Whether a policy records a topic's creation or deletion. Listings leave it out.
+#[must_use]
+pub fn is_marker(name: &PolicyName) -> bool {
+    [CREATION_MARKER, DELETION_MARKER].iter().any(|prefix| name.as_str().starts_with(prefix))
 }

@@ -19,6 +19,8 @@ pub mod decide;
 mod explain;
 mod inputs;
 mod internal;
+#[doc(hidden)]
+pub mod layout;
 pub mod metrics;
 pub mod node;
 pub mod orphans;
@@ -28,6 +30,7 @@ mod runtime;
 pub mod schedule;
 pub mod scrub;
 pub mod series;
+mod sync;
 pub mod tiering;
 pub mod topic_text;
 mod triggers;

@@ -42,7 +42,7 @@ const OPS: [&[&str]; 5] = [
 type Names = &'static [&'static str];
 
 /// Components, lowest layer first. Those in the same layer may not import each other.
-const COMPONENTS: [(&str, Names, &[Names]); 4] = [
+const COMPONENTS: [(&str, Names, &[Names]); 5] = [
     (
         "bench/broker/src",
         &[],
@@ -92,8 +92,8 @@ const COMPONENTS: [(&str, Names, &[Names]); 4] = [
         "sweeper/src",
         &[],
         &[
-            &["count", "internal", "topic_text", "units"],
-            &["decide"],
+            &["count", "internal", "sync", "topic_text", "units"],
+            &["decide", "layout"],
             &["inputs"],
             &["runtime"],
             &["compaction", "orphans", "retention", "scrub"],
@@ -101,6 +101,17 @@ const COMPONENTS: [(&str, Names, &[Names]); 4] = [
             &["schedule"],
             &["series"],
             &["node"],
+        ],
+    ),
+    (
+        "sweeper/src",
+        &["node"],
+        &[
+            &["catalog", "error", "problem", "root", "ticker"],
+            &["materialized", "rows", "topic"],
+            &["drive"],
+            &["controller"],
+            &["api"],
         ],
     ),
 ];
@@ -290,6 +301,36 @@ fn front_ends_get_logs_and_settings_from_the_node() {
         // `policy show` also reads the files of a stopped store, which has no node.
         let is_exempt = |call: &str| call == "sweeper::in_force" && source.path.ends_with("desk/policies.rs");
         assert_eq!(bypasses.iter().find(|call| code.contains(**call) && !is_exempt(call)), None, "{}", source.path);
+    }
+}
+
+#[test]
+fn only_the_controller_asks_how_many_drives_a_node_has() {
+    let questions = [
+        "several",
+        "has_layout",
+        ".only()",
+        "drives().len() >",
+        "drives().len() ==",
+        "drives.len() >",
+        "drives.len() ==",
+    ];
+    let asks = |source: &Source| {
+        // Messages may speak of several drives.
+        let code = String::from_iter(source.code().split('"').step_by(2));
+        questions.iter().any(|question| code.contains(question))
+    };
+    let all = ["bench/broker/src", "sweeper/embed/src", "sweeper/ops/src", "sweeper/src"].into_iter().flat_map(sources);
+    let (inside, outside): (Vec<_>, Vec<_>) =
+        all.filter(asks).map(|source| source.path).partition(|path| path.contains("node/controller/"));
+    assert!(!inside.is_empty() && outside.is_empty(), "{outside:?}");
+}
+
+#[test]
+fn the_rules_of_the_layout_are_pure() {
+    for source in sources("sweeper/src/layout") {
+        let code = source.code().replace("std::sync::Arc", "");
+        assert_eq!(NOT_FOR_DECISIONS.iter().find(|word| code.contains(**word)), None, "{}", source.path);
     }
 }
 

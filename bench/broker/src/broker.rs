@@ -189,7 +189,7 @@ impl Broker {
         topics.refresh(&node)?;
         // A drive that is offline restores its own with its first idempotent batch.
         let restored = producer_state::restore(&node, topics.writable());
-        if !node.has_several_drives() {
+        if !node.home().goes_offline() {
             restored?;
         }
         let groups = Groups::new(limits.memory_bytes_max / 4);
@@ -197,7 +197,7 @@ impl Broker {
         let eighths = |count: usize| Memory::new(limits.memory_bytes_max / 8 * count);
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Ok(Broker {
-            network_threads: cores.saturating_sub(node.store().config().shards * node.parts().len()).max(1),
+            network_threads: cores.saturating_sub(node.store().config().shards * node.all_drives().len()).max(1),
             node: start(node)?,
             topics,
             producer_ids: ProducerIds::default(),

@@ -307,8 +307,8 @@ fn run(options: &Options) -> Outcome<()> {
     let store_options =
         store_options.configure(|config| config.clock = wrong(options.wrong_clock.clone().unwrap_or_default()));
     let node = Node::open_drives(store_options, settings.drives())?;
-    for part in node.parts().iter().filter(|part| part.store().lacks_master_key()) {
-        check_key(&settings, &part.store().config().root)?;
+    for drive in node.all_drives().iter().filter(|drive| drive.store().lacks_master_key()) {
+        check_key(&settings, &drive.store().config().root)?;
     }
     let mut broker =
         Broker::on_node(node, limits, manners, |node| node.start(settings.schedule(), Default::default()))?;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::time::{Duration, Instant};
 use strandline::Offset;
-use strandline_sweeper::node::{Node, NodeError};
+use strandline_sweeper::node::{Drive, Node, NodeError};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
@@ -22,20 +22,19 @@ struct Snapshot {
 }
 
 /// Those of `partitions` that are on one drive, and in this state.
-fn on(drive: &Node, partitions: &[Arc<Partition>], is_restored: bool) -> Vec<Arc<Partition>> {
+fn on(drive: &Drive, partitions: &[Arc<Partition>], is_restored: bool) -> Vec<Arc<Partition>> {
     let is_wanted = |of: &&Arc<Partition>| of.is_restored.load(Acquire) == is_restored && drive.store().owns(&of.log);
     partitions.iter().filter(is_wanted).cloned().collect()
 }
 
 /// Restores the partitions that need it. Blocks.
 pub(crate) fn restore(node: &Node, partitions: Vec<Arc<Partition>>) -> Result<(), NodeError> {
-    let may_retry = node.has_several_drives();
-    node.on_each_drive(move |drive| restore_on(drive, &on(drive, &partitions, false), may_retry)).into_iter().collect()
+    node.on_each_drive(move |drive| restore_on(drive, &on(drive, &partitions, false))).into_iter().collect()
 }
 
-/// With `may_retry`, a partition that the drive fails to read is left for a later call.
-fn restore_on(node: &Node, partitions: &[Arc<Partition>], may_retry: bool) -> Result<(), NodeError> {
-    let mut saved = node.partition_states()?;
+/// A partition that the drive fails to read is left for a later call, if the drive goes offline for that.
+fn restore_on(drive: &Drive, partitions: &[Arc<Partition>]) -> Result<(), NodeError> {
+    let mut saved = drive.partition_states()?;
     let mut has_bucket = true;
     for partition in partitions {
         let log = &partition.log;
@@ -62,7 +61,8 @@ fn restore_on(node: &Node, partitions: &[Arc<Partition>], may_retry: bool) -> Re
             has_bucket = false;
         }
         if let Err(error) = each_numbered(log, local, learn) {
-            if may_retry && matches!(&error, strandline::ReadError::Disk { source, .. } if source.is_of_device())
+            if drive.goes_offline()
+                && matches!(&error, strandline::ReadError::Disk { source, .. } if source.is_of_device())
                 || !log.is_available()
             {
                 continue;
@@ -73,7 +73,7 @@ fn restore_on(node: &Node, partitions: &[Arc<Partition>], may_retry: bool) -> Re
 
         if is_outdated {
             partition.sequencer().producers.not_kept();
-            save_on(node, std::slice::from_ref(partition));
+            save_on(drive, std::slice::from_ref(partition));
         }
         partition.is_restored.store(true, Release);
     }
@@ -84,7 +84,9 @@ fn restore_on(node: &Node, partitions: &[Arc<Partition>], may_retry: bool) -> Re
 pub(crate) async fn due(node: &Node) {
     let started = Instant::now();
     tokio::time::sleep(if node.store().config().bucket().is_some() { POLL } else { INTERVAL }).await;
-    while started.elapsed() < INTERVAL && !node.parts().iter().any(|part| part.store().tiers().take_awaits_hold()) {
+    while started.elapsed() < INTERVAL
+        && !node.all_drives().iter().any(|drive| drive.store().tiers().take_awaits_hold())
+    {
         tokio::time::sleep(POLL).await;
     }
 }
@@ -97,7 +99,7 @@ pub(crate) fn save(node: &Node, partitions: Vec<Arc<Partition>>) {
     });
 }
 
-fn save_on(node: &Node, partitions: &[Arc<Partition>]) {
+fn save_on(drive: &Drive, partitions: &[Arc<Partition>]) {
     let mut changed = Vec::new();
     for partition in partitions {
         if let Err(error) = partition.resolve_doubts() {
@@ -119,7 +121,7 @@ fn save_on(node: &Node, partitions: &[Arc<Partition>]) {
     let rows = changed
         .iter()
         .map(|(partition, snapshot)| (partition.log.clone(), serde_json::to_vec(snapshot).expect("plain data")));
-    match node.save_partition_states(rows.collect()) {
+    match drive.save_partition_states(rows.collect()) {
         Ok(()) => changed
             .iter()
             .for_each(|(partition, snapshot)| partition.log.eviction().release_below(Offset(snapshot.until))),

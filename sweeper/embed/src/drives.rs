@@ -1,8 +1,12 @@
-//! Lists and adds drives.
+//! Lists, adds and reaches drives.
 
 use crate::policies::ACTOR;
-use crate::{DriveInfo, Result, Strandline};
+use crate::topics::{range_of, topic_of};
+use crate::{DriveInfo, Error, Result, Strandline};
 use std::path::Path;
+use strandline::{LogId, Store};
+use strandline_sweeper::node::Drive;
+use strandline_sweeper::schedule::Sweeper;
 
 impl Strandline {
     /// The state of each drive. Does not block.
@@ -15,4 +19,24 @@ impl Strandline {
     pub fn add_drive(&self, directory: impl AsRef<Path>) -> Result<usize> {
         Ok(self.services()?.node.add_drive(directory.as_ref(), ACTOR)?.done)
     }
+
+    /// Like [`Strandline::with`], on the drive that has a partition. A missing one can be created on the store that the
+    /// call gets. Fails with a [retryable](Error::is_retryable) error if the drive is offline.
+    pub fn with_drive_of<T>(&self, topic: &str, partition: u32, call: impl FnOnce(&Store, &Sweeper) -> T) -> Result<T> {
+        let services = self.services()?;
+        let log = LogId { topic: topic_of(topic)?, range: range_of(partition)? };
+        call_on(&services.node.drive_of(&log).unwrap_or_else(|_| services.node.lead()), call)
+    }
+
+    /// Like [`Strandline::with`], on each of the [drives](Strandline::drives) in turn. An offline one gives an error.
+    pub fn with_each_drive<T>(&self, mut call: impl FnMut(&Store, &Sweeper) -> T) -> Result<Vec<Result<T>>> {
+        let services = self.services()?;
+        Ok(services.node.all_drives().iter().map(|drive| call_on(drive, &mut call)).collect())
+    }
+}
+
+fn call_on<T>(drive: &Drive, call: impl FnOnce(&Store, &Sweeper) -> T) -> Result<T> {
+    let sweeper = drive.sweeper().filter(|_| drive.store().is_available());
+    let sweeper = sweeper.ok_or_else(|| Error::DriveOffline(format!("drive {} is offline", drive.number())))?;
+    Ok(call(drive.store(), &sweeper))
 }

@@ -23,18 +23,22 @@ pub(crate) struct Services {
 
 impl Services {
     fn is_on_shard_thread(&self) -> bool {
-        self.node.parts().iter().any(|part| part.store().is_on_shard_thread())
+        self.node.all_drives().iter().any(|drive| drive.store().is_on_shard_thread())
     }
+
     fn close(self: Arc<Self>, calls: &Calls) -> Result<()> {
         let store = self.node.store().clone();
-        let drives = self.node.drive_set().filter(|_| self.node.has_several_drives());
+        let node = self.node.without_workers();
         drop(wait_for_sole_owner(self, calls));
-        // Closing them has a deadline, since one may be hung.
-        if let Some(drives) = drives {
-            drop(wait_for_sole_owner(drives, calls));
-            if !store.is_available() {
-                return Ok(());
-            }
+        while node.is_shared() {
+            calls.cancel();
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        let may_hang = node.home().goes_offline();
+        drop(node);
+        // Closing the drives has a deadline, and leaves a hung one behind.
+        if may_hang && !store.is_available() {
+            return Ok(());
         }
         Ok(wait_for_sole_owner(store, calls).close()?)
     }
@@ -81,7 +85,8 @@ impl Strandline {
     }
 
     /// Calls the engine or the sweeper directly. Closing waits for the call, so do not close inside it. Of several
-    /// drives, it gets the first that opened.
+    /// drives, it gets the first that opened, and cannot open the partitions of the others: use
+    /// [`Strandline::with_drive_of`] or [`Strandline::with_each_drive`].
     pub fn with<T>(&self, call: impl FnOnce(&Store, &Sweeper) -> T) -> Result<T> {
         let services = self.services()?;
         Ok(call(services.node.store(), services.node.sweeper().expect("the builder starts it")))
@@ -140,7 +145,7 @@ impl Strandline {
 
     /// A handle without the workers, so that dropping it never waits for them.
     pub(crate) fn node(&self) -> Result<Node> {
-        Ok(Node::attach(self.services()?.node.store().clone(), None))
+        Ok(self.services()?.node.without_workers())
     }
 
     fn take(&self) -> Result<Arc<Services>> {

@@ -12,7 +12,7 @@ pub(crate) fn topic_of(name: &str) -> Result<Topic> {
     Topic::new(name).map_err(|error| Error::Invalid(error.to_string()))
 }
 
-fn range_of(partition: u32) -> Result<RangeNumber> {
+pub(crate) fn range_of(partition: u32) -> Result<RangeNumber> {
     RangeNumber::new(partition).ok_or_else(|| Error::Invalid(format!("partition number {partition} is too large")))
 }
 

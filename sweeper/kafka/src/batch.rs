@@ -165,7 +165,6 @@ pub fn place(batch: &mut [u8], base: u64) {
     if let Some(front) = batch.first_chunk_mut::<8>() {
         *front = base.to_be_bytes();
     }
-    // The epoch of the leader: there has never been another one.
     if let Some(epoch) = batch.get_mut(12..16) {
         epoch.fill(0);
     }

@@ -20,7 +20,7 @@ mod warnings;
 pub use application::{Application, GroupMember};
 pub(crate) use brake::Braked;
 pub use consumers::ConsumerLag;
-pub(crate) use drives::DriveChange;
+pub(crate) use drives::{DriveChange, OnDrive};
 pub(crate) use groups::{Group, OffsetsReset, Reset, no_such_group};
 pub(crate) use inventory::state;
 pub(crate) use log::segment;
@@ -54,7 +54,7 @@ pub struct Desk {
     changing_topics: Arc<Mutex<()>>,
     /// Whether the caller has chosen this drive, as the CLI does with `--root`.
     is_of_one_drive: bool,
-    _drives: Option<Arc<strandline_sweeper::node::DriveSet>>,
+    node: Node,
 }
 
 impl Desk {
@@ -63,7 +63,7 @@ impl Desk {
     pub fn new(store: Arc<Store>, sweeper: Option<Arc<Sweeper>>, schedule: Schedule) -> Desk {
         Desk {
             is_of_one_drive: false,
-            _drives: Node::attach(store.clone(), None).drive_set(),
+            node: Node::attach(store.clone(), sweeper.clone()),
             store,
             sweeper,
             schedule,
@@ -81,8 +81,10 @@ impl Desk {
         Desk::new(node.store().clone(), node.sweeper().cloned(), Schedule::default())
     }
 
-    pub(crate) fn node(&self) -> Node {
-        Node::attach(self.store.clone(), self.sweeper.clone())
+    #[doc(hidden)]
+    #[must_use]
+    pub fn node(&self) -> &Node {
+        &self.node
     }
 
     fn entry(&self, name: &str) -> Result<Arc<TopicEntry>, OpsError> {

@@ -4,6 +4,7 @@ use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::text::{escaped, visible};
 use serde::Serialize;
+use std::cell::RefCell;
 use std::fmt::Display;
 use std::io::{self, ErrorKind, Write};
 
@@ -30,6 +31,9 @@ pub fn print_json<T: Serialize>(answer: &T) -> Result<(), OpsError> {
 /// # Errors
 /// See [`print()`].
 pub fn print_text(text: &str) -> Result<(), OpsError> {
+    if CAPTURED.with_borrow_mut(|captured| captured.as_mut().map(|captured| captured.push_str(text))).is_some() {
+        return Ok(());
+    }
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
@@ -37,6 +41,14 @@ pub fn print_text(text: &str) -> Result<(), OpsError> {
         }
         _ => Ok(()),
     }
+}
+
+thread_local!(static CAPTURED: RefCell<Option<String>> = const { RefCell::new(None) });
+
+/// Returns what a command prints, instead of printing it.
+pub(crate) fn capture<T>(command: impl FnOnce() -> T) -> (T, String) {
+    CAPTURED.set(Some(String::new()));
+    (command(), CAPTURED.take().unwrap_or_default())
 }
 
 /// Logs to standard error at `level` and above, unless a subscriber is already installed.

@@ -61,9 +61,7 @@ impl Reach {
 
     /// Like [`Reach::open`], for a request that any drive of the node can serve.
     pub(crate) fn open_any_drive(cli: &Cli) -> Result<Reach, OpsError> {
-        let listed = cli.settings().map(|settings| settings.drives().to_vec()).unwrap_or_default();
-        let present = cli.root.iter().chain(&listed).find(|path| check_store(path).is_ok());
-        let cli = &Cli { root: present.or(cli.root.as_ref()).cloned(), ..cli.clone() };
+        let cli = &at_present_drive(cli);
         let root = cli.root()?;
         Client::find(root)
             .or_else(|| other_drive(root))
@@ -95,11 +93,11 @@ impl Reach {
             error => error.into(),
         })?;
         // By the application, when it runs.
-        node.parts().iter().for_each(|part| part.store().policies().note_enforced());
-        let own =
-            node.parts().into_iter().find(|part| Store::id_at(root).is_ok_and(|id| id == Some(part.store().id())));
+        let drives = node.all_drives();
+        drives.iter().for_each(|drive| drive.store().policies().note_enforced());
+        let own = drives.iter().find(|drive| Store::id_at(root).is_ok_and(|id| id == Some(drive.store().id())));
         let desk = Desk::new(node.store().clone(), None, settings.schedule()).with_settings(settings);
-        let desk = own.map_or(desk.clone(), |part| desk.on(&part));
+        let desk = own.map_or(desk.clone(), |drive| desk.on(drive));
         let mut limits = TopicLimits::default();
         limits.logs = Some(logs_max);
         desk.node().set_limits(limits);
@@ -150,7 +148,7 @@ impl Reach {
     /// next open.
     pub fn wait_for_removal(&self) {
         let Reach::Own(desk) = self else { return };
-        desk.node().parts().iter().for_each(|part| Reach::wait_for_removal_in(part.store()));
+        desk.node().all_drives().iter().for_each(|drive| Reach::wait_for_removal_in(drive.store()));
     }
 
     fn wait_for_removal_in(store: &Store) {
@@ -177,9 +175,18 @@ impl Reach {
     /// It did not close cleanly.
     pub fn close(self) -> Result<(), OpsError> {
         let Reach::Own(desk) = self else { return Ok(()) };
-        let Some(store) = Arc::into_inner(desk.store) else { return Ok(()) };
+        let store = desk.store.clone();
+        drop(desk);
+        let Some(store) = Arc::into_inner(store) else { return Ok(()) };
         store.close().map_err(|error| OpsError::new(Exit::Failed, "unclean", error.to_string()))
     }
+}
+
+/// Moves to one of the configured drives if `--root` has no store.
+pub(crate) fn at_present_drive(cli: &Cli) -> Cli {
+    let listed = cli.settings().map(|settings| settings.drives().to_vec()).unwrap_or_default();
+    let present = cli.root.iter().chain(&listed).find(|path| check_store(path).is_ok());
+    Cli { root: present.or(cli.root.as_ref()).cloned(), ..cli.clone() }
 }
 
 /// The server of another drive of the same node.

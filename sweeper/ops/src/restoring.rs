@@ -18,6 +18,7 @@ use strandline::layout::{
 use strandline::manifest::identity::PADDING_PREFIX;
 use strandline_disk::Name;
 use strandline_disk::host::pregrow_directory;
+use strandline_sweeper::node::SavedLayout;
 
 /// How much is copied at once, in bytes.
 const PIECE: usize = 1 << 20;
@@ -123,6 +124,9 @@ fn finish(from: &Path, to: &Path, sync: Sync<'_>) -> io::Result<()> {
         sync(&own)?;
     }
     copy(&from.join(ID_FILE), &to.join(ID_FILE))?;
+    if from.join(SavedLayout::FILE).try_exists()? {
+        copy(&from.join(SavedLayout::FILE), &to.join(SavedLayout::FILE))?;
+    }
     // Durable before the marker promises that all of it is there.
     sync(to)?;
     copy(&from.join(SNAPSHOT_FILE), &to.join(FORMAT_FILE_NEW))?;

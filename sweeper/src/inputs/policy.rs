@@ -36,9 +36,12 @@ pub fn in_force(
     {
         effective.segment_max_age_ms = short;
     }
-    if policies.definitions.contains_key(strandline::policy::RETENTION_HOLD) {
+    if let Some(hold) = policies.definitions.get(strandline::policy::RETENTION_HOLD) {
         effective.max_age_ms.value = None;
         effective.max_bytes.value = None;
+        if let Bound::Is(lag_ms) = hold.min_compaction_lag_ms {
+            effective.min_compaction_lag_ms.value = effective.min_compaction_lag_ms.value.max(Some(lag_ms));
+        }
     }
     effective.with_default_roll(defaults)
 }

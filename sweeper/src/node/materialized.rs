@@ -1,6 +1,7 @@
 //! The latest value of each key of a log, in memory. It follows appends, truncations and compaction.
 
-use super::lock;
+use super::error;
+use crate::sync::lock;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, WeakShared};
 use std::sync::{Arc, Mutex};
@@ -37,7 +38,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
         Arc::new(Materialized { log, view: Mutex::default(), step: Mutex::default() })
     }
 
-    pub async fn load(log: Log) -> super::Result<Arc<Materialized<R>>> {
+    pub async fn load(log: Log) -> error::Result<Arc<Materialized<R>>> {
         let table = Materialized::new(log);
         table.catch_up().await.map(|()| table)
     }
@@ -63,7 +64,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
     }
 
     /// Applies everything that is durable now.
-    pub async fn catch_up(self: &Arc<Self>) -> super::Result<()> {
+    pub async fn catch_up(self: &Arc<Self>) -> error::Result<()> {
         let end = self.readable_end();
         while !self.has_reached(end) {
             let before = lock(&self.view).position;
@@ -88,7 +89,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
     }
 
     /// Applies everything that was submitted so far. Blocks.
-    pub fn apply_submitted(self: &Arc<Self>) -> super::Result<()> {
+    pub fn apply_submitted(self: &Arc<Self>) -> error::Result<()> {
         strandline::pending::block_on(self.log.flush())?;
         strandline::pending::block_on(self.catch_up())
     }

@@ -13,6 +13,7 @@ mod logs;
 mod objects;
 mod owner;
 mod pass;
+mod prefix;
 mod publisher;
 mod report;
 mod restore;
@@ -26,7 +27,9 @@ pub use audit::{check, restore_keys};
 #[doc(hidden)]
 pub use input::PassInput;
 pub use input::TierLimits;
+pub(crate) use owner::random;
 pub use pass::TierSweep;
+pub(crate) use prefix::{claim_of, erase_prefix, owns_prefix};
 pub(crate) use report::SharedStatus;
 pub use report::{TierCounts, TierError, TierReport, TierStatus, TierUsage};
 #[doc(hidden)]

@@ -49,7 +49,7 @@ pub(super) fn invalid(bucket: &dyn Bucket, why: impl std::fmt::Display) -> Remot
     RemoteError::new(RemoteErrorKind::Invalid, format!("{}: {why}", bucket.url()))
 }
 
-pub(super) fn random() -> u128 {
+pub(crate) fn random() -> u128 {
     let mut bytes = [0; 16];
     // It blocks only early in boot, and a signal may then interrupt it.
     while rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty()) == Err(rustix::io::Errno::INTR) {}

@@ -66,7 +66,7 @@ fn list(out: &mut Writer, answer: Value) -> Result<(), OpsError> {
 
 fn get(desk: &Desk, out: &mut Writer, answer: Value) -> Result<(), OpsError> {
     let said: TopicPolicy = serde_json::from_value(answer).map_err(|error| bad(&error))?;
-    let definitions = &strandline_sweeper::node::Node::attach(desk.store.clone(), None).policies()?.definitions;
+    let definitions = &desk.node().policies()?.definitions;
     let definition = said.policy.as_deref().and_then(|name| definitions.get(name)).filter(|_| !said.undefined);
     let resolution = match &said.policy {
         None => 0,

@@ -17,11 +17,8 @@ pub(super) async fn answer(
 ) -> DescribeLogDirsResponse {
     let inventories = broker.aside(|broker| broker.node.on_each_drive(|drive| Ok(drive.inventory()?))).await;
     let results = broker.node.drives().into_iter().zip(inventories.into_iter().flatten()).map(|(drive, inventory)| {
-        let path = if broker.node.has_several_drives() {
-            drive.path.display().to_string()
-        } else {
-            broker.manners.directory.clone()
-        };
+        let names_its_drives = broker.node.home().goes_offline();
+        let path = if names_its_drives { drive.path.display().to_string() } else { broker.manners.directory.clone() };
         let mut result = DescribeLogDirsResult::default().with_log_dir(StrBytes::from_string(path));
         match inventory {
             Ok(inventory) => result.topics = told(&inventory, &request),

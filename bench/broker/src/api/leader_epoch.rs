@@ -1,4 +1,4 @@
-//! OffsetForLeaderEpoch: every record is of epoch 0, which ends where the log does.
+//! OffsetForLeaderEpoch: where an epoch ends, so that a consumer notices that the records after it were lost.
 
 use crate::broker::Broker;
 use kafka_protocol::messages::offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult};
@@ -15,7 +15,9 @@ pub(super) async fn answer(broker: &Broker, request: OffsetForLeaderEpochRequest
                     Ok(_) if wanted.leader_epoch < 0 => result,
                     // A higher epoch comes with an offset from another cluster. Not knowing it would reset the consumer.
                     Ok(log) => {
-                        result.with_leader_epoch(0).with_end_offset(super::acknowledged_end(&log).await.0 as i64)
+                        super::acknowledged_end(&log).await;
+                        let (epoch, end) = log.epoch_end(wanted.leader_epoch as u64);
+                        result.with_leader_epoch(super::kafka_epoch(epoch)).with_end_offset(end.0 as i64)
                     }
                     Err(error) => result.with_error_code(error.code()),
                 },

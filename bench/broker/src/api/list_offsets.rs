@@ -23,8 +23,6 @@ const LATEST_TIERED: i64 = -5;
 const READ_BYTES: usize = 1 << 20;
 
 pub(super) async fn answer(broker: &Arc<Broker>, request: ListOffsetsRequest, version: i16) -> ListOffsetsResponse {
-    // Older answers have no word for it.
-    let epoch = if version >= 4 { 0 } else { -1 };
     let lowest = match version {
         ..7 => EARLIEST,
         7 => MAX_TIMESTAMP,
@@ -44,14 +42,15 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: ListOffsetsRequest, ve
                     Ok(log) => log
                         .unless_offline(find(broker, log.clone(), wanted.timestamp))
                         .await
-                        .unwrap_or(Err(ResponseError::KafkaStorageError)),
+                        .unwrap_or(Err(ResponseError::KafkaStorageError))
+                        .map(|(offset, time_ms)| (offset, time_ms, log.epoch_at(Offset(offset.max(0) as u64)))),
                     Err(error) => Err(error),
                 };
             partitions.push(match found {
-                Ok((offset, time_ms)) => response
+                Ok((offset, time_ms, epoch)) => response
                     .with_offset(offset)
                     .with_timestamp(time_ms)
-                    .with_leader_epoch(if offset < 0 { -1 } else { epoch }),
+                    .with_leader_epoch(if offset < 0 || version < 4 { -1 } else { super::kafka_epoch(epoch) }),
                 Err(error) => response.with_offset(-1).with_timestamp(-1).with_error_code(error.code()),
             });
         }
@@ -69,7 +68,7 @@ async fn find(broker: &Arc<Broker>, log: Log, time_ms: i64) -> Result<(i64, i64)
 
         EARLIEST_LOCAL => return Ok((log.earliest().max(log.eviction().evicted_end()).0 as i64, -1)),
         LATEST_TIERED => {
-            let drive = broker.node.part_of(log.id()).map_err(|error| errors::of_node(error).0)?;
+            let drive = broker.node.drive_of(log.id()).map_err(|error| errors::of_node(error).0)?;
             let (_, state) = drive
                 .store()
                 .tiers()

@@ -4,6 +4,7 @@ use super::each_once;
 use crate::broker::{Broker, CLUSTER, NODE};
 use crate::errors;
 use crate::internal;
+use crate::partition::Partition;
 use crate::topics::{Served, checked_name};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::metadata_response::{
@@ -85,11 +86,11 @@ async fn find(broker: &Arc<Broker>, name: TopicName, may_make: bool, actor: &str
 }
 
 fn told(name: &str, topic: &Served) -> MetadataResponseTopic {
-    let of = |number: &i32| {
+    let of = |(number, partition): (&i32, &Arc<Partition>)| {
         MetadataResponsePartition::default()
             .with_partition_index(*number)
             .with_leader_id(NODE.into())
-            .with_leader_epoch(0)
+            .with_leader_epoch(super::kafka_epoch(partition.log.leader_epoch()))
             .with_replica_nodes(vec![NODE.into()])
             .with_isr_nodes(vec![NODE.into()])
     };
@@ -97,5 +98,5 @@ fn told(name: &str, topic: &Served) -> MetadataResponseTopic {
         .with_name(Some(StrBytes::from_string(name.to_owned()).into()))
         .with_topic_id(topic.id())
         .with_is_internal(internal::is_internal(name))
-        .with_partitions(topic.partitions.keys().map(of).collect())
+        .with_partitions(topic.partitions.iter().map(of).collect())
 }

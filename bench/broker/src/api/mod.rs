@@ -223,15 +223,20 @@ fn operations(is_requested: bool, allowed: i32) -> i32 {
     if is_requested { allowed } else { i32::MIN }
 }
 
-/// A partition, for a request that names its leader epoch. That is always 0 here, and -1 skips the check.
+/// A partition, for a request that names its leader epoch. -1 skips the check.
 fn led_partition(broker: &Broker, topic: &str, partition: i32, epoch: i32) -> Result<strandline::Log, ResponseError> {
     let log = broker.topics.log(topic, partition).ok_or(ResponseError::UnknownTopicOrPartition)?;
+    let current = kafka_epoch(log.leader_epoch());
     match epoch {
-        1.. => Err(ResponseError::UnknownLeaderEpoch),
-        -1 | 0 if log.is_available() => Ok(log),
-        -1 | 0 => Err(ResponseError::KafkaStorageError),
+        _ if !log.is_available() => Err(ResponseError::KafkaStorageError),
+        _ if epoch == -1 || epoch == current => Ok(log),
+        _ if epoch > current => Err(ResponseError::UnknownLeaderEpoch),
         _ => Err(ResponseError::FencedLeaderEpoch),
     }
+}
+
+fn kafka_epoch(epoch: u64) -> i32 {
+    epoch.try_into().unwrap_or(i32::MAX)
 }
 
 /// The log's end, after flushing what `acks=1` has acknowledged: clients may already know those offsets.

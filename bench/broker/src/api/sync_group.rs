@@ -34,7 +34,7 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: SyncGroupRequest, vers
         Err(error) => Err(error),
     };
     if let Ok(synced) = &mut synced {
-        if broker.node.has_several_drives() {
+        if broker.node.all_drives().iter().any(|drive| drive.goes_offline()) {
             broker.groups.withhold(&broker.node, &request.group_id, &mut synced.assignment);
         }
         let _ = tokio::time::timeout(SAVE_WAIT, broker.save_groups()).await;

@@ -25,18 +25,18 @@ impl Ls {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
         let root = cli.root()?;
         let mut picture = None;
-        let several = super::drive::several(cli).map(|_| crate::reach::Reach::open_any_drive(cli)).transpose()?;
+        let node = super::scope::layout(cli).map(|_| crate::reach::Reach::open_any_drive(cli)).transpose()?;
         let mut all: Topics = match Client::find(root) {
             // It knows also what stands in no file: which logs have failed.
             Some(client) => crate::reach::Reach::Live(client).ask(Ask::Topics {})?,
-            None if let Some(reach) = &several => reach.ask(Ask::Topics {})?,
+            None if let Some(reach) = &node => reach.ask(Ask::Topics {})?,
             None => {
                 let view = View::open(root)?;
                 seen::topics(&view, picture.insert(view.read()?))?
             }
         };
         let topic = self.topic.as_deref().map(crate::desk::canonical);
-        let tiers = match several {
+        let tiers = match node {
             Some(reach) => reach.perform(crate::desk::Operation::Tiers { topic: Some(topic.unwrap_or_default()) })?,
             None => seen::tiers(cli, picture.as_ref(), topic.as_deref())?,
         };

@@ -29,6 +29,8 @@ mod reattach;
 pub mod repair;
 pub mod restamp;
 pub mod restore;
+mod restore_node;
+mod scope;
 pub mod snapshot;
 mod topic;
 pub mod trim;
@@ -79,6 +81,10 @@ enum Added {
 pub fn syntax() -> clap::Command {
     let added = Added::augment_subcommands(clap::Command::new("added"));
     Cli::command()
+        .arg(
+            clap::arg!(--"all-drives" "Cover all drives of the node, with a command that covers only that of --root")
+                .global(true),
+        )
         .subcommands(added.get_subcommands().cloned())
         .subcommand(audit::Audit::augment_args(clap::Command::new("audit")))
         .subcommand(reattach::Reattach::augment_args(clap::Command::new("reattach")))
@@ -96,13 +102,27 @@ pub fn syntax() -> clap::Command {
 /// # Errors
 /// As [`run`].
 pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
-    let (root, as_json) = (crate::cli::required_root(matches.get_one("root")), matches.get_flag("json"));
     let usage = |error: clap::Error| OpsError::new(Exit::Usage, "bad_usage", error.to_string());
+    // The added commands read only the global options of `Cli`, so any `command` will do.
+    let (root, config) = (matches.get_one("root").cloned(), matches.get_one("config").cloned());
+    let cli = &Cli { root, config, json: matches.get_flag("json"), command: Command::Doctor(doctor::Doctor {}) };
+    let is_of_all = matches.try_get_one("all-drives").is_ok_and(|flag| flag == Some(&true));
+    let per_drive = |run: &dyn Fn(&Cli) -> Result<Exit, OpsError>| match is_of_all {
+        true => scope::on_all(cli, run),
+        false => run(cli).inspect(|_| scope::note_one_drive(cli, scope::USE_ALL_DRIVES)),
+    };
     match matches.subcommand().map(|(name, args)| (name, args, args.subcommand())) {
-        Some(("audit", args, _)) => audit::Audit::from_arg_matches(args).map_err(usage)?.run(root?, as_json),
-        Some(("reattach", args, _)) => reattach::Reattach::from_arg_matches(args).map_err(usage)?.run(root?, as_json),
+        Some(("audit", args, _)) => {
+            let audit = audit::Audit::from_arg_matches(args).map_err(usage)?;
+            per_drive(&|cli| audit.run(cli.root()?, cli.json))
+        }
+        Some(("reattach", args, _)) => {
+            let exit = reattach::Reattach::from_arg_matches(args).map_err(usage)?.run(cli.root()?, cli.json);
+            exit.inspect(|_| scope::note_one_drive(cli, "Each file system has its own lost+found."))
+        }
         Some(("orphans", _, Some(("confirm", args)))) => {
-            confirm::Confirm::from_arg_matches(args).map_err(usage)?.run(root?, as_json)
+            let confirm = confirm::Confirm::from_arg_matches(args).map_err(usage)?;
+            per_drive(&|cli| confirm.run(cli.root()?, cli.json))
         }
         Some(("policy", _, Some(("bind" | "unbind", args)))) if args.get_flag("force") => {
             let text = |name| args.try_get_one::<String>(name).ok().flatten().cloned();
@@ -112,22 +132,24 @@ pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
             };
             topic::perform(&Cli::from_arg_matches(matches).map_err(usage)?, binding)
         }
-        Some((name, ..)) if Added::has_subcommand(name) => {
-            // These read only the global options of `Cli`, so any `command` will do.
-            let (root, config) = (root.ok().map(ToOwned::to_owned), matches.get_one("config").cloned());
-            let cli = Cli { root, config, json: as_json, command: Command::Doctor(doctor::Doctor {}) };
-            match Added::from_arg_matches(matches).map_err(usage)? {
-                Added::Backup(backup) => backup.run(&cli).inspect(|_| drive::note_one_drive(&cli)),
-                Added::Drive(drive) => drive.run(&cli),
-                Added::DebugBundle(bundle) => bundle.run(&cli),
-                Added::Topic(topic) => topic.run(&cli),
-                Added::Seal(seal) => seal.run(&cli),
-                Added::Group(group) => group.run(&cli),
-                Added::Key(key) => key.run(&cli),
-                Added::MoveBucket => bucket::move_bucket(&cli).inspect(|_| drive::note_one_drive(&cli)),
+        Some((name, ..)) if Added::has_subcommand(name) => match Added::from_arg_matches(matches).map_err(usage)? {
+            Added::Backup(backup) if is_of_all => backup.run_on_all(cli),
+            Added::Backup(backup) => per_drive(&|cli| backup.run(cli)),
+            Added::Drive(drive) => drive.run(cli),
+            Added::DebugBundle(bundle) => bundle.run(cli),
+            Added::Topic(topic) => topic.run(cli),
+            Added::Seal(seal) => seal.run(cli),
+            Added::Group(group) => group.run(cli),
+            Added::Key(key) => key.run(cli),
+            Added::MoveBucket => per_drive(&bucket::move_bucket),
+        },
+        _ => match &Cli::from_arg_matches(matches).map_err(usage)? {
+            Cli { command: Command::Snapshot(snapshot::SnapshotCommand::Take { name }), .. } if is_of_all => {
+                snapshot::take_all(cli, name)
             }
-        }
-        _ => run(&Cli::from_arg_matches(matches).map_err(usage)?),
+            cli if is_of_all && scope::is_per_drive(&cli.command) => scope::on_all(cli, run_at_root),
+            cli => run(cli),
+        },
     }
 }
 
@@ -136,7 +158,7 @@ pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
 /// # Errors
 /// The command was rejected or failed; the [`OpsError`] carries the exit code.
 pub fn run(cli: &Cli) -> Result<Exit, OpsError> {
-    drive::dispatch(cli, run_at_root)
+    scope::dispatch(cli, run_at_root)
 }
 
 fn run_at_root(cli: &Cli) -> Result<Exit, OpsError> {

@@ -160,14 +160,14 @@ fn list(cli: &Cli) -> Result<Policies, OpsError> {
     let root = cli.root()?;
     match Client::find(root) {
         Some(client) => Reach::Live(client).ask(Ask::Policies {}),
-        None if super::drive::several(cli).is_some() => Reach::open_any_drive(cli)?.ask(Ask::Policies {}),
+        None if super::scope::layout(cli).is_some() => Reach::open_any_drive(cli)?.ask(Ask::Policies {}),
         None => Ok(desk::told(&View::open(root)?.read()?.state.policies)),
     }
 }
 
 fn get(cli: &Cli, text: String) -> Result<(), OpsError> {
     let root = cli.root()?;
-    if Client::find(root).is_some() || super::drive::several(cli).is_some() {
+    if Client::find(root).is_some() || super::scope::layout(cli).is_some() {
         return ask::<TopicPolicy>(cli, Ask::TopicPolicy { topic: text }).map(drop);
     }
     let (topic, settings, picture) = (desk::topic(&text)?, offline_settings(cli)?, View::open(root)?.read()?);

@@ -2,6 +2,7 @@
 
 use super::expiring::Expiring;
 use super::look::{Looked, look};
+use super::restore_node::NodeSource;
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
@@ -25,10 +26,13 @@ use strandline_sweeper::tiering::{self, RestoreMode, TierError};
 pub struct Restore {
     /// Snapshot name, a path (containing `/`) to a snapshot directory, or a store's remote.url.
     #[arg(value_name = "NAME|DIR|URL")]
-    snapshot: String,
-    /// Directory for the new store. Must be empty or not exist.
-    #[arg(long, value_name = "DIR")]
-    to: PathBuf,
+    pub(super) snapshot: String,
+    /// Directory for the new store. Must be empty or not exist. Repeat it to restore all drives of a node.
+    #[arg(long, value_name = "DIR", required = true)]
+    pub(super) to: Vec<PathBuf>,
+    /// Restore only this drive from the backup or bucket of its node, with the partitions that it has now.
+    #[arg(long, value_name = "N")]
+    pub(super) drive: Option<usize>,
     /// Become the bucket's owner. The previous owner can no longer write to it.
     #[arg(long)]
     take_over: bool,
@@ -40,14 +44,25 @@ pub struct Restore {
     read_only: bool,
     /// Let nothing expire until `strandline policy delete strandline:hold`.
     #[arg(long)]
-    hold_retention: bool,
+    pub(super) hold_retention: bool,
+}
+
+/// The restore of one store.
+pub(super) struct Part<'a> {
+    pub options: &'a Restore,
+    pub source: &'a str,
+    pub to: &'a Path,
 }
 
 #[derive(serde::Serialize)]
-struct Report {
+pub(super) struct Report {
     #[serde(flatten)]
     restored: WithRemote<Restored, Needed>,
-    not_restored: Vec<String>,
+    pub not_restored: Vec<String>,
+    #[serde(skip)]
+    pub is_whole: bool,
+    #[serde(skip)]
+    pub hint: Option<&'static str>,
     #[serde(flatten)]
     expiring: Expiring,
 }
@@ -84,32 +99,60 @@ pub(super) fn bucket_of(settings: &Settings, option: &str) -> Result<Arc<dyn Buc
 
 impl Restore {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
-        let (mut settings, is_url) = (cli.settings()?, self.snapshot.contains("://"));
-        let from = match self.snapshot.contains('/') {
-            true => Path::new(&self.snapshot).to_owned(),
-            false => cli.root()?.join(SNAPSHOTS_DIRECTORY).join(&self.snapshot),
+        if let Some(source) = NodeSource::find(self, cli)? {
+            return source.restore(self, cli);
+        }
+        let part = Part { options: self, source: &self.snapshot, to: &self.to[0] };
+        let mut report = part.restore(cli, |_| Ok(()))?;
+        report.not_restored.extend(super::restore_node::other_drives(&part, cli));
+        report.print(cli)
+    }
+}
+
+impl Report {
+    pub fn print(&self, cli: &Cli) -> Result<Exit, OpsError> {
+        print(cli, self)?;
+        self.hint.filter(|_| !cli.json).inspect(|hint| eprintln!("{hint}"));
+        Ok(if self.is_whole { Exit::Well } else { Exit::Found })
+    }
+}
+
+impl Part<'_> {
+    /// `complete` can add to the store before it is first opened.
+    pub fn restore(
+        &self,
+        cli: &Cli,
+        complete: impl FnOnce(&Settings) -> Result<(), OpsError>,
+    ) -> Result<Report, OpsError> {
+        let (mut settings, is_url) = (cli.settings()?, self.source.contains("://"));
+        let from = match self.source.contains('/') {
+            true => Path::new(self.source).to_owned(),
+            false => cli.root()?.join(SNAPSHOTS_DIRECTORY).join(self.source),
         };
         if is_url {
-            settings = settings.with("remote.url", &self.snapshot)?;
+            settings = settings.with("remote.url", self.source)?;
         } else if let Some(file) = settings.key_file()
             && let Ok(view) = View::open(&from)
         {
             view.decrypting(Some(&file))?;
         }
-        if !is_url && self.take_over {
+        if !is_url {
             settings = with_own_prefix(settings, &from)?;
+        }
+        if !is_url && self.options.take_over {
             let bucket = bucket_of(&settings, "--take-over")?;
             tiering::check(&*bucket, None).map_err(TierError::from)?;
             // Copying reports a snapshot that cannot be read.
-            if !self.discard_newer
+            if !self.options.discard_newer
                 && let Ok(snapshot) = crate::metadata::read(&from)
             {
                 tiering::check_take_over(&*bucket, snapshot.store, &snapshot.state).map_err(super::bucket::refusal)?;
             }
         }
         let report = if is_url { self.restore_catalog(&settings)? } else { self.restore_snapshot(cli, &from)? };
+        complete(&settings)?;
         let expiring = self.open_once(cli, &settings, &from)?;
-        let picture = View::open(&self.to)?.read()?;
+        let picture = View::open(self.to)?.read()?;
         let report = Restored { segments: picture.logs.iter().map(|log| log.segments.len() as u64).sum(), ..report };
         let remote = Needed::of(&picture);
         let bucket = settings.bucket().filter(|_| remote.is_some());
@@ -120,57 +163,53 @@ impl Restore {
         if is_url {
             not_restored.extend(super::bucket::omitted(&picture.state, settings.retention()));
         }
-        print(cli, &Report { restored: WithRemote { report, remote }, not_restored, expiring })?;
-        match picture.state.remote.claim.filter(|_| !cli.json) {
-            Some(claim) if claim.is_read_only => {
-                eprintln!("The store only reads the bucket. To replace a lost store, restore with --take-over.")
-            }
-            Some(_) if is_url => eprintln!(
-                "Logs continue after their last uploaded record. Later offsets of the lost store will be used again."
+        let hint = picture.state.remote.claim.and_then(|claim| match claim.is_read_only {
+            true => Some("The store only reads the bucket. To replace a lost store, restore with --take-over."),
+            false => is_url.then_some(
+                "Logs continue after their last uploaded record. Later offsets of the lost store will be used again.",
             ),
-            _ => {}
-        }
-        Ok(if is_whole { Exit::Well } else { Exit::Found })
+        });
+        Ok(Report { restored: WithRemote { report, remote }, not_restored, is_whole, hint, expiring })
     }
 
     /// Opening proves that the store works, and rewrites a damaged manifest copy.
     fn open_once(&self, cli: &Cli, settings: &Settings, from: &Path) -> Result<Expiring, OpsError> {
         let store = from.parent().filter(|parent| parent.ends_with(SNAPSHOTS_DIRECTORY)).and_then(Path::parent);
-        LastRun::copy(store.unwrap_or(from), &self.to);
-        let knows_defaults = cli.config.is_some() || LastRun::read(&self.to).is_some();
-        let settings = with_last_run(cli, settings.clone(), &self.to);
-        let reach = Reach::open_files(&self.to, &sized_for(cli, settings, &self.to))?;
+        LastRun::copy(store.unwrap_or(from), self.to);
+        let knows_defaults = cli.config.is_some() || LastRun::read(self.to).is_some();
+        let settings = with_last_run(cli, settings.clone(), self.to);
+        let reach = Reach::open_files(self.to, &sized_for(cli, settings, self.to))?;
         let Reach::Own(desk) = &reach else { unreachable!("it was opened here") };
-        if self.take_over && !self.snapshot.contains("://") {
-            if self.discard_newer {
+        if self.options.take_over && !self.source.contains("://") {
+            if self.options.discard_newer {
                 tiering::take_over_discarding(&desk.store)
             } else {
                 tiering::take_over(&desk.store)
             }?;
         }
         reach.note_restored(from)?;
-        let expiring = Expiring::check(desk, self.hold_retention, knows_defaults)?;
+        let expiring = Expiring::check(desk, self.options.hold_retention, knows_defaults)?;
         reach.close().map(|()| expiring)
     }
 
     fn restore_catalog(&self, settings: &Settings) -> Result<Restored, OpsError> {
-        if crate::restoring::is_unused(&self.to).is_ok_and(|is_unused| !is_unused) {
+        if crate::restoring::is_unused(self.to).is_ok_and(|is_unused| !is_unused) {
             let message = format!("--to {}: directory is not empty; use a new or empty directory", self.to.display());
             return Err(OpsError::new(Exit::Refused, "taken", message));
         }
-        let mode = if self.take_over { RestoreMode::TakeOver } else { RestoreMode::ReadOnly };
-        tiering::restore(settings.options().configure(|config| config.root = self.to.clone()), mode)?;
-        Ok(Restored { root: self.to.clone(), segments: 0, bytes: 0, damage: Vec::new(), manifest: Vec::new() })
+        let mode = if self.options.take_over { RestoreMode::TakeOver } else { RestoreMode::ReadOnly };
+        tiering::restore(settings.options().configure(|config| config.root = self.to.to_owned()), mode)?;
+        Ok(Restored { root: self.to.to_owned(), segments: 0, bytes: 0, damage: Vec::new(), manifest: Vec::new() })
     }
 
     fn restore_snapshot(&self, cli: &Cli, from: &Path) -> Result<Restored, OpsError> {
-        let mut restored = restore(from, &self.to)?;
+        let mut restored = restore(from, self.to)?;
         // Verify the copy rather than the source, and do so before recovery can change it.
-        let Looked { damage, mut keys, .. } = look(cli, &self.to, &[], None, None)?;
+        let Looked { damage, mut keys, .. } = look(cli, self.to, &[], None, None)?;
         keys.retain(|problem| !restored.manifest.contains(problem));
         restored.manifest.extend(keys);
         restored.damage = damage;
-        check_trailing_markers(&self.to, &mut restored.damage)?;
+        check_trailing_markers(self.to, &mut restored.damage)?;
         Ok(restored)
     }
 }

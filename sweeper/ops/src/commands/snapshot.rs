@@ -3,10 +3,11 @@
 use super::key_usage;
 use crate::ask::Ask;
 use crate::cli::Cli;
-use crate::error::{Exit, OpsError};
-use crate::print::{print, titled};
+use crate::desk::{OnDrive, Operation};
+use crate::error::{Exit, OpsError, exit_of};
+use crate::print::{print, print_json, print_text, titled};
 use crate::reach::{Reach, check_store};
-use crate::text::{bytes, escaped, instant};
+use crate::text::{bytes, escaped, escaped_lines, instant};
 use crate::wire::{Needed, SnapshotTaken, WithRemote};
 use clap::Subcommand;
 use serde::Serialize;
@@ -87,6 +88,30 @@ impl SnapshotCommand {
             }
         }
     }
+}
+
+/// Takes a snapshot of every drive, with the same topics in all.
+pub(super) fn take_all(cli: &Cli, name: &str) -> Result<Exit, OpsError> {
+    let reach = Reach::open_any_drive(cli)?;
+    let drives: Vec<OnDrive<SnapshotTaken>> = reach.perform(Operation::SnapshotNode { name: name.to_owned() })?;
+    let describe = |drive: &OnDrive<SnapshotTaken>| {
+        let outcome = drive
+            .result
+            .iter()
+            .map(ToString::to_string)
+            .chain(drive.error.iter().map(|error| format!("{}\n", error.message)));
+        format!("== drive {}: {}\n{}", drive.number, drive.path, String::from_iter(outcome))
+    };
+    match cli.json {
+        true => print_json(&serde_json::json!({ "drives": drives })),
+        false => print_text(&escaped_lines(&String::from_iter(drives.iter().map(describe)))),
+    }?;
+    let exit = |drive: &OnDrive<SnapshotTaken>| match (&drive.error, &drive.result) {
+        (Some(error), _) => exit_of(&error.error),
+        (_, Some(taken)) if taken.is_complete() => Exit::Well,
+        _ => Exit::Found,
+    };
+    reach.close().map(|()| drives.iter().map(exit).max_by_key(|exit| *exit as u8).unwrap_or(Exit::Well))
 }
 
 fn list(all: &Path) -> Result<All, OpsError> {

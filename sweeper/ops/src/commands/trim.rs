@@ -42,7 +42,7 @@ impl Trim {
 fn check_single_partition(cli: &Cli, name: &str) -> Result<(), OpsError> {
     let topic = desk::topic(name)?;
     let partitions = View::open(cli.root()?)?.read()?.logs.iter().filter(|log| log.id.topic == topic).count();
-    let partitions = super::drive::several(cli).map_or(partitions, |found| found.paths_of(&topic).len());
+    let partitions = super::scope::layout(cli).map_or(partitions, |found| found.paths_of(&topic).len());
     if partitions > 1 {
         let message = format!("topic {name} has {partitions} partitions: choose one with --partition");
         return Err(OpsError::new(Exit::Usage, "bad_range", message));

@@ -128,7 +128,7 @@ impl Overview {
         let shared = desk.clone();
         let mut logs = Vec::new();
         // An offline drive shows among the warnings.
-        for own in desk.node().on_each_drive(move |part| Ok(shared.on(part).explain_all())).into_iter().flatten() {
+        for own in desk.node().on_each_drive(move |drive| Ok(shared.on(drive).explain_all())).into_iter().flatten() {
             logs.extend(own.map_err(|skip| unsaid("overloaded", &skip))?);
         }
         let lags = desk.consumers();
@@ -177,8 +177,7 @@ fn topics(desk: &Desk, logs: &[(LogInfo, LogExplained)], policies: &Policies, no
             topic.explain(info, explained, now_ms);
         }
     }
-    let node = desk.node();
-    for catalog in node.has_several_drives().then(|| node.catalog()).into_iter().flatten() {
+    if let Ok(catalog) = desk.node().catalog() {
         let offline =
             catalog.topics().flat_map(|(_, entry)| entry.partitions.values()).filter(|log| !log.is_available());
         offline.for_each(|log| _ = topic_of(&mut topics, &log.offline_info(), policies));

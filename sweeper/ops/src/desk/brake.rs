@@ -31,6 +31,11 @@ impl Desk {
         self.sweeper.as_ref()?.orphans()?.health().last_report
     }
 
+    /// Moves to the next drive that waits for confirmation, unless this one was asked for.
+    pub(crate) fn on_braked_drive(&self) -> Desk {
+        self.on_drive_with(|desk| self.is_of_one_drive || !desk.braked().directories.is_empty())
+    }
+
     pub(crate) fn braked(&self) -> Braked {
         Braked::of(self.orphan_report().as_ref())
     }

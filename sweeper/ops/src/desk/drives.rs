@@ -1,18 +1,20 @@
 //! Requests about drives, and the choice of the drive that serves any other.
 
 use super::{Desk, done};
+use crate::ask::Ask;
 use crate::error::OpsError;
 use crate::text::count;
-use crate::wire::Done;
+use crate::wire::{Done, Refusal, SnapshotTaken};
 use serde::{Deserialize, Serialize};
-use std::path::PathBuf;
+use serde_json::Value;
+use std::path::{Path, PathBuf};
 use strandline::{Audited, LogId};
-use strandline_sweeper::node::Node;
+use strandline_sweeper::node::Drive;
 
 #[derive(Clone, Debug, Serialize, Deserialize, clap::Subcommand)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum DriveChange {
-    /// Add an empty directory as a new drive, or take back a drive that was restored or moved to it.
+    /// Add an empty directory as a new drive, or take back a drive that was restored, rolled back or moved to it.
     #[command(after_help = "Example:\n  strandline drive add /mnt/nvme1/strandline")]
     Add {
         /// Data directory.
@@ -38,19 +40,39 @@ pub(crate) enum DriveChange {
     Retire {
         /// Drive number, from `drive list`.
         drive: usize,
-        /// Permanently give up the records and offsets of an offline drive. Its partitions start empty elsewhere.
+        /// Permanently give up the records and offsets of an offline drive, or of failed partitions. They start empty elsewhere.
         #[arg(long)]
         discard: bool,
         /// Do not ask for confirmation.
         #[arg(long, requires = "discard")]
         yes: bool,
     },
-    /// Create the partitions that a restored drive lacks, without their records.
+    /// Create the partitions that a restored drive lacks, without their records, and delete its logs of deleted topics.
     #[command(after_help = "Example:\n  strandline drive recreate 1")]
     Recreate {
         /// Drive number, from `drive list`.
         drive: usize,
     },
+}
+
+/// What a request gave on one drive.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct OnDrive<T> {
+    pub number: usize,
+    pub path: String,
+    pub result: Option<T>,
+    pub error: Option<Refusal>,
+}
+
+impl<T> OnDrive<T> {
+    pub fn new(number: usize, path: &Path, result: Result<T, OpsError>) -> OnDrive<T> {
+        let error = result.as_ref().err().map(OpsError::refusal);
+        OnDrive { number, path: path.to_string_lossy().into_owned(), result: result.ok(), error }
+    }
+
+    fn of(drive: &Drive, result: Result<T, OpsError>) -> OnDrive<T> {
+        OnDrive::new(drive.number(), &drive.store().config().root, result)
+    }
 }
 
 fn describe<T>(audited: Audited<T>, text: impl FnOnce(T) -> String) -> Done {
@@ -59,20 +81,46 @@ fn describe<T>(audited: Audited<T>, text: impl FnOnce(T) -> String) -> Done {
 
 impl Desk {
     /// The service for one drive of this node.
-    pub(crate) fn on(&self, part: &Node) -> Desk {
-        Desk { store: part.store().clone(), sweeper: part.sweeper().cloned(), is_of_one_drive: true, ..self.clone() }
+    pub(crate) fn on(&self, drive: &Drive) -> Desk {
+        let node = self.node.on(drive);
+        let sweeper = if drive.goes_offline() { drive.sweeper() } else { self.sweeper.clone() };
+        Desk { store: drive.store().clone(), sweeper, is_of_one_drive: true, node, ..self.clone() }
     }
 
     pub(super) fn on_drive_of(&self, log: &LogId) -> Result<Desk, OpsError> {
-        Ok(self.on(&self.node().on_drive_of(log, |part| Ok(part.clone()))?))
+        Ok(self.on(&self.node.drive_of(log)?.call(|drive| Ok(drive.clone()))?))
+    }
+
+    /// The first drive that `has` something, or else this one.
+    pub(crate) fn on_drive_with(&self, has: impl Fn(&Desk) -> bool) -> Desk {
+        let drives = self.node.all_drives();
+        let others = drives.iter().filter(|drive| drive.store().is_available()).map(|drive| self.on(drive));
+        [self.clone()].into_iter().chain(others).find(has).unwrap_or_else(|| self.clone())
     }
 
     /// Moves to a drive that works, unless this one was asked for.
     pub(crate) fn serving(&self) -> Desk {
-        let node = self.node();
-        let own = node.parts().into_iter().find(|part| std::sync::Arc::ptr_eq(part.store(), &self.store));
-        let part = own.filter(|_| self.is_of_one_drive).unwrap_or_else(|| node.lead());
-        Desk { is_of_one_drive: self.is_of_one_drive, ..self.on(&part) }
+        let drives = self.node.all_drives();
+        let own =
+            drives.iter().find(|drive| self.is_of_one_drive && std::sync::Arc::ptr_eq(drive.store(), &self.store));
+        Desk { is_of_one_drive: self.is_of_one_drive, ..self.on(&own.cloned().unwrap_or_else(|| self.node.lead())) }
+    }
+
+    /// Executes a request on each drive in turn.
+    pub(super) fn on_each_drive(&self, ask: &Ask, actor: &str) -> Vec<OnDrive<Value>> {
+        let execute = |drive: &Drive| {
+            let (desk, ask, actor) = (self.on(drive), ask.clone(), actor.to_owned());
+            drive.call(move |_| Ok(desk.execute(ask, &actor).and_then(|response| super::json(&response))))?
+        };
+        self.node.all_drives().iter().map(|drive| OnDrive::of(drive, execute(drive))).collect()
+    }
+
+    /// Takes a snapshot of every drive, with the same topics in all.
+    pub(super) fn snapshot_node(&self, name: &str, actor: &str) -> Vec<OnDrive<SnapshotTaken>> {
+        let drives = self.node.all_drives();
+        let taken = |Audited { done, unaudited }| SnapshotTaken::new(done, unaudited.map(|error| error.to_string()));
+        let results = drives.iter().zip(self.node.snapshot_drives(&drives, name, actor));
+        results.map(|(drive, result)| OnDrive::of(drive, result.map(taken).map_err(Into::into))).collect()
     }
 
     pub(super) fn change_drive(&self, change: DriveChange, actor: &str) -> Result<Done, OpsError> {

@@ -6,7 +6,7 @@ use crate::text::instant;
 use crate::wire::{Done, Repaired, SnapshotTaken};
 use strandline::id::{RangeNumber, SegmentId};
 use strandline::layout::candidate_ids;
-use strandline::{Audited, Deed, Gate, LogId, Offset};
+use strandline::{Audited, Deed, Gate, LogId, Offset, PolicyChange};
 
 impl Desk {
     /// The log that these name.
@@ -51,20 +51,22 @@ impl Desk {
     }
 
     pub(super) fn take_snapshot(&self, name: &str, actor: &str) -> Result<SnapshotTaken, OpsError> {
-        let node = if self.is_of_one_drive { self.node().local() } else { self.node() };
-        let Audited { done, unaudited } = node.snapshot(name, actor)?;
+        let Audited { done, unaudited } = match self.is_of_one_drive {
+            true => self.node.snapshot_drives(std::slice::from_ref(self.node.home()), name, actor).swap_remove(0),
+            false => self.node.snapshot(name, actor),
+        }?;
         Ok(SnapshotTaken::new(done, unaudited.map(|error| error.to_string())))
     }
 
     pub(super) fn confirm_clock(&self, actor: &str) -> Result<Done, OpsError> {
         let now_ms = self.store.now().wall_ms;
-        let confirm_one = move |part: &strandline_sweeper::node::Node| {
-            match part.sweeper() {
+        let confirm_one = move |drive: &strandline_sweeper::node::Drive| {
+            match drive.sweeper() {
                 Some(sweeper) => sweeper.confirm_time(),
-                None => part.store().confirm_time(),
+                None => drive.store().confirm_time(),
             }
             // For the next open.
-            Ok(part.store().keep_sure_time(now_ms)?)
+            Ok(drive.store().keep_sure_time(now_ms)?)
         };
         let confirm = || self.node().on_each_drive(confirm_one).into_iter().collect::<Result<(), _>>();
         let Audited { unaudited, .. } = self.store.audited(actor, confirm, |_| Deed::ClockConfirmed)?;
@@ -72,8 +74,8 @@ impl Desk {
     }
 
     pub(super) fn finalize(&self, actor: &str) -> Result<Done, OpsError> {
-        let changed = self.store.policies().finalize(Gate::Bindings, actor)?;
-        let message = "upgrade finalized: older releases can no longer open this store, which now uses format 4";
+        let changed = self.node.change_policy(PolicyChange::Finalize { gate: Gate::Bindings }, actor)?;
+        let message = "upgrade finalized: older releases can no longer open this store, which now uses format 5";
         Ok(done(message.to_owned(), changed.unaudited))
     }
 }

@@ -2,7 +2,7 @@
 
 use super::groups::Reset;
 use super::records::ReadRecords;
-use super::{Desk, OffsetsReset, RecordsRead};
+use super::{Desk, OffsetsReset, OnDrive, RecordsRead};
 use crate::ask::{Ask, Role};
 use crate::error::OpsError;
 use crate::wire;
@@ -51,6 +51,11 @@ pub(crate) enum Operation {
     },
     ResetOffsets(Reset),
     Drives {},
+    /// A request that covers one drive, on each.
+    OnEachDrive(Ask),
+    SnapshotNode {
+        name: String,
+    },
     ChangeDrive(super::DriveChange),
     RotateKeys {},
     /// Takes lost topic keys from the bucket, and responds with their topics.
@@ -86,6 +91,8 @@ pub(crate) enum Response {
     Records(RecordsRead),
     Rotated(String, wire::Done),
     Drives(Vec<strandline_sweeper::node::DriveInfo>),
+    OnEachDrive { drives: Vec<OnDrive<serde_json::Value>> },
+    Snapshots(Vec<OnDrive<wire::SnapshotTaken>>),
     Lines(Vec<String>),
     Milliseconds(u64),
 }
@@ -99,10 +106,14 @@ impl Operation {
         }
     }
 
+    pub(crate) fn covers_one_drive(&self) -> bool {
+        matches!(self, Operation::Ask(Ask::Sweep { .. } | Ask::Compact { .. } | Ask::Orphans {} | Ask::Capabilities {}))
+    }
+
     /// The minimum role.
     pub(crate) fn needs(&self) -> Role {
         match self {
-            Operation::Ask(ask) => ask.needs(),
+            Operation::Ask(ask) | Operation::OnEachDrive(ask) => ask.needs(),
             Operation::ResetOffsets(Reset { dry_run: true, .. }) | Operation::Drives {} => Role::Reader,
             _ => Role::Administrator,
         }
@@ -112,7 +123,8 @@ impl Operation {
 impl Desk {
     /// A sentence about the copies of topic keys that a change could not reach, if there are any.
     pub(super) fn linked_keys_note(&self) -> String {
-        let files = Vec::from_iter(self.node().parts().iter().flat_map(|part| part.store().take_linked_key_files()));
+        let files =
+            Vec::from_iter(self.node.all_drives().iter().flat_map(|drive| drive.store().take_linked_key_files()));
         match crate::text::escaped(&files.join(", ")).to_string() {
             files if files.is_empty() => files,
             files => format!(". Other hard links to these files keep the old key: {files}"),
@@ -138,8 +150,8 @@ impl Desk {
             Ask::Sweep { dry_run } => Swept(self.sweep(dry_run, actor)?),
             Ask::Compact { dry_run } => Compacted(self.compact(dry_run, actor)?),
             Ask::Orphans {} => Orphans(self.orphans()?),
-            Ask::RestoreOrphan { uid } => Done(self.restore_orphan(&uid, actor)?),
-            Ask::DropOrphan { uid } => Done(self.drop_orphan(&uid, actor)?),
+            Ask::RestoreOrphan { uid } => Done(self.on_drive_of_orphan(&uid).restore_orphan(&uid, actor)?),
+            Ask::DropOrphan { uid } => Done(self.on_drive_of_orphan(&uid).drop_orphan(&uid, actor)?),
             Ask::Trim { topic, range, before } => Done(self.trim(&topic, range, before, actor)?),
             Ask::Restamp { segment } => {
                 Done(self.on_drive_of(&super::segment(&segment)?.log)?.restamp(&segment, actor)?)
@@ -168,6 +180,8 @@ impl Desk {
             Operation::ForceBinding { topic, policy } => Done(self.bind(&topic, policy.as_deref(), true, actor)?),
             Operation::ResetOffsets(reset) => Response::Reset(self.reset_offsets(&reset, actor)?),
             Operation::Drives {} => Response::Drives(self.node().drives()),
+            Operation::OnEachDrive(ask) => Response::OnEachDrive { drives: self.on_each_drive(&ask, actor) },
+            Operation::SnapshotNode { name } => Response::Snapshots(self.snapshot_node(&name, actor)),
             Operation::ChangeDrive(change) => Done(self.change_drive(change, actor)?),
             Operation::RotateKeys {} => {
                 let Audited { done: Rotated { master, keys, .. }, unaudited } = self.node().rotate_keys(actor)?;

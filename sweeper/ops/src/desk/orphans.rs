@@ -11,6 +11,13 @@ impl Desk {
         Ok(Orphans { orphans: self.store.held_orphans()?.into_iter().map(Orphan::of).collect() })
     }
 
+    pub(super) fn on_drive_of_orphan(&self, text: &str) -> Desk {
+        let uid = uid(text).ok();
+        self.on_drive_with(|desk| {
+            desk.store.held_orphans().is_ok_and(|held| held.iter().any(|own| Some(own.uid) == uid))
+        })
+    }
+
     pub(super) fn restore_orphan(&self, text: &str, actor: &str) -> Result<Done, OpsError> {
         let uid = uid(text)?;
         let restore = || self.store.restore_orphan(uid);

@@ -16,9 +16,11 @@ impl Desk {
         }
         let (_, mut state) = tiers.state_of(only.cloned()).wait()?;
         // A topic's segments are on all drives.
-        if topic.is_some() && only.is_none() && self.node().has_several_drives() {
-            let all = self.node().on_each_drive(|part| Ok(part.store().tiers().state().wait()?.1.logs));
-            state.logs.extend(all.into_iter().flatten().flatten());
+        if topic.is_some() && only.is_none() {
+            let drives = self.node.all_drives();
+            let others = drives.iter().filter(|drive| drive.number() != self.node.home().number());
+            let all = others.map(|drive| drive.call(|drive| Ok(drive.store().tiers().state().wait()?.1.logs)));
+            state.logs.extend(all.flatten().flatten());
         }
         let mut status = TierStatus::of(&state, &*self.node().policies()?, desk.default_retention());
         bucket.iter().for_each(|bucket| status.url = bucket.url().to_owned());

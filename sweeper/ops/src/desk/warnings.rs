@@ -18,8 +18,11 @@ impl Desk {
 
     /// The most urgent come first.
     pub(crate) fn warnings_of(&self, logs: &[(LogInfo, LogExplained)], quarantined: usize) -> Vec<String> {
-        let problems =
-            self.node().problems_of(&self.schedule(), logs, quarantined).into_iter().map(|problem| problem.message);
+        let problems = self
+            .node()
+            .problems_of(self.node.home(), &self.schedule(), logs, quarantined)
+            .into_iter()
+            .map(|problem| problem.message);
         problems.chain(advice::of_the_host(self.store.capabilities()).iter().map(advice::Advice::line)).collect()
     }
 }

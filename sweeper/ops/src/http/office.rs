@@ -16,7 +16,7 @@ use axum::response::Response;
 use axum::routing::get;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_sweeper::node::{Node, Problem};
+use strandline_sweeper::node::{Drive, Problem};
 use strandline_sweeper::series::EVERY;
 use tokio::sync::Semaphore;
 
@@ -25,6 +25,9 @@ const AT_WORK_MAX: usize = 8;
 
 /// How long a question waits for its turn.
 const TURN_WAIT: Duration = Duration::from_secs(10);
+
+/// Names the drive of a response that covers only one of several.
+const DRIVE_HEADER: axum::http::HeaderName = axum::http::HeaderName::from_static("strandline-drive");
 
 /// The HTTP service for one store. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -60,8 +63,8 @@ impl Office {
     }
 
     /// The same for the socket of one drive.
-    pub(super) fn on(&self, part: &Node) -> Office {
-        Office(self.0.clone(), Arc::new(self.1.on(part)))
+    pub(super) fn on(&self, drive: &Drive) -> Office {
+        Office(self.0.clone(), Arc::new(self.1.on(drive)))
     }
 
     /// Replaces the set of accepted tokens.
@@ -96,11 +99,17 @@ impl Office {
     pub(super) async fn perform(&self, caller: Caller, operation: Operation) -> Result<Response, Refused> {
         caller.check(operation.needs())?;
         let changes = operation.needs() > Role::Reader && !matches!(operation, Operation::ReadRecords(_));
-        let response = self.call(move |desk| crate::desk::json(&desk.perform(operation, &caller.actor)?)).await;
+        let perform = move |desk: &Desk| {
+            let drive = Some(desk.node().home()).filter(|drive| operation.covers_one_drive() && drive.goes_offline());
+            (drive.map(Drive::number), desk.perform(operation, &caller.actor).and_then(|done| crate::desk::json(&done)))
+        };
+        let (drive, result) = self.at_work(perform).await?;
         if changes {
             self.0.overview.forget();
         }
-        response
+        let mut response = json(StatusCode::OK, &result?);
+        response.headers_mut().extend(drive.map(|number| (DRIVE_HEADER, number.into())));
+        Ok(response)
     }
 
     /// What the page shows, as JSON.

@@ -67,8 +67,16 @@ pub(super) fn all() -> Router<Office> {
     let change_named =
         |ask: fn(String) -> Ask| move |session: Session, Named(name), _: Params<Empty>| session.ask(ask(name));
     let pass = |ask: fn(bool) -> Ask| move |session: Session, Params(DryRun { dry_run })| session.ask(ask(dry_run));
+    let read_each = |ask: Ask| get(|session: Session| session.perform(Operation::OnEachDrive(ask)));
+    let pass_each = |ask: fn(bool) -> Ask| {
+        post(move |session: Session, Params(DryRun { dry_run })| session.perform(Operation::OnEachDrive(ask(dry_run))))
+    };
     Router::new()
         .route("/drives", get(drives))
+        .route("/drives/capabilities", read_each(Ask::Capabilities {}))
+        .route("/drives/orphans", read_each(Ask::Orphans {}))
+        .route("/drives/sweep", pass_each(|dry_run| Ask::Sweep { dry_run }))
+        .route("/drives/compact", pass_each(|dry_run| Ask::Compact { dry_run }))
         .route("/overview", get(overview))
         .route("/overview/topic", get(topic_page))
         .route("/overview/group", get(group_page))
@@ -99,7 +107,8 @@ pub(super) fn all() -> Router<Office> {
         .route("/orphans", read(Ask::Orphans {}))
         .route(
             "/orphans/confirm",
-            get(async |session: Session| session.0.call(|desk| Ok(desk.braked())).await).post(confirm_orphans),
+            get(async |session: Session| session.0.call(|desk| Ok(desk.on_braked_drive().braked())).await)
+                .post(confirm_orphans),
         )
         .route("/orphans/{uid}", delete(change_named(|uid| Ask::DropOrphan { uid })))
         .route("/orphans/{uid}/restore", post(change_named(|uid| Ask::RestoreOrphan { uid })))
@@ -159,7 +168,7 @@ struct Confirmation {
 async fn confirm_orphans(session: Session, request: Request) -> Answer {
     let Confirmation { digest } = session.body(request, "`{\"digest\": \"...\"}` from GET /orphans/confirm").await?;
     let Session(office, caller) = session;
-    office.call(move |desk| desk.confirm_orphans(&digest, &caller.actor)).await
+    office.call(move |desk| desk.on_braked_drive().confirm_orphans(&digest, &caller.actor)).await
 }
 
 async fn drives(State(office): State<Office>) -> Answer {

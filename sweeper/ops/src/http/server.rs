@@ -9,7 +9,7 @@ use std::os::unix::net::UnixListener;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use strandline::pending::unblock;
-use strandline_sweeper::node::Node;
+use strandline_sweeper::node::{Drive, Node};
 use tokio::sync::watch;
 
 const BIND_RETRY: Duration = Duration::from_secs(10);
@@ -34,7 +34,7 @@ impl AdminServer {
     /// # Errors
     /// A thread could not be started, or the listener is unusable.
     pub fn start(desk: Desk, http: Option<(TcpListener, Access)>) -> std::io::Result<AdminServer> {
-        let node = desk.node();
+        let node = desk.node().without_workers();
         let (http, access) = http.unzip();
         let (office, (stop, stopped)) = (Office::open(desk, access.unwrap_or_default())?, watch::channel(false));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -59,18 +59,18 @@ impl AdminServer {
 
 /// Keeps a socket on each drive that is online. The first ones are bound before this returns.
 fn serve_sockets(node: Node, office: Office, mut stopped: watch::Receiver<bool>) -> impl Future<Output = ()> {
-    let online = move || node.parts().into_iter().filter(|part| part.store().is_available());
-    let bind = |part: &Node| bind_socket(&part.store().config().root);
-    let mut bound = HashMap::<_, _>::from_iter(online().map(|part| (part.store().id(), bind(&part))));
+    let online = move || node.all_drives().to_vec().into_iter().filter(|drive| drive.store().is_available());
+    let bind = |drive: &Drive| bind_socket(&drive.store().config().root);
+    let mut bound = HashMap::<_, _>::from_iter(online().map(|drive| (drive.store().id(), bind(&drive))));
     async move {
         let mut tasks = HashMap::<_, tokio::task::JoinHandle<()>>::new();
         loop {
             tasks.retain(|_, task| !task.is_finished());
-            for part in online() {
-                let socket = bound.remove(&part.store().id());
+            for drive in online() {
+                let socket = bound.remove(&drive.store().id());
                 tasks
-                    .entry(part.store().id())
-                    .or_insert_with(|| tokio::spawn(serve_socket(office.on(&part), part, socket, stopped.clone())));
+                    .entry(drive.store().id())
+                    .or_insert_with(|| tokio::spawn(serve_socket(office.on(&drive), drive, socket, stopped.clone())));
             }
             bound.clear();
             if tokio::time::timeout(DRIVES_POLL, stopped.wait_for(|stop| *stop)).await.is_ok() {
@@ -86,11 +86,11 @@ fn serve_sockets(node: Node, office: Office, mut stopped: watch::Receiver<bool>)
 /// Ends when the drive goes offline, since a socket would keep it from being unmounted.
 async fn serve_socket(
     office: Office,
-    part: Node,
+    drive: Drive,
     bound: Option<std::io::Result<UnixListener>>,
     mut stopped: watch::Receiver<bool>,
 ) {
-    let root = part.store().config().root.clone();
+    let root = drive.store().config().root.clone();
     let path = root.join(SOCKET);
     let serving = async {
         match unblock(move || bound.unwrap_or_else(|| bind_socket(&root)))
@@ -106,7 +106,7 @@ async fn serve_socket(
         }
         let _ = tokio::time::timeout(END_WAIT, unblock(|| std::fs::remove_file(path))).await;
     };
-    part.store().unless_offline(serving).await;
+    drive.store().unless_offline(serving).await;
 }
 
 impl Drop for AdminServer {

@@ -6,7 +6,7 @@ use crate::frame::Frame;
 use crate::output::{Output, Run};
 use crate::record::{batch, own};
 use bytes::{BufMut, BytesMut};
-use strandline::{Offset, ReadError, StoredBatch};
+use strandline::{Log, Offset, ReadError, StoredBatch};
 
 /// A smaller payload is cheaper to copy than to send from its own buffer.
 const SHARED_BYTES_MIN: usize = 2 << 10;
@@ -105,6 +105,7 @@ impl Encoder {
         let foreign = batches.iter().filter(|batch| batch.is_foreign()).map(|batch| batch.payload().len());
         self.length(foreign.chain(native.iter().map(Vec::len)).sum(), 4);
         let mut native = native.into_iter();
+        let rewound = entry.log.as_ref().ok().filter(|log| log.leader_epoch() > 0);
         let mut run = (entry.offset, self.out.len());
         for (index, stored) in batches.iter().enumerate() {
             let start = self.out.buffer.len();
@@ -119,7 +120,7 @@ impl Encoder {
             } else {
                 self.out.buffer.put_slice(payload);
             }
-            batch::place(&mut self.out.buffer[start..], stored.first().0);
+            place(&mut self.out.buffer[start..], stored, rewound);
             let span = run.1..self.out.len();
             if span.len() >= if index + 1 == batches.len() { RUN_BYTES.start } else { RUN_BYTES.end }
                 && self.marks_runs
@@ -129,6 +130,14 @@ impl Encoder {
                 self.out.runs.push(Run { log: log.clone(), from, span });
             }
         }
+    }
+}
+
+/// Sets a batch's base offset and leader epoch. Without a `log`, that is 0.
+fn place(encoded: &mut [u8], stored: &StoredBatch, log: Option<&Log>) {
+    batch::place(encoded, stored.first().0);
+    if let Some((field, log)) = encoded.get_mut(PATCHED_BYTES - 4..PATCHED_BYTES).zip(log) {
+        field.copy_from_slice(&crate::api::kafka_epoch(log.epoch_at(stored.first())).to_be_bytes());
     }
 }
 
@@ -144,7 +153,7 @@ pub(crate) async fn read_again(run: &Run) -> Result<BytesMut, ReadError> {
                 true => out.put_slice(stored.payload()),
                 false => out.put_slice(&translated(stored)),
             }
-            batch::place(&mut out[start..], stored.first().0);
+            place(&mut out[start..], stored, Some(&run.log));
         }
         if read.next <= next {
             break;

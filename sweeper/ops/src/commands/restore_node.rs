@@ -1,0 +1,239 @@
+//! `restore` for a node with several drives: all of them, or one that has to join the others.
+
+use super::backup::part_name;
+use super::restore::{Part, Restore, bucket_of};
+use crate::cli::Cli;
+use crate::copying::remove;
+use crate::desk::{OnDrive, actor};
+use crate::error::{Exit, OpsError};
+use crate::print::{print, print_json, print_text};
+use crate::reach::{Reach, at_present_drive, sized_for};
+use crate::restoring::{is_unused, restore};
+use crate::settings::Settings;
+use crate::text::{count, escaped};
+use crate::wire::Done;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use strandline::layout::{SNAPSHOT_FILE, SNAPSHOTS_DIRECTORY};
+use strandline::{Gate, LogId, Store};
+use strandline_sweeper::layout::{DriveRecord, Layout};
+use strandline_sweeper::node::{Discovery, NodeError, SavedLayout, create_empty};
+
+/// Holds another drive's backup while partitions are taken from it.
+const DONOR_DIRECTORY: &str = "strandline.donor";
+
+/// A backup, a snapshot or the bucket of a whole node.
+pub(super) struct NodeSource {
+    layout: SavedLayout,
+    /// The directory or URL of each drive that it has.
+    parts: BTreeMap<usize, String>,
+}
+
+fn usage(message: String) -> OpsError {
+    OpsError::new(Exit::Usage, "bad_usage", message)
+}
+
+fn download(cli: &Cli, url: &str) -> Result<Option<SavedLayout>, OpsError> {
+    let bucket = bucket_of(&cli.settings()?.with("remote.url", url)?, "restore")?;
+    Ok(SavedLayout::download(&*bucket).map_err(NodeError::from)?)
+}
+
+/// The URL of the node that a drive's URL belongs to.
+fn node_url(url: &str) -> &str {
+    let url = url.trim_end_matches('/');
+    let is_id = |id: &str| id.len() == 16 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    url.rsplit_once("/drives/").filter(|(_, id)| is_id(id)).map_or(url, |(node, _)| node)
+}
+
+/// What the restore of one store lacks, if that is one drive of several. It keeps the layout from a bucket too.
+pub(super) fn other_drives(part: &Part<'_>, cli: &Cli) -> Option<String> {
+    let store = Store::id_at(part.to).ok()??.0;
+    let remedy = "Restore all with one --to for each, or give this one to `strandline drive add`";
+    if part.source.contains("://") {
+        match download(cli, node_url(part.source)).ok()?.filter(|saved| saved.0.find(store).is_some()) {
+            Some(saved) => {
+                _ = saved.write(part.to).inspect_err(|error| eprintln!("warning: cannot keep the layout: {error}"))
+            }
+            None => {
+                let bucket =
+                    bucket_of(&cli.settings().and_then(|all| all.with("remote.url", part.source)).ok()?, "restore")
+                        .ok()?;
+                let message =
+                    format!("the node's other drives, which are below {}/drives", part.source.trim_end_matches('/'));
+                return SavedLayout::has_drives_below(&*bucket).then_some(message);
+            }
+        }
+    }
+    Some(format!("the other drives. This is {}. {remedy}", SavedLayout::read(part.to).ok()??.lacking(store)?))
+}
+
+impl NodeSource {
+    /// `None` if one store is to be restored as it is.
+    pub fn find(options: &Restore, cli: &Cli) -> Result<Option<NodeSource>, OpsError> {
+        let source = &options.snapshot;
+        let read = |directory: &Path| SavedLayout::read(directory).map_err(NodeError::from);
+        let is_directory = source.contains('/') && !source.contains("://");
+        let backup = if is_directory && !Path::new(source).join(SNAPSHOT_FILE).exists() {
+            read(Path::new(source))?
+        } else {
+            None
+        };
+        if backup.is_none() && options.to.len() == 1 && options.drive.is_none() {
+            return Ok(None);
+        }
+        let mut directories = BTreeMap::new();
+        let mut parts = BTreeMap::new();
+        let layout = if source.contains("://") {
+            let saved = download(cli, source)?;
+            let url = |drive: &DriveRecord| {
+                format!("{}/{}", source.trim_end_matches('/'), drive.prefix).trim_end_matches('/').to_owned()
+            };
+            parts.extend(saved.iter().flat_map(|saved| saved.0.active()).map(|(number, drive)| (number, url(drive))));
+            saved
+        } else if is_directory {
+            let numbers = backup.iter().flat_map(|saved| saved.0.active()).map(|(number, _)| number);
+            directories.extend(numbers.map(|number| (number, Path::new(source).join(part_name(number)))));
+            backup
+        } else {
+            let found = Discovery::of(at_present_drive(cli).root()?)?;
+            let drives = found.iter().flat_map(Discovery::drives);
+            directories.extend(drives.map(|(number, root, _)| (number, root.join(SNAPSHOTS_DIRECTORY).join(source))));
+            let saved = directories.values().map(|directory| read(directory)).collect::<Result<Vec<_>, _>>()?;
+            saved.into_iter().flatten().max_by_key(|saved| saved.0.number())
+        };
+        directories.retain(|_, directory: &mut PathBuf| directory.join(SNAPSHOT_FILE).exists());
+        parts.extend(directories.iter().map(|(number, directory)| (*number, directory.to_string_lossy().into_owned())));
+        let missing = || {
+            usage(format!(
+                "{source} does not record a node with several drives: restore each drive with one --to, without --drive"
+            ))
+        };
+        Ok(Some(NodeSource { layout: layout.ok_or_else(missing)?, parts }))
+    }
+
+    pub fn restore(self, options: &Restore, cli: &Cli) -> Result<Exit, OpsError> {
+        let needed = if options.drive.is_some() { 1 } else { self.parts.len() };
+        let targets = BTreeSet::from_iter(options.to.iter().filter_map(|to| std::path::absolute(to).ok()));
+        if (options.to.len(), targets.len()) != (needed, needed) {
+            let drives = Vec::from_iter(self.parts.keys().map(usize::to_string)).join(", ");
+            return Err(usage(format!(
+                "{} holds drives {drives}: give each its own --to, in this order, or choose one with --drive",
+                options.snapshot
+            )));
+        }
+        if let Some(to) = options.to.iter().find(|to| is_unused(to).is_ok_and(|is_unused| !is_unused)) {
+            return Err(OpsError::new(
+                Exit::Refused,
+                "taken",
+                format!("--to {}: directory is not empty; use a new or empty directory", to.display()),
+            ));
+        }
+        match options.drive {
+            Some(number) => self.restore_drive(options, cli, number),
+            None => self.restore_all(options, cli),
+        }
+    }
+
+    fn restore_all(self, options: &Restore, cli: &Cli) -> Result<Exit, OpsError> {
+        let mut drives = Vec::new();
+        for ((number, source), to) in self.parts.iter().zip(&options.to) {
+            let report = Part { options, source, to }.restore(cli, |_| Ok(()))?;
+            if !cli.json {
+                print_text(&format!("== drive {number}: {}\n", escaped(&to.to_string_lossy())))?;
+                report.print(cli)?;
+            }
+            drives.push(OnDrive::new(*number, to, Ok(report)));
+        }
+        let absent = Vec::from_iter(
+            self.layout.0.active().map(|(number, _)| number).filter(|number| !self.parts.contains_key(number)),
+        );
+        self.layout.assemble(&options.to)?;
+        match cli.json {
+            true => print_json(&serde_json::json!({ "drives": drives, "missing_drives": absent })),
+            false => absent
+                .iter()
+                .try_for_each(|number| print_text(&format!("not restored: drive {number}, which stays offline\n"))),
+        }?;
+        let is_whole = absent.is_empty() && drives.iter().flat_map(|drive| &drive.result).all(|report| report.is_whole);
+        Ok(if is_whole { Exit::Well } else { Exit::Found })
+    }
+
+    /// The node at `--root`, if there is one, tells which partitions have moved to the drive since.
+    fn restore_drive(&self, options: &Restore, cli: &Cli, number: usize) -> Result<Exit, OpsError> {
+        let saved = &self.layout.0;
+        let running = at_present_drive(cli).root.and_then(|root| Discovery::of(&root).ok()?).map(|found| found.layout);
+        let current = running.as_ref().filter(|current| current.first_store() == saved.first_store()).unwrap_or(saved);
+        let record = current.active().find(|(own, _)| *own == number).map(|(_, record)| record);
+        let record =
+            record.ok_or_else(|| usage(format!("the node has no drive {number}: see `strandline drive list`")))?;
+        let own = saved.find(record.store).and_then(|own| self.parts.get(&own));
+        let moved = self.moved_to(current, number);
+        let to = &options.to[0];
+        let has_bucket = options.snapshot.contains("://") || cli.settings()?.remote_url().is_some();
+        let import =
+            |settings: &Settings| moved.iter().try_for_each(|(source, logs)| import(cli, settings, source, to, logs));
+        if let Some(source) = own {
+            let mut report = Part { options, source, to }
+                .restore(cli, |settings| if has_bucket { Ok(()) } else { import(settings) })?;
+            let left = moved.values().flatten().filter(|_| has_bucket);
+            report.not_restored.extend(
+                left.map(|log| format!("{log}, which has moved to this drive since: restore from the bucket instead")),
+            );
+            return report.print(cli);
+        }
+        if moved.is_empty() || has_bucket {
+            let message = format!("{} has nothing that can be restored to drive {number}", options.snapshot);
+            return Err(OpsError::new(Exit::Refused, "no_snapshot", message));
+        }
+        let settings = cli.settings()?;
+        create_empty(settings.options().configure(|config| config.root.clone_from(to)), record.store)?;
+        import(&settings)?;
+        let reach = Reach::open_files(to, &sized_for(cli, settings, to))?;
+        if options.hold_retention {
+            reach.ask::<Done>(crate::ask::Ask::DefinePolicy {
+                name: strandline::policy::RETENTION_HOLD.to_owned(),
+                fields: Default::default(),
+            })?;
+        }
+        reach.note_restored(Path::new(&options.snapshot))?;
+        let partitions = count(moved.values().map(Vec::len).sum::<usize>() as u64, "partition");
+        print(
+            cli,
+            &Done { done: format!("restored {partitions} of drive {number} to {}", to.display()), unaudited: None },
+        )?;
+        reach.close().map(|()| Exit::Well)
+    }
+
+    /// The partitions that a drive has now and that this source has on others, by their part.
+    fn moved_to(&self, current: &Layout, number: usize) -> BTreeMap<&str, Vec<LogId>> {
+        let saved = &self.layout.0;
+        let mut moved = BTreeMap::<&str, Vec<LogId>>::new();
+        for log in current.logs_on(number).filter(|log| saved.incarnation_of(log) == current.incarnation_of(log)) {
+            if let Some(part) =
+                saved.drive_of(&log).filter(|then| *then != number).and_then(|then| self.parts.get(&then))
+            {
+                moved.entry(part).or_default().push(log);
+            }
+        }
+        moved
+    }
+}
+
+/// Copies partitions from another drive's snapshot into the store at `to`.
+fn import(cli: &Cli, settings: &Settings, source: &str, to: &Path, logs: &[LogId]) -> Result<(), OpsError> {
+    let donor = to.join(DONOR_DIRECTORY);
+    let open = |root: &Path| Reach::open_files(root, &sized_for(cli, settings.clone(), root));
+    let copy = || {
+        let target = open(to)?;
+        let source = restore(Path::new(source), &donor).and_then(|_| open(&donor))?;
+        if let (Reach::Own(target), Reach::Own(source)) = (&target, &source) {
+            target.node().import(source.node(), logs)?;
+            if source.store.policies().stored().levels.fields > target.store.policies().stored().levels.fields {
+                target.store.policies().finalize(Gate::Bindings, &actor("cli"))?;
+            }
+        }
+        source.close().and(target.close())
+    };
+    let result = copy();
+    result.and(remove(&donor).map_err(|error| NodeError::from(error).into()))
+}

@@ -1,0 +1,129 @@
+//! Which drives a command covers.
+
+use super::orphans::OrphansCommand;
+use crate::cli::{Cli, Command};
+use crate::desk::{self, OnDrive};
+use crate::error::{Exit, OpsError};
+use crate::print::{capture, print_json, print_text};
+use crate::text::escaped;
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use strandline_sweeper::node::Discovery;
+
+/// The directory of a drive.
+pub(super) struct Root {
+    pub number: usize,
+    pub path: PathBuf,
+    is_present: bool,
+}
+
+impl Root {
+    pub fn require(&self) -> Result<&Path, OpsError> {
+        let absent = || OpsError::new(Exit::Failed, "drive_offline", format!("drive {} is offline", self.number));
+        self.is_present.then_some(&*self.path).ok_or_else(absent)
+    }
+}
+
+/// The drives of the node at `--root`, or `None` if that is a store of its own.
+pub(super) fn drives(cli: &Cli) -> Result<Option<Vec<Root>>, OpsError> {
+    let root = |(number, path, is_present): (usize, &Path, bool)| Root { number, path: path.to_owned(), is_present };
+    Ok(Discovery::of(cli.root()?)?.map(|found| found.drives().map(root).collect()))
+}
+
+/// The layout at `--root`. If there is one, its files do not show the whole node.
+pub(super) fn layout(cli: &Cli) -> Option<Discovery> {
+    Discovery::of(cli.root.as_ref()?).ok()?
+}
+
+pub(super) fn at(cli: &Cli, root: &Path) -> Cli {
+    Cli { root: Some(root.to_owned()), ..cli.clone() }
+}
+
+/// Says so if `--root` is one of several drives.
+pub(super) fn note_one_drive(cli: &Cli, remedy: &str) {
+    let drive = match cli.root.as_deref().map(Discovery::of) {
+        Some(Ok(Some(found))) => found.own_number().map_or("one drive".to_owned(), |number| format!("drive {number}")),
+        Some(Err(_)) => "one drive".to_owned(),
+        _ => return,
+    };
+    eprintln!("This covers only {drive}. {remedy}");
+}
+
+pub(super) const USE_ALL_DRIVES: &str = "Add --all-drives to cover the node.";
+
+/// Whether a command is about the files of one store.
+pub(super) fn is_per_drive(command: &Command) -> bool {
+    use Command::*;
+    matches!(
+        command,
+        Du(_) | Doctor(_) | Verify(_) | Repair(_) | Sweep(_) | Compact(_) | Snapshot(_) | Orphans(OrphansCommand::List)
+    )
+}
+
+/// Runs a command without `--all-drives` on the drives that it is about.
+pub(super) fn dispatch(cli: &Cli, run: fn(&Cli) -> Result<Exit, OpsError>) -> Result<Exit, OpsError> {
+    if let Command::Dump(dump) = &cli.command {
+        let found = layout(cli);
+        let of_topic = |found: &Discovery| {
+            Some(at(cli, found.paths_of(&desk::topic(&dump.what).ok()?).get(&dump.range.unwrap_or(0))?))
+        };
+        let of_segment = |found: &Discovery| {
+            let log = desk::segment(&dump.what)
+                .ok()
+                .filter(|_| cli.root.as_ref().is_some_and(|root| !root.join(&dump.what).exists()))?
+                .log;
+            Some(at(cli, found.paths_of(&log.topic).get(&log.range.get())?))
+        };
+        return run(found.and_then(|found| of_topic(&found).or_else(|| of_segment(&found))).as_ref().unwrap_or(cli));
+    }
+    if !is_per_drive(&cli.command) {
+        return run(cli);
+    }
+    // JSON stays one document, as it was released.
+    match drives(cli).ok().flatten().filter(|_| !cli.json) {
+        Some(drives) => on_each(cli, &drives, run),
+        None => {
+            note_one_drive(cli, USE_ALL_DRIVES);
+            run(cli)
+        }
+    }
+}
+
+/// Runs a command with `--all-drives`. Its JSON has the same form for any number of drives.
+pub(super) fn on_all(cli: &Cli, run: impl Fn(&Cli) -> Result<Exit, OpsError>) -> Result<Exit, OpsError> {
+    let cli = &crate::reach::at_present_drive(cli);
+    let only = Root { number: 0, path: cli.root()?.to_owned(), is_present: true };
+    on_each(cli, &drives(cli)?.unwrap_or(vec![only]), run)
+}
+
+/// The exit code is the highest of the drives that have something to do with the command.
+fn on_each(cli: &Cli, drives: &[Root], run: impl Fn(&Cli) -> Result<Exit, OpsError>) -> Result<Exit, OpsError> {
+    let mut exits = Vec::new();
+    let mut documents = Vec::new();
+    for drive in drives {
+        let run = || run(&at(cli, drive.require()?));
+        let (result, output) = match cli.json {
+            true => capture(run),
+            false => (
+                print_text(&format!("== drive {}: {}\n", drive.number, escaped(&drive.path.to_string_lossy())))
+                    .and_then(|()| run()),
+                String::new(),
+            ),
+        };
+        let unconcerned =
+            result.as_ref().err().filter(|error| ["no_such_topic", "nothing_held"].contains(&&*error.code));
+        match &result {
+            _ if cli.json => {}
+            Err(error) if error.code == "no_such_topic" => print_text("The topic has no partition here.\n")?,
+            Err(error) => _ = error.tell(false),
+            Ok(_) => {}
+        }
+        exits.extend(unconcerned.is_none().then(|| result.as_ref().map_or_else(|error| error.exit, |exit| *exit)));
+        let output = Vec::from_iter(output.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()));
+        documents.push(OnDrive::new(drive.number, &drive.path, result.map(|_| output)));
+    }
+    if cli.json {
+        print_json(&json!({ "drives": documents }))?;
+    }
+    Ok(exits.into_iter().max_by_key(|exit| *exit as u8).unwrap_or(Exit::Refused))
+}

@@ -1,0 +1,221 @@
+//! The layout of a node with several drives, and the rules for changing it. No I/O.
+//!
+//! It records the drives, the drive of each partition, and the policies. Every drive holds a numbered copy. The rules
+//! return [changes](Change), which the node stores on its drives and then [concludes](Layout::conclude).
+
+mod change;
+mod placement;
+pub mod policies;
+mod quorum;
+mod topics;
+
+pub use change::{Change, Name, Partition};
+pub use placement::{Candidate, Placement};
+pub use quorum::{StoredCopy, latest};
+pub use topics::Role;
+
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::PathBuf;
+use std::sync::Arc;
+use strandline::{LogId, Policies, RangeNumber, Topic};
+
+/// The most deleted partitions that are remembered.
+const TOMBSTONES_MAX: usize = 1 << 16;
+
+/// A term and a version. The copy with the highest is the latest.
+pub type Number = (u64, u64);
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Layout {
+    /// Rises with each start that reaches a majority. A copy of term 0 is from a join that was not completed.
+    pub term: u64,
+    pub version: u64,
+    /// The highest term that a start has reserved, so that no two use the same.
+    pub reserved_term: u64,
+    /// A drive's number is its index.
+    pub drives: Vec<DriveRecord>,
+    /// A drive that is about to join or retire. Meanwhile a majority is needed both with it and without it.
+    pub transition: Option<usize>,
+    pub topics: BTreeMap<Topic, TopicRecord>,
+    pub policies: Arc<Policies>,
+    /// Identify the logs of deleted and discarded partitions, oldest first.
+    tombstones: VecDeque<u64>,
+    sorted_tombstones: BTreeSet<u64>,
+    /// The number of partitions on each drive.
+    counts: Vec<usize>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DriveRecord {
+    pub store: u128,
+    /// Where it was last seen.
+    pub path: PathBuf,
+    /// Below the node's URL in the bucket.
+    pub prefix: String,
+    pub is_cordoned: bool,
+    pub is_retired: bool,
+    pub pending: Pending,
+    /// The latest copy that it is known to have stored. A directory with an earlier one was rolled back.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub seen: Number,
+    /// Its term as the owner of its prefix.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub bucket_term: u16,
+}
+
+/// What a drive has yet to do.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Pending {
+    pub deleted_topics: BTreeSet<Name>,
+    /// Copies of partitions that live on another drive.
+    pub stale: BTreeSet<Partition>,
+    pub new: BTreeSet<Partition>,
+}
+
+impl Pending {
+    pub fn has_deletions(&self) -> bool {
+        !self.deleted_topics.is_empty() || !self.stale.is_empty()
+    }
+
+    pub fn clear_deletions(&mut self) {
+        self.deleted_topics.clear();
+        self.stale.clear();
+    }
+
+    pub fn topics(&self) -> impl Iterator<Item = &Topic> {
+        let partitions = self.stale.iter().chain(&self.new).map(|Partition(log)| &log.topic);
+        self.deleted_topics.iter().map(|Name(topic)| topic).chain(partitions)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TopicRecord {
+    pub id: u128,
+    /// The drive of each.
+    pub partitions: BTreeMap<u32, usize>,
+    /// Tell each from an earlier log of its name, which a restore may bring back.
+    pub incarnations: BTreeMap<u32, u64>,
+}
+
+impl TopicRecord {
+    /// Its partitions, each with its drive.
+    pub fn logs<'a>(&'a self, topic: &'a Topic) -> impl Iterator<Item = (LogId, usize)> + 'a {
+        let log = |number: u32| Some(LogId { topic: topic.clone(), range: RangeNumber::new(number)? });
+        self.partitions.iter().filter_map(move |(number, drive)| Some((log(*number)?, *drive)))
+    }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+impl Layout {
+    pub fn number(&self) -> Number {
+        (self.term, self.version)
+    }
+
+    /// Identifies the node.
+    pub fn first_store(&self) -> Option<u128> {
+        self.drives.first().map(|drive| drive.store)
+    }
+
+    pub fn find(&self, store: u128) -> Option<usize> {
+        self.drives.iter().position(|drive| drive.store == store)
+    }
+
+    pub fn has_retired(&self, store: u128) -> bool {
+        self.find(store).is_some_and(|number| self.drives[number].is_retired)
+    }
+
+    /// The drives that are not retired.
+    pub fn active(&self) -> impl Iterator<Item = (usize, &DriveRecord)> {
+        self.drives.iter().enumerate().filter(|(_, drive)| !drive.is_retired)
+    }
+
+    pub fn drive_of(&self, log: &LogId) -> Option<usize> {
+        self.topics.get(&log.topic)?.partitions.get(&log.range.get()).copied()
+    }
+
+    pub fn incarnation_of(&self, log: &LogId) -> Option<u64> {
+        self.topics.get(&log.topic)?.incarnations.get(&log.range.get()).copied()
+    }
+
+    pub fn logs_on(&self, drive: usize) -> impl Iterator<Item = LogId> {
+        let logs = self.topics.iter().flat_map(|(topic, record)| record.logs(topic));
+        logs.filter(move |(_, placed)| *placed == drive).map(|(log, _)| log)
+    }
+
+    pub fn count_on(&self, drive: usize) -> usize {
+        self.counts.get(drive).copied().unwrap_or(0)
+    }
+
+    /// Whether a partition waits for its drive to create it. Until then it takes no records.
+    pub fn is_pending(&self, log: &LogId) -> bool {
+        self.drive_of(log).is_some_and(|drive| self.drives[drive].pending.new.contains(&Partition(log.clone())))
+    }
+
+    pub fn apply(&mut self, change: &Change) {
+        self.term = change.term;
+        self.version = change.version;
+        self.reserved_term = change.reserved_term;
+        self.transition = change.transition;
+        self.drives.clone_from(&change.drives);
+        self.counts.resize(self.drives.len(), 0);
+        for (Name(topic), record) in &change.topics {
+            let old = match record {
+                Some(record) => self.topics.insert(topic.clone(), record.clone()),
+                None => self.topics.remove(topic),
+            };
+            old.iter().flat_map(|old| old.partitions.values()).for_each(|drive| self.counts[*drive] -= 1);
+            record.iter().flat_map(|new| new.partitions.values()).for_each(|drive| self.counts[*drive] += 1);
+        }
+        if self.policies.levels != policies::LEVELS {
+            Arc::make_mut(&mut self.policies).levels = policies::LEVELS;
+        }
+        policies::apply(&mut self.policies, change.policies.iter().cloned());
+        self.tombstones.extend(change.tombstones.iter().filter(|new| self.sorted_tombstones.insert(**new)));
+        for oldest in self.tombstones.drain(..self.tombstones.len().saturating_sub(TOMBSTONES_MAX)) {
+            self.sorted_tombstones.remove(&oldest);
+        }
+    }
+
+    /// A change that changes nothing yet.
+    pub fn propose(&self) -> Change {
+        Change {
+            term: self.term,
+            version: self.version,
+            reserved_term: self.reserved_term,
+            drives: self.drives.clone(),
+            transition: self.transition,
+            ..Change::default()
+        }
+    }
+
+    /// The changes that build this layout from nothing. The first has only what format 4 knows.
+    pub fn checkpoint(&self) -> [Change; 2] {
+        let plain = |drive: &DriveRecord| DriveRecord { seen: Number::default(), bucket_term: 0, ..drive.clone() };
+        let base = Change {
+            drives: self.drives.iter().map(plain).collect(),
+            topics: self.topics.iter().map(|(topic, record)| (Name(topic.clone()), Some(record.clone()))).collect(),
+            policies: policies::difference(&Policies::default(), &self.policies),
+            transition: None,
+            ..self.propose()
+        };
+        [base, Change { tombstones: self.tombstones.iter().copied().collect(), ..self.propose() }]
+    }
+
+    /// Whether a release of format 4 would be right to ignore a change.
+    pub fn is_same_in_format_4(&self, change: &Change) -> bool {
+        let is_same = |(old, new): (&DriveRecord, &DriveRecord)| {
+            *old == DriveRecord { seen: old.seen, bucket_term: old.bucket_term, ..new.clone() }
+        };
+        (self.term, self.reserved_term, self.drives.len()) == (change.term, change.reserved_term, change.drives.len())
+            && self.drives.iter().zip(&change.drives).all(is_same)
+            && change.topics.is_empty()
+            && change.policies.is_empty()
+    }
+}

@@ -1,0 +1,98 @@
+//! Placing, deleting and adopting partitions.
+
+use super::{Change, Layout, Name, Partition, TopicRecord, policies};
+use siphasher::sip::SipHasher24;
+use strandline::format::manifest::PolicyEdit;
+use strandline::{LogId, Policies, Topic};
+
+/// What a log on a drive is to the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// The partition of its name.
+    Current,
+    /// It becomes that once it is adopted.
+    Unknown,
+    /// Its partition was deleted or discarded.
+    Deleted,
+    /// Another log is the partition of its name.
+    Duplicate,
+}
+
+fn tombstone(log: &LogId, incarnation: u64) -> u64 {
+    let bytes = [&incarnation.to_le_bytes()[..], &log.range.get().to_le_bytes(), log.topic.as_bytes()].concat();
+    SipHasher24::new().hash(&bytes)
+}
+
+impl Layout {
+    pub fn role(&self, drive: usize, log: &LogId, incarnation: u64) -> Role {
+        match (self.drive_of(log), self.incarnation_of(log).filter(|_| !self.is_pending(log))) {
+            _ if self.sorted_tombstones.contains(&tombstone(log, incarnation)) => Role::Deleted,
+            (Some(placed), _) if placed != drive => Role::Duplicate,
+            (_, Some(known)) if known != incarnation => Role::Duplicate,
+            (_, Some(_)) => Role::Current,
+            (_, None) => Role::Unknown,
+        }
+    }
+
+    /// `id` is that of the topic, if it is new.
+    fn record<'a>(&self, change: &'a mut Change, topic: &Topic, id: u128) -> &'a mut TopicRecord {
+        let record = change.topics.entry(Name(topic.clone())).or_insert_with(|| self.topics.get(topic).cloned());
+        record.get_or_insert(TopicRecord { id, ..TopicRecord::default() })
+    }
+
+    /// Has a drive create a partition without records, which discards any that it had. `id` is that of a new topic.
+    pub fn place_empty(&self, change: &mut Change, log: LogId, drive: usize, id: u128) {
+        change.tombstones.extend(self.incarnation_of(&log).map(|old| tombstone(&log, old)));
+        self.record(change, &log.topic, id).partitions.insert(log.range.get(), drive);
+        change.drives[drive].pending.new.insert(Partition(log));
+    }
+
+    /// Makes the copy of a partition on `target` the one that counts, and has its drive so far delete the original.
+    pub fn move_partition(&self, change: &mut Change, log: &LogId, target: usize) {
+        let record = self.record(change, &log.topic, 0);
+        let source = record.partitions.insert(log.range.get(), target).expect("it is a partition");
+        change.drives[target].pending.stale.remove(&Partition(log.clone()));
+        change.drives[source].pending.stale.insert(Partition(log.clone()));
+    }
+
+    /// Has `drives` delete a topic's logs and keys. `own_policy` is deleted too, unless another topic has it.
+    pub fn delete_topic(&self, topic: &Topic, own_policy: &str, drives: &[usize]) -> Change {
+        let mut change = self.propose();
+        let logs = self.topics.get(topic).into_iter().flat_map(|record| record.logs(topic));
+        change.tombstones.extend(logs.filter_map(|(log, _)| Some(tombstone(&log, self.incarnation_of(&log)?))));
+        change.topics.insert(Name(topic.clone()), None);
+        change.policies.push(PolicyEdit::Unbound { topic: topic.clone() });
+        if let Some((name, _)) = self.policies.definitions.get_key_value(own_policy)
+            && self.policies.bound_to(name).iter().all(|bound| bound == topic)
+        {
+            change.policies.push(PolicyEdit::Deleted { name: name.clone() });
+        }
+        for drive in drives {
+            let pending = &mut change.drives[*drive].pending;
+            pending.deleted_topics.insert(Name(topic.clone()));
+            pending.new.retain(|Partition(log)| log.topic != *topic);
+        }
+        change
+    }
+
+    /// Records a drive's log if it is [unknown](Role::Unknown). A new topic gets this `id`, and brings its policy along
+    /// from the drive's `stored` ones.
+    pub fn adopt(&self, change: &mut Change, drive: usize, log: &LogId, incarnation: u64, id: u128, stored: &Policies) {
+        if self.role(drive, log, incarnation) != Role::Unknown {
+            return;
+        }
+        if !self.topics.contains_key(&log.topic) && !change.topics.contains_key(&Name(log.topic.clone())) {
+            let is_new = |edit: &PolicyEdit| match edit {
+                PolicyEdit::Defined { name, .. } => !self.policies.definitions.contains_key(name),
+                _ => true,
+            };
+            change.policies.extend(policies::of_topic(stored, &log.topic).into_iter().filter(is_new));
+        }
+        let record = self.record(change, &log.topic, id);
+        // Another drive may have brought the same partition.
+        if *record.partitions.entry(log.range.get()).or_insert(drive) == drive {
+            record.incarnations.insert(log.range.get(), incarnation);
+            change.drives[drive].pending.new.remove(&Partition(log.clone()));
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! The one list of problems behind the log, `doctor`, `/warnings`, `/health` and the dashboard.
+
+use super::Node;
+use crate::decide::LogExplained;
+use crate::node::drive::Drive;
+use crate::node::problem::{Problem, Problems};
+use crate::node::ticker::Ticker;
+use crate::schedule::Schedule;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use strandline::LogInfo;
+
+const TICK: Duration = Duration::from_secs(1);
+/// The problems that need a listing of all segments are logged every so many ticks.
+const LISTING_TICKS: u64 = 300;
+
+impl Node {
+    /// The [problems](Node::problems) that make appends, reads or background work fail. Does not block.
+    #[must_use]
+    pub fn failures(&self) -> Vec<Problem> {
+        self.controller.problems(Drive::failures)
+    }
+
+    /// Everything that an operator must act on, the most urgent first. Each stays listed until it is cured.
+    #[must_use]
+    pub fn problems(&self) -> Vec<Problem> {
+        self.merge_problems(|_| None)
+    }
+
+    /// The same, for a caller that has explained the logs and counted the quarantined orphans of one drive already.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn problems_of(
+        &self,
+        known: &Drive,
+        schedule: &Schedule,
+        logs: &[(LogInfo, LogExplained)],
+        quarantined: usize,
+    ) -> Vec<Problem> {
+        let is_usable =
+            |drive: &Drive| drive.number == known.number && (drive.sweeper().is_none() || !drive.goes_offline());
+        self.merge_problems(|drive| is_usable(drive).then(|| drive.problems_of(schedule, logs, quarantined)))
+    }
+
+    fn merge_problems(&self, known: impl Fn(&Drive) -> Option<Vec<Problem>>) -> Vec<Problem> {
+        let list = |drive: &Drive| drive.call(|drive| Ok(drive.problems())).unwrap_or_else(|_| drive.failures());
+        let mut all = Problems(self.controller.problems(|drive| known(drive).unwrap_or_else(|| list(drive))));
+        all.add("consumers", self.consumer_warnings());
+        all.0.extend(self.controller.warnings());
+        all.0
+    }
+
+    /// Starts the thread that logs problems and looks after the bucket.
+    pub(super) fn monitor(self) -> std::io::Result<Ticker> {
+        Ticker::start("strandline-node", TICK, move |ticks| {
+            // The codes of the problems that have been logged and persist.
+            let mut failures = BTreeSet::new();
+            let mut others = BTreeSet::new();
+            for tick in ticks {
+                self.controller.check_saved_layout();
+                log_changes(&mut failures, [self.failures(), self.controller.warnings()].concat());
+                if tick.is_multiple_of(LISTING_TICKS) {
+                    log_changes(
+                        &mut others,
+                        self.problems().into_iter().filter(|own| !failures.contains(own.code)).collect(),
+                    );
+                }
+                self.controller.upload_layout();
+                self.controller.erase_retired();
+            }
+        })
+    }
+}
+
+fn log_changes(logged: &mut BTreeSet<&'static str>, problems: Vec<Problem>) {
+    let mut current = BTreeSet::new();
+    for Problem { code, message } in problems {
+        if current.insert(code) && !logged.remove(code) {
+            tracing::warn!(problem = code, "{message}");
+        }
+    }
+    std::mem::replace(logged, current).into_iter().for_each(|code| tracing::info!(problem = code, "resolved"));
+}

@@ -1,0 +1,131 @@
+//! How far consumer groups are behind, and what they have lost by it.
+
+use super::{GroupOffset, Node};
+use crate::count::count;
+use crate::node::problem::{listed, name};
+use crate::series;
+use crate::sync::lock;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+use strandline::{Log, LogId, Topic};
+
+/// How long a loss stays a problem after its group has moved on.
+const WARNING_TIME: Duration = Duration::from_secs(3_600);
+
+/// The offsets that were deleted before a group had committed them.
+#[derive(Debug, Default)]
+pub(super) struct Expired {
+    total: u64,
+    recent: BTreeMap<(String, LogId), Loss>,
+    /// The partitions without a commit, each at its start when it was last listed.
+    uncommitted: Vec<GroupOffset>,
+    /// The topics that are assigned to each group's members.
+    assigned: BTreeMap<String, BTreeSet<Topic>>,
+}
+
+#[derive(Debug)]
+struct Loss {
+    log: Log,
+    offsets: u64,
+    /// The log's start when they were last counted.
+    counted_to: u64,
+    seen: Instant,
+}
+
+impl Node {
+    /// Counts what was deleted from a group's `offset` on, once.
+    pub(super) fn count_expired(&self, group: &str, log: &Log, offset: i64) {
+        let start = log.earliest().0;
+        let Some(offset) = u64::try_from(offset).ok().filter(|offset| *offset < start) else { return };
+        let key = (group.to_owned(), log.id().clone());
+        let mut expired = lock(&self.common.expired);
+        let known = expired.recent.remove(&key).filter(|loss| loss.log.is_open());
+        let (before, counted_to) = known.map_or((0, 0), |loss| (loss.offsets, loss.counted_to));
+        let more = start.saturating_sub(offset.max(counted_to));
+        expired.total += more;
+        let loss =
+            Loss { log: log.clone(), offsets: before + more, counted_to: start.max(counted_to), seen: Instant::now() };
+        expired.recent.insert(key, loss);
+    }
+
+    fn count_all_expired(&self) {
+        let offsets = self.group_offsets();
+        offsets.iter().for_each(|of| self.count_expired(&of.group, &of.log, of.offset as i64));
+        self.uncommitted(&offsets);
+        let Expired { recent, assigned, .. } = &mut *lock(&self.common.expired);
+        let exists =
+            |group: &String| assigned.contains_key(group) || offsets.binary_search_by(|of| of.group.cmp(group)).is_ok();
+        recent.retain(|(group, _), loss| loss.log.is_open() && loss.seen.elapsed() < WARNING_TIME && exists(group));
+    }
+
+    /// Sets the topics that a group's members read, so that it has a lag before its first commit.
+    #[doc(hidden)]
+    pub fn set_assigned(&self, group: &str, topics: BTreeSet<Topic>) {
+        let assigned = &mut lock(&self.common.expired).assigned;
+        if topics.is_empty() {
+            assigned.remove(group)
+        } else {
+            assigned.insert(group.to_owned(), topics)
+        };
+    }
+
+    /// The partitions with records in which a group has not committed, of the topics that it reads. Each is at the start
+    /// of its log, and what it has lost since the last call is counted. `offsets` are from [`Node::group_offsets`].
+    #[doc(hidden)]
+    pub fn uncommitted(&self, offsets: &[GroupOffset]) -> Vec<GroupOffset> {
+        let has = |sorted: &[GroupOffset], group: &String, log: &Log| {
+            sorted.binary_search_by(|of| (&of.group, of.log.id()).cmp(&(group, log.id()))).is_ok()
+        };
+        let assigned = lock(&self.common.expired).assigned.clone();
+        let mut topics = BTreeSet::from_iter(offsets.iter().map(|of| (&of.group, &of.log.id().topic)));
+        topics.extend(assigned.iter().flat_map(|(group, own)| own.iter().map(move |topic| (group, topic))));
+        let catalog = topics.first().and_then(|_| self.catalog().ok()).unwrap_or_default();
+        let mut all = Vec::new();
+        for (group, topic) in topics {
+            let logs = catalog.get(topic).into_iter().flat_map(|entry| entry.partitions.values());
+            let start = |log: &Log| GroupOffset { group: group.clone(), log: log.clone(), offset: log.earliest().0 };
+            all.extend(logs.filter(|log| !has(offsets, group, log)).map(start));
+        }
+        let before = std::mem::replace(&mut lock(&self.common.expired).uncommitted, all.clone());
+        for of in before.iter().filter(|of| of.log.is_open() && has(&all, &of.group, &of.log)) {
+            self.count_expired(&of.group, &of.log, of.offset as i64);
+        }
+        all.retain(|offset| offset.lag() > 0);
+        all
+    }
+
+    /// Sends the lag of every group to the current recorder.
+    #[doc(hidden)]
+    pub fn publish_lag(&self) {
+        let mut offsets = self.group_offsets();
+        offsets.extend(self.uncommitted(&offsets));
+        let row = |of: &GroupOffset| {
+            (of.group.clone(), of.log.id().topic.as_bytes().to_vec(), of.log.id().range.get(), of.lag())
+        };
+        series::publish_consumer_lag(offsets.iter().map(row).collect());
+    }
+
+    /// Sends the node's other metrics to it.
+    #[doc(hidden)]
+    pub fn publish_metrics(&self) {
+        self.count_all_expired();
+        series::EXPIRED_UNREAD.is(lock(&self.common.expired).total, &[]);
+        series::GROUPS.is(self.groups().len() as u64, &[]);
+        series::GROUPS_MAX.is(self.groups_max() as u64, &[]);
+    }
+
+    pub(super) fn consumer_warnings(&self) -> Vec<String> {
+        self.count_all_expired();
+        let describe = |((group, log), loss): (&(String, LogId), &Loss)| {
+            format!("{group:?} ({} of {})", count(loss.offsets, "offset"), name(log))
+        };
+        let overtaken = listed(lock(&self.common.expired).recent.iter().map(describe)).map(|groups| {
+            format!("Records were deleted before these groups read them: {groups}. Lengthen the retention, or delete an unused group with `strandline group delete`.")
+        });
+        let limit = self.groups_max();
+        let full = (self.groups().len() >= limit).then(|| {
+            format!("The limit of {limit} consumer groups is reached, so new ones cannot commit: run `strandline group delete`, or raise the broker's --groups.")
+        });
+        overtaken.into_iter().chain(full).collect()
+    }
+}

@@ -1,0 +1,218 @@
+//! Consumer offsets and partition state. Each drive keeps those of its partitions.
+
+use super::Node;
+use crate::node::drive::{Committed, Drive};
+use crate::node::error::{NodeError, Reason, Result};
+use crate::node::rows::{RawRows, Row};
+use crate::sync::lock;
+use futures_util::future::join_all;
+use std::collections::{BTreeMap, BTreeSet};
+use strandline::{Log, LogId, RangeNumber, Topic};
+
+const GROUPS_MAX: usize = 10_000;
+const GROUP_BYTES_MAX: usize = 1 << 10;
+
+/// A committed or reported offset.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct GroupOffset {
+    /// The consumer group.
+    pub group: String,
+    /// The partition.
+    pub log: Log,
+    /// The next offset that the group will read.
+    pub offset: u64,
+}
+
+impl GroupOffset {
+    /// The readable offsets from there to the end of the log.
+    #[must_use]
+    pub fn lag(&self) -> u64 {
+        self.log.high_watermark().unwrap_or(self.log.latest()).0.saturating_sub(self.offset.max(self.log.earliest().0))
+    }
+}
+
+impl Node {
+    /// Whether the committed offsets are known. If not, the calls that list them return nothing. Does not block.
+    #[must_use]
+    pub fn has_offsets(&self) -> bool {
+        self.controller.drives().iter().any(Drive::has_offsets)
+    }
+
+    /// Whether those of one partition are known, which depends on its drive. Does not block.
+    #[must_use]
+    pub fn has_offsets_of(&self, log: &LogId) -> bool {
+        self.controller.drive_of(log).map_or(true, |drive| drive.has_offsets())
+    }
+
+    /// Loads the committed offsets unless they are known, and takes in those that were replicated since.
+    pub fn require_offsets(&self) -> Result<()> {
+        self.try_each(Drive::require_offsets)
+    }
+
+    /// Like [`Node::require_offsets`], for the drive of one partition.
+    pub fn require_offsets_of(&self, log: &LogId) -> Result<()> {
+        match self.controller.drive_of(log) {
+            Ok(drive) if !drive.has_offsets() || drive.store.has_replicas() => drive.call(Drive::require_offsets),
+            _ => Ok(()),
+        }
+    }
+
+    /// Creates the topic of the offsets, as the first commit does, and writes what has to precede a commit.
+    pub fn prepare_offsets(&self) -> Result<()> {
+        self.try_each(Drive::prepare_offsets).map(|()| self.controller.session().sync())
+    }
+
+    /// Gives existing topics with internal names their policy, which an earlier release may have left out.
+    pub fn protect_internal_topics(&self) -> Result<()> {
+        self.try_each(Drive::protect_internal_topics)
+    }
+
+    pub(super) fn groups_max(&self) -> usize {
+        lock(&self.common.limits).groups.unwrap_or(GROUPS_MAX)
+    }
+
+    /// The changes for [`Node::commit`] that move a group to these offsets, by partition.
+    #[doc(hidden)]
+    pub fn offset_changes(&self, topic: &Topic, offsets: &BTreeMap<u32, u64>) -> Result<Vec<(Log, Option<Committed>)>> {
+        let logs = self.find_all(topic, offsets.keys().copied().filter_map(RangeNumber::new))?;
+        let change = |log: &Log| (log.clone(), Some(Committed::new(offsets[&log.id().range.get()] as i64)));
+        Ok(logs.iter().map(change).collect())
+    }
+
+    /// Durably commits all of a group's positions or none. `None` deletes one. With several drives, that holds for
+    /// the positions on each.
+    pub async fn commit(&self, group: &str, changes: &[(Log, Option<Committed>)]) -> Result<()> {
+        if group.len() > GROUP_BYTES_MAX {
+            return Err(Reason::BadGroup.because(format!("a group name has at most {GROUP_BYTES_MAX} bytes")));
+        }
+        let limit = self.groups_max();
+        let others: Option<usize> = self.controller.drives().iter().map(|drive| drive.groups_without(group)).sum();
+        if !changes.is_empty() && others.is_some_and(|others| others >= limit && self.groups().len() >= limit) {
+            return Err(Reason::Limit.because(format!("the limit of {limit} consumer groups is reached: delete one")));
+        }
+        let mut by_drive = BTreeMap::new();
+        for change @ (log, committed) in changes {
+            let drive = self.controller.drive_of(log.id())?;
+            if let Some(previous) =
+                committed.as_ref().filter(|_| log.earliest().0 > 0).and_then(|_| drive.committed(group, log.id()))
+            {
+                self.count_expired(group, log, previous.offset);
+            }
+            by_drive.entry(drive.number).or_insert((drive, Vec::new())).1.push(change.clone());
+        }
+        let commits = Vec::from_iter(by_drive.values().map(|(drive, changes)| drive.commit(group, changes)));
+        join_all(commits).await.into_iter().collect()
+    }
+
+    /// Durably deletes all committed offsets of a group.
+    pub async fn delete_group(&self, group: &str) -> Result<()> {
+        let drives = self.controller.drives();
+        if let Some(drive) = drives.iter().find(|drive| drive.goes_offline() && !drive.store.is_available()) {
+            return Err(drive.offline());
+        }
+        if drives.iter().any(|drive| !drive.has_offsets() || drive.store.has_replicas()) {
+            self.unblock(move || drives.iter().try_for_each(|drive| drive.call(Drive::require_offsets))).await?;
+        }
+        let changes = Vec::from_iter(self.committed_by(group).into_iter().map(|(log, _)| (log, None)));
+        let (mut rest, mut count) = (&changes[..], 256);
+        while !rest.is_empty() {
+            let (chunk, later) = rest.split_at(count.min(rest.len()));
+            match self.commit(group, chunk).await {
+                Err(NodeError::Record(_)) if chunk.len() > 1 => count = chunk.len() / 2,
+                result => rest = result.map(|()| later)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// A group's position in a partition. Does not block.
+    #[must_use]
+    pub fn committed(&self, group: &str, log: &LogId) -> Option<Committed> {
+        self.controller.drive_of(log).ok()?.committed(group, log)
+    }
+
+    /// All positions of a group. Does not block.
+    #[must_use]
+    pub fn committed_by(&self, group: &str) -> Vec<(Log, Committed)> {
+        let mut all = Vec::from_iter(self.controller.drives().iter().flat_map(|drive| drive.committed_by(group)));
+        all.retain(|(log, _)| self.controller.serves(log));
+        all.sort_by(|(one, _), (other, _)| one.id().cmp(other.id()));
+        all
+    }
+
+    /// The groups that have committed offsets. Does not block.
+    #[must_use]
+    pub fn groups(&self) -> Vec<String> {
+        let drives = self.controller.drives();
+        Vec::from_iter(BTreeSet::from_iter(
+            drives.iter().flat_map(|drive| drive.groups(|log| self.controller.serves(log))),
+        ))
+    }
+
+    /// Reports an offset that the application stores itself, for [`Node::group_offsets`]. Does not block.
+    pub fn report_offset(&self, group: &str, log: &Log, offset: u64) {
+        let reported = GroupOffset { group: group.to_owned(), log: log.clone(), offset };
+        lock(&self.common.reported).insert((group.to_owned(), log.id().clone()), reported);
+    }
+
+    /// Forgets the offsets that were reported for a group. Does not block.
+    pub fn forget_reported(&self, group: &str) {
+        lock(&self.common.reported).retain(|(other, _), _| other != group);
+    }
+
+    /// All committed and reported offsets, ordered by group and log. Does not block.
+    #[must_use]
+    pub fn group_offsets(&self) -> Vec<GroupOffset> {
+        lock(&self.common.reported).retain(|_, offset| offset.log.is_open());
+        let mut all = lock(&self.common.reported).clone();
+        for group in self.groups() {
+            for (log, committed) in self.committed_by(&group) {
+                let Ok(offset) = committed.offset.try_into() else { continue };
+                all.insert((group.clone(), log.id().clone()), GroupOffset { group: group.clone(), log, offset });
+            }
+        }
+        all.into_values().collect()
+    }
+
+    /// Moves back every offset that is past the end of its log. After a restore this also covers the offsets that earlier
+    /// releases committed; opening the node covers the others.
+    pub fn rewind_offsets(&self) -> Result<()> {
+        self.on_each_drive(Drive::rewind_offsets).into_iter().collect()
+    }
+
+    /// Loads the saved states, and returns a lookup. They must be derivable from the records: if they are corrupt or their
+    /// key is lost, they are discarded.
+    pub fn partition_states(&self) -> Result<impl FnMut(&LogId) -> Option<Vec<u8>> + use<>> {
+        let states = self.on_each_drive(|drive| Ok((drive.number, drive.partition_states()?)));
+        let mut states = states.into_iter().collect::<Result<BTreeMap<_, _>>>()?;
+        let controller = std::sync::Arc::downgrade(&self.controller);
+        Ok(move |log: &LogId| {
+            let placed = controller.upgrade().and_then(|controller| controller.drive_of(log).ok());
+            states.get_mut(&placed.map_or(0, |drive| drive.number))?(log)
+        })
+    }
+
+    /// Durably saves the states of some partitions. They are deleted with their topic.
+    pub fn save_partition_states(&self, states: Vec<(Log, Vec<u8>)>) -> Result<()> {
+        let save = |drive: &Drive| {
+            let own = Vec::from_iter(states.iter().filter(|(log, _)| drive.store.owns(log)).cloned());
+            if own.is_empty() { Ok(()) } else { drive.call(|drive| drive.save_partition_states(own)) }
+        };
+        Vec::from_iter(self.controller.drives().iter().map(save)).into_iter().collect()
+    }
+
+    /// The rows of [`Node::save_state_rows`] whose keys start with `prefix`. Those from before a restore are empty.
+    #[doc(hidden)]
+    pub fn state_rows_under(&self, prefix: &[u8]) -> Result<RawRows> {
+        let prefix = prefix.to_vec();
+        self.controller.drives()[0].call(move |drive| drive.state_rows_under(&prefix))
+    }
+
+    /// Durably sets or deletes state that belongs to no topic, and whose loss does no harm. Keys must start with a NUL.
+    #[doc(hidden)]
+    pub fn save_state_rows(&self, rows: &[Row]) -> Result<()> {
+        let rows = rows.to_vec();
+        self.controller.drives()[0].call(move |drive| drive.save_state_rows(&rows))
+    }
+}

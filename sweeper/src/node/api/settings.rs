@@ -1,0 +1,134 @@
+//! Reads and changes the policies and settings of topics.
+
+use super::Node;
+use crate::node::catalog::{TopicSettings, only};
+use crate::node::controller::Session;
+use crate::node::error::{Reason, Result};
+use crate::node::topic::{NewPolicy, own_policy};
+use crate::schedule::Schedule;
+use crate::topic_text::show;
+use std::sync::Arc;
+use strandline::policy::DefaultRetention;
+use strandline::{Changed, Fields, Policies, Policy, PolicyChange, PolicyError, PolicyName, Topic, TopicPolicy};
+
+impl Node {
+    /// All policies and bindings. If the application manages the bindings, this asks it.
+    pub fn policies(&self) -> Result<Arc<Policies>> {
+        self.controller.policies()
+    }
+
+    /// Like [`Node::policies`], with the store's own bindings. Does not block.
+    #[must_use]
+    pub fn stored_policies(&self) -> Arc<Policies> {
+        self.controller.stored_policies()
+    }
+
+    /// A topic's settings. One that does not exist has the global values. If the application manages the bindings, this
+    /// asks it.
+    pub fn settings(&self, topic: &Topic) -> Result<TopicSettings> {
+        Ok(TopicSettings::resolve(&*self.policies()?, topic, self.home.defaults()))
+    }
+
+    /// Like [`Node::settings`], by the store's own bindings. Does not block.
+    #[must_use]
+    pub fn stored_settings(&self, topic: &Topic) -> TopicSettings {
+        TopicSettings::resolve(&self.stored_policies(), topic, self.home.defaults())
+    }
+
+    /// The settings that a new topic would have with this policy of its own. Does not block.
+    #[must_use]
+    pub fn settings_with(&self, topic: &Topic, fields: Policy) -> TopicSettings {
+        let global = self.stored_policies().global.clone();
+        let policy = PolicyName::new("new").ok();
+        let own = TopicPolicy { topic: topic.clone(), policy, undefined: false, fields, global };
+        TopicSettings::resolve(&only(&own), topic, self.home.defaults())
+    }
+
+    /// Replaces the default retention and the sweeper's schedule, on every drive.
+    #[doc(hidden)]
+    pub fn reconfigure(&self, retention: DefaultRetention, schedule: Schedule) {
+        self.store().policies().set_default_retention(retention);
+        self.controller.reconfigure(retention, schedule);
+    }
+
+    /// Checks that a topic can have this policy.
+    pub fn check_policy(&self, topic: &Topic, policy: &NewPolicy) -> Result<()> {
+        let policies = self.stored_policies();
+        match policy {
+            NewPolicy::Inherited => Ok(()),
+            NewPolicy::Named(name) if policies.definitions.contains_key(name.as_str()) => Ok(()),
+            NewPolicy::Named(name) => {
+                Err(PolicyError::NoSuchPolicy { name: PolicyName::new(name).map_err(PolicyError::from)? }.into())
+            }
+            NewPolicy::Own(fields) => {
+                self.store().policies().check(fields)?;
+                let name = PolicyName::new(&own_policy(topic)).map_err(PolicyError::from)?;
+                let Some(other) = self.controller.bound_to(&name).into_iter().find(|other| other != topic) else {
+                    return Ok(());
+                };
+                Err(Reason::SharedPolicy.because(format!(
+                    "policy {name} also applies to topic {other}: edit the policy, or unbind that topic first"
+                )))
+            }
+        }
+    }
+
+    /// Replaces the own policy of an existing topic, and binds the topic to it. An open table stays compacted unless
+    /// `fields` set `cleanup`.
+    pub fn set_policy(&self, topic: &Topic, mut fields: Fields, actor: &str) -> Result<()> {
+        if self.has_table(topic) && fields.iter().all(|(name, _)| name != "cleanup") {
+            fields = fields.with("cleanup", strandline::policy::FieldValue::Text("compact".to_owned()));
+        }
+        self.bind_own(self.controller.change(topic)?, topic, fields, actor)
+    }
+
+    /// Like [`Node::set_policy`], starting from the fields of the policy that the topic has now.
+    #[doc(hidden)]
+    pub fn update_policy(&self, topic: &Topic, update: impl FnOnce(Fields) -> Fields, actor: &str) -> Result<()> {
+        let session = self.controller.change(topic)?;
+        self.check_unprotected(topic)?;
+        let current = self.settings(topic)?.policy;
+        if let Some(name) = current.policy.filter(|_| current.undefined) {
+            return Err(PolicyError::NoSuchPolicy { name }.into());
+        }
+        self.bind_own(session, topic, update(current.fields.into()), actor)
+    }
+
+    fn bind_own(&self, mut session: Session<'_>, topic: &Topic, fields: Fields, actor: &str) -> Result<()> {
+        if session.partitions(topic)?.is_empty() {
+            return Err(PolicyError::NoSuchTopic { topic: topic.clone() }.into());
+        }
+        // Defining checks the fields, and audits a refusal.
+        self.check_policy(topic, &NewPolicy::Own(Fields::new()))?;
+        session.bind_own(topic, fields, actor)
+    }
+
+    /// Refuses a binding, or with `None` an unbinding, after which a compacted topic would inherit `cleanup = delete`
+    /// and let its keys expire. Does not block.
+    pub fn check_binding(&self, topic: &Topic, policy: Option<&str>) -> Result<()> {
+        let all = self.stored_policies();
+        let cleanup = match policy.map(|name| all.definitions.get(name)) {
+            Some(None) => return Ok(()), // Binding reports that.
+            own => own.flatten().and_then(|policy| policy.cleanup),
+        };
+        let stays = all.global.cleanup.is_some_and(strandline::Cleanup::compacts);
+        if !all.cleanup(topic).compacts() || cleanup.is_some() || stays || all.is_internal(topic) {
+            return Ok(());
+        }
+        Err(Reason::EndsCompaction.because(format!(
+            "topic {} is compacted, and would no longer be, so its keys could expire: use a policy that sets cleanup, or add --force",
+            show(topic)
+        )))
+    }
+
+    /// Replaces the global policy values, and applies the segment sizes that follow from them.
+    pub fn set_global_policy(&self, fields: Fields, actor: &str) -> Result<()> {
+        self.change_policy(PolicyChange::SetGlobal { fields }, actor)?;
+        self.try_each(|drive| drive.follow_policies(&mut Default::default()))
+    }
+
+    /// Makes a change to the policies, on every drive.
+    pub fn change_policy(&self, change: PolicyChange, actor: &str) -> Result<Changed> {
+        self.controller.session().change_policy(change, actor)
+    }
+}

@@ -1,0 +1,213 @@
+//! Tables in memory over compacted logs. Rows change only by reading the log, so a cancelled write loses nothing.
+
+use super::Node;
+use crate::node::error::{Reason, Result};
+use crate::node::materialized::Materialized;
+use crate::node::rows::{RawRows, batch_of, compacted};
+use crate::node::topic::{NewPolicy, no_such_topic};
+use crate::sync::lock;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+use strandline::pending::{Pending, pair};
+use strandline::{AppendError, Batch, Cleanup, Offset, Receipt, Rows, Stamp, StoredRecord, Topic};
+
+/// A table that is only written to reads its log after so many writes.
+const UNAPPLIED_MAX: usize = 4_096;
+
+/// The rows of a table, and the writes that they lack so far.
+#[derive(Debug, Default)]
+pub(super) struct TableRows {
+    values: RawRows,
+    /// In the order of the log.
+    unapplied: VecDeque<Write>,
+}
+
+#[derive(Debug)]
+struct Write {
+    number: u64,
+    key: Vec<u8>,
+    /// Its end, once it is stored.
+    end: Option<Offset>,
+    /// Of the log, when it was submitted.
+    refusals: u64,
+    stamp: Stamp,
+}
+
+impl TableRows {
+    fn note_applied(&mut self, key: &[u8]) {
+        self.unapplied.pop_front_if(|write| write.key == key);
+    }
+
+    /// Without an `end`, the write has failed.
+    fn note_result(&mut self, number: u64, end: Option<Offset>) {
+        match self.unapplied.binary_search_by_key(&number, |write| write.number) {
+            Ok(index) if end.is_some() => self.unapplied[index].end = end,
+            Ok(index) => drop(self.unapplied.remove(index)),
+            Err(_) => {}
+        }
+    }
+}
+
+impl Rows for TableRows {
+    fn put(&mut self, key: &[u8], record: &StoredRecord<'_>) {
+        self.note_applied(key);
+        self.values.put(key, record);
+    }
+
+    fn remove(&mut self, key: &[u8]) {
+        self.note_applied(key);
+        self.values.remove(key);
+    }
+}
+
+/// The open tables. All handles of one share its rows.
+#[derive(Debug, Default)]
+pub(super) struct Tables(Mutex<BTreeMap<Topic, Weak<Materialized<TableRows>>>>);
+
+/// A small durable map over partition 0 of a compacted topic. All rows are kept in memory, and clones share them.
+/// Reads see every acknowledged write. A cancelled write happens whole or not at all.
+#[derive(Clone, Debug)]
+pub struct Table(Arc<Materialized<TableRows>>);
+
+impl Node {
+    /// Opens a topic as a table, creating it if it is missing. An existing topic must be compacted and must not expire.
+    pub fn table(&self, topic: &Topic, actor: &str) -> Result<Table> {
+        let mut session = self.controller.change(topic)?;
+        let policy = match self.policies()?.cleanup(topic) {
+            _ if session.partitions(topic)?.is_empty() => NewPolicy::Own(compacted().into()),
+            Cleanup::Compact => NewPolicy::Inherited,
+            cleanup => {
+                return Err(Reason::NotATable
+                    .because(format!("topic {topic} has cleanup = {cleanup}, but a table needs compact")));
+            }
+        };
+        let log = self.ensure(&mut session, topic, 1, &policy, actor)?.pop().ok_or_else(|| no_such_topic(topic))?;
+        let table = {
+            let mut tables = lock(&self.common.tables.0);
+            tables.retain(|_, table| table.strong_count() > 0);
+            let open = tables.get(topic).and_then(Weak::upgrade).filter(|table| table.log.is_same(&log));
+            let table = open.unwrap_or_else(|| Materialized::new(log));
+            tables.insert(topic.clone(), Arc::downgrade(&table));
+            table
+        };
+        drop(session);
+        strandline::pending::block_on(table.catch_up())?;
+        Ok(Table(table))
+    }
+
+    /// Whether a [`Table`] of this topic is in use.
+    pub(super) fn has_table(&self, topic: &Topic) -> bool {
+        lock(&self.common.tables.0).get(topic).and_then(Weak::upgrade).is_some_and(|table| table.log.is_open())
+    }
+}
+
+/// What became of an attempt to write.
+enum Attempt {
+    Submitted(Pending<std::result::Result<Receipt, AppendError>>),
+    Overloaded,
+    Mismatch,
+    /// Its key is being written.
+    Contended,
+}
+
+impl Table {
+    /// The value of a key.
+    pub async fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        self.0.catch_up().await.map(|()| lock(&self.0.view).rows.values.get(key).cloned())
+    }
+
+    /// A copy of all rows.
+    pub async fn rows(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+        self.0.catch_up().await.map(|()| lock(&self.0.view).rows.values.clone())
+    }
+
+    /// Durably sets a key, or deletes it with `None`.
+    pub async fn set(&self, key: &[u8], value: Option<&[u8]>) -> Result<()> {
+        self.write(key, None, value).await.map(drop)
+    }
+
+    /// Like [`Table::set`], but only if the key's value is `expected`. Returns whether it was.
+    pub async fn compare_and_set(&self, key: &[u8], expected: Option<&[u8]>, value: Option<&[u8]>) -> Result<bool> {
+        self.write(key, Some(expected), value).await
+    }
+
+    async fn write(&self, key: &[u8], expected: Option<Option<&[u8]>>, value: Option<&[u8]>) -> Result<bool> {
+        let log = &self.0.log;
+        let mut released = None;
+        loop {
+            if expected.is_some() || lock(&self.0.view).rows.unapplied.len() >= UNAPPLIED_MAX {
+                self.0.catch_up().await?;
+            }
+            let batch = batch_of(log, &[(key.to_vec(), value.map(<[u8]>::to_vec))])?;
+            let result = match self.attempt(key, expected, batch) {
+                Attempt::Submitted(appending) => log.outcome(appending).await,
+                Attempt::Mismatch => return Ok(false),
+                Attempt::Contended => Err(AppendError::OutOfSync {
+                    log: log.id().clone(),
+                    expected: log.latest(),
+                    end: log.bounds().written_end,
+                }),
+                // Another try follows the start of listening, or a release could be missed.
+                Attempt::Overloaded => {
+                    match released.take() {
+                        Some(released) => released.await,
+                        None => released = Some(log.capacity_released()),
+                    }
+                    continue;
+                }
+            };
+            match result {
+                // Another write came first. Under a high watermark it may never become readable.
+                Err(AppendError::OutOfSync { .. } | AppendError::Overtaking { .. })
+                    if log.high_watermark().is_none() =>
+                {
+                    _ = log.flush().await?
+                }
+                result => return Ok(result.map(|_| true)?),
+            }
+        }
+    }
+
+    /// A conditional write goes behind the table's own writes of other keys. Any other record makes it fail.
+    fn attempt(&self, key: &[u8], expected: Option<Option<&[u8]>>, batch: Batch) -> Attempt {
+        static NUMBERS: AtomicU64 = AtomicU64::new(0);
+        let mut view = lock(&self.0.view);
+        let position = view.position;
+        let log = &self.0.log;
+        let (refusals, stamp) = (log.refusals(), log.stamp());
+        if expected.is_some() {
+            // These were read without being recognized, or will never be.
+            let is_gone =
+                |write: &Write| write.end.is_some_and(|end| end <= position || log.is_cut_below(end, &write.stamp));
+            view.rows.unapplied.retain(|write| !is_gone(write));
+        }
+        while view.rows.unapplied.pop_front_if(|write| write.end.is_some_and(|end| end <= position)).is_some() {}
+        let TableRows { values, unapplied } = &view.rows;
+        let submitted = match expected {
+            Some(expected) if values.get(key).map(Vec::as_slice) != expected => return Attempt::Mismatch,
+            Some(_) if unapplied.iter().any(|write| write.key == key) => return Attempt::Contended,
+            Some(_) => {
+                // If one of them is rejected, another record may have taken its place.
+                let oldest =
+                    unapplied.iter().find(|write| write.end.is_none()).map_or(refusals, |write| write.refusals);
+                log.submit_at(position.plus(unapplied.len() as u64), oldest, batch)
+            }
+            None => log.append(batch),
+        };
+        let Ok(appending) = submitted else { return Attempt::Overloaded };
+        let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
+        view.rows.unapplied.push_back(Write { number, key: key.to_vec(), end: None, refusals, stamp });
+        drop(view);
+        let (answer, pending) = pair();
+        let table = Arc::downgrade(&self.0);
+        // This runs even if the caller is cancelled.
+        appending.on_ready(move |result| {
+            if let Some(table) = table.upgrade() {
+                lock(&table.view).rows.note_result(number, result.as_ref().ok().map(|receipt: &Receipt| receipt.end));
+            }
+            answer.give(result);
+        });
+        Attempt::Submitted(pending)
+    }
+}

@@ -1,0 +1,293 @@
+//! Requests about topics, with the checks and audit events that every front end shares.
+
+use super::Node;
+use crate::internal::{self, BACKUP_TOPIC, OFFSETS_TOPIC, STATE_TOPIC, has_internal_name};
+use crate::node::catalog::{Catalog, TopicEntry};
+use crate::node::controller::Session;
+use crate::node::error::{NodeError, Reason, Result};
+use crate::node::topic::{NewPolicy, audit_creation, audit_event, no_such_topic};
+use crate::sync::lock;
+use crate::topic_text::show;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use strandline::audit::AuditRecord;
+use strandline::pending::block_on;
+use strandline::{Audited, Inventory, Log, LogError, LogId, LogInfo, Offset, RangeNumber, Topic, VerbError};
+
+/// Limits on new topics, besides the store's `logs_max`.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct TopicLimits {
+    /// The most topics, without internal ones.
+    pub topics: Option<usize>,
+    /// The most partitions of a topic.
+    pub partitions: Option<u32>,
+    /// The most partitions of all topics.
+    pub logs: Option<usize>,
+    /// The most groups with committed offsets, if not 10,000.
+    pub groups: Option<usize>,
+    /// Allows only the names that Kafka does, and reserves those of internal topics.
+    pub kafka_names: bool,
+}
+
+/// What a deleted topic held.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Deleted {
+    /// Its partition count.
+    pub partitions: u64,
+    /// Its logical bytes.
+    pub bytes: u64,
+}
+
+impl Node {
+    /// Sets the limits for every front end of this store.
+    pub fn set_limits(&self, limits: TopicLimits) {
+        *lock(&self.common.limits) = limits;
+    }
+
+    /// Rises whenever a topic or a policy changes. Cheap, and does not block.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.controller.version().iter().sum()
+    }
+
+    /// The catalog, with every change that was complete before this call.
+    pub fn catalog(&self) -> Result<Arc<Catalog>> {
+        self.controller.catalog()
+    }
+
+    /// The topics whose entries differ between a catalog and a later one. Does not block.
+    #[doc(hidden)]
+    pub fn changed_between(&self, old: &Catalog, new: &Catalog) -> BTreeSet<Topic> {
+        old.changes_to(new, self.controller.changed_since(old))
+    }
+
+    /// The catalog's entry for one topic, at a cost that does not grow with the others.
+    pub fn topic(&self, topic: &Topic) -> Result<Option<Arc<TopicEntry>>> {
+        self.controller.topic(topic)
+    }
+
+    /// The topics, each with its partitions.
+    pub async fn topics(&self) -> Result<BTreeMap<Topic, Vec<RangeNumber>>> {
+        self.controller.topics().await
+    }
+
+    /// The segments of the partitions that [`Node::topics`] lists.
+    #[doc(hidden)]
+    pub fn inventory(&self) -> std::result::Result<Inventory, VerbError> {
+        self.controller.inventory()
+    }
+
+    /// Like [`Node::inventory`], for one topic.
+    #[doc(hidden)]
+    pub fn inventory_of(&self, topic: &Topic) -> Result<Inventory> {
+        self.controller.inventory_of(topic)
+    }
+
+    /// Opens a partition if it exists. While its topic is being changed, this waits for the outcome.
+    pub async fn find(&self, topic: &Topic, partition: RangeNumber) -> Result<Option<Log>> {
+        self.controller.find(LogId { topic: topic.clone(), range: partition }).await
+    }
+
+    /// Like [`Node::find`], but creates a missing partition.
+    pub async fn log(&self, topic: &Topic, partition: RangeNumber) -> Result<Log> {
+        self.controller.log(LogId { topic: topic.clone(), range: partition }).await
+    }
+
+    /// Opens those partitions from [`Node::topics`] that still exist.
+    pub fn find_all(&self, topic: &Topic, partitions: impl IntoIterator<Item = RangeNumber>) -> Result<Vec<Log>> {
+        self.controller.find_all(partitions.into_iter().map(|range| LogId { topic: topic.clone(), range }))
+    }
+
+    /// Makes the checks of [`Node::create_topic`], and changes nothing.
+    pub fn check_new_topic(&self, topic: &Topic, partitions: u32, policy: &NewPolicy) -> Result<()> {
+        let limits = *lock(&self.common.limits);
+        let name = show(topic);
+        if topic.as_bytes().is_empty() {
+            return Err(Reason::BadTopic.because("the topic name is empty"));
+        }
+        if limits.kafka_names && topic.as_readable().is_none() {
+            return Err(Reason::BadTopic.because(format!(
+                "invalid topic name \"{name}\": use letters, digits, '.', '_' and '-', but not '.' or '..'"
+            )));
+        }
+        if limits.kafka_names && has_internal_name(topic) {
+            return Err(Reason::BadTopic.because(format!("topic {name} is internal and read-only")));
+        }
+        if !self.controller.partitions(topic)?.is_empty() {
+            return Err(Reason::TopicExists.because(format!("topic {name} already exists")));
+        }
+        self.check_partitions(0, partitions)?;
+        // There are at least as many logs as topics.
+        if let Some(limit) = limits.topics.filter(|limit| self.controller.log_count() >= *limit)
+            && block_on(self.topics())?.keys().filter(|topic| !has_internal_name(topic)).count() >= limit
+        {
+            return Err(Reason::Limit.because(format!("the limit of {limit} topics is reached: delete one")));
+        }
+        self.check_policy(topic, policy)
+    }
+
+    /// Makes the checks of [`Node::add_partitions`], and returns the partitions so far.
+    pub fn check_growth(&self, topic: &Topic, partitions: u32) -> Result<Vec<RangeNumber>> {
+        let existing = Some(self.controller.partitions(topic)?).filter(|existing| !existing.is_empty());
+        let existing = existing.ok_or_else(|| no_such_topic(topic))?;
+        self.check_partitions(existing.len(), partitions).map(|()| existing)
+    }
+
+    fn check_partitions(&self, existing: usize, wanted: u32) -> Result<()> {
+        let limits = *lock(&self.common.limits);
+        // A broker creates these with its first group.
+        let is_missing =
+            |name: &&'static str| limits.kafka_names && !self.stored_policies().is_internal(&internal::topic(name));
+        let taken = self.controller.log_count() + [OFFSETS_TOPIC, STATE_TOPIC].into_iter().filter(is_missing).count();
+        let left = limits.logs.unwrap_or(self.store().config().logs_max).saturating_sub(taken);
+        let advice = match limits.partitions {
+            _ if wanted as usize <= existing => format!("use at least {}", existing + 1),
+            Some(most) if wanted > most => format!("use at most {most}"),
+            _ if wanted as usize - existing > left => {
+                format!("use at most the {} that logs_max leaves", existing + left)
+            }
+            _ => return Ok(()),
+        };
+        Err(Reason::BadPartitions.because(format!("cannot create {wanted} partitions: {advice}")))
+    }
+
+    /// Creates a topic with partitions `0..partitions`. After an error or a crash it is whole or absent.
+    pub fn create_topic(&self, topic: &Topic, partitions: u32, policy: &NewPolicy, actor: &str) -> Result<Audited<()>> {
+        audit_creation(&self.lead().store, true, topic, partitions, actor, || {
+            let mut session = self.controller.change(topic)?;
+            self.check_new_topic(topic, partitions, policy)?;
+            session.create(topic, partitions, &[], policy, actor)
+        })
+    }
+
+    /// Raises a topic's partition count to `partitions`.
+    pub fn add_partitions(&self, topic: &Topic, partitions: u32, actor: &str) -> Result<Audited<()>> {
+        audit_creation(&self.lead().store, false, topic, partitions, actor, || {
+            let mut session = self.controller.change(topic)?;
+            session.create(topic, partitions, &self.check_growth(topic, partitions)?, &NewPolicy::Inherited, actor)
+        })
+    }
+
+    /// Opens partitions `0..partitions`, and creates what is missing. A topic that has a policy keeps it.
+    pub fn ensure_topic(&self, topic: &Topic, partitions: u32, policy: &NewPolicy, actor: &str) -> Result<Vec<Log>> {
+        let limit = self.store().config().logs_max;
+        if partitions == 0 {
+            return Err(
+                Reason::BadPartitions.because(format!("topic \"{}\" needs at least one partition", show(topic)))
+            );
+        }
+        if partitions as usize > limit {
+            return Err(LogError::TooManyLogs { limit }.into());
+        }
+        self.ensure(&mut self.controller.change(topic)?, topic, partitions, policy, actor)
+    }
+
+    pub(super) fn ensure(
+        &self,
+        session: &mut Session<'_>,
+        topic: &Topic,
+        partitions: u32,
+        mut policy: &NewPolicy,
+        actor: &str,
+    ) -> Result<Vec<Log>> {
+        if let NewPolicy::Own(fields) = policy {
+            self.store().policies().check(fields)?;
+        }
+        if self.stored_policies().bindings.contains_key(topic) {
+            policy = &NewPolicy::Inherited;
+        }
+        let wanted = || (0..partitions).filter_map(RangeNumber::new);
+        let found = self.find_all(topic, wanted())?;
+        if found.len() == partitions as usize && matches!(policy, NewPolicy::Inherited) {
+            return Ok(found);
+        }
+        let existing = session.partitions(topic)?;
+        audit_creation(&self.lead().store, existing.is_empty(), topic, partitions, actor, || {
+            if existing.is_empty() && lock(&self.common.limits).topics.is_some() {
+                self.check_new_topic(topic, partitions, policy)?;
+            }
+            self.check_policy(topic, policy)?;
+            session.create(topic, partitions, &existing, policy, actor)
+        })?;
+        self.find_all(topic, wanted())
+    }
+
+    /// Makes the checks of [`Node::delete_topic`], and changes nothing.
+    pub fn check_deletion(&self, topic: &Topic) -> Result<Deleted> {
+        let logs = self.inventory_of(topic)?.remove(topic).ok_or_else(|| no_such_topic(topic))?;
+        // Deleting it is the last resort for an internal topic that cannot be read.
+        if !(has_internal_name(topic) && self.all_drives().iter().any(|drive| drive.is_unreadable(topic))) {
+            self.check_unprotected(topic)?;
+        }
+        Ok(Deleted { partitions: logs.len() as u64, bytes: logs.iter().map(LogInfo::byte_size).sum() })
+    }
+
+    /// Refuses a topic whose records the node or Raft needs. Does not block.
+    #[doc(hidden)]
+    pub fn check_unprotected(&self, topic: &Topic) -> Result<()> {
+        let policies = self.stored_policies();
+        let name = show(topic);
+        if policies.is_internal(topic) || name == BACKUP_TOPIC {
+            return Err(Reason::InternalTopic
+                .because(format!("topic {name} is internal to the broker, which would lose its state")));
+        }
+        if policies.is_raft(topic) {
+            return Err(Reason::RaftTopic.because(format!(
+                "topic {name} holds Raft logs, with votes and entries: purge through openraft, or unbind its policy and delete any policy `openraft:{name}` first to override"
+            )));
+        }
+        Ok(())
+    }
+
+    /// The same for one log. A replica's copy of the offsets has no policy until it is first read. Does not block.
+    #[doc(hidden)]
+    pub fn check_trim(&self, log: &Log) -> Result<()> {
+        if log.is_replica() && log.id().topic.as_bytes() == OFFSETS_TOPIC.as_bytes() {
+            return Err(Reason::InternalTopic.because(format!("{} holds the leader's consumer offsets", log.id())));
+        }
+        self.check_unprotected(&log.id().topic)
+    }
+
+    /// Deletes a topic with its keys, own policy and committed offsets. Once started, that completes after a crash too.
+    pub fn delete_topic(&self, topic: &Topic, actor: &str) -> Result<Audited<Deleted>> {
+        let delete = || {
+            let mut session = self.controller.change(topic)?;
+            let checked = self.check_deletion(topic);
+            match &checked {
+                Ok(_) => session.delete(topic, actor)?,
+                Err(NodeError::Refused(Reason::NoSuchTopic, _)) => session.delete_remains(topic)?,
+                Err(_) => {}
+            }
+            checked
+        };
+        self.lead().store().audited_as(actor, delete, |deleted, base| {
+            let (logs, bytes) = deleted.map(|deleted| (deleted.partitions, deleted.bytes)).unzip();
+            AuditRecord { logs, bytes, ..audit_event("topic_deleted", topic, base) }
+        })
+    }
+
+    /// Deletes the records before an offset, and returns the log's start. Routine trims have an audit log of their own.
+    pub fn trim(&self, log: &Log, before: Offset, is_routine: bool, actor: &str) -> Result<Audited<Offset>> {
+        let topic = &log.id().topic;
+        let trim = || {
+            self.check_trim(log)?;
+            Ok(block_on(log.unless_offline(log.trim(before))).unwrap_or(Err(VerbError::ShardGone))?)
+        };
+        self.lead().store().audited_as(actor, trim, |_, base| AuditRecord {
+            is_routine,
+            range: Some(log.id().range.get()),
+            before: Some(before.0),
+            ..audit_event("log_trimmed", topic, base)
+        })
+    }
+}
+
+impl Catalog {
+    /// Whether no log or policy has changed since. Cheap, and does not block.
+    #[must_use]
+    pub fn is_current(&self, node: &Node) -> bool {
+        self.version == Some(node.controller.version())
+    }
+}

@@ -1,0 +1,132 @@
+//! The node's bucket: a prefix for each drive, so that it restores alone, and a copy of the layout.
+
+use super::{Controller, SavedLayout, files};
+use crate::node::drive::Drive;
+use crate::sync::lock;
+use crate::tiering::{erase_prefix, owns_prefix};
+use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use strandline::pending::block_until;
+use strandline::remote::{Bucket, Bytes, Condition, Object, ObjectInfo, RemoteError, Request};
+
+/// How long one attempt may take. Closing waits for it.
+const WAIT: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Default)]
+pub(super) struct Uploads {
+    /// Counts the commits that a restore has to know.
+    pub revision: AtomicU64,
+    uploaded: AtomicU64,
+    /// The retired drives whose objects are gone.
+    erased: Mutex<BTreeSet<usize>>,
+}
+
+impl Controller {
+    /// `None` while another node may be the bucket's owner.
+    async fn own_bucket(&self) -> Option<Arc<dyn Bucket>> {
+        let bucket = lock(&self.options).clone()?.check().ok()?.bucket().cloned()?;
+        for drive in self.online().iter().filter(|_| self.is_confirmed()) {
+            if owns_prefix(&drive.store).await.ok()? {
+                return Some(bucket);
+            }
+        }
+        None
+    }
+
+    /// Uploads the layout if it has changed. The next call retries a failure.
+    pub fn upload_layout(&self) {
+        let revision = self.uploads.revision.load(SeqCst);
+        let upload = async {
+            let bucket = self.own_bucket().await?;
+            let text = files::encode(&self.layout()).ok()?.text;
+            let put = bucket.put(SavedLayout::FILE, text.into_bytes().into(), Condition::Always).await;
+            put.inspect_err(|error| tracing::debug!(%error, "cannot upload the layout; retrying")).ok()
+        };
+        if self.uploads.uploaded.load(SeqCst) != revision
+            && block_until(upload, Some(Instant::now() + WAIT)).flatten().is_some()
+        {
+            self.uploads.uploaded.store(revision, SeqCst);
+        }
+    }
+
+    /// Deletes the objects of retired drives, once the others have published the partitions that they took over.
+    pub fn erase_retired(&self) {
+        let has_published = |drive: &Drive| {
+            let report = drive.sweeper().and_then(|sweeper| sweeper.tiering()?.health().last_report);
+            report.is_some_and(|report| report.error.is_none())
+        };
+        let drives = self.layout().drives.clone();
+        let is_due = |number: &usize| drives[*number].is_retired && !lock(&self.uploads.erased).contains(number);
+        let erase = async {
+            let number = (0..drives.len()).find(is_due).filter(|_| self.drives().iter().all(has_published))?;
+            let prefix = below(self.own_bucket().await?, &drives[number].prefix);
+            let erased = erase_prefix(&*prefix, drives[number].store, drives[number].bucket_term).await;
+            erased
+                .inspect_err(|error| tracing::warn!(%error, "cannot delete a retired drive's objects; retrying"))
+                .ok()?;
+            Some(lock(&self.uploads.erased).insert(number))
+        };
+        block_until(erase, Some(Instant::now() + WAIT));
+    }
+}
+
+#[derive(Debug)]
+struct Prefixed {
+    inner: Arc<dyn Bucket>,
+    /// With its slash.
+    prefix: String,
+    url: String,
+}
+
+pub fn below(bucket: Arc<dyn Bucket>, prefix: &str) -> Arc<dyn Bucket> {
+    if prefix.is_empty() {
+        return bucket;
+    }
+    let url = format!("{}/{prefix}", bucket.url().trim_end_matches('/'));
+    Arc::new(Prefixed { inner: bucket, prefix: format!("{prefix}/"), url })
+}
+
+impl Prefixed {
+    fn key(&self, key: &str) -> String {
+        self.prefix.clone() + key
+    }
+}
+
+impl Bucket for Prefixed {
+    fn url(&self) -> &str {
+        &self.url
+    }
+
+    fn get(&self, key: &str, range: Option<Range<u64>>) -> Request<Object> {
+        self.inner.get(&self.key(key), range)
+    }
+
+    fn get_into(&self, key: &str, range: Range<u64>, buffer: Vec<u8>) -> Request<Object> {
+        self.inner.get_into(&self.key(key), range, buffer)
+    }
+
+    fn put(&self, key: &str, bytes: Bytes, condition: Condition) -> Request<()> {
+        self.inner.put(&self.key(key), bytes, condition)
+    }
+
+    fn delete(&self, keys: Vec<String>) -> Request<()> {
+        self.inner.delete(keys.iter().map(|key| self.key(key)).collect())
+    }
+
+    fn reload(&self) -> Result<(), RemoteError> {
+        self.inner.reload()
+    }
+
+    fn list(&self, directory: &str) -> BoxStream<'static, Result<ObjectInfo, RemoteError>> {
+        let prefix = self.prefix.clone();
+        let own = move |mut object: ObjectInfo| {
+            object.key = object.key.strip_prefix(&prefix).unwrap_or(&object.key).to_owned();
+            object
+        };
+        self.inner.list(&self.key(directory)).map_ok(own).boxed()
+    }
+}

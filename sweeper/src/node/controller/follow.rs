@@ -1,0 +1,170 @@
+//! Brings one drive's store in line with the layout, on that drive's thread. Every step can be repeated.
+
+use super::Sweeping;
+use crate::layout::policies::{self, Key};
+use crate::layout::{Layout, Name, Partition, Role};
+use crate::node::catalog::Catalog;
+use crate::node::drive::{Drive, Exclusive, is_unused};
+use crate::node::error::Result;
+use crate::node::topic::ACTOR;
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+use strandline::format::manifest::PolicyEdit;
+use strandline::pending::block_on;
+use strandline::{Log, LogId, LogOptions, Offset, Policies, Topic};
+
+const EDITS_PER_COMMIT: usize = 16;
+
+pub(super) struct Task {
+    pub layout: Arc<Layout>,
+    /// If not, the drive is only listed.
+    pub is_confirmed: bool,
+    pub is_reopened: bool,
+    pub workers: Option<Sweeping>,
+    /// The policies in which it may be behind. `None` stands for all.
+    pub behind: Option<BTreeSet<Key>>,
+    /// Its logs when they were last listed.
+    pub logs: Arc<Catalog>,
+    /// Logs to create, which the layout then adopts.
+    pub wanted: Vec<(LogId, LogOptions)>,
+}
+
+/// A store just after a task.
+#[derive(Debug)]
+pub(super) struct Followed {
+    pub opens: u64,
+    pub log_changes: u64,
+    pub policies: Arc<Policies>,
+}
+
+pub(super) struct Outcome {
+    pub logs: Arc<Catalog>,
+    pub changed: BTreeSet<Topic>,
+    pub followed: Followed,
+    /// After a reopening: its term in the bucket, and the device of its file system.
+    pub opened: Option<(u16, Option<u64>)>,
+    /// The steps that are complete.
+    pub has_deleted: bool,
+    pub has_created: bool,
+    pub has_policies: bool,
+    pub result: Result<()>,
+}
+
+impl Task {
+    pub fn run(self, drive: &Drive) -> Result<Outcome> {
+        let store = &drive.store;
+        let opens = drive.opens().0;
+        if self.behind.as_ref().is_none_or(|keys| !keys.is_empty()) {
+            store.hold_passes(true);
+        }
+        let mut opened = None;
+        if self.is_reopened {
+            drive.recover();
+            let term = block_on(crate::tiering::claim_of(store))?.map_or(0, |claim| claim.term);
+            opened = Some((term, store.config().root.metadata().ok().map(|root| root.dev())));
+        }
+        let exclusive = drive.exclusive();
+        // Deleting comes first, since it makes space for the rest.
+        let deleted = self.is_confirmed.then(|| self.delete(&exclusive));
+        let created = matches!(deleted, Some(Ok(()))).then(|| self.create(&exclusive));
+        let log_changes = store.log_changes();
+        let logs = drive.catalog()?;
+        let changed = self.logs.changes_to(&logs, drive.changed_since(&self.logs));
+        let stored = self.is_confirmed.then(|| self.store_policies(drive, &logs, &changed));
+        let followed = Followed { opens, log_changes, policies: store.policies().stored() };
+        let tidied = self.is_confirmed.then(|| self.delete_unused_duplicates(drive, &logs, &changed));
+        drop(exclusive);
+        // Even after an error, since a step may be waiting for the space that passes free.
+        store.hold_passes(!self.is_confirmed);
+        let started = self.workers.map(|sweeping| drive.start(sweeping));
+        let [has_deleted, has_created, has_policies] =
+            [&deleted, &created, &stored].map(|step| matches!(step, Some(Ok(()))));
+        let result = [deleted, created, stored, tidied, started].into_iter().flatten().collect();
+        Ok(Outcome { logs, changed, followed, opened, has_deleted, has_created, has_policies, result })
+    }
+
+    fn role(&self, drive: &Drive, log: &Log) -> Role {
+        self.layout.role(drive.number, log.id(), log.identity().1)
+    }
+
+    fn delete(&self, drive: &Exclusive<'_>) -> Result<()> {
+        let pending = &self.layout.drives[drive.number].pending;
+        pending.deleted_topics.iter().try_for_each(|Name(topic)| drive.delete(topic, ACTOR))?;
+        if !pending.stale.is_empty() {
+            let stale = drive.find_all(pending.stale.iter().map(|Partition(id)| id.clone()))?;
+            stale.iter().try_for_each(Log::delete_copy)?;
+            drive.store.discard_import()?;
+            drive.load_offsets()?;
+            drive.purge_offsets()?;
+        }
+        Ok(())
+    }
+
+    fn create(&self, drive: &Exclusive<'_>) -> Result<()> {
+        let pending = self.layout.drives[drive.number].pending.new.iter();
+        let mut new =
+            Vec::from_iter(pending.map(|Partition(id)| (id.clone(), LogOptions::default())).chain(self.wanted.clone()));
+        for (id, options) in &mut new {
+            self.delete_predecessor(drive, id)?;
+            options.segment_bytes =
+                options.segment_bytes.or(drive.segment_bytes(&self.layout.policies.get(&id.topic).fields));
+        }
+        let mut replacements = drive.open_all(new)?;
+        replacements.retain(|log| self.layout.incarnation_of(log.id()).is_some() && log.latest() == Offset(0));
+        // This marks them as rewound, for a broker that starts later.
+        replacements.iter().try_for_each(|log| log.reset(Offset(0)).wait().map(drop))?;
+        drive.begin_epochs_in(&replacements)
+    }
+
+    /// Deletes what a restore has brought back under the name of a new partition.
+    fn delete_predecessor(&self, drive: &Exclusive<'_>, id: &LogId) -> Result<()> {
+        let logs = if self.is_reopened { drive.catalog()? } else { self.logs.clone() };
+        let Some(entry) = logs.get(&id.topic) else { return Ok(()) };
+        let is_deleted = |log: &Log| log.is_open() && self.role(drive, log) == Role::Deleted;
+        if self.layout.incarnation_of(id).is_none() && entry.partitions.values().all(is_deleted) {
+            return drive.delete(&id.topic, ACTOR);
+        }
+        Ok(logs.log(id).filter(|log| is_deleted(log)).map_or(Ok(()), Log::delete_copy)?)
+    }
+
+    /// A drive that fails while it creates a log can return with it after another has created it too.
+    fn delete_unused_duplicates(&self, drive: &Drive, logs: &Catalog, changed: &BTreeSet<Topic>) -> Result<()> {
+        for log in changed.iter().filter_map(|topic| logs.get(topic)).flat_map(|entry| entry.partitions.values()) {
+            if self.layout.drive_of(log.id()).is_some_and(|placed| placed != drive.number) && is_unused(log)? {
+                log.delete_copy()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A topic that the layout does not know keeps its policy. What the manifest cannot take is enforced from memory.
+    fn store_policies(&self, drive: &Drive, logs: &Catalog, changed: &BTreeSet<Topic>) -> Result<()> {
+        let wanted = &self.layout.policies;
+        let stored = drive.store.policies().stored();
+        let mut edits = match self.behind.clone() {
+            None => policies::difference(&stored, wanted),
+            Some(mut keys) => {
+                keys.extend(
+                    changed.iter().flat_map(|topic| policies::of_topic(wanted, topic)).map(|edit| Key::of(&edit)),
+                );
+                policies::difference_in(keys, &stored, wanted)
+            }
+        };
+        let is_known = |topic: &Topic| self.layout.topics.contains_key(topic);
+        edits.retain(|edit| match edit {
+            PolicyEdit::Bound { topic, .. } => logs.get(topic).is_some(),
+            PolicyEdit::Unbound { topic } => is_known(topic),
+            PolicyEdit::Deleted { name } => drive.store.bound_to(name).iter().all(is_known),
+            _ => true,
+        });
+        drop(stored);
+        let result = edits.chunks(EDITS_PER_COMMIT).try_for_each(|some| drive.store.edit_policies(some.to_vec()));
+        drive.store.override_policies(result.is_err().then(|| {
+            let mut unstored = drive.store.policies().stored();
+            policies::apply(&mut unstored, edits);
+            unstored
+        }));
+        Ok(result?)
+    }
+}

@@ -1,0 +1,301 @@
+//! Attaches, supervises, starts and closes the drives.
+
+use super::sync::Progress;
+use super::topics::Wanted;
+use super::{Controller, Session, Sweeping, bucket, files};
+use crate::internal::has_internal_name;
+use crate::layout::{DriveRecord, Layout, Name};
+use crate::node::catalog::{Catalog, TopicEntry, TopicId, TopicSettings, TopicState};
+use crate::node::drive::{Drive, DriveState, Supervisor};
+use crate::node::error::{NodeError, Result};
+use crate::node::ticker::Ticker;
+use crate::node::topic::ACTOR;
+use crate::schedule::Schedule;
+use crate::sync::lock;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use std::any::Any;
+use std::io;
+use std::ops::Deref;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::{Duration, Instant};
+use strandline::config::ConfigError;
+use strandline::id::StoreId;
+use strandline::pending::{block_until, unblock};
+use strandline::policy::DefaultRetention;
+use strandline::{LogError, LogId, LogOptions, OpenError, Options, Store};
+
+const SYNC_INTERVAL: Duration = Duration::from_millis(250);
+/// The drives note each other's progress every so many intervals.
+const HEARTBEAT_TICKS: u64 = 4;
+/// How long closing waits for a drive that works, and for one that is offline.
+const CLOSE_WAIT: Duration = Duration::from_secs(60);
+const OFFLINE_CLOSE_WAIT: Duration = Duration::from_secs(2);
+
+/// Keeps a node's drives open.
+#[derive(Debug)]
+pub(in crate::node) struct Owner {
+    thread: Mutex<Option<Ticker>>,
+    controller: Arc<Controller>,
+}
+
+/// What a store holds of its node.
+#[derive(Default)]
+struct Attachment {
+    state: Arc<DriveState>,
+    attached: Arc<OnceLock<Arc<dyn Any + Send + Sync>>>,
+    owner: Mutex<Weak<Owner>>,
+}
+
+/// The node of a store, which is a new one unless it has a handle. Does not block.
+pub(in crate::node) fn attach(store: Arc<Store>) -> (Arc<Owner>, Drive) {
+    let attachment: Arc<Attachment> = store.node_state();
+    let drive = Drive::new(0, store, attachment.state.clone());
+    let mut known = lock(&attachment.owner);
+    let owner = known.upgrade().unwrap_or_else(|| {
+        let drives = Mutex::new([drive.clone()].into());
+        Owner::new(Controller {
+            drives,
+            first: Some(drive.clone()),
+            attached: attachment.attached.clone(),
+            ..Controller::default()
+        })
+    });
+    *known = Arc::downgrade(&owner);
+    let listed = owner.drives().iter().find(|listed| Arc::ptr_eq(&listed.store, &drive.store)).cloned();
+    (owner, listed.unwrap_or(drive))
+}
+
+impl Owner {
+    pub(super) fn new(mut controller: Controller) -> Arc<Owner> {
+        Arc::new_cyclic(|owner| {
+            controller.owner = owner.clone();
+            let controller = Arc::new_cyclic(move |own| {
+                controller.own = own.clone();
+                controller
+            });
+            Owner { thread: Mutex::default(), controller }
+        })
+    }
+}
+
+impl Deref for Owner {
+    type Target = Controller;
+
+    fn deref(&self) -> &Controller {
+        &self.controller
+    }
+}
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        let thread = lock(&self.thread).take();
+        if thread.map(drop).is_some() && !self.drives().iter().any(|drive| drive.store.is_forked()) {
+            // The second records that the drives have stored the first.
+            (0..2).for_each(|_| self.session().heartbeat());
+        }
+        let drives = std::mem::take(&mut *lock(&self.drives)).to_vec();
+        close_each(drives, |drive| {
+            drop(drive.take_workers());
+            drive.stop_watching();
+        });
+    }
+}
+
+/// Works on the drives side by side, and leaves a hung one behind.
+fn close_each(drives: Vec<Drive>, close: fn(Drive)) {
+    let started = Instant::now();
+    let mut closing = Vec::new();
+    for drive in drives {
+        let wait = if drive.store.is_available() { CLOSE_WAIT } else { OFFLINE_CLOSE_WAIT };
+        let sweeper = drive.sweeper().as_ref().map(Arc::downgrade);
+        match drive.goes_offline() {
+            true => closing.push((started + wait, sweeper, unblock(move || close(drive)))),
+            false => close(drive),
+        }
+    }
+    for (deadline, sweeper, closed) in closing {
+        if block_until(closed, Some(deadline)).is_none() {
+            tracing::warn!("a drive does not respond, and was not closed");
+            // Or its last handle would wait for it.
+            std::mem::forget(sweeper.and_then(|sweeper| sweeper.upgrade()));
+        }
+    }
+}
+
+impl Supervisor for Weak<Controller> {
+    fn check(&self, drive: &Drive, is_opening: bool) -> io::Result<()> {
+        let root = &drive.store.config().root;
+        if !files::exists(root)? {
+            return Err(io::Error::other("it was restored, and waits for `strandline drive add`"));
+        }
+        let Some(controller) = self.upgrade().filter(|_| is_opening) else { return Ok(()) };
+        // If both files are corrupt, the next commit replaces them.
+        match files::read(root) {
+            Ok(copy)
+                if controller
+                    .layout()
+                    .is_rolled_back(drive.number, copy.as_ref().map(Layout::number).unwrap_or_default()) =>
+            {
+                Err(io::Error::other(
+                    "it is an older copy, which lacks later records: mount the drive itself, or accept the loss with `strandline drive add`",
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The handles of a deleted topic must take no append.
+    fn resume(&self, drive: &Drive) -> io::Result<()> {
+        let Some(controller) = self.upgrade() else { return Ok(()) };
+        if let Err(error) = drive.begin_epochs() {
+            tracing::warn!(%error, "cannot begin leader epochs, so consumers may not notice lost records");
+        }
+        let mut deleted = std::collections::BTreeSet::<Name>::new();
+        loop {
+            let layout = lock(&controller.layout);
+            let pending = layout.drives.get(drive.number).filter(|_| controller.is_confirmed());
+            let due = pending.map(|record| &record.pending.deleted_topics - &deleted).unwrap_or_default();
+            if due.is_empty() {
+                // Under the lock, so that a later deletion finds the drive online.
+                drive.store.resume();
+                return Ok(());
+            }
+            drop(layout);
+            due.iter()
+                .try_for_each(|Name(topic)| drive.exclusive().delete_logs(topic, ACTOR))
+                .map_err(io::Error::other)?;
+            deleted.extend(due);
+        }
+    }
+}
+
+impl Controller {
+    /// Starts the workers of each drive, now or when it is first online.
+    pub fn start(&self, sweeping: Sweeping) -> Result<()> {
+        let mut session = self.session();
+        let sweeping = lock(&self.workers).take().flatten().or(sweeping);
+        *lock(&self.workers) = Some(sweeping.clone());
+        session.sync();
+        self.only().map_or(Ok(()), |drive| drive.start(sweeping))
+    }
+
+    pub fn stop(&self) {
+        *lock(&self.workers) = None;
+        close_each(self.drives().to_vec(), |drive| {
+            drop(drive.take_workers());
+            if !drive.goes_offline() {
+                drive.stop_watching();
+            }
+        });
+        self.upload_layout();
+    }
+
+    pub fn reconfigure(&self, retention: DefaultRetention, schedule: Schedule) {
+        lock(&self.options).iter_mut().for_each(|options| *options = options.clone().default_retention(retention));
+        lock(&self.workers).iter_mut().flatten().for_each(|(current, _)| *current = schedule);
+        for drive in self.drives().iter() {
+            drive.store.policies().set_default_retention(retention);
+            drive.sweeper().inspect(|sweeper| sweeper.reschedule(schedule));
+        }
+    }
+
+    pub(super) fn options_for(&self, record: &DriveRecord, drives: usize) -> Result<Options> {
+        let options = lock(&self.options).clone().expect("set before there is a layout");
+        let options = options.one_of(drives).configure(|config| config.root.clone_from(&record.path));
+        let remote = options.clone().check().map_err(OpenError::from)?.bucket().cloned();
+        Ok(remote.into_iter().fold(options, |options, remote| options.remote(bucket::below(remote, &record.prefix))))
+    }
+
+    /// Has the drives follow the layout from now on.
+    pub(super) fn activate(&self) -> Result<()> {
+        self.has_layout.store(true, SeqCst);
+        let controller = self.shared();
+        let thread = Ticker::start("strandline-layout", SYNC_INTERVAL, move |ticks| {
+            for tick in ticks {
+                let mut session = controller.session();
+                session.sync();
+                tick.is_multiple_of(HEARTBEAT_TICKS).then(|| session.heartbeat());
+            }
+        })?;
+        *lock(&self.owner.upgrade().expect("the caller holds it").thread) = Some(thread);
+        Ok(())
+    }
+
+    /// Makes a log that is opened through one drive's store a partition on that drive, unless it is one elsewhere.
+    fn claim(
+        &self,
+        number: usize,
+        id: &LogId,
+        options: LogOptions,
+    ) -> Option<BoxFuture<'static, std::result::Result<(), LogError>>> {
+        let store = self.drive(number).ok()?.store;
+        if has_internal_name(&id.topic) || self.view().catalog.log(id).is_some_and(|log| store.owns(log)) {
+            return None;
+        }
+        let created = self.create_soon(Wanted { id: id.clone(), options, drive: Some(number) });
+        let (controller, id) = (self.own.clone(), id.clone());
+        let verdict = move |result| match (controller.upgrade().and_then(|own| own.layout().drive_of(&id)), result) {
+            (Some(placed), _) if placed != number => {
+                let [value, low, high] = [number, placed, placed].map(|drive| drive as u64);
+                Err(LogError::Options(ConfigError::OutOfRange { field: "drive", value, low, high }))
+            }
+            (_, Ok(log)) if strandline::Log::is_available(&log) => Ok(()),
+            (_, Err(NodeError::Log(error))) => Err(error),
+            _ => Err(LogError::ShardGone),
+        };
+        Some(created.map(verdict).boxed())
+    }
+}
+
+impl Session<'_> {
+    /// Adds a drive of the layout, with handles for the logs that it should have. Its thread opens it.
+    pub(super) fn expect_drive(&mut self, number: usize, record: &DriveRecord) -> Result<Drive> {
+        let layout = self.layout();
+        let options = self.options_for(record, layout.active().count() + usize::from(number >= layout.drives.len()))?;
+        let ids = Vec::from_iter(layout.logs_on(number).filter(|id| !layout.is_pending(id)));
+        let (store, logs) = Store::unopened(options, StoreId(record.store), &ids)?;
+        let attachment: Arc<Attachment> = store.node_state();
+        *lock(&attachment.owner) = self.owner.clone();
+        let drive = Drive::new(number, Arc::new(store), attachment.state.clone());
+        let mut expected = Catalog::default();
+        for logs in logs.chunk_by(|one, other| one.id().topic == other.id().topic) {
+            let topic = &logs[0].id().topic;
+            let partitions = logs.iter().map(|log| (log.id().range, log.clone())).collect();
+            let settings = TopicSettings::resolve(&layout.policies, topic, drive.defaults());
+            let id = TopicId(layout.topics[topic].id);
+            expected.set(topic.clone(), Some(TopicEntry { id, state: TopicState::Ready, partitions, settings }));
+        }
+        self.supervise(&drive, Arc::new(expected)).map(|()| drive)
+    }
+
+    pub(super) fn supervise(&mut self, drive: &Drive, logs: Arc<Catalog>) -> Result<()> {
+        let (controller, number) = (self.own.clone(), drive.number);
+        drive.store.set_claim(Box::new(move |id, options| controller.upgrade()?.claim(number, id, options)));
+        self.replace_drive(number, Some(drive));
+        self.state.drives.insert(number, Progress { logs, ..Progress::default() });
+        Ok(drive.supervise(Arc::new(self.own.clone()))?)
+    }
+
+    /// Closes a drive for good. It may be hung, so this waits only briefly.
+    pub(super) fn remove_drive(&mut self, number: usize) {
+        let Ok(drive) = self.drive(number) else { return };
+        self.replace_drive(number, None);
+        self.state.drives.remove(&number);
+        lock(&self.health).drives.remove(&number);
+        drive.store.suspend();
+        close_each(vec![drive], |drive| {
+            drive.remove();
+            drop(drive.take_workers());
+            drive.stop_watching();
+        });
+    }
+
+    fn replace_drive(&mut self, number: usize, new: Option<&Drive>) {
+        let mut drives = Vec::from_iter(self.drives().iter().filter(|old| old.number != number).chain(new).cloned());
+        drives.sort_by_key(Drive::number);
+        *lock(&self.drives) = drives.into();
+        self.state.dirty = None;
+    }
+}

@@ -1,0 +1,129 @@
+//! Creates, deletes and configures topics, and knows where their partitions are. No other code asks how many drives a
+//! node has.
+//!
+//! One drive records its topics itself, so that a bare `Store` can use it too. With several, a change is committed to
+//! the [layout](crate::layout) on a majority of them, and each [follows](follow) it when it can. Readers then use a
+//! published [view], and so never wait for a drive.
+
+mod admin;
+mod bucket;
+mod discovery;
+mod drain;
+mod files;
+mod follow;
+mod lookup;
+mod members;
+mod open;
+mod problems;
+mod saved;
+mod sync;
+mod topics;
+mod view;
+
+pub use admin::create_empty;
+pub use discovery::Discovery;
+pub(super) use drain::copy_logs;
+pub(super) use members::{Owner, attach};
+pub(super) use open::open;
+pub use saved::SavedLayout;
+pub(super) use sync::Session;
+
+use super::drive::{ChangeThread, Drive};
+use super::error::{NodeError, Reason, Result};
+use super::topic::no_such_topic;
+use crate::inputs::pins::PinBoard;
+use crate::layout::Layout;
+use crate::schedule::Schedule;
+use crate::sync::lock;
+use std::any::Any;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use strandline::manifest::changes::TopicChanges;
+use strandline::{LogId, Options};
+
+/// The sweeper's settings, if the drives get one.
+pub(super) type Sweeping = Option<(Schedule, PinBoard)>;
+
+#[derive(Debug, Default)]
+pub(super) struct Controller {
+    own: Weak<Controller>,
+    owner: Weak<Owner>,
+    /// What the node's handles share.
+    pub attached: Arc<OnceLock<Arc<dyn Any + Send + Sync>>>,
+    /// Those that are not retired, by number.
+    drives: Mutex<Arc<[Drive]>>,
+    /// The drive of a node that was opened without a layout.
+    first: Option<Drive>,
+    has_layout: AtomicBool,
+    /// For every drive, apart from its directory and prefix.
+    options: Mutex<Option<Options>>,
+    /// Set while the node is started.
+    workers: Mutex<Option<Sweeping>>,
+    /// Locked during any change.
+    state: Mutex<sync::State>,
+    layout: Mutex<Arc<Layout>>,
+    /// Whether a majority has agreed that the layout is the latest.
+    is_confirmed: AtomicBool,
+    view: Mutex<Arc<view::View>>,
+    changes: TopicChanges,
+    health: Mutex<problems::Health>,
+    uploads: bucket::Uploads,
+    /// The partitions that callers wait for. They are created together.
+    wanted: Mutex<Vec<topics::Wanted>>,
+    /// For lookups that wait for a change.
+    lookups: ChangeThread,
+}
+
+impl Controller {
+    /// The drive of a node that has no layout.
+    fn only(&self) -> Option<&Drive> {
+        self.first.as_ref().filter(|_| !self.has_layout.load(SeqCst))
+    }
+
+    pub fn drives(&self) -> Arc<[Drive]> {
+        lock(&self.drives).clone()
+    }
+
+    fn online(&self) -> Vec<Drive> {
+        self.drives().iter().filter(|drive| drive.store.is_available()).cloned().collect()
+    }
+
+    pub fn drive(&self, number: usize) -> Result<Drive> {
+        let drive = lock(&self.drives).iter().find(|drive| drive.number == number).cloned();
+        drive.ok_or_else(|| Reason::BadDrive.because(format!("no drive {number}: run `strandline drive list`")))
+    }
+
+    /// The drive of a partition.
+    pub fn drive_of(&self, log: &LogId) -> Result<Drive> {
+        if let Some(drive) = self.only() {
+            return Ok(drive.clone());
+        }
+        let placed = lock(&self.layout).drive_of(log);
+        let number = placed.or_else(|| self.view().internal.get(&log.topic).copied());
+        self.drive(number.ok_or_else(|| no_such_topic(&log.topic))?)
+    }
+
+    /// Do not keep it during a commit, which would then have to copy it.
+    fn layout(&self) -> Arc<Layout> {
+        lock(&self.layout).clone()
+    }
+
+    fn is_confirmed(&self) -> bool {
+        self.is_confirmed.load(SeqCst)
+    }
+
+    fn has_majority(&self) -> bool {
+        let online = Vec::from_iter(self.online().iter().map(Drive::number));
+        self.is_confirmed() && lock(&self.layout).is_majority(&online)
+    }
+
+    fn shared(&self) -> Arc<Controller> {
+        self.own.upgrade().expect("the caller holds it")
+    }
+}
+
+fn no_majority() -> NodeError {
+    Reason::DriveOffline.because(
+        "changes to topics, policies and drives need most drives, or half of them with the first: see `strandline drive list`",
+    )
+}

@@ -1,0 +1,144 @@
+//! The copy of the layout in each snapshot, backup and bucket, by which restored drives become a node again.
+
+use super::discovery::read_all;
+use super::{Session, admin, files};
+use crate::count::count;
+use crate::layout::{Layout, policies};
+use crate::node::drive::Drive;
+use crate::node::error::Result;
+use crate::node::problem::{listed, name};
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use strandline::pending::block_on;
+use strandline::policy::RETENTION_HOLD;
+use strandline::remote::{Bucket, RemoteErrorKind};
+use strandline::{Audited, Snapshot, SnapshotError, VerbError};
+
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct SavedLayout(pub Layout);
+
+#[doc(hidden)]
+impl SavedLayout {
+    /// Its name in a directory, and its key below the node's URL.
+    pub const FILE: &str = "strandline.node";
+
+    pub fn read(directory: &Path) -> io::Result<Option<SavedLayout>> {
+        let path = directory.join(SavedLayout::FILE);
+        match files::read_file(&path)? {
+            None if path.exists() => Err(io::Error::other(format!("{} is corrupt", path.display()))),
+            layout => Ok(layout.map(SavedLayout)),
+        }
+    }
+
+    pub fn download(bucket: &dyn Bucket) -> io::Result<Option<SavedLayout>> {
+        match block_on(bucket.get(SavedLayout::FILE, None)) {
+            Err(error) if error.kind == RemoteErrorKind::NotFound => Ok(None),
+            object => Ok(files::decode(&object.map_err(io::Error::other)?.bytes)?.map(SavedLayout)),
+        }
+    }
+
+    /// Whether a bucket holds further drives below this URL. Releases up to 0.1.3 uploaded no layout.
+    pub fn has_drives_below(bucket: &dyn Bucket) -> bool {
+        block_on(bucket.list("drives").next()).is_some_and(|object| object.is_ok())
+    }
+
+    /// Durably.
+    pub fn write(&self, directory: &Path) -> io::Result<()> {
+        write_text(directory, &files::encode(&self.0)?.text)
+    }
+
+    /// Describes what a node with only this store lacks, if anything.
+    #[must_use]
+    pub fn lacking(&self, store: u128) -> Option<String> {
+        let own = self.0.find(store)?;
+        let others = Vec::from_iter(self.0.active().map(|(number, _)| number).filter(|number| *number != own));
+        let logs = listed(others.iter().flat_map(|number| self.0.logs_on(*number)).map(|log| name(&log)))?;
+        Some(format!(
+            "only drive {own} of {}, and lacks these partitions: {logs}",
+            count(others.len() as u64 + 1, "drive")
+        ))
+    }
+
+    /// Makes restored directories the drives of this node. A drive that is not among them is offline.
+    pub fn assemble(self, directories: &[PathBuf]) -> Result<()> {
+        let SavedLayout(mut layout) = self;
+        let found = read_all(directories);
+        let mut change = layout.propose();
+        let mut present = Vec::new();
+        for drive in change.drives.iter_mut().filter(|drive| !drive.is_retired) {
+            // A drive may have been copied after it had done them, and may have new logs of those names.
+            drive.pending.clear_deletions();
+            match found.iter().find(|found| found.store == Some(drive.store)) {
+                Some(found) => {
+                    drive.path.clone_from(&found.path);
+                    present.push(&found.path);
+                    change
+                        .policies
+                        .extend(policies::definition(&admin::read_state(&found.path)?.policies, RETENTION_HOLD));
+                }
+                // The original must not be opened in its place.
+                None => drive.path.as_mut_os_string().push(".not-restored"),
+            }
+        }
+        if present.len() < layout.active().count() {
+            change = layout.force(change, false);
+        }
+        layout.apply(&change);
+        present.into_iter().try_for_each(|path| enrol(&layout, path))
+    }
+}
+
+/// Gives a restored directory its copy of the layout.
+pub(super) fn enrol(layout: &Layout, root: &Path) -> Result<()> {
+    files::encode(layout)?.write(root, None, Default::default())?;
+    match std::fs::remove_file(root.join(SavedLayout::FILE)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+fn write_text(directory: &Path, text: &str) -> io::Result<()> {
+    let mut file =
+        File::options().write(true).create(true).truncate(true).mode(0o600).open(directory.join(SavedLayout::FILE))?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    File::open(directory)?.sync_all()
+}
+
+impl Session<'_> {
+    /// Takes a snapshot of each of `drives` side by side, while no topic changes.
+    pub fn snapshot(
+        &mut self,
+        drives: &[Drive],
+        name: &str,
+        actor: &str,
+    ) -> Vec<std::result::Result<Audited<Snapshot>, SnapshotError>> {
+        self.sync();
+        let layout = self.only().is_none().then(|| files::encode(&self.layout()).map(|all| Arc::<str>::from(all.text)));
+        let Ok(layout) = layout.transpose() else { return vec![Err(VerbError::ShardGone.into())] };
+        let (name, actor) = (name.to_owned(), actor.to_owned());
+        let take = move |drive: &Drive| {
+            let _exclusive = drive.exclusive();
+            let taken = drive.store.snapshot(&name, &actor);
+            if let Some((taken, text)) = taken.as_ref().ok().zip(layout) {
+                write_text(&drive.store.config().root.join(&taken.done.path), &text)?;
+            }
+            Ok(taken)
+        };
+        let results = match self.only() {
+            Some(drive) => vec![take(drive)],
+            None => block_on(join_all(drives.iter().map(|drive| drive.change(take.clone())))),
+        };
+        let failed = |error| {
+            tracing::warn!(%error, "cannot take a drive's snapshot");
+            Err(VerbError::ShardGone.into())
+        };
+        results.into_iter().map(|result| result.unwrap_or_else(failed)).collect()
+    }
+}

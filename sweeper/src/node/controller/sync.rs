@@ -1,0 +1,392 @@
+//! Commits the layout, and has the drives follow it.
+
+use super::follow::{Followed, Outcome, Task};
+use super::{Controller, discovery, files, no_majority};
+use crate::layout::policies::{self, Key};
+use crate::layout::{self, Change, Layout, Name};
+use crate::node::catalog::{Catalog, TopicId};
+use crate::node::drive::{Drive, Exclusive};
+use crate::node::error::{Reason, Result};
+use crate::sync::lock;
+use futures_util::future::join_all;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, MutexGuard};
+use strandline::format::manifest::PolicyEdit;
+use strandline::pending::block_on;
+use strandline::policy::{FORMAT_5_LEVEL, RETENTION_HOLD};
+use strandline::{LogId, LogOptions, Store, Topic};
+
+#[derive(Debug, Default)]
+pub(super) struct State {
+    pub drives: BTreeMap<usize, Progress>,
+    /// The topics that have changed since the view was published. `None` stands for all.
+    pub dirty: Option<BTreeSet<Topic>>,
+    /// The records that all drives had appended at the last two heartbeats.
+    records: [u64; 2],
+}
+
+/// How far a drive has followed the layout.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    /// Its logs when they were last listed.
+    pub logs: Arc<Catalog>,
+    pub tail: Option<files::Tail>,
+    /// Whether its copy was compared with the layout. Until then it may be the later one.
+    pub is_read: bool,
+    pub followed: Option<Followed>,
+    /// The policies in which it may be behind. `None` stands for all.
+    pub behind: Option<BTreeSet<Key>>,
+    /// The topics in which it may have logs to adopt.
+    pub unadopted: BTreeSet<Topic>,
+}
+
+/// The logs to create on each drive, before the layout has them.
+pub(super) type Creations = BTreeMap<usize, Vec<(LogId, LogOptions)>>;
+
+/// A node on which no other change runs.
+pub(in crate::node) struct Session<'a> {
+    /// The only drive, during a change to one of its topics.
+    pub(super) local: Option<Exclusive<'a>>,
+    pub(super) state: MutexGuard<'a, State>,
+    controller: &'a Controller,
+}
+
+impl Deref for Session<'_> {
+    type Target = Controller;
+
+    fn deref(&self) -> &Controller {
+        self.controller
+    }
+}
+
+impl Controller {
+    pub fn session(&self) -> Session<'_> {
+        Session { local: None, state: lock(&self.state), controller: self }
+    }
+
+    /// Starts a change to a topic.
+    pub fn change(&self, topic: &Topic) -> Result<Session<'_>> {
+        let session = self.session();
+        Ok(Session { local: self.only().map(|drive| drive.begin_change(topic)).transpose()?, ..session })
+    }
+
+    /// Settles interrupted changes, and loads the consumer offsets.
+    pub fn recover(&self) {
+        self.session().sync();
+        self.only().inspect(|drive| drive.recover());
+        self.check_saved_layout();
+    }
+}
+
+impl Session<'_> {
+    fn progress(&mut self, drive: &Drive) -> &mut Progress {
+        self.state.drives.get_mut(&drive.number).expect("every listed drive has one")
+    }
+
+    /// Readies the layout for a change.
+    pub(super) fn begin(&mut self) -> Result<Change> {
+        self.sync();
+        let change = self.layout().propose();
+        (self.has_majority() && change.transition.is_none()).then_some(change).ok_or_else(no_majority)
+    }
+
+    /// Stores a change on all drives at once, and applies it if enough have it.
+    pub(super) fn commit(&mut self, mut change: Change) -> Result<()> {
+        self.layout().number_next(&mut change);
+        let is_bookkeeping = self.layout().is_same_in_format_4(&change);
+        let mut stored = Vec::new();
+        let mut failure = no_majority();
+        for (drive, result) in self.store(&change, is_bookkeeping)? {
+            match result {
+                Ok(tail) => {
+                    self.progress(&drive).tail = Some(tail);
+                    stored.push(drive.number);
+                }
+                Err(error) => {
+                    failure = Reason::DriveOffline.because(format!("cannot write to {}: {error}", drive.name()))
+                }
+            }
+        }
+        self.note_change(&change);
+        let is_committed = Arc::make_mut(&mut lock(&self.layout)).conclude(&change, &stored);
+        self.uploads.revision.fetch_add(u64::from(!is_bookkeeping), SeqCst);
+        is_committed.then_some(()).ok_or(failure)
+    }
+
+    fn store(&mut self, change: &Change, is_bookkeeping: bool) -> Result<Vec<(Drive, Result<files::Tail>)>> {
+        let layout = self.layout();
+        let json: Arc<str> = serde_json::to_string(change).map_err(std::io::Error::from)?.into();
+        let number = (change.term, change.version);
+        let mut checkpoint = None;
+        let mut writes = Vec::new();
+        for drive in self.online() {
+            if !self.is_confirmed() && !self.progress(&drive).is_read {
+                continue;
+            }
+            let tail = self.progress(&drive).tail.take().filter(|tail| tail.number == layout.number());
+            // A release of format 4 reads only the checkpoint.
+            let may_append = is_bookkeeping || drive.store.policies().stored().levels.fields >= FORMAT_5_LEVEL;
+            let appends = may_append && tail.as_ref().is_some_and(|tail| tail.has_space(&json));
+            if !appends && checkpoint.is_none() {
+                let mut next = Layout::clone(&layout);
+                next.apply(change);
+                checkpoint = Some(Arc::new(files::encode(&next)?));
+            }
+            let (json, checkpoint) = (json.clone(), checkpoint.clone().filter(|_| !appends));
+            let seen = change.drives.get(drive.number).map(|record| record.seen).unwrap_or_default();
+            let write = move |drive: &Drive| {
+                let root = &drive.store.config().root;
+                Ok(match (checkpoint, tail) {
+                    (None, Some(tail)) => tail.append(root, &json, number),
+                    // It may have been unmounted a moment ago.
+                    (Some(all), tail) if Store::id_at(root)? == Some(drive.store.id()) && files::exists(root)? => {
+                        all.write(root, tail, seen)
+                    }
+                    _ => Err(std::io::Error::other("its directory is gone")),
+                }?)
+            };
+            writes.push(async move { (drive.clone(), drive.change(write).await) });
+        }
+        Ok(block_on(join_all(writes)))
+    }
+
+    /// Notes what the drives and the view will have to catch up with.
+    fn note_change(&mut self, change: &Change) {
+        let layout = self.layout();
+        let keys = || change.policies.iter().map(Key::of);
+        self.state.drives.values_mut().flat_map(|drive| &mut drive.behind).for_each(|behind| behind.extend(keys()));
+        let Some(dirty) = &mut self.state.dirty else { return };
+        dirty.extend(change.topics.keys().map(|Name(topic)| topic.clone()));
+        for (old, new) in layout.drives.iter().zip(&change.drives).filter(|(old, new)| old.pending != new.pending) {
+            dirty.extend(old.pending.topics().chain(new.pending.topics()).cloned());
+        }
+        for key in keys() {
+            match key {
+                Key::Binding(topic) => _ = dirty.insert(topic),
+                Key::Definition(name) if name.as_str() != RETENTION_HOLD => {
+                    dirty.extend(layout.policies.bound_to(&name))
+                }
+                _ => return self.state.dirty = None,
+            }
+        }
+    }
+
+    /// Commits a change without content if a drive's copy is behind, or twice after appends. The others then know that
+    /// a copy of a drive from before those is outdated.
+    pub(super) fn heartbeat(&mut self) {
+        let records = self.drives().iter().map(|drive| drive.store.counters().records).sum();
+        let [earlier, last] = self.state.records;
+        self.state.records = [last, records];
+        let change = self.layout().propose();
+        let is_behind = |drive: &Drive| change.drives[drive.number].seen != (change.term, change.version);
+        if self.has_majority() && (earlier != records || self.online().iter().any(is_behind)) {
+            _ = self.commit(change).inspect_err(|error| tracing::debug!(%error, "cannot commit a heartbeat"));
+        }
+    }
+
+    /// Does what is outstanding on every drive that is online. What fails stays a problem of its drive.
+    pub fn sync(&mut self) {
+        _ = self.sync_with(Creations::new());
+    }
+
+    /// Returns the error of a drive that had `creations`.
+    pub(super) fn sync_with(&mut self, mut creations: Creations) -> Result<()> {
+        if self.only().is_some() {
+            return Ok(());
+        }
+        if let Err(error) = self.confirm() {
+            tracing::debug!(%error, "cannot confirm the layout");
+        }
+        if let Err(error) = self.collect_policy_edits() {
+            tracing::warn!(%error, "a change to one drive's policies is taken back");
+        }
+        let result = self.follow(&mut creations);
+        // The other drives follow what these have found.
+        _ = self.follow(&mut creations);
+        self.publish();
+        result
+    }
+
+    /// Takes the latest copy of a majority, and starts a term.
+    fn confirm(&mut self) -> Result<()> {
+        if !self.is_confirmed() {
+            let online = self.online();
+            let read = |drive: &Drive| {
+                Ok((files::read(&drive.store.config().root).ok(), discovery::resolve(&drive.store.config().root)))
+            };
+            let results = block_on(join_all(online.iter().map(|drive| drive.change(read))));
+            let reads =
+                Vec::from_iter(online.iter().zip(results).filter_map(|(drive, read)| Some((drive, read.ok()?))));
+            let copies =
+                reads.iter().filter_map(|(drive, (copy, _))| Some((drive.store.id().0, copy.as_ref()?.as_ref()?)));
+            let copies = Vec::from_iter(copies.filter(|(_, copy)| copy.first_store() == self.layout().first_store()));
+            if let Some(later) = layout::latest(&copies).filter(|copy| copy.number() > self.layout().number()) {
+                self.install(later.clone())?;
+            }
+            let mut votes = Vec::new();
+            let mut paths = Vec::new();
+            for (drive, (copy, path)) in reads.iter().filter(|(drive, _)| drive.store.is_available()) {
+                // A drive whose files are corrupt has no vote.
+                let Some(copy) = copy else { continue };
+                if self.layout().is_rolled_back(drive.number, copy.as_ref().map(Layout::number).unwrap_or_default()) {
+                    drive.store.suspend();
+                    continue;
+                }
+                self.progress(drive).is_read = true;
+                votes.push(drive.number);
+                paths.extend(path.to_str().map(|_| (drive.number, path)));
+            }
+            let changes = self.layout().confirm(&votes, &copies).ok_or_else(no_majority)?;
+            for mut change in changes {
+                paths.iter().for_each(|(number, path)| change.drives[*number].path.clone_from(path));
+                self.commit(change)?;
+            }
+            self.is_confirmed.store(true, SeqCst);
+            self.state.dirty = None;
+        }
+        while let Some(change) = { self.layout().repair().filter(|_| self.has_majority()) } {
+            self.commit(change)?;
+        }
+        Ok(())
+    }
+
+    /// Takes a layout that was read, with each of its drives.
+    pub(super) fn install(&mut self, layout: Layout) -> Result<()> {
+        for drive in self.drives().iter() {
+            if !layout.active().any(|(number, record)| (number, record.store) == (drive.number, drive.store.id().0)) {
+                self.remove_drive(drive.number);
+            }
+        }
+        self.state.drives.values_mut().for_each(|progress| progress.followed = None);
+        self.state.dirty = None;
+        let layout = Arc::new(layout);
+        *lock(&self.layout) = layout.clone();
+        let missing = Vec::from_iter(layout.active().filter(|(number, _)| self.drive(*number).is_err()));
+        missing.into_iter().try_for_each(|(number, record)| self.expect_drive(number, record).map(drop))
+    }
+
+    /// What a drive has followed, unless it was reopened since.
+    pub(super) fn followed(&self, drive: &Drive) -> Option<&Followed> {
+        self.state.drives.get(&drive.number)?.followed.as_ref().filter(|followed| followed.opens == drive.opens().0)
+    }
+
+    /// Commits the edits that were made to one store's policies since it followed the layout.
+    pub(super) fn collect_policy_edits(&mut self) -> Result<()> {
+        let mut edits = Vec::new();
+        for drive in self.online() {
+            let stored = drive.store.policies().stored();
+            let Some(old) = self.followed(&drive).filter(|old| !Arc::ptr_eq(&old.policies, &stored)) else { continue };
+            let mut own = policies::difference(&old.policies, &stored);
+            let progress = self.progress(&drive);
+            // A binding also ends with the drive's last log of its topic.
+            let is_open = |topic: &Topic| {
+                progress.logs.get(topic).is_some_and(|entry| entry.partitions.values().any(|log| log.is_open()))
+            };
+            own.retain(|edit| !matches!(edit, PolicyEdit::Unbound { topic } if !is_open(topic)));
+            progress.behind.iter_mut().for_each(|behind| behind.extend(own.iter().map(Key::of)));
+            progress.followed.iter_mut().for_each(|followed| followed.policies = stored.clone());
+            edits.extend(own);
+        }
+        if edits.is_empty() {
+            return Ok(());
+        }
+        let change = Change { policies: edits, ..self.layout().propose() };
+        if self.has_majority() { self.commit(change) } else { Err(no_majority()) }
+    }
+
+    fn is_due(&self, drive: &Drive) -> bool {
+        let has_work = || {
+            self.state.drives[&drive.number].behind.as_ref().is_none_or(|keys| !keys.is_empty())
+                || drive.store.holds_passes()
+                || (self.layout().drives[drive.number].pending != Default::default() && self.has_majority())
+        };
+        self.followed(drive).is_none_or(|old| old.log_changes != drive.store.log_changes())
+            || lock(&self.workers)
+                .as_ref()
+                .is_some_and(|sweeping| !drive.is_started() || (sweeping.is_some() && drive.sweeper().is_none()))
+            || (self.is_confirmed() && has_work())
+    }
+
+    /// Has the drives that are due apply the layout side by side, and commits what they have done and found.
+    fn follow(&mut self, creations: &mut Creations) -> Result<()> {
+        let mut tasks = Vec::new();
+        for drive in self.online() {
+            let wanted = creations.remove(&drive.number).unwrap_or_default();
+            if wanted.is_empty() && !self.is_due(&drive) {
+                continue;
+            }
+            let is_reopened = self.followed(&drive).is_none();
+            let is_waited_for = !wanted.is_empty();
+            let task = Task {
+                layout: self.layout(),
+                is_confirmed: self.is_confirmed(),
+                is_reopened,
+                workers: lock(&self.controller.workers).clone(),
+                behind: self.progress(&drive).behind.take().filter(|_| !is_reopened),
+                logs: self.progress(&drive).logs.clone(),
+                wanted,
+            };
+            tasks.push(async move { (drive.clone(), is_waited_for, drive.change(|drive| task.run(drive)).await) });
+        }
+        let mut change = self.layout().propose();
+        let mut result = Ok(());
+        for (drive, is_waited_for, outcome) in block_on(join_all(tasks)) {
+            let error = outcome.and_then(|outcome| self.note_outcome(&drive, outcome, &mut change)).err();
+            lock(&self.health).drives.entry(drive.number).or_default().error = error.as_ref().map(ToString::to_string);
+            result = error.filter(|_| is_waited_for).map_or(result, Err);
+        }
+        if self.has_majority() {
+            self.adopt(&mut change);
+            if change != self.layout().propose() {
+                self.commit(change)
+                    .inspect_err(|error| tracing::warn!(%error, "cannot record the drives' progress"))?;
+            }
+            let layout = self.layout();
+            let adopted =
+                self.state.drives.iter_mut().filter(|(number, _)| !layout.drives[**number].pending.has_deletions());
+            adopted.for_each(|(_, progress)| progress.unadopted.clear());
+        }
+        result
+    }
+
+    fn note_outcome(&mut self, drive: &Drive, outcome: Outcome, change: &mut Change) -> Result<()> {
+        let Outcome { logs, changed, followed, opened, has_deleted, has_created, has_policies, result } = outcome;
+        let record = &mut change.drives[drive.number];
+        self.state.dirty.iter_mut().for_each(|dirty| dirty.extend(changed.iter().cloned()));
+        if let Some((bucket_term, device)) = opened {
+            record.bucket_term = bucket_term;
+            lock(&self.health).drives.entry(drive.number).or_default().device = device;
+            self.progress(drive).tail = None;
+        }
+        let progress = self.progress(drive);
+        progress.logs = logs;
+        progress.followed = Some(followed);
+        progress.behind = has_policies.then(BTreeSet::new);
+        progress.unadopted.extend(changed);
+        if has_deleted {
+            progress.unadopted.extend(record.pending.topics().cloned());
+            record.pending.clear_deletions();
+        }
+        if !has_created {
+            record.pending.new.iter().for_each(|layout::Partition(log)| _ = progress.unadopted.remove(&log.topic));
+        }
+        result
+    }
+
+    fn adopt(&self, change: &mut Change) {
+        let layout = self.layout();
+        for (number, progress) in &self.state.drives {
+            let Some(followed) = progress.followed.as_ref() else { continue };
+            if change.drives[*number].pending.has_deletions() {
+                continue;
+            }
+            let entries = progress.unadopted.iter().filter(|topic| !crate::internal::has_internal_name(topic));
+            for log in entries.filter_map(|topic| progress.logs.get(topic)).flat_map(|entry| entry.partitions.values())
+            {
+                layout.adopt(change, *number, log.id(), log.identity().1, TopicId::of(log).0, &followed.policies);
+            }
+        }
+    }
+}

@@ -1,0 +1,265 @@
+//! Changes to topics and policies, on the only drive or through the layout.
+
+use super::sync::Creations;
+use super::{Session, no_majority};
+use crate::internal::has_internal_name;
+use crate::layout::{Candidate, Change, Layout, Placement, policies};
+use crate::node::catalog::TopicId;
+use crate::node::drive::Drive;
+use crate::node::error::{NodeError, Reason, Result};
+use crate::node::topic::{NewPolicy, own_policy};
+use std::collections::BTreeSet;
+use strandline::format::manifest::{Edit, PolicyEdit};
+use strandline::pending::block_on;
+use strandline::policy::{FieldError, Vocabulary};
+use strandline::{
+    Changed, Fields, LogError, LogId, LogOptions, Policy, PolicyChange, PolicyError, PolicyName, RangeNumber, Stage,
+    Topic,
+};
+
+/// A partition that a caller waits for.
+#[derive(Clone, Debug)]
+pub(super) struct Wanted {
+    pub id: LogId,
+    pub options: LogOptions,
+    /// The drive, if the caller has chosen one.
+    pub drive: Option<usize>,
+}
+
+impl Session<'_> {
+    /// Creates those of partitions `0..partitions` that are not `existing`: all or none. A drive that fails meanwhile
+    /// creates its own when it returns.
+    pub fn create(
+        &mut self,
+        topic: &Topic,
+        partitions: u32,
+        existing: &[RangeNumber],
+        policy: &NewPolicy,
+        actor: &str,
+    ) -> Result<()> {
+        if let Some(drive) = &self.local {
+            return drive.create(topic, partitions, existing, policy, actor);
+        }
+        let mut change = self.begin()?;
+        let ids = (0..partitions).filter_map(RangeNumber::new).map(|range| LogId { topic: topic.clone(), range });
+        let new = Vec::from_iter(ids.filter(|id| self.layout().drive_of(id).is_none()));
+        self.check_new(topic, new.len())?;
+        self.place_empty(&mut change, new, TopicId::from_seed(&crate::tiering::random().to_le_bytes()).0)?;
+        if let Some(name) = policy.name(topic).filter(|_| !self.stored_policies().bindings.contains_key(topic)) {
+            let name = PolicyName::new(&name).map_err(PolicyError::from)?;
+            if let NewPolicy::Own(fields) = policy {
+                change.policies.push(PolicyEdit::Defined {
+                    name: name.clone(),
+                    policy: self.parse(fields).map_err(PolicyError::from)?,
+                });
+            }
+            change.policies.push(PolicyEdit::Bound { topic: topic.clone(), name });
+        }
+        if !existing.is_empty()
+            && let Some((_, refusal)) = self.check_evicted(&change.policies)?
+        {
+            return Err(PolicyError::from(refusal).into());
+        }
+        self.commit(change).map(|()| self.sync())
+    }
+
+    /// The limit is that of all drives together, so that any one can take the partitions of the others.
+    fn check_new(&self, topic: &Topic, partitions: usize) -> Result<()> {
+        let limit = self.drives().first().ok_or(LogError::Closed)?.store.config().logs_max;
+        if has_internal_name(topic) {
+            return Err(Reason::InternalTopic.because(format!("topic {topic} is internal to each drive")));
+        }
+        if partitions > 0 && self.log_count() + partitions > limit {
+            Err(LogError::TooManyLogs { limit }.into())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Creates a caller's `own` partition if it is missing, and `all` others with it. Their callers retry what fails.
+    pub(super) fn create_wanted(&mut self, all: Vec<Wanted>, own: Wanted) -> Result<()> {
+        if let Some(drive) = &self.local {
+            return drive.open_all([(own.id, own.options)]).map(drop);
+        }
+        if all.len() > 1 {
+            _ = self.create_logs(all);
+        }
+        self.create_logs(vec![own])
+    }
+
+    /// Each stands alone, so the drives create them first, and one commit adopts them.
+    fn create_logs(&mut self, mut all: Vec<Wanted>) -> Result<()> {
+        let mut ids = BTreeSet::new();
+        all.retain(|wanted| self.layout().drive_of(&wanted.id).is_none() && ids.insert(wanted.id.clone()));
+        if all.is_empty() {
+            return Ok(());
+        }
+        let change = self.begin()?;
+        let layout = self.layout();
+        let mut placement = self.placement(&layout, &change);
+        let mut creations = Creations::new();
+        for (count, Wanted { id, options, drive }) in
+            (1..).zip(all.into_iter().filter(|new| layout.drive_of(&new.id).is_none()))
+        {
+            self.check_new(&id.topic, count)?;
+            let drive = drive.or_else(|| placement.next(&id.topic, 0)).ok_or_else(|| self.no_drive())?;
+            creations.entry(drive).or_default().push((id, options));
+        }
+        drop(layout);
+        self.sync_with(creations)?;
+        ids.iter().all(|id| self.layout().drive_of(id).is_some()).then_some(()).ok_or_else(no_majority)
+    }
+
+    /// A drive that is filling up is used only if all are.
+    pub(super) fn placement<'a>(&self, layout: &'a Layout, change: &Change) -> Placement<'a> {
+        let mut drives = self.online();
+        drives.retain(|drive| {
+            drive.failure().is_none()
+                && !change.drives[drive.number].is_cordoned
+                && !change.drives[drive.number].is_retired
+        });
+        let best = drives.iter().map(|drive| drive.store.pressure().stage).min().unwrap_or(Stage::Calm);
+        let candidates = drives.iter().filter_map(|drive| {
+            let pressure = Some(drive.store.pressure()).filter(|pressure| pressure.stage <= best)?;
+            let free_bytes = if pressure.total > 0 { pressure.free } else { 1 << 56 };
+            Some(Candidate {
+                drive: drive.number,
+                free_bytes,
+                usable_bytes: free_bytes.saturating_sub(pressure.marks.hard),
+            })
+        });
+        Placement::new(layout, change, candidates.collect())
+    }
+
+    pub(super) fn no_drive(&self) -> NodeError {
+        let failed = self.drives().iter().find(|drive| drive.failure().is_some()).map(Drive::offline);
+        failed.unwrap_or(Reason::BadDrive.because("no drive can take the partition: all are cordoned or too full"))
+    }
+
+    /// Places partitions that start empty. `id` is that of their topic, if it is new.
+    pub(super) fn place_empty(&self, change: &mut Change, logs: Vec<LogId>, id: u128) -> Result<()> {
+        let layout = self.layout();
+        let mut placement = self.placement(&layout, change);
+        for log in logs {
+            let drive = placement.next(&log.topic, 0).ok_or_else(|| self.no_drive())?;
+            layout.place_empty(change, log, drive, id);
+        }
+        Ok(())
+    }
+
+    pub fn delete(&mut self, topic: &Topic, actor: &str) -> Result<()> {
+        if let Some(drive) = &self.local {
+            return drive.delete(topic, actor);
+        }
+        self.begin()?;
+        // Any drive may have keys of the topic. An internal one is deleted only where it cannot be read.
+        let drives = self.drives();
+        let drives = drives.iter().filter(|drive| !has_internal_name(topic) || drive.is_unreadable(topic));
+        let change = self.layout().delete_topic(topic, &own_policy(topic), &Vec::from_iter(drives.map(Drive::number)));
+        self.commit(change).map(|()| self.sync())
+    }
+
+    /// Destroys the keys that an earlier attempt to delete a topic may have left. A layout remembers to do that.
+    pub fn delete_remains(&self, topic: &Topic) -> Result<()> {
+        Ok(self.local.as_ref().map_or(Ok(()), |drive| drive.store.delete_topic(topic))?)
+    }
+
+    /// Replaces the own policy of an existing topic, and binds the topic to it.
+    pub fn bind_own(&mut self, topic: &Topic, fields: Fields, actor: &str) -> Result<()> {
+        if let Some(drive) = &self.local {
+            return drive.bind_own(topic, fields, actor);
+        }
+        let name = own_policy(topic);
+        self.change_policy(PolicyChange::Define { name: name.clone(), fields }, actor)?;
+        if self.stored_policies().bindings.get(topic).is_none_or(|bound| bound.as_str() != name) {
+            self.change_policy(PolicyChange::Bind { topic: topic.clone(), name }, actor)?;
+        }
+        // The drives' own threads retry this.
+        self.drives().iter().for_each(|drive| _ = drive.call(|drive| drive.follow_policies(&mut Default::default())));
+        Ok(())
+    }
+
+    /// Has one drive check, audit and make the change, and then commits it for all.
+    pub fn change_policy(&mut self, change: PolicyChange, actor: &str) -> Result<Changed> {
+        let actor = actor.to_owned();
+        let is_local = self.only().is_some() || matches!(change, PolicyChange::Finalize { .. });
+        let drives = if is_local { Vec::new() } else { self.begin().and_then(|_| self.drives_for(&change))? };
+        let make = move |drive: &Drive| Ok(drive.store.policies().change(change, &actor).wait()?);
+        if is_local {
+            let results = Vec::from_iter(self.drives().iter().map(|drive| drive.call(make.clone())));
+            return results.into_iter().reduce(|all, next| all.and(next)).unwrap_or_else(|| Err(no_majority()));
+        }
+        let ready = drives.iter().find(|drive| drive.failure().is_none() && self.followed(drive).is_some());
+        let drive = ready.ok_or_else(|| drives.first().map_or_else(no_majority, Drive::offline))?;
+        // Nothing expires by a change that may yet be taken back.
+        drive.store.hold_passes(true);
+        let result = block_on(drive.change(make)).and_then(|changed| {
+            self.collect_policy_edits()?;
+            (drive.store.is_available() && self.followed(drive).is_some())
+                .then_some(changed)
+                .ok_or_else(|| drive.offline())
+        });
+        self.sync();
+        result
+    }
+
+    /// The drives that can judge a change: those of its topic, or one that has to refuse it.
+    fn drives_for(&self, change: &PolicyChange) -> Result<Vec<Drive>> {
+        let layout = self.layout();
+        let named = |name: &str| PolicyName::new(name).ok();
+        let (topic, edit) = match change {
+            PolicyChange::Bind { topic, name } => {
+                (Some(topic), named(name).map(|name| PolicyEdit::Bound { topic: topic.clone(), name }))
+            }
+            PolicyChange::Unbind { topic } => (Some(topic), Some(PolicyEdit::Unbound { topic: topic.clone() })),
+            PolicyChange::Delete { name, forced: false } => (
+                layout.policies.bindings.iter().find(|(_, bound)| bound.as_str() == name).map(|(topic, _)| topic),
+                None,
+            ),
+            PolicyChange::Define { name, fields } => (
+                None,
+                named(name).zip(self.parse(fields).ok()).map(|(name, policy)| PolicyEdit::Defined { name, policy }),
+            ),
+            PolicyChange::SetGlobal { fields } => {
+                (None, self.parse(fields).ok().map(|policy| PolicyEdit::Global { policy }))
+            }
+            _ => (None, None),
+        };
+        if let Some((refusing, _)) = self.check_evicted(edit.as_slice())? {
+            return Ok(vec![refusing]);
+        }
+        let record = topic.and_then(|topic| layout.topics.get(topic));
+        let holds =
+            |drive: &&Drive| record.is_none_or(|record| record.partitions.values().any(|on| *on == drive.number));
+        Ok(self.drives().iter().filter(holds).cloned().collect())
+    }
+
+    fn parse(&self, fields: &Fields) -> std::result::Result<Policy, FieldError> {
+        let host_fields = &self.drives()[0].store.config().host_fields.clone();
+        fields.policy(Vocabulary { host_fields, level: policies::LEVELS.fields })
+    }
+
+    /// Finds a drive that lacks the space to compact its evicted data after `edits`. All that hold some must be online.
+    fn check_evicted(&self, edits: &[PolicyEdit]) -> Result<Option<(Drive, FieldError)>> {
+        let drives = self.drives();
+        let Some((last, earlier)) = edits.split_last().filter(|_| drives[0].store.config().bucket().is_some()) else {
+            return Ok(None);
+        };
+        let layout = self.layout();
+        let mut after = layout.policies.clone();
+        policies::apply(&mut after, edits.iter().cloned());
+        let starts = |topic: &Topic| after.cleanup(topic).compacts() && !layout.policies.cleanup(topic).compacts();
+        let holders =
+            layout.topics.iter().filter(|(topic, _)| starts(topic)).flat_map(|(_, record)| record.partitions.values());
+        for number in BTreeSet::from_iter(holders) {
+            let drive = self.drive(*number)?;
+            let (_, mut state) = drive.call(|drive| Ok(drive.store.tiers().state().wait()?))?;
+            earlier.iter().for_each(|edit| _ = state.apply(&Edit::Policy(edit.clone())));
+            let pressure = drive.store.pressure();
+            if let Err(refusal) = state.check_evicted(last, pressure.free.saturating_sub(pressure.marks.soft)) {
+                return Ok(Some((drive, refusal)));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,144 @@
+//! Lists a store's topics, without those that are half created or half deleted.
+
+use super::{Drive, intent};
+use crate::node::catalog::{Catalog, Defaults, TopicEntry, TopicId, TopicSettings, TopicState};
+use crate::node::error::Result;
+use crate::sync::lock;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use strandline::pending::block_on;
+use strandline::{Inventory, Log, LogId, Policies, RangeNumber, Topic, VerbError};
+
+pub(in crate::node) type Topics = BTreeMap<Topic, Vec<RangeNumber>>;
+
+impl Drive {
+    /// The segments of its partitions.
+    pub fn inventory(&self) -> std::result::Result<Inventory, VerbError> {
+        let before = self.store.policies().stored();
+        Ok(self.only_whole(&before, self.store.inventory()?, |log| log.id.range))
+    }
+
+    pub(in crate::node) fn inventory_of(&self, topic: &Topic) -> Result<Inventory> {
+        let before = self.store.policies().stored();
+        let ids = block_on(self.store.ranges(topic))?.into_iter().map(|range| LogId { topic: topic.clone(), range });
+        Ok(self.only_whole(&before, self.store.inventory_of(ids.collect())?, |log| log.id.range))
+    }
+
+    pub(in crate::node) async fn topics(&self) -> Result<Topics> {
+        let before = self.store.policies().stored();
+        Ok(self.only_whole(&before, self.store.topics_async().await?, |partition| *partition))
+    }
+
+    pub(in crate::node) async fn partitions(&self, topic: &Topic) -> Result<Vec<RangeNumber>> {
+        let before = self.store.policies().stored();
+        let mut partitions = self.store.ranges(topic).await?;
+        for policies in [before, self.store.policies().stored()] {
+            partitions.retain(intent::is_whole(&policies, topic));
+        }
+        Ok(partitions)
+    }
+
+    /// Filters a listing during which a change may have started or ended.
+    fn only_whole<T>(
+        &self,
+        before: &Policies,
+        mut topics: BTreeMap<Topic, Vec<T>>,
+        number: fn(&T) -> RangeNumber,
+    ) -> BTreeMap<Topic, Vec<T>> {
+        for policies in [before, &self.store.policies().stored()] {
+            for (topic, _) in intent::all(policies) {
+                let is_whole = intent::is_whole(policies, &topic);
+                topics.entry(topic).and_modify(|all| all.retain(|partition| is_whole(&number(partition))));
+            }
+        }
+        topics.retain(|_, partitions| !partitions.is_empty());
+        topics
+    }
+
+    /// Opens those of the logs that exist.
+    pub(in crate::node) fn find_all(&self, ids: impl IntoIterator<Item = LogId>) -> Result<Vec<Log>> {
+        let found = stream::iter(ids).map(async |id| self.store.find_async(&id.topic, id.range).await);
+        Ok(block_on(found.buffered(self.requests_at_once()).try_collect::<Vec<_>>())?.into_iter().flatten().collect())
+    }
+
+    /// Leaves capacity in the store's queues for others.
+    pub(super) fn requests_at_once(&self) -> usize {
+        (self.store.config().outstanding_max / 4).clamp(1, 512)
+    }
+
+    pub(in crate::node) fn defaults(&self) -> Defaults {
+        (self.store.policies().default_retention(), self.store.segment_max_age_ms())
+    }
+
+    /// The counts of changes to logs and to policies.
+    pub(in crate::node) fn version(&self) -> [u64; 2] {
+        self.store.topic_changes().map(|changes| changes.count())
+    }
+
+    /// `None` if any topic may have changed.
+    pub(in crate::node) fn changed_since(&self, catalog: &Catalog) -> Option<BTreeSet<Topic>> {
+        let [logs, policies] = self.store.topic_changes();
+        let [seen_logs, seen_policies] = catalog.version?;
+        Some(&logs.since(seen_logs)? | &policies.since(seen_policies)?)
+    }
+
+    /// The catalog, with every change that was complete before this call.
+    pub(in crate::node) fn catalog(&self) -> Result<Arc<Catalog>> {
+        let mut published = lock(&self.state.catalog);
+        let version = Some(self.version());
+        let defaults = self.defaults();
+        if (published.version, published.defaults) == (version, defaults) {
+            return Ok(published.clone());
+        }
+        let listed: Topics = match self.changed_since(&published).filter(|_| published.defaults == defaults) {
+            Some(changed) => {
+                let list = async |topic| self.partitions(&topic).await.map(|partitions| (topic, partitions));
+                block_on(stream::iter(changed).map(list).buffered(self.requests_at_once()).try_collect())?
+            }
+            None => {
+                published.topics().map(|(old, _)| (old.clone(), Vec::new())).chain(block_on(self.topics())?).collect()
+            }
+        };
+        let mut next = Catalog::clone(&published);
+        next.version = version;
+        next.defaults = defaults;
+        self.entries(listed, &published)?.into_iter().for_each(|(topic, entry)| next.set(topic, entry));
+        *published = Arc::new(next);
+        Ok(published.clone())
+    }
+
+    /// The catalog's entry for one topic, at a cost that does not grow with the others.
+    pub(in crate::node) fn topic(&self, topic: &Topic) -> Result<Option<Arc<TopicEntry>>> {
+        let listed = [(topic.clone(), block_on(self.partitions(topic))?)].into();
+        Ok(self.entries(listed, &Catalog::default())?.pop().and_then(|(_, entry)| entry).map(Arc::new))
+    }
+
+    /// A topic without a partition gets none. The handles of `old` are reused.
+    fn entries(&self, listed: Topics, old: &Catalog) -> Result<Vec<(Topic, Option<TopicEntry>)>> {
+        let ids = listed
+            .iter()
+            .flat_map(|(topic, all)| all.iter().map(|range| LogId { topic: topic.clone(), range: *range }));
+        let known = |id: &LogId| old.log(id).filter(|log| log.is_open()).cloned();
+        let mut logs = BTreeMap::<Topic, BTreeMap<RangeNumber, Log>>::new();
+        for log in self
+            .find_all(ids.clone().filter(|id| known(id).is_none()))?
+            .into_iter()
+            .chain(ids.filter_map(|id| known(&id)))
+        {
+            logs.entry(log.id().topic.clone()).or_default().insert(log.id().range, log);
+        }
+        let policies = self.store.policies().stored();
+        let mut entry = |topic: &Topic| {
+            let partitions = logs.remove(topic)?;
+            let is_growing = intent::creation(&policies, topic).is_some();
+            Some(TopicEntry {
+                id: TopicId::of(partitions.values().next()?),
+                state: if is_growing { TopicState::Growing } else { TopicState::Ready },
+                settings: TopicSettings::resolve(&policies, topic, self.defaults()),
+                partitions,
+            })
+        };
+        Ok(listed.keys().map(|topic| (topic.clone(), entry(topic))).collect())
+    }
+}

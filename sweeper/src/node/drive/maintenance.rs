@@ -1,0 +1,96 @@
+//! A drive's sweeper, and its thread that retries recovery, rolls short-lived segments and backs up offsets.
+
+use super::backup::Backup;
+use super::rolling::Followed;
+use super::{Drive, intent};
+use crate::inputs::pins::PinBoard;
+use crate::node::error::Result;
+use crate::node::ticker::Ticker;
+use crate::schedule::{Schedule, Sweeper};
+use crate::sync::lock;
+use std::sync::Arc;
+use std::time::Duration;
+
+const TICK: Duration = Duration::from_secs(1);
+/// Recovery and failed reads are retried every so many ticks.
+const RETRY_TICKS: u64 = 5;
+
+/// Dropping them stops them, in this order.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Workers {
+    maintenance: Option<Ticker>,
+    sweeper: Option<Arc<Sweeper>>,
+}
+
+impl Drive {
+    /// Notes a sweeper that the caller keeps.
+    pub(in crate::node) fn set_sweeper(&self, sweeper: &Arc<Sweeper>) {
+        *lock(&self.state.sweeper) = Arc::downgrade(sweeper);
+    }
+
+    /// Starts the threads that do not run yet, with a sweeper if it has a `schedule`.
+    pub(in crate::node) fn start(&self, schedule: Option<(Schedule, PinBoard)>) -> Result<()> {
+        let mut sweeper = self.sweeper();
+        if let Some((schedule, pins)) = schedule.filter(|_| sweeper.is_none()) {
+            self.set_sweeper(sweeper.insert(Arc::new(Sweeper::start_with_pins(self.store.clone(), schedule, pins)?)));
+        }
+        lock(&self.state.workers).sweeper = sweeper;
+        if lock(&self.state.workers).maintenance.is_some() {
+            return Ok(());
+        }
+        let drive = self.clone();
+        let mut work = Work::default();
+        drive.follow_policies(&mut work.followed)?;
+        let thread = Ticker::start("strandline-drive", TICK, move |ticks| {
+            ticks.filter(|_| drive.store.is_available()).for_each(|tick| work.tick(&drive, tick));
+            if let Err(error) = work.backup.step(&drive, true) {
+                tracing::warn!(%error, "the bucket may lack the latest consumer offsets");
+            }
+        })?;
+        lock(&self.state.workers).maintenance = Some(thread);
+        Ok(self.watch()?)
+    }
+
+    pub(in crate::node) fn is_started(&self) -> bool {
+        lock(&self.state.workers).maintenance.is_some()
+    }
+
+    pub(in crate::node) fn take_workers(&self) -> Workers {
+        std::mem::take(&mut lock(&self.state.workers))
+    }
+}
+
+#[derive(Default)]
+struct Work {
+    followed: Followed,
+    backup: Backup,
+}
+
+impl Work {
+    fn tick(&mut self, drive: &Drive, tick: u64) {
+        if tick.is_multiple_of(RETRY_TICKS) {
+            drive.probe_reads();
+            drive.forget_cured_damage();
+            drive.check_host();
+            if lock(&drive.state.lifecycle.error).is_some()
+                || drive.has_void_offsets()
+                || intent::all(&drive.store.policies().stored()).next().is_some()
+            {
+                drive.recover();
+            }
+        }
+        if drive.has_offsets()
+            && let Err(error) = drive.follow_offsets().and_then(|()| drive.store_truncations())
+        {
+            tracing::debug!(%error, "cannot read the latest consumer offsets; retrying");
+        }
+        if let Err(error) = drive.follow_policies(&mut self.followed) {
+            tracing::debug!(%error, "cannot apply segment sizes; retrying");
+        }
+        if tick.is_multiple_of(RETRY_TICKS) || lock(&drive.state.backup_error).is_none() {
+            let error = self.backup.step(drive, false).err().filter(|_| drive.store.config().bucket().is_some());
+            *lock(&drive.state.backup_error) = error.map(|error| error.to_string());
+        }
+        drive.roll_early(&Vec::from_iter(self.followed.short.values().flatten().cloned()));
+    }
+}

@@ -1,0 +1,132 @@
+//! One store of a node, with its workers and all state that is derived from it. It knows nothing of other drives.
+
+mod backup;
+mod epochs;
+mod failures;
+mod intent;
+mod lifecycle;
+mod listing;
+mod maintenance;
+mod missing;
+mod offsets;
+mod problems;
+mod rolling;
+mod state;
+mod stuck;
+mod watch;
+
+pub use intent::is_unfinished;
+pub(super) use lifecycle::{Exclusive, is_unused};
+pub(super) use listing::Topics;
+pub use offsets::Committed;
+pub use rolling::Rolling;
+pub(super) use watch::Supervisor;
+
+use super::catalog::Catalog;
+use super::error::{NodeError, Reason, Result};
+use crate::schedule::Sweeper;
+use crate::sync::lock;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Mutex, Weak};
+use strandline::pending::{Pool, block_on};
+use strandline::policy::FORMAT_3_LEVEL;
+use strandline::{Store, Topic};
+
+/// A thread that waits 20 ms for the next change.
+pub(super) type ChangeThread = Pool<1, 20>;
+
+/// Clones share it.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Drive {
+    pub(super) number: usize,
+    pub(super) store: Arc<Store>,
+    state: Arc<DriveState>,
+}
+
+/// The store holds this, so it outlasts the handles of its node.
+#[derive(Debug, Default)]
+pub(super) struct DriveState {
+    sweeper: Mutex<Weak<Sweeper>>,
+    workers: Mutex<maintenance::Workers>,
+    /// The latest one. It is locked while the next is built.
+    catalog: Mutex<Arc<Catalog>>,
+    lifecycle: lifecycle::Lifecycle,
+    offsets: offsets::Offsets,
+    watched: watch::Watched,
+    probes: failures::Probes,
+    files: missing::Files,
+    /// Why the master keys would not open the store, when they were last read.
+    key_error: Mutex<Option<String>>,
+    /// At the last check.
+    lacked_inodes: Mutex<bool>,
+    /// Why the last backup of the offsets failed.
+    backup_error: Mutex<Option<String>>,
+    /// The segment sizes that policies have set.
+    segment_bytes: Mutex<BTreeMap<Topic, u64>>,
+    /// Changes stay in order even if their caller has stopped waiting.
+    changes: ChangeThread,
+    calls: Pool<4>,
+}
+
+#[doc(hidden)]
+impl Drive {
+    pub(super) fn new(number: usize, store: Arc<Store>, state: Arc<DriveState>) -> Drive {
+        Drive { number, store, state }
+    }
+
+    pub fn number(&self) -> usize {
+        self.number
+    }
+
+    pub fn store(&self) -> &Arc<Store> {
+        &self.store
+    }
+
+    pub fn sweeper(&self) -> Option<Arc<Sweeper>> {
+        lock(&self.state.sweeper).upgrade()
+    }
+
+    pub(super) fn name(&self) -> String {
+        format!("drive {} ({})", self.number, self.store.config().root.display())
+    }
+
+    pub(super) fn offline(&self) -> NodeError {
+        let cause = self.failure().unwrap_or("it was being recovered".to_owned());
+        Reason::DriveOffline.because(format!("{} is offline: {cause}", self.name()))
+    }
+
+    /// Whether a key is set although the store's format has no encryption.
+    pub(super) fn has_unusable_key(&self) -> bool {
+        self.store.config().key_provider().is_some() && self.store.policies().stored().levels.fields < FORMAT_3_LEVEL
+    }
+
+    /// Runs a blocking call, and stops waiting for it if the drive is taken offline.
+    pub fn call<T: Send + 'static>(&self, call: impl FnOnce(&Drive) -> Result<T> + Send + 'static) -> Result<T> {
+        if self.goes_offline() { block_on(self.run_on(&self.state.calls, call)) } else { call(self) }
+    }
+
+    /// The same, after all earlier changes.
+    pub(super) async fn change<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&Drive) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        self.run_on(&self.state.changes, call).await
+    }
+
+    async fn run_on<T: Send + 'static, const THREADS: usize, const IDLE: u64>(
+        &self,
+        pool: &Pool<THREADS, IDLE>,
+        call: impl FnOnce(&Drive) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        if !self.store.is_available() {
+            return Err(self.offline());
+        }
+        let drive = self.clone();
+        self.state.watched.calls.fetch_add(1, SeqCst);
+        let result = self.store.unless_offline(pool.run(move || call(&drive))).await;
+        self.state.watched.calls.fetch_sub(1, SeqCst);
+        result.unwrap_or_else(|| Err(self.offline()))
+    }
+}

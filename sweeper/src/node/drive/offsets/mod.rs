@@ -1,0 +1,304 @@
+//! Durable consumer offsets: one JSON row per group and partition in a compacted topic.
+//!
+//! A row counts only while the log that it was committed for is open, so deleting a topic voids its rows without a
+//! write. They get their tombstones before anything is committed for a new topic of that name. A row also has the log's
+//! stamp, so that a truncation, a restore or a new leader moves it back to what the group has really read.
+
+mod repair;
+mod rows;
+
+pub use rows::Committed;
+
+use super::{Drive, intent};
+use crate::internal::OFFSETS_TOPIC;
+use crate::node::error::{Reason, Result};
+use crate::node::materialized::Materialized;
+use crate::node::rows::{Row, batch_of};
+use crate::node::topic::no_such_topic;
+use crate::sync::lock;
+use repair::rewind;
+use rows::{Groups, encode};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use strandline::pending::block_on;
+use strandline::{Log, LogId, Offset};
+
+#[derive(Debug, Default)]
+pub(super) struct Offsets {
+    state: Mutex<State>,
+    /// Not the node's pool, which a hung drive would use up.
+    preparing: strandline::pending::Pool<1>,
+    /// The ends of the logs when loading first failed. Later records were never consumed.
+    ends: Mutex<HashMap<LogId, Offset>>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    is_loaded: bool,
+    /// `None` before the first commit.
+    table: Option<Arc<Materialized<Groups>>>,
+    /// For each partition with rows, the log that they are about. `None` if that was gone when they were loaded.
+    logs: HashMap<LogId, Option<Log>>,
+    /// Corrections that are applied in memory and have to be written before any commit.
+    unwritten: Vec<Row>,
+    /// The store's count of log changes and the count of logs with rows, when all of those were last looked up.
+    resolved: Option<(u64, usize)>,
+    /// The rows before this that another store had committed were made this store's own.
+    adopted: Offset,
+    /// Whether this process has prepared a commit, and so leads unless it has copied rows since.
+    has_led: bool,
+    /// The sum of the logs' truncations when the rows were last corrected for them.
+    cuts: u64,
+    /// Commits wait while corrections are computed, which must not overwrite them.
+    is_correcting: bool,
+}
+
+impl State {
+    fn log(&self, id: &LogId) -> Option<&Log> {
+        self.logs.get(id)?.as_ref().filter(|log| log.is_open())
+    }
+
+    /// Whether the offsets' log may be a replica, to which only its leader writes. Corrections then stay in memory until
+    /// the first commit.
+    fn may_follow(&self) -> bool {
+        self.table.as_ref().is_some_and(|table| {
+            let is_replicated = || table.log.leader_epoch() > 0 || lock(&table.view).rows.ends_with_copy(&table.log);
+            table.log.is_replica() || (!self.has_led && is_replicated())
+        })
+    }
+
+    /// The partitions that are deleted and may still have rows.
+    fn gone(&self) -> impl Iterator<Item = &LogId> {
+        self.logs.iter().filter(|(_, log)| !log.as_ref().is_some_and(Log::is_open)).map(|(id, _)| id)
+    }
+
+    fn with_groups<T: Default>(&self, read: impl FnOnce(&Groups) -> T) -> T {
+        self.table.as_ref().map(|table| read(&lock(&table.view).rows)).unwrap_or_default()
+    }
+}
+
+impl Drive {
+    pub(in crate::node) fn has_offsets(&self) -> bool {
+        lock(&self.state.offsets.state).is_loaded
+    }
+
+    pub(in crate::node) fn require_offsets(&self) -> Result<()> {
+        if !self.has_offsets() {
+            return self.exclusive().load_offsets();
+        }
+        if self.store.has_replicas() { self.follow_offsets() } else { Ok(()) }
+    }
+
+    /// Takes in the rows that were appended past the node.
+    pub(super) fn follow_offsets(&self) -> Result<()> {
+        let Some(table) = self.offsets_table().filter(|table| table.log.is_open()) else {
+            let is_empty = |log: Log| log.latest() == Offset(0);
+            return if self.find_internal(OFFSETS_TOPIC)?.is_none_or(is_empty) {
+                Ok(())
+            } else {
+                self.exclusive().load_offsets()
+            };
+        };
+        let is_deletion = |(_, intent)| intent == intent::Intent::Delete;
+        if table.log.is_replica() && intent::all(&self.store.policies().stored()).any(is_deletion) {
+            self.exclusive().purge()?;
+        }
+        self.refresh_offsets(&table)
+    }
+
+    fn refresh_offsets(&self, table: &Arc<Materialized<Groups>>) -> Result<()> {
+        let changes = self.store.log_changes();
+        if !table.is_current() {
+            block_on(table.catch_up())?;
+        }
+        let (version, unknown) = {
+            let state = lock(&self.state.offsets.state);
+            let logs = &lock(&table.view).rows.logs;
+            let version = Some((changes, logs.len()));
+            if state.resolved == version {
+                return Ok(());
+            }
+            (version, Vec::from_iter(logs.iter().filter(|id| !state.logs.contains_key(id)).cloned()))
+        };
+        let policies = self.store.policies().stored();
+        for id in unknown.into_iter().filter(|id| !intent::was_deleted(&policies, &id.topic)) {
+            if let Some(log) = self.store.find(&id.topic, id.range)? {
+                lock(&self.state.offsets.state).logs.entry(id).or_insert(Some(log));
+            }
+        }
+        lock(&self.state.offsets.state).resolved = version;
+        Ok(())
+    }
+
+    pub(in crate::node) fn prepare_offsets(&self) -> Result<()> {
+        let drive = self.exclusive();
+        drive.load_offsets()?;
+        if self.offsets_table().is_none()
+            && drive.find_internal(OFFSETS_TOPIC)?.is_some_and(|log| log.latest() > Offset(0))
+        {
+            return Err(Reason::TopicExists
+                .because(format!("committed offsets need the topic {OFFSETS_TOPIC}, which holds other records")));
+        }
+        let log = drive.internal_log(OFFSETS_TOPIC)?;
+        // Rows that were copied since may have outdated the corrections that a replica holds back.
+        let has_corrections = |state: &State| state.may_follow() && !state.unwritten.is_empty();
+        if self.store.has_replicas() && has_corrections(&lock(&self.state.offsets.state)) {
+            drive.read_offsets()?;
+        }
+        log.set_replica(false);
+        lock(&self.state.offsets.state).has_led = true;
+        if self.offsets_table().is_none() {
+            let table = block_on(Materialized::load(log))?;
+            lock(&self.state.offsets.state).table = Some(table);
+        }
+        drive.adopt_copies()?;
+        drive.purge()
+    }
+
+    fn offsets_table(&self) -> Option<Arc<Materialized<Groups>>> {
+        lock(&self.state.offsets.state).table.clone()
+    }
+
+    /// Durably commits all of the positions or none.
+    pub(in crate::node) async fn commit(&self, group: &str, changes: &[(Log, Option<Committed>)]) -> Result<()> {
+        if !self.goes_offline() {
+            return self.append_commit(group, changes).await;
+        }
+        if !changes.iter().all(|(log, _)| log.is_available()) {
+            return Err(self.offline());
+        }
+        self.store.unless_offline(self.append_commit(group, changes)).await.unwrap_or_else(|| Err(self.offline()))
+    }
+
+    async fn append_commit(&self, group: &str, changes: &[(Log, Option<Committed>)]) -> Result<()> {
+        let at_ms = self.store.now().wall_ms;
+        let row = |(log, committed): &(Log, Option<Committed>)| {
+            let previous = committed.as_ref().and_then(|_| self.committed(group, log.id()));
+            let new = committed.clone().map(|new| new.below_truncations(log, previous.as_ref()).stamped(log, at_ms));
+            encode(group, log.id(), new.as_ref())
+        };
+        let rows = Vec::from_iter(changes.iter().map(row));
+        loop {
+            // Submitted under the lock, so that the tombstones of a deletion come after it.
+            let submitted = {
+                let mut state = lock(&self.state.offsets.state);
+                match self.admit(&mut state, changes)? {
+                    Some(table) => {
+                        // A commit is one batch, whatever the limits for producers are.
+                        let log = table.log.for_stored_records();
+                        Some((log.capacity_released(), log.append(batch_of(&log, &rows)?), table))
+                    }
+                    None => None,
+                }
+            };
+            match submitted {
+                Some((_, Ok(appending), table)) => {
+                    appending.await?;
+                    return table.catch_up().await;
+                }
+                Some((released, Err(_), _)) => released.await,
+                None => {
+                    let drive = self.clone();
+                    self.state.offsets.preparing.run(move || drive.prepare_offsets()).await?;
+                }
+            }
+        }
+    }
+
+    /// Registers the logs of a commit. Returns the table, unless something has to be written first.
+    fn admit(
+        &self,
+        state: &mut State,
+        changes: &[(Log, Option<Committed>)],
+    ) -> Result<Option<Arc<Materialized<Groups>>>> {
+        let policies = self.store.policies().stored();
+        for (log, _) in changes {
+            let topic = &log.id().topic;
+            if !self.store.owns(log) || !log.is_open() {
+                return Err(no_such_topic(topic));
+            }
+            match state.log(log.id()) {
+                Some(_) => {}
+                None if intent::is_deleting(&policies, topic) => return Err(no_such_topic(topic)),
+                None if !state.is_loaded
+                    || state.logs.contains_key(log.id())
+                    || intent::was_deleted(&policies, topic) =>
+                {
+                    return Ok(None);
+                }
+                None => drop(state.logs.insert(log.id().clone(), Some(log.clone()))),
+            }
+        }
+        let has_copies =
+            |table: &Arc<Materialized<Groups>>| lock(&table.view).rows.has_copies(&table.log, state.adopted);
+        let is_protected =
+            |table: &Arc<Materialized<Groups>>| table.log.is_open() && policies.is_internal(&table.log.id().topic);
+        let is_ready = state.unwritten.is_empty() && !state.is_correcting && !state.may_follow();
+        Ok(state.table.clone().filter(|table| is_protected(table) && is_ready && !has_copies(table)))
+    }
+
+    pub(in crate::node) fn committed(&self, group: &str, log: &LogId) -> Option<Committed> {
+        let state = lock(&self.state.offsets.state);
+        let open = state.log(log)?;
+        state.with_groups(|groups| groups.rows.get(group)?.get(log)?.in_log(open))
+    }
+
+    pub(in crate::node) fn committed_by(&self, group: &str) -> Vec<(Log, Committed)> {
+        let state = lock(&self.state.offsets.state);
+        state.with_groups(|groups| {
+            groups
+                .rows
+                .get(group)
+                .into_iter()
+                .flatten()
+                .filter_map(|(id, committed)| Some((state.log(id)?.clone(), committed.in_log(state.log(id)?)?)))
+                .collect()
+        })
+    }
+
+    /// The groups that have committed offsets in logs that are `served`.
+    pub(in crate::node) fn groups(&self, is_served: impl Fn(&Log) -> bool) -> Vec<String> {
+        let state = lock(&self.state.offsets.state);
+        let counts = |(id, row): (&LogId, &Committed)| {
+            state.log(id).is_some_and(|log| is_served(log) && row.in_log(log).is_some())
+        };
+        state.with_groups(|groups| {
+            groups.rows.iter().filter(|(_, rows)| rows.iter().any(counts)).map(|(group, _)| group.clone()).collect()
+        })
+    }
+
+    /// The number of groups with rows, or `None` if `group` is among them.
+    pub(in crate::node) fn groups_without(&self, group: &str) -> Option<usize> {
+        let state = lock(&self.state.offsets.state);
+        let (is_known, count) = state.with_groups(|groups| (groups.rows.contains_key(group), groups.rows.len()));
+        (!is_known).then_some(count)
+    }
+
+    pub(in crate::node) fn rewind_offsets(&self) -> Result<()> {
+        let drive = self.exclusive();
+        drive.load_offsets()?;
+        rewind(&mut lock(&self.state.offsets.state), &HashMap::new(), |_| true);
+        drive.purge()
+    }
+
+    /// Applies cancelled commits, and returns a number that rises with every commit.
+    pub(super) fn offsets_position(&self) -> Result<Offset> {
+        let Some(table) = self.offsets_table() else { return Ok(Offset(0)) };
+        block_on(table.catch_up()).map(|()| lock(&table.view).position)
+    }
+
+    /// Whether a deleted log still has rows.
+    pub(super) fn has_void_offsets(&self) -> bool {
+        lock(&self.state.offsets.state).gone().next().is_some()
+    }
+
+    /// The rows that count, for a backup.
+    pub(super) fn offset_rows(&self) -> Vec<Row> {
+        let rows = |group: String| {
+            self.committed_by(&group)
+                .into_iter()
+                .map(move |(log, old)| encode(&group, log.id(), Some(&Committed { reached: true, ..old })))
+        };
+        self.groups(|_| true).into_iter().flat_map(rows).collect()
+    }
+}

@@ -1,0 +1,307 @@
+//! Watches one drive from a thread of its own, and reopens its store once a failure is over.
+
+use super::Drive;
+use crate::node::ticker::Ticker;
+use crate::sync::lock;
+use std::io::{self, Write};
+use std::path::Path;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::time::{Duration, Instant};
+use strandline::pending::{block_until, unblock};
+use strandline::{OpenError, Store};
+
+const TICK: Duration = Duration::from_millis(250);
+/// A drive is probed when its requests have made no progress for this long.
+const STALL: Duration = Duration::from_secs(1);
+/// It is hung if neither the probe nor anything else completes in this time.
+const HANG: Duration = Duration::from_secs(3);
+const BACKOFF_MAX: Duration = Duration::from_secs(4);
+/// A failure that so many reopenings have not cured is in one file. Further ones would only disturb the other logs.
+const QUICK_REOPENINGS: u32 = 16;
+const SLOW_BACKOFF: Duration = Duration::from_secs(300);
+/// The backoff starts over after this long without a failure.
+const STABLE: Duration = Duration::from_secs(10);
+
+/// Decides whether a drive may serve. A drive that has one goes offline as a whole, so that nobody waits for it.
+pub(in crate::node) trait Supervisor: std::fmt::Debug + Send + Sync {
+    /// Checks the directory, more thoroughly if the store is about to be opened.
+    fn check(&self, drive: &Drive, is_opening: bool) -> io::Result<()>;
+
+    /// Resumes a store that was just reopened, once that is safe.
+    fn resume(&self, drive: &Drive) -> io::Result<()>;
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Watched {
+    thread: Mutex<Option<Ticker>>,
+    supervisor: OnceLock<Arc<dyn Supervisor>>,
+    is_removed: AtomicBool,
+    /// Held while the store is released or reopened.
+    reopening: Mutex<()>,
+    opens: AtomicU64,
+    recoveries: AtomicU64,
+    /// The node's own I/O that is in flight.
+    pub calls: AtomicU64,
+    cause: Mutex<Option<String>>,
+    open_error: Mutex<Option<OpenError>>,
+}
+
+impl Drive {
+    pub(in crate::node) fn supervise(&self, supervisor: Arc<dyn Supervisor>) -> io::Result<()> {
+        self.state.watched.supervisor.get_or_init(|| supervisor);
+        self.store.expect_hangs();
+        self.watch()
+    }
+
+    /// Whether a failure or a hang takes it offline. Otherwise it serves what it can.
+    pub fn goes_offline(&self) -> bool {
+        self.state.watched.supervisor.get().is_some()
+    }
+
+    /// Starts the thread, unless it runs already or the store cannot be reopened.
+    pub(super) fn watch(&self) -> io::Result<()> {
+        let mut thread = lock(&self.state.watched.thread);
+        if thread.is_some() || !self.store.supervise() {
+            return Ok(());
+        }
+        let now = Instant::now();
+        let mut watch = Watch {
+            drive: self.clone(),
+            progress: 0,
+            progress_at: now,
+            checked_at: now,
+            attempt_at: now,
+            attempts: 0,
+            reopenings: 0,
+            failed_logs: 0,
+        };
+        *thread = Some(Ticker::start("strandline-watch", TICK, move |ticks| {
+            watch.tick();
+            ticks.for_each(|_| watch.tick());
+        })?);
+        Ok(())
+    }
+
+    pub(in crate::node) fn stop_watching(&self) {
+        let thread = lock(&self.state.watched.thread).take();
+        drop(thread);
+    }
+
+    /// Closes the store for good. Waits for a hung drive.
+    pub(in crate::node) fn remove(&self) {
+        self.state.watched.is_removed.store(true, SeqCst);
+        drop(self.pause_watching());
+        self.store.release();
+        self.store.close_handles();
+    }
+
+    /// Keeps the thread from releasing or reopening the store.
+    pub(in crate::node) fn pause_watching(&self) -> MutexGuard<'_, ()> {
+        lock(&self.state.watched.reopening)
+    }
+
+    /// How often it was reopened, and how often that was after a failure.
+    pub(in crate::node) fn opens(&self) -> (u64, u64) {
+        (self.state.watched.opens.load(SeqCst), self.state.watched.recoveries.load(SeqCst))
+    }
+
+    /// Whether the first attempt to open it has yet to end.
+    pub(in crate::node) fn is_opening(&self) -> bool {
+        !self.store.is_available() && lock(&self.state.watched.cause).is_none()
+    }
+
+    pub(in crate::node) fn take_open_error(&self) -> Option<OpenError> {
+        lock(&self.state.watched.open_error).take()
+    }
+
+    /// Why the drive does not work. Does not block.
+    pub(in crate::node) fn failure(&self) -> Option<String> {
+        let cause = lock(&self.state.watched.cause).clone();
+        cause
+            .or_else(|| self.store.lasting_failure())
+            .or_else(|| (!self.store.is_available()).then(|| "it is being opened".to_owned()))
+    }
+
+    pub(super) fn is_watched(&self) -> bool {
+        lock(&self.state.watched.thread).is_some()
+    }
+
+    /// Recovers the store, and leaves it suspended. The thread must be paused.
+    pub(in crate::node) fn reopen(&self) -> Result<(), OpenError> {
+        self.store.suspend();
+        // It may have missed changes to the policies.
+        self.store.hold_passes(self.goes_offline());
+        self.state.watched.opens.fetch_add(1, SeqCst);
+        self.store.reopen_suspended()
+    }
+
+    fn check_presence(&self, is_opening: bool) -> io::Result<()> {
+        let cause = match Store::id_at(&self.store.config().root)? {
+            None => "its directory holds no store: is the drive mounted?",
+            Some(found) if found != self.store.id() => "its directory holds another store",
+            _ => return self.state.watched.supervisor.get().map_or(Ok(()), |own| own.check(self, is_opening)),
+        };
+        Err(io::Error::other(cause))
+    }
+}
+
+struct Watch {
+    drive: Drive,
+    progress: u64,
+    progress_at: Instant,
+    checked_at: Instant,
+    attempt_at: Instant,
+    attempts: u32,
+    /// The successful ones in a row for which no probe has shown a cause.
+    reopenings: u32,
+    failed_logs: usize,
+}
+
+impl Watch {
+    fn tick(&mut self) {
+        let Drive { state, store, .. } = self.drive.clone();
+        let _reopening = lock(&state.watched.reopening);
+        match store.lasting_failure().or_else(|| self.log_failure()) {
+            _ if state.watched.is_removed.load(SeqCst) => {}
+            _ if !store.is_available() => self.recover(),
+            Some(cause) => {
+                self.fail(cause);
+                self.recover();
+            }
+            _ => self.check(),
+        }
+    }
+
+    /// Why single logs have failed, once the next attempt to cure them is due. Until then the others stay in service.
+    fn log_failure(&mut self) -> Option<String> {
+        let mut failed = self.drive.store.failed_logs();
+        // Logs resume by themselves once there is space, and reopening brings no file back.
+        failed.retain(|(_, error)| error.is_of_device());
+        if failed.len() > std::mem::replace(&mut self.failed_logs, failed.len()) && self.attempt_at.elapsed() > STABLE {
+            self.reopenings = 0;
+        }
+        let pause = if self.reopenings >= QUICK_REOPENINGS { SLOW_BACKOFF } else { Duration::ZERO };
+        failed.first().filter(|_| Instant::now() >= self.attempt_at + pause).map(|(_, error)| error.to_string())
+    }
+
+    fn fail(&self, cause: String) {
+        if lock(&self.drive.state.watched.cause).replace(cause.clone()).is_none() {
+            tracing::error!(drive = ?self.drive.store.config().root, cause, "the drive has failed");
+        }
+        if self.drive.goes_offline() {
+            self.drive.store.suspend();
+        }
+    }
+
+    /// Looks for the faults that no request reports: a hang, and a directory that is gone.
+    fn check(&mut self) {
+        if self.attempt_at.elapsed() > STABLE && self.failed_logs == 0 {
+            self.attempts = 0;
+            self.reopenings = 0;
+        }
+        let is_busy = self.drive.store.has_requests() || self.drive.state.watched.calls.load(SeqCst) > 0;
+        if self.has_progressed() || !is_busy {
+            self.progress_at = Instant::now();
+        }
+        let is_stalled = self.progress_at.elapsed() >= STALL;
+        if is_stalled || (self.drive.goes_offline() && self.checked_at.elapsed() >= STALL) {
+            match self.probe(is_stalled) {
+                Err(error) if self.drive.goes_offline() && !is_shortage(&error) => self.fail(error.to_string()),
+                _ => {}
+            }
+            self.checked_at = Instant::now();
+        }
+        if is_stalled {
+            self.progress_at = Instant::now();
+        }
+        if self.drive.store.is_available() {
+            *lock(&self.drive.state.watched.cause) = None;
+        }
+    }
+
+    fn has_progressed(&mut self) -> bool {
+        let records = self.drive.store.counters().records;
+        std::mem::replace(&mut self.progress, records) != records
+    }
+
+    /// Waits for the outcome however long that takes, and meanwhile reports a hang.
+    fn probe(&mut self, writes: bool) -> io::Result<()> {
+        let drive = self.drive.clone();
+        let mut outcome = pin!(unblock(move || {
+            drive.check_presence(writes && !drive.store.is_available())?;
+            if writes { check_writes(&drive.store.config().root) } else { Ok(()) }
+        }));
+        loop {
+            match block_until(&mut outcome, Some(Instant::now() + HANG)) {
+                Some(result) => return result,
+                None if self.has_progressed() => {}
+                None => self.fail("it does not respond".to_owned()),
+            }
+        }
+    }
+
+    fn recover(&mut self) {
+        let Drive { state, store, .. } = self.drive.clone();
+        // A lone drive serves reads for as long as it can. Once released, it can be unmounted.
+        if self.drive.goes_offline() || self.probe(false).is_err_and(|error| !is_shortage(&error)) {
+            store.release();
+        }
+        if Instant::now() < self.attempt_at {
+            return;
+        }
+        if let Err(error) = self.probe(true) {
+            self.reopenings = 0;
+            return self.fail(error.to_string());
+        }
+        let has_failed = lock(&state.watched.cause).is_some() || store.counters().shards_gone > 0;
+        let result = self.drive.reopen();
+        let resumed = match state.watched.supervisor.get() {
+            _ if result.is_err() => Ok(()),
+            Some(supervisor) => supervisor.resume(&self.drive),
+            None => {
+                store.resume();
+                Ok(())
+            }
+        };
+        self.attempts += 1;
+        self.attempt_at = Instant::now() + BACKOFF_MAX.min(TICK * (1 << self.attempts.min(8)));
+        self.reopenings += u32::from(result.is_ok());
+        if let Err(error) = resumed {
+            return self.fail(error.to_string());
+        }
+        match result {
+            Ok(()) if has_failed => {
+                tracing::warn!(drive = ?store.config().root, "the drive has recovered");
+                state.watched.recoveries.fetch_add(1, SeqCst);
+                *lock(&state.watched.cause) = None;
+            }
+            Ok(()) => {}
+            Err(error) => {
+                let cause = error.to_string();
+                *lock(&state.watched.open_error) = Some(error);
+                self.fail(cause);
+            }
+        }
+    }
+}
+
+/// Whether the process is at fault rather than the drive.
+fn is_shortage(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
+}
+
+/// A full drive passes: its store opens, and frees space.
+fn check_writes(root: &Path) -> io::Result<()> {
+    let path = root.join(strandline::layout::PROBE_FILE);
+    let _ = std::fs::remove_file(&path);
+    let written = std::fs::File::create_new(&path).and_then(|mut file| {
+        let _ = std::fs::remove_file(&path);
+        file.write_all(&[0; 4_096])?;
+        file.sync_data()
+    });
+    let is_full = |error: &io::Error| matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+    written.or_else(|error| if is_full(&error) { Ok(()) } else { Err(error) })
+}

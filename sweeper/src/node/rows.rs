@@ -1,0 +1,45 @@
+//! Writes keyed rows to compacted logs.
+
+use super::error::{NodeError, Result};
+use std::collections::BTreeMap;
+use strandline::{AppendError, Batch, Cleanup, Log, Policy, Record};
+
+/// Fits the smallest segment.
+const BATCH_BYTES: usize = 16 << 10;
+
+/// A key with its new value, or with `None` to delete it.
+pub(super) type Row = (Vec<u8>, Option<Vec<u8>>);
+
+pub(super) type RawRows = BTreeMap<Vec<u8>, Vec<u8>>;
+
+pub(super) fn compacted() -> Policy {
+    Policy::default().with_cleanup(Cleanup::Compact)
+}
+
+pub(super) fn batch_of(log: &Log, rows: &[Row]) -> Result<Batch> {
+    let mut batch = log.batch();
+    for (key, value) in rows {
+        batch.push(&Record { key: Some(key), value: value.as_deref(), ..Record::default() })?;
+    }
+    Ok(batch.build()?)
+}
+
+/// Durably appends any number of rows, in order and in as many batches as they need.
+pub(super) fn append_rows(log: &Log, rows: &[Row]) -> Result<()> {
+    if rows.is_empty() {
+        return Ok(());
+    }
+    if rows.len() > 1
+        && rows.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Vec::len)).sum::<usize>() > BATCH_BYTES
+    {
+        return rows.chunks(rows.len().div_ceil(2)).try_for_each(|half| append_rows(log, half));
+    }
+    // The CLI opens a stopped store with the lowest limits, so the log's own are lifted.
+    let log = &log.for_stored_records();
+    match batch_of(log, rows).and_then(|batch| Ok(log.append_blocking(batch)?)) {
+        Err(NodeError::Record(_) | NodeError::Append(AppendError::BatchTooLarge { .. })) if rows.len() > 1 => {
+            rows.chunks(rows.len().div_ceil(2)).try_for_each(|half| append_rows(log, half))
+        }
+        result => result.map(drop),
+    }
+}

@@ -1,0 +1,70 @@
+//! The names, policies and audit events of topics.
+
+use super::error::{NodeError, Reason, Result};
+use crate::topic_text::show;
+use strandline::audit::{self, AuditRecord};
+use strandline::{Audited, Fields, Store, Topic};
+
+/// Names the node in the audit log, for what it does by itself.
+pub(super) const ACTOR: &str = "node";
+
+/// The policy of a new topic.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum NewPolicy {
+    /// The global values.
+    Inherited,
+    /// A policy that is defined already.
+    Named(String),
+    /// A policy of its own, which is deleted with it.
+    Own(Fields),
+}
+
+impl From<Fields> for NewPolicy {
+    fn from(fields: Fields) -> NewPolicy {
+        if fields == Fields::new() { NewPolicy::Inherited } else { NewPolicy::Own(fields) }
+    }
+}
+
+impl NewPolicy {
+    /// The policy to bind the topic to.
+    pub(super) fn name(&self, topic: &Topic) -> Option<String> {
+        match self {
+            NewPolicy::Inherited => None,
+            NewPolicy::Named(name) => Some(name.clone()),
+            NewPolicy::Own(_) => Some(own_policy(topic)),
+        }
+    }
+}
+
+/// The name of a topic's own policy.
+#[must_use]
+pub fn own_policy(topic: &Topic) -> String {
+    str::from_utf8(topic.as_bytes()).map_or_else(|_| format!("topic:{}", show(topic)), |name| format!("topic:{name}"))
+}
+
+/// Completes the audit record of an event about a topic.
+#[must_use]
+pub fn audit_event(event: &'static str, topic: &Topic, base: AuditRecord) -> AuditRecord {
+    AuditRecord { event, topic: Some(audit::text(&strandline::shard::topic_text(topic))), ..base }
+}
+
+/// Audits the creation of a topic that `is_new`, or else of further partitions.
+pub(super) fn audit_creation(
+    store: &Store,
+    is_new: bool,
+    topic: &Topic,
+    partitions: u32,
+    actor: &str,
+    create: impl FnOnce() -> Result<()>,
+) -> Result<Audited<()>> {
+    let event = if is_new { "topic_created" } else { "partitions_created" };
+    store.audited_as(actor, create, |_, base| AuditRecord {
+        logs: Some(partitions.into()),
+        ..audit_event(event, topic, base)
+    })
+}
+
+pub(super) fn no_such_topic(topic: &Topic) -> NodeError {
+    Reason::NoSuchTopic.because(format!("no topic \"{}\": run `strandline ls` to list topics", show(topic)))
+}

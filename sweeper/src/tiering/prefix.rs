@@ -1,0 +1,45 @@
+//! A store's prefix as a whole, for a node that has one for each drive.
+
+use super::owner::{CATALOG_DIRECTORY, Owner, is_page_key};
+use super::report::TierError;
+use futures_util::{StreamExt, TryStreamExt};
+use strandline::format::object::{OWNER_KEY, SEGMENTS_DIRECTORY, parse_key};
+use strandline::format::remote_entry::Claim;
+use strandline::remote::{Bucket, RemoteError};
+use strandline::{LogId, Store, VerbError};
+
+const KEYS_PER_REQUEST: usize = 1_000;
+
+pub(crate) async fn claim_of(store: &Store) -> Result<Option<Claim>, VerbError> {
+    let any = LogId { topic: crate::internal::topic(crate::internal::OFFSETS_TOPIC), range: Default::default() };
+    Ok(store.tiers().state_of(Some(any)).await?.1.remote.claim)
+}
+
+/// Whether the store has written its prefix's owner object, and no copy of it has taken over since.
+pub(crate) async fn owns_prefix(store: &Store) -> Result<bool, TierError> {
+    let bucket = store.config().bucket().ok_or(TierError::NoBucket)?;
+    let Some(claim) = claim_of(store).await?.filter(|claim| !claim.is_read_only) else { return Ok(false) };
+    Ok(Owner::read(&**bucket).await?.is_some_and(|owner| claim.tokens.contains(&owner.token)))
+}
+
+/// Deletes the objects of a store that is gone, unless a restore has taken them over since its `term`. It can be
+/// dropped and repeated.
+pub(crate) async fn erase_prefix(bucket: &dyn Bucket, store: u128, term: u16) -> Result<(), RemoteError> {
+    let Some(owner) = Owner::read(bucket).await? else { return Ok(()) };
+    if (owner.store, owner.term) != (store, term) {
+        tracing::warn!(
+            url = bucket.url(),
+            "the objects of a retired drive stay, since another store has taken them over"
+        );
+        return Ok(());
+    }
+    for directory in [CATALOG_DIRECTORY, SEGMENTS_DIRECTORY] {
+        let mut listed = bucket.list(directory).chunks(KEYS_PER_REQUEST).map(Result::<Vec<_>, _>::from_iter);
+        while let Some(objects) = listed.try_next().await? {
+            let keys = objects.into_iter().map(|object| object.key);
+            bucket.delete(keys.filter(|key| is_page_key(key) || parse_key(key).is_some()).collect()).await?;
+        }
+    }
+    // Last, since it tells a later attempt that something is left.
+    bucket.delete(vec![OWNER_KEY.to_owned()]).await
+}
