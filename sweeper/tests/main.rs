@@ -1,5 +1,6 @@
-//! Integration tests of the sweeper: the pure decisions, and passes over real stores.
+//! Integration tests of the sweeper: the pure decisions, the drive layout, and passes over real stores.
 #![forbid(unsafe_code)]
 
 mod decide;
+mod layout;
 mod passes;
