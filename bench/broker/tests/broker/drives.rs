@@ -1,12 +1,18 @@
-//! A consumer group and DescribeLogDirs while a drive is missing. `strandline-powercut drives` has the other faults.
+//! Clients while a drive is missing, and after its records are lost. `strandline-powercut drives` has the other faults.
 
+use crate::common::{create, fetch, fetch_request, name, produce};
 use crate::kcat::{SHORT_POLL, kcat};
-use kafka_protocol::messages::DescribeLogDirsRequest;
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic};
+use kafka_protocol::messages::{DescribeLogDirsRequest, MetadataRequest, OffsetForLeaderEpochRequest};
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use strandline::Store;
+use strandline_broker::record::own;
 use strandline_client::Client;
+use strandline_sweeper::node::{Node, Rolling};
 use strandline_testkit::process::ChildGuard;
 
 fn spawn(command: &mut Command) -> (ChildGuard, impl Iterator<Item = String> + use<>) {
@@ -54,4 +60,65 @@ fn a_group_reads_the_other_drives_and_resumes_on_a_missing_one_when_it_returns()
     std::fs::rename(place.path().join("away"), place.path().join("c")).expect("moved");
     assert_eq!(lines.next().as_deref(), Some("new2"));
     consumer.wait().expect("it ends");
+}
+
+/// Appends so many records to partition 0, and returns its epoch and where epoch 0 ends.
+fn append_and_look(place: &Path, records: usize) -> (i32, i64) {
+    let (_broker, address) = start(place);
+    let client = &mut Client::connect(address).expect("connected");
+    create(client, "t", 3, &[]);
+    let batch = own::batch(0, [(None, None, Some(&b"value"[..]), &[][..])]);
+    let last = (0..records).map(|_| produce(client, "t", batch.clone()).base_offset).last().expect("a record");
+    let topics = client.ask(9, &MetadataRequest::default().with_topics(None)).expect("a response").topics;
+    let epoch = topics.iter().find(|topic| topic.name == Some(name("t"))).expect("listed").partitions[0].leader_epoch;
+    assert_eq!(fetch(client, "t", last).records.expect("records")[12..16], epoch.to_be_bytes());
+    let mut outdated = fetch_request("t", 0, 0, 0);
+    outdated.topics[0].partitions[0].current_leader_epoch = 0;
+    let error = client.ask(11, &outdated).expect("a response").responses[0].partitions[0].error_code;
+    assert_eq!(error, if epoch > 0 { ResponseError::FencedLeaderEpoch.code() } else { 0 });
+    let partition = OffsetForLeaderPartition::default().with_current_leader_epoch(epoch).with_leader_epoch(0);
+    let topic = OffsetForLeaderTopic::default().with_topic(name("t")).with_partitions(vec![partition]);
+    let ends = client.ask(3, &OffsetForLeaderEpochRequest::default().with_topics(vec![topic])).expect("a response");
+    (epoch, ends.topics[0].partitions[0].end_offset)
+}
+
+/// KIP-320. The drives are changed as the CLI does, without the broker.
+#[test]
+fn every_loss_of_records_begins_a_leader_epoch() {
+    let place = tempfile::tempdir().expect("a directory");
+    let path = |name: &str| place.path().join(name);
+    let open = || Node::open(crate::common::config(&path("b")).into()).expect("opened");
+    assert_eq!(append_and_look(place.path(), 2), (0, 2));
+    assert!(Command::new("cp").arg("-a").args([path("a"), path("image")]).status().expect("cp is there").success());
+    assert_eq!(append_and_look(place.path(), 3), (0, 5));
+
+    std::fs::rename(path("a"), path("lost")).and_then(|()| std::fs::rename(path("image"), path("a"))).expect("moved");
+    open().add_drive(&path("a"), "test").expect("accepted");
+    let (restored, end) = append_and_look(place.path(), 4);
+    assert!(restored > 0 && end == 2, "{restored} {end}");
+
+    std::fs::rename(path("a"), path("discarded")).expect("moved");
+    open().retire_drive(0, true, "test").expect("retired");
+    let (discarded, end) = append_and_look(place.path(), 7);
+    assert!(discarded > restored && end == 0, "{discarded} {end}");
+}
+
+#[test]
+fn a_replicated_log_takes_its_epochs_only_from_the_application() {
+    let place = tempfile::tempdir().expect("a directory");
+    let options = || {
+        strandline::Options::new(crate::common::config(place.path()))
+            .default_retention(Rolling::Kafka.apply(Default::default()))
+    };
+    let topic = strandline::Topic::new("t").expect("a name");
+    let store = Store::open_with(options()).expect("a store");
+    let logs = store.create_topic(&topic, 2).expect("created");
+    logs.iter().for_each(|log| _ = log.reset(strandline::Offset(0)).wait().expect("rewound"));
+    logs[0].begin_epoch(5).wait().expect("begun");
+    drop(store);
+    let node = Node::open(options()).expect("opened");
+    let epochs = Vec::from_iter(
+        node.topic(&topic).expect("listed").expect("a topic").partitions.values().map(|log| log.leader_epoch()),
+    );
+    assert!(epochs[0] == 5 && epochs[1] > 5, "{epochs:?}");
 }

@@ -1,6 +1,7 @@
 //! Integration tests of the log storage. Multi-node tests are in `examples/replicated_log/tests`.
 
 mod crashes;
+mod drives;
 mod many;
 mod retention;
 

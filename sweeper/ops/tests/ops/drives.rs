@@ -1,116 +1,9 @@
-//! A node with several drives. Renaming a directory stands in for unmounting it.
+//! A node with several drives.
 
-use crate::common::{Said, assert_says, run};
+use crate::common::assert_says;
+use crate::host::{ALL, Host, assert_whole, counts, fill, has_problem, is_online, values};
 use crate::node::until;
-use std::path::PathBuf;
-use strandline::view::View;
-use strandline_embed::{DriveStatus, Log, Policy, Strandline};
-
-struct Host(tempfile::TempDir);
-
-impl Host {
-    fn new() -> Host {
-        let host = Host(tempfile::tempdir().expect("a directory"));
-        host.configure("");
-        host
-    }
-
-    /// With encryption and a bucket.
-    fn with_all_features() -> Host {
-        let host = Host::new();
-        let [key, bucket] = ["key", "bucket"].map(|name| host.text(name));
-        std::fs::create_dir(&bucket).expect("created");
-        assert_eq!(host.cli("a", &["key", "generate", &key]).code, 0);
-        host.configure(&format!("encryption.key_file = {key:?}\nremote.url = \"file://{bucket}\""));
-        host
-    }
-
-    fn configure(&self, more: &str) {
-        let settings = "segment_bytes = \"4MiB\"\nmanifest_bytes = \"1MiB\"\njournal_bytes = \"1MiB\"\nshards = 1\nretention.interval = \"1s\"";
-        std::fs::write(self.path("config.toml"), format!("{settings}\n{more}\n")).expect("written");
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.0.path().join(name)
-    }
-
-    fn text(&self, name: &str) -> String {
-        self.path(name).display().to_string()
-    }
-
-    fn try_open(&self, drives: &[&str]) -> strandline_embed::Result<Strandline> {
-        let builder = Strandline::builder(self.path(drives[0])).config_file(self.path("config.toml")).admin_socket();
-        drives[1..].iter().fold(builder, |builder, name| builder.drive(self.path(name))).open()
-    }
-
-    fn open(&self, drives: &[&str]) -> Strandline {
-        self.try_open(drives).expect("opened")
-    }
-
-    fn cli(&self, drive: &str, words: &[&str]) -> Said {
-        run(&[&["--root", &self.text(drive), "--config", &self.text("config.toml")], words].concat(), &[])
-    }
-
-    fn succeed(&self, drive: &str, words: &[&str]) -> String {
-        let said = self.cli(drive, words);
-        assert_eq!(said.code, 0, "{words:?}: {}{}", said.out, said.err);
-        said.out
-    }
-
-    fn unmount(&self, drive: &str) {
-        std::fs::rename(self.path(drive), self.path(&format!("{drive}.away"))).expect("moved");
-        std::fs::create_dir(self.path(drive)).expect("a mount point");
-    }
-
-    fn mount(&self, drive: &str) {
-        std::fs::rename(self.path(&format!("{drive}.away")), self.path(drive)).expect("the mount point is still empty");
-    }
-
-    fn state(&self, drive: &str) -> strandline::manifest::state::State {
-        View::open(&self.path(drive)).and_then(|view| view.read()).expect("a store").state
-    }
-}
-
-const ALL: &[&str] = &["a", "b", "c"];
-
-/// Gives each partition a sealed segment, an active one and a committed offset.
-fn fill(node: &Strandline, topic: &str, partitions: u32, policy: &Policy) -> Vec<Log> {
-    let logs = node.create_topic(topic, partitions, policy).expect("created");
-    for log in &logs {
-        log.append(format!("first of {}", log.partition())).expect("appended");
-        log.engine().seal().wait().expect("sealed");
-        log.append("second").expect("appended");
-        node.commit("group", log, 1).expect("committed");
-    }
-    logs
-}
-
-fn values(log: &Log) -> Vec<String> {
-    log.records(0)
-        .map(|entry| String::from_utf8_lossy(entry.expect("read").value().expect("a value")).into_owned())
-        .collect()
-}
-
-fn assert_whole(node: &Strandline, topic: &str, partitions: u32) {
-    for partition in 0..partitions {
-        let log = node.existing_log(topic, partition).expect("listed");
-        assert_eq!(values(&log)[..2], [format!("first of {partition}"), "second".to_owned()]);
-        assert_eq!(node.committed("group", &log).expect("known"), Some(1));
-        log.append("more").expect("appended");
-    }
-}
-
-fn counts(node: &Strandline) -> Vec<usize> {
-    node.drives().expect("open").iter().map(|drive| drive.partitions).collect()
-}
-
-fn is_online(node: &Strandline) -> bool {
-    node.drives().expect("open").iter().all(|drive| drive.status != DriveStatus::Offline)
-}
-
-fn has_problem(node: &Strandline, code: &str) -> bool {
-    node.problems().expect("open").iter().any(|problem| problem.code == code)
-}
+use strandline_embed::Policy;
 
 /// KAFKA-6697 and KAFKA-16234.
 #[test]
@@ -302,7 +195,7 @@ fn directories_that_do_not_belong_together_are_refused() {
         fill(&host.open(drives), "t", 2, &Policy::default());
     }
     let refusal = |drives: &[&str]| host.try_open(drives).expect_err("refused").to_string();
-    assert!(refusal(&["a", "y"]).contains("different nodes"));
+    assert!(refusal(&["a", "y"]).contains("different nodes") && refusal(&["a", "y"]).contains("bare mount points"));
     assert!(refusal(&["a", "b", "single"]).contains("has partition"));
     std::fs::rename(host.path("b"), host.path("moved")).expect("moved");
     assert!(refusal(&["moved"]).contains("moved or copied"));

@@ -1,0 +1,37 @@
+//! A Raft log on a node with several drives.
+
+use crate::Types;
+use crate::many::{entries, groups, told};
+use openraft::Vote;
+use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
+use strandline::{Config, LogOptions, Topic};
+use strandline_openraft::Groups;
+use strandline_sweeper::node::Node;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_raft_log_is_not_created_again_while_its_drive_is_away() {
+    let host = tempfile::tempdir().expect("a directory");
+    let [first, second, third, away] = ["a", "b", "c", "away"].map(|name| host.path().join(name));
+    let open = || {
+        let config = Config { segment_bytes: 2 << 20, manifest_bytes: 1 << 20, shards: 1, ..Config::new(&first) };
+        Node::open_drives(strandline::Options::new(config).journal_bytes(1 << 20), &[second.clone(), third.clone()])
+            .expect("opened")
+    };
+    let node = open();
+    let mut group = groups(node.store()).await.group(0);
+    group.save_vote(&Vote::new(7, 1)).await.expect("voted");
+    group.blocking_append(entries(0, 0..50)).await.expect("appended");
+    let before = told(group).await;
+    node.close().expect("closed");
+
+    std::fs::rename(&first, &away).expect("unmounted");
+    let node = open();
+    let opened = Groups::<Types>::open(node.store(), &Topic::new("raft").expect("a name"), LogOptions::default()).await;
+    let error = opened.map(drop).expect_err("refused").to_string();
+    assert!(error.contains("is on drive 0"), "{error}");
+    node.close().expect("closed");
+
+    std::fs::rename(&away, &first).expect("mounted");
+    let node = open();
+    assert_eq!(told(groups(node.store()).await.group(0)).await, before);
+}

@@ -1,0 +1,174 @@
+//! Backups and buckets of a node with several drives.
+
+use crate::common::assert_says;
+use crate::host::{ALL, Host, assert_whole, counts, fill, has_problem, is_online, values};
+use crate::node::until;
+use strandline::Topic;
+use strandline_embed::{Policy, Strandline};
+use strandline_sweeper::node::{Discovery, SavedLayout};
+
+const NEW: &[&str] = &["x", "y", "z"];
+
+fn restore(host: &Host, source: &str, to: &[&str], more: &[&str]) -> String {
+    let to = Vec::from_iter(to.iter().map(|name| format!("--to={}", host.text(name))));
+    host.succeed("a", &[&["restore", source], &Vec::from_iter(to.iter().map(String::as_str))[..], more].concat())
+}
+
+fn topic_id(host: &Host, drive: &str) -> u128 {
+    Discovery::of(&host.path(drive)).expect("read").expect("a layout").layout.topics[&Topic::new("t").expect("a name")]
+        .id
+}
+
+#[test]
+fn one_command_backs_up_all_drives_and_one_restores_them() {
+    let host = Host::new();
+    let node = host.open(ALL);
+    let policy = Policy::default().with_max_bytes(1 << 30);
+    fill(&node, "t", 6, &policy);
+    host.back_up("b", &["--all-drives"]);
+    let again = host.cli("c", &["--json", "backup", "--all-drives", &host.text("backups")]).json();
+    assert!(again["shared_bytes"].as_u64() > Some(0) && again["is_complete"] == true, "{again}");
+    let backup = again["path"].as_str().expect("a path");
+    assert_says(host.cli("a", &["restore", backup, "--to", &host.text("x")]), 2, "holds drives 0, 1, 2");
+    restore(&host, backup, NEW, &[]);
+    // The originals still run.
+    let restored = host.open(&["y"]);
+    assert_whole(&restored, "t", 6);
+    assert_eq!((restored.policy("t").ok(), topic_id(&host, "x")), (Some(policy), topic_id(&host, "a")));
+    assert_eq!(values(&node.log("t", 0).expect("listed")).len(), 2);
+
+    host.unmount("c");
+    assert_says(host.cli("a", &["backup", "--all-drives", &host.text("backups")]), 1, "drive 2 is not included");
+}
+
+#[test]
+fn a_part_says_what_it_lacks() {
+    let host = Host::new();
+    fill(&host.open(&ALL[..2]), "t", 4, &Policy::default());
+    let said = restore(&host, &host.back_up("a", &[]), &["x"], &[]);
+    assert!(said.contains("only drive 0 of 2 drives, and lacks these partitions: t-r1, t-r3"), "{said}");
+    let node = host.open(&["x"]);
+    assert!(has_problem(&node, "partition_missing") && node.add_drive(host.path("y")).is_err());
+    std::fs::remove_file(host.path("x").join(SavedLayout::FILE)).expect("removed");
+    until(|| !has_problem(&node, "partition_missing"));
+}
+
+#[test]
+fn backups_of_single_drives_never_mix_two_topics_of_one_name() {
+    let host = Host::new();
+    let node = host.open(&ALL[..2]);
+    fill(&node, "t", 2, &Policy::default());
+    let earlier = host.back_up("a", &[]);
+    node.delete_topic("t").expect("deleted");
+    node.create_topic("t", 2, &Policy::default()).expect("created")[1].append("new").expect("appended");
+    let later = host.back_up("b", &[]);
+    restore(&host, &earlier, &["x"], &[]);
+    restore(&host, &later, &["y"], &[]);
+    let restored = host.open(&["x", "y"]);
+    assert!(restored.log("t", 0).expect("listed").append("x").is_err() && has_problem(&restored, "partition_missing"));
+    assert_eq!(
+        (values(&restored.log("t", 1).expect("listed")), topic_id(&host, "y")),
+        (vec!["new".to_owned()], topic_id(&host, "a"))
+    );
+}
+
+#[test]
+fn a_backup_from_before_a_drain_restores_the_target() {
+    // The target is in the backup, or was added after it.
+    for target in ["b", "c"] {
+        let host = Host::new();
+        fill(&host.open(&ALL[..2]), "t", 4, &Policy::default());
+        let backup = host.back_up("a", &["--all-drives"]);
+        let (source, number, other) = if target == "b" { ("0", "1", "a") } else { ("1", "2", "a") };
+        if target == "c" {
+            host.succeed("a", &["drive", "add", &host.text("c")]);
+            host.succeed("a", &["drive", "cordon", "0"]);
+        }
+        host.succeed("a", &["drive", "drain", source]);
+        host.lose(target);
+        let node = host.open(&[other]);
+        restore(&host, &backup, &["new"], &["--drive", number]);
+        node.add_drive(host.path("new")).expect("taken back");
+        assert!(is_online(&node) && !has_problem(&node, "partition_missing"));
+        assert_whole(&node, "t", 4);
+    }
+}
+
+#[test]
+fn one_command_restores_all_drives_from_the_bucket() {
+    let host = Host::with_all_features();
+    let node = host.open(ALL);
+    fill(&node, "t", 3, &Policy::default()).iter().for_each(|log| _ = log.engine().seal().wait().expect("sealed"));
+    let is_uploaded = |drive: &&str| {
+        host.state(drive)
+            .records()
+            .filter(|(id, own)| id.log.topic.as_bytes() == b"t" && own.tier.location.is_uploaded())
+            .count()
+            == 2
+    };
+    until(|| ALL.iter().all(is_uploaded));
+    node.close().expect("closed");
+    let url = format!("file://{}", host.text("bucket"));
+    assert!(restore(&host, &url, &["part"], &[]).contains("lacks these partitions: t-r1, t-r2"));
+    assert!(has_problem(&host.open(&["part"]), "partition_missing"));
+    restore(&host, &url, NEW, &["--take-over"]);
+    assert_whole(&host.open(&["z"]), "t", 3);
+    assert_eq!(topic_id(&host, "x"), topic_id(&host, "a"));
+}
+
+fn unpack(archive: &str) -> Host {
+    let host = Host::new();
+    let archive = format!("../../tests/golden/{archive}.tar.gz");
+    let tar =
+        std::process::Command::new("tar").args(["-xzf", &archive, "--no-same-owner", "-C", &host.text("")]).status();
+    assert!(tar.expect("tar is there").success());
+    host
+}
+
+/// Both golden nodes have the topic `t`, with a size limit and a Kafka batch in each of two partitions, and had a topic `gone`.
+fn assert_golden(node: &Strandline) {
+    assert_eq!((counts(node), node.policy("t").ok()), (vec![1, 1], Some(Policy::default().with_max_bytes(1 << 30))));
+    for partition in 0..2 {
+        let log = node.existing_log("t", partition).expect("listed");
+        let batches = log.engine().read(strandline::Offset(0), 1 << 20).wait().expect("read").batches;
+        assert!(String::from_utf8_lossy(batches[0].payload()).contains(&format!("record of {partition}")));
+    }
+    assert!(!node.topics().expect("listed").contains_key("gone"));
+}
+
+#[test]
+fn a_node_of_format_4_and_its_backups_open_and_stay_in_that_format_until_it_is_finalized() {
+    let host = unpack("node-4");
+    ["a", "b"]
+        .iter()
+        .zip(NEW)
+        .for_each(|(drive, to)| _ = restore(&host, &host.text(&format!("backup-{drive}")), &[to], &[]));
+    assert_golden(&host.open(&NEW[..2]));
+    let node = host.open(&ALL[..2]);
+    assert_golden(&node);
+    node.add_drive(host.path("c")).expect("added");
+    // What a release of format 4 reads.
+    let checkpoint = |drive: &str| {
+        std::fs::read_to_string(host.path(drive).join("strandline.drives.0"))
+            .expect("read")
+            .lines()
+            .nth(1)
+            .map(str::to_owned)
+    };
+    node.log("before", 0).expect("created");
+    assert!(
+        ALL.iter().all(|drive| checkpoint(drive).is_some_and(|json| json.contains("before") && !json.contains("seen")))
+    );
+    assert!(ALL.iter().all(|drive| host.state(drive).policies.levels.fields == strandline::policy::FORMAT_4_LEVEL));
+    host.succeed("b", &["upgrade", "--finalize"]);
+    node.log("after", 0).expect("created");
+    assert!(
+        !has_problem(&node, "old_format")
+            && ALL.iter().all(|drive| checkpoint(drive).is_some_and(|json| !json.contains("after")))
+    );
+}
+
+#[test]
+fn a_node_of_format_5_opens() {
+    assert_golden(&unpack("node-5").open(&ALL[..2]));
+}

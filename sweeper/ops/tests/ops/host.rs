@@ -1,0 +1,130 @@
+//! A machine with several drives. Renaming a directory stands in for unmounting it.
+
+use crate::common::{Said, run};
+use std::path::PathBuf;
+use strandline::view::View;
+use strandline_embed::{DriveStatus, Log, Policy, Strandline};
+
+pub struct Host(tempfile::TempDir);
+
+impl Host {
+    pub fn new() -> Host {
+        let host = Host(tempfile::tempdir().expect("a directory"));
+        host.configure("");
+        host
+    }
+
+    /// With encryption and a bucket.
+    pub fn with_all_features() -> Host {
+        let host = Host::new();
+        let [key, bucket] = ["key", "bucket"].map(|name| host.text(name));
+        std::fs::create_dir(&bucket).expect("created");
+        assert_eq!(host.cli("a", &["key", "generate", &key]).code, 0);
+        host.configure(&format!("encryption.key_file = {key:?}\nremote.url = \"file://{bucket}\""));
+        host
+    }
+
+    pub fn configure(&self, more: &str) {
+        let settings = "segment_bytes = \"4MiB\"\nmanifest_bytes = \"1MiB\"\njournal_bytes = \"1MiB\"\nshards = 1\nretention.interval = \"1s\"";
+        std::fs::write(self.path("config.toml"), format!("{settings}\n{more}\n")).expect("written");
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    pub fn text(&self, name: &str) -> String {
+        self.path(name).display().to_string()
+    }
+
+    pub fn try_open(&self, drives: &[&str]) -> strandline_embed::Result<Strandline> {
+        let builder = Strandline::builder(self.path(drives[0])).config_file(self.path("config.toml")).admin_socket();
+        drives[1..].iter().fold(builder, |builder, name| builder.drive(self.path(name))).open()
+    }
+
+    pub fn open(&self, drives: &[&str]) -> Strandline {
+        self.try_open(drives).expect("opened")
+    }
+
+    pub fn cli(&self, drive: &str, words: &[&str]) -> Said {
+        run(&[&["--root", &self.text(drive), "--config", &self.text("config.toml")], words].concat(), &[])
+    }
+
+    pub fn succeed(&self, drive: &str, words: &[&str]) -> String {
+        let said = self.cli(drive, words);
+        assert_eq!(said.code, 0, "{words:?}: {}{}", said.out, said.err);
+        said.out
+    }
+
+    pub fn unmount(&self, drive: &str) {
+        std::fs::rename(self.path(drive), self.path(&format!("{drive}.away"))).expect("moved");
+        std::fs::create_dir(self.path(drive)).expect("a mount point");
+    }
+
+    pub fn mount(&self, drive: &str) {
+        std::fs::rename(self.path(&format!("{drive}.away")), self.path(drive)).expect("the mount point is still empty");
+    }
+
+    /// Copies a directory as an image of its drive would.
+    pub fn copy(&self, from: &str, to: &str) {
+        let copied =
+            std::process::Command::new("cp").args(["-a", "--sparse=always", &self.text(from), &self.text(to)]).status();
+        assert!(copied.expect("cp is there").success());
+    }
+
+    pub fn lose(&self, drive: &str) {
+        std::fs::remove_dir_all(self.path(drive)).expect("removed");
+    }
+
+    /// Returns the backup's directory.
+    pub fn back_up(&self, drive: &str, words: &[&str]) -> String {
+        let said = self.cli(drive, &[&["--json", "backup", &self.text("backups"), "--rate=0"], words].concat());
+        assert_eq!(said.code, 0, "{}{}", said.out, said.err);
+        said.json()["path"].as_str().expect("a path").to_owned()
+    }
+
+    pub fn state(&self, drive: &str) -> strandline::manifest::state::State {
+        View::open(&self.path(drive)).and_then(|view| view.read()).expect("a store").state
+    }
+}
+
+pub const ALL: &[&str] = &["a", "b", "c"];
+
+/// Gives each partition a sealed segment, an active one and a committed offset.
+pub fn fill(node: &Strandline, topic: &str, partitions: u32, policy: &Policy) -> Vec<Log> {
+    let logs = node.create_topic(topic, partitions, policy).expect("created");
+    for log in &logs {
+        log.append(format!("first of {}", log.partition())).expect("appended");
+        log.engine().seal().wait().expect("sealed");
+        log.append("second").expect("appended");
+        node.commit("group", log, 1).expect("committed");
+    }
+    logs
+}
+
+pub fn values(log: &Log) -> Vec<String> {
+    log.records(0)
+        .map(|entry| String::from_utf8_lossy(entry.expect("read").value().expect("a value")).into_owned())
+        .collect()
+}
+
+pub fn assert_whole(node: &Strandline, topic: &str, partitions: u32) {
+    for partition in 0..partitions {
+        let log = node.existing_log(topic, partition).expect("listed");
+        assert_eq!(values(&log)[..2], [format!("first of {partition}"), "second".to_owned()]);
+        assert_eq!(node.committed("group", &log).expect("known"), Some(1));
+        log.append("more").expect("appended");
+    }
+}
+
+pub fn counts(node: &Strandline) -> Vec<usize> {
+    node.drives().expect("open").iter().map(|drive| drive.partitions).collect()
+}
+
+pub fn is_online(node: &Strandline) -> bool {
+    node.drives().expect("open").iter().all(|drive| drive.status != DriveStatus::Offline)
+}
+
+pub fn has_problem(node: &Strandline, code: &str) -> bool {
+    node.problems().expect("open").iter().any(|problem| problem.code == code)
+}
