@@ -29,7 +29,7 @@ pub use input::PassInput;
 pub use input::TierLimits;
 pub(crate) use owner::random;
 pub use pass::TierSweep;
-pub(crate) use prefix::{claim_of, erase_prefix, owns_prefix};
+pub(crate) use prefix::{claim_of, erase_prefix, owner_of, owns_prefix};
 pub(crate) use report::SharedStatus;
 pub use report::{TierCounts, TierError, TierReport, TierStatus, TierUsage};
 #[doc(hidden)]

@@ -15,11 +15,20 @@ pub(crate) async fn claim_of(store: &Store) -> Result<Option<Claim>, VerbError> 
     Ok(store.tiers().state_of(Some(any)).await?.1.remote.claim)
 }
 
-/// Whether the store has written its prefix's owner object, and no copy of it has taken over since.
-pub(crate) async fn owns_prefix(store: &Store) -> Result<bool, TierError> {
+/// Whether the store owns its prefix. `None` before it has claimed it, and false if it only reads it or has lost it.
+pub(crate) async fn owns_prefix(store: &Store) -> Result<Option<bool>, TierError> {
     let bucket = store.config().bucket().ok_or(TierError::NoBucket)?;
-    let Some(claim) = claim_of(store).await?.filter(|claim| !claim.is_read_only) else { return Ok(false) };
-    Ok(Owner::read(&**bucket).await?.is_some_and(|owner| claim.tokens.contains(&owner.token)))
+    let (claim, owner) = (claim_of(store).await?, Owner::read(&**bucket).await?);
+    Ok(match (claim, owner) {
+        (Some(claim), _) if claim.is_read_only => Some(false),
+        (claim, Some(owner)) => Some(claim.is_some_and(|claim| claim.tokens.contains(&owner.token))),
+        (_, None) => None,
+    })
+}
+
+/// The store that a prefix belongs to.
+pub(crate) async fn owner_of(bucket: &dyn Bucket) -> Result<Option<u128>, RemoteError> {
+    Ok(Owner::read(bucket).await?.map(|owner| owner.store))
 }
 
 /// Deletes the objects of a store that is gone, unless a restore has taken them over since its `term`. It can be

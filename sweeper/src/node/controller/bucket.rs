@@ -3,7 +3,7 @@
 use super::{Controller, SavedLayout, files};
 use crate::node::drive::Drive;
 use crate::sync::lock;
-use crate::tiering::{erase_prefix, owns_prefix};
+use crate::tiering::{erase_prefix, owner_of, owns_prefix};
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use strandline::pending::block_until;
-use strandline::remote::{Bucket, Bytes, Condition, Object, ObjectInfo, RemoteError, Request};
+use strandline::remote::{Bucket, Bytes, Condition, Object, ObjectInfo, RemoteError, RemoteErrorKind, Request};
 
 /// How long one attempt may take. Closing waits for it.
 const WAIT: Duration = Duration::from_secs(3);
@@ -29,12 +29,21 @@ impl Controller {
     /// `None` while another node may be the bucket's owner.
     async fn own_bucket(&self) -> Option<Arc<dyn Bucket>> {
         let bucket = lock(&self.options).clone()?.check().ok()?.bucket().cloned()?;
+        let mut owned = Vec::new();
         for drive in self.online().iter().filter(|_| self.is_confirmed()) {
-            if owns_prefix(&drive.store).await.ok()? {
-                return Some(bucket);
-            }
+            owned.extend(owns_prefix(&drive.store).await.ok()?);
         }
-        None
+        // Any new drive can claim a prefix of its own below another node's URL.
+        let saved = bucket.get(SavedLayout::FILE, None).await;
+        let first = match saved {
+            Err(error) if error.kind == RemoteErrorKind::NotFound => None,
+            saved => files::decode(&saved.ok()?.bytes).ok().flatten().and_then(|saved| saved.first_store()),
+        };
+        let is_own = first
+            .into_iter()
+            .chain(owner_of(&*bucket).await.ok()?)
+            .all(|id| self.layout().drives.iter().any(|drive| drive.store == id));
+        (is_own && owned.contains(&true) && !owned.contains(&false)).then_some(bucket)
     }
 
     /// Uploads the layout if it has changed. The next call retries a failure.
