@@ -134,7 +134,7 @@ fn finish(from: &Path, to: &Path, sync: Sync<'_>) -> io::Result<()> {
     sync(to)
 }
 
-fn make_root(to: &Path) -> Result<(), OpsError> {
+pub(crate) fn make_root(to: &Path) -> Result<(), OpsError> {
     let taken = |why: &dyn fmt::Display| {
         OpsError::new(Exit::Refused, "taken", format!("--to {}: {why}; use a new or empty directory", to.display()))
     };
@@ -148,9 +148,10 @@ fn make_root(to: &Path) -> Result<(), OpsError> {
     }
 }
 
-/// Whether a directory is empty, as the root of a new file system is too.
+/// Whether a directory is empty, as the root of a new file system is too, or only marked for a restore.
 pub(crate) fn is_unused(directory: &Path) -> io::Result<bool> {
-    Ok(fs::read_dir(directory)?.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found")))
+    let is_ignored = |name: std::ffi::OsString| name == "lost+found" || name == SavedLayout::INCOMPLETE_FILE;
+    Ok(fs::read_dir(directory)?.all(|entry| entry.is_ok_and(|entry| is_ignored(entry.file_name()))))
 }
 
 /// The directory that a path is in.

@@ -57,7 +57,10 @@ impl fmt::Display for Report {
             (count(self.segments, "segment"), bytes(self.copied_bytes), bytes(self.shared_bytes));
         writeln!(f, "backed up to {}: {segments}, {copied} copied, {shared} unchanged", self.path.display())?;
         if !self.is_complete {
-            writeln!(f, "the backup is incomplete: run `strandline repair --plan` on the store, and back it up again")?;
+            writeln!(
+                f,
+                "the backup is incomplete: run `strandline repair --plan` on a damaged store, or bring an offline drive back, and repeat it"
+            )?;
         }
         Ok(())
     }
@@ -124,10 +127,9 @@ impl Backup {
         for OnDrive { number, result, error, .. } in taken {
             let root = drives.iter().find(|drive| drive.number == number).and_then(|drive| drive.require().ok());
             let Some((root, taken)) = root.zip(result) else {
-                all.problems.push(format!(
-                    "drive {number} is not included: {}",
-                    error.map_or("it is offline".to_owned(), |error| error.message)
-                ));
+                let cause = error.filter(|_| root.is_some()).map(|error| error.message);
+                let cause = cause.unwrap_or("it is offline".to_owned());
+                all.problems.push(format!("drive {number} is not included: {cause}; see `strandline drive list`"));
                 all.is_complete = false;
                 continue;
             };

@@ -8,11 +8,11 @@ use crate::desk::{OnDrive, actor};
 use crate::error::{Exit, OpsError};
 use crate::print::{print, print_json, print_text};
 use crate::reach::{Reach, at_present_drive, sized_for};
-use crate::restoring::{is_unused, restore};
+use crate::restoring::{is_unused, make_root, restore, sync};
 use crate::settings::Settings;
 use crate::text::{count, escaped};
 use crate::wire::Done;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use strandline::layout::{SNAPSHOT_FILE, SNAPSHOTS_DIRECTORY};
 use strandline::{Gate, LogId, Store};
@@ -81,6 +81,9 @@ impl NodeSource {
         if backup.is_none() && options.to.len() == 1 && options.drive.is_none() {
             return Ok(None);
         }
+        if is_directory && !Path::new(source).exists() {
+            return Err(OpsError::new(Exit::Refused, "no_snapshot", format!("{source} does not exist")));
+        }
         let mut directories = BTreeMap::new();
         let mut parts = BTreeMap::new();
         let layout = if source.contains("://") {
@@ -113,8 +116,20 @@ impl NodeSource {
 
     pub fn restore(self, options: &Restore, cli: &Cli) -> Result<Exit, OpsError> {
         let needed = if options.drive.is_some() { 1 } else { self.parts.len() };
-        let targets = BTreeSet::from_iter(options.to.iter().filter_map(|to| std::path::absolute(to).ok()));
-        if (options.to.len(), targets.len()) != (needed, needed) {
+        let targets = Vec::from_iter(options.to.iter().map(|to| Discovery::resolve(to)));
+        for (index, one) in targets.iter().enumerate() {
+            if let Some(other) = targets[..index].iter().find(|other| other.starts_with(one) || one.starts_with(other))
+            {
+                let (one, other) = (one.display(), other.display());
+                return Err(usage(format!(
+                    "--to {other} and --to {one} overlap: each drive needs a directory of its own"
+                )));
+            }
+        }
+        if options.drive.is_some() && targets.len() > 1 {
+            return Err(usage("--drive restores one drive, and takes one --to".to_owned()));
+        }
+        if targets.len() != needed {
             let drives = Vec::from_iter(self.parts.keys().map(usize::to_string)).join(", ");
             return Err(usage(format!(
                 "{} holds drives {drives}: give each its own --to, in this order, or choose one with --drive",
@@ -122,11 +137,11 @@ impl NodeSource {
             )));
         }
         if let Some(to) = options.to.iter().find(|to| is_unused(to).is_ok_and(|is_unused| !is_unused)) {
-            return Err(OpsError::new(
-                Exit::Refused,
-                "taken",
-                format!("--to {}: directory is not empty; use a new or empty directory", to.display()),
-            ));
+            let advice = match to.join(SavedLayout::INCOMPLETE_FILE).exists() {
+                true => "an unfinished restore has left files in it; empty all of its directories first",
+                false => "directory is not empty; use a new or empty directory",
+            };
+            return Err(OpsError::new(Exit::Refused, "taken", format!("--to {}: {advice}", to.display())));
         }
         match options.drive {
             Some(number) => self.restore_drive(options, cli, number),
@@ -136,8 +151,12 @@ impl NodeSource {
 
     fn restore_all(self, options: &Restore, cli: &Cli) -> Result<Exit, OpsError> {
         let mut drives = Vec::new();
+        options.to.iter().try_for_each(|to| make_root(to).and_then(|()| mark(to, true)))?;
         for ((number, source), to) in self.parts.iter().zip(&options.to) {
-            let report = Part { options, source, to }.restore(cli, |_| Ok(()))?;
+            // A store is created from a bucket only in an empty directory. The others stay marked meanwhile.
+            mark(to, !source.contains("://"))?;
+            let report = Part { options, source, to }.restore(cli, |_| mark(to, false))?;
+            mark(to, true)?;
             if !cli.json {
                 print_text(&format!("== drive {number}: {}\n", escaped(&to.to_string_lossy())))?;
                 report.print(cli)?;
@@ -147,6 +166,7 @@ impl NodeSource {
         let absent = Vec::from_iter(
             self.layout.0.active().map(|(number, _)| number).filter(|number| !self.parts.contains_key(number)),
         );
+        options.to.iter().try_for_each(|to| mark(to, false))?;
         self.layout.assemble(&options.to)?;
         match cli.json {
             true => print_json(&serde_json::json!({ "drives": drives, "missing_drives": absent })),
@@ -179,6 +199,10 @@ impl NodeSource {
             report.not_restored.extend(
                 left.map(|log| format!("{log}, which has moved to this drive since: restore from the bucket instead")),
             );
+            if std::ptr::eq(current, saved) {
+                let moved = "any partitions that have moved to this drive since: name a drive of the node with --root";
+                report.not_restored.push(moved.to_owned());
+            }
             return report.print(cli);
         }
         if moved.is_empty() || has_bucket {
@@ -217,6 +241,13 @@ impl NodeSource {
         }
         moved
     }
+}
+
+/// Durably keeps a node from starting on a directory, or ends that.
+fn mark(directory: &Path, is_incomplete: bool) -> Result<(), OpsError> {
+    let file = directory.join(SavedLayout::INCOMPLETE_FILE);
+    let changed = if is_incomplete { std::fs::write(file, []) } else { remove(&file) };
+    Ok(changed.and_then(|()| sync(directory)).map_err(NodeError::from)?)
 }
 
 /// Copies partitions from another drive's snapshot into the store at `to`.

@@ -172,3 +172,71 @@ fn a_node_of_format_4_and_its_backups_open_and_stay_in_that_format_until_it_is_f
 fn a_node_of_format_5_opens() {
     assert_golden(&unpack("node-5").open(&ALL[..2]));
 }
+
+#[test]
+fn a_drive_that_was_restored_alone_does_not_create_what_it_lacks() {
+    let host = Host::new();
+    let node = host.open(ALL);
+    fill(&node, "t", 3, &Policy::default());
+    let backup = host.back_up("a", &["--all-drives"]);
+    node.close().expect("closed");
+    host.succeed("a", &["restore", &format!("{backup}/drive-1"), "--to", &host.text("alone")]);
+
+    let node = host.open(&["alone"]);
+    let present = node.topics().expect("listed")["t"].clone();
+    assert_eq!(present.len(), 1);
+    let error = node.log("t", (present[0] + 1) % 3).expect_err("refused").to_string();
+    assert!(error.contains("only drive 1 of 3"), "{error}");
+    assert!(node.create_topic("t", 3, &Policy::default()).is_err());
+    node.log("t", present[0]).and_then(|log| log.append("served")).expect("appended");
+    node.log("other", 0).expect("created");
+}
+
+#[test]
+fn overlapping_targets_and_the_remains_of_a_restore_are_refused() {
+    let host = Host::new();
+    let node = host.open(&["a", "b"]);
+    fill(&node, "t", 2, &Policy::default());
+    let backup = host.back_up("a", &["--all-drives"]);
+    node.close().expect("closed");
+    let restore =
+        |second: &str| host.cli("a", &["restore", &backup, "--to", &host.text("x"), "--to", &host.text(second)]);
+    assert!(restore("x/inner").err.contains("overlap") && !host.path("x").exists());
+
+    // The second drive fails.
+    std::fs::remove_dir_all(format!("{backup}/drive-1/{}", strandline::layout::MANIFEST_DIRECTORY)).expect("removed");
+    assert_ne!(restore("y").code, 0);
+    for drives in [&["x", "y"][..], &["x"], &["y"]] {
+        let error = host.try_open(drives).expect_err("refused").to_string();
+        assert!(error.contains("unfinished restore"), "{error}");
+    }
+    assert!(restore("y").err.contains("unfinished restore"));
+}
+
+#[test]
+fn only_the_owner_of_a_bucket_writes_its_layout() {
+    let host = Host::with_all_features();
+    let layout = || std::fs::read(host.path("bucket/strandline.node")).ok();
+    let prefixes = || std::fs::read_dir(host.path("bucket/drives")).map_or(0, Iterator::count);
+    let node = host.open(&["a", "b"]);
+    fill(&node, "t", 2, &Policy::default());
+    until(|| layout().is_some() && prefixes() == 1);
+    let backup = host.back_up("a", &["--all-drives"]);
+    node.close().expect("closed");
+    let before = layout();
+
+    // A start with nothing mounted.
+    let blank = host.open(&["m", "n"]);
+    until(|| prefixes() == 2);
+    blank.log("other", 0).expect("created");
+    blank.close().expect("closed");
+    assert!(layout() == before, "a new node has replaced it");
+
+    host.succeed("a", &["restore", &backup, "--to", &host.text("x"), "--to", &host.text("y")]);
+    let copy = host.open(&["x", "y"]);
+    copy.add_drive(host.path("z")).expect("added");
+    until(|| prefixes() == 3);
+    copy.delete_topic("t").expect("deleted");
+    copy.close().expect("closed");
+    assert!(layout() == before, "a read-only copy has replaced it");
+}

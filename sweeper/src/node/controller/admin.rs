@@ -290,9 +290,12 @@ impl Session<'_> {
         }
         if !(logs.is_empty() || (discards && (is_offline || self.movable(&drive)?.is_empty()))) {
             let (name, partitions) = (drive.name(), count(logs.len() as u64, "partition"));
-            return Err(Reason::BadDrive.because(format!(
-                "{name} has {partitions}: drain it first. If it is permanently offline, restore it, or add --discard"
-            )));
+            let advice = if discards {
+                "Only an offline drive can be discarded"
+            } else {
+                "If it is permanently offline, restore it, or add --discard"
+            };
+            return Err(Reason::BadDrive.because(format!("{name} has {partitions}: drain it first. {advice}")));
         }
         let number = drive.number;
         drop(drive);

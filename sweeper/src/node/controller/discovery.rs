@@ -87,6 +87,13 @@ impl Discovery {
         Ok(Discovery::from_directories(read_all(&[root.to_owned()]))?.ok())
     }
 
+    /// The path by which a layout knows a directory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn resolve(path: &Path) -> PathBuf {
+        resolve(path)
+    }
+
     /// The part of a node's bucket that belongs to the drive at `root`.
     #[must_use]
     pub fn bucket_of(root: &Path, bucket: Arc<dyn Bucket>) -> Arc<dyn Bucket> {

@@ -99,7 +99,7 @@ impl Controller {
     /// Like [`Controller::find`], but creates a missing partition.
     pub async fn log(&self, id: LogId) -> Result<Log> {
         let found = match self.only() {
-            Some(drive) if drive.is_changing(&id.topic) => None,
+            Some(drive) if drive.is_changing(&id.topic) || self.is_elsewhere(&id) => None,
             Some(drive) => {
                 Some(drive.store.log_async(&id.topic, id.range).await?).filter(|_| !drive.is_changing(&id.topic))
             }

@@ -7,7 +7,7 @@ use crate::node::error::{Reason, Result};
 use crate::node::root::create_directories;
 use crate::node::topic::ACTOR;
 use crate::sync::lock;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use strandline::view::View;
@@ -22,12 +22,22 @@ type Opened = (Arc<Owner>, Drive);
 pub(in crate::node) fn open(options: Options, others: &[PathBuf]) -> Result<Opened> {
     let root = options.clone().check().map_err(OpenError::from)?.root.clone();
     if others.is_empty() && !files::exists(&root).unwrap_or(false) {
+        check_complete(&root)?;
         return open_store(options);
     }
     match Discovery::from_directories(read_all(&[&[root], others].concat()))? {
         Ok(found) => with_added(open_drives(options, &found)?, &new_directories(found)),
         Err(all) => form(options, all),
     }
+}
+
+fn check_complete(path: &Path) -> Result<()> {
+    if !path.join(SavedLayout::INCOMPLETE_FILE).exists() {
+        return Ok(());
+    }
+    let path = path.display();
+    Err(Reason::BadDrive
+        .because(format!("{path} is part of an unfinished restore: empty its directories and repeat it")))
 }
 
 fn open_store(options: Options) -> Result<Opened> {
@@ -58,6 +68,7 @@ fn form(options: Options, mut all: Vec<Directory>) -> Result<Opened> {
     if let Some(Directory { path, error: Some(error), .. }) = all.iter().find(|found| found.error.is_some()) {
         return Err(Reason::BadDrive.because(format!("cannot read {}: {error}", path.display())));
     }
+    all.iter().try_for_each(|found| check_complete(&found.path))?;
     let has_logs = |found: &&Directory| {
         View::open(&found.path).and_then(|view| view.read()).is_ok_and(|picture| !picture.logs.is_empty())
     };

@@ -4,15 +4,17 @@ use super::view::Anomaly;
 use super::{Controller, SavedLayout};
 use crate::count::count;
 use crate::node::drive::Drive;
+use crate::node::error::{Reason, Result};
 use crate::node::problem::{Problem, Problems, listed, name};
 use crate::sync::lock;
 use std::collections::BTreeMap;
+use strandline::LogId;
 
 #[derive(Debug, Default)]
 pub(super) struct Health {
     pub drives: BTreeMap<usize, DriveHealth>,
     /// What the only drive lacks, if it was restored from one of several.
-    lacking: Option<String>,
+    lacking: Option<(String, SavedLayout)>,
 }
 
 #[derive(Debug, Default)]
@@ -27,7 +29,7 @@ impl Controller {
     pub fn problems(&self, of: impl Fn(&Drive) -> Vec<Problem>) -> Vec<Problem> {
         if let Some(drive) = self.only() {
             let mut all = Problems(of(drive));
-            all.add("partition_missing", lock(&self.health).lacking.clone());
+            all.add("partition_missing", lock(&self.health).lacking.as_ref().map(|(text, _)| text.clone()));
             return all.0;
         }
         let each = Vec::from_iter(self.drives().iter().map(|drive| (drive.name(), of(drive))));
@@ -112,15 +114,31 @@ impl Controller {
     pub fn check_saved_layout(&self) {
         let Some(drive) = self.only() else { return };
         let root = &drive.store.config().root;
-        let lacking = SavedLayout::read(root).ok().flatten().and_then(|saved| saved.lacking(drive.store.id().0));
-        lock(&self.health).lacking = lacking.map(|lacking| {
+        let lacking =
+            SavedLayout::read(root).ok().flatten().and_then(|saved| Some((saved.lacking(drive.store.id().0)?, saved)));
+        lock(&self.health).lacking = lacking.map(|(lacking, saved)| {
             let file = root.join(SavedLayout::FILE);
-            format!("This store is {lacking}. Restore the other drives, and start the node with all directories. To go on without them, delete {}.", file.display())
+            (format!("This store is {lacking}. Restore the other drives, and start the node with all directories. To go on without them, delete {}.", file.display()), saved)
         });
     }
 
     pub(super) fn lacking(&self) -> Option<String> {
         self.check_saved_layout();
-        lock(&self.health).lacking.clone()
+        lock(&self.health).lacking.as_ref().map(|(text, _)| text.clone())
+    }
+
+    /// Whether the only drive was restored without the one that has this partition. Does not block.
+    pub(super) fn is_elsewhere(&self, log: &LogId) -> bool {
+        let own = self.drives().first().map(|drive| drive.store.id().0);
+        let lacking = &lock(&self.health).lacking;
+        lacking.as_ref().is_some_and(|(_, SavedLayout(saved))| {
+            saved.drive_of(log).is_some_and(|number| Some(saved.drives[number].store) != own)
+        })
+    }
+
+    /// Refuses to create such partitions.
+    pub(super) fn check_not_elsewhere(&self, mut logs: impl Iterator<Item = LogId>) -> Result<()> {
+        let missing = logs.find(|log| self.is_elsewhere(log)).and_then(|log| Some((name(&log), self.lacking()?)));
+        missing.map_or(Ok(()), |(log, why)| Err(Reason::DriveOffline.because(format!("cannot create {log}: {why}"))))
     }
 }

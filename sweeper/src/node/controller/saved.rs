@@ -28,6 +28,9 @@ impl SavedLayout {
     /// Its name in a directory, and its key below the node's URL.
     pub const FILE: &str = "strandline.node";
 
+    /// Marks the directories of a restore until all of them are complete.
+    pub const INCOMPLETE_FILE: &str = "strandline.restoring";
+
     pub fn read(directory: &Path) -> io::Result<Option<SavedLayout>> {
         let path = directory.join(SavedLayout::FILE);
         match files::read_file(&path)? {

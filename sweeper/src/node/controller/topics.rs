@@ -37,11 +37,12 @@ impl Session<'_> {
         policy: &NewPolicy,
         actor: &str,
     ) -> Result<()> {
+        let ids = (0..partitions).filter_map(RangeNumber::new).map(|range| LogId { topic: topic.clone(), range });
         if let Some(drive) = &self.local {
+            self.check_not_elsewhere(ids)?;
             return drive.create(topic, partitions, existing, policy, actor);
         }
         let mut change = self.begin()?;
-        let ids = (0..partitions).filter_map(RangeNumber::new).map(|range| LogId { topic: topic.clone(), range });
         let new = Vec::from_iter(ids.filter(|id| self.layout().drive_of(id).is_none()));
         self.check_new(topic, new.len())?;
         self.place_empty(&mut change, new, TopicId::from_seed(&crate::tiering::random().to_le_bytes()).0)?;
@@ -79,6 +80,7 @@ impl Session<'_> {
     /// Creates a caller's `own` partition if it is missing, and `all` others with it. Their callers retry what fails.
     pub(super) fn create_wanted(&mut self, all: Vec<Wanted>, own: Wanted) -> Result<()> {
         if let Some(drive) = &self.local {
+            self.check_not_elsewhere([own.id.clone()].into_iter())?;
             return drive.open_all([(own.id, own.options)]).map(drop);
         }
         if all.len() > 1 {
@@ -186,6 +188,10 @@ impl Session<'_> {
         let drives = if is_local { Vec::new() } else { self.begin().and_then(|_| self.drives_for(&change))? };
         let make = move |drive: &Drive| Ok(drive.store.policies().change(change, &actor).wait()?);
         if is_local {
+            // Finalizing cannot be undone, and half of a node would no longer open in the older release.
+            if let Some(drive) = self.drives().iter().find(|drive| !drive.store.is_available()) {
+                return Err(drive.offline());
+            }
             let results = Vec::from_iter(self.drives().iter().map(|drive| drive.call(make.clone())));
             return results.into_iter().reduce(|all, next| all.and(next)).unwrap_or_else(|| Err(no_majority()));
         }
