@@ -7,7 +7,7 @@ use super::{Reader, ReaderCompletion, Retry, remote};
 use crate::batch::StoredBatch;
 use crate::encryption::Decryptor;
 use crate::error::ReadError;
-use crate::id::{Epoch, Offset};
+use crate::id::{Epoch, Offset, Uid};
 use crate::log::locate::{Place, locate_time};
 use crate::pending::Answer;
 use crate::segment::cache::FileKey;
@@ -45,6 +45,8 @@ pub struct SeekDone {
     learned: Option<(SegmentVersion, Learned)>,
     /// The start of the spilled backlog that was searched.
     spilled: Option<(Position, Offset)>,
+    /// The active segment's file, if that was searched.
+    active: Option<Uid>,
     result: Result<Searched, ReadError>,
 }
 
@@ -114,6 +116,7 @@ impl Reader {
                         seek,
                         learned: Some((version, learned)),
                         spilled: None,
+                        active: None,
                         result,
                     }))
                 });
@@ -132,16 +135,23 @@ impl Reader {
                             let next = read.next();
                             first_of(read, &target).map_or(Searched::Past(next), Searched::Found)
                         });
-                        ReaderCompletion::Seek(Box::new(SeekDone { seek, learned: None, spilled, result }))
+                        ReaderCompletion::Seek(Box::new(SeekDone {
+                            seek,
+                            learned: None,
+                            spilled,
+                            active: None,
+                            result,
+                        }))
                     });
                 }
                 let plan =
                     plan_active(&env, log, active, ReadRange::durable(first.max(from), SEEK_BYTES), Rc::default());
+                let active = Some(active.uid);
                 self.begin_task(&core.cx, seek.number, async move {
                     let _permit = env.read_permit(ReadKind::Lookup, true).await;
                     let result =
                         async { search_active(&env.disk, Plan { from: position, ..plan.await? }, &target).await }.await;
-                    ReaderCompletion::Seek(Box::new(SeekDone { seek, learned: None, spilled: None, result }))
+                    ReaderCompletion::Seek(Box::new(SeekDone { seek, learned: None, spilled: None, active, result }))
                 });
             }
             end_or_error => {
@@ -156,10 +166,11 @@ impl Reader {
     pub(super) fn complete_seek<D: Disk>(
         &mut self,
         core: &mut Core<D>,
-        SeekDone { seek, learned, spilled, result }: SeekDone,
+        SeekDone { seek, learned, spilled, active, result }: SeekDone,
     ) {
         self.end_task(seek.number);
-        let mut replaced = false;
+        // A segment that has rolled may have been rewritten too.
+        let mut replaced = active.is_some() && active != core.logs[seek.number].segments.active().map(|now| now.uid);
         if let Some((version, Learned { latest, loaded })) = learned {
             match version.resolve(&mut core.logs[seek.number]) {
                 Some(closed) => {
@@ -216,12 +227,14 @@ fn matches_only_below(batch: &StoredBatch, &Target { time, from, ref keys }: &Ta
 /// Searches the copy in the bucket if the file fails or has damage, which a rebuilt index would skip.
 async fn search_copies<D: Disk>(
     env: &Env<D>,
-    (closed, key): (Closed, FileKey),
+    (mut closed, key): (Closed, FileKey),
     target: &Target,
     learned: &mut Learned,
     admitted: &mut Admitted,
 ) -> Result<Searched, ReadError> {
     let copy = closed.remote_copy();
+    // While it has the permit, it must not wait for the bucket.
+    closed.uploaded = None;
     let was_damaged = closed.is_damaged();
     let permit = env.read_permit(ReadKind::Lookup, closed.evicted.is_none()).await;
     // Boxed, so that a lookup that waits is small.
@@ -236,7 +249,12 @@ async fn search_copies<D: Disk>(
         return local;
     }
     admitted.exchange(Class::Remote)?;
-    Box::pin(search_closed(env, (copy, key), target, &mut Learned::default(), admitted)).await
+    let segment = copy.id.clone();
+    let searched = Box::pin(search_closed(env, (copy, key), target, &mut Learned::default(), admitted)).await?;
+    if matches!(&local, Err(ReadError::Corrupt { .. })) || (local.is_ok() && !is_valid) {
+        env.siblings.damaged_files.add(&segment);
+    }
+    Ok(searched)
 }
 
 async fn search_closed<D: Disk>(

@@ -147,6 +147,21 @@ fn reads_that_fall_back_to_a_hung_bucket_leave_local_reads_their_capacity() {
 }
 
 #[test]
+fn lookups_that_fall_back_to_a_hung_bucket_leave_local_lookups_their_turn() {
+    let mut store = Tiered::filled(2, 1);
+    store.defaults.tiering.local_max_bytes = None;
+    store.settle();
+    store.sim.world.rot(SEGMENT, FIRST as u64, 1);
+    let mut store = store.reopen(store.sim.power_cut(), store.bucket.fork());
+    store.bucket.fail(("GET", Failure::Hangs));
+    let _hung = Vec::from_iter((0..10).map(|_| store.sim.logs[0].offset_at(Time::Store(0))));
+    (0..10).for_each(|_| store.sim.pass(0));
+    let mut local = store.sim.logs[1].offset_at(Time::Store(0));
+    (0..100).for_each(|_| store.sim.pass(0));
+    assert_eq!(local.try_take(), Some(Ok(Offset(0))));
+}
+
+#[test]
 fn a_read_only_restore_has_no_upload_backlog() {
     let store = with_two_copies();
     let mut restored = store.restore(&store.bucket, RestoreMode::ReadOnly);
