@@ -82,7 +82,15 @@ impl Keyring {
 
     /// Unwraps the topic keys and makes the first of `masters` current. If they are wrong, nothing changes.
     pub fn set_masters(&self, masters: Vec<MasterKey>) -> Result<KeyId, KeyError> {
-        let masters = Vec::from_iter(masters.into_iter().map(|MasterKey(secret)| Arc::new(Key::new(secret))));
+        self.unlock(masters.into_iter().map(|MasterKey(secret)| Arc::new(Key::new(secret))).collect())
+    }
+
+    /// Like [`Keyring::set_masters`], with those of `other`.
+    pub fn copy_masters(&self, other: &Keyring) -> Result<KeyId, KeyError> {
+        self.unlock(other.read().masters.clone())
+    }
+
+    fn unlock(&self, masters: Vec<Arc<Key>>) -> Result<KeyId, KeyError> {
         let current = masters.first().ok_or(KeyError::new("the key provider returned no key"))?.id;
         let mut keys = self.write();
         let all = || keys.topics.values().flatten();

@@ -7,6 +7,17 @@ use crate::manifest::state::State;
 use crate::policy::FORMAT_3_LEVEL;
 use strandline_disk::{Disk, DiskError};
 
+/// Asks the provider. If that fails, a store that is reopened goes on with the master keys that it has.
+pub(super) fn masters(config: &CheckedConfig, keyring: &Keyring) -> Result<Option<Vec<MasterKey>>, DiskError> {
+    match config.key_provider().map(|keys| keys.master_keys()).transpose() {
+        Err(error) if keyring.master().is_some() => {
+            tracing::warn!(%error, "reopening with the master keys in memory");
+            Ok(None)
+        }
+        masters => masters.map_err(KeyError::into_disk_error),
+    }
+}
+
 /// Changes nothing, so that a wrong key leaves the store as it was.
 pub(super) async fn load<D: Disk>(
     disk: &D,
@@ -15,7 +26,11 @@ pub(super) async fn load<D: Disk>(
 ) -> Result<Others, DiskError> {
     let keyring = Keyring::default();
     let others = key_files::load(disk, &keyring).await?;
-    masters.map(|masters| keyring.set_masters(masters)).transpose().map_err(KeyError::into_disk_error)?;
+    let unlocked = match masters {
+        Some(masters) => Some(keyring.set_masters(masters)),
+        None => into.master().map(|_| keyring.copy_masters(into)),
+    };
+    unlocked.transpose().map_err(KeyError::into_disk_error)?;
     into.adopt(&keyring);
     Ok(others)
 }

@@ -3,7 +3,6 @@
 use super::log::{Recovered, Recovery};
 use super::report::OpenReport;
 use crate::config::{CheckedConfig, sabotaged};
-use crate::encryption::KeyError;
 use crate::error::OpenError;
 use crate::format::manifest::Edit;
 use crate::id::{Life, LogId, SegmentId, StoreId, Uid};
@@ -97,8 +96,7 @@ async fn try_open_manifest<D: Disk>(
     // Anchor the clock first, since loading may take long.
     let opened_at = disk.now();
     let started_ns = opened_at.boot_ns;
-    let masters =
-        config.key_provider().map(|keys| keys.master_keys()).transpose().map_err(KeyError::into_disk_error)?;
+    let masters = super::keys::masters(config, &lasting.keyring)?;
     let store = manifest::identity::identify_as(disk, config, &lasting.id).await?;
     let key_files = super::keys::load(disk, masters, &lasting.keyring).await?;
     let name = Name::new(layout::MANIFEST_DIRECTORY).expect("a plain name");
