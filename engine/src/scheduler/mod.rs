@@ -23,7 +23,7 @@ use budget::Budget;
 use gap::Gaps;
 use lane::Lane;
 use latencies::Latencies;
-use need::{CATCH_UP_FACTOR, Need};
+use need::{CATCH_UP_FACTOR, Deadline, Need};
 use observer::{Arrival, Observer};
 use std::cell::Cell;
 use std::ops::Range;
@@ -118,6 +118,8 @@ struct State {
     timeline: Timeline,
     backlogs: Backlogs,
     appends: Appends,
+    /// For `erase_within`.
+    erasure: Deadline,
     free_bytes: Option<u64>,
     /// Whether something uploads segments, and the bucket takes them.
     is_uploading: bool,
@@ -131,7 +133,8 @@ impl State {
     /// A class's lane, updated with the demand on it.
     fn lane(&mut self, class: Class, now_ns: u64) -> &mut Lane {
         let (deficit, rate) = match class {
-            Class::Removal | Class::Orphans => (self.backlogs.of(Work::Removal).deficit(), 0),
+            Class::Removal => (self.backlogs.of(Work::Removal).deficit(), self.erasure.rate(now_ns)),
+            Class::Orphans => (self.backlogs.of(Work::Removal).deficit(), 0),
             Class::Compaction => (self.backlogs.of(Work::Compaction).deficit(), 0),
             Class::Upload => (self.backlogs.of(Work::Upload).deficit(), CATCH_UP_FACTOR * self.appends.rate(now_ns)),
             // Each reader brings its own need.
@@ -166,8 +169,11 @@ impl Scheduler {
     pub fn new(config: &CheckedConfig) -> Scheduler {
         let lanes = Class::ALL.map(|class| lane_for(class, config));
         let timeline = Timeline::new(config.removal_budget.as_nanos() as u64, lanes);
+        // A rewrite and the removal of its old file share one step.
+        let erasure =
+            Deadline::new(config.erase_step().map(|step| (step / 2).as_nanos().try_into().unwrap_or(u64::MAX)));
         Scheduler {
-            state: Mutex::new(State { timeline, ..State::default() }),
+            state: Mutex::new(State { timeline, erasure, ..State::default() }),
             upload_parts_max: config.upload_parts_max(),
             ..Scheduler::default()
         }
@@ -189,6 +195,17 @@ impl Scheduler {
     /// Reads or changes a backlog.
     pub fn backlog<T>(&self, work: Work, access: impl FnOnce(&mut Backlog) -> T) -> T {
         access(self.state().backlogs.of(work))
+    }
+
+    /// Counts I/O that has to be done in time for `erase_within`, if that is set.
+    pub fn note_erasure(&self, bytes: u64, now_ns: u64) {
+        self.state().erasure.add(bytes, now_ns);
+    }
+
+    /// Whether that takes more than the rate which removal always gets.
+    pub(crate) fn is_erasure_urgent(&self, now_ns: u64) -> bool {
+        let mut state = self.state();
+        Some(state.erasure.rate(now_ns)) > state.timeline.lane(Class::Removal).rate_min
     }
 
     pub fn set_free_bytes(&self, bytes: u64) {

@@ -64,6 +64,38 @@ impl Need {
     }
 }
 
+/// The rate that finishes each piece of work within a fixed time of its arrival.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Deadline {
+    within_ns: Option<u64>,
+    /// The current window, which is twice that long, and the bytes that arrived in it and in the one before.
+    window: u64,
+    bytes: [u64; 2],
+}
+
+impl Deadline {
+    /// Without a time, it needs no rate.
+    pub(super) fn new(within_ns: Option<u64>) -> Deadline {
+        Deadline { within_ns: within_ns.map(|ns| ns.max(1)), ..Deadline::default() }
+    }
+
+    pub(super) fn add(&mut self, bytes: u64, now_ns: u64) {
+        self.rate(now_ns);
+        self.bytes[0] = self.bytes[0].saturating_add(bytes);
+    }
+
+    pub(super) fn rate(&mut self, now_ns: u64) -> u64 {
+        let Some(within_ns) = self.within_ns else { return 0 };
+        let window = self.window.max(now_ns / 2 / within_ns);
+        match window - std::mem::replace(&mut self.window, window) {
+            0 => {}
+            1 => self.bytes = [0, self.bytes[0]],
+            _ => self.bytes = [0; 2],
+        }
+        bytes_per_second(self.bytes[0].saturating_add(self.bytes[1]), within_ns)
+    }
+}
+
 /// A log's append rate, from irregular samples of its total.
 #[derive(Clone, Copy, Debug)]
 pub struct AppendRate {

@@ -174,3 +174,15 @@ fn medium_reads_are_paced_only_in_bulk() {
         assert_eq!([0, 4, 900].map(unpaced), expected);
     }
 }
+
+#[test]
+fn erasure_needs_the_rate_that_meets_its_deadline_and_then_none() {
+    const SECOND: u64 = 1_000_000_000;
+    let mut deadline = need::Deadline::new(Some(SECOND));
+    deadline.add(256 * MIB, 3 * SECOND);
+    deadline.add(128 * MIB, 4 * SECOND);
+    assert_eq!([4, 5, 6, 8].map(|at| deadline.rate(at * SECOND) / MIB), [384, 384, 128, 0]);
+    let mut without = need::Deadline::new(None);
+    without.add(MIB, 0);
+    assert_eq!(without.rate(0), 0);
+}

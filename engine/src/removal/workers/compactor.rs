@@ -208,7 +208,7 @@ impl<D: Disk> Compactor<D> {
     ) -> Result<bool, Ended> {
         let (span, mut counted) = (loaded.index.locate(reading.from)..loaded.data_end, 0);
         let mut reader = SegmentReader::new(SegmentSource::new(&self.disk, &loaded.file), target.uid, span);
-        reader.stream.set_io_size(self.io_size());
+        reader.stream.set_io_size(self.io_size(reading));
         reader.stream.pacer = Some(self.pacer(reading));
         output.iter_mut().for_each(|output| output.pacer = reader.stream.pacer.clone());
         let (mut keys, mut plain) = (Decryptor::new(&self.exchange.keyring, &target.segment.log.topic), Vec::new());
@@ -361,7 +361,10 @@ impl<D: Disk> Compactor<D> {
         }
     }
 
-    fn io_size(&self) -> IoSize {
+    fn io_size(&self, reading: &Reading<'_>) -> IoSize {
+        if reading.erase_below.is_some() && self.exchange.scheduler.is_erasure_urgent(self.disk.now().boot_ns) {
+            return IoSize::FAST;
+        }
         let is_paced = self.exchange.scheduler.is_paced(Class::Compaction, self.disk.now().boot_ns);
         let is_behind = self.exchange.scheduler.backlog(Work::Compaction, |backlog| backlog.deficit() > 0);
         if is_paced && !is_behind { IoSize::PACED } else { IoSize::FAST }
@@ -380,7 +383,7 @@ impl<D: Disk> Compactor<D> {
     fn proceed(&self, reading: &Reading<'_>) -> Result<IoSize, Ended> {
         self.exchange.scheduler.backlog(Work::Compaction, |backlog| backlog.note_progress(self.disk.now().boot_ns));
         let is_stopped = reading.stops.load(Ordering::Relaxed) || self.exchange.compactions.is_closed();
-        if is_stopped { Err(Ended::Stopped) } else { Ok(self.io_size()) }
+        if is_stopped { Err(Ended::Stopped) } else { Ok(self.io_size(reading)) }
     }
 }
 

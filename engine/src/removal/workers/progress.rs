@@ -61,6 +61,7 @@ impl Progress {
     /// Counts a file as pending until the result is dropped.
     pub fn track(self: &Arc<Self>, bytes: u64, now_ns: u64) -> Tracked {
         self.scheduler.backlog(Work::Removal, |backlog| backlog.add(bytes, now_ns));
+        self.scheduler.note_erasure(bytes, now_ns);
         let mut totals = self.totals();
         totals.serial += 1;
         totals.pending_bytes += bytes;

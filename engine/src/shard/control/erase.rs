@@ -100,6 +100,8 @@ async fn rewrite<D: Disk>(
         return Ok(Offset(0));
     };
     let ((answer, response), sieve) = (pair(), Arc::new(Mutex::new(KeepAll)));
+    // It is read and written.
+    env.siblings.removal.scheduler.note_erasure(2 * group.bytes, env.disk.now().boot_ns);
     let wanted = Wanted::Erase(group.clone(), basis.to);
     env.siblings.removal.erasures.put([CompactRequest { wanted, sieve, layout: None, stops: Arc::default(), answer }]);
     let written = match response.await? {
