@@ -163,8 +163,12 @@ impl Store {
     /// As [`Store::delete_topic`].
     pub async fn delete_topic_async(&self, topic: &Topic) -> Result<(), VerbError> {
         let _deleting = self.lasting.keyring.topics.delete(topic).await;
-        for range in self.ranges(topic).await? {
-            self.delete_log_async(topic, range).await?;
+        let ranges = self.ranges(topic).await?;
+        // The first marks the topic's keys. The others share manifest commits, and leave capacity for other callers.
+        let (first, rest) = ranges.split_at(ranges.len().min(1));
+        for some in std::iter::once(first).chain(rest.chunks((self.config().outstanding_max / 4).clamp(1, 512))) {
+            let deletions = Vec::from_iter(some.iter().map(|range| self.delete_log_async(topic, *range)));
+            futures_util::future::join_all(deletions).await.into_iter().collect::<Result<(), _>>()?;
         }
         self.destroy_keys(topic).await
     }

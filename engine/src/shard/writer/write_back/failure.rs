@@ -12,6 +12,8 @@ use crate::shard::writer::journal::Journal;
 use strandline_disk::{Disk, DiskError, Name, Verb};
 
 const RESCUE_RETRY_NS: u64 = 1_000_000_000;
+/// The pause between two scans of many failed logs, for each of them. It keeps a scan a small part of the shard's time.
+const PAUSE_NS_PER_LOG: u64 = 2_000;
 
 /// The backlog of a failed log. It stays in memory for reads.
 pub enum Stranded {
@@ -66,14 +68,19 @@ impl WriteBack {
         self.stranded.insert(number, stranded);
     }
 
-    /// Moves the backlogs of failed logs out of the journal, and drops those of deleted logs.
+    /// Moves the backlogs of failed logs out of the journal, and drops those of deleted logs. Returns when to call again.
     pub(super) fn tend_stranded<D: Disk>(
         &mut self,
         core: &mut Core<D>,
         mailbox: &Mailbox<WriterCompletion>,
         journal: &Journal,
         last_commit_ns: u64,
-    ) {
+    ) -> u64 {
+        let now_ns = core.cx.now().boot_ns;
+        if self.stranded.len() > JOBS_MAX && now_ns < self.tend_ns {
+            return self.tend_ns;
+        }
+        self.tend_ns = now_ns + PAUSE_NS_PER_LOG * self.stranded.len() as u64;
         let (mut memory, mut holds_tail) = (0, false);
         let header = journal
             .header()
@@ -104,6 +111,7 @@ impl WriteBack {
             }
         }
         self.is_stalled = holds_tail || memory > core.cx.config.write_back_bytes() / 2;
+        u64::MAX
     }
 
     pub(super) fn forget_stranded<D: Disk>(&mut self, cx: &Context<D>, number: LogNumber) {

@@ -60,6 +60,8 @@ pub struct WriteBack {
     held: BTreeSet<Key>,
     running: BTreeMap<LogNumber, Rc<Ticket>>,
     stranded: BTreeMap<LogNumber, Stranded>,
+    /// When they may be scanned again.
+    tend_ns: u64,
     /// Logs whose appends or operations wait for their write-back.
     awaited: BTreeSet<LogNumber>,
     /// They are served in turns from this one, so that none starves.
@@ -231,11 +233,12 @@ impl WriteBack {
         if std::mem::replace(&mut self.seen_failures, failures) != failures || journal.failure().is_some() {
             self.request_all(journal);
         }
+        let mut tend_ns = u64::MAX;
         if self.is_stalled || !self.stranded.is_empty() {
-            self.tend_stranded(core, mailbox, journal, last_commit_ns);
+            tend_ns = self.tend_stranded(core, mailbox, journal, last_commit_ns);
         }
         if self.memory == 0 && !self.spill.has_file() {
-            return u64::MAX;
+            return tend_ns;
         }
         let is_ready = |number: &&LogNumber| !self.is_writing(**number) && !core.logs[**number].appends.has_io();
         let slots = JOBS_MAX.saturating_sub(self.running.len()).max(1);
@@ -250,7 +253,7 @@ impl WriteBack {
             let (disk, requests) = (core.cx.disk.clone(), std::mem::take(&mut self.to_load));
             core.cx.spawn_detached(async move { job::load_spilled(&disk, requests).await });
         }
-        due_ns
+        due_ns.min(tend_ns)
     }
 
     fn start<D: Disk>(
