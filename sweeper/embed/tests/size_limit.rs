@@ -127,3 +127,24 @@ fn wait_until(is_done: impl Fn() -> bool) {
         std::thread::sleep(Duration::from_millis(20));
     }
 }
+
+/// A pass can list a segment just before the rewrite that an earlier pass has started replaces it.
+#[test]
+fn half_of_a_lowered_limit_stays_when_passes_follow_each_other() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let store = Strandline::builder(directory.path()).configure(|config| config.segment_bytes = 4 << 20);
+    let store = store.open().expect("a store");
+    for topic in (0..8).map(|number| format!("t{number}")) {
+        let log = store.log(&topic, 0).expect("a log");
+        append(&log, 60, 30_000);
+        log.engine().seal().wait().expect("sealed");
+        append(&log, 1, 30_000);
+        store.set_policy(&topic, &Policy::default().with_max_bytes(300_000)).expect("a policy");
+        let started = Instant::now();
+        while log.engine().stats().wait().expect("statistics").byte_size() > 330_000 {
+            assert!(started.elapsed() < Duration::from_secs(30), "timed out");
+            sweep(&store);
+        }
+        assert!(log.offsets().count() >= 6, "{:?}", log.offsets());
+    }
+}

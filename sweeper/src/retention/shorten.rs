@@ -59,7 +59,11 @@ async fn choose_in(store: &Store, kept: &mut KeptLog, info: &LogInfo) -> Option<
     }
     let log = store.find_async(&kept.id.topic, kept.id.range).await.ok()??;
     // Batches under a quarter of the limit then leave at least half of it.
-    let start = match tail_start(&log, &segment, limit - limit / 4 - newer).await {
+    let start = tail_start(&log, &segment, limit - limit / 4 - newer).await;
+    let is_same = |now: &strandline::SegmentInfo| now.seq == segment.seq && now.byte_size == segment.byte_size;
+    let start = match start {
+        // An earlier cut has replaced the file since it was listed, so it fits.
+        _ if !log.stats().await.is_ok_and(|now| now.segments.iter().any(is_same)) => segment.base,
         Ok(start) if start < segment.end => start,
         Err(error) if error.is_retryable() => segment.base,
         _ => return None,

@@ -26,8 +26,9 @@ pub(super) fn cause(info: &LogInfo, log: &LogExplained, now_ms: u64) -> Option<S
             Some(format!("the timestamps of segment {seq} cannot be read: run `strandline verify`"))
         }
         Fate::Stays(Stay::WithinBounds)
-            if horizon_ms
-                .is_some_and(|ms| is_older_than(ms) && oldest.window.latest_ms > Some(now_ms.saturating_add(ms))) =>
+            if horizon_ms.is_some_and(|ms| {
+                (holds_others || is_older_than(ms)) && oldest.window.latest_ms > Some(now_ms.saturating_add(ms))
+            }) =>
         {
             Some(format!("segment {seq} has a timestamp in the future: set a size limit, or run `strandline trim`"))
         }
