@@ -205,6 +205,21 @@ plain_number! {
     StoreId(u128), "{:032x}"
 }
 
+impl StoreId {
+    /// The lower 96 bits of `random`, below their checksum.
+    pub(crate) fn checksummed(random: u128) -> StoreId {
+        let low = random << 32 >> 32;
+        StoreId(u128::from(crc32c::crc32c(&low.to_le_bytes())) << 96 | low)
+    }
+
+    /// Whether its store was created at format 5 or later. Earlier IDs are random in all bits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_checksummed(self) -> bool {
+        StoreId::checksummed(self.0) == self
+    }
+}
+
 plain_number! {
     /// A record's index in its log. Byte locations in files are called positions.
     Offset(u64), "{}"

@@ -439,6 +439,14 @@ pub enum ReadError {
 }
 
 impl ReadError {
+    /// Whether the drive has failed it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_device_error(&self) -> bool {
+        use strandline_disk::Errno;
+        matches!(self, ReadError::Disk { source, .. } if [Errno::IO, Errno::NODEV].contains(&source.errno))
+    }
+
     /// Whether the same read may succeed later: the store is overloaded, or its bucket is unavailable.
     #[must_use]
     pub fn is_retryable(&self) -> bool {

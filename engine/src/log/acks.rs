@@ -55,6 +55,8 @@ pub struct Block {
     /// The first offset, the end, the append time, and the loss count with the level. No level stands for an error.
     slots: [[AtomicU64; 4]; SLOTS as usize],
     rare: Mutex<Rare>,
+    /// Its shard hangs, so appends without a result count as failed. It is set under the lock.
+    is_overdue: std::sync::atomic::AtomicBool,
     waiters: Arc<Waiters>,
 }
 
@@ -85,6 +87,15 @@ impl Block {
         wakers.extend(rare.wakers.extract_if(.., |(slot, _)| slots >> *slot & 1 == 1).map(|(_, waker)| waker));
     }
 
+    /// Like [`Block::abandon`], for a shard that may yet fill the block.
+    pub fn give_up(&self) {
+        let mut rare = self.rare();
+        self.is_overdue.store(true, Release);
+        let wakers = std::mem::take(&mut rare.wakers);
+        drop(rare);
+        wakers.into_iter().for_each(|(_, waker)| waker.wake());
+    }
+
     /// Fails every append that has no result. Call it only once no ledger can fill the block any more.
     pub fn abandon(&self) {
         let (open, mut wakers) = (ALL_SLOTS & !self.published.0.load(Relaxed), Vec::new());
@@ -99,21 +110,16 @@ impl Block {
 impl Slots<Outcome> for Block {
     #[inline]
     fn get(&self, slot: u8) -> Option<Outcome> {
-        self.is_published(slot).then(|| {
-            let [first, end, store_time_ms, level] =
-                self.slots[usize::from(slot)].each_ref().map(|word| word.load(Relaxed));
-            let (first, end, losses) = (Offset(first), Offset(end), (level >> 32) as u32);
-            match LEVELS.get(level as u32 as usize) {
-                Some(&level) => Ok(Receipt { first, end, store_time_ms, level, losses }),
-                None => Err(self
-                    .rare()
-                    .errors
-                    .iter()
-                    .find(|(other, _)| *other == slot)
-                    .expect("a failed append has an error")
-                    .1
-                    .clone()),
-            }
+        if !self.is_published(slot) {
+            return self.is_overdue.load(Acquire).then_some(Err(AppendError::ShardGone));
+        }
+        let [first, end, store_time_ms, level] =
+            self.slots[usize::from(slot)].each_ref().map(|word| word.load(Relaxed));
+        let (first, end, losses) = (Offset(first), Offset(end), (level >> 32) as u32);
+        let error = || self.rare().errors.iter().find(|(other, _)| *other == slot).map(|(_, error)| error.clone());
+        Some(match LEVELS.get(level as u32 as usize) {
+            Some(&level) => Ok(Receipt { first, end, store_time_ms, level, losses }),
+            None => Err(error().expect("a failed append has an error")),
         })
     }
 
@@ -123,7 +129,7 @@ impl Slots<Outcome> for Block {
         let mut rare = self.rare();
         match rare.wakers.iter_mut().find(|(other, _)| *other == slot) {
             Some((_, registered)) => _replaced = std::mem::replace(registered, waker.clone()),
-            None if self.is_published(slot) => {}
+            None if self.is_published(slot) || self.is_overdue.load(Relaxed) => {}
             None => rare.wakers.push((slot, waker.clone())),
         }
     }
@@ -173,6 +179,11 @@ impl Issuer {
         (ticket, Pending::in_slot(self.blocks.back().expect("a block was started").clone(), slot))
     }
 
+    /// The blocks that may have appends without a result.
+    pub fn blocks(&self) -> Vec<Arc<Block>> {
+        self.blocks.iter().cloned().collect()
+    }
+
     fn start_block(&mut self) {
         // A model checker cannot see the ordering that `Arc` provides.
         let is_free = |block: &mut Arc<Block>| !cfg!(loom) && Arc::get_mut(block).is_some();
@@ -186,6 +197,7 @@ impl Issuer {
                 published: Published::default(),
                 slots: std::array::from_fn(|_| Default::default()),
                 rare: Mutex::default(),
+                is_overdue: false.into(),
                 waiters: self.waiters.clone(),
             }),
         };

@@ -74,7 +74,7 @@ pub async fn read<D: Disk>(disk: &D, marker: &'static str) -> Result<Option<Stor
 /// Makes a store. The format marker comes last, so a directory without it holds nothing that was ever acknowledged.
 async fn create<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<StoreId, OpenError> {
     prepare_root(disk, config).await?;
-    let store = StoreId(disk.random());
+    let store = StoreId::checksummed(disk.random());
     make(disk, &disk.root(), layout::FORMAT_FILE, store, (&State::of_a_new_store(), config.manifest_bytes)).await?;
     Ok(store)
 }

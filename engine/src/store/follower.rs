@@ -92,6 +92,13 @@ impl Follower {
         self.stream = StreamState::default();
     }
 
+    /// How many of the log's truncations its position has been checked against.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cuts(&self) -> u64 {
+        self.cuts
+    }
+
     /// Moves back over records that were read but not used. Unlike a seek, it hides no truncation.
     #[doc(hidden)]
     pub fn rewind(&mut self, offset: Offset) {
@@ -212,14 +219,16 @@ impl Follower {
         self.high_watermark().unwrap_or(if self.past_durable { bounds.written_end } else { bounds.end })
     }
 
-    /// Whether a read would return neither batches nor an error.
+    /// Whether a read would return neither batches nor an error, or has to wait for the log's drive.
     #[inline]
     fn is_idle(&self) -> bool {
         let shared = self.log.shared();
         let end = self.readable_end();
         let is_at_end = (end == self.position && shared.is_end_known())
             || (self.exhausted_at == Some(end) && self.high_watermark().is_some());
-        is_at_end && shared.is_open() && shared.cuts() == self.cuts && shared.bounds().start <= self.position
+        let has_nothing = is_at_end && shared.cuts() == self.cuts && shared.bounds().start <= self.position;
+        // Resuming the queue wakes its followers.
+        (has_nothing || (self.log.queue.is_suspended() && !self.log.queue.is_closed())) && shared.is_open()
     }
 
     /// Ready once a read may return batches or an error.

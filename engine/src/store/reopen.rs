@@ -93,6 +93,12 @@ impl Store {
         self.queues().for_each(|queue| queue.suspend());
     }
 
+    /// Like [`Store::suspend`], but appends in flight fail at once. They may still be stored.
+    pub fn suspend_hung(&self) {
+        self.suspend();
+        self.queues().for_each(|queue| queue.give_up_appends());
+    }
+
     /// Suspends the store, completes what is queued, and releases its directory.
     pub fn release(&self) {
         self.suspend();
@@ -163,6 +169,13 @@ impl Log {
     #[inline]
     pub fn is_available(&self) -> bool {
         !self.queue.is_suspended()
+    }
+
+    /// Whether something reopens its store after a failure.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_supervised(&self) -> bool {
+        self.queue.outlives_shard()
     }
 
     /// As [`Store::unless_offline`].

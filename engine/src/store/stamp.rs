@@ -125,6 +125,12 @@ impl Log {
         self.shared.lowest_cut_since(since.filter(is_own).map_or(0, |stamp| stamp.cuts))
     }
 
+    /// The lowest offset that the log was truncated to since [`Log::cuts`] returned `cuts`.
+    #[inline]
+    pub fn lowest_cut_since(&self, cuts: u64) -> Option<Offset> {
+        (cuts != self.shared.cuts()).then(|| self.shared.lowest_cut_since(cuts)).flatten()
+    }
+
     /// Whether it was ever truncated or restored.
     pub fn was_rewound(&self) -> bool {
         self.cuts() > 0 || self.shared.lineage.epoch().0 > 0

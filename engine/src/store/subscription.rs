@@ -97,7 +97,8 @@ impl<K: Clone + Eq + Hash> Subscription<K> {
     /// Waits for the keys of the followers that have records or an error to read. Cancel-safe.
     ///
     /// A key is returned until its follower has reached the end, so seek or remove one that fails. Its read can still
-    /// be empty, as after a truncation: use [`Follower::next_available`]. An empty set waits forever.
+    /// be empty, as after a truncation: use [`Follower::next_available`]. A log whose drive is offline is not
+    /// ready. An empty set waits forever.
     pub async fn ready(&mut self) -> Vec<K> {
         std::future::poll_fn(|context| self.poll_ready(context)).await
     }

@@ -24,12 +24,16 @@ pub struct Lag {
 impl Strandline {
     /// Durably stores the next offset that a consumer group will read. It is deleted with its topic, and does not hold back
     /// retention. The first commit creates the topic `__consumer_offsets`.
+    ///
+    /// If an open iterator, stream or subscription of `log` has read up to `offset` and those records were truncated since,
+    /// the offset of the truncation is stored instead.
     pub fn commit(&self, group: &str, log: &Log, offset: u64) -> Result<()> {
         block_on(self.commit_async(group, log, offset))
     }
 
     /// The non-blocking form of [`Strandline::commit`]. Concurrent commits share their disk writes.
     pub async fn commit_async(&self, group: &str, log: &Log, offset: u64) -> Result<()> {
+        let offset = log.cursors.correct(&log.inner, offset);
         let offset = offset.try_into().map_err(|_| Error::Invalid(format!("offset {offset} is too large")))?;
         let change = (log.inner.clone(), Some(Committed::new(offset)));
         let group = group.to_owned();

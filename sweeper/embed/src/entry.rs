@@ -92,6 +92,10 @@ pub struct Entries {
 }
 
 impl Entries {
+    pub(crate) fn next_offset(&self) -> Option<u64> {
+        self.fields.as_slice().first().map(|fields| fields.offset)
+    }
+
     pub(crate) fn decode(batch: &StoredBatch, offsets: &Range<u64>) -> Result<Entries> {
         let payload = batch.shared_unpacked()?;
         let mut records = batch.records();

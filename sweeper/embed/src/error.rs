@@ -130,7 +130,7 @@ impl Error {
     pub fn is_retryable(&self) -> bool {
         let is_device = |error: &strandline::DiskError| error.is_of_device() || error.is_full();
         match self {
-            Error::Read(error) => error.is_retryable(),
+            Error::Read(error) => error.is_retryable() || error.is_device_error(),
             Error::Append(AppendError::Failed { latch, .. } | AppendError::Latched { latch, .. })
             | Error::Operation(VerbError::Latched { latch, .. }) => is_device(&latch.source),
             Error::Append(AppendError::Prepare { source, .. } | AppendError::Rouse { source, .. })

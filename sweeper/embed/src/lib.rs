@@ -39,6 +39,7 @@ mod batch;
 mod builder;
 mod calls;
 mod consumers;
+mod cursors;
 mod drives;
 mod entry;
 mod error;

@@ -1,21 +1,23 @@
 //! Appends to, reads, searches and trims one partition.
 
+use crate::cursors::Cursors;
 use crate::{Batch, Follow, Records, Result, Strandline};
 use std::ops::Range;
 use std::time::{SystemTime, UNIX_EPOCH};
 use strandline::pending::block_on;
-use strandline::{AppendError, Appending, BatchError, Offset, Overloaded, Record, Time};
+use strandline::{AppendError, Appending, BatchError, Offset, Overloaded, ReadError, Record, Time, VerbError};
 
 /// One partition of a topic. Cheap to clone. Concurrent appends share their disk writes.
 #[derive(Clone, Debug)]
 pub struct Log {
     pub(crate) inner: strandline::Log,
+    pub(crate) cursors: Cursors,
     pub(crate) _store: Option<Strandline>,
 }
 
 impl From<strandline::Log> for Log {
     fn from(inner: strandline::Log) -> Log {
-        Log { inner, _store: None }
+        Log { inner, cursors: Cursors::default(), _store: None }
     }
 }
 
@@ -126,7 +128,7 @@ impl Log {
     /// The non-blocking form of [`Log::offset_at`].
     pub async fn offset_at_async(&self, time: SystemTime) -> Result<u64> {
         let time_ms = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-        Ok(self.inner.offset_at(Time::Store(time_ms.try_into().unwrap_or(u64::MAX))).await?.0)
+        self.find(Time::Store(time_ms.try_into().unwrap_or(u64::MAX))).await
     }
 
     /// Like [`Log::offset_at`], by the producer's [`Record::timestamp_ms`]. Records without one never match.
@@ -136,7 +138,7 @@ impl Log {
 
     /// The non-blocking form of [`Log::offset_at_timestamp`].
     pub async fn offset_at_timestamp_async(&self, timestamp_ms: i64) -> Result<u64> {
-        Ok(self.inner.offset_at(Time::Client(timestamp_ms)).await?.0)
+        self.find(Time::Client(timestamp_ms)).await
     }
 
     /// Durably deletes the records before an offset, and returns the log's new start. Internal topics and Raft's are
@@ -150,13 +152,18 @@ impl Log {
         if let Some(store) = &self._store {
             store.node()?.check_trim(&self.inner)?;
         }
-        Ok(self.inner.trim(Offset(before)).await?.0)
+        let trimmed = self.inner.unless_offline(self.inner.trim(Offset(before))).await;
+        Ok(trimmed.unwrap_or(Err(VerbError::ShardGone))?.0)
     }
 
     /// The engine's log, for replication and weaker acknowledgement levels.
     #[must_use]
     pub fn engine(&self) -> &strandline::Log {
         &self.inner
+    }
+
+    async fn find(&self, time: Time) -> Result<u64> {
+        Ok(self.inner.unless_offline(self.inner.offset_at(time)).await.unwrap_or(Err(ReadError::ShardGone))?.0)
     }
 
     #[inline]

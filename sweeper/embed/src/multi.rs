@@ -36,7 +36,7 @@ impl Strandline {
             }
             for (submitted, (index, log)) in appends.submit().zip(targets) {
                 match submitted {
-                    Ok(append) => results.push((index, append.await.map(offsets).map_err(Into::into))),
+                    Ok(append) => results.push((index, log.outcome(append).await.map(offsets).map_err(Into::into))),
                     Err(overloaded) => waiting.push((index, log, overloaded.batch)),
                 }
             }

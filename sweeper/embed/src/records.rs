@@ -1,18 +1,21 @@
 //! Reads records one at a time, without copying them.
 
+use crate::cursors::{Cursor, Read};
 use crate::{Entries, Entry, Log, Result, Strandline};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use std::future::poll_fn;
 use std::ops::Range;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use strandline::{Follower, Offset, ReadAnswer, ReadError, StoredBatch};
+use strandline::shard::protocol::ReadBatches;
+use strandline::{Follower, Offset, ReadError, StoredBatch};
 
 pub(crate) const READ_BYTES: usize = 1 << 20;
 
 enum Source {
     Tail(Follower),
-    Scan(BoxStream<'static, ReadAnswer>),
+    /// Each read comes with its follower's count of truncations.
+    Scan(BoxStream<'static, std::result::Result<(ReadBatches, u64), ReadError>>),
     Ended,
 }
 
@@ -31,19 +34,23 @@ fn scan(follower: Follower, end: u64) -> Source {
             return Ok(None);
         }
         let read = follower.next_available(READ_BYTES).await?;
-        Ok((read.next != position).then_some((read, follower)))
+        Ok((read.next != position).then(|| ((read, follower.cuts()), follower)))
     };
     Source::Scan(stream::try_unfold(follower, step).boxed())
 }
 
-/// A [`Stream`] of records. It waits out overload, and ends after any other error, such as when retention overtakes it.
+/// A [`Stream`] of records. It waits out overload, and ends after any other error, such as when retention overtakes it
+/// or a truncation removes what it has read.
 #[must_use]
 pub struct Follow {
     source: Source,
     offsets: Range<u64>,
     batches: std::vec::IntoIter<StoredBatch>,
     entries: Option<Entries>,
-    store: Option<Strandline>,
+    log: strandline::Log,
+    last: Read,
+    /// Until it ends.
+    open: Option<(Cursor, Option<Strandline>)>,
 }
 
 impl Follow {
@@ -54,13 +61,15 @@ impl Follow {
             None => Source::Tail(follower),
         };
         let offsets = from..end.unwrap_or(u64::MAX);
-        Follow { source, offsets, batches: Default::default(), entries: None, store: log._store.clone() }
+        let open = Some((log.cursors.add(), log._store.clone()));
+        let log = log.inner.clone();
+        Follow { source, offsets, batches: Default::default(), entries: None, log, last: Read::default(), open }
     }
 
     /// The next record, without importing a `StreamExt`. Cancel-safe.
     #[inline]
     pub async fn next(&mut self) -> Option<Result<Entry>> {
-        if self.is_drained()
+        if !self.has_next()
             && let Err(error) = poll_fn(|context| self.poll_fill(context)).await
         {
             return Some(Err(error));
@@ -78,15 +87,32 @@ impl Follow {
         self.entries.as_ref().is_none_or(|entries| entries.len() == 0)
     }
 
+    /// Whether a record can be returned without further checks.
+    #[inline]
+    fn has_next(&self) -> bool {
+        !self.is_drained() && self.log.cuts() == self.last.cuts
+    }
+
     /// Leaves at least one record in `entries`, unless the stream ends.
     fn poll_fill(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
-        let result = ready!(self.poll_decode(context));
+        let result = ready!(self.poll_decode(context)).and_then(|()| self.check_truncation());
         if self.entries.is_none() {
             self.source = Source::Ended;
             self.batches = Default::default();
-            self.store = None;
+            self.open = None;
         }
         Poll::Ready(result)
+    }
+
+    /// Fails if the next record was truncated after it was read.
+    fn check_truncation(&mut self) -> Result<()> {
+        let next = self.entries.as_ref().and_then(Entries::next_offset);
+        let Some((next, cut)) = next.zip(self.last.cut(&self.log)).filter(|(next, cut)| cut <= next) else {
+            return Ok(());
+        };
+        self.entries = None;
+        let (log, earliest) = (self.log.id().clone(), self.log.earliest());
+        Err(ReadError::OutOfRange { log, requested: Offset(next), earliest, end: Offset(cut).max(earliest) }.into())
     }
 
     #[inline]
@@ -101,13 +127,18 @@ impl Follow {
             self.batches = Default::default();
             let read = match &mut self.source {
                 Source::Tail(follower) => {
-                    ready!(follower.poll_next_unpin(context)).filter(|read| !matches!(read, Err(ReadError::Closed)))
+                    let read = ready!(follower.poll_next_unpin(context))
+                        .filter(|read| !matches!(read, Err(ReadError::Closed)));
+                    read.map(|read| Ok((read?, follower.cuts())))
                 }
                 Source::Scan(reads) => ready!(reads.poll_next_unpin(context)),
                 Source::Ended => None,
             };
             let Some(read) = read else { break };
-            self.batches = read?.batches.into_iter();
+            let (read, cuts) = read?;
+            self.last = Read { cuts, end: read.next.0 };
+            self.open.iter().for_each(|(cursor, _)| cursor.set(self.last));
+            self.batches = read.batches.into_iter();
         }
         Poll::Ready(Ok(()))
     }
@@ -123,7 +154,7 @@ impl Stream for Follow {
 
     #[inline]
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Entry>>> {
-        if self.is_drained() {
+        if !self.has_next() {
             ready!(self.poll_fill(context))?;
         }
         Poll::Ready(self.entries.as_mut().and_then(Entries::next).map(Ok))

@@ -1,5 +1,6 @@
 //! Reads many partitions from one task.
 
+use crate::cursors::{Cursor, Read};
 use crate::records::READ_BYTES;
 use crate::{Entries, Log, Result, Strandline};
 use std::collections::HashMap;
@@ -30,13 +31,13 @@ const DECODED_BYTES_MAX: usize = 16 << 20;
 #[derive(Debug)]
 pub struct Subscription<K> {
     followers: strandline::Subscription<K>,
-    /// Keeps them open.
-    stores: HashMap<K, Option<Strandline>>,
+    /// Each keeps its store open.
+    cursors: HashMap<K, (Cursor, Option<Strandline>)>,
 }
 
 impl<K> Default for Subscription<K> {
     fn default() -> Self {
-        Subscription { followers: Default::default(), stores: HashMap::new() }
+        Subscription { followers: Default::default(), cursors: HashMap::new() }
     }
 }
 
@@ -49,18 +50,19 @@ impl<K: Clone + Eq + Hash> Subscription<K> {
 
     /// Reads `log` from exactly `from` on, in place of whatever had this key.
     pub fn insert(&mut self, key: K, log: &Log, from: u64) {
-        self.stores.insert(key.clone(), log._store.clone());
+        self.cursors.insert(key.clone(), (log.cursors.add(), log._store.clone()));
         self.followers.insert(key, log.inner.follower(Offset(from)));
     }
 
     /// Stops reading a log, and returns its next offset.
     pub fn remove(&mut self, key: &K) -> Option<u64> {
-        self.stores.remove(key);
+        self.cursors.remove(key);
         self.followers.remove(key).map(|follower| follower.position().0)
     }
 
     /// Waits for the keys of the logs that have records or an error to read, or until `timeout`. A key is returned until
-    /// its log is read to the end, so after an error insert it at another offset or remove it.
+    /// its log is read to the end, so after an error insert it at another offset or remove it. A log whose drive is
+    /// offline is not ready.
     pub fn ready(&mut self, timeout: Option<Duration>) -> Vec<K> {
         self.followers.ready_blocking(timeout)
     }
@@ -84,6 +86,7 @@ impl<K: Clone + Eq + Hash> Subscription<K> {
         let mut read = follower.next_available(READ_BYTES).await?;
         read.limit_decoded(DECODED_BYTES_MAX);
         follower.rewind(read.next);
+        self.cursors[key].0.set(Read { cuts: follower.cuts(), end: read.next.0 });
         for batch in read.batches {
             match Entries::decode(&batch, &(from.0..u64::MAX)) {
                 Ok(entries) => batches.extend((entries.len() > 0).then_some(entries)),

@@ -91,6 +91,6 @@ impl Strandline {
     }
 
     fn wrap(&self, inner: strandline::Log) -> Log {
-        Log { inner, _store: Some(self.clone()) }
+        Log { _store: Some(self.clone()), ..Log::from(inner) }
     }
 }

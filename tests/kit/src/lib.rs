@@ -2,6 +2,7 @@
 
 pub mod child;
 pub mod control_group;
+pub mod drive_fault;
 pub mod memory;
 pub mod minio;
 pub mod mounted;

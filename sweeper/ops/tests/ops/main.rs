@@ -16,6 +16,7 @@ mod drive_backups;
 mod drive_rules;
 mod drives;
 mod encryption;
+mod fault_isolation;
 mod full_disk;
 mod health;
 mod host;

@@ -150,6 +150,11 @@ impl Node {
         self.controller.drives()
     }
 
+    /// It stays the same when drives are added, retired or restored.
+    pub fn id(&self) -> strandline::id::StoreId {
+        self.controller.id()
+    }
+
     pub fn home(&self) -> &Drive {
         &self.home
     }

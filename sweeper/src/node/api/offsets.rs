@@ -81,7 +81,7 @@ impl Node {
     }
 
     /// Durably commits all of a group's positions or none. `None` deletes one. With several drives, that holds for
-    /// the positions on each.
+    /// the positions on each. Those on an offline drive succeed if they are unchanged.
     pub async fn commit(&self, group: &str, changes: &[(Log, Option<Committed>)]) -> Result<()> {
         if group.len() > GROUP_BYTES_MAX {
             return Err(Reason::BadGroup.because(format!("a group name has at most {GROUP_BYTES_MAX} bytes")));
@@ -114,6 +114,9 @@ impl Node {
         if drives.iter().any(|drive| !drive.has_offsets() || drive.store.has_replicas()) {
             self.unblock(move || drives.iter().try_for_each(|drive| drive.call(Drive::require_offsets))).await?;
         }
+        for drive in self.controller.drives().iter() {
+            drive.settle_commits().await?;
+        }
         let changes = Vec::from_iter(self.committed_by(group).into_iter().map(|(log, _)| (log, None)));
         let (mut rest, mut count) = (&changes[..], 256);
         while !rest.is_empty() {
@@ -130,6 +133,13 @@ impl Node {
     #[must_use]
     pub fn committed(&self, group: &str, log: &LogId) -> Option<Committed> {
         self.controller.drive_of(log).ok()?.committed(group, log)
+    }
+
+    /// Whether committing this position would change nothing. Does not block.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_committed(&self, group: &str, log: &Log, position: &Committed) -> bool {
+        self.controller.drive_of(log.id()).is_ok_and(|drive| drive.is_committed(group, log, Some(position)))
     }
 
     /// All positions of a group. Does not block.

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use strandline::pending::{Pending, pair};
-use strandline::{AppendError, Batch, Cleanup, Offset, Receipt, Rows, Stamp, StoredRecord, Topic};
+use strandline::{AppendError, Batch, Cleanup, Offset, Receipt, Rows, Stamp, StoredRecord, Topic, VerbError};
 
 /// A table that is only written to reads its log after so many writes.
 const UNAPPLIED_MAX: usize = 4_096;
@@ -162,7 +162,7 @@ impl Table {
                 Err(AppendError::OutOfSync { .. } | AppendError::Overtaking { .. })
                     if log.high_watermark().is_none() =>
                 {
-                    _ = log.flush().await?
+                    _ = log.unless_offline(log.flush()).await.unwrap_or(Err(VerbError::ShardGone))?
                 }
                 result => return Ok(result.map(|_| true)?),
             }

@@ -9,10 +9,17 @@ use crate::node::topic::no_such_topic;
 use crate::sync::lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use strandline::id::StoreId;
 use strandline::pending::block_on;
 use strandline::{Inventory, Log, LogId, LogInfo, Policies, PolicyName, RangeNumber, Topic, VerbError};
 
 impl Controller {
+    /// That of the node's first store.
+    pub fn id(&self) -> StoreId {
+        self.only()
+            .map_or_else(|| StoreId(lock(&self.layout).first_store().unwrap_or_default()), |drive| drive.store.id())
+    }
+
     /// That of the current catalog.
     pub fn version(&self) -> [u64; 2] {
         self.only().map_or_else(|| self.view().catalog.version.unwrap_or_default(), Drive::version)

@@ -237,7 +237,12 @@ impl Watch {
             match block_until(&mut outcome, Some(Instant::now() + HANG)) {
                 Some(result) => return result,
                 None if self.has_progressed() => {}
-                None => self.fail("it does not respond".to_owned()),
+                None => {
+                    self.fail("it does not respond".to_owned());
+                    if self.drive.goes_offline() {
+                        self.drive.store.suspend_hung();
+                    }
+                }
             }
         }
     }

@@ -59,6 +59,12 @@ impl Queue {
         self.wake_waiters();
     }
 
+    /// Fails the appends that a hung shard holds. Only a new shard may resume the queue afterwards.
+    pub fn give_up_appends(&self) {
+        let blocks = self.inbox().tickets.blocks();
+        blocks.iter().for_each(|block| block.give_up());
+    }
+
     /// Takes all requests but appends, until the queue is resumed or suspended again.
     pub fn begin_preparing(&self) {
         self.fill(|_| self.suspension.is_preparing.store(true, SeqCst));

@@ -18,7 +18,7 @@ use crate::node::topic::no_such_topic;
 use crate::sync::lock;
 use repair::rewind;
 use rows::{Groups, encode};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 use strandline::pending::block_on;
 use strandline::{Log, LogId, Offset};
@@ -51,6 +51,8 @@ struct State {
     cuts: u64,
     /// Commits wait while corrections are computed, which must not overwrite them.
     is_correcting: bool,
+    /// The groups and partitions with a change that has failed or was cancelled, and may be stored even so.
+    in_doubt: HashSet<(String, LogId)>,
 }
 
 impl State {
@@ -74,6 +76,29 @@ impl State {
 
     fn with_groups<T: Default>(&self, read: impl FnOnce(&Groups) -> T) -> T {
         self.table.as_ref().map(|table| read(&lock(&table.view).rows)).unwrap_or_default()
+    }
+}
+
+/// A commit in flight. Unless it is known to have ended, what it changes is in doubt once this is dropped.
+struct Attempt<'a> {
+    drive: &'a Drive,
+    group: &'a str,
+    changes: &'a [(Log, Option<Committed>)],
+    is_stored: bool,
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        let key = |log: &Log| (self.group.to_owned(), log.id().clone());
+        let state = || lock(&self.drive.state.offsets.state);
+        if !self.is_stored {
+            let changed =
+                self.changes.iter().filter(|(log, new)| !self.drive.is_committed(self.group, log, new.as_ref()));
+            let changed = Vec::from_iter(changed.map(|(log, _)| key(log)));
+            state().in_doubt.extend(changed);
+        } else if let Some(mut state) = Some(state()).filter(|state| !state.in_doubt.is_empty()) {
+            self.changes.iter().for_each(|(log, _)| _ = state.in_doubt.remove(&key(log)));
+        }
     }
 }
 
@@ -159,15 +184,34 @@ impl Drive {
         lock(&self.state.offsets.state).table.clone()
     }
 
-    /// Durably commits all of the positions or none.
+    /// Durably commits all of the positions or none. While the drive is offline, it succeeds if none has changed.
     pub(in crate::node) async fn commit(&self, group: &str, changes: &[(Log, Option<Committed>)]) -> Result<()> {
         if !self.goes_offline() {
             return self.append_commit(group, changes).await;
         }
-        if !changes.iter().all(|(log, _)| log.is_available()) {
-            return Err(self.offline());
+        if changes.iter().all(|(log, _)| log.is_available()) {
+            let mut attempt = Attempt { drive: self, group, changes, is_stored: false };
+            if let Some(result) = self.store.unless_offline(self.append_commit(group, changes)).await {
+                attempt.is_stored = result.is_ok();
+                return result;
+            }
         }
-        self.store.unless_offline(self.append_commit(group, changes)).await.unwrap_or_else(|| Err(self.offline()))
+        let is_unchanged = changes.iter().all(|(log, new)| self.is_committed(group, log, new.as_ref()));
+        is_unchanged.then_some(()).ok_or_else(|| self.offline())
+    }
+
+    /// Whether a position is known to be the one that is stored.
+    pub(in crate::node) fn is_committed(&self, group: &str, log: &Log, new: Option<&Committed>) -> bool {
+        let stored = self.committed(group, log.id());
+        stored.zip(new).is_some_and(|(old, new)| (old.offset, &old.metadata) == (new.offset, &new.metadata))
+            && !lock(&self.state.offsets.state).in_doubt.contains(&(group.to_owned(), log.id().clone()))
+    }
+
+    /// Waits for the commits that were submitted so far, cancelled ones included.
+    pub(in crate::node) async fn settle_commits(&self) -> Result<()> {
+        let Some(table) = self.offsets_table().filter(|table| table.log.is_open()) else { return Ok(()) };
+        table.log.unless_offline(table.log.flush()).await.ok_or_else(|| self.offline())??;
+        table.catch_up().await
     }
 
     async fn append_commit(&self, group: &str, changes: &[(Log, Option<Committed>)]) -> Result<()> {
