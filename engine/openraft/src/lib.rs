@@ -9,12 +9,12 @@
 mod book;
 mod group;
 mod note;
+mod outbox;
 mod retention;
 mod shared;
 mod sizes;
 mod snapshots;
 mod state;
-mod telling;
 
 #[doc(hidden)]
 pub use book::Tidiness;

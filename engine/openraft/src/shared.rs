@@ -3,9 +3,9 @@
 
 use crate::book::{Book, Tidiness};
 use crate::note::{Note, Said};
+use crate::outbox::{Callback, Outbox, REOPENING_MAX, REOPENING_POLL, Write};
 use crate::retention::{LogPin, TrimMarker, check_not_restored, check_start, records_lost};
 use crate::state::{Run, State};
-use crate::telling::Telling;
 use openraft::async_runtime::AsyncOneshotSendExt;
 use openraft::storage::LogFlushed;
 use openraft::{AsyncRuntime, LogId, NodeId, RaftTypeConfig};
@@ -15,7 +15,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use strandline::batch::BatchError;
-use strandline::{Appending, Batch, Level, Log, Offset, ReadAnswer, ReadError, Record, StoredRecord, VerbError};
+use strandline::{Batch, Level, Log, Offset, ReadAnswer, ReadError, Record, StoredRecord, VerbError};
 
 /// How long is waited before a store that has too much in hand is asked again.
 const ROOM_WAIT: Duration = Duration::from_millis(1);
@@ -41,7 +41,7 @@ pub(crate) struct Shared<C: RaftTypeConfig> {
     pin: Option<Arc<LogPin>>,
     /// Never locked across a wait.
     inner: Mutex<Inner<C::NodeId>>,
-    telling: Arc<Telling<C>>,
+    outbox: Arc<Outbox<C::NodeId>>,
 }
 
 #[derive(Debug)]
@@ -137,7 +137,8 @@ impl<C: RaftTypeConfig> Shared<C> {
             expected_start: start,
             is_reloaded: false,
         });
-        let shared = Shared { stored: log.for_stored_records(), log, pin, inner, telling: Telling::new() };
+        let stored = log.for_stored_records();
+        let shared = Shared { outbox: Outbox::new(stored.clone()), stored, log, pin, inner };
         // Lets the next open check the start exactly.
         if marker.map_or(start > Offset(0), |marker| marker == TrimMarker::LEGACY)
             && let Err(error) = shared.note(TrimMarker::at(start).0, Note::Witness).await
@@ -153,7 +154,7 @@ impl<C: RaftTypeConfig> Shared<C> {
 
     /// After a failed append, forgets what was handed over and not stored. Call it before telling openraft anything.
     pub(crate) async fn forget_unstored(&self) -> io::Result<()> {
-        if !self.telling.has_failed() || self.inner().is_reloaded {
+        if !self.outbox.has_failed() || self.inner().is_reloaded {
             return Ok(());
         }
         // Nothing new is handed over, so the log's end is final once the appends in flight have ended.
@@ -240,23 +241,21 @@ impl<C: RaftTypeConfig> Shared<C> {
         Ok(laid)
     }
 
-    /// Hands a batch over, and waits for room where the store has too much in hand. Nothing if by then it is not to be written any more.
-    ///
-    /// Whoever else writes to the log is noticed by its place, as is a batch before it that failed. `then` takes what was handed over, with the place of the first of its
-    /// entries, before anybody hands over more.
-    async fn write<T>(
+    /// Submits a batch at the book's end, once the store has capacity, unless it is no longer wanted by then. Another
+    /// writer, or an earlier batch that failed, makes it fail.
+    async fn write(
         &self,
         group: u64,
-        Laid { mut batch, said, entries }: Laid<C::NodeId>,
+        Laid { mut batch, mut said, mut entries }: Laid<C::NodeId>,
         level: Level,
         is_wanted: impl Fn(&Book<C::NodeId>) -> bool,
-        then: impl FnOnce(Appending, Offset, Vec<Encoded>) -> T,
-    ) -> io::Result<Option<T>> {
+        mut callback: Option<Callback>,
+    ) -> io::Result<()> {
         loop {
             {
                 let mut inner = self.inner();
                 // What follows may depend on what was lost, as a commit does on its entries.
-                if self.telling.has_failed() {
+                if self.outbox.has_failed() {
                     let log = self.log.id();
                     return Err(other(format!(
                         "an earlier append to Raft log {log} failed: fix its cause and open the log again"
@@ -264,18 +263,24 @@ impl<C: RaftTypeConfig> Shared<C> {
                 }
                 let book = &mut inner.book;
                 if !is_wanted(book) {
-                    return Ok(None);
+                    return Ok(());
                 }
-                match self.stored.follow_with(book.next, batch, level) {
-                    Ok(appending) => {
-                        let first = book.next;
-                        for (at, said) in said.into_iter().enumerate() {
-                            book.sizes.add(book.next, entries.get(at).map_or(0, |entry| entry.len()));
-                            book.hear(group, said);
-                        }
-                        return Ok(Some(then(appending, first, entries)));
+                let first = book.next;
+                let write = || {
+                    for (at, said) in said.iter().enumerate() {
+                        book.sizes.add(book.next, entries.get(at).map_or(0, |entry| entry.len()));
+                        book.hear(group, said.clone());
                     }
-                    Err(overloaded) => batch = overloaded.batch,
+                    let (said, entries) = (std::mem::take(&mut said), std::mem::take(&mut entries));
+                    Write { first, group, said, entries, level, callback: callback.take() }
+                };
+                match self.outbox.submit((first, level), batch, write) {
+                    Ok(needs_poll) => {
+                        drop(inner);
+                        needs_poll.then(|| self.outbox.poll());
+                        return Ok(());
+                    }
+                    Err(returned) => batch = returned,
                 }
             }
             C::AsyncRuntime::sleep(ROOM_WAIT).await;
@@ -290,22 +295,15 @@ impl<C: RaftTypeConfig> Shared<C> {
         is_wanted: impl Fn(&Book<C::NodeId>) -> bool,
         waits: Option<LogFlushed<C>>,
     ) -> io::Result<()> {
-        let add = |appending, first, entries| self.telling.add(appending, first, entries, waits);
-        if self.write(group, laid, Level::Durable, is_wanted, add).await? == Some(true) {
-            self.telling.listen();
-        }
-        Ok(())
+        let callback = waits.map(|waits| Box::new(|result| waits.log_io_completed(result)) as Callback);
+        self.write(group, laid, Level::Durable, is_wanted, callback).await
     }
 
     /// Writes a note, and waits until it is durable: with it is all that was written before.
     pub(crate) async fn note(&self, group: u64, note: Note<C::NodeId>) -> io::Result<()> {
         let laid = self.lay_note(group, note)?;
-        let Some(appending) = self.write(group, laid, Level::Durable, |_| true, |appending, _, _| appending).await?
-        else {
-            return Ok(());
-        };
         let (sender, receiver) = C::AsyncRuntime::oneshot();
-        self.telling.watch(appending, |result| drop(sender.send(result)));
+        self.write(group, laid, Level::Durable, |_| true, Some(Box::new(|result| drop(sender.send(result))))).await?;
         receiver.await.map_err(|error| other(error.to_string()))?
     }
 
@@ -317,11 +315,7 @@ impl<C: RaftTypeConfig> Shared<C> {
         level: Level,
         is_wanted: impl Fn(&Book<C::NodeId>) -> bool,
     ) -> io::Result<()> {
-        let laid = self.lay_note(group, note)?;
-        if let Some(appending) = self.write(group, laid, level, is_wanted, |appending, _, _| appending).await? {
-            self.telling.watch(appending, drop);
-        }
-        Ok(())
+        self.write(group, self.lay_note(group, note)?, level, is_wanted, None).await
     }
 
     /// Entries of a group from one index to another, as far as there are any and, but for the first, as about so many bytes hold.
@@ -336,7 +330,7 @@ impl<C: RaftTypeConfig> Shared<C> {
             let (places, flying) = {
                 let inner = self.inner();
                 let places = inner.book.look(group, |state| state.places(from, to)).unwrap_or_default();
-                let flying = self.telling.entries(&places);
+                let flying = self.outbox.entries(&places);
                 (places, flying)
             };
             let mut wanted = places.into_iter().flat_map(Run::entries).peekable();
@@ -468,11 +462,16 @@ impl<C: RaftTypeConfig> Shared<C> {
     }
 }
 
-/// Reads from here on, and waits for room where the store has too much in hand.
+/// Reads from here on. Waits for capacity, and for a store that is being reopened.
 async fn read_when_room<C: RaftTypeConfig>(log: &Log, from: Offset, bytes: usize) -> ReadAnswer {
+    let mut waited = Duration::ZERO;
     loop {
         match log.read(from, bytes).await {
             Err(ReadError::Overloaded { .. }) => C::AsyncRuntime::sleep(ROOM_WAIT).await,
+            Err(ReadError::ShardGone) if log.is_supervised() && waited < REOPENING_MAX => {
+                waited += REOPENING_POLL;
+                C::AsyncRuntime::sleep(REOPENING_POLL).await
+            }
             read => return read,
         }
     }

@@ -1,7 +1,7 @@
-//! A Raft log on a node with several drives.
+//! A Raft log on a node whose drives fail.
 
 use crate::Types;
-use crate::many::{entries, groups, told};
+use crate::many::{entries, groups, id, told};
 use openraft::Vote;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use strandline::{Config, LogOptions, Topic};
@@ -34,4 +34,23 @@ async fn a_raft_log_is_not_created_again_while_its_drive_is_away() {
     std::fs::rename(&away, &first).expect("mounted");
     let node = open();
     assert_eq!(told(groups(node.store()).await.group(0)).await, before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn raft_waits_while_its_store_is_reopened() {
+    let place = tempfile::tempdir().expect("a directory");
+    let config = Config { segment_bytes: 2 << 20, ..Config::new(place.path()) };
+    let node = Node::open(config.into()).and_then(Node::with_maintenance).expect("opened");
+    let mut group = groups(node.store()).await.group(0);
+    for round in 0..3 {
+        group.save_committed(Some(id(round))).await.expect("accepted");
+        node.store().suspend();
+        group.blocking_append(entries(0, 10 * round..10 * round + 10)).await.expect("appended");
+        group.save_vote(&Vote::new(round, 1)).await.expect("voted");
+    }
+    node.store().suspend();
+    let before = told(group).await;
+    assert_eq!(before.0.len(), 30);
+    node.close().expect("closed");
+    assert_eq!(told(groups(&crate::many::open(place.path())).await.group(0)).await, before);
 }
