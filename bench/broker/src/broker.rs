@@ -4,7 +4,7 @@ use crate::groups::Groups;
 use crate::limits::{GroupLimits, Limits};
 use crate::memory::Memory;
 use crate::old_data::OldData;
-use crate::producers::ProducerIds;
+use crate::producers::{ProducerIds, RefusedBatches};
 use crate::record::layout::KafkaLayout;
 use crate::settings;
 use crate::topics::Topics;
@@ -82,6 +82,8 @@ pub struct Manners {
 #[derive(Debug)]
 pub struct Broker {
     pub(crate) node: Node,
+    pub(crate) cluster_id: String,
+    pub(crate) refused: RefusedBatches,
     pub(crate) topics: Topics,
     pub(crate) producer_ids: ProducerIds,
     pub(crate) groups: Groups,
@@ -119,8 +121,8 @@ const UNPACKING_MAX: usize = 4;
 /// The number of the only node.
 pub(crate) const NODE: i32 = 0;
 
-/// What the cluster of one node is called.
-pub(crate) const CLUSTER: &str = "strandline";
+/// The cluster ID of the nodes that were created before format 5. Clients must not see it change.
+const LEGACY_CLUSTER_ID: &str = "strandline";
 
 /// The store's topics could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -198,6 +200,10 @@ impl Broker {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Ok(Broker {
             network_threads: cores.saturating_sub(node.store().config().shards * node.all_drives().len()).max(1),
+            cluster_id: Some(node.id())
+                .filter(|id| id.is_checksummed())
+                .map_or(LEGACY_CLUSTER_ID.to_owned(), |id| id.to_string()),
+            refused: RefusedBatches::default(),
             node: start(node)?,
             topics,
             producer_ids: ProducerIds::default(),

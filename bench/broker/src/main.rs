@@ -37,12 +37,12 @@ const MEMORY_LIMIT_MIN: u64 = 256 << 20;
 #[derive(Clone, Debug, Parser)]
 #[command(version)]
 struct Options {
-    /// Address to listen on for Kafka clients.
+    /// Address to listen on for Kafka clients. Repeat it for several listeners.
     #[arg(long, default_value = "127.0.0.1:9092", value_name = "ADDRESS")]
-    listen: SocketAddr,
-    /// Address advertised to clients, if different from `--listen`.
+    listen: Vec<SocketAddr>,
+    /// Address advertised to clients, if different from `--listen`. With several listeners, give one for each, in order.
     #[arg(long, value_name = "HOST:PORT")]
-    advertise: Option<Advertised>,
+    advertise: Vec<Advertised>,
     /// Address to listen on for admin requests.
     #[arg(long, default_value = "127.0.0.1:9093", value_name = "ADDRESS")]
     admin_listen: SocketAddr,
@@ -152,7 +152,7 @@ type Outcome<T> = Result<T, Box<dyn Error>>;
 
 /// Where the broker listens.
 struct Doors {
-    clients: Door,
+    clients: Vec<(Door, Advertised)>,
     administrators: Door,
     http: Option<TcpListener>,
 }
@@ -160,9 +160,15 @@ struct Doors {
 impl Options {
     /// Before the store is opened: whoever has an address wrong hears of it at once.
     fn doors(&self) -> Outcome<Doors> {
-        if self.listen.ip().is_unspecified() && self.advertise.is_none() {
+        let (listeners, advertised) = (self.listen.len(), self.advertise.len());
+        if advertised > 0 && advertised != listeners {
+            return Err(
+                format!("{listeners} --listen and {advertised} --advertise: give one of each per listener").into()
+            );
+        }
+        if let Some(address) = self.listen.iter().find(|address| address.ip().is_unspecified() && advertised == 0) {
             let text = "is a wildcard address, which clients cannot connect to; add --advertise HOST:PORT";
-            return Err(format!("--listen {} {text}", self.listen).into());
+            return Err(format!("--listen {address} {text}").into());
         }
 
         self.check_exposed()?;
@@ -172,7 +178,13 @@ impl Options {
         };
         let administrators = Door { listener: bind("--admin-listen", self.admin_listen)?, tls: tls.clone() };
         let http = self.http_listen.map(|address| bind("--http-listen", address)).transpose()?;
-        Ok(Doors { http, clients: Door { listener: bind("--listen", self.listen)?, tls }, administrators })
+        let mut clients = Vec::new();
+        for (index, address) in self.listen.iter().enumerate() {
+            let listener = bind("--listen", *address)?;
+            let advertised = self.advertise.get(index).cloned().unwrap_or(listener.local_addr()?.into());
+            clients.push((Door { listener, tls: tls.clone() }, advertised));
+        }
+        Ok(Doors { http, clients, administrators })
     }
 
     /// Other hosts are let in by name and under encryption, or because somebody said so.
@@ -184,10 +196,9 @@ impl Options {
             .into());
         }
         let (users, certificate) = (("--users", self.users.is_some()), ("--certificate", self.certificate.is_some()));
-        for (option, address, needed) in [
-            ("--listen", self.listen, &[users, certificate][..]),
-            ("--admin-listen", self.admin_listen, &[certificate]),
-        ] {
+        let both = [users, certificate];
+        let clients = self.listen.iter().map(|address| ("--listen", *address, &both[..]));
+        for (option, address, needed) in clients.chain([("--admin-listen", self.admin_listen, &both[1..])]) {
             let missing: Vec<_> = needed.iter().filter(|(_, is_there)| !is_there).map(|(name, _)| *name).collect();
             if !address.ip().is_loopback() && !missing.is_empty() && !self.insecure {
                 let missing = missing.join(" and ");
@@ -260,9 +271,9 @@ impl Options {
         limits
     }
 
-    fn manners(&self, address: SocketAddr, settings: &Settings) -> Outcome<Manners> {
+    fn manners(&self, advertised: Advertised, settings: &Settings) -> Outcome<Manners> {
         Ok(Manners {
-            advertised: self.advertise.clone().unwrap_or(address.into()),
+            advertised,
             makes_topics: !self.no_auto_create,
             partitions: self.partitions,
             segment_bytes: settings.config.segment_bytes,
@@ -300,7 +311,7 @@ fn run(options: &Options) -> Outcome<()> {
     }
     let (doors, access) = (options.doors()?, options.access(&token)?);
     raise_descriptors(options.connections, settings.config.shards * (1 + settings.drives().len()))?;
-    let manners = options.manners(doors.clients.listener.local_addr()?, &settings)?;
+    let manners = options.manners(doors.clients[0].1.clone(), &settings)?;
     let limits = options.limits(&settings)?;
     let store_options = settings.options();
     #[cfg(feature = "chaos")]
@@ -399,8 +410,12 @@ async fn serve(
     // Before the addresses are printed: whoever reads them may send a signal at once.
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let (secret, fragment) = if options.tokens.is_none() { (token.reveal(), "#token=") } else { ("", "") };
-    let mut addresses =
-        format!("{}\n{} {secret}\n", doors.clients.listener.local_addr()?, doors.administrators.listener.local_addr()?);
+    let clients = doors.clients.iter().map(|(door, _)| Ok(door.listener.local_addr()?.to_string()));
+    let mut addresses = format!(
+        "{}\n{} {secret}\n",
+        clients.collect::<Outcome<Vec<_>>>()?.join(" "),
+        doors.administrators.listener.local_addr()?
+    );
     if let Some(http) = &doors.http {
         addresses += &format!("http://{}/{fragment}{secret}\n", http.local_addr()?);
     }
@@ -425,7 +440,7 @@ async fn serve(
     let stop = async {
         tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {}, () = reload => {} }
     };
-    net::serve(broker.clone(), doors.clients, stop).await;
+    net::serve_listeners(broker.clone(), doors.clients, stop).await;
     administrators.abort();
     Ok(())
 }

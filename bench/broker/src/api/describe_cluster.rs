@@ -1,6 +1,6 @@
 //! DescribeCluster: the only node.
 
-use crate::broker::{Broker, CLUSTER, NODE};
+use crate::broker::{Advertised, Broker, NODE};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::DescribeClusterResponse;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
@@ -9,6 +9,7 @@ use kafka_protocol::protocol::StrBytes;
 pub(super) fn answer(
     broker: &Broker,
     request: &kafka_protocol::messages::DescribeClusterRequest,
+    advertised: &Advertised,
 ) -> DescribeClusterResponse {
     // 1 asks for brokers, and 2 for controllers.
     if request.endpoint_type != 1 {
@@ -20,13 +21,12 @@ pub(super) fn answer(
         let text = format!("endpoint type {} is not served here: use 1, for brokers", request.endpoint_type);
         return DescribeClusterResponse::default().with_error_code(error.code()).with_error_message(Some(text.into()));
     }
-    let advertised = &broker.manners.advertised;
     let node = DescribeClusterBroker::default()
         .with_broker_id(NODE.into())
         .with_host(StrBytes::from_string(advertised.host.clone()))
         .with_port(advertised.port.into());
     DescribeClusterResponse::default()
-        .with_cluster_id(StrBytes::from_static_str(CLUSTER))
+        .with_cluster_id(broker.cluster_id.clone().into())
         .with_controller_id(NODE.into())
         .with_brokers(vec![node])
         .with_cluster_authorized_operations(super::operations(

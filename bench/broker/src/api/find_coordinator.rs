@@ -1,6 +1,6 @@
 //! FindCoordinator: the only node, which keeps all groups. Transactions have none.
 
-use crate::broker::{Broker, NODE};
+use crate::broker::{Advertised, Broker, NODE};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
@@ -18,6 +18,7 @@ pub(super) async fn answer(
     broker: &Arc<Broker>,
     request: FindCoordinatorRequest,
     version: i16,
+    advertised: &Advertised,
 ) -> FindCoordinatorResponse {
     let (error, text) = match request.key_type {
         GROUP => open(broker).await.err().unzip(),
@@ -25,7 +26,7 @@ pub(super) async fn answer(
         TRANSACTION => (Some(ResponseError::TransactionalIdAuthorizationFailed), Some(NO_TRANSACTIONS.to_owned())),
         other => (Some(ResponseError::InvalidRequest), Some(format!("unsupported key type {other}"))),
     };
-    let (code, advertised) = (error.map_or(0, |error| error.code()), &broker.manners.advertised);
+    let code = error.map_or(0, |error| error.code());
     let text = text.map(StrBytes::from_string);
     let (node, host, port) = match error {
         None => (NODE, StrBytes::from_string(advertised.host.clone()), i32::from(advertised.port)),

@@ -4,11 +4,15 @@ use crate::broker::Broker;
 use crate::errors;
 use crate::record::layout::UNPACKED_BYTES_MAX;
 use crate::record::{BatchHeader, Entries, HEADER_BYTES, codec};
+use futures_util::{StreamExt, stream};
 use kafka_protocol::ResponseError;
+use kafka_protocol::messages::list_offsets_request::ListOffsetsPartition;
 use kafka_protocol::messages::list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse};
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use std::sync::Arc;
-use strandline::{Log, Offset, ReadError, StoredBatch, Time};
+use std::time::Duration;
+use strandline::{Log, Offset, StoredBatch, Time};
+use tokio::time::{Instant, timeout_at};
 
 /// Times that are none.
 const LATEST: i64 = -1;
@@ -22,6 +26,13 @@ const LATEST_TIERED: i64 = -5;
 /// How much is read at once of what stands behind a batch that has nothing of a time, in bytes.
 const READ_BYTES: usize = 1 << 20;
 
+const LOOKUPS_AT_ONCE: usize = 8;
+/// How long a request waits for the bucket, and what each of its lookups gets after that.
+const REMOTE_WAIT: Duration = Duration::from_secs(5);
+const LOOKUP_WAIT_MIN: Duration = Duration::from_millis(250);
+
+type Found = Result<Option<(Offset, i64)>, ResponseError>;
+
 pub(super) async fn answer(broker: &Arc<Broker>, request: ListOffsetsRequest, version: i16) -> ListOffsetsResponse {
     let lowest = match version {
         ..7 => EARLIEST,
@@ -29,39 +40,47 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: ListOffsetsRequest, ve
         8 => EARLIEST_LOCAL,
         _ => LATEST_TIERED,
     };
+    let deadline = broker.store().config().bucket().map(|_| Instant::now() + REMOTE_WAIT);
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
-        let mut partitions = Vec::with_capacity(topic.partitions.len());
         let repeated = super::alter_configs::duplicates(topic.partitions.iter().map(|wanted| wanted.partition_index));
-        for wanted in topic.partitions {
-            let response = ListOffsetsPartitionResponse::default().with_partition_index(wanted.partition_index);
-            let found =
+        let look_up = async |wanted: &ListOffsetsPartition| {
+            let log =
                 match super::led_partition(broker, &topic.name, wanted.partition_index, wanted.current_leader_epoch) {
                     _ if repeated.contains(&wanted.partition_index) => Err(ResponseError::InvalidRequest),
                     _ if wanted.timestamp < lowest => Err(ResponseError::UnsupportedVersion),
-                    Ok(log) => log
-                        .unless_offline(find(broker, log.clone(), wanted.timestamp))
-                        .await
-                        .unwrap_or(Err(ResponseError::KafkaStorageError))
-                        .map(|(offset, time_ms)| (offset, time_ms, log.epoch_at(Offset(offset.max(0) as u64)))),
-                    Err(error) => Err(error),
-                };
-            partitions.push(match found {
-                Ok((offset, time_ms, epoch)) => response
-                    .with_offset(offset)
-                    .with_timestamp(time_ms)
-                    .with_leader_epoch(if offset < 0 || version < 4 { -1 } else { super::kafka_epoch(epoch) }),
-                Err(error) => response.with_offset(-1).with_timestamp(-1).with_error_code(error.code()),
-            });
-        }
+                    log => log,
+                }?;
+            let finding = log.unless_offline(find(broker, &log, wanted.timestamp));
+            let found = match deadline.filter(|_| wanted.timestamp >= 0 || wanted.timestamp == MAX_TIMESTAMP) {
+                Some(end) => timeout_at(end.max(Instant::now() + LOOKUP_WAIT_MIN), finding).await.ok().flatten(),
+                None => finding.await,
+            };
+            let (offset, time_ms) = found.unwrap_or(Err(ResponseError::KafkaStorageError))?;
+            let epoch = (offset >= 0 && version >= 4).then(|| super::kafka_epoch(log.epoch_at(Offset(offset as u64))));
+            Ok((offset, time_ms, epoch.unwrap_or(-1)))
+        };
+        let respond = async |wanted: &ListOffsetsPartition| {
+            let response = ListOffsetsPartitionResponse::default().with_partition_index(wanted.partition_index);
+            match look_up(wanted).await {
+                Ok((offset, time_ms, epoch)) => {
+                    response.with_offset(offset).with_timestamp(time_ms).with_leader_epoch(epoch)
+                }
+                Err::<_, ResponseError>(error) => {
+                    response.with_offset(-1).with_timestamp(-1).with_error_code(error.code())
+                }
+            }
+        };
+        let partitions =
+            stream::iter(&topic.partitions).map(|wanted| respond(wanted)).buffered(LOOKUPS_AT_ONCE).collect().await;
         topics.push(ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions));
     }
     ListOffsetsResponse::default().with_topics(topics)
 }
 
 /// The first offset of a time or later, and the time of its record; -1 where there is none.
-async fn find(broker: &Arc<Broker>, log: Log, time_ms: i64) -> Result<(i64, i64), ResponseError> {
-    let end = super::acknowledged_end(&log).await;
+async fn find(broker: &Arc<Broker>, log: &Log, time_ms: i64) -> Result<(i64, i64), ResponseError> {
+    let end = super::acknowledged_end(log).await;
     match time_ms {
         LATEST => return Ok((end.0 as i64, -1)),
         EARLIEST => return Ok((log.earliest().0 as i64, -1)),
@@ -83,19 +102,20 @@ async fn find(broker: &Arc<Broker>, log: Log, time_ms: i64) -> Result<(i64, i64)
         }
         _ => {}
     }
-    // The store leaves it to whoever takes its answer to unpack the batch.
-    let found =
-        broker.aside_unpacking(move |_| if time_ms == MAX_TIMESTAMP { newest(&log) } else { first_at(&log, time_ms) });
-    let record = found.await.ok_or(ResponseError::UnknownServerError)?;
-    let record = record.map_err(|error: ReadError| errors::of_read(&error))?;
+    let record =
+        if time_ms == MAX_TIMESTAMP { newest(broker, log).await } else { first_at(broker, log, time_ms).await }?;
     Ok(record.map_or((-1, -1), |(offset, time_ms)| (offset.0 as i64, time_ms)))
 }
 
-fn first_at(log: &Log, time_ms: i64) -> Result<Option<(Offset, i64)>, ReadError> {
-    let (mut from, mut bytes) = (log.offset_at(Time::Client(time_ms)).wait()?, 1);
+/// Takes a decompression slot only once it has the batches, which may have to come from the bucket.
+async fn first_at(broker: &Arc<Broker>, log: &Log, time_ms: i64) -> Found {
+    let failed = |error| errors::of_read(&error);
+    let (mut from, mut bytes) = (log.offset_at(Time::Client(time_ms)).await.map_err(failed)?, 1);
     loop {
-        let read = log.read(from, bytes).wait()?;
-        let found = read.batches.into_iter().find_map(|batch| first_of(&batch, from, time_ms));
+        let read = log.read(from, bytes).await.map_err(failed)?;
+        let batches = read.batches;
+        let search = move |_: &Broker| batches.iter().find_map(|batch| first_of(batch, from, time_ms));
+        let found = broker.aside_unpacking(search).await.ok_or(ResponseError::UnknownServerError)?;
         if found.is_some() || read.next <= from {
             return Ok(found);
         }
@@ -105,11 +125,11 @@ fn first_at(log: &Log, time_ms: i64) -> Result<Option<(Offset, i64)>, ReadError>
 }
 
 /// Bisects over time. The store's indexes answer each step.
-fn newest(log: &Log) -> Result<Option<(Offset, i64)>, ReadError> {
-    let (Some(mut best), mut limit) = (first_at(log, 0)?, i64::MAX) else { return Ok(None) };
+async fn newest(broker: &Arc<Broker>, log: &Log) -> Found {
+    let (Some(mut best), mut limit) = (first_at(broker, log, 0).await?, i64::MAX) else { return Ok(None) };
     while best.1 < limit {
         let middle = best.1.midpoint(limit) + 1;
-        match first_at(log, middle)? {
+        match first_at(broker, log, middle).await? {
             Some(later) => best = later,
             None => limit = middle - 1,
         }

@@ -1,7 +1,7 @@
 //! Metadata: the only node, and the topics with their partitions.
 
 use super::each_once;
-use crate::broker::{Broker, CLUSTER, NODE};
+use crate::broker::{Advertised, Broker, NODE};
 use crate::errors;
 use crate::internal;
 use crate::partition::Partition;
@@ -20,8 +20,8 @@ pub(super) async fn answer(
     request: MetadataRequest,
     version: i16,
     actor: &str,
+    advertised: &Advertised,
 ) -> MetadataResponse {
-    let advertised = &broker.manners.advertised;
     let node = MetadataResponseBroker::default()
         .with_node_id(NODE.into())
         .with_host(StrBytes::from_string(advertised.host.clone()))
@@ -53,7 +53,7 @@ pub(super) async fn answer(
             super::CLUSTER_OPERATIONS,
         ))
         .with_brokers(vec![node])
-        .with_cluster_id(Some(StrBytes::from_static_str(CLUSTER)))
+        .with_cluster_id(Some(broker.cluster_id.clone().into()))
         .with_controller_id(NODE.into())
         .with_topics(topics)
 }
@@ -87,12 +87,18 @@ async fn find(broker: &Arc<Broker>, name: TopicName, may_make: bool, actor: &str
 
 fn told(name: &str, topic: &Served) -> MetadataResponseTopic {
     let of = |(number, partition): (&i32, &Arc<Partition>)| {
-        MetadataResponsePartition::default()
+        let described = MetadataResponsePartition::default()
             .with_partition_index(*number)
-            .with_leader_id(NODE.into())
             .with_leader_epoch(super::kafka_epoch(partition.log.leader_epoch()))
-            .with_replica_nodes(vec![NODE.into()])
-            .with_isr_nodes(vec![NODE.into()])
+            .with_replica_nodes(vec![NODE.into()]);
+        if partition.log.is_available() {
+            return described.with_leader_id(NODE.into()).with_isr_nodes(vec![NODE.into()]);
+        }
+        // Producers then send records without a key elsewhere, and consumers stop fetching.
+        described
+            .with_error_code(ResponseError::LeaderNotAvailable.code())
+            .with_leader_id((-1).into())
+            .with_offline_replicas(vec![NODE.into()])
     };
     MetadataResponseTopic::default()
         .with_name(Some(StrBytes::from_string(name.to_owned()).into()))

@@ -31,7 +31,7 @@ pub(crate) mod versions;
 pub(crate) use fetch::read_again;
 pub(crate) use produce::take as take_produces;
 
-use crate::broker::Broker;
+use crate::broker::{Advertised, Broker};
 use crate::frame::Frame;
 use crate::limits::SMALL_BYTES;
 use crate::memory::{self, Held};
@@ -78,14 +78,16 @@ pub(crate) struct Waiting {
 pub(crate) struct Client {
     /// Its name in the audit log.
     actor: Arc<str>,
+    /// That of its listener, if not the broker's.
+    advertised: Option<Arc<Advertised>>,
     fetcher: fetch::Fetcher,
     /// Whoever sets it polls the pending answer again.
     has_left: Rc<Cell<bool>>,
 }
 
 impl Client {
-    pub(crate) fn new(actor: Arc<str>, has_left: Rc<Cell<bool>>) -> Client {
-        Client { actor, has_left, ..Client::default() }
+    pub(crate) fn new(actor: Arc<str>, advertised: Option<Arc<Advertised>>, has_left: Rc<Cell<bool>>) -> Client {
+        Client { actor, advertised, has_left, ..Client::default() }
     }
 
     /// Gives up a wait for others once the client has left. What the request does before it waits still counts.
@@ -107,13 +109,9 @@ pub(crate) fn is_produce(frame: &Frame) -> bool {
     frame.key == ApiKey::Produce as i16 && versions::is_taken(frame)
 }
 
-/// Whether a request changes what a Produce behind it does.
-pub(crate) fn changes_topics(frame: &Frame) -> bool {
-    use ApiKey::{AlterConfigs, CreatePartitions, CreateTopics, DeleteRecords, DeleteTopics, IncrementalAlterConfigs};
-    matches!(
-        frame.api(),
-        Some(CreateTopics | CreatePartitions | DeleteTopics | DeleteRecords | AlterConfigs | IncrementalAlterConfigs)
-    )
+/// Whether a Produce behind this request has to wait for its response. It does not for one that waits for others.
+pub(crate) fn precedes_produce(frame: &Frame) -> bool {
+    !is_produce(frame) && !matches!(frame.api(), Some(ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup))
 }
 
 /// Takes any other request. It runs when its response's turn comes.
@@ -172,6 +170,7 @@ async fn answer(broker: &Arc<Broker>, frame: &Frame, client: &Client) -> Result<
         return Ok(unsupported::answer(frame).into());
     };
     let actor = &*client.actor;
+    let advertised = client.advertised.as_deref().unwrap_or(&broker.manners.advertised);
     if !matches!(
         key,
         ApiKey::Heartbeat | ApiKey::JoinGroup | ApiKey::SyncGroup | ApiKey::LeaveGroup | ApiKey::InitProducerId
@@ -179,7 +178,9 @@ async fn answer(broker: &Arc<Broker>, frame: &Frame, client: &Client) -> Result<
         broker.refresh().await;
     }
     let answer = match key {
-        ApiKey::Metadata => frame.answer(&metadata::answer(broker, frame.decode()?, frame.version, actor).await),
+        ApiKey::Metadata => {
+            frame.answer(&metadata::answer(broker, frame.decode()?, frame.version, actor, advertised).await)
+        }
         ApiKey::CreateTopics => frame.answer(&create_topics::answer(broker, frame.decode()?, actor).await),
         ApiKey::OffsetForLeaderEpoch => frame.answer(&leader_epoch::answer(broker, frame.decode()?).await),
         ApiKey::ListOffsets => frame.answer(&list_offsets::answer(broker, frame.decode()?, frame.version).await),
@@ -195,9 +196,9 @@ async fn answer(broker: &Arc<Broker>, frame: &Frame, client: &Client) -> Result<
         ApiKey::DescribeLogDirs => {
             frame.answer(&describe_log_dirs::answer(broker, frame.decode()?, frame.version).await)
         }
-        ApiKey::DescribeCluster => frame.answer(&describe_cluster::answer(broker, &frame.decode()?)),
+        ApiKey::DescribeCluster => frame.answer(&describe_cluster::answer(broker, &frame.decode()?, advertised)),
         ApiKey::FindCoordinator => {
-            frame.answer(&find_coordinator::answer(broker, frame.decode()?, frame.version).await)
+            frame.answer(&find_coordinator::answer(broker, frame.decode()?, frame.version, advertised).await)
         }
         ApiKey::JoinGroup => frame.answer(&join_group::answer(broker, frame.decode()?, frame, actor).await),
         ApiKey::SyncGroup => frame.answer(&sync_group::answer(broker, frame.decode()?, frame.version).await),

@@ -13,6 +13,9 @@ pub(super) async fn answer(broker: &Broker, request: OffsetCommitRequest) -> Off
     for topic in &request.topics {
         for partition in &topic.partitions {
             let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
+            let mut committed = Committed::new(partition.committed_offset);
+            committed.leader_epoch = partition.committed_leader_epoch;
+            committed.metadata = metadata.to_owned();
             let error = match broker.topics.log(&topic.name, partition.partition_index) {
                 None => Some(ResponseError::UnknownTopicOrPartition),
                 Some(_) if metadata.len() > broker.groups.limits.metadata_bytes_max => {
@@ -20,11 +23,10 @@ pub(super) async fn answer(broker: &Broker, request: OffsetCommitRequest) -> Off
                     Some(ResponseError::OffsetMetadataTooLarge)
                 }
                 // Clients take a storage error here as fatal, and retry after this one.
-                Some(log) if !log.is_available() => Some(ResponseError::CoordinatorLoadInProgress),
+                Some(log) if !log.is_available() && !broker.node.is_committed(&request.group_id, &log, &committed) => {
+                    Some(ResponseError::CoordinatorLoadInProgress)
+                }
                 Some(log) => {
-                    let mut committed = Committed::new(partition.committed_offset);
-                    committed.leader_epoch = partition.committed_leader_epoch;
-                    committed.metadata = metadata.to_owned();
                     changes.push((log, Some(committed)));
                     None
                 }

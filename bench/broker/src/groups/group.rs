@@ -182,6 +182,8 @@ impl Group {
     /// Lets go of who fell silent, and ends what is due.
     pub(crate) fn go_on(&mut self, now: Instant) {
         self.promised.retain(|_, until| *until > now);
+        // It cannot send heartbeats while it waits, and needs time to reconnect.
+        self.members.values_mut().filter(|member| member.waits()).for_each(|member| member.heard = now);
         let gone: Vec<String> =
             self.members.iter().filter(|(_, member)| member.is_gone(now)).map(|(id, _)| id.clone()).collect();
         gone.iter().for_each(|id| self.remove(id, now));
@@ -392,7 +394,7 @@ impl Group {
 
     /// When something is due that nobody asks for.
     pub(crate) fn due(&self) -> Option<Instant> {
-        let lives = self.members.values().map(Member::lives_until).min();
+        let lives = self.members.values().map(Member::due).min();
         let phase = match self.phase {
             Phase::Joining { from, until } => {
                 Some(if self.members.values().all(Member::has_joined) { from } else { until })
@@ -426,6 +428,20 @@ mod tests {
         assert_eq!(group.heartbeat(("b", Some("i"), 0), now + SECOND), Err(ResponseError::UnknownMemberId));
         assert_eq!(group.heartbeat(("a", Some("i"), 0), now + SECOND), Ok(()));
         assert_eq!(group.heartbeat(("b", Some("i"), 0), now + SECOND), Err(ResponseError::FencedInstanceId));
+    }
+
+    #[test]
+    fn a_member_that_has_waited_longer_than_its_session_can_reconnect() {
+        let now = Instant::now();
+        let mut group = of_two(now);
+        let waiting = join(&mut group, "a", now + SECOND);
+        for seconds in 2..30 {
+            assert!(group.heartbeat(("b", None, 1), now + seconds * SECOND).is_err());
+            group.go_on(now + seconds * SECOND);
+        }
+        drop(waiting);
+        group.go_on(now + 31 * SECOND);
+        assert!(group.join(said("a", &["range"]), (String::new(), false), now + 32 * SECOND).is_ok());
     }
 
     fn said(id: &str, protocols: &[&str]) -> Entering {

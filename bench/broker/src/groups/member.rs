@@ -103,13 +103,18 @@ impl Member {
     }
 
     /// Whoever waits for an answer is there.
-    fn waits(&self) -> bool {
+    pub(super) fn waits(&self) -> bool {
         self.has_joined() || self.syncs.as_ref().is_some_and(|waits| !waits.is_closed())
     }
 
     /// Until when it counts as there, if nothing is heard of it.
     pub(super) fn lives_until(&self) -> Instant {
         self.heard + self.said.session
+    }
+
+    /// When to look at it next. One that waits is looked at early, to note that it is still connected.
+    pub(super) fn due(&self) -> Instant {
+        if self.waits() { self.heard + self.said.session / 8 } else { self.lives_until() }
     }
 
     pub(super) fn is_gone(&self, now: Instant) -> bool {

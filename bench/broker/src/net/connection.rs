@@ -6,7 +6,7 @@ use super::line::Line;
 use super::sending;
 use super::socket::End;
 use crate::api::{self, Answer, Waiting};
-use crate::broker::Broker;
+use crate::broker::{Advertised, Broker};
 use crate::frame::Frame;
 use crate::limits::{self, Limits, SMALL_BYTES};
 use crate::memory::{Held, Transfer};
@@ -23,7 +23,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 /// The largest request before authentication, in bytes.
-const BUFFER_BYTES: usize = 4 << 10;
+pub(super) const BUFFER_BYTES: usize = 4 << 10;
 
 /// Clients with default settings send no larger request.
 const USUAL_BYTES_MAX: usize = 2 << 20;
@@ -40,14 +40,19 @@ const END_WAIT: Duration = Duration::from_secs(5);
 const POLL_END_WAIT: Duration = Duration::from_millis(500);
 
 /// Serves a client until it leaves, breaks the rules, or the broker stops.
-pub(super) async fn serve(broker: Arc<Broker>, line: &Line, peer: SocketAddr, mut stop: watch::Receiver<bool>) {
+pub(super) async fn serve(
+    broker: Arc<Broker>,
+    (line, peer): (&Line, SocketAddr),
+    advertised: Option<Arc<Advertised>>,
+    mut stop: watch::Receiver<bool>,
+) {
     let (queue, queued) = mpsc::channel(broker.limits.requests_max);
     let has_left = Rc::<Cell<bool>>::default();
     let mut writing = std::pin::pin!(write(line, queued, &broker, &has_left));
     let end = tokio::select! {
         // Reading first lets a request that it queues be served in the same poll.
         biased;
-        end = read(&broker, (line, peer), queue, &mut stop, &has_left) => end.err(),
+        end = read(&broker, (line, peer), advertised, queue, &mut stop, &has_left) => end.err(),
         end = &mut writing => return note_end(peer, end.err()),
     };
     let end = match end {
@@ -86,6 +91,7 @@ fn idle_if_stalled(end: End) -> End {
 async fn read(
     broker: &Arc<Broker>,
     (line, peer): (&Line, SocketAddr),
+    advertised: Option<Arc<Advertised>>,
     queue: mpsc::Sender<Queued>,
     stop: &mut watch::Receiver<bool>,
     has_left: &Rc<Cell<bool>>,
@@ -95,16 +101,24 @@ async fn read(
         greeted = greet(broker, (line, peer), &mut buffer) => greeted.map_err(idle_if_stalled)?,
         _ = stop.wait_for(|stops| *stops) => return Err(End::Stopped),
     };
-    let client = Rc::new(api::Client::new(actor, has_left.clone()));
+    let client = Rc::new(api::Client::new(actor, advertised, has_left.clone()));
     let most = broker.limits.waiting_bytes_max;
     let room = Arc::new(Semaphore::new(most));
     let mut stopped = std::pin::pin!(stop.wait_for(|stops| *stops));
+    let mut has_earlier = false;
     loop {
         let (frame, held) = tokio::select! {
             next = read_frame(broker, line, &mut buffer, Allowed::All) => next?,
             _ = &mut stopped => return Err(End::Stopped),
         };
-        let changes_topics = api::changes_topics(&frame);
+        has_earlier |= api::precedes_produce(&frame);
+        // A Produce runs as soon as it is read, and must not overtake such a request.
+        if api::is_produce(&frame) && std::mem::take(&mut has_earlier) {
+            tokio::select! {
+                _answered = room.acquire_many(most as u32) => {}
+                _ = &mut stopped => return Err(End::Stopped),
+            }
+        }
         let keeps_memory = waits_with_memory(frame.key, frame.body.len(), &broker.limits);
         // What is stored is copied out of the frame, which is gone when this has returned.
         let taken = if api::is_produce(&frame) {
@@ -122,13 +136,6 @@ async fn read(
         for waiting in taken {
             let Ok(part) = room.clone().acquire_many_owned(waiting.bytes.min(most) as u32).await else { return Ok(()) };
             let Ok(()) = queue.send((waiting, part, held.take())).await else { return Ok(()) };
-        }
-        // A Produce runs as soon as it is read, and must not overtake such a request.
-        if changes_topics {
-            tokio::select! {
-                _answered = room.acquire_many(most as u32) => {}
-                _ = &mut stopped => return Err(End::Stopped),
-            }
         }
     }
 }

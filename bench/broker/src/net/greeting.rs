@@ -1,7 +1,7 @@
 //! The greeting: where the broker has users, a client says who it is before anything is answered but which requests there are. SASL/PLAIN, in the frames of
-//! Kafka: SaslHandshake, then SaslAuthenticate.
+//! Kafka: SaslHandshake, then SaslAuthenticate or, after version 0, a bare token.
 
-use super::connection::{Allowed, read_frame};
+use super::connection::{Allowed, BUFFER_BYTES, read_frame};
 use super::line::Line;
 use super::socket::End;
 use crate::api::versions;
@@ -38,6 +38,14 @@ pub(super) async fn greet(
         // Who it is nobody has asked: the audit log says from where it came.
         return Ok(Arc::from(format!("kafka@{peer}")));
     };
+    let check = async |token: &[u8]| {
+        let user = users.known_by(token).map(|user| Arc::<str>::from(format!("{user}@{peer}")));
+        if user.is_none() {
+            tracing::warn!(%peer, "authentication failed: invalid username or password");
+            tokio::time::sleep(REFUSED_WAIT).await;
+        }
+        user
+    };
     let (deadline, mut is_agreed) = (Instant::now() + broker.limits.greeting_max, false);
     loop {
         let (frame, _) = read_frame(broker, line, buffer, Allowed::Stranger(deadline)).await?;
@@ -46,28 +54,25 @@ pub(super) async fn greet(
             Some(ApiKey::ApiVersions) => versions::answer(&frame, true),
             Some(ApiKey::SaslHandshake) if frame.version <= 1 => {
                 let request: SaslHandshakeRequest = frame.decode().map_err(|_| End::Unreadable)?;
-                let refusal = match (frame.version, &*request.mechanism) {
-                    (1, MECHANISM) => None,
-                    (1, _) => Some(ResponseError::UnsupportedSaslMechanism),
-                    _ => Some(ResponseError::UnsupportedVersion),
-                };
+                let refusal = (&*request.mechanism != MECHANISM).then_some(ResponseError::UnsupportedSaslMechanism);
                 is_agreed = refusal.is_none();
                 shake_hands(&frame, refusal)
             }
             Some(ApiKey::SaslAuthenticate) if is_agreed => {
                 let request: SaslAuthenticateRequest = frame.decode().map_err(|_| End::Unreadable)?;
-                known = users.known_by(&request.auth_bytes);
-                if known.is_none() {
-                    tracing::warn!(%peer, "authentication failed: invalid username or password");
-                    tokio::time::sleep(REFUSED_WAIT).await;
-                }
+                known = check(&request.auth_bytes).await;
                 authenticate(&frame, known.is_some())
             }
             _ => return Err(End::Stranger),
         };
         line.send(answer.ok_or(End::Unreadable)?, deadline + REFUSED_WAIT).await?;
         match (known, frame.api()) {
-            (Some(user), _) => return Ok(Arc::from(format!("{user}@{peer}"))),
+            (Some(user), _) => return Ok(user),
+            // This form has no error code: a client that is refused sees the connection close.
+            (None, Some(ApiKey::SaslHandshake)) if is_agreed && frame.version == 0 => {
+                let user = check(&read_token(line, buffer, deadline).await?).await.ok_or(End::Refused)?;
+                return line.send(BytesMut::zeroed(4), deadline).await.map(|()| user);
+            }
             (None, Some(ApiKey::SaslAuthenticate)) => {
                 // The client goes first: some lose an answer right behind which the line ends, and try again without a word.
                 let _ = line.read(&mut BytesMut::with_capacity(1), Instant::now() + LEAVES_WITHIN).await;
@@ -75,6 +80,18 @@ pub(super) async fn greet(
             }
             _ => {}
         }
+    }
+}
+
+/// Reads a length and that many bytes.
+async fn read_token(line: &Line, buffer: &mut BytesMut, deadline: Instant) -> Result<BytesMut, End> {
+    loop {
+        match buffer.first_chunk().map(|length| u32::from_be_bytes(*length) as usize) {
+            Some(length) if length > BUFFER_BYTES => return Err(End::TooLong(length)),
+            Some(length) if buffer.len() >= length + 4 => return Ok(buffer.split_to(length + 4).split_off(4)),
+            _ => buffer.reserve(BUFFER_BYTES),
+        }
+        line.read(buffer, deadline).await?;
     }
 }
 

@@ -8,4 +8,4 @@ mod server;
 pub(crate) mod socket;
 pub mod tls;
 
-pub use server::{Door, serve};
+pub use server::{Door, serve, serve_listeners};

@@ -2,7 +2,7 @@
 
 use super::line::Line;
 use super::{connection, socket};
-use crate::broker::Broker;
+use crate::broker::{Advertised, Broker};
 use crate::producer_state;
 use crate::runtime::LocalRuntime;
 use rustls::ServerConfig;
@@ -36,20 +36,36 @@ impl From<TcpListener> for Door {
     }
 }
 
+/// What the connections of one listener share.
+#[derive(Clone)]
+struct Endpoint {
+    tls: Option<Arc<ServerConfig>>,
+    advertised: Arc<Advertised>,
+}
+
 /// A new connection, with its place under the limit.
-type Accepted = (TcpStream, SocketAddr, OwnedSemaphorePermit);
+type Accepted = (TcpStream, SocketAddr, Endpoint, OwnedSemaphorePermit);
 
 /// Serves Kafka clients until `stop` completes, then drains pending responses. Requires a `LocalSet` on a current-thread
 /// tokio runtime, such as that of `tokio-uring`. Its thread is the first of the network threads.
 pub async fn serve(broker: Arc<Broker>, door: Door, stop: impl Future<Output = ()>) {
-    let Some(listener) = socket::listen(door.listener) else { return };
+    let advertised = broker.manners.advertised.clone();
+    serve_listeners(broker, vec![(door, advertised)], stop).await;
+}
+
+/// Like [`serve`], on several listeners. A client is told the address that belongs to the one it has connected to.
+pub async fn serve_listeners(broker: Arc<Broker>, listeners: Vec<(Door, Advertised)>, stop: impl Future<Output = ()>) {
+    let listen = |(Door { listener, tls }, advertised)| {
+        Some((socket::listen(listener)?, Endpoint { tls, advertised: Arc::new(advertised) }))
+    };
+    let Some(listeners) = listeners.into_iter().map(listen).collect::<Option<Vec<_>>>() else { return };
     let (stopping, stops) = watch::channel(false);
     let mut local = None;
     let mut threads = Vec::new();
     let mut senders = Vec::new();
     for index in 0..broker.network_threads {
         let (sender, connections) = mpsc::unbounded_channel();
-        let worker = Worker { broker: broker.clone(), tls: door.tls.clone(), stops: stops.clone(), connections };
+        let worker = Worker { broker: broker.clone(), stops: stops.clone(), connections };
         if index == 0 {
             local = Some(spawn_local(worker.run()));
         } else {
@@ -68,7 +84,12 @@ pub async fn serve(broker: Arc<Broker>, door: Door, stop: impl Future<Output = (
         tokio::join!(keeper.groups.keep_time(&keeper.node), save_periodically(&keeper), save_groups(&keeper))
     });
     // A task of its own, since the local set polls its main future at every wake-up.
-    let accepting = spawn_local(accept(listener, broker.limits.connections_max, senders));
+    let most = broker.limits.connections_max;
+    let accepting = spawn_local(async move {
+        let places = Arc::new(Semaphore::new(most));
+        let all = listeners.into_iter().map(|listener| accept(listener, (&places, most), &senders));
+        futures_util::future::join_all(all).await
+    });
     stop.await;
     accepting.abort();
     background.abort();
@@ -99,12 +120,15 @@ async fn save_periodically(broker: &Arc<Broker>) {
     }
 }
 
-async fn accept(listener: tokio::net::TcpListener, most: usize, workers: Vec<mpsc::UnboundedSender<Accepted>>) {
-    let places = Arc::new(Semaphore::new(most));
+async fn accept(
+    (listener, endpoint): (tokio::net::TcpListener, Endpoint),
+    (places, most): (&Arc<Semaphore>, usize),
+    workers: &[mpsc::UnboundedSender<Accepted>],
+) {
     for worker in workers.iter().cycle() {
         match listener.accept().await.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
             Ok((stream, peer)) => match places.clone().try_acquire_owned() {
-                Ok(place) => drop(worker.send((stream, peer, place))),
+                Ok(place) => drop(worker.send((stream, peer, endpoint.clone(), place))),
                 Err(_) => tracing::warn!(%peer, most, "connection rejected: the --connections limit is reached"),
             },
             Err(error) => {
@@ -118,7 +142,6 @@ async fn accept(listener: tokio::net::TcpListener, most: usize, workers: Vec<mps
 /// One network thread.
 struct Worker {
     broker: Arc<Broker>,
-    tls: Option<Arc<ServerConfig>>,
     stops: watch::Receiver<bool>,
     connections: mpsc::UnboundedReceiver<Accepted>,
 }
@@ -131,17 +154,17 @@ impl Worker {
 
     async fn run(mut self) {
         let mut tasks = JoinSet::new();
-        while let Some((stream, peer, place)) = self.connections.recv().await {
+        while let Some((stream, peer, Endpoint { tls, advertised }, place)) = self.connections.recv().await {
             while tasks.try_join_next().is_some() {}
             match tokio::net::TcpStream::from_std(stream)
                 .map_err(Into::into)
-                .and_then(|stream| Line::new(stream, self.tls.as_ref()))
+                .and_then(|stream| Line::new(stream, tls.as_ref()))
             {
                 Ok(line) => {
                     let broker = self.broker.clone();
                     let stops = self.stops.clone();
                     tasks.spawn_local(async move {
-                        Box::pin(connection::serve(broker, &line, peer, stops)).await;
+                        Box::pin(connection::serve(broker, (&line, peer), Some(advertised), stops)).await;
                         line.wait_until_closable().await;
                         // In this order, since the client may reconnect as soon as it sees the close.
                         drop(place);

@@ -1,9 +1,12 @@
 //! The idempotent producers of one partition: decides whether a batch is new, a duplicate or out of order.
 
+mod refused;
 #[cfg(test)]
 mod retry_tests;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use refused::RefusedBatches;
 
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
@@ -212,6 +215,15 @@ impl Producers {
     /// The producer of a batch, unless it has a newer epoch.
     fn current(&mut self, batch: Numbered) -> Option<&mut Known> {
         self.known.get_mut(&batch.producer).filter(|known| known.epoch == batch.epoch)
+    }
+
+    /// Notes a batch that was refused elsewhere and will be retried.
+    pub(crate) fn expect(&mut self, batch: Numbered) {
+        let is_valid =
+            batch.sequence == 0 || self.known.get(&batch.producer).is_none_or(|known| batch.epoch <= known.epoch);
+        if is_valid && let Some(known) = self.producer(batch) {
+            known.is_awaited |= known.next == batch.sequence;
+        }
     }
 
     /// Whether a batch comes next in a log that ends at `end` and has refused so many. One that does is remembered until [`Producers::end`].

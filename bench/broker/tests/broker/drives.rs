@@ -15,7 +15,7 @@ use strandline_client::Client;
 use strandline_sweeper::node::{Node, Rolling};
 use strandline_testkit::process::ChildGuard;
 
-fn spawn(command: &mut Command) -> (ChildGuard, impl Iterator<Item = String> + use<>) {
+pub fn spawn(command: &mut Command) -> (ChildGuard, impl Iterator<Item = String> + use<>) {
     let mut process = ChildGuard::spawn(command.stdout(Stdio::piped()).stderr(Stdio::null())).expect("started");
     let lines = BufReader::new(process.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
     (process, lines)

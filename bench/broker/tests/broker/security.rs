@@ -191,3 +191,20 @@ fn a_tls_connection_no_longer_counts_against_the_limit_after_its_close_notify() 
         client = Client::over(rustls::StreamOwned::new(session, socket));
     }
 }
+
+#[test]
+fn after_handshake_version_0_the_token_has_no_kafka_header() {
+    let place = tempfile::tempdir().expect("a directory");
+    let broker = start_guarded(place.path(), Limits::default(), Some(USERS), None);
+    let greet = |token: &[u8]| {
+        let mut client = broker.client();
+        let request = SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str("PLAIN"));
+        assert_eq!(client.ask(0, &request).expect("a response").error_code, 0);
+        client.stream.write_all(&[&(token.len() as u32).to_be_bytes()[..], token].concat()).expect("sent");
+        let mut length = [1; 4];
+        client.stream.read_exact(&mut length).map(|()| (length, client))
+    };
+    let (length, mut client) = greet(b"\0ann\0high tide at noon").expect("accepted");
+    assert_eq!((length, create(&mut client, "t", 1, &[])), ([0; 4], 0));
+    assert!(greet(b"\0ann\0wrong").is_err());
+}

@@ -171,3 +171,13 @@ fn random_batches_across_the_wrap_around_match_a_model() {
     }
     assert_eq!(t.end(), end);
 }
+
+#[test]
+fn a_batch_that_was_refused_before_its_topic_existed_is_not_overtaken() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let partition = Partition { broker: start(directory.path()), directory };
+    assert_eq!(partition.send(0, 0, 2), Err(ResponseError::UnknownTopicOrPartition));
+    assert_eq!(create(&mut partition.broker.client(), "t", 1, &[]), 0);
+    assert_eq!(partition.send(0, 2, 1), Err(RequestTimedOut));
+    assert_eq!([partition.send(0, 0, 2), partition.send(0, 2, 1)], [Ok(0), Ok(2)]);
+}

@@ -1,9 +1,11 @@
 //! Tiered storage with kcat and MinIO.
 
-use crate::common::{config, create, fetch, produce, start, start_configured};
+use crate::common::{config, create, fetch, name, produce, start, start_configured};
 use crate::kcat::{SHORT_POLL, kcat};
 use crate::producers::{numbered, producer};
 use kafka_protocol::ResponseError;
+use kafka_protocol::messages::ListOffsetsRequest;
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use std::time::{Duration, Instant};
 use strandline::layout::{FORMAT_FILE, SNAPSHOT_FILE};
 use strandline::{Options, Topic};
@@ -58,6 +60,16 @@ fn ten_times_the_local_limit_survives_an_outage_and_the_loss_of_the_store() {
     }
     minio.freeze(true);
     assert_eq!(fetch(&mut broker.client(), "t", 0).records.unwrap_or_default().len(), 0, "the fetch does not hang");
+    let wanted = ListOffsetsPartition::default().with_timestamp(1);
+    let topic = ListOffsetsTopic::default().with_name(name("t")).with_partitions(vec![wanted]);
+    let lookup = ListOffsetsRequest::default().with_topics(vec![topic]);
+    let mut clients = Vec::from_iter((0..8).map(|_| broker.client()));
+    clients.iter_mut().for_each(|client| client.send(5, &lookup).expect("sent"));
+    assert!(kcat(broker.address, &["-P", "-t", "other", "-z", "gzip"], &lines[..100_000]).is_some());
+    for mut client in clients {
+        let listed = client.receive::<ListOffsetsRequest>(5).expect("the lookup ends");
+        assert_eq!(listed.topics[0].partitions[0].error_code, ResponseError::KafkaStorageError.code());
+    }
     minio.freeze(false);
     let consume = ["-C", "-t", "t", "-o", "beginning", "-e", "-q", SHORT_POLL];
     assert!(kcat(broker.address, &consume, "").is_some_and(|read| read == lines));

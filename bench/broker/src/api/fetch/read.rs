@@ -109,6 +109,10 @@ impl Reader<'_> {
             let entry = &session.entries[key];
             let bytes = limit.saturating_sub(fetched.bytes).min(entry.bytes_max);
             match &entry.log {
+                // An offline drive does not end the wait, or the client would ask again at once.
+                Err(error @ ResponseError::KafkaStorageError) => {
+                    fetched.parts.push(Part { key, error: Some(*error), ..Part::default() })
+                }
                 Err(error) => fetched.fail(key, *error),
                 Ok(_) if bytes == 0 && fetched.bytes > 0 && fetched.first != Some(key) => fetched.is_final = true,
                 // Partitions that are behind must not starve, so they keep their share.

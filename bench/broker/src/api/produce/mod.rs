@@ -131,6 +131,8 @@ impl Turn<'_> {
         let rules = served.as_ref().map(|served| if is_current { served.rules } else { latest(served) });
         let rules = rules.map(|rules| rules.at(|| broker.store().now().wall_ms as i64));
         for data in &topic.partition_data {
+            let name =
+                (if version < BY_ID { topic.name.as_bytes() } else { &topic.topic_id.as_bytes()[..] }, data.index);
             let queued = async {
                 let level = level.clone()?;
                 let unknown =
@@ -144,10 +146,17 @@ impl Turn<'_> {
                     validate(broker, &partition.log, data.records.as_ref().unwrap_or(&Bytes::new()), rules, version)
                         .await?;
                 check_ready(broker, partition, validated.header.producer >= 0)?;
-                self.enqueue(partition, validated, level, rules);
+                let behind = numbered(&validated.header).and_then(|batch| broker.refused.take(name, batch));
+                self.enqueue(partition, validated, behind, level, rules);
                 Ok(Outcome::Queued)
             };
-            let outcome = queued.await.unwrap_or_else(Outcome::refused);
+            let queued: Result<_, Refused> = queued.await;
+            if queued.as_ref().is_err_and(|(error, _)| error.is_retriable())
+                && let Some(batch) = data.records.as_ref().and_then(|bytes| numbered(&BatchHeader::read(bytes).ok()?))
+            {
+                broker.refused.add(name, batch);
+            }
+            let outcome = queued.unwrap_or_else(Outcome::refused);
             self.outcomes.push(outcome);
             if self.cost >= TURN_BYTES {
                 self.cost = 0;
@@ -157,9 +166,14 @@ impl Turn<'_> {
         }
     }
 
-    fn enqueue(&mut self, partition: &Arc<Partition>, validated: Validated, level: Level, rules: ProduceRules) {
-        let Validated { batch, header: BatchHeader { producer, epoch, sequence, records, .. }, has_keyless, cost } =
-            validated;
+    fn enqueue(
+        &mut self,
+        partition: &Arc<Partition>,
+        Validated { batch, header, has_keyless, cost }: Validated,
+        behind: Option<Numbered>,
+        level: Level,
+        rules: ProduceRules,
+    ) {
         let config = self.broker.store().config();
         let exceeds_limit = batch.payload().len() > config.batch_bytes_max as usize;
         let is_irregular =
@@ -168,16 +182,21 @@ impl Turn<'_> {
             slot: self.outcomes.len(),
             partition: partition.clone(),
             level,
-            numbered: (producer >= 0).then_some(Numbered { producer, epoch, sequence, records }),
+            numbered: numbered(&header),
+            behind,
             append_time_ms: rules.append_time_ms.unwrap_or(-1),
             is_large: exceeds_limit && rules.bytes_max.is_some(),
-            may_be_rejected: producer >= 0 && is_irregular,
+            may_be_rejected: header.producer >= 0 && is_irregular,
             searched: None,
         };
         // Each rejection ends a submission, so many of them end the turn.
         self.cost += if target.may_be_rejected { cost.max(TURN_BYTES / 64) } else { cost };
         self.queue.push_back((target, batch));
     }
+}
+
+fn numbered(&BatchHeader { producer, epoch, sequence, records, .. }: &BatchHeader) -> Option<Numbered> {
+    (producer >= 0).then_some(Numbered { producer, epoch, sequence, records })
 }
 
 /// Refuses a partition whose drive is offline. One that was offline at the start needs its producers first.

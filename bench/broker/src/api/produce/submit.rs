@@ -20,6 +20,8 @@ pub(super) struct Target {
     pub partition: Arc<Partition>,
     pub level: Level,
     pub numbered: Option<Numbered>,
+    /// An earlier batch of its producer that the partition has not seen.
+    pub behind: Option<Numbered>,
     pub append_time_ms: i64,
     /// Its topic's size limit replaces the store's.
     pub is_large: bool,
@@ -141,6 +143,7 @@ fn judge(producers: &mut crate::producers::Producers, target: &mut Target, batch
     if let Some(refusals) = target.searched.take() {
         return producers.looked(refusals, batch);
     }
+    target.behind.take().into_iter().for_each(|refused| producers.expect(refused));
     let log = target.log();
     // Read first: a batch that a later search misses may be there.
     let refusals = log.refusals();

@@ -1,0 +1,48 @@
+//! Batches that were refused before their partition saw them, as when their topic did not exist yet. A partition takes
+//! any sequence number from a producer that it does not know, so the next batch would overtake the retry.
+
+use super::Numbered;
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+const ENTRIES_MAX: usize = 10_000;
+
+/// The first such batch of each producer and partition.
+#[derive(Debug, Default)]
+pub(crate) struct RefusedBatches {
+    has_any: AtomicBool,
+    first: Mutex<BTreeMap<(i64, u64), Numbered>>,
+}
+
+fn key(batch: Numbered, partition: impl Hash) -> (i64, u64) {
+    let mut hasher = DefaultHasher::new();
+    partition.hash(&mut hasher);
+    (batch.producer, hasher.finish())
+}
+
+impl RefusedBatches {
+    pub(crate) fn add(&self, partition: impl Hash, batch: Numbered) {
+        let mut first = self.first.lock().unwrap_or_else(PoisonError::into_inner);
+        if first.len() >= ENTRIES_MAX {
+            first.pop_first(); // Producer IDs rise with time.
+        }
+        let known = first.entry(key(batch, partition)).or_insert(batch);
+        if known.epoch < batch.epoch {
+            *known = batch;
+        }
+        self.has_any.store(true, Ordering::Release);
+    }
+
+    /// The refused batch that has to come before `batch`, which has reached its partition.
+    pub(crate) fn take(&self, partition: impl Hash, batch: Numbered) -> Option<Numbered> {
+        if !self.has_any.load(Ordering::Acquire) {
+            return None;
+        }
+        let mut first = self.first.lock().unwrap_or_else(PoisonError::into_inner);
+        let refused = first.remove(&key(batch, partition));
+        self.has_any.store(!first.is_empty(), Ordering::Release);
+        refused.filter(|refused| refused.epoch == batch.epoch && refused.sequence < batch.sequence)
+    }
+}
