@@ -140,3 +140,16 @@ tests:
             exp_annotations:
               summary: 'Appends are slowed because deletion, compaction or uploads cannot keep up'
               description: 'Run `strandline du` to see what is waiting.'
+  - interval: 1h
+    input_series:
+      - series: 'strandline_backup_age_seconds{instance="a"}'
+        values: '0+3600x24 0+3600x40'
+    alert_rule_test:
+      - { eval_time: 50h, alertname: StrandlineBackupOld, exp_alerts: [] }
+      - eval_time: 63h
+        alertname: StrandlineBackupOld
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: 'There has been no complete backup for 36 hours'
+              description: 'Run `journalctl -u strandline-backup` for the cause, or run the backup by hand.'

@@ -55,6 +55,13 @@ groups:
         annotations:
           summary: 'Corruption detected in sealed segments'
           description: 'Run `strandline verify` to locate it, then copy the segments from a replica.'
+      - alert: StrandlineBackupOld
+        expr: strandline_backup_age_seconds > 36 * 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: 'There has been no complete backup for 36 hours'
+          description: 'Run `journalctl -u strandline-backup` for the cause, or run the backup by hand.'
       - alert: StrandlineCommitsSlow
         expr: strandline_commit_p99_seconds > 0.1
         for: 10m

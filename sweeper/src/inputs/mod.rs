@@ -2,6 +2,8 @@
 
 pub(crate) mod approval;
 pub(crate) mod authority;
+#[doc(hidden)]
+pub mod backups;
 pub mod clock;
 pub(crate) mod deregistration;
 pub mod last_run;

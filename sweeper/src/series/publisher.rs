@@ -3,6 +3,7 @@
 use super::pulse::Pulse;
 use super::table::{self as s, SERIES};
 use super::topics::TopicLabels;
+use super::totals::Totals;
 use super::workers::Workers;
 use crate::schedule::Sweeper;
 use std::cmp::Reverse;
@@ -17,6 +18,7 @@ pub struct Publisher {
     labels: TopicLabels,
     /// By the ID of their store.
     workers: std::collections::BTreeMap<u128, Workers>,
+    totals: Totals,
     described: bool,
 }
 
@@ -24,7 +26,13 @@ impl Publisher {
     /// Creates a publisher that takes commit latency from `pulse`.
     #[must_use]
     pub fn new(pulse: Arc<Pulse>) -> Publisher {
-        Publisher { pulse, labels: TopicLabels::default(), workers: Default::default(), described: false }
+        Publisher {
+            pulse,
+            labels: TopicLabels::default(),
+            workers: Default::default(),
+            totals: Totals::default(),
+            described: false,
+        }
     }
 
     /// Publishes all current values, including the workers' if `sweeper` is given. Blocks while listing the logs.
@@ -46,7 +54,10 @@ impl Publisher {
             Ok(inventory) => self.topics(&inventory),
             Err(error) => tracing::warn!(%error, "cannot list logs; topic metrics were not updated"),
         }
-        super::totals::combine(|| stores.for_each(|(store, sweeper)| self.publish_store(store, sweeper)));
+        let mut totals = std::mem::take(&mut self.totals);
+        stores.for_each(|(store, sweeper)| totals.add(store.id().0, || self.publish_store(store, sweeper)));
+        totals.send();
+        self.totals = totals;
     }
 
     fn publish_store(&mut self, store: &Store, sweeper: Option<&Sweeper>) {
@@ -60,8 +71,11 @@ impl Publisher {
         writes(&store.write_status());
         budget(&store.budget_status());
         room(&store.pressure());
+        if let Some(at_ms) = store.is_available().then(|| crate::backups::last_ms(&store.config().root)).flatten() {
+            s::BACKUP_AGE.is(store.now().wall_ms.saturating_sub(at_ms) / 1_000, &[]);
+        }
         if let Some(sweeper) = sweeper {
-            self.workers.entry(store.id().0).or_default().publish(sweeper, &mut self.labels, store.now().wall_ms);
+            self.workers.entry(store.id().0).or_default().publish(sweeper, &self.labels, store.now().wall_ms);
         }
     }
 
@@ -80,6 +94,7 @@ impl Publisher {
         };
         let mut sized: Vec<(&Topic, [u64; 2])> = inventory.iter().map(|(topic, logs)| (topic, sizes(logs))).collect();
         sized.sort_by_key(|(_, [_, file_bytes])| Reverse(*file_bytes));
+        self.labels.retain(|topic| inventory.contains_key(topic));
         self.labels.give(sized.iter().map(|(topic, _)| *topic));
         for (topic, [bytes, file_bytes]) in self.labels.sums(sized) {
             s::TOPIC_BYTES.is(bytes, &[topic]);

@@ -10,11 +10,45 @@ pub const TOPICS_MAX: usize = 100;
 /// The label value shared by all other topics.
 pub const OTHERS: &str = "(others)";
 
-/// Which topics have one. Whoever has one keeps it until the process ends: a counter that changed its label would seem to jump.
+/// The topics that have a label of their own. Each keeps it until it is deleted.
 #[derive(Debug, Default)]
 pub(super) struct TopicLabels(BTreeMap<Topic, String>);
 
+/// Counts per label. What a topic has counted stays with the label that it had then, so that no counter jumps.
+#[derive(Debug, Default)]
+pub(super) struct TopicCounts {
+    last: BTreeMap<Topic, [u64; 2]>,
+    sums: BTreeMap<String, [u64; 2]>,
+}
+
+impl TopicCounts {
+    /// Takes the totals of each topic, and returns those of each label.
+    pub(super) fn update<'a>(
+        &mut self,
+        labels: &TopicLabels,
+        totals: impl Iterator<Item = (&'a Topic, [u64; 2])>,
+    ) -> &BTreeMap<String, [u64; 2]> {
+        let before = std::mem::take(&mut self.last);
+        let rises = totals.map(|(topic, now)| {
+            self.last.insert(topic.clone(), now);
+            let old = before.get(topic).copied().unwrap_or_default();
+            (topic, [0, 1].map(|at| now[at].checked_sub(old[at]).unwrap_or(now[at])))
+        });
+        for (label, rise) in labels.sums(rises) {
+            let sum = self.sums.entry(label.to_owned()).or_default();
+            *sum = [0, 1].map(|at| sum[at].saturating_add(rise[at]));
+        }
+        self.sums.retain(|label, _| label == OTHERS || labels.0.values().any(|given| given == label));
+        &self.sums
+    }
+}
+
 impl TopicLabels {
+    /// Takes back the labels of the topics that no longer exist.
+    pub(super) fn retain(&mut self, exists: impl Fn(&Topic) -> bool) {
+        self.0.retain(|topic, _| exists(topic));
+    }
+
     /// Gives out what labels are left, in this order.
     pub(super) fn give<'a>(&mut self, topics: impl IntoIterator<Item = &'a Topic>) {
         for topic in topics {
@@ -52,5 +86,17 @@ mod tests {
         labels.give(topics.iter().rev());
         let sums = labels.sums(topics.iter().map(|topic| (topic, [1, 10])));
         assert_eq!((sums.len(), sums[OTHERS], sums["t0"]), (TOPICS_MAX + 1, [3, 30], [1, 10]));
+    }
+
+    #[test]
+    fn a_deleted_topic_frees_its_label_and_no_counter_jumps() {
+        let topics = Vec::from_iter((0..=TOPICS_MAX).map(|number| Topic::new(format!("t{number}")).expect("short")));
+        let (mut labels, mut counts) = (TopicLabels::default(), TopicCounts::default());
+        labels.give(&topics);
+        assert_eq!(counts.update(&labels, topics.iter().map(|topic| (topic, [5, 0])))[OTHERS], [5, 0]);
+        labels.retain(|topic| *topic != topics[0]);
+        labels.give(&topics[1..]);
+        let sums = counts.update(&labels, topics[1..].iter().map(|topic| (topic, [7, 0])));
+        assert_eq!((sums.get("t0"), sums["t1"], sums["t100"], sums[OTHERS]), (None, [7, 0], [2, 0], [5, 0]));
     }
 }

@@ -1,19 +1,21 @@
 //! Combines the values that several drives publish for one series.
 
-use super::table::{self as s, Series};
+use super::table::{self as s, Kind, Series};
 use metrics::Label;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-type Totals = BTreeMap<(&'static str, Vec<Label>), (Series, f64)>;
+type Key = (&'static str, Vec<Label>);
+type Values = BTreeMap<Key, (Series, f64)>;
 
 thread_local! {
     /// Scoped to the thread, as a local recorder is.
-    static TOTALS: RefCell<Option<Totals>> = const { RefCell::new(None) };
+    static TOTALS: RefCell<Option<Values>> = const { RefCell::new(None) };
 }
 
 /// The series for which the worst drive counts. All others add up.
-const HIGHEST: [Series; 9] = [
+const HIGHEST: [Series; 10] = [
+    s::BACKUP_AGE,
     s::COMMIT_P50,
     s::COMMIT_P99,
     s::BUFFERED,
@@ -26,21 +28,71 @@ const HIGHEST: [Series; 9] = [
 ];
 const LOWEST: [Series; 4] = [s::SURPLUS, s::PASS_DONE, s::WELL, s::SCRUB_NEXT];
 
-/// Sends one value for each series that `publish` sets.
-pub(super) fn combine(publish: impl FnOnce()) {
-    TOTALS.set(Some(Totals::new()));
-    publish();
-    TOTALS.take().into_iter().flatten().for_each(|((_, labels), (series, value))| series.send(value, labels));
+/// Keeps counters rising when a drive is reopened, which resets some of its own, or is retired.
+#[derive(Debug, Default)]
+pub(super) struct Totals {
+    /// The last value of each counter, by the ID of its store.
+    last: BTreeMap<u128, BTreeMap<Key, f64>>,
+    counted: BTreeMap<Key, f64>,
+    round: Values,
+}
+
+impl Totals {
+    /// Adds what `publish` sets for one store.
+    pub(super) fn add(&mut self, store: u128, publish: impl FnOnce()) {
+        TOTALS.set(Some(Values::new()));
+        publish();
+        let mut before = self.last.remove(&store).unwrap_or_default();
+        let last = self.last.entry(store).or_default();
+        for (key, (series, mut value)) in TOTALS.take().into_iter().flatten() {
+            if series.kind == Kind::Counter {
+                last.insert(key.clone(), value);
+                let counted = self.counted.entry(key.clone()).or_default();
+                *counted += value - before.remove(&key).filter(|before| *before <= value).unwrap_or(0.0);
+                value = *counted;
+            }
+            let add = |(_, total): &mut (Series, f64)| match series {
+                _ if series.kind == Kind::Counter || HIGHEST.contains(&series) => *total = total.max(value),
+                _ if LOWEST.contains(&series) => *total = total.min(value),
+                _ => *total += value,
+            };
+            self.round.entry(key).and_modify(add).or_insert((series, value));
+        }
+        last.extend(before.into_iter().filter(|(key, _)| !is_of_topic(key)));
+    }
+
+    /// Sends one value for each series that was added since the last call.
+    pub(super) fn send(&mut self) {
+        self.counted.retain(|key, _| self.round.contains_key(key) || !is_of_topic(key));
+        std::mem::take(&mut self.round)
+            .into_iter()
+            .for_each(|((_, labels), (series, value))| series.send(value, labels));
+    }
+}
+
+/// Such a series ends with its topic.
+fn is_of_topic((_, labels): &Key) -> bool {
+    labels.iter().any(|label| label.key() == "topic")
 }
 
 pub(super) fn set(series: &Series, value: f64, labels: Vec<Label>) {
-    TOTALS.with_borrow_mut(|totals| {
-        let Some(totals) = totals else { return series.send(value, labels) };
-        let add = |(_, total): &mut (Series, f64)| match series {
-            _ if HIGHEST.contains(series) => *total = total.max(value),
-            _ if LOWEST.contains(series) => *total = total.min(value),
-            _ => *total += value,
-        };
-        totals.entry((series.name, labels)).and_modify(add).or_insert((*series, value));
+    TOTALS.with_borrow_mut(|values| match values {
+        Some(values) => _ = values.insert((series.name, labels), (*series, value)),
+        None => series.send(value, labels),
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_counter_keeps_rising_when_a_store_is_reopened_or_retired() {
+        let mut totals = Totals::default();
+        let mut round = |values: &[u64]| {
+            (0..).zip(values).for_each(|(store, value)| totals.add(store, || s::DAMAGED.is(*value, &[])));
+            std::mem::take(&mut totals.round).into_values().map(|(_, value)| value as u64).sum::<u64>()
+        };
+        assert_eq!([&[5, 3][..], &[0, 3], &[1, 3], &[1], &[2]].map(&mut round), [8, 8, 9, 9, 10]);
+    }
 }

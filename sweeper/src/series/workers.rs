@@ -2,18 +2,22 @@
 
 use super::durations;
 use super::table as s;
-use super::topics::TopicLabels;
+use super::topics::{TopicCounts, TopicLabels};
 use crate::runtime::metrics::Histogram;
 use crate::runtime::worker::{Pass, Worker};
 use crate::schedule::Sweeper;
 use std::collections::BTreeMap;
 
-/// How far the durations of each worker were given out.
+/// What was published of one store's workers.
 #[derive(Debug, Default)]
-pub(super) struct Workers(BTreeMap<&'static str, Histogram>);
+pub(super) struct Workers {
+    durations: BTreeMap<&'static str, Histogram>,
+    expired: TopicCounts,
+    unresolved: TopicCounts,
+}
 
 impl Workers {
-    pub(super) fn publish(&mut self, sweeper: &Sweeper, labels: &mut TopicLabels, now_ms: u64) {
+    pub(super) fn publish(&mut self, sweeper: &Sweeper, labels: &TopicLabels, now_ms: u64) {
         self.retention(sweeper, labels);
         if let Some((worker, status)) = sweeper.tiering().zip(sweeper.tier_status()) {
             let counts = self.worker(worker);
@@ -52,17 +56,15 @@ impl Workers {
         }
     }
 
-    fn retention(&mut self, sweeper: &Sweeper, labels: &mut TopicLabels) {
+    fn retention(&mut self, sweeper: &Sweeper, labels: &TopicLabels) {
         let counts = self.worker(sweeper.retention());
-        labels.give(counts.expired.keys());
         let expired = counts.expired.iter().map(|(topic, expired)| (topic, [expired.segments, expired.bytes]));
-        for (topic, [segments, bytes]) in labels.sums(expired) {
+        for (topic, &[segments, bytes]) in self.expired.update(labels, expired) {
             s::EXPIRED.is(segments, &[topic]);
             s::EXPIRED_BYTES.is(bytes, &[topic]);
         }
-        labels.give(counts.unresolved.keys());
         let unresolved = counts.unresolved.iter().map(|(topic, passes)| (topic, [*passes, 0]));
-        for (topic, [passes, _]) in labels.sums(unresolved) {
+        for (topic, &[passes, _]) in self.unresolved.update(labels, unresolved) {
             s::UNRESOLVED_PASSES.is(passes, &[topic]);
         }
         counts.failures.iter().for_each(|(reply, count)| s::EXPIRY_FAILED.is(*count, &[&reply.to_string()]));
@@ -76,7 +78,7 @@ impl Workers {
     /// What every worker counts. Gives what only this one does.
     fn worker<P: Pass>(&mut self, worker: &Worker<P>) -> P::Counts {
         let (health, metrics) = (worker.health(), worker.metrics());
-        let given_out = self.0.entry(P::NAME).or_default();
+        let given_out = self.durations.entry(P::NAME).or_default();
         for seconds in durations::since(given_out, &metrics.durations) {
             s::PASS.took(seconds, &[P::NAME]);
         }

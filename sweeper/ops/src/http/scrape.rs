@@ -16,8 +16,8 @@ use strandline_sweeper::series::{Publisher, Pulse, bounds, publish_consumer_lag}
 /// An answer is given again for so long, however many ask.
 const FRESH: Duration = Duration::from_secs(1);
 
-/// A series that was not published for so long is gone: its topic was deleted.
-const IDLE: Duration = Duration::from_secs(60);
+/// Less than that, so a series is gone as soon as a scrape does not publish it, as when its topic was deleted.
+const IDLE: Duration = Duration::from_millis(500);
 
 /// Reads the series of one store.
 pub struct Scrape {
@@ -36,9 +36,9 @@ impl Scrape {
     /// Begins with nothing counted.
     #[must_use]
     pub fn new(pulse: Arc<Pulse>) -> Scrape {
-        let gauges = MetricKindMask::GAUGE;
         // Without bounds a histogram would come out as quantiles, which nobody can add up.
-        let builder = PrometheusBuilder::new().idle_timeout(gauges, Some(IDLE));
+        let builder =
+            PrometheusBuilder::new().idle_timeout(MetricKindMask::GAUGE | MetricKindMask::COUNTER, Some(IDLE));
         let recorder = builder.set_buckets(&bounds()).expect("there are bounds").build_recorder();
         Scrape { recorder, publisher: Mutex::new(Publisher::new(pulse)), last: Fresh::new(FRESH) }
     }

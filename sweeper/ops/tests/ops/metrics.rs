@@ -17,8 +17,12 @@ const KNOBS: &str = include_str!("../../../../docs/reference/settings.md");
 const DOCUMENT: &str = include_str!("../../../../docs/reference/metrics.md");
 
 /// Those that have nothing to say while nothing goes wrong.
-const SILENT: [&str; 3] =
-    ["strandline_consumer_lag", "strandline_passes_skipped_total", "strandline_expiry_failures_total"];
+const SILENT: [&str; 4] = [
+    "strandline_backup_age_seconds",
+    "strandline_consumer_lag",
+    "strandline_passes_skipped_total",
+    "strandline_expiry_failures_total",
+];
 
 /// The names of series in a text.
 fn names(text: &str) -> BTreeSet<&str> {
