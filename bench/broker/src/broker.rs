@@ -1,6 +1,6 @@
 //! Broker state and configuration.
 
-use crate::groups::Groups;
+use crate::groups::{Groups, Starts};
 use crate::limits::{GroupLimits, Limits};
 use crate::memory::Memory;
 use crate::old_data::OldData;
@@ -87,6 +87,7 @@ pub struct Broker {
     pub(crate) topics: Topics,
     pub(crate) producer_ids: ProducerIds,
     pub(crate) groups: Groups,
+    pub(crate) starts: Starts,
     /// For requests, for answers to fetches and for all others: whoever does not read his keeps nobody from sending, and no reader keeps anybody from asking.
     pub(crate) memory: Memory,
     /// For Produce requests above the usual size, so that slow uploads of them hold up no others.
@@ -196,6 +197,8 @@ impl Broker {
         }
         let groups = Groups::new(limits.memory_bytes_max / 4);
         groups.restore(&node);
+        let starts = Starts::default();
+        groups.for_each_member(|member, assignment| starts.expect(&node, &topics, member, assignment));
         let eighths = |count: usize| Memory::new(limits.memory_bytes_max / 8 * count);
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Ok(Broker {
@@ -208,6 +211,7 @@ impl Broker {
             topics,
             producer_ids: ProducerIds::default(),
             groups,
+            starts,
             memory: eighths(4),
             large_memory: eighths(2),
             fetch_memory: eighths(3),

@@ -201,7 +201,7 @@ async fn answer(broker: &Arc<Broker>, frame: &Frame, client: &Client) -> Result<
             frame.answer(&find_coordinator::answer(broker, frame.decode()?, frame.version, advertised).await)
         }
         ApiKey::JoinGroup => frame.answer(&join_group::answer(broker, frame.decode()?, frame, actor).await),
-        ApiKey::SyncGroup => frame.answer(&sync_group::answer(broker, frame.decode()?, frame.version).await),
+        ApiKey::SyncGroup => frame.answer(&sync_group::answer(broker, frame.decode()?, frame).await),
         ApiKey::Heartbeat => frame.answer(&heartbeat::answer(broker, &frame.decode()?)),
         ApiKey::LeaveGroup => frame.answer(&leave_group::answer(broker, frame.decode()?, frame.version)),
         ApiKey::OffsetCommit => frame.answer(&offset_commit::answer(broker, frame.decode()?).await),

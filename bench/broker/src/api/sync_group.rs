@@ -1,6 +1,7 @@
 //! SyncGroup: the leader says what each member does, and each hears its part.
 
 use crate::broker::Broker;
+use crate::frame::Frame;
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{SyncGroupRequest, SyncGroupResponse};
@@ -11,10 +12,10 @@ use std::time::Duration;
 /// A slow disk delays an assignment no longer than this.
 const SAVE_WAIT: Duration = Duration::from_secs(2);
 
-pub(super) async fn answer(broker: &Arc<Broker>, request: SyncGroupRequest, version: i16) -> SyncGroupResponse {
+pub(super) async fn answer(broker: &Arc<Broker>, request: SyncGroupRequest, frame: &Frame) -> SyncGroupResponse {
     let asker = (&*request.member_id, request.group_instance_id.as_deref(), request.generation_id);
     let differs = |sent: &Option<StrBytes>, actual: &str| sent.as_deref().is_some_and(|sent| sent != actual);
-    let lacks_protocol = version >= 5 && (request.protocol_type.is_none() || request.protocol_name.is_none());
+    let lacks_protocol = frame.version >= 5 && (request.protocol_type.is_none() || request.protocol_name.is_none());
     if lacks_protocol
         || broker.groups.look_at(&request.group_id, |group| {
             group.is_some_and(|group| {
@@ -38,6 +39,7 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: SyncGroupRequest, vers
             broker.groups.withhold(&broker.node, &request.group_id, &mut synced.assignment);
         }
         let _ = tokio::time::timeout(SAVE_WAIT, broker.save_groups()).await;
+        broker.starts.expect(&broker.node, &broker.topics, (&request.group_id, &frame.client), &synced.assignment);
     }
     match synced {
         Ok(synced) => SyncGroupResponse::default()

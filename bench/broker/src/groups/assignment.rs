@@ -11,6 +11,16 @@ pub(super) fn topics(group: &Group) -> BTreeSet<Topic> {
     members.flat_map(|member| parse(&member.assignment).0).map(|(topic, _)| topic).collect()
 }
 
+/// The partitions of one assignment.
+pub(super) fn partitions(assignment: &[u8]) -> impl Iterator<Item = LogId> {
+    parse(assignment).0.into_iter().flat_map(|(topic, numbers)| {
+        let log = move |number: &[u8; 4]| {
+            Some(LogId { topic: topic.clone(), range: RangeNumber::new(u32::from_be_bytes(*number))? })
+        };
+        numbers.iter().filter_map(log)
+    })
+}
+
 /// Takes partitions out of an assignment, and returns them. Only the standard assignors' clients accept that.
 pub(super) fn withhold(group: &Group, assignment: &mut Bytes, is_withheld: impl Fn(&LogId) -> bool) -> Vec<LogId> {
     let mut withheld = Vec::new();

@@ -90,6 +90,13 @@ impl Groups {
         all.groups.iter().for_each(|(name, group)| node.set_assigned(name, super::assignment::topics(group)));
     }
 
+    /// Calls `visit` with the group, client ID and assignment of each member.
+    pub(crate) fn for_each_member(&self, mut visit: impl FnMut((&str, &str), &[u8])) {
+        for (name, group) in &locked(&self.all).groups {
+            group.members.values().for_each(|member| visit((name, &member.said.client), &member.assignment));
+        }
+    }
+
     pub(crate) fn has_unsaved(&self) -> bool {
         let all = locked(&self.all);
         all.needs_cleanup || !all.unsaved.is_empty()

@@ -8,7 +8,9 @@ mod expiry;
 mod group;
 mod member;
 mod saved;
+mod starts;
 
 pub(crate) use coordinator::Groups;
 pub(crate) use group::{Group, Phase};
 pub(crate) use member::{Entering, Joined};
+pub(crate) use starts::Starts;

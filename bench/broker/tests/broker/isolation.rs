@@ -325,4 +325,15 @@ fn a_group_has_a_lag_before_its_first_commit() {
     assert_eq!(client.ask(5, &sync).expect("a response").error_code, 0);
     let lags = broker.get("/consumers");
     assert!(lags.contains(r#""lag":3"#), "{lags}");
+    assert!(broker.get("/overview/topic?name=t").contains(r#""partitions":0,"lag":3"#));
+
+    // It starts at `latest`, and what it has skipped is deleted.
+    fetch(client, "t", 3);
+    assert!(broker.get("/consumers").ends_with("[]"));
+    let before = DeleteRecordsPartition::default().with_offset(3);
+    let topic = DeleteRecordsTopic::default().with_name(name("t")).with_partitions(vec![before]);
+    client.ask(1, &DeleteRecordsRequest::default().with_topics(vec![topic])).expect("a response");
+    assert!(broker.get("/metrics").contains("strandline_consumer_expired_offsets_total 0\n"));
+    produce(client, "t", batch(&["d"]));
+    assert!(broker.get("/consumers").contains(r#""committed":3,"lag":1"#));
 }

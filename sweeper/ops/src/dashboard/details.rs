@@ -34,7 +34,7 @@ pub(crate) fn topic(desk: &Desk, name: &str) -> Result<TopicPage, OpsError> {
     let mut lags = desk.consumers();
     lags.retain(|lag| lag.topic == topic.topic);
     let mut groups = desk.groups(&lags);
-    groups.retain(|group| group.partitions > 0);
+    groups.retain(|group| group.partitions > 0 || group.lag > 0);
     let partitions = topic.ranges.into_iter().map(|log| Partition {
         partition: log.range,
         start: log.start,

@@ -19,6 +19,8 @@ pub(super) struct Expired {
     recent: BTreeMap<(String, LogId), Loss>,
     /// The partitions without a commit, each at its start when it was last listed.
     uncommitted: Vec<GroupOffset>,
+    /// Where a group has begun to read a partition in which it has not committed, if that is known.
+    starts: BTreeMap<(String, LogId), GroupOffset>,
     /// The topics that are assigned to each group's members.
     assigned: BTreeMap<String, BTreeSet<Topic>>,
 }
@@ -52,10 +54,11 @@ impl Node {
         let offsets = self.group_offsets();
         offsets.iter().for_each(|of| self.count_expired(&of.group, &of.log, of.offset as i64));
         self.uncommitted(&offsets);
-        let Expired { recent, assigned, .. } = &mut *lock(&self.common.expired);
+        let Expired { recent, assigned, starts, .. } = &mut *lock(&self.common.expired);
         let exists =
             |group: &String| assigned.contains_key(group) || offsets.binary_search_by(|of| of.group.cmp(group)).is_ok();
         recent.retain(|(group, _), loss| loss.log.is_open() && loss.seen.elapsed() < WARNING_TIME && exists(group));
+        starts.retain(|(group, _), start| start.log.is_open() && exists(group));
     }
 
     /// Sets the topics that a group's members read, so that it has a lag before its first commit.
@@ -69,8 +72,16 @@ impl Node {
         };
     }
 
-    /// The partitions with records in which a group has not committed, of the topics that it reads. Each is at the start
-    /// of its log, and what it has lost since the last call is counted. `offsets` are from [`Node::group_offsets`].
+    /// Notes where a group has begun to read. Until it commits, it has skipped the records before that on purpose.
+    #[doc(hidden)]
+    pub fn set_start(&self, group: &str, log: &Log, offset: u64) {
+        let start = GroupOffset { group: group.to_owned(), log: log.clone(), offset };
+        lock(&self.common.expired).starts.insert((group.to_owned(), log.id().clone()), start);
+    }
+
+    /// The partitions with records in which a group has not committed, of the topics that it reads. Each is where the group
+    /// has begun or else at the start of its log, and what it has lost since the last call is counted. `offsets` are from
+    /// [`Node::group_offsets`].
     #[doc(hidden)]
     pub fn uncommitted(&self, offsets: &[GroupOffset]) -> Vec<GroupOffset> {
         let has = |sorted: &[GroupOffset], group: &String, log: &Log| {
@@ -83,12 +94,20 @@ impl Node {
         let mut all = Vec::new();
         for (group, topic) in topics {
             let logs = catalog.get(topic).into_iter().flat_map(|entry| entry.partitions.values());
-            let start = |log: &Log| GroupOffset { group: group.clone(), log: log.clone(), offset: log.earliest().0 };
+            let start = |log: &Log| {
+                let known = lock(&self.common.expired).starts.get(&(group.clone(), log.id().clone())).cloned();
+                let known = known.filter(|known| known.log.is_same(log)).map_or(0, |known| known.offset);
+                GroupOffset { group: group.clone(), log: log.clone(), offset: known.max(log.earliest().0) }
+            };
             all.extend(logs.filter(|log| !has(offsets, group, log)).map(start));
         }
         let before = std::mem::replace(&mut lock(&self.common.expired).uncommitted, all.clone());
         for of in before.iter().filter(|of| of.log.is_open() && has(&all, &of.group, &of.log)) {
-            self.count_expired(&of.group, &of.log, of.offset as i64);
+            let start = lock(&self.common.expired)
+                .starts
+                .get(&(of.group.clone(), of.log.id().clone()))
+                .map(|start| start.offset);
+            self.count_expired(&of.group, &of.log, of.offset.max(start.unwrap_or(0)) as i64);
         }
         all.retain(|offset| offset.lag() > 0);
         all

@@ -68,6 +68,12 @@ impl Fetcher {
             broker.refresh().await;
             session.resolve(broker);
         }
+        let begun = added.iter().map(|key| &session.entries[*key]);
+        broker.starts.note(
+            &broker.node,
+            &frame.client,
+            begun.filter_map(|new| Some((new.log.as_ref().ok()?, new.offset))),
+        );
 
         let wait_ms = if session.len() == 0 { 0 } else { request.max_wait_ms.max(0) };
         let deadline = Instant::now() + Duration::from_millis(wait_ms as u64).min(WAIT_MAX);

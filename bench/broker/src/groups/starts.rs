@@ -1,0 +1,53 @@
+//! Finds out where a group begins in a partition without a commit. Only the client knows its `auto.offset.reset`, and a
+//! Fetch names no group, so this takes the next Fetch with the member's client ID.
+
+use crate::topics::Topics;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+use strandline::{Log, LogId, Offset};
+use strandline_sweeper::node::Node;
+
+/// Members that never fetch leave their entries behind.
+const CLIENTS_MAX: usize = 1_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Starts {
+    has_any: AtomicBool,
+    /// The groups that wait, by client ID and partition.
+    awaited: Mutex<HashMap<String, HashMap<LogId, BTreeSet<String>>>>,
+}
+
+impl Starts {
+    /// Takes a member's assignment.
+    pub(crate) fn expect(&self, node: &Node, topics: &Topics, (group, client): (&str, &str), assignment: &[u8]) {
+        let exists =
+            |log: &LogId| log.topic.as_readable().and_then(|name| topics.log(name, log.range.get() as i32)).is_some();
+        let logs = super::assignment::partitions(assignment).filter(exists);
+        let logs = Vec::from_iter(logs.filter(|log| node.committed(group, log).is_none()));
+        let mut awaited = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
+        if awaited.len() >= CLIENTS_MAX {
+            awaited.clear();
+        }
+        for log in logs {
+            awaited.entry(client.to_owned()).or_default().entry(log).or_default().insert(group.to_owned());
+        }
+        self.has_any.store(!awaited.is_empty(), Ordering::Release);
+    }
+
+    /// Takes the partitions that a Fetch has begun to read.
+    pub(crate) fn note<'a>(&self, node: &Node, client: &str, fetched: impl Iterator<Item = (&'a Log, Offset)>) {
+        if !self.has_any.load(Ordering::Acquire) {
+            return;
+        }
+        let mut awaited = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(own) = awaited.get_mut(client) else { return };
+        for (log, offset) in fetched {
+            own.remove(log.id()).iter().flatten().for_each(|group| node.set_start(group, log, offset.0));
+        }
+        if own.is_empty() {
+            awaited.remove(client);
+        }
+        self.has_any.store(!awaited.is_empty(), Ordering::Release);
+    }
+}
