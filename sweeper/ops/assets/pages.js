@@ -42,7 +42,8 @@ function groupPage() {
 
 function recordCells(record) {
   if (record.unreadable) return [make("td", { colSpan: 5, className: "bad" }, record.unreadable)];
-  const text = (data, content) => make("td", { data }, content === null ? make("i", { className: "dim" }, "absent") : make("pre", {}, content));
+  const inOrder = (content) => content.replace(/[\u202a-\u202e\u2066-\u2069]/g, visible);
+  const text = (data, content) => make("td", { data }, content === null ? make("i", { className: "dim" }, "absent") : make("pre", {}, inOrder(content)));
   return [numberCell("Offset", String(record.offset)), numberCell("Time", record.timestamp_ms === null ? null : new Date(record.timestamp_ms).toJSON() ?? record.timestamp_ms),
     text("Key", record.key), text("Value", record.value), text("Headers", record.headers.map(([name, content]) => `${name}=${content ?? "(absent)"}`).join("\n"))];
 }

@@ -23,7 +23,7 @@ pub fn print<T: Serialize + Display>(cli: &Cli, answer: &T) -> Result<(), OpsErr
 pub fn print_json<T: Serialize>(answer: &T) -> Result<(), OpsError> {
     let json = serde_json::to_string(answer);
     let json = json.map_err(|error| OpsError::new(Exit::Failed, "unspeakable", error.to_string()))?;
-    print_text(&format!("{json}\n"))
+    print_text(&(crate::text::escaped_json(&json) + "\n"))
 }
 
 /// Prints text verbatim.

@@ -15,7 +15,7 @@ enum Form {
     Text,
     /// Hexadecimal.
     Hex,
-    /// JSON if valid, otherwise text.
+    /// JSON if it is valid and none of its numbers would be rounded, otherwise text.
     Json,
 }
 
@@ -25,9 +25,30 @@ impl Form {
         match self {
             Form::Text => Value::String(show_bytes(bytes)),
             Form::Hex => Value::String(bytes.iter().map(|byte| format!("{byte:02x}")).collect()),
-            Form::Json => serde_json::from_slice(bytes).unwrap_or_else(|_| Value::String(show_bytes(bytes))),
+            Form::Json => {
+                let parsed = serde_json::from_slice(bytes).ok().filter(|_| keeps_numbers(bytes));
+                parsed.unwrap_or_else(|| Value::String(show_bytes(bytes)))
+            }
         }
     }
+}
+
+/// Whether every number of a JSON document has the same significant digits after parsing.
+fn keeps_numbers(json: &[u8]) -> bool {
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    let separates = |byte: &u8| {
+        is_quoted ^= *byte == b'"' && !is_escaped;
+        is_escaped = *byte == b'\\' && !is_escaped;
+        is_quoted || !b"0123456789.eE+-".contains(byte)
+    };
+    let digits = |number: &str| {
+        let mantissa = number.split(['e', 'E']).next().unwrap_or_default();
+        mantissa.replace(['.', '-'], "").trim_matches('0').to_owned()
+    };
+    json.split(separates).filter(|token| token.iter().any(u8::is_ascii_digit)).all(|token| {
+        let parsed = serde_json::from_slice::<Value>(token).unwrap_or_default();
+        digits(&parsed.to_string()) == digits(&String::from_utf8_lossy(token))
+    })
 }
 
 #[derive(Clone, Copy, Debug, Args, Serialize, Deserialize)]

@@ -107,11 +107,24 @@ pub(crate) fn policy_name(name: &str) -> String {
     if is_plain { name.to_owned() } else { format!("{name:?}") }
 }
 
+/// The same within compact JSON, whose meaning stays.
+pub(crate) fn escaped_json(json: &str) -> String {
+    let mut shown = String::with_capacity(json.len());
+    for letter in json.chars() {
+        if is_hazardous(letter) { shown += &format!("\\u{:04x}", letter as u32) } else { shown.push(letter) }
+    }
+    shown
+}
+
+/// Whether it controls a terminal or reorders the text around it.
+fn is_hazardous(letter: char) -> bool {
+    letter.is_control() || matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
 fn escape(text: &str, kept: &[char]) -> String {
     let mut shown = String::with_capacity(text.len());
     for letter in text.chars() {
-        let reorders = matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        if (letter.is_control() || reorders) && !kept.contains(&letter) {
+        if is_hazardous(letter) && !kept.contains(&letter) {
             shown.extend(letter.escape_default())
         } else {
             shown.push(letter)

@@ -69,8 +69,31 @@ fn shorten(value: &mut Value) {
 impl Desk {
     pub(crate) fn browse(&self, request: &Browse) -> Result<Page, OpsError> {
         let log = self.log(&request.topic, request.partition)?;
-        let last_page = log.latest().0.saturating_sub(PAGE_RECORDS as u64).max(log.earliest().0);
-        let from = request.from.as_ref().map_or(Ok(last_page), |from| super::groups::resolve(&log, from))?;
+        match &request.from {
+            Some(from) => Page::read(&log, super::groups::resolve(&log, from)?),
+            None => Page::last(&log),
+        }
+    }
+}
+
+impl Page {
+    /// Searches for the last offset that a full page follows, since compaction leaves gaps.
+    fn last(log: &strandline::Log) -> Result<Page, OpsError> {
+        let (start, end) = (log.earliest().0, log.latest().0);
+        let is_full = |from| Page::read(log, from).is_ok_and(|page| page.records.len() == PAGE_RECORDS);
+        let mut high = end.saturating_sub(PAGE_RECORDS as u64).max(start);
+        let mut low = high;
+        while low > start && !is_full(low) {
+            (low, high) = (low.saturating_sub(end - low).max(start), low - 1);
+        }
+        while low < high {
+            let middle = low.midpoint(high) + 1;
+            (low, high) = if is_full(middle) { (middle, high) } else { (low, middle - 1) };
+        }
+        Page::read(log, low)
+    }
+
+    fn read(log: &strandline::Log, from: u64) -> Result<Page, OpsError> {
         let mut page = Page { records: Vec::new(), next: from };
         while page.records.len() < PAGE_RECORDS {
             let read = match log.read(Offset(page.next), 1).wait() {
@@ -90,6 +113,9 @@ impl Desk {
         }
         Ok(page)
     }
+}
+
+impl Desk {
     pub(super) fn read_records(&self, request: &ReadRecords) -> Result<RecordsRead, OpsError> {
         let entry = self.entry(&request.topic)?;
         let mut ranges = entry.partitions.clone();
