@@ -6,10 +6,10 @@
 pub mod admin;
 mod advice;
 pub mod ask;
+mod backups;
 pub mod cli;
 mod client;
 pub mod commands;
-mod copying;
 pub mod dashboard;
 pub mod desk;
 pub mod error;

@@ -13,6 +13,7 @@ fn main() -> ExitCode {
         }
         Err(said) => said.exit(),
     };
+    commands::catch_signals(&matches);
     match commands::run_matches(&matches) {
         Ok(exit) => exit.into(),
         Err(error) => error.tell(matches.get_flag("json")),

@@ -4,14 +4,14 @@ use super::key_usage;
 use super::look::{Looked, look};
 use super::scope::{self, Root};
 use crate::ask::Ask;
+use crate::backups::{Copier, Destination, Source, part_name, remove, snapshots};
 use crate::cli::Cli;
-use crate::copying::{Copier, remove};
 use crate::desk::{OnDrive, Operation};
 use crate::error::{Exit, OpsError};
 use crate::print::print;
 use crate::reach::{Reach, at_present_drive, check_store};
 use crate::restoring::sync;
-use crate::text::{bytes, count, instant, read_bytes};
+use crate::text::{bytes, count, read_bytes};
 use crate::wire::{DamageKind, Needed, SnapshotTaken, WithRemote};
 use clap::Args;
 use serde::Serialize;
@@ -19,15 +19,14 @@ use sha2::{Digest, Sha256};
 use std::fmt;
 use std::fs::{self, DirBuilder, File};
 use std::io;
+use std::num::NonZeroUsize;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use strandline::layout::{SNAPSHOT_FILE, SNAPSHOTS_DIRECTORY};
+use strandline::layout::{SNAPSHOT_FILE, SNAPSHOTS_DIRECTORY, directory_name};
+use strandline::remote::Location;
 use strandline_sweeper::node::SavedLayout;
-
-/// The directory of the copy that is being made. The next run continues an interrupted one.
-const PARTIAL: &str = ".partial";
-const INCOMPLETE: &str = ".incomplete";
+use strandline_sweeper::{backups, clock};
 
 #[derive(Args)]
 pub(super) struct Backup {
@@ -37,6 +36,9 @@ pub(super) struct Backup {
     /// The most to copy per second, or 0 for no limit.
     #[arg(long, default_value = "200MiB", value_name = "SIZE", value_parser = read_bytes)]
     rate: u64,
+    /// After a complete backup, delete those that are older than the last N complete ones.
+    #[arg(long, value_name = "N")]
+    keep: Option<NonZeroUsize>,
 }
 
 #[derive(Default, Serialize)]
@@ -48,11 +50,19 @@ struct Report {
     /// In files that an earlier backup has too.
     shared_bytes: u64,
     problems: Vec<String>,
+    /// Earlier backups that this run has found corrupt.
+    corrupt: Vec<PathBuf>,
+    /// Earlier backups that `--keep` has deleted.
+    pruned: Vec<PathBuf>,
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.problems.iter().try_for_each(|problem| writeln!(f, "{problem}"))?;
+        for path in &self.corrupt {
+            writeln!(f, "warning: the earlier backup {} is corrupt: check its drive", path.display())?;
+        }
+        self.pruned.iter().try_for_each(|path| writeln!(f, "deleted {}", path.display()))?;
         let (segments, copied, shared) =
             (count(self.segments, "segment"), bytes(self.copied_bytes), bytes(self.shared_bytes));
         writeln!(f, "backed up to {}: {segments}, {copied} copied, {shared} unchanged", self.path.display())?;
@@ -66,6 +76,19 @@ impl fmt::Display for Report {
     }
 }
 
+/// One run, from before its snapshots until they are removed.
+struct Run<'a> {
+    options: &'a Backup,
+    roots: Vec<&'a Path>,
+    destination: Destination,
+    /// The same for each destination, so that a run deletes the snapshots that a killed one has left.
+    snapshot: String,
+    /// The free space to leave, if a drive is on the destination's file system.
+    reserve: Option<u64>,
+    started_ms: u64,
+    _announced: Vec<File>,
+}
+
 impl Backup {
     fn failed(&self, error: io::Error) -> OpsError {
         let message = format!("cannot back up to {}: {error}; earlier backups are intact", self.destination.display());
@@ -73,21 +96,13 @@ impl Backup {
     }
 
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
-        check_store(cli.root()?)?;
-        let (destination, _lock) = self.lock(&[cli.root()?])?;
-        let name = snapshot_name(&destination);
-        let snapshot = cli.root()?.join(SNAPSHOTS_DIRECTORY).join(&name);
-        remove(&snapshot).map_err(|error| self.failed(error))?;
-        let reach = Reach::open(cli)?;
-        let taken = reach.ask(Ask::TakeSnapshot { name });
-        let closed = reach.close();
-        let report = taken.and_then(|taken| closed.and_then(|()| self.copy(cli, &snapshot, &destination, "", &taken)));
-        let report = report.and_then(|report| self.finish(&destination, report));
-        let removed = remove(&snapshot);
-        let report = report?;
+        let root = cli.root()?;
+        check_store(root)?;
+        let run = self.begin(cli, vec![root])?;
+        let taken = run.take(Reach::open(cli), |reach, name| reach.ask::<SnapshotTaken>(Ask::TakeSnapshot { name }));
+        let report = run.finish(taken.and_then(|taken| run.copy(cli, &run.source(root)?, "", &taken)))?;
         let remote = crate::metadata::read(&report.path).ok().as_ref().and_then(Needed::of);
         print(cli, &WithRemote { report: &report, remote })?;
-        removed.map_err(|error| OpsError::new(Exit::Failed, "disk", format!("{}: {error}", snapshot.display())))?;
         Ok(if report.is_complete { Exit::Well } else { Exit::Found })
     }
 
@@ -95,75 +110,37 @@ impl Backup {
     pub(super) fn run_on_all(&self, cli: &Cli) -> Result<Exit, OpsError> {
         let cli = &at_present_drive(cli);
         let Some(drives) = scope::drives(cli)? else { return self.run(cli) };
-        let roots = Vec::from_iter(drives.iter().filter_map(|drive| drive.require().ok()));
-        let (destination, _lock) = self.lock(&roots)?;
-        let name = snapshot_name(&destination);
-        let remove_snapshots = || {
-            let results = Vec::from_iter(roots.iter().map(|root| remove(&root.join(SNAPSHOTS_DIRECTORY).join(&name))));
-            results.into_iter().collect::<io::Result<()>>().map_err(|error| self.failed(error))
-        };
-        remove_snapshots()?;
-        let reach = Reach::open_any_drive(cli)?;
-        let taken = reach.perform(Operation::SnapshotNode { name: name.clone() });
-        let closed = reach.close();
-        let report = taken.and_then(|taken| closed.and_then(|()| self.copy_all(cli, &drives, taken, &destination)));
-        let removed = remove_snapshots();
-        let report = report?;
+        let run = self.begin(cli, drives.iter().filter_map(|drive| drive.require().ok()).collect())?;
+        let taken = run.take(Reach::open_any_drive(cli), |reach, name| reach.perform(Operation::SnapshotNode { name }));
+        let report = run.finish(taken.and_then(|taken| run.copy_all(cli, &drives, taken)))?;
         print(cli, &report)?;
-        removed.map(|()| if report.is_complete { Exit::Well } else { Exit::Found })
+        Ok(if report.is_complete { Exit::Well } else { Exit::Found })
     }
 
-    fn copy_all(
-        &self,
-        cli: &Cli,
-        drives: &[Root],
-        taken: Vec<OnDrive<SnapshotTaken>>,
-        destination: &Path,
-    ) -> Result<Report, OpsError> {
+    fn begin<'a>(&'a self, cli: &Cli, roots: Vec<&'a Path>) -> Result<Run<'a>, OpsError> {
         let failed = |error| self.failed(error);
-        let partial = destination.join(PARTIAL);
-        let mut all = Report { is_complete: true, ..Report::default() };
-        let mut parts = Vec::new();
-        for OnDrive { number, result, error, .. } in taken {
-            let root = drives.iter().find(|drive| drive.number == number).and_then(|drive| drive.require().ok());
-            let Some((root, taken)) = root.zip(result) else {
-                let cause = error.filter(|_| root.is_some()).map(|error| error.message);
-                let cause = cause.unwrap_or("it is offline".to_owned());
-                all.problems.push(format!("drive {number} is not included: {cause}; see `strandline drive list`"));
-                all.is_complete = false;
-                continue;
-            };
-            let part = part_name(number);
-            let report = self.copy(&scope::at(cli, root), &root.join(&taken.path), destination, &part, &taken)?;
-            all.is_complete &= report.is_complete;
-            all.segments += report.segments;
-            all.copied_bytes += report.copied_bytes;
-            all.shared_bytes += report.shared_bytes;
-            all.problems.extend(report.problems.iter().map(|problem| format!("drive {number}: {problem}")));
-            parts.push(partial.join(part));
-        }
-        let layout = parts.first().and_then(|part| SavedLayout::read(part).transpose());
-        let layout = layout.unwrap_or_else(|| Err(io::Error::other(all.problems.join("; ")))).map_err(failed)?;
-        // An interrupted run may have left other drives.
-        for entry in fs::read_dir(&partial).map_err(failed)? {
-            let path = entry.map_err(failed)?.path();
-            if !parts.contains(&path) {
-                remove(&path).map_err(failed)?;
-            }
-        }
-        layout.write(&partial).map_err(failed)?;
-        self.finish(destination, all)
-    }
-
-    /// Gives the copy its name.
-    fn finish(&self, destination: &Path, report: Report) -> Result<Report, OpsError> {
-        let path = unused_name(destination, if report.is_complete { "" } else { INCOMPLETE });
-        let renamed = fs::rename(destination.join(PARTIAL), &path).and_then(|()| sync(destination));
-        renamed.map(|()| Report { path, ..report }).map_err(|error| self.failed(error))
+        let started_ms = clock::read().wall_ms;
+        // So that backups which never succeed show as old too.
+        roots
+            .iter()
+            .filter(|root| backups::last_ms(root).is_none())
+            .for_each(|root| _ = backups::record(root, started_ms));
+        let destination = self.lock(&roots)?;
+        let hash = Sha256::digest(destination.path.as_os_str().as_bytes());
+        let id = String::from_iter(hash[..6].iter().map(|byte| format!("{byte:02x}")));
+        let device = destination.lock.metadata().map_err(failed)?.dev();
+        let space = rustix::fs::fstatvfs(&destination.lock).map_err(|error| failed(error.into()))?;
+        let shares_space = roots.iter().any(|root| root.metadata().is_ok_and(|root| root.dev() == device));
+        let reserve =
+            shares_space.then(|| soft_mark(cli, space.f_blocks.saturating_mul(space.f_frsize))).transpose()?;
+        let _announced = roots.iter().map(|root| backups::announce(root)).collect::<Result<_, _>>().map_err(failed)?;
+        let snapshot = format!("{}{id}", backups::SNAPSHOT_PREFIX);
+        let run = Run { options: self, roots, destination, snapshot, reserve, started_ms, _announced };
+        run.remove_snapshots().map(|()| run)
     }
 
     /// Creates the destination, but not its parents, which may be a missing mount.
-    fn lock(&self, roots: &[&Path]) -> Result<(PathBuf, File), OpsError> {
+    fn lock(&self, roots: &[&Path]) -> Result<Destination, OpsError> {
         let failed = |error| self.failed(error);
         let refused = |code, why| OpsError::new(Exit::Refused, code, format!("{}: {why}", self.destination.display()));
         let absolute = std::path::absolute(&self.destination).map_err(failed)?;
@@ -180,68 +157,129 @@ impl Backup {
         match lock.try_lock() {
             Err(fs::TryLockError::WouldBlock) => Err(refused("busy", "another backup is writing to it")),
             Err(fs::TryLockError::Error(error)) => Err(failed(error)),
-            Ok(()) => Ok((absolute.canonicalize().map_err(failed)?, lock)),
+            Ok(()) => Ok(Destination { path: absolute.canonicalize().map_err(failed)?, lock }),
         }
+    }
+}
+
+/// The free space below which a store on a file system of this size is short of it.
+fn soft_mark(cli: &Cli, total_bytes: u64) -> Result<u64, OpsError> {
+    let config = cli.settings()?.options().check().map_err(strandline::OpenError::from)?;
+    let marks = strandline::removal::space::pressure::MarksWanted::of(&config).marks(total_bytes);
+    Ok(marks.soft.max(marks.hard).max(config.segment_bytes.min(total_bytes / 16)))
+}
+
+impl Run<'_> {
+    fn path_in(&self, root: &Path) -> PathBuf {
+        root.join(SNAPSHOTS_DIRECTORY).join(&self.snapshot)
+    }
+
+    fn source(&self, root: &Path) -> Result<Source, OpsError> {
+        Source::read(self.path_in(root)).map_err(|error| self.options.failed(error))
+    }
+
+    fn take<T>(
+        &self,
+        reach: Result<Reach, OpsError>,
+        take: impl FnOnce(&Reach, String) -> Result<T, OpsError>,
+    ) -> Result<T, OpsError> {
+        let (reach, mut registered) = (reach?, snapshots());
+        registered.extend(self.roots.iter().map(|root| self.path_in(root)));
+        let taken = take(&reach, self.snapshot.clone());
+        reach.close().and(taken)
+    }
+
+    fn remove_snapshots(&self) -> Result<(), OpsError> {
+        let paths = Vec::from_iter(self.roots.iter().map(|root| self.path_in(root)));
+        let mut registered = snapshots();
+        registered.retain(|path| !paths.contains(path));
+        let results = Vec::from_iter(paths.iter().map(|path| remove(path)));
+        results.into_iter().collect::<io::Result<()>>().map_err(|error| self.options.failed(error))
+    }
+
+    /// Removes the snapshots, names the copy, and prunes.
+    fn finish(&self, copied: Result<Report, OpsError>) -> Result<Report, OpsError> {
+        let failed = |error| self.options.failed(error);
+        let removed = self.remove_snapshots();
+        // On another file system, the next run continues from it.
+        let mut report = copied.inspect_err(|_| _ = self.reserve.map(|_| remove(&self.destination.partial())))?;
+        report.path = self.destination.finish(clock::read().wall_ms, report.is_complete).map_err(failed)?;
+        if report.is_complete {
+            for error in self.roots.iter().filter_map(|root| backups::record(root, self.started_ms).err()) {
+                eprintln!("warning: cannot record the backup's time for the metrics: {error}");
+            }
+            let pruned = self.options.keep.map(|keep| self.destination.prune(&report.path, keep.get()));
+            report.pruned = pruned.transpose().map_err(failed)?.unwrap_or_default();
+        }
+        removed.map(|()| report)
+    }
+
+    fn copy_all(&self, cli: &Cli, drives: &[Root], taken: Vec<OnDrive<SnapshotTaken>>) -> Result<Report, OpsError> {
+        let failed = |error| self.options.failed(error);
+        let partial = self.destination.partial();
+        let mut all = Report { is_complete: true, ..Report::default() };
+        let mut sources = Vec::new();
+        for OnDrive { number, result, error, .. } in taken {
+            let root = drives.iter().find(|drive| drive.number == number).and_then(|drive| drive.require().ok());
+            let Some((root, taken)) = root.zip(result) else {
+                let cause = error.filter(|_| root.is_some()).map_or("it is offline".to_owned(), |error| error.message);
+                all.problems.push(format!("drive {number} is not included: {cause}; see `strandline drive list`"));
+                all.is_complete = false;
+                continue;
+            };
+            sources.push((number, root, self.source(root)?, taken));
+        }
+        let mut parts = Vec::new();
+        for (number, root, source, taken) in sources {
+            let report = self.copy(&scope::at(cli, root), &source, &part_name(number), &taken)?;
+            all.is_complete &= report.is_complete;
+            all.segments += report.segments;
+            all.copied_bytes += report.copied_bytes;
+            all.shared_bytes += report.shared_bytes;
+            all.problems.extend(report.problems.iter().map(|problem| format!("drive {number}: {problem}")));
+            all.corrupt.extend(report.corrupt);
+            parts.push(report.path);
+        }
+        let layout = parts.first().and_then(|part| SavedLayout::read(part).transpose());
+        let layout = layout.unwrap_or_else(|| Err(io::Error::other(all.problems.join("; ")))).map_err(failed)?;
+        // An interrupted run may have left other drives.
+        for entry in fs::read_dir(&partial).map_err(failed)? {
+            let path = entry.map_err(failed)?.path();
+            if !parts.contains(&path) {
+                remove(&path).map_err(failed)?;
+            }
+        }
+        layout.write(&partial).map(|()| all).map_err(failed)
     }
 
     /// Copies and verifies one drive's snapshot. `part` is its directory within the backup, or empty.
-    fn copy(
-        &self,
-        cli: &Cli,
-        snapshot: &Path,
-        destination: &Path,
-        part: &str,
-        taken: &SnapshotTaken,
-    ) -> Result<Report, OpsError> {
-        let failed = |error| self.failed(error);
-        let partial = destination.join(PARTIAL).join(part).components().as_path().to_owned();
-        let mut copier = Copier::new(self.rate, !cli.json);
-        copier.mirror(snapshot, &partial, latest(destination, part).map_err(failed)?.as_deref()).map_err(failed)?;
-        let mut found = look(cli, &partial, &[], None, None)?;
+    fn copy(&self, cli: &Cli, source: &Source, part: &str, taken: &SnapshotTaken) -> Result<Report, OpsError> {
+        let failed = |error| self.options.failed(error);
+        let path: PathBuf = self.destination.partial().join(part).components().collect();
+        let listed = crate::metadata::read(&source.path)?.logs.into_iter().flat_map(|log| log.segments);
+        let listed = Vec::from_iter(listed.filter(|segment| segment.location != Location::Remote));
+        let mut copier = Copier::new(source, &path, self.reserve, self.options.rate, !cli.json);
+        copier.mirror(&listed, self.destination.earlier(part).map_err(failed)?.pop().as_deref()).map_err(failed)?;
+        let mut found = look(cli, &path, &[], None, None)?;
         // The damage may be in a file of an earlier run.
         if !found.damage.is_empty() && copier.shared_bytes > 0 {
-            for segment in std::collections::BTreeSet::from_iter(found.damage.iter().map(|damage| &damage.segment)) {
-                copier.copy_again(&snapshot.join(segment), &partial.join(segment)).map_err(failed)?;
+            let is_damaged = |name: &str| found.damage.iter().any(|damage| damage.segment == name);
+            for segment in listed.iter().filter(|segment| is_damaged(directory_name(&segment.id).as_str())) {
+                copier.copy_again(segment).map_err(failed)?;
             }
-            found = look(cli, &partial, &[], None, None)?;
+            found = look(cli, &path, &[], None, None)?;
         }
-        let mut problems = key_usage::problems(cli, &partial, &[]).unwrap_or_default();
+        let corrupt = self.destination.find_corrupt(part, &copier.unshared).map_err(failed)?;
+        let mut problems = key_usage::problems(cli, &path, &[]).unwrap_or_default();
         problems.retain(|problem| !found.keys.contains(problem));
         let Looked { segments, damage, manifest, keys, .. } = &found;
         problems.extend(damage.iter().map(ToString::to_string).chain(manifest.iter().chain(keys).cloned()));
         problems.extend((!taken.is_complete()).then(|| taken.to_string().trim_end().to_owned()));
         // An index is rebuilt from the records.
         let is_complete = problems.len() == damage.iter().filter(|damage| damage.kind == DamageKind::Index).count();
-        strandline_sweeper::last_run::LastRun::copy(cli.root()?, &partial);
+        strandline_sweeper::last_run::LastRun::copy(cli.root()?, &path);
         let Copier { copied_bytes, shared_bytes, .. } = copier;
-        Ok(Report { path: partial, is_complete, segments: *segments, copied_bytes, shared_bytes, problems })
+        let segments = *segments;
+        Ok(Report { path, is_complete, segments, copied_bytes, shared_bytes, problems, corrupt, pruned: Vec::new() })
     }
-}
-
-/// The directory of one drive within the backup of a node.
-pub(super) fn part_name(drive: usize) -> String {
-    format!("drive-{drive}")
-}
-
-/// One for each destination, so that a run deletes the snapshot that an interrupted one has left.
-fn snapshot_name(destination: &Path) -> String {
-    let hash = Sha256::digest(destination.as_os_str().as_bytes());
-    format!("backup-{}", String::from_iter(hash[..6].iter().map(|byte| format!("{byte:02x}"))))
-}
-
-/// This part of the last complete backup that has it.
-fn latest(destination: &Path, part: &str) -> io::Result<Option<PathBuf>> {
-    let paths = fs::read_dir(destination)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-    let complete = paths.into_iter().filter(|path| path.as_os_str().as_bytes().ends_with(b"Z"));
-    Ok(complete.map(|path| path.join(part)).filter(|path| path.join(SNAPSHOT_FILE).is_file()).max())
-}
-
-/// A name such as `20260131T020000Z`.
-fn unused_name(destination: &Path, suffix: &str) -> PathBuf {
-    let now_ms = strandline_sweeper::clock::read().wall_ms;
-    let name = |seconds: u64| {
-        let digits = String::from_iter(instant(now_ms + 1_000 * seconds).chars().filter(char::is_ascii_digit).take(14));
-        destination.join(format!("{}T{}Z{suffix}", &digits[..8], &digits[8..]))
-    };
-    (0..).map(name).find(|path| path.symlink_metadata().is_err()).expect("names do not run out")
 }

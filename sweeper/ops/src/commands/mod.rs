@@ -27,6 +27,7 @@ pub mod policy;
 mod prompt;
 mod reattach;
 pub mod repair;
+mod repair_from;
 pub mod restamp;
 pub mod restore;
 mod restore_node;
@@ -199,4 +200,14 @@ fn ask<T: Serialize + DeserializeOwned + Display>(cli: &Cli, ask: Ask) -> Result
     }
     reach.close()?;
     Ok(answer)
+}
+
+/// Has a command clean up before a signal ends the process. A program that embeds the commands keeps its own handlers.
+#[doc(hidden)]
+pub fn catch_signals(matches: &clap::ArgMatches) {
+    if matches.subcommand_name() == Some("backup")
+        && let Err(error) = crate::backups::catch_signals()
+    {
+        eprintln!("warning: an interruption would leave the backup's snapshot: {error}");
+    }
 }

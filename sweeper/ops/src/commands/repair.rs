@@ -2,6 +2,7 @@
 
 use super::key_usage;
 use super::look::{Looked, look};
+use super::repair_from::{self, Copies};
 use crate::ask::Ask;
 use crate::cli::Cli;
 use crate::desk::Operation;
@@ -29,6 +30,9 @@ pub struct Repair {
     /// Segments to read in parallel, 1 to 64 (default: 4 per core).
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
+    /// Take damaged segments from this backup if it has them intact. With --apply, the store must be stopped.
+    #[arg(long, value_name = "BACKUP")]
+    from: Option<std::path::PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, Args)]
@@ -69,6 +73,8 @@ struct Planned {
 struct Plan {
     applied: bool,
     segments: BTreeMap<String, Planned>,
+    /// The damaged segments that `--from` has intact. They are not in `segments`.
+    from_backup: Vec<String>,
     /// What of the manifest is damaged: whoever opens the store writes it anew from its other copy.
     manifest: Vec<String>,
     /// False for a running store, which `--apply` does not reopen.
@@ -84,8 +90,9 @@ struct Plan {
 
 impl Repair {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
-        let found = look(cli, cli.root()?, &self.topics, self.jobs, None)?;
+        let (found, from_backup) = self.look(cli)?;
         let mut plan = plan(found, &crate::metadata::read(cli.root()?)?.state);
+        (plan.applied, plan.from_backup) = (self.how.apply && !from_backup.is_empty(), from_backup);
         let bucket = cli.settings().ok().and_then(|settings| settings.bucket().cloned());
         let lost_keys = bucket.map(|bucket| super::bucket::lost_keys(&*bucket, cli.root()?));
         // Local repairs go on without the bucket.
@@ -97,6 +104,22 @@ impl Repair {
         }
         print(cli, &plan)?;
         Ok(if plan.is_left_to_look_at() { Exit::Found } else { Exit::Well })
+    }
+
+    /// Finds the damage. Also returns the segments that come from the backup, which it takes with `--apply`.
+    fn look(&self, cli: &Cli) -> Result<(Looked, Vec<String>), OpsError> {
+        let root = cli.root()?;
+        let _lock = (self.from.is_some() && self.how.apply).then(|| repair_from::lock(root)).transpose()?;
+        let mut found = look(cli, root, &self.topics, self.jobs, None)?;
+        let Some(backup) = &self.from else { return Ok((found, Vec::new())) };
+        let copies = Copies::find(root, backup, &found.damage.iter().map(|damage| &*damage.segment).collect())?;
+        let names = copies.names();
+        if self.how.apply && !names.is_empty() {
+            copies.apply(root)?;
+            return Ok((look(cli, root, &self.topics, self.jobs, None)?, names));
+        }
+        found.damage.retain(|damage| !names.contains(&damage.segment));
+        Ok((found, names))
     }
 }
 
@@ -124,6 +147,7 @@ impl Plan {
     fn is_left_to_look_at(&self) -> bool {
         let is_left = |planned: &Planned| planned.repaired.is_none();
         self.segments.values().any(is_left)
+            || !(self.applied || self.from_backup.is_empty())
             || !self.keys.is_empty()
             || (!self.manifest_rewritten && !self.manifest.is_empty())
             || (!self.journal_replayed && !self.journal.is_empty())
@@ -157,6 +181,10 @@ impl Plan {
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let tense = if self.applied { "was" } else { "would be" };
+        self.from_backup
+            .iter()
+            .try_for_each(|name| writeln!(f, "{name}: {tense} replaced by its copy in the backup"))?;
         for (name, Planned { step, damage, repaired, refused }) in &self.segments {
             damage.iter().try_for_each(|damage| writeln!(f, "{damage}"))?;
             match (repaired, refused, step) {
@@ -171,7 +199,7 @@ impl fmt::Display for Plan {
                 (None, None, Step::Download) => writeln!(f, "{name}: would be rebuilt with its copy in the bucket")?,
                 (None, None, Step::Nothing) => writeln!(
                     f,
-                    "{name}: cannot be repaired; copy it from a replica or snapshot, or trim the log past it"
+                    "{name}: cannot be repaired; add --from BACKUP, copy it from a replica, or trim the log past it"
                 )?,
             }
         }
@@ -199,6 +227,7 @@ impl fmt::Display for Plan {
         self.keys.iter().try_for_each(|problem| writeln!(f, "{problem}"))?;
         let segments = self.segments.len() as u64;
         match self.segments.values().filter(|planned| planned.repaired.is_some()).count() as u64 {
+            _ if segments == 0 && !self.from_backup.is_empty() => writeln!(f, "no other segment is damaged"),
             _ if self.is_empty() => writeln!(f, "nothing is damaged"),
             _ if segments == 0 => writeln!(f, "no segment is damaged"),
             repaired if self.applied => writeln!(f, "{repaired} of {} repaired", count(segments, "damaged segment")),

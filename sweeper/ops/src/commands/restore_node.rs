@@ -1,9 +1,8 @@
 //! `restore` for a node with several drives: all of them, or one that has to join the others.
 
-use super::backup::part_name;
 use super::restore::{Part, Restore, bucket_of};
+use crate::backups::{part_name, remove};
 use crate::cli::Cli;
-use crate::copying::remove;
 use crate::desk::{OnDrive, actor};
 use crate::error::{Exit, OpsError};
 use crate::print::{print, print_json, print_text};

@@ -5,6 +5,7 @@ mod browser;
 mod common;
 mod server;
 
+mod backup_routine;
 mod cli_read;
 mod cli_usage;
 mod cli_write;
@@ -33,6 +34,7 @@ mod parameters;
 mod policies;
 mod policy_changes;
 mod reattach;
+mod record_views;
 mod reexports;
 mod repair;
 mod serve;

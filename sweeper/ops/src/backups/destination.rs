@@ -1,0 +1,117 @@
+//! The directory that holds a store's backups, each named by its time.
+
+use super::{SegmentFile, remove};
+use crate::restoring::sync;
+use chrono::{DateTime, NaiveDateTime};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use strandline::layout::{SNAPSHOT_FILE, directory_name};
+use strandline::view::View;
+use strandline_sweeper::node::SavedLayout;
+
+/// The copy that is being made. The next run continues an interrupted one.
+const PARTIAL: &str = ".partial";
+/// A backup that is being deleted, so that its remains never look whole.
+const PRUNED: &str = ".pruned";
+const INCOMPLETE: &str = ".incomplete";
+const NAME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+
+/// The directory of one drive within the backup of a node.
+pub(crate) fn part_name(drive: usize) -> String {
+    format!("drive-{drive}")
+}
+
+pub(crate) struct Destination {
+    pub path: PathBuf,
+    /// Keeps other runs out.
+    pub lock: File,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Listed {
+    /// In Unix seconds.
+    time: i64,
+    is_complete: bool,
+    path: PathBuf,
+}
+
+/// The store or node that a backup is of, and whether it is a node.
+fn origin(backup: &Path) -> Option<(u128, bool)> {
+    match crate::metadata::read(backup) {
+        Ok(picture) => Some((picture.store.0, false)),
+        Err(_) if backup.join(SNAPSHOT_FILE).exists() => None,
+        Err(_) => Some((SavedLayout::read(backup).ok()??.0.first_store()?, true)),
+    }
+}
+
+impl Destination {
+    pub fn partial(&self) -> PathBuf {
+        self.path.join(PARTIAL)
+    }
+
+    /// The oldest first.
+    fn list(&self) -> io::Result<Vec<Listed>> {
+        let parse = |path: PathBuf| {
+            let name = path.file_name()?.to_str()?;
+            let time = NaiveDateTime::parse_from_str(name.trim_end_matches(INCOMPLETE), NAME_FORMAT).ok()?;
+            Some(Listed { time: time.and_utc().timestamp(), is_complete: !name.ends_with(INCOMPLETE), path })
+        };
+        let paths = fs::read_dir(&self.path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+        Ok(BTreeSet::from_iter(paths.into_iter().filter_map(parse)).into_iter().collect())
+    }
+
+    /// This part of each complete backup that has it, the oldest first.
+    pub fn earlier(&self, part: &str) -> io::Result<Vec<PathBuf>> {
+        let complete = self.list()?.into_iter().filter(|backup| backup.is_complete);
+        let parts = complete.map(|backup| backup.path.join(part).components().collect::<PathBuf>());
+        Ok(parts.filter(|path| path.join(SNAPSHOT_FILE).is_file()).collect())
+    }
+
+    /// The earlier backups in which any of these segments is corrupt.
+    pub fn find_corrupt(&self, part: &str, segments: &BTreeSet<String>) -> io::Result<Vec<PathBuf>> {
+        let mut by_inode = BTreeMap::new();
+        let mut is_corrupt = |root: &PathBuf| {
+            let Ok((view, picture)) = View::open(root).and_then(|view| view.read().map(|picture| (view, picture)))
+            else {
+                return true;
+            };
+            let all = picture.logs.iter().flat_map(|log| &log.segments);
+            all.filter(|segment| segments.contains(directory_name(&segment.id).as_str())).any(|segment| {
+                let Ok(file) = SegmentFile::path(root, segment).metadata() else { return true };
+                let verify = || {
+                    !view.verify(segment, drop).is_ok_and(|found| found.is_some_and(|found| found.damage.is_empty()))
+                };
+                *by_inode.entry(file.ino()).or_insert_with(verify)
+            })
+        };
+        Ok(self.earlier(part)?.into_iter().filter(|root| !segments.is_empty() && is_corrupt(root)).collect())
+    }
+
+    /// Gives the copy a name that sorts after all others, even if the clock was set back.
+    pub fn finish(&self, now_ms: u64, is_complete: bool) -> io::Result<PathBuf> {
+        let time = self.list()?.last().map_or(0, |last| last.time + 1).max((now_ms / 1_000) as i64);
+        let name = DateTime::from_timestamp(time, 0).unwrap_or_default().format(NAME_FORMAT);
+        let path = self.path.join(format!("{name}{}", if is_complete { "" } else { INCOMPLETE }));
+        fs::rename(self.partial(), &path).and_then(|()| sync(&self.path)).map(|()| path)
+    }
+
+    /// Deletes what is older than the last `keep` complete backups like `latest`, and returns it. The backups of other
+    /// stores stay, and so do those of a node if `latest` is of one drive.
+    pub fn prune(&self, latest: &Path, keep: usize) -> io::Result<Vec<PathBuf>> {
+        let pruned = self.path.join(PRUNED);
+        remove(&pruned)?;
+        let Some((id, is_node)) = origin(latest) else { return Ok(Vec::new()) };
+        let mut own = self.list()?;
+        own.retain(|backup| origin(&backup.path).is_some_and(|other| other.0 == id && (is_node || !other.1)));
+        let oldest_kept = own.iter().rev().filter(|backup| backup.is_complete).nth(keep - 1).map(|backup| backup.time);
+        let old = own.into_iter().filter(|backup| Some(backup.time) < oldest_kept);
+        let delete = |backup: Listed| {
+            fs::rename(&backup.path, &pruned).and_then(|()| sync(&self.path))?;
+            remove(&pruned).map(|()| backup.path)
+        };
+        old.map(delete).collect()
+    }
+}

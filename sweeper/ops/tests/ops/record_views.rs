@@ -1,0 +1,71 @@
+//! The tools show the records that are there, as they are.
+
+use crate::host::Host;
+use crate::node::until;
+use crate::server::{Open, get, log_of};
+use strandline::{Cleanup, Record, Store};
+use strandline_embed::Policy;
+use strandline_sweeper::schedule::Schedule;
+
+#[test]
+fn dump_rounds_no_number_and_reverses_no_text() {
+    let host = Host::new();
+    let node = host.open(&["a"]);
+    let log = node.log("t", 0).expect("created");
+    let long = ["123456789012345678901234567890", "0.1234567890123456789012"];
+    for value in [
+        long[0],
+        &format!("{{\"n\": [{}]}}", long[1]),
+        r#"{"n": 1.50, "s": "\"123456789012345678901234"}"#,
+        "a\u{202e}b",
+    ] {
+        log.append(value).expect("appended");
+    }
+    node.close().expect("closed");
+    for format in [&[][..], &["--json"]] {
+        let out = host.succeed("a", &[format, &["dump", "t", "--values", "json"]].concat());
+        assert!(long.iter().all(|number| out.contains(number)) && out.contains(r#"{"n":1.5,"#), "{out}");
+        assert!(!out.contains('\u{202e}') && out.contains("202e"), "{out}");
+    }
+}
+
+#[test]
+fn the_newest_page_of_a_compacted_topic_is_full() {
+    let fill = |store: &Store| {
+        let log = log_of(store, "t");
+        let fields = strandline::Fields::from(&Policy::default().with_cleanup(Cleanup::Compact));
+        store.policies().define("compacted", fields, "a test").expect("defined");
+        store.policies().bind(&log.id().topic, "compacted", "a test").expect("bound");
+        let mut batch = log.batch();
+        for number in 0..600 {
+            let key = number.min(100).to_string();
+            batch.push(&Record { key: Some(key.as_bytes()), value: Some(b"v"), ..Record::default() }).expect("it fits");
+        }
+        log.append_blocking(batch.build().expect("a batch")).expect("appended");
+        log.seal().wait().expect("sealed");
+    };
+    let open = Open::with(fill, Schedule::default());
+    let offsets = || {
+        let page = get(open.address, "/records?topic=t&partition=0", &open.administrator).body;
+        let page: serde_json::Value = serde_json::from_str(&page).expect("JSON");
+        Vec::from_iter(
+            page["records"].as_array().expect("records").iter().filter_map(|record| record["offset"].as_u64()),
+        )
+    };
+    until(|| {
+        open.sweeper.compaction().inspect(|worker| worker.nudge());
+        !offsets().contains(&598)
+    });
+    assert_eq!(offsets(), Vec::from_iter((81..100).chain([599])));
+}
+
+#[test]
+fn a_deleted_topic_leaves_the_metrics() {
+    let host = Host::new();
+    let node = host.open(&["a"]);
+    let has_series = || node.metrics().expect("open").contains("topic=\"doomed\"");
+    node.log("doomed", 0).expect("created");
+    assert!(has_series());
+    node.delete_topic("doomed").expect("deleted");
+    until(|| !has_series());
+}
