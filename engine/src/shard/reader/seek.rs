@@ -112,13 +112,8 @@ impl Reader {
                     (SegmentVersion::of(log, &closed), file_key(log, closed.uid), Learned::default());
                 self.begin_task(&core.cx, seek.number, async move {
                     let result = search_copies(&env, (closed, key), &target, &mut learned, &mut seek.admitted).await;
-                    ReaderCompletion::Seek(Box::new(SeekDone {
-                        seek,
-                        learned: Some((version, learned)),
-                        spilled: None,
-                        active: None,
-                        result,
-                    }))
+                    let learned = Some((version, learned));
+                    ReaderCompletion::Seek(Box::new(SeekDone { seek, learned, spilled: None, active: None, result }))
                 });
             }
             Ok(Place::Active(active)) => {

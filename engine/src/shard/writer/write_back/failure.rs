@@ -12,8 +12,20 @@ use crate::shard::writer::journal::Journal;
 use strandline_disk::{Disk, DiskError, Name, Verb};
 
 const RESCUE_RETRY_NS: u64 = 1_000_000_000;
-/// The pause between two scans of many failed logs, for each of them. It keeps a scan a small part of the shard's time.
-const PAUSE_NS_PER_LOG: u64 = 2_000;
+/// How many failed logs one turn of the shard looks at.
+const SCAN_STEP: usize = 64;
+/// The pause after a scan of more than that, for each log.
+const PAUSE_NS_PER_LOG: u64 = 1_000;
+
+/// A pass over the failed logs.
+#[derive(Default)]
+pub struct Scan {
+    next: usize,
+    not_before_ns: u64,
+    /// Of those so far.
+    memory: usize,
+    holds_tail: bool,
+}
 
 /// The backlog of a failed log. It stays in memory for reads.
 pub enum Stranded {
@@ -77,16 +89,16 @@ impl WriteBack {
         last_commit_ns: u64,
     ) -> u64 {
         let now_ns = core.cx.now().boot_ns;
-        if self.stranded.len() > JOBS_MAX && now_ns < self.tend_ns {
-            return self.tend_ns;
+        if now_ns < self.scan.not_before_ns {
+            return self.scan.not_before_ns;
         }
-        self.tend_ns = now_ns + PAUSE_NS_PER_LOG * self.stranded.len() as u64;
-        let (mut memory, mut holds_tail) = (0, false);
+        let Scan { next, mut memory, mut holds_tail, .. } = self.scan;
+        let numbers = Vec::from_iter(self.stranded.range(LogNumber(next)..).map(|(number, _)| *number).take(SCAN_STEP));
         let header = journal
             .header()
             .copied()
             .filter(|_| journal.failure().is_none_or(DiskError::is_without_room) && !core.cx.is_closing());
-        for number in self.stranded.keys().copied().collect::<Vec<_>>() {
+        for &number in &numbers {
             let (log, env) = (&mut core.logs[number], core.cx.env());
             memory += log.backlog.memory();
             let retry_ns =
@@ -110,8 +122,17 @@ impl WriteBack {
                 _ => {}
             }
         }
-        self.is_stalled = holds_tail || memory > core.cx.config.write_back_bytes() / 2;
-        u64::MAX
+        let is_stalled = holds_tail || memory > core.cx.config.write_back_bytes() / 2;
+        if let Some(last) = numbers.get(SCAN_STEP - 1) {
+            self.is_stalled |= is_stalled;
+            self.scan = Scan { next: last.0 + 1, not_before_ns: 0, memory, holds_tail };
+            return now_ns;
+        }
+        self.is_stalled = is_stalled;
+        let not_before_ns = if next == 0 { 0 } else { now_ns + PAUSE_NS_PER_LOG * self.stranded.len() as u64 };
+        self.scan = Scan { not_before_ns, ..Scan::default() };
+        // A log may have changed after its step.
+        if next == 0 { u64::MAX } else { now_ns + RESCUE_RETRY_NS }
     }
 
     pub(super) fn forget_stranded<D: Disk>(&mut self, cx: &Context<D>, number: LogNumber) {

@@ -23,7 +23,7 @@ use crate::shard::core::Core;
 use crate::shard::file_cache;
 use crate::shard::protocol::{Admitted, LogNumber};
 use crate::shard::segments::idle::{schedule_clean, schedule_mark};
-use failure::Stranded;
+use failure::{Scan, Stranded};
 use futures_channel::oneshot;
 pub use pages::Pages;
 use spill::Spill;
@@ -60,8 +60,7 @@ pub struct WriteBack {
     held: BTreeSet<Key>,
     running: BTreeMap<LogNumber, Rc<Ticket>>,
     stranded: BTreeMap<LogNumber, Stranded>,
-    /// When they may be scanned again.
-    tend_ns: u64,
+    scan: Scan,
     /// Logs whose appends or operations wait for their write-back.
     awaited: BTreeSet<LogNumber>,
     /// They are served in turns from this one, so that none starves.
