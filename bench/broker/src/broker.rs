@@ -198,7 +198,7 @@ impl Broker {
         let groups = Groups::new(limits.memory_bytes_max / 4);
         groups.restore(&node);
         let starts = Starts::default();
-        groups.for_each_member(|member, assignment| starts.expect(&node, &topics, member, assignment));
+        groups.for_each_member(|member, assignment| starts.expect(&node, |log| topics.has(log), member, assignment));
         let eighths = |count: usize| Memory::new(limits.memory_bytes_max / 8 * count);
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Ok(Broker {

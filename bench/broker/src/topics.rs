@@ -63,6 +63,10 @@ impl Topics {
         self.get(name)?.partitions.get(&partition).map(|partition| partition.log.clone())
     }
 
+    pub fn has(&self, log: &strandline::LogId) -> bool {
+        log.topic.as_readable().and_then(|name| self.log(name, log.range.get() as i32)).is_some()
+    }
+
     /// The partitions that clients can write to.
     pub fn writable(&self) -> Vec<Arc<Partition>> {
         let listing = self.listing();

@@ -119,7 +119,7 @@ pub(crate) fn take(broker: &Arc<Broker>, frame: Frame, client: &Rc<Client>) -> W
     let is_taken = versions::is_taken(&frame);
     // A copy: a part of what was read would keep all of it.
     let body = if is_taken { Bytes::copy_from_slice(&frame.body) } else { Bytes::new() };
-    let (bytes, frame) = (body.len(), Frame { body, ..frame });
+    let (bytes, frame) = (body.len() + frame.client.len(), Frame { body, ..frame });
     let (broker, client) = (broker.clone(), client.clone());
     if is_taken && frame.key == ApiKey::Fetch as i16 {
         let fetch = async move { client.unless_left(client.fetcher.answer(&broker, &frame)).await };

@@ -39,7 +39,12 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: SyncGroupRequest, fram
             broker.groups.withhold(&broker.node, &request.group_id, &mut synced.assignment);
         }
         let _ = tokio::time::timeout(SAVE_WAIT, broker.save_groups()).await;
-        broker.starts.expect(&broker.node, &broker.topics, (&request.group_id, &frame.client), &synced.assignment);
+        broker.starts.expect(
+            &broker.node,
+            |log| broker.topics.has(log),
+            (&request.group_id, &frame.client),
+            &synced.assignment,
+        );
     }
     match synced {
         Ok(synced) => SyncGroupResponse::default()

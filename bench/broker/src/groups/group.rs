@@ -512,8 +512,12 @@ mod tests {
         assert_eq!(group.heartbeat(("c", None, 2), now), Err(ResponseError::UnknownMemberId));
         // `b` never joins again: when its time is up the others go on without it.
         let first = join(&mut group, "a", now);
-        now = group.due().expect("something is due");
-        group.go_on(now);
+        let expires = group.members["b"].lives_until();
+        while now < expires {
+            now = group.due().expect("something is due");
+            group.go_on(now);
+        }
+        assert_eq!(now, expires);
         assert_eq!(told(first).map(|joined| (joined.generation, joined.members.len())), Ok((3, 1)));
     }
 

@@ -1,7 +1,6 @@
 //! Finds out where a group begins in a partition without a commit. Only the client knows its `auto.offset.reset`, and a
-//! Fetch names no group, so this takes the next Fetch with the member's client ID.
+//! Fetch names no group, so this takes the next connection with the member's client ID that begins to fetch it.
 
-use crate::topics::Topics;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -20,9 +19,13 @@ pub(crate) struct Starts {
 
 impl Starts {
     /// Takes a member's assignment.
-    pub(crate) fn expect(&self, node: &Node, topics: &Topics, (group, client): (&str, &str), assignment: &[u8]) {
-        let exists =
-            |log: &LogId| log.topic.as_readable().and_then(|name| topics.log(name, log.range.get() as i32)).is_some();
+    pub(crate) fn expect(
+        &self,
+        node: &Node,
+        exists: impl Fn(&LogId) -> bool,
+        (group, client): (&str, &str),
+        assignment: &[u8],
+    ) {
         let logs = super::assignment::partitions(assignment).filter(exists);
         let logs = Vec::from_iter(logs.filter(|log| node.committed(group, log).is_none()));
         let mut awaited = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
@@ -35,16 +38,14 @@ impl Starts {
         self.has_any.store(!awaited.is_empty(), Ordering::Release);
     }
 
-    /// Takes the partitions that a Fetch has begun to read.
-    pub(crate) fn note<'a>(&self, node: &Node, client: &str, fetched: impl Iterator<Item = (&'a Log, Offset)>) {
+    /// Takes a partition that a connection has begun to read.
+    pub(crate) fn note(&self, node: &Node, client: &str, log: &Log, offset: Offset) {
         if !self.has_any.load(Ordering::Acquire) {
             return;
         }
         let mut awaited = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(own) = awaited.get_mut(client) else { return };
-        for (log, offset) in fetched {
-            own.remove(log.id()).iter().flatten().for_each(|group| node.set_start(group, log, offset.0));
-        }
+        own.remove(log.id()).iter().flatten().for_each(|group| node.set_start(group, log, offset.0));
         if own.is_empty() {
             awaited.remove(client);
         }

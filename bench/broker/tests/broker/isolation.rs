@@ -337,3 +337,31 @@ fn a_group_has_a_lag_before_its_first_commit() {
     produce(client, "t", batch(&["d"]));
     assert!(broker.get("/consumers").contains(r#""committed":3,"lag":1"#));
 }
+
+#[test]
+fn groups_that_start_together_are_told_apart_by_their_client_ids() {
+    let place = tempfile::tempdir().expect("a directory");
+    let broker = crate::operating::Process::start(place.path(), "127.0.0.1:0");
+    let address = &broker.addresses[0];
+    let Some(_) = crate::kcat::kcat(address.parse().expect("an address"), &["-P", "-t", "t"], "a\nb\nc\n") else {
+        return;
+    };
+    let _consumers = ["latest", "earliest"].map(|start| {
+        let mut command = std::process::Command::new("kcat");
+        command.args(["-b", address, "-G", start, "-Xenable.auto.commit=false", "-Xenable.auto.offset.store=false"]);
+        crate::drives::spawn(
+            command.args([format!("-Xclient.id={start}"), format!("-Xauto.offset.reset={start}")]).arg("t"),
+        )
+    });
+    let started = std::time::Instant::now();
+    let has_lag =
+        |groups: &str, group, lag| groups.contains(&format!(r#""{group}","members":1,"partitions":0,"lag":{lag}"#));
+    // Both show no lag until they have their assignment.
+    let mut settled = 0;
+    while settled < 20 {
+        let groups = broker.get("/groups");
+        assert!(started.elapsed() < TIMEOUT, "{groups}");
+        settled = if has_lag(&groups, "latest", 0) && has_lag(&groups, "earliest", 3) { settled + 1 } else { 0 };
+        std::thread::sleep(std::time::Duration::from_millis(50));
+    }
+}

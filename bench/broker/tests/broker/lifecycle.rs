@@ -13,6 +13,8 @@ use strandline_sweeper::node::is_unfinished;
 
 const PARTITIONS: usize = 60;
 const LIMIT: u64 = 1 << 20;
+/// With few requests at once, a change takes many commits, so that a kill can interrupt it.
+const OUTSTANDING_MAX: &str = "12";
 
 #[derive(Clone, Copy, Debug)]
 enum Surface {
@@ -27,7 +29,10 @@ fn root(place: &Path) -> PathBuf {
 }
 
 fn open(place: &Path) -> Strandline {
-    Strandline::builder(root(place)).open().expect("a store")
+    let limit = std::env::var("STRANDLINE_OUTSTANDING_MAX").ok().and_then(|limit| limit.parse().ok());
+    let configure =
+        move |config: &mut strandline::Config| config.outstanding_max = limit.unwrap_or(config.outstanding_max);
+    Strandline::builder(root(place)).configure(configure).open().expect("a store")
 }
 
 fn policy() -> Policy {
@@ -55,10 +60,11 @@ fn begin(surface: Surface, place: &Path, action: &str) -> (Process, Option<std::
     if matches!(surface, Surface::Facade | Surface::Cli) {
         let mut command = Command::new(std::env::current_exe().expect("this program"));
         command.env_clear().env("LIFECYCLE", format!("{surface:?} {action}")).current_dir(place).stdout(Stdio::null());
+        command.env("STRANDLINE_OUTSTANDING_MAX", OUTSTANDING_MAX);
         let child = command.args(["--ignored", "--exact", "lifecycle::child"]).spawn().expect("started");
         return (Process { child, addresses: Vec::new() }, None);
     }
-    let broker = Process::start(place, "127.0.0.1:0");
+    let broker = Process::start_with(place, "127.0.0.1:0", &format!("outstanding_max = {OUTSTANDING_MAX}"));
     let mut client = broker.client();
     let stream = match (surface, action) {
         (Surface::Http, "create") => Ok(broker.send("PUT", &format!("/topics/t?partitions={PARTITIONS}&policy=p"))),

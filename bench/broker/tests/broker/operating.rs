@@ -22,7 +22,11 @@ pub struct Process {
 
 impl Process {
     pub fn start(place: &Path, listen: &str) -> Process {
-        std::fs::write(place.join("store.toml"), "").expect("written");
+        Process::start_with(place, listen, "")
+    }
+
+    pub fn start_with(place: &Path, listen: &str, settings: &str) -> Process {
+        std::fs::write(place.join("store.toml"), settings).expect("written");
         let mut command = Command::new(env!("CARGO_BIN_EXE_strandline-broker"));
         command.env_clear().current_dir(place).args(["--config", "store.toml", "--listen", listen]);
         let mut child = command

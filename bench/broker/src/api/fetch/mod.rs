@@ -16,10 +16,12 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
 use read::{Fetched, Part, Reader};
 use session::Session;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
+use strandline::LogId;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 /// The longest that a client may wait for records.
@@ -33,6 +35,8 @@ const BY_ID: i16 = 13;
 /// The shortest pause between two reads that find too little.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
+const KNOWN_MAX: usize = 1_024;
+
 /// The fetch state of one connection. Its session ends with it, and the client then starts another.
 #[derive(Default)]
 pub(super) struct Fetcher {
@@ -40,6 +44,8 @@ pub(super) struct Fetcher {
     batch_bytes: Cell<usize>,
     /// The last response was cut short, and had only recent records.
     is_lagging: Cell<bool>,
+    /// The partitions that it has fetched, up to a limit.
+    known: RefCell<HashSet<LogId>>,
 }
 
 impl Fetcher {
@@ -69,11 +75,11 @@ impl Fetcher {
             session.resolve(broker);
         }
         let begun = added.iter().map(|key| &session.entries[*key]);
-        broker.starts.note(
-            &broker.node,
-            &frame.client,
-            begun.filter_map(|new| Some((new.log.as_ref().ok()?, new.offset))),
-        );
+        let begun = begun.filter_map(|new| Some((new.log.as_ref().ok()?, new.offset)));
+        // A running consumer may have the client ID of a new one.
+        for (log, offset) in begun.filter(|(log, _)| self.is_new(log.id())) {
+            broker.starts.note(&broker.node, &frame.client, log, offset);
+        }
 
         let wait_ms = if session.len() == 0 { 0 } else { request.max_wait_ms.max(0) };
         let deadline = Instant::now() + Duration::from_millis(wait_ms as u64).min(WAIT_MAX);
@@ -100,6 +106,11 @@ impl Fetcher {
             self.session.set(Some(session));
         }
         Ok(Answer { held: memory::keep(held, frame.len()), frame, is_old })
+    }
+
+    fn is_new(&self, log: &LogId) -> bool {
+        let mut known = self.known.borrow_mut();
+        !known.contains(log) && (known.len() >= KNOWN_MAX || known.insert(log.clone()))
     }
 
     /// Epoch 0 starts a session, and -1 fetches without one. Both end the session that they name.
