@@ -23,7 +23,7 @@ const OPS: [&[&str]; 5] = [
         "admin",
         "advice",
         "ask",
-        "copying",
+        "backups",
         "error",
         "files",
         "metadata",

@@ -17,6 +17,8 @@ const PARTIAL: &str = ".partial";
 /// A backup that is being deleted, so that its remains never look whole.
 const PRUNED: &str = ".pruned";
 const INCOMPLETE: &str = ".incomplete";
+/// Marks a backup that a later run has found corrupt.
+const CORRUPT_FILE: &str = "strandline.corrupt";
 const NAME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
 /// The directory of one drive within the backup of a node.
@@ -70,7 +72,8 @@ impl Destination {
         Ok(parts.filter(|path| path.join(SNAPSHOT_FILE).is_file()).collect())
     }
 
-    /// The earlier backups in which any of these segments is corrupt.
+    /// Marks the earlier backups in which any of these segments is corrupt, or the latest if it cannot be read. Returns
+    /// all that are marked.
     pub fn find_corrupt(&self, part: &str, segments: &BTreeSet<String>) -> io::Result<Vec<PathBuf>> {
         let mut by_inode = BTreeMap::new();
         let mut is_corrupt = |root: &PathBuf| {
@@ -87,7 +90,15 @@ impl Destination {
                 *by_inode.entry(file.ino()).or_insert_with(verify)
             })
         };
-        Ok(self.earlier(part)?.into_iter().filter(|root| !segments.is_empty() && is_corrupt(root)).collect())
+        let mut corrupt = Vec::new();
+        for (age, root) in self.earlier(part)?.into_iter().rev().enumerate() {
+            let marker = root.ancestors().nth(usize::from(!part.is_empty())).unwrap_or(&root).join(CORRUPT_FILE);
+            if marker.exists() || ((age == 0 || !segments.is_empty()) && is_corrupt(&root)) {
+                _ = fs::write(marker, []); // Its drive may be failing.
+                corrupt.insert(0, root);
+            }
+        }
+        Ok(corrupt)
     }
 
     /// Gives the copy a name that sorts after all others, even if the clock was set back.
@@ -106,7 +117,8 @@ impl Destination {
         let Some((id, is_node)) = origin(latest) else { return Ok(Vec::new()) };
         let mut own = self.list()?;
         own.retain(|backup| origin(&backup.path).is_some_and(|other| other.0 == id && (is_node || !other.1)));
-        let oldest_kept = own.iter().rev().filter(|backup| backup.is_complete).nth(keep - 1).map(|backup| backup.time);
+        let is_sound = |backup: &&Listed| backup.is_complete && !backup.path.join(CORRUPT_FILE).exists();
+        let oldest_kept = own.iter().rev().filter(is_sound).nth(keep - 1).map(|backup| backup.time);
         let old = own.into_iter().filter(|backup| Some(backup.time) < oldest_kept);
         let delete = |backup: Listed| {
             fs::rename(&backup.path, &pruned).and_then(|()| sync(&self.path))?;

@@ -2,10 +2,14 @@
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag;
+use signal_hook::low_level::emulate_default_handler;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+/// The store's drive may hang.
+const CLEANUP_MAX: Duration = Duration::from_secs(30);
 
 static SNAPSHOTS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
@@ -14,21 +18,24 @@ pub(crate) fn snapshots() -> MutexGuard<'static, Vec<PathBuf>> {
     SNAPSHOTS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A second signal ends the process at once.
+/// Further signals are ignored, since `timeout` sends two.
 pub(crate) fn catch_signals() -> std::io::Result<()> {
-    let (caught, is_ending) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+    let caught = Arc::new(AtomicUsize::new(0));
     for signal in [SIGHUP, SIGINT, SIGTERM] {
-        flag::register_conditional_default(signal, is_ending.clone())?;
-        flag::register(signal, is_ending.clone())?;
         flag::register_usize(signal, caught.clone(), signal as usize)?;
     }
     let watch = move || {
         while caught.load(SeqCst) == 0 {
             std::thread::sleep(Duration::from_millis(50));
         }
-        let all = snapshots();
-        all.iter().for_each(|snapshot| _ = super::remove(snapshot));
-        _ = signal_hook::low_level::emulate_default_handler(caught.load(SeqCst) as i32);
+        let signal = caught.load(SeqCst) as i32;
+        std::thread::spawn(move || {
+            let all = snapshots();
+            all.iter().for_each(|snapshot| _ = super::remove(snapshot));
+            emulate_default_handler(signal)
+        });
+        std::thread::sleep(CLEANUP_MAX);
+        emulate_default_handler(signal)
     };
     std::thread::Builder::new().spawn(watch).map(drop)
 }

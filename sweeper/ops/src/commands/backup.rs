@@ -50,7 +50,7 @@ struct Report {
     /// In files that an earlier backup has too.
     shared_bytes: u64,
     problems: Vec<String>,
-    /// Earlier backups that this run has found corrupt.
+    /// Earlier backups that are known to be corrupt.
     corrupt: Vec<PathBuf>,
     /// Earlier backups that `--keep` has deleted.
     pruned: Vec<PathBuf>,

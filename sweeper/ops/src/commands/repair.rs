@@ -98,6 +98,12 @@ impl Repair {
         // Local repairs go on without the bucket.
         let lost_keys = lost_keys.and_then(|keys| keys.inspect_err(|error| eprintln!("warning: {error}")).ok());
         plan.keys.extend(lost_keys.iter().flatten().cloned());
+        // Rebuilding loses records, which another backup may have.
+        for planned in plan.segments.values_mut().filter(|planned| self.from.is_some() && planned.step == Step::Replace)
+        {
+            let why = "the backup has no intact copy of it; try another, or rebuild it without --from";
+            planned.refused = Some(OpsError::new(Exit::Refused, "no_snapshot", why).refusal());
+        }
         if self.how.apply && !plan.is_empty() {
             plan.apply(cli, lost_keys.is_some())?;
             plan.keys = key_usage::problems(cli, cli.root()?, &self.topics)?;
@@ -159,7 +165,9 @@ impl Plan {
         if has_bucket && !self.keys.is_empty() {
             self.keys_restored = reach.perform(Operation::RestoreKeys {})?;
         }
-        for (name, planned) in self.segments.iter_mut().filter(|(_, planned)| planned.step != Step::Nothing) {
+        for (name, planned) in
+            self.segments.iter_mut().filter(|(_, planned)| planned.step != Step::Nothing && planned.refused.is_none())
+        {
             match reach.ask::<Repaired>(Ask::Repair { segment: name.clone() }) {
                 Ok(repaired) => planned.repaired = Some(repaired),
                 // One that is refused says nothing of the others.

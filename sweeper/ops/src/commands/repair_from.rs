@@ -23,7 +23,10 @@ impl Copies {
     /// `backup` is of the store at `root`, or of its node.
     pub fn find(root: &Path, backup: &Path, damaged: &BTreeSet<&str>) -> Result<Copies, OpsError> {
         let own = crate::metadata::read(root)?;
-        let parts = fs::read_dir(backup).into_iter().flatten().flatten().map(|entry| entry.path());
+        let unreadable = |error| OpsError::new(Exit::Failed, "unreadable", format!("{}: {error}", backup.display()));
+        let parts = fs::read_dir(backup).map_err(unreadable)?.flatten().map(|entry| entry.path());
+        let parts =
+            parts.filter(|path| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"drive-")));
         let mut parts =
             std::iter::once(backup.to_owned()).chain(parts).filter(|part| part.join(SNAPSHOT_FILE).exists());
         let read =

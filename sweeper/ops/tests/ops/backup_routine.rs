@@ -61,6 +61,12 @@ fn backups_share_files_whatever_their_times_and_name_corrupt_predecessors() {
     overwrite(&Path::new(&first).join(SEGMENT), b"rot", 4096 + 70);
     let third = place.json(&["backup", &destination]);
     assert_eq!((&third["corrupt"], &third["is_complete"]), (&serde_json::json!([first, second["path"]]), &true.into()));
+    let fourth = place.json(&["backup", &destination, "--keep", "3"]);
+    assert_eq!(
+        (&fourth["corrupt"], &fourth["pruned"]),
+        (&third["corrupt"], &serde_json::json!([])),
+        "they do not count"
+    );
 }
 
 #[test]
@@ -84,7 +90,10 @@ fn a_terminated_backup_removes_its_snapshot_and_a_killed_one_is_a_problem() {
     let mut backup = start_backup(&host, "1");
     assert!(!has_problem(&node, "backup"));
     let pid = rustix::process::Pid::from_child(&backup);
-    rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("sent");
+    for _ in 0..2 {
+        rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("sent");
+        std::thread::sleep(std::time::Duration::from_millis(1));
+    }
     assert!(!backup.wait().expect("ended").success());
     assert_eq!(entries(&host.path("a/snapshots")).len(), 0);
 
@@ -158,4 +167,8 @@ fn repair_takes_intact_segments_from_a_backup() {
     assert_says(place.run(&["repair", "--apply", "--from", backup]), 0, "t-r0-s0: was replaced");
     assert_eq!((place.run(&["verify"]).code, place.run(&["dump", "t"]).out), (0, records));
     assert_eq!(entries(&place.root().join("aside/t-r0-s0")).len(), 1);
+
+    [&place.root(), Path::new(backup)].iter().for_each(|root| overwrite(&root.join(SEGMENT), b"rot", 4096 + 70));
+    assert_says(place.run(&["repair", "--apply", "--from", backup]), 1, "no intact copy");
+    assert_eq!(place.run(&["verify"]).code, 1, "nothing was given up");
 }

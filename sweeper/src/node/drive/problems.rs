@@ -54,7 +54,7 @@ impl Drive {
         }));
         all.add("orphans", self.orphan_warnings(quarantined));
         all.add("backup", listed(crate::backups::abandoned_snapshots(&store.config().root).into_iter()).map(|names| {
-            format!("A backup that was killed has left snapshots, which keep deleted data on the disk: {names}. Run the backup again, or remove them from snapshots/.")
+            format!("A backup that was killed has left snapshots, which keep deleted data on the disk: {names}. Run it again with the same destination, or remove them from snapshots/.")
         }));
         if store.policies().stored().levels != Levels::CURRENT {
             let message = "The store still has an older format, which lacks features and may be slower. When you no longer need to \
