@@ -71,7 +71,9 @@ impl Publisher {
         writes(&store.write_status());
         budget(&store.budget_status());
         room(&store.pressure());
-        if let Some(at_ms) = store.is_available().then(|| crate::backups::last_ms(&store.config().root)).flatten() {
+        if let Some(at_ms) =
+            store.is_available().then(|| crate::inputs::backups::last_ms(&store.config().root)).flatten()
+        {
             s::BACKUP_AGE.is(store.now().wall_ms.saturating_sub(at_ms) / 1_000, &[]);
         }
         if let Some(sweeper) = sweeper {

@@ -53,7 +53,7 @@ impl Drive {
             format!("These replicas may differ from their leader, because comparing them needs its master key: {logs}. Reset them, so that they are copied again.")
         }));
         all.add("orphans", self.orphan_warnings(quarantined));
-        all.add("backup", listed(crate::backups::abandoned_snapshots(&store.config().root).into_iter()).map(|names| {
+        all.add("backup", listed(crate::inputs::backups::abandoned_snapshots(&store.config().root).into_iter()).map(|names| {
             format!("A backup that was killed has left snapshots, which keep deleted data on the disk: {names}. Run it again with the same destination, or remove them from snapshots/.")
         }));
         if store.policies().stored().levels != Levels::CURRENT {
