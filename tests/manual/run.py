@@ -20,7 +20,6 @@ from usage import PROGRAMS, Usage
 EXEMPT = [
     ("deploy", "docker build", "needs a container engine; the scenario `container` runs the image's commands"),
     ("backup", "strandline-backup.timer", "needs systemd's timers; tests/ops/backup_routine.rs runs their command"),
-    ("drives", "--to /mnt/nvme0/store", "needs several drives; tests/ops/drive_backups.rs restores them this way"),
     ("embedding", "[dependencies]", "is no command, but a part of the reader's Cargo.toml"),
     ("embedding", "fn main", "is a doctest of sweeper/ops/src/manual.rs"),
     ("replication", "fn catch_up", "is a doctest of sweeper/ops/src/manual.rs"),

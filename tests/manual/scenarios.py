@@ -79,7 +79,9 @@ def tiered_storage(sh: Terminal) -> None:
     sh.block("cat > tiered.toml")
     await_broker(sh)
     sh.block("topic create")
-    sh.inline("restore URL", URL="s3://archive/broker-1", DIR="read-only")
+    sh.page = "backup"
+    sh.inline("restore URL --to DIR", URL="s3://archive/broker-1", DIR="read-only")
+    sh.page = "tiered-storage"
     sh.block("--take-over")
     await_broker(sh)
     assert "same" in sh.block("cmp - records").splitlines()
