@@ -53,8 +53,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: 'Corruption detected in sealed segments'
-          description: 'Run `strandline verify` to locate it, then copy the segments from a replica.'
+          summary: 'Corruption detected in segments'
+          description: 'Run `strandline verify` to locate it, then `strandline repair --plan`. If you have a backup, repair with `--from BACKUP` first: without an intact copy, a repair drops the corrupt records.'
       - alert: StrandlineBackupOld
         expr: strandline_backup_age_seconds > 36 * 3600
         labels:
