@@ -11,6 +11,8 @@ pub struct Meta {
     cleaned: Option<Cleaned>,
     truncated_since_cleaned: Option<Offset>,
     deleted: bool,
+    /// Set while its deletion is being committed. Its backlog is not written back meanwhile.
+    pub is_being_deleted: bool,
     /// The high watermark as last sent to the manifest.
     pub saved_watermark: Option<Offset>,
     /// The highest leader epoch among the pending operations. Stale once they have finished.

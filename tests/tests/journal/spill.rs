@@ -285,3 +285,31 @@ fn a_view_follows_records_that_were_spilled_after_it_read_the_journal() {
     assert!(end >= Some(Offset(2)), "{end:?}");
     assert!(!String::from_utf8_lossy(&std::fs::read(root.path().join(SEGMENT)).expect("a segment")).contains("record"));
 }
+
+#[test]
+fn a_deletion_drops_a_backlog_without_writing_it_back() {
+    for mut sim in [spilled(), Sim::new(roomy(config()), LOGS.len())] {
+        sim.commit(&LOGS, 2);
+        sim.world.keep_trace(true);
+        let written = traced(&sim.world, &["start", "Write", SEGMENT]);
+        sim.delete(0);
+        (0..2).for_each(|_| sim.pass(31));
+        assert_eq!(traced(&sim.world, &["start", "Write", SEGMENT]), written);
+        assert!(paths(&sim.world, RESCUE).is_empty(), "the deleted log holds the spill file");
+        sim.recreate(0);
+        sim.assert_durable();
+    }
+}
+
+#[test]
+fn a_deletion_that_fails_keeps_the_backlog() {
+    let mut sim = spilled();
+    for verb in [Verb::Write, Verb::DurableWrite] {
+        inject(&sim.world, verb, "manifest", What::Errno(Errno::IO), Times::Forever);
+    }
+    let (answer, deleted) = strandline::pending::pair();
+    assert!(sim.machine.running().verb(0, strandline::shard::protocol::Operation::Delete { answer }));
+    sim.wait(deleted).expect_err("the manifest cannot be written");
+    (0..2).for_each(|_| sim.pass(31));
+    sim.assert_durable();
+}

@@ -113,6 +113,7 @@ impl<D: Disk> Runner<'_, D> {
             Change::Restamp(.., answer) => answer.give(Err(error)),
             Change::Quarantine(quarantine) => quarantine.refuse(error),
             Change::Delete(answer) => {
+                self.log_mut().meta.is_being_deleted = false;
                 // The deletion may be durable all the same, so nothing more may be acknowledged.
                 if let VerbError::Manifest(ManifestError::Disk(source)) = &error {
                     self.core.fail_log(self.number, source);

@@ -134,7 +134,11 @@ impl Control {
     }
 
     pub fn complete<D: Disk>(&mut self, mut parts: Parts<'_, D>, completion: ControlCompletion) {
-        Runner::new(self, &mut parts, completion.number).complete(completion);
+        let number = completion.number;
+        Runner::new(self, &mut parts, number).complete(completion);
+        if parts.core.logs[number].meta.is_deleted() {
+            parts.writer.discard_backlog(&mut parts.core.logs[number], number);
+        }
     }
 }
 
@@ -161,9 +165,10 @@ fn make_ready<D: Disk>(
     {
         return false;
     }
-    if (next.needs_active_segment() || matches!(next, Operation::Delete { .. }))
-        && writer.request_write_back(log, number)
-    {
+    // A deletion drops the backlog unwritten, and waits only for a write-back that has begun.
+    let needs_write_back =
+        next.needs_active_segment() || (matches!(next, Operation::Delete { .. }) && writer.is_writing_back(number));
+    if needs_write_back && writer.request_write_back(log, number) {
         return false;
     }
     if log.health.is_failed() || log.meta.is_deleted() {

@@ -128,7 +128,10 @@ impl<'a, D: Disk> Runner<'a, D> {
             Operation::KeepCleaned { cleaned, answer } => {
                 self.edit(Change::Cleaned(clamp_progress(log, cleaned), answer))
             }
-            Operation::Delete { answer } => self.edit(Change::Delete(answer)),
+            Operation::Delete { answer } => {
+                self.log_mut().meta.is_being_deleted = true;
+                self.edit(Change::Delete(answer));
+            }
             Operation::Stats { answer } => answer.give(Ok(log_info(log, &self.core.cx.config))),
             Operation::SegmentBytes { answer } => answer.give(Ok(segment_bytes(log, &self.core.cx.config))),
             Operation::Group { seqs, basis, answer } => answer.give(Ok(self.group(&seqs, basis))),

@@ -233,6 +233,16 @@ impl Writer {
         self.write_back.request(log, number)
     }
 
+    /// Whether a log's backlog is being written, or something waits for that.
+    pub fn is_writing_back(&self, number: LogNumber) -> bool {
+        self.write_back.is_writing(number) || self.write_back.is_awaited(number)
+    }
+
+    /// Drops the backlog of a deleted log.
+    pub fn discard_backlog(&mut self, log: &mut Log<Admitted>, number: LogNumber) {
+        self.write_back.discard_deleted(log, number);
+    }
+
     /// Flushes what a log has written.
     pub fn request_flush(&mut self, logs: &mut LogTable, number: LogNumber) {
         self.direct.request_flush(logs, number);

@@ -44,6 +44,7 @@ impl WriteBack {
             return self.reject_blocked(core, number, error);
         }
         self.stranded.entry(number).or_insert(Stranded::InJournal(0));
+        self.spill.set_aside(log, number);
         if !log.health.is_failed() || log.health.is_resumable() {
             tracing::error!(log = %log.id, %error, "write-back failed; the log rejects appends but has lost nothing");
             let is_transient = !error.is_failed_flush() && (error.is_without_room() || error.verb == Verb::Open);

@@ -30,15 +30,23 @@ impl WriteBack {
             }
             let spilled = log.backlog.spilled().map(|spilled| (spilled.start().lsn, number));
             assert!(
-                spilled.is_none_or(|key| self.spill.logs.contains_key(&key)),
+                spilled.is_none_or(|key| self.spill.logs.contains_key(&key) != self.spill.failed_logs.contains(&key)),
                 "nothing keeps the spill file for {id}"
             );
         }
         assert_eq!(self.waiting.len() + self.held.len(), listed, "a listed backlog no longer exists");
         assert_eq!(self.memory, memory, "the backlogs' memory is miscounted");
         assert!(
-            self.spill.logs.keys().all(|(_, number)| logs[*number].backlog.spilled().is_some()),
+            self.spill
+                .logs
+                .keys()
+                .chain(&self.spill.failed_logs)
+                .all(|(_, number)| logs[*number].backlog.spilled().is_some()),
             "a log is listed as spilled"
+        );
+        assert!(
+            self.spill.logs.keys().all(|(_, number)| !self.stranded.contains_key(number)),
+            "every turn passes over a failed log"
         );
     }
 }

@@ -145,7 +145,7 @@ impl WriteBack {
 
     pub fn is_drained(&self) -> bool {
         // The spill file stays only if a failed log needs it.
-        !self.is_busy() && self.waiting.is_empty() && !(self.spill.has_file() && self.spill.logs.is_empty())
+        !self.is_busy() && self.waiting.is_empty() && !(self.spill.has_file() && self.spill.is_empty())
     }
 
     /// Adds a journal entry to a log's backlog.
@@ -192,6 +192,16 @@ impl WriteBack {
         self.memory -= log.backlog.memory();
         for page in std::mem::take(&mut log.backlog).into_pages() {
             self.pages.retire(number, log.is_cached.get(), page);
+        }
+    }
+
+    /// Drops the backlog of a deleted log, unless a rescue is copying it. [`WriteBack::tend_stranded`] then does.
+    pub fn discard_deleted(&mut self, log: &mut Log<Admitted>, number: LogNumber) {
+        if !self.is_writing(number) {
+            if log.backlog.is_large {
+                self.large.retain(|other| *other != number);
+            }
+            self.discard(log, number);
         }
     }
 

@@ -106,7 +106,8 @@ impl WriteBack {
     }
 
     fn can_start<D>(&self, core: &Core<D>, number: LogNumber) -> bool {
-        !core.logs[number].has_direct_writes() && !self.spill.is_writing(number)
+        let log = &core.logs[number];
+        !log.has_direct_writes() && !log.meta.is_being_deleted && !self.spill.is_writing(number)
     }
 
     /// The logs with spilled batches whose job can start, oldest first, with the time of their first spill.

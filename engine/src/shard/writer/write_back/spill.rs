@@ -3,7 +3,7 @@
 //!
 //! Logs are spilled in the order of their numbers, so neighbours are read back together.
 
-use super::{WriteBack, job};
+use super::{Key, WriteBack, job};
 use crate::config::SPILL_BELOW_BYTES;
 use crate::format::journal::{ENTRY_BYTES, Entry, FRAME_HEADER_BYTES, JournalHeader};
 use crate::journal::file::{self, CHECKPOINT_FRACTION, JournalFile};
@@ -50,7 +50,9 @@ pub struct Spill {
     /// The LSN of the next frame.
     head: u64,
     /// The logs with spilled batches, by their oldest frame, and the time when that was written.
-    pub logs: BTreeMap<(u64, LogNumber), u64>,
+    pub logs: BTreeMap<Key, u64>,
+    /// The same for failed logs. They only hold the tail, and are kept apart so that no turn has to pass over them.
+    pub failed_logs: BTreeSet<Key>,
     /// The log to examine next.
     cursor: usize,
     is_running: bool,
@@ -91,12 +93,27 @@ impl Spill {
 
     /// Forgets a log's spilled batches, before they leave its backlog.
     pub fn forget(&mut self, log: &Log<Admitted>, number: LogNumber) {
-        log.backlog.spilled().inspect(|spilled| _ = self.logs.remove(&(spilled.start().lsn, number)));
+        if let Some(key) = log.backlog.spilled().map(|spilled| (spilled.start().lsn, number)) {
+            self.logs.remove(&key);
+            self.failed_logs.remove(&key);
+        }
+    }
+
+    /// Stops scheduling the spilled batches of a failed log. They stay in the file.
+    pub fn set_aside(&mut self, log: &Log<Admitted>, number: LogNumber) {
+        self.forget(log, number);
+        self.failed_logs.extend(log.backlog.spilled().map(|spilled| (spilled.start().lsn, number)));
+    }
+
+    /// Whether no log has batches in the file.
+    pub fn is_empty(&self) -> bool {
+        self.logs.is_empty() && self.failed_logs.is_empty()
     }
 
     /// Removes the file if nothing needs it.
     pub fn retire<D: Disk>(&mut self, cx: &Context<D>, mailbox: &Mailbox<WriterCompletion>) {
-        if let Some(ring) = self.ring.take_if(|_| self.logs.is_empty() && !self.is_running) {
+        let is_unused = self.is_empty() && !self.is_running;
+        if let Some(ring) = self.ring.take_if(|_| is_unused) {
             let (env, name) = (cx.env(), ring.name());
             (self.head, self.has_failed) = (0, false);
             self.spawn(cx, mailbox, async move {
@@ -108,7 +125,7 @@ impl Spill {
     }
 
     fn tail(&self) -> u64 {
-        self.logs.keys().next().map_or(self.head, |(lsn, _)| *lsn)
+        self.logs.keys().next().into_iter().chain(self.failed_logs.first()).min().map_or(self.head, |(lsn, _)| *lsn)
     }
 
     /// Whether the ring has space, and the log's backlog is small enough.
@@ -123,6 +140,7 @@ impl Spill {
             && extents < EXTENTS_MAX
             && log.backlog.bytes() < SPILLED_BYTES_MAX
             && !log.health.is_failed()
+            && !log.meta.is_being_deleted
             && self.ring.as_ref().is_none_or(fits)
     }
 
