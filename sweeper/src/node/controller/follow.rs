@@ -106,6 +106,7 @@ impl Task {
         let mut new =
             Vec::from_iter(pending.map(|Partition(id)| (id.clone(), LogOptions::default())).chain(self.wanted.clone()));
         for (id, options) in &mut new {
+            drive.settle(&id.topic)?;
             self.delete_predecessor(drive, id)?;
             options.segment_bytes =
                 options.segment_bytes.or(drive.segment_bytes(&self.layout.policies.get(&id.topic).fields));

@@ -66,9 +66,18 @@ impl Controller {
         Session { local: None, state: lock(&self.state), controller: self }
     }
 
-    /// Starts a change to a topic.
+    pub(super) fn is_reserved(&self, topic: &Topic) -> bool {
+        self.drives().iter().any(|drive| drive.is_reserved(topic))
+    }
+
+    /// Starts a change to a topic, after any deletion of it.
     pub fn change(&self, topic: &Topic) -> Result<Session<'_>> {
-        let session = self.session();
+        let session = loop {
+            self.drives().iter().for_each(|drive| drive.await_deletion(topic));
+            if let Some(session) = Some(self.session()).filter(|_| !self.is_reserved(topic)) {
+                break session;
+            }
+        };
         Ok(Session { local: self.only().map(|drive| drive.begin_change(topic)).transpose()?, ..session })
     }
 

@@ -78,11 +78,12 @@ impl Session<'_> {
     }
 
     /// Creates a caller's `own` partition if it is missing, and `all` others with it. Their callers retry what fails.
-    pub(super) fn create_wanted(&mut self, all: Vec<Wanted>, own: Wanted) -> Result<()> {
+    pub(super) fn create_wanted(&mut self, mut all: Vec<Wanted>, own: Wanted) -> Result<()> {
         if let Some(drive) = &self.local {
             self.check_not_elsewhere([own.id.clone()].into_iter())?;
             return drive.open_all([(own.id, own.options)]).map(drop);
         }
+        all.retain(|wanted| !self.is_reserved(&wanted.id.topic));
         if all.len() > 1 {
             _ = self.create_logs(all);
         }
@@ -149,10 +150,21 @@ impl Session<'_> {
         Ok(())
     }
 
-    pub fn delete(&mut self, topic: &Topic, actor: &str) -> Result<()> {
-        if let Some(drive) = &self.local {
-            return drive.delete(topic, actor);
+    /// Ends the session once the topic is durably gone, so that other topics can change while its logs are removed.
+    pub fn delete(mut self, topic: &Topic, actor: &str) -> Result<()> {
+        let deletions = Vec::from_iter(self.drives().iter().map(|drive| drive.reserve_for_deletion(topic)));
+        let is_local = self.local.is_some();
+        match &self.local {
+            Some(drive) => drive.delete(topic, actor)?,
+            None => self.commit_deletion(topic)?,
         }
+        drop(self);
+        let results = Vec::from_iter(deletions.into_iter().map(|deletion| deletion.finish(actor)));
+        // One of several drives reports its failure as a problem.
+        results.into_iter().filter(|_| is_local).collect()
+    }
+
+    fn commit_deletion(&mut self, topic: &Topic) -> Result<()> {
         self.begin()?;
         // Any drive may have keys of the topic. An internal one is deleted only where it cannot be read.
         let drives = self.drives();

@@ -6,9 +6,10 @@ use crate::internal::has_internal_name;
 use crate::node::error::{NodeError, Result};
 use crate::node::topic::{ACTOR, NewPolicy, audit_event, own_policy};
 use crate::sync::lock;
+use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Condvar, Mutex, MutexGuard};
 use strandline::error::ManifestError;
 use strandline::format::manifest::PolicyEdit;
 use strandline::pending::block_on;
@@ -18,6 +19,9 @@ use strandline::{Fields, Log, LogError, LogId, LogOptions, Offset, PolicyError, 
 pub(super) struct Lifecycle {
     exclusive: Mutex<()>,
     changing: Mutex<Option<Topic>>,
+    /// The topics that have a [`Deletion`].
+    deleting: Mutex<BTreeSet<Topic>>,
+    deleted: Condvar,
     /// Why the last recovery is incomplete.
     pub error: Mutex<Option<String>>,
     has_begun_epochs: AtomicBool,
@@ -43,7 +47,52 @@ impl Drop for Exclusive<'_> {
     }
 }
 
+/// Reserves a topic, so that its logs can be deleted while other topics change.
+pub(in crate::node) struct Deletion {
+    drive: Drive,
+    topic: Topic,
+}
+
+impl Deletion {
+    /// Completes what [`Exclusive::delete`] has left. After an error, the drive's recovery does.
+    pub fn finish(self, actor: &str) -> Result<()> {
+        let topic = self.topic.clone();
+        let actor = actor.to_owned();
+        // Without a marker, the drive has either missed the deletion or completed it.
+        if !intent::is_deleting(&self.drive.store.policies().stored(), &topic) {
+            return Ok(());
+        }
+        self.drive.call(move |drive| {
+            drive.store.delete_topic(&topic)?;
+            let drive = drive.exclusive();
+            drive.remove_settings(&topic, &actor).map(|()| drive.try_purge(&topic))
+        })
+    }
+}
+
+impl Drop for Deletion {
+    fn drop(&mut self) {
+        lock(&self.drive.state.lifecycle.deleting).remove(&self.topic);
+        self.drive.state.lifecycle.deleted.notify_all();
+    }
+}
+
 impl Drive {
+    pub(in crate::node) fn reserve_for_deletion(&self, topic: &Topic) -> Deletion {
+        lock(&self.state.lifecycle.deleting).insert(topic.clone());
+        Deletion { drive: self.clone(), topic: topic.clone() }
+    }
+
+    pub(in crate::node) fn is_reserved(&self, topic: &Topic) -> bool {
+        lock(&self.state.lifecycle.deleting).contains(topic)
+    }
+
+    /// Waits until the topic has no [`Deletion`].
+    pub(in crate::node) fn await_deletion(&self, topic: &Topic) {
+        let Lifecycle { deleting, deleted, .. } = &self.state.lifecycle;
+        drop(deleted.wait_while(lock(deleting), |topics| topics.contains(topic)));
+    }
+
     pub(in crate::node) fn exclusive(&self) -> Exclusive<'_> {
         Exclusive { drive: self, _guard: lock(&self.state.lifecycle.exclusive) }
     }
@@ -56,7 +105,7 @@ impl Drive {
     }
 
     pub(in crate::node) fn is_changing(&self, topic: &Topic) -> bool {
-        if lock(&self.state.lifecycle.changing).as_ref() == Some(topic) {
+        if lock(&self.state.lifecycle.changing).as_ref() == Some(topic) || self.is_reserved(topic) {
             return true;
         }
         let policies = self.store.policies().stored();
@@ -66,8 +115,9 @@ impl Drive {
     /// Settles interrupted changes to topics and loads the consumer offsets. What fails becomes a problem.
     pub(in crate::node) fn recover(&self) {
         let drive = self.exclusive();
-        let mut results =
-            Vec::from_iter(intent::all(&self.store.policies().stored()).map(|(topic, _)| drive.settle(&topic)));
+        let policies = self.store.policies().stored();
+        let interrupted = intent::all(&policies).filter(|(topic, _)| !self.is_reserved(topic));
+        let mut results = Vec::from_iter(interrupted.map(|(topic, _)| drive.settle(&topic)));
         let has_begun_epochs = &self.state.lifecycle.has_begun_epochs;
         if !self.goes_offline() && self.rolls_like_kafka() && !has_begun_epochs.load(SeqCst) {
             results.push(self.begin_epochs().map(|()| has_begun_epochs.store(true, SeqCst)));
@@ -152,24 +202,35 @@ impl Exclusive<'_> {
         self.resize(topic, block_on(self.store.ranges(topic))?)
     }
 
+    /// Deletes a topic. If it has a [`Deletion`], this only marks it as deleted, and leaves the rest to that.
     pub fn delete(&self, topic: &Topic, actor: &str) -> Result<()> {
-        self.delete_logs(topic, actor)?;
-        if let Err(error) = self.load_offsets().and_then(|()| self.purge()) {
-            tracing::info!(%error, %topic, "the deleted topic's offsets are void, and are removed later");
+        self.mark_deleted(topic)?;
+        if self.is_reserved(topic) && intent::is_deleting(&self.store.policies().stored(), topic) {
+            return Ok(());
         }
-        Ok(())
+        self.remove(topic, actor).map(|()| self.try_purge(topic))
     }
 
-    /// The part of a deletion that appends nothing.
+    /// A whole deletion, apart from what it would append.
     pub fn delete_logs(&self, topic: &Topic, actor: &str) -> Result<()> {
+        self.mark_deleted(topic).and_then(|()| self.remove(topic, actor))
+    }
+
+    fn mark_deleted(&self, topic: &Topic) -> Result<()> {
         match Intent::Delete.record(&self.store, topic) {
             // Deleting is what makes space in a full manifest.
             Err(error @ VerbError::Manifest(ManifestError::Full { .. })) => {
-                tracing::warn!(%error, %topic, "a crash would interrupt this deletion")
+                tracing::warn!(%error, %topic, "a crash would interrupt this deletion");
+                Ok(())
             }
-            recorded => recorded?,
+            recorded => Ok(recorded?),
         }
-        self.remove(topic, actor)
+    }
+
+    fn try_purge(&self, topic: &Topic) {
+        if let Err(error) = self.load_offsets().and_then(|()| self.purge()) {
+            tracing::info!(%error, %topic, "the deleted topic's offsets are void, and are removed later");
+        }
     }
 
     /// Removes a topic on the node's own account, and audits that.
@@ -181,6 +242,10 @@ impl Exclusive<'_> {
     /// Deletes a topic's logs, keys and own policy.
     fn remove(&self, topic: &Topic, actor: &str) -> Result<()> {
         self.store.delete_topic(topic)?;
+        self.remove_settings(topic, actor)
+    }
+
+    fn remove_settings(&self, topic: &Topic, actor: &str) -> Result<()> {
         lock(&self.state.segment_bytes).remove(topic);
         // A log that was created meanwhile belongs to a new topic.
         if intent::is_deleting(&self.store.policies().stored(), topic) {
