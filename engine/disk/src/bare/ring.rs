@@ -29,8 +29,6 @@ impl Ring {
         let has_registered_buffer = unsafe { io.submitter().register_buffers(&[whole]) }.is_ok();
         let files = Vec::from_iter(files.iter().map(AsRawFd::as_raw_fd));
         let has_registered_files = io.submitter().register_files(&files).is_ok();
-        // Saves one lookup per call, since Linux 5.18.
-        let _ = io.submitter().register_ring_fd();
         Ok(Ring { io, files, has_registered_files, has_registered_buffer })
     }
 
