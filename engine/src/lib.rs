@@ -30,6 +30,7 @@ pub mod policy;
 pub mod remote;
 #[doc(hidden)]
 pub mod removal;
+mod role;
 mod route;
 #[doc(hidden)]
 pub mod scheduler;
@@ -78,8 +79,6 @@ pub use shard::protocol::{
     Changed, GivenUp, LetGo, LogInfo, PolicyChange, ReadAnswer, Repaired, Restamped, Rot, Scrubbed, Sealed,
     SegmentInfo, SegmentState, Sighted, Truncated, Verified,
 };
-#[doc(hidden)]
-pub use store::Stamp;
 pub use store::{
     Appending, Applied, Asked, Audited, AuditedRefusal, BudgetStatus, Compacting, Counters, Deed, Follower, Inventory,
     ListedSegments, Log, MemoryBounds, MultiAppend, Pin, PolicyDesk, ReadOptions, Reading, ReclaimStatus,
@@ -87,8 +86,12 @@ pub use store::{
     Subscription, Table, WaitingOrphan, WriteStatus,
 };
 #[doc(hidden)]
+pub use store::{EncodedUpdates, LogWatch, Stamp};
+#[doc(hidden)]
 pub use store::{Tiers, check_master_keys, create_from_state};
 #[doc(hidden)]
 pub use strandline_disk::cooperate;
 pub use strandline_disk::host::Backend;
 pub use strandline_disk::{Capabilities, DiskError, EntryKind, HostClock, Limits, Now};
+#[doc(hidden)]
+pub use {log::access::Reservation, role::StoredRole};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// The floors of the engine, lowest first.
 const ENGINE: [&[&str]; 10] = [
-    &["id", "layout", "pending", "policy", "remote", "semaphore", "sync", "text"],
+    &["id", "layout", "pending", "policy", "remote", "role", "semaphore", "sync", "text"],
     &["format"],
     &["batch", "config", "encryption", "error", "host"],
     &["route", "scheduler"],
@@ -98,7 +98,7 @@ const COMPONENTS: [(&str, Names, &[Names]); 5] = [
             &["runtime"],
             &["compaction", "orphans", "retention", "scrub"],
             &["explain", "metrics", "preview", "tiering", "triggers"],
-            &["schedule"],
+            &["atomic", "schedule"],
             &["series"],
             &["node"],
         ],

@@ -19,6 +19,7 @@ use crate::batch::Batch;
 use crate::id::{LogId, Offset, SegmentId, StoreId};
 use crate::pending::Unanswered;
 use crate::policy::Cleanup;
+use crate::role::StoredRole;
 use manifest::{FULL_REMEDY, remedy};
 use std::path::PathBuf;
 use strandline_disk::host::SetupError;
@@ -272,7 +273,7 @@ pub enum AppendError {
         limit: usize,
     },
     /// The application fenced the log.
-    #[error("log {log} is fenced and accepts only repairs up to {until}: unfence it or append elsewhere")]
+    #[error("log {log} {}", describe_fence(*until))]
     Fenced {
         /// The log.
         log: LogId,
@@ -518,6 +519,14 @@ pub enum CloseError {
     /// The shard's thread died.
     #[error("the shard thread panicked")]
     ShardGone,
+}
+
+fn describe_fence(until: Offset) -> String {
+    match StoredRole::from_fence(until) {
+        Some(StoredRole { epoch, is_replica: true }) => format!("is a replica in epoch {epoch}: write to its leader"),
+        Some(StoredRole { epoch, .. }) => format!("no longer leads epoch {epoch}: write to its leader, or promote it"),
+        None => format!("is fenced and accepts only repairs up to {until}: unfence it or append elsewhere"),
+    }
 }
 
 impl<T> Unanswered for Result<T, AppendError> {

@@ -41,12 +41,17 @@ pub enum Place {
     Expected(Offset),
     /// Both `Expected` and `Behind`.
     ExpectedBehind(Offset, u64),
+    /// At this offset, which an atomic write has reserved.
+    Reserved(Offset),
 }
 
 impl Place {
-    /// The offset that another replica assigned, if the batch is a copy.
+    /// The offset that another replica or an atomic write has assigned.
     pub(crate) fn offset(self) -> Option<Offset> {
-        if let Place::At(offset) | Place::AtBehind(offset, _) = self { Some(offset) } else { None }
+        match self {
+            Place::At(offset) | Place::AtBehind(offset, _) | Place::Reserved(offset) => Some(offset),
+            _ => None,
+        }
     }
 }
 

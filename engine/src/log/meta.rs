@@ -53,7 +53,7 @@ impl Meta {
         self.deleted
     }
 
-    pub fn set_fence(&mut self, until: Option<Offset>) {
+    pub(super) fn set_fence(&mut self, until: Option<Offset>) {
         self.fence = until;
     }
 

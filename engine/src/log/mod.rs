@@ -1,5 +1,6 @@
 //! The in-memory state of one log, split by concern. Only this module changes it; there is no I/O here.
 
+pub mod access;
 pub mod acks;
 pub mod backlog;
 pub mod eviction;

@@ -40,6 +40,7 @@ pub struct Shared {
     /// Number and offset of each truncation that no later one went below. Both ascend.
     cut_offsets: std::sync::Mutex<Vec<(u64, Offset)>>,
     refusals: AtomicU64,
+    pub access: super::access::Access,
     pub pins: Pins,
     pub eviction: super::eviction::Eviction,
     pub(crate) lineage: super::lineage::Lineage,
@@ -64,6 +65,7 @@ impl Shared {
             is_end_known: AtomicBool::new(true),
             was_read: AtomicBool::new(false),
             tail: TailCache::default(),
+            access: Default::default(),
             pins: Pins::default(),
             eviction: Default::default(),
             replica: Default::default(),

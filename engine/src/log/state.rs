@@ -57,8 +57,15 @@ impl<A> Log<A> {
             shared,
         };
         log.appends.reset_to(log.meta.start());
+        log.shared.access.set_fence(log.meta.fence());
         log.publish_bounds();
         log
+    }
+
+    /// Follows the manifest edit.
+    pub fn set_fence(&mut self, until: Option<Offset>) {
+        self.meta.set_fence(until);
+        self.shared.access.set_fence(until);
     }
 
     /// Prefetches the memory outside this struct that an append touches.
@@ -237,6 +244,7 @@ impl<A> Log<A> {
         let is_end_known = self.health.unreadable().is_none();
         let has_shrunk = !shared.is_end_known() || end < shared.bounds().written_end;
         shared.set_end_known(is_end_known);
+        shared.access.set_fence(self.meta.fence());
         self.show_bounds();
         if is_end_known {
             self.appends.void_receipts(end);

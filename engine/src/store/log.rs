@@ -43,7 +43,7 @@ pub struct ReadOptions {
 pub struct Log {
     id: LogId,
     pub(super) number: LogNumber,
-    limits: BatchLimits,
+    pub(super) limits: BatchLimits,
     stored_bytes_max: u32,
     read_bytes_max: usize,
     pub(super) pin_bytes_max: u64,

@@ -23,6 +23,8 @@ mod reopen;
 mod repair;
 mod replica_update;
 mod replication;
+mod reservation;
+mod role;
 mod scrub;
 mod serve;
 mod shard_count;
@@ -52,7 +54,8 @@ pub use multi::MultiAppend;
 pub use orphans::{ListedSegments, RootEntry, WaitingOrphan};
 pub use policies::PolicyDesk;
 pub use reclaim::ReclaimStatus;
-pub use replica_update::{ReplicaPosition, ReplicaUpdate};
+pub use replica_update::{EncodedUpdates, ReplicaPosition, ReplicaUpdate};
+pub use role::LogWatch;
 pub use snapshot::Snapshot;
 #[doc(hidden)]
 pub use stamp::Stamp;

@@ -7,6 +7,7 @@ use crate::format::batch::{BatchHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX};
 use crate::format::checksum::crc32c;
 use crate::format::key::WrappedKey;
 use crate::id::{Offset, Uid};
+use std::ops::Range;
 use std::sync::Arc;
 use strandline_disk::Position;
 
@@ -68,6 +69,22 @@ impl ReplicaUpdate {
     /// Encodes the update for the network, with checksums.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.encode(&mut bytes);
+        bytes
+    }
+
+    /// Where the replica ends after it, or would have to truncate to.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn end(&self) -> Offset {
+        self.end
+    }
+
+    /// Adds the result of [`ReplicaUpdate::to_bytes`] to `bytes`.
+    #[doc(hidden)]
+    pub fn encode(&self, bytes: &mut Vec<u8>) {
+        let origin = bytes.len();
         let ReplicaUpdate { position, has_diverged, epoch, end, leader_start, high_watermark, .. } = *self;
         let flags = position.last_epoch.map_or(0, |_| HAS_EPOCH)
             | high_watermark.map_or(0, |_| HAS_WATERMARK)
@@ -92,17 +109,16 @@ impl ReplicaUpdate {
             self.leader_epoch,
             self.batches.len() as u64,
         ];
-        let mut bytes = numbers.map(u64::to_le_bytes).concat();
-        bytes.extend(u64::from(crc32c(&bytes)).to_le_bytes());
+        bytes.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
+        bytes.extend(u64::from(crc32c(&bytes[origin..])).to_le_bytes());
         for batch in &self.batches {
-            bytes.extend(batch.header().encode(Uid(0), Position(bytes.len() as u64)));
+            bytes.extend(batch.header().encode(Uid(0), Position((bytes.len() - origin) as u64)));
             bytes.extend(batch.payload());
         }
         if !self.keys.is_empty() {
             let keys = Vec::from_iter(self.keys.iter().flat_map(WrappedKey::encode));
             bytes.extend(crc32c(&keys).to_le_bytes().into_iter().chain(keys));
         }
-        bytes
     }
 
     /// Decodes and verifies the result of [`ReplicaUpdate::to_bytes`].
@@ -110,11 +126,31 @@ impl ReplicaUpdate {
     /// # Errors
     /// [`ReplicationError::Malformed`].
     pub fn from_bytes(bytes: Vec<u8>) -> Result<ReplicaUpdate, ReplicationError> {
-        decode(&Arc::new(bytes.into())).ok_or(ReplicationError::Malformed)
+        let length = bytes.len();
+        EncodedUpdates::new(bytes).decode(0..length)
     }
 }
 
-fn decode(bytes: &Arc<ReadBytes>) -> Option<ReplicaUpdate> {
+/// A buffer with several encoded updates, whose batches share it.
+#[doc(hidden)]
+pub struct EncodedUpdates(Arc<ReadBytes>);
+
+impl EncodedUpdates {
+    #[must_use]
+    pub fn new(bytes: Vec<u8>) -> EncodedUpdates {
+        EncodedUpdates(Arc::new(bytes.into()))
+    }
+
+    /// # Errors
+    /// [`ReplicationError::Malformed`].
+    pub fn decode(&self, range: Range<usize>) -> Result<ReplicaUpdate, ReplicationError> {
+        decode(&self.0, range).ok_or(ReplicationError::Malformed)
+    }
+}
+
+fn decode(buffer: &Arc<ReadBytes>, range: Range<usize>) -> Option<ReplicaUpdate> {
+    let origin = range.start;
+    let bytes = buffer.get(range)?;
     let [magic, flags, position, last_epoch, epoch, end, start, watermark, leader_epoch, count, checksum] =
         bytes.as_chunks().0.first_chunk::<NUMBERS>()?.map(u64::from_le_bytes);
     let (mut at, mut next, mut batches) = (8 * NUMBERS, Offset(0), Vec::new());
@@ -132,7 +168,8 @@ fn decode(bytes: &Arc<ReadBytes>) -> Option<ReplicaUpdate> {
         }
         let payload = at + HEADER_BYTES..at + HEADER_BYTES + header.payload_bytes as usize;
         (at, next) = (payload.end, header.end);
-        batches.push(StoredBatch::new(Position(0), header, bytes.clone(), payload)?);
+        let payload = origin + payload.start..origin + payload.end;
+        batches.push(StoredBatch::new(Position(0), header, buffer.clone(), payload)?);
     }
     let keys: Vec<WrappedKey> = match bytes.get(at..)? {
         [] if flags & HAS_KEYS == 0 => Vec::new(),

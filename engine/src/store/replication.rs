@@ -56,11 +56,19 @@ impl Log {
     ///
     /// This does no I/O. The value is saved with each retention pass and at close, so a crash may lower it.
     pub fn advance_high_watermark(&self, offset: Offset) -> Option<Offset> {
-        self.shared.replica.with(|replica| {
-            replica.high_watermark = replica.high_watermark.map(|old| old.max(offset.min(self.latest())))
-        });
+        self.raise_high_watermark(offset);
         self.shared.wake_followers();
         self.high_watermark()
+    }
+
+    /// The same without waking readers. Returns whether it has moved.
+    #[doc(hidden)]
+    pub fn raise_high_watermark(&self, offset: Offset) -> bool {
+        self.shared.replica.with(|replica| {
+            let old = replica.high_watermark;
+            replica.high_watermark = old.map(|old| old.max(offset.min(self.latest())));
+            replica.high_watermark != old
+        })
     }
 
     /// Atomically drops all records and leader epochs, and makes the log start and end at `start`.
@@ -83,16 +91,32 @@ impl Log {
     /// # Errors
     /// As [`Log::read`].
     pub async fn fetch_for_replica(&self, position: ReplicaPosition, bytes: usize) -> Result<ReplicaUpdate, ReadError> {
+        self.fetch_update(position, bytes, false).await
+    }
+
+    /// Like [`Log::fetch_for_replica`]. A replica that `is_verified` has had its records compared, and gets no fingerprint.
+    #[doc(hidden)]
+    pub async fn fetch_update(
+        &self,
+        position: ReplicaPosition,
+        bytes: usize,
+        is_verified: bool,
+    ) -> Result<ReplicaUpdate, ReadError> {
         loop {
             let (cuts, start) = (self.shared.cuts(), self.earliest());
-            let update = self.read_update(position, bytes).await;
+            let update = self.read_update(position, bytes, is_verified).await;
             if cuts == self.shared.cuts() && (update.is_ok() || start == self.earliest()) {
                 return update;
             }
         }
     }
 
-    async fn read_update(&self, position: ReplicaPosition, bytes: usize) -> Result<ReplicaUpdate, ReadError> {
+    async fn read_update(
+        &self,
+        position: ReplicaPosition,
+        bytes: usize,
+        is_verified: bool,
+    ) -> Result<ReplicaUpdate, ReadError> {
         let leader_start = self.earliest();
         let update = ReplicaUpdate {
             position,
@@ -108,7 +132,8 @@ impl Log {
             self.read_stored(self.latest(), ReadOptions { bytes: 1, past_durable: true }).await?;
             return Ok(ReplicaUpdate { has_diverged: true, epoch, end, ..update });
         }
-        let fingerprint = if position.end > leader_start { self.fingerprint(position.end).await? } else { None };
+        let compares = position.end > leader_start && !is_verified;
+        let fingerprint = if compares { self.fingerprint(position.end).await? } else { None };
         // The end is read first: the epochs below it are final.
         let (from, durable_end) = (position.end.max(leader_start), self.latest());
         let (epoch, end) = self.shared.replica.with(|replica| replica.epoch_end(replica.epoch_at(from), durable_end));
@@ -145,6 +170,12 @@ impl Log {
     pub async fn replicate(&self, update: &ReplicaUpdate) -> Result<(), ReplicationError> {
         // A cancelled update, or an append from when this log was the leader, may still be in flight.
         self.flush().await?;
+        self.apply_update(update).await
+    }
+
+    /// Like [`Log::replicate`], if nothing is in flight.
+    #[doc(hidden)]
+    pub async fn apply_update(&self, update: &ReplicaUpdate) -> Result<(), ReplicationError> {
         let refusals = self.refusals();
         if update.position != self.replica_position() {
             return Err(ReplicationError::StaleUpdate { end: self.latest() });

@@ -61,7 +61,7 @@ impl<D: Disk> Runner<'_, D> {
                 answer.give(Ok(until));
             }
             Change::Unfence(answer) => {
-                self.log_mut().meta.set_fence(None);
+                self.log_mut().set_fence(None);
                 answer.give(Ok(()));
             }
             Change::FenceAndSeal(Truncated { end, dropped, .. }, answer) => {
@@ -126,7 +126,7 @@ impl<D: Disk> Runner<'_, D> {
     /// Queued replicated batches that the fence allows stay, up to the first batch that it does not.
     fn apply_fence(&mut self, until: Offset) {
         let log = self.log_mut();
-        log.meta.set_fence(Some(until));
+        log.set_fence(Some(until));
         let kept =
             log.appends.queued().iter().take_while(|queued| queued.repairs && queued.receipt.end <= until).count();
         let error = AppendError::Fenced { log: log.id.clone(), until };

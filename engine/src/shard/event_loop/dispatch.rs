@@ -18,6 +18,7 @@ use crate::shard::protocol::{Command, OpenedLog, Operation, Verdict};
 use crate::shard::segments::checkpoint::limit_indexes;
 use crate::shard::segments::roll::{apply_options, set_max_age};
 
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 use strandline_disk::Disk;
@@ -37,6 +38,7 @@ impl<D: Disk> Shard<D> {
         if self.commands.is_empty()
             && let Some((bytes, since)) = self.core.cx.queue.take(&mut self.commands, &mut self.core.cx.ledger())
         {
+            self.has_reservations = self.core.cx.queue.has_reservations.load(Ordering::Acquire);
             self.writer.note_outstanding(bytes);
             self.writer.note_arrival(&self.core.cx, since.map_or(0, |since| since.elapsed().as_nanos() as u64));
         }
@@ -65,7 +67,11 @@ impl<D: Disk> Shard<D> {
         !self.commands.is_empty() || !self.core.cx.queue.is_empty()
     }
 
-    fn dispatch(&mut self, command: Command) {
+    pub(super) fn dispatch(&mut self, mut command: Command) {
+        if self.has_reservations {
+            let Some(unreserved) = self.apply_reservation(command) else { return };
+            command = unreserved;
+        }
         let (control, parts) = self.control();
         let core = &mut *parts.core;
         match command {
@@ -125,7 +131,12 @@ impl<D: Disk> Shard<D> {
             Command::Close { answer } => {
                 core.cx.begin_closing();
                 self.closer = Some(answer);
+                self.reject_deferred();
             }
+            Command::Reserve { logs, change, answer } => answer.give(Ok(logs
+                .into_iter()
+                .map(|(number, reservation)| self.reserve(number, reservation, change))
+                .collect())),
             // A shard without a catalog drops the command, which responds with an error.
             store_wide => {
                 if let Some(catalog) = &mut self.catalog {

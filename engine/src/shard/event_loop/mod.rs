@@ -4,6 +4,7 @@ mod dispatch;
 mod gather;
 mod idle;
 pub mod open;
+mod reservations;
 
 use super::control::inventory::Inventories;
 use crate::error::{AppendError, CloseError};
@@ -45,6 +46,9 @@ pub struct Shard<D: Disk> {
     gathering: gather::Gathering,
     /// Taken from the queue, and not dispatched yet.
     commands: VecDeque<Command>,
+    deferred: reservations::Deferred,
+    /// The queue's flag, as of the last commands. Until it is set, no command has to look at its log's reservation.
+    has_reservations: bool,
     /// The caller waiting for shutdown.
     closer: Option<Answer<Result<(), CloseError>>>,
 }

@@ -120,6 +120,8 @@ pub async fn open_logs<D: Disk>(
             idle,
             gathering: Default::default(),
             commands: Default::default(),
+            deferred: Default::default(),
+            has_reservations: false,
             closer: None,
             inventories: Default::default(),
         },

@@ -10,10 +10,11 @@ use crate::error::{AppendError, CloseError, LogError};
 use crate::format::entry::Entry;
 use crate::format::manifest::ScrubCursor;
 use crate::id::{LogId, Offset, SegmentId, StoreId};
+use crate::log::access::{ChangeNumber, Reservation};
 use crate::log::acks::Ticket;
 use crate::log::{Level, Place, Receipt, Shared};
 use crate::manifest::state::State;
-use crate::pending::Answer;
+use crate::pending::{Answer, Pending};
 use crate::segment::time::Time;
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,6 +73,12 @@ pub enum Command {
         log: LogNumber,
         operation: Operation,
         admitted: Admitted,
+    },
+    /// Its caller waits for it, which bounds such requests.
+    Reserve {
+        logs: Vec<(LogNumber, Reservation)>,
+        change: ChangeNumber,
+        answer: Answer<Verdict<Vec<Reserved>>>,
     },
     /// Sets the roll age immediately, without waiting for earlier operations.
     SegmentMaxAge {
@@ -191,6 +198,15 @@ pub enum Command {
     Close {
         answer: Answer<Result<(), CloseError>>,
     },
+}
+
+/// The state of a log whose reservation was changed.
+pub enum Reserved {
+    Ready,
+    /// It would reject an append.
+    Refused(AppendError),
+    /// Earlier appends or operations are running. Ask again afterwards.
+    Draining(Pending<Verdict<u64>>),
 }
 
 #[derive(Debug)]

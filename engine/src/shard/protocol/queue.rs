@@ -99,6 +99,8 @@ pub struct Queue {
     pub(crate) faults: Arc<crate::log::faults::Faults>,
     /// Whether a log of this shard has copied from a leader.
     pub(crate) has_replicas: std::sync::atomic::AtomicBool,
+    /// Whether one was ever reserved for an atomic write.
+    pub(crate) has_reservations: std::sync::atomic::AtomicBool,
 }
 
 impl std::fmt::Debug for Queue {
@@ -198,7 +200,7 @@ impl Submission<'_> {
         let bytes = inbox.bytes + batch.payload().len();
         self.is_full |=
             inbox.appends >= *limit || (bytes > *bytes_limit && inbox.bytes + batch.plaintext_bytes() > *bytes_limit);
-        if self.is_full {
+        if self.is_full && !matches!(place, Place::Reserved(_)) {
             return Err(Overloaded {
                 batch,
                 outstanding: inbox.appends,
@@ -250,6 +252,7 @@ impl Queue {
             keyring: Default::default(),
             faults: Default::default(),
             has_replicas: Default::default(),
+            has_reservations: Default::default(),
             counters: ShardCounters::default(),
         })
     }
@@ -333,6 +336,12 @@ impl Queue {
             Ok(_) => Ok(Admitted { queue: self.clone(), class }),
             Err(taken) => Err(Refused::Overloaded(taken as usize)),
         }
+    }
+
+    /// For a request that others wait for, which may have taken all capacity.
+    pub(crate) fn admit_beyond_limit(self: &Arc<Queue>, class: Class) -> Admitted {
+        self.capacities.0[class as usize].outstanding.fetch_add(1, Ordering::AcqRel);
+        Admitted { queue: self.clone(), class }
     }
 
     /// Waits for capacity for one request. `None` if the store is closed.

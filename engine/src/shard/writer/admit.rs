@@ -95,6 +95,12 @@ fn prefetch_for_staging(log: &Log<Admitted>, payload: &[u8]) {
     log.backlog.prefetch(log.appends.queued_bytes() + queued * HEADER_BYTES, HEADER_BYTES + bytes);
 }
 
+/// Why the log would reject an ordinary append now.
+pub fn refusal<D: Disk>(cx: &Context<D>, log: &Log<Admitted>) -> Option<AppendError> {
+    rejection(cx, log, Place::Next, 1, cx.siblings.removal.gauge.stage() == Stage::Hard)
+}
+
+#[inline]
 fn rejection<D: Disk>(
     cx: &Context<D>,
     log: &Log<Admitted>,
@@ -104,7 +110,9 @@ fn rejection<D: Disk>(
 ) -> Option<AppendError> {
     let id = || log.id.clone();
     let end = log.appends.end();
-    let passes_fence = |until| place.offset().is_some() && end.plus(u64::from(records)) <= until;
+    let passes_fence = |until| {
+        (place.offset().is_some() && end.plus(u64::from(records)) <= until) || log.shared.access.is_exempt_from(until)
+    };
     Some(match (place, log.meta.fence()) {
         _ if log.meta.is_deleted() => AppendError::Deleted { log: id() },
         _ if end > OFFSET_MAX => AppendError::Exhausted { log: id(), what: "offsets" },
@@ -113,6 +121,7 @@ fn rejection<D: Disk>(
         (_, Some(until)) if !passes_fence(until) => AppendError::Fenced { log: id(), until },
         (
             Place::At(expected)
+            | Place::Reserved(expected)
             | Place::Expected(expected)
             | Place::AtBehind(expected, _)
             | Place::ExpectedBehind(expected, _),

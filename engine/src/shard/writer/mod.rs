@@ -17,6 +17,7 @@ mod throttle;
 mod write_back;
 
 pub use acknowledge::Acknowledged;
+pub use admit::refusal;
 
 use crate::config::CheckedConfig;
 use crate::log::{Log, Staged};

@@ -1,0 +1,72 @@
+//! Holds back the appends and operations of the logs that an atomic write has reserved. A waiting append has no offsets
+//! yet, so the write can still be abandoned.
+
+use super::Shard;
+use crate::error::{AppendError, VerbError};
+use crate::log::Place;
+use crate::log::access::{ChangeNumber, Reservation};
+use crate::pending::pair;
+use crate::shard::protocol::{Class, Command, LogNumber, Operation, Reserved};
+use crate::shard::writer::refusal;
+use std::collections::BTreeMap;
+use strandline_disk::Disk;
+
+/// The commands that wait for each log, in order.
+pub(super) type Deferred = BTreeMap<LogNumber, Vec<Command>>;
+
+impl<D: Disk> Shard<D> {
+    /// Returns the command, unless a reservation defers or rejects it.
+    #[inline(never)]
+    pub(super) fn apply_reservation(&mut self, command: Command) -> Option<Command> {
+        let number = match command {
+            Command::Append { place: Place::Reserved(_), .. } => return Some(command),
+            Command::Append { log, .. } | Command::Operation { log, .. } => log,
+            _ => return Some(command),
+        };
+        let shared = &self.core.logs[number].shared;
+        // While the queue is suspended, a reservation ends without the shard. Nothing may overtake what waits then.
+        let has_deferred = !self.deferred.is_empty() && self.deferred.contains_key(&number);
+        match (if has_deferred { Reservation::Active } else { shared.access.reservation() }, command) {
+            (Reservation::Active, command) if !self.core.cx.is_closing() => {
+                self.deferred.entry(number).or_default().push(command);
+            }
+            (Reservation::None, command) | (Reservation::Blocked, command @ Command::Operation { .. }) => {
+                return Some(command);
+            }
+            (_, Command::Append { batch, ticket, .. }) => {
+                shared.note_refusal();
+                self.core.cx.ledger().reject(Some(ticket), batch.payload().len(), &AppendError::ShardGone);
+            }
+            (_, Command::Operation { operation, .. }) => operation.refuse(VerbError::ShardGone),
+            _ => unreachable!("only appends and operations get here"),
+        }
+        None
+    }
+
+    pub(super) fn reserve(&mut self, number: LogNumber, reservation: Reservation, change: ChangeNumber) -> Reserved {
+        self.core.logs[number].shared.access.set_reservation(reservation, change);
+        if reservation != Reservation::Active {
+            self.deferred.remove(&number).into_iter().flatten().for_each(|command| self.dispatch(command));
+            return Reserved::Ready;
+        }
+        if self.core.logs[number].health.is_resumable() {
+            self.writer.try_resume(&mut self.core, number);
+        }
+        let log = &self.core.logs[number];
+        let is_quiet = log.gate.is_idle() && log.appends.end() == log.shared.bounds().end;
+        if is_quiet || log.health.is_failed() || log.meta.is_deleted() {
+            return refusal(&self.core.cx, log).map_or(Reserved::Ready, Reserved::Refused);
+        }
+        // Any operation waits for the earlier ones, and makes the appends before it durable.
+        let (answer, drained) = pair();
+        let admitted = self.core.cx.queue.admit_beyond_limit(Class::Control);
+        let (control, parts) = self.control();
+        control.enqueue(parts, number, Operation::SegmentBytes { answer }, admitted);
+        Reserved::Draining(drained)
+    }
+
+    /// Fails what waits, once the shard is closing.
+    pub(super) fn reject_deferred(&mut self) {
+        std::mem::take(&mut self.deferred).into_values().flatten().for_each(|command| self.dispatch(command));
+    }
+}

@@ -1,0 +1,136 @@
+//! The engine's part of atomic writes: reserving logs, and appending at the reserved offsets.
+
+use super::{Appending, Log};
+use crate::batch::Batch;
+use crate::error::AppendError;
+use crate::format::batch::{BatchHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX};
+use crate::id::{Offset, Uid};
+use crate::log::access::{ChangeNumber, Reservation};
+use crate::log::{Level, Place};
+use crate::pending::pair;
+use crate::shard::protocol::{Command, Queue, Reserved};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use strandline_disk::Position;
+
+/// The indexes of `logs`, by shard.
+fn by_queue<'a>(logs: impl Iterator<Item = &'a Log>) -> Vec<(&'a Log, Vec<usize>)> {
+    let mut groups: Vec<(&Log, Vec<usize>)> = Vec::new();
+    for (index, log) in logs.enumerate() {
+        match groups.iter_mut().find(|(first, _)| Arc::ptr_eq(&first.queue, &log.queue)) {
+            Some((_, indexes)) => indexes.push(index),
+            None => groups.push((log, vec![index])),
+        }
+    }
+    groups
+}
+
+fn gone(queue: &Queue) -> AppendError {
+    if queue.is_closed() { AppendError::Closed } else { AppendError::ShardGone }
+}
+
+#[doc(hidden)]
+impl Log {
+    pub fn reservation(&self) -> Reservation {
+        self.shared.access.reservation()
+    }
+
+    /// Sets the reservation without asking the shard. It must not be active.
+    pub fn block_for_atomic_write(&self) {
+        self.queue.has_reservations.store(true, SeqCst);
+        self.shared.access.set_reservation(Reservation::Blocked, ChangeNumber::next());
+    }
+
+    /// Changes reservations, with one handoff per shard. For a log that becomes active, the result says whether it would
+    /// take an append. If so, everything before is durable, and its end stays at [`Log::latest`].
+    pub async fn reserve(changes: &[(&Log, Reservation)]) -> Vec<Result<(), AppendError>> {
+        let mut results = vec![Ok(()); changes.len()];
+        let mut waiting = Vec::from_iter(0..changes.len());
+        let change = ChangeNumber::next();
+        while !waiting.is_empty() {
+            let mut requests = Vec::new();
+            for (first, positions) in by_queue(waiting.iter().map(|index| changes[*index].0)) {
+                let indexes = Vec::from_iter(positions.into_iter().map(|position| waiting[position]));
+                let logs = indexes.iter().map(|index| (changes[*index].0.number, changes[*index].1)).collect();
+                let (answer, response) = pair();
+                first.queue.has_reservations.store(true, SeqCst);
+                first.queue.push(Command::Reserve { logs, change, answer });
+                requests.push((first, indexes, response));
+            }
+            waiting.clear();
+            for (first, indexes, response) in requests {
+                let mut states = first.unless_offline(response).await.and_then(Result::ok).into_iter().flatten();
+                for index in indexes {
+                    let (log, reservation) = changes[index];
+                    match states.next() {
+                        Some(Reserved::Ready) => {}
+                        Some(Reserved::Refused(error)) => results[index] = Err(error),
+                        Some(Reserved::Draining(drained)) => {
+                            log.unless_offline(drained).await;
+                            waiting.push(index);
+                        }
+                        // The shard has stopped or hangs. Its successor must find the new state.
+                        None => {
+                            log.shared.access.set_reservation(reservation, change);
+                            results[index] = Err(gone(&log.queue));
+                        }
+                    }
+                }
+            }
+        }
+        results
+    }
+
+    /// Checks a batch and encrypts it if need be, for [`Log::append_reserved`].
+    pub fn prepare_reserved(&self, mut batch: Batch) -> Result<Batch, AppendError> {
+        self.prepare(&mut batch, Place::Next).map_or(Ok(batch), Err)
+    }
+
+    /// Durably appends batches as they are, each at exactly its offset. They ignore the limits of the queue, which the
+    /// appends that wait for them may have filled.
+    pub fn append_reserved(batches: Vec<(&Log, Offset, Batch)>) -> Vec<Appending> {
+        let groups = by_queue(batches.iter().map(|(log, ..)| *log));
+        let mut appends = Vec::from_iter(batches.iter().map(|_| None));
+        let mut batches = Vec::from_iter(batches.into_iter().map(Some));
+        for (first, indexes) in groups {
+            first.queue.submit(|submission| {
+                for index in indexes {
+                    let (log, offset, batch) = batches[index].take().expect("each is in one group");
+                    appends[index] = submission.append(log.number, batch, Level::Durable, Place::Reserved(offset)).ok();
+                }
+            });
+        }
+        appends.into_iter().map(|append| append.expect("a reserved append is never overloaded")).collect()
+    }
+
+    /// Its incarnation and its count of truncations and restores. While both stay the same, an offset means one record.
+    pub fn history(&self) -> [u64; 2] {
+        [self.identity().1, self.shared.lineage.epoch().0]
+    }
+
+    /// Equal for the handles that are [the same](Log::is_same), while one of them exists.
+    pub fn handle_id(&self) -> usize {
+        Arc::as_ptr(&self.shared).addr()
+    }
+
+    /// The largest payload that it takes.
+    pub fn batch_bytes_max(&self) -> usize {
+        self.limits.bytes_max as usize
+    }
+}
+
+#[doc(hidden)]
+impl Batch {
+    /// Adds the batch to `bytes`, as it would be stored at `first`.
+    pub fn encode_at(&self, first: Offset, bytes: &mut Vec<u8>) {
+        bytes.extend(self.header(first).encode(Uid(0), Position(0)));
+        bytes.extend_from_slice(self.payload());
+    }
+
+    /// Takes a batch and its first offset from the front of `bytes`.
+    pub fn decode_from(bytes: &mut &[u8]) -> Option<(Offset, Batch)> {
+        let header = BatchHeader::decode(bytes, Uid(0), Position(0), PAYLOAD_BYTES_MAX).ok()?;
+        let stored = bytes.split_off(..HEADER_BYTES + header.payload_bytes as usize)?;
+        Some((header.first, Batch::copy(&header, &stored[HEADER_BYTES..])))
+    }
+}

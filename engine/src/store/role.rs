@@ -1,0 +1,75 @@
+//! The engine's part of roles: who may append, and noticing a log's changes.
+
+use super::Log;
+use crate::error::AppendError;
+use crate::id::Offset;
+use crate::log::Shared;
+use crate::log::waiters::{Waiter, WaiterKey};
+use crate::role::StoredRole;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::task::Waker;
+
+#[doc(hidden)]
+impl Log {
+    /// The limit of its fence, which may be a [role](crate::StoredRole). Does not block.
+    pub fn fence_limit(&self) -> Option<Offset> {
+        self.shared.access.fence()
+    }
+
+    /// Lets appends pass the fence of a leader's role, until the store is closed.
+    pub fn set_leading(&self, is_leading: bool) {
+        self.shared.access.is_leading.store(is_leading, SeqCst);
+    }
+
+    /// Fails if it has a role, and is not leading.
+    pub fn check_leader(&self) -> Result<(), AppendError> {
+        let role = self.fence_limit().filter(|until| StoredRole::from_fence(*until).is_some());
+        match role.filter(|until| !self.shared.access.is_exempt_from(*until)) {
+            Some(until) => Err(AppendError::Fenced { log: self.id().clone(), until }),
+            None => Ok(()),
+        }
+    }
+
+    /// How often its consumer offsets have changed since the store was opened.
+    pub fn commit_count(&self) -> u64 {
+        self.shared.access.commits.load(SeqCst)
+    }
+
+    /// Counts a durable change to its consumer offsets, if it has a role and so replicates them.
+    pub fn note_commit(&self) {
+        if self.fence_limit().is_some() {
+            self.shared.access.commits.fetch_add(1, SeqCst);
+            self.wake_watchers();
+        }
+    }
+
+    pub fn watch(&self) -> LogWatch {
+        LogWatch { shared: self.shared.clone(), key: None }
+    }
+
+    pub fn wake_watchers(&self) {
+        self.shared.wake_followers();
+    }
+}
+
+/// Wakes a task when a log's bounds, high watermark or consumer offsets change, or when it is closed or reopened.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct LogWatch {
+    shared: Arc<Shared>,
+    key: Option<WaiterKey>,
+}
+
+impl LogWatch {
+    /// Covers the next change. Look at the log afterwards.
+    pub fn register(&mut self, waker: Waker) {
+        self.key = Some(self.shared.waiters.register(self.key, Waiter::Task(waker), Default::default()));
+    }
+}
+
+impl Drop for LogWatch {
+    fn drop(&mut self) {
+        drop(self.key.take().and_then(|key| self.shared.waiters.remove(key)));
+    }
+}
