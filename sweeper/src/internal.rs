@@ -9,13 +9,15 @@ pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 pub const STATE_TOPIC: &str = "__producer_state";
 /// The topic whose copies of the committed offsets go to the bucket. Kafka clients can neither see nor use its name.
 pub const BACKUP_TOPIC: &str = "strandline:offsets";
+/// The topic with the records of atomic writes that may be unfinished.
+pub const ATOMIC_TOPIC: &str = "strandline:atomic";
 
 pub(crate) fn topic(name: &'static str) -> Topic {
     Topic::new(name).expect("a short name")
 }
 
 pub(crate) fn has_internal_name(topic: &Topic) -> bool {
-    [OFFSETS_TOPIC, STATE_TOPIC, BACKUP_TOPIC].iter().any(|name| name.as_bytes() == topic.as_bytes())
+    [OFFSETS_TOPIC, STATE_TOPIC, BACKUP_TOPIC, ATOMIC_TOPIC].iter().any(|name| name.as_bytes() == topic.as_bytes())
 }
 
 pub(crate) const CREATION_MARKER: &str = "strandline:creating:";

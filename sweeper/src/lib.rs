@@ -13,6 +13,8 @@
 //! | apply the rules without a store | [`decide`] |
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod atomic;
 mod compaction;
 mod count;
 pub mod decide;

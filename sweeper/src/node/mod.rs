@@ -16,7 +16,7 @@ mod ticker;
 mod topic;
 
 #[doc(hidden)]
-pub use crate::internal::is_marker;
+pub use crate::internal::{ATOMIC_TOPIC, is_marker};
 pub use crate::internal::{BACKUP_TOPIC, OFFSETS_TOPIC, STATE_TOPIC};
 pub use api::{Deleted, DriveInfo, DriveStatus, GroupOffset, Node, Table, TopicLimits};
 pub use catalog::{Catalog, TopicEntry, TopicId, TopicSettings, TopicState};

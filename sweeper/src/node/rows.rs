@@ -8,7 +8,7 @@ use strandline::{AppendError, Batch, Cleanup, Log, Policy, Record};
 const BATCH_BYTES: usize = 16 << 10;
 
 /// A key with its new value, or with `None` to delete it.
-pub(super) type Row = (Vec<u8>, Option<Vec<u8>>);
+pub type Row = (Vec<u8>, Option<Vec<u8>>);
 
 pub(super) type RawRows = BTreeMap<Vec<u8>, Vec<u8>>;
 

@@ -15,7 +15,7 @@ use strandline::manifest::state::State;
 use strandline::policy::DefaultRetention;
 use strandline::remote::{Bucket, Location, RemoteErrorKind};
 use strandline::view::View;
-use strandline_sweeper::node::{BACKUP_TOPIC, OFFSETS_TOPIC, STATE_TOPIC};
+use strandline_sweeper::node::{ATOMIC_TOPIC, BACKUP_TOPIC, OFFSETS_TOPIC, STATE_TOPIC};
 use strandline_sweeper::tiering::{self, CatalogProblems, TierError};
 
 /// Tells a prefix that does not allow a change from one that cannot be reached.
@@ -103,7 +103,7 @@ pub(super) fn omitted(state: &State, defaults: DefaultRetention) -> Vec<String> 
     let lines = BTreeSet::from_iter(state.logs.keys().map(|id| &id.topic)).into_iter().filter_map(|topic| {
         let is_backup = |topic: &&strandline::Topic| show(topic) == BACKUP_TOPIC;
         let why = if is_backup(&topic)
-            || show(topic) == STATE_TOPIC
+            || [STATE_TOPIC, ATOMIC_TOPIC].contains(&&*show(topic))
             || (show(topic) == OFFSETS_TOPIC
                 && uploaded.iter().any(is_backup)
                 && state.remote.claim.as_ref().is_none_or(|claim| !claim.is_read_only))

@@ -1,5 +1,6 @@
 //! The handle of a node: opening, starting and closing it.
 
+mod atomic;
 mod drives;
 mod health;
 mod lag;

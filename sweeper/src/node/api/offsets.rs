@@ -1,7 +1,7 @@
 //! Consumer offsets and partition state. Each drive keeps those of its partitions.
 
 use super::Node;
-use crate::node::drive::{Committed, Drive};
+use crate::node::drive::{Author, Committed, Drive};
 use crate::node::error::{NodeError, Reason, Result};
 use crate::node::rows::{RawRows, Row};
 use crate::sync::lock;
@@ -11,6 +11,9 @@ use strandline::{Log, LogId, RangeNumber, Topic};
 
 const GROUPS_MAX: usize = 10_000;
 const GROUP_BYTES_MAX: usize = 1 << 10;
+
+/// A group's new position in a partition. `None` deletes it.
+pub type Change = (Log, Option<Committed>);
 
 /// A committed or reported offset.
 #[derive(Clone, Debug)]
@@ -53,8 +56,10 @@ impl Node {
     /// Like [`Node::require_offsets`], for the drive of one partition.
     pub fn require_offsets_of(&self, log: &LogId) -> Result<()> {
         match self.controller.drive_of(log) {
-            Ok(drive) if !drive.has_offsets() || drive.store.has_replicas() => drive.call(Drive::require_offsets),
-            _ => Ok(()),
+            Ok(drive) if !drive.has_offsets() || drive.store.has_replicas() => {
+                drive.call(Drive::require_offsets).and_then(|()| drive.check_offsets_final())
+            }
+            drive => drive.map_or(Ok(()), |drive| drive.check_offsets_final()),
         }
     }
 
@@ -83,6 +88,18 @@ impl Node {
     /// Durably commits all of a group's positions or none. `None` deletes one. With several drives, that holds for
     /// the positions on each. Those on an offline drive succeed if they are unchanged.
     pub async fn commit(&self, group: &str, changes: &[(Log, Option<Committed>)]) -> Result<()> {
+        let by_drive = self.check_commit(group, changes)?;
+        let commits =
+            Vec::from_iter(by_drive.values().map(|(drive, changes)| drive.commit(group, changes, Author::Consumer)));
+        join_all(commits).await.into_iter().collect()
+    }
+
+    /// Returns the changes by drive.
+    pub(super) fn check_commit(
+        &self,
+        group: &str,
+        changes: &[Change],
+    ) -> Result<BTreeMap<usize, (Drive, Vec<Change>)>> {
         if group.len() > GROUP_BYTES_MAX {
             return Err(Reason::BadGroup.because(format!("a group name has at most {GROUP_BYTES_MAX} bytes")));
         }
@@ -94,6 +111,7 @@ impl Node {
         let mut by_drive = BTreeMap::new();
         for change @ (log, committed) in changes {
             let drive = self.controller.drive_of(log.id())?;
+            log.check_leader()?;
             if let Some(previous) =
                 committed.as_ref().filter(|_| log.earliest().0 > 0).and_then(|_| drive.committed(group, log.id()))
             {
@@ -101,11 +119,10 @@ impl Node {
             }
             by_drive.entry(drive.number).or_insert((drive, Vec::new())).1.push(change.clone());
         }
-        let commits = Vec::from_iter(by_drive.values().map(|(drive, changes)| drive.commit(group, changes)));
-        join_all(commits).await.into_iter().collect()
+        Ok(by_drive)
     }
 
-    /// Durably deletes all committed offsets of a group.
+    /// Durably deletes all committed offsets of a group, except in the partitions that another node leads.
     pub async fn delete_group(&self, group: &str) -> Result<()> {
         let drives = self.controller.drives();
         if let Some(drive) = drives.iter().find(|drive| drive.goes_offline() && !drive.store.is_available()) {
@@ -117,7 +134,8 @@ impl Node {
         for drive in self.controller.drives().iter() {
             drive.settle_commits().await?;
         }
-        let changes = Vec::from_iter(self.committed_by(group).into_iter().map(|(log, _)| (log, None)));
+        let own = self.committed_by(group).into_iter().filter(|(log, _)| log.check_leader().is_ok());
+        let changes = Vec::from_iter(own.map(|(log, _)| (log, None)));
         let (mut rest, mut count) = (&changes[..], 256);
         while !rest.is_empty() {
             let (chunk, later) = rest.split_at(count.min(rest.len()));
@@ -127,6 +145,12 @@ impl Node {
             }
         }
         Ok(())
+    }
+
+    /// Waits for the commits in flight on a partition's drive.
+    #[doc(hidden)]
+    pub async fn settle_commits(&self, log: &Log) -> Result<()> {
+        self.controller.drive_of(log.id())?.settle_commits().await
     }
 
     /// A group's position in a partition. Does not block.

@@ -10,7 +10,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use strandline::pending::{Pending, pair};
-use strandline::{AppendError, Batch, Cleanup, Offset, Receipt, Rows, Stamp, StoredRecord, Topic, VerbError};
+use strandline::{
+    AppendError, Batch, Cleanup, Log, Offset, ReadOptions, Receipt, Rows, Stamp, StoredRecord, Topic, VerbError,
+};
 
 /// A table that is only written to reads its log after so many writes.
 const UNAPPLIED_MAX: usize = 4_096;
@@ -115,6 +117,31 @@ impl Table {
     /// The value of a key.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         self.0.catch_up().await.map(|()| lock(&self.0.view).rows.values.get(key).cloned())
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn log(&self) -> &Log {
+        &self.0.log
+    }
+
+    /// The value of a key as of the log's durable end, which may be past its high watermark.
+    #[doc(hidden)]
+    pub async fn latest(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        self.0.catch_up().await?;
+        let (mut value, mut next) = {
+            let view = lock(&self.0.view);
+            (view.rows.values.get(key).cloned(), view.position)
+        };
+        while next < self.0.log.latest() {
+            let read = self.0.log.read_when_room(next, ReadOptions { bytes: 1 << 20, past_durable: true }).await?;
+            let records = read.batches.iter().flat_map(|batch| batch.records().map_while(std::result::Result::ok));
+            if let Some(last) = records.filter(|record| record.offset >= next && record.key == Some(key)).last() {
+                value = last.value.map(<[u8]>::to_vec);
+            }
+            next = read.next.max(next.plus(1));
+        }
+        Ok(value)
     }
 
     /// A copy of all rows.

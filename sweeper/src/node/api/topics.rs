@@ -1,7 +1,7 @@
 //! Requests about topics, with the checks and audit events that every front end shares.
 
 use super::Node;
-use crate::internal::{self, BACKUP_TOPIC, OFFSETS_TOPIC, STATE_TOPIC, has_internal_name};
+use crate::internal::{self, ATOMIC_TOPIC, BACKUP_TOPIC, OFFSETS_TOPIC, STATE_TOPIC, has_internal_name};
 use crate::node::catalog::{Catalog, TopicEntry};
 use crate::node::controller::Session;
 use crate::node::error::{NodeError, Reason, Result};
@@ -229,7 +229,7 @@ impl Node {
     pub fn check_unprotected(&self, topic: &Topic) -> Result<()> {
         let policies = self.stored_policies();
         let name = show(topic);
-        if policies.is_internal(topic) || name == BACKUP_TOPIC {
+        if policies.is_internal(topic) || name == BACKUP_TOPIC || name == ATOMIC_TOPIC {
             return Err(Reason::InternalTopic
                 .because(format!("topic {name} is internal to the broker, which would lose its state")));
         }

@@ -281,6 +281,9 @@ impl Session<'_> {
 
     pub fn retire(&mut self, drive: Drive, discards: bool) -> Result<()> {
         let is_offline = drive.failure().is_some();
+        if !is_offline {
+            drive.check_atomic_writes()?;
+        }
         let is_forced = discards && is_offline && !self.has_majority();
         let mut change =
             if is_forced { self.layout().force(self.layout().propose(), self.is_confirmed()) } else { self.begin()? };

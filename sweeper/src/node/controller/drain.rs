@@ -4,7 +4,7 @@
 use super::Session;
 use crate::count::count;
 use crate::layout::Partition;
-use crate::node::drive::Drive;
+use crate::node::drive::{Author, Drive};
 use crate::node::error::{Reason, Result};
 use crate::node::problem::{listed, name};
 use crate::sync::lock;
@@ -23,6 +23,7 @@ impl Session<'_> {
         if lock(&self.workers).is_some() {
             return Err(Reason::BadDrive.because("draining needs a stopped node: stop it, and run this again"));
         }
+        source.check_atomic_writes()?;
         let steps = self.plan_drain(source)?;
         steps.iter().try_for_each(|((_, target), logs)| self.move_logs(source, &self.drive(*target)?, logs))?;
         let moved = steps.values().map(Vec::len).sum();
@@ -107,7 +108,9 @@ pub(in crate::node) fn copy_logs(source: &Drive, target: &Drive, logs: &[LogId])
     for group in source.groups(|_| true) {
         let moved = |(log, committed): (Log, _)| Some((Log::clone(copies.get(log.id())?), Some(committed)));
         let changes = Vec::from_iter(source.committed_by(&group).into_iter().filter_map(moved));
-        block_on(futures_util::future::try_join_all(changes.chunks(1).map(|change| target.commit(&group, change))))?;
+        block_on(futures_util::future::try_join_all(
+            changes.chunks(1).map(|change| target.commit(&group, change, Author::Copy)),
+        ))?;
     }
     let mut state_of = source.partition_states()?;
     let states = Vec::from_iter(copies.into_iter().filter_map(|(id, log)| Some((log.clone(), state_of(id)?))));

@@ -90,6 +90,7 @@ impl Deref for Owner {
 
 impl Drop for Owner {
     fn drop(&mut self) {
+        self.atomic.close();
         let thread = lock(&self.thread).take();
         if thread.map(drop).is_some() && !self.drives().iter().any(|drive| drive.store.is_forked()) {
             // The second records that the drives have stored the first.
@@ -149,6 +150,7 @@ impl Supervisor for Weak<Controller> {
     /// The handles of a deleted topic must take no append.
     fn resume(&self, drive: &Drive) -> io::Result<()> {
         let Some(controller) = self.upgrade() else { return Ok(()) };
+        controller.load_atomic_writes(drive)?;
         if let Err(error) = drive.begin_epochs() {
             tracing::warn!(%error, "cannot begin leader epochs, so consumers may not notice lost records");
         }
@@ -278,7 +280,7 @@ impl Session<'_> {
         Ok(drive.supervise(Arc::new(self.own.clone()))?)
     }
 
-    /// Closes a drive for good. It may be hung, so this waits only briefly.
+    /// Closes a drive permanently. It may be hung, so this waits only briefly.
     pub(super) fn remove_drive(&mut self, number: usize) {
         let Ok(drive) = self.drive(number) else { return };
         self.replace_drive(number, None);

@@ -6,6 +6,7 @@
 //! published [view], and so never wait for a drive.
 
 mod admin;
+mod atomic;
 mod bucket;
 mod discovery;
 mod drain;
@@ -72,6 +73,7 @@ pub(super) struct Controller {
     wanted: Mutex<Vec<topics::Wanted>>,
     /// For lookups that wait for a change.
     lookups: ChangeThread,
+    atomic: crate::atomic::Coordinator,
 }
 
 impl Controller {

@@ -117,6 +117,7 @@ fn open_drives(options: Options, found: &Discovery) -> Result<Opened> {
     if let Some(error) = drives.iter().filter_map(Drive::take_open_error).find(is_fatal) {
         return Err(error.into());
     }
+    owner.recover_atomic_writes();
     session.sync();
     drop(session);
     owner.activate()?;

@@ -123,6 +123,8 @@ impl Session<'_> {
         actor: &str,
     ) -> Vec<std::result::Result<Audited<Snapshot>, SnapshotError>> {
         self.sync();
+        // The logs are copied one by one, and each atomic write must be in all of them or none.
+        let _paused = self.atomic.pause();
         let layout = self.only().is_none().then(|| files::encode(&self.layout()).map(|all| Arc::<str>::from(all.text)));
         let Ok(layout) = layout.transpose() else { return vec![Err(VerbError::ShardGone.into())] };
         let (name, actor) = (name.to_owned(), actor.to_owned());

@@ -83,6 +83,7 @@ impl Controller {
 
     /// Settles interrupted changes, and loads the consumer offsets.
     pub fn recover(&self) {
+        self.recover_atomic_writes();
         self.session().sync();
         self.only().inspect(|drive| drive.recover());
         self.check_saved_layout();

@@ -86,6 +86,11 @@ impl Drive {
             "recovery_incomplete",
             lock(&self.state.lifecycle.error).iter().map(|error| format!("{what}; retrying: {error}")),
         );
+        let unfinished = self.intents().problem();
+        all.add(
+            "recovery_incomplete",
+            unfinished.map(|why| format!("An atomic write is unfinished; retrying: {why}.")),
+        );
         all.add(
             "offsets_backup",
             lock(&self.state.backup_error)

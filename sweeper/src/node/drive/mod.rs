@@ -18,12 +18,14 @@ mod watch;
 pub use intent::is_unfinished;
 pub(super) use lifecycle::{Exclusive, is_unused};
 pub(super) use listing::Topics;
+pub(super) use offsets::Author;
 pub use offsets::Committed;
 pub use rolling::Rolling;
 pub(super) use watch::Supervisor;
 
 use super::catalog::Catalog;
 use super::error::{NodeError, Reason, Result};
+use crate::atomic::IntentLog;
 use crate::schedule::Sweeper;
 use crate::sync::lock;
 use std::collections::BTreeMap;
@@ -54,6 +56,7 @@ pub(super) struct DriveState {
     catalog: Mutex<Arc<Catalog>>,
     lifecycle: lifecycle::Lifecycle,
     offsets: offsets::Offsets,
+    intents: Arc<IntentLog>,
     watched: watch::Watched,
     probes: failures::Probes,
     files: missing::Files,
@@ -86,6 +89,17 @@ impl Drive {
 
     pub fn sweeper(&self) -> Option<Arc<Sweeper>> {
         lock(&self.state.sweeper).upgrade()
+    }
+
+    pub(super) fn intents(&self) -> &Arc<IntentLog> {
+        &self.state.intents
+    }
+
+    /// Fails while the drive has the record of an unfinished atomic write, which the other drives depend on.
+    pub(super) fn check_atomic_writes(&self) -> Result<()> {
+        let unfinished =
+            |why| Reason::BadDrive.because(format!("{} has an unfinished atomic write: {why}", self.name()));
+        self.intents().problem().map_or(Ok(()), |why| Err(unfinished(why)))
     }
 
     pub(super) fn name(&self) -> String {

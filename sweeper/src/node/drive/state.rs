@@ -3,11 +3,11 @@
 use super::Drive;
 use super::intent::{self, Intent};
 use super::lifecycle::Exclusive;
-use crate::internal::{self, OFFSETS_TOPIC, STATE_TOPIC};
+use crate::internal::{self, ATOMIC_TOPIC, OFFSETS_TOPIC, STATE_TOPIC};
 use crate::node::error::{NodeError, Result};
 use crate::node::rows::{RawRows, Row, append_rows, compacted};
 use crate::node::topic::{ACTOR, NewPolicy, audit_creation, no_such_topic};
-use strandline::{Log, LogId, Policy, RangeNumber, ReadError};
+use strandline::{Bound, Cleanup, Log, LogId, Policy, RangeNumber, ReadError};
 
 fn key(log: &LogId) -> Vec<u8> {
     format!("{} {}", log.topic, log.range.get()).into_bytes()
@@ -22,6 +22,15 @@ fn history(log: &Log) -> [u8; 8] {
 impl Drive {
     pub(super) fn find_internal(&self, name: &'static str) -> Result<Option<Log>> {
         Ok(self.store.find(&internal::topic(name), RangeNumber::default())?)
+    }
+
+    /// Creates the log that atomic writes need.
+    pub(in crate::node) fn create_intent_log(&self) -> Result<()> {
+        let kept = Policy { max_age_ms: Bound::Off, max_bytes: Bound::Off, ..Policy::default() };
+        let log =
+            self.exclusive().ensure_internal(ATOMIC_TOPIC, kept.with_cleanup(Cleanup::Delete).with_remote(false))?;
+        self.intents().set_log(&log);
+        Ok(())
     }
 
     /// Gives existing topics with internal names their policy, which an earlier release may have left out.

@@ -89,7 +89,7 @@ impl Drive {
         drop(thread);
     }
 
-    /// Closes the store for good. Waits for a hung drive.
+    /// Closes the store permanently. Waits for a hung drive.
     pub(in crate::node) fn remove(&self) {
         self.state.watched.is_removed.store(true, SeqCst);
         drop(self.pause_watching());

@@ -5,6 +5,7 @@
 //! stamp, so that a truncation, a restore or a new leader moves it back to what the group has really read.
 
 mod repair;
+mod replicas;
 mod rows;
 
 pub use rows::Committed;
@@ -21,7 +22,16 @@ use rows::{Groups, encode};
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 use strandline::pending::block_on;
-use strandline::{Log, LogId, Offset};
+use strandline::{Appending, Log, LogId, Offset, Reservation};
+
+/// Where a commit comes from.
+#[derive(Clone, Copy, PartialEq)]
+pub(in crate::node) enum Author {
+    /// A partition with a role takes it only as the leader.
+    Consumer,
+    /// The partition's leader or its previous drive.
+    Copy,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Offsets {
@@ -77,6 +87,20 @@ impl State {
     fn with_groups<T: Default>(&self, read: impl FnOnce(&Groups) -> T) -> T {
         self.table.as_ref().map(|table| read(&lock(&table.view).rows)).unwrap_or_default()
     }
+}
+
+/// Has the logs that replicate their offsets note a commit once it is durable, even if its caller is cancelled.
+fn note_commits(appending: Appending, changes: &[(Log, Option<Committed>)]) -> Appending {
+    let logs = Vec::from_iter(changes.iter().map(|(log, _)| log).filter(|log| log.fence_limit().is_some()).cloned());
+    if logs.is_empty() {
+        return appending;
+    }
+    let (answer, noted) = strandline::pending::pair();
+    appending.on_ready(move |result| {
+        logs.iter().for_each(Log::note_commit);
+        answer.give(result);
+    });
+    noted
 }
 
 /// A commit in flight. Unless it is known to have ended, what it changes is in doubt once this is dropped.
@@ -143,7 +167,7 @@ impl Drive {
             if state.resolved == version {
                 return Ok(());
             }
-            (version, Vec::from_iter(logs.iter().filter(|id| !state.logs.contains_key(id)).cloned()))
+            (version, Vec::from_iter(logs.keys().filter(|id| !state.logs.contains_key(id)).cloned()))
         };
         let policies = self.store.policies().stored();
         for id in unknown.into_iter().filter(|id| !intent::was_deleted(&policies, &id.topic)) {
@@ -185,13 +209,18 @@ impl Drive {
     }
 
     /// Durably commits all of the positions or none. While the drive is offline, it succeeds if none has changed.
-    pub(in crate::node) async fn commit(&self, group: &str, changes: &[(Log, Option<Committed>)]) -> Result<()> {
+    pub(in crate::node) async fn commit(
+        &self,
+        group: &str,
+        changes: &[(Log, Option<Committed>)],
+        author: Author,
+    ) -> Result<()> {
         if !self.goes_offline() {
-            return self.append_commit(group, changes).await;
+            return self.append_commit(group, changes, author).await;
         }
         if changes.iter().all(|(log, _)| log.is_available()) {
             let mut attempt = Attempt { drive: self, group, changes, is_stored: false };
-            if let Some(result) = self.store.unless_offline(self.append_commit(group, changes)).await {
+            if let Some(result) = self.store.unless_offline(self.append_commit(group, changes, author)).await {
                 attempt.is_stored = result.is_ok();
                 return result;
             }
@@ -214,18 +243,40 @@ impl Drive {
         table.catch_up().await
     }
 
-    async fn append_commit(&self, group: &str, changes: &[(Log, Option<Committed>)]) -> Result<()> {
+    /// The row that stores a position.
+    pub(in crate::node) fn offset_row(&self, group: &str, (log, committed): &(Log, Option<Committed>)) -> Row {
+        let previous = committed.as_ref().and_then(|_| self.committed(group, log.id()));
         let at_ms = self.store.now().wall_ms;
-        let row = |(log, committed): &(Log, Option<Committed>)| {
-            let previous = committed.as_ref().and_then(|_| self.committed(group, log.id()));
-            let new = committed.clone().map(|new| new.below_truncations(log, previous.as_ref()).stamped(log, at_ms));
-            encode(group, log.id(), new.as_ref())
-        };
-        let rows = Vec::from_iter(changes.iter().map(row));
+        let new = committed.clone().map(|new| new.below_truncations(log, previous.as_ref()).stamped(log, at_ms));
+        encode(group, log.id(), new.as_ref())
+    }
+
+    /// The log to append these changes to, unless something has to be written first. Does not block.
+    #[doc(hidden)]
+    pub fn offsets_log(&self, changes: &[(Log, Option<Committed>)]) -> Result<Option<Log>> {
+        Ok(self.admit(&mut lock(&self.state.offsets.state), changes)?.map(|table| table.log.for_stored_records()))
+    }
+
+    pub(in crate::node) async fn prepare_offsets_async(&self) -> Result<()> {
+        let drive = self.clone();
+        self.state.offsets.preparing.run(move || drive.prepare_offsets()).await
+    }
+
+    /// Fails while an interrupted atomic write may still change the offsets.
+    pub(in crate::node) fn check_offsets_final(&self) -> Result<()> {
+        if self.offsets_table().is_some_and(|table| table.log.reservation() == Reservation::Blocked) {
+            return Err(Reason::DriveOffline.because("the offsets wait for an unfinished atomic write: try again"));
+        }
+        Ok(())
+    }
+
+    async fn append_commit(&self, group: &str, changes: &[(Log, Option<Committed>)], author: Author) -> Result<()> {
+        let rows = Vec::from_iter(changes.iter().map(|change| self.offset_row(group, change)));
         loop {
-            // Submitted under the lock, so that the tombstones of a deletion come after it.
+            // Submitted under the lock, so that the tombstones of a deletion and a new leader's offsets come after it.
             let submitted = {
                 let mut state = lock(&self.state.offsets.state);
+                changes.iter().filter(|_| author == Author::Consumer).try_for_each(|(log, _)| log.check_leader())?;
                 match self.admit(&mut state, changes)? {
                     Some(table) => {
                         // A commit is one batch, whatever the limits for producers are.
@@ -237,14 +288,11 @@ impl Drive {
             };
             match submitted {
                 Some((_, Ok(appending), table)) => {
-                    appending.await?;
+                    note_commits(appending, changes).await?;
                     return table.catch_up().await;
                 }
                 Some((released, Err(_), _)) => released.await,
-                None => {
-                    let drive = self.clone();
-                    self.state.offsets.preparing.run(move || drive.prepare_offsets()).await?;
-                }
+                None => self.prepare_offsets_async().await?,
             }
         }
     }
@@ -326,7 +374,7 @@ impl Drive {
     }
 
     /// Applies cancelled commits, and returns a number that rises with every commit.
-    pub(super) fn offsets_position(&self) -> Result<Offset> {
+    pub(in crate::node) fn offsets_position(&self) -> Result<Offset> {
         let Some(table) = self.offsets_table() else { return Ok(Offset(0)) };
         block_on(table.catch_up()).map(|()| lock(&table.view).position)
     }

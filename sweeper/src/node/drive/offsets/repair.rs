@@ -195,7 +195,7 @@ impl Exclusive<'_> {
             for (topic, _) in intent::all(&policies).filter(|(_, intent)| *intent == intent::Intent::Delete) {
                 let first = LogId { topic, range: RangeNumber::default() };
                 state.with_groups(|groups| {
-                    let own = groups.logs.range(&first..).take_while(|id| id.topic == first.topic);
+                    let own = groups.logs.range(&first..).map(|(id, _)| id).take_while(|id| id.topic == first.topic);
                     gone.extend(own.filter(|id| state.log(id).is_none()).cloned());
                 });
             }

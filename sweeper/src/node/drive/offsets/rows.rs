@@ -92,8 +92,8 @@ impl Committed {
 #[derive(Debug, Default)]
 pub(super) struct Groups {
     pub rows: BTreeMap<String, BTreeMap<LogId, Committed>>,
-    /// Every log that has had a row.
-    pub logs: BTreeSet<LogId>,
+    /// Every log that has had a row, with the groups that have one now.
+    pub logs: BTreeMap<LogId, BTreeSet<String>>,
     /// A stamp of each store that has committed, with the offset of its last row.
     authors: Vec<(Stamp, Offset)>,
 }
@@ -124,7 +124,10 @@ impl Rows for Groups {
             && let Ok(committed) = serde_json::from_slice(record.value.unwrap_or_default())
         {
             self.note_author(&committed, record.offset);
-            self.logs.insert(log.clone());
+            let groups = self.logs.entry(log.clone()).or_default();
+            if !groups.contains(&group) {
+                groups.insert(group.clone());
+            }
             self.rows.entry(group).or_default().insert(log, committed);
         }
     }
@@ -134,6 +137,7 @@ impl Rows for Groups {
             && let Some(rows) = self.rows.get_mut(&group)
         {
             rows.remove(&log);
+            self.logs.get_mut(&log).map(|groups| groups.remove(&group));
             if rows.is_empty() {
                 self.rows.remove(&group);
             }

@@ -1,0 +1,263 @@
+//! A drive's log of the rounds that may be unfinished, and what they block.
+
+use super::record::{self, Record, RoundId, StoredPart};
+use super::votes::Vote;
+use crate::internal::{self, ATOMIC_TOPIC};
+use crate::sync::lock;
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Mutex, MutexGuard};
+use strandline::pending::block_on;
+use strandline::{AppendError, Appending, Batch, Log, Offset, RangeNumber, ReadError, Store, VerbError};
+
+/// A record is stored in chunks, each a batch of its own. Its key has these flags.
+const FIRST_CHUNK: u8 = 1;
+const LAST_CHUNK: u8 = 2;
+const CHUNK_BYTES_MAX: usize = 512 << 10;
+
+/// A batch that a round has yet to append.
+pub(super) struct Part {
+    pub log: Log,
+    pub history: [u64; 2],
+    pub first: Offset,
+    pub batch: Batch,
+}
+
+/// This drive's share of a round that is not complete on all its drives.
+pub(super) struct Unfinished {
+    pub is_committed: bool,
+    pub peers: Vec<usize>,
+    pub parts: Vec<Part>,
+}
+
+impl Unfinished {
+    /// Drops the parts that are stored, and those whose log was truncated, restored or deleted.
+    pub fn refresh(&mut self, store: &Store) {
+        // The logs of a shard that has died are closed too.
+        let is_deleted = |log: &Log| !log.is_open() && store.find(&log.id().topic, log.id().range).is_ok();
+        self.parts.retain(|part| part.log.history() == part.history && !is_deleted(&part.log));
+        let is_stored = |part: &Part| part.log.latest() > part.first;
+        self.is_committed |= self.parts.iter().any(is_stored);
+        self.parts.retain(|part| !is_stored(part));
+    }
+
+    fn encode(&self, id: RoundId) -> Vec<u8> {
+        let mut bytes = record::begin(id, self.is_committed, &self.peers);
+        self.parts
+            .iter()
+            .for_each(|part| record::add_part(&mut bytes, &part.log, part.history, part.first, &part.batch));
+        bytes
+    }
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub unfinished: BTreeMap<RoundId, Unfinished>,
+    /// The logs of abandoned rounds. Until the record is trimmed, a crash could still commit them.
+    pub abandoned: Vec<Log>,
+    /// Whether a failed record may yet appear in the log.
+    pub is_end_uncertain: bool,
+    /// Whether the log has records that are no longer needed.
+    pub needs_trim: bool,
+    /// The logs that reject appends now.
+    pub blocked: Vec<Log>,
+}
+
+impl State {
+    pub fn vote(&self, id: RoundId) -> Vote {
+        match self.unfinished.get(&id) {
+            Some(round) if round.is_committed => Vote::Committed,
+            Some(_) => Vote::Prepared,
+            None => Vote::Missing,
+        }
+    }
+
+    /// The logs that must take no other append.
+    pub fn reserved(&self) -> impl Iterator<Item = &Log> {
+        self.unfinished.values().flat_map(|round| &round.parts).map(|part| &part.log).chain(&self.abandoned)
+    }
+
+    pub fn is_settled(&self) -> bool {
+        self.unfinished.is_empty() && self.blocked.is_empty() && !self.needs_trim
+    }
+}
+
+/// It lasts as long as the handles of its store's logs.
+#[derive(Default)]
+pub struct IntentLog {
+    is_loaded: AtomicBool,
+    log: Mutex<Option<Log>>,
+    state: Mutex<State>,
+    problem: Mutex<Option<String>>,
+}
+
+impl std::fmt::Debug for IntentLog {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("IntentLog")
+    }
+}
+
+impl IntentLog {
+    /// Whether its topic exists.
+    pub fn is_open(&self) -> bool {
+        lock(&self.log).as_ref().is_some_and(Log::is_open)
+    }
+
+    /// Takes the log of a topic that was just created.
+    pub fn set_log(&self, log: &Log) {
+        *lock(&self.log) = Some(log.for_stored_records());
+    }
+
+    /// Why some of the drive's logs reject appends, or a round has to be kept. Does not block.
+    pub fn problem(&self) -> Option<String> {
+        lock(&self.problem).clone()
+    }
+
+    pub(super) fn set_problem(&self, problem: Option<String>) {
+        *lock(&self.problem) = problem;
+    }
+
+    /// `None` until it is loaded.
+    pub(super) fn state(&self) -> Option<MutexGuard<'_, State>> {
+        self.is_loaded.load(SeqCst).then(|| lock(&self.state))
+    }
+
+    /// Finds the unfinished rounds and blocks their logs, unless that was done. Call it before the store takes appends.
+    /// Returns whether there is anything to settle.
+    pub fn load(&self, store: &Store) -> Result<bool, Box<dyn Error + Send + Sync>> {
+        if self.is_loaded.load(SeqCst) {
+            return Ok(false);
+        }
+        let mut state = State::default();
+        if let Some(log) = store.find(&internal::topic(ATOMIC_TOPIC), RangeNumber::default())? {
+            read_records(&log, |record| {
+                let id = record.id;
+                let round = resolve(record, store)?;
+                state.unfinished.remove(&id);
+                state.unfinished.extend((!round.parts.is_empty() || !round.peers.is_empty()).then_some((id, round)));
+                Ok(())
+            })?;
+            state.needs_trim = log.earliest() < log.latest();
+            self.set_log(&log);
+        }
+        state.blocked = state.reserved().cloned().collect();
+        state.blocked.iter().for_each(Log::block_for_atomic_write);
+        let is_settled = state.is_settled();
+        *lock(&self.state) = state;
+        self.is_loaded.store(true, SeqCst);
+        Ok(!is_settled)
+    }
+
+    fn log(&self) -> Result<Log, AppendError> {
+        lock(&self.log).clone().ok_or(AppendError::ShardGone)
+    }
+
+    /// Starts to append records. Nothing else may be in flight.
+    pub(super) fn append(&self, records: &[Vec<u8>]) -> Result<Storing, AppendError> {
+        let log = self.log()?;
+        let chunk_bytes = CHUNK_BYTES_MAX.min(log.batch_bytes_max() / 2);
+        let end = log.latest();
+        let mut batches = Vec::new();
+        for record in records {
+            let count = record.len().div_ceil(chunk_bytes);
+            for (index, chunk) in record.chunks(chunk_bytes).enumerate() {
+                let flags =
+                    [if index == 0 { FIRST_CHUNK } else { 0 } | if index + 1 == count { LAST_CHUNK } else { 0 }];
+                let mut batch = log.batch();
+                let pushed =
+                    batch.push(&strandline::Record { key: Some(&flags), value: Some(chunk), ..Default::default() });
+                batches.push((
+                    &log,
+                    end.plus(batches.len() as u64),
+                    pushed.and_then(|()| batch.build()).expect("a chunk fits"),
+                ));
+            }
+        }
+        Ok(Storing { appends: Log::append_reserved(batches), log })
+    }
+
+    /// Durably drops all records but those of the unfinished rounds, which move to the end of the log.
+    pub(super) fn trim(&self, state: &mut State) -> Result<(), Box<dyn Error + Send + Sync>> {
+        let log = self.log()?;
+        let start = log.latest();
+        let mut kept = Vec::from_iter(state.unfinished.iter().map(|(id, round)| round.encode(*id)));
+        // Only a successful append shows where the log ends.
+        kept.extend((kept.is_empty() && state.is_end_uncertain).then(|| record::begin(0, false, &[])));
+        self.append(&kept)?.wait().map_err(|failure| failure.error)?;
+        block_on(log.unless_offline(log.trim(start))).unwrap_or(Err(VerbError::ShardGone))?;
+        state.is_end_uncertain = false;
+        state.needs_trim = false;
+        state.abandoned.clear();
+        Ok(())
+    }
+}
+
+/// Records on their way to an intent log.
+pub(super) struct Storing {
+    log: Log,
+    appends: Vec<Appending>,
+}
+
+pub(super) struct NotStored {
+    pub error: AppendError,
+    /// Whether they may be in the log even so.
+    pub is_uncertain: bool,
+}
+
+impl Storing {
+    pub fn wait(self) -> Result<(), NotStored> {
+        let results = self.appends.into_iter().map(|append| block_on(self.log.outcome(append)));
+        let errors = Vec::from_iter(results.filter_map(Result::err));
+        let is_uncertain =
+            errors.iter().any(|error| matches!(error, AppendError::Failed { .. } | AppendError::ShardGone));
+        errors.into_iter().next().map_or(Ok(()), |error| Err(NotStored { error, is_uncertain }))
+    }
+}
+
+/// Opens the logs of a record, and keeps the parts that they lack.
+pub(super) fn resolve(record: Record, store: &Store) -> Result<Unfinished, strandline::VerbError> {
+    let mut round = Unfinished { is_committed: record.is_committed, peers: record.peers, parts: Vec::new() };
+    let mut logs = BTreeMap::new();
+    for StoredPart { log, history, first, batch } in record.parts {
+        if !logs.contains_key(&log) {
+            logs.insert(log.clone(), store.find(&log.topic, log.range)?);
+        }
+        round.parts.extend(logs[&log].clone().map(|log| Part { log, history, first, batch }));
+    }
+    round.refresh(store);
+    Ok(round)
+}
+
+/// Calls `found` with each record that has all its chunks.
+fn read_records(
+    log: &Log,
+    mut found: impl FnMut(Record) -> Result<(), VerbError>,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let mut next = log.earliest();
+    let mut partial: Option<Vec<u8>> = None;
+    loop {
+        // The read at the end fails if recovery could not find that.
+        let read = match log.read(next, 1 << 20).wait() {
+            Err(error @ ReadError::Corrupt { to, .. }) if to > next => {
+                tracing::error!(%error, "the record of an atomic write is corrupt, so that write may be incomplete");
+                (partial, next) = (None, to);
+                continue;
+            }
+            read => read?,
+        };
+        if read.next <= next {
+            return Ok(());
+        }
+        for chunk in read.batches.iter().flat_map(|batch| batch.records().map_while(Result::ok)) {
+            let (Some(&[flags]), Some(bytes)) = (chunk.key, chunk.value) else { continue };
+            if flags & FIRST_CHUNK != 0 {
+                partial = Some(Vec::new());
+            }
+            partial.iter_mut().for_each(|partial| partial.extend_from_slice(bytes));
+            let complete = partial.take_if(|_| flags & LAST_CHUNK != 0);
+            complete.and_then(|bytes| record::decode(&bytes)).map_or(Ok(()), &mut found)?;
+        }
+        next = read.next;
+    }
+}

@@ -1,0 +1,219 @@
+//! Atomic writes to several logs, on any shards and drives.
+//!
+//! One thread runs them in rounds. A round reserves its logs, checks the conditions, and stores each drive's parts as a
+//! record in that drive's [intent log](intents). It is committed once all its drives have their record, and only then
+//! are the parts appended. After a crash or a failure, [recovery](settle) completes or abandons it.
+
+mod intents;
+mod record;
+mod round;
+mod settle;
+mod votes;
+
+pub use intents::IntentLog;
+
+use crate::sync::lock;
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+use strandline::{AppendError, Batch, Log, Offset, Store};
+
+/// A round takes writes until it has this much payload.
+const ROUND_BYTES: usize = 4 << 20;
+/// How often unfinished rounds are retried, and finished ones are trimmed.
+const SETTLE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The error of a caller's own check.
+pub type CheckError = Box<dyn std::error::Error + Send + Sync>;
+
+/// The offsets of each part.
+pub type WriteResult = Result<Vec<Range<u64>>, WriteError>;
+
+#[derive(Debug)]
+pub enum WriteError {
+    /// Nothing was written, and nothing will be.
+    Refused(AppendError),
+    /// The same, by the caller's check.
+    Check(CheckError),
+    /// All of it or none takes effect later.
+    InDoubt(AppendError),
+}
+
+/// One atomic write. Its other fields name logs by their index in `logs`.
+pub struct Write {
+    pub logs: Vec<Log>,
+    /// From [`Log::prepare_reserved`].
+    pub parts: Vec<(usize, Batch)>,
+    pub expected_ends: Vec<(usize, Offset)>,
+    /// The keys that `check` reads, and those that the parts change. A round never has a read behind a change.
+    pub read_keys: Vec<(usize, Vec<u8>)>,
+    pub changed_keys: Vec<(usize, Vec<u8>)>,
+    /// Runs while the logs are reserved. It must not wait for an append or an operation of theirs.
+    pub check: Box<dyn Fn() -> Result<(), CheckError> + Send>,
+    pub done: Box<dyn FnOnce(WriteResult) + Send>,
+}
+
+/// A drive, as far as atomic writes need it.
+pub struct Participant {
+    pub number: usize,
+    pub store: Arc<Store>,
+    pub intents: Arc<IntentLog>,
+}
+
+/// The drives of a node.
+pub trait Drives: Send + 'static {
+    fn list(&self) -> Vec<Participant>;
+
+    /// Whether a drive that is not listed will never return.
+    fn is_retired(&self, number: usize) -> bool;
+
+    /// Follows the appends to a drive, before their callers get a response.
+    fn note_applied(&self, number: usize);
+}
+
+#[derive(Default)]
+struct Inbox {
+    writes: VecDeque<Write>,
+    /// Whether a drive may have something to settle.
+    is_unsettled: bool,
+    is_waiting: bool,
+    is_closed: bool,
+}
+
+#[derive(Default)]
+struct Shared {
+    inbox: Mutex<Inbox>,
+    changed: Condvar,
+    /// Held during a round or a recovery.
+    running: Mutex<()>,
+}
+
+/// Starts its thread with the first work.
+#[derive(Default)]
+pub struct Coordinator {
+    shared: Arc<Shared>,
+    /// With the ID of the process, since a forked child has no such thread.
+    thread: Mutex<Option<(JoinHandle<()>, u32)>>,
+}
+
+impl std::fmt::Debug for Coordinator {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Coordinator")
+    }
+}
+
+impl Coordinator {
+    /// Queues a write. Each of its drives must [have an intent log](IntentLog::is_open).
+    pub fn submit(&self, drives: impl Drives, write: Write) -> std::io::Result<()> {
+        self.wake(drives, Some(write))
+    }
+
+    /// Has the thread look at a drive that was just [loaded](IntentLog::load).
+    pub fn settle_soon(&self, drives: impl Drives) -> std::io::Result<()> {
+        self.wake(drives, None)
+    }
+
+    /// Settles what it can now, and leaves the rest to the thread.
+    pub fn recover(&self, drives: impl Drives) -> std::io::Result<()> {
+        let paused = self.pause();
+        let is_settled = settle::settle(&drives);
+        drop(paused);
+        if is_settled { Ok(()) } else { self.settle_soon(drives) }
+    }
+
+    /// Waits for the running round. No other starts until the guard is dropped.
+    pub fn pause(&self) -> MutexGuard<'_, ()> {
+        lock(&self.shared.running)
+    }
+
+    /// Fails the queued writes, and waits for the thread.
+    pub fn close(&self) {
+        let thread = lock(&self.thread).take();
+        if thread.as_ref().is_some_and(|(_, process)| *process != std::process::id()) {
+            return std::mem::forget(thread);
+        }
+        lock(&self.shared.inbox).is_closed = true;
+        self.shared.changed.notify_one();
+        // A caller's waker may drop the last handle of the node.
+        if let Some((thread, _)) = thread.filter(|(thread, _)| thread.thread().id() != std::thread::current().id()) {
+            _ = thread.join();
+        }
+    }
+
+    fn wake(&self, drives: impl Drives, write: Option<Write>) -> std::io::Result<()> {
+        let mut thread = lock(&self.thread);
+        let mut inbox = lock(&self.shared.inbox);
+        if inbox.is_closed {
+            drop((thread, inbox));
+            write.into_iter().for_each(|write| (write.done)(Err(WriteError::Refused(AppendError::Closed))));
+            return Ok(());
+        }
+        if thread.is_none() {
+            let shared = self.shared.clone();
+            let started =
+                std::thread::Builder::new().name("strandline-atomic".to_owned()).spawn(move || shared.run(&drives))?;
+            *thread = Some((started, std::process::id()));
+        }
+        inbox.writes.extend(write);
+        inbox.is_unsettled = true;
+        if std::mem::take(&mut inbox.is_waiting) {
+            drop(inbox);
+            self.shared.changed.notify_one();
+        }
+        Ok(())
+    }
+}
+
+impl Shared {
+    fn run(&self, drives: &impl Drives) {
+        let mut id = crate::tiering::random();
+        let mut settle_at = Instant::now();
+        while let Some(writes) = self.next_writes(settle_at) {
+            let _running = lock(&self.running);
+            if Instant::now() >= settle_at {
+                lock(&self.inbox).is_unsettled = !writes.is_empty();
+                let is_settled = settle::settle(drives);
+                lock(&self.inbox).is_unsettled |= !is_settled;
+                settle_at = Instant::now() + SETTLE_INTERVAL;
+            }
+            if !writes.is_empty() {
+                id = id.wrapping_add(1);
+                let postponed = round::run(id, writes, drives);
+                let mut inbox = lock(&self.inbox);
+                postponed.into_iter().rev().for_each(|write| inbox.writes.push_front(write));
+            }
+        }
+        let queued = std::mem::take(&mut lock(&self.inbox).writes);
+        queued.into_iter().for_each(|write| (write.done)(Err(WriteError::Refused(AppendError::Closed))));
+        let _running = lock(&self.running);
+        settle::settle(drives);
+    }
+
+    /// Waits for the writes of the next round, which are none if it is time to settle. `None` once closed.
+    fn next_writes(&self, settle_at: Instant) -> Option<Vec<Write>> {
+        let mut inbox = lock(&self.inbox);
+        while inbox.writes.is_empty() && !inbox.is_closed && !(inbox.is_unsettled && Instant::now() >= settle_at) {
+            inbox.is_waiting = true;
+            inbox = if inbox.is_unsettled {
+                let timeout = settle_at.saturating_duration_since(Instant::now());
+                self.changed.wait_timeout(inbox, timeout).unwrap_or_else(PoisonError::into_inner).0
+            } else {
+                self.changed.wait(inbox).unwrap_or_else(PoisonError::into_inner)
+            };
+        }
+        inbox.is_waiting = false;
+        let mut writes = Vec::new();
+        let mut bytes = 0;
+        while let Some(write) = inbox.writes.pop_front_if(|_| bytes < ROUND_BYTES) {
+            bytes += write.parts.iter().map(|(_, batch)| batch.payload().len()).sum::<usize>();
+            writes.push(write);
+        }
+        if inbox.is_closed {
+            inbox.writes.extend(writes);
+            return None;
+        }
+        Some(writes)
+    }
+}

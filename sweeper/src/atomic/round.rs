@@ -1,0 +1,241 @@
+//! Runs the writes of one round together: they share the reservation, one record on each drive, and the commits.
+
+use super::intents::{NotStored, Part, Unfinished};
+use super::record::{self, RoundId};
+use super::{Drives, Participant, Write, WriteError};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use strandline::pending::block_on;
+use strandline::{AppendError, Log, Offset, Reservation};
+
+/// A log of the round.
+struct Target {
+    log: Log,
+    /// The index of its drive, or why it takes no write.
+    drive: Result<usize, AppendError>,
+    is_reserved: bool,
+    history: [u64; 2],
+    /// After the writes that were admitted so far.
+    end: Offset,
+}
+
+/// A write whose conditions hold.
+struct Admitted {
+    write: Write,
+    /// For each part: its target, and its offsets.
+    places: Vec<(usize, std::ops::Range<u64>)>,
+}
+
+struct Round<'a> {
+    id: RoundId,
+    drives: &'a [Participant],
+    targets: Vec<Target>,
+    /// By [`Log::handle_id`].
+    indexes: HashMap<usize, usize>,
+    changed_keys: HashSet<(usize, Vec<u8>)>,
+    admitted: Vec<Admitted>,
+    postponed: Vec<Write>,
+}
+
+/// Returns the writes that have to wait for another round.
+pub(super) fn run(id: RoundId, writes: Vec<Write>, all: &impl Drives) -> Vec<Write> {
+    let drives = all.list();
+    let (targets, indexes, changed_keys, admitted, postponed) = Default::default();
+    let mut round = Round { id, drives: &drives, targets, indexes, changed_keys, admitted, postponed };
+    round.reserve(&writes);
+    writes.into_iter().for_each(|write| round.admit(write));
+    let records = round.encode();
+    let storing = Vec::from_iter(
+        records.iter().map(|(drive, record)| (*drive, drives[*drive].intents.append(std::slice::from_ref(record)))),
+    );
+    let failures = BTreeMap::from_iter(storing.into_iter().filter_map(|(drive, storing)| {
+        let stored =
+            storing.map_err(|error| NotStored { error, is_uncertain: false }).and_then(|storing| storing.wait());
+        Some((drive, stored.err()?))
+    }));
+    records.keys().filter_map(|drive| drives[*drive].intents.state()).for_each(|mut state| state.needs_trim = true);
+    if failures.is_empty() {
+        round.commit(&records, all)
+    } else {
+        round.abandon(&records, &failures)
+    }
+    round.postponed
+}
+
+impl Round<'_> {
+    fn reserve(&mut self, writes: &[Write]) {
+        for log in writes.iter().flat_map(|write| &write.logs) {
+            self.indexes.entry(log.handle_id()).or_insert_with(|| {
+                let drive = self.drives.iter().position(|drive| drive.store.owns(log)).filter(|drive| {
+                    self.drives[*drive].intents.state().is_some() && log.reservation() == Reservation::None
+                });
+                let is_reserved = drive.is_some();
+                let drive = drive.ok_or(AppendError::ShardGone);
+                self.targets.push(Target { log: log.clone(), drive, is_reserved, history: [0; 2], end: Offset(0) });
+                self.targets.len() - 1
+            });
+        }
+        let reserved = self.targets.iter().filter(|target| target.is_reserved);
+        let results =
+            block_on(Log::reserve(&Vec::from_iter(reserved.map(|target| (&target.log, Reservation::Active)))));
+        for (target, result) in self.targets.iter_mut().filter(|target| target.is_reserved).zip(results) {
+            target.drive = result.and(target.drive.clone());
+            target.history = target.log.history();
+            target.end = target.log.latest();
+        }
+    }
+
+    /// Checks a write's conditions, and assigns its offsets.
+    fn admit(&mut self, write: Write) {
+        let own = Vec::from_iter(write.logs.iter().map(|log| self.indexes[&log.handle_id()]));
+        if let Some(error) = own.iter().find_map(|target| self.targets[*target].drive.clone().err()) {
+            return (write.done)(Err(WriteError::Refused(error)));
+        }
+        // An empty write waits for all earlier ones.
+        if write.read_keys.iter().any(|(log, key)| self.changed_keys.contains(&(own[*log], key.clone())))
+            || (own.is_empty() && !self.postponed.is_empty())
+        {
+            return self.postponed.push(write);
+        }
+        for &(log, expected) in &write.expected_ends {
+            let Target { log, end, .. } = &self.targets[own[log]];
+            if *end != expected {
+                let error = AppendError::OutOfSync { log: log.id().clone(), expected, end: *end };
+                return (write.done)(Err(WriteError::Refused(error)));
+            }
+        }
+        if let Err(error) = (write.check)() {
+            return (write.done)(Err(WriteError::Check(error)));
+        }
+        self.changed_keys.extend(write.changed_keys.iter().map(|(log, key)| (own[*log], key.clone())));
+        let places = Vec::from_iter(write.parts.iter().map(|(log, batch)| {
+            let end = &mut self.targets[own[*log]].end;
+            let first = std::mem::replace(end, end.plus(batch.record_count().into()));
+            (own[*log], first.0..end.0)
+        }));
+        self.admitted.push(Admitted { write, places });
+    }
+
+    fn drive_of(&self, target: usize) -> usize {
+        *self.targets[target].drive.as_ref().expect("its write was admitted")
+    }
+
+    fn peers(&self, drive: usize, members: impl Iterator<Item = usize>) -> Vec<usize> {
+        members.filter(|other| *other != drive).map(|other| self.drives[other].number).collect()
+    }
+
+    /// The record of each drive that has a part.
+    fn encode(&self) -> BTreeMap<usize, Vec<u8>> {
+        let parts = || self.admitted.iter().flat_map(|admitted| admitted.places.iter().zip(&admitted.write.parts));
+        let mut sizes = BTreeMap::<usize, usize>::new();
+        for ((target, _), (_, batch)) in parts() {
+            *sizes.entry(self.drive_of(*target)).or_default() += batch.payload().len() + 192;
+        }
+        let mut records = BTreeMap::from_iter(sizes.iter().map(|(drive, size)| {
+            let mut record = record::begin(self.id, false, &self.peers(*drive, sizes.keys().copied()));
+            record.reserve(*size);
+            (*drive, record)
+        }));
+        for ((target, offsets), (_, batch)) in parts() {
+            let record = records.get_mut(&self.drive_of(*target)).expect("it has a part");
+            let Target { log, history, .. } = &self.targets[*target];
+            record::add_part(record, log, *history, Offset(offsets.start), batch);
+        }
+        records
+    }
+
+    /// Appends the parts. Those that fail are retried later, and block their logs until then.
+    fn commit(&mut self, records: &BTreeMap<usize, Vec<u8>>, all: &impl Drives) {
+        let mut batches = Vec::new();
+        for Admitted { write, places } in &mut self.admitted {
+            for ((target, offsets), (_, batch)) in places.iter().zip(write.parts.drain(..)) {
+                batches.push((&self.targets[*target].log, Offset(offsets.start), batch));
+            }
+        }
+        let mut appends = Log::append_reserved(batches).into_iter();
+        let mut errors = Vec::new();
+        for Admitted { places, .. } in &self.admitted {
+            let outcomes = places.iter().zip(&mut appends).map(|((target, _), mut append)| {
+                append.try_take().unwrap_or_else(|| block_on(self.targets[*target].log.outcome(append)))
+            });
+            errors.push(outcomes.fold(None, |first, outcome| first.or(outcome.err())));
+        }
+        let is_complete = errors.iter().all(Option::is_none);
+        if !is_complete {
+            records.iter().for_each(|(drive, record)| self.keep_unfinished(*drive, record));
+        }
+        records.keys().for_each(|drive| all.note_applied(self.drives[*drive].number));
+        // A caller that gets an error must find its logs blocked. The others need not wait for the shards.
+        if !is_complete {
+            self.release();
+        }
+        for (Admitted { write, places }, error) in std::mem::take(&mut self.admitted).into_iter().zip(errors) {
+            let offsets = || places.into_iter().map(|(_, offsets)| offsets).collect();
+            (write.done)(error.map_or_else(|| Ok(offsets()), |error| Err(WriteError::InDoubt(error))));
+        }
+        if is_complete {
+            self.release();
+        }
+    }
+
+    fn keep_unfinished(&self, drive: usize, record: &[u8]) {
+        let record = record::decode(record).expect("it was just encoded");
+        let own = self.targets.iter().filter(|target| target.drive.as_ref().is_ok_and(|own| *own == drive));
+        let logs = HashMap::<_, _>::from_iter(own.map(|target| (target.log.id(), &target.log)));
+        let parts = record.parts.into_iter().filter(|part| logs[&part.log].latest() <= part.first);
+        let parts = parts.map(|part| Part {
+            log: logs[&part.log].clone(),
+            history: part.history,
+            first: part.first,
+            batch: part.batch,
+        });
+        let round = Unfinished { is_committed: true, peers: record.peers, parts: parts.collect() };
+        self.drives[drive].intents.state().expect("its logs were reserved").unfinished.insert(self.id, round);
+    }
+
+    /// Takes the round back. The writes that do not need a failed drive get another one.
+    fn abandon(&mut self, records: &BTreeMap<usize, Vec<u8>>, failures: &BTreeMap<usize, NotStored>) {
+        let written =
+            BTreeSet::from_iter(self.admitted.iter().flat_map(|admitted| &admitted.places).map(|(target, _)| *target));
+        // One drive without the record is enough to keep a recovery from committing the round.
+        let mut is_final = false;
+        for &drive in records.keys() {
+            if failures.get(&drive).is_some_and(|failure| !failure.is_uncertain) {
+                is_final = true;
+                continue;
+            }
+            let intents = &self.drives[drive].intents;
+            let mut state = intents.state().expect("its logs were reserved");
+            state.is_end_uncertain |= failures.contains_key(&drive);
+            let own = written.iter().filter(|target| self.drive_of(**target) == drive);
+            state.abandoned.extend(own.map(|target| self.targets[*target].log.clone()));
+            is_final |= intents.trim(&mut state).is_ok();
+        }
+        self.release();
+        let mut repeated = Vec::new();
+        for Admitted { write, places } in std::mem::take(&mut self.admitted) {
+            let own = places.iter().find_map(|(target, _)| failures.get(&self.drive_of(*target)));
+            match own.or(failures.values().next().filter(|_| !is_final && !places.is_empty())) {
+                Some(failure) if is_final => (write.done)(Err(WriteError::Refused(failure.error.clone()))),
+                Some(failure) => (write.done)(Err(WriteError::InDoubt(failure.error.clone()))),
+                None => repeated.push(write),
+            }
+        }
+        self.postponed.splice(..0, repeated);
+    }
+
+    /// Lets other appends go on, except in the logs that an interrupted round still needs.
+    fn release(&self) {
+        let mut blocked = HashSet::new();
+        for mut state in self.drives.iter().filter_map(|drive| drive.intents.state()) {
+            let is_own =
+                |log: &&Log| self.indexes.get(&log.handle_id()).is_some_and(|index| self.targets[*index].is_reserved);
+            let own =
+                Vec::from_iter(state.reserved().filter(is_own).filter(|log| blocked.insert(log.handle_id())).cloned());
+            state.blocked.extend(own);
+        }
+        let reserved = self.targets.iter().filter(|target| target.is_reserved).map(|target| &target.log);
+        let next =
+            |log: &Log| if blocked.contains(&log.handle_id()) { Reservation::Blocked } else { Reservation::None };
+        block_on(Log::reserve(&Vec::from_iter(reserved.map(|log| (log, next(log))))));
+    }
+}
