@@ -6,6 +6,7 @@ use crate::admin::{Admin, Sources};
 use strandline_sweeper::node::{Node, Rolling};
 
 use crate::handle::{Services, Strandline};
+use crate::replication::OpenReplication;
 use crate::root::Root;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -30,6 +31,7 @@ pub struct Builder {
     drives: Vec<PathBuf>,
     retention: DefaultRetention,
     pins: PinBoard,
+    replica_timeout: Duration,
     tuning: Vec<Box<dyn FnOnce(Options) -> Options + Send>>,
     #[cfg(feature = "remote")]
     remote: Option<crate::Remote>,
@@ -57,6 +59,7 @@ impl Strandline {
             #[cfg(feature = "remote")]
             remote: None,
             pins: PinBoard::default(),
+            replica_timeout: Duration::from_secs(30),
             #[cfg(feature = "ops")]
             ops: OpsSettings::default(),
         }
@@ -68,6 +71,12 @@ impl Builder {
     /// by itself.
     pub fn drive(mut self, directory: impl Into<PathBuf>) -> Builder {
         self.drives.push(directory.into());
+        self
+    }
+
+    /// Sets how long a leader's tables, commits and atomic writes wait for its replicas. The default is 30 s.
+    pub fn replica_timeout(mut self, timeout: Duration) -> Builder {
+        self.replica_timeout = timeout;
         self
     }
 
@@ -176,6 +185,7 @@ impl Builder {
             options,
             schedule,
             pins: self.pins,
+            replica_timeout: self.replica_timeout,
             #[cfg(feature = "ops")]
             ops: (OpsSettings { sources, ..self.ops }, settings),
         };
@@ -189,6 +199,7 @@ struct Plan {
     options: Options,
     schedule: Schedule,
     pins: PinBoard,
+    replica_timeout: Duration,
     #[cfg(feature = "ops")]
     ops: (OpsSettings, Settings),
 }
@@ -208,6 +219,7 @@ impl Plan {
             #[cfg(feature = "ops")]
             admin,
             exporters: Default::default(),
+            replication: OpenReplication::new(self.replica_timeout),
             node,
         })
     }

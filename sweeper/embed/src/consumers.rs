@@ -21,9 +21,19 @@ pub struct Lag {
     pub lag: u64,
 }
 
+impl Log {
+    /// The change that commits `offset`.
+    pub(crate) fn position(&self, offset: u64) -> Result<(strandline::Log, Option<Committed>)> {
+        let offset = self.cursors.correct(&self.inner, offset);
+        let offset = offset.try_into().map_err(|_| Error::Invalid(format!("offset {offset} is too large")))?;
+        Ok((self.inner.clone(), Some(Committed::new(offset))))
+    }
+}
+
 impl Strandline {
     /// Durably stores the next offset that a consumer group will read. It is deleted with its topic, and does not hold back
-    /// retention. The first commit creates the topic `__consumer_offsets`.
+    /// retention. The first commit creates the topic `__consumer_offsets`. On a [leader](Log::become_leader), this waits for
+    /// the replicas.
     ///
     /// If an open iterator, stream or subscription of `log` has read up to `offset` and those records were truncated since,
     /// the offset of the truncation is stored instead.
@@ -33,11 +43,11 @@ impl Strandline {
 
     /// The non-blocking form of [`Strandline::commit`]. Concurrent commits share their disk writes.
     pub async fn commit_async(&self, group: &str, log: &Log, offset: u64) -> Result<()> {
-        let offset = log.cursors.correct(&log.inner, offset);
-        let offset = offset.try_into().map_err(|_| Error::Invalid(format!("offset {offset} is too large")))?;
-        let change = (log.inner.clone(), Some(Committed::new(offset)));
+        let term = self.term_of(&log.inner)?;
+        let change = log.position(offset)?;
         let group = group.to_owned();
-        self.call(|node| async move { Ok(node.commit(&group, &[change]).await?) }).await
+        self.call(|node| async move { Ok(node.commit(&group, &[change]).await?) }).await?;
+        self.await_replicas(term.as_slice()).await
     }
 
     /// The offset that a group last committed. It is moved back if the records below it were truncated or lost in a
@@ -48,7 +58,7 @@ impl Strandline {
         Ok(node.committed(group, log.inner.id()).and_then(|committed| committed.offset.try_into().ok()))
     }
 
-    /// Durably deletes the offsets that a group has committed.
+    /// Durably deletes the offsets that a group has committed, except in replicas, which follow their leaders.
     pub fn delete_consumer_group(&self, group: &str) -> Result<()> {
         block_on(self.delete_consumer_group_async(group))
     }
@@ -56,7 +66,10 @@ impl Strandline {
     /// The non-blocking form of [`Strandline::delete_consumer_group`].
     pub async fn delete_consumer_group_async(&self, group: &str) -> Result<()> {
         let group = group.to_owned();
-        self.call(|node| async move { Ok(node.delete_group(&group).await?) }).await
+        let committed = self.node()?.committed_by(&group);
+        let terms = Vec::from_iter(committed.iter().filter_map(|(log, _)| self.term_of(log).ok()?));
+        self.call(|node| async move { Ok(node.delete_group(&group).await?) }).await?;
+        self.await_replicas(&terms).await
     }
 
     /// Reports the next offset that a consumer group will read, for [`Strandline::consumer_lag`], the metrics and the

@@ -1,7 +1,8 @@
 //! What the readers of a log handle have read. A commit uses it to tell that those records were truncated since, which
 //! the log's bounds do not show once it has grown back.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use crate::calls::lock;
+use std::sync::{Arc, Mutex, Weak};
 
 /// The last read of one reader.
 #[derive(Clone, Copy, Debug, Default)]
@@ -53,8 +54,4 @@ impl Cursors {
         let reads = all.iter().filter_map(Weak::upgrade).map(|read| *lock(&read));
         reads.filter(|read| offset <= read.end).filter_map(|read| read.cut(log)).fold(offset, u64::min)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,7 +1,7 @@
 //! One error type for all calls.
 
 use strandline::error::ManifestError;
-use strandline::{AppendError, LogError, PolicyError, ReadError, VerbError};
+use strandline::{AppendError, LogError, PolicyError, ReadError, ReplicationError, StoredRole, VerbError};
 use strandline_sweeper::node::NodeError;
 
 /// A result with [`Error`].
@@ -44,7 +44,7 @@ pub enum Error {
     Record(#[from] strandline::BatchError),
     /// An append failed.
     #[error(transparent)]
-    Append(#[from] AppendError),
+    Append(AppendError),
     /// A read failed.
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -63,12 +63,32 @@ pub enum Error {
     /// A drive that the call needs is offline. The call can be repeated.
     #[error("{0}")]
     DriveOffline(String),
+    /// The partition is a replica, or has seen a later epoch. Nothing was written.
+    #[error("{0}")]
+    NotLeader(String),
+    /// A condition of an atomic write does not hold, or a replica contradicts its leader. Nothing was written.
+    #[error("{0}")]
+    Conflict(String),
+    /// The replicas have not confirmed a write, or a drive has failed during an atomic one.
+    #[error("{0}: the write may or may not take effect")]
+    Unconfirmed(String),
     /// The settings of the bucket are invalid.
     #[error(transparent)]
     Remote(#[from] strandline::remote::RemoteError),
     /// A directory, thread or socket could not be created.
     #[error(transparent)]
     Io(#[from] std::io::Error),
+}
+
+impl From<AppendError> for Error {
+    fn from(error: AppendError) -> Error {
+        match error {
+            AppendError::Fenced { until, .. } if StoredRole::from_fence(until).is_some() => {
+                Error::NotLeader(error.to_string())
+            }
+            error => Error::Append(error),
+        }
+    }
 }
 
 impl From<NodeError> for Error {
@@ -90,10 +110,20 @@ impl From<NodeError> for Error {
 }
 
 impl Error {
-    /// Whether [`Log::append_at`](crate::Log::append_at) found the log at another offset.
+    pub(crate) fn from_replication(error: ReplicationError) -> Error {
+        match error {
+            ReplicationError::Read(error) => error.into(),
+            ReplicationError::Append(error) => error.into(),
+            ReplicationError::Operation(error) => error.into(),
+            ReplicationError::StaleEpoch { .. } => Error::NotLeader(error.to_string()),
+            error => Error::Invalid(error.to_string()),
+        }
+    }
+
+    /// Whether [`Log::append_at`](crate::Log::append_at) found the log at another offset, or this is [`Error::Conflict`].
     #[must_use]
     pub fn is_conflict(&self) -> bool {
-        matches!(self, Error::Append(AppendError::OutOfSync { .. }))
+        matches!(self, Error::Append(AppendError::OutOfSync { .. }) | Error::Conflict(_))
     }
 
     /// Whether the call failed because the store was closed, whichever call it was.

@@ -4,6 +4,7 @@ use crate::calls::Calls;
 use strandline_sweeper::node::Node;
 
 use crate::monitoring::Exporters;
+use crate::replication::OpenReplication;
 use crate::root::Claim;
 use crate::{Error, Result};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,6 +19,7 @@ pub(crate) struct Services {
     #[cfg(feature = "ops")]
     pub admin: crate::admin::Admin,
     pub exporters: Exporters,
+    pub replication: OpenReplication,
     pub node: Node,
 }
 

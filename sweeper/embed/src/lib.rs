@@ -26,15 +26,18 @@
 //! | read many partitions from one task | [`Subscription`] |
 //! | store consumer offsets | [`Strandline::commit`], [`committed`](Strandline::committed) |
 //! | keep a small map, or append conditionally | [`Strandline::table`], [`Log::append_at`] |
+//! | change several logs, rows and offsets atomically | [`AtomicWrite`], [`Strandline::write`] |
+//! | replicate partitions | [`Log::become_leader`], [`become_replica`](Log::become_replica), [`append_replicated`](Log::append_replicated), [`Strandline::fetch_request`] |
 //! | store the batches of Kafka clients | [`kafka`] |
 //! | set retention and compaction | [`Policy`], [`Strandline::set_policy`] |
 //! | monitor | [`Strandline::publish_metrics`], [`consumer_lag`](Strandline::consumer_lag) |
-//! | replicate, repair and take snapshots | the crates underneath, through [`Log::engine`] and [`Strandline::with`] |
+//! | repair and take snapshots | the crates underneath, through [`Log::engine`] and [`Strandline::with`] |
 
 #![forbid(unsafe_code)]
 
 #[cfg(feature = "ops")]
 mod admin;
+mod atomic;
 mod batch;
 mod builder;
 mod calls;
@@ -49,11 +52,13 @@ mod monitoring;
 mod multi;
 mod policies;
 mod records;
+mod replication;
 mod root;
 mod subscription;
 mod table;
 mod topics;
 
+pub use atomic::AtomicWrite;
 pub use batch::Batch;
 pub use builder::Builder;
 pub use consumers::Lag;
@@ -62,6 +67,7 @@ pub use error::{Error, Result};
 pub use handle::Strandline;
 pub use log::Log;
 pub use records::{Follow, Records};
+pub use replication::Role;
 pub use strandline as engine;
 pub use strandline::encryption;
 pub use strandline::policy::RetentionRules;

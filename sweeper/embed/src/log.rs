@@ -149,6 +149,7 @@ impl Log {
 
     /// The non-blocking form of [`Log::trim`].
     pub async fn trim_async(&self, before: u64) -> Result<u64> {
+        self.inner.check_leader()?;
         if let Some(store) = &self._store {
             store.node()?.check_trim(&self.inner)?;
         }
@@ -156,7 +157,7 @@ impl Log {
         Ok(trimmed.unwrap_or(Err(VerbError::ShardGone))?.0)
     }
 
-    /// The engine's log, for replication and weaker acknowledgement levels.
+    /// The engine's log, for weaker acknowledgement levels.
     #[must_use]
     pub fn engine(&self) -> &strandline::Log {
         &self.inner

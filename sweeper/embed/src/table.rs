@@ -2,22 +2,23 @@
 
 use crate::policies::ACTOR;
 use crate::topics::topic_of;
-use crate::{Result, Strandline};
+use crate::{AtomicWrite, Log, Result, Strandline};
 use std::collections::BTreeMap;
 use strandline::pending::block_on;
 
 /// A map over a compacted topic, for metadata that fits in memory. Cheap to clone. Reads see every acknowledged write,
-/// and a cancelled write happens whole or not at all.
+/// and a cancelled write happens whole or not at all. If its [log](Table::log) has a role, writes need the leader and wait
+/// for its replicas, and a replica's rows may be outdated.
 #[derive(Clone, Debug)]
 pub struct Table {
-    inner: strandline_sweeper::node::Table,
-    _store: Strandline,
+    pub(crate) inner: strandline_sweeper::node::Table,
+    store: Strandline,
 }
 
 impl Strandline {
     /// Opens a topic as a table, and reads all its rows. A missing topic is created; an existing one must be compacted.
     pub fn table(&self, topic: &str) -> Result<Table> {
-        Ok(Table { inner: self.node()?.table(&topic_of(topic)?, ACTOR)?, _store: self.clone() })
+        Ok(Table { inner: self.node()?.table(&topic_of(topic)?, ACTOR)?, store: self.clone() })
     }
 
     /// The non-blocking form of [`Strandline::table`].
@@ -28,6 +29,12 @@ impl Strandline {
 }
 
 impl Table {
+    /// The partition that stores it, to give it a [role](Log::become_leader).
+    #[must_use]
+    pub fn log(&self) -> Log {
+        self.store.wrap(self.inner.log().clone())
+    }
+
     /// The value of a key.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
         block_on(self.get_async(key))
@@ -35,6 +42,7 @@ impl Table {
 
     /// The non-blocking form of [`Table::get`].
     pub async fn get_async(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
+        self.store.await_readable(self.inner.log()).await?;
         Ok(self.inner.get(key.as_ref()).await?)
     }
 
@@ -45,6 +53,7 @@ impl Table {
 
     /// The non-blocking form of [`Table::rows`].
     pub async fn rows_async(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+        self.store.await_readable(self.inner.log()).await?;
         Ok(self.inner.rows().await?)
     }
 
@@ -55,7 +64,7 @@ impl Table {
 
     /// The non-blocking form of [`Table::put`].
     pub async fn put_async(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
-        Ok(self.inner.set(key.as_ref(), Some(value.as_ref())).await?)
+        self.set(key.as_ref(), Some(value.as_ref())).await
     }
 
     /// Durably deletes a key.
@@ -65,7 +74,7 @@ impl Table {
 
     /// The non-blocking form of [`Table::delete`].
     pub async fn delete_async(&self, key: impl AsRef<[u8]>) -> Result<()> {
-        Ok(self.inner.set(key.as_ref(), None).await?)
+        self.set(key.as_ref(), None).await
     }
 
     /// Durably replaces the value of a key if it is `expected`, and returns whether it was. `None` means absent.
@@ -85,6 +94,26 @@ impl Table {
         expected: Option<&[u8]>,
         value: Option<&[u8]>,
     ) -> Result<bool> {
-        Ok(self.inner.compare_and_set(key.as_ref(), expected, value).await?)
+        let key = key.as_ref();
+        if self.store.term_of(self.inner.log())?.is_none() {
+            return Ok(self.inner.compare_and_set(key, expected, value).await?);
+        }
+        // The rows in memory lack the writes that await their replicas.
+        let mut write = AtomicWrite::default();
+        match value {
+            Some(value) => write.expect_row(self, key, expected).put(self, key, value),
+            None => write.expect_row(self, key, expected).delete(self, key),
+        };
+        self.store
+            .write_async(write)
+            .await
+            .map(|_| true)
+            .or_else(|error| if error.is_conflict() { Ok(false) } else { Err(error) })
+    }
+
+    async fn set(&self, key: &[u8], value: Option<&[u8]>) -> Result<()> {
+        let term = self.store.term_of(self.inner.log())?;
+        self.inner.set(key, value).await?;
+        self.store.await_replicas(term.as_slice()).await
     }
 }

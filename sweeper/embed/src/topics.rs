@@ -90,7 +90,7 @@ impl Strandline {
         Ok(self.node()?.ensure_topic(&topic_of(topic)?, partitions, &Fields::from(policy).into(), ACTOR)?)
     }
 
-    fn wrap(&self, inner: strandline::Log) -> Log {
+    pub(crate) fn wrap(&self, inner: strandline::Log) -> Log {
         Log { _store: Some(self.clone()), ..Log::from(inner) }
     }
 }

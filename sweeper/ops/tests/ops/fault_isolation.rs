@@ -8,7 +8,9 @@ use std::time::{Duration, SystemTime};
 use strandline::Offset;
 use strandline::pending::{block_on, block_until};
 use strandline_embed::encryption::{KeyError, KeyProvider, MasterKey};
-use strandline_embed::{Batch, Log, Policy, Record, Result, RetentionRules, Strandline, Subscription};
+use strandline_embed::{
+    AtomicWrite, Batch, Error, Log, Policy, Record, Result, RetentionRules, Strandline, Subscription,
+};
 use strandline_testkit::drive_fault::{DriveFault, TwoDrives};
 
 const RECORD: Record<'static> = Record { key: None, value: Some(b"v"), timestamp_ms: None, headers: &[] };
@@ -17,6 +19,14 @@ fn batch(log: &Log) -> Batch {
     let mut batch = log.batch();
     batch.push(&RECORD).expect("it fits");
     batch
+}
+
+/// A write in doubt must not be repeated blindly, so its error is not retryable.
+fn unless_unconfirmed<T>(result: Result<T>) -> Result<()> {
+    match result {
+        Err(Error::Unconfirmed(why)) => Err(Error::DriveOffline(why)),
+        result => result.map(drop),
+    }
 }
 
 type Call = (&'static str, fn(&Strandline, &Log) -> Result<()>);
@@ -38,6 +48,12 @@ const OF_A_PARTITION: &[Call] = &[
     ("offset_at_timestamp", |_, log| log.offset_at_timestamp(1).map(drop)),
     ("trim", |_, log| log.trim(1).map(drop)),
     ("commit", |node, log| node.commit("group", log, 2)),
+    ("write", |node, log| {
+        let mut write = AtomicWrite::default();
+        write.append(log, batch(log)).commit("atomic", log, 2);
+        unless_unconfirmed(node.write(write))
+    }),
+    ("append_replicated", |_, log| unless_unconfirmed(log.append_replicated(batch(log), Duration::from_secs(50)))),
     ("committed", |node, log| node.committed("group", log).map(drop)),
     ("log", |node, log| node.log("t", log.partition()).map(drop)),
     ("existing_log", |node, log| node.existing_log("t", log.partition()).map(drop)),
@@ -68,6 +84,16 @@ const OF_THE_NODE: &[Call] = &[
     ("problems", |node, _| node.problems().map(drop)),
     ("metrics", |node, _| node.metrics().map(drop)),
     ("publish_metrics", |node, _| node.publish_metrics()),
+    ("become_leader", |node, _| {
+        node.create_topic("led", 2, &Policy::default())?.iter().try_for_each(|log| log.become_leader(1, &[2]))
+    }),
+    ("become_replica", |node, _| {
+        node.create_topic("copied", 2, &Policy::default())?.iter().try_for_each(|log| log.become_replica(1, 1))
+    }),
+    ("exchange", |node, _| {
+        let response = node.serve_fetch(&node.fetch_request(2, 1)?, 1 << 20, Duration::from_millis(100))?;
+        node.apply_fetch(response).map(drop)
+    }),
     ("with_each_drive", |node, _| node.with_each_drive(|_, _| ()).map(drop)),
 ];
 

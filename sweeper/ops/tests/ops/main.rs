@@ -5,6 +5,7 @@ mod browser;
 mod common;
 mod server;
 
+mod atomic;
 mod backup_routine;
 mod cli_read;
 mod cli_usage;
@@ -37,6 +38,7 @@ mod reattach;
 mod record_views;
 mod reexports;
 mod repair;
+mod replication;
 mod serve;
 mod snapshots;
 mod tiering;

@@ -5,7 +5,7 @@ use crate::common::Place;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use strandline::Offset;
-use strandline_embed::{Log, Strandline, Table};
+use strandline_embed::{AtomicWrite, Log, Strandline, Table};
 use strandline_sweeper::tiering::RestoreMode;
 use strandline_testkit::Random;
 
@@ -76,7 +76,15 @@ impl Model {
                 let from = store.committed("g", &log).expect("offsets").unwrap_or(0).max(log.offsets().start);
                 let end = log.offsets().end;
                 self.read.extend(values(&log, from..end));
-                store.commit("g", &log, end).expect("committed");
+                if kind == 4 {
+                    let table = self.table.clone().expect("open");
+                    let mut write = AtomicWrite::default();
+                    write.expect_row(&table, [0], table.get([0]).expect("a row").as_deref());
+                    write.put(&table, [0], self.value()).commit("g", &log, end);
+                    store.write(write).expect("written");
+                } else {
+                    store.commit("g", &log, end).expect("committed");
+                }
             }
             7..=8 => {
                 let table = self.table.clone().expect("open");

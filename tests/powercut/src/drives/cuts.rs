@@ -12,20 +12,26 @@ use std::time::Duration;
 use strandline_testkit::Random;
 
 /// What was acknowledged before the disks had recorded so many events.
-struct Moment {
-    ledger: Ledger,
-    positions: Vec<usize>,
+pub struct Moment<L = Ledger> {
+    pub ledger: L,
+    pub positions: Vec<usize>,
+}
+
+/// Three drives that record their writes.
+pub fn recording_drives(options: &Options) -> Outcome<Vec<Drive>> {
+    let drives = (0..3).map(|_| Drive::new(options.fs)).collect::<Outcome<Vec<_>>>()?;
+    for drive in &drives {
+        rustix::fs::syncfs(std::fs::File::open(drive.point())?)?;
+        lock(&drive.disk).begin(Clock::make(&drive.place.path().join("clock"))?);
+    }
+    Ok(drives)
 }
 
 pub fn run(options: &Options) -> Outcome {
     if options.cuts == 0 {
         return Ok(());
     }
-    let mut drives = (0..3).map(|_| Drive::new(options.fs)).collect::<Outcome<Vec<_>>>()?;
-    for drive in &drives {
-        rustix::fs::syncfs(std::fs::File::open(drive.point())?)?;
-        lock(&drive.disk).begin(Clock::make(&drive.place.path().join("clock"))?);
-    }
+    let mut drives = recording_drives(options)?;
     let phases = workload(options, &drives)?;
     let records = Vec::from_iter(drives.iter().filter_map(|drive| lock(&drive.disk).end()));
     let mut cutters = Vec::from_iter(records.iter().map(|record| Cutter::new(&record.base, &record.events, false)));
@@ -90,7 +96,11 @@ fn workload(options: &Options, drives: &[Drive]) -> Outcome<Vec<(&'static str, V
 }
 
 /// The distinct moments of `work`.
-fn sample(drives: &[Drive], ledger: &Mutex<Ledger>, work: impl FnOnce() -> Outcome + Send) -> Outcome<Vec<Moment>> {
+pub fn sample<L: Clone>(
+    drives: &[Drive],
+    ledger: &Mutex<L>,
+    work: impl FnOnce() -> Outcome + Send,
+) -> Outcome<Vec<Moment<L>>> {
     std::thread::scope(|scope| {
         let working = scope.spawn(work);
         let mut moments = Vec::new();

@@ -1,9 +1,11 @@
 //! A broker with three drives under live clients: each fault of one drive, and power cuts of all.
 
+mod atomic;
 mod clients;
 mod cuts;
 mod host;
 mod outages;
+mod transfers;
 
 use crate::error::Trouble;
 use crate::mounted::FileSystem;
@@ -31,14 +33,21 @@ pub struct Options {
     /// Skip the outages of single drives.
     #[arg(long)]
     only_cuts: bool,
+    /// Cut the power under the facade's atomic writes instead of a broker.
+    #[arg(long)]
+    atomic: bool,
     /// Negative control: one drive loses flushed writes too. Succeeds only if that is noticed.
     #[arg(long)]
     lying_drive: bool,
 }
 
 pub fn run(options: &Options) -> Result<bool, Trouble> {
-    let outages = if options.only_cuts || options.lying_drive { Ok(()) } else { outages::run(options) };
-    let result = outages.and_then(|()| cuts::run(options)).map_err(|error| error.to_string());
+    let result = match options {
+        Options { atomic: true, .. } => atomic::run(options),
+        Options { only_cuts: false, lying_drive: false, .. } => outages::run(options).and_then(|()| cuts::run(options)),
+        _ => cuts::run(options),
+    };
+    let result = result.map_err(|error| error.to_string());
     println!("{}", result.as_ref().err().map_or("no violation", String::as_str));
     Ok(if options.lying_drive { result.is_err_and(|error| error.contains("acknowledged")) } else { result.is_ok() })
 }

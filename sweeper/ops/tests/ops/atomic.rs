@@ -1,0 +1,313 @@
+//! Atomic writes: their conditions, and that they are whole or absent under kills, outages, overload and backups.
+
+#[path = "../../../../tests/powercut/src/drives/transfers.rs"]
+mod transfers;
+
+use crate::host::{ALL, Host, has_problem, is_online, values};
+use crate::node::until;
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::time::{Duration, Instant};
+use strandline::Offset;
+use strandline::pending::block_until;
+use strandline_embed::{AtomicWrite, Batch, Error, Log, Policy, Record, Strandline};
+use strandline_testkit::Random;
+use strandline_testkit::drive_fault::{DriveFault, TwoDrives};
+use strandline_testkit::process::ChildGuard;
+use transfers::{Acknowledged, Transfers, WRITERS, disturb};
+
+pub fn batch(log: &Log, value: impl AsRef<[u8]>) -> Batch {
+    let mut batch = log.batch();
+    batch.push(&Record { value: Some(value.as_ref()), ..Record::default() }).expect("it fits");
+    batch
+}
+
+fn to_each(logs: &[Log], value: &str) -> AtomicWrite {
+    let mut write = AtomicWrite::default();
+    logs.iter().for_each(|log| _ = write.append(log, batch(log, value)));
+    write
+}
+
+pub fn seeds(default: u64) -> std::ops::Range<u64> {
+    0..std::env::var("STRANDLINE_SEEDS").map_or(default, |count| count.parse().expect("a count"))
+}
+
+#[test]
+fn a_write_that_is_refused_changes_nothing() {
+    let host = Host::new();
+    let node = host.open(ALL);
+    let logs = node.create_topic("t", 3, &Policy::default()).expect("created");
+    let table = node.table("table").expect("created");
+    let deleted = node.log("deleted", 0).expect("created");
+    node.delete_topic("deleted").expect("deleted");
+    let other = Host::new();
+    let foreign = other.open(&["a"]).log("t", 0).expect("created");
+    table.put("k", "old").expect("stored");
+    let whole = || {
+        let mut write = to_each(&logs, "new");
+        write.put(&table, "k", "new").delete(&table, "absent").commit("g", &logs[2], 1);
+        write
+    };
+    let refusal = |change: &dyn Fn(&mut AtomicWrite) -> &mut AtomicWrite| {
+        let mut write = whole();
+        change(&mut write);
+        node.write(write).expect_err("refused")
+    };
+    assert!(refusal(&|write| write.expect_end(&logs[0], 0).expect_end(&logs[1], 1)).is_conflict());
+    assert!(refusal(&|write| write.expect_row(&table, "k", None)).is_conflict());
+    assert!(refusal(&|write| write.expect_row(&table, "absent", Some(b""))).is_conflict());
+    assert!(refusal(&|write| write.append(&deleted, batch(&deleted, "v"))).to_string().contains("deleted"));
+    assert!(refusal(&|write| write.append(&foreign, batch(&foreign, "v"))).to_string().contains("not of this store"));
+    assert!(refusal(&|write| write.append(&table.log(), batch(&logs[0], "v"))).to_string().contains("without a key"));
+    assert!(matches!(refusal(&|write| write.append(&logs[0], logs[0].batch())), Error::Record(_)));
+    assert!(matches!(refusal(&|write| write.put(&table, "large", vec![0; 2 << 20])), Error::Record(_)));
+    assert!(logs.iter().all(|log| log.offsets() == (0..0)));
+    assert_eq!(
+        (table.get("k").expect("read"), node.committed("g", &logs[2]).expect("read")),
+        (Some(b"old".into()), None)
+    );
+
+    let mut write = whole();
+    write.expect_end(&logs[0], 0).expect_row(&table, "k", Some(b"old")).append(&logs[0], batch(&logs[0], "last"));
+    assert_eq!(node.write(write).expect("written"), [0..1, 0..1, 0..1, 1..2]);
+    assert_eq!(
+        (table.get("k").expect("read"), node.committed("g", &logs[2]).expect("read")),
+        (Some(b"new".into()), Some(1))
+    );
+    assert!(node.delete_topic("strandline:atomic").is_err());
+}
+
+#[test]
+fn conditions_hold_against_other_writers_under_overload() {
+    let host = Host::new();
+    host.configure("outstanding_max = 4");
+    let node = host.open(&["a", "b"]);
+    let logs = node.create_topic("t", 2, &Policy::default()).expect("created");
+    let table = node.table("table").expect("created");
+    let increment = |is_atomic: bool| loop {
+        let old = table.get("count").expect("read");
+        let new = (old.as_ref().map_or(0, |old| old[0]) + 1).to_le_bytes();
+        let end = logs[0].offsets().end;
+        let mut write = to_each(&logs, &end.to_string());
+        write.expect_row(&table, "count", old.as_deref()).put(&table, "count", new).expect_end(&logs[0], end);
+        let result = match is_atomic {
+            true => node.write(write).map(|_| true),
+            false => table.compare_and_set("count", old.as_deref(), Some(&new)),
+        };
+        match result {
+            Ok(true) => break,
+            Err(error) if !error.is_conflict() && !error.is_overloaded() => panic!("{error}"),
+            _ => {}
+        }
+    };
+    std::thread::scope(|scope| {
+        for thread in 0..12 {
+            let (increment, log) = (&increment, &logs[thread % 2]);
+            scope.spawn(move || {
+                (0..15).for_each(|_| {
+                    if thread < 6 { increment(thread < 4) } else { _ = log.append("plain").expect("stored") }
+                })
+            });
+        }
+    });
+    assert_eq!(table.get("count").expect("read"), Some(vec![90]));
+    let atomic = Vec::from_iter(values(&logs[0]).into_iter().enumerate().filter(|(_, value)| value != "plain"));
+    assert!(atomic.len() == 60 && atomic.iter().all(|(offset, value)| offset.to_string() == *value), "{atomic:?}");
+    assert_eq!(logs[1].offsets().end, 60 + 45);
+}
+
+#[test]
+fn a_cancelled_write_is_whole_or_absent_and_an_empty_one_waits_for_it() {
+    let host = Host::new();
+    let node = host.open(ALL);
+    let logs = node.create_topic("t", 3, &Policy::default()).expect("created");
+    for wait_us in (0..40).map(|step| step * step * 20) {
+        let mut write = to_each(&logs, "v");
+        write.commit("g", &logs[0], logs[0].offsets().end + 1);
+        block_until(node.write_async(write), Some(Instant::now() + Duration::from_micros(wait_us)));
+        node.write(AtomicWrite::default()).expect("nothing to write");
+        let committed = node.committed("g", &logs[0]).expect("read").unwrap_or(0);
+        assert!(logs.iter().all(|log| log.offsets().end == committed), "after {wait_us} us");
+    }
+    assert!(logs[0].offsets().end > 0);
+}
+
+#[test]
+fn a_finished_write_does_not_return_to_a_log_that_was_truncated_trimmed_or_recreated() {
+    let host = Host::new();
+    let node = host.open(&["a"]);
+    let logs = ["truncated", "trimmed", "recreated"].map(|topic| node.log(topic, 0).expect("created"));
+    node.write(to_each(&logs, "v")).expect("written");
+    let intents = node.existing_log("strandline:atomic", 0).expect("it exists");
+    // It is put back later, as if a crash had preceded its trim.
+    let (record, first) = loop {
+        let first = node.write(to_each(&logs, "v")).expect("written")[0].start;
+        if let Ok(read) = intents.engine().read(Offset(intents.offsets().end - 1), 1).wait() {
+            break (read.batches[0].to_batch().expect("a batch"), first);
+        }
+    };
+    logs[0].engine().truncate_to(Offset(first)).wait().expect("truncated");
+    logs[1].trim(first + 1).expect("trimmed");
+    node.delete_topic("recreated").expect("deleted");
+    (0..first).for_each(|_| _ = node.log("recreated", 0).and_then(|log| log.append("new")).expect("stored"));
+    drop((logs, intents));
+    node.close().expect("closed");
+    let store = strandline::Store::open(strandline::Config::new(host.path("a"))).expect("opened");
+    let intents =
+        store.log(&strandline::Topic::new("strandline:atomic").expect("a name"), Default::default()).expect("opened");
+    intents.append_blocking(record).expect("stored");
+    store.close().expect("closed");
+    let node = host.open(&["a"]);
+    let offsets = ["truncated", "trimmed", "recreated"].map(|topic| node.log(topic, 0).expect("opened").offsets());
+    assert_eq!(offsets, [0..first, first + 1..first + 1, 0..first]);
+}
+
+/// Tells a child where the drives are.
+const CHILD: &str = "STRANDLINE_TEST_TRANSFERS";
+
+/// Writes until it is killed, and prints what is acknowledged.
+fn write_forever(roots: &str) -> ! {
+    let mut roots = roots.split('\n');
+    let config = roots.next().expect("the settings");
+    let builder = Strandline::builder(roots.next().expect("a drive")).config_file(config);
+    let transfers = Transfers::open(&builder.open().expect("opened")).expect("created");
+    let stored = transfers.check(&Acknowledged::default()).expect("whole");
+    std::thread::scope(|scope| {
+        for writer in 0..WRITERS {
+            let transfers = &transfers;
+            scope.spawn(move || {
+                for number in stored[writer] + 1.. {
+                    transfers.write(writer, number).expect("written");
+                    println!("acknowledged {writer} {number}");
+                }
+            });
+        }
+    });
+    unreachable!("the writers never end")
+}
+
+#[test]
+fn a_kill_leaves_each_write_whole_or_absent_even_if_a_drive_returns_late() {
+    if let Ok(roots) = std::env::var(CHILD) {
+        write_forever(&roots);
+    }
+    for seed in seeds(2) {
+        let mut random = Random::new(seed);
+        let host = Host::with_all_features();
+        let drives = if seed % 2 == 0 { ALL } else { &["a"] };
+        Transfers::open(&host.open(drives)).expect("created");
+        let mut acknowledged = Acknowledged::default();
+        for kill in 0..5 {
+            let mut command = Command::new(std::env::current_exe().expect("this program"));
+            command.args([
+                "--exact",
+                "--nocapture",
+                "atomic::a_kill_leaves_each_write_whole_or_absent_even_if_a_drive_returns_late",
+            ]);
+            command.env(CHILD, format!("{}\n{}", host.text("config.toml"), host.text("a"))).stdout(Stdio::piped());
+            let mut child = ChildGuard::spawn(&mut command).expect("started");
+            let lines = BufReader::new(child.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
+            let mut left = 10 + random.below(60);
+            for line in lines {
+                let Some((writer, number)) = line.strip_prefix("acknowledged ").and_then(|rest| rest.split_once(' '))
+                else {
+                    continue;
+                };
+                acknowledged[writer.parse::<usize>().expect("a writer")] = number.parse().expect("a number");
+                if left == 1 {
+                    std::thread::sleep(Duration::from_micros(random.below_u64(4_000)));
+                    child.kill_and_wait().expect("killed");
+                }
+                left = left.saturating_sub(1);
+            }
+            assert_eq!(left, 0, "the child has failed");
+            let away = (drives.len() > 1 && random.one_in(2)).then(|| drives[1 + random.below(2)]);
+            away.inspect(|drive| host.unmount(drive));
+            let node = host.open(&["a"]);
+            if let Some(drive) = away {
+                assert!(disturb(&node) == 0 || has_problem(&node, "recovery_incomplete"));
+                host.mount(drive);
+                until(|| is_online(&node) && !has_problem(&node, "recovery_incomplete") && disturb(&node) == 0);
+                node.write(AtomicWrite::default()).expect("nothing to write");
+            }
+            let checked = Transfers::open(&node).and_then(|transfers| transfers.check(&acknowledged));
+            acknowledged = checked.unwrap_or_else(|error| panic!("seed {seed}, kill {kill}: {error}"));
+        }
+        let search =
+            Command::new("grep").args(["-rlD", "skip", "secret", &host.text("")]).output().expect("grep is there");
+        assert_eq!(String::from_utf8_lossy(&search.stdout), "", "these files are not encrypted");
+    }
+}
+
+/// Writes while `work` runs, and returns what was acknowledged. A writer whose write is in doubt repeats it, which its
+/// condition makes safe.
+fn beside_writers(transfers: &Transfers, work: impl FnOnce(&dyn Fn())) -> Acknowledged {
+    let is_over = AtomicBool::new(false);
+    let counts: [AtomicU64; WRITERS] = Default::default();
+    std::thread::scope(|scope| {
+        for (writer, count) in counts.iter().enumerate().take(WRITERS - 1) {
+            let is_over = &is_over;
+            scope.spawn(move || {
+                while !is_over.load(SeqCst) {
+                    match transfers.write(writer, count.load(SeqCst) + 1) {
+                        Err(error) if !error.is_conflict() => std::thread::sleep(Duration::from_millis(20)),
+                        _ => _ = count.fetch_add(1, SeqCst),
+                    }
+                }
+            });
+        }
+        let progress = || {
+            let before = counts.each_ref().map(|count| count.load(SeqCst));
+            until(|| {
+                counts.iter().zip(before).take(WRITERS - 1).all(|(count, before)| count.load(SeqCst) > before + 2)
+            });
+        };
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| work(&progress)));
+        is_over.store(true, SeqCst);
+        result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    });
+    counts.map(AtomicU64::into_inner)
+}
+
+#[test]
+fn a_backup_has_each_write_whole_or_not_at_all() {
+    let host = Host::new();
+    let node = host.open(ALL);
+    let mut backup = String::new();
+    beside_writers(&Transfers::open(&node).expect("created"), |progress| {
+        progress();
+        backup = host.back_up("a", &["--all-drives"]);
+    });
+    let targets = ["x", "y", "z"].map(|name| host.text(name));
+    host.succeed("x", &["restore", &backup, "--to", &targets[0], "--to", &targets[1], "--to", &targets[2]]);
+    let restored = Transfers::open(&host.open(&["x", "y", "z"])).expect("opened");
+    restored.check(&[3, 3, 3, 3, 0]).expect("whole");
+}
+
+#[test]
+fn writes_stay_whole_while_a_drive_hangs_vanishes_or_fills_up() {
+    let Some(drives) = TwoDrives::new() else { return };
+    let host = Host::new();
+    let roots = drives.roots().map(|root| root.display().to_string());
+    let node = host.open(&[&roots[0], &roots[1]]);
+    let transfers = Transfers::open(&node).expect("created");
+    let acknowledged = beside_writers(&transfers, |progress| {
+        for fault in [DriveFault::Hung, DriveFault::Offline, DriveFault::Full] {
+            progress();
+            let faulty = drives.inject(fault);
+            until(|| node.drives().expect("open")[1].status != strandline_embed::DriveStatus::Online);
+            let healthy = |log: &&Log| {
+                node.with_drive_of("transfers", log.partition(), |store, _| store.config().root == drives.roots()[0])
+                    .unwrap_or(false)
+            };
+            transfers.logs.iter().filter(healthy).for_each(|log| _ = log.append("meanwhile").expect("its drive works"));
+            drop(faulty);
+        }
+        progress();
+    });
+    transfers.check(&acknowledged).expect("whole");
+    drop(transfers);
+    node.close().expect("closed");
+    Transfers::open(&host.open(&[&roots[0]])).and_then(|transfers| transfers.check(&acknowledged)).expect("whole");
+}

@@ -1,0 +1,82 @@
+//! Power cuts of three drives under atomic writes. After some, the node first runs without one drive.
+
+use super::cuts::{recording_drives, sample};
+use super::host::Drive;
+use super::transfers::{Acknowledged, Transfers, WRITERS, disturb};
+use super::{Options, Outcome};
+use crate::cut::{Cutter, Mode};
+use crate::server::lock;
+use std::sync::Mutex;
+use strandline_embed::Strandline;
+use strandline_testkit::Random;
+
+/// Of each writer.
+const WRITES: u64 = 150;
+
+/// Finds the other drives by itself, once they are formatted.
+fn open(drives: &[&Drive]) -> Outcome<Strandline> {
+    let builder = Strandline::builder(drives[0].root()).options(|options| options.journal_bytes(512 << 10));
+    let builder = builder.configure(|config| {
+        config.segment_bytes = 256 << 10;
+        config.batch_bytes_max = 16 << 10;
+        config.commit_bytes_max = 64 << 10;
+        config.manifest_bytes = 512 << 10;
+    });
+    Ok(drives[1..].iter().fold(builder, |builder, drive| builder.drive(drive.root())).open()?)
+}
+
+pub fn run(options: &Options) -> Outcome {
+    let mut drives = recording_drives(options)?;
+    let store = open(&Vec::from_iter(&drives))?;
+    let transfers = Transfers::open(&store)?;
+    let ledger = Mutex::new(Acknowledged::default());
+    let write = |writer: usize| {
+        (1..=WRITES).try_for_each(|number| transfers.write(writer, number).map(|()| lock(&ledger)[writer] = number))
+    };
+    let moments = sample(&drives, &ledger, || {
+        std::thread::scope(|scope| {
+            let writers = Vec::from_iter((0..WRITERS).map(|writer| scope.spawn(move || write(writer))));
+            Ok(writers.into_iter().try_for_each(|writer| writer.join().expect("no panic"))?)
+        })
+    })?;
+    store.close()?;
+    let records = Vec::from_iter(drives.iter().filter_map(|drive| lock(&drive.disk).end()));
+    let mut cutters = Vec::from_iter(records.iter().map(|record| Cutter::new(&record.base, &record.events, false)));
+    let mut random = Random::new(options.seed);
+    let mut completed = 0;
+    let mut blocked = 0;
+    for cut in 0..options.cuts {
+        let moment = &moments[cut * moments.len() / options.cuts];
+        for (number, (drive, cutter)) in drives.iter_mut().zip(&mut cutters).enumerate() {
+            let kept = if options.lying_drive && number == 1 { &moments[moments.len() / 4] } else { moment };
+            let mode = random.pick(&[Mode::Prefix, Mode::Subset, Mode::Drop]);
+            drive.load(cutter.cut(moment.positions[number].min(kept.positions[number]), mode, &mut random).image)?;
+        }
+        let mut check = || -> Outcome {
+            if random.one_in(3) && !options.lying_drive {
+                blocked += usize::from(run_without(&drives, random.below(3))? > 0);
+            }
+            let store = open(&Vec::from_iter(&drives))?;
+            let stored = Transfers::open(&store)?.check(&moment.ledger)?;
+            completed += usize::from(stored[..WRITERS - 1] != moment.ledger[..WRITERS - 1]);
+            Ok(store.close()?)
+        };
+        check().map_err(|error| format!("cut {cut}, with {:?} acknowledged: {error}", moment.ledger))?;
+    }
+    let cuts = options.cuts;
+    println!(
+        "{cuts} power cuts of {} moments: {completed} kept a write in flight, and {blocked} blocked logs while a drive was away",
+        moments.len()
+    );
+    Ok(())
+}
+
+/// Returns how many logs have refused an append.
+fn run_without(drives: &[Drive], away: usize) -> Outcome<usize> {
+    let aside = drives[away].point().join("away");
+    std::fs::rename(drives[away].root(), &aside)?;
+    let store = open(&[&drives[(away + 1) % drives.len()]])?;
+    let refused = disturb(&store);
+    store.close()?;
+    Ok(std::fs::rename(aside, drives[away].root()).map(|()| refused)?)
+}

@@ -1,0 +1,119 @@
+//! A load of atomic writes beside ordinary appends, and the check that each write is whole or absent. The tests that kill a
+//! process share it with the power cuts.
+//!
+//! Write `n` of a writer appends to some logs, sets the writer's row to `n` and commits the offset `n` for it.
+
+use std::collections::BTreeMap;
+use strandline_embed::{AtomicWrite, Log, Policy, Record, Strandline, Table};
+use strandline_testkit::Random;
+
+type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// The last of them makes ordinary appends.
+pub const WRITERS: usize = 5;
+const LOGS: usize = 6;
+
+/// How many writes of each writer were acknowledged.
+pub type Acknowledged = [u64; WRITERS];
+
+pub struct Transfers {
+    store: Strandline,
+    pub logs: Vec<Log>,
+    table: Table,
+}
+
+fn is_ordinary(writer: usize) -> bool {
+    writer == WRITERS - 1
+}
+
+/// The logs of a write. One may come twice.
+fn logs_of(writer: usize, number: u64) -> Vec<usize> {
+    let mut random = Random::salted(number, writer as u64);
+    (0..if is_ordinary(writer) { 1 } else { 1 + random.below(3) }).map(|_| random.below(LOGS)).collect()
+}
+
+/// Some need more than one chunk of the intent log.
+fn value(writer: usize, number: u64) -> String {
+    format!("{writer} {number} secret{}", ".".repeat(if number.is_multiple_of(16) { 15_000 } else { 100 }))
+}
+
+impl Transfers {
+    pub fn open(store: &Strandline) -> Outcome<Transfers> {
+        let logs = store.create_topic("transfers", LOGS as u32, &Policy::default())?;
+        Ok(Transfers { table: store.table("rows")?, logs, store: store.clone() })
+    }
+
+    /// Numbers start at 1.
+    pub fn write(&self, writer: usize, number: u64) -> strandline_embed::Result<()> {
+        let value = value(writer, number);
+        let mut write = AtomicWrite::default();
+        for log in logs_of(writer, number).into_iter().map(|log| &self.logs[log]) {
+            let mut batch = log.batch();
+            batch.push(&Record { value: Some(value.as_bytes()), ..Record::default() })?;
+            if is_ordinary(writer) {
+                return log.append_batch(batch).map(drop);
+            }
+            write.append(log, batch);
+        }
+        let name = writer.to_string();
+        let previous = (number > 1).then(|| (number - 1).to_string());
+        write.expect_row(&self.table, &name, previous.as_ref().map(String::as_bytes));
+        write.put(&self.table, &name, number.to_string()).commit(&name, &self.logs[writer], number);
+        self.store.write(write).map(drop)
+    }
+
+    /// Returns how many writes of each writer are stored.
+    pub fn check(&self, acknowledged: &Acknowledged) -> Outcome<Acknowledged> {
+        let mut found = BTreeMap::<(usize, u64), Vec<usize>>::new();
+        for (index, log) in self.logs.iter().enumerate() {
+            let mut last = Acknowledged::default();
+            for record in log.records(0) {
+                let text = String::from_utf8(record?.value().unwrap_or_default().to_vec())?;
+                let mut words = text.split(' ').map(str::parse::<u64>);
+                let (Some(Ok(writer)), Some(Ok(number))) = (words.next(), words.next()) else { continue };
+                if text != value(writer as usize, number)
+                    || std::mem::replace(&mut last[writer as usize], number) > number
+                {
+                    return Err(format!("write {number} of writer {writer} is changed or out of order").into());
+                }
+                found.entry((writer as usize, number)).or_default().push(index);
+            }
+        }
+        let mut stored = Acknowledged::default();
+        for (writer, count) in stored.iter_mut().enumerate() {
+            *count = found.keys().filter(|(other, _)| *other == writer).count() as u64;
+            if *count < acknowledged[writer] {
+                return Err(
+                    format!("writer {writer} has {count} of {} acknowledged writes", acknowledged[writer]).into()
+                );
+            }
+            for number in 1..=*count {
+                let mut wanted = logs_of(writer, number);
+                wanted.sort_unstable();
+                let logs = found.get(&(writer, number));
+                if logs != Some(&wanted) {
+                    return Err(format!(
+                        "write {number} of writer {writer} is in {logs:?}, not {wanted:?}, acknowledged or not"
+                    )
+                    .into());
+                }
+            }
+            let row = self.table.get(writer.to_string())?.map_or(Ok(0), |row| String::from_utf8_lossy(&row).parse())?;
+            let offset = self.store.committed(&writer.to_string(), &self.logs[writer])?.unwrap_or(0);
+            if !is_ordinary(writer) && (row, offset) != (*count, *count) {
+                return Err(format!(
+                    "writer {writer} has {count} writes, acknowledged or not, but row {row} and offset {offset}"
+                )
+                .into());
+            }
+        }
+        Ok(stored)
+    }
+}
+
+/// Appends to the logs that take it while a drive is away. That must not displace a part which is still to come. Returns
+/// how many of the available ones have refused.
+pub fn disturb(store: &Strandline) -> usize {
+    let logs = (0..LOGS as u32).filter_map(|partition| store.existing_log("transfers", partition).ok());
+    logs.filter(|log| log.engine().is_available() && log.append("meanwhile").is_err()).count()
+}
