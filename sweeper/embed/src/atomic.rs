@@ -5,7 +5,7 @@ use crate::{Batch, Error, Log, Result, Strandline, Table};
 use futures_channel::oneshot;
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use strandline::pending::block_on;
 use strandline::{AppendError, BatchBuilder, Offset, Record};
 use strandline_sweeper::atomic::{CheckError, Write, WriteError, WriteResult};
@@ -106,7 +106,10 @@ impl Strandline {
         let terms = write.logs().filter_map(|log| self.term_of(log).transpose()).collect::<Result<Vec<Arc<Term>>>>()?;
         let appends = write.appends.len();
         let (sender, receiver) = oneshot::channel();
-        self.call(|node| async move { Ok(node.write_atomically(plan(&node, write, sender).await?).await?) }).await?;
+        let waiting = Arc::new(());
+        let caller = Arc::downgrade(&waiting);
+        self.call(|node| async move { Ok(node.write_atomically(plan(&node, write, sender, caller).await?).await?) })
+            .await?;
         let result = receiver.await.map_err(|_| Error::Closed)?.map_err(Error::from_write);
         // After a conflict, the next read has to show its cause.
         if result.as_ref().map_or_else(Error::is_conflict, |_| true) {
@@ -149,7 +152,12 @@ impl Logs {
 }
 
 /// Builds and encrypts the batches, on the caller's thread.
-async fn plan(node: &Node, write: AtomicWrite, sender: oneshot::Sender<WriteResult>) -> Result<Write> {
+async fn plan(
+    node: &Node,
+    write: AtomicWrite,
+    sender: oneshot::Sender<WriteResult>,
+    caller: Weak<()>,
+) -> Result<Write> {
     let AtomicWrite { appends, rows, commits, expected_ends, expected_rows } = write;
     let mut logs = Logs::default();
     let mut parts = Vec::new();
@@ -195,6 +203,7 @@ async fn plan(node: &Node, write: AtomicWrite, sender: oneshot::Sender<WriteResu
         changed_keys,
         check: Box::new(check),
         done: Box::new(done),
+        caller,
     })
 }
 

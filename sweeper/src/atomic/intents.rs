@@ -114,6 +114,11 @@ impl IntentLog {
         lock(&self.problem).clone()
     }
 
+    /// Whether one of the drive's logs lacks its part of a write. Waits for a running round.
+    pub fn has_missing_parts(&self) -> bool {
+        self.state().is_some_and(|state| state.unfinished.values().any(|round| !round.parts.is_empty()))
+    }
+
     pub(super) fn set_problem(&self, problem: Option<String>) {
         *lock(&self.problem) = problem;
     }
@@ -243,6 +248,11 @@ fn read_records(
                 tracing::error!(%error, "the record of an atomic write is corrupt, so that write may be incomplete");
                 (partial, next) = (None, to);
                 continue;
+            }
+            // Reading again would not help, and must not keep the drive from opening.
+            Err(ReadError::Disk { source, .. }) if !source.is_of_device() => {
+                tracing::error!(%source, "the records of atomic writes are lost, so the latest writes may be incomplete");
+                return Ok(());
             }
             read => read?,
         };

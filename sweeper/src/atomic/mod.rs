@@ -15,7 +15,7 @@ pub use intents::IntentLog;
 use crate::sync::lock;
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use strandline::{AppendError, Batch, Log, Offset, Store};
@@ -53,6 +53,8 @@ pub struct Write {
     /// Runs while the logs are reserved. It must not wait for an append or an operation of theirs.
     pub check: Box<dyn Fn() -> Result<(), CheckError> + Send>,
     pub done: Box<dyn FnOnce(WriteResult) + Send>,
+    /// A queued write is dropped once this is gone, so that callers who time out cannot fill the queue.
+    pub caller: Weak<()>,
 }
 
 /// A drive, as far as atomic writes need it.
@@ -117,15 +119,17 @@ impl Coordinator {
 
     /// Settles what it can now, and leaves the rest to the thread.
     pub fn recover(&self, drives: impl Drives) -> std::io::Result<()> {
-        let paused = self.pause();
+        let running = lock(&self.shared.running);
         let is_settled = settle::settle(&drives);
-        drop(paused);
+        drop(running);
         if is_settled { Ok(()) } else { self.settle_soon(drives) }
     }
 
-    /// Waits for the running round. No other starts until the guard is dropped.
-    pub fn pause(&self) -> MutexGuard<'_, ()> {
-        lock(&self.shared.running)
+    /// Waits for the running round, and settles what it can. No other starts until the guard is dropped.
+    pub fn pause(&self, drives: &impl Drives) -> MutexGuard<'_, ()> {
+        let running = lock(&self.shared.running);
+        settle::settle(drives);
+        running
     }
 
     /// Fails the queued writes, and waits for the thread.
@@ -155,6 +159,9 @@ impl Coordinator {
             let started =
                 std::thread::Builder::new().name("strandline-atomic".to_owned()).spawn(move || shared.run(&drives))?;
             *thread = Some((started, std::process::id()));
+        }
+        if inbox.writes.len() == inbox.writes.capacity() {
+            inbox.writes.retain(|write| write.caller.strong_count() > 0);
         }
         inbox.writes.extend(write);
         inbox.is_unsettled = true;

@@ -90,8 +90,13 @@ impl Round<'_> {
         if let Some(error) = own.iter().find_map(|target| self.targets[*target].drive.clone().err()) {
             return (write.done)(Err(WriteError::Refused(error)));
         }
-        // An empty write waits for all earlier ones.
+        // A condition fails only on what is stored, and an empty write waits for all earlier ones.
+        let is_overtaken = |(log, expected): &(usize, Offset)| {
+            let Target { log, end, .. } = &self.targets[own[*log]];
+            end != expected && *end != log.latest()
+        };
         if write.read_keys.iter().any(|(log, key)| self.changed_keys.contains(&(own[*log], key.clone())))
+            || write.expected_ends.iter().any(is_overtaken)
             || (own.is_empty() && !self.postponed.is_empty())
         {
             return self.postponed.push(write);

@@ -37,7 +37,10 @@ impl Strandline {
     pub async fn serve_fetch_async(&self, request: &[u8], max_bytes: usize, max_wait: Duration) -> Result<Vec<u8>> {
         let request = messages::decode(request, messages::REQUEST)?;
         let replication = self.replication()?;
-        self.call(|node| async move { Ok(replication.serve(&node, request, max_bytes.max(1), max_wait).await) }).await
+        self.call(
+            |node| async move { Ok(replication.serve(&node, request, max_bytes.clamp(1, 1 << 28), max_wait).await) },
+        )
+        .await
     }
 }
 

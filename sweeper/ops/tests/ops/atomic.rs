@@ -163,6 +163,82 @@ fn a_finished_write_does_not_return_to_a_log_that_was_truncated_trimmed_or_recre
     assert_eq!(offsets, [0..first, first + 1..first + 1, 0..first]);
 }
 
+/// Leaves two drives as a crash would after `prepared` of them have stored the record of a write, which appends "v" to both
+/// partitions of `t` and moves group `g` from 1 to 2 in `input`.
+fn crash_after_preparing(host: &Host, prepared: usize) {
+    let intents = strandline::Topic::new("strandline:atomic").expect("a name");
+    let node = host.open(&["a", "b"]);
+    let logs = node.create_topic("t", 2, &Policy::default()).expect("created");
+    let input = node.with(|store, _| store.log(&strandline::Topic::new("input").expect("a name"), Default::default()));
+    let input = Log::from(input.expect("open").expect("it is on the first drive"));
+    (0..3).for_each(|_| _ = input.append("in").expect("stored"));
+    node.write(to_each(&logs, "first").commit("g", &input, 1).clone()).expect("written");
+    node.close().expect("closed");
+    let drives = ["a", "b"];
+    drives.iter().for_each(|drive| host.copy(drive, &format!("{drive}.before")));
+    let records = loop {
+        let node = host.open(&drives);
+        let logs = node.create_topic("t", 2, &Policy::default()).expect("opened");
+        node.write(to_each(&logs, "v").commit("g", &node.log("input", 0).expect("opened"), 2).clone())
+            .expect("written");
+        let last = |store: &strandline::Store, _: &_| {
+            let log = store.find(&intents, Default::default()).ok()??;
+            log.read(Offset(log.latest().0 - 1), 1).wait().ok()?.batches[0].to_batch()
+        };
+        let records: Option<Vec<_>> =
+            node.with_each_drive(last).expect("open").into_iter().map(|record| record.ok()?).collect();
+        node.close().expect("closed");
+        for drive in drives {
+            host.lose(drive);
+            host.copy(&format!("{drive}.before"), drive);
+        }
+        // Otherwise they were trimmed already.
+        if let Some(records) = records {
+            break records;
+        }
+    };
+    for (drive, record) in drives.into_iter().zip(records).take(prepared) {
+        let store = strandline::Store::open(strandline::Config::new(host.path(drive))).expect("opened");
+        store.log(&intents, Default::default()).expect("opened").append_blocking(record).expect("stored");
+        // After this, loading the offsets rewrites the old row.
+        if let Some(input) =
+            store.find(&strandline::Topic::new("input").expect("a name"), Default::default()).expect("open")
+        {
+            input.truncate_to(Offset(2)).wait().expect("truncated");
+        }
+        store.close().expect("closed");
+    }
+}
+
+#[test]
+fn a_write_in_doubt_blocks_its_logs_and_backups_until_its_other_drive_returns_or_is_retired() {
+    for (prepared, retires) in [(1, false), (2, false), (2, true)] {
+        let host = Host::new();
+        crash_after_preparing(&host, prepared);
+        host.unmount("b");
+        let node = host.open(&["a"]);
+        let logs = [0, 1].map(|partition| node.existing_log("t", partition).expect("listed"));
+        let own = logs.iter().find(|log| log.engine().is_available()).expect("one is on each drive");
+        let input = node.log("input", 0).expect("opened");
+        let errors = [own.append("early").err(), node.committed("g", &input).err(), node.commit("g", &input, 0).err()];
+        assert!(errors.iter().all(|error| error.as_ref().is_some_and(Error::is_retryable)), "{errors:?}");
+        assert!(has_problem(&node, "recovery_incomplete") && input.append("other logs go on").is_ok());
+        let refused = host.cli("a", &["snapshot", "take", "early"]);
+        assert!(refused.code != 0 && refused.err.contains("atomic write"), "{}", refused.err);
+        if retires {
+            host.succeed("a", &["drive", "retire", "1", "--discard", "--yes"]);
+        } else {
+            host.mount("b");
+        }
+        until(|| own.append("later").is_ok());
+        let is_committed = prepared == 2 && !retires;
+        assert_eq!(values(own), if is_committed { vec!["first", "v", "later"] } else { vec!["first", "later"] });
+        until(|| retires || logs.iter().all(|log| log.offsets().end > u64::from(is_committed)));
+        until(|| node.commit("other", &input, 0).is_ok());
+        assert_eq!(node.committed("g", &input).expect("known"), Some(1 + u64::from(is_committed)));
+    }
+}
+
 /// Tells a child where the drives are.
 const CHILD: &str = "STRANDLINE_TEST_TRANSFERS";
 

@@ -145,6 +145,26 @@ fn records_rows_and_offsets_survive_a_failover_whatever_drives_either_side_has()
 }
 
 #[test]
+fn a_replica_that_has_truncated_whole_epochs_keeps_the_offsets() {
+    let hosts = [Host::new(), Host::new()];
+    let nodes = hosts.each_ref().map(|host| host.open(&["a"]));
+    let logs = nodes.each_ref().map(|node| topic(node, 1));
+    assign(1, 0, &logs[0], &logs[1]);
+    logs[0][0].append("kept").expect("stored");
+    replicating(&nodes, 0, nodes[0].commit_async("g", &logs[0][0], 1));
+    for epoch in [2, 3] {
+        logs[0][0].become_leader(epoch, &[]).and_then(|()| logs[0][0].append("lost")).expect("stored");
+    }
+    nodes[0].commit("g", &logs[0][0], 1).expect("committed");
+    logs[1][0].become_leader(4, &[]).and_then(|()| logs[1][0].append("new")).expect("stored");
+    assign(5, 1, &logs[1], &logs[0]);
+    replicating(&nodes, 1, nodes[1].commit_async("ahead", &logs[1][0], 500));
+    replicating(&nodes, 1, logs[1][0].append_replicated_async(batch(&logs[1][0], "newer"), LONG));
+    assert_eq!(offsets(&nodes[0]), offsets(&nodes[1]));
+    assert_eq!(nodes[0].committed("g", &logs[0][0]).expect("known"), Some(1));
+}
+
+#[test]
 fn an_exchange_keeps_its_limit_is_fair_and_names_only_what_has_changed() {
     let hosts = [Host::new(), Host::new()];
     let nodes = hosts.each_ref().map(|host| host.open(&["a"]));

@@ -3,7 +3,7 @@
 use super::Node;
 use super::offsets::Change;
 use crate::atomic::Write;
-use crate::node::drive::Drive;
+use crate::node::drive::{Author, Drive};
 use crate::node::error::{Reason, Result};
 use crate::node::rows::Row;
 use strandline::Log;
@@ -34,7 +34,7 @@ impl Node {
         let (_, (drive, _)) = self.check_commit(group, changes)?.pop_first().expect("one change has one drive");
         loop {
             if let Some(log) = drive.offsets_log(changes)? {
-                let row = drive.offset_row(group, change);
+                let row = drive.offset_row(group, change, Author::Consumer);
                 return Ok((drive, log, row));
             }
             drive.store.unless_offline(drive.prepare_offsets_async()).await.ok_or_else(|| drive.offline())??;

@@ -154,6 +154,7 @@ impl Supervisor for Weak<Controller> {
         if let Err(error) = drive.begin_epochs() {
             tracing::warn!(%error, "cannot begin leader epochs, so consumers may not notice lost records");
         }
+        drive.delete_marked_logs().map_err(io::Error::other)?;
         let mut deleted = std::collections::BTreeSet::<Name>::new();
         loop {
             let layout = lock(&controller.layout);

@@ -50,6 +50,8 @@ fn open_store(options: Options) -> Result<Opened> {
         ));
     }
     *lock(&owner.options) = Some(options);
+    // An append could otherwise take the offsets of an unfinished write.
+    owner.load_atomic_writes(&drive)?;
     owner.recover();
     drive.check_host();
     if let Ok(inventory) = drive.store.inventory() {

@@ -17,7 +17,8 @@ use std::sync::Arc;
 use strandline::pending::block_on;
 use strandline::policy::RETENTION_HOLD;
 use strandline::remote::{Bucket, RemoteErrorKind};
-use strandline::{Audited, Snapshot, SnapshotError, VerbError};
+use strandline::{Audited, DiskError, Snapshot, SnapshotError, VerbError};
+use strandline_disk::Verb;
 
 #[doc(hidden)]
 #[derive(Clone, Debug)]
@@ -124,11 +125,15 @@ impl Session<'_> {
     ) -> Vec<std::result::Result<Audited<Snapshot>, SnapshotError>> {
         self.sync();
         // The logs are copied one by one, and each atomic write must be in all of them or none.
-        let _paused = self.atomic.pause();
+        let _paused = self.atomic.pause(&self.own);
         let layout = self.only().is_none().then(|| files::encode(&self.layout()).map(|all| Arc::<str>::from(all.text)));
         let Ok(layout) = layout.transpose() else { return vec![Err(VerbError::ShardGone.into())] };
         let (name, actor) = (name.to_owned(), actor.to_owned());
         let take = move |drive: &Drive| {
+            if drive.intents().has_missing_parts() {
+                let subject = "a snapshot before an atomic write is complete (see `strandline doctor`)";
+                return Ok(Err(DiskError::new(Verb::Open, subject, rustix::io::Errno::BUSY).into()));
+            }
             let _exclusive = drive.exclusive();
             let taken = drive.store.snapshot(&name, &actor);
             if let Some((taken, text)) = taken.as_ref().ok().zip(layout) {

@@ -126,6 +126,13 @@ impl Drive {
         *lock(&self.state.lifecycle.error) = results.into_iter().find_map(|result| Some(result.err()?.to_string()));
     }
 
+    /// Deletes the logs of the topics that are marked as deleted, and appends nothing.
+    pub(in crate::node) fn delete_marked_logs(&self) -> Result<()> {
+        let policies = self.store.policies().stored();
+        let mut marked = intent::all(&policies).filter(|(topic, _)| intent::is_deleting(&policies, topic));
+        marked.try_for_each(|(topic, _)| self.exclusive().remove(&topic, ACTOR))
+    }
+
     pub(in crate::node) fn is_unreadable(&self, topic: &Topic) -> bool {
         let failed = self.store.failed_reads();
         failed.iter().any(|(segment, (_, error))| segment.log.topic == *topic && !error.is_retryable())

@@ -89,6 +89,13 @@ impl State {
     }
 }
 
+fn check_final(offsets: &Log) -> Result<()> {
+    if offsets.reservation() == Reservation::Blocked {
+        return Err(Reason::DriveOffline.because("the offsets wait for an unfinished atomic write: try again"));
+    }
+    Ok(())
+}
+
 /// Has the logs that replicate their offsets note a commit once it is durable, even if its caller is cancelled.
 fn note_commits(appending: Appending, changes: &[(Log, Option<Committed>)]) -> Appending {
     let logs = Vec::from_iter(changes.iter().map(|(log, _)| log).filter(|log| log.fence_limit().is_some()).cloned());
@@ -244,10 +251,17 @@ impl Drive {
     }
 
     /// The row that stores a position.
-    pub(in crate::node) fn offset_row(&self, group: &str, (log, committed): &(Log, Option<Committed>)) -> Row {
+    pub(in crate::node) fn offset_row(
+        &self,
+        group: &str,
+        (log, committed): &(Log, Option<Committed>),
+        author: Author,
+    ) -> Row {
         let previous = committed.as_ref().and_then(|_| self.committed(group, log.id()));
         let at_ms = self.store.now().wall_ms;
-        let new = committed.clone().map(|new| new.below_truncations(log, previous.as_ref()).stamped(log, at_ms));
+        let corrected =
+            |new: Committed| if author == Author::Copy { new } else { new.below_truncations(log, previous.as_ref()) };
+        let new = committed.clone().map(|new| corrected(new).stamped(log, at_ms));
         encode(group, log.id(), new.as_ref())
     }
 
@@ -264,14 +278,11 @@ impl Drive {
 
     /// Fails while an interrupted atomic write may still change the offsets.
     pub(in crate::node) fn check_offsets_final(&self) -> Result<()> {
-        if self.offsets_table().is_some_and(|table| table.log.reservation() == Reservation::Blocked) {
-            return Err(Reason::DriveOffline.because("the offsets wait for an unfinished atomic write: try again"));
-        }
-        Ok(())
+        self.offsets_table().map_or(Ok(()), |table| check_final(&table.log))
     }
 
     async fn append_commit(&self, group: &str, changes: &[(Log, Option<Committed>)], author: Author) -> Result<()> {
-        let rows = Vec::from_iter(changes.iter().map(|change| self.offset_row(group, change)));
+        let rows = Vec::from_iter(changes.iter().map(|change| self.offset_row(group, change, author)));
         loop {
             // Submitted under the lock, so that the tombstones of a deletion and a new leader's offsets come after it.
             let submitted = {

@@ -83,7 +83,7 @@ impl Drive {
         let Some(table) = self.offsets_table().filter(|_| is_due) else { return Ok(()) };
         let drive = self.exclusive();
         state().is_correcting = true;
-        let applied = table.apply_submitted();
+        let applied = table.apply_submitted().and_then(|()| super::check_final(&table.log));
         let mut state = state();
         state.is_correcting = false;
         applied?;
@@ -148,6 +148,8 @@ impl Exclusive<'_> {
             log => log.filter(|log| self.store.policies().stored().is_internal(&log.id().topic) || holds_offsets(log)),
         };
         if let Some(log) = log {
+            // A correction of the rows so far would later overwrite those of that write.
+            super::check_final(&log)?;
             self.import_backup(&log)?;
             let table = block_on(Materialized::<Groups>::load(log))?;
             // Or retention would expire the rows of quiet groups.

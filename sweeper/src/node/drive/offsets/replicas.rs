@@ -31,7 +31,11 @@ impl Drive {
         let content = |row: &Committed| (row.offset, row.leader_epoch, row.metadata.clone());
         let changes = Vec::from_iter(groups.into_iter().filter_map(|group| {
             let position = new.remove(&group);
-            (old.get(&group).map(content) != position.as_ref().map(content)).then(|| (group, [(log.clone(), position)]))
+            // A stamp from before a truncation may name epochs that the log no longer has.
+            let is_outdated =
+                old.get(&group).and_then(|row| row.stamp).is_some_and(|stamp| log.has_changed_since(&stamp, false));
+            (is_outdated || old.get(&group).map(content) != position.as_ref().map(content))
+                .then(|| (group, [(log.clone(), position)]))
         }));
         let commits = Vec::from_iter(changes.iter().map(|(group, change)| self.commit(group, change, Author::Copy)));
         join_all(commits).await.into_iter().collect()
