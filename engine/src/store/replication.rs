@@ -184,8 +184,7 @@ impl Log {
             return Err(ReplicationError::StaleEpoch { epoch: update.leader_epoch, current: self.leader_epoch() });
         }
         self.set_replica(true);
-        if update.has_diverged {
-            let end = update.end.min(self.epoch_end(update.position.last_epoch.map_or(u64::MAX, |_| update.epoch)).1);
+        if let Some(end) = self.truncation_by(update) {
             let keeps_nothing = end < self.earliest().max(update.leader_start);
             if keeps_nothing { self.reset(update.leader_start) } else { self.truncate_to(end) }.await?;
             return Ok(());
@@ -231,6 +230,14 @@ impl Log {
         }
         self.advance_high_watermark(update.high_watermark.unwrap_or_default());
         Ok(())
+    }
+
+    /// On a replica: where its records start to differ from the leader's, if the update says so.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn truncation_by(&self, update: &ReplicaUpdate) -> Option<Offset> {
+        let own_end = || self.epoch_end(update.position.last_epoch.map_or(u64::MAX, |_| update.epoch)).1;
+        update.has_diverged.then(|| update.end.min(own_end()))
     }
 
     /// The leader epoch of the record at `offset`.

@@ -70,7 +70,7 @@ impl AtomicWrite {
         self
     }
 
-    /// Requires that a key has this value before the write. `None` means absent.
+    /// Requires that a key has this value before the write. `None` means absent. Changes that await their replicas count.
     pub fn expect_row(&mut self, table: &Table, key: impl AsRef<[u8]>, value: Option<&[u8]>) -> &mut Self {
         self.expected_rows.push((table.inner.clone(), key.as_ref().to_vec(), value.map(<[u8]>::to_vec)));
         self
@@ -113,10 +113,7 @@ impl Strandline {
         let result = receiver.await.map_err(|_| Error::Closed)?.map_err(Error::from_write);
         // After a conflict, the next read has to show its cause.
         if result.as_ref().map_or_else(Error::is_conflict, |_| true) {
-            let confirmed = self.await_replicas(&terms).await;
-            if result.is_ok() {
-                confirmed?;
-            }
+            self.await_replicas(&terms).await?;
         }
         result.map(|mut offsets| {
             offsets.truncate(appends);

@@ -58,7 +58,8 @@ impl Strandline {
         Ok(node.committed(group, log.inner.id()).and_then(|committed| committed.offset.try_into().ok()))
     }
 
-    /// Durably deletes the offsets that a group has committed, except in replicas, which follow their leaders.
+    /// Durably deletes the offsets that a group has committed, except in replicas, which follow their leaders. If it has
+    /// no others, this fails with [`Error::NotLeader`].
     pub fn delete_consumer_group(&self, group: &str) -> Result<()> {
         block_on(self.delete_consumer_group_async(group))
     }

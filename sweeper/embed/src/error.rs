@@ -104,6 +104,7 @@ impl From<NodeError> for Error {
             NodeError::Read(error) => error.into(),
             NodeError::Io(error) => error.into(),
             NodeError::Refused(strandline_sweeper::node::Reason::DriveOffline, why) => Error::DriveOffline(why),
+            NodeError::Refused(strandline_sweeper::node::Reason::NotLeader, why) => Error::NotLeader(why),
             refused => Error::Invalid(refused.to_string()),
         }
     }

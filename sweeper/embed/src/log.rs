@@ -151,7 +151,7 @@ impl Log {
     pub async fn trim_async(&self, before: u64) -> Result<u64> {
         self.inner.check_leader()?;
         if let Some(store) = &self._store {
-            store.node()?.check_trim(&self.inner)?;
+            store.node()?.check_trim_to(&self.inner, Offset(before))?;
         }
         let trimmed = self.inner.unless_offline(self.inner.trim(Offset(before))).await;
         Ok(trimmed.unwrap_or(Err(VerbError::ShardGone))?.0)

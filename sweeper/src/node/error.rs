@@ -76,6 +76,8 @@ pub enum Reason {
     DriveOffline,
     /// A drive or its directory does not allow the request.
     BadDrive,
+    /// The partition is a replica, or its replicas do not allow the request yet.
+    NotLeader,
 }
 
 impl Reason {
@@ -101,6 +103,7 @@ impl AuditedRefusal for NodeError {
             NodeError::Refused(Reason::EndsCompaction, _) => "ends_compaction",
             NodeError::Refused(Reason::DriveOffline, _) => "drive_offline",
             NodeError::Refused(Reason::BadDrive, _) => "drive_refused",
+            NodeError::Refused(Reason::NotLeader, _) => "not_leader",
             NodeError::Operation(error) => error.code(),
             NodeError::Policy(error) => error.code(),
             NodeError::Log(_) => "no_log",

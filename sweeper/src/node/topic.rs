@@ -3,7 +3,7 @@
 use super::error::{NodeError, Reason, Result};
 use crate::topic_text::show;
 use strandline::audit::{self, AuditRecord};
-use strandline::{Audited, Fields, Store, Topic};
+use strandline::{Audited, Fields, Log, Store, Topic};
 
 /// Names the node in the audit log, for what it does by itself.
 pub(super) const ACTOR: &str = "node";
@@ -63,6 +63,11 @@ pub(super) fn audit_creation(
         logs: Some(partitions.into()),
         ..audit_event(event, topic, base)
     })
+}
+
+/// Fails if the log has a role, and is not leading.
+pub(super) fn check_leader(log: &Log) -> Result<()> {
+    log.check_leader().map_err(|error| Reason::NotLeader.because(error.to_string()))
 }
 
 pub(super) fn no_such_topic(topic: &Topic) -> NodeError {

@@ -36,8 +36,8 @@ impl Strandline {
     /// truncations, start offsets, high watermarks and consumer offsets of the leader.
     ///
     /// Returns the partitions that could not be copied, which later requests retry. [`Error::NotLeader`] is normal while
-    /// roles change. After [`Error::Conflict`], the leader's topic is another one of the same name: delete the topic here,
-    /// and create it again.
+    /// roles change. After [`Error::Conflict`], the leader lacks records that the replica knows to be acknowledged, as when
+    /// its topic was recreated. To accept that, delete the topic here and create it again.
     pub fn apply_fetch(&self, response: Vec<u8>) -> Result<Vec<(Log, Error)>> {
         block_on(self.apply_fetch_async(response))
     }
@@ -215,6 +215,9 @@ impl Member {
         let _changing = self.partition.changing.lock().await;
         let log = &self.partition.log;
         let (id, epoch) = (log.id(), self.epoch);
+        if !log.is_open() {
+            return Err(Error::NotFound { topic: id.topic.to_string(), partition: id.range.get() });
+        }
         if lock(&self.partition.state).following.is_none_or(|now| (now.leader, now.epoch) != (leader, epoch)) {
             return Ok(Next::Wait);
         }
@@ -251,6 +254,11 @@ impl Member {
     async fn apply_update(&self, node: &Node, update: Update, updates: &EncodedUpdates) -> Result<Next> {
         let log = &self.partition.log;
         let records = updates.decode(update.bytes).map_err(Error::from_replication)?;
+        // Every leader from the in-sync set has these. Without a high watermark, all were acknowledged.
+        let acknowledged = log.high_watermark().unwrap_or(log.latest());
+        if log.truncation_by(&records).is_some_and(|end| end.max(log.earliest()) < acknowledged) {
+            return Err(self.recreated());
+        }
         let applied = match update.incarnation {
             None => log.apply_update(&records).await,
             Some(incarnation) => {
@@ -285,7 +293,7 @@ impl Member {
 
     fn recreated(&self) -> Error {
         Error::Conflict(format!(
-            "the leader's log {} was recreated or restored, and lacks records that this replica has: delete the topic here and create it again, or elect another leader",
+            "the leader's log {} lacks acknowledged records of this replica: one of them was recreated or restored, or the leader was not in sync. Elect another, or delete the topic here and create it again",
             self.partition.log.id()
         ))
     }

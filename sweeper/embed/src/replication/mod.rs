@@ -106,6 +106,14 @@ impl Strandline {
         Ok(self.services()?.replication.0.clone())
     }
 
+    /// Fails the calls that wait for the replicas of deleted partitions.
+    pub(crate) fn end_deleted_terms(&self) -> Result<()> {
+        let replication = self.replication()?;
+        let deleted = Vec::from_iter(lock(&replication.partitions).extract_if(|_, partition| !partition.log.is_open()));
+        deleted.iter().for_each(|(_, partition)| replication.resign(partition));
+        Ok(())
+    }
+
     /// The term of a leader, or `None` for a log without a role.
     pub(crate) fn term_of(&self, log: &Log) -> Result<Option<Arc<Term>>> {
         if log.fence_limit().and_then(StoredRole::from_fence).is_none() {

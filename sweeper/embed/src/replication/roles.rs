@@ -22,7 +22,7 @@ pub enum Role {
 }
 
 impl Log {
-    /// `None` if it was never given one. Does not block.
+    /// `None` if it was never given one, or its drive has been missing since the start. Does not block.
     #[must_use]
     pub fn role(&self) -> Option<Role> {
         let StoredRole { epoch, .. } = StoredRole::from_fence(self.inner.fence_limit()?)?;
@@ -212,14 +212,15 @@ impl Replication {
     }
 
     /// Stops leading or following.
-    fn resign(&self, partition: &Arc<Partition>) {
+    pub(super) fn resign(&self, partition: &Arc<Partition>) {
         partition.log.set_leading(false);
         let (term, following) = {
             let mut state = lock(&partition.state);
             (state.term.take(), state.following.take())
         };
         term.inspect(|term| term.end());
-        if let Some(Following { leader, .. }) = following {
+        // A deleted log leaves its session by itself, and its name may be its successor's by now.
+        if let Some(Following { leader, .. }) = following.filter(|_| partition.log.is_open()) {
             lock(&self.fetchers).entry(leader).or_default().remove(partition.log.id());
         }
     }

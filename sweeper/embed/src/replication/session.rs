@@ -259,6 +259,7 @@ impl Session {
                 || member.position.end != end
                 || member.commits != commits
                 || member.start != member.term.log.earliest()
+                || !member.term.knows(self.replica)
         };
         // Look again after registering, or a change could be missed.
         if !has_news(member) {

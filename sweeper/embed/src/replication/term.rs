@@ -77,10 +77,20 @@ impl Term {
         self.log.wake_watchers();
     }
 
+    /// A replica that joins or leaves has to report again, since it may have lost its data while it was away.
     pub(super) fn set_in_sync(&self, replicas: BTreeSet<u64>) {
         let mut state = lock(&self.state);
+        let changed = &state.in_sync ^ &replicas;
+        state.progress.retain(|replica, _| !changed.contains(replica));
         state.in_sync = replicas;
         self.advance(state);
+        if !changed.is_empty() {
+            self.log.wake_watchers();
+        }
+    }
+
+    pub(super) fn knows(&self, replica: u64) -> bool {
+        lock(&self.state).progress.contains_key(&replica)
     }
 
     /// `None` if the replica's state is no longer known.
@@ -127,7 +137,8 @@ impl Term {
     pub(super) fn timed_out(&self, timeout: Duration) -> Error {
         let behind = Vec::from_iter(lock(&self.state).behind(self.current()).copied());
         let log = self.log.id();
-        Error::Unconfirmed(format!("log {log} has waited {timeout:?}, and these replicas are behind: {behind:?}"))
+        let awaited = if behind.is_empty() { "its drive".to_owned() } else { format!("the replicas {behind:?}") };
+        Error::Unconfirmed(format!("log {log} has waited {timeout:?} for {awaited}"))
     }
 }
 

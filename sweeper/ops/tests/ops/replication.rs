@@ -153,15 +153,52 @@ fn a_replica_that_has_truncated_whole_epochs_keeps_the_offsets() {
     logs[0][0].append("kept").expect("stored");
     replicating(&nodes, 0, nodes[0].commit_async("g", &logs[0][0], 1));
     for epoch in [2, 3] {
-        logs[0][0].become_leader(epoch, &[]).and_then(|()| logs[0][0].append("lost")).expect("stored");
+        logs[0][0].become_leader(epoch, &[1]).and_then(|()| logs[0][0].append("lost")).expect("stored");
     }
-    nodes[0].commit("g", &logs[0][0], 1).expect("committed");
+    poll(pin!(nodes[0].commit_async("g", &logs[0][0], 1)));
     logs[1][0].become_leader(4, &[]).and_then(|()| logs[1][0].append("new")).expect("stored");
     assign(5, 1, &logs[1], &logs[0]);
     replicating(&nodes, 1, nodes[1].commit_async("ahead", &logs[1][0], 500));
     replicating(&nodes, 1, logs[1][0].append_replicated_async(batch(&logs[1][0], "newer"), LONG));
     assert_eq!(offsets(&nodes[0]), offsets(&nodes[1]));
     assert_eq!(nodes[0].committed("g", &logs[0][0]).expect("known"), Some(1));
+}
+
+#[test]
+fn a_replica_that_lost_its_disk_is_not_confirmed_and_cannot_erase_the_others_as_a_leader() {
+    let hosts = [Host::new(), Host::new(), Host::new()];
+    let mut nodes = hosts[..2].iter().map(|host| host.open(&["a"])).collect::<Vec<_>>();
+    let mut logs = [0, 1].map(|node| topic(&nodes[node], 1));
+    assign(1, 0, &logs[0], &logs[1]);
+    replicating(&nodes, 0, logs[0][0].append_replicated_async(batch(&logs[0][0], "kept"), LONG));
+    logs[0][0].become_leader(1, &[]).expect("changed");
+    nodes[1] = hosts[2].open(&["a"]);
+    logs[1] = topic(&nodes[1], 1);
+    assign(1, 0, &logs[0], &logs[1]);
+    assert!(matches!(logs[0][0].append_replicated(logs[0][0].batch(), SHORT), Err(Error::Unconfirmed(_))));
+    assign(2, 1, &logs[1], &logs[0]);
+    crate::node::until(|| exchange(&nodes, 1, 0).iter().any(|(_, error)| error.is_conflict()));
+    assert_eq!(values(&logs[0][0]), ["kept"]);
+}
+
+#[test]
+fn operators_change_no_replica_and_nothing_waits_for_the_replicas_of_a_deleted_topic() {
+    let hosts = [Host::new(), Host::new()];
+    let nodes = hosts.each_ref().map(|host| host.open(&["a"]));
+    let logs = nodes.each_ref().map(|node| topic(node, 1));
+    assign(1, 0, &logs[0], &logs[1]);
+    logs[0][0].append("confirmed").expect("stored");
+    replicating(&nodes, 0, nodes[0].commit_async("g", &logs[0][0], 1));
+    for words in [&["trim", "t", "--before", "1"][..], &["group", "delete", "g", "--yes"]] {
+        let refused = hosts[1].cli("a", words);
+        assert!(refused.code == 3 && refused.err.contains("is a replica"), "{}: {}", refused.code, refused.err);
+    }
+    logs[0][0].append("unconfirmed").expect("stored");
+    assert!(logs[0][0].trim(2).is_err() && logs[0][0].trim(1).is_ok());
+    let mut waiting = pin!(logs[0][0].append_replicated_async(logs[0][0].batch(), 10 * LONG));
+    assert!(poll(waiting.as_mut()).is_none());
+    nodes[0].delete_topic("t").expect("deleted");
+    assert!(matches!(poll(waiting), Some(Err(Error::Unconfirmed(_)))));
 }
 
 #[test]

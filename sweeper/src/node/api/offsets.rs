@@ -4,6 +4,7 @@ use super::Node;
 use crate::node::drive::{Author, Committed, Drive};
 use crate::node::error::{NodeError, Reason, Result};
 use crate::node::rows::{RawRows, Row};
+use crate::node::topic::check_leader;
 use crate::sync::lock;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -111,7 +112,7 @@ impl Node {
         let mut by_drive = BTreeMap::new();
         for change @ (log, committed) in changes {
             let drive = self.controller.drive_of(log.id())?;
-            log.check_leader()?;
+            check_leader(log)?;
             if let Some(previous) =
                 committed.as_ref().filter(|_| log.earliest().0 > 0).and_then(|_| drive.committed(group, log.id()))
             {
@@ -122,7 +123,8 @@ impl Node {
         Ok(by_drive)
     }
 
-    /// Durably deletes all committed offsets of a group, except in the partitions that another node leads.
+    /// Durably deletes all committed offsets of a group, except in the partitions that another node leads. It fails if
+    /// those are all.
     pub async fn delete_group(&self, group: &str) -> Result<()> {
         let drives = self.controller.drives();
         if let Some(drive) = drives.iter().find(|drive| drive.goes_offline() && !drive.store.is_available()) {
@@ -134,8 +136,9 @@ impl Node {
         for drive in self.controller.drives().iter() {
             drive.settle_commits().await?;
         }
-        let own = self.committed_by(group).into_iter().filter(|(log, _)| log.check_leader().is_ok());
-        let changes = Vec::from_iter(own.map(|(log, _)| (log, None)));
+        let all = self.committed_by(group).into_iter().map(|(log, _)| (log, None));
+        let (changes, copies): (Vec<_>, Vec<_>) = all.partition(|(log, _)| log.check_leader().is_ok());
+        copies.first().filter(|_| changes.is_empty()).map_or(Ok(()), |(log, _)| check_leader(log))?;
         let (mut rest, mut count) = (&changes[..], 256);
         while !rest.is_empty() {
             let (chunk, later) = rest.split_at(count.min(rest.len()));

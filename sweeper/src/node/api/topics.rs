@@ -5,14 +5,16 @@ use crate::internal::{self, ATOMIC_TOPIC, BACKUP_TOPIC, OFFSETS_TOPIC, STATE_TOP
 use crate::node::catalog::{Catalog, TopicEntry};
 use crate::node::controller::Session;
 use crate::node::error::{NodeError, Reason, Result};
-use crate::node::topic::{NewPolicy, audit_creation, audit_event, no_such_topic};
+use crate::node::topic::{NewPolicy, audit_creation, audit_event, check_leader, no_such_topic};
 use crate::sync::lock;
 use crate::topic_text::show;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline::audit::AuditRecord;
 use strandline::pending::block_on;
-use strandline::{Audited, Inventory, Log, LogError, LogId, LogInfo, Offset, RangeNumber, Topic, VerbError};
+use strandline::{
+    Audited, Inventory, Log, LogError, LogId, LogInfo, Offset, RangeNumber, StoredRole, Topic, VerbError,
+};
 
 /// Limits on new topics, besides the store's `logs_max`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -250,6 +252,17 @@ impl Node {
         self.check_unprotected(&log.id().topic)
     }
 
+    /// Also refuses to trim a replica, or a leader's records that its replicas lack. Does not block.
+    #[doc(hidden)]
+    pub fn check_trim_to(&self, log: &Log, before: Offset) -> Result<()> {
+        match (log.fence_limit().and_then(StoredRole::from_fence), log.high_watermark()) {
+            (Some(role), _) if role.is_replica => check_leader(log),
+            (Some(_), Some(end)) if (end.plus(1)..=log.latest()).contains(&before) => Err(Reason::NotLeader
+                .because(format!("the replicas of {} have confirmed only the offsets below {end}", log.id()))),
+            _ => self.check_trim(log),
+        }
+    }
+
     /// Deletes a topic with its keys, own policy and committed offsets. Once started, that completes after a crash too.
     pub fn delete_topic(&self, topic: &Topic, actor: &str) -> Result<Audited<Deleted>> {
         let delete = || {
@@ -272,7 +285,7 @@ impl Node {
     pub fn trim(&self, log: &Log, before: Offset, is_routine: bool, actor: &str) -> Result<Audited<Offset>> {
         let topic = &log.id().topic;
         let trim = || {
-            self.check_trim(log)?;
+            self.check_trim_to(log, before)?;
             Ok(block_on(log.unless_offline(log.trim(before))).unwrap_or(Err(VerbError::ShardGone))?)
         };
         self.lead().store().audited_as(actor, trim, |_, base| AuditRecord {
