@@ -15,7 +15,7 @@ pub enum Ask {
     Explain {
         /// Topic name.
         topic: String,
-        /// Range (partition) number.
+        /// Partition number.
         range: u32,
     },
     /// Lists policies and bindings: `Policies`.
@@ -89,7 +89,7 @@ pub enum Ask {
     Trim {
         /// Topic name.
         topic: String,
-        /// Range (partition) number.
+        /// Partition number.
         range: u32,
         /// First offset to keep.
         before: u64,

@@ -1,6 +1,6 @@
-//! The client of the admin socket: one question over HTTP, one answer.
+//! The HTTP client for the admin socket. Each request uses its own connection.
 //!
-//! It speaks HTTP/1.0, in which an answer ends where its connection does and is never sent in chunks: what is left to parse is a status and a body.
+//! It uses HTTP/1.0, so a response is never chunked and ends at EOF. Only the status and the body need parsing.
 
 use crate::admin::{ACTOR_HEADER, socket_path};
 use crate::error::{Exit, OpsError, exit_of};
@@ -13,20 +13,20 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-/// How long an answer may take. A pass over a large store takes minutes.
+/// The read timeout. A pass over a large store takes minutes.
 const ANSWER_WAIT: Duration = Duration::from_secs(3_600);
 
-/// The most bytes of an answer that are taken.
+/// The maximum response size.
 const ANSWER_BYTES_MAX: u64 = 1 << 30;
 
-/// The process that has a store open.
+/// A client of the process that has a store open.
 #[derive(Debug)]
 pub struct Client {
     root: File,
 }
 
 impl Client {
-    /// The process that serves the store at `root`; none where nobody listens.
+    /// Returns a client for the store at `root`, or `None` if no process listens on its admin socket.
     #[must_use]
     pub fn find(root: &Path) -> Option<Client> {
         let client = Client { root: File::open(root).ok()? };
@@ -42,7 +42,7 @@ impl Client {
         serde_json::from_str(&self.text(route, body)?).map_err(|error| failed(error.into()))
     }
 
-    /// The same, for a response that need not be JSON.
+    /// Like `call`, but returns the response body as text.
     pub fn text(&self, route: &str, body: &impl Serialize) -> Result<String, OpsError> {
         let answer = self.exchange(route, body, &crate::desk::actor("cli")).map_err(failed)?;
         let (status, body) = split(&answer).ok_or_else(|| failed(io::Error::other("invalid HTTP response")))?;
@@ -60,7 +60,7 @@ impl Client {
         stream.set_read_timeout(Some(ANSWER_WAIT))?;
         let body = if route.starts_with("GET") { Vec::new() } else { serde_json::to_vec(body)? };
         let length = body.len();
-        // What ends a line would end the header.
+        // A line break in the name would end the header.
         let actor: String = actor.chars().filter(|letter| !letter.is_control()).collect();
         write!(
             stream,
@@ -78,7 +78,7 @@ fn failed(error: io::Error) -> OpsError {
     OpsError::new(Exit::Failed, "no_answer", message)
 }
 
-/// The status and the body of an answer.
+/// Splits a response into its status code and body.
 fn split(answer: &[u8]) -> Option<(u16, &[u8])> {
     let end = answer.windows(4).position(|four| four == b"\r\n\r\n")?;
     let (head, body) = (answer.get(..end)?, answer.get(end + 4..)?);

@@ -46,7 +46,7 @@ pub struct Desk {
     /// The store's sweeper, if one is running.
     pub sweeper: Option<Arc<Sweeper>>,
     schedule: Schedule,
-    /// Held by whoever has logs read only to be told what would go: each such look may take the memory of a compaction.
+    /// Serializes previews and compaction dry runs, each of which may use as much memory as a compaction.
     looking: Arc<Mutex<()>>,
     settings: Arc<Mutex<Option<crate::settings::Settings>>>,
     consumers: Option<consumers::LagSource>,
@@ -97,7 +97,7 @@ impl Desk {
         self.sweeper.as_ref().map_or(self.schedule, |sweeper| sweeper.schedule())
     }
 
-    /// Nobody else has logs read for a look meanwhile.
+    /// Takes the preview lock, or fails with `busy`.
     fn look_alone(&self) -> Result<MutexGuard<'_, ()>, OpsError> {
         match self.looking.try_lock() {
             Err(TryLockError::WouldBlock) => {
@@ -119,7 +119,7 @@ impl Desk {
     }
 }
 
-/// That something was done, and whether the audit log says so.
+/// Builds a confirmation, with the error from writing the audit log, if any.
 fn done(done: String, unaudited: Option<DiskError>) -> Done {
     Done { done, unaudited: unaudited.map(|error| error.to_string()) }
 }
@@ -128,13 +128,12 @@ pub(crate) fn json<T: Serialize>(answer: &T) -> Result<Value, OpsError> {
     serde_json::to_value(answer).map_err(|error| OpsError::new(Exit::Failed, "unspeakable", error.to_string()))
 }
 
-/// That there is no such topic.
 pub(crate) fn no_such_topic(name: &str) -> OpsError {
     let message = format!("no topic {name:?}: run `strandline ls` to list topics");
     OpsError::new(Exit::Refused, "no_such_topic", message)
 }
 
-/// The topic that a text means.
+/// Parses an escaped topic name.
 pub(crate) fn topic(text: &str) -> Result<Topic, OpsError> {
     crate::topic_text::read(text).map_err(|error| OpsError::new(Exit::Usage, "bad_topic", error))
 }
@@ -144,7 +143,7 @@ pub(crate) fn canonical(text: &str) -> String {
     topic(text).map_or_else(|_| text.to_owned(), |topic| crate::topic_text::show(&topic))
 }
 
-/// Who asks, for the audit log: by what, and on which host.
+/// The caller's name for the audit log, as `interface@hostname`.
 pub(crate) fn actor(by: &str) -> String {
     let node = rustix::system::uname().nodename().to_string_lossy().into_owned();
     format!("{by}@{node}")

@@ -65,7 +65,7 @@ impl OpsError {
     }
 }
 
-/// How a command ends that was refused with this short name, here or by the process that serves the store.
+/// Maps an error code, local or from the server, to the exit code.
 pub(crate) fn exit_of(code: &str) -> Exit {
     match code {
         _ if code.starts_with("bad_") => Exit::Usage,

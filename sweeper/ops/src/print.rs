@@ -53,9 +53,9 @@ pub(crate) fn capture<T>(command: impl FnOnce() -> T) -> (T, String) {
 
 /// Logs to standard error at `level` and above, unless a subscriber is already installed.
 pub fn log_to_stderr(level: tracing::Level) {
-    // Where a line cannot be written, that cannot be said either: to try panics, in a thread of the store's.
+    // Reporting a failed write to stderr would itself fail, and panic in one of the store's threads.
     let log = tracing_subscriber::fmt().log_internal_errors(false);
-    // A process has one: in a test another may be there.
+    // A process has only one subscriber, and a test may have installed it already.
     let _ = log.with_max_level(level).with_writer(io::stderr).try_init();
 }
 

@@ -1,4 +1,4 @@
-//! How a command reaches a store: through the process that has it open, or by opening it for a moment.
+//! Connects a command to a store, either through the admin socket or by opening the store temporarily.
 
 use crate::admin::{ASK_ROUTE, SOCKET};
 use crate::ask::Ask;
@@ -17,35 +17,36 @@ use strandline_disk::DiskError;
 use strandline_sweeper::last_run::LastRun;
 use strandline_sweeper::node::{Discovery, Node, NodeError, TopicLimits};
 
-/// How long a lock is waited for: that of a process which has just ended is let go of within this.
+/// How long to wait for the store lock. A process that has just exited releases it within this time.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
 
-/// Nothing is appended here. A file that was made ahead suits whoever writes no more than it was made for, and is given up by others: these are the smallest values.
+/// The smallest valid sizes, since the CLI appends nothing. A writer discards a preallocated file that was prepared for
+/// smaller writes than its own.
 const COMMIT_BYTES: u32 = 12 << 10;
 const FLUSH_BYTES: u32 = 4 << 10;
 
 /// The largest valid `logs_max`, since the application may have allowed more logs than our settings do.
 const LOGS_MAX: usize = 1 << 20;
 
-/// How often is looked whether files are gone, after how long of rest they are, and after how long without progress they are left.
+/// Removal is polled at this interval. The wait ends after `IDLE` with nothing pending, or `STUCK` without progress.
 const REMOVAL_LOOK: Duration = Duration::from_millis(5);
 const IDLE: Duration = Duration::from_millis(20);
 const STUCK: Duration = Duration::from_secs(1);
 
-/// A store that can be asked.
+/// A connection to a store.
 #[derive(Debug)]
 pub enum Reach {
     /// Another process has it open.
     Live(Client),
-    /// It is open here.
+    /// This process has opened it.
     Own(Box<Desk>),
 }
 
 impl Reach {
-    /// Reaches the store that is named.
+    /// Connects to the store at `--root`.
     ///
     /// # Errors
-    /// There is none, or another process has it open and does not listen.
+    /// There is no store, or another process has it open and has no admin socket.
     pub fn open(cli: &Cli) -> Result<Reach, OpsError> {
         let root = cli.root()?;
         if let Some(client) = Client::find(root) {
@@ -68,7 +69,7 @@ impl Reach {
             .map_or_else(|| Reach::open(cli), |client| Ok(Reach::Live(client)))
     }
 
-    /// Opens a store that no process has open, for a moment.
+    /// Temporarily opens a stopped store.
     ///
     /// # Errors
     /// As [`Reach::open`].
@@ -92,7 +93,7 @@ impl Reach {
             NodeError::Open(error) => open_error(root, error, &advice),
             error => error.into(),
         })?;
-        // By the application, when it runs.
+        // The application enforces the policies when it runs.
         let drives = node.all_drives();
         drives.iter().for_each(|drive| drive.store().policies().note_enforced());
         let own = drives.iter().find(|drive| Store::id_at(root).is_ok_and(|id| id == Some(drive.store().id())));
@@ -105,10 +106,10 @@ impl Reach {
         Ok(Reach::Own(Box::new(desk)))
     }
 
-    /// Asks, in the name of whoever runs the command.
+    /// Sends a request on behalf of the CLI user.
     ///
     /// # Errors
-    /// [`OpsError`].
+    /// The request was rejected or failed.
     pub fn ask<T: DeserializeOwned>(&self, ask: Ask) -> Result<T, OpsError> {
         self.perform(Operation::Ask(ask))
     }
@@ -126,7 +127,7 @@ impl Reach {
         }
     }
 
-    /// Has the audit log of a store that is open here begin with the snapshot of which it was made.
+    /// Records the source snapshot in the audit log of a store that this process has opened.
     ///
     /// # Errors
     /// The store has closed, or its audit log cannot be written.
@@ -144,8 +145,8 @@ impl Reach {
         unaudited.map_or(Ok(()), |error| Err(failed(error)))
     }
 
-    /// Waits for files to be removed that were given up, where that is up to this process, and for as long as it gets on. What is left goes after the
-    /// next open.
+    /// If this process opened the store, waits for pending removals while they make progress. Any remaining files are
+    /// removed after the next open.
     pub fn wait_for_removal(&self) {
         let Reach::Own(desk) = self else { return };
         desk.node().all_drives().iter().for_each(|drive| Reach::wait_for_removal_in(drive.store()));
@@ -160,7 +161,7 @@ impl Reach {
             if seen != Some(now) {
                 (seen, since) = (Some(now), Instant::now());
             }
-            // A file is on its way from the list to the thread that removes it for a moment, in which neither knows of it.
+            // While a file is handed to the removal thread, neither count includes it. `IDLE` covers that gap.
             let is_idle = removed.waiting <= removed.resting && leaving == 0;
             if since.elapsed() > if is_idle { IDLE } else { STUCK } {
                 return;
@@ -169,7 +170,7 @@ impl Reach {
         }
     }
 
-    /// Closes what was opened here.
+    /// Closes the store if this process opened it.
     ///
     /// # Errors
     /// It did not close cleanly.
@@ -182,7 +183,7 @@ impl Reach {
     }
 }
 
-/// Moves to one of the configured drives if `--root` has no store.
+/// Points `--root` at one of the configured drives if it has no store.
 pub(crate) fn at_present_drive(cli: &Cli) -> Cli {
     let listed = cli.settings().map(|settings| settings.drives().to_vec()).unwrap_or_default();
     let present = cli.root.iter().chain(&listed).find(|path| check_store(path).is_ok());
@@ -239,7 +240,7 @@ pub(crate) fn sized_for(cli: &Cli, settings: Settings, root: &Path) -> Settings 
     if cli.config.is_some() { settings } else { settings.with_stored_sizes(root) }
 }
 
-/// Opening makes a store where there is none, which nobody wants of a mistyped path.
+/// Fails if `root` is not a store. Otherwise opening a mistyped path would create one.
 pub(crate) fn check_store(root: &Path) -> Result<(), OpsError> {
     for name in [FORMAT_FILE, ID_FILE] {
         std::fs::symlink_metadata(root.join(name)).map_err(|error| {

@@ -1,6 +1,6 @@
-//! Restoring: the files of a snapshot are copied into a new store. They are its own from then on.
+//! Creates a store from independent copies of a snapshot's files.
 //!
-//! The format marker comes last: a directory in which only a part arrived is no store, and is not opened as one.
+//! The format marker is written last, so a partial copy cannot be opened as a store.
 
 use crate::error::{Exit, OpsError};
 use crate::metadata;
@@ -20,18 +20,18 @@ use strandline_disk::Name;
 use strandline_disk::host::pregrow_directory;
 use strandline_sweeper::node::SavedLayout;
 
-/// How much is copied at once, in bytes.
+/// The size of the copy buffer.
 const PIECE: usize = 1 << 20;
 
 /// The name under which the marker is written before it is renamed into place.
 const FORMAT_FILE_NEW: &str = "strandline.format.new";
 
-/// What was restored.
+/// The result of a restore.
 #[derive(Clone, Debug, Serialize)]
 pub struct Restored {
-    /// The new store.
+    /// The directory of the new store.
     pub root: PathBuf,
-    /// Its segments.
+    /// Number of segments.
     pub segments: u64,
     /// The bytes that were copied.
     pub bytes: u64,
@@ -54,15 +54,15 @@ impl fmt::Display for Restored {
     }
 }
 
-/// Makes a store at `to` of the snapshot at `from`.
+/// Creates a store at `to` from the snapshot at `from`.
 ///
 /// # Errors
-/// `from` is no whole snapshot, something is at `to`, or the disk answered otherwise: then what is there is no store.
+/// `from` is not a complete snapshot, `to` is not empty, or I/O failed. A partial copy is not a valid store.
 pub fn restore(from: &Path, to: &Path) -> Result<Restored, OpsError> {
     restore_with(from, to, &sync)
 }
 
-/// How the names in a directory are made durable.
+/// Syncs a directory. Tests substitute their own function.
 type Sync<'a> = &'a dyn Fn(&Path) -> io::Result<()>;
 
 fn restore_with(from: &Path, to: &Path, sync: Sync<'_>) -> Result<Restored, OpsError> {
@@ -84,7 +84,7 @@ fn restore_with(from: &Path, to: &Path, sync: Sync<'_>) -> Result<Restored, OpsE
         OpsError::new(Exit::Found, "unreadable", format!("snapshot {} is damaged: {error}", from.display()))
     })?;
     make_root(to)?;
-    // Without its own name all that is in it would be gone.
+    // Sync the root's own directory entry, or a crash could lose everything below it.
     sync(above(to)).map_err(failed)?;
     let segments = picture.logs.iter().map(|log| log.segments.len()).sum::<usize>();
     let padding = Name::new(PADDING_PREFIX).map_err(|error| failed(io::Error::other(error)))?;
@@ -109,7 +109,7 @@ fn restore_with(from: &Path, to: &Path, sync: Sync<'_>) -> Result<Restored, OpsE
     Ok(restored)
 }
 
-/// Manifest, keys and identity, and then the marker.
+/// Copies the manifest, the keys and the identity file, and then the format marker.
 fn finish(from: &Path, to: &Path, sync: Sync<'_>) -> io::Result<()> {
     for directory in [MANIFEST_DIRECTORY, KEYS_DIRECTORY] {
         let (source, own) = (from.join(directory), to.join(directory));
@@ -127,7 +127,7 @@ fn finish(from: &Path, to: &Path, sync: Sync<'_>) -> io::Result<()> {
     if from.join(SavedLayout::FILE).try_exists()? {
         copy(&from.join(SavedLayout::FILE), &to.join(SavedLayout::FILE))?;
     }
-    // Durable before the marker promises that all of it is there.
+    // Everything must be durable before the marker declares the store complete.
     sync(to)?;
     copy(&from.join(SNAPSHOT_FILE), &to.join(FORMAT_FILE_NEW))?;
     fs::rename(to.join(FORMAT_FILE_NEW), to.join(FORMAT_FILE))?;
@@ -148,13 +148,13 @@ pub(crate) fn make_root(to: &Path) -> Result<(), OpsError> {
     }
 }
 
-/// Whether a directory is empty, as the root of a new file system is too, or only marked for a restore.
+/// Whether a directory is empty, apart from `lost+found` and the marker of an incomplete restore.
 pub(crate) fn is_unused(directory: &Path) -> io::Result<bool> {
     let is_ignored = |name: std::ffi::OsString| name == "lost+found" || name == SavedLayout::INCOMPLETE_FILE;
     Ok(fs::read_dir(directory)?.all(|entry| entry.is_ok_and(|entry| is_ignored(entry.file_name()))))
 }
 
-/// The directory that a path is in.
+/// The directory that contains `path`.
 fn above(path: &Path) -> &Path {
     match path.parent() {
         Some(above) if above.as_os_str().is_empty() => Path::new("."),
@@ -166,7 +166,8 @@ fn make_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().mode(0o700).create(path)
 }
 
-/// Copies a file, durably but for its name. Its bytes are written and not shared: a store overwrites some of them later, on a full disk too.
+/// Copies and syncs a file. The caller must sync the directory. This avoids reflinks, because the store later
+/// overwrites parts of the file, which must also work on a full disk.
 fn copy(from: &Path, to: &Path) -> io::Result<u64> {
     let mut from = File::open(from)?;
     let mut to = OpenOptions::new().write(true).create_new(true).mode(0o600).open(to)?;

@@ -1,4 +1,4 @@
-//! What a store holds, seen without its lock, in the words of the wire.
+//! Reads a store's inventory from its files without locking it, and converts it to wire types.
 
 use crate::cli::Cli;
 use crate::client::Client;
@@ -24,7 +24,7 @@ impl From<ViewError> for OpsError {
     }
 }
 
-/// What a look into one segment gave. That it cannot be read says nothing of the others; that nothing can be read ends the whole.
+/// Separates errors that affect one segment (the inner `Err`) from those that must abort the whole scan.
 pub(crate) fn of_one<T>(looked: Result<T, ViewError>) -> Result<Result<T, DiskError>, OpsError> {
     match looked {
         Err(ViewError::Disk(error)) if !error.is_out_of_descriptors() => Ok(Err(error)),
@@ -32,10 +32,10 @@ pub(crate) fn of_one<T>(looked: Result<T, ViewError>) -> Result<Result<T, DiskEr
     }
 }
 
-/// The topics of a picture. Where the manifest does not know how far a write head has come it is read.
+/// Lists the topics in `picture`. Reads an active segment if the manifest does not record its end.
 ///
 /// # Errors
-/// [`OpsError`].
+/// The scan failed for a reason that is not specific to one segment.
 pub fn topics(view: &View, picture: &Picture) -> Result<wire::Topics, OpsError> {
     let mut topics: Vec<wire::Topic> = Vec::new();
     for log in picture.logs.iter().filter(|log| !is_unfinished(&picture.state.policies, &log.id.topic)) {
@@ -56,7 +56,7 @@ fn seen(view: &View, log: &ListedLog) -> Result<wire::Log, OpsError> {
     let (mut segments, mut failed) = (Vec::new(), None);
     for segment in &log.segments {
         match of_one(view.measure(segment))? {
-            // One that is gone by now had the lowest offsets: the next look does not show it either.
+            // A segment deleted since the manifest was read was the oldest, so omitting it matches a later listing.
             Ok(measured) => segments.extend(measured.as_ref().map(segment_of)),
             Err(error) => {
                 failed = Some(format!("{error}; run `strandline verify` for details"));
@@ -115,11 +115,11 @@ pub(crate) fn has_keys(root: &std::path::Path) -> bool {
     root.join(strandline::layout::KEYS_DIRECTORY).exists()
 }
 
-/// Opens a view that uses the configured bucket and master key, if any.  A plaintext store needs no valid settings.
+/// Opens a view that uses the configured bucket and master key, if any. A plaintext store needs no valid settings.
 pub(crate) fn view_of_records(cli: &Cli) -> Result<View, OpsError> {
     let settings = match cli.settings() {
         Err(error) if [crate::settings::BAD_REMOTE, BAD_KEY].contains(&error.code.as_str()) => return Err(error),
-        // Otherwise it would ask for a key that may be set.
+        // The invalid settings may name a key, so a missing-key error would be misleading.
         Err(error) if has_keys(cli.root()?) => return Err(error),
         settings => settings.ok(),
     };

@@ -37,7 +37,7 @@ pub struct Serve {
     pub log: tracing::Level,
 }
 
-/// What it is told by signals. Each is kept from when this is made until somebody looks.
+/// Signal streams. A signal that arrives after their creation is queued until it is received.
 struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -77,7 +77,7 @@ impl Serve {
         let (access, token) = self.access()?;
         let settings = cli.settings()?;
         crate::startup::report_lock(&settings.config);
-        // Before the store is opened: whoever has the address wrong hears of it at once.
+        // Bind before opening the store, so that a bad address fails immediately.
         let http = TcpListener::bind(self.listen).map_err(|error| {
             failed("listen", format!("--listen {}: {error}; choose another address or port", self.listen))
         })?;
@@ -85,7 +85,7 @@ impl Serve {
         let (address, no_thread) =
             (http.local_addr().unwrap_or(self.listen), |error: std::io::Error| failed("thread", error.to_string()));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().map_err(no_thread)?;
-        // Before the address is printed: whoever reads it may send a signal at once.
+        // Install the handlers before printing the address, since its reader may send a signal immediately.
         let mut signals = Signals::watch(&runtime).map_err(|error| failed("signals", error.to_string()))?;
         let node = node.start(settings.schedule(), Default::default())?;
         let desk = Desk::for_node(&node).with_settings(settings);
@@ -103,7 +103,7 @@ impl Serve {
         node.close().map(|()| Exit::Well).map_err(|error| failed("close", error.to_string()))
     }
 
-    /// Who may ask; and where nobody was named, the token of whoever started this.
+    /// Loads the accepted tokens. Without a token file, generates an administrator token and returns it too.
     fn access(&self) -> Result<(Access, Option<Token>), OpsError> {
         let usage = |message: String| OpsError::new(Exit::Usage, "bad_tokens", message);
         let Some(file) = &self.tokens else {
@@ -121,7 +121,7 @@ fn tell(root: &Path, address: SocketAddr, token: Option<&Token>, as_json: bool) 
     if as_json {
         return print_json(&json!({ "http": format!("http://{address}/"), "socket": socket, "token": token }));
     }
-    // Behind the # it stays in the browser, and is in no log.
+    // The browser never sends the URL fragment, so the token stays out of logs.
     let fragment = token.map(|token| format!("#token={token}")).unwrap_or_default();
     print_text(&format!("http://{address}/{fragment}\n{}\n", socket.display()))
 }
@@ -139,7 +139,7 @@ fn new_token(name: &str, role: Role, as_json: bool) -> Result<Exit, OpsError> {
     if as_json {
         print_json(&json!({ "token": token.reveal(), "line": line }))?;
     } else {
-        // Apart, so that the line alone goes into a file.
+        // The token goes to stderr, so that redirecting stdout captures only the token file line.
         eprintln!("token (shown only once): {}", token.reveal());
         print_text(&format!("{line}\n"))?;
     }

@@ -1,4 +1,4 @@
-//! What a server needs before it opens its store: small files, tokens, and who holds the lock.
+//! Helpers for starting a server: they read small files and tokens, and find the process that holds the store lock.
 
 use crate::error::{Exit, OpsError};
 pub use crate::files::{decode_text, read_small, read_text};

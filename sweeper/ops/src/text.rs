@@ -107,7 +107,7 @@ pub(crate) fn policy_name(name: &str) -> String {
     if is_plain { name.to_owned() } else { format!("{name:?}") }
 }
 
-/// The same within compact JSON, whose meaning stays.
+/// Escapes the same characters as [`escaped`] in compact JSON, without changing its value.
 pub(crate) fn escaped_json(json: &str) -> String {
     let mut shown = String::with_capacity(json.len());
     for letter in json.chars() {

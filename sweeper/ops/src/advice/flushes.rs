@@ -1,4 +1,4 @@
-//! Flushes: how long a durable write takes, and whether that can be.
+//! Measures the latency of durable writes and checks that it is plausible.
 
 use crate::error::{Exit, OpsError};
 use serde::Serialize;
@@ -11,16 +11,16 @@ use std::time::{Duration, Instant};
 
 const BLOCK: usize = 4096;
 const BLOCKS: u64 = 256;
-/// So many writes, or for so long.
+/// The measurement ends at whichever of these two limits it reaches first.
 const WRITES_MAX: usize = 400;
 const TIME_MAX: Duration = Duration::from_secs(3);
 
-/// No drive with a promise to keep is faster than this: what answers sooner answers from memory.
+/// No drive flushes faster than this. A lower latency means that writes only reach a volatile cache.
 const TOO_GOOD_US: u64 = 15;
-/// Slower than this, each commit waits for a rotating disk, or for a neighbour.
+/// A higher latency suggests a rotating disk, or contention with another process.
 const SLOW_US: u64 = 10_000;
 
-/// What a write of 4 KiB and its fdatasync took.
+/// The latency of a 4 KiB write followed by `fdatasync`.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Flushes {
     pub(crate) writes: usize,
@@ -29,7 +29,7 @@ pub(crate) struct Flushes {
 }
 
 impl Flushes {
-    /// Writes blocks of one file over and over, each durable before the next.
+    /// Repeatedly overwrites the blocks of one file, syncing after each write.
     pub(crate) fn measure(place: &Path) -> Result<Flushes, OpsError> {
         let failed = |error: io::Error| OpsError::new(Exit::Failed, "disk", format!("a durable write failed: {error}"));
         let times = write(&place.join("flushes")).map_err(failed)?;
@@ -46,10 +46,10 @@ impl Flushes {
     }
 }
 
-/// The times in microseconds, shortest first.
+/// Returns the write latencies in microseconds, in ascending order.
 fn write(path: &Path) -> io::Result<Vec<u64>> {
     let (file, block) = (File::create_new(path)?, [7; BLOCK]);
-    // Written whole first: what is measured is a flush, not an allocation.
+    // Write the whole file first, so that the measurement excludes block allocation.
     (0..BLOCKS).try_for_each(|place| file.write_all_at(&block, place * BLOCK as u64))?;
     file.sync_all()?;
     let (began, mut times) = (Instant::now(), Vec::new());

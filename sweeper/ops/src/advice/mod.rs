@@ -1,4 +1,4 @@
-//! Advice: what was found, and what to change about it. Plain decisions over the capability report.
+//! Derives configuration advice from the capability report. Apart from `flushes`, this does no I/O.
 
 pub(crate) mod flushes;
 
@@ -7,17 +7,17 @@ use serde::Serialize;
 use std::fmt;
 use strandline::{Capabilities, Limits};
 
-/// With fewer descriptors than this a store of some hundred busy logs opens and closes files all the time.
+/// Below this descriptor limit, a store with a few hundred busy logs constantly reopens files.
 const OPEN_FILES_COMFORTABLE: u64 = 4_096;
-/// With less memory than this a store makes its buffers smaller than they are by default.
+/// Below this memory limit, a store shrinks its default buffers.
 const MEMORY_COMFORTABLE: u64 = 512 << 20;
 
-/// One thing that could be better.
+/// A problem with the host and its remedy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Advice {
-    /// What was found.
+    /// The problem.
     found: String,
-    /// What to change, and by how much.
+    /// The remedy, unless `found` includes it.
     change: Option<String>,
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn of_the_host(capabilities: &Capabilities) -> Vec<Advice> {
             "Use ext4 or XFS. Buffered I/O caches data twice and makes writeback unpredictable.",
         );
     }
-    // These already say what to change.
+    // These messages already include a remedy.
     let said = capabilities.warnings.iter().chain(&capabilities.ring.reasons);
     advice.extend(said.map(|found| Advice { found: found.clone(), change: None }));
     advice.extend(of_limits(&capabilities.limits));

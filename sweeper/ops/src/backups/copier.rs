@@ -67,7 +67,7 @@ impl<'a> Copier<'a> {
     pub fn mirror(&mut self, segments: &[ListedSegment], earlier: Option<&Path>) -> io::Result<()> {
         make_directory(self.to)?;
         let own = BTreeSet::from_iter(segments.iter().map(|segment| SegmentFile::path(self.to, segment)));
-        // The marker says that the copy is whole, so it goes first and comes last.
+        // The marker declares the copy complete, so it is removed first and written last.
         remove(&self.to.join(SNAPSHOT_FILE))?;
         remove_others(self.to, &own)?;
         let (mut missing, mut missing_bytes) = (Vec::new(), 0);
@@ -154,7 +154,7 @@ impl<'a> Copier<'a> {
         file.write_all(content).and_then(|()| file.sync_all())
     }
 
-    /// Waits until a write is due.
+    /// Waits for the rate limit, accounts for a write of `size` bytes, and checks the free space.
     fn admit(&mut self, size: u64) -> io::Result<()> {
         let due = Duration::try_from_secs_f64(self.copied_bytes as f64 / self.rate as f64).unwrap_or_default();
         std::thread::sleep(due.saturating_sub(self.started.elapsed()));

@@ -14,7 +14,7 @@ use strandline_sweeper::node::SavedLayout;
 
 /// The copy that is being made. The next run continues an interrupted one.
 const PARTIAL: &str = ".partial";
-/// A backup that is being deleted, so that its remains never look whole.
+/// A backup is renamed to this before deletion, so that a partly deleted one never looks complete.
 const PRUNED: &str = ".pruned";
 const INCOMPLETE: &str = ".incomplete";
 /// Marks a backup that a later run has found corrupt.
@@ -28,7 +28,7 @@ pub(crate) fn part_name(drive: usize) -> String {
 
 pub(crate) struct Destination {
     pub path: PathBuf,
-    /// Keeps other runs out.
+    /// Excludes concurrent backups to this destination.
     pub lock: File,
 }
 
@@ -54,7 +54,7 @@ impl Destination {
         self.path.join(PARTIAL)
     }
 
-    /// The oldest first.
+    /// Lists the backups, oldest first.
     fn list(&self) -> io::Result<Vec<Listed>> {
         let parse = |path: PathBuf| {
             let name = path.file_name()?.to_str()?;
@@ -65,7 +65,7 @@ impl Destination {
         Ok(BTreeSet::from_iter(paths.into_iter().filter_map(parse)).into_iter().collect())
     }
 
-    /// This part of each complete backup that has it, the oldest first.
+    /// Returns the subdirectory `part` of each complete backup that has one, oldest first.
     pub fn earlier(&self, part: &str) -> io::Result<Vec<PathBuf>> {
         let complete = self.list()?.into_iter().filter(|backup| backup.is_complete);
         let parts = complete.map(|backup| backup.path.join(part).components().collect::<PathBuf>());

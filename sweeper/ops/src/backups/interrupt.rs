@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The store's drive may hang.
+/// Bounds the cleanup, because the store's drive may hang.
 const CLEANUP_MAX: Duration = Duration::from_secs(30);
 
 static SNAPSHOTS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
-/// The snapshots to remove. A signal has no effect while this is locked, and never releases it.
+/// Locks the list of snapshots to remove. Signal handling waits for this lock, and then holds it until exit.
 pub(crate) fn snapshots() -> MutexGuard<'static, Vec<PathBuf>> {
     SNAPSHOTS.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,5 +1,5 @@
-//! The parts of a segment's file that belong to it. Between its index and its footer, a recycled file still has the records
-//! of an earlier segment.
+//! Reads and copies the live parts of a segment file. Between its index and its footer, a recycled file still has the
+//! records of an earlier segment.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -52,7 +52,7 @@ impl SegmentFile {
         self.footer.is_some() && (self.size, self.footer) == (other.size, other.footer)
     }
 
-    /// Whether it holds nothing else. Releases up to 0.1.3 copied whole files.
+    /// Whether the file is all zeros between the index and the footer. Releases up to 0.1.3 copied whole files.
     pub fn is_clean(&self) -> bool {
         let (mut at, end) = (self.live_bytes, self.size.saturating_sub(BLOCK as u64));
         let mut piece = Vec::new();
@@ -67,7 +67,8 @@ impl SegmentFile {
         true
     }
 
-    /// Writes a new, sparse file of `size` bytes, durably but for its name. `before` gets the size of each write.
+    /// Writes and syncs a new, sparse file of `size` bytes. The caller must sync the directory. `before` is called with
+    /// the size of each write.
     pub fn copy(&self, to: &Path, size: u64, mut before: impl FnMut(u64) -> io::Result<()>) -> io::Result<()> {
         let copy = OpenOptions::new().write(true).create_new(true).mode(0o600).open(to)?;
         let mut piece = Vec::new();

@@ -47,7 +47,7 @@ struct Report {
     is_complete: bool,
     segments: u64,
     copied_bytes: u64,
-    /// In files that an earlier backup has too.
+    /// Bytes in files that are hard-linked with an earlier backup.
     shared_bytes: u64,
     problems: Vec<String>,
     /// Earlier backups that are known to be corrupt.
@@ -81,7 +81,7 @@ struct Run<'a> {
     options: &'a Backup,
     roots: Vec<&'a Path>,
     destination: Destination,
-    /// The same for each destination, so that a run deletes the snapshots that a killed one has left.
+    /// The snapshot name. It is derived from the destination, so that a run deletes what a killed run left behind.
     snapshot: String,
     /// The free space to leave, if a drive is on the destination's file system.
     reserve: Option<u64>,
@@ -120,7 +120,7 @@ impl Backup {
     fn begin<'a>(&'a self, cli: &Cli, roots: Vec<&'a Path>) -> Result<Run<'a>, OpsError> {
         let failed = |error| self.failed(error);
         let started_ms = clock::read().wall_ms;
-        // So that backups which never succeed show as old too.
+        // Record an initial time, so that the backup age grows even if no backup ever succeeds.
         roots
             .iter()
             .filter(|root| backups::last_ms(root).is_none())
@@ -162,7 +162,7 @@ impl Backup {
     }
 }
 
-/// The free space below which a store on a file system of this size is short of it.
+/// The soft free-space watermark of a store on a file system of this size.
 fn soft_mark(cli: &Cli, total_bytes: u64) -> Result<u64, OpsError> {
     let config = cli.settings()?.options().check().map_err(strandline::OpenError::from)?;
     let marks = strandline::removal::space::pressure::MarksWanted::of(&config).marks(total_bytes);
@@ -201,7 +201,7 @@ impl Run<'_> {
     fn finish(&self, copied: Result<Report, OpsError>) -> Result<Report, OpsError> {
         let failed = |error| self.options.failed(error);
         let removed = self.remove_snapshots();
-        // On another file system, the next run continues from it.
+        // Keep a partial copy for the next run to resume, unless it uses space on the store's file system.
         let mut report = copied.inspect_err(|_| _ = self.reserve.map(|_| remove(&self.destination.partial())))?;
         report.path = self.destination.finish(clock::read().wall_ms, report.is_complete).map_err(failed)?;
         if report.is_complete {

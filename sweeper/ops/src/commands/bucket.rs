@@ -18,7 +18,7 @@ use strandline::view::View;
 use strandline_sweeper::node::{ATOMIC_TOPIC, BACKUP_TOPIC, OFFSETS_TOPIC, STATE_TOPIC};
 use strandline_sweeper::tiering::{self, CatalogProblems, TierError};
 
-/// Tells a prefix that does not allow a change from one that cannot be reached.
+/// Converts an error, distinguishing a prefix that rejects the change from one that is unreachable.
 pub(super) fn refusal(error: impl Into<TierError>) -> OpsError {
     match error.into() {
         TierError::Remote(error) if error.kind == RemoteErrorKind::Invalid => {

@@ -47,7 +47,7 @@ impl ConfigCommand {
             None => cli.settings()?.shown(),
         });
         if matches!(self, ConfigCommand::Check) {
-            // What somebody set is what he wants to see again.
+            // Show only the overridden settings.
             all.0.retain(|shown| shown.origin != "default");
         }
         print(cli, &all)?;

@@ -29,13 +29,13 @@ use strandline::view::{Picture, View};
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Du {}
 
-/// How deep the store's own directories go: `snapshots/NAME/SEGMENT/data.G`. What lies deeper is not ours, and is not looked at.
+/// The depth of the store's deepest path, `snapshots/NAME/SEGMENT/data.G`. Deeper entries are foreign and not counted.
 const DEPTH: u32 = 3;
 
-/// Room, in bytes.
+/// Disk usage in bytes.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 struct Room {
-    /// Of records, without header blocks, preallocation or padding. Of what is no segment: nothing.
+    /// Record bytes, without header blocks, preallocation or padding. Zero for anything but segments.
     logical_bytes: u64,
     /// What the file system has allocated.
     allocated_bytes: u64,
@@ -47,9 +47,9 @@ struct Usage {
     spare: Room,
     trash: Room,
     manifest: Room,
-    /// What only snapshots have.
+    /// Files that only snapshots link to.
     snapshots: Room,
-    /// Files that were damaged and are kept.
+    /// Corrupt original files that `repair` has kept.
     aside: Room,
     /// Everything else: the audit log, the reserve, and directories that belong to no segment.
     other: Room,
@@ -57,13 +57,13 @@ struct Usage {
     journal_bytes: u64,
     /// The share of `other` that is expired or deleted and not yet freed.
     pending_removal_bytes: u64,
-    /// How long the oldest of that has waited, at least.
+    /// A lower bound on the age of the oldest pending removal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pending_removal_age_ms: Option<u64>,
     total: Room,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     keys: Vec<key_usage::KeyUsage>,
-    /// Write heads of which nobody can say how much they hold, and why.
+    /// Errors for the active segments whose size could not be determined.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unreadable: Vec<String>,
 }
@@ -86,7 +86,7 @@ impl Du {
     }
 }
 
-/// Asks the process that serves the store. Otherwise nothing was released after the manifest's last write.
+/// Queries the running server. For a stopped store, the manifest's last write gives a lower bound on the age.
 fn pending_age_ms(root: &Path) -> Option<u64> {
     if let Some(client) = Client::find(root) {
         return Reach::Live(client).perform(Operation::PendingRemovalAge {}).ok();
@@ -123,7 +123,7 @@ fn usage(root: &Path, view: &View, picture: &Picture) -> Result<Usage, OpsError>
             }
         }
     }
-    // Files that were made ahead stand in their places, and are in no list of segments that hold something.
+    // Preallocated segments already have their final names, but `picture.logs` omits them because they are empty.
     for (id, log) in &picture.state.logs {
         for seq in log.segments.keys() {
             let segment = strandline::id::SegmentId { log: id.clone(), seq: *seq };
@@ -136,7 +136,7 @@ fn usage(root: &Path, view: &View, picture: &Picture) -> Result<Usage, OpsError>
     let mut entries = fs::read_dir(root).and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(failed)?;
     // It belongs to the file system, and only root can read it.
     entries.retain(|entry| entry.file_name() != "lost+found");
-    // Last, since a file that the store has as well is counted where it is in use.
+    // Visit these last, so that a hard-linked file counts towards the topic that uses it.
     entries.sort_by_key(|entry| [SNAPSHOTS_DIRECTORY, ASIDE_DIRECTORY].iter().any(|name| entry.file_name() == *name));
     let mut counted = HashSet::new();
     let released = released_files(picture);
@@ -168,7 +168,8 @@ fn usage(root: &Path, view: &View, picture: &Picture) -> Result<Usage, OpsError>
     Ok(usage)
 }
 
-/// What a file or a directory takes. Links are not followed, what vanishes meanwhile takes nothing, and a file with several names takes room once.
+/// The bytes allocated to a file or a directory tree. Symlinks are not followed, files deleted during the scan count as
+/// zero, and hard-linked files count once.
 fn allocated(path: &Path, depth: u32, counted: &mut HashSet<u64>) -> io::Result<u64> {
     let of = |metadata: &Metadata| metadata.blocks() * 512;
     let looked = fs::symlink_metadata(path).and_then(|metadata| {
@@ -208,7 +209,7 @@ impl fmt::Display for Usage {
             ("snapshots", &self.snapshots),
             ("aside", &self.aside),
         ];
-        // Not every store has these.
+        // Omit these categories when they are empty.
         let kept = kept.into_iter().filter(|(_, room)| room.allocated_bytes > 0);
         let rest = rest.into_iter().chain(kept).chain([("other", &other), ("total", &self.total)]);
         let rows = topics.chain(rest.map(|(name, room)| row(name, room)));

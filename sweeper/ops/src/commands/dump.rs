@@ -20,7 +20,7 @@ pub struct Dump {
     /// Topic name or segment directory name.
     #[arg(value_name = "TOPIC|SEGMENT")]
     pub(super) what: String,
-    /// Range (partition) number. Default: 0, or all with --follow.
+    /// Partition number. Default: 0, or all with --follow.
     #[arg(long, visible_alias = "partition")]
     pub(super) range: Option<u32>,
     /// First offset to print.
@@ -105,7 +105,7 @@ impl Dump {
             });
             printed?;
             next = next.max(segment.end.unwrap_or(reached).max(reached).0);
-            // Without a footer the walk ends at the last valid batch, which hides any damage after it.
+            // Without a footer the scan ends at the last valid batch, which hides any damage after it.
             let is_polled = self.follow && segment.end.is_none();
             if read.is_ok() && output.left > 0 && !is_polled && segment.end.is_none_or(|end| reached < end) {
                 let found = view.verify(segment, |_| {})?.unwrap_or_default();
@@ -115,7 +115,7 @@ impl Dump {
                 }
             }
             match read {
-                // One that cannot be read says nothing of the others.
+                // Report an unreadable segment and continue with the next.
                 Err(ViewError::Disk(error)) if !error.is_about_key() => {
                     output.problem(&json!({ "segment": name, "unreadable": error.to_string() }))?
                 }
@@ -128,7 +128,7 @@ impl Dump {
         Ok(next)
     }
 
-    /// The topic's logs, or the one of `range`. Empty if there is no such topic.
+    /// The topic's logs, or only that of partition `range`. Empty if there is no such topic.
     pub(super) fn logs(&self, all: &[ListedLog], range: Option<u32>) -> Result<Vec<ListedLog>, OpsError> {
         let topic = desk::topic(&self.what).ok();
         let of_topic = || all.iter().filter(|log| Some(&log.id.topic) == topic.as_ref());

@@ -35,7 +35,7 @@ pub(super) struct Expiring {
     unchecked_age_ms: Option<u64>,
 }
 
-/// A hold hides the limits that will apply after it, so commands that show limits say so.
+/// Prints a note if retention is on hold, because a hold hides the limits that will apply after it.
 pub(super) fn note_hold(cli: &crate::cli::Cli) {
     let picture = cli.root().ok().and_then(|root| crate::metadata::read(root).ok());
     if picture.is_some_and(|picture| picture.state.policies.definitions.contains_key(RETENTION_HOLD)) {

@@ -31,7 +31,7 @@ impl Explain {
 
     fn explain(&self, reach: &Reach) -> Result<Vec<Explained>, OpsError> {
         let topics: Topics = reach.ask(Ask::Topics {})?;
-        // A topic may be called as a segment's directory is: it is meant first.
+        // A topic may have the same name as a segment directory. The topic takes precedence.
         if let Some(topic) = topics.topics.iter().find(|topic| topic.topic == crate::desk::canonical(&self.what)) {
             let ask = |range| reach.ask(Ask::Explain { topic: topic.topic.clone(), range });
             return topic.ranges.iter().map(|log| ask(log.range)).collect();

@@ -43,7 +43,7 @@ pub(super) fn run(dump: &Dump, root: &Path, view: &View, output: &mut Output) ->
             next = reached;
             pause
         } else {
-            // The files also get past corruption, and bridge a restart.
+            // Reading the files also skips corruption, and works while the server restarts.
             for log in logs(dump, view)? {
                 let reached = match next.get(&log.id.range.get()).copied().or(from) {
                     Some(from) if output.left > 0 => dump.print(view, &log.segments, from.max(log.start.0), output)?,

@@ -36,7 +36,7 @@ pub(super) enum GroupCommand {
         /// Topic name.
         #[arg(long)]
         topic: String,
-        /// Only this range (partition). Default: all.
+        /// Only this partition. Default: all.
         #[arg(long, visible_alias = "partition")]
         range: Option<u32>,
         /// `earliest`, `latest`, an offset, or a time such as 2026-01-31T12:00:00Z.

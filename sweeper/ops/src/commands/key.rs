@@ -47,7 +47,7 @@ impl KeyCommand {
 fn rotate(cli: &Cli, generates: bool) -> Result<Done, OpsError> {
     let unset = KeyError::new("set encryption.key_file, with --config or STRANDLINE_ENCRYPTION_KEY_FILE");
     let file = cli.settings()?.key_file().ok_or(unset)?;
-    // Before the file changes.
+    // Check that the file decrypts the store before changing it.
     View::open(cli.root()?)?.decrypting(Some(&file))?;
     let reach = Reach::open(cli)?;
     let rotate = |note: &str| {
@@ -62,7 +62,7 @@ fn rotate(cli: &Cli, generates: bool) -> Result<Done, OpsError> {
     };
     if generates {
         if matches!(reach, Reach::Live(_)) {
-            rotate("")?; // Shows that it uses this file.
+            rotate("")?; // Proves that the server uses this key file.
         }
         file.add_key()?;
     }

@@ -1,4 +1,5 @@
-//! How many bytes are under each key, for `du` and verification. It needs no master key, and reads only a few batches of each log.
+//! Measures the bytes encrypted under each key, for `du` and verification. This needs no master key, and reads only a
+//! few batches of each log.
 
 use crate::cli::Cli;
 use crate::print::titled;
@@ -74,7 +75,7 @@ fn measure_logs(view: &View, logs: &[ListedLog], keys: &[ListedKey]) -> Vec<KeyU
     for log in logs {
         let measured = log.segments.iter().filter_map(|segment| view.measure(segment).ok().flatten());
         let segments = Vec::from_iter(measured.filter(|segment| segment.end > Some(segment.base)));
-        // With one key, plaintext comes only before it. Those of several leaders may alternate.
+        // With one key, plaintext can only precede the encrypted batches. The keys of several leaders may alternate.
         let at_once = if of_topic(&log.id.topic).len() > 1 { 1 } else { usize::MAX };
         segments.chunks(at_once).for_each(|segments| add(view, segments, topics.entry(&log.id.topic).or_default()));
     }
@@ -91,7 +92,7 @@ fn measure_logs(view: &View, logs: &[ListedLog], keys: &[ListedKey]) -> Vec<KeyU
     rows.map(row).collect()
 }
 
-/// Passes the class and size of each batch from `from` on, while `each` returns true.
+/// Calls `each` with the class and size of every batch from offset `from` on, until it returns false.
 fn walk(view: &View, segment: &ListedSegment, from: Offset, mut each: impl FnMut(Class, u64) -> bool) {
     let _unknown = view.batches(segment, from, |stretch| match stretch {
         Stretch::Batch(batch)
@@ -112,7 +113,7 @@ fn class_at(view: &View, segment: &ListedSegment, offset: Offset) -> Class {
     found
 }
 
-/// Bisects until both ends agree.
+/// Adds the segments' bytes to `sums`, bisecting until the first and last batch have the same class.
 fn add(view: &View, segments: &[ListedSegment], sums: &mut BTreeMap<Class, u64>) {
     let (Some(first), Some(last)) = (segments.first(), segments.last()) else { return };
     let (class, end) = (class_at(view, first, first.base), last.end.unwrap_or(last.base));

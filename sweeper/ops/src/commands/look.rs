@@ -95,7 +95,7 @@ fn at_once(jobs: Option<usize>) -> Result<usize, OpsError> {
     Err(OpsError::new(Exit::Usage, "bad_jobs", format!("--jobs {jobs} is out of range: expected 1 to {JOBS_MAX}")))
 }
 
-/// A bar on standard error, where that is a terminal.
+/// A progress bar, drawn only if standard error is a terminal.
 fn bar(segments: &[ListedSegment]) -> ProgressBar {
     let bar =
         ProgressBar::new(segments.iter().map(|segment| segment.logical_bytes.unwrap_or(segment.file_bytes)).sum());
@@ -103,7 +103,7 @@ fn bar(segments: &[ListedSegment]) -> ProgressBar {
     style.map_or_else(|_| bar.clone(), |style| bar.clone().with_style(style))
 }
 
-/// Each thread takes the next segment when it is through with one.
+/// Verifies the segments on `jobs` threads, which share one work queue.
 fn read_all(
     (root, bucket): (&Path, Option<&Arc<dyn Bucket>>),
     segments: &[ListedSegment],
@@ -144,7 +144,7 @@ fn read_one(view: &View, segment: &ListedSegment, bar: &ProgressBar) -> Result<L
     let found = match of_one(view.verify(segment, |bytes| bar.inc(bytes)))? {
         Ok(Some(found)) => found,
         Ok(None) => return Ok(Looked { gone: 1, ..Looked::default() }),
-        // An outage, an expired token or an archived object is no damage.
+        // An outage, an expired token or an archived object is not corruption.
         Err(error) if segment.location == Location::Remote && !is_missing(&error) => {
             return Err(OpsError::new(Exit::Failed, "remote", error.to_string()));
         }

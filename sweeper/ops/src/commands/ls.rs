@@ -27,7 +27,7 @@ impl Ls {
         let mut picture = None;
         let node = super::scope::layout(cli).map(|_| crate::reach::Reach::open_any_drive(cli)).transpose()?;
         let mut all: Topics = match Client::find(root) {
-            // It knows also what stands in no file: which logs have failed.
+            // Only the server knows which logs have failed.
             Some(client) => crate::reach::Reach::Live(client).ask(Ask::Topics {})?,
             None if let Some(reach) = &node => reach.ask(Ask::Topics {})?,
             None => {
@@ -53,7 +53,7 @@ impl Ls {
     }
 }
 
-/// A log that takes no appends wants looking at.
+/// Exits with `Found` if any log has failed and rejects appends.
 fn found(topics: &[Topic]) -> Exit {
     let has_failed = topics.iter().flat_map(|topic| &topic.ranges).any(|log| log.failed.is_some());
     if has_failed { Exit::Found } else { Exit::Well }

@@ -188,12 +188,12 @@ fn run_at_root(cli: &Cli) -> Result<Exit, OpsError> {
     }
 }
 
-/// Asks the store one thing, and prints the answer.
+/// Sends one request to the store and prints the response.
 fn ask<T: Serialize + DeserializeOwned + Display>(cli: &Cli, ask: Ask) -> Result<T, OpsError> {
     let reach = Reach::open(cli)?;
     let frees = matches!(ask, Ask::Sweep { dry_run: false } | Ask::Compact { dry_run: false } | Ask::Trim { .. });
     let answer = reach.ask(ask)?;
-    // What was answered stands, however the store closes: it is said first.
+    // Print before closing: the response is valid even if closing fails.
     print(cli, &answer)?;
     if frees {
         reach.wait_for_removal();
@@ -202,7 +202,7 @@ fn ask<T: Serialize + DeserializeOwned + Display>(cli: &Cli, ask: Ask) -> Result
     Ok(answer)
 }
 
-/// Has a command clean up before a signal ends the process. A program that embeds the commands keeps its own handlers.
+/// Installs signal handlers that clean up after a command. An application that embeds the commands keeps its own.
 #[doc(hidden)]
 pub fn catch_signals(matches: &clap::ArgMatches) {
     if matches.subcommand_name() == Some("backup")

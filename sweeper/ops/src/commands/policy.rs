@@ -204,7 +204,7 @@ fn refused(message: String) -> OpsError {
     OpsError::new(Exit::Usage, "bad_policy_field", message)
 }
 
-/// A value with its unit taken away. What the field is called says which unit that can be; the store judges the rest.
+/// Parses a field value. The field's name determines which units are allowed; the store validates everything else.
 fn value(name: &str, text: &str) -> Result<FieldValue, String> {
     let word = text.trim().to_lowercase();
     match name {

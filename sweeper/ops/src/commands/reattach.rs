@@ -135,7 +135,7 @@ fn move_into(root: &Path, name: &str, from: &Path) -> Result<(), OpsError> {
     renameat_with(CWD, from, CWD, root.join(name), flags).map_err(|errno| failed("move", from)(errno.into()))
 }
 
-/// A path and, if its contents say so, its store and its name in that store's root.
+/// A path and, if its contents identify it, its store and its name in that store's root.
 type Entry = (PathBuf, Option<(StoreId, String)>);
 
 fn identify_all(directory: &Path) -> Result<Vec<Entry>, OpsError> {

@@ -46,15 +46,15 @@ struct How {
     apply: bool,
 }
 
-/// What is to be done with a segment.
+/// The repair action for a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Step {
-    /// What verifies takes its place, and its file goes aside.
+    /// Rebuild it from its valid batches, and move the original file to `aside/`.
     Replace,
-    /// Its copy in the bucket supplies what is damaged.
+    /// Fetch the damaged parts from its copy in the bucket.
     Download,
-    /// Nothing of its file can be read.
+    /// It cannot be repaired, because its file is unreadable.
     Nothing,
 }
 
@@ -63,9 +63,9 @@ enum Step {
 struct Planned {
     step: Step,
     damage: Vec<Damage>,
-    /// What came of it, with `--apply`.
+    /// The result of the repair, with `--apply`.
     repaired: Option<Repaired>,
-    /// Why nothing did.
+    /// Why the repair was rejected.
     refused: Option<Refusal>,
 }
 
@@ -75,7 +75,7 @@ struct Plan {
     segments: BTreeMap<String, Planned>,
     /// The damaged segments that `--from` has intact. They are not in `segments`.
     from_backup: Vec<String>,
-    /// What of the manifest is damaged: whoever opens the store writes it anew from its other copy.
+    /// Damage to a manifest copy. Opening the store rewrites it from the other copy.
     manifest: Vec<String>,
     /// False for a running store, which `--apply` does not reopen.
     manifest_rewritten: bool,
@@ -159,7 +159,8 @@ impl Plan {
             || (!self.journal_replayed && !self.journal.is_empty())
     }
 
-    /// Has the store repair one after the other. It looks through each once more, since it alone knows what is being changed.
+    /// Requests the repairs one at a time. The store verifies each segment again, since only it knows about concurrent
+    /// changes.
     fn apply(&mut self, cli: &Cli, has_bucket: bool) -> Result<(), OpsError> {
         let reach = Reach::open(cli)?;
         if has_bucket && !self.keys.is_empty() {
@@ -170,7 +171,7 @@ impl Plan {
         {
             match reach.ask::<Repaired>(Ask::Repair { segment: name.clone() }) {
                 Ok(repaired) => planned.repaired = Some(repaired),
-                // One that is refused says nothing of the others.
+                // A rejected repair does not stop the others.
                 Err(error) if error.exit == Exit::Refused || planned.step == Step::Download => {
                     planned.refused = Some(error.refusal())
                 }

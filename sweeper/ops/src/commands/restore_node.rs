@@ -44,7 +44,7 @@ fn node_url(url: &str) -> &str {
     url.rsplit_once("/drives/").filter(|(_, id)| is_id(id)).map_or(url, |(node, _)| node)
 }
 
-/// What the restore of one store lacks, if that is one drive of several. It keeps the layout from a bucket too.
+/// Describes the missing drives if the restored store is one drive of several. Also saves the layout from the bucket.
 pub(super) fn other_drives(part: &Part<'_>, cli: &Cli) -> Option<String> {
     let store = Store::id_at(part.to).ok()??.0;
     let remedy = "Restore all with one --to for each, or give this one to `strandline drive add`";
@@ -177,7 +177,7 @@ impl NodeSource {
         Ok(if is_whole { Exit::Well } else { Exit::Found })
     }
 
-    /// The node at `--root`, if there is one, tells which partitions have moved to the drive since.
+    /// Restores one drive. The node at `--root`, if any, records which partitions have moved to it since the backup.
     fn restore_drive(&self, options: &Restore, cli: &Cli, number: usize) -> Result<Exit, OpsError> {
         let saved = &self.layout.0;
         let running = at_present_drive(cli).root.and_then(|root| Discovery::of(&root).ok()?).map(|found| found.layout);
@@ -227,7 +227,7 @@ impl NodeSource {
         reach.close().map(|()| Exit::Well)
     }
 
-    /// The partitions that a drive has now and that this source has on others, by their part.
+    /// The partitions that are now on drive `number` but on other drives in this source, keyed by the source's part.
     fn moved_to(&self, current: &Layout, number: usize) -> BTreeMap<&str, Vec<LogId>> {
         let saved = &self.layout.0;
         let mut moved = BTreeMap::<&str, Vec<LogId>>::new();
@@ -242,7 +242,7 @@ impl NodeSource {
     }
 }
 
-/// Durably keeps a node from starting on a directory, or ends that.
+/// Durably sets or clears the marker that stops a node from starting on an incomplete directory.
 fn mark(directory: &Path, is_incomplete: bool) -> Result<(), OpsError> {
     let file = directory.join(SavedLayout::INCOMPLETE_FILE);
     let changed = if is_incomplete { std::fs::write(file, []) } else { remove(&file) };

@@ -39,7 +39,7 @@ pub(super) fn at(cli: &Cli, root: &Path) -> Cli {
     Cli { root: Some(root.to_owned()), ..cli.clone() }
 }
 
-/// Says so if `--root` is one of several drives.
+/// Prints a note if `--root` is one of several drives.
 pub(super) fn note_one_drive(cli: &Cli, remedy: &str) {
     let drive = match cli.root.as_deref().map(Discovery::of) {
         Some(Ok(Some(found))) => found.own_number().map_or("one drive".to_owned(), |number| format!("drive {number}")),
@@ -79,7 +79,7 @@ pub(super) fn dispatch(cli: &Cli, run: fn(&Cli) -> Result<Exit, OpsError>) -> Re
     if !is_per_drive(&cli.command) {
         return run(cli);
     }
-    // JSON stays one document, as it was released.
+    // For compatibility, JSON output stays a single document.
     match drives(cli).ok().flatten().filter(|_| !cli.json) {
         Some(drives) => on_each(cli, &drives, run),
         None => {
@@ -96,7 +96,7 @@ pub(super) fn on_all(cli: &Cli, run: impl Fn(&Cli) -> Result<Exit, OpsError>) ->
     on_each(cli, &drives(cli)?.unwrap_or(vec![only]), run)
 }
 
-/// The exit code is the highest of the drives that have something to do with the command.
+/// Runs the command on each drive. Returns the highest exit code of the drives that it applies to.
 fn on_each(cli: &Cli, drives: &[Root], run: impl Fn(&Cli) -> Result<Exit, OpsError>) -> Result<Exit, OpsError> {
     let mut exits = Vec::new();
     let mut documents = Vec::new();

@@ -43,17 +43,17 @@ struct Taken {
     keys: Vec<String>,
 }
 
-/// A snapshot, as it is listed.
+/// One row of `snapshot list`.
 #[derive(Debug, Serialize)]
 struct Listed {
     name: String,
-    /// False of what is left of one that was never finished.
+    /// False for the remains of an unfinished snapshot.
     is_whole: bool,
-    /// When it was finished, wall ms.
+    /// Completion time, in Unix milliseconds.
     taken_at_ms: Option<u64>,
     segments: u64,
     logical_bytes: u64,
-    /// What is free when it is removed, as things stand: nothing else has it.
+    /// The space that deleting the snapshot would free now.
     held_bytes: u64,
     /// Problems with the manifest or identity files. Segments are not read.
     damage: Vec<String>,
@@ -149,7 +149,7 @@ fn look(place: &Path) -> io::Result<Listed> {
     })
 }
 
-/// What the files below take that have no other name.
+/// The bytes allocated to files below `path` that have no other hard link.
 fn held(path: &Path) -> io::Result<u64> {
     let metadata = fs::symlink_metadata(path)?;
     if !metadata.is_dir() {

@@ -19,7 +19,7 @@ pub(super) enum TopicCommand {
     Create {
         /// Topic name.
         topic: String,
-        /// Number of partitions (ranges).
+        /// Number of partitions.
         #[arg(long, default_value_t = 1, value_name = "N", value_parser = any_count::<u32>)]
         partitions: u32,
         /// Bind the topic to this policy.
@@ -62,7 +62,7 @@ pub(super) enum TopicCommand {
 pub(super) struct Seal {
     /// Topic name.
     topic: String,
-    /// Range (partition) number. Default: all.
+    /// Partition number. Default: all.
     #[arg(long, visible_alias = "partition")]
     range: Option<u32>,
 }

@@ -16,7 +16,7 @@ use strandline::view::View;
 pub struct Trim {
     /// Topic name.
     topic: String,
-    /// Range (partition) number. Required if the topic has several.
+    /// Partition number. Required if the topic has several.
     #[arg(long, visible_alias = "partition")]
     range: Option<u32>,
     /// First offset to keep.
@@ -38,7 +38,7 @@ impl Trim {
     }
 }
 
-/// An offset means something in one partition only.
+/// Fails if the topic has several partitions, because an offset is meaningful in only one.
 fn check_single_partition(cli: &Cli, name: &str) -> Result<(), OpsError> {
     let topic = desk::topic(name)?;
     let partitions = View::open(cli.root()?)?.read()?.logs.iter().filter(|log| log.id.topic == topic).count();

@@ -10,7 +10,7 @@ use serde::Serialize;
 use std::fmt;
 use std::time::Instant;
 
-/// From here on it is told how long it took, in milliseconds.
+/// The minimum duration for which the time and rate are printed.
 const TOLD_MS: u64 = 1_000;
 
 /// Arguments of `verify`.
@@ -26,7 +26,7 @@ pub struct Verify {
     remote: bool,
 }
 
-/// What was found, and how long that took.
+/// The result of a verification and its duration.
 #[derive(Clone, Debug, Serialize)]
 struct Verified {
     #[serde(flatten)]
@@ -58,7 +58,7 @@ impl fmt::Display for Verified {
             .try_for_each(|damage| writeln!(f, "{damage}"))?;
         let (segments, batches) = (count(found.segments, "segment"), count(found.batches, "batch"));
         write!(f, "{segments}, {batches}, {}", bytes(found.bytes))?;
-        // What took no time was not waited for, and says nothing of the drive.
+        // The rate of a short run is not representative of the drive.
         if *took_ms >= TOLD_MS {
             let rate = u128::from(found.bytes) * 1_000 / u128::from(*took_ms);
             write!(f, " in {} ({} a second)", duration(took_ms - took_ms % 100), bytes(rate as u64))?;

@@ -1,4 +1,4 @@
-//! The data of the pages of one topic and of one group.
+//! Data for the dashboard's topic and group pages.
 
 use crate::desk::{ConsumerLag, Desk, Group, GroupMember, no_such_group};
 use crate::error::OpsError;

@@ -1,25 +1,25 @@
-//! The governor in words: how fast files are removed just now, and why not faster.
+//! Describes the current rate of file removal and what limits it.
 
 use serde::Serialize;
 use strandline::{Pressure, Removed, Stage};
 
-/// How removal goes.
+/// The state of the removal throttle.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Governor {
     /// `rests`, `calm`, `held_back`, `soft` or `hard`.
     state: &'static str,
-    /// A sentence.
+    /// Human-readable explanation of the state.
     why: String,
-    /// Bytes a second at which it goes, or went last.
+    /// The current or most recent rate, in bytes per second.
     rate: u64,
-    /// Files that are still to go.
+    /// Files pending removal.
     waiting: u64,
-    /// Those of them that rest after an attempt that failed.
+    /// Pending files that are backing off after a failed attempt.
     resting: u64,
 }
 
 impl Governor {
-    /// By what removal has done, how much room there is, and how often commits held it back since the last beats.
+    /// `held_back` is how often removal was throttled for commits in the last minute.
     pub(super) fn of(removal: &Removed, pressure: &Pressure, held_back: u64) -> Governor {
         let Removed { rate, waiting, resting, .. } = *removal;
         let (state, why) = match pressure.stage {

@@ -1,4 +1,4 @@
-//! The horizon: how much of a topic goes when, as the next passes will see it.
+//! Forecasts how much of a topic's data expires when.
 
 use serde::Serialize;
 use std::collections::HashMap;
@@ -9,10 +9,10 @@ use strandline_sweeper::decide::{Fate, LogExplained};
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-/// Logical bytes of a topic, by when they go at the latest.
+/// Logical bytes of a topic, grouped by their latest expiry time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) struct Horizon {
-    /// With the next pass.
+    /// Expires in the next pass.
     due: u64,
     /// Within an hour.
     hour: u64,
@@ -22,18 +22,18 @@ pub(super) struct Horizon {
     week: u64,
     /// Later than that.
     later: u64,
-    /// When enough is written behind them.
+    /// Expires once further appends exceed the size limit.
     by_size: u64,
-    /// Due, or almost, and held: by a pin, an older segment, or a clock that nobody believes.
+    /// Due or almost due, but retained by a pin, an older segment or an untrusted clock.
     held: u64,
-    /// Never, as things stand.
+    /// Never expires under the current policy.
     stays: u64,
-    /// When the next ones go at the latest, wall ms.
+    /// The nearest expiry deadline, in Unix milliseconds.
     next_ms: Option<u64>,
 }
 
 impl Horizon {
-    /// With one more log of the topic.
+    /// Adds one of the topic's logs.
     pub(super) fn add(&mut self, info: &LogInfo, explained: &LogExplained, now_ms: u64) {
         let by_size = explained.effective.max_bytes.value.is_some();
         let sizes: HashMap<Seq, u64> = info.segments.iter().map(|segment| (segment.seq, segment.byte_size)).collect();

@@ -1,4 +1,4 @@
-//! The overview: everything that the page shows, read once for all who look at it.
+//! Collects the data of the dashboard's main page, cached across viewers.
 
 use super::governor::Governor;
 use super::horizon::Horizon;
@@ -18,14 +18,14 @@ use strandline::{Fields, LogInfo, Pressure, Topic};
 use strandline_sweeper::decide::{LogExplained, Setting};
 use strandline_sweeper::series::{Beat, Pulse, Throughput};
 
-/// An answer is given again for so long, however many look.
+/// How long a response is cached.
 const FRESH: Duration = Duration::from_secs(2);
 
 /// The most orphans that are listed.
 const ORPHANS_MAX: usize = 200;
 const CONSUMERS_MAX: usize = 20;
 
-/// How many beats make a minute, for what is said of the last one.
+/// The number of samples that cover the last minute.
 const BEATS_OF_A_MINUTE: usize = 6;
 
 /// Produces the dashboard's data and caches it for two seconds.
@@ -47,7 +47,7 @@ struct Told<'a> {
     reclaim: strandline::ReclaimStatus,
     budget: strandline::BudgetStatus,
     writes: strandline::WriteStatus,
-    /// Segments in which scrubbing has found something that does not verify since the store was opened, each time.
+    /// How many times scrubbing has found a corrupt segment since the store was opened.
     damaged: u64,
     beats: &'a [Beat],
     throughput: Vec<Throughput>,
@@ -82,7 +82,7 @@ struct TopicTold {
     horizon: Option<Horizon>,
 }
 
-/// A bound in force: no value is off.
+/// An effective limit and its origin. `None` means off.
 #[derive(Clone, Serialize)]
 struct Origined {
     value: Option<u64>,
@@ -168,7 +168,7 @@ fn unsaid(code: &str, error: &dyn std::error::Error) -> OpsError {
     OpsError::new(Exit::Refused, code, format!("the store's inventory is temporarily unavailable: {error}"))
 }
 
-/// The topics, the largest first: those are looked for when a disk is full.
+/// Summarizes the topics, largest first, since those matter most when a disk is full.
 fn topics(desk: &Desk, logs: &[(LogInfo, LogExplained)], policies: &Policies, now_ms: u64) -> Vec<TopicTold> {
     let mut topics = BTreeMap::<Topic, TopicTold>::new();
     for (info, explained) in logs {
@@ -187,7 +187,7 @@ fn topics(desk: &Desk, logs: &[(LogInfo, LogExplained)], policies: &Policies, no
     topics
 }
 
-/// The topic of a log, with this log counted.
+/// Adds a log to its topic's summary and returns the summary.
 fn topic_of<'a>(topics: &'a mut BTreeMap<Topic, TopicTold>, info: &LogInfo, policies: &Policies) -> &'a mut TopicTold {
     let topic = &info.id.topic;
     let told = topics.entry(topic.clone()).or_insert_with(|| {

@@ -1,4 +1,4 @@
-//! The page itself: one answer with everything in it, so that nothing else is loaded and the browser can be told to load nothing else.
+//! Serves the dashboard as a single document, so that its content security policy can forbid all other resources.
 
 use crate::http::typed;
 use axum::http::{HeaderValue, StatusCode, header};
@@ -19,7 +19,7 @@ struct Page {
 
 static PAGE: LazyLock<Page> = LazyLock::new(|| {
     let hash = |text: &str| BASE64_STANDARD.encode(Sha256::digest(text.as_bytes()));
-    // By their hashes the browser runs this script and no other, whatever a topic is called.
+    // The hashes stop the browser from running any other script, such as one injected through a topic name.
     let policy = format!(
         "default-src 'none'; connect-src 'self'; img-src data:; script-src 'sha256-{}'; style-src 'sha256-{}'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
         hash(SCRIPT),

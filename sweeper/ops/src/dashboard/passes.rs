@@ -5,7 +5,7 @@ use serde::Serialize;
 use std::fmt::Display;
 use strandline_sweeper::worker::{Pass, Worker};
 
-/// The most lines that are given of a report.
+/// Reports are truncated to this many lines.
 const LINES_MAX: usize = 100;
 
 /// A worker's health and latest report.

@@ -22,8 +22,8 @@ pub struct GroupMember {
 /// A broker that keeps state of its own about topics and consumer groups. The admin service validates and audits each
 /// request, and calls these methods on a thread that may block.
 pub trait Application: Debug + Send + Sync {
-    /// Whether the broker takes its topics from the store's [`Node`](strandline_sweeper::node::Node). The admin service then
-    /// creates and deletes them there, atomically, instead of calling the next two methods.
+    /// Whether the broker takes its topics from the store's [`Node`](strandline_sweeper::node::Node). The admin service
+    /// then creates and deletes them there, atomically, instead of calling the next two methods.
     fn uses_node(&self) -> bool {
         false
     }

@@ -31,7 +31,7 @@ impl Desk {
         self.sweeper.as_ref()?.orphans()?.health().last_report
     }
 
-    /// Moves to the next drive that waits for confirmation, unless this one was asked for.
+    /// Selects the next drive that waits for confirmation, unless the caller chose this drive.
     pub(crate) fn on_braked_drive(&self) -> Desk {
         self.on_drive_with(|desk| self.is_of_one_drive || !desk.braked().directories.is_empty())
     }

@@ -16,7 +16,7 @@ pub struct ConsumerLag {
     /// Offsets that were deleted before the group read them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) expired: u64,
-    /// The group has not committed here, and `committed` is where it has begun, or else the log's start.
+    /// The group has no commit for this partition. `committed` is then its starting offset, or the log's start.
     #[serde(default, rename = "uncommitted", skip_serializing_if = "is_default")]
     pub(crate) is_assumed: bool,
 }

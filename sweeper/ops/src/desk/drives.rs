@@ -1,4 +1,4 @@
-//! Requests about drives, and the choice of the drive that serves any other.
+//! Handles drive requests, and selects the drive that serves each other request.
 
 use super::{Desk, done};
 use crate::ask::Ask;
@@ -55,7 +55,7 @@ pub(crate) enum DriveChange {
     },
 }
 
-/// What a request gave on one drive.
+/// The result of a request on one drive.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct OnDrive<T> {
     pub number: usize,
@@ -91,14 +91,14 @@ impl Desk {
         Ok(self.on(&self.node.drive_of(log)?.call(|drive| Ok(drive.clone()))?))
     }
 
-    /// The first drive that `has` something, or else this one.
+    /// The first drive for which `has` is true, or else this one.
     pub(crate) fn on_drive_with(&self, has: impl Fn(&Desk) -> bool) -> Desk {
         let drives = self.node.all_drives();
         let others = drives.iter().filter(|drive| drive.store().is_available()).map(|drive| self.on(drive));
         [self.clone()].into_iter().chain(others).find(has).unwrap_or_else(|| self.clone())
     }
 
-    /// Moves to a drive that works, unless this one was asked for.
+    /// Selects a working drive, unless the caller chose this drive.
     pub(crate) fn serving(&self) -> Desk {
         let drives = self.node.all_drives();
         let own =

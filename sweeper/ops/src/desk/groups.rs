@@ -20,7 +20,7 @@ pub(crate) struct Group {
     pub members: Option<usize>,
     /// Partitions with a committed offset.
     pub partitions: usize,
-    /// Total lag in the topics of those.
+    /// Total lag over the topics in which the group has committed.
     pub lag: u64,
 }
 

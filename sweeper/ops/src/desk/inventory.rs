@@ -1,4 +1,4 @@
-//! What the store holds, as its shards know it.
+//! Lists topics and segments from the running shards.
 
 use super::Desk;
 use crate::error::OpsError;
@@ -53,7 +53,7 @@ fn log(log: &LogInfo) -> wire::Log {
     }
 }
 
-/// The state as it is spelled on every surface.
+/// The name of a segment state in the CLI and the API.
 pub(crate) fn state(state: SegmentState) -> &'static str {
     match state {
         SegmentState::Active => "active",

@@ -1,4 +1,4 @@
-//! Orders about one log or segment, the clock and the upgrade.
+//! Handles requests about one log or segment, snapshots, the clock and upgrades.
 
 use super::{Desk, done, topic};
 use crate::error::{Exit, OpsError};
@@ -9,7 +9,7 @@ use strandline::layout::candidate_ids;
 use strandline::{Audited, Deed, Gate, LogId, Offset, PolicyChange};
 
 impl Desk {
-    /// The log that these name.
+    /// Parses a topic name and a partition number.
     pub(super) fn log_id(name: &str, range: u32) -> Result<LogId, OpsError> {
         let refused =
             || OpsError::new(Exit::Usage, "bad_range", format!("invalid range {range}: the maximum is 2147483647"));
@@ -65,7 +65,7 @@ impl Desk {
                 Some(sweeper) => sweeper.confirm_time(),
                 None => drive.store().confirm_time(),
             }
-            // For the next open.
+            // Persist the confirmed time for the next open.
             Ok(drive.store().keep_sure_time(now_ms)?)
         };
         let confirm = || self.node().on_each_drive(confirm_one).into_iter().collect::<Result<(), _>>();
@@ -80,7 +80,7 @@ impl Desk {
     }
 }
 
-/// The segment whose directory has this name.
+/// Parses a segment directory name.
 pub(crate) fn segment(name: &str) -> Result<SegmentId, OpsError> {
     candidate_ids(name.as_bytes()).into_iter().next().ok_or_else(|| {
         let message = format!("invalid segment name {name:?}: use a name from `strandline ls TOPIC`");

@@ -51,7 +51,7 @@ pub(crate) enum Operation {
     },
     ResetOffsets(Reset),
     Drives {},
-    /// A request that covers one drive, on each.
+    /// Runs a single-drive request on every drive.
     OnEachDrive(Ask),
     SnapshotNode {
         name: String,
@@ -121,7 +121,7 @@ impl Operation {
 }
 
 impl Desk {
-    /// A sentence about the copies of topic keys that a change could not reach, if there are any.
+    /// A note listing key files whose other hard links still hold the old key. Empty if there are none.
     pub(super) fn linked_keys_note(&self) -> String {
         let files =
             Vec::from_iter(self.node.all_drives().iter().flat_map(|drive| drive.store().take_linked_key_files()));

@@ -1,4 +1,4 @@
-//! What waits in the trash: listed, taken back, let go before its time.
+//! Lists, restores and deletes quarantined orphans.
 
 use super::{Desk, done};
 use crate::error::{Exit, OpsError};
@@ -38,20 +38,20 @@ impl Desk {
         }
     }
 
-    /// Removes an orphan, or says why it is still there.
+    /// Deletes an orphan. Returns the reason if it could not be deleted.
     fn let_orphan_go(&self, uid: Uid) -> Result<Option<String>, OrphanError> {
         let is_held = self.store.held_orphans()?.iter().any(|orphan| orphan.uid == uid);
         if !is_held {
             return Err(OrphanError::NotHeld { uid });
         }
-        // An operator's word ends a hold: as if it were late enough for any.
+        // An explicit request overrides the quarantine period, so pass a time that is after every deadline.
         let (let_go, ended) = self.store.remove_held_orphans_while(u64::MAX, |held| held == uid, || true);
         ended?;
         Ok(let_go.kept.into_iter().next().map(|(_, why)| why))
     }
 }
 
-/// The uid that a text says.
+/// Parses a UID of 32 hex digits.
 fn uid(text: &str) -> Result<Uid, OpsError> {
     let digits = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let uid = digits.then(|| u128::from_str_radix(text, 16).ok()).flatten();

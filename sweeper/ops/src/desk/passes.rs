@@ -1,4 +1,4 @@
-//! Passes that an operator asks for, and why segments are kept.
+//! Runs manual retention and compaction passes, previews policies, and explains why segments are retained.
 
 use super::policies::fields;
 use super::{Desk, topic};
@@ -28,7 +28,7 @@ fn name(segment: &SegmentId) -> String {
 }
 
 impl Desk {
-    /// What hosts hold back, as far as this process knows.
+    /// The application's pins. Empty without a sweeper.
     fn pins(&self) -> PinBoard {
         self.sweeper.as_ref().map(|sweeper| sweeper.pins().clone()).unwrap_or_default()
     }
@@ -124,7 +124,7 @@ impl Desk {
         Ok(PolicyPreview { now, later: later.iter().map(|(segment, _)| explained(segment)).collect(), later_bytes })
     }
 
-    /// Makes a pass, and has the audit log say so unless it only tells.
+    /// Runs a pass, and audits it unless it is a dry run.
     fn pass_made<T>(
         &self,
         dry_run: bool,
@@ -135,7 +135,7 @@ impl Desk {
         if dry_run {
             return Ok(Audited { done: pass()?, unaudited: None });
         }
-        // A change to the layout holds passes for a moment.
+        // A layout change briefly suspends passes.
         self.store.holds_passes().then(|| self.node().recover());
         if self.store.holds_passes() {
             let message = "the drive is offline, or its policies may be outdated: see `strandline drive list`";
@@ -175,7 +175,7 @@ impl Desk {
         }
     }
 
-    /// What explains where no sweeper runs.
+    /// The sweep, limits and schedule used for explanations when no sweeper is running.
     fn alone(&self) -> (Sweep, Limits, decide::Schedule) {
         let schedule = self.schedule();
         (Sweep::new(SharedClock::of(&self.store)), schedule.retention.limits, schedule.decided())
@@ -224,14 +224,14 @@ fn compacted(log: &LogCompacted) -> CompactedLog {
         range: log.log.range.get(),
         superseded: log.outcome.tally.superseded,
         tombstones: log.outcome.tally.tombstones,
-        // Of what is only told nobody knows what it will take with its index.
+        // A dry run cannot know the rewritten size including the index, so use the bytes of the removed records.
         freed_bytes: log.freed_bytes().max(log.outcome.tally.bytes_gone),
         failed: log.has_failed(),
         says: log.to_string(),
     }
 }
 
-/// What becomes of a segment. When it can go stands beside it, for whoever prints instants.
+/// Describes the decision for a segment. Expiry times are separate fields, which the client formats.
 fn said_of(segment: &SegmentExplained) -> String {
     let mut says = segment.fate.to_string();
     match &segment.roll {

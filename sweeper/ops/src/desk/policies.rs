@@ -1,4 +1,4 @@
-//! Policies: defined, deleted, bound, and read back.
+//! Defines, deletes, binds and lists policies.
 
 use super::{Desk, no_such_topic, topic};
 use crate::error::OpsError;
@@ -118,7 +118,8 @@ impl Desk {
         Ok(told(&*self.node().policies()?))
     }
 
-    /// Refuses a topic that does not exist and is bound to nothing: what would be said of it would be taken for what applies to another.
+    /// Rejects a topic that neither exists nor has a binding. Otherwise the policy shown for a mistyped name could be
+    /// mistaken for that of the intended topic.
     fn check_topic(&self, topic: &Topic, all: &Policies) -> Result<(), OpsError> {
         let is_there = all.bindings.contains_key(topic) || self.node().topic(topic)?.is_some();
         if is_there { Ok(()) } else { Err(no_such_topic(&show(topic))) }
@@ -137,7 +138,7 @@ impl Desk {
     }
 }
 
-/// All policies, as they are told.
+/// Converts the policies to their wire format.
 pub(crate) fn told(all: &Policies) -> wire::Policies {
     let mut policies = wire::Policies { global: (&all.global).into(), ..wire::Policies::default() };
     for (name, policy) in &all.definitions {
@@ -155,7 +156,7 @@ pub(crate) fn told(all: &Policies) -> wire::Policies {
     policies
 }
 
-/// What applies to a topic.
+/// Returns a topic's effective policy.
 pub(crate) fn of_topic(
     all: &Policies,
     topic: &Topic,
@@ -193,7 +194,7 @@ pub(crate) fn of_topic(
     wire::TopicPolicy { topic: show(&said.topic), policy, undefined: said.undefined, fields }
 }
 
-/// The fields in force, by the names that they are set by.
+/// The effective fields, under their configuration names.
 pub(super) fn fields(effective: &Effective) -> Vec<Field> {
     let number = |name: &str, Setting { value, origin }: Setting| Field {
         field: name.to_owned(),
@@ -213,7 +214,7 @@ pub(super) fn fields(effective: &Effective) -> Vec<Field> {
     ]
 }
 
-/// The host's own fields, which the store only keeps. What an undefined policy would have said of them nobody knows.
+/// The application's fields, which the store keeps but does not interpret. An undefined policy contributes none.
 fn host_fields(said: &TopicPolicy) -> Vec<Field> {
     let mut fields = std::collections::BTreeMap::new();
     for (layer, origin) in [(&said.global, "global"), (&said.fields, "policy")] {

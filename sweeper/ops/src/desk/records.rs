@@ -10,18 +10,18 @@ use strandline::id::SegmentId;
 use strandline::layout::directory_name;
 use strandline::{Offset, ReadError};
 
-/// About the most payload in one response.
+/// The approximate payload limit of one response.
 const RESPONSE_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ReadRecords {
     pub topic: String,
-    /// All ranges if absent.
+    /// All partitions if absent.
     pub range: Option<u32>,
-    /// The next offset of each range that has been read before.
+    /// The next offset of each partition that has been read before.
     pub next: BTreeMap<u32, u64>,
-    /// Where the others start; at their end if absent.
+    /// The starting offset of the other partitions, or their end if absent.
     pub from: Option<u64>,
     pub forms: Forms,
 }

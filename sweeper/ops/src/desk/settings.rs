@@ -29,7 +29,7 @@ impl Desk {
     /// Applies what can change while the store is open, as on SIGHUP, and audits that. Blocks.
     ///
     /// # Errors
-    /// That of `load`. Nothing has changed then.
+    /// Returns the error of `load`, in which case nothing has changed.
     pub fn reload(&self, load: impl FnOnce() -> Result<Settings, OpsError>) -> Result<Reloaded, OpsError> {
         let apply = || {
             let (next, running, mut current) = (load()?, self.running_settings(), self.settings());

@@ -8,7 +8,7 @@ use strandline::{LogId, Topic};
 use strandline_sweeper::tiering::TierStatus;
 
 impl Desk {
-    /// Of all logs or `only` one. `None` if the store neither has a bucket nor has had one.
+    /// The tiering state of all logs, or of the log `only`. `None` if the store has never had a bucket.
     pub(super) fn tiers(&self, topic: Option<&str>, only: Option<&LogId>) -> Result<Option<Tiers>, OpsError> {
         let (tiers, desk, bucket) = (self.store.tiers(), self.store.policies(), self.store.config().bucket());
         if !tiers.is_used() {

@@ -1,4 +1,4 @@
-//! Access: which tokens there are, and what each may do. Only hashes are kept: whoever reads the file or the memory of this process has no token.
+//! Bearer tokens and their roles. Only hashes are stored, so neither the token file nor process memory reveals a token.
 
 use super::budget::{Bucket, Budget};
 use crate::ask::Role;
@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 use subtle::ConstantTimeEq;
 
-/// The random bytes of a token. So many cannot be guessed, which is why one fast hash is enough.
+/// Random bytes per token. This is too many to guess, so a single fast hash is enough.
 const TOKEN_BYTES: usize = 32;
 
-/// The most tokens: each request is compared with all of them.
+/// The token limit. Each request is compared with every token.
 const TOKENS_MAX: usize = 1_000;
 
 /// A newly generated bearer token.
@@ -129,7 +129,7 @@ impl Access {
                 }),
                 _ => None,
             };
-            // Somebody may have put the token itself there: nothing of the line is repeated.
+            // The error must not quote the line, which may contain a plaintext token by mistake.
             let holder = holder.ok_or(AccessError::Line { line: number, words: words.len() })?;
             if holders.iter().any(|other| other.name == holder.name) {
                 return Err(AccessError::Twice { line: number, name: holder.name });
@@ -156,7 +156,7 @@ impl Access {
     }
 }
 
-/// The tokens that are taken just now.
+/// The currently accepted tokens.
 #[derive(Debug)]
 pub(super) struct Tokens(RwLock<Access>);
 
@@ -165,7 +165,7 @@ impl Tokens {
         Tokens(RwLock::new(access))
     }
 
-    /// Takes others from now on. Who holds one that stays has spent what he had spent.
+    /// Replaces the tokens. A token that stays keeps its rate limit state.
     pub(super) fn exchange(&self, mut access: Access) {
         let mut taken = self.0.write().unwrap_or_else(PoisonError::into_inner);
         for holder in &mut access.0 {
@@ -204,7 +204,7 @@ fn role_of(word: &str) -> Option<Role> {
     }
 }
 
-/// A role in a word, as files and refusals have it.
+/// The name of a role in token files and error messages.
 pub(super) fn word_of(role: Role) -> &'static str {
     match role {
         Role::Reader => "reader",

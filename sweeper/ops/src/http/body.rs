@@ -6,10 +6,10 @@ use axum::extract::Request;
 use axum::http::{StatusCode, header};
 use std::time::Duration;
 
-/// The most bytes of a body. The largest policy that is taken has some 6 KiB.
+/// The maximum body size. The largest valid policy is about 6 KiB.
 pub(super) const BODY_BYTES_MAX: usize = 64 << 10;
 
-/// How long a body may take.
+/// The timeout for reading a body.
 const BODY_WAIT: Duration = Duration::from_secs(10);
 
 /// Reads the whole body of a request.
@@ -27,7 +27,7 @@ pub(super) async fn read(request: Request) -> Result<Bytes, Refused> {
             format!("the request body did not arrive within {BODY_WAIT:?}"),
         )
     };
-    // One that breaks off is answered as one that is too large: nobody is left to hear it.
+    // An aborted body is also reported as too large. The client has disconnected and will not see the response.
     read.map_err(|_| late())?.map_err(|_| too_large())
 }
 

@@ -1,4 +1,4 @@
-//! Budget: how many requests a token may make, so that one script that runs wild does not keep the others from asking.
+//! Per-token rate limits, so that one runaway client cannot starve the others.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ impl Default for Budget {
     }
 }
 
-/// What is left of a budget. It fills again as time goes by.
+/// A token bucket.
 #[derive(Debug)]
 pub(super) struct Bucket {
     budget: Budget,
@@ -31,7 +31,7 @@ impl Bucket {
         Bucket { budget, left: budget.burst, filled_at: None }
     }
 
-    /// Takes one request, or says how long until there is one.
+    /// Admits one request, or returns the time until the next one is allowed.
     pub(super) fn take(&mut self, now: Instant) -> Result<(), Duration> {
         let Budget { per_second, burst } = self.budget;
         let since = self.filled_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));

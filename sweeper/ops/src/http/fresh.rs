@@ -1,10 +1,10 @@
-//! Answers that are given again for a moment: however many ask, the store is asked once.
+//! A short-lived response cache, so that many clients cause only one query of the store.
 
 use axum::body::Bytes;
 use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 
-/// The last answer to one question.
+/// Caches the latest response of one route.
 #[derive(Debug)]
 pub(crate) struct Fresh {
     good_for: Duration,
@@ -13,13 +13,13 @@ pub(crate) struct Fresh {
 }
 
 impl Fresh {
-    /// None yet. One is good for so long.
+    /// Creates an empty cache.
     pub(crate) fn new(good_for: Duration) -> Fresh {
         Fresh { good_for, last: Mutex::new(None), asking: Mutex::new(()) }
     }
 
-    /// The last answer while it is good; else a new one. While somebody waits for that the others are given the old one: a host that does not answer holds up
-    /// one thread and not all.
+    /// Returns the cached response, refreshing it if it has expired. During a refresh other callers get the stale
+    /// response, so an unresponsive application blocks only one thread.
     pub(crate) fn read<E>(&self, ask: impl FnOnce() -> Result<Bytes, E>) -> Result<Bytes, E> {
         let last = self.last().clone();
         if let Some((at, answer)) = &last
@@ -38,7 +38,7 @@ impl Fresh {
         Ok(answer)
     }
 
-    /// Something was changed: what was said before is not true any more.
+    /// Discards the cached response after a change to the store.
     pub(crate) fn forget(&self) {
         *self.last() = None;
     }

@@ -1,4 +1,4 @@
-//! The guard: stands before every route that tells or changes something, and says who asks.
+//! Authentication middleware for every route that reads or changes the store.
 
 use super::access::{Tokens, word_of};
 use super::refusal::Refused;
@@ -11,7 +11,7 @@ use axum::response::Response;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The longest actor that is taken from a header, in bytes.
+/// The maximum length of the actor header, in bytes.
 const ACTOR_BYTES_MAX: usize = 255;
 
 /// An authenticated caller.
@@ -24,7 +24,7 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Whether this may be asked.
+    /// Fails unless the caller has at least the role `needs`.
     pub(super) fn check(&self, needs: Role) -> Result<(), Refused> {
         if self.role >= needs {
             return Ok(());
@@ -35,7 +35,7 @@ impl Caller {
     }
 }
 
-/// Lets a request through that has a token with something left of its budget.
+/// Admits a request that has a valid token and is within its rate limit.
 pub(super) async fn by_token(
     State(access): State<Arc<Tokens>>,
     mut request: Request,
@@ -55,7 +55,7 @@ pub(super) async fn by_token(
     Ok(next.run(request).await)
 }
 
-/// On the socket, who may open it may do everything. The header says who it is.
+/// Treats every client of the admin socket as an administrator. The actor header supplies its name.
 pub(super) async fn by_socket(mut request: Request, next: Next) -> Response {
     let named = request.headers().get(ACTOR_HEADER).and_then(|actor| actor.to_str().ok());
     let actor =

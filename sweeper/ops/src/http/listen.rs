@@ -20,19 +20,19 @@ use tokio::sync::{AcquireError, Notify, OwnedSemaphorePermit, Semaphore, watch};
 /// the listen backlog.
 pub const CONNECTIONS_MAX: usize = 128;
 
-/// How many may wait there.
+/// The length of the listen backlog.
 const QUEUE_MAX: i32 = 4_096;
 
-/// How long a connection may take to say what it wants, and how long one may rest.
+/// The timeout for reading request headers. It also closes idle connections.
 const HEADER_WAIT: Duration = Duration::from_secs(15);
 
-/// How long what is being answered may take when everything stops.
+/// How long a shutdown waits for running requests.
 const END_WAIT: Duration = Duration::from_secs(5);
 
-/// How long accepting rests after it failed: mostly for want of descriptors.
+/// The pause after a failed accept, which usually means that file descriptors have run out.
 const ACCEPT_REST: Duration = Duration::from_millis(200);
 
-/// The largest head of a request, in bytes.
+/// The maximum size of the request line and headers, in bytes.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 
 /// How long a new connection is safe from eviction while its first request is on the way.

@@ -1,4 +1,4 @@
-//! The office: the router with what stands behind it. A host mounts it, `strandline serve` serves it.
+//! The routers and their shared state. An application mounts them, or `strandline serve` serves them.
 
 use super::access::{Access, Tokens};
 use super::guard::{self, Caller};
@@ -20,10 +20,10 @@ use strandline_sweeper::node::{Drive, Problem};
 use strandline_sweeper::series::EVERY;
 use tokio::sync::Semaphore;
 
-/// How many questions are at work at once: each takes a thread, and some of them the store's attention.
+/// The limit on concurrent requests. Each occupies a thread, and some add load to the store.
 const AT_WORK_MAX: usize = 8;
 
-/// How long a question waits for its turn.
+/// How long a request waits for a permit.
 const TURN_WAIT: Duration = Duration::from_secs(10);
 
 /// Names the drive of a response that covers only one of several.
@@ -62,7 +62,7 @@ impl Office {
         Ok(Office(Arc::new(Behind { access: Arc::new(Tokens::new(access)), turns, overview, scrape }), Arc::new(desk)))
     }
 
-    /// The same for the socket of one drive.
+    /// The service for the socket of one drive.
     pub(super) fn on(&self, drive: &Drive) -> Office {
         Office(self.0.clone(), Arc::new(self.1.on(drive)))
     }
@@ -87,7 +87,7 @@ impl Office {
         all.route("/health", get(routes::health)).fallback(routes::nothing_here).with_state(self.clone())
     }
 
-    /// Runs `work` when it is its turn, and responds with its result.
+    /// Runs `work` on a blocking thread and responds with its result.
     pub(super) async fn call<T: serde::Serialize + Send + 'static>(
         &self,
         work: impl FnOnce(&Desk) -> Result<T, crate::error::OpsError> + Send + 'static,
@@ -112,25 +112,25 @@ impl Office {
         Ok(response)
     }
 
-    /// What the page shows, as JSON.
+    /// The dashboard's data, as JSON.
     pub(super) async fn overview(&self) -> Result<Bytes, Refused> {
         let behind = self.0.clone();
         Ok(self.at_work(move |desk| behind.overview.read(desk)).await??)
     }
 
-    /// What a Prometheus reads.
+    /// The metrics, in Prometheus text format.
     pub(super) async fn scrape(&self) -> Result<Bytes, Refused> {
         let behind = self.0.clone();
         self.at_work(move |desk| behind.scrape.read(desk)).await
     }
 
-    /// Does not block, so that a health check gets its response when the store gives none.
+    /// Does not block, so that health checks succeed in responding even if the store hangs.
     pub(super) fn failures(&self) -> Vec<Problem> {
         self.1.node().failures()
     }
 
-    /// Does something that blocks, on a thread for that, and no more of it at once than is good for the store. What has begun is finished, whether
-    /// or not anybody waits for it.
+    /// Runs `work` on a blocking thread, within the concurrency limit. Once started, it runs to completion even if the
+    /// client disconnects.
     async fn at_work<T: Send + 'static>(&self, work: impl FnOnce(&Desk) -> T + Send + 'static) -> Result<T, Refused> {
         let busy = || {
             let message =

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use strandline::Fields;
 
-/// The name in a path: of a topic, a policy, a segment, an orphan. It never becomes a path of the file system.
+/// A topic, policy, segment or orphan name from the URL path. It is never used as a file system path.
 pub(super) struct Named(pub(super) String);
 
 impl<S: Send + Sync> FromRequestParts<S> for Named {
@@ -102,7 +102,7 @@ fn bad_body(message: String) -> Refused {
 #[serde(deny_unknown_fields)]
 pub(super) struct Empty {}
 
-/// Whether a policy goes although topics are bound to it.
+/// Overrides a safety check, such as that against deleting a policy with bound topics.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Force {
@@ -110,7 +110,7 @@ pub(super) struct Force {
     pub(super) force: bool,
 }
 
-/// Whether a pass only tells what it would do.
+/// Makes a pass report what it would do without changing anything.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct DryRun {
@@ -118,21 +118,21 @@ pub(super) struct DryRun {
     pub(super) dry_run: bool,
 }
 
-/// By which policy.
+/// Selects a policy.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct By {
     pub(super) policy: String,
 }
 
-/// Which log of a topic.
+/// Selects a partition.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Range {
     pub(super) range: Option<u32>,
 }
 
-/// Up to where a log is given up.
+/// The partition to trim and the first offset to keep.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Before {

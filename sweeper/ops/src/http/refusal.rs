@@ -1,4 +1,4 @@
-//! Refusals as HTTP says them: a status, and the same words as on every other surface.
+//! HTTP error responses, which carry the same codes and messages as the CLI.
 
 use crate::error::{Exit, OpsError};
 use crate::wire::Refusal;
@@ -8,7 +8,7 @@ use axum::response::IntoResponse;
 use serde::Serialize;
 use std::time::Duration;
 
-/// Why a request was not done.
+/// An error response with its HTTP status.
 #[derive(Clone, Debug)]
 pub(super) struct Refused {
     status: StatusCode,
@@ -21,14 +21,14 @@ impl Refused {
         Refused { status, refusal: Refusal { error: error.to_owned(), message: message.into() }, again_after: None }
     }
 
-    /// One that may be tried again after a while.
+    /// Adds a `Retry-After` header.
     pub(super) fn again_after(self, wait: Duration) -> Refused {
         Refused { again_after: Some(wait), ..self }
     }
 }
 
 impl From<OpsError> for Refused {
-    /// What a caller can mend is his (4xx); a code that everybody knows has the status that everybody expects.
+    /// Errors that the caller can fix map to 4xx. Common conditions get their conventional status.
     fn from(error: OpsError) -> Refused {
         let status = match (error.code.as_str(), error.exit) {
             (code, _) if code.starts_with("no_such_") || code == "not_held" => StatusCode::NOT_FOUND,
@@ -68,7 +68,7 @@ impl IntoResponse for Refused {
     }
 }
 
-/// An answer in JSON. Nobody keeps it: what it says is true now.
+/// Builds a JSON response.
 pub(super) fn json(status: StatusCode, answer: &impl Serialize) -> Response<Body> {
     match serde_json::to_vec(answer) {
         Ok(body) => typed(status, "application/json", body),
@@ -76,7 +76,7 @@ pub(super) fn json(status: StatusCode, answer: &impl Serialize) -> Response<Body
     }
 }
 
-/// An answer of this type.
+/// Builds a response with this content type. It must not be cached, because it describes the current state.
 pub(crate) fn typed(status: StatusCode, kind: &'static str, body: impl Into<Body>) -> Response<Body> {
     let mut response = Response::new(body.into());
     *response.status_mut() = status;

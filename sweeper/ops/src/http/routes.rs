@@ -19,7 +19,7 @@ use strandline::Fields;
 
 type Answer = Result<Response, Refused>;
 
-/// Tells the dashboard its token's role.
+/// Reports the token's role to the dashboard.
 const ROLE_HEADER: &str = "strandline-role";
 
 /// An example policy body, for error messages.
@@ -182,7 +182,7 @@ async fn overview(State(office): State<Office>, Extension(caller): Extension<Cal
     Ok(response)
 }
 
-/// In the query, since a path cannot hold names such as `..`.
+/// A topic or group name. It is a query parameter because a path cannot hold names such as `..`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Subject {
@@ -218,7 +218,6 @@ pub(super) async fn health(State(office): State<Office>) -> Response {
     let others = Vec::from_iter(failures.iter().filter(|problem| !problem.is_critical()).map(|problem| problem.code));
     let status = if reasons.is_empty() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let mut body = json!({ "is_well": reasons.is_empty() });
-    // This route needs no token, so it gives only codes.
     for (field, codes) in
         [("reasons", reasons), ("problems", others)].into_iter().filter(|(_, codes)| !codes.is_empty())
     {

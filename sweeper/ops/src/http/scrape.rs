@@ -1,4 +1,4 @@
-//! The scrape: all series as text for a Prometheus, from a recorder of their own, so that a host's is left alone.
+//! Renders metrics in Prometheus text format. It uses its own recorder, so the application's is unaffected.
 
 use super::Fresh;
 use crate::desk::ConsumerLag;
@@ -13,13 +13,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use strandline_sweeper::series::{Publisher, Pulse, bounds, publish_consumer_lag};
 
-/// An answer is given again for so long, however many ask.
+/// How long a response is cached.
 const FRESH: Duration = Duration::from_secs(1);
 
-/// Less than that, so a series is gone as soon as a scrape does not publish it, as when its topic was deleted.
+/// Shorter than the cache lifetime, so that a series disappears in the first scrape that omits it, as after a topic is
+/// deleted.
 const IDLE: Duration = Duration::from_millis(500);
 
-/// Reads the series of one store.
+/// Collects the metrics of one store.
 pub struct Scrape {
     recorder: PrometheusRecorder,
     publisher: Mutex<Publisher>,
@@ -33,17 +34,17 @@ impl fmt::Debug for Scrape {
 }
 
 impl Scrape {
-    /// Begins with nothing counted.
+    /// Creates a collector with an empty recorder.
     #[must_use]
     pub fn new(pulse: Arc<Pulse>) -> Scrape {
-        // Without bounds a histogram would come out as quantiles, which nobody can add up.
+        // Without buckets, histograms would be exported as quantiles, which cannot be aggregated.
         let builder =
             PrometheusBuilder::new().idle_timeout(MetricKindMask::GAUGE | MetricKindMask::COUNTER, Some(IDLE));
         let recorder = builder.set_buckets(&bounds()).expect("there are bounds").build_recorder();
         Scrape { recorder, publisher: Mutex::new(Publisher::new(pulse)), last: Fresh::new(FRESH) }
     }
 
-    /// The text. It blocks while the store says what it holds.
+    /// Returns the metrics as text. Blocks while querying the store.
     #[must_use]
     pub fn read(&self, desk: &Desk) -> Bytes {
         let Ok(text) = self.last.read(|| {

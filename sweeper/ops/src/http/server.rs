@@ -100,7 +100,7 @@ async fn serve_socket(
             Ok(socket) => listen::serve(socket, office.socket_router(), stopped).await,
             Err(error) => {
                 tracing::warn!(%error, "cannot create the admin socket; the `strandline` CLI cannot reach this process");
-                // It is tried again, since a full disk may get space.
+                // The caller retries, since space may be freed on a full disk.
                 return drop(tokio::time::timeout(BIND_RETRY, stopped.wait_for(|stop| *stop)).await);
             }
         }

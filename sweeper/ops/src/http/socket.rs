@@ -1,4 +1,4 @@
-//! The admin socket in the store's directory, for the owner of the store alone.
+//! Binds the admin socket in the store directory, accessible only to the store's owner.
 
 use crate::admin::{SOCKET, socket_path};
 use std::fs::{File, Permissions};
@@ -19,7 +19,7 @@ pub fn bind(root: &Path) -> io::Result<UnixListener> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    // The root is 0700 by its own check, so nobody else gets in before the mode is set.
+    // The store checks that its root has mode 0700, so no other user can connect before the socket's mode is set.
     let listener = UnixListener::bind(&path)?;
     std::fs::set_permissions(path.parent().unwrap_or(&path).join(SOCKET), Permissions::from_mode(0o600))?;
     listener.set_nonblocking(true)?;

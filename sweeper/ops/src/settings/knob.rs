@@ -1,4 +1,4 @@
-//! A knob: one value that can be set, under one name in the file, in the environment and in the documentation.
+//! Defines a setting, which has the same name in the file, the environment and the documentation.
 
 use super::{PREFIX, Settings};
 use std::fmt;
@@ -9,11 +9,11 @@ pub struct Knob {
     pub name: &'static str,
     /// Short description.
     pub about: &'static str,
-    /// Reads a text, or says what to write instead.
+    /// Parses and stores a value. The error describes the expected syntax.
     pub(super) set: fn(&mut Settings, &str) -> Result<(), String>,
-    /// The value, as it would be written.
+    /// Formats the value in configuration syntax.
     pub(super) get: fn(&Settings) -> String,
-    /// Takes the value from other settings.
+    /// Copies the value from other settings.
     pub(super) copy: fn(&mut Settings, &Settings),
 }
 
@@ -24,7 +24,7 @@ impl Knob {
         format!("{PREFIX}{}", self.name.replace('.', "_").to_uppercase())
     }
 
-    /// Whether a reload applies this setting. True for the defaults of policies, and for sweeper settings other than `*.enabled`.
+    /// Whether a reload applies this setting. True for policy defaults and for sweeper settings other than `*.enabled`.
     #[must_use]
     pub fn is_live(&self) -> bool {
         if self.name.starts_with("remote.") || self.name.starts_with("encryption.") {

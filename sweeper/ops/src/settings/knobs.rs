@@ -8,7 +8,7 @@ use super::value::{
     Time, TimeOrOff, Url, Word,
 };
 
-/// A knob: its name, how its value is written, where it is kept, and what it is.
+/// Defines a setting from its name, value syntax, field path in `Settings` and description.
 macro_rules! knob {
     ($name:literal, $kind:ident, $($place:ident).+, $about:literal) => {
         Knob {

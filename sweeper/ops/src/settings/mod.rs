@@ -32,19 +32,19 @@ use strandline_sweeper::schedule::Schedule;
 use strandline_sweeper::scrub::ScrubLimits;
 use strandline_sweeper::worker::Every;
 
-/// What the name of each variable begins with.
+/// The prefix of the environment variables.
 const PREFIX: &str = "STRANDLINE_";
 
-/// Variables of that prefix that are no knobs: the command itself reads them.
+/// Variables with that prefix that are CLI options rather than settings.
 const NO_KNOBS: [&str; 4] = ["STRANDLINE_ROOT", "STRANDLINE_CONFIG", "STRANDLINE_LISTEN", "STRANDLINE_TOKENS"];
 
-/// The least time between two passes.
+/// The minimum interval between passes.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// The least that a host is given to answer.
+/// The minimum timeout for application callbacks and bucket requests.
 const DEADLINE_MIN: Duration = Duration::from_millis(100);
 
-/// The least age of an orphan: what is just being made is none.
+/// The minimum age of an orphan, so that a directory that is being created is never mistaken for one.
 const ORPHAN_AGE_MIN: Duration = Duration::from_secs(60);
 
 /// The source of a setting's value.
@@ -87,12 +87,12 @@ pub struct Settings {
     drives: Vec<PathBuf>,
     key_file: Option<PathBuf>,
     spread_by: Option<String>,
-    /// When passes are made, and what each may do. Scrubbing and compaction are here even where they are off: see [`Settings::schedule`].
+    /// Pass intervals and limits, including those of disabled passes. See [`Settings::schedule`].
     pub(crate) passes: Passes,
     origins: BTreeMap<&'static str, Origin>,
 }
 
-/// The schedule, with what is switched off kept beside the switch.
+/// The schedule, with the settings of scrubbing and compaction kept even while they are disabled.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Passes {
     pub(crate) schedule: Schedule,
@@ -207,7 +207,8 @@ impl Settings {
         self.check_key_file().map(|()| self)
     }
 
-    /// Passes without a pause between them would keep a core busy, and the store from its work; those that may do nothing would never do what they are for.
+    /// Rejects intervals so short that passes would saturate a core and starve the store, and limits so low that a pass
+    /// could never make progress.
     fn check_floors(&self) -> Result<(), OpsError> {
         let Passes { schedule, scrub, compaction, .. } = self.passes;
         let (retention, orphans) = (schedule.retention, schedule.orphans);
@@ -353,7 +354,7 @@ fn unknown(name: &str, spell: fn(&Knob) -> String) -> OpsError {
     OpsError::new(Exit::Usage, "unknown_key", message)
 }
 
-/// The names and values of a file. Those of a table stand behind its name and a point.
+/// Reads the names and values in a TOML file. A key in a table is named `table.key`.
 fn read_file(path: &Path) -> Result<Vec<(String, String)>, OpsError> {
     let failed = |why: String| refused(format!("{} cannot be read: {why}", path.display()));
     let text = crate::files::read_text(path).map_err(|error| failed(error.to_string()))?;
@@ -372,7 +373,7 @@ fn read_file(path: &Path) -> Result<Vec<(String, String)>, OpsError> {
             value => found.push((name.clone(), text_of(&name, &value)?)),
         }
     }
-    // As `a.b` and as `b` of table `a`: nobody knows which one is meant.
+    // A setting given both as `"a.b"` and as `b` in table `a` is ambiguous.
     let mut seen = BTreeSet::new();
     match found.iter().find(|(name, _)| !seen.insert(name)) {
         Some((name, _)) => Err(refused(format!("{} sets {name} twice: remove one", path.display()))),
@@ -380,7 +381,7 @@ fn read_file(path: &Path) -> Result<Vec<(String, String)>, OpsError> {
     }
 }
 
-/// A value as it would stand in the environment.
+/// Converts a TOML value to the syntax of an environment variable.
 fn text_of(name: &str, value: &toml::Value) -> Result<String, OpsError> {
     match value {
         toml::Value::String(text) => Ok(text.clone()),

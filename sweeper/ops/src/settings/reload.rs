@@ -1,4 +1,4 @@
-//! Reloading: what is configured otherwise than it was, and whether it applies while the store is open.
+//! Compares settings on reload, and separates changes that apply now from those that need a restart.
 
 use super::{KNOBS, Settings};
 use serde::Serialize;
@@ -39,7 +39,7 @@ impl Settings {
         let mut reloaded = Reloaded::default();
         for knob in KNOBS {
             let (from, to) = (knob.value(self), knob.value(next));
-            // There is no worker for what was off, and none is ended.
+            // A reload neither starts nor stops a worker.
             let switches = knob.name == "orphans.mode" && [&from, &to].into_iter().any(|mode| mode == "off");
             if from != to {
                 let turned = Turned { name: knob.name, from, to };
@@ -89,7 +89,7 @@ impl Settings {
             .collect()
     }
 
-    /// Takes over what applies by now. What waits for a restart is told again the next time.
+    /// Adopts the applied changes. Those that need a restart are reported again by the next reload.
     pub(crate) fn take(&mut self, reloaded: &Reloaded, next: &Settings) {
         for knob in KNOBS.iter().filter(|knob| reloaded.applied.iter().any(|turned| turned.name == knob.name)) {
             (knob.copy)(self, next);

@@ -24,10 +24,10 @@ const KAFKA: [(&str, Option<&str>, &str); 16] = [
 /// The least similarity, from 0 to 1, of a suggestion.
 const SIMILARITY_MIN: f64 = 0.7;
 
-/// No longer name is close to a known one.
+/// Longer names cannot be close to a known one.
 pub(super) const NAME_BYTES_MAX: usize = 100;
 
-/// Lower case with dots, as a variable, a key or a Kafka property would be spelled alike.
+/// Normalizes an environment variable, a TOML key or a Kafka property to lower case with dots.
 fn plain(name: &str) -> String {
     let name = name.to_lowercase().replace(['_', '-'], ".");
     name.trim_start_matches("strandline.").trim_start_matches("log.").to_owned()

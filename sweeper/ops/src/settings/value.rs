@@ -1,4 +1,4 @@
-//! Values of knobs: each kind is read from a text and printed so that it reads back.
+//! The syntaxes of setting values. Each parses text, and formats values so that they parse back.
 
 use crate::text;
 use std::time::Duration;
@@ -18,7 +18,7 @@ impl Bytes {
         fits(text::read_bytes(text)?, text)
     }
 
-    /// Exact: in the largest binary unit that divides it.
+    /// Formats the value exactly, in the largest binary unit that divides it.
     pub(super) fn show<T: TryInto<u64> + Copy>(value: &T) -> String {
         let bytes = (*value).try_into().unwrap_or(u64::MAX);
         let units = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
@@ -40,7 +40,7 @@ impl Count {
     }
 }
 
-/// A duration. A number without a unit is refused, but for 0.
+/// A duration. A unit is required, except for 0.
 pub(super) struct Time;
 
 impl Time {
@@ -60,7 +60,7 @@ impl Time {
     }
 }
 
-/// The same in milliseconds, where that is what is kept.
+/// A duration that is stored as milliseconds.
 pub(super) struct Millis;
 
 impl Millis {
@@ -73,10 +73,10 @@ impl Millis {
     }
 }
 
-/// A value that can be off, or left to the store: the word for nothing, and what else it is.
+/// Defines a syntax that accepts either the keyword `$word`, meaning `None`, or a `$kind`.
 macro_rules! optional {
     ($name:ident, $word:literal, $kind:ident, $($type:ty),+) => {
-        /// The same, or nothing by a word.
+        /// A value, or a keyword for `None`.
         pub(super) struct $name;
 
         $(impl Absent<$type> for $name {
@@ -91,7 +91,7 @@ macro_rules! optional {
     };
 }
 
-/// Reads what may be absent.
+/// Parses and formats an optional value.
 pub(super) trait Absent<T> {
     fn read(text: &str) -> Result<Option<T>, String>;
     fn show(value: &Option<T>) -> String;
@@ -117,7 +117,7 @@ impl Age {
     }
 }
 
-/// Yes or no.
+/// A boolean.
 pub(super) struct Switch;
 
 impl Switch {
@@ -134,7 +134,7 @@ impl Switch {
     }
 }
 
-/// Names, with commas between them.
+/// A comma-separated list of names.
 pub(super) struct Names;
 
 impl Names {
@@ -190,10 +190,10 @@ impl File {
     }
 }
 
-/// One of a few words.
+/// One of a fixed set of keywords.
 pub(super) struct Word;
 
-/// What has a word for each of its values.
+/// An enum with a keyword for each variant.
 pub(super) trait Worded: Copy + PartialEq + 'static {
     const WORDS: &'static [(&'static str, Self)];
 }

@@ -1,4 +1,4 @@
-//! What does not verify, and what became of it.
+//! Reports of corruption and repairs.
 
 use super::tell_unaudited;
 use serde::{Deserialize, Serialize};

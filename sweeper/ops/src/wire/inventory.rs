@@ -1,4 +1,4 @@
-//! What a store holds: topics, their ranges, the segments of each.
+//! Listings of topics, partitions and segments.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,14 +16,14 @@ pub struct Topic {
     pub topic: String,
     /// Name of the bound policy, if any.
     pub policy: Option<String>,
-    /// Ranges (partitions), sorted by number.
+    /// Partitions, sorted by number.
     pub ranges: Vec<Log>,
 }
 
-/// One range of a topic.
+/// One partition of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Log {
-    /// Range (partition) number.
+    /// Partition number.
     pub range: u32,
     /// First offset.
     pub start: u64,
@@ -61,7 +61,7 @@ pub struct Segment {
 }
 
 impl Topic {
-    /// Iterates over the segments of all ranges.
+    /// Iterates over the segments of all partitions.
     pub fn segments(&self) -> impl Iterator<Item = &Segment> {
         self.ranges.iter().flat_map(|log| &log.segments)
     }

@@ -49,7 +49,7 @@ impl fmt::Display for Done {
     }
 }
 
-/// Says that the audit log lacks a line, if so.
+/// Writes a warning if the audit record could not be written.
 fn tell_unaudited(f: &mut fmt::Formatter<'_>, unaudited: Option<&str>) -> fmt::Result {
     unaudited.into_iter().try_for_each(|why| writeln!(f, "warning: not yet recorded in the audit log: {why}"))
 }

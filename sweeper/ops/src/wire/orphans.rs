@@ -1,4 +1,4 @@
-//! Orphans that wait in the trash.
+//! Listings of quarantined orphans.
 
 use crate::text::{bytes, instant};
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! What passes did, or would do: retention, compaction; and why a segment is kept.
+//! Reports of retention and compaction passes, policy previews, and retention explanations.
 
 use super::{Field, tell_unaudited};
 use crate::text::{bytes, count, duration, instant};
@@ -79,7 +79,7 @@ pub struct Compacted {
 pub struct CompactedLog {
     /// Topic name.
     pub topic: String,
-    /// Range (partition) number.
+    /// Partition number.
     pub range: u32,
     /// Superseded records removed.
     pub superseded: u64,
@@ -98,7 +98,7 @@ pub struct CompactedLog {
 pub struct Left {
     /// Topic name.
     pub topic: String,
-    /// Range (partition) number.
+    /// Partition number.
     pub range: u32,
     /// Human-readable reason.
     pub why: String,
@@ -109,7 +109,7 @@ impl fmt::Display for Compacted {
         let would = if self.dry_run { "would compact" } else { "compacted" };
         let freed = self.logs.iter().map(|log| log.freed_bytes).sum();
         write!(f, "{would} {}", count(self.logs.len() as u64, "log"))?;
-        // What a log takes afterwards is known when it was written.
+        // The compacted size is known only once the log has been rewritten.
         if self.dry_run {
             writeln!(f)?
         } else {
@@ -185,7 +185,7 @@ impl fmt::Display for PolicyPreview {
 pub struct Explained {
     /// Topic name.
     pub topic: String,
-    /// Range (partition) number.
+    /// Partition number.
     pub range: u32,
     /// Effective policy fields.
     pub fields: Vec<Field>,

@@ -1,4 +1,4 @@
-//! Policies: their definitions, who is bound to them, and what applies to a topic.
+//! Policy definitions, bindings, and the effective policy of a topic.
 
 use crate::text::{escaped, policy_name, visible};
 use serde::{Deserialize, Serialize};

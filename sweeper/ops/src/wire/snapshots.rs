@@ -1,4 +1,4 @@
-//! Snapshots that were taken.
+//! The result of taking a snapshot.
 
 use super::tell_unaudited;
 use crate::text::{bytes, count};
@@ -30,7 +30,7 @@ pub struct SnapshotTaken {
 pub struct LeftOut {
     /// Topic name.
     pub topic: String,
-    /// Range (partition) number.
+    /// Partition number.
     pub range: u32,
     /// Human-readable reason.
     pub why: String,
@@ -41,7 +41,7 @@ pub struct LeftOut {
 pub struct CutShort {
     /// Topic name.
     pub topic: String,
-    /// Range (partition) number.
+    /// Partition number.
     pub range: u32,
     /// First missing offset.
     pub end: u64,

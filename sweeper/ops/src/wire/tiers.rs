@@ -23,7 +23,7 @@ pub(crate) struct Tiers {
     pub pending_deletions: u64,
     pub leftovers: u64,
     pub error: Option<String>,
-    /// Of one topic, if asked: where each segment is that is not only local.
+    /// If a topic was requested, the location of each of its segments that is not only local.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub segments: BTreeMap<String, String>,
 }
@@ -138,7 +138,7 @@ impl fmt::Display for Needed {
     }
 }
 
-/// A report and, if there is any, what it has to say about the bucket.
+/// A report with an optional section about the bucket.
 #[derive(Debug, Serialize)]
 pub(crate) struct WithRemote<T, R> {
     #[serde(flatten)]

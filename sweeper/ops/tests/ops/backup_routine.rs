@@ -1,4 +1,4 @@
-//! Backups that run unattended: they hold only what is live, never hurt the store, and show trouble.
+//! Unattended backups copy only live data, never harm the store, and report failures.
 
 use crate::common::{Place, assert_says, cli, run, strandline};
 use crate::host::{ALL, Host, assert_whole, fill, has_problem, values};
@@ -22,7 +22,7 @@ fn overwrite(path: &Path, bytes: &[u8], at: u64) {
     File::options().write(true).open(path).and_then(|file| file.write_all_at(bytes, at)).expect("written");
 }
 
-/// Returns once it is copying.
+/// Starts a backup and returns once it is copying.
 fn start_backup(host: &Host, rate: &str) -> Child {
     let mut command = strandline();
     command.args(["--root", &host.text("a"), "--config", &host.text("config.toml")]);
@@ -41,7 +41,7 @@ fn the_tail_of_a_recycled_file_is_not_copied_or_shared() {
     for _ in 0..2 {
         let copy = Path::new(place.json(&["backup", &destination])["path"].as_str().expect("a path")).join(SEGMENT);
         assert!(!fs::read(&copy).expect("a copy").windows(7).any(|bytes| bytes == b"deleted"));
-        // As an earlier release has left it.
+        // Simulates a whole-file copy by an earlier release.
         overwrite(&copy, b"deleted", 512 << 10);
     }
 }
@@ -128,7 +128,7 @@ fn a_month_of_the_shipped_timer_keeps_a_week_and_restores() {
         .replace("/mnt/backup", &host.text("backups"));
     let age = || node.metrics().expect("open").lines().any(|line| line.starts_with("strandline_backup_age_seconds "));
     assert!(!age());
-    // Another store's backup is not this one's to prune.
+    // Pruning must leave another store's backup alone.
     let foreign = Place::filled("t", 1).json(&["backup", &host.text("backups")])["path"].as_str().map(PathBuf::from);
     for day in 1..=30 {
         log.append(format!("day {day}")).expect("appended");

@@ -1,4 +1,4 @@
-//! A Chromium without a window, driven over its pipe: messages of JSON with a zero byte behind each.
+//! Drives headless Chromium over its DevTools pipe, which carries NUL-terminated JSON messages.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use strandline_testkit::skipped;
 use tempfile::TempDir;
 
-/// It hears on descriptor 3 and answers on 4, which a shell can arrange and a safe program cannot.
+/// Chromium reads from descriptor 3 and writes to 4. A shell sets those up, since safe Rust cannot.
 const START: &str = "exec chromium --headless --no-sandbox --disable-gpu --disable-background-networking --disable-component-update \
                      --disable-dev-shm-usage --no-first-run --hide-scrollbars --remote-debugging-pipe --user-data-dir=\"$0\" about:blank \
                      3<&0 4>&1 </dev/null >/dev/null 2>&1";
 
-/// How long anything may take.
+/// The timeout of `wait_for`.
 const WAIT: Duration = Duration::from_secs(60);
 
 /// A browser with one page.
@@ -24,13 +24,13 @@ pub struct Browser {
     from: BufReader<ChildStdout>,
     session: String,
     number: u64,
-    /// Every error and warning that the page had.
+    /// The page's errors and warnings.
     pub complaints: Vec<String>,
     _profile: TempDir,
 }
 
 impl Browser {
-    /// Starts one. None where there is no Chromium, which is said.
+    /// Starts a browser. If Chromium is not installed, reports the test as skipped and returns `None`.
     pub fn start() -> Option<Browser> {
         let there = Command::new("chromium").arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
         if !there.is_ok_and(|status| status.success()) {
@@ -58,7 +58,7 @@ impl Browser {
         Some(browser)
     }
 
-    /// Asks for something and gives the answer.
+    /// Calls a DevTools method and returns its result.
     pub fn call(&mut self, method: &str, parameters: Value) -> Value {
         self.number += 1;
         let mut message = json!({ "id": self.number, "method": method, "params": parameters });
@@ -96,7 +96,7 @@ impl Browser {
         }
     }
 
-    /// How large the window is, and whether it is night.
+    /// Sets the viewport size and the color scheme.
     pub fn look_like(&mut self, width: u32, height: u32, scheme: &str) {
         let size = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600 });
         self.call("Emulation.setDeviceMetricsOverride", size);
@@ -104,12 +104,12 @@ impl Browser {
         self.call("Emulation.setEmulatedMedia", json!({ "features": features }));
     }
 
-    /// Goes there.
+    /// Loads a URL.
     pub fn go(&mut self, address: &str) {
         self.call("Page.navigate", json!({ "url": address }));
     }
 
-    /// What a piece of script comes to in the page.
+    /// Evaluates a script in the page and returns its value.
     pub fn find(&mut self, script: &str) -> Value {
         let said =
             self.call("Runtime.evaluate", json!({ "expression": script, "returnByValue": true, "awaitPromise": true }));
@@ -117,7 +117,7 @@ impl Browser {
         said["result"]["value"].clone()
     }
 
-    /// Waits until it comes to something that is true.
+    /// Waits until a script evaluates to a truthy value.
     pub fn wait_for(&mut self, script: &str) {
         let begun = Instant::now();
         while self.find(&format!("(() => {{ try {{ return Boolean({script}) }} catch {{ return false }} }})()")) != true
@@ -128,7 +128,7 @@ impl Browser {
         }
     }
 
-    /// A picture of the whole page, kept in the directory that `STRANDLINE_PICTURES` names, where somebody wants to look at it.
+    /// Saves a screenshot of the whole page to the directory in `STRANDLINE_PICTURES`, if that is set.
     pub fn picture(&mut self, name: &str) {
         let Some(directory) = std::env::var_os("STRANDLINE_PICTURES") else { return };
         let picture = self.call("Page.captureScreenshot", json!({ "format": "png", "captureBeyondViewport": true }));

@@ -1,4 +1,4 @@
-//! What only reads: works on bare files, beside a process that has the store open, and on damaged ones.
+//! Read-only commands, on stopped, running and corrupt stores.
 
 use crate::common::{Place, fill, log};
 use std::os::unix::fs::FileExt;
@@ -23,7 +23,7 @@ fn topics_and_segments_are_listed_of_bare_files_and_of_a_store_that_is_open() {
     assert_eq!((said.code, said.err.contains("no topic \"nothing\"")), (3, true), "{}", said.err);
 }
 
-/// All of them said nothing but that one file is missing.
+/// Regression test: these commands used to report only the missing file.
 #[test]
 fn a_write_head_that_is_lost_says_nothing_of_the_other_topics() {
     let place = Place::filled("clicks", 2);
@@ -90,7 +90,7 @@ fn recycling_and_appends_never_look_like_damage() {
     let store = place.open();
     let (log, is_over) = (log(&store, "clicks"), AtomicBool::new(false));
     fill(&log, 4);
-    // Only files that were written full go round.
+    // Only files that were filled completely are recycled.
     let append = || {
         let mut batch = log.batch();
         batch.push(&Record { value: Some(&[7; 48 << 10]), ..Record::default() }).expect("room");

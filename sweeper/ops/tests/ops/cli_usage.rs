@@ -1,4 +1,4 @@
-//! What is said and how: help, configuration, completions, the manual page, the socket of a process that serves.
+//! Help, configuration, completions, the man page, and the client of the admin socket.
 
 use crate::common::{Place, run};
 use std::io::{Read, Write};

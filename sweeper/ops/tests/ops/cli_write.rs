@@ -1,4 +1,4 @@
-//! What changes something: on bare files the command opens the store, and leaves a whole one behind.
+//! Mutating commands open a stopped store and leave it consistent.
 
 use crate::common::Place;
 use std::time::Duration;
@@ -100,7 +100,7 @@ fn a_log_is_trimmed_and_explained() {
 #[test]
 fn an_orphan_is_listed_taken_back_and_let_go_before_its_time() {
     let place = Place::filled("clicks", 2);
-    // A directory that the manifest does not list, as a repair leaves it that lands too late.
+    // A directory that the manifest does not list, as left by a repair that completes too late.
     std::fs::create_dir(place.root().join("clicks-r0-s9")).expect("made");
     give_up(&place, "clicks-r0-s9");
     let listed = place.json(&["orphans", "list"]);
@@ -150,7 +150,7 @@ fn the_audit_log_says_who_trimmed_confirmed_and_took_orphans_back_and_what_was_r
     assert!(lines.iter().all(|line| line["actor"].as_str().is_some_and(|actor| actor.starts_with("cli@"))));
 }
 
-/// Has the store give a directory up, as the orphan sweep does, for an hour.
+/// Quarantines a directory for an hour, as the orphan sweep would.
 fn give_up(place: &Place, name: &str) {
     let store = place.open();
     let seen = store.survey_root().expect("listed").into_iter().find(|entry| entry.name == name).expect("there");

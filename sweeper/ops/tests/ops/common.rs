@@ -1,16 +1,16 @@
-//! A store in a directory of its own, and the command run on it.
+//! A store in a temporary directory, and helpers that run the CLI on it.
 
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use strandline::{Config, Log, RangeNumber, Record, Store, Topic};
 
-/// A place for a store.
+/// A temporary directory for a store.
 pub struct Place {
     directory: tempfile::TempDir,
 }
 
-/// What a command said.
+/// The exit code and output of a command.
 pub struct Said {
     pub code: i32,
     pub out: String,
@@ -18,7 +18,7 @@ pub struct Said {
 }
 
 impl Said {
-    /// The answer as JSON.
+    /// Parses standard output as JSON.
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("{error}: {} {}", self.out, self.err))
     }
@@ -33,7 +33,7 @@ impl Place {
         self.directory.path().join("store")
     }
 
-    /// A store of small segments, open here.
+    /// Opens the store in this process, with small segments.
     pub fn open(&self) -> Store {
         let config = Config {
             segment_bytes: 1 << 20,
@@ -45,7 +45,7 @@ impl Place {
         Store::open(config).expect("a store")
     }
 
-    /// A closed store whose topic has so many segments of ten records, the last of them active.
+    /// A closed store whose topic has `segments` segments of ten records each. The last is active.
     pub fn filled(topic: &str, segments: u32) -> Place {
         let place = Place::new();
         let store = place.open();
@@ -64,7 +64,7 @@ impl Place {
         audit(&self.root())
     }
 
-    /// The same, which must succeed and answer JSON.
+    /// Runs the command with `--json`, asserts that it succeeds, and parses its output.
     pub fn json(&self, words: &[&str]) -> Value {
         let said = self.run(&[&["--json"], words].concat());
         assert_eq!(said.code, 0, "{words:?}: {}{}", said.out, said.err);
@@ -72,7 +72,7 @@ impl Place {
     }
 }
 
-/// The lines of the audit log of the store at `root`, oldest first; none where it was not begun.
+/// The audit records of the store at `root`, oldest first. Empty if it has no audit log yet.
 pub fn audit(root: &Path) -> Vec<Value> {
     let bytes = std::fs::read(root.join("audit/0.jsonl")).unwrap_or_default();
     // The file is padded with a million newlines, which are slow to visit one by one.
@@ -85,7 +85,7 @@ pub fn log(store: &Store, topic: &str) -> Log {
     store.log(&Topic::new(topic).expect("short"), RangeNumber::default()).expect("a log")
 }
 
-/// Appends ten records a segment, and seals each but the last.
+/// Appends ten records per segment, and seals all segments but the last.
 pub fn fill(log: &Log, segments: u32) {
     for segment in 0..segments {
         for number in 0..10 {

@@ -1,4 +1,4 @@
-//! The page, as somebody at night would use it. Skipped, with a word, where there is no Chromium.
+//! Tests the dashboard in a browser. These tests are skipped if Chromium is not installed.
 
 use crate::browser::Browser;
 use crate::server::{Open, append, get, log_of, topic};
@@ -18,7 +18,7 @@ fn fields(json: &str) -> Fields {
     serde_json::from_str(json).expect("fields")
 }
 
-/// So many topics with some policies, one of them undefined, and an orphan in the trash.
+/// Creates `topics` topics and binds some of them to policies, one of which is undefined.
 fn fill(store: &Store, topics: usize) {
     let policies = store.policies();
     for (name, said) in [
@@ -56,7 +56,7 @@ fn name(number: usize) -> String {
     format!("{}.{number}", kinds[number % kinds.len()])
 }
 
-/// Puts an empty directory into the trash that looks like a segment's.
+/// Quarantines an empty directory that is named like a segment.
 fn orphan(store: &Store, root: &std::path::Path) {
     std::fs::create_dir(root.join("ghost-r0-s7")).expect("a directory");
     let entry = store.survey_root().expect("a look").into_iter().find(|entry| entry.name == "ghost-r0-s7").expect("it");
@@ -188,7 +188,7 @@ fn an_orphan_is_restored_and_a_policy_changed_by_hand() {
     assert!(browser.complaints.iter().all(expected), "{:?}", browser.complaints);
 }
 
-/// Counts what the test says it has sent to consumers.
+/// Reports a `bytes_out` value that the test controls.
 #[derive(Debug, Default)]
 struct Broker(AtomicU64);
 

@@ -1,4 +1,4 @@
-//! An application that rolls segments at their age limit: the CLI gives one answer, whether it runs or not.
+//! For an application that rolls segments at their age limit, the CLI reports the same whether or not it is running.
 
 use crate::common::cli;
 use crate::server::{Open, append, small, topic};

@@ -125,7 +125,8 @@ fn unpack(archive: &str) -> Host {
     host
 }
 
-/// Both golden nodes have the topic `t`, with a size limit and a Kafka batch in each of two partitions, and had a topic `gone`.
+/// Both golden nodes have the topic `t`, with a size limit and a Kafka batch in each of two partitions. Their topic
+/// `gone` was deleted.
 fn assert_golden(node: &Strandline) {
     assert_eq!((counts(node), node.policy("t").ok()), (vec![1, 1], Some(Policy::default().with_max_bytes(1 << 30))));
     for partition in 0..2 {

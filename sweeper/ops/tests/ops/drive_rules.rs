@@ -1,4 +1,4 @@
-//! What holds on a node whatever happens to its drives. The sweeper's model covers the layout's rules at random.
+//! Node invariants under drive failures. The sweeper's model test covers the layout's rules with random histories.
 
 use crate::common::assert_says;
 use crate::host::{ALL, Host, assert_whole, counts, fill, has_problem, is_online, values};

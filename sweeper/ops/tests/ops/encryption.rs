@@ -91,7 +91,7 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         .collect()
 }
 
-/// The first path component of each file under `directory` that has the secret.
+/// Lists the files under `directory` that contain the secret.
 fn holders(directory: &Path) -> String {
     let found =
         std::process::Command::new("grep").args(["-rlaF", "attack at dawn", "."]).current_dir(directory).output();

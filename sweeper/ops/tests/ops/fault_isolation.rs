@@ -1,4 +1,4 @@
-//! A fault stays where it happened: every call ends, and those on a healthy drive succeed.
+//! A drive fault is contained: every call returns, and calls on a healthy drive succeed.
 
 use crate::host::{ALL, Host, fill, is_online};
 use crate::node::until;
@@ -31,7 +31,7 @@ fn unless_unconfirmed<T>(result: Result<T>) -> Result<()> {
 
 type Call = (&'static str, fn(&Strandline, &Log) -> Result<()>);
 
-/// The blocking forms wait on the others.
+/// Calls on one partition. The blocking forms wrap the async ones, so they cover both.
 const OF_A_PARTITION: &[Call] = &[
     ("append", |_, log| log.append("v").map(drop)),
     ("append_async", |_, log| block_on(log.append_async("v")).map(drop)),
@@ -97,7 +97,7 @@ const OF_THE_NODE: &[Call] = &[
     ("with_each_drive", |node, _| node.with_each_drive(|_, _| ()).map(drop)),
 ];
 
-/// Runs each on a thread of its own. The result waits for them.
+/// Starts each call on its own thread. The returned iterator waits for their results.
 fn start(calls: &[Call], node: &Strandline, log: &Log) -> impl Iterator<Item = (&'static str, Result<()>)> + use<> {
     let started = Vec::from_iter(calls.iter().map(|&(name, call)| {
         let ((sender, receiver), node, log) = (mpsc::channel(), node.clone(), log.clone());

@@ -1,4 +1,4 @@
-//! Whatever fails appends, reads, expiry or the next start is listed before it does.
+//! Anything that would fail appends, reads, expiry or the next start is reported as a problem first.
 
 use crate::common::{Place, fill, log};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What the routes answer and what they refuse, over real connections to a real store.
+//! Responses and rejections of the HTTP routes, over real connections to a real store.
 
 use crate::server::{Answer, Open, ask, get, log_of};
 use std::time::{Duration, Instant};
@@ -93,7 +93,7 @@ fn no_spelling_of_a_path_leads_out_of_the_routes() {
 #[test]
 fn a_token_that_has_spent_its_budget_waits_and_another_does_not() {
     let open = Open::new();
-    // It refills so slowly that even a busy machine spends it.
+    // The bucket refills so slowly that the test exhausts it even on a busy machine.
     let [spender, other] = [(); 2].map(|()| Token::random().expect("random bytes"));
     let lines = [spender.line("ann", Role::Reader), other.line("bo", Role::Administrator)].join("\n");
     open.office.take_tokens(Access::parse(&lines, Budget { per_second: 1.0, burst: 5.0 }).expect("two tokens"));
@@ -132,7 +132,7 @@ fn ten_thousand_requests_at_once_are_all_answered_or_refused_and_appends_go_on()
 fn whoever_says_nothing_keeps_nobody_else_out() {
     let _exclusive = crate::server::load_test();
     let open = Open::new();
-    // More than there are places.
+    // More than `CONNECTIONS_MAX`.
     let silent: Vec<_> = (0..300).map(|_| std::net::TcpStream::connect(open.address).expect("a connection")).collect();
     let since = Instant::now();
     for _ in 0..3 {
@@ -154,7 +154,7 @@ fn a_new_connection_is_not_evicted_before_its_request_arrives() {
     }
 }
 
-/// Each with a connection of its own: 250 of 10,000 were never answered.
+/// Regression test: with one connection per request, 250 of 10,000 requests got no response.
 #[test]
 fn ten_thousand_connections_are_all_answered_or_refused() {
     let _exclusive = crate::server::load_test();
@@ -170,7 +170,7 @@ fn ten_thousand_connections_are_all_answered_or_refused() {
     open.is_unharmed();
 }
 
-/// Whoever took a token away believed that it was.
+/// Regression test: a revoked token used to stay valid.
 #[test]
 fn tokens_are_exchanged_while_it_serves() {
     let open = Open::new();
@@ -197,7 +197,7 @@ fn a_host_mounts_the_routes_below_a_path_of_its_own() {
     assert_eq!(get(address, "/topics", &open.reader).status, 404);
 }
 
-/// Whoever watches a process hears of it at once, and not with the next pass.
+/// The health check must fail at once, without waiting for the next pass.
 #[test]
 fn ur_12_a_store_whose_shard_is_gone_is_not_well() {
     if !strandline_testkit::has_io_uring() {
@@ -212,7 +212,7 @@ fn ur_12_a_store_whose_shard_is_gone_is_not_well() {
     if open.store.counters().without_ring > 0 {
         return strandline_testkit::skipped("this tests io_uring, and the store got no ring");
     }
-    // The shard may meet that before anybody asks it for something.
+    // Get the log first, since the shard may fail as soon as the filter is installed.
     let log = log_of(&open.store, "orders");
     seccomp::refuse_everywhere(libc::SYS_io_uring_enter as u32, libc::EPERM);
     let mut batch = log.batch();

@@ -1,4 +1,4 @@
-//! The series against everything that speaks of them: what a real store answers, the dashboard of Grafana, the alert rules, the document.
+//! Checks the metric definitions against a real scrape, the Grafana dashboard, the alert rules and the manual.
 
 use crate::server::{Open, append, get, log_of, topic};
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ const RULES: &str = include_str!("../../assets/alerts.yml");
 const KNOBS: &str = include_str!("../../../../docs/reference/settings.md");
 const DOCUMENT: &str = include_str!("../../../../docs/reference/metrics.md");
 
-/// Those that have nothing to say while nothing goes wrong.
+/// Series that a healthy store without backups or consumers does not publish.
 const SILENT: [&str; 4] = [
     "strandline_backup_age_seconds",
     "strandline_consumer_lag",
@@ -41,7 +41,7 @@ fn known() -> BTreeSet<&'static str> {
     SERIES.iter().map(|series| series.name).collect()
 }
 
-/// More topics than have labels, one whose segments expire at once, and one whose policy nobody defines any more.
+/// Creates more topics than get their own label. One expires at once, and one is bound to an undefined policy.
 fn fill(store: &Store) {
     let fields: Fields = serde_json::from_str(r#"{"retention.max_bytes": 0}"#).expect("fields");
     (0..TOPICS_MAX + 5).for_each(|number| append(store, &format!("t{number}"), b"one"));
@@ -112,7 +112,7 @@ fn the_document_has_each_series_with_its_kind_labels_and_sentence() {
     assert!(unknown.is_empty(), "docs/reference/metrics.md speaks of {unknown:?}");
 }
 
-/// What Prometheus itself says of it; where it is not installed that is said, and nothing is checked.
+/// Runs `promtool` and asserts that it succeeds. Reports a skip if it is not installed.
 fn promtool(arguments: &[&str], input: &str) {
     let assets = Path::new(env!("CARGO_MANIFEST_DIR")).join("assets");
     let tool = Command::new("promtool")

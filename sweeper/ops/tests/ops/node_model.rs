@@ -144,14 +144,14 @@ impl Model {
     }
 }
 
-/// Two nodes take turns at leading. The other copies some of the logs now and then, and is promoted as it is.
+/// Two nodes take turns as leader. The replica copies some logs at random, and is promoted without catching up.
 #[test]
 fn both_hold_on_replicas_and_across_changes_of_the_leader() {
     const LOGS: [&str; 3] = ["a", "table", "__consumer_offsets"];
     for seed in seeds() {
         let mut random = Random::new(seed);
         let mut nodes = [Model::new(), Model::new()];
-        // The values of one node must not pass for the other's.
+        // Keep the two nodes' values distinct.
         nodes[1].serial = 1 << 32;
         for step in 1..80 {
             let [leader, replica] = &mut nodes;
@@ -195,7 +195,7 @@ fn a_group_skips_nothing_and_a_table_equals_its_log() {
         let mut random = Random::new(seed);
         for step in 0..80 {
             model.apply(random.below(16), random.pick(&TOPICS), &mut random);
-            // A check corrects offsets in memory, which must not be what saves them.
+            // Check only occasionally: a check corrects offsets in memory, which could mask a bug.
             if random.one_in(3) {
                 model.check().unwrap_or_else(|error| panic!("seed {seed}, step {step}: {error}"));
             }

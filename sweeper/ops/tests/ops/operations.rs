@@ -1,5 +1,5 @@
-//! Everything that may be asked of a store: whoever changes something leaves a line with his name in the audit log, whichever way he asks and whether it was done
-//! or refused; and it works whatever sizes a store is configured with.
+//! Every mutating request, through any interface, leaves an audit record with the caller's name, even if it is
+//! rejected. Every request also works with any configured sizes.
 
 use crate::common::{Place, audit, fill, log, run};
 use crate::server::{Open, over};
@@ -12,10 +12,10 @@ use strandline_ops::ask::{Ask, Role};
 use strandline_ops::cli::Cli;
 use strandline_ops::settings::Settings;
 
-/// One thing that may be asked of a store, in the words of each surface.
+/// One admin request, as each interface expresses it.
 pub struct Order {
     pub ask: &'static str,
-    /// What the audit log calls it; nothing where it only looks.
+    /// Its audit event, or empty for a read-only request.
     pub event: &'static str,
     pub command: &'static str,
     pub route: &'static str,
@@ -32,7 +32,7 @@ const fn order(
     Order { ask, event, command, route, body }
 }
 
-/// All that there is.
+/// Every admin request.
 #[rustfmt::skip]
 pub const ORDERS: [Order; 25] = [
     order(r#"{"ask":"topics"}"#, "", "ls", "GET /topics", ""),
@@ -62,8 +62,8 @@ pub const ORDERS: [Order; 25] = [
     order(r#"{"ask":"warnings"}"#, "", "doctor", "GET /warnings", ""),
 ];
 
-/// Commands that ask no open store anything. But for two they only look: `restore` makes another store, and `serve` is told to read its configuration again.
-/// What both write is looked at beside the rest of what they do.
+/// Commands that send no request to an open store. All are read-only except `restore`, which creates another store, and
+/// `serve`, which can reload its configuration. Their own tests check their audit records.
 const BESIDE: [&str; 11] = [
     "du",
     "verify",
@@ -78,8 +78,8 @@ const BESIDE: [&str; 11] = [
     "man",
 ];
 
-/// What a command exits with on a store without orphans whose clock is right: those that ask for one, or set one right, are refused. What the host
-/// gives cause to advise is its affair.
+/// The allowed exit codes on a store with no orphans and a correct clock, where orphan and restamp requests are
+/// rejected. Whether `doctor` has advice depends on the host.
 fn exits(command: &str) -> &'static [i32] {
     match command {
         "doctor" => &[0, 1],
@@ -88,7 +88,7 @@ fn exits(command: &str) -> &'static [i32] {
     }
 }
 
-/// Has something done, and compares the lines that came with it.
+/// Runs `act` and checks the audit records that it adds.
 fn leaves(order: &Order, root: &Path, actor: &str, act: impl FnOnce()) {
     let before = audit(root).len();
     act();
@@ -131,7 +131,7 @@ fn no_command_is_missing_here() {
     assert_eq!(left, BTreeSet::new());
 }
 
-/// It told of the shell that it was run in.
+/// Regression test: `doctor` used to report the limits of its own shell.
 #[test]
 fn the_doctor_tells_the_limits_of_the_process_that_serves_the_store() {
     let open = Open::new();
@@ -147,7 +147,7 @@ fn the_doctor_tells_the_limits_of_the_process_that_serves_the_store() {
 #[test]
 fn a_change_by_the_command_on_bare_files_leaves_a_line() {
     let place = Place::filled("orders", 3);
-    // Only what is damaged is repaired.
+    // Corrupt a segment, so that `repair` has work to do.
     let file = place.root().join("orders-r0-s0/data.0");
     let mut bytes = std::fs::read(&file).expect("read");
     bytes[5_000] ^= 1;
@@ -185,7 +185,7 @@ fn a_change_over_the_socket_leaves_a_line_with_who_says_so() {
     }
 }
 
-/// Each command on a store that was made by this configuration, first as it is configured and then by the defaults.
+/// Runs every command on a store created with this configuration, first with `--config` and then with the defaults.
 fn works_on(configured: &str) {
     let place = Place::new();
     let file = place.root().with_extension("toml");
@@ -227,7 +227,8 @@ fn every_command_works_on_a_store_of_segments_larger_than_the_defaults() {
     works_on("segment_bytes = \"256MiB\"\npreallocate = \"allocated\"\nspare_files_min = 0\n");
 }
 
-/// The length of every file, by its top directory and in ascending order. Names change, for example of a reused journal.
+/// The length of every file, by top-level directory and in ascending order. Names are left out because they change, as
+/// when a journal is reused.
 fn sizes(root: &Path) -> BTreeMap<String, Vec<u64>> {
     fn lengths(path: &Path) -> Vec<u64> {
         match std::fs::read_dir(path) {
@@ -260,7 +261,7 @@ fn no_offline_command_without_a_configuration_resizes_a_file() {
         }
         store.close().expect("closed");
         let mut before = sizes(&place.root());
-        before.entry("audit".to_owned()).or_insert(vec![16 << 10; 4]); // The smallest, which can still grow to any size.
+        before.entry("audit".to_owned()).or_insert(vec![16 << 10; 4]); // The minimum, which can grow later.
         // The first of these is the first to write the audit log.
         for command in ["snapshot take first"].into_iter().chain(ORDERS.iter().map(|order| order.command)) {
             let said = place.run(&command.split(' ').collect::<Vec<_>>());

@@ -1,4 +1,4 @@
-//! The policy routes, as docs/reference/http.md and the rules of policies have them, and the socket beside them.
+//! The policy routes as docs/reference/http.md specifies them, and the admin socket.
 
 use crate::server::{Answer, Open, ask, get, over};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! What is damaged is replaced by what verifies of it, and kept.
+//! `repair` rebuilds a corrupt segment from its valid batches and keeps the original file.
 
 use crate::common::Place;
 use std::os::unix::fs::FileExt;
@@ -10,7 +10,7 @@ fn file_of(place: &Place, segment: &str) -> PathBuf {
     entries.next().expect("a file").expect("an entry").path()
 }
 
-/// Flips a bit of a file, and gives all its bytes.
+/// Flips one bit of a file and returns its new contents.
 fn damage(file: &PathBuf, at: u64) -> Vec<u8> {
     let open = std::fs::File::options().read(true).write(true).open(file).expect("there");
     let mut byte = [0];

@@ -1,4 +1,4 @@
-//! `strandline serve` as a process: it says where it listens, answers there, and closes the store when it is told to stop.
+//! Runs `strandline serve` as a process, which prints its address, serves there, and closes the store on SIGTERM.
 
 use crate::server::{Open, append, get, over, small};
 use serde_json::Value;
@@ -11,7 +11,7 @@ use strandline::Store;
 use strandline_sweeper::decide::Mode;
 use strandline_sweeper::schedule::Schedule;
 
-/// A process that is ended with the test.
+/// A child process that is killed when the test ends.
 struct Served(Child);
 
 impl Drop for Served {
@@ -33,7 +33,7 @@ fn it_answers_where_it_says_and_closes_the_store_when_it_is_told_to_stop() {
     let store = Store::open(small(root.path())).expect("a store");
     append(&store, "orders", b"one");
     store.close().expect("closed");
-    // What a process that was killed leaves.
+    // A stale socket, as a killed process leaves it.
     drop(std::os::unix::net::UnixListener::bind(root.path().join("strandline.sock")).expect("a socket"));
     let mut command = strandline();
     command.arg("--root").arg(root.path()).args(["--json", "serve", "--listen", "127.0.0.1:0"]);

@@ -1,4 +1,4 @@
-//! A store that is served on the loopback, and a client that says exactly what it is told.
+//! A store served on the loopback interface, and a minimal HTTP client that sends requests verbatim.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -29,7 +29,7 @@ pub struct Open {
     pub root: TempDir,
 }
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug)]
 pub struct Answer {
     pub status: u16,
@@ -60,7 +60,7 @@ impl Open {
         Open::with(|_| {}, Schedule::default())
     }
 
-    /// With what `fill` puts into the store before it is served.
+    /// Calls `fill` on the store before serving it.
     pub fn with(fill: impl FnOnce(&Store), schedule: Schedule) -> Open {
         Open::at(tempfile::tempdir().expect("a temporary directory"), fill, schedule)
     }
@@ -101,7 +101,7 @@ impl Open {
         address
     }
 
-    /// Appends so many records to `orders`.
+    /// Appends `count` records to `orders`.
     pub fn append(&self, count: u64) {
         for _ in 0..count {
             append(&self.store, "orders", b"one");
@@ -109,7 +109,7 @@ impl Open {
         self.appended.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// Everything that was appended is there, and more can be.
+    /// Asserts that all appended records are readable and that appends still work.
     pub fn is_unharmed(&self) {
         self.append(1);
         let log = log_of(&self.store, "orders");
@@ -122,11 +122,11 @@ impl Open {
         assert_eq!(batches as u64, self.appended.load(Ordering::Relaxed));
     }
 
-    /// Sends this and gives what comes back.
+    /// Sends a raw request and returns the start of the response.
     pub fn raw(&self, request: &str) -> String {
         let mut stream = TcpStream::connect(self.address).expect("a connection");
         stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a time");
-        // Whoever refuses a request need not hear it out.
+        // The server may reject the request and close before it has been sent in full.
         let _ = stream.write_all(request.as_bytes());
         let mut answer = vec![0; 4_096];
         let got = stream.read(&mut answer).expect("an answer");
@@ -147,7 +147,7 @@ pub fn topic(name: &str) -> Topic {
     Topic::new(name).expect("short")
 }
 
-/// The log of this topic, and range 0.
+/// Partition 0 of a topic.
 pub fn log_of(store: &Store, name: &str) -> Log {
     store.log(&topic(name), RangeNumber::default()).expect("a log")
 }
@@ -171,7 +171,7 @@ pub fn ask(address: SocketAddr, method: &str, path: &str, token: &str, body: &[u
     over(stream, method, path, &format!("authorization: Bearer {token}\r\n"), body)
 }
 
-/// One request over whatever carries it.
+/// Sends one request over any stream.
 pub fn over(mut stream: impl Read + Write, method: &str, path: &str, headers: &str, body: &[u8]) -> Answer {
     let length = body.len();
     let head = format!(
@@ -183,7 +183,7 @@ pub fn over(mut stream: impl Read + Write, method: &str, path: &str, headers: &s
     parsed(&String::from_utf8_lossy(&answer))
 }
 
-/// As many requests as `count` on one connection, all of them sent before the first answer is read. Their statuses.
+/// Pipelines `count` requests on one connection and returns their status codes.
 pub fn many(address: SocketAddr, path: &str, token: &str, count: usize) -> Vec<u16> {
     let mut stream = std::io::BufReader::new(TcpStream::connect(address).expect("a connection"));
     let request = format!("GET {path} HTTP/1.1\r\nhost: here\r\nauthorization: Bearer {token}\r\n\r\n");

@@ -1,4 +1,4 @@
-//! Snapshots: taken, listed, looked into, and made into a store.
+//! Takes, lists, inspects and restores snapshots.
 
 use crate::common::{Place, fill, log, run};
 use std::os::unix::fs::MetadataExt;
@@ -28,7 +28,7 @@ fn a_snapshot_keeps_what_the_store_gives_up_and_becomes_a_store_of_its_own() {
     let listed = place.json(&["snapshot", "list"]);
     assert_eq!((&listed[0]["name"], &listed[0]["is_whole"]), (&"monday".into(), &true.into()));
     assert!(listed[0]["held_bytes"].as_u64().is_some_and(|held| held > 0), "{listed}");
-    // What only reads looks into it as into a store.
+    // Read-only commands work on a snapshot as on a store.
     let inside = place.root().join("snapshots/monday");
     let inside = inside.to_str().expect("text");
     assert!(run(&["--root", inside, "verify"], &[]).out.contains("all is well"));
@@ -74,7 +74,7 @@ fn what_was_not_finished_is_said_to_be_half_made_and_is_not_restored() {
 fn what_a_snapshot_lacks_is_named_and_is_no_success() {
     let place = Place::filled("clicks", 3);
     let another = place.root().with_file_name("another");
-    // The head cannot be written then, and so not sealed.
+    // A second hard link makes the active segment unwritable, so it cannot be sealed.
     std::fs::hard_link(place.root().join("clicks-r0-s2/data.0"), &another).expect("linked");
     let taken = place.run(&["snapshot", "take", "monday"]);
     let said = taken.out.contains("clicks-r0 is included only up to offset 20: ");

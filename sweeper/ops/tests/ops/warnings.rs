@@ -105,7 +105,7 @@ fn a_clock_hold_after_two_days_of_downtime_is_a_warning_and_not_a_failure() {
     assert_eq!(names_the_hold(), [false; 3]);
 }
 
-/// The warnings of a running store, after checking that all three places have the same.
+/// The warnings of a running store, once `doctor`, `/warnings` and `/overview` agree on them.
 fn agreed_warnings(open: &Open) -> String {
     let json = |path| serde_json::from_str::<Value>(&get(open.address, path, &open.reader).body).expect("JSON");
     let since = Instant::now();

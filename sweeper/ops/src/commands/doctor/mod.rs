@@ -25,13 +25,13 @@ use strandline_disk::real::RealDisk;
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Doctor {}
 
-/// Whose capabilities and limits are told.
+/// The process whose capabilities and limits are reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum SeenBy {
-    /// Those of the process that serves the store.
+    /// The process that serves the store.
     Server,
-    /// Those of this command, as no process serves the store, or one of another release.
+    /// This command, because there is no server or it runs another release.
     Command,
 }
 
@@ -116,7 +116,7 @@ fn ask_store(cli: &Cli) -> Result<(Option<Capabilities>, Vec<String>), OpsError>
     Ok((capabilities, warnings))
 }
 
-/// A directory of our own, on the file system in question. It is gone when this is dropped.
+/// A temporary directory on the file system under test. It is removed on drop.
 struct Place(PathBuf);
 
 impl Place {
@@ -134,7 +134,7 @@ impl Place {
         within.ok_or_else(missing)
     }
 
-    /// No segment has such a name.
+    /// Creates the directory under a name that cannot collide with a segment's.
     fn make(root: &Path) -> Result<Place, OpsError> {
         let path = Place::parent(root)?.join(format!(".strandline-doctor-{}", std::process::id()));
         match fs::create_dir(&path) {
