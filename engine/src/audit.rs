@@ -17,25 +17,25 @@ pub const FILES: [&str; 4] = ["0.jsonl", "1.jsonl", "2.jsonl", "3.jsonl"];
 /// The files of [routine](AuditRecord::is_routine) records, which have their own sequence numbers.
 pub const ROUTINE_FILES: [&str; 4] = ["routine-0.jsonl", "routine-1.jsonl", "routine-2.jsonl", "routine-3.jsonl"];
 
-/// The most bytes of a line. It fits a file of the smallest size.
+/// The maximum line length, which fits the smallest file.
 const LINE_BYTES_MAX: usize = 8 << 10;
 
-/// The most lines that are kept in memory while the log cannot be written; the oldest go first, and are counted.
+/// The maximum number of records buffered while writes fail. The oldest are dropped first, and counted.
 const WAITING_MAX: usize = 256;
 
-/// The most characters of a text that came from outside.
+/// The maximum length of a field from external input.
 const TEXT_CHARACTERS_MAX: usize = 512;
 
-/// The largest piece that is written or read at once, in bytes.
+/// The maximum size of one read or write.
 const PIECE: usize = 128 << 10;
 
-/// The most bytes that are read of a file: a quarter of the largest log. One that is longer is no work of ours, and the rest of it is left alone.
+/// The maximum bytes read from a file, a quarter of the largest log. The store never writes more, and ignores the rest.
 pub const FILE_BYTES_MAX: usize = 16 << 20;
 
-/// The numbers of lines stay below this, which no log reaches and every reader of JSON keeps exactly.
+/// Sequence numbers stay below this. No log reaches it, and every JSON parser represents such numbers exactly.
 const SEQ_MAX: u64 = 1 << 53;
 
-/// What is free in a file.
+/// The byte that fills unused space.
 const FREE: u8 = b'\n';
 
 /// One audit record.
@@ -48,7 +48,7 @@ pub struct AuditRecord {
     /// Clients do this all the time, so it must not displace administrative records.
     #[serde(skip)]
     pub is_routine: bool,
-    /// Who requested it.
+    /// The user or component that made the request.
     pub actor: String,
     /// The policy.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -56,7 +56,7 @@ pub struct AuditRecord {
     /// The topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic: Option<String>,
-    /// The range number.
+    /// The partition number.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub range: Option<u32>,
     /// The first offset kept by a trim.
@@ -117,11 +117,11 @@ pub struct AuditRecord {
     pub reason: Option<String>,
 }
 
-/// A line with its place among the others.
+/// A record with its sequence number.
 #[derive(Serialize)]
 struct Line<'a> {
     seq: u64,
-    /// So many lines before it were dropped while the log could not be written.
+    /// The number of earlier records that were dropped while writes failed.
     #[serde(skip_serializing_if = "is_zero")]
     dropped: u64,
     #[serde(flatten)]
@@ -133,14 +133,14 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// What is read of a line again.
+/// The only field that is read back.
 #[derive(Deserialize)]
 struct Numbered {
     seq: u64,
 }
 
 impl AuditRecord {
-    /// The same, with what came from outside cut to a length that always fits.
+    /// A copy with external input truncated, so that it always fits a line.
     fn cut(&self) -> AuditRecord {
         let cut = |text: &String| text.chars().take(TEXT_CHARACTERS_MAX / 4).collect::<String>();
         AuditRecord {
@@ -164,7 +164,7 @@ pub fn text(text: &str) -> String {
     text.chars().take(TEXT_CHARACTERS_MAX).collect()
 }
 
-/// The bytes of a line, its line feed included.
+/// Encodes a line, including its line feed.
 fn line(seq: u64, dropped: u64, record: &AuditRecord) -> Vec<u8> {
     let bytes = |record: &AuditRecord| {
         let mut line = serde_json::to_vec(&Line { seq, dropped, record }).unwrap_or_default();
@@ -195,7 +195,7 @@ impl AuditLog {
         }
         let names = if record.is_routine { ROUTINE_FILES } else { FILES };
         self.waiting.push_back(record);
-        // One that failed is not gone on with: what its files hold is looked at afresh, and the lines are written again.
+        // After a failure the files are reopened and rescanned, and the buffered records are written again.
         let mut open = match self.open.take() {
             Some(open) => open,
             None => OpenLog::open(disk, names, bytes).await?,
@@ -211,16 +211,16 @@ impl AuditLog {
     }
 }
 
-/// The files, and where the next line goes.
+/// The open files and the append position.
 #[derive(Debug)]
 struct OpenLog {
     files: Vec<Kept>,
     current: usize,
     /// Where the next line starts in the current file.
     end: usize,
-    /// What stands in the block of the end before it.
+    /// The contents of the last, partly filled block.
     tail: Vec<u8>,
-    /// The number of the last line.
+    /// The sequence number of the last line.
     seq: u64,
 }
 
@@ -246,7 +246,7 @@ impl OpenLog {
             }
             log.files.push(kept);
         }
-        // Without it the files could vanish behind lines that were acknowledged.
+        // Otherwise a crash could lose the files after their lines were acknowledged.
         transfer::sync_directory(disk, &directory).await?;
         Ok(log)
     }
@@ -256,7 +256,7 @@ impl OpenLog {
         if self.end + line.len() > self.files[self.current].bytes {
             let oldest = (self.current + 1) % self.files.len();
             let Kept { file, bytes } = &self.files[oldest];
-            // Cleared durably first: old lines behind new ones would be taken for the end of the log.
+            // Clear the file durably first, or old lines after the new ones would pass for the end of the log.
             write_whole(disk, file, &[], *bytes).await?;
             (self.current, self.end, self.tail) = (oldest, 0, Vec::new());
         }
@@ -265,7 +265,7 @@ impl OpenLog {
         let filled = block.len();
         block.resize(filled.next_multiple_of(BLOCK), FREE);
         let buffer = transfer::buffer_of(disk, &block).await;
-        // Durable before the change is answered: whoever is told of a change finds its line.
+        // The line is durable before the change is acknowledged, so every acknowledged change is logged.
         transfer::write(disk, &self.files[self.current].file, buffer, Position(start as u64), true).await.1?;
         self.end += line.len();
         block.truncate(filled);
@@ -328,7 +328,7 @@ async fn read_whole<D: Disk>(disk: &D, file: &File) -> Result<Content, DiskError
     let mut content = Content::default();
     loop {
         let buffer = transfer::take_buffer(disk, PIECE).await;
-        // A line that cannot be read is none of ours, as a torn one.
+        // Unreadable blocks are skipped like torn lines.
         let (buffer, got) = transfer::read_around(disk, file, buffer, Position(content.length as u64)).await;
         let (got, _) = got?;
         content.push(buffer.get(..got).unwrap_or_default());
@@ -351,9 +351,9 @@ async fn write_whole<D: Disk>(disk: &D, file: &File, text: &[u8], bytes: usize) 
     transfer::sync(disk, file).await
 }
 
-/// The largest number of a line; 0 without one. A line that is no line of ours, as a torn one, says nothing.
+/// The highest sequence number, or 0 if there is none. Torn and foreign lines are ignored.
 fn last_seq(content: &[u8]) -> u64 {
-    // From the end: the numbers grow from line to line, and a shard that has others to serve reads this.
+    // Sequence numbers ascend, so search from the end. This runs on a shard, which must not stall.
     let mut lines = content.rsplit(|byte| *byte == FREE).filter(|line| !line.is_empty());
     let ours = |line: &[u8]| serde_json::from_slice::<Numbered>(line).ok().filter(|line| line.seq < SEQ_MAX);
     lines.find_map(ours).map_or(0, |line| line.seq)

@@ -19,7 +19,7 @@ pub const TOPIC_BYTES_MAX_READABLE: usize = 231;
 /// The longest topic whose segments get an encoded directory name, in bytes.
 pub const TOPIC_BYTES_MAX_ENCODED: usize = 171;
 
-/// The largest range number and the largest seq: directory names hold them as signed 32-bit numbers.
+/// The largest partition or segment number. Directory names hold them as signed 32-bit numbers.
 pub const NUMBER_MAX: u32 = i32::MAX as u32;
 
 /// A topic name: arbitrary bytes, possibly empty, short enough to fit in segment directory names.
@@ -140,7 +140,7 @@ macro_rules! small_number {
 }
 
 small_number! {
-    /// The number of a range (a partition, in Kafka) within its topic, at most 2^31-1.
+    /// The number of a partition within its topic, at most 2^31-1.
     RangeNumber
 }
 
@@ -149,12 +149,12 @@ small_number! {
     Seq
 }
 
-/// One ordered log: a range of a topic.
+/// Identifies a log, which is one partition of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogId {
     /// The topic.
     pub topic: Topic,
-    /// The range number.
+    /// The partition number.
     pub range: RangeNumber,
 }
 

@@ -150,7 +150,7 @@ pub fn uid_of_directory(name: &str) -> Option<Uid> {
     (uid_directory_name(uid).as_str() == name).then_some(uid)
 }
 
-/// `TOPIC-rR-sS`. Digits hold no dash, so the last `-s` and the last `-r` before it are the only ones that can stand for the layout.
+/// Parses `TOPIC-rR-sS`. Numbers contain no dash, so the separators are the last `-s` and the last `-r` before it.
 fn read_readable(name: &[u8]) -> Option<SegmentId> {
     let (log, seq) = std::str::from_utf8(name).ok()?.rsplit_once("-s")?;
     let (topic, range) = log.rsplit_once("-r")?;
@@ -218,7 +218,7 @@ mod tests {
         segment(topic.as_ref(), range, seq).expect("a valid id")
     }
 
-    /// The vectors of SEMANTICS, section 2.
+    /// Directory names that must stay stable.
     const VECTORS: [(&[u8], u32, u32, &str); 6] = [
         (b"t", 0, 1, "t-r0-s1"),
         (b"a/b", 0, 3, "g2gCaAJtAAAAA2EvYmEAYQM"),

@@ -1,6 +1,6 @@
 //! An embeddable segment store for message brokers, built on Linux io_uring.
 //!
-//! A [`Store`] is a directory of append-only logs. Each [`Log`] is one *range* of a topic (a partition, in Kafka).
+//! A [`Store`] is a directory of append-only logs. Each [`Log`] is one partition of a topic (a *range*, in API names).
 //! [`Log::append`] acknowledges a batch once it is durable; [`Log::read`] returns whole, checksum-verified batches.
 //! Block on the results or await them on any async runtime. The store keeps retention and compaction
 //! [policies](Store::policies), and the `strandline-sweeper` crate enforces them. The *host* is the embedding

@@ -71,7 +71,7 @@ impl<T> Clone for Source<T> {
 }
 
 impl<T> Source<T> {
-    /// Has `waker` woken when the result arrives. It may have arrived by now.
+    /// Registers `waker` for the result. The caller must then check whether it has already arrived.
     fn register(&self, waker: &Waker) {
         match self {
             Source::Channel(place) => place.waker.register(waker),
@@ -156,7 +156,7 @@ impl<T: Unanswered> Answer<T> {
 
     fn fill(&mut self, value: T) -> Option<Waker> {
         let place = self.place.take()?;
-        // The place is empty: this side alone fills it, and only once.
+        // The push cannot fail, because only the sender fills the channel, and only once.
         let _ = place.value.push(value);
         place.waker.take()
     }
@@ -333,7 +333,7 @@ impl<A, B> std::fmt::Debug for Unfinished<A, B> {
 
 type Called<T> = (Pending<T>, Box<dyn FnOnce(T) + Send>);
 
-/// Runs a closure when it is woken with the answer there.
+/// A waker that runs a closure once the result is ready.
 struct Callback<T> {
     pending: Mutex<Option<Called<T>>>,
 }
@@ -346,7 +346,7 @@ impl<T> Callback<T> {
             value.and_then(|value| guard.take().map(|(_, f)| (value, f)))
         };
         if let Some((value, f)) = answered {
-            // The shard's thread serves others too: a panic of the host's code must not end it.
+            // A panic in application code must not kill the shard thread, which serves other callers too.
             if catch_unwind(AssertUnwindSafe(|| f(value))).is_err() {
                 tracing::error!("an application callback panicked after receiving its result");
             }

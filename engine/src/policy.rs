@@ -49,7 +49,7 @@ pub enum Bound {
 pub struct Policy {
     /// A segment expires this many milliseconds after it is sealed.
     pub max_age_ms: Bound,
-    /// A range's oldest sealed segments expire while its sealed bytes exceed this.
+    /// A partition's oldest sealed segments expire while its sealed bytes exceed this.
     pub max_bytes: Bound,
     /// A segment is rolled at this age, in milliseconds; 60,000 at least.
     pub segment_max_age_ms: Bound,

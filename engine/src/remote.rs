@@ -63,7 +63,7 @@ pub enum Condition {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Object {
-    /// The bytes that were asked for.
+    /// The requested bytes.
     pub bytes: Vec<u8>,
     /// Changes whenever the contents do, like an ETag. Needed only when a whole object was read.
     pub version: String,

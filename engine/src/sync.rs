@@ -1,7 +1,7 @@
-//! What threads share by: each type under one name, so that a model checker can take its place.
+//! Synchronization primitives that a model checker can replace.
 //!
-//! `--cfg loom` builds the engine with types that loom watches, `--cfg shuttle` with those of shuttle. The queue is then a stand-in that orders
-//! more than the real one does (a lock); the waker is the algorithm of the real one, step by step, over watched atomics.
+//! `--cfg loom` and `--cfg shuttle` build the engine with those checkers' types. The queue then uses a lock, so it
+//! orders more than the real one does. The waker follows the real algorithm step by step, on instrumented atomics.
 
 #[cfg(any(loom, shuttle))]
 pub(crate) use modelled::*;
@@ -20,12 +20,12 @@ mod real {
     use rustix::thread::futex;
     use std::sync::atomic::{AtomicU32, Ordering};
 
-    /// Only a model can be broken on purpose.
+    /// Defects are injected only under a model checker.
     pub(crate) const fn is_broken() -> bool {
         false
     }
 
-    /// A count of rings that any number of threads sleeps on.
+    /// A futex-based event count on which any number of threads can sleep.
     pub(crate) struct Rings(AtomicU32);
 
     impl Rings {
@@ -37,7 +37,7 @@ mod real {
             self.0.load(Ordering::Acquire)
         }
 
-        /// Sleeps unless it was rung since `heard`; may end early.
+        /// Sleeps unless the count has changed from `seen`. May wake spuriously.
         pub(crate) fn sleep(&self, heard: u32) {
             let _ = futex::wait(&self.0, futex::Flags::PRIVATE, heard, None);
         }
@@ -66,24 +66,23 @@ mod modelled {
     pub(crate) use checker::sync::{Arc, Mutex};
     pub(crate) use checker::thread_local;
 
-    // Not the checker's: all threads of a model are this one.
+    // This is std's thread-local, because all threads of a model run on one OS thread.
     std::thread_local! {
         static BROKEN: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
     }
 
-    /// Whether the models of this thread have a deliberate defect: a push then does not look whether its shard is gone.
+    /// Whether a defect is injected into this thread's models. A push then does not check whether its shard has exited.
     pub(crate) fn is_broken() -> bool {
         BROKEN.get()
     }
 
-    /// Gives the models of this thread the defect, or takes it from them.
     #[cfg(test)]
     pub(crate) fn set_broken(is_broken: bool) {
         BROKEN.set(is_broken);
     }
 
-    /// A thread as far as it can be woken, in place of std's. Loom's own takes an unpark that comes late for the end of whatever the
-    /// thread waits for by then.
+    /// A thread handle that supports only unparking. Loom's own lets a late unpark end whatever the thread is waiting
+    /// for by then.
     #[derive(Clone)]
     pub(crate) struct Thread(std::sync::Arc<Parking>);
 
@@ -116,7 +115,7 @@ mod modelled {
         }
     }
 
-    /// As the real one, under a lock.
+    /// The event count, implemented with a lock.
     pub(crate) struct Rings {
         count: Mutex<u32>,
         rung: Condvar,
@@ -181,10 +180,10 @@ mod modelled {
     const REGISTERING: usize = 1;
     const WAKING: usize = 2;
 
-    /// The waker of `futures`: whoever changes the state away from `WAITING` has the waker for itself.
+    /// The `AtomicWaker` of `futures`. The thread that moves the state away from `WAITING` has exclusive access.
     pub(crate) struct AtomicWaker {
         state: AtomicUsize,
-        /// A lock only in name: that somebody would have to wait for it is a failure of the states.
+        /// Never contended, unless the state machine is wrong.
         waker: std::sync::Mutex<Option<Waker>>,
     }
 
@@ -205,7 +204,7 @@ mod modelled {
                     drop(self.exchange(Some(waker.clone())));
                     let ended = self.state.compare_exchange(REGISTERING, WAITING, Ordering::AcqRel, Ordering::Acquire);
                     if ended.is_err() {
-                        // Somebody wakes meanwhile, and leaves it to this side.
+                        // A concurrent `take` has left the wake-up to this thread.
                         let waker = self.exchange(None);
                         self.state.swap(WAITING, Ordering::AcqRel);
                         if let Some(waker) = waker {

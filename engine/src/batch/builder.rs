@@ -1,4 +1,4 @@
-//! A batch in the making: records laid out one behind the other, compressed and summed up at the end.
+//! Builds a batch by encoding records one after another, then compressing and checksumming the payload.
 
 use super::in_place::{IN_PLACE_FROM_BYTES, payload_capacity, prepare_buffer};
 use super::{Batch, BatchError, BatchLimits};
@@ -12,7 +12,7 @@ use std::fmt;
 #[derive(Clone)]
 pub struct BatchBuilder {
     limits: BatchLimits,
-    /// It ends with the payload.
+    /// The payload is the end of this buffer, from `payload_start`.
     buffer: Vec<u8>,
     payload_start: u16,
     /// A larger payload moves to a buffer from which it can be written in place.

@@ -1,6 +1,6 @@
-//! A foreign batch: one that the host laid out itself, carried as it is.
+//! Foreign batches, which the application encodes itself.
 //!
-//! The store keeps its bytes, its count and what the host says about it, and never looks inside.
+//! The store keeps the payload, the record count and the declared metadata, and never parses the payload.
 
 use super::{Batch, BatchError, BatchLimits};
 use crate::format::batch::{Codec, Flags, HOST_BYTES, PAYLOAD_BYTES_MAX};

@@ -1,4 +1,4 @@
-//! Memory for reads: the bytes of one read, shared by its batches and used again by later ones.
+//! Pooled read buffers. The batches of one read share a buffer, which later reads reuse.
 
 use crossbeam_queue::ArrayQueue;
 use std::ops::{Deref, Range};

@@ -72,7 +72,7 @@ pub enum BatchError {
 /// A batch that is ready to be appended.
 #[derive(Clone, Eq)]
 pub struct Batch {
-    /// It ends with the payload.
+    /// The payload is the end of this buffer, from `payload_start`.
     pub(crate) buffer: Vec<u8>,
     pub(crate) payload_start: u16,
     pub(crate) payload_crc: u32,
@@ -80,7 +80,7 @@ pub struct Batch {
     /// The offsets that it takes: more than its records if it is a copy of a compacted batch.
     pub(crate) span: u32,
     pub(crate) codec: Codec,
-    /// The length of the payload before it was compressed; 0 when a host that compressed it does not say.
+    /// The uncompressed payload size, or 0 for a foreign batch that did not declare it.
     pub(crate) uncompressed_bytes: u32,
     pub(crate) flags: Flags,
     /// `i64::MIN` for none, which keeps this type small.
@@ -170,8 +170,8 @@ impl Batch {
         self.buffer
     }
 
-    /// The header of this batch when its first record gets offset `first`. What only the log knows (its times, `durable_to`, epoch
-    /// and life) is left at zero, for the log to fill in.
+    /// The header for this batch at offset `first`. The log fills in the store times, `durable_to`, `epoch` and `life`,
+    /// which are zero here.
     #[must_use]
     pub(crate) fn header(&self, first: Offset) -> BatchHeader {
         BatchHeader {

@@ -1,4 +1,4 @@
-//! A stored batch: one that was read, its payload verified, its records given out one by one.
+//! A batch that was read and verified, and access to its records.
 
 use super::Batch;
 use super::memory::{ReadBytes, SharedBytes, SharedSlice};
@@ -23,11 +23,11 @@ pub struct StoredBatch {
     header: BatchHeader,
     bytes: Arc<dyn SharedBytes>,
     payload: Range<usize>,
-    /// The payload unpacked, once somebody asked for it; nothing when it stands in the file as it is.
+    /// The payload, decompressed on first use. `None` if the store does not need to decompress it.
     unpacked: Option<Arc<OnceLock<Unpacked>>>,
 }
 
-/// What unpacking gave: the same for everybody who asks.
+/// The result of decompression, which all clones share.
 type Unpacked = Result<Vec<u8>, DecodeError>;
 
 impl SharedBytes for OnceLock<Unpacked> {
@@ -68,7 +68,7 @@ impl StoredBatch {
         (self.bytes, self.payload) = (bytes, payload);
     }
 
-    /// Whether the payload is the one that the header was written for.
+    /// Whether the payload matches the header's length and checksum.
     #[must_use]
     pub(crate) fn verifies(&self) -> bool {
         verify_payload(&self.header, self.payload())
@@ -332,7 +332,7 @@ mod tests {
     }
 
     proptest! {
-        /// Behind a right checksum a payload can still be anything: a host may have made it.
+        /// A valid checksum does not imply a valid payload, since the application may have built it.
         #[test]
         fn any_payload_is_read_without_panic(
             bytes in prop::collection::vec(any::<u8>(), 1..200),

@@ -1,4 +1,4 @@
-//! What was checked: each field, and each relation between fields, before anything is opened.
+//! Validates each setting and the constraints between settings, and derives values from them.
 
 use super::options::Extras;
 use super::{Config, LogOptions, WriteRoute};
@@ -24,13 +24,13 @@ pub(crate) const UPLOAD_PARTS_MIN: usize = 5;
 
 /// The smallest segment, in bytes.
 const SEGMENT_BYTES_MIN: u64 = 64 << 10;
-/// No append is taken by a log that has come so far: what is outstanding then still fits the number range.
+/// A log rejects appends from this offset on, which leaves headroom for those in flight.
 pub(crate) const OFFSET_MAX: Offset = Offset(1 << 62);
 
-/// The smallest arena, in bytes: four of the pieces in which the store moves what is no commit.
+/// The smallest arena, which holds four of the chunks that I/O other than commits uses.
 const ARENA_BYTES_MIN: usize = 1 << 20;
 
-/// The arena that commits of up to `commit_bytes` need: one in flight, one being laid.
+/// The arena size for two commits of `commit_bytes`: one in flight and one being encoded.
 fn arena_bytes_for(commit_bytes: u64) -> u64 {
     2 * commit_bytes.next_power_of_two()
 }
@@ -168,7 +168,7 @@ impl CheckedConfig {
         (arena_bytes_for(u64::from(self.commit_bytes_max)) as usize).max(ARENA_BYTES_MIN)
     }
 
-    /// With other amounts of memory, where the host's limit asks for less.
+    /// Replaces the memory settings, to fit a memory limit.
     pub(crate) fn with_memory(
         self,
         arena_bytes: usize,
@@ -188,7 +188,7 @@ impl CheckedConfig {
         self.descriptors_max.map_or(usize::MAX, |most| (most / self.shards).saturating_add(DESCRIPTORS_OF_ITS_OWN))
     }
 
-    /// The same with another number of descriptors, as it was decided when the store was opened.
+    /// A copy with the descriptor budget that was computed at open.
     pub(crate) fn with_descriptors(&self, most: usize) -> CheckedConfig {
         CheckedConfig(Config { descriptors_max: Some(most), ..self.0.clone() }, self.1.clone())
     }
@@ -205,7 +205,7 @@ impl CheckedConfig {
         self.1.write_back_bytes.unwrap_or((2 * self.arena_bytes).min(64 << 20))
     }
 
-    /// Its size while so many logs use it. The default one grows, so that each still collects a worthwhile write.
+    /// The write-back buffer's size while `backlogs` logs use it. The default grows, so that writes stay large enough.
     pub(crate) fn write_back_bytes_for(&self, backlogs: usize) -> usize {
         let least = self.write_back_bytes();
         let most = self.1.write_back_bytes_max.or(self.1.write_back_bytes).unwrap_or(3 * least);
@@ -330,7 +330,7 @@ impl CheckedConfig {
         HostClock::default()
     }
 
-    /// Whether this deliberate defect is wanted.
+    /// Whether this defect is injected.
     #[cfg(feature = "simulation")]
     pub(crate) fn sabotaged(&self, defect: impl Into<super::Defect>) -> bool {
         let defect = Some(defect.into());
@@ -338,8 +338,8 @@ impl CheckedConfig {
     }
 }
 
-/// The smallest segment for a batch of so many bytes on disk: its header, the batch, a mark, and the largest index with the footer,
-/// whose room grows with the segment.
+/// The smallest segment that holds its header, a batch of this size, a mark, the index and the footer. The space
+/// reserved for the index grows with the segment, hence the loop.
 fn segment_bytes_for(batch_on_disk: u64) -> u64 {
     let mut bytes = 0;
     loop {

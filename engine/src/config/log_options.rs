@@ -1,4 +1,4 @@
-//! Log options: what one log may have other than its store.
+//! Per-log settings.
 
 use crate::id::Offset;
 use std::time::Duration;

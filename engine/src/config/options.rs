@@ -179,7 +179,7 @@ impl Options {
         self
     }
 
-    /// Makes this one of so many stores that divide the process's memory, descriptors and cores.
+    /// Makes this one of `drives` stores that share the process's memory, descriptors and cores.
     #[doc(hidden)]
     pub fn one_of(mut self, drives: usize) -> Options {
         self.extras.drives = drives;
@@ -207,7 +207,7 @@ impl Options {
         self
     }
 
-    /// Makes a shard take the next route after every so many appends.
+    /// Makes a shard switch to the next route after this many appends.
     #[cfg(feature = "simulation")]
     #[doc(hidden)]
     pub fn change_route_every(mut self, appends: Option<u64>) -> Options {

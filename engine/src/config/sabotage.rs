@@ -1,4 +1,4 @@
-//! Sabotage: deliberate defects, by which tests show that they would notice a real one.
+//! Injected defects, which show that the tests would detect real ones.
 
 #[cfg(feature = "simulation")]
 use serde::Serialize;

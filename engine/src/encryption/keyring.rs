@@ -35,7 +35,7 @@ impl StoredKey {
 
 #[derive(Debug, Default)]
 pub struct Keyring {
-    /// Whether there is any key. Appends and reads of other stores look no further.
+    /// Whether there is any key. Appends and reads on unencrypted stores check only this.
     is_active: AtomicBool,
     keys: RwLock<Keys>,
     /// Held while key files change.

@@ -1,4 +1,4 @@
-//! What the manifest answers when it does not take an edit.
+//! Errors from manifest edits.
 
 use strandline_disk::DiskError;
 

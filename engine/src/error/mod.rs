@@ -158,7 +158,7 @@ pub struct Latch {
 }
 
 impl Latch {
-    /// What ends it.
+    /// Describes the remedy, and when appends resume.
     fn ends_when(&self) -> String {
         let until = match self.source.is_without_room() {
             true => "appends resume when space is freed or the store is reopened",
@@ -440,7 +440,7 @@ pub enum ReadError {
 }
 
 impl ReadError {
-    /// Whether the drive has failed it.
+    /// Whether the read failed because of the drive.
     #[doc(hidden)]
     #[must_use]
     pub fn is_device_error(&self) -> bool {
@@ -472,7 +472,7 @@ pub enum LogError {
     /// The log options are invalid.
     #[error("invalid log options: {0}")]
     Options(crate::config::ConfigError),
-    /// More than 2^31 ranges were requested.
+    /// More than 2^31 partitions were requested.
     #[error("a topic has at most 2^31 ranges, not {ranges}")]
     TooManyRanges {
         /// The requested count.

@@ -1,4 +1,4 @@
-//! What is answered instead of giving an orphan up, or of taking it back.
+//! Errors from quarantining and restoring orphans.
 
 use super::VerbError;
 use crate::id::{SegmentId, Uid};

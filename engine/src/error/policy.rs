@@ -1,4 +1,4 @@
-//! Why something about policies was not done.
+//! Errors from policy operations.
 
 use super::ManifestError;
 use crate::host::BindingsUnavailable;
@@ -96,7 +96,7 @@ fn managed(topic: &Topic) -> String {
     }
 }
 
-/// How many topics a refusal lists.
+/// The maximum number of topics named in an error message.
 const TOPICS_LISTED: usize = 10;
 
 fn listed(topics: &[Topic]) -> String {

@@ -1,4 +1,4 @@
-//! What is answered instead of taking a snapshot.
+//! Errors from taking snapshots.
 
 use super::VerbError;
 use crate::pending::Unanswered;

@@ -1,4 +1,4 @@
-//! What a verb of a replica, or of an operator, answers instead of doing what was asked.
+//! Errors from administrative and replication operations.
 
 use super::{Latch, ManifestError};
 use crate::id::{LogId, Offset, SegmentId};

@@ -1,4 +1,4 @@
-//! What the tests of the format share: values drawn at random, and ways to damage bytes.
+//! Random values and corruption helpers for the format tests.
 
 use super::batch::{BatchHeader, Codec, Flags, PAD_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use super::checksum::crc32c;
@@ -18,19 +18,19 @@ pub(super) fn for_every_flip(bytes: &[u8], range: std::ops::Range<usize>, mut ch
     }
 }
 
-/// Puts `field` at byte `at`: the tests lay structures out by the tables of docs/reference/format.md, not by the code under test.
+/// Writes `field` at byte `at`. Tests build structures from docs/reference/format.md, not with the code under test.
 pub(super) fn put(bytes: &mut [u8], at: usize, field: impl AsRef<[u8]>) {
     bytes[at..at + field.as_ref().len()].copy_from_slice(field.as_ref());
 }
 
-/// Bytes in which no codec finds anything to save.
+/// Incompressible bytes.
 pub(crate) fn noise(length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
     SplitMix64::seed_from_u64(0).fill_bytes(&mut bytes);
     bytes
 }
 
-/// Makes the checksum of a block right again.
+/// Recomputes a block's checksum.
 pub(super) fn sign_block(block: &mut [u8]) {
     let checksum = crc32c(&block[12..4096]);
     put(block, 8, checksum.to_le_bytes());
@@ -40,7 +40,7 @@ pub(super) fn uid() -> impl Strategy<Value = Uid> {
     any::<u128>().prop_map(Uid)
 }
 
-/// Numbers at the edges as often as in between.
+/// Yields boundary values as often as other numbers.
 pub(super) fn number() -> impl Strategy<Value = u64> {
     prop_oneof![Just(0), Just(u64::MAX), 0..1000_u64, any::<u64>()]
 }
@@ -68,7 +68,7 @@ pub(super) fn segment_id() -> impl Strategy<Value = SegmentId> {
         .prop_map(|(log, seq)| SegmentId { log, seq: Seq::new(seq).expect("within the limits") })
 }
 
-/// How long and how packed a payload is, and whose layout it has.
+/// The header fields that describe a payload.
 #[derive(Clone, Copy, Debug)]
 struct Shape {
     payload_bytes: u32,
@@ -79,7 +79,7 @@ struct Shape {
     uncompressed_bytes: u32,
 }
 
-/// Marks, our own batches and foreign ones.
+/// Marks, native batches and foreign batches.
 fn shape() -> impl Strategy<Value = Shape> {
     let mark = prop_oneof![Just(0), 1..=PAD_BYTES_MAX].prop_map(|bytes| Shape {
         payload_bytes: bytes,
@@ -142,7 +142,7 @@ pub(crate) struct Wanted {
     pub(super) payload: Vec<u8>,
 }
 
-/// The bytes of these batches, one after the other from `start` on, and where each of them stands.
+/// Encodes consecutive batches from `start`. Also returns the position and header of each.
 pub(crate) fn file_of(batches: &[Wanted], uid: Uid, start: Position) -> (Vec<u8>, Vec<(Position, BatchHeader)>) {
     let (mut bytes, mut placed, mut next) = (Vec::new(), Vec::new(), Offset(0));
     for Wanted { payload } in batches {

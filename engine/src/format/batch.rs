@@ -33,7 +33,6 @@ pub fn total_length(payload: usize) -> usize {
     HEADER_BYTES.saturating_add(payload).next_multiple_of(ALIGN)
 }
 
-/// What a batch starts with.
 pub(crate) const MAGIC: [u8; 4] = *b"SLB1";
 
 /// A summary of a batch's records, available without decoding them.
@@ -241,13 +240,12 @@ impl BatchHeader {
         BatchHeader::read(Reader::new(bytes.get(8..HEADER_BYTES)?)).ok()
     }
 
-    /// Reads the header at the front of `bytes` when there is one: the same as [`BatchHeader::decode`], for places where mostly there
-    /// is none and nobody asks why.
+    /// Like [`BatchHeader::decode`], for searches in which most positions have no header and the error is not needed.
     pub(super) fn decode_if_magic(bytes: &[u8], uid: Uid, at: Position, payload_max: u32) -> Option<BatchHeader> {
         if bytes.first_chunk() == Some(&MAGIC) { BatchHeader::decode(bytes, uid, at, payload_max).ok() } else { None }
     }
 
-    /// Reads the fields behind the checksum.
+    /// Reads the fields after the checksum.
     #[inline(always)]
     fn read(mut reader: Reader<'_>) -> Result<BatchHeader, NotABatch> {
         let short = NotABatch::Short;
@@ -277,7 +275,7 @@ impl BatchHeader {
     /// Checks the fields against each other.
     ///
     /// # Errors
-    /// The name of the field that holds what it never may.
+    /// The name of the invalid field.
     fn check(&self, payload_max: u32) -> Result<(), &'static str> {
         if self.end < self.first {
             return Err("end offset");
@@ -298,7 +296,7 @@ impl BatchHeader {
         }
     }
 
-    /// Checks what is said about the payload's compression.
+    /// Checks the codec and the uncompressed size.
     fn check_codec(&self) -> Result<(), &'static str> {
         let is_foreign = self.flags.is_foreign;
         if !self.codec.is_ours() && !is_foreign {
@@ -323,7 +321,7 @@ pub fn verify_payload(header: &BatchHeader, payload: &[u8]) -> bool {
     payload.len() == header.payload_bytes as usize && crc32c(payload) == header.payload_crc
 }
 
-/// The CRC32C of so many zeros: what a mark that pads must say. Nothing else ever stands behind one.
+/// The CRC32C of `bytes` zeros, which is the only valid payload checksum for a padding mark.
 fn zeros_crc(bytes: u32) -> u32 {
     const ZEROS: [u8; 4096] = [0; 4096];
     let (mut sum, mut left) = (Checksum::new(), bytes as usize);
@@ -335,7 +333,7 @@ fn zeros_crc(bytes: u32) -> u32 {
     sum.get()
 }
 
-/// The checksum covers the file and the place, so that bytes of a file's former life, of another file or of another place never pass.
+/// The checksum covers the uid and position, so data from a recycled file, another file or another position fails it.
 fn checksum_of(bytes: &[u8; HEADER_BYTES], uid: Uid, at: Position) -> u32 {
     let mut covered = [0; HEADER_BYTES + 16];
     let mut writer = Writer::new(&mut covered);
@@ -396,13 +394,13 @@ mod tests {
         bytes
     }
 
-    /// Makes the checksum right again, by the table of docs/reference/format.md.
+    /// Recomputes the checksum as docs/reference/format.md specifies.
     fn sign(bytes: &mut [u8; 128]) {
         let covered = [&bytes[8..128], &UID.0.to_le_bytes(), &AT.0.to_le_bytes()].concat();
         put(bytes, 4, crc32c(&covered).to_le_bytes());
     }
 
-    /// The field that is to be refused, and what is put where to that end.
+    /// The field that should be rejected, and the positions and bytes that corrupt it.
     type Damage = (&'static str, Vec<(usize, Vec<u8>)>);
 
     fn decode(bytes: &[u8]) -> Result<BatchHeader, NotABatch> {
@@ -480,7 +478,7 @@ mod tests {
             ("end offset", vec![(24, vec![0; 8])]),
             ("records", vec![(80, vec![0; 4])]),
             ("records", vec![at_8(0)]),
-            // Offsets without records may stand alone, and say nothing of a payload.
+            // A gap mark has offsets without records, and must not have a payload checksum.
             ("payload checksum", vec![at_8(0), (80, vec![0; 4]), unpacked(0), (84, vec![0; 2])]),
             // One record more than there are offsets.
             ("records", vec![(24, 0x2122_2324_2527_292a_u64.to_le_bytes().to_vec())]),
@@ -488,7 +486,7 @@ mod tests {
             ("payload length", mark_of(PAD_BYTES_MAX + 1, zeros_crc(PAD_BYTES_MAX + 1), 0, 0)),
             ("payload checksum", mark_of(PAD_BYTES_MAX, 1, 0, 0)),
             ("payload checksum", mark_of(0, 1, 0, 0)),
-            // A mark that is packed or flagged.
+            // A mark that is compressed or flagged.
             ("codec", mark_of(8, zeros_crc(8), 1, 0)),
             ("flags", mark_of(8, zeros_crc(8), 0, 4)),
         ];
@@ -577,7 +575,7 @@ mod tests {
             let _ = decode(&bytes);
         }
 
-        /// Behind a right checksum any fields can stand: what is taken must be what would be written.
+        /// With a valid checksum and arbitrary fields, a header is either rejected or encodes to the same bytes.
         #[test]
         fn any_signed_fields_are_refused_or_read_back(fields in prop::collection::vec(any::<u8>(), 120), mild in any::<bool>()) {
             let mut bytes = [0; 128];

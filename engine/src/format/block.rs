@@ -13,7 +13,7 @@ pub const LEVEL: u32 = 1;
 /// The longest release text in `strandline.format`, in bytes.
 pub const RELEASE_BYTES_MAX: usize = 255;
 
-/// What the checksum covers starts here, behind magic and checksum.
+/// The checksum covers the bytes from here on, after the magic and the checksum itself.
 const COVERED_FROM: usize = 12;
 
 /// The type of a block.
@@ -66,7 +66,7 @@ pub enum BlockError {
     Field(&'static str),
 }
 
-/// Frames `fields`, which stand at byte 16, as a block.
+/// Encodes a block whose `fields` start at byte 16.
 ///
 /// # Panics
 /// When the fields do not fit into a block.
@@ -85,7 +85,7 @@ pub(super) fn encode(magic: Magic, fields: impl FnOnce(&mut Writer<'_>)) -> [u8;
     block
 }
 
-/// Checks the frame of the block at the front of `bytes` and answers its fields.
+/// Checks the magic, checksum and version of the block at the start of `bytes`, and returns a reader of its fields.
 pub(super) fn decode(magic: Magic, bytes: &[u8]) -> Result<Reader<'_>, BlockError> {
     let Some(block) = bytes.first_chunk::<BLOCK_BYTES>() else {
         return Err(BlockError::Short(bytes.len()));

@@ -55,7 +55,7 @@ impl Checksum {
     }
 }
 
-/// How far apart the sums of [`Sums`] stand, in bytes.
+/// The interval between the prefix checksums of [`Sums`], in bytes.
 const SUM_EVERY: usize = 8;
 
 /// Ranges up to this length are read again, which costs less than combining two prefix checksums.

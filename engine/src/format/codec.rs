@@ -12,7 +12,7 @@ use zstd::zstd_safe::{BLOCKSIZE_MAX, ResetDirective};
 /// The level at which we write zstd: its own default.
 const ZSTD_LEVEL: i32 = 3;
 
-/// The most bytes of a thread's buffer for packing that are kept from batch to batch.
+/// A thread's scratch buffer is freed after a batch if it is larger than this.
 const ROOM_BYTES_KEPT: usize = 4 << 20;
 
 /// How a payload is compressed.
@@ -73,14 +73,14 @@ impl std::fmt::Display for Codec {
     }
 }
 
-/// What a thread needs for packing, kept from batch to batch: making it costs more than packing a small batch.
+/// Per-thread compression state. It is reused because creating it costs more than compressing a small batch.
 struct Packing {
     room: Vec<u8>,
     lz4: CompressTable,
     zstd: Option<Compressor<'static>>,
 }
 
-/// So much room a buffer keeps however little is left in it, in bytes.
+/// A compressed payload's buffer is never shrunk below this capacity.
 const EMPTY_BYTES_KEPT: usize = 16 << 10;
 
 thread_local! {
@@ -89,7 +89,8 @@ thread_local! {
     static UNPACKING: RefCell<Option<Decompressor<'static>>> = const { RefCell::new(None) };
 }
 
-/// Packs `payload` in place, when that makes it smaller; says how it is packed now. A codec that is not ours leaves it as it is.
+/// Compresses `payload` in place and returns the codec used, or [`Codec::None`] if the payload would not shrink or the
+/// codec is not native.
 pub(crate) fn pack(codec: Codec, payload: &mut Vec<u8>) -> Codec {
     pack_from(0, codec, payload)
 }
@@ -106,10 +107,10 @@ pub(crate) fn pack_from(start: usize, codec: Codec, buffer: &mut Vec<u8>) -> Cod
         let smaller = packed.and_then(|length| packing.room.get(..length)).filter(|it| it.len() < payload.len());
         let codec = match smaller {
             Some(bytes) => {
-                // Copied back, so that the caller's buffer stays the caller's, with its room.
+                // Copy the result back, so that the caller keeps its buffer and capacity.
                 buffer.truncate(start);
                 buffer.extend_from_slice(bytes);
-                // But for a large one that is mostly empty now: what waits is counted by its length.
+                // Shrink a large, mostly empty buffer, since queued payloads are accounted by their length.
                 buffer.shrink_to(buffer.len().saturating_mul(2).max(EMPTY_BYTES_KEPT));
                 codec
             }
@@ -123,13 +124,13 @@ pub(crate) fn pack_from(start: usize, codec: Codec, buffer: &mut Vec<u8>) -> Cod
 }
 
 impl Packing {
-    /// The length of `payload` as an LZ4 block, which stands in `room` then.
+    /// Compresses `payload` into `scratch` as an LZ4 block, and returns its length.
     fn lz4(&mut self, payload: &[u8]) -> Option<usize> {
         self.need_room(get_maximum_output_size(payload.len()));
         compress_into_with_table(payload, &mut self.room, &mut self.lz4).ok()
     }
 
-    /// The length of `payload` as a Zstandard frame, which stands in `room` then; nothing when it would not be shorter.
+    /// Compresses `payload` into `scratch` as a Zstandard frame, and returns its length, or `None` if it would grow.
     fn zstd(&mut self, payload: &[u8]) -> Option<usize> {
         self.need_room(payload.len());
         let room = self.room.get_mut(..payload.len())?;
@@ -148,7 +149,7 @@ impl Packing {
         payload.len().checked_sub(encoder.finish().ok()?.len())
     }
 
-    /// Only what was never used is cleared: the room does not shrink between batches.
+    /// The buffer does not shrink between batches, so only new space is zeroed.
     fn need_room(&mut self, bytes: usize) {
         if self.room.len() < bytes {
             self.room.resize(bytes, 0);
@@ -193,7 +194,7 @@ pub fn unpack(codec: Codec, packed: &[u8], stated: u32) -> Result<Vec<u8>, Decod
 pub fn unpack_up_to(codec: Codec, packed: &[u8], limit: u32) -> Result<Vec<u8>, DecodeError> {
     let refused = DecodeError::Unpack { codec: codec.name(), stated: limit };
     let (limit, mut bytes) = (limit.min(PAYLOAD_BYTES_MAX), Vec::new());
-    // One more than may be, so that too many are noticed.
+    // Read one byte past the limit, to detect an excess.
     let read =
         |from: &mut dyn Read, bytes: &mut Vec<u8>| ReadInSteps(from).take(u64::from(limit) + 1).read_to_end(bytes).ok();
     let got = match codec {
@@ -392,7 +393,7 @@ mod tests {
             prop_assert_eq!(unpack(codec, &bytes, payload.len() as u32), Ok(payload));
         }
 
-        /// Damage may unpack to something else of the same length (a checksum stands before it), but to nothing longer or shorter.
+        /// Corrupt input may decompress to other bytes, which the checksum guards against, but never to another length.
         #[test]
         fn damaged_bytes_and_lying_lengths_give_the_stated_length_or_a_refusal(
             payload in payload(),

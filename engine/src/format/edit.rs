@@ -1,6 +1,4 @@
-//! Edits: the changes of what the manifest says. Their bytes are made by [`super::edit_bytes`].
-//!
-//! What edits add up to is not known here.
+//! The manifest edit types. [`super::edit_bytes`] encodes them, and the `manifest` module applies them.
 
 use super::policy_edit::PolicyEdit;
 use crate::id::{Cleaned, Epoch, Generation, Life, LogId, Offset, SegmentId, Uid};

@@ -1,4 +1,4 @@
-//! The bytes of edits: kind, length, then the fields in the order of docs/reference/format.md.
+//! Encodes each edit as its kind, its length, and its fields in the order of docs/reference/format.md.
 
 use super::edit::{Edit, EditError, ReleaseReason, ScrubAt, ScrubCursor};
 use super::field::{Reader, Writer, counted, counted_generation, log_of, segment_of};
@@ -9,7 +9,7 @@ use strandline_disk::Position;
 /// The size of an edit's header: its kind and length.
 pub const EDIT_HEADER_BYTES: usize = 5;
 
-/// The bytes that say what a file is: uid, generation, size, look-ahead and whether it was written whole.
+/// The size of a file's fields: uid, generation, size, look-ahead and the `written` flag.
 const FILE_BYTES: usize = 16 + 4 + 8 + 8 + 1;
 
 impl Edit {
@@ -71,7 +71,7 @@ impl Edit {
         EDIT_HEADER_BYTES + fields
     }
 
-    /// Writes the edit into room that has exactly its length.
+    /// Writes the edit. `writer` must have space for [`Edit::encoded_bytes`].
     pub(super) fn write(&self, writer: &mut Writer<'_>) {
         writer.u8(self.kind());
         writer.u32(self.encoded_bytes().saturating_sub(EDIT_HEADER_BYTES) as u32);
@@ -273,7 +273,7 @@ fn read_replaced(fields: &mut Reader<'_>) -> Result<Edit, EditError> {
     })
 }
 
-/// Where a fence ends. Without one the offset says nothing and is 0.
+/// Reads a flag and an offset, which must be 0 if the flag is unset.
 pub(super) fn read_until(fields: &mut Reader<'_>) -> Result<Option<Offset>, EditError> {
     let is_fenced = read_bool(fields, "fenced")?;
     match read_offset(fields)? {
@@ -540,7 +540,7 @@ pub(super) mod tests {
         }
     }
 
-    /// A manifest that says otherwise is damaged: the store would count on from there, and meet the end of the numbers.
+    /// Such a counter means corruption. The store would keep incrementing it and overflow.
     #[test]
     fn a_number_that_has_no_next_is_no_number() {
         let segment = segment_of(1, 2, b"ab").expect("a valid id");

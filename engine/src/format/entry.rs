@@ -28,7 +28,7 @@ pub enum Entry {
     Remote(RemoteEntry),
     /// Only in the catalog of a bucket.
     Key(Box<KeyRecord>),
-    /// Tells a log from all others that had or will have its name.
+    /// Distinguishes a log from earlier and later logs of the same name.
     Incarnation {
         log: LogId,
         id: NonZeroU64,

@@ -1,6 +1,7 @@
-//! Fields: little-endian numbers one after the other, read from bytes that may lie and written into room that is known.
+//! Reads and writes consecutive little-endian fields.
 //!
-//! A reader answers nothing when its bytes run out. A writer panics when its room does: that is a fault of ours, never of a disk.
+//! A reader takes untrusted input, and returns `None` at its end. A writer panics if its buffer is too small, since
+//! only a bug can cause that.
 
 use crate::id::{GENERATION_MAX, Generation, LogId, RangeNumber, SegmentId, Seq, Topic};
 use std::mem;
@@ -62,13 +63,13 @@ impl<'a> Reader<'a> {
         self.array().map(u128::from_le_bytes)
     }
 
-    /// A client timestamp: the smallest number says that there is none.
+    /// Reads a client timestamp, where `i64::MIN` means none.
     #[inline]
     pub(super) fn time(&mut self) -> Option<Option<i64>> {
         self.array().map(i64::from_le_bytes).map(|time| (time != i64::MIN).then_some(time))
     }
 
-    /// A length in 32 bits, as a length.
+    /// Reads a 32-bit length.
     #[inline]
     pub(super) fn length(&mut self) -> Option<usize> {
         usize::try_from(self.u32()?).ok()
@@ -88,13 +89,13 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// A number that a store counts up by one and that was read from a disk: nothing in the upper half of its range, which no store reaches, so
-/// that each one that is believed has a next.
+/// Validates a counter read from disk. No store reaches the upper half of the range, so rejecting it ensures that
+/// incrementing cannot overflow.
 pub(super) fn counted(number: u64) -> Option<u64> {
     (number <= u64::MAX / 2).then_some(number)
 }
 
-/// As [`counted`], of a generation.
+/// Like [`checked_counter`], for a generation.
 pub(super) fn counted_generation(number: u32) -> Option<Generation> {
     (number <= GENERATION_MAX).then_some(Generation(number))
 }
@@ -149,19 +150,19 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Makes a segment's id of what its fields say.
+/// Builds a segment ID from decoded fields.
 ///
 /// # Errors
-/// The name of the field that cannot be.
+/// The name of the invalid field.
 pub(super) fn segment_of(range: u32, seq: u32, topic: &[u8]) -> Result<SegmentId, &'static str> {
     let log = log_of(range, topic)?;
     Ok(SegmentId { log, seq: Seq::new(seq).ok_or("seq")? })
 }
 
-/// Makes a log's id of what its fields say.
+/// Builds a log ID from decoded fields.
 ///
 /// # Errors
-/// The name of the field that cannot be.
+/// The name of the invalid field.
 pub(super) fn log_of(range: u32, topic: &[u8]) -> Result<LogId, &'static str> {
     let range = RangeNumber::new(range).ok_or("range")?;
     Ok(LogId { topic: Topic::new(topic).map_err(|_| "topic")?, range })

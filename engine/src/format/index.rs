@@ -123,8 +123,8 @@ impl Index {
         self.last_where(|entry| entry.client_time_max_ms < Some(timestamp_ms))
     }
 
-    /// The position of the last entry that is `before`, which holds for all entries up to some point and for none after it. In front of the first
-    /// one there may be a gap, where compaction left nothing.
+    /// The position of the last entry that satisfies `before`, which must hold for a prefix of the entries. If none
+    /// does, returns the start of the data, since a compaction gap may precede the first entry.
     fn last_where(&self, before: impl Fn(&IndexEntry) -> bool) -> Position {
         let after = self.entries.partition_point(before);
         let entry = after.checked_sub(1).and_then(|last| self.entries.get(last));
@@ -267,7 +267,7 @@ mod tests {
         assert_eq!(field(24) as i64, i64::MIN);
         assert_eq!([32, 40, 48].map(field), [4096 + 4928, 1001, 52]);
         assert_eq!(field(56) as i64, -7);
-        // The third batch starts in the next stretch and raises the largest client timestamp.
+        // The third batch starts in the next interval and raises the largest client timestamp.
         assert_eq!([64, 72, 80].map(field), [4096 + 2 * 4928, 1003, 53]);
         assert_eq!(field(88) as i64, 9);
     }
@@ -334,7 +334,7 @@ mod tests {
             let reserve = reserve_bytes(size);
             assert!(reserve.is_multiple_of(4096));
             assert_eq!(reserve, (entries_max(size) * 32).next_multiple_of(4096) + 4096, "{blocks} blocks");
-            // As many batches as there can be: marks without anything between them, up to the room that is kept.
+            // The most batches possible: back-to-back marks up to the reserved space.
             let data_end = size.saturating_sub(reserve);
             let stretches = (4096..data_end).step_by(4096).count() as u64;
             assert!(stretches <= entries_max(size));
@@ -379,7 +379,7 @@ mod tests {
             let index = noted(&batches);
             let first = |wanted: &dyn Fn(&BatchHeader) -> bool| batches.iter().find(|(_, header)| wanted(header)).map(|(at, _)| *at);
             let near = |start: Position, found: Option<Position>| {
-                // Never behind it; and without an entry between the start and what is found, other than its own.
+                // The start is never past the match, and no other index entry lies between them.
                 let between = index.entries().iter().filter(|entry| entry.position > start);
                 found.is_none_or(|found| start <= found && between.clone().filter(|entry| entry.position < found).count() == 0)
             };

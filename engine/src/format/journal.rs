@@ -112,7 +112,7 @@ impl Entry {
     }
 
     /// Whether `data` is this entry's batches. Their own checksums cover the file and position; the epoch and
-    /// incarnation tell them from what an earlier lap left in a torn frame.
+    /// incarnation distinguish them from what an earlier lap left in a torn frame.
     #[must_use]
     pub fn verifies(&self, mut data: &[u8], life: Life) -> bool {
         let mut at = self.position;

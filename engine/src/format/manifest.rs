@@ -205,12 +205,12 @@ pub(crate) fn decode_entries(bytes: &[u8], expected: u64, place: FramePlace) -> 
     Ok((edits, frame_bytes(payload_bytes)))
 }
 
-/// The length of a frame with so many bytes of edits, which [`FRAME_BYTES_MAX`] bounds.
+/// The padded length of a frame with `payload_bytes` of edits, which [`FRAME_BYTES_MAX`] bounds.
 fn frame_bytes(payload_bytes: usize) -> usize {
     payload_bytes.saturating_add(FRAME_HEADER_BYTES).next_multiple_of(FRAME_ALIGN)
 }
 
-/// How many of its bytes a frame's checksum covers: those behind it.
+/// How many bytes a frame's checksum covers, which is all that follow it except the padding.
 fn covered_bytes(payload_bytes: usize) -> usize {
     payload_bytes.saturating_add(FRAME_HEADER_BYTES - 8)
 }
@@ -232,7 +232,7 @@ pub fn frame_number(bytes: &[u8], sums: &Sums<'_>, place: FramePlace) -> Option<
 }
 
 fn read_edits(payload: &[u8], count: u32) -> Result<Vec<Entry>, NotAFrame> {
-    // The count is believed only as far as the payload can hold so many edits.
+    // Reject a count that the payload cannot hold, before allocating for it.
     if count as usize > payload.len() / EDIT_HEADER_BYTES {
         return Err(NotAFrame::Field("number of edits"));
     }
@@ -244,7 +244,7 @@ fn read_edits(payload: &[u8], count: u32) -> Result<Vec<Entry>, NotAFrame> {
     if reader.rest().is_empty() { Ok(edits) } else { Err(NotAFrame::Field("number of edits")) }
 }
 
-/// The checksum covers the store, the region and the place, so that a frame of another one never passes.
+/// The checksum covers the store, the region and the position, so a frame from elsewhere fails it.
 fn checksum_of(covered: &[u8], place: FramePlace) -> u32 {
     with_place(Checksum::new().with(covered), place)
 }
@@ -285,7 +285,7 @@ mod tests {
         decode_frame(bytes, 5, PLACE)
     }
 
-    /// Makes the checksum right again, by the table of docs/reference/format.md.
+    /// Recomputes the checksum as docs/reference/format.md specifies.
     fn sign(bytes: &mut [u8]) {
         let length = u32::from_le_bytes(bytes[8..12].try_into().expect("4 bytes")) as usize;
         let place = [&PLACE.store.0.to_le_bytes()[..], &PLACE.sequence.to_le_bytes(), &PLACE.position.0.to_le_bytes()];

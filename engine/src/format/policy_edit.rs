@@ -1,4 +1,4 @@
-//! What edits say of policies, and their bytes: kinds 18 to 23, 28 and 29 of docs/reference/format.md.
+//! Policy edits and their encoding: kinds 18 to 23, 28 and 29 of docs/reference/format.md.
 
 use super::edit::EditError;
 use super::field::{Reader, Writer};
@@ -53,10 +53,10 @@ const STORED_FIELDS_MAX: usize = HOST_FIELDS_MAX + crate::policy::TIERING_FIELDS
 /// The bytes of a bound: its state and its number.
 const BOUND_BYTES: usize = 1 + 8;
 
-/// The bytes of what a policy says of compaction: how a topic is cleaned, and four bounds.
+/// The size of a policy's compaction fields: the cleanup policy and four bounds.
 const COMPACTION_BYTES: usize = 1 + 4 * BOUND_BYTES;
 
-/// The bytes of the longest edit of a policy: a snapshot's frames are filled well only when no edit takes half of one.
+/// The size of the largest policy edit. Checkpoint frames fill well only if no edit takes more than half of one.
 pub(super) const POLICY_EDIT_BYTES_MAX: usize = 5
     + 2
     + POLICY_NAME_BYTES_MAX
@@ -70,7 +70,7 @@ const _: () = assert!(POLICY_EDIT_BYTES_MAX <= 8 << 10);
 impl PolicyEdit {
     pub(super) fn kind(&self) -> u8 {
         match self {
-            // What says nothing of compaction is written as before: a release that knows none of it reads that.
+            // A policy without compaction fields keeps the old kind, which releases without compaction can read.
             PolicyEdit::Defined { policy, .. } if policy.speaks_of_compaction() => 28,
             PolicyEdit::Global { policy } if policy.speaks_of_compaction() => 29,
             PolicyEdit::Defined { .. } => 18,
@@ -213,7 +213,7 @@ fn read_cleanup(fields: &mut Reader<'_>) -> Result<Option<Cleanup>, EditError> {
     }
 }
 
-/// What a policy says of compaction. One that says nothing of it is not written so.
+/// Reads the compaction fields. At least one must be set, or the policy would have been written as the old kind.
 fn read_compaction(fields: &mut Reader<'_>, policy: &mut Policy) -> Result<(), EditError> {
     policy.cleanup = read_cleanup(fields)?;
     policy.min_cleanable_dirty_ratio = read_bound(fields)?;
@@ -247,7 +247,7 @@ fn read_policy(fields: &mut Reader<'_>, speaks_of_compaction: bool) -> Result<Po
     }
     for _ in 0..count {
         let (name, value) = read_host_field(fields)?;
-        // In the order of their names, each once: there is one way to write a policy.
+        // Names must be sorted and unique, so that each policy has exactly one encoding.
         if policy.host.last_key_value().is_some_and(|(last, _)| *last >= name) {
             return Err(EditError::Field("host fields"));
         }
@@ -303,7 +303,7 @@ pub(super) mod tests {
         (policy, bytes.concat())
     }
 
-    /// The same, with all that there is to say of compaction behind its three bounds.
+    /// The same policy, with the compaction fields after its three bounds.
     fn compacted() -> (Policy, Vec<u8>) {
         let (policy, bytes) = policy();
         let policy = Policy {
@@ -389,7 +389,7 @@ pub(super) mod tests {
             (27, &[4], "cleanup"),
             (29, &[0xe9], "dirty ratio"),
             (46, &max_lag_of_0, "compaction lags"),
-            (27, &[0; COMPACTION_BYTES], "compaction"), // It says nothing, and is written as kind 18 or 22.
+            (27, &[0; COMPACTION_BYTES], "compaction"), // Without compaction fields, the kind must be 18 or 22.
         ];
         for (at, bytes, field) in damages {
             let mut damaged = good.clone();

@@ -8,7 +8,7 @@ use crate::id::Offset;
 /// The size of a record's fixed header.
 pub const RECORD_HEADER_BYTES: usize = 28;
 
-/// The length that says that a key or a value is absent.
+/// The length that marks a null key or value.
 const ABSENT: u32 = u32::MAX;
 
 /// A record to be written.
@@ -246,7 +246,7 @@ pub struct Headers<'a> {
 }
 
 impl<'a> Headers<'a> {
-    /// Walks over all headers once, so that handing them out later cannot fail.
+    /// Validates all headers, so that iterating over them later cannot fail.
     #[inline(never)]
     fn check(mut self) -> Result<(), &'static str> {
         while let Some(left) = self.left.checked_sub(1) {
@@ -279,7 +279,7 @@ impl<'a> Iterator for Headers<'a> {
 
 impl ExactSizeIterator for Headers<'_> {}
 
-/// Bytes of this length, or nothing when they run out; an absent field takes none.
+/// Reads a nullable field of this length. Returns `None` if the input is too short.
 #[inline]
 fn read_optional<'a>(reader: &mut Reader<'a>, length: u32) -> Option<Option<&'a [u8]>> {
     if length == ABSENT { Some(None) } else { reader.bytes(usize::try_from(length).ok()?).map(Some) }

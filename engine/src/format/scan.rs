@@ -45,10 +45,10 @@ pub enum StopReason {
 pub struct Scan {
     uid: Uid,
     payload_max: u32,
-    /// Where the batch that is being read stands.
+    /// The position of the current batch.
     at: Position,
     stage: Stage,
-    /// The part of a header that came with the bytes before.
+    /// Buffers a header that spans chunks.
     header: [u8; HEADER_BYTES],
 }
 
@@ -155,7 +155,7 @@ impl Scan {
         rest
     }
 
-    /// Padding is under no checksum and says nothing: it is only passed over. It never leaves the sector that the payload ends in.
+    /// Skips the padding, which no checksum covers. It never extends past the sector in which the payload ends.
     fn feed_padding<'a>(&mut self, left: usize, bytes: &'a [u8]) -> &'a [u8] {
         let (part, rest) = bytes.split_at(left.min(bytes.len()));
         let left = left.saturating_sub(part.len());
@@ -198,7 +198,7 @@ pub fn find_batches(bytes: &[u8], base: Position, uid: Uid, payload_max: u32) ->
     let mut skip = usize::try_from(base.block_ceiling(ALIGN).since(base)).unwrap_or(usize::MAX);
     while let Some(rest) = bytes.get(skip..).filter(|rest| rest.len() >= HEADER_BYTES) {
         let position = base.plus(skip);
-        // Most of what is looked at holds nothing.
+        // Most of the searched space is zeros.
         if position.0.is_multiple_of(ZERO_STRIDE as u64) && rest.get(..ZERO_STRIDE).is_some_and(is_zero) {
             skip = skip.saturating_add(ZERO_STRIDE);
             continue;
@@ -252,7 +252,7 @@ mod tests {
 
     type Seen = Vec<(Position, BatchHeader)>;
 
-    /// What the scan is to say, from the whole file at once and without cleverness.
+    /// The expected result, from a simple scan of the whole file.
     fn naive(bytes: &[u8], batches_max: usize) -> (Seen, Stop) {
         let (mut at, mut seen) = (START, Vec::new());
         let why = loop {
@@ -276,7 +276,7 @@ mod tests {
         (seen, Stop { at, why })
     }
 
-    /// What the scan says when it is fed with pieces of these lengths, over and over.
+    /// The result of feeding the scanner chunks whose lengths cycle through `pieces`.
     fn scanned(bytes: &[u8], batches_max: usize, pieces: &[usize]) -> (Seen, Stop) {
         let mut scan = Scan::new(UID, START, PAYLOAD_MAX);
         let mut seen = Vec::new();

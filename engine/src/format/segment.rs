@@ -200,7 +200,7 @@ impl SegmentFooter {
         Ok(footer)
     }
 
-    /// The fields, and the logical bytes that were written with them; nothing when something stands behind them.
+    /// Reads the footer and its stored logical size. Returns `None` if the rest of the block is not zero.
     fn read(mut reader: Reader<'_>) -> Option<(SegmentFooter, u64)> {
         let uid = Uid(reader.u128()?);
         let base = Offset(reader.u64()?);
@@ -350,7 +350,7 @@ mod tests {
         }
     }
 
-    /// The field that is to be refused, and what is put where to that end.
+    /// The field that should be rejected, and the positions and bytes that corrupt it.
     type Damage = (&'static str, &'static [(usize, &'static [u8])]);
 
     #[test]

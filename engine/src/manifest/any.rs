@@ -1,4 +1,4 @@
-//! Random histories of the manifest, for tests: groups of edits of which many contradict what was said before.
+//! Generates random manifest histories for tests. Many of the edit groups contradict earlier ones.
 
 use super::state::State;
 use crate::format::manifest::{Edit, PolicyEdit, ReleaseReason, ScrubAt, ScrubCursor};
@@ -7,7 +7,7 @@ use crate::policy::{Bound, Cleanup, Levels, Policy, PolicyName};
 use proptest::prelude::*;
 use strandline_disk::Position;
 
-/// Applies a group; false, and nothing is changed, when any of it contradicts the state.
+/// Applies a group atomically. Returns false if any of its edits contradicts the state.
 pub(super) fn step(state: &mut State, group: &[Edit]) -> bool {
     let mut next = state.clone();
     let fits = group.iter().all(|edit| next.apply(edit).is_ok());
@@ -17,14 +17,14 @@ pub(super) fn step(state: &mut State, group: &[Edit]) -> bool {
     fits
 }
 
-/// A history of groups over two logs of three segments each, with small numbers, so that edits often follow each other. It starts with
-/// a sealed segment and a live one.
+/// A history over two logs of three segments each, starting with a sealed and an active segment. Numbers are small, so
+/// that edits are often valid.
 pub(super) fn edits() -> impl Strategy<Value = Vec<Vec<Edit>>> {
     let groups = prop::collection::vec(group(), 0..60);
     groups.prop_map(|groups| began().into_iter().map(|edit| vec![edit]).chain(groups).collect())
 }
 
-/// A log with a segment that was sealed at 4, and one that took its first record at 1.
+/// Creates a log with a segment sealed at time 4, and another opened at time 1.
 pub(super) fn began() -> [Edit; 6] {
     let [first, second] = [0, 1].map(|seq| segment_of(0, seq));
     let file = |segment| prepared(segment, uid_of(segment, 1), Generation(0), true);
@@ -48,7 +48,7 @@ fn policy_edit() -> impl Strategy<Value = PolicyEdit> {
         |(kind, segment, name, size, fields, bindings)| {
             let topic = segment.log.topic;
             let name = PolicyName::new(["a", "b", "longer"][name]).expect("a name");
-            // Policies of several lengths, so that one takes the place of a longer one.
+            // Lengths vary, so that a policy sometimes replaces a longer one.
             let host = (0..size).map(|number| (format!("field{number}"), Some("v".repeat(size)))).collect();
             let max_age_ms = if size == 0 { Bound::Inherit } else { Bound::Is(size as u64) };
             let cleanup = (fields == 2).then_some(Cleanup::Compact);
@@ -84,7 +84,7 @@ fn group_of_a_log() -> impl Strategy<Value = Vec<Edit>> {
                 12 => Edit::Gone { uid },
                 13 => Edit::Truncated { log, end: Offset(first), epoch: Epoch(second) },
                 14 | 20..24 => {
-                    // The file that it replaces may be any of the segment: the group must not depend on a right guess.
+                    // The released uid may be any of the segment's: the group must work even if it is the wrong one.
                     let old = uid_of(&segment, u128::from(first));
                     let next = replaced(&segment, uid, generation, second);
                     let reason = ReleaseReason::Superseded;

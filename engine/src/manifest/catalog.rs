@@ -10,7 +10,7 @@ use crate::remote::Location;
 use std::ops::RangeInclusive;
 use strandline_disk::Position;
 
-/// A page ends at one in so many uids, so a change moves no other page's boundaries.
+/// A page ends at each uid that is a multiple of this, so a change moves no other page's boundaries.
 const UIDS_PER_PAGE: u128 = 1_024;
 
 /// More truncations than the original of a log can have had while it was copied.

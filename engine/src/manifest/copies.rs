@@ -1,4 +1,4 @@
-//! The two copies: files, regions and whole writes to both. Knows nothing of edits.
+//! Reads and writes the regions of the two manifest files, without interpreting edits.
 
 use super::flush_watch::{FlushWatch, write_durably};
 use crate::format::manifest::RegionHeader;
@@ -6,7 +6,7 @@ use crate::id::StoreId;
 use futures_util::future::join;
 use strandline_disk::{BLOCK, Disk, DiskError, File, Position, transfer};
 
-/// The largest piece that is written or read at once, in bytes.
+/// The maximum size of one read or write.
 const PIECE: usize = 256 << 10;
 
 /// Both manifest files, open.
@@ -100,10 +100,10 @@ impl Copies {
         Ok(())
     }
 
-    /// Completes a new region in both copies: the last frames first, synced, then the header that puts it in force.
+    /// Switches both copies to a new region. Writes and syncs the last frames, then the header that makes it current.
     ///
     /// # Errors
-    /// The first write or sync that failed; the old region is then still in force.
+    /// The first write or sync that failed. The old region then stays current.
     pub async fn turn_page<D: Disk>(
         &self,
         disk: &D,
@@ -140,15 +140,15 @@ impl Copies {
     /// Reads one region of one copy whole.
     ///
     /// # Errors
-    /// What the disk answered.
+    /// Any I/O error.
     pub async fn read_region<D: Disk>(&self, disk: &D, copy: usize, half: u64) -> Result<Vec<u8>, DiskError> {
         self.read_start(disk, copy, half, self.region_bytes).await
     }
 
-    /// Reads the first `length` bytes of one region of one copy, or all of it where it has no more.
+    /// Reads up to `length` bytes from the start of one region of one copy.
     ///
     /// # Errors
-    /// What the disk answered.
+    /// Any I/O error.
     pub async fn read_start<D: Disk>(
         &self,
         disk: &D,
@@ -157,18 +157,18 @@ impl Copies {
         length: u64,
     ) -> Result<Vec<u8>, DiskError> {
         let (start, length) = (self.region(half), length.min(self.region_bytes));
-        // A header says how long a region is; what is taken for it ahead is no more than the file has.
+        // The region size comes from a header, so cap the allocation at the file's actual length.
         let there = self.file(copy).length().saturating_sub(start.0);
         let mut bytes = Vec::with_capacity(length.min(there) as usize);
         while (bytes.len() as u64) < length {
             let want = PIECE.min(length as usize - bytes.len());
             let buffer = transfer::take_buffer(disk, want).await;
-            // A block that cannot be read is damage, and there is the other copy.
+            // An unreadable block counts as corruption, which the other copy covers.
             let (buffer, result) = transfer::read_around(disk, self.file(copy), buffer, start.plus(bytes.len())).await;
             let (got, _) = result?;
             bytes.extend_from_slice(buffer.get(..got).unwrap_or_default());
             if got < want {
-                break; // A truncated copy: what is missing does not verify.
+                break; // The copy is truncated, and the missing part will fail verification.
             }
         }
         Ok(bytes)
@@ -177,7 +177,7 @@ impl Copies {
     /// Reads the first block of one region of one copy.
     ///
     /// # Errors
-    /// What the disk answered.
+    /// Any I/O error.
     pub async fn read_header<D: Disk>(&self, disk: &D, copy: usize, half: u64) -> Result<Vec<u8>, DiskError> {
         let buffer = transfer::take_buffer(disk, BLOCK).await;
         let (buffer, result) = transfer::read_around(disk, self.file(copy), buffer, self.region(half)).await;

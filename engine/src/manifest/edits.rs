@@ -1,7 +1,7 @@
-//! Where edits are handed in, from any thread, and the inbox from which the manifest takes them.
+//! The lock-free queue through which any thread submits edits to the manifest.
 //!
-//! Lock-free: a hand-in is a push and a ring of the doorbell. Every group is answered exactly once, also when the manifest's shard
-//! ends: a group that nobody will ever take is answered [`ManifestError::Gone`].
+//! A submission pushes a group of edits and rings the doorbell. Every group gets exactly one response, which is
+//! [`ManifestError::Gone`] if the manifest's shard exits first.
 
 use crate::error::ManifestError;
 use crate::format::entry::Entry;
@@ -14,10 +14,9 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, OnceLock};
 use strandline_disk::{DiskError, Doorbell};
 
-/// What a group of edits is answered.
 pub(super) type EditAnswer = Result<(), ManifestError>;
 
-/// A group of edits that belong together, and who waits for it.
+/// An atomic group of edits, and the channel for its result.
 pub(super) struct Submitted {
     pub(super) edits: Vec<Entry>,
     pub(super) answer: oneshot::Sender<EditAnswer>,
@@ -26,19 +25,19 @@ pub(super) struct Submitted {
 struct Shared {
     queue: SegQueue<Submitted>,
     gone: AtomicBool,
-    /// Why no more edits are taken, once a write has failed.
+    /// The write error after which all edits are rejected.
     latched: OnceLock<DiskError>,
     doorbell: Doorbell,
 }
 
 impl Shared {
-    /// Drops what was handed in and nobody will take: who waits for it learns that the manifest is gone.
+    /// Drops all queued groups, which fails them with [`ManifestError::Gone`].
     fn abandon(&self) {
         while self.queue.pop().is_some() {}
     }
 }
 
-/// Where edits are handed in, from any thread. Clones share the queue.
+/// Submits edits from any thread. Clones share the queue.
 #[derive(Clone)]
 pub struct Edits(Arc<Shared>);
 
@@ -49,8 +48,7 @@ impl std::fmt::Debug for Edits {
 }
 
 impl Edits {
-    /// Hands in edits that belong together: all of them become durable, or none. They are handed in at once, whether or not anybody
-    /// waits for the answer.
+    /// Submits an atomic group of edits. It is queued at once, even if the future is never polled.
     pub fn submit(
         &self,
         edits: Vec<Edit>,
@@ -64,12 +62,13 @@ impl Edits {
     ) -> impl Future<Output = Result<(), ManifestError>> + Send + Sync + Unpin + 'static + use<> {
         let (answer, answered) = oneshot::channel();
         if edits.is_empty() {
-            // No commit will ever carry it. Nothing is as durable as it can be.
+            // No commit would carry an empty group, and it is trivially durable.
             let _ = answer.send(Ok(()));
             return Answered(answered);
         }
         self.0.queue.push(Submitted { edits, answer });
-        // Whoever ends the manifest says so and then empties the queue; here it is filled and then looked at. One sees the other.
+        // Pairs with the fence in `Inbox::drop`, which sets `gone` and then drains the queue. Either that drain sees
+        // this push, or the load below sees `gone`.
         fence(Ordering::SeqCst);
         if self.0.gone.load(Ordering::Relaxed) {
             self.0.abandon();
@@ -78,8 +77,8 @@ impl Edits {
         Answered(answered)
     }
 
-    /// Why no edit is taken any more, if so. What was handed in before may have become durable all the same: nothing that it speaks of may be changed before the
-    /// next open has read the manifest.
+    /// The error with which edits are now rejected, if any. Earlier edits may still have become durable, so nothing
+    /// that they refer to may change until the next open has read the manifest.
     #[must_use]
     pub fn refusal(&self) -> Option<ManifestError> {
         let latched = self.0.latched.get().map(|source| ManifestError::Latched(source.clone()));
@@ -87,7 +86,7 @@ impl Edits {
     }
 }
 
-/// The answer to come. A sender that was dropped says that the manifest is gone.
+/// The pending result of a group. A dropped sender means that the manifest's shard has exited.
 struct Answered(oneshot::Receiver<EditAnswer>);
 
 impl Future for Answered {
@@ -99,10 +98,10 @@ impl Future for Answered {
     }
 }
 
-/// The manifest's side of the queue. Dropped, it answers everything that waits and everything that will come.
+/// The manifest's end of the queue. Dropping it fails all queued and future groups.
 pub(super) struct Inbox {
     shared: Arc<Shared>,
-    /// What was taken from the queue and waits for the next commit.
+    /// Groups that were dequeued and wait for the next commit.
     taken: VecDeque<Submitted>,
 }
 
@@ -118,22 +117,22 @@ impl Inbox {
         Edits(self.shared.clone())
     }
 
-    /// No edit is taken any more. Whoever has one answered behind this knows it.
+    /// Rejects all further edits. A caller that gets its response after this also sees the failure.
     pub(super) fn latch(&self, source: &DiskError) {
         let _ = self.shared.latched.set(source.clone());
     }
 
-    /// Why no edit is taken any more, if so.
+    /// The write error after which all edits are rejected, if any.
     pub(super) fn latched(&self) -> Option<&DiskError> {
         self.shared.latched.get()
     }
 
-    /// Whether anything waits, also what other threads have just handed in.
+    /// Also counts groups that other threads have just submitted.
     pub(super) fn is_empty(&self) -> bool {
         self.taken.is_empty() && self.shared.queue.is_empty()
     }
 
-    /// What waits, in the order in which it was handed in.
+    /// The waiting groups, in submission order.
     pub(super) fn waiting(&mut self) -> &mut VecDeque<Submitted> {
         while let Some(submitted) = self.shared.queue.pop() {
             self.taken.push_back(submitted);
@@ -223,7 +222,7 @@ mod tests {
         }
     }
 
-    /// The thread that hands in and the one that ends race: whichever comes first, nobody waits for ever.
+    /// A submission races with the shutdown. In either order, the caller must not wait forever.
     #[test]
     fn an_edit_that_is_handed_in_while_the_manifest_ends_is_answered() {
         for _ in 0..2_000 {

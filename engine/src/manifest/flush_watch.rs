@@ -4,7 +4,7 @@ use strandline_disk::{Buffer, Disk, DiskError, File, Position, transfer};
 
 const REWRITES_MAX: usize = 16;
 
-/// Knows of the failed flushes of a whole store.
+/// Tracks failed flushes across a whole store.
 pub trait FlushWatch {
     /// The number of failures so far.
     fn failures(&self) -> u64;

@@ -1,4 +1,4 @@
-//! The two marker files that say that a directory is a store, and which. Made last, read first.
+//! The two marker files that identify a store. They are written last and read first.
 
 use crate::config::CheckedConfig;
 use crate::error::OpenError;
@@ -15,7 +15,7 @@ const FORMAT_FILE_NEW: &str = "strandline.format.new";
 /// The prefix of the temporary files that grow a new root directory.
 pub const PADDING_PREFIX: &str = "strandline.padding.";
 
-/// Reads which store this is; makes a new one in a directory that holds nothing else.
+/// Reads the store's ID, or creates a store if the directory is empty.
 ///
 /// # Errors
 /// [`OpenError::NotAStore`], [`OpenError::Identity`], or a disk error.
@@ -47,7 +47,7 @@ pub(crate) fn another_store(expected: StoreId, found: Option<StoreId>) -> OpenEr
     OpenError::Identity { file: layout::FORMAT_FILE, reason }
 }
 
-/// Reads which store this is, or which one it is a snapshot of. None where there is no such marker: the directory holds none that was made completely.
+/// Reads the ID of a store or snapshot. Returns `None` if `marker` is missing, as it is until creation completes.
 ///
 /// # Errors
 /// [`OpenError::Identity`], or a disk error.
@@ -71,7 +71,7 @@ pub async fn read<D: Disk>(disk: &D, marker: &'static str) -> Result<Option<Stor
     Ok(Some(identity.store))
 }
 
-/// Makes a store. The format marker comes last, so a directory without it holds nothing that was ever acknowledged.
+/// Creates a store. The format marker comes last, so a directory without it holds no acknowledged data.
 async fn create<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<StoreId, OpenError> {
     prepare_root(disk, config).await?;
     let store = StoreId::checksummed(disk.random());
@@ -102,10 +102,10 @@ pub async fn prepare_root<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<(
     Ok(())
 }
 
-/// Makes the identity and the manifest of a store in a directory, and last the marker that says that all of it is there.
+/// Writes a store's identity and manifest to a directory, and then the marker that declares it complete.
 ///
 /// # Errors
-/// What the disk answered. Without the marker the directory is nothing.
+/// Any I/O error. Without the marker, the directory is not a store.
 pub async fn make<D: Disk>(
     disk: &D,
     root: &Directory,
@@ -113,7 +113,7 @@ pub async fn make<D: Disk>(
     store: StoreId,
     (state, manifest_bytes): (&State, u64),
 ) -> Result<(), DiskError> {
-    // The file is written in place, for the lock is held on it.
+    // Written in place, because the store lock is held on this file.
     let file = open_or_make(disk, root, layout::ID_FILE).await?;
     write_block(disk, &file, &StoreIdentity { store }.encode()).await?;
     let manifest = plain(layout::MANIFEST_DIRECTORY);
@@ -129,13 +129,13 @@ pub async fn make<D: Disk>(
             files.create(disk.random(), record).await?;
         }
     }
-    // Durable before the marker promises that they are there.
+    // The entries must be durable before the marker declares them complete.
     transfer::sync_directory(disk, root).await?;
     let file = open_or_make(disk, root, FORMAT_FILE_NEW).await?;
     let format = StoreFormat { store, release: env!("CARGO_PKG_VERSION").to_owned() };
     write_block(disk, &file, &format.encode()).await?;
     transfer::rename(disk, root, &plain(FORMAT_FILE_NEW), &plain(marker)).await?;
-    // Without this the whole store could vanish behind records that were acknowledged.
+    // Otherwise a crash could lose the whole store after records were acknowledged.
     transfer::sync_directory(disk, root).await
 }
 
@@ -157,7 +157,7 @@ async fn read_block<D: Disk>(disk: &D, file: &File) -> Result<Vec<u8>, DiskError
 async fn write_block<D: Disk>(disk: &D, file: &File, block: &[u8; BLOCK]) -> Result<(), DiskError> {
     let buffer = transfer::buffer_of(disk, block).await;
     transfer::write(disk, file, buffer, Position(0), false).await.1?;
-    // The block and the file's length, before anything refers to it.
+    // The block and the file's length must be durable before anything refers to the file.
     transfer::sync(disk, file).await
 }
 

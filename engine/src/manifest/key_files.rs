@@ -1,5 +1,5 @@
 //! The files of topic keys, each with two copies of its record. Snapshots have such files too. Rotating or destroying a
-//! key changes theirs first, so that the store's own file says after a crash what is left to do.
+//! key changes theirs first, so that after a crash the store's own file shows what is left to do.
 
 use super::flush_watch::{FlushWatch, write_durably};
 use crate::encryption::{Keyring, StoredKey};

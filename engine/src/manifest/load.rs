@@ -1,4 +1,4 @@
-//! Making a manifest, and reading it back after any crash.
+//! Creates the manifest, and loads it after a clean close or a crash.
 #![cfg_attr(not(test), deny(clippy::arithmetic_side_effects))]
 
 use super::copies::{self, Copies, REGION_BYTES_MAX};
@@ -18,19 +18,19 @@ const FIRST_SEQUENCE: u64 = 1;
 /// The names of the copies.
 const COPIES: [&str; 2] = ["a", "b"];
 
-/// What reading a manifest gave.
+/// The result of [`load`].
 #[derive(Debug)]
 pub struct Loaded<D> {
-    /// The manifest, not yet in use: its page must be turned before the first edit.
+    /// The manifest. It must write a checkpoint before its first edit.
     pub manifest: Manifest<D>,
-    /// What was found damaged and read from the other copy, a sentence each.
+    /// A message for each corruption for which the other copy was used.
     pub damage: Vec<String>,
 }
 
-/// Makes both copies, of full size and written whole, in which this state is in force.
+/// Creates both copies, fully written, with `state` as their checkpoint.
 ///
 /// # Errors
-/// What the disk answered.
+/// Any I/O error.
 pub async fn create<D: Disk>(
     disk: &D,
     directory: &Directory,
@@ -45,7 +45,7 @@ pub async fn create<D: Disk>(
     transfer::sync_directory(disk, directory).await
 }
 
-/// Makes one copy: allocated and written, so that edits need no new blocks and no extent conversion.
+/// Creates one copy, allocated and zeroed, so that edits need no new blocks and no extent conversion.
 async fn make_copy<D: Disk>(disk: &D, directory: &Directory, copy: &str, bytes: u64) -> Result<File, DiskError> {
     let name = copy_name(copy);
     match files::remove(disk, directory, &name).await {
@@ -62,20 +62,20 @@ fn copy_name(copy: &str) -> Name {
     Name::new(copy).expect("a copy's name is a plain one")
 }
 
-/// What the copies say together, and the files as they were found.
+/// The merged contents of both copies, and their files.
 #[derive(Debug)]
 pub struct Said {
     /// The state that their edits build.
     pub state: State,
-    /// The sequence of the page in force.
+    /// The sequence of the current page.
     pub sequence: u64,
-    /// What was found damaged and read from the other copy, a sentence each.
+    /// A message for each corruption for which the other copy was used.
     pub damage: Vec<String>,
     found: [Option<File>; 2],
     region_bytes: u64,
 }
 
-/// Reads the manifest of `store`. A copy that is missing or cut short is made again, after the other has been read.
+/// Loads the manifest of `store`. A missing or truncated copy is recreated after the other has been read.
 ///
 /// # Errors
 /// As [`read`].
@@ -98,7 +98,7 @@ pub async fn load<D: Disk>(disk: &D, directory: &Directory, store: StoreId) -> R
     Ok(Loaded { manifest: Manifest::new(disk.clone(), copies, store, sequence, state), damage })
 }
 
-/// Reads what the manifest of `store` says, and changes nothing.
+/// Reads the manifest of `store` without changing it.
 ///
 /// # Errors
 /// [`OpenError::ManifestLost`], [`OpenError::ManifestDamaged`], [`OpenError::ManifestHeadersDamaged`],
@@ -107,7 +107,7 @@ pub async fn read<D: Disk>(disk: &D, directory: &Directory, store: StoreId) -> R
     let mut damage = Vec::new();
     let [a, b] = COPIES;
     let found = [open_copy(disk, directory, a).await?, open_copy(disk, directory, b).await?];
-    // While one is missing the other stands in for it; it is not read twice.
+    // The other copy stands in for a missing one, but its region is not read twice.
     let first = found.iter().flatten().next().ok_or(OpenError::ManifestLost)?.clone();
     let files = found.clone().map(|file| file.unwrap_or_else(|| first.clone()));
     let region_bytes = region_bytes(disk, &files, store).await?;
@@ -126,7 +126,7 @@ pub async fn read<D: Disk>(disk: &D, directory: &Directory, store: StoreId) -> R
             (Some(Some(_)), None, Some(name)) => {
                 damage.push(format!("manifest/{name} has no valid checkpoint; the other copy was used"));
             }
-            _ => {} // It is missing, or was behind when the process died in the middle of turning the page.
+            _ => {} // The copy is missing, or a crash interrupted its switch to the new region.
         }
     }
     let merged =
@@ -149,8 +149,8 @@ async fn open_copy<D: Disk>(disk: &D, directory: &Directory, copy: &str) -> Resu
     }
 }
 
-/// The copy as it was found, or made again where it is missing or shorter than its two regions. What the other copy says has been read
-/// by now, and is written to both when the page is turned.
+/// Returns a copy's file, recreating it if it is missing or shorter than two regions. The other copy has been read by
+/// now, and the next checkpoint writes its contents to both.
 async fn whole_copy<D: Disk>(
     disk: &D,
     directory: &Directory,
@@ -229,11 +229,11 @@ async fn in_force<D: Disk>(disk: &D, copies: &Copies, store: StoreId) -> Result<
     Ok(in_force)
 }
 
-/// Whether the page after `sequence` had been in force, and both of its headers are damaged now: going back to the page before it would
-/// forget what was acknowledged since.
+/// Whether the page after `sequence` was once current and both of its headers are now corrupt. Falling back to
+/// `sequence` would then lose acknowledged edits.
 ///
-/// A process that dies while it turns the page leaves good frames without their header as well. Then the header of the page that the
-/// frames overwrote still stands in front of them, in a copy that is whole; or zeros do, when that half was never used before.
+/// A crash during a region switch also leaves valid frames without their header. In that case an intact copy still has
+/// the header of the overwritten page before them, or zeros if that region was never used.
 async fn has_lost_a_page<D: Disk>(disk: &D, copies: &Copies, store: StoreId, sequence: u64) -> Result<bool, DiskError> {
     let half = sequence.saturating_add(1) % 2;
     for copy in 0..2 {

@@ -1,4 +1,4 @@
-//! The manifest: which segments there are and what state they are in, durably, in two copies.
+//! The manifest, which durably records all segments and their states in two copies.
 #![cfg_attr(not(test), deny(clippy::indexing_slicing, clippy::unwrap_used, clippy::expect_used, clippy::panic))]
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! A page: the bytes of a snapshot as frames, and the reading of a region from two copies. No I/O.
+//! Encodes a page (a checkpoint and its later edits) as frames, and merges the two copies of a region. Does no I/O.
 #![cfg_attr(not(test), deny(clippy::arithmetic_side_effects))]
 
 use super::state::State;
@@ -9,13 +9,13 @@ use crate::format::scan::last_nonzero;
 use crate::id::StoreId;
 use strandline_disk::{BLOCK, Position};
 
-/// How many payload bytes a frame of a snapshot holds at most. Small enough that a region is filled well.
+/// The maximum payload of a checkpoint frame. It is small so that little of a region is wasted.
 const SNAPSHOT_FRAME_BYTES: usize = 16 << 10;
 
-/// Where the first frame of a region ends at the latest, in bytes: a whole block behind the largest payload.
+/// An upper bound on the end of a region's first frame: one block past the largest payload.
 pub const FIRST_FRAME_END_MAX: u64 = (2 * BLOCK + format::FRAME_BYTES_MAX) as u64;
 
-/// The most bytes of a region that a snapshot of so many bytes of edits takes, its header block included.
+/// An upper bound on the size of a checkpoint with `edits` bytes of edits, including its header block.
 #[must_use]
 pub fn bytes_at_most(edits: usize) -> u64 {
     // Every frame but the last is more than half full.
@@ -90,16 +90,16 @@ impl Page {
     }
 }
 
-/// What two copies of a region say together.
+/// The merged contents of the two copies of a region.
 #[derive(Debug)]
 pub struct Merged {
     /// The state that their frames build.
     pub state: State,
-    /// Where a copy does not verify though the other does, and is not merely shorter.
+    /// Each copy and position at which only the other copy verifies, unless the copy merely ends there.
     pub damage: Vec<(usize, Position)>,
 }
 
-/// Why two copies say nothing together.
+/// Why two copies cannot be merged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unreadable {
     /// Neither copy verifies at this position, but a frame after it does.
@@ -114,7 +114,7 @@ pub enum Unreadable {
 /// fails at a position and verifies after it is damaged.
 ///
 /// # Errors
-/// [`Unreadable`], when both copies fail where edits once stood.
+/// [`Unreadable`] if both copies are corrupt at the same frame, or edits contradict each other.
 pub fn merge(copies: [&[u8]; 2], store: StoreId, sequence: u64) -> Result<Merged, Unreadable> {
     let mut merged = Merged { state: State::default(), damage: Vec::new() };
     let mut failed: [Vec<Position>; 2] = [Vec::new(), Vec::new()];
@@ -171,8 +171,8 @@ fn frame_at(bytes: &[u8], number: u64, place: FramePlace) -> FrameRead {
     format::decode_entries(rest, number, place)
 }
 
-/// Whether a frame that came later verifies somewhere after `place`. Bytes may claim to be any number of frames above each other, so that none is
-/// looked at twice.
+/// Whether a frame with a higher number verifies after `place`. Corrupt input may claim many overlapping frames, so
+/// [`Sums`] avoids checksumming the same bytes for each.
 fn verifies_later(bytes: &[u8], number: u64, place: FramePlace) -> bool {
     // Frames start with a magic, so none starts in the zeros at the end.
     let written = last_nonzero(bytes).map_or(0, |last| last.saturating_add(1)) as u64;

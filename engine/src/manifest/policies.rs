@@ -1,4 +1,4 @@
-//! What the manifest says of policies: how edits change it, and which edits build it again.
+//! Applies policy edits to the manifest's state, and lists the edits that rebuild its policies.
 
 use super::state::{LogRecord, State};
 use crate::format::manifest::{Edit, PolicyEdit};
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl State {
-    /// What a store of this release begins with: nothing but its levels, for no older release has ever read it.
+    /// The state of a new store. It starts at the current feature levels, since no older release has used it.
     #[must_use]
     pub fn of_a_new_store() -> State {
         State { policies: Arc::new(Policies { levels: Levels::CURRENT, ..Policies::default() }), ..State::default() }
@@ -32,7 +32,7 @@ impl State {
                     ));
                 }
             }
-            // The topic may have been deleted while somebody was binding it.
+            // The topic may have been deleted while the binding was in flight.
             PolicyEdit::Bound { topic, .. } if !has_a_log(logs, topic) => return Ok(()),
             _ => {}
         }
@@ -48,7 +48,7 @@ impl State {
         Ok(())
     }
 
-    /// A topic without logs is gone, and its binding with it: another topic of the same name begins without.
+    /// Removes the binding of a topic that has no logs left, so that a new topic of that name starts unbound.
     pub(super) fn unbind_if_gone(&mut self, topic: &Topic) {
         if self.policies.bindings.contains_key(topic) && !has_a_log(&self.logs, topic) {
             Arc::make_mut(&mut self.policies).bindings.remove(topic);
@@ -78,7 +78,7 @@ impl State {
         has_a_log(&self.logs, topic)
     }
 
-    /// The edits that build what is said of policies, behind those of the logs.
+    /// The edits that rebuild the policies. They must follow those of the logs.
     pub(super) fn policy_edits(&self) -> Vec<Edit> {
         let Policies { levels, global, definitions, bindings } = &*self.policies;
         let mut edits = Vec::new();
@@ -95,7 +95,7 @@ impl State {
         edits.into_iter().map(Edit::Policy).collect()
     }
 
-    /// The bytes of all that is said of policies. The upgrade can always be finished.
+    /// The checkpoint bytes reserved for policies. They always include the edit that finalizes an upgrade.
     pub(super) fn policies_bytes(&self) -> usize {
         let finalized = bytes(PolicyEdit::Finalized { levels: Levels::CURRENT });
         let edits = self.policy_edits();
@@ -103,7 +103,7 @@ impl State {
         finalized + others.map(Edit::encoded_bytes).sum::<usize>()
     }
 
-    /// How many more bytes the snapshot has with this edit: all of it where it is new, the difference where it takes another's place.
+    /// How many bytes this edit adds to the checkpoint, net of the edit that it replaces.
     pub(super) fn policy_growth(&self, edit: &PolicyEdit) -> usize {
         let Policies { global, definitions, bindings, .. } = &*self.policies;
         let before = match edit {
@@ -124,7 +124,7 @@ impl State {
     }
 }
 
-/// Whether a topic is there. Its logs stand together, in the order of their ranges.
+/// Relies on a topic's logs being adjacent in the map, ordered by partition.
 fn has_a_log(logs: &BTreeMap<LogId, LogRecord>, topic: &Topic) -> bool {
     let first = LogId { topic: topic.clone(), range: RangeNumber::default() };
     logs.range(first..).next().is_some_and(|(log, _)| log.topic == *topic)
@@ -151,7 +151,7 @@ mod tests {
         LogId { topic: topic(), range: RangeNumber::new(range).expect("small") }
     }
 
-    /// A topic of two ranges, and a policy.
+    /// A topic of two partitions, and a policy.
     fn state() -> State {
         let mut state = State::default();
         let policy = Policy { max_age_ms: Bound::Is(1), ..Policy::default() };

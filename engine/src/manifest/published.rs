@@ -44,7 +44,7 @@ impl PublishedPolicies {
         self.0.changes.load(Ordering::Acquire)
     }
 
-    /// Tells readers that a recovery may have changed anything.
+    /// Notifies readers that a recovery may have changed anything.
     pub(crate) fn note_recovery(&self) {
         self.0.topics.note(None);
         self.0.changes.fetch_add(1, Ordering::Release);
@@ -173,7 +173,7 @@ impl Publisher {
                 _ => shared.topics.note(None),
             }
         }
-        // Last, so that whoever sees the count reads what it counts.
+        // Incremented last, so a thread that sees the new count also sees the changes.
         shared.changes.fetch_add(u64::from(!edited.is_empty()), Ordering::Release);
         if self.retired.len() == RETIRED_MAX {
             self.retired.remove(0);

@@ -1,10 +1,10 @@
-//! The manifest in use: it takes edits, writes them as frames to both copies.
+//! The open manifest, which writes submitted edits as frames to both copies.
 //!
 //! Before a region is full, a checkpoint goes to the other one in the background, followed by the edits made meanwhile.
 //! Edits wait for a checkpoint only at open, at format 1, and when they do not fit.
 //!
-//! Edits that arrive while a frame is being written go into the next one together. A frame that fails latches the
-//! manifest: nothing after it is acknowledged until the store is opened again.
+//! Edits that arrive while a frame is being written go into the next one together. After a failed write, no edit is
+//! acknowledged until the store is reopened.
 #![cfg_attr(not(test), expect(clippy::panic, reason = "what it lays is its own, and no bytes from a disk"))]
 
 use super::checkpoint::CheckpointWriter;
@@ -29,17 +29,17 @@ use strandline_disk::{Disk, DiskError, Position};
 
 const GROW_RETRY_NS: u64 = 1_000_000_000;
 
-/// The manifest in use.
+/// The open manifest.
 pub struct Manifest<D> {
     disk: D,
     copies: Copies,
     store: StoreId,
-    /// The end of the region in force. It is empty until the first checkpoint of this open.
+    /// The end of the current region. It is empty until the first checkpoint of this open.
     page: Page,
     state: State,
-    /// What readers see of the policies: what is durable.
+    /// Publishes the durable policies to readers.
     policies: Publisher,
-    /// At least what the state reserves, in bytes of edits.
+    /// An upper bound on [`State::reserved_bytes`].
     reserved: usize,
     inbox: Inbox,
     scheduler: Arc<Scheduler>,
@@ -97,7 +97,7 @@ enum Step<D> {
 }
 
 impl<D: Disk> Manifest<D> {
-    /// A manifest as it was read. Its page must be turned before it takes edits.
+    /// Wraps a loaded state. Its first commit writes a checkpoint.
     #[must_use]
     pub fn new(disk: D, copies: Copies, store: StoreId, sequence: u64, state: State) -> Manifest<D> {
         let (inbox, in_commit, reserved) = (Inbox::new(disk.doorbell()), Vec::new(), state.reserved_bytes());
@@ -121,7 +121,7 @@ impl<D: Disk> Manifest<D> {
         }
     }
 
-    /// Has background checkpoints paced.
+    /// Sets the scheduler that paces background checkpoints.
     pub fn set_scheduler(&mut self, scheduler: Arc<Scheduler>) {
         self.scheduler = scheduler;
     }
@@ -143,7 +143,7 @@ impl<D: Disk> Manifest<D> {
         self.state.policies.levels.fields >= JOURNAL_LEVEL
     }
 
-    /// What the manifest says, edits in the making included.
+    /// The state, including edits that are not yet durable.
     #[must_use]
     pub fn state(&self) -> &State {
         &self.state
@@ -161,26 +161,26 @@ impl<D: Disk> Manifest<D> {
         self.policies.published.clone()
     }
 
-    /// Where edits are handed in, from any thread.
+    /// A handle for submitting edits from any thread.
     #[must_use]
     pub fn edits(&self) -> Edits {
         self.inbox.edits()
     }
 
-    /// True while there is a commit to start or to wait for. Whoever is about to sleep asks this after it has told the doorbell so.
+    /// Whether a commit is waiting or in flight. Before sleeping, call this after announcing the sleep to the doorbell.
     #[must_use]
     pub fn is_busy(&self) -> bool {
         self.is_committing() || !self.inbox.is_empty()
     }
 
-    /// True while a commit is under way: what is handed in meanwhile waits for its end.
+    /// Whether a commit is in flight, which makes newly submitted edits wait.
     #[must_use]
     pub fn is_committing(&self) -> bool {
         self.is_writing
             || self.checkpoint.as_ref().is_some_and(|next| next.blocks_edits.get() && next.written.is_none())
     }
 
-    /// Starts a commit of what has been handed in, unless one is under way. Its outcome goes to [`Manifest::settle`].
+    /// Starts a commit of the submitted edits, unless one is in flight. Pass its outcome to [`Manifest::settle`].
     pub fn stage(&mut self) -> Option<impl Future<Output = ManifestCommit> + use<D>> {
         self.stage_watched(())
     }
@@ -247,7 +247,7 @@ impl<D: Disk> Manifest<D> {
         };
         self.is_writing = false;
         match &result {
-            // Before any response: whoever knows of a change can read it. Nothing was applied since the step began.
+            // Publish before responding, so a caller can read its change. No edit was applied since the step began.
             Ok(()) => self.policies.publish(&self.state.policies),
             Err(source) => {
                 self.inbox.latch(source);
@@ -258,7 +258,7 @@ impl<D: Disk> Manifest<D> {
         self.in_commit.drain(..).for_each(|waiting| drop(waiting.send(answer.clone())));
     }
 
-    /// Takes as many groups of edits as one frame holds. A group that the region has no room for is refused.
+    /// Takes as many groups of edits as fit one frame. Rejects a group for which the region has no space.
     fn take_edits(&mut self, bytes_max: usize) -> Vec<Entry> {
         let (mut batch, mut bytes, mut grown) = (Vec::new(), 0, 0);
         while let Some(next) = self.inbox.waiting().front() {
@@ -285,13 +285,13 @@ impl<D: Disk> Manifest<D> {
         batch
     }
 
-    /// Takes room for edits with which the state grows, beside `grown` bytes that are taken and not yet applied. A region must
-    /// always hold the snapshot: a store whose manifest did not fit it could never be opened again.
+    /// Reserves space for edits that grow the state, on top of `grown` bytes that are reserved but not yet applied. The
+    /// checkpoint must always fit a region, or the store could never be opened again.
     fn reserve(&mut self, edits: &[Entry], grown: usize) -> Result<usize, ManifestError> {
         let more: usize = edits.iter().map(|edit| self.state.entry_growth(edit)).sum();
         let room = self.copies.region_bytes();
         if more > 0 && page::bytes_at_most(self.reserved + more) > room {
-            // What was released since has given its room back.
+            // Recount, since deletions may have freed space.
             self.reserved = self.state.reserved_bytes() + grown;
             let needed = page::bytes_at_most(self.reserved + more);
             if needed > room {
@@ -342,7 +342,7 @@ impl<D: Disk> Manifest<D> {
         Step::Switch(self.page.take())
     }
 
-    /// Puts a finished background checkpoint in force.
+    /// Switches to a finished background checkpoint.
     fn plan_switch(&mut self) -> Option<Step<D>> {
         let Checkpoint { later, written, .. } = self.checkpoint.take_if(|next| next.written.is_some())?;
         let (copies, mut page) = written?;
@@ -396,7 +396,7 @@ impl<D: Disk> Manifest<D> {
     }
 }
 
-/// Applies edits that come from the shard, which knows the state: a contradiction is a defect of it, not of the disk.
+/// Applies edits from the shards. They know the state, so a contradiction is a bug and not disk corruption.
 fn apply(state: &mut State, edits: &[Entry]) {
     for edit in edits {
         state.apply_entry(edit).unwrap_or_else(|text| panic!("bug: an edit contradicts the manifest: {text}"));

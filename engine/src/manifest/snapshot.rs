@@ -1,18 +1,18 @@
-//! The snapshot: the edits that build a state from nothing, and the room that they may come to need. No I/O.
+//! Lists the edits that rebuild a state from scratch, and computes the space to reserve for them. Does no I/O.
 //!
-//! A region must always hold the snapshot, or the store could never be opened again. Room is therefore taken when something begins,
-//! for all that may become of it: a log can always be truncated, fenced, cleaned and deleted, a segment rolled, sealed and released,
-//! also when the manifest is full.
+//! This snapshot must always fit a region, or the store could never be opened again. So creating a log or segment
+//! reserves space for its whole lifecycle. Even with a full manifest, a log can be truncated, fenced, marked clean and
+//! deleted, and a segment can be rolled, sealed and released.
 
 use super::state::{Clean, Closing, LogRecord, ReleasedRecord, SegmentRecord, Stage, State};
 use crate::format::manifest::{EDIT_HEADER_BYTES, Edit, ReleaseReason};
 use crate::id::{Cut, Generation, LogId, Offset, SegmentId, Seq, TOPIC_BYTES_MAX_READABLE, Uid};
 
-/// The longest edit of a cursor of scrubbing: one that names a segment of the longest topic.
+/// The largest scrub cursor edit, which names a segment of the longest topic.
 const SCRUBBED_BYTES_MAX: usize = EDIT_HEADER_BYTES + 8 + 1 + 4 + 2 + TOPIC_BYTES_MAX_READABLE + 4;
 
 impl State {
-    /// The bytes of edits that this state may come to need without growing.
+    /// The bytes reserved for this state's snapshot, including later lifecycle edits.
     #[must_use]
     pub fn reserved_bytes(&self) -> usize {
         let logs: usize = self.logs.iter().map(|(id, log)| log.reserved_bytes(id)).sum();
@@ -27,13 +27,13 @@ impl State {
             + self.later_entries().map(|entry| entry.encoded_bytes()).sum::<usize>()
     }
 
-    /// How many more bytes this state would reserve with this edit; 0 for one whose room was taken before.
+    /// The extra bytes that this edit must reserve, or 0 if an earlier reservation covers it.
     #[must_use]
     pub fn growth(&self, edit: &Edit) -> usize {
         match edit {
             Edit::LogCreated { log } => LogRecord::default().reserved_bytes(log),
             Edit::Prepared { segment, .. } => segment_bytes(segment),
-            // The file before it will be released, and the new one later.
+            // Both the old file and the new one will eventually be released.
             Edit::Replaced { segment, .. } => released_bytes(segment),
             Edit::Released { segment, uid, .. } => {
                 let log = self.logs.get(&segment.log);
@@ -50,13 +50,13 @@ impl State {
         }
     }
 
-    /// The edits that build this state from nothing.
+    /// The edits that rebuild this state from scratch.
     #[must_use]
     pub fn snapshot(&self) -> Vec<Edit> {
         self.edits().collect()
     }
 
-    /// The same, made lazily: all at once they take far more memory than what they become.
+    /// Like [`State::snapshot`], but lazy. Collected edits take far more memory than their encoding.
     pub fn edits(&self) -> impl Iterator<Item = Edit> {
         let mut first = vec![Edit::Opened { life: self.life }];
         first.extend(self.clock_sure_ms.map(|wall_ms| Edit::ClockSure { wall_ms }));
@@ -64,7 +64,7 @@ impl State {
         let of_logs = self.logs.iter().flat_map(|(id, log)| log.snapshot(id));
         let released = self.released.iter().filter(|(uid, released)| !self.is_evicted(**uid, released));
         let released = released.map(|(uid, released)| released.edit(*uid));
-        // Last, since a binding says nothing of a topic without logs.
+        // Policies come last, since a binding is ignored if its topic has no logs.
         first.into_iter().chain(of_logs).chain(released).chain(self.policy_edits())
     }
 }
@@ -72,7 +72,7 @@ impl State {
 impl LogRecord {
     pub(super) fn snapshot(&self, id: &LogId) -> impl Iterator<Item = Edit> {
         let mut edits = vec![Edit::LogCreated { log: id.clone() }];
-        // The cut comes before the start, which may have moved past it since.
+        // The truncation comes before the start offset, which may have moved past it since.
         if let Some(Cut { end, epoch }) = self.cut {
             edits.push(Edit::Truncated { log: id.clone(), end, epoch });
         }
@@ -80,7 +80,7 @@ impl LogRecord {
         if let Some(seq) = self.last_seq {
             edits.push(Edit::SeqUsed { segment: SegmentId { log: id.clone(), seq } });
         }
-        // Behind the cut too, which would lower it.
+        // This also follows the truncation, which would lower it.
         if let Some(cleaned) = self.cleaned {
             edits.push(Edit::Cleaned { log: id.clone(), cleaned });
         }
@@ -92,7 +92,7 @@ impl LogRecord {
             record.snapshot(&SegmentId { log: id.clone(), seq: *seq }, &mut edits);
             edits
         });
-        // Last, since what a segment becomes ends the rest of its log.
+        // This comes last, since any change of a segment's stage clears the clean mark.
         let clean = self.clean.map(|Clean { seq, end, end_position, last_store_time_ms }| Edit::Clean {
             segment: SegmentId { log: id.clone(), seq },
             end,
@@ -102,14 +102,14 @@ impl LogRecord {
         edits.into_iter().chain(segments).chain(clean)
     }
 
-    /// The bytes of all that may be said of this log, its segments included.
+    /// The bytes reserved for this log and its segments.
     fn reserved_bytes(&self, id: &LogId) -> usize {
         let fullest = LogRecord {
             cut: Some(Cut::default()),
             fence: Some(Offset::default()),
             clean: Some(Clean::default()),
             last_seq: Some(Seq::default()),
-            // Of few logs anything is said of this: room is taken when it is first said.
+            // Few logs are compacted, so this is reserved on first use.
             cleaned: self.cleaned,
             ..LogRecord::default()
         };
@@ -162,8 +162,8 @@ impl ReleasedRecord {
     }
 }
 
-/// The bytes of all that may be said of a segment: its whole life, which ends with a seal, and that its file is given up. The files of
-/// its older generations take room of their own.
+/// The bytes reserved for a segment's lifecycle, up to its seal and the release of its file. Files of older generations
+/// have their own reservations.
 fn segment_bytes(segment: &SegmentId) -> usize {
     let sealed = Stage::Sealed { opening: Default::default(), closing: Closing::default() };
     let record = SegmentRecord {
@@ -194,7 +194,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// What a state says when it is read again is what it said, at every moment of any history.
+        /// The snapshot reproduces the state after every step of any history.
         #[test]
         fn a_snapshot_builds_the_state_again(groups in edits()) {
             let mut state = State::default();
@@ -208,13 +208,13 @@ mod tests {
             }
         }
 
-        /// Whatever may come without new room fits the room that was taken: a manifest that took its edits can always be read again.
+        /// Edits that reserve nothing still fit, so a manifest that accepted its edits can always be loaded.
         #[test]
         fn room_that_was_taken_holds_every_snapshot_to_come(groups in edits()) {
             let mut state = State::default();
             let mut taken = state.reserved_bytes();
             for group in groups {
-                // As the manifest does it: the room of a group is taken before any of it is applied.
+                // Like the manifest, reserve for the whole group before applying any of it.
                 let growth: usize = group.iter().map(|edit| state.growth(edit)).sum();
                 if step(&mut state, &group) {
                     taken += growth;

@@ -1,4 +1,4 @@
-//! What the manifest says: plain data, built from edits. No I/O. The edits that build it again are made by `snapshot.rs`.
+//! The manifest's state, built by applying edits. Does no I/O. `snapshot.rs` converts it back to edits.
 
 use super::segment_map::SegmentMap;
 use crate::format::manifest::{Edit, ReleaseReason, ScrubCursor};
@@ -9,40 +9,40 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_disk::Position;
 
-/// Everything that the manifest says.
+/// The contents of the manifest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
     /// How often the store has been opened.
     pub life: Life,
     /// The logs.
     pub logs: BTreeMap<LogId, LogRecord>,
-    /// Files given up, whose bytes are not gone yet.
+    /// Files that are pending removal.
     pub released: BTreeMap<Uid, ReleasedRecord>,
-    /// What is said of policies.
+    /// The policies and bindings.
     pub policies: Arc<Policies>,
-    /// The last time at which the wall clock was believed, wall ms; none where nobody ever said so.
+    /// The latest trusted wall time in Unix milliseconds, if one was recorded.
     pub clock_sure_ms: Option<u64>,
-    /// How far the last round of scrubbing has come.
+    /// The progress of the latest scrub round.
     pub scrub: Option<ScrubCursor>,
     pub remote: super::remote::RemoteState,
     /// On their way to or from the catalog of a bucket. The manifest holds none.
     pub keys: Vec<crate::format::key::KeyRecord>,
 }
 
-/// What the manifest says of a log.
+/// A log's manifest record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogRecord {
-    /// Offsets below it are gone.
+    /// The log start offset.
     pub start: Offset,
     /// Raised by truncation.
     pub epoch: Epoch,
     /// Where it was truncated last.
     pub cut: Option<Cut>,
-    /// The host fenced it: it takes no appends, and up to here it may be repaired.
+    /// The repair limit, if the application has fenced the log against appends.
     pub fence: Option<Offset>,
-    /// Its live segment ends exactly here and need not be looked at.
+    /// The exact end of the active segment, which lets recovery skip the log.
     pub clean: Option<Clean>,
-    /// How far it was compacted; none where it never was.
+    /// The compaction checkpoint, if the log was ever compacted.
     pub cleaned: Option<Cleaned>,
     /// The largest segment number that it has ever used.
     pub last_seq: Option<Seq>,
@@ -53,20 +53,20 @@ pub struct LogRecord {
     pub incarnation: Option<std::num::NonZeroU64>,
 }
 
-/// Where a log that rests ends.
+/// The end of a log that is marked clean.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Clean {
-    /// Its live segment.
+    /// The active segment.
     pub seq: Seq,
     /// One past its last offset.
     pub end: Offset,
     /// The position after the last batch or mark.
     pub end_position: Position,
-    /// Store time of its last batch, wall ms; 0 without one.
+    /// The last batch's append time in Unix milliseconds, or 0 if there is none.
     pub last_store_time_ms: u64,
 }
 
-/// What the manifest says of a segment.
+/// A segment's manifest record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentRecord {
     /// The uid of its file.
@@ -79,28 +79,28 @@ pub struct SegmentRecord {
     pub look_ahead: u64,
     /// Its blocks were written whole and then synced.
     pub written: bool,
-    /// How far it has come.
+    /// Its lifecycle stage.
     pub stage: Stage,
     pub tier: Tier,
 }
 
-/// How far a segment has come.
+/// A segment's lifecycle stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Made ahead. Its header block may say that it is live already: the edit follows the roll.
+    /// Preallocated. Its header block may already mark it live, because the edit follows the roll.
     Prepared,
     /// It takes appends, or took the last ones before a roll.
     Live(Opening),
     /// It has a footer and never changes.
     Sealed {
-        /// How it began.
+        /// Its base offset and opening time.
         opening: Opening,
-        /// How it ended.
+        /// Its end, size and times.
         closing: Closing,
     },
     /// It is damaged below its end and is never appended to.
     Fenced {
-        /// How it began.
+        /// Its base offset and opening time.
         opening: Opening,
         /// One past its last offset.
         end: Offset,
@@ -109,16 +109,16 @@ pub enum Stage {
     },
 }
 
-/// How a segment began.
+/// What is recorded when a segment becomes active.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Opening {
     /// Its first offset.
     pub base: Offset,
-    /// When it took its first record, wall ms.
+    /// The time of its first append, in Unix milliseconds.
     pub opened_at_ms: u64,
 }
 
-/// How a segment ended.
+/// What is recorded when a segment is sealed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Closing {
     /// One past its last offset.
@@ -129,20 +129,20 @@ pub struct Closing {
     pub first_store_time_ms: u64,
     /// Store time of its last batch, 0 without one.
     pub last_store_time_ms: u64,
-    /// When it was sealed, wall ms.
+    /// The seal time in Unix milliseconds.
     pub sealed_at_ms: u64,
 }
 
-/// A file given up.
+/// A file that is pending removal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReleasedRecord {
     /// The segment it belonged to.
     pub segment: SegmentId,
     /// Its generation.
     pub generation: Generation,
-    /// Why it was given up.
+    /// Why it was released.
     pub reason: ReleaseReason,
-    /// It may not be removed before, wall ms.
+    /// The earliest removal time, in Unix milliseconds.
     pub hold_until_ms: u64,
 }
 
@@ -161,7 +161,7 @@ impl State {
     /// Applies one edit.
     ///
     /// # Errors
-    /// A sentence that says what contradicts what; the state is then as it was.
+    /// A description of how the edit contradicts the state, which is then unchanged.
     pub fn apply(&mut self, edit: &Edit) -> Result<(), String> {
         match edit {
             Edit::Opened { life } => self.life = *life,
@@ -229,7 +229,7 @@ impl State {
         self.logs.get_mut(log).ok_or_else(|| format!("log {log} was never created"))
     }
 
-    /// The log, for an edit of `epoch`: epochs never go back.
+    /// Looks up the log for an edit in `epoch`, and checks that its epoch does not decrease.
     fn log_before(&mut self, id: &LogId, epoch: Epoch) -> Result<&mut LogRecord, String> {
         let log = self.log(id)?;
         if epoch < log.epoch {
@@ -255,12 +255,12 @@ impl State {
         let record = self.segment(segment)?;
         record.stage =
             next(record.stage).ok_or_else(|| format!("segment {segment} cannot follow {:?}", record.stage))?;
-        // Whatever a segment becomes, the log's end is not where it was.
+        // Any stage change invalidates the recorded end of the log.
         self.log(&segment.log)?.clean = None;
         Ok(())
     }
 
-    /// A file that was given up is on its way out: no segment may stand in it.
+    /// A file that is pending removal must not be assigned to a segment.
     fn is_not_given_up(&self, uid: Uid) -> Result<(), String> {
         match self.released.get(&uid) {
             Some(released) => Err(format!("released file {uid} of segment {} is used again", released.segment)),
@@ -277,7 +277,7 @@ impl State {
         }
         log.last_seq = log.last_seq.max(Some(segment.seq));
         log.segments.insert(segment.seq, record);
-        // Somebody means to write: whatever the first record goes to is looked at again.
+        // A write is coming, so recovery must scan whichever segment receives it.
         log.clean = None;
         Ok(())
     }
@@ -292,12 +292,12 @@ impl State {
         }
         (log.cut, log.epoch, log.clean) = (Some(cut), cut.epoch, None);
         log.replica.truncate(cut.end);
-        // What comes behind the cut was never looked at.
+        // Records appended after the truncation have not been compacted.
         log.cleaned = log.cleaned.map(|cleaned| cleaned.below(cut.end));
         Ok(())
     }
 
-    /// A released file belongs to no segment any more, unless a newer generation has taken its place already.
+    /// Releases a file and removes its segment, unless a newer generation has already replaced the file.
     fn release(&mut self, edit: &Edit) {
         let Edit::Released { segment, uid, generation, reason, hold_until_ms } = edit else { return };
         if let Some(log) = self.logs.get_mut(&segment.log) {
@@ -373,7 +373,7 @@ impl State {
     }
 }
 
-/// A segment that was prepared.
+/// The record that an [`Edit::Prepared`] creates.
 fn prepared(edit: &Edit) -> Option<(&SegmentId, SegmentRecord)> {
     let Edit::Prepared { segment, uid, generation, size, look_ahead, written } = edit else { return None };
     let record = SegmentRecord {
@@ -388,7 +388,7 @@ fn prepared(edit: &Edit) -> Option<(&SegmentId, SegmentRecord)> {
     Some((segment, record))
 }
 
-/// What a sealed segment is after it was replaced.
+/// The record that an [`Edit::Replaced`] creates.
 fn replacement(edit: &Edit) -> Option<(&SegmentId, SegmentRecord)> {
     let Edit::Replaced { segment, uid, generation, size, look_ahead, written, base, opened_at_ms, .. } = edit else {
         return None;
@@ -405,7 +405,7 @@ fn replacement(edit: &Edit) -> Option<(&SegmentId, SegmentRecord)> {
     Some((segment, record))
 }
 
-/// The stage after a segment's end.
+/// The stage after an edit that seals, replaces or fences a segment.
 fn ended(opening: Opening, edit: &Edit) -> Option<Stage> {
     match edit {
         Edit::Sealed { end, logical_bytes, first_store_time_ms, last_store_time_ms, sealed_at_ms, .. }
@@ -424,7 +424,7 @@ fn ended(opening: Opening, edit: &Edit) -> Option<Stage> {
     }
 }
 
-/// The local segments at one moment. It is cheap to take, and indexes them only when asked.
+/// A snapshot of the local segments. It is cheap to take, and builds its index on first use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListedFiles {
     logs: Vec<(LogId, SegmentMap)>,
@@ -450,7 +450,7 @@ impl ListedFiles {
 }
 
 impl SegmentRecord {
-    /// How it began, unless it is only prepared.
+    /// Its base offset and opening time, unless it is only prepared.
     #[must_use]
     pub fn opening(&self) -> Option<Opening> {
         match self.stage {

@@ -1,17 +1,17 @@
-//! What the manifest says of times: the newest of them, and a seal time that is given another value.
+//! Finds the newest segment time in the manifest, and corrects seal times.
 
 use super::state::{SegmentRecord, Stage, State};
 use crate::id::SegmentId;
 
 impl State {
-    /// The newest time that stands with a segment, wall ms: when it was sealed, or took its first record where it is not. 0 where segments
-    /// hold data and none says when; none where there is no data.
+    /// The newest segment time in Unix milliseconds: the seal time, or the first append's time if unsealed. It is 0 if
+    /// no segment with data has a time, and `None` if there is no data.
     #[must_use]
     pub fn newest_stamp_ms(&self) -> Option<u64> {
         let stamp_ms = |record: &SegmentRecord| match record.stage {
             Stage::Prepared => None,
             Stage::Live(opening) | Stage::Fenced { opening, .. } => Some(opening.opened_at_ms),
-            // Its seal time alone: that is true time, and what an operator restamps.
+            // Only the seal time counts, since it is the real wall time and an operator can correct it.
             Stage::Sealed { closing, .. } => Some(closing.sealed_at_ms),
         };
         self.logs.values().flat_map(|log| log.segments.values()).filter_map(stamp_ms).max()

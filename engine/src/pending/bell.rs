@@ -1,13 +1,13 @@
-//! Bell: threads that wait for answers of one log sleep together, so that one call wakes all whom a commit answered.
+//! Lets threads that wait on one log share a futex, so that one system call wakes all that a commit acknowledged.
 //!
-//! Waking them one by one is what a commit of many producers costs most: a system call each, and on few cores each wake gives the
-//! core away in the middle of the others.
+//! Waking them one by one would be the largest cost of a commit with many producers. Each wake-up is a system call, and
+//! with few cores the woken thread preempts the shard before it has woken the rest.
 
 use crate::sync::Rings;
 use std::sync::Arc;
 use std::task::{Wake, Waker};
 
-/// What threads sleep on. Whoever is woken looks whether it was meant, and sleeps again if not.
+/// A shared futex. A woken thread checks whether its own result is ready, and otherwise sleeps again.
 pub(super) struct Bell(Rings);
 
 impl Wake for Bell {
@@ -16,7 +16,7 @@ impl Wake for Bell {
     }
 }
 
-/// Bells for the logs of one shard; logs share them where there are more.
+/// A shard's futexes. Logs share them if there are more logs than futexes.
 pub(crate) struct Bells(Box<[(Arc<Bell>, Waker)]>);
 
 impl Bells {
@@ -28,11 +28,11 @@ impl Bells {
         Bells((0..count).map(pair).collect())
     }
 
-    /// Sleeps on a bell until `answered` has something to say. It is given the waker to leave behind first.
+    /// Sleeps until `poll` returns a value. `poll` must register the waker before it checks.
     pub(crate) fn sleep_until<T>(&self, lane: usize, mut answered: impl FnMut(&Waker) -> Option<T>) -> T {
         let (bell, waker) = &self.0[lane % self.0.len()];
         loop {
-            // Before the waker is left: a ring that comes between that and the sleep ends the sleep at once.
+            // Read before the waker is registered, so that a wake-up before the sleep is not lost.
             let heard = bell.0.heard();
             if let Some(value) = answered(waker) {
                 return value;

@@ -1,4 +1,4 @@
-//! Tells whether this thread is in a blocking call. It then runs no executor or shard that yielding the CPU could delay.
+//! Tracks whether this thread is in a blocking call. It then runs no executor or shard that a yield could delay.
 
 use std::cell::Cell;
 

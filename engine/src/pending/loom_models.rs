@@ -1,4 +1,4 @@
-//! Models of the answer and its place: every interleaving of the side that answers and the side that waits.
+//! Loom models of the one-shot channel, which cover every interleaving of sender and receiver.
 
 use super::*;
 use loom::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +12,7 @@ impl Unanswered for u64 {
     }
 }
 
-/// What callbacks were given, added up: a second call shows.
+/// Sums the values passed to callbacks, which reveals a second call.
 struct Called(Arc<AtomicU64>);
 
 impl Called {

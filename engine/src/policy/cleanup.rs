@@ -1,4 +1,4 @@
-//! Cleanup: how the logs of a topic are kept from growing for ever.
+//! The cleanup policy, which selects retention, compaction or both.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

@@ -1,4 +1,4 @@
-//! The retention that the configuration asks for, and whether anything enforces a store's policies.
+//! Holds the configured default retention, and tracks whether anything enforces a store's policies.
 
 use super::{Bound, Cleanup, Policies, Policy};
 use crate::id::Topic;

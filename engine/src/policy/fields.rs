@@ -1,5 +1,5 @@
-//! Fields: a policy as it comes over a wire or in a request, a map from names to numbers, texts and null. One set of checks for every
-//! surface. Nothing is guessed: what is not exactly right is refused, and the refusal names the field, its value and what to change.
+//! Validates policies as they arrive in requests: maps from field names to numbers, strings and null. All interfaces
+//! share these checks. Validation is strict, and each error names the field, its value and the fix.
 
 use super::{
     Bound, Cleanup, FORMAT_3_LEVEL, FORMAT_4_LEVEL, Policy, RATIO_MAX, RULES_FIELD, Ratio, TIERING_FIELDS, rules,
@@ -30,7 +30,7 @@ const MIN_LAG_MS: &str = "min_compaction_lag_ms";
 const MAX_LAG_MS: &str = "max_compaction_lag_ms";
 const DELETE_RETENTION_MS: &str = "delete_retention_ms";
 
-/// The fields that the store gives a meaning, and the level at which a store takes each.
+/// The built-in fields, each with the feature level that it needs.
 const OWN: [(&str, u32); 8] = [
     (MAX_AGE_MS, 1),
     (MAX_BYTES, 1),
@@ -212,7 +212,7 @@ pub enum FieldError {
     },
 }
 
-/// How much of a refused value is shown, in characters.
+/// Error messages truncate names and values to this many characters.
 const SHOWN_CHARACTERS: usize = 64;
 
 impl Fields {
@@ -269,7 +269,7 @@ impl Fields {
     }
 }
 
-/// A policy whose fields are each right, unless they cannot be followed.
+/// Checks the constraints that remain once each field is well-formed.
 fn possible(policy: Policy) -> Result<Policy, FieldError> {
     policy.check_tiering(None)?;
     if let Some(rules) = policy.rules().filter(|_| policy.host.len() > HOST_FIELDS_MAX + TIERING_FIELDS.len()) {
@@ -290,7 +290,7 @@ fn possible(policy: Policy) -> Result<Policy, FieldError> {
     }
 }
 
-/// The place of a field of the store in a policy.
+/// The member of `policy` that holds a built-in numeric field.
 fn bound_of<'a>(policy: &'a mut Policy, field: &str) -> &'a mut Bound {
     match field {
         MAX_AGE_MS => &mut policy.max_age_ms,
@@ -307,7 +307,7 @@ fn cleanup(field: &str, value: &FieldValue) -> Result<Cleanup, FieldError> {
     found.ok_or_else(|| FieldError::NotACleanup { field: field.to_owned(), value: shown(&value.to_string()) })
 }
 
-/// A share in thousandths. It comes as a number or as a text, which some surfaces have nothing but.
+/// Parses a ratio into thousandths. Strings are accepted because some interfaces have no numbers.
 fn ratio(field: &str, value: &FieldValue) -> Result<Bound, FieldError> {
     let found = match value {
         FieldValue::Off => return Ok(Bound::Off),
@@ -340,12 +340,12 @@ fn text(field: &str, value: &FieldValue) -> Result<Option<String>, FieldError> {
     }
 }
 
-/// What a refusal shows of a name or a value, which may be of any length.
+/// Truncates a name or value for an error message.
 pub(super) fn shown(text: &str) -> String {
     text.chars().take(SHOWN_CHARACTERS).collect()
 }
 
-/// The fields that a store takes now, for whoever named another.
+/// Lists the accepted field names, for an error message.
 fn known(vocabulary: Vocabulary<'_>) -> String {
     let own = own_fields().filter(|(_, level)| *level <= vocabulary.level).map(|(name, _)| name);
     own.chain(vocabulary.host_fields.iter().map(String::as_str)).collect::<Vec<_>>().join(", ")
@@ -383,8 +383,8 @@ impl From<&Policy> for Fields {
     }
 }
 
-/// A share as it is given out: a text, which no reader rounds. A policy that was filled by hand may hold one past the whole, which is refused
-/// like any other.
+/// Formats a ratio as a string, which no parser rounds. A policy built in code may hold a ratio above 1, which is
+/// passed on so that validation rejects it.
 fn share(thousandths: u64) -> FieldValue {
     match Ratio::new(thousandths) {
         Some(ratio) => FieldValue::Text(ratio.to_string()),
@@ -420,7 +420,7 @@ impl<'de> Deserialize<'de> for Fields {
     }
 }
 
-/// Keeps what a map of the standard library would lose: which names came twice.
+/// Keeps duplicate names, which a standard map would drop.
 struct FieldsVisitor;
 
 impl<'de> Visitor<'de> for FieldsVisitor {
@@ -445,7 +445,7 @@ impl<'de> Deserialize<'de> for FieldValue {
     }
 }
 
-/// Takes any value, so that a wrong one is refused with the name of its field.
+/// Accepts any value, so that validation can reject it with the name of its field.
 struct ValueVisitor;
 
 impl<'de> Visitor<'de> for ValueVisitor {

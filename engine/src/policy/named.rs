@@ -1,4 +1,4 @@
-//! Named: all policies of a store, by name, and which topic is bound to which. Plain data, read as one consistent picture.
+//! A store's named policies and topic bindings, as a consistent snapshot.
 
 use super::{Cleanup, Policy};
 use crate::id::Topic;

@@ -1,4 +1,4 @@
-//! Ratio: a share from 0 to 1, counted in thousandths, so that two policies that say the same are the same.
+//! A ratio from 0 to 1. It is stored in thousandths, so that equivalent policies compare equal.
 
 use std::fmt;
 
@@ -31,7 +31,7 @@ impl Ratio {
             "1" => RATIO_MAX,
             _ => return None,
         };
-        // Also a number would take a sign.
+        // `parse` alone would accept a sign.
         if !(1..=3).contains(&decimals.len()) || !decimals.bytes().all(|byte| byte.is_ascii_digit()) {
             return None;
         }

@@ -13,7 +13,7 @@ pub enum RetentionRules {
     /// The size limit caps the sealed bytes. Age and compaction lag count from a segment's seal.
     #[default]
     Strandline,
-    /// The size limit is a floor: a segment goes only if that much remains. Age and compaction lag count from a
+    /// The size limit is a minimum: a segment expires only if that much remains. Age and compaction lag count from a
     /// segment's largest record timestamp, or from its seal if it has none.
     Kafka,
 }

@@ -1,4 +1,4 @@
-//! Audited: what an operator has a store do beside its policies, with a line of the audit log for each, refusals too.
+//! Runs administrative operations and records each in the audit log, including rejected ones.
 
 use super::clock::ask;
 use super::store::Store;
@@ -185,7 +185,7 @@ impl Store {
         let record = Box::new(describe(result.as_ref().ok(), base));
         let noted: Pending<PolicyAnswer> =
             ask(queue, room, |answer, admitted| Command::Note(Noted { record, answer, admitted }));
-        // Where nobody answers, nobody knows that it was written.
+        // Without a response, it is unknown whether the record was written.
         let unanswered = |_| Some(DiskError::new(Verb::Write, "the audit log", Errno::CANCELED));
         let noted = crate::pending::block_on(self.unless_offline(noted)).unwrap_or(Err(crate::PolicyError::ShardGone));
         let unaudited = noted.map_or_else(unanswered, |changed| changed.unaudited);

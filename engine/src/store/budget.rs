@@ -15,9 +15,9 @@ pub struct BudgetStatus {
     pub usual_latency_us: u64,
     /// The share of the time for which each kind of work may use the disk beyond its need. Above 1, requests overlap.
     pub surplus: f64,
-    /// The work that was most to blame, if the budget was exceeded in the last second.
+    /// The kind of work that contributed most, if the budget was exceeded in the last second.
     pub exceeded_by: Option<&'static str>,
-    /// For how many seconds each kind of work was, since the store was opened.
+    /// For how many seconds each kind of work has exceeded the budget since the store was opened.
     pub exceeded_seconds: BTreeMap<&'static str, u64>,
 }
 

@@ -1,4 +1,4 @@
-//! The clock of a store, as a sweeper and an operator hold it: what is known of it, and what is said of it durably.
+//! Reads and confirms the store's clock, persists a trusted time, and corrects seal times.
 
 use super::audited::{Audited, Deed};
 use super::log::Log;
@@ -66,14 +66,13 @@ impl Store {
         self.log_of(segment)?.ask(|answer| Operation::RestampSeal { seq: segment.seq, answer }).wait()
     }
 
-    /// The log of a segment.
     pub(super) fn log_of(&self, segment: &SegmentId) -> Verdict<Log> {
         let log = self.find(&segment.log.topic, segment.log.range)?;
         log.ok_or_else(|| VerbError::NoSuchLog { log: segment.log.clone() })
     }
 
-    /// Whether its upgrade was finished up to this level of fields: no release that ends below it opens the store any more, and the manifest
-    /// may hold what those could not read.
+    /// Whether the upgrade is finalized at field level `level` or higher. Releases below that level can then no longer
+    /// open the store, so the manifest may hold edits that they cannot read.
     pub(super) fn is_at(&self, level: u32) -> bool {
         self.published_policies().is_some_and(|policies| policies.read().levels.fields >= level)
     }

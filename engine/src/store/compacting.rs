@@ -1,5 +1,5 @@
-//! Compacting: what whoever compacts a log does with it. Sealed segments are shown to a sieve, what it keeps of them takes their place, and how far
-//! that has come is kept.
+//! The compaction API. It passes sealed segments through a filter, replaces them with the records that the filter
+//! keeps, and persists the compaction checkpoint.
 
 use super::log::Log;
 use super::store::Store;
@@ -123,7 +123,7 @@ impl Compacting<'_> {
 
     fn swap(&self, group: Group, written: Box<Written>) -> Result<Rewritten, VerbError> {
         let (sifted, first) = (written.sifted, group.first().cloned());
-        // The shard rejects the file if a flush failed while it was written, so all of those must be known.
+        // The shard rejects the file if a flush failed while it was written, so wait for the flushes in flight.
         self.store.siblings().flushes.wait_blocking();
         let swapped = self.log.ask(|answer| Operation::Swap { group, written, answer }).wait()?;
         let (Some(swapped), Some(segment)) = (swapped, first) else { return Ok(Rewritten::Changed) };
@@ -137,7 +137,8 @@ impl Compacting<'_> {
         self.log.ask(|answer| Operation::Group { seqs, basis, answer }).wait()
     }
 
-    /// Has segments read for a sieve. `None` when they are not what they were, by which an error is explained.
+    /// Runs a request on the compaction thread. Returns `None` instead of an error if the segments have changed
+    /// meanwhile, since that explains the error.
     fn compact(
         &self,
         group: &Group,
@@ -146,13 +147,13 @@ impl Compacting<'_> {
         goes_on: &impl Fn() -> bool,
     ) -> Verdict<Option<Compacted>> {
         if !goes_on() {
-            return Ok(Some(Compacted::Stopped)); // Small segments are through before anybody looks whether they should be.
+            return Ok(Some(Compacted::Stopped)); // A small segment would finish before the first cancellation check.
         }
         let (stops, sieve) = (Arc::new(AtomicBool::new(false)), sieve.clone());
         let (layout, (answer, pending)) = (self.store.config().layout.clone(), pair());
         let asked = CompactRequest { wanted, sieve, layout, stops: stops.clone(), answer };
         self.store.siblings().removal.compactions.put([asked]);
-        // What was begun is ended in any case: the sieve is the caller's again.
+        // Wait even after cancellation, so that the filter is no longer in use when this returns.
         let answered = wait_while(pending, || {
             stops.fetch_or(!goes_on(), Ordering::Relaxed);
             true
@@ -170,8 +171,8 @@ impl Compacting<'_> {
         }
     }
 
-    /// A host that keeps the list lists the segment that will be left: retention may have struck it out, and what is written then would be an
-    /// orphan. False when it was told to stop.
+    /// Registers the surviving segment with the application again. Retention may have unlisted it, which would make the
+    /// new file an orphan. Returns false if cancelled.
     fn register(&self, segment: &SegmentId, goes_on: &impl Fn() -> bool) -> Verdict<bool> {
         let Some(host) = &self.store.config().host else { return Ok(true) };
         let (answer, pending) = pair();

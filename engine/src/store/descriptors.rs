@@ -1,39 +1,38 @@
-//! Descriptors: how many of this process's the store may hold, decided once when it is opened. The limit is read and never changed.
+//! Computes the store's file descriptor budget when it opens. `RLIMIT_NOFILE` is read but never changed.
 
 use crate::config::{CheckedConfig, DESCRIPTORS_MIN, DESCRIPTORS_OF_ITS_OWN};
 use crate::error::OpenError;
 use strandline_disk::host::open_files;
 
-/// What is left to the host: so much of the limit, within bounds. What else the process opens must not meet its limit because of the store.
+/// The application keeps a quarter of the limit, within these bounds, so that the store cannot starve it.
 const HOST_PART: u64 = 4;
 const HOST_MIN: u64 = 16;
 const HOST_MAX: u64 = 1_024;
 
-/// The root and the lock on it.
+/// The root directory and its lock.
 const ROOT: u64 = 2;
-/// A disk: its ring, or the two events that serve in its place; its doorbell; the root once more.
+/// Per disk: its ring (or two events on the POSIX backend), its doorbell and its own handle of the root.
 const DISK: u64 = 4;
-/// The thread that removes files: the pool, the trash and the reserve, two segments that are filled or read again, and one that it removes.
+/// The removal thread: the spare pool, the trash, the reserve, two segments being filled or reread, and one being
+/// removed.
 const REMOVAL: u64 = 10;
-/// Looks at names past the shards, and what is open for a moment only while the store is opened.
+/// Directory scans that bypass the shards, and files that are open briefly during startup.
 const LOOKS: u64 = 6;
-/// What is opened beside the segments of a shard, one at a time: a directory that is deleted, an orphan that is moved.
+/// Per shard: directories that are opened briefly, one at a time, to delete them or to move an orphan.
 const SHORT_LIVED: u64 = 4;
 
-/// More are of no use to a shard: a ring's table has so many slots, and files beyond it are slower.
+/// The size of a ring's registered file table. Files beyond it are slower, so a shard gains nothing from more.
 const DEFAULT_MAX: u64 = 4_096;
 
-/// What was decided.
 pub(super) struct Decided {
-    /// The configuration, with the number of descriptors that this process's limit allows.
+    /// The configuration, with `descriptors_max` set to what the process's limit allows.
     pub(super) config: CheckedConfig,
-    /// That limit; absent when there is none.
+    /// The process's limit, or `None` if unlimited.
     pub(super) limit: Option<u64>,
-    /// Why it is another number than was asked for.
+    /// Set if the budget is lower than the configured `descriptors_max`.
     pub(super) warning: Option<String>,
 }
 
-/// Decides by the limit of this process.
 pub(super) fn decide(config: &CheckedConfig) -> Result<Decided, OpenError> {
     let limit = open_files();
     let share = share(limit.map(|limit| limit / config.drives() as u64), config.descriptors_max, config.shards)?;
@@ -43,7 +42,7 @@ pub(super) fn decide(config: &CheckedConfig) -> Result<Decided, OpenError> {
     Ok(Decided { config: config.with_descriptors(share), limit, warning })
 }
 
-/// How many descriptors the segments of `shards` shards may have together, where the process may have `limit` and `wanted` were asked for.
+/// The segment descriptors for all shards together, given the process's `limit` and the configured number `wanted`.
 fn share(limit: Option<u64>, wanted: Option<usize>, shards: usize) -> Result<usize, OpenError> {
     let shards = shards as u64;
     let fixed = ROOT + DISK * (shards + 1) + REMOVAL + LOOKS + (DESCRIPTORS_OF_ITS_OWN as u64 + SHORT_LIVED) * shards;
@@ -52,7 +51,7 @@ fn share(limit: Option<u64>, wanted: Option<usize>, shards: usize) -> Result<usi
     let host = limit.div_ceil(HOST_PART).clamp(HOST_MIN, HOST_MAX);
     let left = limit.saturating_sub(host).saturating_sub(fixed);
     if left < min {
-        // With the least limit that would do, the host's part is a quarter of that.
+        // The smallest sufficient limit must also cover the application's quarter.
         let least = (fixed + min).saturating_add(HOST_MIN).max(((fixed + min) * HOST_PART).div_ceil(HOST_PART - 1));
         return Err(OpenError::TooFewDescriptors { limit, least });
     }

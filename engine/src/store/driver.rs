@@ -29,7 +29,7 @@ impl Drop for CloseOnDrop {
     }
 }
 
-/// Tells the store that a shard has released everything.
+/// Signals to the store that a shard has released its resources.
 #[derive(Default)]
 pub(super) struct Exit(pub Arc<OnceLock<()>>);
 

@@ -1,4 +1,4 @@
-//! Encrypts appends on the caller's thread, and manages topic keys as logs come and go.
+//! Encrypts appends on the caller's thread, and manages topic keys as logs are created and deleted.
 
 use super::{Audited, Log, Store};
 use crate::audit::AuditRecord;
@@ -25,7 +25,7 @@ pub struct Rotated {
     pub keys: u64,
 }
 
-/// Its caller waits for it, which bounds such requests.
+/// Bypasses admission control. Each caller waits for the response, which bounds the number of these requests.
 pub(super) fn change_keys(queue: &Queue, change: KeyChange) -> Pending<Verdict<u64>> {
     let (answer, pending) = pair();
     queue.push(Command::Keys { change, answer, admitted: None });
@@ -73,7 +73,7 @@ impl Log {
         Ok(())
     }
 
-    /// Releases before format 4 take a payload for corrupt if encryption lengthens it past the format's limit.
+    /// Releases before format 4 treat a payload as corrupt if encryption lengthens it past the format's limit.
     fn exceeds_format(&self, stored_bytes: usize) -> Option<AppendError> {
         (stored_bytes > PAYLOAD_BYTES_MAX as usize && self.key_rule.field_level() < FORMAT_4_LEVEL).then(|| {
             let message = "an encrypted batch of 64 MiB needs format 4: run `strandline upgrade --finalize`";
@@ -104,7 +104,7 @@ impl Log {
         error
     }
 
-    /// The caller gets back the batch that it gave.
+    /// Decrypts a rejected batch, so that the caller gets back what it submitted.
     #[cold]
     pub(super) fn returned(&self, mut overloaded: Overloaded) -> Overloaded {
         if let Some(key) = self.shared.key.get().filter(|_| overloaded.batch.uncompressed_bytes & ENCRYPTED != 0) {
@@ -165,7 +165,7 @@ impl Log {
         pending.await
     }
 
-    /// As [`Store::log`] leaves a log, for a shard that a test drives.
+    /// Creates the topic's key as [`Store::log`] does, for a shard that a test drives.
     #[cfg(feature = "simulation")]
     #[doc(hidden)]
     pub async fn simulated_with_key(self) -> Log {
@@ -174,9 +174,9 @@ impl Log {
 }
 
 impl Store {
-    /// Asks the [key provider](crate::Options::encryption) for its keys again, and durably wraps all topic keys with the
-    /// first, in snapshots too. No data is rewritten. Opening the store does the same, so the provider must return the
-    /// previous key as well until one of the two has succeeded. Audited under `actor`.
+    /// Reloads the master keys from the [key provider](crate::Options::encryption), and durably wraps all topic keys
+    /// with the first, in snapshots too. No data is rewritten. Opening the store does the same, so the provider must
+    /// return the previous key as well until one of the two has succeeded. Audited under `actor`.
     ///
     /// # Errors
     /// There is no provider, its keys are wrong, or a file could not be written.

@@ -1,19 +1,19 @@
-//! Fit: what a configuration may take, beside what the host's limits allow. Decides, and reads nothing.
+//! Fits a configuration to the process's limits on memory and file size.
 
 use super::removing;
 use crate::config::{CheckedConfig, grade};
 use crate::error::OpenError;
 
-/// The least limit on memory under which a store opens, in bytes. Threads, rings, what is known of logs and the program itself take most of it.
+/// The lowest memory limit under which a store opens. Threads, rings, log metadata and the program use most of it.
 const MEMORY_BYTES_MIN: u64 = 48 << 20;
 
-/// The size of a manifest that is within that, in bytes: the default.
+/// The manifest size that this minimum includes, which is the default size.
 const MANIFEST_BYTES: u64 = 8 << 20;
 
-/// What the sizes of memory are rounded down to, in bytes.
+/// Memory sizes are rounded down to a multiple of this.
 const PIECE: u64 = 64 << 10;
 
-/// The field that decides how large the largest file of a store is, and that size in bytes.
+/// The setting that determines the store's largest file, and that file's size in bytes.
 pub(super) fn largest_file(config: &CheckedConfig) -> (&'static str, u64) {
     let mut largest = ("segment_bytes", grade(config.segment_bytes));
     let others = [
@@ -35,9 +35,11 @@ pub(super) fn machine_memory_bytes() -> u64 {
     (info.totalram as u64).saturating_mul(info.mem_unit.into())
 }
 
-/// The configuration with as much memory as the limit of the control group allows, and what to tell of that. Going past that limit is an OOM
-/// kill and no error, so a quarter of it is for the arenas of all threads, an eighth for their tail caches, an eighth for payloads that wait,
-/// a sixteenth for write-back, and the rest for everything else: what readers hold, the heap of the host and what it leaves unused, the page cache. Nothing is raised.
+/// Lowers memory settings to fit the cgroup limit, and returns a warning that lists the changes. Nothing is raised.
+///
+/// Exceeding the limit causes an OOM kill instead of an error. So arenas get a quarter of it, tail caches and queued
+/// payloads an eighth each, and write-back a sixteenth. The rest is left for read results, the application's heap and
+/// its fragmentation, and the page cache.
 pub(super) fn within_memory(
     config: CheckedConfig,
     limit_bytes: Option<u64>,

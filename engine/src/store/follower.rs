@@ -156,7 +156,7 @@ impl Follower {
     /// # Errors
     /// As [`Follower::next`].
     pub fn next_blocking(&mut self, bytes: usize, timeout: Option<Duration>) -> ReadAnswer {
-        // A time that is too far away to be told is none.
+        // A deadline that overflows `Instant` counts as no deadline.
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         loop {
             let read = match block_on(self.next_available(bytes)) {

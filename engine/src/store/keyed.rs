@@ -1,5 +1,5 @@
-//! Keyed: whether records without a key are refused to a topic. Compaction keeps one record of each key, so a compacted topic takes none
-//! without. Whoever appends is told on his own thread, and mostly by two counts that have not moved.
+//! Decides whether a topic rejects records without a key, as compacted topics do. The check runs on the appending
+//! thread, and usually only compares two change counters with a cached value.
 
 use crate::id::Topic;
 use crate::manifest::PublishedPolicies;
@@ -8,23 +8,22 @@ use arc_swap::ArcSwap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Who keeps the bindings of topics.
+/// The owner of the topic-to-policy bindings.
 #[derive(Debug)]
 enum Keeper {
-    /// The store.
     Store,
-    /// A host, or the store: the host was not asked yet.
+    /// The application has not been queried yet, so the owner may be either.
     Unknown,
-    /// The host, and what applied when it was asked last. Each pass of a sweeper asks it, and nothing is compacted but by a pass.
+    /// The application, with the policies from the last query. Each sweeper pass queries it, and only passes compact.
     Host(Arc<Policies>),
 }
 
-/// What decides about the topics of a store.
+/// The store-wide inputs of the check.
 #[derive(Debug)]
 pub(super) struct KeyRules {
     policies: Option<PublishedPolicies>,
     keeper: ArcSwap<Keeper>,
-    /// How often the host was asked.
+    /// How often the application was queried.
     asked: AtomicU64,
 }
 
@@ -34,14 +33,14 @@ impl KeyRules {
         Arc::new(KeyRules { policies, keeper: ArcSwap::from_pointee(keeper), asked: AtomicU64::new(0) })
     }
 
-    /// The host was asked: this applies where it keeps the bindings. `None` where it leaves them to the store.
+    /// Records the application's bindings, or `None` if it leaves them to the store.
     pub(super) fn note_host(&self, said: Option<Arc<Policies>>) {
         self.keeper.store(Arc::new(said.map_or(Keeper::Store, Keeper::Host)));
-        // Behind the change: whoever sees the count reads what it counts.
+        // Incremented after the change, so a thread that sees the new count also sees the change.
         self.asked.fetch_add(1, Ordering::Release);
     }
 
-    /// How often anything changed that may decide otherwise about a topic.
+    /// Counts the changes that may affect a topic's cleanup policy.
     fn changes(&self) -> u64 {
         let policies = self.policies.as_ref().map(PublishedPolicies::changes).unwrap_or_default();
         policies + self.asked.load(Ordering::Acquire)
@@ -52,8 +51,8 @@ impl KeyRules {
         match &**self.keeper.load() {
             Keeper::Host(said) => said.cleanup(topic),
             Keeper::Store => policies().cleanup(topic),
-            // The global value may not be meant for a topic that the host has bound. A record that is taken by mistake is kept for good,
-            // which is better than one that is refused by mistake.
+            // The application may have bound the topic, so the global value may not apply. Accepting a record by
+            // mistake only keeps it forever, which is better than rejecting one by mistake.
             Keeper::Unknown => {
                 let policies = policies();
                 if policies.bindings.contains_key(topic) { policies.cleanup(topic) } else { Cleanup::Delete }
@@ -62,16 +61,15 @@ impl KeyRules {
     }
 }
 
-/// What is known of one topic.
+/// The cached cleanup policy of one topic.
 #[derive(Debug)]
 pub(super) struct KeyRule {
     rules: Arc<KeyRules>,
-    /// How the topic was cleaned when it was looked at last, in the lowest two bits, behind the number of changes there had been.
+    /// The policy in the lowest two bits, and above them the change count at which it was read.
     known: AtomicU64,
 }
 
 impl KeyRule {
-    /// Of a topic that was never looked at.
     pub(super) fn new(rules: Arc<KeyRules>) -> Arc<KeyRule> {
         Arc::new(KeyRule { rules, known: AtomicU64::new(u64::MAX) })
     }
@@ -80,9 +78,9 @@ impl KeyRule {
         self.rules.policies.as_ref().map_or(crate::policy::FIELD_LEVEL, |policies| policies.read().levels.fields)
     }
 
-    /// How the topic is compacted, when it is.
+    /// The topic's cleanup policy, if it includes compaction.
     pub(super) fn compaction(&self, topic: &Topic) -> Option<Cleanup> {
-        // Before the policies: what changes in between is looked at again the next time.
+        // Read before the policies, so that a change in between invalidates the cached value.
         let changes = self.rules.changes();
         let known = self.known.load(Ordering::Relaxed);
         let cleanup = Cleanup::ALL.get(known as usize & 3).filter(|_| known >> 2 == changes).copied();

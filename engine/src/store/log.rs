@@ -1,4 +1,4 @@
-//! A log, as callers hold it: append to it, read from it, from any thread.
+//! The handle through which any thread appends to a log and reads from it.
 
 use super::follower::Follower;
 use super::keyed::KeyRule;
@@ -52,7 +52,7 @@ pub struct Log {
     pub(super) key_rule: Arc<KeyRule>,
 }
 
-// Released programs may rely on it, and a private field can take it away.
+// Released programs may rely on `RefUnwindSafe`, which a new private field could silently remove.
 #[cfg(not(any(loom, shuttle)))]
 const _: &dyn std::panic::RefUnwindSafe = &std::marker::PhantomData::<Log>;
 
@@ -93,13 +93,13 @@ impl Log {
         Log::new(id, opened, config, queue, KeyRule::new(KeyRules::new(None, false)))
     }
 
-    /// The log's topic and range.
+    /// The log's topic and partition.
     #[must_use]
     pub fn id(&self) -> &LogId {
         &self.id
     }
 
-    /// This log for writing stored records again: it takes any batch that fits a commit, whatever the limits on new ones.
+    /// A handle for rewriting stored records. It accepts any batch that fits a commit, ignoring the batch limits.
     #[doc(hidden)]
     #[must_use]
     pub fn for_stored_records(&self) -> Log {
@@ -225,7 +225,7 @@ impl Log {
         }
     }
 
-    /// Why a batch is rejected without asking the shard.
+    /// The checks that can reject a batch before it reaches the shard.
     #[inline]
     pub(super) fn check(&self, batch: &Batch, place: Place) -> Option<AppendError> {
         self.too_large(batch).or_else(|| {
@@ -465,7 +465,7 @@ impl Log {
         Unfinished::new(pending, offset_of)
     }
 
-    /// Queues a command that reads, or answers why not.
+    /// Queues a read command, or completes it with an error if the queue is full or closed.
     fn ask_to_read<T>(
         &self,
         answer: Answer<Result<T, ReadError>>,

@@ -1,4 +1,4 @@
-//! Memory: the most that a store may take, known before it takes any.
+//! Computes upper bounds on a store's memory use from its configuration.
 
 use super::removing;
 use crate::config::CheckedConfig;
@@ -9,7 +9,7 @@ use crate::segment::remote;
 use crate::shard::protocol::payload_pool_bytes;
 use std::fmt;
 
-/// What a log takes beside the index of its segment, in bytes: `tests/allocations.rs` counts it.
+/// A log's memory use, excluding its active segment's index. `tests/allocations.rs` measures it.
 const LOG_BYTES: u64 = 9 << 10;
 
 /// Upper bounds on a store's memory use under any load, in bytes. Excludes read results held by callers, each of which

@@ -1,4 +1,4 @@
-//! The store: what an embedder holds. It starts the shard's thread and hands commands to it.
+//! The application-facing handles. A `Store` starts the shard threads and sends commands to them.
 
 mod audited;
 mod budget;

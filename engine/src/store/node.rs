@@ -19,7 +19,7 @@ use std::sync::{Arc, OnceLock};
 
 pub(super) const ENTRIES_PER_COMMIT: usize = 64;
 
-/// Asks the node whether a store may open or create a log. `None` allows it at once.
+/// Checks with the node whether a store may open or create a log. `None` allows it at once.
 type Claim = Box<dyn Fn(&LogId, LogOptions) -> Option<BoxFuture<'static, Result<(), LogError>>> + Send + Sync>;
 
 /// What a node has attached to its store.
@@ -39,7 +39,7 @@ impl std::fmt::Debug for NodeHooks {
 
 #[doc(hidden)]
 impl Store {
-    /// Has every opening of a log wait for `claim`, which keeps two stores of a node from having the same one.
+    /// Makes every log open wait for `claim`, which keeps two stores of a node from having the same log.
     pub fn set_claim(&self, claim: Claim) {
         self.node.claim.get_or_init(|| claim);
     }

@@ -1,5 +1,5 @@
-//! Orphans, as a sweeper and an operator hold them: what lies below the root, what the manifest lists, and the verbs that give a
-//! directory up, list what waits in the trash, and take it back.
+//! The orphan API, for sweepers and operators. It lists the root directory and the manifest's segments, and
+//! quarantines, restores and deletes orphans.
 
 use super::store::Store;
 use crate::error::{OrphanError, VerbError};
@@ -19,17 +19,17 @@ use strandline_disk::cooperate::yield_every;
 use strandline_disk::host::Look;
 use strandline_disk::{DiskError, EntryKind, Name, Stat};
 
-/// How many directories are given up in one turn of the shard, and how many such parts are under way: those share commits and syncs.
+/// Directories quarantined per request, and requests in flight. Concurrent requests share commits and syncs.
 const GIVEN_UP_TOGETHER: usize = 128;
 const PARTS_GIVEN_UP: usize = 8;
-/// Beside appends. The renames of a part share kernel workers with commits.
+/// Directories per request while appends are running, since renames share kernel workers with commits.
 const PACED_TOGETHER: usize = 8;
 
-/// How many orphans are let go together, and how many such parts wait for their removal.
+/// Orphans deleted per request, and requests in flight.
 const LET_GO_TOGETHER: usize = 1_024;
 const PARTS_LET_GO: usize = 4;
 
-/// How often somebody who waits for a removal looks whether he should go on.
+/// How often a caller that waits for a deletion checks for cancellation.
 const GOES_ON_LOOK: Duration = Duration::from_millis(20);
 
 /// An entry in the store's root directory.
@@ -136,7 +136,7 @@ impl Store {
     ) -> Vec<Result<GivenUp, OrphanError>> {
         let (mut directories, mut waiting, mut answers) = (directories.into_iter(), VecDeque::new(), Vec::new());
         let answer_of = |(count, begun): (usize, OrphanAnswer<Pending<_>>)| {
-            // A part that failed as a whole is an answer to each of it.
+            // If the whole request failed, each of its directories gets the error.
             let each: OrphanAnswer<Vec<_>> = begun.and_then(Pending::wait);
             each.unwrap_or_else(|error| vec![Err(error); count])
         };
@@ -232,12 +232,12 @@ impl Store {
     ) -> Result<(), OrphanError> {
         let mut due = self.ask_orphan(|answer| OrphanAsked::Held { answer })?;
         due.retain(|record| record.until_ms <= now_ms && may_go(record.uid));
-        // Neighbours were made one after the other: what is freed together lies together, and goes in few discards.
+        // Consecutive segments tend to be adjacent on disk, so freeing them together needs fewer discards.
         due.sort_by(|one, other| one.segment.cmp(&other.segment));
         let (mut waiting, mut ended) = (VecDeque::new(), Ok(()));
         let mut parts = due.chunks(if self.paces_orphans() { 8 * PACED_TOGETHER } else { LET_GO_TOGETHER });
         while goes_on() {
-            // Behind an error no more is begun; what was begun is waited for.
+            // After an error, start no more requests but wait for those in flight.
             while ended.is_ok()
                 && waiting.len() < PARTS_LET_GO
                 && let Some(part) = parts.next()

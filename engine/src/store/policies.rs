@@ -1,4 +1,4 @@
-//! Policies as callers hold them: defined, deleted, bound and read back.
+//! The API for defining, deleting, binding and reading policies.
 
 use super::store::Store;
 use crate::error::PolicyError;
@@ -69,7 +69,7 @@ impl PolicyDesk<'_> {
         self.change(PolicyChange::Delete { name: name.to_owned(), forced }, actor).wait()
     }
 
-    /// Durably binds a topic to a policy, replacing any previous binding. Deleting the topic's last range unbinds it.
+    /// Durably binds a topic to a policy, replacing any previous binding. Deleting its last partition unbinds it.
     ///
     /// # Errors
     /// [`PolicyError::NoSuchPolicy`], [`PolicyError::NoSuchTopic`], [`PolicyError::NotFinalized`],
@@ -158,7 +158,7 @@ impl PolicyDesk<'_> {
         *self.store.lasting.enforcement.defaults()
     }
 
-    /// Replaces it until the store is closed, from the next pass on.
+    /// Replaces the default retention from the next pass until the store is closed.
     pub fn set_default_retention(&self, retention: DefaultRetention) {
         *self.store.lasting.enforcement.defaults() = retention;
     }

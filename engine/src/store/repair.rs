@@ -1,4 +1,4 @@
-//! Repair, as an operator holds it: a damaged segment is replaced by what verifies of it, and its file is kept.
+//! Repairs a corrupt segment by rebuilding it from its valid batches. The original file is kept.
 
 use super::audited::{Audited, Deed};
 use super::store::Store;
@@ -65,7 +65,7 @@ impl Store {
         };
         match ask() {
             Err(VerbError::NotSealed { .. }) => {
-                // One that is damaged may refuse to be sealed: it takes no more appends all the same.
+                // Sealing a corrupt segment may fail, but it stops taking appends either way.
                 if !log.verify(Some(seq)).wait().is_ok_and(|verified| verified.rot.is_empty()) {
                     let _ = log.seal().wait();
                     return ask();

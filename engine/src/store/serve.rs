@@ -194,7 +194,7 @@ fn gather(Start { config, lock, jobs, .. }: Start, waiting: Vec<Waiting>) -> Res
     }
 }
 
-/// Ends the handles that stopped shards have left for a successor.
+/// Closes the log handles that stopped shards have kept for a reopen.
 pub(super) fn close_handles(queues: &[Arc<Queue>]) {
     for queue in queues {
         queue.close();

@@ -8,12 +8,12 @@ use strandline_disk::host::{memory_limit, open_files};
 const CORES_PER_SHARD: u64 = 2;
 const MEMORY_PER_SHARD: u64 = 1 << 30;
 const FILES_PER_SHARD: u64 = 256;
-/// So many saturate a drive, and more only make commits smaller.
+/// This many shards saturate a drive, and more only make commits smaller.
 const SHARDS_MAX: u64 = 8;
 
 impl Config {
-    /// The number of shards for each of so many drives that suits the cores, memory and open files that this process may
-    /// use, control groups included. Up to three cores get one.
+    /// The number of shards per drive that suits the cores, memory and open files that this process may use, including
+    /// cgroup limits. With up to three cores it is one.
     #[must_use]
     pub fn shards_for_host(&self, drives: usize) -> usize {
         let cores = std::thread::available_parallelism().map_or(1, usize::from) as u64;

@@ -1,4 +1,4 @@
-//! Snapshots, as an operator holds them: what every log holds at one moment each, under names of its own.
+//! Takes snapshots, which hard-link each log's segments as of one point in time.
 
 use super::audited::{Audited, Deed};
 use super::store::Store;
@@ -17,7 +17,7 @@ const NAME_BYTES_MAX: usize = 64;
 /// How many logs are sealed and linked at once.
 const AT_ONCE: usize = 16;
 
-/// A log, what came of sealing its head, and of linking all that is closed then.
+/// A log, with the results of sealing its active segment and of linking its closed segments.
 type LinkedLog = (LogId, Verdict<Sealed>, Verdict<Linked>);
 
 /// The result of [`Store::snapshot`].
@@ -76,7 +76,7 @@ impl Store {
         Ok(snapshot)
     }
 
-    /// Seals the heads of some logs, and links all that is closed then. Says what came of either.
+    /// Seals each log's active segment and then links its closed segments.
     fn link(&self, logs: &[LogId], name: &Name) -> Verdict<Vec<LinkedLog>> {
         let seal = |log: &LogId| self.ask_of_log(log, |answer| Operation::Seal { at: None, answer });
         let sealing = logs.iter().map(seal).collect::<Verdict<Vec<_>>>()?;
@@ -87,7 +87,7 @@ impl Store {
         Ok(each.map(|((log, sealed), linked)| (log, sealed, linked.wait())).collect())
     }
 
-    /// Asks something of a log that is there; none is made.
+    /// Submits an operation to a log without creating the log.
     fn ask_of_log<T>(
         &self,
         log: &LogId,

@@ -1,4 +1,4 @@
-//! Tells whether the records below an offset are still those that a consumer has read.
+//! Detects whether the records below an offset are still those that a consumer has read.
 
 use super::{Log, ReadOptions};
 use crate::error::ReadError;
@@ -17,7 +17,7 @@ pub struct Stamp {
     log: u64,
     life: u64,
     epoch: u64,
-    /// Truncations within this life.
+    /// Truncations since the store was opened.
     cuts: u64,
     leader_epoch: u64,
     /// The leader epoch before that one, and the offset at which it ended.
@@ -26,7 +26,7 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// Whether both are of one store. Of a replica's stamp, only the leader epoch means anything here.
+    /// Whether both are from one store. In a stamp from a replica, only the leader epoch is meaningful here.
     #[must_use]
     pub fn has_store_of(&self, other: &Stamp) -> bool {
         self.store == other.store
@@ -56,7 +56,7 @@ impl Log {
             store: origin.map_or(0, |origin| origin.store.0 as u64),
             log: lineage.incarnation().map_or(0, NonZeroU64::get),
             life: *lineage.lives().end(),
-            // First, since a truncation sets it last.
+            // Read before `cuts`, since a truncation sets the epoch last.
             epoch: lineage.epoch().0,
             cuts: self.shared.cuts(),
             leader_epoch,
@@ -95,11 +95,11 @@ impl Log {
             && (stamp.epoch != now.epoch || (may_have_lost && stamp.life != now.life))
     }
 
-    /// The end of the records that the log had at `stamp` and still has. Every batch names the life and the epoch that
-    /// wrote it, and both only rise along a log.
+    /// The end of the records that the log had at `stamp` and still has. Every batch records the store incarnation and
+    /// the epoch that wrote it, and neither decreases along a log.
     pub async fn common_end(&self, stamp: &Stamp) -> Result<Offset, ReadError> {
         let (mut low, mut high) = (self.earliest(), self.latest());
-        // Mostly nothing was appended since.
+        // Usually nothing was appended since, so probe the last record first.
         let mut probe = Offset(high.0.saturating_sub(1));
         while low < high {
             let batch = match self.read_stored(probe, ReadOptions { bytes: 1, past_durable: true }).await {

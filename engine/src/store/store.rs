@@ -1,4 +1,4 @@
-//! The store: opening, its logs, closing. Its threads live in `serve`.
+//! Opens and closes a store and its logs. The `serve` module runs its threads.
 
 use super::descriptors::{self, Decided};
 use super::fit;
@@ -43,14 +43,14 @@ pub struct Store {
     session: Mutex<Option<Session>>,
     /// What the first open has found.
     found: OnceLock<(Capabilities, OpenReport)>,
-    /// How the memory and the descriptors were lowered.
+    /// Warnings that the memory settings and the descriptor budget were lowered.
     warnings: [Option<String>; 2],
     open_files_limit: Option<u64>,
     pub(super) is_driven: bool,
     pub(super) holds_passes: AtomicBool,
     process: u32,
     pub(super) key_rules: Arc<KeyRules>,
-    /// Its share of that of the control group.
+    /// This store's share of the cgroup memory limit.
     memory_limit: Option<u64>,
     /// For [`Store::unblock`].
     calls: crate::pending::Pool<32>,
@@ -350,17 +350,15 @@ impl Store {
         self.queues.iter()
     }
 
-    /// The queue of the shard that keeps the manifest.
+    /// The queue of the shard that owns the manifest.
     pub(super) fn manifest_queue(&self) -> &Arc<Queue> {
         &self.queues[0]
     }
 
-    /// Where the policies that are durable now are read.
     pub(super) fn published_policies(&self) -> Option<&PublishedPolicies> {
         Some(&self.lasting.policies)
     }
 
-    /// What decides whether a topic takes records without a key.
     pub(super) fn key_rules(&self) -> &KeyRules {
         &self.key_rules
     }
@@ -371,7 +369,7 @@ impl Store {
         &self.config
     }
 
-    /// What the shards share.
+    /// The state that all shards share.
     pub(super) fn siblings(&self) -> Arc<Siblings> {
         self.siblings.load_full()
     }
@@ -380,7 +378,7 @@ impl Store {
         self.config.host.as_ref()
     }
 
-    /// A way to look at the root past the shards.
+    /// A read-only handle on the root directory that bypasses the shards.
     pub(super) fn look(&self) -> Result<Look, DiskError> {
         let look = self.session().as_ref().map(|session| Look::new(session.lock.clone()));
         look.ok_or_else(|| DiskError::new(Verb::Setup, self.config.root.to_string_lossy(), Errno::NODEV))
@@ -484,7 +482,7 @@ impl Store {
 
     fn stop(&mut self) -> Result<(), CloseError> {
         if self.is_forked() {
-            // The threads are the parent's. What they may have locked when the process forked stays so here.
+            // The threads exist only in the parent. Locks that they held at the fork stay locked here.
             let session = std::mem::take(&mut self.session);
             std::mem::forget((session, self.shards.load_full(), self.queues.clone()));
             return Err(CloseError::ShardGone);
@@ -523,7 +521,7 @@ impl Store {
     }
 }
 
-/// How all shards closed, in one answer.
+/// Combines the shards' close results.
 fn summed_up(answers: Vec<Result<(), CloseError>>) -> Result<(), CloseError> {
     let (mut unclean, mut first_failure, mut gone) = (0, None, false);
     for answer in answers {

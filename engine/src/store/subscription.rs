@@ -1,4 +1,4 @@
-//! One wait over many logs.
+//! Waits for records on many logs at once.
 
 use super::Follower;
 use crate::log::ready_set::{Member, ReadySet};
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-/// A set of [`Follower`]s, of any stores, that waits until some have records. Idle ones cost a wait nothing.
+/// A set of [`Follower`]s, of any stores, that waits until some have records. Idle followers add no cost to a wait.
 ///
 /// ```
 /// # use strandline::{Config, Offset, RangeNumber, Record, Store, Subscription, Topic};

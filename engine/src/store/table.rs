@@ -8,7 +8,6 @@ use crate::id::Offset;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, Hash};
 
-/// How much is read at once, in bytes.
 const READ_BYTES: usize = 1 << 20;
 
 /// The map that a [`Table`] updates.
@@ -119,7 +118,7 @@ impl Table {
     }
 }
 
-/// Takes over the records of a batch from `from` on.
+/// Applies a batch's records at or after `from`.
 fn apply(batch: &StoredBatch, from: Offset, rows: &mut impl Rows, applied: &mut Applied) {
     for record in batch.records() {
         let Ok(record) = record else {

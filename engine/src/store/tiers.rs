@@ -158,7 +158,7 @@ impl Tiers {
         Ok(self.find(log).await?.and_then(|opened| opened.shared.replica.high_watermark()))
     }
 
-    /// The offset up to which the application lets a log be evicted. It is told if that is less than `wanted`.
+    /// The offset up to which the application lets a log be evicted. Records a delay if that is less than `wanted`.
     ///
     /// # Errors
     /// The store is overloaded or closed.

@@ -1,4 +1,4 @@
-//! Topics and what is in them: made, listed, deleted. A topic is there while it has a range.
+//! Creates, lists and deletes topics. A topic exists while it has a partition.
 
 use super::log::Log;
 use super::store::Store;
@@ -12,17 +12,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The logs of each topic, ordered by range.
+/// The logs of each topic, ordered by partition.
 pub type Inventory = BTreeMap<Topic, Vec<LogInfo>>;
 
 /// Logs that are created together share a manifest commit.
 const CREATED_AT_ONCE: usize = 512;
 
 impl Store {
-    /// Opens ranges `0..ranges` of a topic, durably creating any that are missing.
+    /// Opens partitions `0..ranges` of a topic, durably creating any that are missing.
     ///
     /// # Errors
-    /// [`LogError`]. Ranges already created remain, so the call can be retried.
+    /// [`LogError`]. Partitions already created remain, so the call can be retried.
     pub fn create_topic(&self, topic: &Topic, ranges: u32) -> Result<Vec<Log>, LogError> {
         block_on(self.create_topic_async(topic, ranges))
     }
@@ -59,7 +59,7 @@ impl Store {
     /// # Errors
     /// As [`Store::inventory`].
     pub async fn inventory_async(&self) -> Result<Inventory, VerbError> {
-        // Passes and scrapes come here, so even an idle store notices when other programs fill the disk.
+        // Sweeps and metrics scrapes call this, so even an idle store notices when other programs fill the disk.
         self.siblings().removal.note_use(false);
         self.collect_inventory(|answer, admitted| Command::Inventory { answer, admitted }).await
     }
@@ -89,7 +89,7 @@ impl Store {
         Ok(inventory)
     }
 
-    /// The topics, with the ranges of each.
+    /// The topics, with the partitions of each.
     ///
     /// # Errors
     /// [`VerbError`].
@@ -105,7 +105,7 @@ impl Store {
         self.list(None).await
     }
 
-    /// The ranges of one topic, in a time that does not depend on the others.
+    /// The partitions of one topic. The cost does not depend on the number of topics.
     #[doc(hidden)]
     pub async fn ranges(&self, topic: &Topic) -> Result<Vec<RangeNumber>, VerbError> {
         Ok(self.list(Some(topic)).await?.remove(topic).unwrap_or_default())
@@ -148,11 +148,11 @@ impl Store {
         }
     }
 
-    /// Deletes all ranges of a topic, if it exists, and destroys its encryption keys. On an encrypted store, opening
+    /// Deletes all partitions of a topic, if it exists, and destroys its encryption keys. On an encrypted store, opening
     /// one of its logs waits until that is done.
     ///
     /// # Errors
-    /// [`VerbError`]. Ranges already deleted stay deleted, so the call can be retried.
+    /// [`VerbError`]. Partitions already deleted stay deleted, so the call can be retried.
     pub fn delete_topic(&self, topic: &Topic) -> Result<(), VerbError> {
         block_on(self.delete_topic_async(topic))
     }

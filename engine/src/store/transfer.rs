@@ -38,7 +38,7 @@ impl Store {
         source.end_session().ok_or("the source is offline")?()?;
         let _lock = RootLock::acquire(&source.config().root, Duration::ZERO)?;
         let mut from = crate::view::View::open(&source.config().root)?.read()?.state;
-        // The lives that batches name only rise along a log.
+        // The store incarnation in batch headers must never decrease along a log.
         let mut moved = State { life: own.life.max(from.life), ..State::default() };
         for id in logs {
             moved.logs.insert(id.clone(), from.logs.remove(id).ok_or(format!("the source has no log {id}"))?);
@@ -79,7 +79,7 @@ impl Store {
         }
     }
 
-    /// Waits until no file of these logs awaits its removal, which would take a new copy for it.
+    /// Waits until no file of these logs is pending removal, since the removal could delete a new copy instead.
     fn state_without(&self, logs: &[LogId]) -> Outcome<State> {
         let started = Instant::now();
         loop {

@@ -1,4 +1,4 @@
-//! The verbs of a log beside append and read, as callers hold them: what replicas, operators and retention ask for.
+//! A log's administrative operations, which replicas, operators and retention use.
 
 use super::log::Log;
 use crate::error::VerbError;
@@ -90,7 +90,7 @@ impl Log {
     /// # Errors
     /// [`VerbError`].
     pub async fn flush(&self) -> Result<Offset, VerbError> {
-        // Every operation waits for that, and this one does nothing else of note.
+        // Every operation waits for earlier appends to be durable, and this one has no other effect.
         self.segment_bytes().await.map(|_| self.latest())
     }
 
@@ -172,7 +172,7 @@ impl Log {
         pending
     }
 
-    /// Hands a verb over, or refuses it.
+    /// Queues an operation, or completes it with an error if the queue is full or closed.
     pub(super) fn ask_verb(&self, verb: Operation) {
         match self.queue.room(verb.class()) {
             Ok(admitted) => self.queue.push(Command::Operation { log: self.number, operation: verb, admitted }),
@@ -192,7 +192,7 @@ pub struct Pin {
 impl Drop for Pin {
     fn drop(&mut self) {
         self.log.shared.pins.let_go(self.number);
-        // What was held may go now. A store that is too busy or closed for it looks at the next trim.
+        // The pinned segments may be deleted now. If the queue is full or closed, the next trim does that.
         if let Ok(admitted) = self.log.queue.admit(Class::Maintenance) {
             self.log.queue.push(Command::Unpinned { log: self.log.number, admitted });
         }

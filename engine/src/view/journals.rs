@@ -111,7 +111,7 @@ impl JournalIndex {
         self.durable_ends.get(&uid).copied()
     }
 
-    /// Reads a segment's journalled batches, and says whether all were still there. The others have moved on since the scan.
+    /// Reads a segment's journalled batches. Also returns false if some have left the journal since the scan.
     pub async fn load(&self, disk: &ReadDisk, uid: Uid) -> Result<(Patch, bool), DiskError> {
         let (mut patch, mut is_current) = (Patch::default(), true);
         for (file, at, entry) in self.entries.get(&uid).into_iter().flatten() {

@@ -1,4 +1,4 @@
-//! What is listed: the logs and segments of a manifest, as plain data for who looks at them.
+//! The manifest's logs and segments as plain data, for inspection.
 
 use crate::id::Seq;
 use crate::id::{Cut, Generation, LogId, Offset, SegmentId, Uid};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// A log as listed in the manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedLog {
-    /// The topic and range.
+    /// The topic and partition.
     pub id: LogId,
     /// Its first offset.
     pub start: Offset,
@@ -96,7 +96,7 @@ fn listed_log(id: &LogId, log: &LogRecord, file_bytes: FileBytes<'_>) -> ListedL
     let mut segments: Vec<ListedSegment> = Vec::new();
     for (seq, record) in log.segments.iter() {
         let Some(opening) = record.opening() else { continue };
-        // The one before it ended where this one begins.
+        // The previous segment ends where this one begins.
         if let Some(before) = segments.last_mut().filter(|before| before.state == SegmentState::Active) {
             (before.state, before.end) = (SegmentState::Closed, Some(opening.base));
         }
@@ -140,7 +140,7 @@ fn listed_log(id: &LogId, log: &LogRecord, file_bytes: FileBytes<'_>) -> ListedL
     ListedLog { id: id.clone(), start: log.start, fence: log.fence, segments, prepared_bytes }
 }
 
-/// The bytes of the batches that end there.
+/// The logical size of a segment whose data ends at `end`.
 fn payload_bytes(end: strandline_disk::Position) -> u64 {
     end.since(crate::format::segment::DATA_START)
 }

@@ -1,4 +1,4 @@
-//! The view itself: what the manifest says, and what a segment's file holds.
+//! Reads the manifest and verifies segment files.
 
 use super::journals::JournalIndex;
 use super::listed::{ListedLog, ListedSegment, listed};
@@ -28,7 +28,7 @@ use strandline_disk::{Disk, DiskError, File, Name, OpenFile, Wait, transfer};
 
 const ARENA_BYTES: usize = 16 << 20;
 
-/// How often something is looked at before it counts as damaged, and how long it is left alone between: what is written just now looks half done.
+/// A write in progress looks like corruption, so a read is tried this often, with a pause, before that is reported.
 const LOOKS: u32 = 4;
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -117,7 +117,7 @@ impl View {
         View { remote: Arc::new(RemoteCache::new(Some(bucket), "")), ..self }
     }
 
-    /// Drives what only reads to its end.
+    /// Runs a read-only future to completion.
     pub(super) fn run<F: Future>(&self, future: F) -> F::Output {
         let mut future = std::pin::pin!(future);
         loop {
@@ -127,7 +127,7 @@ impl View {
             if self.disk.in_flight() == 0 && self.remote.is_downloading() {
                 std::thread::sleep(Duration::from_micros(500));
             }
-            // This disk does not fail as a whole.
+            // Only individual operations fail on this disk, never the turn.
             let _ = self.disk.turn(Wait::No);
         }
     }
@@ -165,7 +165,7 @@ impl View {
         Ok(Picture { store: self.store, logs: listed(&state, &allocated), state, damage })
     }
 
-    /// The edit that a log has rolled comes behind the roll. Until then the header of the prepared file alone says so.
+    /// Applies rolls that only the prepared file's header records so far, since the manifest edit follows the roll.
     async fn note_rolls(&self, state: &mut State) {
         for (id, log) in state.logs.iter_mut().filter(|(_, log)| log.clean.is_none()) {
             let prepared = log.segments.iter_mut().filter(|(_, record)| record.stage == Stage::Prepared);
@@ -213,7 +213,7 @@ impl View {
             .map(|found| (file, found))
     }
 
-    /// The segment as the manifest lists it now; nothing when its file is another one.
+    /// The segment's current manifest entry, or `None` if it was deleted or its file was replaced.
     fn now(&self, segment: &ListedSegment) -> Result<Option<ListedSegment>, ViewError> {
         let logs = self.read()?.logs;
         let same = |now: &ListedSegment| now.id == segment.id && now.uid == segment.uid;
@@ -255,7 +255,7 @@ impl View {
             if is_well {
                 return Ok(found.ok());
             }
-            // Damage, or a file that has become another one; or a batch of which only a part had been written.
+            // The cause may be corruption, a recycled file or a partly written batch.
             let Some(now) = self.now(&segment)? else { return Ok(None) };
             if looks == LOOKS || (looks > 1 && segment.state == SegmentState::Sealed && now == segment) {
                 return Ok(Some(found?));
@@ -287,7 +287,7 @@ impl View {
         Ok(found)
     }
 
-    /// Opens a segment's file, and says where its batches lie: from the batch that holds `from`, or stands before it, to the last one.
+    /// Opens a segment's file. Also returns the position of a batch at or before `from`, and the end of the data.
     pub(super) async fn open_batches(
         &self,
         segment: &ListedSegment,
