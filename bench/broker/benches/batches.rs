@@ -14,7 +14,7 @@ use strandline_testkit::Random;
 
 const LIMITS: BatchLimits = BatchLimits { records_max: u32::MAX, bytes_max: u32::MAX };
 
-/// Records of a batch, and bytes of each.
+/// The records per batch and the bytes per record.
 const SHAPES: [(usize, usize); 2] = [(1, 1 << 10), (1_000, 1_000)];
 
 /// A batch as a producer sends it, of text that compresses to a third or so.
@@ -38,7 +38,7 @@ fn sent(records: usize, bytes: usize, codec: Codec) -> Vec<u8> {
     batch
 }
 
-/// As the broker does it: each record is looked at, and the bytes are kept.
+/// Validates each record and stores the bytes unchanged, as the broker does.
 fn take_as_sent(sent: &[u8]) -> Batch {
     let header = BatchHeader::check(sent).expect("a good batch");
     let seen = look(sent, &header).expect("good records");
@@ -62,7 +62,7 @@ fn unpacked<'a>(sent: &'a [u8], header: &BatchHeader) -> Cow<'a, [u8]> {
     }
 }
 
-/// Each record is written anew, and compressed again where it was.
+/// Re-encodes each record, and recompresses the batch if it was compressed.
 fn take_anew(sent: &[u8]) -> Batch {
     let header = BatchHeader::check(sent).expect("a good batch");
     let records = unpacked(sent, &header);

@@ -88,7 +88,8 @@ pub struct Broker {
     pub(crate) producer_ids: ProducerIds,
     pub(crate) groups: Groups,
     pub(crate) starts: Starts,
-    /// For requests, for answers to fetches and for all others: whoever does not read his keeps nobody from sending, and no reader keeps anybody from asking.
+    /// Memory for requests. Requests, Fetch responses and other responses have separate pools, so that clients that do
+    /// not read their responses block no producer, and consumers block no other response.
     pub(crate) memory: Memory,
     /// For Produce requests above the usual size, so that slow uploads of them hold up no others.
     pub(crate) large_memory: Memory,
@@ -97,9 +98,9 @@ pub struct Broker {
     pub(crate) session_memory: Memory,
     /// For one oversized request at a time, so that such requests hold up only each other.
     pub(crate) oversized_memory: Memory,
-    /// For large requests other than Produce, which hold it until they are answered.
+    /// For large requests other than Produce, which hold it until their response is ready.
     pub(crate) waiting_memory: Memory,
-    /// Fetches that read from the bucket.
+    /// Limits the concurrent fetches that read from the bucket.
     pub(crate) downloads: Semaphore,
     pub(crate) old_data: OldData,
     pub(crate) fairness: crate::fairness::Fairness,
@@ -112,14 +113,15 @@ pub struct Broker {
     /// Makes reading and changing a policy one step, and keeps waiting changes off the blocking threads.
     changing: Arc<tokio::sync::Mutex<()>>,
     refreshing: Arc<tokio::sync::Mutex<()>>,
-    /// Starts as that of `manners`.
+    /// The current users, initially those of `manners`.
     users: Mutex<Option<Arc<Users>>>,
 }
 
-/// How many batches are unpacked at once. Each may need [`UNPACKED_BYTES_MAX`](crate::record::layout::UNPACKED_BYTES_MAX).
+/// The limit on concurrent decompressions. Each may need
+/// [`UNPACKED_BYTES_MAX`](crate::record::layout::UNPACKED_BYTES_MAX).
 const UNPACKING_MAX: usize = 4;
 
-/// The number of the only node.
+/// This broker's node ID.
 pub(crate) const NODE: i32 = 0;
 
 /// The cluster ID of the nodes that were created before format 5. Clients must not see it change.
@@ -190,7 +192,7 @@ impl Broker {
         node.recover();
         let topics = Topics::default();
         topics.refresh(&node)?;
-        // A drive that is offline restores its own with its first idempotent batch.
+        // An offline drive's producer state is restored later, on its first idempotent batch.
         let restored = producer_state::restore(&node, topics.writable());
         if !node.home().goes_offline() {
             restored?;
@@ -232,7 +234,7 @@ impl Broker {
         })
     }
 
-    /// Lets the broker start passes early for topics with short retention or compaction times.
+    /// Lets the broker start sweeper passes early for topics with short retention or compaction times.
     #[must_use]
     pub fn with_sweeper(self, sweeper: Arc<Sweeper>) -> Broker {
         let node = Node::attach(self.store().clone(), Some(sweeper)).with_maintenance();
@@ -271,7 +273,7 @@ impl Broker {
         if self.fetch_memory.has_given(held) { &self.fetch_memory } else { &self.answer_memory }
     }
 
-    /// Takes over the changes to topics that any front end has made.
+    /// Picks up topic changes that were made through any interface.
     pub(crate) async fn refresh(self: &Arc<Self>) {
         if !self.topics.listing().catalog.is_current(&self.node)
             && let turn = self.refreshing.clone().lock_owned().await
@@ -306,7 +308,7 @@ impl Broker {
         self.node.group_offsets().iter().map(ConsumerLag::from).collect()
     }
 
-    /// Does what may block, on a thread for that.
+    /// Runs `work` on the blocking thread pool.
     pub(crate) async fn aside<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Broker) -> T + Send + 'static,
@@ -315,7 +317,7 @@ impl Broker {
         tokio::task::spawn_blocking(move || work(&broker)).await.ok()
     }
 
-    /// The same for what makes, changes or deletes topics: one after the other, also where nobody waits for it any more.
+    /// Like `aside`, for changes to topics. They run one at a time, even if the caller is cancelled.
     pub(crate) async fn aside_alone<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Broker) -> T + Send + 'static,
@@ -324,7 +326,7 @@ impl Broker {
         self.aside_with(turn, work).await
     }
 
-    /// The same for what unpacks records: a few at a time.
+    /// Like `aside`, for decompression, with limited concurrency.
     pub(crate) async fn aside_unpacking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Broker) -> T + Send + 'static,
@@ -333,7 +335,7 @@ impl Broker {
         self.aside_with(place, work).await
     }
 
-    /// Whatever gives the right to do it is held until it is done.
+    /// Like `aside`, and holds `right` until the work is done.
     async fn aside_with<T: Send + 'static>(
         self: &Arc<Self>,
         right: impl Send + 'static,

@@ -1,4 +1,4 @@
-//! Errors: what of the store's answers a Kafka client is told, so that it does what is right: tries again, looks again who leads, or gives up.
+//! Maps store errors to Kafka error codes. The code decides whether a client retries, refreshes metadata or fails.
 
 use crate::limits;
 use kafka_protocol::ResponseError;
@@ -19,11 +19,11 @@ pub(crate) fn of_append(error: &AppendError) -> ResponseError {
         AppendError::Deleted { .. } => ResponseError::UnknownTopicOrPartition,
         AppendError::Fenced { .. } | AppendError::OutOfSync { .. } => ResponseError::NotLeaderOrFollower,
         AppendError::Overloaded { .. } | AppendError::Truncating { .. } => ResponseError::RequestTimedOut,
-        // Whether it is there already is not known of a write that failed, nor of one that comes again behind it. Clients try again as what it was.
+        // After a failed write, this batch or an earlier attempt may be in the log. Clients retry it unchanged.
         AppendError::Failed { .. } | AppendError::Latched { .. } | AppendError::ShardGone => {
             ResponseError::RequestTimedOut
         }
-        // It is not there. Clients try again, later.
+        // The batch was not stored. Clients retry later.
         _ => ResponseError::KafkaStorageError,
     }
 }

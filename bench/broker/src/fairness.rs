@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 /// Smaller Produce requests never wait.
 const BULK_BYTES: usize = 256 << 10;
-/// The longest that one waits.
+/// The longest that a bulk request waits.
 const WAIT_MAX: Duration = Duration::from_millis(10);
 
 /// The timer's resolution. Reads from memory take less.

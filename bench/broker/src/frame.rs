@@ -31,7 +31,7 @@ impl Frame {
         }
         let (key, version, correlation) = (bytes.get_i16(), bytes.get_i16(), bytes.get_i32());
         let mut frame = Frame { key, version, correlation, client: String::new(), body: bytes };
-        // Where the header of a request ends that is not taken nobody knows.
+        // The header length of an unsupported request is unknown.
         let Some(known) = frame.api().filter(|key| shape::of(*key, version).is_some()) else { return Ok(frame) };
         let header_version = known.request_header_version(version);
         let mut rest = &frame.body[..];
@@ -102,7 +102,7 @@ impl Frame {
     }
 }
 
-/// Writes the length of a frame in front of it.
+/// Fills in the frame's length prefix.
 fn finish(mut frame: BytesMut) -> BytesMut {
     let length = frame.len().saturating_sub(4) as u32;
     if let Some(front) = frame.first_chunk_mut::<4>() {

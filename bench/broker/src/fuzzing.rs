@@ -10,10 +10,10 @@ use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::{self, ProduceRequest};
 use kafka_protocol::protocol::Request;
 
-/// The longest input that is looked at, in bytes.
+/// Longer inputs are truncated.
 const INPUT_BYTES_MAX: usize = 128 << 10;
 
-/// Reads the bytes as a Kafka client's request and as an administrator's.
+/// Decodes the bytes both as a Kafka request and as an admin request.
 #[inline]
 pub fn check(bytes: &[u8]) {
     let bytes = bytes.get(..INPUT_BYTES_MAX).unwrap_or(bytes);
@@ -23,7 +23,7 @@ pub fn check(bytes: &[u8]) {
     }
     let mut reader = Reader(bytes);
     if let (Ok(key), Ok(_)) = (reader.u16(), reader.u32()) {
-        // Whatever is asked, or that it does not read.
+        // Any result is acceptable, as long as it does not panic.
         let _ = admin::asked(key, reader.0);
     }
 }
@@ -77,18 +77,18 @@ fn of_client(frame: &Frame) {
     }
 }
 
-/// What was read is a request: written, it reads as the same.
+/// Checks that a decoded request survives encoding and decoding unchanged.
 fn same_again<R: Request + PartialEq + std::fmt::Debug>(frame: &Frame) {
     let Ok(request) = frame.decode::<R>() else { return };
     let mut written = BytesMut::new();
     request.encode(&mut written, frame.version).expect("what was read can be written");
-    // The protocol crate does not write every tagged field that it reads so that it reads it again. Nobody here writes requests.
+    // `kafka-protocol` does not round-trip every tagged field. That is harmless, as the broker encodes no requests.
     if let Ok(again) = R::decode(&mut written.freeze(), frame.version) {
         assert_eq!(again, request);
     }
 }
 
-/// A batch as it came, and once more with its length and its checksum made right, which stop nearly every other.
+/// Checks a batch as sent, and again with a correct length and checksum, which random inputs almost never have.
 fn batch(sent: &[u8]) {
     let mut right = sent.to_vec();
     if right.len() >= HEADER_BYTES {

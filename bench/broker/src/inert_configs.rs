@@ -7,7 +7,7 @@ use strandline::policy::{FieldValue, HOST_VALUE_BYTES_MAX};
 
 pub(crate) const FIELDS: [&str; 4] = ["kafka.inert.0", "kafka.inert.1", "kafka.inert.2", "kafka.inert.3"];
 
-/// What a value of a setting is, by the numbers of the protocol.
+/// A config's type, with the protocol's codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Boolean = 1,
@@ -18,7 +18,7 @@ pub(crate) enum Kind {
     List = 7,
 }
 
-/// Those that mean nothing here, with Kafka's default and their type. Any value is accepted.
+/// Configs that do not apply here, with Kafka's default and their type. Any value is accepted.
 const MEANINGLESS: &[(&str, &str, Kind)] = &[
     ("file.delete.delay.ms", "60000", Kind::Long),
     ("follower.replication.throttled.replicas", "", Kind::List),
@@ -32,7 +32,7 @@ const MEANINGLESS: &[(&str, &str, Kind)] = &[
     ("errors.deadletterqueue.group.enable", "false", Kind::Boolean),
 ];
 
-/// Those that are accepted only at Kafka's default.
+/// Configs that are accepted only at Kafka's default.
 const FIXED: &[(&str, &str, Kind)] = &[
     ("compression.gzip.level", "-1", Kind::Int),
     ("compression.lz4.level", "9", Kind::Int),
@@ -48,11 +48,11 @@ const FIXED: &[(&str, &str, Kind)] = &[
     ("remote.log.delete.on.disable", "false", Kind::Boolean),
 ];
 
-/// Those that Kafka 4 no longer has. They are described only where they are set.
+/// Configs that Kafka 4 no longer has. They are described only if they are set.
 const REMOVED: [&str; 3] =
     ["message.downconversion.enable", "message.format.version", "message.timestamp.difference.max.ms"];
 
-/// The only value that a config accepts, if it is of that kind.
+/// The only accepted value of a config in [`FIXED`].
 pub(crate) fn fixed_value(name: &str) -> Option<&'static str> {
     FIXED.iter().find(|config| config.0 == name).map(|config| config.1)
 }
@@ -74,7 +74,7 @@ pub(crate) fn stored(fields: &Fields) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Sets or deletes one. A value that does not fit, such as a long list of replicas, is dropped.
+/// Sets or deletes one config. A value that does not fit, such as a long list of replicas, is dropped.
 pub(crate) fn changed(fields: &Fields, name: &str, value: Option<&str>) -> Fields {
     let mut text: String = stored(fields)
         .iter()
@@ -92,7 +92,7 @@ pub(crate) fn changed(fields: &Fields, name: &str, value: Option<&str>) -> Field
     others.chain(FIELDS.into_iter().zip(parts)).fold(Fields::new(), |fields, (field, value)| fields.with(field, value))
 }
 
-/// The name, type and value of each, and whether that is set.
+/// The name, type and value of each inert config, and whether it was set explicitly.
 pub(crate) fn described(fields: &Fields) -> impl Iterator<Item = (&'static str, Kind, String, bool)> + use<> {
     let mut set = stored(fields);
     MEANINGLESS.iter().chain(FIXED).filter_map(move |&(name, default, kind)| match set.remove(name) {

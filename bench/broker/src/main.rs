@@ -30,7 +30,7 @@ use strandline_sweeper::node::{Node, Rolling};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
-/// The smallest memory limit of a control group that the broker fits into under load.
+/// The smallest cgroup memory limit that the broker fits into under load.
 const MEMORY_LIMIT_MIN: u64 = 256 << 20;
 
 /// A single-node Kafka-compatible reference broker on a Strandline store.
@@ -150,7 +150,7 @@ fn timeout(text: &str) -> Result<Duration, String> {
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// Where the broker listens.
+/// The bound sockets.
 struct Doors {
     clients: Vec<(Door, Advertised)>,
     administrators: Door,
@@ -158,7 +158,7 @@ struct Doors {
 }
 
 impl Options {
-    /// Before the store is opened: whoever has an address wrong hears of it at once.
+    /// Binds the listeners. This runs before the store is opened, so that a wrong address is reported at once.
     fn doors(&self) -> Outcome<Doors> {
         let (listeners, advertised) = (self.listen.len(), self.advertise.len());
         if advertised > 0 && advertised != listeners {
@@ -187,7 +187,7 @@ impl Options {
         Ok(Doors { http, clients, administrators })
     }
 
-    /// Other hosts are let in by name and under encryption, or because somebody said so.
+    /// Requires authentication and TLS on non-loopback addresses, unless `--insecure` is given.
     fn check_exposed(&self) -> Outcome<()> {
         if let Some(address) = self.http_listen.filter(|address| !address.ip().is_loopback() && !self.insecure) {
             return Err(format!(
@@ -209,7 +209,7 @@ impl Options {
         Ok(())
     }
 
-    /// Who may connect, where that is asked.
+    /// Loads the users file, if one is given.
     fn users(&self) -> Outcome<Option<Arc<Users>>> {
         let Some(file) = &self.users else { return Ok(None) };
         let users = Users::parse(&secrets::read(file)?).map_err(|error| format!("{}: {error}", file.display()))?;
@@ -304,7 +304,7 @@ fn run(options: &Options) -> Outcome<()> {
     let runtime = LocalRuntime::new()?;
     // A reload during recovery must not kill the process.
     let hangup = runtime.block_on(async { signal(SignalKind::hangup()) })?;
-    // One of several may be hung.
+    // With several drives, one may be hung, so skip these early checks.
     if settings.drives().is_empty() {
         check_key(&settings, &settings.config.root)?;
         startup::report_lock(&settings.config);
@@ -383,7 +383,7 @@ fn raise_descriptors(connections: usize, shards: usize) -> Outcome<()> {
     Ok(())
 }
 
-/// A clock that goes wrong as a file says, for as long as the process runs.
+/// A wall clock whose offset is polled from `file` for as long as the process runs.
 #[cfg(feature = "chaos")]
 fn wrong(file: PathBuf) -> strandline::HostClock {
     let ahead_ms = move || std::fs::read_to_string(&file).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
@@ -407,7 +407,7 @@ async fn serve(
     doors: Doors,
     mut hangup: tokio::signal::unix::Signal,
 ) -> Outcome<()> {
-    // Before the addresses are printed: whoever reads them may send a signal at once.
+    // Install the handlers before printing the addresses, since the parent may send a signal as soon as it reads them.
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let (secret, fragment) = if options.tokens.is_none() { (token.reveal(), "#token=") } else { ("", "") };
     let clients = doors.clients.iter().map(|(door, _)| Ok(door.listener.local_addr()?.to_string()));
@@ -424,7 +424,7 @@ async fn serve(
     let server = AdminServer::start(desk.clone().with_application(application), doors.http.zip(Some(access.clone())))?;
     let (tokens, current) = watch::channel(Arc::new(access));
     let administrators = tokio::task::spawn_local(admin::serve_reloading(desk.clone(), current, doors.administrators));
-    // Its output may be on the full disk that it has to make space on.
+    // Not fatal, since stdout may be on the full disk where the broker has to free space.
     if let Err(error) = print_text(&addresses) {
         tracing::warn!("{error}");
     }

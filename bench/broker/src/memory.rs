@@ -1,4 +1,4 @@
-//! Memory for what is larger than every connection may hold, shared by all of them.
+//! Memory pools that all connections share, for messages larger than [`SMALL_BYTES`].
 
 use crate::limits::SMALL_BYTES;
 use std::sync::Arc;
@@ -6,16 +6,16 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-/// Memory that was taken, until it is dropped.
+/// A reservation, which is released when dropped.
 pub(crate) type Held = Option<OwnedSemaphorePermit>;
 
-/// What one permit stands for, in bytes.
+/// The bytes per permit.
 const UNIT: usize = 4 << 10;
 
 /// A transfer is slow if it moves fewer than [`SMALL_BYTES`] in this time.
 const SLOW_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Gives back what so many bytes do not need.
+/// Shrinks a reservation to `bytes`.
 pub(crate) fn keep(held: Held, bytes: usize) -> Held {
     let mut held = held.filter(|_| bytes > SMALL_BYTES)?;
     let more = held.num_permits().saturating_sub(bytes.div_ceil(UNIT));
@@ -23,7 +23,7 @@ pub(crate) fn keep(held: Held, bytes: usize) -> Held {
     Some(held)
 }
 
-/// How much there is left.
+/// A memory pool.
 #[derive(Clone, Debug)]
 pub(crate) struct Memory {
     left: Arc<Semaphore>,
@@ -58,17 +58,17 @@ impl Memory {
         self.left.available_permits() < self.units.div_ceil(2) as usize
     }
 
-    /// Takes so many bytes, however few, if they are free now.
+    /// Reserves `bytes`, however few, if they are free now.
     pub(crate) fn try_take(&self, bytes: usize) -> Held {
         self.left.clone().try_acquire_many_owned(bytes.div_ceil(UNIT).try_into().ok()?).ok()
     }
 
-    /// Waits until there are so many bytes. Nothing is taken for what every connection may hold.
+    /// Waits until it can reserve `bytes`. A small message needs no reservation.
     pub(crate) async fn take(&self, bytes: usize) -> Held {
         if bytes <= SMALL_BYTES {
             return None;
         }
-        // More than there is at all would never come.
+        // A request for more than the whole pool would wait forever.
         let units = bytes.div_ceil(UNIT).min(self.units as usize) as u32;
         self.left.clone().acquire_many_owned(units).await.ok()
     }
@@ -78,7 +78,7 @@ impl Memory {
 pub(crate) struct Transfer<'a> {
     memory: &'a Memory,
     units: u32,
-    /// At the last check.
+    /// The bytes transferred as of the last check.
     bytes: usize,
     pub next_check: Instant,
     slow_share: Held,

@@ -1,5 +1,6 @@
-//! Old data: consumers that catch up read as fast as the machine can, and whoever produces waits behind them. So while somebody produces they go in small pieces, at a rate
-//! that all of them share; and each of them at twice the rate at which is produced, or none would ever catch up.
+//! Rate-limits reads of old data. Consumers that catch up would otherwise saturate the machine and delay producers.
+//! While producers are active, old data is sent in small pieces at a rate that all consumers share. Each consumer
+//! still gets at least twice the produce rate, or it might never catch up.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -8,38 +9,39 @@ use strandline::StoredBatch;
 use strandline_sweeper::clock;
 use tokio::time::Instant;
 
-/// What was stored longer ago than this is old, in milliseconds.
+/// Data that was stored longer ago than this is old.
 const OLD_MS: u64 = 10_000;
-/// Somebody produces as long as the last batch came no longer ago.
+/// Producers count as active for this long after the last batch.
 const PRODUCES_US: u64 = 1_000_000;
-/// No more of old data is read, where batches are smaller, and sent at once: what is to be stored waits for that, and not for an answer of megabytes.
+/// The most old data that is read or sent at once, unless a batch is larger. A write waits for at most one piece,
+/// rather than for a response of several megabytes.
 pub(crate) const PIECE_BYTES: usize = 64 << 10;
 
-/// How fast old data is read.
+/// The rate limiter for old data.
 #[derive(Debug)]
 pub(crate) struct OldData {
-    /// Of all consumers together; 0 is no limit.
+    /// The combined limit for all consumers, or 0 for none.
     bytes_per_second: u64,
     begun: Instant,
-    /// When a batch came last, and when the next piece may go, in microseconds since then.
+    /// When the last batch arrived, and when the next piece may be sent, in microseconds since `begun`.
     produced_us: AtomicU64,
     next_us: AtomicU64,
-    /// Answers that wait for their turn: one of each consumer.
+    /// The number of throttled responses, which is one per consumer.
     waiting: AtomicU64,
     produced: Mutex<Produced>,
 }
 
-/// How much is produced.
+/// Measures the produce rate.
 #[derive(Debug, Default)]
 struct Produced {
-    /// Since this second, and in the one before it, in bytes.
+    /// The current second. `bytes` counts what was produced in it, and `before` in the previous one.
     second: u64,
     bytes: u64,
     before: u64,
 }
 
 impl Produced {
-    /// In the last whole second, after so many more bytes.
+    /// Adds `bytes`, and returns the total of the last whole second.
     fn note(&mut self, second: u64, bytes: u64) -> u64 {
         if second != self.second {
             self.before = if second == self.second + 1 { self.bytes } else { 0 };
@@ -56,7 +58,7 @@ impl OldData {
         OldData { bytes_per_second, begun: Instant::now(), produced_us, next_us, waiting, produced: Mutex::default() }
     }
 
-    /// A batch of so many bytes has come.
+    /// Records that `bytes` were produced.
     pub(crate) fn note_produced(&self, bytes: usize) {
         if self.bytes_per_second == 0 {
             return;
@@ -70,14 +72,14 @@ impl OldData {
         self.produced.lock().unwrap_or_else(PoisonError::into_inner).note(now_us / 1_000_000, bytes)
     }
 
-    /// How much may be read at once of what may be old; `None` is as much as is wanted.
+    /// The maximum size of a read that may return old data, or `None` if there is no limit now.
     pub(crate) fn piece(&self) -> Option<usize> {
         let produced_us = self.produced_us.load(Ordering::Relaxed);
         let somebody_produces = produced_us > 0 && self.now_us().saturating_sub(produced_us) <= PRODUCES_US;
         (somebody_produces && self.bytes_per_second > 0).then_some(PIECE_BYTES)
     }
 
-    /// Waits until so many bytes of old data may go.
+    /// Waits until `bytes` of old data may be sent.
     pub(crate) async fn pass(&self, bytes: usize) {
         if bytes == 0 || self.piece().is_none() {
             return;
@@ -88,7 +90,7 @@ impl OldData {
         let after = |next_us: u64| next_us.max(now_us) + took_us;
         let before = self.next_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next_us| Some(after(next_us)));
         let next_us = before.map_or(now_us, after);
-        // Also when its client leaves meanwhile.
+        // The guard decrements the count even if the client disconnects during the wait.
         let _waits = Waits(&self.waiting);
         tokio::time::sleep_until(self.begun + Duration::from_micros(next_us)).await;
     }

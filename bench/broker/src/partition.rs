@@ -72,7 +72,7 @@ impl Partition {
     }
 }
 
-/// Reads the headers of all numbered batches from an offset on, and says how far it came.
+/// Calls `take` for each idempotent batch from `from` on, and returns the offset at which the scan ended.
 pub(crate) fn each_numbered(log: &Log, from: Offset, take: impl Fn(Numbered, Offset)) -> Result<Offset, ReadError> {
     let (mut from, end) = (from.max(log.earliest()), log.latest());
     while from < end {
@@ -87,7 +87,7 @@ pub(crate) fn each_numbered(log: &Log, from: Offset, take: impl Fn(Numbered, Off
             let Ok(header) = BatchHeader::read(stored.payload()) else { continue };
             if header.producer >= 0 {
                 let BatchHeader { producer, epoch, sequence, last, .. } = header;
-                // As many as were sent, whatever compaction has left of them.
+                // Count the records that were sent, since compaction may have removed some.
                 let records = last.saturating_add(1);
                 take(Numbered { producer, epoch, sequence, records }, stored.first());
             }

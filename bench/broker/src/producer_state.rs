@@ -1,4 +1,4 @@
-//! Saves each partition's producer state in the node, and at a start reads the batches that came after it.
+//! Saves each partition's producer state in the node. At startup, it loads that and replays the later batches.
 
 use crate::partition::{Partition, each_numbered};
 use crate::producers::Kept;
@@ -21,7 +21,7 @@ struct Snapshot {
     producers: Vec<Kept>,
 }
 
-/// Those of `partitions` that are on one drive, and in this state.
+/// The `partitions` on `drive` whose `is_restored` flag has the given value.
 fn on(drive: &Drive, partitions: &[Arc<Partition>], is_restored: bool) -> Vec<Arc<Partition>> {
     let is_wanted = |of: &&Arc<Partition>| of.is_restored.load(Acquire) == is_restored && drive.store().owns(&of.log);
     partitions.iter().filter(is_wanted).cloned().collect()
@@ -32,7 +32,7 @@ pub(crate) fn restore(node: &Node, partitions: Vec<Arc<Partition>>) -> Result<()
     node.on_each_drive(move |drive| restore_on(drive, &on(drive, &partitions, false))).into_iter().collect()
 }
 
-/// A partition that the drive fails to read is left for a later call, if the drive goes offline for that.
+/// If a read fails in a way that takes the drive offline, the partition is left for a later call.
 fn restore_on(drive: &Drive, partitions: &[Arc<Partition>]) -> Result<(), NodeError> {
     let mut saved = drive.partition_states()?;
     let mut has_bucket = true;
@@ -40,7 +40,7 @@ fn restore_on(drive: &Drive, partitions: &[Arc<Partition>]) -> Result<(), NodeEr
         let log = &partition.log;
         partition.sequencer().producers = Default::default();
         let snapshot = saved(log.id()).and_then(|row| serde_json::from_slice::<Snapshot>(&row).ok());
-        // One that reaches past the end is from before a restore.
+        // A snapshot that reaches past the log's end predates a restore from backup.
         let is_outdated = snapshot.as_ref().is_some_and(|snapshot| snapshot.until > log.latest().0);
         let snapshot = snapshot.filter(|_| !is_outdated);
         let from = snapshot.as_ref().map_or(log.earliest(), |snapshot| Offset(snapshot.until));
@@ -50,7 +50,7 @@ fn restore_on(drive: &Drive, partitions: &[Arc<Partition>]) -> Result<(), NodeEr
             log.eviction().hold_from(at);
             partition.sequencer().producers.learn(batch, at);
         };
-        // Only a full disk or another program evicts numbered batches that no snapshot covers.
+        // Only a full disk or another program evicts idempotent batches that no snapshot covers.
         let local = from.max(log.eviction().evicted_end());
         if has_producers && has_bucket && from < local {
             let Err(error) = each_numbered(log, from, learn) else {
@@ -67,7 +67,7 @@ fn restore_on(drive: &Drive, partitions: &[Arc<Partition>]) -> Result<(), NodeEr
             {
                 continue;
             }
-            // A batch that comes again from there may be stored twice; nobody is kept from producing for that.
+            // A retry of an unread batch may be stored twice. That does not justify blocking all producers.
             tracing::warn!(log = %log.id(), %error, "cannot restore producer state; retries may be stored twice");
         }
 
@@ -105,7 +105,7 @@ fn save_on(drive: &Drive, partitions: &[Arc<Partition>]) {
         if let Err(error) = partition.resolve_doubts() {
             tracing::warn!(log = %partition.log.id(), %error, "cannot check the log for batches of failed writes");
         }
-        // Read first: a restart reads again what comes later.
+        // Read the end before the state, so that a restart replays any batch that arrives in between.
         let end = partition.log.latest();
         changed.extend(
             partition

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The longest of them, in bytes.
+/// The maximum size of a secret file.
 const SECRET_BYTES_MAX: u64 = 1 << 20;
 
 /// Why a secret file was rejected.
@@ -52,7 +52,7 @@ pub enum SecretError {
 pub fn read(path: &Path) -> Result<Vec<u8>, SecretError> {
     let file = || path.to_owned();
     let told = |source| SecretError::Io { file: file(), source };
-    // The file that was looked at is the one that is read.
+    // Check the open file rather than the path, so that it cannot be swapped in between.
     let opened = File::open(path).map_err(told)?;
     let metadata = opened.metadata().map_err(told)?;
     let (owner, user) = (metadata.uid(), rustix::process::geteuid().as_raw());

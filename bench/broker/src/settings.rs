@@ -39,18 +39,17 @@ pub(crate) const BROKER_SETTINGS: [(&str, &str); 16] = [
     (COMPRESSION, COMPRESSION),
 ];
 
-/// The switch of tiered storage.
+/// The config that enables tiered storage.
 pub(crate) const REMOTE: &str = "remote.storage.enable";
 /// Kafka's value for a local limit that is not set.
 const UNSET: &str = "-2";
 
-/// The setting that says how a topic is cleaned.
 const CLEANUP: &str = "cleanup.policy";
 
-/// The store lists the two in the other order.
+/// The store lists the two cleanup policies in the other order.
 const DELETE_FIRST: &str = "delete,compact";
 
-/// The settings: Kafka's name, the field of a policy, what its values are.
+/// Each topic config's Kafka name, policy field and type.
 pub(crate) const SETTINGS: [(&str, &str, Kind); 19] = [
     (COMPRESSION, COMPRESSION, Kind::Text),
     (MESSAGE_BYTES, MESSAGE_BYTES, Kind::Int),
@@ -104,11 +103,11 @@ pub enum SettingError {
     },
 }
 
-/// What is to become of a setting.
+/// A change to one config.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     Set(String),
-    /// It is inherited again.
+    /// Reverts to the inherited value.
     Delete,
     Append(String),
     Subtract(String),
@@ -148,7 +147,7 @@ pub(crate) fn is_unset(name: &str, change: &Change) -> bool {
     name.starts_with("local.retention.") && matches!(change, Change::Set(value) if value.trim() == UNSET)
 }
 
-/// The fields of a policy with one setting changed. `now` is how the topic is cleaned, for what is added to that.
+/// Applies one config change to a policy's fields. `now` is the topic's cleanup policy, for APPEND and SUBTRACT.
 pub(crate) fn changed(fields: Fields, name: &str, change: &Change, now: &str) -> Result<Fields, SettingError> {
     let Some((_, field, kind)) = SETTINGS.iter().find(|(kafka, ..)| *kafka == name) else {
         return match change {
@@ -196,7 +195,7 @@ pub(crate) fn changed(fields: Fields, name: &str, change: &Change, now: &str) ->
     })
 }
 
-/// A value as a field has it. What it may be beside its kind the store decides.
+/// Parses a config value into a field value. Only the type is checked here, and the store validates the rest.
 fn read(name: &str, kind: Kind, value: &str) -> Result<FieldValue, SettingError> {
     let value = value.trim();
     let number = || {
@@ -221,7 +220,7 @@ fn read(name: &str, kind: Kind, value: &str) -> Result<FieldValue, SettingError>
     })
 }
 
-/// The ways to clean a topic in the order in which the store says them.
+/// Normalizes a list of cleanup policies to the store's spelling and order.
 fn cleanup(mut ways: Vec<String>) -> FieldValue {
     ways.iter_mut().for_each(|way| way.make_ascii_lowercase());
     ways.sort();
@@ -229,29 +228,29 @@ fn cleanup(mut ways: Vec<String>) -> FieldValue {
     FieldValue::Text(ways.join(","))
 }
 
-/// Where a value comes from, by the numbers of the protocol.
+/// A config's source, with the protocol's codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     Topic = 1,
-    /// Set for the whole store while it ran.
+    /// Set in the global policy at run time.
     Store = 3,
     /// Set when the process was started.
     Process = 4,
     Default = 5,
 }
 
-/// A setting in force.
+/// A config's effective value, as DescribeConfigs reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Told {
     pub(crate) name: &'static str,
     pub(crate) kind: Kind,
     pub(crate) value: String,
     pub(crate) source: Source,
-    /// Where else it stands, what is in force first: who says it, what, and where from.
+    /// The name, value and source of each definition, in order of precedence.
     pub(crate) synonyms: Vec<(String, String, Source)>,
 }
 
-/// All settings of a topic. `segment_bytes` is what the store has where the topic says nothing.
+/// Describes all configs of a topic. `segment_bytes` is the store's default segment size.
 pub(crate) fn told(settings: &TopicSettings, backstop_ms: Option<u64>, segment_bytes: u64, store: &Store) -> Vec<Told> {
     // Kafka's `segment.ms` is the configured value, without the roll that `retention.ms` adds.
     let (said, effective, config) = (&settings.policy, &settings.configured(backstop_ms), store.config());
@@ -318,7 +317,7 @@ fn configured_default(store: &Store, field: &str) -> Option<String> {
     }
 }
 
-/// What a policy says of a field, in Kafka's words.
+/// A policy's value for a field, in Kafka's format.
 fn value_in(policy: &Policy, field: &str) -> Option<String> {
     let fields = Fields::from(policy);
     let value = fields.iter().find(|(name, _)| *name == field)?.1;
@@ -329,7 +328,7 @@ fn value_in(policy: &Policy, field: &str) -> Option<String> {
     })
 }
 
-/// What applies by the function that the sweep uses; nothing for what the store only carries.
+/// A field's value as the sweeper resolves it, or `None` for a field that the sweeper does not use.
 fn in_force(effective: &Effective, field: &str) -> Option<(String, Origin)> {
     let number = |Setting { value, origin }: Setting| {
         Some((value.map_or_else(|| "-1".to_owned(), |value| value.to_string()), origin))

@@ -6,8 +6,10 @@ use bytes::Buf;
 use kafka_protocol::messages::ApiKey;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
-/// The requests that are read, in the versions that are, and their fields: `b` one byte, `h` two, `i` four, `l` eight, `u` sixteen, `s` a text, `B`
-/// bytes, `[...]` a list of structures, `(.)` a list of plain values. ApiVersions lists them in this order.
+/// Each supported API and version range, with the layout of its request. ApiVersions lists them in this order.
+///
+/// `b`, `h`, `i`, `l` and `u` are fields of 1, 2, 4, 8 and 16 bytes. `s` is a string, `B` is a byte array, `[...]` is a
+/// list of structures, and `(.)` is a list of plain values.
 static SHAPES: [(ApiKey, i16, i16, &str); 67] = [
     (ApiKey::Produce, 3, 12, "shi[s[iB]]"),
     (ApiKey::Produce, 13, 13, "shi[u[iB]]"),
@@ -78,7 +80,7 @@ static SHAPES: [(ApiKey, i16, i16, &str); 67] = [
     (ApiKey::SaslAuthenticate, 0, 2, "B"),
 ];
 
-/// The most elements of all lists of one request together, tagged fields included.
+/// The default limit on the total number of list elements in a request, including tagged fields.
 const ELEMENTS_MAX: u32 = 100_000;
 
 /// A malformed request.
@@ -117,11 +119,11 @@ pub(crate) fn allow_partitions(logs_max: usize) {
 pub fn check(key: ApiKey, version: i16, body: &[u8]) -> Result<(), Malformed> {
     let shape = of(key, version).ok_or(Malformed)?;
     let mut walk = Walk { rest: body, compact: key.request_header_version(version) >= 2, elements: 0 };
-    // Bytes behind the end are passed over, as Kafka does: librdkafka writes some when it asks for all topics.
+    // Trailing bytes are ignored, as in Kafka. librdkafka sends some when it requests all topics.
     walk.structure(shape.as_bytes()).ok_or(Malformed)
 }
 
-/// Takes the tagged fields at the front of `bytes` off them.
+/// Advances `bytes` past the tagged fields at its start.
 pub(crate) fn skip_tags(bytes: &mut &[u8]) -> Option<()> {
     let mut walk = Walk { rest: bytes, compact: true, elements: 0 };
     walk.tags()?;
@@ -129,7 +131,7 @@ pub(crate) fn skip_tags(bytes: &mut &[u8]) -> Option<()> {
     Some(())
 }
 
-/// A walk over a request.
+/// A cursor that checks a request against its layout.
 struct Walk<'a> {
     rest: &'a [u8],
     /// Whether lengths are varints, and structures end with tagged fields.
@@ -155,7 +157,7 @@ impl Walk<'_> {
         None
     }
 
-    /// A length or a count; absent is 0. `wide` ones have four bytes where they are no varints.
+    /// Reads a length or a count, with 0 for null. Unless it is a varint, it has four bytes if `wide`, or else two.
     fn length(&mut self, wide: bool) -> Option<u32> {
         if self.compact {
             return Some(self.varint()?.saturating_sub(1));
@@ -209,7 +211,7 @@ impl Walk<'_> {
         let tags = self.varint()?;
         self.count(tags)?;
         for _ in 0..tags {
-            // Larger ones the protocol crate reads and forgets when it writes. Nobody has them.
+            // `kafka-protocol` reads larger tags but drops them when it encodes. No client uses them.
             self.varint().filter(|tag| *tag <= i32::MAX as u32)?;
             let length = self.varint()?;
             self.skip(length as usize)?;
@@ -218,7 +220,7 @@ impl Walk<'_> {
     }
 }
 
-/// Where the list ends in whose beginning a shape begins.
+/// The index of the bracket that closes the list in which `shape` starts.
 fn closing(shape: &[u8]) -> Option<usize> {
     let mut depth = 0_usize;
     for (place, letter) in shape.iter().enumerate() {
@@ -244,13 +246,13 @@ mod tests {
         for count in [2, i32::MAX, i32::MIN, -2] {
             assert_eq!(check(ApiKey::Metadata, 1, &topics(count)), Err(Malformed), "{count}");
         }
-        // Elements of two bytes, each of which would take many in memory.
+        // Each element takes two bytes on the wire, but far more in memory.
         let many = |count: i32| [&count.to_be_bytes()[..], &vec![0; 2 * count.unsigned_abs() as usize]].concat();
         assert_eq!(check(ApiKey::Metadata, 1, &many(ELEMENTS_MAX as i32)), Ok(()));
         assert_eq!(check(ApiKey::Metadata, 1, &many(ELEMENTS_MAX as i32 + 1)), Err(Malformed));
     }
 
-    /// As librdkafka 2.16 asks for all topics: with a count of four bytes where one is due.
+    /// librdkafka 2.16 requests all topics with a four-byte count where the protocol has one byte.
     #[test]
     fn bytes_behind_a_request_are_passed_over() {
         assert_eq!(check(ApiKey::Metadata, 12, &[0, 0, 0, 0, 1, 0, 0]), Ok(()));

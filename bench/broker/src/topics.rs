@@ -74,7 +74,7 @@ impl Topics {
         writable.flat_map(|(_, topic)| topic.partitions.values().cloned()).collect()
     }
 
-    /// Takes over the latest catalog. Blocks.
+    /// Loads the latest catalog. Blocks.
     pub fn refresh(&self, node: &Node) -> Result<(), NodeError> {
         let _exclusive = self.refreshing.lock();
         let old = self.listing();
@@ -91,7 +91,7 @@ impl Topics {
     }
 }
 
-/// Why a name is none that a Kafka client may use.
+/// Parses a topic name, or explains why Kafka does not allow it.
 pub(crate) fn checked_name(name: &str) -> Result<Topic, String> {
     let topic = Topic::new(name).map_err(|error| error.to_string())?;
     match topic.as_readable() {

@@ -4,10 +4,10 @@ use sha2::{Digest, Sha256};
 use std::fmt;
 use subtle::{Choice, ConstantTimeEq};
 
-/// The most users: each password is compared with those of all.
+/// The number of users is limited because each login is compared with all of them.
 const USERS_MAX: usize = 1_000;
 
-/// The shortest password, in bytes. It can be guessed over a network.
+/// The minimum password length, since passwords can be guessed over the network.
 const PASSWORD_BYTES_MIN: usize = 12;
 
 /// An invalid users file. Messages never include passwords.

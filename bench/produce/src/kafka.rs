@@ -1,4 +1,4 @@
-//! What is said to the reference broker, in Kafka's protocol.
+//! Builds Kafka requests for the reference broker.
 
 use anyhow::{Result, bail};
 use bytes::{Bytes, BytesMut};
@@ -13,22 +13,22 @@ use kafka_protocol::records::{
 use std::io::{Read, Write};
 use strandline_client::Client;
 
-/// The version of Produce that is spoken.
+/// The Produce version to use.
 pub const PRODUCE: i16 = 9;
 
-/// How long a server may take for what it is asked.
+/// The `timeout_ms` of each request.
 const TIMEOUT_MS: i32 = 30_000;
 
 fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-/// The name of a topic, as requests have it.
+/// Converts a topic name to the protocol's type.
 pub fn name(topic: &str) -> TopicName {
     text(topic).into()
 }
 
-/// Makes a topic that keeps so many bytes of each partition, or all.
+/// Creates a topic, optionally with `retention.bytes`.
 pub fn make_topic<S: Read + Write>(
     client: &mut Client<S>,
     topic: &str,
@@ -51,7 +51,7 @@ pub fn make_topic<S: Read + Write>(
     }
 }
 
-/// Records without keys, as a batch.
+/// Encodes a batch of records without keys.
 pub fn batch(values: impl IntoIterator<Item = Bytes>) -> Result<Bytes> {
     let record = |(offset, value)| Record {
         transactional: false,
@@ -62,7 +62,7 @@ pub fn batch(values: impl IntoIterator<Item = Bytes>) -> Result<Bytes> {
         producer_epoch: NO_PRODUCER_EPOCH,
         timestamp_type: TimestampType::Creation,
         offset,
-        // What does not count on from the first one begins another batch.
+        // The encoder starts a new batch unless sequence numbers advance with the offsets.
         sequence: NO_SEQUENCE + offset as i32,
         timestamp: 1,
         key: None,
@@ -76,14 +76,14 @@ pub fn batch(values: impl IntoIterator<Item = Bytes>) -> Result<Bytes> {
     Ok(batch.freeze())
 }
 
-/// Has a partition take a batch, to be answered when it is durable.
+/// A request that produces one batch with `acks=all`.
 pub fn produce(topic: &TopicName, partition: usize, batch: Bytes) -> ProduceRequest {
     let data = PartitionProduceData::default().with_index(partition as i32).with_records(Some(batch));
     let topic = TopicProduceData::default().with_name(topic.clone()).with_partition_data(vec![data]);
     ProduceRequest::default().with_acks(-1).with_timeout_ms(TIMEOUT_MS).with_topic_data(vec![topic])
 }
 
-/// Whether all was taken.
+/// Returns an error if any partition in the response has one.
 pub fn taken(answer: &ProduceResponse) -> Result<()> {
     let mut partitions = answer.responses.iter().flat_map(|topic| &topic.partition_responses);
     match partitions.find(|partition| partition.error_code != 0) {

@@ -1,4 +1,4 @@
-//! What is answered to an administrator: his frame is a question to the desk, and the desk's answer a frame.
+//! Decodes admin requests, passes them to the admin service, and encodes its responses.
 
 use super::wire::{BadFrame, Reader, Writer};
 use serde_json::Value;
@@ -8,7 +8,7 @@ use strandline_ops::desk::Desk;
 use strandline_ops::error::{Exit, OpsError};
 use strandline_ops::wire::{Applied, Policies, TopicPolicy};
 
-/// The keys of the frames.
+/// The keys that identify the requests.
 const DEFINE: u16 = 17;
 const DELETE: u16 = 18;
 const LIST: u16 = 19;
@@ -40,7 +40,7 @@ pub fn asked(key: u16, body: &[u8]) -> Result<Ask, BadFrame> {
     Ok(ask)
 }
 
-/// Does what a frame asks, and gives the body of the answer. It blocks.
+/// Executes a request and returns the body of its response. Blocks.
 pub(super) fn answer(desk: &Desk, key: u16, body: &[u8], actor: &str) -> Result<Writer, OpsError> {
     let answer = desk.answer(asked(key, body).map_err(|error| bad(&error))?, actor)?;
     let mut out = Writer::default();
@@ -54,7 +54,7 @@ pub(super) fn answer(desk: &Desk, key: u16, body: &[u8], actor: &str) -> Result<
 
 fn list(out: &mut Writer, answer: Value) -> Result<(), OpsError> {
     let mut all: Policies = serde_json::from_value(answer).map_err(|error| bad(&error))?;
-    // Names that topics are bound to and nothing defines are no policies.
+    // Omit policies that are bound to a topic but not defined.
     all.policies.retain(|_, policy| !policy.undefined);
     out.bytes(&(all.policies.len() as u32).to_be_bytes());
     for (name, policy) in &all.policies {

@@ -1,4 +1,4 @@
-//! A session of an administrator: he says who he is by a token, and each frame is charged to its budget.
+//! Admin sessions. The client authenticates with a token, and each request counts against that token's rate limit.
 
 use super::answer::answer;
 use super::wire::{BadFrame, Reader, Writer};
@@ -15,20 +15,20 @@ use strandline_ops::http::{Access, Holder};
 use tokio::sync::Semaphore;
 use tokio::sync::watch;
 
-/// The key of the frame by which a session begins: the token, a text.
+/// The key of the first request of a session. Its body is the token, as a string.
 const LOGIN: u16 = 0;
 
-/// The longest frame, in bytes. A policy is a few hundred.
+/// The maximum frame size. A policy takes a few hundred bytes.
 const FRAME_BYTES_MAX: usize = 64 << 10;
 
-/// Sessions at once.
+/// The maximum number of concurrent sessions.
 const SESSIONS_MAX: usize = 64;
 
-/// How long an administrator may think, and how long before he has said who he is.
+/// The idle timeouts after and before authentication.
 const PATIENCE: Duration = Duration::from_secs(600);
 const LOGIN_PATIENCE: Duration = Duration::from_secs(10);
 
-/// How long a frame may take from its first byte on, and an answer until it is read.
+/// The timeout for receiving a request, from its first byte, and for sending a response.
 const FRAME_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Serves admin connections until the future is dropped. Requires a tokio `LocalSet`, such as that of `tokio-uring`.
@@ -109,7 +109,7 @@ async fn read_frame(line: &Line, buffer: &mut BytesMut, patience: Duration) -> R
     }
 }
 
-/// Whose token it is. Looking is not enough here.
+/// Authenticates a token. Read-only tokens are rejected.
 fn login(access: &Access, mut body: Reader<'_>) -> Result<Holder, OpsError> {
     let refused = |message: &str| OpsError::new(Exit::Refused, "not_allowed", message);
     let token = body.text().map_err(|error| refused(&error.to_string()))?;
@@ -137,7 +137,7 @@ async fn ask(desk: &Desk, holder: Option<&Holder>, key: u16, body: &[u8]) -> Res
     answered.unwrap_or_else(|_| Err(OpsError::new(Exit::Failed, "broke_down", "internal error; see the broker log")))
 }
 
-/// The frame of an answer: its number, then either no error and the answer, or an error's name and a sentence.
+/// Encodes a response: the correlation ID, then either a null string and the body, or an error code and message.
 fn framed(correlation: u32, answered: Result<Writer, OpsError>) -> BytesMut {
     let mut frame = Writer::default();
     frame.bytes(&[0; 4]);

@@ -1,5 +1,5 @@
-//! AlterConfigs and IncrementalAlterConfigs: settings of a topic are a policy of its own, `topic:NAME`. A topic that shares a policy with others is
-//! changed by changing that.
+//! Handles AlterConfigs and IncrementalAlterConfigs. A topic's configs are stored as its own policy, `topic:NAME`.
+//! A topic that is bound to a shared policy can be changed only by editing that policy.
 
 use super::describe_configs::{BROKER, TOPIC};
 use crate::broker::Broker;
@@ -22,16 +22,16 @@ use strandline::Fields;
 use strandline::policy::FieldValue;
 use strandline_sweeper::node::{NewPolicy, own_policy};
 
-/// What is to be changed of one resource.
+/// The requested changes to one resource.
 struct Wanted {
     kind: i8,
     name: StrBytes,
     changes: Result<Vec<(String, Change)>, Refused>,
-    /// What is not named is inherited again.
+    /// Whether configs that the request omits revert to their inherited values.
     is_all: bool,
 }
 
-/// Sets all settings of a topic at once.
+/// Replaces all configs of each topic.
 pub(super) async fn answer(broker: &Arc<Broker>, request: AlterConfigsRequest, actor: &str) -> AlterConfigsResponse {
     let wanted = request.resources.into_iter().map(|resource| {
         let changes = resource.configs.into_iter().map(|config| {
@@ -43,7 +43,7 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: AlterConfigsRequest, a
     AlterConfigsResponse::default().with_responses(alter(broker, wanted.collect(), request.validate_only, actor).await)
 }
 
-/// Changes single settings of a topic.
+/// Changes individual configs.
 pub(super) async fn answer_incremental(
     broker: &Arc<Broker>,
     request: IncrementalAlterConfigsRequest,
@@ -164,8 +164,8 @@ fn alter_global(broker: &Broker, wanted: &Wanted, only_checks: bool, actor: &str
         .map_err(errors::of_node)
 }
 
-/// The fields of a topic's own policy with these settings changed, if the store would take them. `now` is how the topic is cleaned. Whoever earnestly wants others is in
-/// the audit log, as on every surface.
+/// Applies config changes to the fields of a topic's own policy, and validates the result. `now` is the topic's
+/// current cleanup policy. Unless `only_checks` is set, a rejected change is audited, as on every other interface.
 pub(super) fn read<'a>(
     broker: &Broker,
     changes: impl Iterator<Item = (&'a str, Change)>,
@@ -181,7 +181,7 @@ pub(super) fn read<'a>(
         (ResponseError::InvalidConfig, text)
     };
     for (name, change) in changes {
-        // No field takes such a value: it is only to be said.
+        // No field accepts this kind of value. It exists only to put the rejected change in the audit log.
         let said = || Fields::new().with(name, FieldValue::Other(change.to_string()));
         let sets_remote = |to: &str| {
             name == settings::REMOTE && matches!(&change, Change::Set(value) if value.trim().eq_ignore_ascii_case(to))
@@ -193,7 +193,7 @@ pub(super) fn read<'a>(
         if sets_remote("false") && desk.stored().levels.fields < strandline::policy::FORMAT_3_LEVEL {
             continue;
         }
-        // A configuration with many fields of its own leaves none to store these in.
+        // If the application defines many policy fields itself, none are left for the inert configs.
         let can_store = broker.store().config().host_fields.iter().any(|field| field == inert_configs::FIELDS[3]);
         if !can_store && matches!(&change, Change::Set(value) if inert_configs::accepts(name, value.trim())) {
             continue;

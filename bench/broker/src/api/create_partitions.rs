@@ -1,4 +1,4 @@
-//! CreatePartitions: a topic gets more of them.
+//! Handles CreatePartitions, which adds partitions to existing topics.
 
 use crate::broker::{Broker, NODE};
 use crate::errors;

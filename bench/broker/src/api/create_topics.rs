@@ -1,4 +1,4 @@
-//! CreateTopics.
+//! Handles CreateTopics.
 
 use super::alter_configs;
 use crate::broker::{Broker, NODE};
@@ -45,7 +45,7 @@ pub(crate) async fn answer(broker: &Arc<Broker>, request: CreateTopicsRequest, a
     CreateTopicsResponse::default().with_topics(made.await.unwrap_or_default())
 }
 
-/// Makes a topic with its settings, and returns its partition count and configs.
+/// Creates a topic, and returns its partition count and configs.
 fn create(
     broker: &Broker,
     wanted: &CreatableTopic,
@@ -83,7 +83,7 @@ fn configs(broker: &Broker, topic: &Topic, fields: &Fields) -> Option<Vec<Creata
     Some(settings::told(&own, None, broker.manners.segment_bytes, store).into_iter().map(config).collect())
 }
 
-/// The topic that is wanted, and how many partitions it gets.
+/// Validates the request, and returns the topic's name and partition count.
 fn check(broker: &Broker, wanted: &CreatableTopic) -> Result<(Topic, i32), Refused> {
     let topic = checked_name(&wanted.name).map_err(|text| (ResponseError::InvalidTopicException, text))?;
     let refused = |error, text: String| Err((error, text));

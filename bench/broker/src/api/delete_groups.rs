@@ -1,4 +1,4 @@
-//! DeleteGroups: everything that a group without members has committed goes.
+//! Handles DeleteGroups, which deletes empty groups and their committed offsets.
 
 use crate::broker::Broker;
 use kafka_protocol::ResponseError;

@@ -1,4 +1,4 @@
-//! DeleteRecords: a log begins later.
+//! Handles DeleteRecords, which advances the start offset of partitions.
 
 use crate::broker::Broker;
 use crate::errors;
@@ -9,7 +9,7 @@ use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 use std::sync::Arc;
 use strandline::{Cleanup, Log, Offset};
 
-/// All that there is.
+/// The offset that stands for the high watermark.
 const TO_THE_END: i64 = -1;
 
 pub(super) async fn answer(broker: &Arc<Broker>, request: DeleteRecordsRequest, actor: &str) -> DeleteRecordsResponse {
@@ -37,7 +37,8 @@ async fn trim(broker: &Arc<Broker>, log: Log, before: i64, actor: &str) -> Resul
     let topic = log.id().topic.clone();
     let settings = broker.aside(move |broker| broker.node.settings(&topic)).await;
     let settings = settings.ok_or(ResponseError::UnknownServerError)?.map_err(|error| errors::of_node(error).0)?;
-    // The oldest record of a compact-only topic may be the live value of its key. An undefined policy may be one.
+    // The oldest record of a compact-only topic may be the live value of its key. A topic whose policy is undefined
+    // may be compact-only too.
     if settings.effective.cleanup.value == Cleanup::Compact || settings.policy.undefined {
         return Err(ResponseError::PolicyViolation);
     }
@@ -49,7 +50,7 @@ async fn trim(broker: &Arc<Broker>, log: Log, before: i64, actor: &str) -> Resul
     if start > end {
         return Err(ResponseError::OffsetOutOfRange);
     }
-    // Records that are gone already are no error.
+    // An offset below the log's start is not an error.
     let (start, actor) = (start.max(log.earliest()), actor.to_owned());
     let trimmed = broker.aside(move |broker| broker.node.trim(&log, start, true, &actor));
     let trimmed = trimmed.await.ok_or(ResponseError::UnknownServerError)?;

@@ -1,4 +1,4 @@
-//! DeleteTopics.
+//! Handles DeleteTopics.
 
 use crate::broker::Broker;
 use crate::errors;

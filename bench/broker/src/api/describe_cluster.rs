@@ -1,4 +1,4 @@
-//! DescribeCluster: the only node.
+//! Handles DescribeCluster. The cluster consists of this broker alone.
 
 use crate::broker::{Advertised, Broker, NODE};
 use kafka_protocol::ResponseError;
@@ -11,7 +11,7 @@ pub(super) fn answer(
     request: &kafka_protocol::messages::DescribeClusterRequest,
     advertised: &Advertised,
 ) -> DescribeClusterResponse {
-    // 1 asks for brokers, and 2 for controllers.
+    // Endpoint type 1 is brokers, and 2 is controllers.
     if request.endpoint_type != 1 {
         let error = if request.endpoint_type == 2 {
             ResponseError::MismatchedEndpointType

@@ -1,4 +1,4 @@
-//! DescribeConfigs: what applies to a topic, and who says so; and of the broker what clients look for.
+//! Handles DescribeConfigs. It reports effective topic configs with their sources, and the common broker configs.
 
 use super::each_once;
 use crate::broker::{Broker, NODE};
@@ -14,7 +14,7 @@ use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
 
-/// What settings belong to, by the numbers of the protocol.
+/// The protocol's resource types.
 pub(super) const TOPIC: i8 = 2;
 pub(super) const BROKER: i8 = 4;
 
@@ -75,7 +75,7 @@ pub(super) fn check_broker(name: &str) -> Result<(), errors::Refused> {
     Err((ResponseError::InvalidRequest, format!("unknown broker {name}: the only broker ID is {NODE}")))
 }
 
-/// What a topic without a policy gets, under the names of broker configs.
+/// The values that apply to a topic without a policy, under their broker config names.
 fn global_values(broker: &Broker) -> impl Iterator<Item = Told> {
     let global = broker.node.settings_with(&strandline::Topic::new("any").expect("a short name"), Default::default());
     let renamed =
@@ -106,7 +106,7 @@ fn config(setting: Told, with_synonyms: bool) -> DescribeConfigsResourceResult {
         .with_synonyms(synonyms.into_iter().map(synonym).collect())
 }
 
-/// How the process was started, in Kafka's words. It cannot be changed from outside.
+/// The startup options, as read-only broker configs.
 fn of_the_broker(broker: &Broker) -> impl Iterator<Item = DescribeConfigsResourceResult> {
     let Limits { connections_max, fetch_bytes_max, .. } = broker.limits;
     let settings = [

@@ -1,4 +1,4 @@
-//! DescribeGroups: who is in a group, and what each member does.
+//! Handles DescribeGroups, which reports each group's state, members and assignments.
 
 use super::each_once;
 use crate::broker::Broker;
@@ -11,7 +11,7 @@ pub(super) fn answer(broker: &Broker, request: DescribeGroupsRequest) -> Describ
     let describe = |name: GroupId| {
         let described = broker.groups.look_at(&name, |group| group.map(told));
         let described = described.unwrap_or_else(|| {
-            // As Kafka has it: nobody tells a group without members from one that never was.
+            // As in Kafka, an unknown group is reported as dead, without an error.
             let (state, protocol_type) = if broker.groups.is_known(&broker.node, &name) {
                 (Phase::Empty.name(), "consumer")
             } else {

@@ -1,4 +1,4 @@
-//! DescribeLogDirs: how much there is of each partition, on each drive.
+//! Handles DescribeLogDirs, which reports the size of each partition on each drive.
 
 use crate::broker::Broker;
 use crate::errors;
@@ -41,7 +41,7 @@ fn told(inventory: &Inventory, request: &DescribeLogDirsRequest) -> Vec<Describe
     };
     let topics = inventory.iter().filter_map(|(topic, logs)| {
         let name = topic.as_readable()?;
-        // Without a list all are wanted.
+        // A null list selects all topics.
         let wanted = match &request.topics {
             None => None,
             Some(topics) => Some(&topics.iter().find(|topic| &**topic.topic == name)?.partitions),

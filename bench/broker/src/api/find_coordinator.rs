@@ -1,4 +1,4 @@
-//! FindCoordinator: the only node, which keeps all groups. Transactions have none.
+//! Handles FindCoordinator. This broker coordinates every group. There is no transaction coordinator.
 
 use crate::broker::{Advertised, Broker, NODE};
 use kafka_protocol::ResponseError;
@@ -8,7 +8,7 @@ use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
 use strandline_sweeper::node::OFFSETS_TOPIC;
 
-/// What a key of this type names: a group.
+/// The protocol's key types.
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
 
@@ -22,7 +22,7 @@ pub(super) async fn answer(
 ) -> FindCoordinatorResponse {
     let (error, text) = match request.key_type {
         GROUP => open(broker).await.err().unzip(),
-        // A producer that wants some hears it here first. Of the errors on which clients give up this is the one that fits best.
+        // A transactional producer sends this request first. Of the errors that clients treat as fatal, this fits best.
         TRANSACTION => (Some(ResponseError::TransactionalIdAuthorizationFailed), Some(NO_TRANSACTIONS.to_owned())),
         other => (Some(ResponseError::InvalidRequest), Some(format!("unsupported key type {other}"))),
     };
@@ -52,7 +52,7 @@ pub(super) async fn answer(
     FindCoordinatorResponse::default().with_coordinators(request.coordinator_keys.iter().map(coordinator).collect())
 }
 
-/// Makes the topic that keeps offsets, where the store does not have it yet.
+/// Creates the offsets topic if it does not exist yet.
 async fn open(broker: &Arc<Broker>) -> Result<(), (ResponseError, String)> {
     if broker.node.has_offsets() && broker.topics.get(OFFSETS_TOPIC).is_some() {
         return Ok(());

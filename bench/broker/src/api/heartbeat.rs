@@ -1,4 +1,4 @@
-//! Heartbeat: a member is there, and hears whether work is shared anew.
+//! Handles Heartbeat, which keeps a member's session alive and notifies it of a rebalance.
 
 use crate::broker::Broker;
 use kafka_protocol::messages::{HeartbeatRequest, HeartbeatResponse};

@@ -1,4 +1,4 @@
-//! InitProducerId: a number for a producer that numbers its batches.
+//! Handles InitProducerId, which assigns an ID to an idempotent producer.
 
 use crate::broker::Broker;
 use kafka_protocol::ResponseError;
@@ -10,6 +10,6 @@ pub(super) fn answer(broker: &Broker, request: &InitProducerIdRequest) -> InitPr
         let refused = ResponseError::TransactionalIdAuthorizationFailed.code();
         return answer.with_error_code(refused).with_producer_id((-1).into()).with_producer_epoch(-1);
     }
-    // A producer that lost track of its numbers gets another name.
+    // A producer that has lost track of its sequence numbers gets a new ID too.
     answer.with_producer_id(broker.producer_ids.next().into())
 }

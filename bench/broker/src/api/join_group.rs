@@ -1,4 +1,4 @@
-//! JoinGroup: answered when everybody has joined who is in the group from then on.
+//! Handles JoinGroup. The response is sent once all members of the next generation have joined.
 
 use crate::broker::Broker;
 use crate::frame::Frame;
@@ -41,7 +41,7 @@ fn said(request: &JoinGroupRequest, frame: &Frame, actor: &str) -> Entering {
         protocols: request
             .protocols
             .iter()
-            // A part of what was read would keep all of it.
+            // Copy, since a slice would keep the whole request buffer alive.
             .map(|protocol| (protocol.name.to_string(), bytes::Bytes::copy_from_slice(&protocol.metadata)))
             .collect(),
         session,

@@ -1,4 +1,4 @@
-//! OffsetForLeaderEpoch: where an epoch ends, so that a consumer notices that the records after it were lost.
+//! Handles OffsetForLeaderEpoch, which returns an epoch's end offset so that consumers can detect truncation.
 
 use crate::broker::Broker;
 use kafka_protocol::messages::offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult};
@@ -13,7 +13,7 @@ pub(super) async fn answer(broker: &Broker, request: OffsetForLeaderEpochRequest
             partitions.push(
                 match super::led_partition(broker, &topic.topic, wanted.partition, wanted.current_leader_epoch) {
                     Ok(_) if wanted.leader_epoch < 0 => result,
-                    // A higher epoch comes with an offset from another cluster. Not knowing it would reset the consumer.
+                    // A higher epoch comes with an offset from another cluster. An error would reset the consumer.
                     Ok(log) => {
                         super::acknowledged_end(&log).await;
                         let (epoch, end) = log.epoch_end(wanted.leader_epoch as u64);

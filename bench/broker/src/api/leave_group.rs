@@ -1,4 +1,4 @@
-//! LeaveGroup: members go, and the others share their work.
+//! Handles LeaveGroup, which removes members and starts a rebalance.
 
 use crate::broker::Broker;
 use kafka_protocol::messages::leave_group_response::MemberResponse;

@@ -1,4 +1,4 @@
-//! ListGroups: groups that have members or offsets.
+//! Handles ListGroups, which lists the groups that have members or offsets.
 
 use crate::broker::Broker;
 use crate::groups::Phase;
@@ -7,7 +7,7 @@ use kafka_protocol::messages::{ListGroupsRequest, ListGroupsResponse};
 use kafka_protocol::protocol::StrBytes;
 use std::collections::BTreeMap;
 
-/// The only type of group that there is here.
+/// The only supported group type.
 const CLASSIC: &str = "classic";
 
 pub(super) fn answer(broker: &Broker, request: &ListGroupsRequest) -> ListGroupsResponse {

@@ -1,4 +1,4 @@
-//! ListOffsets: where a log begins and ends, and where the records of a time are.
+//! Handles ListOffsets, which finds a partition's start, its end, or the offset for a timestamp.
 
 use crate::broker::Broker;
 use crate::errors;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use strandline::{Log, Offset, StoredBatch, Time};
 use tokio::time::{Instant, timeout_at};
 
-/// Times that are none.
+/// The protocol's special timestamps.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 /// The first record with the largest timestamp.
@@ -23,11 +23,11 @@ const EARLIEST_LOCAL: i64 = -4;
 /// The last record in the bucket.
 const LATEST_TIERED: i64 = -5;
 
-/// How much is read at once of what stands behind a batch that has nothing of a time, in bytes.
+/// The read size once the first candidate batch has no matching record.
 const READ_BYTES: usize = 1 << 20;
 
 const LOOKUPS_AT_ONCE: usize = 8;
-/// How long a request waits for the bucket, and what each of its lookups gets after that.
+/// How long a request waits for the bucket, and how long each remaining lookup may take after that.
 const REMOTE_WAIT: Duration = Duration::from_secs(5);
 const LOOKUP_WAIT_MIN: Duration = Duration::from_millis(250);
 
@@ -78,7 +78,7 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: ListOffsetsRequest, ve
     ListOffsetsResponse::default().with_topics(topics)
 }
 
-/// The first offset of a time or later, and the time of its record; -1 where there is none.
+/// Returns the offset and timestamp of the first record at or after `time_ms`, or -1 if there is none.
 async fn find(broker: &Arc<Broker>, log: &Log, time_ms: i64) -> Result<(i64, i64), ResponseError> {
     let end = super::acknowledged_end(log).await;
     match time_ms {
@@ -124,7 +124,7 @@ async fn first_at(broker: &Arc<Broker>, log: &Log, time_ms: i64) -> Found {
     }
 }
 
-/// Bisects over time. The store's indexes answer each step.
+/// Finds the largest timestamp by binary search. Each step is a lookup in the store's indexes.
 async fn newest(broker: &Arc<Broker>, log: &Log) -> Found {
     let (Some(mut best), mut limit) = (first_at(broker, log, 0).await?, i64::MAX) else { return Ok(None) };
     while best.1 < limit {
@@ -137,7 +137,8 @@ async fn newest(broker: &Arc<Broker>, log: &Log) -> Found {
     Ok(Some(best))
 }
 
-/// The first record of a batch that is of this time or later, from an offset on. The store knows only the latest time of a batch that it did not write.
+/// Finds the batch's first record at or after both `from` and `time_ms`. A Kafka batch has to be decoded for that,
+/// since the store knows only its largest timestamp.
 fn first_of(batch: &StoredBatch, from: Offset, time_ms: i64) -> Option<(Offset, i64)> {
     if !batch.is_foreign() {
         let mut records = batch.records().filter_map(Result::ok);

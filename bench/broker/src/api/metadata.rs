@@ -1,4 +1,4 @@
-//! Metadata: the only node, and the topics with their partitions.
+//! Handles Metadata, which describes this broker, its topics and their partitions.
 
 use super::each_once;
 use crate::broker::{Advertised, Broker, NODE};
@@ -58,7 +58,7 @@ pub(super) async fn answer(
         .with_topics(topics)
 }
 
-/// One topic, which is made where it may be.
+/// Describes one topic, creating it first if it is missing and `may_make` is set.
 async fn find(broker: &Arc<Broker>, name: TopicName, may_make: bool, actor: &str) -> MetadataResponseTopic {
     if let Some(partitions) = broker.topics.get(&name) {
         return told(&name, &partitions);

@@ -1,4 +1,4 @@
-//! What the broker answers: a file for each request of Kafka's protocol that it takes.
+//! Dispatches Kafka requests. Each supported API has its own module.
 
 mod alter_configs;
 mod create_partitions;
@@ -48,12 +48,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
-/// An answer as a frame, and the memory that it was allowed. Where none is sent it is empty.
+/// An encoded response and its memory reservation. It is empty if the request gets no response.
 #[derive(Debug, Default)]
 pub(crate) struct Answer {
     pub(crate) frame: Output,
     pub(crate) held: Held,
-    /// It holds old data, and goes no faster than that may.
+    /// Whether it holds old data, which is rate-limited.
     pub(crate) is_old: bool,
 }
 
@@ -63,25 +63,25 @@ impl From<BytesMut> for Answer {
     }
 }
 
-/// The answer to come; an error where the request does not read and its connection ends.
+/// A future response. An error closes the connection, as for a malformed request.
 pub(crate) type Answering = Pin<Box<dyn Future<Output = Result<Answer, Malformed>>>>;
 
-/// A request that was taken.
+/// A request that is waiting for its response.
 pub(crate) struct Waiting {
     pub(crate) answering: Answering,
-    /// What it holds until it is answered.
+    /// The memory that the request holds until then.
     pub(crate) bytes: usize,
 }
 
 /// What the requests of one connection share.
 #[derive(Default)]
 pub(crate) struct Client {
-    /// Its name in the audit log.
+    /// The client's name in the audit log.
     actor: Arc<str>,
-    /// That of its listener, if not the broker's.
+    /// The listener's advertised address, if it overrides the broker's.
     advertised: Option<Arc<Advertised>>,
     fetcher: fetch::Fetcher,
-    /// Whoever sets it polls the pending answer again.
+    /// Set when the client disconnects. This wakes no task, so the caller must poll the pending response again.
     has_left: Rc<Cell<bool>>,
 }
 
@@ -90,7 +90,7 @@ impl Client {
         Client { actor, advertised, has_left, ..Client::default() }
     }
 
-    /// Gives up a wait for others once the client has left. What the request does before it waits still counts.
+    /// Abandons a waiting request once the client has disconnected. Its effects before the wait remain.
     async fn unless_left(
         &self,
         answering: impl Future<Output = Result<Answer, Malformed>>,
@@ -109,15 +109,15 @@ pub(crate) fn is_produce(frame: &Frame) -> bool {
     frame.key == ApiKey::Produce as i16 && versions::is_taken(frame)
 }
 
-/// Whether a Produce behind this request has to wait for its response. It does not for one that waits for others.
+/// Whether a later Produce must wait for this request's response. Requests that wait for other clients do not block it.
 pub(crate) fn precedes_produce(frame: &Frame) -> bool {
     !is_produce(frame) && !matches!(frame.api(), Some(ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup))
 }
 
-/// Takes any other request. It runs when its response's turn comes.
+/// Accepts a request other than Produce. It runs once all earlier responses are ready.
 pub(crate) fn take(broker: &Arc<Broker>, frame: Frame, client: &Rc<Client>) -> Waiting {
     let is_taken = versions::is_taken(&frame);
-    // A copy: a part of what was read would keep all of it.
+    // Copy, since a slice would keep the whole read buffer alive.
     let body = if is_taken { Bytes::copy_from_slice(&frame.body) } else { Bytes::new() };
     let (bytes, frame) = (body.len() + frame.client.len(), Frame { body, ..frame });
     let (broker, client) = (broker.clone(), client.clone());
@@ -132,7 +132,8 @@ pub(crate) fn take(broker: &Arc<Broker>, frame: Frame, client: &Rc<Client>) -> W
     Waiting { answering: Box::pin(async move { answer_held(&broker, &frame, &client).await }), bytes }
 }
 
-/// Answers, with memory for what is larger than every connection may hold. While there is none, what can be asked again holds nothing.
+/// Handles a request, and reserves memory if the response is large. If none is free, a read-only request drops its
+/// response while it waits, and then runs again.
 async fn answer_held(broker: &Arc<Broker>, frame: &Frame, client: &Client) -> Result<Answer, Malformed> {
     let first = answer(broker, frame, client).await?;
     let length = first.frame.len();
@@ -153,7 +154,7 @@ async fn answer_held(broker: &Arc<Broker>, frame: &Frame, client: &Client) -> Re
     Ok(Answer { held: memory::keep(held, again.frame.len()), ..again })
 }
 
-/// Whether a request may be answered twice.
+/// Whether a request is safe to run twice.
 fn only_reads(key: ApiKey) -> bool {
     use ApiKey::{DescribeConfigs, DescribeGroups, DescribeLogDirs, ListGroups, ListOffsets, Metadata, OffsetFetch};
     matches!(
@@ -224,7 +225,7 @@ fn operations(is_requested: bool, allowed: i32) -> i32 {
     if is_requested { allowed } else { i32::MIN }
 }
 
-/// A partition, for a request that names its leader epoch. -1 skips the check.
+/// Looks up a partition and checks the request's leader epoch. An epoch of -1 skips the check.
 fn led_partition(broker: &Broker, topic: &str, partition: i32, epoch: i32) -> Result<strandline::Log, ResponseError> {
     let log = broker.topics.log(topic, partition).ok_or(ResponseError::UnknownTopicOrPartition)?;
     let current = kafka_epoch(log.leader_epoch());
@@ -248,7 +249,7 @@ async fn acknowledged_end(log: &strandline::Log) -> strandline::Offset {
     log.latest()
 }
 
-/// What was asked for, each once: a request that names a thing a hundred thousand times gets one answer of it.
+/// Removes duplicates, so that a request cannot inflate its response by naming one item many times.
 fn each_once<T, K: Ord>(asked: Vec<T>, name: impl Fn(&T) -> K) -> Vec<T> {
     let mut seen = BTreeSet::new();
     asked.into_iter().filter(|one| seen.insert(name(one))).collect()
@@ -286,7 +287,7 @@ mod tests {
         Frame { key: R::KEY, version, correlation: 1, client: String::new(), body: body.freeze() }
     }
 
-    /// It kept the names of the topics, which are parts of the frame, and so all of it.
+    /// Topic names are slices of the frame, so keeping one would keep the whole frame alive.
     #[test]
     fn a_produce_that_waits_for_its_answer_has_let_go_of_its_batches() {
         let place = tempfile::tempdir().expect("a directory");
@@ -306,7 +307,7 @@ mod tests {
         });
     }
 
-    /// Only a fetch did: thousands of others could each have an answer of megabytes made, and not read it.
+    /// Otherwise thousands of clients could each request megabytes and never read them.
     #[test]
     fn a_large_answer_waits_for_memory() {
         let place = tempfile::tempdir().expect("a directory");

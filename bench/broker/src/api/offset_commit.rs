@@ -1,4 +1,4 @@
-//! OffsetCommit: how far a group has come. Durable before it is answered.
+//! Handles OffsetCommit. The offsets are durable before the response is sent.
 
 use crate::broker::Broker;
 use kafka_protocol::ResponseError;

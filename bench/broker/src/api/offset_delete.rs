@@ -1,4 +1,4 @@
-//! OffsetDelete: what a group has committed of some partitions is taken back.
+//! Handles OffsetDelete, which deletes a group's committed offsets for some partitions.
 
 use crate::broker::Broker;
 use crate::errors;

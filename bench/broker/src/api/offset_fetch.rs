@@ -1,4 +1,4 @@
-//! OffsetFetch: how far groups have come. What nobody has committed is -1.
+//! Handles OffsetFetch, which returns committed offsets, or -1 for a partition without one.
 
 use super::each_once;
 use crate::broker::Broker;
@@ -12,7 +12,7 @@ use kafka_protocol::protocol::StrBytes;
 use std::collections::BTreeMap;
 use strandline_sweeper::node::Committed;
 
-/// Offsets by topic, and by partition within it: each once, however often it is asked for.
+/// Offsets by topic and partition. The maps remove duplicates from the request.
 type Found = BTreeMap<String, BTreeMap<i32, Lookup>>;
 
 type Lookup = Result<Option<Committed>, ResponseError>;
@@ -46,7 +46,7 @@ fn topic_name(name: String) -> TopicName {
     StrBytes::from_string(name).into()
 }
 
-/// What a group has committed of these partitions, or of all.
+/// Looks up a group's offsets for the given partitions, or for all of them.
 fn find(broker: &Broker, group: &str, wanted: Option<impl Iterator<Item = (TopicName, Vec<i32>)>>) -> Found {
     let mut found = Found::new();
     let Some(wanted) = wanted else {
@@ -79,7 +79,7 @@ fn told((partition, committed): (i32, Lookup), error: i16) -> OffsetFetchRespons
         .with_error_code(error)
 }
 
-/// The same in the words of newer versions.
+/// Converts a partition's result to the type that versions 8 and later use.
 fn newer(of: OffsetFetchResponsePartition) -> OffsetFetchResponsePartitions {
     OffsetFetchResponsePartitions::default()
         .with_partition_index(of.partition_index)

@@ -1,4 +1,4 @@
-//! SyncGroup: the leader says what each member does, and each hears its part.
+//! Handles SyncGroup. The leader supplies the assignments, and each member receives its own.
 
 use crate::broker::Broker;
 use crate::frame::Frame;
@@ -28,7 +28,7 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: SyncGroupRequest, fram
         return SyncGroupResponse::default().with_error_code(ResponseError::InconsistentGroupProtocol.code());
     }
     let shared = request.assignments.iter();
-    // A part of what was read would keep all of it.
+    // Copy, since a slice would keep the whole request buffer alive.
     let shared = shared.map(|of| (of.member_id.to_string(), Bytes::copy_from_slice(&of.assignment))).collect();
     let mut synced = match broker.groups.sync(&request.group_id, asker, shared) {
         Ok(syncs) => syncs.await.unwrap_or(Err(ResponseError::CoordinatorNotAvailable)),

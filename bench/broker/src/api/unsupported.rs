@@ -1,4 +1,4 @@
-//! What is not taken: answered in the words of its request where an error has a place there, so that no client waits or loses its connection.
+//! Responds to unsupported requests with an error, so that the client neither hangs nor loses its connection.
 
 use crate::frame::Frame;
 use bytes::BytesMut;
@@ -6,7 +6,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{self, ApiKey, ElectLeadersResponse};
 use kafka_protocol::protocol::StrBytes;
 
-/// An answer that says that the request is not supported. Where its words are not known it is the error alone.
+/// Encodes the error in the request's response type. If that type is unknown, the body is only the error code.
 pub(super) fn answer(frame: &Frame) -> BytesMut {
     let is_known = frame.api().is_some_and(|key| {
         let versions = key.valid_versions();
@@ -23,7 +23,7 @@ pub(super) fn answer(frame: &Frame) -> BytesMut {
     };
     // A client that ignores ApiVersions sends version 0. Where Kafka has dropped that, the response did not change.
     let version = frame.api().map_or(0, |key| frame.version.max(key.valid_versions().min));
-    // Each request with its answer, where that has a place for an error of the whole, and for a message.
+    // Maps each request to a response type that has a top-level error code, and possibly a message.
     macro_rules! said {
         ($($request:ident: $answer:ident $(. $with_message:ident)?),* $(,)?) => {
             match frame.api().filter(|_| is_known) {

@@ -1,4 +1,4 @@
-//! ApiVersions: which requests are taken, in which versions.
+//! Handles ApiVersions, which lists the supported APIs and their versions.
 
 use crate::frame::Frame;
 use crate::shape;
@@ -7,16 +7,15 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::api_versions_response::ApiVersion;
 use kafka_protocol::messages::{ApiKey, ApiVersionsResponse};
 
-/// The requests by which a client says who it is. The first version of the handshake is refused, since no frame follows it; librdkafka does not try the
-/// second one where the first is not named.
+/// The authentication requests. librdkafka tries SaslHandshake version 1 only if version 0 is listed too.
 const GREETING: [ApiKey; 2] = [ApiKey::SaslHandshake, ApiKey::SaslAuthenticate];
 
-/// Whether a request is taken in its version.
+/// Whether the request's API and version are supported after authentication.
 pub(super) fn is_taken(frame: &Frame) -> bool {
     frame.api().is_some_and(|key| !GREETING.contains(&key) && shape::of(key, frame.version).is_some())
 }
 
-/// The answer; `asks_who` where a client says who it is before anything else.
+/// Encodes the response. The SASL requests are listed only if `asks_who` is set.
 pub(crate) fn answer(frame: &Frame, asks_who: bool) -> Option<BytesMut> {
     let taken = shape::apis().filter(|(key, _)| asks_who || !GREETING.contains(key)).map(|(key, (from, to))| {
         // Like Kafka, which rejects these versions too: librdkafka compresses only if Produce starts at 0.
@@ -27,6 +26,6 @@ pub(crate) fn answer(frame: &Frame, asks_who: bool) -> Option<BytesMut> {
     if is_taken(frame) {
         return frame.answer(&answer);
     }
-    // So says the protocol: in the words of the first version, with all that is taken.
+    // The protocol requires a version 0 response that still lists the supported versions.
     frame.answer_in(&answer.with_error_code(ResponseError::UnsupportedVersion.code()), 0)
 }

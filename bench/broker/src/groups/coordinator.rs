@@ -1,4 +1,4 @@
-//! Coordinator: all groups, and the time that passes for them.
+//! The group coordinator. It owns all groups and runs their timers.
 
 use super::expiry::Expiry;
 use super::group::{Group, Phase};
@@ -18,23 +18,23 @@ use strandline_sweeper::node::{Committed, Node};
 use tokio::sync::Notify;
 use tokio::sync::oneshot::Receiver;
 
-/// The longest name of a group, in bytes: it is kept for as long as the group.
+/// The maximum length of a group ID, which stays in memory as long as its group.
 const NAME_BYTES_MAX: usize = 1 << 10;
 
 /// The shortest session timeout.
 const SESSION_MIN: Duration = Duration::from_millis(100);
 
-/// Time is looked at no more often than this.
+/// The minimum interval between checks of the timers.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// How often unused groups are looked for.
+/// The interval between scans for unused groups.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The groups of the broker.
 #[derive(Debug, Default)]
 pub(crate) struct Groups {
     pub limits: GroupLimits,
-    /// What the members of all groups may take. A join or an assignment beyond it is refused.
+    /// The memory limit for the members of all groups. A join or an assignment beyond it is refused.
     bytes_max: usize,
     all: Mutex<All>,
     expiry: Mutex<Expiry>,
@@ -46,11 +46,11 @@ pub(crate) struct Groups {
     named: AtomicU64,
 }
 
-/// Those that have members.
+/// The groups that are in memory.
 #[derive(Debug, Default)]
 struct All {
     groups: BTreeMap<String, Group>,
-    /// What their members take.
+    /// The memory that their members use.
     bytes: usize,
     unsaved: BTreeSet<String>,
     /// The saved states of groups that no longer exist should be deleted.
@@ -134,7 +134,7 @@ impl Groups {
         }
     }
 
-    /// Does something with a group that is there, or may come into being, and that takes so many bytes more.
+    /// Runs `work` on a group, creating it if needed. Fails if `more` additional bytes would exceed the memory limit.
     fn with<T>(
         &self,
         name: &str,
@@ -153,7 +153,7 @@ impl Groups {
             limits::report("--groups", format_args!("{} groups have members", groups.len()));
             return Err(ResponseError::PolicyViolation);
         }
-        // One group leaves a quarter to the others. So do its waiting joins, whose memory has the same size.
+        // One group may use 3/4 of the memory. That also bounds its waiting joins, whose pool has the same size.
         let is_too_large = |group: &Group| group.bytes() + more > self.bytes_max / 4 * 3;
         if more > 0 && (bytes.saturating_add(more) > self.bytes_max || groups.get(name).is_some_and(is_too_large)) {
             limits::report(
@@ -178,7 +178,7 @@ impl Groups {
         Ok(done)
     }
 
-    /// Has a consumer join, and gives the answer to come.
+    /// Adds a consumer to a group, and returns a receiver for the response.
     pub(crate) fn join(
         &self,
         name: &str,
@@ -191,7 +191,7 @@ impl Groups {
         if !(SESSION_MIN..=self.limits.session_max).contains(&said.session) {
             return Err((ResponseError::InvalidSessionTimeout, said.id));
         }
-        // No two members ever have the same name, also not of two lives of the broker.
+        // The timestamp keeps member IDs unique across restarts of the broker.
         let number = self.named.fetch_add(1, Ordering::Relaxed);
         let id = format!("{}-{:x}-{number:x}", said.client, clock::read().wall_ms);
         let known = said.id.clone();
@@ -232,17 +232,16 @@ impl Groups {
         self.with(non_empty(name)?, 0, |group, now| group.leave(id, instance, now))?
     }
 
-    /// Shows each group that has members.
+    /// Calls `at` with each group that is in memory, and collects the results.
     pub(crate) fn look<T>(&self, mut at: impl FnMut(&String, &Group) -> T) -> Vec<T> {
         locked(&self.all).groups.iter().map(|(name, group)| at(name, group)).collect()
     }
 
-    /// Shows one group; `None` where nothing is known of it.
+    /// Calls `at` with one group, or with `None` if it is not in memory.
     pub(crate) fn look_at<T>(&self, name: &str, at: impl FnOnce(Option<&Group>) -> T) -> T {
         at(locked(&self.all).groups.get(name))
     }
 
-    /// Whether somebody is in a group.
     pub(crate) fn has_members(&self, name: &str) -> bool {
         self.look_at(name, |group| group.is_some_and(|group| !group.members.is_empty()))
     }
@@ -252,7 +251,7 @@ impl Groups {
         self.look_at(name, |group| group.is_some()) || !node.committed_by(name).is_empty()
     }
 
-    /// Commits offsets, or takes them back; durable when this is done.
+    /// Durably commits offsets, or deletes those that are `None`.
     pub(crate) async fn commit(
         &self,
         node: &Node,
@@ -278,7 +277,7 @@ impl Groups {
         Ok(())
     }
 
-    /// Has time pass for the groups, until it is dropped.
+    /// Runs the groups' timers until the future is dropped.
     pub(crate) async fn keep_time(&self, node: &Node) {
         let mut swept = Instant::now();
         loop {
@@ -300,15 +299,15 @@ impl Groups {
             let next = due.map_or(EXPIRY_INTERVAL, |due| due.saturating_duration_since(now).min(EXPIRY_INTERVAL));
             tokio::select! {
                 () = tokio::time::sleep(next.max(LOOK_EVERY)) => {}
-                // Members that say that they are there change little: all groups are looked at for many of them together.
+                // Most changes are heartbeats, so wait and let one scan of all groups cover many of them.
                 () = self.changed.notified() => tokio::time::sleep(LOOK_EVERY).await,
             }
         }
     }
 
-    /// Takes back the offsets of groups that nobody has used for long.
+    /// Deletes the offsets of groups that have been unused for the retention period.
     async fn expire(&self, node: &Node, now: Instant) {
-        // One that has lost its members since the last time was in use.
+        // A group that has lost its members since the last scan counts as used.
         let used = BTreeSet::from_iter(locked(&self.all).groups.keys().cloned());
         locked(&self.all).groups.retain(|_, group| !group.is_forgotten());
         let all = node.groups();
@@ -333,7 +332,7 @@ fn non_empty(name: &str) -> Result<&str, ResponseError> {
 mod tests {
     use super::*;
 
-    /// Only what members say of their work was counted, and the names of groups were as long as a request.
+    /// Every variable-length field counts against the limit, and group IDs are limited in length.
     #[test]
     fn members_take_no_more_memory_than_they_may_whatever_is_long() {
         let long = "x".repeat(1 << 20);

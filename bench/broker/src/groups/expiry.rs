@@ -1,5 +1,5 @@
-//! Decides when the offsets of an unused group expire. Stored times count only at the start, so that a jump of the wall
-//! clock expires nothing.
+//! Decides when the offsets of an unused group expire. Stored times are read only at startup, so that a jump of the
+//! wall clock expires nothing.
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};

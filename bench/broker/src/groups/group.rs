@@ -1,9 +1,9 @@
-//! Group: consumers that share the partitions of topics. When one comes or goes, all say anew what they want (they join), one of them shares the work out (the leader,
-//! by its own lights), and each hears its part (they sync). No clock of its own: whoever asks says what time it is.
+//! The state machine of one consumer group. When the membership changes, all members join again, the leader computes
+//! the assignment, and each member receives its part when it syncs. The caller passes in the current time.
 //!
 //! ```text
-//!   Empty --join--> Joining --all have joined, or the time is up--> Syncing --the leader has shared--> Stable
-//!                      ^------------- somebody joins, leaves or falls silent ------------------------------'
+//!   Empty --join--> Joining --all have joined, or timeout--> Syncing --the leader assigns--> Stable
+//!                      ^-------------- a member joins, leaves or times out ---------------------'
 //! ```
 
 use super::member::{Asker, Entering, Joined, Member, Synced, at_once, topics_of};
@@ -13,25 +13,25 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot::{self, Receiver};
 
-/// How long the first member of a group waits for others, so that work is not shared anew for each that is started together with it.
+/// The initial rebalance delay. It lets consumers that start together join in a single rebalance.
 const FIRST_WAIT: Duration = Duration::from_millis(300);
 
-/// Where a group is on its way.
+/// The state of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Nobody is in it.
+    /// The group has no members.
     #[default]
     Empty,
-    /// Members join: not before the first time, unless everybody has, and no longer than until the second.
+    /// Members are joining. This ends once all have joined, but not before `from`, and at `until` at the latest.
     Joining { from: Instant, until: Instant },
-    /// The leader shares the work, until then.
+    /// The group waits for the leader's assignment.
     Syncing { until: Instant },
-    /// Each member knows its part.
+    /// The assignment is in effect.
     Stable,
 }
 
 impl Phase {
-    /// Its name in Kafka's words.
+    /// Kafka's name for the state.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Phase::Empty => "Empty",
@@ -42,27 +42,27 @@ impl Phase {
     }
 }
 
-/// A group.
 #[derive(Debug, Default)]
 pub(crate) struct Group {
     pub(crate) phase: Phase,
-    /// Counts the rounds of joining that ended.
+    /// Incremented at the end of each join phase.
     pub(crate) generation: i32,
     pub(crate) protocol_type: String,
     pub(crate) protocol: String,
     pub(super) leader: String,
     pub(crate) members: BTreeMap<String, Member>,
-    /// Names that were given to who is to come back with them, and until when.
+    /// Member IDs that were issued with `MEMBER_ID_REQUIRED` and not used yet, with their deadlines.
     promised: BTreeMap<String, Instant>,
     pub(super) members_max: Option<usize>,
     /// It has become stable or empty, or a static member was replaced, since this was last reset.
     pub(super) needs_saving: bool,
-    /// Assigned partitions that their members were not told of. The group rebalances once one has its offsets.
+    /// Partitions that were left out of the assignments. The group rebalances once the offsets of one are available.
     pub(super) withheld: std::collections::BTreeSet<strandline::LogId>,
 }
 
 impl Group {
-    /// Has a consumer join. `name` is a new one, for who has none; with `asks_back` it has to come back with that first.
+    /// Handles a join. A consumer without a member ID is given `name`. If `asks_back` is set, it must then join again
+    /// with that ID.
     pub(crate) fn join(
         &mut self,
         mut said: Entering,
@@ -79,7 +79,7 @@ impl Group {
             (true, Some(before)) if self.phase == Phase::Stable && self.wants_the_same(&before, &said) => {
                 return Ok(at_once(Ok(self.succeed(&before, Entering { id: name, ..said }, now))));
             }
-            // It was started again: what it had been is over, and its name in the group with it.
+            // A static member has restarted. Fence its previous member ID.
             (true, Some(before)) => {
                 if let Some(mut old) = self.members.remove(&before) {
                     old.answer_join(Err(ResponseError::FencedInstanceId));
@@ -113,7 +113,7 @@ impl Group {
         self.members.insert(said.id.clone(), Member { assignment, restored: Some(now), ..Member::new(said, now) });
     }
 
-    /// Whether a member that was started again shares the work as it did, of the same topics.
+    /// Whether a restarted static member has the same protocols and topics as before.
     fn wants_the_same(&self, before: &str, said: &Entering) -> bool {
         fn topics(of: &Entering) -> Vec<(&String, Vec<&[u8]>)> {
             of.protocols.iter().map(|(name, says)| (name, topics_of(says).unwrap_or(vec![says]))).collect()
@@ -122,7 +122,7 @@ impl Group {
         was == Some(topics(said))
     }
 
-    /// A member that was started again goes on with its part under a new name: the others have nothing to do with that.
+    /// Gives a restarted static member its previous assignment under a new member ID, without a rebalance.
     fn succeed(&mut self, before: &str, said: Entering, now: Instant) -> Joined {
         let (id, skips_assignment) = (said.id.clone(), said.can_skip_assignment && self.leader == before);
         let old = self.members.remove(before);
@@ -140,11 +140,11 @@ impl Group {
         joined
     }
 
-    /// Takes in who may join, and has work shared anew where that changes something.
+    /// Adds or updates a validated member, and starts a rebalance if that changes anything.
     fn take(&mut self, said: Entering, now: Instant) -> Receiver<Result<Joined, ResponseError>> {
         let id = said.id.clone();
         let is_known = self.members.get(&id).is_some_and(|member| member.said.protocols == said.protocols);
-        // Whoever did not hear the answer asks again. The leader asks when it wants to share anew.
+        // A member that missed the response joins again. The leader rejoins to start a rebalance.
         let changes_nothing = match self.phase {
             Phase::Stable => is_known && self.leader != id,
             Phase::Syncing { .. } => is_known,
@@ -165,7 +165,7 @@ impl Group {
         receiver
     }
 
-    /// Has everybody join again.
+    /// Starts a rebalance, unless members are already joining.
     pub(super) fn begin(&mut self, now: Instant) {
         if matches!(self.phase, Phase::Joining { .. }) {
             return;
@@ -179,10 +179,10 @@ impl Group {
         }
     }
 
-    /// Lets go of who fell silent, and ends what is due.
+    /// Removes members whose session has expired, and ends the current phase if it is due.
     pub(crate) fn go_on(&mut self, now: Instant) {
         self.promised.retain(|_, until| *until > now);
-        // It cannot send heartbeats while it waits, and needs time to reconnect.
+        // A waiting member cannot send heartbeats, and needs time to reconnect.
         self.members.values_mut().filter(|member| member.waits()).for_each(|member| member.heard = now);
         let gone: Vec<String> =
             self.members.iter().filter(|(_, member)| member.is_gone(now)).map(|(id, _)| id.clone()).collect();
@@ -195,7 +195,7 @@ impl Group {
                 }
             }
             Phase::Syncing { until } if now >= until => {
-                // The leader shared nothing in all that time. It may be there all the same, so everybody begins again without it.
+                // The leader sent no assignment in time. It may still be alive, so remove it and rebalance.
                 let leader = self.leader.clone();
                 self.remove(&leader, now);
             }
@@ -203,7 +203,7 @@ impl Group {
         }
     }
 
-    /// Those who have joined are the group from now on.
+    /// Starts a new generation with the members that have joined.
     fn end_joining(&mut self, now: Instant) {
         // A static member stays until its session expires.
         let any_joined = self.members.values().any(Member::has_joined);
@@ -211,7 +211,7 @@ impl Group {
         self.generation = self.generation.wrapping_add(1).max(1);
         if self.members.is_empty() {
             (self.phase, self.needs_saving) = (Phase::Empty, true);
-            // Nothing counts it against the memory limit any more.
+            // An empty group does not count against the memory limit, so bound what it keeps.
             self.protocol_type = self.protocol_type.chars().take(64).collect();
             (self.protocol, self.leader) = (String::new(), String::new());
             return;
@@ -238,12 +238,12 @@ impl Group {
         }
     }
 
-    /// How long the others wait for whoever takes longest.
+    /// The longest rebalance timeout of any member.
     fn patience(&self) -> Duration {
         self.members.values().map(|member| member.said.rebalance).max().unwrap_or_default()
     }
 
-    /// What a member is told of the round that has ended.
+    /// A member's JoinGroup result for the current generation.
     fn joined(&self, id: &str) -> Joined {
         let of = |(id, member): (&String, &Member)| {
             (id.clone(), member.said.instance.clone(), member.metadata(&self.protocol))
@@ -258,7 +258,7 @@ impl Group {
         }
     }
 
-    /// The protocol that all know and most like best.
+    /// The protocol that all members support and most prefer.
     fn elected(&self) -> String {
         let known = |name: &str| self.members.values().all(|member| member.knows(name));
         let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
@@ -270,7 +270,7 @@ impl Group {
         votes.into_iter().max_by_key(|(_, votes)| *votes).map(|(name, _)| name.to_owned()).unwrap_or_default()
     }
 
-    /// Whether it is of the same kind as those who are in, and shares a protocol with all of them.
+    /// Whether a consumer has the group's protocol type and supports a protocol that all other members support.
     fn suits(&self, said: &Entering) -> bool {
         let others = || self.members.iter().filter(|(id, _)| **id != said.id).map(|(_, member)| member);
         let all_know = |name: &str| others().all(|member| member.knows(name));
@@ -284,7 +284,7 @@ impl Group {
         of.map(|(id, _)| id.clone())
     }
 
-    /// A member wants to know its part; the leader says everybody's.
+    /// Handles a sync, and returns a receiver for the member's assignment. Only the leader's `shared` is used.
     pub(crate) fn sync(
         &mut self,
         asker @ (id, ..): Asker<'_>,
@@ -321,7 +321,7 @@ impl Group {
         Ok(receiver)
     }
 
-    /// A member is there. The error tells it what to do.
+    /// Renews a member's session. An error means that the member must rejoin or stop.
     pub(crate) fn heartbeat(&mut self, asker: Asker<'_>, now: Instant) -> Result<(), ResponseError> {
         self.member(asker)?.heard = now;
         match self.phase {
@@ -330,7 +330,7 @@ impl Group {
         }
     }
 
-    /// A member goes, by its name or that of its instance.
+    /// Removes a member, identified by its member ID or instance ID.
     pub(crate) fn leave(&mut self, id: &str, instance: Option<&str>, now: Instant) -> Result<(), ResponseError> {
         let known = match self.instance(instance) {
             Some(known) if id.is_empty() || known == id => known,
@@ -355,21 +355,22 @@ impl Group {
         member.answer_join(Err(ResponseError::UnknownMemberId));
         member.answer_sync(Err(ResponseError::UnknownMemberId));
         if self.members.is_empty() && !matches!(self.phase, Phase::Joining { .. }) {
-            // A round that nobody has joined.
+            // The last member is gone, so complete a generation without members.
             self.end_joining(now);
         } else {
             self.begin(now);
         }
     }
 
-    /// Whether offsets may be committed by this one. Who is in no group says a negative generation, and may while nobody is in it.
+    /// Checks that the caller may commit. A consumer outside the group sends a negative generation, and may commit only
+    /// while the group is empty.
     pub(crate) fn may_commit(&mut self, asker: Asker<'_>, now: Instant) -> Result<(), ResponseError> {
         let (_, _, generation) = asker;
         if generation < 0 && self.members.is_empty() {
             return Ok(());
         }
         self.member(asker)?.heard = now;
-        // While others join, what was done before is still worth knowing; when work is being shared, it is too late.
+        // While members are joining, they may still commit their progress. During the sync phase it is too late.
         match self.phase {
             Phase::Syncing { .. } => Err(ResponseError::RebalanceInProgress),
             _ => Ok(()),
@@ -386,13 +387,13 @@ impl Group {
         if generation != self.generation { Err(ResponseError::IllegalGeneration) } else { Ok(member) }
     }
 
-    /// What members have said and were told, in bytes.
+    /// The memory of the members' metadata and assignments, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         let members = self.members.values().map(|member| member.said.bytes() + member.assignment.len());
         members.chain(self.promised.keys().map(String::len)).sum()
     }
 
-    /// When something is due that nobody asks for.
+    /// The next time at which `go_on` has work to do.
     pub(crate) fn due(&self) -> Option<Instant> {
         let lives = self.members.values().map(Member::due).min();
         let phase = match self.phase {
@@ -405,7 +406,7 @@ impl Group {
         [lives, phase, self.promised.values().min().copied()].into_iter().flatten().min()
     }
 
-    /// Whether nothing is known of it that anybody could miss.
+    /// Whether the group has neither members nor pending member IDs.
     pub(crate) fn is_forgotten(&self) -> bool {
         self.members.is_empty() && self.promised.is_empty()
     }
@@ -466,7 +467,7 @@ mod tests {
         waits.try_recv().expect("it is answered")
     }
 
-    /// A group of two whose work is shared.
+    /// A stable group with two members.
     fn of_two(now: Instant) -> Group {
         let mut group = Group::default();
         let (first, second) = (join(&mut group, "a", now), join(&mut group, "b", now));
@@ -510,7 +511,7 @@ mod tests {
         group.sync(("a", None, 2), Vec::new(), now).expect("it leads");
         group.leave("c", None, now).expect("it was in");
         assert_eq!(group.heartbeat(("c", None, 2), now), Err(ResponseError::UnknownMemberId));
-        // `b` never joins again: when its time is up the others go on without it.
+        // `b` never rejoins. When its session expires, the group continues without it.
         let first = join(&mut group, "a", now);
         let expires = group.members["b"].lives_until();
         while now < expires {
@@ -538,7 +539,7 @@ mod tests {
         assert!(group.is_forgotten());
     }
 
-    /// All others let go of what they read, and got it back.
+    /// A rebalance would make the other members revoke their partitions only to get them back.
     #[test]
     fn whoever_was_started_again_goes_on_with_its_part_and_nobody_else_hears_of_it() {
         let now = Instant::now();
@@ -609,7 +610,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever members do: generations only grow, one leads, and nobody waits for ever.
+        /// For any sequence of steps, generations only grow, there is a leader, and every request gets a response.
         #[test]
         fn nobody_waits_for_ever(steps in steps()) {
             let mut now = Instant::now();

@@ -1,26 +1,26 @@
-//! Member: one consumer of a group, as the group knows it.
+//! The state of one group member.
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot::{self, Sender};
 
-/// What a consumer says of itself when it joins.
+/// What a consumer sends when it joins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Entering {
-    /// The name that the group gave it; empty before that.
+    /// The member ID, or empty if none has been assigned yet.
     pub(crate) id: String,
-    /// The name that its operator gave it, by which it is known after a restart.
+    /// The `group.instance.id` of a static member, which identifies it across restarts.
     pub(crate) instance: Option<String>,
-    /// How clients of this kind are called together: `consumer`, mostly.
+    /// Usually `consumer`.
     pub(crate) protocol_type: String,
-    /// Ways to share the work that it knows, what it likes best first, each with what the leader is to know of it.
+    /// The supported protocols in order of preference, each with its metadata for the leader.
     pub(crate) protocols: Vec<(String, Bytes)>,
-    /// How long it may be silent.
+    /// The session timeout.
     pub(crate) session: Duration,
-    /// How long the others wait for it when work is shared anew.
+    /// The rebalance timeout.
     pub(crate) rebalance: Duration,
-    /// What it calls itself, and where it connects from.
+    /// The client ID.
     pub(crate) client: String,
     pub(crate) host: String,
     /// Whether its JoinGroup version has `skip_assignment`.
@@ -28,7 +28,7 @@ pub(crate) struct Entering {
 }
 
 impl Entering {
-    /// What is held of it, in bytes.
+    /// The memory that it uses, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         let names = [&self.id, &self.protocol_type, &self.client, &self.host].into_iter().chain(&self.instance);
         let protocols = self.protocols.iter().map(|(name, says)| name.len() + says.len());
@@ -48,33 +48,32 @@ pub(super) fn topics_of(metadata: &[u8]) -> Option<Vec<&[u8]>> {
     (0..i32::from_be_bytes(*count)).map(next).collect()
 }
 
-/// How a round of joining ended for a member.
+/// A member's result of the join phase.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Joined {
     pub(crate) id: String,
     pub(crate) generation: i32,
     pub(crate) protocol: String,
     pub(crate) leader: String,
-    /// Everybody, for the leader: id, instance, and what it says for the protocol. Nobody for the others.
+    /// The ID, instance ID and protocol metadata of every member. Empty except for the leader.
     pub(crate) members: Vec<(String, Option<String>, Bytes)>,
     /// The member is a restarted static leader, and the assignment stays.
     pub(crate) skips_assignment: bool,
 }
 
-/// What a member is to do, in words that only clients understand.
+/// A member's result of the sync phase.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Synced {
     pub(crate) assignment: Bytes,
     pub(crate) protocol: String,
 }
 
-/// Who asks: its name in the group, that of its instance, and the generation that it knows.
+/// The member ID, instance ID and generation in a request.
 pub(crate) type Asker<'a> = (&'a str, Option<&'a str>, i32);
 
-/// An answer to come. It is dropped with the connection of whoever waits for it.
+/// Completes a pending request. The receiver is dropped when the client disconnects.
 pub(super) type Waits<T> = Sender<Result<T, ResponseError>>;
 
-/// One of a group.
 #[derive(Debug)]
 pub(crate) struct Member {
     pub(crate) said: Entering,
@@ -91,28 +90,28 @@ impl Member {
         Member { said, assignment: Bytes::new(), heard: now, restored: None, joins: None, syncs: None }
     }
 
-    /// The error for another member ID with its instance ID. Fencing is fatal for a client, and a saved ID that has not
-    /// been heard since may be the outdated one.
+    /// The error for a request with this member's instance ID but another member ID. Fencing is fatal for a client, so
+    /// a restored member, which may be the outdated one, fences others only after it has sent a request.
     pub(super) fn refusal_of_namesake(&self) -> ResponseError {
         if self.restored == Some(self.heard) { ResponseError::UnknownMemberId } else { ResponseError::FencedInstanceId }
     }
 
-    /// Whether it waits for an answer to its joining. One whose connection has broken does not.
+    /// Whether it has a pending JoinGroup on a connection that is still open.
     pub(super) fn has_joined(&self) -> bool {
         self.joins.as_ref().is_some_and(|waits| !waits.is_closed())
     }
 
-    /// Whoever waits for an answer is there.
+    /// Whether it has a pending JoinGroup or SyncGroup, which keeps its session alive.
     pub(super) fn waits(&self) -> bool {
         self.has_joined() || self.syncs.as_ref().is_some_and(|waits| !waits.is_closed())
     }
 
-    /// Until when it counts as there, if nothing is heard of it.
+    /// When its session expires, unless it sends another request.
     pub(super) fn lives_until(&self) -> Instant {
         self.heard + self.said.session
     }
 
-    /// When to look at it next. One that waits is looked at early, to note that it is still connected.
+    /// When to check it next. A waiting member is checked early, to record that it is still connected.
     pub(super) fn due(&self) -> Instant {
         if self.waits() { self.heard + self.said.session / 8 } else { self.lives_until() }
     }
@@ -133,7 +132,7 @@ impl Member {
             .any(|(_, metadata)| topics_of(metadata).is_none_or(|topics| topics.contains(&topic.as_bytes())))
     }
 
-    /// What it says for a protocol.
+    /// Its metadata for a protocol.
     pub(crate) fn metadata(&self, protocol: &str) -> Bytes {
         let of = self.said.protocols.iter().find(|(name, _)| name == protocol);
         of.map(|(_, metadata)| metadata.clone()).unwrap_or_default()
@@ -152,7 +151,7 @@ impl Member {
     }
 }
 
-/// An answer that is there already.
+/// A receiver that already holds its result.
 pub(super) fn at_once<T>(answer: Result<T, ResponseError>) -> oneshot::Receiver<Result<T, ResponseError>> {
     let (sender, receiver) = oneshot::channel();
     let _ = sender.send(answer);

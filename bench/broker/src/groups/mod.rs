@@ -1,6 +1,7 @@
-//! Consumer groups: who is in one, what each member reads, and how far the group has come.
+//! Consumer groups.
 //!
-//! `group` is one group as a machine of states, without a clock or a runtime of its own; `coordinator` keeps all of them and has time pass. The node has their offsets.
+//! `group` is the state machine of one group, without a clock or a runtime. `coordinator` owns all groups and runs
+//! their timers. The node stores their offsets.
 
 mod assignment;
 mod coordinator;

@@ -1,6 +1,6 @@
 //! Stores each group's members and assignment in the node, so that a restart causes no rebalance.
 //!
-//! A group is split over several rows. If they are not all of one save, it is dropped, and its members join again.
+//! A group is split over several rows. If they come from different saves, it is dropped, and its members join again.
 
 use super::group::{Group, Phase};
 use super::member::Entering;
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use strandline_sweeper::node::{Node, NodeError};
 
-/// No topic's name is spelled with a NUL.
+/// The NUL keeps these keys apart from those that start with a topic name.
 const PREFIX: &str = "\0group ";
 const PART_BYTES: usize = 128 << 10;
 

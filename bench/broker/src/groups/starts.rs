@@ -18,7 +18,7 @@ pub(crate) struct Starts {
 }
 
 impl Starts {
-    /// Takes a member's assignment.
+    /// Registers the partitions in a member's assignment that have no committed offset.
     pub(crate) fn expect(
         &self,
         node: &Node,
@@ -38,7 +38,7 @@ impl Starts {
         self.has_any.store(!awaited.is_empty(), Ordering::Release);
     }
 
-    /// Takes a partition that a connection has begun to read.
+    /// Records the offset at which a connection has begun to read a partition.
     pub(crate) fn note(&self, node: &Node, client: &str, log: &Log, offset: Offset) {
         if !self.has_any.load(Ordering::Acquire) {
             return;

@@ -1,5 +1,5 @@
-//! A connection: requests are read and answered in their order. It holds no buffer while it rests, what it was allowed for a large request or
-//! answer, and no more requests than its limit; a client that does not go on is let go.
+//! Reads a connection's requests and sends the responses in order. An idle connection holds no buffer, large messages
+//! reserve shared memory, and pending requests are limited. A stalled client is disconnected.
 
 use super::greeting::greet;
 use super::line::Line;
@@ -31,15 +31,15 @@ const USUAL_BYTES_MAX: usize = 2 << 20;
 /// A larger request is most likely read only to be refused.
 const OVERSIZED_BYTES: usize = 16 << 20;
 
-/// A request that waits for its answer, and its part of what the connection may hold.
+/// A pending request, with its share of the connection's allowance and its memory reservation.
 type Queued = (Waiting, OwnedSemaphorePermit, Held);
 
-/// How long answers that are under way are waited for when the broker stops.
+/// How long shutdown waits for pending responses.
 const END_WAIT: Duration = Duration::from_secs(5);
-/// How long a long poll or a join may delay the requests behind it then.
+/// How long a long poll or a join may delay later requests during shutdown.
 const POLL_END_WAIT: Duration = Duration::from_millis(500);
 
-/// Serves a client until it leaves, breaks the rules, or the broker stops.
+/// Serves a client until it disconnects, violates the protocol or a limit, or the broker stops.
 pub(super) async fn serve(
     broker: Arc<Broker>,
     (line, peer): (&Line, SocketAddr),
@@ -56,7 +56,7 @@ pub(super) async fn serve(
         end = &mut writing => return note_end(peer, end.err()),
     };
     let end = match end {
-        // Nobody hands anything over any more: it ends with the last answer.
+        // The queue is closed, so the writer ends after the last response.
         Some(End::Stopped) => match tokio::time::timeout(POLL_END_WAIT, &mut writing).await {
             Ok(result) => result.err(),
             Err(_) => {
@@ -64,7 +64,7 @@ pub(super) async fn serve(
                 tokio::time::timeout(END_WAIT, writing).await.map_or(end, Result::err)
             }
         },
-        // The requests that have arrived still count.
+        // Requests that have already arrived are still executed.
         end => {
             has_left.set(true);
             let written = tokio::time::timeout(broker.limits.stall_max, writing).await;
@@ -87,7 +87,7 @@ fn idle_if_stalled(end: End) -> End {
     if matches!(end, End::Stalled) { End::Idle } else { end }
 }
 
-/// Reads requests and takes them, until the connection or its writer ends.
+/// Reads and queues requests until the connection or its writer ends.
 async fn read(
     broker: &Arc<Broker>,
     (line, peer): (&Line, SocketAddr),
@@ -120,7 +120,7 @@ async fn read(
             }
         }
         let keeps_memory = waits_with_memory(frame.key, frame.body.len(), &broker.limits);
-        // What is stored is copied out of the frame, which is gone when this has returned.
+        // Batches are copied out of the frame, so the frame is freed by the end of this statement.
         let taken = if api::is_produce(&frame) {
             let buffered = std::iter::from_fn(|| buffered_produce(&mut buffer, &broker.limits)).take(queue.capacity());
             let frames = std::iter::once(Ok(frame)).chain(buffered).collect::<Result<_, End>>()?;
@@ -140,22 +140,22 @@ async fn read(
     }
 }
 
-/// Whether a request is too large for its connection's own allowance while it waits for its answer.
+/// Whether a request is too large for its connection's own allowance while it waits for its response.
 fn waits_with_memory(key: i16, bytes: usize, limits: &Limits) -> bool {
     key != ApiKey::Produce as i16 && bytes > limits.waiting_bytes_max
 }
 
-/// What a client may take by a request.
+/// Which limits apply to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Allowed {
-    /// Whatever the limits say.
+    /// The configured limits.
     All,
-    /// Nobody knows yet who it is: little, and until then.
+    /// The client must authenticate by this deadline, and may send only small requests until then.
     Stranger(Instant),
 }
 
 impl Allowed {
-    /// How long the request may be of which this is the beginning.
+    /// The maximum size of the request that starts with `frame`.
     fn longest(self, frame: &[u8], limits: &Limits) -> usize {
         let is_held = frame.get(4..6).is_some_and(|key| key != (ApiKey::Produce as i16).to_be_bytes());
         match self {
@@ -174,7 +174,7 @@ impl Allowed {
     }
 }
 
-/// The next request, and the memory that it was allowed.
+/// Reads the next request, and returns it with its memory reservation.
 pub(super) async fn read_frame(
     broker: &Broker,
     line: &Line,
@@ -183,7 +183,7 @@ pub(super) async fn read_frame(
 ) -> Result<(Frame, Held), End> {
     let (limits, mut held) = (&broker.limits, None);
     let mut transfer: Option<Transfer<'_>> = None;
-    // Between two requests a client may rest. From the first byte on it has one time for all of a request.
+    // The idle timeout applies between requests. From the first byte on, one deadline covers the whole request.
     let mut deadline = allowed.until(if buffer.is_empty() { limits.idle_max } else { limits.stall_max });
     loop {
         let length = buffer.first_chunk::<4>().map(|length| u32::from_be_bytes(*length) as usize);
@@ -195,7 +195,7 @@ pub(super) async fn read_frame(
             return Err(End::TooLong(length));
         }
         let whole = length.map_or(4, |length| length + 4);
-        // Who only says that much will come holds nothing for it.
+        // Reserve only once data has arrived, so that a length prefix alone cannot tie up memory.
         if held.is_none() && length.is_some() && buffer.len() >= whole.min(SMALL_BYTES) {
             let asked = Instant::now();
             let is_oversized = whole > OVERSIZED_BYTES.max(2 * broker.store().config().batch_bytes_max as usize);
@@ -231,7 +231,7 @@ pub(super) async fn read_frame(
                     return Err(End::Slow);
                 }
             }
-            // The socket had seemed readable.
+            // The readiness event was spurious.
             (Err(End::Stalled), _) if has_rested => return Err(End::Idle),
             (result, _) => result?,
         }
@@ -250,7 +250,7 @@ fn buffered_produce(buffer: &mut BytesMut, limits: &Limits) -> Option<Result<Fra
     is_ready.then(|| Frame::read(buffer.split_to(length + 4).split_off(4).freeze()).map_err(|_| End::Unreadable))
 }
 
-/// Answers requests in their order. Once the client has left, they are still carried out.
+/// Sends responses in request order. Queued requests are still executed after the client has disconnected.
 async fn write(
     line: &Line,
     mut queue: mpsc::Receiver<Queued>,
@@ -278,7 +278,7 @@ async fn write(
     result
 }
 
-/// Writes answers until one fails; small ones that are ready go together. `waiting` is the next, if it was not ready.
+/// Writes responses until one fails, coalescing small ones. `waiting` holds the next request if it was not ready.
 async fn respond(
     line: &Line,
     (queue, waiting): (&mut mpsc::Receiver<Queued>, &mut Option<Queued>),

@@ -1,5 +1,5 @@
-//! The greeting: where the broker has users, a client says who it is before anything is answered but which requests there are. SASL/PLAIN, in the frames of
-//! Kafka: SaslHandshake, then SaslAuthenticate or, after version 0, a bare token.
+//! SASL/PLAIN authentication. If the broker has users, only ApiVersions is served before it. The client sends
+//! SaslHandshake, then SaslAuthenticate or, after handshake version 0, a bare token.
 
 use super::connection::{Allowed, BUFFER_BYTES, read_frame};
 use super::line::Line;
@@ -18,16 +18,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The only way of saying who one is.
+/// The only supported SASL mechanism.
 const MECHANISM: &str = "PLAIN";
 
-/// How long a wrong password waits for its answer. The connection ends with it.
+/// The delay before a wrong password is rejected and the connection closed.
 const REFUSED_WAIT: Duration = Duration::from_secs(1);
 
-/// How long a client that was refused may take to leave by itself.
+/// How long a rejected client has to close the connection itself.
 const LEAVES_WITHIN: Duration = Duration::from_secs(1);
 
-/// Shakes hands where there is TLS, answers a client until it is known who it is, and gives what the audit log calls it.
+/// Completes the TLS handshake and authentication, if configured. Returns the client's name for the audit log.
 pub(super) async fn greet(
     broker: &Arc<Broker>,
     (line, peer): (&Line, SocketAddr),
@@ -35,7 +35,7 @@ pub(super) async fn greet(
 ) -> Result<Arc<str>, End> {
     line.shake_hands(Instant::now() + broker.limits.greeting_max).await?;
     let Some(users) = &broker.users() else {
-        // Who it is nobody has asked: the audit log says from where it came.
+        // Without authentication, the audit log identifies the client by its address.
         return Ok(Arc::from(format!("kafka@{peer}")));
     };
     let check = async |token: &[u8]| {
@@ -74,7 +74,7 @@ pub(super) async fn greet(
                 return line.send(BytesMut::zeroed(4), deadline).await.map(|()| user);
             }
             (None, Some(ApiKey::SaslAuthenticate)) => {
-                // The client goes first: some lose an answer right behind which the line ends, and try again without a word.
+                // Let the client close first. Some lose a response that is followed by a close, and retry silently.
                 let _ = line.read(&mut BytesMut::with_capacity(1), Instant::now() + LEAVES_WITHIN).await;
                 return Err(End::Refused);
             }

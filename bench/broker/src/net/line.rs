@@ -1,4 +1,4 @@
-//! A line to a client: its socket, or TLS over it. What is read and sent is plain on this side of it.
+//! A client's transport, either plain TCP or TLS. Callers read and write plaintext.
 
 use super::socket::{self, End};
 use crate::output::Output;
@@ -11,21 +11,22 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-/// What is read of the socket at once below TLS, in bytes: little from a client that rests, more from one that sends much.
+/// The bounds on the size of one socket read under TLS. It is small for an idle client, and larger for a busy one.
 const PIECE_BYTES: std::ops::RangeInclusive<usize> = 4 << 10..=64 << 10;
 
-/// How long a client may take for the last word of TLS.
+/// The timeout for sending TLS's `close_notify`.
 const FAREWELL_MAX: Duration = Duration::from_secs(1);
 
-/// It. One task may read while another sends: after the handshake nothing is sent but by [`Line::send`], so that the records of TLS keep their order.
+/// One task may read while another sends. After the handshake, reading never writes to the socket, so the TLS records
+/// of [`Line::send`] stay in order.
 pub(crate) struct Line {
     stream: TcpStream,
-    /// Borrowed only between two waits.
+    /// Never borrowed across an `await`.
     tls: Option<RefCell<ServerConnection>>,
 }
 
 impl Line {
-    /// A line over a new connection, with TLS where there is a certificate.
+    /// Wraps a new connection, with TLS if it is configured.
     pub(crate) fn new(stream: TcpStream, tls: Option<&Arc<ServerConfig>>) -> Result<Line, End> {
         let tls = tls.map(|config| ServerConnection::new(config.clone())).transpose()?.map(RefCell::new);
         let _ = stream.set_nodelay(true);
@@ -37,7 +38,7 @@ impl Line {
         let _ = socket2::SockRef::from(&self.stream).set_tcp_notsent_lowat(bytes);
     }
 
-    /// The handshake of TLS, before anything is read or sent.
+    /// Completes the TLS handshake. Call it before reading or sending.
     pub(crate) async fn shake_hands(&self, deadline: Instant) -> Result<(), End> {
         let Some(tls) = &self.tls else { return Ok(()) };
         loop {
@@ -47,21 +48,21 @@ impl Line {
             }
             let mut sealed = BytesMut::with_capacity(*PIECE_BYTES.start());
             socket::read(&self.stream, &mut sealed, deadline).await?;
-            // What a client says right behind its handshake is kept for the first read.
+            // Data that arrives with the end of the handshake stays buffered for the first read.
             take_in(&mut tls.borrow_mut(), &sealed, None)?;
         }
     }
 
-    /// Waits for the client without a buffer.
+    /// Waits until there is input, without allocating a buffer.
     pub(crate) async fn readable(&self, deadline: Instant) -> Result<(), End> {
-        // TLS wants no more input while it has plain text to give.
+        // rustls wants no more input while it has buffered plaintext.
         if self.tls.as_ref().is_some_and(|tls| !tls.borrow().wants_read()) {
             return Ok(());
         }
         socket::readable(&self.stream, deadline).await
     }
 
-    /// Adds what comes next to a buffer that has room.
+    /// Appends the next bytes to `buffer`, which must have spare capacity.
     pub(crate) async fn read(&self, buffer: &mut BytesMut, deadline: Instant) -> Result<(), End> {
         let Some(tls) = &self.tls else { return socket::read(&self.stream, buffer, deadline).await };
         let begin = buffer.len();
@@ -75,7 +76,7 @@ impl Line {
         Ok(())
     }
 
-    /// Sends all of it. However little the client takes at a time, it has one time for all.
+    /// Sends all bytes. One deadline covers the whole transfer, however slowly the client reads.
     pub(crate) async fn send(&self, bytes: impl Into<Output>, deadline: Instant) -> Result<(), End> {
         let Some(tls) = &self.tls else { return socket::send(&self.stream, bytes, deadline).await };
         let bytes = bytes.into().flatten();
@@ -88,7 +89,7 @@ impl Line {
         Ok(())
     }
 
-    /// Writes until `until` at most, and returns how much it has taken. TLS may hold some back until [`Line::drain`].
+    /// Writes until `until` at most, and returns the bytes accepted. TLS may buffer some until [`Line::drain`].
     pub(crate) async fn write_until(&self, mut slices: &mut [IoSlice<'_>], until: Instant) -> Result<usize, End> {
         let Some(tls) = &self.tls else { return socket::write_until(&self.stream, slices, until).await };
         let mut sent = 0;
@@ -117,7 +118,7 @@ impl Line {
         Ok(tokio::time::timeout_at(deadline, self.stream.writable()).await.map_err(|_| End::Stalled)??)
     }
 
-    /// Sends what TLS has to say, including what [`Line::write_until`] has held back.
+    /// Flushes pending TLS output, including what [`Line::write_until`] has buffered.
     pub(crate) async fn drain(&self, deadline: Instant) -> Result<(), End> {
         let Some(tls) = &self.tls else { return Ok(()) };
         let mut sealed = BytesMut::new().writer();
@@ -127,7 +128,7 @@ impl Line {
         socket::send(&self.stream, sealed.into_inner(), deadline).await
     }
 
-    /// Ends it, with the reason where TLS has one.
+    /// Sends any pending TLS alert and `close_notify`.
     pub(crate) async fn close(&self) {
         self.close_by(Instant::now() + FAREWELL_MAX).await;
     }
@@ -143,7 +144,7 @@ impl Line {
     pub(crate) async fn close_by(&self, deadline: Instant) {
         if let Some(tls) = &self.tls {
             tls.borrow_mut().send_close_notify();
-            // Who does not listen any more misses nothing.
+            // A failure is harmless, since the client has stopped reading.
             let _ = self.drain(deadline).await;
         }
     }
@@ -165,11 +166,11 @@ impl Write for NonBlocking<'_> {
     }
 }
 
-/// Gives TLS what came, piece by piece, and moves what it opens into `buffer` where there is one.
+/// Feeds ciphertext to rustls, and moves the plaintext into `buffer` if one is given.
 fn take_in(tls: &mut ServerConnection, mut sealed: &[u8], mut buffer: Option<&mut BytesMut>) -> Result<(), End> {
     while !sealed.is_empty() {
         if tls.read_tls(&mut sealed)? == 0 {
-            // The client had said that it ends: what follows that is nothing.
+            // Data after the client's `close_notify` is ignored.
             return Ok(());
         }
         tls.process_new_packets()?;
@@ -180,7 +181,7 @@ fn take_in(tls: &mut ServerConnection, mut sealed: &[u8], mut buffer: Option<&mu
     Ok(())
 }
 
-/// Moves what was opened into `buffer`.
+/// Moves decrypted bytes into `buffer`.
 fn open_sealed(tls: &mut ServerConnection, buffer: &mut BytesMut) -> Result<(), End> {
     let (begin, mut reader) = (buffer.len(), tls.reader());
     loop {
@@ -193,7 +194,7 @@ fn open_sealed(tls: &mut ServerConnection, buffer: &mut BytesMut) -> Result<(), 
             Err(error) => return Err(error.into()),
         };
         match bytes {
-            // The client has said that it ends. What it had said before is still answered.
+            // The client has sent `close_notify`. Requests that came before it are still served.
             0 if buffer.len() == begin => return Err(End::Left),
             0 => return Ok(()),
             bytes => reader.consume(bytes),

@@ -14,11 +14,11 @@ use std::time::Duration;
 use strandline::ReadError;
 use tokio::time::{Instant, timeout_at};
 
-/// A client is slow if it takes fewer bytes than this in [`SLOW_INTERVAL`].
+/// A client is slow if it reads fewer bytes than this in [`SLOW_INTERVAL`].
 const SLOW_BYTES: usize = 256 << 10;
 const SLOW_INTERVAL: Duration = Duration::from_millis(15);
 
-/// A piece of a response that waits without its records.
+/// A part of an unsent response whose records were dropped from memory.
 enum Piece {
     Bytes(BytesMut),
     Records { run: Run, checksum: u32, sent: usize },
@@ -76,10 +76,10 @@ impl Sender<'_> {
         }
     }
 
-    /// Writes `out` from `sent` on. If the client is slow while memory is scarce, returns its bytes and how far it came.
+    /// Writes `out` from `sent` on. If the client is slow while memory is scarce, returns the bytes and the count sent.
     async fn offer(&mut self, mut out: Output, mut sent: usize) -> Result<Option<(BytesMut, usize)>, End> {
         let started = Instant::now();
-        // How far the pace allows.
+        // The position up to which the rate limit allows sending.
         let mut allowed = sent;
         loop {
             if self.is_paced || started.elapsed() >= SHARED_WAIT {
@@ -113,7 +113,7 @@ impl Sender<'_> {
         loop {
             self.line.wait_for_space(self.deadline).await?;
             let read = async {
-                // Or a hung bucket would pin the memory of any number of clients.
+                // Take the permit first, or a hung bucket would pin the memory of any number of clients.
                 let _turn = if run.from < run.log.eviction().evicted_end() {
                     broker.downloads.acquire().await.ok()
                 } else {

@@ -1,4 +1,4 @@
-//! Accepts connections and deals them out to the network threads.
+//! Accepts connections and distributes them over the network threads.
 
 use super::line::Line;
 use super::{connection, socket};
@@ -15,10 +15,10 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinSet, spawn_local};
 use tokio::time::Instant;
 
-/// How long connections are waited for when the broker stops.
+/// How long shutdown waits for connections to close.
 const END_WAIT: Duration = Duration::from_secs(6);
 
-/// How long nothing is taken after the host refused a connection: it has no descriptor left, or no memory.
+/// The pause after `accept` fails, which it does when file descriptors or memory have run out.
 const REFUSED_WAIT: Duration = Duration::from_millis(100);
 
 /// A listener with optional TLS.
@@ -43,7 +43,7 @@ struct Endpoint {
     advertised: Arc<Advertised>,
 }
 
-/// A new connection, with its place under the limit.
+/// A new connection, with its permit under the connection limit.
 type Accepted = (TcpStream, SocketAddr, Endpoint, OwnedSemaphorePermit);
 
 /// Serves Kafka clients until `stop` completes, then drains pending responses. Requires a `LocalSet` on a current-thread
@@ -53,7 +53,7 @@ pub async fn serve(broker: Arc<Broker>, door: Door, stop: impl Future<Output = (
     serve_listeners(broker, vec![(door, advertised)], stop).await;
 }
 
-/// Like [`serve`], on several listeners. A client is told the address that belongs to the one it has connected to.
+/// Like [`serve`], on several listeners. Each advertises its own address to its clients.
 pub async fn serve_listeners(broker: Arc<Broker>, listeners: Vec<(Door, Advertised)>, stop: impl Future<Output = ()>) {
     let listen = |(Door { listener, tls }, advertised)| {
         Some((socket::listen(listener)?, Endpoint { tls, advertised: Arc::new(advertised) }))

@@ -55,7 +55,7 @@ pub(crate) async fn readable(stream: &TcpStream, deadline: Instant) -> Result<()
         .map_err(|_| End::Stalled)??)
 }
 
-/// Adds what comes next to a buffer that has space.
+/// Appends the next bytes to `buffer`, which must have spare capacity.
 pub(crate) async fn read(stream: &TcpStream, buffer: &mut BytesMut, deadline: Instant) -> Result<(), End> {
     loop {
         readable(stream, deadline).await?;
@@ -73,7 +73,7 @@ pub(crate) async fn read(stream: &TcpStream, buffer: &mut BytesMut, deadline: In
     Ok(())
 }
 
-/// Writes all of it. The deadline is for the whole, however little the client takes at a time.
+/// Writes all bytes. One deadline covers the whole transfer, however slowly the client reads.
 pub(crate) async fn send(stream: &TcpStream, output: impl Into<Output>, deadline: Instant) -> Result<(), End> {
     let output: Output = output.into();
     let sent = write_until(stream, &mut output.slices(), deadline.min(Instant::now() + SHARED_WAIT)).await?;

@@ -1,4 +1,4 @@
-//! The idempotent producers of one partition: decides whether a batch is new, a duplicate or out of order.
+//! Tracks a partition's idempotent producers, and decides whether a batch is new, a duplicate or out of order.
 
 mod refused;
 #[cfg(test)]
@@ -17,10 +17,11 @@ use strandline_sweeper::clock;
 /// Stored batches per producer that are recognised as duplicates, as in Kafka.
 const REMEMBERED: usize = 5;
 
-/// How many producers of one log are remembered. Whoever was heard of longest ago is forgotten first, of those whose batches are all answered.
+/// The maximum number of producers tracked per log. The least recently active one is evicted first, preferring those
+/// without unresolved batches.
 const PRODUCERS_MAX: usize = 1_000;
 
-/// A batch by which a producer is known.
+/// The fields that identify an idempotent producer's batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Numbered {
     pub(crate) producer: i64,
@@ -29,43 +30,43 @@ pub(crate) struct Numbered {
     pub(crate) records: i32,
 }
 
-/// What is to be done with a batch.
+/// The result of a batch's sequence check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// It comes next: behind what its log had refused when none of the producer's batches was on its way.
+    /// Append the batch. The value is the log's refusal count from when the producer last had no batch in flight.
     Take(u64),
-    /// It is stored from this offset on.
+    /// The batch is a duplicate of the one at this offset.
     Stored(Offset),
-    /// It is on its way into the store.
+    /// An earlier attempt is still in flight.
     Underway,
-    /// Its write failed, and it may be in the log: a search and then [`Producers::looked`] say more.
+    /// An earlier attempt failed, but may be in the log. Search the log, then call [`Producers::looked`].
     InDoubt,
-    /// One before it was refused, and comes first.
+    /// An earlier batch must be retried first.
     TooEarly,
     /// Neither the next batch in sequence nor an exact duplicate.
     OutOfOrder,
-    /// A newer life of the producer was seen.
+    /// The producer has a newer epoch.
     OldEpoch,
 }
 
-/// How the store answered a batch that was taken.
+/// The result of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
     Stored(Offset),
-    /// It is not there.
+    /// The batch is not in the log.
     Refused,
-    /// Its write failed: it may be there.
+    /// The write failed, and the batch may be in the log.
     Failed,
 }
 
-/// What has become of a batch that was taken.
+/// The state of a batch that has passed its sequence check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
-    /// It is going into the store, behind this offset.
+    /// Submitted, to be stored at or after this offset.
     Underway(Offset),
-    /// Its write failed: it may be there, behind this offset.
+    /// The write failed, and the batch may be at or after this offset.
     InDoubt(Offset),
-    /// It was in doubt, was not found, and is going into the store again.
+    /// The batch was in doubt, was not found, and has been submitted again.
     Again(Offset),
     Stored(Offset),
     Refused,
@@ -76,12 +77,12 @@ impl Fate {
         matches!(self, Fate::Underway(_) | Fate::Again(_))
     }
 
-    /// Whether a write of it has failed and nobody knows yet what became of that.
+    /// Whether a write of the batch has failed with an outcome that is still unknown.
     fn is_in_doubt(self) -> bool {
         matches!(self, Fate::InDoubt(_) | Fate::Again(_))
     }
 
-    /// Behind which offset it may be found although nobody was told that it is there.
+    /// The lowest offset at which an unacknowledged batch may be in the log.
     fn may_be_behind(&mut self) -> Option<&mut Offset> {
         match self {
             Fate::Underway(from) | Fate::InDoubt(from) | Fate::Again(from) => Some(from),
@@ -105,9 +106,9 @@ struct Known {
     batches: VecDeque<(Sequences, Fate)>,
     /// The next batch was rejected or deferred and will be retried, so a later one is early and not a gap.
     is_awaited: bool,
-    /// How often its log had refused something when none of its batches was on its way last.
+    /// The log's refusal count from when this producer last had no batch in flight.
     refusals: u64,
-    /// When it was heard of last, in batches of its log.
+    /// The log's batch counter at this producer's last batch.
     heard: u64,
 }
 
@@ -116,12 +117,12 @@ impl Known {
         Known { epoch, next, batches: VecDeque::new(), is_awaited: false, refusals: 0, heard: 0 }
     }
 
-    /// What has become of the batch that begins with this number, if it is remembered.
+    /// The state of the batch that starts at `sequence`, if it is tracked.
     fn fate(&mut self, sequence: i32) -> Option<&mut Fate> {
         self.batches.iter_mut().find(|(range, _)| range.first == sequence).map(|(_, fate)| fate)
     }
 
-    /// Whether the fate of a batch is open: who forgets that stores it twice.
+    /// Whether any batch is unresolved. Evicting the producer then could store that batch twice.
     fn is_open(&self) -> bool {
         self.batches.iter().any(|(_, fate)| fate.is_underway() || fate.is_in_doubt())
     }
@@ -144,12 +145,12 @@ pub(crate) struct Producers {
     known: HashMap<i64, Known>,
     /// Counts batches.
     heard: u64,
-    /// What `heard` was when it was kept last, and the offset that this covered.
+    /// The value of `heard` at the last snapshot, and the offset that the snapshot covered.
     kept: (u64, Offset),
 }
 
 impl Producers {
-    /// The producer of a batch, by this life of it; none where a newer one is known.
+    /// Gets or creates the state of a batch's producer. Returns `None` if the producer has a newer epoch.
     fn producer(&mut self, Numbered { producer, epoch, sequence, .. }: Numbered) -> Option<&mut Known> {
         if self.known.len() >= PRODUCERS_MAX
             && !self.known.contains_key(&producer)
@@ -171,13 +172,13 @@ impl Producers {
     }
 }
 
-/// What is kept of a producer.
+/// The saved state of one producer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Kept {
     id: i64,
     epoch: i16,
     next: i32,
-    /// Number and offset of its last batches.
+    /// The first sequence number and the offset of its last batches.
     batches: Vec<(i32, u64)>,
     /// The record count of each batch. Absent in snapshots of version 0.1.
     #[serde(default)]
@@ -190,7 +191,7 @@ pub(crate) struct ProducerIds(AtomicI64);
 
 impl Default for ProducerIds {
     fn default() -> ProducerIds {
-        // A million for each millisecond, so that no start repeats those of an earlier one.
+        // Each millisecond is worth a million IDs, so a restart never reuses one.
         ProducerIds(AtomicI64::new((clock::read().wall_ms as i64 & ((1 << 42) - 1)) << 20))
     }
 }
@@ -201,7 +202,7 @@ impl ProducerIds {
     }
 }
 
-/// The number that comes `records` behind another one. They begin again at 0.
+/// Adds `records` to a sequence number, wrapping around to 0.
 fn after(sequence: i32, records: i32) -> i32 {
     ((i64::from(sequence) + i64::from(records)) & i64::from(i32::MAX)) as i32
 }
@@ -226,7 +227,8 @@ impl Producers {
         }
     }
 
-    /// Whether a batch comes next in a log that ends at `end` and has refused so many. One that does is remembered until [`Producers::end`].
+    /// Checks a batch's sequence number, given the log's end and refusal count. An accepted batch is in flight until
+    /// [`Producers::end`].
     pub(crate) fn judge(&mut self, (end, refusals): (Offset, u64), batch: Numbered) -> Verdict {
         // A new epoch starts at 0. Checked first, so that an invalid batch does not fence the current epoch.
         if batch.sequence != 0 && self.known.get(&batch.producer).is_some_and(|known| batch.epoch > known.epoch) {
@@ -236,7 +238,7 @@ impl Producers {
         if !known.batches.iter().any(|(_, fate)| fate.is_underway()) {
             known.refusals = refusals;
         }
-        // What comes behind one in doubt, or behind one that was, would overtake it if it is not there.
+        // If an earlier batch is in doubt and turns out to be missing, this one would overtake it.
         let mut before = known.batches.iter().take_while(|(range, _)| range.first != batch.sequence);
         let is_early = before.any(|(_, fate)| fate.is_in_doubt());
         if let Some((range, fate)) = known.batches.iter_mut().find(|(range, _)| range.first == batch.sequence) {
@@ -249,14 +251,14 @@ impl Producers {
                 Fate::Stored(offset) => Verdict::Stored(offset),
                 _ if is_early => Verdict::TooEarly,
                 Fate::InDoubt(_) => Verdict::InDoubt,
-                // Those behind it are still on their way, and will be refused too, as it will once more.
+                // Later batches are still in flight. The store will refuse them, and this retry too.
                 Fate::Refused => {
                     *fate = Fate::Underway(end);
                     Verdict::Take(known.refusals)
                 }
             };
         }
-        // A client answers a gap with a new epoch, under which it would store the batches in doubt again.
+        // A client reacts to a gap with a new epoch, under which it would store the batches in doubt again.
         known.is_awaited |= is_early;
         if batch.sequence != known.next {
             let is_ahead = distance(known.next, batch.sequence) <= i32::MAX / 2;
@@ -269,9 +271,9 @@ impl Producers {
         Verdict::Take(known.refusals)
     }
 
-    /// What is to be done with a batch that was in doubt, after a look into its log. That had refused so many before the look.
+    /// Decides on a batch in doubt after its log was searched. `refusals` is the log's count from before the search.
     pub(crate) fn looked(&mut self, refusals: u64, batch: Numbered) -> Verdict {
-        // Where it was forgotten meanwhile, it is judged anew when it comes again.
+        // If the batch was evicted meanwhile, the client's next retry is checked afresh.
         let Some(known) = self.current(batch) else { return Verdict::Underway };
         let Some(fate) = known.fate(batch.sequence) else { return Verdict::Underway };
         match *fate {
@@ -281,19 +283,19 @@ impl Producers {
                 known.refusals = refusals;
                 Verdict::Take(refusals)
             }
-            // It came by another connection too, which was faster.
+            // A retry on another connection was faster.
             _ => Verdict::Underway,
         }
     }
 
-    /// From where on a log has to be looked into for what is in doubt; `None` where nothing is.
+    /// The offset from which to search the log for batches in doubt, or `None` if there are none.
     pub(crate) fn doubts_begin(&mut self) -> Option<Offset> {
         let batches = self.known.values_mut().flat_map(|known| &mut known.batches);
         let in_doubt = batches.filter(|(_, fate)| fate.is_in_doubt());
         in_doubt.filter_map(|(_, fate)| fate.may_be_behind().copied()).min()
     }
 
-    /// A batch stands in its log, whatever was answered or will be.
+    /// Records that a batch was found in the log, which overrides the result of its append.
     pub(crate) fn find(&mut self, batch: Numbered, at: Offset) {
         let fate = self.current(batch).and_then(|known| known.fate(batch.sequence));
         if let Some(fate) = fate.filter(|fate| fate.is_underway() || fate.is_in_doubt()) {
@@ -301,7 +303,8 @@ impl Producers {
         }
     }
 
-    /// A log was looked into up to here. What is durable never becomes less: what was not found stands behind it, if at all.
+    /// Records that the log was searched up to `end`. The durable part only grows, so a missing batch can only appear
+    /// after that.
     pub(crate) fn looked_up_to(&mut self, end: Offset) {
         let batches = self.known.values_mut();
         for from in batches.flat_map(|known| &mut known.batches).filter_map(|(_, fate)| fate.may_be_behind()) {
@@ -309,25 +312,25 @@ impl Producers {
         }
     }
 
-    /// What became of a batch that was taken: where it is stored, or that it may come again.
+    /// Records the result of an accepted batch's append.
     pub(crate) fn end(&mut self, batch: Numbered, end: End) {
         let Some(known) = self.current(batch) else { return };
         if let Some(fate) = known.fate(batch.sequence) {
             *fate = match (end, *fate) {
                 (End::Stored(offset), _) | (_, Fate::Stored(offset)) => Fate::Stored(offset),
-                // The log may go on only now, with what failed the first time.
+                // The log may resume only now, and still recover the first attempt.
                 (_, Fate::Again(from)) | (End::Failed, Fate::Underway(from)) => Fate::InDoubt(from),
                 _ => Fate::Refused,
             };
         }
-        // It comes next again, when those behind it have come back too.
+        // Rewind the expected sequence number once all later batches have been refused too.
         while let Some((range, _)) = known.batches.pop_back_if(|(_, fate)| *fate == Fate::Refused) {
             (known.next, known.is_awaited) = (range.first, true);
         }
         known.evict_old_batches();
     }
 
-    /// A batch that is found in a log when the broker starts.
+    /// Records a batch that is found in the log at startup.
     pub(crate) fn learn(&mut self, batch: Numbered, at: Offset) {
         let Some(known) = self.producer(batch) else { return };
         let is_known = known.batches.back().is_some_and(|(_, fate)| matches!(fate, Fate::Stored(last) if *last >= at));
@@ -337,11 +340,11 @@ impl Producers {
         }
     }
 
-    /// What is known of a log that ends at `end`, and up to where that holds for all of its batches; `None` where that was kept. A log without such producers counts too:
-    /// who starts reads none of it then.
+    /// Returns a snapshot of the producers and the offset up to which it is complete, or `None` if nothing has changed.
+    /// A log without idempotent producers gets one too, so that startup need not scan it.
     pub(crate) fn changed_state(&mut self, end: Offset) -> Option<(Offset, Vec<Kept>)> {
         let batches = self.known.values_mut().flat_map(|known| &mut known.batches);
-        // One whose answer nobody has heard yet may be stored already, behind this.
+        // A batch whose result has not arrived yet may already be stored, at or after this offset.
         let from = batches.filter_map(|(_, fate)| fate.may_be_behind().copied()).min();
         let until = from.map_or(end, |from| from.min(end));
         let known = (self.heard, until);
@@ -349,25 +352,25 @@ impl Producers {
             return None;
         }
         let kept = self.known.iter().map(|(id, known)| {
-            // One that was answered before it was durable may be lost yet.
+            // A batch that was acknowledged before it was durable may still be lost.
             let stored = known.batches.iter().map_while(|(range, fate)| match fate {
                 Fate::Stored(offset) if *offset < end => Some(((range.first, offset.0), range.count)),
                 _ => None,
             });
             let (batches, counts): (Vec<_>, _) = stored.unzip();
-            // What is not stored is not there, or is found behind `until`.
+            // Any other batch is either missing or will be found by the replay from `until`.
             let next = known.batches.get(batches.len()).map_or(known.next, |(range, _)| range.first);
             Kept { id: *id, epoch: known.epoch, next, batches, counts }
         });
         Some((until, kept.collect()))
     }
 
-    /// Has the state saved again, even if nothing changes.
+    /// Forces the next snapshot, even if nothing changes.
     pub(crate) fn not_kept(&mut self) {
         self.kept = (u64::MAX, Offset::default());
     }
 
-    /// Takes over what was kept.
+    /// Loads a snapshot.
     pub(crate) fn take_over(&mut self, until: Offset, kept: Vec<Kept>) {
         self.kept = (self.heard, until);
         for Kept { id, epoch, next, batches, counts } in kept.into_iter().take(PRODUCERS_MAX) {

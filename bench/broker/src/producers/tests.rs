@@ -52,7 +52,8 @@ fn one_that_was_not_stored_may_come_again() {
     assert_eq!(producers.judge((Offset(0), 0), batch(5, 1)), Verdict::Take(0));
 }
 
-/// What the store has refused since does not count before all have come back: one behind it would be stored, and taken for an answer to all before it.
+/// The refusal count is updated only once no batch is in flight. Otherwise a later batch could be stored, and its
+/// acknowledgement would be taken to cover the refused one.
 #[test]
 fn those_behind_one_that_was_refused_are_told_from_those_that_come_again() {
     let mut producers = Producers::default();
@@ -73,7 +74,7 @@ fn those_behind_one_that_was_refused_are_told_from_those_that_come_again() {
     );
 }
 
-/// What of the failed write is whole is there when the log goes on: it was stored once more.
+/// The intact part of a failed write is in the log once that resumes, so a blind retry would duplicate it.
 #[test]
 fn one_whose_write_failed_is_looked_for_and_those_behind_it_wait_for_that() {
     let mut producers = Producers::default();
@@ -92,7 +93,7 @@ fn one_whose_write_failed_is_looked_for_and_those_behind_it_wait_for_that() {
     );
     assert_eq!([judge(&mut producers, 9, 0), judge(&mut producers, 9, 0)], [Verdict::InDoubt; 2]);
     assert_eq!(producers.doubts_begin(), Some(Offset(4)));
-    // Compaction has left one record of more.
+    // The record count may differ, as after compaction.
     producers.find(Numbered { records: 2, ..batch(0, 1) }, Offset(5));
     producers.looked_up_to(Offset(6));
     assert_eq!([looked(&mut producers, 9, 0), judge(&mut producers, 9, 0)], [Verdict::Stored(Offset(5)); 2]);
@@ -102,7 +103,7 @@ fn one_whose_write_failed_is_looked_for_and_those_behind_it_wait_for_that() {
         [judge(&mut producers, 9, 1), looked(&mut producers, 9, 1), judge(&mut producers, 9, 2)],
         [Verdict::Underway, Verdict::Underway, Verdict::TooEarly]
     );
-    // The log had not gone on yet.
+    // The log had not resumed yet.
     producers.end(batch(1, 1), End::Refused);
     assert_eq!([judge(&mut producers, 10, 1), looked(&mut producers, 10, 1)], [Verdict::InDoubt, Verdict::Take(10)]);
     producers.end(batch(1, 1), End::Stored(Offset(6)));
@@ -113,7 +114,7 @@ fn one_whose_write_failed_is_looked_for_and_those_behind_it_wait_for_that() {
     );
 }
 
-/// Another one's retry, or the look every ten seconds, may find it before its own answer is heard of.
+/// Another batch's retry, or the periodic search, may find a batch before its own result arrives.
 #[test]
 fn what_was_found_in_the_log_is_stored_whatever_is_answered_later() {
     let mut producers = Producers::default();
@@ -172,7 +173,7 @@ fn what_is_kept_and_what_is_found_behind_it_are_as_what_was_known() {
     assert_eq!(after.judge((Offset(14), 0), batch(14, 2)), Verdict::Take(0));
 }
 
-/// Each start read all that had come since the last numbered batch, or the last two segments.
+/// Without a snapshot, every startup would have to scan the log.
 #[test]
 fn of_a_log_without_numbered_batches_is_kept_that_it_has_none() {
     let mut producers = Producers::default();
@@ -209,7 +210,7 @@ fn who_was_heard_of_longest_ago_is_forgotten_first() {
     }
     assert_eq!(producers.judge((Offset(0), 0), of(1)), Verdict::Stored(Offset(1)));
     assert_eq!(producers.judge((Offset(0), 0), of(0)), Verdict::Take(0), "it is as a new one");
-    // Its batch is on its way, and all others are heard of later.
+    // Producer 0 is the least recently active, but has a batch in flight.
     for producer in 1..=2 * PRODUCERS_MAX {
         producers.judge((Offset(0), 0), of(producer));
         producers.end(of(producer), End::Stored(Offset(producer as u64)));

@@ -1,4 +1,4 @@
-//! What administrators change and read with Kafka's own tools, over the policies of the store.
+//! Kafka's admin requests, and how they map to the store's policies.
 
 use crate::common::{Running, create, create_request, fetch, name, produce, start, text, versions};
 use kafka_protocol::ResponseError;
@@ -22,7 +22,7 @@ use strandline_sweeper::schedule::{Schedule, Sweeper};
 
 const TOPIC: i8 = 2;
 
-/// Each setting of a topic: its value, its source, and who else says something.
+/// The value, source and synonyms of each topic config.
 type Settings = BTreeMap<String, (String, i8, Vec<String>)>;
 
 pub fn describe_request(topic: &str) -> DescribeConfigsRequest {
@@ -56,7 +56,7 @@ pub fn change_request(topic: &str, operation: i8, setting: &str, value: &str) ->
     IncrementalAlterConfigsRequest::default().with_resources(vec![resource])
 }
 
-/// The code and the sentence of the answer to it.
+/// Changes one config, and returns the error code and message.
 pub fn change(client: &mut Client, topic: &str, operation: i8, setting: &str, value: &str) -> (i16, String) {
     let answer = client.ask(1, &change_request(topic, operation, setting, value));
     let answer = &answer.expect("an answer").responses[0];
@@ -99,7 +99,7 @@ fn settings_are_a_policy_of_the_topic_and_read_back_with_their_source() {
     );
     assert_eq!(settings.len(), 38);
 
-    // Off, a number and nothing are three things.
+    // Off, a number and unset are three distinct states.
     assert_eq!(change(client, "t", 0, "retention.ms", "-1").0, 0);
     assert_eq!(change(client, "t", 2, "cleanup.policy", "compact").0, 0);
     let global = Policy { max_age_ms: Bound::Is(5), ..Policy::default() };
@@ -110,7 +110,7 @@ fn settings_are_a_policy_of_the_topic_and_read_back_with_their_source() {
     assert_eq!(change(client, "t", 1, "retention.ms", "").0, 0);
     assert_eq!((describe(client, "t")["retention.ms"].0.as_str(), describe(client, "t")["retention.ms"].1), ("5", 3));
 
-    // What is not named is inherited when all is set at once.
+    // AlterConfigs resets the configs that it omits.
     assert_eq!(alter(client, "t", &[("retention.bytes", "0")]), 0);
     let settings = describe(client, "t");
     assert_eq!((settings["retention.bytes"].0.as_str(), settings["cleanup.policy"].0.as_str()), ("0", "delete"));
@@ -140,7 +140,7 @@ fn what_cannot_be_is_refused_and_changes_nothing() {
     }
     assert_eq!(describe(client, "t"), before);
     assert!(describe(client, "u").is_empty(), "no topic was made");
-    // As on every surface: 6 settings, wanted of two topics.
+    // Rejections are audited, as on every interface: 6 configs for each of two topics.
     let said = std::fs::read_to_string(place.path().join("audit/0.jsonl")).expect("an audit log");
     let refused = said.lines().filter(|line| line.contains("\"refused\"") && line.contains("kafka@")).count();
     assert_eq!(refused, 12, "{said}");
@@ -151,7 +151,7 @@ fn what_cannot_be_is_refused_and_changes_nothing() {
     assert_eq!(again, said, "nobody wanted it");
 }
 
-/// The size was read when a log was opened, and another surface took any.
+/// The size is validated on every interface, and applies to logs that are already open.
 #[test]
 fn the_size_of_segments_follows_the_policy_of_the_topic_whoever_changes_it() {
     let place = tempfile::tempdir().expect("a directory");
@@ -241,7 +241,7 @@ fn a_topic_grows_is_cut_and_goes_with_its_settings() {
     assert_eq!(describe(client, "t")["retention.ms"].0, "-1");
 }
 
-/// To open a log that was deleted makes it again, and a change of settings opens all.
+/// A config change opens all of the topic's logs, and opening a deleted log would recreate it.
 #[test]
 fn a_topic_that_is_changed_while_it_is_deleted_stays_deleted() {
     let place = tempfile::tempdir().expect("a directory");
@@ -277,7 +277,7 @@ fn a_compacted_topic_needs_keys_and_keeps_the_newest_of_each() {
     }
     compact(&broker, "table");
     drop(broker);
-    // What was appended last is served from memory as it was, until the broker is started again or has taken more.
+    // The latest batches are served uncompacted from the cache until a restart or further appends.
     let broker = start(place.path());
     let records = fetch(&mut broker.client(), "table", 0).records.expect("records");
     let values = records.windows(2).filter(|two| b"abc".contains(&two[0]) && two[1].is_ascii_digit());
@@ -296,7 +296,7 @@ impl Sieve for Nothing {
     }
 }
 
-/// It got no records and no reason to go on: whoever reads to the end waited for it for ever.
+/// Without a batch that advances its offset, a consumer that reads to the end would wait forever.
 #[test]
 fn a_client_comes_to_the_end_of_a_log_that_ends_with_a_gap() {
     let place = tempfile::tempdir().expect("a directory");
@@ -305,7 +305,7 @@ fn a_client_comes_to_the_end_of_a_log_that_ends_with_a_gap() {
     for _ in 0..3 {
         produce(&mut broker.client(), "t", keyed("k", None));
     }
-    // As when the last tombstones have had their time.
+    // Remove every record, as when the last tombstones expire.
     let log =
         broker.store.find(&Topic::new("t").expect("short"), RangeNumber::default()).expect("found").expect("there");
     log.seal().wait().expect("sealed");
@@ -334,7 +334,7 @@ fn a_client_comes_to_the_end_of_a_log_that_ends_with_a_gap() {
     assert_eq!(fetch(client, "t", 3).records.as_deref(), Some(&b""[..]));
 }
 
-/// Seals what there is of a topic, and has it compacted.
+/// Seals the topic's active segment and waits until it is compacted.
 fn compact(broker: &Running, topic: &str) {
     let log = broker.store.find(&Topic::new(topic).expect("short"), RangeNumber::default());
     let log = log.expect("found").expect("there");

@@ -1,4 +1,4 @@
-//! Responses that must be Kafka's, and the broker's own state.
+//! Responses that must match Kafka's, and the broker's own state.
 
 use crate::admin::{change, change_request, describe, describe_request, keyed};
 use crate::common::*;

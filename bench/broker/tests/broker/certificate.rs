@@ -1,4 +1,4 @@
-//! A certificate for this host that a test makes for itself, and a client that trusts it.
+//! A self-signed certificate for localhost, and a client that trusts it.
 
 use rustls::pki_types::ServerName;
 use rustls::pki_types::pem::PemObject;
@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use strandline_broker::net::tls;
 
-/// Its files.
+/// The paths of the PEM files.
 pub struct Certificate {
     pub certificate: PathBuf,
     pub key: PathBuf,
 }
 
-/// Makes one in this directory.
+/// Generates a certificate and its key in this directory.
 pub fn make(place: &Path) -> Certificate {
     let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
     let made = rcgen::generate_simple_self_signed(names).expect("a certificate");
@@ -32,7 +32,7 @@ impl Certificate {
         tls::load(&self.certificate, &self.key).expect("a pair")
     }
 
-    /// A connection that is encrypted, to whoever has this certificate.
+    /// Opens a TLS connection to a server that has this certificate.
     pub fn connect(&self, address: SocketAddr) -> StreamOwned<ClientConnection, TcpStream> {
         StreamOwned::new(self.session(), TcpStream::connect(address).expect("a connection"))
     }

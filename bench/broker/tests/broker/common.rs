@@ -1,4 +1,4 @@
-//! A broker for a test: in this process, over a store in a directory of its own.
+//! An in-process broker for tests, and helpers for common requests.
 
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
@@ -40,7 +40,7 @@ pub const NEVER: Duration = Duration::from_secs(600);
 
 const SEGMENT_BYTES: u64 = 4 << 20;
 
-/// How the store of a test is set up: small, and on its own.
+/// A store configuration with small segments.
 pub fn config(root: &Path) -> Config {
     Config { segment_bytes: SEGMENT_BYTES, ..broker::configured(Config::new(root)) }
 }
@@ -53,7 +53,7 @@ pub fn start_with(root: &Path, limits: Limits) -> Running {
     start_guarded(root, limits, None, None)
 }
 
-/// The same with users, as their file has them, and with TLS.
+/// Starts a broker with optional TLS and users. `users` is the text of a users file.
 pub fn start_guarded(
     root: &Path,
     limits: Limits,
@@ -115,7 +115,7 @@ pub fn name(name: &str) -> TopicName {
     text(name).into()
 }
 
-/// Makes a topic, and gives the code of the answer.
+/// Creates a topic, and returns the error code.
 pub fn create<S: Read + Write>(client: &mut Client<S>, topic: &str, partitions: i32, configs: &[(&str, &str)]) -> i16 {
     client.ask(5, &create_request(topic, partitions, configs)).expect("an answer").topics[0].error_code
 }
@@ -132,7 +132,7 @@ pub fn create_request(topic: &str, partitions: i32, configs: &[(&str, &str)]) ->
     CreateTopicsRequest::default().with_topics(vec![wanted])
 }
 
-/// The versions in which the broker says that it takes a request.
+/// The versions that the broker advertises for each API.
 pub fn versions(client: &mut Client) -> impl Fn(ApiKey) -> RangeInclusive<i16> + use<> {
     let taken = client.ask(3, &ApiVersionsRequest::default()).expect("an answer").api_keys;
     move |key| {
@@ -155,7 +155,7 @@ pub fn produce<S: Read + Write>(client: &mut Client<S>, topic: &str, batch: Vec<
     answer.responses[0].partition_responses[0].clone()
 }
 
-/// Fetches partition 0 from an offset on, waiting so long for so many bytes.
+/// A request for partition 0 from offset `from`.
 pub fn fetch_request(topic: &str, from: i64, wait_ms: i32, min_bytes: i32) -> FetchRequest {
     let partition = FetchPartition::default().with_fetch_offset(from).with_partition_max_bytes(1 << 20);
     let topic = FetchTopic::default().with_topic(name(topic)).with_partitions(vec![partition]);

@@ -12,7 +12,7 @@ use std::net::TcpStream;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// They measure: one at a time.
+/// Serializes the tests, since they measure the whole process.
 static ALONE: Mutex<()> = Mutex::new(());
 
 /// Memory of this process, broker and clients, in bytes.
@@ -42,7 +42,7 @@ fn misbehaving_clients_take_bounded_memory_and_others_are_served() {
     (0..300).for_each(|_| produce_one(client, 1_000));
     let more = resident().saturating_sub(before) >> 20;
     println!("{more} MiB more");
-    // The 256 MiB that all share for large requests and answers, and what the kernel's side of this very process holds.
+    // The limit covers the 256 MiB for large messages, plus what the kernel side of this process holds.
     assert!(more < 400, "{more} MiB more");
     assert!(is_closed(&mut bad[2].stream), "who talks nonsense is let go");
 }

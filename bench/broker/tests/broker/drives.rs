@@ -62,7 +62,7 @@ fn a_group_reads_the_other_drives_and_resumes_on_a_missing_one_when_it_returns()
     consumer.wait().expect("it ends");
 }
 
-/// Appends so many records to partition 0, and returns its epoch and where epoch 0 ends.
+/// Appends `records` records to partition 0, and returns its leader epoch and the end offset of epoch 0.
 fn append_and_look(place: &Path, records: usize) -> (i32, i64) {
     let (_broker, address) = start(place);
     let client = &mut Client::connect(address).expect("connected");

@@ -1,4 +1,4 @@
-//! Policies over administrators' frames, byte by byte.
+//! Byte-level tests of the binary admin protocol.
 
 use crate::certificate;
 use std::io::{Read, Write};
@@ -16,7 +16,7 @@ use strandline_ops::http::{Access, Budget, Token};
 use strandline_sweeper::schedule::Schedule;
 use tempfile::TempDir;
 
-/// A desk with its port, and the tokens of an administrator and of a reader.
+/// A running admin service, with an administrator token and a read-only token.
 struct Office {
     address: SocketAddr,
     store: Arc<Store>,
@@ -40,14 +40,14 @@ fn open_with(budget: Budget, tls: Option<Arc<rustls::ServerConfig>>) -> Office {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");
     let desk = Desk::new(store.clone(), None, Schedule::default());
-    // It ends with the process: nothing here waits for it.
+    // The thread is detached, and ends with the process.
     std::thread::spawn(move || {
         LocalRuntime::new().expect("a runtime").block_on(admin::serve(desk, access, Door { listener, tls }))
     });
     Office { address, store, administrator, reader, _place: place }
 }
 
-/// Sends a frame and gives the answer behind its number.
+/// Sends a request, and returns the response without its correlation ID.
 fn ask(stream: &mut (impl Read + Write), key: u16, body: &Writer) -> Vec<u8> {
     let length = body.0.len() as u32 + 6;
     let frame = [&length.to_be_bytes()[..], &key.to_be_bytes(), &[0, 0, 0, 9], &body.0].concat();
@@ -60,7 +60,7 @@ fn ask(stream: &mut (impl Read + Write), key: u16, body: &Writer) -> Vec<u8> {
     answer.split_off(4)
 }
 
-/// The name of the error, where there is one.
+/// The response's error code, if it has one.
 fn error(answer: &[u8]) -> Option<String> {
     Reader(answer).optional().expect("an answer")
 }
@@ -143,7 +143,7 @@ fn a_session_goes_over_tls_where_there_is_a_certificate() {
     let mut stream = certificate.connect(office.address);
     assert_eq!(ask(&mut stream, 0, &texts(&[Some(office.administrator.reveal())])), [0]);
     assert_eq!(ask(&mut stream, 19, &Writer::default()), [0, 0, 0, 0, 0], "no policies");
-    // A token that is not encrypted is not even looked at.
+    // A plaintext login is rejected before its token is read.
     let mut plain = TcpStream::connect(office.address).expect("a connection");
     plain.write_all(&[0, 0, 0, 6, 0, 0, 0, 0, 0, 1]).expect("sent");
     let mut answer = Vec::new();
@@ -151,7 +151,7 @@ fn a_session_goes_over_tls_where_there_is_a_certificate() {
     assert_eq!(answer.first(), Some(&21), "an alert of TLS");
 }
 
-/// Each byte gave it ten minutes again, and a few such sessions were all that there may be.
+/// If each byte renewed the timeout, a few slow clients could occupy all sessions.
 #[test]
 fn a_frame_that_comes_byte_by_byte_ends_its_session() {
     let office = open(Budget::default());

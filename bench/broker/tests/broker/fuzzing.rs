@@ -1,4 +1,4 @@
-//! The frames of a stranger: the body of the fuzz target over the saved corpus, and over random changes of it.
+//! Runs the `request` fuzz target on the saved corpus and on random mutations of it.
 
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
@@ -21,10 +21,10 @@ use strandline_testkit::Random;
 use strandline_testkit::memory::largest_request;
 use strandline_testkit::mutation::mutated;
 
-/// How many changes of the corpus are tried.
+/// The number of mutated inputs to try.
 const CHANGES: u64 = 2_000;
 
-/// The most that an input may ask for at once: the records of a batch may have been so long before they were packed, in a buffer that doubles.
+/// The largest allowed allocation. It fits the largest decompressed batch in a buffer that grows by doubling.
 const BYTES_MAX: usize = 130 << 20;
 
 fn corpus() -> PathBuf {
@@ -62,7 +62,7 @@ fn random_changes_of_saved_frames_keep_every_promise() {
     }
 }
 
-/// Makes the corpus. What is there under another name stays.
+/// Writes the seed inputs. Other files in the corpus are kept.
 #[test]
 #[ignore = "writes into the source: run it by name when a request is added"]
 fn seeds_are_written_into_the_corpus() {
@@ -77,7 +77,7 @@ fn save(name: &str, frame: &[u8]) {
     std::fs::write(corpus().join(name), frame).expect("a seed");
 }
 
-/// A frame as a client sends it, without its length.
+/// Saves a request frame without its length prefix.
 fn save_request<R: Request>(name: &str, version: i16, request: &R) {
     let header = RequestHeader::default()
         .with_request_api_key(R::KEY)
@@ -146,7 +146,7 @@ fn batches() {
     for (number, codec) in [(1, Codec::Gzip), (2, Codec::Snappy), (3, Codec::Lz4), (4, Codec::Zstd)] {
         let packed = codec::pack(codec, plain[HEADER_BYTES..].to_vec()).expect("packed");
         let mut batch = [&plain[..HEADER_BYTES], &packed].concat();
-        // The body makes its length and its checksum right.
+        // The fuzz target corrects the length and the checksum.
         batch[22] = number;
         save_request(&format!("produce-{codec}"), 9, &produce_request("tide", -1, batch));
     }

@@ -1,4 +1,4 @@
-//! Consumer groups over the wire, in every version that is offered, and what is left of them after a restart.
+//! Consumer groups over the wire, in every supported version and across restarts.
 
 use crate::admin::alter_request;
 use crate::common::{Running, config, create, fetch, name, produce, start, text, versions};
@@ -28,7 +28,7 @@ pub fn group(name: &str) -> GroupId {
     text(name).into()
 }
 
-/// A client of the coordinator, which it has found.
+/// A client that has sent FindCoordinator.
 pub fn coordinated(broker: &Running) -> Client {
     let mut client = broker.client();
     let answer = client.ask(3, &FindCoordinatorRequest::default().with_key(text("g"))).expect("an answer");
@@ -48,7 +48,7 @@ pub fn join_request(id: &str) -> JoinGroupRequest {
         .with_protocols(vec![protocol])
 }
 
-/// The leader gives itself everything.
+/// The leader assigns everything to itself.
 pub fn sync_request(id: &str, generation: i32) -> SyncGroupRequest {
     let part =
         SyncGroupRequestAssignment::default().with_member_id(text(id)).with_assignment(Bytes::from_static(b"all"));
@@ -61,7 +61,7 @@ pub fn sync_request(id: &str, generation: i32) -> SyncGroupRequest {
         .with_assignments(vec![part])
 }
 
-/// Joins alone, as clients do: newer ones come back with the name that they are given.
+/// Joins as the only member. From version 4 on, that takes a second request with the assigned member ID.
 pub fn join(client: &mut Client, version: i16) -> JoinGroupResponse {
     let first = client.ask(version, &join_request("")).expect("an answer");
     if version < 4 {
@@ -83,26 +83,26 @@ pub fn commit_request((id, generation): (&str, i32), offset: i64) -> OffsetCommi
         .with_topics(vec![topic])
 }
 
-/// Commits, and gives the code of the answer.
+/// Commits an offset, and returns the error code.
 fn commit(client: &mut Client, version: i16, asker: (&str, i32), offset: i64) -> i16 {
     client.ask(version, &commit_request(asker, offset)).expect("an answer").topics[0].partitions[0].error_code
 }
 
-/// Asks for partition 0, in the words of newer versions.
+/// An OffsetFetch for partition 0, in the format of versions 8 and later.
 pub fn fetch_request() -> OffsetFetchRequest {
     let topic = OffsetFetchRequestTopics::default().with_name(name("t")).with_partition_indexes(vec![0]);
     let of = OffsetFetchRequestGroup::default().with_group_id(group("g")).with_topics(Some(vec![topic]));
     OffsetFetchRequest::default().with_groups(vec![of])
 }
 
-/// Takes back what was committed of partition 0.
+/// An OffsetDelete for partition 0.
 pub fn delete_request() -> OffsetDeleteRequest {
     let partition = OffsetDeleteRequestPartition::default();
     let topic = OffsetDeleteRequestTopic::default().with_name(name("t")).with_partitions(vec![partition]);
     OffsetDeleteRequest::default().with_group_id(group("g")).with_topics(vec![topic])
 }
 
-/// What the group has committed of partition 0, by a request for it alone.
+/// The group's committed offset and metadata for partition 0.
 fn committed(client: &mut Client, version: i16) -> (i64, String) {
     if version >= 8 {
         let answer = client.ask(version, &fetch_request()).expect("an answer");
@@ -194,7 +194,8 @@ fn offsets_and_producers_are_known_after_a_restart_and_forgotten_with_their_topi
     assert_eq!(produce(client, "t", numbered(id, 3, "v")).base_offset, 0);
 }
 
-/// The broker was not there when its topic went, or died before it had taken them back: they were those of the next topic of that name.
+/// If the broker is down when a topic is deleted, or crashes before deleting its offsets, a new topic with the same
+/// name must not inherit them.
 #[test]
 fn offsets_of_a_topic_that_went_while_the_broker_was_away_are_forgotten() {
     let place = tempfile::tempdir().expect("a directory");

@@ -1,4 +1,4 @@
-//! A client that nobody here wrote: kcat, which is Debian's, over librdkafka.
+//! Tests with an independent client, Debian's kcat, which uses librdkafka.
 
 use crate::certificate;
 use crate::common::{start, start_guarded};
@@ -11,7 +11,7 @@ use strandline_testkit::skipped;
 /// kcat detects the end of a partition by an empty fetch, which takes 500 ms by default.
 pub const SHORT_POLL: &str = "-Xfetch.wait.max.ms=20";
 
-/// Runs kcat with this input and gives what it prints. None where there is none, which is said.
+/// Runs kcat and returns its output. If kcat is not installed, reports the test as skipped and returns `None`.
 pub fn kcat(address: SocketAddr, arguments: &[&str], input: &str) -> Option<String> {
     let mut command = Command::new("timeout");
     command.args(["60", "kcat", "-b", &address.to_string()]).args(arguments);

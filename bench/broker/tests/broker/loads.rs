@@ -49,19 +49,19 @@ pub fn misbehaving_clients(broker: &Running) -> Vec<Client> {
     let corpus = std::fs::read_dir("../../fuzz/corpus/request").expect("the corpus");
     let mut corpus: Vec<_> =
         corpus.map(|entry| std::fs::read(entry.expect("an entry").path()).expect("a frame")).collect();
-    // Requests that read make topics; what is tried here is what does not.
+    // Truncate the requests, since valid ones would create topics.
     corpus.iter_mut().for_each(|frame| frame.truncate(frame.len() * 9 / 10));
     let mut bad = Vec::new();
     for number in 0..300_u32 {
         let mut client = broker.client();
         match number % 4 {
-            // Asks for much, again and again, and reads nothing of it.
+            // Sends many large fetches and reads no response.
             0 => (0..20).for_each(|_| {
                 let mut request = fetch_request("t", 0, 0, 1).with_max_bytes(8 << 20);
                 request.topics[0].partitions[0].partition_max_bytes = 8 << 20;
                 drop(client.send(11, &request));
             }),
-            // Says that eight megabytes will come, and sends half of them.
+            // Announces a request of 8 MiB and sends half of it.
             1 => {
                 let mut frame = vec![0; 4 << 20];
                 frame[..8].copy_from_slice(&[0, 0x7f, 0, 0, 0, 0, 0, 9]);

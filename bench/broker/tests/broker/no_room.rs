@@ -1,4 +1,5 @@
-//! A data write that finds no room, which a quota, btrfs or a limit on the size of files brings about: what of it is whole is in the log when that goes on.
+//! Data writes that run out of space, as with a quota, btrfs or a file size limit. The intact part of such a write is
+//! in the log once that resumes.
 
 use crate::common::{create, fetch, produce, produce_request};
 use crate::producers::{numbered, producer};
@@ -16,14 +17,14 @@ const PRODUCERS: usize = 4;
 const BATCHES: i32 = 5;
 const BATCH_BYTES: usize = 10_000;
 
-/// Where files end: in the midst of what the producers send, at the end of a block and within one.
+/// File size limits that fall within the produced data, both on and off a block boundary.
 const LIMITS_BYTES: [u64; 4] = [100 << 10, (100 << 10) + 512, 102_500, 90_000];
 
 /// A broker in a process of its own, which is killed when this is dropped.
 struct Process(Child);
 
 impl Process {
-    /// Starts one that is told by an error, not by a signal, how large its files may be.
+    /// Starts a broker that ignores SIGXFSZ, so that the file size limit causes write errors.
     fn start(root: &Path) -> (Process, SocketAddr) {
         let mut command = Command::new("sh");
         command.args(["-c", r#"trap "" XFSZ; exec "$0" "$@""#, env!("CARGO_BIN_EXE_strandline-broker")]);
@@ -31,7 +32,7 @@ impl Process {
             .args(["--listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0", "--log", "error", "--data"])
             .arg(root);
         command.env_clear().envs([("STRANDLINE_SEGMENT_BYTES", "4MiB")]);
-        // Its log finds no room either: a line that could not be written ended the store's thread.
+        // Logging fails too, which must not stop the store's thread.
         let full = File::options().write(true).open("/dev/full").expect("there");
         let mut process = Process(command.stdout(Stdio::piped()).stderr(full).spawn().expect("run"));
         let mut address = String::new();
@@ -47,13 +48,13 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended by itself; the test that says so has failed then.
+        // It may have exited already, in which case the test has failed.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// The batch was noted as refused, and stored once more; and the log took none for as long as its next segment was half written.
+/// A partly written batch must not be stored twice, and a half-written segment must not block later appends.
 #[test]
 fn a_batch_whose_write_found_no_room_is_stored_once_when_there_is_some() {
     let place = tempfile::tempdir().expect("a directory");
@@ -97,7 +98,7 @@ fn a_batch_whose_write_found_no_room_is_stored_once_when_there_is_some() {
     assert!(refused >= 8, "only {refused} were refused: it tells little");
 }
 
-/// Sends a batch again and again, as clients do, and gives its place.
+/// Retries a batch until it is acknowledged, as clients do, and returns its offset.
 fn until_stored(client: &mut Client, topic: &str, id: i64, sequence: i32, value: &str) -> i64 {
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {

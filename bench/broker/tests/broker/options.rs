@@ -1,4 +1,4 @@
-//! The command itself, as somebody starts it.
+//! The broker's command-line options and startup.
 
 use kafka_protocol::messages::MetadataRequest;
 use std::io::{BufRead, BufReader};
@@ -8,10 +8,10 @@ use std::process::{Command, Stdio};
 use strandline_broker::client::Client;
 use strandline_testkit::seccomp;
 
-/// The command with these options, over a store of its own. It ends after a minute in any case.
+/// The broker command with these options and its own store. It is killed after a minute.
 fn broker(place: &Path, options: &[&str]) -> Command {
     let mut command = Command::new("timeout");
-    // Variables of the tests are no settings.
+    // The broker would take the test environment's variables for settings.
     command.env_clear().args(["60", env!("CARGO_BIN_EXE_strandline-broker")]);
     if !options.contains(&"--admin-listen") {
         command.args(["--admin-listen", "127.0.0.1:0"]);
@@ -20,7 +20,7 @@ fn broker(place: &Path, options: &[&str]) -> Command {
     command
 }
 
-/// Clients were told to connect to 0.0.0.0, which is themselves.
+/// A client that is sent to 0.0.0.0 would connect to its own host.
 #[test]
 fn who_listens_everywhere_says_where_clients_connect() {
     let place = tempfile::tempdir().expect("a directory");
@@ -40,7 +40,7 @@ fn who_listens_everywhere_says_where_clients_connect() {
     assert!(ended.success() && running.wait().is_ok());
 }
 
-/// `strandline-broker | head -1` ended it.
+/// For example, with `strandline-broker | head -1`.
 #[test]
 fn who_stops_listening_to_where_it_is_reached_does_not_end_it() {
     let place = tempfile::tempdir().expect("a directory");
@@ -59,7 +59,7 @@ fn who_stops_listening_to_where_it_is_reached_does_not_end_it() {
 fn ur_02_where_the_host_refuses_a_ring_it_serves_without_one() {
     let place = tempfile::tempdir().expect("a directory");
     let mut command = broker(place.path(), &["--listen", "127.0.0.1:0"]);
-    // A filter binds the thread that sets it, and what that starts.
+    // A seccomp filter applies to the thread that installs it and to its children.
     let filtered = std::thread::spawn(move || {
         seccomp::refuse(libc::SYS_io_uring_setup as u32, libc::EPERM);
         command.stdout(std::process::Stdio::piped()).spawn()

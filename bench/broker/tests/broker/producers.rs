@@ -1,4 +1,4 @@
-//! Producers that number their batches: what is sent again is stored once, and as safely as was asked.
+//! Idempotent producers. A retried batch is stored once, with the durability that the retry requests.
 
 use crate::common::{config, create, fetch, produce, produce_request, start, start_configured};
 use crate::protocol::batch;
@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 use strandline::{Config, RangeNumber, Topic};
 use strandline_broker::client::Client;
 
-/// The number of a new producer.
+/// Obtains a new producer ID.
 pub fn producer(client: &mut Client) -> i64 {
     let answer = client.ask(1, &InitProducerIdRequest::default().with_transactional_id(None));
     answer.expect("an answer").producer_id.0
 }
 
-/// A batch of one record, numbered by its producer.
+/// An idempotent batch with one record.
 pub fn numbered(producer: i64, sequence: i32, value: &str) -> Vec<u8> {
     idempotent_batch(producer, 0, sequence, &[value])
 }
@@ -43,7 +43,7 @@ fn a_producer_that_sends_a_batch_again_stores_it_once() {
     assert_eq!(fetch(client, "t", 0).high_watermark, 1);
 }
 
-/// It was answered as stored when it was only written.
+/// A retry with `acks=all` must not be acknowledged while the original is only written.
 #[test]
 fn who_sends_a_batch_again_and_wants_more_for_it_gets_that() {
     let place = tempfile::tempdir().expect("a directory");
@@ -67,14 +67,14 @@ fn who_sends_a_batch_again_and_wants_more_for_it_gets_that() {
     assert!(early > 0, "each was durable at once: it tells nothing");
 }
 
-/// What became of such a batch was noted only where its answer was written: sent again, it was "being stored" for ever.
+/// A batch's result must be recorded even if no response is sent, or its retries would time out forever.
 #[test]
 fn a_producer_whose_connection_broke_goes_on_by_another_one() {
     let place = tempfile::tempdir().expect("a directory");
     let broker = start(place.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
-    // Whether a connection ends before the batch is stored is up to the host: not each time, but often.
+    // The connection often, but not always, closes before the batch is stored.
     for round in 0..30 {
         let numbered = numbered(producer(client), 0, "v");
         broker.client().send(9, &produce_request("t", -1, numbered.clone())).expect("sent");
@@ -92,7 +92,7 @@ fn a_producer_whose_connection_broke_goes_on_by_another_one() {
     assert_eq!(fetch(client, "t", 0).high_watermark, 30);
 }
 
-/// It made all be forgotten: what was sent again behind it was stored twice.
+/// A rejection must not reset the producer's state, or retries of its other batches would be stored twice.
 #[test]
 fn a_batch_that_is_refused_is_the_only_one_that_comes_again() {
     let place = tempfile::tempdir().expect("a directory");

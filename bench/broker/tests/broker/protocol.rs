@@ -1,4 +1,4 @@
-//! What the broker answers, asked in the protocol's own words.
+//! Tests of the broker's responses at the level of the Kafka protocol.
 
 use crate::common::{
     NEVER, create, fetch, fetch_request, is_cut_off_when_dripping, name, produce, produce_request, start, start_with,
@@ -27,7 +27,7 @@ pub fn batch(values: &[&str]) -> Vec<u8> {
     )
 }
 
-/// Whether the connection still answers.
+/// Whether the broker still responds on this connection.
 fn answers(client: &mut Client) -> bool {
     client.ask(0, &ApiVersionsRequest::default()).is_ok_and(|answer| answer.error_code == 0)
 }
@@ -92,7 +92,7 @@ fn a_damaged_batch_is_refused_and_not_stored() {
     assert_eq!(fetch(client, "t", 0).high_watermark, 0);
 }
 
-/// A batch with other records than it had, packed, and so many of them.
+/// A zstd batch with the header of `plain`, the given `records`, and a record count of `count`.
 fn packed(plain: &[u8], records: &[u8], count: i32) -> Vec<u8> {
     let packed = codec::pack(Codec::Zstd, records.to_vec()).expect("packed");
     let mut batch = [&plain[..HEADER_BYTES], &packed].concat();
@@ -106,7 +106,7 @@ fn packed(plain: &[u8], records: &[u8], count: i32) -> Vec<u8> {
     batch
 }
 
-/// Only their checksum was looked at: consumers met what does not read, and offsets that no record has.
+/// If only the checksum were verified, consumers could get undecodable records, or offsets without a record.
 #[test]
 fn a_packed_batch_holds_what_it_says() {
     let place = tempfile::tempdir().expect("a directory");
@@ -169,7 +169,7 @@ fn what_the_broker_keeps_for_itself_takes_no_topic_away_from_clients() {
     assert_eq!([create(client, "b", 1, &[]), create(client, "c", 1, &[])], [0, ResponseError::PolicyViolation.code()]);
 }
 
-/// The same was read again and again until the client's time was up.
+/// Waiting would only reread the same data until the deadline.
 #[test]
 fn a_fetch_that_wants_more_than_one_answer_holds_does_not_wait() {
     let place = tempfile::tempdir().expect("a directory");
@@ -245,7 +245,7 @@ fn offsets_are_found_by_time_within_a_batch() {
         [at(-2), at(-1), at(0), at(5), at(10), at(20), at(21)],
         [(0, -1), (3, -1), (0, 0), (1, 10), (1, 10), (2, 20), (-1, -1)]
     );
-    // Found was what is gone, and a consumer that was sent there went to the end.
+    // A lookup must not return a trimmed offset, which would reset the consumer to the end.
     let log = broker.store.log(&Topic::new("t").expect("short"), RangeNumber::default()).expect("a log");
     log.trim(Offset(2)).wait().expect("trimmed");
     assert_eq!([at(0), at(5)], [(2, 20), (2, 20)]);
@@ -254,7 +254,7 @@ fn offsets_are_found_by_time_within_a_batch() {
     assert_eq!([at(0), at(5), at(11)], [(3, 0), (4, 10), (-1, -1)]);
 }
 
-/// The thread that serves all connections did it itself.
+/// Decompression must not run on a network thread.
 #[test]
 fn others_are_answered_while_a_large_batch_is_unpacked() {
     let place = tempfile::tempdir().expect("a directory");
@@ -329,13 +329,14 @@ fn a_topic_is_made_for_who_asks_unless_he_says_otherwise() {
     assert_eq!(ask("t", true), (0, 1));
     assert_eq!(ask("t", false), (0, 1));
     assert_eq!(ask("a/b", true), (ResponseError::InvalidTopicException.code(), 0));
-    // However often it is named, it is told once: else a small request has a huge answer.
+    // Duplicates are removed, or a small request could cause a huge response.
     let wanted = MetadataRequestTopic::default().with_name(Some(name("t")));
     let often = MetadataRequest::default().with_topics(Some(vec![wanted; 10_000]));
     assert_eq!(client.ask(9, &often).expect("an answer").topics.len(), 1);
 }
 
-/// What the broker knew of them decided: they were made again, with other settings and fewer partitions, and deleted where the settings were refused.
+/// With a stale topic list, the broker would recreate them with other configs and fewer partitions, or delete them if
+/// those configs were rejected.
 #[test]
 fn topics_that_others_made_are_there_already() {
     let place = tempfile::tempdir().expect("a directory");
@@ -346,7 +347,7 @@ fn topics_that_others_made_are_there_already() {
         let request = MetadataRequest::default().with_topics(Some(vec![wanted])).with_allow_auto_topic_creation(true);
         client.ask(9, &request).expect("an answer").topics[0].partitions.len()
     };
-    // By this the broker has looked just now, and does not look again at once.
+    // This refreshes the broker's topic list just before the topics are created.
     assert_eq!(partitions(client, "first"), 1);
     for topic in ["created", "asked-for"] {
         let topic = strandline::Topic::new(topic).expect("short");
@@ -356,7 +357,7 @@ fn topics_that_others_made_are_there_already() {
     assert_eq!([partitions(client, "created"), partitions(client, "asked-for")], [3, 3]);
 }
 
-/// Every request has an answer in every version: a field that one does not have may not be set in it.
+/// Encoding fails if a response sets a field that its version lacks.
 #[test]
 fn every_version_that_is_taken_is_answered() {
     let place = tempfile::tempdir().expect("a directory");
@@ -421,7 +422,7 @@ fn what_is_not_supported_is_answered_so() {
     let unsupported = ResponseError::UnsupportedVersion.code();
     let answer = client.ask(3, &EndTxnRequest::default().with_transactional_id(text("pay").into())).expect("an answer");
     assert_eq!(answer.error_code, unsupported);
-    // A request that nobody knows, and one in a version that nobody knows: the error alone.
+    // For an unknown API or version, the response holds only the error code.
     for (key, version) in [(999_i16, 0_i16), (3, 99)] {
         let frame =
             [&[0, 0, 0, 10][..], &key.to_be_bytes(), &version.to_be_bytes(), &7_i32.to_be_bytes(), &[0, 0]].concat();
@@ -431,14 +432,14 @@ fn what_is_not_supported_is_answered_so() {
             [&[0, 0, 0, 7][..], &unsupported.to_be_bytes()].concat()
         );
     }
-    // A newer ApiVersions is answered in the words of the first.
+    // A newer ApiVersions request gets a version 0 response.
     client.stream.write_all(&[0, 0, 0, 8, 0, 18, 0, 99, 0, 0, 0, 8]).expect("sent");
     let frame = client.receive_frame().expect("a frame");
     assert_eq!(frame[..6], [&[0, 0, 0, 8][..], &unsupported.to_be_bytes()].concat());
     assert!(answers(client), "the connection goes on");
 }
 
-/// 128 requests of up to 8 MiB waited for their answers in each connection, whatever the others held.
+/// Without a limit in bytes, each connection could hold 128 pending requests of 8 MiB.
 #[test]
 fn a_connection_is_not_read_on_while_too_much_of_it_waits() {
     let place = tempfile::tempdir().expect("a directory");
@@ -446,7 +447,7 @@ fn a_connection_is_not_read_on_while_too_much_of_it_waits() {
     let client = &mut broker.client();
     create(client, "empty", 1, &[]);
     create(client, "behind", 1, &[]);
-    // Nobody reads these names: they make the request long.
+    // These names only pad the request.
     let long = ForgottenTopic::default().with_topic(name(&"x".repeat(30_000)));
     let request = fetch_request("empty", 0, 20_000, 1).with_forgotten_topics_data(vec![long; 6]);
     let waiting = &mut broker.client();
@@ -462,7 +463,7 @@ fn a_connection_is_not_read_on_while_too_much_of_it_waits() {
     let stored = waiting.receive::<ProduceRequest>(9).expect("an answer");
     assert_eq!(stored.responses[0].partition_responses[0].base_offset, 0);
 
-    // One of more than 16 MiB ends its connection; a Produce may be as long.
+    // A request above 16 MiB closes its connection, unless it is a Produce.
     let is_closed = |key: u8, wait: Duration| {
         let mut client = broker.client();
         client.stream.write_all(&[1, 5, 0, 0, 0, key, 0, 9]).expect("sent");
@@ -472,7 +473,7 @@ fn a_connection_is_not_read_on_while_too_much_of_it_waits() {
     assert_eq!([is_closed(3, Duration::from_secs(20)), is_closed(0, Duration::from_millis(500))], [true, false]);
 }
 
-/// Each byte gave it as much time again, and the memory of a large request was held all the while.
+/// If each byte renewed the timeout, a slow client could hold a large reservation indefinitely.
 #[test]
 fn a_request_that_comes_byte_by_byte_ends_its_connection() {
     let place = tempfile::tempdir().expect("a directory");
@@ -494,7 +495,7 @@ fn who_only_says_that_much_will_come_keeps_nobody_waiting() {
     assert_eq!(produce(client, "t", batch(&[&"x".repeat(500_000)])).error_code, 0);
 }
 
-/// What they asked for held all memory until they were let go, half a minute later.
+/// Unread responses must not hold all of the memory until their connections time out.
 #[test]
 fn who_asks_for_much_and_does_not_read_it_keeps_nobody_waiting() {
     let place = tempfile::tempdir().expect("a directory");
@@ -538,7 +539,7 @@ fn whoever_breaks_a_limit_loses_his_connection_and_nobody_elses() {
     assert!(is_closed(&10_001_u32.to_be_bytes()), "too long");
     assert!(is_closed(&[0, 0, 0, 100, 1, 2, 3]), "half sent");
     assert!(is_closed(&[0, 0, 0, 2, 1, 2]), "no header");
-    // Metadata of two billion topics, of which there is none.
+    // A Metadata request that claims two billion topics and contains none.
     assert!(is_closed(&[0, 0, 0, 14, 0, 3, 0, 1, 0, 0, 0, 1, 0xff, 0xff, 0x7f, 0xff, 0xff, 0xff]), "too many");
     assert!(answers(&mut good));
     let mut others: Vec<Client> = (0..3).map(|_| broker.client()).collect();

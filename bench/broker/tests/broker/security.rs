@@ -1,4 +1,4 @@
-//! Who gets in: users by name and password, TLS, and what becomes of those who send something else.
+//! SASL authentication and TLS, including clients that do not follow either.
 
 use crate::certificate;
 use crate::common::{NEVER, TIMEOUT, create, fetch, produce, start_guarded};
@@ -16,7 +16,7 @@ use strandline_broker::record::own;
 
 const USERS: &str = "ann high tide at noon\nbo low tide at six\n";
 
-/// Says who one is, and gives the code of the answer.
+/// Authenticates, and returns the error code.
 fn greet<S: Read + Write>(client: &mut Client<S>, plain: &'static [u8]) -> std::io::Result<i16> {
     let request = SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str("PLAIN"));
     let agreed = client.ask(1, &request)?;
@@ -45,7 +45,7 @@ fn a_stranger_is_told_which_requests_there_are_and_nothing_else() {
         assert!(keys.contains(&(ApiKey::SaslHandshake as i16)) && keys.contains(&(ApiKey::SaslAuthenticate as i16)));
     }
     assert!(client.ask(9, &MetadataRequest::default()).is_err(), "the connection has ended");
-    // A password before the handshake, and a way that there is not, are nothing either.
+    // A password before the handshake and an unsupported mechanism are rejected too.
     let request = SaslAuthenticateRequest::default().with_auth_bytes(b"\0ann\0high tide at noon"[..].into());
     assert!(broker.client().ask(2, &request).is_err());
     let client = &mut broker.client();
@@ -78,7 +78,7 @@ fn a_user_is_served_and_a_wrong_password_waits_and_ends_the_connection() {
     assert_eq!(fetch(client, "t", 0).high_watermark, 1, "others are served meanwhile");
 }
 
-/// Who says nothing held one of the connections for ten minutes.
+/// A silent client must not hold a connection for the whole idle timeout.
 #[test]
 fn a_stranger_has_little_time_and_little_room() {
     let place = tempfile::tempdir().expect("a directory");
@@ -101,7 +101,7 @@ fn what_goes_over_tls_arrives_as_it_was_in_both_directions() {
     let client = &mut Client::over(certificate.connect(broker.address));
     assert_eq!(greet(client, b"\0bo\0low tide at six").expect("an answer"), 0);
     assert_eq!(create(client, "t", 1, &[]), 0);
-    // Longer than a record of TLS, and than what is read or sent at once.
+    // Larger than a TLS record, and than one read or write.
     let value: Vec<u8> = (0..700_000_u32).map(|at| (at % 251) as u8).collect();
     let sent = batch(&value);
     for offset in 0..5 {
@@ -126,7 +126,7 @@ fn who_does_not_speak_tls_is_let_go_and_others_are_served() {
     };
     let client = &mut Client::over(certificate.connect(broker.address));
     assert_eq!(create(client, "t", 1, &[]), 0);
-    // Garbage, a request that is not encrypted, and a record that is longer than any: at once.
+    // Garbage, a plaintext request and an oversized TLS record each close the connection at once.
     for bytes in [&[0xa5; 300][..], &[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0xff, 0xff], &[22, 3, 1, 0xff, 0xff, 1]] {
         assert!(is_closed(&mut says(bytes)), "{bytes:?}");
     }
@@ -138,7 +138,7 @@ fn who_does_not_speak_tls_is_let_go_and_others_are_served() {
     let (begin, mut half) = (Instant::now(), impatient.client().stream);
     half.write_all(&half_a_handshake).expect("sent");
     assert!(is_closed(&mut half) && begin.elapsed() >= limits.greeting_max, "it is closed when its time is up");
-    // Garbage in place of a record, behind a good handshake.
+    // A corrupt record after a valid handshake.
     let mut broken = Client::over(certificate.connect(broker.address));
     broken.ask(0, &ApiVersionsRequest::default()).expect("an answer");
     broken.stream.sock.write_all(&[23, 3, 3, 0, 32].into_iter().chain([7; 32]).collect::<Vec<u8>>()).expect("sent");

@@ -14,7 +14,7 @@ const SHARED_BYTES_MIN: usize = 2 << 10;
 const PATCHED_BYTES: usize = 16;
 /// The first version with varint lengths and tagged fields.
 const FLEXIBLE: i16 = 12;
-/// A run ends with the batch that makes it this long. Fewer bytes than the first are not worth reading again.
+/// A run ends with the batch that takes it to the upper bound. Below the lower bound, it is not worth rereading.
 const RUN_BYTES: std::ops::Range<usize> = 256..256 << 10;
 
 struct Encoder {
@@ -64,7 +64,7 @@ impl Encoder {
         }
     }
 
-    /// `width` is its size in older versions.
+    /// Writes a length. `width` is its size in bytes in versions that are not flexible.
     fn length(&mut self, length: usize, width: usize) {
         if self.version < FLEXIBLE {
             return self.out.buffer.put_uint(length as u64, width);
@@ -133,7 +133,7 @@ impl Encoder {
     }
 }
 
-/// Sets a batch's base offset and leader epoch. Without a `log`, that is 0.
+/// Sets a batch's base offset and leader epoch. Without a `log`, the epoch is 0.
 fn place(encoded: &mut [u8], stored: &StoredBatch, log: Option<&Log>) {
     batch::place(encoded, stored.first().0);
     if let Some((field, log)) = encoded.get_mut(PATCHED_BYTES - 4..PATCHED_BYTES).zip(log) {
@@ -171,7 +171,7 @@ fn gap(from: Offset, next: Offset, version: i16) -> Vec<u8> {
     own::filler(base.0 as i64 - 1, next.since(base).min(i32::MAX as u64) as u32)
 }
 
-/// A batch that was written by another host of the store than this one, in Kafka's words. Records that do not read are left out.
+/// Converts a batch in the store's native format to Kafka's. Records that cannot be decoded are omitted.
 fn translated(stored: &StoredBatch) -> Vec<u8> {
     let first = stored.first();
     let records: Vec<_> = stored.records().filter_map(Result::ok).collect();

@@ -1,4 +1,4 @@
-//! Fetch: whole durable batches, as soon as there are enough or the client's wait is over.
+//! Handles Fetch. It returns whole, durable batches once `min_bytes` are available or `max_wait_ms` has passed.
 
 mod encode;
 mod read;
@@ -26,9 +26,9 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 /// The longest that a client may wait for records.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// How long memory for a large response is waited for.
+/// How long a large response waits for memory.
 const MEMORY_WAIT: Duration = Duration::from_millis(100);
-/// While memory is scarce, a response gets a quarter of what is free, but may have this much.
+/// While memory is scarce, a response gets a quarter of what is free, but at least this much.
 const SHARE_BYTES_MIN: usize = 1 << 20;
 /// The first version that names topics by ID.
 const BY_ID: i16 = 13;
@@ -42,9 +42,9 @@ const KNOWN_MAX: usize = 1_024;
 pub(super) struct Fetcher {
     session: Cell<Option<Box<Session>>>,
     batch_bytes: Cell<usize>,
-    /// The last response was cut short, and had only recent records.
+    /// Whether the last response was cut short and held only recent records.
     is_lagging: Cell<bool>,
-    /// The partitions that it has fetched, up to a limit.
+    /// The partitions that this connection has fetched, up to a limit.
     known: RefCell<HashSet<LogId>>,
 }
 
@@ -136,7 +136,7 @@ impl Fetcher {
     }
 }
 
-/// Reads until there is enough or the time is up. Nothing is held while it waits.
+/// Reads until it has `min_bytes` or the deadline passes. It holds no memory while it waits.
 async fn collect(reader: &Reader<'_>, session: &mut Session, request: &FetchRequest) -> (Held, Fetched) {
     let limit = (request.max_bytes.max(0) as usize).min(reader.broker.limits.fetch_bytes_max);
     let deadline = reader.deadline;
@@ -154,15 +154,16 @@ async fn collect(reader: &Reader<'_>, session: &mut Session, request: &FetchRequ
         seen.iter().for_each(|(key, next)| session.watch_from(*key, Some(*next)));
         let _ = timeout_at(deadline, session.wait()).await;
         seen.iter().for_each(|(key, _)| session.watch_from(*key, None));
-        // Each round reads everything again, so they get rarer.
+        // Each round rereads everything, so the pause between rounds grows.
         sleep_until(deadline.min(Instant::now() + (first_read.elapsed() / 4).max(PAUSE_MIN))).await;
     }
 }
 
-/// Reads with the memory that the response may need. If stalled clients hold that, the response is small and needs none.
+/// Reserves memory for the response, then reads. If stalled clients hold all of the memory, it reads a response that
+/// is small enough to need no reservation.
 async fn read_within(reader: &Reader<'_>, session: &mut Session, limit: usize) -> (Held, Fetched) {
     let turn = reader.download_turn(session).await;
-    // Without a bucket the read fails, and says why.
+    // Without a bucket, let the read run, so that it fails with a specific error.
     let may_download = turn.is_some() || reader.broker.store().config().bucket().is_none();
     let memory = &reader.broker.fetch_memory;
     let limit = limit.min((memory.free_bytes() / 4).max(SHARE_BYTES_MIN));
@@ -173,7 +174,7 @@ async fn read_within(reader: &Reader<'_>, session: &mut Session, limit: usize) -
     if fetched.bytes <= limit.max(SMALL_BYTES) {
         return (granted.flatten(), fetched);
     }
-    // The first batch alone is larger, and goes whole or not at all.
+    // The first batch alone exceeds the limit, and batches are never split.
     let needed = fetched.bytes;
     drop(granted);
     if let Some(held) = memory.try_take(needed) {

@@ -1,4 +1,4 @@
-//! Reads a fetch's partitions within its size: from memory at once, and from the disk or the bucket concurrently.
+//! Reads a fetch's partitions within its size limit. Cached data is read inline, and other data concurrently.
 
 use super::session::{Entry, Session};
 use crate::api::acknowledged_end;
@@ -19,10 +19,10 @@ const SHARE_BYTES_MIN: usize = 64 << 10;
 
 /// The longest wait for the bucket. The download continues, and a later fetch finds it in the cache.
 const REMOTE_WAIT: Duration = Duration::from_secs(2);
-/// The shortest, if there is nothing else to send.
+/// The shortest wait for the bucket, if there is nothing else to send.
 const REMOTE_WAIT_MIN: Duration = Duration::from_millis(50);
 
-/// What one partition returns.
+/// The result for one partition.
 #[derive(Default)]
 pub(super) struct Part {
     pub key: usize,
@@ -58,7 +58,7 @@ fn is_evicted(entry: &Entry) -> bool {
 }
 
 impl Reader<'_> {
-    /// Waits for a turn at the bucket if the fetch needs one. A hung bucket must not tie up all memory for responses.
+    /// Waits for a download permit if the fetch needs one. A hung bucket must not tie up all memory for responses.
     pub async fn download_turn(&self, session: &mut Session) -> Option<tokio::sync::SemaphorePermit<'_>> {
         let is_needed = self.broker.store().config().bucket().is_some()
             && session.ready().iter().any(|key| is_evicted(&session.entries[*key]));
@@ -109,7 +109,7 @@ impl Reader<'_> {
             let entry = &session.entries[key];
             let bytes = limit.saturating_sub(fetched.bytes).min(entry.bytes_max);
             match &entry.log {
-                // An offline drive does not end the wait, or the client would ask again at once.
+                // An offline drive does not end the wait, or the client would retry in a tight loop.
                 Err(error @ ResponseError::KafkaStorageError) => {
                     fetched.parts.push(Part { key, error: Some(*error), ..Part::default() })
                 }
@@ -209,7 +209,7 @@ impl Fetched {
     }
 }
 
-/// Reads batches; of old ones a piece at most, while somebody produces. Says whether they are.
+/// Reads batches, and returns whether they are old data. While producers are active, old data is read in small pieces.
 async fn read_batches(broker: &Broker, log: &Log, from: Offset, bytes: usize) -> (ReadAnswer, bool) {
     // A client may know offsets that `acks=1` has acknowledged.
     if from > log.latest() && from > acknowledged_end(log).await && from <= log.bounds().written_end {
@@ -219,6 +219,6 @@ async fn read_batches(broker: &Broker, log: &Log, from: Offset, bytes: usize) ->
     let read = log.read(from, piece.min(bytes)).await;
     let is_old = matches!(&read, Ok(read) if read.batches.first().is_some_and(old_data::is_old));
     let has_more = matches!(&read, Ok(read) if !read.batches.is_empty() && read.next < log.latest());
-    // What was read is read again, from memory.
+    // The data is recent, so read the full size. The first piece is now cached.
     if !is_old && has_more && bytes > piece { (log.read(from, bytes).await, false) } else { (read, is_old) }
 }

@@ -1,4 +1,4 @@
-//! The partitions that a consumer fetches, with one wait over all of them. Idle partitions cost an incremental fetch nothing.
+//! Fetch sessions. A session waits on all its partitions at once, so idle ones cost an incremental fetch nothing.
 
 use crate::api::led_partition;
 use crate::broker::Broker;
@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use strandline::{Log, Offset, Subscription};
 use uuid::Uuid;
 
-/// About the memory of one entry, without its topic's name.
+/// The approximate memory of one entry, without its topic's name.
 const ENTRY_BYTES: usize = 640;
 
-/// A larger session looks for idle partitions whose start has moved only this often.
+/// A session with more entries than this scans idle partitions for a new start offset only at this interval.
 const SCAN: (usize, Duration) = (256, Duration::from_millis(100));
 
 /// A topic as a request names it.
@@ -33,7 +33,7 @@ impl TopicKey {
 
 pub(super) struct Entry {
     pub topic: TopicKey,
-    /// The start and end of the log as the client was last told, or -1.
+    /// The start and end offsets last sent to the client, or -1.
     pub bounds: (i64, i64),
     pub partition: i32,
     pub log: Result<Log, ResponseError>,
@@ -47,7 +47,7 @@ pub(super) struct Entry {
 /// Entries are keyed by their index.
 #[derive(Default)]
 pub(super) struct Session {
-    /// 0 if it ends with its fetch.
+    /// The session ID, or 0 for a fetch without a session.
     pub id: i32,
     /// The epoch of the next fetch.
     pub epoch: i32,
@@ -173,7 +173,7 @@ impl Session {
         self.entries.len() - self.vacant.len()
     }
 
-    /// Takes the memory to outlive its fetch, if there is enough.
+    /// Reserves the memory that the session needs between fetches. Returns false if there is not enough.
     pub fn reserve(&mut self, broker: &Broker) -> bool {
         if self.reserved.0 < self.bytes {
             self.reserved.1 = None;

@@ -1,4 +1,4 @@
-//! Produce: the requests that a connection has buffered are validated, submitted together, and answered in order.
+//! Handles Produce. A connection's buffered requests are validated, submitted together, and acknowledged in order.
 
 mod outcome;
 mod record_errors;
@@ -30,7 +30,7 @@ use submit::{Target, submit_all};
 use uuid::Uuid;
 use validate::{Validated, validate};
 
-/// About what one partition's response holds until it is sent.
+/// The approximate memory of one partition's pending response.
 const WAITING_BYTES: usize = 128;
 
 /// After this much, batches are submitted and other connections get a turn. They can be larger than their request.
@@ -42,7 +42,7 @@ type Outcomes = Vec<(String, Uuid, Vec<(i32, Outcome)>)>;
 /// The first version that names topics by ID.
 const BY_ID: i16 = 13;
 
-/// Hands all batches to the store, and returns the responses to come. They hold nothing of the frames.
+/// Submits all batches to the store, and returns the pending responses, which hold no reference to the frames.
 pub(crate) async fn take(broker: &Arc<Broker>, frames: Vec<Frame>) -> Vec<Waiting> {
     broker.fairness.admit(frames.iter().map(|frame| frame.body.len()).sum()).await;
     let mut requests = Vec::from_iter(frames.iter().map_while(|frame| frame.decode::<ProduceRequest>().ok()));
@@ -98,7 +98,7 @@ struct Turn<'a> {
     queue: VecDeque<(Target, Batch)>,
     /// One for each batch so far.
     outcomes: Vec<Outcome>,
-    /// Of the queued batches.
+    /// The total cost of the queued batches, in bytes.
     cost: usize,
 }
 
@@ -199,7 +199,7 @@ fn numbered(&BatchHeader { producer, epoch, sequence, records, .. }: &BatchHeade
     (producer >= 0).then_some(Numbered { producer, epoch, sequence, records })
 }
 
-/// Refuses a partition whose drive is offline. One that was offline at the start needs its producers first.
+/// Refuses a partition whose drive is offline. If it was offline at startup, its producer state is restored first.
 fn check_ready(broker: &Arc<Broker>, partition: &Arc<Partition>, is_numbered: bool) -> Result<(), Refused> {
     let is_known =
         move |partition: &Partition| !is_numbered || partition.is_restored.load(std::sync::atomic::Ordering::Acquire);
@@ -208,7 +208,7 @@ fn check_ready(broker: &Arc<Broker>, partition: &Arc<Partition>, is_numbered: bo
         let restore = move |broker: &Broker| {
             (!is_known(&partition)).then(|| crate::producer_state::restore(&broker.node, broker.topics.writable()))
         };
-        // It goes on in the background, and holds up no other partition.
+        // The restore continues in the background, so it delays no other partition.
         futures_util::FutureExt::now_or_never(broker.aside_alone(restore));
     }
     let is_ready = partition.log.is_available() && is_known(partition);
@@ -243,7 +243,7 @@ async fn respond(frame: Frame, acks: i16, topics: Outcomes) -> Result<Answer, Ma
     if acks != 0 {
         return Ok(frame.answer(&response).unwrap_or_default().into());
     }
-    // Closing the connection is the only way to tell such a producer of an error.
+    // With `acks=0`, closing the connection is the only way to report an error.
     let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
     if partitions.any(|partition| partition.error_code != 0) { Err(Malformed) } else { Ok(Answer::default()) }
 }

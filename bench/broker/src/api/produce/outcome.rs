@@ -1,4 +1,4 @@
-//! What becomes of one batch, and its part of the response.
+//! The outcome of one batch, and its part of the Produce response.
 
 use crate::errors::{self, Refused};
 use crate::partition::Partition;
@@ -11,9 +11,9 @@ use strandline::{AppendError, Appending, Level, Log, Offset, ReadOptions, Receip
 
 pub(super) enum Outcome {
     Queued,
-    /// With the append time, or -1.
+    /// The batch was submitted, with this append time or -1.
     Appending(Arc<Partition>, Appending, i64),
-    /// Of the batch at this offset, to be acknowledged at this level.
+    /// The batch duplicates the one at this offset, and is to be acknowledged at this level.
     Duplicate(Arc<Partition>, Offset, Level),
     Known(Box<PartitionProduceResponse>),
 }

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline::{Batch, Level, Log, MultiAppend};
 
-/// A release wakes one waiter, whose batch may have become a duplicate that passes no wake-up on.
+/// Bounds the wait for capacity. A release wakes only one waiter, and if that waiter's batch has become a duplicate,
+/// the wake-up is lost.
 const CAPACITY_WAIT: Duration = Duration::from_millis(50);
 
 /// Where and how a batch is stored.
@@ -25,7 +26,7 @@ pub(super) struct Target {
     pub append_time_ms: i64,
     /// Its topic's size limit replaces the store's.
     pub is_large: bool,
-    /// The store may reject it on the spot, which its producer's next batch has to see.
+    /// The store may reject the batch at once, and its producer's next batch must be checked after that.
     pub may_be_rejected: bool,
     /// The log's count of refusals before it was searched for this batch.
     pub searched: Option<u64>,
@@ -37,7 +38,7 @@ impl Target {
     }
 }
 
-/// What the first batch that is left waits for.
+/// What the first batch that remains in the queue is waiting for.
 enum Wait {
     Nothing,
     Capacity,
@@ -72,7 +73,7 @@ pub(super) async fn submit_all(broker: &Arc<Broker>, queue: &mut VecDeque<(Targe
 
 /// Submits as many as it can, and leaves the rest in the queue.
 fn submit(queue: &mut VecDeque<(Target, Batch)>, outcomes: &mut [Outcome]) -> Wait {
-    // Every thread locks them in the order of their addresses.
+    // Lock the partitions in address order, to avoid deadlock.
     let mut partitions = Vec::from_iter(
         queue.iter().filter(|(target, _)| target.numbered.is_some()).map(|(target, _)| target.partition.clone()),
     );
@@ -145,7 +146,7 @@ fn judge(producers: &mut crate::producers::Producers, target: &mut Target, batch
     }
     target.behind.take().into_iter().for_each(|refused| producers.expect(refused));
     let log = target.log();
-    // Read first: a batch that a later search misses may be there.
+    // Read the count before any search, since a batch that the search misses may still be in the log.
     let refusals = log.refusals();
     let end = log.latest();
     // A restart reads the batches that saved producer state does not cover, and must not need the bucket for that.

@@ -17,7 +17,7 @@ pub(super) struct Validated {
     pub batch: Batch,
     pub header: BatchHeader,
     pub has_keyless: bool,
-    /// The bytes that the network thread has decompressed or now holds for it.
+    /// The bytes that the network thread has decompressed or now holds for this batch.
     pub cost: usize,
 }
 
@@ -36,7 +36,7 @@ pub(super) async fn validate(
     if header.codec == Codec::Zstd && version < 7 {
         return Err((ResponseError::UnsupportedCompressionType, "zstd needs Produce version 7".to_owned()));
     }
-    // Nothing copies a batch that no commit could hold.
+    // Reject a batch that no commit could hold before copying it.
     let config = broker.store().config();
     check_size(
         sent.len(),
