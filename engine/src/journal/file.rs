@@ -187,7 +187,7 @@ pub async fn start<D: Disk>(
     create_ring(disk, Kind::Ring, header_for(initial_bytes(config, most))).await
 }
 
-/// Creates a journal of up to `wanted` bytes to follow `current`, whose head is at `head`. `None` if it would gain little.
+/// Creates a journal of up to `wanted` bytes to replace `current` at LSN `head`. `None` if that would gain little.
 pub async fn successor<D: Disk>(
     disk: &D,
     config: &CheckedConfig,

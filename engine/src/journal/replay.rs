@@ -175,7 +175,7 @@ impl<D: Disk> Pass<'_, D> {
     ) -> Result<(), DiskError> {
         let (mut segments, source) =
             (Vec::from_iter(pending.into_values()), SegmentSource::new(self.disk, &journal.file));
-        // Neighbours in one lap of a spill are neighbours in all.
+        // Logs that are adjacent in one lap of a spill file are adjacent in every lap.
         segments.sort_by_key(|entries| entries.last().map(|(at, _)| *at));
         let mut entries = segments.into_iter().flatten().peekable();
         while entries.peek().is_some() {

@@ -14,7 +14,7 @@ use std::task::Waker;
 
 const SLOTS: u64 = if cfg!(any(loom, shuttle)) { 2 } else { 64 };
 const ALL_SLOTS: u64 = u64::MAX >> (64 - SLOTS);
-/// Threads that share a bell are woken for each other's commits.
+/// The number of wait queues (bells). Threads that share one are woken for each other's commits.
 const BELLS: usize = if cfg!(any(loom, shuttle)) { 1 } else { 64 };
 const LEVELS: [Level; 3] = [Level::Accepted, Level::Written, Level::Durable];
 
@@ -228,7 +228,7 @@ pub struct Ledger {
     released: (usize, usize),
     /// Appends that were acknowledged before their write and still wait for it.
     accepted: usize,
-    /// So many of them have freed their slot of the queue early, and so many may.
+    /// How many of them have freed their queue slot early, and the limit on that.
     freed_early: usize,
     freed_early_max: usize,
     wakers: Vec<Waker>,

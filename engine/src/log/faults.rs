@@ -18,7 +18,7 @@ struct FailedAppend {
     error: AppendError,
 }
 
-/// Those of one shard.
+/// The faults of one shard.
 #[derive(Debug, Default)]
 pub struct Faults {
     reads: Mutex<BTreeMap<SegmentId, (Offset, ReadError)>>,

@@ -1,4 +1,4 @@
-//! Which log this is among all of its name, and which of its histories.
+//! Distinguishes a log from earlier logs of the same name, and from its own history before a truncation.
 
 use crate::id::{Epoch, Life, StoreId};
 use std::num::NonZeroU64;
@@ -15,7 +15,7 @@ pub struct Origin {
 #[derive(Debug, Default)]
 pub struct Lineage {
     origin: OnceLock<Origin>,
-    /// It passes that of `origin` when the store is reopened in place.
+    /// The store's current incarnation. It exceeds that of `origin` once the store is reopened in place.
     life: AtomicU64,
     epoch: AtomicU64,
     /// Whether it has copied from a leader since it last began an epoch, or since the store was opened.
@@ -30,7 +30,7 @@ impl Lineage {
         self.set_epoch(epoch);
     }
 
-    /// The lives of the store in which callers have had this handle.
+    /// The store incarnations during which callers have held this handle.
     pub fn lives(&self) -> std::ops::RangeInclusive<u64> {
         self.origin().map_or(0, |origin| origin.life.0)..=self.life.load(Ordering::Acquire)
     }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use strandline_disk::Position;
 use strandline_disk::append_only::{AppendOnly, Appender};
 
-/// The memory of a page beside its bytes, with its places in the lists.
+/// A page's memory overhead, including its list entries.
 const OVERHEAD_BYTES: usize = 176;
 /// Capacities have this many bits after their highest, which wastes at most an eighth.
 const CLASS_BITS: u32 = 3;
@@ -159,7 +159,7 @@ pub struct PagePool {
     classes: Vec<Vec<Arc<PageBytes>>>,
     bytes: usize,
     bytes_max: usize,
-    /// The bytes that found it full since it was last emptied.
+    /// The bytes rejected because the pool was full, since it was last emptied.
     refused: usize,
 }
 

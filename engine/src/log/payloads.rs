@@ -8,7 +8,7 @@ use strandline_disk::prefetch::prefetch_for_write;
 const BUFFER_BYTES_MAX: usize = 2 << 20;
 /// A thread takes `TAKEN_AT_ONCE` buffers at once, and stops early at this size in all.
 pub const TAKEN_BYTES: usize = 64 << 10;
-/// Beyond this, the CPU follows a copy by itself.
+/// Beyond this length, the hardware prefetcher keeps up with a copy.
 pub const PREFETCH_BYTES: usize = 1280;
 const TAKEN_AT_ONCE: usize = 32;
 

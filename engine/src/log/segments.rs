@@ -54,7 +54,7 @@ impl SegmentList {
         self.closed.get(self.index_of(seq)?)
     }
 
-    /// A segment's place among the closed ones.
+    /// A segment's index among the closed ones.
     pub fn index_of(&self, seq: Seq) -> Option<usize> {
         self.closed.binary_search_by_key(&seq, |closed| closed.id.seq).ok()
     }

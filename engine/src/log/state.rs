@@ -223,7 +223,7 @@ impl<A> Log<A> {
             replica.begin_epoch(latest, cut.end);
             replica.trim(self.meta.start());
         });
-        // One at the old high watermark has seen no change so far.
+        // A follower at the old high watermark has seen no change so far.
         self.shared.wake_followers();
     }
 

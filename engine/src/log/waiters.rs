@@ -38,7 +38,7 @@ struct Slots {
     round: u64,
     vacant: usize,
     waiters: SmallVec<[Option<Waiter>; 1]>,
-    /// That of the first waiter. Once it is woken, the one to prefetch when it waits again.
+    /// The first waiter's footprint. After a wake-up, it is the footprint to prefetch when that waiter registers again.
     footprint: Footprint,
 }
 

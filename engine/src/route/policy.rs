@@ -26,7 +26,7 @@ const REQUEST_COST_MAX: usize = 96 << 10;
 /// Gathering has to beat the journal by this factor, and ends when it has not for so many windows in a row.
 const GAIN_MIN: f64 = 1.1;
 const LOSSES_MAX: u32 = 3;
-/// A trial of spilling ends before anything is read back and written a third time. So much of its rate would last.
+/// The sustainable share of a spill trial's rate. The trial ends before anything is read back and written a third time.
 const SPILL_LASTING_SHARE: f64 = 0.7;
 /// Rates that differ by this factor do so beyond noise.
 const CLEAR_FACTOR: f64 = 1.4;
@@ -101,7 +101,7 @@ impl Trial {
         if may_skip && self.measured == 0 && is_settling {
             return Trial { skipped: self.skipped + 1, ..self };
         }
-        // A stall or a saved-up burst is in one of the two.
+        // One of the two windows included a stall or a burst of saved-up credit.
         if may_skip && self.measured > 0 && differ_clearly(self.rates.bytes, rates.bytes) {
             return Trial { skipped: self.skipped + 1, measured: 1, rates };
         }

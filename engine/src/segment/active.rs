@@ -55,7 +55,7 @@ pub struct Active {
     pub policy_changes: u64,
     /// The header block, until the first write takes it.
     header: Option<Box<SegmentHeader>>,
-    /// Whether the manifest has been told that it is live.
+    /// Whether the edit that records it as live has been submitted.
     pub announced: bool,
     pub prewritten: bool,
 }
@@ -228,7 +228,7 @@ impl Active {
         self.encode_around(header, payload.len(), room)
     }
 
-    /// As [`Active::encode_batch`], for a payload that is in its place in `room` already.
+    /// As [`Active::encode_batch`], for a payload that is already in `room`.
     #[inline]
     pub fn encode_around(&mut self, header: &BatchHeader, payload_bytes: usize, room: &mut [u8]) -> usize {
         let length = total_length(payload_bytes);

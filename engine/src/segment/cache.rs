@@ -1,8 +1,8 @@
 //! A shard's block cache: extents of segment files, shared by its readers from the moment that a read starts.
 //!
-//! The policy is 2Q. A new extent stays until shortly after as many readers have consumed it as other extents lately had.
-//! That serves readers that follow each other, and keeps a scan within a little warm memory.
-//! One that is read again after its eviction joins an LRU list.
+//! The policy is 2Q. A new extent is evicted soon after the expected number of readers, learned from recent extents,
+//! has consumed it. That serves readers that follow each other, and confines a scan to a small amount of warm memory.
+//! An extent that is read again after its eviction joins an LRU list.
 //! A key never names different bytes, so nothing has to be invalidated.
 
 use crate::batch::{ReadBytes, SharedBytes};
@@ -27,7 +27,7 @@ const EXTENT_BYTES_MAX: usize = 1 << 20;
 /// Consumed extents keep this fraction (1/n) of the cache, and less while no reader follows another.
 const CONSUMED_FRACTION: usize = 32;
 const UNSHARED_FRACTION: usize = 128;
-/// Each byte that is consumed again lets this many wait for further readers.
+/// Each byte that is consumed again earns this many bytes of credit.
 const CREDIT_FACTOR: usize = 4;
 /// Only large extents count towards the number of readers, since small ones may simply be hot.
 const SHARED_BYTES_MIN: usize = 256 << 10;
@@ -136,7 +136,7 @@ struct Entries {
     ticks: u64,
     /// How many readers a new extent waits for.
     readers: u32,
-    /// How many more bytes may wait for them without any coming.
+    /// How many more bytes may be kept for further readers that never arrive. At 0, only one reader is expected.
     credit: usize,
     /// The address up to which the pool's memory has been used.
     touched: usize,
@@ -186,7 +186,7 @@ impl Entries {
         let key = *self.queue(queue).0.first_key_value()?.1;
         let (Entry { end, memory, uses, .. }, (order, bytes)) = (self.remove(key)?, &mut self.evicted_order);
         if queue == Queue::New && uses > 0 {
-            self.readers = uses; // The others did not come.
+            self.readers = uses; // Fewer readers arrived than expected.
         }
         self.evicted.insert(key, end);
         order.push_back((key, memory));
@@ -288,7 +288,7 @@ impl BlockCache {
         }
     }
 
-    /// A file, for a reader with this `need`.
+    /// A view of one file, for a reader with this bandwidth `need`.
     pub fn file(self: &Rc<Self>, key: FileKey, need: SharedNeed) -> CachedFile {
         CachedFile { cache: self.clone(), key, need }
     }
@@ -302,7 +302,7 @@ pub struct CachedFile {
     need: SharedNeed,
 }
 
-/// The need of one reader, which all of its reads draw on.
+/// One reader's bandwidth requirement, shared by all of its reads.
 pub type SharedNeed = Rc<Cell<Need>>;
 
 impl CachedFile {
@@ -421,7 +421,7 @@ impl CachedFile {
     }
 }
 
-/// What a read needs of its cache, which must not own itself through the read.
+/// The parts of the cache that a read uses. Holding the cache itself would form a reference cycle.
 struct Pacing {
     scheduler: Arc<Scheduler>,
     gaps: Rc<Gaps>,

@@ -212,12 +212,12 @@ mod tests {
 
     const LIMITS: BatchLimits = BatchLimits { records_max: 1_000, bytes_max: 1_000_000 };
 
-    /// Keeps the records at these places, and stamps.
+    /// Keeps the records at the marked indexes, and sets a tombstone horizon.
     struct Places {
         kept: Vec<bool>,
         next: usize,
         opaque: usize,
-        /// It was begun with a batch that can be read.
+        /// Whether the current batch is readable.
         sees: bool,
     }
 
@@ -244,7 +244,7 @@ mod tests {
         }
     }
 
-    /// None, one or two of them, and one of these without a value.
+    /// Up to two headers, the second without a value.
     fn headers(place: usize) -> Vec<Header<'static>> {
         let all = [Header { name: b"trace", value: Some(b"7f") }, Header { name: b"seen", value: None }];
         all[..place % 3].to_vec()
@@ -363,7 +363,7 @@ mod tests {
         assert_eq!((left.first, left.end, left.records, left.codec), (Offset(7), Offset(10), 2, Codec::Gzip));
         assert_eq!(unpack_up_to(Codec::Gzip, &payload, 100), Ok(b"b=1\na=2".to_vec()));
         assert_eq!((sieve.opaque, sifted.records_gone), (0, 1));
-        // One that holds more or fewer records than its header says is not what it seems.
+        // A batch whose record count contradicts its header is opaque.
         for records in [2, 4] {
             let (header, payload) = foreign(records);
             let mut sieve = Places::new(&[false; 3]);

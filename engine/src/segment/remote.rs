@@ -1,8 +1,8 @@
 //! Reads of evicted segments, through one bounded cache of chunks that all threads of a store share.
 //!
-//! Chunks that were read ahead keep their space until they are consumed or stale. The others are evicted in LRU order, and
-//! whoever waits for a chunk gets it regardless. Without read-ahead a chunk is no larger than its read, so that many
-//! readers do not evict what the others have yet to use.
+//! Chunks that were read ahead keep their space until they are consumed or stale. The others are evicted in LRU order,
+//! though a reader that is waiting for a chunk still gets it. Without read-ahead a chunk is no larger than its read, so
+//! that concurrent readers do not evict each other's unread data.
 
 use super::cache::{Extent, ExtentRead};
 use crate::batch::ReadMemory;
@@ -52,7 +52,7 @@ struct Chunk {
 #[derive(Default)]
 struct Chunks {
     map: BTreeMap<(Uid, Position), Chunk>,
-    /// In halves.
+    /// The running fetches. A large one counts as 2, and a small one as 1.
     readers: usize,
     /// How many requests have found the bucket unavailable, and the last error.
     outages: (u64, Option<DiskError>),
@@ -87,7 +87,7 @@ impl Chunks {
 }
 
 pub struct RemoteCache {
-    /// Or else where the manifest says that the bucket is.
+    /// The bucket or, if none is configured, the URL that the manifest records.
     bucket: Result<Arc<dyn Bucket>, String>,
     chunks: Arc<Mutex<Chunks>>,
     memory: ReadMemory,
@@ -107,7 +107,7 @@ impl Default for RemoteCache {
     }
 }
 
-/// The right to run a fetch.
+/// A permit to run one fetch.
 pub struct Turn<'a>(&'a RemoteCache, usize);
 
 impl Drop for Turn<'_> {
@@ -141,7 +141,7 @@ impl RemoteCache {
         self.bucket.as_ref().map_or_else(String::as_str, |bucket| bucket.url())
     }
 
-    /// Whether a chunk that was asked for has not arrived.
+    /// Whether a reader is waiting for a download.
     pub fn is_downloading(&self) -> bool {
         lock(&self.chunks).map.values().any(|chunk| !chunk.is_ahead && chunk.download.peek().is_none())
     }
@@ -152,8 +152,8 @@ impl RemoteCache {
         (chunks.open, chunks.map) = Default::default();
     }
 
-    /// Waits until few enough fetches run. If the bucket fails meanwhile, so does this: the queue would otherwise take
-    /// a timeout for every few reads.
+    /// Waits for a fetch permit. Fails if the bucket becomes unavailable meanwhile, since the queue would otherwise
+    /// wait out a timeout for every few reads.
     pub async fn turn(&self, bytes: usize) -> Result<Turn<'_>, DiskError> {
         let halves = if bytes <= CHUNK_BYTES / 4 { 1 } else { 2 };
         let seen = lock(&self.chunks).outages.0;
@@ -254,7 +254,7 @@ pub struct RemoteFile {
 }
 
 impl RemoteFile {
-    /// A new chunk for the start of `wanted`. The index and the footer are one of their own, unless the segment is tiny.
+    /// The range of a new chunk for the start of `wanted`. The index and footer share one, unless the segment is tiny.
     fn span(&self, chunks: &Chunks, wanted: Range<Position>) -> Range<Position> {
         let uid = self.objects.uid;
         let index_at = self.objects.index_at();

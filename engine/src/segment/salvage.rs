@@ -20,7 +20,7 @@ use strandline_disk::{Disk, DiskError, Errno, Position};
 pub struct Diagnosis {
     /// Including the header block.
     pub damage: Vec<Damage>,
-    /// Why its index or its footer cannot be used, if so.
+    /// Why its index or footer is unusable, if it is.
     pub index: Option<&'static str>,
     file: Option<Backing>,
     data_end: Position,

@@ -10,7 +10,7 @@ use crate::format::segment::DATA_START;
 use crate::id::{Epoch, Generation, Offset, SegmentId, Uid};
 use strandline_disk::{BLOCK, Disk, DiskError, Errno, Position};
 
-/// A segment as its log knew it. If it has changed by the end of a scrub, the result means nothing.
+/// A snapshot of a segment's metadata. A scrub's result is discarded if the segment has changed since.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     pub segment: SegmentId,

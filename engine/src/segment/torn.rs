@@ -1,4 +1,4 @@
-//! Follows a scan: makes what it found durable, and keeps what lies past the end from ever coming back.
+//! After a scan, makes the valid batches durable and clears the torn tail so that it never reappears.
 
 use super::active::PreparedFile;
 use super::scan::Scanned;

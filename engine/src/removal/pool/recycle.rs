@@ -1,8 +1,8 @@
-//! Recycle: the file of a segment that was given up becomes a spare one, with one block written and its directory renamed. What little of
-//! it was never written is filled first.
+//! Recycles a released segment's file into the spare pool, with one block write and a directory rename. Any unwritten
+//! blocks are zero-filled first.
 //!
-//! The header block is destroyed, durably, before anything else: from then on the file is nobody's, whatever name it has. A crash at any
-//! step leaves the file in its old place with a header that says `spare`, or in the pool; both are found by the next open.
+//! The header block is durably overwritten before the rename. From then on the file belongs to no segment, whatever its
+//! name. A crash leaves it either at its old path with a `spare` header or in the pool, and the next open finds both.
 
 use super::spares::Spare;
 use crate::format::block::BlockError;
@@ -13,16 +13,16 @@ use crate::segment::source::SegmentSource;
 use strandline_disk::files;
 use strandline_disk::{Access, BLOCK, Buffer, Directory, Disk, DiskError, File, Name, OpenFile, Position, transfer};
 
-/// Which blocks of a file are known to have been written, and then synced.
+/// How much of a file is known to be written and synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Blocks {
     /// The file's size in bytes.
     pub size: u64,
-    /// All of them in front of this, which is a block boundary.
+    /// The block boundary below which all blocks are written.
     pub written_to: u64,
 }
 
-/// The file of a released segment, found in its place.
+/// A released segment's open file and directory.
 #[derive(Debug)]
 pub(crate) struct Place {
     pub(crate) directory: Directory,
@@ -51,10 +51,7 @@ impl Place {
     }
 }
 
-/// Destroys the header of the file, durably: from then on it is a spare one.
-///
-/// # Errors
-/// What the disk answered.
+/// Durably overwrites a file's header, which makes it a spare file.
 pub(crate) async fn destroy<D: Disk>(
     disk: &D,
     store: StoreId,
@@ -63,7 +60,7 @@ pub(crate) async fn destroy<D: Disk>(
     Blocks { size, written_to }: Blocks,
 ) -> Result<Spare, DiskError> {
     if written_to < size {
-        // The header that follows says that all blocks were written, and synced.
+        // A spare header promises that all blocks are written and synced.
         files::write_zeros(disk, file, Position(written_to), &[], Position(size)).await?;
         transfer::sync(disk, file).await?;
     }
@@ -72,19 +69,16 @@ pub(crate) async fn destroy<D: Disk>(
     Ok(spare)
 }
 
-/// Writes the header block of a file that nobody needs any more, and syncs it. A block that cannot be written is a failed write then, which
-/// concerns nobody else, and no failed flush.
+/// Writes an unused file's header block and syncs it separately. An unwritable block then counts as a failed write,
+/// which affects only this file, and not as a failed flush.
 async fn write_header_apart<D: Disk>(disk: &D, file: &File, header: &SegmentHeader) -> Result<(), DiskError> {
     let buffer: Buffer = transfer::buffer_of(disk, &header.encode()).await;
     transfer::write(disk, file, buffer, Position(0), false).await.1?;
     transfer::sync(disk, file).await
 }
 
-/// Gives a file whose header says `spare` its place in the pool. It is durable when both directories have been synced, which comes before the
-/// manifest forgets the one name and somebody uses the other.
-///
-/// # Errors
-/// What the disk answered.
+/// Moves a file with a `spare` header into the pool. The caller must sync both directories before the manifest drops
+/// the old name or the new one is used.
 pub(crate) async fn move_in<D: Disk>(
     disk: &D,
     pool: &Directory,
@@ -100,7 +94,7 @@ pub(crate) async fn move_in<D: Disk>(
     transfer::rename_to(disk, (&disk.root(), name), (pool, &layout::uid_directory_name(spare.uid))).await
 }
 
-/// The header of a spare file. The segment in it is one that the file was, or would have been, a part of: it means nothing.
+/// The header of a spare file. `segment` is only its previous owner.
 pub(crate) fn spare_header(store: StoreId, segment: &SegmentId, Spare { size, uid }: Spare) -> SegmentHeader {
     SegmentHeader {
         uid,
@@ -116,40 +110,30 @@ pub(crate) fn spare_header(store: StoreId, segment: &SegmentId, Spare { size, ui
     }
 }
 
-/// Writes a header block, durably. The rest of the file is as it was.
-///
-/// # Errors
-/// What the disk answered.
+/// Durably writes a header block, and leaves the rest of the file unchanged.
 pub async fn write_header<D: Disk>(disk: &D, file: &File, header: &SegmentHeader) -> Result<(), DiskError> {
     let buffer: Buffer = transfer::buffer_of(disk, &header.encode()).await;
     transfer::write(disk, file, buffer, Position(0), true).await.1
 }
 
-/// The directory of the pool.
-///
-/// # Errors
-/// What the disk answered.
+/// Opens the pool directory.
 pub async fn pool<D: Disk>(disk: &D) -> Result<Directory, DiskError> {
     let name = Name::new(layout::SPARE_DIRECTORY).expect("a plain name");
     transfer::open_directory(disk, &disk.root(), &name).await
 }
 
-/// What is in the directory of the pool.
+/// The contents of the pool directory.
 #[derive(Debug, Default)]
 pub struct Pooled {
     /// Spare files, and how long they have been in the pool.
     pub spares: Vec<(Spare, std::time::Duration)>,
-    /// What is left of spare files that were being removed.
+    /// Spare files whose removal was interrupted.
     pub half_removed: Vec<Uid>,
-    /// Whatever else is there, by its path.
+    /// The paths of unrecognized entries.
     pub foreign: Vec<String>,
 }
 
-/// Makes the directory of the pool where there is none, and finds what is in it. What is not a whole spare file of this store, nor was
-/// one, is left where it is, and named.
-///
-/// # Errors
-/// What the disk answered.
+/// Lists the pool directory, creating it if it is missing. Unrecognized entries are reported and left in place.
 pub async fn find<D: Disk>(disk: &D, store: StoreId) -> Result<Pooled, DiskError> {
     let name = Name::new(layout::SPARE_DIRECTORY).expect("a plain name");
     let pool = match transfer::open_directory(disk, &disk.root(), &name).await {
@@ -160,8 +144,8 @@ pub async fn find<D: Disk>(disk: &D, store: StoreId) -> Result<Pooled, DiskError
         }
         opened => opened?,
     };
-    // A directory that a crash caught on its way in or out is made to stay where it is seen now. What is built on its name later would
-    // else go back with it at the next power cut: a rename is durable when both directories are.
+    // Make any rename that a crash interrupted durable, by syncing both directories. Otherwise a later power failure
+    // could undo it, along with everything built on the new name.
     transfer::sync_directory(disk, &pool).await?;
     transfer::sync_directory(disk, &disk.root()).await?;
     let mut found = Pooled::default();
@@ -187,12 +171,12 @@ pub async fn find<D: Disk>(disk: &D, store: StoreId) -> Result<Pooled, DiskError
     Ok(found)
 }
 
-/// What a directory in the pool is.
+/// The state of a directory in the pool.
 enum Seen {
     Spare(Spare),
-    /// A crash came while it was being cut down.
+    /// A crash interrupted its truncation.
     HalfRemoved(Uid),
-    /// A crash came while it was being filled. Nothing was ever in it, and it is removed.
+    /// A crash interrupted its creation. It never held data, and is removed.
     Unfinished,
     Foreign,
 }
@@ -204,7 +188,7 @@ async fn look_at<D: Disk>(
     name: &Name,
     uid: Uid,
 ) -> Result<Seen, DiskError> {
-    // One that cannot be opened is one spare file less, and no reason not to open the store.
+    // A directory that cannot be opened only costs a spare file, and must not fail the store's open.
     let Ok(directory) = transfer::open_directory(disk, pool, name).await else { return Ok(Seen::Foreign) };
     let file_name = layout::data_file_name(Generation(0));
     let file = match transfer::open(disk, &directory, &file_name, OpenFile::Existing, Access::Auto).await {
@@ -221,7 +205,7 @@ async fn look_at<D: Disk>(
         Ok(header) => Ok(spare_of(&header, store, &file).map_or(Seen::Foreign, Seen::Spare)),
         Err(BlockError::Empty) if disk.list(&directory)?.len() == 1 => {
             drop(file);
-            // What cannot be removed is looked at again by the next open.
+            // If this fails, the next open tries again.
             if files::remove(disk, &directory, &file_name).await.is_ok() {
                 let _ = transfer::remove_directory(disk, pool, name).await;
             }
@@ -231,13 +215,13 @@ async fn look_at<D: Disk>(
     }
 }
 
-/// The spare file of this header, when it says that the file is one and the file is whole.
+/// The spare file that `header` describes, if it is one of this store and has its full length.
 pub(crate) fn spare_of(header: &SegmentHeader, store: StoreId, file: &File) -> Option<Spare> {
     let is_whole = header.size == file.length() && header.size >= BLOCK as u64;
     (is_spare(header, store) && is_whole).then_some(Spare { size: header.size, uid: header.uid })
 }
 
-/// Whether this header says that its file is a spare one of this store.
+/// Whether the header marks a spare file of this store.
 pub(crate) fn is_spare(header: &SegmentHeader, store: StoreId) -> bool {
     header.state == SegmentState::Spare && header.store == store
 }

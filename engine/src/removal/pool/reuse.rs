@@ -1,4 +1,4 @@
-//! Reuse: a spare file becomes the file of a segment that is being prepared, with a rename and one block written.
+//! Turns a spare file into a new segment's file, with a rename and one block write.
 
 use super::recycle;
 use super::spares::Spares;
@@ -11,12 +11,11 @@ use crate::segment::source::SegmentSource;
 use crate::segment::source::open_file;
 use strandline_disk::{Disk, DiskError, Errno, File, transfer};
 
-/// Moves a spare file into the place of the segment that `header` names, and makes it say so, durably. `None` when there is none, or
-/// when something has its place: then a file is made.
+/// Moves a spare file to the directory of the segment in `header`, and durably writes that header. Returns `None` if
+/// there is no spare file or the name is taken; the caller then creates a file.
 ///
 /// # Errors
-/// What the disk answered. The spare file is then out of the pool; what is left of it in the segment's place is found by whoever
-/// prepares that segment again.
+/// Any I/O error. The spare file may have left the pool; the next attempt to prepare the segment then finds it.
 pub async fn reuse<D: Disk>(
     disk: &D,
     config: &CheckedConfig,
@@ -34,7 +33,7 @@ pub async fn reuse<D: Disk>(
             spares.put_back(taken);
             return Ok(None);
         }
-        // Busy: something is mounted there.
+        // EBUSY means that it is a mount point.
         Err(error) if error.is_absent() || error.errno == Errno::BUSY => {
             tracing::warn!(uid = %spare.uid, %error, "a spare file is no longer available");
             return Ok(None);
@@ -57,7 +56,7 @@ pub async fn reuse<D: Disk>(
         return Ok(None);
     }
     recycle::write_header(disk, &file, header).await?;
-    // Without these two the directory could be back in the pool after a power cut, under a record that was acknowledged.
+    // Otherwise a power failure could move the directory back into the pool, along with acknowledged records.
     if !sabotaged!(config, SkipDirectorySync) {
         syncs.root.sync(disk, &root).await?;
         syncs.pool.sync(disk, &pool).await?;

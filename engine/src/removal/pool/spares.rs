@@ -1,7 +1,7 @@
-//! Spares: written files that belong to no segment, ready to become one. Only names are held, no descriptors.
+//! Tracks spare files, which belong to no segment and are ready for reuse. It holds names, not descriptors.
 //!
-//! A file in here has been written whole and synced, so that appends into it pay for no allocation. Its
-//! header block says `spare`: no batch in it can ever be taken for one of a segment.
+//! A spare file is fully written and synced, so appends to it allocate nothing. Its header block is marked `spare`, so
+//! its old batches are never mistaken for those of a segment.
 
 use crate::id::Uid;
 use std::collections::BTreeMap;
@@ -15,9 +15,9 @@ use std::time::Duration;
 pub struct Spares {
     bytes_max: u64,
     max_age_ns: u64,
-    /// No file is taken in: the disk is short of room.
+    /// Set while disk space is low. The pool then accepts no files.
     closed: AtomicBool,
-    /// Files that came into the pool, and files that left it for a segment.
+    /// The counts of files that entered the pool, and that were reused for a segment.
     spared: AtomicU64,
     reused: AtomicU64,
     held: Mutex<Held>,
@@ -25,17 +25,17 @@ pub struct Spares {
 
 #[derive(Debug, Default)]
 struct Held {
-    /// Bytes of all files, those that are on their way in included.
+    /// The bytes of all files, including reserved slots.
     bytes: u64,
     /// The files of each size with the boot time at which they expire, the oldest first.
     files: BTreeMap<u64, VecDeque<(u64, Uid)>>,
     /// Files to remove: they expired, or were being removed when the process died.
     half_removed: Vec<Uid>,
-    /// When a new segment last asked for each size.
+    /// When a new segment last requested each size.
     requested_ns: BTreeMap<u64, u64>,
 }
 
-/// Once no segment has asked for a size for this long, its files give way to a size that is missing.
+/// Files of a size that has not been requested for this long are evicted in favour of a size that is missing.
 const UNWANTED_NS: u64 = 10_000_000_000;
 
 impl Held {
@@ -94,14 +94,14 @@ impl Spares {
         self.held().files.values().filter_map(|files| Some(files.front()?.0)).min()
     }
 
-    /// With what is left of files that were being removed when the process died.
+    /// Adds the files whose removal a crash interrupted.
     #[must_use]
     pub fn with_half_removed(self, uids: Vec<Uid>) -> Spares {
         self.held().half_removed.extend(uids);
         self
     }
 
-    /// Lets files in, or none any more. Files that are in there can be taken all the same.
+    /// Sets whether the pool accepts files. Those already in it can be taken either way.
     pub fn open_or_close(&self, open: bool) {
         self.closed.store(!open, Ordering::Relaxed);
     }
@@ -110,7 +110,7 @@ impl Spares {
         self.closed.load(Ordering::Relaxed)
     }
 
-    /// Takes a file that is to be removed: one whose removal was begun, or else, if the pool is closed, a largest one.
+    /// Takes the next file to remove: one that is queued for removal or, if the pool is closed, one of the largest.
     #[must_use]
     pub fn take_to_remove(&self) -> Option<Uid> {
         let mut held = self.held();
@@ -134,7 +134,7 @@ impl Spares {
         held.half_removed.len() + held.files.values().filter(|_| self.is_closed()).map(VecDeque::len).sum::<usize>()
     }
 
-    /// Whether new segments ask for this size, and the pool has space for another file.
+    /// Whether new segments request this size, and the pool has space for another file.
     #[must_use]
     pub fn wants(&self, size: u64) -> bool {
         !self.is_closed() && self.held().wants(size, self.bytes_max)
@@ -148,7 +148,7 @@ impl Spares {
             && held.bytes.saturating_add(more_bytes) <= self.bytes_max
     }
 
-    /// Takes room for one file. False when the pool is full.
+    /// Reserves space for one file. Returns false if the pool does not want it.
     #[must_use]
     pub fn reserve_slot(&self, size: u64) -> bool {
         let mut held = self.held();
@@ -159,13 +159,13 @@ impl Spares {
         fits
     }
 
-    /// Gives room back that was taken and not used.
+    /// Releases an unused reservation.
     pub fn give_room_back(&self, size: u64) {
         let mut held = self.held();
         held.bytes = held.bytes.saturating_sub(size);
     }
 
-    /// Adds a file for which room was taken.
+    /// Adds a file whose slot was reserved.
     pub fn put(&self, Spare { size, uid }: Spare, now_ns: u64) {
         self.spared.fetch_add(1, Ordering::Relaxed);
         self.held().files.entry(size).or_default().push_back((now_ns + self.max_age_ns, uid));
@@ -176,20 +176,20 @@ impl Spares {
         self.reused.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Files that came into the pool, and files that left it for a segment, since the store was opened.
+    /// The counts of files that entered the pool and that were reused, since the store was opened.
     #[must_use]
     pub fn turnover(&self) -> (u64, u64) {
         (self.spared.load(Ordering::Relaxed), self.reused.load(Ordering::Relaxed))
     }
 
-    /// Puts back what was taken and not used. Where its room is taken by now, the pool is over its limit for a while.
+    /// Returns a file that was taken but not used. The pool may exceed its limit for a while as a result.
     pub fn put_back(&self, (spare, expires_ns): (Spare, u64)) {
         let mut held = self.held();
         held.bytes += spare.size;
         held.files.entry(spare.size).or_default().push_front((expires_ns, spare.uid));
     }
 
-    /// Takes the oldest file of exactly this size, and says when it would have expired.
+    /// Takes the oldest file of exactly this size, with its expiry time.
     #[must_use]
     pub fn take(&self, size: u64, now_ns: u64) -> Option<(Spare, u64)> {
         let mut held = self.held();
@@ -215,12 +215,12 @@ impl Spares {
     }
 }
 
-/// A spare file. Its directory below `spare/` has the name of its uid.
+/// A spare file. Its directory under `spare/` is named after its uid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Spare {
     /// Its size in bytes.
     pub size: u64,
-    /// Its uid, which its header block says too.
+    /// The uid in its header block.
     pub uid: Uid,
 }
 

@@ -1,14 +1,11 @@
-//! Syncs of the directories into which a shard moves others, each shared by all of its tasks that wait for one.
+//! Shared directory syncs. Tasks of a shard that wait for the same directory share one `fsync`.
 
 use strandline_disk::together::Together;
 
-/// The directories of one shard's disk that many tasks sync.
+/// The shared syncs of the store's root, the spare pool and the trash.
 #[derive(Clone, Debug, Default)]
 pub struct Syncs {
-    /// The root.
     pub root: Together,
-    /// The pool.
     pub pool: Together,
-    /// The trash.
     pub trash: Together,
 }

@@ -1,5 +1,5 @@
-//! Evidence: what the files of a directory say of themselves, whatever its name says. One judgement for whoever looks: a shard through
-//! its ring, or another thread past it. Bytes from the disk are not trusted.
+//! Identifies a directory's contents by its file headers, not by its name. Shards, which read through their ring, and
+//! other threads share this logic. Bytes from the disk are not trusted.
 #![cfg_attr(not(test), deny(clippy::indexing_slicing, clippy::unwrap_used, clippy::expect_used, clippy::panic))]
 
 use crate::format::segment::{SegmentHeader, SegmentState};
@@ -10,7 +10,7 @@ use std::ffi::OsStr;
 use std::fmt;
 use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, Entry, EntryKind, Name, OpenFile, transfer};
 
-/// A directory with more data files than this was not made by a store.
+/// A store never creates more data files than this in one directory.
 const DATA_FILES_MAX: usize = 16;
 
 /// A file's identity, from its verified header block.
@@ -76,7 +76,7 @@ impl Evidence {
         }
     }
 
-    /// How much it may hold.
+    /// Its rank by how likely it is to hold data.
     fn weight(&self) -> (u8, Generation) {
         let weight = match self {
             Evidence::Empty => 0,
@@ -90,7 +90,7 @@ impl Evidence {
         (weight, self.header().map(|header| header.generation).unwrap_or_default())
     }
 
-    /// What a first block says.
+    /// Classifies a file by its first block.
     fn of_block(block: &[u8]) -> Evidence {
         if crate::format::scan::last_nonzero(block).is_none() {
             return Evidence::AllZero;
@@ -106,29 +106,28 @@ impl Evidence {
     }
 }
 
-/// A directory that was looked into.
+/// The result of inspecting a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Contents {
-    /// What its files say.
     pub evidence: Evidence,
-    /// The uids of all its files that say theirs.
+    /// The uids of all files with a valid header.
     pub uids: Vec<Uid>,
-    /// The names of its data files, in which nothing else than data stands.
+    /// The names of its data files.
     pub data: Vec<Name>,
-    /// The names of what recovery had set aside.
+    /// The names of the torn tails that recovery saved.
     pub torn: Vec<Name>,
-    /// The first thing that no segment has.
+    /// The first entry that does not belong in a segment directory.
     pub foreign: Option<String>,
 }
 
-/// What is to be read of an entry.
+/// What must be read to classify an entry.
 enum Wanted {
     FirstBlock(Name),
     Nothing,
 }
 
 impl Contents {
-    /// Takes an entry in, and says what else must be read of it.
+    /// Records an entry, and returns what must be read of it.
     fn entry(&mut self, name: &OsStr, kind: EntryKind) -> Wanted {
         let plain = name.to_str().filter(|_| kind == EntryKind::File).and_then(|text| Name::new(text).ok());
         match plain {
@@ -154,7 +153,7 @@ impl Contents {
         }
     }
 
-    /// What was set aside, and nothing that it was set aside from, is data whose owner nobody knows.
+    /// A saved torn tail without a data file counts as data of unknown ownership.
     fn done(mut self) -> Contents {
         if self.data.is_empty() && !self.torn.is_empty() {
             self.weigh(Evidence::NoHeader);
@@ -163,8 +162,8 @@ impl Contents {
     }
 }
 
-/// Looks into a directory on a disk. Files that have other names too, as those of a snapshot, say what they are all the same. What was looked at
-/// just now past the ring is in the page cache, where `access` may find it.
+/// Inspects a directory, including hard-linked files such as those of a snapshot. Buffered `access` can hit the page
+/// cache if another thread has just read the headers.
 ///
 /// # Errors
 /// The directory could not be listed. A file that cannot be read is [`Evidence::Unread`].
@@ -181,7 +180,7 @@ pub(crate) async fn read<D: Disk>(disk: &D, directory: &Directory, access: Acces
     Ok(contents.done())
 }
 
-/// Judges a directory by what it was listed to hold. `first_block` reads the first block of a file in it; `None` when it cannot be read.
+/// Classifies a directory from its listing. `first_block` returns a file's first block, or `None` if it is unreadable.
 pub(crate) fn judge(entries: Vec<Entry>, mut first_block: impl FnMut(&Name) -> Option<Box<[u8; BLOCK]>>) -> Contents {
     let mut contents = Contents::default();
     for Entry { name, kind } in entries {

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 type Files = Vec<(Uid, Generation, ReleaseReason)>;
 
-/// The files of a store that are on their way out.
+/// A store's files that are pending removal.
 #[derive(Debug, Default)]
 pub struct PendingRemovals {
     files: Mutex<BTreeMap<SegmentId, Files>>,
@@ -19,7 +19,7 @@ pub struct PendingRemovals {
 }
 
 impl PendingRemovals {
-    /// These are removed from now on.
+    /// Marks these files as pending removal.
     pub fn note<'a>(&self, released: impl Iterator<Item = (Uid, &'a ReleasedRecord)>) {
         let mut pending = self.pending();
         for (uid, ReleasedRecord { segment, generation, reason, .. }) in released {
@@ -30,12 +30,12 @@ impl PendingRemovals {
         }
     }
 
-    /// Removal ends. What is let go of from now on may still be there: its name stays taken, and the next open removes it.
+    /// Stops freeing names at shutdown. A file that is dropped from now on may still exist, until the next open.
     pub(crate) fn end(&self) {
         self.ended.store(true, Ordering::Release);
     }
 
-    /// Nobody removes this one any more.
+    /// Frees a file's name, unless removal has stopped.
     fn forget(&self, release: &FileRelease) {
         if !self.ended.load(Ordering::Acquire) {
             self.strike(release);
@@ -51,7 +51,7 @@ impl PendingRemovals {
         }
     }
 
-    /// Another file is to be made for a segment, which has one of this generation now. It gets the next one that nobody has, and has it from now on.
+    /// Reserves the next unused generation for a new file of a segment whose current generation is `now`.
     fn claim(&self, segment: &SegmentId, (uid, now): (Uid, Generation)) -> Generation {
         let mut pending = self.pending();
         let files = pending.entry(segment.clone()).or_default();
@@ -90,26 +90,25 @@ impl PendingRemovals {
     }
 }
 
-/// A file on its way out, or an orphan in the trash. Its name is free for others when this is dropped, wherever that happens.
+/// A file pending removal, or an orphan in the trash. Dropping this frees its name.
 #[derive(Debug)]
 pub struct Outgoing {
-    /// The file.
     pub release: FileRelease,
-    /// It is a directory in the trash: what else has to be known of it, and who waits for it.
+    /// Set for a directory in the trash.
     pub orphan: Option<Orphan>,
     pending: Arc<PendingRemovals>,
     keeps_name: bool,
 }
 
 impl Outgoing {
-    /// The file is on its way from now on.
+    /// Marks the file as pending removal.
     #[must_use]
     pub fn new(release: FileRelease, pending: &Arc<PendingRemovals>) -> Outgoing {
         pending.note(std::iter::once((release.uid, &release.record)));
         Outgoing { release, orphan: None, pending: pending.clone(), keeps_name: false }
     }
 
-    /// A file that is to be made for a segment, beside the one of this generation. It is on its way out until the segment stands in it.
+    /// Reserves a segment's next generation. The new file counts as pending removal until the segment switches to it.
     #[must_use]
     pub fn next(segment: &SegmentId, (uid, now): (Uid, Generation), pending: &Arc<PendingRemovals>) -> Outgoing {
         let (segment, reason) = (segment.clone(), ReleaseReason::Orphan);
@@ -118,30 +117,30 @@ impl Outgoing {
         Outgoing { release: FileRelease::new(uid, record), orphan: None, pending: pending.clone(), keeps_name: false }
     }
 
-    /// A segment stands in it: it is not on its way any more, also when removal has ended.
+    /// Cancels the removal because the segment now uses the file. This works even after removal has stopped.
     pub(crate) fn stay(self) {
         self.pending.strike(&self.release);
     }
 
-    /// Nobody removes it, and its name is given to no other file as long as the store is open.
+    /// Skips the removal, and keeps the name reserved until the store closes.
     pub fn leave_name(mut self) {
         self.keeps_name = true;
     }
 
-    /// A directory in the trash. No segment stands in its way, nor it in one's.
+    /// A directory in the trash. It reserves no name, since it cannot conflict with a segment.
     #[must_use]
     pub fn from_trash(release: FileRelease, orphan: Orphan, pending: &Arc<PendingRemovals>) -> Outgoing {
         Outgoing { release, orphan: Some(orphan), pending: pending.clone(), keeps_name: false }
     }
 
-    /// Whether no other file of its segment is on its way out. Two that stood in one place must not be taken for each other: one could be in use
-    /// again when the other is removed.
+    /// Whether no other file of its segment is pending removal. Two files that had the same path could be confused: one
+    /// could be back in use by the time the other is removed.
     pub(crate) fn is_alone(&self) -> bool {
         let segment = &self.release.record.segment;
         self.pending.pending().get(segment).is_none_or(|files| files.iter().all(|(uid, ..)| *uid == self.release.uid))
     }
 
-    /// Its removal has come to this. Only of an orphan somebody wants to know.
+    /// Reports the outcome. Only an orphan has a caller waiting for it.
     pub(crate) fn end(mut self, removed: Removed) {
         if let Some(orphan) = self.orphan.take() {
             orphan.end(removed);

@@ -1,7 +1,7 @@
-//! Release: what stands at the place of a file that was given up, and how it is removed.
+//! Identifies and removes released files.
 //!
-//! The edit that gives a file up is durable before any of its bytes go. A file is removed only when it says itself whose it is: by its
-//! header block, or by a batch, whose checksum covers the uid. Whatever else is found is left alone and reported.
+//! The edit that releases a file is durable before any of its bytes are freed. A file is removed only if its header
+//! block, or a batch whose checksum covers the uid, proves its identity. Anything else is left in place and reported.
 
 use crate::format::manifest::ReleaseReason;
 use crate::format::segment::DATA_START;
@@ -15,13 +15,13 @@ use crate::segment::source::SegmentSource;
 use strandline_disk::files;
 use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, Errno, File, Name, OpenFile, transfer};
 
-/// How far a file without a good header block is looked at for a batch that says whose it is, in bytes.
+/// How many bytes of a file without a valid header are searched for a batch that identifies it.
 const EVIDENCE_BYTES: u64 = 1 << 20;
 
-/// What a released file was found to be.
+/// The result of inspecting a released file.
 #[derive(Debug)]
 pub(crate) enum Found {
-    /// It is not there any more, or its name is another file's by now.
+    /// It no longer exists, or another file has its name.
     Gone,
     /// Its header identifies it, so it can be recycled or removed.
     Owned(Place),
@@ -31,45 +31,43 @@ pub(crate) enum Found {
     Kept(String),
 }
 
-/// Files that are to be removed, and their directory with them.
+/// Files to remove, together with their directory.
 #[derive(Debug)]
 pub(crate) struct Removable {
-    /// Where the directory is.
     parent: Directory,
     directory: Directory,
     /// The directory's name.
     name: Name,
-    /// The names of its files, in the order in which they go. One of a segment may have none.
+    /// The files in removal order. A segment's directory may have none.
     files: Vec<Name>,
-    /// It is an orphan: all that is in it is among these.
+    /// Set for an orphan, where `files` lists the whole directory.
     is_whole: bool,
-    /// The file that is shrunk now: it has no other name.
+    /// The file being shrunk. It has no other hard link.
     pub(crate) file: Option<File>,
-    /// How much of that is left, in bytes.
+    /// The remaining length of `file`.
     length: u64,
-    /// Those that are shrunk after it.
+    /// The files to shrink after it.
     next: Vec<File>,
-    /// How much of all of them is left, in bytes.
+    /// The remaining bytes of all files.
     pub(crate) bytes: u64,
 }
 
-/// Which names a removal took, and which therefore have to be synced.
+/// What a removal unlinked, which decides the directory to sync.
 #[derive(Debug)]
 pub(crate) enum Unlinked {
-    /// The directory's own.
+    /// The directory itself.
     Directory,
-    /// One in a directory that stays.
+    /// Only a file in this directory.
     File(Directory),
 }
 
-/// A file that was given up.
+/// A file that the manifest has released.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileRelease {
-    /// The file.
     pub uid: Uid,
-    /// What the manifest says of it.
+    /// Its record in the manifest.
     pub record: ReleasedRecord,
-    /// What is known of its blocks.
+    /// How much of it is written, if that is known.
     pub blocks: Option<Blocks>,
     /// Its size, if that is known.
     pub bytes: Option<u64>,
@@ -90,7 +88,7 @@ pub fn is_name_reused(state: &State, released: &ReleasedRecord) -> bool {
     listed.is_some_and(|listed| listed.generation == released.generation && !listed.is_remote())
 }
 
-/// The released files whose bytes may go now: no hold is on them, and no segment stands in them.
+/// The released files that may be removed now: their hold has ended, and no segment uses them.
 #[must_use]
 pub fn due(state: &State, wall_ms: u64) -> Vec<FileRelease> {
     let listed = ListedFiles::of(state);
@@ -99,22 +97,19 @@ pub fn due(state: &State, wall_ms: u64) -> Vec<FileRelease> {
     due.map(|(uid, record)| FileRelease::new(*uid, record.clone())).collect()
 }
 
-/// Looks what stands at the place of a released file.
-///
-/// # Errors
-/// What the disk answered.
+/// Inspects the path of a released file.
 pub(crate) async fn examine<D: Disk>(disk: &D, store: StoreId, release: &FileRelease) -> Result<Found, DiskError> {
     let FileRelease { uid, record, .. } = release;
     let (root, name) = (disk.root(), layout::directory_name(&record.segment));
     let directory = match transfer::open_directory(disk, &root, &name).await {
-        // It may have been removed just before a kill, and not durably.
+        // It may have been removed just before a crash, without a sync.
         Err(error) if error.is_absent() => return Ok(Found::Gone),
         opened => opened?,
     };
     let mut file_name = layout::data_file_name(record.generation);
     let mut opened = open_to_identify(disk, &directory, &file_name).await;
     if record.generation > Generation(0) && opened.as_ref().is_err_and(DiskError::is_absent) {
-        // On its way into the pool a rewritten file gets the first name before its directory moves.
+        // Recycling renames a rewritten file to generation 0 before it moves the directory.
         let first = layout::data_file_name(Generation(0));
         if let Some(file) = destroyed_under(disk, store, record, (&directory, &first)).await? {
             (file_name, opened) = (first, Ok(file));
@@ -133,7 +128,7 @@ pub(crate) async fn examine<D: Disk>(disk: &D, store: StoreId, release: &FileRel
         // Its name was taken by another file, which is not ours to remove.
         Ok(_) => Ok(Found::Gone),
         Err(why) => {
-            // The rewritten file of a segment is given up before it is made, and nothing else was ever made under its name.
+            // A rewrite's output is released before it is created, and no other file ever had its name.
             let unfinished = record.reason == ReleaseReason::Orphan && record.generation > Generation(0);
             if !unfinished && !has_batch(disk, &file, *uid).await? {
                 return Ok(Found::Kept(format!("cannot identify the owner of {name}/{file_name}: {why}")));
@@ -185,7 +180,7 @@ impl Removable {
         Removable::new(parent, directory, (name, Some(file_name)), Some(file))
     }
 
-    /// A directory of this name in `parent`, and the file in it, where there is one.
+    /// The directory `name` in `parent`, and its file if it has one.
     pub(crate) fn new(
         parent: Directory,
         directory: Directory,
@@ -199,7 +194,7 @@ impl Removable {
         Removable { parent, directory, name, files, is_whole: false, file, length: bytes, next, bytes }
     }
 
-    /// An orphan of this name in the trash, with all its files, `large` ones among them to be shrunk first, of so many bytes together.
+    /// An orphan in the trash. The files in `next` are shrunk first, and `bytes` is the size of all `files`.
     pub(crate) fn orphan(
         (trash, directory, name): (Directory, Directory, Name),
         files: Vec<Name>,
@@ -215,10 +210,7 @@ impl Removable {
         self.files.len() as u64
     }
 
-    /// Cuts up to so many bytes off the end of a file. Gives how many.
-    ///
-    /// # Errors
-    /// What the disk answered.
+    /// Truncates the current file by up to `bytes`, and returns how many it freed.
     pub(crate) async fn shrink<D: Disk>(&mut self, disk: &D, bytes: u64) -> Result<u64, DiskError> {
         let Some(file) = &self.file else { return Ok(0) };
         let length = self.length.saturating_sub(bytes).max(BLOCK as u64).min(self.length);
@@ -226,18 +218,17 @@ impl Removable {
         let freed = std::mem::replace(&mut self.length, length) - length;
         self.bytes -= freed;
         if self.is_whole && length <= BLOCK as u64 {
-            // The first block of each stays to the last: it says whose it is.
+            // Each file keeps its header block until it is unlinked, so that it can still be identified.
             self.file = self.next.pop();
             self.length = self.file.as_ref().map_or(0, File::length);
         }
         Ok(freed)
     }
 
-    /// Removes the files, and their directory when no other data file is in it. Neither is durable yet. Doing it twice does no harm.
+    /// Unlinks the files, and their directory unless it has another data file. It is idempotent and does not sync.
     ///
     /// # Errors
-    /// What the disk answered; of an orphan also that something else is in its directory. Some of it may be gone; it is finished when this
-    /// is done again.
+    /// An I/O error, or an unexpected entry in an orphan's directory. A retry completes a partial removal.
     pub(crate) async fn unlink<D: Disk>(&mut self, disk: &D) -> Result<Unlinked, DiskError> {
         let mut removal = files::Removal::default();
         (self.file, self.next) = (None, Vec::new());
@@ -266,7 +257,7 @@ async fn has_batch<D: Disk>(disk: &D, file: &File, uid: crate::id::Uid) -> Resul
     Ok(SegmentReader::new(SegmentSource::new(disk, file), uid, span.clone()).find_batch(span.end).await?.is_some())
 }
 
-/// The file of this name, if its header says that it was on its way into the pool.
+/// Opens this file if its header shows that it was being recycled.
 async fn destroyed_under<D: Disk>(
     disk: &D,
     store: StoreId,
@@ -278,12 +269,12 @@ async fn destroyed_under<D: Disk>(
     Ok(header.is_ok_and(|header| was_destroyed(&header, store, record)).then_some(file))
 }
 
-/// Whether this is the header of a file that was on its way into the pool when a crash or an error came between.
+/// Whether the header shows that a crash or an error interrupted the recycling of this file.
 fn was_destroyed(header: &SegmentHeader, store: StoreId, record: &ReleasedRecord) -> bool {
     header.state == SegmentState::Spare && header.store == store && header.segment == record.segment
 }
 
-/// Removes a segment's directory, and what recovery had set aside in it, unless another data file is still there.
+/// Removes a segment's directory and its saved torn tails, unless it still has another data file.
 async fn remove_directory<D: Disk>(
     disk: &D,
     parent: &Directory,

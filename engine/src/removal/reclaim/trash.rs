@@ -1,7 +1,8 @@
-//! Trash: orphan directories wait in `trash/UID` until their hold is over, whole, and can be taken back until then.
+//! Keeps orphan directories intact in `trash/UID` until their hold ends. Until then they can be restored.
 //!
-//! The edit that gives a directory up is durable before it is moved. A crash between the two is finished at the next open, after another
-//! look at what stands there now; one between the move back and its edit moves it into the trash again. Nothing is ever lost by either.
+//! The edit that releases a directory is durable before the move. After a crash between the two, the next open inspects
+//! the directory again and moves it. After a crash between a restore and its edit, it returns the directory to the
+//! trash. Neither loses data.
 
 use super::evidence::{self, Contents, Evidence};
 use super::release::{Found, Removable};
@@ -17,29 +18,26 @@ use std::sync::Arc;
 use strandline_disk::files;
 use strandline_disk::{Access, Directory, Disk, DiskError, Name, transfer};
 
-/// Smaller files are unlinked whole, whatever a step of removal is.
+/// Smaller files are unlinked without being shrunk, whatever the removal step size.
 const LARGE_BYTES: u64 = 1 << 20;
 
-/// Whether a released record is of an orphan directory, which waits in the trash. A rewritten file that came to nothing is an orphan too,
-/// but it never had a hold and stands where it was made.
+/// Whether a record describes a quarantined orphan directory. The output of an abandoned rewrite is an orphan too, but
+/// it has no hold and stays where it was created.
 #[must_use]
 pub fn is_held(record: &ReleasedRecord) -> bool {
     record.reason == ReleaseReason::Orphan && record.hold_until_ms > 0
 }
 
-/// Opens the trash. Made where it is missing.
-///
-/// # Errors
-/// What the disk answered.
+/// Opens the trash directory, creating it if it is missing.
 pub async fn open<D: Disk>(disk: &D) -> Result<Directory, DiskError> {
     let name = Name::new(layout::TRASH_DIRECTORY).expect("a plain name");
     transfer::open_or_create_directory(disk, &disk.root(), &name).await
 }
 
-/// What became of a directory whose hold was over.
+/// The outcome of deleting a directory whose hold has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Removed {
-    /// Nothing of it is left, durably.
+    /// It was durably removed.
     Gone,
     /// It was left alone, for this reason.
     Kept(String),
@@ -48,23 +46,20 @@ pub enum Removed {
 /// What the trash held when the store was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Waiting {
-    /// Directories that wait there.
+    /// The quarantined directories.
     pub held: BTreeSet<Uid>,
-    /// Released directories that are nowhere any more, or no longer what was released: the manifest may forget them.
+    /// Released directories that are missing or have changed. The manifest may drop them.
     pub gone: Vec<Uid>,
-    /// What lies in the trash, and nobody knows why.
+    /// The paths of unrecognized entries.
     pub foreign: Vec<String>,
-    /// What was left as it is, a sentence each.
+    /// A message for each orphan that was left in place.
     pub warnings: Vec<String>,
 }
 
-/// Looks into the trash, and finishes what a crash interrupted; with a `degraded` manifest nothing is moved.
-///
-/// # Errors
-/// What the disk answered.
+/// Lists the trash, and completes moves that a crash interrupted. With a `degraded` manifest, nothing is moved.
 pub async fn find<D: Disk>(disk: &D, state: &State, degraded: bool) -> Result<Waiting, DiskError> {
     let trash = open(disk).await?;
-    // A directory that a crash caught on its way is made to stay where it is seen now: what is decided here is decided about its place.
+    // Make any rename that a crash interrupted durable, since the decisions below depend on where each directory is.
     let syncs = Syncs::default();
     sync_both(disk, &trash, &syncs).await?;
     let mut found = Waiting::default();
@@ -110,7 +105,7 @@ enum Still {
     Other(&'static str),
 }
 
-/// Whether a directory is what was given up. A half of it may have been looked at and moved by nobody meanwhile: no store was open.
+/// Checks that a directory is still the one that was released. It may have changed while the store was closed.
 async fn is_still_it<D: Disk>(
     disk: &D,
     state: &State,
@@ -139,10 +134,10 @@ async fn is_still_it<D: Disk>(
     })
 }
 
-/// Moves a directory into the trash, durably. False when it was gone.
+/// Durably moves a directory into the trash. Returns false if it is missing.
 ///
 /// # Errors
-/// What the disk answered; ENOTEMPTY or EXIST when its place is taken. It is moved or not, and seen by the next open.
+/// Any I/O error; ENOTEMPTY or EEXIST if the target exists. The next open finds the directory in either location.
 pub async fn move_in<D: Disk>(
     disk: &D,
     trash: &Directory,
@@ -159,12 +154,11 @@ pub async fn move_in<D: Disk>(
     Ok(moved)
 }
 
-/// Moves several directories into the trash, with one sync of either directory for all of them. Says of each, in their order, what its
-/// ctime is there, or 0 when it was another than here in its old place; `None` when it was gone. Each rename, and the syncs, wait for
-/// `admit` and hold its result.
+/// Like [`move_in`] for several directories, with one sync of the root and one of the trash. Each rename, and the
+/// syncs, wait for `admit` and hold its result.
 ///
-/// # Errors
-/// Of each what [`move_in`] answers.
+/// Returns each directory's new ctime in input order: 0 if its old ctime differed from the given one, and `None` if it
+/// is missing.
 pub async fn move_all_in<D: Disk, P>(
     disk: &D,
     syncs: &Syncs,
@@ -185,7 +179,7 @@ pub async fn move_all_in<D: Disk, P>(
         let _permit = admit().await;
         let is_same = disk.stat(root, name).is_ok_and(|stat| stat.ctime_ms == *seen_ms);
         match transfer::rename_to(disk, (root, name), (into, &place)).await {
-            // What may have changed is looked into once more before it goes.
+            // It may have changed, so it is inspected again before it is deleted.
             Ok(()) if !is_same => Ok(Some(0)),
             Ok(()) => Ok(Some(disk.stat(into, &place).map_or(0, |stat| stat.ctime_ms))),
             Err(error) if error.is_absent() => Ok(None),
@@ -200,10 +194,10 @@ pub async fn move_all_in<D: Disk, P>(
     }
 }
 
-/// Moves a directory back out of the trash, durably. `false` when it is not there.
+/// Durably moves a directory out of the trash. Returns false if it is not there.
 ///
 /// # Errors
-/// What the disk answered; ENOTEMPTY, EXIST or ENOTDIR when its name is taken.
+/// Any I/O error; ENOTEMPTY, EEXIST or ENOTDIR if its name is taken.
 pub async fn move_out<D: Disk>(disk: &D, syncs: &Syncs, uid: Uid, name: &Name) -> Result<bool, DiskError> {
     let trash = open(disk).await?;
     match transfer::rename_to(disk, (&trash, &layout::uid_directory_name(uid)), (&disk.root(), name)).await {
@@ -216,9 +210,6 @@ pub async fn move_out<D: Disk>(disk: &D, syncs: &Syncs, uid: Uid, name: &Name) -
 }
 
 /// Whether a directory is in the trash.
-///
-/// # Errors
-/// What the disk answered.
 pub async fn holds<D: Disk>(disk: &D, uid: Uid) -> Result<bool, DiskError> {
     match disk.stat(&open(disk).await?, &layout::uid_directory_name(uid)) {
         Ok(_) => Ok(true),
@@ -227,7 +218,7 @@ pub async fn holds<D: Disk>(disk: &D, uid: Uid) -> Result<bool, DiskError> {
     }
 }
 
-/// A directory in the trash that is to be removed for good.
+/// A directory in the trash that is to be deleted permanently.
 #[derive(Debug)]
 pub struct Orphan {
     listed: Arc<ListedFiles>,
@@ -235,29 +226,27 @@ pub struct Orphan {
     tell: oneshot::Sender<Removed>,
 }
 
-/// What a directory was seen to hold right before it came into the trash, and its ctime since, wall ms.
+/// The result of inspecting a directory just before it was moved to the trash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placed {
-    /// What was in it.
     pub contents: Contents,
-    /// Its ctime in the trash.
+    /// Its ctime after the move, in Unix milliseconds.
     pub ctime_ms: u64,
 }
 
 impl Orphan {
-    /// With the uids that the manifest lists, and what is known of it. What becomes of it is told where that is awaited; nothing is told when
-    /// nobody removes it any more.
+    /// `listed` holds the uids that the manifest lists. The receiver gets the outcome, or is cancelled if removal stops.
     pub fn new(listed: Arc<ListedFiles>, placed: Option<Placed>) -> (Orphan, oneshot::Receiver<Removed>) {
         let (tell, told) = oneshot::channel();
         (Orphan { listed, placed, tell }, told)
     }
 
     pub(crate) fn end(self, removed: Removed) {
-        // Who does not wait any more needs no answer.
+        // The receiver may have been dropped.
         let _ = self.tell.send(removed);
     }
 
-    /// What it is known to hold, when no name in it came or went and it was not moved since.
+    /// The cached contents, if the directory's ctime has not changed since the move.
     fn known<D: Disk>(&self, disk: &D, trash: &Directory, name: &Name) -> Option<Contents> {
         let placed = self.placed.as_ref().filter(|placed| placed.ctime_ms > 0)?;
         let is_same = disk.stat(trash, name).is_ok_and(|stat| stat.ctime_ms == placed.ctime_ms);
@@ -265,11 +254,7 @@ impl Orphan {
     }
 }
 
-/// Looks whether a directory may be removed from the trash for good. Only names that a segment's directory has are unlinked, and none of a
-/// file that is in use.
-///
-/// # Errors
-/// What the disk answered.
+/// Checks whether a directory in the trash may be deleted. It must hold only segment files, and none that is in use.
 pub(crate) async fn examine<D: Disk>(
     disk: &D,
     trash: Option<&Directory>,
@@ -282,7 +267,7 @@ pub(crate) async fn examine<D: Disk>(
     };
     let name = layout::uid_directory_name(uid);
     let directory = match transfer::open_directory(disk, &trash, &name).await {
-        // It may have been removed just before a kill, and not durably.
+        // It may have been removed just before a crash, without a sync.
         Err(error) if error.is_absent() => return Ok(Found::Gone),
         opened => opened?,
     };
@@ -300,7 +285,7 @@ pub(crate) async fn examine<D: Disk>(
         return Ok(Found::Kept(format!("it contains a file of unknown ownership ({evidence:?})")));
     }
     let (mut large, mut bytes) = (Vec::new(), 0);
-    // What was set aside goes first: alone it would say nothing of whose it is.
+    // Torn tails are unlinked first, since they cannot be identified without the data file.
     let files: Vec<Name> = torn.into_iter().chain(data).collect();
     for file in &files {
         let length = match disk.stat(&directory, file) {
@@ -315,7 +300,7 @@ pub(crate) async fn examine<D: Disk>(
     Ok(Found::Removable(Removable::orphan((trash, directory, name), files, (large, bytes))))
 }
 
-/// A rename is durable when both directories are.
+/// A rename is durable only once both directories are synced.
 async fn sync_both<D: Disk>(disk: &D, trash: &Directory, syncs: &Syncs) -> Result<(), DiskError> {
     syncs.trash.sync(disk, trash).await?;
     syncs.root.sync(disk, &disk.root()).await

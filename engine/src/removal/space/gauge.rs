@@ -1,23 +1,22 @@
-//! The gauge: what is known of the room on the disk, for all threads. One writes it, the one that removes files; shards and callers read it.
+//! The latest sample of free disk space. The removal thread writes it, and shards and callers read it.
 
 use super::pressure::{Pressure, Stage};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-/// What was found by the last look at the disk.
 #[derive(Debug, Default)]
 pub struct Gauge {
-    /// The stage alone, for appends.
+    /// A copy of the stage, which appends read without the lock.
     stage: AtomicU8,
-    /// Somebody has used room since the last look.
+    /// Space was used since the last sample.
     stale: AtomicBool,
-    /// An operation was refused for want of room.
+    /// An operation ran out of space.
     full: AtomicBool,
     found: Mutex<Pressure>,
 }
 
 impl Gauge {
-    /// How short of room the disk is.
+    /// The current pressure level.
     #[must_use]
     pub fn stage(&self) -> Stage {
         match self.stage.load(Ordering::Relaxed) {
@@ -27,19 +26,20 @@ impl Gauge {
         }
     }
 
-    /// Everything that is known.
+    /// The latest sample.
     #[must_use]
     pub fn read(&self) -> Pressure {
         *self.found.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Publishes what a look has found.
+    /// Publishes a sample.
     pub fn show(&self, found: Pressure) {
         *self.found.lock().unwrap_or_else(PoisonError::into_inner) = found;
         self.stage.store(found.stage as u8, Ordering::Relaxed);
     }
 
-    /// Room was used. True when whoever looks should be told: nobody had said so since the last look.
+    /// Records a use of space. Returns true for the first use, or the first shortage, since the last sample. The caller
+    /// should then wake the removal thread.
     #[must_use]
     pub(crate) fn note_use(&self, full: bool) -> bool {
         let is_first_refusal = full && !self.full.swap(true, Ordering::Relaxed);
@@ -51,13 +51,13 @@ impl Gauge {
         self.full.load(Ordering::Relaxed)
     }
 
-    /// Whether a look would find something new.
+    /// Whether space was used since the last sample.
     #[must_use]
     pub(crate) fn is_stale(&self) -> bool {
         self.stale.load(Ordering::Relaxed)
     }
 
-    /// A look is about to be made: what is used from now on makes it stale again. True when something was refused for want of room.
+    /// Resets the flags before a sample, so that later uses set them again. Returns whether something ran out of space.
     pub(crate) fn begin_look(&self) -> bool {
         self.stale.store(false, Ordering::Relaxed);
         self.full.swap(false, Ordering::Relaxed)

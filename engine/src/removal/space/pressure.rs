@@ -1,7 +1,7 @@
-//! Pressure: what little room on the disk means. Plain functions of free bytes, without a clock and without I/O.
+//! Maps free disk space to a pressure level, with pure functions.
 //!
-//! Below the soft mark what is only convenient goes: the pool of spare files. Below the hard mark appends are refused while there is still
-//! room for what frees some. A stage is left only when a quarter more than its mark is free, so that a store on the edge does not flutter.
+//! Below the soft watermark, the spare pool is released. Below the hard one, appends are rejected, which leaves space
+//! for the work that frees some. Leaving a level takes 25% more free space than its watermark, to prevent flapping.
 
 use crate::config::{CheckedConfig, grade};
 use serde::Serialize;
@@ -9,18 +9,18 @@ use strandline_disk::Space;
 
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
-/// The soft mark where none is set: this part of the disk, between so many segments and a limit.
+/// The default soft watermark is this fraction (1/n) of the disk, capped at `SOFT_MAX`, but at least `SOFT_SEGMENTS`.
 const SOFT_PART: u64 = 20;
 const SOFT_SEGMENTS: u64 = 3;
 const SOFT_MAX: u64 = 4 * GIB;
-/// The hard mark where none is set. A segment that is made right above it leaves room for one more: a compaction writes as much at once.
+/// The same for the hard watermark. A segment created just above it leaves space for one compaction output.
 const HARD_PART: u64 = 100;
 const HARD_SEGMENTS: u64 = 2;
 const HARD_MAX: u64 = GIB;
-/// On a small disk a mark that nobody set is never more than this part of it, however large segments are.
+/// A default watermark never exceeds this fraction (1/n) of the disk, however large segments are.
 const SOFT_PART_MOST: u64 = 4;
 const HARD_PART_MOST: u64 = 8;
-/// A stage is left when so much more than its mark is free, as a part of the mark.
+/// Leaving a level takes this fraction (1/n) of its watermark in extra free space.
 const REST_PART: u64 = 4;
 
 /// The level of disk space pressure.
@@ -36,7 +36,7 @@ pub enum Stage {
     Hard,
 }
 
-/// What the configuration says of room. Where it leaves a mark open, the size of the disk decides.
+/// The configured watermarks. One that is unset is derived from the size of the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MarksWanted {
     soft: Option<u64>,
@@ -45,20 +45,19 @@ pub struct MarksWanted {
 }
 
 impl MarksWanted {
-    /// As the configuration has it.
     #[must_use]
     pub fn of(config: &CheckedConfig) -> MarksWanted {
         let (soft, hard) = (config.free_soft_bytes, config.free_hard_bytes);
         MarksWanted { soft, hard, segment_bytes: grade(config.segment_bytes) }
     }
 
-    /// Whether nobody wants to know how much room there is.
+    /// Whether both watermarks are disabled.
     #[must_use]
     pub fn is_off(&self) -> bool {
         (self.soft, self.hard) == (Some(0), Some(0))
     }
 
-    /// The marks for a disk of so many bytes.
+    /// The watermarks for a disk of `total` bytes.
     #[must_use]
     pub fn marks(&self, total: u64) -> Marks {
         let by_disk = |part: u64, most: u64, segments: u64, part_most: u64| {
@@ -68,7 +67,7 @@ impl MarksWanted {
         let soft_by_disk = by_disk(SOFT_PART, SOFT_MAX, SOFT_SEGMENTS, SOFT_PART_MOST);
         match (self.soft, self.hard) {
             (Some(soft), Some(hard)) => Marks { soft, hard },
-            // The one that nobody set gives way.
+            // The default is adjusted to the configured watermark.
             (Some(soft), None) => Marks { soft, hard: if soft == 0 { hard_by_disk } else { hard_by_disk.min(soft) } },
             (None, Some(hard)) => Marks { soft: soft_by_disk.max(hard), hard },
             (None, None) => Marks { soft: soft_by_disk, hard: hard_by_disk },
@@ -103,7 +102,7 @@ impl Marks {
     }
 }
 
-/// The bytes a second that removal frees at least, where `calm` is what the operator allowed for a disk with room: `None` is as many as it can.
+/// The minimum removal rate in bytes per second, or `None` for unthrottled. `calm` is the configured minimum.
 #[must_use]
 pub fn rate_min(stage: Stage, calm: u64) -> Option<u64> {
     match stage {
@@ -192,7 +191,7 @@ mod tests {
             let (marks, was) = (Marks { soft, hard }, [Stage::Calm, Stage::Soft, Stage::Hard][was]);
             let next = marks.next(was, free);
             prop_assert!(marks.next(was, free.saturating_sub(less)) >= next);
-            // What was short stays at least as short, as it would be without a past.
+            // Hysteresis never lowers the level.
             prop_assert!(next >= marks.next(Stage::Calm, free));
             prop_assert_eq!(marks.next(next, free), next, "the same room says the same again");
             prop_assert!(hard == 0 || free >= hard || next == Stage::Hard);

@@ -1,34 +1,29 @@
-//! The reserve: blocks that are allocated and hold nothing. Removal gives them back when even it is refused for want of room, and makes
-//! them its own again when there is some.
+//! The emergency reserve is a preallocated, empty file. Removal frees it when it runs out of space itself, and
+//! recreates it once there is enough.
 
 use crate::layout;
 use strandline_disk::files;
 use strandline_disk::{Access, Disk, DiskError, Errno, File, Name, OpenFile, Position, transfer};
 
-/// The reserve of a store.
 #[derive(Debug)]
 pub(crate) struct Reserve {
-    /// Its size in bytes; 0 is none.
+    /// Its size in bytes; 0 disables it.
     bytes: u64,
-    /// It is there as far as is known: it can be spent.
+    /// Whether the file is known to exist at its full size.
     there: bool,
 }
 
 impl Reserve {
-    /// One of so many bytes, of which nothing is known yet.
     pub(crate) fn new(bytes: u64) -> Reserve {
         Reserve { bytes, there: false }
     }
 
-    /// Whether it should be made.
+    /// Whether it should be created.
     pub(crate) fn is_missing(&self) -> bool {
         self.bytes > 0 && !self.there
     }
 
-    /// Finds what is there, and takes it for the reserve when it is whole. Without a reserve one that was left is removed.
-    ///
-    /// # Errors
-    /// What the disk answered.
+    /// Adopts an existing file of the right size. If the reserve is disabled, removes any leftover file.
     pub(crate) async fn find<D: Disk>(&mut self, disk: &D) -> Result<(), DiskError> {
         match open(disk).await? {
             Some(_) if self.bytes == 0 => {
@@ -42,17 +37,14 @@ impl Reserve {
         }
     }
 
-    /// Makes it: allocated whole, and durable.
-    ///
-    /// # Errors
-    /// What the disk answered. What had been allocated of it is given back.
+    /// Allocates the whole file durably. A partial allocation is freed on failure.
     pub(crate) async fn make<D: Disk>(&mut self, disk: &D) -> Result<(), DiskError> {
         let root = disk.root();
         let file = match open(disk).await? {
             Some(file) => file,
             None => transfer::open(disk, &root, &name(), OpenFile::New, Access::Buffered).await?,
         };
-        // The file system makes all of it or, when it has no room, may leave a part.
+        // An earlier attempt that ran out of space may have left a partial allocation.
         transfer::truncate(disk, &file, 0).await?;
         let allocated = match transfer::allocate(disk, &file, self.bytes).await {
             Err(error) if error.errno == Errno::OPNOTSUPP => {
@@ -73,10 +65,7 @@ impl Reserve {
         Ok(())
     }
 
-    /// Gives its blocks back to the file system. False when there are none.
-    ///
-    /// # Errors
-    /// What the disk answered.
+    /// Frees its blocks. Returns false if it has none.
     pub(crate) async fn spend<D: Disk>(&mut self, disk: &D) -> Result<bool, DiskError> {
         if std::mem::take(&mut self.there) { release(disk).await } else { Ok(false) }
     }

@@ -33,37 +33,34 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 use strandline_disk::{BLOCK, Directory, Disk, DiskError, Errno, File, Verb, files, transfer};
 
-/// It rests for so long at a stretch, in nanoseconds, and then looks whether it is to stop.
+/// The interval between attempts to allocate on a full disk.
 const REST_NS: u64 = 50_000_000;
 
-/// So long files that are on their way out are waited for where there is no room, in nanoseconds.
+/// How long an allocation on a full disk waits for pending removals.
 const ROOM_NS: u64 = 5_000_000_000;
 
 /// A new file is allocated in at most this many steps, which bounds its extents.
 const GROWTH_STEPS: u64 = 16;
 
-/// What is to be done with sealed segments.
+/// A compaction task on sealed segments.
 #[derive(Debug)]
 pub enum Wanted {
-    /// Their batches from this offset on are shown to the sieve.
+    /// Passes their batches from this offset on to the filter, and writes nothing.
     Sift(Vec<Target>, Offset),
-    /// What it keeps of them is written into one file.
+    /// Writes the records that the filter keeps into one file.
     Rewrite(Group, Merge),
     /// The segment is rewritten without the batches that end at or below this offset, if it has any.
     Erase(Group, Offset),
 }
 
-/// Sealed segments are to be read for a sieve.
+/// A request to the compactor.
 pub struct CompactRequest {
-    /// Which, and what for.
     pub wanted: Wanted,
-    /// What decides.
     pub sieve: SharedSieve,
-    /// How the host lays out its own batches, where it says.
+    /// The format of the application's own batches, if it provides one.
     pub layout: Option<SharedLayout>,
-    /// Set when nobody wants it any more.
+    /// Set to cancel the request.
     pub stops: Arc<AtomicBool>,
-    /// Who waits for it.
     pub answer: Answer<CompactAnswer>,
 }
 
@@ -73,36 +70,34 @@ impl fmt::Debug for CompactRequest {
     }
 }
 
-/// What came of it.
+/// The outcome of a compaction task.
 #[derive(Debug)]
 pub enum Compacted {
-    /// All was read, or as much as the sieve takes; nothing of a group goes.
+    /// The scan ended without writing: it was read-only, or the group had nothing to remove.
     Sifted(Sifted),
-    /// What is left of a group stands in a file of its own, durably. No log knows it yet.
+    /// The kept records are durable in a new file, which no log refers to yet.
     Written(Box<Written>),
-    /// It was told to stop.
+    /// The task was cancelled.
     Stopped,
 }
 
-/// What is asked of the compactor is answered so.
 pub type CompactAnswer = Result<Compacted, VerbError>;
 
-/// The file that is to stand in the place of a group.
+/// The file that is to replace a group.
 #[derive(Debug)]
 pub struct Written {
-    /// The file, another one of the first segment.
+    /// The next generation of the group's first segment.
     pub successor: Successor,
-    /// What was seen of the group.
+    /// The scan statistics.
     pub sifted: Sifted,
-    /// So many of its segments are in it: fewer than all where the clock had been set back between two.
+    /// The number of merged segments. Merging stops early where the clock went backwards between two.
     pub inputs: usize,
-    /// How it ends.
     pub footer: SegmentFooter,
     /// Its size in bytes.
     pub size: u64,
 }
 
-/// Why a piece of work ended early.
+/// Why a task ended early.
 enum Ended {
     Stopped,
     Failed(VerbError),
@@ -114,7 +109,7 @@ impl From<DiskError> for Ended {
     }
 }
 
-/// Does one thing after the other.
+/// Runs one task at a time.
 pub(super) struct Compactor<D: Disk> {
     disk: D,
     store: StoreId,
@@ -128,7 +123,7 @@ impl<D: Disk> Compactor<D> {
         Compactor { disk, store, edits, exchange, layout: None }
     }
 
-    /// Works until removal ends.
+    /// Serves requests until the store closes.
     pub(super) async fn run(mut self, inbox: &Inbox<CompactRequest>) {
         loop {
             std::future::poll_fn(|context| inbox.poll_ready(context)).await;
@@ -175,7 +170,7 @@ impl<D: Disk> Compactor<D> {
         }
     }
 
-    /// Shows segments to the sieve and writes nothing. Says whether it ended before their end, as was wanted.
+    /// Passes segments to the filter and writes nothing. Also returns whether the scan stopped early.
     async fn look(&mut self, targets: &[Target], mut reading: Reading<'_>) -> Result<(Sifted, bool), Ended> {
         for target in targets {
             let loaded = self.load(target).await?;
@@ -186,7 +181,7 @@ impl<D: Disk> Compactor<D> {
         Ok((reading.sifted, false))
     }
 
-    /// Opens a segment, all of which verifies as far as its index says.
+    /// Opens a segment. Fails if loading its index finds corruption.
     async fn load(&self, target: &Target) -> Result<Loaded, Ended> {
         let loaded = target.clone().closed().load(&self.disk).await?;
         match loaded.damage.first() {
@@ -198,7 +193,7 @@ impl<D: Disk> Compactor<D> {
         }
     }
 
-    /// Reads one segment, and writes what stays of it where there is an output. True when it ended before the end of the segment.
+    /// Filters one segment, and writes the kept records to `output` if there is one. Returns whether it stopped early.
     async fn read(
         &mut self,
         target: &Target,
@@ -228,7 +223,7 @@ impl<D: Disk> Compactor<D> {
                         Ended::Failed(VerbError::Damaged { segment: target.segment.clone(), position })
                     }
                 })?;
-                // What a host wrote must not end the thread that removes files.
+                // A panic in the application's code must not kill the background thread.
                 let stays = catch_unwind(AssertUnwindSafe(|| match reading.erase_below {
                     Some(start) if header.end <= start => Filtered::Nothing,
                     Some(_) => Filtered::Whole(header),
@@ -262,7 +257,7 @@ impl<D: Disk> Compactor<D> {
         }
     }
 
-    /// Writes what is left of a group into a file of its own.
+    /// Writes a group's kept records into a new file.
     async fn rewrite(&mut self, group: &Group, reading: Reading<'_>) -> Result<Compacted, Ended> {
         let Some(first) = group.inputs.first() else { return Err(Ended::Stopped) };
         let downloads = reading.erase_below.is_none() && group.inputs.iter().any(|input| input.evicted.is_some());
@@ -270,7 +265,7 @@ impl<D: Disk> Compactor<D> {
             let path = format!("a local copy of evicted segment {}", first.segment);
             return Err(DiskError::new(Verb::Allocate, path, Errno::NOSPC).into());
         }
-        // Two that want the same segments get files of their own, and one of them finds that they have changed.
+        // Concurrent rewrites of the same segments get separate files. The later swap finds that its inputs changed.
         let begun = Successor::begin(&self.disk, &self.edits, &self.exchange, &first.clone().closed()).await;
         let (successor, file, directory) = begun.map_err(Ended::Failed)?;
         let file = (&successor, file, directory);
@@ -287,7 +282,7 @@ impl<D: Disk> Compactor<D> {
         let Some(first) = group.inputs.first() else { return Err(Ended::Stopped) };
         let (base, segment) = (first.base, first.segment.clone());
         let (uid, generation) = (successor.uid, successor.generation);
-        // As much as all of it takes, the index and what it is padded with.
+        // Enough for all of the input, the index and padding.
         let bytes = group.bytes + group.bytes / 64 + 4 * BLOCK as u64;
         let step = self.growth_step(bytes).next_multiple_of(BLOCK as u64);
         self.allocate((&file, uid), step, reading.stops).await?;
@@ -320,7 +315,7 @@ impl<D: Disk> Compactor<D> {
             look_ahead,
         };
         let (footer, size) = output.finish((end, group.sealed_at_ms), None, header).await?;
-        // Without its name the file could be gone when the manifest knows it.
+        // The directory entry must be durable before the manifest refers to the file.
         transfer::sync_directory(&self.disk, &directory).await?;
         Ok((reading.sifted, inputs, footer, size))
     }
@@ -338,8 +333,8 @@ impl<D: Disk> Compactor<D> {
         (bytes / GROWTH_STEPS).max(in_flight as u64).min(bytes)
     }
 
-    /// Allocates so much, in one piece. Where there is no room for that, what was replaced before may still be on its way out, and is waited for. After that the file
-    /// takes what stays, as it is written: that may be little, and a store that only compacts has no other way out of a full disk.
+    /// Preallocates `bytes`. On a full disk it waits for pending removals, and then goes on without preallocation. The
+    /// output may be small, and a store that only compacts has no other way to free space.
     async fn allocate(&self, (file, uid): (&File, Uid), bytes: u64, stops: &AtomicBool) -> Result<(), Ended> {
         let begun_ns = self.disk.now().boot_ns;
         loop {
@@ -387,16 +382,16 @@ impl<D: Disk> Compactor<D> {
     }
 }
 
-/// A walk over segments.
+/// The state of one pass over segments.
 struct Reading<'a> {
     sieve: &'a SharedSieve,
     stops: &'a Arc<AtomicBool>,
     sifted: Sifted,
-    /// Batches that end before it are left out.
+    /// Batches that end at or below this offset are skipped.
     from: Offset,
-    /// It ends at the first batch that does not stay as it is.
+    /// Whether to stop at the first batch that the filter changes.
     ends_at_a_change: bool,
-    /// If set, decides instead of the sieve.
+    /// If set, batches that end at or below this offset are dropped, and the filter is not used.
     erase_below: Option<Offset>,
 }
 
@@ -406,7 +401,7 @@ impl<'a> Reading<'a> {
     }
 }
 
-/// Writes what stays of a batch.
+/// Writes the kept part of a batch.
 async fn write<D: Disk>(
     output: &mut SegmentWriter<D>,
     batch: &BatchHeader,

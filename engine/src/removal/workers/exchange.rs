@@ -1,4 +1,4 @@
-//! Exchange: what the shards of a store share with the one that removes files.
+//! The state that a store's shards share with its background threads.
 
 use super::compactor::CompactRequest;
 use super::inbox::Inbox;
@@ -14,37 +14,33 @@ use std::sync::Arc;
 /// Space can become available this long after removal has freed it, or after a segment has expired.
 const SETTLE_NS: u64 = 1_000_000_000;
 
-/// What the shards give, and what they take.
+/// Work queues, the spare pool, the free space gauge, the I/O scheduler and the keyring.
 #[derive(Debug, Default)]
 pub struct Exchange {
     /// Files to remove.
     pub inbox: Inbox<Outgoing>,
-    /// Segments to read again.
+    /// Segments to scrub.
     pub scrubs: Inbox<ScrubRequest>,
-    /// Sealed segments to read for a sieve, and to write anew.
+    /// Sealed segments to scan or rewrite for compaction.
     pub compactions: Inbox<CompactRequest>,
     /// Rewrites for `erase_within`, which must not queue behind a compaction.
     pub erasures: Inbox<CompactRequest>,
     pub exports: Inbox<super::exporter::ExportRequest>,
-    /// Files on their way out.
     pub pending: Arc<PendingRemovals>,
-    /// Files for new segments.
     pub spares: Spares,
     pub(crate) keyring: Arc<crate::encryption::Keyring>,
     pub(crate) retained: crate::journal::retained::Retained,
     /// Paces background I/O.
     pub scheduler: Arc<Scheduler>,
-    /// How much room there is.
+    /// The latest sample of free space.
     pub gauge: Gauge,
     /// When the idle removal thread must be polled again. A long sleep on its disk could not be cancelled.
     wake_ns: std::sync::Mutex<Option<u64>>,
     pub(crate) progress: Arc<Progress>,
-    /// What was read again.
     pub scrubbed: ScrubTotals,
 }
 
 impl Exchange {
-    /// With these files for new segments.
     #[must_use]
     pub fn new(spares: Spares, scheduler: Arc<Scheduler>) -> Exchange {
         Exchange { spares, progress: Arc::new(Progress::new(scheduler.clone())), scheduler, ..Exchange::default() }
@@ -56,7 +52,7 @@ impl Exchange {
         Removed { waiting: removed.waiting + self.spares.count_to_remove() as u64, ..removed }
     }
 
-    /// Has all spare files removed. Returns whether there are any.
+    /// Queues all spare files for removal. Returns whether there are any.
     pub(crate) fn release_spares(&self) -> bool {
         let has_spares = self.spares.count().0 > 0;
         if has_spares {
@@ -76,7 +72,7 @@ impl Exchange {
         self.wake_ns.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// Nothing is taken in any more.
+    /// Closes all queues.
     pub fn close(&self) {
         self.pending.end();
         self.inbox.close();
@@ -86,7 +82,7 @@ impl Exchange {
         self.exports.close();
     }
 
-    /// Room on the disk was used, or, with `refused`, was wanted and not there: how much is left is looked at soon.
+    /// Requests a new sample of free space, after an allocation or, with `refused`, an out-of-space error.
     pub fn note_use(&self, refused: bool) {
         if self.gauge.note_use(refused) {
             self.inbox.nudge();

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use strandline_disk::Disk;
 
-/// Asks for an export's next part. The export comes back with it.
+/// A request for an export's next part. The response returns the export too.
 pub struct ExportRequest(pub Export, pub Answer<Result<(Export, Bytes), VerbError>>);
 
 impl std::fmt::Debug for ExportRequest {

@@ -15,7 +15,7 @@ use strandline_disk::{Disk, cooperate};
 /// After holding CPU-bound work for this long, the gate lets no further flushes start.
 const HOLD_NS_MAX: u64 = 2_000_000;
 
-/// Tells work that can run from work that is idle.
+/// Distinguishes runnable work from idle work.
 #[derive(Default)]
 struct Wakeup {
     is_set: AtomicBool,

@@ -1,11 +1,11 @@
-//! Inbox: the way from the shards to the one that removes files: what they give up, and what they want read again.
+//! The queue through which shards pass work to a background task.
 
 use crossbeam_queue::SegQueue;
 use futures_util::task::AtomicWaker;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::task::{Context, Poll};
 
-/// What was handed over and nobody has begun with. Lock-free; any thread puts in, one takes out.
+/// A lock-free queue with any number of producers and one consumer.
 #[derive(Debug)]
 pub struct Inbox<T> {
     queue: SegQueue<T>,
@@ -22,10 +22,10 @@ impl<T> Default for Inbox<T> {
 }
 
 impl<T> Inbox<T> {
-    /// Puts something in. After the inbox was closed it is dropped: of files the manifest knows, and the next open removes them.
+    /// Queues items, or drops them if the inbox is closed. The next open removes any released files among them.
     pub fn put(&self, items: impl IntoIterator<Item = T>) {
         items.into_iter().for_each(|item| self.queue.push(item));
-        // Whoever closes it says so and then empties it; here it is filled and then looked at. One sees the other.
+        // `close` sets the flag and then drains; this pushes and then reads the flag. One of them sees the other.
         fence(Ordering::SeqCst);
         if self.closed.load(Ordering::Acquire) {
             self.abandon();
@@ -37,13 +37,13 @@ impl<T> Inbox<T> {
         while self.queue.pop().is_some() {}
     }
 
-    /// Has the taker look around, though nothing was put in.
+    /// Wakes the consumer without queueing an item.
     pub fn nudge(&self) {
         self.nudged.store(true, Ordering::Release);
         self.taker.wake();
     }
 
-    /// No more is taken in, and whoever waits for some, or for what becomes of some, learns that.
+    /// Drops all queued and future items, which cancels their requests, and wakes the consumer.
     pub fn close(&self) {
         self.closed.store(true, Ordering::Release);
         fence(Ordering::SeqCst);
@@ -79,10 +79,10 @@ impl<T> Inbox<T> {
         !self.is_closed()
     }
 
-    /// Ready when there is something, when there will be none any more, or once after a nudge.
+    /// Ready if the inbox has an item or is closed, and once after each nudge.
     pub fn poll_ready(&self, context: &mut Context<'_>) -> Poll<()> {
         self.taker.register(context.waker());
-        // Looked at after the waker is in its place: what is put in later wakes it.
+        // Checked after the waker is registered, so that no wake-up is missed.
         let nudged = self.nudged.swap(false, Ordering::Acquire);
         if self.queue.is_empty() && !nudged && !self.is_closed() { Poll::Pending } else { Poll::Ready(()) }
     }

@@ -1,5 +1,7 @@
-//! Relist: segments that are to become part of another one are struck from the host's list before they do. A crash in between leaves them here and not
-//! there, where the next sweep would take them for orphans. So the host lists them again when the store is opened.
+//! Re-registers segments with the application after an interrupted merge.
+//!
+//! Segments are removed from the application's list before they are merged into another. After a crash in between, only
+//! the store lists them, and the next sweep would treat them as orphans.
 
 use super::exchange::Exchange;
 use crate::format::manifest::ReleaseReason;
@@ -13,8 +15,8 @@ use crate::segment::group::INPUTS_MAX;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Keeps those files of `released` back that were written to stand in the place of segments and never did. Each goes when the host lists again what it
-/// may have struck out for it; where the host refuses, it stays until the next open, which asks again.
+/// Takes the outputs of unfinished rewrites out of `released`. Each is removed once the application has re-registered
+/// its possible inputs. If the application refuses, the file stays, and the next open tries again.
 pub fn relist(host: &SharedHost, exchange: &Arc<Exchange>, state: &State, released: &mut Vec<FileRelease>) {
     let mut kept = Vec::new();
     released.retain(|release| {
@@ -27,7 +29,7 @@ pub fn relist(host: &SharedHost, exchange: &Arc<Exchange>, state: &State, releas
     }
 }
 
-/// The segments that the host may have struck out for this file.
+/// The segments that the application may have unregistered for this file.
 fn struck_out(state: &State, release: &FileRelease) -> Vec<SegmentId> {
     let (segment, record) = (&release.record.segment, &release.record);
     let log = state.logs.get(&segment.log);

@@ -12,14 +12,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use strandline_disk::{Disk, DiskError};
 
-/// What a segment that was read again answers.
 pub type ScrubAnswer = Result<Found, VerbError>;
 
-/// A segment is to be read again.
+/// A request to verify a segment.
 pub struct ScrubRequest {
-    /// Which.
     pub target: Target,
-    /// Who waits for it.
     pub answer: Answer<ScrubAnswer>,
 }
 
@@ -29,7 +26,7 @@ impl fmt::Debug for ScrubRequest {
     }
 }
 
-/// What was read again since the store was opened, as it is counted.
+/// The atomic counters behind [`ScrubCounters`].
 #[derive(Debug, Default)]
 pub struct ScrubTotals {
     segments: AtomicU64,
@@ -55,7 +52,6 @@ pub struct ScrubCounters {
 }
 
 impl ScrubTotals {
-    /// In numbers.
     #[must_use]
     pub fn counters(&self) -> ScrubCounters {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
@@ -68,12 +64,12 @@ impl ScrubTotals {
         }
     }
 
-    /// A segment that is still what it was could not be read.
+    /// Counts a failure to read a segment that has not changed meanwhile.
     pub fn note_failure(&self) {
         self.failures.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A segment was read to its end, and was still what it had been.
+    /// Counts a completed scrub of a segment that has not changed meanwhile.
     pub fn note(&self, found: &Found) {
         self.segments.fetch_add(1, Ordering::Relaxed);
         self.damaged.fetch_add(u64::from(!found.damage.is_empty()), Ordering::Relaxed);

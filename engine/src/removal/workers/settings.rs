@@ -1,4 +1,4 @@
-//! Settings: what the configuration means for the removal thread.
+//! The removal thread's settings, derived from the configuration.
 
 use crate::config::{CheckedConfig, Removal};
 use crate::removal::space::pressure::MarksWanted;
@@ -8,7 +8,7 @@ use crate::removal::space::pressure::MarksWanted;
 pub struct Settings {
     /// Whether removal is paced.
     pub governed: bool,
-    /// Most files that are unlinked or recycled at once.
+    /// The most files that are unlinked or recycled at once.
     pub batch: usize,
     /// The guaranteed rate while there is enough free space.
     pub rate_min: u64,
@@ -19,7 +19,6 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// As the configuration has it.
     #[must_use]
     pub fn of(config: &CheckedConfig) -> Settings {
         let governed = config.removal == Removal::Governed;

@@ -1,5 +1,5 @@
-//! Successor: the file that a segment is written into anew. Its generation is nobody else's, and it is given up durably before it is there: whatever comes
-//! between, it is removed unless the segment stands in it.
+//! Creates the file into which a segment is rewritten. It has a unique generation, and is durably released before it is
+//! created, so that after any failure it is removed unless the segment has switched to it.
 
 use super::exchange::Exchange;
 use crate::error::VerbError;
@@ -14,12 +14,10 @@ use strandline_disk::{Access, Directory, Disk, DiskError, Errno, File, Name, Ope
 
 const REMOVAL_WAIT_NS: u64 = 30_000_000_000;
 
-/// A file in the making. It is removed when this is dropped, unless it was kept.
+/// A rewrite's output file. Dropping this removes the file, unless [`Successor::keep`] was called.
 #[derive(Debug)]
 pub struct Successor {
-    /// The file.
     pub uid: Uid,
-    /// Which data file of its segment it is.
     pub generation: Generation,
     outgoing: Option<Outgoing>,
     exchange: Arc<Exchange>,
@@ -30,10 +28,10 @@ impl Successor {
     pub(crate) fn belongs_to(&self, exchange: &Arc<Exchange>) -> bool {
         Arc::ptr_eq(&self.exchange, exchange)
     }
-    /// Makes the next file of a segment, empty, beside the one that it has now. Gives also the file and its directory.
+    /// Creates an empty file for the segment's next generation, and returns it with its directory.
     ///
     /// # Errors
-    /// [`VerbError::NoSuchSegment`] when the file that it has is on its way out; what the disk or the manifest answered.
+    /// [`VerbError::NoSuchSegment`] if the current file is pending removal, or a disk or manifest error.
     pub async fn begin<D: Disk>(
         disk: &D,
         edits: &Edits,
@@ -43,7 +41,7 @@ impl Successor {
         if !old.is_in_bucket() {
             return Successor::create(disk, edits, exchange, old).await;
         }
-        // A segment in the bucket may have no directory, and the removal of another rewrite may take an empty one along.
+        // A segment in the bucket may have no directory, and removing another rewrite's output may delete an empty one.
         let until_ns = disk.now().boot_ns + REMOVAL_WAIT_NS;
         while disk.now().boot_ns < until_ns && !exchange.inbox.is_closed() {
             if !exchange.pending.has(&old.id, old.uid) {
@@ -69,8 +67,8 @@ impl Successor {
         let Closed { id: ref segment, uid: uid_now, generation: generation_now, .. } = *old;
         let outgoing = Outgoing::next(segment, (Uid(disk.random()), generation_now), &exchange.pending);
         let (uid, generation) = (outgoing.release.uid, outgoing.release.record.generation);
-        // A file that was found alone takes its directory along into the pool. From here on none is alone in this one; what was looked at before
-        // is among those that go.
+        // Recycling moves the whole directory of a file that is alone in it. The reservation above prevents that from
+        // now on, and any file that passed the check earlier is pending removal, which is detected here.
         if exchange.pending.has(segment, uid_now) || exchange.pending.has_replacement(segment, generation_now) {
             return Err(VerbError::NoSuchSegment { segment: segment.clone() });
         }
@@ -80,7 +78,7 @@ impl Successor {
             opened => Some(opened?),
         };
         let name = layout::data_file_name(generation);
-        // What has this name is not ours. To give it up, were it only for a moment, could be its end.
+        // An existing file of this name is not ours. Releasing it, even briefly, could get it deleted.
         match transfer::open(disk, &disk.root(), &directory_name.of(&name), OpenFile::Existing, Access::Auto).await {
             Err(error) if error.is_absent() => {}
             found => return Err(taken(outgoing, found.map(drop), &name).into()),
@@ -110,7 +108,7 @@ impl Successor {
         }
     }
 
-    /// The segment stands in it, or the next open sees whether it does.
+    /// Cancels the removal: the segment uses the file now, or the next open decides whether it does.
     pub fn keep(mut self) {
         if let Some(outgoing) = self.outgoing.take() {
             outgoing.stay();
@@ -124,7 +122,7 @@ impl Drop for Successor {
     }
 }
 
-/// Another file has the name. The next one to be made gets another: it would find this one again.
+/// Keeps the name reserved if another file has it, so that the next attempt uses a different generation.
 fn taken(outgoing: Outgoing, found: Result<(), DiskError>, name: &Name) -> DiskError {
     let error = found.err().unwrap_or_else(|| DiskError::new(Verb::Open, name.as_str(), Errno::EXIST));
     if [Errno::EXIST, Errno::MLINK].contains(&error.errno) {

@@ -12,7 +12,7 @@ use futures_util::future::{join, join4};
 use std::sync::Arc;
 use strandline_disk::Disk;
 
-/// Does all of it on one disk until the store is closed. The next open does what is left.
+/// Runs all background work on one disk until the store closes. The next open completes what is left.
 ///
 /// # Errors
 /// The manifest takes no more edits.

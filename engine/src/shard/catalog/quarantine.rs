@@ -44,7 +44,7 @@ pub struct Claimed {
     _claim: Claim,
 }
 
-/// One that was inspected at once more.
+/// A claimed directory that has been inspected again.
 pub struct Inspected {
     claimed: Claimed,
     contents: Contents,
@@ -148,7 +148,7 @@ async fn admit<D: Disk>(env: &Env<D>, bytes: u64) -> Permit<D> {
     env.siblings.removal.scheduler.admit(&env.disk, Class::Orphans, bytes, || env.queue.is_closed()).await
 }
 
-/// Reserves a directory's uid in the trash, unless a copy is there or on its way.
+/// Reserves a directory's uid in the trash, unless a copy is already there or being moved there.
 fn depart<D: Disk>(
     cx: &Context<D>,
     state: &State,

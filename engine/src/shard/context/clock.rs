@@ -132,7 +132,7 @@ impl StoreClock {
         StoreClock { anchor: Mutex::new(ClockAnchor { at: at.into(), last_ms }), sure_ms }
     }
 
-    /// Takes what an open has found. An earlier anchor stays, so that reopening clears no hold.
+    /// Adopts the state that an open has loaded. An earlier anchor stays, so that reopening clears no hold.
     pub(crate) fn adopt(&self, opened: &StoreClock) {
         self.sure_ms.store(opened.sure_ms.load(Ordering::Relaxed), Ordering::Relaxed);
         let mut anchor = self.lock();

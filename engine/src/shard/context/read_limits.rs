@@ -6,13 +6,13 @@ use std::rc::Rc;
 /// Loading an index takes the shard about 30 µs, and a commit can wait for all that are in flight.
 const LOADS_MAX: usize = 16;
 const LOOKUPS_MAX: usize = 8;
-/// Enough to use the largest surplus. More would only make each finish later.
+/// Enough to use all spare bandwidth. More would only make each read finish later.
 const SURPLUS_READS_MAX: usize = 32;
 
 /// Each has its own queue.
 #[derive(Clone, Copy)]
 pub(crate) enum ReadKind {
-    /// Of a sealed segment's index. The other kinds take this permit while they hold theirs.
+    /// Loading a sealed segment's index. The other kinds take this permit while they hold theirs.
     Load,
     Lookup,
     /// A large read that has to open its segment, by a reader that follows appends.

@@ -27,7 +27,7 @@ pub struct Siblings {
     pub(crate) replayed: Mutex<Replayed>,
     /// Whether the manifest durably records format 2.
     pub(crate) is_format_2: AtomicBool,
-    /// State shared with the removal thread.
+    /// State shared with the background threads, including the I/O scheduler and the keyring.
     pub removal: Arc<Exchange>,
     claimed: Mutex<BTreeSet<SegmentId>>,
     /// Quarantined orphans, excluding those being moved in or out.

@@ -1,4 +1,4 @@
-//! Segments of which one copy should be checked against the other, by the next tiering pass.
+//! Segments whose local file and bucket copy the next tiering pass should check against each other.
 
 use crate::id::SegmentId;
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Operations that are one manifest commit. Memory changes, and the caller hears of it, only once that is durable.
+//! Operations that are one manifest commit. Memory changes, and the caller gets its response, once that is durable.
 
 use super::quarantine::Quarantine;
 use super::runner::{Blocks, Outcome, Reply, Runner};

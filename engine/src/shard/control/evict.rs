@@ -13,7 +13,7 @@ use crate::shard::protocol::{Uploaded, Verdict};
 use crate::shard::segments::release::{ReleasedFile, remove_files};
 use strandline_disk::Disk;
 
-/// Tells a segment where its copy will be.
+/// Records where a segment's copy in the bucket will be.
 pub fn note_upload<D: Disk>(core: &mut Core<D>, log: &LogId, Uploaded { seq, uid, tier }: Uploaded) {
     if let Ok(number) = core.logs.find(log)
         && let Some(closed) = core.logs[number].segments.get_mut(seq)

@@ -97,7 +97,7 @@ struct RepairTask<D> {
     start: Offset,
     epoch: Epoch,
     now_ms: u64,
-    /// Tells the manifest that the log may have gaps from now on.
+    /// Records in the manifest that the log may have gaps from now on.
     first_gap: Option<Edit>,
     /// Set once the manifest records the segment as corrupt.
     fenced: Cell<bool>,

@@ -287,7 +287,7 @@ impl<D: Disk> Truncation<D> {
             .map_err(|Refusal { reason }| VerbError::Host { segment: closed.id.clone(), reason })?;
         let (made, file, directory) = Successor::begin(&env.disk, &env.edits, &env.siblings.removal, &closed).await?;
         let (uid, generation, sealed_at_ms) = (made.uid, made.generation, self.sealed_at_ms);
-        // The objects have space only for a sparse index.
+        // The size of an evicted segment leaves space only for a sparse index.
         let dense = seal::fitting_size(loaded.data_end, loaded.data_end.0 as usize / BLOCK);
         let size = if closed.evicted.is_some() { dense } else { closed.size };
         let next = Closed {

@@ -8,8 +8,8 @@ use strandline_disk::Disk;
 // In multiples of the `gather` setting.
 const FIRST_CALLER_PAUSES: u64 = 3;
 const PAUSES_MAX: u64 = 10;
-/// After this many waits in a row that fewer than half of the callers met, appends arrive at their own pace. Then only
-/// one commit in `PROBE_INTERVAL` waits.
+/// After this many waits in a row in which at most half of the callers returned, appends are taken to be independent.
+/// Then only one commit in `PROBE_INTERVAL` waits.
 const MISSES_MAX: u32 = 6;
 const PROBE_INTERVAL: u32 = 16;
 /// Taking commands more often would slow their caller, who needs the same lock.

@@ -76,7 +76,7 @@ impl<D: Disk> Shard<D> {
     }
 
     /// Wakes background work if a commit has ended and none follows. The callers were woken first, and have their cores.
-    /// After a slow commit the next is near, and a piece would make that slow too.
+    /// After a slow commit the next one is due soon, and background I/O would slow that too.
     fn announce_gap(&mut self, is_busy: bool) {
         if self.writer.take_promptness() && !is_busy && !self.has_commands() {
             self.core.cx.siblings.removal.scheduler.gaps.begin(self.core.cx.now().boot_ns);
@@ -87,7 +87,7 @@ impl<D: Disk> Shard<D> {
     pub(super) fn wait(&mut self) -> Result<(), DiskError> {
         if self.is_woken() || !self.commands.is_empty() || !self.writer.followers.is_empty() {
             let submitted = self.core.cx.disk.turn(Wait::No);
-            // They wait for the next commit to be submitted, but for one turn at most.
+            // Followers are woken after the next commit is submitted, but wait for one turn at most.
             self.idle.followers_deferred = self.idle.resumes_gathering && !self.idle.followers_deferred;
             if !self.idle.followers_deferred {
                 self.writer.followers.wake();

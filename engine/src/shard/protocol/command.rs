@@ -205,7 +205,7 @@ pub enum Reserved {
     Ready,
     /// It would reject an append.
     Refused(AppendError),
-    /// Earlier appends or operations are running. Ask again afterwards.
+    /// Earlier appends or operations are running. Retry once this resolves.
     Draining(Pending<Verdict<u64>>),
 }
 

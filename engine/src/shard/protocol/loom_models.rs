@@ -219,7 +219,7 @@ fn loom_an_append_that_meets_the_end_of_its_shard_gets_an_error() {
             drop(take(&ending, &mut ledger));
             ending.abandon();
         });
-        // One shares the first one's block, and one starts another.
+        // One shares the first append's block, and one starts another.
         for pending in [first, append(&queue, 2).expect("capacity"), append(&queue, 3).expect("capacity")] {
             assert_eq!(pending.wait(), Err(AppendError::ShardGone));
         }

@@ -108,7 +108,7 @@ impl SegmentInfo {
 /// A log's state and segments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogInfo {
-    /// The topic and range.
+    /// The topic and partition.
     pub id: LogId,
     /// Its start and end offsets.
     pub bounds: Bounds,
@@ -367,7 +367,7 @@ impl Operation {
         }
     }
 
-    /// Whose capacity it takes.
+    /// The queue capacity that it counts against.
     #[must_use]
     pub fn class(&self) -> super::Class {
         match self {

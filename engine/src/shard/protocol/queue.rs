@@ -297,7 +297,7 @@ impl Queue {
         self.submit(|submission| submission.append(log, batch, level, place))
     }
 
-    /// Makes [`Queue::take`] say since when appends have waited. Needs a real clock.
+    /// Makes [`Queue::take`] report when the oldest append was submitted. Needs a real clock.
     pub(crate) fn time_appends(&self) {
         self.inbox().is_timed = true;
     }

@@ -194,7 +194,7 @@ pub fn decrypted(answer: RawAnswer) -> ReadAnswer {
     let bad = read.batches.split_off(index).swap_remove(0);
     match (read.batches.last(), why) {
         (Some(last), _) => Ok(ReadBatches { next: last.end(), ..read }),
-        // The key went with the topic, after the batches were read.
+        // The key was destroyed with its topic, after the batches were read.
         (None, NotDecrypted::NoKey(_)) if log.is_some_and(|log| !log.is_open()) && keys.has_destroyed_keys() => {
             Err(ReadError::Deleted { log: segment.log })
         }

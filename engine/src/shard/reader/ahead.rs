@@ -53,7 +53,7 @@ pub struct History {
 }
 
 impl History {
-    /// The need of the reader at `offset`, in a log to which `appended` bytes have been appended.
+    /// The bandwidth need of the reader at `offset`, in a log to which `appended` bytes have been appended.
     pub fn need(&mut self, log: LogNumber, offset: Offset, appended: u64, now_ns: u64) -> SharedNeed {
         let followed = self.logs.entry(log).or_insert_with(|| Followed {
             rate: AppendRate::new(appended, now_ns),
@@ -105,7 +105,7 @@ impl History {
             self.cursors.remove(&key);
         }
         let share = match previous_total {
-            // Its part of the reads since its last one. Among many, a single read has a whole round to complete.
+            // Its share of all reads since its last one. Among many readers, one read has a whole round to complete.
             Some(previous_total) => {
                 let part = |all: u64| all.saturating_mul(bytes) / (total - previous_total).max(1);
                 part(budget).min(part(most).max(bytes))

@@ -7,7 +7,7 @@ use crate::manifest::state::State;
 use crate::policy::FORMAT_3_LEVEL;
 use strandline_disk::{Disk, DiskError};
 
-/// Asks the provider. If that fails, a store that is reopened goes on with the master keys that it has.
+/// Fetches the master keys from the provider. If that fails, a reopened store keeps those that it has in memory.
 pub(super) fn masters(config: &CheckedConfig, keyring: &Keyring) -> Result<Option<Vec<MasterKey>>, DiskError> {
     match config.key_provider().map(|keys| keys.master_keys()).transpose() {
         Err(error) if keyring.master().is_some() => {

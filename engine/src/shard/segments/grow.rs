@@ -154,7 +154,7 @@ impl Segments {
         }
         core.logs.schedule(number);
         if core.logs[number].segments.idle().is_some() {
-            // They may have wanted to reopen it meanwhile.
+            // A mark or an age roll may have tried to reopen the segment meanwhile.
             schedule_mark(core, number);
             schedule_age_check(core, number);
         }

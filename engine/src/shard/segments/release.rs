@@ -229,7 +229,7 @@ impl Segments {
     }
 }
 
-/// With `erase_within`, has the trimmed part of a log's oldest segment erased. Trims until then share one rewrite.
+/// With `erase_within`, schedules erasing the trimmed part of a log's oldest segment. Trims until then share a rewrite.
 pub fn schedule_erasure<D: Disk>(core: &mut Core<D>, number: LogNumber) {
     if let Some(step) = core.cx.config.erase_step() {
         core.cx.set_timer(number, Timer::Erase, step);

@@ -18,7 +18,7 @@ const ROLL_BYTES_MIN: u64 = 256 << 10;
 /// How often a growing segment looks up the default limits, whose changes are not counted.
 const LOOKUP_BYTES: u64 = 256 << 10;
 
-/// The log's `max_bytes`, if the application asked to follow it.
+/// The log's `max_bytes`, if the application has enabled `follows_max_bytes`.
 fn max_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<u64> {
     let defaults = *cx.siblings.enforcement.defaults();
     cx.siblings.policies.as_ref().filter(|_| defaults.follows_max_bytes)?.read().max_bytes(&log.id.topic, defaults)
@@ -41,14 +41,14 @@ fn roll_bytes<D>(cx: &Context<D>, log: &Log<Admitted>, length: usize) -> u64 {
         true => half(limit, ROLL_BYTES_MIN), // No segment size would keep this batch.
         false => half(limit, FILE_BYTES_MIN).min(DATA_START.0 + limit / 2),
     });
-    // Eviction loses nothing, so a chosen size wins. A local limit of 0 does not ask for tiny objects.
+    // Eviction loses nothing, so a configured size wins. A local limit of 0 must not cause tiny objects.
     let is_default = log.options.segment_bytes.is_none() && cx.config.segment_bytes == SEGMENT_BYTES_DEFAULT;
     let local =
         local_max_bytes(cx, log).filter(|bytes| is_default && *bytes > 0).map(|limit| half(limit, ROLL_BYTES_MIN));
     retained.into_iter().chain(local).min().unwrap_or(u64::MAX)
 }
 
-/// The segment size, if the application asked to apply it to the active segment too.
+/// The segment size, if `follows_max_bytes` applies it to the active segment too.
 fn size_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> u64 {
     if cx.siblings.enforcement.defaults().follows_max_bytes { log.next_segment_bytes(&cx.config) } else { u64::MAX }
 }
@@ -112,7 +112,7 @@ pub fn exceeds_segment_size<D>(cx: &Context<D>, log: &Log<Admitted>) -> bool {
     log.options.segment_bytes.is_some() && end.is_some_and(|end| end.0 > size_bytes(cx, log))
 }
 
-/// Tells the sweeper and the scheduler of the work that a sealed segment makes.
+/// Reports the background work that a sealed segment causes to the sweeper and the scheduler.
 pub fn note_seal<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, sealed_bytes: u64, file_bytes: u64) {
     let closed = log.segments.closed().iter().map(|closed| closed.logical_bytes);
     let bytes = closed.chain(log.segments.active().map(|active| active.logical_bytes()));

@@ -84,7 +84,7 @@ impl Writer {
     }
 }
 
-/// The caller's core wrote the payload, and its place in the backlog has long left the cache.
+/// The caller's core wrote the payload, and its destination in the backlog has long left the CPU cache.
 #[inline]
 fn prefetch_for_staging(log: &Log<Admitted>, payload: &[u8]) {
     let (bytes, queued) = (payload.len().min(PREFETCH_BYTES), log.appends.queued().len());

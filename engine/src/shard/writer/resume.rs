@@ -1,7 +1,7 @@
 //! Resumes a log after a transient failure such as ENOSPC, without reopening the store.
 //!
 //! As in recovery, the active segment is scanned, valid batches are made durable and the rest is cleared. Batches of
-//! the failed write that turn out complete stay; their producers were told that they might.
+//! the failed write that turn out complete stay; the error that their producers received allows for that.
 
 use super::{Writer, WriterCompletion};
 use crate::id::Offset;

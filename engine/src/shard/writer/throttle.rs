@@ -60,7 +60,7 @@ pub fn holds<D: Disk>(core: &mut Core<D>, number: LogNumber) -> bool {
     true
 }
 
-/// Has the log's queued appends tried again if space is being freed, and rejects them otherwise.
+/// Retries the log's queued appends later if space is being freed, and rejects them otherwise.
 pub fn wait_for_space<D: Disk>(core: &mut Core<D>, number: LogNumber, error: &AppendError) {
     if !expects_space(&core.cx) {
         return core.reject_queued(number, error);

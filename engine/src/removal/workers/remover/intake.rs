@@ -42,7 +42,7 @@ impl<D: Disk> Remover<D> {
         self.to_unlink.close();
     }
 
-    /// Queues the retries and the spare files whose time has come.
+    /// Queues the retries that are due and the spare files that have expired.
     fn queue_due(&self) {
         let now_ns = self.now_ns();
         for (_, job) in self.to_retry.borrow_mut().extract_if(.., |(due_ns, _)| *due_ns <= now_ns) {

@@ -6,7 +6,7 @@ use strandline_disk::Disk;
 
 impl<D: Disk> Remover<D> {
     pub(super) async fn run_leftovers(&self) {
-        // The originals of repaired segments go one pass after they were seen.
+        // The original of a repaired segment is deleted one pass after it is first seen.
         let mut seen = Vec::new();
         let mut is_first_pass = true;
         // No torn tail is saved while erasure is on, so one complete search is enough.

@@ -40,7 +40,7 @@ const ORPHAN_NAME_BYTES: u64 = 256 << 10;
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
 
-/// Is told of failed flushes.
+/// A callback for failed flushes.
 pub type Alarm = Box<dyn Fn(&DiskError)>;
 
 /// One released file, or one orphan in the trash.
@@ -62,7 +62,7 @@ impl Job {
     }
 }
 
-/// A job whose name is gone, though not durably.
+/// A job whose file was unlinked or moved, but not yet synced.
 struct Finished {
     job: Job,
     /// What its file has become, if it was recycled.

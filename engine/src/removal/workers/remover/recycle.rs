@@ -13,7 +13,7 @@ use strandline_disk::{Directory, Disk, DiskError};
 
 /// Recycling is paced only while the pool has this many files and does not shrink.
 const STOCKED_FILES: usize = 4;
-/// The scheduler charges this fraction (1/n) of a file's size, so that few large files go no faster than they need to.
+/// The scheduler charges this fraction (1/n) of a file's size, so that large files are not recycled needlessly fast.
 const SIZE_FRACTION: u64 = 64;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The rate at which files enter a pool that does not need them yet, and the longest wait for that.

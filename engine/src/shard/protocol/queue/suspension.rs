@@ -14,7 +14,7 @@ pub(super) struct Suspension {
     is_on: AtomicBool,
     /// Whether a new shard runs already, so that only appends are rejected. It changes under the same lock.
     is_preparing: AtomicBool,
-    /// Whether someone reopens the store after a failure.
+    /// Whether a supervisor reopens the store after a failure.
     is_supervised: AtomicBool,
     /// Whether it is also suspended while its drive hangs, so that callers have to stop waiting.
     may_hang: AtomicBool,

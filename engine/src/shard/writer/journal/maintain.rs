@@ -301,7 +301,7 @@ impl Journal {
                 self.note_all_durable(core);
             }),
             JournalCompletion::Grown(result) => {
-                self.note_all_durable(core); // The old ring has the records of that.
+                self.note_all_durable(core); // Only the old ring has recorded the durable ends.
                 result.map(|next| self.growth.next = next)
             }
             JournalCompletion::Checkpointed(result) => {

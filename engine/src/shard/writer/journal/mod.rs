@@ -202,7 +202,7 @@ impl Journal {
         self.appended += entry.length as u64;
     }
 
-    /// Has one of the next frames record the log's durable end.
+    /// Queues the log's durable end to be recorded in one of the next frames.
     pub fn note_durable(&mut self, number: LogNumber, now_ns: u64) {
         let PendingEnds { queue, is_queued, since_ns } = &mut self.ends;
         if is_queued.len() <= number.0 {

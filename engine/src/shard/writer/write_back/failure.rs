@@ -22,7 +22,7 @@ const PAUSE_NS_PER_LOG: u64 = 1_000;
 pub struct Scan {
     next: usize,
     not_before_ns: u64,
-    /// Of those so far.
+    /// The memory of the backlogs scanned so far.
     memory: usize,
     holds_tail: bool,
 }

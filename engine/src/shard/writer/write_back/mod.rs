@@ -237,7 +237,7 @@ impl WriteBack {
         journal: &Journal,
         last_commit_ns: u64,
     ) -> u64 {
-        // A failed flush may have dropped a frame that this thread had already believed.
+        // A failed flush may have dropped a frame that this thread already considered durable.
         let failures = core.cx.siblings.failures.count();
         if std::mem::replace(&mut self.seen_failures, failures) != failures || journal.failure().is_some() {
             self.request_all(journal);
