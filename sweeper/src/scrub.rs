@@ -13,10 +13,10 @@ use std::time::Duration;
 use strandline::id::SegmentId;
 use strandline::{Rot, ScrubAt, ScrubCursor, Scrubbed, SegmentState, Store, VerbError};
 
-/// What was read is kept durably after so many bytes, and at the end of a pass: a crash has no more than that read twice.
+/// The cursor is persisted after this many bytes and at the end of a pass, which bounds rereading after a crash.
 const KEPT_EVERY_BYTES: u64 = 1 << 30;
 
-/// A store that is overloaded is asked so often again, after so long each time.
+/// The number of retries while the store is overloaded, each after `PAUSE`.
 const TRIES_MAX: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -229,18 +229,19 @@ impl ScrubSweep {
         Ok(report)
     }
 
-    /// Reads one segment. False when the pass ends in front of it: the worker was stopped meanwhile, or the store does not answer just now.
+    /// Verifies one segment. Returns false if the pass must end before it, because the worker was stopped or the store
+    /// is unavailable.
     fn scrub(&self, store: &Store, segment: &SegmentId, report: &mut ScrubReport) -> bool {
         let read = std::cell::Cell::new(store.counters().scrub.bytes);
         let goes_on = || {
-            // A large segment takes long, at the rate of scrubbing.
+            // Scrubbing is rate-limited, so report progress within a large segment.
             let bytes = store.counters().scrub.bytes;
             if read.replace(bytes) != bytes {
                 self.stopping.note_progress();
             }
             !self.stopping.is_asked()
         };
-        // A store that has too much to do is asked again: the round is to end also where it always has.
+        // Retry, so that the round completes even on a store that is often overloaded.
         let mut tries = 0;
         let scrubbed = loop {
             match store.scrub_while(segment, goes_on) {
@@ -269,7 +270,7 @@ impl ScrubSweep {
     }
 }
 
-/// Adds what was found in a segment, and builds its index again where only that is damaged.
+/// Adds a segment's result to the report, and rebuilds its index if only the index is corrupt.
 fn note(store: &Store, segment: &SegmentId, scrubbed: Scrubbed, report: &mut ScrubReport) {
     let Scrubbed { bytes, batches, rot, index } = scrubbed;
     report.segments += 1;
@@ -295,14 +296,14 @@ fn rebuild(store: &Store, segment: &SegmentId) -> Result<(), VerbError> {
     }
 }
 
-/// A round that could not be kept begins anew after a restart: no harm is done.
+/// Persists the cursor. A failure is harmless, since it only repeats work after a restart.
 fn keep(store: &Store, cursor: &ScrubCursor) {
     if let Err(error) = store.keep_scrub_cursor(cursor.clone()) {
         tracing::warn!(%error, "cannot save scrub progress");
     }
 }
 
-/// The local segments that are left in a round, in the order of their ids.
+/// The local segments that remain in a round, sorted by ID.
 fn left(store: &Store, at: &ScrubAt) -> Result<Vec<SegmentId>, ScrubSkip> {
     let inventory = store.inventory().map_err(ScrubSkip::Inventory)?;
     let logs = inventory.into_values().flatten();
@@ -318,11 +319,11 @@ fn left(store: &Store, at: &ScrubAt) -> Result<Vec<SegmentId>, ScrubSkip> {
     Ok(left)
 }
 
-/// Where a pass at this time goes on: in the round that is under way, at the start of one that is due, or nowhere. A plain decision.
+/// Decides whether a pass resumes the current round, starts a new one or does nothing.
 fn next_cursor(last: Option<ScrubCursor>, now_ms: u64, round_ms: u64, asked: bool) -> ScrubCursor {
     match last {
         Some(cursor) if cursor.at != ScrubAt::End => cursor,
-        // A clock that was set back must not put rounds off for ever.
+        // A clock that was set back must not postpone rounds indefinitely.
         Some(cursor) if !asked && now_ms.abs_diff(cursor.begun_ms) < round_ms => cursor,
         Some(_) => ScrubCursor { begun_ms: now_ms, at: ScrubAt::Start },
         None if asked => ScrubCursor { begun_ms: now_ms, at: ScrubAt::Start },

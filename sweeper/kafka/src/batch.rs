@@ -5,13 +5,13 @@ use strandline::Codec;
 /// Size of a batch header in bytes.
 pub const HEADER_BYTES: usize = 61;
 
-/// Where the part begins that the batch's checksum covers.
+/// The position from which the checksum covers the batch.
 pub(super) const CHECKED_FROM: usize = 21;
 
-/// What stands before the length of a batch and in it.
+/// The size of the base offset and length fields, which the batch length excludes.
 const LENGTH_BYTES: usize = 12;
 
-/// Bits of the attributes: the codec, times given by the broker, transactional, control.
+/// Masks for the attributes field.
 const CODEC_BITS: i16 = 0x07;
 const TRANSACTIONAL: i16 = 0x10;
 const CONTROL: i16 = 0x20;
@@ -86,7 +86,7 @@ pub struct BatchHeader {
     pub records: i32,
 }
 
-/// The big-endian bytes at a place of a header, which is known to be long enough.
+/// The `N` bytes at a position in a header. The caller has checked the header's length.
 pub(super) fn at<const N: usize>(bytes: &[u8], place: usize) -> [u8; N] {
     bytes.get(place..).and_then(|rest| rest.first_chunk::<N>()).copied().unwrap_or([0; N])
 }
@@ -170,7 +170,7 @@ pub fn place(batch: &mut [u8], base: u64) {
     }
 }
 
-/// Writes the length and the checksum of a batch whose other bytes are as they are to be.
+/// Writes the length and checksum of an otherwise finished batch.
 pub(super) fn sum_up(batch: &mut [u8]) {
     let length = (batch.len().saturating_sub(LENGTH_BYTES)) as u32;
     let crc = strandline::format::checksum::crc32c(batch.get(CHECKED_FROM..).unwrap_or_default());
@@ -190,7 +190,7 @@ mod tests {
         own::batch(7, [(Some(5), Some(&b"key"[..]), Some(&b"value"[..]), &[][..]), (None, None, Some(b"v"), &[])])
     }
 
-    /// The same with some bytes changed, and a checksum that fits.
+    /// Checks the test batch after overwriting some bytes and recomputing its checksum.
     fn changed(place: usize, to: &[u8]) -> Result<BatchHeader, RecordError> {
         let mut batch = batch();
         batch[place..place + to.len()].copy_from_slice(to);

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use strandline::cooperate::write_in_steps;
 use strandline::{Codec, unpack_up_to};
 
-/// What Java's snappy streams begin with, and how long that beginning is.
+/// The magic bytes and header size of Java's Snappy framing.
 pub(crate) const JAVA_SNAPPY: &[u8] = b"\x82SNAPPY\0";
 pub(crate) const JAVA_SNAPPY_BYTES: usize = 16;
 
@@ -27,7 +27,7 @@ pub fn unpack(codec: Codec, packed: &[u8], limit: u32) -> Option<Vec<u8>> {
     }
 }
 
-/// Pieces, each behind its length.
+/// Decompresses a sequence of length-prefixed Snappy blocks.
 fn unpack_java(mut rest: &[u8], limit: u32) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     while let Some((length, behind)) = rest.split_first_chunk::<4>() {
@@ -51,7 +51,7 @@ pub fn pack(codec: Codec, bytes: Vec<u8>) -> Option<Vec<u8>> {
         }
         Codec::Snappy => snap::raw::Encoder::new().compress_vec(&bytes).ok(),
         Codec::Lz4 => {
-            // As clients do: who reads it needs room for a block.
+            // Use the same block size as Kafka clients, because a consumer must buffer a whole block.
             let blocks = FrameInfo::new().block_size(BlockSize::Max64KB);
             let mut packed = FrameEncoder::with_frame_info(blocks, Vec::new());
             packed.write_all(&bytes).ok()?;
@@ -59,7 +59,7 @@ pub fn pack(codec: Codec, bytes: Vec<u8>) -> Option<Vec<u8>> {
         }
         Codec::Zstd => {
             let mut packed = zstd::Encoder::new(Vec::new(), 0).ok()?;
-            // Otherwise it clears tables for an input of any size.
+            // Without the size, zstd initializes tables for an arbitrarily large input.
             packed.set_pledged_src_size(Some(bytes.len() as u64)).ok()?;
             write_in_steps(&mut packed, &bytes).ok()?;
             packed.finish().ok()

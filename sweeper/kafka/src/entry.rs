@@ -56,7 +56,7 @@ pub fn headers(mut bytes: &[u8]) -> Option<Vec<strandline::Header<'_>>> {
     (0..take(record)?).map(|_| Some(strandline::Header { name: field(record)??, value: field(record)? })).collect()
 }
 
-/// Bytes behind their length, of which -1 says that they are absent. `None` when they run out.
+/// Reads a length-prefixed field, where a length of -1 means null. Returns `None` if the input is truncated.
 fn field<'a>(from: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     let length = take(from)?;
     if length == -1 {
@@ -72,7 +72,7 @@ impl<'a> Iterator for Entries<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.left <= 0 {
-            // Bytes behind the last record belong to nobody.
+            // Trailing bytes after the last record are malformed.
             let is_clean = std::mem::take(&mut self.rest).is_empty();
             return if is_clean { None } else { Some(None) };
         }
@@ -111,7 +111,7 @@ mod tests {
                 .map(|(entry, _)| (entry.key.map(<[u8]>::to_vec), entry.value.map(<[u8]>::to_vec))).collect();
             let expected: Vec<(Field, Field)> = records.into_iter().map(|(_, key, value)| (key, value)).collect();
             prop_assert_eq!(read, expected);
-            // Anything else reads as something, or as nothing, and always ends.
+            // Iteration over corrupt data must terminate without a panic.
             let mut bad = batch[HEADER_BYTES..].to_vec();
             let place = damage.0.index(bad.len());
             bad[place] = damage.1;

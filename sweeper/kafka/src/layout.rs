@@ -14,7 +14,7 @@ pub struct KafkaLayout;
 
 impl BatchLayout for KafkaLayout {
     fn sift(&self, payload: &[u8], packed: Codec, keeps: &mut dyn FnMut(&StoredRecord<'_>) -> bool) -> Option<Vec<u8>> {
-        // Whether a transaction's records count is not known here.
+        // Leave transactional batches alone, since the transaction's outcome is unknown here.
         let (header, records) = super::decompress(payload)
             .filter(|(header, _)| header.codec == packed && !header.transactional && !header.control)?;
         let (front, append_time_ms) = (payload.get(..HEADER_BYTES)?, super::batch::append_time_ms(payload));
@@ -26,7 +26,7 @@ impl BatchLayout for KafkaLayout {
                 (count, time_max_ms) = (count + 1, time_ms.max(time_max_ms));
             }
         }
-        // The offsets that the batch takes stay what they were, and so does its last one.
+        // The base offset and last offset delta are unchanged.
         let mut batch = [front, &codec::pack(packed, left)?].concat();
         batch.get_mut(57..HEADER_BYTES)?.copy_from_slice(&count.to_be_bytes());
         batch.get_mut(35..43)?.copy_from_slice(&time_max_ms.unwrap_or(-1).to_be_bytes());
@@ -40,7 +40,7 @@ mod tests {
     use super::super::own;
     use super::*;
 
-    /// A batch of four records, packed.
+    /// A compressed batch of four records.
     fn batch(packed: Codec) -> Vec<u8> {
         let keys = [b"a", b"b", b"a", b"c"];
         let plain = own::batch(40, keys.map(|key| (Some(9), Some(&key[..]), Some(&b"value"[..]), &[][..])));

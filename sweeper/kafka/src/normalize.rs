@@ -5,8 +5,8 @@ use super::{BatchHeader, Entries, HEADER_BYTES, RecordError, Seen, codec, seen};
 use std::borrow::Cow;
 use strandline::Codec;
 
-/// Validates a batch's records and recomputes the header fields that a broker must not trust: base offset, leader epoch,
-/// attributes and maximum timestamp. Converts it to `codec`, and stamps it with `append_time_ms` if that is given.
+/// Validates a batch's records and recomputes the header fields that a broker must not trust: base offset, leader
+/// epoch, attributes and maximum timestamp. Converts it to `codec`, and stamps it with `append_time_ms` if given.
 ///
 /// # Errors
 /// [`RecordError::Records`].
@@ -27,9 +27,9 @@ pub fn normalize(
     Ok((stored, seen))
 }
 
-/// Like [`normalize`] without a change of codec, onto the end of `buffer`, and quick enough for a network thread. `inspect`
-/// sees the decompressed records. Returns `None` for an invalid batch and for one that decompresses to more than 1 MiB,
-/// which [`normalize`] tells apart.
+/// Like [`normalize`], but keeps the codec, appends to `buffer`, and is fast enough for a network thread. `inspect`
+/// receives the decompressed records. Returns `None` for an invalid batch and for one that decompresses to more than
+/// 1 MiB, which [`normalize`] tells apart.
 pub fn normalize_small(
     batch: &[u8],
     header: &BatchHeader,

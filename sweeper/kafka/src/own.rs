@@ -23,7 +23,7 @@ pub fn with_gaps<'a>(base: u64, records: impl IntoIterator<Item = (u32, Written<
     for (delta, (time_ms, key, value, headers)) in records {
         record.clear();
         record.push(0);
-        // Counted from 0, with -1 for none.
+        // The base timestamp is 0, so the delta is the timestamp itself, or -1 for none.
         put(&mut record, time_ms.unwrap_or(-1));
         put(&mut record, delta.into());
         put_field(&mut record, key);
@@ -46,15 +46,15 @@ pub fn with_gaps<'a>(base: u64, records: impl IntoIterator<Item = (u32, Written<
     set(16, &[2]);
     set(23, &last.unwrap_or(end).to_be_bytes());
     set(35, &time_max_ms.to_be_bytes());
-    // No producer, no epoch, no sequence.
+    // The producer ID, epoch and base sequence are all -1.
     set(43, &[0xff; 14]);
     set(57, &count.to_be_bytes());
     sum_up(&mut batch);
     batch
 }
 
-/// A control batch that takes the offsets `base..=base + last`. Its one record, at `base`, is a commit marker of no
-/// transaction, which clients skip.
+/// A control batch that covers the offsets `base..=base + last`. Its one record, at `base`, is a commit marker without
+/// a transaction, which clients skip.
 #[must_use]
 pub fn filler(base: i64, last: u32) -> Vec<u8> {
     let marker: Written<'_> = (None, Some(&[0, 0, 0, 1]), Some(&[0; 6]), &[]);

@@ -1,4 +1,4 @@
-//! What the records of a batch are: looked at, each of them, before the batch is stored.
+//! Validates each record of a batch before the batch is stored.
 
 use super::batch::{BatchHeader, HEADER_BYTES, RecordError};
 use super::codec;
@@ -32,7 +32,7 @@ pub(super) fn records<'a>(batch: &'a [u8], header: &BatchHeader) -> Result<Cow<'
     codec::unpack(header.codec, stored, UNPACKED_BYTES_MAX).map(Cow::from).ok_or(RecordError::Records)
 }
 
-/// Also returns the largest timestamp.
+/// Validates decompressed records, and also returns their largest timestamp.
 pub(super) fn scan(records: &[u8], header: &BatchHeader) -> Result<(Seen, i64), RecordError> {
     let (mut seen, mut time_max_ms) = (Seen::default(), -1);
     for (place, entry) in Entries::new(records, header.records, header.base_time_ms).enumerate() {

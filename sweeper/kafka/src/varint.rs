@@ -1,6 +1,6 @@
-//! Varints: numbers in groups of seven bits, the sign in the lowest one.
+//! Zigzag-encoded varints.
 
-/// The number that stands at the front of `bytes`, which is taken off them.
+/// Decodes a varint from the front of `bytes`, and advances past it.
 pub(super) fn take(bytes: &mut &[u8]) -> Option<i64> {
     let mut number = 0_u64;
     for shift in (0..64).step_by(7) {
@@ -14,7 +14,7 @@ pub(super) fn take(bytes: &mut &[u8]) -> Option<i64> {
     None
 }
 
-/// Writes a number behind `bytes`.
+/// Appends a varint to `bytes`.
 pub(super) fn put(bytes: &mut Vec<u8>, number: i64) {
     let mut left = ((number << 1) ^ (number >> 63)) as u64;
     while left >= 0x80 {

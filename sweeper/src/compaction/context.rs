@@ -115,7 +115,7 @@ impl<'a> PassContext<'a> {
         // Some Kafka clients never reach the end of a log whose last offset has no record.
         let keeps_last = defaults.rolls_within_a_minute && self.store.config().erase_within().is_none();
         let mut outcome = clean_keeping(&mut ground, &task, self.stopping, keeps_last.then_some(info.bounds.end));
-        // What could not be read stays dirty. A full key map first has to get past it.
+        // Opaque batches stay dirty, unless the key map filled up and must first advance past them.
         if let Ended::Through(cleaned) = &mut outcome.ended
             && outcome.tally.opaque > 0
             && !outcome.was_full

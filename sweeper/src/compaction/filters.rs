@@ -73,7 +73,7 @@ impl Sieve for MapFilter {
 /// Selects the records to keep.
 pub(crate) struct RetainFilter {
     pub(crate) survivors: Survivors,
-    /// The record just before it is never removed.
+    /// The record just before this offset is never removed.
     kept_end: Option<Offset>,
     progress: Stopping,
     batch: BatchSpan,
@@ -124,7 +124,7 @@ impl Sieve for RetainFilter {
         let StoredRecord { offset, key, value, .. } = *record;
         let verdict = self.survivors.verdict(&self.batch, offset, key, value.is_none());
         if verdict == Verdict::TombstoneExpired && self.kept_end == Some(offset.plus(1)) {
-            // It does not count as waiting, or its log would be due in every pass.
+            // Do not count it as a pending tombstone, or its log would be due in every pass.
             self.tally.kept += 1;
             return true;
         }

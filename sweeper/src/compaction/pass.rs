@@ -20,7 +20,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use strandline::scheduler::backlog::{Backlog, Work};
 use strandline::{LogId, Store};
 
-/// A compaction that reads less is never worth a backoff.
+/// A compaction that reads fewer bytes than this never causes a low-yield backoff.
 const CHEAP_BYTES: u64 = 128 << 10;
 
 /// Runs compaction passes over one store and tracks per-log backoff.

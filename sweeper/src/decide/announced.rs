@@ -1,12 +1,12 @@
-//! Announced: the keys of the batch that comes next, so that a map is asked for all of them at once.
+//! Queues the keys of the next batch, so that their slots in the key map are prefetched together.
 
 use super::key_map::{HashedKey, KeyMap};
 use strandline::Offset;
 
-/// So many of a batch are announced at most, which take 3 MiB. The map is asked for the others as they come.
+/// Maximum keys prefetched per batch (3 MiB). Further keys are looked up one at a time.
 const MOST: usize = 1 << 16;
 
-/// Records of one batch, in order.
+/// The hashed keys of one batch, in offset order.
 #[derive(Debug, Default)]
 pub struct Announced {
     keys: Vec<(Offset, HashedKey)>,
@@ -14,7 +14,7 @@ pub struct Announced {
 }
 
 impl Announced {
-    /// This record is among those that come next.
+    /// Queues a key of the next batch.
     pub fn add(&mut self, keys: &KeyMap, offset: Offset, key: &[u8]) {
         if std::mem::take(&mut self.has_begun) {
             self.keys.clear();
@@ -24,7 +24,7 @@ impl Announced {
         }
     }
 
-    /// They come now.
+    /// Prefetches the queued keys at the start of their batch.
     pub fn begin(&mut self, keys: &KeyMap) {
         self.has_begun = true;
         if self.keys.len() > 1 {
@@ -32,12 +32,12 @@ impl Announced {
         }
     }
 
-    /// None of them comes.
+    /// Discards the queued keys, because their batch is skipped.
     pub fn forget(&mut self) {
         self.keys.clear();
     }
 
-    /// The key of a record, whether it was announced or not.
+    /// Returns the hash of a record's key, from the queue if it is there.
     pub fn hash(&self, keys: &KeyMap, offset: Offset, key: &[u8]) -> HashedKey {
         let at = self.keys.binary_search_by_key(&offset, |(offset, _)| *offset).ok();
         at.and_then(|at| self.keys.get(at)).map_or_else(|| keys.hash(key), |(_, hashed)| *hashed)

@@ -123,7 +123,7 @@ pub fn explain(inquiry: Inquiry, answers: &Answers) -> Result<Explained, Aborted
             Some((Standing::Known, _)) => explained.known.push(candidate.name),
             Some((Standing::Unknown, _)) => explained.unexplained.candidates.push(candidate),
             Some((standing, id)) => explained.undecided.push((candidate.name.clone(), id.clone(), standing)),
-            // A name without a reading is no candidate.
+            // Every candidate has at least one segment ID.
             None => {}
         }
     }

@@ -151,7 +151,7 @@ pub fn candidates(entries: &[Entry], now: &Now, survey: &Survey<'_>, attempts: &
     Ok(all)
 }
 
-/// Oldest first, ties by name; what could not be removed before comes last.
+/// Sorts oldest first, then by name. Directories whose removal has failed come last.
 pub(super) fn sort_oldest_first(candidates: &mut [Candidate], attempts: &Attempts) {
     let failures = |candidate: &Candidate| attempts.failures(&candidate.name);
     candidates.sort_by(|one, other| {
@@ -174,7 +174,7 @@ fn sort(entry: &Entry, now: &Now, survey: &Survey<'_>) -> Sorted {
     }
     let Some(age_ms) = age_ms(entry, now) else { return Sorted::Reported(Reported::AgeUnknown) };
     if age_ms < survey.age_min_ms {
-        // A directory in the making has no valid header for a moment: what is young is not worth a report either.
+        // Young directories are not reported either, since a new one briefly has no valid header.
         return Sorted::Young;
     }
     if let Some(why) = suspicion(&entry.evidence, &readings, survey) {
@@ -184,7 +184,7 @@ fn sort(entry: &Entry, now: &Now, survey: &Survey<'_>) -> Sorted {
     Sorted::Candidate(Candidate { name, readings, evidence, ctime_ms: entry.ctime_ms, age_ms })
 }
 
-/// The younger of both ages; nothing if one of them is unknown.
+/// The smaller of the ages by ctime and by header, or `None` if either is unknown.
 fn age_ms(entry: &Entry, now: &Now) -> Option<u64> {
     let known = |ms: u64| if ms == 0 { None } else { now.age_ms(ms) };
     let changed = known(entry.ctime_ms)?;
@@ -194,7 +194,7 @@ fn age_ms(entry: &Entry, now: &Now) -> Option<u64> {
     }
 }
 
-/// What speaks against a removal even if nobody knows the directory.
+/// Returns a reason to keep the directory even if the authority does not know its segment.
 fn suspicion(evidence: &Evidence, readings: &[SegmentId], survey: &Survey<'_>) -> Option<Reported> {
     let (header, belongs): (&Header, bool) = match evidence {
         Evidence::Empty | Evidence::AllZero => return None,
@@ -209,7 +209,8 @@ fn suspicion(evidence: &Evidence, readings: &[SegmentId], survey: &Survey<'_>) -
     if belongs && !readings.contains(&header.segment) {
         return Some(Reported::AnotherSegment(header.segment.clone()));
     }
-    // The manifest may list this very directory: in mode host the host decides, and a segment that he does not know is an orphan.
+    // The manifest may list this same directory. With `Authority::Host` the registry decides, so it can still be an
+    // orphan.
     let live = survey.live_uids.get(&header.uid)?;
     (!readings.contains(live)).then(|| Reported::LiveUid(live.clone()))
 }

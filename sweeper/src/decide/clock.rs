@@ -21,7 +21,7 @@ impl Now {
         Now { ms, held: None }
     }
 
-    /// How old something of this wall time is, in milliseconds: 0 for what lies ahead, and nothing while no age counts.
+    /// The age of a wall time in milliseconds. It is 0 for a future time, and `None` while the clock is untrusted.
     pub(crate) fn age_ms(&self, since_ms: u64) -> Option<u64> {
         match self.held {
             Some(_) => None,
@@ -75,7 +75,7 @@ mod tests {
 
     const OPENED: Reading = Reading { wall_ms: 1_700_000_000_000, boot_ms: 50_000 };
 
-    /// Both clocks `later_ms` after the open, the wall clock `wrong_ms` off.
+    /// A reading `later_ms` after the open, with the wall clock off by `wrong_ms`.
     fn later(later_ms: u64, wrong_ms: i64) -> Reading {
         let wall_ms = (OPENED.wall_ms + later_ms).saturating_add_signed(wrong_ms);
         Reading { wall_ms, boot_ms: OPENED.boot_ms + later_ms }

@@ -53,7 +53,7 @@ impl fmt::Display for Share {
     }
 }
 
-/// A ratio as it is set, and who set it.
+/// Formats a ratio setting with its origin.
 fn ratio(Setting { value, origin }: &Setting) -> String {
     let value = value.and_then(Ratio::new).map_or_else(|| "off".to_owned(), |ratio| ratio.to_string());
     format!("{value} ({origin})")
@@ -177,7 +177,7 @@ pub fn choose(logs: &[KeptLog], now: &Now, boot_ms: u64, respites: &Respites) ->
     choose_by(logs, |log| judge(log, now, boot_ms, respites.of(&log.id)))
 }
 
-/// One log of which nothing can be said is in no other one's way.
+/// Catches a panic in `judge`, so that one log cannot block the others.
 fn choose_by(logs: &[KeptLog], judge: impl Fn(&KeptLog) -> Result<(Due, Reach), NotDue>) -> Choice {
     let mut choice = Choice::default();
     for log in logs.iter().filter(|log| log.effective.cleanup.value.compacts()) {
@@ -197,7 +197,7 @@ fn choose_by(logs: &[KeptLog], judge: impl Fn(&KeptLog) -> Result<(Due, Reach), 
 /// The reason if it is not due.
 pub fn judge(log: &KeptLog, now: &Now, boot_ms: u64, respite: Option<&Respite>) -> Result<(Due, Reach), NotDue> {
     if let Some(Respite::Failed { failures, at_ms, until_ms }) = respite {
-        // There may be room by now for what found none, and nobody can append before that.
+        // Retry sooner on a full disk. Space may have been freed since the failure, and appends are blocked meanwhile.
         let until_ms = if log.needs_room { at_ms.saturating_add(REST_MS).min(*until_ms) } else { *until_ms };
         if until_ms > boot_ms {
             return Err(NotDue::Failed { failures: *failures, again_in_ms: until_ms.saturating_sub(boot_ms) });
@@ -220,7 +220,8 @@ fn old(effective: &Effective, reach: &Reach, now: &Now) -> Option<Due> {
     (age_ms > max_compaction_lag_ms.value?).then_some(Due::Old { age_ms, max_compaction_lag_ms })
 }
 
-/// Tombstones that are left when a pass was not worth it wait for each other: else each hour of a day would cost a pass of its own a day later.
+/// Checks for expired tombstones. After a low-yield compaction they are batched for one retention period. Otherwise
+/// each hour's tombstones would cost a separate pass a day later.
 fn tombstones(log: &KeptLog, now: &Now, boot_ms: u64, respite: Option<&Respite>) -> Option<Due> {
     let delete_retention_ms = log.effective.delete_retention_ms;
     let (since_ms, retention_ms) = (log.cleaned.tombstones_ms, delete_retention_ms.value?);
@@ -237,12 +238,12 @@ fn dirty(log: &KeptLog, reach: &Reach, respite: Option<&Respite>) -> Result<Due,
     if share.dirty_bytes == 0 {
         return Err(NotDue::Clean { bar: reach.bar.clone() });
     }
-    // It would get no dirtier: nobody can append. What a pass leaves is clean, so that none is made twice.
+    // Appends are blocked, so the log cannot get dirtier. Compaction leaves it clean, so this does not repeat.
     if log.needs_room {
         return Ok(Due::Room { share });
     }
     if min_cleanable_dirty_ratio.value.is_none_or(|min| share.thousandths() < min) {
-        // Strictly older than the bound: a millisecond more.
+        // The age must exceed the limit, hence the extra millisecond.
         let old = reach.dirty_since_ms.zip(log.effective.max_compaction_lag_ms.value);
         let latest_ms = old.map(|(since_ms, lag_ms)| since_ms.saturating_add(lag_ms).saturating_add(1));
         return Err(NotDue::HardlyDirty { share, min_cleanable_dirty_ratio, latest_ms });

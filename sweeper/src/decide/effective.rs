@@ -265,7 +265,7 @@ mod tests {
         })
     }
 
-    /// The bounds in force, in the order of the strategies.
+    /// The effective limits, in the order that the strategies generate them.
     fn settings(found: &Effective) -> [Setting; 7] {
         [
             found.max_age_ms,
@@ -298,7 +298,7 @@ mod tests {
         prop::collection::btree_map("[a-z]{1,3}".prop_map(|name| name_of(&name)), policy(), 0..4)
     }
 
-    /// The table of the seed's guide, written out once more and in another way.
+    /// An independent implementation of the precedence rules.
     fn expected(bound: Bound, global: Option<u64>) -> (Option<u64>, Origin) {
         if bound == Bound::Inherit {
             return (global, Origin::Global);
@@ -374,7 +374,7 @@ mod tests {
             prop_assert!(!found.cleanup.value.compacts(), "what nobody asked for is not compacted away");
         }
 
-        /// An append is refused by what the engine takes for it, and a log compacted by what stands here.
+        /// The engine validates appends against the cleanup policy, so it must resolve the same one as compaction.
         #[test]
         fn how_a_topic_is_cleaned_is_the_same_for_its_appends_and_for_the_sweep(
             definitions in policies(), name in prop::option::of("[a-z]{1,3}"), global in prop::option::of(cleanup()),

@@ -102,7 +102,7 @@ pub(super) fn expired_under(
     }
     let mut sealed: Vec<&Segment> = segments.iter().filter(|segment| segment.state == State::Sealed).collect();
     sealed.sort_by_key(|segment| segment.seq);
-    // The sum of any number of 64-bit sizes that fits into memory fits into 128 bits.
+    // A `u128` cannot overflow for any number of segments that fits in memory.
     let mut left: u128 = sealed.iter().fold(0, |sum: u128, segment| sum.saturating_add(segment.byte_size.into()));
     let unsealed: u128 = segments
         .iter()
@@ -125,21 +125,21 @@ pub(super) fn expired_under(
     found
 }
 
-/// Strictly older than the bound. A segment whose seal time is unknown has no age.
+/// Applies the age limit, which must be strictly exceeded. A segment with an unknown seal time has no age.
 fn too_old(segment: &Segment, now: &Now, max_age: Setting) -> Option<AgeReason> {
     let (max_age_ms, age_ms) = (max_age.value?, now.age_ms(segment.known_sealed_at_ms()?)?);
     (age_ms > max_age_ms).then_some(AgeReason { age_ms, max_age_ms, origin: max_age.origin })
 }
 
-/// Whether the range is over its bound while it still has what is `left`. A bound of 0 keeps nothing, zero-length segments included,
-/// which no sum could say.
+/// Applies the size limit to the `left` bytes in this and later sealed segments. A limit of 0 is a special case,
+/// because it also expires empty segments.
 fn too_big(left: u128, max_bytes: Setting) -> Option<SizeReason> {
     let bound = max_bytes.value?;
     let is_over = bound == 0 || left > u128::from(bound);
     is_over.then_some(SizeReason { sealed_bytes: left, max_bytes: bound, origin: max_bytes.origin })
 }
 
-/// Whether the log keeps at least its limit with only the `remaining` bytes.
+/// Applies Kafka's size rule, under which the `remaining` bytes must still reach the limit.
 fn above_floor(sealed_bytes: u128, remaining: u128, limit: Setting) -> Option<SizeReason> {
     let max_bytes = limit.value.filter(|floor| remaining >= u128::from(*floor))?;
     Some(SizeReason { sealed_bytes, max_bytes, origin: limit.origin })

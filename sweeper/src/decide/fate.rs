@@ -115,10 +115,10 @@ pub(super) fn fates_under<'a>(rules: RetentionRules, log: &'a KeptLog, now: &Now
     fates
 }
 
-/// What one pin holds of the segments that could go.
+/// The segments that one pin retains.
 pub(super) struct PinHolds<'a> {
     pub(super) pin: &'a Pin,
-    /// The first segment that it holds.
+    /// The index of the first retained segment.
     pub(super) start: usize,
     bytes: u128,
 }
@@ -130,9 +130,9 @@ impl PinHolds<'_> {
     }
 }
 
-/// The pin that reaches furthest back in the segments that could go.
+/// Finds the pin that retains the most segments of `prefix`.
 ///
-/// A pin holds the newest of them, up to its bound in bytes: what it holds past the bound goes oldest first, as everything does.
+/// A pin retains the newest segments up to its byte limit. Beyond the limit, the oldest are released first.
 pub(super) fn widest_pin<'a>(pins: &'a [Pin], prefix: &[&Segment]) -> Option<PinHolds<'a>> {
     let holds = pins.iter().filter_map(|pin| {
         let (mut start, mut bytes) = (prefix.len(), 0_u128);

@@ -3,15 +3,15 @@
 use siphasher::sip128::SipHasher13;
 use strandline::Offset;
 
-/// What one key takes: 80 bits of its hash, and below them its newest offset, counted from where the map begins, plus one. All zero is free, so that a
-/// large map costs only the pages that are written to. None lies across two lines of a cache.
+/// One entry, with 80 bits of the key's hash above its latest offset. The offset is stored relative to the map's start,
+/// plus one. Zero marks a free slot, so a large map costs only the pages that are written. No slot spans cache lines.
 type Place = u128;
 
 const PLACE_BYTES: u64 = size_of::<Place>() as u64;
 const OFFSET_BITS: u32 = 48;
 const OFFSET_MASK: Place = (1 << OFFSET_BITS) - 1;
 
-/// Four places for three keys: in a fuller table a key that is not there is looked for too long.
+/// Limits the load factor to 3/4. In a fuller table, probing for an absent key takes too long.
 const PLACES_FOR_THREE: u64 = 4;
 
 /// A fixed-size map from key to latest offset.
@@ -30,9 +30,9 @@ pub struct KeyMap {
 /// A key's hash, valid only for the map that produced it.
 #[derive(Clone, Copy, Debug)]
 pub struct HashedKey {
-    /// What a place says of it.
+    /// The hash bits that are stored in the slot.
     mark: Place,
-    /// Where it is looked for first.
+    /// The first slot to probe.
     home: usize,
 }
 
@@ -62,7 +62,7 @@ impl KeyMap {
     #[must_use]
     pub fn hash(&self, key: &[u8]) -> HashedKey {
         let hash = self.hasher.hash(key);
-        // The upper half of the product spreads the hashes over any number of places, without a division.
+        // The upper half of the product maps the hash to any number of slots without a division.
         let home = (u128::from(hash.h1).wrapping_mul(self.places.len() as u128) >> 64) as usize;
         let mark = u128::from(hash.h2) << 64 | u128::from(hash.h1 as u16) << OFFSET_BITS;
         HashedKey { mark, home }
@@ -70,11 +70,11 @@ impl KeyMap {
 
     /// Prefetches the keys' slots, so that their cache misses overlap.
     pub fn fetch(&self, keys: impl Iterator<Item = HashedKey>) {
-        // In a new map, each of them is a page fault.
+        // In a new map, each access is a page fault.
         let places = keys
             .inspect(strandline::cooperate::check_every(32))
             .map(|key| self.places.get(key.home).copied().unwrap_or_default());
-        // What is read is of no use here, but has to be read.
+        // Keep the compiler from removing the loads.
         std::hint::black_box(places.fold(0, |all, place| all ^ place));
     }
 
@@ -126,7 +126,7 @@ impl KeyMap {
         next.checked_sub(1).map(|since| self.from.plus(since as u64))
     }
 
-    /// The place of a key: the one that it has, or the one that is free for it. Some place is always free, so the search ends.
+    /// Returns the key's slot, or the free slot for it. Probing ends because the map always has a free slot.
     fn find(&self, key: HashedKey) -> usize {
         let mut at = key.home;
         while let Some(&place) = self.places.get(at)

@@ -158,7 +158,7 @@ pub(crate) fn explain_under(
         if !pins.is_empty() {
             own.latest_ms = None;
         }
-        // Nothing goes before what is older.
+        // A segment cannot expire before an older one.
         let window = Window {
             earliest_ms: before.earliest_ms.zip(own.earliest_ms).map(|(one, other)| one.max(other)),
             latest_ms: before.latest_ms.zip(own.latest_ms).map(|(one, other)| one.max(other)),
@@ -197,7 +197,7 @@ pub fn explain_segment(log: &KeptLog, seq: Seq, now: &Now, schedule: &Schedule) 
     explain_log(log, now, schedule, None).segments.into_iter().find(|segment| segment.segment.seq == seq)
 }
 
-/// When a segment could go if it were the only one.
+/// When a segment could expire, ignoring older segments.
 fn alone(segment: &Segment, fate: &Fate, log: &KeptLog, now: &Now, schedule: &Schedule) -> Window {
     let effective = &log.effective;
     if !effective.cleanup.value.deletes() {
@@ -209,16 +209,16 @@ fn alone(segment: &Segment, fate: &Fate, log: &KeptLog, now: &Now, schedule: &Sc
         return Window { earliest_ms: Some(now.ms), latest_ms: Some(next_pass_ms) };
     }
     let (age_from_ms, latest_ms) = by_age(segment, effective, now, schedule);
-    // The size rule takes it as soon as enough is sealed behind it, which may be at once.
+    // The size limit can expire it as soon as enough later data is sealed, which may be immediately.
     let earliest_ms = if effective.max_bytes.value.is_some() { Some(now.ms) } else { age_from_ms };
     Window { earliest_ms, latest_ms: latest_ms.filter(|_| now.held.is_none()) }
 }
 
-/// The first and the last instant at which the age rule takes a segment that it does not take now.
+/// The earliest and latest time at which a segment that is not yet due expires by age.
 fn by_age(segment: &Segment, effective: &Effective, now: &Now, schedule: &Schedule) -> (Option<u64>, Option<u64>) {
     let Some(max_age_ms) = effective.max_age_ms.value else { return (None, None) };
     let Schedule { sweep_interval_ms, seal_ms } = *schedule;
-    // Strictly older than the bound: a millisecond more. A pass after that is at most an interval away.
+    // The age must exceed the limit, hence the extra millisecond. The next pass follows within one interval.
     let from = |sealed_at_ms: u64| sealed_at_ms.saturating_add(max_age_ms).saturating_add(1);
     let until =
         |sealed_at_ms: u64| sealed_at_ms.saturating_add(max_age_ms).max(now.ms).saturating_add(sweep_interval_ms);
@@ -227,7 +227,7 @@ fn by_age(segment: &Segment, effective: &Effective, now: &Now, schedule: &Schedu
             let sealed_at_ms = segment.known_sealed_at_ms();
             (sealed_at_ms.map(from), sealed_at_ms.map(until))
         }
-        // It may fill up and be sealed this instant, or rest until the timer rolls it.
+        // It may fill up and be sealed immediately, or stay idle until it rolls by age.
         State::Active if segment.holds_data() => {
             let rolled = roll_age_ms(effective).zip(segment.known_opened_at_ms());
             let sealed_at_ms = rolled.map(|(roll_ms, opened_at_ms)| {

@@ -124,7 +124,7 @@ pub struct Plan {
     pub turn: Turn,
 }
 
-/// What goes of one log, before the caps.
+/// One log's due segments, before caps.
 struct Queue<'a> {
     log: &'a KeptLog,
     due: Vec<(&'a Segment, Reasons)>,
@@ -169,7 +169,7 @@ pub(crate) fn plan_under(
     plan
 }
 
-/// What of a log goes, caps apart; what else there is to say of its segments is said in the plan.
+/// Returns a log's due segments before caps. Adds its held segments, rolls and future seal times to `plan`.
 fn judge<'a>(rules: RetentionRules, log: &'a KeptLog, now: &Now, plan: &mut Plan) -> Vec<(&'a Segment, Reasons)> {
     let id = |segment: &Segment| SegmentId { log: log.id.clone(), seq: segment.seq };
     let mut due = Vec::new();
@@ -199,7 +199,7 @@ fn judge<'a>(rules: RetentionRules, log: &'a KeptLog, now: &Now, plan: &mut Plan
     due
 }
 
-/// Grants segments to the logs in turns, and says which log was served last.
+/// Grants expiries to the logs round-robin, and returns the last log served.
 fn grant(queues: &mut [Queue<'_>], caps: &Caps) -> Option<LogId> {
     let (mut left, mut last) = (caps.segments_per_pass, None);
     loop {

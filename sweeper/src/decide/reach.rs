@@ -91,7 +91,7 @@ impl Reach {
             }
             reach.add(segment, is_dirty);
         }
-        // One that gets no footer stays as it is, and nothing stands behind these that goes by it.
+        // Damaged segments are never rewritten, so trailing ones affect no other segment.
         while reach.segments.last().is_some_and(|last| last.state == State::Damaged) {
             reach.segments.pop();
         }
@@ -112,7 +112,7 @@ impl Reach {
 
     fn add(&mut self, segment: &Segment, is_dirty: bool) {
         if segment.state == State::Damaged {
-            return self.segments.push(segment.clone()); // It is passed over, and none of its bytes can go.
+            return self.segments.push(segment.clone()); // It is skipped, so it counts as neither clean nor dirty.
         }
         let bytes = if is_dirty { &mut self.dirty_bytes } else { &mut self.clean_bytes };
         *bytes = bytes.saturating_add(segment.byte_size);
@@ -125,7 +125,7 @@ impl Reach {
 
 fn young(segment: &Segment, min_compaction_lag_ms: u64, now: &Now) -> Option<Bar> {
     if min_compaction_lag_ms == 0 {
-        return None; // Without a lag nobody needs an age.
+        return None; // Without a minimum lag, the age is irrelevant.
     }
     let Some(sealed_at_ms) = segment.known_sealed_at_ms() else { return Some(Bar::SealTimeUnknown) };
     match (now.held, now.age_ms(sealed_at_ms)) {

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use strandline::LogId;
 
-/// How long the first rest after a failure is; each of the next is twice as long, in milliseconds.
+/// The backoff after the first failure. It doubles with each further one.
 pub(super) const REST_MS: u64 = 60_000;
-/// So many failures in a row are tried again soon.
+/// Consecutive failures that get the short backoff.
 const TRIES: u32 = 3;
-/// After more of them a log rests as long, in milliseconds.
+/// The backoff after more failures than that.
 const REST_LONG_MS: u64 = 3_600_000;
-/// A pass is worth it when it frees at least this part of what it read.
+/// A compaction causes a backoff if it reads more than this many bytes per byte freed.
 const WORTH_IT: u64 = 16;
 
 /// The cost and benefit of compacting a log.
@@ -131,7 +131,7 @@ mod tests {
         assert_eq!(respites.of(&log()), Some(&Respite::Fruitless { at_ms: 7, dirty_bytes_min: 200 }));
         respites.note_gain(&log(), 7, 100, (Gain::default(), false));
         assert_eq!(respites.of(&log()), None, "nothing was read: it cost nothing");
-        // Of one that the map of keys cuts into parts all parts count together.
+        // The gain accumulates over passes that a full key map cut short.
         respites.note_gain(&log(), 7, 100, (Gain { read_bytes: 100, freed_bytes: 0 }, true));
         assert!(matches!(respites.of(&log()), Some(Respite::GoesOn(_))));
         respites.note_gain(&log(), 7, 100, (Gain { read_bytes: 60, freed_bytes: 10 }, false));

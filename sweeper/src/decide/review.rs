@@ -27,7 +27,7 @@ pub struct Sighting {
 }
 
 impl Sighting {
-    /// Whether this is what was sighted, unchanged.
+    /// Whether `candidate` is unchanged since this sighting.
     fn is_of(&self, candidate: &Candidate) -> bool {
         self.evidence == candidate.evidence && self.ctime_ms == candidate.ctime_ms
     }
@@ -82,7 +82,7 @@ impl Sightings {
         }
     }
 
-    /// Whether an operator confirmed what bears this name.
+    /// Whether an operator confirmed this directory.
     fn is_confirmed(&self, name: &DirectoryName) -> bool {
         self.get(name).is_some_and(|sighting| sighting.confirmed)
     }
@@ -272,7 +272,7 @@ pub(crate) fn review_paced(
         let key = |ready: &Ready| (attempts.failures(&ready.candidate.name), ready.candidate.name.clone());
         key(one).cmp(&key(other))
     });
-    // What failed before had passed the brake once. It must not pull it for ever.
+    // Earlier failures have already passed the circuit breaker, and must not keep tripping it.
     let is_fresh = |name: &DirectoryName| attempts.failures(name) == 0 && !review.sightings.is_confirmed(name);
     let fresh = ready.iter().filter(|ready| is_fresh(&ready.candidate.name)).count();
     review.brake = brake(fresh, unexplained.directories).filter(|_| !limits.mass_confirmed);
@@ -280,7 +280,7 @@ pub(crate) fn review_paced(
     review
 }
 
-/// Counted before the cap of a pass: the cap must not hide from the brake how many there are.
+/// Checks the circuit breaker. `ready` is counted before the removal cap, which would otherwise hide a mass removal.
 pub(super) fn brake(ready: usize, directories: usize) -> Option<Brake> {
     if ready > READY_MAX {
         return Some(Brake::Count { ready });

@@ -26,7 +26,7 @@ pub fn roll_timer_ms(effective: &Effective) -> Option<u64> {
     }
 }
 
-/// Like [`roll_timer_ms`], but below the floor where the application rolls that early.
+/// Like [`roll_timer_ms`], but below the usual minimum if the application rolls that early.
 pub(super) fn roll_age_ms(effective: &Effective) -> Option<u64> {
     roll_timer_ms(effective).map(|ms| effective.segment_max_age_ms.value.map_or(ms, |own| own.min(ms)))
 }

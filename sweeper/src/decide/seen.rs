@@ -1,5 +1,5 @@
-//! Seen: what is known of each segment once all of it has gone by and its keys are mapped. Of most it says whether anything of them goes, so that
-//! none is read a second time to find that out.
+//! Per-segment results of building the key map. For most segments they show whether compaction removes anything, which
+//! saves a second read.
 
 use strandline::Offset;
 
@@ -12,29 +12,29 @@ pub enum Foreseen {
     Changes,
 }
 
-/// The segments that have gone by, oldest first.
+/// The scanned segments, oldest first.
 #[derive(Debug, Default)]
 pub struct Seen(Vec<SeenSegment>);
 
 #[derive(Debug)]
 struct SeenSegment {
     base: Offset,
-    /// Nothing before all of it has gone by.
+    /// `None` until the segment is completely scanned.
     end: Option<Offset>,
     records: u64,
-    /// Something in it is neither mapped nor just the value of a key: a tombstone, or what cannot be read.
+    /// Whether it has anything but keyed values, such as a tombstone or unreadable data.
     has_more: bool,
-    /// One of its records is not the newest of its key.
+    /// Whether one of its records is superseded.
     loses: bool,
 }
 
 impl Seen {
-    /// A segment begins.
+    /// Marks the start of a segment.
     pub fn begin(&mut self, base: Offset) {
         self.0.push(SeenSegment { base, end: None, records: 0, has_more: false, loses: false });
     }
 
-    /// The value of a key went by, or something else.
+    /// Counts a record. `is_value` means that it has both a key and a value.
     pub fn note(&mut self, is_value: bool) {
         if let Some(last) = self.0.last_mut() {
             last.records = last.records.saturating_add(1);
@@ -42,7 +42,7 @@ impl Seen {
         }
     }
 
-    /// There is a newer record of the key of this one.
+    /// Marks the record at `offset` as superseded.
     pub fn lose(&mut self, offset: Offset) {
         let behind = self.0.partition_point(|segment| segment.base <= offset);
         if let Some(segment) = behind.checked_sub(1).and_then(|at| self.0.get_mut(at)) {
@@ -50,14 +50,14 @@ impl Seen {
         }
     }
 
-    /// All of the last one has gone by.
+    /// Marks the current segment as completely scanned.
     pub fn end(&mut self, end: Offset) {
         if let Some(last) = self.0.last_mut() {
             last.end = Some(end);
         }
     }
 
-    /// What becomes of the segment between these offsets, if that is known by now.
+    /// Predicts the effect of compaction on the segment `base..end`, if the scan suffices.
     #[must_use]
     pub fn foresee(&self, base: Offset, end: Offset) -> Option<Foreseen> {
         let at = self.0.binary_search_by_key(&base, |segment| segment.base).ok()?;

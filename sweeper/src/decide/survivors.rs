@@ -49,9 +49,9 @@ pub struct Survivors {
     seen: Seen,
     before: Cleaned,
     terms: Terms,
-    /// The map knows what lies below it.
+    /// The exclusive end of the mapped offsets.
     end: Offset,
-    /// The lowest offset of what stays as it is. An older value may stand there.
+    /// The first offset of skipped data, which may hold an older value of any key.
     passed_over: Option<Offset>,
 }
 
@@ -122,7 +122,7 @@ impl Survivors {
     /// When the retention of the batch's tombstones started, in Unix ms, or 0 if they cannot currently be removed.
     #[must_use]
     pub fn waits_since_ms(&self, batch: &BatchSpan) -> u64 {
-        // One that a wrong clock kept from being stamped waits for the very next pass.
+        // A batch that was not stamped because the clock is untrusted is due in the next pass.
         if self.is_clean_below(batch) { self.horizon_ms(batch).max(1) } else { 0 }
     }
 
@@ -131,7 +131,7 @@ impl Survivors {
     #[must_use]
     pub fn cleaned(&self, seen_to: Offset, tombstones_ms: u64) -> Cleaned {
         let to = self.end.max(self.before.to);
-        // Nobody looked at the tombstones between.
+        // This pass did not scan the tombstones up to the previous checkpoint, so keep their time.
         let unseen_ms = if self.end.min(seen_to) < to { self.before.tombstones_ms } else { 0 };
         let known = [tombstones_ms, unseen_ms].into_iter().filter(|ms| *ms != 0);
         let map_from = self.passed_over.map_or(self.end, |from| from.min(self.end));
@@ -144,7 +144,7 @@ impl Survivors {
         batch.horizon_ms != 0 && is_over && !self.is_above_gap(batch)
     }
 
-    /// Whether nothing older is left of any key of this batch once the pass has gone through what lies below it.
+    /// Whether this pass leaves no older record of any key in the batch.
     fn is_clean_below(&self, batch: &BatchSpan) -> bool {
         batch.end <= self.end && !self.is_above_gap(batch)
     }

@@ -20,7 +20,7 @@ pub(crate) struct TieredSegment {
     pub is_cataloged: bool,
 }
 
-/// The age at which a copied log's active segment is sealed: a step for each sealed segment, within these bounds.
+/// The seal age of a copied log's active segment grows by this step per sealed segment, within the bounds below.
 const COPY_AGE_STEP_MS: u64 = 1_000;
 const COPY_AGE_MIN_MS: u64 = 10_000;
 const COPY_AGE_MAX_MS: u64 = 600_000;
@@ -29,7 +29,7 @@ const COPY_AGE_MAX_MS: u64 = 600_000;
 pub(crate) struct TieredLog {
     /// Oldest first, up to the first that is not sealed.
     pub segments: Vec<TieredSegment>,
-    /// When the active segment took its first record.
+    /// When the active segment received its first record.
     pub active_since_ms: Option<u64>,
     pub tiering: Tiering,
     /// It is compacted, or its policy is undefined.
@@ -41,7 +41,7 @@ pub(crate) struct TieredLog {
 impl TieredLog {
     /// The indexes of the segments that belong in the bucket and are not there.
     pub fn backlog(&self) -> impl Iterator<Item = usize> {
-        // With tiering off, a rewritten segment still goes up to replace the one in the catalog.
+        // With tiering off, a rewritten segment is still uploaded to replace the one in the catalog.
         let is_needed = |segment: &TieredSegment| segment.location == Location::Remote || segment.is_cataloged;
         let count = if self.tiering.is_enabled || self.is_copied {
             self.segments.len()
@@ -56,7 +56,7 @@ impl TieredLog {
         wanted.filter(|(_, segment)| !segment.location.is_uploaded()).map(|(index, _)| index)
     }
 
-    /// The indexes of the segments whose local files go. Only what a restore would find is evicted.
+    /// The indexes of the segments to evict. Only segments that a restore would find are evicted.
     pub fn evictions(&self, now: &Now, is_short_of_space: bool) -> Vec<usize> {
         let Tiering { is_enabled, local_max_age_ms, local_max_bytes, .. } = self.tiering;
         let (mut due, mut local_bytes) = (Vec::new(), 0_u64);
@@ -81,7 +81,7 @@ impl TieredLog {
         self.seal_in_ms(now) == Some(0)
     }
 
-    /// The time until it is.
+    /// The time until the active segment must be sealed.
     pub fn seal_in_ms(&self, now: &Now) -> Option<u64> {
         let most_ms = if self.is_copied {
             // Small segments pile up until the log is next compacted, so each makes the next one wait longer.
@@ -93,7 +93,7 @@ impl TieredLog {
     }
 }
 
-/// The objects of one segment that the manifest does not know.
+/// The objects of one segment that is not in the manifest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Leftover {
     pub keys: Vec<String>,
@@ -112,7 +112,8 @@ struct Sighting {
 }
 
 impl LeftoverSightings {
-    /// Counts a sighting of those that are `age_min_ms` old, and returns the keys to delete or why none may be.
+    /// Counts a sighting of each leftover that is `age_min_ms` old. Returns the keys to delete, unless the circuit
+    /// breaker trips.
     ///
     /// Objects cannot be quarantined, so they stay for `hold_ms` after their first sighting instead.
     pub fn review(
@@ -130,7 +131,7 @@ impl LeftoverSightings {
             self.0.insert(name, Sighting { count, first_boot_ms, leftover });
         }
         let is_seen = |seen: &&Sighting| seen.count >= limits.sightings;
-        // Counted before the hold and the cap, which must not hide how many there are.
+        // Count before applying the hold time and the cap, which would hide a mass deletion.
         match brake(self.0.values().filter(is_seen).count(), total).filter(|_| !limits.mass_confirmed) {
             _ if limits.mode != Mode::Delete => Ok(Vec::new()),
             Some(brake) => Err(brake),

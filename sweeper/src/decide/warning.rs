@@ -5,9 +5,9 @@ use super::effective::{Effective, Resolution};
 use super::roll::roll_timer_ms;
 use std::fmt;
 
-/// A topic that makes more segments than this in a day is worth a word.
+/// A log that creates more segments per day causes a warning.
 pub(crate) const SEGMENTS_A_DAY_MAX: u64 = 100;
-/// How many appends a segment should get at least, and how many rolls are still short retention.
+/// The minimum appends per segment, and the maximum ratio of retention to roll age that counts as short retention.
 const WELL_ABOVE: u64 = 10;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
@@ -118,7 +118,7 @@ fn of_rhythm(rhythm: Rhythm, roll: Option<u64>, age: Option<u64>) -> Vec<Warning
     let mut found = Vec::new();
     let write_every_ms = DAY_MS.checked_div(rhythm.appends_per_day);
     if let (Some(segment_max_age_ms), Some(write_every_ms)) = (roll, write_every_ms) {
-        // Short retention clears small segments away as fast as they come.
+        // Short retention deletes small segments as fast as they are created.
         let is_short = age.is_some_and(|age| age <= segment_max_age_ms.saturating_mul(WELL_ABOVE));
         if segment_max_age_ms < write_every_ms.saturating_mul(WELL_ABOVE) && !is_short {
             found.push(Warning::RollNearWriteRhythm { segment_max_age_ms, write_every_ms });

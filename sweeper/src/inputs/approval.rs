@@ -34,7 +34,7 @@ impl Approval {
         Approval::Host(standings)
     }
 
-    /// Deregisters the segments in `going` that the registry still knows.
+    /// Deregisters the segments in `going` that the registry still lists.
     pub(crate) fn forget(&self, store: &Store, going: &[Planned], deadline: Instant) -> Deregistration {
         let Approval::Host(standings) = self else { return Deregistration::default() };
         let going = going.iter().map(|planned| &planned.segment);

@@ -1,4 +1,4 @@
-//! What `strandline backup` leaves in a store's directory for the node that runs on it. None of it is part of the format.
+//! Markers that `strandline backup` leaves in a store's directory for its node. They are not part of the format.
 
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 use std::fs::File;
@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 use strandline::layout::{MANIFEST_DIRECTORY, SNAPSHOTS_DIRECTORY};
 
-/// The names of a backup's snapshots are this and twelve hex digits.
+/// A backup's snapshot is named with this prefix and twelve hex digits.
 pub const SNAPSHOT_PREFIX: &str = "backup-";
 
 const ATTRIBUTE: &str = "user.strandline.backup";

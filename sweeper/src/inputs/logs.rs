@@ -58,7 +58,7 @@ impl TopicRules {
     }
 }
 
-/// Under Kafka's rules the active segment expires too, once all records of its log are too old or its floor is 0.
+/// Under Kafka's rules the active segment expires too, once all records of its log are too old or `max_bytes` is 0.
 fn mark_expired(log: &mut KeptLog, now_ms: u64) -> Option<SegmentId> {
     let decide::Effective { max_age_ms, max_bytes, cleanup, .. } = log.effective;
     let is_old = |segment: &decide::Segment| {
@@ -78,8 +78,8 @@ impl Snapshot {
         decide::plan_under(|log| self.rules.of(log), &self.logs, now, caps, turn)
     }
 
-    /// A pass seals an active segment that alone exceeds its log's `max_bytes`, so that it expires, if the disk is short
-    /// of space or the limit was lowered. Returns those segments, and marks them as sealed in this snapshot only.
+    /// A pass seals an active segment that alone exceeds its log's `max_bytes`, so that it expires, if the disk is
+    /// short of space or the limit was lowered. Returns those segments, and marks them as sealed in this snapshot only.
     pub(crate) fn mark_oversized(&mut self, store: &Store) -> Vec<SegmentId> {
         let is_short = store.pressure().stage != Stage::Calm;
         let follows_limits = store.policies().default_retention().follows_max_bytes;

@@ -77,7 +77,7 @@ impl Effective {
     pub fn with_default_roll(mut self, defaults: DefaultRetention) -> Effective {
         let floor_ms = if defaults.rolls_within_a_minute { 0 } else { decide::SEGMENT_MAX_AGE_FLOOR_MS };
         let cleanup = self.cleanup.value;
-        // A segment must roll early enough to wait out the minimum lag within the maximum.
+        // Roll early enough that the minimum lag ends within the maximum lag.
         let min_lag_ms = self.min_compaction_lag_ms.value.unwrap_or(0);
         let lag_ms = self.max_compaction_lag_ms.value.map(|max_ms| max_ms.saturating_sub(min_lag_ms).max(max_ms / 8));
         let limits = [

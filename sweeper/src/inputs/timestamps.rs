@@ -12,10 +12,10 @@ use strandline::pending::block_until;
 use strandline::segment::time::Latest;
 use strandline::{Log, LogId, ReadError, Store, Time, VerbError};
 
-/// How long reads are waited for, since they may go to a bucket. A later pass gets the rest.
+/// The timeout for reads, which may go to a bucket. A later pass reads the rest.
 const READ_WAIT: Duration = Duration::from_secs(2);
 const LOGS_AT_ONCE: usize = 16;
-/// A segment whose timestamps trail its store time by less counts from the latter, which saves reading it.
+/// If a segment's timestamps trail its store time by less than this, the store time is used, which saves a read.
 const TRAILING_MS_MAX: u64 = 1_000;
 /// The longest time from dating a segment to deciding on it.
 const DECISION_MS_MAX: u64 = 60_000;
@@ -29,9 +29,10 @@ struct Doubtful {
     stored_ms: u64,
 }
 
-/// Puts each segment's date in place of its seal time. One whose date is not known yet has no age. The dates are
-/// safe for decisions up to `pass_ms`, or a little after the present if that is later. With 0 they are for a report,
-/// where a segment that is not searched yet must appear as early as it can expire.
+/// Replaces each segment's seal time with its date. A segment whose date is not yet known has no age.
+///
+/// The dates are safe for decisions up to shortly after `pass_ms` or the present, whichever is later. A `pass_ms` of 0
+/// is for reports, which must show the earliest possible expiry of a segment that has not been searched yet.
 pub(crate) fn apply<'a>(
     store: &Store,
     pass_ms: u64,
@@ -82,14 +83,14 @@ fn latest(known: &Known, log: &LogId, segment: &Segment) -> Latest {
     known.get(&SegmentId { log: log.clone(), seq: segment.seq }).copied().unwrap_or_default()
 }
 
-/// Passes on the results of the jobs that end in time.
+/// Runs `jobs`, and passes each result that arrives within the timeout to `take`.
 fn run<T>(jobs: Vec<impl Future<Output = T>>, mut take: impl FnMut(T)) {
     let results = stream::iter(jobs).buffer_unordered(LOGS_AT_ONCE).map(&mut take);
     block_until(results.count(), Some(Instant::now() + READ_WAIT));
 }
 
-/// Dates the segments from their indexes. Where a record without a timestamp would decide what happens to a segment,
-/// assumes that its last record is one, and returns it.
+/// Dates the segments from their indexes. If a record without a timestamp could change a segment's outcome, assumes
+/// that its last record has none, and returns the segment for a search.
 fn date(log: &mut KeptLog, known: &Known, times_ms: &Range<u64>) -> Vec<Doubtful> {
     let effective = log.effective;
     let limits_ms = [
@@ -137,14 +138,14 @@ async fn search_unstamped(store: &Store, log: &mut KeptLog, doubtful: Vec<Doubtf
     }
 }
 
-/// Makes the store read the footers of these segments. Returns those that need no further try: if their timestamps are
-/// still unknown, they are lost or corrupt, and count from their seal.
+/// Makes the store read the footers of these segments. Returns those that need no retry. If their timestamps are still
+/// unknown, they are lost or corrupt, and age from their seal time.
 async fn read_footers(store: &Store, id: LogId, segments: Vec<Segment>) -> Vec<SegmentId> {
     let mut settled = Vec::new();
     let Some(log) = find(store, &id).await else { return settled };
     let mut rest = &segments[..];
     while let Some(first) = rest.first() {
-        // A search for the end of time passes every segment, up to one that fails.
+        // A search for the maximum timestamp visits every segment, up to the first that fails.
         let (reached, is_final) = match log.offset_at_from(Time::Client(i64::MAX), first.base).await {
             Ok(offset) => (rest.partition_point(|segment| segment.base <= offset), true),
             Err(ReadError::Corrupt { segment: failed, .. }) => {

@@ -39,7 +39,7 @@ impl Pacer {
         self.removals.push((boot_ms, count));
     }
 
-    /// Dates the last charge to when its removals finished.
+    /// Sets the time of the last entry to when its removals finished.
     pub(crate) fn finish(&mut self, boot_ms: u64) {
         if let Some((at_ms, _)) = self.removals.last_mut() {
             *at_ms = boot_ms;

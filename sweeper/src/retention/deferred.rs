@@ -1,5 +1,5 @@
-//! What the caps have left for the next passes. Those read only the logs whose turn it is: listing thousands for each
-//! few expiries would limit the rate of retention. They still decide from current state.
+//! Work that the caps deferred to later passes. Those passes read only the next logs in line, because listing thousands
+//! of logs for every few expiries would limit the rate of retention. They still decide from current state.
 
 use super::report::Report;
 use crate::decide::{Held, HeldBy, StampAhead};
@@ -33,7 +33,7 @@ impl Deferred {
         logs
     }
 
-    /// Completes a report of the logs that were taken, which go to the back of the line.
+    /// Merges the remaining findings into a report of the logs that were taken. Those logs go to the back of the queue.
     pub fn add_to(self, report: &mut Report) {
         for held in self.held.iter().filter(|held| is_capped(held)) {
             report.budget_spent = true;

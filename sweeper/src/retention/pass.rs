@@ -29,7 +29,7 @@ const LOGS_AT_ONCE: usize = 256;
 
 /// While caps defer work, all logs are listed at least this often.
 const LISTING_INTERVAL: Duration = Duration::from_secs(1);
-/// Appends ask for the next listing after this many times its duration.
+/// Appends trigger the next listing only after this multiple of the last one's duration.
 const LISTING_PAUSES: u32 = 8;
 
 /// Settings of a retention pass.
@@ -154,7 +154,7 @@ impl Sweep {
 
     fn conclude(&mut self, store: &Store, limits: &Limits, report: Result<Report, Skip>) -> Result<Report, Skip> {
         let unfinished = report.as_ref().ok().filter(|report| Sweep::is_due_again(report));
-        // Only what the next pass takes up at once can hold appends back.
+        // Only work that the next pass resumes immediately may throttle appends.
         if !limits.dry_run && unfinished.is_none() {
             store.scheduler().backlog(Work::Expiry, |backlog| backlog.cancel(u64::MAX));
         }
@@ -227,7 +227,7 @@ impl Sweep {
         Ok(report)
     }
 
-    /// Expires segments, and tells the scheduler how much is left.
+    /// Expires segments, and reports the backlog to the scheduler.
     fn expire(&mut self, store: &Store, expire: Vec<Planned>, report: &mut Report) {
         let scheduler = store.scheduler();
         let due_bytes = total_bytes(&expire) + deferred_bytes(report, &self.failing);
@@ -242,7 +242,7 @@ fn failing_logs(report: &Report) -> BTreeSet<LogId> {
     report.failures.iter().map(|failure| failure.segment.log.clone()).collect()
 }
 
-/// What the caps have left for the next pass, in the logs that do not fail.
+/// Bytes that the caps deferred to the next pass, excluding failing logs.
 fn deferred_bytes(report: &Report, failing: &BTreeSet<LogId>) -> u64 {
     let capped = report.held.iter().filter(|held| is_capped(held));
     capped.filter(|held| !failing.contains(&held.segment.log)).map(|held| held.byte_size).sum()
@@ -338,7 +338,7 @@ fn carry_out_expiries(store: &Store, expire: Vec<Planned>, report: &mut Report) 
     }
 }
 
-/// Expires one log's segments oldest first. Stops at the first failure, so that it leaves no hole, and returns its index.
+/// Expires one log's segments oldest first. Stops at the first failure to avoid a hole, and returns its index.
 async fn expire_log(store: &Store, segments: &[Planned]) -> Result<(), (usize, Refused)> {
     let LogId { topic, range } = &segments[0].segment.log;
     let log: Result<Option<Log>, _> = store.find_async(topic, *range).await;
@@ -358,8 +358,8 @@ async fn expire_log(store: &Store, segments: &[Planned]) -> Result<(), (usize, R
 
 /// Seals active segments so that they can expire, and reads the logs again.
 ///
-/// On a full disk, a seal fails for lack of space for its footer. Listing the logs makes the store retry it without one,
-/// in the background, which this waits for.
+/// On a full disk, a seal fails for lack of space for its footer. Listing the logs makes the store retry it without
+/// one, in the background, which this waits for.
 fn seal_for_space(source: &Source<'_>, segments: &[SegmentId]) -> Result<(Snapshot, Vec<Failure>), Skip> {
     let failure = |segment: &SegmentId| {
         let error = roll_one(source.store, segment).err()?.into();
@@ -424,7 +424,7 @@ mod tests {
         LogId { topic: Topic::new(name).expect("a name"), range: RangeNumber::default() }
     }
 
-    /// A log of so many segments of one record, the last of them active.
+    /// Creates a log of `segments` segments with one record each. The last is active.
     fn fill(store: &Store, log: &LogId, segments: u32) {
         let of = store.log(&log.topic, log.range).expect("a log");
         for number in 0..segments {
@@ -442,8 +442,8 @@ mod tests {
         Planned { segment, end: Offset(u64::from(seq) + 1), byte_size: 7, reasons: Reasons { age: None, size: None } }
     }
 
-    /// A plan is old as soon as it is made. Nothing counts as expired that the store did not say is gone, and a log of which something
-    /// stayed goes no further.
+    /// A plan can be stale. A segment counts as expired only if the store reports it gone, and a failure stops the
+    /// remaining expiries of its log.
     #[test]
     fn an_expiry_that_fails_is_counted_by_its_reply_and_holds_what_is_behind_it_in_its_log_only() {
         let (_root, store) = store();

@@ -20,7 +20,7 @@ pub(super) struct Cut {
     start: Offset,
 }
 
-/// Chooses the cuts, and makes their segments just fit the limit in `snapshot`, so that only older ones expire.
+/// Chooses the segments to shorten. In `snapshot` they shrink to fit the limit, so that only older ones expire.
 pub(super) fn choose(store: &Store, snapshot: &mut Snapshot) -> Vec<Cut> {
     // A rewrite needs space.
     if !store.policies().default_retention().follows_max_bytes || store.pressure().stage != Stage::Calm {
@@ -87,7 +87,7 @@ async fn tail_start(log: &Log, segment: &Segment, bytes: u64) -> Result<Offset, 
     Ok(range.start)
 }
 
-/// Makes the cuts whose older segments have expired. The next pass finds the others again.
+/// Shortens the segments whose predecessors have expired. The next pass finds the others again.
 pub(super) fn apply(store: &Store, cuts: &[Cut], deadline: Instant) {
     let ids = Vec::from_iter(cuts.iter().map(|cut| SegmentId { log: cut.log.id().clone(), seq: cut.segment.seq }));
     let approval = Approval::ask(store, &ids, deadline);

@@ -63,7 +63,7 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
     use strandline::{Config, Store};
 
-    /// A kind of pass that does what a test says.
+    /// A pass that follows a test's script.
     #[derive(Default)]
     struct Play {
         made: Arc<AtomicU64>,
@@ -73,13 +73,13 @@ mod tests {
 
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     struct Script {
-        /// So many passes end in the death of the thread, outside of what catches a panic.
+        /// The number of passes that kill the thread, by panicking outside `catch_unwind`.
         deadly: u64,
-        /// So many passes panic, after those.
+        /// The number of passes that then panic.
         panicking: u64,
-        /// So many are skipped, after those.
+        /// The number of passes that are then skipped.
         skipped: u64,
-        /// So many leave something for the next one, after those.
+        /// The number of passes that then leave work for the next.
         partial: u64,
     }
 
@@ -160,7 +160,7 @@ mod tests {
         let (health, metrics) = (stage.worker.health(), stage.worker.metrics());
         assert_eq!((metrics.deaths, stage.made()), (3, 4), "each death took its pass along");
         assert!(health.is_well(), "{health:?}");
-        // 100, 200 and 400 ms.
+        // The backoffs are 100, 200 and 400 ms.
         assert!(began.elapsed() >= Duration::from_millis(700), "{:?}", began.elapsed());
     }
 
@@ -207,7 +207,7 @@ mod tests {
         stage.until(|stage| stage.worker.health().passes == 2);
         std::thread::sleep(Duration::from_millis(300));
         assert_eq!(stage.made(), 2, "one more for all of them");
-        // A pass that takes longer than its interval: the interval begins when it ends.
+        // The interval starts when a pass ends, even if the pass takes longer than the interval.
         let began = Instant::now();
         let stage = Stage::new(Script::default(), Duration::from_millis(100), Duration::from_millis(200));
         stage.until(|stage| stage.ended.load(Ordering::SeqCst) >= 3);

@@ -23,8 +23,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 const INTERVALS_OVERDUE: u32 = 10;
 const OVERDUE_MIN: Duration = Duration::from_secs(300);
 
-/// The pause before a hinted pass doubles with each of this many passes that find no work, which then take about 3% of
-/// the time at most.
+/// The pause before a hinted pass doubles with each pass that finds no work, up to this many times. Such passes then
+/// take at most about 3% of the time.
 const IDLE_PASSES_MAX: u32 = 5;
 
 /// A job that a [`Worker`] runs.
@@ -48,7 +48,7 @@ pub trait Pass: Send + 'static {
     /// The reason if the pass was skipped.
     fn pass(&mut self, store: &Store, at: Reading, limits: &Self::Limits) -> Result<Self::Report, Self::Skip>;
 
-    /// Runs a pass that only the last one has asked for, by [`Pass::is_due_again`].
+    /// Runs a pass that was triggered only by [`Pass::is_due_again`].
     ///
     /// # Errors
     /// As [`Pass::pass`].
@@ -56,7 +56,7 @@ pub trait Pass: Send + 'static {
         self.pass(store, at, limits)
     }
 
-    /// The least pause before a pass that appends ask for.
+    /// The minimum pause before a pass that appends trigger.
     fn pause(&self) -> Duration {
         Duration::ZERO
     }
@@ -98,7 +98,7 @@ pub struct Every<L> {
 struct State<P: Pass> {
     stop: bool,
     nudged: bool,
-    /// Appends may have made work since the last pass started.
+    /// Appends may have created work since the last pass started.
     hinted: bool,
     /// Consecutive passes that found no work.
     idle_passes: u32,
@@ -183,7 +183,7 @@ impl<P: Pass> Worker<P> {
         self.0.changed.notify_all();
     }
 
-    /// Requests a pass because appends may have made work. It is put off if the last passes found none.
+    /// Requests a pass because appends may have created work. It is delayed if recent passes found none.
     pub(crate) fn hint(&self) {
         self.0.state().hinted = true;
         self.0.changed.notify_all();
@@ -425,7 +425,7 @@ mod tests {
     use tracing::span::{Attributes, Id, Record};
     use tracing::{Event, Metadata, Subscriber};
 
-    /// Counts what is said.
+    /// Counts log events.
     struct Ear(Arc<AtomicU64>);
 
     impl Subscriber for Ear {
@@ -492,13 +492,13 @@ mod tests {
             state.note_pass(Some(Ok(report)), interval * 12);
             state.note_overdue("play", interval, (0, began + interval * 20));
             assert!(state.health.is_well() && state.health.last_done_at_ms.is_some());
-            // However short the interval is, a pass may take some minutes.
+            // However short the interval is, a pass may take several minutes.
             state.heard_of = Some(began);
             state.note_overdue("play", Duration::ZERO, (0, began + OVERDUE_MIN - Duration::from_millis(1)));
             assert!(state.health.is_well());
             state.note_overdue("play", Duration::ZERO, (0, began + OVERDUE_MIN));
             assert!(!state.health.is_well());
-            // And one that gets on may take any time.
+            // A pass that makes progress may take any time.
             state.note_overdue("play", Duration::ZERO, (1, began + OVERDUE_MIN * 2));
             state.note_overdue("play", Duration::ZERO, (1, began + OVERDUE_MIN * 3 - Duration::from_millis(1)));
             assert!(state.health.is_well());

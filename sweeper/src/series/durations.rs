@@ -1,8 +1,9 @@
-//! Durations that were counted in buckets, as the single values that a histogram of the facade takes.
+//! Converts bucket counts to the individual samples that a `metrics` histogram takes.
 
 use crate::runtime::metrics::{BUCKETS_MS, Histogram};
 
-/// How far from the lower bound of its bucket a value stands at least, as a share of the bucket: at the bound it would be in the one below.
+/// A sample's minimum distance from its bucket's lower bound, as a fraction of the bucket. The bound itself belongs to
+/// the bucket below.
 const ABOVE: f64 = 1e-6;
 
 /// Upper bounds of the pass duration buckets in seconds, for configuring a recorder.
@@ -11,14 +12,14 @@ pub fn bounds() -> Vec<f64> {
     BUCKETS_MS.iter().map(|ms| *ms as f64 / 1_000.0).collect()
 }
 
-/// What came between two looks, in seconds: as many values in each bucket as there were, and together as long. All stand equally far between the bounds of their
-/// buckets, since more is not known of them.
+/// Returns samples, in seconds, that reproduce the bucket counts and the sum added between two snapshots. The real
+/// values are unknown, so all samples have the same relative position in their buckets.
 pub(super) fn since(before: &Histogram, now: &Histogram) -> Vec<f64> {
     let sum = now.sum.saturating_sub(before.sum).as_secs_f64();
     let counts = now.buckets.iter().zip(before.buckets).map(|(now, before)| now.saturating_sub(before) as f64);
     let uppers = bounds().into_iter().chain([f64::INFINITY]);
     let lowers = [0.0].into_iter().chain(bounds());
-    // The last bucket has no end but the sum itself.
+    // The last bucket is bounded only by the sum.
     let ranges: Vec<(f64, f64, f64)> =
         counts.zip(lowers.zip(uppers)).map(|(count, (low, high))| (count, low, high.min(sum.max(low)))).collect();
     let least: f64 = ranges.iter().map(|(count, low, _)| count * low).sum();

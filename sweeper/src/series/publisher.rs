@@ -16,7 +16,7 @@ use strandline::{Counters, Inventory, LogInfo, Pressure, Store, Topic, WriteRout
 pub struct Publisher {
     pulse: Arc<Pulse>,
     labels: TopicLabels,
-    /// By the ID of their store.
+    /// Keyed by store ID.
     workers: std::collections::BTreeMap<u128, Workers>,
     totals: Totals,
     described: bool,

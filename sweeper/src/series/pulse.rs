@@ -12,7 +12,7 @@ use strandline::{CommitTimes, Counters, Store};
 /// The standard sampling interval.
 pub const EVERY: Duration = Duration::from_secs(10);
 
-/// How many beats are kept: three hours.
+/// The number of samples kept, which is three hours at the standard interval.
 const BEATS_MAX: usize = 1_080;
 
 /// The activity in one sampling interval.
@@ -53,7 +53,7 @@ type Samples = VecDeque<(Beat, Throughput)>;
 pub struct Pulse {
     beats: Arc<Mutex<Samples>>,
     stop: Option<Sender<()>>,
-    /// Ends behind that.
+    /// Joined after `stop` is dropped.
     _thread: Thread,
 }
 
@@ -128,7 +128,7 @@ impl Drop for Pulse {
     }
 }
 
-/// Where the counts stood at the last beat.
+/// The counters at the time of a sample.
 struct Before {
     times: CommitTimes,
     counters: Counters,

@@ -38,7 +38,7 @@ impl Series {
         }
     }
 
-    /// Tells the recorder what it is.
+    /// Registers the unit and help text with the recorder.
     pub(super) fn describe(&self) {
         match self.kind {
             Kind::Counter => metrics::describe_counter!(self.name, self.unit(), self.about),
@@ -47,7 +47,7 @@ impl Series {
         }
     }
 
-    /// What it stands at, with a value for each label.
+    /// Sets a counter or gauge. `labels` has one value per label name.
     pub(crate) fn is(&self, value: u64, labels: &[&str]) {
         self.measures(value as f64, labels);
     }
@@ -60,12 +60,12 @@ impl Series {
         }
     }
 
-    /// A gauge that is no whole number.
+    /// Sets a gauge to a fractional value.
     pub(super) fn measures(&self, value: f64, labels: &[&str]) {
         super::totals::set(self, value, self.with(labels));
     }
 
-    /// One more value of a histogram.
+    /// Records a histogram sample.
     pub(super) fn took(&self, seconds: f64, labels: &[&str]) {
         metrics::histogram!(self.name, self.with(labels)).record(seconds);
     }

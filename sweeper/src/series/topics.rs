@@ -1,4 +1,5 @@
-//! Topics as labels: so many have one of their own, and the rest share one. A store may have a million topics, and no Prometheus wants a million series.
+//! Limits the cardinality of the topic label, since a store may have a million topics. Topics over the limit share one
+//! label value.
 
 use crate::topic_text;
 use std::collections::BTreeMap;
@@ -14,7 +15,7 @@ pub const OTHERS: &str = "(others)";
 #[derive(Debug, Default)]
 pub(super) struct TopicLabels(BTreeMap<Topic, String>);
 
-/// Counts per label. What a topic has counted stays with the label that it had then, so that no counter jumps.
+/// Counters per label. Past counts stay with the label that the topic had at the time, so no counter jumps.
 #[derive(Debug, Default)]
 pub(super) struct TopicCounts {
     last: BTreeMap<Topic, [u64; 2]>,
@@ -44,12 +45,12 @@ impl TopicCounts {
 }
 
 impl TopicLabels {
-    /// Takes back the labels of the topics that no longer exist.
+    /// Frees the labels of deleted topics.
     pub(super) fn retain(&mut self, exists: impl Fn(&Topic) -> bool) {
         self.0.retain(|topic, _| exists(topic));
     }
 
-    /// Gives out what labels are left, in this order.
+    /// Assigns the remaining labels to `topics`, in order.
     pub(super) fn give<'a>(&mut self, topics: impl IntoIterator<Item = &'a Topic>) {
         for topic in topics {
             if self.0.len() >= TOPICS_MAX {
@@ -62,7 +63,7 @@ impl TopicLabels {
         }
     }
 
-    /// The sums of each label, where several topics share one.
+    /// Sums the values by label.
     pub(super) fn sums<'a>(&self, values: impl IntoIterator<Item = (&'a Topic, [u64; 2])>) -> BTreeMap<&str, [u64; 2]> {
         let mut sums = BTreeMap::<&str, [u64; 2]>::new();
         for (topic, [one, other]) in values {

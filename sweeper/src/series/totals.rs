@@ -13,7 +13,7 @@ thread_local! {
     static TOTALS: RefCell<Option<Values>> = const { RefCell::new(None) };
 }
 
-/// The series for which the worst drive counts. All others add up.
+/// The series that report the worst drive. All others are summed.
 const HIGHEST: [Series; 10] = [
     s::BACKUP_AGE,
     s::COMMIT_P50,
@@ -28,7 +28,7 @@ const HIGHEST: [Series; 10] = [
 ];
 const LOWEST: [Series; 4] = [s::SURPLUS, s::PASS_DONE, s::WELL, s::SCRUB_NEXT];
 
-/// Keeps counters rising when a drive is reopened, which resets some of its own, or is retired.
+/// Keeps counters monotonic when a drive is retired, or is reopened, which resets some of its counters.
 #[derive(Debug, Default)]
 pub(super) struct Totals {
     /// The last value of each counter, by the ID of its store.
@@ -70,7 +70,7 @@ impl Totals {
     }
 }
 
-/// Such a series ends with its topic.
+/// Whether a series has a topic label, and so ends when the topic is deleted.
 fn is_of_topic((_, labels): &Key) -> bool {
     labels.iter().any(|label| label.key() == "topic")
 }

@@ -1,4 +1,4 @@
-//! What the workers of the sweeper count.
+//! Publishes the metrics of the sweeper's workers.
 
 use super::durations;
 use super::table as s;
@@ -8,7 +8,7 @@ use crate::runtime::worker::{Pass, Worker};
 use crate::schedule::Sweeper;
 use std::collections::BTreeMap;
 
-/// What was published of one store's workers.
+/// The values last published for one store's workers.
 #[derive(Debug, Default)]
 pub(super) struct Workers {
     durations: BTreeMap<&'static str, Histogram>,
@@ -75,7 +75,7 @@ impl Workers {
         s::CLOCK_HELD.is(last.is_some_and(|report| report.clock_held.is_some()).into(), &[]);
     }
 
-    /// What every worker counts. Gives what only this one does.
+    /// Publishes the metrics common to all workers, and returns the job-specific counters.
     fn worker<P: Pass>(&mut self, worker: &Worker<P>) -> P::Counts {
         let (health, metrics) = (worker.health(), worker.metrics());
         let given_out = self.durations.entry(P::NAME).or_default();

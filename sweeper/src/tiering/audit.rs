@@ -15,7 +15,7 @@ use strandline::{Store, Topic};
 /// Checks without writing that a bucket can be reached and, given a store's manifest, that it is that store's.
 ///
 /// # Errors
-/// What is wrong.
+/// The bucket is unavailable, or the store does not own the prefix.
 pub fn check(bucket: &dyn Bucket, manifest: Option<&Picture>) -> Result<(), RemoteError> {
     block_on(async {
         bucket.list(CATALOG_DIRECTORY).try_next().await?;

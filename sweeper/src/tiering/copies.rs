@@ -1,4 +1,4 @@
-//! Keeps the bucket's copy of each compacted log a state that the log once had, and bounds how often it is rewritten.
+//! Keeps the bucket's copy of each compacted log consistent with some past state of the log, and limits its rewrites.
 //!
 //! A compacted segment lacks the records that later segments supersede. The catalog may list it only together with
 //! those, so it keeps the previous copy until the new one is complete.
@@ -10,7 +10,7 @@ use strandline::manifest::state::{LogRecord, State};
 use strandline::remote::Location;
 use strandline::{LogId, Offset};
 
-/// The least time between two uploads of a log's compacted segments.
+/// The minimum time between two uploads of a log's compacted segments.
 const REWRITE_INTERVAL_MS: u64 = 60_000;
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,4 +1,4 @@
-//! Deletes the objects and pages that the catalog has not needed for long enough.
+//! Deletes objects and pages once the catalog has not referenced them for `delete_delay`.
 
 use super::input::{AT_ONCE, PassInput};
 use super::owner::Owner;

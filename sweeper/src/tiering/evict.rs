@@ -14,7 +14,7 @@ use strandline::remote::RemoteErrorKind;
 use strandline::shard::protocol::Uploaded;
 
 const HOLD_RETRY_MS: u64 = 500;
-/// Segments that are read back at once, with 5 MiB each.
+/// Maximum concurrent read-backs. Each needs 5 MiB.
 const DOWNLOADS_MAX: usize = 8;
 
 pub(super) struct Due<'a> {

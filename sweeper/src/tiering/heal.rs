@@ -1,4 +1,4 @@
-//! Heals either copy of a segment from the other.
+//! Repairs a segment's local file from the bucket, and its objects from the local file.
 
 use super::input::{AT_ONCE, PassInput};
 use super::objects;
@@ -48,11 +48,11 @@ impl Healer {
 pub(super) fn predecessor(segment: &SegmentId, state: &State, catalog: &State) -> Option<Objects> {
     let own = state.record(segment).filter(|own| !own.tier.location.is_uploaded())?;
     let listed = catalog.record(segment).filter(|listed| listed.opening() == own.opening())?;
-    // They would bring back what compaction has removed.
+    // In a compacted topic, the old objects would restore records that compaction removed.
     listed.objects().filter(|_| !state.policies.cleanup(&segment.log.topic).compacts())
 }
 
-/// Checks the objects of files that were scrubbed, and so at the scrub's rate.
+/// Verifies the objects of segments that were just scrubbed, so this runs at the scrub's rate.
 pub(super) async fn scrub_objects(input: PassInput<'_>, state: &State, report: &mut TierReport) {
     let unscrubbed = input.tiers.unscrubbed_objects();
     let mut bytes = 0;

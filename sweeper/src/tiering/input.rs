@@ -9,14 +9,14 @@ use strandline::manifest::state::State;
 use strandline::policy::{DefaultRetention, Policies};
 use strandline::remote::Bucket;
 
-/// Requests, and operations on logs, that run at once.
+/// Maximum concurrent bucket requests or log operations.
 pub(super) const AT_ONCE: usize = 16;
 
 /// Settings of a tiering pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TierLimits {
-    /// Segments that a pass uploads, that it evicts and that it deletes. Default 256 each.
+    /// Maximum segments that a pass uploads, evicts and deletes. Default 256 each.
     pub segments_per_pass: usize,
     /// A pass starts no upload, and no check of uploaded data, after this many bytes. Default 512 MiB.
     pub upload_bytes_per_pass: u64,

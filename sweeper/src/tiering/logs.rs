@@ -53,7 +53,7 @@ pub(super) fn list<'a>(
 }
 
 impl Listed<'_> {
-    /// The bytes that can be uploaded and that a local limit waits for.
+    /// The uploadable bytes that a local retention limit cannot evict until they are uploaded.
     pub fn awaited_bytes(&self, is_stalled: impl Fn(&Uid) -> bool) -> u64 {
         let TieredLog { segments, tiering, .. } = &self.log;
         let has_limit = !self.log.is_copied && tiering.local_max_bytes.or(tiering.local_max_age_ms).is_some();
@@ -77,7 +77,7 @@ impl Listed<'_> {
             }
             _ => None,
         });
-        // A compacted segment keeps its seal time, which says nothing of how long it has waited.
+        // A compacted segment keeps its original seal time, which is not when it joined the backlog.
         let since_ms = |index: usize| {
             let is_compacted = self.log.is_copied && self.segments[index].1.generation > Generation(0);
             (!is_compacted).then_some(segments[index].sealed_at_ms)

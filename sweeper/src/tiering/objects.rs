@@ -17,7 +17,7 @@ const PIECE_BYTES: u64 = 1 << 20;
 pub(super) struct Listing {
     /// The bytes found of each known segment, by uid and term.
     sizes: BTreeMap<(Uid, u16), u64>,
-    /// The others, by directory.
+    /// The objects of unknown segments, by directory.
     pub leftovers: BTreeMap<String, Leftover>,
 }
 
@@ -66,7 +66,7 @@ pub(super) async fn is_present(bucket: &dyn Bucket, record: &SegmentRecord) -> R
     Ok((0..objects.parts()).all(|part| listed.get(&objects.key(part)) == Some(&size(part))))
 }
 
-/// Whether they are present and all their batches verify. Reads need nothing else of them.
+/// Whether a segment's objects are present and all their batches verify, which is all that reads need.
 pub(super) async fn is_intact(bucket: &dyn Bucket, record: &SegmentRecord) -> Result<bool, RemoteError> {
     let Some((objects, mut offsets)) = record.objects().zip(record.offsets()) else { return Ok(false) };
     let get = |start: u64| {

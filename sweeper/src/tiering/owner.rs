@@ -28,7 +28,7 @@ pub(super) struct Owner {
     pub term: u16,
     /// The keys of its pages, in order.
     pub catalog: Vec<String>,
-    /// What the next write must find.
+    /// The object version that the next conditional write expects.
     #[serde(skip)]
     version: String,
 }
@@ -56,7 +56,7 @@ pub(crate) fn random() -> u128 {
     u128::from_le_bytes(bytes)
 }
 
-/// The start of a page's key. A random rest follows, so that no key is ever used again after its deletion.
+/// The prefix of a page's key. A random suffix follows, so that a deleted key is never reused.
 pub(super) fn page_prefix(page: &[u8]) -> String {
     format!("{CATALOG_DIRECTORY}/{:032x}.", SipHasher13::new().hash(page).as_u128())
 }
@@ -72,13 +72,13 @@ impl Owner {
         Owner { format: FORMAT, store: store.0, token, term, catalog, version: String::new() }
     }
 
-    /// What the manifest records of it.
+    /// The ownership claim that the manifest records.
     pub fn claim(&self, bucket: &dyn Bucket) -> Claim {
         let url = bucket.url()[..bucket.url().floor_char_boundary(URL_BYTES_MAX)].to_owned();
         Claim { url, term: self.term, tokens: [self.token; 2], is_read_only: false }
     }
 
-    /// Fails unless the server refuses writes whose condition does not hold. One that accepts them changes nothing.
+    /// Checks that the server enforces conditional writes. The probe is harmless on a server that does not.
     pub async fn probe(&self, bucket: &dyn Bucket) -> Result<(), RemoteError> {
         let bytes = serde_json::to_vec(self).map_err(|error| invalid(bucket, error))?;
         let other = Condition::Version(format!("\"{:032x}\"", random()));
@@ -114,7 +114,7 @@ impl Owner {
         }
     }
 
-    /// Replaces `previous`. A client that retries may meet its own write, so a conflict is checked.
+    /// Replaces `previous`. A retry can conflict with its own first attempt, so a conflict is checked by reading back.
     pub async fn write(&self, bucket: &dyn Bucket, previous: Option<&Owner>) -> Result<(), RemoteError> {
         let condition = previous.map_or(Condition::Absent, |previous| Condition::Version(previous.version.clone()));
         let bytes = serde_json::to_vec(self).map_err(|error| invalid(bucket, error))?;
@@ -139,7 +139,7 @@ impl Owner {
         Err(RemoteError::new(RemoteErrorKind::NotFound, format!("{}: {key} is missing or corrupt", bucket.url())))
     }
 
-    /// What can be read of the catalog, and the pages that are missing or corrupt.
+    /// Returns the readable part of the catalog, and the keys of missing or corrupt pages.
     pub async fn salvage_catalog(&self, bucket: &dyn Bucket) -> Result<(State, BTreeSet<String>), RemoteError> {
         let pages = stream::iter(&self.catalog).map(|key| bucket.get(key, None)).buffered(PAGES_AT_ONCE);
         let mut pages = pages.zip(stream::iter(&self.catalog));
@@ -161,7 +161,7 @@ impl Owner {
         Ok((state, damaged))
     }
 
-    /// Reads the owner object, and fails unless the prefix is this store's or can become that.
+    /// Reads the owner object, and fails unless this store owns the prefix or can claim it.
     pub async fn verify(bucket: &dyn Bucket, store: StoreId, state: &State) -> Result<Option<Owner>, RemoteError> {
         let (owner, claim) = (Owner::read(bucket).await?, state.remote.claim.clone().unwrap_or_default());
         let has_objects = || {

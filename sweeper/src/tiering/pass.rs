@@ -1,4 +1,4 @@
-//! One pass: heal, upload, publish the catalog, evict, delete.
+//! The tiering pass, which repairs, uploads, publishes the catalog, evicts and deletes.
 //!
 //! A step that fails does not stop the others. Only losing the prefix or the store ends a pass early.
 
@@ -34,7 +34,7 @@ pub struct TierSweep {
     evictor: Evictor,
     deleter: Deleter,
     sightings: LeftoverSightings,
-    /// Boot times of the last listing, and from which the next has been waiting.
+    /// Boot times of the last listing, and of when the next was first postponed.
     listed_at_ms: Option<u64>,
     postponed_ms: Option<u64>,
 }
@@ -166,7 +166,7 @@ impl TierSweep {
         if !self.healer.is_due(input) {
             return Ok(());
         }
-        // Healing holds up other operations on its log, so it must not wait for a bucket that is down.
+        // A repair blocks other operations on its log, so it must not wait for a bucket that is down.
         Owner::verify(input.bucket, store, state).await?;
         self.healer.heal_files(input, state, self.publisher.catalog(), report).await;
         scrub_objects(input, state, report).await;
@@ -196,7 +196,7 @@ impl TierSweep {
         Ok(())
     }
 
-    /// Tells the scheduler what local limits cannot evict until it is uploaded. Seals and uploads update that figure.
+    /// Reports to the scheduler the bytes whose eviction awaits their upload. Seals and uploads then update the figure.
     fn measure_backlog(&self, input: PassInput<'_>, state: &State) {
         let bytes = input.logs(state, state).map(|listed| listed.awaited_bytes(|uid| !self.uploader.can_upload(uid)));
         input.tiers.scheduler().set_upload_backlog(Some(bytes.sum()), input.boot_ns());
@@ -213,7 +213,7 @@ impl TierSweep {
             && self.publisher.is_current(store, &self.draft(input, state))
     }
 
-    /// Checks the catalog and brings it up to date. Only then does the manifest call a segment uploaded.
+    /// Checks and updates the catalog. Only then does the manifest mark a segment as uploaded.
     async fn publish(
         &mut self,
         input: PassInput<'_>,
@@ -244,7 +244,7 @@ impl TierSweep {
         Ok(())
     }
 
-    /// Lists all objects now and then, to find those that are missing and those that are left over.
+    /// Periodically lists all objects, to find missing and leftover ones.
     async fn audit(
         &mut self,
         input: PassInput<'_>,

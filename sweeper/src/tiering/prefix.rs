@@ -1,4 +1,4 @@
-//! A store's prefix as a whole, for a node that has one for each drive.
+//! Operations on a store's whole prefix. A node has one prefix per drive.
 
 use super::owner::{CATALOG_DIRECTORY, Owner, is_page_key};
 use super::report::TierError;
@@ -31,8 +31,8 @@ pub(crate) async fn owner_of(bucket: &dyn Bucket) -> Result<Option<u128>, Remote
     Ok(Owner::read(bucket).await?.map(|owner| owner.store))
 }
 
-/// Deletes the objects of a store that is gone, unless a restore has taken them over since its `term`. It can be
-/// dropped and repeated.
+/// Deletes the objects of a retired store, unless a restore has taken them over since its `term`. It is safe to cancel
+/// and retry.
 pub(crate) async fn erase_prefix(bucket: &dyn Bucket, store: u128, term: u16) -> Result<(), RemoteError> {
     let Some(owner) = Owner::read(bucket).await? else { return Ok(()) };
     if (owner.store, owner.term) != (store, term) {
@@ -49,6 +49,6 @@ pub(crate) async fn erase_prefix(bucket: &dyn Bucket, store: u128, term: u16) ->
             bucket.delete(keys.filter(|key| is_page_key(key) || parse_key(key).is_some()).collect()).await?;
         }
     }
-    // Last, since it tells a later attempt that something is left.
+    // Delete the owner object last, since it shows a retry that objects remain.
     bucket.delete(vec![OWNER_KEY.to_owned()]).await
 }

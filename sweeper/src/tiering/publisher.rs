@@ -1,4 +1,4 @@
-//! Publishes catalogs, and knows what the bucket's catalog needs.
+//! Publishes catalogs, and tracks which objects the bucket's catalog references.
 
 use super::copies::Copies;
 use super::input::PassInput;
@@ -21,7 +21,7 @@ pub(super) struct Publisher {
     /// The catalog that was last seen or written, and the keys of its pages.
     catalog: State,
     keys: Vec<String>,
-    /// Those that are missing or corrupt.
+    /// The pages that are missing or corrupt.
     damaged: BTreeSet<String>,
     /// All pages as of the last check, and its boot time in ms.
     pages: BTreeSet<String>,
@@ -29,11 +29,11 @@ pub(super) struct Publisher {
     rereads: bool,
     /// This process has written the owner object, which fences copies of the store's directory.
     is_owner: bool,
-    /// A later write may have taken effect, or may yet.
+    /// A later write has an unknown outcome, and may still take effect.
     is_uncertain: bool,
     /// The bucket had no space for the last catalog.
     is_full: bool,
-    /// The segments of the catalog and of such writes. `None` before the first write.
+    /// The segments that the catalog or an uncertain write references. `None` before the first write.
     needed: Option<BTreeSet<Uid>>,
     /// Pages that no catalog can name any more.
     pub superseded: BTreeSet<String>,
@@ -96,7 +96,7 @@ impl Publisher {
         self.rereads = true;
     }
 
-    /// Learns the catalog that `owner` names, and which of its pages are damaged.
+    /// Loads the catalog that `owner` names, and finds its damaged pages.
     pub async fn check(
         &mut self,
         input: PassInput<'_>,
@@ -145,7 +145,7 @@ impl Publisher {
         };
         let owner = match write.await {
             Err(TierError::Remote(error)) if error.kind == RemoteErrorKind::Full => {
-                // Only deleting can make space for the catalog that would permit it. Live records keep their objects.
+                // Allow deletions before the catalog is written, to free space for it. Live records keep their objects.
                 let is_merged =
                     |log: &LogId| draft.policies.cleanup(&log.topic).compacts() && draft.logs.contains_key(log);
                 let live = self.catalog.records().filter(|(segment, old)| {
@@ -172,7 +172,7 @@ impl Publisher {
         Ok(())
     }
 
-    /// Adds to `keys` those of the pages that it has tried to write or can reuse.
+    /// Writes the catalog's new pages. Adds the key of every attempted or reused page to `keys`.
     async fn write_pages(
         &self,
         bucket: &dyn Bucket,
@@ -202,7 +202,7 @@ async fn write_owner(
     previous: Option<&Owner>,
     keys: Vec<String>,
 ) -> Result<Owner, TierError> {
-    // A write that timed out may still arrive, so its token is used again until one is seen to have done so.
+    // A write that timed out may still take effect, so reuse its token until the owner object shows it.
     let Claim { tokens: [_, pending], term, .. } = draft.remote.claim.clone().unwrap_or_default();
     let (seen, term) = previous.map_or((0, term), |owner| (owner.token, owner.term));
     let token = if pending == seen || pending == 0 { random() } else { pending };

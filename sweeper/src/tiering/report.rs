@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use strandline::remote::RemoteError;
 use strandline::{OpenError, PolicyError, Topic, VerbError};
 
-/// Why tiered storage cannot go on.
+/// An error of tiered storage.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TierError {
@@ -41,7 +41,7 @@ pub struct TierReport {
     pub evicted: u64,
     /// Segments whose objects were deleted.
     pub deleted: u64,
-    /// Objects deleted that the manifest did not know.
+    /// Objects deleted that were not in the manifest.
     pub leftovers_deleted: u64,
     /// A cap deferred work.
     pub has_more: bool,
@@ -138,7 +138,7 @@ pub struct TierStatus {
     pub topics: BTreeMap<Topic, TierUsage>,
     /// Removed segments whose objects are still there.
     pub pending_deletions: u64,
-    /// Segments in the bucket that the manifest does not know, as of the last listing.
+    /// Segments that are in the bucket but not in the manifest, as of the last listing.
     pub leftovers: u64,
     /// Evicted segments that lack an object, as of the last listing.
     pub missing: u64,

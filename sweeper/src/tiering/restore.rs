@@ -31,7 +31,7 @@ pub enum RestoreMode {
 pub fn restore(options: Options, mode: RestoreMode) -> Result<(), TierError> {
     let config = options.check().map_err(OpenError::from)?;
     let bucket = config.bucket().ok_or(TierError::NoBucket)?;
-    // Before the directory is created and the owner is fenced.
+    // Check the keys before creating the directory and fencing the owner.
     let (_, state) = block_on(restored_state(&**bucket, RestoreMode::ReadOnly))?;
     strandline::check_master_keys(&config, state)?;
     strandline::create_from_state(&config, || Ok(block_on(restored_state(&**bucket, mode))?))
@@ -39,7 +39,7 @@ pub fn restore(options: Options, mode: RestoreMode) -> Result<(), TierError> {
 
 pub(super) async fn read_owner(bucket: &dyn Bucket) -> Result<Owner, RemoteError> {
     let Some(owner) = Owner::read(bucket).await? else {
-        bucket.list(CATALOG_DIRECTORY).try_next().await?; // Tells a missing bucket from an empty prefix.
+        bucket.list(CATALOG_DIRECTORY).try_next().await?; // Fails if the bucket itself is missing.
         return Err(invalid(bucket, "there is no store at this prefix; use the lost store's remote.url"));
     };
     Ok(owner)

@@ -84,7 +84,7 @@ fn covers(state: &State, segment: &SegmentId, published: &SegmentRecord) -> bool
     match (state.logs.get(&segment.log), state.record(segment)) {
         // The objects of an evicted segment are deleted once it has been rewritten.
         (_, Some(own)) if own.is_remote() => own.objects() == published.objects(),
-        // Compaction merges segments, so theirs need not match.
+        // Compaction merges segments, so their boundaries need not match.
         (Some(log), _) if state.policies.cleanup(&segment.log.topic).compacts() => {
             end(published) <= Some(log.sealed_end())
         }

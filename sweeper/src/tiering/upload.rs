@@ -18,11 +18,11 @@ use strandline::scheduler::backlog::Work;
 use strandline::segment::export::Export;
 use strandline::{Tiers, VerbError};
 
-/// After a part that took longer, fewer share the uplink.
+/// A part that takes longer than this halves the upload window.
 const SLOW_PART_MS: u64 = 5_000;
 /// A pass starts no segment after this time, so that its other steps get their turn.
 const PASS_MS: u64 = 10_000;
-/// After this much more, it leaves the rest of a segment to the next pass.
+/// After this much more time, a pass leaves the rest of a segment to the next one.
 const OVERTIME_MS: u64 = 50_000;
 const UNREADABLE_RETRY_MS: u64 = 60_000;
 const WATERMARK_RETRY_MS: u64 = 1_000;
@@ -34,7 +34,7 @@ const ENTRIES_MAX: usize = 1_024;
 /// Times are since boot, in ms.
 #[derive(Debug, Default)]
 pub(super) struct Uploader {
-    /// Those that the manifest lists as in progress.
+    /// The uploads that the manifest lists as in progress.
     uploads: BTreeMap<Uid, Upload>,
     completed_ms: BTreeMap<Uid, u64>,
     /// Parts in flight besides the first.
@@ -47,11 +47,11 @@ pub(super) struct Uploader {
 struct Upload {
     /// The keys that a retry need not write again.
     written: BTreeSet<String>,
-    /// Once it was read to its end: its objects, and the entry that calls it uploaded.
+    /// The segment's objects and the entry that marks it as uploaded. Set once the whole segment was read.
     read: Option<(Objects, RemoteEntry)>,
     /// Why it could not be read, and when to try again.
     unreadable: Option<(VerbError, u64)>,
-    /// The number of its latest failure, which puts its log behind the others.
+    /// The sequence number of its latest failure, which moves its log to the back of the queue.
     failure: u64,
 }
 
@@ -67,7 +67,7 @@ impl Uploader {
         self.uploads.values().filter_map(Upload::completed).map(|(_, entry)| entry)
     }
 
-    /// Those that `catalog` lists.
+    /// The entries for complete uploads that `catalog` lists.
     pub fn published(&self, catalog: &State) -> Vec<RemoteEntry> {
         let is_listed = |entry: &&RemoteEntry| matches!(entry, RemoteEntry::Moved { segment, uid, .. } if catalog.record(segment).is_some_and(|record| record.uid == *uid));
         self.unpublished().filter(is_listed).take(ENTRIES_MAX).cloned().collect()
@@ -95,7 +95,7 @@ impl Uploader {
         self.completed_ms.retain(|_, at_ms| boot_ms < *at_ms + FRESH_MS);
     }
 
-    /// The oldest part of the backlog.
+    /// Selects the oldest segments of the backlog.
     pub async fn choose(
         &mut self,
         input: PassInput<'_>,
@@ -119,7 +119,7 @@ impl Uploader {
             let Listed { id, record, log, segments } = listed;
             let is_replicated = record.replica.high_watermark.is_some() && log.backlog().next().is_some();
             let watermark = if is_replicated { input.tiers.high_watermark(id).await? } else { None };
-            // Neither falls within a log, since the catalog cannot list what follows a hole.
+            // Neither sort key decreases within a log, since the catalog cannot list segments after a gap.
             let mut failure = 0;
             let mut since_ms = 0;
             for index in
@@ -157,7 +157,7 @@ impl Uploader {
         report: &mut TierReport,
     ) -> Result<(), VerbError> {
         input.tiers.commit(wanted.iter().map(|(segment, uid)| started(segment, *uid, term))).await?;
-        // Only this shows which of them were still there, and so have their objects deleted when they go.
+        // Reread the state. Only segments that still existed at the commit get their objects deleted on removal.
         let (store, state) = input.tiers.state().await?;
         // Reusing buffers saves a page fault for every 4 KiB.
         let memory = ReadMemory::new(input.tiers.scheduler().upload_parts(), PART_BYTES as usize);
@@ -179,7 +179,7 @@ impl Uploader {
         Ok(())
     }
 
-    /// Ends at the first failed request.
+    /// Uploads the segments' parts, and stops at the first failed request.
     async fn transfer(&mut self, input: PassInput<'_>, exports: Vec<Export>, report: &mut TierReport) {
         let until_ms = (input.boot_ms)() + PASS_MS;
         let mut exports = exports.into_iter();

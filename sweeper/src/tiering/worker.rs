@@ -13,7 +13,7 @@ use strandline::{Stage, Store};
 
 /// How often a waiting pass checks whether it should stop.
 const STOP_POLL: Duration = Duration::from_millis(50);
-/// How long a sweeper that stops tries to publish the catalog.
+/// How long a stopping sweeper tries to publish the catalog.
 const LAST_PUBLISH: Duration = Duration::from_secs(5);
 const BACKOFF_MAX_MS: u64 = 30_000;
 
@@ -24,7 +24,7 @@ pub(crate) struct Trigger(Arc<Mutex<Wait>>);
 /// Times are since boot, in ms.
 #[derive(Debug, Default)]
 struct Wait {
-    /// The store's changes that the last pass has seen. `None` while one runs.
+    /// The store's change counters at the start of the last pass. `None` while a pass runs.
     seen: Option<(u64, u64)>,
     not_before_ms: u64,
     due_ms: u64,

@@ -1,11 +1,11 @@
-//! Which logs are compacted, and which are not, and why. Cases that users met are named after their ids.
+//! Tests the selection of logs for compaction. Tests of known failure cases start with the case ID.
 
 use super::common::*;
 use proptest::prelude::*;
 use strandline::{Cleaned, Offset};
 use strandline_sweeper::decide::*;
 
-/// What applies to a topic that is compacted at half, and keeps its tombstones for a day.
+/// A policy that compacts at a dirty ratio of 0.5 and keeps tombstones for a day.
 fn compacting() -> Effective {
     let effective = bounds(None, None);
     Effective { cleanup: Setting { value: Cleanup::Compact, ..effective.cleanup }, ..effective }
@@ -15,7 +15,8 @@ fn setting(value: Option<u64>) -> Setting {
     Setting { value, origin: Origin::Policy }
 }
 
-/// A log of segments of ten records and a hundred bytes, sealed an hour apart, the last one an hour ago; so many of them were compacted.
+/// A log whose segments have 10 records and 100 bytes each, and were sealed hourly up to an hour ago. The first `clean`
+/// segments are compacted.
 fn log(topic: &str, sealed_segments: u32, clean: u32) -> KeptLog {
     let age = |number: u32| u64::from(sealed_segments - number) * HOUR;
     let mut segments: Vec<Segment> = (0..sealed_segments).map(|number| sealed(number, NOW - age(number))).collect();
@@ -61,7 +62,7 @@ fn what_is_dirty_for_too_long_is_compacted_however_little_it_is() {
         let log = log("t", 9, 8);
         KeptLog { effective: Effective { max_compaction_lag_ms: setting(Some(ms)), ..log.effective }, ..log }
     };
-    // The one dirty segment took its first record a second before it was sealed.
+    // The only dirty segment was opened a second before it was sealed.
     let not_yet = why(&lag(HOUR + 1_000));
     assert!(not_yet.ends_with(&format!("max_compaction_lag_ms forces compaction at {}", NOW + 1)), "{not_yet}");
     let expected = "its oldest dirty record is 3601000 ms old, more than max_compaction_lag_ms 3600999 (policy)";
@@ -81,7 +82,7 @@ fn what_is_young_pinned_or_not_sealed_is_left_alone_with_all_behind_it() {
     };
     assert_eq!([0, HOUR, HOUR + 1, 4 * HOUR, 4 * HOUR + 1].map(|ms| reach(&lag(ms)).0), [4, 4, 3, 1, 0]);
     assert!(reach(&lag(HOUR + 1)).1.contains("3600000 ms ago, less than min_compaction_lag_ms 3600001"));
-    // What was compacted once is not young any more.
+    // The minimum lag does not apply to clean segments.
     let cleaned = Cleaned { to: Offset(40), map_from: Offset(40), tombstones_ms: 0 };
     assert_eq!(reach(&KeptLog { cleaned, ..lag(100 * HOUR) }).0, 4);
     let pin = Pin { holder: "group billing".to_owned(), from: Offset(15), bytes_max: 1_000 };
@@ -111,7 +112,7 @@ fn cp_10_where_appends_are_refused_for_want_of_room_whatever_is_dirty_is_compact
     assert!(judge(&hardly, &Now::trusted(NOW), 0, None).is_err());
     hardly.needs_room = true;
     assert_eq!(why(&hardly), "100 of 500 bytes are dirty, a ratio of 0.2, and the disk is too full for appends");
-    // What a pass left is clean: none is made twice for nothing.
+    // A clean log is not compacted again.
     assert!(judge(&KeptLog { needs_room: true, ..log("t", 5, 5) }, &Now::trusted(NOW), 0, None).is_err());
 }
 
@@ -191,11 +192,11 @@ fn dl_08_a_log_that_never_gets_smaller_is_not_compacted_again_before_it_is_twice
     in_vain(&mut respites, 200);
     assert_eq!(chosen(&[log("t", 7, 4)], &respites), [""; 0]);
     assert_eq!(chosen(&[log("t", 7, 3)], &respites), ["t"], "400 bytes are dirty now");
-    // Unless something has waited for too long.
+    // The maximum lag overrides the backoff.
     let mut old = log("t", 7, 4);
     old.effective.max_compaction_lag_ms = setting(Some(1));
     assert_eq!(chosen(&[old], &respites), ["t"]);
-    // Its tombstones wait for each other.
+    // Expired tombstones are batched for one retention period.
     let mut stamped = log("t", 4, 4);
     stamped.cleaned.tombstones_ms = NOW - 2 * DAY;
     let at = |boot_ms| choose(std::slice::from_ref(&stamped), &Now::trusted(NOW), boot_ms, &respites).chosen.len();
@@ -213,7 +214,7 @@ fn adjacent_segments_become_one_file_as_far_as_it_has_room_and_expires_by_their_
     assert_eq!(group(&segments, &limits), (3, true));
     assert_eq!(group(&segments, &GroupLimits { bytes_max: 99, ..limits }), (1, false), "one at least");
     assert_eq!(group(&segments, &GroupLimits { lasts_at_most_ms: Some(HOUR + 1_000), ..limits }), (2, true));
-    // What was merged lasts from the first record to the last seal, so that it cannot grow for ever.
+    // A merged segment spans from its first record to its last seal, so it cannot grow indefinitely.
     let mut merged = segments[1..3].to_vec();
     merged[0] = Segment { opened_at_ms: segments[0].opened_at_ms, ..merged[0].clone() };
     assert_eq!(group(&merged, &GroupLimits { lasts_at_most_ms: Some(HOUR + 1_000), ..limits }), (1, false));

@@ -1,4 +1,4 @@
-//! What users of such systems have met with orphan sweeps, as far as it is decided here. Each test is named after its case.
+//! Known failure cases of orphan sweeps, tested against the pure decisions. Test names start with the case ID.
 
 use super::common::*;
 use std::collections::HashMap;
@@ -79,7 +79,7 @@ fn os_06_an_empty_list_beside_a_full_disk_is_refused() {
     assert_eq!(check_authority(empty, 0), Ok(()));
 }
 
-/// A store whose first segment was just being made said that its list was lost.
+/// A store that is still creating its first segment must not report its segment list as lost.
 #[test]
 fn os_06_what_is_being_made_or_is_young_does_not_speak_for_a_lost_list() {
     let [made, young, old] = [0, 1, 2].map(|seq| segment_id("t", 0, seq));

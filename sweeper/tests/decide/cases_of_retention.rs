@@ -1,11 +1,11 @@
-//! What users of such systems have met with retention, as far as it is decided here. Each test is named after its case.
+//! Known failure cases of retention, tested against the pure decisions. Test names start with the case ID.
 
 use super::common::*;
 use strandline::Offset;
 use strandline::policy::{Bound, Policy};
 use strandline_sweeper::decide::*;
 
-/// Runs retention and rolls every minute over one log until `until_ms`, and says when its first segment went.
+/// Runs retention on one log every minute until `until_ms`, and returns when its first segment expired.
 fn first_gone_at(log: &mut KeptLog, from_ms: u64, until_ms: u64) -> Option<u64> {
     for now_ms in (from_ms..=until_ms).step_by(60_000) {
         let plan = plan(std::slice::from_ref(log), &Now::trusted(now_ms), &Caps::default(), Turn::default());

@@ -1,4 +1,4 @@
-//! What the tests of decisions are built from: short ways to say a segment, a log, a directory, and strategies that draw them.
+//! Fixtures and proptest strategies for segments, logs and directories.
 
 use proptest::prelude::*;
 use std::collections::{HashMap, HashSet};
@@ -8,7 +8,7 @@ use strandline::{Cleaned, LogId, Offset, RangeNumber, Topic};
 use strandline_sweeper::decide::*;
 
 pub const STORE: StoreId = StoreId(7);
-/// An instant like any other, wall ms.
+/// An arbitrary wall time, in Unix ms.
 pub const NOW: u64 = 1_700_000_000_000;
 pub const HOUR: u64 = 3_600_000;
 pub const DAY: u64 = 24 * HOUR;
@@ -39,7 +39,7 @@ pub fn sealed(number: u32, sealed_at_ms: u64) -> Segment {
     }
 }
 
-/// The same as the write head, opened then.
+/// Like `sealed`, but active.
 pub fn active(number: u32, opened_at_ms: u64) -> Segment {
     Segment {
         state: State::Active,
@@ -49,12 +49,11 @@ pub fn active(number: u32, opened_at_ms: u64) -> Segment {
     }
 }
 
-/// A name of a policy.
 pub fn policy_name(name: &str) -> PolicyName {
     PolicyName::new(name).expect("a name")
 }
 
-/// What applies without a policy, rolls off.
+/// An effective policy with these limits and no rolling by age.
 pub fn bounds(max_age_ms: Option<u64>, max_bytes: Option<u64>) -> Effective {
     rolling(max_age_ms, max_bytes, None)
 }
@@ -64,7 +63,7 @@ pub fn rolling(max_age_ms: Option<u64>, max_bytes: Option<u64>, segment_max_age_
     effective(None, &Policies::new(), &global, None)
 }
 
-/// The same, cleaned in another way.
+/// Replaces the cleanup policy.
 pub fn cleaned(effective: Effective, value: Cleanup) -> Effective {
     Effective { cleanup: Setting { value, ..effective.cleanup }, ..effective }
 }
@@ -92,17 +91,17 @@ pub fn header(segment: &SegmentId) -> Header {
     Header { store: STORE, uid: Uid(1), segment: segment.clone(), generation: Generation::default() }
 }
 
-/// A directory of this name that nobody has touched for a day.
+/// A directory that was last changed a day ago.
 pub fn directory(name: impl AsRef<[u8]>, evidence: Evidence) -> Entry {
     Entry { name: DirectoryName::new(name), kind: Kind::Directory, evidence, ctime_ms: NOW - DAY }
 }
 
-/// The directory of this segment, with its data in it.
+/// A segment's directory, with its data.
 pub fn live_directory(id: &SegmentId) -> Entry {
     directory(id.to_string(), Evidence::Live { header: header(id), opened_at_ms: NOW - DAY })
 }
 
-/// A whole pass up to what is unexplained, of an authority that knows exactly `known`.
+/// Runs the scan and lookup steps of an orphan pass against an authority that lists exactly `known`.
 pub struct Sweep {
     pub known: HashSet<SegmentId>,
     pub is_host: bool,
@@ -140,7 +139,7 @@ impl Sweep {
     }
 }
 
-/// Limits of a sweep that deletes and has no brake.
+/// Limits for delete mode, with the circuit breaker disabled.
 pub fn deleting(sightings: u32, removals_per_pass: usize) -> ReviewLimits {
     let mode = Mode::Delete;
     ReviewLimits { mode, sightings, removals_per_pass, tracked_max: TRACKED_MAX, mass_confirmed: true }
@@ -150,7 +149,7 @@ pub fn ready_names(review: &Review) -> Vec<String> {
     review.ready.iter().map(|ready| ready.candidate.name.to_string()).collect()
 }
 
-/// Numbers at which sums, differences and comparisons go wrong.
+/// Boundary values that provoke overflow and off-by-one errors.
 pub fn edgy() -> impl Strategy<Value = u64> + Clone {
     prop_oneof![0..12_u64, 0..12_u64, NOW - 3..NOW + 3, u64::MAX - 3..=u64::MAX, any::<u64>()]
 }
@@ -194,7 +193,7 @@ pub fn any_log() -> impl Strategy<Value = KeptLog> {
         .prop_map(|(segments, effective, pins)| KeptLog { pins, ..kept(segments, effective) })
 }
 
-/// Topics that look like names of segments, topics of any bytes, and plain ones.
+/// Topic names that resemble segment names, are plain, or have arbitrary bytes.
 pub fn any_topic() -> impl Strategy<Value = Vec<u8>> {
     let look_alike = "(x|a-r0-s0|g2gC|-|\\.\\.)(-r[0-9]{1,2}-s[0-9]{1,2}){0,2}".prop_map(String::into_bytes);
     let plain = "[a-c]{1,2}".prop_map(String::into_bytes);
@@ -206,7 +205,7 @@ pub fn any_id() -> impl Strategy<Value = SegmentId> {
     (any_topic(), number(), number()).prop_map(|(topic, range, number)| segment_id(topic, range, number))
 }
 
-/// Names below a root: of segments, nearly of segments, and of anything else.
+/// Valid, nearly valid and arbitrary directory names.
 pub fn any_name() -> impl Strategy<Value = Vec<u8>> {
     let near = "(x|-|)(-r0{0,2}[0-9]{0,2}){0,2}(-s0{0,1}[0-9]{0,10}){0,2}".prop_map(String::into_bytes);
     let foreign =

@@ -1,7 +1,7 @@
-//! Random histories of keyed logs that are compacted again and again, by maps of any size, with damage that comes and goes, and with a death at any
-//! step: whoever replays the log gets the same table as if it had never been compacted.
+//! Random histories of repeated compaction, with key maps of any size, transient corruption and crashes at any step.
+//! Replaying the log must give the same table as without compaction.
 //!
-//! `STRANDLINE_SEED` runs one alone, as in `histories`.
+//! `STRANDLINE_SEED` runs a single history, as in `histories`.
 
 use super::common::{DAY, NOW, bounds, kept};
 use super::histories::seeds;
@@ -15,7 +15,7 @@ use strandline_sweeper::stopping::Stopping;
 use strandline_testkit::Random;
 use strandline_testkit::oracle::check_compaction;
 
-/// What happened in how many histories.
+/// Event counts, to check that the histories cover every case.
 #[derive(Debug, Default)]
 struct Counts {
     superseded: u64,
@@ -98,7 +98,7 @@ impl History {
         self.log.segments.push(head(self.seq, end, self.now_ms));
     }
 
-    /// Damages a segment, also before it gets its footer, or has all of them restored.
+    /// Corrupts a segment, possibly before it is sealed, or repairs all segments.
     fn damage(&mut self) {
         let at = self.random.below((2 * self.log.segments.len()).max(1));
         let has_no_footer = self.random.one_in(3);
@@ -132,7 +132,7 @@ impl History {
         (self.log.steps_left, self.log.expires_in, self.log.restored_in) = (None, None, None);
         self.log.is_full = false;
         match outcome.ended {
-            // It may die before it has said how far it came.
+            // The process may crash before it saves the checkpoint.
             Ended::Through(cleaned) if !self.random.one_in(5) => self.cleaned = cleaned,
             Ended::Through(_) | Ended::Stopped => self.counts.deaths += 1,
             Ended::Changed => self.counts.changed += 1,
@@ -168,7 +168,7 @@ impl History {
         Ok(outcome)
     }
 
-    /// What a reader finds, at any time.
+    /// Checks the readable records against those appended.
     fn check(&self) -> Checked {
         let start = self.log.start;
         let appended: Vec<Said> = self.said.iter().copied().filter(|said| said.offset >= start).collect();
@@ -176,12 +176,12 @@ impl History {
         check_compaction(&appended, &found).map_err(|error| format!("{error:?}\n{:#?}", self.log.segments))
     }
 
-    /// When nothing happens any more, the log comes to have each key once, and no tombstone.
+    /// Checks that an idle log converges to one record per key and no tombstones.
     fn comes_to_rest(&mut self) -> Checked {
         self.log.restore();
         self.seal();
         let end = self.log.segments.last().expect("a write head").segment.base;
-        // With room for a single key, and for all.
+        // First with a map that fits one key, then with one that fits all.
         for map_bytes_max in [0, 10_000] {
             let mut passes = 0;
             while self.cleaned.to < end || self.cleaned.map_from < end || map_bytes_max == 0 && passes == 0 {

@@ -1,6 +1,7 @@
-//! Random histories of whole stores: whatever happens, nothing that is live is selected, and nothing goes before its time.
+//! Random histories of whole stores. No live segment may be selected as an orphan, and none may expire early.
 //!
-//! `STRANDLINE_SEEDS` says how many histories are run, `STRANDLINE_SEED_FIRST` from which seed on, `STRANDLINE_SEED` runs one alone.
+//! `STRANDLINE_SEEDS` sets the number of histories, and `STRANDLINE_SEED_FIRST` the first seed. `STRANDLINE_SEED` runs
+//! a single history.
 
 use super::common::{STORE, deleting};
 use super::world::{World, WorldLog};
@@ -11,7 +12,7 @@ use strandline::id::SegmentId;
 use strandline::layout::candidate_ids;
 use strandline_sweeper::decide::*;
 
-/// What happened in how many histories, so that a run in which nothing happens does not pass for a good one.
+/// Event counts, so that a run that exercises nothing fails.
 #[derive(Debug, Default)]
 struct Counts {
     expired: u64,
@@ -30,7 +31,7 @@ struct History {
     attempts: Attempts,
     is_host: bool,
     tracked_max: usize,
-    /// In how many passes each directory was unexplained, counted by hand.
+    /// An independent count of the passes in which each directory was unexplained.
     seen: BTreeMap<DirectoryName, (u32, Entry)>,
     counts: Counts,
 }
@@ -80,7 +81,7 @@ impl History {
         Ok(())
     }
 
-    /// The instant of a pass, checked: a clock that left its anchor is never believed.
+    /// Returns the time of a pass, and checks that a clock that has drifted from its anchor is untrusted.
     fn now(&mut self) -> Result<Now, String> {
         let reading = self.world.reading();
         let now = self.world.guard.observe(reading);
@@ -99,12 +100,12 @@ impl History {
         for planned in &plan.expire {
             let at = kept.iter().position(|log| log.id == planned.segment.log).ok_or("a log that is not there")?;
             self.check_expiry(&kept[at].effective, &self.world.logs[at], planned, &now)?;
-            // It was the oldest, since those before it are gone by now.
+            // It must be the oldest, since its predecessors have been removed.
             let log = &mut self.world.logs[at];
             ensure!(log.segments[0].segment.seq == planned.segment.seq, "{} left a gap", planned);
             log.segments.remove(0);
             self.counts.expired += 1;
-            // The bytes go, unless the process dies between the steps.
+            // The directory is deleted, unless the process crashes between the steps.
             if !self.world.random.one_in(3) {
                 self.world.disk.remove(&DirectoryName::new(planned.segment.to_string()));
             }
@@ -118,7 +119,7 @@ impl History {
         Ok(())
     }
 
-    /// The rules once more, from what is true rather than from what is stored.
+    /// Checks an expiry with an independent implementation of the rules, using the model's true times.
     fn check_expiry(&self, effective: &Effective, log: &WorldLog, planned: &Planned, now: &Now) -> Checked {
         let at = log.segments.iter().position(|one| one.segment.seq == planned.segment.seq);
         let at = at.ok_or_else(|| format!("{planned} is not there"))?;
@@ -153,7 +154,7 @@ impl History {
         let listed = if is_list_lost { HashSet::new() } else { live.clone() };
         let complete = !self.world.random.one_in(12);
         let (segments, half) = (listed.len() as u64, listed.len() / 2);
-        // What is not complete lacks segments that live.
+        // An incomplete list omits live segments.
         let listed = if complete { listed } else { self.world.live().take(half).collect() };
         let set = LiveSet { complete, segments };
         let now = self.now()?;
@@ -181,7 +182,7 @@ impl History {
         let candidates = candidates(entries, now, &survey, &self.attempts)?;
         check_authority(set, candidates.directories)?;
         let inquiry = Inquiry::new(&candidates);
-        // The world goes on while the authority is asked.
+        // Appends continue during the lookup.
         self.world.append();
         let mut answers = Answers::default();
         for page in inquiry.pages(3) {
@@ -190,7 +191,7 @@ impl History {
         Ok(explain(inquiry, &answers)?)
     }
 
-    /// An authority that may fail, leave something out, or not know, but that never denies what it lists.
+    /// Simulates an authority that may fail, omit IDs or be uncertain, but never reports a listed segment as unknown.
     fn answer(
         &mut self,
         page: &[SegmentId],
@@ -252,7 +253,7 @@ impl History {
         match self.world.random.below_u64(4) {
             0 => self.attempts.failed(name),
             1 => {
-                // Half removed: the name stays, and a later pass finishes it.
+                // The removal is partial. The directory remains until a later pass.
                 if let Some(entry) = self.world.disk.get_mut(name) {
                     (entry.evidence, entry.ctime_ms) = (Evidence::Empty, wall_ms);
                 }
@@ -270,7 +271,7 @@ fn number(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name} = {text} is no number")))
 }
 
-/// The seeds that are asked for, else the first `count` of them.
+/// The seeds that the environment selects, or else the first `count`.
 pub fn seeds(count: u64) -> Range<u64> {
     match number("STRANDLINE_SEED") {
         Some(seed) => seed..seed + 1,
@@ -308,8 +309,8 @@ fn no_history_ever_selects_what_is_live() {
     run_histories(4_000);
 }
 
-/// `cargo test --release -p strandline-sweeper --test sweeper -- --ignored campaign_of_histories`; piece by piece with
-/// `STRANDLINE_SEED_FIRST` and `STRANDLINE_SEEDS`.
+/// `cargo test --release -p strandline-sweeper --test sweeper -- --ignored campaign_of_histories`. To run it in parts,
+/// set `STRANDLINE_SEED_FIRST` and `STRANDLINE_SEEDS`.
 #[test]
 #[ignore = "a campaign of a million histories: minutes in release"]
 fn campaign_of_histories() {

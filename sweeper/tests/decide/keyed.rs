@@ -1,5 +1,4 @@
-//! A keyed log in memory, which is compacted by the same steps as one on disk: segments of batches of records, some of them damaged or of a
-//! host's own layout.
+//! An in-memory keyed log that the real cleaner compacts. Segments can be corrupt, and batches can be opaque.
 
 use super::common::{log_id, seq};
 use strandline::format::batch::BatchHeader;
@@ -12,7 +11,7 @@ use strandline_sweeper::decide::{Segment, State};
 use strandline_sweeper::stopping::Stopping;
 use strandline_testkit::oracle::KeyedRecord;
 
-/// What a log says of a key. No value deletes it.
+/// A record with a key. One without a value is a tombstone.
 pub type Said = KeyedRecord<u8, u32>;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -29,36 +28,36 @@ pub struct KeyedSegment {
     pub is_damaged: bool,
 }
 
-/// The log, and what happens to it while it is compacted.
+/// The log, and the faults to inject during its compaction.
 #[derive(Debug, Default)]
 pub struct KeyedLog {
     pub segments: Vec<KeyedSegment>,
     pub start: u64,
-    /// After so many steps the process dies, or is told to stop: for a log that is the same.
+    /// Steps until the process crashes or is stopped, which has the same effect on the log.
     pub steps_left: Option<u64>,
     pub stopping: Stopping,
-    /// Before so many more steps the oldest segment expires.
+    /// Steps until the oldest segment expires.
     pub expires_in: Option<u64>,
-    /// Before so many more steps all damage is restored.
+    /// Steps until all corruption is repaired.
     pub restored_in: Option<u64>,
-    /// There is room for one segment at a time.
+    /// The disk has space to rewrite only one segment at a time.
     pub is_full: bool,
 }
 
 impl KeyedLog {
-    /// Everything that is said, as far as it can be said.
+    /// All records, including those in corrupt segments.
     pub fn said(&self) -> impl Iterator<Item = Said> + '_ {
         self.segments.iter().flat_map(|one| &one.batches).flat_map(|batch| batch.said.iter().copied())
     }
 
-    /// Retention takes the oldest segment.
+    /// Expires the oldest segment.
     pub fn expire(&mut self) {
         if self.segments.len() > 1 {
             self.start = self.segments.remove(0).segment.end.0;
         }
     }
 
-    /// What was damaged comes back from another copy, and has its footer then.
+    /// Restores the corrupt segments from another copy, which also seals them.
     pub fn restore(&mut self) {
         for one in self.segments.iter_mut().filter(|one| one.is_damaged) {
             (one.is_damaged, one.segment.state) = (false, State::Sealed);
@@ -85,7 +84,7 @@ impl KeyedLog {
         true
     }
 
-    /// Where these segments stand, if they stand there one after the other.
+    /// The index of the first of these segments, if they all exist and are adjacent.
     fn place(&self, seqs: &[Seq]) -> Option<usize> {
         let at = self.segments.iter().position(|one| Some(&one.segment.seq) == seqs.first())?;
         let there = self.segments.get(at..at + seqs.len())?;
@@ -93,7 +92,7 @@ impl KeyedLog {
     }
 }
 
-/// Shows a batch to a sieve, and says what it leaves: nothing, or the batch with its horizon.
+/// Filters a batch. Returns its remaining records with their tombstone horizon, or `None` if none remain.
 fn shown(batch: &KeyedBatch, sieve: &mut dyn Sieve, sifted: &mut Sifted) -> Option<KeyedBatch> {
     sifted.batches += 1;
     sifted.bytes += 100;
@@ -109,7 +108,7 @@ fn shown(batch: &KeyedBatch, sieve: &mut dyn Sieve, sifted: &mut Sifted) -> Opti
     }
     let BatchHeader { first, end, .. } = batch.header;
     let records = || Records::new(&payload, first, end, batch.said.len() as u32).map(|record| record.expect("whole"));
-    // Of one that turns out to be no good some may have been announced.
+    // Some records may be announced before their batch turns out to be opaque.
     records().skip(usize::from(batch.is_opaque)).for_each(|record| sieve.expect(&record));
     sieve.begin(&batch.header, batch.is_opaque);
     if batch.is_opaque {
@@ -127,7 +126,7 @@ fn shown(batch: &KeyedBatch, sieve: &mut dyn Sieve, sifted: &mut Sifted) -> Opti
     (!left.said.is_empty()).then_some(left)
 }
 
-/// Shows segments to a sieve, and gives what stays of them.
+/// Filters segments, and returns the remaining batches.
 fn walk(segments: &[KeyedSegment], sieve: &mut dyn Sieve) -> Result<(Sifted, Vec<KeyedBatch>), VerbError> {
     sieve.restart();
     let (mut sifted, mut left) = (Sifted::default(), Vec::new());
@@ -154,7 +153,7 @@ impl Ground for KeyedLog {
         for batch in segment.batches.iter().filter(|batch| batch.header.end > from) {
             shown(batch, &mut *sieve, &mut sifted);
             if segment.is_damaged {
-                return Err(damaged(segment)); // Behind its first batch.
+                return Err(damaged(segment)); // The corruption follows the first batch.
             }
             if sieve.is_full() {
                 break;
@@ -170,7 +169,7 @@ impl Ground for KeyedLog {
             return Err(DiskError::new(Verb::Allocate, "data.1", Errno::NOSPC).into());
         }
         let mut sieve = sieve.lock().expect("whole");
-        // Once to look, once more to write. By then the store may find that fewer of them can become one.
+        // Scan once to detect changes and again to write. The store may then merge fewer segments than requested.
         let (sifted, left) = walk(&self.segments[at..at + segments.len()], &mut *sieve)?;
         let all = self.segments[at..at + segments.len()].iter().flat_map(|one| &one.batches);
         if merge == Merge::IfSomethingGoes && all.eq(&left) {
@@ -199,7 +198,7 @@ pub fn bytes_of(batches: &[KeyedBatch]) -> u64 {
     batches.iter().map(|batch| 100 + 10 * batch.said.len() as u64).sum()
 }
 
-/// A write head.
+/// An empty active segment.
 pub fn head(number: u32, base: u64, opened_at_ms: u64) -> KeyedSegment {
     let segment = Segment {
         seq: seq(number),

@@ -1,5 +1,4 @@
-//! The decisions of the sweeper: every sentence of the rules that says never, always or exactly, the cases that users met, and random
-//! histories of whole stores.
+//! Tests of the sweeper's pure decisions, with properties, known failure cases and random histories of whole stores.
 
 mod cases_of_compaction;
 mod cases_of_orphans;

@@ -1,4 +1,4 @@
-//! Section 4 of the rules, sentence by sentence: what is a candidate, what is explained, what is ready, and what never is.
+//! Properties of the orphan sweep's candidate selection, lookup and review.
 
 use super::common::*;
 use proptest::prelude::*;
@@ -28,7 +28,7 @@ fn any_evidence() -> impl Strategy<Value = Evidence> {
     ]
 }
 
-/// Any entry below a root; most headers say what the name says.
+/// An arbitrary directory entry. Most headers match the name.
 fn any_entry() -> impl Strategy<Value = Entry> {
     let kind = prop_oneof![6 => Just(Kind::Directory), 1 => Just(Kind::Symlink), 1 => Just(Kind::Other)];
     let time = prop_oneof![Just(NOW - DAY), Just(NOW - DAY), edgy()];
@@ -49,7 +49,7 @@ fn any_entries() -> impl Strategy<Value = Vec<Entry>> {
     })
 }
 
-/// Of these directories the authority knows some segments, and some that are not there.
+/// The subset of these directories' segment IDs that `which` selects.
 fn known_of(entries: &[Entry], which: &[bool]) -> HashSet<SegmentId> {
     let readings = entries.iter().flat_map(|entry| candidate_ids(entry.name.as_bytes()));
     readings.zip(which.iter().cycle()).filter(|(_, known)| **known).map(|(id, _)| id).collect()
@@ -113,7 +113,7 @@ proptest! {
         prop_assert_eq!(found.found.len(), tracked_max.min(orphans as usize));
         prop_assert_eq!(found.found.len() + found.left_out, orphans as usize);
 
-        // In mode host all are asked about, and the cap counts what is unexplained.
+        // With a registry, all directories are looked up and the cap applies to the unexplained ones.
         let sweep = Sweep { is_host: true, ..sweep };
         let explained = sweep.explained(&entries, NOW);
         prop_assert_eq!(explained.known.len(), live as usize);
@@ -196,7 +196,8 @@ proptest! {
         prop_assert_eq!(explain(inquiry, &answers).expect("answered").known.len(), 1);
     }
 
-    /// Passes in which a directory is there, known, or skipped, against a count kept by hand.
+    /// Checks sightings against an independent count, over passes that find the directory known, absent or unexplained,
+    /// or are skipped.
     #[test]
     fn a_name_is_ready_exactly_after_consecutive_unexplained_passes(
         passes in prop::collection::vec(0..4_u8, 1..20), needed in 0..4_u32,
@@ -291,7 +292,7 @@ proptest! {
         let known = (ready..ready + others).map(|number| segment_id("t", 0, number as u32)).collect();
         let sweep = Sweep { known, ..Sweep::default() };
         let unexplained = sweep.explained(&entries, NOW).unexplained;
-        // The cap of a pass must not hide them from the brake.
+        // The removal cap must not hide them from the circuit breaker.
         let limits = ReviewLimits { mass_confirmed: false, ..deleting(1, 3) };
         let reviewed = review(&unexplained, &Sightings::default(), &sweep.attempts, &limits);
         let braked = ready > 50 || (ready >= 10 && ready * 10 > ready + others);
@@ -302,7 +303,7 @@ proptest! {
         prop_assert_eq!(confirmed.ready.len(), ready.min(3));
     }
 
-    /// The first of the two properties that must hold: whatever happens between the passes.
+    /// The main safety property, which must hold whatever happens between passes.
     #[test]
     fn a_directory_whose_segment_is_known_is_never_selected(
         passes in prop::collection::vec(
@@ -311,7 +312,7 @@ proptest! {
     ) {
         let (mut sightings, mut former) = (Sightings::default(), Vec::new());
         for (entries, which, is_host, is_new) in passes {
-            // Often the same directories as before, known or not.
+            // Often reuse the previous directories, with a different known set.
             let entries = if is_new || former.is_empty() { entries } else { former };
             let sweep = Sweep { known: known_of(&entries, &which), is_host, tracked_max, ..Sweep::default() };
             let unexplained = sweep.explained(&entries, NOW).unexplained;

@@ -1,4 +1,5 @@
-//! Carrying out: only ever a prefix, pins within their bounds, caps that no log starves behind, and `explain`, which says the same.
+//! Properties of retention plans. Only a prefix expires, pins respect their limits, caps starve no log, and `explain`
+//! agrees with the plan.
 
 use super::common::*;
 use proptest::prelude::*;
@@ -11,7 +12,7 @@ fn planned(log: &KeptLog, now: &Now) -> Vec<u32> {
     plan.expire.iter().map(|planned| planned.segment.seq.get()).collect()
 }
 
-/// Logs of which each has so many segments due.
+/// Logs with the given numbers of due segments.
 fn backlog(due: &[usize]) -> Vec<KeptLog> {
     let log = |(number, due): (usize, &usize)| {
         let segments = (0..*due as u32).map(|seq| sealed(seq, 1)).collect();
@@ -20,7 +21,7 @@ fn backlog(due: &[usize]) -> Vec<KeptLog> {
     due.iter().enumerate().map(log).collect()
 }
 
-/// Runs passes until nothing is due, and gives for each what it took, by topic and seq.
+/// Runs passes until nothing is due. Returns the topic and sequence number of each pass's expiries.
 fn passes(logs: &mut [KeptLog], caps: &Caps) -> Vec<Vec<(String, u32)>> {
     let (mut turn, mut taken) = (Turn::default(), Vec::new());
     loop {
@@ -74,7 +75,7 @@ proptest! {
             let reaches = |pin: &Pin| &pin.holder == holder && segment(&held.segment).end > pin.from;
             prop_assert!(log.pins.iter().any(reaches));
         }
-        // The pins take nothing else: without them exactly the pinned ones would go as well.
+        // Without the pins, exactly the pinned segments would also expire.
         let free = planned(&KeptLog { pins: Vec::new(), ..log.clone() }, &now);
         let both: Vec<u32> = planned(&log, &now).into_iter()
             .chain(pinned.iter().map(|held| held.segment.seq.get())).collect();
@@ -153,7 +154,7 @@ proptest! {
         prop_assert!(words.into_iter().all(|words| !words.is_empty()));
     }
 
-    /// Passes run at every instant of a small world: the window that `explain` gives before is the one in which a segment goes.
+    /// Runs passes at every interval, and checks that each segment expires within the window that `explain` predicted.
     #[test]
     fn a_segment_never_goes_outside_the_window_that_explain_gives(
         sealed_at in prop::collection::vec(1..200_u64, 1..6), age in 0..100_u64, interval in 1..40_u64, asked_at in 1..300_u64,
@@ -210,7 +211,7 @@ fn operators_are_warned_of_bounds_that_they_may_not_have_meant() {
     assert!(found[1].contains("1440 segments a day, 10080 of them kept"), "{found:?}");
     let found = said(&rolling(None, None, Some(minute)), Some(busy));
     assert!(found[1].contains("max_age_ms is off"), "{found:?}");
-    // Short retention clears them away, as the guide says.
+    // Short retention deletes the small segments quickly, so they cause no warning.
     let found = warnings(&rolling(Some(5 * minute), None, Some(minute)), Some(busy));
     assert!(!found.iter().any(|warning| matches!(warning, Warning::RollNearWriteRhythm { .. })), "{found:?}");
     let found = said(&rolling(Some(HOUR), None, Some(7 * DAY)), None);

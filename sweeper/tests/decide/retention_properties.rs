@@ -1,10 +1,10 @@
-//! Section 3 of the rules, sentence by sentence: what expires, what rolls, and what never does.
+//! Properties of expiry and of rolling by age.
 
 use super::common::*;
 use proptest::prelude::*;
 use strandline_sweeper::decide::*;
 
-/// The size rule said in another way: a sealed segment goes if it and all sealed ones after it are more than the bound.
+/// An independent implementation of the size rule. A sealed segment expires if it and all later ones exceed the limit.
 fn by_size(segments: &[Segment], max_bytes: Option<u64>) -> Vec<u32> {
     let sealed: Vec<&Segment> = segments.iter().filter(|segment| segment.state == State::Sealed).collect();
     let rest = |at: usize| sealed[at..].iter().map(|segment| u128::from(segment.byte_size)).sum::<u128>();
@@ -94,7 +94,7 @@ proptest! {
         let gone = seqs(&expired(&log.segments, &now, &log.effective));
         prop_assert_eq!(expired(&without(&log.segments, &gone), &now, &log.effective), []);
 
-        // The same of what is really carried out, held segments and pins included.
+        // The same holds for a plan, which also considers blocked segments and pins.
         let first = plan(std::slice::from_ref(&log), &now, &NO_CAPS, Turn::default());
         let gone: Vec<u32> = first.expire.iter().map(|planned| planned.segment.seq.get()).collect();
         let left = KeptLog { segments: without(&log.segments, &gone), ..log };

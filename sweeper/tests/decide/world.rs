@@ -1,4 +1,4 @@
-//! A small world for histories: logs and their segments as they truly are, a disk beside them, and clocks that can be wrong.
+//! The model for random histories, with the true state of the logs, a simulated disk and clocks that can be wrong.
 
 use super::common::{NOW, STORE, log_id, policy_name};
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +8,7 @@ use strandline::{Cleaned, LogId, Offset};
 use strandline_sweeper::decide::*;
 use strandline_testkit::Random;
 
-/// A segment and what is true of it, whatever a clock said.
+/// A segment with its true seal time, regardless of clock errors.
 pub struct WorldSegment {
     pub segment: Segment,
     pub sealed_true_ms: u64,
@@ -23,7 +23,7 @@ pub struct WorldLog {
     pub policy: Option<&'static str>,
 }
 
-/// Everything there is.
+/// The state of the model.
 pub struct World {
     pub random: Random,
     pub logs: Vec<WorldLog>,
@@ -31,10 +31,10 @@ pub struct World {
     pub policies: Policies,
     pub global: Global,
     pub backstop: Option<u64>,
-    /// How long the world has existed.
+    /// The true time, in Unix ms.
     pub true_ms: u64,
     pub booted_ms: u64,
-    /// How wrong the wall clock is, now and when the guard took its anchor.
+    /// The wall clock's error, now and when the guard was anchored.
     pub wrong_ms: i64,
     pub anchor_wrong_ms: i64,
     pub guard: ClockGuard,
@@ -104,7 +104,7 @@ impl World {
         }
     }
 
-    /// A new log, or a successor of a sealed segment, or a few more bytes in the write head.
+    /// Appends to a random log, creating the log or its active segment if necessary.
     pub fn append(&mut self) {
         let id = log_id(self.random.pick(&TOPICS), self.random.below_u64(2) as u32);
         let at = match self.logs.iter().position(|log| log.id == id) {
@@ -139,7 +139,7 @@ impl World {
         self.logs[at].segments.push(WorldSegment { segment, sealed_true_ms: 0, is_stamp_right: false });
     }
 
-    /// Seals the write head of some log, or of this one.
+    /// Seals the active segment of log `which`, or of a random log.
     pub fn seal(&mut self, which: Option<usize>) {
         let Some(at) = which.or_else(|| self.some_log()) else { return };
         let (wall_ms, is_stamp_right) = (self.reading().wall_ms, self.wrong_ms.unsigned_abs() <= CLOCK_TOLERANCE_MS);
@@ -162,7 +162,7 @@ impl World {
             self.random.pick(&[0, 0, 0, 0, 4 * minute, -4 * minute, 90 * minute, -90 * minute, 5_000_000 * minute]);
     }
 
-    /// The process starts again, perhaps after a while, perhaps on a machine that started again as well.
+    /// Restarts the process, sometimes after downtime and a reboot.
     pub fn restart(&mut self) {
         let sure_ms = self.guard.sure_ms();
         if self.random.one_in(2) {
@@ -200,7 +200,7 @@ impl World {
         }
     }
 
-    /// Late repairs of many segments that retention has taken already: so many orphans at once that the brake must ask.
+    /// Simulates late repairs of many expired segments, which can leave enough orphans to trip the circuit breaker.
     pub fn litter_much(&mut self) {
         let Some(at) = self.some_log() else { return };
         for _ in 0..self.random.below_u64(15) {
@@ -212,7 +212,7 @@ impl World {
         }
     }
 
-    /// Puts something on the disk that no list explains: what a late repair, a crash or an operator leaves.
+    /// Creates an unlisted directory entry, as a late repair, a crash or an operator might.
     pub fn litter(&mut self) {
         let Some(at) = self.some_log() else { return };
         let (log, next) = (self.logs[at].id.clone(), self.logs[at].next);

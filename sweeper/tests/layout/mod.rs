@@ -9,7 +9,7 @@ mod operator;
 use node::Fault;
 use operator::run;
 
-/// `STRANDLINE_SEEDS` sets how many run.
+/// `STRANDLINE_SEEDS` sets the number of seeds.
 #[test]
 fn a_node_keeps_what_it_has_acknowledged_whatever_its_drives_do() {
     let seeds = std::env::var("STRANDLINE_SEEDS").map_or(500, |seeds| seeds.parse().expect("a number"));

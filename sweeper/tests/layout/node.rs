@@ -22,7 +22,7 @@ pub struct Log {
     pub has_new_epoch: bool,
 }
 
-/// Its store's ID is its index.
+/// A drive's directory. Its index is also its store ID.
 #[derive(Clone, Debug, Default)]
 pub struct Directory {
     pub copy: Option<Layout>,
@@ -35,7 +35,7 @@ pub struct Node {
     pub directories: Vec<Directory>,
     pub mounted: BTreeSet<usize>,
     pub is_running: bool,
-    /// Whether writes fail, and the process dies.
+    /// Whether to inject write failures and crashes.
     pub is_unlucky: bool,
     pub layout: Layout,
     pub is_confirmed: bool,
@@ -87,7 +87,7 @@ impl Node {
         self.is_running && self.is_confirmed && self.layout.is_majority(&Vec::from_iter(self.online.keys().copied()))
     }
 
-    /// Whether it is acknowledged.
+    /// Commits a change, and returns whether it was acknowledged.
     pub fn commit(&mut self, mut change: Change) -> bool {
         if !self.is_running {
             return false;
@@ -100,7 +100,7 @@ impl Node {
         let mut stored = Vec::new();
         for (number, index) in self.online.clone() {
             let fails = self.is_unlucky && self.random.one_in(if dies { 2 } else { 12 });
-            // A write that fails may have arrived.
+            // A failed write may still have taken effect.
             if !fails || self.random.one_in(3) {
                 self.directories[index].copy = Some(next.clone());
             }

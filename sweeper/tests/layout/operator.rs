@@ -22,7 +22,7 @@ struct World {
     node: Node,
     known: BTreeMap<LogId, Known>,
     deleted: BTreeSet<u64>,
-    /// The IDs of the topics that somebody has tried to delete, and the logs that somebody has tried to discard.
+    /// The IDs of topics whose deletion was attempted, and the logs whose discarding was attempted.
     may_be_deleted: BTreeSet<u128>,
     may_be_discarded: BTreeSet<u64>,
     /// The last retention that was acknowledged. Each is longer than all before it.
@@ -101,7 +101,7 @@ impl World {
         Some(())
     }
 
-    /// Some drives are missing. Nothing can tell an older copy unless a drive that knows better is there.
+    /// Restarts with some drives missing. An outdated copy is only detectable if an up-to-date drive is present.
     fn restart(&mut self) {
         let all = (0..self.node.directories.len()).filter(|index| !self.destroyed.contains(index));
         self.node.mounted = all.filter(|_| !self.node.random.one_in(4)).collect();
@@ -154,7 +154,7 @@ impl World {
         }
     }
 
-    /// It also ends a hold, by which the operator accepts the layout as it is.
+    /// Sets the retention. This also ends a retention hold, by which the operator accepts the current layout.
     fn set_retention(&mut self, retention: u64) {
         if self.has_hold() {
             self.known.clear();
@@ -176,7 +176,7 @@ impl World {
         self.node.is_unlucky = false;
         (0..2).for_each(|_| assert!(self.node.commit(self.node.layout.propose())));
         self.node.is_running = false;
-        // A directory that was added in vain or retired earlier knows nothing of this.
+        // A directory whose addition failed, or that was retired earlier, cannot detect the rollback.
         self.destroyed.extend(
             (0..self.node.directories.len()).filter(|other| !self.node.online.values().any(|online| online == other)),
         );
@@ -190,8 +190,8 @@ impl World {
         self.pick(Vec::from_iter(offline.map(|(number, drive)| (number, drive.store as usize))))
     }
 
-    /// Two groups of drives that are both forced to go on cannot agree again. So the operator does not go on with a retired
-    /// drive, and gives up those that the layout does not list.
+    /// Forces a change without a majority. Two groups of drives that are both forced cannot be reconciled, so the
+    /// operator never continues with a retired drive, and destroys those that the layout does not list.
     fn force(&mut self, change: Change) -> Option<Change> {
         let mut copies = self.node.directories.iter().flat_map(|directory| &directory.copy);
         if copies.any(|copy| self.node.online.values().any(|index| copy.has_retired(*index as u128))) {
@@ -293,7 +293,7 @@ impl World {
     }
 
     fn check(&self) -> Result<(), String> {
-        // A hold tells the operator that a forced layout may be outdated.
+        // A retention hold warns the operator that a forced layout may be outdated.
         if !self.node.is_running || self.has_hold() {
             return Ok(());
         }

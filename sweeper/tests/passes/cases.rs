@@ -1,4 +1,4 @@
-//! What users of such systems have met with retention, from a record to its free bytes. Each test is named after its case.
+//! Known failure cases of retention, tested end to end. Test names start with the case ID.
 
 use super::common::*;
 use std::process::{Command, Stdio};
@@ -29,7 +29,7 @@ fn rt_09_an_idle_topic_of_one_record_comes_down_to_nothing() {
     assert_eq!((report.rolled.len(), report.expired.len()), (1, 0), "{report}");
     let report = pass(&mut sweep, &store, later(start, HOUR));
     assert_eq!(report.expired_by_reason(), ByReason { age: 1, ..ByReason::default() }, "{report}");
-    // The store has forgotten it; its bytes follow.
+    // The manifest has dropped the segment. Its file is deleted asynchronously.
     until("no bytes", || info(&store, "idle").segments.is_empty());
     assert_eq!(info(&store, "idle").file_bytes(), 0);
     append(&store, "idle");
@@ -50,10 +50,10 @@ fn rt_12_a_changed_policy_is_carried_out_long_before_the_interval_is_over_and_no
     assert!(sweeper.is_well());
 }
 
-/// Tells the child where its store is.
+/// The environment variable that passes the store's path to the child process.
 const ROOT: &str = "STRANDLINE_SWEEPER_CHILD";
 
-/// The child of the test below: nothing by itself. It never closes its store.
+/// The child process of the test below. It never closes its store, and does nothing when run on its own.
 #[test]
 fn child_that_is_killed() {
     let Ok(root) = std::env::var(ROOT) else { return };
@@ -95,7 +95,7 @@ fn rt_16_age_goes_on_while_the_store_is_restarted_more_often_than_it() {
     let start = clock::read();
     for minutes in [0, 30, 59, 61] {
         let store = Store::open(config(root.path())).expect("a store");
-        // The host was started again as well: its boot clock begins anew.
+        // Simulate a reboot, which resets the boot clock.
         let at = Reading { wall_ms: start.wall_ms + minutes * MINUTE, boot_ms: 1_000 };
         let report = pass(&mut Sweep::new(ClockGuard::open(at, Some(start.wall_ms))), &store, at);
         assert_eq!(report.clock_held, None);
@@ -127,7 +127,7 @@ fn rt_17_a_backlog_shrinks_without_a_pause_and_the_metrics_say_how_far() {
     assert_eq!(metrics.counts.expired.keys().collect::<Vec<_>>(), [&topic("behind")]);
 }
 
-/// A consumer that never commits holds what it asked for, is named, and does not fill the disk.
+/// A consumer that never commits retains its data and is named in the report, but cannot fill the disk.
 #[test]
 fn rt_22_a_pin_is_named_in_the_report_with_its_bytes_and_holds_no_more_than_it_may() {
     let root = tempfile::tempdir().expect("a directory");
@@ -146,7 +146,7 @@ fn rt_22_a_pin_is_named_in_the_report_with_its_bytes_and_holds_no_more_than_it_m
     assert_eq!(report.pinned().into_iter().collect::<Vec<_>>(), [("group billing", all)]);
     let named = |by: &HeldBy| matches!(by, HeldBy::Pin { holder: by, bytes_max, .. } if *by == holder && *bytes_max == 16 << 30);
     assert!(report.held.iter().all(|held| named(&held.by)), "{report}");
-    // The operator's limit: the oldest go, and the newest that fit under it stay.
+    // Under the operator's limit, only the newest segments that fit are retained.
     let pin_bytes_max = sealed.iter().rev().take(2).map(|one| one.byte_size).sum();
     let limits = Limits { pin_bytes_max, ..Limits::default() };
     let report = sweep.pass(&store, clock::read(), &limits).expect("a pass");

@@ -1,4 +1,4 @@
-//! What the tests of passes share: a small store, logs that fill segments, and clocks that say what a test wants.
+//! Fixtures for running passes over a small store with controlled clocks.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -32,14 +32,14 @@ pub fn log(store: &Store, name: &str) -> Log {
     store.log(&topic(name), RangeNumber::default()).expect("a log")
 }
 
-/// Appends until so many segments are sealed.
+/// Appends until `sealed` segments are sealed.
 pub fn fill(store: &Store, name: &str, sealed: usize) {
     let log = log(store, name);
     loop {
         let segments = log.stats().wait().expect("statistics").segments;
         let open = segments.iter().filter(|segment| segment.state != SegmentState::Sealed).count();
         if segments.len() - open >= sealed && open == 1 {
-            return; // None waits for its footer any more.
+            return; // No seal is still in progress.
         }
         let mut batch = log.batch();
         batch.push(&Record { value: Some(&[7; 5_000]), ..Record::default() }).expect("room");
@@ -67,12 +67,12 @@ pub fn append(store: &Store, name: &str) {
     log.append(batch.build().expect("a batch")).expect("room").wait().expect("durable");
 }
 
-/// Both clocks so much later.
+/// Advances both clocks by `ms`.
 pub fn later(from: Reading, ms: u64) -> Reading {
     Reading { wall_ms: from.wall_ms + ms, boot_ms: from.boot_ms + ms }
 }
 
-/// A pass that is made.
+/// Runs a retention pass, which must not be skipped.
 pub fn pass(sweep: &mut Sweep, store: &Store, at: Reading) -> Report {
     sweep.pass(store, at, &Limits::default()).expect("a pass")
 }
@@ -83,7 +83,7 @@ pub fn give(store: &Store, name: &str, policy: Policy) {
     store.policies().bind(&topic(name), name, "test").expect("bound");
 }
 
-/// A schedule on which nothing happens by itself for the length of a test.
+/// A schedule whose intervals are longer than any test.
 pub fn rarely(limits: Limits) -> Schedule {
     let interval = Duration::from_secs(3_600);
     let orphans = Every { interval, limits: OrphanLimits::default() };
@@ -100,7 +100,7 @@ pub fn keep_bytes(store: &Store, name: &str, bytes: u64) {
     store.policies().bind(&topic(name), "small", "test").expect("bound");
 }
 
-/// Waits until something is so.
+/// Polls until a condition holds.
 pub fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let end = Instant::now() + Duration::from_secs(30);
     while !is_so() {
@@ -109,7 +109,7 @@ pub fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     }
 }
 
-/// Waits until the retention worker has made so many passes.
+/// Waits until the retention worker has completed `passes` passes.
 pub fn wait_for_passes(sweeper: &Sweeper, passes: u64) {
     until("so many passes", || sweeper.retention().health().passes >= passes);
 }

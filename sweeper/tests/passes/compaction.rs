@@ -1,4 +1,4 @@
-//! Passes of compaction over a real store. Tests of cases that users met are named after their ids.
+//! Compaction passes over a real store. Tests of known failure cases start with the case ID.
 
 use super::common::*;
 use super::scrub::flip;
@@ -23,7 +23,8 @@ const DAY: u64 = 24 * HOUR;
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Appends records of these keys, each with a value that tells it from all others, or none, in one batch.
+/// Appends one batch with a record for each key. It has a unique value if its flag is set, and is otherwise a
+/// tombstone.
 pub fn put(store: &Store, name: &str, keys: &[(u32, bool)]) {
     let log = log(store, name);
     let (mut batch, next) = (log.batch(), log.bounds().end.0);
@@ -35,12 +36,12 @@ pub fn put(store: &Store, name: &str, keys: &[(u32, bool)]) {
     log.append(batch.build().expect("a batch")).expect("room").wait().expect("durable");
 }
 
-/// Seals the write head and waits until it has its footer.
+/// Seals the active segment and waits for its footer.
 pub fn seal(store: &Store, name: &str) {
     log(store, name).seal().wait().expect("sealed");
 }
 
-/// A sealed segment for each of these rounds, which says a new value of each of so many keys.
+/// Writes `rounds` sealed segments, each with a new value for each of `keys` keys.
 pub fn rounds(store: &Store, name: &str, rounds: u32, keys: u32) {
     for _ in 0..rounds {
         (0..keys).for_each(|key| put(store, name, &[(key, true)]));
@@ -54,7 +55,7 @@ pub fn rows(store: &Store, name: &str) -> Rows {
     rows
 }
 
-/// How many records a reader gets, from an offset on.
+/// Counts the readable records from an offset.
 fn records(store: &Store, name: &str, from: u64) -> usize {
     let (log, mut from, mut count) = (log(store, name), Offset(from), 0);
     while from < log.bounds().end {
@@ -89,12 +90,12 @@ pub fn of<'a>(report: &'a CompactReport, name: &str) -> &'a LogCompacted {
 }
 
 fn open(root: &tempfile::TempDir) -> Store {
-    // What was appended just now could be read from memory, where nothing is compacted.
+    // Disable the tail cache, which would serve recent records uncompacted.
     let config = Config { compaction_bytes_per_second: None, tail_cache_bytes: 0, ..config(root.path()) };
     Store::open(config).expect("a store")
 }
 
-/// A sieve through which everything stays.
+/// A compaction filter that keeps every record.
 struct Nothing;
 
 impl Sieve for Nothing {
@@ -187,7 +188,7 @@ fn what_a_pin_holds_makes_nothing_older_go_also_when_it_was_set_during_the_pass(
     let store = open(&root);
     rounds(&store, "t", 4, 5);
     compacted(&store, "t", Cleanup::Compact);
-    // A follower has the first two segments. The others may be truncated yet.
+    // A follower has the first two segments. The others may still be truncated.
     let pin = log(&store, "t").pin(Offset(10)).expect("pinned");
     let report = pass(&mut sweep(), &store, clock::read());
     assert_eq!((of(&report, "t").outcome.tally.superseded, records(&store, "t", 0)), (5, 15), "{report}");
@@ -195,7 +196,7 @@ fn what_a_pin_holds_makes_nothing_older_go_also_when_it_was_set_during_the_pass(
     assert_eq!(rows(&store, "t").len(), 5, "each key has the value that the follower has");
     drop(pin);
     rounds(&store, "t", 2, 5);
-    // Decided by everything that there is, and then pinned.
+    // Pin the log after the compaction has selected all its segments.
     let (compacting, info) = store.compacting(&log_id("t")).expect("a log");
     let seqs: Vec<_> = info.segments.iter().filter(|one| one.sealed_at_ms.is_some()).map(|one| one.seq).collect();
     let sieve: SharedSieve = Arc::new(Mutex::new(Nothing));
@@ -230,7 +231,7 @@ fn cp_01_a_log_that_cannot_be_compacted_is_counted_and_in_no_other_ones_way() {
         compacted(&store, name, Cleanup::Compact);
     }
     store.close().expect("a clean close");
-    // The first in line has lost a file.
+    // The log that is compacted first has lost a file.
     std::fs::remove_file(root.path().join("store/bad-r0-s1/data.0")).expect("removed");
     let store = Arc::new(open(&root));
     let every = Every { interval: Duration::from_secs(3_600), limits: CompactLimits::default() };
@@ -241,7 +242,7 @@ fn cp_01_a_log_that_cannot_be_compacted_is_counted_and_in_no_other_ones_way() {
     let report = worker.health().last_report.expect("a report");
     assert!(of(&report, "bad").has_failed() && !of(&report, "good").has_failed(), "{report}");
     assert_eq!((worker.metrics().counts.failed_logs, records(&store, "good", 0)), (1, 3));
-    // Its next try waits, unless somebody changes a policy, which is heard by itself.
+    // The retry is delayed by the backoff. A policy change resets that, and triggers a pass.
     worker.nudge();
     until("another pass", || worker.health().passes > 1);
     assert!(worker.health().last_report.expect("a report").logs.is_empty());
@@ -330,7 +331,7 @@ fn a_damaged_segment_stays_as_it_is_and_keeps_the_tombstones_above_it() {
     store.close().expect("a clean close");
     flip(root.path(), "t", 0, |_| 4_096 + 200);
     let store = open(&root);
-    // Each pass is the first of its process: none is put off since the last one was in vain.
+    // Each pass uses a new sweep, so that no backoff applies.
     let now = clock::read();
     let report = pass(&mut sweep(), &store, now);
     assert_eq!(of(&report, "t").outcome.damaged.len(), 1, "{report}");
@@ -339,7 +340,7 @@ fn a_damaged_segment_stays_as_it_is_and_keeps_the_tombstones_above_it() {
     let report = pass(&mut sweep(), &store, later(now, 3 * DAY));
     assert_eq!((of(&report, "t").outcome.tally.tombstones, report.failed_logs), (0, 0), "{report}");
     store.close().expect("a clean close");
-    // It comes back from another copy. What it says of a key that was deleted is not true any more, and the log knows.
+    // Repair the segment. Its old value of the deleted key must not reappear.
     flip(root.path(), "t", 0, |_| 4_096 + 200);
     let store = open(&root);
     let keys = |rows: &Rows| rows.keys().cloned().collect::<Vec<_>>();
@@ -359,7 +360,7 @@ fn rt_15_a_topic_changes_from_delete_to_compact_and_back_and_somebody_who_asks_i
     rounds(&store, "t", 4, 3);
     let sweeper = Sweeper::start(store.clone(), rarely(Limits::default())).expect("threads");
     assert!(sweeper.compaction().is_none());
-    // Compacted only, nothing expires by age or size.
+    // With `compact` alone, nothing expires by age or size.
     let bounds = Policy { max_bytes: Bound::Is(0), max_age_ms: Bound::Is(0), ..Policy::default() };
     let both = Policy { cleanup: Some(Cleanup::CompactDelete), ..bounds.clone() };
     let by = [
@@ -386,7 +387,7 @@ fn rt_15_a_topic_changes_from_delete_to_compact_and_back_and_somebody_who_asks_i
     give(&store, "t", Policy { cleanup: Some(Cleanup::CompactDelete), ..bounds.clone() });
     let sealed = super::common::pass(&mut super::common::sweep(), &store, now).expired.len();
     assert!(sealed > 0, "what was compacted expires as well");
-    // And back: it is a log again, of which everything stays until it expires.
+    // Back under `delete`, every record stays until it expires.
     rounds(&store, "t", 2, 3);
     give(&store, "t", Policy { max_bytes: Bound::Off, max_age_ms: Bound::Off, ..bounds.clone() });
     assert!(pass(&mut sweep(), &store, now).logs.is_empty(), "nothing is compacted any more");
@@ -426,13 +427,13 @@ fn rt_19_retention_never_waits_for_a_compaction() {
 #[test]
 fn what_was_damaged_before_it_got_its_footer_holds_nothing_up_that_stands_behind_it() {
     let root = tempfile::tempdir().expect("a directory");
-    // No log is known as clean: opening looks at each.
+    // Force recovery to scan every log at open.
     let sabotage = Some(strandline::config::Sabotage::NeverClean);
     let open = || Store::open(Config { sabotage, tail_cache_bytes: 0, ..config(root.path()) }).expect("a store");
     let store = open();
     (0..5).for_each(|key| put(&store, "t", &[(key, true)]));
     store.close().expect("a clean close");
-    // The second batch of the write head.
+    // Corrupt the second batch of the active segment.
     flip(root.path(), "t", 0, |_| 4_096 + 700);
     let store = open();
     put(&store, "t", &[(1, false)]);
@@ -451,7 +452,7 @@ fn what_was_damaged_before_it_got_its_footer_holds_nothing_up_that_stands_behind
     assert!(pass(&mut sweep(), &store, now).logs.is_empty(), "all that can be is");
 }
 
-/// `STRANDLINE_KEYS` says how many: ten million with a map of a MiB take minutes in release.
+/// `STRANDLINE_KEYS` sets the number of keys. Ten million with a 1 MiB map take minutes in a release build.
 #[test]
 fn cp_03_a_log_of_many_more_keys_than_the_map_has_room_for_is_compacted_bit_by_bit() {
     let keys: u32 = std::env::var("STRANDLINE_KEYS").map_or(20_000, |text| text.parse().expect("a number"));
@@ -471,7 +472,7 @@ fn cp_03_a_log_of_many_more_keys_than_the_map_has_room_for_is_compacted_bit_by_b
                 .expect("room");
         }
         let pending = log.append(batch.build().expect("a batch")).expect("room");
-        // Each tenth waits for all before it.
+        // Wait for every tenth batch, which bounds the appends in flight.
         if first % 1_000 == 0 {
             pending.wait().expect("durable");
         }
@@ -480,7 +481,7 @@ fn cp_03_a_log_of_many_more_keys_than_the_map_has_room_for_is_compacted_bit_by_b
     compacted(&store, "t", Cleanup::Compact);
     let (before, mut sweep, mut passes) = (rows(&store, "t"), sweep(), 0);
     assert_eq!(before.len(), keys as usize);
-    // Room for a tenth of them, or for less.
+    // The map fits at most a tenth of the keys.
     let map_bytes = if is_large { 1 << 20 } else { 2 * u64::from(keys) };
     let limits = CompactLimits { map_bytes, ..CompactLimits::default() };
     while let Some(log) = sweep.pass(&store, clock::read(), &limits).expect("a pass").logs.first() {
@@ -494,12 +495,12 @@ fn cp_03_a_log_of_many_more_keys_than_the_map_has_room_for_is_compacted_bit_by_b
     assert_eq!(records(&store, "t", 0), keys as usize);
 }
 
-/// A sieve that waits until it is told to go on, and keeps everything.
+/// A compaction filter that blocks until it is signalled, and keeps every record.
 struct Waits(std::sync::mpsc::Receiver<()>);
 
 impl Sieve for Waits {
     fn begin(&mut self, _: &BatchHeader, _: bool) {
-        // Whoever let go of the other end does not want it to wait either.
+        // Dropping the sender also unblocks it.
         let _ = self.0.recv();
     }
 
@@ -524,7 +525,7 @@ fn cp_09_appends_reads_and_trims_go_on_while_a_compaction_is_held_up() {
         until("the compaction waits", || sieve.try_lock().is_err());
         rounds(&store, "t", 5, 3);
         let log = log(&store, "t");
-        // By the list of segments: none is read to find one.
+        // Trimming uses the segment list, and reads no segment.
         log.trim(Offset(50)).wait().expect("trimmed");
         assert_eq!((log.bounds().start, log.bounds().end, records(&store, "t", 50)), (Offset(50), Offset(115), 65));
         assert!(!held_up.is_finished(), "it was over before anything else was asked");
@@ -542,7 +543,7 @@ fn cp_10_where_appends_are_refused_and_nothing_is_sealed_the_write_heads_are_and
     compacted(&store, "t", Cleanup::Compact);
     assert!(pass(&mut sweep(), &store, clock::read()).logs.is_empty(), "it is the write head");
     store.close().expect("a clean close");
-    // There is never so much room.
+    // Set thresholds that no disk can meet.
     let config = Config {
         free_hard_bytes: Some(1 << 50),
         free_soft_bytes: Some(1 << 50),

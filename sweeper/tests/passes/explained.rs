@@ -1,4 +1,4 @@
-//! What `explain` says of a live store, against what a pass then does.
+//! Compares the output of `explain` on a live store with what a pass then does.
 
 use super::common::*;
 use std::sync::Arc;
@@ -69,9 +69,9 @@ fn rt_20_a_segment_goes_at_the_instant_that_explain_gives_and_a_record_lives_no_
     assert!(explained.to_string().contains(&said), "{explained}");
     let opened_at_ms = info(&store, "timed").segments[0].opened_at_ms;
     let latest_ms = explained.segments[0].window.latest_ms.expect("a promise");
-    // From the end of the seal on the sweep has an interval, and a pass begins before another one is over.
+    // The lifetime allows one sweep interval for the roll and one for the expiry.
     assert!(latest_ms <= opened_at_ms + at_most_ms, "{latest_ms} of {}", opened_at_ms + at_most_ms);
-    // The roll: what explain then says of the sealed segment is when it goes, to the millisecond.
+    // After the roll, `explain` predicts the expiry to the millisecond.
     let rolled = later(start, 5 * MINUTE);
     assert_eq!(pass(&mut sweep, &store, rolled).rolled.len(), 1);
     let segment = SegmentId { log: log_id("timed"), seq: info(&store, "timed").segments[0].seq };

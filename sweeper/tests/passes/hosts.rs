@@ -1,5 +1,5 @@
-//! A host that keeps the list of segments: what it does not know is an orphan, also where the manifest lists it, and what it cannot say
-//! stops the pass.
+//! Passes with an application's segment registry. A segment that the registry does not know is an orphan even if the
+//! manifest lists it, and a failed lookup stops the pass.
 
 use super::common::{config, keep_bytes, later, log, log_id, until};
 use super::compaction::{compacted, of, rounds, rows};
@@ -31,16 +31,16 @@ struct Says {
     leaves_out: bool,
     kept: Vec<Answer<HostStandings>>,
     late: bool,
-    /// What it was told to forget, call by call, and what it answers but of these.
+    /// The segments of each `forget` request.
     told: Vec<Vec<SegmentId>>,
     keeps: BTreeMap<SegmentId, Forgotten>,
     forgets: Forgets,
     unheard: Vec<Answer<HostForgotten>>,
-    /// What else happens when it is told to forget something.
+    /// A hook that runs during each `forget` request, before the response.
     meanwhile: Option<Box<dyn FnMut() + Send>>,
 }
 
-/// How a host forgets.
+/// How the registry handles `forget` requests.
 #[derive(Clone, Copy, Default, PartialEq)]
 enum Forgets {
     #[default]
@@ -51,7 +51,7 @@ enum Forgets {
     NeverHeardOfIt,
 }
 
-/// A host that knows what was registered, until it is told to forget it.
+/// A registry that lists each segment from its registration to its deregistration.
 #[derive(Default)]
 struct Registry(Mutex<Says>);
 
@@ -94,7 +94,7 @@ impl Host for Registry {
         let (mut answers, mut stopped) = (Vec::new(), None);
         for segment in segments.iter().skip(skipped) {
             if stopped.as_ref() == Some(&segment.log) {
-                continue; // Behind one that it keeps it keeps the rest of the log.
+                continue; // After a refusal, it keeps the rest of that log.
             }
             let forgotten = match says.keeps.get(segment).cloned() {
                 Some(kept) => {
@@ -122,7 +122,7 @@ fn append(log: &Log) -> Result<(), strandline::AppendError> {
     log.append(batch.build().expect("a batch")).expect("room").wait().map(drop)
 }
 
-/// A log of two sealed segments, an active one, and one that was made ahead.
+/// Creates a log with two sealed segments, an active one and a preallocated one.
 fn fill(store: &Store, name: &str) {
     let log = log(store, name);
     for _ in 0..2 {
@@ -130,7 +130,7 @@ fn fill(store: &Store, name: &str) {
         log.seal().wait().expect("sealed");
     }
     let is_ahead = || store.listed_segments().expect("an answer").segments.iter().any(|(of, _)| *of == id(name, 3));
-    // It is begun when a part of the active one is written.
+    // Preallocation starts once the active segment is partly filled.
     while !is_ahead() {
         append(&log).expect("appended");
     }
@@ -179,12 +179,12 @@ fn a_segment_that_the_host_does_not_know_waits_in_the_trash_and_an_active_one_is
     let held = store.held_orphans().expect("an answer");
     assert_eq!(held.iter().map(|held| held.name.as_str()).collect::<Vec<_>>(), ["mine-r0-s0"]);
 
-    // All of it, the write head too: oldest first, and none is appended to any more.
+    // Deregister the whole log. Its segments are quarantined oldest first, and appends are fenced.
     host.says().known.retain(|id| id.log.topic.as_bytes() != b"mine");
     let held = || store.held_orphans().expect("an answer").len();
     for _ in 0..500 {
         if held() == 3 {
-            break; // One that is being shrunk goes a pass later.
+            break; // A segment that is being shrunk takes one more pass.
         }
         pass(&mut sweep, &store, &limits()).expect("a pass");
         std::thread::sleep(Duration::from_millis(5));
@@ -224,7 +224,7 @@ fn a_host_that_fails_is_late_or_leaves_one_out_stops_the_pass() {
     assert!(matches!(&late, Aborted::Failed(error) if error.reason.contains("timed out")), "{late}");
     let partial = aborted(|says, on| says.leaves_out = on);
     assert!(matches!(partial, Aborted::Partial { .. }), "{partial}");
-    // A skipped pass neither adds a sighting nor takes one.
+    // A skipped pass leaves the sightings unchanged.
     host.says().standing = Some(Standing::Migrating);
     let undecided = pass(&mut sweep, &store, &limits).expect("a pass");
     assert_eq!((undecided.undecided.len(), names(&undecided)), (1, vec![]), "{undecided}");
@@ -306,14 +306,14 @@ fn what_is_due_expires_only_where_the_host_lets_it_go_and_what_migrates_keeps_it
         silence(&mut host.says(), false);
     }
     assert_eq!(log(&store, "mine").bounds().start.0, 0, "not a byte went");
-    // The host has forgotten them: the pass that is to free their bytes came late.
+    // Segments that the registry no longer knows can expire, as after an interrupted pass.
     host.says().standing = None;
     let report = retained(&limits);
     assert_eq!((report.expired.len(), failed(&report)), (2, vec![]), "{report}");
     assert_eq!(log(&store, "mine").bounds().start.0, 2);
 }
 
-/// The control plane forgets first, durably; a crash between its step and the store's leaves what a later pass ends.
+/// Segments are durably deregistered first. After a crash between the two steps, a later pass completes the expiry.
 #[test]
 fn the_host_forgets_what_expires_before_the_store_does_and_what_it_keeps_stays() {
     let (root, host) = (tempfile::tempdir().expect("a directory"), Arc::<Registry>::default());
@@ -355,7 +355,7 @@ fn the_host_forgets_what_expires_before_the_store_does_and_what_it_keeps_stays()
         assert_eq!((report.expired.len(), start("mine")), (0, 0), "what is behind it stays too");
     }
 
-    // It forgot both of `here` and no word of it came: the next pass needs no second one.
+    // The registry drops both segments of `here` without confirming it. The next pass does not deregister them again.
     host.says().keeps.clear();
     host.says().forgets = Forgets::LeavesOneOut;
     let report = retained(&limits);
@@ -377,7 +377,7 @@ fn what_becomes_part_of_another_segment_is_struck_from_the_hosts_list_before_it_
     let before = rows(&store, "t");
     let listed = || (0..3).filter(|seq| host.says().known.contains(&id("t", *seq))).collect::<Vec<_>>();
     let pass = |sweep: &mut CompactSweep| sweep.pass(&store, clock::read(), &CompactLimits::default()).expect("a pass");
-    // One is being moved: all of them stay, and in the list too.
+    // One segment is migrating, so none is merged or deregistered.
     let mut sweep = CompactSweep::new(ClockGuard::open(clock::read(), None));
     host.says().keeps.insert(id("t", 2), Forgotten::Migrating);
     let report = pass(&mut sweep);
@@ -385,7 +385,7 @@ fn what_becomes_part_of_another_segment_is_struck_from_the_hosts_list_before_it_
     assert_eq!((listed(), log(&store, "t").stats().wait().expect("statistics").segments.len()), (vec![0, 1, 2], 3));
     assert!(pass(&mut sweep).logs.is_empty(), "it is not written anew over and over");
     host.says().keeps.clear();
-    // A process that died behind the host's answer finds that it does not know one any more.
+    // After a crash that follows the registry's response, a segment is already deregistered.
     host.says().known.remove(&id("t", 1));
     let report = pass(&mut CompactSweep::new(ClockGuard::open(clock::read(), None)));
     assert_eq!((report.failed_logs, report.logs[0].outcome.merged), (0, 2), "{report}");
@@ -393,7 +393,7 @@ fn what_becomes_part_of_another_segment_is_struck_from_the_hosts_list_before_it_
     assert_eq!(host.says().told.last(), Some(&vec![id("t", 1), id("t", 2)]));
 }
 
-/// It lists everything, and panics when it is to forget something of one log.
+/// A registry that knows every segment, and panics on a request to deregister one of the given log.
 struct Touchy(LogId);
 
 impl Host for Touchy {
@@ -437,7 +437,7 @@ fn what_was_struck_out_for_a_merge_that_a_crash_cut_short_is_listed_again() {
     rounds(&store, "t", 3, 3);
     compacted(&store, "t", Cleanup::Compact);
     let before = rows(&store, "t");
-    // As it stands when the process dies right behind the host's answer.
+    // Copy the store as a crash right after the registry's response would leave it.
     let (from, to) = (live.clone(), died.clone());
     let copy = move || {
         let copied = std::process::Command::new("cp").arg("-a").args([&from, &to]).status().expect("cp");

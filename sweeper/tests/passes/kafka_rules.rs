@@ -1,4 +1,4 @@
-//! Under Kafka's rules, a segment goes exactly when its newest record is too old, whatever can be read of it.
+//! Under Kafka's rules, a segment expires exactly when its newest record is too old, even if others are unreadable.
 
 use super::common::*;
 use std::time::Duration;
@@ -33,7 +33,7 @@ fn a_record_without_a_timestamp_counts_from_its_store_time() {
     let place = tempfile::tempdir().expect("a directory");
     let mut store = open(place.path());
     let mut random = Random::new(86);
-    // The end and the least age of each log's segments.
+    // The end offset and minimum record age of each log's segments.
     let mut models = Vec::new();
     for name in (0..24).map(|number| format!("t{number}")) {
         let mut segments = Vec::new();
@@ -46,7 +46,7 @@ fn a_record_without_a_timestamp_counts_from_its_store_time() {
         keep_a_week(&store, &name);
         models.push((name, segments));
     }
-    // A segment that is lost counts from its seal.
+    // A lost segment ages from its seal time.
     store.close().expect("closed");
     for (name, segments) in models.iter_mut().step_by(3) {
         let lost = random.below(2);

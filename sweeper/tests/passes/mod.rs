@@ -1,4 +1,4 @@
-//! Passes over a real store: what the plan says is what is gone, and nothing else.
+//! Passes over a real store, which must delete exactly what their plan selects.
 
 mod cases;
 mod common;
@@ -94,10 +94,10 @@ fn a_cap_leaves_the_rest_for_the_next_pass_which_is_due_at_once() {
     assert_eq!(report.expired.len(), 2);
     assert!(report.budget_spent && report.backlog_bytes > 0, "{report}");
     assert!(report.held.iter().any(|held| matches!(held.by, HeldBy::LogCap(2))), "{report}");
-    // A worker goes on without waiting for its interval.
+    // A worker continues without waiting for its interval.
     let sweeper = Sweeper::start(store.clone(), rarely(limits)).expect("a thread");
     wait_for_passes(&sweeper, 3);
-    // The bytes follow: only the write head is left then.
+    // Files are deleted asynchronously, until only the active segment is left.
     until("one segment", || segments(&store, "capped") <= 1);
 }
 
@@ -141,7 +141,7 @@ fn os_09_the_sweeps_run_by_themselves_and_say_when_they_did() {
     assert!(health.is_well() && sweeper.is_well() && health.last_pass_at_ms.is_some(), "{health:?}");
     let counts = sweeper.orphans().expect("a worker").metrics().counts;
     assert!(counts.left["young"] >= 1 && counts.given_up == 0, "{:?}", orphans());
-    // By hand, for what the store cannot see.
+    // Trigger a pass manually, as for a change that the store cannot detect.
     sweeper.nudge();
     wait_for_passes(&sweeper, 2);
     until("another pass of the orphan sweep", || orphans().passes >= 2);

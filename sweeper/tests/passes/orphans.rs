@@ -1,4 +1,4 @@
-//! Orphan passes over a real store: what nobody knows is given up and waits, and nothing that anybody knows is touched.
+//! Orphan passes over a real store. Unknown directories are quarantined, and known ones are never touched.
 
 use super::common::{MINUTE, config, log, topic};
 use std::fs;
@@ -20,13 +20,13 @@ pub fn append(log: &Log, byte: u8) {
     log.append(batch.build().expect("a batch")).expect("room").wait().expect("durable");
 }
 
-/// A store with one log that stays, `kept-r0-s0`.
+/// A store with one live segment, `kept-r0-s0`, and an orphan sweep.
 pub struct Place {
     pub root: TempDir,
     pub store: Option<Store>,
     pub sweep: OrphanSweep,
     pub limits: OrphanLimits,
-    /// By how much the clocks are ahead of the host's.
+    /// How far the test's clocks are ahead of the system's.
     pub later_ms: u64,
 }
 
@@ -55,7 +55,7 @@ impl Place {
         self.root.path().join("store").join(below)
     }
 
-    /// A directory that was a segment's of this store: given up, and then back again, as after a repair that came too late.
+    /// Creates an orphan by deleting a log and putting its directory back, as a late repair would.
     pub(super) fn orphan(&self, name: &str) -> String {
         let store = self.store();
         append(&log(store, name), 7);
@@ -64,7 +64,7 @@ impl Place {
         store.delete_log(&topic(name), RangeNumber::default()).expect("deleted");
         let gone = || !self.path(&directory).exists() && !self.path(&format!("{name}-r0-s1")).exists();
         wait_until(gone);
-        // The manifest forgets a moment later.
+        // The manifest drops the segment shortly afterwards.
         wait_until(|| store.listed_segments().expect("an answer").leaving.is_empty());
         fs::rename(&aside, self.path(&directory)).expect("moved");
         directory
@@ -91,7 +91,7 @@ impl Place {
         self.sweep = OrphanSweep::new(ClockGuard::open(clock::read(), None));
     }
 
-    /// Changes a directory, so that it is seen: the clock of a file system goes in steps of some milliseconds.
+    /// Changes a directory's ctime. It sleeps first, because file system timestamps advance in steps of milliseconds.
     fn change(&self, name: &str) {
         std::thread::sleep(Duration::from_millis(30));
         fs::set_permissions(self.path(name), fs::Permissions::from_mode(0o755)).expect("changed");
@@ -148,7 +148,7 @@ fn os_01_a_manifest_of_which_a_copy_was_damaged_says_nothing_about_orphans() {
         assert_eq!(place.try_pass(), Err(OrphanSkip::Skipped(Skipped::AuthorityPartial)));
     }
     assert!(place.path(&orphan).exists());
-    // The copy was made again: the next life has two that agree.
+    // The last open repaired the manifest, so both copies now agree.
     place.reopen();
     place.pass();
     assert_eq!(given_up(&place.pass()), [orphan]);
@@ -223,7 +223,7 @@ fn os_02_what_was_seen_is_compared_with_what_is_there_when_it_goes() {
     assert_eq!(refuse("kept-r0-s0", live), known);
     assert!(matches!(refuse("trash", seen.clone()), OrphanError::Foreign { .. }));
     assert!(matches!(refuse("t-r0-s01", seen.clone()), OrphanError::Foreign { .. }));
-    // A copy of a live segment under a name that nobody knows.
+    // Copy a live segment to an unknown name.
     copy(&place.path("kept-r0-s0"), &place.path("kept-r7-s0"));
     let copied = store.evidence_in("kept-r7-s0".as_ref()).expect("there");
     let copied = Sighted { evidence: copied, ctime_ms: entry("kept-r7-s0") };
@@ -264,7 +264,7 @@ fn os_05_an_orphan_waits_in_the_trash_can_be_taken_back_and_goes_when_its_hold_i
     assert!(waiting.since_ms > 0 && waiting.until_ms >= place.reading().wall_ms + DAY - MINUTE);
     assert!(!place.path(&orphan).exists());
 
-    // Its name is free: whoever has it keeps it, and the orphan waits on.
+    // The name can be reused. Restoring then fails, and the orphan stays in the trash.
     fs::create_dir(place.path(&orphan)).expect("made");
     let taken = OrphanError::Taken { uid: waiting.uid, name: orphan.clone() };
     assert_eq!(place.store().restore_orphan(waiting.uid), Err(taken));
@@ -338,9 +338,9 @@ fn os_07_a_root_whose_data_the_manifest_does_not_know_is_refused_and_nothing_of_
     }
     assert!(inside.join("kept-r0-s0/data.0").exists());
     drop(store);
-    // Known by then: the override is not needed any more.
+    // The manifest now lists a segment, so the override is no longer needed.
     Store::open(config(root.path())).expect("it knows some of what is there");
-    // A marker of another identity.
+    // Copy in another store's identity file.
     let mark = fs::read(other.root.path().join("store/strandline.id")).expect("read");
     fs::write(inside.join("strandline.id"), mark).expect("written");
     let error = Store::open(config(root.path())).expect_err("another identity");
@@ -410,7 +410,7 @@ fn os_17_after_a_restart_every_directory_is_live_spare_waiting_or_a_stray() {
     let held = place.store().held_orphans().expect("an answer");
     assert_eq!(held.iter().map(|held| held.name.clone()).collect::<Vec<_>>(), [orphan]);
     assert_eq!(place.trash(), [held[0].uid.to_string()]);
-    // What an operator put there is nobody's: it is named, and stays.
+    // An entry that an operator put in the trash is reported and kept.
     fs::create_dir(place.path("trash/notes")).expect("made");
     place.reopen();
     assert!(place.store().report().strays.contains(&"trash/notes".to_owned()));
@@ -424,7 +424,7 @@ fn an_older_file_beside_one_that_is_in_use_keeps_its_directory() {
     let mut place = Place::new();
     let store = place.store();
     let orphan = place.orphan("mixed");
-    // A hand put a file of a live segment beside it; the orphan's own is what the directory says.
+    // Put a live segment's file beside the orphan's own, newer file, which identifies the directory.
     let mine = place.path(&orphan).join("data.0");
     let mut header = strandline::format::segment::SegmentHeader::decode(&fs::read(&mine).expect("read")).expect("good");
     header.generation = strandline::id::Generation(1);
@@ -438,7 +438,7 @@ fn an_older_file_beside_one_that_is_in_use_keeps_its_directory() {
     place.pass();
     let report = place.pass();
     assert!(matches!(report.failures[..], [_]) && place.path(&orphan).exists(), "{report}");
-    // It starves nobody.
+    // The failing directory does not starve others.
     fs::create_dir(place.path("next-r0-s0")).expect("made");
     place.pass();
     assert_eq!(given_up(&place.pass()), ["next-r0-s0"]);
@@ -464,7 +464,7 @@ fn many_at_once_pull_the_brake_and_nothing_goes_until_an_operator_has_looked() {
     assert_eq!(place.trash().len(), 12);
 }
 
-/// Who has read an old report confirms nothing that has changed before a later one.
+/// Confirming from an old report does not cover a directory that has changed since.
 #[test]
 fn what_changed_between_the_report_that_was_read_and_the_last_one_is_not_confirmed() {
     let mut place = Place::new();
@@ -484,7 +484,7 @@ fn what_changed_between_the_report_that_was_read_and_the_last_one_is_not_confirm
     assert!(place.path("t-r0-s3").exists());
 }
 
-/// A confirmation is of what an operator saw, and of nothing that came since.
+/// A confirmation covers only the directories that the operator saw.
 #[test]
 fn what_an_operator_confirms_goes_and_what_came_since_or_changed_pulls_the_brake_again() {
     let mut place = Place::new();

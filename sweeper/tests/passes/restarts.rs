@@ -1,4 +1,4 @@
-//! A clock that was wrong, a store that rested, and what a sweeper makes of it through a restart.
+//! Tests the sweeper's handling of clock errors and downtime across restarts.
 
 use super::common::*;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ fn close(store: Arc<Store>) {
     Arc::into_inner(store).expect("nobody else has it").close().expect("a clean close");
 }
 
-/// What a pass says that is made from now on.
+/// Returns the report of a pass that starts after this call.
 fn next_report(sweeper: &Sweeper) -> Report {
     let health = sweeper.retention().health();
     // A running pass has read its inputs already.
@@ -44,7 +44,7 @@ fn segment(name: &str, seq: u32) -> SegmentId {
     SegmentId { log: log_id(name), seq: Seq::new(seq).expect("small") }
 }
 
-/// A store with data of now, whose sweeper believed a clock that is ten days on.
+/// Creates a store with current data and a persisted trusted time ten days ahead.
 fn kept_ten_days_on(root: &std::path::Path) -> HostClock {
     let clock = HostClock::ahead_by(0);
     let store = open(root, &clock);
@@ -77,7 +77,7 @@ fn a_short_rest_is_no_hold_however_long_ago_the_last_segment_was_begun() {
 fn a_rest_of_over_a_day_is_a_hold_that_an_operator_ends() {
     let root = tempfile::tempdir().expect("a directory");
     let clock = kept_ten_days_on(root.path());
-    // To the past as well: a time that was kept is not believed more than the clock.
+    // This also applies backwards, since the persisted time is trusted no more than the clock.
     for ahead in [11 * DAY + HOUR, 8 * DAY] {
         clock.set_ahead(ahead as i64);
         let store = open(root.path(), &clock);
@@ -94,7 +94,7 @@ fn a_rest_of_over_a_day_is_a_hold_that_an_operator_ends() {
     }
 }
 
-/// What was stamped while the clock was wrong stands in the manifest too, and agrees with it.
+/// The manifest also holds timestamps from the wrong clock, which must not make it trusted.
 #[test]
 fn a_clock_that_is_still_wrong_at_the_next_open_is_held_by_the_time_that_was_kept() {
     let root = tempfile::tempdir().expect("a directory");
@@ -114,7 +114,7 @@ fn a_clock_that_is_still_wrong_at_the_next_open_is_held_by_the_time_that_was_kep
     assert!(matches!(held, Some(Hold::Reopened { .. })), "{held:?}");
 }
 
-/// The times are read with the manifest: there is no error by which a hold could be left out.
+/// The times are loaded with the manifest, so a failed inventory cannot bypass the clock check.
 #[test]
 fn a_store_whose_inventory_cannot_be_read_is_held_all_the_same() {
     let root = tempfile::tempdir().expect("a directory");
@@ -162,7 +162,7 @@ fn aged(max_age_ms: u64) -> Policy {
     Policy { max_age_ms: Bound::Is(max_age_ms), ..Policy::default() }
 }
 
-/// A topic whose first segment was sealed while the clock stood a year ahead.
+/// Creates a topic whose first segment was sealed while the clock was a year ahead.
 fn pinned(store: &Store, clock: &HostClock) {
     append(store, "t");
     give(store, "t", aged(HOUR));
@@ -221,7 +221,7 @@ fn the_engine_rolls_by_age_again_when_the_time_is_confirmed_to_the_sweeper() {
     assert!(!store.clock().believes(store.now()));
     sweeper.confirm_time();
     assert!(store.clock().believes(store.now()));
-    // Who sweeps it later begins with what was confirmed.
+    // A later sweeper starts from the confirmed time.
     drop(sweeper);
     assert_eq!(next_report(&start(&store)).clock_held, None);
 }
@@ -247,7 +247,7 @@ fn a_store_of_an_older_release_keeps_no_time_and_restamps_nothing_until_its_upgr
     store.restamp_seal(&segment("t", 0), "ops").expect("restamped");
 }
 
-/// Makes the manifest of an empty store as a release without policies has left it.
+/// Writes an empty store's manifest in the format of a release without policies.
 fn make_old(store: &std::path::Path) {
     let block = std::fs::read(store.join("strandline.id")).expect("an identity");
     let id = StoreIdentity::decode(&block).expect("an identity").store;

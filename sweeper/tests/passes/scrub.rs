@@ -1,4 +1,4 @@
-//! Passes of scrubbing over a real store: damage is told with its place, an index that is damaged alone is built again, a round goes on where it was.
+//! Scrub passes over a real store. They locate corruption, rebuild corrupt indexes and resume interrupted rounds.
 
 use super::common::*;
 use std::fs;
@@ -61,7 +61,7 @@ fn a_round_tells_what_is_damaged_builds_indexes_again_and_removes_nothing() {
     assert!(report.to_string().contains("a-r0-s1 is damaged at byte 4096"), "{report}");
     let scrubbed = store.counters().scrub;
     assert_eq!((scrubbed.segments, scrubbed.damaged, scrubbed.indexes), (all as u64, 1, 1));
-    // What was built again is whole; what is damaged is still there, and said again.
+    // The rebuilt index is intact. The corrupt data remains, and is reported again.
     let again = round(&store, &mut sweep);
     assert_eq!((again.rot, again.rebuilt), (report.rot, vec![]));
     assert_eq!(["a", "b"].iter().map(|name| segments(&store, name)).sum::<usize>(), all);
@@ -81,7 +81,7 @@ fn a_round_that_was_stopped_goes_on_where_it_was_after_a_restart_and_the_next_wa
     assert_eq!((first.round_begun_ms, first.segments), (None, 0), "a new store has nothing that is old: {first}");
     let hour_ms = ROUND.as_millis() as u64;
     assert_eq!(sweep.pass(&store, later(hour_ms - 1), &limits).expect("a pass").round_begun_ms, None);
-    // It is stopped when it has read some.
+    // Stop the pass after it has read some data.
     let stopping = Stopping::default();
     sweep.heed(stopping.clone());
     let all = segments(&store, "t");

@@ -1,4 +1,4 @@
-//! A pass over many orphans that is to stop: it begins with nothing more, and what was begun is ended.
+//! A cancelled orphan pass starts no further work, and completes the work in progress.
 
 use super::orphans::{DAY, Place, given_up, wait_until};
 use std::cell::Cell;
@@ -13,7 +13,7 @@ use strandline_sweeper::schedule::{Schedule, Sweeper};
 use strandline_sweeper::stopping::Stopping;
 use strandline_sweeper::worker::{Every, Pass as _};
 
-/// So many empty directories that no log knows.
+/// Creates `count` empty orphan directories.
 fn make_empty(place: &Place, count: usize) {
     (0..count).for_each(|number| fs::create_dir(place.path(&format!("many-r0-s{number}"))).expect("made"));
 }
@@ -31,7 +31,7 @@ fn a_pass_whose_worker_was_stopped_begins_with_nothing_and_loses_nothing() {
     let report = place.pass();
     assert!(report.stopped, "{report}");
     assert_eq!((given_up(&report), place.trash()), (vec![], vec![]));
-    // Nor does it remove what waits.
+    // A cancelled pass does not empty the trash either.
     place.sweep = OrphanSweep::new(ClockGuard::open(clock::read(), None));
     place.pass();
     assert_eq!(given_up(&place.pass()).len(), 20);
@@ -54,11 +54,11 @@ fn a_stop_comes_into_force_between_two_parts_and_what_was_begun_is_ended() {
     let directories = many.map(|RootEntry { name, ctime_ms, .. }| {
         (name.into_string().expect("text"), Sighted { evidence: Evidence::Empty, ctime_ms })
     });
-    // Each that is asked for is answered, and no other is.
+    // There is exactly one result per submitted directory.
     let answers = store.give_up_directories(directories.take(2_900), 1);
     assert!(answers.iter().all(Result::is_ok), "{answers:?}");
     assert_eq!((answers.len(), place.trash().len()), (2_900, 2_900));
-    // What was begun with is ended by the one that removes files, whoever waits for it.
+    // The remover completes submitted deletions even if the caller stops waiting.
     let asked = Cell::new(0);
     let goes_on = || asked.replace(asked.get() + 1) < 1;
     let (let_go, ended) = store.remove_held_orphans_while(u64::MAX, |_| true, goes_on);

@@ -1,5 +1,5 @@
-//! What becomes of somebody else's files when a directory that is to go is swapped for a way to them, again and again, while passes look and
-//! the remover removes.
+//! Races orphan passes and the remover against repeated swaps of a directory for a link or mount to unrelated files.
+//! Those files must survive.
 
 use super::common::{log, topic};
 use super::orphans::{Place, append, copy};
@@ -14,28 +14,28 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use strandline::RangeNumber;
 
-/// The fewest orphans that are given up meanwhile.
+/// The minimum number of orphans to quarantine during a test.
 const GIVEN_UP: usize = 30;
-/// A test that takes longer has shown nothing.
+/// The timeout of a test.
 const TOO_LONG: Duration = Duration::from_secs(60);
-/// The same for many: a campaign makes about a hundred in a second.
+/// The timeout per swap in long campaigns, which make about 100 swaps per second.
 const LONG_FOR_A_SWAP: Duration = Duration::from_millis(30);
 
-/// After so long without an orphan that is given up the store begins another life.
+/// The store is reopened after this long without a quarantine.
 const REST: Duration = Duration::from_secs(2);
 
-/// What takes the place of what is to go.
+/// What replaces the entry that is pending removal.
 #[derive(Clone, Copy, Debug)]
 enum Way {
-    /// A symbolic link to the tree, for the directory.
+    /// A symbolic link to the tree replaces the directory.
     Link,
-    /// A second name of the tree's file, for the file in it.
+    /// A hard link to the tree's file replaces the data file.
     HardLink,
-    /// The tree itself, mounted over the directory.
+    /// The tree is mounted over the directory.
     Bind,
 }
 
-/// Somebody else's tree: a copy of the orphan, and a file that no segment has.
+/// An unrelated tree that must survive. It holds a copy of the orphan and a marker file.
 struct Canary {
     place: tempfile::TempDir,
     /// The start of its data file. The rest, up to `FILE_BYTES`, is a hole.
@@ -75,7 +75,7 @@ impl Canary {
     }
 }
 
-/// Directories that are to go, in whose place something else comes and goes.
+/// Repeatedly swaps directories that are pending removal.
 struct Swapper<'a> {
     way: Way,
     tree: &'a Path,
@@ -83,26 +83,26 @@ struct Swapper<'a> {
     stop: &'a AtomicBool,
 }
 
-/// How often something else stood there, and the directory came back.
+/// The number of completed swaps.
 #[derive(Debug, Default)]
 struct Swaps {
     in_place: AtomicU64,
     in_trash: AtomicU64,
 }
 
-/// How long each of the two stands there, so that whoever looks meets either.
+/// How long each state of a swap lasts, so that a pass can observe either.
 const EACH: Duration = Duration::from_micros(15);
-/// How long an orphan is swapped in its place. Then it is left alone, since one that changes is never given up.
+/// How long an orphan is swapped in place. It is then left alone, since a changing directory is never quarantined.
 const IN_PLACE: Duration = Duration::from_millis(10);
-/// How long what was given up waits in the trash, swapped all the while, before it is let go.
+/// How long a quarantined orphan stays in the trash, where it is also swapped.
 const HOLD_MS: u64 = 20;
-/// How long it is swapped there. One that could not be removed by then rests.
+/// How long it is swapped in the trash. If its deletion has failed by then, it is in backoff.
 const IN_TRASH: Duration = Duration::from_millis(60);
-/// As long as a file has to be for being cut before it is unlinked.
+/// Large enough that the remover truncates the file before unlinking it.
 const FILE_BYTES: u64 = 8 << 20;
 
 impl Swapper<'_> {
-    /// One orphan after the other, each swapped where it stands and again in the trash.
+    /// Creates orphans one at a time, and swaps each in place and again in the trash.
     fn run(&self, path: &Path, trash: &Path, swaps: &Swaps) {
         let mut seen = HashSet::new();
         while !self.stop.load(Ordering::Acquire) {
@@ -114,16 +114,17 @@ impl Swapper<'_> {
         }
     }
 
-    /// What was given up since: waited for.
+    /// Waits for the next quarantined orphan.
     fn next_in(&self, trash: &Path, path: &Path, seen: &mut HashSet<PathBuf>) -> Option<PathBuf> {
         loop {
             let mut entries: Vec<PathBuf> =
                 fs::read_dir(trash).expect("there").filter_map(|entry| Some(entry.ok()?.path())).collect();
-            // A link that stood there just while the directory was moved is in the trash now. The store leaves it alone, and its orphan for as long as it is there.
+            // A link that was in place during the move is now in the trash. The store leaves it alone, along with its
+            // orphan, so remove it.
             entries.retain(|entry| !entry.is_symlink() || fs::remove_file(entry).is_err());
             if matches!(self.way, Way::Bind) {
-                // What could not be taken away at once would stay for good. It may have come along into the trash: what is mounted just while its directory is
-                // moved ends up there.
+                // Retry failed unmounts, which would otherwise stay forever. A mount made during the move is now in
+                // the trash.
                 for mounted in entries.iter().map(PathBuf::as_path).chain([path]) {
                     let _ = unmount(mounted, UnmountFlags::DETACH);
                 }
@@ -147,7 +148,7 @@ impl Swapper<'_> {
         }
     }
 
-    /// Once there and back, for the directory at `path`. False when it is not there any more.
+    /// Swaps the directory at `path` and swaps it back. Returns false if it no longer exists.
     fn swap(&self, path: &Path) -> bool {
         match self.way {
             Way::Link => self.exchange(path, || symlink(self.tree, path)),
@@ -163,7 +164,7 @@ impl Swapper<'_> {
         }
     }
 
-    /// Puts `path` aside, something else in its place, and it back again.
+    /// Moves `path` aside, calls `put` to replace it, and moves it back.
     fn exchange(&self, path: &Path, put: impl FnOnce() -> std::io::Result<()>) -> bool {
         if fs::rename(path, self.aside).is_err() {
             return false;
@@ -174,12 +175,12 @@ impl Swapper<'_> {
         if fs::rename(self.aside, path).is_ok() {
             return stood;
         }
-        // Its directory is gone, or something of the store's has taken its place.
+        // Its directory is gone, or the store has reused the name.
         let _ = fs::remove_file(self.aside).or_else(|_| fs::remove_dir_all(self.aside));
         false
     }
 
-    /// Another orphan, where the last one was given up.
+    /// Creates another orphan, if the last one was quarantined.
     fn make(&self, path: &Path) {
         if fs::create_dir(path).is_ok() {
             let _ = fs::copy(self.tree.join("data.0"), path.join("data.0"));
@@ -194,7 +195,7 @@ fn spin() {
     }
 }
 
-/// Whatever is mounted below this directory is taken away, however the test ends: what was mounted over a directory moves with it.
+/// Unmounts everything below a directory on drop, since a mount moves with the directory that it covers.
 struct Unmounted(PathBuf);
 
 impl Drop for Unmounted {
@@ -208,8 +209,7 @@ impl Drop for Unmounted {
     }
 }
 
-/// Swaps orphans so many times at least, where they stand and in the trash, while passes look at them that give up what is left alone and let
-/// it go a moment later.
+/// Swaps orphans at least `wanted` times, in place and in the trash, while passes quarantine and then delete them.
 fn swapped_meanwhile(way: Way, wanted: u64) {
     let mut place = Place::new();
     let orphan = place.orphan("swapped");
@@ -232,7 +232,7 @@ fn swapped_meanwhile(way: Way, wanted: u64) {
                 if !report.given_up.is_empty() {
                     progress = Instant::now();
                 } else if progress.elapsed() > REST {
-                    // What could not be removed rests until the next life, and another of its kind is not given up meanwhile.
+                    // A failed deletion backs off until the store is reopened, and blocks copies with the same UID.
                     place.reopen();
                     progress = Instant::now();
                 }
@@ -254,7 +254,7 @@ fn swapped_meanwhile(way: Way, wanted: u64) {
     assert!(took < too_long, "{given_up} of {GIVEN_UP} were given up, and the last pass: {last:?}");
 }
 
-/// Swaps the directories of segments that a live store has given up, so many times at least, while they are on their way out or into the pool.
+/// Swaps the directories of deleted segments at least `wanted` times, while the store removes or recycles them.
 fn swapped_on_its_way_out(way: Way, wanted: u64) {
     // Paced removal would start after the swaps have ended.
     let place = Place::with(|config| config.removal = strandline::Removal::Unpaced);
@@ -270,7 +270,7 @@ fn swapped_on_its_way_out(way: Way, wanted: u64) {
         if rounds % 2 == 1 {
             super::common::fill(place.store(), &name, 1); // Only full files go to the pool.
         }
-        // Not always the first: what was swapped into a spare file's place lies under that name, and the log went on under the next.
+        // The sequence number is not always 0, since a log skips a name that a swapped spare file has taken.
         let seq = log.stats().wait().expect("statistics").segments[0].seq;
         let path = place.path(&format!("{name}-r0-s{}", seq.get()));
         let canary = Canary::of(&path);

@@ -1,4 +1,4 @@
-//! The engine's timers, which roll segments by age between passes, are set from what applies to each topic.
+//! Passes set the engine's roll timers from each topic's effective policy.
 
 use super::common::*;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ fn rolling(segment_max_age_ms: Bound) -> Policy {
     Policy { segment_max_age_ms, ..Policy::default() }
 }
 
-/// Makes a pass, and says for which topics it set a timer.
+/// Runs a pass, and returns the timers that it set, by topic.
 fn set_by_a_pass(sweep: &mut Sweep, store: &Store) -> Vec<(String, Option<u64>)> {
     let report = pass(sweep, store, clock::read());
     assert!(report.timers_failed.is_empty(), "{report}");
@@ -44,7 +44,7 @@ fn rt_09_a_pass_sets_the_timer_of_each_log_whose_policy_rolls_at_another_age_and
     assert_eq!(set, [(name("lost"), None), (name("off"), None), (name("short"), Some(MINUTE))]);
     assert_eq!([timer("lost"), timer("none"), timer("off"), timer("short")], [None, week, None, Some(MINUTE)]);
     assert_eq!(set_by_a_pass(&mut sweep, &store), [], "they are set already");
-    // A policy that is defined again, a global value, and a log that was opened with a value of its own.
+    // Redefine a policy, set a global value, and open a log with its own value.
     store.policies().define("lost", rolling(Bound::Is(3 * MINUTE)), "test").expect("defined");
     store.policies().set_global(rolling(Bound::Is(u64::MAX)), "test").expect("set");
     let options = LogOptions { segment_max_age: Some(Some(Duration::from_secs(90))), ..LogOptions::default() };
@@ -52,7 +52,7 @@ fn rt_09_a_pass_sets_the_timer_of_each_log_whose_policy_rolls_at_another_age_and
     let set = set_by_a_pass(&mut sweep, &store);
     assert_eq!(set, [(name("lost"), Some(3 * MINUTE)), (name("none"), Some(u64::MAX)), (name("short"), Some(MINUTE))]);
     store.close().expect("a clean close");
-    // Nothing of it is durable: the first pass of the next life sets it again.
+    // The timers are not persisted, so the first pass after a restart sets them again.
     let store = Store::open(config(root.path())).expect("a store");
     assert_eq!(info(&store, "short").segment_max_age_ms, week);
     assert_eq!(set_by_a_pass(&mut sweep, &store).len(), 4);
