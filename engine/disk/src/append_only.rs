@@ -46,7 +46,7 @@ impl<M> AsRef<[u8]> for AppendOnly<M> {
     }
 }
 
-/// The only writer of an [`AppendOnly`]. It copies the buffer's fields, whose cache line readers take away.
+/// The only writer of an [`AppendOnly`]. It copies the buffer's fields, since readers contend for their cache line.
 pub struct Appender<M> {
     shared: Arc<AppendOnly<M>>,
     start: *mut u8,

@@ -34,7 +34,7 @@ fn refusal_of_ext4(filesystem: &Filesystem) -> Option<String> {
     if is_without_barriers(filesystem) {
         return Some("ext4 is mounted without barriers: no sync flushes the drive.".into());
     }
-    // ext4 lists it where it tells all of its options. A superblock may turn barriers off and no mount option show it.
+    // Require ext4's full option list: the superblock can disable barriers without any mount option showing it.
     if !has_option(filesystem, "barrier") {
         return Some("It is not known whether ext4 flushes the drive: its list of options cannot be read.".into());
     }

@@ -27,7 +27,7 @@ struct Inner {
     length: usize,
     largest: usize,
     free: RefCell<Free>,
-    /// Bytes of the pieces that are shared, or were given back and not yet taken.
+    /// Bytes held by shared buffers, including dropped ones that are not reclaimed yet.
     lent: Cell<usize>,
     memory: Arc<Memory>,
 }
@@ -176,7 +176,7 @@ impl Pool {
         self.0.lent.get()
     }
 
-    /// Takes what the holders of shared buffers have given back. While nothing is lent this is one look at a number.
+    /// Reclaims the memory of dropped shared buffers. Costs one comparison if there are none.
     #[inline]
     fn take_returned(&self) {
         if self.0.lent.get() > 0 {
@@ -184,7 +184,7 @@ impl Pool {
         }
     }
 
-    /// Apart, so that an append that meets no shared buffer does not pay for it.
+    /// Out of line, to keep the append path fast when no buffer is shared.
     #[cold]
     fn take_all_returned(&self) {
         self.0.memory.returns().take_all(|piece| {
@@ -227,9 +227,9 @@ pub struct Buffer {
     pool: Pool,
     start: usize,
     length: usize,
-    /// Narrow, so that the flag beside it makes no buffer larger: operations carry them about.
+    /// A `u32`, so that the flags fit without growing the struct, which every operation moves.
     class: u32,
-    /// It has no piece to give back, or that went to a [`SharedBuffer`].
+    /// Dropping the buffer frees nothing: it wraps other memory, or a [`SharedBuffer`] took over its allocation.
     shared: bool,
     is_offloaded: bool,
     /// The memory that `start` refers to, if that is not the arena. Boxed to keep the buffer small.
@@ -244,7 +244,7 @@ impl Buffer {
         assert!(self.wrapped.is_none(), "only the arena can be shared");
         let inner = &self.pool.0;
         let piece = Piece { start: self.start, class: self.class as usize };
-        // Made by the thread of the pool, once, so that no reader ever allocates.
+        // Allocate the return table on the pool's thread, so that readers never allocate.
         inner.memory.returns().prepare();
         inner.lent.set(inner.lent.get() + piece.bytes());
         let shared = SharedBuffer::new(inner.memory.clone(), piece, self.length);
@@ -292,8 +292,8 @@ impl Deref for Buffer {
         if let Some(memory) = &self.wrapped {
             return &(***memory).as_ref()[self.start..][..self.length];
         }
-        // SAFETY: invariant 3: this buffer alone owns `length` initialised bytes (an anonymous map is born zeroed) from here.
-        // The kernel writes to them only while an operation owns the buffer (invariant 1), when no reference can exist.
+        // SAFETY: invariant 3: only this buffer owns these `length` bytes, and an anonymous mapping is initialised.
+        // The kernel writes them only while an operation owns the buffer (invariant 1), when no reference can exist.
         unsafe { std::slice::from_raw_parts(self.pointer().as_ptr(), self.length) }
     }
 }

@@ -4,9 +4,9 @@ use std::cell::Cell;
 use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
 
-/// A small part of a commit's time on a fast drive.
+/// The time between yields: a small fraction of a commit's latency on a fast drive.
 const TURN: Duration = Duration::from_micros(15);
-/// A longer yield went to a thread that computes, not to a commit.
+/// A yield that takes longer went to a CPU-bound thread rather than a commit.
 const LONG_YIELD: Duration = Duration::from_millis(1);
 
 /// Compressing this much takes about 0.1 ms. Smaller zstd blocks would compress worse.
@@ -43,7 +43,7 @@ fn turn_after(yielded: Duration) -> Duration {
     if yielded < LONG_YIELD { TURN.max(yielded / 2) } else { yielded.min(100 * LONG_YIELD) * 8 }
 }
 
-/// Whether this thread should compress or decompress so many bytes in steps.
+/// Whether this thread should compress or decompress `bytes` bytes in steps.
 #[must_use]
 pub fn needs_steps(bytes: usize) -> bool {
     bytes > STEP_BYTES && IS_YIELDING.get()

@@ -219,7 +219,7 @@ impl Operation {
         }
     }
 
-    /// The buffer, to be given back.
+    /// The buffer, to return to the caller.
     pub(crate) fn into_buffer(self) -> Option<Buffer> {
         match self {
             Operation::Write { buffer, .. } | Operation::Read { buffer, .. } => Some(buffer),
@@ -353,7 +353,7 @@ pub trait Disk: Clone + 'static {
         Ok(())
     }
 
-    /// How many bytes of blocks a file has, if that is known. Fewer than its length means that it has holes. Does no I/O.
+    /// The bytes allocated to a file, if known. Fewer than its length means that it has holes. Does no I/O.
     fn allocated_bytes(&self, _file: &File) -> Option<u64> {
         None
     }

@@ -96,7 +96,7 @@ impl Verb {
     }
 }
 
-/// Ends the path of an error for which `ENOSPC` means this.
+/// Appended to an error's path when `ENOSPC` is due to a lack of inodes.
 pub(crate) const NO_INODES: &str = " (the file system has no free inodes)";
 
 /// A failed disk operation.

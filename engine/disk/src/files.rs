@@ -50,7 +50,7 @@ pub async fn grow<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), Dis
     if is_unordered(disk) { transfer::sync(disk, file).await } else { Ok(()) }
 }
 
-/// Like [`grow`], but frees what a full disk left allocated past `kept` bytes, with the exception of [`release`].
+/// Like [`grow`], but on a full disk frees the partial allocation past `kept` bytes, where [`release`] can.
 pub async fn grow_or_undo<D: Disk>(disk: &D, file: &File, kept: u64, length: u64) -> Result<(), DiskError> {
     let grown = grow(disk, file, length).await;
     if grown.as_ref().is_err_and(DiskError::is_full) && !is_unordered(disk) {

@@ -1,4 +1,4 @@
-//! The clocks of the host, and a wall clock that a test has set wrong.
+//! The system clocks, with an optional wall clock skew for tests.
 
 use crate::clock::Now;
 use std::sync::Arc;

@@ -1,10 +1,10 @@
-//! Memory: the mapping that a pool deals from. It outlives the pool while other threads read pieces of it.
+//! The mapping behind a pool's arena. It outlives the pool while other threads hold shared buffers.
 
 use crate::returns::Returns;
 use memmap2::{Advice, MmapMut, MmapOptions};
 use std::ptr::NonNull;
 
-/// An anonymous mapping, and what of it was given back by other threads.
+/// An anonymous mapping, and the allocations that other threads have returned to it.
 pub(crate) struct Memory {
     start: NonNull<u8>,
     length: usize,
@@ -13,15 +13,15 @@ pub(crate) struct Memory {
     map: MmapMut,
 }
 
-// SAFETY: the address by itself gives access to nothing. The bytes behind it are reached through a `Buffer`, which stays on the
-// thread of its pool, or a `SharedBuffer`, which only reads; invariant 3 keeps the two apart. The rest is `Send`.
+// SAFETY: the bytes are accessed only through a `Buffer`, which stays on its pool's thread, or a `SharedBuffer`, which
+// only reads. Invariant 3 keeps the two disjoint. The other fields are `Send`.
 unsafe impl Send for Memory {}
 
 // SAFETY: as for `Send`: no method of it reads or writes the mapping, and `Returns` is `Sync`.
 unsafe impl Sync for Memory {}
 
 impl Memory {
-    /// Maps `length` bytes, zeroed, with huge pages where they are to be had, and kept out of forked children.
+    /// Maps `length` zeroed bytes, with huge pages if available. Forked children do not inherit the mapping.
     pub(crate) fn map(length: usize) -> std::io::Result<Memory> {
         let mut map = MmapOptions::new().len(length).map_anon()?;
         // Advice only: an arena on small pages, or copied into a child that never touches it, works as well.

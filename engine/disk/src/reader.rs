@@ -40,7 +40,7 @@ struct Inner {
     capabilities: Rc<Capabilities>,
 }
 
-/// The number of the root among what is open.
+/// The root's handle number.
 const ROOT: u32 = 0;
 
 impl ReadDisk {
@@ -120,7 +120,7 @@ impl ReadDisk {
                 let directory = self.descriptor(directory.number())?;
                 let (file, direct) = self.open_file(&directory, name, *access)?;
                 let stat = rustix::fs::fstat(&file)?;
-                // A second name is no matter here: nothing is written.
+                // Extra hard links are harmless, since nothing is written.
                 if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
                     return Err(Errno::PERM);
                 }
@@ -140,9 +140,9 @@ impl ReadDisk {
         }
     }
 
-    /// Opens a file past the page cache where a real read shows that this works: what is read is then what the drive has.
+    /// Opens a file for direct I/O if a test read succeeds, so that reads return what is on the drive.
     fn open_file(&self, directory: &OwnedFd, name: &Name, access: Access) -> Result<(OwnedFd, bool), Errno> {
-        // A pipe or a device under the name of a file is not waited for.
+        // Do not block on a pipe or a device.
         let flags = |direct| ways::file_to_read(direct) | OFlags::NONBLOCK | OFlags::NOCTTY;
         if access == Access::Auto
             && let Ok(file) = beneath(directory, name, flags(true))
@@ -170,7 +170,7 @@ impl Disk for ReadDisk {
         while let Some(number) = self.0.handles.take() {
             self.0.open.borrow_mut().remove(&number);
         }
-        // What is woken by one may start more: that is for the next turn.
+        // Operations that woken futures start are left for the next turn.
         let queued = std::mem::take(&mut *self.0.queue.borrow_mut());
         queued.into_iter().for_each(|token| self.carry_out(token));
         Ok(())

@@ -1,12 +1,11 @@
-//! Returns: the pieces of an arena that other threads have given back, until the thread of the pool takes them.
+//! A lock-free stack through which other threads return arena allocations to the pool's thread.
 //!
-//! It deals nothing and touches no byte of the arena. It is a stack whose links stand in a table beside the arena, one for
-//! each block: giving back allocates nothing, and nobody ever waits. In a queue of slots, a reader that is put off the
-//! processor between claiming its slot and filling it would hold up the thread of the pool, which serves the appends.
+//! Its links are in a side table with one entry per block, so a push never allocates, blocks or touches the arena. With
+//! a slot-based queue, a reader preempted between claiming and filling its slot would stall the pool's thread, which
+//! serves the appends.
 //!
-//! Worked example. The pieces at blocks 3 and 8 are given back in this order: `links[3]` = nothing, `links[8]` = 3, `last` = 8.
-//! Whoever takes all puts nothing into `last` and follows the links. Only the whole stack is ever taken, so a `last` that
-//! was seen before may well have been taken and given back since: its link is right either way.
+//! For example, pushing blocks 3 and 8 gives `links[3]` = `NOTHING`, `links[8]` = 3 and `last` = 8. The consumer swaps
+//! `NOTHING` into `last` and follows the links. It only ever takes the whole stack, so ABA on `last` is harmless.
 
 use crate::buffer::BLOCK;
 use std::sync::OnceLock;
@@ -37,35 +36,34 @@ impl Piece {
 /// The end of the stack. No piece has so large a class.
 const NOTHING: u64 = u64::MAX;
 
-/// What was given back to an arena and not yet taken.
+/// Allocations that were returned to an arena but not yet reclaimed.
 #[derive(Debug)]
 pub(crate) struct Returns {
     last: AtomicU64,
     blocks: usize,
-    /// For the block that a piece starts with, the piece that was given back before it. An arena of which nothing is ever
-    /// shared has none.
+    /// For each piece's first block, the piece pushed before it. Allocated when a buffer is first shared.
     links: OnceLock<Box<[AtomicU64]>>,
 }
 
 impl Returns {
-    /// For an arena of so many bytes.
+    /// Creates an empty stack for an arena of `bytes` bytes.
     pub(crate) fn new(bytes: usize) -> Returns {
         Returns { last: AtomicU64::new(NOTHING), blocks: bytes / BLOCK, links: OnceLock::new() }
     }
 
-    /// Makes the table of links now, so that no later giver has to.
+    /// Allocates the link table now, so that a later push does not have to.
     pub(crate) fn prepare(&self) -> &[AtomicU64] {
         self.links.get_or_init(|| (0..self.blocks).map(|_| AtomicU64::new(NOTHING)).collect())
     }
 
-    /// Gives a piece back. The caller owned it, and reads it no more.
+    /// Pushes a piece that the caller owned and no longer reads.
     pub(crate) fn give(&self, piece: Piece) {
         let link = &self.prepare()[piece.start / BLOCK];
         let mut last = self.last.load(Ordering::Relaxed);
         loop {
             link.store(last, Ordering::Relaxed);
-            // Release: what the caller read of the piece, and the link, come before whoever takes it. The givers of one stack
-            // follow each other with read-modify-writes, so taking the last of them takes all of them.
+            // Release orders the caller's reads of the piece, and the link, before the consumer's swap. Pushes are
+            // read-modify-writes and form a release sequence, so acquiring the last one acquires all of them.
             match self.last.compare_exchange_weak(last, piece.to_bits(), Ordering::Release, Ordering::Relaxed) {
                 Ok(_) => return,
                 Err(now) => last = now,
@@ -73,16 +71,16 @@ impl Returns {
         }
     }
 
-    /// Takes all that was given back. One thread at a time only: that of the pool.
+    /// Pops all pieces. Only the pool's thread may call this.
     pub(crate) fn take_all(&self, mut take: impl FnMut(Piece)) {
-        // Looked at first, since a plain load costs next to nothing and there is nothing to take most of the time.
+        // The stack is usually empty, and a load is much cheaper than a swap.
         if self.last.load(Ordering::Relaxed) == NOTHING {
             return;
         }
         let links = self.prepare();
         let mut next = Piece::from_bits(self.last.swap(NOTHING, Ordering::Acquire));
         while let Some(piece) = next {
-            // Before the piece is taken: it may be dealt, shared and given back again at once.
+            // Read the link first, since `take` may let the piece be reallocated and pushed again.
             next = Piece::from_bits(links[piece.start / BLOCK].load(Ordering::Relaxed));
             take(piece);
         }
@@ -136,7 +134,7 @@ mod tests {
         assert_eq!((seen, taken(&returns)), (vec![2, 1, 0], vec![0, 1, 2]));
     }
 
-    /// Stops the givers also when the taker panics, which would otherwise wait for them.
+    /// Stops the producers on drop, so that a panic in the consumer does not hang the test.
     struct End<'a>(&'a AtomicBool);
 
     impl Drop for End<'_> {
@@ -151,7 +149,7 @@ mod tests {
         const PIECES: usize = 8;
         const ROUNDS: usize = 2_000;
         let returns = Returns::new(THREADS * PIECES * BLOCK);
-        // Whether a piece is with its giver: handing it over orders what was done before, as handing over a buffer does.
+        // Whether the producer owns the piece. Like a real buffer handover, the flag orders earlier accesses.
         let held: Vec<AtomicBool> = (0..THREADS * PIECES).map(|_| AtomicBool::new(true)).collect();
         let over = AtomicBool::new(false);
         let give = &|thread: usize| {

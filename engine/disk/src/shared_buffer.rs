@@ -35,10 +35,10 @@ impl Deref for SharedBuffer {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        // SAFETY: invariant 3: the piece lies inside of the memory, which `self.memory` keeps mapped whatever became of pool and
-        // ring; its bytes are initialised, and nobody writes them before `drop` has given the piece back, when no reference is
-        // left. The kernel does not either: a buffer that is shared is in no operation (invariant 1), and there is no way back
-        // from here to one that could be.
+        // SAFETY: invariant 3: the piece lies inside the mapping, which `self.memory` keeps alive even without the pool
+        // and the ring. Its bytes are initialised and are not written until `drop` returns the piece, when no reference
+        // remains. The kernel does not write them either: a shared buffer belongs to no operation (invariant 1) and
+        // cannot be converted back into a `Buffer`.
         unsafe { std::slice::from_raw_parts(self.memory.start().add(self.piece.start).as_ptr(), self.length) }
     }
 }
@@ -51,7 +51,7 @@ impl AsRef<[u8]> for SharedBuffer {
 
 impl Drop for SharedBuffer {
     fn drop(&mut self) {
-        // What this thread has read comes before whatever the next owner writes: `give` releases, `take_all` acquires.
+        // This thread's reads happen before the next owner's writes: `give` releases, and `take_all` acquires.
         self.memory.returns().give(self.piece);
     }
 }
@@ -155,7 +155,7 @@ mod tests {
         }
     }
 
-    /// Readers look twice at what they hold, with time between: a piece that were dealt again too early would show.
+    /// Readers check each buffer twice, with a yield in between, to detect premature reuse.
     #[test]
     fn threads_drop_buffers_while_the_owner_takes_them() {
         const READERS: usize = 3;

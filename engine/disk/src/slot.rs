@@ -35,7 +35,6 @@ impl Token {
     }
 }
 
-/// What a slot holds.
 #[derive(Debug)]
 enum State {
     Free,
@@ -119,7 +118,7 @@ impl Slots {
             table.flushed = true;
         }
         if let Some(error) = result.as_ref().err().filter(|error| error.is_failed_flush() && !error.is_tried_again()) {
-            // One for want of room takes nothing along: it must not hide another.
+            // A flush that failed for lack of space lost no data, so it must not mask another failure.
             if table.failed_flush.as_ref().is_none_or(DiskError::is_full) {
                 table.failed_flush = Some(error.clone());
             }

@@ -14,7 +14,7 @@ use std::time::Duration;
 /// The maximum consecutive `EINTR`, `EAGAIN` or zero-byte results before a transfer fails.
 pub const STALLS_MAX: u32 = 1_000;
 
-/// The pauses between tries of an open for which there is no descriptor double from the first to the second: about 130 ms in all.
+/// The exponential backoff for an open that fails for lack of descriptors, about 130 ms in total.
 const SHORTAGE_PAUSE: Duration = Duration::from_millis(1);
 const SHORTAGE_PAUSE_MAX: Duration = Duration::from_millis(64);
 
@@ -126,14 +126,13 @@ pub async fn read_part<D: Disk>(
     (buffer, Ok(done))
 }
 
-/// Where a transfer goes on after `done` bytes: on a direct file at the start of a block. Worked example: a file of 4,097
-/// bytes answers 4,097 to a direct read of two blocks; the read that finds its end starts at 4,096 again, not at 4,097,
-/// which direct I/O would refuse.
+/// Where a transfer resumes after `done` bytes. A direct transfer resumes at a block boundary: after a read of a
+/// 4,097-byte file, the read that detects its end starts at 4,096.
 fn restart(file: &File, done: usize) -> usize {
     if file.is_direct() { done - done % BLOCK } else { done }
 }
 
-/// Counts what moved, without the `again` bytes that had moved before. A passing error counts as nothing moved.
+/// Counts the bytes transferred, excluding the `again` bytes that were repeated. A transient error counts as 0 bytes.
 fn advance(
     result: Result<Success, DiskError>,
     again: usize,
@@ -155,7 +154,7 @@ fn given_back(buffer: Option<Buffer>) -> Buffer {
     buffer.expect("a transfer gives its buffer back")
 }
 
-/// Repeats an operation without a buffer while it answers EINTR or EAGAIN. Never used for a sync that failed.
+/// Retries an operation without a buffer on `EINTR` or `EAGAIN`. A failed sync is never retried.
 async fn steady<D: Disk>(disk: &D, make: impl Fn() -> Operation) -> Result<Success, DiskError> {
     let mut stalls = 0;
     loop {
@@ -166,7 +165,7 @@ async fn steady<D: Disk>(disk: &D, make: impl Fn() -> Operation) -> Result<Succe
     }
 }
 
-/// Repeats an open for which there is no descriptor, after a pause each time: whoever may let go of some hears of it meanwhile.
+/// Retries an open that lacks a descriptor, with backoff. It reports each shortage so that idle files can be closed.
 async fn patient<D: Disk>(disk: &D, make: impl Fn() -> Operation) -> Result<Success, DiskError> {
     let mut pause = SHORTAGE_PAUSE;
     loop {
@@ -249,7 +248,7 @@ pub async fn open_or_create_directory<D: Disk>(
         Err(error) if error.errno != Errno::EXIST => return Err(error),
         _ => {}
     }
-    // Before anything is put into it.
+    // Make the directory durable before anything is created in it.
     sync_directory(disk, directory).await?;
     open_directory(disk, directory, name).await
 }
@@ -339,7 +338,7 @@ pub async fn sleep<D: Disk>(disk: &D, duration: Duration) -> Result<(), DiskErro
 /// Starts a transfer immediately instead of on first poll.
 pub fn begin<F: Future>(transfer: F) -> impl Future<Output = F::Output> {
     let mut transfer = Box::pin(transfer);
-    // Nobody is woken for this first look; whoever awaits it looks again.
+    // A no-op waker suffices, since awaiting the result polls again.
     let first = transfer.as_mut().poll(&mut Context::from_waker(Waker::noop()));
     async move {
         match first {
@@ -372,7 +371,7 @@ pub async fn take_buffer<D: Disk>(disk: &D, length: usize) -> Buffer {
         if let Some(buffer) = disk.pool().take(length) {
             return buffer;
         }
-        // A wait that fails only makes this a busier loop.
+        // A failed sleep only makes the loop spin faster.
         let _ = sleep(disk, Duration::from_micros(500)).await;
     }
 }

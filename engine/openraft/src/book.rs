@@ -1,5 +1,5 @@
-//! Book: what is known of all groups that share a log of the store. The log is replayed into it when it is opened, and every change goes through it in the same
-//! order. No I/O.
+//! The in-memory index of all groups that share a log. Opening replays the log into it, and every later record is
+//! applied in log order. It does no I/O.
 
 use crate::note::{Note, Said};
 use crate::sizes::Sizes;
@@ -8,7 +8,7 @@ use openraft::NodeId;
 use std::collections::BTreeMap;
 use strandline::Offset;
 
-/// As many times the entries that are needed, records that are not are left alone.
+/// Obsolete records are tolerated up to this multiple of the live entries.
 const SPAN_TIMES: u64 = 4;
 
 /// The log is trimmed after this many bytes of entries were purged, truncated or deleted.
@@ -17,12 +17,12 @@ const RELEASED_BYTES_MAX: u64 = 16 << 20;
 /// An idle group may hold back this many unneeded bytes, plus [`SPAN_TIMES`] the needed ones, before it is rewritten.
 const SPAN_BYTES_MIN: u64 = 64 << 20;
 
-/// How much is left lying about.
+/// The thresholds for trimming the shared log.
 #[derive(Clone, Copy, Debug)]
 pub struct Tidiness {
-    /// After so many records it is looked what can go. The store removes whole segments.
+    /// The number of records between attempts to trim. The store removes only whole segments.
     pub every: u64,
-    /// So many records that are needed no more are left alone in any case.
+    /// The number of obsolete records that is always tolerated before an idle group is rewritten.
     pub span_min: u64,
 }
 
@@ -32,11 +32,11 @@ impl Default for Tidiness {
     }
 }
 
-/// It.
+/// The state of every group in the shared log.
 #[derive(Clone, Debug)]
 pub(crate) struct Book<N: NodeId> {
     groups: BTreeMap<u64, State<N>>,
-    /// Where the next record goes.
+    /// The offset of the next record.
     pub(crate) next: Offset,
     pub(crate) tidiness: Tidiness,
     pub(crate) sizes: Sizes,
@@ -45,12 +45,12 @@ pub(crate) struct Book<N: NodeId> {
 }
 
 impl<N: NodeId> Book<N> {
-    /// Nothing is known yet, and the log begins here.
+    /// Creates an empty index for a log that starts at `next`.
     pub(crate) fn new(next: Offset, tidiness: Tidiness) -> Book<N> {
         Book { groups: BTreeMap::new(), next, tidiness, sizes: Sizes::default(), released: (0, 0) }
     }
 
-    /// The next record says something of a group.
+    /// Applies the log's next record to its group.
     pub(crate) fn hear(&mut self, group: u64, said: Said<N>) {
         let offset = self.next;
         self.next = offset.plus(1);
@@ -72,12 +72,12 @@ impl<N: NodeId> Book<N> {
         }
     }
 
-    /// What is known of a group.
+    /// A copy of a group's state, which is empty for an unknown group.
     pub(crate) fn of(&self, group: u64) -> State<N> {
         self.groups.get(&group).cloned().unwrap_or_else(|| State::new(self.next))
     }
 
-    /// The same, where it is only looked at.
+    /// Reads a group's state without copying it.
     pub(crate) fn look<T>(&self, group: u64, look: impl FnOnce(&State<N>) -> T) -> Option<T> {
         self.groups.get(&group).map(look)
     }
@@ -87,7 +87,7 @@ impl<N: NodeId> Book<N> {
         self.groups.iter().find(|(_, state)| state.start() < offset).map(|(number, _)| *number)
     }
 
-    /// The groups of which something is written.
+    /// The groups that have stored state.
     pub(crate) fn groups(&self) -> Vec<u64> {
         self.groups.keys().copied().collect()
     }
@@ -117,7 +117,7 @@ impl<N: NodeId> Book<N> {
         (self.sizes.between(oldest.start(), self.next) > SPAN_BYTES_MIN + SPAN_TIMES * needed_bytes).then_some(*number)
     }
 
-    /// A group that is to be written again, so that much can go which stands behind its oldest record and is needed by nobody.
+    /// The group to rewrite because its oldest record keeps too many obsolete records from being trimmed.
     pub(crate) fn in_the_way(&self) -> Option<u64> {
         let (number, oldest) = self.groups.iter().min_by_key(|(_, state)| state.start())?;
         let needed = self.groups.values().map(State::count).sum::<u64>();
@@ -139,7 +139,7 @@ mod tests {
         LogId::new(CommittedLeaderId::new(term, term % 3), index)
     }
 
-    /// What is asked of a group.
+    /// An operation on a group.
     #[derive(Clone, Copy, Debug)]
     enum Ask {
         Append(u64),
@@ -147,9 +147,9 @@ mod tests {
         Commit(u64),
         Truncate(u64),
         Purge(u64),
-        /// Beyond the last entry, as when a snapshot is installed.
+        /// Purges beyond the last entry, as when a snapshot is installed.
         Install(u64),
-        /// All that there is of it is written again.
+        /// Rewrites the whole group at the end of the log.
         Move,
         Delete,
     }
@@ -168,7 +168,7 @@ mod tests {
         proptest::collection::vec((0..3_u64, ask), 1..60)
     }
 
-    /// What a group's owner knows of it: each entry by its index, and what was noted.
+    /// The expected state of a group.
     #[derive(Clone, Debug, Default, PartialEq)]
     struct Model {
         entries: BTreeMap<u64, Id>,
@@ -198,7 +198,7 @@ mod tests {
         }
     }
 
-    /// The same, told from the book, with the record in which each entry stands.
+    /// Builds the model from the index, and checks that each entry points to the right record.
     fn told(book: &Book<u64>, group: u64, records: &[(u64, Said<u64>)]) -> Model {
         let state = book.of(group);
         let each = state.places(0, u64::MAX).into_iter().flat_map(Run::entries);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     proptest! {
-        /// A crash leaves the records up to anywhere behind what was acknowledged, and the beginning may be gone up to where it is not needed, or not yet.
+        /// A crash can end the log after any record, with or without the latest trims of its start.
         #[test]
         fn whatever_a_crash_leaves_is_found_as_it_was(asks in asks()) {
             let (mut book, mut models, mut term) = (Book::new(Offset(0), Tidiness::default()), [const { None }; 3], 1);

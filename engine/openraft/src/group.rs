@@ -1,5 +1,5 @@
-//! Group: the log of one Raft group, as openraft asks for it. Whatever a group writes stands behind what was written before, entries as well as votes, so that a crash
-//! leaves the beginning of it, and nothing that was acknowledged is missing there.
+//! openraft's log storage for one Raft group. Entries and votes are appended to one log in order, so a crash leaves a
+//! prefix that includes everything acknowledged.
 
 use crate::book::Tidiness;
 use crate::note::Note;
@@ -123,7 +123,7 @@ impl<C: RaftTypeConfig> Groups<C> {
     }
 }
 
-/// An error as openraft takes it: of reading, or of writing, after which it stops.
+/// Converts an I/O error for openraft, which shuts down after a storage error.
 fn unread<N: NodeId>(error: io::Error) -> StorageError<N> {
     StorageIOError::read_logs(AnyError::new(&error)).into()
 }
@@ -214,7 +214,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for Group<C> {
         let laid = self.shared.lay_entries(self.number, entries.into_iter().map(written)).map_err(unwritten)?;
         let (mut laid, mut callback) = (laid.into_iter().peekable(), Some(callback));
         while let Some(next) = laid.next() {
-            // The last one is durable when all are.
+            // Once the last batch is durable, all are.
             let callback = if laid.peek().is_none() { callback.take() } else { None };
             self.shared.write_entries(self.number, next, |_| true, callback).await.map_err(unwritten)?;
         }

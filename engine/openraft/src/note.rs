@@ -1,38 +1,38 @@
-//! Note: what is written of a group beside its entries.
+//! The records that a group writes to the shared log.
 
 use openraft::{LogId, NodeId, Vote};
 use serde::{Deserialize, Serialize};
 
-/// What has changed, in the order in which it did.
+/// A metadata record of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) enum Note<N: NodeId> {
-    /// A vote was given.
+    /// The group's new vote.
     Vote(Vote<N>),
     /// Entries up to here are committed.
     Committed(Option<LogId<N>>),
-    /// Entries from this index on count no more.
+    /// Entries from this index on are discarded.
     Truncated(u64),
-    /// All that was noted so far: what stands before it is not needed for that.
+    /// A checkpoint of the group's metadata, which supersedes all its earlier notes.
     Summary {
-        /// The last entry that was given up.
+        /// The last purged entry.
         purged: Option<LogId<N>>,
         /// The vote.
         vote: Option<Vote<N>>,
-        /// What is committed.
+        /// The last committed entry.
         committed: Option<LogId<N>>,
     },
-    /// The group is gone.
+    /// The group was deleted.
     Deleted,
     /// Precedes a trim: once it is durable, so is everything before it. Its key holds a `TrimMarker`.
     Witness,
 }
 
-/// What a record says of a group.
+/// A decoded record, without an entry's payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Said<N: NodeId> {
-    /// It has this entry.
+    /// A Raft log entry.
     Entry(LogId<N>),
-    /// Something else.
+    /// A metadata record.
     Note(Note<N>),
 }

@@ -1,5 +1,5 @@
-//! The writes that are not durable yet, in the order of the log. Their callers are notified in that order. If the store
-//! is reopened meanwhile, those that it has lost are written again.
+//! Tracks the writes that are not durable yet, and notifies their callers in log order. If the store is reopened
+//! meanwhile, the writes that it lost are repeated.
 
 use crate::note::Said;
 use crate::shared::{Encoded, encoded, other};
@@ -57,19 +57,19 @@ pub(crate) struct Outbox<N: NodeId> {
     log: Log,
     /// Never locked during a callback.
     state: Mutex<State<N>>,
-    /// The wake-ups that nobody has acted on. The first to wake it polls for all.
+    /// The number of unhandled wakeups. The first thread to wake the outbox polls for all of them.
     woken: AtomicUsize,
-    /// An append has failed, so the book may know records that the log lacks.
+    /// An append has failed, so the index may contain records that the log lacks.
     has_failed: AtomicBool,
 }
 
 struct State<N: NodeId> {
     writes: VecDeque<Write<N>>,
-    /// Those of the last writes, as far as they have no result.
+    /// The pending appends, which correspond to the last elements of `writes`.
     appends: VecDeque<Appending>,
-    /// A thread is writing the lost ones again. Nothing else is submitted meanwhile.
+    /// A thread is repeating the lost writes. Nothing else is submitted meanwhile.
     is_recovering: bool,
-    /// Since when no append has succeeded, after one was interrupted.
+    /// When an append was first interrupted, if none has succeeded since.
     interrupted: Option<Instant>,
 }
 
@@ -115,7 +115,7 @@ impl<N: NodeId> Outbox<N> {
         Ok(state.appends.len() == 1)
     }
 
-    /// Those of these entries that are not durable yet.
+    /// The values of the given entries that are not durable yet.
     pub(crate) fn entries(&self, places: &[Run<N>]) -> BTreeMap<Offset, Encoded> {
         let writes = &self.state().writes;
         let Some(oldest) = writes.front() else { return BTreeMap::new() };
@@ -128,7 +128,7 @@ impl<N: NodeId> Outbox<N> {
         offsets.filter_map(entry).collect()
     }
 
-    /// Runs the callbacks of the appends that have ended, and is woken for the next.
+    /// Runs the callbacks of completed appends, and registers to be woken by the next one.
     pub(crate) fn poll(self: &Arc<Self>) {
         let mut woken = 1;
         if self.woken.fetch_add(woken, Ordering::AcqRel) > 0 {

@@ -1,5 +1,5 @@
-//! Shared: the log of the store that groups have together, and what is known of them. Each record names its group: an entry by group and log id in its key, a note
-//! by the group alone.
+//! Reads, writes and trims the log that the groups share. An entry's key is its group number and log ID, and a note's
+//! key is only the group number.
 
 use crate::book::{Book, Tidiness};
 use crate::note::{Note, Said};
@@ -17,22 +17,22 @@ use std::time::Duration;
 use strandline::batch::BatchError;
 use strandline::{Batch, Level, Log, Offset, ReadAnswer, ReadError, Record, StoredRecord, VerbError};
 
-/// How long is waited before a store that has too much in hand is asked again.
+/// The pause before retrying a request to an overloaded store.
 const ROOM_WAIT: Duration = Duration::from_millis(1);
 
-/// What is read of the store at once, in bytes.
+/// The size of one read from the store.
 pub(crate) const READ_BYTES: usize = 1 << 20;
 
-/// Entries of a group that stand no further apart than this are read together.
+/// A group's entries are read together if they are at most this many offsets apart.
 const DENSE: u64 = 16;
 
-/// No group and log id take more, nor what they add to an entry, in bytes.
+/// An upper bound in bytes on a record's key plus the size that the log ID adds to its entry.
 const KEY_BYTES_MAX: usize = 256;
 
-/// An entry as it is written.
+/// A serialized entry.
 pub(crate) type Encoded = Arc<[u8]>;
 
-/// It.
+/// The shared log and its in-memory index.
 #[derive(Debug)]
 pub(crate) struct Shared<C: RaftTypeConfig> {
     log: Log,
@@ -47,20 +47,20 @@ pub(crate) struct Shared<C: RaftTypeConfig> {
 #[derive(Debug)]
 pub(crate) struct Inner<N: NodeId> {
     pub(crate) book: Book<N>,
-    /// Where the log ended when it was looked last what can go, and whether somebody looks now.
+    /// The log's end after the last trim attempt.
     tidied: Offset,
     is_tidying: bool,
     /// Where the log starts unless something else has trimmed it.
     expected_start: Offset,
-    /// After a failed append: whether the book was read from the log again.
+    /// Whether the index was rebuilt from the log after a failed append.
     is_reloaded: bool,
 }
 
-/// A batch that goes into the log, and what its records say.
+/// A batch that is ready to append, and its decoded records.
 pub(crate) struct Laid<N: NodeId> {
     batch: Batch,
     said: Vec<Said<N>>,
-    /// The entries themselves, where it has any: then it has nothing else.
+    /// The serialized entries. A batch holds either entries or one note.
     entries: Vec<Encoded>,
 }
 
@@ -76,7 +76,7 @@ pub(crate) fn decoded<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     rmp_serde::from_slice(bytes).map_err(other)
 }
 
-/// Which group a record is about, and what it says.
+/// Decodes a record's group number and contents.
 fn said<N: NodeId>(record: &StoredRecord<'_>) -> io::Result<(u64, Said<N>)> {
     let parts = record.key.and_then(|key| key.split_first_chunk());
     let (group, id) = parts.ok_or_else(|| other("the key has no group number"))?;
@@ -117,14 +117,14 @@ async fn replay<C: RaftTypeConfig>(
 }
 
 impl<C: RaftTypeConfig> Shared<C> {
-    /// Reads what a log says of its groups.
+    /// Replays the log to rebuild the state of its groups.
     pub(crate) async fn open(
         log: Log,
         tidiness: Tidiness,
         begins_at: Offset,
         pin: Option<Arc<LogPin>>,
     ) -> io::Result<Shared<C>> {
-        // What an earlier opening in this process has written without waiting is durable then.
+        // After this call, writes that an earlier open in this process did not wait for are durable.
         let info = log.stats().await.map_err(other)?;
         check_not_restored(&info)?;
         let start = info.bounds.start;
@@ -152,12 +152,12 @@ impl<C: RaftTypeConfig> Shared<C> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// After a failed append, forgets what was handed over and not stored. Call it before telling openraft anything.
+    /// After a failed append, drops records that were submitted but not stored. Call it before reporting any state.
     pub(crate) async fn forget_unstored(&self) -> io::Result<()> {
         if !self.outbox.has_failed() || self.inner().is_reloaded {
             return Ok(());
         }
-        // Nothing new is handed over, so the log's end is final once the appends in flight have ended.
+        // Nothing new is submitted, so the log's end is final once the appends in flight have completed.
         let _failed = self.log.flush().await;
         let tidiness = self.inner().book.tidiness;
         let (book, _) = replay::<C>(&self.log, self.log.earliest(), tidiness).await?;
@@ -167,7 +167,7 @@ impl<C: RaftTypeConfig> Shared<C> {
         Ok(())
     }
 
-    /// Lays a note into a batch.
+    /// Builds a batch with one note.
     pub(crate) fn lay_note(&self, group: u64, note: Note<C::NodeId>) -> io::Result<Laid<C::NodeId>> {
         let mut batch = self.log.batch();
         let record = Record { key: Some(&group.to_be_bytes()), value: Some(&encoded(&note)?), ..Record::default() };
@@ -175,13 +175,13 @@ impl<C: RaftTypeConfig> Shared<C> {
         Ok(Laid { batch: batch.build().map_err(other)?, said: vec![Said::Note(note)], entries: Vec::new() })
     }
 
-    /// Whether a batch would hold an entry, beside the longest key.
+    /// Checks that an entry fits in a batch with the longest possible key.
     pub(crate) fn check(&self, entry: &C::Entry) -> io::Result<()> {
         let record = Record { key: Some(&[0; KEY_BYTES_MAX]), value: Some(&encoded(entry)?), ..Record::default() };
         self.log.batch().push(&record).map(drop).map_err(other)
     }
 
-    /// Lays entries into batches, as few as hold them.
+    /// Packs entries into as few batches as possible.
     pub(crate) fn lay_entries(
         &self,
         group: u64,
@@ -190,7 +190,7 @@ impl<C: RaftTypeConfig> Shared<C> {
         Self::lay_for(&self.log, group, entries)
     }
 
-    /// Batches stored entries again. If one exceeds today's limit, each gets a batch of its own.
+    /// Batches stored entries again. If one exceeds the current limit, each gets a batch of its own.
     async fn lay_stored(
         &self,
         group: u64,
@@ -241,8 +241,8 @@ impl<C: RaftTypeConfig> Shared<C> {
         Ok(laid)
     }
 
-    /// Submits a batch at the book's end, once the store has capacity, unless it is no longer wanted by then. Another
-    /// writer, or an earlier batch that failed, makes it fail.
+    /// Submits a batch at the index's end once the store has capacity, unless `is_wanted` is false by then. It fails
+    /// if there is another writer or an earlier batch has failed.
     async fn write(
         &self,
         group: u64,
@@ -287,7 +287,7 @@ impl<C: RaftTypeConfig> Shared<C> {
         }
     }
 
-    /// The same of entries. Whoever waits for them is told when they are durable.
+    /// Submits a batch of entries. The callback, if any, runs when they are durable.
     pub(crate) async fn write_entries(
         &self,
         group: u64,
@@ -299,7 +299,7 @@ impl<C: RaftTypeConfig> Shared<C> {
         self.write(group, laid, Level::Durable, is_wanted, callback).await
     }
 
-    /// Writes a note, and waits until it is durable: with it is all that was written before.
+    /// Writes a note and waits until it is durable, along with everything before it.
     pub(crate) async fn note(&self, group: u64, note: Note<C::NodeId>) -> io::Result<()> {
         let laid = self.lay_note(group, note)?;
         let (sender, receiver) = C::AsyncRuntime::oneshot();
@@ -318,7 +318,7 @@ impl<C: RaftTypeConfig> Shared<C> {
         self.write(group, self.lay_note(group, note)?, level, is_wanted, None).await
     }
 
-    /// Entries of a group from one index to another, as far as there are any and, but for the first, as about so many bytes hold.
+    /// Reads a group's entries with indexes in `from..to`. Stops after about `most` bytes, but not before one entry.
     pub(crate) async fn read(
         &self,
         group: u64,
@@ -339,7 +339,7 @@ impl<C: RaftTypeConfig> Shared<C> {
                 if bytes >= most && !entries.is_empty() {
                     break;
                 }
-                // Where others stand between them, more than its own batch would be read for nothing.
+                // If other groups' records lie in between, reading more than one batch is wasted.
                 let is_dense = last.is_some_and(|last: Offset| next.since(last) <= DENSE);
                 last = Some(next);
                 if let Some(entry) = flying.get(&next) {
@@ -355,7 +355,7 @@ impl<C: RaftTypeConfig> Shared<C> {
                     Err(error) => return Err(other(error)),
                 };
                 let before = entries.len();
-                // What stands between them is of other groups.
+                // Skip the records of other groups.
                 for record in read.batches.iter().flat_map(|batch| batch.records()) {
                     let record = record.map_err(other)?;
                     if let Some((offset, id)) = wanted.next_if(|(offset, _)| *offset == record.offset) {
@@ -379,7 +379,7 @@ impl<C: RaftTypeConfig> Shared<C> {
         !places.iter().flatten().any(|run| run.offset == offset)
     }
 
-    /// Sees to it, now and then and beside whatever is done, that what no group needs goes.
+    /// Starts a background trim if one is due and none is running.
     pub(crate) fn tidy_later(self: &Arc<Self>) {
         {
             let mut inner = self.inner();
@@ -391,7 +391,7 @@ impl<C: RaftTypeConfig> Shared<C> {
             (inner.is_tidying, inner.book.released) = (true, (0, 0));
         }
         let shared = self.clone();
-        // Nobody waits for it.
+        // The task runs detached.
         drop(C::AsyncRuntime::spawn(async move {
             if let Err(error) = shared.tidy().await {
                 tracing::warn!(log = %shared.log.id(), %error, "cannot trim the Raft log; will retry after a later purge");
@@ -406,9 +406,9 @@ impl<C: RaftTypeConfig> Shared<C> {
         }));
     }
 
-    /// Gives up what no group needs. Those that rest are written again where much stands behind them that nobody needs.
+    /// Trims the records that no group needs, after rewriting idle groups that hold back too many of them.
     async fn tidy(self: &Arc<Self>) -> io::Result<()> {
-        // Each of them stands at the end then.
+        // A rewrite moves a group to the end of the log, so each needs at most one.
         let most = self.inner().book.groups().len();
         let needed_bytes = self.inner().book.needed_bytes();
         for _ in 0..most {
@@ -422,7 +422,7 @@ impl<C: RaftTypeConfig> Shared<C> {
             }
         }
         let start = self.inner().book.start();
-        // The book knows what was handed over. Only when all of that is durable may go what it replaces.
+        // The index includes pending writes. They must be durable before the records that they replace are trimmed.
         self.note(TrimMarker::at(start).0, Note::Witness).await?;
         self.inner().expected_start = start;
         self.inner().book.sizes.trim(start);
@@ -435,7 +435,7 @@ impl<C: RaftTypeConfig> Shared<C> {
         }
     }
 
-    /// Writes all that there is of a group again. What its owner changes meanwhile is left as it is then.
+    /// Rewrites a group's entries and metadata at the end of the log, skipping whatever changes meanwhile.
     async fn move_on(self: &Arc<Self>, group: u64) -> io::Result<()> {
         let (mut from, end) = (0, self.inner().book.of(group).last().map_or(0, |last| last.index + 1));
         while from < end {
@@ -462,7 +462,7 @@ impl<C: RaftTypeConfig> Shared<C> {
     }
 }
 
-/// Reads from here on. Waits for capacity, and for a store that is being reopened.
+/// Reads from the log, waiting while the store is overloaded or being reopened.
 async fn read_when_room<C: RaftTypeConfig>(log: &Log, from: Offset, bytes: usize) -> ReadAnswer {
     let mut waited = Duration::ZERO;
     loop {
@@ -478,7 +478,7 @@ async fn read_when_room<C: RaftTypeConfig>(log: &Log, from: Offset, bytes: usize
 }
 
 impl<N: NodeId> Laid<N> {
-    /// The indexes of its entries, from the first to one behind the last.
+    /// The half-open range of its entries' indexes.
     fn indexes(&self) -> Option<(u64, u64)> {
         let index = |said: &Said<N>| match said {
             Said::Entry(id) => Some(id.index),

@@ -1,4 +1,4 @@
-//! Snapshots: the newest state of a group's state machine, in a file that is whole or not there.
+//! Stores the latest snapshot of a group's state machine in an atomically replaced file.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -7,13 +7,12 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// What the file begins with.
 const MAGIC: [u8; 8] = *b"strsnap1";
 
-/// Bytes in front of what is kept: magic, CRC32C of all behind it, length of the description, index of the snapshot.
+/// The header holds the magic, a CRC32C of the rest of the file, the metadata's length and the snapshot's index.
 const HEADER_BYTES: usize = 24;
 
-/// From here on the checksum counts.
+/// The checksum covers the file from this position on.
 const CHECKED_FROM: usize = 12;
 
 /// A corrupt or truncated snapshot file.
@@ -24,7 +23,7 @@ pub struct SnapshotError {
     reason: String,
 }
 
-/// Index, description and data.
+/// The index, metadata and data of a snapshot.
 type Parts = (u64, Vec<u8>, Vec<u8>);
 
 /// Stores the latest snapshot of one group in a dedicated directory outside the store. Open it once and clone it to
@@ -32,7 +31,7 @@ type Parts = (u64, Vec<u8>, Vec<u8>);
 #[derive(Clone, Debug)]
 pub struct Snapshots {
     directory: PathBuf,
-    /// Held while one is kept: a node may build one while it is sent another.
+    /// Serializes writes, since a node may build one snapshot while it receives another.
     keeping: Arc<Mutex<()>>,
 }
 
@@ -44,7 +43,7 @@ impl Snapshots {
     pub fn open(directory: &Path) -> io::Result<Snapshots> {
         let missing = directory.ancestors().take_while(|path| !path.exists()).count();
         std::fs::create_dir_all(directory)?;
-        // A power cut would take the directory, and openraft gives up the entries that a snapshot has.
+        // The directory must survive a power cut, since openraft purges the entries that a snapshot covers.
         for parent in directory.ancestors().skip(1).take(missing.max(1)) {
             let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
             File::open(parent)?.sync_all()?;
@@ -58,7 +57,7 @@ impl Snapshots {
     /// Any file system error. A partial write never replaces the previous snapshot.
     pub fn keep(&self, index: u64, meta: &impl Serialize, data: &[u8]) -> io::Result<()> {
         let _turn = self.keeping.lock().unwrap_or_else(PoisonError::into_inner);
-        // One that is damaged is worth nothing.
+        // A corrupt snapshot is always replaced.
         if self.parts().is_ok_and(|last| last.is_some_and(|(last, ..)| last > index)) {
             return Ok(());
         }
@@ -86,7 +85,7 @@ impl Snapshots {
         Ok(Some((meta, data)))
     }
 
-    /// The last one as it stands in its file.
+    /// Reads and verifies the snapshot file.
     fn parts(&self) -> io::Result<Option<Parts>> {
         let bytes = match std::fs::read(self.file()) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

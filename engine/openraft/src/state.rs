@@ -1,4 +1,4 @@
-//! State: what is known of a group without its entries: where each of them stands, and what was noted last. No I/O.
+//! The in-memory state of one group, which is its latest metadata and the offsets of its entries. It does no I/O.
 
 use crate::note::{Note, Said};
 use openraft::{CommittedLeaderId, LogId, NodeId, Vote};
@@ -6,15 +6,14 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use strandline::Offset;
 
-/// Entries of one leader that stand one behind the other.
+/// Entries of one leader with consecutive indexes and offsets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Run<N: NodeId> {
     leader: CommittedLeaderId<N>,
-    /// The index of the first.
+    /// The first entry's Raft index.
     pub(crate) index: u64,
-    /// Its place in the log of the store.
+    /// The first entry's offset in the shared log.
     pub(crate) offset: Offset,
-    /// How many there are.
     pub(crate) count: u64,
 }
 
@@ -23,7 +22,7 @@ impl<N: NodeId> Run<N> {
         self.index + self.count
     }
 
-    /// Each entry with its place.
+    /// The offset and log ID of each entry.
     pub(crate) fn entries(self) -> impl Iterator<Item = (Offset, LogId<N>)> {
         (0..self.count).map(move |at| (self.offset.plus(at), LogId::new(self.leader.clone(), self.index + at)))
     }
@@ -32,7 +31,7 @@ impl<N: NodeId> Run<N> {
         LogId::new(self.leader.clone(), self.end() - 1)
     }
 
-    /// The part of it from one index to another.
+    /// The part with indexes in `from..to`.
     fn part(&self, from: u64, to: u64) -> Option<Run<N>> {
         let (index, end) = (from.max(self.index), to.min(self.end()));
         let offset = Offset(self.offset.0 + index.checked_sub(self.index)?);
@@ -40,17 +39,17 @@ impl<N: NodeId> Run<N> {
     }
 }
 
-/// It.
+/// The state of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct State<N: NodeId> {
     pub(crate) vote: Option<Vote<N>>,
     pub(crate) committed: Option<LogId<N>>,
-    /// The last entry that was given up.
+    /// The last purged entry.
     pub(crate) purged: Option<LogId<N>>,
     runs: VecDeque<Run<N>>,
-    /// The last summary, or the first that was written of it: what was noted is found from here on.
+    /// The offset of the last summary, or else of the group's first record. Replay from here recovers its metadata.
     since: Offset,
-    /// Where the first of its entries stands and how many there are, when somebody has looked since they changed in another way than at the end.
+    /// Caches the entries' lowest offset and count. Any change other than an append at the end clears it.
     span: Cell<Option<Span>>,
 }
 
@@ -61,17 +60,17 @@ struct Span {
 }
 
 impl<N: NodeId> State<N> {
-    /// A group of which nothing is known, and something is written now.
+    /// The state of a new group whose first record is at `since`.
     pub(crate) fn new(since: Offset) -> State<N> {
         State { vote: None, committed: None, purged: None, runs: VecDeque::new(), since, span: Cell::default() }
     }
 
-    /// The last entry, or the last one that was given up.
+    /// The last entry, or else the last purged one.
     pub(crate) fn last(&self) -> Option<LogId<N>> {
         self.runs.back().map(Run::last).or_else(|| self.purged.clone())
     }
 
-    /// A record at this offset says something.
+    /// Applies the record at `offset`.
     pub(crate) fn hear(&mut self, offset: Offset, said: Said<N>) {
         match said {
             Said::Entry(id) => self.append(offset, id),
@@ -82,12 +81,12 @@ impl<N: NodeId> State<N> {
                 self.keep(purged.as_ref().map_or(0, |purged| purged.index + 1), u64::MAX);
                 (self.purged, self.vote, self.committed, self.since) = (purged, vote, committed, offset);
             }
-            // What these say the book knows.
+            // The index of all groups handles these.
             Said::Note(Note::Deleted | Note::Witness) => {}
         }
     }
 
-    /// openraft appends entries without holes. One that is there already is replaced: it was written again, so that what stands before it can go.
+    /// openraft appends without gaps. An existing entry is replaced, since it was rewritten to allow a trim.
     fn append(&mut self, offset: Offset, LogId { leader_id: leader, index }: LogId<N>) {
         let is_behind_all = self.runs.back().is_none_or(|last| last.end() <= index);
         let known = self.span.take().filter(|_| is_behind_all);
@@ -112,7 +111,7 @@ impl<N: NodeId> State<N> {
         }
     }
 
-    /// A summary of it when entries up to `purged` are given up.
+    /// A summary note that purges the entries up to `purged`.
     pub(crate) fn summary(&self, purged: Option<LogId<N>>) -> Note<N> {
         Note::Summary { purged, vote: self.vote.clone(), committed: self.committed.clone() }
     }
@@ -130,7 +129,7 @@ impl<N: NodeId> State<N> {
         }
     }
 
-    /// Where the entries with these indexes stand, as far as there are any.
+    /// The locations of the existing entries with indexes in `from..to`.
     pub(crate) fn places(&self, from: u64, to: u64) -> Vec<Run<N>> {
         let first = self.runs.partition_point(|run| run.end() <= from);
         let those = self.runs.range(first..).take_while(|run| run.index < to);
@@ -147,12 +146,12 @@ impl<N: NodeId> State<N> {
         span
     }
 
-    /// How many entries there are.
+    /// The number of entries.
     pub(crate) fn count(&self) -> u64 {
         self.span().count
     }
 
-    /// Nothing before this offset is needed for it.
+    /// The group needs no record before this offset.
     pub(crate) fn start(&self) -> Offset {
         self.span().start.min(self.since)
     }

@@ -24,7 +24,7 @@ const DEADLINE_FACTOR_MAX: u32 = 16;
 
 pub struct Target {
     pub store: Arc<dyn ObjectStore>,
-    /// The same without a deadline for each attempt.
+    /// Like `store`, without a deadline for each attempt.
     pub patient_store: Arc<dyn ObjectStore>,
     /// For `file://`.
     pub directory: Option<Arc<Directory>>,

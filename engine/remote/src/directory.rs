@@ -1,4 +1,4 @@
-//! Writes the objects of a `file://` bucket, as privately as segments.
+//! Writes the objects of a `file://` bucket, with the same owner-only permissions as segments.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
@@ -61,7 +61,7 @@ impl Directory {
         File::open(directory)?.sync_all()
     }
 
-    /// Removes what killed writers have left. A live one that loses its file fails and retries.
+    /// Removes the staging files of killed writers. A live writer that loses its file fails and retries.
     fn remove_staging_files(&self) {
         let list = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
         let is_ours =

@@ -1,4 +1,4 @@
-//! Where a bucket is, and how to sign in to it.
+//! A bucket's location and credentials.
 
 use crate::bucket::{ObjectBucket, Target};
 use crate::directory::Directory;
@@ -119,7 +119,7 @@ impl Remote {
         target.map_err(|why| self.invalid(why))
     }
 
-    /// With the environment and the credentials.
+    /// An S3 builder configured from the environment and the credentials.
     fn builder(&self) -> Result<AmazonS3Builder, String> {
         // Object Lock requires a checksum, and the signature needs this one anyway.
         let mut builder = AmazonS3Builder::new().with_checksum_algorithm(Checksum::SHA256);
@@ -181,7 +181,7 @@ impl Remote {
             builder = builder
                 .with_config(AmazonS3ConfigKey::S3Endpoint, endpoint)
                 .with_allow_http(endpoint.starts_with("http:"));
-            // Loading them fails on a host that has none. A role's credentials may come over TLS.
+            // Loading CA certificates fails on a host that has none. A role's credentials may still need TLS.
             if endpoint.starts_with("http:") && !self.instance_role {
                 builder = builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates), "true");
             }

@@ -28,11 +28,11 @@ use std::time::{Duration, Instant};
 use threads::Threads;
 use transfer::{Completion, Kind, Transfer};
 
-/// How a file is written whole before it is measured: in large pieces, two at a time.
+/// Files are filled with large writes, two at a time, before they are measured.
 const FILL: Shape = Shape { block: 1 << 20, depth: 2 };
 
-/// The arena is at least this large, so that the kernel backs it by huge pages as it does the store's: a transfer from
-/// small pages has a segment per page, which costs the drive a multiple.
+/// The minimum arena size, so that it gets huge pages like the store's. With small pages a transfer needs one
+/// scatter-gather segment per page, which is several times as expensive for the drive.
 const ARENA_BYTES_MIN: usize = 4 << 20;
 
 /// The transfer size and queue depth.
@@ -60,12 +60,12 @@ struct Spot {
     position: u64,
 }
 
-/// When the thread looks at what has completed.
+/// When the thread wakes to reap completions.
 #[derive(Clone, Copy)]
 enum Wake {
-    /// As soon as one transfer has.
+    /// After the first completion.
     First,
-    /// When all have: a round over many files pays for one wait.
+    /// After all completions, so that a round over many files waits only once.
     All,
 }
 
@@ -76,7 +76,7 @@ enum Queue {
 
 /// Files, a buffer and a queue of transfers between them. Only the creating thread may drive it.
 pub struct BareRing {
-    // Dropped first, so that nothing is in flight when files and buffer go.
+    // Dropped first, so that nothing is in flight when the files and the buffer are dropped.
     queue: Queue,
     files: Arc<[OwnedFd]>,
     pool: Pool,
@@ -113,7 +113,7 @@ impl BareRing {
     /// # Errors
     /// Any I/O error, including if a file exists.
     pub fn create_many(paths: &[PathBuf], length: u64, shape: Shape) -> Result<BareRing, DiskError> {
-        // In pieces as large as fit the length: a piece must not reach past the end.
+        // Use the largest write size that divides the length, so that no write extends the file.
         let piece = (FILL.block as u64).min(1 << length.trailing_zeros());
         let access = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL;
         let mut fill = BareRing::over(paths, access, Shape { block: piece as usize, ..FILL })?;
@@ -341,25 +341,25 @@ fn of_one_file(positions: impl Iterator<Item = u64>) -> impl Iterator<Item = Spo
     positions.map(|position| Spot { file: 0, position })
 }
 
-/// Opens past the page cache; through it where the file system refuses that.
+/// Opens a file for direct I/O, or buffered if the file system rejects that.
 fn open_file(path: &Path, access: OFlags) -> Result<(OwnedFd, bool), DiskError> {
     let access = access | OFlags::CLOEXEC;
     let mode = Mode::RUSR | Mode::WUSR;
     let opened = match rustix::fs::open(path, access | OFlags::DIRECT, mode) {
         Ok(file) => Ok((file, true)),
-        // A refused open for direct I/O may have made the file.
+        // The rejected open may have created the file.
         Err(Errno::INVAL) => rustix::fs::open(path, access - OFlags::EXCL, mode).map(|file| (file, false)),
         Err(errno) => Err(errno),
     };
     opened.map_err(|errno| DiskError::new(Verb::Open, path.display().to_string(), errno))
 }
 
-/// Bytes that neither a drive nor a host can compress or share, from a fixed seed.
+/// Fills `bytes` from a fixed seed with data that no drive or hypervisor can compress or deduplicate.
 fn fill_with_noise(bytes: &mut [u8]) {
     SplitMix64::seed_from_u64(0).fill_bytes(bytes);
 }
 
-/// What a completion says that did not move a whole block: an errno, or, when it was short, that this file is no ceiling.
+/// The errno of an incomplete transfer. A short transfer counts as `EIO`, since it invalidates the baseline.
 fn errno_in(result: i32) -> Errno {
     if result < 0 { Errno::from_raw_os_error(-result) } else { Errno::IO }
 }

@@ -1,4 +1,4 @@
-//! What the baseline asks of either backend.
+//! The requests and completions common to both baseline backends.
 
 use crate::error::Verb;
 use crate::host::flush::DURABLE_WRITE;
@@ -37,7 +37,7 @@ pub(super) struct Transfer {
     pub length: usize,
 }
 
-// SAFETY: invariant 2 of the parent module: whoever holds the transfer is the only user of its memory.
+// SAFETY: invariant 2 of the parent module: the transfer's owner is the only user of its memory.
 unsafe impl Send for Transfer {}
 
 pub(super) struct Completion {

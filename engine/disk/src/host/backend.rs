@@ -1,4 +1,4 @@
-//! Backend: who carries a disk's operations out, and the word of the environment on it.
+//! Selects the I/O backend from the configuration and the environment.
 
 use super::setup_error::SetupError;
 use serde::Serialize;

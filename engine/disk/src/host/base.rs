@@ -1,4 +1,4 @@
-//! Base: what the clones of one disk share, whoever carries its operations out. It takes operations in, and ends them.
+//! The backend-independent state of a real disk, which queues operations and completes them.
 
 use super::counters::DiskCounters;
 use super::file_size::FileSize;
@@ -19,31 +19,29 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// How long a disk that is dropped waits for operations in flight before it leaks what they use, in nanoseconds.
+/// How long a dropped disk waits for in-flight operations before it leaks their resources, in nanoseconds.
 pub(crate) const DRAIN_MAX_NS: u64 = 60_000_000_000;
 
-/// What was opened, by its number, and not yet in a handle.
+/// A newly opened file or directory that has a handle number but no handle yet.
 #[derive(Debug)]
 pub(crate) enum Opened {
-    /// A file.
     File {
         number: u32,
         /// In bytes.
         length: u64,
-        /// How it was asked for.
+        /// The requested access mode.
         access: Access,
         read_only: bool,
     },
-    /// A directory.
     Directory(u32),
 }
 
-/// Out of reach from outside of this crate, as is [`super::on_host::OnHost`], which gives it.
+/// The state shared by a disk's clones. Like [`super::on_host::OnHost`], it cannot be named outside this crate.
 pub struct Base {
-    /// Counted, so that a drain that fails can leak it; likewise the pool and the lock.
+    /// Reference-counted, like the pool and the lock, so that a failed drain can leak it.
     pub(crate) slots: Slots,
     pub(crate) pool: Pool,
-    /// Started and not yet handed on.
+    /// Operations that were started but not yet submitted.
     pub(crate) queue: RefCell<VecDeque<Token>>,
     pub(crate) handles: Handles,
     pub(crate) root: Directory,
@@ -52,16 +50,16 @@ pub struct Base {
     pub(crate) counters: Arc<DiskCounters>,
     pub(crate) clock: HostClock,
     file_size: FileSize,
-    /// A flush counts only after a syncfs.
+    /// A flush is complete only after a syncfs.
     pub(super) needs_syncfs: bool,
-    /// Why nothing will complete any more.
+    /// The backend's fatal error. Once it is set, no operation completes.
     pub(crate) failed: Cell<Option<Errno>>,
-    /// Last, so that nothing of ours is left when it is given up.
+    /// Declared last, so that everything else is closed before the lock is released.
     pub(crate) lock: Arc<RootLock>,
 }
 
 impl Base {
-    /// `insert` takes a descriptor of the root in, and gives its number.
+    /// `insert` registers the root's descriptor and returns its handle number.
     pub(crate) fn new(
         pool: Pool,
         capabilities: Capabilities,
@@ -93,12 +91,12 @@ impl Base {
         })
     }
 
-    /// Whether this is a child of the process that opened the disk. What is in flight is the parent's then.
+    /// Whether this is a fork of the process that opened the disk. In-flight operations then belong to the parent.
     pub(crate) fn is_forked(&self) -> bool {
         self.lock.is_forked()
     }
 
-    /// Whether this is the root, whose place while it is listed all disks of a store share.
+    /// Whether this is the root, whose file offset is shared by all disks of a store.
     pub(crate) fn is_root(&self, directory: &Directory) -> bool {
         directory.number() == self.root.number()
     }
@@ -109,12 +107,12 @@ impl Base {
         in_flight
     }
 
-    /// Whether what is asked for so is opened for direct I/O.
+    /// Whether a file opened with `access` uses direct I/O.
     pub(crate) fn is_direct(&self, access: Access) -> bool {
         access == Access::Auto && self.capabilities.direct.effective
     }
 
-    /// What an operation is answered that the kernel must not hear of.
+    /// The error for an operation that must fail without reaching the kernel.
     pub(crate) fn refusal(&self, operation: &Operation) -> Option<Errno> {
         match operation {
             Operation::Write { file, .. }
@@ -129,18 +127,18 @@ impl Base {
         }
     }
 
-    /// Ends what was started and never handed on.
+    /// Cancels the operations that were never submitted.
     pub(crate) fn cancel_queued(&self) {
         let queued = std::mem::take(&mut *self.queue.borrow_mut());
         queued.into_iter().for_each(|token| self.finish(token, Err(Errno::CANCELED)));
     }
 
-    /// A number whose last handle is gone, to be closed.
+    /// Takes the number of a dropped handle to close.
     pub(crate) fn take_released(&self) -> Option<u32> {
         self.handles.take()
     }
 
-    /// Ends a turn: from its first failure on nothing completes any more.
+    /// Records the result of a turn. After the first failure, no operation completes.
     pub(crate) fn turned(&self, turned: Result<(), Errno>) -> Result<(), DiskError> {
         turned.map_err(|errno| {
             self.failed.set(Some(errno));
@@ -148,7 +146,7 @@ impl Base {
         })
     }
 
-    /// A handle for what an operation opened.
+    /// Creates the handle for a completed open.
     pub(crate) fn admit(&self, token: Token, opened: Opened) -> Success {
         let path = self.slots.with(token, |operation| operation.path());
         let path = path.unwrap_or_else(|| self.root.path().clone());
@@ -161,7 +159,7 @@ impl Base {
         }
     }
 
-    /// Ends an operation. No borrow of the disk may be held: it wakes futures and drops handles.
+    /// Completes an operation. The caller must hold no borrow of the disk, since this wakes futures and drops handles.
     pub(crate) fn finish(&self, token: Token, result: Result<Success, Errno>) {
         if matches!(result, Ok(Success::Moved(bytes)) if bytes % BLOCK != 0) {
             self.file_size.look_again();
@@ -185,7 +183,7 @@ impl Base {
         self.slots.finish(token, result);
     }
 
-    /// Says that what is in flight could not be waited for, and leaks what it uses.
+    /// Logs that in-flight operations could not be drained. The caller then leaks their resources.
     pub(crate) fn give_up_draining(&self, errno: Errno) {
         tracing::error!(
             in_flight = self.slots.flying(),
@@ -194,7 +192,7 @@ impl Base {
         );
     }
 
-    /// Gives one count of everything away for good, so that it stays for those who still use it.
+    /// Leaks a reference to each resource, so that it stays valid for operations still in flight.
     pub(crate) fn leak(&self) {
         std::mem::forget(self.slots.clone());
         std::mem::forget(self.pool.clone());

@@ -1,4 +1,4 @@
-//! Beneath: opens what lies below a directory, and nothing that a link or a mount leads to.
+//! Opens paths below a directory without following symlinks or crossing mounts.
 
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags, StatxFlags};
@@ -7,7 +7,7 @@ use std::ffi::{CStr, OsStr};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path};
 
-/// Nothing on the way may lead elsewhere.
+/// Confines path resolution to the directory and its mount.
 pub(crate) const BENEATH: ResolveFlags = ResolveFlags::BENEATH
     .union(ResolveFlags::NO_SYMLINKS)
     .union(ResolveFlags::NO_MAGICLINKS)
@@ -17,7 +17,7 @@ pub(crate) const BENEATH: ResolveFlags = ResolveFlags::BENEATH
 pub(crate) fn open_beneath(directory: impl AsFd, path: &CStr, flags: OFlags, mode: Mode) -> Result<OwnedFd, Errno> {
     let directory = directory.as_fd();
     match rustix::fs::openat2(directory, path, flags, mode, BENEATH) {
-        // The kernel is older than the call, or a filter of system calls is. What is really not permitted is so once more.
+        // The kernel or a seccomp filter predates `openat2`. A real permission error recurs in the fallback.
         Err(Errno::NOSYS | Errno::PERM) => {
             step_by_step(directory, Path::new(OsStr::from_bytes(path.to_bytes())), flags, mode)
         }
@@ -25,7 +25,7 @@ pub(crate) fn open_beneath(directory: impl AsFd, path: &CStr, flags: OFlags, mod
     }
 }
 
-/// The same without `openat2`: each name by itself, none of which may be a link, and all on one mount.
+/// Emulates `openat2` one component at a time, rejecting symlinks and other mounts.
 fn step_by_step(directory: BorrowedFd<'_>, path: &Path, flags: OFlags, mode: Mode) -> Result<OwnedFd, Errno> {
     let on = Mount::of(directory)?;
     let (mut reached, mut names) = (None::<OwnedFd>, path.components().peekable());
@@ -45,7 +45,7 @@ fn step_by_step(directory: BorrowedFd<'_>, path: &Path, flags: OFlags, mode: Mod
     reached.ok_or(Errno::INVAL)
 }
 
-/// Where something is mounted, as far as the kernel tells: by the device before Linux 5.8.
+/// Identifies a mount by its ID, or by its device before Linux 5.8.
 #[derive(PartialEq, Eq)]
 enum Mount {
     Number(u64),
@@ -70,7 +70,6 @@ mod tests {
     use rustix::io::Errno;
     use std::os::unix::fs::symlink;
 
-    /// Both ways answer alike, whatever stands there.
     #[test]
     fn names_by_themselves_lead_nowhere_else_than_the_call_does() {
         let place = tempfile::tempdir().expect("a directory");

@@ -1,4 +1,4 @@
-//! The memory limit of our control groups, of version 1 and 2. The reading of the two texts is pure.
+//! Reads the process's memory limit from cgroup v1 or v2.
 
 use super::mounts::{self, Mount};
 use std::path::{Path, PathBuf};
@@ -13,8 +13,8 @@ pub fn memory_limit() -> Option<u64> {
     limits.iter().filter_map(|file| parse_limit(&std::fs::read_to_string(file).ok()?)).min()
 }
 
-/// The files that may hold a limit for the groups in `groups` (the text of /proc/self/cgroup): a group's own and those of
-/// all groups above it, which bind it too.
+/// The limit files of the cgroups in `groups` (the contents of /proc/self/cgroup) and of their ancestors, whose limits
+/// also apply.
 fn limit_files(groups: &str, mounts: &[Mount]) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for line in groups.lines() {
@@ -39,16 +39,16 @@ fn limit_files(groups: &str, mounts: &[Mount]) -> Vec<PathBuf> {
     files
 }
 
-/// The directories of `group` and of the groups above it, as far as `mount` shows them.
+/// The directories of `group` and of its ancestors that are visible in `mount`.
 fn directories(mount: &Mount, group: &str) -> Vec<PathBuf> {
-    // A container often sees its own group as the root of the mount, while the group's path is told from the host's root.
+    // A container often has its own cgroup at the root of the mount, while the path is relative to the host's root.
     let below = Path::new(group).strip_prefix(&mount.root).unwrap_or(Path::new(""));
     let point = Path::new(&mount.point);
     let own = if below.components().any(|part| part.as_os_str() == "..") { point.into() } else { point.join(below) };
     own.ancestors().take_while(|directory| directory.starts_with(point)).map(Path::to_owned).collect()
 }
 
-/// `max`, or bytes. Version 1 says "no limit" with a number near 2^63.
+/// Parses `max` or a byte count. cgroup v1 reports no limit as a number near 2^63.
 fn parse_limit(text: &str) -> Option<u64> {
     text.trim().parse().ok().filter(|&limit: &u64| limit < 1 << 60)
 }

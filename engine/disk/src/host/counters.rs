@@ -1,4 +1,4 @@
-//! What a disk has done, readable from any thread. Only the disk's own thread writes it.
+//! A disk's counters. Any thread may read them, but only the disk's thread writes them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

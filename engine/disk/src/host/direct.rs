@@ -1,4 +1,4 @@
-//! Tries direct I/O, the fallocate modes and shared extents on a file of its own in the root. Leaves nothing behind.
+//! Probes direct I/O, fallocate modes and reflink support with a temporary file in the root.
 
 use super::root::LOCK_NAME;
 use crate::buffer::{BLOCK, Buffer, Pool};
@@ -8,11 +8,11 @@ use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::fs::{AtFlags, FallocateFlags, IFlags, Mode, OFlags, StatxFlags};
 use rustix::io::Errno;
 
-/// The files it uses. Found at the start, they are what a killed probe left, and are removed.
+/// The temporary files. Any that a killed probe left behind are removed first.
 const PROBE_NAME: &str = "strandline.probe";
 const CLONE_NAME: &str = "strandline.probe.clone";
 
-/// Its largest size, in bytes.
+/// The maximum size of the probe file, in bytes.
 pub(crate) const PROBE_BYTES: u64 = 4 * BLOCK as u64;
 
 /// FALLOC_FL_WRITE_ZEROES, since Linux 6.17.
@@ -21,11 +21,11 @@ pub(crate) const WRITE_ZEROES: u32 = 0x80;
 /// STATX_DIO_READ_ALIGN, since Linux 6.16.
 const READ_ALIGNMENT: StatxFlags = StatxFlags::from_bits_retain(0x2_0000);
 
-/// The types of file systems that live in memory (linux/magic.h).
+/// The magic numbers of in-memory file systems (linux/magic.h).
 const TMPFS_MAGIC: u32 = 0x0102_1994;
 const RAMFS_MAGIC: u32 = 0x8584_58f6;
 
-/// What was found.
+/// The results of the probe.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Trial {
     pub direct: Direct,
@@ -33,11 +33,11 @@ pub(super) struct Trial {
     /// Unlike an empty list of modes, this is never due to a full disk.
     pub lacks_fallocate: bool,
     pub reflink: Option<bool>,
-    /// Whether blocks of files are overwritten where they are; absent where file systems do not tell.
+    /// Whether the file has the NOCOW flag; `None` if the file system does not report flags.
     pub nocow: Option<bool>,
 }
 
-/// Tries everything in `root`.
+/// Runs all probes in `root`.
 pub(super) fn run(root: BorrowedFd<'_>) -> Trial {
     let mut trial = Trial { direct: buffered(Reported::default(), String::new()), ..Trial::default() };
     match ProbeFile::new(root, PROBE_NAME) {
@@ -59,8 +59,8 @@ fn is_full(errno: Errno) -> bool {
     [Errno::NOSPC, Errno::DQUOT].contains(&errno)
 }
 
-/// Where there is no room for a trial, what the file system says of direct I/O has to do: a store that was written directly must not go through
-/// the page cache only because its disk is full.
+/// Trusts the reported alignment when there is no space to probe, so that a store does not switch to buffered I/O
+/// just because its disk is full.
 fn on_a_full_disk(reported: Reported) -> Direct {
     match (reported.refusal(), reported.writes) {
         (Some(reason), _) => buffered(reported, reason),
@@ -72,14 +72,14 @@ fn on_a_full_disk(reported: Reported) -> Direct {
     }
 }
 
-/// What the file system says of the lock file, which is there already.
+/// The alignment reported for the lock file, which already exists.
 fn lock_alignment(root: BorrowedFd<'_>) -> Reported {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let lock = rustix::fs::openat(root, LOCK_NAME, flags, Mode::empty());
     lock.map_or_else(|_| Reported::default(), |lock| Reported::of(lock.as_fd()))
 }
 
-/// What statx asks of direct I/O (since Linux 6.1).
+/// The direct I/O alignment that statx reports (since Linux 6.1).
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Reported {
     writes: Option<u32>,
@@ -97,7 +97,7 @@ impl Reported {
         }
     }
 
-    /// Why it need not even be tried, if so. What is not told is tried.
+    /// Why direct I/O is ruled out without a probe. An unreported alignment does not rule it out.
     fn refusal(self) -> Option<String> {
         if self.writes == Some(0) {
             return Some("the file system does not support direct I/O".into());
@@ -114,13 +114,13 @@ impl From<&Direct> for Reported {
     }
 }
 
-/// The verdict "buffered".
+/// A report that direct I/O is not used.
 pub(super) fn buffered(reported: Reported, reason: String) -> Direct {
     let Reported { writes, reads } = reported;
     Direct { effective: false, alignment: BLOCK as u32, reported: writes, reported_reads: reads, reason }
 }
 
-/// A file that is removed when it goes out of scope, however that comes about.
+/// A file that is removed on drop.
 struct ProbeFile<'root> {
     root: BorrowedFd<'root>,
     name: &'static str,
@@ -146,7 +146,7 @@ impl Drop for ProbeFile<'_> {
 }
 
 fn try_direct(root: BorrowedFd<'_>, probe: &ProbeFile<'_>) -> Direct {
-    // These take O_DIRECT too, and mean nothing by it.
+    // These accept O_DIRECT but ignore it.
     if rustix::fs::fstatfs(root).is_ok_and(|found| [TMPFS_MAGIC, RAMFS_MAGIC].contains(&(found.f_type as u32))) {
         return buffered(Reported::default(), "the file system is in memory".into());
     }
@@ -166,15 +166,15 @@ fn try_direct(root: BorrowedFd<'_>, probe: &ProbeFile<'_>) -> Direct {
     }
 }
 
-/// Why a trial brought nothing.
+/// Why the direct I/O probe failed.
 enum Trouble {
-    /// There is no room for it.
+    /// The disk is full.
     Full,
     /// Direct I/O does not work, for this reason.
     Other(String),
 }
 
-/// Writes two blocks directly, looks whether they went past the page cache, and reads them back.
+/// Writes two blocks with O_DIRECT, checks that they bypassed the page cache, and reads them back.
 fn write_and_read(direct: &OwnedFd, cached: &OwnedFd) -> Result<&'static str, Trouble> {
     let other = |reason: &str| Trouble::Other(reason.to_owned());
     let told = |doing: &'static str| {
@@ -190,7 +190,7 @@ fn write_and_read(direct: &OwnedFd, cached: &OwnedFd) -> Result<&'static str, Tr
     read.fill(0);
     let moved = rustix::io::pwrite(direct, &written, 0).map_err(told("writing"))?;
     if moved != written.len() {
-        // A disk with room for a part takes that part, and says that it is full only when asked for the rest.
+        // A nearly full disk returns a short write, and reports ENOSPC only on the next one.
         let rest = rustix::io::pwrite(direct, &written[moved..], moved as u64);
         let full = rest.is_err_and(is_full);
         let reason = format!("writing with O_DIRECT moved {moved} of {} bytes", written.len());
@@ -208,20 +208,20 @@ fn write_and_read(direct: &OwnedFd, cached: &OwnedFd) -> Result<&'static str, Tr
     Ok(verdict)
 }
 
-/// Two blocks each, from a throw-away arena since those are aligned.
+/// Two aligned buffers of two blocks each, from a temporary arena.
 fn buffers() -> Option<(Buffer, Buffer)> {
     let pool = Pool::new(4 * BLOCK).ok()?;
     Some((pool.take(2 * BLOCK)?, pool.take(2 * BLOCK)?))
 }
 
-/// Whether the first block is in the page cache. Absent where the file cannot be mapped.
+/// Whether the first block is in the page cache; `None` if the file cannot be mapped.
 ///
-/// A read that must not wait (RWF_NOWAIT) would not tell: the kernel starts to read ahead for it, and a quick drive answers before
-/// the kernel looks, about once in 25 times on a virtio disk.
+/// An `RWF_NOWAIT` read is unreliable for this: it starts readahead, which can complete before the kernel checks the
+/// cache. That happens about once in 25 times on a virtio disk.
 fn is_cached(file: &OwnedFd) -> Option<bool> {
-    // SAFETY: nobody reads or writes through the map; it only names pages to the kernel. The file is longer than it.
+    // SAFETY: the mapping is never accessed; it only identifies pages for `mincore`. The file is longer than it.
     let map = unsafe { MmapOptions::new().len(BLOCK).map(file) }.ok()?;
-    // A page is never smaller than a block, so there is one to tell of.
+    // A page is never smaller than a block, so one status byte suffices.
     let mut resident = 0_u8;
     // SAFETY: the range is that of `map`, which is alive, and the kernel writes one byte, to `resident`.
     let answer = unsafe { libc::mincore(map.as_ptr().cast_mut().cast(), BLOCK, &raw mut resident) };
@@ -289,13 +289,13 @@ mod tests {
         assert_eq!(is_cached(&probe.file), Some(true));
         rustix::fs::fsync(&probe.file).expect("synced");
         rustix::fs::fadvise(&probe.file, 0, None, rustix::fs::Advice::DontNeed).expect("dropped");
-        // A file system in memory keeps it.
+        // An in-memory file system keeps the page.
         let is_cached = is_cached(&probe.file);
         drop(probe);
         assert!(!run(root.as_fd()).direct.effective || is_cached == Some(false));
     }
 
-    /// Kernels tell of reads since 6.16, and of anything since 6.1.
+    /// statx reports the read alignment since Linux 6.16, and the write alignment since 6.1.
     #[test]
     fn od_03_od_04_what_asks_for_more_than_a_block_is_not_tried_and_what_is_not_told_is() {
         let block = BLOCK as u32;

@@ -29,7 +29,7 @@ pub fn pregrow_directory(path: &Path, prefix: &Name, entries: usize) -> std::io:
     directory.sync_all()
 }
 
-/// Makes room for `entries`, or [`ENTRIES`] if that is more, with temporary names that start with `prefix`.
+/// Grows the directory to hold `entries`, but at least [`ENTRIES`], using temporary names that start with `prefix`.
 pub(super) fn pregrow(directory: BorrowedFd<'_>, prefix: &Name, entries: usize) -> Result<(), Errno> {
     let names = (entries.saturating_mul(NAMES) / ENTRIES).clamp(NAMES, NAMES_MAX);
     let width = NAME_BYTES_MAX.saturating_sub(prefix.as_str().len());

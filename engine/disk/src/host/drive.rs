@@ -1,4 +1,4 @@
-//! What /sys says about the drive below a file system. Reads only.
+//! Reads the properties of a file system's drive from sysfs.
 
 use super::filesystem::Device;
 use crate::capabilities::Drive;
@@ -24,7 +24,7 @@ fn describe(directory: &Path) -> Drive {
     }
 }
 
-/// A partition's queue is that of the disk, in whose directory the partition's own stands.
+/// A disk partition uses the queue of its parent device, which is its parent directory in sysfs.
 fn whole_disk(directory: &Path) -> PathBuf {
     let parent = directory.parent().filter(|_| directory.join("partition").exists());
     parent.unwrap_or(directory).to_owned()

@@ -1,7 +1,7 @@
-//! How large a file of this process may be (RLIMIT_FSIZE). Reads the limit, changes none, and leaves signals alone.
+//! Enforces `RLIMIT_FSIZE` without changing limits or signal handlers.
 //!
-//! The kernel sends SIGXFSZ to a process that would pass the limit, which ends it unless the signal is ignored, and that is its host's
-//! business. So what would pass the limit is answered here, as the kernel would answer it, and the kernel never hears of it.
+//! Exceeding the limit raises SIGXFSZ, which kills the process unless the application ignores it. Such operations
+//! therefore fail here with `EFBIG`, before they reach the kernel.
 
 use super::setup_error::SetupError;
 use crate::disk::Operation;
@@ -31,7 +31,7 @@ fn limit() -> u64 {
     file_size_limit().unwrap_or(u64::MAX)
 }
 
-/// The limit as it was read last.
+/// The cached limit.
 #[derive(Debug)]
 pub(crate) struct FileSize(Cell<u64>);
 
@@ -40,8 +40,9 @@ impl FileSize {
         FileSize(Cell::new(limit()))
     }
 
-    /// EFBIG for what would pass the limit. It is read again for what makes a file longer ahead, and for what would pass it, since it may
-    /// have been raised; a plain write below it costs no system call, so that one that was lowered under a file is the kernel's to tell.
+    /// Returns `EFBIG` if the operation would exceed the limit. Rereads the limit for preallocations, and before it
+    /// rejects a write, since the limit may have been raised. A write below the cached limit costs no system call, so
+    /// only the kernel notices if the limit was lowered.
     pub(crate) fn refusal(&self, operation: &Operation) -> Option<Errno> {
         let (end, ahead) = match operation {
             Operation::Write { span, position, .. } => (position.0.saturating_add(span.len() as u64), false),
@@ -55,12 +56,12 @@ impl FileSize {
         (end > self.0.get()).then_some(Errno::FBIG)
     }
 
-    /// A transfer ended within a block: where that was a write, a limit that was lowered may have cut it, and the rest of it is refused for that.
+    /// Rereads the limit. A write that ends within a block may have been cut short by a lowered limit.
     pub(crate) fn look_again(&self) {
         self.0.set(limit());
     }
 
-    /// What the kernel's answer means. A limit that was lowered under a file and ends within a block cuts direct writes where they cannot end, which is EINVAL.
+    /// Maps `EINVAL` to `EFBIG` where a lowered limit is the cause: an unaligned limit makes direct writes unaligned.
     pub(crate) fn meant(&self, operation: &Operation, errno: Errno) -> Errno {
         if errno != Errno::INVAL {
             return errno;

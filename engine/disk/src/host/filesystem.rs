@@ -1,4 +1,4 @@
-//! What file system holds the root, and with which of the options that matter to durability.
+//! Identifies the root's file system and the options that affect durability.
 
 use super::mounts::{self, Mount};
 use crate::capabilities::{Filesystem, Journal};
@@ -9,7 +9,7 @@ use std::path::Path;
 /// A block device's number.
 pub(super) type Device = (u32, u32);
 
-/// The offset of ext4's superblock on its device, of its feature words in there, and the bit of fast commits.
+/// The offsets of the ext4 superblock and its compatible features, and the `fast_commit` feature bit.
 const EXT4_SUPERBLOCK: u64 = 1024;
 const EXT4_FEATURE_COMPAT: u64 = EXT4_SUPERBLOCK + 0x5c;
 const EXT4_FAST_COMMIT: u32 = 0x400;
@@ -42,7 +42,7 @@ fn mount_of(root: BorrowedFd<'_>) -> Option<(Mount, Device)> {
     mounts::find(&mounts, id, device).map(|mount| (mount.clone(), device))
 }
 
-/// File systems such as btrfs give their files a device number of their own; the mount's source then leads to the drive.
+/// File systems such as btrfs report an anonymous device number. The mount's source then identifies the drive.
 fn block_device(mount: &Mount, device: Device) -> Option<Device> {
     if device.0 != 0 {
         return Some(device);
@@ -51,16 +51,16 @@ fn block_device(mount: &Mount, device: Device) -> Option<Device> {
     Some((rustix::fs::major(stat.st_rdev), rustix::fs::minor(stat.st_rdev)))
 }
 
-/// Where the kernel describes the xfs file systems that are mounted, each by the name of its device.
+/// The sysfs directory of mounted XFS file systems, by device name.
 const SYS_XFS: &str = "/sys/fs/xfs";
 
-/// A zoned xfs has a directory for its zones, since the first kernel that can mount one (6.15).
+/// A zoned XFS has a `zoned` directory in every kernel that can mount one (since 6.15).
 fn is_zoned_xfs(described: &Path, device: Option<String>) -> Option<bool> {
     let described = described.join(device?);
     described.is_dir().then(|| described.join("zoned").exists())
 }
 
-/// False also where the upper directory is out of reach, as in a container.
+/// Also false if the upper directory is inaccessible, as in a container.
 fn upper_has_fast_commit(overlay: &Mount, root: BorrowedFd<'_>) -> bool {
     let path = overlay.options.iter().find_map(|option| option.strip_prefix("upperdir="));
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -95,7 +95,7 @@ fn describe_ext4(filesystem: &mut Filesystem, device: Device, root: BorrowedFd<'
             .or_else(|| fast_commit_of_superblock(device))
             .or_else(|| provoke_fast_commit(root).ok().and(counted()))
     });
-    // What the mount does not list, as the defaults of the file system, matters just as much.
+    // mountinfo omits the file system's defaults, which matter just as much.
     for option in options.lines().skip(1).filter(|option| *option == "barrier" || *option == "nobarrier") {
         filesystem.options.push(option.to_owned());
     }
@@ -113,10 +113,10 @@ fn is_journal_of(journal: &str, device: &str) -> bool {
     inode.is_some_and(|inode| !inode.is_empty() && inode.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
-/// The journal, from ext4's list of options and the journals that jbd2 lists. Absent when either cannot be read.
+/// Derives the journal from ext4's option list and jbd2's journal list. `None` if either is unreadable.
 ///
-/// ext4 lists all options that are in force, the defaults too, and a mode exactly when there is a journal. That the list is
-/// such a one shows by the barrier, which is always in it, on or off.
+/// ext4 lists all effective options, including defaults, and a data mode only if it has a journal. A complete list
+/// always contains `barrier` or `nobarrier`.
 fn journal(options: &str, journals: Option<&[String]>, device: &str) -> Option<Journal> {
     let internal = journals?.iter().any(|journal| is_journal_of(journal, device));
     let mode = options.lines().find_map(|option| option.strip_prefix("data=")).map(str::to_owned);
@@ -132,8 +132,8 @@ fn is_whole_list(options: &str) -> bool {
     options.lines().any(|option| option == "barrier" || option == "nobarrier")
 }
 
-/// ext4 lists fast commits, as `fc_debug_force`, only on some kernels. Being listed proves it on; not being listed proves
-/// nothing, so `otherwise` is asked. Without a journal there are none.
+/// Only some kernels list fast commits, as `fc_debug_force`. If they are not listed, `otherwise` decides. There are
+/// none without a journal.
 fn fast_commit(options: &str, otherwise: impl FnOnce() -> Option<bool>) -> Option<bool> {
     if !is_whole_list(options) {
         return None;
@@ -145,13 +145,13 @@ fn fast_commit(options: &str, otherwise: impl FnOnce() -> Option<bool>) -> Optio
     if listed { Some(true) } else { otherwise() }
 }
 
-/// Whether ext4's fc_info tells of fast commits that were made.
+/// Whether ext4's `fc_info` counts any fast commits.
 fn has_fast_commits(info: &str) -> bool {
     let count = |line: &str| line.strip_suffix(" commits")?.trim().parse::<u64>().ok();
     info.lines().find_map(count).is_some_and(|commits| commits > 0)
 }
 
-/// Needs the right to read the device: root, or group `disk`.
+/// Needs read access to the device, as root or the group `disk` has.
 fn fast_commit_of_superblock((major, minor): Device) -> Option<bool> {
     use std::os::unix::fs::FileExt;
     let by_number = format!("/dev/block/{major}:{minor}");

@@ -1,4 +1,4 @@
-//! How much this process may pin and open. Reads limits, changes none.
+//! Reads the process's limits on memory and open files, and sizes resources to fit them.
 
 use super::options::DiskOptions;
 use super::{control_group, file_size};
@@ -6,7 +6,7 @@ use crate::capabilities::Limits;
 use rustix::process::{Resource, getrlimit};
 use rustix::thread::CapabilitySet;
 
-/// All that the report tells.
+/// The limits for the capability report.
 pub(super) fn read() -> Limits {
     Limits {
         memlock_bytes: memlock_bytes(),
@@ -16,24 +16,24 @@ pub(super) fn read() -> Limits {
     }
 }
 
-/// The locked-memory limit in bytes; absent when unlimited, or when we may pass it (CAP_IPC_LOCK).
+/// The locked-memory limit in bytes; `None` if unlimited or if the process has CAP_IPC_LOCK.
 pub(crate) fn memlock_bytes() -> Option<u64> {
     if is_capable(CapabilitySet::IPC_LOCK) { None } else { getrlimit(Resource::Memlock).current }
 }
 
-/// Whether this process has a capability on the host. Those that it has within a user namespace only mean nothing where rings are allowed and memory
-/// is locked.
+/// Whether the process has a capability in the initial user namespace. Capabilities in other namespaces do not apply
+/// to io_uring or locked memory.
 pub(crate) fn is_capable(capability: CapabilitySet) -> bool {
     let has_it = rustix::thread::capabilities(None).is_ok_and(|sets| sets.effective.contains(capability));
     has_it && std::fs::read_to_string("/proc/self/uid_map").map_or(true, |map| maps_all_users(&map))
 }
 
-/// Whether users are who they are on the host: so it is outside of any user namespace.
+/// Whether `map` is the identity UID mapping of the initial user namespace.
 fn maps_all_users(map: &str) -> bool {
     map.split_whitespace().eq(["0", "0", "4294967295"])
 }
 
-/// A limit as a message has it.
+/// Formats a limit for a message.
 pub(crate) fn say(bytes: Option<u64>) -> String {
     bytes.map_or_else(|| "not limited".to_owned(), |bytes| format!("limited to {bytes} bytes"))
 }
@@ -44,26 +44,26 @@ pub fn open_files() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
-/// How many files the ring's table may have: the kernel bounds it by the limit on open files.
+/// The size of the ring's file table, which the kernel caps at the limit on open files.
 pub(crate) fn table_size(wanted: u32) -> u32 {
     let limit = open_files().unwrap_or(u64::MAX);
     wanted.min(u32::try_from(limit).unwrap_or(u32::MAX))
 }
 
-/// The arena that the options ask for and the control group allows.
+/// The configured arena size, reduced to fit the cgroup's memory limit.
 pub(crate) fn arena_bytes(options: &DiskOptions) -> usize {
     let bytes = arena_within(options.arena_bytes, control_group::memory_limit());
     bytes.max(options.arena_bytes_min.min(options.arena_bytes))
 }
 
-/// Why an arena is smaller than it was to be, where it is.
+/// Explains why the arena is smaller than configured, if it is.
 pub(crate) fn explain_arena(wanted: usize, allowed: usize) -> Option<String> {
     let reason = || format!("The arena is {allowed} of {wanted} bytes: a quarter of the control group's memory limit.");
     (allowed < wanted).then(reason)
 }
 
-/// The arena that the control group allows: a quarter of its limit at most, since registered memory is never reclaimed and
-/// the page cache of buffered files, the host and its heap live under the same limit.
+/// Caps the arena at a quarter of the cgroup limit. Registered memory is never reclaimed, and the page cache and the
+/// application's heap count against the same limit.
 fn arena_within(wanted: usize, group_limit: Option<u64>) -> usize {
     let quarter = group_limit.map_or(u64::MAX, |limit| limit / 4);
     wanted.min(usize::try_from(quarter).unwrap_or(usize::MAX))

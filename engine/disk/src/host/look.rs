@@ -1,7 +1,7 @@
-//! Looking at names past whoever carries operations out: what a directory holds, what kind each thing is, since when, and how a file begins.
+//! Lists directories, reads metadata and reads file headers with blocking calls that bypass the I/O backend.
 //!
-//! Nothing here writes, and no link is followed. A [`Look`] goes to any thread, so that who looks at ten thousand directories keeps no
-//! shard from its work.
+//! Nothing here writes or follows symlinks. A [`Look`] works on any thread, so that scanning ten thousand directories
+//! does not stall a shard.
 
 use super::beneath::open_beneath;
 use super::root::RootLock;
@@ -22,7 +22,7 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub struct Look(Arc<RootLock>);
 
-/// How much of a directory is listed by one system call.
+/// The buffer size for one `getdents` call.
 const LISTED_BYTES: usize = 16 << 10;
 
 impl Look {
@@ -81,7 +81,7 @@ impl Look {
     /// Any I/O error; `EPERM` if the file fails the ownership or type check.
     pub fn first_block(&self, path: &[&OsStr]) -> Result<Box<[u8; BLOCK]>, DiskError> {
         let read = || {
-            // A pipe or a device is not waited for.
+            // Do not block on a pipe or a device.
             let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
             let file = self.open_beneath(path, flags)?;
             check_file(&file, OpenFile::ToRead)?;
@@ -99,7 +99,7 @@ impl Look {
         read().map_err(|errno| failed(Verb::Read, path, errno))
     }
 
-    /// A directory below the root; none is the root itself.
+    /// Opens a directory below the root. Returns `None` for the root itself.
     fn open(&self, path: &[&OsStr]) -> Result<Option<OwnedFd>, Errno> {
         match path {
             [] => Ok(None),
@@ -118,14 +118,14 @@ fn failed(verb: Verb, path: &[&OsStr], errno: Errno) -> DiskError {
     DiskError::new(verb, path.join(OsStr::new("/")).to_string_lossy(), errno)
 }
 
-/// The entries of a directory in name order, without `.` and `..`. Somebody else may list it at the same time.
+/// Lists a directory in name order, without `.` and `..`. Reopens it, so that concurrent listings are safe.
 pub(crate) fn list(directory: BorrowedFd<'_>) -> Result<Vec<Entry>, Errno> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let own = rustix::fs::openat(directory, c".", flags, Mode::empty())?;
     list_own(own.as_fd())
 }
 
-/// The same of a directory that nobody else lists through this descriptor: it need not be opened once more.
+/// Like [`list`], without reopening, for a descriptor that no other thread lists.
 pub(crate) fn list_own(directory: BorrowedFd<'_>) -> Result<Vec<Entry>, Errno> {
     // It may have been listed before.
     rustix::fs::seek(directory, SeekFrom::Start(0))?;
@@ -139,7 +139,7 @@ pub(crate) fn list_own(directory: BorrowedFd<'_>) -> Result<Vec<Entry>, Errno> {
         if name == c"." || name == c".." {
             continue;
         }
-        // A name that vanished meanwhile is left out.
+        // Skip entries that were removed meanwhile.
         let Some(kind) = kind_of(directory, name, entry.file_type())? else { continue };
         entries.push(Entry { name: OsStr::from_bytes(name.to_bytes()).to_owned(), kind });
     }
@@ -151,7 +151,7 @@ pub(crate) fn list_own(directory: BorrowedFd<'_>) -> Result<Vec<Entry>, Errno> {
     Ok(entries)
 }
 
-/// Some file systems leave the kind of an entry open; then it is asked for.
+/// Falls back to `stat` on file systems that do not report the entry type.
 fn kind_of(directory: BorrowedFd<'_>, name: &CStr, told: FileType) -> Result<Option<EntryKind>, Errno> {
     match told {
         FileType::Unknown => match stat(directory, name) {
@@ -172,10 +172,10 @@ fn kind(told: FileType) -> EntryKind {
     }
 }
 
-/// What a name stands for.
+/// The metadata of a directory entry.
 pub(crate) fn stat(directory: BorrowedFd<'_>, name: impl rustix::path::Arg) -> Result<Stat, Errno> {
     let stat = rustix::fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW)?;
-    // Before 1970, or past the end of time, is as good as unknown.
+    // A negative or overflowing time counts as unknown.
     let seconds = u64::try_from(stat.st_ctime).unwrap_or_default();
     let ctime_ms = seconds.checked_mul(1_000).unwrap_or_default().saturating_add(stat.st_ctime_nsec as u64 / 1_000_000);
     let bytes = u64::try_from(stat.st_size).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Reads /proc/self/mountinfo. Pure: text in, mounts out.
+//! Parses /proc/self/mountinfo.
 
 /// One line of mountinfo.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,12 +16,12 @@ pub(super) struct Mount {
     pub options: Vec<String>,
 }
 
-/// The mounts of a mountinfo text. Lines that make no sense are left out.
+/// Parses the contents of mountinfo, skipping malformed lines.
 pub(super) fn parse(text: &str) -> Vec<Mount> {
     text.lines().filter_map(parse_line).collect()
 }
 
-/// The mount of a file: by mount id where the kernel tells it, else the last one of the device (the topmost).
+/// Finds a file's mount by ID if the kernel reports one, otherwise the topmost mount of its device.
 pub(super) fn find(mounts: &[Mount], id: Option<u64>, device: (u32, u32)) -> Option<&Mount> {
     let by_id = id.and_then(|id| mounts.iter().find(|mount| mount.id == id));
     by_id.or_else(|| mounts.iter().rfind(|mount| mount.device == device))

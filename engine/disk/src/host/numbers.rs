@@ -1,6 +1,6 @@
-//! Numbers: what stands behind the numbers that handles carry.
+//! Maps handle numbers to open descriptors.
 
-/// Things by number, from `first` on and below `end`. The lowest free number is the one freed last.
+/// A slab with keys in `first..end`. The most recently freed key is reused first.
 #[derive(Debug)]
 pub(crate) struct Numbers<T> {
     first: u32,
@@ -14,7 +14,7 @@ impl<T> Numbers<T> {
         Numbers { first, end, held: Vec::new(), freed: Vec::new() }
     }
 
-    /// A free number, which [`Numbers::put`] takes.
+    /// The next free number, to pass to [`Numbers::put`].
     pub(crate) fn free(&self) -> Option<u32> {
         let next = self.first + self.held.len() as u32;
         self.freed.last().copied().or_else(|| (next < self.end).then_some(next))
@@ -31,7 +31,7 @@ impl<T> Numbers<T> {
         self.held[index] = Some(thing);
     }
 
-    /// Takes in a thing; gives its number.
+    /// Stores a value and returns its number.
     pub(crate) fn insert(&mut self, thing: T) -> u32 {
         let number = self.free().expect("descriptors end long before numbers do");
         self.put(number, thing);

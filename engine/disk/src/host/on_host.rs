@@ -1,4 +1,4 @@
-//! On the host: every disk on real files is a [`Disk`], by what it has in common with the others and three verbs of its own.
+//! Implements [`Disk`] for every real backend in terms of its [`Base`] and two more methods.
 
 use super::base::Base;
 use super::directory::pregrow;
@@ -20,26 +20,26 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// 64 bits that nobody can foretell, from the keys that the standard library gives its maps.
+/// 64 unpredictable bits from the standard library's hash keys.
 fn hashed() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
 /// A disk on real files.
 pub trait OnHost: Clone + 'static {
-    /// What it has in common with the others.
+    /// The backend-independent state.
     fn base(&self) -> &Base;
 
     /// As [`Disk::turn`].
     ///
     /// # Errors
-    /// As there.
+    /// The backend failed.
     fn cycle(&self, wait: Wait) -> Result<(), DiskError>;
 
     /// Makes a blocking call on a handle's descriptor.
     ///
     /// # Errors
-    /// What the look answered, EBADF for a handle of another disk.
+    /// The call's error, or `EBADF` for a handle of another disk.
     fn with_descriptor<R>(
         &self,
         number: u32,
@@ -67,7 +67,7 @@ impl<T: OnHost> Disk for T {
     fn turn(&self, wait: Wait) -> Result<(), DiskError> {
         self.cycle(wait)?;
         let base = self.base();
-        // Futures see their outcomes only after this turn, so none takes a flush for complete before the syncfs.
+        // Futures see their outcomes only after this turn, so no flush appears complete before the syncfs.
         if base.needs_syncfs && base.slots.take_flushed() {
             rustix::fs::syncfs(base.lock.directory()).map_err(|errno| DiskError::new(Verb::Sync, ".", errno))?;
         }
@@ -148,7 +148,7 @@ impl<T: OnHost> Disk for T {
             match rustix::rand::getrandom(&mut bytes[filled..], rustix::rand::GetRandomFlags::empty()) {
                 Ok(more) => filled += more,
                 Err(Errno::INTR) => {}
-                // A filter refuses the call: the standard library has other ways to its keys.
+                // A seccomp filter denies the call. The standard library has fallback sources for its hash keys.
                 Err(_) => return u128::from(hashed()) << 64 | u128::from(hashed()),
             }
         }

@@ -1,4 +1,4 @@
-//! What a caller may choose about a disk. Holds values only; what was obtained is in the capability report.
+//! The options for opening a disk. The capability report shows what took effect.
 
 use super::backend::Backend;
 use crate::host_clock::HostClock;

@@ -1,4 +1,4 @@
-//! What the host allows, found out once for each root: the part of the capability report that no ring changes.
+//! Probes the host once per root, for the part of the capability report that is independent of the backend.
 
 use super::options::DirectMode;
 use super::{Backend, direct, drive, filesystem, limits};
@@ -12,7 +12,7 @@ const MEMLOCK_COMFORTABLE: u64 = 16 << 20;
 const NO_FALLOCATE: &str = "The file system does not support fallocate. Files grow as they are written and there is no \
                             journal, as with preallocate = off, so appends to many logs are slower.";
 
-/// The host, as found.
+/// The probed properties of the host.
 #[derive(Clone, Debug)]
 pub(crate) struct Host {
     kernel: String,
@@ -25,7 +25,7 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    /// Looks at everything. Blocks, and warns once where direct I/O does not work.
+    /// Runs all probes, which block. Warns if direct I/O is unavailable.
     pub(crate) fn probe(root: BorrowedFd<'_>) -> Host {
         super::flush::sync_existing(root);
         let (mut filesystem, device) = filesystem::inspect(root);
@@ -52,13 +52,13 @@ impl Host {
         }
     }
 
-    /// The report, without what a ring was given.
+    /// The capability report, without the io_uring setup.
     pub(crate) fn report(&self, backend: Backend, access: DirectMode) -> Capabilities {
         let direct = match access {
             DirectMode::Auto => self.direct.clone(),
             DirectMode::Off => direct::buffered((&self.direct).into(), "switched off by the options".into()),
         };
-        // Plain calls lock no memory.
+        // The POSIX backend locks no memory.
         let memlock_bytes = self.limits.memlock_bytes.filter(|_| backend == Backend::Uring);
         let mut warnings = warnings(&self.filesystem, memlock_bytes);
         warnings.extend(self.lacks_fallocate.then(|| NO_FALLOCATE.to_owned()));

@@ -1,4 +1,4 @@
-//! The root directory and the lock on it. Owns both descriptors; knows nothing of who carries operations out.
+//! Opens and locks the root directory, independently of the I/O backend.
 
 use super::probe::Host;
 use super::setup_error::SetupError;
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 /// The lock file's name in the root. It also holds the store's identity, so it is written in place and never renamed.
 pub const LOCK_NAME: &str = "strandline.id";
 
-/// The pauses between tries for the lock double from the first to the second.
+/// The bounds of the exponential backoff between attempts to take the lock.
 const PAUSE_FIRST: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
@@ -72,12 +72,12 @@ impl RootLock {
         self.lock.as_fd()
     }
 
-    /// What the host allows, probed once: the probe uses a file of fixed name, which two rings must not fight over.
+    /// Probes the host only once, since the probe file has a fixed name and concurrent probes would collide.
     pub(crate) fn host(&self) -> &Host {
         self.host.get_or_init(|| Host::probe(self.directory()))
     }
 
-    /// Warns once, however many disks of the store have to do without a ring.
+    /// Warns once per store, however many of its disks fall back.
     pub(crate) fn warn_of_fallback(&self, reason: &SetupError) {
         self.warned.call_once(|| tracing::warn!(%reason, "io_uring is unavailable; falling back to the POSIX backend"));
     }
@@ -85,7 +85,7 @@ impl RootLock {
 
 impl Drop for RootLock {
     fn drop(&mut self) {
-        // A forked child that ends must not unlock what its parent still uses.
+        // A forked child must not release the lock that its parent still needs.
         if !self.is_forked() {
             // Explicit, since the ring's file table is torn down some milliseconds after its close.
             let _ = rustix::fs::flock(&self.lock, FlockOperation::Unlock);
@@ -116,7 +116,7 @@ fn open_root(root: &Path) -> Result<OwnedFd, SetupError> {
     Ok(directory)
 }
 
-/// Without this, a power cut could take the new root away with everything that was made durable below it.
+/// Without this, a power cut could lose the new root and all durable data below it.
 fn sync_parent(root: &Path) -> Result<(), Errno> {
     let parent = match root.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -155,7 +155,7 @@ fn lock_within(directory: &OwnedFd, path: &Path, wait: Duration) -> Result<Owned
     }
 }
 
-/// One try: `None` while somebody else has the lock.
+/// Returns `None` if another process holds the lock.
 fn try_lock(directory: &OwnedFd, path: &Path) -> Result<Option<OwnedFd>, SetupError> {
     let failed = |errno| match errno {
         Errno::LOOP | Errno::ISDIR | Errno::NXIO => SetupError::OddLockFile { path: path.to_owned() },
@@ -174,7 +174,7 @@ fn try_lock(directory: &OwnedFd, path: &Path) -> Result<Option<OwnedFd>, SetupEr
     if FileType::from_raw_mode(held.st_mode) != FileType::RegularFile || held.st_nlink > 1 {
         return Err(SetupError::OddLockFile { path: path.to_owned() });
     }
-    // A lock on a file that lost its name meanwhile excludes nobody.
+    // The lock is useless if the file was unlinked or replaced meanwhile.
     match rustix::fs::statat(directory, LOCK_NAME, AtFlags::SYMLINK_NOFOLLOW) {
         Ok(named) if named.st_ino == held.st_ino && named.st_dev == held.st_dev => Ok(Some(lock)),
         Ok(_) | Err(Errno::NOENT) => Ok(None),

@@ -129,23 +129,23 @@ pub enum SetupError {
     Disk(#[from] DiskError),
 }
 
-/// Where the kernel says whether io_uring is switched off (since 6.6).
+/// The sysctl that disables io_uring (since Linux 6.6).
 const SYSCTL: &str = "/proc/sys/kernel/io_uring_disabled";
 
-/// Where it says whether a filter looks at this thread's system calls.
+/// Reports whether this thread has a seccomp filter.
 const STATUS: &str = "/proc/thread-self/status";
 
-/// The oldest kernel that has all that a ring needs.
+/// The oldest kernel with all required io_uring features.
 const KERNEL_MIN: (u32, u32) = (5, 15);
 
-/// What tells who it was that refused a call.
+/// The facts needed to diagnose why an io_uring call was denied.
 #[derive(Clone, Debug, Default)]
 struct Evidence {
     /// kernel.io_uring_disabled; absent before Linux 6.6, and where the kernel was built without io_uring.
     disabled: Option<u32>,
-    /// Nothing but 2 binds this process: it may administrate the system (CAP_SYS_ADMIN).
+    /// The process has CAP_SYS_ADMIN, so only a sysctl value of 2 applies to it.
     privileged: bool,
-    /// A seccomp filter looks at the calls of this thread.
+    /// This thread has a seccomp filter.
     filtered: bool,
     /// What `uname -r` prints.
     release: String,
@@ -162,7 +162,7 @@ impl Evidence {
         }
     }
 
-    /// Whether it is for want of io_uring in the kernel that there is no such call.
+    /// Whether `ENOSYS` means that the kernel lacks io_uring, rather than that a filter denies it.
     fn kernel_lacks_it(&self) -> bool {
         let has_it = self.disabled.is_some() || self.filtered && version(&self.release) >= Some(KERNEL_MIN);
         !has_it
@@ -180,7 +180,7 @@ fn version(release: &str) -> Option<(u32, u32)> {
 }
 
 impl SetupError {
-    /// What a failed call of the io_uring family means, for a ring that takes so many bytes.
+    /// Diagnoses a failed io_uring system call for a ring of `needed_bytes`.
     pub(crate) fn from_ring_call(call: &'static str, errno: Errno, needed_bytes: u64) -> SetupError {
         match errno {
             Errno::NOMEM => SetupError::NoMemory { needed_bytes, limit_bytes: limits::memlock_bytes() },

@@ -1,4 +1,4 @@
-//! Ways: how files and directories are opened and what may be moved, the same over a ring and over plain calls.
+//! Open flags, ownership checks and transfer validation, shared by the io_uring and POSIX backends.
 
 use crate::buffer::Buffer;
 use crate::disk::OpenFile;
@@ -8,20 +8,20 @@ use rustix::fs::{FileType, OFlags, Stat};
 use rustix::io::Errno;
 use std::ops::Range;
 
-/// Never O_NONBLOCK: on some file systems the ring would then answer EAGAIN where a transfer has to wait.
+/// Omits O_NONBLOCK, with which io_uring returns EAGAIN on some file systems instead of waiting.
 const FILE: OFlags = OFlags::RDWR.union(OFlags::CLOEXEC).union(OFlags::NOFOLLOW);
 
-/// The file systems whose names last until somebody takes them away (linux/magic.h): ext4, XFS, btrfs, tmpfs.
+/// File systems that report a name as deleted only after an unlink (linux/magic.h): ext4, XFS, btrfs and tmpfs.
 const LASTING_NAMES: [u32; 4] = [0xef53, 0x5846_5342, 0x9123_683e, 0x0102_1994];
 
 /// The mode of a new file, and of a new directory.
 pub(crate) const FILE_MODE: u32 = 0o600;
 pub(crate) const DIRECTORY_MODE: u32 = 0o700;
 
-/// How a directory is opened.
+/// The flags for opening a directory.
 pub(crate) const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
-/// How a file is opened.
+/// The flags for opening a file.
 pub(crate) const fn file(how: OpenFile, direct: bool) -> OFlags {
     let flags = match how {
         OpenFile::Existing => FILE,
@@ -31,14 +31,14 @@ pub(crate) const fn file(how: OpenFile, direct: bool) -> OFlags {
     if direct { flags.union(OFlags::DIRECT) } else { flags }
 }
 
-/// How a file is opened that is only read, and any where its file system has become read-only: what is in it can be read all the same.
+/// The flags for opening a file read-only. Also the fallback when its file system has become read-only.
 pub(crate) const fn file_to_read(direct: bool) -> OFlags {
     let flags = OFlags::RDONLY.union(OFlags::CLOEXEC).union(OFlags::NOFOLLOW);
     if direct { flags.union(OFlags::DIRECT) } else { flags }
 }
 
-/// Looks at what was opened: a file of ours that not everybody can write, and no other thing. Where it may be written nobody can reach it
-/// under another name.
+/// Checks that this is a regular file that this user owns and that is not world-writable. A file opened for writing
+/// must also have no other hard link.
 pub(crate) fn check_file(file: &OwnedFd, how: OpenFile) -> Result<Stat, Errno> {
     let stat = rustix::fs::fstat(file)?;
     if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
@@ -52,16 +52,16 @@ pub(crate) fn check_file(file: &OwnedFd, how: OpenFile) -> Result<Stat, Errno> {
     Ok(stat)
 }
 
-/// Whether the name under which a file was opened was taken from it since. Then the one name that it has is another's.
+/// Whether the name used to open the file has since been unlinked, so that its remaining link is a different one.
 ///
-/// Only the kernel knows, and says so in /proc; where that is not there nobody does. File systems that forget names by themselves are not asked.
+/// Returns false without /proc, and on file systems that may invalidate names on their own.
 fn lost_its_name(file: &OwnedFd) -> bool {
     let link = format!("/proc/self/fd/{}", file.as_raw_fd());
     let is_gone = rustix::fs::readlink(link, Vec::new()).is_ok_and(|path| path.as_bytes().ends_with(b" (deleted)"));
     is_gone && rustix::fs::fstatfs(file).is_ok_and(|found| LASTING_NAMES.contains(&(found.f_type as u32)))
 }
 
-/// What is ours, and what not everybody can write to: a directory is no other's to put files into.
+/// Checks that this user owns the file or directory and that it is not world-writable.
 pub(crate) fn check_ours(stat: &Stat) -> Result<(), Errno> {
     let is_ours = stat.st_uid == rustix::process::geteuid().as_raw() && stat.st_mode & 0o002 == 0;
     if is_ours { Ok(()) } else { Err(Errno::PERM) }
@@ -73,7 +73,7 @@ pub(crate) fn source<'buffer>(
     span: &Range<usize>,
     position: Position,
 ) -> Result<&'buffer [u8], Errno> {
-    // The largest numbers are not positions: the kernel would take them for "where the file stands".
+    // Reject positions that are negative as an `i64`, since the kernel takes -1 for the current file offset.
     if i64::try_from(position.0).is_err() {
         return Err(Errno::INVAL);
     }
@@ -94,7 +94,7 @@ pub(crate) fn part<'buffer>(
 mod tests {
     use super::*;
 
-    /// Whoever looks at the number of names alone takes the only one that is left for the one it came by.
+    /// The link count alone cannot show that the remaining link is not the one that was opened.
     #[test]
     fn os_14_a_file_whose_name_went_while_it_was_opened_is_somebody_elses() {
         let place = tempfile::tempdir().expect("a temporary directory");
@@ -112,7 +112,7 @@ mod tests {
             "one name is left, and is not ours"
         );
         assert!(check_file(&opened, OpenFile::ToRead).is_ok());
-        // One that was moved since is still ours.
+        // A file that was only renamed is still accepted.
         std::fs::rename(&other, &own).expect("moved");
         let opened = open();
         std::fs::rename(&own, &other).expect("moved");

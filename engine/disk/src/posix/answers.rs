@@ -1,4 +1,4 @@
-//! Answers: what the threads have done and the disk's own thread has not yet seen, and how they wake it.
+//! The queue through which worker threads pass completions to the disk's thread and wake it.
 
 use super::call::Reply;
 use crate::slot::Token;
@@ -7,10 +7,10 @@ use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::io::Errno;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The answer to one call.
+/// The result of one call.
 pub(super) type Answer = (Token, Result<Reply, Errno>);
 
-/// Where answers wait.
+/// Completions that the disk's thread has not taken yet.
 #[derive(Debug)]
 pub(super) struct Answers {
     given: Mutex<Given>,
@@ -20,7 +20,7 @@ pub(super) struct Answers {
 #[derive(Debug, Default)]
 struct Given {
     answers: Vec<Answer>,
-    /// The disk's thread waits for the event, and nobody has rung it since it said so.
+    /// The disk's thread is waiting on the eventfd, which has not been signalled yet.
     awaited: bool,
 }
 
@@ -30,12 +30,12 @@ impl Answers {
         Ok(Answers { given: Mutex::default(), event })
     }
 
-    /// Readable when an answer was given to a thread that waited.
+    /// Becomes readable when a completion arrives while the disk's thread waits.
     pub(super) fn event(&self) -> BorrowedFd<'_> {
         self.event.as_fd()
     }
 
-    /// Gives an answer. One system call where the disk's thread waits, else none.
+    /// Queues a completion. Makes a system call only if the disk's thread is waiting.
     pub(super) fn give(&self, answer: Answer) {
         let mut given = self.locked();
         given.answers.push(answer);
@@ -47,27 +47,27 @@ impl Answers {
         }
     }
 
-    /// Says that the disk's thread is about to wait. False where there is something to take already.
+    /// Announces that the disk's thread is about to wait. Returns false if a completion is already queued.
     pub(super) fn await_some(&self) -> bool {
         let mut given = self.locked();
         given.awaited = given.answers.is_empty();
         given.awaited
     }
 
-    /// Says that it waits no more. True where an answer is there.
+    /// Announces the end of the wait. Returns true if a completion is queued.
     pub(super) fn awaited(&self) -> bool {
         let mut given = self.locked();
         given.awaited = false;
         !given.answers.is_empty()
     }
 
-    /// Takes what was given, and leaves the memory of `into`, which must be empty, for what comes next.
+    /// Swaps the queued completions with `into`, which must be empty, so that its allocation is reused.
     pub(super) fn take(&self, into: &mut Vec<Answer>) {
         std::mem::swap(&mut self.locked().answers, into);
     }
 
     fn locked(&self) -> MutexGuard<'_, Given> {
-        // Nothing in here panics half-way.
+        // No critical section can panic and leave the state inconsistent.
         self.given.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,5 +1,5 @@
-//! A call: an operation as it crosses to another thread, and how it is put to the kernel there. Blocks, and touches nothing that
-//! belongs to the thread of the disk.
+//! Operations in a form that can be sent to a worker thread, and the blocking system calls that execute them. Nothing
+//! here touches state of the disk's thread.
 
 use super::loan::Loan;
 use crate::disk::OpenFile;
@@ -13,10 +13,10 @@ use rustix::io::Errno;
 use std::io::IoSlice;
 use std::sync::Arc;
 
-/// A file or directory that is open at least until the call is over.
+/// A descriptor that stays open at least until the call returns.
 pub(super) type Held = Arc<OwnedFd>;
 
-/// What is to be done.
+/// A system call and its arguments.
 #[derive(Debug)]
 pub(super) enum Call {
     Write {
@@ -34,7 +34,7 @@ pub(super) enum Call {
     SyncData {
         file: Held,
     },
-    /// fsync: a directory's names are all that it has, and data-only may leave some of them out.
+    /// fsync, since fdatasync may skip some of a directory's entries.
     SyncAll {
         directory: Held,
     },
@@ -79,31 +79,29 @@ pub(super) enum Call {
         name: Name,
         flags: AtFlags,
     },
-    /// Something else, to see what becomes of it.
+    /// Runs an arbitrary function.
     #[cfg(test)]
     Try(fn() -> Result<Reply, Errno>),
 }
 
-/// What the kernel answered.
+/// The result of a successful call.
 #[derive(Debug)]
 pub(super) enum Reply {
-    /// It is done.
     Done,
-    /// So many bytes were moved.
+    /// The number of bytes transferred.
     Moved(usize),
-    /// A file of ours, as it should be, its length in bytes, and whether it may only be read.
+    /// A validated file, its length in bytes, and whether it is read-only.
     File(OwnedFd, u64, bool),
-    /// A directory.
     Directory(OwnedFd),
 }
 
 impl Call {
-    /// Whether it only reads or writes, and so may not wait behind what blocks for long.
+    /// Whether this is a read or write, which must not queue behind slow calls.
     pub(super) fn is_transfer(&self) -> bool {
         matches!(self, Call::Write { .. } | Call::Read { .. })
     }
 
-    /// Does it. Nothing of the call is left when this returns: neither a loan nor a descriptor.
+    /// Executes the call. Its buffer loan and descriptors are released before this returns.
     pub(super) fn carry_out(self) -> Result<Reply, Errno> {
         match self {
             Call::Write { file, part, position, durable: true } => {

@@ -1,4 +1,4 @@
-//! A crew: threads that carry calls out in the order in which they came. Each takes the next when it has answered the one before.
+//! A thread pool that executes calls in FIFO order.
 
 use super::answers::Answers;
 use super::call::Call;
@@ -10,10 +10,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
-/// The stack of a thread, in bytes: it makes system calls, and at worst a message of a panic.
+/// A worker's stack size. It only makes system calls and, at worst, formats a panic message.
 const STACK_BYTES: usize = 256 << 10;
 
-/// Some threads and their queue. Dropping it ends them, behind what they were given.
+/// Worker threads and their queue. Dropping the pool finishes the queued calls and joins the threads.
 #[derive(Debug)]
 pub(super) struct Crew {
     work: Arc<Work>,
@@ -34,7 +34,7 @@ struct Queue {
 }
 
 impl Crew {
-    /// Starts `threads` of them, one at least.
+    /// Starts `threads` workers, but at least one.
     pub(super) fn start(name: &str, threads: u32, answers: &Arc<Answers>) -> Result<Crew, DiskError> {
         let mut crew = Crew { work: Arc::default(), threads: Vec::new() };
         for number in 0..threads.max(1) {
@@ -50,7 +50,7 @@ impl Crew {
         Ok(crew)
     }
 
-    /// Queues calls, in order, and wakes as many threads as have something to do. Gives how many were woken.
+    /// Queues calls in order and wakes up to one idle worker per call. Returns the number woken.
     pub(super) fn give(&self, calls: &mut Vec<(Token, Call)>) -> u64 {
         if calls.is_empty() {
             return 0;
@@ -63,7 +63,7 @@ impl Crew {
         woken as u64
     }
 
-    /// Leaves the threads to themselves, for good. In a forked child there are none, and their lock may be held for ever.
+    /// Leaks the workers and their queue. A forked child has no workers, and their mutex may stay locked forever.
     pub(super) fn leak(&mut self) {
         std::mem::forget(self.work.clone());
         self.threads.drain(..).for_each(std::mem::forget);
@@ -77,18 +77,18 @@ impl Drop for Crew {
         }
         self.work.locked().closed = true;
         self.work.some.notify_all();
-        // A thread never panics: `serve` catches what a call does.
+        // Workers never panic, since `serve` catches the panics of calls.
         self.threads.drain(..).for_each(|thread| drop(thread.join()));
     }
 }
 
 impl Work {
     fn locked(&self) -> MutexGuard<'_, Queue> {
-        // Nothing panics half-way while it is held.
+        // No critical section can panic and leave the state inconsistent.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The next call, which is waited for; none when the crew is dismissed.
+    /// Waits for the next call. Returns `None` once the queue is closed and empty.
     fn next(&self) -> Option<(Token, Call)> {
         let mut queue = self.locked();
         loop {
@@ -105,7 +105,7 @@ impl Work {
     }
 }
 
-/// What a thread does. Whatever becomes of a call, it is answered, and only when nothing of it is left.
+/// The worker loop. Every call completes, even if it panics, and only after its resources are released.
 fn serve(work: &Work, answers: &Answers) {
     block_signals();
     while let Some((token, call)) = work.next() {
@@ -118,10 +118,10 @@ fn serve(work: &Work, answers: &Answers) {
     }
 }
 
-/// The host's signals are for the host's threads: here they would only interrupt calls, and some of them, as fallocate, are not
-/// finished then. A ring's kernel workers take none either.
+/// Leaves signals to the application's threads, as io_uring's kernel workers do. Here they would only interrupt calls
+/// such as fallocate midway.
 fn block_signals() {
-    // SAFETY: the set is written whole by `sigfillset` before it is read, and only this thread's mask is changed.
+    // SAFETY: `sigfillset` initialises the set before it is read, and only this thread's mask changes.
     unsafe {
         let mut all = std::mem::MaybeUninit::<libc::sigset_t>::uninit();
         libc::sigfillset(all.as_mut_ptr());

@@ -1,4 +1,4 @@
-//! How a disk ends: nothing that a thread works at may outlive what it reads and writes.
+//! Shuts down the POSIX backend without freeing memory that a worker still uses.
 
 use super::shared::Shared;
 use crate::disk::Wait;
@@ -7,9 +7,9 @@ use crate::host_clock::boot_ns;
 use rustix::io::Errno;
 
 impl Drop for Shared {
-    /// Drains, ends the threads, closes, and unlocks last. What was started and never handed on answers ECANCELED, as do sleeps.
+    /// Drains, joins the workers, closes files and unlocks last. Sleeps and unsubmitted operations get `ECANCELED`.
     fn drop(&mut self) {
-        // In a forked child there are no threads and the arena is not mapped, and what is in flight is the parent's.
+        // A forked child has no workers and no arena, and in-flight operations belong to the parent.
         if self.base.is_forked() {
             return self.leak();
         }
@@ -30,7 +30,7 @@ impl Shared {
             if boot_ns() >= deadline {
                 return Err(Errno::TIMEDOUT);
             }
-            // Not a full turn: that would also hand on what a woken future started meanwhile.
+            // A full turn would also submit operations that woken futures have started meanwhile.
             let waited = self.wait(Wait::Until(deadline));
             self.settle();
             waited?;
@@ -38,7 +38,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Leaves the threads, and one count of everything that they use, to themselves for good.
+    /// Leaks the workers and a reference to everything that they use.
     fn leak(&mut self) {
         self.transfers.leak();
         self.others.leak();

@@ -1,4 +1,4 @@
-//! A loan: the part of a buffer that a thread reads or fills while the buffer's owner waits.
+//! Lends part of a buffer to a worker thread for the duration of one read or write.
 
 use crate::buffer::Buffer;
 use crate::host::ways;
@@ -7,7 +7,7 @@ use rustix::io::Errno;
 use std::ops::Range;
 use std::ptr::NonNull;
 
-/// Bytes of an operation in flight. Made once for each operation, and gone before its answer is given.
+/// The bytes of an in-flight operation. Each operation has one loan, which is dropped before its completion is queued.
 #[derive(Debug)]
 pub(super) struct Loan {
     start: NonNull<u8>,
@@ -15,13 +15,13 @@ pub(super) struct Loan {
     is_writable: bool,
 }
 
-// SAFETY: the bytes belong to the buffer of an operation, which its slot keeps until `finish` (invariant 1). That is called when the
-// answer was taken, and the answer is given after the loan is gone. Until then nobody else reaches the bytes (invariant 3), so they
-// have one user at a time, whichever thread it is on; queue and answers pass through locks, which order what each has done.
+// SAFETY: the bytes belong to an operation's buffer, which its slot keeps until `finish` (invariant 1). That runs after
+// the completion is taken, which is queued after the loan is dropped. Until then nothing else accesses the bytes
+// (invariant 3), so they have one user at a time. The mutexes of the call and completion queues order the accesses.
 unsafe impl Send for Loan {}
 
 impl Loan {
-    /// Checks a transfer and lends its bytes. The caller keeps `buffer` in its slot, and looks at no byte of it, until the loan is gone.
+    /// Validates a read and lends its bytes. The caller keeps `buffer` in its slot, untouched, while the loan lives.
     pub(super) fn of(buffer: &mut Buffer, span: &Range<usize>, position: Position) -> Result<Loan, Errno> {
         let bytes = ways::part(buffer, span, position)?;
         Ok(Loan { start: NonNull::from(&mut *bytes).cast(), length: bytes.len(), is_writable: true })
@@ -34,7 +34,7 @@ impl Loan {
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
-        // SAFETY: as for `Send`: the bytes are mapped and initialised, and for as long as the loan lasts nobody else changes them.
+        // SAFETY: as for `Send`: the bytes are mapped and initialised, and nothing else changes them during the loan.
         unsafe { std::slice::from_raw_parts(self.start.as_ptr(), self.length) }
     }
 

@@ -1,12 +1,11 @@
-//! The disk of plain system calls, for where there is no ring.
+//! The POSIX backend, used where io_uring is unavailable.
 //!
-//! [`PosixDisk`] serves [`crate::Disk`] by a few threads of its own, which carry one call out after the other: some only read and
-//! write, the others do all that may block for long, so that an append never waits behind a preallocation or a removal. What crosses
-//! threads is a [`call::Call`]: descriptors that are counted, names that are counted, and the address of memory that the operation's
-//! slot keeps (invariant 1 of [`crate::slot`]). Slots, handles, buffers and futures stay on the thread that opened the disk, and only
-//! that thread looks at an answer.
+//! [`PosixDisk`] implements [`crate::Disk`] with blocking system calls on two thread pools. One only reads and writes,
+//! so that an append never waits behind a preallocation or an unlink. Only a [`call::Call`] crosses threads. It holds
+//! reference-counted descriptors and names, and a pointer to memory that the operation's slot keeps alive (invariant 1
+//! of [`crate::slot`]). Slots, handles, buffers and futures stay on the disk's thread, which handles all completions.
 //!
-//! Fork: a child has none of the threads. A turn in it fails, and dropping the inherited disk does nothing.
+//! A forked child has no workers. There a turn fails, and dropping the inherited disk does nothing.
 
 mod answers;
 mod call;

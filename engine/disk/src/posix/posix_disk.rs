@@ -1,4 +1,4 @@
-//! The disk of plain system calls: sets one up for a locked root, and puts its clones before what they share.
+//! Opens the POSIX backend for a locked root.
 
 use super::shared::Shared;
 use crate::buffer::Pool;
@@ -10,12 +10,12 @@ use rustix::io::Errno;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// A disk of plain system calls. It belongs to the thread that opened it; clones share it, and the last one to go drains it.
+/// A disk on blocking system calls, bound to the thread that opened it. Dropping the last clone drains it.
 #[derive(Clone)]
 pub(crate) struct PosixDisk(Rc<Shared>);
 
 impl PosixDisk {
-    /// Starts the threads for a root that is locked already. With `fallback`, why there is no ring.
+    /// Starts the workers for an already locked root. `fallback` is the reason why io_uring is unavailable, if it is.
     pub(crate) fn open_locked(
         lock: Arc<RootLock>,
         options: &DiskOptions,

@@ -1,4 +1,4 @@
-//! How each operation becomes a call. Makes none itself.
+//! Translates operations into calls for the workers.
 
 use super::call::{Call, Held};
 use super::loan::Loan;
@@ -10,15 +10,15 @@ use crate::host_clock::boot_ns;
 use rustix::fs::{AtFlags, FallocateFlags};
 use rustix::io::Errno;
 
-/// An operation, ready.
+/// An operation that is ready to run.
 pub(super) enum Prepared {
-    /// For a thread. What it is lent belongs to the operation (invariant 1).
+    /// A call for a worker. The memory that it borrows belongs to the operation (invariant 1).
     Call(Call),
     /// A sleep, which ends at this time since boot in nanoseconds.
     Sleep(u64),
 }
 
-/// Puts an operation to the terms of a thread.
+/// Resolves an operation's handles and buffer.
 pub(super) fn prepare(operation: &mut Operation, held: &Numbers<Held>, direct: bool) -> Result<Prepared, Errno> {
     let of_file = |file: &File| held.get(file.number()).cloned().ok_or(Errno::BADF);
     let of = |directory: &Directory| held.get(directory.number()).cloned().ok_or(Errno::BADF);
@@ -31,7 +31,7 @@ pub(super) fn prepare(operation: &mut Operation, held: &Numbers<Held>, direct: b
             let part = Loan::of(buffer, span, *position)?;
             Call::Read { file: of_file(file)?, part, position: position.0 }
         }
-        // What else a barrier covers is the file system's doing; where it does none of it, the report forbids barriers.
+        // A barrier is an fdatasync. The capability report says whether the file system makes it cover other files.
         Operation::Sync { file } | Operation::Barrier { file } => Call::SyncData { file: of_file(file)? },
         Operation::Allocate { file, length } => {
             let from = file.allocation_start(*length);

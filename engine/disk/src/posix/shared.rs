@@ -1,6 +1,6 @@
-//! What the clones of one disk share: it hands operations to the threads, and ends those that were answered.
+//! The state shared by the clones of a POSIX disk. It dispatches operations to the workers and completes them.
 //!
-//! No borrow of anything in here is held while an operation is finished, since that wakes futures and drops handles.
+//! No `RefCell` here is borrowed while an operation is finished, since that wakes futures and drops handles.
 
 use super::answers::{Answer, Answers};
 use super::call::{Call, Held, Reply};
@@ -22,19 +22,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 pub(super) struct Shared {
-    /// Those that only read and write.
+    /// The workers for reads and writes.
     pub(super) transfers: Crew,
-    /// Those that do everything else.
+    /// The workers for all other calls.
     pub(super) others: Crew,
     pub(super) answers: Arc<Answers>,
     pub(super) sleeps: RefCell<Sleeps>,
-    /// Counted, so that a drain that fails can leak it.
+    /// Reference-counted, so that a failed drain can leak it.
     pub(super) held: Rc<RefCell<Numbers<Held>>>,
-    /// Taken and not yet handled, or answered before any thread saw them.
+    /// Unhandled completions, including those of operations that failed before dispatch.
     answered: RefCell<Vec<Answer>>,
-    /// Where calls for the one crew and for the other are gathered.
+    /// Reusable batches of calls, one per thread pool.
     calls: RefCell<[Vec<(Token, Call)>; 2]>,
-    /// Last, since nothing of ours may be left when the lock is given up.
+    /// Declared last, so that everything else is closed before the lock is released.
     pub(super) base: Base,
 }
 
@@ -74,12 +74,12 @@ impl Shared {
         self.held.borrow().get(number).ok_or(Errno::BADF).and_then(|held| look(held.as_fd()))
     }
 
-    /// Hands on, waits and completes. See [`crate::Disk::turn`].
+    /// Dispatches, waits and completes. See [`crate::Disk::turn`].
     pub(super) fn turn(&self, wait: Wait) -> Result<(), DiskError> {
         self.close_released();
         let turned = match self.base.failed.get() {
             Some(errno) => Err(errno),
-            // Nobody would ever answer, and the arena is not mapped.
+            // A forked child has no workers and no arena.
             None if self.base.is_forked() => Err(Errno::CHILD),
             None => self.cycle(wait),
         };
@@ -95,7 +95,7 @@ impl Shared {
         self.wait(wait)
     }
 
-    /// Gives to the crews what was started.
+    /// Dispatches the queued operations to the thread pools.
     fn hand_on(&self) {
         let mut calls = self.calls.borrow_mut();
         let direct = self.base.capabilities.direct.effective;
@@ -119,7 +119,7 @@ impl Shared {
         self.base.counters.called(woken);
     }
 
-    /// Completes what was answered, and sleeps that are over.
+    /// Completes finished calls and expired sleeps.
     pub(super) fn settle(&self) {
         let mut answered = std::mem::take(&mut *self.answered.borrow_mut());
         answered.drain(..).for_each(|(token, reply)| self.complete(token, reply));
@@ -156,7 +156,7 @@ impl Shared {
         self.base.finish(token, result);
     }
 
-    /// Closes what has no handle left. Each operation in flight holds a handle, and a call is gone before its operation ends.
+    /// Closes descriptors without a handle. No call uses them, since its operation holds a handle until it completes.
     fn close_released(&self) {
         while let Some(number) = self.base.take_released() {
             let closed = self.held.borrow_mut().take(number);

@@ -1,4 +1,4 @@
-//! Sleeps: who is to be woken when. Time that the host was suspended counts, as it does for a ring's.
+//! The timers of the POSIX backend. As with io_uring, time spent in system suspend counts.
 
 use crate::slot::Token;
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -27,7 +27,7 @@ impl Sleeps {
         self.ends.insert((ends_ns, token));
     }
 
-    /// One that is over by now.
+    /// Removes and returns an expired sleep.
     pub(super) fn pop_due(&mut self, now_ns: u64) -> Option<Token> {
         let due = self.is_due(now_ns);
         due.then(|| self.ends.pop_first()).flatten().map(|(_, token)| token)
@@ -41,12 +41,12 @@ impl Sleeps {
         self.ends.is_empty()
     }
 
-    /// All of them, to be cancelled.
+    /// Removes all sleeps, for cancellation.
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = Token> + use<> {
         std::mem::take(&mut self.ends).into_iter().map(|(_, token)| token)
     }
 
-    /// Has the timer go off when the first one ends, if any does. True where that took a system call.
+    /// Arms the timer for the earliest sleep, if any. Returns whether that took a system call.
     pub(super) fn arm(&mut self) -> Result<bool, Errno> {
         let first = self.ends.first().map_or(0, |(ends_ns, _)| (*ends_ns).max(1));
         if first == 0 || first == self.armed {
@@ -59,7 +59,7 @@ impl Sleeps {
         Ok(true)
     }
 
-    /// Readable when the time has come that was armed last.
+    /// Becomes readable when the armed time is reached.
     pub(super) fn timer(&self) -> BorrowedFd<'_> {
         self.timer.as_fd()
     }

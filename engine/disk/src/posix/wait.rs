@@ -1,4 +1,4 @@
-//! Waiting: until something was answered, a sleep is over, the doorbell rings, or the time is up.
+//! Waits for a completion, an expired sleep, the doorbell or a deadline.
 
 use super::shared::Shared;
 use crate::disk::Wait;
@@ -8,7 +8,7 @@ use rustix::io::Errno;
 use std::time::Duration;
 
 impl Shared {
-    /// Waits as told, unless there is something to be seen already. A signal does not cut it short.
+    /// Blocks according to `wait`, unless an event is already pending. Signals do not end the wait.
     pub(super) fn wait(&self, wait: Wait) -> Result<(), Errno> {
         let ends_ns = match wait {
             Wait::No => return Ok(()),
@@ -29,12 +29,12 @@ impl Shared {
         }
     }
 
-    /// One wait. True when the doorbell has rung; whether anything else has happened is for the caller to see.
+    /// Polls once and returns whether the doorbell rang. The caller checks for other events.
     fn poll(&self, left_ns: Option<u64>) -> Result<bool, Errno> {
         let mut sleeps = self.sleeps.borrow_mut();
         let armed = sleeps.arm()?;
         let doorbell = self.base.doorbell.event();
-        // The first two are read when they have gone off, the timer is not: it is set anew for the next sleep, and watched only for one.
+        // The eventfds are reset by reading. The timer is reset by rearming, so poll it only while a sleep is pending.
         let timer = Some(sleeps.timer()).filter(|_| !sleeps.is_empty());
         let mut watched = [Some(self.answers.event()), doorbell, timer].map(|of| match of {
             Some(of) => PollFd::from_borrowed_fd(of, PollFlags::IN),

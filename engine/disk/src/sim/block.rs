@@ -1,10 +1,8 @@
-//! A block of a file, 4 KiB in 8 sectors: what is durable, what was written since, and what the page cache shows.
+//! One 4 KiB file block of 8 sectors, with its durable contents, its unsynced writes and its page cache state.
 //!
-//! It knows nothing of files, lengths or processes.
-//!
-//! Worked example. Sector 0 of a block is durably `A`. Write 7 puts `B` there, write 9 puts `C`; neither was synced. Then
-//! `durable` = A, `current` = C, `versions` = [7: B, 9: C], and a power failure leaves any of A, B, C. A sync that had
-//! started after write 7 and before write 9 settles through 7: `durable` = B, `versions` = [9: C].
+//! For example, sector 0 durably holds `A`. Write 7 stores `B` and write 9 stores `C`, without a sync. Then `durable`
+//! is A, `current` is C and `versions` is [7: B, 9: C], and a power failure leaves A, B or C. A sync that started
+//! between the two writes makes `durable` B and leaves [9: C].
 
 use crate::buffer::BLOCK;
 use std::rc::Rc;
@@ -21,7 +19,7 @@ pub(super) const ALL: u8 = 0xff;
 /// The bytes of one block. `None` reads as zeros.
 pub(super) type Content = Option<Rc<[u8]>>;
 
-/// What the file system knows of a block.
+/// A block's allocation state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Extent {
     /// A hole.
@@ -32,7 +30,7 @@ pub(super) enum Extent {
     Written,
 }
 
-/// One undurable change of a block.
+/// One unsynced change to a block.
 #[derive(Clone, Debug)]
 struct Version {
     sequence: u64,
@@ -41,14 +39,14 @@ struct Version {
     made: Made,
 }
 
-/// How a version came about: that decides what takes it along to the medium.
+/// The cause of a version, which decides what makes it durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Made {
-    /// By a write.
+    /// An ordinary write.
     Written,
-    /// By a direct write into a block that was anchored then: a barrier takes it along.
+    /// A direct overwrite of an anchored block, which a barrier makes durable.
     Overwritten,
-    /// By a truncation: it persists exactly when the new length does.
+    /// A truncation, which persists exactly when the new length does.
     Cut,
 }
 
@@ -66,13 +64,13 @@ impl Version {
 pub(super) struct Block {
     durable: Content,
     current: Content,
-    /// What the page cache shows where it differs from the device: only after a failed sync dropped dirty bytes.
+    /// The page cache's contents if they differ from the device's, which happens only after a failed sync.
     cached: Content,
     versions: Vec<Version>,
     extent: Extent,
     durable_extent: Extent,
     extent_sequence: u64,
-    /// Written, and then made durable by a sync or a durable write of this very file: what a barrier may rely on.
+    /// The block was written and then made durable by a sync or durable write of its own file, as a barrier requires.
     anchored: bool,
 }
 
@@ -93,17 +91,17 @@ impl Block {
         !self.versions.is_empty() || self.extent != self.durable_extent
     }
 
-    /// True while a change of its extent, or what a truncation cut off, is not durable.
+    /// Whether an extent change or a truncation is not durable yet.
     pub(super) fn has_pending_extent(&self) -> bool {
         self.extent != self.durable_extent || self.versions.iter().any(Version::is_cut)
     }
 
-    /// True when the page cache shows other bytes than the device has.
+    /// Whether the page cache differs from the device.
     pub(super) fn has_cache(&self) -> bool {
         self.cached.is_some()
     }
 
-    /// What a read gives: of the page cache when `buffered`, else of the device.
+    /// Reads from the page cache if `buffered`, otherwise from the device.
     pub(super) fn read(&self, buffered: bool) -> Option<&[u8]> {
         let content = if buffered && self.cached.is_some() { &self.cached } else { &self.current };
         content.as_deref()
@@ -113,13 +111,13 @@ impl Block {
         self.durable.as_deref()
     }
 
-    /// Writes `bytes` at `within`, in the sectors of `only`. Nothing of it is durable yet.
+    /// Writes `bytes` at offset `within`, limited to the sectors in the mask `only`. The write is not durable yet.
     pub(super) fn write(&mut self, sequence: u64, within: usize, bytes: &[u8], buffered: bool, only: u8) {
         let touched = mask_of(within, bytes.len()) & only;
         if touched == 0 {
             return;
         }
-        // Write-back is by whole pages: touching a page whose dirty bytes a failed sync dropped writes those bytes again.
+        // Writeback is per page, so dirtying a page also rewrites the bytes that a failed sync dropped from it.
         let whole_page = buffered && self.cached.is_some();
         let content = if touched == ALL && bytes.len() == BLOCK {
             Rc::from(bytes)
@@ -137,14 +135,14 @@ impl Block {
         }
     }
 
-    /// Makes a hole an unwritten extent.
+    /// Turns a hole into an unwritten extent.
     pub(super) fn allocate(&mut self, sequence: u64) {
         if self.extent == Extent::Unallocated {
             (self.extent, self.extent_sequence) = (Extent::Unwritten, sequence);
         }
     }
 
-    /// Cuts off what stands at `within` and after it; at 0 the whole block becomes a hole.
+    /// Truncates the block at offset `within`. At 0, the whole block becomes a hole.
     pub(super) fn cut(&mut self, sequence: u64, within: usize) {
         if !self.is_allocated() {
             return;
@@ -167,7 +165,7 @@ impl Block {
         self.versions.push(Version { sequence, mask, content, made });
     }
 
-    /// Makes durable what was written up to and with `through`.
+    /// Makes the changes up to and including sequence number `through` durable.
     pub(super) fn settle(&mut self, through: u64) {
         let settled = self.versions.partition_point(|version| version.sequence <= through);
         let mut last = None;
@@ -175,7 +173,7 @@ impl Block {
             last = Some(version.is_cut());
             self.durable = overlay(&self.durable, version.mask, &version.content);
         }
-        // The extent changed again after `through`: then the last version that is settled tells what it was then.
+        // If the extent changed again after `through`, the last synced version determines its durable state.
         self.durable_extent = match last {
             _ if self.extent_sequence <= through => self.extent,
             Some(false) => Extent::Written,
@@ -188,8 +186,8 @@ impl Block {
         self.anchored |= self.durable_extent == Extent::Written && self.extent == Extent::Written;
     }
 
-    /// A barrier makes the direct overwrites durable that had landed up to and with `through`. What was written to their
-    /// sectors before them is gone, as it is from the page cache when a direct write comes.
+    /// Applies a barrier, which makes the direct overwrites up to and including `through` durable. Earlier writes to
+    /// the same sectors are discarded, as a direct write invalidates them in the page cache.
     pub(super) fn settle_overwrites(&mut self, through: u64) {
         while let Some(overwritten) = self.versions.iter().position(|version| version.is_settled_by_barrier(through)) {
             let Version { sequence, mask, content, .. } = self.versions.remove(overwritten);
@@ -198,7 +196,7 @@ impl Block {
         }
     }
 
-    /// Makes the bytes at `within` durable as they now stand, and the extent with them: the end of a durable write.
+    /// Completes a durable write by making the current bytes at `within` and the extent durable.
     pub(super) fn harden(&mut self, within: usize, length: usize) {
         let mask = mask_of(within, length);
         self.durable = overlay(&self.durable, mask, &self.current);
@@ -207,8 +205,8 @@ impl Block {
         self.anchored = true;
     }
 
-    /// A sync failed: the device never gets the bytes that were not durable. With `buffered`, the page cache goes on
-    /// showing them, clean, so that no later sync writes them.
+    /// Models a failed sync, which loses the unsynced bytes. With `buffered`, they stay in the page cache as a clean
+    /// page, so no later sync writes them.
     pub(super) fn drop_dirty(&mut self, buffered: bool) {
         let dirty =
             self.versions.iter().filter(|version| !version.is_cut()).fold(0, |mask, version| mask | version.mask);
@@ -227,8 +225,7 @@ impl Block {
         self.cached = None;
     }
 
-    /// Calls `see(sequence, sector)` for every undurable sector of every version. What a truncation made is left out: it
-    /// follows the length.
+    /// Visits every unsynced sector of every version. Skips truncations, which persist with the file's length.
     pub(super) fn each_loose(&self, mut see: impl FnMut(u64, usize)) {
         for version in self.versions.iter().filter(|version| !version.is_cut()) {
             for sector in (0..SECTORS).filter(|sector| version.mask >> sector & 1 == 1) {
@@ -237,12 +234,12 @@ impl Block {
         }
     }
 
-    /// Loses some sectors of the version `sequence`.
+    /// Discards the sectors in `mask` of the write `sequence`.
     pub(super) fn lose(&mut self, sequence: u64, mask: u8) {
         self.forget(mask, |version| version.sequence == sequence && !version.is_cut());
     }
 
-    /// Loses what the truncation `sequence` did.
+    /// Discards the truncation `sequence`.
     pub(super) fn lose_cut(&mut self, sequence: u64) {
         self.forget(ALL, |version| version.sequence == sequence && version.is_cut());
     }
@@ -254,11 +251,11 @@ impl Block {
         self.versions.retain(|version| version.mask != 0);
     }
 
-    /// The power fails: what has not been lost by now is durable. (The cache is evicted by the caller.) The last version that is left
-    /// decides the extent, because the conversion and the data persist together or the block reads as zeros.
+    /// Completes a power failure by making the surviving versions durable; the caller evicts the cache. The last one
+    /// decides the extent, because the extent conversion and the data persist together or the block reads as zeros.
     pub(super) fn collapse(&mut self, keep_allocation: bool) {
         let allocated = keep_allocation && self.extent == Extent::Unwritten;
-        // A cut within the block leaves its extent alone, so it is passed over here.
+        // Skip truncations within the block, which do not change its extent.
         let extent = match self.versions.iter().rev().find(|version| !version.is_cut() || version.content.is_none()) {
             Some(version) if !version.is_cut() => Extent::Written,
             Some(version) if version.mask != ALL => self.durable_extent,
@@ -273,7 +270,7 @@ impl Block {
         self.current = self.durable.clone();
     }
 
-    /// Changes the bytes of every state alike, as damage on the medium does.
+    /// Corrupts the durable contents and all later versions alike, as media damage does.
     pub(super) fn damage(&mut self, change: impl Fn(&mut [u8])) {
         let alter = |content: &mut Content| {
             let mut page = page_of(content.as_deref());
@@ -297,7 +294,7 @@ pub(super) fn mask_of(within: usize, length: usize) -> u8 {
     (ALL >> (SECTORS - 1 - last)) & (ALL << first)
 }
 
-/// A copy of the bytes, alone in its allocation.
+/// A uniquely owned copy of the bytes.
 fn page_of(bytes: Option<&[u8]>) -> Rc<[u8]> {
     match bytes {
         Some(bytes) => Rc::from(bytes),
@@ -309,7 +306,7 @@ fn writable(page: &mut Rc<[u8]>) -> &mut [u8] {
     Rc::get_mut(page).expect("a page just made has one owner")
 }
 
-/// Puts the part of `bytes` (which stand at `within`) that lies in the sectors of `mask` into the page.
+/// Copies `bytes` to offset `within` of the page, limited to the sectors in `mask`.
 fn patch(page: &mut Rc<[u8]>, within: usize, bytes: &[u8], mask: u8) {
     let page = writable(page);
     for sector in (0..SECTORS).filter(|sector| mask >> sector & 1 == 1) {

@@ -1,14 +1,14 @@
-//! The two virtual clocks. Only the schedule moves them; nothing here reads the host's time.
+//! The virtual wall and boot clocks. They never read the host's time.
 
 use crate::clock::Now;
 
-/// Where the wall clock stands when a world begins: 14 November 2023, in milliseconds.
+/// The initial wall time, 14 November 2023, in Unix milliseconds.
 const WALL_START_MS: i64 = 1_700_000_000_000;
 
 #[derive(Clone, Debug)]
 pub(super) struct Clock {
     boot_ns: u64,
-    /// What the wall clock showed at boot, jumps since then included.
+    /// The wall time at boot, adjusted by later jumps.
     wall_at_boot_ms: i64,
 }
 
@@ -26,7 +26,7 @@ impl Clock {
         self.boot_ns += nanoseconds;
     }
 
-    /// Moves on to `boot_ns`, never back.
+    /// Advances to `boot_ns`, unless that is in the past.
     pub(super) fn advance_to(&mut self, boot_ns: u64) {
         self.boot_ns = self.boot_ns.max(boot_ns);
     }
@@ -35,8 +35,7 @@ impl Clock {
         self.wall_at_boot_ms = self.wall_at_boot_ms.saturating_add(delta_ms);
     }
 
-    /// Starts the time since boot again, as a machine does that lost power; the wall clock goes on after `off_ms`.
-    /// Code that keeps a boot time on disk is caught by this.
+    /// Resets the boot clock and advances the wall clock by `off_ms`. This catches code that persists a boot time.
     pub(super) fn reboot(&mut self, off_ms: u64) {
         let wall = self.wall_at_boot_ms.saturating_add((self.boot_ns / 1_000_000) as i64);
         self.wall_at_boot_ms = wall.saturating_add(off_ms as i64);

@@ -1,4 +1,4 @@
-//! Crashes: a process that dies, and a machine that loses power. List what is loose, choose what stays, lose the rest.
+//! Simulates process kills and power failures. A power failure keeps a chosen subset of the unsynced changes.
 
 use super::file::Change;
 use super::names::Inode;
@@ -39,12 +39,12 @@ pub(super) struct Loose {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Of {
     File(Inode, Change),
-    /// A change of names, by its place among those that are not durable.
+    /// A directory change, by its index among the unsynced ones.
     Name(usize),
 }
 
 impl Of {
-    /// True for two sectors of one block.
+    /// Whether both are sectors of the same block.
     fn is_beside(self, other: Of) -> bool {
         match (self, other) {
             (Of::File(file, Change::Sector { block, .. }), Of::File(other, Change::Sector { block: of, .. })) => {
@@ -54,7 +54,7 @@ impl Of {
         }
     }
 
-    /// Its bit among those beside it.
+    /// Its bit in the block's sector mask.
     fn bit(self) -> u8 {
         match self {
             Of::File(_, Change::Sector { sector, .. }) => 1 << sector,
@@ -64,7 +64,7 @@ impl Of {
 }
 
 impl World {
-    /// The process dies: see [`super::SimWorld::kill`].
+    /// See [`super::SimWorld::kill`].
     pub(super) fn kill(&mut self) {
         self.life += 1;
         self.handles.clear();
@@ -80,7 +80,7 @@ impl World {
                 1 => self.flights.add(flight),
                 _ => {
                     landed += 1;
-                    // Nobody is left to be told.
+                    // The process is dead, so the result is discarded.
                     let _ = self.land(&mut flight);
                 }
             }
@@ -90,7 +90,7 @@ impl World {
         self.forget_unreachable();
     }
 
-    /// The power fails: see [`super::SimWorld::power_failure`].
+    /// See [`super::SimWorld::power_failure`].
     pub(super) fn power_failure(&mut self, loss: Loss) {
         let loose = self.loosen(matches!(loss, Loss::Random));
         let mut kept = choose(&loose, loss, &mut self.random);
@@ -109,7 +109,7 @@ impl World {
         self.forget_unreachable();
     }
 
-    /// Lands all that is in flight as far as a power failure might find it landed, and lists what is not durable.
+    /// Applies all in-flight operations without making them durable, and lists the unsynced changes.
     pub(super) fn loosen(&mut self, any_order: bool) -> Vec<Loose> {
         let mut flights = self.flights.take_all();
         if any_order {
@@ -157,7 +157,7 @@ impl World {
     }
 }
 
-/// Chooses what stays.
+/// Chooses which changes survive.
 fn choose(loose: &[Loose], loss: Loss, random: &mut Random) -> Vec<bool> {
     let count = loose.len();
     let first = |first: usize| (0..count).map(|index| index < first).collect();
@@ -173,8 +173,8 @@ fn choose(loose: &[Loose], loss: Loss, random: &mut Random) -> Vec<bool> {
     }
 }
 
-/// A fair coin per sector would hardly ever keep a write of 100 sectors whole, or lose it whole; those are the crashes that
-/// matter most. So each operation is kept, lost, torn evenly or torn with the bias of this crash, one time in four each.
+/// A coin flip per sector would almost never keep or lose a 100-sector write whole, and those crashes matter most. So
+/// each operation is, with equal probability, kept, lost, torn evenly, or torn with a bias chosen per crash.
 fn choose_any(loose: &[Loose], random: &mut Random) -> Vec<bool> {
     match random.below(8) {
         0 => return choose(loose, Loss::DropAll, random),
@@ -191,8 +191,8 @@ fn choose_any(loose: &[Loose], random: &mut Random) -> Vec<bool> {
     kept
 }
 
-/// A length that stays keeps the earlier ones of its file, and so what truncations cut off: the length is one number of
-/// the inode, and its history is written in order.
+/// A surviving length change also keeps the file's earlier ones, including truncations, since the length is a single
+/// inode field that is updated in order.
 fn close_lengths(loose: &[Loose], kept: &mut [bool]) {
     let mut later: BTreeSet<Inode> = BTreeSet::new();
     for (change, kept) in loose.iter().zip(kept).rev() {

@@ -1,5 +1,4 @@
-//! Damage: what happens to a medium without any operation. It strikes the durable bytes and every later state alike, so a
-//! crash does not heal it.
+//! Injects media corruption. It affects the durable bytes and all later versions, so a crash does not undo it.
 
 use super::file::File;
 use super::names::{Inode, Link, ROOT};
@@ -110,7 +109,7 @@ impl SimWorld {
 }
 
 impl World {
-    /// The directory of a path, made where it is missing, and the last name of the path.
+    /// Splits a path into its parent directory, which is created if missing, and its last component.
     fn parent<'a>(&mut self, path: &'a str) -> (Inode, &'a str) {
         let mut at = ROOT;
         let (directories, name) = path.rsplit_once('/').unwrap_or(("", path));

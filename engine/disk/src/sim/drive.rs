@@ -1,4 +1,4 @@
-//! Driving by hand: a future and the turns of its disk, on this thread and in virtual time.
+//! Runs a future and its disk's event loop on the calling thread, in virtual time.
 
 use crate::disk::{Disk, Wait};
 use std::future::Future;
@@ -29,7 +29,7 @@ pub fn drive<D: Disk, F: Future>(disk: &D, future: F) -> F::Output {
         if let Poll::Ready(output) = future.as_mut().poll(&mut context) {
             return output;
         }
-        // One part of it may have woken another.
+        // The future may have woken itself.
         if woken.0.swap(false, Ordering::Relaxed) {
             continue;
         }

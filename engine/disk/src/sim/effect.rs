@@ -1,4 +1,4 @@
-//! An effect: an operation as plain data, so that it outlives the process that started it and can be copied with the world.
+//! Operations as plain data, so that they can outlive their process and be copied into snapshots.
 
 use super::names::Inode;
 use crate::disk::{Access, OpenFile};
@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// A name in a directory.
 pub(super) type Place = (Inode, Arc<str>);
 
-/// What an operation will do to the world when it lands.
+/// The change that an operation makes when it is applied.
 #[derive(Clone, Debug)]
 pub(super) enum Effect {
     Write(Write),
@@ -30,7 +30,7 @@ pub(super) enum Effect {
     Sleep { due_ns: u64 },
 }
 
-/// A write. It holds a copy of its bytes: the buffer dies with the process, the write need not.
+/// A write with a copy of its bytes, since it may outlive its process's buffer.
 #[derive(Clone, Debug)]
 pub(super) struct Write {
     pub(super) file: Inode,
@@ -47,7 +47,7 @@ impl Write {
 }
 
 impl Effect {
-    /// True for what changes the world and may therefore land after its process has died.
+    /// Whether it modifies the disk, and so may still take effect after its process has died.
     pub(super) fn may_outlive_its_process(&self) -> bool {
         !matches!(self, Effect::Read { .. } | Effect::OpenDirectory { .. } | Effect::Sleep { .. })
             && !matches!(self, Effect::Open { how: OpenFile::Existing | OpenFile::ToRead, .. })
@@ -67,7 +67,7 @@ impl Effect {
         }
     }
 
-    /// The numbers that tell it from another of the same verb, for the trace.
+    /// Two values that distinguish it from other operations of its kind in the trace hash.
     pub(super) fn numbers(&self) -> (u64, u64) {
         match self {
             Effect::Write(write) => (write.position, super::trace::digest(&write.bytes) ^ u64::from(write.durable)),

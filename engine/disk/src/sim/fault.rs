@@ -1,4 +1,4 @@
-//! Faults: which operations go wrong, and how. It only picks; what a fault does to the medium is done where the operation lands.
+//! Selects the operations that injected faults affect. The `land` module applies their effects.
 
 use crate::error::Verb;
 use rustix::io::Errno;
@@ -72,7 +72,7 @@ impl What {
     }
 }
 
-/// The faults that wait, with what each has counted.
+/// The armed faults and their counters.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Faults {
     armed: Vec<Armed>,
@@ -99,7 +99,7 @@ impl Faults {
         self.fired
     }
 
-    /// Counts an operation that starts, and answers what happens to it: of several faults that strike, the oldest does.
+    /// Counts a starting operation and returns its fault, if any. If several match, the oldest fires.
     pub(super) fn strike(&mut self, verb: Verb, durable: bool, path: &str) -> Option<What> {
         let mut struck = None;
         for armed in &mut self.armed {
@@ -116,7 +116,7 @@ impl Faults {
 }
 
 impl Armed {
-    /// Counts the operation where this fault counts, and tells whether it is one to strike.
+    /// Counts the operation if it matches the fault's selector, and returns whether the fault is due.
     fn count(&mut self, verb: Verb, path: &str) -> bool {
         let (counts, first) = match &self.fault.when {
             When::KthOperation(k) => (verb != Verb::Sleep, *k),

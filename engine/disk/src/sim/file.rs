@@ -1,19 +1,19 @@
-//! A file of the medium: its blocks and its length, written and durable. It knows no name and no process.
+//! A simulated inode, with the current and durable state of its blocks and length.
 
 use super::block::{Block, SECTORS, mask_of};
 use crate::buffer::BLOCK;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// The largest file that the simulation keeps, in bytes; past it a write answers EFBIG.
+/// The maximum simulated file size in bytes. Writes past it fail with `EFBIG`.
 pub(super) const FILE_BYTES_MAX: u64 = 1 << 30;
 
-/// One undurable change that a power failure keeps or loses by itself.
+/// One unsynced change that a power failure keeps or loses independently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Change {
     /// A sector of a write.
     Sector { block: usize, sector: usize },
-    /// A new length, with what a truncation cut off.
+    /// A new length, including the effect of a truncation.
     Length,
 }
 
@@ -26,7 +26,7 @@ pub(super) struct File {
     spoilt: BTreeSet<usize>,
     length: u64,
     durable_length: u64,
-    /// Lengths since the durable one, with the sequence of the change that made each.
+    /// The unsynced lengths, each with the sequence number of its change.
     lengths: Vec<(u64, u64)>,
 }
 
@@ -54,23 +54,23 @@ impl File {
         self.blocks.iter().filter(|block| block.is_allocated()).count()
     }
 
-    /// True when every block of the span is written and durably so, by syncs of this file.
+    /// Whether every block of the span was written and then synced through this file.
     pub(super) fn is_anchored(&self, position: u64, length: usize) -> bool {
         pieces(position, length).all(|piece| self.blocks.get(piece.block).is_some_and(Block::is_anchored))
     }
 
-    /// What a read of up to `length` bytes gives; short at the end of the file.
+    /// Reads up to `length` bytes, or fewer at the end of the file.
     pub(super) fn read(&self, position: u64, length: usize, buffered: bool) -> Vec<u8> {
         self.gather(position, clip(position, length, self.length), |block| block.read(buffered))
     }
 
-    /// Whether the device can read all of this.
+    /// Whether the span has no unreadable block.
     pub(super) fn can_be_read(&self, position: u64, length: usize) -> bool {
         let length = clip(position, length, self.length);
         self.spoilt.is_empty() || pieces(position, length).all(|piece| !self.spoilt.contains(&piece.block))
     }
 
-    /// From now on the device cannot read the block at `position`.
+    /// Makes the block at `position` unreadable.
     pub(super) fn spoil(&mut self, position: u64) {
         self.spoilt.insert(position as usize / BLOCK);
     }
@@ -95,7 +95,7 @@ impl File {
         bytes
     }
 
-    /// Writes. `landed` holds, per block of the span, the sectors that have landed before.
+    /// Writes `bytes`, skipping the sectors that were already applied, which are given as one mask per block.
     pub(super) fn write(&mut self, sequence: u64, position: u64, bytes: &[u8], buffered: bool, landed: &[u8]) {
         if bytes.is_empty() {
             return;
@@ -104,14 +104,14 @@ impl File {
             let only = !landed.get(index).copied().unwrap_or(0);
             self.block(block).write(sequence, within, &bytes[of], buffered, only);
             self.loose.insert(block);
-            // Drives put another sector in the place of one that they could not read, when it is written.
+            // Drives remap an unreadable sector when it is written.
             self.spoilt.remove(&block);
         }
         self.grow(sequence, position + bytes.len() as u64);
     }
 
-    /// Lands single sectors of a write in flight, where `choose` says so: only inside the file and in written extents,
-    /// because a new length or a converted extent is seen at the completion and not before.
+    /// Applies the sectors of an in-flight write that `choose` selects. Only written extents inside the file qualify,
+    /// because a new length or a converted extent becomes visible only on completion.
     pub(super) fn scatter(
         &mut self,
         sequence: u64,
@@ -141,7 +141,7 @@ impl File {
         pieces(position, length).filter(|piece| !self.blocks.get(piece.block).is_some_and(Block::is_allocated)).count()
     }
 
-    /// Preallocates `from..length` and makes the file at least so long.
+    /// Preallocates `from..length` and extends the file to at least `length`.
     pub(super) fn allocate(&mut self, sequence: u64, from: u64, length: u64) {
         for block in from as usize / BLOCK..length.div_ceil(BLOCK as u64) as usize {
             self.block(block).allocate(sequence);
@@ -150,7 +150,7 @@ impl File {
         self.grow(sequence, length);
     }
 
-    /// Sets the length; what is cut off is gone, what is added is a hole.
+    /// Sets the length. Growing the file adds a hole.
     pub(super) fn truncate(&mut self, sequence: u64, length: u64) {
         if length == self.length {
             return;
@@ -172,7 +172,7 @@ impl File {
         }
     }
 
-    /// Makes durable what had completed up to and with `through`: bytes, extents and length.
+    /// Makes the data, extents and length durable up to and including sequence number `through`.
     pub(super) fn sync(&mut self, through: u64) {
         for block in std::mem::take(&mut self.loose) {
             self.blocks[block].settle(through);
@@ -181,8 +181,8 @@ impl File {
         self.settle_length(through);
     }
 
-    /// A barrier of another file: makes the direct overwrites durable that had landed up to and with `through`, unless a
-    /// change of the length or of an extent is pending.
+    /// Applies another file's barrier, which makes the direct overwrites up to and including `through` durable, unless
+    /// a length or extent change is pending.
     pub(super) fn settle_overwrites(&mut self, through: u64) {
         if self.has_pending_change() {
             return;
@@ -197,12 +197,12 @@ impl File {
         !self.lengths.is_empty() || self.loose.iter().any(|block| self.blocks[*block].has_pending_extent())
     }
 
-    /// True when something waits for a sync, of this file or another.
+    /// Whether any block has unsynced changes.
     pub(super) fn has_loose_blocks(&self) -> bool {
         !self.loose.is_empty()
     }
 
-    /// Ends a durable write that started when `through` was the last change: its bytes, their extents and the length.
+    /// Completes a durable write that started at sequence number `through`, persisting its bytes, extents and length.
     pub(super) fn harden(&mut self, through: u64, position: u64, length: usize) {
         for Piece { block, within, of } in pieces(position, length) {
             self.blocks[block].harden(within, of.len());
@@ -234,7 +234,7 @@ impl File {
         self.blocks.iter_mut().for_each(Block::evict);
     }
 
-    /// Calls `see(sequence, change)` for every change that is not durable.
+    /// Visits every unsynced change with its sequence number.
     pub(super) fn each_loose(&self, mut see: impl FnMut(u64, Change)) {
         for block in &self.loose {
             self.blocks[*block].each_loose(|sequence, sector| see(sequence, Change::Sector { block: *block, sector }));
@@ -242,12 +242,12 @@ impl File {
         self.lengths.iter().for_each(|(sequence, _)| see(*sequence, Change::Length));
     }
 
-    /// Loses some sectors of the write `sequence` in one block.
+    /// Discards the sectors in `mask` that the write `sequence` made to one block.
     pub(super) fn lose_sectors(&mut self, sequence: u64, block: usize, mask: u8) {
         self.blocks[block].lose(sequence, mask);
     }
 
-    /// Loses the length that the change `sequence` set, with what a truncation cut off.
+    /// Discards the length change `sequence`, including the effect of a truncation.
     pub(super) fn lose_length(&mut self, sequence: u64) {
         self.lengths.retain(|(other, _)| *other != sequence);
         self.loose.iter().for_each(|block| self.blocks[*block].lose_cut(sequence));
@@ -257,7 +257,7 @@ impl File {
         !self.loose.is_empty() || !self.lengths.is_empty() || self.blocks.iter().any(Block::has_cache)
     }
 
-    /// The power fails: what has not been lost by now is durable.
+    /// Completes a power failure by making the surviving changes durable.
     pub(super) fn collapse(&mut self, keep_allocation: bool) {
         self.settle_length(u64::MAX);
         self.length = self.durable_length;
@@ -268,7 +268,7 @@ impl File {
         self.cut_to_length();
     }
 
-    /// Frees what stands past the end, as mounting does after a crash: otherwise it would show when the file grows again.
+    /// Frees the blocks past the end, as a mount after a crash does. Otherwise they would reappear when the file grows.
     fn cut_to_length(&mut self) {
         let whole = self.length.div_ceil(BLOCK as u64) as usize;
         self.blocks.truncate(whole);
@@ -280,7 +280,7 @@ impl File {
         }
     }
 
-    /// Changes bytes in every state alike. `change` gets the position of the bytes that it is given.
+    /// Corrupts the durable contents and all later versions alike. `change` receives each slice and its position.
     pub(super) fn damage(&mut self, position: u64, length: usize, change: impl Fn(u64, &mut [u8])) {
         for Piece { block, within, of } in pieces(position, length) {
             let at = position + of.start as u64;
@@ -288,7 +288,7 @@ impl File {
         }
     }
 
-    /// Sets the durable and the written length alike.
+    /// Sets both the durable and the current length.
     pub(super) fn damage_length(&mut self, length: u64) {
         self.truncate(u64::MAX, length);
         self.sync(u64::MAX);
@@ -315,7 +315,7 @@ fn clip(position: u64, length: usize, end: u64) -> usize {
     end.saturating_sub(position).min(length as u64) as usize
 }
 
-/// Cuts a span at block boundaries.
+/// Splits a span at block boundaries.
 fn pieces(position: u64, length: usize) -> impl Iterator<Item = Piece> {
     let mut done = 0;
     std::iter::from_fn(move || {

@@ -1,4 +1,4 @@
-//! Flights: the operations that were started and have not landed. It tells which are in the air, not when they land.
+//! Tracks in-flight operations. The `schedule` module decides when they complete.
 
 use super::effect::{Effect, Write};
 use super::fault::What;
@@ -10,22 +10,22 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// One operation in the air.
+/// An in-flight operation.
 #[derive(Clone, Debug)]
 pub(super) struct Flight {
     pub(super) number: u64,
     pub(super) disk: u32,
-    /// Whom to answer; `None` for a stray: its process is dead, or was answered too early by a lie.
+    /// The slot to complete. `None` for a stray, whose process has died or was already given a false completion.
     pub(super) token: Option<Token>,
     pub(super) verb: Verb,
     pub(super) path: Arc<str>,
     pub(super) effect: Effect,
     pub(super) fate: Option<What>,
-    /// Turns that it must still wait.
+    /// The remaining delay in turns.
     pub(super) delay: u32,
-    /// The last change before it started: a sync covers no later one.
+    /// The sequence number when it started. A sync covers no later change.
     pub(super) started: u64,
-    /// The sectors of a write that have landed already, a mask per block.
+    /// The sectors of a write that were already applied, as one mask per block.
     pub(super) landed: Vec<u8>,
 }
 
@@ -37,7 +37,7 @@ impl fmt::Display for Flight {
     }
 }
 
-/// All that is in the air, by number: in the order in which it was started.
+/// All in-flight operations by number, which is their start order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Flights(BTreeMap<u64, Flight>);
 
@@ -58,7 +58,7 @@ impl Flights {
         self.0.values()
     }
 
-    /// Makes strays of what one disk has in flight: its ring is gone, the process is not.
+    /// Turns the operations of a dropped disk into strays, which may still take effect but never complete.
     pub(super) fn abandon(&mut self, disk: u32) {
         self.0.retain(|_, flight| flight.disk != disk || flight.effect.may_outlive_its_process());
         self.0.values_mut().filter(|flight| flight.disk == disk).for_each(|flight| flight.token = None);
@@ -68,7 +68,7 @@ impl Flights {
         self.iter().filter(|flight| flight.token.is_none()).map(|flight| flight.number).collect()
     }
 
-    /// Those of one disk that may land now, sleeps apart.
+    /// A disk's operations that may complete now, excluding sleeps.
     pub(super) fn ready(&self, disk: u32) -> Vec<u64> {
         let ready = self.of(disk).filter(|flight| flight.delay == 0 && flight.verb != Verb::Sleep);
         ready.map(|flight| flight.number).collect()
@@ -95,7 +95,7 @@ impl Flights {
         self.0.values().filter(move |flight| flight.disk == disk && flight.token.is_some())
     }
 
-    /// Lets a turn pass for what is delayed on one disk; true when anything was.
+    /// Counts down one turn for a disk's delayed operations. Returns whether there were any.
     pub(super) fn count_down(&mut self, disk: u32) -> bool {
         let mut waited = false;
         for flight in self.0.values_mut().filter(|flight| flight.disk == disk && flight.delay > 0) {
@@ -105,7 +105,7 @@ impl Flights {
         waited
     }
 
-    /// The writes in the air that touch some of these bytes and are to land unharmed.
+    /// The fault-free in-flight writes that overlap the span.
     pub(super) fn writes_over(&mut self, file: Inode, position: u64, length: usize) -> Vec<(&Write, &mut Vec<u8>)> {
         let end = position + length as u64;
         let harmless = |flight: &&mut Flight| flight.fate.is_none();
@@ -116,8 +116,8 @@ impl Flights {
         over.filter(|(write, _)| write.file == file && write.position < end && position < write.end()).collect()
     }
 
-    /// The write of a living process that shares a block with `new`. That two such are in flight is a bug of the caller:
-    /// the device may land them in either order, and the block ends as either of them.
+    /// Finds a live process's in-flight write that shares a block with `new`. That is a bug in the caller, since the
+    /// device may apply the two in either order.
     pub(super) fn overlap(&self, new: &Write) -> Option<&Flight> {
         let span = blocks(new);
         self.iter().filter(|flight| flight.token.is_some()).find(|flight| match &flight.effect {

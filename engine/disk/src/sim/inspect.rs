@@ -1,4 +1,4 @@
-//! Looking at the world from outside, past all processes. Nothing here changes it or draws from its seed.
+//! Read-only queries for tests. They change no state and consume no random numbers.
 
 use super::file::File;
 use super::world::{SimWorld, World};

@@ -1,4 +1,4 @@
-//! Landing: what an operation does to the world at the moment it takes effect, faults and lies included.
+//! Applies operations to the simulated machine, including injected faults and violated guarantees.
 
 use super::block::SECTOR;
 use super::effect::{Effect, Place, Write};
@@ -12,7 +12,7 @@ use crate::disk::{Access, EntryKind, OpenFile};
 use rustix::io::Errno;
 use std::rc::Rc;
 
-/// What a landed operation answers.
+/// The result of a successful operation.
 #[derive(Debug)]
 pub(super) enum Answer {
     Done,
@@ -23,7 +23,7 @@ pub(super) enum Answer {
 }
 
 impl World {
-    /// Lands one operation.
+    /// Applies one operation and records it in the trace.
     pub(super) fn land(&mut self, flight: &mut Flight) -> Result<Answer, Errno> {
         let result = self.carry_out(flight);
         let code = match &result {
@@ -94,7 +94,7 @@ impl World {
         }
     }
 
-    /// Whoever changes a file has it alone. One that was opened before it got another name can still be written, by a mistake that no check at the open finds.
+    /// Panics on a change to a hard-linked file. The check at open misses links that are created later.
     fn check_alone(&self, flight: &Flight) {
         if let Effect::Write(Write { file, .. })
         | Effect::Allocate { file, .. }
@@ -157,7 +157,7 @@ impl World {
         disk: Option<u32>,
         sequence: u64,
     ) -> Result<Answer, Errno> {
-        // As Linux does, before the name is looked at.
+        // Linux allocates the descriptor before it resolves the name.
         self.has_a_descriptor()?;
         let inode = match how {
             OpenFile::New => {
@@ -187,7 +187,7 @@ impl World {
         Ok(Answer::File { number, length, direct, read_only })
     }
 
-    /// Lands a write, or what of it its fate lets land, and answers how much moved.
+    /// Applies as much of a write as its fault allows, and returns the bytes written.
     fn land_write(
         &mut self,
         write: &Write,
@@ -246,7 +246,7 @@ impl World {
         Err(Errno::IO)
     }
 
-    /// The flush of a barrier, as far as other files than its own may rely on it.
+    /// Applies a barrier's effect on other files.
     fn land_barrier(&mut self, started: u64) {
         let passed_over = self.lies.unsynced(&self.names);
         for (inode, file) in &mut self.files {
@@ -256,8 +256,8 @@ impl World {
         }
     }
 
-    /// A failed flush: every file of the device loses what was not durable. Only of the file that was synced is it known
-    /// whether it is read through the page cache; the others are taken to be of the same kind.
+    /// Models a failed device flush, in which every file loses its unsynced data. All files are assumed to have the
+    /// same access mode as the one that was synced.
     fn drop_dirty_everywhere(&mut self, file: Inode, direct: bool) {
         let files: Vec<Inode> = self.files.keys().copied().chain([file]).collect();
         files.into_iter().for_each(|file| self.file(file).drop_dirty(!direct));
@@ -294,8 +294,8 @@ impl World {
         Ok(Answer::Done)
     }
 
-    /// How much of the first `length` bytes of a write the file system has room for: as Linux does, it takes the blocks
-    /// that fit and answers a short write, and ENOSPC only when none fits.
+    /// How many of a write's first `length` bytes fit. As on Linux, the write is short if some blocks fit, and fails
+    /// with `ENOSPC` only if none does.
     fn room_for(&mut self, write: &Write, length: usize) -> Result<usize, Errno> {
         if write.position + length as u64 > FILE_BYTES_MAX {
             return Err(Errno::FBIG);
@@ -315,7 +315,7 @@ impl World {
         if fitting == 0 && length > 0 { Err(Errno::NOSPC) } else { Ok(fitting) }
     }
 
-    /// Lands a write at another block of the same file, or in another file; nowhere when there is no other place.
+    /// Applies a write to a random other block of any file, or drops it if there is none.
     fn land_elsewhere(&mut self, write: &Write, durable: bool) {
         let blocks = write.bytes.len().div_ceil(BLOCK) as u64;
         let mut places = Vec::new();
@@ -336,7 +336,7 @@ impl World {
         }
     }
 
-    /// Lands some sectors of a write that then fails.
+    /// Applies random sectors of a write that then fails.
     fn land_in_part(&mut self, write: &Write, landed: &mut Vec<u8>) {
         let sequence = self.tick();
         let random = &mut self.random;
@@ -345,8 +345,8 @@ impl World {
         file.scatter(sequence, what, landed, |_, _| random.chance(1, 2));
     }
 
-    /// Before a read: lands some sectors of the writes in flight that it overlaps, so that it sees each old or new, and no
-    /// later read sees an older state than this one did.
+    /// Before a read, applies random sectors of the overlapping in-flight writes. The read sees each sector either old
+    /// or new, and no later read sees an older state.
     fn stir(&mut self, file: Inode, position: u64, length: usize) {
         let writes = self.flights.writes_over(file, position, length);
         if writes.is_empty() {
@@ -361,7 +361,7 @@ impl World {
         }
     }
 
-    /// Lands an operation in flight at a power failure as far as it goes: nothing of it is durable.
+    /// Applies an operation that is in flight at a power failure, without making anything durable.
     pub(super) fn land_loosely(&mut self, flight: &mut Flight) {
         if flight.fate.is_some() {
             return;
@@ -375,12 +375,12 @@ impl World {
             }
             _ => Ok(()),
         };
-        // One that would have failed (no room, no such name) has changed nothing, and nobody waits for its answer.
+        // A failed operation has changed nothing, and no caller is left to receive the error.
         let _ = landed;
     }
 }
 
-/// A part of a transfer that is neither nothing nor all, where there is one that its alignment allows; else nothing.
+/// The length of a short transfer, about half of `length` and aligned. It is 0 if no such length exists.
 fn strict_part(length: usize, direct: bool) -> usize {
     let unit = if direct { BLOCK } else { SECTOR };
     match length.div_ceil(unit) {

@@ -1,4 +1,4 @@
-//! Lies: disks that break their word, for tests that prove that a crash test bites.
+//! Deliberate violations of the disk's guarantees, as negative controls for crash tests.
 
 use super::names::{Inode, Names};
 use crate::error::Verb;
@@ -19,7 +19,7 @@ pub enum Lie {
     AnswerBeforeCompletion,
 }
 
-/// The lies told at present.
+/// The enabled violations.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Lies(Vec<Lie>);
 
@@ -32,7 +32,7 @@ impl Lies {
         self.0.clear();
     }
 
-    /// True when the durability that `verb` promises for `path` is not given.
+    /// Whether this operation on `path` silently fails to make data durable.
     pub(super) fn skips(&self, verb: Verb, path: &str) -> bool {
         self.0.iter().any(|lie| match lie {
             Lie::SkipSync => verb != Verb::SyncDirectory,
@@ -43,7 +43,7 @@ impl Lies {
         })
     }
 
-    /// The files that a barrier through another file passes over.
+    /// The files that another file's barrier skips.
     pub(super) fn unsynced(&self, names: &Names) -> BTreeSet<Inode> {
         let lied_about =
             |path: &str| self.0.iter().any(|lie| matches!(lie, Lie::SkipSyncOf(part) if path.contains(part)));
@@ -53,7 +53,7 @@ impl Lies {
         names.files().into_iter().filter(|(path, _)| lied_about(path)).map(|(_, inode)| inode).collect()
     }
 
-    /// True when a write is answered before it is done.
+    /// Whether writes complete before they take effect.
     pub(super) fn answers_early(&self) -> bool {
         self.0.contains(&Lie::AnswerBeforeCompletion)
     }

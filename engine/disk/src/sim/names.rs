@@ -1,22 +1,22 @@
-//! The names: which directory holds which name for which inode, as written and as durable. It holds no file's bytes.
+//! The simulated directory tree, in its current and durable states.
 //!
-//! Every change keeps the directories whose sync it still waits for. Worked example: `rename spare/7 -> topic` changes two
-//! directories. A sync of the root alone leaves it open; a power failure then keeps both halves or neither, so the thing
-//! is found under exactly one of its names.
+//! Each change tracks which of its directories still need a sync. For example, `rename spare/7 -> topic` changes two
+//! directories, so syncing only the root leaves it pending. A power failure then keeps both halves or neither, and the
+//! entry is found under exactly one name.
 
 use crate::disk::EntryKind;
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Names a file or a directory for good; never used again for another.
+/// Identifies a file or directory. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Inode(pub(super) u32);
 
 /// The inode of the root directory.
 pub(super) const ROOT: Inode = Inode(0);
 
-/// What a name stands for.
+/// The target of a directory entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Link {
     pub(super) inode: Inode,
@@ -25,7 +25,7 @@ pub(super) struct Link {
 
 type Tree = BTreeMap<Inode, BTreeMap<Arc<str>, Link>>;
 
-/// One name of one directory, and what it stands for after the change.
+/// One directory entry and its target after a change.
 #[derive(Clone, Debug)]
 struct Part {
     directory: Inode,
@@ -34,12 +34,12 @@ struct Part {
     synced: bool,
 }
 
-/// An atomic change of names that is not durable.
+/// An atomic directory change that is not durable yet.
 #[derive(Clone, Debug)]
 struct Change {
     sequence: u64,
     parts: Vec<Part>,
-    /// The directory that it removes: the change comes after all that was done in there.
+    /// The directory that it removes. The change is ordered after all changes inside that directory.
     removed: Option<Inode>,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct Names {
     written: Tree,
     durable: Tree,
     changes: Vec<Change>,
-    /// A file was given a second name once: else nobody has to count.
+    /// Whether a hard link was ever created. If not, link counting is skipped.
     has_links: bool,
 }
 
@@ -58,7 +58,7 @@ impl Names {
         Names { written: root.clone(), durable: root, changes: Vec::new(), has_links: false }
     }
 
-    /// What a name stands for, also one behind the name of its directory.
+    /// Resolves a name, which may have the form `directory/file`.
     pub(super) fn get(&self, directory: Inode, name: &str) -> Result<Link, Errno> {
         let Some((above, name)) = name.split_once('/') else {
             return self.entries(directory)?.get(name).copied().ok_or(Errno::NOENT);
@@ -75,7 +75,7 @@ impl Names {
         self.written.get(&directory).ok_or(Errno::NOENT)
     }
 
-    /// Follows a path from the root, in the written names or in the durable ones.
+    /// Resolves a path from the root, in the current or the durable tree.
     pub(super) fn find(&self, path: &str, durable: bool) -> Option<Link> {
         let tree = if durable { &self.durable } else { &self.written };
         let mut at = Link { inode: ROOT, kind: EntryKind::Directory };
@@ -85,7 +85,7 @@ impl Names {
         Some(at)
     }
 
-    /// Adds a name for something new.
+    /// Adds a directory entry.
     pub(super) fn add(&mut self, sequence: u64, directory: Inode, name: &str, link: Link) -> Result<(), Errno> {
         if self.entries(directory)?.contains_key(name) {
             return Err(Errno::EXIST);
@@ -97,7 +97,7 @@ impl Names {
         Ok(())
     }
 
-    /// Gives a file another name.
+    /// Creates a hard link.
     pub(super) fn link(&mut self, sequence: u64, from: (Inode, &str), to: (Inode, &str)) -> Result<Link, Errno> {
         let link = self.get(from.0, from.1)?;
         if link.kind == EntryKind::Directory {
@@ -108,13 +108,13 @@ impl Names {
         Ok(link)
     }
 
-    /// How many names a file has.
+    /// A file's hard link count.
     pub(super) fn links(&self, inode: Inode) -> usize {
         let names = || self.written.values().flat_map(BTreeMap::values);
         if self.has_links { names().filter(|link| link.inode == inode).count() } else { 1 }
     }
 
-    /// Removes a file's name; answers what it stood for.
+    /// Unlinks a file and returns the entry's target.
     pub(super) fn unlink(&mut self, sequence: u64, directory: Inode, name: &str) -> Result<Link, Errno> {
         let link = self.get(directory, name)?;
         if link.kind == EntryKind::Directory {
@@ -179,7 +179,7 @@ impl Names {
         self.changes.push(change);
     }
 
-    /// Makes durable the changes in one directory up to and with `through`, with all that they build on.
+    /// Makes a directory's changes up to and including `through` durable, along with those that they depend on.
     pub(super) fn sync(&mut self, directory: Inode, through: u64) {
         let mut settled: Vec<bool> = Vec::with_capacity(self.changes.len());
         for change in &mut self.changes {
@@ -192,9 +192,9 @@ impl Names {
         self.settle(&settled);
     }
 
-    /// Adds to `kept` the earlier changes that a kept one builds on: those of the same name, and those inside a directory
-    /// that was removed. Without it a crash could find a directory under two parents (`a -> b` lost, `b -> c` kept: it is
-    /// under `a` and `c`), or lose a file that was moved out of a directory before that was removed.
+    /// Adds to `kept` the earlier changes that a kept one depends on: those to the same name, and those inside a
+    /// removed directory. Otherwise a crash could leave a directory under two names (`a -> b` lost and `b -> c` kept),
+    /// or lose a file that was moved out of a directory before its removal.
     pub(super) fn close(&self, kept: &mut [bool]) {
         let mut names: BTreeSet<(Inode, &str)> = BTreeSet::new();
         let mut removed: BTreeSet<Inode> = BTreeSet::new();
@@ -221,12 +221,12 @@ impl Names {
         }
     }
 
-    /// The sequence of every undurable change, in order.
+    /// The sequence numbers of the unsynced changes, in order.
     pub(super) fn loose(&self) -> impl Iterator<Item = u64> {
         self.changes.iter().map(|change| change.sequence)
     }
 
-    /// The power fails: of the undurable changes those of `kept` are durable, the others never were. Closed by the caller.
+    /// Completes a power failure by keeping only the changes in `kept`, which must include their dependencies.
     pub(super) fn collapse(&mut self, kept: &[bool]) {
         self.settle(kept);
         self.changes.clear();
@@ -236,14 +236,14 @@ impl Names {
         self.durable = reached;
     }
 
-    /// Makes one change durable with all that it builds on, as surgery on the medium does.
+    /// Makes one change and its dependencies durable, for tests that edit the disk directly.
     pub(super) fn settle_one(&mut self, sequence: u64) {
         let mut settled: Vec<bool> = self.changes.iter().map(|change| change.sequence == sequence).collect();
         self.close(&mut settled);
         self.settle(&settled);
     }
 
-    /// Every inode that some name, written or durable or between, stands for.
+    /// Every inode that a current, durable or pending entry refers to.
     pub(super) fn named(&self) -> BTreeSet<Inode> {
         let trees = self.written.values().chain(self.durable.values()).flat_map(BTreeMap::values);
         let between = self.changes.iter().flat_map(|change| change.parts.iter().filter_map(|part| part.link.as_ref()));
@@ -282,7 +282,7 @@ fn apply(tree: &mut Tree, change: &Change) {
     }
 }
 
-/// Copies what can be reached from `directory`; what cannot is lost, as a directory is whose own name never got durable.
+/// Copies the tree reachable from `directory`. A directory whose own entry was not durable is lost with its contents.
 fn collect(tree: &Tree, directory: Inode, reached: &mut Tree) {
     let entries = tree.get(&directory).cloned().unwrap_or_default();
     let below: Vec<Inode> =

@@ -16,17 +16,17 @@ impl Random {
         self.0.next_u64()
     }
 
-    /// A number below `limit`, or 0 when `limit` is 0. The bias of the multiplication is far below what a test could see.
+    /// A number below `limit`, or 0 if `limit` is 0. The multiplication's bias is negligible.
     pub(super) fn below(&mut self, limit: usize) -> usize {
         ((u128::from(self.next()) * limit as u128) >> 64) as usize
     }
 
-    /// True `hits` times of `of`.
+    /// Returns true with probability `hits / of`.
     pub(super) fn chance(&mut self, hits: usize, of: usize) -> bool {
         self.below(of) < hits
     }
 
-    /// A stream of its own that depends on this one, another one for each number.
+    /// Derives a separate stream, which differs for each `number`.
     pub(super) fn fork(&mut self, number: u32) -> Random {
         Random::new(mix(self.next() ^ u64::from(number)))
     }

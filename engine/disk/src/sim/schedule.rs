@@ -1,4 +1,4 @@
-//! The schedule: what starts, and which of what is in flight lands in a turn. What a landing does stands in `land`.
+//! Starts operations and chooses which of them complete in each turn. The `land` module applies them.
 
 use super::effect::Effect;
 use super::flight::Flight;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// Virtual time that a turn takes at most, in nanoseconds.
 const TURN_NS_MAX: usize = 50_000;
 
-/// An operation that has landed, for its disk to answer.
+/// A finished operation, for its disk to deliver.
 pub(super) struct Landed {
     pub(super) token: Token,
     pub(super) verb: Verb,
@@ -23,10 +23,10 @@ pub(super) struct Landed {
 }
 
 impl World {
-    /// Puts an operation in the air. Answers at once only under [`super::Lie::AnswerBeforeCompletion`].
+    /// Starts an operation. It completes at once only under [`super::Lie::AnswerBeforeCompletion`].
     ///
     /// # Panics
-    /// When it is a write and another one in flight touches the same block.
+    /// If it is a write that shares a block with another in-flight write.
     pub(super) fn start(
         &mut self,
         disk: u32,
@@ -64,9 +64,9 @@ impl World {
         answer
     }
 
-    /// One turn of a disk: time passes, strays may land, and some of what this disk has in flight does.
+    /// Runs one turn of a disk: advances time, may apply strays, and completes some of the disk's operations.
     ///
-    /// With [`Wait::Event`] and nothing in flight it returns at once: whoever drives by hand has to start something.
+    /// With [`Wait::Event`] and nothing in flight it returns at once, since nothing could end the wait.
     pub(super) fn turn(&mut self, disk: u32, wait: Wait) -> Vec<Landed> {
         self.note_moment();
         self.pass_time();
@@ -98,7 +98,7 @@ impl World {
         self.clock.advance(passed);
     }
 
-    /// Which operations land in this turn, in order: every sleep that is due, and a few of the others.
+    /// Chooses the operations to complete in this turn, in order: all due sleeps, then a few others.
     fn choose(&mut self, disk: u32, wait: Wait) -> Vec<u64> {
         let mut chosen = self.flights.due(disk, self.clock.now().boot_ns);
         let mut ready = self.flights.ready(disk);
@@ -113,7 +113,7 @@ impl World {
         chosen
     }
 
-    /// Lands strays: all of them, or each with a chance of 1 in 8.
+    /// Applies all strays, or each with a probability of 1/8.
     pub(super) fn land_strays(&mut self, all: bool) {
         let mut strays = self.flights.strays();
         self.shuffle(&mut strays);

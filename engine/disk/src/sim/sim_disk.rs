@@ -1,4 +1,4 @@
-//! The simulated disk: one ring of a simulated process. It owns slots, buffers and handles, and no byte of the medium.
+//! The simulated [`Disk`], which models one ring of a process. It owns slots, buffers and handles, but no file data.
 
 use super::SimWorld;
 use super::effect::{Effect, Place, Write};
@@ -87,7 +87,7 @@ impl SimDisk {
         self.0.world.0.borrow().life == self.0.life
     }
 
-    /// Closes what has no handle left.
+    /// Closes the handles that were dropped.
     fn close_released(&self) {
         let mut world = self.0.world.0.borrow_mut();
         while let Some(number) = self.0.handles.take() {
@@ -243,16 +243,16 @@ impl Disk for SimDisk {
 }
 
 impl Drop for Inner {
-    /// Closes the ring: its handles are closed, and what it has in flight lands at later turns of others.
+    /// Closes the disk's handles. Its in-flight operations take effect during later turns of other disks.
     fn drop(&mut self) {
-        // The world is borrowed only where a panic unwinds out of it; then nobody looks at it again.
+        // The world is still borrowed only during a panic, after which it is not used again.
         if let Ok(mut world) = self.world.0.try_borrow_mut()
             && world.life == self.life
         {
             world.handles.retain(|_, handle| handle.disk != self.disk);
             world.flights.abandon(self.disk);
         }
-        // A pool of which something is still dealt out would make the next process see less room than the seed says.
+        // Reusing a pool with live buffers would give the next process less memory and break determinism.
         if self.pool.free_bytes() == self.pool.largest() {
             SPARE_POOLS.with_borrow_mut(|spare| {
                 if spare.len() < SPARE_POOLS_MAX {
@@ -307,7 +307,7 @@ fn report(arena_bytes: usize, options: &Options) -> Capabilities {
     }
 }
 
-/// The rules for real file systems know nothing of this one; what it does is an option.
+/// The simulation's barrier support comes from its options, not from the rules for real file systems.
 fn barrier(options: &Options) -> Barrier {
     let (allowed, reason) = match (options.direct, options.barrier_works) {
         (true, true) => (true, "In the simulation a barrier covers the direct overwrites of all files."),
@@ -330,7 +330,7 @@ fn inode_of(world: &World, disk: u32, number: u32, path: &str) -> Inode {
     }
 }
 
-/// The operation as plain data. Panics where the caller breaks the rules of direct I/O, which a real disk may let pass.
+/// Converts an operation to plain data. Panics on direct I/O violations, even those that a real disk may tolerate.
 fn effect_of(operation: &Operation, world: &World, disk: u32) -> Effect {
     let file = |file: &File| inode_of(world, disk, file.number(), file.path());
     let directory = |directory: &Directory| inode_of(world, disk, directory.number(), directory.path());
@@ -377,7 +377,7 @@ fn effect_of(operation: &Operation, world: &World, disk: u32) -> Effect {
     }
 }
 
-/// What was opened only to be read may be a file that something else keeps.
+/// Panics on a change through a read-only handle, since the file may have other hard links.
 fn check_writable(operation: &Operation) {
     if let Operation::Write { file, .. }
     | Operation::Allocate { file, .. }

@@ -1,4 +1,4 @@
-//! The trace: a running hash of all that happened, and the text of it when asked for.
+//! A running hash of all events, with an optional text log.
 
 use super::random::mix;
 
@@ -9,7 +9,7 @@ pub(super) struct Trace {
 }
 
 impl Trace {
-    /// Notes an event. The text is made only when somebody keeps it.
+    /// Records an event. Calls `text` only if the text log is enabled.
     pub(super) fn note(&mut self, parts: &[u64], text: impl FnOnce() -> String) {
         for part in parts {
             self.hash = mix(self.hash.wrapping_add(*part).wrapping_add(0x9e37_79b9_7f4a_7c15));
@@ -32,8 +32,7 @@ impl Trace {
     }
 }
 
-/// A hash of bytes: the trace must notice when a write carries other bytes. Four lanes, so that the multiplications of one
-/// do not wait for those of another.
+/// Hashes the bytes of a write for the trace. Four independent lanes let the multiplications overlap.
 pub(super) fn digest(bytes: &[u8]) -> u64 {
     let add = |lane: u64, word: u64| (lane ^ word).wrapping_mul(0x9fb2_1c65_1e98_df25).rotate_left(29);
     let (rows, rest) = bytes.as_chunks::<32>();

@@ -1,6 +1,6 @@
-//! The world: the machine under the simulated processes. It owns all state that is not one process's own.
+//! The simulated machine, which owns all state that outlives a process.
 //!
-//! It lives in one thread. Nothing in here may depend on addresses, on the host's clock or on the order of a hash map.
+//! It is single-threaded. Nothing here may depend on addresses, the host's clock or hash map order.
 
 use super::clock::Clock;
 use super::crash::Loss;
@@ -22,14 +22,14 @@ use std::rc::Rc;
 #[derive(Clone, Debug)]
 pub struct SimWorld(pub(super) Rc<RefCell<World>>);
 
-/// What a handle of a living process stands for.
+/// An open handle of the live process.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Handle {
     pub(super) disk: u32,
     pub(super) inode: Inode,
 }
 
-/// What a test can set.
+/// The settings that tests can change.
 #[derive(Clone, Debug)]
 pub(super) struct Options {
     pub(super) capacity: u64,
@@ -50,7 +50,7 @@ pub(super) struct World {
     pub(super) clock: Clock,
     pub(super) names: Rc<Names>,
     pub(super) files: BTreeMap<Inode, Rc<File>>,
-    /// When each directory changed last, wall ms. A crash takes none of it back: names that it loses are a change, too.
+    /// Each inode's ctime in Unix milliseconds. A crash does not roll it back, since losing entries is a change too.
     pub(super) changed_ms: BTreeMap<Inode, u64>,
     pub(super) handles: BTreeMap<u32, Handle>,
     pub(super) flights: Flights,
@@ -58,14 +58,14 @@ pub(super) struct World {
     pub(super) lies: Lies,
     pub(super) options: Options,
     pub(super) trace: Trace,
-    /// Counts changes of the medium: every landing that changes something has its own number.
+    /// The sequence number of the latest change to the disk.
     pub(super) sequence: u64,
     pub(super) operations: u64,
     /// Counts changes that power failures have lost.
     pub(super) lost: u64,
-    /// Counts processes: a disk of an earlier life is dead.
+    /// Counts process restarts. A disk with an older value belongs to a dead process.
     pub(super) life: u32,
-    /// Whether each turn leaves a copy of the machine as it stood before anything landed.
+    /// Whether each turn starts by saving a snapshot of the machine.
     pub(super) keep_moments: bool,
     pub(super) moment: Option<SimWorld>,
     started: u64,
@@ -124,7 +124,7 @@ impl SimWorld {
         let mut world = self.0.borrow_mut();
         world.disks += 1;
         let (disk, life, options) = (world.disks, world.life, world.options.clone());
-        // Also where a test has had the world draw from the seed of an earlier life again: no two disks give out the same uids.
+        // Forking by disk number keeps uids distinct even if a test reuses an earlier seed.
         let random = world.random.fork(disk);
         let number = world.handle(disk, ROOT);
         drop(world);
@@ -287,7 +287,7 @@ impl SimWorld {
 }
 
 impl World {
-    /// Leaves a copy of the machine, where copies are wanted.
+    /// Saves a snapshot of the machine, if enabled.
     pub(super) fn note_moment(&mut self) {
         if self.keep_moments {
             self.moment = None;
@@ -309,7 +309,7 @@ impl World {
         self.started
     }
 
-    /// Something about this changed now.
+    /// Updates an inode's ctime.
     pub(super) fn touch(&mut self, inode: Inode) {
         let now_ms = self.clock.now().wall_ms;
         self.changed_ms.insert(inode, now_ms);
@@ -320,14 +320,14 @@ impl World {
         Inode(self.inodes)
     }
 
-    /// A handle on an inode. Numbers are never used again, so a handle of another disk or a former life is noticed.
+    /// Opens a handle on an inode. Numbers are never reused, so a handle of another disk or a dead process is detected.
     pub(super) fn handle(&mut self, disk: u32, inode: Inode) -> u32 {
         self.numbers += 1;
         self.handles.insert(self.numbers, Handle { disk, inode });
         self.numbers
     }
 
-    /// Whether the process may open one more.
+    /// Fails with `EMFILE` if the process is at its descriptor limit.
     pub(super) fn has_a_descriptor(&self) -> Result<(), Errno> {
         if self.handles.len() < self.options.descriptors { Ok(()) } else { Err(Errno::MFILE) }
     }

@@ -1,4 +1,4 @@
-//! The arena as the ring knows it: where it is, and in which registered buffers. The pool deals it out.
+//! Registers the pool's arena with the ring, and maps addresses to registered buffers.
 
 use super::ring::errno;
 use super::setup;
@@ -9,10 +9,10 @@ use crate::host::{DiskOptions, SetupError, limits};
 use io_uring::IoUring;
 use rustix::io::Errno;
 
-/// The kernel takes registered buffers of at most this many bytes.
+/// The kernel's size limit for one registered buffer.
 const PIECE: usize = 1 << 30;
 
-/// Where the arena is, and whether the ring knows it.
+/// The arena's address range, and whether it is registered.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Arena {
     start: usize,
@@ -39,8 +39,8 @@ impl Arena {
         (pool, Arena { start: start.as_ptr() as usize, length, registered })
     }
 
-    /// Maps the arena and registers it, halving it down to `least` until it fits the limit on locked memory; unregistered, and of
-    /// the wanted size, at worst.
+    /// Maps and registers the arena, halving it down to the minimum until it fits the limit on locked memory. If that
+    /// fails, maps the full size unregistered.
     pub(super) fn register(
         io: &IoUring,
         wanted: usize,
@@ -80,14 +80,14 @@ fn map(bytes: usize) -> Result<Pool, SetupError> {
     Pool::new(bytes).map_err(|error| SetupError::Disk(DiskError::new(Verb::Setup, "the arena", errno(&error))))
 }
 
-/// How much memory may be locked, and how much of it the ring itself takes, in bytes.
+/// The limit on locked memory and the ring's own usage, in bytes.
 struct Locked {
     limit: Option<u64>,
     ring: u64,
 }
 
 impl Locked {
-    /// Why an arena is smaller than it was to be, where it is.
+    /// Explains why the arena is smaller than configured, if it is.
     fn explain(&self, bytes: usize, wanted: usize) -> Option<String> {
         let reason = || {
             let advice = self.advice(wanted);
@@ -96,7 +96,7 @@ impl Locked {
         (bytes < wanted).then(reason)
     }
 
-    /// What to change. All processes of a user share the limit, and the ring counts too.
+    /// Advice for the operator. All processes of a user share the limit, and the ring counts against it too.
     fn advice(&self, wanted: usize) -> String {
         let (needed, limit) = (wanted as u64 + self.ring, limits::say(self.limit));
         format!("Locked memory is {limit}, and {needed} bytes are needed: raise it (`ulimit -l`, LimitMEMLOCK=).")
@@ -110,8 +110,8 @@ fn register_pieces(io: &IoUring, pool: &Pool) -> Result<(), Errno> {
         iov_len: PIECE.min(length - offset),
     };
     let pieces: Vec<libc::iovec> = (0..length).step_by(PIECE).map(piece).collect();
-    // SAFETY: the pieces lie in the arena. It outlives the registration: the disk holds its pool until the ring is gone
-    // (invariant 3), and on every other path the ring is dropped unused; the kernel holds the pages themselves besides.
+    // SAFETY: the pieces lie in the arena, which outlives the registration: the disk holds its pool until the ring is
+    // dropped (invariant 3), and on every other path the ring is dropped unused. The kernel also pins the pages.
     unsafe { io.submitter().register_buffers(&pieces) }.map_err(|error| errno(&error))
 }
 

@@ -1,13 +1,13 @@
-//! Open descriptors by the numbers that handles carry, and which of them stand in the ring's file table.
+//! Maps handle numbers to descriptors and to slots of the ring's registered file table.
 //!
-//! Numbers below the table's size are slots of the table; slot 0 is the lock's. Directories and what does not fit get higher
-//! numbers and are used as plain descriptors.
+//! Numbers below the table's size are slots, and slot 0 holds the lock. Directories, and files that do not fit, get
+//! higher numbers and use plain descriptors.
 
 use super::ring::Ring;
 use crate::host::numbers::Numbers;
 use rustix::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
-/// How an entry names its file to the kernel.
+/// How a submission entry refers to its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Target {
     /// A slot of the ring's file table.
@@ -16,7 +16,7 @@ pub(super) enum Target {
     Plain(i32),
 }
 
-/// The table.
+/// The open descriptors of one disk.
 #[derive(Debug)]
 pub(super) struct Descriptors {
     slots: Numbers<OwnedFd>,
@@ -29,7 +29,7 @@ impl Descriptors {
         Descriptors { slots: Numbers::new(1, slots), plain: Numbers::new(slots.max(1), u32::MAX) }
     }
 
-    /// Takes in an open file, into the ring's file table while that has room; gives its number.
+    /// Adds an open file, registering it if a slot is free. Returns its handle number.
     pub(super) fn insert_file(&mut self, descriptor: OwnedFd, ring: &Ring) -> u32 {
         let Some(number) = self.slots.free() else { return self.insert_plain(descriptor) };
         if ring.update_file(number, Some(descriptor.as_fd())).is_err() {
@@ -39,12 +39,12 @@ impl Descriptors {
         number
     }
 
-    /// Takes in a descriptor that is used as it is; gives its number.
+    /// Adds a descriptor without registering it. Returns its handle number.
     pub(super) fn insert_plain(&mut self, descriptor: OwnedFd) -> u32 {
         self.plain.insert(descriptor)
     }
 
-    /// How to name `number` to the kernel, where a slot will do.
+    /// The slot or descriptor of `number`, for operations that accept registered files.
     pub(super) fn target(&self, number: u32) -> Option<Target> {
         if self.slots.get(number).is_some() {
             return Some(Target::Slot(number));
@@ -52,7 +52,7 @@ impl Descriptors {
         self.plain.get(number).map(|descriptor| Target::Plain(descriptor.as_raw_fd()))
     }
 
-    /// The descriptor behind `number`, where only a descriptor will do.
+    /// The descriptor of `number`, for calls that do not accept registered files.
     pub(super) fn descriptor(&self, number: u32) -> Option<BorrowedFd<'_>> {
         self.slots.get(number).or_else(|| self.plain.get(number)).map(AsFd::as_fd)
     }
@@ -60,7 +60,7 @@ impl Descriptors {
     /// Closes `number`. Its last handle is gone, so no operation in flight uses it: each would hold a handle.
     pub(super) fn close(&mut self, number: u32, ring: &Ring) {
         if let Some(descriptor) = self.slots.take(number) {
-            // On failure the slot keeps the file open until it is used again; the number is free all the same.
+            // On failure the file stays open until the slot is reused. The number is free either way.
             let _ = ring.update_file(number, None);
             drop(descriptor);
         } else {

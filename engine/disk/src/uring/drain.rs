@@ -1,4 +1,4 @@
-//! How a disk ends: nothing in flight may outlive what it reads and writes.
+//! Shuts down the io_uring backend without freeing memory that the kernel still uses.
 
 use super::operation::CANCEL;
 use super::shared::Shared;
@@ -10,9 +10,9 @@ use io_uring::opcode;
 use rustix::io::Errno;
 
 impl Drop for Shared {
-    /// Drains, unregisters, closes, and unlocks last. What was started and never submitted answers ECANCELED, as do sleeps.
+    /// Drains, unregisters, closes files and unlocks last. Sleeps and unsubmitted operations get `ECANCELED`.
     fn drop(&mut self) {
-        // In a forked child the ring and the arena are not mapped, and what is in flight is the parent's.
+        // A forked child has neither the ring nor the arena, and in-flight operations belong to the parent.
         if self.base.is_forked() {
             return self.leak();
         }
@@ -38,7 +38,7 @@ impl Shared {
             if boot_ns() >= deadline {
                 return Err(Errno::TIMEDOUT);
             }
-            // Not a full turn: that would also start what a woken future started meanwhile.
+            // A full turn would also submit operations that woken futures have started meanwhile.
             let cycled = self.ring.borrow_mut().cycle(Wait::Until(deadline));
             self.settle();
             cycled?;
@@ -59,7 +59,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Gives one count of everything away for good, so that it stays for the kernel to use.
+    /// Leaks a reference to each resource, so that it stays valid for the kernel.
     fn leak(&self) {
         std::mem::forget(self.ring.clone());
         std::mem::forget(self.sleeps.clone());

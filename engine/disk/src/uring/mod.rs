@@ -1,13 +1,13 @@
-//! The disk on a real ring.
+//! The io_uring backend.
 //!
-//! [`UringDisk`] serves [`crate::Disk`] through one io_uring that belongs to the thread that made it. [`crate::host::RootLock`]
-//! keeps other processes out of the root; several rings of one store share it.
+//! [`UringDisk`] implements [`crate::Disk`] with one ring, bound to the thread that created it. The rings of a store
+//! share a [`crate::host::RootLock`], which keeps other processes out of the root.
 //!
-//! Fork: a child must not use a disk that it inherited. The ring and the arena are not copied into it (MADV_DONTFORK), the
-//! kernel refuses what it submits where the ring has a single issuer, its completions could not be mistaken for ours
-//! (invariant 2 of [`crate::slot`]), and dropping the inherited disk in it does nothing. A child that lives on without
-//! `exec` does keep the lock's descriptor open, though: until it ends, the lock is free only after an orderly close of the
-//! parent. So fork before opening a store, or `exec` right after.
+//! A forked child must not use an inherited disk. The ring and the arena are not mapped in it (`MADV_DONTFORK`), and a
+//! single-issuer ring rejects its submissions. Its completions cannot be mistaken for the parent's (invariant 2 of
+//! [`crate::slot`]), and dropping the disk does nothing. Until it calls `exec` or exits, though, the child keeps the
+//! lock's descriptor open, so only a clean close by the parent releases the lock. Fork before opening a store, or call
+//! `exec` right away.
 
 mod arena;
 mod descriptors;

@@ -1,4 +1,4 @@
-//! How each operation is put to the kernel, and how the kernel's answer is read. Submits nothing itself.
+//! Translates operations into submission entries, and decodes their completions.
 
 use super::arena::Arena;
 use super::descriptors::{Descriptors, Target};
@@ -20,17 +20,17 @@ use rustix::io::Errno;
 use std::collections::HashMap;
 use std::ptr::NonNull;
 
-/// Completions with these numbers are the ring's own. No token has generation 0, so none has such a number.
+/// The `user_data` of internal entries. It cannot collide with a token, since no token has generation 0.
 pub(super) const DOORBELL: u64 = 1;
 pub(super) const CANCEL: u64 = 2;
 
-/// The kernel moves at most this many bytes at once.
+/// The kernel's size limit for one read or write.
 const TRANSFER_MAX: usize = 0x7fff_f000;
 
-/// Times of the sleeps in flight, each at an address of its own until its completion was seen.
+/// The timeouts of in-flight sleeps, boxed so that their addresses stay valid until completion.
 pub(super) type Sleeps = HashMap<Token, Box<Timespec>>;
 
-/// What an operation is put together from.
+/// The disk state needed to build a submission entry.
 pub(super) struct Parts<'disk> {
     pub descriptors: &'disk Descriptors,
     pub arena: &'disk Arena,
@@ -39,15 +39,15 @@ pub(super) struct Parts<'disk> {
     pub sleeps: &'disk mut Sleeps,
 }
 
-/// An operation, ready.
+/// An operation that is ready to submit or already complete.
 pub(super) enum Prepared {
-    /// To be submitted. What it points to belongs to the operation, to [`Sleeps`] or to the program (invariant 1).
+    /// An entry to submit. The memory it points to is static, or owned by the operation or [`Sleeps`] (invariant 1).
     Submit(Entry),
-    /// Answered without the ring.
+    /// The result of an operation that completed without the ring.
     Answer(Result<Success, Errno>),
 }
 
-/// Puts an operation to the kernel's terms.
+/// Builds an operation's submission entry, or completes the operation at once.
 pub(super) fn prepare(operation: &mut Operation, token: Token, parts: Parts<'_>) -> Prepared {
     if let Operation::Truncate { file, length } = operation
         && !parts.truncates
@@ -78,7 +78,7 @@ fn entry(operation: &mut Operation, token: Token, parts: Parts<'_>) -> Result<En
             let flags = if buffer.is_offloaded() { Flags::ASYNC } else { Flags::empty() };
             on_file(at, file, |fd| part.read(fd))?.flags(flags)
         }
-        // What else a barrier covers is the file system's doing; where it does none of it, the report forbids barriers.
+        // A barrier is an fdatasync. The capability report says whether the file system makes it cover other files.
         Operation::Sync { file } | Operation::Barrier { file } => {
             on_file(at, file, |fd| opcode::Fsync::new(fd).flags(FsyncFlags::DATASYNC).build())?
         }
@@ -100,7 +100,7 @@ fn entry(operation: &mut Operation, token: Token, parts: Parts<'_>) -> Result<En
         Operation::CreateDirectory { directory, name } => {
             opcode::MkDirAt::new(in_directory(at, directory)?, pointer(name)).mode(DIRECTORY_MODE).build()
         }
-        // A full sync: a directory's names are all that it has, and data-only may leave some of them out.
+        // A full fsync, since fdatasync may skip some of a directory's entries.
         Operation::SyncDirectory { directory } => opcode::Fsync::new(in_directory(at, directory)?).build(),
         Operation::Rename { from, from_name, to, to_name } => {
             let (from, to) = (in_directory(at, from)?, in_directory(at, to)?);
@@ -138,12 +138,12 @@ fn in_directory(descriptors: &Descriptors, directory: &Directory) -> Result<Fd, 
     Ok(Fd(descriptor.as_raw_fd()))
 }
 
-/// A name as the kernel reads it: on the heap, where it stays while the operation lives (invariant 1).
+/// The name as a C string, which stays valid while the operation lives (invariant 1).
 fn pointer(name: &Name) -> *const libc::c_char {
     name.as_c_str().as_ptr()
 }
 
-/// The part of a buffer that is moved, and the registered buffer that it lies in.
+/// The bytes to transfer, and the index of their registered buffer.
 struct Part {
     pointer: *mut u8,
     length: u32,
@@ -151,7 +151,7 @@ struct Part {
     position: u64,
 }
 
-/// What the kernel would refuse to move at once is cut off: a short transfer is legal.
+/// Caps the length at what the kernel accepts in one request. The caller handles short transfers.
 fn transfer(bytes: NonNull<[u8]>, position: Position, arena: &Arena) -> Part {
     let piece = arena.piece_of(bytes.addr().get());
     let length = bytes.len().min(TRANSFER_MAX).min(piece.map_or(usize::MAX, |(_, left)| left));
@@ -192,7 +192,7 @@ const fn how(flags: OFlags, mode: u32) -> OpenHow {
     OpenHow::new().flags(flags.bits() as u64).mode(mode as u64).resolve(BENEATH.bits())
 }
 
-/// The few ways in which files are opened are statics, so their addresses are good for ever.
+/// The `OpenHow` values are static, so that their addresses stay valid.
 fn open_how(how: OpenFile, direct: bool) -> &'static OpenHow {
     match (how, direct) {
         (OpenFile::Existing, false) => &OPEN_EXISTING,
@@ -204,20 +204,18 @@ fn open_how(how: OpenFile, direct: bool) -> &'static OpenHow {
     }
 }
 
-/// What the kernel answered.
+/// The result of a successful completion.
 #[derive(Debug)]
 pub(super) enum Answer {
-    /// It is done.
     Done,
-    /// So many bytes were moved.
+    /// The number of bytes transferred.
     Moved(usize),
-    /// A file was opened; it is still to be looked at.
+    /// An opened file that is not validated yet.
     File(OwnedFd, Access, OpenFile),
-    /// A directory was opened.
     Directory(OwnedFd),
 }
 
-/// Reads the kernel's answer to `operation`. To be called once for each completion, since it takes the opened descriptor.
+/// Decodes the result of `operation`. Call it once per completion, since it takes ownership of an opened descriptor.
 pub(super) fn answer(operation: &Operation, result: i32) -> Result<Answer, Errno> {
     let timed_out = -Errno::TIME.raw_os_error();
     if matches!(operation, Operation::Sleep { .. }) && result == timed_out {
@@ -235,6 +233,6 @@ pub(super) fn answer(operation: &Operation, result: i32) -> Result<Answer, Errno
 }
 
 fn opened(result: i32) -> OwnedFd {
-    // SAFETY: the kernel made this descriptor for this completion, which is read once (invariant 2): nobody else owns it.
+    // SAFETY: the kernel created this descriptor for this completion, which is decoded only once (invariant 2).
     unsafe { OwnedFd::from_raw_fd(result) }
 }

@@ -1,4 +1,4 @@
-//! The ring itself: entered and read. Knows entries and numbers; operations and handles are above it.
+//! Submits entries to the ring and reaps completions. This layer knows nothing of operations or handles.
 
 use super::arena::Arena;
 use super::setup;
@@ -15,12 +15,11 @@ use rustix::io::Errno;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often in a row the kernel may refuse to take entries (EAGAIN, EBUSY) before the ring counts as failed, and the
-/// longest pause between two tries: about 10 seconds in all.
+/// The ring fails after this many consecutive `EAGAIN` or `EBUSY` results. With the backoff that is about 10 seconds.
 const REFUSALS_MAX: u32 = 1_000;
 const REFUSAL_PAUSE_MAX: Duration = Duration::from_millis(10);
 
-/// A completion, taken out of the queue.
+/// A reaped completion entry.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Landed {
     pub user_data: u64,
@@ -43,7 +42,7 @@ pub(super) struct Ring {
     truncates: bool,
     counters: Arc<DiskCounters>,
     readiness: Option<Readiness>,
-    /// Completions taken and not yet handled.
+    /// Completions that were reaped but not yet handled.
     pub landed: Vec<Landed>,
 }
 
@@ -57,7 +56,7 @@ impl Ring {
         Ring::open_from(0, options, arena_bytes, lock)
     }
 
-    /// As `open`, without trying the setups above rung `first`: what an older kernel would give.
+    /// Like `open`, but skips the first `first` sets of setup flags, to emulate an older kernel.
     fn open_from(
         first: usize,
         options: &DiskOptions,
@@ -82,7 +81,7 @@ impl Ring {
         }
         let counters = Arc::new(DiskCounters::default());
         let mut ring = Ring { io, arena, files, truncates, counters, readiness: None, landed: Vec::new() };
-        // One empty call, so that a policy against io_uring_enter is met now and not at the first write.
+        // An empty call detects a policy against io_uring_enter now, rather than at the first write.
         if let Err(errno @ (Errno::PERM | Errno::ACCESS | Errno::NOSYS)) = ring.enter(false, None) {
             return Err(refused("io_uring_enter", errno));
         }
@@ -144,17 +143,17 @@ impl Ring {
     /// # Safety
     /// All memory that `entry` points to stays valid, and is not touched otherwise, until its last completion was seen.
     pub(super) unsafe fn push(&mut self, entry: &squeue::Entry) -> Result<(), Errno> {
-        // SAFETY: passed on to the caller.
+        // SAFETY: the caller guarantees that the entry's memory stays valid.
         while unsafe { self.io.submission().push(entry) }.is_err() {
             self.cycle(Wait::No)?;
         }
         Ok(())
     }
 
-    /// Submits what is queued, waits as told while nothing has landed, and takes what has completed into `landed`.
+    /// Submits queued entries, blocks according to `wait` unless a completion is pending, and reaps completions.
     ///
-    /// One system call, unless there is nothing to submit and no reason to wait (then none), or the kernel took only a
-    /// part, was interrupted, or had more completions than the queue holds (then more).
+    /// This normally takes one system call, and none if there is nothing to submit or wait for. It takes more after a
+    /// partial submission, an interruption or a completion queue overflow.
     pub(super) fn cycle(&mut self, wait: Wait) -> Result<(), Errno> {
         let mut refusals = 0;
         let mut entered = false;
@@ -174,10 +173,10 @@ impl Ring {
             entered = true;
             match self.enter(waiting, limit) {
                 Ok(taken) if taken > 0 || queued == 0 => refusals = 0,
-                // Interrupted, or the time is over: what to do is decided anew above.
+                // After a signal or a timeout, the next iteration decides whether to continue.
                 Err(Errno::INTR | Errno::TIME) => {}
                 Ok(_) | Err(Errno::AGAIN | Errno::BUSY) => {
-                    // The kernel wants completions taken first, or has no memory for more entries just now.
+                    // The kernel needs completions reaped first, or is temporarily out of memory.
                     refusals += 1;
                     if refusals > REFUSALS_MAX {
                         return Err(Errno::AGAIN);
@@ -190,7 +189,7 @@ impl Ring {
         }
     }
 
-    /// Gives the file table and the arena back, so that what they hold is free at once and not when the kernel gets to it.
+    /// Unregisters the files and the arena, to release them now rather than in the kernel's asynchronous teardown.
     pub(super) fn unregister(&self) {
         let submitter = self.io.submitter();
         if self.files > 0 {
@@ -224,7 +223,7 @@ impl Ring {
     }
 }
 
-/// How long an enter may wait.
+/// How long `io_uring_enter` may block.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Patience {
     None,

@@ -1,5 +1,5 @@
-//! How a ring is set up: the best that the kernel has, made disabled, filled and restricted. What was obtained, and why not
-//! more, goes into the report.
+//! Creates a disabled ring with the best supported flags, registers its resources and restricts it. The capability
+//! report records the result and the reason for each fallback.
 
 use super::ring::errno;
 use crate::capabilities;
@@ -9,7 +9,7 @@ use io_uring::{IoUring, Probe, opcode, squeue};
 use rustix::fd::{AsRawFd, BorrowedFd};
 use rustix::io::Errno;
 
-/// The opcodes without which there is no disk. All are in Linux 5.15.
+/// The required opcodes. Linux 5.15 has all of them.
 const OPCODES_NEEDED: [(u8, &str); 14] = [
     (opcode::WriteFixed::CODE, "WRITE_FIXED"),
     (opcode::ReadFixed::CODE, "READ_FIXED"),
@@ -27,20 +27,20 @@ const OPCODES_NEEDED: [(u8, &str); 14] = [
     (opcode::AsyncCancel::CODE, "ASYNC_CANCEL"),
 ];
 
-/// Register opcodes that are used after the ring is enabled (linux/io_uring.h; the crate keeps its numbers to itself).
+/// The register opcodes used after the ring is enabled (linux/io_uring.h; the crate does not export them).
 const UNREGISTER_BUFFERS: u8 = 1;
 const UNREGISTER_FILES: u8 = 3;
 const REGISTER_EVENTFD: u8 = 4;
 const REGISTER_FILES_UPDATE: u8 = 6;
 
-/// What is asked for, the best first: from Linux 6.1, from 5.19, and always.
+/// The sets of setup flags, best first: for Linux 6.1, for 5.19, and for any kernel.
 const LADDER: [&[&str]; 3] = [
     &["SINGLE_ISSUER", "DEFER_TASKRUN", "TASKRUN_FLAG", "SUBMIT_ALL"],
     &["COOP_TASKRUN", "TASKRUN_FLAG", "SUBMIT_ALL"],
     &[],
 ];
 
-/// The best ring that the kernel has from rung `first` of the ladder on, still disabled.
+/// Creates a disabled ring with the best set of flags that the kernel supports, starting at index `first`.
 pub(super) fn build(first: usize, entries: u32, report: &mut capabilities::Ring) -> Result<IoUring, SetupError> {
     for (rung, flags) in LADDER.into_iter().enumerate().skip(first) {
         let mut builder = IoUring::builder();
@@ -65,7 +65,7 @@ pub(super) fn build(first: usize, entries: u32, report: &mut capabilities::Ring)
     Err(too_old("IORING_SETUP_R_DISABLED"))
 }
 
-/// About what a ring takes by itself, in bytes: its entries, and the two queues that name them.
+/// Estimates the memory of a ring's entries and queues, in bytes.
 pub(super) fn ring_bytes(entries: u32) -> u64 {
     let entries = u64::from(entries.max(1).next_power_of_two());
     let whole_pages = |bytes: u64| bytes.next_multiple_of(4096);
@@ -76,7 +76,7 @@ fn too_old(missing: &str) -> SetupError {
     SetupError::KernelTooOld { release: probe::kernel_release(), missing: missing.into() }
 }
 
-/// The opcodes of ours that the kernel has; an error when it lacks one that is needed.
+/// The supported opcodes among those that the store uses. Fails if a required one is missing.
 pub(super) fn supported_opcodes(io: &IoUring, entries: u32) -> Result<Vec<u8>, SetupError> {
     let mut probe = Probe::new();
     let answer = io.submitter().register_probe(&mut probe);
@@ -89,7 +89,7 @@ pub(super) fn supported_opcodes(io: &IoUring, entries: u32) -> Result<Vec<u8>, S
     Ok(OPCODES_NEEDED.iter().map(|&(code, _)| code).chain(optional).collect())
 }
 
-/// Registers a file table with the lock in slot 0; gives its size, 0 without one.
+/// Registers a file table with the lock in slot 0. Returns its size, or 0 on failure.
 pub(super) fn register_files(io: &IoUring, wanted: u32, lock: BorrowedFd<'_>, report: &mut capabilities::Ring) -> u32 {
     let slots = limits::table_size(wanted.max(1));
     if slots < wanted {
@@ -97,7 +97,7 @@ pub(super) fn register_files(io: &IoUring, wanted: u32, lock: BorrowedFd<'_>, re
     }
     let submitter = io.submitter();
     let sparse = submitter.register_files_sparse(slots);
-    // Before Linux 5.19 an empty table is a list of absent files.
+    // Before Linux 5.19, a sparse table is registered as a list of -1.
     let registered = sparse.or_else(|_| submitter.register_files(&vec![-1; slots as usize]));
     let locked = registered.and_then(|()| submitter.register_files_update(0, &[lock.as_raw_fd()]));
     match locked {
@@ -115,13 +115,13 @@ pub(super) fn register_files(io: &IoUring, wanted: u32, lock: BorrowedFd<'_>, re
 }
 
 pub(super) fn limit_workers(io: &IoUring, workers: u32, report: &mut capabilities::Ring) {
-    // The second number is for work without an end, of which we have none; 1 is the least that can be said.
+    // The second limit is for unbounded work, which the store does not submit. Its minimum is 1.
     if let Err(error) = io.submitter().register_iowq_max_workers(&mut [workers.max(1), 1]) {
         report.reasons.push(format!("The number of kernel workers could not be limited: {error}."));
     }
 }
 
-/// Allows the opcodes that are used and nothing else, for the case that somebody else gets hold of the ring.
+/// Restricts the ring to the opcodes in use, in case other code obtains its descriptor.
 pub(super) fn restrict(io: &IoUring, supported: &[u8], report: &mut capabilities::Ring) {
     let mut allowed: Vec<Restriction> = supported.iter().map(|&code| Restriction::sqe_op(code)).collect();
     allowed.extend(

@@ -1,6 +1,6 @@
-//! What the clones of one disk share: it joins the ring, the slots and the descriptors, and turns them.
+//! The state shared by the clones of an io_uring disk. It submits operations to the ring and completes them.
 //!
-//! No borrow of the ring or of the descriptors is held while an operation is finished, since that wakes futures and drops
+//! Neither the ring nor the descriptors are borrowed while an operation is finished, since that wakes futures and drops
 //! handles.
 
 use super::descriptors::Descriptors;
@@ -24,14 +24,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 pub(super) struct Shared {
-    /// Counted, so that a drain that fails can leak it; likewise the sleeps and the descriptors.
+    /// Reference-counted, like the sleeps and the descriptors, so that a failed drain can leak it.
     pub(super) ring: Rc<RefCell<Ring>>,
     pub(super) sleeps: Rc<RefCell<Sleeps>>,
     pub(super) descriptors: Rc<RefCell<Descriptors>>,
-    /// Answered before the ring saw them.
+    /// Operations that completed without reaching the ring.
     answered: RefCell<Vec<(Token, Result<Success, Errno>)>>,
     pub(super) doorbell_watched: Cell<bool>,
-    /// Last, since the ring knows its pool, and nothing of ours may be left when the lock is given up.
+    /// Declared last, since the pool must outlive the ring and the lock must outlive everything else.
     pub(super) base: Base,
 }
 
@@ -85,33 +85,33 @@ impl Shared {
         ring.cycle(wait).inspect(|()| ring.reset_readiness(self.base.doorbell.event()))
     }
 
-    /// Closes what has no handle left.
+    /// Closes descriptors without a handle.
     fn close_released(&self) {
         while let Some(number) = self.base.take_released() {
             self.descriptors.borrow_mut().close(number, &self.ring.borrow());
         }
     }
 
-    /// Has the ring watch the doorbell, again when the last watch has ended.
+    /// Arms a multishot poll on the doorbell, unless one is active.
     ///
-    /// A watch completes once for each ring of the bell, so the bell's counter need not be read each time (64 bits of rings
-    /// do not overflow). A new watch however completes at once when the counter is not 0, so here it is read.
+    /// The poll completes once per wakeup, so the eventfd need not be read each time; its 64-bit counter cannot
+    /// overflow in practice. A new poll completes at once if the counter is not 0, so the eventfd is read here.
     fn watch_doorbell(&self, ring: &mut Ring) -> Result<(), Errno> {
         let Some(event) = self.base.doorbell.event().filter(|_| !self.doorbell_watched.get()) else { return Ok(()) };
         let rung = rustix::io::read(event, &mut [0; 8]).is_ok();
         let events = rustix::event::PollFlags::IN.bits().into();
         let watch = opcode::PollAdd::new(types::Fd(event.as_raw_fd()), events).multi(true).build().user_data(DOORBELL);
-        // SAFETY: a poll points to no memory. Should its number come twice (invariant 2), the bell is watched anew.
+        // SAFETY: a poll points to no memory. A duplicate completion (invariant 2) only rearms it.
         unsafe { ring.push(&watch)? };
         self.doorbell_watched.set(true);
         if rung {
-            // The ring that was just read away must still end a wait.
+            // The wakeup that the read consumed must still end a wait.
             ring.landed.push(Landed { user_data: CANCEL, result: 0, more: false });
         }
         Ok(())
     }
 
-    /// Hands to the ring what was started.
+    /// Pushes the queued operations to the submission queue.
     fn push_queued(&self, ring: &mut Ring) -> Result<(), Errno> {
         let direct = self.base.capabilities.direct.effective;
         loop {
@@ -132,8 +132,8 @@ impl Shared {
             match prepared {
                 Some(Prepared::Submit(entry)) => {
                     // SAFETY: the buffer and the names belong to the operation, which its slot keeps until `finish`
-                    // (invariant 1), where no reference to them can exist (invariant 3); the time of a sleep is boxed in
-                    // `sleeps` until then; ways to open are statics.
+                    // (invariant 1), and no reference to them can exist meanwhile (invariant 3). A sleep's timeout is
+                    // boxed in `sleeps` until then, and the `OpenHow` values are static.
                     let pushed = unsafe { ring.push(&entry) };
                     if let Err(errno) = pushed {
                         self.base.queue.borrow_mut().push_front(token);
@@ -146,7 +146,7 @@ impl Shared {
         }
     }
 
-    /// Completes what has landed.
+    /// Handles all pending completions.
     pub(super) fn settle(&self) {
         let mut answered = std::mem::take(&mut *self.answered.borrow_mut());
         for (token, result) in answered.drain(..) {
@@ -163,7 +163,7 @@ impl Shared {
         }
         let mut ring = self.ring.borrow_mut();
         ring.counters().handled(count);
-        // The lists keep their memory, so that a turn allocates nothing; a waker may have filled new ones meanwhile.
+        // Reuse the vectors so that a turn does not allocate, unless a waker has filled new ones meanwhile.
         if ring.landed.is_empty() {
             ring.landed = landed;
         }
@@ -198,8 +198,8 @@ impl Shared {
         self.base.finish(token, result);
     }
 
-    /// Opens a file once more where its file system has become read-only; whatever else has to change something cannot. This blocks, but
-    /// there is nobody left whose appends would wait for it.
+    /// Retries an open as read-only after `EROFS`; any other operation keeps the error. This blocks, but a read-only
+    /// file system has no appends to delay.
     fn open_to_read(&self, token: Token) -> Result<Answer, Errno> {
         let open = |operation: &mut Operation| {
             let Operation::Open { directory, name, how: OpenFile::Existing, access } = operation else {

@@ -1,4 +1,4 @@
-//! The disk on a ring: sets one up for a locked root, and puts the clones of one disk before what they share.
+//! Opens the io_uring backend for a locked root.
 
 use super::ring::Ring;
 use super::shared::Shared;
@@ -11,7 +11,7 @@ use rustix::io::Errno;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// A disk on a ring. It belongs to the thread that opened it; clones share it, and the last one to go drains it.
+/// A disk on io_uring, bound to the thread that opened it. Dropping the last clone drains it.
 #[derive(Clone)]
 pub(crate) struct UringDisk(Rc<Shared>);
 
@@ -49,7 +49,7 @@ impl OnHost for UringDisk {
     }
 }
 
-/// Adds to the report what only the whole of it shows.
+/// Adds reasons and warnings about reduced or unregistered resources to the report.
 fn explain(capabilities: &mut Capabilities, wanted: usize, allowed: usize) {
     capabilities.ring.reasons.extend(limits::explain_arena(wanted, allowed));
     if !capabilities.ring.buffers_registered {

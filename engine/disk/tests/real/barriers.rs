@@ -1,4 +1,4 @@
-//! A barrier on real files, and on real file systems what the report says of barriers.
+//! Barriers on real files, and their capability report on real file systems.
 
 use crate::support::{filled, make_file, on_ring, open_at, options, place, run};
 use rustix::io::Errno;
@@ -10,7 +10,7 @@ use strandline_disk::{BLOCK, Disk, DiskError, File, Position, Verb, transfer};
 use strandline_testkit::mounted::Mounted;
 use strandline_testkit::seccomp;
 
-/// Writes and syncs two files, overwrites both, and ends with one barrier. Gives what they then hold.
+/// Writes and syncs two files, overwrites both, and issues one barrier. Returns their expected contents.
 fn overwrite_two(disk: &RealDisk) -> [Vec<u8>; 2] {
     let files = ["one", "two"].map(|name| make_file(disk, &disk.root(), name).expect("made"));
     let put = |file: &File, seed: u8| {
@@ -55,7 +55,7 @@ fn a_barrier_that_fails_says_what_it_was_and_of_which_file() {
     assert_eq!((error.verb, &*error.path), (Verb::Barrier, "f7"));
 }
 
-/// A kernel that refuses exactly what makes things durable shows that it is asked for it, by the threads that inherit the filter.
+/// A seccomp filter, which the workers inherit, fails one sync call at a time to show which operations use it.
 #[test]
 fn over_plain_calls_what_is_to_be_durable_is_asked_for_as_such() {
     const REFUSED: Errno = Errno::NOTRECOVERABLE;
@@ -90,7 +90,7 @@ fn over_plain_calls_what_is_to_be_durable_is_asked_for_as_such() {
     filtered(|errno| seccomp::refuse(libc::SYS_fsync as u32, errno), false, false, true);
 }
 
-/// Opens a disk on a file system made so, and hands its report on. The disk is gone before the file system is.
+/// Mounts a new file system and checks the capability report of a disk on it. Drops the disk before unmounting.
 fn on(megabytes: u64, mkfs: &[&str], tune: &[&str], mount: &str, look: impl FnOnce(&Capabilities)) {
     if let Some(mounted) = Mounted::new(megabytes, mkfs, tune, mount) {
         look(&open_at(&mounted.root(), &options()).capabilities());

@@ -1,4 +1,4 @@
-//! What becomes of operations that nobody waits for, and of those in flight when a disk goes.
+//! Operations whose futures are dropped, or that are in flight when their disk is dropped.
 
 use crate::support::{descriptors_below, filled, make_file, name, on_ring, open_at, options, place, ready, run};
 use rustix::io::Errno;
@@ -32,13 +32,13 @@ fn an_operation_dropped_in_flight_completes_and_gives_back_what_it_owned() {
         drop(disk.start(write));
         if index % 5 == 0 {
             disk.turn(Wait::No).expect("a turn");
-            // Dealt out again while writes are in flight: it must not be memory that they still use.
+            // A buffer allocated while writes are in flight must not overlap their memory.
             if let Some(mut other) = disk.pool().take(PIECE) {
                 other.fill(0xee);
             }
         }
     }
-    // An open that nobody waits for is closed again.
+    // A file whose open was abandoned is closed again.
     let open = OpenFile::Existing;
     drop(disk.start(Operation::Open { directory: disk.root(), name: name("x"), how: open, access: Access::Buffered }));
     while disk.in_flight() > 0 {
@@ -132,7 +132,7 @@ fn what_was_shared_is_readable_when_disk_and_ring_are_gone() {
     std::thread::spawn(move || assert_eq!(two[..], expected[..])).join().expect("no panic");
 }
 
-/// Readers on other threads look at what they hold while the ring reads and writes beside it, and what they give back is read into again.
+/// Another thread checks shared buffers while the ring reads into others, including those that it has dropped.
 #[test]
 fn a_ring_never_touches_what_is_shared() {
     let place = place();
@@ -144,7 +144,7 @@ fn a_ring_never_touches_what_is_shared() {
         let at = Position(u64::from(index) * PIECE as u64);
         run(&disk, transfer::write(&disk, &file, buffer, at, false)).1.expect("written");
     }
-    // Of a user who may lock little memory, and has other rings, the arena is small.
+    // The arena is small if this user has little locked memory left.
     let most = (disk.pool().largest() / PIECE / 2).min(32);
     std::thread::scope(|scope| {
         let (sender, receiver) = mpsc::channel::<(u8, SharedBuffer)>();
@@ -172,7 +172,7 @@ fn a_ring_never_touches_what_is_shared() {
     assert_eq!((disk.pool().lent_bytes(), disk.pool().free_bytes()), (0, disk.pool().largest()));
 }
 
-/// A child has none of the threads that carry calls out, and of a ring not even the memory: its copy of the disk goes without a word.
+/// A forked child has no workers and no ring, so dropping its copy of the disk must do nothing.
 #[test]
 fn a_forked_child_leaves_its_parents_disk_alone() {
     for backend in [Backend::Posix, Backend::Auto] {
@@ -190,7 +190,7 @@ fn leaves_alone(backend: Backend) {
     let mut write = disk.start(write);
     disk.turn(Wait::No).expect("a turn");
     let Some(child) = fork() else {
-        // Over plain calls a turn says so.
+        // On the POSIX backend, a turn reports the fork.
         let refused = is_on_ring || disk.turn(Wait::Event).expect_err("nobody would ever answer").errno == Errno::CHILD;
         std::mem::forget(write);
         drop((file, disk));

@@ -14,7 +14,7 @@ const UNAME26: libc::c_ulong = 0x2_0000;
 /// Whether an operation on an old kernel depends on syncfs, seen by making that fail.
 fn needs_syncfs(mounted: &Mounted, case: &str) -> bool {
     let probe = || {
-        // SAFETY: takes no pointer, and changes only what `uname` tells this thread.
+        // SAFETY: takes no pointer, and changes only what `uname` reports to this thread.
         assert!(unsafe { libc::personality(UNAME26) } >= 0);
         let disk = open_at(&mounted.root(), &options());
         let file = make_file(&disk, &disk.root(), case).expect("a file");

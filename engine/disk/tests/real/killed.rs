@@ -1,4 +1,4 @@
-//! What a killed process leaves on its way: a device that takes a second and more for a write has it when its process is long dead.
+//! Writes that are still in flight on a throttled device after their process was killed.
 
 use crate::support::{filled, make_file, on_ring, open_at, open_file, options, run};
 use rustix::process::{Signal, getpid, kill_process};
@@ -13,17 +13,17 @@ use strandline_testkit::mounted::Mounted;
 
 const LENGTH: usize = 256 * BLOCK;
 
-/// So that all of it takes two seconds.
+/// Makes the whole write take two seconds.
 const BYTES_PER_SECOND: u64 = LENGTH as u64 / 2;
 
-/// In the child: begins to write, and is killed before that has ended.
+/// Runs in the child, which starts writing and is killed midway.
 #[test]
 fn child_with_a_slow_write() {
     let Some(root) = root_of_child() else { return };
     control_group::enter();
     let disk = open_at(&root, &options());
     let file = open_file(&disk, &disk.root(), "x").expect("there");
-    // In pieces, most of which nobody has begun when it dies.
+    // Most of these writes have not started when the process dies.
     let piece = LENGTH / 8;
     let write = |index: usize| {
         let mut buffer = disk.pool().take(piece).expect("room");
@@ -33,7 +33,7 @@ fn child_with_a_slow_write() {
     };
     let writes: Vec<_> = (0..8).map(write).collect();
     disk.turn(Wait::No).expect("a turn");
-    // What plain calls carry out has to be picked up by a thread first.
+    // On the POSIX backend, a worker has to pick up the writes first.
     std::thread::sleep(Duration::from_millis(100));
     assert!(disk.in_flight() > 0, "the device is fast: {} writes", writes.len());
     kill_process(getpid(), Signal::KILL).expect("ours");
@@ -53,7 +53,7 @@ fn the_lock_outlives_the_slow_writes_of_a_process_that_was_killed() {
     let ended = child_at("killed::child_with_a_slow_write", &root, false, |child| group.told_to(child));
     let (status, killed) = (ended.expect("root may do all of it"), Instant::now());
     assert_eq!(status.signal(), Some(libc::SIGKILL), "{status}");
-    // A ring is taken down when its process has gone; threads that are in a call keep the process for as long as that takes.
+    // A ring is torn down after its process exits, whereas a thread blocked in a write delays the exit.
     if is_on_ring {
         let refused = RealDisk::open(&root, &options()).expect_err("its writes are still on their way");
         assert!(matches!(refused, SetupError::LockHeld { .. }), "{refused}");

@@ -1,4 +1,4 @@
-//! What happens where the host allows less. Each case runs in a process of its own, since limits are a process's.
+//! Behaviour under resource limits and seccomp filters. Each case runs in its own process, since limits are global.
 
 use crate::support::{filled, make_file, open_at, open_file, options, run};
 use crate::transfers::round_trip;
@@ -12,12 +12,12 @@ use strandline_disk::{BLOCK, Disk, DiskError, Position, Verb, transfer};
 use strandline_testkit::child::{child_with, ignore_file_size_signal};
 use strandline_testkit::{has_io_uring, seccomp, skipped};
 
-/// As [`child_with`], where the environment says nothing of backends: most of these tests are about rings.
+/// Like [`child_with`], but clears the backend override, since most of these tests need io_uring.
 fn child_root(test: &str, unprivileged: bool) -> Option<PathBuf> {
     child_with(test, unprivileged, |child| child.env_remove(BACKEND_VARIABLE))
 }
 
-/// A ring, or nothing.
+/// Options that require io_uring.
 fn ring_options() -> DiskOptions {
     DiskOptions { backend: Backend::Uring, ..options() }
 }
@@ -98,7 +98,7 @@ fn the_file_table_fits_the_limit_on_open_files() {
     round_trip(&disk);
 }
 
-/// Every way in which a policy can refuse a ring. Filters stay and add up, and each binds only the thread that set it and its children.
+/// Every way for a policy to deny io_uring. Filters are permanent and apply to the calling thread and its children.
 const REFUSALS: [(u32, i32); 4] = [(425, libc::EPERM), (426, libc::EPERM), (427, libc::EPERM), (425, libc::ENOSYS)];
 
 #[test]
@@ -158,7 +158,7 @@ fn ur_01_where_not_even_the_ring_may_be_locked_the_error_names_limit_and_need() 
     limit(Resource::Memlock, 4096);
     let refused = RealDisk::open(&root, &DiskOptions { entries: 4096, ..ring_options() });
     let Err(error) = refused else {
-        // Kernels from 5.12 on that do not count the ring itself only leave its arena unregistered.
+        // Kernels since 5.12 that do not charge the ring's own memory only leave the arena unregistered.
         let capabilities = refused.expect("a ring").capabilities();
         let told = capabilities.ring.reasons.iter().any(|reason| reason.contains("limited to 4096 bytes"));
         return assert!(told && !capabilities.ring.buffers_registered, "{:?}", capabilities.ring);
@@ -171,7 +171,7 @@ fn ur_01_where_not_even_the_ring_may_be_locked_the_error_names_limit_and_need() 
     round_trip(&disk);
 }
 
-/// Kernels that count the memory of a ring refuse it so.
+/// Kernels that charge a ring's memory to the limit fail with `ENOMEM`.
 #[test]
 fn ur_01_where_the_kernel_has_no_memory_for_a_ring_it_is_named_and_plain_calls_serve() {
     let test = "limits::ur_01_where_the_kernel_has_no_memory_for_a_ring_it_is_named_and_plain_calls_serve";
@@ -221,7 +221,7 @@ fn without_a_ring_the_limit_on_locked_memory_does_not_matter() {
     round_trip(&disk);
 }
 
-/// The limit on the size of a file, which may be raised again.
+/// Sets the soft file size limit, so that it can be raised again.
 fn limit_files(bytes: u64) {
     setrlimit(Resource::Fsize, Rlimit { current: Some(bytes), maximum: None }).expect("lowered");
 }
@@ -240,7 +240,7 @@ fn a_limit_on_files_that_not_even_the_trial_of_direct_io_fits_refuses_the_disk()
     open_at(&root, &options());
 }
 
-/// The kernel calls it EINVAL where the limit ends within a block: a log took that for damage, and no appends until it was opened again.
+/// The kernel returns `EINVAL` for a limit within a block. A log once took that for corruption and stopped appending.
 #[test]
 fn a_limit_that_is_lowered_under_a_file_is_named_wherever_it_ends() {
     let test = "limits::a_limit_that_is_lowered_under_a_file_is_named_wherever_it_ends";
@@ -261,7 +261,7 @@ fn a_limit_that_is_lowered_under_a_file_is_named_wherever_it_ends() {
     }
 }
 
-/// Without SIGXFSZ ignored: a process that the kernel hears about the limit from would be dead.
+/// SIGXFSZ is not ignored here, so an oversized operation that reached the kernel would kill the process.
 #[test]
 fn what_would_pass_the_limit_on_files_is_refused_without_a_signal_and_taken_when_it_is_raised() {
     let test = "limits::what_would_pass_the_limit_on_files_is_refused_without_a_signal_and_taken_when_it_is_raised";
@@ -288,7 +288,7 @@ fn what_would_pass_the_limit_on_files_is_refused_without_a_signal_and_taken_when
             assert!(error.is_without_room() && !error.is_full() && !error.is_failed_flush(), "{error}");
             assert!(error.remedy().contains("RLIMIT_FSIZE"), "{}", error.remedy());
         };
-        // What makes a file longer ahead has the limit looked at; a write after that knows it.
+        // A preallocation rereads the limit, so later writes see it.
         refused(Verb::Allocate, run(&disk, transfer::allocate(&disk, &short, 8 * block + 1)));
         refused(Verb::WriteZeroes, run(&disk, transfer::write_zeroes(&disk, &short, Position(7 * block), 2 * block)));
         let write = |file, at, durable| {

@@ -11,7 +11,7 @@ use strandline_testkit::Random;
 const FILES: usize = 16;
 const BLOCKS: usize = 64;
 
-/// What an operation in flight must answer.
+/// The expected result of an operation.
 enum Expected {
     Done,
     Written,
@@ -102,7 +102,7 @@ fn ten_thousand_mixed_operations_answer_each_once() {
     }
     assert_eq!(disk.in_flight(), 0);
     let counters = disk.counters();
-    // A ring's watch of the doorbell has not completed.
+    // The ring's poll on the doorbell is still pending.
     assert_eq!(counters.submitted(), counters.completed() + u64::from(on_ring(&disk)));
     for (index, blocks) in load.model.iter().enumerate() {
         let bytes = fs::read(place.path().join(format!("f{index}"))).expect("there");

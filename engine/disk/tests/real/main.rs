@@ -1,5 +1,5 @@
-//! The disk on real files, seen from outside: over a ring, and over plain system calls where the environment says so
-//! (`STRANDLINE_BACKEND=posix`). Each test is named as the sentence that it defends.
+//! Integration tests of the disk on real files. They use io_uring, or the POSIX backend with
+//! `STRANDLINE_BACKEND=posix`.
 
 mod barriers;
 mod closing;

@@ -1,4 +1,4 @@
-//! Files and directories by name, and what is refused.
+//! Directory operations, and the checks on opened files.
 
 use crate::support::{descriptors_below, filled, make_file, name, open_at, open_file, options, place, run};
 use rustix::io::Errno;
@@ -44,7 +44,7 @@ fn links_and_other_kinds_are_not_opened() {
     let error = run(&disk, transfer::open_directory(&disk, &root, &name("one"))).expect_err("refused");
     assert_eq!(error.errno, Errno::NOTDIR);
     assert_eq!(make_file(&disk, &root, "one").expect_err("it exists").errno, Errno::EXIST);
-    // A link is removed itself, never what it leads to.
+    // Unlinking a symlink leaves its target alone.
     run(&disk, transfer::unlink(&disk, &root, &name("link"))).expect("unlinked");
     assert_eq!(fs::read_to_string(outside.path().join("canary")).expect("there"), "alive");
     disk.turn(Wait::No).expect("a turn");

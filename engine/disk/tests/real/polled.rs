@@ -1,4 +1,4 @@
-//! Rings that poll the device for completions, which the store does not use: what they can do, on a drive that has queues for it.
+//! Documents the limits of IOPOLL rings, which the store does not use. Needs a drive with poll queues.
 
 use crate::support::place;
 use io_uring::{IoUring, opcode, squeue, types};
@@ -9,17 +9,17 @@ use std::time::{Duration, Instant};
 
 const BYTES: usize = 4096;
 
-/// A block whose address direct I/O takes.
+/// A block aligned for direct I/O.
 #[repr(align(4096))]
 struct Block([u8; BYTES]);
 
-/// Does one operation, and gives what the kernel answered.
+/// Runs one operation and returns its result.
 fn one(ring: &mut IoUring, operation: &squeue::Entry) -> i32 {
-    // SAFETY: whoever calls keeps what the operation points to until it has been answered, here.
+    // SAFETY: the caller keeps the operation's memory alive, and this function waits for its completion.
     unsafe { ring.submission().push(operation) }.expect("room");
     let begun = Instant::now();
     loop {
-        // Who polls comes back without an answer when somebody else wants the processor.
+        // Polling returns without a completion when another task needs the CPU.
         ring.submit_and_wait(1).expect("submitted");
         if let Some(answer) = ring.completion().next() {
             return answer.result();
@@ -34,7 +34,7 @@ fn t4_ur_05_a_ring_that_polls_moves_bytes_and_can_neither_open_nor_sync() {
     let place = place();
     let path = place.path().join("polled");
     std::fs::write(&path, [0; BYTES]).expect("written");
-    // What finds pages in the cache is handed to a worker of the kernel, and nobody polls for it: it takes the 30 seconds of the driver's timeout.
+    // With dirty pages cached, the request goes to a kernel worker, is never polled, and hits the 30 s driver timeout.
     File::open(&path).and_then(|file| file.sync_all()).expect("synced");
     let file = OpenOptions::new().read(true).write(true).custom_flags(libc::O_DIRECT).open(&path).expect("opened");
     let mut ring: IoUring = IoUring::builder().setup_iopoll().build(4).expect("a ring that polls");

@@ -1,4 +1,4 @@
-//! Who may open a root, and what is found there.
+//! The lock, the safety checks and the capability report of a root.
 
 use crate::support::{on_ring, open_at, options, place};
 use crate::transfers::round_trip;

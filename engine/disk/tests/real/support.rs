@@ -1,4 +1,4 @@
-//! What the tests share: a disk in a temporary directory, and a loop that turns it.
+//! Helpers that open a disk in a temporary directory and run its event loop.
 
 use std::future::Future;
 use std::path::Path;
@@ -35,7 +35,7 @@ pub fn name(text: &str) -> Name {
     Name::new(text).expect("a name")
 }
 
-/// Whether it is a ring that serves. What only a ring can show, as its kernel workers, is not looked for without one.
+/// Whether the disk uses io_uring. Checks that need it, such as those of kernel workers, are skipped otherwise.
 pub fn on_ring(disk: &RealDisk) -> bool {
     disk.backend() == Backend::Uring
 }

@@ -54,7 +54,7 @@ mod interrupt {
     extern "C" fn nothing(_: libc::c_int) {}
 
     pub fn ignore_by_handler() {
-        // SAFETY: the handler does nothing, and the action is whole: zeroed but for the handler, so without SA_RESTART.
+        // SAFETY: the handler does nothing, and the rest of the action is zeroed, so SA_RESTART is off.
         unsafe {
             let mut action: libc::sigaction = std::mem::zeroed();
             action.sa_sigaction = nothing as *const () as usize;
@@ -63,7 +63,7 @@ mod interrupt {
     }
 
     pub fn this_thread() -> libc::pthread_t {
-        // SAFETY: it only answers.
+        // SAFETY: `pthread_self` has no preconditions.
         unsafe { libc::pthread_self() }
     }
 
@@ -130,7 +130,7 @@ fn the_doorbell_wakes_a_sleeping_turn_each_time_it_rings() {
         ringer.join().expect("no panic");
         assert!(waited >= Duration::from_millis(25) && waited < LONG, "{waited:?}");
     }
-    // A ring just before the turn ends it at once.
+    // Ringing the doorbell just before the turn ends it at once.
     doorbell.about_to_sleep();
     doorbell.ring();
     let started = Instant::now();

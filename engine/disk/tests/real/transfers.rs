@@ -1,4 +1,4 @@
-//! Bytes in, bytes out.
+//! Reads and writes, and the kernel workers that they need.
 
 use crate::support::{filled, make_file, name, on_ring, open_at, open_file, options, place, run};
 use futures_util::future::join_all;
@@ -139,7 +139,7 @@ fn dl_01_ur_06_unlinks_start_no_more_kernel_workers_than_their_ring_was_given() 
             let (root, names) = (disk.root(), names.iter().map(|text| name(text)).collect::<Vec<_>>());
             let unlinked = join_all(names.iter().map(|name| transfer::unlink(&disk, &root, name)));
             run(&disk, unlinked).into_iter().for_each(|result| result.expect("unlinked"));
-            // Those that have nothing to do linger for seconds.
+            // Idle workers linger for seconds.
             kernel_workers()
         };
         let seen = std::thread::spawn(unlink).join().expect("no panic");

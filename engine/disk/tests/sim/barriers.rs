@@ -22,7 +22,7 @@ fn barrier(disk: &SimDisk, file: &File) -> Result<(), DiskError> {
     drive(disk, transfer::barrier(disk, file))
 }
 
-/// What is left of the first two blocks of a file when a power failure loses all it may, a byte for each.
+/// The first byte of each of a file's first two blocks after a worst-case power failure.
 fn left(world: &SimWorld, path: &str) -> Vec<u8> {
     let bytes = world.crash_image(1, Loss::DropAll).read_file(path).expect("its name is durable");
     bytes.chunks(BLOCK).take(2).map(|block| *sectors(block).first().expect("not empty")).collect()

@@ -1,4 +1,4 @@
-//! What is left after a kill or a power failure, and what a dead process can still do: nothing.
+//! The state after a kill or a power failure, and the isolation of dead processes.
 
 use crate::support::*;
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Damage to the medium is there at once and after every crash.
+//! Media corruption is visible at once and survives every crash.
 
 use crate::support::*;
 use strandline_disk::sim::{Loss, SimWorld};

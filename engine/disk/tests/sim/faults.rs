@@ -1,4 +1,4 @@
-//! Faults strike exactly what they are told to strike, and do to the medium what such a fault does.
+//! Injected faults affect exactly the selected operations, with the documented effects.
 
 use crate::support::*;
 use rustix::io::Errno;

@@ -1,10 +1,10 @@
-//! Each lie does what a crash test has to catch.
+//! Each [`Lie`] causes the data loss that a crash test must detect.
 
 use crate::support::*;
 use strandline_disk::sim::{Lie, Loss, SimWorld, drive};
 use strandline_disk::{Access, BLOCK, Disk, OpenFile, Wait};
 
-/// What is left of `f` when its write and all its syncs were answered Ok under this lie and the power then failed.
+/// The contents of `f` after a successful write and sync under `lie`, followed by a power failure.
 fn left_under(lie: Option<Lie>, durable: bool) -> Option<Vec<u8>> {
     let world = SimWorld::new(1);
     lie.into_iter().for_each(|lie| world.sabotage(lie));

@@ -1,5 +1,5 @@
-//! What the simulated disk promises to the tests that stand on it. A rule that is broken here would let those tests pass
-//! for the wrong reason, so each was broken on purpose once to see its test fail.
+//! Tests of the simulated disk's guarantees. A bug here would let crash tests pass for the wrong reason, so each rule
+//! was broken on purpose once to see its test fail.
 
 mod barriers;
 mod crashes;

@@ -1,4 +1,4 @@
-//! What a sync of a directory makes durable, and what a crash may make of names otherwise.
+//! The durability of directory entries, with and without a directory sync.
 
 use crate::support::*;
 use rustix::io::Errno;
@@ -283,7 +283,7 @@ fn a_stat_tells_links_from_directories_and_when_one_of_those_changed() {
     assert_eq!(listed, [EntryKind::Directory, EntryKind::Directory, EntryKind::Symlink]);
     assert!(drive(&disk, transfer::open_directory(&disk, &root, &name("link"))).is_err());
 
-    // A name that comes or goes, and a move of the directory itself; neither a look nor time alone.
+    // Adding or removing an entry, or renaming the directory, changes its ctime. Listing it does not.
     let mut before = made.ctime_ms;
     let mut changes = |act: &dyn Fn(), as_name: &'static str, is_change: bool| {
         world.jump_clock(1_000);

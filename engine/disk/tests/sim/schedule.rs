@@ -1,4 +1,4 @@
-//! The order of completions, virtual time, and the rules for those who start operations.
+//! Completion order, virtual time, and the checks on callers.
 
 use crate::support::*;
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use strandline_disk::sim::{Driven, Fault, Loss, Times, What, When, drive, drive_steps};
 use strandline_disk::{BLOCK, Disk, InFlight, Operation, Position, Verb, Wait, transfer};
 
-/// Starts five writes and tells in which order they complete.
+/// Starts five writes and returns their completion order and the trace.
 fn order(seed: u64) -> (Vec<usize>, u64, Vec<String>) {
     let world = world_with(seed, &[b'o'; 5 * BLOCK]);
     world.keep_trace(true);

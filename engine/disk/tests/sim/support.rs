@@ -1,4 +1,4 @@
-//! Short ways to say what the tests of the simulated disk say often. Each panics where the disk answers an error.
+//! Helpers for the tests of the simulated disk. Each panics on an I/O error.
 
 use strandline_disk::sim::{Driven, Loss, SimDisk, SimWorld, drive, drive_steps};
 use strandline_disk::{Access, BLOCK, Buffer, Directory, Disk, File, Name, OpenFile, Operation, Position, transfer};
@@ -78,7 +78,7 @@ pub fn unlink(disk: &SimDisk, directory: &Directory, file: &str) {
     drive(disk, transfer::unlink(disk, directory, &name(file))).expect("it is unlinked");
 }
 
-/// Turns the disk so many times, while nobody waits for anything.
+/// Runs `turns` turns without awaiting any operation.
 pub fn turn(disk: &SimDisk, turns: usize) {
     assert!(matches!(drive_steps(disk, std::future::pending::<()>(), turns), Driven::Pending(_)));
 }

@@ -1,4 +1,4 @@
-//! Syncs that are shared: each who waits is answered by one that started after he asked.
+//! Coalesced directory syncs. Each caller is served by a sync that started after its request.
 
 use futures_util::future::join_all;
 use rustix::io::Errno;
@@ -10,7 +10,7 @@ fn name(number: usize) -> Name {
     Name::new(&format!("f{number}")).expect("a plain name")
 }
 
-/// Makes files, and syncs the root for each of them by itself.
+/// Creates files concurrently, and requests a sync of the root for each.
 fn make(world: &SimWorld, count: usize) -> Vec<Result<(), Errno>> {
     let disk = world.open();
     let together = Together::default();
@@ -101,7 +101,7 @@ fn the_callers_of_a_dropped_leader_share_the_next_syncs() {
     let root = disk.root();
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     let mut callers = Vec::from_iter((0..10).map(|_| Box::pin(together.sync(&disk, &root))));
-    // The second leader has taken all the others on.
+    // The second leader has taken over all other callers.
     for _ in 0..2 {
         assert!(callers.iter_mut().all(|caller| caller.as_mut().poll(&mut context).is_pending()));
         drop(callers.remove(0));

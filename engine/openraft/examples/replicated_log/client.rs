@@ -1,4 +1,4 @@
-//! A client: it finds the leader, and asks again where there is none just now.
+//! A client that finds the leader and retries while there is none.
 
 use crate::http::Http;
 use crate::node::Written;
@@ -9,17 +9,17 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long an answer is waited for.
+/// The timeout of one request.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// How long it waits before it asks another node.
+/// The pause before trying another node.
 const REST: Duration = Duration::from_millis(20);
 
-/// It.
+/// A client of the cluster.
 #[derive(Clone, Debug)]
 pub struct Client {
     client: Http,
-    /// Where all nodes are.
+    /// The address of each node.
     pub nodes: BTreeMap<u64, BasicNode>,
     leader: u64,
 }
@@ -31,10 +31,10 @@ impl Client {
         Client { client: Http::default(), nodes: nodes.collect(), leader: 1 }
     }
 
-    /// Asks a node.
+    /// Sends a request to a node.
     ///
     /// # Errors
-    /// It does not answer.
+    /// The node does not respond.
     pub async fn ask<A: DeserializeOwned>(
         &self,
         number: u64,
@@ -48,17 +48,17 @@ impl Client {
     /// The lines that a node has applied.
     ///
     /// # Errors
-    /// It does not answer.
+    /// The node does not respond.
     pub async fn lines(&self, number: u64) -> Result<Vec<String>, BoxError> {
         self.ask(number, "lines", &()).await
     }
 
-    /// Which node leads, as far as is known.
+    /// The last known leader.
     pub fn leader(&self) -> u64 {
         self.leader
     }
 
-    /// Appends a line, as often as it takes. One whose answer was lost may be there twice.
+    /// Appends a line, retrying until it is acknowledged. A lost response can cause a duplicate.
     pub async fn append(&mut self, line: &str) -> u64 {
         loop {
             let answer = self.ask::<Written>(self.leader, "append", &line).await;

@@ -1,4 +1,4 @@
-//! The state machine: lines, in the order in which they were committed, in memory. Its snapshots are files.
+//! A state machine that keeps the committed lines in memory and its snapshots in files.
 
 use openraft::storage::RaftStateMachine;
 use openraft::{
@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use strandline_openraft::Snapshots;
 
 openraft::declare_raft_types!(
-    /// Lines are appended, and the answer is how many there are.
+    /// A request appends a line, and the response is the new line count.
     pub Types: D = String, R = u64
 );
 
@@ -27,7 +27,7 @@ pub struct Applied {
     membership: StoredMembership<u64, BasicNode>,
 }
 
-/// It. Clones share the lines.
+/// The state machine. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Machine {
     applied: Arc<Mutex<Applied>>,
@@ -39,10 +39,10 @@ fn failed(error: std::io::Error) -> StorageError<u64> {
 }
 
 impl Machine {
-    /// Begins with the last snapshot, if there is one.
+    /// Restores the latest snapshot, if there is one.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// The snapshot cannot be read.
     pub fn open(directory: &Path) -> std::io::Result<Machine> {
         let snapshots = Snapshots::open(directory)?;
         let last = snapshots.last::<SnapshotMeta<u64, BasicNode>>()?;
@@ -55,7 +55,7 @@ impl Machine {
         self.applied.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps a snapshot, on a thread that may block.
+    /// Saves a snapshot on a blocking thread.
     async fn keep(&self, meta: SnapshotMeta<u64, BasicNode>, data: Vec<u8>) -> Stored<Snapshot<Types>> {
         let snapshots = self.snapshots.clone();
         let kept = tokio::task::spawn_blocking(move || {

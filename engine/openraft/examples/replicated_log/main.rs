@@ -1,5 +1,5 @@
-//! Three nodes on this machine that replicate a log of lines, a client that appends, a node that is killed and comes back, and a new one that catches up
-//! by a snapshot: `cargo run -p strandline-openraft --example replicated_log`.
+//! Replicates a log of lines across three local nodes, kills and restarts the leader, and adds a fourth node from a
+//! snapshot. Run it with `cargo run -p strandline-openraft --example replicated_log`.
 
 mod client;
 mod http;
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-/// The process of a node. It ends with this.
+/// A node's process, which is killed on drop.
 struct Process(Child);
 
 impl Process {
@@ -31,7 +31,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // As hard as kill -9: nothing is closed.
+        // This sends SIGKILL, so the store is not closed cleanly.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -42,7 +42,7 @@ fn port() -> Outcome<u16> {
     Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port())
 }
 
-/// Asks again until it is so, for a while.
+/// Polls a condition for up to 20 seconds.
 async fn until(what: &str, is_so: impl AsyncFn() -> bool) -> Outcome<()> {
     for _ in 0..200 {
         if is_so().await {
@@ -97,7 +97,7 @@ async fn demonstrate() -> Outcome<()> {
     let wanted: Vec<String> = (0..2_000).map(|number| format!("line {number}")).collect();
     for number in 1..=4 {
         let mut lines = client.lines(number).await?;
-        lines.dedup(); // One whose answer was lost was appended again.
+        lines.dedup(); // A lost response causes a duplicate.
         assert!(lines == wanted, "node {number} has other lines");
     }
     println!("all four have the same 2,000 lines in the same order");

@@ -1,4 +1,4 @@
-//! A node: a store, the log of one group in it, and routes by which other nodes and clients reach it.
+//! A node with a store, one Raft group, and HTTP routes for peers and clients.
 
 use crate::machine::{Machine, Types};
 use crate::transport::Transport;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use strandline::{LogOptions, Store, Topic};
 use strandline_openraft::Groups;
 
-/// What a client's append is answered with: how many lines there are, or why there is no new one.
+/// The response to an append: the new line count, or an error.
 pub type Written = Result<u64, RaftError<u64, ClientWriteError<u64, BasicNode>>>;
 
 #[derive(Clone)]
@@ -30,10 +30,10 @@ struct Node {
     machine: Machine,
 }
 
-/// Serves on this port until the process ends, whichever way.
+/// Serves on `port` until the process exits.
 ///
 /// # Errors
-/// What the store, the consensus engine or the host says.
+/// An error from the store, openraft or the operating system.
 pub async fn run(number: u64, port: u16, directory: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
     std::fs::create_dir_all(directory)?;
     let config = strandline::Config { segment_bytes: 4 << 20, ..strandline::Config::new(directory.join("store")) };
@@ -41,14 +41,14 @@ pub async fn run(number: u64, port: u16, directory: &Path) -> Result<(), Box<dyn
     let groups = Groups::<Types>::open(&store, &Topic::new("raft")?, LogOptions::default()).await?;
     let machine = Machine::open(&directory.join("snapshots"))?;
     let config = Config {
-        // A message has to arrive within that time: so few entries, and so much of a snapshot, do.
+        // Each message must arrive within the heartbeat interval, so batches and snapshot chunks are small.
         heartbeat_interval: 100,
         max_payload_entries: 32,
         snapshot_max_chunk_size: 256 << 10,
         install_snapshot_timeout: 2_000,
         election_timeout_min: 300,
         election_timeout_max: 600,
-        // A new node that is further behind does not count as one that has caught up.
+        // A new node has caught up once it lags by at most this many entries.
         replication_lag_threshold: 1_100,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(1_000),
         max_in_snapshot_log_to_keep: 100,
@@ -60,7 +60,7 @@ pub async fn run(number: u64, port: u16, directory: &Path) -> Result<(), Box<dyn
         .route("/raft/append", post(append_entries))
         .route("/raft/vote", post(vote))
         .route("/raft/snapshot", post(install_snapshot))
-        .layer(DefaultBodyLimit::disable()) // What nodes say to each other is as large as they make it.
+        .layer(DefaultBodyLimit::disable()) // Raft messages have no size limit.
         .route("/begin", post(begin))
         .route("/join", post(join))
         .route("/append", post(append))
@@ -92,12 +92,12 @@ async fn install_snapshot(
     Json(node.raft.install_snapshot(request).await)
 }
 
-/// The first nodes of a group, said once to one of them.
+/// Initializes the cluster. Call it once, on one node.
 async fn begin(State(node): State<Node>, Json(nodes): Json<BTreeMap<u64, BasicNode>>) -> Json<Option<String>> {
     Json(node.raft.initialize(nodes).await.err().map(|error| error.to_string()))
 }
 
-/// One more node: it catches up first, and is a member then.
+/// Adds a node as a learner, and promotes it once it has caught up.
 async fn join(State(node): State<Node>, Json((number, new)): Json<(u64, BasicNode)>) -> Json<Option<String>> {
     let joined = async {
         node.raft.add_learner(number, new, true).await?;
@@ -110,7 +110,7 @@ async fn join(State(node): State<Node>, Json((number, new)): Json<(u64, BasicNod
 
 async fn append(State(node): State<Node>, Json(line): Json<String>) -> Result<Json<Written>, (StatusCode, String)> {
     let entry = Entry { log_id: LogId::default(), payload: EntryPayload::Normal(line.clone()) };
-    // What its log refused would end the node, and the next leader after it.
+    // An entry that the log rejects would stop this node, and then the next leader.
     node.groups.check(&entry).map_err(|error| (StatusCode::PAYLOAD_TOO_LARGE, error.to_string()))?;
     Ok(Json(node.raft.client_write(line).await.map(|written| written.data)))
 }

@@ -1,4 +1,4 @@
-//! The transport: what nodes say to each other, as JSON over HTTP.
+//! Raft RPCs as JSON over HTTP.
 
 use crate::http::Http;
 use crate::machine::Types;
@@ -14,11 +14,11 @@ use serde::de::DeserializeOwned;
 
 type Failed<E> = RPCError<u64, BasicNode, RaftError<u64, E>>;
 
-/// How a node reaches others.
+/// Creates connections to peers.
 #[derive(Clone, Debug, Default)]
 pub struct Transport(Http);
 
-/// How it reaches one of them.
+/// The connection to one peer.
 #[derive(Debug)]
 pub struct Peer {
     client: Http,

@@ -1,4 +1,4 @@
-//! Power cuts on a simulated disk, at every turn of its store: whatever openraft was told is durable is there, and nothing that was taken back returns.
+//! Cuts power at every turn of a simulated store. Acknowledged writes must survive, and removed entries stay removed.
 
 use crate::Types;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
@@ -16,10 +16,10 @@ use strandline_disk::sim::{Fault, Loss, SimDisk, SimWorld, Times, What, When, dr
 use strandline_disk::{Disk, Errno, Verb};
 use strandline_openraft::{Group, Groups, Tidiness};
 
-/// So that a few steps make many segments, and what nobody needs goes.
+/// Low thresholds, so that a short script triggers trims.
 const TIDINESS: Tidiness = Tidiness { every: 8, span_min: 16 };
 
-/// What a group holds: entries by index, its vote, and what was given up.
+/// A group's entries by index, its vote, and its last purged index.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Held {
     entries: BTreeMap<u64, String>,
@@ -27,7 +27,7 @@ struct Held {
     purged: Option<u64>,
 }
 
-/// What is asked of a group.
+/// An operation on a group.
 #[derive(Clone, Debug)]
 enum Step {
     Append(Range<u64>),
@@ -36,7 +36,7 @@ enum Step {
     Purge(u64),
 }
 
-/// What openraft was told is durable, and what it may be by now: a step that nobody has answered counts or does not.
+/// The acknowledged state, and the state after the step in flight. Either may survive a crash.
 type Known = RefCell<(Held, Held)>;
 
 fn id(term: u64, index: u64) -> LogId<u64> {
@@ -89,7 +89,7 @@ async fn held(mut group: Group<Types>) -> Held {
     }
 }
 
-/// A store on the simulated disk, for one life.
+/// One incarnation of a store on the simulated disk.
 struct Life {
     shard: RefCell<Shard<SimDisk>>,
     queue: Arc<Queue>,
@@ -116,7 +116,7 @@ impl Life {
         Life { shard: RefCell::new(shard), queue, config, turns: Cell::new(0) }
     }
 
-    /// Turns the store, as often as it may, beside whatever works with it. `None` where the power goes first.
+    /// Runs the store alongside `work`. Returns `None` if the turn limit is reached first.
     async fn drive<T>(&self, work: impl Future<Output = T>, turns: usize) -> Option<T> {
         let turning = async {
             while self.turns.get() < turns {
@@ -141,7 +141,7 @@ impl Life {
     }
 }
 
-/// Three groups beside each other. Truncated entries are written again by the next leader, with other texts.
+/// The steps of one of three concurrent groups. The next leader replaces truncated entries with different ones.
 fn script(group: u64) -> Vec<(u64, Step)> {
     let long = 3 + group;
     vec![
@@ -160,13 +160,13 @@ fn script(group: u64) -> Vec<(u64, Step)> {
     ]
 }
 
-/// Does what openraft does, which ends where its log refuses something.
+/// Runs the script and, like openraft, stops at the first storage error.
 async fn follow(mut group: Group<Types>, script: Vec<(u64, Step)>, known: &Known) {
     for (term, step) in script {
         let after = known.borrow().0.after(&step, term);
         known.borrow_mut().1 = after.clone();
         if take(&mut group, &step, term).await.is_err() {
-            // What it is told from now on must be stored too.
+            // Any state reported from now on must be durable too.
             let told = held(group).await;
             let (durable, asked) = &mut *known.borrow_mut();
             assert!(told == *durable || told == *asked, "after {step:?}: {told:?}");
@@ -177,15 +177,15 @@ async fn follow(mut group: Group<Types>, script: Vec<(u64, Step)>, known: &Known
     }
 }
 
-/// What happens to the store while it works.
+/// The faults to inject.
 #[derive(Clone, Copy, Debug, Default)]
 struct Misfortune {
     sabotage: Option<Sabotage>,
-    /// After so many turns there is no room for another segment.
+    /// After this many turns, the disk has no space for another segment.
     full_after: Option<usize>,
 }
 
-/// Does the script until the power goes, and says what is wrong afterwards. Gives the turns that were made.
+/// Runs the scripts, cuts power after `after` turns and checks the recovered state. Returns the number of turns.
 fn cut(after: usize, loss: Loss, misfortune: Misfortune) -> Result<usize, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     let world = SimWorld::new(after as u64);
@@ -213,7 +213,7 @@ fn cut(after: usize, loss: Loss, misfortune: Misfortune) -> Result<usize, String
         }
         life.turns.get()
     });
-    // What is left of the work goes with the runtime, as with a process.
+    // Dropping the runtime abandons the remaining work, as a crash does.
     drop(runtime);
     world.clear_faults();
     world.power_failure(loss);
@@ -248,7 +248,7 @@ fn nothing_that_was_acknowledged_is_lost_or_returns_wherever_the_power_goes() {
     }
 }
 
-/// What a group was refused is known to the others, who must not give up what it was to take the place of.
+/// All groups share the index, so after a rejected write none may trim the records that it was meant to replace.
 #[test]
 fn a_disk_that_is_full_from_any_turn_on_takes_nothing_that_was_acknowledged() {
     for turns in 0..100 {

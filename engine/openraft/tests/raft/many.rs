@@ -1,4 +1,4 @@
-//! Many groups in one log, on real files: what nobody needs goes, also where a group rests in front of it, and each holds what it held when the store is opened again.
+//! Many groups in one log on real files. Obsolete records are trimmed despite idle groups, and all state is kept.
 
 use crate::Types;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
@@ -26,7 +26,7 @@ pub fn entries(group: u64, indexes: std::ops::Range<u64>) -> impl Iterator<Item 
     indexes.map(entry)
 }
 
-/// Everything that a group holds, and what was noted.
+/// A group's entries, vote and last purged index.
 pub async fn told(mut group: Group<Types>) -> (Vec<String>, Option<Vote<u64>>, Option<u64>) {
     let entries = group.try_get_log_entries(..).await.expect("entries");
     let vote = group.read_vote().await.expect("a vote");
@@ -46,7 +46,7 @@ pub async fn groups_that_rest_keep_nothing_else_and_lose_nothing() {
         group.blocking_append(entries(number, 0..10)).await.expect("entries");
     }
     all.delete(19).await.expect("deleted");
-    // Some rest from here on, and some go on, each by itself.
+    // Four groups continue concurrently, and the others stay idle.
     let busy = (0..4).map(|number| {
         let mut group = all.group(number);
         tokio::spawn(async move {

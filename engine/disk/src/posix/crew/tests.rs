@@ -1,4 +1,4 @@
-//! What only the threads themselves can show: that each call is answered, whatever becomes of it, and who waits for whom.
+//! Tests that every call completes and that thread pools do not block each other.
 
 use super::*;
 use crate::disk::Operation;
@@ -15,7 +15,7 @@ fn tokens(count: usize) -> Vec<Token> {
     begun.iter().map(|(token, _)| *token).collect()
 }
 
-/// Takes `count` answers, in the order in which they were given.
+/// Takes `count` completions in arrival order.
 fn take(answers: &Answers, count: usize) -> Vec<(Token, Result<Reply, Errno>)> {
     let (mut taken, deadline) = (Vec::new(), boot_ns() + 10_000_000_000);
     while taken.len() < count && boot_ns() < deadline {

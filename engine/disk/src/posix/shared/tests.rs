@@ -1,4 +1,4 @@
-//! What only a disk's inside can show: who waits for whom among its threads.
+//! Tests that slow calls do not delay reads and writes.
 
 use super::*;
 use crate::host::Backend;
@@ -18,7 +18,7 @@ fn blocks() -> Result<Reply, Errno> {
     Ok(Reply::Done)
 }
 
-/// Lets the blocked ones go, also when the test fails.
+/// Unblocks the workers on drop, even if the test fails.
 struct Over;
 
 impl Drop for Over {
@@ -27,7 +27,7 @@ impl Drop for Over {
     }
 }
 
-/// Turns until `future` is ready, but not for ever.
+/// Turns the disk until `future` is ready, or returns `None` after a timeout.
 fn run<F: Future>(shared: &Shared, future: F) -> Option<F::Output> {
     let (mut future, started) = (pin!(future), Instant::now());
     while started.elapsed() < Duration::from_secs(10) {

@@ -1,4 +1,4 @@
-//! What only the ring itself can show: its restrictions, its overflow, and the lock that it keeps.
+//! Tests of the ring's restrictions, completion queue overflow and hold on the lock.
 
 use super::super::descriptors::{Descriptors, Target};
 use super::*;
@@ -32,7 +32,7 @@ fn push(ring: &mut Ring, entry: squeue::Entry) {
     unsafe { ring.push(&entry) }.expect("taken");
 }
 
-/// Takes `count` completions, ordered by their numbers, and finds that there are no more.
+/// Takes `count` completions, sorted by `user_data`, and checks that there are no more.
 fn take(ring: &mut Ring, count: usize, waits: bool) -> Vec<Landed> {
     let mut taken = Vec::new();
     let deadline = boot_ns() + 5_000_000_000;
@@ -75,7 +75,7 @@ fn completions_beyond_the_queue_are_not_lost() {
             // SAFETY: a poll points to no memory; this one fails at once.
             unsafe { ring.io.submission().push(&entry) }.expect("room");
         }
-        // Past `cycle`, which would take the completions.
+        // Bypass `cycle`, which would reap the completions.
         ring.io.submit().expect("submitted");
     }
     assert!(ring.io.submission().cq_overflow(), "the queue is too small on purpose");
@@ -123,7 +123,7 @@ fn rings_of_older_kernels_wait_and_poll_alike() {
         assert_eq!(report.flags.contains(&"DEFER_TASKRUN".to_owned()), first == 0);
         assert_eq!(report.flags.contains(&"COOP_TASKRUN".to_owned()), first == 1);
         for waits in [true, false] {
-            // Slot 0 is the lock file: a sync of it takes a worker, so its completion comes from outside.
+            // Slot 0 is the lock file. Syncing it needs a kernel worker, so the completion is asynchronous.
             for number in 100..110 {
                 let sync = opcode::Fsync::new(io_uring::types::Fixed(0)).build();
                 push(&mut ring, sync.user_data(number));

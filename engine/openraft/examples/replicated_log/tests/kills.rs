@@ -1,4 +1,4 @@
-//! Three nodes under load that are killed, one of them or all, and come back: every line that was acknowledged is there, in its order, on all of them.
+//! Kills and restarts one or all of three nodes under load. Every node must keep every acknowledged line, in order.
 
 use crate::client::Client;
 use crate::{Process, node};
@@ -10,13 +10,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 use strandline_testkit::Random;
 
-/// Tells a child which node it is: number, port and directory.
+/// Passes a node's number, port and directory to a child process.
 const NODE: &str = "STRANDLINE_TEST_NODE";
 
-/// The longest that nodes may take to agree again.
+/// The time allowed for the nodes to converge.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// So many lines make a snapshot of over a megabyte, and the first entries have gone.
+/// After this many lines, the snapshot exceeds a megabyte and the first entries are purged.
 const SNAPSHOT_AFTER: usize = 1_300;
 
 /// The text of a line.
@@ -37,12 +37,12 @@ fn number(name: &str, otherwise: u64) -> u64 {
     std::env::var(name).map_or(otherwise, |text| text.parse().expect("a number"))
 }
 
-/// Waits until a node has these lines, and fails when it has another one.
+/// Waits until a node has exactly these lines. Panics if it has a different one.
 async fn comes_to_have(client: &Client, number: u64, wanted: &[String]) {
     let since = Instant::now();
     loop {
         let mut lines = client.lines(number).await.unwrap_or_default();
-        lines.dedup(); // One whose answer was lost was appended again.
+        lines.dedup(); // A lost response causes a duplicate.
         if lines == wanted {
             return;
         }
@@ -94,7 +94,7 @@ async fn kill_under_load() {
         tokio::time::sleep(Duration::from_millis(random.below_u64(400))).await;
         (first..end).for_each(|at| nodes[at] = start(at));
     }
-    // A new node gets a snapshot of more than a megabyte, while others go on.
+    // A new node receives a snapshot of more than a megabyte while appends continue.
     appended(SNAPSHOT_AFTER).await;
     nodes.push(start(3));
     client.nodes = Client::new((1..).zip(ports)).nodes;
