@@ -44,7 +44,7 @@ impl Default for Waiters {
 struct Published(AtomicU64);
 
 #[derive(Default)]
-struct Rare {
+struct SlowPath {
     wakers: Vec<(u8, Waker)>,
     errors: Vec<(u8, AppendError)>,
 }
@@ -54,15 +54,15 @@ pub struct Block {
     published: Published,
     /// The first offset, the end, the append time, and the loss count with the level. No level stands for an error.
     slots: [[AtomicU64; 4]; SLOTS as usize],
-    rare: Mutex<Rare>,
+    slow_path: Mutex<SlowPath>,
     /// Its shard hangs, so appends without a result count as failed. It is set under the lock.
     is_overdue: std::sync::atomic::AtomicBool,
     waiters: Arc<Waiters>,
 }
 
 impl Block {
-    fn rare(&self) -> impl DerefMut<Target = Rare> {
-        self.rare.lock().unwrap_or_else(PoisonError::into_inner)
+    fn slow_path(&self) -> impl DerefMut<Target = SlowPath> {
+        self.slow_path.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn is_published(&self, slot: u8) -> bool {
@@ -78,21 +78,21 @@ impl Block {
 
     fn fill_error(&self, slot: u8, error: AppendError) {
         self.slots[usize::from(slot)][3].store(LEVELS.len() as u64, Relaxed);
-        self.rare().errors.push((slot, error));
+        self.slow_path().errors.push((slot, error));
     }
 
     fn publish(&self, slots: u64, wakers: &mut Vec<Waker>) {
-        let mut rare = self.rare();
+        let mut slow_path = self.slow_path();
         self.published.0.store(self.published.0.load(Relaxed) | slots, Release);
-        wakers.extend(rare.wakers.extract_if(.., |(slot, _)| slots >> *slot & 1 == 1).map(|(_, waker)| waker));
+        wakers.extend(slow_path.wakers.extract_if(.., |(slot, _)| slots >> *slot & 1 == 1).map(|(_, waker)| waker));
     }
 
     /// Like [`Block::abandon`], for a shard that may yet fill the block.
-    pub fn give_up(&self) {
-        let mut rare = self.rare();
+    pub fn mark_overdue(&self) {
+        let mut slow_path = self.slow_path();
         self.is_overdue.store(true, Release);
-        let wakers = std::mem::take(&mut rare.wakers);
-        drop(rare);
+        let wakers = std::mem::take(&mut slow_path.wakers);
+        drop(slow_path);
         wakers.into_iter().for_each(|(_, waker)| waker.wake());
     }
 
@@ -116,7 +116,7 @@ impl Slots<Outcome> for Block {
         let [first, end, store_time_ms, level] =
             self.slots[usize::from(slot)].each_ref().map(|word| word.load(Relaxed));
         let (first, end, losses) = (Offset(first), Offset(end), (level >> 32) as u32);
-        let error = || self.rare().errors.iter().find(|(other, _)| *other == slot).map(|(_, error)| error.clone());
+        let error = || self.slow_path().errors.iter().find(|(other, _)| *other == slot).map(|(_, error)| error.clone());
         Some(match LEVELS.get(level as u32 as usize) {
             Some(&level) => Ok(Receipt { first, end, store_time_ms, level, losses }),
             None => Err(error().expect("a failed append has an error")),
@@ -126,11 +126,11 @@ impl Slots<Outcome> for Block {
     fn register(&self, slot: u8, waker: &Waker) {
         // Dropped after the lock is released, since that runs the application's code.
         let _replaced;
-        let mut rare = self.rare();
-        match rare.wakers.iter_mut().find(|(other, _)| *other == slot) {
+        let mut slow_path = self.slow_path();
+        match slow_path.wakers.iter_mut().find(|(other, _)| *other == slot) {
             Some((_, registered)) => _replaced = std::mem::replace(registered, waker.clone()),
             None if self.is_published(slot) || self.is_overdue.load(Relaxed) => {}
-            None => rare.wakers.push((slot, waker.clone())),
+            None => slow_path.wakers.push((slot, waker.clone())),
         }
     }
 
@@ -190,13 +190,13 @@ impl Issuer {
         let block = match self.blocks.pop_front_if(is_free) {
             Some(block) => {
                 block.published.0.store(0, Relaxed);
-                block.rare().errors.clear();
+                block.slow_path().errors.clear();
                 block
             }
             None => Arc::new(Block {
                 published: Published::default(),
                 slots: std::array::from_fn(|_| Default::default()),
-                rare: Mutex::default(),
+                slow_path: Mutex::default(),
                 is_overdue: false.into(),
                 waiters: self.waiters.clone(),
             }),

@@ -8,7 +8,7 @@ use crate::segment::time::Time;
 
 /// Where a read starts.
 #[derive(Debug)]
-pub enum Place<'a> {
+pub enum ReadStart<'a> {
     /// The index of a closed segment.
     Closed(usize),
     Active(&'a Active),
@@ -20,7 +20,7 @@ pub enum Place<'a> {
 /// # Errors
 /// [`ReadError::OutOfRange`], or [`ReadError::Disk`] in or after an unrecovered segment: its extent is unknown, so it
 /// must not look like the end of the log.
-pub fn locate<A>(log: &Log<A>, offset: Offset, past_durable: bool) -> Result<Place<'_>, ReadError> {
+pub fn locate<A>(log: &Log<A>, offset: Offset, past_durable: bool) -> Result<ReadStart<'_>, ReadError> {
     let end =
         if past_durable { log.appends.written_end().max(log.appends.durable_end()) } else { log.appends.durable_end() };
     if let Some(unread) = log.health.unreadable().filter(|_| offset >= end) {
@@ -30,16 +30,16 @@ pub fn locate<A>(log: &Log<A>, offset: Offset, past_durable: bool) -> Result<Pla
         return Err(ReadError::OutOfRange { log: log.id.clone(), requested: offset, earliest: log.meta.start(), end });
     }
     if offset == end {
-        return Ok(Place::End);
+        return Ok(ReadStart::End);
     }
     if let Some(active) = log.segments.active().filter(|active| offset >= active.base) {
-        return Ok(Place::Active(active));
+        return Ok(ReadStart::Active(active));
     }
-    let place = log.segments.closed().partition_point(|closed| closed.end <= offset);
-    match log.segments.closed().get(place) {
-        Some(closed) if closed.base <= offset => Ok(Place::Closed(place)),
+    let index = log.segments.closed().partition_point(|closed| closed.end <= offset);
+    match log.segments.closed().get(index) {
+        Some(closed) if closed.base <= offset => Ok(ReadStart::Closed(index)),
         // Only an unrecovered segment leaves a gap.
-        _ => log.health.unreadable().map_or(Ok(Place::End), |unread| Err(unread_error(unread))),
+        _ => log.health.unreadable().map_or(Ok(ReadStart::End), |unread| Err(unread_error(unread))),
     }
 }
 
@@ -47,18 +47,18 @@ pub fn locate<A>(log: &Log<A>, offset: Offset, past_durable: bool) -> Result<Pla
 ///
 /// # Errors
 /// [`ReadError::Disk`] if an unrecovered segment may hold it.
-pub fn locate_time<A>(log: &Log<A>, time: Time, from: Offset, until: Offset) -> Result<Place<'_>, ReadError> {
+pub fn locate_time<A>(log: &Log<A>, time: Time, from: Offset, until: Offset) -> Result<ReadStart<'_>, ReadError> {
     let from = from.max(log.meta.start());
     // A linear search, because append times go backwards after a clock correction.
     let first = log.segments.closed().partition_point(|closed| closed.end <= from);
-    for (place, closed) in log.segments.closed().iter().enumerate().skip(first) {
+    for (index, closed) in log.segments.closed().iter().enumerate().skip(first) {
         if closed.base < until && closed.base < closed.end && closed.latest.reaches(time) != Some(false) {
-            return Ok(Place::Closed(place));
+            return Ok(ReadStart::Closed(index));
         }
     }
     match log.health.unreadable() {
         Some(unread) => Err(unread_error(unread)),
-        None => Ok(log.segments.active().filter(|_| from < until).map_or(Place::End, Place::Active)),
+        None => Ok(log.segments.active().filter(|_| from < until).map_or(ReadStart::End, ReadStart::Active)),
     }
 }
 

@@ -6,10 +6,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The pins of one log, shared between callers and the shard. The append path never takes the lock.
 #[derive(Debug, Default)]
-pub struct Pins(Mutex<Held>);
+pub struct Pins(Mutex<PinTable>);
 
 #[derive(Debug, Default)]
-struct Held {
+struct PinTable {
     next: u64,
     from: BTreeMap<u64, Offset>,
 }
@@ -17,10 +17,10 @@ struct Held {
 impl Pins {
     /// Pins all records at or after `from` and returns the pin's number.
     pub fn hold(&self, from: Offset) -> u64 {
-        let mut held = self.lock();
-        held.next += 1;
-        let number = held.next;
-        held.from.insert(number, from);
+        let mut table = self.lock();
+        table.next += 1;
+        let number = table.next;
+        table.from.insert(number, from);
         number
     }
 
@@ -40,7 +40,7 @@ impl Pins {
         self.lock().from.values_mut().for_each(|from| *from = offset.max(*from));
     }
 
-    fn lock(&self) -> MutexGuard<'_, Held> {
+    fn lock(&self) -> MutexGuard<'_, PinTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

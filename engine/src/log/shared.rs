@@ -87,7 +87,7 @@ impl Shared {
 
     /// Publishes new bounds. Wake the followers afterwards.
     #[inline]
-    pub fn show(&self, start: Offset, durable_end: Offset, written_end: Offset) {
+    pub fn store_bounds(&self, start: Offset, durable_end: Offset, written_end: Offset) {
         self.start.store(start.0, Ordering::Release);
         self.written_end.store(written_end.0, Ordering::Release);
         self.durable_end.store(durable_end.0, Ordering::Release);

@@ -153,14 +153,14 @@ impl<A> Log<A> {
     }
 
     pub fn publish_bounds(&self) {
-        self.show_bounds();
+        self.store_bounds();
         self.shared.wake_followers();
     }
 
     /// Like [`Log::publish_bounds`], for a caller that wakes the followers later.
     #[inline]
-    pub fn show_bounds(&self) {
-        self.shared.show(self.meta.start(), self.appends.durable_end(), self.appends.written_end());
+    pub fn store_bounds(&self) {
+        self.shared.store_bounds(self.meta.start(), self.appends.durable_end(), self.appends.written_end());
     }
 
     /// Takes the oldest write if it has completed, and says whether the log is now durable up to its end.
@@ -245,7 +245,7 @@ impl<A> Log<A> {
         let has_shrunk = !shared.is_end_known() || end < shared.bounds().written_end;
         shared.set_end_known(is_end_known);
         shared.access.set_fence(self.meta.fence());
-        self.show_bounds();
+        self.store_bounds();
         if is_end_known {
             self.appends.void_receipts(end);
         }

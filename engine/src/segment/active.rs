@@ -222,30 +222,30 @@ impl Active {
         self.tail = Tail::from_block(self.staged, bytes);
     }
 
-    /// Encodes the next batch at the start of `room`, and returns its length.
-    pub fn encode_batch(&mut self, header: &BatchHeader, payload: &[u8], room: &mut [u8]) -> usize {
-        room[HEADER_BYTES..][..payload.len()].copy_from_slice(payload);
-        self.encode_around(header, payload.len(), room)
+    /// Encodes the next batch at the start of `buffer`, and returns its length.
+    pub fn encode_batch(&mut self, header: &BatchHeader, payload: &[u8], buffer: &mut [u8]) -> usize {
+        buffer[HEADER_BYTES..][..payload.len()].copy_from_slice(payload);
+        self.encode_around(header, payload.len(), buffer)
     }
 
-    /// As [`Active::encode_batch`], for a payload that is already in `room`.
+    /// As [`Active::encode_batch`], for a payload that is already in `buffer`.
     #[inline]
-    pub fn encode_around(&mut self, header: &BatchHeader, payload_bytes: usize, room: &mut [u8]) -> usize {
+    pub fn encode_around(&mut self, header: &BatchHeader, payload_bytes: usize, buffer: &mut [u8]) -> usize {
         let length = total_length(payload_bytes);
         let payload_end = HEADER_BYTES + payload_bytes;
-        room[..HEADER_BYTES].copy_from_slice(&header.encode(self.uid, self.staged));
-        room[payload_end..length].fill(0);
+        buffer[..HEADER_BYTES].copy_from_slice(&header.encode(self.uid, self.staged));
+        buffer[payload_end..length].fill(0);
         self.note(header, length);
         length
     }
 
-    /// Encodes a mark that fills `room`.
-    pub fn encode_mark(&mut self, header: &BatchHeader, room: &mut [u8]) {
-        let (head, filling) = room.split_at_mut(HEADER_BYTES);
+    /// Encodes a mark that fills `buffer`.
+    pub fn encode_mark(&mut self, header: &BatchHeader, buffer: &mut [u8]) {
+        let (header_bytes, filling) = buffer.split_at_mut(HEADER_BYTES);
         filling.fill(0);
         let (payload_bytes, payload_crc) = (filling.len() as u32, crc32c(filling));
         let header = BatchHeader { payload_bytes, uncompressed_bytes: payload_bytes, payload_crc, ..*header };
-        head.copy_from_slice(&header.encode(self.uid, self.staged));
+        header_bytes.copy_from_slice(&header.encode(self.uid, self.staged));
         self.staged = self.staged.plus(HEADER_BYTES + filling.len());
     }
 

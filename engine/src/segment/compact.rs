@@ -1,7 +1,7 @@
 //! Applies a compaction filter to one batch. Records keep their offsets; the batch keeps its span, times and metadata.
 #![cfg_attr(not(test), deny(clippy::arithmetic_side_effects))]
 
-use super::filter::{Sieve, Sifted};
+use super::filter::{CompactionFilter, Sifted};
 use crate::format::batch::{BatchHeader, Codec, Flags};
 use crate::format::checksum::crc32c;
 use crate::format::codec::{pack, unpack};
@@ -41,13 +41,13 @@ impl Filtered {
 /// Filters a batch, a foreign one through `layout`. A batch that cannot be decoded is kept whole and hidden from the
 /// filter, since its records must not supersede readable ones.
 pub fn filter_batch(
-    sieve: &mut dyn Sieve,
+    filter: &mut dyn CompactionFilter,
     batch: &BatchHeader,
     payload: &[u8],
     layout: Option<&dyn BatchLayout>,
-    sifted: &mut Sifted,
+    stats: &mut Sifted,
 ) -> Filtered {
-    sifted.batches = sifted.batches.saturating_add(1);
+    stats.batches = stats.batches.saturating_add(1);
     let unpacked = match batch.codec {
         _ if batch.flags.is_foreign => None,
         Codec::None => Some(Cow::Borrowed(payload)),
@@ -57,28 +57,28 @@ pub fn filter_batch(
     let is_readable = match (&unpacked, layout) {
         (Some(unpacked), _) => Records::new(unpacked, batch.first, batch.end, batch.records)
             .inspect(check_every(RECORDS_PER_CHECK))
-            .all(|record| record.inspect(|record| sieve.expect(record)).is_ok()),
+            .all(|record| record.inspect(|record| filter.expect(record)).is_ok()),
         (None, Some(layout)) => filter_foreign(layout, batch, payload, &mut |_| false).is_some(),
         (None, None) => false,
     };
-    sieve.begin(batch, !is_readable);
+    filter.begin(batch, !is_readable);
     if !is_readable {
-        sifted.opaque = sifted.opaque.saturating_add(1);
+        stats.opaque = stats.opaque.saturating_add(1);
         return Filtered::Whole(*batch);
     }
     let kept = match (&unpacked, layout) {
-        (None, Some(layout)) => Kept::of_foreign(sieve, batch, payload, layout),
-        _ => Kept::of(sieve, batch, unpacked.as_deref().unwrap_or_default()),
+        (None, Some(layout)) => Kept::of_foreign(filter, batch, payload, layout),
+        _ => Kept::of(filter, batch, unpacked.as_deref().unwrap_or_default()),
     };
     // The layout contradicted its first pass.
     let Some(kept) = kept else {
-        sifted.opaque = sifted.opaque.saturating_add(1);
+        stats.opaque = stats.opaque.saturating_add(1);
         return Filtered::Whole(*batch);
     };
     let records = u64::from(batch.records);
-    sifted.records = sifted.records.saturating_add(records);
-    sifted.records_gone = sifted.records_gone.saturating_add(records.saturating_sub(kept.records.into()));
-    kept.finish(sieve, batch, unpacked.as_deref().unwrap_or_default())
+    stats.records = stats.records.saturating_add(records);
+    stats.records_gone = stats.records_gone.saturating_add(records.saturating_sub(kept.records.into()));
+    kept.finish(filter, batch, unpacked.as_deref().unwrap_or_default())
 }
 
 /// The payload that `layout` builds from the kept records. `None` if it cannot parse the batch or contradicts its header.
@@ -115,7 +115,7 @@ struct Kept {
 impl Kept {
     /// `None` if the layout fails, or returns no payload for kept records.
     fn of_foreign(
-        sieve: &mut dyn Sieve,
+        filter: &mut dyn CompactionFilter,
         batch: &BatchHeader,
         payload: &[u8],
         layout: &dyn BatchLayout,
@@ -124,11 +124,11 @@ impl Kept {
         let left = filter_foreign(layout, batch, payload, &mut |record| {
             let mut shown = *record;
             shown.offset = batch.first.plus(record.offset.0);
-            let stays = sieve.keeps(&shown);
-            if stays {
+            let is_kept = filter.keeps(&shown);
+            if is_kept {
                 kept.note(record);
             }
-            stays
+            is_kept
         })?;
         kept.payload = Some(left).filter(|left| !left.is_empty());
         (kept.payload.is_some() || kept.records == 0).then_some(kept)
@@ -142,14 +142,14 @@ impl Kept {
     }
 
     /// `None` when the payload does not hold the records that its header says.
-    fn of(sieve: &mut dyn Sieve, batch: &BatchHeader, payload: &[u8]) -> Option<Kept> {
+    fn of(filter: &mut dyn CompactionFilter, batch: &BatchHeader, payload: &[u8]) -> Option<Kept> {
         let (mut kept, mut start) = (Kept::default(), 0);
         let mut records = Records::new(payload, batch.first, batch.end, batch.records);
         let mut check = check_every(RECORDS_PER_CHECK);
         while let Some(record) = records.next().inspect(&mut check) {
             let record = record.ok()?;
             let end = payload.len().saturating_sub(records.left());
-            if sieve.keeps(&record) {
+            if filter.keeps(&record) {
                 match kept.ranges.last_mut() {
                     Some(last) if last.end == start => last.end = end,
                     _ => kept.ranges.push(start..end),
@@ -161,11 +161,11 @@ impl Kept {
         Some(kept)
     }
 
-    fn finish(self, sieve: &mut dyn Sieve, batch: &BatchHeader, payload: &[u8]) -> Filtered {
+    fn finish(self, filter: &mut dyn CompactionFilter, batch: &BatchHeader, payload: &[u8]) -> Filtered {
         if self.records == 0 {
             return Filtered::Nothing;
         }
-        let tombstone_horizon_ms = if self.flags.has_tombstones { sieve.horizon_ms(batch) } else { 0 };
+        let tombstone_horizon_ms = if self.flags.has_tombstones { filter.horizon_ms(batch) } else { 0 };
         let header = BatchHeader { tombstone_horizon_ms, ..*batch };
         if self.records == batch.records {
             return Filtered::Whole(header);
@@ -213,28 +213,28 @@ mod tests {
     const LIMITS: BatchLimits = BatchLimits { records_max: 1_000, bytes_max: 1_000_000 };
 
     /// Keeps the records at the marked indexes, and sets a tombstone horizon.
-    struct Places {
+    struct KeepIndexes {
         kept: Vec<bool>,
         next: usize,
         opaque: usize,
         /// Whether the current batch is readable.
-        sees: bool,
+        is_readable: bool,
     }
 
-    impl Places {
-        fn new(kept: &[bool]) -> Places {
-            Places { kept: kept.to_vec(), next: 0, opaque: 0, sees: false }
+    impl KeepIndexes {
+        fn new(kept: &[bool]) -> KeepIndexes {
+            KeepIndexes { kept: kept.to_vec(), next: 0, opaque: 0, is_readable: false }
         }
     }
 
-    impl Sieve for Places {
+    impl CompactionFilter for KeepIndexes {
         fn begin(&mut self, _: &BatchHeader, opaque: bool) {
             self.opaque += usize::from(opaque);
-            self.sees = !opaque;
+            self.is_readable = !opaque;
         }
 
         fn keeps(&mut self, _: &StoredRecord<'_>) -> bool {
-            assert!(self.sees, "a record of a batch that cannot be read");
+            assert!(self.is_readable, "a record of a batch that cannot be read");
             self.next += 1;
             self.kept[self.next - 1]
         }
@@ -245,22 +245,22 @@ mod tests {
     }
 
     /// Up to two headers, the second without a value.
-    fn headers(place: usize) -> Vec<Header<'static>> {
+    fn headers(index: usize) -> Vec<Header<'static>> {
         let all = [Header { name: b"trace", value: Some(b"7f") }, Header { name: b"seen", value: None }];
-        all[..place % 3].to_vec()
+        all[..index % 3].to_vec()
     }
 
     fn batch(values: &[Option<Vec<u8>>], codec: Codec) -> (BatchHeader, Vec<u8>) {
         let mut builder = BatchBuilder::new(LIMITS);
-        for (place, value) in values.iter().enumerate() {
-            let (key, headers) = ([place as u8], headers(place));
+        for (index, value) in values.iter().enumerate() {
+            let (key, headers) = ([index as u8], headers(index));
             let record = Record {
                 key: Some(&key),
                 value: value.as_deref(),
-                timestamp_ms: Some(place as i64),
+                timestamp_ms: Some(index as i64),
                 headers: &headers,
             };
-            builder.push(&record).expect("room");
+            builder.push(&record).expect("space");
         }
         builder.set_host_bytes([9; 32]);
         let batch = builder.build_compressed(codec).expect("records");
@@ -270,23 +270,23 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_stays_keeps_its_offsets_its_bytes_and_the_span_of_its_batch(
+        fn kept_records_keep_their_offsets_bytes_and_batch_span(
             records in prop::collection::vec((any::<bool>(), prop::option::of(prop::collection::vec(any::<u8>(), 0..60))), 1..40),
             codec in prop::sample::select(vec![Codec::None, Codec::Lz4, Codec::Zstd]),
         ) {
             let (kept, values): (Vec<bool>, Vec<_>) = records.into_iter().unzip();
             let (before, payload) = batch(&values, codec);
-            let mut sifted = Sifted::default();
-            let stays = filter_batch(&mut Places::new(&kept), &before, &payload, None, &mut sifted);
-            let places: Vec<usize> = (0..kept.len()).filter(|place| kept[*place]).collect();
-            prop_assert_eq!((sifted.records, sifted.records_gone), (kept.len() as u64, (kept.len() - places.len()) as u64));
-            let (header, payload) = match stays {
+            let mut stats = Sifted::default();
+            let filtered = filter_batch(&mut KeepIndexes::new(&kept), &before, &payload, None, &mut stats);
+            let indexes: Vec<usize> = (0..kept.len()).filter(|index| kept[*index]).collect();
+            prop_assert_eq!((stats.records, stats.records_gone), (kept.len() as u64, (kept.len() - indexes.len()) as u64));
+            let (header, payload) = match filtered {
                 Filtered::Nothing => {
-                    prop_assert!(places.is_empty());
+                    prop_assert!(indexes.is_empty());
                     return Ok(());
                 }
                 Filtered::Whole(header) => {
-                    prop_assert_eq!(places.len(), kept.len());
+                    prop_assert_eq!(indexes.len(), kept.len());
                     (header, payload)
                 }
                 Filtered::Part(header, payload) => (header, payload),
@@ -294,29 +294,29 @@ mod tests {
             prop_assert_eq!((header.first, header.end, header.store_time_ms), (before.first, before.end, 5));
             let horizon_ms = if header.flags.has_tombstones { 77 } else { 0 };
             prop_assert_eq!((header.host, header.tombstone_horizon_ms), ([9; 32], horizon_ms));
-            prop_assert_eq!(header.client_time_max_ms, places.last().map(|last| *last as i64));
-            prop_assert_eq!(header.flags.has_tombstones, places.iter().any(|place| values[*place].is_none()));
+            prop_assert_eq!(header.client_time_max_ms, indexes.last().map(|last| *last as i64));
+            prop_assert_eq!(header.flags.has_tombstones, indexes.iter().any(|index| values[*index].is_none()));
             let length = payload.len();
             let stored = StoredBatch::new(Position(0), header, Arc::new(payload.into()), 0..length).expect("it verifies");
             let read: Vec<_> = stored.records().map(|record| record.expect("a record")).collect();
-            prop_assert_eq!(read.len(), places.len());
-            for (record, place) in read.iter().zip(places) {
-                prop_assert_eq!(record.offset, Offset(40 + place as u64));
-                prop_assert_eq!((record.key, record.value), (Some(&[place as u8][..]), values[place].as_deref()));
-                prop_assert_eq!((record.timestamp_ms, record.headers().collect()), (Some(place as i64), headers(place)));
+            prop_assert_eq!(read.len(), indexes.len());
+            for (record, index) in read.iter().zip(indexes) {
+                prop_assert_eq!(record.offset, Offset(40 + index as u64));
+                prop_assert_eq!((record.key, record.value), (Some(&[index as u8][..]), values[index].as_deref()));
+                prop_assert_eq!((record.timestamp_ms, record.headers().collect()), (Some(index as i64), headers(index)));
             }
         }
     }
 
     #[test]
-    fn what_cannot_be_read_stays_whole_and_is_said_to_be_opaque() {
+    fn an_unreadable_batch_is_kept_whole_and_reported_as_opaque() {
         let (good, payload) = batch(&[Some(vec![1; 40]), None], Codec::None);
         let foreign = BatchHeader { flags: Flags { is_foreign: true, ..good.flags }, ..good };
         let lying = BatchHeader { records: 1, ..good };
         for header in [foreign, lying] {
-            let (mut sieve, mut sifted) = (Places::new(&[false, false]), Sifted::default());
-            assert_eq!(filter_batch(&mut sieve, &header, &payload, None, &mut sifted), Filtered::Whole(header));
-            assert_eq!((sieve.opaque, sieve.next, sifted.opaque, sifted.records_gone), (1, 0, 1, 0));
+            let (mut filter, mut stats) = (KeepIndexes::new(&[false, false]), Sifted::default());
+            assert_eq!(filter_batch(&mut filter, &header, &payload, None, &mut stats), Filtered::Whole(header));
+            assert_eq!((filter.opaque, filter.next, stats.opaque, stats.records_gone), (1, 0, 1, 0));
         }
     }
 
@@ -338,17 +338,17 @@ mod tests {
             keeps: &mut dyn FnMut(&StoredRecord<'_>) -> bool,
         ) -> Option<Vec<u8>> {
             let text = String::from_utf8(unpack_up_to(codec, payload, 1_000).ok()?).ok()?;
-            let lines = text.lines().enumerate().filter(|(place, line)| {
+            let lines = text.lines().enumerate().filter(|(index, line)| {
                 let (key, value) = line.split_once('=').unwrap_or((line, ""));
                 let key = Some(key.as_bytes());
-                keeps(&StoredRecord::of_a_host(*place as u32, None, key, Some(value.as_bytes())))
+                keeps(&StoredRecord::of_a_host(*index as u32, None, key, Some(value.as_bytes())))
             });
             Some(packed(&lines.map(|(_, line)| line).collect::<Vec<_>>()))
         }
     }
 
     #[test]
-    fn a_host_says_which_records_its_own_batches_have_and_writes_what_stays() {
+    fn a_foreign_batch_is_filtered_through_the_applications_layout() {
         let foreign = |records| {
             let payload = packed(&["a=1", "b=1", "a=2"]);
             let foreign = ForeignBatch { payload, codec: Codec::Gzip, records, ..ForeignBatch::default() };
@@ -356,19 +356,19 @@ mod tests {
             (batch.header(Offset(7)), batch.into_payload())
         };
         let (header, payload) = foreign(3);
-        let mut sifted = Sifted::default();
-        let mut sieve = Places::new(&[false, true, true]);
-        let stays = filter_batch(&mut sieve, &header, &payload, Some(&Lines), &mut sifted);
-        let Filtered::Part(left, payload) = stays else { panic!("{stays:?}") };
+        let mut stats = Sifted::default();
+        let mut filter = KeepIndexes::new(&[false, true, true]);
+        let filtered = filter_batch(&mut filter, &header, &payload, Some(&Lines), &mut stats);
+        let Filtered::Part(left, payload) = filtered else { panic!("{filtered:?}") };
         assert_eq!((left.first, left.end, left.records, left.codec), (Offset(7), Offset(10), 2, Codec::Gzip));
         assert_eq!(unpack_up_to(Codec::Gzip, &payload, 100), Ok(b"b=1\na=2".to_vec()));
-        assert_eq!((sieve.opaque, sifted.records_gone), (0, 1));
+        assert_eq!((filter.opaque, stats.records_gone), (0, 1));
         // A batch whose record count contradicts its header is opaque.
         for records in [2, 4] {
             let (header, payload) = foreign(records);
-            let mut sieve = Places::new(&[false; 3]);
-            let stays = filter_batch(&mut sieve, &header, &payload, Some(&Lines), &mut sifted);
-            assert_eq!((stays, sieve.opaque, sieve.next), (Filtered::Whole(header), 1, 0), "{records} records");
+            let mut filter = KeepIndexes::new(&[false; 3]);
+            let filtered = filter_batch(&mut filter, &header, &payload, Some(&Lines), &mut stats);
+            assert_eq!((filtered, filter.opaque, filter.next), (Filtered::Whole(header), 1, 0), "{records} records");
         }
     }
 }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 ///
 /// Segments may be scanned twice: once to check whether anything is removed, and again to write the result. Decisions
 /// must not depend on an earlier scan.
-pub trait Sieve: Send + 'static {
+pub trait CompactionFilter: Send + 'static {
     /// Called at the start of each scan.
     fn restart(&mut self) {}
 
@@ -34,7 +34,10 @@ pub trait Sieve: Send + 'static {
 }
 
 /// A filter shared between its owner and the store.
-pub type SharedSieve = Arc<Mutex<dyn Sieve>>;
+pub type SharedFilter = Arc<Mutex<dyn CompactionFilter>>;
+
+// The names that earlier releases exported.
+pub use self::{CompactionFilter as Sieve, SharedFilter as SharedSieve};
 
 /// Statistics of a compaction scan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -12,7 +12,7 @@ pub trait Pace {
 }
 
 /// A piece is a transfer and the computing that follows it. The last one ends when this is dropped.
-pub struct Pacer<D: Disk, F> {
+pub struct JobPacer<D: Disk, F> {
     disk: D,
     scheduler: Arc<Scheduler>,
     class: Class,
@@ -20,13 +20,13 @@ pub struct Pacer<D: Disk, F> {
     permit: Cell<Option<Permit<D>>>,
 }
 
-impl<D: Disk, F> Pacer<D, F> {
+impl<D: Disk, F> JobPacer<D, F> {
     pub fn new(disk: D, scheduler: Arc<Scheduler>, class: Class, is_urgent: F) -> Self {
-        Pacer { disk, scheduler, class, is_urgent, permit: Cell::new(None) }
+        JobPacer { disk, scheduler, class, is_urgent, permit: Cell::new(None) }
     }
 }
 
-impl<D: Disk, F: Fn() -> bool> Pace for Pacer<D, F> {
+impl<D: Disk, F: Fn() -> bool> Pace for JobPacer<D, F> {
     fn next(&self, bytes: usize) -> LocalBoxFuture<'_, ()> {
         Box::pin(async move {
             self.permit.set(None);

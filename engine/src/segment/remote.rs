@@ -108,9 +108,9 @@ impl Default for RemoteCache {
 }
 
 /// A permit to run one fetch.
-pub struct Turn<'a>(&'a RemoteCache, usize);
+pub struct FetchPermit<'a>(&'a RemoteCache, usize);
 
-impl Drop for Turn<'_> {
+impl Drop for FetchPermit<'_> {
     fn drop(&mut self) {
         lock(&self.0.chunks).readers -= self.1;
         self.0.reader_left.notify(1);
@@ -154,7 +154,7 @@ impl RemoteCache {
 
     /// Waits for a fetch permit. Fails if the bucket becomes unavailable meanwhile, since the queue would otherwise
     /// wait out a timeout for every few reads.
-    pub async fn turn(&self, bytes: usize) -> Result<Turn<'_>, DiskError> {
+    pub async fn turn(&self, bytes: usize) -> Result<FetchPermit<'_>, DiskError> {
         let halves = if bytes <= CHUNK_BYTES / 4 { 1 } else { 2 };
         let seen = lock(&self.chunks).outages.0;
         loop {
@@ -171,7 +171,7 @@ impl RemoteCache {
                     let is_free = chunks.readers < 2 * READERS_MAX;
                     drop((chunks, left));
                     self.reader_left.notify(usize::from(is_free)); // Notifications do not add up.
-                    return Ok(Turn(self, halves));
+                    return Ok(FetchPermit(self, halves));
                 }
             }
             left.await;

@@ -278,7 +278,7 @@ impl<D: Disk> Scanner<D> {
     }
 
     /// The valid batches and the damage so far, with everything after them as unreadable.
-    pub fn give_up(mut self, error: &DiskError) -> (u64, Vec<Damage>) {
+    pub fn abort(mut self, error: &DiskError) -> (u64, Vec<Damage>) {
         let end = self.expected.end.unwrap_or(self.chain.next);
         self.note_damage(Position(self.expected.size), end, format!("it cannot be read: {error}"));
         (self.chain.batches, self.damage)

@@ -98,7 +98,7 @@ pub async fn scrub<D: Disk>(
     let (batches, damage) = match result {
         Ok(_) => scanner.finish().await.map(|scanned| (scanned.batches, scanned.damage))?,
         Err(error) if error.errno == Errno::IO => {
-            let (batches, damage) = scanner.give_up(&error);
+            let (batches, damage) = scanner.abort(&error);
             return Ok(Some(Found { bytes, batches, damage, index: None }));
         }
         Err(error) => return Err(error),

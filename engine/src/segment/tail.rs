@@ -110,7 +110,7 @@ mod tests {
             let (mut file, mut wanted) = (vec![0u8; 4096], vec![0u8; 4096]);
             for (mark, length) in lengths.into_iter().enumerate() {
                 let bytes: Vec<u8> = (0..length).map(|i| (i + mark) as u8 | 1).collect();
-                let mut write = tail.begin_write(&pool, length).expect("room");
+                let mut write = tail.begin_write(&pool, length).expect("a buffer");
                 prop_assert_eq!(write.at.0 % BLOCK as u64, 0);
                 write.buffer[write.kept..write.kept + length].copy_from_slice(&bytes);
                 let at = write.at.0 as usize;

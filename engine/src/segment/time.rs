@@ -33,9 +33,9 @@ impl Time {
             Time::Store(time_ms) => index.locate_time(time_ms),
             Time::Client(time_ms) => index.locate_client_time(time_ms),
         };
-        let place = index.entries().partition_point(|entry| entry.position < position);
+        let slot = index.entries().partition_point(|entry| entry.position < position);
         // A rebuilt index has no entry for corrupt batches at the start, and they must not be skipped silently.
-        let entry = index.entries().get(place).filter(|entry| entry.position == position);
+        let entry = index.entries().get(slot).filter(|entry| entry.position == position);
         (position, entry.map_or(base, |entry| entry.first_offset.max(base)))
     }
 }

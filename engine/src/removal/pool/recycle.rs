@@ -24,7 +24,7 @@ pub struct Blocks {
 
 /// A released segment's open file and directory.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct SegmentFile {
     pub(crate) directory: Directory,
     pub(crate) name: Name,
     pub(crate) file: File,
@@ -32,7 +32,7 @@ pub(crate) struct Place {
 }
 
 /// At most this fraction (1/n) of a file is zero-filled for the pool.
-const UNWRITTEN_PART_MAX: u64 = 4;
+const UNWRITTEN_FRACTION_MAX: u64 = 4;
 
 impl Blocks {
     pub(crate) fn unwritten(self) -> u64 {
@@ -40,11 +40,11 @@ impl Blocks {
     }
 
     pub(crate) fn are_recyclable(self) -> bool {
-        self.unwritten() <= self.size / UNWRITTEN_PART_MAX
+        self.unwritten() <= self.size / UNWRITTEN_FRACTION_MAX
     }
 }
 
-impl Place {
+impl SegmentFile {
     /// Whether the file is whole, has no other link, and is alone in its directory.
     pub(crate) fn is_recyclable<D: Disk>(&self, disk: &D, blocks: Blocks) -> Result<bool, DiskError> {
         Ok(!self.file.is_read_only() && self.file.length() == blocks.size && disk.list(&self.directory)?.len() == 1)
@@ -52,7 +52,7 @@ impl Place {
 }
 
 /// Durably overwrites a file's header, which makes it a spare file.
-pub(crate) async fn destroy<D: Disk>(
+pub(crate) async fn mark_spare<D: Disk>(
     disk: &D,
     store: StoreId,
     segment: &SegmentId,
@@ -65,13 +65,13 @@ pub(crate) async fn destroy<D: Disk>(
         transfer::sync(disk, file).await?;
     }
     let spare = Spare { size, uid: Uid(disk.random()) };
-    write_header_apart(disk, file, &spare_header(store, segment, spare)).await?;
+    write_header_and_sync(disk, file, &spare_header(store, segment, spare)).await?;
     Ok(spare)
 }
 
 /// Writes an unused file's header block and syncs it separately. An unwritable block then counts as a failed write,
 /// which affects only this file, and not as a failed flush.
-async fn write_header_apart<D: Disk>(disk: &D, file: &File, header: &SegmentHeader) -> Result<(), DiskError> {
+async fn write_header_and_sync<D: Disk>(disk: &D, file: &File, header: &SegmentHeader) -> Result<(), DiskError> {
     let buffer: Buffer = transfer::buffer_of(disk, &header.encode()).await;
     transfer::write(disk, file, buffer, Position(0), false).await.1?;
     transfer::sync(disk, file).await
@@ -83,7 +83,7 @@ pub(crate) async fn move_in<D: Disk>(
     disk: &D,
     pool: &Directory,
     spare: Spare,
-    Place { directory, name, file_name, .. }: &Place,
+    SegmentFile { directory, name, file_name, .. }: &SegmentFile,
 ) -> Result<(), DiskError> {
     let first = layout::data_file_name(Generation(0));
     if *file_name != first {
@@ -124,7 +124,7 @@ pub async fn pool<D: Disk>(disk: &D) -> Result<Directory, DiskError> {
 
 /// The contents of the pool directory.
 #[derive(Debug, Default)]
-pub struct Pooled {
+pub struct PoolContents {
     /// Spare files, and how long they have been in the pool.
     pub spares: Vec<(Spare, std::time::Duration)>,
     /// Spare files whose removal was interrupted.
@@ -134,13 +134,13 @@ pub struct Pooled {
 }
 
 /// Lists the pool directory, creating it if it is missing. Unrecognized entries are reported and left in place.
-pub async fn find<D: Disk>(disk: &D, store: StoreId) -> Result<Pooled, DiskError> {
+pub async fn find<D: Disk>(disk: &D, store: StoreId) -> Result<PoolContents, DiskError> {
     let name = Name::new(layout::SPARE_DIRECTORY).expect("a plain name");
     let pool = match transfer::open_directory(disk, &disk.root(), &name).await {
         Err(error) if error.is_absent() => {
             transfer::create_directory(disk, &disk.root(), &name).await?;
             transfer::sync_directory(disk, &disk.root()).await?;
-            return Ok(Pooled::default());
+            return Ok(PoolContents::default());
         }
         opened => opened?,
     };
@@ -148,31 +148,31 @@ pub async fn find<D: Disk>(disk: &D, store: StoreId) -> Result<Pooled, DiskError
     // could undo it, along with everything built on the new name.
     transfer::sync_directory(disk, &pool).await?;
     transfer::sync_directory(disk, &disk.root()).await?;
-    let mut found = Pooled::default();
+    let mut found = PoolContents::default();
     for entry in disk.list(&pool)? {
         let text = entry.name.to_string_lossy().into_owned();
-        let seen = match (layout::uid_of_directory(&text), Name::new(&text)) {
-            (Some(uid), Ok(name)) => look_at(disk, store, &pool, &name, uid).await?,
-            _ => Seen::Foreign,
+        let kind = match (layout::uid_of_directory(&text), Name::new(&text)) {
+            (Some(uid), Ok(name)) => inspect_entry(disk, store, &pool, &name, uid).await?,
+            _ => PoolEntry::Foreign,
         };
-        match seen {
-            Seen::Spare(spare) => {
+        match kind {
+            PoolEntry::Spare(spare) => {
                 let moved_at_ms =
                     disk.stat(&pool, &layout::uid_directory_name(spare.uid)).map_or(0, |stat| stat.ctime_ms);
                 found
                     .spares
                     .push((spare, std::time::Duration::from_millis(disk.now().wall_ms.saturating_sub(moved_at_ms))));
             }
-            Seen::HalfRemoved(uid) => found.half_removed.push(uid),
-            Seen::Unfinished => {}
-            Seen::Foreign => found.foreign.push(format!("{}/{text}", layout::SPARE_DIRECTORY)),
+            PoolEntry::HalfRemoved(uid) => found.half_removed.push(uid),
+            PoolEntry::Unfinished => {}
+            PoolEntry::Foreign => found.foreign.push(format!("{}/{text}", layout::SPARE_DIRECTORY)),
         }
     }
     Ok(found)
 }
 
 /// The state of a directory in the pool.
-enum Seen {
+enum PoolEntry {
     Spare(Spare),
     /// A crash interrupted its truncation.
     HalfRemoved(Uid),
@@ -181,37 +181,37 @@ enum Seen {
     Foreign,
 }
 
-async fn look_at<D: Disk>(
+async fn inspect_entry<D: Disk>(
     disk: &D,
     store: StoreId,
     pool: &Directory,
     name: &Name,
     uid: Uid,
-) -> Result<Seen, DiskError> {
+) -> Result<PoolEntry, DiskError> {
     // A directory that cannot be opened only costs a spare file, and must not fail the store's open.
-    let Ok(directory) = transfer::open_directory(disk, pool, name).await else { return Ok(Seen::Foreign) };
+    let Ok(directory) = transfer::open_directory(disk, pool, name).await else { return Ok(PoolEntry::Foreign) };
     let file_name = layout::data_file_name(Generation(0));
     let file = match transfer::open(disk, &directory, &file_name, OpenFile::Existing, Access::Auto).await {
         Ok(file) => file,
         Err(error) if error.is_absent() && disk.list(&directory)?.is_empty() => {
             let _ = transfer::remove_directory(disk, pool, name).await;
-            return Ok(Seen::Unfinished);
+            return Ok(PoolEntry::Unfinished);
         }
-        Err(_) => return Ok(Seen::Foreign),
+        Err(_) => return Ok(PoolEntry::Foreign),
     };
     match SegmentSource::new(disk, &file).read_header().await? {
-        Ok(header) if header.uid != uid || !is_spare(&header, store) => Ok(Seen::Foreign),
-        Ok(header) if header.size > file.length() => Ok(Seen::HalfRemoved(uid)),
-        Ok(header) => Ok(spare_of(&header, store, &file).map_or(Seen::Foreign, Seen::Spare)),
+        Ok(header) if header.uid != uid || !is_spare(&header, store) => Ok(PoolEntry::Foreign),
+        Ok(header) if header.size > file.length() => Ok(PoolEntry::HalfRemoved(uid)),
+        Ok(header) => Ok(spare_of(&header, store, &file).map_or(PoolEntry::Foreign, PoolEntry::Spare)),
         Err(BlockError::Empty) if disk.list(&directory)?.len() == 1 => {
             drop(file);
             // If this fails, the next open tries again.
             if files::remove(disk, &directory, &file_name).await.is_ok() {
                 let _ = transfer::remove_directory(disk, pool, name).await;
             }
-            Ok(Seen::Unfinished)
+            Ok(PoolEntry::Unfinished)
         }
-        Err(_) => Ok(Seen::Foreign),
+        Err(_) => Ok(PoolEntry::Foreign),
     }
 }
 

@@ -18,13 +18,13 @@ pub struct Spares {
     /// Set while disk space is low. The pool then accepts no files.
     closed: AtomicBool,
     /// The counts of files that entered the pool, and that were reused for a segment.
-    spared: AtomicU64,
+    recycled: AtomicU64,
     reused: AtomicU64,
-    held: Mutex<Held>,
+    state: Mutex<PoolState>,
 }
 
 #[derive(Debug, Default)]
-struct Held {
+struct PoolState {
     /// The bytes of all files, including reserved slots.
     bytes: u64,
     /// The files of each size with the boot time at which they expire, the oldest first.
@@ -38,7 +38,7 @@ struct Held {
 /// Files of a size that has not been requested for this long are evicted in favour of a size that is missing.
 const UNWANTED_NS: u64 = 10_000_000_000;
 
-impl Held {
+impl PoolState {
     fn wants(&self, size: u64, bytes_max: u64) -> bool {
         self.requested_ns.contains_key(&size) && self.bytes.saturating_add(size) <= bytes_max
     }
@@ -62,24 +62,24 @@ impl Spares {
         found: impl IntoIterator<Item = (Spare, Duration)>,
         now_ns: u64,
     ) -> Spares {
-        let mut held = Held::default();
+        let mut state = PoolState::default();
         for (Spare { size, uid }, age) in found {
-            held.bytes = held.bytes.saturating_add(size);
-            held.files
+            state.bytes = state.bytes.saturating_add(size);
+            state.files
                 .entry(size)
                 .or_default()
                 .push_back((now_ns + max_age.saturating_sub(age).as_nanos() as u64, uid));
         }
-        held.files.values_mut().for_each(|files| files.make_contiguous().sort_unstable());
+        state.files.values_mut().for_each(|files| files.make_contiguous().sort_unstable());
         let (bytes_max, max_age_ns) = (if max_age.is_zero() { 0 } else { bytes_max }, max_age.as_nanos() as u64);
-        let spares = Spares { bytes_max, max_age_ns, held: Mutex::new(held), ..Spares::default() };
+        let spares = Spares { bytes_max, max_age_ns, state: Mutex::new(state), ..Spares::default() };
         spares.expire(now_ns);
         spares
     }
 
     /// Queues the files that have waited too long for removal. They still hold deleted records.
     pub fn expire(&self, now_ns: u64) {
-        let Held { files, bytes, half_removed, requested_ns } = &mut *self.held();
+        let PoolState { files, bytes, half_removed, requested_ns } = &mut *self.state();
         requested_ns.retain(|_, at_ns| now_ns < *at_ns + self.max_age_ns);
         for (size, files) in files {
             while let Some((_, uid)) = files.pop_front_if(|(expires_ns, _)| *expires_ns <= now_ns) {
@@ -91,18 +91,18 @@ impl Spares {
 
     #[must_use]
     pub fn next_expiry_ns(&self) -> Option<u64> {
-        self.held().files.values().filter_map(|files| Some(files.front()?.0)).min()
+        self.state().files.values().filter_map(|files| Some(files.front()?.0)).min()
     }
 
     /// Adds the files whose removal a crash interrupted.
     #[must_use]
     pub fn with_half_removed(self, uids: Vec<Uid>) -> Spares {
-        self.held().half_removed.extend(uids);
+        self.state().half_removed.extend(uids);
         self
     }
 
     /// Sets whether the pool accepts files. Those already in it can be taken either way.
-    pub fn open_or_close(&self, open: bool) {
+    pub fn set_open(&self, open: bool) {
         self.closed.store(!open, Ordering::Relaxed);
     }
 
@@ -113,62 +113,62 @@ impl Spares {
     /// Takes the next file to remove: one that is queued for removal or, if the pool is closed, one of the largest.
     #[must_use]
     pub fn take_to_remove(&self) -> Option<Uid> {
-        let mut held = self.held();
-        if let Some(uid) = held.half_removed.pop() {
+        let mut state = self.state();
+        if let Some(uid) = state.half_removed.pop() {
             return Some(uid);
         }
-        let (size, uid) = held
+        let (size, uid) = state
             .files
             .iter_mut()
             .rev()
             .filter(|_| self.is_closed())
             .find_map(|(size, uids)| Some((*size, uids.pop_front()?.1)))?;
-        held.bytes = held.bytes.saturating_sub(size);
+        state.bytes = state.bytes.saturating_sub(size);
         Some(uid)
     }
 
     /// How many files there are for [`Spares::take_to_remove`].
     #[must_use]
     pub fn count_to_remove(&self) -> usize {
-        let held = self.held();
-        held.half_removed.len() + held.files.values().filter(|_| self.is_closed()).map(VecDeque::len).sum::<usize>()
+        let state = self.state();
+        state.half_removed.len() + state.files.values().filter(|_| self.is_closed()).map(VecDeque::len).sum::<usize>()
     }
 
     /// Whether new segments request this size, and the pool has space for another file.
     #[must_use]
     pub fn wants(&self, size: u64) -> bool {
-        !self.is_closed() && self.held().wants(size, self.bytes_max)
+        !self.is_closed() && self.state().wants(size, self.bytes_max)
     }
 
     /// Whether the pool has `files` files of this size, and space for `more_bytes`.
     pub(crate) fn is_stocked(&self, size: u64, files: usize, more_bytes: u64) -> bool {
-        let held = self.held();
+        let state = self.state();
         !self.is_closed()
-            && held.files.get(&size).is_some_and(|stock| stock.len() >= files)
-            && held.bytes.saturating_add(more_bytes) <= self.bytes_max
+            && state.files.get(&size).is_some_and(|stock| stock.len() >= files)
+            && state.bytes.saturating_add(more_bytes) <= self.bytes_max
     }
 
     /// Reserves space for one file. Returns false if the pool does not want it.
     #[must_use]
     pub fn reserve_slot(&self, size: u64) -> bool {
-        let mut held = self.held();
-        let fits = !self.is_closed() && held.wants(size, self.bytes_max);
+        let mut state = self.state();
+        let fits = !self.is_closed() && state.wants(size, self.bytes_max);
         if fits {
-            held.bytes += size;
+            state.bytes += size;
         }
         fits
     }
 
     /// Releases an unused reservation.
-    pub fn give_room_back(&self, size: u64) {
-        let mut held = self.held();
-        held.bytes = held.bytes.saturating_sub(size);
+    pub fn release_slot(&self, size: u64) {
+        let mut state = self.state();
+        state.bytes = state.bytes.saturating_sub(size);
     }
 
     /// Adds a file whose slot was reserved.
     pub fn put(&self, Spare { size, uid }: Spare, now_ns: u64) {
-        self.spared.fetch_add(1, Ordering::Relaxed);
-        self.held().files.entry(size).or_default().push_back((now_ns + self.max_age_ns, uid));
+        self.recycled.fetch_add(1, Ordering::Relaxed);
+        self.state().files.entry(size).or_default().push_back((now_ns + self.max_age_ns, uid));
     }
 
     /// Counts a spare file that has become a segment.
@@ -179,39 +179,39 @@ impl Spares {
     /// The counts of files that entered the pool and that were reused, since the store was opened.
     #[must_use]
     pub fn turnover(&self) -> (u64, u64) {
-        (self.spared.load(Ordering::Relaxed), self.reused.load(Ordering::Relaxed))
+        (self.recycled.load(Ordering::Relaxed), self.reused.load(Ordering::Relaxed))
     }
 
     /// Returns a file that was taken but not used. The pool may exceed its limit for a while as a result.
     pub fn put_back(&self, (spare, expires_ns): (Spare, u64)) {
-        let mut held = self.held();
-        held.bytes += spare.size;
-        held.files.entry(spare.size).or_default().push_front((expires_ns, spare.uid));
+        let mut state = self.state();
+        state.bytes += spare.size;
+        state.files.entry(spare.size).or_default().push_front((expires_ns, spare.uid));
     }
 
     /// Takes the oldest file of exactly this size, with its expiry time.
     #[must_use]
     pub fn take(&self, size: u64, now_ns: u64) -> Option<(Spare, u64)> {
-        let mut held = self.held();
-        held.requested_ns.insert(size, now_ns);
-        if held.bytes > self.bytes_max / 2 && held.files.get(&size).is_none_or(VecDeque::is_empty) {
-            held.evict_unwanted(now_ns);
+        let mut state = self.state();
+        state.requested_ns.insert(size, now_ns);
+        if state.bytes > self.bytes_max / 2 && state.files.get(&size).is_none_or(VecDeque::is_empty) {
+            state.evict_unwanted(now_ns);
         }
-        let (expires_ns, uid) = held.files.get_mut(&size)?.pop_front()?;
-        held.bytes = held.bytes.saturating_sub(size);
+        let (expires_ns, uid) = state.files.get_mut(&size)?.pop_front()?;
+        state.bytes = state.bytes.saturating_sub(size);
         Some((Spare { size, uid }, expires_ns))
     }
 
     /// How many files there are, and their bytes.
     #[must_use]
     pub fn count(&self) -> (usize, u64) {
-        let held = self.held();
-        let files = held.files.iter().map(|(size, uids)| (uids.len(), size * uids.len() as u64));
+        let state = self.state();
+        let files = state.files.iter().map(|(size, uids)| (uids.len(), size * uids.len() as u64));
         files.fold((0, 0), |sum, files| (sum.0 + files.0, sum.1 + files.1))
     }
 
-    fn held(&self) -> MutexGuard<'_, Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, PoolState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_takes_the_place_of_one_of_its_size_only() {
+    fn a_spare_is_reused_only_for_its_exact_size() {
         let spares = pool(8 * MIB, [Spare { size: MIB, uid: Uid(1) }, Spare { size: 2 * MIB, uid: Uid(2) }]);
         assert_eq!(spares.count(), (2, 3 * MIB));
         assert_eq!(spares.take(4 * MIB, 0), None);
@@ -245,16 +245,16 @@ mod tests {
     }
 
     #[test]
-    fn no_more_than_the_limit_is_kept_those_on_their_way_included() {
+    fn reserved_slots_count_towards_the_limit() {
         let spares = pool(2 * MIB, []);
         assert_eq!(spares.take(MIB, 0), None);
         assert!(spares.reserve_slot(MIB));
         assert!(spares.reserve_slot(MIB));
         assert!(!spares.reserve_slot(MIB));
-        spares.give_room_back(MIB);
+        spares.release_slot(MIB);
         assert!(spares.reserve_slot(MIB));
         spares.put(Spare { size: MIB, uid: Uid(1) }, 0);
-        assert_eq!(spares.count(), (1, MIB), "the other one is still on its way");
+        assert_eq!(spares.count(), (1, MIB), "the other slot is only reserved");
         assert!(spares.take(MIB, 0).is_some());
         assert!(spares.reserve_slot(MIB));
         let off = pool(0, []);
@@ -273,18 +273,18 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_pool_takes_nothing_in_and_is_given_back_the_largest_first() {
+    fn a_closed_pool_accepts_nothing_and_removes_the_largest_files_first() {
         let found = [Spare { size: MIB, uid: Uid(1) }, Spare { size: 2 * MIB, uid: Uid(2) }];
         let spares = pool(8 * MIB, found).with_half_removed(vec![Uid(3)]);
         assert_eq!([4 * MIB, 8 * MIB].map(|size| spares.take(size, 0)), [None, None]);
         assert_eq!(spares.take_to_remove(), Some(Uid(3)));
         assert_eq!((spares.count_to_remove(), spares.take_to_remove()), (0, None));
-        spares.open_or_close(false);
+        spares.set_open(false);
         assert!(!spares.wants(4 * MIB) && !spares.reserve_slot(4 * MIB));
         assert_eq!([spares.take_to_remove(), spares.take_to_remove()], [Some(Uid(2)), Some(Uid(1))]);
         assert_eq!((spares.count_to_remove(), spares.count()), (0, (0, 0)));
-        spares.open_or_close(true);
-        assert!(spares.reserve_slot(8 * MIB), "their room came back with them");
+        spares.set_open(true);
+        assert!(spares.reserve_slot(8 * MIB), "removing them freed their space");
     }
 
     #[test]
@@ -293,7 +293,7 @@ mod tests {
         let spares = Spares::new(50, Duration::from_secs(1), found, 0);
         assert!(spares.is_stocked(10, 2, 30));
         assert!(!spares.is_stocked(10, 3, 0) && !spares.is_stocked(5, 1, 0) && !spares.is_stocked(10, 2, 31));
-        spares.open_or_close(false);
+        spares.set_open(false);
         assert!(!spares.is_stocked(10, 2, 0));
     }
 }

@@ -77,8 +77,8 @@ impl Evidence {
     }
 
     /// Its rank by how likely it is to hold data.
-    fn weight(&self) -> (u8, Generation) {
-        let weight = match self {
+    fn rank(&self) -> (u8, Generation) {
+        let rank = match self {
             Evidence::Empty => 0,
             Evidence::AllZero => 1,
             Evidence::Spare(_) => 2,
@@ -87,7 +87,7 @@ impl Evidence {
             Evidence::NoHeader => 5,
             Evidence::Unread => 6,
         };
-        (weight, self.header().map(|header| header.generation).unwrap_or_default())
+        (rank, self.header().map(|header| header.generation).unwrap_or_default())
     }
 
     /// Classifies a file by its first block.
@@ -121,14 +121,14 @@ pub struct Contents {
 }
 
 /// What must be read to classify an entry.
-enum Wanted {
+enum NextRead {
     FirstBlock(Name),
     Nothing,
 }
 
 impl Contents {
     /// Records an entry, and returns what must be read of it.
-    fn entry(&mut self, name: &OsStr, kind: EntryKind) -> Wanted {
+    fn entry(&mut self, name: &OsStr, kind: EntryKind) -> NextRead {
         let plain = name.to_str().filter(|_| kind == EntryKind::File).and_then(|text| Name::new(text).ok());
         match plain {
             Some(plain) if layout::torn_file_life(plain.as_str()).is_some() => self.torn.push(plain),
@@ -136,27 +136,27 @@ impl Contents {
                 if layout::data_file_generation(plain.as_str()).is_some() && self.data.len() < DATA_FILES_MAX =>
             {
                 self.data.push(plain.clone());
-                return Wanted::FirstBlock(plain);
+                return NextRead::FirstBlock(plain);
             }
             _ => {
                 self.foreign.get_or_insert_with(|| name.to_string_lossy().into_owned());
-                self.weigh(Evidence::NoHeader);
+                self.merge(Evidence::NoHeader);
             }
         }
-        Wanted::Nothing
+        NextRead::Nothing
     }
 
-    fn weigh(&mut self, evidence: Evidence) {
+    fn merge(&mut self, evidence: Evidence) {
         self.uids.extend(evidence.header().map(|header| header.uid));
-        if evidence.weight() > self.evidence.weight() {
+        if evidence.rank() > self.evidence.rank() {
             self.evidence = evidence;
         }
     }
 
     /// A saved torn tail without a data file counts as data of unknown ownership.
-    fn done(mut self) -> Contents {
+    fn finish(mut self) -> Contents {
         if self.data.is_empty() && !self.torn.is_empty() {
-            self.weigh(Evidence::NoHeader);
+            self.merge(Evidence::NoHeader);
         }
         self
     }
@@ -170,24 +170,24 @@ impl Contents {
 pub(crate) async fn read<D: Disk>(disk: &D, directory: &Directory, access: Access) -> Result<Contents, DiskError> {
     let mut contents = Contents::default();
     for entry in disk.list(directory)? {
-        let Wanted::FirstBlock(name) = contents.entry(&entry.name, entry.kind) else { continue };
+        let NextRead::FirstBlock(name) = contents.entry(&entry.name, entry.kind) else { continue };
         let read = async {
             let file = transfer::open(disk, directory, &name, OpenFile::ToRead, access).await?;
             SegmentSource::new(disk, &file).read_first_block().await
         };
-        contents.weigh(read.await.map_or(Evidence::Unread, |block| Evidence::of_block(&block)));
+        contents.merge(read.await.map_or(Evidence::Unread, |block| Evidence::of_block(&block)));
     }
-    Ok(contents.done())
+    Ok(contents.finish())
 }
 
 /// Classifies a directory from its listing. `first_block` returns a file's first block, or `None` if it is unreadable.
 pub(crate) fn judge(entries: Vec<Entry>, mut first_block: impl FnMut(&Name) -> Option<Box<[u8; BLOCK]>>) -> Contents {
     let mut contents = Contents::default();
     for Entry { name, kind } in entries {
-        let Wanted::FirstBlock(name) = contents.entry(&name, kind) else { continue };
-        contents.weigh(first_block(&name).map_or(Evidence::Unread, |block| Evidence::of_block(&*block)));
+        let NextRead::FirstBlock(name) = contents.entry(&name, kind) else { continue };
+        contents.merge(first_block(&name).map_or(Evidence::Unread, |block| Evidence::of_block(&*block)));
     }
-    contents.done()
+    contents.finish()
 }
 
 #[cfg(test)]
@@ -216,12 +216,12 @@ mod tests {
 
     fn of(blocks: &[&[u8]]) -> Contents {
         let mut contents = Contents::default();
-        blocks.iter().for_each(|block| contents.weigh(Evidence::of_block(block)));
+        blocks.iter().for_each(|block| contents.merge(Evidence::of_block(block)));
         contents
     }
 
     #[test]
-    fn of_several_files_the_one_counts_that_may_hold_the_most_and_all_say_their_uids() {
+    fn the_file_most_likely_to_hold_data_wins_and_all_uids_are_listed() {
         let (zero, broken) = ([0; 4096], [1; 4096]);
         let spare = header(SegmentState::Spare, 1, 0);
         let prepared = header(SegmentState::Prepared, 2, 0);
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_segment_has_is_named_and_counts_as_data_without_a_header() {
+    fn an_unexpected_entry_is_reported_and_counts_as_data_without_a_header() {
         let entries = [
             ("data.0", EntryKind::Directory),
             ("data.0", EntryKind::Symlink),
@@ -249,16 +249,16 @@ mod tests {
         ];
         for (name, kind) in entries {
             let mut contents = Contents::default();
-            assert!(matches!(contents.entry(OsStr::new(name), kind), Wanted::Nothing));
+            assert!(matches!(contents.entry(OsStr::new(name), kind), NextRead::Nothing));
             assert_eq!((contents.evidence, contents.foreign.as_deref()), (Evidence::NoHeader, Some(name)));
         }
         let mut torn = Contents::default();
-        assert!(matches!(torn.entry(OsStr::new("torn.3"), EntryKind::File), Wanted::Nothing));
-        assert_eq!(torn.done().evidence, Evidence::NoHeader, "nobody knows what it was set aside from");
+        assert!(matches!(torn.entry(OsStr::new("torn.3"), EntryKind::File), NextRead::Nothing));
+        assert_eq!(torn.finish().evidence, Evidence::NoHeader, "a torn tail alone has no known owner");
         let mut many = Contents::default();
         let wanted = |number| OsStr::new(Box::leak(format!("data.{number}").into_boxed_str()));
         let read =
-            (0..40).filter(|number| matches!(many.entry(wanted(*number), EntryKind::File), Wanted::FirstBlock(_)));
+            (0..40).filter(|number| matches!(many.entry(wanted(*number), EntryKind::File), NextRead::FirstBlock(_)));
         assert_eq!(read.count(), DATA_FILES_MAX);
         assert!(many.foreign.is_some());
     }

@@ -38,11 +38,11 @@ impl PendingRemovals {
     /// Frees a file's name, unless removal has stopped.
     fn forget(&self, release: &FileRelease) {
         if !self.ended.load(Ordering::Acquire) {
-            self.strike(release);
+            self.remove_entry(release);
         }
     }
 
-    fn strike(&self, FileRelease { uid, record: ReleasedRecord { segment, .. }, .. }: &FileRelease) {
+    fn remove_entry(&self, FileRelease { uid, record: ReleasedRecord { segment, .. }, .. }: &FileRelease) {
         let mut pending = self.pending();
         let Some(files) = pending.get_mut(segment) else { return };
         files.retain(|(pending, ..)| pending != uid);
@@ -118,12 +118,12 @@ impl Outgoing {
     }
 
     /// Cancels the removal because the segment now uses the file. This works even after removal has stopped.
-    pub(crate) fn stay(self) {
-        self.pending.strike(&self.release);
+    pub(crate) fn cancel(self) {
+        self.pending.remove_entry(&self.release);
     }
 
     /// Skips the removal, and keeps the name reserved until the store closes.
-    pub fn leave_name(mut self) {
+    pub fn keep_name_reserved(mut self) {
         self.keeps_name = true;
     }
 
@@ -162,7 +162,7 @@ mod tests {
     use crate::id::{LogId, RangeNumber, Seq, Topic};
 
     #[test]
-    fn a_file_that_nobody_removes_any_more_keeps_its_name() {
+    fn a_name_stays_reserved_after_removal_has_stopped() {
         let pending = Arc::new(PendingRemovals::default());
         let log = LogId { topic: Topic::new("t").expect("a topic"), range: RangeNumber::default() };
         let segment = SegmentId { log, seq: Seq::default() };
@@ -172,9 +172,9 @@ mod tests {
         assert_eq!(removed.release.record.generation, Generation(3), "the first is gone, and its name free");
         pending.end();
         drop(removed);
-        let stays = next(3);
-        assert_eq!(stays.release.record.generation, Generation(4), "it may still be there");
-        stays.stay();
-        assert!(!pending.has(&segment, Uid(3)), "a segment stands in it");
+        let kept = next(3);
+        assert_eq!(kept.release.record.generation, Generation(4), "it may still be there");
+        kept.cancel();
+        assert!(!pending.has(&segment, Uid(3)), "a segment uses it");
     }
 }

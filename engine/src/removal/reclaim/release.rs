@@ -9,7 +9,7 @@ use crate::format::segment::{SegmentHeader, SegmentState};
 use crate::id::{Generation, StoreId, Uid};
 use crate::layout;
 use crate::manifest::state::{ListedFiles, ReleasedRecord, State};
-use crate::removal::pool::recycle::{self, Blocks, Place};
+use crate::removal::pool::recycle::{self, Blocks, SegmentFile};
 use crate::segment::reader::SegmentReader;
 use crate::segment::source::SegmentSource;
 use strandline_disk::files;
@@ -20,11 +20,11 @@ const EVIDENCE_BYTES: u64 = 1 << 20;
 
 /// The result of inspecting a released file.
 #[derive(Debug)]
-pub(crate) enum Found {
+pub(crate) enum Inspection {
     /// It no longer exists, or another file has its name.
     Gone,
     /// Its header identifies it, so it can be recycled or removed.
-    Owned(Place),
+    Owned(SegmentFile),
     /// It can be removed.
     Removable(Removable),
     /// It is left alone, for this reason.
@@ -98,12 +98,12 @@ pub fn due(state: &State, wall_ms: u64) -> Vec<FileRelease> {
 }
 
 /// Inspects the path of a released file.
-pub(crate) async fn examine<D: Disk>(disk: &D, store: StoreId, release: &FileRelease) -> Result<Found, DiskError> {
+pub(crate) async fn examine<D: Disk>(disk: &D, store: StoreId, release: &FileRelease) -> Result<Inspection, DiskError> {
     let FileRelease { uid, record, .. } = release;
     let (root, name) = (disk.root(), layout::directory_name(&record.segment));
     let directory = match transfer::open_directory(disk, &root, &name).await {
         // It may have been removed just before a crash, without a sync.
-        Err(error) if error.is_absent() => return Ok(Found::Gone),
+        Err(error) if error.is_absent() => return Ok(Inspection::Gone),
         opened => opened?,
     };
     let mut file_name = layout::data_file_name(record.generation);
@@ -111,29 +111,29 @@ pub(crate) async fn examine<D: Disk>(disk: &D, store: StoreId, release: &FileRel
     if record.generation > Generation(0) && opened.as_ref().is_err_and(DiskError::is_absent) {
         // Recycling renames a rewritten file to generation 0 before it moves the directory.
         let first = layout::data_file_name(Generation(0));
-        if let Some(file) = destroyed_under(disk, store, record, (&directory, &first)).await? {
+        if let Some(file) = open_if_recycled(disk, store, record, (&directory, &first)).await? {
             (file_name, opened) = (first, Ok(file));
         }
     }
     let file = match opened {
         Err(error) if error.is_absent() => {
-            return Ok(Found::Removable(Removable::new(root, directory, (name, None), None)));
+            return Ok(Inspection::Removable(Removable::new(root, directory, (name, None), None)));
         }
         opened => opened?,
     };
     match SegmentSource::new(disk, &file).read_header().await? {
-        Ok(header) if header.uid == *uid || was_destroyed(&header, store, record) => {
-            Ok(Found::Owned(Place { directory, name, file, file_name }))
+        Ok(header) if header.uid == *uid || is_being_recycled(&header, store, record) => {
+            Ok(Inspection::Owned(SegmentFile { directory, name, file, file_name }))
         }
         // Its name was taken by another file, which is not ours to remove.
-        Ok(_) => Ok(Found::Gone),
+        Ok(_) => Ok(Inspection::Gone),
         Err(why) => {
             // A rewrite's output is released before it is created, and no other file ever had its name.
             let unfinished = record.reason == ReleaseReason::Orphan && record.generation > Generation(0);
             if !unfinished && !has_batch(disk, &file, *uid).await? {
-                return Ok(Found::Kept(format!("cannot identify the owner of {name}/{file_name}: {why}")));
+                return Ok(Inspection::Kept(format!("cannot identify the owner of {name}/{file_name}: {why}")));
             }
-            Ok(Found::Removable(Removable::new(root, directory, (name, Some(file_name)), Some(file))))
+            Ok(Inspection::Removable(Removable::new(root, directory, (name, Some(file_name)), Some(file))))
         }
     }
 }
@@ -162,7 +162,7 @@ pub(crate) async fn examine_spare<D: Disk>(
         tracing::warn!(%uid, "skipping a spare file whose header does not match its name");
         return Ok(None);
     }
-    Ok(Some(Removable::at(pool.clone(), Place { directory, name, file, file_name })))
+    Ok(Some(Removable::at(pool.clone(), SegmentFile { directory, name, file, file_name })))
 }
 
 /// Opens a file for writing, or read-only if a snapshot links to it.
@@ -176,7 +176,7 @@ async fn open_to_identify<D: Disk>(disk: &D, directory: &Directory, name: &Name)
 }
 
 impl Removable {
-    pub(crate) fn at(parent: Directory, Place { directory, name, file, file_name }: Place) -> Removable {
+    pub(crate) fn at(parent: Directory, SegmentFile { directory, name, file, file_name }: SegmentFile) -> Removable {
         Removable::new(parent, directory, (name, Some(file_name)), Some(file))
     }
 
@@ -238,7 +238,7 @@ impl Removable {
                 _ => {}
             }
         }
-        let taken = if self.is_whole {
+        let unlinked = if self.is_whole {
             match transfer::remove_directory(disk, &self.parent, &self.name).await {
                 Err(error) if !error.is_absent() => return Err(error),
                 _ => Unlinked::Directory,
@@ -247,7 +247,7 @@ impl Removable {
             remove_directory(disk, &self.parent, &self.directory, &self.name).await?
         };
         removal.finish(disk).await?;
-        Ok(taken)
+        Ok(unlinked)
     }
 }
 
@@ -258,7 +258,7 @@ async fn has_batch<D: Disk>(disk: &D, file: &File, uid: crate::id::Uid) -> Resul
 }
 
 /// Opens this file if its header shows that it was being recycled.
-async fn destroyed_under<D: Disk>(
+async fn open_if_recycled<D: Disk>(
     disk: &D,
     store: StoreId,
     record: &ReleasedRecord,
@@ -266,11 +266,11 @@ async fn destroyed_under<D: Disk>(
 ) -> Result<Option<File>, DiskError> {
     let Some(file) = files::open_unshared(disk, directory, name).await? else { return Ok(None) };
     let header = SegmentSource::new(disk, &file).read_header().await?;
-    Ok(header.is_ok_and(|header| was_destroyed(&header, store, record)).then_some(file))
+    Ok(header.is_ok_and(|header| is_being_recycled(&header, store, record)).then_some(file))
 }
 
 /// Whether the header shows that a crash or an error interrupted the recycling of this file.
-fn was_destroyed(header: &SegmentHeader, store: StoreId, record: &ReleasedRecord) -> bool {
+fn is_being_recycled(header: &SegmentHeader, store: StoreId, record: &ReleasedRecord) -> bool {
     header.state == SegmentState::Spare && header.store == store && header.segment == record.segment
 }
 

@@ -5,7 +5,7 @@
 //! trash. Neither loses data.
 
 use super::evidence::{self, Contents, Evidence};
-use super::release::{Found, Removable};
+use super::release::{Inspection, Removable};
 use crate::format::manifest::ReleaseReason;
 use crate::id::Uid;
 use crate::layout;
@@ -45,7 +45,7 @@ pub enum Removed {
 
 /// What the trash held when the store was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Waiting {
+pub struct TrashContents {
     /// The quarantined directories.
     pub held: BTreeSet<Uid>,
     /// Released directories that are missing or have changed. The manifest may drop them.
@@ -57,23 +57,23 @@ pub struct Waiting {
 }
 
 /// Lists the trash, and completes moves that a crash interrupted. With a `degraded` manifest, nothing is moved.
-pub async fn find<D: Disk>(disk: &D, state: &State, degraded: bool) -> Result<Waiting, DiskError> {
+pub async fn find<D: Disk>(disk: &D, state: &State, degraded: bool) -> Result<TrashContents, DiskError> {
     let trash = open(disk).await?;
     // Make any rename that a crash interrupted durable, since the decisions below depend on where each directory is.
     let syncs = Syncs::default();
     sync_both(disk, &trash, &syncs).await?;
-    let mut found = Waiting::default();
-    let mut there = BTreeSet::new();
+    let mut found = TrashContents::default();
+    let mut present = BTreeSet::new();
     for entry in disk.list(&trash)? {
         let text = entry.name.to_string_lossy().into_owned();
         match layout::uid_of_directory(&text).filter(|uid| state.released.contains_key(uid)) {
-            Some(uid) => drop(there.insert(uid)),
+            Some(uid) => drop(present.insert(uid)),
             None => found.foreign.push(format!("{}/{text}", layout::TRASH_DIRECTORY)),
         }
     }
     let listed = ListedFiles::of(state);
     for (uid, record) in state.released.iter().filter(|(_, record)| is_held(record)) {
-        if there.contains(uid) {
+        if present.contains(uid) {
             found.held.insert(*uid);
             continue;
         }
@@ -82,55 +82,55 @@ pub async fn find<D: Disk>(disk: &D, state: &State, degraded: bool) -> Result<Wa
             continue;
         }
         let name = layout::directory_name(&record.segment);
-        match is_still_it(disk, state, &listed, (*uid, &name)).await? {
-            Still::It => {
+        match recheck(disk, state, &listed, (*uid, &name)).await? {
+            Recheck::Unchanged => {
                 move_in(disk, &trash, &syncs, (&name, *uid)).await?;
                 found.held.insert(*uid);
             }
-            Still::Gone => found.gone.push(*uid),
-            Still::Other(why) => {
+            Recheck::Gone => found.gone.push(*uid),
+            Recheck::Changed(why) => {
                 found.warnings.push(format!("orphan {name} was kept: it has changed ({why})"));
                 found.gone.push(*uid);
             }
-            Still::Unread => found.warnings.push(format!("orphan {name} was kept: it cannot be read")),
+            Recheck::Unread => found.warnings.push(format!("orphan {name} was kept: it cannot be read")),
         }
     }
     Ok(found)
 }
 
-enum Still {
-    It,
+enum Recheck {
+    Unchanged,
     Gone,
     Unread,
-    Other(&'static str),
+    Changed(&'static str),
 }
 
 /// Checks that a directory is still the one that was released. It may have changed while the store was closed.
-async fn is_still_it<D: Disk>(
+async fn recheck<D: Disk>(
     disk: &D,
     state: &State,
     listed: &ListedFiles,
     (uid, name): (Uid, &Name),
-) -> Result<Still, DiskError> {
+) -> Result<Recheck, DiskError> {
     let directory = match transfer::open_directory(disk, &disk.root(), name).await {
         Ok(directory) => directory,
-        Err(error) if error.is_absent() => return Ok(Still::Gone),
+        Err(error) if error.is_absent() => return Ok(Recheck::Gone),
         Err(error) if error.is_foreign() => {
-            return Ok(Still::Other("not a store directory"));
+            return Ok(Recheck::Changed("not a store directory"));
         }
         Err(error) => return Err(error),
     };
     if layout::candidate_ids(name.as_str()).iter().any(|id| state.lists(id)) {
-        return Ok(Still::Other("a segment that the manifest lists"));
+        return Ok(Recheck::Changed("a segment that the manifest lists"));
     }
     let Contents { evidence, uids, .. } = evidence::read(disk, &directory, Access::Auto).await?;
     Ok(match evidence {
-        Evidence::Unread => Still::Unread,
-        _ if uids.iter().any(|uid| listed.contains(uid)) => Still::Other("a file that is in use"),
-        Evidence::NoHeader => Still::Other("data without a valid header"),
-        Evidence::Empty | Evidence::AllZero => Still::It,
-        _ if uids.contains(&uid) => Still::It,
-        _ => Still::Other("another file"),
+        Evidence::Unread => Recheck::Unread,
+        _ if uids.iter().any(|uid| listed.contains(uid)) => Recheck::Changed("a file that is in use"),
+        Evidence::NoHeader => Recheck::Changed("data without a valid header"),
+        Evidence::Empty | Evidence::AllZero => Recheck::Unchanged,
+        _ if uids.contains(&uid) => Recheck::Unchanged,
+        _ => Recheck::Changed("another file"),
     })
 }
 
@@ -144,8 +144,8 @@ pub async fn move_in<D: Disk>(
     syncs: &Syncs,
     (name, uid): (&Name, Uid),
 ) -> Result<bool, DiskError> {
-    let place = layout::uid_directory_name(uid);
-    let moved = match transfer::rename_to(disk, (&disk.root(), name), (trash, &place)).await {
+    let target = layout::uid_directory_name(uid);
+    let moved = match transfer::rename_to(disk, (&disk.root(), name), (trash, &target)).await {
         Ok(()) => true,
         Err(error) if error.is_absent() => false,
         Err(error) => return Err(error),
@@ -175,13 +175,13 @@ pub async fn move_all_in<D: Disk, P>(
     };
     let (root, into) = (&disk.root(), &trash);
     let moved = join_all(directories.iter().map(|(name, uid, seen_ms)| async move {
-        let place = layout::uid_directory_name(*uid);
+        let target = layout::uid_directory_name(*uid);
         let _permit = admit().await;
         let is_same = disk.stat(root, name).is_ok_and(|stat| stat.ctime_ms == *seen_ms);
-        match transfer::rename_to(disk, (root, name), (into, &place)).await {
+        match transfer::rename_to(disk, (root, name), (into, &target)).await {
             // It may have changed, so it is inspected again before it is deleted.
             Ok(()) if !is_same => Ok(Some(0)),
-            Ok(()) => Ok(Some(disk.stat(into, &place).map_or(0, |stat| stat.ctime_ms))),
+            Ok(()) => Ok(Some(disk.stat(into, &target).map_or(0, |stat| stat.ctime_ms))),
             Err(error) if error.is_absent() => Ok(None),
             Err(error) => Err(error),
         }
@@ -222,13 +222,13 @@ pub async fn holds<D: Disk>(disk: &D, uid: Uid) -> Result<bool, DiskError> {
 #[derive(Debug)]
 pub struct Orphan {
     listed: Arc<ListedFiles>,
-    placed: Option<Placed>,
-    tell: oneshot::Sender<Removed>,
+    cached: Option<CachedInspection>,
+    sender: oneshot::Sender<Removed>,
 }
 
 /// The result of inspecting a directory just before it was moved to the trash.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Placed {
+pub struct CachedInspection {
     pub contents: Contents,
     /// Its ctime after the move, in Unix milliseconds.
     pub ctime_ms: u64,
@@ -236,21 +236,21 @@ pub struct Placed {
 
 impl Orphan {
     /// `listed` holds the uids that the manifest lists. The receiver gets the outcome, or is cancelled if removal stops.
-    pub fn new(listed: Arc<ListedFiles>, placed: Option<Placed>) -> (Orphan, oneshot::Receiver<Removed>) {
-        let (tell, told) = oneshot::channel();
-        (Orphan { listed, placed, tell }, told)
+    pub fn new(listed: Arc<ListedFiles>, cached: Option<CachedInspection>) -> (Orphan, oneshot::Receiver<Removed>) {
+        let (sender, receiver) = oneshot::channel();
+        (Orphan { listed, cached, sender }, receiver)
     }
 
     pub(crate) fn end(self, removed: Removed) {
         // The receiver may have been dropped.
-        let _ = self.tell.send(removed);
+        let _ = self.sender.send(removed);
     }
 
     /// The cached contents, if the directory's ctime has not changed since the move.
     fn known<D: Disk>(&self, disk: &D, trash: &Directory, name: &Name) -> Option<Contents> {
-        let placed = self.placed.as_ref().filter(|placed| placed.ctime_ms > 0)?;
-        let is_same = disk.stat(trash, name).is_ok_and(|stat| stat.ctime_ms == placed.ctime_ms);
-        is_same.then(|| placed.contents.clone())
+        let cached = self.cached.as_ref().filter(|cached| cached.ctime_ms > 0)?;
+        let is_same = disk.stat(trash, name).is_ok_and(|stat| stat.ctime_ms == cached.ctime_ms);
+        is_same.then(|| cached.contents.clone())
     }
 }
 
@@ -260,7 +260,7 @@ pub(crate) async fn examine<D: Disk>(
     trash: Option<&Directory>,
     uid: Uid,
     orphan: &Orphan,
-) -> Result<Found, DiskError> {
+) -> Result<Inspection, DiskError> {
     let trash = match trash {
         Some(trash) => trash.clone(),
         None => open(disk).await?,
@@ -268,7 +268,7 @@ pub(crate) async fn examine<D: Disk>(
     let name = layout::uid_directory_name(uid);
     let directory = match transfer::open_directory(disk, &trash, &name).await {
         // It may have been removed just before a crash, without a sync.
-        Err(error) if error.is_absent() => return Ok(Found::Gone),
+        Err(error) if error.is_absent() => return Ok(Inspection::Gone),
         opened => opened?,
     };
     let Contents { evidence, uids, data, torn, foreign } = match orphan.known(disk, &trash, &name) {
@@ -276,13 +276,13 @@ pub(crate) async fn examine<D: Disk>(
         None => evidence::read(disk, &directory, Access::Auto).await?,
     };
     if let Some(foreign) = foreign {
-        return Ok(Found::Kept(format!("it contains unexpected entry {foreign:?}")));
+        return Ok(Inspection::Kept(format!("it contains unexpected entry {foreign:?}")));
     }
     if uids.iter().any(|uid| orphan.listed.contains(uid)) {
-        return Ok(Found::Kept("it contains a file that is in use".to_owned()));
+        return Ok(Inspection::Kept("it contains a file that is in use".to_owned()));
     }
     if !data.is_empty() && matches!(evidence, Evidence::NoHeader | Evidence::Unread) {
-        return Ok(Found::Kept(format!("it contains a file of unknown ownership ({evidence:?})")));
+        return Ok(Inspection::Kept(format!("it contains a file of unknown ownership ({evidence:?})")));
     }
     let (mut large, mut bytes) = (Vec::new(), 0);
     // Torn tails are unlinked first, since they cannot be identified without the data file.
@@ -297,7 +297,7 @@ pub(crate) async fn examine<D: Disk>(
             large.extend(files::open_unshared(disk, &directory, file).await?);
         }
     }
-    Ok(Found::Removable(Removable::orphan((trash, directory, name), files, (large, bytes))))
+    Ok(Inspection::Removable(Removable::orphan((trash, directory, name), files, (large, bytes))))
 }
 
 /// A rename is durable only once both directories are synced.

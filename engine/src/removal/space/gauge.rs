@@ -12,7 +12,7 @@ pub struct Gauge {
     stale: AtomicBool,
     /// An operation ran out of space.
     full: AtomicBool,
-    found: Mutex<Pressure>,
+    sample: Mutex<Pressure>,
 }
 
 impl Gauge {
@@ -29,13 +29,13 @@ impl Gauge {
     /// The latest sample.
     #[must_use]
     pub fn read(&self) -> Pressure {
-        *self.found.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.sample.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Publishes a sample.
-    pub fn show(&self, found: Pressure) {
-        *self.found.lock().unwrap_or_else(PoisonError::into_inner) = found;
-        self.stage.store(found.stage as u8, Ordering::Relaxed);
+    pub fn publish(&self, sample: Pressure) {
+        *self.sample.lock().unwrap_or_else(PoisonError::into_inner) = sample;
+        self.stage.store(sample.stage as u8, Ordering::Relaxed);
     }
 
     /// Records a use of space. Returns true for the first use, or the first shortage, since the last sample. The caller
@@ -58,7 +58,7 @@ impl Gauge {
     }
 
     /// Resets the flags before a sample, so that later uses set them again. Returns whether something ran out of space.
-    pub(crate) fn begin_look(&self) -> bool {
+    pub(crate) fn begin_sample(&self) -> bool {
         self.stale.store(false, Ordering::Relaxed);
         self.full.swap(false, Ordering::Relaxed)
     }

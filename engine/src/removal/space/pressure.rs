@@ -10,18 +10,18 @@ use strandline_disk::Space;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 /// The default soft watermark is this fraction (1/n) of the disk, capped at `SOFT_MAX`, but at least `SOFT_SEGMENTS`.
-const SOFT_PART: u64 = 20;
+const SOFT_FRACTION: u64 = 20;
 const SOFT_SEGMENTS: u64 = 3;
 const SOFT_MAX: u64 = 4 * GIB;
 /// The same for the hard watermark. A segment created just above it leaves space for one compaction output.
-const HARD_PART: u64 = 100;
+const HARD_FRACTION: u64 = 100;
 const HARD_SEGMENTS: u64 = 2;
 const HARD_MAX: u64 = GIB;
 /// A default watermark never exceeds this fraction (1/n) of the disk, however large segments are.
-const SOFT_PART_MOST: u64 = 4;
-const HARD_PART_MOST: u64 = 8;
+const SOFT_CAP_FRACTION: u64 = 4;
+const HARD_CAP_FRACTION: u64 = 8;
 /// Leaving a level takes this fraction (1/n) of its watermark in extra free space.
-const REST_PART: u64 = 4;
+const HYSTERESIS_FRACTION: u64 = 4;
 
 /// The level of disk space pressure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
@@ -60,11 +60,11 @@ impl MarksWanted {
     /// The watermarks for a disk of `total` bytes.
     #[must_use]
     pub fn marks(&self, total: u64) -> Marks {
-        let by_disk = |part: u64, most: u64, segments: u64, part_most: u64| {
-            (total / part).min(most).max(segments.saturating_mul(self.segment_bytes)).min(total / part_most)
+        let by_disk = |fraction: u64, most: u64, segments: u64, cap_fraction: u64| {
+            (total / fraction).min(most).max(segments.saturating_mul(self.segment_bytes)).min(total / cap_fraction)
         };
-        let hard_by_disk = by_disk(HARD_PART, HARD_MAX, HARD_SEGMENTS, HARD_PART_MOST);
-        let soft_by_disk = by_disk(SOFT_PART, SOFT_MAX, SOFT_SEGMENTS, SOFT_PART_MOST);
+        let hard_by_disk = by_disk(HARD_FRACTION, HARD_MAX, HARD_SEGMENTS, HARD_CAP_FRACTION);
+        let soft_by_disk = by_disk(SOFT_FRACTION, SOFT_MAX, SOFT_SEGMENTS, SOFT_CAP_FRACTION);
         match (self.soft, self.hard) {
             (Some(soft), Some(hard)) => Marks { soft, hard },
             // The default is adjusted to the configured watermark.
@@ -89,8 +89,8 @@ impl Marks {
     #[must_use]
     pub fn next(&self, stage: Stage, free: u64) -> Stage {
         let is_short = |mark: u64, was: bool| {
-            let rest = if was { mark / REST_PART } else { 0 };
-            mark > 0 && free < mark.saturating_add(rest)
+            let margin = if was { mark / HYSTERESIS_FRACTION } else { 0 };
+            mark > 0 && free < mark.saturating_add(margin)
         };
         if is_short(self.hard, stage == Stage::Hard) {
             Stage::Hard
@@ -161,12 +161,12 @@ mod tests {
         assert_eq!(
             by_disk(0, 64 * MIB),
             Marks { soft: 0, hard: 0 },
-            "of a disk that tells nothing nothing is expected"
+            "a disk of unknown size has no watermarks"
         );
     }
 
     #[test]
-    fn a_mark_that_is_set_stands_and_the_other_gives_way() {
+    fn a_default_watermark_adjusts_to_a_configured_one() {
         let marks = |soft, hard| MarksWanted { soft, hard, segment_bytes: 64 * MIB }.marks(100 * GIB);
         assert_eq!(marks(Some(0), Some(0)), Marks { soft: 0, hard: 0 });
         assert_eq!(marks(Some(MIB), None), Marks { soft: MIB, hard: MIB });
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_counts_whatever_is_said_to_be_free() {
+    fn an_out_of_space_error_raises_the_stage_despite_reported_free_space() {
         let (calm, space) = (Pressure::default(), Space { free: 5_000, total: 10_000 });
         let after = calm.after(space, Marks { soft: 100, hard: 10 }, true);
         assert_eq!((after.stage, after.risen), (Stage::Soft, 1));
@@ -185,7 +185,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn less_room_is_never_a_lower_stage_and_a_stage_is_never_left_at_its_mark(
+        fn stages_are_monotonic_in_free_space_and_have_hysteresis(
             soft in 0..1_000_u64, hard in 0..1_000_u64, free in 0..2_000_u64, less in 0..2_000_u64, was in 0..3_usize
         ) {
             let (marks, was) = (Marks { soft, hard }, [Stage::Calm, Stage::Soft, Stage::Hard][was]);
@@ -193,7 +193,7 @@ mod tests {
             prop_assert!(marks.next(was, free.saturating_sub(less)) >= next);
             // Hysteresis never lowers the level.
             prop_assert!(next >= marks.next(Stage::Calm, free));
-            prop_assert_eq!(marks.next(next, free), next, "the same room says the same again");
+            prop_assert_eq!(marks.next(next, free), next, "the same free space gives the same stage");
             prop_assert!(hard == 0 || free >= hard || next == Stage::Hard);
             prop_assert!(hard != 0 || next < Stage::Hard, "0 is off");
             prop_assert!(soft != 0 || next != Stage::Soft, "0 is off");
@@ -202,7 +202,7 @@ mod tests {
         }
 
         #[test]
-        fn marks_that_nobody_set_leave_most_of_any_disk_free_to_use(total in 0..1_u64 << 50, exponent in 16..33_u32) {
+        fn default_watermarks_leave_most_of_any_disk_usable(total in 0..1_u64 << 50, exponent in 16..33_u32) {
             let Marks { soft, hard } = by_disk(total, 1 << exponent);
             prop_assert!(hard <= soft && soft <= total / 4 && hard <= total / 8);
             let ample = 9 * GIB;

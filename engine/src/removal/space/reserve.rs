@@ -10,17 +10,17 @@ pub(crate) struct Reserve {
     /// Its size in bytes; 0 disables it.
     bytes: u64,
     /// Whether the file is known to exist at its full size.
-    there: bool,
+    is_allocated: bool,
 }
 
 impl Reserve {
     pub(crate) fn new(bytes: u64) -> Reserve {
-        Reserve { bytes, there: false }
+        Reserve { bytes, is_allocated: false }
     }
 
     /// Whether it should be created.
     pub(crate) fn is_missing(&self) -> bool {
-        self.bytes > 0 && !self.there
+        self.bytes > 0 && !self.is_allocated
     }
 
     /// Adopts an existing file of the right size. If the reserve is disabled, removes any leftover file.
@@ -31,14 +31,14 @@ impl Reserve {
                 transfer::sync_directory(disk, &disk.root()).await
             }
             found => {
-                self.there = found.is_some_and(|file| file.length() == self.bytes);
+                self.is_allocated = found.is_some_and(|file| file.length() == self.bytes);
                 Ok(())
             }
         }
     }
 
     /// Allocates the whole file durably. A partial allocation is freed on failure.
-    pub(crate) async fn make<D: Disk>(&mut self, disk: &D) -> Result<(), DiskError> {
+    pub(crate) async fn create<D: Disk>(&mut self, disk: &D) -> Result<(), DiskError> {
         let root = disk.root();
         let file = match open(disk).await? {
             Some(file) => file,
@@ -61,13 +61,13 @@ impl Reserve {
         }
         transfer::sync(disk, &file).await?;
         transfer::sync_directory(disk, &root).await?;
-        self.there = true;
+        self.is_allocated = true;
         Ok(())
     }
 
     /// Frees its blocks. Returns false if it has none.
     pub(crate) async fn spend<D: Disk>(&mut self, disk: &D) -> Result<bool, DiskError> {
-        if std::mem::take(&mut self.there) { release(disk).await } else { Ok(false) }
+        if std::mem::take(&mut self.is_allocated) { release(disk).await } else { Ok(false) }
     }
 }
 

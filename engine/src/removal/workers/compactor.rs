@@ -17,9 +17,9 @@ use crate::scheduler::Class;
 use crate::scheduler::backlog::Work;
 use crate::segment::closed::Loaded;
 use crate::segment::compact::{Filtered, filter_batch};
-use crate::segment::filter::{Merge, SharedSieve, Sieve, Sifted};
+use crate::segment::filter::{Merge, SharedFilter, CompactionFilter, Sifted};
 use crate::segment::group::Group;
-use crate::segment::pacer::{Pace, Pacer};
+use crate::segment::pacer::{Pace, JobPacer};
 use crate::segment::reader::SegmentReader;
 use crate::segment::scrub::Target;
 use crate::segment::source::SegmentSource;
@@ -34,10 +34,10 @@ use std::time::Duration;
 use strandline_disk::{BLOCK, Directory, Disk, DiskError, Errno, File, Verb, files, transfer};
 
 /// The interval between attempts to allocate on a full disk.
-const REST_NS: u64 = 50_000_000;
+const ALLOCATE_RETRY_NS: u64 = 50_000_000;
 
 /// How long an allocation on a full disk waits for pending removals.
-const ROOM_NS: u64 = 5_000_000_000;
+const SPACE_WAIT_NS: u64 = 5_000_000_000;
 
 /// A new file is allocated in at most this many steps, which bounds its extents.
 const GROWTH_STEPS: u64 = 16;
@@ -56,7 +56,7 @@ pub enum Wanted {
 /// A request to the compactor.
 pub struct CompactRequest {
     pub wanted: Wanted,
-    pub sieve: SharedSieve,
+    pub sieve: SharedFilter,
     /// The format of the application's own batches, if it provides one.
     pub layout: Option<SharedLayout>,
     /// Set to cancel the request.
@@ -98,14 +98,14 @@ pub struct Written {
 }
 
 /// Why a task ended early.
-enum Ended {
+enum Interrupted {
     Stopped,
     Failed(VerbError),
 }
 
-impl From<DiskError> for Ended {
-    fn from(source: DiskError) -> Ended {
-        Ended::Failed(source.into())
+impl From<DiskError> for Interrupted {
+    fn from(source: DiskError) -> Interrupted {
+        Interrupted::Failed(source.into())
     }
 }
 
@@ -130,64 +130,64 @@ impl<D: Disk> Compactor<D> {
             if inbox.is_closed() {
                 return;
             }
-            while let Some(asked) = inbox.take() {
-                let CompactRequest { wanted, sieve, layout, stops, answer } = asked;
+            while let Some(request) = inbox.take() {
+                let CompactRequest { wanted, sieve, layout, stops, answer } = request;
                 self.layout = layout;
 
                 answer.give(match self.work(wanted, &sieve, &stops).await {
                     Ok(done) => Ok(done),
-                    Err(Ended::Stopped) => Ok(Compacted::Stopped),
-                    Err(Ended::Failed(error)) => Err(error),
+                    Err(Interrupted::Stopped) => Ok(Compacted::Stopped),
+                    Err(Interrupted::Failed(error)) => Err(error),
                 });
             }
         }
     }
 
-    async fn work(&mut self, wanted: Wanted, sieve: &SharedSieve, stops: &Arc<AtomicBool>) -> Result<Compacted, Ended> {
+    async fn work(&mut self, wanted: Wanted, sieve: &SharedFilter, stops: &Arc<AtomicBool>) -> Result<Compacted, Interrupted> {
         lock(sieve).restart();
         match wanted {
             Wanted::Sift(targets, from) => {
-                let reading = Reading { from, ..Reading::new(sieve, stops) };
-                Ok(Compacted::Sifted(self.look(&targets, reading).await?.0))
+                let pass = Pass { from, ..Pass::new(sieve, stops) };
+                Ok(Compacted::Sifted(self.scan(&targets, pass).await?.0))
             }
-            Wanted::Rewrite(group, Merge::Always) => self.rewrite(&group, Reading::new(sieve, stops)).await,
+            Wanted::Rewrite(group, Merge::Always) => self.rewrite(&group, Pass::new(sieve, stops)).await,
             Wanted::Erase(group, start) => {
-                let reading = || Reading { erase_below: Some(start), ..Reading::new(sieve, stops) };
-                match self.look(&group.inputs, Reading { ends_at_a_change: true, ..reading() }).await? {
-                    (_, true) => self.rewrite(&group, reading()).await,
+                let pass = || Pass { erase_below: Some(start), ..Pass::new(sieve, stops) };
+                match self.scan(&group.inputs, Pass { stops_at_change: true, ..pass() }).await? {
+                    (_, true) => self.rewrite(&group, pass()).await,
                     (sifted, false) => Ok(Compacted::Sifted(sifted)),
                 }
             }
             Wanted::Rewrite(group, Merge::IfSomethingGoes) => {
-                let reading = Reading { ends_at_a_change: true, ..Reading::new(sieve, stops) };
-                let (sifted, changes) = self.look(&group.inputs, reading).await?;
+                let pass = Pass { stops_at_change: true, ..Pass::new(sieve, stops) };
+                let (sifted, changes) = self.scan(&group.inputs, pass).await?;
                 if !changes {
                     return Ok(Compacted::Sifted(sifted));
                 }
                 lock(sieve).restart();
-                self.rewrite(&group, Reading::new(sieve, stops)).await
+                self.rewrite(&group, Pass::new(sieve, stops)).await
             }
         }
     }
 
     /// Passes segments to the filter and writes nothing. Also returns whether the scan stopped early.
-    async fn look(&mut self, targets: &[Target], mut reading: Reading<'_>) -> Result<(Sifted, bool), Ended> {
+    async fn scan(&mut self, targets: &[Target], mut pass: Pass<'_>) -> Result<(Sifted, bool), Interrupted> {
         for target in targets {
             let loaded = self.load(target).await?;
-            if self.read(target, &loaded, &mut reading, None).await? {
-                return Ok((reading.sifted, true));
+            if self.read(target, &loaded, &mut pass, None).await? {
+                return Ok((pass.sifted, true));
             }
         }
-        Ok((reading.sifted, false))
+        Ok((pass.sifted, false))
     }
 
     /// Opens a segment. Fails if loading its index finds corruption.
-    async fn load(&self, target: &Target) -> Result<Loaded, Ended> {
+    async fn load(&self, target: &Target) -> Result<Loaded, Interrupted> {
         let loaded = target.clone().closed().load(&self.disk).await?;
         match loaded.damage.first() {
             Some(damage) => {
                 let (segment, position) = (target.segment.clone(), damage.position);
-                Err(Ended::Failed(VerbError::Damaged { segment, position }))
+                Err(Interrupted::Failed(VerbError::Damaged { segment, position }))
             }
             None => Ok(loaded),
         }
@@ -198,59 +198,59 @@ impl<D: Disk> Compactor<D> {
         &mut self,
         target: &Target,
         loaded: &Loaded,
-        reading: &mut Reading<'_>,
+        pass: &mut Pass<'_>,
         mut output: Option<&mut SegmentWriter<D>>,
-    ) -> Result<bool, Ended> {
-        let (span, mut counted) = (loaded.index.locate(reading.from)..loaded.data_end, 0);
+    ) -> Result<bool, Interrupted> {
+        let (span, mut counted) = (loaded.index.locate(pass.from)..loaded.data_end, 0);
         let mut reader = SegmentReader::new(SegmentSource::new(&self.disk, &loaded.file), target.uid, span);
-        reader.stream.set_io_size(self.io_size(reading));
-        reader.stream.pacer = Some(self.pacer(reading));
+        reader.stream.set_io_size(self.io_size(pass));
+        reader.stream.pacer = Some(self.pacer(pass));
         output.iter_mut().for_each(|output| output.pacer = reader.stream.pacer.clone());
         let (mut keys, mut plain) = (Decryptor::new(&self.exchange.keyring, &target.segment.log.topic), Vec::new());
         loop {
             let position = reader.position();
-            let batch = reader.next().await.map_err(|error| Ended::Failed(error.in_segment(&target.segment)))?;
+            let batch = reader.next().await.map_err(|error| Interrupted::Failed(error.in_segment(&target.segment)))?;
             let Some((header, payload)) = batch else { return Ok(false) };
-            if !header.is_mark() && header.end > reading.from {
+            if !header.is_mark() && header.end > pass.from {
                 let layout = self.layout.as_ref().map(|layout| &*layout.0);
-                let sifted = &mut reading.sifted;
+                let sifted = &mut pass.sifted;
                 plain.clear();
-                let opened = (header.is_encrypted() && reading.erase_below.is_none())
+                let opened = (header.is_encrypted() && pass.erase_below.is_none())
                     .then(|| keys.open(&header, payload, &mut plain));
                 let opened = opened.transpose().map_err(|why| match why {
                     NotDecrypted::NoKey(error) => error.into_disk_error().into(),
                     NotDecrypted::Forged => {
-                        Ended::Failed(VerbError::Damaged { segment: target.segment.clone(), position })
+                        Interrupted::Failed(VerbError::Damaged { segment: target.segment.clone(), position })
                     }
                 })?;
                 // A panic in the application's code must not kill the background thread.
-                let stays = catch_unwind(AssertUnwindSafe(|| match reading.erase_below {
+                let filtered = catch_unwind(AssertUnwindSafe(|| match pass.erase_below {
                     Some(start) if header.end <= start => Filtered::Nothing,
                     Some(_) => Filtered::Whole(header),
                     None => match opened {
                         Some((decrypted, key)) => {
-                            filter_batch(&mut *lock(reading.sieve), &decrypted, &plain, layout, sifted)
+                            filter_batch(&mut *lock(pass.sieve), &decrypted, &plain, layout, sifted)
                                 .encrypted(&header, key)
                         }
-                        None => filter_batch(&mut *lock(reading.sieve), &header, payload, layout, sifted),
+                        None => filter_batch(&mut *lock(pass.sieve), &header, payload, layout, sifted),
                     },
                 }));
-                let stays = stays.map_err(|_| panicked(&target.segment, header.first))?;
+                let filtered = filtered.map_err(|_| panicked(&target.segment, header.first))?;
                 match &mut output {
-                    Some(output) => write(output, &header, payload, stays).await?,
-                    None if reading.ends_at_a_change && stays != Filtered::Whole(header) => return Ok(true),
-                    None if reading.erase_below.is_some() => return Ok(false),
-                    None if !reading.ends_at_a_change && lock(reading.sieve).is_full() => {
-                        reading.sifted.ended_at = Some(header.end);
+                    Some(output) => write(output, &header, payload, filtered).await?,
+                    None if pass.stops_at_change && filtered != Filtered::Whole(header) => return Ok(true),
+                    None if pass.erase_below.is_some() => return Ok(false),
+                    None if !pass.stops_at_change && lock(pass.sieve).is_full() => {
+                        pass.sifted.ended_at = Some(header.end);
                         return Ok(true);
                     }
                     None => {}
                 }
             }
             let read = reader.stream.bytes_read() - std::mem::replace(&mut counted, reader.stream.bytes_read());
-            reading.sifted.bytes += read;
+            pass.sifted.bytes += read;
             if read > 0 {
-                let size = self.proceed(reading)?;
+                let size = self.proceed(pass)?;
                 reader.stream.set_io_size(size);
                 output.iter_mut().for_each(|output| output.set_io_size(size));
             }
@@ -258,18 +258,18 @@ impl<D: Disk> Compactor<D> {
     }
 
     /// Writes a group's kept records into a new file.
-    async fn rewrite(&mut self, group: &Group, reading: Reading<'_>) -> Result<Compacted, Ended> {
-        let Some(first) = group.inputs.first() else { return Err(Ended::Stopped) };
-        let downloads = reading.erase_below.is_none() && group.inputs.iter().any(|input| input.evicted.is_some());
+    async fn rewrite(&mut self, group: &Group, pass: Pass<'_>) -> Result<Compacted, Interrupted> {
+        let Some(first) = group.inputs.first() else { return Err(Interrupted::Stopped) };
+        let downloads = pass.erase_below.is_none() && group.inputs.iter().any(|input| input.evicted.is_some());
         if downloads && self.exchange.gauge.stage() != Stage::Calm {
             let path = format!("a local copy of evicted segment {}", first.segment);
             return Err(DiskError::new(Verb::Allocate, path, Errno::NOSPC).into());
         }
         // Concurrent rewrites of the same segments get separate files. The later swap finds that its inputs changed.
         let begun = Successor::begin(&self.disk, &self.edits, &self.exchange, &first.clone().closed()).await;
-        let (successor, file, directory) = begun.map_err(Ended::Failed)?;
+        let (successor, file, directory) = begun.map_err(Interrupted::Failed)?;
         let file = (&successor, file, directory);
-        let (sifted, inputs, footer, size) = self.write_replacement(group, file, reading).await?;
+        let (sifted, inputs, footer, size) = self.write_replacement(group, file, pass).await?;
         Ok(Compacted::Written(Box::new(Written { successor, sifted, inputs, footer, size })))
     }
 
@@ -277,15 +277,15 @@ impl<D: Disk> Compactor<D> {
         &mut self,
         group: &Group,
         (successor, file, directory): (&Successor, File, Directory),
-        mut reading: Reading<'_>,
-    ) -> Result<(Sifted, usize, SegmentFooter, u64), Ended> {
-        let Some(first) = group.inputs.first() else { return Err(Ended::Stopped) };
+        mut pass: Pass<'_>,
+    ) -> Result<(Sifted, usize, SegmentFooter, u64), Interrupted> {
+        let Some(first) = group.inputs.first() else { return Err(Interrupted::Stopped) };
         let (base, segment) = (first.base, first.segment.clone());
         let (uid, generation) = (successor.uid, successor.generation);
         // Enough for all of the input, the index and padding.
         let bytes = group.bytes + group.bytes / 64 + 4 * BLOCK as u64;
         let step = self.growth_step(bytes).next_multiple_of(BLOCK as u64);
-        self.allocate((&file, uid), step, reading.stops).await?;
+        self.allocate((&file, uid), step, pass.stops).await?;
         let mut output = SegmentWriter::new(self.disk.clone(), file, uid, base);
         if step < bytes {
             output.grow_in_steps(step as usize);
@@ -297,7 +297,7 @@ impl<D: Disk> Compactor<D> {
             if !output.may_be_followed_by(loaded.index.store_times_ms().0) {
                 break;
             }
-            self.read(target, &loaded, &mut reading, Some(&mut output)).await?;
+            self.read(target, &loaded, &mut pass, Some(&mut output)).await?;
             output.pacer = None;
             (inputs, end) = (inputs + 1, target.end);
         }
@@ -317,7 +317,7 @@ impl<D: Disk> Compactor<D> {
         let (footer, size) = output.finish((end, group.sealed_at_ms), None, header).await?;
         // The directory entry must be durable before the manifest refers to the file.
         transfer::sync_directory(&self.disk, &directory).await?;
-        Ok((reading.sifted, inputs, footer, size))
+        Ok((pass.sifted, inputs, footer, size))
     }
 
     /// How much to allocate at a time for a file of at most `bytes`, of which little may be needed.
@@ -335,7 +335,7 @@ impl<D: Disk> Compactor<D> {
 
     /// Preallocates `bytes`. On a full disk it waits for pending removals, and then goes on without preallocation. The
     /// output may be small, and a store that only compacts has no other way to free space.
-    async fn allocate(&self, (file, uid): (&File, Uid), bytes: u64, stops: &AtomicBool) -> Result<(), Ended> {
+    async fn allocate(&self, (file, uid): (&File, Uid), bytes: u64, stops: &AtomicBool) -> Result<(), Interrupted> {
         let begun_ns = self.disk.now().boot_ns;
         loop {
             match files::allocate(&self.disk, file, bytes).await {
@@ -346,18 +346,18 @@ impl<D: Disk> Compactor<D> {
             transfer::truncate(&self.disk, file, 0).await?;
             self.exchange.note_use(true);
             let waited_ns = self.disk.now().boot_ns.saturating_sub(begun_ns);
-            if waited_ns >= ROOM_NS || !self.exchange.pending.has_others(uid) {
+            if waited_ns >= SPACE_WAIT_NS || !self.exchange.pending.has_others(uid) {
                 return Ok(());
             }
             if stops.load(Ordering::Relaxed) || self.exchange.compactions.is_closed() {
-                return Err(Ended::Stopped);
+                return Err(Interrupted::Stopped);
             }
-            transfer::sleep(&self.disk, Duration::from_nanos(REST_NS)).await?;
+            transfer::sleep(&self.disk, Duration::from_nanos(ALLOCATE_RETRY_NS)).await?;
         }
     }
 
-    fn io_size(&self, reading: &Reading<'_>) -> IoSize {
-        if reading.erase_below.is_some() && self.exchange.scheduler.is_erasure_urgent(self.disk.now().boot_ns) {
+    fn io_size(&self, pass: &Pass<'_>) -> IoSize {
+        if pass.erase_below.is_some() && self.exchange.scheduler.is_erasure_urgent(self.disk.now().boot_ns) {
             return IoSize::FAST;
         }
         let is_paced = self.exchange.scheduler.is_paced(Class::Compaction, self.disk.now().boot_ns);
@@ -365,39 +365,39 @@ impl<D: Disk> Compactor<D> {
         if is_paced && !is_behind { IoSize::PACED } else { IoSize::FAST }
     }
 
-    fn pacer(&self, reading: &Reading<'_>) -> Rc<dyn Pace> {
+    fn pacer(&self, pass: &Pass<'_>) -> Rc<dyn Pace> {
         // Erasure has a deadline, so compaction's cap does not apply.
-        let class = if reading.erase_below.is_some() { Class::Removal } else { Class::Compaction };
-        let stops = reading.stops.clone();
+        let class = if pass.erase_below.is_some() { Class::Removal } else { Class::Compaction };
+        let stops = pass.stops.clone();
         let exchange = self.exchange.clone();
         let is_stopped = move || stops.load(Ordering::Relaxed) || exchange.compactions.is_closed();
-        Rc::new(Pacer::new(self.disk.clone(), self.exchange.scheduler.clone(), class, is_stopped))
+        Rc::new(JobPacer::new(self.disk.clone(), self.exchange.scheduler.clone(), class, is_stopped))
     }
 
     /// Notes progress, and returns the size of the next transfers unless the work was cancelled.
-    fn proceed(&self, reading: &Reading<'_>) -> Result<IoSize, Ended> {
+    fn proceed(&self, pass: &Pass<'_>) -> Result<IoSize, Interrupted> {
         self.exchange.scheduler.backlog(Work::Compaction, |backlog| backlog.note_progress(self.disk.now().boot_ns));
-        let is_stopped = reading.stops.load(Ordering::Relaxed) || self.exchange.compactions.is_closed();
-        if is_stopped { Err(Ended::Stopped) } else { Ok(self.io_size(reading)) }
+        let is_stopped = pass.stops.load(Ordering::Relaxed) || self.exchange.compactions.is_closed();
+        if is_stopped { Err(Interrupted::Stopped) } else { Ok(self.io_size(pass)) }
     }
 }
 
 /// The state of one pass over segments.
-struct Reading<'a> {
-    sieve: &'a SharedSieve,
+struct Pass<'a> {
+    sieve: &'a SharedFilter,
     stops: &'a Arc<AtomicBool>,
     sifted: Sifted,
     /// Batches that end at or below this offset are skipped.
     from: Offset,
     /// Whether to stop at the first batch that the filter changes.
-    ends_at_a_change: bool,
+    stops_at_change: bool,
     /// If set, batches that end at or below this offset are dropped, and the filter is not used.
     erase_below: Option<Offset>,
 }
 
-impl<'a> Reading<'a> {
-    fn new(sieve: &'a SharedSieve, stops: &'a Arc<AtomicBool>) -> Reading<'a> {
-        Reading { sieve, stops, sifted: Sifted::default(), from: Offset(0), ends_at_a_change: false, erase_below: None }
+impl<'a> Pass<'a> {
+    fn new(sieve: &'a SharedFilter, stops: &'a Arc<AtomicBool>) -> Pass<'a> {
+        Pass { sieve, stops, sifted: Sifted::default(), from: Offset(0), stops_at_change: false, erase_below: None }
     }
 }
 
@@ -406,9 +406,9 @@ async fn write<D: Disk>(
     output: &mut SegmentWriter<D>,
     batch: &BatchHeader,
     payload: &[u8],
-    stays: Filtered,
+    filtered: Filtered,
 ) -> Result<(), DiskError> {
-    match stays {
+    match filtered {
         Filtered::Nothing => output.skip(batch),
         Filtered::Whole(header) => output.push(&header, payload).await?,
         Filtered::Part(header, payload) => output.push(&header, &payload).await?,
@@ -416,10 +416,10 @@ async fn write<D: Disk>(
     Ok(())
 }
 
-fn panicked(segment: &SegmentId, offset: Offset) -> Ended {
-    Ended::Failed(VerbError::SievePanicked { segment: segment.clone(), offset })
+fn panicked(segment: &SegmentId, offset: Offset) -> Interrupted {
+    Interrupted::Failed(VerbError::SievePanicked { segment: segment.clone(), offset })
 }
 
-fn lock(sieve: &SharedSieve) -> MutexGuard<'_, dyn Sieve> {
+fn lock(sieve: &SharedFilter) -> MutexGuard<'_, dyn CompactionFilter> {
     sieve.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -9,15 +9,15 @@ use std::task::{Context, Poll};
 #[derive(Debug)]
 pub struct Inbox<T> {
     queue: SegQueue<T>,
-    taker: AtomicWaker,
+    consumer: AtomicWaker,
     closed: AtomicBool,
     nudged: AtomicBool,
 }
 
 impl<T> Default for Inbox<T> {
     fn default() -> Inbox<T> {
-        let (queue, taker) = (SegQueue::default(), AtomicWaker::default());
-        Inbox { queue, taker, closed: AtomicBool::default(), nudged: AtomicBool::default() }
+        let (queue, consumer) = (SegQueue::default(), AtomicWaker::default());
+        Inbox { queue, consumer, closed: AtomicBool::default(), nudged: AtomicBool::default() }
     }
 }
 
@@ -30,7 +30,7 @@ impl<T> Inbox<T> {
         if self.closed.load(Ordering::Acquire) {
             self.abandon();
         }
-        self.taker.wake();
+        self.consumer.wake();
     }
 
     fn abandon(&self) {
@@ -40,7 +40,7 @@ impl<T> Inbox<T> {
     /// Wakes the consumer without queueing an item.
     pub fn nudge(&self) {
         self.nudged.store(true, Ordering::Release);
-        self.taker.wake();
+        self.consumer.wake();
     }
 
     /// Drops all queued and future items, which cancels their requests, and wakes the consumer.
@@ -48,7 +48,7 @@ impl<T> Inbox<T> {
         self.closed.store(true, Ordering::Release);
         fence(Ordering::SeqCst);
         self.abandon();
-        self.taker.wake();
+        self.consumer.wake();
     }
 
     /// Whether it was closed.
@@ -81,7 +81,7 @@ impl<T> Inbox<T> {
 
     /// Ready if the inbox has an item or is closed, and once after each nudge.
     pub fn poll_ready(&self, context: &mut Context<'_>) -> Poll<()> {
-        self.taker.register(context.waker());
+        self.consumer.register(context.waker());
         // Checked after the waker is registered, so that no wake-up is missed.
         let nudged = self.nudged.swap(false, Ordering::Acquire);
         if self.queue.is_empty() && !nudged && !self.is_closed() { Poll::Pending } else { Poll::Ready(()) }

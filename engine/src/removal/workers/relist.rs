@@ -20,32 +20,32 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub fn relist(host: &SharedHost, exchange: &Arc<Exchange>, state: &State, released: &mut Vec<FileRelease>) {
     let mut kept = Vec::new();
     released.retain(|release| {
-        let behind = struck_out(state, release);
-        kept.extend((!behind.is_empty()).then(|| (release.clone(), behind.clone())));
-        behind.is_empty()
+        let inputs = unregistered_segments(state, release);
+        kept.extend((!inputs.is_empty()).then(|| (release.clone(), inputs.clone())));
+        inputs.is_empty()
     });
     for (release, segments) in kept {
-        list_again(host, exchange, release, &segments);
+        reregister(host, exchange, release, &segments);
     }
 }
 
 /// The segments that the application may have unregistered for this file.
-fn struck_out(state: &State, release: &FileRelease) -> Vec<SegmentId> {
+fn unregistered_segments(state: &State, release: &FileRelease) -> Vec<SegmentId> {
     let (segment, record) = (&release.record.segment, &release.record);
     let log = state.logs.get(&segment.log);
     let now = log.and_then(|log| log.segments.get(&segment.seq));
     if record.reason != ReleaseReason::Orphan || now.is_none_or(|now| now.generation >= record.generation) {
         return Vec::new();
     }
-    let behind = log
+    let inputs = log
         .into_iter()
         .flat_map(|log| log.segments.iter().skip_while(|(seq, _)| **seq < segment.seq))
         .skip(1)
         .take(INPUTS_MAX - 1);
-    behind.map(|(seq, _)| SegmentId { seq: *seq, ..segment.clone() }).collect()
+    inputs.map(|(seq, _)| SegmentId { seq: *seq, ..segment.clone() }).collect()
 }
 
-fn list_again(host: &SharedHost, exchange: &Arc<Exchange>, release: FileRelease, segments: &[SegmentId]) {
+fn reregister(host: &SharedHost, exchange: &Arc<Exchange>, release: FileRelease, segments: &[SegmentId]) {
     let (left, release) = (Arc::new(AtomicUsize::new(segments.len())), Arc::new(Mutex::new(Some(release))));
     for segment in segments {
         let (answer, pending) = pair();

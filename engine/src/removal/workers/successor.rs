@@ -81,7 +81,7 @@ impl Successor {
         // An existing file of this name is not ours. Releasing it, even briefly, could get it deleted.
         match transfer::open(disk, &disk.root(), &directory_name.of(&name), OpenFile::Existing, Access::Auto).await {
             Err(error) if error.is_absent() => {}
-            found => return Err(taken(outgoing, found.map(drop), &name).into()),
+            found => return Err(name_conflict(outgoing, found.map(drop), &name).into()),
         }
         edits.submit(vec![Edit::released(segment, uid, generation, ReleaseReason::Orphan)]).await?;
         let open = async {
@@ -99,7 +99,7 @@ impl Successor {
             }
             Err(error) if error.errno == Errno::EXIST => {
                 edits.submit(vec![Edit::Gone { uid }]).await?;
-                Err(taken(outgoing, Err(error), &name).into())
+                Err(name_conflict(outgoing, Err(error), &name).into())
             }
             Err(error) => {
                 exchange.inbox.put([outgoing]);
@@ -111,7 +111,7 @@ impl Successor {
     /// Cancels the removal: the segment uses the file now, or the next open decides whether it does.
     pub fn keep(mut self) {
         if let Some(outgoing) = self.outgoing.take() {
-            outgoing.stay();
+            outgoing.cancel();
         }
     }
 }
@@ -123,10 +123,10 @@ impl Drop for Successor {
 }
 
 /// Keeps the name reserved if another file has it, so that the next attempt uses a different generation.
-fn taken(outgoing: Outgoing, found: Result<(), DiskError>, name: &Name) -> DiskError {
+fn name_conflict(outgoing: Outgoing, found: Result<(), DiskError>, name: &Name) -> DiskError {
     let error = found.err().unwrap_or_else(|| DiskError::new(Verb::Open, name.as_str(), Errno::EXIST));
     if [Errno::EXIST, Errno::MLINK].contains(&error.errno) {
-        outgoing.leave_name();
+        outgoing.keep_name_reserved();
     }
     error
 }

@@ -108,7 +108,7 @@ fn one_repeated_read_does_not_make_a_scan_wait_for_another_reader() {
 }
 
 #[test]
-fn an_abandoned_extent_goes_once_the_cache_has_turned_over() {
+fn an_abandoned_extent_is_evicted_once_the_cache_has_turned_over() {
     let fixture = Fixture::new(CAPACITY);
     let is_cached = || fixture.cached.cache.entries.borrow_mut().find(fixture.cached.key, Position(0)).is_some();
     drive(&fixture.disk, fixture.read(0, 100));

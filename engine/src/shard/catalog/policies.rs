@@ -66,7 +66,7 @@ impl<D: Disk> PolicyWorker<D> {
     async fn work(&self) {
         while let Some(task) = self.waiting.next() {
             let PolicyAsked { change, actor, answer, admitted } = match task {
-                PolicyTask::Change(asked) => asked,
+                PolicyTask::Change(request) => request,
                 PolicyTask::Note(Noted { record, answer, admitted }) => {
                     let unaudited = self.note(*record).await;
                     admitted.answer(answer, Ok(Changed { unaudited }));
@@ -100,7 +100,7 @@ impl<D: Disk> PolicyWorker<D> {
                 PolicyEdit::Unbound { topic: topic.clone() }
             }
             PolicyChange::SetGlobal { fields } => {
-                is_open("setting global policy values", DEFINITION_LEVEL, now.levels.fields)?;
+                require_level("setting global policy values", DEFINITION_LEVEL, now.levels.fields)?;
                 let policy = policy_of(&self.env.config, &now, fields)?;
                 now.definitions.values().try_for_each(|defined| defined.check_tiering(policy.cleanup))?;
                 PolicyEdit::Global { policy }
@@ -118,9 +118,9 @@ impl<D: Disk> PolicyWorker<D> {
 
     fn define(&self, now: &Policies, name: &str, fields: &Fields) -> Result<PolicyEdit, PolicyError> {
         let name = PolicyName::new(name)?;
-        is_open("defining policies", DEFINITION_LEVEL, now.levels.fields)?;
+        require_level("defining policies", DEFINITION_LEVEL, now.levels.fields)?;
         if name.as_str() == crate::policy::RETENTION_HOLD {
-            is_open("holding retention", FORMAT_4_LEVEL, now.levels.fields)?;
+            require_level("holding retention", FORMAT_4_LEVEL, now.levels.fields)?;
         }
         let policy = policy_of(&self.env.config, now, fields)?;
         policy.check_tiering(now.global.cleanup)?;
@@ -153,7 +153,7 @@ impl<D: Disk> PolicyWorker<D> {
 
     async fn bind(&self, now: &Policies, topic: &Topic, name: &str) -> Result<(), PolicyError> {
         let name = PolicyName::new(name)?;
-        is_open("binding a topic to a policy", BINDING_LEVEL, now.levels.bindings)?;
+        require_level("binding a topic to a policy", BINDING_LEVEL, now.levels.bindings)?;
         self.keeps_bindings(topic).await?;
         if !now.definitions.contains_key(&name) {
             return Err(PolicyError::NoSuchPolicy { name });
@@ -211,13 +211,13 @@ impl<D: Disk> PolicyWorker<D> {
         // Durable before the acknowledgement, so that the change survives a crash.
         let result = durable.await;
         if let Err(ManifestError::Disk(source)) = &result {
-            self.tell_all_shards(source);
+            self.notify_shards(source);
         }
         Ok(result?)
     }
 
     /// A failed flush may lose any unflushed data on the device. Every shard checks this before acknowledging.
-    fn tell_all_shards(&self, source: &DiskError) {
+    fn notify_shards(&self, source: &DiskError) {
         self.env.siblings.failures.note(source, u64::MAX);
     }
 
@@ -278,7 +278,7 @@ fn check_internal(config: &CheckedConfig, now: &Policies, change: &PolicyChange)
     topic.map_or(Ok(()), |topic| Err(PolicyError::HostKeepsBindings { topic }))
 }
 
-fn is_open(what: &'static str, needed: u32, level: u32) -> Result<(), PolicyError> {
+fn require_level(what: &'static str, needed: u32, level: u32) -> Result<(), PolicyError> {
     if level < needed { Err(PolicyError::NotFinalized { what, needed, level }) } else { Ok(()) }
 }
 

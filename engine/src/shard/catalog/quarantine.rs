@@ -15,13 +15,13 @@ use crate::removal::reclaim::evidence::{Contents, Evidence};
 use crate::removal::reclaim::pending::Outgoing;
 use crate::removal::reclaim::release::FileRelease;
 use crate::removal::reclaim::trash;
-use crate::removal::reclaim::trash::Placed;
+use crate::removal::reclaim::trash::CachedInspection;
 use crate::scheduler::{Class, Permit};
 use crate::shard::context::Context;
 use crate::shard::context::Env;
 use crate::shard::context::siblings::Claim;
 use crate::shard::core::Core;
-use crate::shard::protocol::{GivenUp, OrphanAnswer, Sighted};
+use crate::shard::protocol::{QuarantineOutcome, OrphanAnswer, Sighted};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use std::collections::{HashMap, HashSet};
@@ -40,7 +40,7 @@ const DIRECTORY_BYTES: u64 = 128 << 10;
 /// A directory claimed for quarantine.
 pub struct Claimed {
     pub name: Name,
-    readings: Vec<SegmentId>,
+    candidates: Vec<SegmentId>,
     _claim: Claim,
 }
 
@@ -54,7 +54,7 @@ pub struct Inspected {
 }
 
 /// A directory about to move to the trash.
-pub struct Departing {
+pub struct PendingMove {
     inspected: Inspected,
     outgoing: Outgoing,
     /// `None` if an earlier attempt recorded the release but failed to move the directory.
@@ -62,9 +62,9 @@ pub struct Departing {
 }
 
 /// One result per directory, in request order.
-pub type Each<T> = Vec<OrphanAnswer<T>>;
+pub type PerDirectory<T> = Vec<OrphanAnswer<T>>;
 
-pub type QuarantineAnswer = Answer<OrphanAnswer<Each<GivenUp>>>;
+pub type QuarantineAnswer = Answer<OrphanAnswer<PerDirectory<QuarantineOutcome>>>;
 
 impl Claimed {
     pub fn into_name(self) -> String {
@@ -75,16 +75,16 @@ impl Claimed {
 /// Claims a directory unless a segment `occupies` it. A segment that is being created holds its own claim.
 pub fn claim_directory<D>(cx: &Context<D>, name: &str, occupies: impl Fn(&SegmentId) -> bool) -> OrphanAnswer<Claimed> {
     let foreign = |reason: &str| OrphanError::Foreign { name: name.to_owned(), reason: reason.to_owned() };
-    let readings = layout::candidate_ids(name);
+    let candidates = layout::candidate_ids(name);
     let plain = Name::new(name).map_err(|error| foreign(&error.to_string()))?;
-    if readings.is_empty() || layout::is_reserved(name) {
+    if candidates.is_empty() || layout::is_reserved(name) {
         return Err(foreign("its name is not a segment name"));
     }
     let known = |segment: SegmentId| OrphanError::Known { name: name.to_owned(), segment };
-    let claim = cx.siblings.claim(readings.clone()).map_err(known)?;
-    match readings.iter().find(|id| occupies(id)) {
+    let claim = cx.siblings.claim(candidates.clone()).map_err(known)?;
+    match candidates.iter().find(|id| occupies(id)) {
         Some(segment) => Err(known(segment.clone())),
-        None => Ok(Claimed { name: plain, readings, _claim: claim }),
+        None => Ok(Claimed { name: plain, candidates, _claim: claim }),
     }
 }
 
@@ -99,7 +99,7 @@ impl<D: Disk> Catalog<D> {
         let (state, env) = (self.manifest.state(), cx.env());
         let released: HashSet<&SegmentId> = awaiting_removal(state).collect();
         let occupies = |id: &SegmentId| state.lists(id) || released.contains(id);
-        let claims: Each<_> =
+        let claims: PerDirectory<_> =
             directories.into_iter().map(|(name, seen)| Ok((claim_directory(cx, &name, occupies)?, seen))).collect();
         let listed = ListedFiles::of(state);
         cx.spawn(&self.mailbox, async move {
@@ -119,7 +119,7 @@ impl<D: Disk> Catalog<D> {
     pub(super) fn record_orphans(
         &self,
         cx: &Context<D>,
-        directories: Each<Option<Inspected>>,
+        directories: PerDirectory<Option<Inspected>>,
         hold_until_ms: u64,
         answer: QuarantineAnswer,
     ) {
@@ -128,9 +128,9 @@ impl<D: Disk> Catalog<D> {
         let directories = directories.into_iter().map(|inspected| {
             let Some(inspected) = inspected? else { return Ok(None) };
             check_orphan(state, &inspected)?;
-            depart(cx, state, inspected, hold_until_ms).map(Some)
+            reserve_move(cx, state, inspected, hold_until_ms).map(Some)
         });
-        let (directories, moves_first): (Each<_>, _) = (directories.collect(), sabotaged!(cx.config, MoveBeforeEdit));
+        let (directories, moves_first): (PerDirectory<_>, _) = (directories.collect(), sabotaged!(cx.config, MoveBeforeEdit));
         let durable = if moves_first { Vec::new() } else { submit_edits(&env.edits, &directories) };
         cx.spawn(&self.mailbox, async move {
             let durable = join_all(durable).await;
@@ -149,16 +149,16 @@ async fn admit<D: Disk>(env: &Env<D>, bytes: u64) -> Permit<D> {
 }
 
 /// Reserves a directory's uid in the trash, unless a copy is already there or being moved there.
-fn depart<D: Disk>(
+fn reserve_move<D: Disk>(
     cx: &Context<D>,
     state: &State,
     inspected: Inspected,
     hold_until_ms: u64,
-) -> OrphanAnswer<Departing> {
+) -> OrphanAnswer<PendingMove> {
     let (claimed, header) = (&inspected.claimed, inspected.contents.evidence.header());
     let uid = header.map_or_else(|| Uid(cx.disk.random()), |header| header.uid);
-    let segment = header.map(|header| &header.segment).filter(|segment| claimed.readings.contains(segment));
-    let segment = segment.or(claimed.readings.first()).ok_or(VerbError::Closed)?.clone();
+    let segment = header.map(|header| &header.segment).filter(|segment| claimed.candidates.contains(segment));
+    let segment = segment.or(claimed.candidates.first()).ok_or(VerbError::Closed)?.clone();
     if cx.siblings.held.has(uid) || !cx.siblings.arriving.put(uid, None) {
         return Err(OrphanError::Copy { name: claimed.name.as_str().to_owned(), uid });
     }
@@ -173,72 +173,72 @@ fn depart<D: Disk>(
     });
     // Keeps new segments from taking this name until the directory has moved.
     let outgoing = Outgoing::new(FileRelease::new(uid, record), &cx.siblings.removal.pending);
-    Ok(Departing { inspected, outgoing, edit })
+    Ok(PendingMove { inspected, outgoing, edit })
 }
 
 /// Applies the outcomes of the moves.
 pub fn finish<D: Disk>(
     core: &mut Core<D>,
-    directories: Each<Option<Departing>>,
-    moved: Each<Option<u64>>,
-) -> Each<GivenUp> {
+    directories: PerDirectory<Option<PendingMove>>,
+    moved: PerDirectory<Option<u64>>,
+) -> PerDirectory<QuarantineOutcome> {
     let mut moved = moved.into_iter();
-    let outcomes = directories.into_iter().map(|departing| {
-        let Some(Departing { inspected, outgoing, .. }) = departing? else { return Ok(GivenUp::Absent) };
+    let outcomes = directories.into_iter().map(|moving| {
+        let Some(PendingMove { inspected, outgoing, .. }) = moving? else { return Ok(QuarantineOutcome::Absent) };
         let moved = moved.next().unwrap_or(Err(VerbError::Closed.into()));
         core.observe(&moved);
         let (siblings, FileRelease { uid, record, .. }) = (&core.cx.siblings, outgoing.release.clone());
         drop(outgoing);
         match moved {
-            Ok(Some(ctime_ms)) => _ = siblings.held.put(uid, Some(Placed { contents: inspected.contents, ctime_ms })),
+            Ok(Some(ctime_ms)) => _ = siblings.held.put(uid, Some(CachedInspection { contents: inspected.contents, ctime_ms })),
             Ok(None) => {}
             // Its name stays reserved until the next attempt or the next open.
             Err(_) => siblings.removal.pending.note(std::iter::once((uid, &record))),
         }
         siblings.arriving.take(uid);
-        Ok(moved?.map_or(GivenUp::Absent, |_| GivenUp::Held(uid)))
+        Ok(moved?.map_or(QuarantineOutcome::Absent, |_| QuarantineOutcome::Held(uid)))
     });
     outcomes.collect()
 }
 
 fn submit_edits(
     edits: &Edits,
-    departing: &Each<Option<Departing>>,
+    moving: &PerDirectory<Option<PendingMove>>,
 ) -> Vec<impl Future<Output = Result<(), ManifestError>> + use<>> {
-    let departing = departing.iter().filter_map(|departing| departing.as_ref().ok()?.as_ref());
-    departing.map(|departing| edits.submit(departing.edit.iter().cloned().collect())).collect()
+    let moving = moving.iter().filter_map(|moving| moving.as_ref().ok()?.as_ref());
+    moving.map(|moving| edits.submit(moving.edit.iter().cloned().collect())).collect()
 }
 
 /// Moves directories whose release is durable, so that the manifest knows everything in the trash. Returns each new
 /// ctime, or `None` if the directory is missing.
 async fn move_all<D: Disk>(
     env @ Env { disk, edits, syncs, .. }: &Env<D>,
-    departing: &Each<Option<Departing>>,
+    moving: &PerDirectory<Option<PendingMove>>,
     durable: Vec<Result<(), ManifestError>>,
-) -> Each<Option<u64>> {
-    let departing = departing.iter().filter_map(|departing| departing.as_ref().ok()?.as_ref());
-    let recorded: Vec<_> = departing.zip(durable.into_iter().chain(std::iter::repeat(Ok(())))).collect();
-    let go = recorded.iter().filter(|(_, durable)| durable.is_ok()).map(|(departing, _)| {
-        let Inspected { claimed, ctime_ms, .. } = &departing.inspected;
-        (claimed.name.clone(), departing.outgoing.release.uid, *ctime_ms)
+) -> PerDirectory<Option<u64>> {
+    let moving = moving.iter().filter_map(|moving| moving.as_ref().ok()?.as_ref());
+    let recorded: Vec<_> = moving.zip(durable.into_iter().chain(std::iter::repeat(Ok(())))).collect();
+    let batch = recorded.iter().filter(|(_, durable)| durable.is_ok()).map(|(moving, _)| {
+        let Inspected { claimed, ctime_ms, .. } = &moving.inspected;
+        (claimed.name.clone(), moving.outgoing.release.uid, *ctime_ms)
     });
-    let go: Vec<_> = go.collect();
-    let mut moved = trash::move_all_in(disk, syncs, &go, &|| admit(env, DIRECTORY_BYTES)).await.into_iter();
-    let mut each = Each::new();
-    for (departing, durable) in recorded {
+    let batch: Vec<_> = batch.collect();
+    let mut moved = trash::move_all_in(disk, syncs, &batch, &|| admit(env, DIRECTORY_BYTES)).await.into_iter();
+    let mut results = PerDirectory::new();
+    for (moving, durable) in recorded {
         let moved = match durable {
             Err(error) => Err(VerbError::from(error).into()),
             Ok(()) => moved.next().unwrap_or(Ok(None)).map_err(OrphanError::from),
         };
         let gone =
-            matches!(moved, Ok(None)).then(|| edits.submit(vec![Edit::Gone { uid: departing.outgoing.release.uid }]));
+            matches!(moved, Ok(None)).then(|| edits.submit(vec![Edit::Gone { uid: moving.outgoing.release.uid }]));
         let forgotten = match gone {
             Some(gone) => gone.await,
             None => Ok(()),
         };
-        each.push(forgotten.map_err(|error| VerbError::from(error).into()).and(moved));
+        results.push(forgotten.map_err(|error| VerbError::from(error).into()).and(moved));
     }
-    each
+    results
 }
 
 /// Released segments whose files are still in place. Orphans are excluded so that a failed move can be retried.
@@ -277,8 +277,8 @@ async fn inspect<D: Disk>(
     };
     // The requester just read these headers, so they are in the page cache.
     let contents = evidence::read(disk, &directory, Access::Buffered).await?;
-    if let Some(stranger) = &contents.foreign {
-        return Err(foreign(format!("it contains unexpected entry {stranger:?}")));
+    if let Some(entry) = &contents.foreign {
+        return Err(foreign(format!("it contains unexpected entry {entry:?}")));
     }
     if contents.evidence != seen.evidence {
         return Err(changed("its file headers differ"));
@@ -297,7 +297,7 @@ async fn inspect<D: Disk>(
 }
 
 /// Looks for the directories' uids among all listed segments, in steps.
-async fn find_live_files<D: Disk>(env: &Env<D>, listed: &ListedFiles, directories: &mut Each<Option<Inspected>>) {
+async fn find_live_files<D: Disk>(env: &Env<D>, listed: &ListedFiles, directories: &mut PerDirectory<Option<Inspected>>) {
     let uids: HashSet<&Uid> =
         directories.iter().flatten().flatten().flat_map(|inspected| &inspected.contents.uids).collect();
     let mut live = HashMap::new();
@@ -315,11 +315,11 @@ async fn find_live_files<D: Disk>(env: &Env<D>, listed: &ListedFiles, directorie
 /// Rechecks the orphan against the current manifest.
 fn check_orphan(state: &State, Inspected { claimed, contents, live, .. }: &Inspected) -> Result<(), OrphanError> {
     let name = || claimed.name.as_str().to_owned();
-    if let Some(segment) = claimed.readings.iter().find(|id| state.lists(id)) {
+    if let Some(segment) = claimed.candidates.iter().find(|id| state.lists(id)) {
         return Err(OrphanError::Known { name: name(), segment: segment.clone() });
     }
-    let said = contents.evidence.header().filter(|_| !matches!(contents.evidence, Evidence::Spare(_)));
-    if let Some(header) = said.filter(|header| !claimed.readings.contains(&header.segment)) {
+    let identity = contents.evidence.header().filter(|_| !matches!(contents.evidence, Evidence::Spare(_)));
+    if let Some(header) = identity.filter(|header| !claimed.candidates.contains(&header.segment)) {
         return Err(OrphanError::Foreign {
             name: name(),
             reason: format!("its file belongs to segment {}", header.segment),
@@ -328,8 +328,8 @@ fn check_orphan(state: &State, Inspected { claimed, contents, live, .. }: &Inspe
     if let Some((uid, segment)) = live.clone() {
         return Err(OrphanError::LiveUid { name: name(), uid, segment });
     }
-    let departing = |uid: &&Uid| state.released.get(uid).is_some_and(|record| !trash::is_held(record));
-    match contents.uids.iter().find(departing).and_then(|uid| state.released.get(uid)) {
+    let moving = |uid: &&Uid| state.released.get(uid).is_some_and(|record| !trash::is_held(record));
+    match contents.uids.iter().find(moving).and_then(|uid| state.released.get(uid)) {
         Some(record) => Err(OrphanError::Known { name: name(), segment: record.segment.clone() }),
         None => Ok(()),
     }

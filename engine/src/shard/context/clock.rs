@@ -93,8 +93,8 @@ impl ClockAnchor {
             return Some(Hold::Jumped { wall_ms: now.wall_ms, projected_ms });
         }
         let (wall_ms, left_ms) = (self.at.wall_ms, RESTART_GRACE_MS.saturating_sub(elapsed_ms));
-        let rested = self.last_ms.filter(|last_ms| left_ms > 0 && wall_ms.abs_diff(*last_ms) > RESTART_GAP_MS);
-        rested.map(|last_ms| Hold::Reopened { wall_ms, last_ms, left_ms })
+        let after_gap = self.last_ms.filter(|last_ms| left_ms > 0 && wall_ms.abs_diff(*last_ms) > RESTART_GAP_MS);
+        after_gap.map(|last_ms| Hold::Reopened { wall_ms, last_ms, left_ms })
     }
 
     /// An upper bound on the current Unix time, so that data stamped with it never expires early. This is the wall time
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_is_believed_while_it_is_no_more_than_five_minutes_off_however_long_that_lasts() {
+    fn the_clock_is_trusted_within_five_minutes_of_its_projection() {
         let clock = opened(None);
         for later_ms in [0, 1_000, 400 * 86_400_000] {
             let wall_ms = WALL_MS + later_ms;
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_that_the_time_may_be_is_the_wall_clock_or_while_that_is_held_whatever_is_later() {
+    fn latest_ms_is_the_wall_time_or_an_upper_bound_during_a_hold() {
         let (day, later) = (86_400_000, |wall_ms| at(wall_ms, 50_000 + 1_000));
         let clock = opened(None);
         assert_eq!(clock.latest_ms(later(WALL_MS + 1_400)), WALL_MS + 1_400, "a little off is believed");
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_wrong_clock_stamped_does_not_vouch_for_it_and_an_old_stamp_holds_nothing() {
+    fn timestamps_from_a_wrong_clock_do_not_confirm_it_and_old_ones_are_ignored() {
         let (day, year) = (86_400_000, 365 * 86_400_000);
         assert_eq!(last_known_ms(WALL_MS, None, None), None);
         assert_eq!(last_known_ms(WALL_MS, None, Some(WALL_MS - year)), Some(WALL_MS - year));
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rest_of_over_a_day_to_either_side_is_waited_for_an_hour_or_until_it_is_confirmed() {
+    fn a_restart_gap_over_a_day_holds_for_an_hour_or_until_confirmed() {
         assert!(opened(Some(WALL_MS - RESTART_GAP_MS)).believes(at(WALL_MS, 50_000)), "a day is not over a day");
         for last_ms in [0, WALL_MS - RESTART_GAP_MS - 1, WALL_MS + RESTART_GAP_MS + 1] {
             let clock = opened(Some(last_ms));

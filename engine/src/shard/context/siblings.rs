@@ -9,7 +9,7 @@ use crate::journal::replay::Replayed;
 use crate::removal::pool::spares::Spares;
 use crate::removal::reclaim::pending::Outgoing;
 use crate::removal::reclaim::release::FileRelease;
-use crate::removal::reclaim::trash::Placed;
+use crate::removal::reclaim::trash::CachedInspection;
 use crate::removal::workers::exchange::Exchange;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -31,9 +31,9 @@ pub struct Siblings {
     pub removal: Arc<Exchange>,
     claimed: Mutex<BTreeSet<SegmentId>>,
     /// Quarantined orphans, excluding those being moved in or out.
-    pub held: Held,
+    pub held: OrphanSet,
     /// Orphans being moved into quarantine.
-    pub arriving: Held,
+    pub arriving: OrphanSet,
     /// One manifest copy was damaged on open.
     pub degraded: bool,
     pub clock: Arc<StoreClock>,
@@ -53,20 +53,20 @@ pub struct Siblings {
 }
 
 #[derive(Debug, Default)]
-pub struct Held(Mutex<BTreeMap<Uid, Option<Placed>>>);
+pub struct OrphanSet(Mutex<BTreeMap<Uid, Option<CachedInspection>>>);
 
-impl Held {
-    fn uids(&self) -> MutexGuard<'_, BTreeMap<Uid, Option<Placed>>> {
+impl OrphanSet {
+    fn uids(&self) -> MutexGuard<'_, BTreeMap<Uid, Option<CachedInspection>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds an orphan; `placed` saves a later inspection. Returns false if it was already present.
-    pub fn put(&self, uid: Uid, placed: Option<Placed>) -> bool {
-        self.uids().insert(uid, placed).is_none()
+    /// Adds an orphan; `cached` saves a later inspection. Returns false if it was already present.
+    pub fn put(&self, uid: Uid, cached: Option<CachedInspection>) -> bool {
+        self.uids().insert(uid, cached).is_none()
     }
 
     /// Removes an orphan. Returns `None` if it was not present.
-    pub fn take(&self, uid: Uid) -> Option<Option<Placed>> {
+    pub fn take(&self, uid: Uid) -> Option<Option<CachedInspection>> {
         self.uids().remove(&uid)
     }
 
@@ -111,7 +111,7 @@ impl Siblings {
     #[must_use]
     pub fn with_trash(self, held: BTreeSet<Uid>, degraded: bool) -> Siblings {
         let held = held.into_iter().map(|uid| (uid, None)).collect();
-        Siblings { held: Held(Mutex::new(held)), degraded, ..self }
+        Siblings { held: OrphanSet(Mutex::new(held)), degraded, ..self }
     }
 
     #[must_use]
@@ -136,7 +136,7 @@ impl Siblings {
 
     /// Queues released files that have no readers for removal.
     pub fn give(&self, released: Vec<FileRelease>) {
-        self.removal.inbox.put(released.into_iter().map(|given| Outgoing::new(given, &self.removal.pending)));
+        self.removal.inbox.put(released.into_iter().map(|file| Outgoing::new(file, &self.removal.pending)));
     }
 
     /// Records a failed flush outside the shards. Each shard checks this before acknowledging.
@@ -152,7 +152,7 @@ impl Siblings {
     }
 
     /// Counts a new log, or returns false at the limit.
-    pub fn take_log(&self, limit: usize) -> bool {
+    pub fn reserve_log_slot(&self, limit: usize) -> bool {
         let taken =
             self.logs.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |logs| (logs < limit).then_some(logs + 1));
         taken.is_ok()
@@ -162,12 +162,12 @@ impl Siblings {
         self.logs.load(Ordering::Relaxed)
     }
 
-    pub fn give_log_back(&self, topic: &crate::id::Topic) {
+    pub fn release_log_slot(&self, topic: &crate::id::Topic) {
         self.logs.fetch_sub(1, Ordering::Relaxed);
         self.log_changes.note(Some(topic));
     }
 
-    pub fn found_logs(&self, count: usize) {
+    pub fn add_recovered_logs(&self, count: usize) {
         self.logs.fetch_add(count, Ordering::Relaxed);
     }
 }

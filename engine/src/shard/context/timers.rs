@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_is_looked_at_once_when_it_is_first_due() {
+    fn a_timer_fires_once_at_its_first_deadline() {
         let mut timers = Timers::default();
         let (one, two) = (LogNumber(1), LogNumber(2));
         timers.set(one, Timer::Mark, 50);
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_cleared_may_be_set_to_come_sooner() {
+    fn a_cleared_timer_can_be_set_to_an_earlier_deadline() {
         let mut timers = Timers::default();
         timers.set(LogNumber(1), Timer::Age, 50);
         timers.set(LogNumber(2), Timer::Age, 40);
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_is_gone_is_not_looked_at() {
+    fn a_forgotten_log_has_no_timers() {
         let mut timers = Timers::default();
         timers.set(LogNumber(1), Timer::Age, 50);
         timers.set(LogNumber(1), Timer::Close, 40);

@@ -96,7 +96,7 @@ impl<D: Disk> Runner<'_, D> {
         let id = log.id.clone();
         log.delete();
         self.invalidate_caches(None);
-        self.core.cx.siblings.give_log_back(&id.topic);
+        self.core.cx.siblings.release_log_slot(&id.topic);
         self.core.cx.siblings.removal.retained.forget_log(&id);
         remove_files(self.core, number, files);
         self.core.reject_queued(number, &AppendError::Deleted { log: id.clone() });

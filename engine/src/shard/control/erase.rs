@@ -9,7 +9,7 @@ use crate::format::batch::BatchHeader;
 use crate::id::{Offset, SegmentId};
 use crate::pending::pair;
 use crate::removal::workers::compactor::{CompactRequest, Compacted, Wanted};
-use crate::segment::filter::Sieve;
+use crate::segment::filter::CompactionFilter;
 use crate::segment::group::Basis;
 use crate::shard::context::Env;
 use crate::shard::core::Core;
@@ -24,7 +24,7 @@ pub type Erased = (LogNumber, Verdict<Offset>);
 
 struct KeepAll;
 
-impl Sieve for KeepAll {
+impl CompactionFilter for KeepAll {
     fn begin(&mut self, _: &BatchHeader, _: bool) {}
 
     fn keeps(&mut self, _: &StoredRecord<'_>) -> bool {

@@ -21,7 +21,7 @@ use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
 use crate::shard::protocol::ReplicaChange;
 use crate::shard::protocol::{Admitted, LogNumber, Operation};
-use crate::shard::reader::Reader;
+use crate::shard::reader::ShardReader;
 use crate::shard::segments::Segments;
 use crate::shard::writer::Writer;
 pub(super) use replica::clamp_replicas;
@@ -37,7 +37,7 @@ pub struct Parts<'a, D> {
     pub core: &'a mut Core<D>,
     pub segments: &'a mut Segments,
     pub writer: &'a mut Writer,
-    pub reader: &'a mut Reader,
+    pub reader: &'a mut ShardReader,
 }
 
 #[derive(Default)]

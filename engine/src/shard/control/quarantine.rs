@@ -14,14 +14,14 @@ use crate::removal::reclaim::release::FileRelease;
 use crate::removal::reclaim::trash;
 use crate::segment::closed::Closed;
 use crate::shard::context::siblings::Claim;
-use crate::shard::protocol::{GivenUp, OrphanAnswer, Verdict};
+use crate::shard::protocol::{QuarantineOutcome, OrphanAnswer, Verdict};
 use strandline_disk::Disk;
 
 pub struct Quarantine {
     outgoing: Outgoing,
     end: Offset,
     claim: Claim,
-    answer: Answer<OrphanAnswer<GivenUp>>,
+    answer: Answer<OrphanAnswer<QuarantineOutcome>>,
 }
 
 impl Quarantine {
@@ -39,10 +39,10 @@ impl Quarantine {
 }
 
 impl<D: Disk> Runner<'_, D> {
-    pub fn quarantine(&mut self, seq: Seq, uid: Uid, hold_until_ms: u64, answer: Answer<OrphanAnswer<GivenUp>>) {
+    pub fn quarantine(&mut self, seq: Seq, uid: Uid, hold_until_ms: u64, answer: Answer<OrphanAnswer<QuarantineOutcome>>) {
         let (closed, claim) = match self.claim_oldest(seq, uid) {
             Ok(Some(found)) => found,
-            other => return answer.give(other.map(|_| GivenUp::Absent)),
+            other => return answer.give(other.map(|_| QuarantineOutcome::Absent)),
         };
         let (segment, generation) = (closed.id.clone(), closed.generation);
         let record = ReleasedRecord { segment, generation, reason: ReleaseReason::Orphan, hold_until_ms };
@@ -107,6 +107,6 @@ impl<D: Disk> Runner<'_, D> {
             Err(_) => siblings.removal.pending.note(std::iter::once((uid, &record))),
         }
         drop(claim);
-        answer.give(result.map(|()| GivenUp::Held(uid)).map_err(OrphanError::from));
+        answer.give(result.map(|()| QuarantineOutcome::Held(uid)).map_err(OrphanError::from));
     }
 }

@@ -117,10 +117,10 @@ impl<D: Disk> RepairTask<D> {
             .register(&closed.id)
             .await
             .map_err(|Refusal { reason }| VerbError::Host { segment: closed.id.clone(), reason })?;
-        let (made, file, directory) =
+        let (successor, file, directory) =
             Successor::begin(&self.env.disk, &self.env.edits, &self.env.siblings.removal, closed).await?;
         let failures = self.env.siblings.failures.count();
-        let (next, footer) = self.write(closed, &mut found, (&made, file)).await?;
+        let (next, footer) = self.write(closed, &mut found, (&successor, file)).await?;
         // A file that cannot be opened may yet be intact.
         let may_lose = self.loss == Loss::Accepted && found.has_file();
         if let Some(lost) = found.damage.iter().find(|damage| damage.from < damage.to && !may_lose) {
@@ -137,7 +137,7 @@ impl<D: Disk> RepairTask<D> {
         edits.extend(self.first_gap.clone());
         let taken = self.env.edits.submit(edits).await;
         if !matches!(taken, Err(ManifestError::Full { .. })) {
-            made.keep(); // The edit may be durable despite the error; the next open decides.
+            successor.keep(); // The edit may be durable despite the error; the next open decides.
         }
         taken?;
         Ok(Some(Rebuilt { next, found, aside }))
@@ -158,9 +158,9 @@ impl<D: Disk> RepairTask<D> {
         &self,
         closed: &Closed,
         found: &mut Diagnosis,
-        (made, file): (&Successor, File),
+        (successor, file): (&Successor, File),
     ) -> Verdict<(Closed, SegmentFooter)> {
-        let Successor { uid, generation, .. } = *made;
+        let Successor { uid, generation, .. } = *successor;
         let bytes = found.data_end().0 + found.data_end().0 / 64 + 4 * BLOCK as u64;
         files::allocate(&self.env.disk, &file, bytes.next_multiple_of(BLOCK as u64)).await?;
         let header = |size| SegmentHeader {

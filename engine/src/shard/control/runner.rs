@@ -15,7 +15,7 @@ use crate::manifest::ManifestError;
 use crate::pending::Answer;
 use crate::shard::core::Core;
 use crate::shard::protocol::{Admitted, Linked, LogNumber, Operation, Uploaded, Verdict, Verified};
-use crate::shard::reader::Reader;
+use crate::shard::reader::ShardReader;
 use crate::shard::segments::Segments;
 use std::future::Future;
 use strandline_disk::Disk;
@@ -55,7 +55,7 @@ pub struct Runner<'a, D> {
     pub control: &'a mut Control,
     pub core: &'a mut Core<D>,
     pub segments: &'a mut Segments,
-    pub reader: &'a mut Reader,
+    pub reader: &'a mut ShardReader,
     pub number: LogNumber,
 }
 

@@ -97,7 +97,7 @@ struct Run {
 async fn link_all<D: Disk>(disk: &D, descriptors: &Descriptors, snapshot: &Name, closed: &[Closed]) -> Verdict<Run> {
     // The snapshot directory and its parent, both segment directories, and the file.
     let _permit = descriptors.reserve(5).await?;
-    let place = open_snapshot(disk, snapshot).await?;
+    let snapshot_dir = open_snapshot(disk, snapshot).await?;
     let mut run = Run::default();
     for closed in closed {
         let mut staged = stage(disk, closed).await;
@@ -111,7 +111,7 @@ async fn link_all<D: Disk>(disk: &D, descriptors: &Descriptors, snapshot: &Name,
         let closed = copy.as_ref().unwrap_or(closed);
         match staged {
             Ok(stage) => {
-                run.segments.insert(closed.id.seq, link_one(disk, &place, closed, stage).await?);
+                run.segments.insert(closed.id.seq, link_one(disk, &snapshot_dir, closed, stage).await?);
                 run.offsets = Some(run.offsets.map_or(closed.base, |offsets| offsets.start)..closed.end);
             }
             Err(error) if error.is_out_of_descriptors() => return Err(error.into()),
@@ -138,7 +138,7 @@ async fn readable_copy<D: Disk>(disk: &D, closed: &Closed) -> Option<Closed> {
 
 async fn link_one<D: Disk>(
     disk: &D,
-    place: &Directory,
+    snapshot_dir: &Directory,
     closed: &Closed,
     stage: Stage,
 ) -> Result<SegmentRecord, DiskError> {
@@ -154,8 +154,8 @@ async fn link_one<D: Disk>(
     }
     let (name, file) = (layout::directory_name(&closed.id), layout::data_file_name(closed.generation));
     let from = transfer::open_directory(disk, &disk.root(), &name).await?;
-    transfer::create_directory(disk, place, &name).await?;
-    let to = transfer::open_directory(disk, place, &name).await?;
+    transfer::create_directory(disk, snapshot_dir, &name).await?;
+    let to = transfer::open_directory(disk, snapshot_dir, &name).await?;
     transfer::link(disk, (&from, &file), (&to, &file)).await?;
     // The link must be durable before the snapshot marker. The parent is synced when the snapshot ends.
     transfer::sync_directory(disk, &to).await?;

@@ -285,8 +285,8 @@ impl<D: Disk> Truncation<D> {
         env.register(&closed.id)
             .await
             .map_err(|Refusal { reason }| VerbError::Host { segment: closed.id.clone(), reason })?;
-        let (made, file, directory) = Successor::begin(&env.disk, &env.edits, &env.siblings.removal, &closed).await?;
-        let (uid, generation, sealed_at_ms) = (made.uid, made.generation, self.sealed_at_ms);
+        let (successor, file, directory) = Successor::begin(&env.disk, &env.edits, &env.siblings.removal, &closed).await?;
+        let (uid, generation, sealed_at_ms) = (successor.uid, successor.generation, self.sealed_at_ms);
         // The size of an evicted segment leaves space only for a sparse index.
         let dense = seal::fitting_size(loaded.data_end, loaded.data_end.0 as usize / BLOCK);
         let size = if closed.evicted.is_some() { dense } else { closed.size };
@@ -311,7 +311,7 @@ impl<D: Disk> Truncation<D> {
         let superseded = Edit::released(&closed.id, closed.uid, closed.generation, ReleaseReason::Superseded);
         let result = self.commit(end, vec![Edit::Gone { uid }, replaced(&next, &footer), superseded]).await;
         if !matches!(result, Err(ManifestError::Full { .. })) {
-            made.keep(); // After any other error the edit may be durable; the next open decides.
+            successor.keep(); // After any other error the edit may be durable; the next open decides.
         }
         result?;
         self.released.push(old);

@@ -16,7 +16,7 @@ use crate::shard::control::replica::checkpoint_watermarks;
 use crate::shard::control::{Control, Parts};
 use crate::shard::core::Core;
 use crate::shard::protocol::Command;
-use crate::shard::reader::Reader;
+use crate::shard::reader::ShardReader;
 use crate::shard::segments::Segments;
 use crate::shard::writer::Writer;
 use idle::IdlePolicy;
@@ -40,7 +40,7 @@ pub struct Shard<D: Disk> {
     inventories: Inventories,
     writer: Writer,
     segments: Segments,
-    reader: Reader,
+    reader: ShardReader,
     core: Core<D>,
     idle: IdlePolicy,
     gathering: gather::Gathering,

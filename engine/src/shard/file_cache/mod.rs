@@ -324,7 +324,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_used_longest_ago_goes_first() {
+    fn the_least_recently_used_entries_come_first() {
         assert_eq!(oldest(vec![(30, 'a'), (10, 'b'), (20, 'c')], 2), [(10, 'b'), (20, 'c')]);
         assert_eq!(oldest(vec![(30, 'a')], 2), [(30, 'a')]);
         assert_eq!(oldest(Vec::<(u64, char)>::new(), 2), []);

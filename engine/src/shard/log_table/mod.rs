@@ -155,7 +155,7 @@ impl LogTable {
             return Some(number);
         } else if let Some((_, waiting)) = self.creating.get_mut(&id) {
             waiting.push(answer);
-        } else if cx.siblings.take_log(cx.config.logs_max) {
+        } else if cx.siblings.reserve_log_slot(cx.config.logs_max) {
             self.creating.insert(id.clone(), (options, vec![answer]));
             let mut edits = vec![Edit::LogCreated { log: id.clone() }];
             if options.begins_at > Offset(0) {
@@ -191,7 +191,7 @@ impl LogTable {
             Err(ManifestError::Full { needed, room }) => LogError::ManifestFull { needed, room },
             Err(ManifestError::Gone) => LogError::ShardGone,
         };
-        cx.siblings.give_log_back(&id.topic);
+        cx.siblings.release_log_slot(&id.topic);
         self.respond(&id, &Err(error));
         None
     }

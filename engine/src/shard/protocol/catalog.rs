@@ -25,12 +25,15 @@ pub struct Sighted {
 
 /// The result of a quarantine request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum GivenUp {
+pub enum QuarantineOutcome {
     /// Quarantined under this uid.
     Held(Uid),
     /// The directory no longer exists.
     Absent,
 }
+
+// The name that earlier releases exported.
+pub use self::QuarantineOutcome as GivenUp;
 
 /// The source of [`crate::ListedSegments`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -67,7 +70,7 @@ pub enum OrphanAsked {
     GiveUp {
         directories: Vec<(String, Sighted)>,
         hold_until_ms: u64,
-        answer: Answer<OrphanAnswer<Vec<OrphanAnswer<GivenUp>>>>,
+        answer: Answer<OrphanAnswer<Vec<OrphanAnswer<QuarantineOutcome>>>>,
     },
     /// Lists quarantined orphans.
     Held {

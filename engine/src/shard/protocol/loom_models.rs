@@ -12,7 +12,7 @@ use loom::thread;
 use std::sync::Arc;
 use strandline_disk::Doorbell;
 
-type Answered = Verdict<Vec<LogInfo>>;
+type Response = Verdict<Vec<LogInfo>>;
 
 fn queue(outstanding_max: usize) -> Arc<Queue> {
     let config = Config { outstanding_max, ..Config::new("nowhere") }.check().expect("a configuration that works");
@@ -27,14 +27,14 @@ fn bounded(preemptions: usize, model: impl Fn() + Send + Sync + 'static) {
     builder.check(model);
 }
 
-fn ask(queue: &Queue, admitted: Admitted) -> Pending<Answered> {
+fn request(queue: &Queue, admitted: Admitted) -> Pending<Response> {
     let (answer, pending) = pair();
     queue.push(Command::Inventory { answer, admitted });
     pending
 }
 
 #[test]
-fn loom_no_more_are_admitted_than_the_limit_and_one_of_those_who_come_is() {
+fn loom_admission_respects_the_limit_and_admits_one_caller() {
     bounded(4, || {
         let queue = queue(1);
         let inside = Arc::new(AtomicUsize::new(0));
@@ -61,12 +61,12 @@ fn loom_no_more_are_admitted_than_the_limit_and_one_of_those_who_come_is() {
 }
 
 #[test]
-fn loom_a_command_that_meets_the_end_of_its_shard_is_answered() {
+fn loom_a_command_that_races_with_shard_exit_gets_a_response() {
     bounded(4, || {
         let queue = queue(1);
         let ending = queue.clone();
         let shard = thread::spawn(move || ending.abandon());
-        let pending = ask(&queue, queue.admit(Class::Control).expect("room"));
+        let pending = request(&queue, queue.admit(Class::Control).expect("capacity"));
         assert!(matches!(pending.wait(), Err(VerbError::ShardGone)));
         shard.join().expect("the shard");
         assert_eq!(queue.outstanding(), (0, 0));
@@ -75,15 +75,15 @@ fn loom_a_command_that_meets_the_end_of_its_shard_is_answered() {
 
 /// Negative control: a push that skips the shard-exit check deadlocks. Runs in a child process, since loom aborts.
 #[test]
-fn loom_a_push_that_does_not_look_behind_itself_is_noticed() {
+fn loom_a_push_without_the_shard_exit_check_is_detected() {
     const CHILD: &str = "STRANDLINE_LOOM_BROKEN";
-    const NAME: &str = "shard::protocol::loom_models::loom_a_push_that_does_not_look_behind_itself_is_noticed";
+    const NAME: &str = "shard::protocol::loom_models::loom_a_push_without_the_shard_exit_check_is_detected";
     if std::env::var_os(CHILD).is_none() {
         let program = std::env::current_exe().expect("this program");
         let child = std::process::Command::new(program).args([NAME, "--exact", "--nocapture"]).env(CHILD, "1").output();
         let child = child.expect("a child");
-        let said = String::from_utf8_lossy(&child.stderr).into_owned();
-        assert!(!child.status.success() && said.contains("deadlock"), "{}: {said}", child.status);
+        let stderr = String::from_utf8_lossy(&child.stderr).into_owned();
+        assert!(!child.status.success() && stderr.contains("deadlock"), "{}: {stderr}", child.status);
         return;
     }
     crate::sync::set_broken(true);
@@ -91,14 +91,14 @@ fn loom_a_push_that_does_not_look_behind_itself_is_noticed() {
         let queue = queue(1);
         let ending = queue.clone();
         let shard = thread::spawn(move || ending.abandon());
-        let pending = ask(&queue, queue.admit(Class::Control).expect("room"));
+        let pending = request(&queue, queue.admit(Class::Control).expect("capacity"));
         assert!(pending.wait().is_err());
         shard.join().expect("the shard");
     });
 }
 
 #[test]
-fn loom_a_command_is_served_or_told_that_the_shard_is_gone_and_never_both() {
+fn loom_a_command_is_either_served_or_fails_with_shard_gone() {
     bounded(4, || {
         let queue = queue(1);
         let serving = queue.clone();
@@ -106,7 +106,7 @@ fn loom_a_command_is_served_or_told_that_the_shard_is_gone_and_never_both() {
             serve_all(&serving, &mut Ledger::default());
             serving.abandon();
         });
-        let pending = ask(&queue, queue.admit(Class::Control).expect("room"));
+        let pending = request(&queue, queue.admit(Class::Control).expect("capacity"));
         assert!(matches!(pending.wait(), Ok(_) | Err(VerbError::ShardGone)));
         shard.join().expect("the shard");
         assert_eq!(queue.outstanding(), (0, 0));
@@ -114,7 +114,7 @@ fn loom_a_command_is_served_or_told_that_the_shard_is_gone_and_never_both() {
 }
 
 #[test]
-fn loom_nothing_is_admitted_behind_a_close_that_was_seen() {
+fn loom_nothing_is_admitted_after_an_observed_close() {
     bounded(4, || {
         let queue = queue(2);
         let closing = queue.clone();
@@ -137,10 +137,10 @@ fn admit_when_room(queue: &Arc<Queue>) -> Option<Admitted> {
 }
 
 #[test]
-fn loom_whoever_waits_for_room_gets_it_when_a_share_comes_back() {
+fn loom_a_waiter_is_admitted_when_capacity_is_released() {
     bounded(3, || {
         let queue = queue(1);
-        let held = queue.admit(Class::Control).expect("room");
+        let held = queue.admit(Class::Control).expect("capacity");
         let waiting = queue.clone();
         let waiter = thread::spawn(move || assert!(admit_when_room(&waiting).is_some()));
         drop(held);
@@ -149,10 +149,10 @@ fn loom_whoever_waits_for_room_gets_it_when_a_share_comes_back() {
 }
 
 #[test]
-fn loom_whoever_waits_for_room_is_told_of_a_close() {
+fn loom_a_close_wakes_a_waiter() {
     bounded(3, || {
         let queue = queue(1);
-        let held = queue.admit(Class::Control).expect("room");
+        let held = queue.admit(Class::Control).expect("capacity");
         let waiting = queue.clone();
         let waiter = thread::spawn(move || assert!(admit_when_room(&waiting).is_none()));
         queue.close();
@@ -162,10 +162,10 @@ fn loom_whoever_waits_for_room_is_told_of_a_close() {
 }
 
 #[test]
-fn loom_each_share_that_comes_back_is_for_somebody_else() {
+fn loom_each_release_wakes_a_different_waiter() {
     bounded(2, || {
         let queue = queue(1);
-        let held = queue.admit(Class::Control).expect("room");
+        let held = queue.admit(Class::Control).expect("capacity");
         let waiters = [(); 2].map(|()| {
             let waiting = queue.clone();
             thread::spawn(move || assert!(admit_when_room(&waiting).is_some()))
@@ -209,7 +209,7 @@ fn loom_a_receipt_is_whole_and_its_capacity_is_free_however_the_caller_waits() {
 }
 
 #[test]
-fn loom_an_append_that_meets_the_end_of_its_shard_gets_an_error() {
+fn loom_an_append_that_races_with_shard_exit_gets_an_error() {
     bounded(3, || {
         let queue = queue(3);
         let first = append(&queue, 1).expect("capacity");

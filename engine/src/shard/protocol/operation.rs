@@ -1,6 +1,6 @@
 //! Control operations on a log, and their results.
 
-use super::catalog::{GivenUp, OrphanAnswer};
+use super::catalog::{QuarantineOutcome, OrphanAnswer};
 use crate::error::ReplicationError;
 use crate::error::{Latch, VerbError};
 use crate::id::{Cleaned, Epoch, Generation, LogId, Offset, SegmentId, Seq, Uid};
@@ -273,7 +273,7 @@ pub enum Operation {
         seq: Seq,
         uid: Uid,
         hold_until_ms: u64,
-        answer: Answer<OrphanAnswer<GivenUp>>,
+        answer: Answer<OrphanAnswer<QuarantineOutcome>>,
     },
     RestampSeal {
         seq: Seq,

@@ -118,11 +118,11 @@ impl Unverified {
         &self.read.batches
     }
 
-    /// Keeps only the batch at index `place`.
+    /// Keeps only the batch at `index`.
     #[must_use]
-    pub(crate) fn only(mut self, place: usize) -> Unverified {
-        self.read.batches.truncate(place + 1);
-        self.read.batches.drain(..place.min(self.read.batches.len()));
+    pub(crate) fn only(mut self, index: usize) -> Unverified {
+        self.read.batches.truncate(index + 1);
+        self.read.batches.drain(..index.min(self.read.batches.len()));
         let first = self.read.batches.first().map_or(self.read.next, StoredBatch::first);
         let from = self.from.map(|(segment, _)| (segment, first));
         Unverified { from, extents: self.extents, ..Unverified::good(self.read.batches, first) }
@@ -137,9 +137,9 @@ pub fn verified(answer: RawAnswer) -> ReadAnswer {
     let Unverified { mut read, from, extents, is_paced, .. } = answer?;
     let Some((segment, offset)) = from else { return Ok(read) };
     let may_yield = is_paced && crate::pending::is_blocking();
-    let Some(place) = yielding(may_yield, || first_corrupt(&read.batches)) else { return Ok(read) };
+    let Some(index) = yielding(may_yield, || first_corrupt(&read.batches)) else { return Ok(read) };
     extents.iter().for_each(|extent| extent.distrust());
-    let bad = read.batches.split_off(place);
+    let bad = read.batches.split_off(index);
     match (read.batches.last(), bad.first()) {
         (None, Some(bad)) => Err(ReadError::Corrupt {
             segment,
@@ -210,7 +210,7 @@ pub fn decrypted(answer: RawAnswer) -> ReadAnswer {
 
 /// The result of a lookup by time.
 #[derive(Debug)]
-pub enum Sought {
+pub enum SeekMatch {
     At(Offset),
     /// The first record of this batch at or after `from` with a client timestamp of at least `time_ms`.
     Within {
@@ -220,7 +220,7 @@ pub enum Sought {
     },
 }
 
-pub type SeekAnswer = Result<Sought, ReadError>;
+pub type SeekAnswer = Result<SeekMatch, ReadError>;
 
 /// Resolves a lookup to an offset, verifying and decoding the batch if needed.
 ///
@@ -228,8 +228,8 @@ pub type SeekAnswer = Result<Sought, ReadError>;
 /// The lookup's error.
 pub fn offset_of(answer: SeekAnswer) -> Result<Offset, ReadError> {
     let (read, time_ms, from) = match answer? {
-        Sought::At(offset) => return Ok(offset),
-        Sought::Within { read, time_ms, from } => (decrypted(Ok(read))?, time_ms, from),
+        SeekMatch::At(offset) => return Ok(offset),
+        SeekMatch::Within { read, time_ms, from } => (decrypted(Ok(read))?, time_ms, from),
     };
     let Some(batch) = read.batches.first() else { return Ok(from) };
     let mut records = batch.records().map_while(Result::ok).filter(|record| record.offset >= from);

@@ -18,7 +18,7 @@ const COMMANDS: usize = 5;
 /// Below the caller count, so that some callers wait.
 const LIMIT: usize = 2;
 
-struct Shared {
+struct ModelState {
     queue: Arc<Queue>,
     /// Callers that are not done.
     left: AtomicUsize,
@@ -26,11 +26,11 @@ struct Shared {
     called: AtomicUsize,
 }
 
-fn shared() -> Arc<Shared> {
+fn shared() -> Arc<ModelState> {
     let config = Config { outstanding_max: LIMIT, ..Config::new("nowhere") }.check().expect("it works");
 
     let (queue, left) = (Queue::new(&config, Doorbell::silent()), AtomicUsize::new(CALLERS));
-    Arc::new(Shared { queue, left, called: AtomicUsize::new(0) })
+    Arc::new(ModelState { queue, left, called: AtomicUsize::new(0) })
 }
 
 /// Runs a model under random schedules and under rarely preempting ones.
@@ -45,27 +45,27 @@ fn schedules(model: impl Fn() + Send + Sync + 'static) {
 /// Like `Log::append_when_room`: listen, try, then sleep.
 async fn append_when_room(queue: &Queue, offset: u64) -> Pending<AppendAnswer> {
     loop {
-        let room = queue.listen_for_room();
+        let released = queue.listen_for_room();
         match append(queue, offset) {
             Ok(pending) => return pending,
-            Err(_) => room.await,
+            Err(_) => released.await,
         }
     }
 }
 
 /// Sends appends and one operation, using every way of waiting. Returns the responses received without a callback.
-fn call(shared: &Arc<Shared>, caller: usize) -> usize {
-    let mut answers = 0;
+fn call(shared: &Arc<ModelState>, caller: usize) -> usize {
+    let mut responses = 0;
     for round in 1..COMMANDS {
         let offset = (caller * COMMANDS + round) as u64;
         let pending = shuttle::future::block_on(append_when_room(&shared.queue, offset));
         assert!(shared.queue.outstanding().0 <= 2 * LIMIT, "more are inside than the limits");
         match (caller + round) % 3 {
-            0 => answers += told(pending.wait(), offset),
-            1 => answers += told(shuttle::future::block_on(pending), offset),
+            0 => responses += check_response(pending.wait(), offset),
+            1 => responses += check_response(shuttle::future::block_on(pending), offset),
             _ => {
                 let sum = shared.clone();
-                pending.on_ready(move |answer| _ = sum.called.fetch_add(told(answer, offset), Ordering::SeqCst));
+                pending.on_ready(move |answer| _ = sum.called.fetch_add(check_response(answer, offset), Ordering::SeqCst));
             }
         }
     }
@@ -73,13 +73,13 @@ fn call(shared: &Arc<Shared>, caller: usize) -> usize {
         let (answer, pending) = pair();
         shared.queue.push(Command::Inventory { answer, admitted });
         assert!(matches!(pending.wait(), Ok(_) | Err(VerbError::ShardGone)));
-        answers += 1;
+        responses += 1;
     }
     shared.left.fetch_sub(1, Ordering::SeqCst);
-    answers
+    responses
 }
 
-fn told(answer: AppendAnswer, offset: u64) -> usize {
+fn check_response(answer: AppendAnswer, offset: u64) -> usize {
     match answer {
         Ok(receipt) => assert_eq!(receipt.first.0, offset, "another append's receipt"),
         Err(error) => assert!(matches!(error, AppendError::ShardGone | AppendError::Closed)),
@@ -88,7 +88,7 @@ fn told(answer: AppendAnswer, offset: u64) -> usize {
 }
 
 /// Serves commands, exiting early after `dies_after`. Returns the number served.
-fn serve(shared: &Shared, dies_after: Option<usize>) -> usize {
+fn serve(shared: &ModelState, dies_after: Option<usize>) -> usize {
     let (mut ledger, mut served) = (Ledger::default(), 0);
     while (shared.left.load(Ordering::SeqCst) > 0 || !shared.queue.is_empty())
         && dies_after.is_none_or(|most| served < most)
@@ -113,27 +113,27 @@ fn run(dies_after: Option<usize>) -> (usize, usize) {
         })
         .collect();
     let served = serve(&shared, dies_after);
-    let answers: usize = callers.into_iter().map(|caller| caller.join().expect("a caller")).sum();
+    let responses: usize = callers.into_iter().map(|caller| caller.join().expect("a caller")).sum();
     assert_eq!(shared.queue.outstanding(), (0, 0), "every share came back");
-    (answers + shared.called.load(Ordering::SeqCst), served)
+    (responses + shared.called.load(Ordering::SeqCst), served)
 }
 
 #[test]
-fn shuttle_every_command_of_many_callers_is_answered_exactly_once_however_they_wait() {
+fn shuttle_every_command_gets_exactly_one_response_however_callers_wait() {
     schedules(|| assert_eq!(run(None), (CALLERS * COMMANDS, CALLERS * COMMANDS)));
 }
 
 #[test]
-fn shuttle_whoever_waits_when_a_shard_dies_is_told_so() {
+fn shuttle_waiting_callers_get_an_error_when_the_shard_dies() {
     schedules(|| {
-        let (answers, served) = run(Some(thread_rng().gen_range(0..CALLERS * COMMANDS)));
-        assert!(served <= answers && answers <= CALLERS * COMMANDS, "{answers} answers of {served}");
+        let (responses, served) = run(Some(thread_rng().gen_range(0..CALLERS * COMMANDS)));
+        assert!(served <= responses && responses <= CALLERS * COMMANDS, "{responses} answers of {served}");
     });
 }
 
 /// Negative control: a push that skips the shard-exit check hangs its caller or leaks its reservation.
 #[test]
-fn shuttle_a_push_that_does_not_look_behind_itself_is_noticed() {
+fn shuttle_a_push_without_the_shard_exit_check_is_detected() {
     sync::set_broken(true);
     let broken = || {
         schedules(|| {
@@ -141,7 +141,7 @@ fn shuttle_a_push_that_does_not_look_behind_itself_is_noticed() {
         });
     };
     let noticed = std::panic::catch_unwind(broken).expect_err("it is noticed");
-    let said = noticed.downcast_ref::<String>().map(String::as_str).or(noticed.downcast_ref::<&str>().copied());
-    let said = said.expect("a sentence");
-    assert!(said.contains("deadlock") || said.contains("every share came back"), "{said}");
+    let message = noticed.downcast_ref::<String>().map(String::as_str).or(noticed.downcast_ref::<&str>().copied());
+    let message = message.expect("a sentence");
+    assert!(message.contains("deadlock") || message.contains("every share came back"), "{message}");
 }

@@ -3,10 +3,10 @@
 //! A reader is sequential if it starts where a recent read of that log ended, however many other logs it read between.
 
 use super::fetch::{SegmentVersion, file_key};
-use super::{Reader, ReaderCompletion, remote};
+use super::{ShardReader, ReaderCompletion, remote};
 use crate::format::segment::DATA_START;
 use crate::id::Offset;
-use crate::log::locate::{Place, locate};
+use crate::log::locate::{ReadStart, locate};
 use crate::scheduler::need::{AppendRate, Need};
 use crate::segment::cache::{FileKey, SharedNeed};
 use crate::segment::closed::Loaded;
@@ -121,7 +121,7 @@ impl History {
 pub fn limits<D>(core: &Core<D>, number: LogNumber, offset: Offset) -> (u64, u64) {
     let log = &core.logs[number];
     match locate(log, offset, false) {
-        Ok(Place::Closed(index)) if log.segments.closed()[index].evicted.is_some() => {
+        Ok(ReadStart::Closed(index)) if log.segments.closed()[index].evicted.is_some() => {
             (AHEAD_BYTES as u64, AHEAD_BYTES as u64)
         }
         _ => (
@@ -141,7 +141,7 @@ pub struct Opened {
     need: SharedNeed,
 }
 
-impl Reader {
+impl ShardReader {
     pub(super) fn need<D: Disk>(&mut self, core: &Core<D>, number: LogNumber, offset: Offset) -> SharedNeed {
         self.history.need(number, offset, core.logs[number].appends.accepted_bytes(), core.cx.now().boot_ns)
     }
@@ -162,12 +162,12 @@ impl Reader {
                 return;
             }
             let (uid, file, index, limit, next) = match locate(log, offset, false) {
-                Ok(Place::Closed(place)) => {
-                    let closed = &log.segments.closed()[place];
+                Ok(ReadStart::Closed(closed_index)) => {
+                    let closed = &log.segments.closed()[closed_index];
                     if closed.evicted.is_some() {
                         let from =
                             self.history.position(number, offset, file_key(log, closed.uid)).unwrap_or(DATA_START);
-                        return remote::read_ahead(log.segments.closed().range(place..), from, bytes, cx.now().boot_ns);
+                        return remote::read_ahead(log.segments.closed().range(closed_index..), from, bytes, cx.now().boot_ns);
                     }
                     let Some(loaded) = &closed.loaded else {
                         if !cx.descriptors.are_scarce() && self.opening.insert(number) {
@@ -189,7 +189,7 @@ impl Reader {
                     loaded.used_ns.set(cx.now().boot_ns);
                     (closed.uid, loaded.file.local(), &*loaded.index, loaded.data_end, Some(closed.end))
                 }
-                Ok(Place::Active(active)) => {
+                Ok(ReadStart::Active(active)) => {
                     let limit = log.backlog.start().map_or(active.durable_end(), |(position, _)| position);
                     (active.uid, active.file.as_ref(), &active.index, limit, None)
                 }

@@ -3,11 +3,11 @@
 use super::ahead::limits;
 use super::spilled::SpilledRead;
 use super::window::Plan;
-use super::{Reader, ReaderCompletion, Retry, remote};
+use super::{ShardReader, ReaderCompletion, Retry, remote};
 use crate::error::ReadError;
 use crate::id::{Epoch, Offset, Seq, Uid};
 use crate::log::Log;
-use crate::log::locate::{Place, locate};
+use crate::log::locate::{ReadStart, locate};
 use crate::pending::Answer;
 use crate::scheduler::LARGE_READ_BYTES;
 use crate::segment::active::Active;
@@ -103,7 +103,7 @@ pub struct ReadDone {
     result: RawAnswer,
 }
 
-impl Reader {
+impl ShardReader {
     pub fn read<D: Disk>(
         &mut self,
         core: &Core<D>,
@@ -124,16 +124,16 @@ impl Reader {
     pub(super) fn fetch<D: Disk>(&mut self, core: &Core<D>, number: LogNumber, range: ReadRange, caller: Caller) {
         let (cx, log, env) = (&core.cx, &core.logs[number], core.cx.env());
         let (epoch, backlog) = (log.meta.epoch(), log.backlog.start());
-        let place = match log.meta.is_deleted() {
+        let location = match log.meta.is_deleted() {
             true => Err(ReadError::Deleted { log: log.id.clone() }),
             false => locate(log, range.offset, range.past_durable),
         };
-        let Some(mut caller) = remote::admit(log, &place, caller) else { return };
+        let Some(mut caller) = remote::admit(log, &location, caller) else { return };
         let done = move |caller, file, segment, result| {
             ReaderCompletion::Read(Box::new(ReadDone { number, range, caller, file, epoch, backlog, segment, result }))
         };
-        match place {
-            Ok(Place::Active(active)) => {
+        match location {
+            Ok(ReadStart::Active(active)) => {
                 let end = if range.past_durable { log.appends.written_end() } else { log.appends.durable_end() };
                 if let Some(batches) = log.backlog.read(range.offset..end, range.bytes) {
                     let next = batches.last().map_or(end, |last| last.end()); // Without batches the rest is a gap.
@@ -156,7 +156,7 @@ impl Reader {
                     done(caller, Some(key), None, async { read(plan.await?).await }.await)
                 });
             }
-            Ok(Place::Closed(index)) => {
+            Ok(ReadStart::Closed(index)) => {
                 let closed = log.segments.closed()[index].clone();
                 if let Some(loaded) = &closed.loaded {
                     loaded.used_ns.set(cx.now().boot_ns);

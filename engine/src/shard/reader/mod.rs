@@ -33,7 +33,7 @@ enum Retry {
 }
 
 #[derive(Default)]
-pub struct Reader {
+pub struct ShardReader {
     /// Retries that wait for a truncation to end.
     parked: Vec<(LogNumber, Retry)>,
     history: History,
@@ -44,7 +44,7 @@ pub struct Reader {
     mailbox: Mailbox<ReaderCompletion>,
 }
 
-impl Reader {
+impl ShardReader {
     pub fn is_reading(&self, number: LogNumber) -> bool {
         self.in_flight.contains_key(&number)
     }

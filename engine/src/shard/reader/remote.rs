@@ -6,10 +6,10 @@ use crate::error::ReadError;
 use crate::format::index::Index;
 use crate::format::segment::DATA_START;
 use crate::log::Log;
-use crate::log::locate::Place;
+use crate::log::locate::ReadStart;
 use crate::pending::Answer;
 use crate::segment::closed::Closed;
-use crate::segment::remote::{Turn, is_missing};
+use crate::segment::remote::{FetchPermit, is_missing};
 use crate::shard::protocol::{Admitted, Class, RawAnswer};
 use strandline_disk::{Errno, Position};
 
@@ -19,10 +19,10 @@ type Caller<T> = (Answer<Result<T, ReadError>>, Admitted);
 /// Responds and returns `None` if that is used up.
 pub fn admit<T>(
     log: &Log<Admitted>,
-    place: &Result<Place<'_>, ReadError>,
+    start: &Result<ReadStart<'_>, ReadError>,
     (answer, mut admitted): Caller<T>,
 ) -> Option<Caller<T>> {
-    if !matches!(place, Ok(Place::Closed(index)) if log.segments.closed()[*index].evicted.is_some()) {
+    if !matches!(start, Ok(ReadStart::Closed(index)) if log.segments.closed()[*index].evicted.is_some()) {
         return Some((answer, admitted));
     }
     match admitted.exchange(Class::Remote) {
@@ -35,7 +35,7 @@ pub fn admit<T>(
 }
 
 /// Waits until so many bytes of the segment may be read.
-pub async fn turn(closed: &Closed, bytes: usize) -> Result<Option<Turn<'_>>, ReadError> {
+pub async fn turn(closed: &Closed, bytes: usize) -> Result<Option<FetchPermit<'_>>, ReadError> {
     let Some(evicted) = &closed.evicted else { return Ok(None) };
     evicted.cache.turn(bytes).await.map(Some).map_err(|source| cannot_open(closed, source))
 }

@@ -3,12 +3,12 @@
 use super::fetch::{ReadRange, SegmentVersion, cannot_open, file_key, has_left, plan_active, read_closed};
 use super::spilled::SpilledRead;
 use super::window::Plan;
-use super::{Reader, ReaderCompletion, Retry, remote};
+use super::{ShardReader, ReaderCompletion, Retry, remote};
 use crate::batch::StoredBatch;
 use crate::encryption::Decryptor;
 use crate::error::ReadError;
 use crate::id::{Epoch, Offset, Uid};
-use crate::log::locate::{Place, locate_time};
+use crate::log::locate::{ReadStart, locate_time};
 use crate::pending::Answer;
 use crate::segment::cache::FileKey;
 use crate::segment::closed::{Closed, Loaded};
@@ -17,7 +17,7 @@ use crate::shard::context::Env;
 use crate::shard::context::read_limits::ReadKind;
 use crate::shard::core::Core;
 use crate::shard::file_cache;
-use crate::shard::protocol::{Admitted, Class, LogNumber, SeekAnswer, Sought, Unverified};
+use crate::shard::protocol::{Admitted, Class, LogNumber, SeekAnswer, SeekMatch, Unverified};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use strandline_disk::{BLOCK, Disk, Position};
@@ -42,24 +42,24 @@ struct Seek {
 
 pub struct SeekDone {
     seek: Seek,
-    learned: Option<(SegmentVersion, Learned)>,
+    discovered: Option<(SegmentVersion, Discovered)>,
     /// The start of the spilled backlog that was searched.
     spilled: Option<(Position, Offset)>,
     /// The active segment's file, if that was searched.
     active: Option<Uid>,
-    result: Result<Searched, ReadError>,
+    result: Result<SearchOutcome, ReadError>,
 }
 
 /// How the search of a segment ended.
-enum Searched {
-    Found(Sought),
+enum SearchOutcome {
+    Found(SeekMatch),
     /// Continue from this offset.
     Past(Offset),
 }
 
 /// What a search learned of a closed segment.
 #[derive(Default)]
-struct Learned {
+struct Discovered {
     latest: Option<Latest>,
     /// The segment, when this search opened it.
     loaded: Option<Rc<Loaded>>,
@@ -72,7 +72,7 @@ struct Target {
     keys: (Decryptor, std::sync::Arc<crate::log::Shared>),
 }
 
-impl Reader {
+impl ShardReader {
     pub fn seek<D: Disk>(
         &mut self,
         core: &Core<D>,
@@ -102,37 +102,37 @@ impl Reader {
             from,
             keys: (Decryptor::new(&env.siblings.removal.keyring, &log.id.topic), log.shared.clone()),
         };
-        let place = locate_time(log, time, from, seek.until);
-        let Some((answer, admitted)) = remote::admit(log, &place, (seek.answer, seek.admitted)) else { return };
+        let location = locate_time(log, time, from, seek.until);
+        let Some((answer, admitted)) = remote::admit(log, &location, (seek.answer, seek.admitted)) else { return };
         let mut seek = Seek { answer, admitted, ..seek };
-        match place {
-            Ok(Place::Closed(index)) => {
+        match location {
+            Ok(ReadStart::Closed(index)) => {
                 let closed = log.segments.closed()[index].clone();
-                let (version, key, mut learned) =
-                    (SegmentVersion::of(log, &closed), file_key(log, closed.uid), Learned::default());
+                let (version, key, mut discovered) =
+                    (SegmentVersion::of(log, &closed), file_key(log, closed.uid), Discovered::default());
                 self.begin_task(&core.cx, seek.number, async move {
-                    let result = search_copies(&env, (closed, key), &target, &mut learned, &mut seek.admitted).await;
-                    let learned = Some((version, learned));
-                    ReaderCompletion::Seek(Box::new(SeekDone { seek, learned, spilled: None, active: None, result }))
+                    let result = search_copies(&env, (closed, key), &target, &mut discovered, &mut seek.admitted).await;
+                    let discovered = Some((version, discovered));
+                    ReaderCompletion::Seek(Box::new(SeekDone { seek, discovered, spilled: None, active: None, result }))
                 });
             }
-            Ok(Place::Active(active)) => {
+            Ok(ReadStart::Active(active)) => {
                 let (position, first) = time.start(&active.index, active.base);
                 let end = log.appends.durable_end();
                 if let Some(batches) = log.backlog.read(first.max(from)..end, usize::MAX) {
                     let found = first_of(Unverified::good(batches, from), &target);
-                    return seek.admitted.answer(seek.answer, Ok(found.unwrap_or(Sought::At(seek.until))));
+                    return seek.admitted.answer(seek.answer, Ok(found.unwrap_or(SeekMatch::At(seek.until))));
                 }
                 if let Some(read) = SpilledRead::plan(log, first.max(from), SEEK_BYTES) {
                     let spilled = log.backlog.start();
                     return self.begin_task(&core.cx, seek.number, async move {
                         let result = read.run(&env.disk).await.map(|read| {
                             let next = read.next();
-                            first_of(read, &target).map_or(Searched::Past(next), Searched::Found)
+                            first_of(read, &target).map_or(SearchOutcome::Past(next), SearchOutcome::Found)
                         });
                         ReaderCompletion::Seek(Box::new(SeekDone {
                             seek,
-                            learned: None,
+                            discovered: None,
                             spilled,
                             active: None,
                             result,
@@ -146,13 +146,13 @@ impl Reader {
                     let _permit = env.read_permit(ReadKind::Lookup, true).await;
                     let result =
                         async { search_active(&env.disk, Plan { from: position, ..plan.await? }, &target).await }.await;
-                    ReaderCompletion::Seek(Box::new(SeekDone { seek, learned: None, spilled: None, active, result }))
+                    ReaderCompletion::Seek(Box::new(SeekDone { seek, discovered: None, spilled: None, active, result }))
                 });
             }
             end_or_error => {
                 return seek
                     .admitted
-                    .answer(seek.answer, end_or_error.map(|_| Sought::At(seek.until.max(log.meta.start()))));
+                    .answer(seek.answer, end_or_error.map(|_| SeekMatch::At(seek.until.max(log.meta.start()))));
             }
         }
         core.cx.queue.counters.reads.fetch_add(1, Ordering::Relaxed);
@@ -161,12 +161,12 @@ impl Reader {
     pub(super) fn complete_seek<D: Disk>(
         &mut self,
         core: &mut Core<D>,
-        SeekDone { seek, learned, spilled, active, result }: SeekDone,
+        SeekDone { seek, discovered, spilled, active, result }: SeekDone,
     ) {
         self.end_task(seek.number);
         // A segment that has rolled may have been rewritten too.
         let mut replaced = active.is_some() && active != core.logs[seek.number].segments.active().map(|now| now.uid);
-        if let Some((version, Learned { latest, loaded })) = learned {
+        if let Some((version, Discovered { latest, loaded })) = discovered {
             match version.resolve(&mut core.logs[seek.number]) {
                 Some(closed) => {
                     let intact = loaded.as_deref().filter(|loaded| loaded.damage.is_empty());
@@ -184,23 +184,23 @@ impl Reader {
         }
         match result {
             // A file that was being removed may have looked empty.
-            Ok(Searched::Past(_)) if replaced => self.search_next(core, seek),
+            Ok(SearchOutcome::Past(_)) if replaced => self.search_next(core, seek),
             Err(_) if replaced || has_left(log, spilled, seek.until) => self.search_next(core, seek),
             Err(error) => seek.admitted.answer(seek.answer, Err(core.cx.descriptors.explain_read(error))),
-            Ok(Searched::Found(sought)) => seek.admitted.answer(seek.answer, Ok(sought)),
-            Ok(Searched::Past(from)) => self.search_next(core, Seek { from, ..seek }),
+            Ok(SearchOutcome::Found(matched)) => seek.admitted.answer(seek.answer, Ok(matched)),
+            Ok(SearchOutcome::Past(from)) => self.search_next(core, Seek { from, ..seek }),
         }
     }
 }
 
 /// Whether a trim since the start of a lookup may have removed what it found.
-fn is_trimmed(seek: &Seek, result: &Result<Searched, ReadError>, start: Offset) -> bool {
+fn is_trimmed(seek: &Seek, result: &Result<SearchOutcome, ReadError>, start: Offset) -> bool {
     let found = match result {
-        Ok(Searched::Found(Sought::At(offset))) => *offset,
-        Ok(Searched::Found(Sought::Within { read, from, .. })) => {
+        Ok(SearchOutcome::Found(SeekMatch::At(offset))) => *offset,
+        Ok(SearchOutcome::Found(SeekMatch::Within { read, from, .. })) => {
             read.batches().first().map_or(*from, StoredBatch::first)
         }
-        Ok(Searched::Past(_)) => seek.until,
+        Ok(SearchOutcome::Past(_)) => seek.until,
         Err(_) => seek.from,
     };
     start > seek.bounds.0.max(found)
@@ -224,28 +224,28 @@ async fn search_copies<D: Disk>(
     env: &Env<D>,
     (mut closed, key): (Closed, FileKey),
     target: &Target,
-    learned: &mut Learned,
+    discovered: &mut Discovered,
     admitted: &mut Admitted,
-) -> Result<Searched, ReadError> {
+) -> Result<SearchOutcome, ReadError> {
     let copy = closed.remote_copy();
     // While it has the permit, it must not wait for the bucket.
     closed.uploaded = None;
     let was_damaged = closed.is_damaged();
     let permit = env.read_permit(ReadKind::Lookup, closed.evicted.is_none()).await;
     // Boxed, so that a lookup that waits is small.
-    let local = Box::pin(search_closed(env, (closed, key), target, learned, admitted)).await;
+    let local = Box::pin(search_closed(env, (closed, key), target, discovered, admitted)).await;
     drop(permit);
     let Some(copy) = copy else { return local };
     let is_valid = match &local {
-        Ok(Searched::Found(Sought::Within { read, .. })) => read.batches().iter().all(StoredBatch::verifies),
+        Ok(SearchOutcome::Found(SeekMatch::Within { read, .. })) => read.batches().iter().all(StoredBatch::verifies),
         result => result.is_ok(),
     };
-    if is_valid && !was_damaged && learned.loaded.as_ref().is_none_or(|loaded| loaded.damage.is_empty()) {
+    if is_valid && !was_damaged && discovered.loaded.as_ref().is_none_or(|loaded| loaded.damage.is_empty()) {
         return local;
     }
     admitted.exchange(Class::Remote)?;
     let segment = copy.id.clone();
-    let searched = Box::pin(search_closed(env, (copy, key), target, &mut Learned::default(), admitted)).await?;
+    let searched = Box::pin(search_closed(env, (copy, key), target, &mut Discovered::default(), admitted)).await?;
     if matches!(&local, Err(ReadError::Corrupt { .. })) || (local.is_ok() && !is_valid) {
         env.siblings.damaged_files.add(&segment);
     }
@@ -256,24 +256,24 @@ async fn search_closed<D: Disk>(
     env: &Env<D>,
     (mut closed, key): (Closed, FileKey),
     target @ &Target { time, from, .. }: &Target,
-    learned: &mut Learned,
+    discovered: &mut Discovered,
     admitted: &mut Admitted,
-) -> Result<Searched, ReadError> {
+) -> Result<SearchOutcome, ReadError> {
     let evicted = closed.unopened();
     let (_turn, failed) = (remote::turn(&evicted, usize::MAX).await?, |source| cannot_open(&closed, source));
     if closed.latest.reaches(time).is_none() && closed.loaded.is_none() {
         // The footer is enough to rule out most segments.
         let _permit = env.descriptors.reserve(2).await.map_err(failed)?;
-        learned.latest = closed.read_latest(&env.disk).await.map_err(failed)?;
-        if learned.latest.and_then(|latest| latest.reaches(time)) == Some(false) {
-            return Ok(Searched::Past(closed.end));
+        discovered.latest = closed.read_latest(&env.disk).await.map_err(failed)?;
+        if discovered.latest.and_then(|latest| latest.reaches(time)) == Some(false) {
+            return Ok(SearchOutcome::Past(closed.end));
         }
     }
     let loaded = file_cache::load(env, &closed).await.map_err(failed)?;
-    learned.loaded = closed.loaded.is_none().then(|| loaded.clone());
+    discovered.loaded = closed.loaded.is_none().then(|| loaded.clone());
     if loaded.damage.is_empty() && loaded.latest().reaches(time) == Some(false) {
-        learned.latest = Some(loaded.latest());
-        return Ok(Searched::Past(closed.end));
+        discovered.latest = Some(loaded.latest());
+        return Ok(SearchOutcome::Past(closed.end));
     }
     let mut next = time.start(&loaded.index, closed.base).1.max(from);
     closed.loaded = Some(loaded);
@@ -288,41 +288,41 @@ async fn search_closed<D: Disk>(
         )
         .await;
         if loaded.is_some() {
-            (closed.loaded, learned.loaded) = (loaded.clone(), loaded);
+            (closed.loaded, discovered.loaded) = (loaded.clone(), loaded);
         }
         let read = result?;
         next = read.next();
-        if let Some(sought) = first_of(read, target) {
-            return Ok(Searched::Found(sought));
+        if let Some(matched) = first_of(read, target) {
+            return Ok(SearchOutcome::Found(matched));
         }
     }
-    Ok(Searched::Past(closed.end))
+    Ok(SearchOutcome::Past(closed.end))
 }
 
-async fn search_active<D: Disk>(disk: &D, mut plan: Plan, target: &Target) -> Result<Searched, ReadError> {
+async fn search_active<D: Disk>(disk: &D, mut plan: Plan, target: &Target) -> Result<SearchOutcome, ReadError> {
     while plan.offset < plan.end {
         let read = plan.clone().run(disk).await?;
         let Some(last) = read.batches().last() else { break };
         (plan.from, plan.offset) = (last.position().plus(last.header().total_length()), read.next());
-        if let Some(sought) = first_of(read, target) {
-            return Ok(Searched::Found(sought));
+        if let Some(matched) = first_of(read, target) {
+            return Ok(SearchOutcome::Found(matched));
         }
     }
-    Ok(Searched::Past(plan.end))
+    Ok(SearchOutcome::Past(plan.end))
 }
 
 /// The first batch at or after `time`.
-fn first_of(read: Unverified, target @ &Target { time, from, .. }: &Target) -> Option<Sought> {
+fn first_of(read: Unverified, target @ &Target { time, from, .. }: &Target) -> Option<SeekMatch> {
     let reached = |(_, batch): &(usize, &StoredBatch)| {
         batch.end() > from && time.is_reached_by(batch.header()) && !matches_only_below(batch, target)
     };
-    let (place, batch) = read.batches().iter().enumerate().find(reached)?;
+    let (index, batch) = read.batches().iter().enumerate().find(reached)?;
     match time {
         // The receiver finds the exact record.
         Time::Client(time_ms) if !batch.is_foreign() => {
             let (keys, log) = target.keys.clone();
-            Some(Sought::Within { read: read.only(place).with_keys(keys, log), time_ms, from })
+            Some(SeekMatch::Within { read: read.only(index).with_keys(keys, log), time_ms, from })
         }
-        Time::Client(_) | Time::Store(_) => Some(Sought::At(batch.first().max(from))),
+        Time::Client(_) | Time::Store(_) => Some(SeekMatch::At(batch.first().max(from))),
     }
 }

@@ -21,7 +21,7 @@ struct Candidate<'a> {
     epoch: Epoch,
 }
 
-enum Looked {
+enum PreparedScan {
     Live(Opening),
     /// With its file, if that is kept for the next roll.
     Empty(Option<PreparedFile>),
@@ -29,7 +29,7 @@ enum Looked {
 
 impl<D: Disk> Recovery<'_, D> {
     /// Adopts a prepared segment that has a valid batch. An empty one is kept if it is the last and large enough.
-    pub async fn look_at_prepared(
+    pub async fn recover_prepared(
         &self,
         recovered: &mut Recovered,
         seq: Seq,
@@ -40,7 +40,7 @@ impl<D: Disk> Recovery<'_, D> {
         let candidate = Candidate { id: id.clone(), record: &record, epoch: recovered.log.meta.epoch() };
         let lost_end = self.siblings.replayed().durable_ends.get(&record.uid).copied();
         match self.scan_prepared(&candidate, is_last && lost_end.is_none() && self.suits(&record)).await {
-            Ok(Looked::Live(opening)) => {
+            Ok(PreparedScan::Live(opening)) => {
                 recovered.edits.push(Edit::Live {
                     segment: id,
                     base: opening.base,
@@ -49,8 +49,8 @@ impl<D: Disk> Recovery<'_, D> {
                 record.stage = Stage::Live(opening);
                 return Ok(Some((seq, record)));
             }
-            Ok(Looked::Empty(Some(prepared))) => recovered.log.next.set_state(Successor::Ready(prepared)),
-            Ok(Looked::Empty(None)) => {
+            Ok(PreparedScan::Empty(Some(prepared))) => recovered.log.next.set_state(Successor::Ready(prepared)),
+            Ok(PreparedScan::Empty(None)) => {
                 recovered
                     .report
                     .damaged
@@ -71,7 +71,7 @@ impl<D: Disk> Recovery<'_, D> {
     }
 
     /// Scans as far as a roll could have written. Resets an empty file if it is `wanted`.
-    async fn scan_prepared(&self, candidate: &Candidate<'_>, wanted: bool) -> Result<Looked, DiskError> {
+    async fn scan_prepared(&self, candidate: &Candidate<'_>, wanted: bool) -> Result<PreparedScan, DiskError> {
         let record = candidate.record;
         self.check_replayed(record)?;
         let prepared = unopened(&candidate.id, record).open(self.disk).await?;
@@ -90,14 +90,14 @@ impl<D: Disk> Recovery<'_, D> {
         let nonzero_end = reader.nonzero_end();
         drop(reader);
         if let Some(opening) = self.find_opening(candidate, &prepared.file, (header.as_ref(), first)).await? {
-            return Ok(Looked::Live(opening));
+            return Ok(PreparedScan::Live(opening));
         }
         if !wanted {
-            return Ok(Looked::Empty(None));
+            return Ok(PreparedScan::Empty(None));
         }
         match self.reset(candidate, &prepared.file, (header.as_ref(), nonzero_end)).await {
-            Err(error) if error.is_without_room() => Ok(Looked::Empty(None)),
-            reset => reset.map(|()| Looked::Empty(Some(prepared))),
+            Err(error) if error.is_without_room() => Ok(PreparedScan::Empty(None)),
+            reset => reset.map(|()| PreparedScan::Empty(Some(prepared))),
         }
     }
 
@@ -186,8 +186,8 @@ fn forget(
     if error.is_out_of_descriptors() {
         return Err(error);
     }
-    let sentence = format!("prepared segment {id} cannot be used: {error}");
-    recovered.report.warnings.push(sentence);
+    let message = format!("prepared segment {id} cannot be used: {error}");
+    recovered.report.warnings.push(message);
     if !error.is_absent() {
         // It may hold records, so fail the log and change nothing.
         recovered.log.health.fail_unreadable(id, error);

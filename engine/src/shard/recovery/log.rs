@@ -75,9 +75,9 @@ impl<D: Disk> Recovery<'_, D> {
             Stage::Prepared => clean_seq.is_none(),
             _ => false,
         };
-        let looked_at = record.segments.iter().any(is_open);
-        recovered.report.logs_clean = usize::from(!looked_at);
-        recovered.report.logs_recovered = usize::from(looked_at);
+        let needs_scan = record.segments.iter().any(is_open);
+        recovered.report.logs_clean = usize::from(!needs_scan);
+        recovered.report.logs_recovered = usize::from(needs_scan);
         let mut segments = Vec::new();
         let mut successor = None;
         let last = record.segments.keys().next_back();
@@ -88,16 +88,16 @@ impl<D: Disk> Recovery<'_, D> {
                     successor = self.keep_unopened(&mut recovered, *seq, segment, last == Some(seq));
                 }
                 Stage::Prepared => {
-                    let adopted = self.look_at_prepared(&mut recovered, *seq, *segment, last == Some(seq)).await?;
+                    let adopted = self.recover_prepared(&mut recovered, *seq, *segment, last == Some(seq)).await?;
                     segments.extend(adopted);
                 }
                 _ => segments.push((*seq, *segment)),
             }
         }
         recovered.log.segments.reserve(segments.len());
-        for (place, (seq, segment)) in segments.iter().enumerate() {
-            let next = segments.get(place + 1).and_then(|(_, next)| next.opening());
-            self.take(&mut recovered, *seq, segment, next, record).await?;
+        for (index, (seq, segment)) in segments.iter().enumerate() {
+            let next = segments.get(index + 1).and_then(|(_, next)| next.opening());
+            self.recover_segment(&mut recovered, *seq, segment, next, record).await?;
         }
         let log = &mut recovered.log;
         log.segments.set_clean(log.segments.idle().is_some());
@@ -148,7 +148,7 @@ impl<D: Disk> Recovery<'_, D> {
     }
 
     /// Recovers one segment. `next` is the following segment's opening, which fixes this one's end.
-    async fn take(
+    async fn recover_segment(
         &self,
         recovered: &mut Recovered,
         seq: Seq,
@@ -175,8 +175,8 @@ impl<D: Disk> Recovery<'_, D> {
                 (closed.end, closed.fenced) = (end, true);
                 closed.logical_bytes = position.0.saturating_sub(DATA_START.0);
                 log.appends.reset_to(end);
-                let sentence = format!("segment {id} was previously found damaged; it is left unchanged");
-                recovered.report.damaged.push(sentence);
+                let message = format!("segment {id} was previously found damaged; it is left unchanged");
+                recovered.report.damaged.push(message);
                 if next.is_none() {
                     self.note_stamps_of_fenced(log, &mut closed).await?;
                 }
@@ -206,12 +206,12 @@ impl<D: Disk> Recovery<'_, D> {
                     look_ahead: if sabotaged!(self.config, TruncateOnBadChecksum) { 0 } else { record.look_ahead },
                     cut: self.known_end(record, of_log),
                 };
-                if let Err(source) = self.take_live(recovered, closed, record, expected).await {
+                if let Err(source) = self.recover_live(recovered, closed, record, expected).await {
                     if source.is_out_of_descriptors() {
                         return Err(source);
                     }
-                    let sentence = format!("segment {id} cannot be recovered: {source}; its log rejects appends");
-                    recovered.report.damaged.push(sentence);
+                    let message = format!("segment {id} cannot be recovered: {source}; its log rejects appends");
+                    recovered.report.damaged.push(message);
                     recovered.log.health.fail_unreadable(&id, source);
                 }
             }
@@ -246,7 +246,7 @@ impl<D: Disk> Recovery<'_, D> {
     }
 
     /// Scans an unsealed segment, then resumes it, queues it for sealing, or fences it as damaged.
-    async fn take_live(
+    async fn recover_live(
         &self,
         recovered: &mut Recovered,
         mut closed: Closed,

@@ -168,7 +168,7 @@ fn replaced_files(state: &state::State) -> impl Iterator<Item = Uid> {
 fn removable<D: Disk>(disk: &D, config: &CheckedConfig, siblings: &Siblings, state: &state::State) -> Vec<FileRelease> {
     let mut released = release::due(state, disk.now().wall_ms);
     // Only a sweep, which checks the clock, deletes quarantined orphans.
-    released.retain(|given| !trash::is_held(&given.record));
+    released.retain(|file| !trash::is_held(&file.record));
     if let Some(host) = &config.host {
         relist::relist(host, &siblings.removal, state, &mut released);
     }
@@ -193,8 +193,8 @@ fn measure_free_space<D: Disk>(disk: &D, config: &CheckedConfig, siblings: &Sibl
     match disk.space() {
         Ok(space) => {
             let found = gauge.read().after(space, wanted.marks(space.total), false);
-            spares.open_or_close(found.stage == Stage::Calm);
-            gauge.show(found);
+            spares.set_open(found.stage == Stage::Calm);
+            gauge.publish(found);
         }
         Err(error) => tracing::warn!(%error, "cannot measure free space yet"),
     }
@@ -213,7 +213,7 @@ pub async fn recover_all<D: Disk>(
     let most = recovery.config.descriptors_of_a_shard() / 2 / DESCRIPTORS_OF_A_RECOVERY;
     let at_once = RECOVERED_AT_ONCE.min(most).max(1);
     // Drop each manifest record after its recovery, to limit peak memory with many logs.
-    let recoveries = logs.into_iter().enumerate().map(|(place, (id, record))| async move {
+    let recoveries = logs.into_iter().enumerate().map(|(order, (id, record))| async move {
         let mut recovered = recovery
             .recover(&id, &record)
             .await
@@ -221,10 +221,10 @@ pub async fn recover_all<D: Disk>(
         // Submit per log: only one log's edits must be atomic, and all together may not fit a frame.
         let group = std::mem::take(&mut recovered.edits);
         let durable = (!group.is_empty()).then(|| edits.submit(group));
-        Ok::<_, OpenError>((place, recovered, durable))
+        Ok::<_, OpenError>((order, recovered, durable))
     });
     let mut recovered: Vec<_> = stream::iter(recoveries).buffer_unordered(at_once).try_collect().await?;
-    recovered.sort_unstable_by_key(|(place, ..)| *place);
+    recovered.sort_unstable_by_key(|(order, ..)| *order);
     let mut done = Vec::with_capacity(recovered.len());
     for (_, mut log, durable) in recovered {
         // Adoptions and fences must be durable before the first append.

@@ -77,11 +77,11 @@ impl<D: Disk> Creator<D> {
             }
             drop(permit);
         }
-        self.make(next.ok_or(PrepareError::Exhausted)?, ahead).await
+        self.create_segment(next.ok_or(PrepareError::Exhausted)?, ahead).await
     }
 
     /// Creates a segment and releases `replaced`.
-    async fn make(&self, mut segment: SegmentId, replaced: Option<Unopened>) -> Result<PreparedFile, PrepareError> {
+    async fn create_segment(&self, mut segment: SegmentId, replaced: Option<Unopened>) -> Result<PreparedFile, PrepareError> {
         // A failed manifest may still have recorded the previous attempt's file, so that file must not be replaced.
         if let Some(error) = self.env.edits.refusal() {
             return Err(PrepareError::Manifest(error));
@@ -89,12 +89,12 @@ impl<D: Disk> Creator<D> {
         // The claim stops the directory being treated as an orphan before the manifest lists it.
         let ((header, file, written), _claim) = loop {
             let claim = self.env.siblings.claim(vec![segment.clone()]);
-            let made = match (&claim, self.env.siblings.removal.pending.newest(&segment)) {
-                (Ok(_), None) => self.make_file(&segment).await?,
+            let created = match (&claim, self.env.siblings.removal.pending.newest(&segment)) {
+                (Ok(_), None) => self.create_file(&segment).await?,
                 _ => None, // A stray or a deleted log's directory is being removed under this name.
             };
-            if let (Some(made), Ok(claim)) = (made, claim) {
-                break (made, claim);
+            if let (Some(created), Ok(claim)) = (created, claim) {
+                break (created, claim);
             }
             segment.seq = segment.seq.next().ok_or(PrepareError::Exhausted)?;
         };
@@ -110,7 +110,7 @@ impl<D: Disk> Creator<D> {
 
     /// Durably creates the file, from a spare if possible, and reports whether it is fully written. `None` if the
     /// segment number is unusable.
-    async fn make_file(&self, segment: &SegmentId) -> Result<Option<(SegmentHeader, File, bool)>, PrepareError> {
+    async fn create_file(&self, segment: &SegmentId) -> Result<Option<(SegmentHeader, File, bool)>, PrepareError> {
         let header = SegmentHeader {
             uid: Uid(self.env.disk.random()),
             store: self.env.store,
@@ -146,7 +146,7 @@ impl<D: Disk> Creator<D> {
             // Leave the remaining space for work that frees some.
             return Err(DiskError::new(Verb::Allocate, layout::directory_name(segment).as_str(), Errno::NOSPC).into());
         }
-        let Some(directory) = self.make_directory(segment).await? else { return Ok(None) };
+        let Some(directory) = self.create_directory(segment).await? else { return Ok(None) };
         let file = self.allocate(segment, &directory).await?;
         drop(permit);
         let Env { disk, config, syncs, .. } = &*self.env;
@@ -194,7 +194,7 @@ impl<D: Disk> Creator<D> {
 
     /// Creates the segment's directory. `None` if an unlisted live segment or a foreign entry has the name, which is
     /// then left alone and its number skipped.
-    async fn make_directory(&self, segment: &SegmentId) -> Result<Option<Directory>, DiskError> {
+    async fn create_directory(&self, segment: &SegmentId) -> Result<Option<Directory>, DiskError> {
         let (root, name) = (self.env.disk.root(), layout::directory_name(segment));
         match transfer::create_directory(&self.env.disk, &root, &name).await {
             Ok(()) => return transfer::open_directory(&self.env.disk, &root, &name).await.map(Some),

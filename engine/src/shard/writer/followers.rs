@@ -11,7 +11,7 @@ impl Followers {
     /// Publishes a log's bounds now, and keeps its followers to be woken.
     #[inline]
     pub fn publish<A>(&mut self, log: &Log<A>) {
-        log.show_bounds();
+        log.store_bounds();
         log.shared.waiters.take(&mut self.0);
     }
 

@@ -24,7 +24,7 @@ impl<D: Disk> Remover<D> {
         let spares = &self.exchange.spares;
         if let Err(error) = self.sync_directories(&batch).await {
             for Finished { job, spare } in batch {
-                spare.inspect(|spare| spares.give_room_back(spare.size));
+                spare.inspect(|spare| spares.release_slot(spare.size));
                 self.retry(job, &error);
             }
             return Ok(());

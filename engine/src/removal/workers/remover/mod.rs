@@ -58,7 +58,7 @@ impl Job {
     /// Leaves the file, and its name, to the next open.
     fn abandon(self) {
         self.tracked.abandon();
-        self.file.leave_name();
+        self.file.keep_name_reserved();
     }
 }
 

@@ -78,7 +78,7 @@ impl<D: Disk> SpaceMonitor<D> {
         if self.due_ns().is_none_or(|due_ns| due_ns > now_ns) {
             return Ok(());
         }
-        let was_refused = self.exchange.gauge.begin_look();
+        let was_refused = self.exchange.gauge.begin_sample();
         if self.maintained_ns.replace(Some(now_ns)).is_none() {
             self.report(reserve.find(&self.disk).await)?;
         }
@@ -91,7 +91,7 @@ impl<D: Disk> SpaceMonitor<D> {
             }
             result = self.report(released.map(drop));
         } else if reserve.is_missing() && self.exchange.gauge.stage() == Stage::Calm {
-            result = self.report(reserve.make(&self.disk).await);
+            result = self.report(reserve.create(&self.disk).await);
         }
         self.lacks_reserve.set(reserve.is_missing());
         result
@@ -111,9 +111,9 @@ impl<D: Disk> SpaceMonitor<D> {
         if found.stage != before.stage {
             tracing::warn!(stage = ?found.stage, free = found.free, soft = marks.soft, hard = marks.hard, "disk space pressure changed");
         }
-        self.exchange.spares.open_or_close(found.stage == Stage::Calm);
+        self.exchange.spares.set_open(found.stage == Stage::Calm);
         self.exchange.scheduler.set_free_bytes(space.free);
-        self.exchange.gauge.show(found);
+        self.exchange.gauge.publish(found);
     }
 
     fn report(&self, result: Result<(), DiskError>) -> Result<(), DiskError> {

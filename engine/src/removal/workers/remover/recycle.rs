@@ -3,7 +3,7 @@
 use super::{Finished, Job, NAME_BYTES, Remover, ToCommit};
 use crate::removal::pool::recycle;
 use crate::removal::pool::spares::Spare;
-use crate::removal::reclaim::release::{self, Found};
+use crate::removal::reclaim::release::{self, Inspection};
 use crate::removal::workers::exchange::Exchange;
 use crate::scheduler::Class;
 use crate::scheduler::backlog::Work;
@@ -88,17 +88,17 @@ impl<D: Disk> Remover<D> {
         };
         let recycled = async {
             match release::examine(&self.disk, self.store, release).await? {
-                Found::Owned(place) if place.is_recyclable(&self.disk, blocks)? => {
+                Inspection::Owned(owned) if owned.is_recyclable(&self.disk, blocks)? => {
                     let spare =
-                        recycle::destroy(&self.disk, self.store, &release.record.segment, &place.file, blocks).await?;
-                    recycle::move_in(&self.disk, pool, spare, &place).await.map(|()| Some(spare))
+                        recycle::mark_spare(&self.disk, self.store, &release.record.segment, &owned.file, blocks).await?;
+                    recycle::move_in(&self.disk, pool, spare, &owned).await.map(|()| Some(spare))
                 }
                 _ => Ok(None),
             }
         };
         let result = recycled.await;
         if !matches!(result, Ok(Some(_))) {
-            spares.give_room_back(blocks.size);
+            spares.release_slot(blocks.size);
         }
         result
     }

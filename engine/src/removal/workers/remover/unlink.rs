@@ -3,7 +3,7 @@
 use super::commit::COMMITTED_AT_ONCE;
 use super::{Finished, Job, Remover, ToCommit};
 use crate::removal::pool::recycle;
-use crate::removal::reclaim::release::{self, Found, Removable, Unlinked};
+use crate::removal::reclaim::release::{self, Inspection, Removable, Unlinked};
 use crate::removal::reclaim::trash::{self, Removed};
 use crate::removal::space::pressure;
 use crate::scheduler::backlog::Work;
@@ -90,11 +90,11 @@ impl<D: Disk> Remover<D> {
         let mut opened = Vec::new();
         for (job, found) in jobs.into_iter().zip(found) {
             match found {
-                Ok(Found::Owned(place)) => opened.push((job, Removable::at(self.disk.root(), place))),
-                Ok(Found::Removable(removable)) => opened.push((job, removable)),
-                Ok(Found::Gone) => output.push(job, self.now_ns()),
-                Ok(Found::Kept(reason)) if job.file.orphan.is_some() => job.file.end(Removed::Kept(reason)),
-                Ok(Found::Kept(reason)) => {
+                Ok(Inspection::Owned(owned)) => opened.push((job, Removable::at(self.disk.root(), owned))),
+                Ok(Inspection::Removable(removable)) => opened.push((job, removable)),
+                Ok(Inspection::Gone) => output.push(job, self.now_ns()),
+                Ok(Inspection::Kept(reason)) if job.file.orphan.is_some() => job.file.end(Removed::Kept(reason)),
+                Ok(Inspection::Kept(reason)) => {
                     let record = &job.file.release.record;
                     tracing::warn!(segment = %record.segment, generation = %record.generation, reason, "skipped removing a released file");
                     job.abandon();

@@ -62,7 +62,7 @@ impl Queue {
     /// Fails the appends that a hung shard holds. Only a new shard may resume the queue afterwards.
     pub fn give_up_appends(&self) {
         let blocks = self.inbox().tickets.blocks();
-        blocks.iter().for_each(|block| block.give_up());
+        blocks.iter().for_each(|block| block.mark_overdue());
     }
 
     /// Takes all requests but appends, until the queue is resumed or suspended again.

@@ -45,16 +45,16 @@ fn serve(queue: &Queue, ledger: &mut Ledger, offset: Option<u64>) {
 }
 
 #[test]
-fn a_refusal_wakes_nobody_and_a_release_does() {
+fn a_release_wakes_a_waiter_and_a_rejection_does_not() {
     let (queue, mut ledger) = (limited(1), Ledger::default());
     let _held = append(&queue, 1).expect("capacity");
-    let room = queue.listen_for_room();
+    let released = queue.listen_for_room();
     assert_eq!(append(&queue, 1).expect_err("full").outstanding, 1);
-    assert!(room.wait_timeout(Duration::from_millis(1)).is_none());
+    assert!(released.wait_timeout(Duration::from_millis(1)).is_none());
 
-    let room = queue.listen_for_room();
+    let released = queue.listen_for_room();
     serve(&queue, &mut ledger, Some(0));
-    assert!(room.wait_timeout(Duration::from_secs(60)).is_some());
+    assert!(released.wait_timeout(Duration::from_secs(60)).is_some());
     assert_eq!(queue.outstanding(), (0, 0));
 }
 

@@ -350,8 +350,8 @@ impl Journal {
     pub fn check_invariants(&self) {
         let ends = self.in_flight.iter().map(|frame| frame.end);
         assert!([self.completed].into_iter().chain(ends).chain([self.head]).is_sorted(), "frames are out of order");
-        let unanswered = self.in_flight.iter().filter(|frame| !frame.is_written && frame.result.is_none());
-        assert_eq!(self.writing, unanswered.count(), "the frames being written are miscounted");
+        let incomplete = self.in_flight.iter().filter(|frame| !frame.is_written && frame.result.is_none());
+        assert_eq!(self.writing, incomplete.count(), "the frames being written are miscounted");
         assert!(self.open.members.is_empty() || self.open.buffer.is_some(), "the open frame has no buffer");
         let queued = self.ends.is_queued.iter().filter(|is_queued| **is_queued);
         assert_eq!(self.ends.queue.len(), queued.count(), "the pending durable ends are miscounted");

@@ -82,7 +82,7 @@ impl WriteBack {
     }
 
     /// Moves the backlogs of failed logs out of the journal, and drops those of deleted logs. Returns when to call again.
-    pub(super) fn tend_stranded<D: Disk>(
+    pub(super) fn rescue_stranded<D: Disk>(
         &mut self,
         core: &mut Core<D>,
         mailbox: &Mailbox<WriterCompletion>,

@@ -195,7 +195,7 @@ impl WriteBack {
         }
     }
 
-    /// Drops the backlog of a deleted log, unless a rescue is copying it. [`WriteBack::tend_stranded`] then does.
+    /// Drops the backlog of a deleted log, unless a rescue is copying it. [`WriteBack::rescue_stranded`] then does.
     pub fn discard_deleted(&mut self, log: &mut Log<Admitted>, number: LogNumber) {
         if !self.is_writing(number) {
             if log.backlog.is_large {
@@ -242,12 +242,12 @@ impl WriteBack {
         if std::mem::replace(&mut self.seen_failures, failures) != failures || journal.failure().is_some() {
             self.request_all(journal);
         }
-        let mut tend_ns = u64::MAX;
+        let mut rescue_ns = u64::MAX;
         if self.is_stalled || !self.stranded.is_empty() {
-            tend_ns = self.tend_stranded(core, mailbox, journal, last_commit_ns);
+            rescue_ns = self.rescue_stranded(core, mailbox, journal, last_commit_ns);
         }
         if self.memory == 0 && !self.spill.has_file() {
-            return tend_ns;
+            return rescue_ns;
         }
         let is_ready = |number: &&LogNumber| !self.is_writing(**number) && !core.logs[**number].appends.has_io();
         let slots = JOBS_MAX.saturating_sub(self.running.len()).max(1);
@@ -262,7 +262,7 @@ impl WriteBack {
             let (disk, requests) = (core.cx.disk.clone(), std::mem::take(&mut self.to_load));
             core.cx.spawn_detached(async move { job::load_spilled(&disk, requests).await });
         }
-        due_ns.min(tend_ns)
+        due_ns.min(rescue_ns)
     }
 
     fn start<D: Disk>(
