@@ -235,7 +235,7 @@ pub struct CachedInspection {
 }
 
 impl Orphan {
-    /// `listed` holds the uids that the manifest lists. The receiver gets the outcome, or is cancelled if removal stops.
+    /// `listed` has the uids in the manifest. The receiver gets the outcome, or is cancelled if removal stops.
     pub fn new(listed: Arc<ListedFiles>, cached: Option<CachedInspection>) -> (Orphan, oneshot::Receiver<Removed>) {
         let (sender, receiver) = oneshot::channel();
         (Orphan { listed, cached, sender }, receiver)
