@@ -21,13 +21,13 @@ pub const ROUTINE_FILES: [&str; 4] = ["routine-0.jsonl", "routine-1.jsonl", "rou
 const LINE_BYTES_MAX: usize = 8 << 10;
 
 /// The maximum number of records buffered while writes fail. The oldest are dropped first, and counted.
-const WAITING_MAX: usize = 256;
+const BUFFERED_MAX: usize = 256;
 
 /// The maximum length of a field from external input.
 const TEXT_CHARACTERS_MAX: usize = 512;
 
 /// The maximum size of one read or write.
-const PIECE: usize = 128 << 10;
+const CHUNK_BYTES: usize = 128 << 10;
 
 /// The maximum bytes read from a file, a quarter of the largest log. The store never writes more, and ignores the rest.
 pub const FILE_BYTES_MAX: usize = 16 << 20;
@@ -189,7 +189,7 @@ impl AuditLog {
     /// # Errors
     /// Any I/O error. The record stays buffered for the next call.
     pub async fn note<D: Disk>(&mut self, disk: &D, bytes: u64, record: AuditRecord) -> Result<(), DiskError> {
-        if self.waiting.len() == WAITING_MAX {
+        if self.waiting.len() == BUFFERED_MAX {
             self.waiting.pop_front();
             self.dropped += 1;
         }
@@ -214,7 +214,7 @@ impl AuditLog {
 /// The open files and the append position.
 #[derive(Debug)]
 struct OpenLog {
-    files: Vec<Kept>,
+    files: Vec<AuditFile>,
     current: usize,
     /// Where the next line starts in the current file.
     end: usize,
@@ -226,7 +226,7 @@ struct OpenLog {
 
 /// A file of whole blocks.
 #[derive(Debug)]
-struct Kept {
+struct AuditFile {
     file: File,
     bytes: usize,
 }
@@ -236,15 +236,15 @@ impl OpenLog {
         let directory = directory(disk).await?;
         let mut log = OpenLog { files: Vec::new(), current: 0, end: 0, tail: Vec::new(), seq: 0 };
         for (number, name) in names.into_iter().enumerate() {
-            let (kept, mut text) = keep(disk, &directory, name, bytes as usize / FILES.len()).await?;
+            let (audit_file, mut text) = open_file(disk, &directory, name, bytes as usize / FILES.len()).await?;
             let seq = last_seq(&text);
             if seq > log.seq || number == 0 {
                 // Also ends a torn line.
-                text.extend((1..kept.bytes).contains(&text.len()).then_some(FREE));
+                text.extend((1..audit_file.bytes).contains(&text.len()).then_some(FREE));
                 (log.current, log.end, log.seq) = (number, text.len(), seq);
                 log.tail = text.split_off(log.end - log.end % BLOCK);
             }
-            log.files.push(kept);
+            log.files.push(audit_file);
         }
         // Otherwise a crash could lose the files after their lines were acknowledged.
         transfer::sync_directory(disk, &directory).await?;
@@ -255,7 +255,7 @@ impl OpenLog {
     async fn append<D: Disk>(&mut self, disk: &D, line: &[u8]) -> Result<(), DiskError> {
         if self.end + line.len() > self.files[self.current].bytes {
             let oldest = (self.current + 1) % self.files.len();
-            let Kept { file, bytes } = &self.files[oldest];
+            let AuditFile { file, bytes } = &self.files[oldest];
             // Clear the file durably first, or old lines after the new ones would pass for the end of the log.
             write_whole(disk, file, &[], *bytes).await?;
             (self.current, self.end, self.tail) = (oldest, 0, Vec::new());
@@ -284,12 +284,12 @@ async fn directory<D: Disk>(disk: &D) -> Result<Directory, DiskError> {
 }
 
 /// Opens a file of at least `bytes`, and returns its [`Content::text`]. Completes a missing or partly written one.
-async fn keep<D: Disk>(
+async fn open_file<D: Disk>(
     disk: &D,
     directory: &Directory,
     name: &str,
     bytes: usize,
-) -> Result<(Kept, Vec<u8>), DiskError> {
+) -> Result<(AuditFile, Vec<u8>), DiskError> {
     let name = plain(name);
     let file = match transfer::open(disk, directory, &name, OpenFile::Existing, Access::Auto).await {
         Err(error) if error.is_absent() => transfer::open(disk, directory, &name, OpenFile::New, Access::Auto).await?,
@@ -301,7 +301,7 @@ async fn keep<D: Disk>(
         strandline_disk::files::allocate(disk, &file, bytes as u64).await?;
         write_whole(disk, &file, &content.text, bytes).await?;
     }
-    Ok((Kept { file, bytes }, content.text))
+    Ok((AuditFile { file, bytes }, content.text))
 }
 
 /// A file is scanned piece by piece as it is read, since a shard that did it in one go would stall appends.
@@ -327,12 +327,12 @@ impl Content {
 async fn read_whole<D: Disk>(disk: &D, file: &File) -> Result<Content, DiskError> {
     let mut content = Content::default();
     loop {
-        let buffer = transfer::take_buffer(disk, PIECE).await;
+        let buffer = transfer::take_buffer(disk, CHUNK_BYTES).await;
         // Unreadable blocks are skipped like torn lines.
         let (buffer, got) = transfer::read_around(disk, file, buffer, Position(content.length as u64)).await;
         let (got, _) = got?;
         content.push(buffer.get(..got).unwrap_or_default());
-        if got < PIECE || content.length >= FILE_BYTES_MAX {
+        if got < CHUNK_BYTES || content.length >= FILE_BYTES_MAX {
             return Ok(content);
         }
     }
@@ -340,11 +340,11 @@ async fn read_whole<D: Disk>(disk: &D, file: &File) -> Result<Content, DiskError
 
 /// Writes `text`, then free space up to `bytes`, which are whole blocks, and syncs the file.
 async fn write_whole<D: Disk>(disk: &D, file: &File, text: &[u8], bytes: usize) -> Result<(), DiskError> {
-    let mut pieces = text.chunks(PIECE);
+    let mut pieces = text.chunks(CHUNK_BYTES);
     let mut piece = Vec::new();
-    for start in (0..bytes).step_by(PIECE) {
+    for start in (0..bytes).step_by(CHUNK_BYTES) {
         pieces.next().unwrap_or_default().clone_into(&mut piece);
-        piece.resize(PIECE.min(bytes - start), FREE);
+        piece.resize(CHUNK_BYTES.min(bytes - start), FREE);
         let buffer = transfer::buffer_of(disk, &piece).await;
         transfer::write(disk, file, buffer, Position(start as u64), false).await.1?;
     }
@@ -395,14 +395,14 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_kept_over_restarts_and_the_oldest_file_makes_room() {
+    fn lines_survive_restarts_and_the_oldest_file_is_reused() {
         let world = SimWorld::new(1);
-        for life in 0..6_u64 {
+        for run in 0..6_u64 {
             let disk = world.open();
             let mut log = AuditLog::default();
             for number in 0..100 {
                 // Lines of about 300 bytes: a file of 16 KiB takes some 54 of them.
-                let actor = format!("{life}-{number}-{}", "x".repeat(220));
+                let actor = format!("{run}-{number}-{}", "x".repeat(220));
                 note(&disk, &mut log, record(&actor)).expect("written");
             }
             drop(disk);
@@ -444,11 +444,11 @@ mod tests {
             let disk = world.open();
             let mut log = AuditLog::default();
             world.inject(Fault { when: When::KthOperation(k), what: What::Errno(Errno::IO), times: Times::Once });
-            let told: Vec<bool> =
+            let written: Vec<bool> =
                 ["b", "c", "d"].into_iter().map(|actor| note(&disk, &mut log, record(actor)).is_ok()).collect();
             world.clear_faults();
             note(&disk, &mut log, record("e")).expect("the fault is over");
-            assert!(told.iter().filter(|told| !**told).count() <= 1, "operation {k}: {told:?}");
+            assert!(written.iter().filter(|written| !**written).count() <= 1, "operation {k}: {written:?}");
             drop(disk);
             world.power_failure(Loss::DropAll);
             let mut found: Vec<String> = actors(&world).into_iter().map(|(_, actor)| actor).collect();
@@ -473,7 +473,7 @@ mod tests {
         let content = world.read_file("audit/0.jsonl").expect("a file");
         let lines: Vec<&[u8]> = content.split(|byte| *byte == FREE).filter(|line| !line.is_empty()).collect();
         assert_eq!(lines.len(), 4);
-        assert!(lines[3].starts_with(b"{\"seq\":2,"), "a number that nobody was given is not taken for one");
+        assert!(lines[3].starts_with(b"{\"seq\":2,"), "the sequence number of a torn line is ignored");
     }
 
     #[test]
@@ -487,9 +487,9 @@ mod tests {
             note(&disk, &mut AuditLog::default(), record("replaced")).expect("written");
             let file = |filler, third: &[u8]| {
                 let mut content = first.clone();
-                content.resize(3 * PIECE - before_boundary, filler);
+                content.resize(3 * CHUNK_BYTES - before_boundary, filler);
                 content.extend([&second, third].concat());
-                content.resize(5 * PIECE, filler);
+                content.resize(5 * CHUNK_BYTES, filler);
                 content
             };
             world.put_file("audit/0.jsonl", &file(0, &[]));

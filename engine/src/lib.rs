@@ -80,8 +80,8 @@ pub use shard::protocol::{
     SegmentInfo, SegmentState, Sighted, Truncated, Verified,
 };
 pub use store::{
-    Appending, Applied, Asked, Audited, AuditedRefusal, BudgetStatus, Compacting, Counters, Deed, Follower, Inventory,
-    ListedSegments, Log, MemoryBounds, MultiAppend, Pin, PolicyDesk, ReadOptions, Reading, ReclaimStatus,
+    Appending, Applied, PendingOperation, Audited, AuditedRefusal, BudgetStatus, Compacting, Counters, AuditEvent, Follower, Inventory,
+    ListedSegments, Log, MemoryBounds, MultiAppend, Pin, PolicyAdmin, ReadOptions, Reading, ReclaimStatus,
     ReplicaPosition, ReplicaUpdate, RootEntry, Rotated, Rows, Seeking, ShardDriver, ShardStarter, Snapshot, Store,
     Subscription, Table, WaitingOrphan, WriteStatus,
 };
@@ -95,3 +95,6 @@ pub use strandline_disk::host::Backend;
 pub use strandline_disk::{Capabilities, DiskError, EntryKind, HostClock, Limits, Now};
 #[doc(hidden)]
 pub use {log::access::Reservation, role::StoredRole};
+
+// The names under which these types were first released.
+pub use store::{AuditEvent as Deed, PendingOperation as Asked, PolicyAdmin as PolicyDesk};

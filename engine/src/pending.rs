@@ -31,14 +31,14 @@ pub trait Unanswered {
     fn unanswered() -> Self;
 }
 
-struct Place<T> {
+struct Channel<T> {
     value: ArrayQueue<T>,
     waker: AtomicWaker,
 }
 
-impl<T> Place<T> {
-    fn new() -> sync::Arc<Place<T>> {
-        sync::Arc::new(Place { value: ArrayQueue::new(1), waker: AtomicWaker::new() })
+impl<T> Channel<T> {
+    fn new() -> sync::Arc<Channel<T>> {
+        sync::Arc::new(Channel { value: ArrayQueue::new(1), waker: AtomicWaker::new() })
     }
 }
 
@@ -55,7 +55,7 @@ pub(crate) trait Slots<T>: Send + Sync {
 
 /// Where a result arrives.
 enum Source<T> {
-    Channel(sync::Arc<Place<T>>),
+    Channel(sync::Arc<Channel<T>>),
     Slot(Arc<dyn Slots<T>>, u8),
     Taken,
 }
@@ -63,7 +63,7 @@ enum Source<T> {
 impl<T> Clone for Source<T> {
     fn clone(&self) -> Self {
         match self {
-            Source::Channel(place) => Source::Channel(place.clone()),
+            Source::Channel(channel) => Source::Channel(channel.clone()),
             Source::Slot(slots, slot) => Source::Slot(slots.clone(), *slot),
             Source::Taken => Source::Taken,
         }
@@ -74,7 +74,7 @@ impl<T> Source<T> {
     /// Registers `waker` for the result. The caller must then check whether it has already arrived.
     fn register(&self, waker: &Waker) {
         match self {
-            Source::Channel(place) => place.waker.register(waker),
+            Source::Channel(channel) => channel.waker.register(waker),
             Source::Slot(slots, slot) => slots.register(*slot, waker),
             Source::Taken => {}
         }
@@ -126,13 +126,13 @@ pub fn unblock<T: Send + 'static>(
 
 /// Creates a one-shot channel.
 pub fn pair<T: Unanswered>() -> (Answer<T>, Pending<T>) {
-    let place = Place::new();
-    (Answer { place: Some(place.clone()) }, Pending(Source::Channel(place)))
+    let channel = Channel::new();
+    (Answer { channel: Some(channel.clone()) }, Pending(Source::Channel(channel)))
 }
 
 /// The sending half of a one-shot channel.
 pub struct Answer<T: Unanswered> {
-    place: Option<sync::Arc<Place<T>>>,
+    channel: Option<sync::Arc<Channel<T>>>,
 }
 
 impl<T: Unanswered> Answer<T> {
@@ -151,20 +151,20 @@ impl<T: Unanswered> Answer<T> {
 
     /// Whether the receiver has been dropped.
     pub(crate) fn is_abandoned(&self) -> bool {
-        self.place.as_ref().is_some_and(|place| sync::Arc::strong_count(place) == 1)
+        self.channel.as_ref().is_some_and(|channel| sync::Arc::strong_count(channel) == 1)
     }
 
     fn fill(&mut self, value: T) -> Option<Waker> {
-        let place = self.place.take()?;
+        let channel = self.channel.take()?;
         // The push cannot fail, because only the sender fills the channel, and only once.
-        let _ = place.value.push(value);
-        place.waker.take()
+        let _ = channel.value.push(value);
+        channel.waker.take()
     }
 }
 
 impl<T: Unanswered> Drop for Answer<T> {
     fn drop(&mut self) {
-        if self.place.is_some()
+        if self.channel.is_some()
             && let Some(waker) = self.fill(T::unanswered())
         {
             waker.wake();
@@ -193,7 +193,7 @@ impl<T> Pending<T> {
     /// Takes the result if it is ready. Always returns `None` once it has been taken.
     pub fn try_take(&mut self) -> Option<T> {
         let value = match &self.0 {
-            Source::Channel(place) => place.value.pop(),
+            Source::Channel(channel) => channel.value.pop(),
             Source::Slot(slots, slot) => slots.get(*slot),
             Source::Taken => None,
         }?;
@@ -232,7 +232,7 @@ impl<T> Pending<T> {
         let source = self.0.clone();
         let callback = Arc::new(Callback { pending: Mutex::new(Some((self, Box::new(f)))) });
         source.register(&Waker::from(callback.clone()));
-        callback.run_if_answered();
+        callback.run_if_ready();
     }
 }
 
@@ -251,7 +251,7 @@ impl<T> Future for Pending<T> {
 impl<T> std::fmt::Debug for Pending<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let is_waiting = match &self.0 {
-            Source::Channel(place) => place.value.is_empty(),
+            Source::Channel(channel) => channel.value.is_empty(),
             Source::Slot(slots, slot) => slots.get(*slot).is_none(),
             Source::Taken => false,
         };
@@ -331,21 +331,21 @@ impl<A, B> std::fmt::Debug for Unfinished<A, B> {
     }
 }
 
-type Called<T> = (Pending<T>, Box<dyn FnOnce(T) + Send>);
+type Registered<T> = (Pending<T>, Box<dyn FnOnce(T) + Send>);
 
 /// A waker that runs a closure once the result is ready.
 struct Callback<T> {
-    pending: Mutex<Option<Called<T>>>,
+    pending: Mutex<Option<Registered<T>>>,
 }
 
 impl<T> Callback<T> {
-    fn run_if_answered(&self) {
-        let answered = {
+    fn run_if_ready(&self) {
+        let ready = {
             let mut guard = self.pending.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
             let value = guard.as_mut().and_then(|(pending, _)| pending.try_take());
             value.and_then(|value| guard.take().map(|(_, f)| (value, f)))
         };
-        if let Some((value, f)) = answered {
+        if let Some((value, f)) = ready {
             // A panic in application code must not kill the shard thread, which serves other callers too.
             if catch_unwind(AssertUnwindSafe(|| f(value))).is_err() {
                 tracing::error!("an application callback panicked after receiving its result");
@@ -356,7 +356,7 @@ impl<T> Callback<T> {
 
 impl<T: Send + 'static> Wake for Callback<T> {
     fn wake(self: Arc<Self>) {
-        self.run_if_answered();
+        self.run_if_ready();
     }
 }
 
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_reaches_a_waiting_thread() {
+    fn a_result_reaches_a_waiting_thread() {
         let (answer, pending) = pair();
         let waiter = std::thread::spawn(move || pending.wait());
         std::thread::sleep(std::time::Duration::from_millis(5));
@@ -394,14 +394,14 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_is_never_given_is_answered_all_the_same() {
+    fn a_dropped_sender_delivers_the_fallback() {
         let (answer, pending) = pair::<u32>();
         drop(answer);
         assert_eq!(pending.wait(), u32::MAX);
     }
 
     #[test]
-    fn a_callback_runs_once_whether_the_answer_is_early_or_late() {
+    fn a_callback_runs_once_whether_the_result_is_early_or_late() {
         for early in [true, false] {
             let (answer, pending) = pair();
             let (sent, seen) = mpsc::channel();

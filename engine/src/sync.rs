@@ -26,23 +26,23 @@ mod real {
     }
 
     /// A futex-based event count on which any number of threads can sleep.
-    pub(crate) struct Rings(AtomicU32);
+    pub(crate) struct EventCount(AtomicU32);
 
-    impl Rings {
-        pub(crate) fn new() -> Rings {
-            Rings(AtomicU32::new(0))
+    impl EventCount {
+        pub(crate) fn new() -> EventCount {
+            EventCount(AtomicU32::new(0))
         }
 
-        pub(crate) fn heard(&self) -> u32 {
+        pub(crate) fn count(&self) -> u32 {
             self.0.load(Ordering::Acquire)
         }
 
         /// Sleeps unless the count has changed from `seen`. May wake spuriously.
-        pub(crate) fn sleep(&self, heard: u32) {
-            let _ = futex::wait(&self.0, futex::Flags::PRIVATE, heard, None);
+        pub(crate) fn sleep(&self, seen: u32) {
+            let _ = futex::wait(&self.0, futex::Flags::PRIVATE, seen, None);
         }
 
-        pub(crate) fn ring(&self) {
+        pub(crate) fn notify_all(&self) {
             self.0.fetch_add(1, Ordering::Release);
             let _ = futex::wake(&self.0, futex::Flags::PRIVATE, i32::MAX as u32);
         }
@@ -116,30 +116,30 @@ mod modelled {
     }
 
     /// The event count, implemented with a lock.
-    pub(crate) struct Rings {
+    pub(crate) struct EventCount {
         count: Mutex<u32>,
-        rung: Condvar,
+        changed: Condvar,
     }
 
-    impl Rings {
-        pub(crate) fn new() -> Rings {
-            Rings { count: Mutex::new(0), rung: Condvar::new() }
+    impl EventCount {
+        pub(crate) fn new() -> EventCount {
+            EventCount { count: Mutex::new(0), changed: Condvar::new() }
         }
 
-        pub(crate) fn heard(&self) -> u32 {
+        pub(crate) fn count(&self) -> u32 {
             *self.count.lock().expect("no panic while it is held")
         }
 
-        pub(crate) fn sleep(&self, heard: u32) {
+        pub(crate) fn sleep(&self, seen: u32) {
             let mut count = self.count.lock().expect("no panic while it is held");
-            while *count == heard {
-                count = self.rung.wait(count).expect("no panic while it is held");
+            while *count == seen {
+                count = self.changed.wait(count).expect("no panic while it is held");
             }
         }
 
-        pub(crate) fn ring(&self) {
+        pub(crate) fn notify_all(&self) {
             *self.count.lock().expect("no panic while it is held") += 1;
-            self.rung.notify_all();
+            self.changed.notify_all();
         }
     }
 
@@ -193,7 +193,7 @@ mod modelled {
         }
 
         fn exchange(&self, waker: Option<Waker>) -> Option<Waker> {
-            let mut held = self.waker.try_lock().expect("the states keep everybody else out");
+            let mut held = self.waker.try_lock().expect("the state grants exclusive access");
             std::mem::replace(&mut *held, waker)
         }
 

@@ -195,8 +195,8 @@ mod tests {
         let mut builder = BatchBuilder::new(LIMITS);
         let headers = [Header { name: b"h", value: None }];
         let record = Record { key: Some(b"k"), value: None, headers: &headers, timestamp_ms: Some(5) };
-        builder.push(&valued(b"one")).expect("room");
-        builder.push(&record).expect("room");
+        builder.push(&valued(b"one")).expect("fits");
+        builder.push(&record).expect("fits");
         builder.set_host_bytes([9; HOST_BYTES]);
         let batch = builder.build().expect("two records");
         assert_eq!((batch.record_count(), batch.client_time_max_ms(), batch.host_bytes()), (2, Some(5), &[9; 32]));
@@ -215,7 +215,7 @@ mod tests {
     fn a_batch_takes_records_up_to_its_limit_and_not_one_more() {
         let mut builder = BatchBuilder::new(LIMITS);
         for _ in 0..3 {
-            builder.push(&valued(b"v")).expect("room");
+            builder.push(&valued(b"v")).expect("fits");
         }
         let before = builder.payload_bytes();
         assert_eq!(builder.push(&valued(b"v")), Err(BatchError::TooManyRecords { limit: 3 }));
@@ -225,13 +225,13 @@ mod tests {
     #[test]
     fn a_batch_takes_bytes_up_to_its_limit_and_not_one_more() {
         let mut builder = BatchBuilder::new(LIMITS);
-        builder.push(&valued(b"v")).expect("room");
-        let room = 1000 - builder.payload_bytes() - RECORD_HEADER_BYTES - 1;
+        builder.push(&valued(b"v")).expect("fits");
+        let free = 1000 - builder.payload_bytes() - RECORD_HEADER_BYTES - 1;
         let late = Record { timestamp_ms: Some(7), key: None, ..valued(&[0; 1000]) };
         assert_eq!(builder.push(&late), Err(BatchError::TooLarge { limit: 1000, size: 30 + 28 + 1000 }));
-        let refused = builder.push(&valued(&vec![0; room + 1]));
+        let refused = builder.push(&valued(&vec![0; free + 1]));
         assert_eq!(refused, Err(BatchError::TooLarge { limit: 1000, size: 1001 }));
-        builder.push(&valued(&vec![0; room])).expect("exactly the room that is left");
+        builder.push(&valued(&vec![0; free])).expect("an exact fit");
 
         let batch = builder.build().expect("two records");
         assert_eq!((batch.payload().len(), batch.record_count()), (1000, 2));
@@ -248,11 +248,11 @@ mod tests {
     }
 
     #[test]
-    fn flags_tell_of_tombstones_and_of_records_without_key() {
+    fn flags_record_tombstones_and_missing_keys() {
         let flags = |record: &Record<'_>| {
             let mut builder = BatchBuilder::new(LIMITS);
-            builder.push(record).expect("room");
-            builder.push(&valued(b"v")).expect("room");
+            builder.push(record).expect("fits");
+            builder.push(&valued(b"v")).expect("fits");
             builder.build().expect("two records").flags()
         };
         assert_eq!(flags(&valued(b"")), Flags::default());
@@ -264,7 +264,7 @@ mod tests {
     fn a_batch_knows_its_largest_client_timestamp_wherever_it_stands() {
         let mut builder = BatchBuilder::new(LIMITS);
         for timestamp_ms in [Some(-9), Some(4), None] {
-            builder.push(&Record { timestamp_ms, ..valued(b"v") }).expect("room");
+            builder.push(&Record { timestamp_ms, ..valued(b"v") }).expect("fits");
         }
         assert_eq!(builder.build().expect("three records").client_time_max_ms(), Some(4));
     }
@@ -272,23 +272,23 @@ mod tests {
     #[test]
     fn a_buffer_is_reused_without_allocating() {
         let mut builder = BatchBuilder::with_buffer(LIMITS, Vec::with_capacity(1000));
-        builder.push(&valued(b"first life")).expect("room");
+        builder.push(&valued(b"first life")).expect("fits");
         let buffer = builder.build().expect("a record").into_payload();
-        let (room, place) = (buffer.capacity(), buffer.as_ptr());
+        let (capacity, address) = (buffer.capacity(), buffer.as_ptr());
 
         let mut builder = BatchBuilder::with_buffer(LIMITS, buffer);
         assert_eq!(builder.payload_bytes(), 0);
-        builder.push(&valued(&[0; 900])).expect("room");
+        builder.push(&valued(&[0; 900])).expect("fits");
         let buffer = builder.build().expect("a record").into_payload();
-        assert_eq!((buffer.capacity(), buffer.as_ptr()), (room, place));
+        assert_eq!((buffer.capacity(), buffer.as_ptr()), (capacity, address));
     }
 
     #[test]
-    fn a_compressed_batch_is_summed_up_over_what_is_stored() {
+    fn the_checksum_covers_the_compressed_payload() {
         for codec in [Codec::Lz4, Codec::Zstd] {
             let mut builder = BatchBuilder::with_buffer(LIMITS, Vec::with_capacity(1000));
-            builder.push(&valued(&[7; 900])).expect("room");
-            let place = builder.buffer.as_ptr();
+            builder.push(&valued(&[7; 900])).expect("fits");
+            let address = builder.buffer.as_ptr();
             let batch = builder.build_compressed(codec).expect("a record");
             assert_eq!((batch.codec(), batch.uncompressed_bytes()), (codec, Some(929)));
             assert!(batch.payload().len() < 100, "{codec}: {} bytes", batch.payload().len());
@@ -297,7 +297,7 @@ mod tests {
             assert_eq!((header.codec, header.uncompressed_bytes), (codec, 929));
             assert_eq!(header.payload_bytes as usize, batch.payload().len());
             let buffer = batch.into_payload();
-            assert_eq!(buffer.as_ptr(), place, "the buffer is still the caller's");
+            assert_eq!(buffer.as_ptr(), address, "the buffer is still the caller's");
         }
     }
 
@@ -305,7 +305,7 @@ mod tests {
     fn a_batch_that_does_not_shrink_is_stored_as_it_is() {
         let noise = crate::format::any::noise(9000);
         let mut builder = BatchBuilder::new(BatchLimits { bytes_max: 10_000, ..LIMITS });
-        builder.push(&valued(&noise)).expect("room");
+        builder.push(&valued(&noise)).expect("fits");
         let plain = builder.clone().build().expect("a record");
         assert_eq!((plain.codec(), plain.uncompressed_bytes()), (Codec::None, Some(9029)));
         for codec in [Codec::Lz4, Codec::Zstd] {
@@ -317,7 +317,7 @@ mod tests {
     fn codecs_of_others_are_refused() {
         for codec in [Codec::Gzip, Codec::Snappy] {
             let mut builder = BatchBuilder::new(LIMITS);
-            builder.push(&valued(b"v")).expect("room");
+            builder.push(&valued(b"v")).expect("fits");
             assert_eq!(builder.build_compressed(codec), Err(BatchError::NotOurs(codec.name())));
         }
     }

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_host_says_stands_in_the_header() {
+    fn declared_metadata_is_stored_in_the_header() {
         let batch = Batch::foreign(example(), LIMITS).expect("exactly at the limits");
         assert_eq!((batch.payload(), batch.record_count()), (&b"ten bytes!"[..], 3));
         let header = batch.header(Offset(100));

@@ -240,7 +240,7 @@ mod tests {
     fn builder(values: &[&[u8]]) -> BatchBuilder {
         let mut builder = BatchBuilder::new(LIMITS);
         for value in values {
-            builder.push(&Record { value: Some(value), ..Record::default() }).expect("room");
+            builder.push(&Record { value: Some(value), ..Record::default() }).expect("fits");
         }
         builder
     }
@@ -300,12 +300,12 @@ mod tests {
         let (header, length) = (batch.header(Offset(0)), batch.payload().len());
         let handed_out =
             |bytes: Vec<u8>, payload| StoredBatch::new(Position(0), header, Arc::new(bytes.into()), payload).is_some();
-        let mut rotten = batch.payload().to_vec();
-        assert!(handed_out(rotten.clone(), 0..length));
-        assert!(!handed_out(rotten.clone(), 0..length - 1));
-        assert!(!handed_out(rotten.clone(), 0..length + 1));
-        rotten[length - 1] ^= 1;
-        assert!(!handed_out(rotten, 0..length));
+        let mut corrupt = batch.payload().to_vec();
+        assert!(handed_out(corrupt.clone(), 0..length));
+        assert!(!handed_out(corrupt.clone(), 0..length - 1));
+        assert!(!handed_out(corrupt.clone(), 0..length + 1));
+        corrupt[length - 1] ^= 1;
+        assert!(!handed_out(corrupt, 0..length));
     }
 
     #[test]

@@ -138,14 +138,14 @@ pub(super) fn batch_header() -> impl Strategy<Value = BatchHeader> {
 
 /// One batch of a file under test; a mark when its payload is all zero.
 #[derive(Clone, Debug)]
-pub(crate) struct Wanted {
+pub(crate) struct TestBatch {
     pub(super) payload: Vec<u8>,
 }
 
 /// Encodes consecutive batches from `start`. Also returns the position and header of each.
-pub(crate) fn file_of(batches: &[Wanted], uid: Uid, start: Position) -> (Vec<u8>, Vec<(Position, BatchHeader)>) {
+pub(crate) fn file_of(batches: &[TestBatch], uid: Uid, start: Position) -> (Vec<u8>, Vec<(Position, BatchHeader)>) {
     let (mut bytes, mut placed, mut next) = (Vec::new(), Vec::new(), Offset(0));
-    for Wanted { payload } in batches {
+    for TestBatch { payload } in batches {
         let records = if payload.iter().all(|&byte| byte == 0) { 0 } else { payload.len().min(3) as u32 };
         let end = next.plus(u64::from(records));
         let payload_bytes = payload.len() as u32;
@@ -168,11 +168,11 @@ pub(crate) fn file_of(batches: &[Wanted], uid: Uid, start: Position) -> (Vec<u8>
     (bytes, placed)
 }
 
-pub(crate) fn wanted() -> impl Strategy<Value = Vec<Wanted>> {
+pub(crate) fn wanted() -> impl Strategy<Value = Vec<TestBatch>> {
     let length = prop_oneof![Just(0), 1..20_usize, 100..300_usize];
     let payload = (length, 0..4_u8).prop_flat_map(|(length, kind)| {
         // Every fourth is a mark that pads.
         prop::collection::vec(if kind == 0 { Just(0).boxed() } else { any::<u8>().boxed() }, length)
     });
-    prop::collection::vec(payload.prop_map(|payload| Wanted { payload }), 0..8)
+    prop::collection::vec(payload.prop_map(|payload| TestBatch { payload }), 0..8)
 }

@@ -3,7 +3,7 @@
 //! Callers check continuity between batches (offsets, times, incarnation and epoch).
 
 use super::checksum::{Checksum, crc32c};
-use super::field::{Reader, Writer, counted};
+use super::field::{Reader, Writer, checked_counter};
 use crate::id::{Epoch, Life, Offset, Uid};
 use strandline_disk::Position;
 
@@ -258,8 +258,8 @@ impl BatchHeader {
             client_time_max_ms: reader.time().ok_or(short)?,
             durable_to: Offset(reader.u64().ok_or(short)?),
             tombstone_horizon_ms: reader.u64().ok_or(short)?,
-            epoch: Epoch(counted(reader.u64().ok_or(short)?).ok_or(NotABatch::Field("epoch"))?),
-            life: Life(counted(reader.u64().ok_or(short)?).ok_or(NotABatch::Field("life"))?),
+            epoch: Epoch(checked_counter(reader.u64().ok_or(short)?).ok_or(NotABatch::Field("epoch"))?),
+            life: Life(checked_counter(reader.u64().ok_or(short)?).ok_or(NotABatch::Field("life"))?),
             records: reader.u32().ok_or(short)?,
             codec: reader.u8().and_then(Codec::of).ok_or(NotABatch::Field("codec"))?,
             flags: reader.u8().and_then(Flags::of).ok_or(NotABatch::Field("flags"))?,
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_stands_where_the_format_says() {
+    fn the_layout_matches_the_specification() {
         assert_eq!(example().encode(UID, AT), example_by_the_table());
         assert_eq!(decode(&example_by_the_table()), Ok(example()));
     }
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_are_told_from_anything_else_without_magic() {
+    fn zeros_are_distinguished_from_a_wrong_magic() {
         assert_eq!(decode(&[0; 128]), Err(NotABatch::Empty));
         let mut bytes = [0; 128];
         bytes[127] = 1;
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_that_never_may_be_are_refused_by_name() {
+    fn invalid_fields_are_rejected_by_name() {
         let at_8 = |field: u32| (8, field.to_le_bytes().to_vec());
         let unpacked = |field: u32| (120, field.to_le_bytes().to_vec());
         let mark_of = |bytes: u32, crc: u32, codec: u8, flags: u8| {
@@ -537,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_takes_offsets_and_says_nothing_else() {
+    fn a_gap_has_offsets_and_no_payload() {
         let gap = BatchHeader::gap(Offset(7), Offset(70), &example());
         assert!(gap.is_mark() && gap.total_length() == HEADER_BYTES);
         assert_eq!(BatchHeader::decode(&gap.encode(UID, AT), UID, AT, PAYLOAD_BYTES_MAX), Ok(gap));

@@ -140,7 +140,7 @@ impl StoreFormat {
         let store = StoreId(reader.u128().ok_or(BlockError::Field("store"))?);
         let release = reader.short_bytes().filter(|text| text.len() <= RELEASE_BYTES_MAX);
         let release = release.and_then(|text| std::str::from_utf8(text).ok()).ok_or(BlockError::Field("release"))?;
-        nothing_left(reader)?;
+        check_rest_is_zero(reader)?;
         Ok(StoreFormat { store, release: release.to_owned() })
     }
 }
@@ -166,13 +166,13 @@ impl StoreIdentity {
     pub fn decode(bytes: &[u8]) -> Result<StoreIdentity, BlockError> {
         let mut reader = decode(Magic::Identity, bytes)?;
         let store = StoreId(reader.u128().ok_or(BlockError::Field("store"))?);
-        nothing_left(reader)?;
+        check_rest_is_zero(reader)?;
         Ok(StoreIdentity { store })
     }
 }
 
 /// Checks that what is left of a block is zero.
-pub(super) fn nothing_left(reader: Reader<'_>) -> Result<(), BlockError> {
+pub(super) fn check_rest_is_zero(reader: Reader<'_>) -> Result<(), BlockError> {
     if reader.is_zero() { Ok(()) } else { Err(BlockError::Field("rest")) }
 }
 
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_stands_where_the_format_says() {
+    fn the_layout_matches_the_specification() {
         let mut block = [0; 4096];
         put(&mut block, 0, b"STRFORMT");
         put(&mut block, 12, 1_u32.to_le_bytes());
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_that_never_may_be_are_refused_by_name() {
+    fn invalid_fields_are_rejected_by_name() {
         for (field, at, value) in [("release", 32, vec![0, 1]), ("release", 34, vec![0xff]), ("rest", 4095, vec![1])] {
             let mut block = format().encode();
             put(&mut block, at, value);

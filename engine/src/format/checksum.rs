@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sum_of_any_part_follows_from_those_of_the_beginnings() {
+    fn the_checksum_of_any_range_is_correct() {
         let bytes: Vec<u8> = (0..=255).chain(0..77).collect();
         let sums = Sums::of(&bytes);
         for start in (0..=bytes.len()).step_by(8) {

@@ -13,7 +13,7 @@ use zstd::zstd_safe::{BLOCKSIZE_MAX, ResetDirective};
 const ZSTD_LEVEL: i32 = 3;
 
 /// A thread's scratch buffer is freed after a batch if it is larger than this.
-const ROOM_BYTES_KEPT: usize = 4 << 20;
+const SCRATCH_BYTES_MAX: usize = 4 << 20;
 
 /// How a payload is compressed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -74,19 +74,19 @@ impl std::fmt::Display for Codec {
 }
 
 /// Per-thread compression state. It is reused because creating it costs more than compressing a small batch.
-struct Packing {
-    room: Vec<u8>,
+struct Compressors {
+    scratch: Vec<u8>,
     lz4: CompressTable,
     zstd: Option<Compressor<'static>>,
 }
 
 /// A compressed payload's buffer is never shrunk below this capacity.
-const EMPTY_BYTES_KEPT: usize = 16 << 10;
+const CAPACITY_MIN: usize = 16 << 10;
 
 thread_local! {
-    static PACKING: RefCell<Packing> =
-        RefCell::new(Packing { room: Vec::new(), lz4: CompressTable::default(), zstd: None });
-    static UNPACKING: RefCell<Option<Decompressor<'static>>> = const { RefCell::new(None) };
+    static COMPRESSORS: RefCell<Compressors> =
+        RefCell::new(Compressors { scratch: Vec::new(), lz4: CompressTable::default(), zstd: None });
+    static DECOMPRESSOR: RefCell<Option<Decompressor<'static>>> = const { RefCell::new(None) };
 }
 
 /// Compresses `payload` in place and returns the codec used, or [`Codec::None`] if the payload would not shrink or the
@@ -97,62 +97,62 @@ pub(crate) fn pack(codec: Codec, payload: &mut Vec<u8>) -> Codec {
 
 /// As [`pack`], for a payload that begins at index `start`.
 pub(crate) fn pack_from(start: usize, codec: Codec, buffer: &mut Vec<u8>) -> Codec {
-    PACKING.with_borrow_mut(|packing| {
+    COMPRESSORS.with_borrow_mut(|compressors| {
         let payload = buffer.get(start..).unwrap_or_default();
         let packed = match codec {
-            Codec::Lz4 => packing.lz4(payload),
-            Codec::Zstd => packing.zstd(payload),
+            Codec::Lz4 => compressors.lz4(payload),
+            Codec::Zstd => compressors.zstd(payload),
             Codec::None | Codec::Gzip | Codec::Snappy => None,
         };
-        let smaller = packed.and_then(|length| packing.room.get(..length)).filter(|it| it.len() < payload.len());
+        let smaller = packed.and_then(|length| compressors.scratch.get(..length)).filter(|it| it.len() < payload.len());
         let codec = match smaller {
             Some(bytes) => {
                 // Copy the result back, so that the caller keeps its buffer and capacity.
                 buffer.truncate(start);
                 buffer.extend_from_slice(bytes);
                 // Shrink a large, mostly empty buffer, since queued payloads are accounted by their length.
-                buffer.shrink_to(buffer.len().saturating_mul(2).max(EMPTY_BYTES_KEPT));
+                buffer.shrink_to(buffer.len().saturating_mul(2).max(CAPACITY_MIN));
                 codec
             }
             None => Codec::None,
         };
-        if packing.room.len() > ROOM_BYTES_KEPT {
-            packing.room = Vec::new();
+        if compressors.scratch.len() > SCRATCH_BYTES_MAX {
+            compressors.scratch = Vec::new();
         }
         codec
     })
 }
 
-impl Packing {
+impl Compressors {
     /// Compresses `payload` into `scratch` as an LZ4 block, and returns its length.
     fn lz4(&mut self, payload: &[u8]) -> Option<usize> {
-        self.need_room(get_maximum_output_size(payload.len()));
-        compress_into_with_table(payload, &mut self.room, &mut self.lz4).ok()
+        self.reserve_scratch(get_maximum_output_size(payload.len()));
+        compress_into_with_table(payload, &mut self.scratch, &mut self.lz4).ok()
     }
 
     /// Compresses `payload` into `scratch` as a Zstandard frame, and returns its length, or `None` if it would grow.
     fn zstd(&mut self, payload: &[u8]) -> Option<usize> {
-        self.need_room(payload.len());
-        let room = self.room.get_mut(..payload.len())?;
+        self.reserve_scratch(payload.len());
+        let scratch = self.scratch.get_mut(..payload.len())?;
         if self.zstd.is_none() {
             self.zstd = Compressor::new(ZSTD_LEVEL).ok();
         }
         let compressor = self.zstd.as_mut()?;
         if !needs_steps(payload.len()) {
-            return compressor.compress_to_buffer(payload, room).ok();
+            return compressor.compress_to_buffer(payload, scratch).ok();
         }
         // The last frame is unfinished if it did not fit.
         compressor.context_mut().reset(ResetDirective::SessionOnly).ok()?;
-        let mut encoder = zstd::Encoder::with_context(room, compressor.context_mut());
+        let mut encoder = zstd::Encoder::with_context(scratch, compressor.context_mut());
         encoder.set_pledged_src_size(Some(payload.len() as u64)).ok()?;
         write_in_steps(&mut encoder, payload).ok()?;
         payload.len().checked_sub(encoder.finish().ok()?.len())
     }
 
     /// The buffer does not shrink between batches, so only new space is zeroed.
-    fn need_room(&mut self, bytes: usize) {
-        if self.room.len() < bytes {
-            self.room.resize(bytes, 0);
+    fn reserve_scratch(&mut self, bytes: usize) {
+        if self.scratch.len() < bytes {
+            self.scratch.resize(bytes, 0);
         }
     }
 }
@@ -218,12 +218,12 @@ pub fn unpack_up_to(codec: Codec, packed: &[u8], limit: u32) -> Result<Vec<u8>, 
     if got.is_some_and(|got| got <= limit as usize) { Ok(bytes) } else { Err(refused) }
 }
 
-fn unpack_zstd(packed: &[u8], room: &mut [u8]) -> Option<usize> {
-    UNPACKING.with_borrow_mut(|kept| {
+fn unpack_zstd(packed: &[u8], output: &mut [u8]) -> Option<usize> {
+    DECOMPRESSOR.with_borrow_mut(|kept| {
         if kept.is_none() {
             *kept = Decompressor::new().ok();
         }
-        kept.as_mut()?.decompress_to_buffer(packed, room).ok()
+        kept.as_mut()?.decompress_to_buffer(packed, output).ok()
     })
 }
 
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_host_packed_is_unpacked_in_any_codec_and_never_beyond_the_limit() {
+    fn application_data_decompresses_in_any_codec_up_to_the_limit() {
         use std::io::Write;
         let payload = b"again and again, ".repeat(200);
         let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
@@ -322,9 +322,9 @@ mod tests {
         for codec in OURS {
             let mut bytes = Vec::with_capacity(10_000);
             bytes.resize(5000, 7);
-            let (place, room) = (bytes.as_ptr(), bytes.capacity());
+            let (address, capacity) = (bytes.as_ptr(), bytes.capacity());
             assert_eq!(pack(codec, &mut bytes), codec);
-            assert_eq!((bytes.as_ptr(), bytes.capacity()), (place, room));
+            assert_eq!((bytes.as_ptr(), bytes.capacity()), (address, capacity));
         }
     }
 

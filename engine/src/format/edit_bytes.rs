@@ -1,7 +1,7 @@
 //! Encodes each edit as its kind, its length, and its fields in the order of docs/reference/format.md.
 
 use super::edit::{Edit, EditError, ReleaseReason, ScrubAt, ScrubCursor};
-use super::field::{Reader, Writer, counted, counted_generation, log_of, segment_of};
+use super::field::{Reader, Writer, checked_counter, checked_generation, log_of, segment_of};
 use super::policy_edit::PolicyEdit;
 use crate::id::{Cleaned, Epoch, Generation, Life, LogId, Offset, SegmentId, Uid};
 use strandline_disk::Position;
@@ -199,7 +199,7 @@ fn read_cleaned(fields: &mut Reader<'_>) -> Result<Cleaned, EditError> {
 
 fn read_fields(kind: u8, fields: &mut Reader<'_>) -> Result<Edit, EditError> {
     let edit = match kind {
-        1 => Edit::Opened { life: Life(counted(read_u64(fields)?).ok_or(EditError::Field("life"))?) },
+        1 => Edit::Opened { life: Life(checked_counter(read_u64(fields)?).ok_or(EditError::Field("life"))?) },
         2 => Edit::LogCreated { log: read_log(fields)? },
         3 => Edit::Prepared {
             segment: read_segment(fields)?,
@@ -320,11 +320,11 @@ pub(super) fn read_segment(fields: &mut Reader<'_>) -> Result<SegmentId, EditErr
 }
 
 pub(super) fn read_generation(fields: &mut Reader<'_>) -> Result<Generation, EditError> {
-    counted_generation(read_u32(fields)?).ok_or(EditError::Field("generation"))
+    checked_generation(read_u32(fields)?).ok_or(EditError::Field("generation"))
 }
 
 fn read_epoch(fields: &mut Reader<'_>) -> Result<Epoch, EditError> {
-    counted(read_u64(fields)?).map(Epoch).ok_or(EditError::Field("epoch"))
+    checked_counter(read_u64(fields)?).map(Epoch).ok_or(EditError::Field("epoch"))
 }
 
 fn read_u32(fields: &mut Reader<'_>) -> Result<u32, EditError> {
@@ -515,7 +515,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn every_field_stands_where_the_format_says() {
+    fn the_layout_matches_the_specification() {
         for (edit, bytes) in by_the_table().into_iter().chain(policies_by_the_table()) {
             assert_eq!(encode(&edit), bytes, "{edit:?}");
             assert_eq!(decode(&bytes), Ok(edit));
@@ -542,7 +542,7 @@ pub(super) mod tests {
 
     /// Such a counter means corruption. The store would keep incrementing it and overflow.
     #[test]
-    fn a_number_that_has_no_next_is_no_number() {
+    fn a_counter_that_could_overflow_is_rejected() {
         let segment = segment_of(1, 2, b"ab").expect("a valid id");
         let log = segment.log.clone();
         let [most, more] = [u64::MAX / 2, u64::MAX / 2 + 1];
@@ -568,7 +568,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn fields_that_never_may_be_are_refused_by_name() {
+    fn invalid_fields_are_rejected_by_name() {
         let prepared = by_the_table()[2].1.clone();
         let live = by_the_table()[3].1.clone();
         let fenced = by_the_table()[13].1.clone();

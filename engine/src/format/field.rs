@@ -91,12 +91,12 @@ impl<'a> Reader<'a> {
 
 /// Validates a counter read from disk. No store reaches the upper half of the range, so rejecting it ensures that
 /// incrementing cannot overflow.
-pub(super) fn counted(number: u64) -> Option<u64> {
+pub(super) fn checked_counter(number: u64) -> Option<u64> {
     (number <= u64::MAX / 2).then_some(number)
 }
 
 /// Like [`checked_counter`], for a generation.
-pub(super) fn counted_generation(number: u32) -> Option<Generation> {
+pub(super) fn checked_generation(number: u32) -> Option<Generation> {
     (number <= GENERATION_MAX).then_some(Generation(number))
 }
 
@@ -114,8 +114,8 @@ impl<'a> Writer<'a> {
 
     #[inline]
     pub(super) fn bytes(&mut self, field: &[u8]) {
-        let (room, rest) = mem::take(&mut self.rest).split_at_mut(field.len());
-        room.copy_from_slice(field);
+        let (target, rest) = mem::take(&mut self.rest).split_at_mut(field.len());
+        target.copy_from_slice(field);
         self.rest = rest;
     }
 

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_stands_where_the_format_says() {
+    fn the_layout_matches_the_specification() {
         let bytes = example().encode();
         assert_eq!(bytes.len(), 3 * 32);
         let field = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn the_room_that_is_kept_holds_the_largest_index_and_the_footer() {
+    fn the_reserve_holds_the_largest_index_and_the_footer() {
         for blocks in 2..1000_u64 {
             let size = blocks * 4096;
             let reserve = reserve_bytes(size);
@@ -345,7 +345,7 @@ mod tests {
 
     #[test]
     fn a_real_file_can_be_read_from_every_place_that_the_index_names() {
-        let wanted: Vec<_> = (0..200).map(|length| any::Wanted { payload: vec![1; length * 3] }).collect();
+        let wanted: Vec<_> = (0..200).map(|length| any::TestBatch { payload: vec![1; length * 3] }).collect();
         let (bytes, placed) = file_of(&wanted, Uid(1), DATA_START);
         let index = noted(&placed);
         assert!(index.entries().len() > 10);
@@ -374,7 +374,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_looked_for_stands_where_reading_is_to_start_or_later(shapes in shapes(), probe in 0..300_u64) {
+        fn a_lookup_never_starts_past_its_target(shapes in shapes(), probe in 0..300_u64) {
             let batches = batches_of(&shapes);
             let index = noted(&batches);
             let first = |wanted: &dyn Fn(&BatchHeader) -> bool| batches.iter().find(|(_, header)| wanted(header)).map(|(at, _)| *at);

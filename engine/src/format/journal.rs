@@ -4,7 +4,7 @@
 
 use super::batch::{ALIGN, BatchHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX, verify_payload};
 use super::checksum::{Checksum, crc32c};
-use super::field::{Reader, Writer, counted};
+use super::field::{Reader, Writer, checked_counter};
 use crate::id::{Epoch, Life, Offset, StoreId, Uid};
 use strandline_disk::{BLOCK, Position};
 
@@ -65,7 +65,7 @@ impl JournalHeader {
             life: Life(reader.u64()?),
             salt: reader.u64()?,
             capacity: reader.u64()?,
-            tail: counted(reader.u64()?)?,
+            tail: checked_counter(reader.u64()?)?,
             filled: reader.u64()?,
             frame_bytes: reader.length()?,
             closed: reader.u8()? == 1,
@@ -107,7 +107,7 @@ impl Entry {
             position: Position(reader.u32()?.into()),
             length: reader.length()?,
             epoch: Epoch(reader.u64()?),
-            end: Offset(counted(reader.u64()?)?),
+            end: Offset(checked_counter(reader.u64()?)?),
         })
     }
 

@@ -1,9 +1,9 @@
 //! The manifest encoding: a region header followed by frames of edits. Callers decide which copy to trust.
 
-use super::block::{self, BLOCK_BYTES, BlockError, Magic, nothing_left};
+use super::block::{self, BLOCK_BYTES, BlockError, Magic, check_rest_is_zero};
 use super::checksum::{Checksum, Sums};
 use super::entry::Entry;
-use super::field::{Reader, Writer, counted};
+use super::field::{Reader, Writer, checked_counter};
 use crate::id::StoreId;
 use strandline_disk::Position;
 
@@ -55,9 +55,9 @@ impl RegionHeader {
     pub fn decode(bytes: &[u8]) -> Result<RegionHeader, BlockError> {
         let mut reader = block::decode(Magic::ManifestRegion, bytes)?;
         let store = StoreId(reader.u128().ok_or(BlockError::Field("store"))?);
-        let sequence = reader.u64().and_then(counted).ok_or(BlockError::Field("sequence"))?;
+        let sequence = reader.u64().and_then(checked_counter).ok_or(BlockError::Field("sequence"))?;
         let region_bytes = reader.u64().ok_or(BlockError::Field("region bytes"))?;
-        nothing_left(reader)?;
+        check_rest_is_zero(reader)?;
         Ok(RegionHeader { store, sequence, region_bytes })
     }
 }
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_stands_where_the_format_says() {
+    fn the_layout_matches_the_specification() {
         assert_eq!(frame(), frame_by_the_table());
         assert_eq!(decode(&frame_by_the_table()), Ok((Frame { number: 5, edits: edits() }, 72)));
 
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_are_told_from_anything_else_without_magic() {
+    fn zeros_are_distinguished_from_a_wrong_magic() {
         assert_eq!(decode(&[0; 64]), Err(NotAFrame::Empty));
         let mut bytes = [0; 64];
         bytes[31] = 1;
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_that_never_may_be_are_refused_by_name() {
+    fn invalid_fields_are_rejected_by_name() {
         let count = NotAFrame::Field("number of edits");
         let damages = [
             (24, 1, NotAFrame::Field("reserved")),

@@ -354,7 +354,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn fields_that_never_may_be_are_refused_by_name() {
+    fn invalid_fields_are_rejected_by_name() {
         let read = |bytes: &[u8]| read_policy(&mut Reader::new(bytes), false);
         let good = policy().1;
         assert_eq!(read(&good), Ok(policy().0));
@@ -380,7 +380,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_is_said_of_compaction_is_refused_where_no_request_could_have_asked_for_it() {
+    fn invalid_compaction_fields_are_rejected() {
         let read = |bytes: &[u8]| read_policy(&mut Reader::new(bytes), true);
         let good = compacted().1;
         assert_eq!(read(&good), Ok(compacted().0));

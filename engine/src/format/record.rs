@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_stands_where_the_format_says() {
+    fn the_layout_matches_the_specification() {
         let mut payload = Vec::new();
         encode(&mut payload, 7, &example());
         assert_eq!(payload, example_by_the_table());
@@ -382,12 +382,12 @@ mod tests {
         assert!(records(&payload, 2).all(|record| record.is_ok()));
         for length in 0..payload.len() {
             let read: Vec<_> = records(&payload[..length], 2).collect();
-            assert!(read.last().expect("an answer").is_err(), "{length} bytes");
+            assert!(read.last().expect("an item").is_err(), "{length} bytes");
             assert!(read.len() <= 2);
         }
         let count = |expected, found| DecodeError::Count { expected, found };
-        assert_eq!(records(&payload, 3).last().expect("an answer").expect_err("too few"), count(3, 2));
-        assert_eq!(records(&payload, 1).last().expect("an answer").expect_err("too many"), count(1, 1));
+        assert_eq!(records(&payload, 3).last().expect("an item").expect_err("too few"), count(3, 2));
+        assert_eq!(records(&payload, 1).last().expect("an item").expect_err("too many"), count(1, 1));
         assert_eq!(records(&[], 0).count(), 0);
     }
 
@@ -416,7 +416,7 @@ mod tests {
         for (field, at, value) in damages {
             let mut payload = example_by_the_table();
             put(&mut payload, at, value.to_le_bytes());
-            let refused = records(&payload, 1).next().expect("an answer").expect_err("a bad field");
+            let refused = records(&payload, 1).next().expect("an item").expect_err("a bad field");
             assert_eq!(refused, DecodeError::Field { index: 0, field }, "byte {at}, {value}");
         }
     }
@@ -424,12 +424,12 @@ mod tests {
     #[test]
     fn offsets_only_grow() {
         let payload = example_by_the_table().repeat(2);
-        let refused = records(&payload, 2).last().expect("an answer").expect_err("the same offset twice");
+        let refused = records(&payload, 2).last().expect("an item").expect_err("the same offset twice");
         assert_eq!(refused, DecodeError::Field { index: 1, field: "offset" });
     }
 
     #[test]
-    fn a_payload_that_is_not_read_answers_once() {
+    fn an_undecodable_payload_yields_one_error() {
         let error = DecodeError::Foreign("zstd");
         let read: Vec<_> = Records::refused(error).map(|record| record.map(|_| ())).collect();
         assert_eq!(read, [Err(error)]);

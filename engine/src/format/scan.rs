@@ -111,9 +111,9 @@ impl Scan {
                 (BatchHeader::decode(header, self.uid, self.at, self.payload_max), rest)
             }
             _ => {
-                let room = self.header.get_mut(filled..).unwrap_or_default();
-                let (part, rest) = bytes.split_at(room.len().min(bytes.len()));
-                for (to, from) in room.iter_mut().zip(part) {
+                let unfilled = self.header.get_mut(filled..).unwrap_or_default();
+                let (part, rest) = bytes.split_at(unfilled.len().min(bytes.len()));
+                for (to, from) in unfilled.iter_mut().zip(part) {
                     *to = *from;
                 }
                 let filled = filled.saturating_add(part.len());
@@ -242,7 +242,7 @@ pub(super) fn is_zero(bytes: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::any::{self, Wanted, file_of};
+    use super::super::any::{self, TestBatch, file_of};
     use super::*;
     use proptest::prelude::*;
 
@@ -303,9 +303,9 @@ mod tests {
         (seen, scan.finish())
     }
 
-    fn some_batches() -> Vec<Wanted> {
-        let batches = [3, 0, 8, 500, 1].map(|length| Wanted { payload: vec![length as u8; length] });
-        let pads = Wanted { payload: vec![0; 40] };
+    fn some_batches() -> Vec<TestBatch> {
+        let batches = [3, 0, 8, 500, 1].map(|length| TestBatch { payload: vec![length as u8; length] });
+        let pads = TestBatch { payload: vec![0; 40] };
         [&batches[..2], &[pads], &batches[2..]].concat()
     }
 
@@ -369,15 +369,15 @@ mod tests {
     #[test]
     fn a_batch_that_is_written_as_a_payload_is_not_taken_for_one() {
         let inner_at = START.plus(HEADER_BYTES);
-        let (inner, _) = file_of(&[Wanted { payload: vec![1; 16] }], UID, inner_at);
-        let (bytes, placed) = file_of(&[Wanted { payload: inner }], UID, START);
+        let (inner, _) = file_of(&[TestBatch { payload: vec![1; 16] }], UID, inner_at);
+        let (bytes, placed) = file_of(&[TestBatch { payload: inner }], UID, START);
         let found = find_batches(&bytes, START, UID, PAYLOAD_MAX);
         assert_eq!(found.iter().map(|found| found.position).collect::<Vec<_>>(), [placed[0].0]);
     }
 
     proptest! {
         #[test]
-        fn a_scan_says_the_same_under_every_chunking(
+        fn a_scan_does_not_depend_on_chunking(
             batches in any::wanted(),
             zeros in 0..300_usize,
             damage in prop::option::of((any::<prop::sample::Index>(), 1..=255_u8)),
@@ -394,7 +394,7 @@ mod tests {
         }
 
         #[test]
-        fn looking_for_batches_finds_what_looking_everywhere_finds(
+        fn the_search_matches_an_exhaustive_one(
             batches in any::wanted(),
             shift in 0..24_u64,
             damages in prop::collection::vec((any::<prop::sample::Index>(), 1..=255_u8), 0..4),

@@ -1,7 +1,7 @@
 //! The header and footer blocks of a segment's data file.
 
-use super::block::{self, BLOCK_BYTES, BlockError, Magic, nothing_left};
-use super::field::{Reader, counted, counted_generation, segment_of};
+use super::block::{self, BLOCK_BYTES, BlockError, Magic, check_rest_is_zero};
+use super::field::{Reader, checked_counter, checked_generation, segment_of};
 use super::index::{INDEX_ENTRY_BYTES, entries_max};
 use crate::id::{Epoch, Generation, Offset, SegmentId, StoreId, Uid};
 use strandline_disk::Position;
@@ -96,14 +96,14 @@ impl SegmentHeader {
         let state = state.and_then(SegmentState::of).ok_or(BlockError::Field("state"))?;
         let range = reader.u32().ok_or(BlockError::Field("range"))?;
         let seq = reader.u32().ok_or(BlockError::Field("seq"))?;
-        let generation = reader.u32().and_then(counted_generation).ok_or(BlockError::Field("generation"))?;
+        let generation = reader.u32().and_then(checked_generation).ok_or(BlockError::Field("generation"))?;
         let base = Offset(reader.u64().ok_or(BlockError::Field("base offset"))?);
         let opened_at_ms = reader.u64().ok_or(BlockError::Field("opened_at"))?;
-        let epoch = Epoch(reader.u64().and_then(counted).ok_or(BlockError::Field("epoch"))?);
+        let epoch = Epoch(reader.u64().and_then(checked_counter).ok_or(BlockError::Field("epoch"))?);
         let size = reader.u64().ok_or(BlockError::Field("size"))?;
         let look_ahead = reader.u64().ok_or(BlockError::Field("look-ahead"))?;
         let topic = reader.short_bytes().ok_or(BlockError::Field("topic"))?;
-        nothing_left(reader)?;
+        check_rest_is_zero(reader)?;
         let segment = segment_of(range, seq, topic).map_err(BlockError::Field)?;
         let header =
             SegmentHeader { uid, store, state, segment, generation, base, opened_at_ms, epoch, size, look_ahead };
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_stands_where_the_format_says() {
+    fn the_layout_matches_the_specification() {
         assert_eq!(header().encode(), header_by_the_table());
         assert_eq!(SegmentHeader::decode(&header_by_the_table()), Ok(header()));
         assert_eq!(footer().encode(), footer_by_the_table());
@@ -354,7 +354,7 @@ mod tests {
     type Damage = (&'static str, &'static [(usize, &'static [u8])]);
 
     #[test]
-    fn fields_of_a_header_that_never_may_be_are_refused_by_name() {
+    fn invalid_header_fields_are_rejected_by_name() {
         let damages: [Damage; 12] = [
             ("state", &[(48, &[0])]),
             ("state", &[(48, &[4])]),
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_a_footer_that_never_may_be_are_refused_by_name() {
+    fn invalid_footer_fields_are_rejected_by_name() {
         let damages: [Damage; 9] = [
             ("end offset", &[(40, &[0; 8])]),
             ("data end", &[(48, &[0; 8])]),

@@ -21,11 +21,11 @@ pub(super) fn step(state: &mut State, group: &[Edit]) -> bool {
 /// that edits are often valid.
 pub(super) fn edits() -> impl Strategy<Value = Vec<Vec<Edit>>> {
     let groups = prop::collection::vec(group(), 0..60);
-    groups.prop_map(|groups| began().into_iter().map(|edit| vec![edit]).chain(groups).collect())
+    groups.prop_map(|groups| initial_edits().into_iter().map(|edit| vec![edit]).chain(groups).collect())
 }
 
 /// Creates a log with a segment sealed at time 4, and another opened at time 1.
-pub(super) fn began() -> [Edit; 6] {
+pub(super) fn initial_edits() -> [Edit; 6] {
     let [first, second] = [0, 1].map(|seq| segment_of(0, seq));
     let file = |segment| prepared(segment, uid_of(segment, 1), Generation(0), true);
     let live = |segment: &SegmentId| Edit::Live { segment: segment.clone(), base: Offset(0), opened_at_ms: 1 };

@@ -7,7 +7,7 @@ use futures_util::future::join;
 use strandline_disk::{BLOCK, Disk, DiskError, File, Position, transfer};
 
 /// The maximum size of one read or write.
-const PIECE: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// Both manifest files, open.
 #[derive(Clone, Debug)]
@@ -22,8 +22,8 @@ pub const REGION_BYTES_MAX: u64 = 1 << 29;
 /// Allocates and zeroes the end of a file, so that edits need no new blocks and no extent conversion.
 pub(super) async fn extend<D: Disk>(disk: &D, file: &File, range: std::ops::Range<u64>) -> Result<(), DiskError> {
     strandline_disk::files::allocate(disk, file, range.end).await?;
-    for at in range.clone().step_by(PIECE / 2) {
-        let mut buffer = transfer::take_buffer(disk, (PIECE / 2).min((range.end - at) as usize)).await;
+    for at in range.clone().step_by(CHUNK_BYTES / 2) {
+        let mut buffer = transfer::take_buffer(disk, (CHUNK_BYTES / 2).min((range.end - at) as usize)).await;
         buffer.fill(0);
         transfer::write(disk, file, buffer, Position(at), false).await.1?;
     }
@@ -68,8 +68,8 @@ impl Copies {
         sequence: u64,
         (at, bytes): &(Position, Vec<u8>),
     ) -> Result<(), DiskError> {
-        for (number, piece) in bytes.chunks(PIECE).enumerate() {
-            let at = self.region(sequence).plus(at.0 as usize + number * PIECE);
+        for (number, piece) in bytes.chunks(CHUNK_BYTES).enumerate() {
+            let at = self.region(sequence).plus(at.0 as usize + number * CHUNK_BYTES);
             // Without durable writes here an acknowledged edit could vanish, and with it the segment that it names.
             let write =
                 async |file| write_durably(disk, watch, file, transfer::buffer_of(disk, piece).await, at).await.1;
@@ -86,13 +86,13 @@ impl Copies {
     /// The first read or write that failed.
     pub async fn clear_abandoned<D: Disk>(&self, disk: &D, store: StoreId, sequence: u64) -> Result<(), DiskError> {
         for (copy, file) in self.files.iter().enumerate() {
-            let start = self.read_start(disk, copy, sequence % 2, (BLOCK + PIECE) as u64).await?;
+            let start = self.read_start(disk, copy, sequence % 2, (BLOCK + CHUNK_BYTES) as u64).await?;
             if !super::page::has_frames(&start, store, sequence) {
                 continue;
             }
             // Backwards, so that a crash leaves the frames by which this is recognized.
-            for at in (BLOCK..self.region_bytes as usize).step_by(PIECE).rev() {
-                let mut buffer = transfer::take_buffer(disk, PIECE.min(self.region_bytes as usize - at)).await;
+            for at in (BLOCK..self.region_bytes as usize).step_by(CHUNK_BYTES).rev() {
+                let mut buffer = transfer::take_buffer(disk, CHUNK_BYTES.min(self.region_bytes as usize - at)).await;
                 buffer.fill(0);
                 transfer::write(disk, file, buffer, self.region(sequence).plus(at), true).await.1?;
             }
@@ -158,10 +158,10 @@ impl Copies {
     ) -> Result<Vec<u8>, DiskError> {
         let (start, length) = (self.region(half), length.min(self.region_bytes));
         // The region size comes from a header, so cap the allocation at the file's actual length.
-        let there = self.file(copy).length().saturating_sub(start.0);
-        let mut bytes = Vec::with_capacity(length.min(there) as usize);
+        let available = self.file(copy).length().saturating_sub(start.0);
+        let mut bytes = Vec::with_capacity(length.min(available) as usize);
         while (bytes.len() as u64) < length {
-            let want = PIECE.min(length as usize - bytes.len());
+            let want = CHUNK_BYTES.min(length as usize - bytes.len());
             let buffer = transfer::take_buffer(disk, want).await;
             // An unreadable block counts as corruption, which the other copy covers.
             let (buffer, result) = transfer::read_around(disk, self.file(copy), buffer, start.plus(bytes.len())).await;

@@ -14,15 +14,15 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, OnceLock};
 use strandline_disk::{DiskError, Doorbell};
 
-pub(super) type EditAnswer = Result<(), ManifestError>;
+pub(super) type EditResult = Result<(), ManifestError>;
 
 /// An atomic group of edits, and the channel for its result.
 pub(super) struct Submitted {
     pub(super) edits: Vec<Entry>,
-    pub(super) answer: oneshot::Sender<EditAnswer>,
+    pub(super) answer: oneshot::Sender<EditResult>,
 }
 
-struct Shared {
+struct EditQueue {
     queue: SegQueue<Submitted>,
     gone: AtomicBool,
     /// The write error after which all edits are rejected.
@@ -30,7 +30,7 @@ struct Shared {
     doorbell: Doorbell,
 }
 
-impl Shared {
+impl EditQueue {
     /// Drops all queued groups, which fails them with [`ManifestError::Gone`].
     fn abandon(&self) {
         while self.queue.pop().is_some() {}
@@ -39,7 +39,7 @@ impl Shared {
 
 /// Submits edits from any thread. Clones share the queue.
 #[derive(Clone)]
-pub struct Edits(Arc<Shared>);
+pub struct Edits(Arc<EditQueue>);
 
 impl std::fmt::Debug for Edits {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -60,11 +60,11 @@ impl Edits {
         &self,
         edits: Vec<Entry>,
     ) -> impl Future<Output = Result<(), ManifestError>> + Send + Sync + Unpin + 'static + use<> {
-        let (answer, answered) = oneshot::channel();
+        let (answer, receiver) = oneshot::channel();
         if edits.is_empty() {
             // No commit would carry an empty group, and it is trivially durable.
             let _ = answer.send(Ok(()));
-            return Answered(answered);
+            return PendingEdit(receiver);
         }
         self.0.queue.push(Submitted { edits, answer });
         // Pairs with the fence in `Inbox::drop`, which sets `gone` and then drains the queue. Either that drain sees
@@ -74,7 +74,7 @@ impl Edits {
             self.0.abandon();
         }
         self.0.doorbell.ring();
-        Answered(answered)
+        PendingEdit(receiver)
     }
 
     /// The error with which edits are now rejected, if any. Earlier edits may still have become durable, so nothing
@@ -87,20 +87,20 @@ impl Edits {
 }
 
 /// The pending result of a group. A dropped sender means that the manifest's shard has exited.
-struct Answered(oneshot::Receiver<EditAnswer>);
+struct PendingEdit(oneshot::Receiver<EditResult>);
 
-impl Future for Answered {
-    type Output = EditAnswer;
+impl Future for PendingEdit {
+    type Output = EditResult;
 
-    fn poll(mut self: std::pin::Pin<&mut Self>, context: &mut std::task::Context<'_>) -> std::task::Poll<EditAnswer> {
-        let answered = std::pin::Pin::new(&mut self.0).poll(context);
-        answered.map(|answer| answer.unwrap_or(Err(ManifestError::Gone)))
+    fn poll(mut self: std::pin::Pin<&mut Self>, context: &mut std::task::Context<'_>) -> std::task::Poll<EditResult> {
+        let polled = std::pin::Pin::new(&mut self.0).poll(context);
+        polled.map(|result| result.unwrap_or(Err(ManifestError::Gone)))
     }
 }
 
 /// The manifest's end of the queue. Dropping it fails all queued and future groups.
 pub(super) struct Inbox {
-    shared: Arc<Shared>,
+    shared: Arc<EditQueue>,
     /// Groups that were dequeued and wait for the next commit.
     taken: VecDeque<Submitted>,
 }
@@ -109,7 +109,7 @@ impl Inbox {
     /// An empty inbox. `doorbell` wakes the thread that empties it.
     pub(super) fn new(doorbell: Doorbell) -> Inbox {
         let shared =
-            Shared { queue: SegQueue::new(), gone: AtomicBool::new(false), latched: OnceLock::new(), doorbell };
+            EditQueue { queue: SegQueue::new(), gone: AtomicBool::new(false), latched: OnceLock::new(), doorbell };
         Inbox { shared: Arc::new(shared), taken: VecDeque::new() }
     }
 
@@ -161,33 +161,33 @@ mod tests {
     }
 
     #[test]
-    fn edits_are_handed_in_from_any_thread_and_keep_their_order_within_one() {
+    fn edits_from_each_thread_keep_their_order() {
         fn is_shared<T: Send + Sync + Clone + 'static>(_: &T) {}
         let mut inbox = Inbox::new(Doorbell::silent());
         let edits = inbox.edits();
         is_shared(&edits);
-        let hands: Vec<_> = (0..4)
-            .map(|hand| {
+        let threads: Vec<_> = (0..4)
+            .map(|producer| {
                 let edits = edits.clone();
                 thread::spawn(move || {
-                    (0..100).map(|number| edits.submit(group(hand << 64 | number))).collect::<Vec<_>>()
+                    (0..100).map(|number| edits.submit(group(producer << 64 | number))).collect::<Vec<_>>()
                 })
             })
             .collect();
         let mut taken = [0; 4];
-        let mut answered = 0;
-        while answered < 400 {
+        let mut completed = 0;
+        while completed < 400 {
             for Submitted { edits, answer } in inbox.waiting().drain(..) {
                 let [Entry::Edit(Edit::Gone { uid })] = edits[..] else { panic!("{edits:?}") };
-                let (hand, number) = ((uid.0 >> 64) as usize, uid.0 as u64);
-                assert_eq!(taken[hand], number);
-                taken[hand] += 1;
-                answered += 1;
-                answer.send(Ok(())).expect("somebody waits");
+                let (producer, number) = ((uid.0 >> 64) as usize, uid.0 as u64);
+                assert_eq!(taken[producer], number);
+                taken[producer] += 1;
+                completed += 1;
+                answer.send(Ok(())).expect("a waiting receiver");
             }
         }
-        for hand in hands {
-            let answers = hand.join().expect("a hand");
+        for producer in threads {
+            let answers = producer.join().expect("a producer");
             assert!(answers.into_iter().all(|answer| answer.now_or_never() == Some(Ok(()))));
         }
         assert!(inbox.is_empty());
@@ -201,15 +201,15 @@ mod tests {
     }
 
     #[test]
-    fn what_other_threads_handed_in_counts_as_waiting() {
+    fn edits_from_other_threads_count_as_waiting() {
         let inbox = Inbox::new(Doorbell::silent());
         let edits = inbox.edits();
-        thread::spawn(move || drop(edits.submit(group(1)))).join().expect("a hand");
+        thread::spawn(move || drop(edits.submit(group(1)))).join().expect("a producer");
         assert!(!inbox.is_empty());
     }
 
     #[test]
-    fn a_manifest_that_is_gone_answers_what_waits_and_all_that_comes_later() {
+    fn a_dropped_inbox_fails_queued_and_later_edits() {
         let mut inbox = Inbox::new(Doorbell::silent());
         let edits = inbox.edits();
         let taken = edits.submit(group(1));
@@ -224,13 +224,13 @@ mod tests {
 
     /// A submission races with the shutdown. In either order, the caller must not wait forever.
     #[test]
-    fn an_edit_that_is_handed_in_while_the_manifest_ends_is_answered() {
+    fn an_edit_that_races_with_shutdown_gets_a_response() {
         for _ in 0..2_000 {
             let inbox = Inbox::new(Doorbell::silent());
             let edits = inbox.edits();
-            let hand = thread::spawn(move || edits.submit(group(1)));
+            let producer = thread::spawn(move || edits.submit(group(1)));
             drop(inbox);
-            assert_eq!(hand.join().expect("a hand").now_or_never(), Some(Err(ManifestError::Gone)));
+            assert_eq!(producer.join().expect("a producer").now_or_never(), Some(Err(ManifestError::Gone)));
         }
     }
 }

@@ -114,7 +114,7 @@ pub async fn make<D: Disk>(
     (state, manifest_bytes): (&State, u64),
 ) -> Result<(), DiskError> {
     // Written in place, because the store lock is held on this file.
-    let file = open_or_make(disk, root, layout::ID_FILE).await?;
+    let file = open_or_create(disk, root, layout::ID_FILE).await?;
     write_block(disk, &file, &StoreIdentity { store }.encode()).await?;
     let manifest = plain(layout::MANIFEST_DIRECTORY);
     match transfer::create_directory(disk, root, &manifest).await {
@@ -131,7 +131,7 @@ pub async fn make<D: Disk>(
     }
     // The entries must be durable before the marker declares them complete.
     transfer::sync_directory(disk, root).await?;
-    let file = open_or_make(disk, root, FORMAT_FILE_NEW).await?;
+    let file = open_or_create(disk, root, FORMAT_FILE_NEW).await?;
     let format = StoreFormat { store, release: env!("CARGO_PKG_VERSION").to_owned() };
     write_block(disk, &file, &format.encode()).await?;
     transfer::rename(disk, root, &plain(FORMAT_FILE_NEW), &plain(marker)).await?;
@@ -139,7 +139,7 @@ pub async fn make<D: Disk>(
     transfer::sync_directory(disk, root).await
 }
 
-async fn open_or_make<D: Disk>(disk: &D, root: &Directory, name: &str) -> Result<File, DiskError> {
+async fn open_or_create<D: Disk>(disk: &D, root: &Directory, name: &str) -> Result<File, DiskError> {
     match transfer::open(disk, root, &plain(name), OpenFile::Existing, Access::Buffered).await {
         Err(error) if error.is_absent() => {
             transfer::open(disk, root, &plain(name), OpenFile::New, Access::Buffered).await

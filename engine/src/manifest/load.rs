@@ -38,7 +38,7 @@ pub async fn create<D: Disk>(
     (state, bytes): (&State, u64),
 ) -> Result<(), DiskError> {
     let [a, b] = COPIES;
-    let files = [make_copy(disk, directory, a, bytes).await?, make_copy(disk, directory, b, bytes).await?];
+    let files = [create_copy(disk, directory, a, bytes).await?, create_copy(disk, directory, b, bytes).await?];
     let copies = Copies::new(files, bytes / 2);
     let mut page = page::Page::snapshot(store, FIRST_SEQUENCE, state);
     copies.turn_page(disk, &(), store, FIRST_SEQUENCE, &page.take()).await?;
@@ -46,7 +46,7 @@ pub async fn create<D: Disk>(
 }
 
 /// Creates one copy, allocated and zeroed, so that edits need no new blocks and no extent conversion.
-async fn make_copy<D: Disk>(disk: &D, directory: &Directory, copy: &str, bytes: u64) -> Result<File, DiskError> {
+async fn create_copy<D: Disk>(disk: &D, directory: &Directory, copy: &str, bytes: u64) -> Result<File, DiskError> {
     let name = copy_name(copy);
     match files::remove(disk, directory, &name).await {
         Err(error) if !error.is_absent() => return Err(error),
@@ -64,7 +64,7 @@ fn copy_name(copy: &str) -> Name {
 
 /// The merged contents of both copies, and their files.
 #[derive(Debug)]
-pub struct Said {
+pub struct Contents {
     /// The state that their edits build.
     pub state: State,
     /// The sequence of the current page.
@@ -75,16 +75,19 @@ pub struct Said {
     region_bytes: u64,
 }
 
+// The name under which this type was first released.
+pub use self::Contents as Said;
+
 /// Loads the manifest of `store`. A missing or truncated copy is recreated after the other has been read.
 ///
 /// # Errors
 /// As [`read`].
 pub async fn load<D: Disk>(disk: &D, directory: &Directory, store: StoreId) -> Result<Loaded<D>, OpenError> {
-    let Said { state, sequence, mut damage, found, region_bytes } = read(disk, directory, store).await?;
+    let Contents { state, sequence, mut damage, found, region_bytes } = read(disk, directory, store).await?;
     let ([a, b], [found_a, found_b]) = (COPIES, &found);
     let files = [
-        whole_copy(disk, directory, a, found_a, region_bytes, &mut damage).await?,
-        whole_copy(disk, directory, b, found_b, region_bytes, &mut damage).await?,
+        restore_copy(disk, directory, a, found_a, region_bytes, &mut damage).await?,
+        restore_copy(disk, directory, b, found_b, region_bytes, &mut damage).await?,
     ];
     // After `cp -a` on XFS, edits would fail once the disk is full. The last free space is left to the edits.
     for file in files.iter().filter(|file| disk.space().is_ok_and(|space| space.free / 2 > file.length())) {
@@ -103,7 +106,7 @@ pub async fn load<D: Disk>(disk: &D, directory: &Directory, store: StoreId) -> R
 /// # Errors
 /// [`OpenError::ManifestLost`], [`OpenError::ManifestDamaged`], [`OpenError::ManifestHeadersDamaged`],
 /// [`OpenError::ManifestContradiction`], or a disk error.
-pub async fn read<D: Disk>(disk: &D, directory: &Directory, store: StoreId) -> Result<Said, OpenError> {
+pub async fn read<D: Disk>(disk: &D, directory: &Directory, store: StoreId) -> Result<Contents, OpenError> {
     let mut damage = Vec::new();
     let [a, b] = COPIES;
     let found = [open_copy(disk, directory, a).await?, open_copy(disk, directory, b).await?];
@@ -112,13 +115,13 @@ pub async fn read<D: Disk>(disk: &D, directory: &Directory, store: StoreId) -> R
     let files = found.clone().map(|file| file.unwrap_or_else(|| first.clone()));
     let region_bytes = region_bytes(disk, &files, store).await?;
     let copies = Copies::new(files, region_bytes);
-    let in_force = in_force(disk, &copies, store).await?;
-    let sequence = in_force.iter().flatten().max().copied().ok_or(OpenError::ManifestLost)?;
+    let sequences = newest_sequences(disk, &copies, store).await?;
+    let sequence = sequences.iter().flatten().max().copied().ok_or(OpenError::ManifestLost)?;
     if has_lost_a_page(disk, &copies, store, sequence).await? {
         return Err(OpenError::ManifestHeadersDamaged { sequence: sequence.saturating_add(1) });
     }
     let mut regions = [Vec::new(), Vec::new()];
-    for (copy, (region, newest)) in regions.iter_mut().zip(in_force).enumerate() {
+    for (copy, (region, newest)) in regions.iter_mut().zip(sequences).enumerate() {
         match (found.get(copy), newest, COPIES.get(copy)) {
             (Some(Some(_)), Some(newest), _) if newest == sequence => {
                 *region = copies.read_region(disk, copy, sequence % 2).await?;
@@ -138,7 +141,7 @@ pub async fn read<D: Disk>(disk: &D, directory: &Directory, store: StoreId) -> R
         let name = COPIES.get(*copy)?;
         Some(format!("manifest/{name} is damaged at {position} of its region; the other copy was used"))
     }));
-    Ok(Said { state: merged.state, sequence, damage, found, region_bytes })
+    Ok(Contents { state: merged.state, sequence, damage, found, region_bytes })
 }
 
 async fn open_copy<D: Disk>(disk: &D, directory: &Directory, copy: &str) -> Result<Option<File>, DiskError> {
@@ -151,7 +154,7 @@ async fn open_copy<D: Disk>(disk: &D, directory: &Directory, copy: &str) -> Resu
 
 /// Returns a copy's file, recreating it if it is missing or shorter than two regions. The other copy has been read by
 /// now, and the next checkpoint writes its contents to both.
-async fn whole_copy<D: Disk>(
+async fn restore_copy<D: Disk>(
     disk: &D,
     directory: &Directory,
     copy: &str,
@@ -166,7 +169,7 @@ async fn whole_copy<D: Disk>(
         None => "missing",
     };
     damage.push(format!("manifest/{copy} is {what}; rebuilding it from the other copy"));
-    let file = make_copy(disk, directory, copy, bytes).await?;
+    let file = create_copy(disk, directory, copy, bytes).await?;
     transfer::sync_directory(disk, directory).await?;
     Ok(file)
 }
@@ -217,16 +220,16 @@ async fn after_growth<D: Disk>(
 }
 
 /// For each copy the larger sequence of its two regions that has a valid header.
-async fn in_force<D: Disk>(disk: &D, copies: &Copies, store: StoreId) -> Result<[Option<u64>; 2], DiskError> {
-    let mut in_force = [None, None];
-    for (copy, newest) in in_force.iter_mut().enumerate() {
+async fn newest_sequences<D: Disk>(disk: &D, copies: &Copies, store: StoreId) -> Result<[Option<u64>; 2], DiskError> {
+    let mut sequences = [None, None];
+    for (copy, newest) in sequences.iter_mut().enumerate() {
         for half in 0..2 {
             let block = copies.read_header(disk, copy, half).await?;
             let header = RegionHeader::decode(&block).ok().filter(|header| header.store == store);
             *newest = (*newest).max(header.map(|header| header.sequence).filter(|sequence| sequence % 2 == half));
         }
     }
-    Ok(in_force)
+    Ok(sequences)
 }
 
 /// Whether the page after `sequence` was once current and both of its headers are now corrupt. Falling back to

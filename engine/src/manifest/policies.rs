@@ -160,7 +160,7 @@ mod tests {
             Edit::LogCreated { log: log(1) },
             Edit::Policy(PolicyEdit::Defined { name: name(), policy }),
         ];
-        edits.iter().for_each(|edit| state.apply(edit).expect("they follow each other"));
+        edits.iter().for_each(|edit| state.apply(edit).expect("consistent edits"));
         state
     }
 
@@ -169,14 +169,14 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_keeps_its_binding_while_it_has_a_range_and_loses_it_with_the_last() {
+    fn a_topic_loses_its_binding_with_its_last_partition() {
         let mut state = state();
         state.apply(&bind()).expect("bound");
         state.apply(&Edit::LogDeleted { log: log(0) }).expect("there is another one");
         assert_eq!(state.policies.bindings.get(&topic()), Some(&name()));
         state.apply(&Edit::LogDeleted { log: log(1) }).expect("the last one");
         assert!(state.policies.bindings.is_empty());
-        state.apply(&bind()).expect("it says nothing");
+        state.apply(&bind()).expect("ignored");
         state.apply(&Edit::LogCreated { log: log(0) }).expect("the name is free");
         assert!(state.policies.bindings.is_empty(), "another topic of the same name begins without");
     }
@@ -188,12 +188,12 @@ mod tests {
         state.apply(&Edit::Policy(PolicyEdit::Deleted { name: name() })).expect("deleted");
         assert!(state.policies.get(&topic()).undefined);
         let mut again = State::default();
-        state.snapshot().iter().for_each(|edit| again.apply(edit).expect("they follow each other"));
+        state.snapshot().iter().for_each(|edit| again.apply(edit).expect("consistent edits"));
         assert_eq!(again, state);
     }
 
     #[test]
-    fn readers_see_nothing_but_what_was_published_and_keep_their_picture() {
+    fn readers_see_only_published_policies_and_keep_their_snapshot() {
         let mut state = state();
         let mut publisher = crate::manifest::published::Publisher::new(state.policies.clone());
         let published = publisher.published.clone();
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn every_contradiction_is_a_sentence_and_changes_nothing() {
+    fn every_contradiction_is_described_and_changes_nothing() {
         let mut state = state();
         state.apply(&Edit::Policy(PolicyEdit::Finalized { levels: Levels::CURRENT })).expect("finalized");
         let other = PolicyName::new("other").expect("a name");
@@ -220,8 +220,8 @@ mod tests {
         ];
         for (edit, words) in contradictions {
             let before = state.clone();
-            let sentence = state.apply(&Edit::Policy(edit)).expect_err("a contradiction");
-            assert!(sentence.contains(words) && state == before, "{sentence}");
+            let message = state.apply(&Edit::Policy(edit)).expect_err("a contradiction");
+            assert!(message.contains(words) && state == before, "{message}");
         }
     }
 }

@@ -9,7 +9,7 @@
 
 use super::checkpoint::CheckpointWriter;
 use super::copies::{Copies, REGION_BYTES_MAX};
-use super::edits::{EditAnswer, Edits, Inbox};
+use super::edits::{EditResult, Edits, Inbox};
 use super::flush_watch::FlushWatch;
 use super::page::{self, Page};
 use super::published::{PublishedPolicies, Publisher};
@@ -46,11 +46,11 @@ pub struct Manifest<D> {
     checkpoint: Option<Checkpoint>,
     /// The next checkpoint starts when the region is filled up to here.
     checkpoint_at: Position,
-    checkpoint_waiters: Vec<oneshot::Sender<EditAnswer>>,
+    checkpoint_waiters: Vec<oneshot::Sender<EditResult>>,
     is_writing: bool,
     /// The boot time before which a failed growth is not retried.
     grow_from_ns: u64,
-    in_commit: Vec<oneshot::Sender<EditAnswer>>,
+    in_commit: Vec<oneshot::Sender<EditResult>>,
 }
 
 impl<D> std::fmt::Debug for Manifest<D> {
@@ -132,7 +132,7 @@ impl<D: Disk> Manifest<D> {
     }
 
     /// Starts a background checkpoint soon, and reports its end.
-    pub fn request_checkpoint(&mut self) -> oneshot::Receiver<EditAnswer> {
+    pub fn request_checkpoint(&mut self) -> oneshot::Receiver<EditResult> {
         let (sender, receiver) = oneshot::channel();
         self.checkpoint_waiters.extend((self.is_format_2() && self.inbox.latched().is_none()).then_some(sender));
         self.checkpoint_at = Position(0);

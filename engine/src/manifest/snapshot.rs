@@ -210,7 +210,7 @@ mod tests {
 
         /// Edits that reserve nothing still fit, so a manifest that accepted its edits can always be loaded.
         #[test]
-        fn room_that_was_taken_holds_every_snapshot_to_come(groups in edits()) {
+        fn reserved_space_holds_every_later_snapshot(groups in edits()) {
             let mut state = State::default();
             let mut taken = state.reserved_bytes();
             for group in groups {
@@ -230,8 +230,8 @@ mod tests {
             let mut state = State::default();
             for edit in groups.iter().flatten() {
                 let before = state.clone();
-                if let Err(sentence) = state.apply(edit) {
-                    prop_assert_eq!(&state, &before, "{}", sentence);
+                if let Err(message) = state.apply(edit) {
+                    prop_assert_eq!(&state, &before, "{}", message);
                 }
             }
         }

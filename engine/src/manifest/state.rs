@@ -193,7 +193,7 @@ impl State {
                 })?;
             }
             Edit::StartOffset { log, start, epoch } => {
-                let log = self.log_before(log, *epoch)?;
+                let log = self.log_in_epoch(log, *epoch)?;
                 (log.start, log.epoch) = (*start, *epoch);
                 log.replica.trim(*start);
             }
@@ -210,7 +210,7 @@ impl State {
             }
             Edit::LogDeleted { log } => self.delete(log)?,
             Edit::LogFenced { log, until } => self.log(log)?.fence = *until,
-            Edit::Clean { .. } => self.rest(edit)?,
+            Edit::Clean { .. } => self.mark_clean(edit)?,
             Edit::Dirty { log } => self.log(log)?.clean = None,
             Edit::SeqUsed { segment } => {
                 let log = self.log(&segment.log)?;
@@ -230,7 +230,7 @@ impl State {
     }
 
     /// Looks up the log for an edit in `epoch`, and checks that its epoch does not decrease.
-    fn log_before(&mut self, id: &LogId, epoch: Epoch) -> Result<&mut LogRecord, String> {
+    fn log_in_epoch(&mut self, id: &LogId, epoch: Epoch) -> Result<&mut LogRecord, String> {
         let log = self.log(id)?;
         if epoch < log.epoch {
             return Err(format!("the epoch of log {id} decreases from {} to {epoch}", log.epoch));
@@ -261,7 +261,7 @@ impl State {
     }
 
     /// A file that is pending removal must not be assigned to a segment.
-    fn is_not_given_up(&self, uid: Uid) -> Result<(), String> {
+    fn check_not_released(&self, uid: Uid) -> Result<(), String> {
         match self.released.get(&uid) {
             Some(released) => Err(format!("released file {uid} of segment {} is used again", released.segment)),
             None => Ok(()),
@@ -270,7 +270,7 @@ impl State {
 
     fn prepare(&mut self, edit: &Edit) -> Result<(), String> {
         let Some((segment, record)) = prepared(edit) else { return Ok(()) };
-        self.is_not_given_up(record.uid)?;
+        self.check_not_released(record.uid)?;
         let log = self.log(&segment.log)?;
         if log.segments.contains_key(&segment.seq) {
             return Err(format!("segment {segment} is prepared twice"));
@@ -283,7 +283,7 @@ impl State {
     }
 
     fn truncate(&mut self, id: &LogId, cut: Cut) -> Result<(), String> {
-        let log = self.log_before(id, cut.epoch)?;
+        let log = self.log_in_epoch(id, cut.epoch)?;
         if cut.epoch == log.epoch {
             return Err(format!("log {id} is truncated and stays in epoch {}", cut.epoch));
         }
@@ -322,7 +322,7 @@ impl State {
 
     fn replace(&mut self, edit: &Edit) -> Result<(), String> {
         let Some((segment, next)) = replacement(edit) else { return Ok(()) };
-        self.is_not_given_up(next.uid)?;
+        self.check_not_released(next.uid)?;
         let record = self.sealed(segment)?;
         if next.uid == record.uid || next.generation <= record.generation {
             let (old, new) = (record.generation, next.generation);
@@ -350,7 +350,7 @@ impl State {
         Ok(())
     }
 
-    fn rest(&mut self, edit: &Edit) -> Result<(), String> {
+    fn mark_clean(&mut self, edit: &Edit) -> Result<(), String> {
         let Edit::Clean { segment, end, end_position, last_store_time_ms } = edit else { return Ok(()) };
         let Stage::Live(opening) = self.segment(segment)?.stage else {
             return Err(format!("segment {segment} is clean and not live"));
@@ -534,7 +534,7 @@ mod tests {
             live(1, 10),
             prepared(2, 12),
         ];
-        edits.iter().for_each(|edit| state.apply(edit).expect("they follow each other"));
+        edits.iter().for_each(|edit| state.apply(edit).expect("consistent edits"));
         state
     }
 
@@ -545,9 +545,9 @@ mod tests {
     fn refusal(edit: &Edit) -> String {
         let mut state = state();
         let before = state.clone();
-        let sentence = state.apply(edit).expect_err("a contradiction");
+        let message = state.apply(edit).expect_err("a contradiction");
         assert_eq!(state, before);
-        sentence
+        message
     }
 
     #[test]
@@ -602,7 +602,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_changes_where_a_log_ends_ends_its_rest() {
+    fn any_change_to_the_end_of_a_log_clears_its_clean_mark() {
         let enders = [
             Edit::Dirty { log: segment(0).log },
             prepared(3, 13),
@@ -614,9 +614,9 @@ mod tests {
         ];
         for ender in enders {
             let mut state = state();
-            state.apply(&clean(1, 20)).expect("it rests");
+            state.apply(&clean(1, 20)).expect("marked clean");
             state.apply(&released(0, 10, ReleaseReason::Expired)).expect("its oldest segment is no part of its end");
-            assert!(state.apply(&prepared(3, 10)).expect_err("a file given up").contains("used again"));
+            assert!(state.apply(&prepared(3, 10)).expect_err("a released file").contains("used again"));
             assert_eq!(log(&state).clean.map(|clean| clean.end), Some(Offset(20)));
             state.apply(&ender).expect("it follows");
             assert_eq!(log(&state).clean, None, "{ender:?}");
@@ -632,7 +632,7 @@ mod tests {
     }
 
     #[test]
-    fn every_contradiction_is_a_sentence_and_changes_nothing() {
+    fn every_contradiction_is_described_and_changes_nothing() {
         let unknown = LogId { topic: Topic::new("u").expect("a plain topic"), range: RangeNumber::default() };
         let contradictions = [
             (Edit::LogCreated { log: segment(0).log }, "created twice"),
@@ -656,8 +656,8 @@ mod tests {
             (Edit::Dirty { log: unknown }, "never created"),
         ];
         for (edit, words) in contradictions {
-            let sentence = refusal(&edit);
-            assert!(sentence.contains(words), "{edit:?}: {sentence}");
+            let message = refusal(&edit);
+            assert!(message.contains(words), "{edit:?}: {message}");
         }
     }
 }

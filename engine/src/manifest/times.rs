@@ -36,7 +36,7 @@ mod tests {
     /// A log whose segment 0 was sealed at 4, and whose segment 1 took its first record at 1.
     fn state() -> State {
         let mut state = State::default();
-        any::began().iter().for_each(|edit| state.apply(edit).expect("they follow each other"));
+        any::initial_edits().iter().for_each(|edit| state.apply(edit).expect("consistent edits"));
         state
     }
 
@@ -55,7 +55,7 @@ mod tests {
         assert_eq!(state.newest_stamp_ms(), Some(1), "the first record of the live one");
         let live = any::segment_of(0, 1);
         let uid = state.logs[&live.log].segments[&live.seq].uid;
-        state.apply(&Edit::released(&live, uid, Generation(0), ReleaseReason::Expired)).expect("it goes");
+        state.apply(&Edit::released(&live, uid, Generation(0), ReleaseReason::Expired)).expect("released");
         assert_eq!(state.newest_stamp_ms(), Some(0), "there is data, and nothing says of when");
     }
 
@@ -64,12 +64,12 @@ mod tests {
         let mut state = state();
         for (seq, words) in [(1, "is to be sealed"), (2, "never prepared")] {
             let before = state.clone();
-            let sentence = state.apply(&restamped(seq, 9)).expect_err("a contradiction");
-            assert!(sentence.contains(words) && state == before, "{sentence}");
+            let message = state.apply(&restamped(seq, 9)).expect_err("a contradiction");
+            assert!(message.contains(words) && state == before, "{message}");
         }
         let mut state = State::default();
-        state.apply(&any::began()[0]).expect("a log");
-        state.apply(&any::began()[1]).expect("a file");
+        state.apply(&any::initial_edits()[0]).expect("a log");
+        state.apply(&any::initial_edits()[1]).expect("a file");
         assert_eq!(state.newest_stamp_ms(), None);
         let segment = any::segment_of(0, 0);
         state.apply(&Edit::Live { segment, base: Offset(0), opened_at_ms: 7 }).expect("live");

@@ -3,16 +3,16 @@
 //! Waking them one by one would be the largest cost of a commit with many producers. Each wake-up is a system call, and
 //! with few cores the woken thread preempts the shard before it has woken the rest.
 
-use crate::sync::Rings;
+use crate::sync::EventCount;
 use std::sync::Arc;
 use std::task::{Wake, Waker};
 
 /// A shared futex. A woken thread checks whether its own result is ready, and otherwise sleeps again.
-pub(super) struct Bell(Rings);
+pub(super) struct Bell(EventCount);
 
 impl Wake for Bell {
     fn wake(self: Arc<Self>) {
-        self.0.ring();
+        self.0.notify_all();
     }
 }
 
@@ -22,22 +22,22 @@ pub(crate) struct Bells(Box<[(Arc<Bell>, Waker)]>);
 impl Bells {
     pub(crate) fn new(count: usize) -> Bells {
         let pair = |_| {
-            let bell = Arc::new(Bell(Rings::new()));
+            let bell = Arc::new(Bell(EventCount::new()));
             (bell.clone(), Waker::from(bell))
         };
         Bells((0..count).map(pair).collect())
     }
 
     /// Sleeps until `poll` returns a value. `poll` must register the waker before it checks.
-    pub(crate) fn sleep_until<T>(&self, lane: usize, mut answered: impl FnMut(&Waker) -> Option<T>) -> T {
+    pub(crate) fn sleep_until<T>(&self, lane: usize, mut poll: impl FnMut(&Waker) -> Option<T>) -> T {
         let (bell, waker) = &self.0[lane % self.0.len()];
         loop {
             // Read before the waker is registered, so that a wake-up before the sleep is not lost.
-            let heard = bell.0.heard();
-            if let Some(value) = answered(waker) {
+            let seen = bell.0.count();
+            if let Some(value) = poll(waker) {
                 return value;
             }
-            bell.0.sleep(heard);
+            bell.0.sleep(seen);
         }
     }
 }

@@ -4,11 +4,11 @@ use super::*;
 use loom::sync::atomic::{AtomicU64, Ordering};
 use loom::thread;
 
-const NOBODY: u64 = u64::MAX;
+const FALLBACK: u64 = u64::MAX;
 
 impl Unanswered for u64 {
     fn unanswered() -> u64 {
-        NOBODY
+        FALLBACK
     }
 }
 
@@ -36,9 +36,9 @@ impl Called {
 fn loom_an_answer_reaches_a_thread_that_waits() {
     loom::model(|| {
         let (answer, pending) = pair();
-        let giver = thread::spawn(move || answer.give(7_u64));
+        let sender = thread::spawn(move || answer.give(7_u64));
         assert_eq!(pending.wait(), 7);
-        giver.join().expect("the giver");
+        sender.join().expect("the sender");
     });
 }
 
@@ -46,9 +46,9 @@ fn loom_an_answer_reaches_a_thread_that_waits() {
 fn loom_an_answer_reaches_a_task_that_polls() {
     loom::model(|| {
         let (answer, pending) = pair();
-        let giver = thread::spawn(move || answer.give(7_u64));
+        let sender = thread::spawn(move || answer.give(7_u64));
         assert_eq!(loom::future::block_on(pending), 7);
-        giver.join().expect("the giver");
+        sender.join().expect("the sender");
     });
 }
 
@@ -57,9 +57,9 @@ fn loom_a_callback_runs_exactly_once() {
     loom::model(|| {
         let (answer, pending) = pair();
         let called = Called::new();
-        let giver = thread::spawn(move || answer.give(7_u64));
+        let sender = thread::spawn(move || answer.give(7_u64));
         pending.on_ready(called.callback());
-        giver.join().expect("the giver");
+        sender.join().expect("the sender");
         assert_eq!(called.sum(), 7);
     });
 }
@@ -68,9 +68,9 @@ fn loom_a_callback_runs_exactly_once() {
 fn loom_an_answer_that_is_dropped_is_answered_all_the_same() {
     loom::model(|| {
         let (answer, pending) = pair::<u64>();
-        let giver = thread::spawn(move || drop(answer));
-        assert_eq!(pending.wait(), NOBODY);
-        giver.join().expect("the giver");
+        let sender = thread::spawn(move || drop(answer));
+        assert_eq!(pending.wait(), FALLBACK);
+        sender.join().expect("the sender");
     });
 }
 
@@ -78,8 +78,8 @@ fn loom_an_answer_that_is_dropped_is_answered_all_the_same() {
 fn loom_nobody_misses_an_answer_that_nobody_waits_for() {
     loom::model(|| {
         let (answer, pending) = pair();
-        let giver = thread::spawn(move || answer.give(7_u64));
+        let sender = thread::spawn(move || answer.give(7_u64));
         drop(pending);
-        giver.join().expect("the giver");
+        sender.join().expect("the sender");
     });
 }

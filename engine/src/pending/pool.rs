@@ -8,20 +8,20 @@ use std::time::Duration;
 type Call = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
-struct State {
+struct PoolState {
     threads: usize,
     queue: VecDeque<Call>,
 }
 
 #[derive(Default)]
-struct Shared {
-    state: Mutex<State>,
+struct PoolShared {
+    state: Mutex<PoolState>,
     queued: Condvar,
 }
 
 /// A pool of up to `THREADS` threads. Each waits `IDLE_MS` for another call, which is cheaper than starting a thread.
 #[derive(Default)]
-pub struct Pool<const THREADS: usize, const IDLE_MS: u64 = 0>(Arc<Shared>);
+pub struct Pool<const THREADS: usize, const IDLE_MS: u64 = 0>(Arc<PoolShared>);
 
 impl<const THREADS: usize, const IDLE_MS: u64> std::fmt::Debug for Pool<THREADS, IDLE_MS> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -57,7 +57,7 @@ impl<const THREADS: usize, const IDLE_MS: u64> Pool<THREADS, IDLE_MS> {
 }
 
 /// Takes the next call, or counts the thread as ended.
-fn next(shared: &Shared, idle: Duration) -> Option<Call> {
+fn next(shared: &PoolShared, idle: Duration) -> Option<Call> {
     let mut state = shared.state.lock().unwrap_or_else(PoisonError::into_inner);
     if !idle.is_zero() {
         let waited = shared.queued.wait_timeout_while(state, idle, |state| state.queue.is_empty());

@@ -240,7 +240,7 @@ impl Fields {
     /// [`FieldError`] for the first invalid field.
     pub fn policy(&self, vocabulary: Vocabulary<'_>) -> Result<Policy, FieldError> {
         let mut policy = Policy::default();
-        for (place, (name, value)) in self.0.iter().enumerate() {
+        for (index, (name, value)) in self.0.iter().enumerate() {
             let is_host = vocabulary.host_fields.contains(name);
             // Applications could declare the names of the tiering fields before those existed.
             let own = own_fields().find(|(own, level)| own == name && !(is_host && *level >= FORMAT_3_LEVEL));
@@ -249,7 +249,7 @@ impl Fields {
                 let known = known(vocabulary);
                 return Err(FieldError::Unknown { field: field(), value: shown(&value.to_string()), known });
             }
-            if self.0.iter().take(place).any(|(earlier, _)| earlier == name) {
+            if self.0.iter().take(index).any(|(earlier, _)| earlier == name) {
                 return Err(FieldError::Duplicate { field: field(), value: shown(&value.to_string()) });
             }
             match own {
@@ -265,12 +265,12 @@ impl Fields {
                 Some((own, _)) => *bound_of(&mut policy, own) = bound(name, value)?,
             }
         }
-        possible(policy)
+        check_constraints(policy)
     }
 }
 
 /// Checks the constraints that remain once each field is well-formed.
-fn possible(policy: Policy) -> Result<Policy, FieldError> {
+fn check_constraints(policy: Policy) -> Result<Policy, FieldError> {
     policy.check_tiering(None)?;
     if let Some(rules) = policy.rules().filter(|_| policy.host.len() > HOST_FIELDS_MAX + TIERING_FIELDS.len()) {
         let reason = "the policy has too many fields to be stored: remove one".to_owned();
@@ -370,7 +370,7 @@ impl From<&Policy> for Fields {
             (MAX_BYTES, number(policy.max_bytes)),
             (SEGMENT_MAX_AGE_MS, number(policy.segment_max_age_ms)),
             (CLEANUP, policy.cleanup.map(|cleanup| FieldValue::Text(cleanup.to_string()))),
-            (DIRTY_RATIO, value(policy.min_cleanable_dirty_ratio, share)),
+            (DIRTY_RATIO, value(policy.min_cleanable_dirty_ratio, ratio_value)),
             (MIN_LAG_MS, number(policy.min_compaction_lag_ms)),
             (MAX_LAG_MS, number(policy.max_compaction_lag_ms)),
             (DELETE_RETENTION_MS, number(policy.delete_retention_ms)),
@@ -385,7 +385,7 @@ impl From<&Policy> for Fields {
 
 /// Formats a ratio as a string, which no parser rounds. A policy built in code may hold a ratio above 1, which is
 /// passed on so that validation rejects it.
-fn share(thousandths: u64) -> FieldValue {
+fn ratio_value(thousandths: u64) -> FieldValue {
     match Ratio::new(thousandths) {
         Some(ratio) => FieldValue::Text(ratio.to_string()),
         None => FieldValue::Fraction(format!("{}.{:03}", thousandths / RATIO_MAX, thousandths % RATIO_MAX)),
@@ -568,14 +568,14 @@ mod tests {
         assert!(refused.to_string().contains("retention.max_age_ms"), "{refused}");
         let refused = parse(r#"{"retention.max_bytes": 1, "retention.max_bytes": 1}"#).expect_err("given twice");
         assert!(matches!(&refused, FieldError::Duplicate { field, .. } if field == "retention.max_bytes"));
-        let long = parse(&format!(r#"{{"{}": 1}}"#, "x".repeat(10_000))).expect_err("nobody knows it");
+        let long = parse(&format!(r#"{{"{}": 1}}"#, "x".repeat(10_000))).expect_err("an unknown field");
         assert!(long.to_string().len() < 500, "a refusal stays short");
     }
 
     #[test]
     fn the_roll_age_is_taken_at_its_floor_and_refused_below_it() {
         let age = |ms: u64| parse(&format!(r#"{{"retention.segment_max_age_ms": {ms}}}"#));
-        assert_eq!(age(60_000).expect("the floor").segment_max_age_ms, Bound::Is(60_000));
+        assert_eq!(age(60_000).expect("the minimum").segment_max_age_ms, Bound::Is(60_000));
         let refused = age(59_999).expect_err("below it");
         let field = "retention.segment_max_age_ms".to_owned();
         assert_eq!(refused, FieldError::BelowFloor { field, value: 59_999, floor: 60_000 });
@@ -592,10 +592,10 @@ mod tests {
         {
             let refused = parse(&format!(r#"{{"cleanup": {value}}}"#)).expect_err(value);
             assert!(matches!(refused, FieldError::NotACleanup { .. }), "{value}: {refused}");
-            let said = refused.to_string();
+            let output = refused.to_string();
             assert!(
-                ["cleanup = ", r#""delete", "compact" or "compact,delete""#].iter().all(|part| said.contains(part)),
-                "{said}"
+                ["cleanup = ", r#""delete", "compact" or "compact,delete""#].iter().all(|part| output.contains(part)),
+                "{output}"
             );
         }
     }
@@ -613,8 +613,8 @@ mod tests {
             ("null", "null"),
         ] {
             let policy = parse(&format!(r#"{{"min_cleanable_dirty_ratio": {value}}}"#)).expect(value);
-            let said = serde_json::to_string(&Fields::from(&policy)).expect("json");
-            assert_eq!(said, format!(r#"{{"min_cleanable_dirty_ratio":{shown}}}"#), "{value}");
+            let output = serde_json::to_string(&Fields::from(&policy)).expect("json");
+            assert_eq!(output, format!(r#"{{"min_cleanable_dirty_ratio":{shown}}}"#), "{value}");
         }
         for value in ["2", "1.001", "0.0005", "-0.5", "-1", r#""50%""#, r#""""#, "true", "[]", "18446744073709551616"] {
             let refused = parse(&format!(r#"{{"min_cleanable_dirty_ratio": {value}}}"#)).expect_err(value);
@@ -636,8 +636,8 @@ mod tests {
         let refused = lags("8", "7").expect_err("nothing could be compacted in time");
         let (field, other) = ("min_compaction_lag_ms", "max_compaction_lag_ms");
         assert_eq!(refused, FieldError::Crossed { field, value: 8, other, other_value: 7 });
-        let said = refused.to_string();
-        assert!(said.contains("min_compaction_lag_ms = 8") && said.contains("max_compaction_lag_ms = 7"), "{said}");
+        let output = refused.to_string();
+        assert!(output.contains("min_compaction_lag_ms = 8") && output.contains("max_compaction_lag_ms = 7"), "{output}");
     }
 
     #[test]

@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_that_is_bound_to_nothing_that_is_defined_says_so() {
+    fn a_binding_to_an_undefined_policy_is_reported() {
         let topic = Topic::new("t").expect("short");
         let name = PolicyName::new("short").expect("a name");
         let mut policies = Policies::default();
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gate_opens_what_it_says_and_closes_nothing() {
+    fn finalizing_raises_only_its_own_levels_and_lowers_none() {
         assert_eq!(Levels::default().opened(Gate::Definitions), Levels { fields: FIELD_LEVEL, bindings: 0 });
         assert_eq!(Levels::default().opened(Gate::Bindings), Levels::CURRENT);
         let later = Levels { fields: 9, bindings: 9 };

@@ -1,6 +1,6 @@
 //! Runs administrative operations and records each in the audit log, including rejected ones.
 
-use super::clock::ask;
+use super::clock::request;
 use super::store::Store;
 use crate::audit::{self, AuditRecord};
 use crate::error::{ManifestError, OrphanError, SnapshotError, VerbError};
@@ -15,7 +15,7 @@ use strandline_disk::{DiskError, Errno, Verb};
 
 /// An administrative action recorded in the audit log. Each variant names its audit event.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum AuditEvent {
     /// `log_trimmed`: delete a log's records below an offset.
     LogTrimmed {
         /// The log.
@@ -133,16 +133,16 @@ impl Store {
             let (actor, directories, reason) = (audit::text(actor), names.to_vec(), reason.clone());
             let record =
                 Box::new(AuditRecord { event, actor, directories, reason, outcome: "done", ..AuditRecord::default() });
-            let noted: Result<Pending<PolicyAnswer>, _> = queue
+            let written: Result<Pending<PolicyAnswer>, _> = queue
                 .room(Class::Control)
-                .map(|room| ask(queue, room, |answer, admitted| Command::Note(Noted { record, answer, admitted })));
-            if !noted.is_ok_and(|noted| noted.wait().is_ok_and(|changed| changed.unaudited.is_none())) {
+                .map(|permit| request(queue, permit, |answer, admitted| Command::Note(Noted { record, answer, admitted })));
+            if !written.is_ok_and(|written| written.wait().is_ok_and(|changed| changed.unaudited.is_none())) {
                 tracing::warn!(event, ?names, "cannot write the audit log");
             }
         }
     }
 
-    /// Runs `act` on behalf of `actor` and audits the outcome. `deed` describes the action, given its result if any.
+    /// Runs `act` on behalf of `actor` and audits the outcome. `event` describes the action, given its result if any.
     ///
     /// # Errors
     /// The error from `act`. If the store is overloaded or closed, fails without running `act`.
@@ -150,12 +150,12 @@ impl Store {
         &self,
         actor: &str,
         act: impl FnOnce() -> Result<T, E>,
-        deed: impl FnOnce(Option<&T>) -> Deed,
+        event: impl FnOnce(Option<&T>) -> AuditEvent,
     ) -> Result<Audited<T>, E> {
-        self.audited_as(actor, act, |done, base| record(&deed(done), base))
+        self.audited_as(actor, act, |done, base| record(&event(done), base))
     }
 
-    /// Like [`Store::audited`], for events that [`Deed`] lacks. `describe` completes the record.
+    /// Like [`Store::audited`], for events that [`AuditEvent`] lacks. `describe` completes the record.
     ///
     /// # Errors
     /// As [`Store::audited`].
@@ -167,7 +167,7 @@ impl Store {
         describe: impl FnOnce(Option<&T>, AuditRecord) -> AuditRecord,
     ) -> Result<Audited<T>, E> {
         let queue = self.manifest_queue();
-        let room = queue.room(Class::Control)?;
+        let permit = queue.room(Class::Control)?;
         let result = act();
         let outcome = match &result {
             Ok(_) => "done",
@@ -183,61 +183,61 @@ impl Store {
             ..AuditRecord::default()
         };
         let record = Box::new(describe(result.as_ref().ok(), base));
-        let noted: Pending<PolicyAnswer> =
-            ask(queue, room, |answer, admitted| Command::Note(Noted { record, answer, admitted }));
+        let written: Pending<PolicyAnswer> =
+            request(queue, permit, |answer, admitted| Command::Note(Noted { record, answer, admitted }));
         // Without a response, it is unknown whether the record was written.
-        let unanswered = |_| Some(DiskError::new(Verb::Write, "the audit log", Errno::CANCELED));
-        let noted = crate::pending::block_on(self.unless_offline(noted)).unwrap_or(Err(crate::PolicyError::ShardGone));
-        let unaudited = noted.map_or_else(unanswered, |changed| changed.unaudited);
+        let no_response = |_| Some(DiskError::new(Verb::Write, "the audit log", Errno::CANCELED));
+        let written = crate::pending::block_on(self.unless_offline(written)).unwrap_or(Err(crate::PolicyError::ShardGone));
+        let unaudited = written.map_or_else(no_response, |changed| changed.unaudited);
         result.map(|done| Audited { done, unaudited })
     }
 }
 
-fn record(deed: &Deed, base: AuditRecord) -> AuditRecord {
+fn record(event: &AuditEvent, base: AuditRecord) -> AuditRecord {
     let uid = |uid: &Uid| Some(uid.to_string());
-    match deed {
-        Deed::LogTrimmed { log, before } => AuditRecord {
+    match event {
+        AuditEvent::LogTrimmed { log, before } => AuditRecord {
             event: "log_trimmed",
             topic: Some(audit::text(&topic_text(&log.topic))),
             range: Some(log.range.get()),
             before: Some(before.0),
             ..base
         },
-        Deed::ClockConfirmed => AuditRecord { event: "clock_confirmed", ..base },
-        Deed::OrphanRestored { uid: of } => AuditRecord { event: "orphan_restored", uid: uid(of), ..base },
-        Deed::OrphanDropped { uid: of } => AuditRecord { event: "orphan_dropped", uid: uid(of), ..base },
-        Deed::SegmentRepaired { segment, aside } => AuditRecord {
+        AuditEvent::ClockConfirmed => AuditRecord { event: "clock_confirmed", ..base },
+        AuditEvent::OrphanRestored { uid: of } => AuditRecord { event: "orphan_restored", uid: uid(of), ..base },
+        AuditEvent::OrphanDropped { uid: of } => AuditRecord { event: "orphan_dropped", uid: uid(of), ..base },
+        AuditEvent::SegmentRepaired { segment, aside } => AuditRecord {
             event: "segment_repaired",
             segment: Some(audit::text(layout::directory_name(segment).as_str())),
             aside: aside.clone(),
             ..base
         },
-        Deed::SnapshotTaken { name } => {
+        AuditEvent::SnapshotTaken { name } => {
             AuditRecord { event: "snapshot_taken", snapshot: Some(audit::text(name)), ..base }
         }
-        Deed::SealRestamped { segment, sealed_at_ms } => AuditRecord {
+        AuditEvent::SealRestamped { segment, sealed_at_ms } => AuditRecord {
             event: "seal_restamped",
             segment: Some(audit::text(layout::directory_name(segment).as_str())),
             sealed_at_before_ms: sealed_at_ms.map(|(before_ms, _)| before_ms),
             sealed_at_ms: sealed_at_ms.map(|(_, now_ms)| now_ms),
             ..base
         },
-        Deed::StoreSwept { expired } => AuditRecord {
+        AuditEvent::StoreSwept { expired } => AuditRecord {
             event: "store_swept",
             segments: expired.map(|(segments, _)| segments),
             bytes: expired.map(|(_, bytes)| bytes),
             ..base
         },
-        Deed::StoreCompacted { compacted } => AuditRecord {
+        AuditEvent::StoreCompacted { compacted } => AuditRecord {
             event: "store_compacted",
             logs: compacted.map(|(logs, _)| logs),
             bytes: compacted.map(|(_, bytes)| bytes),
             ..base
         },
-        Deed::StoreRestored { from } => {
+        AuditEvent::StoreRestored { from } => {
             AuditRecord { event: "store_restored", snapshot: Some(audit::text(from)), ..base }
         }
-        Deed::ConfigurationReloaded { settings } => {
+        AuditEvent::ConfigurationReloaded { settings } => {
             AuditRecord { event: "configuration_reloaded", settings: settings.clone(), ..base }
         }
     }

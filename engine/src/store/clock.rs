@@ -1,6 +1,6 @@
 //! Reads and confirms the store's clock, persists a trusted time, and corrects seal times.
 
-use super::audited::{Audited, Deed};
+use super::audited::{Audited, AuditEvent};
 use super::log::Log;
 use super::store::Store;
 use crate::error::VerbError;
@@ -36,11 +36,11 @@ impl Store {
     /// # Errors
     /// [`VerbError::Manifest`], [`VerbError::Overloaded`], [`VerbError::Closed`], [`VerbError::ShardGone`].
     pub fn keep_sure_time(&self, wall_ms: u64) -> Result<(), VerbError> {
-        if !self.is_at(DEFINITION_LEVEL) {
+        if !self.is_finalized_at(DEFINITION_LEVEL) {
             return Ok(());
         }
         let queue = self.manifest_queue();
-        ask(queue, queue.room(Class::Maintenance)?, |answer, admitted| Command::SureTime { wall_ms, answer, admitted })
+        request(queue, queue.room(Class::Maintenance)?, |answer, admitted| Command::SureTime { wall_ms, answer, admitted })
             .wait()
     }
 
@@ -51,19 +51,19 @@ impl Store {
     /// [`VerbError::NoSuchLog`], [`VerbError::NoSuchSegment`], [`VerbError::NotSealed`], [`VerbError::ClockHeld`],
     /// [`VerbError::SealTimeNotAhead`], [`VerbError::NotFinalized`]. After a manifest error, either time may apply.
     pub fn restamp_seal(&self, segment: &SegmentId, actor: &str) -> Result<Restamped, VerbError> {
-        let deed = |done: Option<&Restamped>| Deed::SealRestamped {
+        let event = |done: Option<&Restamped>| AuditEvent::SealRestamped {
             segment: segment.clone(),
-            sealed_at_ms: done.map(|restamped| (restamped.before_ms, restamped.sealed_at_ms)),
+            sealed_at_ms: done.map(|done| (done.before_ms, done.sealed_at_ms)),
         };
-        let Audited { done, unaudited } = self.audited(actor, || self.restamped(segment), deed)?;
+        let Audited { done, unaudited } = self.audited(actor, || self.restamp(segment), event)?;
         Ok(Restamped { unaudited, ..done })
     }
 
-    fn restamped(&self, segment: &SegmentId) -> Verdict<Restamped> {
-        if !self.is_at(DEFINITION_LEVEL) {
+    fn restamp(&self, segment: &SegmentId) -> Verdict<Restamped> {
+        if !self.is_finalized_at(DEFINITION_LEVEL) {
             return Err(VerbError::NotFinalized { log: segment.log.clone(), what: "a corrected seal time" });
         }
-        self.log_of(segment)?.ask(|answer| Operation::RestampSeal { seq: segment.seq, answer }).wait()
+        self.log_of(segment)?.request(|answer| Operation::RestampSeal { seq: segment.seq, answer }).wait()
     }
 
     pub(super) fn log_of(&self, segment: &SegmentId) -> Verdict<Log> {
@@ -73,17 +73,17 @@ impl Store {
 
     /// Whether the upgrade is finalized at field level `level` or higher. Releases below that level can then no longer
     /// open the store, so the manifest may hold edits that they cannot read.
-    pub(super) fn is_at(&self, level: u32) -> bool {
+    pub(super) fn is_finalized_at(&self, level: u32) -> bool {
         self.published_policies().is_some_and(|policies| policies.read().levels.fields >= level)
     }
 }
 
-pub(super) fn ask<T: Unanswered>(
+pub(super) fn request<T: Unanswered>(
     queue: &Queue,
-    room: Admitted,
+    permit: Admitted,
     command: impl FnOnce(Answer<T>, Admitted) -> Command,
 ) -> Pending<T> {
     let (answer, pending) = pair();
-    queue.push(command(answer, room));
+    queue.push(command(answer, permit));
     pending
 }

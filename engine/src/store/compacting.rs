@@ -30,11 +30,11 @@ impl Store {
     /// # Errors
     /// [`VerbError::NoSuchLog`]; [`VerbError::NotFinalized`] while an older release can still open the store.
     pub fn compacting(&self, log: &LogId) -> Result<(Compacting<'_>, LogInfo), VerbError> {
-        if !self.is_at(COMPACTION_LEVEL) {
+        if !self.is_finalized_at(COMPACTION_LEVEL) {
             return Err(VerbError::NotFinalized { log: log.clone(), what: "compacted segments" });
         }
         let found = self.find(&log.topic, log.range)?.ok_or_else(|| VerbError::NoSuchLog { log: log.clone() })?;
-        let info: LogInfo = found.ask(|answer| Operation::Stats { answer }).wait()?;
+        let info: LogInfo = found.request(|answer| Operation::Stats { answer }).wait()?;
         let basis = Basis { epoch: info.epoch, to: info.bounds.end };
         Ok((Compacting { store: self, log: found, basis }, info))
     }
@@ -49,7 +49,7 @@ impl Compacting<'_> {
         self
     }
 
-    /// Feeds the batches of adjacent sealed segments to `sieve`, starting at `from`, while `goes_on` returns true.
+    /// Feeds the batches of adjacent sealed segments to `sieve`, starting at `from`, while `keep_going` returns true.
     /// Read-only and rate-limited. Returns `None` if cancelled, or if the segments were deleted, pinned or truncated.
     ///
     /// # Errors
@@ -59,10 +59,10 @@ impl Compacting<'_> {
         segments: &[Seq],
         from: Offset,
         sieve: &SharedSieve,
-        goes_on: impl Fn() -> bool,
+        keep_going: impl Fn() -> bool,
     ) -> Result<Option<Sifted>, VerbError> {
         let Some(group) = self.group(segments)? else { return Ok(None) };
-        match self.compact(&group, Wanted::Sift(group.inputs.clone(), from), sieve, &goes_on)? {
+        match self.compact(&group, Wanted::Sift(group.inputs.clone(), from), sieve, &keep_going)? {
             Some(Compacted::Sifted(sifted)) => Ok(Some(sifted)),
             _ => Ok(None),
         }
@@ -72,7 +72,7 @@ impl Compacting<'_> {
     /// generation of the first segment, with the seal time of the last. Offsets and readers are unaffected.
     ///
     /// With a [`Host`](crate::Host), the first segment is re-registered before anything is written. Just before the
-    /// swap, `lets_go` receives the other merged segments and can return false to abort. If the swap does not happen,
+    /// swap, `before_swap` receives the other merged segments and can return false to abort. If the swap does not happen,
     /// they are re-registered too.
     ///
     /// # Errors
@@ -82,17 +82,17 @@ impl Compacting<'_> {
         segments: &[Seq],
         sieve: &SharedSieve,
         merge: Merge,
-        goes_on: impl Fn() -> bool,
-        lets_go: impl FnOnce(&[SegmentId]) -> bool,
+        keep_going: impl Fn() -> bool,
+        before_swap: impl FnOnce(&[SegmentId]) -> bool,
     ) -> Result<Rewritten, VerbError> {
         let Some(group) = self.group(segments.get(..INPUTS_MAX).unwrap_or(segments))? else {
             return Ok(Rewritten::Changed);
         };
         let Some(first) = group.first() else { return Ok(Rewritten::Changed) };
-        if !self.register(first, &goes_on)? {
+        if !self.register(first, &keep_going)? {
             return Ok(Rewritten::Stopped);
         }
-        let written = match self.compact(&group, Wanted::Rewrite(group.clone(), merge), sieve, &goes_on)? {
+        let written = match self.compact(&group, Wanted::Rewrite(group.clone(), merge), sieve, &keep_going)? {
             Some(Compacted::Written(written)) => written,
             Some(Compacted::Sifted(sifted)) => return Ok(Rewritten::Unchanged(sifted)),
             Some(Compacted::Stopped) => return Ok(Rewritten::Stopped),
@@ -100,11 +100,11 @@ impl Compacting<'_> {
         };
         let inputs = group.inputs.iter().take(written.inputs);
         let merged: Vec<SegmentId> = inputs.skip(1).map(|input| input.segment.clone()).collect();
-        let may_go = merged.is_empty() || lets_go(&merged);
-        let swapped = if may_go { self.swap(group, written) } else { Ok(Rewritten::Changed) };
+        let may_swap = merged.is_empty() || before_swap(&merged);
+        let swapped = if may_swap { self.swap(group, written) } else { Ok(Rewritten::Changed) };
         if !matches!(swapped, Ok(Rewritten::Done { .. })) {
             for segment in &merged {
-                if let Err(error) = self.register(segment, &goes_on) {
+                if let Err(error) = self.register(segment, &keep_going) {
                     tracing::warn!(%segment, %error, "cannot re-register segment; the application may no longer list it");
                 }
             }
@@ -118,14 +118,14 @@ impl Compacting<'_> {
     /// # Errors
     /// [`VerbError::Manifest`].
     pub fn keep_cleaned(&self, cleaned: Cleaned) -> Result<(), VerbError> {
-        self.log.ask(|answer| Operation::KeepCleaned { cleaned, answer }).wait()
+        self.log.request(|answer| Operation::KeepCleaned { cleaned, answer }).wait()
     }
 
     fn swap(&self, group: Group, written: Box<Written>) -> Result<Rewritten, VerbError> {
         let (sifted, first) = (written.sifted, group.first().cloned());
         // The shard rejects the file if a flush failed while it was written, so wait for the flushes in flight.
         self.store.siblings().flushes.wait_blocking();
-        let swapped = self.log.ask(|answer| Operation::Swap { group, written, answer }).wait()?;
+        let swapped = self.log.request(|answer| Operation::Swap { group, written, answer }).wait()?;
         let (Some(swapped), Some(segment)) = (swapped, first) else { return Ok(Rewritten::Changed) };
         let last = SegmentId { seq: swapped.last, ..segment.clone() };
         let (bytes_before, bytes_after) = (swapped.bytes_before, swapped.bytes_after);
@@ -134,7 +134,7 @@ impl Compacting<'_> {
 
     fn group(&self, segments: &[Seq]) -> Verdict<Option<Group>> {
         let (seqs, basis) = (segments.to_vec(), self.basis);
-        self.log.ask(|answer| Operation::Group { seqs, basis, answer }).wait()
+        self.log.request(|answer| Operation::Group { seqs, basis, answer }).wait()
     }
 
     /// Runs a request on the compaction thread. Returns `None` instead of an error if the segments have changed
@@ -144,21 +144,21 @@ impl Compacting<'_> {
         group: &Group,
         wanted: Wanted,
         sieve: &SharedSieve,
-        goes_on: &impl Fn() -> bool,
+        keep_going: &impl Fn() -> bool,
     ) -> Verdict<Option<Compacted>> {
-        if !goes_on() {
+        if !keep_going() {
             return Ok(Some(Compacted::Stopped)); // A small segment would finish before the first cancellation check.
         }
         let (stops, sieve) = (Arc::new(AtomicBool::new(false)), sieve.clone());
         let (layout, (answer, pending)) = (self.store.config().layout.clone(), pair());
-        let asked = CompactRequest { wanted, sieve, layout, stops: stops.clone(), answer };
-        self.store.siblings().removal.compactions.put([asked]);
+        let compaction = CompactRequest { wanted, sieve, layout, stops: stops.clone(), answer };
+        self.store.siblings().removal.compactions.put([compaction]);
         // Wait even after cancellation, so that the filter is no longer in use when this returns.
-        let answered = wait_while(pending, || {
-            stops.fetch_or(!goes_on(), Ordering::Relaxed);
+        let result = wait_while(pending, || {
+            stops.fetch_or(!keep_going(), Ordering::Relaxed);
             true
         });
-        match answered.unwrap_or(Err(VerbError::Closed)) {
+        match result.unwrap_or(Err(VerbError::Closed)) {
             Ok(compacted) => Ok(Some(compacted)),
             Err(error) => {
                 let seqs: Vec<Seq> = group.inputs.iter().map(|input| input.segment.seq).collect();
@@ -173,11 +173,11 @@ impl Compacting<'_> {
 
     /// Registers the surviving segment with the application again. Retention may have unlisted it, which would make the
     /// new file an orphan. Returns false if cancelled.
-    fn register(&self, segment: &SegmentId, goes_on: &impl Fn() -> bool) -> Verdict<bool> {
+    fn register(&self, segment: &SegmentId, keep_going: &impl Fn() -> bool) -> Verdict<bool> {
         let Some(host) = &self.store.config().host else { return Ok(true) };
         let (answer, pending) = pair();
         host.0.register(segment, answer);
-        match wait_while(pending, goes_on) {
+        match wait_while(pending, keep_going) {
             Some(Ok(())) => Ok(true),
             Some(Err(Refusal { reason })) => Err(VerbError::Host { segment: segment.clone(), reason }),
             None => Ok(false),

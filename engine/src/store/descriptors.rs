@@ -5,9 +5,9 @@ use crate::error::OpenError;
 use strandline_disk::host::open_files;
 
 /// The application keeps a quarter of the limit, within these bounds, so that the store cannot starve it.
-const HOST_PART: u64 = 4;
-const HOST_MIN: u64 = 16;
-const HOST_MAX: u64 = 1_024;
+const APPLICATION_DIVISOR: u64 = 4;
+const APPLICATION_MIN: u64 = 16;
+const APPLICATION_MAX: u64 = 1_024;
 
 /// The root directory and its lock.
 const ROOT: u64 = 2;
@@ -17,14 +17,14 @@ const DISK: u64 = 4;
 /// removed.
 const REMOVAL: u64 = 10;
 /// Directory scans that bypass the shards, and files that are open briefly during startup.
-const LOOKS: u64 = 6;
+const SCANS: u64 = 6;
 /// Per shard: directories that are opened briefly, one at a time, to delete them or to move an orphan.
 const SHORT_LIVED: u64 = 4;
 
 /// The size of a ring's registered file table. Files beyond it are slower, so a shard gains nothing from more.
 const DEFAULT_MAX: u64 = 4_096;
 
-pub(super) struct Decided {
+pub(super) struct DescriptorBudget {
     /// The configuration, with `descriptors_max` set to what the process's limit allows.
     pub(super) config: CheckedConfig,
     /// The process's limit, or `None` if unlimited.
@@ -33,26 +33,26 @@ pub(super) struct Decided {
     pub(super) warning: Option<String>,
 }
 
-pub(super) fn decide(config: &CheckedConfig) -> Result<Decided, OpenError> {
+pub(super) fn budget(config: &CheckedConfig) -> Result<DescriptorBudget, OpenError> {
     let limit = open_files();
     let share = share(limit.map(|limit| limit / config.drives() as u64), config.descriptors_max, config.shards)?;
     let warning = config.descriptors_max.filter(|wanted| share < *wanted).map(|wanted| {
         format!("Using {share} file descriptors instead of descriptors_max = {wanted}: raise the limit on open files.")
     });
-    Ok(Decided { config: config.with_descriptors(share), limit, warning })
+    Ok(DescriptorBudget { config: config.with_descriptors(share), limit, warning })
 }
 
 /// The segment descriptors for all shards together, given the process's `limit` and the configured number `wanted`.
 fn share(limit: Option<u64>, wanted: Option<usize>, shards: usize) -> Result<usize, OpenError> {
     let shards = shards as u64;
-    let fixed = ROOT + DISK * (shards + 1) + REMOVAL + LOOKS + (DESCRIPTORS_OF_ITS_OWN as u64 + SHORT_LIVED) * shards;
+    let fixed = ROOT + DISK * (shards + 1) + REMOVAL + SCANS + (DESCRIPTORS_OF_ITS_OWN as u64 + SHORT_LIVED) * shards;
     let min = DESCRIPTORS_MIN as u64 * shards;
     let limit = limit.unwrap_or(u64::MAX);
-    let host = limit.div_ceil(HOST_PART).clamp(HOST_MIN, HOST_MAX);
+    let host = limit.div_ceil(APPLICATION_DIVISOR).clamp(APPLICATION_MIN, APPLICATION_MAX);
     let left = limit.saturating_sub(host).saturating_sub(fixed);
     if left < min {
         // The smallest sufficient limit must also cover the application's quarter.
-        let least = (fixed + min).saturating_add(HOST_MIN).max(((fixed + min) * HOST_PART).div_ceil(HOST_PART - 1));
+        let least = (fixed + min).saturating_add(APPLICATION_MIN).max(((fixed + min) * APPLICATION_DIVISOR).div_ceil(APPLICATION_DIVISOR - 1));
         return Err(OpenError::TooFewDescriptors { limit, least });
     }
     // Further shards leave half of the limit to the application.
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_host_keeps_its_part_and_the_store_gets_the_rest() {
+    fn the_application_keeps_its_share_and_the_store_gets_the_rest() {
         assert_eq!(share(Some(1_024), None, 1).ok(), Some(1_024 - 256 - 38));
         assert_eq!(share(Some(128), None, 1).ok(), Some(128 - 32 - 38));
         assert_eq!(share(Some(1 << 20), None, 1).ok(), Some(4_096));

@@ -148,7 +148,7 @@ impl Log {
     #[doc(hidden)]
     pub async fn delete_with_keys(&self, first: &Arc<Queue>) -> Verdict<()> {
         let (topic, first) = (self.id().topic.clone(), first.clone());
-        let delete = || self.ask(|answer| crate::shard::protocol::Operation::Delete { answer });
+        let delete = || self.request(|answer| crate::shard::protocol::Operation::Delete { answer });
         let Some(keyring) = self.keyring() else { return delete().await };
         let deleting = keyring.topics.delete(&topic).await;
         if keyring.of_topic(&topic).iter().any(|stored| !stored.is_marked)

@@ -11,7 +11,7 @@ const MEMORY_BYTES_MIN: u64 = 48 << 20;
 const MANIFEST_BYTES: u64 = 8 << 20;
 
 /// Memory sizes are rounded down to a multiple of this.
-const PIECE: u64 = 64 << 10;
+const GRANULARITY: u64 = 64 << 10;
 
 /// The setting that determines the store's largest file, and that file's size in bytes.
 pub(super) fn largest_file(config: &CheckedConfig) -> (&'static str, u64) {
@@ -57,12 +57,12 @@ pub(super) fn within_memory(
         return Err(OpenError::MemoryLimit { needed_bytes, limit_bytes });
     }
     let (quarter, eighth) = (limit_bytes / 4, limit_bytes / 8);
-    let less = |wanted: usize, share: u64| wanted.min(usize::try_from(share / PIECE * PIECE).unwrap_or(usize::MAX));
-    let arena = less(config.arena_bytes, (quarter - removing) / shards).max(config.arena_bytes_min());
-    let tail = less(config.tail_cache_bytes, eighth / shards);
-    let outstanding = less(config.outstanding_bytes_max, eighth / shards).max(config.batch_bytes_max as usize);
-    let write_back = less(config.write_back_bytes(), eighth / 2 / shards).max(1);
-    let mut told = Vec::new();
+    let capped = |wanted: usize, share: u64| wanted.min(usize::try_from(share / GRANULARITY * GRANULARITY).unwrap_or(usize::MAX));
+    let arena = capped(config.arena_bytes, (quarter - removing) / shards).max(config.arena_bytes_min());
+    let tail = capped(config.tail_cache_bytes, eighth / shards);
+    let outstanding = capped(config.outstanding_bytes_max, eighth / shards).max(config.batch_bytes_max as usize);
+    let write_back = capped(config.write_back_bytes(), eighth / 2 / shards).max(1);
+    let mut lowered = Vec::new();
     for (field, wanted, given) in [
         ("arena_bytes", config.arena_bytes, arena),
         ("tail_cache_bytes", config.tail_cache_bytes, tail),
@@ -71,18 +71,18 @@ pub(super) fn within_memory(
         ("block_cache_bytes", cache, config.block_cache_bytes()),
     ] {
         if given < wanted {
-            told.push(format!("{field} is {given} instead of {wanted}"));
+            lowered.push(format!("{field} is {given} instead of {wanted}"));
         }
     }
-    let told = (!told.is_empty()).then(|| {
+    let warning = (!lowered.is_empty()).then(|| {
         format!(
             "The memory limit of the control group is {limit_bytes} bytes: {}. If many threads append, set \
              MALLOC_ARENA_MAX=1, or glibc keeps freed payloads for each of them.",
-            told.join(", ")
+            lowered.join(", ")
         )
     });
-    let grown = less(config.write_back_bytes_for(usize::MAX), eighth / 2 / shards);
-    Ok((config.with_memory(arena, tail, outstanding, write_back).with_write_back_bytes_max(grown), told))
+    let grown = capped(config.write_back_bytes_for(usize::MAX), eighth / 2 / shards);
+    Ok((config.with_memory(arena, tail, outstanding, write_back).with_write_back_bytes_max(grown), warning))
 }
 
 #[cfg(test)]
@@ -91,7 +91,7 @@ mod tests {
     use crate::config::{Config, Options};
 
     fn checked(config: Config) -> CheckedConfig {
-        config.check().expect("it can work")
+        config.check().expect("valid")
     }
 
     #[test]
@@ -106,19 +106,19 @@ mod tests {
     }
 
     #[test]
-    fn without_a_limit_or_with_enough_memory_nothing_changes_and_nothing_is_said() {
+    fn without_a_limit_or_with_enough_memory_there_is_no_change_or_warning() {
         for limit in [None, Some(1 << 30)] {
-            let (config, told) = within_memory(checked(Config::new("store")), limit).expect("enough");
-            assert_eq!((&*config, told), (&Config::new("store"), None));
+            let (config, warning) = within_memory(checked(Config::new("store")), limit).expect("enough");
+            assert_eq!((&*config, warning), (&Config::new("store"), None));
         }
     }
 
     #[test]
-    fn all_threads_share_half_of_the_limit_and_it_is_said_what_became_smaller() {
+    fn all_threads_share_half_of_the_limit_and_lowered_settings_are_reported() {
         for shards in [1, 2, 4] {
             let wanted = Config { shards, ..Config::new("store") };
             for limit in [48_u64 << 20, 64 << 20, 100 << 20, 256 << 20] {
-                let Ok((config, told)) = within_memory(checked(wanted.clone()), Some(limit)) else {
+                let Ok((config, warning)) = within_memory(checked(wanted.clone()), Some(limit)) else {
                     assert!(limit < 4 * (shards as u64 * (4 << 20) + (4 << 20)), "{shards} shards in {limit} bytes");
                     continue;
                 };
@@ -127,19 +127,19 @@ mod tests {
                 assert!((shards * config.tail_cache_bytes) as u64 <= limit / 8);
                 assert!((shards * config.outstanding_bytes_max) as u64 <= limit / 8);
                 assert!((shards * config.write_back_bytes()) as u64 <= limit / 16);
-                let told = told.expect("the write-back buffer shrinks at each of these limits");
-                assert!(told.contains(&format!("write_back_bytes is {} instead", config.write_back_bytes())), "{told}");
-                assert_eq!(told.matches("instead of").count() > 1, *config != wanted, "{told}");
+                let warning = warning.expect("the write-back buffer shrinks at each of these limits");
+                assert!(warning.contains(&format!("write_back_bytes is {} instead", config.write_back_bytes())), "{warning}");
+                assert_eq!(warning.matches("instead of").count() > 1, *config != wanted, "{warning}");
                 (*config).clone().check().expect("what is left can work");
             }
         }
-        let (_, told) = within_memory(checked(Config::new("store")), Some(64 << 20)).expect("enough");
-        let told = told.expect("said");
-        assert!(told.contains("is 67108864 bytes: arena_bytes is 12582912 instead of 33554432, tail_cache"), "{told}");
+        let (_, warning) = within_memory(checked(Config::new("store")), Some(64 << 20)).expect("enough");
+        let warning = warning.expect("a warning");
+        assert!(warning.contains("is 67108864 bytes: arena_bytes is 12582912 instead of 33554432, tail_cache"), "{warning}");
     }
 
     #[test]
-    fn a_limit_that_the_least_does_not_fit_is_refused_with_what_is_needed() {
+    fn a_limit_below_the_minimum_is_rejected_with_the_required_size() {
         let refused = |config: Config, limit| within_memory(checked(config), Some(limit)).expect_err("too small");
         let small = refused(Config::new("store"), (48 << 20) - 4096);
         assert!(matches!(small, OpenError::MemoryLimit { needed_bytes: 50_331_648, limit_bytes: 50_327_552 }));

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The owner of the topic-to-policy bindings.
 #[derive(Debug)]
-enum Keeper {
+enum BindingOwner {
     Store,
     /// The application has not been queried yet, so the owner may be either.
     Unknown,
@@ -22,20 +22,20 @@ enum Keeper {
 #[derive(Debug)]
 pub(super) struct KeyRules {
     policies: Option<PublishedPolicies>,
-    keeper: ArcSwap<Keeper>,
+    keeper: ArcSwap<BindingOwner>,
     /// How often the application was queried.
     asked: AtomicU64,
 }
 
 impl KeyRules {
     pub(super) fn new(policies: Option<PublishedPolicies>, has_host: bool) -> Arc<KeyRules> {
-        let keeper = if has_host { Keeper::Unknown } else { Keeper::Store };
+        let keeper = if has_host { BindingOwner::Unknown } else { BindingOwner::Store };
         Arc::new(KeyRules { policies, keeper: ArcSwap::from_pointee(keeper), asked: AtomicU64::new(0) })
     }
 
     /// Records the application's bindings, or `None` if it leaves them to the store.
-    pub(super) fn note_host(&self, said: Option<Arc<Policies>>) {
-        self.keeper.store(Arc::new(said.map_or(Keeper::Store, Keeper::Host)));
+    pub(super) fn note_host(&self, from_host: Option<Arc<Policies>>) {
+        self.keeper.store(Arc::new(from_host.map_or(BindingOwner::Store, BindingOwner::Host)));
         // Incremented after the change, so a thread that sees the new count also sees the change.
         self.asked.fetch_add(1, Ordering::Release);
     }
@@ -49,11 +49,11 @@ impl KeyRules {
     fn cleanup(&self, topic: &Topic) -> Cleanup {
         let policies = || self.policies.as_ref().map(PublishedPolicies::read).unwrap_or_default();
         match &**self.keeper.load() {
-            Keeper::Host(said) => said.cleanup(topic),
-            Keeper::Store => policies().cleanup(topic),
+            BindingOwner::Host(from_host) => from_host.cleanup(topic),
+            BindingOwner::Store => policies().cleanup(topic),
             // The application may have bound the topic, so the global value may not apply. Accepting a record by
             // mistake only keeps it forever, which is better than rejecting one by mistake.
-            Keeper::Unknown => {
+            BindingOwner::Unknown => {
                 let policies = policies();
                 if policies.bindings.contains_key(topic) { policies.cleanup(topic) } else { Cleanup::Delete }
             }

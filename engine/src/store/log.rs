@@ -141,7 +141,7 @@ impl Log {
     /// # Errors
     /// As [`Log::append`].
     pub fn append_with(&self, batch: Batch, level: Level) -> Result<Appending, Overloaded> {
-        self.hand_over(batch, level, Place::Next)
+        self.submit_append(batch, level, Place::Next)
     }
 
     /// The token for [`Log::append_in_order`]: a count of rejections and full-disk recoveries since the store opened.
@@ -180,7 +180,7 @@ impl Log {
     /// # Errors
     /// As [`Log::append`]. Resolves to [`AppendError::Overtaking`] if `refusals` is stale.
     pub fn append_in_order(&self, batch: Batch, level: Level, refusals: u64) -> Result<Appending, Overloaded> {
-        self.hand_over(batch, level, Place::Behind(refusals))
+        self.submit_append(batch, level, Place::Behind(refusals))
     }
 
     /// Appends a replicated batch at exactly `expected`, which must be the end of this log. A fenced log accepts it up
@@ -214,11 +214,11 @@ impl Log {
     /// Like [`Log::follow`], but acknowledges at `level`.
     #[doc(hidden)]
     pub fn follow_with(&self, expected: Offset, batch: Batch, level: Level) -> Result<Appending, Overloaded> {
-        self.hand_over(batch, level, Place::At(expected))
+        self.submit_append(batch, level, Place::At(expected))
     }
 
     #[inline]
-    pub(super) fn hand_over(&self, mut batch: Batch, level: Level, place: Place) -> Result<Appending, Overloaded> {
+    pub(super) fn submit_append(&self, mut batch: Batch, level: Level, place: Place) -> Result<Appending, Overloaded> {
         match self.prepare(&mut batch, place) {
             Some(error) => Ok(failed_append(error)),
             None => self.queue.append(self.number, batch, level, place).map_err(|overloaded| self.returned(overloaded)),
@@ -254,7 +254,7 @@ impl Log {
     /// Starts an append with the conditions of both [`Log::append_at`] and [`Log::append_in_order`].
     #[doc(hidden)]
     pub fn submit_at(&self, expected: Offset, refusals: u64, batch: Batch) -> Result<Appending, Overloaded> {
-        self.hand_over(batch, Level::Durable, Place::ExpectedBehind(expected, refusals))
+        self.submit_append(batch, Level::Durable, Place::ExpectedBehind(expected, refusals))
     }
 
     /// Resolves when the log's shard next releases capacity for appends. After [`Overloaded`], call this, try once more, and
@@ -288,16 +288,16 @@ impl Log {
         if let Some(error) = self.prepare(&mut batch, place) {
             return failed_append(error);
         }
-        let mut room = None;
+        let mut listener = None;
         loop {
             match self.queue.append(self.number, batch, Level::Durable, place) {
                 Ok(pending) => return pending,
                 Err(overloaded) => batch = overloaded.batch,
             }
             // Listening allocates, so it comes after the first try. Another try follows it, or a release could be missed.
-            match room.take() {
-                Some(room) => room.await,
-                None => room = Some(self.queue.listen_for_room()),
+            match listener.take() {
+                Some(listener) => listener.await,
+                None => listener = Some(self.queue.listen_for_room()),
             }
         }
     }
@@ -438,7 +438,7 @@ impl Log {
             return Unfinished::new(pending, finish);
         }
         let log = self.number;
-        self.ask_to_read(answer, admitted, |answer, admitted| Command::Read {
+        self.submit_read(answer, admitted, |answer, admitted| Command::Read {
             log,
             offset,
             bytes,
@@ -461,12 +461,12 @@ impl Log {
     pub fn offset_at_from(&self, time: Time, from: Offset) -> Seeking {
         let (answer, pending) = pair();
         let log = self.number;
-        self.ask_to_read(answer, None, |answer, admitted| Command::Seek { log, time, from, answer, admitted });
+        self.submit_read(answer, None, |answer, admitted| Command::Seek { log, time, from, answer, admitted });
         Unfinished::new(pending, offset_of)
     }
 
     /// Queues a read command, or completes it with an error if the queue is full or closed.
-    fn ask_to_read<T>(
+    fn submit_read<T>(
         &self,
         answer: Answer<Result<T, ReadError>>,
         admitted: Option<Admitted>,

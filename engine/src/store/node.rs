@@ -44,7 +44,7 @@ impl Store {
         self.node.claim.get_or_init(|| claim);
     }
 
-    /// Makes [`PolicyDesk::list`](super::PolicyDesk::list) return these policies instead of the stored ones.
+    /// Makes [`PolicyAdmin::list`](super::PolicyAdmin::list) return these policies instead of the stored ones.
     pub fn override_policies(&self, policies: Option<Arc<Policies>>) {
         if self.node.unstored_policies.load_full() != policies {
             self.node.unstored_policies.store(policies);

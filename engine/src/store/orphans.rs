@@ -20,17 +20,17 @@ use strandline_disk::host::Look;
 use strandline_disk::{DiskError, EntryKind, Name, Stat};
 
 /// Directories quarantined per request, and requests in flight. Concurrent requests share commits and syncs.
-const GIVEN_UP_TOGETHER: usize = 128;
-const PARTS_GIVEN_UP: usize = 8;
+const QUARANTINE_BATCH: usize = 128;
+const QUARANTINE_DEPTH: usize = 8;
 /// Directories per request while appends are running, since renames share kernel workers with commits.
-const PACED_TOGETHER: usize = 8;
+const PACED_BATCH: usize = 8;
 
 /// Orphans deleted per request, and requests in flight.
-const LET_GO_TOGETHER: usize = 1_024;
-const PARTS_LET_GO: usize = 4;
+const DELETE_BATCH: usize = 1_024;
+const DELETE_DEPTH: usize = 4;
 
 /// How often a caller that waits for a deletion checks for cancellation.
-const GOES_ON_LOOK: Duration = Duration::from_millis(20);
+const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An entry in the store's root directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,7 +101,7 @@ impl Store {
     /// # Errors
     /// [`OrphanError::Verb`].
     pub fn listed_segments(&self) -> Result<ListedSegments, OrphanError> {
-        let listed = self.ask_orphan(|answer| OrphanAsked::Listed { answer })?;
+        let listed = self.orphan_request(|answer| OrphanAsked::Listed { answer })?;
         let segments = listed
             .segments
             .iter()
@@ -124,7 +124,7 @@ impl Store {
     /// [`OrphanError`]. The directory is left in place.
     pub fn give_up_directory(&self, name: &str, seen: Sighted, hold_until_ms: u64) -> Result<GivenUp, OrphanError> {
         let directories = vec![(name.to_owned(), seen)];
-        let each = self.ask_orphan(|answer| OrphanAsked::GiveUp { directories, hold_until_ms, answer })?;
+        let each = self.orphan_request(|answer| OrphanAsked::GiveUp { directories, hold_until_ms, answer })?;
         each.into_iter().next().unwrap_or(Err(VerbError::Closed.into()))
     }
 
@@ -134,28 +134,28 @@ impl Store {
         directories: impl IntoIterator<Item = (String, Sighted)>,
         hold_until_ms: u64,
     ) -> Vec<Result<GivenUp, OrphanError>> {
-        let (mut directories, mut waiting, mut answers) = (directories.into_iter(), VecDeque::new(), Vec::new());
-        let answer_of = |(count, begun): (usize, OrphanAnswer<Pending<_>>)| {
+        let (mut directories, mut waiting, mut results) = (directories.into_iter(), VecDeque::new(), Vec::new());
+        let results_of = |(count, pending): (usize, OrphanAnswer<Pending<_>>)| {
             // If the whole request failed, each of its directories gets the error.
-            let each: OrphanAnswer<Vec<_>> = begun.and_then(Pending::wait);
+            let each: OrphanAnswer<Vec<_>> = pending.and_then(Pending::wait);
             each.unwrap_or_else(|error| vec![Err(error); count])
         };
         loop {
-            let (together, parts) =
-                if self.paces_orphans() { (PACED_TOGETHER, 1) } else { (GIVEN_UP_TOGETHER, PARTS_GIVEN_UP) };
-            let directories: Vec<_> = directories.by_ref().take(together).collect();
+            let (batch_size, parts) =
+                if self.paces_orphans() { (PACED_BATCH, 1) } else { (QUARANTINE_BATCH, QUARANTINE_DEPTH) };
+            let directories: Vec<_> = directories.by_ref().take(batch_size).collect();
             if directories.is_empty() {
                 break;
             }
             while waiting.len() >= parts {
-                answers.extend(waiting.pop_front().into_iter().flat_map(answer_of));
+                results.extend(waiting.pop_front().into_iter().flat_map(results_of));
             }
             let count = directories.len();
-            let begun = self.begin_orphan(|answer| OrphanAsked::GiveUp { directories, hold_until_ms, answer });
-            waiting.push_back((count, begun));
+            let pending = self.start_orphan_request(|answer| OrphanAsked::GiveUp { directories, hold_until_ms, answer });
+            waiting.push_back((count, pending));
         }
-        answers.extend(waiting.into_iter().flat_map(answer_of));
-        answers
+        results.extend(waiting.into_iter().flat_map(results_of));
+        results
     }
 
     /// Like [`Store::give_up_directory`], for a segment that the manifest lists but the application does not. It must
@@ -165,18 +165,18 @@ impl Store {
     /// [`OrphanError`]. The segment is left in place.
     pub fn give_up_segment(&self, segment: &SegmentId, uid: Uid, hold_until_ms: u64) -> Result<GivenUp, OrphanError> {
         let Some(log) = self.find(&segment.log.topic, segment.log.range)? else { return Ok(GivenUp::Absent) };
-        let ask = || {
+        let request = || {
             let (answer, pending) = pair();
-            log.ask_verb(Operation::GiveUp { seq: segment.seq, uid, hold_until_ms, answer });
+            log.submit_operation(Operation::GiveUp { seq: segment.seq, uid, hold_until_ms, answer });
             pending.wait()
         };
-        match ask() {
+        match request() {
             Err(OrphanError::Verb(VerbError::NotSealed { .. })) => {
                 log.fence(None).wait()?;
                 log.seal().wait()?;
-                ask()
+                request()
             }
-            answer => answer,
+            result => result,
         }
     }
 
@@ -185,7 +185,7 @@ impl Store {
     /// # Errors
     /// [`OrphanError::Verb`].
     pub fn held_orphans(&self) -> Result<Vec<WaitingOrphan>, OrphanError> {
-        let held = self.ask_orphan(|answer| OrphanAsked::Held { answer })?;
+        let held = self.orphan_request(|answer| OrphanAsked::Held { answer })?;
         let look = self.look()?;
         Ok(held.into_iter().map(|record| waiting(&look, record)).collect())
     }
@@ -196,7 +196,7 @@ impl Store {
     /// # Errors
     /// [`OrphanError::NotHeld`], [`OrphanError::Taken`], [`OrphanError::Verb`].
     pub fn restore_orphan(&self, uid: Uid) -> Result<String, OrphanError> {
-        self.ask_orphan(|answer| OrphanAsked::Restore { uid, answer })
+        self.orphan_request(|answer| OrphanAsked::Restore { uid, answer })
     }
 
     /// Permanently deletes orphans whose quarantine has ended by `now_ms` (Unix time), and waits for the rate-limited
@@ -205,113 +205,113 @@ impl Store {
     /// # Errors
     /// [`OrphanError::Verb`].
     pub fn remove_held_orphans(&self, now_ms: u64) -> Result<LetGo, OrphanError> {
-        let (let_go, ended) = self.remove_held_orphans_while(now_ms, |_| true, || true);
-        ended.map(|()| let_go)
+        let (deleted, outcome) = self.remove_held_orphans_while(now_ms, |_| true, || true);
+        outcome.map(|()| deleted)
     }
 
-    /// Like [`Store::remove_held_orphans`], for the orphans that `may_go` accepts, while `goes_on` returns true.
+    /// Like [`Store::remove_held_orphans`], for the orphans that `may_delete` accepts, while `keep_going` returns true.
     /// Deletions in progress at cancellation finish in the background and are not reported. Returns the results so far,
     /// and the [`OrphanError::Verb`] that stopped the work, if any.
     pub fn remove_held_orphans_while(
         &self,
         now_ms: u64,
-        may_go: impl Fn(Uid) -> bool,
-        goes_on: impl Fn() -> bool,
+        may_delete: impl Fn(Uid) -> bool,
+        keep_going: impl Fn() -> bool,
     ) -> (LetGo, Result<(), OrphanError>) {
-        let mut let_go = LetGo::default();
-        let ended = self.let_go_while(now_ms, may_go, goes_on, &mut let_go);
-        (let_go, ended)
+        let mut deleted = LetGo::default();
+        let outcome = self.delete_orphans_while(now_ms, may_delete, keep_going, &mut deleted);
+        (deleted, outcome)
     }
 
-    fn let_go_while(
+    fn delete_orphans_while(
         &self,
         now_ms: u64,
-        may_go: impl Fn(Uid) -> bool,
-        goes_on: impl Fn() -> bool,
-        let_go: &mut LetGo,
+        may_delete: impl Fn(Uid) -> bool,
+        keep_going: impl Fn() -> bool,
+        deleted: &mut LetGo,
     ) -> Result<(), OrphanError> {
-        let mut due = self.ask_orphan(|answer| OrphanAsked::Held { answer })?;
-        due.retain(|record| record.until_ms <= now_ms && may_go(record.uid));
+        let mut due = self.orphan_request(|answer| OrphanAsked::Held { answer })?;
+        due.retain(|record| record.until_ms <= now_ms && may_delete(record.uid));
         // Consecutive segments tend to be adjacent on disk, so freeing them together needs fewer discards.
         due.sort_by(|one, other| one.segment.cmp(&other.segment));
-        let (mut waiting, mut ended) = (VecDeque::new(), Ok(()));
-        let mut parts = due.chunks(if self.paces_orphans() { 8 * PACED_TOGETHER } else { LET_GO_TOGETHER });
-        while goes_on() {
+        let (mut waiting, mut outcome) = (VecDeque::new(), Ok(()));
+        let mut parts = due.chunks(if self.paces_orphans() { 8 * PACED_BATCH } else { DELETE_BATCH });
+        while keep_going() {
             // After an error, start no more requests but wait for those in flight.
-            while ended.is_ok()
-                && waiting.len() < PARTS_LET_GO
+            while outcome.is_ok()
+                && waiting.len() < DELETE_DEPTH
                 && let Some(part) = parts.next()
             {
                 let uids = part.iter().map(|record| record.uid).collect();
-                match self.begin_orphan(|answer| OrphanAsked::LetGo { uids, now_ms, answer }) {
-                    Ok(begun) => {
-                        let (tell, told) = mpsc::channel();
-                        begun.on_ready(move |answer| drop(tell.send(answer)));
-                        waiting.push_back(told);
+                match self.start_orphan_request(|answer| OrphanAsked::LetGo { uids, now_ms, answer }) {
+                    Ok(pending) => {
+                        let (sender, receiver) = mpsc::channel();
+                        pending.on_ready(move |result| drop(sender.send(result)));
+                        waiting.push_back(receiver);
                     }
-                    Err(error) => ended = Err(error),
+                    Err(error) => outcome = Err(error),
                 }
             }
             let Some(first) = waiting.front() else { break };
-            let answer = match first.recv_timeout(GOES_ON_LOOK) {
+            let result = match first.recv_timeout(CANCEL_CHECK_INTERVAL) {
                 Err(mpsc::RecvTimeoutError::Timeout) => continue,
                 Err(mpsc::RecvTimeoutError::Disconnected) => Err(VerbError::Closed.into()),
-                Ok(answer) => answer,
+                Ok(result) => result,
             };
             waiting.pop_front();
-            match answer {
+            match result {
                 Ok(LetGo { gone, kept }) => {
-                    let_go.gone.extend(gone);
-                    let_go.kept.extend(kept);
+                    deleted.gone.extend(gone);
+                    deleted.kept.extend(kept);
                 }
-                Err(error) => ended = ended.and(Err(error)),
+                Err(error) => outcome = outcome.and(Err(error)),
             }
         }
-        ended
+        outcome
     }
 
     /// Calls [`Host::lookup`] for these segments. Returns `None` if `Config::host` is unset.
     #[must_use]
     pub fn ask_host(&self, segments: &[SegmentId]) -> Option<Pending<HostStandings>> {
-        self.ask_of_host(|host, answer| host.lookup(segments, answer))
+        self.call_host(|host, answer| host.lookup(segments, answer))
     }
 
     /// Calls [`Host::forget`] for these expired segments. Returns `None` if `Config::host` is unset.
     #[must_use]
     pub fn have_host_forget(&self, segments: &[SegmentId]) -> Option<Pending<HostForgotten>> {
-        self.ask_of_host(|host, answer| host.forget(segments, answer))
+        self.call_host(|host, answer| host.forget(segments, answer))
     }
 
     fn paces_orphans(&self) -> bool {
         self.scheduler().is_paced(crate::scheduler::Class::Orphans, self.now().boot_ns)
     }
 
-    fn ask_of_host<T: Unanswered>(&self, ask: impl FnOnce(&dyn Host, Answer<T>)) -> Option<Pending<T>> {
+    fn call_host<T: Unanswered>(&self, request: impl FnOnce(&dyn Host, Answer<T>)) -> Option<Pending<T>> {
         let host = self.host()?;
         let (answer, pending) = pair();
-        ask(&*host.0, answer);
+        request(&*host.0, answer);
         Some(pending)
     }
 
-    fn ask_orphan<T>(&self, asked: impl FnOnce(Answer<OrphanAnswer<T>>) -> OrphanAsked) -> OrphanAnswer<T> {
-        self.begin_orphan(asked)?.wait()
+    fn orphan_request<T>(&self, build: impl FnOnce(Answer<OrphanAnswer<T>>) -> OrphanAsked) -> OrphanAnswer<T> {
+        self.start_orphan_request(build)?.wait()
     }
 
-    fn begin_orphan<T>(
+    fn start_orphan_request<T>(
         &self,
-        asked: impl FnOnce(Answer<OrphanAnswer<T>>) -> OrphanAsked,
+        build: impl FnOnce(Answer<OrphanAnswer<T>>) -> OrphanAsked,
     ) -> Result<Pending<OrphanAnswer<T>>, OrphanError> {
         let queue = self.manifest_queue();
         let admitted = queue.room(Class::Maintenance)?;
         let (answer, pending) = pair();
-        queue.push(Command::Orphan { asked: asked(answer), admitted });
+        queue.push(Command::Orphan { asked: build(answer), admitted });
         Ok(pending)
     }
 }
 
 fn waiting(look: &Look, HeldRecord { uid, segment, until_ms }: HeldRecord) -> WaitingOrphan {
-    let place = layout::uid_directory_name(uid);
-    let path = [OsStr::new(layout::TRASH_DIRECTORY), OsStr::new(place.as_str())];
+    let directory = layout::uid_directory_name(uid);
+    let path = [OsStr::new(layout::TRASH_DIRECTORY), OsStr::new(directory.as_str())];
     let bytes = look.list(&path).and_then(|files| {
         files
             .iter()

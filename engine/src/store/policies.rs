@@ -14,19 +14,19 @@ use std::sync::Arc;
 /// Reads, validates and changes a store's policies. Every change, accepted or rejected, is audited under its `actor`: a
 /// user name, or `cli@HOSTNAME`.
 #[derive(Clone, Copy, Debug)]
-pub struct PolicyDesk<'a> {
+pub struct PolicyAdmin<'a> {
     store: &'a Store,
 }
 
 impl Store {
     /// The policies of this store.
     #[must_use]
-    pub fn policies(&self) -> PolicyDesk<'_> {
-        PolicyDesk { store: self }
+    pub fn policies(&self) -> PolicyAdmin<'_> {
+        PolicyAdmin { store: self }
     }
 }
 
-impl PolicyDesk<'_> {
+impl PolicyAdmin<'_> {
     /// Durably defines a policy. An existing policy of that name is fully replaced, for all topics bound to it.
     ///
     /// ```

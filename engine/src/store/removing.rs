@@ -25,7 +25,7 @@ const FILES_MAX: u32 = 512;
 /// Transfers are sequential on the POSIX backend.
 const TRANSFER_THREADS: u32 = 1;
 /// The delay before restarting after a failure.
-const REST: Duration = Duration::from_secs(1);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// What a thread does.
 #[derive(Clone, Copy, PartialEq)]
@@ -55,15 +55,15 @@ pub(super) struct Work {
 impl Removing {
     /// Starts the thread and waits until its disk is open.
     pub(super) fn start(work: Work, job: Job) -> Result<Removing, OpenError> {
-        let (siblings, asked) = (work.siblings.clone(), work.config.backend);
-        let (tell, told) = mpsc::sync_channel(1);
+        let (siblings, configured) = (work.siblings.clone(), work.config.backend);
+        let (ready_tx, ready_rx) = mpsc::sync_channel(1);
         let name = if job == Job::Compute { "strandline-rewrite" } else { "strandline-remove" };
         let thread = std::thread::Builder::new().name(name.to_owned());
         let thread =
-            thread.spawn(move || work_on(&work, job, &tell)).map_err(|error| OpenError::Thread(error.to_string()))?;
+            thread.spawn(move || run_with_restarts(&work, job, &ready_tx)).map_err(|error| OpenError::Thread(error.to_string()))?;
         // Dropping this on an error path joins the thread.
-        let mut removing = Removing { siblings, backend: asked, thread: Some(thread) };
-        match told.recv() {
+        let mut removing = Removing { siblings, backend: configured, thread: Some(thread) };
+        match ready_rx.recv() {
             Ok(Ok(backend)) => {
                 removing.backend = backend;
                 Ok(removing)
@@ -88,10 +88,10 @@ impl Drop for Removing {
     }
 }
 
-type Tell = mpsc::SyncSender<Result<Backend, OpenError>>;
+type ReadySender = mpsc::SyncSender<Result<Backend, OpenError>>;
 
-fn work_on(work: &Work, job: Job, tell: &Tell) {
-    let mut first = Some(tell);
+fn run_with_restarts(work: &Work, job: Job, ready_tx: &ReadySender) {
+    let mut first = Some(ready_tx);
     while !work.siblings.removal.inbox.is_closed() {
         match catch_unwind(AssertUnwindSafe(|| run(work, job, &mut first))) {
             Ok(Ok(Ok(()))) => return,
@@ -99,7 +99,7 @@ fn work_on(work: &Work, job: Job, tell: &Tell) {
                 return tracing::warn!(%error, "removal stopped; it resumes when the store is reopened");
             }
             Ok(Err(error)) => match first.take() {
-                Some(tell) => return drop(tell.send(Err(error))),
+                Some(ready_tx) => return drop(ready_tx.send(Err(error))),
                 None => tracing::error!(%error, "a background thread failed; restarting it"),
             },
             Err(panic) => {
@@ -107,17 +107,17 @@ fn work_on(work: &Work, job: Job, tell: &Tell) {
                 tracing::error!(panic, "a background thread panicked; restarting it");
             }
         }
-        std::thread::sleep(REST);
+        std::thread::sleep(RESTART_DELAY);
     }
 }
 
 /// Runs until the store closes. Signals `first` once the disk is open.
-fn run(work: &Work, job: Job, first: &mut Option<&Tell>) -> Result<Result<(), ManifestError>, OpenError> {
+fn run(work: &Work, job: Job, first: &mut Option<&ReadySender>) -> Result<Result<(), ManifestError>, OpenError> {
     let Work { config, lock, store, edits, siblings } = work;
     let disk = RealDisk::open_locked(lock.clone(), &options(config));
     let disk = disk.map_err(|error| OpenError::Setup(Arc::new(error)))?;
-    if let Some(tell) = first.take() {
-        let _ = tell.send(Ok(disk.backend()));
+    if let Some(ready_tx) = first.take() {
+        let _ = ready_tx.send(Ok(disk.backend()));
     }
     let alarm = {
         let siblings = siblings.clone();
@@ -162,10 +162,10 @@ mod tests {
     #[test]
     fn dl_01_the_ring_of_removal_has_the_kernel_workers_of_its_own_setting() {
         for removal_workers in [1, 2, 8] {
-            let config = Config { removal_workers, ..Config::new("store") }.check().expect("it can work");
+            let config = Config { removal_workers, ..Config::new("store") }.check().expect("valid");
             assert_eq!(options(&config).workers, removal_workers);
         }
-        let default = Config::new("store").check().expect("it can work");
+        let default = Config::new("store").check().expect("valid");
         assert_eq!(options(&default).workers, 2, "one unlinks while the other waits for the disk");
     }
 }

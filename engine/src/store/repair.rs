@@ -1,6 +1,6 @@
 //! Repairs a corrupt segment by rebuilding it from its valid batches. The original file is kept.
 
-use super::audited::{Audited, Deed};
+use super::audited::{Audited, AuditEvent};
 use super::store::Store;
 use crate::error::VerbError;
 use crate::format::object::Objects;
@@ -31,8 +31,8 @@ impl Store {
         actor: &str,
     ) -> Result<Audited<Repaired>, VerbError> {
         let aside = |done: Option<&Repaired>| done.and_then(|repaired| repaired.aside.clone());
-        let deed = |done: Option<&Repaired>| Deed::SegmentRepaired { segment: segment.clone(), aside: aside(done) };
-        self.audited(actor, || self.repaired(segment, published), deed)
+        let event = |done: Option<&Repaired>| AuditEvent::SegmentRepaired { segment: segment.clone(), aside: aside(done) };
+        self.audited(actor, || self.repair(segment, published), event)
     }
 
     /// The objects pending deletion that may hold the records of a rewritten segment that is not uploaded yet.
@@ -48,14 +48,14 @@ impl Store {
         Ok(all)
     }
 
-    fn repaired(&self, segment: &SegmentId, published: Option<Objects>) -> Verdict<Repaired> {
-        if !self.is_at(COMPACTION_LEVEL) {
+    fn repair(&self, segment: &SegmentId, published: Option<Objects>) -> Verdict<Repaired> {
+        if !self.is_finalized_at(COMPACTION_LEVEL) {
             return Err(VerbError::NotFinalized { log: segment.log.clone(), what: "repaired segments" });
         }
         let (log, seq) = (self.log_of(segment)?, segment.seq);
         let predecessors = Box::new(Predecessors { published, candidates: self.predecessors(segment)? });
-        let ask = || {
-            log.ask(|answer| Operation::Repair {
+        let request = || {
+            log.request(|answer| Operation::Repair {
                 seq,
                 loss: Loss::Accepted,
                 predecessors: predecessors.clone(),
@@ -63,16 +63,16 @@ impl Store {
             })
             .wait()
         };
-        match ask() {
+        match request() {
             Err(VerbError::NotSealed { .. }) => {
                 // Sealing a corrupt segment may fail, but it stops taking appends either way.
                 if !log.verify(Some(seq)).wait().is_ok_and(|verified| verified.rot.is_empty()) {
                     let _ = log.seal().wait();
-                    return ask();
+                    return request();
                 }
                 Ok(Repaired { rot: Vec::new(), index: None, aside: None })
             }
-            answer => answer,
+            result => result,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Leader epochs, the high watermark, and copying a log to a replica.
 
-use super::{Appending, Asked, Log, ReadOptions, ReplicaPosition, ReplicaUpdate};
+use super::{Appending, PendingOperation, Log, ReadOptions, ReplicaPosition, ReplicaUpdate};
 use crate::batch::Batch;
 use crate::error::{Overloaded, ReadError, ReplicationError};
 use crate::format::batch::BatchHeader;
@@ -16,7 +16,7 @@ impl Log {
     /// As [`Log::append`]. Resolves to [`AppendError::Fenced`](crate::AppendError::Fenced) if the log has seen a later
     /// epoch, and to [`AppendError::Host`](crate::AppendError::Host) if the epoch cannot be recorded.
     pub fn append_in_epoch(&self, batch: Batch, level: Level, epoch: u64) -> Result<Appending, Overloaded> {
-        self.hand_over(batch, level, Place::Epoch(epoch))
+        self.submit_append(batch, level, Place::Epoch(epoch))
     }
 
     /// Durably starts a leader epoch without an append. Resolves to the log's end. If it fails, so do queued appends.
@@ -72,9 +72,9 @@ impl Log {
     }
 
     /// Atomically drops all records and leader epochs, and makes the log start and end at `start`.
-    pub fn reset(&self, start: Offset) -> Asked<Truncated> {
+    pub fn reset(&self, start: Offset) -> PendingOperation<Truncated> {
         self.queue.faults.forget_unverified(self.id());
-        self.ask(|answer| Operation::Reset { start, answer })
+        self.request(|answer| Operation::Reset { start, answer })
     }
 
     /// On a replica: the request for its leader's [`Log::fetch_for_replica`].
@@ -249,7 +249,7 @@ impl Log {
 
     fn change_replica(&self, change: ReplicaChange) -> Pending<Result<Offset, ReplicationError>> {
         let (answer, pending) = pair();
-        self.ask_verb(Operation::Replica { change, answer });
+        self.submit_operation(Operation::Replica { change, answer });
         pending
     }
 }

@@ -1,6 +1,6 @@
 //! Scrubs segments on request, and stores the progress of a round.
 
-use super::clock::ask;
+use super::clock::request;
 use super::store::Store;
 use super::wait::wait_while;
 use crate::error::VerbError;
@@ -24,15 +24,15 @@ impl Store {
         self.scrub_while(segment, || true)
     }
 
-    /// Like [`Store::scrub`], but returns `None` as soon as `goes_on` returns false.
+    /// Like [`Store::scrub`], but returns `None` as soon as `keep_going` returns false.
     ///
     /// # Errors
     /// As [`Store::scrub`].
-    pub fn scrub_while(&self, segment: &SegmentId, goes_on: impl Fn() -> bool) -> Result<Option<Scrubbed>, VerbError> {
+    pub fn scrub_while(&self, segment: &SegmentId, keep_going: impl Fn() -> bool) -> Result<Option<Scrubbed>, VerbError> {
         let target = self.target(segment)?;
         let (answer, pending) = pair();
         self.siblings().removal.scrubs.put([ScrubRequest { target: target.clone(), answer }]);
-        let Some(found) = wait_while(pending, goes_on) else { return Ok(None) };
+        let Some(found) = wait_while(pending, keep_going) else { return Ok(None) };
         // Removed, cut, shrunk or written anew meanwhile: nothing was learnt of what it is now, and nothing is wrong.
         match self.target(segment) {
             Ok(now) if target.is_unchanged_in(&now) => {}
@@ -52,7 +52,7 @@ impl Store {
     }
 
     fn target(&self, segment: &SegmentId) -> Result<Target, VerbError> {
-        self.log_of(segment)?.ask(|answer| Operation::Target { seq: segment.seq, answer }).wait()
+        self.log_of(segment)?.request(|answer| Operation::Target { seq: segment.seq, answer }).wait()
     }
 
     /// The progress of the latest scrub round, if any.
@@ -67,12 +67,12 @@ impl Store {
     /// # Errors
     /// [`VerbError::Manifest`], [`VerbError::Overloaded`], [`VerbError::Closed`], [`VerbError::ShardGone`].
     pub fn keep_scrub_cursor(&self, cursor: ScrubCursor) -> Result<(), VerbError> {
-        if !self.is_at(DEFINITION_LEVEL) {
+        if !self.is_finalized_at(DEFINITION_LEVEL) {
             self.siblings().scrub.note(cursor);
             return Ok(());
         }
         let queue = self.manifest_queue();
-        ask(queue, queue.room(Class::Maintenance)?, |answer, admitted| Command::ScrubCursor {
+        request(queue, queue.room(Class::Maintenance)?, |answer, admitted| Command::ScrubCursor {
             cursor,
             answer,
             admitted,

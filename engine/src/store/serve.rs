@@ -43,7 +43,7 @@ struct Ready {
     siblings: Arc<Siblings>,
 }
 
-type Tell = mpsc::SyncSender<Result<Ready, OpenError>>;
+type ReadySender = mpsc::SyncSender<Result<Ready, OpenError>>;
 
 type Part = Share<RealDisk>;
 
@@ -77,19 +77,19 @@ pub(super) struct Started {
 pub(super) fn start(start: Start, mut assign: Assign<'_>) -> Result<Started, OpenError> {
     let mut waiting = Vec::new();
     let mut others = Vec::new();
-    let of_all = start.clone();
+    let common = start.clone();
     for number in 1..start.config.shards {
-        let (give, given) = mpsc::sync_channel::<Handed>(1);
+        let (share_tx, share_rx) = mpsc::sync_channel::<SendableShare>(1);
         let start = start.clone();
-        waiting.push(spawn(&mut assign, number, move |tell| serve_share(&start, number, &given, tell))?);
-        others.push(give);
+        waiting.push(spawn(&mut assign, number, move |ready_tx| open_other_shard(&start, number, &share_rx, ready_tx))?);
+        others.push(share_tx);
     }
-    waiting.insert(0, spawn(&mut assign, 0, move |tell| serve_manifest(&start, others, tell))?);
-    gather(of_all, waiting)
+    waiting.insert(0, spawn(&mut assign, 0, move |ready_tx| open_first_shard(&start, others, ready_tx))?);
+    gather(common, waiting)
 }
 
 /// A `Share` without the manifest, which can be sent to another thread.
-struct Handed {
+struct SendableShare {
     store: StoreId,
     life: crate::id::Life,
     edits: Edits,
@@ -97,7 +97,7 @@ struct Handed {
     logs: Vec<(LogId, crate::manifest::state::LogRecord)>,
 }
 
-type Waiting = (mpsc::Receiver<Result<Ready, OpenError>>, ShardThread);
+type OpeningShard = (mpsc::Receiver<Result<Ready, OpenError>>, ShardThread);
 
 /// Receives each shard, if the application runs them.
 pub(super) type Assign<'a> = Option<&'a mut dyn FnMut(ShardStarter)>;
@@ -126,17 +126,17 @@ impl ShardThread {
 fn spawn(
     assign: &mut Assign<'_>,
     index: usize,
-    open: impl FnOnce(&Tell) -> Option<Running> + Send + 'static,
-) -> Result<Waiting, OpenError> {
-    let ((tell, told), exit) = (mpsc::sync_channel(1), Exit::default());
+    open: impl FnOnce(&ReadySender) -> Option<Running> + Send + 'static,
+) -> Result<OpeningShard, OpenError> {
+    let ((ready_tx, ready_rx), exit) = (mpsc::sync_channel(1), Exit::default());
     let open = Box::new(move || {
-        catch_unwind(AssertUnwindSafe(|| open(&tell)))
-            .unwrap_or_else(|panic| fail(&tell, OpenError::ShardGone(panic_text(&*panic))))
+        catch_unwind(AssertUnwindSafe(|| open(&ready_tx)))
+            .unwrap_or_else(|panic| fail(&ready_tx, OpenError::ShardGone(panic_text(&*panic))))
     });
     let (exited, starter) = (exit.0.clone(), ShardStarter { index, open, exit });
     if let Some(assign) = assign {
         assign(starter);
-        return Ok((told, ShardThread { exited, own: None.into() }));
+        return Ok((ready_rx, ShardThread { exited, own: None.into() }));
     }
     let thread = std::thread::Builder::new().name(format!("strandline-{index}")).spawn(move || {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| starter.run_alone())) {
@@ -144,19 +144,19 @@ fn spawn(
             tracing::error!(panic, "a shard thread panicked; its requests have failed and the store must be reopened");
         }
     });
-    Ok((told, ShardThread { exited, own: Some(thread.map_err(|error| OpenError::Thread(error.to_string()))?).into() }))
+    Ok((ready_rx, ShardThread { exited, own: Some(thread.map_err(|error| OpenError::Thread(error.to_string()))?).into() }))
 }
 
-fn fail(tell: &Tell, error: OpenError) -> Option<Running> {
-    let _ = tell.try_send(Err(error));
+fn fail(ready_tx: &ReadySender, error: OpenError) -> Option<Running> {
+    let _ = ready_tx.try_send(Err(error));
     None
 }
 
 /// Waits for every shard to open. On failure, closes the others and returns the first error.
-fn gather(Start { config, lock, jobs, .. }: Start, waiting: Vec<Waiting>) -> Result<Started, OpenError> {
+fn gather(Start { config, lock, jobs, .. }: Start, waiting: Vec<OpeningShard>) -> Result<Started, OpenError> {
     let (mut served, mut failed, mut first, mut report) = (Vec::new(), None, None, OpenReport::default());
-    for (told, thread) in waiting {
-        match told.recv() {
+    for (ready_rx, thread) in waiting {
+        match ready_rx.recv() {
             Ok(Ok(ready)) => {
                 report.absorb(ready.report);
                 let Ready { queue, disk, backend, capabilities, store, edits, siblings, .. } = ready;
@@ -205,25 +205,25 @@ pub(super) fn close_handles(queues: &[Arc<Queue>]) {
 
 /// Stops shards whose queues are closed or suspended. The manifest's owner goes last, since the others submit edits.
 pub(super) fn stop(served: &[Served]) -> Vec<Result<(), crate::error::CloseError>> {
-    let mut answers = Vec::new();
+    let mut results = Vec::new();
     for shard in served.iter().rev() {
         let (answer, pending) = crate::pending::pair();
         shard.queue.push(crate::shard::protocol::Command::Close { answer });
         shard.thread.join();
-        answers.push(pending.wait());
+        results.push(pending.wait());
     }
-    answers
+    results
 }
 
 /// Opens the shard that owns the manifest.
-fn serve_manifest(start: &Start, others: Vec<mpsc::SyncSender<Handed>>, tell: &Tell) -> Option<Running> {
-    let disk = open_disk(start, tell)?;
+fn open_first_shard(start: &Start, others: Vec<mpsc::SyncSender<SendableShare>>, ready_tx: &ReadySender) -> Option<Running> {
+    let disk = open_disk(start, ready_tx)?;
     let config = &start.config;
     let closes = attach(&start.queues[0], &disk);
     let opened = match drive(&disk, shard::reopen_manifest(&disk, config, &start.lasting)) {
         Ok(Ok(opened)) => opened,
-        Ok(Err(error)) => return fail(tell, error),
-        Err(error) => return fail(tell, OpenError::Disk(error)),
+        Ok(Err(error)) => return fail(ready_tx, error),
+        Err(error) => return fail(ready_tx, OpenError::Disk(error)),
     };
     let Opened { manifest, store, life, logs, released, siblings, report } = opened;
     let edits = manifest.edits();
@@ -231,15 +231,15 @@ fn serve_manifest(start: &Start, others: Vec<mpsc::SyncSender<Handed>>, tell: &T
     for log in logs {
         shares[shard_of(&log.0, config.shards)].push(log);
     }
-    for (give, logs) in others.iter().zip(shares.drain(1..)) {
+    for (share_tx, logs) in others.iter().zip(shares.drain(1..)) {
         let (edits, siblings) = (edits.clone(), siblings.clone());
         // A failed shard reports its own error.
-        let _ = give.send(Handed { store, life, edits, siblings, logs });
+        let _ = share_tx.send(SendableShare { store, life, edits, siblings, logs });
     }
     let logs = shares.pop().unwrap_or_default();
     let share = Share { store, life, edits, manifest: Some(manifest), siblings, logs };
     share.siblings.give(released);
-    recover(&disk, config, closes, share, report, tell)
+    recover(&disk, config, closes, share, report, ready_tx)
 }
 
 fn attach(queue: &Arc<Queue>, disk: &RealDisk) -> CloseOnDrop {
@@ -248,15 +248,15 @@ fn attach(queue: &Arc<Queue>, disk: &RealDisk) -> CloseOnDrop {
 }
 
 /// Opens any other shard.
-fn serve_share(start: &Start, number: usize, given: &mpsc::Receiver<Handed>, tell: &Tell) -> Option<Running> {
-    let disk = open_disk(start, tell)?;
+fn open_other_shard(start: &Start, number: usize, share_rx: &mpsc::Receiver<SendableShare>, ready_tx: &ReadySender) -> Option<Running> {
+    let disk = open_disk(start, ready_tx)?;
     let closes = attach(&start.queues[number], &disk);
-    let Ok(Handed { store, life, edits, siblings, logs }) = given.recv() else {
+    let Ok(SendableShare { store, life, edits, siblings, logs }) = share_rx.recv() else {
         let gone = OpenError::ShardGone("the shard that owns the manifest did not open".to_owned());
-        return fail(tell, gone);
+        return fail(ready_tx, gone);
     };
     let share: Part = Share { store, life, edits, manifest: None, siblings, logs };
-    recover(&disk, &start.config, closes, share, OpenReport::default(), tell)
+    recover(&disk, &start.config, closes, share, OpenReport::default(), ready_tx)
 }
 
 fn recover(
@@ -265,14 +265,14 @@ fn recover(
     closes: CloseOnDrop,
     share: Part,
     mut report: OpenReport,
-    tell: &Tell,
+    ready_tx: &ReadySender,
 ) -> Option<Running> {
     let queue = closes.0.clone();
     let (store, edits, siblings) = (share.store, share.edits.clone(), share.siblings.clone());
     let (mut shard, part) = match drive(disk, shard::open_logs(disk.clone(), config.clone(), queue.clone(), share)) {
         Ok(Ok(opened)) => opened,
-        Ok(Err(error)) => return fail(tell, error),
-        Err(error) => return fail(tell, OpenError::Disk(error)),
+        Ok(Err(error)) => return fail(ready_tx, error),
+        Err(error) => return fail(ready_tx, OpenError::Disk(error)),
     };
     report.took += part.took;
     report.absorb(part);
@@ -288,14 +288,14 @@ fn recover(
     let running = Running { shard, _closes: closes, disk: disk.clone() };
     let (capabilities, backend, disk) = ((*disk.capabilities()).clone(), disk.backend(), disk.counters());
     report.fallback.clone_from(&capabilities.fallback);
-    tell.send(Ok(Ready { queue, capabilities, report, disk, backend, store, edits, siblings }))
+    ready_tx.send(Ok(Ready { queue, capabilities, report, disk, backend, store, edits, siblings }))
         .is_ok()
         .then_some(running)
 }
 
-fn open_disk(start: &Start, tell: &Tell) -> Option<RealDisk> {
+fn open_disk(start: &Start, ready_tx: &ReadySender) -> Option<RealDisk> {
     let disk = RealDisk::open_locked(start.lock.clone(), &options(&start.config));
-    disk.map_err(|error| drop(tell.send(Err(OpenError::Setup(Arc::new(error)))))).ok()
+    disk.map_err(|error| drop(ready_tx.send(Err(OpenError::Setup(Arc::new(error)))))).ok()
 }
 
 /// Polls a future on this thread, turning the disk whenever it waits.

@@ -1,6 +1,6 @@
 //! Takes snapshots, which hard-link each log's segments as of one point in time.
 
-use super::audited::{Audited, Deed};
+use super::audited::{Audited, AuditEvent};
 use super::store::Store;
 use crate::error::{SnapshotError, VerbError};
 use crate::id::{LogId, Offset};
@@ -49,12 +49,12 @@ impl Store {
     /// # Errors
     /// [`SnapshotError`]. A partial snapshot may remain, without its marker file.
     pub fn snapshot(&self, name: &str, actor: &str) -> Result<Audited<Snapshot>, SnapshotError> {
-        self.audited(actor, || self.taken(name), |_| Deed::SnapshotTaken { name: name.to_owned() })
+        self.audited(actor, || self.take_snapshot(name), |_| AuditEvent::SnapshotTaken { name: name.to_owned() })
     }
 
-    fn taken(&self, text: &str) -> Result<Snapshot, SnapshotError> {
+    fn take_snapshot(&self, text: &str) -> Result<Snapshot, SnapshotError> {
         let name = name_of(text)?;
-        self.ask_snapshot(|answer| SnapshotAsked::Begin { name: name.clone(), answer })?;
+        self.snapshot_request(|answer| SnapshotAsked::Begin { name: name.clone(), answer })?;
         let path = format!("{}/{text}", layout::SNAPSHOTS_DIRECTORY);
         let (mut snapshot, mut logs) = (Snapshot { path, ..Snapshot::default() }, BTreeMap::new());
         let all: Vec<LogId> = self.inventory()?.into_values().flatten().map(|log| log.id).collect();
@@ -72,37 +72,37 @@ impl Store {
                 }
             }
         }
-        self.ask_snapshot(|answer| SnapshotAsked::End { name, logs, answer })?;
+        self.snapshot_request(|answer| SnapshotAsked::End { name, logs, answer })?;
         Ok(snapshot)
     }
 
     /// Seals each log's active segment and then links its closed segments.
     fn link(&self, logs: &[LogId], name: &Name) -> Verdict<Vec<LinkedLog>> {
-        let seal = |log: &LogId| self.ask_of_log(log, |answer| Operation::Seal { at: None, answer });
+        let seal = |log: &LogId| self.log_request(log, |answer| Operation::Seal { at: None, answer });
         let sealing = logs.iter().map(seal).collect::<Verdict<Vec<_>>>()?;
         let sealed: Vec<Verdict<Sealed>> = sealing.into_iter().map(Pending::wait).collect();
-        let link = |log: &LogId| self.ask_of_log(log, |answer| Operation::Link { snapshot: name.clone(), answer });
+        let link = |log: &LogId| self.log_request(log, |answer| Operation::Link { snapshot: name.clone(), answer });
         let linking = logs.iter().map(link).collect::<Verdict<Vec<_>>>()?;
         let each = logs.iter().cloned().zip(sealed).zip(linking);
         Ok(each.map(|((log, sealed), linked)| (log, sealed, linked.wait())).collect())
     }
 
     /// Submits an operation to a log without creating the log.
-    fn ask_of_log<T>(
+    fn log_request<T>(
         &self,
         log: &LogId,
-        verb: impl FnOnce(Answer<Verdict<T>>) -> Operation,
+        operation: impl FnOnce(Answer<Verdict<T>>) -> Operation,
     ) -> Verdict<Pending<Verdict<T>>> {
         let queue = self.queue_of(log);
         let (admitted, (answer, pending)) = (queue.room(Class::Control)?, pair());
-        queue.push(Command::OfLog { log: log.clone(), operation: verb(answer), admitted });
+        queue.push(Command::OfLog { log: log.clone(), operation: operation(answer), admitted });
         Ok(pending)
     }
 
-    fn ask_snapshot(&self, asked: impl FnOnce(Answer<SnapshotAnswer>) -> SnapshotAsked) -> SnapshotAnswer {
+    fn snapshot_request(&self, build: impl FnOnce(Answer<SnapshotAnswer>) -> SnapshotAsked) -> SnapshotAnswer {
         let queue = self.manifest_queue();
         let (admitted, (answer, pending)) = (queue.room(Class::Control)?, pair());
-        queue.push(Command::Snapshot { asked: asked(answer), admitted });
+        queue.push(Command::Snapshot { asked: build(answer), admitted });
         pending.wait()
     }
 }

@@ -1,6 +1,6 @@
 //! Opens and closes a store and its logs. The `serve` module runs its threads.
 
-use super::descriptors::{self, Decided};
+use super::descriptors::{self, DescriptorBudget};
 use super::fit;
 use super::keyed::{KeyRule, KeyRules};
 use super::log::Log;
@@ -183,10 +183,10 @@ impl Store {
         check_file_size(what, bytes).map_err(|error| OpenError::Setup(Arc::new(error)))?;
         let memory_limit = memory_limit().map(|limit| limit / config.drives() as u64);
         let (config, less_memory) = fit::within_memory(config, memory_limit)?;
-        if let Some(told) = &less_memory {
-            tracing::warn!("{told}");
+        if let Some(warning) = &less_memory {
+            tracing::warn!("{warning}");
         }
-        let Decided { config, limit, warning } = descriptors::decide(&config)?;
+        let DescriptorBudget { config, limit, warning } = descriptors::budget(&config)?;
         tracing::info!("store uses {}", MemoryBounds::of(&config));
         let lasting = Lasting::new(&config);
         *lasting.enforcement.defaults() = config.default_retention();
@@ -474,7 +474,7 @@ impl Store {
             // First, so that the manifest records their last steps.
             drop(background);
             shards.iter().filter(|shard| !shard.queue.is_suspended()).for_each(|shard| shard.queue.close());
-            let result = summed_up(serve::stop(&shards));
+            let result = combine_results(serve::stop(&shards));
             drop(lock);
             result
         })
@@ -522,10 +522,10 @@ impl Store {
 }
 
 /// Combines the shards' close results.
-fn summed_up(answers: Vec<Result<(), CloseError>>) -> Result<(), CloseError> {
+fn combine_results(results: Vec<Result<(), CloseError>>) -> Result<(), CloseError> {
     let (mut unclean, mut first_failure, mut gone) = (0, None, false);
-    for answer in answers {
-        match answer {
+    for result in results {
+        match result {
             Ok(()) => {}
             Err(CloseError::Unclean { logs, first }) => {
                 unclean += logs;

@@ -2,7 +2,7 @@
 
 use super::log::Log;
 use super::store::Store;
-use super::verbs::Asked;
+use super::verbs::PendingOperation;
 use crate::error::{LogError, VerbError};
 use crate::id::{LogId, RangeNumber, SegmentId, Topic};
 use crate::pending::{Answer, block_on};
@@ -79,8 +79,8 @@ impl Store {
         command: impl Fn(Answer<Result<Vec<LogInfo>, VerbError>>, Admitted) -> Command,
     ) -> Result<Inventory, VerbError> {
         let mut inventory = Inventory::new();
-        let asked: Vec<_> = self.queues().map(|queue| queue.request(Class::Maintenance, &command)).collect();
-        for pending in asked {
+        let requests: Vec<_> = self.queues().map(|queue| queue.request(Class::Maintenance, &command)).collect();
+        for pending in requests {
             for log in pending.await? {
                 inventory.entry(log.id.topic.clone()).or_default().push(log);
             }
@@ -234,7 +234,7 @@ impl Store {
     /// Sets a log's segment roll age (at least 60 s; `None` disables it) until the store closes. Each sweep resets it
     /// from the topic's policy. Does not wait for other operations on the log. Fails with [`VerbError::NoSuchLog`] or
     /// [`VerbError::SegmentMaxAgeTooShort`].
-    pub fn set_segment_max_age(&self, log: &LogId, age: Option<Duration>) -> Asked<()> {
+    pub fn set_segment_max_age(&self, log: &LogId, age: Option<Duration>) -> PendingOperation<()> {
         self.queue_of(log).request(Class::Maintenance, |answer, admitted| Command::SegmentMaxAge {
             log: log.clone(),
             age,
@@ -245,7 +245,7 @@ impl Store {
 
     /// Checkpoints the manifest of a format-2 store now, for benchmarks.
     #[doc(hidden)]
-    pub fn checkpoint_manifest(&self) -> Asked<()> {
+    pub fn checkpoint_manifest(&self) -> PendingOperation<()> {
         self.manifest_queue().request(Class::Control, |answer, admitted| Command::Checkpoint { answer, admitted })
     }
 

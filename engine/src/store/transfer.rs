@@ -153,6 +153,6 @@ impl Log {
     /// Deletes a log that lives on in another store. Its topic's keys stay, since snapshots may need them.
     #[doc(hidden)]
     pub fn delete_copy(&self) -> Verdict<()> {
-        self.ask(|answer| Operation::Delete { answer }).wait()
+        self.request(|answer| Operation::Delete { answer }).wait()
     }
 }

@@ -8,37 +8,37 @@ use crate::pending::{Answer, Pending, pair};
 use crate::shard::protocol::{Class, Command, LogInfo, Operation, Sealed, Truncated, Verdict, Verified};
 
 /// A pending administrative operation.
-pub type Asked<T> = Pending<Verdict<T>>;
+pub type PendingOperation<T> = Pending<Verdict<T>>;
 
 impl Log {
     /// Durably fences the log, rejecting queued and future appends. [`Log::follow`] may still repair it up to `until`
     /// (by default its end). Returns that repair limit.
-    pub fn fence(&self, until: Option<Offset>) -> Asked<Offset> {
-        self.ask(|answer| Operation::Fence { until, answer })
+    pub fn fence(&self, until: Option<Offset>) -> PendingOperation<Offset> {
+        self.request(|answer| Operation::Fence { until, answer })
     }
 
     /// Durably removes the fence.
-    pub fn unfence(&self) -> Asked<()> {
-        self.ask(|answer| Operation::Unfence { answer })
+    pub fn unfence(&self) -> PendingOperation<()> {
+        self.request(|answer| Operation::Unfence { answer })
     }
 
     /// Flushes and seals the active segment; the next append starts a new one. If already sealed, reports that seal.
-    pub fn seal(&self) -> Asked<Sealed> {
-        self.ask(|answer| Operation::Seal { at: None, answer })
+    pub fn seal(&self) -> PendingOperation<Sealed> {
+        self.request(|answer| Operation::Seal { at: None, answer })
     }
 
     /// Truncates the log at `end`, fences it there and seals it. Reports how much was dropped.
     ///
     /// After an error, the log may be truncated but not fenced, and then accepts appends. Repeating the call drops
     /// those that reach past `end`.
-    pub fn seal_at(&self, end: Offset) -> Asked<Sealed> {
-        self.ask(|answer| Operation::Seal { at: Some(end), answer })
+    pub fn seal_at(&self, end: Offset) -> PendingOperation<Sealed> {
+        self.request(|answer| Operation::Seal { at: Some(end), answer })
     }
 
     /// Permanently drops all records at or after `end`. The new end and a higher epoch are made durable first. A batch
     /// containing `end` is dropped whole, so the log may end earlier. Appends are rejected during truncation.
-    pub fn truncate_to(&self, end: Offset) -> Asked<Truncated> {
-        self.ask(|answer| Operation::Truncate { end, answer })
+    pub fn truncate_to(&self, end: Offset) -> PendingOperation<Truncated> {
+        self.request(|answer| Operation::Truncate { end, answer })
     }
 
     /// Durably advances the log's start offset to `start` and returns the new start. Earlier records become unreadable.
@@ -62,27 +62,27 @@ impl Log {
     /// assert!(matches!(gone, Err(ReadError::OutOfRange { .. })));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn trim(&self, start: Offset) -> Asked<Offset> {
-        self.ask(|answer| Operation::Trim { start, answer })
+    pub fn trim(&self, start: Offset) -> PendingOperation<Offset> {
+        self.request(|answer| Operation::Trim { start, answer })
     }
 
     /// Durably deletes segment `seq`, if it exists. It must be the oldest.
-    pub fn delete_segment(&self, seq: Seq) -> Asked<()> {
-        self.ask(|answer| Operation::DeleteSegment { seq, end: None, answer })
+    pub fn delete_segment(&self, seq: Seq) -> PendingOperation<()> {
+        self.request(|answer| Operation::DeleteSegment { seq, end: None, answer })
     }
 
     /// Like [`Log::delete_segment`], but keeps the segment if compaction has since extended it beyond `end`.
     ///
     /// A pinned segment is refused with [`VerbError::Host`], unless it and the later closed segments exceed
     /// `pin_bytes_max`. It then expires and the pin moves past it.
-    pub fn expire_segment(&self, seq: Seq, end: Offset) -> Asked<()> {
-        self.ask(|answer| Operation::DeleteSegment { seq, end: Some(end), answer })
+    pub fn expire_segment(&self, seq: Seq, end: Offset) -> PendingOperation<()> {
+        self.request(|answer| Operation::DeleteSegment { seq, end: Some(end), answer })
     }
 
     /// Trims the log unless it is pinned, and then rewrites its oldest segment without the trimmed batches.
     #[doc(hidden)]
-    pub fn shorten(&self, start: Offset) -> Asked<Offset> {
-        self.ask(|answer| Operation::Shorten { start, answer })
+    pub fn shorten(&self, start: Offset) -> PendingOperation<Offset> {
+        self.request(|answer| Operation::Shorten { start, answer })
     }
 
     /// Makes all earlier appends durable, unless the log has failed, and returns the durable end.
@@ -95,23 +95,23 @@ impl Log {
     }
 
     /// Flushes, then returns the state of the log and its segments.
-    pub fn stats(&self) -> Asked<LogInfo> {
-        self.ask(|answer| Operation::Stats { answer })
+    pub fn stats(&self) -> PendingOperation<LogInfo> {
+        self.request(|answer| Operation::Stats { answer })
     }
 
     /// The size at which this log's current segment rolls. Its file may be smaller, since it grows with the data.
-    pub fn segment_bytes(&self) -> Asked<u64> {
-        self.ask(|answer| Operation::SegmentBytes { answer })
+    pub fn segment_bytes(&self) -> PendingOperation<u64> {
+        self.request(|answer| Operation::SegmentBytes { answer })
     }
 
     /// Verifies the log's local segments, or any one segment, and reports corruption. Appends wait until it finishes.
-    pub fn verify(&self, seq: Option<Seq>) -> Asked<Verified> {
-        self.ask(|answer| Operation::Verify { seq, answer })
+    pub fn verify(&self, seq: Option<Seq>) -> PendingOperation<Verified> {
+        self.request(|answer| Operation::Verify { seq, answer })
     }
 
     /// Rebuilds and rewrites a sealed segment's index from its data.
-    pub fn rebuild_index(&self, seq: Seq) -> Asked<()> {
-        self.ask(|answer| Operation::RebuildIndex { seq, answer })
+    pub fn rebuild_index(&self, seq: Seq) -> PendingOperation<()> {
+        self.request(|answer| Operation::RebuildIndex { seq, answer })
     }
 
     /// Protects records at or after `from` from retention and compaction until the pin is dropped.
@@ -166,17 +166,17 @@ impl Log {
         Ok(pin)
     }
 
-    pub(super) fn ask<T>(&self, verb: impl FnOnce(Answer<Verdict<T>>) -> Operation) -> Asked<T> {
+    pub(super) fn request<T>(&self, operation: impl FnOnce(Answer<Verdict<T>>) -> Operation) -> PendingOperation<T> {
         let (answer, pending) = pair();
-        self.ask_verb(verb(answer));
+        self.submit_operation(operation(answer));
         pending
     }
 
     /// Queues an operation, or completes it with an error if the queue is full or closed.
-    pub(super) fn ask_verb(&self, verb: Operation) {
-        match self.queue.room(verb.class()) {
-            Ok(admitted) => self.queue.push(Command::Operation { log: self.number, operation: verb, admitted }),
-            Err(refused) => verb.refuse(refused),
+    pub(super) fn submit_operation(&self, operation: Operation) {
+        match self.queue.room(operation.class()) {
+            Ok(admitted) => self.queue.push(Command::Operation { log: self.number, operation, admitted }),
+            Err(refused) => operation.refuse(refused),
         }
     }
 }

@@ -4,18 +4,18 @@ use crate::pending::{Pending, Unanswered};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-const LOOK: Duration = Duration::from_millis(20);
+const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Waits for the result, or returns `None` once `keep_going` returns false.
-pub(super) fn wait_while<T: Unanswered + Send + 'static>(pending: Pending<T>, goes_on: impl Fn() -> bool) -> Option<T> {
-    let (tell, told) = mpsc::channel();
-    pending.on_ready(move |answer| drop(tell.send(answer)));
+pub(super) fn wait_while<T: Unanswered + Send + 'static>(pending: Pending<T>, keep_going: impl Fn() -> bool) -> Option<T> {
+    let (sender, receiver) = mpsc::channel();
+    pending.on_ready(move |result| drop(sender.send(result)));
     loop {
-        match told.recv_timeout(LOOK) {
-            Ok(answer) => return Some(answer),
+        match receiver.recv_timeout(CANCEL_CHECK_INTERVAL) {
+            Ok(result) => return Some(result),
             // The sender was dropped.
             Err(RecvTimeoutError::Disconnected) => return Some(T::unanswered()),
-            Err(RecvTimeoutError::Timeout) if !goes_on() => return None,
+            Err(RecvTimeoutError::Timeout) if !keep_going() => return None,
             Err(RecvTimeoutError::Timeout) => {}
         }
     }

@@ -13,7 +13,7 @@ use strandline_disk::Position;
 
 /// An item yielded by [`View::batches`].
 #[derive(Clone, Debug)]
-pub enum Stretch {
+pub enum SegmentItem {
     /// A valid batch.
     Batch(StoredBatch),
     /// The start and end of a byte range that contains no valid batch.
@@ -29,7 +29,7 @@ impl View {
         &self,
         segment: &ListedSegment,
         from: Offset,
-        mut each: impl FnMut(Stretch) -> ControlFlow<()>,
+        mut each: impl FnMut(SegmentItem) -> ControlFlow<()>,
     ) -> Result<(), ViewError> {
         let mut keys = self.keyring.as_ref().map(|keyring| Decryptor::new(keyring, &segment.id.log.topic));
         self.run(async {
@@ -44,8 +44,8 @@ impl View {
                         let bytes = Arc::new(ReadBytes::from(payload.to_vec()));
                         let mut batch = [StoredBatch::kept(position, header, bytes, 0..payload.len())];
                         match (keys.as_mut().map_or(Ok(()), |keys| keys.open_all(&mut batch)), batch) {
-                            (Ok(()), [batch]) => Stretch::Batch(batch),
-                            (Err((_, NotDecrypted::Forged)), _) => Stretch::Damage(position, reader.position()),
+                            (Ok(()), [batch]) => SegmentItem::Batch(batch),
+                            (Err((_, NotDecrypted::Forged)), _) => SegmentItem::Damage(position, reader.position()),
                             (Err((_, NotDecrypted::NoKey(error))), _) => {
                                 return Err(ViewError::Disk(error.into_disk_error()));
                             }
@@ -55,7 +55,7 @@ impl View {
                     Err(SegmentError::Corrupt(_)) => {
                         let until = reader.find_batch(end).await?.map_or(end, |_| reader.position());
                         reader.seek(until);
-                        Stretch::Damage(position, until)
+                        SegmentItem::Damage(position, until)
                     }
                 };
                 if each(item).is_break() {

@@ -11,7 +11,10 @@ mod listed;
 #[expect(clippy::module_inception, reason = "the noun of this file is the view")]
 mod view;
 
-pub use batches::Stretch;
+pub use batches::SegmentItem;
 pub use keys::{ListedKey, ListedKeys};
 pub use listed::{ListedLog, ListedSegment};
-pub use view::{Picture, View, ViewError};
+pub use view::{StoreListing, View, ViewError};
+
+// The names under which these types were first released.
+pub use {batches::SegmentItem as Stretch, view::StoreListing as Picture};

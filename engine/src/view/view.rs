@@ -29,7 +29,7 @@ use strandline_disk::{Disk, DiskError, File, Name, OpenFile, Wait, transfer};
 const ARENA_BYTES: usize = 16 << 20;
 
 /// A write in progress looks like corruption, so a read is tried this often, with a pause, before that is reported.
-const LOOKS: u32 = 4;
+const ATTEMPTS_MAX: u32 = 4;
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// An error inspecting a store.
@@ -75,7 +75,7 @@ pub struct View {
 
 /// The manifest's contents at one point in time.
 #[derive(Debug)]
-pub struct Picture {
+pub struct StoreListing {
     /// The store.
     pub store: StoreId,
     /// The full manifest state.
@@ -136,23 +136,23 @@ impl View {
     ///
     /// # Errors
     /// [`ViewError`].
-    pub fn read(&self) -> Result<Picture, ViewError> {
-        let mut looks = 1;
+    pub fn read(&self) -> Result<StoreListing, ViewError> {
+        let mut attempts = 1;
         loop {
             match self.run(self.read_once()) {
-                Ok(picture) if picture.damage.is_empty() || looks == LOOKS => return Ok(picture),
-                Err(error) if looks == LOOKS => return Err(error),
+                Ok(listing) if listing.damage.is_empty() || attempts == ATTEMPTS_MAX => return Ok(listing),
+                Err(error) if attempts == ATTEMPTS_MAX => return Err(error),
                 _ => std::thread::sleep(PAUSE),
             }
-            looks = looks.saturating_add(1);
+            attempts = attempts.saturating_add(1);
         }
     }
 
-    async fn read_once(&self) -> Result<Picture, ViewError> {
+    async fn read_once(&self) -> Result<StoreListing, ViewError> {
         let name = Name::new(layout::MANIFEST_DIRECTORY)
             .map_err(|error| OpenError::ManifestContradiction(error.to_string()))?;
         let directory = transfer::open_directory(&self.disk, &self.disk.root(), &name).await?;
-        let load::Said { mut state, mut damage, .. } = load::read(&self.disk, &directory, self.store).await?;
+        let load::Contents { mut state, mut damage, .. } = load::read(&self.disk, &directory, self.store).await?;
         let journals =
             JournalIndex::build(&self.disk, self.store, Rc::new(patch::targets(&state)), &mut damage).await?;
         self.journals.replace(Some(Rc::new(journals)));
@@ -162,7 +162,7 @@ impl View {
             let name = layout::directory_name(id).of(&layout::data_file_name(generation));
             self.disk.stat(&self.disk.root(), &name).ok().map(|stat| stat.bytes)
         };
-        Ok(Picture { store: self.store, logs: listed(&state, &allocated), state, damage })
+        Ok(StoreListing { store: self.store, logs: listed(&state, &allocated), state, damage })
     }
 
     /// Applies rolls that only the prepared file's header records so far, since the manifest edit follows the roll.
@@ -184,14 +184,14 @@ impl View {
     async fn open_replayed(&self, id: &SegmentId, uid: Uid, generation: Generation) -> Result<File, DiskError> {
         let journals = self.journals.borrow().clone().unwrap_or_default();
         let (mut patch, mut is_current) = journals.load(&self.disk, uid).await?;
-        let mut looks = 1;
+        let mut attempts = 1;
         while !is_current
-            && looks < LOOKS
+            && attempts < ATTEMPTS_MAX
             && let Some(fresh) = journals.refresh(&self.disk, self.store).await?
         {
             (patch, is_current) = fresh.load(&self.disk, uid).await?;
             self.journals.replace(Some(Rc::new(fresh)));
-            looks = looks.saturating_add(1);
+            attempts = attempts.saturating_add(1);
         }
         let file = open_file(&self.disk, id, generation, OpenFile::ToRead).await?;
         self.disk.set_overlay(file.path(), patch.0);
@@ -214,7 +214,7 @@ impl View {
     }
 
     /// The segment's current manifest entry, or `None` if it was deleted or its file was replaced.
-    fn now(&self, segment: &ListedSegment) -> Result<Option<ListedSegment>, ViewError> {
+    fn current_entry(&self, segment: &ListedSegment) -> Result<Option<ListedSegment>, ViewError> {
         let logs = self.read()?.logs;
         let same = |now: &ListedSegment| now.id == segment.id && now.uid == segment.uid;
         Ok(logs.into_iter().flat_map(|log| log.segments).find(same))
@@ -237,7 +237,7 @@ impl View {
                     ..segment.clone()
                 }))
             }
-            Err(_) if self.now(segment)?.is_none() => Ok(None),
+            Err(_) if self.current_entry(segment)?.is_none() => Ok(None),
             Err(error) => Err(error.into()),
         }
     }
@@ -248,24 +248,24 @@ impl View {
     /// # Errors
     /// [`ViewError`].
     pub fn verify(&self, segment: &ListedSegment, mut read: impl FnMut(u64)) -> Result<Option<Found>, ViewError> {
-        let (mut segment, mut looks) = (segment.clone(), 1);
+        let (mut segment, mut attempts) = (segment.clone(), 1);
         loop {
-            let found = self.run(self.look_through(&segment, &mut read));
-            let is_well = found.as_ref().is_ok_and(|found| found.damage.is_empty() && found.index.is_none());
-            if is_well {
+            let found = self.run(self.verify_once(&segment, &mut read));
+            let is_intact = found.as_ref().is_ok_and(|found| found.damage.is_empty() && found.index.is_none());
+            if is_intact {
                 return Ok(found.ok());
             }
             // The cause may be corruption, a recycled file or a partly written batch.
-            let Some(now) = self.now(&segment)? else { return Ok(None) };
-            if looks == LOOKS || (looks > 1 && segment.state == SegmentState::Sealed && now == segment) {
+            let Some(now) = self.current_entry(&segment)? else { return Ok(None) };
+            if attempts == ATTEMPTS_MAX || (attempts > 1 && segment.state == SegmentState::Sealed && now == segment) {
                 return Ok(Some(found?));
             }
-            (segment, looks) = (now, looks.saturating_add(1));
+            (segment, attempts) = (now, attempts.saturating_add(1));
             std::thread::sleep(PAUSE);
         }
     }
 
-    async fn look_through(&self, segment: &ListedSegment, read: &mut impl FnMut(u64)) -> Result<Found, DiskError> {
+    async fn verify_once(&self, segment: &ListedSegment, read: &mut impl FnMut(u64)) -> Result<Found, DiskError> {
         if segment.state != SegmentState::Sealed {
             let (file, Scanned { batches, end, damage, .. }) = self.scan_unsealed(segment).await?;
             let (header, _) =
