@@ -22,8 +22,8 @@ pub trait Bucket: fmt::Debug + Send + Sync + 'static {
     /// Reads an object, or a range of it.
     fn get(&self, key: &str, range: Option<Range<u64>>) -> Request<Object>;
 
-    /// Reads a range like [`Bucket::get`]. `buffer` is empty and large enough, and saves page faults if it is used for the
-    /// result.
+    /// Reads a range like [`Bucket::get`]. `buffer` is empty and large enough, and saves page faults if it is used for
+    /// the result.
     fn get_into(&self, key: &str, range: Range<u64>, buffer: Vec<u8>) -> Request<Object> {
         drop(buffer);
         self.get(key, Some(range))

@@ -37,7 +37,8 @@ impl Batch {
         Batch::foreign_from(0, batch, limits)
     }
 
-    /// As [`Batch::foreign`], for a payload that was added to the `start` bytes of [`Log::buffer_for`](crate::Log::buffer_for).
+    /// As [`Batch::foreign`], for a payload that was added to the `start` bytes of
+    /// [`Log::buffer_for`](crate::Log::buffer_for).
     #[doc(hidden)]
     pub fn foreign_from(start: usize, batch: ForeignBatch, limits: BatchLimits) -> Result<Batch, BatchError> {
         let BatchLimits { records_max, bytes_max } = limits;

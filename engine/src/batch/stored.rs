@@ -49,7 +49,8 @@ impl StoredBatch {
         is_whole.then(|| StoredBatch::kept(position, header, bytes, payload))
     }
 
-    /// As `new`, for a payload that was verified already, never left memory, or is verified before the batch is handed out.
+    /// As `new`, for a payload that was verified already, never left memory, or is verified before the batch is handed
+    /// out.
     #[inline]
     pub(crate) fn kept(
         position: Position,

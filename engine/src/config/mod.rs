@@ -110,9 +110,9 @@ pub struct Config {
     pub batch_records_max: u32,
     /// Maximum bytes per commit (one write). Must fit the largest batch. Default 2 MiB.
     pub commit_bytes_max: u32,
-    /// Maximum queued and in-flight appends per shard; further ones fail with `Overloaded`. Reads, waits for durability,
-    /// control operations and maintenance each have the same capacity of their own. While logs gather their batches,
-    /// up to three times as many that were acknowledged as accepted do not count. Default 4,096.
+    /// Maximum queued and in-flight appends per shard; further ones fail with `Overloaded`. Reads, waits for
+    /// durability, control operations and maintenance each have the same capacity of their own. While logs gather their
+    /// batches, up to three times as many that were acknowledged as accepted do not count. Default 4,096.
     pub outstanding_max: usize,
     /// Maximum queued and in-flight payload bytes per shard; more fails with `Overloaded`. Default 64 MiB.
     pub outstanding_bytes_max: usize,
@@ -143,8 +143,8 @@ pub struct Config {
     pub flush_interval: Duration,
     /// Unflushed bytes per log that trigger an immediate flush. Default 1 MiB.
     pub flush_bytes: u32,
-    /// How long a busy shard polls before sleeping, if cores exceed `shards + 1`. If they exceed `shards`, a thread that
-    /// blocks on a shard's only append polls five times as long. Default 20 us; 0 disables both.
+    /// How long a busy shard polls before sleeping, if cores exceed `shards + 1`. If they exceed `shards`, a thread
+    /// that blocks on a shard's only append polls five times as long. Default 20 us; 0 disables both.
     pub spin: Duration,
     /// Per-shard cache of recent appends for tail readers. Shrinks by 4 KiB per log, down to a quarter. Default 32 MiB;
     /// 0 disables it.
@@ -152,7 +152,8 @@ pub struct Config {
     /// Age at which a segment rolls, even without appends. At least 60 s; `None` disables it. Default 7 days.
     pub segment_max_age: Option<Duration>,
     /// Idle time before a log writes a mark that records its durable end for recovery. Up to ten times longer when
-    /// three quarters of the descriptor budget is in use, and twenty times while logs gather their batches. Default 100 ms.
+    /// three quarters of the descriptor budget is in use, and twenty times while logs gather their batches. Default 100
+    /// ms.
     pub idle_mark_after: Duration,
     /// Maximum bytes in the spare pool, which recycles deleted segment files to avoid allocation.
     /// Default 1 GiB; 0 disables it.
@@ -174,8 +175,8 @@ pub struct Config {
     /// Maximum kernel worker threads for removal, 1 to 8. Default 2.
     pub removal_workers: u32,
     /// The latency budget of all background I/O. Beyond what it needs to keep up, that runs only so fast that at most
-    /// 1 % of appends are late. With the default of 1 ms, that means twice as slow as usual. A smaller budget shrinks the
-    /// allowed delay in proportion, and a larger one adds its excess.
+    /// 1 % of appends are late. With the default of 1 ms, that means twice as slow as usual. A smaller budget shrinks
+    /// the allowed delay in proportion, and a larger one adds its excess.
     pub removal_budget: Duration,
     /// Minimum removal rate, even if commits then exceed `removal_budget`. It rises while removal falls behind
     /// appends. Default 32 MiB/s.

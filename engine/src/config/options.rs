@@ -136,7 +136,8 @@ impl Options {
     }
 
     /// Memory for data that was read from disk and for read-ahead, up to 1 TiB; 0 disables both. Each shard's part is
-    /// rounded down to a power of two. The default is 1/32 of the machine's memory or of the cgroup limit, at most 4 GiB.
+    /// rounded down to a power of two. The default is 1/32 of the machine's memory or of the cgroup limit, at most 4
+    /// GiB.
     pub fn block_cache_bytes(mut self, bytes: usize) -> Options {
         self.extras.block_cache_bytes = Some(bytes);
         self

@@ -468,7 +468,8 @@ mod tests {
             ("reserved", vec![(86, vec![0, 1])]),
             ("reserved", vec![(127, vec![1])]),
             ("reserved", vec![(124, vec![1])]),
-            // Gzip that is not foreign, no length or one past the limit, and one that is not the payload's without a codec.
+            // Gzip that is not foreign, no length or one past the limit, and one that is not the payload's without a
+            // codec.
             ("codec", vec![(84, vec![3])]),
             ("uncompressed length", vec![unpacked(0)]),
             ("uncompressed length", vec![unpacked(PAYLOAD_BYTES_MAX + 1)]),

@@ -22,8 +22,8 @@ impl Policies {
         self.definitions.get(name)?.host.get("at_ms")?.as_ref()?.parse().ok()
     }
 
-    /// Whether the Kafka broker keeps its own state in this topic: it is `__consumer_offsets` or `__producer_state`, and
-    /// its policy `topic:NAME` compacts it. Changes that would let such a topic expire are refused.
+    /// Whether the Kafka broker keeps its own state in this topic: it is `__consumer_offsets` or `__producer_state`,
+    /// and its policy `topic:NAME` compacts it. Changes that would let such a topic expire are refused.
     #[must_use]
     pub fn is_internal(&self, topic: &Topic) -> bool {
         let Some(name) = self.bindings.get(topic).filter(|_| has_internal_name(topic)) else { return false };
@@ -31,8 +31,8 @@ impl Policies {
             && self.definitions.get(name).is_some_and(|policy| policy.cleanup == Some(Cleanup::Compact))
     }
 
-    /// Whether `strandline-openraft` keeps its log in this topic: it is bound to the policy `openraft`, or a policy named
-    /// `openraft:TOPIC` is defined.
+    /// Whether `strandline-openraft` keeps its log in this topic: it is bound to the policy `openraft`, or a policy
+    /// named `openraft:TOPIC` is defined.
     #[must_use]
     pub fn is_raft(&self, topic: &Topic) -> bool {
         let mut named = self.definitions.range::<str, _>((Included("openraft:"), Excluded("openraft;")));

@@ -123,8 +123,8 @@ impl Policies {
         self.bindings.get(topic).is_some_and(|name| !self.definitions.contains_key(name))
     }
 
-    /// A topic's effective settings: from its policy, else the global values, else `defaults`. Nothing is uploaded under
-    /// an undefined policy, and a [Raft log](Policies::is_raft) only if its own policy says so.
+    /// A topic's effective settings: from its policy, else the global values, else `defaults`. Nothing is uploaded
+    /// under an undefined policy, and a [Raft log](Policies::is_raft) only if its own policy says so.
     #[must_use]
     pub fn tiering(&self, topic: &Topic, defaults: DefaultRetention) -> Tiering {
         let own = self.bindings.get(topic).and_then(|name| self.definitions.get(name));

@@ -72,8 +72,8 @@ impl Compacting<'_> {
     /// generation of the first segment, with the seal time of the last. Offsets and readers are unaffected.
     ///
     /// With a [`Host`](crate::Host), the first segment is re-registered before anything is written. Just before the
-    /// swap, `before_swap` receives the other merged segments and can return false to abort. If the swap does not happen,
-    /// they are re-registered too.
+    /// swap, `before_swap` receives the other merged segments and can return false to abort. If the swap does not
+    /// happen, they are re-registered too.
     ///
     /// # Errors
     /// As [`Compacting::sift_while`], or [`VerbError::Host`] if registration is rejected. The segments are unchanged.

@@ -143,8 +143,8 @@ impl Log {
         change_keys(&self.queue, KeyChange::Import(self.id().topic.clone(), new)).await.map(drop)
     }
 
-    /// Deletes the log, and the keys of its topic if it was the last. Once the deletion has started, both happen even if
-    /// the future is dropped. `first` is the queue of the first shard.
+    /// Deletes the log, and the keys of its topic if it was the last. Once the deletion has started, both happen even
+    /// if the future is dropped. `first` is the queue of the first shard.
     #[doc(hidden)]
     pub async fn delete_with_keys(&self, first: &Arc<Queue>) -> Verdict<()> {
         let (topic, first) = (self.id().topic.clone(), first.clone());
@@ -234,8 +234,9 @@ impl Store {
         topics
     }
 
-    /// The key files, relative to the root, that had another hard link when a rotation or a topic's deletion changed them.
-    /// That link, as from `cp -al`, keeps the old key. Returns the latest 100 since the last call; all are logged.
+    /// The key files, relative to the root, that had another hard link when a rotation or a topic's deletion changed
+    /// them. That link, as from `cp -al`, keeps the old key. Returns the latest 100 since the last call; all are
+    /// logged.
     #[must_use]
     pub fn take_linked_key_files(&self) -> Vec<String> {
         self.lasting.keyring.take_unreached()

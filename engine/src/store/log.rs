@@ -243,7 +243,8 @@ impl Log {
         self.outcome(self.submit_when_room(batch, Place::Next).await).await
     }
 
-    /// Like [`Log::append_when_room`], but only if the batch gets the offset `expected`: optimistic concurrency control.
+    /// Like [`Log::append_when_room`], but only if the batch gets the offset `expected`: optimistic concurrency
+    /// control.
     ///
     /// # Errors
     /// [`AppendError::OutOfSync`] with the log's end, which includes appends in flight, or another [`AppendError`].
@@ -257,8 +258,8 @@ impl Log {
         self.submit_append(batch, Level::Durable, Place::ExpectedBehind(expected, refusals))
     }
 
-    /// Resolves when the log's shard next releases capacity for appends. After [`Overloaded`], call this, try once more, and
-    /// only then await it.
+    /// Resolves when the log's shard next releases capacity for appends. After [`Overloaded`], call this, try once
+    /// more, and only then await it.
     pub fn capacity_released(&self) -> impl Future<Output = ()> + Send + use<> {
         self.queue.listen_for_room()
     }
@@ -269,7 +270,8 @@ impl Log {
         self.buffer_for(0)
     }
 
-    /// A buffer to extend by a payload of `bytes`, for [`Batch::foreign_from`]. A large one is then written without a copy.
+    /// A buffer to extend by a payload of `bytes`, for [`Batch::foreign_from`]. A large one is then written without a
+    /// copy.
     #[doc(hidden)]
     #[must_use]
     pub fn buffer_for(&self, bytes: usize) -> Vec<u8> {
@@ -294,7 +296,8 @@ impl Log {
                 Ok(pending) => return pending,
                 Err(overloaded) => batch = overloaded.batch,
             }
-            // Listening allocates, so it comes after the first try. Another try follows it, or a release could be missed.
+            // Listening allocates, so it comes after the first try. Another try follows it, or a release could be
+            // missed.
             match listener.take() {
                 Some(listener) => listener.await,
                 None => listener = Some(self.queue.listen_for_room()),

@@ -79,8 +79,8 @@ impl<'a> MultiAppend<'a> {
 
     /// Submits the batches, and returns a result for each, in the order in which they were added.
     ///
-    /// If a shard has no capacity for a batch, that one and all later ones for the shard come back in [`Overloaded`], so
-    /// resubmitting them keeps their order.
+    /// If a shard has no capacity for a batch, that one and all later ones for the shard come back in [`Overloaded`],
+    /// so resubmitting them keeps their order.
     pub fn submit(mut self) -> impl ExactSizeIterator<Item = Result<Appending, Overloaded>> + use<'a> {
         let mut rest = &mut self.0[..];
         while let Some(first) = rest.iter().position(|request| request.batch.is_some()) {

@@ -114,7 +114,8 @@ impl Store {
         self.reopen_suspended().map(|()| self.resume())
     }
 
-    /// Like [`Store::reopen`], but the store stays unavailable until [`Store::resume`]. Meanwhile it rejects only appends.
+    /// Like [`Store::reopen`], but the store stays unavailable until [`Store::resume`]. Meanwhile it rejects only
+    /// appends.
     pub fn reopen_suspended(&self) -> Result<(), OpenError> {
         self.release();
         // Before the lock is taken, which would write into an empty mount point.

@@ -12,8 +12,8 @@ use crate::shard::protocol::{Loss, Operation, Repaired, Verdict};
 impl Store {
     /// Verifies a segment and, if it is corrupt, rebuilds it from its valid batches, sealing it first if it is active.
     /// Records keep their offsets and reads skip the lost ones. The original file is kept under `aside/`, where only
-    /// `erase_within` deletes it. Damaged records of an uploaded segment are taken from the bucket, which must be reachable.
-    /// Audited under `actor`.
+    /// `erase_within` deletes it. Damaged records of an uploaded segment are taken from the bucket, which must be
+    /// reachable. Audited under `actor`.
     ///
     /// # Errors
     /// [`VerbError::NoSuchLog`], [`VerbError::NoSuchSegment`], [`VerbError::NotFinalized`], [`VerbError::Latched`],

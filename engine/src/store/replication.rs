@@ -94,7 +94,8 @@ impl Log {
         self.fetch_update(position, bytes, false).await
     }
 
-    /// Like [`Log::fetch_for_replica`]. A replica that `is_verified` has had its records compared, and gets no fingerprint.
+    /// Like [`Log::fetch_for_replica`]. A replica that `is_verified` has had its records compared, and gets no
+    /// fingerprint.
     #[doc(hidden)]
     pub async fn fetch_update(
         &self,

@@ -74,8 +74,8 @@ impl Log {
         end.unwrap_or_default().max(self.earliest())
     }
 
-    /// Where a consumer that had reached `offset` at `stamp` continues, as far as that is known without I/O. `None` if the
-    /// stamp is of an earlier log of this name.
+    /// Where a consumer that had reached `offset` at `stamp` continues, as far as that is known without I/O. `None` if
+    /// the stamp is of an earlier log of this name.
     pub fn resume_from(&self, offset: Offset, stamp: &Stamp) -> Option<Offset> {
         let now = self.stamp();
         // A later leader may have replaced records.

@@ -189,7 +189,8 @@ impl Tiers {
         &self.siblings.unscrubbed_objects
     }
 
-    /// Rebuilds a damaged file with the help of its copy, or else of the `published` one that it replaces, if that loses no record.
+    /// Rebuilds a damaged file with the help of its copy, or else of the `published` one that it replaces, if that
+    /// loses no record.
     pub fn heal(&self, segment: &SegmentId, published: Option<Objects>) -> Pending<Verdict<Repaired>> {
         let predecessors = Box::new(Predecessors { published, candidates: Vec::new() });
         self.run(&segment.log, |answer| Operation::Repair {
@@ -268,7 +269,8 @@ impl Tiers {
     }
 }
 
-/// Creates a store from a catalog. `claim` runs once the directory is locked and known to be empty, and returns the state.
+/// Creates a store from a catalog. `claim` runs once the directory is locked and known to be empty, and returns the
+/// state.
 ///
 /// # Errors
 /// The directory is not empty, `claim` failed, or an I/O error occurred.

@@ -148,8 +148,8 @@ impl Store {
         }
     }
 
-    /// Deletes all partitions of a topic, if it exists, and destroys its encryption keys. On an encrypted store, opening
-    /// one of its logs waits until that is done.
+    /// Deletes all partitions of a topic, if it exists, and destroys its encryption keys. On an encrypted store,
+    /// opening one of its logs waits until that is done.
     ///
     /// # Errors
     /// [`VerbError`]. Partitions already deleted stay deleted, so the call can be retried.

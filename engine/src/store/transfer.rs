@@ -29,8 +29,8 @@ type Outcome<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 
 #[doc(hidden)]
 impl Store {
-    /// Copies logs that this store lacks. Nothing else may use either store, and both must be reopened afterwards. After
-    /// an error or a crash, delete the logs here and call [`Store::discard_import`].
+    /// Copies logs that this store lacks. Nothing else may use either store, and both must be reopened afterwards.
+    /// After an error or a crash, delete the logs here and call [`Store::discard_import`].
     pub fn import_logs(&self, source: &Store, logs: &[LogId]) -> Outcome {
         let own = self.state_without(logs)?;
         source.suspend();
