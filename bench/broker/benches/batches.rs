@@ -63,7 +63,7 @@ fn unpacked<'a>(sent: &'a [u8], header: &BatchHeader) -> Cow<'a, [u8]> {
 }
 
 /// Re-encodes each record, and recompresses the batch if it was compressed.
-fn take_anew(sent: &[u8]) -> Batch {
+fn take_reencoded(sent: &[u8]) -> Batch {
     let header = BatchHeader::check(sent).expect("a good batch");
     let records = unpacked(sent, &header);
     let mut builder = BatchBuilder::new(LIMITS);
@@ -81,7 +81,7 @@ fn serve_as_sent(stored: &[u8]) -> Vec<u8> {
     batch
 }
 
-fn serve_anew(stored: &[u8]) -> Vec<u8> {
+fn serve_reencoded(stored: &[u8]) -> Vec<u8> {
     let header = BatchHeader::read(stored).expect("a good batch");
     let records = unpacked(stored, &header);
     let entries = Entries::new(&records, header.records, header.base_time_ms).flatten();
@@ -106,9 +106,9 @@ fn batches(criterion: &mut Criterion) {
                 });
             };
             bench("taken as sent", &|sent| drop(black_box(take_as_sent(sent))));
-            bench("taken anew", &|sent| drop(black_box(take_anew(sent))));
+            bench("taken anew", &|sent| drop(black_box(take_reencoded(sent))));
             bench("served as sent", &|sent| drop(black_box(serve_as_sent(sent))));
-            bench("served anew", &|sent| drop(black_box(serve_anew(sent))));
+            bench("served anew", &|sent| drop(black_box(serve_reencoded(sent))));
             group.finish();
         }
     }

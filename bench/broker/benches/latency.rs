@@ -41,7 +41,7 @@ fn wake_latency(broker: &common::Running) -> Duration {
 }
 
 fn main() -> ExitCode {
-    let (_place, broker) = loads::broker();
+    let (_dir, broker) = loads::broker();
     let (producer, admin) = (&mut broker.client(), &mut broker.client());
     let [p50, p99] = produce_latency(producer, || {});
     println!("produce alone: p50 {p50:?}, p99 {p99:?}");

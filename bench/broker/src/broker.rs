@@ -52,16 +52,16 @@ impl FromStr for Advertised {
             Some(bare) => bare.parse::<Ipv6Addr>().map_err(|_| NoAddress)?.to_string(),
             None => host.to_owned(),
         };
-        let is_nowhere = host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified());
+        let is_wildcard = host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified());
         let is_name =
             !host.is_empty() && host.chars().all(|letter| letter.is_ascii_alphanumeric() || "-._".contains(letter));
-        if is_nowhere || !(is_name || bare.is_some()) { Err(NoAddress) } else { Ok(Advertised { host, port }) }
+        if is_wildcard || !(is_name || bare.is_some()) { Err(NoAddress) } else { Ok(Advertised { host, port }) }
     }
 }
 
 /// Broker options other than [`Limits`].
 #[derive(Clone, Debug)]
-pub struct Manners {
+pub struct BrokerOptions {
     /// The address advertised to clients.
     pub advertised: Advertised,
     /// Whether a Metadata request may create a missing topic.
@@ -77,6 +77,9 @@ pub struct Manners {
     /// SASL/PLAIN users. `None` disables authentication.
     pub users: Option<Arc<Users>>,
 }
+
+/// The earlier name of [`BrokerOptions`].
+pub use BrokerOptions as Manners;
 
 /// Thread-safe state shared by all request handlers.
 #[derive(Debug)]
@@ -94,7 +97,7 @@ pub struct Broker {
     /// For Produce requests above the usual size, so that slow uploads of them hold up no others.
     pub(crate) large_memory: Memory,
     pub(crate) fetch_memory: Memory,
-    pub(crate) answer_memory: Memory,
+    pub(crate) response_memory: Memory,
     pub(crate) session_memory: Memory,
     /// For one oversized request at a time, so that such requests hold up only each other.
     pub(crate) oversized_memory: Memory,
@@ -106,20 +109,20 @@ pub struct Broker {
     pub(crate) fairness: crate::fairness::Fairness,
     /// Bytes of records in Fetch responses.
     pub(crate) bytes_out: AtomicU64,
-    unpacking: Arc<Semaphore>,
+    decompressions: Arc<Semaphore>,
     pub(crate) limits: Limits,
-    pub(crate) manners: Manners,
+    pub(crate) options: BrokerOptions,
     pub(crate) network_threads: usize,
     /// Makes reading and changing a policy one step, and keeps waiting changes off the blocking threads.
     changing: Arc<tokio::sync::Mutex<()>>,
     refreshing: Arc<tokio::sync::Mutex<()>>,
-    /// The current users, initially those of `manners`.
+    /// The current users, initially those of `options`.
     users: Mutex<Option<Arc<Users>>>,
 }
 
 /// The limit on concurrent decompressions. Each may need
 /// [`UNPACKED_BYTES_MAX`](crate::record::layout::UNPACKED_BYTES_MAX).
-const UNPACKING_MAX: usize = 4;
+const DECOMPRESSIONS_MAX: usize = 4;
 
 /// This broker's node ID.
 pub(crate) const NODE: i32 = 0;
@@ -148,8 +151,8 @@ pub fn configured(mut config: Config) -> Config {
     if config.batch_records_max == Config::new("").batch_records_max {
         config.batch_records_max = 1 << 24; // Kafka limits only the bytes.
     }
-    let by = config.clone();
-    let rule = move |field: &str, value: &str| settings::check_field(&by, field, value);
+    let defaults = config.clone();
+    let rule = move |field: &str, value: &str| settings::check_field(&defaults, field, value);
     config.field_rule = Some(SharedFieldRule(Arc::new(rule)));
     config
 }
@@ -168,11 +171,11 @@ impl Broker {
     ///
     /// # Errors
     /// [`NoTopics`].
-    pub fn new(store: Arc<Store>, limits: Limits, manners: Manners) -> Result<Broker, NoTopics> {
+    pub fn new(store: Arc<Store>, limits: Limits, options: BrokerOptions) -> Result<Broker, NoTopics> {
         store.policies().set_default_retention(Rolling::Kafka.apply(store.policies().default_retention()));
         let node = Node::attach(store, None);
 
-        Broker::on_node(node, limits, manners, Node::with_maintenance).map_err(|error| NoTopics(error.to_string()))
+        Broker::on_node(node, limits, options, Node::with_maintenance).map_err(|error| NoTopics(error.to_string()))
     }
 
     /// Serves a node that was opened with [`configured`] and [`Rolling::Kafka`]. `start` starts its background work, once
@@ -183,7 +186,7 @@ impl Broker {
     pub fn on_node(
         node: Node,
         limits: Limits,
-        manners: Manners,
+        options: BrokerOptions,
         start: impl FnOnce(Node) -> Result<Node, NodeError>,
     ) -> Result<Broker, NodeError> {
         node.set_limits(topic_limits(&limits, GroupLimits::default()));
@@ -217,7 +220,7 @@ impl Broker {
             memory: eighths(4),
             large_memory: eighths(2),
             fetch_memory: eighths(3),
-            answer_memory: eighths(1),
+            response_memory: eighths(1),
             session_memory: eighths(2),
             oversized_memory: Memory::new(1),
             waiting_memory: eighths(2),
@@ -225,12 +228,12 @@ impl Broker {
             fairness: Default::default(),
             old_data: OldData::new(limits.old_bytes_per_second),
             bytes_out: AtomicU64::new(0),
-            unpacking: Arc::new(Semaphore::new(UNPACKING_MAX)),
+            decompressions: Arc::new(Semaphore::new(DECOMPRESSIONS_MAX)),
             changing: Arc::default(),
             refreshing: Arc::default(),
-            users: Mutex::new(manners.users.clone()),
+            users: Mutex::new(options.users.clone()),
             limits,
-            manners,
+            options,
         })
     }
 
@@ -270,14 +273,14 @@ impl Broker {
 
     /// The pool that a response's memory came from.
     pub(crate) fn memory_of(&self, held: &tokio::sync::OwnedSemaphorePermit) -> &Memory {
-        if self.fetch_memory.has_given(held) { &self.fetch_memory } else { &self.answer_memory }
+        if self.fetch_memory.owns(held) { &self.fetch_memory } else { &self.response_memory }
     }
 
     /// Picks up topic changes that were made through any interface.
     pub(crate) async fn refresh(self: &Arc<Self>) {
         if !self.topics.listing().catalog.is_current(&self.node)
             && let turn = self.refreshing.clone().lock_owned().await
-            && let Some(Err(error)) = self.aside_with(turn, |broker| broker.topics.refresh(&broker.node)).await
+            && let Some(Err(error)) = self.run_holding(turn, |broker| broker.topics.refresh(&broker.node)).await
         {
             tracing::debug!(%error, "cannot list the topics");
         }
@@ -287,7 +290,7 @@ impl Broker {
     pub(crate) async fn save_groups(self: &Arc<Self>) {
         let mut turn = self.groups.saved.clone().lock_owned().await;
         if self.groups.has_unsaved() {
-            self.aside(move |broker| broker.groups.save(&broker.node, &mut turn)).await;
+            self.run_blocking(move |broker| broker.groups.save(&broker.node, &mut turn)).await;
         }
     }
 
@@ -309,7 +312,7 @@ impl Broker {
     }
 
     /// Runs `work` on the blocking thread pool.
-    pub(crate) async fn aside<T: Send + 'static>(
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Broker) -> T + Send + 'static,
     ) -> Option<T> {
@@ -317,36 +320,36 @@ impl Broker {
         tokio::task::spawn_blocking(move || work(&broker)).await.ok()
     }
 
-    /// Like `aside`, for changes to topics. They run one at a time, even if the caller is cancelled.
-    pub(crate) async fn aside_alone<T: Send + 'static>(
+    /// Like `run_blocking`, for changes to topics. They run one at a time, even if the caller is cancelled.
+    pub(crate) async fn run_serialized<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Broker) -> T + Send + 'static,
     ) -> Option<T> {
         let turn = self.changing.clone().lock_owned().await;
-        self.aside_with(turn, work).await
+        self.run_holding(turn, work).await
     }
 
-    /// Like `aside`, for decompression, with limited concurrency.
-    pub(crate) async fn aside_unpacking<T: Send + 'static>(
+    /// Like `run_blocking`, for decompression, with limited concurrency.
+    pub(crate) async fn run_decompression<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Broker) -> T + Send + 'static,
     ) -> Option<T> {
-        let place = self.unpacking.clone().acquire_owned().await.ok()?;
-        self.aside_with(place, work).await
+        let permit = self.decompressions.clone().acquire_owned().await.ok()?;
+        self.run_holding(permit, work).await
     }
 
-    /// Like `aside`, and holds `right` until the work is done.
-    async fn aside_with<T: Send + 'static>(
+    /// Like `run_blocking`, and holds `guard` until the work is done.
+    async fn run_holding<T: Send + 'static>(
         self: &Arc<Self>,
-        right: impl Send + 'static,
+        guard: impl Send + 'static,
         work: impl FnOnce(&Broker) -> T + Send + 'static,
     ) -> Option<T> {
         let work = move |broker: &Broker| {
             let done = work(broker);
-            drop(right);
+            drop(guard);
             done
         };
-        self.aside(work).await
+        self.run_blocking(work).await
     }
 }
 
@@ -355,7 +358,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_are_told_a_host_and_a_port_or_nothing() {
+    fn an_advertised_address_needs_a_reachable_host_and_port() {
         let read = |text: &str| text.parse().map(|Advertised { host, port }| (host, port));
         assert_eq!(read("broker.example:9092"), Ok(("broker.example".to_owned(), 9092)));
         assert_eq!(read("10.0.0.1:1"), Ok(("10.0.0.1".to_owned(), 1)));

@@ -63,7 +63,7 @@ pub(crate) fn of_node(error: NodeError) -> Refused {
         NodeError::Refused(Reason::DriveOffline, _) => ResponseError::KafkaStorageError,
         NodeError::Refused(..) => ResponseError::PolicyViolation,
         NodeError::Log(error) => of_log(error),
-        NodeError::Operation(error) => of_verb(error),
+        NodeError::Operation(error) => of_operation(error),
         NodeError::Policy(error) => of_policy(error),
         _ => ResponseError::KafkaStorageError,
     };
@@ -89,7 +89,7 @@ pub(crate) fn of_commit(error: NodeError) -> ResponseError {
     }
 }
 
-pub(crate) fn of_verb(error: &VerbError) -> ResponseError {
+pub(crate) fn of_operation(error: &VerbError) -> ResponseError {
     match error {
         VerbError::OutOfRange { .. } => ResponseError::OffsetOutOfRange,
         VerbError::NoSuchLog { .. } => ResponseError::UnknownTopicOrPartition,

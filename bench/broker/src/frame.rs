@@ -37,11 +37,11 @@ impl Frame {
         let mut rest = &frame.body[..];
         if header_version >= 1 {
             let client = rest.try_get_i16().map_err(|_| Malformed)?.max(0);
-            let (client, behind) = rest.split_at_checked(client.unsigned_abs().into()).ok_or(Malformed)?;
+            let (client, after) = rest.split_at_checked(client.unsigned_abs().into()).ok_or(Malformed)?;
             if matches!(known, ApiKey::JoinGroup | ApiKey::SyncGroup | ApiKey::Fetch) {
                 frame.client = String::from_utf8_lossy(client).into_owned();
             }
-            rest = behind;
+            rest = after;
         }
         if header_version >= 2 {
             shape::skip_tags(&mut rest).ok_or(Malformed)?;
@@ -68,18 +68,18 @@ impl Frame {
 
     /// Encodes a response frame. Returns `None` if encoding fails.
     #[must_use]
-    pub fn answer<T: Encodable>(&self, answer: &T) -> Option<BytesMut> {
-        self.answer_in(answer, self.version)
+    pub fn answer<T: Encodable>(&self, response: &T) -> Option<BytesMut> {
+        self.answer_in(response, self.version)
     }
 
     /// Like [`Frame::answer`], in the given API version.
     #[must_use]
-    pub fn answer_in<T: Encodable>(&self, answer: &T, version: i16) -> Option<BytesMut> {
-        let mut frame = self.begin(answer.compute_size(version).ok()?);
+    pub fn answer_in<T: Encodable>(&self, response: &T, version: i16) -> Option<BytesMut> {
+        let mut frame = self.begin(response.compute_size(version).ok()?);
         if self.api()?.response_header_version(version) >= 1 {
             frame.put_u8(0);
         }
-        if let Err(error) = answer.encode(&mut frame, version) {
+        if let Err(error) = response.encode(&mut frame, version) {
             tracing::error!(%error, key = self.key, version, "cannot encode response");
             return None;
         }

@@ -19,21 +19,21 @@ pub fn check(bytes: &[u8]) {
     let bytes = bytes.get(..INPUT_BYTES_MAX).unwrap_or(bytes);
     if let Ok(frame) = Frame::read(Bytes::copy_from_slice(bytes)) {
         assert!(frame.body.len() + 8 <= bytes.len(), "a request lies in its frame");
-        of_client(&frame);
+        check_kafka_request(&frame);
     }
     let mut reader = Reader(bytes);
     if let (Ok(key), Ok(_)) = (reader.u16(), reader.u32()) {
         // Any result is acceptable, as long as it does not panic.
-        let _ = admin::asked(key, reader.0);
+        let _ = admin::decode_request(key, reader.0);
     }
 }
 
 #[inline]
-fn of_client(frame: &Frame) {
+fn check_kafka_request(frame: &Frame) {
     macro_rules! read {
         ($($request:ident),* $(,)?) => {
             match frame.key {
-                $(key if key == messages::$request::KEY => same_again::<messages::$request>(frame),)*
+                $(key if key == messages::$request::KEY => check_round_trip::<messages::$request>(frame),)*
                 _ => assert!(frame.api().and_then(shape::versions).is_none(), "{} is taken and not tried", frame.key),
             }
         };
@@ -78,7 +78,7 @@ fn of_client(frame: &Frame) {
 }
 
 /// Checks that a decoded request survives encoding and decoding unchanged.
-fn same_again<R: Request + PartialEq + std::fmt::Debug>(frame: &Frame) {
+fn check_round_trip<R: Request + PartialEq + std::fmt::Debug>(frame: &Frame) {
     let Ok(request) = frame.decode::<R>() else { return };
     let mut written = BytesMut::new();
     request.encode(&mut written, frame.version).expect("what was read can be written");
@@ -90,14 +90,14 @@ fn same_again<R: Request + PartialEq + std::fmt::Debug>(frame: &Frame) {
 
 /// Checks a batch as sent, and again with a correct length and checksum, which random inputs almost never have.
 fn batch(sent: &[u8]) {
-    let mut right = sent.to_vec();
-    if right.len() >= HEADER_BYTES {
-        let length = (right.len() - 12) as u32;
-        right[8..12].copy_from_slice(&length.to_be_bytes());
-        let checksum = crc32c::crc32c(&right[21..]);
-        right[17..21].copy_from_slice(&checksum.to_be_bytes());
+    let mut corrected = sent.to_vec();
+    if corrected.len() >= HEADER_BYTES {
+        let length = (corrected.len() - 12) as u32;
+        corrected[8..12].copy_from_slice(&length.to_be_bytes());
+        let checksum = crc32c::crc32c(&corrected[21..]);
+        corrected[17..21].copy_from_slice(&checksum.to_be_bytes());
     }
-    for batch in [sent, &right] {
+    for batch in [sent, &corrected] {
         if let Ok(header) = BatchHeader::check(batch) {
             assert!(header.records > 0 && header.last == header.records - 1, "{header:?}");
             let _ = look(batch, &header);

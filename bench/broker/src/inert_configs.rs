@@ -19,7 +19,7 @@ pub(crate) enum Kind {
 }
 
 /// Configs that do not apply here, with Kafka's default and their type. Any value is accepted.
-const MEANINGLESS: &[(&str, &str, Kind)] = &[
+const IGNORED: &[(&str, &str, Kind)] = &[
     ("file.delete.delay.ms", "60000", Kind::Long),
     ("follower.replication.throttled.replicas", "", Kind::List),
     ("index.interval.bytes", "4096", Kind::Int),
@@ -58,7 +58,7 @@ pub(crate) fn fixed_value(name: &str) -> Option<&'static str> {
 }
 
 pub(crate) fn accepts(name: &str, value: &str) -> bool {
-    MEANINGLESS.iter().any(|config| config.0 == name)
+    IGNORED.iter().any(|config| config.0 == name)
         || fixed_value(name).is_some_and(|fixed| fixed.eq_ignore_ascii_case(value))
 }
 
@@ -95,7 +95,7 @@ pub(crate) fn changed(fields: &Fields, name: &str, value: Option<&str>) -> Field
 /// The name, type and value of each inert config, and whether it was set explicitly.
 pub(crate) fn described(fields: &Fields) -> impl Iterator<Item = (&'static str, Kind, String, bool)> + use<> {
     let mut set = stored(fields);
-    MEANINGLESS.iter().chain(FIXED).filter_map(move |&(name, default, kind)| match set.remove(name) {
+    IGNORED.iter().chain(FIXED).filter_map(move |&(name, default, kind)| match set.remove(name) {
         Some(value) => Some((name, kind, value, true)),
         None => (!REMOVED.contains(&name)).then(|| (name, kind, default.to_owned(), false)),
     })

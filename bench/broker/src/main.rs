@@ -11,9 +11,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_broker::broker::{self, Advertised, Broker, Manners};
+use strandline_broker::broker::{self, Advertised, Broker, BrokerOptions};
 use strandline_broker::limits::{GroupLimits, Limits};
-use strandline_broker::net::{self, Door, tls};
+use strandline_broker::net::{self, Listener, tls};
 use strandline_broker::runtime::LocalRuntime;
 use strandline_broker::users::Users;
 use strandline_broker::{admin, secrets};
@@ -151,15 +151,15 @@ fn timeout(text: &str) -> Result<Duration, String> {
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
 /// The bound sockets.
-struct Doors {
-    clients: Vec<(Door, Advertised)>,
-    administrators: Door,
+struct Listeners {
+    clients: Vec<(Listener, Advertised)>,
+    admin_listener: Listener,
     http: Option<TcpListener>,
 }
 
 impl Options {
     /// Binds the listeners. This runs before the store is opened, so that a wrong address is reported at once.
-    fn doors(&self) -> Outcome<Doors> {
+    fn listeners(&self) -> Outcome<Listeners> {
         let (listeners, advertised) = (self.listen.len(), self.advertise.len());
         if advertised > 0 && advertised != listeners {
             return Err(
@@ -176,15 +176,15 @@ impl Options {
             (Some(certificate), Some(key)) => Some(tls::load(certificate, key)?),
             _ => None,
         };
-        let administrators = Door { listener: bind("--admin-listen", self.admin_listen)?, tls: tls.clone() };
+        let admin_listener = Listener { listener: bind("--admin-listen", self.admin_listen)?, tls: tls.clone() };
         let http = self.http_listen.map(|address| bind("--http-listen", address)).transpose()?;
         let mut clients = Vec::new();
         for (index, address) in self.listen.iter().enumerate() {
             let listener = bind("--listen", *address)?;
             let advertised = self.advertise.get(index).cloned().unwrap_or(listener.local_addr()?.into());
-            clients.push((Door { listener, tls: tls.clone() }, advertised));
+            clients.push((Listener { listener, tls: tls.clone() }, advertised));
         }
-        Ok(Doors { http, clients, administrators })
+        Ok(Listeners { http, clients, admin_listener })
     }
 
     /// Requires authentication and TLS on non-loopback addresses, unless `--insecure` is given.
@@ -199,7 +199,7 @@ impl Options {
         let both = [users, certificate];
         let clients = self.listen.iter().map(|address| ("--listen", *address, &both[..]));
         for (option, address, needed) in clients.chain([("--admin-listen", self.admin_listen, &both[1..])]) {
-            let missing: Vec<_> = needed.iter().filter(|(_, is_there)| !is_there).map(|(name, _)| *name).collect();
+            let missing: Vec<_> = needed.iter().filter(|(_, is_set)| !is_set).map(|(name, _)| *name).collect();
             if !address.ip().is_loopback() && !missing.is_empty() && !self.insecure {
                 let missing = missing.join(" and ");
                 let text = format!("{option} {address} accepts remote connections: add {missing}, or --insecure");
@@ -271,8 +271,8 @@ impl Options {
         limits
     }
 
-    fn manners(&self, advertised: Advertised, settings: &Settings) -> Outcome<Manners> {
-        Ok(Manners {
+    fn broker_options(&self, advertised: Advertised, settings: &Settings) -> Outcome<BrokerOptions> {
+        Ok(BrokerOptions {
             advertised,
             makes_topics: !self.no_auto_create,
             partitions: self.partitions,
@@ -309,20 +309,20 @@ fn run(options: &Options) -> Outcome<()> {
         check_key(&settings, &settings.config.root)?;
         startup::report_lock(&settings.config);
     }
-    let (doors, access) = (options.doors()?, options.access(&token)?);
+    let (listeners, access) = (options.listeners()?, options.access(&token)?);
     raise_descriptors(options.connections, settings.config.shards * (1 + settings.drives().len()))?;
-    let manners = options.manners(doors.clients[0].1.clone(), &settings)?;
+    let broker_options = options.broker_options(listeners.clients[0].1.clone(), &settings)?;
     let limits = options.limits(&settings)?;
     let store_options = settings.options();
     #[cfg(feature = "chaos")]
     let store_options =
-        store_options.configure(|config| config.clock = wrong(options.wrong_clock.clone().unwrap_or_default()));
+        store_options.configure(|config| config.clock = skewed_clock(options.wrong_clock.clone().unwrap_or_default()));
     let node = Node::open_drives(store_options, settings.drives())?;
     for drive in node.all_drives().iter().filter(|drive| drive.store().lacks_master_key()) {
         check_key(&settings, &drive.store().config().root)?;
     }
     let mut broker =
-        Broker::on_node(node, limits, manners, |node| node.start(settings.schedule(), Default::default()))?;
+        Broker::on_node(node, limits, broker_options, |node| node.start(settings.schedule(), Default::default()))?;
     broker = broker.with_group_limits(options.group_limits());
     if let Some(threads) = options.network_threads {
         broker = broker.with_network_threads(threads.into());
@@ -330,7 +330,7 @@ fn run(options: &Options) -> Outcome<()> {
     let node = broker.node().clone();
     let desk = Desk::for_node(&node).with_settings(settings);
     let options = options.clone();
-    let serving = async move { serve(&options, Arc::new(broker), desk, (access, token), doors, hangup).await };
+    let serving = async move { serve(&options, Arc::new(broker), desk, (access, token), listeners, hangup).await };
     // As a task, it is not polled at every wake-up of a connection.
     runtime.block_on(async { tokio::task::spawn_local(serving).await })??;
     drop(runtime);
@@ -369,14 +369,14 @@ fn bind(option: &str, address: SocketAddr) -> Result<TcpListener, String> {
 fn raise_descriptors(connections: usize, shards: usize) -> Outcome<()> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let wanted = (connections as u64).saturating_mul(2).saturating_add(8_192 * shards as u64);
-    let raised = maximum.map_or(wanted, |most| most.min(wanted));
+    let raised = maximum.map_or(wanted, |hard_limit| hard_limit.min(wanted));
     if current.is_some_and(|current| current < raised) {
         setrlimit(Resource::Nofile, Rlimit { current: Some(raised), maximum })?;
     }
-    let least = connections as u64 + 64;
-    if raised.max(current.unwrap_or(u64::MAX)) < least {
+    let needed = connections as u64 + 64;
+    if raised.max(current.unwrap_or(u64::MAX)) < needed {
         let text = format!(
-            "the open file limit is {raised}, but --connections {connections} needs more than {least}: raise the hard limit (ulimit -Hn, LimitNOFILE=) or lower --connections"
+            "the open file limit is {raised}, but --connections {connections} needs more than {needed}: raise the hard limit (ulimit -Hn, LimitNOFILE=) or lower --connections"
         );
         tracing::warn!("{text}");
     }
@@ -385,13 +385,13 @@ fn raise_descriptors(connections: usize, shards: usize) -> Outcome<()> {
 
 /// A wall clock whose offset is polled from `file` for as long as the process runs.
 #[cfg(feature = "chaos")]
-fn wrong(file: PathBuf) -> strandline::HostClock {
+fn skewed_clock(file: PathBuf) -> strandline::HostClock {
     let ahead_ms = move || std::fs::read_to_string(&file).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
     let clock = strandline::HostClock::ahead_by(ahead_ms());
-    let wound = clock.clone();
+    let adjusted = clock.clone();
     std::thread::spawn(move || {
         loop {
-            wound.set_ahead(ahead_ms());
+            adjusted.set_ahead(ahead_ms());
             std::thread::sleep(Duration::from_millis(50));
         }
     });
@@ -404,26 +404,26 @@ async fn serve(
     broker: Arc<Broker>,
     desk: Desk,
     (access, token): (Access, Token),
-    doors: Doors,
+    listeners: Listeners,
     mut hangup: tokio::signal::unix::Signal,
 ) -> Outcome<()> {
     // Install the handlers before printing the addresses, since the parent may send a signal as soon as it reads them.
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let (secret, fragment) = if options.tokens.is_none() { (token.reveal(), "#token=") } else { ("", "") };
-    let clients = doors.clients.iter().map(|(door, _)| Ok(door.listener.local_addr()?.to_string()));
+    let clients = listeners.clients.iter().map(|(endpoint, _)| Ok(endpoint.listener.local_addr()?.to_string()));
     let mut addresses = format!(
         "{}\n{} {secret}\n",
         clients.collect::<Outcome<Vec<_>>>()?.join(" "),
-        doors.administrators.listener.local_addr()?
+        listeners.admin_listener.listener.local_addr()?
     );
-    if let Some(http) = &doors.http {
+    if let Some(http) = &listeners.http {
         addresses += &format!("http://{}/{fragment}{secret}\n", http.local_addr()?);
     }
 
     let application = Arc::new(admin::BrokerAdmin::new(broker.clone(), tokio::runtime::Handle::current()));
-    let server = AdminServer::start(desk.clone().with_application(application), doors.http.zip(Some(access.clone())))?;
+    let server = AdminServer::start(desk.clone().with_application(application), listeners.http.zip(Some(access.clone())))?;
     let (tokens, current) = watch::channel(Arc::new(access));
-    let administrators = tokio::task::spawn_local(admin::serve_reloading(desk.clone(), current, doors.administrators));
+    let admin_task = tokio::task::spawn_local(admin::serve_reloading(desk.clone(), current, listeners.admin_listener));
     // Not fatal, since stdout may be on the full disk where the broker has to free space.
     if let Err(error) = print_text(&addresses) {
         tracing::warn!("{error}");
@@ -440,8 +440,8 @@ async fn serve(
     let stop = async {
         tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {}, () = reload => {} }
     };
-    net::serve_listeners(broker.clone(), doors.clients, stop).await;
-    administrators.abort();
+    net::serve_listeners(broker.clone(), listeners.clients, stop).await;
+    admin_task.abort();
     Ok(())
 }
 

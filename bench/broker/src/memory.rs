@@ -7,7 +7,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 /// A reservation, which is released when dropped.
-pub(crate) type Held = Option<OwnedSemaphorePermit>;
+pub(crate) type Reservation = Option<OwnedSemaphorePermit>;
 
 /// The bytes per permit.
 const UNIT: usize = 4 << 10;
@@ -16,7 +16,7 @@ const UNIT: usize = 4 << 10;
 const SLOW_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Shrinks a reservation to `bytes`.
-pub(crate) fn keep(held: Held, bytes: usize) -> Held {
+pub(crate) fn keep(held: Reservation, bytes: usize) -> Reservation {
     let mut held = held.filter(|_| bytes > SMALL_BYTES)?;
     let more = held.num_permits().saturating_sub(bytes.div_ceil(UNIT));
     drop(held.split(more));
@@ -26,7 +26,7 @@ pub(crate) fn keep(held: Held, bytes: usize) -> Held {
 /// A memory pool.
 #[derive(Clone, Debug)]
 pub(crate) struct Memory {
-    left: Arc<Semaphore>,
+    available: Arc<Semaphore>,
     units: u32,
     /// The half that slow transfers may keep when the rest has run out.
     slow: Arc<Semaphore>,
@@ -36,7 +36,7 @@ impl Memory {
     pub(crate) fn new(bytes: usize) -> Memory {
         let units = (bytes / UNIT).clamp(1, u32::MAX as usize >> 4) as u32;
         let semaphore = |units: u32| Arc::new(Semaphore::new(units as usize));
-        Memory { left: semaphore(units), units, slow: semaphore(units.div_ceil(2)) }
+        Memory { available: semaphore(units), units, slow: semaphore(units.div_ceil(2)) }
     }
 
     /// Starts to watch a transfer that holds some of this memory, and has moved `bytes` so far.
@@ -45,32 +45,32 @@ impl Memory {
         Transfer { memory: self, units, bytes, next_check: Instant::now() + SLOW_INTERVAL, slow_share: None }
     }
 
-    pub(crate) fn has_given(&self, held: &OwnedSemaphorePermit) -> bool {
-        Arc::ptr_eq(held.semaphore(), &self.left)
+    pub(crate) fn owns(&self, held: &OwnedSemaphorePermit) -> bool {
+        Arc::ptr_eq(held.semaphore(), &self.available)
     }
 
     pub(crate) fn free_bytes(&self) -> usize {
-        self.left.available_permits() * UNIT
+        self.available.available_permits() * UNIT
     }
 
     /// Whether more than half is taken.
     pub(crate) fn is_scarce(&self) -> bool {
-        self.left.available_permits() < self.units.div_ceil(2) as usize
+        self.available.available_permits() < self.units.div_ceil(2) as usize
     }
 
     /// Reserves `bytes`, however few, if they are free now.
-    pub(crate) fn try_take(&self, bytes: usize) -> Held {
-        self.left.clone().try_acquire_many_owned(bytes.div_ceil(UNIT).try_into().ok()?).ok()
+    pub(crate) fn try_take(&self, bytes: usize) -> Reservation {
+        self.available.clone().try_acquire_many_owned(bytes.div_ceil(UNIT).try_into().ok()?).ok()
     }
 
     /// Waits until it can reserve `bytes`. A small message needs no reservation.
-    pub(crate) async fn take(&self, bytes: usize) -> Held {
+    pub(crate) async fn take(&self, bytes: usize) -> Reservation {
         if bytes <= SMALL_BYTES {
             return None;
         }
         // A request for more than the whole pool would wait forever.
         let units = bytes.div_ceil(UNIT).min(self.units as usize) as u32;
-        self.left.clone().acquire_many_owned(units).await.ok()
+        self.available.clone().acquire_many_owned(units).await.ok()
     }
 }
 
@@ -81,7 +81,7 @@ pub(crate) struct Transfer<'a> {
     /// The bytes transferred as of the last check.
     bytes: usize,
     pub next_check: Instant,
-    slow_share: Held,
+    slow_share: Reservation,
 }
 
 impl Transfer<'_> {
@@ -104,9 +104,9 @@ mod tests {
     use futures_util::FutureExt;
 
     #[test]
-    fn what_is_not_needed_is_there_for_others() {
+    fn shrinking_a_reservation_frees_the_rest() {
         let memory = Memory::new(8 << 20);
-        let held = memory.take(8 << 20).now_or_never().expect("room");
+        let held = memory.take(8 << 20).now_or_never().expect("free memory");
         assert!(memory.take(1 << 20).now_or_never().is_none(), "nothing is left");
         let held = keep(held, 1 << 20);
         assert!(memory.take(7 << 20).now_or_never().is_some());

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 /// Data that was stored longer ago than this is old.
 const OLD_MS: u64 = 10_000;
 /// Producers count as active for this long after the last batch.
-const PRODUCES_US: u64 = 1_000_000;
+const ACTIVE_US: u64 = 1_000_000;
 /// The most old data that is read or sent at once, unless a batch is larger. A write waits for at most one piece,
 /// rather than for a response of several megabytes.
 pub(crate) const PIECE_BYTES: usize = 64 << 10;
@@ -75,8 +75,8 @@ impl OldData {
     /// The maximum size of a read that may return old data, or `None` if there is no limit now.
     pub(crate) fn piece(&self) -> Option<usize> {
         let produced_us = self.produced_us.load(Ordering::Relaxed);
-        let somebody_produces = produced_us > 0 && self.now_us().saturating_sub(produced_us) <= PRODUCES_US;
-        (somebody_produces && self.bytes_per_second > 0).then_some(PIECE_BYTES)
+        let is_producing = produced_us > 0 && self.now_us().saturating_sub(produced_us) <= ACTIVE_US;
+        (is_producing && self.bytes_per_second > 0).then_some(PIECE_BYTES)
     }
 
     /// Waits until `bytes` of old data may be sent.
@@ -91,7 +91,7 @@ impl OldData {
         let before = self.next_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next_us| Some(after(next_us)));
         let next_us = before.map_or(now_us, after);
         // The guard decrements the count even if the client disconnects during the wait.
-        let _waits = Waits(&self.waiting);
+        let _guard = WaitGuard(&self.waiting);
         tokio::time::sleep_until(self.begun + Duration::from_micros(next_us)).await;
     }
 
@@ -100,9 +100,9 @@ impl OldData {
     }
 }
 
-struct Waits<'a>(&'a AtomicU64);
+struct WaitGuard<'a>(&'a AtomicU64);
 
-impl Drop for Waits<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -118,17 +118,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn while_somebody_produces_all_consumers_of_old_data_share_a_rate() {
+    async fn consumers_of_old_data_share_a_rate_while_producers_are_active() {
         let mut old = OldData::new(1 << 20);
         let begun = Instant::now();
         old.pass(1 << 20).await;
-        assert_eq!((old.piece(), begun.elapsed().as_millis() < 500), (None, true), "nobody produces");
+        assert_eq!((old.piece(), begun.elapsed().as_millis() < 500), (None, true), "no producer is active");
         let begun = Instant::now();
         old.note_produced(10);
         assert_eq!(old.piece(), Some(PIECE_BYTES));
         tokio::join!(old.pass(128 << 10), old.pass(128 << 10));
         assert!(begun.elapsed() >= Duration::from_millis(249), "{:?}", begun.elapsed());
-        old.begun -= Duration::from_micros(2 * PRODUCES_US); // Advances its clock.
+        old.begun -= Duration::from_micros(2 * ACTIVE_US); // Advances its clock.
         assert_eq!(old.piece(), None);
         let mut produced = Produced::default();
         assert_eq!([(5, 7), (5, 8), (6, 1), (8, 1)].map(|(second, bytes)| produced.note(second, bytes)), [0, 0, 15, 0]);

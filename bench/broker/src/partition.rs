@@ -1,6 +1,6 @@
 //! A partition: its log and its idempotent producers.
 
-use crate::producers::{End, Numbered, Producers};
+use crate::producers::{AppendResult, BatchId, Producers};
 use crate::record::BatchHeader;
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicBool;
@@ -24,14 +24,14 @@ pub(crate) struct Partition {
 pub(crate) struct Sequencer {
     pub producers: Producers,
     /// Their outcomes are recorded here, even if their connection is gone.
-    in_flight: VecDeque<(Numbered, Appending)>,
+    in_flight: VecDeque<(BatchId, Appending)>,
 }
 
 impl Sequencer {
-    pub fn track(&mut self, batch: Numbered, appending: &Appending) {
+    pub fn track(&mut self, batch: BatchId, appending: &Appending) {
         match appending.duplicate() {
             Some(appending) => self.in_flight.push_back((batch, appending)),
-            None => self.producers.end(batch, End::Refused),
+            None => self.producers.end(batch, AppendResult::Refused),
         }
     }
 
@@ -40,9 +40,9 @@ impl Sequencer {
             && let Some(result) = appending.try_take()
         {
             let end = match result {
-                Ok(Receipt { first, .. }) => End::Stored(first),
-                Err(AppendError::Failed { .. } | AppendError::ShardGone) => End::Failed,
-                Err(_) => End::Refused,
+                Ok(Receipt { first, .. }) => AppendResult::Stored(first),
+                Err(AppendError::Failed { .. } | AppendError::ShardGone) => AppendResult::Failed,
+                Err(_) => AppendResult::Refused,
             };
             self.producers.end(*batch, end);
             self.in_flight.pop_front();
@@ -65,15 +65,15 @@ impl Partition {
 
     /// Searches the log for batches whose write failed, if there are any. Blocks.
     pub fn resolve_doubts(&self) -> Result<(), ReadError> {
-        let Some(from) = self.sequencer().producers.doubts_begin() else { return Ok(()) };
-        let end = each_numbered(&self.log, from, |batch, at| self.sequencer().producers.find(batch, at))?;
-        self.sequencer().producers.looked_up_to(end);
+        let Some(from) = self.sequencer().producers.search_start() else { return Ok(()) };
+        let end = scan_idempotent_batches(&self.log, from, |batch, at| self.sequencer().producers.find(batch, at))?;
+        self.sequencer().producers.searched_up_to(end);
         Ok(())
     }
 }
 
 /// Calls `take` for each idempotent batch from `from` on, and returns the offset at which the scan ended.
-pub(crate) fn each_numbered(log: &Log, from: Offset, take: impl Fn(Numbered, Offset)) -> Result<Offset, ReadError> {
+pub(crate) fn scan_idempotent_batches(log: &Log, from: Offset, take: impl Fn(BatchId, Offset)) -> Result<Offset, ReadError> {
     let (mut from, end) = (from.max(log.earliest()), log.latest());
     while from < end {
         let read = match log.read(from, READ_BYTES).wait() {
@@ -89,7 +89,7 @@ pub(crate) fn each_numbered(log: &Log, from: Offset, take: impl Fn(Numbered, Off
                 let BatchHeader { producer, epoch, sequence, last, .. } = header;
                 // Count the records that were sent, since compaction may have removed some.
                 let records = last.saturating_add(1);
-                take(Numbered { producer, epoch, sequence, records }, stored.first());
+                take(BatchId { producer, epoch, sequence, records }, stored.first());
             }
         }
         if read.next <= from {

@@ -1,7 +1,7 @@
 //! Saves each partition's producer state in the node. At startup, it loads that and replays the later batches.
 
-use crate::partition::{Partition, each_numbered};
-use crate::producers::Kept;
+use crate::partition::{Partition, scan_idempotent_batches};
+use crate::producers::SavedProducer;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Release};
@@ -18,7 +18,7 @@ const POLL: Duration = Duration::from_millis(500);
 #[derive(Serialize, Deserialize)]
 struct Snapshot {
     until: u64,
-    producers: Vec<Kept>,
+    producers: Vec<SavedProducer>,
 }
 
 /// The `partitions` on `drive` whose `is_restored` flag has the given value.
@@ -45,22 +45,22 @@ fn restore_on(drive: &Drive, partitions: &[Arc<Partition>]) -> Result<(), NodeEr
         let snapshot = snapshot.filter(|_| !is_outdated);
         let from = snapshot.as_ref().map_or(log.earliest(), |snapshot| Offset(snapshot.until));
         let has_producers = snapshot.as_ref().is_some_and(|snapshot| !snapshot.producers.is_empty());
-        snapshot.into_iter().for_each(|snapshot| partition.sequencer().producers.take_over(from, snapshot.producers));
-        let learn = |batch, at| {
+        snapshot.into_iter().for_each(|snapshot| partition.sequencer().producers.load_snapshot(from, snapshot.producers));
+        let replay = |batch, at| {
             log.eviction().hold_from(at);
-            partition.sequencer().producers.learn(batch, at);
+            partition.sequencer().producers.replay(batch, at);
         };
         // Only a full disk or another program evicts idempotent batches that no snapshot covers.
         let local = from.max(log.eviction().evicted_end());
         if has_producers && has_bucket && from < local {
-            let Err(error) = each_numbered(log, from, learn) else {
+            let Err(error) = scan_idempotent_batches(log, from, replay) else {
                 partition.is_restored.store(true, Release);
                 continue;
             };
             tracing::warn!(log = %log.id(), %error, "cannot read evicted batches; their retries may be stored twice");
             has_bucket = false;
         }
-        if let Err(error) = each_numbered(log, local, learn) {
+        if let Err(error) = scan_idempotent_batches(log, local, replay) {
             if drive.goes_offline()
                 && matches!(&error, strandline::ReadError::Disk { source, .. } if source.is_of_device())
                 || !log.is_available()
@@ -72,7 +72,7 @@ fn restore_on(drive: &Drive, partitions: &[Arc<Partition>]) -> Result<(), NodeEr
         }
 
         if is_outdated {
-            partition.sequencer().producers.not_kept();
+            partition.sequencer().producers.mark_unsaved();
             save_on(drive, std::slice::from_ref(partition));
         }
         partition.is_restored.store(true, Release);
@@ -127,7 +127,7 @@ fn save_on(drive: &Drive, partitions: &[Arc<Partition>]) {
             .for_each(|(partition, snapshot)| partition.log.eviction().release_below(Offset(snapshot.until))),
         Err(error) => {
             tracing::warn!(%error, "cannot save producer state");
-            changed.iter().for_each(|(partition, _)| partition.sequencer().producers.not_kept());
+            changed.iter().for_each(|(partition, _)| partition.sequencer().producers.mark_unsaved());
         }
     }
 }

@@ -51,10 +51,10 @@ pub enum SecretError {
 /// [`SecretError`].
 pub fn read(path: &Path) -> Result<Vec<u8>, SecretError> {
     let file = || path.to_owned();
-    let told = |source| SecretError::Io { file: file(), source };
+    let io_error = |source| SecretError::Io { file: file(), source };
     // Check the open file rather than the path, so that it cannot be swapped in between.
-    let opened = File::open(path).map_err(told)?;
-    let metadata = opened.metadata().map_err(told)?;
+    let opened = File::open(path).map_err(io_error)?;
+    let metadata = opened.metadata().map_err(io_error)?;
     let (owner, user) = (metadata.uid(), rustix::process::geteuid().as_raw());
     if owner != user && owner != 0 {
         return Err(SecretError::Foreign { file: file(), owner, user });
@@ -70,7 +70,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>, SecretError> {
         return Err(SecretError::Exposed { file: file(), mode });
     }
     let mut bytes = Vec::new();
-    opened.take(SECRET_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(told)?;
+    opened.take(SECRET_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(io_error)?;
     if bytes.len() as u64 > SECRET_BYTES_MAX { Err(SecretError::TooLong { file: file() }) } else { Ok(bytes) }
 }
 
@@ -81,9 +81,9 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt, chown};
 
     #[test]
-    fn only_what_its_owner_alone_may_read_is_taken() {
-        let place = tempfile::tempdir().expect("a directory");
-        let path = place.path().join("secret");
+    fn only_a_private_file_is_accepted() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("secret");
         write(&path, "s").expect("written");
         for mode in [0o640, 0o604, 0o620, 0o602] {
             set_permissions(&path, Permissions::from_mode(mode)).expect("set");

@@ -73,8 +73,8 @@ pub(crate) const SETTINGS: [(&str, &str, Kind); 19] = [
 ];
 
 /// The topic's or the global [`SEGMENT_MS`], unless the native roll age was set to something else since.
-pub(crate) fn short_segment_ms(said: &TopicPolicy) -> Option<(u64, Source)> {
-    let Setting { value, origin } = strandline_sweeper::short_roll(Some(&said.fields), &said.global)?;
+pub(crate) fn short_segment_ms(stored: &TopicPolicy) -> Option<(u64, Source)> {
+    let Setting { value, origin } = strandline_sweeper::short_roll(Some(&stored.fields), &stored.global)?;
     Some((value?, if origin == Origin::Policy { Source::Topic } else { Source::Store }))
 }
 
@@ -147,8 +147,8 @@ pub(crate) fn is_unset(name: &str, change: &Change) -> bool {
     name.starts_with("local.retention.") && matches!(change, Change::Set(value) if value.trim() == UNSET)
 }
 
-/// Applies one config change to a policy's fields. `now` is the topic's cleanup policy, for APPEND and SUBTRACT.
-pub(crate) fn changed(fields: Fields, name: &str, change: &Change, now: &str) -> Result<Fields, SettingError> {
+/// Applies one config change to a policy's fields. APPEND and SUBTRACT start from `current_cleanup`.
+pub(crate) fn changed(fields: Fields, name: &str, change: &Change, current_cleanup: &str) -> Result<Fields, SettingError> {
     let Some((_, field, kind)) = SETTINGS.iter().find(|(kafka, ..)| *kafka == name) else {
         return match change {
             // MirrorMaker deletes every config that its source does not set, including those of newer releases.
@@ -169,7 +169,7 @@ pub(crate) fn changed(fields: Fields, name: &str, change: &Change, now: &str) ->
         }
         Change::Set(value) if name == CLEANUP => Some(DELETE_FIRST).filter(|list| parts(value) == parts(list)),
         Change::Append(more) if name == CLEANUP => {
-            Some(DELETE_FIRST).filter(|_| now == "delete" && parts(more).contains(&"compact".to_owned()))
+            Some(DELETE_FIRST).filter(|_| current_cleanup == "delete" && parts(more).contains(&"compact".to_owned()))
         }
         _ => None,
     };
@@ -181,10 +181,10 @@ pub(crate) fn changed(fields: Fields, name: &str, change: &Change, now: &str) ->
         _ if spelling.is_some() && name != CLEANUP => FieldValue::Off,
         Change::Set(value) => read(name, *kind, value)?,
         _ if *kind != Kind::List => return Err(SettingError::NotAList { name: name.to_owned() }),
-        Change::Append(more) => cleanup([parts(now), parts(more)].concat()),
+        Change::Append(more) => cleanup([parts(current_cleanup), parts(more)].concat()),
         Change::Subtract(less) => {
             let less = parts(less);
-            cleanup(parts(now).into_iter().filter(|part| !less.contains(part)).collect())
+            cleanup(parts(current_cleanup).into_iter().filter(|part| !less.contains(part)).collect())
         }
     };
     Ok(match value {
@@ -221,11 +221,11 @@ fn read(name: &str, kind: Kind, value: &str) -> Result<FieldValue, SettingError>
 }
 
 /// Normalizes a list of cleanup policies to the store's spelling and order.
-fn cleanup(mut ways: Vec<String>) -> FieldValue {
-    ways.iter_mut().for_each(|way| way.make_ascii_lowercase());
-    ways.sort();
-    ways.dedup();
-    FieldValue::Text(ways.join(","))
+fn cleanup(mut policies: Vec<String>) -> FieldValue {
+    policies.iter_mut().for_each(|policy| policy.make_ascii_lowercase());
+    policies.sort();
+    policies.dedup();
+    FieldValue::Text(policies.join(","))
 }
 
 /// A config's source, with the protocol's codes.
@@ -241,7 +241,7 @@ pub(crate) enum Source {
 
 /// A config's effective value, as DescribeConfigs reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Told {
+pub(crate) struct ConfigEntry {
     pub(crate) name: &'static str,
     pub(crate) kind: Kind,
     pub(crate) value: String,
@@ -251,17 +251,17 @@ pub(crate) struct Told {
 }
 
 /// Describes all configs of a topic. `segment_bytes` is the store's default segment size.
-pub(crate) fn told(settings: &TopicSettings, backstop_ms: Option<u64>, segment_bytes: u64, store: &Store) -> Vec<Told> {
+pub(crate) fn describe(settings: &TopicSettings, backstop_ms: Option<u64>, segment_bytes: u64, store: &Store) -> Vec<ConfigEntry> {
     // Kafka's `segment.ms` is the configured value, without the roll that `retention.ms` adds.
-    let (said, effective, config) = (&settings.policy, &settings.configured(backstop_ms), store.config());
+    let (stored, effective, config) = (&settings.policy, &settings.configured(backstop_ms), store.config());
     SETTINGS
         .iter()
         .map(|(name, field, kind)| {
-            let short = short_segment_ms(said).filter(|_| *name == SEGMENT_MS);
+            let short = short_segment_ms(stored).filter(|_| *name == SEGMENT_MS);
             let short_from = |from| short.filter(|(_, source)| *source == from).map(|(ms, _)| ms.to_string());
-            let own = short_from(Source::Topic).or(value_in(&said.fields, field));
-            let global = short_from(Source::Store).or(value_in(&said.global, field));
-            let (value, source) = match in_force(effective, field) {
+            let own = short_from(Source::Topic).or(value_in(&stored.fields, field));
+            let global = short_from(Source::Store).or(value_in(&stored.global, field));
+            let (value, source) = match effective_value(effective, field) {
                 _ if let Some((ms, source)) = short => (ms.to_string(), source),
                 Some((value, Origin::Policy)) => (value, Source::Topic),
                 Some((value, Origin::UnresolvedBackstop)) => (value, Source::Process),
@@ -282,25 +282,25 @@ pub(crate) fn told(settings: &TopicSettings, backstop_ms: Option<u64>, segment_b
                 },
             };
             let is_tiered = config.bucket().is_some() && !effective.cleanup.value.compacts();
-            let spelling = || inert_configs::stored(&Fields::from(&said.fields)).remove(*name);
+            let spelling = || inert_configs::stored(&Fields::from(&stored.fields)).remove(*name);
             let value = match (*name, value.as_str()) {
                 (REMOTE, value) => (is_tiered && value == "true").to_string(),
                 ("max.compaction.lag.ms", "-1") if source == Source::Default => i64::MAX.to_string(),
                 (_, "-1" | "compact,delete") => spelling().unwrap_or(value),
                 _ => value,
             };
-            let policy = said.policy.as_ref().map(ToString::to_string).unwrap_or_default();
+            let policy = stored.policy.as_ref().map(ToString::to_string).unwrap_or_default();
             let own = own.map(|value| (format!("{policy}: {field}"), value, Source::Topic));
             let global = global.map(|value| (format!("global: {field}"), value, Source::Store));
             let mut synonyms: Vec<_> = own.into_iter().chain(global).collect();
             if synonyms.is_empty() {
                 synonyms.push((format!("default: {field}"), value.clone(), source));
             }
-            Told { name, kind: *kind, value, source, synonyms }
+            ConfigEntry { name, kind: *kind, value, source, synonyms }
         })
-        .chain(inert_configs::described(&Fields::from(&said.fields)).map(|(name, kind, value, is_set)| {
+        .chain(inert_configs::described(&Fields::from(&stored.fields)).map(|(name, kind, value, is_set)| {
             let source = if is_set { Source::Topic } else { Source::Default };
-            Told { name, kind, synonyms: vec![(name.to_owned(), value.clone(), source)], value, source }
+            ConfigEntry { name, kind, synonyms: vec![(name.to_owned(), value.clone(), source)], value, source }
         }))
         .collect()
 }
@@ -329,7 +329,7 @@ fn value_in(policy: &Policy, field: &str) -> Option<String> {
 }
 
 /// A field's value as the sweeper resolves it, or `None` for a field that the sweeper does not use.
-fn in_force(effective: &Effective, field: &str) -> Option<(String, Origin)> {
+fn effective_value(effective: &Effective, field: &str) -> Option<(String, Origin)> {
     let number = |Setting { value, origin }: Setting| {
         Some((value.map_or_else(|| "-1".to_owned(), |value| value.to_string()), origin))
     };
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn off_absent_and_nothing_are_kept_apart() {
+    fn off_zero_and_unset_are_distinct() {
         let field = "retention.max_age_ms";
         assert_eq!(set("retention.ms", "-1"), Ok(Fields::new().with(field, FieldValue::Off)));
         assert_eq!(set("retention.ms", "0"), Ok(Fields::new().with(field, FieldValue::Number(0))));
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_setting_or_no_number_is_refused_by_name() {
+    fn unknown_configs_and_invalid_numbers_are_rejected() {
         let unknown = set("flush.ms", "1").expect_err("no such setting").to_string();
         assert!(
             unknown.starts_with("unsupported topic config flush.ms") && unknown.contains("retention.ms"),
@@ -382,13 +382,13 @@ mod tests {
     }
 
     #[test]
-    fn ways_to_clean_are_a_list_in_any_order() {
-        let cleaned = |ways: &str| Ok(Fields::new().with("cleanup", FieldValue::Text(ways.to_owned())));
+    fn cleanup_policies_are_a_list_in_any_order() {
+        let cleaned = |policies: &str| Ok(Fields::new().with("cleanup", FieldValue::Text(policies.to_owned())));
         let spelling = inert_configs::changed(&Fields::new(), CLEANUP, Some(DELETE_FIRST));
         let spelled = Ok(spelling.with("cleanup", FieldValue::Text("compact,delete".to_owned())));
         assert_eq!(set(CLEANUP, "compact, delete"), cleaned("compact,delete"));
         assert_eq!(set(CLEANUP, "delete, compact"), spelled);
-        let change = |change: Change, now: &str| changed(Fields::new(), CLEANUP, &change, now);
+        let change = |change: Change, current_cleanup: &str| changed(Fields::new(), CLEANUP, &change, current_cleanup);
         assert_eq!(change(Change::Append("compact".to_owned()), "delete"), spelled);
         assert_eq!(change(Change::Subtract("delete".to_owned()), "compact,delete"), cleaned("compact"));
     }

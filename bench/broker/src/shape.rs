@@ -118,28 +118,28 @@ pub(crate) fn allow_partitions(logs_max: usize) {
 /// [`Malformed`] if it is truncated, has too many elements or has an unsupported version.
 pub fn check(key: ApiKey, version: i16, body: &[u8]) -> Result<(), Malformed> {
     let shape = of(key, version).ok_or(Malformed)?;
-    let mut walk = Walk { rest: body, compact: key.request_header_version(version) >= 2, elements: 0 };
+    let mut cursor = Cursor { rest: body, compact: key.request_header_version(version) >= 2, elements: 0 };
     // Trailing bytes are ignored, as in Kafka. librdkafka sends some when it requests all topics.
-    walk.structure(shape.as_bytes()).ok_or(Malformed)
+    cursor.structure(shape.as_bytes()).ok_or(Malformed)
 }
 
 /// Advances `bytes` past the tagged fields at its start.
 pub(crate) fn skip_tags(bytes: &mut &[u8]) -> Option<()> {
-    let mut walk = Walk { rest: bytes, compact: true, elements: 0 };
-    walk.tags()?;
-    *bytes = walk.rest;
+    let mut cursor = Cursor { rest: bytes, compact: true, elements: 0 };
+    cursor.tags()?;
+    *bytes = cursor.rest;
     Some(())
 }
 
 /// A cursor that checks a request against its layout.
-struct Walk<'a> {
+struct Cursor<'a> {
     rest: &'a [u8],
     /// Whether lengths are varints, and structures end with tagged fields.
     compact: bool,
     elements: u32,
 }
 
-impl Walk<'_> {
+impl Cursor<'_> {
     fn skip(&mut self, bytes: usize) -> Option<()> {
         self.rest = self.rest.get(bytes..)?;
         Some(())
@@ -181,8 +181,8 @@ impl Walk<'_> {
     }
 
     fn fields(&mut self, mut shape: &[u8]) -> Option<()> {
-        while let Some((field, behind)) = shape.split_first() {
-            shape = behind;
+        while let Some((field, remaining)) = shape.split_first() {
+            shape = remaining;
             match field {
                 b'b' => self.skip(1)?,
                 b'h' => self.skip(2)?,
@@ -223,10 +223,10 @@ impl Walk<'_> {
 /// The index of the bracket that closes the list in which `shape` starts.
 fn closing(shape: &[u8]) -> Option<usize> {
     let mut depth = 0_usize;
-    for (place, letter) in shape.iter().enumerate() {
+    for (index, letter) in shape.iter().enumerate() {
         match letter {
             b'[' | b'(' => depth += 1,
-            b']' | b')' if depth == 0 => return Some(place),
+            b']' | b')' if depth == 0 => return Some(index),
             b']' | b')' => depth -= 1,
             _ => {}
         }
@@ -254,12 +254,12 @@ mod tests {
 
     /// librdkafka 2.16 requests all topics with a four-byte count where the protocol has one byte.
     #[test]
-    fn bytes_behind_a_request_are_passed_over() {
+    fn trailing_bytes_are_ignored() {
         assert_eq!(check(ApiKey::Metadata, 12, &[0, 0, 0, 0, 1, 0, 0]), Ok(()));
     }
 
     #[test]
-    fn what_nobody_reads_has_no_shape() {
+    fn unsupported_requests_have_no_shape() {
         assert_eq!(versions(ApiKey::EndTxn), None);
         assert_eq!(check(ApiKey::Metadata, 13, &[0; 10]), Err(Malformed));
         assert_eq!(versions(ApiKey::Fetch), Some((4, 13)));

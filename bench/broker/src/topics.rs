@@ -11,33 +11,33 @@ use strandline_sweeper::node::{Catalog, Node, NodeError, TopicEntry};
 use uuid::Uuid;
 
 #[derive(Debug)]
-pub(crate) struct Served {
+pub(crate) struct ServedTopic {
     pub entry: Arc<TopicEntry>,
     pub rules: ProduceRules,
     pub partitions: BTreeMap<i32, Arc<Partition>>,
 }
 
-impl Served {
+impl ServedTopic {
     pub fn id(&self) -> Uuid {
         Uuid::from_u128(self.entry.id.as_u128())
     }
 
     /// A partition keeps its state while its log exists.
-    fn new(node: &Node, entry: &Arc<TopicEntry>, old: Option<&Arc<Served>>) -> Arc<Served> {
+    fn new(node: &Node, entry: &Arc<TopicEntry>, old: Option<&Arc<ServedTopic>>) -> Arc<ServedTopic> {
         let partitions = entry.partitions.iter().map(|(number, log)| {
             let number = number.get() as i32;
             let known = old.and_then(|old| old.partitions.get(&number)).filter(|known| known.log.is_same(log));
             (number, known.cloned().unwrap_or_else(|| Arc::new(Partition::new(log.clone()))))
         });
         let rules = ProduceRules::of(&entry.settings, node.store().config());
-        Arc::new(Served { entry: entry.clone(), rules, partitions: partitions.collect() })
+        Arc::new(ServedTopic { entry: entry.clone(), rules, partitions: partitions.collect() })
     }
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Listing {
     pub catalog: Arc<Catalog>,
-    pub topics: RedBlackTreeMapSync<String, Arc<Served>>,
+    pub topics: RedBlackTreeMapSync<String, Arc<ServedTopic>>,
 }
 
 #[derive(Debug, Default)]
@@ -51,7 +51,7 @@ impl Topics {
         self.listing.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub fn get(&self, name: &str) -> Option<Arc<Served>> {
+    pub fn get(&self, name: &str) -> Option<Arc<ServedTopic>> {
         self.listing().topics.get(name).cloned()
     }
 
@@ -82,7 +82,7 @@ impl Topics {
         for topic in node.changed_between(&old.catalog, &next.catalog) {
             let Some(name) = topic.as_readable() else { continue };
             match next.catalog.get(&topic) {
-                Some(entry) => next.topics.insert_mut(name.to_owned(), Served::new(node, entry, old.topics.get(name))),
+                Some(entry) => next.topics.insert_mut(name.to_owned(), ServedTopic::new(node, entry, old.topics.get(name))),
                 None => _ = next.topics.remove_mut(name),
             }
         }

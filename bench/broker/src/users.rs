@@ -99,8 +99,8 @@ impl Users {
     #[must_use]
     pub fn known_by(&self, plain: &[u8]) -> Option<&str> {
         let mut parts = plain.splitn(3, |byte| *byte == 0);
-        let (acts_for, name, password) = (parts.next()?, parts.next()?, parts.next()?);
-        if !acts_for.is_empty() && acts_for != name {
+        let (authzid, name, password) = (parts.next()?, parts.next()?, parts.next()?);
+        if !authzid.is_empty() && authzid != name {
             return None;
         }
         let (hash, mut found) = (hash_of(password), None);
@@ -170,15 +170,15 @@ mod tests {
 
     #[test]
     fn a_line_that_is_wrong_is_named_and_no_password_is_repeated() {
-        for (text, says) in [
+        for (text, expected) in [
             ("ann high tide at noon\nann", "line 2"),
             ("ann short", "line 1"),
             ("a:b high tide at noon", "line 1"),
             ("ann high tide at noon\nann high tide at noon", "line 2: duplicate user \"ann\""),
             ("# nobody", "0 users"),
         ] {
-            let said = Users::parse(text.as_bytes()).expect_err(text).to_string();
-            assert!(said.contains(says) && !said.contains("tide") && !said.contains("short"), "{said}");
+            let message = Users::parse(text.as_bytes()).expect_err(text).to_string();
+            assert!(message.contains(expected) && !message.contains("tide") && !message.contains("short"), "{message}");
         }
         assert_eq!(Users::parse(&[0xff]).expect_err("no text"), UsersError::NoText);
     }

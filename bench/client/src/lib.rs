@@ -69,8 +69,8 @@ impl<S: Read + Write> Client<S> {
         let mut frame = self.receive_frame()?;
         let header = ApiKey::try_from(R::KEY).map_err(|()| Error::other("unknown API key"))?;
         ResponseHeader::decode(&mut frame, header.response_header_version(version)).map_err(Error::other)?;
-        let answer = R::Response::decode(&mut frame, version).map_err(Error::other)?;
-        if frame.has_remaining() { Err(Error::other("trailing bytes after the response")) } else { Ok(answer) }
+        let response = R::Response::decode(&mut frame, version).map_err(Error::other)?;
+        if frame.has_remaining() { Err(Error::other("trailing bytes after the response")) } else { Ok(response) }
     }
 
     /// Reads the next frame and strips its length prefix.

@@ -44,8 +44,8 @@ pub fn make_topic<S: Read + Write>(
         .with_replication_factor(1)
         .with_configs(retention_bytes.map(retention).into_iter().collect());
     let request = CreateTopicsRequest::default().with_topics(vec![wanted]).with_timeout_ms(TIMEOUT_MS);
-    let answer = client.ask(5, &request)?;
-    match answer.topics.iter().find(|topic| topic.error_code != 0) {
+    let response = client.ask(5, &request)?;
+    match response.topics.iter().find(|topic| topic.error_code != 0) {
         Some(topic) => bail!("CreateTopics failed with Kafka error code {}", topic.error_code),
         None => Ok(()),
     }
@@ -84,8 +84,8 @@ pub fn produce(topic: &TopicName, partition: usize, batch: Bytes) -> ProduceRequ
 }
 
 /// Returns an error if any partition in the response has one.
-pub fn taken(answer: &ProduceResponse) -> Result<()> {
-    let mut partitions = answer.responses.iter().flat_map(|topic| &topic.partition_responses);
+pub fn taken(response: &ProduceResponse) -> Result<()> {
+    let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
     match partitions.find(|partition| partition.error_code != 0) {
         Some(partition) => bail!("Produce failed with Kafka error code {}", partition.error_code),
         None => Ok(()),

@@ -46,9 +46,9 @@ fn main() -> ExitCode {
 fn run(options: &Options) -> Result<()> {
     let (interrupt, load, bytes) = (Interrupt::listen()?, Load::watch(), options.payload_mib << 20);
     let program = options.broker.clone().unwrap_or(std::env::current_exe()?.with_file_name("strandline-broker"));
-    let place = workdir::create(options.dir.as_deref(), "strandline-produce-", None)?;
-    ensure_fits(place.path(), bytes)?;
-    let (store, mut table) = (place.path().join("store"), header(">Partitions | >Records/s | >p50 ms | >p99 ms"));
+    let dir = workdir::create(options.dir.as_deref(), "strandline-produce-", None)?;
+    ensure_fits(dir.path(), bytes)?;
+    let (store, mut table) = (dir.path().join("store"), header(">Partitions | >Records/s | >p50 ms | >p99 ms"));
     for &partitions in &options.partitions {
         let measured = measure(&program, &store, partitions.into(), bytes, &interrupt);
         interrupt.check()?; // Ctrl-C stops the broker too, which causes other errors.
@@ -56,9 +56,9 @@ fn run(options: &Options) -> Result<()> {
         let rate = thousands(records_per_second);
         table += &format!("| {partitions} | {rate} | {:.2} | {:.2} |\n", p50_us / 1e3, p99_us / 1e3);
         std::fs::remove_dir_all(&store).context("cannot remove the store")?;
-        workdir::sync(place.path())?;
+        workdir::sync(dir.path())?;
     }
-    let host = Host { cores_of_others: load.cores_of_others(), ..Host::probe(place.path()) };
+    let host = Host { cores_of_others: load.cores_of_others(), ..Host::probe(dir.path()) };
     print!("{}\n\n{table}", host.summary());
     Ok(())
 }

@@ -23,9 +23,9 @@ fn bad(error: &impl ToString) -> OpsError {
 ///
 /// # Errors
 /// [`BadFrame`].
-pub fn asked(key: u16, body: &[u8]) -> Result<Ask, BadFrame> {
+pub fn decode_request(key: u16, body: &[u8]) -> Result<Ask, BadFrame> {
     let mut body = Reader(body);
-    let ask = match key {
+    let request = match key {
         DEFINE => Ask::DefinePolicy { name: body.text()?, fields: body.fields()? },
         DELETE => Ask::DeletePolicy { name: body.text()?, force: body.u8()? != 0 },
         LIST => Ask::Policies {},
@@ -37,23 +37,23 @@ pub fn asked(key: u16, body: &[u8]) -> Result<Ask, BadFrame> {
         _ => return Err(BadFrame),
     };
     body.end()?;
-    Ok(ask)
+    Ok(request)
 }
 
 /// Executes a request and returns the body of its response. Blocks.
-pub(super) fn answer(desk: &Desk, key: u16, body: &[u8], actor: &str) -> Result<Writer, OpsError> {
-    let answer = desk.answer(asked(key, body).map_err(|error| bad(&error))?, actor)?;
+pub(super) fn handle(desk: &Desk, key: u16, body: &[u8], actor: &str) -> Result<Writer, OpsError> {
+    let response = desk.answer(decode_request(key, body).map_err(|error| bad(&error))?, actor)?;
     let mut out = Writer::default();
     match key {
-        LIST => list(&mut out, answer)?,
-        GET => get(desk, &mut out, answer)?,
+        LIST => list(&mut out, response)?,
+        GET => get(desk, &mut out, response)?,
         _ => {}
     }
     Ok(out)
 }
 
-fn list(out: &mut Writer, answer: Value) -> Result<(), OpsError> {
-    let mut all: Policies = serde_json::from_value(answer).map_err(|error| bad(&error))?;
+fn list(out: &mut Writer, response: Value) -> Result<(), OpsError> {
+    let mut all: Policies = serde_json::from_value(response).map_err(|error| bad(&error))?;
     // Omit policies that are bound to a topic but not defined.
     all.policies.retain(|_, policy| !policy.undefined);
     out.bytes(&(all.policies.len() as u32).to_be_bytes());
@@ -64,21 +64,21 @@ fn list(out: &mut Writer, answer: Value) -> Result<(), OpsError> {
     Ok(())
 }
 
-fn get(desk: &Desk, out: &mut Writer, answer: Value) -> Result<(), OpsError> {
-    let said: TopicPolicy = serde_json::from_value(answer).map_err(|error| bad(&error))?;
+fn get(desk: &Desk, out: &mut Writer, response: Value) -> Result<(), OpsError> {
+    let described: TopicPolicy = serde_json::from_value(response).map_err(|error| bad(&error))?;
     let definitions = &desk.node().policies()?.definitions;
-    let definition = said.policy.as_deref().and_then(|name| definitions.get(name)).filter(|_| !said.undefined);
-    let resolution = match &said.policy {
+    let definition = described.policy.as_deref().and_then(|name| definitions.get(name)).filter(|_| !described.undefined);
+    let resolution = match &described.policy {
         None => 0,
-        Some(_) if said.undefined => 2,
+        Some(_) if described.undefined => 2,
         Some(_) => 1,
     };
-    out.text(Some(&said.topic));
-    out.text(said.policy.as_deref());
+    out.text(Some(&described.topic));
+    out.text(described.policy.as_deref());
     out.bytes(&[resolution, definition.is_some().into()]);
     out.fields(&definition.map(Into::into).unwrap_or_default());
-    out.bytes(&(said.fields.len() as u16).to_be_bytes());
-    for field in said.fields {
+    out.bytes(&(described.fields.len() as u16).to_be_bytes());
+    for field in described.fields {
         out.text(Some(&field.field));
         out.value(&match field.value {
             None => FieldValue::Off,

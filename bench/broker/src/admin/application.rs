@@ -46,17 +46,17 @@ impl Application for BrokerAdmin {
 
     fn groups(&self) -> BTreeMap<String, usize> {
         let mut groups: BTreeMap<_, _> = self.broker.node.groups().into_iter().map(|name| (name, 0)).collect();
-        groups.extend(self.broker.groups.look(|name, group| (name.clone(), group.members.len())));
+        groups.extend(self.broker.groups.map_groups(|name, group| (name.clone(), group.members.len())));
         groups
     }
 
     fn members(&self, group: &str) -> Vec<GroupMember> {
-        self.broker.groups.look_at(group, |group| {
+        self.broker.groups.inspect(group, |group| {
             let members = group.into_iter().flat_map(|group| &group.members).map(|(id, member)| {
                 let mut shown = GroupMember::default();
                 shown.id.clone_from(id);
-                shown.client.clone_from(&member.said.client);
-                shown.host.clone_from(&member.said.host);
+                shown.client.clone_from(&member.request.client);
+                shown.host.clone_from(&member.request.host);
                 shown
             });
             members.collect()

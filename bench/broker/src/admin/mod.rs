@@ -6,6 +6,6 @@ mod application;
 mod session;
 pub mod wire;
 
-pub use answer::asked;
+pub use answer::{decode_request, decode_request as asked};
 pub use application::BrokerAdmin;
 pub use session::{serve, serve_reloading};

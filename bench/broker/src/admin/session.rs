@@ -1,10 +1,10 @@
 //! Admin sessions. The client authenticates with a token, and each request counts against that token's rate limit.
 
-use super::answer::answer;
+use super::answer::handle;
 use super::wire::{BadFrame, Reader, Writer};
-use crate::net::Door;
-use crate::net::line::Line;
-use crate::net::socket::End;
+use crate::net::Listener;
+use crate::net::line::Transport;
+use crate::net::socket::CloseReason;
 use bytes::BytesMut;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,32 +25,32 @@ const FRAME_BYTES_MAX: usize = 64 << 10;
 const SESSIONS_MAX: usize = 64;
 
 /// The idle timeouts after and before authentication.
-const PATIENCE: Duration = Duration::from_secs(600);
-const LOGIN_PATIENCE: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for receiving a request, from its first byte, and for sending a response.
-const FRAME_PATIENCE: Duration = Duration::from_secs(5);
+const FRAME_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves admin connections until the future is dropped. Requires a tokio `LocalSet`, such as that of `tokio-uring`.
-pub async fn serve(desk: Desk, access: Access, door: Door) {
-    serve_reloading(desk, watch::channel(Arc::new(access)).1, door).await;
+pub async fn serve(desk: Desk, access: Access, endpoint: Listener) {
+    serve_reloading(desk, watch::channel(Arc::new(access)).1, endpoint).await;
 }
 
 /// Like [`serve`], with tokens that can be replaced. That ends the open sessions.
-pub async fn serve_reloading(desk: Desk, access: watch::Receiver<Arc<Access>>, door: Door) {
-    let Some(listener) = crate::net::socket::listen(door.listener) else { return };
-    let places = Arc::new(Semaphore::new(SESSIONS_MAX));
+pub async fn serve_reloading(desk: Desk, access: watch::Receiver<Arc<Access>>, endpoint: Listener) {
+    let Some(listener) = crate::net::socket::listen(endpoint.listener) else { return };
+    let permits = Arc::new(Semaphore::new(SESSIONS_MAX));
     loop {
-        let Ok(place) = places.clone().acquire_owned().await else { return };
+        let Ok(permit) = permits.clone().acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, peer)) => {
-                let (desk, access, tls) = (desk.clone(), access.clone(), door.tls.clone());
+                let (desk, access, tls) = (desk.clone(), access.clone(), endpoint.tls.clone());
                 tokio::task::spawn_local(async move {
-                    let _place = place;
-                    let Ok(line) = Line::new(stream, tls.as_ref()) else { return };
-                    let end = converse(&desk, &access, &line).await;
+                    let _permit = permit;
+                    let Ok(transport) = Transport::new(stream, tls.as_ref()) else { return };
+                    let end = run_session(&desk, &access, &transport).await;
                     tracing::debug!(%peer, ?end, "admin session closed");
-                    line.close().await;
+                    transport.close().await;
                 });
             }
             Err(error) => {
@@ -61,50 +61,50 @@ pub async fn serve_reloading(desk: Desk, access: watch::Receiver<Arc<Access>>, d
     }
 }
 
-async fn converse(desk: &Desk, tokens: &watch::Receiver<Arc<Access>>, line: &Line) -> Result<(), End> {
+async fn run_session(desk: &Desk, tokens: &watch::Receiver<Arc<Access>>, transport: &Transport) -> Result<(), CloseReason> {
     let access = &tokens.borrow().clone();
-    line.shake_hands(tokio::time::Instant::now() + LOGIN_PATIENCE).await?;
+    transport.handshake(tokio::time::Instant::now() + LOGIN_TIMEOUT).await?;
     let (mut buffer, mut holder) = (BytesMut::new(), None);
     loop {
-        let patience = if holder.is_some() { PATIENCE } else { LOGIN_PATIENCE };
-        let frame = read_frame(line, &mut buffer, patience).await?;
+        let timeout = if holder.is_some() { IDLE_TIMEOUT } else { LOGIN_TIMEOUT };
+        let frame = read_frame(transport, &mut buffer, timeout).await?;
         if !Arc::ptr_eq(access, &tokens.borrow()) {
             return Ok(());
         }
         let mut reader = Reader(&frame);
         let (key, correlation) = (reader.u16().map_err(unreadable)?, reader.u32().map_err(unreadable)?);
-        let answered = match key {
+        let result = match key {
             LOGIN => login(access, reader).map(|found| {
                 holder = Some(found);
                 Writer::default()
             }),
-            key => ask(desk, holder.as_ref(), key, reader.0).await,
+            key => execute(desk, holder.as_ref(), key, reader.0).await,
         };
-        let is_over = holder.is_none();
-        line.send(framed(correlation, answered), tokio::time::Instant::now() + FRAME_PATIENCE).await?;
-        if is_over {
+        let should_close = holder.is_none();
+        transport.send(encode_response(correlation, result), tokio::time::Instant::now() + FRAME_TIMEOUT).await?;
+        if should_close {
             return Ok(());
         }
     }
 }
 
-fn unreadable(_: BadFrame) -> End {
-    End::Unreadable
+fn unreadable(_: BadFrame) -> CloseReason {
+    CloseReason::Unreadable
 }
 
-async fn read_frame(line: &Line, buffer: &mut BytesMut, patience: Duration) -> Result<BytesMut, End> {
-    let mut deadline = tokio::time::Instant::now() + if buffer.is_empty() { patience } else { FRAME_PATIENCE };
+async fn read_frame(transport: &Transport, buffer: &mut BytesMut, timeout: Duration) -> Result<BytesMut, CloseReason> {
+    let mut deadline = tokio::time::Instant::now() + if buffer.is_empty() { timeout } else { FRAME_TIMEOUT };
     loop {
         let length = buffer.first_chunk::<4>().map(|length| u32::from_be_bytes(*length) as usize);
         match length {
-            Some(length) if length > FRAME_BYTES_MAX => return Err(End::TooLong(length)),
+            Some(length) if length > FRAME_BYTES_MAX => return Err(CloseReason::TooLong(length)),
             Some(length) if buffer.len() >= length + 4 => return Ok(buffer.split_to(length + 4).split_off(4)),
             length => buffer.reserve(length.unwrap_or_default() + 1_024),
         }
-        let has_rested = buffer.is_empty();
-        line.read(buffer, deadline).await?;
-        if has_rested {
-            deadline = tokio::time::Instant::now() + FRAME_PATIENCE;
+        let was_idle = buffer.is_empty();
+        transport.read(buffer, deadline).await?;
+        if was_idle {
+            deadline = tokio::time::Instant::now() + FRAME_TIMEOUT;
         }
     }
 }
@@ -120,7 +120,7 @@ fn login(access: &Access, mut body: Reader<'_>) -> Result<Holder, OpsError> {
     }
 }
 
-async fn ask(desk: &Desk, holder: Option<&Holder>, key: u16, body: &[u8]) -> Result<Writer, OpsError> {
+async fn execute(desk: &Desk, holder: Option<&Holder>, key: u16, body: &[u8]) -> Result<Writer, OpsError> {
     let Some(holder) = holder else {
         return Err(OpsError::new(
             Exit::Refused,
@@ -133,19 +133,19 @@ async fn ask(desk: &Desk, holder: Option<&Holder>, key: u16, body: &[u8]) -> Res
         return Err(OpsError::new(Exit::Refused, "too_many_requests", message));
     }
     let (desk, body, actor) = (desk.clone(), body.to_vec(), holder.name.clone());
-    let answered = tokio::task::spawn_blocking(move || answer(&desk, key, &body, &actor)).await;
-    answered.unwrap_or_else(|_| Err(OpsError::new(Exit::Failed, "broke_down", "internal error; see the broker log")))
+    let result = tokio::task::spawn_blocking(move || handle(&desk, key, &body, &actor)).await;
+    result.unwrap_or_else(|_| Err(OpsError::new(Exit::Failed, "broke_down", "internal error; see the broker log")))
 }
 
 /// Encodes a response: the correlation ID, then either a null string and the body, or an error code and message.
-fn framed(correlation: u32, answered: Result<Writer, OpsError>) -> BytesMut {
+fn encode_response(correlation: u32, result: Result<Writer, OpsError>) -> BytesMut {
     let mut frame = Writer::default();
     frame.bytes(&[0; 4]);
     frame.bytes(&correlation.to_be_bytes());
-    match answered {
-        Ok(answer) => {
+    match result {
+        Ok(body) => {
             frame.text(None);
-            frame.bytes(&answer.0);
+            frame.bytes(&body.0);
         }
         Err(error) => {
             frame.text(Some(&error.code));

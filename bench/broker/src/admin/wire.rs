@@ -146,7 +146,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn fields_have_the_bytes_that_the_page_says() {
+    fn fields_are_encoded_as_documented() {
         let fields = Fields::new()
             .with("a", FieldValue::Number(258))
             .with("b", FieldValue::Off)
@@ -163,7 +163,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn anything_reads_as_something_or_is_refused(bytes in prop::collection::vec(0..4_u8, 0..60)) {
+        fn any_input_round_trips_or_is_rejected(bytes in prop::collection::vec(0..4_u8, 0..60)) {
             let mut reader = Reader(&bytes);
             let fields = reader.fields();
             if let Ok(fields) = fields {

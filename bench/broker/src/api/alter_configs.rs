@@ -23,33 +23,33 @@ use strandline::policy::FieldValue;
 use strandline_sweeper::node::{NewPolicy, own_policy};
 
 /// The requested changes to one resource.
-struct Wanted {
+struct ResourceChanges {
     kind: i8,
     name: StrBytes,
     changes: Result<Vec<(String, Change)>, Refused>,
     /// Whether configs that the request omits revert to their inherited values.
-    is_all: bool,
+    replaces_all: bool,
 }
 
 /// Replaces all configs of each topic.
-pub(super) async fn answer(broker: &Arc<Broker>, request: AlterConfigsRequest, actor: &str) -> AlterConfigsResponse {
-    let wanted = request.resources.into_iter().map(|resource| {
+pub(super) async fn handle(broker: &Arc<Broker>, request: AlterConfigsRequest, actor: &str) -> AlterConfigsResponse {
+    let requested = request.resources.into_iter().map(|resource| {
         let changes = resource.configs.into_iter().map(|config| {
             (config.name.to_string(), config.value.map_or(Change::Delete, |value| Change::Set(value.to_string())))
         });
         let (kind, name) = (resource.resource_type, resource.resource_name);
-        Wanted { kind, name, changes: Ok(changes.collect()), is_all: true }
+        ResourceChanges { kind, name, changes: Ok(changes.collect()), replaces_all: true }
     });
-    AlterConfigsResponse::default().with_responses(alter(broker, wanted.collect(), request.validate_only, actor).await)
+    AlterConfigsResponse::default().with_responses(alter(broker, requested.collect(), request.validate_only, actor).await)
 }
 
 /// Changes individual configs.
-pub(super) async fn answer_incremental(
+pub(super) async fn handle_incremental(
     broker: &Arc<Broker>,
     request: IncrementalAlterConfigsRequest,
     actor: &str,
 ) -> IncrementalAlterConfigsResponse {
-    let wanted = request.resources.into_iter().map(|resource| {
+    let requested = request.resources.into_iter().map(|resource| {
         let changes = resource.configs.into_iter().map(|config| {
             let value = config.value.map(|value| value.to_string()).unwrap_or_default();
             let change = match config.config_operation {
@@ -62,9 +62,9 @@ pub(super) async fn answer_incremental(
             Ok((config.name.to_string(), change))
         });
         let (kind, name) = (resource.resource_type, resource.resource_name);
-        Wanted { kind, name, changes: changes.collect(), is_all: false }
+        ResourceChanges { kind, name, changes: changes.collect(), replaces_all: false }
     });
-    let altered = alter(broker, wanted.collect(), request.validate_only, actor).await;
+    let altered = alter(broker, requested.collect(), request.validate_only, actor).await;
     let responses = altered.into_iter().map(|altered| {
         incremental_alter_configs_response::AlterConfigsResourceResponse::default()
             .with_error_code(altered.error_code)
@@ -75,23 +75,23 @@ pub(super) async fn answer_incremental(
     IncrementalAlterConfigsResponse::default().with_responses(responses.collect())
 }
 
-async fn alter(broker: &Arc<Broker>, wanted: Vec<Wanted>, only_checks: bool, actor: &str) -> Vec<Altered> {
+async fn alter(broker: &Arc<Broker>, requested: Vec<ResourceChanges>, validate_only: bool, actor: &str) -> Vec<Altered> {
     let actor = actor.to_owned();
-    let altered = broker.aside_alone(move |broker| {
-        let repeated = duplicates(wanted.iter().map(|wanted| (wanted.kind, wanted.name.clone())));
-        let alter = |wanted: Wanted| {
-            let refused = if repeated.contains(&(wanted.kind, wanted.name.clone())) {
-                Some((ResponseError::InvalidRequest, format!("resource {} is listed more than once", &*wanted.name)))
+    let altered = broker.run_serialized(move |broker| {
+        let repeated = duplicates(requested.iter().map(|requested| (requested.kind, requested.name.clone())));
+        let alter = |requested: ResourceChanges| {
+            let refused = if repeated.contains(&(requested.kind, requested.name.clone())) {
+                Some((ResponseError::InvalidRequest, format!("resource {} is listed more than once", &*requested.name)))
             } else {
-                alter_one(broker, &wanted, only_checks, &actor).err()
+                alter_one(broker, &requested, validate_only, &actor).err()
             };
             Altered::default()
                 .with_error_code(refused.as_ref().map_or(0, |(error, _)| error.code()))
                 .with_error_message(refused.map(|(_, text)| StrBytes::from_string(text)))
-                .with_resource_type(wanted.kind)
-                .with_resource_name(wanted.name)
+                .with_resource_type(requested.kind)
+                .with_resource_name(requested.name)
         };
-        wanted.into_iter().map(alter).collect()
+        requested.into_iter().map(alter).collect()
     });
     altered.await.unwrap_or_default()
 }
@@ -106,32 +106,32 @@ pub(super) fn check_distinct<'a>(configs: impl Iterator<Item = &'a str>) -> Resu
     duplicates(configs).first().map_or(Ok(()), repeated)
 }
 
-fn alter_one(broker: &Broker, wanted: &Wanted, only_checks: bool, actor: &str) -> Result<(), Refused> {
-    let name = &*wanted.name;
-    if wanted.kind == BROKER {
-        return alter_global(broker, wanted, only_checks, actor);
+fn alter_one(broker: &Broker, requested: &ResourceChanges, validate_only: bool, actor: &str) -> Result<(), Refused> {
+    let name = &*requested.name;
+    if requested.kind == BROKER {
+        return alter_global(broker, requested, validate_only, actor);
     }
-    if wanted.kind != TOPIC {
+    if requested.kind != TOPIC {
         return Err((ResponseError::InvalidRequest, "only topic and broker configs can be altered".to_owned()));
     }
     internal::refuse(name)?;
-    let changes = wanted.changes.as_ref().map_err(Clone::clone)?;
+    let changes = requested.changes.as_ref().map_err(Clone::clone)?;
     check_distinct(changes.iter().map(|(name, _)| &**name))?;
     let unknown = || (ResponseError::UnknownTopicOrPartition, format!("topic {name} does not exist"));
     let topic = checked_name(name).map_err(|_| unknown())?;
     broker.topics.get(name).ok_or_else(unknown)?;
     let current = broker.node.settings(&topic).map_err(errors::of_node)?;
-    let (said, own) = (current.policy, own_policy(&topic));
-    if let Some(shared) = said.policy.filter(|policy| policy.as_str() != own) {
+    let (stored, own) = (current.policy, own_policy(&topic));
+    if let Some(shared) = stored.policy.filter(|policy| policy.as_str() != own) {
         let text = format!("topic {name} uses shared policy {shared}: edit the policy, or unbind the topic first");
         return Err((ResponseError::PolicyViolation, text));
     }
     broker.node.check_policy(&topic, &NewPolicy::Own(Fields::new())).map_err(errors::of_node)?;
-    let now = current.effective.cleanup.value.to_string();
-    let before = if wanted.is_all { Fields::new() } else { Fields::from(&said.fields) };
+    let current_cleanup = current.effective.cleanup.value.to_string();
+    let before = if requested.replaces_all { Fields::new() } else { Fields::from(&stored.fields) };
     let changes = changes.iter().map(|(name, change)| (&**name, change.clone()));
-    let fields = read(broker, changes, (before, &now), (&own, actor), only_checks)?;
-    if only_checks {
+    let fields = apply_changes(broker, changes, (before, &current_cleanup), (&own, actor), validate_only)?;
+    if validate_only {
         return Ok(());
     }
     broker.node.set_policy(&topic, fields, actor).map_err(errors::of_node)
@@ -139,9 +139,9 @@ fn alter_one(broker: &Broker, wanted: &Wanted, only_checks: bool, actor: &str) -
 
 /// Changes the global policy values that the request names. Even AlterConfigs leaves the others, since they may keep
 /// data from expiring.
-fn alter_global(broker: &Broker, wanted: &Wanted, only_checks: bool, actor: &str) -> Result<(), Refused> {
-    super::describe_configs::check_broker(&wanted.name)?;
-    let changes = wanted.changes.clone()?;
+fn alter_global(broker: &Broker, requested: &ResourceChanges, validate_only: bool, actor: &str) -> Result<(), Refused> {
+    super::describe_configs::check_broker(&requested.name)?;
+    let changes = requested.changes.clone()?;
     check_distinct(changes.iter().map(|(name, _)| &**name))?;
     let policies = broker.store().policies();
     let global = &broker.node.stored_policies().global;
@@ -160,37 +160,37 @@ fn alter_global(broker: &Broker, wanted: &Wanted, only_checks: bool, actor: &str
             .map_err(|error| (ResponseError::InvalidConfig, error.to_string()))?;
         fields = inert_configs::changed(&fields, config, None);
     }
-    if only_checks { policies.check(&fields).map_err(Into::into) } else { broker.node.set_global_policy(fields, actor) }
+    if validate_only { policies.check(&fields).map_err(Into::into) } else { broker.node.set_global_policy(fields, actor) }
         .map_err(errors::of_node)
 }
 
-/// Applies config changes to the fields of a topic's own policy, and validates the result. `now` is the topic's
-/// current cleanup policy. Unless `only_checks` is set, a rejected change is audited, as on every other interface.
-pub(super) fn read<'a>(
+/// Applies config changes to the fields of a topic's own policy, and validates the result. Unless `validate_only` is
+/// set, a rejected change is audited, as on every other interface.
+pub(super) fn apply_changes<'a>(
     broker: &Broker,
     changes: impl Iterator<Item = (&'a str, Change)>,
-    (mut fields, now): (Fields, &str),
+    (mut fields, current_cleanup): (Fields, &str),
     (own, actor): (&str, &str),
-    only_checks: bool,
+    validate_only: bool,
 ) -> Result<Fields, Refused> {
-    let desk = broker.store().policies();
+    let policies = broker.store().policies();
     let refused = |fields: Fields, text: String| {
-        if !only_checks {
-            let _ = desk.define(own, fields, actor);
+        if !validate_only {
+            let _ = policies.define(own, fields, actor);
         }
         (ResponseError::InvalidConfig, text)
     };
     for (name, change) in changes {
         // No field accepts this kind of value. It exists only to put the rejected change in the audit log.
-        let said = || Fields::new().with(name, FieldValue::Other(change.to_string()));
+        let attempted = || Fields::new().with(name, FieldValue::Other(change.to_string()));
         let sets_remote = |to: &str| {
             name == settings::REMOTE && matches!(&change, Change::Set(value) if value.trim().eq_ignore_ascii_case(to))
         };
         if sets_remote("true") && broker.store().config().bucket().is_none() {
-            return Err(refused(said(), format!("{name} needs a bucket: start the broker with remote.url")));
+            return Err(refused(attempted(), format!("{name} needs a bucket: start the broker with remote.url")));
         }
         // A store that older releases can open has no such field, and uploads nothing.
-        if sets_remote("false") && desk.stored().levels.fields < strandline::policy::FORMAT_3_LEVEL {
+        if sets_remote("false") && policies.stored().levels.fields < strandline::policy::FORMAT_3_LEVEL {
             continue;
         }
         // If the application defines many policy fields itself, none are left for the inert configs.
@@ -198,18 +198,18 @@ pub(super) fn read<'a>(
         if !can_store && matches!(&change, Change::Set(value) if inert_configs::accepts(name, value.trim())) {
             continue;
         }
-        let can_store = can_store && desk.stored().levels.fields >= strandline::policy::FORMAT_3_LEVEL;
+        let can_store = can_store && policies.stored().levels.fields >= strandline::policy::FORMAT_3_LEVEL;
         let change = if !can_store && settings::is_unset(name, &change) { &Change::Delete } else { &change };
-        fields = settings::changed(fields, name, change, now).map_err(|error| {
+        fields = settings::changed(fields, name, change, current_cleanup).map_err(|error| {
             let fixed = inert_configs::fixed_value(name)
                 .map(|value| format!("unsupported topic config {name}: only its default, {value}, is accepted"));
-            refused(said(), fixed.unwrap_or_else(|| error.to_string()))
+            refused(attempted(), fixed.unwrap_or_else(|| error.to_string()))
         })?;
         if !can_store && settings::SETTINGS.iter().any(|(known, ..)| *known == name) {
             fields = inert_configs::changed(&fields, name, None);
         }
     }
-    match desk.check(&fields) {
+    match policies.check(&fields) {
         Ok(()) => Ok(fields),
         Err(error) => Err(refused(fields, error.to_string())),
     }

@@ -12,21 +12,21 @@ use kafka_protocol::messages::{CreatePartitionsRequest, CreatePartitionsResponse
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
 
-pub(super) async fn answer(
+pub(super) async fn handle(
     broker: &Arc<Broker>,
     request: CreatePartitionsRequest,
     actor: &str,
 ) -> CreatePartitionsResponse {
-    let only_checks = request.validate_only;
+    let validate_only = request.validate_only;
     let actor = actor.to_owned();
-    let results = broker.aside_alone(move |broker| {
+    let results = broker.run_serialized(move |broker| {
         let repeated = super::alter_configs::duplicates(request.topics.iter().map(|topic| topic.name.clone()));
         let create = |topic: CreatePartitionsTopic| {
             let result = CreatePartitionsTopicResult::default().with_name(topic.name.clone());
             let created = if repeated.contains(&topic.name) {
                 Err((ResponseError::InvalidRequest, "the topic is listed more than once".to_owned()))
             } else {
-                create(broker, &topic, only_checks, &actor)
+                create(broker, &topic, validate_only, &actor)
             };
             match created {
                 Ok(()) => result,
@@ -35,25 +35,25 @@ pub(super) async fn answer(
                 }
             }
         };
-        super::each_once(request.topics, |topic| topic.name.clone()).into_iter().map(create).collect()
+        super::deduplicate(request.topics, |topic| topic.name.clone()).into_iter().map(create).collect()
     });
     CreatePartitionsResponse::default().with_results(results.await.unwrap_or_default())
 }
 
-fn create(broker: &Broker, wanted: &CreatePartitionsTopic, only_checks: bool, actor: &str) -> Result<(), Refused> {
-    let (name, count) = (&*wanted.name, wanted.count.max(0).unsigned_abs());
+fn create(broker: &Broker, requested: &CreatePartitionsTopic, validate_only: bool, actor: &str) -> Result<(), Refused> {
+    let (name, count) = (&*requested.name, requested.count.max(0).unsigned_abs());
     internal::refuse(name)?;
     let unknown = || (ResponseError::UnknownTopicOrPartition, format!("topic {name} does not exist"));
     let topic = checked_name(name).map_err(|_| unknown())?;
-    let there = broker.node.check_growth(&topic, count).map_err(errors::of_node)?.len();
+    let existing = broker.node.check_growth(&topic, count).map_err(errors::of_node)?.len();
     // Some clients send an empty list in place of null.
-    if let Some(assignments) = wanted.assignments.as_ref().filter(|assignments| !assignments.is_empty())
-        && (there + assignments.len() != count as usize || assignments.iter().any(|new| new.broker_ids != [NODE]))
+    if let Some(assignments) = requested.assignments.as_ref().filter(|assignments| !assignments.is_empty())
+        && (existing + assignments.len() != count as usize || assignments.iter().any(|new| new.broker_ids != [NODE]))
     {
         let text = format!("assign each new partition to broker {NODE} only, or omit the assignments");
         return Err((ResponseError::InvalidReplicaAssignment, text));
     }
-    if !only_checks {
+    if !validate_only {
         broker.node.add_partitions(&topic, count, actor).map_err(errors::of_node)?;
     }
     Ok(())

@@ -18,16 +18,16 @@ use strandline::policy::Vocabulary;
 use strandline::{Fields, Topic};
 use strandline_sweeper::node::own_policy;
 
-pub(crate) async fn answer(broker: &Arc<Broker>, request: CreateTopicsRequest, actor: &str) -> CreateTopicsResponse {
-    let (wanted, only_checks, actor) = (request.topics, request.validate_only, actor.to_owned());
-    let made = broker.aside_alone(move |broker| {
-        let repeated = alter_configs::duplicates(wanted.iter().map(|topic| topic.name.clone()));
+pub(crate) async fn handle(broker: &Arc<Broker>, request: CreateTopicsRequest, actor: &str) -> CreateTopicsResponse {
+    let (requested, validate_only, actor) = (request.topics, request.validate_only, actor.to_owned());
+    let results = broker.run_serialized(move |broker| {
+        let repeated = alter_configs::duplicates(requested.iter().map(|topic| topic.name.clone()));
         let create = |topic: CreatableTopic| {
             let result = CreatableTopicResult::default().with_name(topic.name.clone());
             let created = if repeated.contains(&topic.name) {
                 Err((ResponseError::InvalidRequest, "the topic is listed more than once".to_owned()))
             } else {
-                create(broker, &topic, only_checks, &actor)
+                create(broker, &topic, validate_only, &actor)
             };
             match created {
                 Ok((count, configs)) => {
@@ -40,29 +40,29 @@ pub(crate) async fn answer(broker: &Arc<Broker>, request: CreateTopicsRequest, a
                 }
             }
         };
-        super::each_once(wanted, |topic| topic.name.clone()).into_iter().map(create).collect()
+        super::deduplicate(requested, |topic| topic.name.clone()).into_iter().map(create).collect()
     });
-    CreateTopicsResponse::default().with_topics(made.await.unwrap_or_default())
+    CreateTopicsResponse::default().with_topics(results.await.unwrap_or_default())
 }
 
 /// Creates a topic, and returns its partition count and configs.
 fn create(
     broker: &Broker,
-    wanted: &CreatableTopic,
-    only_checks: bool,
+    requested: &CreatableTopic,
+    validate_only: bool,
     actor: &str,
 ) -> Result<(i32, Option<Vec<CreatableTopicConfigs>>), Refused> {
-    let (topic, count) = check(broker, wanted)?;
-    alter_configs::check_distinct(wanted.configs.iter().map(|config| &*config.name))?;
-    let changes = wanted.configs.iter().map(|config| {
+    let (topic, count) = check(broker, requested)?;
+    alter_configs::check_distinct(requested.configs.iter().map(|config| &*config.name))?;
+    let changes = requested.configs.iter().map(|config| {
         let change = config.value.as_ref().map_or(Change::Delete, |value| Change::Set(value.to_string()));
         (&*config.name, change)
     });
     let own = own_policy(&topic);
-    let fields = alter_configs::read(broker, changes, (Fields::new(), "delete"), (&own, actor), only_checks)?;
+    let fields = alter_configs::apply_changes(broker, changes, (Fields::new(), "delete"), (&own, actor), validate_only)?;
     let created = (count, configs(broker, &topic, &fields));
     let partitions = count.max(0).unsigned_abs();
-    let result = match only_checks {
+    let result = match validate_only {
         true => broker.node.check_new_topic(&topic, partitions, &fields.into()),
         false => broker.node.create_topic(&topic, partitions, &fields.into(), actor).map(drop),
     };
@@ -74,40 +74,40 @@ fn configs(broker: &Broker, topic: &Topic, fields: &Fields) -> Option<Vec<Creata
     let (store, level) = (broker.store(), broker.store().policies().stored().levels.fields);
     let policy = fields.policy(Vocabulary { host_fields: &store.config().host_fields, level }).ok()?;
     let own = broker.node.settings_with(topic, policy);
-    let config = |told: settings::Told| {
+    let config = |entry: settings::ConfigEntry| {
         CreatableTopicConfigs::default()
-            .with_name(told.name.into())
-            .with_value(Some(told.value.into()))
-            .with_config_source(told.source as i8)
+            .with_name(entry.name.into())
+            .with_value(Some(entry.value.into()))
+            .with_config_source(entry.source as i8)
     };
-    Some(settings::told(&own, None, broker.manners.segment_bytes, store).into_iter().map(config).collect())
+    Some(settings::describe(&own, None, broker.options.segment_bytes, store).into_iter().map(config).collect())
 }
 
 /// Validates the request, and returns the topic's name and partition count.
-fn check(broker: &Broker, wanted: &CreatableTopic) -> Result<(Topic, i32), Refused> {
-    let topic = checked_name(&wanted.name).map_err(|text| (ResponseError::InvalidTopicException, text))?;
+fn check(broker: &Broker, requested: &CreatableTopic) -> Result<(Topic, i32), Refused> {
+    let topic = checked_name(&requested.name).map_err(|text| (ResponseError::InvalidTopicException, text))?;
     let refused = |error, text: String| Err((error, text));
     // Clients do this at every start, so it is not audited.
-    if broker.topics.get(&wanted.name).is_some() && !internal::is_internal(&wanted.name) {
+    if broker.topics.get(&requested.name).is_some() && !internal::is_internal(&requested.name) {
         return refused(ResponseError::TopicAlreadyExists, format!("topic {topic} already exists"));
     }
-    let count = match wanted.num_partitions {
-        -1 if !wanted.assignments.is_empty() => wanted.assignments.len().try_into().unwrap_or(i32::MAX),
-        -1 => broker.manners.partitions,
+    let count = match requested.num_partitions {
+        -1 if !requested.assignments.is_empty() => requested.assignments.len().try_into().unwrap_or(i32::MAX),
+        -1 => broker.options.partitions,
         count => count,
     };
-    if !matches!(wanted.replication_factor, -1 | 1) {
-        let text = format!("invalid replication factor {}: a single broker supports only 1", wanted.replication_factor);
+    if !matches!(requested.replication_factor, -1 | 1) {
+        let text = format!("invalid replication factor {}: a single broker supports only 1", requested.replication_factor);
         return refused(ResponseError::InvalidReplicationFactor, text);
     }
-    if !wanted.assignments.is_empty() && (wanted.num_partitions, wanted.replication_factor) != (-1, -1) {
+    if !requested.assignments.is_empty() && (requested.num_partitions, requested.replication_factor) != (-1, -1) {
         return refused(
             ResponseError::InvalidRequest,
             "with assignments, set the partition count and replication factor to -1".to_owned(),
         );
     }
     let mut assigned = std::collections::BTreeSet::new();
-    if !wanted.assignments.iter().all(|of| {
+    if !requested.assignments.iter().all(|of| {
         of.broker_ids == [NODE] && (0..count).contains(&of.partition_index) && assigned.insert(of.partition_index)
     }) {
         return refused(

@@ -12,15 +12,15 @@ use strandline::{Cleanup, Log, Offset};
 /// The offset that stands for the high watermark.
 const TO_THE_END: i64 = -1;
 
-pub(super) async fn answer(broker: &Arc<Broker>, request: DeleteRecordsRequest, actor: &str) -> DeleteRecordsResponse {
+pub(super) async fn handle(broker: &Arc<Broker>, request: DeleteRecordsRequest, actor: &str) -> DeleteRecordsResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for wanted in topic.partitions {
-            let result = DeleteRecordsPartitionResult::default().with_partition_index(wanted.partition_index);
-            let trimmed = match broker.topics.log(&topic.name, wanted.partition_index) {
+        for requested in topic.partitions {
+            let result = DeleteRecordsPartitionResult::default().with_partition_index(requested.partition_index);
+            let trimmed = match broker.topics.log(&topic.name, requested.partition_index) {
                 Some(_) if internal::is_internal(&topic.name) => Err(ResponseError::InvalidTopicException),
-                Some(log) => trim(broker, log, wanted.offset, actor).await,
+                Some(log) => trim(broker, log, requested.offset, actor).await,
                 None => Err(ResponseError::UnknownTopicOrPartition),
             };
             partitions.push(match trimmed {
@@ -35,7 +35,7 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: DeleteRecordsRequest, 
 
 async fn trim(broker: &Arc<Broker>, log: Log, before: i64, actor: &str) -> Result<Offset, ResponseError> {
     let topic = log.id().topic.clone();
-    let settings = broker.aside(move |broker| broker.node.settings(&topic)).await;
+    let settings = broker.run_blocking(move |broker| broker.node.settings(&topic)).await;
     let settings = settings.ok_or(ResponseError::UnknownServerError)?.map_err(|error| errors::of_node(error).0)?;
     // The oldest record of a compact-only topic may be the live value of its key. A topic whose policy is undefined
     // may be compact-only too.
@@ -52,7 +52,7 @@ async fn trim(broker: &Arc<Broker>, log: Log, before: i64, actor: &str) -> Resul
     }
     // An offset below the log's start is not an error.
     let (start, actor) = (start.max(log.earliest()), actor.to_owned());
-    let trimmed = broker.aside(move |broker| broker.node.trim(&log, start, true, &actor));
+    let trimmed = broker.run_blocking(move |broker| broker.node.trim(&log, start, true, &actor));
     let trimmed = trimmed.await.ok_or(ResponseError::UnknownServerError)?;
     trimmed.map(|trimmed| trimmed.done).map_err(|error| errors::of_node(error).0)
 }

@@ -12,7 +12,7 @@ use kafka_protocol::messages::{DeleteTopicsRequest, DeleteTopicsResponse};
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
 
-pub(crate) async fn answer(broker: &Arc<Broker>, request: DeleteTopicsRequest, actor: &str) -> DeleteTopicsResponse {
+pub(crate) async fn handle(broker: &Arc<Broker>, request: DeleteTopicsRequest, actor: &str) -> DeleteTopicsResponse {
     let by_name = request.topic_names.into_iter().map(|name| DeleteTopicState::default().with_name(Some(name)));
     let topics: Vec<_> = by_name.chain(request.topics).collect();
     let mut counts = std::collections::HashMap::new();
@@ -22,25 +22,25 @@ pub(crate) async fn answer(broker: &Arc<Broker>, request: DeleteTopicsRequest, a
         .filter_map(move |topic| Some((counts.remove(&(topic.name.clone(), topic.topic_id))?, topic)));
     let actor = actor.to_owned();
     let delete_all = move |broker: &Broker| topics.map(|topic| delete(broker, topic, &actor)).collect::<Vec<_>>();
-    let results = broker.aside_alone(delete_all).await.unwrap_or_default();
+    let results = broker.run_serialized(delete_all).await.unwrap_or_default();
     DeleteTopicsResponse::default().with_responses(results)
 }
 
-fn delete(broker: &Broker, (count, wanted): (usize, DeleteTopicState), actor: &str) -> DeletableTopicResult {
-    let result = DeletableTopicResult::default().with_name(wanted.name.clone()).with_topic_id(wanted.topic_id);
+fn delete(broker: &Broker, (count, requested): (usize, DeleteTopicState), actor: &str) -> DeletableTopicResult {
+    let result = DeletableTopicResult::default().with_name(requested.name.clone()).with_topic_id(requested.topic_id);
     let refused = |error: ResponseError, text: &str| {
         result.clone().with_error_code(error.code()).with_error_message(Some(StrBytes::from_string(text.to_owned())))
     };
     if count > 1 {
         return refused(ResponseError::InvalidRequest, "the request names this topic more than once");
     }
-    let name = match wanted.name {
-        Some(_) if !wanted.topic_id.is_nil() => {
+    let name = match requested.name {
+        Some(_) if !requested.topic_id.is_nil() => {
             return refused(ResponseError::InvalidRequest, "specify a topic name or a topic ID, not both");
         }
         Some(name) => name.to_string(),
         // The listing may predate a deletion and a new topic of that name.
-        None => match broker.topics.refresh(&broker.node).ok().and_then(|()| broker.topics.name_of(wanted.topic_id)) {
+        None => match broker.topics.refresh(&broker.node).ok().and_then(|()| broker.topics.name_of(requested.topic_id)) {
             Some(name) => name,
             None => return refused(ResponseError::UnknownTopicId, "no topic has this ID"),
         },

@@ -6,7 +6,7 @@ use kafka_protocol::messages::DescribeClusterResponse;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::protocol::StrBytes;
 
-pub(super) fn answer(
+pub(super) fn handle(
     broker: &Broker,
     request: &kafka_protocol::messages::DescribeClusterRequest,
     advertised: &Advertised,

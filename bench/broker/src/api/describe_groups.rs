@@ -1,15 +1,15 @@
 //! Handles DescribeGroups, which reports each group's state, members and assignments.
 
-use super::each_once;
+use super::deduplicate;
 use crate::broker::Broker;
 use crate::groups::{Group, Phase};
 use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use kafka_protocol::messages::{DescribeGroupsRequest, DescribeGroupsResponse, GroupId};
 use kafka_protocol::protocol::StrBytes;
 
-pub(super) fn answer(broker: &Broker, request: DescribeGroupsRequest) -> DescribeGroupsResponse {
+pub(super) fn handle(broker: &Broker, request: DescribeGroupsRequest) -> DescribeGroupsResponse {
     let describe = |name: GroupId| {
-        let described = broker.groups.look_at(&name, |group| group.map(told));
+        let described = broker.groups.inspect(&name, |group| group.map(describe_group));
         let described = described.unwrap_or_else(|| {
             // As in Kafka, an unknown group is reported as dead, without an error.
             let (state, protocol_type) = if broker.groups.is_known(&broker.node, &name) {
@@ -27,10 +27,10 @@ pub(super) fn answer(broker: &Broker, request: DescribeGroupsRequest) -> Describ
         ))
     };
     DescribeGroupsResponse::default()
-        .with_groups(each_once(request.groups, Clone::clone).into_iter().map(describe).collect())
+        .with_groups(deduplicate(request.groups, Clone::clone).into_iter().map(describe).collect())
 }
 
-fn told(group: &Group) -> DescribedGroup {
+fn describe_group(group: &Group) -> DescribedGroup {
     let text = |text: &str| StrBytes::from_string(text.to_owned());
     // During a rebalance, the protocol and assignments are outdated.
     let is_stable = group.phase == Phase::Stable;
@@ -38,9 +38,9 @@ fn told(group: &Group) -> DescribedGroup {
     let members = group.members.iter().map(|(id, member)| {
         DescribedGroupMember::default()
             .with_member_id(text(id))
-            .with_group_instance_id(member.said.instance.as_deref().map(text))
-            .with_client_id(text(&member.said.client))
-            .with_client_host(text(&format!("/{}", member.said.host)))
+            .with_group_instance_id(member.request.instance.as_deref().map(text))
+            .with_client_id(text(&member.request.client))
+            .with_client_host(text(&format!("/{}", member.request.host)))
             .with_member_metadata(member.metadata(protocol))
             .with_member_assignment(if is_stable { member.assignment.clone() } else { bytes::Bytes::new() })
     });

@@ -10,18 +10,18 @@ use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
 use strandline::{Inventory, LogInfo};
 
-pub(super) async fn answer(
+pub(super) async fn handle(
     broker: &Arc<Broker>,
     request: DescribeLogDirsRequest,
     version: i16,
 ) -> DescribeLogDirsResponse {
-    let inventories = broker.aside(|broker| broker.node.on_each_drive(|drive| Ok(drive.inventory()?))).await;
+    let inventories = broker.run_blocking(|broker| broker.node.on_each_drive(|drive| Ok(drive.inventory()?))).await;
     let results = broker.node.drives().into_iter().zip(inventories.into_iter().flatten()).map(|(drive, inventory)| {
         let names_its_drives = broker.node.home().goes_offline();
-        let path = if names_its_drives { drive.path.display().to_string() } else { broker.manners.directory.clone() };
+        let path = if names_its_drives { drive.path.display().to_string() } else { broker.options.directory.clone() };
         let mut result = DescribeLogDirsResult::default().with_log_dir(StrBytes::from_string(path));
         match inventory {
-            Ok(inventory) => result.topics = told(&inventory, &request),
+            Ok(inventory) => result.topics = describe_topics(&inventory, &request),
             Err(error) => result.error_code = errors::of_node(error).0.code(),
         }
         if version >= 4 && drive.total_bytes > 0 {
@@ -33,7 +33,7 @@ pub(super) async fn answer(
     DescribeLogDirsResponse::default().with_results(results.collect())
 }
 
-fn told(inventory: &Inventory, request: &DescribeLogDirsRequest) -> Vec<DescribeLogDirsTopic> {
+fn describe_topics(inventory: &Inventory, request: &DescribeLogDirsRequest) -> Vec<DescribeLogDirsTopic> {
     let partition = |log: &LogInfo| {
         DescribeLogDirsPartition::default().with_partition_index(log.id.range.get() as i32).with_partition_size(
             log.segments.iter().filter(|segment| !segment.is_remote()).map(|segment| segment.byte_size as i64).sum(),
@@ -42,12 +42,12 @@ fn told(inventory: &Inventory, request: &DescribeLogDirsRequest) -> Vec<Describe
     let topics = inventory.iter().filter_map(|(topic, logs)| {
         let name = topic.as_readable()?;
         // A null list selects all topics.
-        let wanted = match &request.topics {
+        let requested = match &request.topics {
             None => None,
             Some(topics) => Some(&topics.iter().find(|topic| &**topic.topic == name)?.partitions),
         };
-        let is_wanted = |log: &&LogInfo| wanted.is_none_or(|wanted| wanted.contains(&(log.id.range.get() as i32)));
-        let partitions = logs.iter().filter(is_wanted).map(partition).collect();
+        let is_requested = |log: &&LogInfo| requested.is_none_or(|requested| requested.contains(&(log.id.range.get() as i32)));
+        let partitions = logs.iter().filter(is_requested).map(partition).collect();
         Some(
             DescribeLogDirsTopic::default()
                 .with_name(StrBytes::from_string(name.to_owned()).into())

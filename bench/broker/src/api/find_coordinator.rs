@@ -14,7 +14,7 @@ const TRANSACTION: i8 = 1;
 
 const NO_TRANSACTIONS: &str = "transactions are not supported: unset transactional.id";
 
-pub(super) async fn answer(
+pub(super) async fn handle(
     broker: &Arc<Broker>,
     request: FindCoordinatorRequest,
     version: i16,
@@ -57,8 +57,8 @@ async fn open(broker: &Arc<Broker>) -> Result<(), (ResponseError, String)> {
     if broker.node.has_offsets() && broker.topics.get(OFFSETS_TOPIC).is_some() {
         return Ok(());
     }
-    let made = broker.aside_alone(|broker| broker.node.prepare_offsets().map_err(|error| error.to_string())).await;
-    made.unwrap_or_else(|| Err("the broker is shutting down".to_owned())).map_err(|error| {
+    let created = broker.run_serialized(|broker| broker.node.prepare_offsets().map_err(|error| error.to_string())).await;
+    created.unwrap_or_else(|| Err("the broker is shutting down".to_owned())).map_err(|error| {
         tracing::error!(error, "cannot open the consumer offsets topic");
         (ResponseError::CoordinatorNotAvailable, format!("cannot open the consumer offsets topic: {error}"))
     })

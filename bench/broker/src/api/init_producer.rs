@@ -4,12 +4,12 @@ use crate::broker::Broker;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{InitProducerIdRequest, InitProducerIdResponse};
 
-pub(super) fn answer(broker: &Broker, request: &InitProducerIdRequest) -> InitProducerIdResponse {
-    let answer = InitProducerIdResponse::default();
+pub(super) fn handle(broker: &Broker, request: &InitProducerIdRequest) -> InitProducerIdResponse {
+    let response = InitProducerIdResponse::default();
     if request.transactional_id.is_some() {
         let refused = ResponseError::TransactionalIdAuthorizationFailed.code();
-        return answer.with_error_code(refused).with_producer_id((-1).into()).with_producer_epoch(-1);
+        return response.with_error_code(refused).with_producer_id((-1).into()).with_producer_epoch(-1);
     }
     // A producer that has lost track of its sequence numbers gets a new ID too.
-    answer.with_producer_id(broker.producer_ids.next().into())
+    response.with_producer_id(broker.producer_ids.next().into())
 }

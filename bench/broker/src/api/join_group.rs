@@ -2,39 +2,39 @@
 
 use crate::broker::Broker;
 use crate::frame::Frame;
-use crate::groups::{Entering, Joined};
+use crate::groups::{JoinRequest, JoinResult};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
 use kafka_protocol::messages::{JoinGroupRequest, JoinGroupResponse};
 use kafka_protocol::protocol::StrBytes;
 use std::time::Duration;
 
-pub(super) async fn answer(
+pub(super) async fn handle(
     broker: &Broker,
     request: JoinGroupRequest,
     frame: &Frame,
     actor: &str,
 ) -> JoinGroupResponse {
     let (group, version) = (request.group_id.to_string(), frame.version);
-    let said = said(&request, frame, actor);
+    let member = parse(&request, frame, actor);
     if group.is_empty() {
-        return refused(ResponseError::InvalidGroupId, said.id);
+        return refused(ResponseError::InvalidGroupId, member.id);
     }
-    let (id, protocol_type) = (said.id.clone(), said.protocol_type.clone());
-    let joined = match broker.groups.join(&group, said, version >= 4) {
-        Ok(joins) => joins.await.unwrap_or(Err(ResponseError::CoordinatorNotAvailable)),
+    let (id, protocol_type) = (member.id.clone(), member.protocol_type.clone());
+    let joined = match broker.groups.join(&group, member, version >= 4) {
+        Ok(receiver) => receiver.await.unwrap_or(Err(ResponseError::CoordinatorNotAvailable)),
         Err((error, id)) => return refused(error, id),
     };
     match joined {
-        Ok(joined) => told(joined, protocol_type),
+        Ok(joined) => to_response(joined, protocol_type),
         Err(error) => refused(error, id),
     }
 }
 
-fn said(request: &JoinGroupRequest, frame: &Frame, actor: &str) -> Entering {
+fn parse(request: &JoinGroupRequest, frame: &Frame, actor: &str) -> JoinRequest {
     let ms = |ms: i32| Duration::from_millis(ms.max(0).unsigned_abs().into());
-    let session = ms(request.session_timeout_ms);
-    Entering {
+    let session_timeout = ms(request.session_timeout_ms);
+    JoinRequest {
         id: request.member_id.to_string(),
         instance: request.group_instance_id.as_ref().map(ToString::to_string),
         protocol_type: request.protocol_type.to_string(),
@@ -44,15 +44,15 @@ fn said(request: &JoinGroupRequest, frame: &Frame, actor: &str) -> Entering {
             // Copy, since a slice would keep the whole request buffer alive.
             .map(|protocol| (protocol.name.to_string(), bytes::Bytes::copy_from_slice(&protocol.metadata)))
             .collect(),
-        session,
-        rebalance: if frame.version == 0 { session } else { ms(request.rebalance_timeout_ms) },
+        session_timeout,
+        rebalance_timeout: if frame.version == 0 { session_timeout } else { ms(request.rebalance_timeout_ms) },
         client: frame.client.clone(),
         can_skip_assignment: frame.version >= 9,
         host: actor.rsplit_once('@').map_or(actor, |(_, host)| host).to_owned(),
     }
 }
 
-fn told(joined: Joined, protocol_type: String) -> JoinGroupResponse {
+fn to_response(joined: JoinResult, protocol_type: String) -> JoinGroupResponse {
     let member = |(id, instance, metadata): (String, Option<String>, bytes::Bytes)| {
         JoinGroupResponseMember::default()
             .with_member_id(StrBytes::from_string(id))

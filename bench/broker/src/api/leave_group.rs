@@ -4,7 +4,7 @@ use crate::broker::Broker;
 use kafka_protocol::messages::leave_group_response::MemberResponse;
 use kafka_protocol::messages::{LeaveGroupRequest, LeaveGroupResponse};
 
-pub(super) fn answer(broker: &Broker, request: LeaveGroupRequest, version: i16) -> LeaveGroupResponse {
+pub(super) fn handle(broker: &Broker, request: LeaveGroupRequest, version: i16) -> LeaveGroupResponse {
     let leave = |id: &str, instance: Option<&str>| {
         broker.groups.leave(&request.group_id, id, instance).err().map_or(0, |error| error.code())
     };

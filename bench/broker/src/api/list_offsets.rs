@@ -33,7 +33,7 @@ const LOOKUP_WAIT_MIN: Duration = Duration::from_millis(250);
 
 type Found = Result<Option<(Offset, i64)>, ResponseError>;
 
-pub(super) async fn answer(broker: &Arc<Broker>, request: ListOffsetsRequest, version: i16) -> ListOffsetsResponse {
+pub(super) async fn handle(broker: &Arc<Broker>, request: ListOffsetsRequest, version: i16) -> ListOffsetsResponse {
     let lowest = match version {
         ..7 => EARLIEST,
         7 => MAX_TIMESTAMP,
@@ -43,16 +43,16 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: ListOffsetsRequest, ve
     let deadline = broker.store().config().bucket().map(|_| Instant::now() + REMOTE_WAIT);
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
-        let repeated = super::alter_configs::duplicates(topic.partitions.iter().map(|wanted| wanted.partition_index));
-        let look_up = async |wanted: &ListOffsetsPartition| {
+        let repeated = super::alter_configs::duplicates(topic.partitions.iter().map(|requested| requested.partition_index));
+        let look_up = async |requested: &ListOffsetsPartition| {
             let log =
-                match super::led_partition(broker, &topic.name, wanted.partition_index, wanted.current_leader_epoch) {
-                    _ if repeated.contains(&wanted.partition_index) => Err(ResponseError::InvalidRequest),
-                    _ if wanted.timestamp < lowest => Err(ResponseError::UnsupportedVersion),
+                match super::partition_at_epoch(broker, &topic.name, requested.partition_index, requested.current_leader_epoch) {
+                    _ if repeated.contains(&requested.partition_index) => Err(ResponseError::InvalidRequest),
+                    _ if requested.timestamp < lowest => Err(ResponseError::UnsupportedVersion),
                     log => log,
                 }?;
-            let finding = log.unless_offline(find(broker, &log, wanted.timestamp));
-            let found = match deadline.filter(|_| wanted.timestamp >= 0 || wanted.timestamp == MAX_TIMESTAMP) {
+            let finding = log.unless_offline(find(broker, &log, requested.timestamp));
+            let found = match deadline.filter(|_| requested.timestamp >= 0 || requested.timestamp == MAX_TIMESTAMP) {
                 Some(end) => timeout_at(end.max(Instant::now() + LOOKUP_WAIT_MIN), finding).await.ok().flatten(),
                 None => finding.await,
             };
@@ -60,9 +60,9 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: ListOffsetsRequest, ve
             let epoch = (offset >= 0 && version >= 4).then(|| super::kafka_epoch(log.epoch_at(Offset(offset as u64))));
             Ok((offset, time_ms, epoch.unwrap_or(-1)))
         };
-        let respond = async |wanted: &ListOffsetsPartition| {
-            let response = ListOffsetsPartitionResponse::default().with_partition_index(wanted.partition_index);
-            match look_up(wanted).await {
+        let respond = async |requested: &ListOffsetsPartition| {
+            let response = ListOffsetsPartitionResponse::default().with_partition_index(requested.partition_index);
+            match look_up(requested).await {
                 Ok((offset, time_ms, epoch)) => {
                     response.with_offset(offset).with_timestamp(time_ms).with_leader_epoch(epoch)
                 }
@@ -72,7 +72,7 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: ListOffsetsRequest, ve
             }
         };
         let partitions =
-            stream::iter(&topic.partitions).map(|wanted| respond(wanted)).buffered(LOOKUPS_AT_ONCE).collect().await;
+            stream::iter(&topic.partitions).map(|requested| respond(requested)).buffered(LOOKUPS_AT_ONCE).collect().await;
         topics.push(ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions));
     }
     ListOffsetsResponse::default().with_topics(topics)
@@ -93,7 +93,7 @@ async fn find(broker: &Arc<Broker>, log: &Log, time_ms: i64) -> Result<(i64, i64
                 .tiers()
                 .state_of(Some(log.id().clone()))
                 .await
-                .map_err(|error| errors::of_verb(&error))?;
+                .map_err(|error| errors::of_operation(&error))?;
             let uploaded = state.records().filter(|(_, record)| record.tier.location.is_uploaded());
             return Ok((
                 uploaded.filter_map(|(_, record)| Some(record.offsets()?.end.0 as i64 - 1)).max().unwrap_or(-1),
@@ -115,7 +115,7 @@ async fn first_at(broker: &Arc<Broker>, log: &Log, time_ms: i64) -> Found {
         let read = log.read(from, bytes).await.map_err(failed)?;
         let batches = read.batches;
         let search = move |_: &Broker| batches.iter().find_map(|batch| first_of(batch, from, time_ms));
-        let found = broker.aside_unpacking(search).await.ok_or(ResponseError::UnknownServerError)?;
+        let found = broker.run_decompression(search).await.ok_or(ResponseError::UnknownServerError)?;
         if found.is_some() || read.next <= from {
             return Ok(found);
         }

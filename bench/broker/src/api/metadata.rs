@@ -1,11 +1,11 @@
 //! Handles Metadata, which describes this broker, its topics and their partitions.
 
-use super::each_once;
+use super::deduplicate;
 use crate::broker::{Advertised, Broker, NODE};
 use crate::errors;
 use crate::internal;
 use crate::partition::Partition;
-use crate::topics::{Served, checked_name};
+use crate::topics::{ServedTopic, checked_name};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
@@ -15,7 +15,7 @@ use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
 use strandline_sweeper::node::NewPolicy;
 
-pub(super) async fn answer(
+pub(super) async fn handle(
     broker: &Arc<Broker>,
     request: MetadataRequest,
     version: i16,
@@ -28,12 +28,12 @@ pub(super) async fn answer(
         .with_port(advertised.port.into());
     let mut topics = Vec::new();
     match request.topics.filter(|topics| version > 0 || !topics.is_empty()) {
-        None => topics.extend(broker.topics.listing().topics.iter().map(|(name, partitions)| told(name, partitions))),
-        Some(wanted) => {
-            let may_make = broker.manners.makes_topics && (version < 4 || request.allow_auto_topic_creation);
-            for topic in each_once(wanted, |topic| (topic.name.clone(), topic.topic_id)) {
+        None => topics.extend(broker.topics.listing().topics.iter().map(|(name, partitions)| describe_topic(name, partitions))),
+        Some(requested) => {
+            let may_create = broker.options.makes_topics && (version < 4 || request.allow_auto_topic_creation);
+            for topic in deduplicate(requested, |topic| (topic.name.clone(), topic.topic_id)) {
                 topics.push(match (topic.topic_id.is_nil(), broker.topics.name_of(topic.topic_id)) {
-                    (true, _) => find(broker, topic.name.unwrap_or_default(), may_make, actor).await,
+                    (true, _) => find(broker, topic.name.unwrap_or_default(), may_create, actor).await,
                     (false, Some(name)) => find(broker, StrBytes::from_string(name).into(), false, actor).await,
                     (false, None) => MetadataResponseTopic::default()
                         .with_name(topic.name.or((version < 12).then(Default::default)))
@@ -58,35 +58,35 @@ pub(super) async fn answer(
         .with_topics(topics)
 }
 
-/// Describes one topic, creating it first if it is missing and `may_make` is set.
-async fn find(broker: &Arc<Broker>, name: TopicName, may_make: bool, actor: &str) -> MetadataResponseTopic {
+/// Describes one topic, creating it first if it is missing and `may_create` is set.
+async fn find(broker: &Arc<Broker>, name: TopicName, may_create: bool, actor: &str) -> MetadataResponseTopic {
     if let Some(partitions) = broker.topics.get(&name) {
-        return told(&name, &partitions);
+        return describe_topic(&name, &partitions);
     }
     let error = match checked_name(&name) {
         Err(_) => ResponseError::InvalidTopicException,
-        Ok(_) if !may_make || internal::is_internal(&name) => ResponseError::UnknownTopicOrPartition,
+        Ok(_) if !may_create || internal::is_internal(&name) => ResponseError::UnknownTopicOrPartition,
         Ok(topic) => {
             let actor = actor.to_owned();
             let create = move |broker: &Broker| {
-                let partitions = broker.manners.partitions.max(0).unsigned_abs();
+                let partitions = broker.options.partitions.max(0).unsigned_abs();
                 // Clients retry without end, so refusals are not audited.
                 broker.node.check_new_topic(&topic, partitions, &NewPolicy::Inherited)?;
                 broker.node.create_topic(&topic, partitions, &NewPolicy::Inherited, &actor)
             };
-            let error = broker.aside_alone(create).await.and_then(Result::err);
+            let error = broker.run_serialized(create).await.and_then(Result::err);
             broker.refresh().await;
             error.map_or(ResponseError::UnknownTopicOrPartition, |error| errors::of_node(error).0)
         }
     };
     match broker.topics.get(&name) {
-        Some(partitions) => told(&name, &partitions),
+        Some(partitions) => describe_topic(&name, &partitions),
         None => MetadataResponseTopic::default().with_name(Some(name)).with_error_code(error.code()),
     }
 }
 
-fn told(name: &str, topic: &Served) -> MetadataResponseTopic {
-    let of = |(number, partition): (&i32, &Arc<Partition>)| {
+fn describe_topic(name: &str, topic: &ServedTopic) -> MetadataResponseTopic {
+    let describe_partition = |(number, partition): (&i32, &Arc<Partition>)| {
         let described = MetadataResponsePartition::default()
             .with_partition_index(*number)
             .with_leader_epoch(super::kafka_epoch(partition.log.leader_epoch()))
@@ -104,5 +104,5 @@ fn told(name: &str, topic: &Served) -> MetadataResponseTopic {
         .with_name(Some(StrBytes::from_string(name.to_owned()).into()))
         .with_topic_id(topic.id())
         .with_is_internal(internal::is_internal(name))
-        .with_partitions(topic.partitions.iter().map(of).collect())
+        .with_partitions(topic.partitions.iter().map(describe_partition).collect())
 }

@@ -29,12 +29,12 @@ mod unsupported;
 pub(crate) mod versions;
 
 pub(crate) use fetch::read_again;
-pub(crate) use produce::take as take_produces;
+pub(crate) use produce::dispatch as dispatch_produces;
 
 use crate::broker::{Advertised, Broker};
 use crate::frame::Frame;
 use crate::limits::SMALL_BYTES;
-use crate::memory::{self, Held};
+use crate::memory::{self, Reservation};
 use crate::output::Output;
 use crate::shape::Malformed;
 use bytes::{Bytes, BytesMut};
@@ -50,25 +50,25 @@ use std::task::Poll;
 
 /// An encoded response and its memory reservation. It is empty if the request gets no response.
 #[derive(Debug, Default)]
-pub(crate) struct Answer {
+pub(crate) struct Response {
     pub(crate) frame: Output,
-    pub(crate) held: Held,
+    pub(crate) held: Reservation,
     /// Whether it holds old data, which is rate-limited.
     pub(crate) is_old: bool,
 }
 
-impl From<BytesMut> for Answer {
-    fn from(frame: BytesMut) -> Answer {
-        Answer { frame: frame.into(), held: None, is_old: false }
+impl From<BytesMut> for Response {
+    fn from(frame: BytesMut) -> Response {
+        Response { frame: frame.into(), held: None, is_old: false }
     }
 }
 
 /// A future response. An error closes the connection, as for a malformed request.
-pub(crate) type Answering = Pin<Box<dyn Future<Output = Result<Answer, Malformed>>>>;
+pub(crate) type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response, Malformed>>>>;
 
 /// A request that is waiting for its response.
-pub(crate) struct Waiting {
-    pub(crate) answering: Answering,
+pub(crate) struct PendingRequest {
+    pub(crate) response: ResponseFuture,
     /// The memory that the request holds until then.
     pub(crate) bytes: usize,
 }
@@ -82,31 +82,31 @@ pub(crate) struct Client {
     advertised: Option<Arc<Advertised>>,
     fetcher: fetch::Fetcher,
     /// Set when the client disconnects. This wakes no task, so the caller must poll the pending response again.
-    has_left: Rc<Cell<bool>>,
+    disconnected: Rc<Cell<bool>>,
 }
 
 impl Client {
-    pub(crate) fn new(actor: Arc<str>, advertised: Option<Arc<Advertised>>, has_left: Rc<Cell<bool>>) -> Client {
-        Client { actor, advertised, has_left, ..Client::default() }
+    pub(crate) fn new(actor: Arc<str>, advertised: Option<Arc<Advertised>>, disconnected: Rc<Cell<bool>>) -> Client {
+        Client { actor, advertised, disconnected, ..Client::default() }
     }
 
     /// Abandons a waiting request once the client has disconnected. Its effects before the wait remain.
-    async fn unless_left(
+    async fn unless_disconnected(
         &self,
-        answering: impl Future<Output = Result<Answer, Malformed>>,
-    ) -> Result<Answer, Malformed> {
-        let mut answering = std::pin::pin!(answering);
-        std::future::poll_fn(|context| match answering.as_mut().poll(context) {
-            Poll::Pending if self.has_left.get() => Poll::Ready(Err(Malformed)),
+        response: impl Future<Output = Result<Response, Malformed>>,
+    ) -> Result<Response, Malformed> {
+        let mut response = std::pin::pin!(response);
+        std::future::poll_fn(|context| match response.as_mut().poll(context) {
+            Poll::Pending if self.disconnected.get() => Poll::Ready(Err(Malformed)),
             poll => poll,
         })
         .await
     }
 }
 
-/// Whether a request is for [`take_produces`].
+/// Whether a request is for [`dispatch_produces`].
 pub(crate) fn is_produce(frame: &Frame) -> bool {
-    frame.key == ApiKey::Produce as i16 && versions::is_taken(frame)
+    frame.key == ApiKey::Produce as i16 && versions::is_supported(frame)
 }
 
 /// Whether a later Produce must wait for this request's response. Requests that wait for other clients do not block it.
@@ -115,47 +115,47 @@ pub(crate) fn precedes_produce(frame: &Frame) -> bool {
 }
 
 /// Accepts a request other than Produce. It runs once all earlier responses are ready.
-pub(crate) fn take(broker: &Arc<Broker>, frame: Frame, client: &Rc<Client>) -> Waiting {
-    let is_taken = versions::is_taken(&frame);
+pub(crate) fn dispatch(broker: &Arc<Broker>, frame: Frame, client: &Rc<Client>) -> PendingRequest {
+    let is_supported = versions::is_supported(&frame);
     // Copy, since a slice would keep the whole read buffer alive.
-    let body = if is_taken { Bytes::copy_from_slice(&frame.body) } else { Bytes::new() };
+    let body = if is_supported { Bytes::copy_from_slice(&frame.body) } else { Bytes::new() };
     let (bytes, frame) = (body.len() + frame.client.len(), Frame { body, ..frame });
     let (broker, client) = (broker.clone(), client.clone());
-    if is_taken && frame.key == ApiKey::Fetch as i16 {
-        let fetch = async move { client.unless_left(client.fetcher.answer(&broker, &frame)).await };
-        return Waiting { answering: Box::pin(fetch), bytes };
+    if is_supported && frame.key == ApiKey::Fetch as i16 {
+        let fetch = async move { client.unless_disconnected(client.fetcher.handle(&broker, &frame)).await };
+        return PendingRequest { response: Box::pin(fetch), bytes };
     }
     if matches!(frame.api(), Some(ApiKey::JoinGroup | ApiKey::SyncGroup)) {
-        let wait = async move { client.unless_left(answer_held(&broker, &frame, &client)).await };
-        return Waiting { answering: Box::pin(wait), bytes };
+        let wait = async move { client.unless_disconnected(handle_with_memory(&broker, &frame, &client)).await };
+        return PendingRequest { response: Box::pin(wait), bytes };
     }
-    Waiting { answering: Box::pin(async move { answer_held(&broker, &frame, &client).await }), bytes }
+    PendingRequest { response: Box::pin(async move { handle_with_memory(&broker, &frame, &client).await }), bytes }
 }
 
 /// Handles a request, and reserves memory if the response is large. If none is free, a read-only request drops its
 /// response while it waits, and then runs again.
-async fn answer_held(broker: &Arc<Broker>, frame: &Frame, client: &Client) -> Result<Answer, Malformed> {
-    let first = answer(broker, frame, client).await?;
+async fn handle_with_memory(broker: &Arc<Broker>, frame: &Frame, client: &Client) -> Result<Response, Malformed> {
+    let first = handle(broker, frame, client).await?;
     let length = first.frame.len();
     let key = frame.api();
 
     if length <= SMALL_BYTES {
         return Ok(first);
     }
-    if let Some(held) = broker.answer_memory.take(length).now_or_never() {
-        return Ok(Answer { held, ..first });
+    if let Some(held) = broker.response_memory.take(length).now_or_never() {
+        return Ok(Response { held, ..first });
     }
-    if !key.is_some_and(only_reads) {
-        return Ok(Answer { held: broker.answer_memory.take(length).await, ..first });
+    if !key.is_some_and(is_read_only) {
+        return Ok(Response { held: broker.response_memory.take(length).await, ..first });
     }
     drop(first);
-    let held = broker.answer_memory.take(length).await;
-    let again = answer(broker, frame, client).await?;
-    Ok(Answer { held: memory::keep(held, again.frame.len()), ..again })
+    let held = broker.response_memory.take(length).await;
+    let again = handle(broker, frame, client).await?;
+    Ok(Response { held: memory::keep(held, again.frame.len()), ..again })
 }
 
 /// Whether a request is safe to run twice.
-fn only_reads(key: ApiKey) -> bool {
+fn is_read_only(key: ApiKey) -> bool {
     use ApiKey::{DescribeConfigs, DescribeGroups, DescribeLogDirs, ListGroups, ListOffsets, Metadata, OffsetFetch};
     matches!(
         key,
@@ -163,57 +163,57 @@ fn only_reads(key: ApiKey) -> bool {
     )
 }
 
-async fn answer(broker: &Arc<Broker>, frame: &Frame, client: &Client) -> Result<Answer, Malformed> {
+async fn handle(broker: &Arc<Broker>, frame: &Frame, client: &Client) -> Result<Response, Malformed> {
     if frame.api().is_some_and(|key| matches!(key, ApiKey::ApiVersions)) {
-        return Ok(versions::answer(frame, broker.manners.users.is_some()).unwrap_or_default().into());
+        return Ok(versions::handle(frame, broker.options.users.is_some()).unwrap_or_default().into());
     }
-    let Some(key) = frame.api().filter(|_| versions::is_taken(frame)) else {
-        return Ok(unsupported::answer(frame).into());
+    let Some(key) = frame.api().filter(|_| versions::is_supported(frame)) else {
+        return Ok(unsupported::handle(frame).into());
     };
     let actor = &*client.actor;
-    let advertised = client.advertised.as_deref().unwrap_or(&broker.manners.advertised);
+    let advertised = client.advertised.as_deref().unwrap_or(&broker.options.advertised);
     if !matches!(
         key,
         ApiKey::Heartbeat | ApiKey::JoinGroup | ApiKey::SyncGroup | ApiKey::LeaveGroup | ApiKey::InitProducerId
     ) {
         broker.refresh().await;
     }
-    let answer = match key {
+    let response = match key {
         ApiKey::Metadata => {
-            frame.answer(&metadata::answer(broker, frame.decode()?, frame.version, actor, advertised).await)
+            frame.answer(&metadata::handle(broker, frame.decode()?, frame.version, actor, advertised).await)
         }
-        ApiKey::CreateTopics => frame.answer(&create_topics::answer(broker, frame.decode()?, actor).await),
-        ApiKey::OffsetForLeaderEpoch => frame.answer(&leader_epoch::answer(broker, frame.decode()?).await),
-        ApiKey::ListOffsets => frame.answer(&list_offsets::answer(broker, frame.decode()?, frame.version).await),
-        ApiKey::InitProducerId => frame.answer(&init_producer::answer(broker, &frame.decode()?)),
-        ApiKey::DeleteTopics => frame.answer(&delete_topics::answer(broker, frame.decode()?, actor).await),
-        ApiKey::CreatePartitions => frame.answer(&create_partitions::answer(broker, frame.decode()?, actor).await),
-        ApiKey::DeleteRecords => frame.answer(&delete_records::answer(broker, frame.decode()?, actor).await),
-        ApiKey::DescribeConfigs => frame.answer(&describe_configs::answer(broker, frame.decode()?).await),
-        ApiKey::AlterConfigs => frame.answer(&alter_configs::answer(broker, frame.decode()?, actor).await),
+        ApiKey::CreateTopics => frame.answer(&create_topics::handle(broker, frame.decode()?, actor).await),
+        ApiKey::OffsetForLeaderEpoch => frame.answer(&leader_epoch::handle(broker, frame.decode()?).await),
+        ApiKey::ListOffsets => frame.answer(&list_offsets::handle(broker, frame.decode()?, frame.version).await),
+        ApiKey::InitProducerId => frame.answer(&init_producer::handle(broker, &frame.decode()?)),
+        ApiKey::DeleteTopics => frame.answer(&delete_topics::handle(broker, frame.decode()?, actor).await),
+        ApiKey::CreatePartitions => frame.answer(&create_partitions::handle(broker, frame.decode()?, actor).await),
+        ApiKey::DeleteRecords => frame.answer(&delete_records::handle(broker, frame.decode()?, actor).await),
+        ApiKey::DescribeConfigs => frame.answer(&describe_configs::handle(broker, frame.decode()?).await),
+        ApiKey::AlterConfigs => frame.answer(&alter_configs::handle(broker, frame.decode()?, actor).await),
         ApiKey::IncrementalAlterConfigs => {
-            frame.answer(&alter_configs::answer_incremental(broker, frame.decode()?, actor).await)
+            frame.answer(&alter_configs::handle_incremental(broker, frame.decode()?, actor).await)
         }
         ApiKey::DescribeLogDirs => {
-            frame.answer(&describe_log_dirs::answer(broker, frame.decode()?, frame.version).await)
+            frame.answer(&describe_log_dirs::handle(broker, frame.decode()?, frame.version).await)
         }
-        ApiKey::DescribeCluster => frame.answer(&describe_cluster::answer(broker, &frame.decode()?, advertised)),
+        ApiKey::DescribeCluster => frame.answer(&describe_cluster::handle(broker, &frame.decode()?, advertised)),
         ApiKey::FindCoordinator => {
-            frame.answer(&find_coordinator::answer(broker, frame.decode()?, frame.version, advertised).await)
+            frame.answer(&find_coordinator::handle(broker, frame.decode()?, frame.version, advertised).await)
         }
-        ApiKey::JoinGroup => frame.answer(&join_group::answer(broker, frame.decode()?, frame, actor).await),
-        ApiKey::SyncGroup => frame.answer(&sync_group::answer(broker, frame.decode()?, frame).await),
-        ApiKey::Heartbeat => frame.answer(&heartbeat::answer(broker, &frame.decode()?)),
-        ApiKey::LeaveGroup => frame.answer(&leave_group::answer(broker, frame.decode()?, frame.version)),
-        ApiKey::OffsetCommit => frame.answer(&offset_commit::answer(broker, frame.decode()?).await),
-        ApiKey::OffsetFetch => frame.answer(&offset_fetch::answer(broker, frame.decode()?, frame.version)),
-        ApiKey::OffsetDelete => frame.answer(&offset_delete::answer(broker, frame.decode()?).await),
-        ApiKey::ListGroups => frame.answer(&list_groups::answer(broker, &frame.decode()?)),
-        ApiKey::DescribeGroups => frame.answer(&describe_groups::answer(broker, frame.decode()?)),
-        ApiKey::DeleteGroups => frame.answer(&delete_groups::answer(broker, frame.decode()?).await),
+        ApiKey::JoinGroup => frame.answer(&join_group::handle(broker, frame.decode()?, frame, actor).await),
+        ApiKey::SyncGroup => frame.answer(&sync_group::handle(broker, frame.decode()?, frame).await),
+        ApiKey::Heartbeat => frame.answer(&heartbeat::handle(broker, &frame.decode()?)),
+        ApiKey::LeaveGroup => frame.answer(&leave_group::handle(broker, frame.decode()?, frame.version)),
+        ApiKey::OffsetCommit => frame.answer(&offset_commit::handle(broker, frame.decode()?).await),
+        ApiKey::OffsetFetch => frame.answer(&offset_fetch::handle(broker, frame.decode()?, frame.version)),
+        ApiKey::OffsetDelete => frame.answer(&offset_delete::handle(broker, frame.decode()?).await),
+        ApiKey::ListGroups => frame.answer(&list_groups::handle(broker, &frame.decode()?)),
+        ApiKey::DescribeGroups => frame.answer(&describe_groups::handle(broker, frame.decode()?)),
+        ApiKey::DeleteGroups => frame.answer(&delete_groups::handle(broker, frame.decode()?).await),
         _ => None,
     };
-    Ok(answer.unwrap_or_else(|| unsupported::answer(frame)).into())
+    Ok(response.unwrap_or_else(|| unsupported::handle(frame)).into())
 }
 
 /// There are no ACLs, so every operation on a resource is allowed. Each bit is an ACL operation code.
@@ -226,7 +226,7 @@ fn operations(is_requested: bool, allowed: i32) -> i32 {
 }
 
 /// Looks up a partition and checks the request's leader epoch. An epoch of -1 skips the check.
-fn led_partition(broker: &Broker, topic: &str, partition: i32, epoch: i32) -> Result<strandline::Log, ResponseError> {
+fn partition_at_epoch(broker: &Broker, topic: &str, partition: i32, epoch: i32) -> Result<strandline::Log, ResponseError> {
     let log = broker.topics.log(topic, partition).ok_or(ResponseError::UnknownTopicOrPartition)?;
     let current = kafka_epoch(log.leader_epoch());
     match epoch {
@@ -250,15 +250,15 @@ async fn acknowledged_end(log: &strandline::Log) -> strandline::Offset {
 }
 
 /// Removes duplicates, so that a request cannot inflate its response by naming one item many times.
-fn each_once<T, K: Ord>(asked: Vec<T>, name: impl Fn(&T) -> K) -> Vec<T> {
+fn deduplicate<T, K: Ord>(items: Vec<T>, name: impl Fn(&T) -> K) -> Vec<T> {
     let mut seen = BTreeSet::new();
-    asked.into_iter().filter(|one| seen.insert(name(one))).collect()
+    items.into_iter().filter(|one| seen.insert(name(one))).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker::{Manners, configured};
+    use crate::broker::{BrokerOptions, configured};
     use crate::limits::Limits;
     use crate::record::own;
     use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
@@ -268,7 +268,7 @@ mod tests {
 
     fn broker(root: &std::path::Path) -> Arc<Broker> {
         let config = Config { segment_bytes: 4 << 20, ..configured(Config::new(root)) };
-        let manners = Manners {
+        let options = BrokerOptions {
             advertised: std::net::SocketAddr::from(([127, 0, 0, 1], 9092)).into(),
             makes_topics: true,
             partitions: 1,
@@ -278,7 +278,7 @@ mod tests {
             users: None,
         };
         let store = Arc::new(Store::open(config).expect("a store"));
-        Arc::new(Broker::new(store, Limits::default(), manners).expect("a broker"))
+        Arc::new(Broker::new(store, Limits::default(), options).expect("a broker"))
     }
 
     fn frame<R: Request>(request: &R, version: i16) -> Frame {
@@ -289,10 +289,10 @@ mod tests {
 
     /// Topic names are slices of the frame, so keeping one would keep the whole frame alive.
     #[test]
-    fn a_produce_that_waits_for_its_answer_has_let_go_of_its_batches() {
-        let place = tempfile::tempdir().expect("a directory");
-        let broker = broker(place.path());
-        broker.store().create_topic(&Topic::new("t").expect("short"), 1).expect("made");
+    fn a_pending_produce_does_not_hold_its_frame() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let broker = broker(dir.path());
+        broker.store().create_topic(&Topic::new("t").expect("a valid name"), 1).expect("created");
         let batch = own::batch(0, [(None, None, Some(&b"value"[..]), &[][..])]);
         let data = PartitionProduceData::default().with_records(Some(batch.into()));
         let name = StrBytes::from_static_str("t").into();
@@ -301,7 +301,7 @@ mod tests {
         let frame = frame(&request, 9);
         let sent = frame.body.clone();
         crate::runtime::LocalRuntime::new().expect("a runtime").block_on(async {
-            let waiting = take_produces(&broker, vec![frame]).await;
+            let waiting = dispatch_produces(&broker, vec![frame]).await;
             assert!(sent.is_unique(), "something of the frame is held");
             drop(waiting);
         });
@@ -309,18 +309,18 @@ mod tests {
 
     /// Otherwise thousands of clients could each request megabytes and never read them.
     #[test]
-    fn a_large_answer_waits_for_memory() {
-        let place = tempfile::tempdir().expect("a directory");
-        let broker = broker(place.path());
+    fn a_large_response_waits_for_memory() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let broker = broker(dir.path());
         let groups = (0..3_000).map(|number| StrBytes::from_string(format!("{number:040}")).into()).collect();
         let frame = frame(&DescribeGroupsRequest::default().with_groups(groups), 5);
         crate::runtime::LocalRuntime::new().expect("a runtime").block_on(async {
-            let all = broker.answer_memory.take(usize::MAX).await;
-            let mut waiting = take(&broker, frame, &Rc::default());
-            assert!((&mut waiting.answering).now_or_never().is_none(), "all memory is held by others");
+            let all = broker.response_memory.take(usize::MAX).await;
+            let mut waiting = dispatch(&broker, frame, &Rc::default());
+            assert!((&mut waiting.response).now_or_never().is_none(), "all memory is held by others");
             drop(all);
-            let answer = waiting.answering.await.expect("an answer");
-            assert!(answer.frame.len() > SMALL_BYTES && answer.held.is_some(), "{} bytes", answer.frame.len());
+            let response = waiting.response.await.expect("a response");
+            assert!(response.frame.len() > SMALL_BYTES && response.held.is_some(), "{} bytes", response.frame.len());
         });
     }
 }

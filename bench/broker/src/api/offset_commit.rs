@@ -6,8 +6,8 @@ use kafka_protocol::messages::offset_commit_response::{OffsetCommitResponseParti
 use kafka_protocol::messages::{OffsetCommitRequest, OffsetCommitResponse};
 use strandline_sweeper::node::Committed;
 
-pub(super) async fn answer(broker: &Broker, request: OffsetCommitRequest) -> OffsetCommitResponse {
-    let asker = (&*request.member_id, request.group_instance_id.as_deref(), request.generation_id_or_member_epoch);
+pub(super) async fn handle(broker: &Broker, request: OffsetCommitRequest) -> OffsetCommitResponse {
+    let identity = (&*request.member_id, request.group_instance_id.as_deref(), request.generation_id_or_member_epoch);
 
     let (mut changes, mut errors) = (Vec::new(), Vec::new());
     for topic in &request.topics {
@@ -34,7 +34,7 @@ pub(super) async fn answer(broker: &Broker, request: OffsetCommitRequest) -> Off
             errors.push(error);
         }
     }
-    let committed = broker.groups.commit(&broker.node, &request.group_id, asker, &changes).await;
+    let committed = broker.groups.commit(&broker.node, &request.group_id, identity, &changes).await;
     let mut errors = errors.into_iter();
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|partition| {

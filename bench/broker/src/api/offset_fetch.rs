@@ -1,6 +1,6 @@
 //! Handles OffsetFetch, which returns committed offsets, or -1 for a partition without one.
 
-use super::each_once;
+use super::deduplicate;
 use crate::broker::Broker;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::offset_fetch_response::{
@@ -17,21 +17,21 @@ type Found = BTreeMap<String, BTreeMap<i32, Lookup>>;
 
 type Lookup = Result<Option<Committed>, ResponseError>;
 
-pub(super) fn answer(broker: &Broker, request: OffsetFetchRequest, version: i16) -> OffsetFetchResponse {
+pub(super) fn handle(broker: &Broker, request: OffsetFetchRequest, version: i16) -> OffsetFetchResponse {
     let error = if broker.node.has_offsets() { 0 } else { ResponseError::NotCoordinator.code() };
     if version < 8 {
-        let wanted = request.topics.map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)));
-        let topics = find(broker, &request.group_id, wanted).into_iter().map(|(name, partitions)| {
+        let requested = request.topics.map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)));
+        let topics = find(broker, &request.group_id, requested).into_iter().map(|(name, partitions)| {
             OffsetFetchResponseTopic::default()
                 .with_name(topic_name(name))
-                .with_partitions(partitions.into_iter().map(|of| told(of, error)).collect())
+                .with_partitions(partitions.into_iter().map(|entry| partition_response(entry, error)).collect())
         });
         return OffsetFetchResponse::default().with_error_code(error).with_topics(topics.collect());
     }
-    let groups = each_once(request.groups, |group| group.group_id.clone()).into_iter().map(|group| {
-        let wanted = group.topics.map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)));
-        let topics = find(broker, &group.group_id, wanted).into_iter().map(|(name, partitions)| {
-            let partitions = partitions.into_iter().map(|of| newer(told(of, error)));
+    let groups = deduplicate(request.groups, |group| group.group_id.clone()).into_iter().map(|group| {
+        let requested = group.topics.map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)));
+        let topics = find(broker, &group.group_id, requested).into_iter().map(|(name, partitions)| {
+            let partitions = partitions.into_iter().map(|entry| to_v8(partition_response(entry, error)));
             OffsetFetchResponseTopics::default().with_name(topic_name(name)).with_partitions(partitions.collect())
         });
         OffsetFetchResponseGroup::default()
@@ -47,16 +47,16 @@ fn topic_name(name: String) -> TopicName {
 }
 
 /// Looks up a group's offsets for the given partitions, or for all of them.
-fn find(broker: &Broker, group: &str, wanted: Option<impl Iterator<Item = (TopicName, Vec<i32>)>>) -> Found {
+fn find(broker: &Broker, group: &str, requested: Option<impl Iterator<Item = (TopicName, Vec<i32>)>>) -> Found {
     let mut found = Found::new();
-    let Some(wanted) = wanted else {
+    let Some(requested) = requested else {
         for (log, committed) in broker.node.committed_by(group) {
             let Some(topic) = log.id().topic.as_readable() else { continue };
             found.entry(topic.to_owned()).or_default().insert(log.id().range.get() as i32, Ok(Some(committed)));
         }
         return found;
     };
-    for (topic, partitions) in wanted {
+    for (topic, partitions) in requested {
         let committed = |index| match broker.topics.log(&topic, index) {
             // Without an offset, the consumer would start over or skip to the end.
             Some(log) if !broker.node.has_offsets_of(log.id()) => (index, Err(ResponseError::UnstableOffsetCommit)),
@@ -67,10 +67,10 @@ fn find(broker: &Broker, group: &str, wanted: Option<impl Iterator<Item = (Topic
     found
 }
 
-fn told((partition, committed): (i32, Lookup), error: i16) -> OffsetFetchResponsePartition {
+fn partition_response((partition, committed): (i32, Lookup), error: i16) -> OffsetFetchResponsePartition {
     let error = committed.as_ref().err().filter(|_| error == 0).map_or(error, ResponseError::code);
     let (offset, epoch, metadata) =
-        committed.unwrap_or(None).map_or((-1, -1, String::new()), |of| (of.offset, of.leader_epoch, of.metadata));
+        committed.unwrap_or(None).map_or((-1, -1, String::new()), |entry| (entry.offset, entry.leader_epoch, entry.metadata));
     OffsetFetchResponsePartition::default()
         .with_partition_index(partition)
         .with_committed_offset(offset)
@@ -80,11 +80,11 @@ fn told((partition, committed): (i32, Lookup), error: i16) -> OffsetFetchRespons
 }
 
 /// Converts a partition's result to the type that versions 8 and later use.
-fn newer(of: OffsetFetchResponsePartition) -> OffsetFetchResponsePartitions {
+fn to_v8(entry: OffsetFetchResponsePartition) -> OffsetFetchResponsePartitions {
     OffsetFetchResponsePartitions::default()
-        .with_partition_index(of.partition_index)
-        .with_committed_offset(of.committed_offset)
-        .with_committed_leader_epoch(of.committed_leader_epoch)
-        .with_metadata(of.metadata)
-        .with_error_code(of.error_code)
+        .with_partition_index(entry.partition_index)
+        .with_committed_offset(entry.committed_offset)
+        .with_committed_leader_epoch(entry.committed_leader_epoch)
+        .with_metadata(entry.metadata)
+        .with_error_code(entry.error_code)
 }

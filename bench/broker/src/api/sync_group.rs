@@ -12,12 +12,12 @@ use std::time::Duration;
 /// A slow disk delays an assignment no longer than this.
 const SAVE_WAIT: Duration = Duration::from_secs(2);
 
-pub(super) async fn answer(broker: &Arc<Broker>, request: SyncGroupRequest, frame: &Frame) -> SyncGroupResponse {
-    let asker = (&*request.member_id, request.group_instance_id.as_deref(), request.generation_id);
+pub(super) async fn handle(broker: &Arc<Broker>, request: SyncGroupRequest, frame: &Frame) -> SyncGroupResponse {
+    let identity = (&*request.member_id, request.group_instance_id.as_deref(), request.generation_id);
     let differs = |sent: &Option<StrBytes>, actual: &str| sent.as_deref().is_some_and(|sent| sent != actual);
     let lacks_protocol = frame.version >= 5 && (request.protocol_type.is_none() || request.protocol_name.is_none());
     if lacks_protocol
-        || broker.groups.look_at(&request.group_id, |group| {
+        || broker.groups.inspect(&request.group_id, |group| {
             group.is_some_and(|group| {
                 group.generation == request.generation_id
                     && (differs(&request.protocol_type, &group.protocol_type)
@@ -27,11 +27,11 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: SyncGroupRequest, fram
     {
         return SyncGroupResponse::default().with_error_code(ResponseError::InconsistentGroupProtocol.code());
     }
-    let shared = request.assignments.iter();
+    let assignments = request.assignments.iter();
     // Copy, since a slice would keep the whole request buffer alive.
-    let shared = shared.map(|of| (of.member_id.to_string(), Bytes::copy_from_slice(&of.assignment))).collect();
-    let mut synced = match broker.groups.sync(&request.group_id, asker, shared) {
-        Ok(syncs) => syncs.await.unwrap_or(Err(ResponseError::CoordinatorNotAvailable)),
+    let assignments = assignments.map(|entry| (entry.member_id.to_string(), Bytes::copy_from_slice(&entry.assignment))).collect();
+    let mut synced = match broker.groups.sync(&request.group_id, identity, assignments) {
+        Ok(receiver) => receiver.await.unwrap_or(Err(ResponseError::CoordinatorNotAvailable)),
         Err(error) => Err(error),
     };
     if let Ok(synced) = &mut synced {

@@ -7,7 +7,7 @@ use kafka_protocol::messages::{self, ApiKey, ElectLeadersResponse};
 use kafka_protocol::protocol::StrBytes;
 
 /// Encodes the error in the request's response type. If that type is unknown, the body is only the error code.
-pub(super) fn answer(frame: &Frame) -> BytesMut {
+pub(super) fn handle(frame: &Frame) -> BytesMut {
     let is_known = frame.api().is_some_and(|key| {
         let versions = key.valid_versions();
         (0..=versions.max).contains(&frame.version)
@@ -24,16 +24,16 @@ pub(super) fn answer(frame: &Frame) -> BytesMut {
     // A client that ignores ApiVersions sends version 0. Where Kafka has dropped that, the response did not change.
     let version = frame.api().map_or(0, |key| frame.version.max(key.valid_versions().min));
     // Maps each request to a response type that has a top-level error code, and possibly a message.
-    macro_rules! said {
-        ($($request:ident: $answer:ident $(. $with_message:ident)?),* $(,)?) => {
+    macro_rules! error_response {
+        ($($request:ident: $response:ident $(. $with_message:ident)?),* $(,)?) => {
             match frame.api().filter(|_| is_known) {
-                $(Some(ApiKey::$request) => frame.answer_in(&messages::$answer::default().with_error_code(error)$(.$with_message(text()))?, version),)*
+                $(Some(ApiKey::$request) => frame.answer_in(&messages::$response::default().with_error_code(error)$(.$with_message(text()))?, version),)*
                 Some(key) => itemized(frame, key, version, text()),
                 _ => None,
             }
         };
     }
-    let said = said!(
+    let encoded = error_response!(
         AddOffsetsToTxn: AddOffsetsToTxnResponse,
         AlterPartitionReassignments: AlterPartitionReassignmentsResponse.with_error_message,
         ConsumerGroupHeartbeat: ConsumerGroupHeartbeatResponse.with_error_message,
@@ -51,7 +51,7 @@ pub(super) fn answer(frame: &Frame) -> BytesMut {
         SaslAuthenticate: SaslAuthenticateResponse.with_error_message,
         SaslHandshake: SaslHandshakeResponse,
     );
-    said.unwrap_or_else(|| frame.error(error))
+    encoded.unwrap_or_else(|| frame.error(error))
 }
 
 /// For responses that have an error only for each item. The request is not read, so they get one item.

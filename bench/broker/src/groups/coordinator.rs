@@ -2,7 +2,7 @@
 
 use super::expiry::Expiry;
 use super::group::{Group, Phase};
-use super::member::{Asker, Entering, Joined, Synced};
+use super::member::{MemberIdentity, JoinRequest, JoinResult, SyncResult};
 use super::saved::{self, Saved};
 use crate::errors;
 use crate::limits::{self, GroupLimits};
@@ -25,7 +25,7 @@ const NAME_BYTES_MAX: usize = 1 << 10;
 const SESSION_MIN: Duration = Duration::from_millis(100);
 
 /// The minimum interval between checks of the timers.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const TICK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The interval between scans for unused groups.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
@@ -36,19 +36,19 @@ pub(crate) struct Groups {
     pub limits: GroupLimits,
     /// The memory limit for the members of all groups. A join or an assignment beyond it is refused.
     bytes_max: usize,
-    all: Mutex<All>,
+    all: Mutex<GroupTable>,
     expiry: Mutex<Expiry>,
     /// Locked while groups are being saved.
     pub saved: Arc<tokio::sync::Mutex<Saved>>,
     /// Notified when a group needs saving.
     pub unsaved: Notify,
     changed: Notify,
-    named: AtomicU64,
+    next_member_number: AtomicU64,
 }
 
 /// The groups that are in memory.
 #[derive(Debug, Default)]
-struct All {
+struct GroupTable {
     groups: BTreeMap<String, Group>,
     /// The memory that their members use.
     bytes: usize,
@@ -93,7 +93,7 @@ impl Groups {
     /// Calls `visit` with the group, client ID and assignment of each member.
     pub(crate) fn for_each_member(&self, mut visit: impl FnMut((&str, &str), &[u8])) {
         for (name, group) in &locked(&self.all).groups {
-            group.members.values().for_each(|member| visit((name, &member.said.client), &member.assignment));
+            group.members.values().for_each(|member| visit((name, &member.request.client), &member.assignment));
         }
     }
 
@@ -145,9 +145,9 @@ impl Groups {
             return Err(ResponseError::InvalidGroupId);
         }
         let mut all = locked(&self.all);
-        let All { groups, bytes, unsaved, .. } = &mut *all;
+        let GroupTable { groups, bytes, unsaved, .. } = &mut *all;
         if groups.len() >= self.limits.groups_max {
-            groups.retain(|_, group| !group.is_forgotten());
+            groups.retain(|_, group| !group.is_unused());
         }
         if !groups.contains_key(name) && groups.len() >= self.limits.groups_max {
             limits::report("--groups", format_args!("{} groups have members", groups.len()));
@@ -165,12 +165,12 @@ impl Groups {
         let group = groups.entry(name.to_owned()).or_default();
         let (now, before) = (Instant::now(), group.bytes());
         group.members_max = Some(self.limits.members_max);
-        group.go_on(now);
+        group.tick(now);
         let done = work(group, now);
         self.note_change(name, group, unsaved);
         *bytes = *bytes - before + group.bytes();
         // One that had members stays listed as empty, until it is deleted or the next expiry.
-        if group.is_forgotten() && group.protocol_type.is_empty() {
+        if group.is_unused() && group.protocol_type.is_empty() {
             groups.remove(name);
         }
         drop(all);
@@ -182,31 +182,31 @@ impl Groups {
     pub(crate) fn join(
         &self,
         name: &str,
-        said: Entering,
-        asks_back: bool,
-    ) -> Result<Receiver<Result<Joined, ResponseError>>, (ResponseError, String)> {
-        if said.session > self.limits.session_max {
-            limits::report("--session-timeout", format_args!("it asks for a session of {:?}", said.session));
+        request: JoinRequest,
+        requires_rejoin: bool,
+    ) -> Result<Receiver<Result<JoinResult, ResponseError>>, (ResponseError, String)> {
+        if request.session_timeout > self.limits.session_max {
+            limits::report("--session-timeout", format_args!("it asks for a session of {:?}", request.session_timeout));
         }
-        if !(SESSION_MIN..=self.limits.session_max).contains(&said.session) {
-            return Err((ResponseError::InvalidSessionTimeout, said.id));
+        if !(SESSION_MIN..=self.limits.session_max).contains(&request.session_timeout) {
+            return Err((ResponseError::InvalidSessionTimeout, request.id));
         }
         // The timestamp keeps member IDs unique across restarts of the broker.
-        let number = self.named.fetch_add(1, Ordering::Relaxed);
-        let id = format!("{}-{:x}-{number:x}", said.client, clock::read().wall_ms);
-        let known = said.id.clone();
-        let more = said.bytes();
-        self.with(name, more, |group, now| group.join(said, (id, asks_back), now)).map_err(|error| (error, known))?
+        let number = self.next_member_number.fetch_add(1, Ordering::Relaxed);
+        let id = format!("{}-{:x}-{number:x}", request.client, clock::read().wall_ms);
+        let known = request.id.clone();
+        let more = request.bytes();
+        self.with(name, more, |group, now| group.join(request, (id, requires_rejoin), now)).map_err(|error| (error, known))?
     }
 
     pub(crate) fn sync(
         &self,
         name: &str,
-        asker: Asker<'_>,
-        shared: Vec<(String, Bytes)>,
-    ) -> Result<Receiver<Result<Synced, ResponseError>>, ResponseError> {
-        let more = shared.iter().map(|(_, part)| part.len()).sum();
-        self.with(non_empty(name)?, more, |group, now| group.sync(asker, shared, now))?
+        identity: MemberIdentity<'_>,
+        assignments: Vec<(String, Bytes)>,
+    ) -> Result<Receiver<Result<SyncResult, ResponseError>>, ResponseError> {
+        let more = assignments.iter().map(|(_, part)| part.len()).sum();
+        self.with(non_empty(name)?, more, |group, now| group.sync(identity, assignments, now))?
     }
 
     /// Leaves out the partitions whose offsets are on a missing drive. A consumer reads nothing until it has all offsets.
@@ -218,13 +218,13 @@ impl Groups {
         });
     }
 
-    pub(crate) fn heartbeat(&self, node: &Node, name: &str, asker: Asker<'_>) -> Result<(), ResponseError> {
+    pub(crate) fn heartbeat(&self, node: &Node, name: &str, identity: MemberIdentity<'_>) -> Result<(), ResponseError> {
         self.with(non_empty(name)?, 0, |group, now| {
             if group.phase == Phase::Stable && group.withheld.iter().any(|log| node.has_offsets_of(log)) {
                 group.withheld.clear();
-                group.begin(now);
+                group.start_rebalance(now);
             }
-            group.heartbeat(asker, now)
+            group.heartbeat(identity, now)
         })?
     }
 
@@ -232,23 +232,23 @@ impl Groups {
         self.with(non_empty(name)?, 0, |group, now| group.leave(id, instance, now))?
     }
 
-    /// Calls `at` with each group that is in memory, and collects the results.
-    pub(crate) fn look<T>(&self, mut at: impl FnMut(&String, &Group) -> T) -> Vec<T> {
-        locked(&self.all).groups.iter().map(|(name, group)| at(name, group)).collect()
+    /// Calls `visit` with each group that is in memory, and collects the results.
+    pub(crate) fn map_groups<T>(&self, mut visit: impl FnMut(&String, &Group) -> T) -> Vec<T> {
+        locked(&self.all).groups.iter().map(|(name, group)| visit(name, group)).collect()
     }
 
-    /// Calls `at` with one group, or with `None` if it is not in memory.
-    pub(crate) fn look_at<T>(&self, name: &str, at: impl FnOnce(Option<&Group>) -> T) -> T {
-        at(locked(&self.all).groups.get(name))
+    /// Calls `visit` with one group, or with `None` if it is not in memory.
+    pub(crate) fn inspect<T>(&self, name: &str, visit: impl FnOnce(Option<&Group>) -> T) -> T {
+        visit(locked(&self.all).groups.get(name))
     }
 
     pub(crate) fn has_members(&self, name: &str) -> bool {
-        self.look_at(name, |group| group.is_some_and(|group| !group.members.is_empty()))
+        self.inspect(name, |group| group.is_some_and(|group| !group.members.is_empty()))
     }
 
     /// Whether a group has members or offsets.
     pub(crate) fn is_known(&self, node: &Node, name: &str) -> bool {
-        self.look_at(name, |group| group.is_some()) || !node.committed_by(name).is_empty()
+        self.inspect(name, |group| group.is_some()) || !node.committed_by(name).is_empty()
     }
 
     /// Durably commits offsets, or deletes those that are `None`.
@@ -256,10 +256,10 @@ impl Groups {
         &self,
         node: &Node,
         name: &str,
-        asker: Asker<'_>,
+        identity: MemberIdentity<'_>,
         changes: &[(Log, Option<Committed>)],
     ) -> Result<(), ResponseError> {
-        self.with(name, 0, |group, now| group.may_commit(asker, now))??;
+        self.with(name, 0, |group, now| group.may_commit(identity, now))??;
         {
             let mut expiry = locked(&self.expiry);
             if expiry.expiring.contains(name) {
@@ -273,22 +273,22 @@ impl Groups {
     /// Deletes a group without members, and its offsets.
     pub(crate) async fn delete(&self, node: &Node, name: &str) -> Result<(), ResponseError> {
         node.delete_group(name).await.map_err(errors::of_commit)?;
-        locked(&self.all).groups.retain(|other, group| other != name || !group.is_forgotten());
+        locked(&self.all).groups.retain(|other, group| other != name || !group.is_unused());
         Ok(())
     }
 
     /// Runs the groups' timers until the future is dropped.
-    pub(crate) async fn keep_time(&self, node: &Node) {
+    pub(crate) async fn run_timers(&self, node: &Node) {
         let mut swept = Instant::now();
         loop {
             let now = Instant::now();
             let due = {
-                let All { groups, bytes, unsaved, .. } = &mut *locked(&self.all);
+                let GroupTable { groups, bytes, unsaved, .. } = &mut *locked(&self.all);
                 for (name, group) in groups.iter_mut() {
-                    group.go_on(now);
+                    group.tick(now);
                     self.note_change(name, group, unsaved);
                 }
-                groups.retain(|_, group| !group.is_forgotten() || !group.protocol_type.is_empty());
+                groups.retain(|_, group| !group.is_unused() || !group.protocol_type.is_empty());
                 *bytes = groups.values().map(Group::bytes).sum();
                 groups.values().filter_map(Group::due).min()
             };
@@ -298,9 +298,9 @@ impl Groups {
             }
             let next = due.map_or(EXPIRY_INTERVAL, |due| due.saturating_duration_since(now).min(EXPIRY_INTERVAL));
             tokio::select! {
-                () = tokio::time::sleep(next.max(LOOK_EVERY)) => {}
+                () = tokio::time::sleep(next.max(TICK_INTERVAL)) => {}
                 // Most changes are heartbeats, so wait and let one scan of all groups cover many of them.
-                () = self.changed.notified() => tokio::time::sleep(LOOK_EVERY).await,
+                () = self.changed.notified() => tokio::time::sleep(TICK_INTERVAL).await,
             }
         }
     }
@@ -309,7 +309,7 @@ impl Groups {
     async fn expire(&self, node: &Node, now: Instant) {
         // A group that has lost its members since the last scan counts as used.
         let used = BTreeSet::from_iter(locked(&self.all).groups.keys().cloned());
-        locked(&self.all).groups.retain(|_, group| !group.is_forgotten());
+        locked(&self.all).groups.retain(|_, group| !group.is_unused());
         let all = node.groups();
         let old = locked(&self.expiry).take_due(&all, now, |group| used.contains(group) || self.has_members(group));
         for group in old {
@@ -334,23 +334,23 @@ mod tests {
 
     /// Every variable-length field counts against the limit, and group IDs are limited in length.
     #[test]
-    fn members_take_no_more_memory_than_they_may_whatever_is_long() {
+    fn every_member_field_counts_against_the_memory_limit() {
         let long = "x".repeat(1 << 20);
         let protocols = vec![("range".to_owned(), Bytes::new())];
-        let (session, protocol_type) = (Duration::from_secs(10), "consumer".to_owned());
-        let plain = Entering { session, protocol_type, protocols, ..Entering::default() };
+        let (session_timeout, protocol_type) = (Duration::from_secs(10), "consumer".to_owned());
+        let plain = JoinRequest { session_timeout, protocol_type, protocols, ..JoinRequest::default() };
         let shapes = [
-            Entering { client: long.clone(), ..plain.clone() },
-            Entering { host: long.clone(), ..plain.clone() },
-            Entering { protocol_type: long.clone(), ..plain.clone() },
-            Entering { instance: Some(long.clone()), ..plain.clone() },
-            Entering { protocols: vec![(long.clone(), Bytes::new())], ..plain.clone() },
+            JoinRequest { client: long.clone(), ..plain.clone() },
+            JoinRequest { host: long.clone(), ..plain.clone() },
+            JoinRequest { protocol_type: long.clone(), ..plain.clone() },
+            JoinRequest { instance: Some(long.clone()), ..plain.clone() },
+            JoinRequest { protocols: vec![(long.clone(), Bytes::new())], ..plain.clone() },
         ];
-        for said in shapes {
+        for request in shapes {
             let groups = Groups::new(64 << 20);
-            let joins = |number: usize| groups.join(&format!("g{number}"), said.clone(), false).err();
-            let refused = (0..=64).find_map(joins).map(|(error, _)| error);
-            assert_eq!(refused, Some(ResponseError::GroupMaxSizeReached), "{} bytes a member", said.bytes());
+            let try_join = |number: usize| groups.join(&format!("g{number}"), request.clone(), false).err();
+            let refused = (0..=64).find_map(try_join).map(|(error, _)| error);
+            assert_eq!(refused, Some(ResponseError::GroupMaxSizeReached), "{} bytes a member", request.bytes());
         }
         let refused = Groups::new(64 << 20).join(&long, plain, false).err();
         assert_eq!(refused.map(|(error, _)| error), Some(ResponseError::InvalidGroupId));

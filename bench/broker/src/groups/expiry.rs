@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 /// How long offsets are kept after a group last had members or committed.
-pub(super) const OFFSETS_KEPT: Duration = Duration::from_secs(7 * 24 * 3_600);
+pub(super) const OFFSETS_RETENTION: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 #[derive(Debug, Default)]
 pub(super) struct Expiry {
@@ -17,14 +17,14 @@ pub(super) struct Expiry {
 impl Expiry {
     /// Notes that a group was last used `ago` before `now`.
     pub fn note_use(&mut self, group: &str, now: Instant, ago: Duration) {
-        self.deadlines.insert(group.to_owned(), now + OFFSETS_KEPT.saturating_sub(ago));
+        self.deadlines.insert(group.to_owned(), now + OFFSETS_RETENTION.saturating_sub(ago));
     }
 
     /// Returns those of `all` groups with offsets that are due, and marks them as expiring.
     pub fn take_due(&mut self, all: &[String], now: Instant, is_used: impl Fn(&String) -> bool) -> Vec<String> {
         let deadline = |group| self.deadlines.get(group).copied().filter(|_| !is_used(group));
         self.deadlines =
-            all.iter().map(|group| (group.clone(), deadline(group).unwrap_or(now + OFFSETS_KEPT))).collect();
+            all.iter().map(|group| (group.clone(), deadline(group).unwrap_or(now + OFFSETS_RETENTION))).collect();
         let due = Vec::from_iter(all.iter().filter(|group| self.deadlines[*group] <= now).cloned());
         self.expiring.extend(due.iter().cloned());
         due
@@ -40,12 +40,12 @@ mod tests {
         let (mut expiry, start) = (Expiry::default(), Instant::now());
         let all = ["reads", "rests", "rested"].map(str::to_owned);
         let reads = |group: &String| group == "reads";
-        expiry.note_use("rested", start, OFFSETS_KEPT / 2);
+        expiry.note_use("rested", start, OFFSETS_RETENTION / 2);
         assert!(expiry.take_due(&all, start, reads).is_empty());
-        assert_eq!(expiry.take_due(&all, start + OFFSETS_KEPT / 2, reads), ["rested"]);
-        assert_eq!(expiry.take_due(&all[..2], start + OFFSETS_KEPT, reads), ["rests"]);
+        assert_eq!(expiry.take_due(&all, start + OFFSETS_RETENTION / 2, reads), ["rested"]);
+        assert_eq!(expiry.take_due(&all[..2], start + OFFSETS_RETENTION, reads), ["rests"]);
         assert!(expiry.expiring.contains("rests"));
-        let stops = start + OFFSETS_KEPT * 2;
+        let stops = start + OFFSETS_RETENTION * 2;
         assert!(expiry.take_due(&all[..1], stops - Duration::from_secs(1), |_| false).is_empty());
         assert_eq!(expiry.take_due(&all[..1], stops, |_| false), ["reads"]);
     }

@@ -7,7 +7,7 @@ use tokio::sync::oneshot::{self, Sender};
 
 /// What a consumer sends when it joins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Entering {
+pub(crate) struct JoinRequest {
     /// The member ID, or empty if none has been assigned yet.
     pub(crate) id: String,
     /// The `group.instance.id` of a static member, which identifies it across restarts.
@@ -17,9 +17,9 @@ pub(crate) struct Entering {
     /// The supported protocols in order of preference, each with its metadata for the leader.
     pub(crate) protocols: Vec<(String, Bytes)>,
     /// The session timeout.
-    pub(crate) session: Duration,
+    pub(crate) session_timeout: Duration,
     /// The rebalance timeout.
-    pub(crate) rebalance: Duration,
+    pub(crate) rebalance_timeout: Duration,
     /// The client ID.
     pub(crate) client: String,
     pub(crate) host: String,
@@ -27,11 +27,11 @@ pub(crate) struct Entering {
     pub(crate) can_skip_assignment: bool,
 }
 
-impl Entering {
+impl JoinRequest {
     /// The memory that it uses, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         let names = [&self.id, &self.protocol_type, &self.client, &self.host].into_iter().chain(&self.instance);
-        let protocols = self.protocols.iter().map(|(name, says)| name.len() + says.len());
+        let protocols = self.protocols.iter().map(|(name, metadata)| name.len() + metadata.len());
         protocols.chain(names.map(String::len)).sum()
     }
 }
@@ -50,7 +50,7 @@ pub(super) fn topics_of(metadata: &[u8]) -> Option<Vec<&[u8]>> {
 
 /// A member's result of the join phase.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Joined {
+pub(crate) struct JoinResult {
     pub(crate) id: String,
     pub(crate) generation: i32,
     pub(crate) protocol: String,
@@ -63,70 +63,70 @@ pub(crate) struct Joined {
 
 /// A member's result of the sync phase.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Synced {
+pub(crate) struct SyncResult {
     pub(crate) assignment: Bytes,
     pub(crate) protocol: String,
 }
 
 /// The member ID, instance ID and generation in a request.
-pub(crate) type Asker<'a> = (&'a str, Option<&'a str>, i32);
+pub(crate) type MemberIdentity<'a> = (&'a str, Option<&'a str>, i32);
 
 /// Completes a pending request. The receiver is dropped when the client disconnects.
-pub(super) type Waits<T> = Sender<Result<T, ResponseError>>;
+pub(super) type Responder<T> = Sender<Result<T, ResponseError>>;
 
 #[derive(Debug)]
 pub(crate) struct Member {
-    pub(crate) said: Entering,
+    pub(crate) request: JoinRequest,
     pub(crate) assignment: Bytes,
-    pub(super) heard: Instant,
+    pub(super) last_seen: Instant,
     /// When it was loaded from the store, if it was.
     pub(super) restored: Option<Instant>,
-    pub(super) joins: Option<Waits<Joined>>,
-    pub(super) syncs: Option<Waits<Synced>>,
+    pub(super) pending_join: Option<Responder<JoinResult>>,
+    pub(super) pending_sync: Option<Responder<SyncResult>>,
 }
 
 impl Member {
-    pub(super) fn new(said: Entering, now: Instant) -> Member {
-        Member { said, assignment: Bytes::new(), heard: now, restored: None, joins: None, syncs: None }
+    pub(super) fn new(request: JoinRequest, now: Instant) -> Member {
+        Member { request, assignment: Bytes::new(), last_seen: now, restored: None, pending_join: None, pending_sync: None }
     }
 
     /// The error for a request with this member's instance ID but another member ID. Fencing is fatal for a client, so
     /// a restored member, which may be the outdated one, fences others only after it has sent a request.
-    pub(super) fn refusal_of_namesake(&self) -> ResponseError {
-        if self.restored == Some(self.heard) { ResponseError::UnknownMemberId } else { ResponseError::FencedInstanceId }
+    pub(super) fn fencing_error(&self) -> ResponseError {
+        if self.restored == Some(self.last_seen) { ResponseError::UnknownMemberId } else { ResponseError::FencedInstanceId }
     }
 
     /// Whether it has a pending JoinGroup on a connection that is still open.
     pub(super) fn has_joined(&self) -> bool {
-        self.joins.as_ref().is_some_and(|waits| !waits.is_closed())
+        self.pending_join.as_ref().is_some_and(|responder| !responder.is_closed())
     }
 
     /// Whether it has a pending JoinGroup or SyncGroup, which keeps its session alive.
-    pub(super) fn waits(&self) -> bool {
-        self.has_joined() || self.syncs.as_ref().is_some_and(|waits| !waits.is_closed())
+    pub(super) fn is_waiting(&self) -> bool {
+        self.has_joined() || self.pending_sync.as_ref().is_some_and(|responder| !responder.is_closed())
     }
 
     /// When its session expires, unless it sends another request.
-    pub(super) fn lives_until(&self) -> Instant {
-        self.heard + self.said.session
+    pub(super) fn session_deadline(&self) -> Instant {
+        self.last_seen + self.request.session_timeout
     }
 
     /// When to check it next. A waiting member is checked early, to record that it is still connected.
     pub(super) fn due(&self) -> Instant {
-        if self.waits() { self.heard + self.said.session / 8 } else { self.lives_until() }
+        if self.is_waiting() { self.last_seen + self.request.session_timeout / 8 } else { self.session_deadline() }
     }
 
-    pub(super) fn is_gone(&self, now: Instant) -> bool {
-        !self.waits() && now >= self.lives_until()
+    pub(super) fn is_expired(&self, now: Instant) -> bool {
+        !self.is_waiting() && now >= self.session_deadline()
     }
 
-    pub(super) fn knows(&self, protocol: &str) -> bool {
-        self.said.protocols.iter().any(|(name, _)| name == protocol)
+    pub(super) fn supports(&self, protocol: &str) -> bool {
+        self.request.protocols.iter().any(|(name, _)| name == protocol)
     }
 
     /// Whether it may consume `topic`. True if its subscription cannot be decoded.
     pub(crate) fn subscribes_to(&self, topic: &str) -> bool {
-        self.said
+        self.request
             .protocols
             .iter()
             .any(|(_, metadata)| topics_of(metadata).is_none_or(|topics| topics.contains(&topic.as_bytes())))
@@ -134,26 +134,26 @@ impl Member {
 
     /// Its metadata for a protocol.
     pub(crate) fn metadata(&self, protocol: &str) -> Bytes {
-        let of = self.said.protocols.iter().find(|(name, _)| name == protocol);
+        let of = self.request.protocols.iter().find(|(name, _)| name == protocol);
         of.map(|(_, metadata)| metadata.clone()).unwrap_or_default()
     }
 
-    pub(super) fn answer_join(&mut self, answer: Result<Joined, ResponseError>) {
-        if let Some(waits) = self.joins.take() {
-            let _ = waits.send(answer);
+    pub(super) fn complete_join(&mut self, result: Result<JoinResult, ResponseError>) {
+        if let Some(responder) = self.pending_join.take() {
+            let _ = responder.send(result);
         }
     }
 
-    pub(super) fn answer_sync(&mut self, answer: Result<Synced, ResponseError>) {
-        if let Some(waits) = self.syncs.take() {
-            let _ = waits.send(answer);
+    pub(super) fn complete_sync(&mut self, result: Result<SyncResult, ResponseError>) {
+        if let Some(responder) = self.pending_sync.take() {
+            let _ = responder.send(result);
         }
     }
 }
 
 /// A receiver that already holds its result.
-pub(super) fn at_once<T>(answer: Result<T, ResponseError>) -> oneshot::Receiver<Result<T, ResponseError>> {
+pub(super) fn ready<T>(result: Result<T, ResponseError>) -> oneshot::Receiver<Result<T, ResponseError>> {
     let (sender, receiver) = oneshot::channel();
-    let _ = sender.send(answer);
+    let _ = sender.send(result);
     receiver
 }

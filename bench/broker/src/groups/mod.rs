@@ -13,5 +13,5 @@ mod starts;
 
 pub(crate) use coordinator::Groups;
 pub(crate) use group::{Group, Phase};
-pub(crate) use member::{Entering, Joined};
+pub(crate) use member::{JoinRequest, JoinResult};
 pub(crate) use starts::Starts;

@@ -3,7 +3,7 @@
 //! A group is split over several rows. If they come from different saves, it is dropped, and its members join again.
 
 use super::group::{Group, Phase};
-use super::member::Entering;
+use super::member::JoinRequest;
 use bytes::{Buf, BufMut, Bytes};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -98,15 +98,15 @@ pub(super) fn encode(group: Option<&Group>, at_ms: u64) -> Vec<u8> {
     });
     [&group.protocol_type, &group.protocol, &group.leader].into_iter().for_each(|text| put(&mut out, text));
     for member in group.members.values() {
-        let said = &member.said;
-        out.put_slice(&[said.instance.is_some().into(), said.can_skip_assignment.into()]);
-        for text in [&said.id, said.instance.as_deref().unwrap_or_default(), &said.client, &said.host] {
+        let request = &member.request;
+        out.put_slice(&[request.instance.is_some().into(), request.can_skip_assignment.into()]);
+        for text in [&request.id, request.instance.as_deref().unwrap_or_default(), &request.client, &request.host] {
             put(&mut out, text);
         }
-        [said.session, said.rebalance].into_iter().for_each(|timeout| out.put_u64(timeout.as_millis() as u64));
+        [request.session_timeout, request.rebalance_timeout].into_iter().for_each(|timeout| out.put_u64(timeout.as_millis() as u64));
         put(&mut out, &member.assignment);
-        out.put_u32(said.protocols.len() as u32);
-        for (name, metadata) in &said.protocols {
+        out.put_u32(request.protocols.len() as u32);
+        for (name, metadata) in &request.protocols {
             put(&mut out, name);
             put(&mut out, metadata);
         }
@@ -136,25 +136,25 @@ fn decode(mut state: &[u8]) -> Option<Loaded> {
         let (is_static, can_skip_assignment) = (rest.try_get_u8().ok()? != 0, rest.try_get_u8().ok()? != 0);
         let (id, instance, client, host) = (take_text(rest)?, take_text(rest)?, take_text(rest)?, take_text(rest)?);
         let mut timeout = || rest.try_get_u64().ok().map(Duration::from_millis);
-        let (session, rebalance) = (timeout()?, timeout()?);
+        let (session_timeout, rebalance_timeout) = (timeout()?, timeout()?);
         let assignment = take_bytes(rest)?;
         let protocols = (0..rest.try_get_u32().ok()?).map(|_| Some((take_text(rest)?, take_bytes(rest)?)));
-        let said = Entering {
+        let request = JoinRequest {
             id,
             instance: is_static.then_some(instance),
             protocol_type: group.protocol_type.clone(),
             protocols: protocols.collect::<Option<_>>()?,
-            session,
-            rebalance,
+            session_timeout,
+            rebalance_timeout,
             client,
             host,
             can_skip_assignment,
         };
-        group.restore_member(said, assignment, Instant::now());
+        group.restore_member(request, assignment, Instant::now());
     }
     if group.generation < 0 {
         group.generation = !group.generation;
-        group.begin(Instant::now());
+        group.start_rebalance(Instant::now());
     }
     Some(Loaded { at_ms, group: Some(group) })
 }
@@ -167,11 +167,11 @@ mod tests {
     fn a_group_is_loaded_whole_or_not_at_all() {
         let mut group = Group::default();
         let protocols = vec![("range".to_owned(), Bytes::from(vec![7; 2 * PART_BYTES]))];
-        let said = Entering { id: "a".to_owned(), instance: Some(String::new()), protocols, ..Entering::default() };
-        group.restore_member(said.clone(), "all".into(), Instant::now());
+        let request = JoinRequest { id: "a".to_owned(), instance: Some(String::new()), protocols, ..JoinRequest::default() };
+        group.restore_member(request.clone(), "all".into(), Instant::now());
         let parts = |at_ms| BTreeMap::from_iter(split(&encode(Some(&group), at_ms)).enumerate());
         let loaded = joined(&parts(1)).and_then(|state| decode(&state)?.group).expect("a group");
-        assert_eq!((&loaded.members["a"].said, &loaded.members["a"].assignment[..]), (&said, &b"all"[..]));
+        assert_eq!((&loaded.members["a"].request, &loaded.members["a"].assignment[..]), (&request, &b"all"[..]));
 
         let mut interrupted = parts(1);
         interrupted.extend(parts(2).pop_first());

@@ -2,8 +2,8 @@
 //! SaslHandshake, then SaslAuthenticate or, after handshake version 0, a bare token.
 
 use super::connection::{Allowed, BUFFER_BYTES, read_frame};
-use super::line::Line;
-use super::socket::End;
+use super::line::Transport;
+use super::socket::CloseReason;
 use crate::api::versions;
 use crate::broker::Broker;
 use crate::frame::Frame;
@@ -25,15 +25,15 @@ const MECHANISM: &str = "PLAIN";
 const REFUSED_WAIT: Duration = Duration::from_secs(1);
 
 /// How long a rejected client has to close the connection itself.
-const LEAVES_WITHIN: Duration = Duration::from_secs(1);
+const CLOSE_WAIT: Duration = Duration::from_secs(1);
 
 /// Completes the TLS handshake and authentication, if configured. Returns the client's name for the audit log.
-pub(super) async fn greet(
+pub(super) async fn authenticate(
     broker: &Arc<Broker>,
-    (line, peer): (&Line, SocketAddr),
+    (transport, peer): (&Transport, SocketAddr),
     buffer: &mut BytesMut,
-) -> Result<Arc<str>, End> {
-    line.shake_hands(Instant::now() + broker.limits.greeting_max).await?;
+) -> Result<Arc<str>, CloseReason> {
+    transport.handshake(Instant::now() + broker.limits.greeting_max).await?;
     let Some(users) = &broker.users() else {
         // Without authentication, the audit log identifies the client by its address.
         return Ok(Arc::from(format!("kafka@{peer}")));
@@ -48,35 +48,35 @@ pub(super) async fn greet(
     };
     let (deadline, mut is_agreed) = (Instant::now() + broker.limits.greeting_max, false);
     loop {
-        let (frame, _) = read_frame(broker, line, buffer, Allowed::Stranger(deadline)).await?;
+        let (frame, _) = read_frame(broker, transport, buffer, Allowed::Unauthenticated(deadline)).await?;
         let mut known = None;
-        let answer = match frame.api() {
-            Some(ApiKey::ApiVersions) => versions::answer(&frame, true),
+        let response = match frame.api() {
+            Some(ApiKey::ApiVersions) => versions::handle(&frame, true),
             Some(ApiKey::SaslHandshake) if frame.version <= 1 => {
-                let request: SaslHandshakeRequest = frame.decode().map_err(|_| End::Unreadable)?;
+                let request: SaslHandshakeRequest = frame.decode().map_err(|_| CloseReason::Unreadable)?;
                 let refusal = (&*request.mechanism != MECHANISM).then_some(ResponseError::UnsupportedSaslMechanism);
                 is_agreed = refusal.is_none();
-                shake_hands(&frame, refusal)
+                handshake_response(&frame, refusal)
             }
             Some(ApiKey::SaslAuthenticate) if is_agreed => {
-                let request: SaslAuthenticateRequest = frame.decode().map_err(|_| End::Unreadable)?;
+                let request: SaslAuthenticateRequest = frame.decode().map_err(|_| CloseReason::Unreadable)?;
                 known = check(&request.auth_bytes).await;
-                authenticate(&frame, known.is_some())
+                authenticate_response(&frame, known.is_some())
             }
-            _ => return Err(End::Stranger),
+            _ => return Err(CloseReason::Stranger),
         };
-        line.send(answer.ok_or(End::Unreadable)?, deadline + REFUSED_WAIT).await?;
+        transport.send(response.ok_or(CloseReason::Unreadable)?, deadline + REFUSED_WAIT).await?;
         match (known, frame.api()) {
             (Some(user), _) => return Ok(user),
             // This form has no error code: a client that is refused sees the connection close.
             (None, Some(ApiKey::SaslHandshake)) if is_agreed && frame.version == 0 => {
-                let user = check(&read_token(line, buffer, deadline).await?).await.ok_or(End::Refused)?;
-                return line.send(BytesMut::zeroed(4), deadline).await.map(|()| user);
+                let user = check(&read_token(transport, buffer, deadline).await?).await.ok_or(CloseReason::Refused)?;
+                return transport.send(BytesMut::zeroed(4), deadline).await.map(|()| user);
             }
             (None, Some(ApiKey::SaslAuthenticate)) => {
                 // Let the client close first. Some lose a response that is followed by a close, and retry silently.
-                let _ = line.read(&mut BytesMut::with_capacity(1), Instant::now() + LEAVES_WITHIN).await;
-                return Err(End::Refused);
+                let _ = transport.read(&mut BytesMut::with_capacity(1), Instant::now() + CLOSE_WAIT).await;
+                return Err(CloseReason::Refused);
             }
             _ => {}
         }
@@ -84,29 +84,29 @@ pub(super) async fn greet(
 }
 
 /// Reads a length and that many bytes.
-async fn read_token(line: &Line, buffer: &mut BytesMut, deadline: Instant) -> Result<BytesMut, End> {
+async fn read_token(transport: &Transport, buffer: &mut BytesMut, deadline: Instant) -> Result<BytesMut, CloseReason> {
     loop {
         match buffer.first_chunk().map(|length| u32::from_be_bytes(*length) as usize) {
-            Some(length) if length > BUFFER_BYTES => return Err(End::TooLong(length)),
+            Some(length) if length > BUFFER_BYTES => return Err(CloseReason::TooLong(length)),
             Some(length) if buffer.len() >= length + 4 => return Ok(buffer.split_to(length + 4).split_off(4)),
             _ => buffer.reserve(BUFFER_BYTES),
         }
-        line.read(buffer, deadline).await?;
+        transport.read(buffer, deadline).await?;
     }
 }
 
-fn shake_hands(frame: &Frame, refusal: Option<ResponseError>) -> Option<BytesMut> {
+fn handshake_response(frame: &Frame, refusal: Option<ResponseError>) -> Option<BytesMut> {
     let error = refusal.map_or(0, |error| error.code());
     let mechanisms = vec![StrBytes::from_static_str(MECHANISM)];
     frame.answer(&SaslHandshakeResponse::default().with_error_code(error).with_mechanisms(mechanisms))
 }
 
-fn authenticate(frame: &Frame, is_known: bool) -> Option<BytesMut> {
-    let answer = SaslAuthenticateResponse::default();
+fn authenticate_response(frame: &Frame, is_known: bool) -> Option<BytesMut> {
+    let response = SaslAuthenticateResponse::default();
     if is_known {
-        return frame.answer(&answer);
+        return frame.answer(&response);
     }
     let text = StrBytes::from_static_str("invalid username or password");
     let error = ResponseError::SaslAuthenticationFailed.code();
-    frame.answer(&answer.with_error_code(error).with_error_message(Some(text)))
+    frame.answer(&response.with_error_code(error).with_error_message(Some(text)))
 }

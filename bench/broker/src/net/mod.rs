@@ -8,4 +8,6 @@ mod server;
 pub(crate) mod socket;
 pub mod tls;
 
-pub use server::{Door, serve, serve_listeners};
+/// The earlier name of [`Listener`].
+pub use server::Listener as Door;
+pub use server::{Listener, serve, serve_listeners};

@@ -1,9 +1,9 @@
 //! Sends responses so that a slow client delays only itself. When the memory for Fetch responses is scarce, its unsent
 //! records are dropped, and are read again when the socket can take them.
 
-use super::line::Line;
-use super::socket::{End, SHARED_WAIT};
-use crate::api::{self, Answer};
+use super::line::Transport;
+use super::socket::{CloseReason, SHARED_WAIT};
+use crate::api::{self, Response};
 use crate::broker::Broker;
 use crate::memory::Transfer;
 use crate::old_data::PIECE_BYTES;
@@ -26,58 +26,58 @@ enum Piece {
 
 /// Sends one response.
 struct Sender<'a> {
-    line: &'a Line,
+    transport: &'a Transport,
     broker: &'a Broker,
     deadline: Instant,
     /// Whether `--old-data-rate` applies.
     is_paced: bool,
 }
 
-pub(super) async fn send(line: &Line, broker: &Broker, answer: Answer) -> Result<(), End> {
-    let Answer { frame: mut out, held, is_old } = answer;
-    let mut sender = Sender { line, broker, deadline: Instant::now() + broker.limits.stall_max, is_paced: is_old };
+pub(super) async fn send(transport: &Transport, broker: &Broker, response: Response) -> Result<(), CloseReason> {
+    let Response { frame: mut out, held, is_old } = response;
+    let mut sender = Sender { transport, broker, deadline: Instant::now() + broker.limits.stall_max, is_paced: is_old };
     let runs = std::mem::take(&mut out.runs);
     if runs.is_empty() && !is_old {
         return match &held {
             Some(held) => sender.send_watched(&out.flatten(), broker.memory_of(held).watch(held, 0)).await,
-            None => line.send(out, sender.deadline).await,
+            None => transport.send(out, sender.deadline).await,
         };
     }
     let pieces = sender.offer(out, 0).await?.map(|(bytes, sent)| without_records(&bytes, runs, sent));
     drop(held);
     for piece in pieces.unwrap_or_default() {
         match piece {
-            Piece::Bytes(bytes) => line.send(bytes, sender.deadline).await?,
+            Piece::Bytes(bytes) => transport.send(bytes, sender.deadline).await?,
             Piece::Records { run, checksum, sent } => Box::pin(sender.resend(&run, checksum, sent)).await?,
         }
     }
-    line.drain(sender.deadline).await
+    transport.drain(sender.deadline).await
 }
 
 impl Sender<'_> {
     /// Sends bytes that cannot be read again.
-    async fn send_watched(&self, bytes: &[u8], mut transfer: Transfer<'_>) -> Result<(), End> {
+    async fn send_watched(&self, bytes: &[u8], mut transfer: Transfer<'_>) -> Result<(), CloseReason> {
         // A large send buffer would hide the client's progress for seconds.
-        self.line.limit_unsent(crate::limits::SMALL_BYTES as u32);
+        self.transport.limit_unsent(crate::limits::SMALL_BYTES as u32);
         let mut sent = 0;
         loop {
             let until = self.deadline.min(transfer.next_check);
-            sent += self.line.write_until(&mut [IoSlice::new(&bytes[sent..])], until).await?;
+            sent += self.transport.write_until(&mut [IoSlice::new(&bytes[sent..])], until).await?;
             if sent == bytes.len() {
-                self.line.limit_unsent(0);
-                return self.line.drain(self.deadline).await;
+                self.transport.limit_unsent(0);
+                return self.transport.drain(self.deadline).await;
             }
             if until == self.deadline {
-                return Err(End::Stalled);
+                return Err(CloseReason::Stalled);
             }
             if transfer.blocks_others(sent) {
-                return Err(End::Slow);
+                return Err(CloseReason::Slow);
             }
         }
     }
 
     /// Writes `out` from `sent` on. If the client is slow while memory is scarce, returns the bytes and the count sent.
-    async fn offer(&mut self, mut out: Output, mut sent: usize) -> Result<Option<(BytesMut, usize)>, End> {
+    async fn offer(&mut self, mut out: Output, mut sent: usize) -> Result<Option<(BytesMut, usize)>, CloseReason> {
         let started = Instant::now();
         // The position up to which the rate limit allows sending.
         let mut allowed = sent;
@@ -87,20 +87,20 @@ impl Sender<'_> {
             }
             if self.is_paced && sent == allowed {
                 allowed = out.len().min(sent + PIECE_BYTES);
-                let asked = Instant::now();
+                let wait_started = Instant::now();
                 self.broker.old_data.pass(allowed - sent).await;
-                self.deadline += asked.elapsed();
+                self.deadline += wait_started.elapsed();
             }
             let mut slices = if self.is_paced { vec![IoSlice::new(&out.buffer[..allowed])] } else { out.slices() };
             let mut rest = &mut slices[..];
             IoSlice::advance_slices(&mut rest, sent);
-            let written = self.line.write_until(rest, self.deadline.min(Instant::now() + SLOW_INTERVAL)).await?;
+            let written = self.transport.write_until(rest, self.deadline.min(Instant::now() + SLOW_INTERVAL)).await?;
             sent += written;
             if sent == out.len() {
                 return Ok(None);
             }
             if Instant::now() >= self.deadline {
-                return Err(End::Stalled);
+                return Err(CloseReason::Stalled);
             }
             if written < SLOW_BYTES && self.broker.fetch_memory.is_scarce() {
                 return Ok(Some((out.flatten(), sent)));
@@ -108,10 +108,10 @@ impl Sender<'_> {
         }
     }
 
-    async fn resend(&mut self, run: &Run, checksum: u32, mut sent: usize) -> Result<(), End> {
+    async fn resend(&mut self, run: &Run, checksum: u32, mut sent: usize) -> Result<(), CloseReason> {
         let broker = self.broker;
         loop {
-            self.line.wait_for_space(self.deadline).await?;
+            self.transport.wait_for_space(self.deadline).await?;
             let read = async {
                 // Take the permit first, or a hung bucket would pin the memory of any number of clients.
                 let _turn = if run.from < run.log.eviction().evicted_end() {
@@ -121,7 +121,7 @@ impl Sender<'_> {
                 };
                 (broker.fetch_memory.take(run.span.len()).await, api::read_again(run).await)
             };
-            let (held, read) = timeout_at(self.deadline, read).await.map_err(|_| End::Stalled)?;
+            let (held, read) = timeout_at(self.deadline, read).await.map_err(|_| CloseReason::Stalled)?;
             match read {
                 Ok(bytes) if crc32c::crc32c(&bytes) == checksum => match self.offer(bytes.into(), sent).await? {
                     Some((_, further)) => sent = further,
@@ -131,7 +131,7 @@ impl Sender<'_> {
                     drop(held);
                     tokio::time::sleep(SLOW_INTERVAL).await;
                 }
-                _ => return Err(End::Outdated),
+                _ => return Err(CloseReason::Outdated),
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Accepts connections and distributes them over the network threads.
 
-use super::line::Line;
+use super::line::Transport;
 use super::{connection, socket};
 use crate::broker::{Advertised, Broker};
 use crate::producer_state;
@@ -19,20 +19,20 @@ use tokio::time::Instant;
 const END_WAIT: Duration = Duration::from_secs(6);
 
 /// The pause after `accept` fails, which it does when file descriptors or memory have run out.
-const REFUSED_WAIT: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A listener with optional TLS.
 #[derive(Debug)]
-pub struct Door {
+pub struct Listener {
     /// The bound socket.
     pub listener: TcpListener,
     /// TLS configuration, or `None` for plaintext.
     pub tls: Option<Arc<ServerConfig>>,
 }
 
-impl From<TcpListener> for Door {
-    fn from(listener: TcpListener) -> Door {
-        Door { listener, tls: None }
+impl From<TcpListener> for Listener {
+    fn from(listener: TcpListener) -> Listener {
+        Listener { listener, tls: None }
     }
 }
 
@@ -48,14 +48,14 @@ type Accepted = (TcpStream, SocketAddr, Endpoint, OwnedSemaphorePermit);
 
 /// Serves Kafka clients until `stop` completes, then drains pending responses. Requires a `LocalSet` on a current-thread
 /// tokio runtime, such as that of `tokio-uring`. Its thread is the first of the network threads.
-pub async fn serve(broker: Arc<Broker>, door: Door, stop: impl Future<Output = ()>) {
-    let advertised = broker.manners.advertised.clone();
-    serve_listeners(broker, vec![(door, advertised)], stop).await;
+pub async fn serve(broker: Arc<Broker>, listener: Listener, stop: impl Future<Output = ()>) {
+    let advertised = broker.options.advertised.clone();
+    serve_listeners(broker, vec![(listener, advertised)], stop).await;
 }
 
 /// Like [`serve`], on several listeners. Each advertises its own address to its clients.
-pub async fn serve_listeners(broker: Arc<Broker>, listeners: Vec<(Door, Advertised)>, stop: impl Future<Output = ()>) {
-    let listen = |(Door { listener, tls }, advertised)| {
+pub async fn serve_listeners(broker: Arc<Broker>, listeners: Vec<(Listener, Advertised)>, stop: impl Future<Output = ()>) {
+    let listen = |(Listener { listener, tls }, advertised)| {
         Some((socket::listen(listener)?, Endpoint { tls, advertised: Arc::new(advertised) }))
     };
     let Some(listeners) = listeners.into_iter().map(listen).collect::<Option<Vec<_>>>() else { return };
@@ -79,15 +79,15 @@ pub async fn serve_listeners(broker: Arc<Broker>, listeners: Vec<(Door, Advertis
         }
         senders.push(sender);
     }
-    let keeper = broker.clone();
+    let shared = broker.clone();
     let background = spawn_local(async move {
-        tokio::join!(keeper.groups.keep_time(&keeper.node), save_periodically(&keeper), save_groups(&keeper))
+        tokio::join!(shared.groups.run_timers(&shared.node), save_periodically(&shared), save_groups(&shared))
     });
     // A task of its own, since the local set polls its main future at every wake-up.
     let most = broker.limits.connections_max;
     let accepting = spawn_local(async move {
-        let places = Arc::new(Semaphore::new(most));
-        let all = listeners.into_iter().map(|listener| accept(listener, (&places, most), &senders));
+        let permits = Arc::new(Semaphore::new(most));
+        let all = listeners.into_iter().map(|listener| accept(listener, (&permits, most), &senders));
         futures_util::future::join_all(all).await
     });
     stop.await;
@@ -95,9 +95,9 @@ pub async fn serve_listeners(broker: Arc<Broker>, listeners: Vec<(Door, Advertis
     background.abort();
     let _ = stopping.send(true);
     futures_util::future::OptionFuture::from(local).await;
-    broker.aside(|_| threads.into_iter().for_each(|thread| drop(thread.join()))).await;
+    broker.run_blocking(|_| threads.into_iter().for_each(|thread| drop(thread.join()))).await;
     broker.save_groups().await;
-    broker.aside_alone(save).await;
+    broker.run_serialized(save).await;
 }
 
 async fn save_groups(broker: &Arc<Broker>) {
@@ -116,24 +116,24 @@ async fn save_periodically(broker: &Arc<Broker>) {
     loop {
         producer_state::due(&broker.node).await;
         broker.refresh().await;
-        broker.aside_alone(save).await;
+        broker.run_serialized(save).await;
     }
 }
 
 async fn accept(
     (listener, endpoint): (tokio::net::TcpListener, Endpoint),
-    (places, most): (&Arc<Semaphore>, usize),
+    (permits, most): (&Arc<Semaphore>, usize),
     workers: &[mpsc::UnboundedSender<Accepted>],
 ) {
     for worker in workers.iter().cycle() {
         match listener.accept().await.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
-            Ok((stream, peer)) => match places.clone().try_acquire_owned() {
-                Ok(place) => drop(worker.send((stream, peer, endpoint.clone(), place))),
+            Ok((stream, peer)) => match permits.clone().try_acquire_owned() {
+                Ok(permit) => drop(worker.send((stream, peer, endpoint.clone(), permit))),
                 Err(_) => tracing::warn!(%peer, most, "connection rejected: the --connections limit is reached"),
             },
             Err(error) => {
                 tracing::warn!(%error, "cannot accept connection");
-                tokio::time::sleep(REFUSED_WAIT).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
@@ -154,21 +154,21 @@ impl Worker {
 
     async fn run(mut self) {
         let mut tasks = JoinSet::new();
-        while let Some((stream, peer, Endpoint { tls, advertised }, place)) = self.connections.recv().await {
+        while let Some((stream, peer, Endpoint { tls, advertised }, permit)) = self.connections.recv().await {
             while tasks.try_join_next().is_some() {}
             match tokio::net::TcpStream::from_std(stream)
                 .map_err(Into::into)
-                .and_then(|stream| Line::new(stream, tls.as_ref()))
+                .and_then(|stream| Transport::new(stream, tls.as_ref()))
             {
-                Ok(line) => {
+                Ok(transport) => {
                     let broker = self.broker.clone();
                     let stops = self.stops.clone();
                     tasks.spawn_local(async move {
-                        Box::pin(connection::serve(broker, (&line, peer), Some(advertised), stops)).await;
-                        line.wait_until_closable().await;
+                        Box::pin(connection::serve(broker, (&transport, peer), Some(advertised), stops)).await;
+                        transport.wait_until_closable().await;
                         // In this order, since the client may reconnect as soon as it sees the close.
-                        drop(place);
-                        line.close_by(Instant::now()).await;
+                        drop(permit);
+                        transport.close_by(Instant::now()).await;
                     });
                 }
                 Err(end) => tracing::warn!(%peer, %end, "cannot set up connection"),

@@ -13,7 +13,7 @@ pub(crate) const SHARED_WAIT: Duration = Duration::from_millis(100);
 
 /// Why a connection ends.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum End {
+pub(crate) enum CloseReason {
     #[error("the client disconnected")]
     Left,
     #[error("the broker is shutting down")]
@@ -49,18 +49,18 @@ pub(crate) fn listen(listener: std::net::TcpListener) -> Option<TcpListener> {
         .ok()
 }
 
-pub(crate) async fn readable(stream: &TcpStream, deadline: Instant) -> Result<(), End> {
+pub(crate) async fn readable(stream: &TcpStream, deadline: Instant) -> Result<(), CloseReason> {
     Ok(timeout_at(deadline, std::future::poll_fn(|context| stream.poll_read_ready(context)))
         .await
-        .map_err(|_| End::Stalled)??)
+        .map_err(|_| CloseReason::Stalled)??)
 }
 
 /// Appends the next bytes to `buffer`, which must have spare capacity.
-pub(crate) async fn read(stream: &TcpStream, buffer: &mut BytesMut, deadline: Instant) -> Result<(), End> {
+pub(crate) async fn read(stream: &TcpStream, buffer: &mut BytesMut, deadline: Instant) -> Result<(), CloseReason> {
     loop {
         readable(stream, deadline).await?;
         match stream.try_read_buf(buffer) {
-            Ok(0) => return Err(End::Left),
+            Ok(0) => return Err(CloseReason::Left),
             Ok(_) => break,
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             Err(error) => return Err(error.into()),
@@ -74,7 +74,7 @@ pub(crate) async fn read(stream: &TcpStream, buffer: &mut BytesMut, deadline: In
 }
 
 /// Writes all bytes. One deadline covers the whole transfer, however slowly the client reads.
-pub(crate) async fn send(stream: &TcpStream, output: impl Into<Output>, deadline: Instant) -> Result<(), End> {
+pub(crate) async fn send(stream: &TcpStream, output: impl Into<Output>, deadline: Instant) -> Result<(), CloseReason> {
     let output: Output = output.into();
     let sent = write_until(stream, &mut output.slices(), deadline.min(Instant::now() + SHARED_WAIT)).await?;
     if sent == output.len() {
@@ -82,7 +82,7 @@ pub(crate) async fn send(stream: &TcpStream, output: impl Into<Output>, deadline
     }
     let rest = output.flatten().split_off(sent);
     if write_until(stream, &mut [IoSlice::new(&rest)], deadline).await? < rest.len() {
-        Err(End::Stalled)
+        Err(CloseReason::Stalled)
     } else {
         Ok(())
     }
@@ -93,12 +93,12 @@ pub(crate) async fn write_until(
     stream: &TcpStream,
     mut slices: &mut [IoSlice<'_>],
     deadline: Instant,
-) -> Result<usize, End> {
+) -> Result<usize, CloseReason> {
     let mut sent = 0;
     IoSlice::advance_slices(&mut slices, 0);
     while !slices.is_empty() {
         match stream.try_write_vectored(slices) {
-            Ok(0) => return Err(End::Left),
+            Ok(0) => return Err(CloseReason::Left),
             Ok(bytes) => {
                 sent += bytes;
                 IoSlice::advance_slices(&mut slices, bytes);
@@ -122,7 +122,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn who_takes_an_answer_in_small_pieces_has_no_longer_for_it() {
+    fn slow_reads_do_not_extend_the_send_deadline() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let mut client = std::net::TcpStream::connect(listener.local_addr().expect("an address")).expect("connected");
         let slow = std::thread::spawn(move || {
@@ -134,7 +134,7 @@ mod tests {
         crate::runtime::LocalRuntime::new().expect("a runtime").block_on(async {
             let stream = listen(listener).expect("a listener").accept().await.expect("a connection").0;
             let sent = send(&stream, BytesMut::zeroed(64 << 20), Instant::now() + Duration::from_millis(400)).await;
-            assert!(matches!(sent, Err(End::Stalled)), "{sent:?}");
+            assert!(matches!(sent, Err(CloseReason::Stalled)), "{sent:?}");
         });
         slow.join().expect("read");
     }

@@ -23,7 +23,7 @@ const PRODUCERS_MAX: usize = 1_000;
 
 /// The fields that identify an idempotent producer's batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Numbered {
+pub(crate) struct BatchId {
     pub(crate) producer: i64,
     pub(crate) epoch: i16,
     pub(crate) sequence: i32,
@@ -34,12 +34,12 @@ pub(crate) struct Numbered {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// Append the batch. The value is the log's refusal count from when the producer last had no batch in flight.
-    Take(u64),
+    Append(u64),
     /// The batch is a duplicate of the one at this offset.
     Stored(Offset),
     /// An earlier attempt is still in flight.
-    Underway,
-    /// An earlier attempt failed, but may be in the log. Search the log, then call [`Producers::looked`].
+    InFlight,
+    /// An earlier attempt failed, but may be in the log. Search the log, then call [`Producers::after_search`].
     InDoubt,
     /// An earlier batch must be retried first.
     TooEarly,
@@ -51,7 +51,7 @@ pub(crate) enum Verdict {
 
 /// The result of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum AppendResult {
     Stored(Offset),
     /// The batch is not in the log.
     Refused,
@@ -61,32 +61,32 @@ pub(crate) enum End {
 
 /// The state of a batch that has passed its sequence check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum BatchState {
     /// Submitted, to be stored at or after this offset.
-    Underway(Offset),
+    InFlight(Offset),
     /// The write failed, and the batch may be at or after this offset.
     InDoubt(Offset),
     /// The batch was in doubt, was not found, and has been submitted again.
-    Again(Offset),
+    Resubmitted(Offset),
     Stored(Offset),
     Refused,
 }
 
-impl Fate {
-    fn is_underway(self) -> bool {
-        matches!(self, Fate::Underway(_) | Fate::Again(_))
+impl BatchState {
+    fn is_in_flight(self) -> bool {
+        matches!(self, BatchState::InFlight(_) | BatchState::Resubmitted(_))
     }
 
     /// Whether a write of the batch has failed with an outcome that is still unknown.
     fn is_in_doubt(self) -> bool {
-        matches!(self, Fate::InDoubt(_) | Fate::Again(_))
+        matches!(self, BatchState::InDoubt(_) | BatchState::Resubmitted(_))
     }
 
     /// The lowest offset at which an unacknowledged batch may be in the log.
-    fn may_be_behind(&mut self) -> Option<&mut Offset> {
+    fn earliest_offset(&mut self) -> Option<&mut Offset> {
         match self {
-            Fate::Underway(from) | Fate::InDoubt(from) | Fate::Again(from) => Some(from),
-            Fate::Stored(_) | Fate::Refused => None,
+            BatchState::InFlight(from) | BatchState::InDoubt(from) | BatchState::Resubmitted(from) => Some(from),
+            BatchState::Stored(_) | BatchState::Refused => None,
         }
     }
 }
@@ -99,42 +99,42 @@ struct Sequences {
 }
 
 #[derive(Clone, Debug)]
-struct Known {
+struct ProducerState {
     epoch: i16,
     next: i32,
     /// The last [`REMEMBERED`] stored batches and all unresolved ones, oldest first.
-    batches: VecDeque<(Sequences, Fate)>,
+    batches: VecDeque<(Sequences, BatchState)>,
     /// The next batch was rejected or deferred and will be retried, so a later one is early and not a gap.
     is_awaited: bool,
     /// The log's refusal count from when this producer last had no batch in flight.
     refusals: u64,
     /// The log's batch counter at this producer's last batch.
-    heard: u64,
+    last_batch: u64,
 }
 
-impl Known {
-    fn new(epoch: i16, next: i32) -> Known {
-        Known { epoch, next, batches: VecDeque::new(), is_awaited: false, refusals: 0, heard: 0 }
+impl ProducerState {
+    fn new(epoch: i16, next: i32) -> ProducerState {
+        ProducerState { epoch, next, batches: VecDeque::new(), is_awaited: false, refusals: 0, last_batch: 0 }
     }
 
     /// The state of the batch that starts at `sequence`, if it is tracked.
-    fn fate(&mut self, sequence: i32) -> Option<&mut Fate> {
-        self.batches.iter_mut().find(|(range, _)| range.first == sequence).map(|(_, fate)| fate)
+    fn state(&mut self, sequence: i32) -> Option<&mut BatchState> {
+        self.batches.iter_mut().find(|(range, _)| range.first == sequence).map(|(_, state)| state)
     }
 
     /// Whether any batch is unresolved. Evicting the producer then could store that batch twice.
-    fn is_open(&self) -> bool {
-        self.batches.iter().any(|(_, fate)| fate.is_underway() || fate.is_in_doubt())
+    fn has_unresolved(&self) -> bool {
+        self.batches.iter().any(|(_, state)| state.is_in_flight() || state.is_in_doubt())
     }
 
-    fn remember(&mut self, sequence: i32, records: i32, fate: Fate) {
+    fn remember(&mut self, sequence: i32, records: i32, state: BatchState) {
         (self.next, self.is_awaited) = (after(sequence, records), false);
-        self.batches.push_back((Sequences { first: sequence, count: records }, fate));
+        self.batches.push_back((Sequences { first: sequence, count: records }, state));
     }
 
     /// Only stored batches count towards the limit: one in flight may still be rejected.
     fn evict_old_batches(&mut self) {
-        let stored = self.batches.iter().take_while(|(_, fate)| matches!(fate, Fate::Stored(_))).count();
+        let stored = self.batches.iter().take_while(|(_, state)| matches!(state, BatchState::Stored(_))).count();
         self.batches.drain(..stored.saturating_sub(REMEMBERED));
     }
 }
@@ -142,39 +142,39 @@ impl Known {
 /// The producers of one log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Producers {
-    known: HashMap<i64, Known>,
+    known: HashMap<i64, ProducerState>,
     /// Counts batches.
-    heard: u64,
-    /// The value of `heard` at the last snapshot, and the offset that the snapshot covered.
-    kept: (u64, Offset),
+    last_batch: u64,
+    /// The value of `last_batch` at the last snapshot, and the offset that the snapshot covered.
+    saved: (u64, Offset),
 }
 
 impl Producers {
     /// Gets or creates the state of a batch's producer. Returns `None` if the producer has a newer epoch.
-    fn producer(&mut self, Numbered { producer, epoch, sequence, .. }: Numbered) -> Option<&mut Known> {
+    fn producer(&mut self, BatchId { producer, epoch, sequence, .. }: BatchId) -> Option<&mut ProducerState> {
         if self.known.len() >= PRODUCERS_MAX
             && !self.known.contains_key(&producer)
             && let Some(oldest) =
-                self.known.iter().min_by_key(|(_, known)| (known.is_open(), known.heard)).map(|(id, _)| *id)
+                self.known.iter().min_by_key(|(_, known)| (known.has_unresolved(), known.last_batch)).map(|(id, _)| *id)
         {
             self.known.remove(&oldest);
         }
-        self.heard += 1;
-        let known = self.known.entry(producer).or_insert_with(|| Known::new(epoch, sequence));
+        self.last_batch += 1;
+        let known = self.known.entry(producer).or_insert_with(|| ProducerState::new(epoch, sequence));
         if epoch < known.epoch {
             return None;
         }
         if epoch > known.epoch {
-            *known = Known::new(epoch, sequence);
+            *known = ProducerState::new(epoch, sequence);
         }
-        known.heard = self.heard;
+        known.last_batch = self.last_batch;
         Some(known)
     }
 }
 
 /// The saved state of one producer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Kept {
+pub(crate) struct SavedProducer {
     id: i64,
     epoch: i16,
     next: i32,
@@ -214,12 +214,12 @@ fn distance(from: i32, to: i32) -> i32 {
 
 impl Producers {
     /// The producer of a batch, unless it has a newer epoch.
-    fn current(&mut self, batch: Numbered) -> Option<&mut Known> {
+    fn current(&mut self, batch: BatchId) -> Option<&mut ProducerState> {
         self.known.get_mut(&batch.producer).filter(|known| known.epoch == batch.epoch)
     }
 
     /// Notes a batch that was refused elsewhere and will be retried.
-    pub(crate) fn expect(&mut self, batch: Numbered) {
+    pub(crate) fn expect(&mut self, batch: BatchId) {
         let is_valid =
             batch.sequence == 0 || self.known.get(&batch.producer).is_none_or(|known| batch.epoch <= known.epoch);
         if is_valid && let Some(known) = self.producer(batch) {
@@ -229,32 +229,32 @@ impl Producers {
 
     /// Checks a batch's sequence number, given the log's end and refusal count. An accepted batch is in flight until
     /// [`Producers::end`].
-    pub(crate) fn judge(&mut self, (end, refusals): (Offset, u64), batch: Numbered) -> Verdict {
+    pub(crate) fn check_sequence(&mut self, (end, refusals): (Offset, u64), batch: BatchId) -> Verdict {
         // A new epoch starts at 0. Checked first, so that an invalid batch does not fence the current epoch.
         if batch.sequence != 0 && self.known.get(&batch.producer).is_some_and(|known| batch.epoch > known.epoch) {
             return Verdict::OutOfOrder;
         }
         let Some(known) = self.producer(batch) else { return Verdict::OldEpoch };
-        if !known.batches.iter().any(|(_, fate)| fate.is_underway()) {
+        if !known.batches.iter().any(|(_, state)| state.is_in_flight()) {
             known.refusals = refusals;
         }
         // If an earlier batch is in doubt and turns out to be missing, this one would overtake it.
         let mut before = known.batches.iter().take_while(|(range, _)| range.first != batch.sequence);
-        let is_early = before.any(|(_, fate)| fate.is_in_doubt());
-        if let Some((range, fate)) = known.batches.iter_mut().find(|(range, _)| range.first == batch.sequence) {
+        let is_early = before.any(|(_, state)| state.is_in_doubt());
+        if let Some((range, state)) = known.batches.iter_mut().find(|(range, _)| range.first == batch.sequence) {
             let overlaps = range.count != batch.records;
-            return match *fate {
+            return match *state {
                 // The sequence numbers may yet become free, as when a client splits a rejected batch.
-                Fate::Underway(_) | Fate::Refused if overlaps => Verdict::TooEarly,
+                BatchState::InFlight(_) | BatchState::Refused if overlaps => Verdict::TooEarly,
                 _ if overlaps => Verdict::OutOfOrder,
-                Fate::Underway(_) | Fate::Again(_) => Verdict::Underway,
-                Fate::Stored(offset) => Verdict::Stored(offset),
+                BatchState::InFlight(_) | BatchState::Resubmitted(_) => Verdict::InFlight,
+                BatchState::Stored(offset) => Verdict::Stored(offset),
                 _ if is_early => Verdict::TooEarly,
-                Fate::InDoubt(_) => Verdict::InDoubt,
+                BatchState::InDoubt(_) => Verdict::InDoubt,
                 // Later batches are still in flight. The store will refuse them, and this retry too.
-                Fate::Refused => {
-                    *fate = Fate::Underway(end);
-                    Verdict::Take(known.refusals)
+                BatchState::Refused => {
+                    *state = BatchState::InFlight(end);
+                    Verdict::Append(known.refusals)
                 }
             };
         }
@@ -267,119 +267,119 @@ impl Producers {
         if is_early {
             return Verdict::TooEarly;
         }
-        known.remember(batch.sequence, batch.records, Fate::Underway(end));
-        Verdict::Take(known.refusals)
+        known.remember(batch.sequence, batch.records, BatchState::InFlight(end));
+        Verdict::Append(known.refusals)
     }
 
     /// Decides on a batch in doubt after its log was searched. `refusals` is the log's count from before the search.
-    pub(crate) fn looked(&mut self, refusals: u64, batch: Numbered) -> Verdict {
+    pub(crate) fn after_search(&mut self, refusals: u64, batch: BatchId) -> Verdict {
         // If the batch was evicted meanwhile, the client's next retry is checked afresh.
-        let Some(known) = self.current(batch) else { return Verdict::Underway };
-        let Some(fate) = known.fate(batch.sequence) else { return Verdict::Underway };
-        match *fate {
-            Fate::Stored(offset) => Verdict::Stored(offset),
-            Fate::InDoubt(from) => {
-                *fate = Fate::Again(from);
+        let Some(known) = self.current(batch) else { return Verdict::InFlight };
+        let Some(state) = known.state(batch.sequence) else { return Verdict::InFlight };
+        match *state {
+            BatchState::Stored(offset) => Verdict::Stored(offset),
+            BatchState::InDoubt(from) => {
+                *state = BatchState::Resubmitted(from);
                 known.refusals = refusals;
-                Verdict::Take(refusals)
+                Verdict::Append(refusals)
             }
             // A retry on another connection was faster.
-            _ => Verdict::Underway,
+            _ => Verdict::InFlight,
         }
     }
 
     /// The offset from which to search the log for batches in doubt, or `None` if there are none.
-    pub(crate) fn doubts_begin(&mut self) -> Option<Offset> {
+    pub(crate) fn search_start(&mut self) -> Option<Offset> {
         let batches = self.known.values_mut().flat_map(|known| &mut known.batches);
-        let in_doubt = batches.filter(|(_, fate)| fate.is_in_doubt());
-        in_doubt.filter_map(|(_, fate)| fate.may_be_behind().copied()).min()
+        let in_doubt = batches.filter(|(_, state)| state.is_in_doubt());
+        in_doubt.filter_map(|(_, state)| state.earliest_offset().copied()).min()
     }
 
     /// Records that a batch was found in the log, which overrides the result of its append.
-    pub(crate) fn find(&mut self, batch: Numbered, at: Offset) {
-        let fate = self.current(batch).and_then(|known| known.fate(batch.sequence));
-        if let Some(fate) = fate.filter(|fate| fate.is_underway() || fate.is_in_doubt()) {
-            *fate = Fate::Stored(at);
+    pub(crate) fn find(&mut self, batch: BatchId, at: Offset) {
+        let state = self.current(batch).and_then(|known| known.state(batch.sequence));
+        if let Some(state) = state.filter(|state| state.is_in_flight() || state.is_in_doubt()) {
+            *state = BatchState::Stored(at);
         }
     }
 
     /// Records that the log was searched up to `end`. The durable part only grows, so a missing batch can only appear
     /// after that.
-    pub(crate) fn looked_up_to(&mut self, end: Offset) {
+    pub(crate) fn searched_up_to(&mut self, end: Offset) {
         let batches = self.known.values_mut();
-        for from in batches.flat_map(|known| &mut known.batches).filter_map(|(_, fate)| fate.may_be_behind()) {
+        for from in batches.flat_map(|known| &mut known.batches).filter_map(|(_, state)| state.earliest_offset()) {
             *from = end.max(*from);
         }
     }
 
     /// Records the result of an accepted batch's append.
-    pub(crate) fn end(&mut self, batch: Numbered, end: End) {
+    pub(crate) fn end(&mut self, batch: BatchId, end: AppendResult) {
         let Some(known) = self.current(batch) else { return };
-        if let Some(fate) = known.fate(batch.sequence) {
-            *fate = match (end, *fate) {
-                (End::Stored(offset), _) | (_, Fate::Stored(offset)) => Fate::Stored(offset),
+        if let Some(state) = known.state(batch.sequence) {
+            *state = match (end, *state) {
+                (AppendResult::Stored(offset), _) | (_, BatchState::Stored(offset)) => BatchState::Stored(offset),
                 // The log may resume only now, and still recover the first attempt.
-                (_, Fate::Again(from)) | (End::Failed, Fate::Underway(from)) => Fate::InDoubt(from),
-                _ => Fate::Refused,
+                (_, BatchState::Resubmitted(from)) | (AppendResult::Failed, BatchState::InFlight(from)) => BatchState::InDoubt(from),
+                _ => BatchState::Refused,
             };
         }
         // Rewind the expected sequence number once all later batches have been refused too.
-        while let Some((range, _)) = known.batches.pop_back_if(|(_, fate)| *fate == Fate::Refused) {
+        while let Some((range, _)) = known.batches.pop_back_if(|(_, state)| *state == BatchState::Refused) {
             (known.next, known.is_awaited) = (range.first, true);
         }
         known.evict_old_batches();
     }
 
     /// Records a batch that is found in the log at startup.
-    pub(crate) fn learn(&mut self, batch: Numbered, at: Offset) {
+    pub(crate) fn replay(&mut self, batch: BatchId, at: Offset) {
         let Some(known) = self.producer(batch) else { return };
-        let is_known = known.batches.back().is_some_and(|(_, fate)| matches!(fate, Fate::Stored(last) if *last >= at));
+        let is_known = known.batches.back().is_some_and(|(_, state)| matches!(state, BatchState::Stored(last) if *last >= at));
         if !is_known {
-            known.remember(batch.sequence, batch.records, Fate::Stored(at));
+            known.remember(batch.sequence, batch.records, BatchState::Stored(at));
             known.evict_old_batches();
         }
     }
 
     /// Returns a snapshot of the producers and the offset up to which it is complete, or `None` if nothing has changed.
     /// A log without idempotent producers gets one too, so that startup need not scan it.
-    pub(crate) fn changed_state(&mut self, end: Offset) -> Option<(Offset, Vec<Kept>)> {
+    pub(crate) fn changed_state(&mut self, end: Offset) -> Option<(Offset, Vec<SavedProducer>)> {
         let batches = self.known.values_mut().flat_map(|known| &mut known.batches);
         // A batch whose result has not arrived yet may already be stored, at or after this offset.
-        let from = batches.filter_map(|(_, fate)| fate.may_be_behind().copied()).min();
+        let from = batches.filter_map(|(_, state)| state.earliest_offset().copied()).min();
         let until = from.map_or(end, |from| from.min(end));
-        let known = (self.heard, until);
-        if std::mem::replace(&mut self.kept, known) == known {
+        let known = (self.last_batch, until);
+        if std::mem::replace(&mut self.saved, known) == known {
             return None;
         }
-        let kept = self.known.iter().map(|(id, known)| {
+        let saved = self.known.iter().map(|(id, known)| {
             // A batch that was acknowledged before it was durable may still be lost.
-            let stored = known.batches.iter().map_while(|(range, fate)| match fate {
-                Fate::Stored(offset) if *offset < end => Some(((range.first, offset.0), range.count)),
+            let stored = known.batches.iter().map_while(|(range, state)| match state {
+                BatchState::Stored(offset) if *offset < end => Some(((range.first, offset.0), range.count)),
                 _ => None,
             });
             let (batches, counts): (Vec<_>, _) = stored.unzip();
             // Any other batch is either missing or will be found by the replay from `until`.
             let next = known.batches.get(batches.len()).map_or(known.next, |(range, _)| range.first);
-            Kept { id: *id, epoch: known.epoch, next, batches, counts }
+            SavedProducer { id: *id, epoch: known.epoch, next, batches, counts }
         });
-        Some((until, kept.collect()))
+        Some((until, saved.collect()))
     }
 
     /// Forces the next snapshot, even if nothing changes.
-    pub(crate) fn not_kept(&mut self) {
-        self.kept = (u64::MAX, Offset::default());
+    pub(crate) fn mark_unsaved(&mut self) {
+        self.saved = (u64::MAX, Offset::default());
     }
 
     /// Loads a snapshot.
-    pub(crate) fn take_over(&mut self, until: Offset, kept: Vec<Kept>) {
-        self.kept = (self.heard, until);
-        for Kept { id, epoch, next, batches, counts } in kept.into_iter().take(PRODUCERS_MAX) {
+    pub(crate) fn load_snapshot(&mut self, until: Offset, saved: Vec<SavedProducer>) {
+        self.saved = (self.last_batch, until);
+        for SavedProducer { id, epoch, next, batches, counts } in saved.into_iter().take(PRODUCERS_MAX) {
             let batches = batches.iter().enumerate().map(|(index, &(first, offset))| {
                 let end = batches.get(index + 1).map_or(next, |(first, _)| *first);
                 let count = counts.get(index).copied().unwrap_or(distance(first, end));
-                (Sequences { first, count }, Fate::Stored(Offset(offset)))
+                (Sequences { first, count }, BatchState::Stored(Offset(offset)))
             });
-            self.known.insert(id, Known { batches: batches.collect(), ..Known::new(epoch, next) });
+            self.known.insert(id, ProducerState { batches: batches.collect(), ..ProducerState::new(epoch, next) });
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Batches that were refused before their partition saw them, as when their topic did not exist yet. A partition takes
 //! any sequence number from a producer that it does not know, so the next batch would overtake the retry.
 
-use super::Numbered;
+use super::BatchId;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,17 +13,17 @@ const ENTRIES_MAX: usize = 10_000;
 #[derive(Debug, Default)]
 pub(crate) struct RefusedBatches {
     has_any: AtomicBool,
-    first: Mutex<BTreeMap<(i64, u64), Numbered>>,
+    first: Mutex<BTreeMap<(i64, u64), BatchId>>,
 }
 
-fn key(batch: Numbered, partition: impl Hash) -> (i64, u64) {
+fn key(batch: BatchId, partition: impl Hash) -> (i64, u64) {
     let mut hasher = DefaultHasher::new();
     partition.hash(&mut hasher);
     (batch.producer, hasher.finish())
 }
 
 impl RefusedBatches {
-    pub(crate) fn add(&self, partition: impl Hash, batch: Numbered) {
+    pub(crate) fn add(&self, partition: impl Hash, batch: BatchId) {
         let mut first = self.first.lock().unwrap_or_else(PoisonError::into_inner);
         if first.len() >= ENTRIES_MAX {
             first.pop_first(); // Producer IDs rise with time.
@@ -36,7 +36,7 @@ impl RefusedBatches {
     }
 
     /// The refused batch that has to come before `batch`, which has reached its partition.
-    pub(crate) fn take(&self, partition: impl Hash, batch: Numbered) -> Option<Numbered> {
+    pub(crate) fn take(&self, partition: impl Hash, batch: BatchId) -> Option<BatchId> {
         if !self.has_any.load(Ordering::Acquire) {
             return None;
         }

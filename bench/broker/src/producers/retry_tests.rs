@@ -48,15 +48,15 @@ impl Model {
     fn send(&mut self) {
         let sequence = self.sent.max(self.acknowledged);
         self.sent = sequence + 1;
-        let mut verdict = self.producers.judge((Offset(self.log.len() as u64), self.refusals), batch(sequence, 1));
+        let mut verdict = self.producers.check_sequence((Offset(self.log.len() as u64), self.refusals), batch(sequence, 1));
         if verdict == Verdict::InDoubt {
             self.log.iter().zip(0..).for_each(|(stored, at)| self.producers.find(batch(*stored, 1), Offset(at)));
-            verdict = self.producers.looked(self.refusals, batch(sequence, 1));
+            verdict = self.producers.after_search(self.refusals, batch(sequence, 1));
         }
         match verdict {
-            Verdict::Take(refusals) => self.in_flight.push_back((sequence, refusals)),
+            Verdict::Append(refusals) => self.in_flight.push_back((sequence, refusals)),
             Verdict::Stored(_) => self.acknowledged += i32::from(sequence == self.acknowledged),
-            Verdict::Underway | Verdict::TooEarly => {}
+            Verdict::InFlight | Verdict::TooEarly => {}
             _ => panic!("batch {sequence} is {verdict:?}: the client would resend all under a new epoch"),
         }
     }
@@ -64,20 +64,20 @@ impl Model {
     fn complete(&mut self, step: Step) {
         let Some((sequence, refusals)) = self.in_flight.pop_front() else { return };
         let end = match step {
-            _ if !self.is_failed && refusals != self.refusals => End::Refused,
+            _ if !self.is_failed && refusals != self.refusals => AppendResult::Refused,
             Step::Store if !self.is_failed => {
                 self.log.push(sequence);
                 self.acknowledged += i32::from(sequence == self.acknowledged);
-                End::Stored(Offset(self.log.len() as u64 - 1))
+                AppendResult::Stored(Offset(self.log.len() as u64 - 1))
             }
             Step::Fail { survives } if !self.is_failed => {
                 (self.is_failed, self.survivor) = (true, survives.then_some(sequence));
                 self.refusals += 1;
-                End::Failed
+                AppendResult::Failed
             }
             _ => {
                 self.refusals += 1;
-                End::Refused
+                AppendResult::Refused
             }
         };
         self.producers.end(batch(sequence, 1), end);

@@ -34,8 +34,8 @@ pub fn describe_request(topic: &str) -> DescribeConfigsRequest {
 }
 
 pub fn describe(client: &mut Client, topic: &str) -> Settings {
-    let answer = client.ask(4, &describe_request(topic)).expect("an answer");
-    let configs = answer.results[0].configs.iter().map(|config| {
+    let response = client.ask(4, &describe_request(topic)).expect("a response");
+    let configs = response.results[0].configs.iter().map(|config| {
         let value = config.value.as_ref().expect("a value").to_string();
         let synonyms = config.synonyms.iter().map(|synonym| synonym.name.to_string()).collect();
         (config.name.to_string(), (value, config.config_source, synonyms))
@@ -58,9 +58,9 @@ pub fn change_request(topic: &str, operation: i8, setting: &str, value: &str) ->
 
 /// Changes one config, and returns the error code and message.
 pub fn change(client: &mut Client, topic: &str, operation: i8, setting: &str, value: &str) -> (i16, String) {
-    let answer = client.ask(1, &change_request(topic, operation, setting, value));
-    let answer = &answer.expect("an answer").responses[0];
-    (answer.error_code, answer.error_message.as_ref().map(ToString::to_string).unwrap_or_default())
+    let response = client.ask(1, &change_request(topic, operation, setting, value));
+    let response = &response.expect("a response").responses[0];
+    (response.error_code, response.error_message.as_ref().map(ToString::to_string).unwrap_or_default())
 }
 
 pub fn alter_request(topic: &str, configs: &[(&str, &str)]) -> AlterConfigsRequest {
@@ -75,7 +75,7 @@ pub fn alter_request(topic: &str, configs: &[(&str, &str)]) -> AlterConfigsReque
 }
 
 pub fn alter(client: &mut Client, topic: &str, configs: &[(&str, &str)]) -> i16 {
-    client.ask(2, &alter_request(topic, configs)).expect("an answer").responses[0].error_code
+    client.ask(2, &alter_request(topic, configs)).expect("a response").responses[0].error_code
 }
 
 pub fn keyed(key: &str, value: Option<&[u8]>) -> Vec<u8> {
@@ -84,8 +84,8 @@ pub fn keyed(key: &str, value: Option<&[u8]>) -> Vec<u8> {
 
 #[test]
 fn settings_are_a_policy_of_the_topic_and_read_back_with_their_source() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     assert_eq!(create(client, "t", 1, &[("retention.ms", "60000"), ("segment.bytes", "2097152")]), 0);
     let settings = describe(client, "t");
@@ -118,9 +118,9 @@ fn settings_are_a_policy_of_the_topic_and_read_back_with_their_source() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_and_changes_nothing() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn invalid_configs_are_rejected_and_change_nothing() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     let invalid = ResponseError::InvalidConfig.code();
@@ -133,40 +133,40 @@ fn what_cannot_be_is_refused_and_changes_nothing() {
         ("cleanup.policy", "burn"),
         ("segment.bytes", "10"),
     ] {
-        let (code, said) = change(client, "t", 0, setting, value);
+        let (code, message) = change(client, "t", 0, setting, value);
         assert_eq!(code, invalid, "{setting}");
-        assert!(!said.is_empty());
+        assert!(!message.is_empty());
         assert_eq!(create(client, "u", 1, &[(setting, value)]), invalid, "{setting}");
     }
     assert_eq!(describe(client, "t"), before);
     assert!(describe(client, "u").is_empty(), "no topic was made");
     // Rejections are audited, as on every interface: 6 configs for each of two topics.
-    let said = std::fs::read_to_string(place.path().join("audit/0.jsonl")).expect("an audit log");
-    let refused = said.lines().filter(|line| line.contains("\"refused\"") && line.contains("kafka@")).count();
-    assert_eq!(refused, 12, "{said}");
+    let audit = std::fs::read_to_string(dir.path().join("audit/0.jsonl")).expect("an audit log");
+    let refused = audit.lines().filter(|line| line.contains("\"refused\"") && line.contains("kafka@")).count();
+    assert_eq!(refused, 12, "{audit}");
     let only_checked = create_request("u", 1, &[("min.insync.replicas", "2")]).with_validate_only(true);
-    let checked = client.ask(5, &only_checked).expect("an answer");
+    let checked = client.ask(5, &only_checked).expect("a response");
     assert_eq!(checked.topics[0].error_code, invalid, "what would be refused");
-    let again = std::fs::read_to_string(place.path().join("audit/0.jsonl")).expect("an audit log");
-    assert_eq!(again, said, "nobody wanted it");
+    let again = std::fs::read_to_string(dir.path().join("audit/0.jsonl")).expect("an audit log");
+    assert_eq!(again, audit, "validation is not audited");
 }
 
 /// The size is validated on every interface, and applies to logs that are already open.
 #[test]
-fn the_size_of_segments_follows_the_policy_of_the_topic_whoever_changes_it() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn the_segment_size_follows_policy_changes_from_any_interface() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
-    let (topic, desk) = (Topic::new("t").expect("short"), broker.store.policies());
+    let (topic, policies) = (Topic::new("t").expect("a valid name"), broker.store.policies());
     let sized = |bytes: &str| Fields::new().with("segment.bytes", FieldValue::Text(bytes.to_owned()));
-    let refused = desk.define("small", sized("10"), "test").expect_err("below Kafka's minimum").to_string();
+    let refused = policies.define("small", sized("10"), "test").expect_err("below Kafka's minimum").to_string();
     assert!(refused.contains("segment.bytes") && refused.contains("10"), "{refused}");
-    desk.define("small", sized("2097152"), "test").expect("defined");
-    desk.bind(&topic, "small", "test").expect("bound");
+    policies.define("small", sized("2097152"), "test").expect("defined");
+    policies.bind(&topic, "small", "test").expect("bound");
     let since = Instant::now();
     let is_small = || {
-        let logs = broker.store.inventory().expect("told").remove(&topic).expect("the topic");
+        let logs = broker.store.inventory().expect("readable").remove(&topic).expect("the topic");
         logs[0].segments.last().is_some_and(|segment| segment.file_bytes == 2 << 20)
     };
     while !is_small() {
@@ -178,28 +178,28 @@ fn the_size_of_segments_follows_the_policy_of_the_topic_whoever_changes_it() {
 
 #[test]
 fn a_shared_policy_is_not_changed_through_one_of_its_topics() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     let short = Policy { max_age_ms: Bound::Is(1_000), ..Policy::default() };
     broker.store.policies().define("short", &short, "test").expect("defined");
-    broker.store.policies().bind(&Topic::new("t").expect("short"), "short", "test").expect("bound");
-    let (code, said) = change(client, "t", 0, "retention.ms", "1");
+    broker.store.policies().bind(&Topic::new("t").expect("a valid name"), "short", "test").expect("bound");
+    let (code, message) = change(client, "t", 0, "retention.ms", "1");
     assert_eq!(code, ResponseError::PolicyViolation.code());
-    assert!(said.contains("policy short"), "{said}");
+    assert!(message.contains("policy short"), "{message}");
     assert_eq!(describe(client, "t")["retention.ms"].2, ["short: retention.max_age_ms"]);
 }
 
 #[test]
-fn a_topic_grows_is_cut_and_goes_with_its_settings() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn a_topic_is_extended_trimmed_and_deleted_with_its_configs() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[("retention.ms", "1")]);
     let mut grow = |count: i32| {
         let wanted = CreatePartitionsTopic::default().with_name(name("t")).with_count(count).with_assignments(None);
-        client.ask(2, &CreatePartitionsRequest::default().with_topics(vec![wanted])).expect("an answer").results[0]
+        client.ask(2, &CreatePartitionsRequest::default().with_topics(vec![wanted])).expect("a response").results[0]
             .error_code
     };
     assert_eq!(
@@ -212,29 +212,29 @@ fn a_topic_grows_is_cut_and_goes_with_its_settings() {
     let mut cut = |before: i64| {
         let partition = DeleteRecordsPartition::default().with_offset(before);
         let topic = DeleteRecordsTopic::default().with_name(name("t")).with_partitions(vec![partition]);
-        let answer = client.ask(2, &DeleteRecordsRequest::default().with_topics(vec![topic])).expect("an answer");
-        (answer.topics[0].partitions[0].error_code, answer.topics[0].partitions[0].low_watermark)
+        let response = client.ask(2, &DeleteRecordsRequest::default().with_topics(vec![topic])).expect("a response");
+        (response.topics[0].partitions[0].error_code, response.topics[0].partitions[0].low_watermark)
     };
     assert_eq!(
         [cut(2), cut(1), cut(6), cut(-1)],
         [(0, 2), (0, 2), (ResponseError::OffsetOutOfRange.code(), -1), (0, 5)]
     );
     assert_eq!(fetch(client, "t", 4).error_code, ResponseError::OffsetOutOfRange.code());
-    let said = std::fs::read_to_string(place.path().join("audit/routine-0.jsonl")).expect("an audit log");
+    let audit = std::fs::read_to_string(dir.path().join("audit/routine-0.jsonl")).expect("an audit log");
     assert_eq!(
-        said.lines().filter(|line| line.contains("log_trimmed") && line.contains("kafka@")).count(),
+        audit.lines().filter(|line| line.contains("log_trimmed") && line.contains("kafka@")).count(),
         3,
-        "{said}"
+        "{audit}"
     );
 
-    let dirs = client.ask(4, &DescribeLogDirsRequest::default().with_topics(None)).expect("an answer");
+    let dirs = client.ask(4, &DescribeLogDirsRequest::default().with_topics(None)).expect("a response");
     // The broker's own topics appear there sooner or later.
     let listed = dirs.results[0].topics.iter().find(|topic| topic.name == name("t")).expect("the topic");
     assert_eq!((&*dirs.results[0].log_dir, listed.partitions.len()), ("here", 3));
 
     let request = DeleteTopicsRequest::default().with_topic_names(vec![name("t"), name("none")]);
-    let answer = client.ask(5, &request).expect("an answer");
-    let codes: Vec<i16> = answer.responses.iter().map(|response| response.error_code).collect();
+    let response = client.ask(5, &request).expect("a response");
+    let codes: Vec<i16> = response.responses.iter().map(|response| response.error_code).collect();
     assert_eq!(codes, [0, ResponseError::UnknownTopicOrPartition.code()]);
     assert!(broker.store.policies().list().expect("a list").definitions.is_empty());
     assert_eq!(create(client, "t", 1, &[]), 0, "its name is free again");
@@ -244,8 +244,8 @@ fn a_topic_grows_is_cut_and_goes_with_its_settings() {
 /// A config change opens all of the topic's logs, and opening a deleted log would recreate it.
 #[test]
 fn a_topic_that_is_changed_while_it_is_deleted_stays_deleted() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     for round in 0..20 {
         assert_eq!(create(client, "t", 8, &[]), 0, "round {round}");
@@ -256,7 +256,7 @@ fn a_topic_that_is_changed_while_it_is_deleted_stays_deleted() {
                 change(&mut broker.client(), "t", 0, "segment.bytes", "2097152")
             });
             let request = DeleteTopicsRequest::default().with_topic_names(vec![name("t")]);
-            assert_eq!(client.ask(5, &request).expect("an answer").responses[0].error_code, 0);
+            assert_eq!(client.ask(5, &request).expect("a response").responses[0].error_code, 0);
         });
         assert_eq!(broker.store.topics().expect("a list").len(), 0, "round {round}");
     }
@@ -264,8 +264,8 @@ fn a_topic_that_is_changed_while_it_is_deleted_stays_deleted() {
 
 #[test]
 fn a_compacted_topic_needs_keys_and_keeps_the_newest_of_each() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "table", 1, &[("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0")]);
     let keyless = own::batch(0, [(None, None, Some(&b"v"[..]), &[][..])]);
@@ -278,7 +278,7 @@ fn a_compacted_topic_needs_keys_and_keeps_the_newest_of_each() {
     compact(&broker, "table");
     drop(broker);
     // The latest batches are served uncompacted from the cache until a restart or further appends.
-    let broker = start(place.path());
+    let broker = start(dir.path());
     let records = fetch(&mut broker.client(), "table", 0).records.expect("records");
     let values = records.windows(2).filter(|two| b"abc".contains(&two[0]) && two[1].is_ascii_digit());
     assert_eq!(values.map(String::from_utf8_lossy).collect::<Vec<_>>(), ["a2", "b2", "c2"]);
@@ -299,15 +299,15 @@ impl Sieve for Nothing {
 /// Without a batch that advances its offset, a consumer that reads to the end would wait forever.
 #[test]
 fn a_client_comes_to_the_end_of_a_log_that_ends_with_a_gap() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     create(&mut broker.client(), "t", 1, &[("cleanup.policy", "compact")]);
     for _ in 0..3 {
         produce(&mut broker.client(), "t", keyed("k", None));
     }
     // Remove every record, as when the last tombstones expire.
     let log =
-        broker.store.find(&Topic::new("t").expect("short"), RangeNumber::default()).expect("found").expect("there");
+        broker.store.find(&Topic::new("t").expect("a valid name"), RangeNumber::default()).expect("found").expect("there");
     log.seal().wait().expect("sealed");
     let (compacting, info) = broker.store.compacting(log.id()).expect("a log");
     let seqs: Vec<_> = info.segments.iter().filter(|one| one.sealed_at_ms.is_some()).map(|one| one.seq).collect();
@@ -316,7 +316,7 @@ fn a_client_comes_to_the_end_of_a_log_that_ends_with_a_gap() {
     assert!(matches!(rewritten, Rewritten::Done { .. }), "{rewritten:?}");
     drop((compacting, log));
     drop(broker);
-    let broker = start(place.path());
+    let broker = start(dir.path());
     let client = &mut broker.client();
     let read = fetch(client, "t", 1);
     assert_eq!((read.error_code, read.high_watermark), (0, 3));
@@ -336,7 +336,7 @@ fn a_client_comes_to_the_end_of_a_log_that_ends_with_a_gap() {
 
 /// Seals the topic's active segment and waits until it is compacted.
 fn compact(broker: &Running, topic: &str) {
-    let log = broker.store.find(&Topic::new(topic).expect("short"), RangeNumber::default());
+    let log = broker.store.find(&Topic::new(topic).expect("a valid name"), RangeNumber::default());
     let log = log.expect("found").expect("there");
     log.seal().wait().expect("sealed");
     let sweeper = Sweeper::start(broker.store.clone(), Schedule::default()).expect("a sweeper");
@@ -349,22 +349,22 @@ fn compact(broker: &Running, topic: &str) {
 }
 
 #[test]
-fn every_version_that_is_taken_is_answered() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn every_supported_version_gets_a_response() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     let versions = versions(client);
     let unknown = ResponseError::UnknownTopicOrPartition.code();
     for version in versions(ApiKey::CreatePartitions) {
         let wanted = CreatePartitionsTopic::default().with_name(name("none")).with_count(2).with_assignments(None);
-        let answer = client.ask(version, &CreatePartitionsRequest::default().with_topics(vec![wanted]));
-        assert_eq!(answer.expect("an answer").results[0].error_code, unknown);
+        let response = client.ask(version, &CreatePartitionsRequest::default().with_topics(vec![wanted]));
+        assert_eq!(response.expect("a response").results[0].error_code, unknown);
     }
     for version in versions(ApiKey::DeleteRecords) {
         let topic = DeleteRecordsTopic::default().with_name(name("none")).with_partitions(vec![Default::default()]);
-        let answer = client.ask(version, &DeleteRecordsRequest::default().with_topics(vec![topic]));
-        assert_eq!(answer.expect("an answer").topics[0].partitions[0].error_code, unknown);
+        let response = client.ask(version, &DeleteRecordsRequest::default().with_topics(vec![topic]));
+        assert_eq!(response.expect("a response").topics[0].partitions[0].error_code, unknown);
     }
     for version in versions(ApiKey::DeleteTopics) {
         let request = match version {
@@ -372,34 +372,34 @@ fn every_version_that_is_taken_is_answered() {
                 .with_topics(vec![DeleteTopicState::default().with_name(Some(name("none")))]),
             _ => DeleteTopicsRequest::default().with_topic_names(vec![name("none")]),
         };
-        assert_eq!(client.ask(version, &request).expect("an answer").responses[0].error_code, unknown);
+        assert_eq!(client.ask(version, &request).expect("a response").responses[0].error_code, unknown);
     }
     for (topic, error) in [("t", 0), ("none", unknown)] {
         for version in versions(ApiKey::DescribeConfigs) {
             let resource = DescribeConfigsResource::default().with_resource_type(TOPIC).with_resource_name(text(topic));
             let request = DescribeConfigsRequest::default().with_resources(vec![resource]).with_include_synonyms(true);
-            assert_eq!(client.ask(version, &request).expect("an answer").results[0].error_code, error);
+            assert_eq!(client.ask(version, &request).expect("a response").results[0].error_code, error);
         }
         for version in versions(ApiKey::AlterConfigs) {
             let resource = alter_configs_request::AlterConfigsResource::default()
                 .with_resource_type(TOPIC)
                 .with_resource_name(text(topic));
             let request = AlterConfigsRequest::default().with_resources(vec![resource]);
-            assert_eq!(client.ask(version, &request).expect("an answer").responses[0].error_code, error);
+            assert_eq!(client.ask(version, &request).expect("a response").responses[0].error_code, error);
         }
         for version in versions(ApiKey::IncrementalAlterConfigs) {
             let resource = incremental_alter_configs_request::AlterConfigsResource::default()
                 .with_resource_type(TOPIC)
                 .with_resource_name(text(topic));
             let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-            assert_eq!(client.ask(version, &request).expect("an answer").responses[0].error_code, error);
+            assert_eq!(client.ask(version, &request).expect("a response").responses[0].error_code, error);
         }
     }
     for version in versions(ApiKey::DescribeLogDirs) {
-        let answer = client.ask(version, &DescribeLogDirsRequest::default().with_topics(None)).expect("an answer");
-        assert_eq!(answer.results[0].topics.len(), 1);
+        let response = client.ask(version, &DescribeLogDirsRequest::default().with_topics(None)).expect("a response");
+        assert_eq!(response.results[0].topics.len(), 1);
     }
     for version in versions(ApiKey::DescribeCluster) {
-        assert_eq!(client.ask(version, &DescribeClusterRequest::default()).expect("an answer").brokers.len(), 1);
+        assert_eq!(client.ask(version, &DescribeClusterRequest::default()).expect("a response").brokers.len(), 1);
     }
 }

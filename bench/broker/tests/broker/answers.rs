@@ -17,8 +17,8 @@ use strandline_broker::record::{decompress, own};
 
 #[test]
 fn described_configs_can_be_set_and_read_back() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     assert_eq!(create(client, "default", 1, &[]), 0);
     let mut configs = describe(client, "default");
@@ -45,8 +45,8 @@ fn described_configs_can_be_set_and_read_back() {
 
 #[test]
 fn a_topic_can_take_records_of_8_mib_and_compact_them() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = Process::start(place.path(), "127.0.0.1:0");
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = Process::start(dir.path(), "127.0.0.1:0");
     let client = &mut broker.client();
     let large = keyed("k", Some(&vec![7; (8 << 20) - 100]));
     assert_eq!(create(client, "t", 1, &[("cleanup.policy", "compact"), ("segment.bytes", "1048576")]), 0);
@@ -58,7 +58,7 @@ fn a_topic_can_take_records_of_8_mib_and_compact_them() {
         ResponseError::MessageTooLarge.code()
     );
     drop(broker);
-    let broker = Process::start(place.path(), "127.0.0.1:0");
+    let broker = Process::start(dir.path(), "127.0.0.1:0");
     let client = &mut broker.client();
     assert_eq!(change(client, "t", 0, "max.compaction.lag.ms", "100").0, 0);
     until(|| fetch(client, "t", 0).records.is_some_and(|batch| batch[7] == 1 && batch[16..] == large[16..]));
@@ -66,8 +66,8 @@ fn a_topic_can_take_records_of_8_mib_and_compact_them() {
 
 #[test]
 fn a_segment_rolls_early_enough_for_both_compaction_lags() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = Process::start(place.path(), "127.0.0.1:0");
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = Process::start(dir.path(), "127.0.0.1:0");
     let client = &mut broker.client();
     assert_eq!(
         create(
@@ -85,8 +85,8 @@ fn a_segment_rolls_early_enough_for_both_compaction_lags() {
 
 #[test]
 fn the_only_epoch_ends_with_the_log() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     produce(client, "t", a1_b1_a2_b_null());
@@ -103,8 +103,8 @@ fn the_only_epoch_ends_with_the_log() {
 
 #[test]
 fn a_group_is_empty_after_its_last_member_until_it_is_deleted() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut coordinated(&broker);
     let member = join(client, 3).member_id;
     client.ask(1, &LeaveGroupRequest::default().with_group_id(group("g")).with_member_id(member)).expect("a response");
@@ -119,8 +119,8 @@ fn a_group_is_empty_after_its_last_member_until_it_is_deleted() {
 
 #[test]
 fn requests_without_an_overall_error_get_a_readable_refusal() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     let acls = client.ask(1, &CreateAclsRequest::default()).expect("a response");
     assert_eq!(acls.results[0].error_message.as_deref(), Some("this broker does not support CreateAcls"));
@@ -133,8 +133,8 @@ fn requests_without_an_overall_error_get_a_readable_refusal() {
 
 #[test]
 fn broker_configs_are_the_global_policy() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     let mut alter = change_request("", 0, "log.retention.ms", "5000");
     alter.resources[0].resource_type = 4;
@@ -150,9 +150,9 @@ fn broker_configs_are_the_global_policy() {
 
 #[test]
 fn routine_trims_do_not_displace_administrative_events() {
-    let place = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("a directory");
     let broker =
-        start_configured(Config { audit_bytes: 64 << 10, ..config(place.path()) }, Limits::default(), None, None);
+        start_configured(Config { audit_bytes: 64 << 10, ..config(dir.path()) }, Limits::default(), None, None);
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     let topic =
@@ -160,16 +160,16 @@ fn routine_trims_do_not_displace_administrative_events() {
             .with_name(name("t"))
             .with_partitions(vec![DeleteRecordsPartition::default(); 600]);
     client.ask(1, &DeleteRecordsRequest::default().with_topics(vec![topic])).expect("a response");
-    let read = |file| std::fs::read_to_string(place.path().join("audit").join(file)).expect("a file");
+    let read = |file| std::fs::read_to_string(dir.path().join("audit").join(file)).expect("a file");
     assert!(read("0.jsonl").contains("topic_created") && read("routine-3.jsonl").contains("log_trimmed"));
 }
 
 #[test]
 fn producer_state_is_rebuilt_when_its_key_is_lost() {
-    let place = tempfile::tempdir().expect("a directory");
-    let master = Arc::new(KeyFile::new(place.path().join("key")));
+    let dir = tempfile::tempdir().expect("a directory");
+    let master = Arc::new(KeyFile::new(dir.path().join("key")));
     master.generate().expect("a key");
-    let root = place.path().join("store");
+    let root = dir.path().join("store");
     let start =
         || start_configured(Options::new(config(&root)).encryption(master.clone()), Limits::default(), None, None);
     let keys = || {

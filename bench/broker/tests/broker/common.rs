@@ -17,10 +17,10 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use strandline::{Config, Store};
-use strandline_broker::broker::{self, Broker, Manners};
+use strandline_broker::broker::{self, Broker, BrokerOptions};
 use strandline_broker::client::Client;
 use strandline_broker::limits::Limits;
-use strandline_broker::net::{self, Door};
+use strandline_broker::net::{self, Listener};
 use strandline_broker::runtime::LocalRuntime;
 use strandline_broker::users::Users;
 
@@ -50,11 +50,11 @@ pub fn start(root: &Path) -> Running {
 }
 
 pub fn start_with(root: &Path, limits: Limits) -> Running {
-    start_guarded(root, limits, None, None)
+    start_secured(root, limits, None, None)
 }
 
 /// Starts a broker with optional TLS and users. `users` is the text of a users file.
-pub fn start_guarded(
+pub fn start_secured(
     root: &Path,
     limits: Limits,
     users: Option<&str>,
@@ -72,7 +72,7 @@ pub fn start_configured(
     let store = Arc::new(Store::open_with(config.into()).expect("a store"));
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");
-    let manners = Manners {
+    let options = BrokerOptions {
         advertised: address.into(),
         makes_topics: true,
         partitions: 1,
@@ -81,12 +81,12 @@ pub fn start_configured(
         directory: "here".to_owned(),
         users: users.map(|users| Arc::new(Users::parse(users.as_bytes()).expect("users"))),
     };
-    let broker = Arc::new(Broker::new(store.clone(), limits, manners).expect("a broker").with_network_threads(2));
+    let broker = Arc::new(Broker::new(store.clone(), limits, options).expect("a broker").with_network_threads(2));
     let (stop, stopped) = tokio::sync::oneshot::channel();
     let thread = std::thread::spawn(move || {
         LocalRuntime::new()
             .expect("a runtime")
-            .block_on(net::serve(broker, Door { listener, tls }, async { drop(stopped.await) }));
+            .block_on(net::serve(broker, Listener { listener, tls }, async { drop(stopped.await) }));
     });
     Running { address, store, stop: Some(stop), thread: Some(thread) }
 }
@@ -117,7 +117,7 @@ pub fn name(name: &str) -> TopicName {
 
 /// Creates a topic, and returns the error code.
 pub fn create<S: Read + Write>(client: &mut Client<S>, topic: &str, partitions: i32, configs: &[(&str, &str)]) -> i16 {
-    client.ask(5, &create_request(topic, partitions, configs)).expect("an answer").topics[0].error_code
+    client.ask(5, &create_request(topic, partitions, configs)).expect("a response").topics[0].error_code
 }
 
 pub fn create_request(topic: &str, partitions: i32, configs: &[(&str, &str)]) -> CreateTopicsRequest {
@@ -134,9 +134,9 @@ pub fn create_request(topic: &str, partitions: i32, configs: &[(&str, &str)]) ->
 
 /// The versions that the broker advertises for each API.
 pub fn versions(client: &mut Client) -> impl Fn(ApiKey) -> RangeInclusive<i16> + use<> {
-    let taken = client.ask(3, &ApiVersionsRequest::default()).expect("an answer").api_keys;
+    let supported = client.ask(3, &ApiVersionsRequest::default()).expect("a response").api_keys;
     move |key| {
-        taken
+        supported
             .iter()
             .find(|of| of.api_key == key as i16)
             .map(|of| strandline_broker::shape::versions(key).map_or(of.min_version, |(from, _)| from)..=of.max_version)
@@ -151,8 +151,8 @@ pub fn produce_request(topic: &str, acks: i16, batch: Vec<u8>) -> ProduceRequest
 }
 
 pub fn produce<S: Read + Write>(client: &mut Client<S>, topic: &str, batch: Vec<u8>) -> PartitionProduceResponse {
-    let answer = client.ask(9, &produce_request(topic, -1, batch)).expect("an answer");
-    answer.responses[0].partition_responses[0].clone()
+    let response = client.ask(9, &produce_request(topic, -1, batch)).expect("a response");
+    response.responses[0].partition_responses[0].clone()
 }
 
 /// A request for partition 0 from offset `from`.
@@ -168,8 +168,8 @@ pub fn fetch_request(topic: &str, from: i64, wait_ms: i32, min_bytes: i32) -> Fe
 }
 
 pub fn fetch<S: Read + Write>(client: &mut Client<S>, topic: &str, from: i64) -> PartitionData {
-    let answer = client.ask(11, &fetch_request(topic, from, 0, 0)).expect("an answer");
-    answer.responses[0].partitions[0].clone()
+    let response = client.ask(11, &fetch_request(topic, from, 0, 0)).expect("a response");
+    response.responses[0].partitions[0].clone()
 }
 
 /// Sends a frame of 256 bytes too slowly. Returns whether the peer closed the connection before the end.

@@ -17,14 +17,14 @@ static ALONE: Mutex<()> = Mutex::new(());
 
 /// Memory of this process, broker and clients, in bytes.
 fn resident() -> usize {
-    let told = std::fs::read_to_string("/proc/self/statm").expect("told");
-    told.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok()).expect("a number") * 4_096
+    let statm = std::fs::read_to_string("/proc/self/statm").expect("readable");
+    statm.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok()).expect("a number") * 4_096
 }
 
 #[test]
 fn five_thousand_idle_clients_cost_little_memory_and_one_more_is_served() {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-    let (_place, broker) = loads::broker();
+    let (_dir, broker) = loads::broker();
     let before = resident();
     let clients = idle_clients(&broker);
     produce_one(&mut broker.client(), 1_000);
@@ -36,7 +36,7 @@ fn five_thousand_idle_clients_cost_little_memory_and_one_more_is_served() {
 #[test]
 fn misbehaving_clients_take_bounded_memory_and_others_are_served() {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-    let (_place, broker) = loads::broker();
+    let (_dir, broker) = loads::broker();
     let (before, client) = (resident(), &mut broker.client());
     let mut bad = misbehaving_clients(&broker);
     (0..300).for_each(|_| produce_one(client, 1_000));
@@ -44,7 +44,7 @@ fn misbehaving_clients_take_bounded_memory_and_others_are_served() {
     println!("{more} MiB more");
     // The limit covers the 256 MiB for large messages, plus what the kernel side of this process holds.
     assert!(more < 400, "{more} MiB more");
-    assert!(is_closed(&mut bad[2].stream), "who talks nonsense is let go");
+    assert!(is_closed(&mut bad[2].stream), "a client that sends garbage is disconnected");
 }
 
 fn is_closed(stream: &mut TcpStream) -> bool {
@@ -52,9 +52,9 @@ fn is_closed(stream: &mut TcpStream) -> bool {
 }
 
 #[test]
-fn a_thousand_topics_are_made_and_deleted_and_leave_nothing() {
+fn creating_and_deleting_a_thousand_topics_leaks_nothing() {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-    let (place, broker) = loads::broker();
+    let (dir, broker) = loads::broker();
     let client = &mut broker.client();
     churn_topics(client, 0);
     let before = resident();
@@ -63,7 +63,7 @@ fn a_thousand_topics_are_made_and_deleted_and_leave_nothing() {
     println!("{more} KiB more after another 500");
     assert!(more < 8 << 10, "{more} KiB more after another 500 topics");
     let left = || {
-        let entries = std::fs::read_dir(place.path()).expect("listed").flatten();
+        let entries = std::fs::read_dir(dir.path()).expect("listed").flatten();
         entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("many-")).count()
     };
     let until = Instant::now() + Duration::from_secs(60);

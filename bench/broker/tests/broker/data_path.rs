@@ -41,8 +41,8 @@ fn listed(response: &FetchResponse) -> Vec<(i32, bool)> {
 
 #[test]
 fn a_session_lists_only_what_has_changed_and_serves_partitions_in_turn() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let [consumer, writer] = &mut [broker.client(), broker.client()];
     create(writer, "t", 3, &[]);
     let full = consumer.ask(12, &fetch_all(3, 0).with_session_epoch(0)).expect("a response");
@@ -79,8 +79,8 @@ fn a_session_lists_only_what_has_changed_and_serves_partitions_in_turn() {
 #[test]
 fn a_producer_that_resends_on_several_connections_under_overload_is_stored_once_and_in_order() {
     const BATCHES: i32 = 200;
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start_configured(Config { outstanding_max: 4, ..config(place.path()) }, Limits::default(), None, None);
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start_configured(Config { outstanding_max: 4, ..config(dir.path()) }, Limits::default(), None, None);
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     let id = producer(client);
@@ -144,12 +144,12 @@ impl Bucket for Gated {
 
 #[test]
 fn evicted_partitions_are_read_together_and_a_hung_bucket_holds_up_no_local_one() {
-    let [place, objects] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let [dir, objects] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     let bucket =
         strandline_remote::Remote::new(format!("file://{}", objects.path().display())).connect().expect("a bucket");
     let bucket = Arc::new(Gated { bucket, gate: Arc::default(), reads: 0.into() });
     let broker =
-        start_configured(Options::new(config(place.path())).remote(bucket.clone()), Limits::default(), None, None);
+        start_configured(Options::new(config(dir.path())).remote(bucket.clone()), Limits::default(), None, None);
     let client = &mut broker.client();
     create(client, "t", 41, &[("local.retention.bytes", "0")]);
     (0..41).for_each(|partition| produce_to(client, partition));
@@ -192,12 +192,12 @@ fn evicted_partitions_are_read_together_and_a_hung_bucket_holds_up_no_local_one(
 
 #[test]
 fn a_large_batch_on_disk_is_not_starved_by_a_busy_partition() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     create(&mut broker.client(), "t", 2, &[]);
     produce_to(&mut broker.client(), 0);
     drop(broker);
-    let broker = start(place.path());
+    let broker = start(dir.path());
     let client = &mut broker.client();
     let mut request = fetch_all(2, 0);
     request.topics[0].partitions[0].partition_max_bytes = 100;

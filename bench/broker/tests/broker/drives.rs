@@ -21,9 +21,9 @@ pub fn spawn(command: &mut Command) -> (ChildGuard, impl Iterator<Item = String>
     (process, lines)
 }
 
-fn start(place: &Path) -> (ChildGuard, SocketAddr) {
+fn start(dir: &Path) -> (ChildGuard, SocketAddr) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_strandline-broker"));
-    command.env_clear().envs([("STRANDLINE_DRIVES", "a,b,c"), ("STRANDLINE_SHARDS", "1")]).current_dir(place);
+    command.env_clear().envs([("STRANDLINE_DRIVES", "a,b,c"), ("STRANDLINE_SHARDS", "1")]).current_dir(dir);
     let (process, mut lines) =
         spawn(command.args(["--listen=127.0.0.1:0", "--admin-listen=127.0.0.1:0", "--partitions=3"]));
     (process, lines.next().expect("a line").parse().expect("an address"))
@@ -31,8 +31,8 @@ fn start(place: &Path) -> (ChildGuard, SocketAddr) {
 
 #[test]
 fn a_group_reads_the_other_drives_and_resumes_on_a_missing_one_when_it_returns() {
-    let place = tempfile::tempdir().expect("a directory");
-    let (broker, address) = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let (broker, address) = start(dir.path());
     let produce = |word: &str| {
         ["0", "1", "2"].iter().try_for_each(|number| {
             kcat(address, &["-P", "-t", "t", "-p", number], &format!("{word}{number}\n")).map(drop)
@@ -44,9 +44,9 @@ fn a_group_reads_the_other_drives_and_resumes_on_a_missing_one_when_it_returns()
     kcat(address, &group, "");
     produce("new");
     drop(broker);
-    std::fs::rename(place.path().join("c"), place.path().join("away")).expect("moved");
+    std::fs::rename(dir.path().join("c"), dir.path().join("away")).expect("moved");
 
-    let (_broker, address) = start(place.path());
+    let (_broker, address) = start(dir.path());
     let request = DescribeLogDirsRequest::default().with_topics(None);
     let directories =
         Client::connect(address).and_then(|mut client| client.ask(2, &request)).expect("a response").results;
@@ -57,14 +57,14 @@ fn a_group_reads_the_other_drives_and_resumes_on_a_missing_one_when_it_returns()
         std::collections::BTreeSet::from_iter(lines.by_ref().take(2)),
         ["new0".to_owned(), "new1".to_owned()].into()
     );
-    std::fs::rename(place.path().join("away"), place.path().join("c")).expect("moved");
+    std::fs::rename(dir.path().join("away"), dir.path().join("c")).expect("moved");
     assert_eq!(lines.next().as_deref(), Some("new2"));
     consumer.wait().expect("it ends");
 }
 
 /// Appends `records` records to partition 0, and returns its leader epoch and the end offset of epoch 0.
-fn append_and_look(place: &Path, records: usize) -> (i32, i64) {
-    let (_broker, address) = start(place);
+fn append_and_read_epoch(dir: &Path, records: usize) -> (i32, i64) {
+    let (_broker, address) = start(dir);
     let client = &mut Client::connect(address).expect("connected");
     create(client, "t", 3, &[]);
     let batch = own::batch(0, [(None, None, Some(&b"value"[..]), &[][..])]);
@@ -85,29 +85,29 @@ fn append_and_look(place: &Path, records: usize) -> (i32, i64) {
 /// KIP-320. The drives are changed as the CLI does, without the broker.
 #[test]
 fn every_loss_of_records_begins_a_leader_epoch() {
-    let place = tempfile::tempdir().expect("a directory");
-    let path = |name: &str| place.path().join(name);
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = |name: &str| dir.path().join(name);
     let open = || Node::open(crate::common::config(&path("b")).into()).expect("opened");
-    assert_eq!(append_and_look(place.path(), 2), (0, 2));
+    assert_eq!(append_and_read_epoch(dir.path(), 2), (0, 2));
     assert!(Command::new("cp").arg("-a").args([path("a"), path("image")]).status().expect("cp is there").success());
-    assert_eq!(append_and_look(place.path(), 3), (0, 5));
+    assert_eq!(append_and_read_epoch(dir.path(), 3), (0, 5));
 
     std::fs::rename(path("a"), path("lost")).and_then(|()| std::fs::rename(path("image"), path("a"))).expect("moved");
     open().add_drive(&path("a"), "test").expect("accepted");
-    let (restored, end) = append_and_look(place.path(), 4);
+    let (restored, end) = append_and_read_epoch(dir.path(), 4);
     assert!(restored > 0 && end == 2, "{restored} {end}");
 
     std::fs::rename(path("a"), path("discarded")).expect("moved");
     open().retire_drive(0, true, "test").expect("retired");
-    let (discarded, end) = append_and_look(place.path(), 7);
+    let (discarded, end) = append_and_read_epoch(dir.path(), 7);
     assert!(discarded > restored && end == 0, "{discarded} {end}");
 }
 
 #[test]
 fn a_replicated_log_takes_its_epochs_only_from_the_application() {
-    let place = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("a directory");
     let options = || {
-        strandline::Options::new(crate::common::config(place.path()))
+        strandline::Options::new(crate::common::config(dir.path()))
             .default_retention(Rolling::Kafka.apply(Default::default()))
     };
     let topic = strandline::Topic::new("t").expect("a name");

@@ -15,8 +15,8 @@ fn partly_keyed() -> Vec<u8> {
 
 #[test]
 fn a_rejected_batch_names_its_invalid_records() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     assert_eq!([create(client, "keyed", 1, &[("cleanup.policy", "compact")]), create(client, "plain", 1, &[])], [0, 0]);
     let plain = partly_keyed();
@@ -46,11 +46,11 @@ fn a_rejected_batch_names_its_invalid_records() {
 }
 
 #[test]
-fn errors_have_a_message_where_the_response_has_room_for_one() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn errors_have_a_message_where_the_response_has_a_field_for_one() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
-    let says = |message: Option<StrBytes>, what: &str| {
+    let assert_mentions = |message: Option<StrBytes>, what: &str| {
         assert!(message.as_ref().is_some_and(|text| text.contains(what)), "{message:?}")
     };
     for (topic, what) in
@@ -58,15 +58,15 @@ fn errors_have_a_message_where_the_response_has_room_for_one() {
     {
         let request =
             DeleteTopicsRequest::default().with_topics(vec![DeleteTopicState::default().with_name(topic.map(name))]);
-        says(client.ask(6, &request).expect("a response").responses.remove(0).error_message, what);
+        assert_mentions(client.ask(6, &request).expect("a response").responses.remove(0).error_message, what);
     }
     let controllers = DescribeClusterRequest::default().with_endpoint_type(2);
-    says(client.ask(1, &controllers).expect("a response").error_message, "endpoint type 2");
-    says(client.ask(2, &DescribeAclsRequest::default()).expect("a response").error_message, "DescribeAcls");
-    says(
+    assert_mentions(client.ask(1, &controllers).expect("a response").error_message, "endpoint type 2");
+    assert_mentions(client.ask(2, &DescribeAclsRequest::default()).expect("a response").error_message, "DescribeAcls");
+    assert_mentions(
         client.ask(0, &ListPartitionReassignmentsRequest::default()).expect("a response").error_message,
         "not support",
     );
-    says(client.ask(0, &ConsumerGroupHeartbeatRequest::default()).expect("a response").error_message, "not support");
-    says(client.ask(2, &SaslAuthenticateRequest::default()).expect("a response").error_message, "no users");
+    assert_mentions(client.ask(0, &ConsumerGroupHeartbeatRequest::default()).expect("a response").error_message, "not support");
+    assert_mentions(client.ask(2, &SaslAuthenticateRequest::default()).expect("a response").error_message, "no users");
 }

@@ -183,10 +183,10 @@ fn every_request_ends_with_a_full_drive() {
 
 #[test]
 fn an_offline_partition_has_no_leader_and_its_clients_neither_spin_nor_stall() {
-    let place = tempfile::tempdir().expect("a directory");
-    let roots = ["a", "b"].map(|name| place.path().join(name));
+    let dir = tempfile::tempdir().expect("a directory");
+    let roots = ["a", "b"].map(|name| dir.path().join(name));
     let (_process, broker) = start_on(&roots);
-    std::fs::rename(&roots[1], place.path().join("away")).expect("moved");
+    std::fs::rename(&roots[1], dir.path().join("away")).expect("moved");
     let leaders = || {
         let topics = broker.ask(9, MetadataRequest::default().with_topics(None)).topics;
         let topic = topics.into_iter().find(|topic| topic.name == Some(name("t"))).expect("listed");
@@ -201,8 +201,8 @@ fn an_offline_partition_has_no_leader_and_its_clients_neither_spin_nor_stall() {
 
 #[test]
 fn a_produce_does_not_overtake_the_request_before_it() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     assert_eq!(create(client, "t", 1, &[]), 0);
     for _ in 0..50 {

@@ -45,14 +45,14 @@ fn check_bounded(input: &[u8], what: &str) {
 }
 
 #[test]
-fn every_saved_frame_keeps_every_promise() {
+fn every_saved_frame_passes_the_fuzz_target() {
     let saved = saved();
     assert!(saved.len() >= 15 && saved.iter().map(|(_, input)| input.len()).sum::<usize>() < 64 << 10);
     saved.iter().for_each(|(name, input)| check_bounded(input, name));
 }
 
 #[test]
-fn random_changes_of_saved_frames_keep_every_promise() {
+fn mutations_of_saved_frames_pass_the_fuzz_target() {
     let seed = std::process::id().into();
     eprintln!("seed {seed}");
     let (mut random, inputs) = (Random::new(seed), saved());

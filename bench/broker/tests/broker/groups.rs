@@ -31,8 +31,8 @@ pub fn group(name: &str) -> GroupId {
 /// A client that has sent FindCoordinator.
 pub fn coordinated(broker: &Running) -> Client {
     let mut client = broker.client();
-    let answer = client.ask(3, &FindCoordinatorRequest::default().with_key(text("g"))).expect("an answer");
-    assert_eq!((answer.error_code, answer.port), (0, i32::from(broker.address.port())));
+    let response = client.ask(3, &FindCoordinatorRequest::default().with_key(text("g"))).expect("a response");
+    assert_eq!((response.error_code, response.port), (0, i32::from(broker.address.port())));
     client
 }
 
@@ -63,12 +63,12 @@ pub fn sync_request(id: &str, generation: i32) -> SyncGroupRequest {
 
 /// Joins as the only member. From version 4 on, that takes a second request with the assigned member ID.
 pub fn join(client: &mut Client, version: i16) -> JoinGroupResponse {
-    let first = client.ask(version, &join_request("")).expect("an answer");
+    let first = client.ask(version, &join_request("")).expect("a response");
     if version < 4 {
         return first;
     }
     assert_eq!(first.error_code, ResponseError::MemberIdRequired.code());
-    client.ask(version, &join_request(&first.member_id)).expect("an answer")
+    client.ask(version, &join_request(&first.member_id)).expect("a response")
 }
 
 pub fn commit_request((id, generation): (&str, i32), offset: i64) -> OffsetCommitRequest {
@@ -84,8 +84,8 @@ pub fn commit_request((id, generation): (&str, i32), offset: i64) -> OffsetCommi
 }
 
 /// Commits an offset, and returns the error code.
-fn commit(client: &mut Client, version: i16, asker: (&str, i32), offset: i64) -> i16 {
-    client.ask(version, &commit_request(asker, offset)).expect("an answer").topics[0].partitions[0].error_code
+fn commit(client: &mut Client, version: i16, identity: (&str, i32), offset: i64) -> i16 {
+    client.ask(version, &commit_request(identity, offset)).expect("a response").topics[0].partitions[0].error_code
 }
 
 /// An OffsetFetch for partition 0, in the format of versions 8 and later.
@@ -105,23 +105,23 @@ pub fn delete_request() -> OffsetDeleteRequest {
 /// The group's committed offset and metadata for partition 0.
 fn committed(client: &mut Client, version: i16) -> (i64, String) {
     if version >= 8 {
-        let answer = client.ask(version, &fetch_request()).expect("an answer");
-        let partition = &answer.groups[0].topics[0].partitions[0];
-        assert_eq!((answer.groups[0].error_code, partition.error_code), (0, 0));
+        let response = client.ask(version, &fetch_request()).expect("a response");
+        let partition = &response.groups[0].topics[0].partitions[0];
+        assert_eq!((response.groups[0].error_code, partition.error_code), (0, 0));
         return (partition.committed_offset, partition.metadata.as_deref().unwrap_or_default().to_owned());
     }
     let topic = OffsetFetchRequestTopic::default().with_name(name("t")).with_partition_indexes(vec![0]);
     let request = OffsetFetchRequest::default().with_group_id(group("g")).with_topics(Some(vec![topic]));
-    let answer = client.ask(version, &request).expect("an answer");
-    let partition = &answer.topics[0].partitions[0];
-    assert_eq!((answer.error_code, partition.error_code), (0, 0));
+    let response = client.ask(version, &request).expect("a response");
+    let partition = &response.topics[0].partitions[0];
+    assert_eq!((response.error_code, partition.error_code), (0, 0));
     (partition.committed_offset, partition.metadata.as_deref().unwrap_or_default().to_owned())
 }
 
 #[test]
-fn a_group_is_joined_shared_and_left_in_every_version() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn a_group_is_joined_synced_and_left_in_every_version() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut coordinated(&broker);
     create(client, "t", 1, &[]);
     let versions = versions(client);
@@ -131,14 +131,14 @@ fn a_group_is_joined_shared_and_left_in_every_version() {
         assert_eq!((joined.error_code, joined.members.len()), (0, 1), "{version}");
         assert_eq!((&joined.leader, &*joined.members[0].metadata), (&joined.member_id, &b"topics"[..]));
         let (id, generation) = (joined.member_id.clone(), joined.generation_id);
-        let synced = client.ask(last(ApiKey::SyncGroup, version), &sync_request(&id, generation)).expect("an answer");
+        let synced = client.ask(last(ApiKey::SyncGroup, version), &sync_request(&id, generation)).expect("a response");
         assert_eq!((synced.error_code, &*synced.assignment), (0, &b"all"[..]), "{version}");
 
         let beat = HeartbeatRequest::default()
             .with_group_id(group("g"))
             .with_generation_id(generation)
             .with_member_id(id.clone());
-        assert_eq!(client.ask(last(ApiKey::Heartbeat, version), &beat).expect("an answer").error_code, 0);
+        assert_eq!(client.ask(last(ApiKey::Heartbeat, version), &beat).expect("a response").error_code, 0);
         let commits = last(ApiKey::OffsetCommit, version);
         assert_eq!(commit(client, commits, (&id, generation), i64::from(version)), 0, "{version}");
         assert_eq!(commit(client, commits, (&id, generation - 1), 99), ResponseError::IllegalGeneration.code());
@@ -147,7 +147,7 @@ fn a_group_is_joined_shared_and_left_in_every_version() {
         assert_eq!(fetched, (i64::from(version), "a note".to_owned()));
 
         let describe = DescribeGroupsRequest::default().with_groups(vec![group("g")]);
-        let described = client.ask(last(ApiKey::DescribeGroups, version), &describe).expect("an answer");
+        let described = client.ask(last(ApiKey::DescribeGroups, version), &describe).expect("a response");
         let described = &described.groups[0];
         assert_eq!((&*described.group_state, described.members.len()), ("Stable", 1), "{version}");
         assert_eq!(&*described.members[0].client_id, "strandline");
@@ -158,16 +158,16 @@ fn a_group_is_joined_shared_and_left_in_every_version() {
             0..3 => leave.with_member_id(id),
             _ => leave.with_members(vec![MemberIdentity::default().with_member_id(id)]),
         };
-        assert_eq!(client.ask(leaves, &leave).expect("an answer").error_code, 0, "{version}");
-        let listed = client.ask(last(ApiKey::ListGroups, version), &ListGroupsRequest::default()).expect("an answer");
+        assert_eq!(client.ask(leaves, &leave).expect("a response").error_code, 0, "{version}");
+        let listed = client.ask(last(ApiKey::ListGroups, version), &ListGroupsRequest::default()).expect("a response");
         assert_eq!(listed.groups.iter().map(|of| &**of.group_id).collect::<Vec<_>>(), ["g"]);
     }
 }
 
 #[test]
 fn offsets_and_producers_are_known_after_a_restart_and_forgotten_with_their_topic() {
-    let place = tempfile::tempdir().expect("a directory");
-    let first = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let first = start(dir.path());
     let client = &mut coordinated(&first);
     create(client, "t", 1, &[]);
     let id = producer(client);
@@ -175,11 +175,11 @@ fn offsets_and_producers_are_known_after_a_restart_and_forgotten_with_their_topi
         assert_eq!(produce(client, "t", numbered(id, sequence, "v")).base_offset, i64::from(sequence));
     }
     for offset in [1, 2] {
-        assert_eq!(commit(client, 8, ("", -1), offset), 0, "nobody is in the group");
+        assert_eq!(commit(client, 8, ("", -1), offset), 0, "the group is empty");
     }
     drop(first);
 
-    let second = start(place.path());
+    let second = start(dir.path());
     let client = &mut coordinated(&second);
     assert_eq!(committed(client, 7).0, 2);
     assert_eq!(produce(client, "t", numbered(id, 2, "v")).base_offset, 2, "it is stored already");
@@ -187,7 +187,7 @@ fn offsets_and_producers_are_known_after_a_restart_and_forgotten_with_their_topi
     assert_eq!(produce(client, "t", numbered(id, 3, "v")).base_offset, 3);
     assert_eq!(fetch(client, "t", 0).high_watermark, 4);
 
-    let deleted = client.ask(5, &DeleteTopicsRequest::default().with_topic_names(vec![name("t")])).expect("an answer");
+    let deleted = client.ask(5, &DeleteTopicsRequest::default().with_topic_names(vec![name("t")])).expect("a response");
     assert_eq!(deleted.responses[0].error_code, 0);
     create(client, "t", 1, &[]);
     assert_eq!(committed(client, 7).0, -1, "another topic of that name");
@@ -197,116 +197,116 @@ fn offsets_and_producers_are_known_after_a_restart_and_forgotten_with_their_topi
 /// If the broker is down when a topic is deleted, or crashes before deleting its offsets, a new topic with the same
 /// name must not inherit them.
 #[test]
-fn offsets_of_a_topic_that_went_while_the_broker_was_away_are_forgotten() {
-    let place = tempfile::tempdir().expect("a directory");
-    let first = start(place.path());
+fn offsets_of_a_topic_deleted_while_the_broker_was_down_are_dropped() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let first = start(dir.path());
     let client = &mut coordinated(&first);
     create(client, "t", 1, &[]);
     assert_eq!(commit(client, 8, ("", -1), 7), 0);
     drop(first);
-    let store = Store::open(config(place.path())).expect("a store");
-    store.delete_log(&Topic::new("t").expect("short"), RangeNumber::default()).expect("deleted");
+    let store = Store::open(config(dir.path())).expect("a store");
+    store.delete_log(&Topic::new("t").expect("a valid name"), RangeNumber::default()).expect("deleted");
     store.close().expect("a clean close");
-    let second = start(place.path());
+    let second = start(dir.path());
     let client = &mut coordinated(&second);
     create(client, "t", 1, &[]);
     assert_eq!(committed(client, 7).0, -1, "another topic of that name");
 }
 
 #[test]
-fn a_partition_that_is_asked_for_often_is_told_once() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn a_partition_that_is_requested_repeatedly_is_reported_once() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut coordinated(&broker);
     let topic = OffsetFetchRequestTopics::default().with_name(name("t")).with_partition_indexes(vec![0; 1_000]);
     let of = OffsetFetchRequestGroup::default().with_group_id(group("g")).with_topics(Some(vec![topic; 3]));
-    let answer = client.ask(8, &OffsetFetchRequest::default().with_groups(vec![of; 3])).expect("an answer");
-    let told = answer.groups.iter().flat_map(|group| &group.topics).flat_map(|topic| &topic.partitions);
-    assert_eq!(told.count(), 1);
+    let response = client.ask(8, &OffsetFetchRequest::default().with_groups(vec![of; 3])).expect("a response");
+    let partitions = response.groups.iter().flat_map(|group| &group.topics).flat_map(|topic| &topic.partitions);
+    assert_eq!(partitions.count(), 1);
 }
 
 #[test]
-fn offsets_are_taken_back_one_by_one_or_with_their_group() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn offsets_are_deleted_one_by_one_or_with_their_group() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut coordinated(&broker);
     create(client, "t", 1, &[]);
     let delete = delete_request();
     let unknown = ResponseError::GroupIdNotFound.code();
-    assert_eq!(client.ask(0, &delete).expect("an answer").error_code, unknown);
+    assert_eq!(client.ask(0, &delete).expect("a response").error_code, unknown);
     assert_eq!(commit(client, 8, ("", -1), 5), 0);
-    assert_eq!(client.ask(0, &delete).expect("an answer").topics[0].partitions[0].error_code, 0);
+    assert_eq!(client.ask(0, &delete).expect("a response").topics[0].partitions[0].error_code, 0);
     assert_eq!(committed(client, 7).0, -1);
 
     let delete = DeleteGroupsRequest::default().with_groups_names(vec![group("g")]);
-    let deleted = |client: &mut Client| client.ask(2, &delete).expect("an answer").results[0].error_code;
+    let deleted = |client: &mut Client| client.ask(2, &delete).expect("a response").results[0].error_code;
     assert_eq!(deleted(client), unknown);
     assert_eq!(commit(client, 8, ("", -1), 5), 0);
     assert_eq!(join(client, 7).error_code, 0);
     assert_eq!(deleted(client), ResponseError::NonEmptyGroup.code());
-    assert_eq!(commit(client, 8, ("", -1), 6), ResponseError::UnknownMemberId.code(), "somebody is in it now");
+    assert_eq!(commit(client, 8, ("", -1), 6), ResponseError::UnknownMemberId.code(), "the group has a member now");
 }
 
 #[test]
-fn what_the_broker_keeps_for_itself_is_read_and_not_written() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn internal_topics_are_read_only() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut coordinated(&broker);
     create(client, "t", 1, &[]);
     assert_eq!(commit(client, 8, ("", -1), 5), 0);
     let topic = "__consumer_offsets";
-    let told = client.ask(9, &MetadataRequest::default().with_topics(None)).expect("an answer");
-    let internal: Vec<_> = told.topics.iter().filter(|of| of.is_internal).filter_map(|of| of.name.as_ref()).collect();
+    let metadata = client.ask(9, &MetadataRequest::default().with_topics(None)).expect("a response");
+    let internal: Vec<_> = metadata.topics.iter().filter(|of| of.is_internal).filter_map(|of| of.name.as_ref()).collect();
     assert_eq!(internal, [&name(topic)]);
     assert_eq!(fetch(client, topic, 0).high_watermark, 1);
     assert_eq!(produce(client, topic, batch(&["v"])).error_code, ResponseError::InvalidTopicException.code());
     let delete = DeleteTopicsRequest::default().with_topic_names(vec![name(topic)]);
-    let deleted = client.ask(5, &delete).expect("an answer");
+    let deleted = client.ask(5, &delete).expect("a response");
     assert_eq!(deleted.responses[0].error_code, ResponseError::PolicyViolation.code());
     let to_the_end = DeleteRecordsPartition::default().with_offset(-1);
     let cut = DeleteRecordsTopic::default().with_name(name(topic)).with_partitions(vec![to_the_end]);
-    let cut = client.ask(2, &DeleteRecordsRequest::default().with_topics(vec![cut])).expect("an answer");
+    let cut = client.ask(2, &DeleteRecordsRequest::default().with_topics(vec![cut])).expect("a response");
     assert_eq!(cut.topics[0].partitions[0].error_code, ResponseError::InvalidTopicException.code());
     let change = alter_request(topic, &[("cleanup.policy", "delete")]);
-    let changed = client.ask(2, &change).expect("an answer").responses[0].error_code;
+    let changed = client.ask(2, &change).expect("a response").responses[0].error_code;
     assert_eq!(changed, ResponseError::InvalidTopicException.code());
     assert_eq!(fetch(client, topic, 0).high_watermark, 1, "what groups have committed is there");
     assert_eq!(create(client, "__producer_state", 1, &[]), ResponseError::InvalidTopicException.code());
 }
 
 #[test]
-fn transactions_are_refused_where_a_producer_asks_first() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn transactions_are_refused_at_a_producers_first_request() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     let refused = ResponseError::TransactionalIdAuthorizationFailed.code();
     let find = FindCoordinatorRequest::default().with_key(text("pay")).with_key_type(1);
-    assert_eq!(client.ask(3, &find).expect("an answer").error_code, refused);
+    assert_eq!(client.ask(3, &find).expect("a response").error_code, refused);
     let begin = InitProducerIdRequest::default().with_transactional_id(Some(text("pay").into()));
-    assert_eq!(client.ask(4, &begin).expect("an answer").error_code, refused);
+    assert_eq!(client.ask(4, &begin).expect("a response").error_code, refused);
 }
 
 #[test]
 fn a_static_leader_restarts_without_a_rebalance_and_protects_only_its_own_topics() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut coordinated(&broker);
     create(client, "t", 1, &[]);
     let mut request = join_request("").with_group_instance_id(Some(text("one")));
     request.protocols[0].metadata = Bytes::from_static(b"\0\0\0\0\0\x01\0\x05other");
-    let first = client.ask(9, &request).expect("an answer");
+    let first = client.ask(9, &request).expect("a response");
     let sync = sync_request(&first.member_id, first.generation_id);
     let codes = [
         sync.clone().with_protocol_name(Some(text("sticky"))),
         sync.clone().with_group_instance_id(Some(text("two"))),
         sync,
     ]
-    .map(|sync| client.ask(5, &sync).expect("an answer").error_code);
+    .map(|sync| client.ask(5, &sync).expect("a response").error_code);
     assert_eq!(codes, [ResponseError::InconsistentGroupProtocol.code(), ResponseError::UnknownMemberId.code(), 0]);
-    let second = client.ask(9, &request).expect("an answer");
+    let second = client.ask(9, &request).expect("a response");
     assert_eq!(
         (second.skip_assignment, second.generation_id, second.leader),
         (true, first.generation_id, second.member_id)
     );
-    assert_eq!(client.ask(0, &delete_request()).expect("an answer").topics[0].partitions[0].error_code, 0);
+    assert_eq!(client.ask(0, &delete_request()).expect("a response").topics[0].partitions[0].error_code, 0);
 }

@@ -19,9 +19,9 @@ fn records(response: &FetchResponse) -> Bytes {
 }
 
 #[test]
-fn stalled_consumers_hold_up_nobody_and_get_their_records_when_they_go_on() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start_with(place.path(), Limits { memory_bytes_max: 24 << 20, stall_max: NEVER, ..Limits::default() });
+fn stalled_consumers_block_no_others_and_get_their_records_when_they_resume() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start_with(dir.path(), Limits { memory_bytes_max: 24 << 20, stall_max: NEVER, ..Limits::default() });
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     for letter in 'a'..='l' {
@@ -52,8 +52,8 @@ fn committed(client: &mut Client) -> i64 {
 
 #[test]
 fn commits_count_although_their_client_closes_at_once() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut coordinated(&broker);
     create(client, "t", 1, &[]);
     for round in 1..=20 {
@@ -73,10 +73,10 @@ fn commits_count_although_their_client_closes_at_once() {
 
 #[test]
 fn a_large_group_survives_a_restart_until_its_members_leave() {
-    let place = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("a directory");
     let assignment = Bytes::from(vec![7; 600_000]);
     let (id, generation) = {
-        let broker = start(place.path());
+        let broker = start(dir.path());
         let client = &mut coordinated(&broker);
         create(client, "t", 1, &[]);
         let mut request = join_request("").with_session_timeout_ms(600_000);
@@ -90,7 +90,7 @@ fn a_large_group_survives_a_restart_until_its_members_leave() {
     let beat =
         HeartbeatRequest::default().with_group_id(group("g")).with_generation_id(generation).with_member_id(id.clone());
     {
-        let broker = start(place.path());
+        let broker = start(dir.path());
         let client = &mut coordinated(&broker);
         assert_eq!(client.ask(3, &beat).expect("a response").error_code, 0);
         assert_eq!(
@@ -102,7 +102,7 @@ fn a_large_group_survives_a_restart_until_its_members_leave() {
         let leave = LeaveGroupRequest::default().with_group_id(group("g")).with_member_id(id.clone());
         assert_eq!(client.ask(2, &leave).expect("a response").error_code, 0);
     }
-    let broker = start(place.path());
+    let broker = start(dir.path());
     let client = &mut coordinated(&broker);
     assert_eq!(client.ask(3, &beat).expect("a response").error_code, ResponseError::UnknownMemberId.code());
     assert_eq!(join(client, 5).members.len(), 1);
@@ -110,8 +110,8 @@ fn a_large_group_survives_a_restart_until_its_members_leave() {
 
 #[test]
 fn a_batch_may_have_any_number_of_records() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     assert_eq!(produce(client, "t", batch(&vec![""; 90_000])).error_code, 0);
@@ -120,8 +120,8 @@ fn a_batch_may_have_any_number_of_records() {
 
 #[test]
 fn an_empty_fetch_does_not_wait_and_a_session_reports_a_new_start() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     produce(client, "t", batch(&["a", "b"]));
@@ -139,8 +139,8 @@ fn an_empty_fetch_does_not_wait_and_a_session_reports_a_new_start() {
 
 #[test]
 fn a_topic_is_used_by_its_id_and_a_recreated_one_has_another() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     let create =
         |client: &mut Client| client.ask(7, &create_request("t", 1, &[])).expect("a response").topics[0].topic_id;
@@ -168,8 +168,8 @@ fn a_topic_is_used_by_its_id_and_a_recreated_one_has_another() {
 
 #[test]
 fn configs_read_back_as_in_kafka() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     let own = [("cleanup.policy", "delete,compact"), ("retention.bytes", "-2")];
     assert_eq!(create(client, "t", 1, &own), 0);
@@ -192,8 +192,8 @@ fn a_restore_makes_every_group_join_again() {
     if crate::operating::ran_in_clean_environment("isolation::a_restore_makes_every_group_join_again") {
         return;
     }
-    let place = tempfile::tempdir().expect("a directory");
-    let (root, restored) = (place.path().join("store"), place.path().join("restored"));
+    let dir = tempfile::tempdir().expect("a directory");
+    let (root, restored) = (dir.path().join("store"), dir.path().join("restored"));
     let broker = start(&root);
     let client = &mut coordinated(&broker);
     let joined = join(client, 5);
@@ -221,8 +221,8 @@ fn a_restore_makes_every_group_join_again() {
 
 #[test]
 fn stalled_senders_hold_up_no_producer() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start_with(place.path(), Limits { memory_bytes_max: 16 << 20, stall_max: NEVER, ..Limits::default() });
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start_with(dir.path(), Limits { memory_bytes_max: 16 << 20, stall_max: NEVER, ..Limits::default() });
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     let mut stalled = Vec::from_iter((0..20).map(|_| broker.client()));
@@ -237,8 +237,8 @@ fn stalled_senders_hold_up_no_producer() {
 
 #[test]
 fn unread_descriptions_hold_up_no_other() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start_with(place.path(), Limits { memory_bytes_max: 16 << 20, stall_max: NEVER, ..Limits::default() });
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start_with(dir.path(), Limits { memory_bytes_max: 16 << 20, stall_max: NEVER, ..Limits::default() });
     let client = &mut broker.client();
     let topics = Vec::from_iter((0..200).map(|number| format!("t{number}")));
     topics.iter().for_each(|topic| assert_eq!(create(client, topic, 1, &[]), 0));
@@ -259,8 +259,8 @@ fn unread_descriptions_hold_up_no_other() {
 
 #[test]
 fn a_produce_does_not_overtake_a_change_of_its_topic() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     let partitions = vec![DeleteRecordsPartition::default().with_offset(-1)];
     let topics = vec![DeleteRecordsTopic::default().with_name(name("t")).with_partitions(partitions)];
@@ -278,8 +278,8 @@ fn a_produce_does_not_overtake_a_change_of_its_topic() {
 
 #[test]
 fn groups_work_when_topics_have_taken_every_log_that_they_may() {
-    let place = tempfile::tempdir().expect("a directory");
-    let config = strandline::Config { logs_max: 8, ..config(place.path()) };
+    let dir = tempfile::tempdir().expect("a directory");
+    let config = strandline::Config { logs_max: 8, ..config(dir.path()) };
     let broker = start_configured(config, Limits::default(), None, None);
     let client = &mut broker.client();
     assert!((1..=8).rev().any(|partitions| create(client, "t", partitions, &[]) == 0));
@@ -289,8 +289,8 @@ fn groups_work_when_topics_have_taken_every_log_that_they_may() {
 
 #[test]
 fn a_restart_does_not_bring_back_a_member_that_has_left() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let [mut stays, mut leaves] = [coordinated(&broker), broker.client()];
     let beat = |client: &mut Client, member: &JoinGroupResponse| {
         let request = HeartbeatRequest::default().with_group_id(group("g")).with_generation_id(member.generation_id);
@@ -306,7 +306,7 @@ fn a_restart_does_not_bring_back_a_member_that_has_left() {
     let leave = LeaveGroupRequest::default().with_group_id(group("g")).with_member_id(second.member_id.clone());
     assert_eq!(leaves.ask(2, &leave).expect("a response").error_code, 0);
     drop(broker);
-    let broker = start(place.path());
+    let broker = start(dir.path());
     let client = &mut coordinated(&broker);
     assert_eq!(beat(client, &first), ResponseError::RebalanceInProgress.code());
     assert_eq!(beat(client, &second), ResponseError::UnknownMemberId.code());
@@ -314,8 +314,8 @@ fn a_restart_does_not_bring_back_a_member_that_has_left() {
 
 #[test]
 fn a_group_has_a_lag_before_its_first_commit() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = crate::operating::Process::start(place.path(), "127.0.0.1:0");
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = crate::operating::Process::start(dir.path(), "127.0.0.1:0");
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     produce(client, "t", batch(&["a", "b", "c"]));
@@ -339,9 +339,9 @@ fn a_group_has_a_lag_before_its_first_commit() {
 }
 
 #[test]
-fn groups_that_start_together_are_told_apart_by_their_client_ids() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = crate::operating::Process::start(place.path(), "127.0.0.1:0");
+fn groups_that_start_together_are_distinguished_by_their_client_ids() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = crate::operating::Process::start(dir.path(), "127.0.0.1:0");
     let address = &broker.addresses[0];
     let Some(_) = crate::kcat::kcat(address.parse().expect("an address"), &["-P", "-t", "t"], "a\nb\nc\n") else {
         return;

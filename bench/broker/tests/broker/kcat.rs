@@ -1,7 +1,7 @@
 //! Tests with an independent client, Debian's kcat, which uses librdkafka.
 
 use crate::certificate;
-use crate::common::{start, start_guarded};
+use crate::common::{start, start_secured};
 use std::io::Write;
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
@@ -28,8 +28,8 @@ pub fn kcat(address: SocketAddr, arguments: &[&str], input: &str) -> Option<Stri
 
 #[test]
 fn kcat_reads_what_kcat_wrote_in_every_codec() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let (mut lines, mut expected) = (String::new(), String::new());
     for number in 0..1_000 {
         lines += &format!("key{number}:value {number}\n");
@@ -57,8 +57,8 @@ fn kcat_reads_what_kcat_wrote_in_every_codec() {
 
 #[test]
 fn kcat_tells_an_absent_value_from_an_empty_one() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let produced = kcat(broker.address, &["-P", "-t", "t", "-K:", "-Z"], "a:1\na:\n:2\n");
     let read = produced.and_then(|_| {
         kcat(broker.address, &["-C", "-t", "t", "-o", "beginning", "-e", "-q", SHORT_POLL, "-f", "%K %S\\n"], "")
@@ -70,11 +70,11 @@ fn kcat_tells_an_absent_value_from_an_empty_one() {
 }
 
 #[test]
-fn kcat_says_who_it_is_over_tls() {
-    let place = tempfile::tempdir().expect("a directory");
-    let certificate = certificate::make(place.path());
+fn kcat_authenticates_over_tls() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let certificate = certificate::make(dir.path());
     let users = Some("ann high tide at noon");
-    let broker = start_guarded(&place.path().join("store"), Limits::default(), users, Some(certificate.server()));
+    let broker = start_secured(&dir.path().join("store"), Limits::default(), users, Some(certificate.server()));
     let authority = format!("ssl.ca.location={}", certificate.certificate.display());
     let security = [
         ["-X", "security.protocol=SASL_SSL"],
@@ -92,16 +92,16 @@ fn kcat_says_who_it_is_over_tls() {
 
 #[test]
 fn kafka_batches_are_encrypted() {
-    let place = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("a directory");
     let key = std::sync::Arc::new(strandline::encryption::MasterKey::new([1; 32]));
-    let options = || strandline::Options::new(crate::common::config(place.path())).encryption(key.clone());
+    let options = || strandline::Options::new(crate::common::config(dir.path())).encryption(key.clone());
     let start = || crate::common::start_configured(options(), Limits::default(), None, None);
     let broker = start();
     let Some(_) = kcat(broker.address, &["-P", "-t", "t", "-K:", "-H", "hidden=hidden"], "hidden:hidden\n") else {
         return;
     };
     drop(broker);
-    let search = Command::new("grep").args(["-rlaF", "hidden"]).arg(place.path()).output().expect("grep");
+    let search = Command::new("grep").args(["-rlaF", "hidden"]).arg(dir.path()).output().expect("grep");
     assert_eq!(search.status.code(), Some(1), "{search:?}");
     let broker = start();
     let read =

@@ -24,15 +24,15 @@ enum Surface {
     Kafka,
 }
 
-fn root(place: &Path) -> PathBuf {
-    place.join("strandline-data")
+fn root(dir: &Path) -> PathBuf {
+    dir.join("strandline-data")
 }
 
-fn open(place: &Path) -> Strandline {
+fn open(dir: &Path) -> Strandline {
     let limit = std::env::var("STRANDLINE_OUTSTANDING_MAX").ok().and_then(|limit| limit.parse().ok());
     let configure =
         move |config: &mut strandline::Config| config.outstanding_max = limit.unwrap_or(config.outstanding_max);
-    Strandline::builder(root(place)).configure(configure).open().expect("a store")
+    Strandline::builder(root(dir)).configure(configure).open().expect("a store")
 }
 
 fn policy() -> Policy {
@@ -44,27 +44,27 @@ fn policy() -> Policy {
 #[ignore = "started by the other tests"]
 fn child() {
     let Ok(task) = std::env::var("LIFECYCLE") else { return };
-    let place = Path::new(".");
+    let dir = Path::new(".");
     match task.as_str() {
-        "Facade create" => drop(open(place).create_topic("t", PARTITIONS as u32, &policy())),
-        "Facade delete" => drop(open(place).delete_topic("t")),
+        "Facade create" => drop(open(dir).create_topic("t", PARTITIONS as u32, &policy())),
+        "Facade delete" => drop(open(dir).delete_topic("t")),
         "Cli create" => {
-            drop(cli(place, &["topic", "create", "t", "--partitions", &PARTITIONS.to_string(), "--policy", "p"]))
+            drop(cli(dir, &["topic", "create", "t", "--partitions", &PARTITIONS.to_string(), "--policy", "p"]))
         }
-        _ => drop(cli(place, &["topic", "delete", "t", "--yes"])),
+        _ => drop(cli(dir, &["topic", "delete", "t", "--yes"])),
     }
 }
 
 /// Starts to create or delete the topic. Dropping the result kills the process.
-fn begin(surface: Surface, place: &Path, action: &str) -> (Process, Option<std::net::TcpStream>) {
+fn begin(surface: Surface, dir: &Path, action: &str) -> (Process, Option<std::net::TcpStream>) {
     if matches!(surface, Surface::Facade | Surface::Cli) {
         let mut command = Command::new(std::env::current_exe().expect("this program"));
-        command.env_clear().env("LIFECYCLE", format!("{surface:?} {action}")).current_dir(place).stdout(Stdio::null());
+        command.env_clear().env("LIFECYCLE", format!("{surface:?} {action}")).current_dir(dir).stdout(Stdio::null());
         command.env("STRANDLINE_OUTSTANDING_MAX", OUTSTANDING_MAX);
         let child = command.args(["--ignored", "--exact", "lifecycle::child"]).spawn().expect("started");
         return (Process { child, addresses: Vec::new() }, None);
     }
-    let broker = Process::start_with(place, "127.0.0.1:0", &format!("outstanding_max = {OUTSTANDING_MAX}"));
+    let broker = Process::start_with(dir, "127.0.0.1:0", &format!("outstanding_max = {OUTSTANDING_MAX}"));
     let mut client = broker.client();
     let stream = match (surface, action) {
         (Surface::Http, "create") => Ok(broker.send("PUT", &format!("/topics/t?partitions={PARTITIONS}&policy=p"))),
@@ -78,32 +78,32 @@ fn begin(surface: Surface, place: &Path, action: &str) -> (Process, Option<std::
 }
 
 /// The topic's logs on the disk, and whether a change to it is unfinished.
-fn on_disk(place: &Path) -> Option<(usize, bool)> {
-    let state = View::open(&root(place)).ok()?.read().ok()?.state;
+fn on_disk(dir: &Path) -> Option<(usize, bool)> {
+    let state = View::open(&root(dir)).ok()?.read().ok()?.state;
     let topic = Topic::new("t").expect("a name");
     Some((state.logs.keys().filter(|log| log.topic == topic).count(), is_unfinished(&state.policies, &topic)))
 }
 
-fn audited(place: &Path, event: &str, outcome: &str) -> usize {
-    let text = std::fs::read_to_string(root(place).join("audit/0.jsonl")).unwrap_or_default();
+fn audited(dir: &Path, event: &str, outcome: &str) -> usize {
+    let text = std::fs::read_to_string(root(dir).join("audit/0.jsonl")).unwrap_or_default();
     text.trim_end()
         .lines()
         .filter(|line| [event, outcome, r#""topic":"t""#].iter().all(|part| line.contains(part)))
         .count()
 }
 
-fn run_until(surface: Surface, place: &Path, action: &str, is_done: impl Fn() -> bool) {
-    let _running = begin(surface, place, action);
+fn run_until(surface: Surface, dir: &Path, action: &str, is_done: impl Fn() -> bool) {
+    let _running = begin(surface, dir, action);
     let started = Instant::now();
     while !is_done() {
         assert!(started.elapsed() < TIMEOUT, "{surface:?} {action} timed out");
     }
 }
 
-fn run_audited(surface: Surface, place: &Path, action: &str, outcome: &str) {
-    let count = || audited(place, &format!("topic_{action}d"), outcome);
+fn run_audited(surface: Surface, dir: &Path, action: &str, outcome: &str) {
+    let count = || audited(dir, &format!("topic_{action}d"), outcome);
     let before = count();
-    run_until(surface, place, action, || count() > before);
+    run_until(surface, dir, action, || count() > before);
 }
 
 fn is_whole(store: &Strandline) -> bool {
@@ -121,39 +121,39 @@ fn is_whole(store: &Strandline) -> bool {
 
 fn lifecycle(surface: Surface) {
     let directory = tempfile::tempdir().expect("a directory");
-    let place = directory.path();
-    open(place).with(|store, _| store.policies().define("p", policy(), "test")).expect("open").expect("defined");
+    let dir = directory.path();
+    open(dir).with(|store, _| store.policies().define("p", policy(), "test")).expect("open").expect("defined");
     let mut interrupted = [false; 2];
     // A kill can come too late.
     let both = (0..20).any(|_| {
-        run_until(surface, place, "create", || on_disk(place).is_some_and(|(logs, _)| logs > 0));
-        interrupted[0] |= on_disk(place).expect("a store").1;
-        if !is_whole(&open(place)) {
-            run_audited(surface, place, "create", "done");
+        run_until(surface, dir, "create", || on_disk(dir).is_some_and(|(logs, _)| logs > 0));
+        interrupted[0] |= on_disk(dir).expect("a store").1;
+        if !is_whole(&open(dir)) {
+            run_audited(surface, dir, "create", "done");
         }
-        let store = open(place);
+        let store = open(dir);
         assert!(is_whole(&store));
         let log = store.existing_log("t", PARTITIONS as u32 - 1).expect("a log");
         assert_eq!((store.committed("g", &log).expect("offsets"), log.append("v").expect("stored")), (None, 0));
         store.commit("g", &log, 1).and_then(|()| store.close()).expect("committed");
 
-        run_until(surface, place, "delete", || on_disk(place).is_some_and(|(logs, _)| logs < PARTITIONS));
-        interrupted[1] |= on_disk(place).expect("a store").1;
-        assert!(!is_whole(&open(place)));
-        assert_eq!(on_disk(place), Some((0, false)));
+        run_until(surface, dir, "delete", || on_disk(dir).is_some_and(|(logs, _)| logs < PARTITIONS));
+        interrupted[1] |= on_disk(dir).expect("a store").1;
+        assert!(!is_whole(&open(dir)));
+        assert_eq!(on_disk(dir), Some((0, false)));
         interrupted == [true; 2]
     });
     assert!(both, "{interrupted:?}");
 
-    run_audited(surface, place, "create", "done");
-    let store = open(place);
+    run_audited(surface, dir, "create", "done");
+    let store = open(dir);
     assert_eq!(store.consumer_lag().expect("lag"), []);
     store.with(|store, _| store.policies().define("openraft:t", policy(), "test")).expect("open").expect("defined");
     drop(store);
-    run_audited(surface, place, "delete", "raft_topic");
-    open(place).with(|store, _| store.policies().delete("openraft:t", false, "test")).expect("open").expect("deleted");
-    run_audited(surface, place, "delete", "done");
-    assert!(!is_whole(&open(place)));
+    run_audited(surface, dir, "delete", "raft_topic");
+    open(dir).with(|store, _| store.policies().delete("openraft:t", false, "test")).expect("open").expect("deleted");
+    run_audited(surface, dir, "delete", "done");
+    assert!(!is_whole(&open(dir)));
 }
 
 #[test]

@@ -21,12 +21,12 @@ pub fn produce_one(client: &mut Client, bytes: usize) {
 
 /// A broker with a topic `t` of 36 MB.
 pub fn broker() -> (tempfile::TempDir, Running) {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start_with(place.path(), Limits::default());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start_with(dir.path(), Limits::default());
     let client = &mut broker.client();
     assert_eq!(create(client, "t", 1, &[]), 0);
     (0..40).for_each(|_| produce_one(client, 900_000));
-    (place, broker)
+    (dir, broker)
 }
 
 /// Connects 5,000 clients, half of which send one request.
@@ -37,7 +37,7 @@ pub fn idle_clients(broker: &Running) -> Vec<Client> {
     let connect = |number: usize| {
         let mut client = broker.client();
         if number.is_multiple_of(2) {
-            client.ask(0, &ApiVersionsRequest::default()).expect("an answer");
+            client.ask(0, &ApiVersionsRequest::default()).expect("a response");
         }
         client
     };
@@ -87,14 +87,14 @@ pub fn churn_topics(client: &mut Client, round: usize) {
     for from in (0..500).step_by(100) {
         let wanted = topics(from)
             .map(|name| CreatableTopic::default().with_name(name).with_num_partitions(1).with_replication_factor(1));
-        let made = client.ask(5, &CreateTopicsRequest::default().with_topics(wanted.collect())).expect("an answer");
+        let made = client.ask(5, &CreateTopicsRequest::default().with_topics(wanted.collect())).expect("a response");
         assert!(made.topics.iter().all(|topic| topic.error_code == 0), "{:?}", made.topics[0]);
         let topic = &*format!("many-{round}-{from}");
         assert_eq!(client.ask(9, &produce_request(topic, -1, batch(10))).map(|_| ()).ok(), Some(()));
     }
     for from in (0..500).step_by(100) {
         let request = DeleteTopicsRequest::default().with_topic_names(topics(from).collect());
-        let deleted = client.ask(5, &request).expect("an answer");
+        let deleted = client.ask(5, &request).expect("a response");
         assert!(deleted.responses.iter().all(|topic| topic.error_code == 0), "{:?}", deleted.responses[0]);
     }
 }

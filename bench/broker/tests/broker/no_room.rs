@@ -56,9 +56,9 @@ impl Drop for Process {
 
 /// A partly written batch must not be stored twice, and a half-written segment must not block later appends.
 #[test]
-fn a_batch_whose_write_found_no_room_is_stored_once_when_there_is_some() {
-    let place = tempfile::tempdir().expect("a directory");
-    let (process, address) = Process::start(&place.path().join("store"));
+fn a_batch_whose_write_ran_out_of_space_is_stored_once_on_retry() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (process, address) = Process::start(&dir.path().join("store"));
     let mut clients: Vec<_> = (0..PRODUCERS).map(|_| Client::connect(address).expect("a connection")).collect();
     let ids: Vec<_> = clients.iter_mut().map(producer).collect();
     let value = "v".repeat(BATCH_BYTES);
@@ -75,38 +75,38 @@ fn a_batch_whose_write_found_no_room_is_stored_once_when_there_is_some() {
         }
         for client in &mut clients {
             for _ in 0..BATCHES {
-                let answer = client.receive::<ProduceRequest>(9).expect("an answer");
-                refused += i32::from(answer.responses[0].partition_responses[0].error_code != 0);
+                let response = client.receive::<ProduceRequest>(9).expect("a response");
+                refused += i32::from(response.responses[0].partition_responses[0].error_code != 0);
             }
         }
         process.limit_files(None);
-        let mut places: Vec<_> = clients
+        let mut offsets: Vec<_> = clients
             .iter_mut()
             .zip(&ids)
             .flat_map(|(client, id)| {
                 (1..=BATCHES).map(|sequence| until_stored(client, topic, *id, sequence, &value)).collect::<Vec<_>>()
             })
             .collect();
-        places.sort_unstable();
+        offsets.sort_unstable();
         let all = PRODUCERS as i64 * i64::from(BATCHES);
         assert_eq!(
-            (places, fetch(&mut clients[0], topic, 0).high_watermark),
+            (offsets, fetch(&mut clients[0], topic, 0).high_watermark),
             ((1..=all).collect(), all + 1),
             "{topic}"
         );
     }
-    assert!(refused >= 8, "only {refused} were refused: it tells little");
+    assert!(refused >= 8, "only {refused} were refused, too few for this test");
 }
 
 /// Retries a batch until it is acknowledged, as clients do, and returns its offset.
 fn until_stored(client: &mut Client, topic: &str, id: i64, sequence: i32, value: &str) -> i64 {
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
-        let answer = produce(client, topic, numbered(id, sequence, value));
-        if answer.error_code == 0 {
-            return answer.base_offset;
+        let response = produce(client, topic, numbered(id, sequence, value));
+        if response.error_code == 0 {
+            return response.base_offset;
         }
-        assert!(Instant::now() < deadline, "{topic}: {:?}", answer.error_message);
+        assert!(Instant::now() < deadline, "{topic}: {:?}", response.error_message);
         std::thread::sleep(Duration::from_millis(20));
     }
 }

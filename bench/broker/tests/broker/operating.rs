@@ -21,14 +21,14 @@ pub struct Process {
 }
 
 impl Process {
-    pub fn start(place: &Path, listen: &str) -> Process {
-        Process::start_with(place, listen, "")
+    pub fn start(dir: &Path, listen: &str) -> Process {
+        Process::start_with(dir, listen, "")
     }
 
-    pub fn start_with(place: &Path, listen: &str, settings: &str) -> Process {
-        std::fs::write(place.join("store.toml"), settings).expect("written");
+    pub fn start_with(dir: &Path, listen: &str, settings: &str) -> Process {
+        std::fs::write(dir.join("store.toml"), settings).expect("written");
         let mut command = Command::new(env!("CARGO_BIN_EXE_strandline-broker"));
-        command.env_clear().current_dir(place).args(["--config", "store.toml", "--listen", listen]);
+        command.env_clear().current_dir(dir).args(["--config", "store.toml", "--listen", listen]);
         let mut child = command
             .args(["--admin-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"])
             .stdout(Stdio::piped())
@@ -83,8 +83,8 @@ pub fn a1_b1_a2_b_null() -> Vec<u8> {
 
 #[test]
 fn topic_configs_alone_make_quiet_topics_expire_and_compact() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = Process::start(place.path(), "127.0.0.1:0");
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = Process::start(dir.path(), "127.0.0.1:0");
     let client = &mut broker.client();
     let compacted = |trigger| vec![("cleanup.policy", "compact"), ("delete.retention.ms", "100"), (trigger, "100")];
     for (topic, configs) in [
@@ -111,8 +111,8 @@ fn topic_configs_alone_make_quiet_topics_expire_and_compact() {
 }
 
 /// Runs the CLI in this process, on the store of a running or stopped broker.
-pub fn cli(place: &Path, words: &[&str]) -> Result<Exit, OpsError> {
-    let root = place.join("strandline-data");
+pub fn cli(dir: &Path, words: &[&str]) -> Result<Exit, OpsError> {
+    let root = dir.join("strandline-data");
     let words = [&["strandline", "--root", root.to_str().expect("text")], words].concat();
     commands::run_matches(&commands::syntax().try_get_matches_from(words).expect("valid syntax"))
 }
@@ -135,13 +135,13 @@ pub fn ran_in_clean_environment(test: &str) -> bool {
 
 #[test]
 fn a_topic_whose_roll_age_is_off_does_not_roll() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = Process::start(place.path(), "127.0.0.1:0");
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = Process::start(dir.path(), "127.0.0.1:0");
     let client = &mut broker.client();
     let off = ["--set", "retention.max_age_ms=500", "--off", "retention.segment_max_age_ms"];
-    cli(place.path(), &[&["policy", "define", "off"], &off[..]].concat()).expect("defined");
+    cli(dir.path(), &[&["policy", "define", "off"], &off[..]].concat()).expect("defined");
     assert_eq!(create(client, "by-cli", 1, &[]), 0);
-    cli(place.path(), &["policy", "bind", "by-cli", "off"]).expect("bound");
+    cli(dir.path(), &["policy", "bind", "by-cli", "off"]).expect("bound");
     assert_eq!(create(client, "by-config", 1, &[("retention.ms", "500"), ("segment.ms", "-1")]), 0);
     assert_eq!(create(client, "control", 1, &[("retention.ms", "1500")]), 0);
     for topic in ["by-cli", "by-config", "control"] {
@@ -160,11 +160,11 @@ fn internal_topics_keep_their_policy_and_records() {
     if ran_in_clean_environment("operating::internal_topics_keep_their_policy_and_records") {
         return;
     }
-    let place = tempfile::tempdir().expect("a directory");
-    let mut broker = Some(Process::start(place.path(), "127.0.0.1:0"));
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut broker = Some(Process::start(dir.path(), "127.0.0.1:0"));
     let client = &mut broker.as_ref().expect("running").client();
     client.ask(2, &FindCoordinatorRequest::default().with_key(text("g"))).expect("a response");
-    cli(place.path(), &["policy", "define", "short", "--set", "retention.max_age_ms=1s"]).expect("defined");
+    cli(dir.path(), &["policy", "define", "short", "--set", "retention.max_age_ms=1s"]).expect("defined");
     let own = "topic:__consumer_offsets";
     for _running_then_stopped in 0..2 {
         for words in [
@@ -175,14 +175,14 @@ fn internal_topics_keep_their_policy_and_records() {
             &["policy", "delete", own, "--force"],
             &["trim", "__consumer_offsets", "--before", "0", "--yes"],
         ] {
-            let error = cli(place.path(), words).expect_err(&words.join(" "));
+            let error = cli(dir.path(), words).expect_err(&words.join(" "));
             assert!(error.exit == Exit::Refused && error.message.contains("internal"), "{words:?}: {error}");
         }
         let tuned = ["policy", "define", own, "--set", "cleanup=compact", "--set", "min_cleanable_dirty_ratio=0.1"];
-        cli(place.path(), &tuned).expect("it stays compacted");
+        cli(dir.path(), &tuned).expect("it stays compacted");
         drop(broker.take());
     }
-    let store = strandline::Store::open(config(&place.path().join("strandline-data"))).expect("a store");
+    let store = strandline::Store::open(config(&dir.path().join("strandline-data"))).expect("a store");
     let topic = strandline::Topic::new("__consumer_offsets").expect("a name");
     assert!(store.policies().bind(&topic, "short", "test").is_err(), "the library refuses too");
 }
@@ -200,10 +200,10 @@ fn the_cli_manages_the_topics_and_groups_of_a_running_broker() {
     if ran_in_clean_environment("operating::the_cli_manages_the_topics_and_groups_of_a_running_broker") {
         return;
     }
-    let place = tempfile::tempdir().expect("a directory");
-    let run = |words: &str| cli(place.path(), &words.split(' ').collect::<Vec<_>>()).map_err(|error| error.code);
+    let dir = tempfile::tempdir().expect("a directory");
+    let run = |words: &str| cli(dir.path(), &words.split(' ').collect::<Vec<_>>()).map_err(|error| error.code);
     let refused = |code: &str| Err(code.to_owned());
-    let broker = Process::start(place.path(), "127.0.0.1:0");
+    let broker = Process::start(dir.path(), "127.0.0.1:0");
     let client = &mut broker.client();
     assert_eq!(run("topic create a/b"), refused("bad_topic"));
     assert_eq!(run("topic create t --partitions 2"), Ok(Exit::Well));
@@ -227,7 +227,7 @@ fn the_cli_manages_the_topics_and_groups_of_a_running_broker() {
         assert_eq!(run(&format!("group reset g --topic t --yes --to {to}")), Ok(Exit::Well));
         assert!(has_lag(2, lag), "{to}: {}", broker.get("/groups"));
     }
-    let audit = std::fs::read_to_string(place.path().join("strandline-data/audit/0.jsonl")).expect("an audit log");
+    let audit = std::fs::read_to_string(dir.path().join("strandline-data/audit/0.jsonl")).expect("an audit log");
     assert!(audit.contains(r#""topic":"t","range":0,"group":"g","to":"3","outcome":"done""#), "{}", audit.trim());
 
     let join = JoinGroupRequest::default()
@@ -251,15 +251,15 @@ fn the_cli_manages_the_topics_and_groups_of_a_running_broker() {
 
 #[test]
 fn http_shows_consumer_lag_and_what_sighup_reloaded() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = Process::start(place.path(), "127.0.0.1:0");
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = Process::start(dir.path(), "127.0.0.1:0");
     let client = &mut broker.client();
     assert_eq!((create(client, "t", 1, &[]), produce(client, "t", a1_b1_a2_b_null()).error_code), (0, 0));
     commit(client, "g", "t", 1);
     assert!(broker.get("/metrics").contains(r#"strandline_consumer_lag{group="g",topic="t",partition="0"} 3"#));
     assert!(broker.get("/overview").contains(r#""committed":1,"lag":3"#));
 
-    std::fs::write(place.path().join("store.toml"), "shards = 2\n[retention]\nmax_age_ms = 500").expect("written");
+    std::fs::write(dir.path().join("store.toml"), "shards = 2\n[retention]\nmax_age_ms = 500").expect("written");
     kill_process(Pid::from_child(&broker.child), Signal::HUP).expect("signalled");
     until(|| fetch(client, "t", 4).log_start_offset == 4);
     let config = broker.get("/config");
@@ -271,14 +271,14 @@ fn http_shows_consumer_lag_and_what_sighup_reloaded() {
 
 #[test]
 fn a_restart_waits_for_its_port() {
-    let place = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("a directory");
     let lingering = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = lingering.local_addr().expect("an address").to_string();
     std::thread::spawn(move || {
         std::thread::sleep(Duration::from_millis(500));
         drop(lingering);
     });
-    (0..3).for_each(|_| assert_eq!(Process::start(place.path(), &address).addresses.first(), Some(&address)));
+    (0..3).for_each(|_| assert_eq!(Process::start(dir.path(), &address).addresses.first(), Some(&address)));
 }
 
 #[test]
@@ -302,7 +302,7 @@ fn a_users_file_may_have_stray_white_space_and_be_a_systemd_credential() {
 
 #[test]
 fn ambiguous_passwords_are_reported_and_keep_working() {
-    let place = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("a directory");
     let lines =
         ["ann high tide at noon # ops", "bo = low tide at night", "cy \"slack water at six\"", "di spring#tide=today"];
     let users = strandline_broker::users::Users::parse(lines.join("\n").as_bytes()).expect("users");
@@ -310,7 +310,7 @@ fn ambiguous_passwords_are_reported_and_keep_working() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&file, lines.join("\n")).expect("written");
     let mut command = Command::new(env!("CARGO_BIN_EXE_strandline-broker"));
-    command.env_clear().current_dir(&place).args(["--listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0"]);
+    command.env_clear().current_dir(&dir).args(["--listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0"]);
     command.args(["--connections", "1.5k", "--old-data-rate", "500KiB/s", "--users"]).arg(file.path());
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("started");
     let has_started = child.stdout.as_mut().expect("a pipe").read(&mut [0]).is_ok_and(|bytes| bytes == 1);

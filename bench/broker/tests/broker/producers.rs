@@ -10,8 +10,8 @@ use strandline_broker::client::Client;
 
 /// Obtains a new producer ID.
 pub fn producer(client: &mut Client) -> i64 {
-    let answer = client.ask(1, &InitProducerIdRequest::default().with_transactional_id(None));
-    answer.expect("an answer").producer_id.0
+    let response = client.ask(1, &InitProducerIdRequest::default().with_transactional_id(None));
+    response.expect("a response").producer_id.0
 }
 
 /// An idempotent batch with one record.
@@ -31,8 +31,8 @@ pub fn idempotent_batch(producer: i64, epoch: i16, sequence: i32, values: &[&str
 
 #[test]
 fn a_producer_that_sends_a_batch_again_stores_it_once() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     let numbered = numbered(producer(client), 0, "v");
@@ -45,33 +45,33 @@ fn a_producer_that_sends_a_batch_again_stores_it_once() {
 
 /// A retry with `acks=all` must not be acknowledged while the original is only written.
 #[test]
-fn who_sends_a_batch_again_and_wants_more_for_it_gets_that() {
-    let place = tempfile::tempdir().expect("a directory");
+fn a_retry_with_acks_all_waits_until_the_original_is_durable() {
+    let dir = tempfile::tempdir().expect("a directory");
     // Each round waits for one flush interval.
-    let config = Config { flush_interval: Duration::from_millis(10), ..config(place.path()) };
+    let config = Config { flush_interval: Duration::from_millis(10), ..config(dir.path()) };
     let broker = start_configured(config, Default::default(), None, None);
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
-    let log = broker.store.log(&Topic::new("t").expect("short"), RangeNumber::default()).expect("a log");
+    let log = broker.store.log(&Topic::new("t").expect("a valid name"), RangeNumber::default()).expect("a log");
     let (producer, mut early) = (producer(client), 0);
     for number in 0..100 {
         let batch = numbered(producer, number, "v");
-        let answers = [1, -1].map(|acks| {
-            let answer = client.ask(9, &produce_request("t", acks, batch.clone())).expect("an answer");
+        let offsets = [1, -1].map(|acks| {
+            let response = client.ask(9, &produce_request("t", acks, batch.clone())).expect("a response");
             early += i32::from(log.latest().0 <= number as u64);
-            answer.responses[0].partition_responses[0].base_offset
+            response.responses[0].partition_responses[0].base_offset
         });
-        assert_eq!(answers, [i64::from(number); 2]);
+        assert_eq!(offsets, [i64::from(number); 2]);
         assert!(log.latest().0 > number as u64, "{number} is only written");
     }
-    assert!(early > 0, "each was durable at once: it tells nothing");
+    assert!(early > 0, "every batch was durable at once, so the test proves nothing");
 }
 
 /// A batch's result must be recorded even if no response is sent, or its retries would time out forever.
 #[test]
-fn a_producer_whose_connection_broke_goes_on_by_another_one() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn a_producer_continues_on_a_new_connection() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     // The connection often, but not always, closes before the batch is stored.
@@ -79,24 +79,24 @@ fn a_producer_whose_connection_broke_goes_on_by_another_one() {
         let numbered = numbered(producer(client), 0, "v");
         broker.client().send(9, &produce_request("t", -1, numbered.clone())).expect("sent");
         let deadline = Instant::now() + Duration::from_secs(10);
-        let answer = loop {
-            let answer = produce(client, "t", numbered.clone());
-            if answer.error_code != ResponseError::RequestTimedOut.code() {
-                break answer;
+        let response = loop {
+            let response = produce(client, "t", numbered.clone());
+            if response.error_code != ResponseError::RequestTimedOut.code() {
+                break response;
             }
             assert!(Instant::now() < deadline, "round {round}: the batch is being stored for ever");
             std::thread::sleep(Duration::from_millis(2));
         };
-        assert_eq!((answer.error_code, answer.base_offset), (0, round));
+        assert_eq!((response.error_code, response.base_offset), (0, round));
     }
     assert_eq!(fetch(client, "t", 0).high_watermark, 30);
 }
 
 /// A rejection must not reset the producer's state, or retries of its other batches would be stored twice.
 #[test]
-fn a_batch_that_is_refused_is_the_only_one_that_comes_again() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn a_rejected_batch_does_not_reset_the_producer_state() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     let id = producer(client);
@@ -104,13 +104,13 @@ fn a_batch_that_is_refused_is_the_only_one_that_comes_again() {
     for (sequence, value) in [(0, "a"), (1, &too_large[..]), (2, "c")] {
         client.send(9, &produce_request("t", -1, numbered(id, sequence, value))).expect("sent");
     }
-    let answered = [(); 3].map(|()| {
-        let answer = client.receive::<ProduceRequest>(9).expect("an answer");
-        answer.responses[0].partition_responses[0].error_code
+    let codes = [(); 3].map(|()| {
+        let response = client.receive::<ProduceRequest>(9).expect("a response");
+        response.responses[0].partition_responses[0].error_code
     });
     let (large, early) = (ResponseError::MessageTooLarge.code(), ResponseError::RequestTimedOut.code());
-    assert_eq!(answered, [0, large, early]);
+    assert_eq!(codes, [0, large, early]);
     let again =
         [(0, "a"), (1, "b"), (2, "c")].map(|(sequence, value)| produce(client, "t", numbered(id, sequence, value)));
-    assert_eq!(again.map(|answer| (answer.error_code, answer.base_offset)), [(0, 0), (0, 1), (0, 2)]);
+    assert_eq!(again.map(|response| (response.error_code, response.base_offset)), [(0, 0), (0, 1), (0, 2)]);
 }

@@ -28,14 +28,14 @@ pub fn batch(values: &[&str]) -> Vec<u8> {
 }
 
 /// Whether the broker still responds on this connection.
-fn answers(client: &mut Client) -> bool {
-    client.ask(0, &ApiVersionsRequest::default()).is_ok_and(|answer| answer.error_code == 0)
+fn responds(client: &mut Client) -> bool {
+    client.ask(0, &ApiVersionsRequest::default()).is_ok_and(|response| response.error_code == 0)
 }
 
 #[test]
-fn a_batch_is_served_as_it_was_sent_but_for_its_place() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn a_batch_is_served_as_sent_except_for_its_offset() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     assert_eq!(create(client, "news", 1, &[]), 0);
     let sent = batch(&["high tide", "low tide"]);
@@ -51,11 +51,11 @@ fn a_batch_is_served_as_it_was_sent_but_for_its_place() {
 
 #[test]
 fn what_was_stored_is_there_after_a_restart() {
-    let place = tempfile::tempdir().expect("a directory");
-    let first = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let first = start(dir.path());
     assert_eq!(produce_once(&mut first.client()), 0);
     drop(first);
-    let second = start(place.path());
+    let second = start(dir.path());
     assert_eq!(fetch(&mut second.client(), "kept", 0).high_watermark, 1);
 }
 
@@ -65,9 +65,9 @@ fn produce_once(client: &mut Client) -> i16 {
 }
 
 #[test]
-fn an_offset_that_is_not_there_is_out_of_range_and_the_bounds_are_told() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn an_out_of_range_fetch_reports_the_bounds() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     produce(client, "t", batch(&["a", "b"]));
@@ -81,14 +81,14 @@ fn an_offset_that_is_not_there_is_out_of_range_and_the_bounds_are_told() {
 
 #[test]
 fn a_damaged_batch_is_refused_and_not_stored() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     let mut bad = batch(&["a", "b"]);
     *bad.last_mut().expect("bytes") ^= 1;
-    let answer = produce(client, "t", bad);
-    assert_eq!(answer.error_code, ResponseError::CorruptMessage.code());
+    let response = produce(client, "t", bad);
+    assert_eq!(response.error_code, ResponseError::CorruptMessage.code());
     assert_eq!(fetch(client, "t", 0).high_watermark, 0);
 }
 
@@ -108,9 +108,9 @@ fn packed(plain: &[u8], records: &[u8], count: i32) -> Vec<u8> {
 
 /// If only the checksum were verified, consumers could get undecodable records, or offsets without a record.
 #[test]
-fn a_packed_batch_holds_what_it_says() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn the_records_of_a_compressed_batch_are_validated() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     let plain = batch(&["a", "b"]);
@@ -125,14 +125,14 @@ fn a_packed_batch_holds_what_it_says() {
 }
 
 #[test]
-fn a_fetch_waits_for_enough_and_not_for_longer_than_it_may() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn a_fetch_waits_for_min_bytes_up_to_max_wait() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     let begin = Instant::now();
-    let answer = client.ask(11, &fetch_request("t", 0, 300, 1)).expect("an answer");
-    assert_eq!(answer.responses[0].partitions[0].records.as_deref(), Some(&b""[..]));
+    let response = client.ask(11, &fetch_request("t", 0, 300, 1)).expect("a response");
+    assert_eq!(response.responses[0].partitions[0].records.as_deref(), Some(&b""[..]));
     assert!(begin.elapsed() >= Duration::from_millis(300), "{:?}", begin.elapsed());
 
     client.send(11, &fetch_request("t", 0, NEVER.as_millis() as i32, 100)).expect("sent");
@@ -141,39 +141,39 @@ fn a_fetch_waits_for_enough_and_not_for_longer_than_it_may() {
         std::thread::sleep(Duration::from_millis(50));
         produce(other, "t", batch(&["v"]));
     }
-    let answer = client.receive::<FetchRequest>(11).expect("an answer");
-    let bytes = answer.responses[0].partitions[0].records.as_ref().map_or(0, |records| records.len());
+    let response = client.receive::<FetchRequest>(11).expect("a response");
+    let bytes = response.responses[0].partitions[0].records.as_ref().map_or(0, |records| records.len());
     assert!(bytes >= 100, "{bytes} bytes");
 }
 
 #[test]
-fn who_waits_for_anything_is_answered_when_something_comes() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn a_waiting_fetch_returns_when_a_record_arrives() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let (client, other) = (&mut broker.client(), &mut broker.client());
     create(client, "t", 1, &[]);
     client.send(11, &fetch_request("t", 0, NEVER.as_millis() as i32, 1)).expect("sent");
     std::thread::sleep(Duration::from_millis(100));
     produce(other, "t", batch(&["v"]));
-    let answer = client.receive::<FetchRequest>(11).expect("an answer");
-    assert_eq!(answer.responses[0].partitions[0].high_watermark, 1);
+    let response = client.receive::<FetchRequest>(11).expect("a response");
+    assert_eq!(response.responses[0].partitions[0].high_watermark, 1);
 }
 
 #[test]
-fn what_the_broker_keeps_for_itself_takes_no_topic_away_from_clients() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start_with(place.path(), Limits { topics_max: 2, ..Limits::default() });
+fn internal_topics_do_not_count_against_the_topic_limit() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start_with(dir.path(), Limits { topics_max: 2, ..Limits::default() });
     let client = &mut broker.client();
     assert_eq!(create(client, "a", 1, &[]), 0);
-    client.ask(3, &FindCoordinatorRequest::default().with_key(text("g"))).expect("an answer");
+    client.ask(3, &FindCoordinatorRequest::default().with_key(text("g"))).expect("a response");
     assert_eq!([create(client, "b", 1, &[]), create(client, "c", 1, &[])], [0, ResponseError::PolicyViolation.code()]);
 }
 
 /// Waiting would only reread the same data until the deadline.
 #[test]
-fn a_fetch_that_wants_more_than_one_answer_holds_does_not_wait() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn a_fetch_does_not_wait_for_more_than_fits_in_its_response() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     for _ in 0..5 {
@@ -181,15 +181,15 @@ fn a_fetch_that_wants_more_than_one_answer_holds_does_not_wait() {
     }
     let mut request = fetch_request("t", 0, NEVER.as_millis() as i32, 1 << 20);
     request.topics[0].partitions[0].partition_max_bytes = 25_000;
-    let answer = client.ask(11, &request).expect("an answer");
-    let bytes = answer.responses[0].partitions[0].records.as_ref().map_or(0, |records| records.len());
+    let response = client.ask(11, &request).expect("a response");
+    let bytes = response.responses[0].partitions[0].records.as_ref().map_or(0, |records| records.len());
     assert_eq!(bytes / 10_000, 2);
 }
 
 #[test]
-fn an_answer_is_no_longer_than_asked_for_but_for_its_first_batch() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn only_the_first_batch_may_exceed_the_fetch_size() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     let large = "x".repeat(10_000);
@@ -199,8 +199,8 @@ fn an_answer_is_no_longer_than_asked_for_but_for_its_first_batch() {
     let mut bytes_at_most = |limit: i32| {
         let mut request = fetch_request("t", 0, 0, 0);
         request.topics[0].partitions[0].partition_max_bytes = limit;
-        let answer = client.ask(11, &request).expect("an answer");
-        answer.responses[0].partitions[0].records.as_ref().map_or(0, |records| records.len()) / 10_000
+        let response = client.ask(11, &request).expect("a response");
+        response.responses[0].partitions[0].records.as_ref().map_or(0, |records| records.len()) / 10_000
     };
     assert_eq!([bytes_at_most(1), bytes_at_most(25_000), bytes_at_most(1 << 20)], [1, 2, 5]);
     // A first batch that does not fit any more waits for the next fetch.
@@ -208,19 +208,19 @@ fn an_answer_is_no_longer_than_asked_for_but_for_its_first_batch() {
     produce(client, "u", batch(&[&large]));
     let mut request = fetch_request("t", 0, 0, 0).with_max_bytes(15_000);
     request.topics.extend(fetch_request("u", 0, 0, 0).topics);
-    let answer = client.ask(11, &request).expect("an answer");
+    let response = client.ask(11, &request).expect("a response");
     let bytes =
-        |topic: usize| answer.responses[topic].partitions[0].records.as_ref().map_or(0, |records| records.len());
+        |topic: usize| response.responses[topic].partitions[0].records.as_ref().map_or(0, |records| records.len());
     assert_eq!((bytes(0) / 10_000, bytes(1)), (1, 0));
 }
 
 #[test]
 fn a_topic_that_was_deleted_elsewhere_is_unknown() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
-    broker.store.delete_topic(&strandline::Topic::new("t").expect("short")).expect("deleted");
+    broker.store.delete_topic(&strandline::Topic::new("t").expect("a valid name")).expect("deleted");
     for _ in 0..2 {
         assert_eq!(produce(client, "t", batch(&["v"])).error_code, ResponseError::UnknownTopicOrPartition.code());
     }
@@ -229,16 +229,16 @@ fn a_topic_that_was_deleted_elsewhere_is_unknown() {
 
 #[test]
 fn offsets_are_found_by_time_within_a_batch() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     produce(client, "t", batch(&["at 0", "at 10", "at 20"]));
     let mut at = |time_ms| {
         let partition = ListOffsetsPartition::default().with_timestamp(time_ms);
         let topic = ListOffsetsTopic::default().with_name(name("t")).with_partitions(vec![partition]);
-        let answer = client.ask(5, &ListOffsetsRequest::default().with_topics(vec![topic])).expect("an answer");
-        let found = &answer.topics[0].partitions[0];
+        let response = client.ask(5, &ListOffsetsRequest::default().with_topics(vec![topic])).expect("a response");
+        let found = &response.topics[0].partitions[0];
         (found.offset, found.timestamp)
     };
     assert_eq!(
@@ -246,7 +246,7 @@ fn offsets_are_found_by_time_within_a_batch() {
         [(0, -1), (3, -1), (0, 0), (1, 10), (1, 10), (2, 20), (-1, -1)]
     );
     // A lookup must not return a trimmed offset, which would reset the consumer to the end.
-    let log = broker.store.log(&Topic::new("t").expect("short"), RangeNumber::default()).expect("a log");
+    let log = broker.store.log(&Topic::new("t").expect("a valid name"), RangeNumber::default()).expect("a log");
     log.trim(Offset(2)).wait().expect("trimmed");
     assert_eq!([at(0), at(5)], [(2, 20), (2, 20)]);
     produce(&mut broker.client(), "t", batch(&["at 0", "at 10"]));
@@ -256,9 +256,9 @@ fn offsets_are_found_by_time_within_a_batch() {
 
 /// Decompression must not run on a network thread.
 #[test]
-fn others_are_answered_while_a_large_batch_is_unpacked() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn other_clients_are_served_while_a_large_batch_is_decompressed() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     let plain = batch(&[&"0".repeat(60 << 20)]);
@@ -266,64 +266,64 @@ fn others_are_answered_while_a_large_batch_is_unpacked() {
     let topic = ListOffsetsTopic::default()
         .with_name(name("t"))
         .with_partitions(vec![ListOffsetsPartition::default().with_timestamp(0)]);
-    let asker = std::thread::spawn({
-        let mut asker = broker.client();
-        move || asker.ask(5, &ListOffsetsRequest::default().with_topics(vec![topic; 20])).expect("an answer")
+    let requester = std::thread::spawn({
+        let mut requester = broker.client();
+        move || requester.ask(5, &ListOffsetsRequest::default().with_topics(vec![topic; 20])).expect("a response")
     });
-    let mut answered = 0;
-    while !asker.is_finished() {
-        assert!(answers(client));
-        answered += 1;
+    let mut response_count = 0;
+    while !requester.is_finished() {
+        assert!(responds(client));
+        response_count += 1;
     }
-    let found = asker.join().expect("asked");
+    let found = requester.join().expect("no panic");
     assert!(found.topics[0].partitions.iter().all(|of| (of.error_code, of.offset) == (0, 0)));
-    assert!(answered > 100, "{answered} answers while 20 batches were unpacked");
+    assert!(response_count > 100, "{response_count} responses while 20 batches were unpacked");
 }
 
 #[test]
-fn without_acks_nothing_is_answered_and_everything_is_stored() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn with_acks_0_batches_are_stored_without_a_response() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     for _ in 0..10 {
         client.send(9, &produce_request("t", 0, batch(&["v"]))).expect("sent");
     }
-    assert!(answers(client), "the next answer is that of the next request");
+    assert!(responds(client), "the next response belongs to the next request");
     let deadline = Instant::now() + Duration::from_secs(10);
     while fetch(client, "t", 0).high_watermark < 10 {
         assert!(Instant::now() < deadline, "not all of it became durable");
     }
-    let written = client.ask(9, &produce_request("t", 1, batch(&["v"]))).expect("an answer");
+    let written = client.ask(9, &produce_request("t", 1, batch(&["v"]))).expect("a response");
     assert_eq!(written.responses[0].partition_responses[0].base_offset, 10);
 }
 
 #[test]
-fn many_requests_may_wait_and_are_answered_in_their_order() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn pipelined_requests_get_their_responses_in_order() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     for _ in 0..200 {
         client.send(9, &produce_request("t", -1, batch(&["v"]))).expect("sent");
     }
     for offset in 0..200 {
-        let answer = client.receive::<ProduceRequest>(9).expect("an answer");
-        assert_eq!(answer.responses[0].partition_responses[0].base_offset, offset);
+        let response = client.receive::<ProduceRequest>(9).expect("a response");
+        assert_eq!(response.responses[0].partition_responses[0].base_offset, offset);
     }
 }
 
 #[test]
-fn a_topic_is_made_for_who_asks_unless_he_says_otherwise() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn metadata_creates_a_topic_only_if_the_request_allows_it() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
-    let mut ask = |topic: &str, may_make: bool| {
+    let mut ask = |topic: &str, may_create: bool| {
         let wanted = MetadataRequestTopic::default().with_name(Some(name(topic)));
         let request =
-            MetadataRequest::default().with_topics(Some(vec![wanted])).with_allow_auto_topic_creation(may_make);
-        let answer = client.ask(9, &request).expect("an answer");
-        (answer.topics[0].error_code, answer.topics[0].partitions.len())
+            MetadataRequest::default().with_topics(Some(vec![wanted])).with_allow_auto_topic_creation(may_create);
+        let response = client.ask(9, &request).expect("a response");
+        (response.topics[0].error_code, response.topics[0].partitions.len())
     };
     assert_eq!(ask("t", false), (ResponseError::UnknownTopicOrPartition.code(), 0));
     assert_eq!(ask("t", true), (0, 1));
@@ -332,26 +332,26 @@ fn a_topic_is_made_for_who_asks_unless_he_says_otherwise() {
     // Duplicates are removed, or a small request could cause a huge response.
     let wanted = MetadataRequestTopic::default().with_name(Some(name("t")));
     let often = MetadataRequest::default().with_topics(Some(vec![wanted; 10_000]));
-    assert_eq!(client.ask(9, &often).expect("an answer").topics.len(), 1);
+    assert_eq!(client.ask(9, &often).expect("a response").topics.len(), 1);
 }
 
 /// With a stale topic list, the broker would recreate them with other configs and fewer partitions, or delete them if
 /// those configs were rejected.
 #[test]
-fn topics_that_others_made_are_there_already() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn topics_created_through_the_store_are_visible_at_once() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     let partitions = |client: &mut Client, topic: &str| {
         let wanted = MetadataRequestTopic::default().with_name(Some(name(topic)));
         let request = MetadataRequest::default().with_topics(Some(vec![wanted])).with_allow_auto_topic_creation(true);
-        client.ask(9, &request).expect("an answer").topics[0].partitions.len()
+        client.ask(9, &request).expect("a response").topics[0].partitions.len()
     };
     // This refreshes the broker's topic list just before the topics are created.
     assert_eq!(partitions(client, "first"), 1);
     for topic in ["created", "asked-for"] {
-        let topic = strandline::Topic::new(topic).expect("short");
-        broker.store.create_topic(&topic, 3).expect("made");
+        let topic = strandline::Topic::new(topic).expect("a valid name");
+        broker.store.create_topic(&topic, 3).expect("created");
     }
     assert_eq!(create(client, "created", 1, &[]), ResponseError::TopicAlreadyExists.code());
     assert_eq!([partitions(client, "created"), partitions(client, "asked-for")], [3, 3]);
@@ -359,69 +359,69 @@ fn topics_that_others_made_are_there_already() {
 
 /// Encoding fails if a response sets a field that its version lacks.
 #[test]
-fn every_version_that_is_taken_is_answered() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn every_supported_version_gets_a_response() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     let versions = versions(client);
-    let mut answered = 0;
+    let mut response_count = 0;
     for topic in ["t", "none"] {
         let error = if topic == "t" { 0 } else { ResponseError::UnknownTopicOrPartition.code() };
         // `isolation.rs` has the versions that need a topic ID.
         for version in versions(ApiKey::Produce).filter(|version| *version < 13) {
-            let answer = client.ask(version, &produce_request(topic, -1, batch(&["v"]))).expect("an answer");
-            assert_eq!(answer.responses[0].partition_responses[0].error_code, error, "Produce {version}");
-            answered += 1;
+            let response = client.ask(version, &produce_request(topic, -1, batch(&["v"]))).expect("a response");
+            assert_eq!(response.responses[0].partition_responses[0].error_code, error, "Produce {version}");
+            response_count += 1;
         }
         for version in versions(ApiKey::Fetch).filter(|version| *version < 13) {
             let request = fetch_request(topic, 0, 0, 0).with_session_epoch(if version < 7 { 0 } else { -1 });
-            let answer = client.ask(version, &request).expect("an answer");
-            assert_eq!(answer.responses[0].partitions[0].error_code, error, "Fetch {version}");
-            answered += 1;
+            let response = client.ask(version, &request).expect("a response");
+            assert_eq!(response.responses[0].partitions[0].error_code, error, "Fetch {version}");
+            response_count += 1;
         }
         for version in versions(ApiKey::ListOffsets) {
             let wanted = ListOffsetsTopic::default()
                 .with_name(name(topic))
                 .with_partitions(vec![ListOffsetsPartition::default()]);
-            let answer =
-                client.ask(version, &ListOffsetsRequest::default().with_topics(vec![wanted])).expect("an answer");
-            assert_eq!(answer.topics[0].partitions[0].error_code, error, "ListOffsets {version}");
-            answered += 1;
+            let response =
+                client.ask(version, &ListOffsetsRequest::default().with_topics(vec![wanted])).expect("a response");
+            assert_eq!(response.topics[0].partitions[0].error_code, error, "ListOffsets {version}");
+            response_count += 1;
         }
         for version in versions(ApiKey::Metadata) {
             let wanted = MetadataRequestTopic::default().with_name(Some(name(topic)));
             let request =
                 MetadataRequest::default().with_topics(Some(vec![wanted])).with_allow_auto_topic_creation(version < 4);
-            let answer = client.ask(version, &request).expect("an answer");
-            assert_eq!(answer.topics[0].error_code, 0, "Metadata {version}");
-            answered += 1;
+            let response = client.ask(version, &request).expect("a response");
+            assert_eq!(response.topics[0].error_code, 0, "Metadata {version}");
+            response_count += 1;
         }
     }
     for version in versions(ApiKey::CreateTopics) {
         let wanted = CreatableTopic::default().with_name(name("t")).with_num_partitions(1).with_replication_factor(1);
-        let answer = client.ask(version, &CreateTopicsRequest::default().with_topics(vec![wanted])).expect("an answer");
-        assert_eq!(answer.topics[0].error_code, ResponseError::TopicAlreadyExists.code(), "CreateTopics {version}");
+        let response = client.ask(version, &CreateTopicsRequest::default().with_topics(vec![wanted])).expect("a response");
+        assert_eq!(response.topics[0].error_code, ResponseError::TopicAlreadyExists.code(), "CreateTopics {version}");
     }
     for version in versions(ApiKey::InitProducerId) {
-        let answer =
-            client.ask(version, &InitProducerIdRequest::default().with_transactional_id(None)).expect("an answer");
-        assert_eq!(answer.error_code, 0, "InitProducerId {version}");
+        let response =
+            client.ask(version, &InitProducerIdRequest::default().with_transactional_id(None)).expect("a response");
+        assert_eq!(response.error_code, 0, "InitProducerId {version}");
     }
     for version in versions(ApiKey::ApiVersions) {
-        assert_eq!(client.ask(version, &ApiVersionsRequest::default()).expect("an answer").error_code, 0);
+        assert_eq!(client.ask(version, &ApiVersionsRequest::default()).expect("a response").error_code, 0);
     }
-    assert!(answered > 60);
+    assert!(response_count > 60);
 }
 
 #[test]
-fn what_is_not_supported_is_answered_so() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn unsupported_requests_get_an_error_response() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     let unsupported = ResponseError::UnsupportedVersion.code();
-    let answer = client.ask(3, &EndTxnRequest::default().with_transactional_id(text("pay").into())).expect("an answer");
-    assert_eq!(answer.error_code, unsupported);
+    let response = client.ask(3, &EndTxnRequest::default().with_transactional_id(text("pay").into())).expect("a response");
+    assert_eq!(response.error_code, unsupported);
     // For an unknown API or version, the response holds only the error code.
     for (key, version) in [(999_i16, 0_i16), (3, 99)] {
         let frame =
@@ -436,14 +436,14 @@ fn what_is_not_supported_is_answered_so() {
     client.stream.write_all(&[0, 0, 0, 8, 0, 18, 0, 99, 0, 0, 0, 8]).expect("sent");
     let frame = client.receive_frame().expect("a frame");
     assert_eq!(frame[..6], [&[0, 0, 0, 8][..], &unsupported.to_be_bytes()].concat());
-    assert!(answers(client), "the connection goes on");
+    assert!(responds(client), "the connection goes on");
 }
 
 /// Without a limit in bytes, each connection could hold 128 pending requests of 8 MiB.
 #[test]
-fn a_connection_is_not_read_on_while_too_much_of_it_waits() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+fn reading_pauses_while_a_connection_has_too_many_pending_bytes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     create(client, "empty", 1, &[]);
     create(client, "behind", 1, &[]);
@@ -458,9 +458,9 @@ fn a_connection_is_not_read_on_while_too_much_of_it_waits() {
     assert_eq!(fetch(client, "behind", 0).high_watermark, 0, "two long requests are too much");
     produce(client, "empty", batch(&["v"]));
     for _ in 0..2 {
-        assert_eq!(waiting.receive::<FetchRequest>(11).expect("an answer").error_code, 0);
+        assert_eq!(waiting.receive::<FetchRequest>(11).expect("a response").error_code, 0);
     }
-    let stored = waiting.receive::<ProduceRequest>(9).expect("an answer");
+    let stored = waiting.receive::<ProduceRequest>(9).expect("a response");
     assert_eq!(stored.responses[0].partition_responses[0].base_offset, 0);
 
     // A request above 16 MiB closes its connection, unless it is a Produce.
@@ -476,20 +476,20 @@ fn a_connection_is_not_read_on_while_too_much_of_it_waits() {
 /// If each byte renewed the timeout, a slow client could hold a large reservation indefinitely.
 #[test]
 fn a_request_that_comes_byte_by_byte_ends_its_connection() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start_with(place.path(), Limits { stall_max: Duration::from_millis(300), ..Limits::default() });
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start_with(dir.path(), Limits { stall_max: Duration::from_millis(300), ..Limits::default() });
     assert!(is_cut_off_when_dripping(&mut broker.client().stream));
 }
 
 #[test]
-fn who_only_says_that_much_will_come_keeps_nobody_waiting() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start_with(place.path(), Limits { memory_bytes_max: 1 << 20, stall_max: NEVER, ..Limits::default() });
+fn a_length_prefix_alone_reserves_no_memory() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start_with(dir.path(), Limits { memory_bytes_max: 1 << 20, stall_max: NEVER, ..Limits::default() });
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
-    let sayers: Vec<Client> = (0..3).map(|_| broker.client()).collect();
-    for sayer in &sayers {
-        (&sayer.stream).write_all(&[0, 0x10, 0, 0, 0, 0]).expect("sent");
+    let stalled: Vec<Client> = (0..3).map(|_| broker.client()).collect();
+    for connection in &stalled {
+        (&connection.stream).write_all(&[0, 0x10, 0, 0, 0, 0]).expect("sent");
     }
     std::thread::sleep(Duration::from_millis(100));
     assert_eq!(produce(client, "t", batch(&[&"x".repeat(500_000)])).error_code, 0);
@@ -497,9 +497,9 @@ fn who_only_says_that_much_will_come_keeps_nobody_waiting() {
 
 /// Unread responses must not hold all of the memory until their connections time out.
 #[test]
-fn who_asks_for_much_and_does_not_read_it_keeps_nobody_waiting() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start_with(place.path(), Limits { memory_bytes_max: 1 << 20, stall_max: NEVER, ..Limits::default() });
+fn unread_fetch_responses_block_no_other_client() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start_with(dir.path(), Limits { memory_bytes_max: 1 << 20, stall_max: NEVER, ..Limits::default() });
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     for _ in 0..20 {
@@ -517,15 +517,15 @@ fn who_asks_for_much_and_does_not_read_it_keeps_nobody_waiting() {
 }
 
 #[test]
-fn whoever_breaks_a_limit_loses_his_connection_and_nobody_elses() {
-    let place = tempfile::tempdir().expect("a directory");
+fn exceeding_a_limit_closes_only_that_connection() {
+    let dir = tempfile::tempdir().expect("a directory");
     let limits = Limits {
         connections_max: 4,
         frame_bytes_max: 10_000,
         stall_max: Duration::from_millis(300),
         ..Limits::default()
     };
-    let broker = start_with(place.path(), limits);
+    let broker = start_with(dir.path(), limits);
     let mut good = broker.client();
     let is_closed = |bytes: &[u8]| {
         let mut client = broker.client();
@@ -541,20 +541,20 @@ fn whoever_breaks_a_limit_loses_his_connection_and_nobody_elses() {
     assert!(is_closed(&[0, 0, 0, 2, 1, 2]), "no header");
     // A Metadata request that claims two billion topics and contains none.
     assert!(is_closed(&[0, 0, 0, 14, 0, 3, 0, 1, 0, 0, 0, 1, 0xff, 0xff, 0x7f, 0xff, 0xff, 0xff]), "too many");
-    assert!(answers(&mut good));
+    assert!(responds(&mut good));
     let mut others: Vec<Client> = (0..3).map(|_| broker.client()).collect();
-    assert!(others.iter_mut().all(answers));
-    assert!(!answers(&mut broker.client()), "one too many");
-    assert!(answers(&mut good));
+    assert!(others.iter_mut().all(responds));
+    assert!(!responds(&mut broker.client()), "one too many");
+    assert!(responds(&mut good));
 }
 
 #[test]
 fn a_closed_connection_no_longer_counts_against_the_limit() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start_with(place.path(), Limits { connections_max: 1, ..Limits::default() });
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start_with(dir.path(), Limits { connections_max: 1, ..Limits::default() });
     for round in 0..2_000 {
         let mut client = broker.client();
-        assert!(answers(&mut client), "refused in round {round}");
+        assert!(responds(&mut client), "refused in round {round}");
         client.stream.shutdown(std::net::Shutdown::Write).expect("shut down");
         assert_eq!(client.stream.read(&mut [0]).expect("closed by the broker"), 0);
     }

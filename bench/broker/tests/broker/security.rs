@@ -1,7 +1,7 @@
 //! SASL authentication and TLS, including clients that do not follow either.
 
 use crate::certificate;
-use crate::common::{NEVER, TIMEOUT, create, fetch, produce, start_guarded};
+use crate::common::{NEVER, TIMEOUT, create, fetch, produce, start_secured};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{
     ApiKey, ApiVersionsRequest, MetadataRequest, SaslAuthenticateRequest, SaslHandshakeRequest,
@@ -17,7 +17,7 @@ use strandline_broker::record::own;
 const USERS: &str = "ann high tide at noon\nbo low tide at six\n";
 
 /// Authenticates, and returns the error code.
-fn greet<S: Read + Write>(client: &mut Client<S>, plain: &'static [u8]) -> std::io::Result<i16> {
+fn authenticate<S: Read + Write>(client: &mut Client<S>, plain: &'static [u8]) -> std::io::Result<i16> {
     let request = SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str("PLAIN"));
     let agreed = client.ask(1, &request)?;
     assert_eq!((agreed.error_code, agreed.mechanisms.len()), (0, 1));
@@ -35,13 +35,13 @@ fn batch(value: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_stranger_is_told_which_requests_there_are_and_nothing_else() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start_guarded(place.path(), Limits::default(), Some(USERS), None);
+fn only_api_versions_is_served_before_authentication() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start_secured(dir.path(), Limits::default(), Some(USERS), None);
     let client = &mut broker.client();
     for version in [0, 4] {
-        let answer = client.ask(version, &ApiVersionsRequest::default()).expect("an answer");
-        let keys: Vec<i16> = answer.api_keys.iter().map(|api| api.api_key).collect();
+        let response = client.ask(version, &ApiVersionsRequest::default()).expect("a response");
+        let keys: Vec<i16> = response.api_keys.iter().map(|api| api.api_key).collect();
         assert!(keys.contains(&(ApiKey::SaslHandshake as i16)) && keys.contains(&(ApiKey::SaslAuthenticate as i16)));
     }
     assert!(client.ask(9, &MetadataRequest::default()).is_err(), "the connection has ended");
@@ -50,23 +50,23 @@ fn a_stranger_is_told_which_requests_there_are_and_nothing_else() {
     assert!(broker.client().ask(2, &request).is_err());
     let client = &mut broker.client();
     let other = SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str("GSSAPI"));
-    let answer = client.ask(1, &other).expect("an answer");
-    assert_eq!(answer.error_code, ResponseError::UnsupportedSaslMechanism.code());
-    assert_eq!(answer.mechanisms.iter().map(|name| name.to_string()).collect::<Vec<_>>(), ["PLAIN"]);
+    let response = client.ask(1, &other).expect("a response");
+    assert_eq!(response.error_code, ResponseError::UnsupportedSaslMechanism.code());
+    assert_eq!(response.mechanisms.iter().map(|name| name.to_string()).collect::<Vec<_>>(), ["PLAIN"]);
     assert!(client.ask(2, &request).is_err());
 }
 
 #[test]
 fn a_user_is_served_and_a_wrong_password_waits_and_ends_the_connection() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start_guarded(place.path(), Limits::default(), Some(USERS), None);
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start_secured(dir.path(), Limits::default(), Some(USERS), None);
     let client = &mut broker.client();
-    assert_eq!(greet(client, b"\0ann\0high tide at noon").expect("an answer"), 0);
+    assert_eq!(authenticate(client, b"\0ann\0high tide at noon").expect("a response"), 0);
     assert_eq!(create(client, "t", 1, &[]), 0);
     assert_eq!(produce(client, "t", batch(b"v")).error_code, 0);
     let rejected = |wrong: &'static [u8]| {
         let (client, begin) = (&mut broker.client(), Instant::now());
-        assert_eq!(greet(client, wrong).expect("an answer"), ResponseError::SaslAuthenticationFailed.code());
+        assert_eq!(authenticate(client, wrong).expect("a response"), ResponseError::SaslAuthenticationFailed.code());
         assert!(begin.elapsed() >= Duration::from_secs(1), "{:?}", begin.elapsed());
         assert!(client.ask(0, &ApiVersionsRequest::default()).is_err(), "the connection has ended");
     };
@@ -80,26 +80,26 @@ fn a_user_is_served_and_a_wrong_password_waits_and_ends_the_connection() {
 
 /// A silent client must not hold a connection for the whole idle timeout.
 #[test]
-fn a_stranger_has_little_time_and_little_room() {
-    let place = tempfile::tempdir().expect("a directory");
+fn time_and_request_size_are_limited_before_authentication() {
+    let dir = tempfile::tempdir().expect("a directory");
     let limits = Limits { greeting_max: Duration::from_millis(500), ..Limits::default() };
-    let broker = start_guarded(place.path(), limits, Some(USERS), None);
+    let broker = start_secured(dir.path(), limits, Some(USERS), None);
     assert!(is_closed(&mut broker.client().stream));
-    let place = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("a directory");
     let broker =
-        start_guarded(place.path(), Limits { greeting_max: NEVER, stall_max: NEVER, ..limits }, Some(USERS), None);
+        start_secured(dir.path(), Limits { greeting_max: NEVER, stall_max: NEVER, ..limits }, Some(USERS), None);
     let mut long = broker.client();
     long.stream.write_all(&[&5_000_u32.to_be_bytes()[..], &[0; 100]].concat()).expect("sent");
     assert!(is_closed(&mut long.stream), "its length alone is too much");
 }
 
 #[test]
-fn what_goes_over_tls_arrives_as_it_was_in_both_directions() {
-    let place = tempfile::tempdir().expect("a directory");
-    let certificate = certificate::make(place.path());
-    let broker = start_guarded(&place.path().join("store"), Limits::default(), Some(USERS), Some(certificate.server()));
+fn large_batches_round_trip_over_tls() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let certificate = certificate::make(dir.path());
+    let broker = start_secured(&dir.path().join("store"), Limits::default(), Some(USERS), Some(certificate.server()));
     let client = &mut Client::over(certificate.connect(broker.address));
-    assert_eq!(greet(client, b"\0bo\0low tide at six").expect("an answer"), 0);
+    assert_eq!(authenticate(client, b"\0bo\0low tide at six").expect("a response"), 0);
     assert_eq!(create(client, "t", 1, &[]), 0);
     // Larger than a TLS record, and than one read or write.
     let value: Vec<u8> = (0..700_000_u32).map(|at| (at % 251) as u8).collect();
@@ -114,12 +114,12 @@ fn what_goes_over_tls_arrives_as_it_was_in_both_directions() {
 }
 
 #[test]
-fn who_does_not_speak_tls_is_let_go_and_others_are_served() {
-    let place = tempfile::tempdir().expect("a directory");
-    let certificate = certificate::make(place.path());
+fn a_client_without_tls_is_disconnected_and_others_are_served() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let certificate = certificate::make(dir.path());
     let limits = Limits { greeting_max: NEVER, stall_max: NEVER, ..Limits::default() };
-    let broker = start_guarded(&place.path().join("store"), limits, None, Some(certificate.server()));
-    let says = |bytes: &[u8]| {
+    let broker = start_secured(&dir.path().join("store"), limits, None, Some(certificate.server()));
+    let send_raw = |bytes: &[u8]| {
         let mut stream = TcpStream::connect(broker.address).expect("a connection");
         stream.write_all(bytes).expect("sent");
         stream
@@ -128,19 +128,19 @@ fn who_does_not_speak_tls_is_let_go_and_others_are_served() {
     assert_eq!(create(client, "t", 1, &[]), 0);
     // Garbage, a plaintext request and an oversized TLS record each close the connection at once.
     for bytes in [&[0xa5; 300][..], &[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0xff, 0xff], &[22, 3, 1, 0xff, 0xff, 1]] {
-        assert!(is_closed(&mut says(bytes)), "{bytes:?}");
+        assert!(is_closed(&mut send_raw(bytes)), "{bytes:?}");
     }
     let half_a_handshake = [22, 3, 1, 1, 0, 1, 0, 0, 252];
-    let _waiting = says(&half_a_handshake);
+    let _waiting = send_raw(&half_a_handshake);
     assert_eq!(produce(client, "t", batch(b"v")).error_code, 0, "others are served meanwhile");
     let limits = Limits { greeting_max: Duration::from_secs(1), ..limits };
-    let impatient = start_guarded(&place.path().join("other"), limits, None, Some(certificate.server()));
+    let impatient = start_secured(&dir.path().join("other"), limits, None, Some(certificate.server()));
     let (begin, mut half) = (Instant::now(), impatient.client().stream);
     half.write_all(&half_a_handshake).expect("sent");
     assert!(is_closed(&mut half) && begin.elapsed() >= limits.greeting_max, "it is closed when its time is up");
     // A corrupt record after a valid handshake.
     let mut broken = Client::over(certificate.connect(broker.address));
-    broken.ask(0, &ApiVersionsRequest::default()).expect("an answer");
+    broken.ask(0, &ApiVersionsRequest::default()).expect("a response");
     broken.stream.sock.write_all(&[23, 3, 3, 0, 32].into_iter().chain([7; 32]).collect::<Vec<u8>>()).expect("sent");
     assert!(is_closed(&mut broken.stream.sock));
 }
@@ -150,19 +150,19 @@ fn a_certificate_and_a_key_that_do_not_fit_are_named() {
     let (one, other) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
     let (one, other) = (certificate::make(one.path()), certificate::make(other.path()));
     let load = strandline_broker::net::tls::load;
-    let said = |error: strandline_broker::net::tls::TlsError| error.to_string();
-    let unfit = load(&one.certificate, &other.key).map(|_| ()).map_err(said).expect_err("a stranger's key");
+    let message = |error: strandline_broker::net::tls::TlsError| error.to_string();
+    let unfit = load(&one.certificate, &other.key).map(|_| ()).map_err(message).expect_err("a mismatched key");
     assert!(unfit.contains("certificate.pem with") && unfit.contains("key.pem"), "{unfit}");
-    let none = load(&one.key, &one.key).map(|_| ()).map_err(said).expect_err("no certificate");
+    let none = load(&one.key, &one.key).map(|_| ()).map_err(message).expect_err("no certificate");
     assert!(none.contains("expected a PEM certificate chain"), "{none}");
-    let exposed = load(&one.certificate, &one.certificate).map(|_| ()).map_err(said).expect_err("others may read it");
+    let exposed = load(&one.certificate, &one.certificate).map(|_| ()).map_err(message).expect_err("others may read it");
     assert!(exposed.contains("chmod 600"), "{exposed}");
 }
 
 #[test]
 fn pem_files_may_have_a_byte_order_mark_but_not_be_huge() {
-    let place = tempfile::tempdir().expect("a directory");
-    let made = certificate::make(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let made = certificate::make(dir.path());
     for file in [&made.certificate, &made.key] {
         let text = std::fs::read_to_string(file).expect("read");
         std::fs::write(file, format!("\u{feff}{}", text.replace('\n', "\r\n"))).expect("written");
@@ -175,10 +175,10 @@ fn pem_files_may_have_a_byte_order_mark_but_not_be_huge() {
 
 #[test]
 fn a_tls_connection_no_longer_counts_against_the_limit_after_its_close_notify() {
-    let place = tempfile::tempdir().expect("a directory");
-    let certificate = certificate::make(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let certificate = certificate::make(dir.path());
     let limits = Limits { connections_max: 1, ..Limits::default() };
-    let broker = start_guarded(&place.path().join("store"), limits, None, Some(certificate.server()));
+    let broker = start_secured(&dir.path().join("store"), limits, None, Some(certificate.server()));
     let mut client = Client::over(certificate.connect(broker.address));
     for round in 0..500 {
         client.stream.sock.set_nodelay(true).expect("set");
@@ -194,9 +194,9 @@ fn a_tls_connection_no_longer_counts_against_the_limit_after_its_close_notify() 
 
 #[test]
 fn after_handshake_version_0_the_token_has_no_kafka_header() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start_guarded(place.path(), Limits::default(), Some(USERS), None);
-    let greet = |token: &[u8]| {
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start_secured(dir.path(), Limits::default(), Some(USERS), None);
+    let authenticate = |token: &[u8]| {
         let mut client = broker.client();
         let request = SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str("PLAIN"));
         assert_eq!(client.ask(0, &request).expect("a response").error_code, 0);
@@ -204,7 +204,7 @@ fn after_handshake_version_0_the_token_has_no_kafka_header() {
         let mut length = [1; 4];
         client.stream.read_exact(&mut length).map(|()| (length, client))
     };
-    let (length, mut client) = greet(b"\0ann\0high tide at noon").expect("accepted");
+    let (length, mut client) = authenticate(b"\0ann\0high tide at noon").expect("accepted");
     assert_eq!((length, create(&mut client, "t", 1, &[])), ([0; 4], 0));
-    assert!(greet(b"\0ann\0wrong").is_err());
+    assert!(authenticate(b"\0ann\0wrong").is_err());
 }

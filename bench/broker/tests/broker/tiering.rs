@@ -20,10 +20,10 @@ const LOCAL_BYTES: u64 = 4 << 20;
 
 #[test]
 fn ten_times_the_local_limit_survives_an_outage_and_the_loss_of_the_store() {
-    let place = tempfile::tempdir().expect("a directory");
-    let Some(minio) = Minio::start(place.path()) else { return };
+    let dir = tempfile::tempdir().expect("a directory");
+    let Some(minio) = Minio::start(dir.path()) else { return };
     let remote = Remote::new(format!("s3://{BUCKET}/broker")).endpoint(&minio.endpoint).credentials(KEY_ID, SECRET);
-    let root = place.path().join("store");
+    let root = dir.path().join("store");
     let options = || Options::new(config(&root)).remote(remote.connect().expect("a bucket"));
     let broker = start_configured(options(), Limits::default(), None, None);
     let sweeper = Sweeper::start(broker.store.clone(), Schedule::default()).expect("a sweeper");
@@ -84,8 +84,8 @@ fn ten_times_the_local_limit_survives_an_outage_and_the_loss_of_the_store() {
 
 #[test]
 fn without_a_bucket_only_turning_it_on_is_refused() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let codes =
         ["true", "false"].map(|value| create(&mut broker.client(), value, 1, &[("remote.storage.enable", value)]));
     assert_eq!(codes, [ResponseError::InvalidConfig.code(), 0]);
@@ -93,10 +93,10 @@ fn without_a_bucket_only_turning_it_on_is_refused() {
 
 #[test]
 fn a_retry_of_an_evicted_batch_is_stored_once_after_a_kill() {
-    let place = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("a directory");
     let bucket = tempfile::tempdir().expect("a directory");
     let remote = Remote::new(format!("file://{}", bucket.path().display())).connect().expect("a bucket");
-    let [root, copy] = ["store", "copy"].map(|name| place.path().join(name));
+    let [root, copy] = ["store", "copy"].map(|name| dir.path().join(name));
     let broker = start_configured(Options::new(config(&root)).remote(remote), Limits::default(), None, None);
     let client = &mut broker.client();
     assert_eq!(create(client, "t", 1, &[("local.retention.bytes", "0")]), 0);

@@ -35,8 +35,8 @@ fn offset_at(client: &mut Client, topic: &str, timestamp: i64) -> (i16, i64, i64
 
 #[test]
 fn kafkas_values_are_accepted_unless_one_node_cannot_honour_them() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let configs = [
         ("segment.ms", "100"),
         ("segment.bytes", "1048576"),
@@ -76,8 +76,8 @@ fn kafkas_values_are_accepted_unless_one_node_cannot_honour_them() {
 
 #[test]
 fn batches_are_stamped_recompressed_and_limited() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     assert_eq!(
         create(
@@ -104,8 +104,8 @@ fn batches_are_stamped_recompressed_and_limited() {
 
 #[test]
 fn the_maximum_timestamp_comes_from_the_records() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let client = &mut broker.client();
     assert_eq!((create(client, "t", 1, &[]), offset_at(client, "t", -3)), (0, (0, -1, -1)));
     let mut lying = timed(&[5, 90, 7]);
@@ -120,9 +120,9 @@ fn the_maximum_timestamp_comes_from_the_records() {
 
 #[test]
 fn offsets_acknowledged_with_acks_1_are_in_range() {
-    let place = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("a directory");
     let lazy =
-        Config { flush_interval: Duration::from_secs(60), sync: strandline::SyncMode::PerFile, ..config(place.path()) };
+        Config { flush_interval: Duration::from_secs(60), sync: strandline::SyncMode::PerFile, ..config(dir.path()) };
     let broker = start_configured(lazy, Limits::default(), None, None);
     let (client, write) = (&mut broker.client(), produce_request("t", 1, timed(&[1])));
     create(client, "t", 1, &[]);
@@ -135,8 +135,8 @@ fn offsets_acknowledged_with_acks_1_are_in_range() {
 
 #[test]
 fn optional_request_fields_are_served() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let (client, mut twice, mut fetch) =
         (&mut broker.client(), create_request("t", 1, &[]), fetch_request("t", 0, 0, 0));
     twice.topics.extend_from_within(..);
@@ -155,8 +155,8 @@ fn optional_request_fields_are_served() {
 
 #[test]
 fn invalid_group_requests_get_kafkas_errors() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let (client, group) = (&mut broker.client(), || text("g").into());
     let found = client.ask(3, &FindCoordinatorRequest::default().with_key_type(9)).expect("a response");
     assert_eq!((found.error_code, found.node_id.0, found.port), (ResponseError::InvalidRequest.code(), -1, -1));
@@ -179,8 +179,8 @@ fn invalid_group_requests_get_kafkas_errors() {
 
 #[test]
 fn a_global_segment_ms_applies_to_topics_without_a_roll_age() {
-    let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let broker = start(dir.path());
     let global = Fields::new().with("segment.ms", FieldValue::Text("100".to_owned()));
     broker.store.policies().set_global(global, "test").expect("set");
     for (topic, own, expected) in [("t", &[][..], "100"), ("u", &[("segment.ms", "90000")], "90000")] {

@@ -120,7 +120,7 @@ impl Encoder {
             } else {
                 self.out.buffer.put_slice(payload);
             }
-            place(&mut self.out.buffer[start..], stored, rewound);
+            patch_header(&mut self.out.buffer[start..], stored, rewound);
             let span = run.1..self.out.len();
             if span.len() >= if index + 1 == batches.len() { RUN_BYTES.start } else { RUN_BYTES.end }
                 && self.marks_runs
@@ -134,7 +134,7 @@ impl Encoder {
 }
 
 /// Sets a batch's base offset and leader epoch. Without a `log`, the epoch is 0.
-fn place(encoded: &mut [u8], stored: &StoredBatch, log: Option<&Log>) {
+fn patch_header(encoded: &mut [u8], stored: &StoredBatch, log: Option<&Log>) {
     batch::place(encoded, stored.first().0);
     if let Some((field, log)) = encoded.get_mut(PATCHED_BYTES - 4..PATCHED_BYTES).zip(log) {
         field.copy_from_slice(&crate::api::kafka_epoch(log.epoch_at(stored.first())).to_be_bytes());
@@ -153,7 +153,7 @@ pub(crate) async fn read_again(run: &Run) -> Result<BytesMut, ReadError> {
                 true => out.put_slice(stored.payload()),
                 false => out.put_slice(&translated(stored)),
             }
-            place(&mut out[start..], stored, Some(&run.log));
+            patch_header(&mut out[start..], stored, Some(&run.log));
         }
         if read.next <= next {
             break;

@@ -6,15 +6,15 @@ mod session;
 
 pub(crate) use encode::read_again;
 
-use super::Answer;
+use super::Response;
 use crate::broker::Broker;
 use crate::frame::Frame;
 use crate::limits::SMALL_BYTES;
-use crate::memory::{self, Held};
+use crate::memory::{self, Reservation};
 use crate::shape::Malformed;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
-use read::{Fetched, Part, Reader};
+use read::{Fetched, Part, FetchReader};
 use session::Session;
 use std::cell::{Cell, RefCell};
 use std::collections::HashSet;
@@ -49,7 +49,7 @@ pub(super) struct Fetcher {
 }
 
 impl Fetcher {
-    pub async fn answer(&self, broker: &Arc<Broker>, frame: &Frame) -> Result<Answer, Malformed> {
+    pub async fn handle(&self, broker: &Arc<Broker>, frame: &Frame) -> Result<Response, Malformed> {
         let request: FetchRequest = frame.decode()?;
         let refuse = |error: ResponseError| {
             Ok(frame.answer(&FetchResponse::default().with_error_code(error.code())).unwrap_or_default().into())
@@ -83,7 +83,7 @@ impl Fetcher {
 
         let wait_ms = if session.len() == 0 { 0 } else { request.max_wait_ms.max(0) };
         let deadline = Instant::now() + Duration::from_millis(wait_ms as u64).min(WAIT_MAX);
-        let reader = Reader {
+        let reader = FetchReader {
             broker,
             version: frame.version,
             deadline,
@@ -105,7 +105,7 @@ impl Fetcher {
         if session.id != 0 {
             self.session.set(Some(session));
         }
-        Ok(Answer { held: memory::keep(held, frame.len()), frame, is_old })
+        Ok(Response { held: memory::keep(held, frame.len()), frame, is_old })
     }
 
     fn is_new(&self, log: &LogId) -> bool {
@@ -137,7 +137,7 @@ impl Fetcher {
 }
 
 /// Reads until it has `min_bytes` or the deadline passes. It holds no memory while it waits.
-async fn collect(reader: &Reader<'_>, session: &mut Session, request: &FetchRequest) -> (Held, Fetched) {
+async fn collect(reader: &FetchReader<'_>, session: &mut Session, request: &FetchRequest) -> (Reservation, Fetched) {
     let limit = (request.max_bytes.max(0) as usize).min(reader.broker.limits.fetch_bytes_max);
     let deadline = reader.deadline;
     if request.min_bytes > 0 && request.max_wait_ms > 0 && session.len() > 0 && !session.has_failed() {
@@ -161,7 +161,7 @@ async fn collect(reader: &Reader<'_>, session: &mut Session, request: &FetchRequ
 
 /// Reserves memory for the response, then reads. If stalled clients hold all of the memory, it reads a response that
 /// is small enough to need no reservation.
-async fn read_within(reader: &Reader<'_>, session: &mut Session, limit: usize) -> (Held, Fetched) {
+async fn read_within(reader: &FetchReader<'_>, session: &mut Session, limit: usize) -> (Reservation, Fetched) {
     let turn = reader.download_turn(session).await;
     // Without a bucket, let the read run, so that it fails with a specific error.
     let may_download = turn.is_some() || reader.broker.store().config().bucket().is_none();

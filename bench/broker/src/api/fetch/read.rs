@@ -43,7 +43,7 @@ pub(super) struct Fetched {
     first: Option<usize>,
 }
 
-pub(super) struct Reader<'a> {
+pub(super) struct FetchReader<'a> {
     pub broker: &'a Broker,
     pub version: i16,
     /// The end of the client's wait.
@@ -57,7 +57,7 @@ fn is_evicted(entry: &Entry) -> bool {
     entry.log.as_ref().is_ok_and(|log| (log.earliest()..log.eviction().evicted_end()).contains(&entry.offset))
 }
 
-impl Reader<'_> {
+impl FetchReader<'_> {
     /// Waits for a download permit if the fetch needs one. A hung bucket must not tie up all memory for responses.
     pub async fn download_turn(&self, session: &mut Session) -> Option<tokio::sync::SemaphorePermit<'_>> {
         let is_needed = self.broker.store().config().bucket().is_some()

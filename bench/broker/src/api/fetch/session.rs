@@ -1,8 +1,8 @@
 //! Fetch sessions. A session waits on all its partitions at once, so idle ones cost an incremental fetch nothing.
 
-use crate::api::led_partition;
+use crate::api::partition_at_epoch;
 use crate::broker::Broker;
-use crate::memory::Held;
+use crate::memory::Reservation;
 use futures_util::FutureExt;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::FetchRequest;
@@ -61,7 +61,7 @@ pub(super) struct Session {
     followers: Subscription<usize>,
     fetches: u64,
     bytes: usize,
-    reserved: (usize, Held),
+    reserved: (usize, Reservation),
 }
 
 impl Session {
@@ -88,13 +88,13 @@ impl Session {
                 name
             });
             let keys = self.keys.entry(name.clone()).or_default();
-            for wanted in &topic.partitions {
-                let key = *keys.entry(wanted.partition).or_insert_with(|| {
+            for requested in &topic.partitions {
+                let key = *keys.entry(requested.partition).or_insert_with(|| {
                     let log = Err(ResponseError::UnknownTopicOrPartition);
                     let entry = Entry {
                         topic: name.clone(),
                         bounds: (-1, -1),
-                        partition: wanted.partition,
+                        partition: requested.partition,
                         log,
                         offset: Offset(0),
                         bytes_max: 0,
@@ -113,10 +113,10 @@ impl Session {
                     key
                 });
                 let entry = &mut self.entries[key];
-                entry.offset = Offset(wanted.fetch_offset.try_into().unwrap_or(u64::MAX));
-                entry.bytes_max = wanted.partition_max_bytes.max(0) as usize;
+                entry.offset = Offset(requested.fetch_offset.try_into().unwrap_or(u64::MAX));
+                entry.bytes_max = requested.partition_max_bytes.max(0) as usize;
                 let is_same_epoch =
-                    std::mem::replace(&mut entry.leader_epoch, wanted.current_leader_epoch) == entry.leader_epoch;
+                    std::mem::replace(&mut entry.leader_epoch, requested.current_leader_epoch) == entry.leader_epoch;
                 match self.followers.get_mut(&key).filter(|_| is_same_epoch) {
                     Some(follower) => follower.seek(entry.offset),
                     None => _ = self.failed.insert(key),
@@ -131,7 +131,7 @@ impl Session {
     pub fn resolve(&mut self, broker: &Broker) {
         self.failed.retain(|key| {
             let entry = &mut self.entries[*key];
-            let log = |name: &str| led_partition(broker, name, entry.partition, entry.leader_epoch);
+            let log = |name: &str| partition_at_epoch(broker, name, entry.partition, entry.leader_epoch);
             let found = match &entry.topic {
                 TopicKey::Name(name) => log(name),
                 // The second lookup shows that no new topic has taken the name meanwhile.

@@ -5,17 +5,17 @@ mod record_errors;
 mod submit;
 mod validate;
 
-use super::{Answer, Waiting};
+use super::{Response, PendingRequest};
 use crate::broker::Broker;
 use crate::errors::Refused;
 use crate::frame::Frame;
 use crate::internal;
 use crate::partition::Partition;
 use crate::produce_rules::ProduceRules;
-use crate::producers::Numbered;
+use crate::producers::BatchId;
 use crate::record::BatchHeader;
 use crate::shape::Malformed;
-use crate::topics::Served;
+use crate::topics::ServedTopic;
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::produce_request::TopicProduceData;
@@ -43,7 +43,7 @@ type Outcomes = Vec<(String, Uuid, Vec<(i32, Outcome)>)>;
 const BY_ID: i16 = 13;
 
 /// Submits all batches to the store, and returns the pending responses, which hold no reference to the frames.
-pub(crate) async fn take(broker: &Arc<Broker>, frames: Vec<Frame>) -> Vec<Waiting> {
+pub(crate) async fn dispatch(broker: &Arc<Broker>, frames: Vec<Frame>) -> Vec<PendingRequest> {
     broker.fairness.admit(frames.iter().map(|frame| frame.body.len()).sum()).await;
     let mut requests = Vec::from_iter(frames.iter().map_while(|frame| frame.decode::<ProduceRequest>().ok()));
     for topic in
@@ -82,13 +82,13 @@ pub(crate) async fn take(broker: &Arc<Broker>, frames: Vec<Frame>) -> Vec<Waitin
             topics.push((topic.name.to_string(), topic.topic_id, partitions));
         }
         let bytes = topics.iter().map(|(name, _, partitions)| name.len() + partitions.len() * WAITING_BYTES).sum();
-        responses.push(Waiting {
-            answering: Box::pin(respond(Frame { body: Bytes::new(), ..frame }, request.acks, topics)),
+        responses.push(PendingRequest {
+            response: Box::pin(respond(Frame { body: Bytes::new(), ..frame }, request.acks, topics)),
             bytes,
         });
     }
     if is_malformed {
-        responses.push(Waiting { answering: Box::pin(async { Err(Malformed) }), bytes: 0 });
+        responses.push(PendingRequest { response: Box::pin(async { Err(Malformed) }), bytes: 0 });
     }
     responses
 }
@@ -125,7 +125,7 @@ impl Turn<'_> {
         };
         let level = level.and_then(|level| internal::refuse(&topic.name).map(|()| level));
         // A change to another topic must not hold this one up until the next catalog is built.
-        let latest = |served: &Served| {
+        let latest = |served: &ServedTopic| {
             ProduceRules::of(&broker.node.stored_settings(&served.entry.settings.policy.topic), broker.store().config())
         };
         let rules = served.as_ref().map(|served| if is_current { served.rules } else { latest(served) });
@@ -146,13 +146,13 @@ impl Turn<'_> {
                     validate(broker, &partition.log, data.records.as_ref().unwrap_or(&Bytes::new()), rules, version)
                         .await?;
                 check_ready(broker, partition, validated.header.producer >= 0)?;
-                let behind = numbered(&validated.header).and_then(|batch| broker.refused.take(name, batch));
-                self.enqueue(partition, validated, behind, level, rules);
+                let predecessor = batch_id(&validated.header).and_then(|batch| broker.refused.take(name, batch));
+                self.enqueue(partition, validated, predecessor, level, rules);
                 Ok(Outcome::Queued)
             };
             let queued: Result<_, Refused> = queued.await;
             if queued.as_ref().is_err_and(|(error, _)| error.is_retriable())
-                && let Some(batch) = data.records.as_ref().and_then(|bytes| numbered(&BatchHeader::read(bytes).ok()?))
+                && let Some(batch) = data.records.as_ref().and_then(|bytes| batch_id(&BatchHeader::read(bytes).ok()?))
             {
                 broker.refused.add(name, batch);
             }
@@ -170,7 +170,7 @@ impl Turn<'_> {
         &mut self,
         partition: &Arc<Partition>,
         Validated { batch, header, has_keyless, cost }: Validated,
-        behind: Option<Numbered>,
+        predecessor: Option<BatchId>,
         level: Level,
         rules: ProduceRules,
     ) {
@@ -182,8 +182,8 @@ impl Turn<'_> {
             slot: self.outcomes.len(),
             partition: partition.clone(),
             level,
-            numbered: numbered(&header),
-            behind,
+            batch_id: batch_id(&header),
+            predecessor,
             append_time_ms: rules.append_time_ms.unwrap_or(-1),
             is_large: exceeds_limit && rules.bytes_max.is_some(),
             may_be_rejected: header.producer >= 0 && is_irregular,
@@ -195,21 +195,21 @@ impl Turn<'_> {
     }
 }
 
-fn numbered(&BatchHeader { producer, epoch, sequence, records, .. }: &BatchHeader) -> Option<Numbered> {
-    (producer >= 0).then_some(Numbered { producer, epoch, sequence, records })
+fn batch_id(&BatchHeader { producer, epoch, sequence, records, .. }: &BatchHeader) -> Option<BatchId> {
+    (producer >= 0).then_some(BatchId { producer, epoch, sequence, records })
 }
 
 /// Refuses a partition whose drive is offline. If it was offline at startup, its producer state is restored first.
-fn check_ready(broker: &Arc<Broker>, partition: &Arc<Partition>, is_numbered: bool) -> Result<(), Refused> {
+fn check_ready(broker: &Arc<Broker>, partition: &Arc<Partition>, is_idempotent: bool) -> Result<(), Refused> {
     let is_known =
-        move |partition: &Partition| !is_numbered || partition.is_restored.load(std::sync::atomic::Ordering::Acquire);
+        move |partition: &Partition| !is_idempotent || partition.is_restored.load(std::sync::atomic::Ordering::Acquire);
     if partition.log.is_available() && !is_known(partition) {
         let partition = partition.clone();
         let restore = move |broker: &Broker| {
             (!is_known(&partition)).then(|| crate::producer_state::restore(&broker.node, broker.topics.writable()))
         };
         // The restore continues in the background, so it delays no other partition.
-        futures_util::FutureExt::now_or_never(broker.aside_alone(restore));
+        futures_util::FutureExt::now_or_never(broker.run_serialized(restore));
     }
     let is_ready = partition.log.is_available() && is_known(partition);
     is_ready
@@ -226,7 +226,7 @@ fn level(acks: i16) -> Result<Level, Refused> {
     }
 }
 
-async fn respond(frame: Frame, acks: i16, topics: Outcomes) -> Result<Answer, Malformed> {
+async fn respond(frame: Frame, acks: i16, topics: Outcomes) -> Result<Response, Malformed> {
     let mut response = ProduceResponse::default();
     for (name, id, outcomes) in topics {
         let mut partitions = Vec::with_capacity(outcomes.len());
@@ -245,5 +245,5 @@ async fn respond(frame: Frame, acks: i16, topics: Outcomes) -> Result<Answer, Ma
     }
     // With `acks=0`, closing the connection is the only way to report an error.
     let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
-    if partitions.any(|partition| partition.error_code != 0) { Err(Malformed) } else { Ok(Answer::default()) }
+    if partitions.any(|partition| partition.error_code != 0) { Err(Malformed) } else { Ok(Response::default()) }
 }

@@ -19,7 +19,7 @@ pub(super) async fn add(broker: &Arc<Broker>, topic: &str, batch: Bytes, respons
         let needs_keys =
             Topic::new(topic).is_ok_and(|topic| broker.node.stored_settings(&topic).effective.cleanup.value.compacts());
         response.record_errors =
-            broker.aside_unpacking(move |_| find(&batch, needs_keys)).await.flatten().unwrap_or_default();
+            broker.run_decompression(move |_| find(&batch, needs_keys)).await.flatten().unwrap_or_default();
     }
 }
 

@@ -3,7 +3,7 @@
 use super::outcome::Outcome;
 use crate::broker::Broker;
 use crate::partition::Partition;
-use crate::producers::{End, Numbered, Verdict};
+use crate::producers::{AppendResult, BatchId, Verdict};
 use kafka_protocol::ResponseError;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,9 +20,9 @@ pub(super) struct Target {
     pub slot: usize,
     pub partition: Arc<Partition>,
     pub level: Level,
-    pub numbered: Option<Numbered>,
+    pub batch_id: Option<BatchId>,
     /// An earlier batch of its producer that the partition has not seen.
-    pub behind: Option<Numbered>,
+    pub predecessor: Option<BatchId>,
     pub append_time_ms: i64,
     /// Its topic's size limit replaces the store's.
     pub is_large: bool,
@@ -61,7 +61,7 @@ pub(super) async fn submit_all(broker: &Arc<Broker>, queue: &mut VecDeque<(Targe
             Wait::Search => {
                 let partition = first.partition.clone();
                 first.searched = Some(partition.log.refusals());
-                let search = broker.aside(move |_| partition.resolve_doubts());
+                let search = broker.run_blocking(move |_| partition.resolve_doubts());
                 if !matches!(first.log().unless_offline(search).await, Some(Some(Ok(())))) {
                     outcomes[first.slot] = not_appended(first, Verdict::InDoubt);
                     queue.pop_front();
@@ -75,7 +75,7 @@ pub(super) async fn submit_all(broker: &Arc<Broker>, queue: &mut VecDeque<(Targe
 fn submit(queue: &mut VecDeque<(Target, Batch)>, outcomes: &mut [Outcome]) -> Wait {
     // Lock the partitions in address order, to avoid deadlock.
     let mut partitions = Vec::from_iter(
-        queue.iter().filter(|(target, _)| target.numbered.is_some()).map(|(target, _)| target.partition.clone()),
+        queue.iter().filter(|(target, _)| target.batch_id.is_some()).map(|(target, _)| target.partition.clone()),
     );
     partitions.sort_unstable_by_key(Arc::as_ptr);
     partitions.dedup_by_key(|partition| Arc::as_ptr(partition));
@@ -90,11 +90,11 @@ fn submit(queue: &mut VecDeque<(Target, Batch)>, outcomes: &mut [Outcome]) -> Wa
         && let Some((mut target, batch)) = queue.pop_front()
     {
         let refusals = match target
-            .numbered
-            .map(|numbered| judge(&mut sequencers[index(&target)].producers, &mut target, numbered))
+            .batch_id
+            .map(|batch_id| check_sequence(&mut sequencers[index(&target)].producers, &mut target, batch_id))
         {
             None => None,
-            Some(Verdict::Take(refusals)) => Some(refusals),
+            Some(Verdict::Append(refusals)) => Some(refusals),
             Some(Verdict::InDoubt) => {
                 queue.push_front((target, batch));
                 wait = Wait::Search;
@@ -120,10 +120,10 @@ fn submit(queue: &mut VecDeque<(Target, Batch)>, outcomes: &mut [Outcome]) -> Wa
 
     let mut returned = Vec::new();
     for (target, result) in targets.into_iter().zip(results) {
-        match (target.numbered, &result) {
-            (Some(numbered), Ok(appending)) => sequencers[index(&target)].track(numbered, appending),
+        match (target.batch_id, &result) {
+            (Some(batch_id), Ok(appending)) => sequencers[index(&target)].track(batch_id, appending),
             // The connection may break while it waits.
-            (Some(numbered), Err(_)) => sequencers[index(&target)].producers.end(numbered, End::Refused),
+            (Some(batch_id), Err(_)) => sequencers[index(&target)].producers.end(batch_id, AppendResult::Refused),
             (None, _) => {}
         }
         match result {
@@ -140,24 +140,24 @@ fn submit(queue: &mut VecDeque<(Target, Batch)>, outcomes: &mut [Outcome]) -> Wa
     wait
 }
 
-fn judge(producers: &mut crate::producers::Producers, target: &mut Target, batch: Numbered) -> Verdict {
+fn check_sequence(producers: &mut crate::producers::Producers, target: &mut Target, batch: BatchId) -> Verdict {
     if let Some(refusals) = target.searched.take() {
-        return producers.looked(refusals, batch);
+        return producers.after_search(refusals, batch);
     }
-    target.behind.take().into_iter().for_each(|refused| producers.expect(refused));
+    target.predecessor.take().into_iter().for_each(|refused| producers.expect(refused));
     let log = target.log();
     // Read the count before any search, since a batch that the search misses may still be in the log.
     let refusals = log.refusals();
     let end = log.latest();
     // A restart reads the batches that saved producer state does not cover, and must not need the bucket for that.
     log.eviction().hold_from(end);
-    producers.judge((end, refusals), batch)
+    producers.check_sequence((end, refusals), batch)
 }
 
 fn not_appended(target: &Target, verdict: Verdict) -> Outcome {
     let (error, text) = match verdict {
         Verdict::Stored(offset) => return Outcome::Duplicate(target.partition.clone(), offset, target.level),
-        Verdict::Take(_) | Verdict::Underway => {
+        Verdict::Append(_) | Verdict::InFlight => {
             (ResponseError::RequestTimedOut, "an earlier attempt is still in flight; retry")
         }
         Verdict::InDoubt => {

@@ -55,7 +55,7 @@ pub(super) async fn validate(
         None => {
             start = 0;
             let sent = sent.clone();
-            let convert = broker.aside_unpacking(move |_| {
+            let convert = broker.run_decompression(move |_| {
                 if let Some((_, records)) = rules.timestamps.and_then(|_| record::decompress(&sent)) {
                     check_timestamps(&records, &header, rules)?;
                 }
