@@ -178,8 +178,8 @@ impl Broker {
         Broker::on_node(node, limits, options, Node::with_maintenance).map_err(|error| NoTopics(error.to_string()))
     }
 
-    /// Serves a node that was opened with [`configured`] and [`Rolling::Kafka`]. `start` starts its background work, once
-    /// the producer state is restored and nothing that it needs can be evicted.
+    /// Serves a node that was opened with [`configured`] and [`Rolling::Kafka`]. `start` starts its background work,
+    /// once the producer state is restored and nothing that it needs can be evicted.
     ///
     /// # Errors
     /// The topics cannot be opened, or `start` fails.

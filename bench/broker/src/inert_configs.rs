@@ -1,5 +1,5 @@
-//! Topic configs that have no effect here. They are stored so that they read back as set, as `NAME=VALUE;` text over a few
-//! policy fields, because a policy has too few fields for one each.
+//! Topic configs that have no effect here. They are stored so that they read back as set. A policy has too few fields
+//! for one each, so they are packed into a few fields as `NAME=VALUE;` text.
 
 use std::collections::BTreeMap;
 use strandline::Fields;

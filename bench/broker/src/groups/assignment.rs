@@ -51,7 +51,7 @@ pub(super) fn withhold(group: &Group, assignment: &mut Bytes, is_withheld: impl 
 
 type Assigned<'a> = (Topic, &'a [[u8; 4]]);
 
-/// The topics with their partitions, and what follows. The generated decoder would allocate for any count that is claimed.
+/// Returns the assigned partitions and the remaining bytes. The generated decoder would allocate for any claimed count.
 fn parse(mut rest: &[u8]) -> (Vec<Assigned<'_>>, &[u8]) {
     let count = rest.try_get_i16().and_then(|_version| rest.try_get_i32()).unwrap_or(0);
     let topics = Vec::from_iter((0..count).map_while(|_| {

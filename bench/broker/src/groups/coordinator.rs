@@ -209,7 +209,7 @@ impl Groups {
         self.with(non_empty(name)?, more, |group, now| group.sync(identity, assignments, now))?
     }
 
-    /// Leaves out the partitions whose offsets are on a missing drive. A consumer reads nothing until it has all offsets.
+    /// Omits the partitions whose offsets are on a missing drive. A consumer reads nothing until it has all offsets.
     pub(crate) fn withhold(&self, node: &Node, name: &str, assignment: &mut Bytes) {
         let _ = self.with(name, 0, |group, _| {
             let withheld = super::assignment::withhold(group, assignment, |log| !node.has_offsets_of(log));

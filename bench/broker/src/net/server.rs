@@ -46,8 +46,8 @@ struct Endpoint {
 /// A new connection, with its permit under the connection limit.
 type Accepted = (TcpStream, SocketAddr, Endpoint, OwnedSemaphorePermit);
 
-/// Serves Kafka clients until `stop` completes, then drains pending responses. Requires a `LocalSet` on a current-thread
-/// tokio runtime, such as that of `tokio-uring`. Its thread is the first of the network threads.
+/// Serves Kafka clients until `stop` completes, then drains pending responses. Requires a `LocalSet` on a
+/// current-thread tokio runtime, such as that of `tokio-uring`. Its thread is the first of the network threads.
 pub async fn serve(broker: Arc<Broker>, listener: Listener, stop: impl Future<Output = ()>) {
     let advertised = broker.options.advertised.clone();
     serve_listeners(broker, vec![(listener, advertised)], stop).await;

@@ -117,8 +117,8 @@ pub fn cli(dir: &Path, words: &[&str]) -> Result<Exit, OpsError> {
     commands::run_matches(&commands::syntax().try_get_matches_from(words).expect("valid syntax"))
 }
 
-/// On a stopped store, [`cli`] takes variables such as `STRANDLINE_SKIP` for settings. If any is set, this runs the test
-/// in a process without them and returns true.
+/// On a stopped store, [`cli`] takes variables such as `STRANDLINE_SKIP` for settings. If any is set, this runs the
+/// test in a process without them and returns true.
 pub fn ran_in_clean_environment(test: &str) -> bool {
     let mut command = Command::new(std::env::current_exe().expect("this program"));
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("STRANDLINE_")) {
