@@ -48,8 +48,8 @@ fn declared_length(path: &Path) -> Option<u64> {
 
 /// Returns whether all frames of a snapshot's manifest copy are valid, and the position of any damage.
 ///
-/// A store must treat a bad last frame as a torn write. A snapshot's manifest is written once, into the second half of a
-/// zeroed file, so anything but a header, valid frames and zeros is corruption.
+/// A store must treat a bad last frame as a torn write. A snapshot's manifest is written once, into the second half of
+/// a zeroed file, so anything but a header, valid frames and zeros is corruption.
 fn check_snapshot_copy(bytes: &[u8], store: StoreId) -> (bool, Option<usize>) {
     let mut blocks = bytes.chunks_exact(BLOCK).enumerate().filter(|(_, block)| first_nonzero(block).is_some());
     let header = blocks.find_map(|(index, block)| Some((index * BLOCK, RegionHeader::decode(block).ok()?)));
