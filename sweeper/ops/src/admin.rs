@@ -1,7 +1,8 @@
 //! The admin socket: HTTP over a Unix socket in the store directory.
 //!
-//! In addition to the API routes it serves `POST /ask`, which takes an [`Ask`](crate::ask::Ask) as JSON. The response
-//! is 200 with the result of [`Desk::answer`](crate::desk::Desk::answer), or an error status with a
+//! In addition to the API routes it serves `POST /ask`, which takes an
+//! [`AdminRequest`](crate::ask::AdminRequest) as JSON. The response is 200 with the result of
+//! [`AdminService::answer`](crate::desk::AdminService::answer), or an error status with a
 //! [`Refusal`](crate::wire::Refusal). Anyone who can open the socket (mode 0600) is an administrator.
 
 use std::os::fd::AsRawFd;

@@ -8,7 +8,7 @@ use strandline::Fields;
 /// Topic names are escaped as in [`topic_text`](crate::topic_text).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "snake_case", deny_unknown_fields)]
-pub enum Ask {
+pub enum AdminRequest {
     /// Lists topics and their segments: `Topics`.
     Topics {},
     /// Explains why each segment of a log is retained and when it expires: `Explained`.
@@ -119,6 +119,9 @@ pub enum Ask {
     Warnings {},
 }
 
+/// The former name of [`AdminRequest`].
+pub use AdminRequest as Ask;
+
 /// A caller's permission level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
@@ -128,21 +131,21 @@ pub enum Role {
     Administrator,
 }
 
-impl Ask {
+impl AdminRequest {
     /// The minimum role for this request.
     #[must_use]
     pub fn needs(&self) -> Role {
         match self {
-            Ask::Topics {}
-            | Ask::Explain { .. }
-            | Ask::Policies {}
-            | Ask::TopicPolicy { .. }
-            | Ask::PreviewPolicy { .. }
-            | Ask::Orphans {}
-            | Ask::Capabilities {}
-            | Ask::Warnings {}
-            | Ask::Sweep { dry_run: true }
-            | Ask::Compact { dry_run: true } => Role::Reader,
+            AdminRequest::Topics {}
+            | AdminRequest::Explain { .. }
+            | AdminRequest::Policies {}
+            | AdminRequest::TopicPolicy { .. }
+            | AdminRequest::PreviewPolicy { .. }
+            | AdminRequest::Orphans {}
+            | AdminRequest::Capabilities {}
+            | AdminRequest::Warnings {}
+            | AdminRequest::Sweep { dry_run: true }
+            | AdminRequest::Compact { dry_run: true } => Role::Reader,
             _ => Role::Administrator,
         }
     }

@@ -14,10 +14,10 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The read timeout. A pass over a large store takes minutes.
-const ANSWER_WAIT: Duration = Duration::from_secs(3_600);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The maximum response size.
-const ANSWER_BYTES_MAX: u64 = 1 << 30;
+const RESPONSE_BYTES_MAX: u64 = 1 << 30;
 
 /// A client of the process that has a store open.
 #[derive(Debug)]
@@ -44,8 +44,8 @@ impl Client {
 
     /// Like `call`, but returns the response body as text.
     pub fn text(&self, route: &str, body: &impl Serialize) -> Result<String, OpsError> {
-        let answer = self.exchange(route, body, &crate::desk::actor("cli")).map_err(failed)?;
-        let (status, body) = split(&answer).ok_or_else(|| failed(io::Error::other("invalid HTTP response")))?;
+        let response = self.exchange(route, body, &crate::desk::actor("cli")).map_err(failed)?;
+        let (status, body) = split(&response).ok_or_else(|| failed(io::Error::other("invalid HTTP response")))?;
         if status == 200 {
             return Ok(String::from_utf8_lossy(body).into_owned());
         }
@@ -57,7 +57,7 @@ impl Client {
 
     fn exchange(&self, route: &str, body: &impl Serialize, actor: &str) -> io::Result<Vec<u8>> {
         let mut stream = self.connect()?;
-        stream.set_read_timeout(Some(ANSWER_WAIT))?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         let body = if route.starts_with("GET") { Vec::new() } else { serde_json::to_vec(body)? };
         let length = body.len();
         // A line break in the name would end the header.
@@ -67,9 +67,9 @@ impl Client {
             "{route} HTTP/1.0\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n{ACTOR_HEADER}: {actor}\r\n\r\n"
         )?;
         stream.write_all(&body)?;
-        let mut answer = Vec::new();
-        stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)?;
-        Ok(answer)
+        let mut response = Vec::new();
+        stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response)?;
+        Ok(response)
     }
 }
 
@@ -79,9 +79,9 @@ fn failed(error: io::Error) -> OpsError {
 }
 
 /// Splits a response into its status code and body.
-fn split(answer: &[u8]) -> Option<(u16, &[u8])> {
-    let end = answer.windows(4).position(|four| four == b"\r\n\r\n")?;
-    let (head, body) = (answer.get(..end)?, answer.get(end + 4..)?);
+fn split(response: &[u8]) -> Option<(u16, &[u8])> {
+    let end = response.windows(4).position(|four| four == b"\r\n\r\n")?;
+    let (head, body) = (response.get(..end)?, response.get(end + 4..)?);
     let line = std::str::from_utf8(head.split(|byte| *byte == b'\r').next()?).ok()?;
     let status = line.strip_prefix("HTTP/1.")?.split(' ').nth(1)?.parse().ok()?;
     Some((status, body))
@@ -92,11 +92,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_a_status_and_a_body_or_it_is_none() {
+    fn split_parses_valid_responses_and_rejects_others() {
         assert_eq!(split(b"HTTP/1.0 200 OK\r\na: b\r\n\r\n{}\r\n\r\n"), Some((200, &b"{}\r\n\r\n"[..])));
         assert_eq!(split(b"HTTP/1.1 409 Conflict\r\n\r\n"), Some((409, &b""[..])));
-        for answer in [&b""[..], b"HTTP/1.0 200 OK", b"HTTP/2 200\r\n\r\n", b"HTTP/1.0\r\n\r\n", b"\xff\r\n\r\n"] {
-            assert_eq!(split(answer), None);
+        for response in [&b""[..], b"HTTP/1.0 200 OK", b"HTTP/2 200\r\n\r\n", b"HTTP/1.0\r\n\r\n", b"\xff\r\n\r\n"] {
+            assert_eq!(split(response), None);
         }
     }
 }

@@ -18,17 +18,17 @@ mod topics;
 mod warnings;
 
 pub use application::{Application, GroupMember};
-pub(crate) use brake::Braked;
+pub(crate) use brake::UnconfirmedOrphans;
 pub use consumers::ConsumerLag;
 pub(crate) use drives::{DriveChange, OnDrive};
 pub(crate) use groups::{Group, OffsetsReset, Reset, no_such_group};
 pub(crate) use inventory::state;
 pub(crate) use log::segment;
 pub(crate) use operation::{OPERATION_ROUTE, Operation};
-pub(crate) use policies::{of_topic, told};
+pub(crate) use policies::{of_topic, policies_to_wire};
 pub(crate) use records::{Browse, ReadRecords, RecordsRead};
 
-use crate::ask::Ask;
+use crate::ask::AdminRequest;
 use crate::error::{Exit, OpsError};
 use crate::wire::Done;
 use serde::Serialize;
@@ -40,34 +40,37 @@ use strandline_sweeper::schedule::{Schedule, Sweeper};
 
 /// The admin service for an open store.
 #[derive(Clone, Debug)]
-pub struct Desk {
+pub struct AdminService {
     /// The store.
     pub store: Arc<Store>,
     /// The store's sweeper, if one is running.
     pub sweeper: Option<Arc<Sweeper>>,
     schedule: Schedule,
     /// Serializes previews and compaction dry runs, each of which may use as much memory as a compaction.
-    looking: Arc<Mutex<()>>,
+    preview_lock: Arc<Mutex<()>>,
     settings: Arc<Mutex<Option<crate::settings::Settings>>>,
     consumers: Option<consumers::LagSource>,
     pub(crate) application: Option<Arc<dyn Application>>,
     changing_topics: Arc<Mutex<()>>,
     /// Whether the caller has chosen this drive, as the CLI does with `--root`.
-    is_of_one_drive: bool,
+    is_pinned_to_drive: bool,
     node: Node,
 }
 
-impl Desk {
+/// The former name of [`AdminService`].
+pub use AdminService as Desk;
+
+impl AdminService {
     /// Creates the service. `schedule` applies when there is no sweeper.
     #[must_use]
-    pub fn new(store: Arc<Store>, sweeper: Option<Arc<Sweeper>>, schedule: Schedule) -> Desk {
-        Desk {
-            is_of_one_drive: false,
+    pub fn new(store: Arc<Store>, sweeper: Option<Arc<Sweeper>>, schedule: Schedule) -> AdminService {
+        AdminService {
+            is_pinned_to_drive: false,
             node: Node::attach(store.clone(), sweeper.clone()),
             store,
             sweeper,
             schedule,
-            looking: Arc::default(),
+            preview_lock: Arc::default(),
             settings: Arc::default(),
             consumers: None,
             application: None,
@@ -77,8 +80,8 @@ impl Desk {
 
     /// Creates the service for a node.
     #[must_use]
-    pub fn for_node(node: &Node) -> Desk {
-        Desk::new(node.store().clone(), node.sweeper().cloned(), Schedule::default())
+    pub fn for_node(node: &Node) -> AdminService {
+        AdminService::new(node.store().clone(), node.sweeper().cloned(), Schedule::default())
     }
 
     #[doc(hidden)]
@@ -98,8 +101,8 @@ impl Desk {
     }
 
     /// Takes the preview lock, or fails with `busy`.
-    fn look_alone(&self) -> Result<MutexGuard<'_, ()>, OpsError> {
-        match self.looking.try_lock() {
+    fn lock_preview(&self) -> Result<MutexGuard<'_, ()>, OpsError> {
+        match self.preview_lock.try_lock() {
             Err(TryLockError::WouldBlock) => {
                 let message = "another policy preview or compaction dry run is in progress: retry when it finishes";
                 Err(OpsError::new(Exit::Refused, "busy", message))
@@ -109,13 +112,13 @@ impl Desk {
         }
     }
 
-    /// Executes a request on behalf of `actor` and returns the [`wire`](crate::wire) type that [`Ask`] names, as JSON.
-    /// Blocks, so async callers need `spawn_blocking`.
+    /// Executes a request on behalf of `actor` and returns the [`wire`](crate::wire) type that [`AdminRequest`] names,
+    /// as JSON. Blocks, so async callers need `spawn_blocking`.
     ///
     /// # Errors
     /// The request was rejected or failed. Send [`OpsError::refusal`] to the client.
-    pub fn answer(&self, ask: Ask, actor: &str) -> Result<Value, OpsError> {
-        json(&self.serving().execute(ask, actor)?)
+    pub fn answer(&self, request: AdminRequest, actor: &str) -> Result<Value, OpsError> {
+        json(&self.serving().execute(request, actor)?)
     }
 }
 
@@ -124,8 +127,8 @@ fn done(done: String, unaudited: Option<DiskError>) -> Done {
     Done { done, unaudited: unaudited.map(|error| error.to_string()) }
 }
 
-pub(crate) fn json<T: Serialize>(answer: &T) -> Result<Value, OpsError> {
-    serde_json::to_value(answer).map_err(|error| OpsError::new(Exit::Failed, "unspeakable", error.to_string()))
+pub(crate) fn json<T: Serialize>(response: &T) -> Result<Value, OpsError> {
+    serde_json::to_value(response).map_err(|error| OpsError::new(Exit::Failed, "unspeakable", error.to_string()))
 }
 
 pub(crate) fn no_such_topic(name: &str) -> OpsError {

@@ -1,6 +1,7 @@
 //! Administration for a Strandline store: the `strandline` CLI, the HTTP API and the dashboard.
 //!
-//! Every interface builds an [`ask::Ask`] and executes it with [`desk::Desk::answer`]. Response types are in [`wire`].
+//! Every interface builds an [`ask::AdminRequest`] and executes it with [`desk::AdminService::answer`].
+//! Response types are in [`wire`].
 #![forbid(unsafe_code)]
 
 pub mod admin;

@@ -8,10 +8,10 @@ use strandline_ops::error::{Exit, OpsError};
 fn main() -> ExitCode {
     let matches = match commands::syntax().try_get_matches() {
         Ok(matches) => matches,
-        Err(said) if said.use_stderr() && std::env::args_os().any(|word| word == "--json") => {
-            return OpsError::new(Exit::Usage, "bad_usage", said.to_string().trim_end()).tell(true);
+        Err(error) if error.use_stderr() && std::env::args_os().any(|arg| arg == "--json") => {
+            return OpsError::new(Exit::Usage, "bad_usage", error.to_string().trim_end()).tell(true);
         }
-        Err(said) => said.exit(),
+        Err(error) => error.exit(),
     };
     commands::catch_signals(&matches);
     match commands::run_matches(&matches) {

@@ -12,16 +12,16 @@ use std::io::{self, ErrorKind, Write};
 ///
 /// # Errors
 /// Writing to standard output failed. A broken pipe is ignored.
-pub fn print<T: Serialize + Display>(cli: &Cli, answer: &T) -> Result<(), OpsError> {
-    if cli.json { print_json(answer) } else { print_text(&crate::text::escaped_lines(&answer.to_string())) }
+pub fn print<T: Serialize + Display>(cli: &Cli, result: &T) -> Result<(), OpsError> {
+    if cli.json { print_json(result) } else { print_text(&crate::text::escaped_lines(&result.to_string())) }
 }
 
 /// Prints a value as one line of JSON.
 ///
 /// # Errors
 /// See [`print()`].
-pub fn print_json<T: Serialize>(answer: &T) -> Result<(), OpsError> {
-    let json = serde_json::to_string(answer);
+pub fn print_json<T: Serialize>(result: &T) -> Result<(), OpsError> {
+    let json = serde_json::to_string(result);
     let json = json.map_err(|error| OpsError::new(Exit::Failed, "unspeakable", error.to_string()))?;
     print_text(&(crate::text::escaped_json(&json) + "\n"))
 }

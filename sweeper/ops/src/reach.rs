@@ -1,10 +1,10 @@
 //! Connects a command to a store, either through the admin socket or by opening the store temporarily.
 
 use crate::admin::{ASK_ROUTE, SOCKET};
-use crate::ask::Ask;
+use crate::ask::AdminRequest;
 use crate::cli::Cli;
 use crate::client::Client;
-use crate::desk::{Desk, OPERATION_ROUTE, Operation, actor};
+use crate::desk::{AdminService, OPERATION_ROUTE, Operation, actor};
 use crate::error::{Exit, OpsError};
 use crate::settings::Settings;
 use serde::de::DeserializeOwned;
@@ -29,51 +29,51 @@ const FLUSH_BYTES: u32 = 4 << 10;
 const LOGS_MAX: usize = 1 << 20;
 
 /// Removal is polled at this interval. The wait ends after `IDLE` with nothing pending, or `STUCK` without progress.
-const REMOVAL_LOOK: Duration = Duration::from_millis(5);
+const REMOVAL_POLL: Duration = Duration::from_millis(5);
 const IDLE: Duration = Duration::from_millis(20);
 const STUCK: Duration = Duration::from_secs(1);
 
 /// A connection to a store.
 #[derive(Debug)]
-pub enum Reach {
+pub enum StoreHandle {
     /// Another process has it open.
-    Live(Client),
+    Socket(Client),
     /// This process has opened it.
-    Own(Box<Desk>),
+    Local(Box<AdminService>),
 }
 
-impl Reach {
+impl StoreHandle {
     /// Connects to the store at `--root`.
     ///
     /// # Errors
     /// There is no store, or another process has it open and has no admin socket.
-    pub fn open(cli: &Cli) -> Result<Reach, OpsError> {
+    pub fn open(cli: &Cli) -> Result<StoreHandle, OpsError> {
         let root = cli.root()?;
         if let Some(client) = Client::find(root) {
-            return Ok(Reach::Live(client));
+            return Ok(StoreHandle::Socket(client));
         }
         if other_drive(root).is_some() {
             let message = format!("the drive at {} is offline: use the --root of another drive", root.display());
             return Err(OpsError::new(Exit::Failed, "drive_offline", message));
         }
         check_store(root)?;
-        Reach::open_files(root, &sized_for(cli, offline_settings(cli)?, root))
+        StoreHandle::open_files(root, &sized_for(cli, offline_settings(cli)?, root))
     }
 
-    /// Like [`Reach::open`], for a request that any drive of the node can serve.
-    pub(crate) fn open_any_drive(cli: &Cli) -> Result<Reach, OpsError> {
+    /// Like [`StoreHandle::open`], for a request that any drive of the node can serve.
+    pub(crate) fn open_any_drive(cli: &Cli) -> Result<StoreHandle, OpsError> {
         let cli = &at_present_drive(cli);
         let root = cli.root()?;
         Client::find(root)
             .or_else(|| other_drive(root))
-            .map_or_else(|| Reach::open(cli), |client| Ok(Reach::Live(client)))
+            .map_or_else(|| StoreHandle::open(cli), |client| Ok(StoreHandle::Socket(client)))
     }
 
     /// Temporarily opens a stopped store.
     ///
     /// # Errors
-    /// As [`Reach::open`].
-    pub fn open_files(root: &Path, settings: &Settings) -> Result<Reach, OpsError> {
+    /// As [`StoreHandle::open`].
+    pub fn open_files(root: &Path, settings: &Settings) -> Result<StoreHandle, OpsError> {
         let (logs_max, mut settings) = (settings.config.logs_max, settings.clone());
         settings.config = Config {
             root: root.to_owned(),
@@ -97,29 +97,29 @@ impl Reach {
         let drives = node.all_drives();
         drives.iter().for_each(|drive| drive.store().policies().note_enforced());
         let own = drives.iter().find(|drive| Store::id_at(root).is_ok_and(|id| id == Some(drive.store().id())));
-        let desk = Desk::new(node.store().clone(), None, settings.schedule()).with_settings(settings);
-        let desk = own.map_or(desk.clone(), |drive| desk.on(drive));
+        let service = AdminService::new(node.store().clone(), None, settings.schedule()).with_settings(settings);
+        let service = own.map_or(service.clone(), |drive| service.on(drive));
         let mut limits = TopicLimits::default();
         limits.logs = Some(logs_max);
-        desk.node().set_limits(limits);
-        desk.node().recover();
-        Ok(Reach::Own(Box::new(desk)))
+        service.node().set_limits(limits);
+        service.node().recover();
+        Ok(StoreHandle::Local(Box::new(service)))
     }
 
     /// Sends a request on behalf of the CLI user.
     ///
     /// # Errors
     /// The request was rejected or failed.
-    pub fn ask<T: DeserializeOwned>(&self, ask: Ask) -> Result<T, OpsError> {
-        self.perform(Operation::Ask(ask))
+    pub fn request<T: DeserializeOwned>(&self, request: AdminRequest) -> Result<T, OpsError> {
+        self.perform(Operation::Request(request))
     }
 
-    /// Like [`Reach::ask`], for any request.
+    /// Like [`StoreHandle::request`], for any request.
     pub(crate) fn perform<T: DeserializeOwned>(&self, operation: Operation) -> Result<T, OpsError> {
         let response = match (self, operation) {
-            (Reach::Own(desk), operation) => crate::desk::json(&desk.perform(operation, &actor("cli"))?),
-            (Reach::Live(client), Operation::Ask(ask)) => client.call(&format!("POST {ASK_ROUTE}"), &ask),
-            (Reach::Live(client), operation) => client.call(&format!("POST {OPERATION_ROUTE}"), &operation),
+            (StoreHandle::Local(service), operation) => crate::desk::json(&service.perform(operation, &actor("cli"))?),
+            (StoreHandle::Socket(client), Operation::Request(request)) => client.call(&format!("POST {ASK_ROUTE}"), &request),
+            (StoreHandle::Socket(client), operation) => client.call(&format!("POST {OPERATION_ROUTE}"), &operation),
         };
         match response {
             Err(error) if error.code == "no_such_route" => Err(another_release("it lacks this operation")),
@@ -132,12 +132,12 @@ impl Reach {
     /// # Errors
     /// The store has closed, or its audit log cannot be written.
     pub fn note_restored(&self, from: &Path) -> Result<(), OpsError> {
-        let Reach::Own(desk) = self else { return Ok(()) };
-        if let Err(error) = desk.node().rewind_offsets() {
+        let StoreHandle::Local(service) = self else { return Ok(()) };
+        if let Err(error) = service.node().rewind_offsets() {
             eprintln!("warning: consumer offsets are not restored yet: {}", crate::text::escaped(&error.to_string()));
         }
         let deed = |_: Option<&()>| Deed::StoreRestored { from: from.to_string_lossy().into_owned() };
-        let Audited { unaudited, .. } = desk.store.audited(&actor("cli"), || Ok::<(), VerbError>(()), deed)?;
+        let Audited { unaudited, .. } = service.store.audited(&actor("cli"), || Ok::<(), VerbError>(()), deed)?;
         let failed = |error: DiskError| {
             let message = format!("the store was restored, but its audit log cannot be written: {error}");
             OpsError::new(Exit::Failed, "unaudited", message)
@@ -148,25 +148,25 @@ impl Reach {
     /// If this process opened the store, waits for pending removals while they make progress. Any remaining files are
     /// removed after the next open.
     pub fn wait_for_removal(&self) {
-        let Reach::Own(desk) = self else { return };
-        desk.node().all_drives().iter().for_each(|drive| Reach::wait_for_removal_in(drive.store()));
+        let StoreHandle::Local(service) = self else { return };
+        service.node().all_drives().iter().for_each(|drive| StoreHandle::wait_for_removal_in(drive.store()));
     }
 
     fn wait_for_removal_in(store: &Store) {
-        let (mut seen, mut since) = (None, Instant::now());
+        let (mut previous, mut since) = (None, Instant::now());
         loop {
             let removed = store.counters().removal;
             let leaving = store.listed_segments().map_or(0, |listed| listed.leaving.len());
             let now = (removed.files, removed.bytes, removed.waiting, leaving);
-            if seen != Some(now) {
-                (seen, since) = (Some(now), Instant::now());
+            if previous != Some(now) {
+                (previous, since) = (Some(now), Instant::now());
             }
             // While a file is handed to the removal thread, neither count includes it. `IDLE` covers that gap.
             let is_idle = removed.waiting <= removed.resting && leaving == 0;
             if since.elapsed() > if is_idle { IDLE } else { STUCK } {
                 return;
             }
-            std::thread::sleep(REMOVAL_LOOK);
+            std::thread::sleep(REMOVAL_POLL);
         }
     }
 
@@ -175,9 +175,9 @@ impl Reach {
     /// # Errors
     /// It did not close cleanly.
     pub fn close(self) -> Result<(), OpsError> {
-        let Reach::Own(desk) = self else { return Ok(()) };
-        let store = desk.store.clone();
-        drop(desk);
+        let StoreHandle::Local(service) = self else { return Ok(()) };
+        let store = service.store.clone();
+        drop(service);
         let Some(store) = Arc::into_inner(store) else { return Ok(()) };
         store.close().map_err(|error| OpsError::new(Exit::Failed, "unclean", error.to_string()))
     }

@@ -126,30 +126,30 @@ impl Forms {
 }
 
 /// A line for the batch, and one for each record: its offset, key, value and headers.
-pub(crate) fn lines(said: &Value) -> String {
+pub(crate) fn lines(entry: &Value) -> String {
     let text = |value: &Value| match value {
         Value::String(text) if text == "(absent)" => "\\x28absent)".to_owned(),
         Value::String(text) => escaped(text),
         Value::Null => "(absent)".to_owned(),
         other => escaped(&other.to_string()),
     };
-    if let (Some(from), Some(to)) = (said.get("damaged_from"), said.get("damaged_to")) {
-        return format!("{} is damaged from position {from} to {to}\n", text(&said["segment"]));
+    if let (Some(from), Some(to)) = (entry.get("damaged_from"), entry.get("damaged_to")) {
+        return format!("{} is damaged from position {from} to {to}\n", text(&entry["segment"]));
     }
-    if let Some(why) = said.get("unreadable") {
-        return format!("{} cannot be read: {}\n", text(&said["segment"]), text(why));
+    if let Some(why) = entry.get("unreadable") {
+        return format!("{} cannot be read: {}\n", text(&entry["segment"]), text(why));
     }
-    let time = instant(said["store_time_ms"].as_u64().unwrap_or_default());
+    let time = instant(entry["store_time_ms"].as_u64().unwrap_or_default());
     let mut lines = format!(
         "offsets {} to {} at {} in {}, {time}, {} bytes, codec {}\n",
-        said["first"],
-        said["end"],
-        said["position"],
-        text(&said["segment"]),
-        said["payload_bytes"],
-        text(&said["codec"])
+        entry["first"],
+        entry["end"],
+        entry["position"],
+        text(&entry["segment"]),
+        entry["payload_bytes"],
+        text(&entry["codec"])
     );
-    for record in said["records"].as_array().into_iter().flatten() {
+    for record in entry["records"].as_array().into_iter().flatten() {
         match record.get("unreadable") {
             Some(why) => lines.push_str(&format!("  {}\n", text(why))),
             None => {

@@ -21,7 +21,7 @@ use strandline_disk::host::pregrow_directory;
 use strandline_sweeper::node::SavedLayout;
 
 /// The size of the copy buffer.
-const PIECE: usize = 1 << 20;
+const BUFFER_BYTES: usize = 1 << 20;
 
 /// The name under which the marker is written before it is renamed into place.
 const FORMAT_FILE_NEW: &str = "strandline.format.new";
@@ -85,7 +85,7 @@ fn restore_with(from: &Path, to: &Path, sync: Sync<'_>) -> Result<Restored, OpsE
     })?;
     make_root(to)?;
     // Sync the root's own directory entry, or a crash could lose everything below it.
-    sync(above(to)).map_err(failed)?;
+    sync(parent(to)).map_err(failed)?;
     let segments = picture.logs.iter().map(|log| log.segments.len()).sum::<usize>();
     let padding = Name::new(PADDING_PREFIX).map_err(|error| failed(io::Error::other(error)))?;
     pregrow_directory(to, &padding, 2 * segments).map_err(failed)?;
@@ -94,15 +94,15 @@ fn restore_with(from: &Path, to: &Path, sync: Sync<'_>) -> Result<Restored, OpsE
     let listed = picture.logs.iter().flat_map(|log| &log.segments);
     for segment in listed.filter(|segment| segment.location != strandline::remote::Location::Remote) {
         let (directory, file) = (directory_name(&segment.id), data_file_name(segment.generation));
-        let place = to.join(directory.as_str());
-        make_directory(&place).map_err(failed)?;
+        let target = to.join(directory.as_str());
+        make_directory(&target).map_err(failed)?;
         let source = from.join(directory.as_str()).join(file.as_str());
         // Verification reports a missing file; the other segments are still worth restoring.
         if source.try_exists().map_err(failed)? {
             let named = |error: io::Error| failed(io::Error::other(format!("copying {}: {error}", source.display())));
-            restored.bytes += copy(&source, &place.join(file.as_str())).map_err(named)?;
+            restored.bytes += copy(&source, &target.join(file.as_str())).map_err(named)?;
         }
-        sync(&place).map_err(failed)?;
+        sync(&target).map_err(failed)?;
         restored.segments += 1;
     }
     finish(from, to, sync).map_err(failed)?;
@@ -155,10 +155,10 @@ pub(crate) fn is_unused(directory: &Path) -> io::Result<bool> {
 }
 
 /// The directory that contains `path`.
-fn above(path: &Path) -> &Path {
+fn parent(path: &Path) -> &Path {
     match path.parent() {
-        Some(above) if above.as_os_str().is_empty() => Path::new("."),
-        above => above.unwrap_or(path),
+        Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
+        parent => parent.unwrap_or(path),
     }
 }
 
@@ -171,14 +171,14 @@ fn make_directory(path: &Path) -> io::Result<()> {
 fn copy(from: &Path, to: &Path) -> io::Result<u64> {
     let mut from = File::open(from)?;
     let mut to = OpenOptions::new().write(true).create_new(true).mode(0o600).open(to)?;
-    let (mut piece, mut copied) = (vec![0; PIECE], 0);
+    let (mut buffer, mut copied) = (vec![0; BUFFER_BYTES], 0);
     loop {
-        let read = from.read(&mut piece)?;
+        let read = from.read(&mut buffer)?;
         if read == 0 {
             to.sync_all()?;
             return Ok(copied);
         }
-        to.write_all(&piece[..read])?;
+        to.write_all(&buffer[..read])?;
         copied += read as u64;
     }
 }
@@ -194,9 +194,9 @@ mod tests {
     use strandline::{Config, Store};
 
     #[test]
-    fn every_name_that_a_restore_makes_is_durable_that_of_the_root_too() {
-        let place = tempfile::tempdir().expect("a directory");
-        let (root, new) = (place.path().join("store"), place.path().join("new"));
+    fn a_restore_syncs_every_directory_including_the_roots_parent() {
+        let temp = tempfile::tempdir().expect("a directory");
+        let (root, new) = (temp.path().join("store"), temp.path().join("new"));
         let store = Store::open(Config::new(&root)).expect("a store");
         store.snapshot("monday", "a test").expect("taken");
         store.close().expect("closed");
@@ -206,16 +206,16 @@ mod tests {
             sync(directory)
         };
         restore_with(&root.join("snapshots/monday"), &new, &note).expect("restored");
-        let (manifest, above) = (new.join(MANIFEST_DIRECTORY), place.path().to_owned());
+        let (manifest, parent) = (new.join(MANIFEST_DIRECTORY), temp.path().to_owned());
         let wanted =
-            [(above, true, false), (manifest, true, false), (new.clone(), true, false), (new.clone(), true, true)];
+            [(parent, true, false), (manifest, true, false), (new.clone(), true, false), (new.clone(), true, true)];
         assert_eq!(*synced.borrow(), wanted);
     }
 
     #[test]
     fn a_path_of_one_name_is_in_the_working_directory() {
         assert_eq!(
-            [above(Path::new("new")), above(Path::new("/a/new")), above(Path::new("/"))],
+            [parent(Path::new("new")), parent(Path::new("/a/new")), parent(Path::new("/"))],
             [".", "/a", "/"].map(Path::new)
         );
     }

@@ -4,7 +4,7 @@ use crate::cli::Cli;
 use crate::client::Client;
 use crate::desk::{Operation, state};
 use crate::error::{BAD_KEY, Exit, OpsError};
-use crate::reach::Reach;
+use crate::reach::StoreHandle;
 use crate::topic_text::show;
 use crate::wire;
 use strandline::layout::directory_name;
@@ -25,10 +25,10 @@ impl From<ViewError> for OpsError {
 }
 
 /// Separates errors that affect one segment (the inner `Err`) from those that must abort the whole scan.
-pub(crate) fn of_one<T>(looked: Result<T, ViewError>) -> Result<Result<T, DiskError>, OpsError> {
-    match looked {
+pub(crate) fn per_segment<T>(result: Result<T, ViewError>) -> Result<Result<T, DiskError>, OpsError> {
+    match result {
         Err(ViewError::Disk(error)) if !error.is_out_of_descriptors() => Ok(Err(error)),
-        looked => Ok(Ok(looked?)),
+        result => Ok(Ok(result?)),
     }
 }
 
@@ -40,7 +40,7 @@ pub fn topics(view: &View, picture: &Picture) -> Result<wire::Topics, OpsError> 
     let mut topics: Vec<wire::Topic> = Vec::new();
     for log in picture.logs.iter().filter(|log| !is_unfinished(&picture.state.policies, &log.id.topic)) {
         let topic = show(&log.id.topic);
-        let range = seen(view, log)?;
+        let range = log_of(view, log)?;
         match topics.last_mut().filter(|last| last.topic == topic) {
             Some(last) => last.ranges.push(range),
             None => {
@@ -52,10 +52,10 @@ pub fn topics(view: &View, picture: &Picture) -> Result<wire::Topics, OpsError> 
     Ok(wire::Topics { topics })
 }
 
-fn seen(view: &View, log: &ListedLog) -> Result<wire::Log, OpsError> {
+fn log_of(view: &View, log: &ListedLog) -> Result<wire::Log, OpsError> {
     let (mut segments, mut failed) = (Vec::new(), None);
     for segment in &log.segments {
-        match of_one(view.measure(segment))? {
+        match per_segment(view.measure(segment))? {
             // A segment deleted since the manifest was read was the oldest, so omitting it matches a later listing.
             Ok(measured) => segments.extend(measured.as_ref().map(segment_of)),
             Err(error) => {
@@ -98,8 +98,8 @@ pub(crate) fn tiers(
         return Ok(None);
     }
     // An older server does not know the request, and has no bucket.
-    let ask = |client| Reach::Live(client).perform(Operation::Tiers { topic: topic.map(str::to_owned) }).ok();
-    if let Some(tiers) = Client::find(cli.root()?).and_then(ask) {
+    let query = |client| StoreHandle::Socket(client).perform(Operation::Tiers { topic: topic.map(str::to_owned) }).ok();
+    if let Some(tiers) = Client::find(cli.root()?).and_then(query) {
         return Ok(tiers);
     }
     let Some(Picture { state, .. }) = picture.filter(|picture| picture.state.remote.claim.is_some()) else {

@@ -3,7 +3,7 @@
 use crate::admin::SOCKET;
 use crate::ask::Role;
 use crate::cli::Cli;
-use crate::desk::Desk;
+use crate::desk::AdminService;
 use crate::error::{Exit, OpsError};
 use crate::http::AdminServer;
 use crate::http::{Access, Budget, Token};
@@ -54,7 +54,7 @@ impl Signals {
     }
 
     fn watch(runtime: &Runtime) -> std::io::Result<Self> {
-        let _in_it = runtime.enter();
+        let _context = runtime.enter();
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
@@ -88,18 +88,18 @@ impl Serve {
         // Install the handlers before printing the address, since its reader may send a signal immediately.
         let mut signals = Signals::watch(&runtime).map_err(|error| failed("signals", error.to_string()))?;
         let node = node.start(settings.schedule(), Default::default())?;
-        let desk = Desk::for_node(&node).with_settings(settings);
-        let server = AdminServer::start(desk.clone(), Some((http, access))).map_err(no_thread)?;
-        tell(root, address, token.as_ref(), cli.json)?;
+        let service = AdminService::for_node(&node).with_settings(settings);
+        let server = AdminServer::start(service.clone(), Some((http, access))).map_err(no_thread)?;
+        print_address(root, address, token.as_ref(), cli.json)?;
         while runtime.block_on(signals.next_is_hangup()) {
             let tokens = self
                 .tokens
                 .iter()
                 .try_for_each(|file| read_protected_tokens(file).map(|access| server.set_tokens(access)));
-            let reloaded = desk.reload(|| cli.settings()).and_then(|reloaded| print(cli, &reloaded));
+            let reloaded = service.reload(|| cli.settings()).and_then(|reloaded| print(cli, &reloaded));
             [tokens, reloaded].into_iter().filter_map(Result::err).for_each(|error| _ = error.tell(cli.json));
         }
-        drop((server, desk));
+        drop((server, service));
         node.close().map(|()| Exit::Well).map_err(|error| failed("close", error.to_string()))
     }
 
@@ -115,7 +115,7 @@ impl Serve {
     }
 }
 
-fn tell(root: &Path, address: SocketAddr, token: Option<&Token>, as_json: bool) -> Result<(), OpsError> {
+fn print_address(root: &Path, address: SocketAddr, token: Option<&Token>, as_json: bool) -> Result<(), OpsError> {
     let socket = root.join(SOCKET);
     let token = token.map(Token::reveal);
     if as_json {

@@ -16,7 +16,7 @@ const WRITES_MAX: usize = 400;
 const TIME_MAX: Duration = Duration::from_secs(3);
 
 /// No drive flushes faster than this. A lower latency means that writes only reach a volatile cache.
-const TOO_GOOD_US: u64 = 15;
+const IMPLAUSIBLE_US: u64 = 15;
 /// A higher latency suggests a rotating disk, or contention with another process.
 const SLOW_US: u64 = 10_000;
 
@@ -30,15 +30,15 @@ pub(crate) struct Flushes {
 
 impl Flushes {
     /// Repeatedly overwrites the blocks of one file, syncing after each write.
-    pub(crate) fn measure(place: &Path) -> Result<Flushes, OpsError> {
+    pub(crate) fn measure(directory: &Path) -> Result<Flushes, OpsError> {
         let failed = |error: io::Error| OpsError::new(Exit::Failed, "disk", format!("a durable write failed: {error}"));
-        let times = write(&place.join("flushes")).map_err(failed)?;
+        let times = write(&directory.join("flushes")).map_err(failed)?;
         let at = |share: usize| times.get(times.len() * share / 100).copied().unwrap_or_default();
         Ok(Flushes { writes: times.len(), p50_us: at(50), p99_us: at(99) })
     }
 
-    pub(crate) fn is_too_good(&self) -> bool {
-        self.p50_us < TOO_GOOD_US
+    pub(crate) fn is_implausibly_fast(&self) -> bool {
+        self.p50_us < IMPLAUSIBLE_US
     }
 
     pub(crate) fn is_slow(&self) -> bool {
@@ -50,7 +50,7 @@ impl Flushes {
 fn write(path: &Path) -> io::Result<Vec<u64>> {
     let (file, block) = (File::create_new(path)?, [7; BLOCK]);
     // Write the whole file first, so that the measurement excludes block allocation.
-    (0..BLOCKS).try_for_each(|place| file.write_all_at(&block, place * BLOCK as u64))?;
+    (0..BLOCKS).try_for_each(|index| file.write_all_at(&block, index * BLOCK as u64))?;
     file.sync_all()?;
     let (began, mut times) = (Instant::now(), Vec::new());
     while times.len() < WRITES_MAX && began.elapsed() < TIME_MAX {
@@ -74,9 +74,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flush_that_no_drive_can_do_is_not_believed() {
+    fn implausibly_fast_and_slow_flushes_are_detected() {
         let flushes = |p50_us| Flushes { writes: 1, p50_us, p99_us: p50_us };
-        assert!(flushes(14).is_too_good() && !flushes(15).is_too_good());
+        assert!(flushes(14).is_implausibly_fast() && !flushes(15).is_implausibly_fast());
         assert!(flushes(10_001).is_slow() && !flushes(10_000).is_slow());
     }
 }

@@ -8,9 +8,9 @@ use std::fmt;
 use strandline::{Capabilities, Limits};
 
 /// Below this descriptor limit, a store with a few hundred busy logs constantly reopens files.
-const OPEN_FILES_COMFORTABLE: u64 = 4_096;
+const OPEN_FILES_RECOMMENDED: u64 = 4_096;
 /// Below this memory limit, a store shrinks its default buffers.
-const MEMORY_COMFORTABLE: u64 = 512 << 20;
+const MEMORY_RECOMMENDED: u64 = 512 << 20;
 
 /// A problem with the host and its remedy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -36,30 +36,30 @@ impl fmt::Display for Advice {
 }
 
 /// The advice that needs no measurement.
-pub(crate) fn of_the_host(capabilities: &Capabilities) -> Vec<Advice> {
+pub(crate) fn for_host(capabilities: &Capabilities) -> Vec<Advice> {
     let mut advice = Vec::new();
-    let mut say = |found: String, change: &str| advice.push(Advice { found, change: Some(change.to_owned()) });
+    let mut add = |found: String, change: &str| advice.push(Advice { found, change: Some(change.to_owned()) });
     if capabilities.filesystem.kind == "tmpfs" {
-        say("The directory is in memory (tmpfs): nothing survives a restart.".to_owned(), "Use a directory on a disk.");
+        add("The directory is in memory (tmpfs): nothing survives a restart.".to_owned(), "Use a directory on a disk.");
     }
     if !capabilities.direct.effective {
-        say(
+        add(
             format!("Direct I/O is not in use: {}.", capabilities.direct.reason),
             "Use ext4 or XFS. Buffered I/O caches data twice and makes writeback unpredictable.",
         );
     }
     // These messages already include a remedy.
-    let said = capabilities.warnings.iter().chain(&capabilities.ring.reasons);
-    advice.extend(said.map(|found| Advice { found: found.clone(), change: None }));
-    advice.extend(of_limits(&capabilities.limits));
+    let messages = capabilities.warnings.iter().chain(&capabilities.ring.reasons);
+    advice.extend(messages.map(|found| Advice { found: found.clone(), change: None }));
+    advice.extend(for_limits(&capabilities.limits));
     advice
 }
 
-pub(crate) fn of_flushes(capabilities: &Capabilities, flushes: &Flushes) -> Vec<Advice> {
+pub(crate) fn for_flushes(capabilities: &Capabilities, flushes: &Flushes) -> Vec<Advice> {
     let mut advice = Vec::new();
-    let mut say = |found: String, change: &str| advice.push(Advice { found, change: Some(change.to_owned()) });
-    if flushes.is_too_good() && capabilities.filesystem.kind != "tmpfs" {
-        say(
+    let mut add = |found: String, change: &str| advice.push(Advice { found, change: Some(change.to_owned()) });
+    if flushes.is_implausibly_fast() && capabilities.filesystem.kind != "tmpfs" {
+        add(
             format!(
                 "A durable write takes {} us, which is implausibly fast: flushes are probably being ignored.",
                 flushes.p50_us
@@ -68,7 +68,7 @@ pub(crate) fn of_flushes(capabilities: &Capabilities, flushes: &Flushes) -> Vec<
         );
     }
     if flushes.is_slow() {
-        say(
+        add(
             format!(
                 "A durable write takes {} ms: every durable append will take at least that long.",
                 flushes.p50_us / 1_000
@@ -79,7 +79,7 @@ pub(crate) fn of_flushes(capabilities: &Capabilities, flushes: &Flushes) -> Vec<
     advice
 }
 
-fn of_limits(limits: &Limits) -> Vec<Advice> {
+fn for_limits(limits: &Limits) -> Vec<Advice> {
     let mut advice = Vec::new();
     if let Some(bytes) = limits.file_bytes {
         advice.push(Advice {
@@ -89,18 +89,18 @@ fn of_limits(limits: &Limits) -> Vec<Advice> {
             ),
         });
     }
-    if let Some(files) = limits.open_files.filter(|files| *files < OPEN_FILES_COMFORTABLE) {
+    if let Some(files) = limits.open_files.filter(|files| *files < OPEN_FILES_RECOMMENDED) {
         advice.push(Advice {
             found: format!("The process may open {files} files, and each active log needs several."),
-            change: Some(format!("Raise the soft limit to {OPEN_FILES_COMFORTABLE} or more (`ulimit -n`, LimitNOFILE=) for the store's process.")),
+            change: Some(format!("Raise the soft limit to {OPEN_FILES_RECOMMENDED} or more (`ulimit -n`, LimitNOFILE=) for the store's process.")),
         });
     }
-    if let Some(bytes) = limits.memory_bytes.filter(|bytes| *bytes < MEMORY_COMFORTABLE) {
+    if let Some(bytes) = limits.memory_bytes.filter(|bytes| *bytes < MEMORY_RECOMMENDED) {
         advice.push(Advice {
             found: format!(
                 "The cgroup memory limit is {bytes} bytes: the store shrinks its buffers to use at most half of it."
             ),
-            change: Some(format!("Raise it to {MEMORY_COMFORTABLE} bytes or more (memory.max, MemoryMax=).")),
+            change: Some(format!("Raise it to {MEMORY_RECOMMENDED} bytes or more (memory.max, MemoryMax=).")),
         });
     }
     advice
@@ -118,24 +118,24 @@ mod tests {
     fn a_good_host_gets_no_advice_and_a_lying_disk_does() {
         let mut capabilities = Capabilities::default();
         capabilities.direct.effective = true;
-        assert_eq!(of_flushes(&capabilities, &flushes(100)), []);
-        let lying = of_flushes(&capabilities, &flushes(3));
+        assert_eq!(for_flushes(&capabilities, &flushes(100)), []);
+        let lying = for_flushes(&capabilities, &flushes(3));
         assert!(lying[0].found.contains("takes 3 us"), "{lying:?}");
         capabilities.filesystem.kind = "tmpfs".to_owned();
         assert!(
-            of_the_host(&capabilities)[0].found.contains("in memory")
-                && of_flushes(&capabilities, &flushes(3)).is_empty()
+            for_host(&capabilities)[0].found.contains("in memory")
+                && for_flushes(&capabilities, &flushes(3)).is_empty()
         );
     }
 
     #[test]
-    fn a_limit_is_named_with_the_value_that_would_do() {
-        assert_eq!(of_limits(&Limits::default()), []);
+    fn a_low_limit_is_reported_with_the_recommended_value() {
+        assert_eq!(for_limits(&Limits::default()), []);
         let limits = |open_files, memory_bytes| Limits { open_files, memory_bytes, ..Limits::default() };
-        assert_eq!(of_limits(&limits(Some(4_096), Some(512 << 20))), []);
+        assert_eq!(for_limits(&limits(Some(4_096), Some(512 << 20))), []);
         let tight = Limits { file_bytes: Some(5), ..limits(Some(1_024), Some(1 << 20)) };
-        let said = of_limits(&tight).iter().map(ToString::to_string).collect::<String>();
-        assert!(said.contains("1024 files") && said.contains("4096 or more") && said.contains("MemoryMax="), "{said}");
-        assert!(said.contains("limit is 5 bytes"), "{said}");
+        let messages = for_limits(&tight).iter().map(ToString::to_string).collect::<String>();
+        assert!(messages.contains("1024 files") && messages.contains("4096 or more") && messages.contains("MemoryMax="), "{messages}");
+        assert!(messages.contains("limit is 5 bytes"), "{messages}");
     }
 }

@@ -33,7 +33,7 @@ pub(crate) struct Destination {
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Listed {
+struct ListedBackup {
     /// In Unix seconds.
     time: i64,
     is_complete: bool,
@@ -55,11 +55,11 @@ impl Destination {
     }
 
     /// Lists the backups, oldest first.
-    fn list(&self) -> io::Result<Vec<Listed>> {
+    fn list(&self) -> io::Result<Vec<ListedBackup>> {
         let parse = |path: PathBuf| {
             let name = path.file_name()?.to_str()?;
             let time = NaiveDateTime::parse_from_str(name.trim_end_matches(INCOMPLETE), NAME_FORMAT).ok()?;
-            Some(Listed { time: time.and_utc().timestamp(), is_complete: !name.ends_with(INCOMPLETE), path })
+            Some(ListedBackup { time: time.and_utc().timestamp(), is_complete: !name.ends_with(INCOMPLETE), path })
         };
         let paths = fs::read_dir(&self.path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
         Ok(BTreeSet::from_iter(paths.into_iter().filter_map(parse)).into_iter().collect())
@@ -117,10 +117,10 @@ impl Destination {
         let Some((id, is_node)) = origin(latest) else { return Ok(Vec::new()) };
         let mut own = self.list()?;
         own.retain(|backup| origin(&backup.path).is_some_and(|other| other.0 == id && (is_node || !other.1)));
-        let is_sound = |backup: &&Listed| backup.is_complete && !backup.path.join(CORRUPT_FILE).exists();
+        let is_sound = |backup: &&ListedBackup| backup.is_complete && !backup.path.join(CORRUPT_FILE).exists();
         let oldest_kept = own.iter().rev().filter(is_sound).nth(keep - 1).map(|backup| backup.time);
         let old = own.into_iter().filter(|backup| Some(backup.time) < oldest_kept);
-        let delete = |backup: Listed| {
+        let delete = |backup: ListedBackup| {
             fs::rename(&backup.path, &pruned).and_then(|()| sync(&self.path))?;
             remove(&pruned).map(|()| backup.path)
         };

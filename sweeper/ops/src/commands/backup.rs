@@ -1,18 +1,18 @@
 //! `backup`: takes a snapshot, copies it to a new directory, verifies the copy and deletes the snapshot.
 
 use super::key_usage;
-use super::look::{Looked, look};
-use super::scope::{self, Root};
-use crate::ask::Ask;
+use super::look::{ScanReport, verify_segments};
+use super::scope::{self, DriveRoot};
+use crate::ask::AdminRequest;
 use crate::backups::{Copier, Destination, Source, part_name, remove, snapshots};
 use crate::cli::Cli;
 use crate::desk::{OnDrive, Operation};
 use crate::error::{Exit, OpsError};
 use crate::print::print;
-use crate::reach::{Reach, at_present_drive, check_store};
+use crate::reach::{StoreHandle, at_present_drive, check_store};
 use crate::restoring::sync;
 use crate::text::{bytes, count, read_bytes};
-use crate::wire::{DamageKind, Needed, SnapshotTaken, WithRemote};
+use crate::wire::{DamageKind, RequiredSegments, SnapshotTaken, WithRemote};
 use clap::Args;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
@@ -42,7 +42,7 @@ pub(super) struct Backup {
 }
 
 #[derive(Default, Serialize)]
-struct Report {
+struct BackupReport {
     path: PathBuf,
     is_complete: bool,
     segments: u64,
@@ -56,7 +56,7 @@ struct Report {
     pruned: Vec<PathBuf>,
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for BackupReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.problems.iter().try_for_each(|problem| writeln!(f, "{problem}"))?;
         for path in &self.corrupt {
@@ -99,9 +99,9 @@ impl Backup {
         let root = cli.root()?;
         check_store(root)?;
         let run = self.begin(cli, vec![root])?;
-        let taken = run.take(Reach::open(cli), |reach, name| reach.ask::<SnapshotTaken>(Ask::TakeSnapshot { name }));
+        let taken = run.take(StoreHandle::open(cli), |handle, name| handle.request::<SnapshotTaken>(AdminRequest::TakeSnapshot { name }));
         let report = run.finish(taken.and_then(|taken| run.copy(cli, &run.source(root)?, "", &taken)))?;
-        let remote = crate::metadata::read(&report.path).ok().as_ref().and_then(Needed::of);
+        let remote = crate::metadata::read(&report.path).ok().as_ref().and_then(RequiredSegments::of);
         print(cli, &WithRemote { report: &report, remote })?;
         Ok(if report.is_complete { Exit::Well } else { Exit::Found })
     }
@@ -111,7 +111,7 @@ impl Backup {
         let cli = &at_present_drive(cli);
         let Some(drives) = scope::drives(cli)? else { return self.run(cli) };
         let run = self.begin(cli, drives.iter().filter_map(|drive| drive.require().ok()).collect())?;
-        let taken = run.take(Reach::open_any_drive(cli), |reach, name| reach.perform(Operation::SnapshotNode { name }));
+        let taken = run.take(StoreHandle::open_any_drive(cli), |handle, name| handle.perform(Operation::SnapshotNode { name }));
         let report = run.finish(taken.and_then(|taken| run.copy_all(cli, &drives, taken)))?;
         print(cli, &report)?;
         Ok(if report.is_complete { Exit::Well } else { Exit::Found })
@@ -180,13 +180,13 @@ impl Run<'_> {
 
     fn take<T>(
         &self,
-        reach: Result<Reach, OpsError>,
-        take: impl FnOnce(&Reach, String) -> Result<T, OpsError>,
+        handle: Result<StoreHandle, OpsError>,
+        take: impl FnOnce(&StoreHandle, String) -> Result<T, OpsError>,
     ) -> Result<T, OpsError> {
-        let (reach, mut registered) = (reach?, snapshots());
+        let (handle, mut registered) = (handle?, snapshots());
         registered.extend(self.roots.iter().map(|root| self.path_in(root)));
-        let taken = take(&reach, self.snapshot.clone());
-        reach.close().and(taken)
+        let taken = take(&handle, self.snapshot.clone());
+        handle.close().and(taken)
     }
 
     fn remove_snapshots(&self) -> Result<(), OpsError> {
@@ -198,7 +198,7 @@ impl Run<'_> {
     }
 
     /// Removes the snapshots, names the copy, and prunes.
-    fn finish(&self, copied: Result<Report, OpsError>) -> Result<Report, OpsError> {
+    fn finish(&self, copied: Result<BackupReport, OpsError>) -> Result<BackupReport, OpsError> {
         let failed = |error| self.options.failed(error);
         let removed = self.remove_snapshots();
         // Keep a partial copy for the next run to resume, unless it uses space on the store's file system.
@@ -214,10 +214,10 @@ impl Run<'_> {
         removed.map(|()| report)
     }
 
-    fn copy_all(&self, cli: &Cli, drives: &[Root], taken: Vec<OnDrive<SnapshotTaken>>) -> Result<Report, OpsError> {
+    fn copy_all(&self, cli: &Cli, drives: &[DriveRoot], taken: Vec<OnDrive<SnapshotTaken>>) -> Result<BackupReport, OpsError> {
         let failed = |error| self.options.failed(error);
         let partial = self.destination.partial();
-        let mut all = Report { is_complete: true, ..Report::default() };
+        let mut all = BackupReport { is_complete: true, ..BackupReport::default() };
         let mut sources = Vec::new();
         for OnDrive { number, result, error, .. } in taken {
             let root = drives.iter().find(|drive| drive.number == number).and_then(|drive| drive.require().ok());
@@ -253,26 +253,26 @@ impl Run<'_> {
     }
 
     /// Copies and verifies one drive's snapshot. `part` is its directory within the backup, or empty.
-    fn copy(&self, cli: &Cli, source: &Source, part: &str, taken: &SnapshotTaken) -> Result<Report, OpsError> {
+    fn copy(&self, cli: &Cli, source: &Source, part: &str, taken: &SnapshotTaken) -> Result<BackupReport, OpsError> {
         let failed = |error| self.options.failed(error);
         let path: PathBuf = self.destination.partial().join(part).components().collect();
         let listed = crate::metadata::read(&source.path)?.logs.into_iter().flat_map(|log| log.segments);
         let listed = Vec::from_iter(listed.filter(|segment| segment.location != Location::Remote));
         let mut copier = Copier::new(source, &path, self.reserve, self.options.rate, !cli.json);
         copier.mirror(&listed, self.destination.earlier(part).map_err(failed)?.pop().as_deref()).map_err(failed)?;
-        let mut found = look(cli, &path, &[], None, None)?;
+        let mut found = verify_segments(cli, &path, &[], None, None)?;
         // The damage may be in a file of an earlier run.
         if !found.damage.is_empty() && copier.shared_bytes > 0 {
             let is_damaged = |name: &str| found.damage.iter().any(|damage| damage.segment == name);
             for segment in listed.iter().filter(|segment| is_damaged(directory_name(&segment.id).as_str())) {
                 copier.copy_again(segment).map_err(failed)?;
             }
-            found = look(cli, &path, &[], None, None)?;
+            found = verify_segments(cli, &path, &[], None, None)?;
         }
         let corrupt = self.destination.find_corrupt(part, &copier.unshared).map_err(failed)?;
         let mut problems = key_usage::problems(cli, &path, &[]).unwrap_or_default();
         problems.retain(|problem| !found.keys.contains(problem));
-        let Looked { segments, damage, manifest, keys, .. } = &found;
+        let ScanReport { segments, damage, manifest, keys, .. } = &found;
         problems.extend(damage.iter().map(ToString::to_string).chain(manifest.iter().chain(keys).cloned()));
         problems.extend((!taken.is_complete()).then(|| taken.to_string().trim_end().to_owned()));
         // An index is rebuilt from the records.
@@ -280,6 +280,6 @@ impl Run<'_> {
         strandline_sweeper::last_run::LastRun::copy(cli.root()?, &path);
         let Copier { copied_bytes, shared_bytes, .. } = copier;
         let segments = *segments;
-        Ok(Report { path, is_complete, segments, copied_bytes, shared_bytes, problems, corrupt, pruned: Vec::new() })
+        Ok(BackupReport { path, is_complete, segments, copied_bytes, shared_bytes, problems, corrupt, pruned: Vec::new() })
     }
 }

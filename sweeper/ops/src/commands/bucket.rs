@@ -4,7 +4,7 @@ use super::restore::bucket_of;
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
-use crate::reach::Reach;
+use crate::reach::StoreHandle;
 use crate::text::{count, escaped};
 use crate::topic_text::show;
 use crate::wire::Done;
@@ -30,16 +30,16 @@ pub(super) fn refusal(error: impl Into<TierError>) -> OpsError {
 
 pub(super) fn move_bucket(cli: &Cli) -> Result<Exit, OpsError> {
     let bucket = bucket_of(&cli.settings()?, "move-bucket")?;
-    let reach = Reach::open(cli)?;
-    let Reach::Own(desk) = &reach else {
+    let handle = StoreHandle::open(cli)?;
+    let StoreHandle::Local(service) = &handle else {
         return Err(OpsError::new(Exit::Refused, "running", "the store is running: stop it first"));
     };
-    let segments = count(tiering::move_to_bucket(&desk.store).map_err(refusal)?, "segment");
+    let segments = count(tiering::move_to_bucket(&service.store).map_err(refusal)?, "segment");
     let url = escaped(bucket.url());
     let done =
         format!("the store now owns {url}, and uploads {segments} again when it runs. The old prefix is unchanged");
     print(cli, &Done { done, unaudited: None })?;
-    reach.close().map(|()| Exit::Well)
+    handle.close().map(|()| Exit::Well)
 }
 
 fn check_catalog(bucket: &dyn Bucket, view: &View) -> Result<CatalogProblems, OpsError> {

@@ -1,7 +1,7 @@
 //! `clock`: confirms the wall clock after a jump.
 
-use super::ask;
-use crate::ask::Ask;
+use super::run_request;
+use crate::ask::AdminRequest;
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::wire::Done;
@@ -18,6 +18,6 @@ pub enum Clock {
 impl Clock {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
         let Clock::Confirm = self;
-        ask::<Done>(cli, Ask::ConfirmClock {}).map(|_| Exit::Well)
+        run_request::<Done>(cli, AdminRequest::ConfirmClock {}).map(|_| Exit::Well)
     }
 }

@@ -4,7 +4,7 @@ use crate::cli::Cli;
 use crate::client::Client;
 use crate::error::{Exit, OpsError};
 use crate::print::{print, table};
-use crate::settings::Shown;
+use crate::settings::SettingRow;
 use clap::Subcommand;
 use serde::Serialize;
 use std::fmt;
@@ -21,9 +21,9 @@ pub enum ConfigCommand {
 }
 
 #[derive(Serialize)]
-struct All(Vec<Shown>);
+struct SettingList(Vec<SettingRow>);
 
-impl fmt::Display for All {
+impl fmt::Display for SettingList {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0.is_empty() {
             return writeln!(f, "all settings have their default values");
@@ -38,7 +38,7 @@ impl fmt::Display for All {
 impl ConfigCommand {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
         let running = cli.root.as_deref().filter(|_| matches!(self, ConfigCommand::Show)).and_then(Client::find);
-        let mut all = All(match running.map(|client| client.call("GET /config", &())) {
+        let mut all = SettingList(match running.map(|client| client.call("GET /config", &())) {
             Some(Err(error)) if error.code == "no_such_route" => {
                 eprintln!("the running process is of an older release; showing the local configuration");
                 cli.settings()?.shown()

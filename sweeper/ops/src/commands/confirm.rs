@@ -1,7 +1,7 @@
 //! `orphans confirm`: lets the running sweeper past its circuit breaker.
 
 use crate::client::Client;
-use crate::desk::Braked;
+use crate::desk::UnconfirmedOrphans;
 use crate::error::{Exit, OpsError};
 use crate::print::{print_json, print_text};
 use crate::text::escaped;
@@ -26,7 +26,7 @@ impl Confirm {
         let client = Client::find(root).ok_or_else(|| {
             refused("not_running", "only a running sweeper holds orphans: start the broker or `strandline serve`")
         })?;
-        let Braked { directories, digest } = client.call("GET /orphans/confirm", &())?;
+        let UnconfirmedOrphans { directories, digest } = client.call("GET /orphans/confirm", &())?;
         if directories.is_empty() {
             return Err(refused("nothing_held", "no directories are waiting for confirmation"));
         }

@@ -1,10 +1,10 @@
 //! `debug-bundle`: writes what a bug report needs to one file. It never reads records, keys, tokens or credentials.
 
-use crate::ask::Ask;
+use crate::ask::AdminRequest;
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
-use crate::reach::{Reach, check_store, offline_settings};
+use crate::reach::{StoreHandle, check_store, offline_settings};
 use crate::wire::Done;
 use clap::Args;
 use serde_json::{Value, json};
@@ -30,19 +30,19 @@ fn collect(cli: &Cli) -> Value {
         let view = View::open(cli.root()?)?;
         Ok(json!(crate::seen::topics(&view, &view.read()?)?))
     };
-    let reach = Reach::open(cli);
-    let ask = |ask| reach.as_ref().map_err(OpsError::clone)?.ask(ask);
+    let handle = StoreHandle::open(cli);
+    let request = |request| handle.as_ref().map_err(OpsError::clone)?.request(request);
     let mut bundle = json!({
         "version": env!("CARGO_PKG_VERSION"),
         "at_ms": strandline_sweeper::clock::read().wall_ms,
-        "is_running": matches!(reach, Ok(Reach::Live(_))),
-        "capabilities": section(ask(Ask::Capabilities {})),
-        "warnings": section(ask(Ask::Warnings {})),
-        "policies": section(ask(Ask::Policies {})),
-        "orphans": section(ask(Ask::Orphans {})),
-        "topics": section(ask(Ask::Topics {}).or_else(|_| listing())),
+        "is_running": matches!(handle, Ok(StoreHandle::Socket(_))),
+        "capabilities": section(request(AdminRequest::Capabilities {})),
+        "warnings": section(request(AdminRequest::Warnings {})),
+        "policies": section(request(AdminRequest::Policies {})),
+        "orphans": section(request(AdminRequest::Orphans {})),
+        "topics": section(request(AdminRequest::Topics {}).or_else(|_| listing())),
     });
-    if let Ok(Reach::Live(client)) = &reach {
+    if let Ok(StoreHandle::Socket(client)) = &handle {
         for route in ["config", "consumers", "overview"] {
             bundle[route] = section(client.call(&format!("GET /{route}"), &()));
         }

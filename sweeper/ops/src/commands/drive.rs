@@ -4,7 +4,7 @@ use crate::cli::Cli;
 use crate::desk::{DriveChange, Operation};
 use crate::error::{Exit, OpsError};
 use crate::print::{print, print_json, print_text, titled};
-use crate::reach::Reach;
+use crate::reach::StoreHandle;
 use crate::text::{bytes, escaped};
 use crate::wire::Done;
 use strandline_sweeper::node::DriveInfo;
@@ -20,10 +20,10 @@ pub(super) enum DriveCommand {
 
 impl DriveCommand {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        let reach = Reach::open_any_drive(cli)?;
+        let handle = StoreHandle::open_any_drive(cli)?;
         let DriveCommand::Change(mut change) = self else {
-            let exit = list(cli, &reach.perform::<Vec<DriveInfo>>(Operation::Drives {})?)?;
-            return reach.close().map(|()| exit);
+            let exit = list(cli, &handle.perform::<Vec<DriveInfo>>(Operation::Drives {})?)?;
+            return handle.close().map(|()| exit);
         };
         if let DriveChange::Retire { drive, discard: true, yes } = change {
             super::prompt::require(
@@ -35,9 +35,9 @@ impl DriveCommand {
             *path = std::path::absolute(&path)
                 .map_err(|error| OpsError::new(Exit::Usage, "bad_usage", error.to_string()))?;
         }
-        print(cli, &reach.perform::<Done>(Operation::ChangeDrive(change))?)?;
-        reach.wait_for_removal();
-        reach.close().map(|()| Exit::Well)
+        print(cli, &handle.perform::<Done>(Operation::ChangeDrive(change))?)?;
+        handle.wait_for_removal();
+        handle.close().map(|()| Exit::Well)
     }
 }
 

@@ -6,8 +6,8 @@ use crate::client::Client;
 use crate::desk::Operation;
 use crate::error::{Exit, OpsError};
 use crate::print::{print, titled};
-use crate::reach::Reach;
-use crate::seen::of_one;
+use crate::reach::StoreHandle;
+use crate::seen::per_segment;
 use crate::text::{bytes, duration};
 use crate::topic_text::show;
 use clap::Args;
@@ -34,7 +34,7 @@ const DEPTH: u32 = 3;
 
 /// Disk usage in bytes.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-struct Room {
+struct Space {
     /// Record bytes, without header blocks, preallocation or padding. Zero for anything but segments.
     logical_bytes: u64,
     /// What the file system has allocated.
@@ -43,16 +43,16 @@ struct Room {
 
 #[derive(Debug, Default, Serialize)]
 struct Usage {
-    topics: BTreeMap<String, Room>,
-    spare: Room,
-    trash: Room,
-    manifest: Room,
+    topics: BTreeMap<String, Space>,
+    spare: Space,
+    trash: Space,
+    manifest: Space,
     /// Files that only snapshots link to.
-    snapshots: Room,
+    snapshots: Space,
     /// Corrupt original files that `repair` has kept.
-    aside: Room,
+    aside: Space,
     /// Everything else: the audit log, the reserve, and directories that belong to no segment.
-    other: Room,
+    other: Space,
     /// The journal's share of `other`. It is no category of its own, because scripts add those up to `total`.
     journal_bytes: u64,
     /// The share of `other` that is expired or deleted and not yet freed.
@@ -60,7 +60,7 @@ struct Usage {
     /// A lower bound on the age of the oldest pending removal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pending_removal_age_ms: Option<u64>,
-    total: Room,
+    total: Space,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     keys: Vec<key_usage::KeyUsage>,
     /// Errors for the active segments whose size could not be determined.
@@ -89,7 +89,7 @@ impl Du {
 /// Queries the running server. For a stopped store, the manifest's last write gives a lower bound on the age.
 fn pending_age_ms(root: &Path) -> Option<u64> {
     if let Some(client) = Client::find(root) {
-        return Reach::Live(client).perform(Operation::PendingRemovalAge {}).ok();
+        return StoreHandle::Socket(client).perform(Operation::PendingRemovalAge {}).ok();
     }
     let copies = fs::read_dir(root.join(MANIFEST_DIRECTORY)).ok()?;
     let written = copies.filter_map(|copy| copy.ok()?.metadata().ok()?.modified().ok()).max()?;
@@ -112,12 +112,12 @@ fn usage(root: &Path, view: &View, picture: &Picture) -> Result<Usage, OpsError>
     let (mut usage, mut topic_of) = (Usage::default(), BTreeMap::new());
     for log in &picture.logs {
         let topic = show(&log.id.topic);
-        let room = usage.topics.entry(topic.clone()).or_default();
+        let space = usage.topics.entry(topic.clone()).or_default();
         for segment in &log.segments {
             topic_of.insert(directory_name(&segment.id).to_string(), topic.clone());
-            match of_one(view.measure(segment))? {
+            match per_segment(view.measure(segment))? {
                 Ok(measured) => {
-                    room.logical_bytes += measured.and_then(|segment| segment.logical_bytes).unwrap_or_default();
+                    space.logical_bytes += measured.and_then(|segment| segment.logical_bytes).unwrap_or_default();
                 }
                 Err(error) => usage.unreadable.push(error.to_string()),
             }
@@ -148,7 +148,7 @@ fn usage(root: &Path, view: &View, picture: &Picture) -> Result<Usage, OpsError>
         let pending_bytes = files.map(|file| file.blocks() * 512).sum::<u64>().min(allocated_bytes);
         usage.pending_removal_bytes += pending_bytes;
         usage.other.allocated_bytes += pending_bytes;
-        let room = match (name.as_str(), topic_of.get(&name)) {
+        let space = match (name.as_str(), topic_of.get(&name)) {
             (_, Some(topic)) => usage.topics.entry(topic.clone()).or_default(),
             (SPARE_DIRECTORY, _) => &mut usage.spare,
             (TRASH_DIRECTORY, _) => &mut usage.trash,
@@ -161,10 +161,10 @@ fn usage(root: &Path, view: &View, picture: &Picture) -> Result<Usage, OpsError>
             (ASIDE_DIRECTORY, _) => &mut usage.aside,
             _ => &mut usage.other,
         };
-        room.allocated_bytes += allocated_bytes - pending_bytes;
+        space.allocated_bytes += allocated_bytes - pending_bytes;
         usage.total.allocated_bytes += allocated_bytes;
     }
-    usage.total.logical_bytes = usage.topics.values().map(|room| room.logical_bytes).sum();
+    usage.total.logical_bytes = usage.topics.values().map(|space| space.logical_bytes).sum();
     Ok(usage)
 }
 
@@ -172,7 +172,7 @@ fn usage(root: &Path, view: &View, picture: &Picture) -> Result<Usage, OpsError>
 /// zero, and hard-linked files count once.
 fn allocated(path: &Path, depth: u32, counted: &mut HashSet<u64>) -> io::Result<u64> {
     let of = |metadata: &Metadata| metadata.blocks() * 512;
-    let looked = fs::symlink_metadata(path).and_then(|metadata| {
+    let result = fs::symlink_metadata(path).and_then(|metadata| {
         if metadata.is_file() && metadata.nlink() > 1 && !counted.insert(metadata.ino()) {
             return Ok(0);
         }
@@ -184,22 +184,22 @@ fn allocated(path: &Path, depth: u32, counted: &mut HashSet<u64>) -> io::Result<
         }
         Ok(sum)
     });
-    match looked {
+    match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
-        looked => looked,
+        result => result,
     }
 }
 
 impl fmt::Display for Usage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let row = |name: &str, room: &Room| [bytes(room.logical_bytes), bytes(room.allocated_bytes), name.to_owned()];
-        let topics = self.topics.iter().map(|(topic, room)| row(&format!("topic {topic}"), room));
+        let row = |name: &str, space: &Space| [bytes(space.logical_bytes), bytes(space.allocated_bytes), name.to_owned()];
+        let topics = self.topics.iter().map(|(topic, space)| row(&format!("topic {topic}"), space));
         let rest = [("spare", &self.spare), ("trash", &self.trash), ("manifest", &self.manifest)];
-        let journal = Room { allocated_bytes: self.journal_bytes, ..Room::default() };
-        let pending = Room { allocated_bytes: self.pending_removal_bytes, ..Room::default() };
+        let journal = Space { allocated_bytes: self.journal_bytes, ..Space::default() };
+        let pending = Space { allocated_bytes: self.pending_removal_bytes, ..Space::default() };
         let age = self.pending_removal_age_ms.map(|ms| format!(", the oldest for at least {}", duration(ms)));
         let pending_label = format!("pending removal{}", age.unwrap_or_default());
-        let other = Room {
+        let other = Space {
             allocated_bytes: self.other.allocated_bytes - self.journal_bytes - self.pending_removal_bytes,
             ..self.other
         };
@@ -210,9 +210,9 @@ impl fmt::Display for Usage {
             ("aside", &self.aside),
         ];
         // Omit these categories when they are empty.
-        let kept = kept.into_iter().filter(|(_, room)| room.allocated_bytes > 0);
+        let kept = kept.into_iter().filter(|(_, space)| space.allocated_bytes > 0);
         let rest = rest.into_iter().chain(kept).chain([("other", &other), ("total", &self.total)]);
-        let rows = topics.chain(rest.map(|(name, room)| row(name, room)));
+        let rows = topics.chain(rest.map(|(name, space)| row(name, space)));
         f.write_str(&(titled(["LOGICAL", "ALLOCATED", ""], rows) + &key_usage::text(&self.keys)))?;
         self.unreadable.iter().try_for_each(|why| writeln!(f, "not counted: {why}"))
     }

@@ -1,6 +1,6 @@
 //! What a restored store's retention will delete as soon as it starts, and the hold that prevents that.
 
-use crate::desk::{Desk, actor};
+use crate::desk::{AdminService, actor};
 use crate::error::OpsError;
 use crate::text::{bytes, count, duration};
 use crate::topic_text::show;
@@ -47,12 +47,12 @@ pub(super) fn note_hold(cli: &crate::cli::Cli) {
 
 impl Expiring {
     /// Lists what is due, and then holds retention if that is wanted.
-    pub fn check(desk: &Desk, wants_hold: bool, knows_defaults: bool) -> Result<Expiring, OpsError> {
-        let now_ms = desk.store.now().wall_ms;
-        let policies = desk.store.policies();
+    pub fn check(service: &AdminService, wants_hold: bool, knows_defaults: bool) -> Result<Expiring, OpsError> {
+        let now_ms = service.store.now().wall_ms;
+        let policies = service.store.policies();
         let needs_finalizing = policies.stored().levels.fields < FORMAT_4_LEVEL;
         let mut found = Expiring { wants_hold, needs_finalizing, ..Expiring::default() };
-        for (info, log) in desk.explain_all()? {
+        for (info, log) in service.explain_all()? {
             let is_soon = |at_ms: u64| at_ms <= now_ms + HORIZON_MS;
             let due = log.segments.iter().take_while(|segment| {
                 matches!(segment.fate, Fate::Expire(_)) || segment.window.latest_ms.is_some_and(is_soon)

@@ -1,11 +1,11 @@
 //! `explain`: reports the retention decision for each segment.
 
-use crate::ask::Ask;
+use crate::ask::AdminRequest;
 use crate::cli::Cli;
 use crate::desk::segment;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
-use crate::reach::Reach;
+use crate::reach::StoreHandle;
 use crate::topic_text::show;
 use crate::wire::{Explained, Topics};
 use clap::Args;
@@ -20,21 +20,21 @@ pub struct Explain {
 
 impl Explain {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
-        let reach = Reach::open(cli)?;
-        let explained = self.explain(&reach)?;
+        let handle = StoreHandle::open(cli)?;
+        let explained = self.explain(&handle)?;
         explained.iter().try_for_each(|log| print(cli, log))?;
-        reach.close()?;
+        handle.close()?;
         super::expiring::note_hold(cli);
         let is_well = explained.iter().all(|log| log.warnings.is_empty());
         Ok(if is_well { Exit::Well } else { Exit::Found })
     }
 
-    fn explain(&self, reach: &Reach) -> Result<Vec<Explained>, OpsError> {
-        let topics: Topics = reach.ask(Ask::Topics {})?;
+    fn explain(&self, handle: &StoreHandle) -> Result<Vec<Explained>, OpsError> {
+        let topics: Topics = handle.request(AdminRequest::Topics {})?;
         // A topic may have the same name as a segment directory. The topic takes precedence.
         if let Some(topic) = topics.topics.iter().find(|topic| topic.topic == crate::desk::canonical(&self.what)) {
-            let ask = |range| reach.ask(Ask::Explain { topic: topic.topic.clone(), range });
-            return topic.ranges.iter().map(|log| ask(log.range)).collect();
+            let request = |range| handle.request(AdminRequest::Explain { topic: topic.topic.clone(), range });
+            return topic.ranges.iter().map(|log| request(log.range)).collect();
         }
         let unknown = || {
             let message = format!("no topic or segment {:?}: run `strandline ls` to list topics", self.what);
@@ -42,7 +42,7 @@ impl Explain {
         };
         let id = segment(&self.what).map_err(|_| unknown())?;
         let (topic, range) = (show(&id.log.topic), id.log.range.get());
-        let mut log: Explained = reach.ask(Ask::Explain { topic, range }).map_err(|_| unknown())?;
+        let mut log: Explained = handle.request(AdminRequest::Explain { topic, range }).map_err(|_| unknown())?;
         log.segments.retain(|segment| segment.segment == self.what);
         if log.segments.is_empty() { Err(unknown()) } else { Ok(vec![log]) }
     }

@@ -4,7 +4,7 @@ use super::dump::{Dump, Output};
 use crate::client::Client;
 use crate::desk::{Operation, ReadRecords, RecordsRead, no_such_topic};
 use crate::error::OpsError;
-use crate::reach::Reach;
+use crate::reach::StoreHandle;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -25,7 +25,7 @@ pub(super) fn run(dump: &Dump, root: &Path, view: &View, output: &mut Output) ->
         let request =
             ReadRecords { topic: dump.what.clone(), range: dump.range, next: next.clone(), from, forms: dump.forms };
         let live =
-            Client::find(root).and_then(|client| Reach::Live(client).perform(Operation::ReadRecords(request)).ok());
+            Client::find(root).and_then(|client| StoreHandle::Socket(client).perform(Operation::ReadRecords(request)).ok());
         let pause = if let Some(RecordsRead { batches, topic_id, next: reached }) = live {
             if topic_id.is_some()
                 && std::mem::replace(&mut followed, topic_id.clone()).is_some_and(|old| Some(old) != topic_id)

@@ -6,7 +6,7 @@ use crate::client::Client;
 use crate::desk::{ConsumerLag, Group, OffsetsReset, Operation, Reset, no_such_group};
 use crate::error::{Exit, OpsError};
 use crate::print::{print_json, print_text, titled};
-use crate::reach::{Reach, check_store};
+use crate::reach::{StoreHandle, check_store};
 use crate::topic_text::{read_bytes, show_bytes};
 use clap::Subcommand;
 use serde::Serialize;
@@ -64,9 +64,9 @@ impl GroupCommand {
                 super::topic::perform(cli, Operation::DeleteGroup { group: name(&group)? }).map(drop)
             }
             GroupCommand::Reset { group, topic, range, to, dry_run, yes } => {
-                let (reach, reset) = (Reach::Live(client), Reset { group: name(&group)?, topic, range, to, dry_run });
+                let (handle, reset) = (StoreHandle::Socket(client), Reset { group: name(&group)?, topic, range, to, dry_run });
                 let send = |dry_run| {
-                    reach.perform::<OffsetsReset>(Operation::ResetOffsets(Reset { dry_run, ..reset.clone() }))
+                    handle.perform::<OffsetsReset>(Operation::ResetOffsets(Reset { dry_run, ..reset.clone() }))
                 };
                 if !dry_run && !yes {
                     let plan = moves(&send(true)?);
@@ -76,10 +76,10 @@ impl GroupCommand {
                     )?;
                 }
                 let done = send(dry_run)?;
-                let verb = if dry_run { "would reset" } else { "reset" };
+                let action = if dry_run { "would reset" } else { "reset" };
                 let unaudited =
                     done.unaudited.iter().map(|why| format!("warning: not yet recorded in the audit log: {why}\n"));
-                output(cli, &done, &format!("{verb} the offsets:\n{}{}", moves(&done), unaudited.collect::<String>()))
+                output(cli, &done, &format!("{action} the offsets:\n{}{}", moves(&done), unaudited.collect::<String>()))
             }
         }
         .map(|()| Exit::Well)

@@ -4,7 +4,7 @@ use crate::cli::Cli;
 use crate::desk::Operation;
 use crate::error::{BAD_KEY, Exit, OpsError};
 use crate::print::print;
-use crate::reach::Reach;
+use crate::reach::StoreHandle;
 use crate::wire::Done;
 use clap::Subcommand;
 use std::path::PathBuf;
@@ -49,9 +49,9 @@ fn rotate(cli: &Cli, generates: bool) -> Result<Done, OpsError> {
     let file = cli.settings()?.key_file().ok_or(unset)?;
     // Check that the file decrypts the store before changing it.
     View::open(cli.root()?)?.decrypting(Some(&file))?;
-    let reach = Reach::open(cli)?;
+    let handle = StoreHandle::open(cli)?;
     let rotate = |note: &str| {
-        let (master, done): (String, Done) = reach.perform(Operation::RotateKeys {})?;
+        let (master, done): (String, Done) = handle.perform(Operation::RotateKeys {})?;
         let is_ours = file.master_keys()?.first().is_some_and(|first| first.id().to_string() == master);
         let other = OpsError::new(
             Exit::Usage,
@@ -61,11 +61,11 @@ fn rotate(cli: &Cli, generates: bool) -> Result<Done, OpsError> {
         if is_ours { Ok(done) } else { Err(other) }
     };
     if generates {
-        if matches!(reach, Reach::Live(_)) {
+        if matches!(handle, StoreHandle::Socket(_)) {
             rotate("")?; // Proves that the server uses this key file.
         }
         file.add_key()?;
     }
     let done = rotate(if generates { ", which has been given a new first key" } else { "" })?;
-    reach.close().map(|()| done)
+    handle.close().map(|()| done)
 }

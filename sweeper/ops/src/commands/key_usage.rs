@@ -76,8 +76,8 @@ fn measure_logs(view: &View, logs: &[ListedLog], keys: &[ListedKey]) -> Vec<KeyU
         let measured = log.segments.iter().filter_map(|segment| view.measure(segment).ok().flatten());
         let segments = Vec::from_iter(measured.filter(|segment| segment.end > Some(segment.base)));
         // With one key, plaintext can only precede the encrypted batches. The keys of several leaders may alternate.
-        let at_once = if of_topic(&log.id.topic).len() > 1 { 1 } else { usize::MAX };
-        segments.chunks(at_once).for_each(|segments| add(view, segments, topics.entry(&log.id.topic).or_default()));
+        let chunk_size = if of_topic(&log.id.topic).len() > 1 { 1 } else { usize::MAX };
+        segments.chunks(chunk_size).for_each(|segments| add(view, segments, topics.entry(&log.id.topic).or_default()));
     }
     let rows = topics.into_iter().flat_map(|(topic, sums)| sums.into_iter().map(move |sum| (topic, sum)));
     let row = |(topic, (class, logical_bytes))| {
@@ -93,7 +93,7 @@ fn measure_logs(view: &View, logs: &[ListedLog], keys: &[ListedKey]) -> Vec<KeyU
 }
 
 /// Calls `each` with the class and size of every batch from offset `from` on, until it returns false.
-fn walk(view: &View, segment: &ListedSegment, from: Offset, mut each: impl FnMut(Class, u64) -> bool) {
+fn for_each_batch(view: &View, segment: &ListedSegment, from: Offset, mut each: impl FnMut(Class, u64) -> bool) {
     let _unknown = view.batches(segment, from, |stretch| match stretch {
         Stretch::Batch(batch)
             if !each(batch.key().map_or(Class::Plaintext, Class::Key), batch.header().total_length() as u64) =>
@@ -106,7 +106,7 @@ fn walk(view: &View, segment: &ListedSegment, from: Offset, mut each: impl FnMut
 
 fn class_at(view: &View, segment: &ListedSegment, offset: Offset) -> Class {
     let mut found = Class::Unknown;
-    walk(view, segment, offset, |class, _| {
+    for_each_batch(view, segment, offset, |class, _| {
         found = class;
         false
     });
@@ -124,7 +124,7 @@ fn add(view: &View, segments: &[ListedSegment], sums: &mut BTreeMap<Class, u64>)
     } else {
         // Markers count with the last batch.
         let (mut rest, mut latest) = (first.logical_bytes.unwrap_or(0), Class::Unknown);
-        walk(view, first, first.base, |class, size| {
+        for_each_batch(view, first, first.base, |class, size| {
             *sums.entry(class).or_default() += size;
             (rest, latest) = (rest.saturating_sub(size), class);
             true

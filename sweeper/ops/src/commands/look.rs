@@ -4,7 +4,7 @@ use super::key_usage;
 use crate::cli::Cli;
 use crate::desk::no_such_topic;
 use crate::error::{Exit, OpsError};
-use crate::seen::of_one;
+use crate::seen::per_segment;
 use crate::topic_text::show;
 use crate::wire::{Damage, DamageKind};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -21,11 +21,11 @@ use strandline::view::{ListedSegment, View};
 /// Upper limit for `--jobs`; fewer are enough to saturate a drive.
 const JOBS_MAX: usize = 64;
 /// Default jobs per core. Jobs spend most of their time waiting for I/O.
-const JOBS_A_CORE: usize = 4;
+const JOBS_PER_CORE: usize = 4;
 
 /// The result of a verification.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(super) struct Looked {
+pub(super) struct ScanReport {
     pub(super) segments: u64,
     pub(super) batches: u64,
     pub(super) bytes: u64,
@@ -44,8 +44,8 @@ pub(super) struct Looked {
     pub(super) bucket: Vec<String>,
 }
 
-impl Looked {
-    pub(super) fn is_well(&self) -> bool {
+impl ScanReport {
+    pub(super) fn is_intact(&self) -> bool {
         self.damage.is_empty()
             && self.manifest.is_empty()
             && self.journal.is_empty()
@@ -55,13 +55,13 @@ impl Looked {
 }
 
 /// Verifies the given topics under `root`, or all topics if none are given. Remote segments need `bucket`.
-pub(super) fn look(
+pub(super) fn verify_segments(
     cli: &Cli,
     root: &Path,
     topics: &[String],
     jobs: Option<usize>,
     bucket: Option<&Arc<dyn Bucket>>,
-) -> Result<Looked, OpsError> {
+) -> Result<ScanReport, OpsError> {
     let picture = crate::metadata::read(root)?;
     let topics: Vec<String> = topics.iter().map(|name| crate::desk::canonical(name)).collect();
     if let Some(name) = topics.iter().find(|name| !picture.logs.iter().any(|log| show(&log.id.topic) == **name)) {
@@ -72,7 +72,7 @@ pub(super) fn look(
     let (segments, skipped): (Vec<_>, Vec<_>) =
         logs.flat_map(|log| log.segments).partition(|segment| bucket.is_some() || segment.location != Location::Remote);
     let bar = if cli.json { ProgressBar::hidden() } else { bar(&segments) };
-    let mut found = read_all((root, bucket), &segments, at_once(jobs)?, &bar)?;
+    let mut found = verify_all((root, bucket), &segments, job_count(jobs)?, &bar)?;
     bar.finish_and_clear();
     found.damage.sort_by(|one, other| (&one.segment, one.position).cmp(&(&other.segment, other.position)));
     let keys = key_usage::problems(cli, root, &topics)?;
@@ -80,14 +80,14 @@ pub(super) fn look(
     let (journal, manifest) = others.partition(|line| crate::metadata::is_about_journal(line));
     let bucket =
         bucket.map(|bucket| super::bucket::problems(&**bucket, root, &topics)).transpose()?.unwrap_or_default();
-    Ok(Looked { manifest, journal, keys, bucket, remote_skipped: skipped.len() as u64, ..found })
+    Ok(ScanReport { manifest, journal, keys, bucket, remote_skipped: skipped.len() as u64, ..found })
 }
 
 fn default_jobs(cores: usize) -> usize {
-    (cores * JOBS_A_CORE).min(JOBS_MAX)
+    (cores * JOBS_PER_CORE).min(JOBS_MAX)
 }
 
-fn at_once(jobs: Option<usize>) -> Result<usize, OpsError> {
+fn job_count(jobs: Option<usize>) -> Result<usize, OpsError> {
     let jobs = jobs.unwrap_or_else(|| available_parallelism().map_or(1, |cores| default_jobs(cores.get())));
     if (1..=JOBS_MAX).contains(&jobs) {
         return Ok(jobs);
@@ -104,17 +104,17 @@ fn bar(segments: &[ListedSegment]) -> ProgressBar {
 }
 
 /// Verifies the segments on `jobs` threads, which share one work queue.
-fn read_all(
+fn verify_all(
     (root, bucket): (&Path, Option<&Arc<dyn Bucket>>),
     segments: &[ListedSegment],
     jobs: usize,
     bar: &ProgressBar,
-) -> Result<Looked, OpsError> {
-    let (next, all) = (AtomicUsize::new(0), Mutex::new(Looked::default()));
+) -> Result<ScanReport, OpsError> {
+    let (next, all) = (AtomicUsize::new(0), Mutex::new(ScanReport::default()));
     let work = || -> Result<(), OpsError> {
         let view = bucket.cloned().into_iter().fold(View::open(root)?, View::with_bucket);
         while let Some(segment) = segments.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let found = read_one(&view, segment, bar)?;
+            let found = verify_one(&view, segment, bar)?;
             let mut all = all.lock().unwrap_or_else(PoisonError::into_inner);
             all.add(found);
         }
@@ -129,10 +129,10 @@ fn read_all(
     Ok(all.into_inner().unwrap_or_else(PoisonError::into_inner))
 }
 
-fn read_one(view: &View, segment: &ListedSegment, bar: &ProgressBar) -> Result<Looked, OpsError> {
+fn verify_one(view: &View, segment: &ListedSegment, bar: &ProgressBar) -> Result<ScanReport, OpsError> {
     let name = directory_name(&segment.id).to_string();
     let (from_offset, to_offset) = (segment.base.0, segment.end.unwrap_or(segment.base).0);
-    let whole = |kind, to_offset, reason: String| Damage {
+    let segment_damage = |kind, to_offset, reason: String| Damage {
         segment: name.clone(),
         kind,
         position: None,
@@ -141,30 +141,30 @@ fn read_one(view: &View, segment: &ListedSegment, bar: &ProgressBar) -> Result<L
         to_offset,
         reason,
     };
-    let found = match of_one(view.verify(segment, |bytes| bar.inc(bytes)))? {
+    let found = match per_segment(view.verify(segment, |bytes| bar.inc(bytes)))? {
         Ok(Some(found)) => found,
-        Ok(None) => return Ok(Looked { gone: 1, ..Looked::default() }),
+        Ok(None) => return Ok(ScanReport { gone: 1, ..ScanReport::default() }),
         // An outage, an expired token or an archived object is not corruption.
         Err(error) if segment.location == Location::Remote && !is_missing(&error) => {
             return Err(OpsError::new(Exit::Failed, "remote", error.to_string()));
         }
         Err(error) => {
-            let damage = vec![whole(DamageKind::File, to_offset, error.to_string())];
-            return Ok(Looked { segments: 1, damage, ..Looked::default() });
+            let damage = vec![segment_damage(DamageKind::File, to_offset, error.to_string())];
+            return Ok(ScanReport { segments: 1, damage, ..ScanReport::default() });
         }
     };
-    let index = found.index.map(|why| whole(DamageKind::Index, from_offset, why.to_owned()));
+    let index = found.index.map(|why| segment_damage(DamageKind::Index, from_offset, why.to_owned()));
     let mut damage = Vec::from_iter(found.damage.into_iter().map(|damage| Damage::of(&name, damage)).chain(index));
     if segment.location == Location::Both {
         damage
             .iter_mut()
             .for_each(|damage| damage.reason += " (in the local file; reads and repair use the bucket's copy)");
     }
-    Ok(Looked { segments: 1, batches: found.batches, bytes: found.bytes, damage, ..Looked::default() })
+    Ok(ScanReport { segments: 1, batches: found.batches, bytes: found.bytes, damage, ..ScanReport::default() })
 }
 
-impl Looked {
-    fn add(&mut self, one: Looked) {
+impl ScanReport {
+    fn add(&mut self, one: ScanReport) {
         self.segments += one.segments;
         self.batches += one.batches;
         self.bytes += one.bytes;
@@ -179,6 +179,6 @@ mod tests {
 
     #[test]
     fn the_default_job_count_is_valid_on_large_machines() {
-        assert_eq!([2, 17, 256].map(|cores| at_once(Some(default_jobs(cores)))), [Ok(8), Ok(64), Ok(64)]);
+        assert_eq!([2, 17, 256].map(|cores| job_count(Some(default_jobs(cores)))), [Ok(8), Ok(64), Ok(64)]);
     }
 }

@@ -1,6 +1,6 @@
 //! `ls`: the topics of a store, or the segments of one topic.
 
-use crate::ask::Ask;
+use crate::ask::AdminRequest;
 use crate::cli::Cli;
 use crate::client::Client;
 use crate::desk::no_such_topic;
@@ -25,11 +25,11 @@ impl Ls {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
         let root = cli.root()?;
         let mut picture = None;
-        let node = super::scope::layout(cli).map(|_| crate::reach::Reach::open_any_drive(cli)).transpose()?;
+        let node = super::scope::layout(cli).map(|_| crate::reach::StoreHandle::open_any_drive(cli)).transpose()?;
         let mut all: Topics = match Client::find(root) {
             // Only the server knows which logs have failed.
-            Some(client) => crate::reach::Reach::Live(client).ask(Ask::Topics {})?,
-            None if let Some(reach) = &node => reach.ask(Ask::Topics {})?,
+            Some(client) => crate::reach::StoreHandle::Socket(client).request(AdminRequest::Topics {})?,
+            None if let Some(handle) = &node => handle.request(AdminRequest::Topics {})?,
             None => {
                 let view = View::open(root)?;
                 seen::topics(&view, picture.insert(view.read()?))?
@@ -37,7 +37,7 @@ impl Ls {
         };
         let topic = self.topic.as_deref().map(crate::desk::canonical);
         let tiers = match node {
-            Some(reach) => reach.perform(crate::desk::Operation::Tiers { topic: Some(topic.unwrap_or_default()) })?,
+            Some(handle) => handle.perform(crate::desk::Operation::Tiers { topic: Some(topic.unwrap_or_default()) })?,
             None => seen::tiers(cli, picture.as_ref(), topic.as_deref())?,
         };
         let remote = tiers.as_ref();

@@ -38,11 +38,11 @@ pub mod trim;
 pub mod upgrade;
 pub mod verify;
 
-use crate::ask::Ask;
+use crate::ask::AdminRequest;
 use crate::cli::{Cli, Command};
 use crate::error::{Exit, OpsError};
 use crate::print::print;
-use crate::reach::Reach;
+use crate::reach::StoreHandle;
 use clap::{Args, CommandFactory, FromArgMatches, Subcommand};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -50,7 +50,7 @@ use std::fmt::Display;
 
 /// The subcommands that [`Command`] cannot hold.
 #[derive(Subcommand)]
-enum Added {
+enum ExtraCommand {
     /// Copy a verified snapshot to another directory, sharing what is unchanged with the previous backup.
     #[command(after_help = "Example:\n  strandline backup /backup/broker-1")]
     Backup(backup::Backup),
@@ -80,13 +80,13 @@ enum Added {
 /// The whole command line: [`Cli`], whose enums cannot grow, and the subcommands added since.
 #[must_use]
 pub fn syntax() -> clap::Command {
-    let added = Added::augment_subcommands(clap::Command::new("added"));
+    let extra = ExtraCommand::augment_subcommands(clap::Command::new("added"));
     Cli::command()
         .arg(
             clap::arg!(--"all-drives" "Cover all drives of the node, with a command that covers only that of --root")
                 .global(true),
         )
-        .subcommands(added.get_subcommands().cloned())
+        .subcommands(extra.get_subcommands().cloned())
         .subcommand(audit::Audit::augment_args(clap::Command::new("audit")))
         .subcommand(reattach::Reattach::augment_args(clap::Command::new("reattach")))
         .mut_subcommand("policy", |policy| {
@@ -104,11 +104,11 @@ pub fn syntax() -> clap::Command {
 /// As [`run`].
 pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
     let usage = |error: clap::Error| OpsError::new(Exit::Usage, "bad_usage", error.to_string());
-    // The added commands read only the global options of `Cli`, so any `command` will do.
+    // The extra commands read only the global options of `Cli`, so any `command` will do.
     let (root, config) = (matches.get_one("root").cloned(), matches.get_one("config").cloned());
     let cli = &Cli { root, config, json: matches.get_flag("json"), command: Command::Doctor(doctor::Doctor {}) };
-    let is_of_all = matches.try_get_one("all-drives").is_ok_and(|flag| flag == Some(&true));
-    let per_drive = |run: &dyn Fn(&Cli) -> Result<Exit, OpsError>| match is_of_all {
+    let all_drives = matches.try_get_one("all-drives").is_ok_and(|flag| flag == Some(&true));
+    let per_drive = |run: &dyn Fn(&Cli) -> Result<Exit, OpsError>| match all_drives {
         true => scope::on_all(cli, run),
         false => run(cli).inspect(|_| scope::note_one_drive(cli, scope::USE_ALL_DRIVES)),
     };
@@ -133,22 +133,22 @@ pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
             };
             topic::perform(&Cli::from_arg_matches(matches).map_err(usage)?, binding)
         }
-        Some((name, ..)) if Added::has_subcommand(name) => match Added::from_arg_matches(matches).map_err(usage)? {
-            Added::Backup(backup) if is_of_all => backup.run_on_all(cli),
-            Added::Backup(backup) => per_drive(&|cli| backup.run(cli)),
-            Added::Drive(drive) => drive.run(cli),
-            Added::DebugBundle(bundle) => bundle.run(cli),
-            Added::Topic(topic) => topic.run(cli),
-            Added::Seal(seal) => seal.run(cli),
-            Added::Group(group) => group.run(cli),
-            Added::Key(key) => key.run(cli),
-            Added::MoveBucket => per_drive(&bucket::move_bucket),
+        Some((name, ..)) if ExtraCommand::has_subcommand(name) => match ExtraCommand::from_arg_matches(matches).map_err(usage)? {
+            ExtraCommand::Backup(backup) if all_drives => backup.run_on_all(cli),
+            ExtraCommand::Backup(backup) => per_drive(&|cli| backup.run(cli)),
+            ExtraCommand::Drive(drive) => drive.run(cli),
+            ExtraCommand::DebugBundle(bundle) => bundle.run(cli),
+            ExtraCommand::Topic(topic) => topic.run(cli),
+            ExtraCommand::Seal(seal) => seal.run(cli),
+            ExtraCommand::Group(group) => group.run(cli),
+            ExtraCommand::Key(key) => key.run(cli),
+            ExtraCommand::MoveBucket => per_drive(&bucket::move_bucket),
         },
         _ => match &Cli::from_arg_matches(matches).map_err(usage)? {
-            Cli { command: Command::Snapshot(snapshot::SnapshotCommand::Take { name }), .. } if is_of_all => {
+            Cli { command: Command::Snapshot(snapshot::SnapshotCommand::Take { name }), .. } if all_drives => {
                 snapshot::take_all(cli, name)
             }
-            cli if is_of_all && scope::is_per_drive(&cli.command) => scope::on_all(cli, run_at_root),
+            cli if all_drives && scope::is_per_drive(&cli.command) => scope::on_all(cli, run_at_root),
             cli => run(cli),
         },
     }
@@ -189,17 +189,17 @@ fn run_at_root(cli: &Cli) -> Result<Exit, OpsError> {
 }
 
 /// Sends one request to the store and prints the response.
-fn ask<T: Serialize + DeserializeOwned + Display>(cli: &Cli, ask: Ask) -> Result<T, OpsError> {
-    let reach = Reach::open(cli)?;
-    let frees = matches!(ask, Ask::Sweep { dry_run: false } | Ask::Compact { dry_run: false } | Ask::Trim { .. });
-    let answer = reach.ask(ask)?;
+fn run_request<T: Serialize + DeserializeOwned + Display>(cli: &Cli, request: AdminRequest) -> Result<T, OpsError> {
+    let handle = StoreHandle::open(cli)?;
+    let frees = matches!(request, AdminRequest::Sweep { dry_run: false } | AdminRequest::Compact { dry_run: false } | AdminRequest::Trim { .. });
+    let response = handle.request(request)?;
     // Print before closing: the response is valid even if closing fails.
-    print(cli, &answer)?;
+    print(cli, &response)?;
     if frees {
-        reach.wait_for_removal();
+        handle.wait_for_removal();
     }
-    reach.close()?;
-    Ok(answer)
+    handle.close()?;
+    Ok(response)
 }
 
 /// Installs signal handlers that clean up after a command. An application that embeds the commands keeps its own.

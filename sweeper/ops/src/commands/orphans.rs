@@ -1,7 +1,7 @@
 //! `orphans`: manages directories quarantined by the orphan sweep.
 
-use super::ask;
-use crate::ask::Ask;
+use super::run_request;
+use crate::ask::AdminRequest;
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::wire::{Done, Orphans};
@@ -30,9 +30,9 @@ pub enum OrphansCommand {
 impl OrphansCommand {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
         match self.clone() {
-            OrphansCommand::List => ask::<Orphans>(cli, Ask::Orphans {}).map(drop),
-            OrphansCommand::Restore { uid } => ask::<Done>(cli, Ask::RestoreOrphan { uid }).map(drop),
-            OrphansCommand::Drop { uid } => ask::<Done>(cli, Ask::DropOrphan { uid }).map(drop),
+            OrphansCommand::List => run_request::<Orphans>(cli, AdminRequest::Orphans {}).map(drop),
+            OrphansCommand::Restore { uid } => run_request::<Done>(cli, AdminRequest::RestoreOrphan { uid }).map(drop),
+            OrphansCommand::Drop { uid } => run_request::<Done>(cli, AdminRequest::DropOrphan { uid }).map(drop),
         }?;
         Ok(Exit::Well)
     }

@@ -1,7 +1,7 @@
 //! `sweep` and `compact`: manual passes. Both delete data, so they require `--dry-run` or `--once`.
 
-use super::ask;
-use crate::ask::Ask;
+use super::run_request;
+use crate::ask::AdminRequest;
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::wire::{Compacted, Swept};
@@ -11,19 +11,19 @@ use clap::Args;
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Sweep {
     #[command(flatten)]
-    how: How,
+    mode: PassMode,
 }
 
 /// Arguments of `compact`.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Compact {
     #[command(flatten)]
-    how: How,
+    mode: PassMode,
 }
 
 #[derive(Clone, Copy, Debug, Args)]
 #[group(required = true, multiple = false)]
-struct How {
+struct PassMode {
     /// Report what the pass would do without changing anything.
     #[arg(long)]
     dry_run: bool,
@@ -34,14 +34,14 @@ struct How {
 
 impl Sweep {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        let swept: Swept = ask(cli, Ask::Sweep { dry_run: !self.how.once })?;
+        let swept: Swept = run_request(cli, AdminRequest::Sweep { dry_run: !self.mode.once })?;
         Ok(if swept.failures.is_empty() { Exit::Well } else { Exit::Found })
     }
 }
 
 impl Compact {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        let compacted: Compacted = ask(cli, Ask::Compact { dry_run: !self.how.once })?;
+        let compacted: Compacted = run_request(cli, AdminRequest::Compact { dry_run: !self.mode.once })?;
         Ok(if compacted.logs.iter().any(|log| log.failed) { Exit::Found } else { Exit::Well })
     }
 }

@@ -1,13 +1,13 @@
 //! `policy`: manages policies and bindings.
 
-use super::ask;
-use crate::ask::Ask;
+use super::run_request;
+use crate::ask::AdminRequest;
 use crate::cli::Cli;
 use crate::client::Client;
 use crate::desk;
 use crate::error::{Exit, OpsError};
 use crate::print::{print, print_json, print_text};
-use crate::reach::{Reach, offline_settings};
+use crate::reach::{StoreHandle, offline_settings};
 use crate::text::{read_bytes, read_duration};
 use crate::wire::{Done, Policies, PolicyPreview, TopicPolicy, field_text};
 use clap::{Args, Subcommand};
@@ -28,7 +28,7 @@ pub enum PolicyCommand {
     #[command(
         after_help = "Example:\n  strandline policy global --show\n  strandline policy global --set retention.max_age_ms=30d"
     )]
-    Global(Said),
+    Global(GlobalArgs),
     /// Delete a policy.
     #[command(after_help = "Example:\n  strandline policy delete short")]
     Delete {
@@ -82,13 +82,16 @@ pub struct Define {
 
 /// Arguments of `policy global`.
 #[derive(Clone, Debug, Args)]
-pub struct Said {
+pub struct GlobalArgs {
     /// Print the global values without changing them.
     #[arg(long, conflicts_with_all = ["set", "off", "yes"])]
     show: bool,
     #[command(flatten)]
     fields: FieldArgs,
 }
+
+/// The former name of [`GlobalArgs`].
+pub use GlobalArgs as Said;
 
 #[derive(Clone, Debug, Args)]
 struct FieldArgs {
@@ -108,25 +111,25 @@ impl PolicyCommand {
         match self.clone() {
             PolicyCommand::Define(Define { name, fields: args }) => {
                 confirm_clearing(cli, &args, Some(&name))?;
-                ask::<Done>(cli, Ask::DefinePolicy { name, fields: fields(&args)? }).map(drop)
+                run_request::<Done>(cli, AdminRequest::DefinePolicy { name, fields: fields(&args)? }).map(drop)
             }
-            PolicyCommand::Global(Said { show: true, .. }) => match list(cli)?.global {
+            PolicyCommand::Global(GlobalArgs { show: true, .. }) => match list(cli)?.global {
                 global if cli.json => print_json(&serde_json::json!({ "fields": global })),
                 global if global == Fields::new() => print_text("no global values are set: the defaults apply\n"),
                 global => print_text(&field_lines(&global)),
             },
-            PolicyCommand::Global(Said { fields: args, .. }) => {
+            PolicyCommand::Global(GlobalArgs { fields: args, .. }) => {
                 confirm_clearing(cli, &args, None)?;
-                ask::<Done>(cli, Ask::SetGlobal { fields: fields(&args)? }).map(drop)
+                run_request::<Done>(cli, AdminRequest::SetGlobal { fields: fields(&args)? }).map(drop)
             }
-            PolicyCommand::Delete { name, force } => ask::<Done>(cli, Ask::DeletePolicy { name, force }).map(drop),
+            PolicyCommand::Delete { name, force } => run_request::<Done>(cli, AdminRequest::DeletePolicy { name, force }).map(drop),
             PolicyCommand::List => print(cli, &list(cli)?),
             PolicyCommand::Get { topic } => get(cli, topic).map(|()| super::expiring::note_hold(cli)),
             PolicyCommand::Preview { topic, policy } => {
-                ask::<PolicyPreview>(cli, Ask::PreviewPolicy { topic, policy }).map(drop)
+                run_request::<PolicyPreview>(cli, AdminRequest::PreviewPolicy { topic, policy }).map(drop)
             }
-            PolicyCommand::Bind { topic, policy } => ask::<Done>(cli, Ask::BindPolicy { topic, policy }).map(drop),
-            PolicyCommand::Unbind { topic } => ask::<Done>(cli, Ask::UnbindPolicy { topic }).map(drop),
+            PolicyCommand::Bind { topic, policy } => run_request::<Done>(cli, AdminRequest::BindPolicy { topic, policy }).map(drop),
+            PolicyCommand::Unbind { topic } => run_request::<Done>(cli, AdminRequest::UnbindPolicy { topic }).map(drop),
         }?;
         Ok(Exit::Well)
     }
@@ -159,16 +162,16 @@ fn field_lines(fields: &Fields) -> String {
 fn list(cli: &Cli) -> Result<Policies, OpsError> {
     let root = cli.root()?;
     match Client::find(root) {
-        Some(client) => Reach::Live(client).ask(Ask::Policies {}),
-        None if super::scope::layout(cli).is_some() => Reach::open_any_drive(cli)?.ask(Ask::Policies {}),
-        None => Ok(desk::told(&View::open(root)?.read()?.state.policies)),
+        Some(client) => StoreHandle::Socket(client).request(AdminRequest::Policies {}),
+        None if super::scope::layout(cli).is_some() => StoreHandle::open_any_drive(cli)?.request(AdminRequest::Policies {}),
+        None => Ok(desk::policies_to_wire(&View::open(root)?.read()?.state.policies)),
     }
 }
 
 fn get(cli: &Cli, text: String) -> Result<(), OpsError> {
     let root = cli.root()?;
     if Client::find(root).is_some() || super::scope::layout(cli).is_some() {
-        return ask::<TopicPolicy>(cli, Ask::TopicPolicy { topic: text }).map(drop);
+        return run_request::<TopicPolicy>(cli, AdminRequest::TopicPolicy { topic: text }).map(drop);
     }
     let (topic, settings, picture) = (desk::topic(&text)?, offline_settings(cli)?, View::open(root)?.read()?);
     let policies = &picture.state.policies;

@@ -37,7 +37,7 @@ pub(super) struct Reattach {
 }
 
 #[derive(Debug, Default, Serialize)]
-struct Report {
+struct ReattachReport {
     applied: bool,
     /// By name in the root.
     moves: BTreeMap<String, PathBuf>,
@@ -50,7 +50,7 @@ struct Report {
 impl Reattach {
     pub(super) fn run(&self, root: &Path, as_json: bool) -> Result<Exit, OpsError> {
         let _lock = if self.apply { lock(root)? } else { None };
-        let report = Report { applied: self.apply, ..plan(root, &self.from)? };
+        let report = ReattachReport { applied: self.apply, ..plan(root, &self.from)? };
         if self.apply {
             apply(root, &self.from, &report.moves, restoring::sync)?;
         }
@@ -59,7 +59,7 @@ impl Reattach {
     }
 }
 
-impl Report {
+impl ReattachReport {
     fn text(&self) -> String {
         let show = |path: &PathBuf| escaped(&path.to_string_lossy());
         let moves = self.moves.iter().map(|(name, from)| format!("{} -> {name}\n", show(from)));
@@ -94,7 +94,7 @@ fn apply(
     Ok(())
 }
 
-fn plan(root: &Path, from: &Path) -> Result<Report, OpsError> {
+fn plan(root: &Path, from: &Path) -> Result<ReattachReport, OpsError> {
     let found = identify_all(from)?;
     let stores = |entries: &[Entry]| BTreeSet::from_iter(entries.iter().filter_map(|(_, id)| Some(id.as_ref()?.0)));
     let own = match identify(&root.join(FORMAT_FILE)) {
@@ -112,7 +112,7 @@ fn plan(root: &Path, from: &Path) -> Result<Report, OpsError> {
     if !lost.is_empty() && ours.is_disjoint(&lost) {
         return Err(refuse("has only another store's files: if the root was created anew, use an empty directory"));
     }
-    let mut report = Report::default();
+    let mut report = ReattachReport::default();
     for (path, identity) in found {
         match identity {
             Some((store, name)) if ours.contains(&store) => report.conflicts.entry(name).or_default().push(path),
@@ -183,8 +183,8 @@ fn read_block(path: &Path, position: u64) -> io::Result<[u8; BLOCK]> {
     Ok(block)
 }
 
-fn failed(verb: &str, path: &Path) -> impl FnOnce(io::Error) -> OpsError + use<> {
-    let action = format!("cannot {verb} {}", path.display());
+fn failed(operation: &str, path: &Path) -> impl FnOnce(io::Error) -> OpsError + use<> {
+    let action = format!("cannot {operation} {}", path.display());
     move |error| OpsError::new(Exit::Failed, "disk", format!("{action}: {error}"))
 }
 
@@ -195,22 +195,22 @@ mod tests {
 
     #[test]
     fn a_failed_move_or_sync_leaves_the_marker_out_and_a_second_run_finishes() {
-        for verb in ["move", "sync"] {
-            let place = tempfile::tempdir().expect("a directory");
-            let (root, lost) = (place.path().join("store"), place.path().join("lost+found"));
+        for operation in ["move", "sync"] {
+            let temp = tempfile::tempdir().expect("a directory");
+            let (root, lost) = (temp.path().join("store"), temp.path().join("lost+found"));
             Store::open(Config::new(&lost)).expect("a store").close().expect("closed");
             fs::create_dir(&root).expect("a directory");
 
             let mut moves = plan(&root, &lost).expect("a plan").moves;
-            if verb == "move" {
+            if operation == "move" {
                 moves.insert(ID_FILE.to_owned(), lost.join("gone"));
             }
-            let error = apply(&root, &lost, &moves, |_| Err(io::Error::other("injected"))).expect_err(verb);
-            assert!(error.to_string().starts_with(&format!("cannot {verb} ")), "{error}");
-            assert!(root.join(MANIFEST_DIRECTORY).exists() && !root.join(FORMAT_FILE).exists(), "{verb}");
+            let error = apply(&root, &lost, &moves, |_| Err(io::Error::other("injected"))).expect_err(operation);
+            assert!(error.to_string().starts_with(&format!("cannot {operation} ")), "{error}");
+            assert!(root.join(MANIFEST_DIRECTORY).exists() && !root.join(FORMAT_FILE).exists(), "{operation}");
 
             apply(&root, &lost, &plan(&root, &lost).expect("a plan").moves, restoring::sync).expect("moved");
-            assert!(root.join(FORMAT_FILE).exists(), "{verb}");
+            assert!(root.join(FORMAT_FILE).exists(), "{operation}");
             Store::open(Config::new(&root)).expect("the store").close().expect("closed");
         }
     }

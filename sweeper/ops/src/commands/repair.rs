@@ -1,15 +1,15 @@
 //! `repair`: rebuilds corrupt segments and keeps the original files in `aside/`.
 
 use super::key_usage;
-use super::look::{Looked, look};
+use super::look::{ScanReport, verify_segments};
 use super::repair_from::{self, Copies};
-use crate::ask::Ask;
+use crate::ask::AdminRequest;
 use crate::cli::Cli;
 use crate::desk::Operation;
 use crate::error::{Exit, OpsError};
 use crate::metadata::is_about_journal;
 use crate::print::print;
-use crate::reach::Reach;
+use crate::reach::StoreHandle;
 use crate::text::count;
 use crate::wire::{Damage, DamageKind, Refusal, Repaired};
 use clap::Args;
@@ -26,7 +26,7 @@ pub struct Repair {
     /// Topics to check (default: all).
     topics: Vec<String>,
     #[command(flatten)]
-    how: How,
+    mode: RepairMode,
     /// Segments to read in parallel, 1 to 64 (default: 4 per core).
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
@@ -37,7 +37,7 @@ pub struct Repair {
 
 #[derive(Clone, Copy, Debug, Args)]
 #[group(required = true, multiple = false)]
-struct How {
+struct RepairMode {
     /// Report damage and planned repairs without changing anything.
     #[arg(long)]
     plan: bool,
@@ -90,9 +90,9 @@ struct Plan {
 
 impl Repair {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
-        let (found, from_backup) = self.look(cli)?;
+        let (found, from_backup) = self.find_damage(cli)?;
         let mut plan = plan(found, &crate::metadata::read(cli.root()?)?.state);
-        (plan.applied, plan.from_backup) = (self.how.apply && !from_backup.is_empty(), from_backup);
+        (plan.applied, plan.from_backup) = (self.mode.apply && !from_backup.is_empty(), from_backup);
         let bucket = cli.settings().ok().and_then(|settings| settings.bucket().cloned());
         let lost_keys = bucket.map(|bucket| super::bucket::lost_keys(&*bucket, cli.root()?));
         // Local repairs go on without the bucket.
@@ -104,32 +104,32 @@ impl Repair {
             let why = "the backup has no intact copy of it; try another, or rebuild it without --from";
             planned.refused = Some(OpsError::new(Exit::Refused, "no_snapshot", why).refusal());
         }
-        if self.how.apply && !plan.is_empty() {
+        if self.mode.apply && !plan.is_empty() {
             plan.apply(cli, lost_keys.is_some())?;
             plan.keys = key_usage::problems(cli, cli.root()?, &self.topics)?;
         }
         print(cli, &plan)?;
-        Ok(if plan.is_left_to_look_at() { Exit::Found } else { Exit::Well })
+        Ok(if plan.has_remaining_problems() { Exit::Found } else { Exit::Well })
     }
 
     /// Finds the damage. Also returns the segments that come from the backup, which it takes with `--apply`.
-    fn look(&self, cli: &Cli) -> Result<(Looked, Vec<String>), OpsError> {
+    fn find_damage(&self, cli: &Cli) -> Result<(ScanReport, Vec<String>), OpsError> {
         let root = cli.root()?;
-        let _lock = (self.from.is_some() && self.how.apply).then(|| repair_from::lock(root)).transpose()?;
-        let mut found = look(cli, root, &self.topics, self.jobs, None)?;
+        let _lock = (self.from.is_some() && self.mode.apply).then(|| repair_from::lock(root)).transpose()?;
+        let mut found = verify_segments(cli, root, &self.topics, self.jobs, None)?;
         let Some(backup) = &self.from else { return Ok((found, Vec::new())) };
         let copies = Copies::find(root, backup, &found.damage.iter().map(|damage| &*damage.segment).collect())?;
         let names = copies.names();
-        if self.how.apply && !names.is_empty() {
+        if self.mode.apply && !names.is_empty() {
             copies.apply(root)?;
-            return Ok((look(cli, root, &self.topics, self.jobs, None)?, names));
+            return Ok((verify_segments(cli, root, &self.topics, self.jobs, None)?, names));
         }
         found.damage.retain(|damage| !names.contains(&damage.segment));
         Ok((found, names))
     }
 }
 
-fn plan(found: Looked, state: &State) -> Plan {
+fn plan(found: ScanReport, state: &State) -> Plan {
     let uploaded = state.records().filter(|(_, record)| record.tier.location == Location::Both);
     let uploaded = BTreeSet::from_iter(uploaded.map(|(segment, _)| directory_name(&segment).to_string()));
     let mut plan = Plan { manifest: found.manifest, journal: found.journal, keys: found.keys, ..Plan::default() };
@@ -150,7 +150,7 @@ impl Plan {
         self.segments.is_empty() && self.manifest.is_empty() && self.journal.is_empty() && self.keys.is_empty()
     }
 
-    fn is_left_to_look_at(&self) -> bool {
+    fn has_remaining_problems(&self) -> bool {
         let is_left = |planned: &Planned| planned.repaired.is_none();
         self.segments.values().any(is_left)
             || !(self.applied || self.from_backup.is_empty())
@@ -162,14 +162,14 @@ impl Plan {
     /// Requests the repairs one at a time. The store verifies each segment again, since only it knows about concurrent
     /// changes.
     fn apply(&mut self, cli: &Cli, has_bucket: bool) -> Result<(), OpsError> {
-        let reach = Reach::open(cli)?;
+        let handle = StoreHandle::open(cli)?;
         if has_bucket && !self.keys.is_empty() {
-            self.keys_restored = reach.perform(Operation::RestoreKeys {})?;
+            self.keys_restored = handle.perform(Operation::RestoreKeys {})?;
         }
         for (name, planned) in
             self.segments.iter_mut().filter(|(_, planned)| planned.step != Step::Nothing && planned.refused.is_none())
         {
-            match reach.ask::<Repaired>(Ask::Repair { segment: name.clone() }) {
+            match handle.request::<Repaired>(AdminRequest::Repair { segment: name.clone() }) {
                 Ok(repaired) => planned.repaired = Some(repaired),
                 // A rejected repair does not stop the others.
                 Err(error) if error.exit == Exit::Refused || planned.step == Step::Download => {
@@ -178,13 +178,13 @@ impl Plan {
                 Err(error) => return Err(error),
             }
         }
-        reach.wait_for_removal();
+        handle.wait_for_removal();
         self.applied = true;
-        self.manifest_rewritten = matches!(reach, Reach::Own(_));
-        if let Reach::Own(desk) = &reach {
-            self.journal_replayed = !desk.store.report().warnings.iter().any(|line| is_about_journal(line));
+        self.manifest_rewritten = matches!(handle, StoreHandle::Local(_));
+        if let StoreHandle::Local(service) = &handle {
+            self.journal_replayed = !service.store.report().warnings.iter().any(|line| is_about_journal(line));
         }
-        reach.close()
+        handle.close()
     }
 }
 

@@ -1,7 +1,7 @@
 //! `restamp`: corrects a future seal time, which would delay expiry.
 
-use super::ask;
-use crate::ask::Ask;
+use super::run_request;
+use crate::ask::AdminRequest;
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::wire::Done;
@@ -16,6 +16,6 @@ pub struct Restamp {
 
 impl Restamp {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
-        ask::<Done>(cli, Ask::Restamp { segment: self.segment.clone() }).map(|_| Exit::Well)
+        run_request::<Done>(cli, AdminRequest::Restamp { segment: self.segment.clone() }).map(|_| Exit::Well)
     }
 }

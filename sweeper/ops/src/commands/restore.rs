@@ -1,15 +1,15 @@
 //! `restore`: creates a store from a snapshot or a bucket.
 
 use super::expiring::Expiring;
-use super::look::{Looked, look};
+use super::look::{ScanReport, verify_segments};
 use super::restore_node::NodeSource;
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
-use crate::reach::{Reach, sized_for, with_last_run};
+use crate::reach::{StoreHandle, sized_for, with_last_run};
 use crate::restoring::{Restored, restore};
 use crate::settings::{BAD_REMOTE, Settings};
-use crate::wire::{Damage, DamageKind, Needed, WithRemote};
+use crate::wire::{Damage, DamageKind, RequiredSegments, WithRemote};
 use clap::Args;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -55,9 +55,9 @@ pub(super) struct Part<'a> {
 }
 
 #[derive(serde::Serialize)]
-pub(super) struct Report {
+pub(super) struct RestoreReport {
     #[serde(flatten)]
-    restored: WithRemote<Restored, Needed>,
+    restored: WithRemote<Restored, RequiredSegments>,
     pub not_restored: Vec<String>,
     #[serde(skip)]
     pub is_whole: bool,
@@ -67,7 +67,7 @@ pub(super) struct Report {
     expiring: Expiring,
 }
 
-impl std::fmt::Display for Report {
+impl std::fmt::Display for RestoreReport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.restored.fmt(f)?;
         self.not_restored.iter().try_for_each(|line| writeln!(f, "not restored: {line}"))?;
@@ -109,7 +109,7 @@ impl Restore {
     }
 }
 
-impl Report {
+impl RestoreReport {
     pub fn print(&self, cli: &Cli) -> Result<Exit, OpsError> {
         print(cli, self)?;
         self.hint.filter(|_| !cli.json).inspect(|hint| eprintln!("{hint}"));
@@ -123,7 +123,7 @@ impl Part<'_> {
         &self,
         cli: &Cli,
         complete: impl FnOnce(&Settings) -> Result<(), OpsError>,
-    ) -> Result<Report, OpsError> {
+    ) -> Result<RestoreReport, OpsError> {
         let (mut settings, is_url) = (cli.settings()?, self.source.contains("://"));
         let from = match self.source.contains('/') {
             true => Path::new(self.source).to_owned(),
@@ -154,7 +154,7 @@ impl Part<'_> {
         let expiring = self.open_once(cli, &settings, &from)?;
         let picture = View::open(self.to)?.read()?;
         let report = Restored { segments: picture.logs.iter().map(|log| log.segments.len() as u64).sum(), ..report };
-        let remote = Needed::of(&picture);
+        let remote = RequiredSegments::of(&picture);
         let bucket = settings.bucket().filter(|_| remote.is_some());
         let mut not_restored =
             bucket.map(|bucket| super::bucket::missing(&**bucket, &picture.state)).unwrap_or_default();
@@ -169,7 +169,7 @@ impl Part<'_> {
                 "Logs continue after their last uploaded record. Later offsets of the lost store will be used again.",
             ),
         });
-        Ok(Report { restored: WithRemote { report, remote }, not_restored, is_whole, hint, expiring })
+        Ok(RestoreReport { restored: WithRemote { report, remote }, not_restored, is_whole, hint, expiring })
     }
 
     /// Opening proves that the store works, and rewrites a damaged manifest copy.
@@ -178,18 +178,18 @@ impl Part<'_> {
         LastRun::copy(store.unwrap_or(from), self.to);
         let knows_defaults = cli.config.is_some() || LastRun::read(self.to).is_some();
         let settings = with_last_run(cli, settings.clone(), self.to);
-        let reach = Reach::open_files(self.to, &sized_for(cli, settings, self.to))?;
-        let Reach::Own(desk) = &reach else { unreachable!("it was opened here") };
+        let handle = StoreHandle::open_files(self.to, &sized_for(cli, settings, self.to))?;
+        let StoreHandle::Local(service) = &handle else { unreachable!("it was opened here") };
         if self.options.take_over && !self.source.contains("://") {
             if self.options.discard_newer {
-                tiering::take_over_discarding(&desk.store)
+                tiering::take_over_discarding(&service.store)
             } else {
-                tiering::take_over(&desk.store)
+                tiering::take_over(&service.store)
             }?;
         }
-        reach.note_restored(from)?;
-        let expiring = Expiring::check(desk, self.options.hold_retention, knows_defaults)?;
-        reach.close().map(|()| expiring)
+        handle.note_restored(from)?;
+        let expiring = Expiring::check(service, self.options.hold_retention, knows_defaults)?;
+        handle.close().map(|()| expiring)
     }
 
     fn restore_catalog(&self, settings: &Settings) -> Result<Restored, OpsError> {
@@ -205,7 +205,7 @@ impl Part<'_> {
     fn restore_snapshot(&self, cli: &Cli, from: &Path) -> Result<Restored, OpsError> {
         let mut restored = restore(from, self.to)?;
         // Verify the copy rather than the source, and do so before recovery can change it.
-        let Looked { damage, mut keys, .. } = look(cli, self.to, &[], None, None)?;
+        let ScanReport { damage, mut keys, .. } = verify_segments(cli, self.to, &[], None, None)?;
         keys.retain(|problem| !restored.manifest.contains(problem));
         restored.manifest.extend(keys);
         restored.damage = damage;

@@ -6,7 +6,7 @@ use crate::cli::Cli;
 use crate::desk::{OnDrive, actor};
 use crate::error::{Exit, OpsError};
 use crate::print::{print, print_json, print_text};
-use crate::reach::{Reach, at_present_drive, sized_for};
+use crate::reach::{StoreHandle, at_present_drive, sized_for};
 use crate::restoring::{is_unused, make_root, restore, sync};
 use crate::settings::Settings;
 use crate::text::{count, escaped};
@@ -211,20 +211,20 @@ impl NodeSource {
         let settings = cli.settings()?;
         create_empty(settings.options().configure(|config| config.root.clone_from(to)), record.store)?;
         import(&settings)?;
-        let reach = Reach::open_files(to, &sized_for(cli, settings, to))?;
+        let handle = StoreHandle::open_files(to, &sized_for(cli, settings, to))?;
         if options.hold_retention {
-            reach.ask::<Done>(crate::ask::Ask::DefinePolicy {
+            handle.request::<Done>(crate::ask::AdminRequest::DefinePolicy {
                 name: strandline::policy::RETENTION_HOLD.to_owned(),
                 fields: Default::default(),
             })?;
         }
-        reach.note_restored(Path::new(&options.snapshot))?;
+        handle.note_restored(Path::new(&options.snapshot))?;
         let partitions = count(moved.values().map(Vec::len).sum::<usize>() as u64, "partition");
         print(
             cli,
             &Done { done: format!("restored {partitions} of drive {number} to {}", to.display()), unaudited: None },
         )?;
-        reach.close().map(|()| Exit::Well)
+        handle.close().map(|()| Exit::Well)
     }
 
     /// The partitions that are now on drive `number` but on other drives in this source, keyed by the source's part.
@@ -252,11 +252,11 @@ fn mark(directory: &Path, is_incomplete: bool) -> Result<(), OpsError> {
 /// Copies partitions from another drive's snapshot into the store at `to`.
 fn import(cli: &Cli, settings: &Settings, source: &str, to: &Path, logs: &[LogId]) -> Result<(), OpsError> {
     let donor = to.join(DONOR_DIRECTORY);
-    let open = |root: &Path| Reach::open_files(root, &sized_for(cli, settings.clone(), root));
+    let open = |root: &Path| StoreHandle::open_files(root, &sized_for(cli, settings.clone(), root));
     let copy = || {
         let target = open(to)?;
         let source = restore(Path::new(source), &donor).and_then(|_| open(&donor))?;
-        if let (Reach::Own(target), Reach::Own(source)) = (&target, &source) {
+        if let (StoreHandle::Local(target), StoreHandle::Local(source)) = (&target, &source) {
             target.node().import(source.node(), logs)?;
             if source.store.policies().stored().levels.fields > target.store.policies().stored().levels.fields {
                 target.store.policies().finalize(Gate::Bindings, &actor("cli"))?;

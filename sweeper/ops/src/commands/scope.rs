@@ -11,13 +11,13 @@ use std::path::{Path, PathBuf};
 use strandline_sweeper::node::Discovery;
 
 /// The directory of a drive.
-pub(super) struct Root {
+pub(super) struct DriveRoot {
     pub number: usize,
     pub path: PathBuf,
     is_present: bool,
 }
 
-impl Root {
+impl DriveRoot {
     pub fn require(&self) -> Result<&Path, OpsError> {
         let absent = || OpsError::new(Exit::Failed, "drive_offline", format!("drive {} is offline", self.number));
         self.is_present.then_some(&*self.path).ok_or_else(absent)
@@ -25,8 +25,8 @@ impl Root {
 }
 
 /// The drives of the node at `--root`, or `None` if that is a store of its own.
-pub(super) fn drives(cli: &Cli) -> Result<Option<Vec<Root>>, OpsError> {
-    let root = |(number, path, is_present): (usize, &Path, bool)| Root { number, path: path.to_owned(), is_present };
+pub(super) fn drives(cli: &Cli) -> Result<Option<Vec<DriveRoot>>, OpsError> {
+    let root = |(number, path, is_present): (usize, &Path, bool)| DriveRoot { number, path: path.to_owned(), is_present };
     Ok(Discovery::of(cli.root()?)?.map(|found| found.drives().map(root).collect()))
 }
 
@@ -92,12 +92,12 @@ pub(super) fn dispatch(cli: &Cli, run: fn(&Cli) -> Result<Exit, OpsError>) -> Re
 /// Runs a command with `--all-drives`. Its JSON has the same form for any number of drives.
 pub(super) fn on_all(cli: &Cli, run: impl Fn(&Cli) -> Result<Exit, OpsError>) -> Result<Exit, OpsError> {
     let cli = &crate::reach::at_present_drive(cli);
-    let only = Root { number: 0, path: cli.root()?.to_owned(), is_present: true };
+    let only = DriveRoot { number: 0, path: cli.root()?.to_owned(), is_present: true };
     on_each(cli, &drives(cli)?.unwrap_or(vec![only]), run)
 }
 
 /// Runs the command on each drive. Returns the highest exit code of the drives that it applies to.
-fn on_each(cli: &Cli, drives: &[Root], run: impl Fn(&Cli) -> Result<Exit, OpsError>) -> Result<Exit, OpsError> {
+fn on_each(cli: &Cli, drives: &[DriveRoot], run: impl Fn(&Cli) -> Result<Exit, OpsError>) -> Result<Exit, OpsError> {
     let mut exits = Vec::new();
     let mut documents = Vec::new();
     for drive in drives {
@@ -110,7 +110,7 @@ fn on_each(cli: &Cli, drives: &[Root], run: impl Fn(&Cli) -> Result<Exit, OpsErr
                 String::new(),
             ),
         };
-        let unconcerned =
+        let not_applicable =
             result.as_ref().err().filter(|error| ["no_such_topic", "nothing_held"].contains(&&*error.code));
         match &result {
             _ if cli.json => {}
@@ -118,7 +118,7 @@ fn on_each(cli: &Cli, drives: &[Root], run: impl Fn(&Cli) -> Result<Exit, OpsErr
             Err(error) => _ = error.tell(false),
             Ok(_) => {}
         }
-        exits.extend(unconcerned.is_none().then(|| result.as_ref().map_or_else(|error| error.exit, |exit| *exit)));
+        exits.extend(not_applicable.is_none().then(|| result.as_ref().map_or_else(|error| error.exit, |exit| *exit)));
         let output = Vec::from_iter(output.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()));
         documents.push(OnDrive::new(drive.number, &drive.path, result.map(|_| output)));
     }

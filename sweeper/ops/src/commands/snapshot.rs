@@ -1,14 +1,14 @@
 //! `snapshot`: takes and lists snapshots.
 
 use super::key_usage;
-use crate::ask::Ask;
+use crate::ask::AdminRequest;
 use crate::cli::Cli;
 use crate::desk::{OnDrive, Operation};
 use crate::error::{Exit, OpsError, exit_of};
 use crate::print::{print, print_json, print_text, titled};
-use crate::reach::{Reach, check_store};
+use crate::reach::{StoreHandle, check_store};
 use crate::text::{bytes, escaped, escaped_lines, instant};
-use crate::wire::{Needed, SnapshotTaken, WithRemote};
+use crate::wire::{RequiredSegments, SnapshotTaken, WithRemote};
 use clap::Subcommand;
 use serde::Serialize;
 use std::fmt;
@@ -45,7 +45,7 @@ struct Taken {
 
 /// One row of `snapshot list`.
 #[derive(Debug, Serialize)]
-struct Listed {
+struct ListedSnapshot {
     name: String,
     /// False for the remains of an unfinished snapshot.
     is_whole: bool,
@@ -58,25 +58,25 @@ struct Listed {
     /// Problems with the manifest or identity files. Segments are not read.
     damage: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    remote: Option<Needed>,
+    remote: Option<RequiredSegments>,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
-struct All(Vec<Listed>);
+struct SnapshotList(Vec<ListedSnapshot>);
 
 impl SnapshotCommand {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
         match self {
             SnapshotCommand::Take { name } => {
-                let reach = Reach::open(cli)?;
-                let snapshot: SnapshotTaken = reach.ask(Ask::TakeSnapshot { name: name.clone() })?;
+                let handle = StoreHandle::open(cli)?;
+                let snapshot: SnapshotTaken = handle.request(AdminRequest::TakeSnapshot { name: name.clone() })?;
                 // A client of the admin socket may have no access to the files.
                 let path = cli.root()?.join(&snapshot.path);
                 let picture = strandline::view::View::open(&path).and_then(|view| view.read());
                 let taken = Taken { snapshot, keys: key_usage::problems(cli, &path, &[]).unwrap_or_default() };
-                print(cli, &WithRemote { report: &taken, remote: picture.ok().as_ref().and_then(Needed::of) })?;
-                reach.close()?;
+                print(cli, &WithRemote { report: &taken, remote: picture.ok().as_ref().and_then(RequiredSegments::of) })?;
+                handle.close()?;
                 Ok(if taken.snapshot.is_complete() && taken.keys.is_empty() { Exit::Well } else { Exit::Found })
             }
             SnapshotCommand::List => {
@@ -92,8 +92,8 @@ impl SnapshotCommand {
 
 /// Takes a snapshot of every drive, with the same topics in all.
 pub(super) fn take_all(cli: &Cli, name: &str) -> Result<Exit, OpsError> {
-    let reach = Reach::open_any_drive(cli)?;
-    let drives: Vec<OnDrive<SnapshotTaken>> = reach.perform(Operation::SnapshotNode { name: name.to_owned() })?;
+    let handle = StoreHandle::open_any_drive(cli)?;
+    let drives: Vec<OnDrive<SnapshotTaken>> = handle.perform(Operation::SnapshotNode { name: name.to_owned() })?;
     let describe = |drive: &OnDrive<SnapshotTaken>| {
         let outcome = drive
             .result
@@ -111,51 +111,51 @@ pub(super) fn take_all(cli: &Cli, name: &str) -> Result<Exit, OpsError> {
         (_, Some(taken)) if taken.is_complete() => Exit::Well,
         _ => Exit::Found,
     };
-    reach.close().map(|()| drives.iter().map(exit).max_by_key(|exit| *exit as u8).unwrap_or(Exit::Well))
+    handle.close().map(|()| drives.iter().map(exit).max_by_key(|exit| *exit as u8).unwrap_or(Exit::Well))
 }
 
-fn list(all: &Path) -> Result<All, OpsError> {
+fn list(all: &Path) -> Result<SnapshotList, OpsError> {
     let failed = |error: io::Error| OpsError::new(Exit::Failed, "unreadable", format!("{}: {error}", all.display()));
     let entries = match fs::read_dir(all) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(All(Vec::new())),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(SnapshotList(Vec::new())),
         entries => entries.map_err(failed)?,
     };
     let mut listed = Vec::new();
     for entry in entries {
-        listed.push(look(&entry.map_err(failed)?.path()).map_err(failed)?);
+        listed.push(inspect(&entry.map_err(failed)?.path()).map_err(failed)?);
     }
     listed.sort_by(|one, other| (one.taken_at_ms, &one.name).cmp(&(other.taken_at_ms, &other.name)));
-    Ok(All(listed))
+    Ok(SnapshotList(listed))
 }
 
-fn look(place: &Path) -> io::Result<Listed> {
-    let marker = fs::metadata(place.join(SNAPSHOT_FILE)).and_then(|marker| marker.modified()).ok();
+fn inspect(directory: &Path) -> io::Result<ListedSnapshot> {
+    let marker = fs::metadata(directory.join(SNAPSHOT_FILE)).and_then(|marker| marker.modified()).ok();
     let taken_at_ms = marker.and_then(|at| at.duration_since(UNIX_EPOCH).ok()).map(|at| at.as_millis() as u64);
-    let picture = crate::metadata::read(place);
+    let picture = crate::metadata::read(directory);
     let damage = match &picture {
         Ok(picture) => picture.damage.clone(),
         Err(error) => marker.iter().map(|_| error.to_string()).collect(),
     };
     let segments = || picture.iter().flat_map(|picture| &picture.logs).flat_map(|log| &log.segments);
-    Ok(Listed {
-        name: place.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+    Ok(ListedSnapshot {
+        name: directory.file_name().unwrap_or_default().to_string_lossy().into_owned(),
         is_whole: picture.is_ok(),
-        remote: picture.as_ref().ok().and_then(Needed::of),
+        remote: picture.as_ref().ok().and_then(RequiredSegments::of),
         damage,
         taken_at_ms,
         segments: segments().count() as u64,
         logical_bytes: segments().filter_map(|segment| segment.logical_bytes).sum(),
-        held_bytes: held(place)?,
+        held_bytes: exclusive_bytes(directory)?,
     })
 }
 
 /// The bytes allocated to files below `path` that have no other hard link.
-fn held(path: &Path) -> io::Result<u64> {
+fn exclusive_bytes(path: &Path) -> io::Result<u64> {
     let metadata = fs::symlink_metadata(path)?;
     if !metadata.is_dir() {
         return Ok(if metadata.nlink() > 1 { 0 } else { metadata.blocks() * 512 });
     }
-    fs::read_dir(path)?.map(|entry| held(&entry?.path())).sum()
+    fs::read_dir(path)?.map(|entry| exclusive_bytes(&entry?.path())).sum()
 }
 
 impl fmt::Display for Taken {
@@ -165,7 +165,7 @@ impl fmt::Display for Taken {
     }
 }
 
-impl fmt::Display for All {
+impl fmt::Display for SnapshotList {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0.is_empty() {
             return writeln!(f, "no snapshots");

@@ -1,12 +1,12 @@
 //! `topic` and `seal`: create and delete topics, and seal a log.
 
 use super::prompt;
-use crate::ask::Ask;
+use crate::ask::AdminRequest;
 use crate::cli::Cli;
 use crate::desk::{self, Operation};
 use crate::error::{Exit, OpsError};
 use crate::print::print;
-use crate::reach::Reach;
+use crate::reach::StoreHandle;
 use crate::text::{any_count, bytes, count};
 use crate::topic_text::show;
 use crate::wire::{Done, Topics};
@@ -94,9 +94,9 @@ impl Seal {
 
 /// Closes the store again, so that it is not locked while the user decides.
 fn describe_loss(cli: &Cli, name: &str) -> Result<String, OpsError> {
-    let (shown, reach) = (show(&desk::topic(name)?), Reach::open(cli)?);
-    let Topics { topics } = reach.ask(Ask::Topics {})?;
-    reach.close()?;
+    let (shown, handle) = (show(&desk::topic(name)?), StoreHandle::open(cli)?);
+    let Topics { topics } = handle.request(AdminRequest::Topics {})?;
+    handle.close()?;
     let topic = topics.iter().find(|topic| topic.topic == shown).ok_or_else(|| desk::no_such_topic(name))?;
     let (partitions, size) = (count(topic.ranges.len() as u64, "partition"), bytes(topic.logical_bytes()));
     let key =
@@ -110,8 +110,8 @@ fn describe_loss(cli: &Cli, name: &str) -> Result<String, OpsError> {
 }
 
 pub(super) fn perform(cli: &Cli, operation: Operation) -> Result<Exit, OpsError> {
-    let reach = Reach::open(cli)?;
-    print(cli, &reach.perform::<Done>(operation)?)?;
-    reach.wait_for_removal();
-    reach.close().map(|()| Exit::Well)
+    let handle = StoreHandle::open(cli)?;
+    print(cli, &handle.perform::<Done>(operation)?)?;
+    handle.wait_for_removal();
+    handle.close().map(|()| Exit::Well)
 }

@@ -1,7 +1,7 @@
 //! `trim`: deletes the oldest records of a log.
 
-use super::{ask, prompt};
-use crate::ask::Ask;
+use super::{prompt, run_request};
+use crate::ask::AdminRequest;
 use crate::cli::Cli;
 use crate::desk;
 use crate::error::{Exit, OpsError};
@@ -34,7 +34,7 @@ impl Trim {
         if !yes && stdin().is_terminal() && is_compact_only(cli, &topic)? {
             prompt::confirm("This topic is compacted, so its oldest records may hold the latest value of their keys.")?;
         }
-        ask::<Done>(cli, Ask::Trim { topic, range, before }).map(|_| Exit::Well)
+        run_request::<Done>(cli, AdminRequest::Trim { topic, range, before }).map(|_| Exit::Well)
     }
 }
 

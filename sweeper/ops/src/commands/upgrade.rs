@@ -1,7 +1,7 @@
 //! `upgrade`: finalizes an upgrade. This is irreversible, so `--finalize` is required.
 
-use super::ask;
-use crate::ask::Ask;
+use super::run_request;
+use crate::ask::AdminRequest;
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::wire::Done;
@@ -17,6 +17,6 @@ pub struct Upgrade {
 
 impl Upgrade {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        ask::<Done>(cli, Ask::Finalize {}).map(|_| Exit::Well)
+        run_request::<Done>(cli, AdminRequest::Finalize {}).map(|_| Exit::Well)
     }
 }

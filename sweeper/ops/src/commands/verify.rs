@@ -1,6 +1,6 @@
 //! `verify`: checks segments, journals and the manifest for corruption.
 
-use super::look::{Looked, look};
+use super::look::{ScanReport, verify_segments};
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
@@ -11,7 +11,7 @@ use std::fmt;
 use std::time::Instant;
 
 /// The minimum duration for which the time and rate are printed.
-const TOLD_MS: u64 = 1_000;
+const RATE_SHOWN_AFTER_MS: u64 = 1_000;
 
 /// Arguments of `verify`.
 #[derive(Clone, Debug, Args)]
@@ -30,7 +30,7 @@ pub struct Verify {
 #[derive(Clone, Debug, Serialize)]
 struct Verified {
     #[serde(flatten)]
-    found: Looked,
+    found: ScanReport,
     took_ms: u64,
 }
 
@@ -38,8 +38,8 @@ impl Verify {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
         let began = Instant::now();
         let bucket = self.remote.then(|| super::restore::bucket_of(&cli.settings()?, "--remote")).transpose()?;
-        let found = look(cli, cli.root()?, &self.topics, self.jobs, bucket.as_ref())?;
-        let exit = if found.is_well() { Exit::Well } else { Exit::Found };
+        let found = verify_segments(cli, cli.root()?, &self.topics, self.jobs, bucket.as_ref())?;
+        let exit = if found.is_intact() { Exit::Well } else { Exit::Found };
         print(cli, &Verified { found, took_ms: began.elapsed().as_millis().try_into().unwrap_or(u64::MAX) })?;
         Ok(exit)
     }
@@ -59,14 +59,14 @@ impl fmt::Display for Verified {
         let (segments, batches) = (count(found.segments, "segment"), count(found.batches, "batch"));
         write!(f, "{segments}, {batches}, {}", bytes(found.bytes))?;
         // The rate of a short run is not representative of the drive.
-        if *took_ms >= TOLD_MS {
+        if *took_ms >= RATE_SHOWN_AFTER_MS {
             let rate = u128::from(found.bytes) * 1_000 / u128::from(*took_ms);
             write!(f, " in {} ({} a second)", duration(took_ms - took_ms % 100), bytes(rate as u64))?;
         }
         if found.gone > 0 {
             write!(f, "; {} deleted or rewritten during the scan", count(found.gone, "segment"))?;
         }
-        writeln!(f, ": {}", if found.is_well() { "all is well" } else { "damaged" })?;
+        writeln!(f, ": {}", if found.is_intact() { "all is well" } else { "damaged" })?;
         if found.remote_skipped > 0 {
             writeln!(f, "not read: {} in the bucket only; use --remote", count(found.remote_skipped, "segment"))?;
         }

@@ -1,6 +1,6 @@
 //! Data for the dashboard's topic and group pages.
 
-use crate::desk::{ConsumerLag, Desk, Group, GroupMember, no_such_group};
+use crate::desk::{ConsumerLag, AdminService, Group, GroupMember, no_such_group};
 use crate::error::OpsError;
 use crate::wire;
 use serde::Serialize;
@@ -29,11 +29,11 @@ pub(crate) struct GroupPage {
     partitions: Vec<ConsumerLag>,
 }
 
-pub(crate) fn topic(desk: &Desk, name: &str) -> Result<TopicPage, OpsError> {
-    let topic = desk.topic(name)?;
-    let mut lags = desk.consumers();
+pub(crate) fn topic(service: &AdminService, name: &str) -> Result<TopicPage, OpsError> {
+    let topic = service.topic(name)?;
+    let mut lags = service.consumers();
     lags.retain(|lag| lag.topic == topic.topic);
-    let mut groups = desk.groups(&lags);
+    let mut groups = service.groups(&lags);
     groups.retain(|group| group.partitions > 0 || group.lag > 0);
     let partitions = topic.ranges.into_iter().map(|log| Partition {
         partition: log.range,
@@ -43,14 +43,14 @@ pub(crate) fn topic(desk: &Desk, name: &str) -> Result<TopicPage, OpsError> {
         bytes: log.segments.iter().map(|segment| segment.logical_bytes).sum(),
         failed: log.failed,
     });
-    Ok(TopicPage { partitions: partitions.collect(), settings: desk.topic_policy(name)?, groups })
+    Ok(TopicPage { partitions: partitions.collect(), settings: service.topic_policy(name)?, groups })
 }
 
-pub(crate) fn group(desk: &Desk, name: &str) -> Result<GroupPage, OpsError> {
-    let mut partitions = desk.consumers();
+pub(crate) fn group(service: &AdminService, name: &str) -> Result<GroupPage, OpsError> {
+    let mut partitions = service.consumers();
     partitions.retain(|lag| lag.group == name);
-    if desk.groups(&partitions).iter().all(|group| group.group != name) {
+    if service.groups(&partitions).iter().all(|group| group.group != name) {
         return Err(no_such_group(name));
     }
-    Ok(GroupPage { members: desk.application.iter().flat_map(|broker| broker.members(name)).collect(), partitions })
+    Ok(GroupPage { members: service.application.iter().flat_map(|broker| broker.members(name)).collect(), partitions })
 }

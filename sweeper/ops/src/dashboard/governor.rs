@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_without_room_is_told_before_anything_else() {
+    fn low_free_space_takes_precedence_over_other_states() {
         let busy = Removed { waiting: 3, ..Removed::default() };
         let state = |removal: &Removed, stage, held_back| {
             Governor::of(removal, &Pressure { stage, ..Pressure::default() }, held_back).state

@@ -37,18 +37,18 @@ impl Horizon {
     pub(super) fn add(&mut self, info: &LogInfo, explained: &LogExplained, now_ms: u64) {
         let by_size = explained.effective.max_bytes.value.is_some();
         let sizes: HashMap<Seq, u64> = info.segments.iter().map(|segment| (segment.seq, segment.byte_size)).collect();
-        for told in &explained.segments {
-            let bytes = sizes.get(&told.segment.seq).copied().unwrap_or_default();
+        for entry in &explained.segments {
+            let bytes = sizes.get(&entry.segment.seq).copied().unwrap_or_default();
             if bytes == 0 {
                 continue;
             }
-            let latest_ms = told.window.latest_ms;
-            *self.place(&told.fate, (told.window.earliest_ms, latest_ms), by_size, now_ms) += bytes;
+            let latest_ms = entry.window.latest_ms;
+            *self.category(&entry.fate, (entry.window.earliest_ms, latest_ms), by_size, now_ms) += bytes;
             self.next_ms = [self.next_ms, latest_ms].into_iter().flatten().min();
         }
     }
 
-    fn place(&mut self, fate: &Fate, window: (Option<u64>, Option<u64>), by_size: bool, now_ms: u64) -> &mut u64 {
+    fn category(&mut self, fate: &Fate, window: (Option<u64>, Option<u64>), by_size: bool, now_ms: u64) -> &mut u64 {
         let left_ms = window.1.map(|latest_ms| latest_ms.saturating_sub(now_ms));
         match (fate, window.0, left_ms) {
             (Fate::Expire(_), ..) => &mut self.due,

@@ -9,4 +9,4 @@ pub mod passes;
 
 pub use overview::Overview;
 pub use page::page;
-pub use passes::PassTold;
+pub use passes::{PassTold, WorkerStatus};

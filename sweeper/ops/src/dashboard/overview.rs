@@ -2,10 +2,10 @@
 
 use super::governor::Governor;
 use super::horizon::Horizon;
-use super::passes::{self, PassTold};
-use crate::desk::Desk;
+use super::passes::{self, WorkerStatus};
+use crate::desk::AdminService;
 use crate::error::{Exit, OpsError};
-use crate::http::Fresh;
+use crate::http::ResponseCache;
 use crate::topic_text;
 use crate::wire::Orphan;
 use axum::body::Bytes;
@@ -19,24 +19,24 @@ use strandline_sweeper::decide::{LogExplained, Setting};
 use strandline_sweeper::series::{Beat, Pulse, Throughput};
 
 /// How long a response is cached.
-const FRESH: Duration = Duration::from_secs(2);
+const CACHE_TTL: Duration = Duration::from_secs(2);
 
 /// The most orphans that are listed.
 const ORPHANS_MAX: usize = 200;
 const CONSUMERS_MAX: usize = 20;
 
 /// The number of samples that cover the last minute.
-const BEATS_OF_A_MINUTE: usize = 6;
+const SAMPLES_PER_MINUTE: usize = 6;
 
 /// Produces the dashboard's data and caches it for two seconds.
 #[derive(Debug)]
 pub struct Overview {
     pulse: Arc<Pulse>,
-    last: Fresh,
+    cache: ResponseCache,
 }
 
 #[derive(Serialize)]
-struct Told<'a> {
+struct OverviewResponse<'a> {
     at_ms: u64,
     backend: &'a str,
     warnings: Vec<String>,
@@ -51,23 +51,23 @@ struct Told<'a> {
     damaged: u64,
     beats: &'a [Beat],
     throughput: Vec<Throughput>,
-    passes: Vec<PassTold>,
+    passes: Vec<WorkerStatus>,
     orphans: Vec<Orphan>,
     orphans_in_all: usize,
     trash_bytes: u64,
-    topics: Vec<TopicTold>,
+    topics: Vec<TopicSummary>,
     consumers: Vec<crate::desk::ConsumerLag>,
     groups: Vec<crate::desk::Group>,
     groups_in_all: usize,
     drives: Vec<strandline_sweeper::node::DriveInfo>,
-    policies: Vec<PolicyTold<'a>>,
+    policies: Vec<PolicySummary<'a>>,
     global: Fields,
     #[serde(skip_serializing_if = "Option::is_none")]
     remote: Option<crate::wire::Tiers>,
 }
 
 #[derive(Default, Serialize)]
-struct TopicTold {
+struct TopicSummary {
     topic: String,
     policy: Option<String>,
     is_undefined: bool,
@@ -76,21 +76,21 @@ struct TopicTold {
     failed: usize,
     bytes: u64,
     file_bytes: u64,
-    max_age_ms: Option<Origined>,
-    max_bytes: Option<Origined>,
+    max_age_ms: Option<EffectiveLimit>,
+    max_bytes: Option<EffectiveLimit>,
     cleanup: String,
     horizon: Option<Horizon>,
 }
 
 /// An effective limit and its origin. `None` means off.
 #[derive(Clone, Serialize)]
-struct Origined {
+struct EffectiveLimit {
     value: Option<u64>,
     origin: String,
 }
 
 #[derive(Serialize)]
-struct PolicyTold<'a> {
+struct PolicySummary<'a> {
     name: &'a str,
     fields: Fields,
     topics: usize,
@@ -100,48 +100,48 @@ impl Overview {
     /// Creates an overview with an empty cache.
     #[must_use]
     pub fn new(pulse: Arc<Pulse>) -> Overview {
-        Overview { pulse, last: Fresh::new(FRESH) }
+        Overview { pulse, cache: ResponseCache::new(CACHE_TTL) }
     }
 
     /// Returns the overview as JSON. Blocks while querying the store.
     ///
     /// # Errors
     /// The store, or the application that keeps its policy bindings, is unavailable.
-    pub fn read(&self, desk: &Desk) -> Result<Bytes, OpsError> {
-        self.last.read(|| self.read_now(desk).map(Bytes::from))
+    pub fn read(&self, service: &AdminService) -> Result<Bytes, OpsError> {
+        self.cache.read(|| self.collect_json(service).map(Bytes::from))
     }
 
     /// Invalidates the cache.
     pub fn forget(&self) {
-        self.last.forget();
+        self.cache.invalidate();
     }
 
-    fn read_now(&self, desk: &Desk) -> Result<Vec<u8>, OpsError> {
-        let store = &desk.store;
+    fn collect_json(&self, service: &AdminService) -> Result<Vec<u8>, OpsError> {
+        let store = &service.store;
         let (now_ms, counters, room) = (store.now().wall_ms, store.counters(), store.pressure());
         let policies =
-            desk.node().policies().map_err(|error| unsaid(strandline::AuditedRefusal::code(&error), &error))?;
-        let waiting = store.held_orphans().map_err(|error| unsaid("overloaded", &error))?;
+            service.node().policies().map_err(|error| unavailable(strandline::AuditedRefusal::code(&error), &error))?;
+        let waiting = store.held_orphans().map_err(|error| unavailable("overloaded", &error))?;
         let beats = self.pulse.beats();
-        let held_back = beats.iter().rev().take(BEATS_OF_A_MINUTE).map(|beat| beat.held_back).sum();
+        let held_back = beats.iter().rev().take(SAMPLES_PER_MINUTE).map(|beat| beat.held_back).sum();
         let capabilities = store.capabilities();
-        let shared = desk.clone();
+        let shared = service.clone();
         let mut logs = Vec::new();
         // An offline drive shows among the warnings.
-        for own in desk.node().on_each_drive(move |drive| Ok(shared.on(drive).explain_all())).into_iter().flatten() {
-            logs.extend(own.map_err(|skip| unsaid("overloaded", &skip))?);
+        for own in service.node().on_each_drive(move |drive| Ok(shared.on(drive).explain_all())).into_iter().flatten() {
+            logs.extend(own.map_err(|skip| unavailable("overloaded", &skip))?);
         }
-        let lags = desk.consumers();
-        let groups = desk.groups(&lags);
-        let told = Told {
+        let lags = service.consumers();
+        let groups = service.groups(&lags);
+        let summary = OverviewResponse {
             throughput: self.pulse.throughput(),
             groups_in_all: groups.len(),
             groups: groups.into_iter().take(CONSUMERS_MAX).collect(),
             consumers: lags.into_iter().take(CONSUMERS_MAX).collect(),
             at_ms: now_ms,
-            drives: desk.node().drives(),
+            drives: service.node().drives(),
             backend: &capabilities.backend,
-            warnings: desk.warnings_of(&logs, waiting.len()),
+            warnings: service.warnings_of(&logs, waiting.len()),
             room,
             spare_files: counters.spare_files,
             spare_bytes: counters.spare_bytes,
@@ -151,78 +151,78 @@ impl Overview {
             writes: store.write_status(),
             damaged: counters.scrub.damaged,
             beats: &beats,
-            passes: passes::of(desk),
+            passes: passes::of(service),
             orphans_in_all: waiting.len(),
             trash_bytes: waiting.iter().filter_map(|orphan| orphan.bytes).sum(),
             orphans: waiting.into_iter().take(ORPHANS_MAX).map(Orphan::of).collect(),
-            topics: topics(desk, &logs, &policies, now_ms),
+            topics: topics(service, &logs, &policies, now_ms),
             policies: defined(&policies),
             global: Fields::from(&policies.global),
-            remote: desk.last_tier_status().map(|status| crate::wire::Tiers::new(status, now_ms)),
+            remote: service.last_tier_status().map(|status| crate::wire::Tiers::new(status, now_ms)),
         };
-        serde_json::to_vec(&told).map_err(|error| OpsError::new(Exit::Failed, "broke_down", error.to_string()))
+        serde_json::to_vec(&summary).map_err(|error| OpsError::new(Exit::Failed, "broke_down", error.to_string()))
     }
 }
 
-fn unsaid(code: &str, error: &dyn std::error::Error) -> OpsError {
+fn unavailable(code: &str, error: &dyn std::error::Error) -> OpsError {
     OpsError::new(Exit::Refused, code, format!("the store's inventory is temporarily unavailable: {error}"))
 }
 
 /// Summarizes the topics, largest first, since those matter most when a disk is full.
-fn topics(desk: &Desk, logs: &[(LogInfo, LogExplained)], policies: &Policies, now_ms: u64) -> Vec<TopicTold> {
-    let mut topics = BTreeMap::<Topic, TopicTold>::new();
+fn topics(service: &AdminService, logs: &[(LogInfo, LogExplained)], policies: &Policies, now_ms: u64) -> Vec<TopicSummary> {
+    let mut topics = BTreeMap::<Topic, TopicSummary>::new();
     for (info, explained) in logs {
         let topic = topic_of(&mut topics, info, policies);
-        if desk.sweeper.is_some() {
+        if service.sweeper.is_some() {
             topic.explain(info, explained, now_ms);
         }
     }
-    if let Ok(catalog) = desk.node().catalog() {
+    if let Ok(catalog) = service.node().catalog() {
         let offline =
             catalog.topics().flat_map(|(_, entry)| entry.partitions.values()).filter(|log| !log.is_available());
         offline.for_each(|log| _ = topic_of(&mut topics, &log.offline_info(), policies));
     }
-    let mut topics: Vec<TopicTold> = topics.into_values().collect();
+    let mut topics: Vec<TopicSummary> = topics.into_values().collect();
     topics.sort_by_key(|topic| std::cmp::Reverse((topic.file_bytes, topic.bytes)));
     topics
 }
 
 /// Adds a log to its topic's summary and returns the summary.
-fn topic_of<'a>(topics: &'a mut BTreeMap<Topic, TopicTold>, info: &LogInfo, policies: &Policies) -> &'a mut TopicTold {
+fn topic_of<'a>(topics: &'a mut BTreeMap<Topic, TopicSummary>, info: &LogInfo, policies: &Policies) -> &'a mut TopicSummary {
     let topic = &info.id.topic;
-    let told = topics.entry(topic.clone()).or_insert_with(|| {
+    let summary = topics.entry(topic.clone()).or_insert_with(|| {
         let bound = policies.bindings.get(topic);
-        TopicTold {
+        TopicSummary {
             topic: topic_text::show(topic),
             policy: bound.map(ToString::to_string),
             is_undefined: bound.is_some_and(|name| !policies.definitions.contains_key(name)),
-            ..TopicTold::default()
+            ..TopicSummary::default()
         }
     });
-    told.ranges += 1;
-    told.segments += info.segments.len();
-    told.failed += usize::from(info.failed.is_some());
-    told.bytes += info.byte_size();
-    told.file_bytes += info.file_bytes();
-    told
+    summary.ranges += 1;
+    summary.segments += info.segments.len();
+    summary.failed += usize::from(info.failed.is_some());
+    summary.bytes += info.byte_size();
+    summary.file_bytes += info.file_bytes();
+    summary
 }
 
-impl TopicTold {
+impl TopicSummary {
     fn explain(&mut self, info: &LogInfo, explained: &LogExplained, now_ms: u64) {
-        let origined = |Setting { value, origin }: Setting| Some(Origined { value, origin: origin.to_string() });
-        self.max_age_ms = origined(explained.effective.max_age_ms);
-        self.max_bytes = origined(explained.effective.max_bytes);
+        let limit = |Setting { value, origin }: Setting| Some(EffectiveLimit { value, origin: origin.to_string() });
+        self.max_age_ms = limit(explained.effective.max_age_ms);
+        self.max_bytes = limit(explained.effective.max_bytes);
         self.cleanup = explained.effective.cleanup.value.to_string();
         self.horizon.get_or_insert_default().add(info, explained, now_ms);
     }
 }
 
-fn defined(policies: &Policies) -> Vec<PolicyTold<'_>> {
+fn defined(policies: &Policies) -> Vec<PolicySummary<'_>> {
     let mut bound = BTreeMap::new();
     policies.bindings.values().for_each(|name| *bound.entry(name.as_str()).or_insert(0) += 1);
     let definitions = policies.definitions.iter();
     definitions
-        .map(|(name, policy)| PolicyTold {
+        .map(|(name, policy)| PolicySummary {
             name: name.as_str(),
             fields: Fields::from(policy),
             topics: bound.get(name.as_str()).copied().unwrap_or_default(),

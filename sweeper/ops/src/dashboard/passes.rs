@@ -1,6 +1,6 @@
 //! Status of the sweeper's workers.
 
-use crate::desk::Desk;
+use crate::desk::AdminService;
 use serde::Serialize;
 use std::fmt::Display;
 use strandline_sweeper::worker::{Pass, Worker};
@@ -10,7 +10,7 @@ const LINES_MAX: usize = 100;
 
 /// A worker's health and latest report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct PassTold {
+pub struct WorkerStatus {
     /// `retention`, `orphans`, `compaction`, `scrub` or `tiering`.
     pub worker: &'static str,
     /// Whether the worker is alive, is not stuck, and completed its last pass.
@@ -27,23 +27,26 @@ pub struct PassTold {
     pub report: Vec<String>,
 }
 
+/// The former name of [`WorkerStatus`].
+pub use WorkerStatus as PassTold;
+
 /// Returns the status of every worker; empty without a sweeper.
 #[must_use]
-pub fn of(desk: &Desk) -> Vec<PassTold> {
-    let Some(sweeper) = &desk.sweeper else { return Vec::new() };
-    let retention = told(sweeper.retention());
+pub fn of(service: &AdminService) -> Vec<WorkerStatus> {
+    let Some(sweeper) = &service.sweeper else { return Vec::new() };
+    let retention = status(sweeper.retention());
     let others = [
-        sweeper.orphans().map(told),
-        sweeper.compaction().map(told),
-        sweeper.scrub().map(told),
-        sweeper.tiering().map(told),
+        sweeper.orphans().map(status),
+        sweeper.compaction().map(status),
+        sweeper.scrub().map(status),
+        sweeper.tiering().map(status),
     ];
     [Some(retention)].into_iter().chain(others).flatten().collect()
 }
 
-fn told<P: Pass<Report: Display>>(worker: &Worker<P>) -> PassTold {
+fn status<P: Pass<Report: Display>>(worker: &Worker<P>) -> WorkerStatus {
     let health = worker.health();
-    PassTold {
+    WorkerStatus {
         worker: P::NAME,
         is_well: worker.is_well(),
         passes: health.passes,

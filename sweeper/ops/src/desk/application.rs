@@ -1,6 +1,6 @@
 //! What a broker adds to the admin service.
 
-use super::Desk;
+use super::AdminService;
 use crate::error::OpsError;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -70,10 +70,10 @@ pub trait Application: Debug + Send + Sync {
     }
 }
 
-impl Desk {
+impl AdminService {
     /// Routes the creation and deletion of topics, and requests about consumer groups, through `application`.
     #[must_use]
-    pub fn with_application(self, application: Arc<dyn Application>) -> Desk {
-        Desk { application: Some(application), ..self }
+    pub fn with_application(self, application: Arc<dyn Application>) -> AdminService {
+        AdminService { application: Some(application), ..self }
     }
 }

@@ -1,6 +1,6 @@
 //! The orphan sweep's circuit breaker: what it holds, and the operator's confirmation.
 
-use super::Desk;
+use super::AdminService;
 use crate::error::{Exit, OpsError};
 use crate::text::count;
 use crate::wire::Done;
@@ -10,49 +10,49 @@ use strandline_sweeper::orphans::OrphanReport;
 
 /// The directories that wait for confirmation.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Braked {
+pub(crate) struct UnconfirmedOrphans {
     pub directories: Vec<String>,
     /// Identifies this list, so that a confirmation covers only what the operator saw.
     pub digest: String,
 }
 
-impl Braked {
-    fn of(report: Option<&OrphanReport>) -> Braked {
+impl UnconfirmedOrphans {
+    fn of(report: Option<&OrphanReport>) -> UnconfirmedOrphans {
         let mut directories: Vec<_> =
             report.into_iter().flat_map(OrphanReport::braked).map(|held| held.name.to_string()).collect();
         directories.sort();
         let digest = Sha256::digest(directories.join("/")).iter().map(|byte| format!("{byte:02x}")).collect();
-        Braked { directories, digest }
+        UnconfirmedOrphans { directories, digest }
     }
 }
 
-impl Desk {
+impl AdminService {
     pub(super) fn orphan_report(&self) -> Option<OrphanReport> {
         self.sweeper.as_ref()?.orphans()?.health().last_report
     }
 
     /// Selects the next drive that waits for confirmation, unless the caller chose this drive.
-    pub(crate) fn on_braked_drive(&self) -> Desk {
-        self.on_drive_with(|desk| self.is_of_one_drive || !desk.braked().directories.is_empty())
+    pub(crate) fn on_unconfirmed_drive(&self) -> AdminService {
+        self.on_drive_with(|service| self.is_pinned_to_drive || !service.unconfirmed_orphans().directories.is_empty())
     }
 
-    pub(crate) fn braked(&self) -> Braked {
-        Braked::of(self.orphan_report().as_ref())
+    pub(crate) fn unconfirmed_orphans(&self) -> UnconfirmedOrphans {
+        UnconfirmedOrphans::of(self.orphan_report().as_ref())
     }
 
     pub(crate) fn confirm_orphans(&self, digest: &str, actor: &str) -> Result<Done, OpsError> {
         let report = self.orphan_report();
-        let braked = Braked::of(report.as_ref());
-        let Some((sweeper, report)) = self.sweeper.as_ref().zip(report).filter(|_| braked.digest == digest) else {
+        let unconfirmed = UnconfirmedOrphans::of(report.as_ref());
+        let Some((sweeper, report)) = self.sweeper.as_ref().zip(report).filter(|_| unconfirmed.digest == digest) else {
             return Err(OpsError::new(
                 Exit::Refused,
                 "orphans_changed",
                 "the list of held directories has changed: review it again",
             ));
         };
-        self.store.audit_orphans("orphans_confirmed", actor, &braked.directories, None);
+        self.store.audit_orphans("orphans_confirmed", actor, &unconfirmed.directories, None);
         sweeper.confirm_orphans(report.braked());
-        let confirmed = count(braked.directories.len() as u64, "directory");
+        let confirmed = count(unconfirmed.directories.len() as u64, "directory");
         Ok(super::done(format!("{confirmed} confirmed; orphans.mode and orphans.removals_per_pass still apply"), None))
     }
 }

@@ -1,6 +1,6 @@
 //! Consumer lag, from the node or the application.
 
-use super::Desk;
+use super::AdminService;
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Mutex, PoisonError};
 use strandline_sweeper::node::GroupOffset;
@@ -57,11 +57,11 @@ impl std::fmt::Debug for LagSource {
     }
 }
 
-impl Desk {
+impl AdminService {
     /// Sets where the dashboard, the metrics and `GET /consumers` get consumer lag from, instead of the node's offsets.
     #[must_use]
-    pub fn with_consumers(self, source: impl FnMut() -> Vec<ConsumerLag> + Send + 'static) -> Desk {
-        Desk { consumers: Some(LagSource(Arc::new(Mutex::new(source)))), ..self }
+    pub fn with_consumers(self, source: impl FnMut() -> Vec<ConsumerLag> + Send + 'static) -> AdminService {
+        AdminService { consumers: Some(LagSource(Arc::new(Mutex::new(source)))), ..self }
     }
 
     fn lags_of_node(&self) -> Vec<ConsumerLag> {

@@ -1,7 +1,7 @@
 //! Handles drive requests, and selects the drive that serves each other request.
 
-use super::{Desk, done};
-use crate::ask::Ask;
+use super::{AdminService, done};
+use crate::ask::AdminRequest;
 use crate::error::OpsError;
 use crate::text::count;
 use crate::wire::{Done, Refusal, SnapshotTaken};
@@ -79,38 +79,38 @@ fn describe<T>(audited: Audited<T>, text: impl FnOnce(T) -> String) -> Done {
     done(text(audited.done), audited.unaudited)
 }
 
-impl Desk {
+impl AdminService {
     /// The service for one drive of this node.
-    pub(crate) fn on(&self, drive: &Drive) -> Desk {
+    pub(crate) fn on(&self, drive: &Drive) -> AdminService {
         let node = self.node.on(drive);
         let sweeper = if drive.goes_offline() { drive.sweeper() } else { self.sweeper.clone() };
-        Desk { store: drive.store().clone(), sweeper, is_of_one_drive: true, node, ..self.clone() }
+        AdminService { store: drive.store().clone(), sweeper, is_pinned_to_drive: true, node, ..self.clone() }
     }
 
-    pub(super) fn on_drive_of(&self, log: &LogId) -> Result<Desk, OpsError> {
+    pub(super) fn on_drive_of(&self, log: &LogId) -> Result<AdminService, OpsError> {
         Ok(self.on(&self.node.drive_of(log)?.call(|drive| Ok(drive.clone()))?))
     }
 
     /// The first drive for which `has` is true, or else this one.
-    pub(crate) fn on_drive_with(&self, has: impl Fn(&Desk) -> bool) -> Desk {
+    pub(crate) fn on_drive_with(&self, has: impl Fn(&AdminService) -> bool) -> AdminService {
         let drives = self.node.all_drives();
         let others = drives.iter().filter(|drive| drive.store().is_available()).map(|drive| self.on(drive));
         [self.clone()].into_iter().chain(others).find(has).unwrap_or_else(|| self.clone())
     }
 
     /// Selects a working drive, unless the caller chose this drive.
-    pub(crate) fn serving(&self) -> Desk {
+    pub(crate) fn serving(&self) -> AdminService {
         let drives = self.node.all_drives();
         let own =
-            drives.iter().find(|drive| self.is_of_one_drive && std::sync::Arc::ptr_eq(drive.store(), &self.store));
-        Desk { is_of_one_drive: self.is_of_one_drive, ..self.on(&own.cloned().unwrap_or_else(|| self.node.lead())) }
+            drives.iter().find(|drive| self.is_pinned_to_drive && std::sync::Arc::ptr_eq(drive.store(), &self.store));
+        AdminService { is_pinned_to_drive: self.is_pinned_to_drive, ..self.on(&own.cloned().unwrap_or_else(|| self.node.lead())) }
     }
 
     /// Executes a request on each drive in turn.
-    pub(super) fn on_each_drive(&self, ask: &Ask, actor: &str) -> Vec<OnDrive<Value>> {
+    pub(super) fn on_each_drive(&self, request: &AdminRequest, actor: &str) -> Vec<OnDrive<Value>> {
         let execute = |drive: &Drive| {
-            let (desk, ask, actor) = (self.on(drive), ask.clone(), actor.to_owned());
-            drive.call(move |_| Ok(desk.execute(ask, &actor).and_then(|response| super::json(&response))))?
+            let (service, request, actor) = (self.on(drive), request.clone(), actor.to_owned());
+            drive.call(move |_| Ok(service.execute(request, &actor).and_then(|response| super::json(&response))))?
         };
         self.node.all_drives().iter().map(|drive| OnDrive::of(drive, execute(drive))).collect()
     }

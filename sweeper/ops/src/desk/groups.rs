@@ -1,6 +1,6 @@
 //! Lists consumer groups and resets their offsets.
 
-use super::{ConsumerLag, Desk, topic};
+use super::{ConsumerLag, AdminService, topic};
 use crate::error::{Exit, OpsError};
 use crate::topic_text::show;
 use crate::wire::Done;
@@ -52,7 +52,7 @@ pub(crate) struct Moved {
     pub to: u64,
 }
 
-impl Desk {
+impl AdminService {
     /// Sums `lags` by group, the largest first.
     pub(crate) fn groups(&self, lags: &[ConsumerLag]) -> Vec<Group> {
         let members = self.application.iter().flat_map(|application| application.groups());

@@ -1,13 +1,13 @@
 //! Lists topics and segments from the running shards.
 
-use super::Desk;
+use super::AdminService;
 use crate::error::OpsError;
 use crate::{topic_text, wire};
 use strandline::id::SegmentId;
 use strandline::layout::directory_name;
 use strandline::{LogInfo, PolicyName, SegmentInfo, SegmentState};
 
-impl Desk {
+impl AdminService {
     pub(crate) fn topic(&self, name: &str) -> Result<wire::Topic, OpsError> {
         let topic = super::topic(name).map_err(|_| super::no_such_topic(name))?;
         self.describe(self.node().inventory_of(&topic)?)?.topics.pop().ok_or_else(|| super::no_such_topic(name))

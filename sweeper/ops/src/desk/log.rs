@@ -1,6 +1,6 @@
 //! Handles requests about one log or segment, snapshots, the clock and upgrades.
 
-use super::{Desk, done, topic};
+use super::{AdminService, done, topic};
 use crate::error::{Exit, OpsError};
 use crate::text::instant;
 use crate::wire::{Done, Repaired, SnapshotTaken};
@@ -8,7 +8,7 @@ use strandline::id::{RangeNumber, SegmentId};
 use strandline::layout::candidate_ids;
 use strandline::{Audited, Deed, Gate, LogId, Offset, PolicyChange};
 
-impl Desk {
+impl AdminService {
     /// Parses a topic name and a partition number.
     pub(super) fn log_id(name: &str, range: u32) -> Result<LogId, OpsError> {
         let refused =
@@ -21,8 +21,8 @@ impl Desk {
     }
 
     pub(super) fn log(&self, topic: &str, range: u32) -> Result<strandline::Log, OpsError> {
-        let id = Desk::log_id(topic, range)?;
-        strandline::pending::block_on(self.node().find(&id.topic, id.range))?.ok_or_else(|| Desk::no_such_log(&id))
+        let id = AdminService::log_id(topic, range)?;
+        strandline::pending::block_on(self.node().find(&id.topic, id.range))?.ok_or_else(|| AdminService::no_such_log(&id))
     }
 
     pub(super) fn trim(&self, topic: &str, range: u32, before: u64, actor: &str) -> Result<Done, OpsError> {
@@ -38,20 +38,20 @@ impl Desk {
             None => self.store.restamp_seal(&segment, actor)?,
         };
         let (before, now) = (instant(restamped.before_ms), instant(restamped.sealed_at_ms));
-        let said = format!("changed the seal time of segment {name} from {before} to {now}");
-        Ok(done(said, restamped.unaudited))
+        let message = format!("changed the seal time of segment {name} from {before} to {now}");
+        Ok(done(message, restamped.unaudited))
     }
 
     pub(super) fn repair(&self, name: &str, actor: &str) -> Result<Repaired, OpsError> {
         let segment = segment(name)?;
-        let store = if self.is_of_one_drive { self.store.clone() } else { self.on_drive_of(&segment.log)?.store };
+        let store = if self.is_pinned_to_drive { self.store.clone() } else { self.on_drive_of(&segment.log)?.store };
         let published = strandline_sweeper::tiering::published_predecessor(&store, &segment);
         let Audited { done, unaudited } = store.repair_segment_from(&segment, published, actor)?;
         Ok(Repaired::new(name, done, unaudited.map(|error| error.to_string())))
     }
 
     pub(super) fn take_snapshot(&self, name: &str, actor: &str) -> Result<SnapshotTaken, OpsError> {
-        let Audited { done, unaudited } = match self.is_of_one_drive {
+        let Audited { done, unaudited } = match self.is_pinned_to_drive {
             true => self.node.snapshot_drives(std::slice::from_ref(self.node.home()), name, actor).swap_remove(0),
             false => self.node.snapshot(name, actor),
         }?;

@@ -1,9 +1,9 @@
-//! Every admin request: the released [`Ask`], whose variants are fixed, and those that were added since.
+//! Every admin request: the released [`AdminRequest`], whose variants are fixed, and those that were added since.
 
 use super::groups::Reset;
 use super::records::ReadRecords;
-use super::{Desk, OffsetsReset, OnDrive, RecordsRead};
-use crate::ask::{Ask, Role};
+use super::{AdminService, OffsetsReset, OnDrive, RecordsRead};
+use crate::ask::{AdminRequest, Role};
 use crate::error::OpsError;
 use crate::wire;
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ pub(crate) const OPERATION_ROUTE: &str = "/operation";
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum Operation {
     #[serde(skip)] // It has a route of its own.
-    Ask(Ask),
+    Request(AdminRequest),
     CreateTopic {
         topic: String,
         partitions: u32,
@@ -52,7 +52,7 @@ pub(crate) enum Operation {
     ResetOffsets(Reset),
     Drives {},
     /// Runs a single-drive request on every drive.
-    OnEachDrive(Ask),
+    OnEachDrive(AdminRequest),
     SnapshotNode {
         name: String,
     },
@@ -107,20 +107,20 @@ impl Operation {
     }
 
     pub(crate) fn covers_one_drive(&self) -> bool {
-        matches!(self, Operation::Ask(Ask::Sweep { .. } | Ask::Compact { .. } | Ask::Orphans {} | Ask::Capabilities {}))
+        matches!(self, Operation::Request(AdminRequest::Sweep { .. } | AdminRequest::Compact { .. } | AdminRequest::Orphans {} | AdminRequest::Capabilities {}))
     }
 
     /// The minimum role.
     pub(crate) fn needs(&self) -> Role {
         match self {
-            Operation::Ask(ask) | Operation::OnEachDrive(ask) => ask.needs(),
+            Operation::Request(request) | Operation::OnEachDrive(request) => request.needs(),
             Operation::ResetOffsets(Reset { dry_run: true, .. }) | Operation::Drives {} => Role::Reader,
             _ => Role::Administrator,
         }
     }
 }
 
-impl Desk {
+impl AdminService {
     /// A note listing key files whose other hard links still hold the old key. Empty if there are none.
     pub(super) fn linked_keys_note(&self) -> String {
         let files =
@@ -131,43 +131,43 @@ impl Desk {
         }
     }
 
-    pub(super) fn execute(&self, ask: Ask, actor: &str) -> Result<Response, OpsError> {
+    pub(super) fn execute(&self, request: AdminRequest, actor: &str) -> Result<Response, OpsError> {
         use Response::*;
-        Ok(match ask {
-            Ask::Topics {} => Topics(self.topics()?),
-            Ask::Explain { topic, range } => {
-                Explained(self.on_drive_of(&Desk::log_id(&topic, range)?)?.explain(&topic, range)?)
+        Ok(match request {
+            AdminRequest::Topics {} => Topics(self.topics()?),
+            AdminRequest::Explain { topic, range } => {
+                Explained(self.on_drive_of(&AdminService::log_id(&topic, range)?)?.explain(&topic, range)?)
             }
-            Ask::Warnings {} => Lines(self.warnings()?),
-            Ask::Policies {} => Policies(self.policies()?),
-            Ask::TopicPolicy { topic } => TopicPolicy(self.topic_policy(&topic)?),
-            Ask::DefinePolicy { name, fields } => Done(self.define(&name, fields, actor)?),
-            Ask::SetGlobal { fields } => Done(self.set_global(fields, actor)?),
-            Ask::DeletePolicy { name, force } => Done(self.delete_policy(&name, force, actor)?),
-            Ask::BindPolicy { topic, policy } => Done(self.bind(&topic, Some(&policy), false, actor)?),
-            Ask::UnbindPolicy { topic } => Done(self.bind(&topic, None, false, actor)?),
-            Ask::PreviewPolicy { topic, policy } => Preview(self.preview(&topic, &policy)?),
-            Ask::Sweep { dry_run } => Swept(self.sweep(dry_run, actor)?),
-            Ask::Compact { dry_run } => Compacted(self.compact(dry_run, actor)?),
-            Ask::Orphans {} => Orphans(self.orphans()?),
-            Ask::RestoreOrphan { uid } => Done(self.on_drive_of_orphan(&uid).restore_orphan(&uid, actor)?),
-            Ask::DropOrphan { uid } => Done(self.on_drive_of_orphan(&uid).drop_orphan(&uid, actor)?),
-            Ask::Trim { topic, range, before } => Done(self.trim(&topic, range, before, actor)?),
-            Ask::Restamp { segment } => {
+            AdminRequest::Warnings {} => Lines(self.warnings()?),
+            AdminRequest::Policies {} => Policies(self.policies()?),
+            AdminRequest::TopicPolicy { topic } => TopicPolicy(self.topic_policy(&topic)?),
+            AdminRequest::DefinePolicy { name, fields } => Done(self.define(&name, fields, actor)?),
+            AdminRequest::SetGlobal { fields } => Done(self.set_global(fields, actor)?),
+            AdminRequest::DeletePolicy { name, force } => Done(self.delete_policy(&name, force, actor)?),
+            AdminRequest::BindPolicy { topic, policy } => Done(self.bind(&topic, Some(&policy), false, actor)?),
+            AdminRequest::UnbindPolicy { topic } => Done(self.bind(&topic, None, false, actor)?),
+            AdminRequest::PreviewPolicy { topic, policy } => Preview(self.preview(&topic, &policy)?),
+            AdminRequest::Sweep { dry_run } => Swept(self.sweep(dry_run, actor)?),
+            AdminRequest::Compact { dry_run } => Compacted(self.compact(dry_run, actor)?),
+            AdminRequest::Orphans {} => Orphans(self.orphans()?),
+            AdminRequest::RestoreOrphan { uid } => Done(self.on_drive_of_orphan(&uid).restore_orphan(&uid, actor)?),
+            AdminRequest::DropOrphan { uid } => Done(self.on_drive_of_orphan(&uid).drop_orphan(&uid, actor)?),
+            AdminRequest::Trim { topic, range, before } => Done(self.trim(&topic, range, before, actor)?),
+            AdminRequest::Restamp { segment } => {
                 Done(self.on_drive_of(&super::segment(&segment)?.log)?.restamp(&segment, actor)?)
             }
-            Ask::Repair { segment } => Repaired(self.repair(&segment, actor)?),
-            Ask::TakeSnapshot { name } => Snapshot(self.take_snapshot(&name, actor)?),
-            Ask::ConfirmClock {} => Done(self.confirm_clock(actor)?),
-            Ask::Finalize {} => Done(self.finalize(actor)?),
-            Ask::Capabilities {} => Capabilities(self.store.capabilities().clone().into()),
+            AdminRequest::Repair { segment } => Repaired(self.repair(&segment, actor)?),
+            AdminRequest::TakeSnapshot { name } => Snapshot(self.take_snapshot(&name, actor)?),
+            AdminRequest::ConfirmClock {} => Done(self.confirm_clock(actor)?),
+            AdminRequest::Finalize {} => Done(self.finalize(actor)?),
+            AdminRequest::Capabilities {} => Capabilities(self.store.capabilities().clone().into()),
         })
     }
 
     pub(crate) fn perform(&self, operation: Operation, actor: &str) -> Result<Response, OpsError> {
         use Response::Done;
         Ok(match operation {
-            Operation::Ask(ask) => self.execute(ask, actor)?,
+            Operation::Request(request) => self.execute(request, actor)?,
             Operation::CreateTopic { topic, partitions, policy } => {
                 Done(self.create_topic(&topic, partitions, policy.as_deref(), actor)?)
             }
@@ -180,7 +180,7 @@ impl Desk {
             Operation::ForceBinding { topic, policy } => Done(self.bind(&topic, policy.as_deref(), true, actor)?),
             Operation::ResetOffsets(reset) => Response::Reset(self.reset_offsets(&reset, actor)?),
             Operation::Drives {} => Response::Drives(self.node().drives()),
-            Operation::OnEachDrive(ask) => Response::OnEachDrive { drives: self.on_each_drive(&ask, actor) },
+            Operation::OnEachDrive(request) => Response::OnEachDrive { drives: self.on_each_drive(&request, actor) },
             Operation::SnapshotNode { name } => Response::Snapshots(self.snapshot_node(&name, actor)),
             Operation::ChangeDrive(change) => Done(self.change_drive(change, actor)?),
             Operation::RotateKeys {} => {

@@ -1,20 +1,20 @@
 //! Lists, restores and deletes quarantined orphans.
 
-use super::{Desk, done};
+use super::{AdminService, done};
 use crate::error::{Exit, OpsError};
 use crate::wire::{Done, Orphan, Orphans};
 use strandline::id::Uid;
 use strandline::{Audited, Deed, OrphanError};
 
-impl Desk {
+impl AdminService {
     pub(super) fn orphans(&self) -> Result<Orphans, OpsError> {
         Ok(Orphans { orphans: self.store.held_orphans()?.into_iter().map(Orphan::of).collect() })
     }
 
-    pub(super) fn on_drive_of_orphan(&self, text: &str) -> Desk {
+    pub(super) fn on_drive_of_orphan(&self, text: &str) -> AdminService {
         let uid = uid(text).ok();
-        self.on_drive_with(|desk| {
-            desk.store.held_orphans().is_ok_and(|held| held.iter().any(|own| Some(own.uid) == uid))
+        self.on_drive_with(|service| {
+            service.store.held_orphans().is_ok_and(|held| held.iter().any(|own| Some(own.uid) == uid))
         })
     }
 
@@ -22,14 +22,14 @@ impl Desk {
         let uid = uid(text)?;
         let restore = || self.store.restore_orphan(uid);
         let Audited { done: name, unaudited } = self.store.audited(actor, restore, |_| Deed::OrphanRestored { uid })?;
-        let said = format!("restored {name}; later orphan sweeps will flag it again if it is still unreferenced");
-        Ok(done(said, unaudited))
+        let message = format!("restored {name}; later orphan sweeps will flag it again if it is still unreferenced");
+        Ok(done(message, unaudited))
     }
 
     pub(super) fn drop_orphan(&self, text: &str, actor: &str) -> Result<Done, OpsError> {
         let uid = uid(text)?;
         let Audited { done: kept, unaudited } =
-            self.store.audited(actor, || self.let_orphan_go(uid), |_| Deed::OrphanDropped { uid })?;
+            self.store.audited(actor, || self.delete_orphan(uid), |_| Deed::OrphanDropped { uid })?;
         match kept {
             None => Ok(done(format!("orphan {uid} permanently deleted"), unaudited)),
             Some(why) => {
@@ -39,15 +39,15 @@ impl Desk {
     }
 
     /// Deletes an orphan. Returns the reason if it could not be deleted.
-    fn let_orphan_go(&self, uid: Uid) -> Result<Option<String>, OrphanError> {
+    fn delete_orphan(&self, uid: Uid) -> Result<Option<String>, OrphanError> {
         let is_held = self.store.held_orphans()?.iter().any(|orphan| orphan.uid == uid);
         if !is_held {
             return Err(OrphanError::NotHeld { uid });
         }
         // An explicit request overrides the quarantine period, so pass a time that is after every deadline.
-        let (let_go, ended) = self.store.remove_held_orphans_while(u64::MAX, |held| held == uid, || true);
-        ended?;
-        Ok(let_go.kept.into_iter().next().map(|(_, why)| why))
+        let (removal, result) = self.store.remove_held_orphans_while(u64::MAX, |held| held == uid, || true);
+        result?;
+        Ok(removal.kept.into_iter().next().map(|(_, why)| why))
     }
 }
 

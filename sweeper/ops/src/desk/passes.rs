@@ -1,7 +1,7 @@
 //! Runs manual retention and compaction passes, previews policies, and explains why segments are retained.
 
 use super::policies::fields;
-use super::{Desk, topic};
+use super::{AdminService, topic};
 use crate::error::OpsError;
 use crate::text::{bytes, instant};
 use crate::topic_text::show;
@@ -27,7 +27,7 @@ fn name(segment: &SegmentId) -> String {
     directory_name(segment).to_string()
 }
 
-impl Desk {
+impl AdminService {
     /// The application's pins. Empty without a sweeper.
     fn pins(&self) -> PinBoard {
         self.sweeper.as_ref().map(|sweeper| sweeper.pins().clone()).unwrap_or_default()
@@ -42,14 +42,14 @@ impl Desk {
             (segments, bytes)
         };
         let deed = |report: Option<&Report>| Deed::StoreSwept { expired: report.map(expired) };
-        let Audited { done, unaudited } = self.pass_made(dry_run, actor, pass, deed)?;
+        let Audited { done, unaudited } = self.run_pass(dry_run, actor, pass, deed)?;
         Ok(Swept { unaudited: unaudited.map(|error| error.to_string()), ..swept(&done) })
     }
 
     pub(super) fn compact(&self, dry_run: bool, actor: &str) -> Result<Compacted, OpsError> {
         let limits = self.schedule().compaction.map(|every| every.limits).unwrap_or_default();
         let limits = CompactLimits { dry_run, ..limits };
-        let _alone = dry_run.then(|| self.look_alone()).transpose()?;
+        let _guard = dry_run.then(|| self.lock_preview()).transpose()?;
         let mut sweep = CompactSweep::new(SharedClock::of(&self.store)).with_pins(self.pins());
         let pass = || Ok(sweep.pass(&self.store, read_of(&self.store), &limits)?);
         let freed = |report: &CompactReport| {
@@ -57,7 +57,7 @@ impl Desk {
             through.fold((0, 0), |(logs, bytes): (u64, u64), log| (logs + 1, bytes.saturating_add(log.freed_bytes())))
         };
         let deed = |report: Option<&CompactReport>| Deed::StoreCompacted { compacted: report.map(freed) };
-        let Audited { done: report, unaudited } = self.pass_made(dry_run, actor, pass, deed)?;
+        let Audited { done: report, unaudited } = self.run_pass(dry_run, actor, pass, deed)?;
         let left = report.left.iter().map(|(log, why)| Left {
             topic: show(&log.topic),
             range: log.range.get(),
@@ -103,7 +103,7 @@ impl Desk {
             state.check_evicted(&edit, pressure.free.saturating_sub(pressure.marks.soft)).map_err(PolicyError::from)?;
         }
         let limits = self.schedule().compaction.map(|every| every.limits).unwrap_or_default();
-        let (clock, _alone) = (SharedClock::of(&self.store), self.look_alone()?);
+        let (clock, _guard) = (SharedClock::of(&self.store), self.lock_preview()?);
         let preview = Preview::of((&self.store, &clock, &self.pins()), (&topic, &name), &limits)?;
         let schedule = self.schedule();
         let retention = (&schedule.retention.limits, &schedule.decided());
@@ -125,7 +125,7 @@ impl Desk {
     }
 
     /// Runs a pass, and audits it unless it is a dry run.
-    fn pass_made<T>(
+    fn run_pass<T>(
         &self,
         dry_run: bool,
         actor: &str,
@@ -145,15 +145,15 @@ impl Desk {
     }
 
     pub(super) fn explain(&self, topic: &str, range: u32) -> Result<Explained, OpsError> {
-        let id = Desk::log_id(topic, range)?;
+        let id = AdminService::log_id(topic, range)?;
         let explained = match &self.sweeper {
             Some(sweeper) => sweeper.explain_log(&id)?,
             None => {
-                let (sweep, limits, schedule) = self.alone();
+                let (sweep, limits, schedule) = self.standalone_sweep();
                 sweep.explain_log((&self.store, &id), read_of(&self.store), &limits, schedule)?
             }
         };
-        let mut log = said(&explained.ok_or_else(|| Desk::no_such_log(&id))?);
+        let mut log = explained_log(&explained.ok_or_else(|| AdminService::no_such_log(&id))?);
         let policies = self.store.policies().list()?;
         let defaults = self.store.policies().default_retention();
         log.fields.extend(super::policies::rules_field(&policies, &id.topic, defaults));
@@ -169,14 +169,14 @@ impl Desk {
         match &self.sweeper {
             Some(sweeper) => sweeper.explain_all(),
             None => {
-                let (sweep, limits, schedule) = self.alone();
+                let (sweep, limits, schedule) = self.standalone_sweep();
                 sweep.explain_all(&self.store, read_of(&self.store), &limits, schedule)
             }
         }
     }
 
     /// The sweep, limits and schedule used for explanations when no sweeper is running.
-    fn alone(&self) -> (Sweep, Limits, decide::Schedule) {
+    fn standalone_sweep(&self) -> (Sweep, Limits, decide::Schedule) {
         let schedule = self.schedule();
         (Sweep::new(SharedClock::of(&self.store)), schedule.retention.limits, schedule.decided())
     }
@@ -232,17 +232,17 @@ fn compacted(log: &LogCompacted) -> CompactedLog {
 }
 
 /// Describes the decision for a segment. Expiry times are separate fields, which the client formats.
-fn said_of(segment: &SegmentExplained) -> String {
-    let mut says = segment.fate.to_string();
+fn describe_fate(segment: &SegmentExplained) -> String {
+    let mut text = segment.fate.to_string();
     match &segment.roll {
         Roll::NotActive(_) => {}
-        Roll::NotBefore { at_ms } => says.push_str(&format!("; rolls by age at {}", instant(*at_ms))),
-        roll => says.push_str(&format!("; {roll}")),
+        Roll::NotBefore { at_ms } => text.push_str(&format!("; rolls by age at {}", instant(*at_ms))),
+        roll => text.push_str(&format!("; {roll}")),
     }
     for (holder, bytes_max) in &segment.pins {
-        says.push_str(&format!("; {holder} may pin up to {} of expired segments starting here", bytes(*bytes_max)));
+        text.push_str(&format!("; {holder} may pin up to {} of expired segments starting here", bytes(*bytes_max)));
     }
-    says
+    text
 }
 
 fn explained(segment: &SegmentExplained) -> ExplainedSegment {
@@ -250,11 +250,11 @@ fn explained(segment: &SegmentExplained) -> ExplainedSegment {
         segment: name(&segment.segment),
         earliest_ms: segment.window.earliest_ms,
         latest_ms: segment.window.latest_ms,
-        says: said_of(segment),
+        says: describe_fate(segment),
     }
 }
 
-fn said(log: &LogExplained) -> Explained {
+fn explained_log(log: &LogExplained) -> Explained {
     Explained {
         topic: show(&log.log.topic),
         range: log.log.range.get(),

@@ -1,6 +1,6 @@
 //! Defines, deletes, binds and lists policies.
 
-use super::{Desk, no_such_topic, topic};
+use super::{AdminService, no_such_topic, topic};
 use crate::error::OpsError;
 use crate::topic_text::show;
 use crate::wire::{self, Applied, Done, Field, field_text};
@@ -46,7 +46,7 @@ enum Target<'a> {
     Binding(&'a Topic),
 }
 
-impl Desk {
+impl AdminService {
     /// Applies a change and appends what it discarded to `summary`.
     fn change(&self, target: Target<'_>, summary: String, change: PolicyChange, actor: &str) -> Result<Done, OpsError> {
         let before = self.node().stored_policies();
@@ -115,14 +115,14 @@ impl Desk {
     }
 
     pub(super) fn policies(&self) -> Result<wire::Policies, OpsError> {
-        Ok(told(&*self.node().policies()?))
+        Ok(policies_to_wire(&*self.node().policies()?))
     }
 
     /// Rejects a topic that neither exists nor has a binding. Otherwise the policy shown for a mistyped name could be
     /// mistaken for that of the intended topic.
     fn check_topic(&self, topic: &Topic, all: &Policies) -> Result<(), OpsError> {
-        let is_there = all.bindings.contains_key(topic) || self.node().topic(topic)?.is_some();
-        if is_there { Ok(()) } else { Err(no_such_topic(&show(topic))) }
+        let exists = all.bindings.contains_key(topic) || self.node().topic(topic)?.is_some();
+        if exists { Ok(()) } else { Err(no_such_topic(&show(topic))) }
     }
 
     pub(crate) fn topic_policy(&self, text: &str) -> Result<wire::TopicPolicy, OpsError> {
@@ -139,7 +139,7 @@ impl Desk {
 }
 
 /// Converts the policies to their wire format.
-pub(crate) fn told(all: &Policies) -> wire::Policies {
+pub(crate) fn policies_to_wire(all: &Policies) -> wire::Policies {
     let mut policies = wire::Policies { global: (&all.global).into(), ..wire::Policies::default() };
     for (name, policy) in &all.definitions {
         let fields = policy.into();
@@ -165,10 +165,10 @@ pub(crate) fn of_topic(
     (defaults, settings): (strandline::policy::DefaultRetention, Option<&crate::settings::Settings>),
 ) -> wire::TopicPolicy {
     let backstop = schedule.retention.limits.backstop_max_age_ms;
-    let said = TopicPolicy { global: defaults.under(&all.global), ..all.get(topic) };
+    let stored = TopicPolicy { global: defaults.under(&all.global), ..all.get(topic) };
     let effective = in_force(all, topic, (defaults, segment_max_age_ms), backstop);
     let mut fields = fields(&effective);
-    let configured = [said.global.max_age_ms != all.global.max_age_ms, said.global.max_bytes != all.global.max_bytes];
+    let configured = [stored.global.max_age_ms != all.global.max_age_ms, stored.global.max_bytes != all.global.max_bytes];
     for (field, _) in
         fields.iter_mut().zip(configured).filter(|(field, is_configured)| *is_configured && field.origin == "global")
     {
@@ -176,7 +176,7 @@ pub(crate) fn of_topic(
             .and_then(|settings| settings.origin_of(&field.field))
             .map_or("configuration".to_owned(), ToString::to_string);
     }
-    let mut others = host_fields(&said);
+    let mut others = application_fields(&stored);
     let is_tiering = |field: &Field| strandline::policy::TIERING_FIELDS.contains(&field.field.as_str());
     if others.iter().any(is_tiering) || settings.is_some_and(|settings| settings.bucket().is_some()) {
         others.retain(|field| !is_tiering(field));
@@ -190,8 +190,8 @@ pub(crate) fn of_topic(
         others.push(Field::text("spread_by", Some(value), "global"));
     }
     fields.extend(others);
-    let policy = said.policy.map(|name| name.to_string());
-    wire::TopicPolicy { topic: show(&said.topic), policy, undefined: said.undefined, fields }
+    let policy = stored.policy.map(|name| name.to_string());
+    wire::TopicPolicy { topic: show(&stored.topic), policy, undefined: stored.undefined, fields }
 }
 
 /// The effective fields, under their configuration names.
@@ -215,9 +215,9 @@ pub(super) fn fields(effective: &Effective) -> Vec<Field> {
 }
 
 /// The application's fields, which the store keeps but does not interpret. An undefined policy contributes none.
-fn host_fields(said: &TopicPolicy) -> Vec<Field> {
+fn application_fields(stored: &TopicPolicy) -> Vec<Field> {
     let mut fields = std::collections::BTreeMap::new();
-    for (layer, origin) in [(&said.global, "global"), (&said.fields, "policy")] {
+    for (layer, origin) in [(&stored.global, "global"), (&stored.fields, "policy")] {
         fields.extend(layer.host.iter().map(|(name, value)| (name, Field::text(name, value.as_ref(), origin))));
     }
     fields.into_values().collect()

@@ -1,6 +1,6 @@
 //! Reads records for `dump --follow` and the dashboard. Recent ones come from the tail cache.
 
-use super::Desk;
+use super::AdminService;
 use crate::error::{Exit, OpsError};
 use crate::render::Forms;
 use serde::{Deserialize, Serialize};
@@ -66,7 +66,7 @@ fn shorten(value: &mut Value) {
     }
 }
 
-impl Desk {
+impl AdminService {
     pub(crate) fn browse(&self, request: &Browse) -> Result<Page, OpsError> {
         let log = self.log(&request.topic, request.partition)?;
         match &request.from {
@@ -115,7 +115,7 @@ impl Page {
     }
 }
 
-impl Desk {
+impl AdminService {
     pub(super) fn read_records(&self, request: &ReadRecords) -> Result<RecordsRead, OpsError> {
         let entry = self.entry(&request.topic)?;
         let mut ranges = entry.partitions.clone();

@@ -1,15 +1,15 @@
 //! The settings that the process runs with, and their reload.
 
-use super::Desk;
+use super::AdminService;
 use crate::error::{Exit, OpsError};
-use crate::settings::{BAD_REMOTE, Reloaded, Settings, Turned};
+use crate::settings::{BAD_REMOTE, Reloaded, Settings, ChangedSetting};
 use std::sync::{MutexGuard, PoisonError};
 use strandline::{Audited, Deed};
 
-impl Desk {
-    /// Records the settings that the store was opened with, for `config show` and [`Desk::reload`].
+impl AdminService {
+    /// Records the settings that the store was opened with, for `config show` and [`AdminService::reload`].
     #[must_use]
-    pub fn with_settings(self, settings: Settings) -> Desk {
+    pub fn with_settings(self, settings: Settings) -> AdminService {
         *self.settings() = Some(settings);
         self
     }
@@ -41,10 +41,10 @@ impl Desk {
             let current = current.get_or_insert(running);
             let changes = current.turned(&next);
             self.node().reconfigure(next.retention(), next.schedule());
-            current.take(&changes, &next);
+            current.apply_changes(&changes, &next);
             Ok::<_, OpsError>(changes)
         };
-        let entry = |change: &Turned| (change.name.to_owned(), change.to.clone());
+        let entry = |change: &ChangedSetting| (change.name.to_owned(), change.to.clone());
         let deed = |reloaded: Option<&Reloaded>| Deed::ConfigurationReloaded {
             settings: reloaded.iter().flat_map(|reloaded| &reloaded.applied).map(entry).collect(),
         };

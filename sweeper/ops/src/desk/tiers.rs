@@ -1,16 +1,16 @@
 //! The state of tiered storage, and its warnings.
 
-use super::Desk;
+use super::AdminService;
 use crate::error::OpsError;
 use crate::wire::{Applied, Explained, Field, Tiers};
 use strandline::policy::{DefaultRetention, Policies, TIERING_FIELDS};
 use strandline::{LogId, Topic};
 use strandline_sweeper::tiering::TierStatus;
 
-impl Desk {
+impl AdminService {
     /// The tiering state of all logs, or of the log `only`. `None` if the store has never had a bucket.
     pub(super) fn tiers(&self, topic: Option<&str>, only: Option<&LogId>) -> Result<Option<Tiers>, OpsError> {
-        let (tiers, desk, bucket) = (self.store.tiers(), self.store.policies(), self.store.config().bucket());
+        let (tiers, policies, bucket) = (self.store.tiers(), self.store.policies(), self.store.config().bucket());
         if !tiers.is_used() {
             return Ok(None);
         }
@@ -22,7 +22,7 @@ impl Desk {
             let all = others.map(|drive| drive.call(|drive| Ok(drive.store().tiers().state().wait()?.1.logs)));
             state.logs.extend(all.flatten().flatten());
         }
-        let mut status = TierStatus::of(&state, &*self.node().policies()?, desk.default_retention());
+        let mut status = TierStatus::of(&state, &*self.node().policies()?, policies.default_retention());
         bucket.iter().for_each(|bucket| status.url = bucket.url().to_owned());
         if let Some(last) = self.last_tier_status() {
             (status.leftovers, status.error) = (last.leftovers, last.error);

@@ -1,6 +1,6 @@
 //! Creates and deletes topics, and seals logs.
 
-use super::{Desk, done, topic};
+use super::{AdminService, done, topic};
 use crate::error::OpsError;
 use crate::text::{bytes, count};
 use crate::wire::Done;
@@ -9,7 +9,7 @@ use strandline::layout::directory_name;
 use strandline::{Audited, Sealed};
 use strandline_sweeper::node::{NewPolicy, audit_event};
 
-impl Desk {
+impl AdminService {
     pub(super) fn create_topic(
         &self,
         name: &str,
@@ -89,7 +89,7 @@ impl Desk {
     }
 
     pub(super) fn seal(&self, name: &str, range: u32, actor: &str) -> Result<Done, OpsError> {
-        let id = Desk::log_id(name, range)?;
+        let id = AdminService::log_id(name, range)?;
         let seal = || Ok::<_, OpsError>(self.log(name, range)?.seal().wait()?);
         let segment = |sealed: &Sealed| sealed.segment.as_ref().map(|segment| directory_name(segment).to_string());
         let record = |sealed: Option<&Sealed>, base| AuditRecord {

@@ -1,12 +1,12 @@
 //! The node's problems and advice about the machine, as `doctor`, `GET /warnings` and the dashboard show them.
 
-use super::Desk;
+use super::AdminService;
 use crate::advice;
 use crate::error::OpsError;
 use strandline::LogInfo;
 use strandline_sweeper::decide::LogExplained;
 
-impl Desk {
+impl AdminService {
     pub(super) fn warnings(&self) -> Result<Vec<String>, OpsError> {
         let (logs, quarantined) = match self.explain_all() {
             Ok(logs) => (logs, self.store.held_orphans()?.len()),
@@ -23,6 +23,6 @@ impl Desk {
             .problems_of(self.node.home(), &self.schedule(), logs, quarantined)
             .into_iter()
             .map(|problem| problem.message);
-        problems.chain(advice::of_the_host(self.store.capabilities()).iter().map(advice::Advice::line)).collect()
+        problems.chain(advice::for_host(self.store.capabilities()).iter().map(advice::Advice::line)).collect()
     }
 }

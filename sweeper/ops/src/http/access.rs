@@ -1,6 +1,6 @@
 //! Bearer tokens and their roles. Only hashes are stored, so neither the token file nor process memory reveals a token.
 
-use super::budget::{Bucket, Budget};
+use super::budget::{TokenBucket, Budget};
 use crate::ask::Role;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -44,7 +44,7 @@ impl Token {
     #[must_use]
     pub fn line(&self, name: &str, role: Role) -> String {
         let hash = hash_of(&self.0).iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-        format!("{name} {} {hash}", word_of(role))
+        format!("{name} {} {hash}", role_name(role))
     }
 }
 
@@ -62,7 +62,7 @@ pub struct Holder {
     /// Permission level.
     pub role: Role,
     hash: [u8; 32],
-    bucket: Arc<Mutex<Bucket>>,
+    bucket: Arc<Mutex<TokenBucket>>,
 }
 
 impl Holder {
@@ -123,8 +123,8 @@ impl Access {
             let words: Vec<&str> = line.split_whitespace().collect();
             let words = if words.get(3).is_some_and(|word| word.starts_with('#')) { &words[..3] } else { &words };
             let holder = match *words {
-                [name, role, hash] => role_of(role).zip(from_hex(hash)).map(|(role, hash)| {
-                    let bucket = Arc::new(Mutex::new(Bucket::full(budget)));
+                [name, role, hash] => parse_role(role).zip(from_hex(hash)).map(|(role, hash)| {
+                    let bucket = Arc::new(Mutex::new(TokenBucket::full(budget)));
                     Holder { name: name.to_owned(), role, hash, bucket }
                 }),
                 _ => None,
@@ -166,14 +166,14 @@ impl Tokens {
     }
 
     /// Replaces the tokens. A token that stays keeps its rate limit state.
-    pub(super) fn exchange(&self, mut access: Access) {
-        let mut taken = self.0.write().unwrap_or_else(PoisonError::into_inner);
+    pub(super) fn replace(&self, mut access: Access) {
+        let mut current = self.0.write().unwrap_or_else(PoisonError::into_inner);
         for holder in &mut access.0 {
-            if let Some(before) = taken.0.iter().find(|before| before.hash == holder.hash) {
+            if let Some(before) = current.0.iter().find(|before| before.hash == holder.hash) {
                 holder.bucket = before.bucket.clone();
             }
         }
-        *taken = access;
+        *current = access;
     }
 
     pub(super) fn holder_of(&self, token: &str) -> Option<Holder> {
@@ -196,7 +196,7 @@ fn from_hex(text: &str) -> Option<[u8; 32]> {
     Some(hash)
 }
 
-fn role_of(word: &str) -> Option<Role> {
+fn parse_role(word: &str) -> Option<Role> {
     match word.to_ascii_lowercase().as_str() {
         "reader" => Some(Role::Reader),
         "administrator" | "admin" => Some(Role::Administrator),
@@ -205,7 +205,7 @@ fn role_of(word: &str) -> Option<Role> {
 }
 
 /// The name of a role in token files and error messages.
-pub(super) fn word_of(role: Role) -> &'static str {
+pub(super) fn role_name(role: Role) -> &'static str {
     match role {
         Role::Reader => "reader",
         Role::Administrator => "administrator",
@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_known_by_its_hash_alone_and_by_nothing_near_it() {
+    fn only_the_exact_token_matches_its_hash() {
         let (one, other) = (Token::random().expect("random bytes"), Token::random().expect("random bytes"));
         let text = format!(
             "# of the night shift\n\n{}\n{}\n",
@@ -245,17 +245,17 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_wrong_is_named_and_no_secret_is_repeated() {
+    fn an_invalid_line_is_reported_without_its_secret() {
         let token = Token::random().expect("random bytes");
         let line = token.line("ann", Role::Reader);
-        for (text, says) in [
+        for (text, expected) in [
             (format!("ann reader {}", token.reveal()), "line 1"),
             (format!("\nann root {}", &line[11..]), "line 2"),
             ("ann reader".to_owned(), "2 words"),
             (format!("{line}\n{line}"), "repeats the name"),
         ] {
             let refused = Access::parse(&text, Budget::default()).expect_err(&text).to_string();
-            assert!(refused.contains(says) && !refused.contains(token.reveal()), "{refused}");
+            assert!(refused.contains(expected) && !refused.contains(token.reveal()), "{refused}");
         }
     }
 }

@@ -20,15 +20,15 @@ impl Default for Budget {
 
 /// A token bucket.
 #[derive(Debug)]
-pub(super) struct Bucket {
+pub(super) struct TokenBucket {
     budget: Budget,
     left: f64,
     filled_at: Option<Instant>,
 }
 
-impl Bucket {
-    pub(super) fn full(budget: Budget) -> Bucket {
-        Bucket { budget, left: budget.burst, filled_at: None }
+impl TokenBucket {
+    pub(super) fn full(budget: Budget) -> TokenBucket {
+        TokenBucket { budget, left: budget.burst, filled_at: None }
     }
 
     /// Admits one request, or returns the time until the next one is allowed.
@@ -50,10 +50,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_budget_is_spent_and_comes_back_with_time_and_never_beyond_its_burst() {
-        let mut bucket = Bucket::full(Budget { per_second: 2.0, burst: 3.0 });
+    fn the_bucket_drains_and_refills_up_to_its_burst() {
+        let mut bucket = TokenBucket::full(Budget { per_second: 2.0, burst: 3.0 });
         let start = Instant::now();
-        let taken = |bucket: &mut Bucket, at: Duration| (0..10).filter(|_| bucket.take(start + at).is_ok()).count();
+        let taken = |bucket: &mut TokenBucket, at: Duration| (0..10).filter(|_| bucket.take(start + at).is_ok()).count();
         assert_eq!(taken(&mut bucket, Duration::ZERO), 3);
         assert_eq!(bucket.take(start), Err(Duration::from_millis(500)));
         assert_eq!(taken(&mut bucket, Duration::from_secs(1)), 2);

@@ -6,40 +6,40 @@ use std::time::{Duration, Instant};
 
 /// Caches the latest response of one route.
 #[derive(Debug)]
-pub(crate) struct Fresh {
-    good_for: Duration,
+pub(crate) struct ResponseCache {
+    ttl: Duration,
     last: Mutex<Option<(Instant, Bytes)>>,
-    asking: Mutex<()>,
+    refreshing: Mutex<()>,
 }
 
-impl Fresh {
+impl ResponseCache {
     /// Creates an empty cache.
-    pub(crate) fn new(good_for: Duration) -> Fresh {
-        Fresh { good_for, last: Mutex::new(None), asking: Mutex::new(()) }
+    pub(crate) fn new(ttl: Duration) -> ResponseCache {
+        ResponseCache { ttl, last: Mutex::new(None), refreshing: Mutex::new(()) }
     }
 
     /// Returns the cached response, refreshing it if it has expired. During a refresh other callers get the stale
     /// response, so an unresponsive application blocks only one thread.
-    pub(crate) fn read<E>(&self, ask: impl FnOnce() -> Result<Bytes, E>) -> Result<Bytes, E> {
+    pub(crate) fn read<E>(&self, refresh: impl FnOnce() -> Result<Bytes, E>) -> Result<Bytes, E> {
         let last = self.last().clone();
-        if let Some((at, answer)) = &last
-            && at.elapsed() < self.good_for
+        if let Some((at, response)) = &last
+            && at.elapsed() < self.ttl
         {
-            return Ok(answer.clone());
+            return Ok(response.clone());
         }
-        let _asking = match (self.asking.try_lock(), last) {
-            (Err(TryLockError::WouldBlock), Some((_, answer))) => return Ok(answer),
-            (Err(TryLockError::WouldBlock), None) => self.asking.lock().unwrap_or_else(PoisonError::into_inner),
+        let _refreshing = match (self.refreshing.try_lock(), last) {
+            (Err(TryLockError::WouldBlock), Some((_, response))) => return Ok(response),
+            (Err(TryLockError::WouldBlock), None) => self.refreshing.lock().unwrap_or_else(PoisonError::into_inner),
             (Ok(guard), _) => guard,
             (Err(TryLockError::Poisoned(poisoned)), _) => poisoned.into_inner(),
         };
-        let answer = ask()?;
-        *self.last() = Some((Instant::now(), answer.clone()));
-        Ok(answer)
+        let response = refresh()?;
+        *self.last() = Some((Instant::now(), response.clone()));
+        Ok(response)
     }
 
     /// Discards the cached response after a change to the store.
-    pub(crate) fn forget(&self) {
+    pub(crate) fn invalidate(&self) {
         *self.last() = None;
     }
 
@@ -55,37 +55,37 @@ mod tests {
     use std::sync::mpsc::channel;
 
     #[test]
-    fn a_question_that_is_not_answered_holds_up_nobody_who_can_have_the_last_answer() {
-        let fresh = Fresh::new(Duration::ZERO);
+    fn other_callers_get_the_stale_response_during_a_slow_refresh() {
+        let cache = ResponseCache::new(Duration::ZERO);
         let read = |text: &'static str| {
-            fresh.read(|| Ok::<_, Infallible>(Bytes::from_static(text.as_bytes()))).expect("an answer")
+            cache.read(|| Ok::<_, Infallible>(Bytes::from_static(text.as_bytes()))).expect("a response")
         };
         assert_eq!(read("first"), "first");
         std::thread::scope(|scope| {
-            let ((asked, hears), (answer, waits)) = (channel(), channel::<()>());
-            let fresh = &fresh;
+            let ((started, has_started), (resume, resumed)) = (channel(), channel::<()>());
+            let cache = &cache;
             scope.spawn(move || {
-                fresh.read(|| {
-                    asked.send(()).expect("heard");
-                    waits.recv().expect("told");
+                cache.read(|| {
+                    started.send(()).expect("sent");
+                    resumed.recv().expect("resumed");
                     Ok::<_, Infallible>(Bytes::from_static(b"late"))
                 })
             });
-            hears.recv().expect("it asks");
+            has_started.recv().expect("the refresh started");
             assert_eq!(read("second"), "first");
-            answer.send(()).expect("heard");
+            resume.send(()).expect("sent");
         });
         assert_eq!(read("third"), "third");
     }
 
     #[test]
-    fn a_good_answer_is_given_again_until_something_changes() {
-        let fresh = Fresh::new(Duration::from_secs(3_600));
+    fn a_response_is_cached_until_it_is_invalidated() {
+        let cache = ResponseCache::new(Duration::from_secs(3_600));
         let read = |text: &'static str| {
-            fresh.read(|| Ok::<_, Infallible>(Bytes::from_static(text.as_bytes()))).expect("an answer")
+            cache.read(|| Ok::<_, Infallible>(Bytes::from_static(text.as_bytes()))).expect("a response")
         };
         assert_eq!([read("first"), read("second")], ["first", "first"]);
-        fresh.forget();
+        cache.invalidate();
         assert_eq!(read("third"), "third");
     }
 }

@@ -1,7 +1,7 @@
 //! Authentication middleware for every route that reads or changes the store.
 
-use super::access::{Tokens, word_of};
-use super::refusal::Refused;
+use super::access::{Tokens, role_name};
+use super::refusal::HttpError;
 use crate::admin::ACTOR_HEADER;
 use crate::ask::Role;
 use axum::extract::{Request, State};
@@ -25,13 +25,13 @@ pub struct Caller {
 
 impl Caller {
     /// Fails unless the caller has at least the role `needs`.
-    pub(super) fn check(&self, needs: Role) -> Result<(), Refused> {
+    pub(super) fn check(&self, needs: Role) -> Result<(), HttpError> {
         if self.role >= needs {
             return Ok(());
         }
-        let (has, needs) = (word_of(self.role), word_of(needs));
+        let (has, needs) = (role_name(self.role), role_name(needs));
         let message = format!("token {} has the {has} role; this request requires {needs}", self.actor);
-        Err(Refused::new(StatusCode::FORBIDDEN, "not_allowed", message))
+        Err(HttpError::new(StatusCode::FORBIDDEN, "not_allowed", message))
     }
 }
 
@@ -40,15 +40,15 @@ pub(super) async fn by_token(
     State(access): State<Arc<Tokens>>,
     mut request: Request,
     next: Next,
-) -> Result<Response, Refused> {
+) -> Result<Response, HttpError> {
     let token = bearer(request.headers());
     let holder = token.and_then(|token| access.holder_of(token)).ok_or_else(|| {
         let message = "missing or unknown token: send `Authorization: Bearer TOKEN`; `strandline serve --new-token NAME` creates one";
-        Refused::new(StatusCode::UNAUTHORIZED, "no_token", message)
+        HttpError::new(StatusCode::UNAUTHORIZED, "no_token", message)
     })?;
     holder.charge(Instant::now()).map_err(|wait| {
         let message = format!("rate limit exceeded for token {}: retry in {} ms", holder.name, wait.as_millis() + 1);
-        Refused::new(StatusCode::TOO_MANY_REQUESTS, "budget_spent", message).again_after(wait)
+        HttpError::new(StatusCode::TOO_MANY_REQUESTS, "budget_spent", message).retry_after(wait)
     })?;
     let caller = Caller { actor: holder.name.clone(), role: holder.role };
     request.extensions_mut().insert(caller);

@@ -21,16 +21,16 @@ use tokio::sync::{AcquireError, Notify, OwnedSemaphorePermit, Semaphore, watch};
 pub const CONNECTIONS_MAX: usize = 128;
 
 /// The length of the listen backlog.
-const QUEUE_MAX: i32 = 4_096;
+const BACKLOG_MAX: i32 = 4_096;
 
 /// The timeout for reading request headers. It also closes idle connections.
-const HEADER_WAIT: Duration = Duration::from_secs(15);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long a shutdown waits for running requests.
-const END_WAIT: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause after a failed accept, which usually means that file descriptors have run out.
-const ACCEPT_REST: Duration = Duration::from_millis(200);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
 
 /// The maximum size of the request line and headers, in bytes.
 const HEAD_BYTES_MAX: usize = 16 << 10;
@@ -72,37 +72,37 @@ impl Listen for UnixListener {
 
 /// Serves `router` until `stop` becomes true or its sender is dropped, then gives running requests 5 seconds to finish.
 pub async fn serve(listener: impl Listen, router: Router, mut stop: watch::Receiver<bool>) {
-    let (places, eviction) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Arc::<Eviction>::default());
-    if let Err(error) = rustix::net::listen(&listener, QUEUE_MAX) {
+    let (slots, eviction) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Arc::<Eviction>::default());
+    if let Err(error) = rustix::net::listen(&listener, BACKLOG_MAX) {
         tracing::warn!(%error, "cannot raise the listen backlog");
     }
     loop {
         let next = async {
             let stream = listener.next().await?;
-            io::Result::Ok((eviction.admit(&places).await, stream))
+            io::Result::Ok((eviction.admit(&slots).await, stream))
         };
         let accepted = tokio::select! {
             next = next => next,
             _ = stop.wait_for(|stop| *stop) => break,
         };
         match accepted {
-            Ok((Ok(place), stream)) => {
+            Ok((Ok(slot), stream)) => {
                 let (router, stop, eviction) = (router.clone(), stop.clone(), eviction.clone());
                 tokio::spawn(async move {
-                    let _place = place;
+                    let _slot = slot;
                     serve_connection(stream, router, &eviction, stop).await;
                 });
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
-                tokio::time::sleep(ACCEPT_REST).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
             Ok((Err(_), _)) => break,
         }
     }
     drop(listener);
-    let all = places.acquire_many(CONNECTIONS_MAX as u32);
-    if tokio::time::timeout(END_WAIT, all).await.is_err() {
+    let all = slots.acquire_many(CONNECTIONS_MAX as u32);
+    if tokio::time::timeout(SHUTDOWN_TIMEOUT, all).await.is_err() {
         tracing::warn!("shutdown timed out with requests still in progress");
     }
 }
@@ -182,7 +182,7 @@ async fn serve_connection<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         }
     });
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(HEADER_WAIT).max_buf_size(HEAD_BYTES_MAX);
+    http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
     let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(stream), service));
     tokio::select! {
         biased;

@@ -1,25 +1,25 @@
-//! The HTTP admin API. Start an [`AdminServer`], or mount an [`Office`] in your own server.
+//! The HTTP admin API. Start an [`AdminServer`], or mount an [`HttpApi`] in your own server.
 //!
-//! This module handles authentication, rate limits and request parsing. Routes build an [`Ask`](crate::ask::Ask), which
-//! the [`Desk`](crate::desk::Desk) executes.
+//! This module handles authentication, rate limits and request parsing. Routes build an
+//! [`AdminRequest`](crate::ask::AdminRequest), which the [`AdminService`](crate::desk::AdminService) executes.
 //!
 //! ```no_run
 //! # use std::sync::Arc;
 //! # use strandline::Store;
 //! # use strandline_sweeper::schedule::{Schedule, Sweeper};
-//! use strandline_ops::desk::Desk;
-//! use strandline_ops::http::{Access, Budget, Office, bind_socket, listen};
+//! use strandline_ops::desk::AdminService;
+//! use strandline_ops::http::{Access, Budget, HttpApi, bind_socket, listen};
 //!
 //! # async fn mounted(
 //! #     store: Arc<Store>, sweeper: Arc<Sweeper>, schedule: Schedule, root: &std::path::Path, stop: tokio::sync::watch::Receiver<bool>,
 //! # ) -> Result<axum::Router, Box<dyn std::error::Error>> {
-//! let desk = Desk::new(store, Some(sweeper), schedule);
-//! let office = Office::open(desk, Access::parse(&std::fs::read_to_string("tokens")?, Budget::default())?)?;
-//! let app = axum::Router::new().nest_service("/strandline", office.router());
+//! let service = AdminService::new(store, Some(sweeper), schedule);
+//! let api = HttpApi::open(service, Access::parse(&std::fs::read_to_string("tokens")?, Budget::default())?)?;
+//! let app = axum::Router::new().nest_service("/strandline", api.router());
 //!
 //! // The admin socket lets the CLI reach this process.
 //! let socket = tokio::net::UnixListener::from_std(bind_socket(root)?)?;
-//! tokio::spawn(listen::serve(socket, office.socket_router(), stop));
+//! tokio::spawn(listen::serve(socket, api.socket_router(), stop));
 //! # Ok(app)
 //! # }
 //! ```
@@ -40,9 +40,11 @@ mod socket;
 
 pub use access::{Access, AccessError, Holder, Token};
 pub use budget::Budget;
-pub(crate) use fresh::Fresh;
+pub(crate) use fresh::ResponseCache;
 pub use guard::Caller;
-pub use office::Office;
+pub use office::HttpApi;
+/// The former name of [`HttpApi`].
+pub use office::HttpApi as Office;
 pub(crate) use refusal::typed;
 #[doc(hidden)]
 pub use scrape::Scrape;

@@ -2,12 +2,12 @@
 
 use super::access::{Access, Tokens};
 use super::guard::{self, Caller};
-use super::refusal::{Refused, json};
+use super::refusal::{HttpError, json};
 use super::routes;
 use super::scrape::Scrape;
 use crate::ask::Role;
 use crate::dashboard::{Overview, page};
-use crate::desk::{Desk, Operation};
+use crate::desk::{AdminService, Operation};
 use axum::Router;
 use axum::body::Bytes;
 use axum::http::StatusCode;
@@ -21,55 +21,55 @@ use strandline_sweeper::series::EVERY;
 use tokio::sync::Semaphore;
 
 /// The limit on concurrent requests. Each occupies a thread, and some add load to the store.
-const AT_WORK_MAX: usize = 8;
+const CONCURRENT_MAX: usize = 8;
 
 /// How long a request waits for a permit.
-const TURN_WAIT: Duration = Duration::from_secs(10);
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Names the drive of a response that covers only one of several.
 const DRIVE_HEADER: axum::http::HeaderName = axum::http::HeaderName::from_static("strandline-drive");
 
 /// The HTTP service for one store. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Office(Arc<Behind>, Arc<Desk>);
+pub struct HttpApi(Arc<ApiState>, Arc<AdminService>);
 
 #[derive(Debug)]
-struct Behind {
+struct ApiState {
     access: Arc<Tokens>,
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     overview: Overview,
     scrape: Scrape,
 }
 
-impl Office {
+impl HttpApi {
     /// Creates the service and starts sampling commit latency.
     ///
     /// # Errors
     /// The sampling thread could not be started.
-    pub fn open(desk: Desk, access: Access) -> std::io::Result<Office> {
-        Office::open_with_pulse(desk, access, EVERY)
+    pub fn open(service: AdminService, access: Access) -> std::io::Result<HttpApi> {
+        HttpApi::open_with_pulse(service, access, EVERY)
     }
 
-    /// Like [`Office::open`], with a custom sampling interval.
+    /// Like [`HttpApi::open`], with a custom sampling interval.
     ///
     /// # Errors
-    /// See [`Office::open`].
-    pub fn open_with_pulse(desk: Desk, access: Access, every: Duration) -> std::io::Result<Office> {
-        let application = desk.application.clone();
-        let pulse = Arc::new(desk.node().pulse(every, move || application.as_ref()?.bytes_out())?);
+    /// See [`HttpApi::open`].
+    pub fn open_with_pulse(service: AdminService, access: Access, every: Duration) -> std::io::Result<HttpApi> {
+        let application = service.application.clone();
+        let pulse = Arc::new(service.node().pulse(every, move || application.as_ref()?.bytes_out())?);
         let (overview, scrape) = (Overview::new(pulse.clone()), Scrape::new(pulse));
-        let turns = Arc::new(Semaphore::new(AT_WORK_MAX));
-        Ok(Office(Arc::new(Behind { access: Arc::new(Tokens::new(access)), turns, overview, scrape }), Arc::new(desk)))
+        let permits = Arc::new(Semaphore::new(CONCURRENT_MAX));
+        Ok(HttpApi(Arc::new(ApiState { access: Arc::new(Tokens::new(access)), permits, overview, scrape }), Arc::new(service)))
     }
 
     /// The service for the socket of one drive.
-    pub(super) fn on(&self, drive: &Drive) -> Office {
-        Office(self.0.clone(), Arc::new(self.1.on(drive)))
+    pub(super) fn on(&self, drive: &Drive) -> HttpApi {
+        HttpApi(self.0.clone(), Arc::new(self.1.on(drive)))
     }
 
     /// Replaces the set of accepted tokens.
     pub fn take_tokens(&self, access: Access) {
-        self.0.access.exchange(access);
+        self.0.access.replace(access);
     }
 
     /// Returns the token-authenticated API and the dashboard. Mount it under any prefix with `nest_service`, which also
@@ -77,33 +77,33 @@ impl Office {
     pub fn router(&self) -> Router {
         let guarded = routes::all().layer(from_fn_with_state(self.0.access.clone(), guard::by_token));
         let open = Router::new().route("/", get(page)).route("/health", get(routes::health));
-        let open = open.method_not_allowed_fallback(routes::another_method);
-        guarded.merge(open).fallback(routes::nothing_here).with_state(self.clone())
+        let open = open.method_not_allowed_fallback(routes::method_not_allowed);
+        guarded.merge(open).fallback(routes::not_found).with_state(self.clone())
     }
 
     /// Returns the routes for the admin socket. They require no token: never serve them over TCP.
     pub fn socket_router(&self) -> Router {
-        let all = routes::all().merge(routes::of_the_socket()).layer(from_fn(guard::by_socket));
-        all.route("/health", get(routes::health)).fallback(routes::nothing_here).with_state(self.clone())
+        let all = routes::all().merge(routes::socket_only()).layer(from_fn(guard::by_socket));
+        all.route("/health", get(routes::health)).fallback(routes::not_found).with_state(self.clone())
     }
 
     /// Runs `work` on a blocking thread and responds with its result.
     pub(super) async fn call<T: serde::Serialize + Send + 'static>(
         &self,
-        work: impl FnOnce(&Desk) -> Result<T, crate::error::OpsError> + Send + 'static,
-    ) -> Result<Response, Refused> {
-        Ok(json(StatusCode::OK, &self.at_work(work).await??))
+        work: impl FnOnce(&AdminService) -> Result<T, crate::error::OpsError> + Send + 'static,
+    ) -> Result<Response, HttpError> {
+        Ok(json(StatusCode::OK, &self.run_blocking(work).await??))
     }
 
     /// Executes an operation if the caller's role allows it.
-    pub(super) async fn perform(&self, caller: Caller, operation: Operation) -> Result<Response, Refused> {
+    pub(super) async fn perform(&self, caller: Caller, operation: Operation) -> Result<Response, HttpError> {
         caller.check(operation.needs())?;
         let changes = operation.needs() > Role::Reader && !matches!(operation, Operation::ReadRecords(_));
-        let perform = move |desk: &Desk| {
-            let drive = Some(desk.node().home()).filter(|drive| operation.covers_one_drive() && drive.goes_offline());
-            (drive.map(Drive::number), desk.perform(operation, &caller.actor).and_then(|done| crate::desk::json(&done)))
+        let perform = move |service: &AdminService| {
+            let drive = Some(service.node().home()).filter(|drive| operation.covers_one_drive() && drive.goes_offline());
+            (drive.map(Drive::number), service.perform(operation, &caller.actor).and_then(|done| crate::desk::json(&done)))
         };
-        let (drive, result) = self.at_work(perform).await?;
+        let (drive, result) = self.run_blocking(perform).await?;
         if changes {
             self.0.overview.forget();
         }
@@ -113,40 +113,40 @@ impl Office {
     }
 
     /// The dashboard's data, as JSON.
-    pub(super) async fn overview(&self) -> Result<Bytes, Refused> {
-        let behind = self.0.clone();
-        Ok(self.at_work(move |desk| behind.overview.read(desk)).await??)
+    pub(super) async fn overview(&self) -> Result<Bytes, HttpError> {
+        let state = self.0.clone();
+        Ok(self.run_blocking(move |service| state.overview.read(service)).await??)
     }
 
     /// The metrics, in Prometheus text format.
-    pub(super) async fn scrape(&self) -> Result<Bytes, Refused> {
-        let behind = self.0.clone();
-        self.at_work(move |desk| behind.scrape.read(desk)).await
+    pub(super) async fn scrape(&self) -> Result<Bytes, HttpError> {
+        let state = self.0.clone();
+        self.run_blocking(move |service| state.scrape.read(service)).await
     }
 
-    /// Does not block, so that health checks succeed in responding even if the store hangs.
+    /// Does not block, so that a health check gets a response even if the store hangs.
     pub(super) fn failures(&self) -> Vec<Problem> {
         self.1.node().failures()
     }
 
     /// Runs `work` on a blocking thread, within the concurrency limit. Once started, it runs to completion even if the
     /// client disconnects.
-    async fn at_work<T: Send + 'static>(&self, work: impl FnOnce(&Desk) -> T + Send + 'static) -> Result<T, Refused> {
+    async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce(&AdminService) -> T + Send + 'static) -> Result<T, HttpError> {
         let busy = || {
             let message =
-                format!("{AT_WORK_MAX} requests are in progress and none finished within {TURN_WAIT:?}: retry later");
-            Refused::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message).again_after(TURN_WAIT)
+                format!("{CONCURRENT_MAX} requests are in progress and none finished within {PERMIT_TIMEOUT:?}: retry later");
+            HttpError::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message).retry_after(PERMIT_TIMEOUT)
         };
-        let turn = tokio::time::timeout(TURN_WAIT, self.0.turns.clone().acquire_owned()).await;
-        let turn = turn.map_err(|_| busy())?.map_err(|_| busy())?;
-        let desk = self.1.serving();
-        let worked = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
-            work(&desk)
+        let permit = tokio::time::timeout(PERMIT_TIMEOUT, self.0.permits.clone().acquire_owned()).await;
+        let permit = permit.map_err(|_| busy())?.map_err(|_| busy())?;
+        let service = self.1.serving();
+        let task = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            work(&service)
         });
-        worked.await.map_err(|error| {
+        task.await.map_err(|error| {
             tracing::error!(%error, "admin request handler failed");
-            Refused::new(
+            HttpError::new(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "broke_down",
                 "internal error: see the server log and report this bug",

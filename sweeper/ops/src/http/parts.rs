@@ -1,7 +1,7 @@
 //! Extractors for path, query and body parameters that reject bad input in the API's error format.
 
 use super::body;
-use super::refusal::Refused;
+use super::refusal::HttpError;
 use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri};
@@ -11,20 +11,20 @@ use serde_json::{Map, Value};
 use strandline::Fields;
 
 /// A topic, policy, segment or orphan name from the URL path. It is never used as a file system path.
-pub(super) struct Named(pub(super) String);
+pub(super) struct PathName(pub(super) String);
 
-impl<S: Send + Sync> FromRequestParts<S> for Named {
-    type Rejection = Refused;
+impl<S: Send + Sync> FromRequestParts<S> for PathName {
+    type Rejection = HttpError;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Named, Refused> {
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<PathName, HttpError> {
         let Path(name) = Path::<String>::from_request_parts(parts, state).await.map_err(|error| {
             let message = format!(
                 "invalid name in {} ({error}): write non-UTF-8 bytes as \\xHH, percent-encoded",
                 parts.uri.path()
             );
-            Refused::new(StatusCode::BAD_REQUEST, "bad_name", message)
+            HttpError::new(StatusCode::BAD_REQUEST, "bad_name", message)
         })?;
-        Ok(Named(name))
+        Ok(PathName(name))
     }
 }
 
@@ -35,9 +35,9 @@ impl<S: Send + Sync> FromRequestParts<S> for Named {
 pub(super) struct Params<T>(pub(super) T);
 
 impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Params<T> {
-    type Rejection = Refused;
+    type Rejection = HttpError;
 
-    async fn from_request(request: Request, _: &S) -> Result<Params<T>, Refused> {
+    async fn from_request(request: Request, _: &S) -> Result<Params<T>, HttpError> {
         let uri = request.uri().clone();
         let bytes = body::read(request).await?;
         match bytes.trim_ascii() {
@@ -47,7 +47,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Params<T> {
     }
 }
 
-fn merge<T: DeserializeOwned>(query: Vec<(String, String)>, body: &[u8]) -> Result<T, Refused> {
+fn merge<T: DeserializeOwned>(query: Vec<(String, String)>, body: &[u8]) -> Result<T, HttpError> {
     let conflict = |name: &str| bad_body(format!("conflicting values for parameter `{name}`"));
     // Unlike a map, `Fields` preserves duplicate keys.
     let mut seen = std::collections::HashMap::new();
@@ -70,22 +70,22 @@ fn merge<T: DeserializeOwned>(query: Vec<(String, String)>, body: &[u8]) -> Resu
 }
 
 /// Parses a required JSON body and rejects any query parameter. `expected` describes the body in errors.
-pub(super) async fn json_body<T: DeserializeOwned>(request: Request, expected: &str) -> Result<T, Refused> {
+pub(super) async fn json_body<T: DeserializeOwned>(request: Request, expected: &str) -> Result<T, HttpError> {
     let uri = request.uri().clone();
     let bytes = body::read(request).await?;
-    query::<Empty>(&uri)?;
+    query::<NoParams>(&uri)?;
     parse(&bytes, expected)
 }
 
 /// Parses the query string alone, for read-only routes.
-pub(super) fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, Refused> {
+pub(super) fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, HttpError> {
     Query::try_from_uri(uri).map(|Query(params)| params).map_err(|error| {
         let message = format!("invalid query {:?}: {error}; see docs/reference/http.md", uri.query().unwrap_or(""));
-        Refused::new(StatusCode::BAD_REQUEST, "bad_query", message)
+        HttpError::new(StatusCode::BAD_REQUEST, "bad_query", message)
     })
 }
 
-fn parse<T: DeserializeOwned>(bytes: &[u8], expected: &str) -> Result<T, Refused> {
+fn parse<T: DeserializeOwned>(bytes: &[u8], expected: &str) -> Result<T, HttpError> {
     // serde would take an array for a struct's fields in order.
     if !bytes.trim_ascii_start().starts_with(b"{") {
         return Err(bad_body(format!("the request body is not a JSON object: send {expected}")));
@@ -93,14 +93,14 @@ fn parse<T: DeserializeOwned>(bytes: &[u8], expected: &str) -> Result<T, Refused
     serde_json::from_slice(bytes).map_err(|error| bad_body(format!("invalid request body ({error}): send {expected}")))
 }
 
-fn bad_body(message: String) -> Refused {
-    Refused::new(StatusCode::BAD_REQUEST, "bad_body", message)
+fn bad_body(message: String) -> HttpError {
+    HttpError::new(StatusCode::BAD_REQUEST, "bad_body", message)
 }
 
 /// The parameters of a route that takes none.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Empty {}
+pub(super) struct NoParams {}
 
 /// Overrides a safety check, such as that against deleting a policy with bound topics.
 #[derive(Deserialize)]
@@ -121,21 +121,21 @@ pub(super) struct DryRun {
 /// Selects a policy.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct By {
+pub(super) struct PolicyParam {
     pub(super) policy: String,
 }
 
 /// Selects a partition.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Range {
+pub(super) struct PartitionParam {
     pub(super) range: Option<u32>,
 }
 
 /// The partition to trim and the first offset to keep.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Before {
+pub(super) struct TrimParams {
     #[serde(default)]
     pub(super) range: u32,
     pub(super) before: u64,

@@ -10,26 +10,26 @@ use std::time::Duration;
 
 /// An error response with its HTTP status.
 #[derive(Clone, Debug)]
-pub(super) struct Refused {
+pub(super) struct HttpError {
     status: StatusCode,
     refusal: Refusal,
-    again_after: Option<Duration>,
+    retry_after: Option<Duration>,
 }
 
-impl Refused {
-    pub(super) fn new(status: StatusCode, error: &str, message: impl Into<String>) -> Refused {
-        Refused { status, refusal: Refusal { error: error.to_owned(), message: message.into() }, again_after: None }
+impl HttpError {
+    pub(super) fn new(status: StatusCode, error: &str, message: impl Into<String>) -> HttpError {
+        HttpError { status, refusal: Refusal { error: error.to_owned(), message: message.into() }, retry_after: None }
     }
 
     /// Adds a `Retry-After` header.
-    pub(super) fn again_after(self, wait: Duration) -> Refused {
-        Refused { again_after: Some(wait), ..self }
+    pub(super) fn retry_after(self, wait: Duration) -> HttpError {
+        HttpError { retry_after: Some(wait), ..self }
     }
 }
 
-impl From<OpsError> for Refused {
+impl From<OpsError> for HttpError {
     /// Errors that the caller can fix map to 4xx. Common conditions get their conventional status.
-    fn from(error: OpsError) -> Refused {
+    fn from(error: OpsError) -> HttpError {
         let status = match (error.code.as_str(), error.exit) {
             (code, _) if code.starts_with("no_such_") || code == "not_held" => StatusCode::NOT_FOUND,
             (
@@ -50,17 +50,17 @@ impl From<OpsError> for Refused {
             ("manifest" | "shard_gone", _) | (_, Exit::Failed) => StatusCode::INTERNAL_SERVER_ERROR,
             _ => StatusCode::BAD_REQUEST,
         };
-        Refused { status, refusal: error.refusal(), again_after: None }
+        HttpError { status, refusal: error.refusal(), retry_after: None }
     }
 }
 
-impl IntoResponse for Refused {
+impl IntoResponse for HttpError {
     fn into_response(self) -> Response<Body> {
         let mut response = json(self.status, &self.refusal);
         if self.status == StatusCode::UNAUTHORIZED {
             response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
-        if let Some(wait) = self.again_after {
+        if let Some(wait) = self.retry_after {
             let seconds = wait.as_secs().saturating_add(1);
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
         }
@@ -69,8 +69,8 @@ impl IntoResponse for Refused {
 }
 
 /// Builds a JSON response.
-pub(super) fn json(status: StatusCode, answer: &impl Serialize) -> Response<Body> {
-    match serde_json::to_vec(answer) {
+pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Response<Body> {
+    match serde_json::to_vec(value) {
         Ok(body) => typed(status, "application/json", body),
         Err(_) => typed(StatusCode::INTERNAL_SERVER_ERROR, "text/plain", "cannot serialize the response"),
     }

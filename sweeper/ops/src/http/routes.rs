@@ -1,10 +1,10 @@
 //! Maps HTTP routes to admin requests.
 
 use super::guard::Caller;
-use super::office::Office;
-use super::parts::{Before, By, DryRun, Empty, Force, Named, Params, Range, json_body, query};
-use super::refusal::{Refused, json, typed};
-use crate::ask::{Ask, Role};
+use super::office::HttpApi;
+use super::parts::{TrimParams, PolicyParam, DryRun, NoParams, Force, PathName, Params, PartitionParam, json_body, query};
+use super::refusal::{HttpError, json, typed};
+use crate::ask::{AdminRequest, Role};
 use crate::dashboard::details;
 use crate::desk::{Browse, OPERATION_ROUTE, Operation};
 use axum::Router;
@@ -17,74 +17,74 @@ use serde::Deserialize;
 use serde_json::json;
 use strandline::Fields;
 
-type Answer = Result<Response, Refused>;
+type ApiResult = Result<Response, HttpError>;
 
 /// Reports the token's role to the dashboard.
 const ROLE_HEADER: &str = "strandline-role";
 
 /// An example policy body, for error messages.
-const DEFINED: &str = "`{\"fields\": {\"retention.max_age_ms\": 3600000}}`";
+const POLICY_EXAMPLE: &str = "`{\"fields\": {\"retention.max_age_ms\": 3600000}}`";
 
 /// The body that defines a policy.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Defined {
+struct PolicyBody {
     fields: Fields,
 }
 
 /// The service together with the authenticated caller.
-struct Session(Office, Caller);
+struct Session(HttpApi, Caller);
 
-impl FromRequestParts<Office> for Session {
+impl FromRequestParts<HttpApi> for Session {
     type Rejection = axum::extract::rejection::ExtensionRejection;
 
-    async fn from_request_parts(parts: &mut Parts, office: &Office) -> Result<Session, Self::Rejection> {
-        let Extension(caller) = Extension::from_request_parts(parts, office).await?;
-        Ok(Session(office.clone(), caller))
+    async fn from_request_parts(parts: &mut Parts, api: &HttpApi) -> Result<Session, Self::Rejection> {
+        let Extension(caller) = Extension::from_request_parts(parts, api).await?;
+        Ok(Session(api.clone(), caller))
     }
 }
 
 impl Session {
-    async fn ask(self, ask: Ask) -> Answer {
-        self.perform(Operation::Ask(ask)).await
+    async fn execute(self, request: AdminRequest) -> ApiResult {
+        self.perform(Operation::Request(request)).await
     }
 
-    async fn perform(self, operation: Operation) -> Answer {
+    async fn perform(self, operation: Operation) -> ApiResult {
         self.0.perform(self.1, operation).await
     }
 
     /// Reads the body of a request that only an administrator may send.
-    async fn body<T: serde::de::DeserializeOwned>(&self, request: Request, expected: &str) -> Result<T, Refused> {
+    async fn body<T: serde::de::DeserializeOwned>(&self, request: Request, expected: &str) -> Result<T, HttpError> {
         self.1.check(Role::Administrator)?;
         json_body(request, expected).await
     }
 }
 
 /// The routes that require an authenticated caller.
-pub(super) fn all() -> Router<Office> {
-    let read = |ask: Ask| get(|session: Session| session.ask(ask));
-    let change = |ask: Ask| |session: Session, _: Params<Empty>| session.ask(ask);
+pub(super) fn all() -> Router<HttpApi> {
+    let read = |request: AdminRequest| get(|session: Session| session.execute(request));
+    let change = |request: AdminRequest| |session: Session, _: Params<NoParams>| session.execute(request);
     let change_named =
-        |ask: fn(String) -> Ask| move |session: Session, Named(name), _: Params<Empty>| session.ask(ask(name));
-    let pass = |ask: fn(bool) -> Ask| move |session: Session, Params(DryRun { dry_run })| session.ask(ask(dry_run));
-    let read_each = |ask: Ask| get(|session: Session| session.perform(Operation::OnEachDrive(ask)));
-    let pass_each = |ask: fn(bool) -> Ask| {
-        post(move |session: Session, Params(DryRun { dry_run })| session.perform(Operation::OnEachDrive(ask(dry_run))))
+        |build: fn(String) -> AdminRequest| move |session: Session, PathName(name), _: Params<NoParams>| session.execute(build(name));
+    let pass = |build: fn(bool) -> AdminRequest| move |session: Session, Params(DryRun { dry_run })| session.execute(build(dry_run));
+    let read_each = |request: AdminRequest| get(|session: Session| session.perform(Operation::OnEachDrive(request)));
+    let pass_each = |build: fn(bool) -> AdminRequest| {
+        post(move |session: Session, Params(DryRun { dry_run })| session.perform(Operation::OnEachDrive(build(dry_run))))
     };
     Router::new()
         .route("/drives", get(drives))
-        .route("/drives/capabilities", read_each(Ask::Capabilities {}))
-        .route("/drives/orphans", read_each(Ask::Orphans {}))
-        .route("/drives/sweep", pass_each(|dry_run| Ask::Sweep { dry_run }))
-        .route("/drives/compact", pass_each(|dry_run| Ask::Compact { dry_run }))
+        .route("/drives/capabilities", read_each(AdminRequest::Capabilities {}))
+        .route("/drives/orphans", read_each(AdminRequest::Orphans {}))
+        .route("/drives/sweep", pass_each(|dry_run| AdminRequest::Sweep { dry_run }))
+        .route("/drives/compact", pass_each(|dry_run| AdminRequest::Compact { dry_run }))
         .route("/overview", get(overview))
         .route("/overview/topic", get(topic_page))
         .route("/overview/group", get(group_page))
         .route("/records", get(records))
         .route("/metrics", get(metrics))
-        .route("/capabilities", read(Ask::Capabilities {}))
-        .route("/warnings", read(Ask::Warnings {}))
-        .route("/topics", read(Ask::Topics {}))
+        .route("/capabilities", read(AdminRequest::Capabilities {}))
+        .route("/warnings", read(AdminRequest::Warnings {}))
+        .route("/topics", read(AdminRequest::Topics {}))
         .route("/topics/{topic}", put(create_topic).delete(delete_topic))
         .route("/topics/{topic}/seal", post(seal))
         .route("/topics/{topic}/segments", get(segments))
@@ -92,40 +92,40 @@ pub(super) fn all() -> Router<Office> {
         .route("/topics/{topic}/trim", post(trim))
         .route("/topics/{topic}/policy", get(topic_policy).put(bind).delete(unbind))
         .route("/topics/{topic}/policy/preview", get(preview))
-        .route("/policies", read(Ask::Policies {}))
+        .route("/policies", read(AdminRequest::Policies {}))
         .route("/policies/{name}", put(define).delete(delete_policy))
         .route("/global", put(set_global))
-        .route("/sweep", get(passes).post(pass(|dry_run| Ask::Sweep { dry_run })))
-        .route("/compact", post(pass(|dry_run| Ask::Compact { dry_run })))
+        .route("/sweep", get(passes).post(pass(|dry_run| AdminRequest::Sweep { dry_run })))
+        .route("/compact", post(pass(|dry_run| AdminRequest::Compact { dry_run })))
         .route(
             "/config",
-            get(async |session: Session| session.0.call(|desk| Ok(desk.running_settings().shown())).await),
+            get(async |session: Session| session.0.call(|service| Ok(service.running_settings().shown())).await),
         )
-        .route("/consumers", get(async |session: Session| session.0.call(|desk| Ok(desk.consumers())).await))
-        .route("/groups", get(async |session: Session| session.0.call(|desk| Ok(desk.groups(&desk.consumers()))).await))
+        .route("/consumers", get(async |session: Session| session.0.call(|service| Ok(service.consumers())).await))
+        .route("/groups", get(async |session: Session| session.0.call(|service| Ok(service.groups(&service.consumers()))).await))
         .route("/groups/reset", post(reset_offsets))
-        .route("/orphans", read(Ask::Orphans {}))
+        .route("/orphans", read(AdminRequest::Orphans {}))
         .route(
             "/orphans/confirm",
-            get(async |session: Session| session.0.call(|desk| Ok(desk.on_braked_drive().braked())).await)
+            get(async |session: Session| session.0.call(|service| Ok(service.on_unconfirmed_drive().unconfirmed_orphans())).await)
                 .post(confirm_orphans),
         )
-        .route("/orphans/{uid}", delete(change_named(|uid| Ask::DropOrphan { uid })))
-        .route("/orphans/{uid}/restore", post(change_named(|uid| Ask::RestoreOrphan { uid })))
-        .route("/snapshots/{name}", put(change_named(|name| Ask::TakeSnapshot { name })))
-        .route("/segments/{segment}/restamp", post(change_named(|segment| Ask::Restamp { segment })))
-        .route("/segments/{segment}/repair", post(change_named(|segment| Ask::Repair { segment })))
-        .route("/clock/confirm", post(change(Ask::ConfirmClock {})))
-        .route("/upgrade/finalize", post(change(Ask::Finalize {})))
-        .method_not_allowed_fallback(another_method)
+        .route("/orphans/{uid}", delete(change_named(|uid| AdminRequest::DropOrphan { uid })))
+        .route("/orphans/{uid}/restore", post(change_named(|uid| AdminRequest::RestoreOrphan { uid })))
+        .route("/snapshots/{name}", put(change_named(|name| AdminRequest::TakeSnapshot { name })))
+        .route("/segments/{segment}/restamp", post(change_named(|segment| AdminRequest::Restamp { segment })))
+        .route("/segments/{segment}/repair", post(change_named(|segment| AdminRequest::Repair { segment })))
+        .route("/clock/confirm", post(change(AdminRequest::ConfirmClock {})))
+        .route("/upgrade/finalize", post(change(AdminRequest::Finalize {})))
+        .method_not_allowed_fallback(method_not_allowed)
 }
 
 /// The CLI's routes, served only on the admin socket.
-pub(super) fn of_the_socket() -> Router<Office> {
+pub(super) fn socket_only() -> Router<HttpApi> {
     Router::new().route(crate::admin::ASK_ROUTE, post(any_request)).route(OPERATION_ROUTE, post(any_operation))
 }
 
-async fn any_operation(session: Session, request: Request) -> Answer {
+async fn any_operation(session: Session, request: Request) -> ApiResult {
     let operation = session.body(request, "an operation of the CLI").await?;
     session.perform(operation).await
 }
@@ -137,26 +137,26 @@ struct NewTopic {
     policy: Option<String>,
 }
 
-async fn create_topic(session: Session, Named(topic): Named, Params(new): Params<NewTopic>) -> Answer {
+async fn create_topic(session: Session, PathName(topic): PathName, Params(new): Params<NewTopic>) -> ApiResult {
     session.perform(Operation::CreateTopic { topic, partitions: new.partitions.unwrap_or(1), policy: new.policy }).await
 }
 
-async fn delete_topic(session: Session, Named(topic): Named, _: Params<Empty>) -> Answer {
+async fn delete_topic(session: Session, PathName(topic): PathName, _: Params<NoParams>) -> ApiResult {
     session.perform(Operation::DeleteTopic { topic }).await
 }
 
-async fn seal(session: Session, Named(topic): Named, Params(Range { range }): Params<Range>) -> Answer {
+async fn seal(session: Session, PathName(topic): PathName, Params(PartitionParam { range }): Params<PartitionParam>) -> ApiResult {
     session.perform(Operation::seal(topic, range)).await
 }
 
-async fn reset_offsets(session: Session, request: Request) -> Answer {
+async fn reset_offsets(session: Session, request: Request) -> ApiResult {
     let reset = json_body(request, "`{\"group\": \"NAME\", \"topic\": \"NAME\", \"to\": \"earliest\"}`").await?;
     session.perform(Operation::ResetOffsets(reset)).await
 }
 
-async fn any_request(session: Session, request: Request) -> Answer {
-    let ask = session.body(request, "a request such as `{\"ask\": \"topics\"}`").await?;
-    session.ask(ask).await
+async fn any_request(session: Session, request: Request) -> ApiResult {
+    let parsed = session.body(request, "a request such as `{\"ask\": \"topics\"}`").await?;
+    session.execute(parsed).await
 }
 
 #[derive(Deserialize)]
@@ -165,19 +165,19 @@ struct Confirmation {
     digest: String,
 }
 
-async fn confirm_orphans(session: Session, request: Request) -> Answer {
+async fn confirm_orphans(session: Session, request: Request) -> ApiResult {
     let Confirmation { digest } = session.body(request, "`{\"digest\": \"...\"}` from GET /orphans/confirm").await?;
-    let Session(office, caller) = session;
-    office.call(move |desk| desk.on_braked_drive().confirm_orphans(&digest, &caller.actor)).await
+    let Session(api, caller) = session;
+    api.call(move |service| service.on_unconfirmed_drive().confirm_orphans(&digest, &caller.actor)).await
 }
 
-async fn drives(State(office): State<Office>) -> Answer {
-    office.call(|desk| Ok(json!({ "drives": desk.node().drives() }))).await
+async fn drives(State(api): State<HttpApi>) -> ApiResult {
+    api.call(|service| Ok(json!({ "drives": service.node().drives() }))).await
 }
 
-async fn overview(State(office): State<Office>, Extension(caller): Extension<Caller>) -> Answer {
-    let mut response = typed(StatusCode::OK, "application/json", office.overview().await?);
-    let role = HeaderValue::from_static(super::access::word_of(caller.role));
+async fn overview(State(api): State<HttpApi>, Extension(caller): Extension<Caller>) -> ApiResult {
+    let mut response = typed(StatusCode::OK, "application/json", api.overview().await?);
+    let role = HeaderValue::from_static(super::access::role_name(caller.role));
     response.headers_mut().insert(ROLE_HEADER, role);
     Ok(response)
 }
@@ -189,29 +189,29 @@ struct Subject {
     name: String,
 }
 
-async fn topic_page(State(office): State<Office>, uri: Uri) -> Answer {
+async fn topic_page(State(api): State<HttpApi>, uri: Uri) -> ApiResult {
     let Subject { name } = query(&uri)?;
-    office.call(move |desk| details::topic(desk, &name)).await
+    api.call(move |service| details::topic(service, &name)).await
 }
 
-async fn group_page(State(office): State<Office>, uri: Uri) -> Answer {
+async fn group_page(State(api): State<HttpApi>, uri: Uri) -> ApiResult {
     let Subject { name } = query(&uri)?;
-    office.call(move |desk| details::group(desk, &name)).await
+    api.call(move |service| details::group(service, &name)).await
 }
 
-async fn records(Session(office, caller): Session, uri: Uri) -> Answer {
+async fn records(Session(api, caller): Session, uri: Uri) -> ApiResult {
     caller.check(Role::Administrator)?;
     let request: Browse = query(&uri)?;
-    office.call(move |desk| desk.browse(&request)).await
+    api.call(move |service| service.browse(&request)).await
 }
 
-async fn metrics(State(office): State<Office>) -> Answer {
-    Ok(typed(StatusCode::OK, "text/plain; version=0.0.4", office.scrape().await?))
+async fn metrics(State(api): State<HttpApi>) -> ApiResult {
+    Ok(typed(StatusCode::OK, "text/plain; version=0.0.4", api.scrape().await?))
 }
 
 /// Needs no token, so it reveals only codes and no names.
-pub(super) async fn health(State(office): State<Office>) -> Response {
-    let mut failures = office.failures();
+pub(super) async fn health(State(api): State<HttpApi>) -> Response {
+    let mut failures = api.failures();
     let mut seen = std::collections::BTreeSet::new();
     failures.retain(|problem| seen.insert(problem.code));
     let reasons = Vec::from_iter(failures.iter().filter(|problem| problem.is_critical()).map(|problem| problem.code));
@@ -226,68 +226,68 @@ pub(super) async fn health(State(office): State<Office>) -> Response {
     json(status, &body)
 }
 
-async fn segments(State(office): State<Office>, Named(topic): Named) -> Answer {
-    office.call(move |desk| desk.topic(&topic)).await
+async fn segments(State(api): State<HttpApi>, PathName(topic): PathName) -> ApiResult {
+    api.call(move |service| service.topic(&topic)).await
 }
 
-async fn explain(session: Session, Named(topic): Named, uri: Uri) -> Answer {
-    let Range { range } = query(&uri)?;
-    session.ask(Ask::Explain { topic, range: range.unwrap_or(0) }).await
+async fn explain(session: Session, PathName(topic): PathName, uri: Uri) -> ApiResult {
+    let PartitionParam { range } = query(&uri)?;
+    session.execute(AdminRequest::Explain { topic, range: range.unwrap_or(0) }).await
 }
 
-async fn trim(session: Session, Named(topic): Named, Params(Before { range, before }): Params<Before>) -> Answer {
-    session.ask(Ask::Trim { topic, range, before }).await
+async fn trim(session: Session, PathName(topic): PathName, Params(TrimParams { range, before }): Params<TrimParams>) -> ApiResult {
+    session.execute(AdminRequest::Trim { topic, range, before }).await
 }
 
-async fn topic_policy(session: Session, Named(topic): Named) -> Answer {
-    session.ask(Ask::TopicPolicy { topic }).await
+async fn topic_policy(session: Session, PathName(topic): PathName) -> ApiResult {
+    session.execute(AdminRequest::TopicPolicy { topic }).await
 }
 
-async fn preview(session: Session, Named(topic): Named, uri: Uri) -> Answer {
-    let By { policy } = query(&uri)?;
-    session.ask(Ask::PreviewPolicy { topic, policy }).await
+async fn preview(session: Session, PathName(topic): PathName, uri: Uri) -> ApiResult {
+    let PolicyParam { policy } = query(&uri)?;
+    session.execute(AdminRequest::PreviewPolicy { topic, policy }).await
 }
 
-async fn bind(session: Session, Named(topic): Named, mut request: Request) -> Answer {
+async fn bind(session: Session, PathName(topic): PathName, mut request: Request) -> ApiResult {
     let Force { force } = query(&std::mem::take(request.uri_mut()))?;
-    let By { policy } = session.body(request, "`{\"policy\": \"NAME\"}`").await?;
+    let PolicyParam { policy } = session.body(request, "`{\"policy\": \"NAME\"}`").await?;
     if force {
         return session.perform(Operation::ForceBinding { topic, policy: Some(policy) }).await;
     }
-    session.ask(Ask::BindPolicy { topic, policy }).await
+    session.execute(AdminRequest::BindPolicy { topic, policy }).await
 }
 
-async fn unbind(session: Session, Named(topic): Named, Params(Force { force }): Params<Force>) -> Answer {
+async fn unbind(session: Session, PathName(topic): PathName, Params(Force { force }): Params<Force>) -> ApiResult {
     if force {
         return session.perform(Operation::ForceBinding { topic, policy: None }).await;
     }
-    session.ask(Ask::UnbindPolicy { topic }).await
+    session.execute(AdminRequest::UnbindPolicy { topic }).await
 }
 
-async fn define(session: Session, Named(name): Named, request: Request) -> Answer {
-    let Defined { fields } = session.body(request, DEFINED).await?;
-    session.ask(Ask::DefinePolicy { name, fields }).await
+async fn define(session: Session, PathName(name): PathName, request: Request) -> ApiResult {
+    let PolicyBody { fields } = session.body(request, POLICY_EXAMPLE).await?;
+    session.execute(AdminRequest::DefinePolicy { name, fields }).await
 }
 
-async fn set_global(session: Session, request: Request) -> Answer {
-    let Defined { fields } = session.body(request, DEFINED).await?;
-    session.ask(Ask::SetGlobal { fields }).await
+async fn set_global(session: Session, request: Request) -> ApiResult {
+    let PolicyBody { fields } = session.body(request, POLICY_EXAMPLE).await?;
+    session.execute(AdminRequest::SetGlobal { fields }).await
 }
 
-async fn delete_policy(session: Session, Named(name): Named, Params(Force { force }): Params<Force>) -> Answer {
-    session.ask(Ask::DeletePolicy { name, force }).await
+async fn delete_policy(session: Session, PathName(name): PathName, Params(Force { force }): Params<Force>) -> ApiResult {
+    session.execute(AdminRequest::DeletePolicy { name, force }).await
 }
 
-async fn passes(State(office): State<Office>) -> Answer {
-    office.call(|desk| Ok(crate::dashboard::passes::of(desk))).await
+async fn passes(State(api): State<HttpApi>) -> ApiResult {
+    api.call(|service| Ok(crate::dashboard::passes::of(service))).await
 }
 
-pub(super) async fn nothing_here(uri: Uri) -> Refused {
+pub(super) async fn not_found(uri: Uri) -> HttpError {
     let path: String = uri.path().chars().take(200).collect();
-    Refused::new(StatusCode::NOT_FOUND, "no_such_route", format!("no route for {path}: see docs/reference/http.md"))
+    HttpError::new(StatusCode::NOT_FOUND, "no_such_route", format!("no route for {path}: see docs/reference/http.md"))
 }
 
-pub(super) async fn another_method(request: Request) -> Refused {
+pub(super) async fn method_not_allowed(request: Request) -> HttpError {
     let message = format!("method {} is not allowed on this route: see docs/reference/http.md", request.method());
-    Refused::new(StatusCode::METHOD_NOT_ALLOWED, "no_such_method", message)
+    HttpError::new(StatusCode::METHOD_NOT_ALLOWED, "no_such_method", message)
 }

@@ -1,8 +1,8 @@
 //! Renders metrics in Prometheus text format. It uses its own recorder, so the application's is unaffected.
 
-use super::Fresh;
+use super::ResponseCache;
 use crate::desk::ConsumerLag;
-use crate::desk::Desk;
+use crate::desk::AdminService;
 use crate::topic_text::read_bytes;
 use axum::body::Bytes;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
@@ -14,7 +14,7 @@ use std::time::Duration;
 use strandline_sweeper::series::{Publisher, Pulse, bounds, publish_consumer_lag};
 
 /// How long a response is cached.
-const FRESH: Duration = Duration::from_secs(1);
+const CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// Shorter than the cache lifetime, so that a series disappears in the first scrape that omits it, as after a topic is
 /// deleted.
@@ -24,7 +24,7 @@ const IDLE: Duration = Duration::from_millis(500);
 pub struct Scrape {
     recorder: PrometheusRecorder,
     publisher: Mutex<Publisher>,
-    last: Fresh,
+    cache: ResponseCache,
 }
 
 impl fmt::Debug for Scrape {
@@ -41,21 +41,21 @@ impl Scrape {
         let builder =
             PrometheusBuilder::new().idle_timeout(MetricKindMask::GAUGE | MetricKindMask::COUNTER, Some(IDLE));
         let recorder = builder.set_buckets(&bounds()).expect("there are bounds").build_recorder();
-        Scrape { recorder, publisher: Mutex::new(Publisher::new(pulse)), last: Fresh::new(FRESH) }
+        Scrape { recorder, publisher: Mutex::new(Publisher::new(pulse)), cache: ResponseCache::new(CACHE_TTL) }
     }
 
     /// Returns the metrics as text. Blocks while querying the store.
     #[must_use]
-    pub fn read(&self, desk: &Desk) -> Bytes {
-        let Ok(text) = self.last.read(|| {
+    pub fn read(&self, service: &AdminService) -> Bytes {
+        let Ok(text) = self.cache.read(|| {
             let mut publisher = self.publisher.lock().unwrap_or_else(PoisonError::into_inner);
             metrics::with_local_recorder(&self.recorder, || {
-                desk.node().publish_drives(&mut publisher);
-                let lags = desk.consumers().into_iter().map(|ConsumerLag { group, topic, partition, lag, .. }| {
+                service.node().publish_drives(&mut publisher);
+                let lags = service.consumers().into_iter().map(|ConsumerLag { group, topic, partition, lag, .. }| {
                     (group, read_bytes(&topic).unwrap_or_default(), partition, lag)
                 });
                 publish_consumer_lag(lags.collect());
-                desk.node().publish_metrics();
+                service.node().publish_metrics();
             });
             self.recorder.handle().run_upkeep();
             Ok::<_, Infallible>(Bytes::from(self.recorder.handle().render()))

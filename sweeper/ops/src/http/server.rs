@@ -1,8 +1,8 @@
 //! Serves the admin socket and HTTP from a thread of its own.
 
-use super::{Access, Office, bind_socket, listen};
+use super::{Access, HttpApi, bind_socket, listen};
 use crate::admin::SOCKET;
-use crate::desk::Desk;
+use crate::desk::AdminService;
 use std::collections::HashMap;
 use std::net::TcpListener;
 use std::os::unix::net::UnixListener;
@@ -16,13 +16,13 @@ const BIND_RETRY: Duration = Duration::from_secs(10);
 const DRIVES_POLL: Duration = Duration::from_millis(100);
 
 /// How long a shutdown waits for running requests.
-const END_WAIT: Duration = Duration::from_secs(30);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A store's admin interfaces. They stop when this is dropped.
 #[derive(Debug)]
 #[must_use]
 pub struct AdminServer {
-    office: Office,
+    api: HttpApi,
     stop: watch::Sender<bool>,
     thread: Option<JoinHandle<()>>,
 }
@@ -33,32 +33,32 @@ impl AdminServer {
     ///
     /// # Errors
     /// A thread could not be started, or the listener is unusable.
-    pub fn start(desk: Desk, http: Option<(TcpListener, Access)>) -> std::io::Result<AdminServer> {
-        let node = desk.node().without_workers();
+    pub fn start(service: AdminService, http: Option<(TcpListener, Access)>) -> std::io::Result<AdminServer> {
+        let node = service.node().without_workers();
         let (http, access) = http.unzip();
-        let (office, (stop, stopped)) = (Office::open(desk, access.unwrap_or_default())?, watch::channel(false));
+        let (api, (stop, stopped)) = (HttpApi::open(service, access.unwrap_or_default())?, watch::channel(false));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (_context, mut servers) = (runtime.enter(), tokio::task::JoinSet::new());
         if let Some(http) = http {
             http.set_nonblocking(true)?;
-            servers.spawn(listen::serve(tokio::net::TcpListener::from_std(http)?, office.router(), stopped.clone()));
+            servers.spawn(listen::serve(tokio::net::TcpListener::from_std(http)?, api.router(), stopped.clone()));
         }
-        servers.spawn(serve_sockets(node, office.clone(), stopped));
+        servers.spawn(serve_sockets(node, api.clone(), stopped));
         let thread = std::thread::Builder::new().name("strandline-admin".to_owned()).spawn(move || {
             runtime.block_on(servers.join_all());
-            runtime.shutdown_timeout(END_WAIT);
+            runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         })?;
-        Ok(AdminServer { office, stop, thread: Some(thread) })
+        Ok(AdminServer { api, stop, thread: Some(thread) })
     }
 
     /// Replaces the accepted tokens.
     pub fn set_tokens(&self, access: Access) {
-        self.office.take_tokens(access);
+        self.api.take_tokens(access);
     }
 }
 
 /// Keeps a socket on each drive that is online. The first ones are bound before this returns.
-fn serve_sockets(node: Node, office: Office, mut stopped: watch::Receiver<bool>) -> impl Future<Output = ()> {
+fn serve_sockets(node: Node, api: HttpApi, mut stopped: watch::Receiver<bool>) -> impl Future<Output = ()> {
     let online = move || node.all_drives().to_vec().into_iter().filter(|drive| drive.store().is_available());
     let bind = |drive: &Drive| bind_socket(&drive.store().config().root);
     let mut bound = HashMap::<_, _>::from_iter(online().map(|drive| (drive.store().id(), bind(&drive))));
@@ -70,7 +70,7 @@ fn serve_sockets(node: Node, office: Office, mut stopped: watch::Receiver<bool>)
                 let socket = bound.remove(&drive.store().id());
                 tasks
                     .entry(drive.store().id())
-                    .or_insert_with(|| tokio::spawn(serve_socket(office.on(&drive), drive, socket, stopped.clone())));
+                    .or_insert_with(|| tokio::spawn(serve_socket(api.on(&drive), drive, socket, stopped.clone())));
             }
             bound.clear();
             if tokio::time::timeout(DRIVES_POLL, stopped.wait_for(|stop| *stop)).await.is_ok() {
@@ -85,7 +85,7 @@ fn serve_sockets(node: Node, office: Office, mut stopped: watch::Receiver<bool>)
 
 /// Ends when the drive goes offline, since a socket would keep it from being unmounted.
 async fn serve_socket(
-    office: Office,
+    api: HttpApi,
     drive: Drive,
     bound: Option<std::io::Result<UnixListener>>,
     mut stopped: watch::Receiver<bool>,
@@ -97,14 +97,14 @@ async fn serve_socket(
             .await
             .and_then(tokio::net::UnixListener::from_std)
         {
-            Ok(socket) => listen::serve(socket, office.socket_router(), stopped).await,
+            Ok(socket) => listen::serve(socket, api.socket_router(), stopped).await,
             Err(error) => {
                 tracing::warn!(%error, "cannot create the admin socket; the `strandline` CLI cannot reach this process");
                 // The caller retries, since space may be freed on a full disk.
                 return drop(tokio::time::timeout(BIND_RETRY, stopped.wait_for(|stop| *stop)).await);
             }
         }
-        let _ = tokio::time::timeout(END_WAIT, unblock(|| std::fs::remove_file(path))).await;
+        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, unblock(|| std::fs::remove_file(path))).await;
     };
     drive.store().unless_offline(serving).await;
 }

@@ -4,22 +4,22 @@ use super::Settings;
 use super::knob::Knob;
 use super::value::AgeOrOff;
 use super::value::{
-    Absent, Bytes, BytesOrAuto, BytesOrOff, Count, CountOrAuto, File, Millis, MillisOrOff, Names, Paths, Switch, Text,
-    Time, TimeOrOff, Url, Word,
+    Optional, Bytes, BytesOrAuto, BytesOrOff, Count, CountOrAuto, File, Millis, MillisOrOff, Names, Paths, Switch, Text,
+    Time, TimeOrOff, Url, Keyword,
 };
 
 /// Defines a setting from its name, value syntax, field path in `Settings` and description.
 macro_rules! knob {
-    ($name:literal, $kind:ident, $($place:ident).+, $about:literal) => {
+    ($name:literal, $kind:ident, $($field:ident).+, $about:literal) => {
         Knob {
             name: $name,
             about: $about,
             set: |settings: &mut Settings, text: &str| {
-                settings.$($place).+ = $kind::read(text)?;
+                settings.$($field).+ = $kind::read(text)?;
                 Ok(())
             },
-            get: |settings: &Settings| $kind::show(&settings.$($place).+),
-            copy: |to: &mut Settings, from: &Settings| to.$($place).+.clone_from(&from.$($place).+),
+            get: |settings: &Settings| $kind::show(&settings.$($field).+),
+            copy: |to: &mut Settings, from: &Settings| to.$($field).+.clone_from(&from.$($field).+),
         }
     };
 }
@@ -28,9 +28,9 @@ macro_rules! knob {
 pub const KNOBS: &[Knob] = &[
     knob!("segment_bytes", Bytes, config.segment_bytes, "maximum segment size, rounded up to a power of two"),
     knob!("segment_max_age", TimeOrOff, config.segment_max_age, "age at which the active segment rolls"),
-    knob!("preallocate", Word, config.preallocate, "whether disk space is reserved ahead of appends"),
-    knob!("direct", Word, config.direct, "use direct I/O where supported"),
-    knob!("backend", Word, config.backend, "io_uring or POSIX I/O"),
+    knob!("preallocate", Keyword, config.preallocate, "whether disk space is reserved ahead of appends"),
+    knob!("direct", Keyword, config.direct, "use direct I/O where supported"),
+    knob!("backend", Keyword, config.backend, "io_uring or POSIX I/O"),
     knob!("batch_bytes_max", Bytes, config.batch_bytes_max, "maximum batch payload"),
     knob!("batch_records_max", Count, config.batch_records_max, "maximum records per batch"),
     knob!("commit_bytes_max", Bytes, config.commit_bytes_max, "maximum size of one write"),
@@ -48,14 +48,14 @@ pub const KNOBS: &[Knob] = &[
     knob!("logs_max", Count, config.logs_max, "maximum number of logs"),
     knob!("drives", Paths, drives, "data directories, one for each drive"),
     knob!("shards", Count, config.shards, "number of I/O threads"),
-    knob!("sync", Word, config.sync, "how writes are made durable"),
-    knob!("write_route", Word, write_route, "how appends reach their segments"),
+    knob!("sync", Keyword, config.sync, "how writes are made durable"),
+    knob!("write_route", Keyword, write_route, "how appends reach their segments"),
     knob!("journal_bytes", BytesOrAuto, journal_bytes, "journal size per shard"),
     knob!("write_back_bytes", BytesOrAuto, write_back_bytes, "memory per shard for batches awaiting write-back"),
     knob!("block_cache_bytes", BytesOrAuto, block_cache_bytes, "memory for data read from disk; 0 disables it"),
     knob!("linger", Time, config.linger, "time a commit waits for more appends"),
     knob!("gather", Time, config.gather, "time a commit waits for producers just acknowledged"),
-    knob!("small_commits", Word, config.small_commits, "handling of a partly filled last block"),
+    knob!("small_commits", Keyword, config.small_commits, "handling of a partly filled last block"),
     knob!("flush_interval", Time, config.flush_interval, "maximum delay before non-durable appends are flushed"),
     knob!("flush_bytes", Bytes, config.flush_bytes, "unflushed bytes per log that trigger a flush"),
     knob!("spin", Time, config.spin, "busy-poll time before a shard sleeps"),
@@ -72,7 +72,7 @@ pub const KNOBS: &[Knob] = &[
     knob!("free_soft_bytes", BytesOrAuto, config.free_soft_bytes, "free space below which deletion accelerates"),
     knob!("free_hard_bytes", BytesOrAuto, config.free_hard_bytes, "free space below which appends are rejected"),
     knob!("reserve_bytes", Bytes, config.reserve_bytes, "space reserved so that deletion works on a full disk"),
-    knob!("removal", Word, config.removal, "whether deletion is throttled to protect appends"),
+    knob!("removal", Keyword, config.removal, "whether deletion is throttled to protect appends"),
     knob!("removal_batch", Count, config.removal_batch, "maximum files unlinked at once"),
     knob!("removal_workers", Count, config.removal_workers, "kernel threads for deletion"),
     knob!("removal_budget", Time, config.removal_budget, "latency budget of background I/O"),
@@ -91,7 +91,7 @@ pub const KNOBS: &[Knob] = &[
     knob!("adopt_unknown", Switch, config.adopt_unknown, "open even if the manifest knows none of the data"),
     knob!("retention.max_age_ms", AgeOrOff, retention.max_age_ms, "default retention time"),
     knob!("retention.max_bytes", BytesOrOff, retention.max_bytes, "default retention size per log"),
-    knob!("retention.rules", Word, retention.rules, "how age and size limits are applied by default"),
+    knob!("retention.rules", Keyword, retention.rules, "how age and size limits are applied by default"),
     knob!("retention.interval", Time, passes.schedule.retention.interval, "time between retention passes"),
     knob!(
         "retention.segments_per_pass",
@@ -119,7 +119,7 @@ pub const KNOBS: &[Knob] = &[
     ),
     knob!("retention.deadline", Time, passes.schedule.retention.limits.deadline, "timeout for application callbacks"),
     knob!("retention.dry_run", Switch, passes.schedule.retention.limits.dry_run, "background retention only reports"),
-    knob!("orphans.mode", Word, passes.schedule.orphans.limits.review.mode, "action taken on orphan directories"),
+    knob!("orphans.mode", Keyword, passes.schedule.orphans.limits.review.mode, "action taken on orphan directories"),
     knob!("orphans.interval", Time, passes.schedule.orphans.interval, "time between orphan sweeps"),
     knob!("orphans.age_min", Millis, passes.schedule.orphans.limits.age_min_ms, "minimum age of an orphan"),
     knob!("orphans.hold", Millis, passes.schedule.orphans.limits.hold_ms, "time in quarantine before deletion"),

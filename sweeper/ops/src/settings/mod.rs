@@ -12,8 +12,10 @@ mod value;
 
 pub use knob::Knob;
 pub use knobs::KNOBS;
-pub(crate) use reload::Shown;
-pub use reload::{Reloaded, Turned};
+pub(crate) use reload::SettingRow;
+/// The former name of [`ChangedSetting`].
+pub use reload::ChangedSetting as Turned;
+pub use reload::{ChangedSetting, Reloaded};
 pub(crate) use remote::BAD_REMOTE;
 
 use crate::error::{Exit, OpsError};
@@ -36,7 +38,7 @@ use strandline_sweeper::worker::Every;
 const PREFIX: &str = "STRANDLINE_";
 
 /// Variables with that prefix that are CLI options rather than settings.
-const NO_KNOBS: [&str; 4] = ["STRANDLINE_ROOT", "STRANDLINE_CONFIG", "STRANDLINE_LISTEN", "STRANDLINE_TOKENS"];
+const CLI_VARIABLES: [&str; 4] = ["STRANDLINE_ROOT", "STRANDLINE_CONFIG", "STRANDLINE_LISTEN", "STRANDLINE_TOKENS"];
 
 /// The minimum interval between passes.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -154,7 +156,7 @@ impl Settings {
         let mut variables: Vec<(String, OsString)> = environment
             .into_iter()
             .filter_map(|(name, text)| Some((name.into_string().ok()?, text)))
-            .filter(|(name, text)| name.starts_with(PREFIX) && !NO_KNOBS.contains(&name.as_str()) && !text.is_empty())
+            .filter(|(name, text)| name.starts_with(PREFIX) && !CLI_VARIABLES.contains(&name.as_str()) && !text.is_empty())
             .collect();
         variables.sort();
         for (variable, text) in variables {
@@ -165,7 +167,7 @@ impl Settings {
             settings.set(name, &text, Origin::Environment(variable))?;
         }
         settings.options().check().map_err(|error| refused(error.to_string()))?;
-        settings.check_floors()?;
+        settings.check_minimums()?;
         settings.bucket = settings.remote.connect()?;
         settings.check_key_file()?;
         Ok(settings.with_drives([]))
@@ -199,7 +201,7 @@ impl Settings {
     pub fn with(mut self, name: &str, text: &str) -> Result<Settings, OpsError> {
         self.set(name, text, Origin::Environment("override".to_owned()))?;
         self.options().check().map_err(|error| refused(error.to_string()))?;
-        self.check_floors()?;
+        self.check_minimums()?;
         if name.starts_with("remote.") {
             self.bucket = self.remote.connect()?;
             self.own_bucket = self.bucket.clone().into();
@@ -209,7 +211,7 @@ impl Settings {
 
     /// Rejects intervals so short that passes would saturate a core and starve the store, and limits so low that a pass
     /// could never make progress.
-    fn check_floors(&self) -> Result<(), OpsError> {
+    fn check_minimums(&self) -> Result<(), OpsError> {
         let Passes { schedule, scrub, compaction, .. } = self.passes;
         let (retention, orphans) = (schedule.retention, schedule.orphans);
         let times = [
@@ -223,8 +225,8 @@ impl Settings {
             ("remote.timeout", self.remote.timeout, DEADLINE_MIN),
             ("orphans.age_min", Duration::from_millis(orphans.limits.age_min_ms), ORPHAN_AGE_MIN),
         ];
-        if let Some((name, time, floor)) = times.into_iter().find(|(_, time, floor)| time < floor) {
-            return Err(refused(format!("{name} = {time:?} is below the minimum: set {floor:?} or more")));
+        if let Some((name, time, minimum)) = times.into_iter().find(|(_, time, minimum)| time < minimum) {
+            return Err(refused(format!("{name} = {time:?} is below the minimum: set {minimum:?} or more")));
         }
         let (caps, review) = (retention.limits.caps, orphans.limits.review);
         let counts = [

@@ -5,7 +5,7 @@ use serde::Serialize;
 use std::fmt;
 
 #[derive(Serialize, serde::Deserialize)]
-pub(crate) struct Shown {
+pub(crate) struct SettingRow {
     pub name: String,
     pub value: String,
     pub origin: String,
@@ -14,7 +14,7 @@ pub(crate) struct Shown {
 
 /// A changed setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Turned {
+pub struct ChangedSetting {
     /// Setting name.
     pub name: &'static str,
     /// Previous value.
@@ -27,9 +27,9 @@ pub struct Turned {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Reloaded {
     /// Changes that apply from the next pass.
-    pub applied: Vec<Turned>,
+    pub applied: Vec<ChangedSetting>,
     /// Changes that require a restart.
-    pub after_a_restart: Vec<Turned>,
+    pub after_a_restart: Vec<ChangedSetting>,
 }
 
 impl Settings {
@@ -42,9 +42,9 @@ impl Settings {
             // A reload neither starts nor stops a worker.
             let switches = knob.name == "orphans.mode" && [&from, &to].into_iter().any(|mode| mode == "off");
             if from != to {
-                let turned = Turned { name: knob.name, from, to };
+                let change = ChangedSetting { name: knob.name, from, to };
                 let is_live = knob.is_live() && !switches;
-                if is_live { &mut reloaded.applied } else { &mut reloaded.after_a_restart }.push(turned);
+                if is_live { &mut reloaded.applied } else { &mut reloaded.after_a_restart }.push(change);
             }
         }
         reloaded
@@ -73,7 +73,7 @@ impl Settings {
     }
 
     /// Every setting with its value and origin.
-    pub(crate) fn shown(&self) -> Vec<Shown> {
+    pub(crate) fn shown(&self) -> Vec<SettingRow> {
         let defaults = Settings::new(&self.config.root);
         KNOBS
             .iter()
@@ -84,14 +84,14 @@ impl Settings {
                 } else {
                     origin.to_string()
                 };
-                Shown { name: knob.name.to_owned(), value, origin, about: knob.about.to_owned() }
+                SettingRow { name: knob.name.to_owned(), value, origin, about: knob.about.to_owned() }
             })
             .collect()
     }
 
     /// Adopts the applied changes. Those that need a restart are reported again by the next reload.
-    pub(crate) fn take(&mut self, reloaded: &Reloaded, next: &Settings) {
-        for knob in KNOBS.iter().filter(|knob| reloaded.applied.iter().any(|turned| turned.name == knob.name)) {
+    pub(crate) fn apply_changes(&mut self, reloaded: &Reloaded, next: &Settings) {
+        for knob in KNOBS.iter().filter(|knob| reloaded.applied.iter().any(|change| change.name == knob.name)) {
             (knob.copy)(self, next);
             self.origins.insert(knob.name, next.origin(knob).clone());
         }
@@ -104,10 +104,10 @@ impl fmt::Display for Reloaded {
         if applied.is_empty() && after_a_restart.is_empty() {
             return writeln!(f, "configuration unchanged");
         }
-        for Turned { name, from, to } in applied {
+        for ChangedSetting { name, from, to } in applied {
             writeln!(f, "{name} changed from {from} to {to}")?;
         }
-        for Turned { name, from, to } in after_a_restart {
+        for ChangedSetting { name, from, to } in after_a_restart {
             writeln!(f, "{name} will change from {from} to {to} after a restart")?;
         }
         Ok(())

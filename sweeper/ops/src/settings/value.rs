@@ -79,7 +79,7 @@ macro_rules! optional {
         /// A value, or a keyword for `None`.
         pub(super) struct $name;
 
-        $(impl Absent<$type> for $name {
+        $(impl Optional<$type> for $name {
             fn read(text: &str) -> Result<Option<$type>, String> {
                 if text.eq_ignore_ascii_case($word) { Ok(None) } else { $kind::read(text).map(Some).map_err(|why| format!("{why}; or {}", $word)) }
             }
@@ -92,7 +92,7 @@ macro_rules! optional {
 }
 
 /// Parses and formats an optional value.
-pub(super) trait Absent<T> {
+pub(super) trait Optional<T> {
     fn read(text: &str) -> Result<Option<T>, String>;
     fn show(value: &Option<T>) -> String;
 }
@@ -191,30 +191,30 @@ impl File {
 }
 
 /// One of a fixed set of keywords.
-pub(super) struct Word;
+pub(super) struct Keyword;
 
 /// An enum with a keyword for each variant.
-pub(super) trait Worded: Copy + PartialEq + 'static {
-    const WORDS: &'static [(&'static str, Self)];
+pub(super) trait HasKeywords: Copy + PartialEq + 'static {
+    const KEYWORDS: &'static [(&'static str, Self)];
 }
 
-impl Word {
-    pub(super) fn read<T: Worded>(text: &str) -> Result<T, String> {
-        let words = || T::WORDS.iter().map(|(word, _)| *word).collect::<Vec<_>>().join(", ");
-        let found = T::WORDS.iter().find(|(word, _)| word.eq_ignore_ascii_case(text));
+impl Keyword {
+    pub(super) fn read<T: HasKeywords>(text: &str) -> Result<T, String> {
+        let words = || T::KEYWORDS.iter().map(|(word, _)| *word).collect::<Vec<_>>().join(", ");
+        let found = T::KEYWORDS.iter().find(|(word, _)| word.eq_ignore_ascii_case(text));
         found.map(|(_, value)| *value).ok_or_else(|| format!("expected one of {}", words()))
     }
 
-    pub(super) fn show<T: Worded>(value: &T) -> String {
-        let found = T::WORDS.iter().find(|(_, worded)| worded == value);
+    pub(super) fn show<T: HasKeywords>(value: &T) -> String {
+        let found = T::KEYWORDS.iter().find(|(_, candidate)| candidate == value);
         found.map(|(word, _)| (*word).to_owned()).unwrap_or_default()
     }
 }
 
 macro_rules! words {
     ($type:ident, $($word:literal => $variant:ident),+) => {
-        impl Worded for $type {
-            const WORDS: &'static [(&'static str, Self)] = &[$(($word, $type::$variant)),+];
+        impl HasKeywords for $type {
+            const KEYWORDS: &'static [(&'static str, Self)] = &[$(($word, $type::$variant)),+];
         }
     };
 }

@@ -1,6 +1,6 @@
 //! Reports of corruption and repairs.
 
-use super::tell_unaudited;
+use super::write_unaudited;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use strandline::Rot;
@@ -107,6 +107,6 @@ impl fmt::Display for Repaired {
             Some(aside) => writeln!(f, "{segment} is repaired; the original file is {aside}")?,
             None => writeln!(f, "{segment} needs no repair")?,
         }
-        tell_unaudited(f, unaudited.as_deref())
+        write_unaudited(f, unaudited.as_deref())
     }
 }

@@ -19,7 +19,7 @@ pub use passes::{
 pub(crate) use policies::field_text;
 pub use policies::{Applied, Field, Policies, Policy, TopicPolicy};
 pub use snapshots::{CutShort, LeftOut, SnapshotTaken};
-pub(crate) use tiers::{Needed, Tiers, WithRemote};
+pub(crate) use tiers::{RequiredSegments, Tiers, WithRemote};
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -45,11 +45,11 @@ pub struct Done {
 impl fmt::Display for Done {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.done)?;
-        tell_unaudited(f, self.unaudited.as_deref())
+        write_unaudited(f, self.unaudited.as_deref())
     }
 }
 
 /// Writes a warning if the audit record could not be written.
-fn tell_unaudited(f: &mut fmt::Formatter<'_>, unaudited: Option<&str>) -> fmt::Result {
+fn write_unaudited(f: &mut fmt::Formatter<'_>, unaudited: Option<&str>) -> fmt::Result {
     unaudited.into_iter().try_for_each(|why| writeln!(f, "warning: not yet recorded in the audit log: {why}"))
 }

@@ -1,6 +1,6 @@
 //! Reports of retention and compaction passes, policy previews, and retention explanations.
 
-use super::{Field, tell_unaudited};
+use super::{Field, write_unaudited};
 use crate::text::{bytes, count, duration, instant};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -57,7 +57,7 @@ impl fmt::Display for Swept {
         if self.backlog_bytes > 0 {
             writeln!(f, "left for the next pass: {}", bytes(self.backlog_bytes))?;
         }
-        tell_unaudited(f, self.unaudited.as_deref())
+        write_unaudited(f, self.unaudited.as_deref())
     }
 }
 
@@ -117,7 +117,7 @@ impl fmt::Display for Compacted {
         }
         self.logs.iter().try_for_each(|log| writeln!(f, "{}", log.says))?;
         self.left.iter().try_for_each(|left| writeln!(f, "{}-r{} skipped: {}", left.topic, left.range, left.why))?;
-        tell_unaudited(f, self.unaudited.as_deref())
+        write_unaudited(f, self.unaudited.as_deref())
     }
 }
 

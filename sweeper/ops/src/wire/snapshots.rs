@@ -1,6 +1,6 @@
 //! The result of taking a snapshot.
 
-use super::tell_unaudited;
+use super::write_unaudited;
 use crate::text::{bytes, count};
 use crate::topic_text::show;
 use serde::{Deserialize, Serialize};
@@ -85,6 +85,6 @@ impl fmt::Display for SnapshotTaken {
         for CutShort { topic, range, end, why } in cut_short {
             writeln!(f, "{topic}-r{range} is included only up to offset {end}: {why}")?;
         }
-        tell_unaudited(f, unaudited.as_deref())
+        write_unaudited(f, unaudited.as_deref())
     }
 }

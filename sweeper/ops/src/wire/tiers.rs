@@ -108,17 +108,17 @@ impl fmt::Display for Tiers {
 
 /// The segments that a snapshot or a restored store has no files for.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Needed {
+pub(crate) struct RequiredSegments {
     pub url: String,
     pub segments: u64,
     pub logical_bytes: u64,
 }
 
-impl Needed {
-    pub fn of(picture: &Picture) -> Option<Needed> {
+impl RequiredSegments {
+    pub fn of(picture: &Picture) -> Option<RequiredSegments> {
         let all = picture.logs.iter().flat_map(|log| &log.segments);
         let remote = all.filter(|segment| segment.location == Location::Remote);
-        let needed = Needed {
+        let needed = RequiredSegments {
             url: picture.state.remote.claim.as_ref()?.url.clone(),
             segments: remote.clone().count() as u64,
             logical_bytes: remote.filter_map(|segment| segment.logical_bytes).sum(),
@@ -127,7 +127,7 @@ impl Needed {
     }
 }
 
-impl fmt::Display for Needed {
+impl fmt::Display for RequiredSegments {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (segments, size) = (count(self.segments, "segment"), bytes(self.logical_bytes));
         writeln!(

@@ -1,6 +1,6 @@
 //! Unattended backups copy only live data, never harm the store, and report failures.
 
-use crate::common::{Place, assert_says, cli, run, strandline};
+use crate::common::{StoreDir, assert_output, cli, run, strandline};
 use crate::host::{ALL, Host, assert_whole, fill, has_problem, values};
 use crate::node::until;
 use std::fs::{self, File};
@@ -33,13 +33,13 @@ fn start_backup(host: &Host, rate: &str) -> Child {
 
 #[test]
 fn the_tail_of_a_recycled_file_is_not_copied_or_shared() {
-    let place = Place::filled("t", 1);
-    let destination = place.root().with_file_name("backups").display().to_string();
+    let dir = StoreDir::filled("t", 1);
+    let destination = dir.root().with_file_name("backups").display().to_string();
     // A snapshot keeps the file at its full size.
-    assert_eq!(place.run(&["snapshot", "take", "pin"]).code, 0);
-    overwrite(&place.root().join(SEGMENT), b"deleted", 512 << 10);
+    assert_eq!(dir.run(&["snapshot", "take", "pin"]).code, 0);
+    overwrite(&dir.root().join(SEGMENT), b"deleted", 512 << 10);
     for _ in 0..2 {
-        let copy = Path::new(place.json(&["backup", &destination])["path"].as_str().expect("a path")).join(SEGMENT);
+        let copy = Path::new(dir.json(&["backup", &destination])["path"].as_str().expect("a path")).join(SEGMENT);
         assert!(!fs::read(&copy).expect("a copy").windows(7).any(|bytes| bytes == b"deleted"));
         // Simulates a whole-file copy by an earlier release.
         overwrite(&copy, b"deleted", 512 << 10);
@@ -48,20 +48,20 @@ fn the_tail_of_a_recycled_file_is_not_copied_or_shared() {
 
 #[test]
 fn backups_share_files_whatever_their_times_and_name_corrupt_predecessors() {
-    let place = Place::filled("t", 2);
-    let destination = place.root().with_file_name("backups").display().to_string();
-    let first = place.json(&["backup", &destination])["path"].as_str().expect("a path").to_owned();
+    let dir = StoreDir::filled("t", 2);
+    let destination = dir.root().with_file_name("backups").display().to_string();
+    let first = dir.json(&["backup", &destination])["path"].as_str().expect("a path").to_owned();
     for segment in [SEGMENT, "t-r0-s1/data.0"] {
         File::open(Path::new(&first).join(segment))
             .and_then(|file| file.set_modified(std::time::UNIX_EPOCH))
             .expect("set");
     }
-    let second = place.json(&["backup", &destination]);
+    let second = dir.json(&["backup", &destination]);
     assert!(second["shared_bytes"].as_u64() > Some(0) && second["corrupt"] == serde_json::json!([]), "{second}");
     overwrite(&Path::new(&first).join(SEGMENT), b"rot", 4096 + 70);
-    let third = place.json(&["backup", &destination]);
+    let third = dir.json(&["backup", &destination]);
     assert_eq!((&third["corrupt"], &third["is_complete"]), (&serde_json::json!([first, second["path"]]), &true.into()));
-    let fourth = place.json(&["backup", &destination, "--keep", "3"]);
+    let fourth = dir.json(&["backup", &destination, "--keep", "3"]);
     assert_eq!(
         (&fourth["corrupt"], &fourth["pruned"]),
         (&third["corrupt"], &serde_json::json!([])),
@@ -77,7 +77,7 @@ fn a_backup_that_would_fill_the_stores_file_system_leaves_nothing() {
     let node = host.open(&[&root]);
     let log = node.log("t", 0).expect("created");
     (0..220).for_each(|_| _ = log.append(vec![7; 512 << 10]).expect("appended"));
-    assert_says(host.cli(&root, &["backup", &disk.at("backups").display().to_string()]), 5, "store's file system");
+    assert_output(host.cli(&root, &["backup", &disk.at("backups").display().to_string()]), 5, "store's file system");
     assert_eq!([entries(&disk.at("backups")), entries(&disk.root().join("snapshots"))].concat(), [] as [PathBuf; 0]);
     log.append("more").expect("appended");
 }
@@ -129,11 +129,11 @@ fn a_month_of_the_shipped_timer_keeps_a_week_and_restores() {
     let age = || node.metrics().expect("open").lines().any(|line| line.starts_with("strandline_backup_age_seconds "));
     assert!(!age());
     // Pruning must leave another store's backup alone.
-    let foreign = Place::filled("t", 1).json(&["backup", &host.text("backups")])["path"].as_str().map(PathBuf::from);
+    let foreign = StoreDir::filled("t", 1).json(&["backup", &host.text("backups")])["path"].as_str().map(PathBuf::from);
     for day in 1..=30 {
         log.append(format!("day {day}")).expect("appended");
-        let said = run(&Vec::from_iter(command.split(' ')), &[("STRANDLINE_CONFIG", &host.text("config.toml"))]);
-        assert_says(said, 0, "backed up");
+        let output = run(&Vec::from_iter(command.split(' ')), &[("STRANDLINE_CONFIG", &host.text("config.toml"))]);
+        assert_output(output, 0, "backed up");
     }
     until(age);
     let kept = entries(&host.path("backups"));
@@ -149,26 +149,26 @@ fn a_month_of_the_shipped_timer_keeps_a_week_and_restores() {
 
 #[test]
 fn repair_takes_intact_segments_from_a_backup() {
-    let place = Place::filled("t", 3);
-    let report = place.json(&["backup", &place.root().with_file_name("backups").display().to_string()]);
-    let (backup, records) = (report["path"].as_str().expect("a path"), place.run(&["dump", "t"]).out);
-    overwrite(&place.root().join(SEGMENT), b"rot", 4096 + 70);
-    fs::remove_dir_all(place.root().join("t-r0-s1")).expect("removed");
+    let dir = StoreDir::filled("t", 3);
+    let report = dir.json(&["backup", &dir.root().with_file_name("backups").display().to_string()]);
+    let (backup, records) = (report["path"].as_str().expect("a path"), dir.run(&["dump", "t"]).out);
+    overwrite(&dir.root().join(SEGMENT), b"rot", 4096 + 70);
+    fs::remove_dir_all(dir.root().join("t-r0-s1")).expect("removed");
 
-    assert_says(
-        cli(&Place::filled("t", 1).root(), &["repair", "--plan", "--from", backup]),
+    assert_output(
+        cli(&StoreDir::filled("t", 1).root(), &["repair", "--plan", "--from", backup]),
         3,
         "not a backup of this store",
     );
-    assert_says(place.run(&["repair", "--plan", "--from", backup]), 1, "t-r0-s1: would be replaced");
-    let running = place.open();
-    assert_says(place.run(&["repair", "--apply", "--from", backup]), 3, "stopped store");
+    assert_output(dir.run(&["repair", "--plan", "--from", backup]), 1, "t-r0-s1: would be replaced");
+    let running = dir.open();
+    assert_output(dir.run(&["repair", "--apply", "--from", backup]), 3, "stopped store");
     drop(running);
-    assert_says(place.run(&["repair", "--apply", "--from", backup]), 0, "t-r0-s0: was replaced");
-    assert_eq!((place.run(&["verify"]).code, place.run(&["dump", "t"]).out), (0, records));
-    assert_eq!(entries(&place.root().join("aside/t-r0-s0")).len(), 1);
+    assert_output(dir.run(&["repair", "--apply", "--from", backup]), 0, "t-r0-s0: was replaced");
+    assert_eq!((dir.run(&["verify"]).code, dir.run(&["dump", "t"]).out), (0, records));
+    assert_eq!(entries(&dir.root().join("aside/t-r0-s0")).len(), 1);
 
-    [&place.root(), Path::new(backup)].iter().for_each(|root| overwrite(&root.join(SEGMENT), b"rot", 4096 + 70));
-    assert_says(place.run(&["repair", "--apply", "--from", backup]), 1, "no intact copy");
-    assert_eq!(place.run(&["verify"]).code, 1, "nothing was given up");
+    [&dir.root(), Path::new(backup)].iter().for_each(|root| overwrite(&root.join(SEGMENT), b"rot", 4096 + 70));
+    assert_output(dir.run(&["repair", "--apply", "--from", backup]), 1, "no intact copy");
+    assert_eq!(dir.run(&["verify"]).code, 1, "no records were dropped");
 }

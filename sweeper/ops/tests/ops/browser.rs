@@ -25,7 +25,7 @@ pub struct Browser {
     session: String,
     number: u64,
     /// The page's errors and warnings.
-    pub complaints: Vec<String>,
+    pub errors: Vec<String>,
     _profile: TempDir,
 }
 
@@ -46,8 +46,8 @@ impl Browser {
             .spawn()
             .expect("a browser");
         let (to, from) = (child.stdin.take().expect("a pipe"), BufReader::new(child.stdout.take().expect("a pipe")));
-        let (session, complaints) = (String::new(), Vec::new());
-        let mut browser = Browser { child, to, from, session, number: 0, complaints, _profile: profile };
+        let (session, errors) = (String::new(), Vec::new());
+        let mut browser = Browser { child, to, from, session, number: 0, errors, _profile: profile };
         let target = browser.call("Target.createTarget", json!({ "url": "about:blank" }));
         let attached =
             browser.call("Target.attachToTarget", json!({ "targetId": target["targetId"], "flatten": true }));
@@ -65,23 +65,23 @@ impl Browser {
         if !self.session.is_empty() {
             message["sessionId"] = self.session.as_str().into();
         }
-        self.to.write_all(format!("{message}\0").as_bytes()).expect("the browser hears");
+        self.to.write_all(format!("{message}\0").as_bytes()).expect("the request is sent");
         loop {
-            let mut answer = Vec::new();
-            self.from.read_until(0, &mut answer).expect("the browser answers");
-            let answer: Value =
-                serde_json::from_slice(answer.strip_suffix(&[0]).expect("a whole message")).expect("JSON");
-            if answer["id"] == self.number {
-                assert!(answer["error"].is_null(), "{method}: {}", answer["error"]);
-                return answer["result"].clone();
+            let mut response = Vec::new();
+            self.from.read_until(0, &mut response).expect("the browser responds");
+            let response: Value =
+                serde_json::from_slice(response.strip_suffix(&[0]).expect("a whole message")).expect("JSON");
+            if response["id"] == self.number {
+                assert!(response["error"].is_null(), "{method}: {}", response["error"]);
+                return response["result"].clone();
             }
-            self.note(&answer);
+            self.note(&response);
         }
     }
 
     fn note(&mut self, event: &Value) {
         let parameters = &event["params"];
-        let complaint = match event["method"].as_str() {
+        let is_error = match event["method"].as_str() {
             Some("Runtime.exceptionThrown") => true,
             Some("Runtime.consoleAPICalled") => {
                 ["error", "warning", "assert"].contains(&parameters["type"].as_str().unwrap_or(""))
@@ -91,13 +91,13 @@ impl Browser {
             }
             _ => false,
         };
-        if complaint {
-            self.complaints.push(parameters.to_string());
+        if is_error {
+            self.errors.push(parameters.to_string());
         }
     }
 
     /// Sets the viewport size and the color scheme.
-    pub fn look_like(&mut self, width: u32, height: u32, scheme: &str) {
+    pub fn set_viewport(&mut self, width: u32, height: u32, scheme: &str) {
         let size = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600 });
         self.call("Emulation.setDeviceMetricsOverride", size);
         let features = json!([{ "name": "prefers-color-scheme", "value": scheme }]);
@@ -105,35 +105,35 @@ impl Browser {
     }
 
     /// Loads a URL.
-    pub fn go(&mut self, address: &str) {
+    pub fn navigate(&mut self, address: &str) {
         self.call("Page.navigate", json!({ "url": address }));
     }
 
     /// Evaluates a script in the page and returns its value.
-    pub fn find(&mut self, script: &str) -> Value {
-        let said =
+    pub fn evaluate(&mut self, script: &str) -> Value {
+        let response =
             self.call("Runtime.evaluate", json!({ "expression": script, "returnByValue": true, "awaitPromise": true }));
-        assert!(said["exceptionDetails"].is_null(), "{script}: {}", said["exceptionDetails"]);
-        said["result"]["value"].clone()
+        assert!(response["exceptionDetails"].is_null(), "{script}: {}", response["exceptionDetails"]);
+        response["result"]["value"].clone()
     }
 
     /// Waits until a script evaluates to a truthy value.
     pub fn wait_for(&mut self, script: &str) {
         let begun = Instant::now();
-        while self.find(&format!("(() => {{ try {{ return Boolean({script}) }} catch {{ return false }} }})()")) != true
+        while self.evaluate(&format!("(() => {{ try {{ return Boolean({script}) }} catch {{ return false }} }})()")) != true
         {
-            let text = if begun.elapsed() > WAIT { self.find("document.body.innerText") } else { Value::Null };
-            assert!(begun.elapsed() < WAIT, "the page never came to {script}; it says {text}");
+            let text = if begun.elapsed() > WAIT { self.evaluate("document.body.innerText") } else { Value::Null };
+            assert!(begun.elapsed() < WAIT, "the page never satisfied {script}; it shows {text}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
     /// Saves a screenshot of the whole page to the directory in `STRANDLINE_PICTURES`, if that is set.
-    pub fn picture(&mut self, name: &str) {
+    pub fn screenshot(&mut self, name: &str) {
         let Some(directory) = std::env::var_os("STRANDLINE_PICTURES") else { return };
-        let picture = self.call("Page.captureScreenshot", json!({ "format": "png", "captureBeyondViewport": true }));
-        let picture = BASE64_STANDARD.decode(picture["data"].as_str().expect("a picture")).expect("Base64");
-        std::fs::write(std::path::Path::new(&directory).join(format!("{name}.png")), picture).expect("a file");
+        let screenshot = self.call("Page.captureScreenshot", json!({ "format": "png", "captureBeyondViewport": true }));
+        let screenshot = BASE64_STANDARD.decode(screenshot["data"].as_str().expect("a picture")).expect("Base64");
+        std::fs::write(std::path::Path::new(&directory).join(format!("{name}.png")), screenshot).expect("a file");
     }
 }
 

@@ -1,6 +1,6 @@
 //! Help, configuration, completions, the man page, and the client of the admin socket.
 
-use crate::common::{Place, run};
+use crate::common::{StoreDir, run};
 use std::io::{Read, Write};
 use std::os::unix::net::UnixListener;
 use strandline_ops::settings::{KNOBS, Settings};
@@ -28,7 +28,7 @@ fn completions_and_the_manual_page_name_the_commands() {
 }
 
 #[test]
-fn the_later_of_defaults_file_and_environment_wins_and_says_so() {
+fn the_environment_overrides_the_file_and_each_origin_is_shown() {
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("store.toml");
     std::fs::write(&file, "shards = 2\nsegment_bytes = \"16MiB\"\n[retention]\ninterval = \"30s\"\n").expect("written");
@@ -42,7 +42,7 @@ fn the_later_of_defaults_file_and_environment_wins_and_says_so() {
 }
 
 #[test]
-fn what_does_not_parse_or_nobody_knows_is_refused_with_what_to_write() {
+fn invalid_and_unknown_settings_are_rejected_with_a_hint() {
     for (text, variables, wanted) in [
         ("segment_byts = 4096", [("", ""); 0].as_slice(), "did you mean `segment_bytes`?"),
         ("[retention]\nintervall = \"30s\"", &[], "did you mean `retention.interval`?"),
@@ -61,8 +61,8 @@ fn what_does_not_parse_or_nobody_knows_is_refused_with_what_to_write() {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("store.toml");
         std::fs::write(&file, text).expect("written");
-        let said = run(&["--config", file.to_str().expect("text"), "config", "check"], variables);
-        assert_eq!((said.code, said.err.contains(wanted)), (2, true), "{text} {variables:?}: {}", said.err);
+        let output = run(&["--config", file.to_str().expect("text"), "config", "check"], variables);
+        assert_eq!((output.code, output.err.contains(wanted)), (2, true), "{text} {variables:?}: {}", output.err);
     }
 }
 
@@ -72,8 +72,8 @@ fn every_knob_reads_back_what_it_shows() {
     let defaults = Settings::new(root);
     for knob in KNOBS {
         let value = knob.value(&defaults);
-        let said = [(knob.variable().into(), value.clone().into())];
-        let again = Settings::load(root, None, said).unwrap_or_else(|error| panic!("{}: {error}", knob.name));
+        let environment = [(knob.variable().into(), value.clone().into())];
+        let again = Settings::load(root, None, environment).unwrap_or_else(|error| panic!("{}: {error}", knob.name));
         assert_eq!(knob.value(&again), value, "{}", knob.name);
         assert_eq!(again.config, defaults.config, "{}", knob.name);
         assert_eq!(again.schedule(), defaults.schedule(), "{}", knob.name);
@@ -81,7 +81,7 @@ fn every_knob_reads_back_what_it_shows() {
 }
 
 #[test]
-fn every_knob_stands_in_the_documentation_once_with_its_default() {
+fn every_knob_is_documented_once_with_its_default() {
     let text = include_str!("../../../../docs/reference/settings.md");
     let defaults = Settings::new(std::path::Path::new("store"));
     for knob in KNOBS {
@@ -105,39 +105,39 @@ fn every_series_that_a_knob_points_to_is_published() {
 }
 
 #[test]
-fn a_store_that_is_served_is_asked_through_its_socket() {
-    let place = Place::filled("clicks", 1);
-    let _store = place.open();
-    let listener = UnixListener::bind(place.root().join("strandline.sock")).expect("bound");
+fn requests_to_a_running_store_use_its_socket() {
+    let dir = StoreDir::filled("clicks", 1);
+    let _store = dir.open();
+    let listener = UnixListener::bind(dir.root().join("strandline.sock")).expect("bound");
     let served = std::thread::spawn(move || {
-        let _looked = listener.accept().expect("somebody looks whether anybody listens");
-        let (mut stream, _) = listener.accept().expect("the question");
-        let mut asked = [0; 4_096];
-        let length = stream.read(&mut asked).expect("read");
-        let mut asked = String::from_utf8_lossy(&asked[..length]).into_owned();
-        while !asked.ends_with('}') {
+        let _probe = listener.accept().expect("the probe for a listener");
+        let (mut stream, _) = listener.accept().expect("the request");
+        let mut request = [0; 4_096];
+        let length = stream.read(&mut request).expect("read");
+        let mut request = String::from_utf8_lossy(&request[..length]).into_owned();
+        while !request.ends_with('}') {
             let mut more = [0; 4_096];
             let length = stream.read(&mut more).expect("read");
-            asked.push_str(&String::from_utf8_lossy(&more[..length]));
+            request.push_str(&String::from_utf8_lossy(&more[..length]));
         }
         let body = r#"{"error":"policy_in_use","message":"policy_in_use: clicks"}"#;
-        write!(stream, "HTTP/1.0 409 Conflict\r\ncontent-length: {}\r\n\r\n{body}", body.len()).expect("answered");
-        asked
+        write!(stream, "HTTP/1.0 409 Conflict\r\ncontent-length: {}\r\n\r\n{body}", body.len()).expect("responded");
+        request
     });
-    let said = place.run(&["policy", "delete", "short"]);
-    let asked = served.join().expect("served");
-    assert!(asked.starts_with("POST /ask HTTP/1.0\r\n") && asked.contains("strandline-actor: cli@"), "{asked}");
-    assert!(asked.ends_with(r#"{"ask":"delete_policy","name":"short","force":false}"#), "{asked}");
-    assert_eq!((said.code, said.err.as_str()), (3, "strandline: policy_in_use: clicks\n"));
+    let output = dir.run(&["policy", "delete", "short"]);
+    let request = served.join().expect("served");
+    assert!(request.starts_with("POST /ask HTTP/1.0\r\n") && request.contains("strandline-actor: cli@"), "{request}");
+    assert!(request.ends_with(r#"{"ask":"delete_policy","name":"short","force":false}"#), "{request}");
+    assert_eq!((output.code, output.err.as_str()), (3, "strandline: policy_in_use: clicks\n"));
 }
 
 #[test]
 fn the_doctor_reports_on_a_host_and_leaves_nothing_behind() {
-    let place = Place::filled("clicks", 2);
-    let before = std::fs::read_dir(place.root()).expect("listed").count();
-    let said = place.run(&["--json", "doctor"]);
-    assert!([0, 1].contains(&said.code), "{}", said.err);
-    let report = said.json();
+    let dir = StoreDir::filled("clicks", 2);
+    let before = std::fs::read_dir(dir.root()).expect("listed").count();
+    let output = dir.run(&["--json", "doctor"]);
+    assert!([0, 1].contains(&output.code), "{}", output.err);
+    let report = output.json();
     assert!(report["flushes"]["p50_us"].as_u64().is_some() && report["capabilities"]["kernel"].is_string(), "{report}");
-    assert_eq!(std::fs::read_dir(place.root()).expect("listed").count(), before);
+    assert_eq!(std::fs::read_dir(dir.root()).expect("listed").count(), before);
 }

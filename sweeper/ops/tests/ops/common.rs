@@ -6,27 +6,27 @@ use std::process::{Command, Output};
 use strandline::{Config, Log, RangeNumber, Record, Store, Topic};
 
 /// A temporary directory for a store.
-pub struct Place {
+pub struct StoreDir {
     directory: tempfile::TempDir,
 }
 
 /// The exit code and output of a command.
-pub struct Said {
+pub struct CliOutput {
     pub code: i32,
     pub out: String,
     pub err: String,
 }
 
-impl Said {
+impl CliOutput {
     /// Parses standard output as JSON.
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("{error}: {} {}", self.out, self.err))
     }
 }
 
-impl Place {
-    pub fn new() -> Place {
-        Place { directory: tempfile::tempdir().expect("a directory") }
+impl StoreDir {
+    pub fn new() -> StoreDir {
+        StoreDir { directory: tempfile::tempdir().expect("a directory") }
     }
 
     pub fn root(&self) -> PathBuf {
@@ -46,17 +46,17 @@ impl Place {
     }
 
     /// A closed store whose topic has `segments` segments of ten records each. The last is active.
-    pub fn filled(topic: &str, segments: u32) -> Place {
-        let place = Place::new();
-        let store = place.open();
+    pub fn filled(topic: &str, segments: u32) -> StoreDir {
+        let dir = StoreDir::new();
+        let store = dir.open();
         fill(&log(&store, topic), segments);
         store.close().expect("closed");
-        place
+        dir
     }
 
     /// Runs the command on the store.
-    pub fn run(&self, words: &[&str]) -> Said {
-        cli(&self.root(), words)
+    pub fn run(&self, args: &[&str]) -> CliOutput {
+        cli(&self.root(), args)
     }
 
     /// The lines of the audit log, oldest first.
@@ -65,10 +65,10 @@ impl Place {
     }
 
     /// Runs the command with `--json`, asserts that it succeeds, and parses its output.
-    pub fn json(&self, words: &[&str]) -> Value {
-        let said = self.run(&[&["--json"], words].concat());
-        assert_eq!(said.code, 0, "{words:?}: {}{}", said.out, said.err);
-        said.json()
+    pub fn json(&self, args: &[&str]) -> Value {
+        let output = self.run(&[&["--json"], args].concat());
+        assert_eq!(output.code, 0, "{args:?}: {}{}", output.out, output.err);
+        output.json()
     }
 }
 
@@ -93,8 +93,8 @@ pub fn fill(log: &Log, segments: u32) {
             let (key, value) = (format!("k{number}"), format!("{{\"n\":{number}}}"));
             batch
                 .push(&Record { key: Some(key.as_bytes()), value: Some(value.as_bytes()), ..Record::default() })
-                .expect("room");
-            log.append(batch.build().expect("a batch")).expect("room").wait().expect("durable");
+                .expect("space");
+            log.append(batch.build().expect("a batch")).expect("space").wait().expect("durable");
         }
         if segment + 1 < segments {
             log.seal().wait().expect("sealed");
@@ -112,26 +112,26 @@ pub fn strandline() -> Command {
 }
 
 /// Runs the CLI on the store at `root`.
-pub fn cli(root: &Path, words: &[&str]) -> Said {
-    run(&[&["--root", root.to_str().expect("text")], words].concat(), &[])
+pub fn cli(root: &Path, args: &[&str]) -> CliOutput {
+    run(&[&["--root", root.to_str().expect("text")], args].concat(), &[])
 }
 
 /// Runs the CLI with these variables.
-pub fn run(words: &[&str], variables: &[(&str, &str)]) -> Said {
+pub fn run(args: &[&str], variables: &[(&str, &str)]) -> CliOutput {
     let Output { status, stdout, stderr } =
-        strandline().args(words).envs(variables.iter().copied()).output().expect("run");
+        strandline().args(args).envs(variables.iter().copied()).output().expect("run");
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("text");
-    Said { code: status.code().expect("no signal"), out: text(stdout), err: text(stderr) }
+    CliOutput { code: status.code().expect("no signal"), out: text(stdout), err: text(stderr) }
 }
 
 #[cfg(feature = "remote")]
 #[track_caller]
-pub fn assert_says(said: Said, code: i32, words: &str) {
+pub fn assert_output(output: CliOutput, code: i32, expected: &str) {
     assert!(
-        said.code == code && (said.out.contains(words) || said.err.contains(words)),
+        output.code == code && (output.out.contains(expected) || output.err.contains(expected)),
         "{}: {}{}",
-        said.code,
-        said.out,
-        said.err
+        output.code,
+        output.out,
+        output.err
     );
 }

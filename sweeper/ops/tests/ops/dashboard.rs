@@ -1,7 +1,7 @@
 //! Tests the dashboard in a browser. These tests are skipped if Chromium is not installed.
 
 use crate::browser::Browser;
-use crate::server::{Open, append, get, log_of, topic};
+use crate::server::{TestServer, append, get, log_of, topic};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use strandline::{Evidence, Fields, PolicyName, Record, Sighted, Store, Topic};
 use strandline_ops::ask::Role;
-use strandline_ops::desk::{Application, ConsumerLag, Desk, GroupMember};
+use strandline_ops::desk::{Application, ConsumerLag, AdminService, GroupMember};
 use strandline_ops::error::OpsError;
-use strandline_ops::http::{Access, Budget, Office, Token};
+use strandline_ops::http::{Access, Budget, HttpApi, Token};
 use strandline_sweeper::schedule::Schedule;
 
 fn fields(json: &str) -> Fields {
@@ -21,7 +21,7 @@ fn fields(json: &str) -> Fields {
 /// Creates `topics` topics and binds some of them to policies, one of which is undefined.
 fn fill(store: &Store, topics: usize) {
     let policies = store.policies();
-    for (name, said) in [
+    for (name, definition) in [
         (
             "short",
             r#"{"retention.max_age_ms": 3600000, "retention.max_bytes": null, "retention.segment_max_age_ms": 60000}"#,
@@ -30,7 +30,7 @@ fn fill(store: &Store, topics: usize) {
         ("keyed", r#"{"cleanup": "compact", "min_cleanable_dirty_ratio": "0.3", "retention.max_age_ms": null}"#),
         ("gone", "{}"),
     ] {
-        policies.define(name, fields(said), "test").expect("a policy");
+        policies.define(name, fields(definition), "test").expect("a policy");
     }
     std::thread::scope(|scope| {
         for part in 0..8 {
@@ -59,21 +59,21 @@ fn name(number: usize) -> String {
 /// Quarantines an empty directory that is named like a segment.
 fn orphan(store: &Store, root: &std::path::Path) {
     std::fs::create_dir(root.join("ghost-r0-s7")).expect("a directory");
-    let entry = store.survey_root().expect("a look").into_iter().find(|entry| entry.name == "ghost-r0-s7").expect("it");
+    let entry = store.survey_root().expect("a listing").into_iter().find(|entry| entry.name == "ghost-r0-s7").expect("it");
     let seen = Sighted { evidence: Evidence::Empty, ctime_ms: entry.ctime_ms };
     let until_ms = store.now().wall_ms + 20 * 3_600_000;
-    store.give_up_directory("ghost-r0-s7", seen, until_ms).expect("given up");
+    store.give_up_directory("ghost-r0-s7", seen, until_ms).expect("quarantined");
 }
 
 /// Loads the page, and returns the milliseconds until it showed the topics.
-fn load(browser: &mut Browser, open: &Open) -> f64 {
-    browser.look_like(1_400, 900, "dark");
-    browser.go("about:blank");
-    browser.go(&format!("http://{}/#token={}", open.address, open.administrator));
+fn load(browser: &mut Browser, server: &TestServer) -> f64 {
+    browser.set_viewport(1_400, 900, "dark");
+    browser.navigate("about:blank");
+    browser.navigate(&format!("http://{}/#token={}", server.address, server.administrator));
     browser.wait_for(
         "performance.getEntriesByName('shown').length && document.querySelectorAll('#topics tbody tr').length",
     );
-    browser.find("performance.getEntriesByName('shown')[0].startTime").as_f64().expect("a time")
+    browser.evaluate("performance.getEntriesByName('shown')[0].startTime").as_f64().expect("a time")
 }
 
 #[test]
@@ -81,101 +81,101 @@ fn load(browser: &mut Browser, open: &Open) -> f64 {
 fn benchmark_a_thousand_topics_are_shown_within_a_second() {
     let _exclusive = crate::server::load_test();
     let Some(mut browser) = Browser::start() else { return };
-    let open = Open::with(|store| fill(store, 1_000), Schedule::default());
-    let took: Vec<f64> = (0..5).map(|_| load(&mut browser, &open)).collect();
+    let server = TestServer::with(|store| fill(store, 1_000), Schedule::default());
+    let took: Vec<f64> = (0..5).map(|_| load(&mut browser, &server)).collect();
     println!("a thousand topics after {took:.0?} ms");
     assert!(took.iter().any(|ms| *ms < 1_000.0));
 }
 
 #[test]
-fn a_thousand_topics_are_shown_without_a_complaint() {
+fn a_thousand_topics_are_shown_without_browser_errors() {
     let _exclusive = crate::server::load_test();
     let Some(mut browser) = Browser::start() else { return };
-    let open = Open::with(|store| fill(store, 1_000), Schedule::default());
-    orphan(&open.store, open.root.path());
-    open.append(300);
+    let server = TestServer::with(|store| fill(store, 1_000), Schedule::default());
+    orphan(&server.store, server.root.path());
+    server.append(300);
     std::thread::sleep(Duration::from_millis(500));
-    open.append(300);
-    load(&mut browser, &open);
-    assert_eq!(browser.find("location.hash"), "", "the token does not stay in the address");
-    let height = browser.find("document.documentElement.scrollHeight");
+    server.append(300);
+    load(&mut browser, &server);
+    assert_eq!(browser.evaluate("location.hash"), "", "the token does not stay in the address");
+    let height = browser.evaluate("document.documentElement.scrollHeight");
     assert!(height.as_u64() <= Some(2 * 768), "{height} px are more than two screens");
-    browser.picture("wide-dark");
-    browser.look_like(1_400, 900, "light");
-    browser.picture("wide-light");
-    browser.look_like(390, 844, "dark");
+    browser.screenshot("wide-dark");
+    browser.set_viewport(1_400, 900, "light");
+    browser.screenshot("wide-light");
+    browser.set_viewport(390, 844, "dark");
     browser.wait_for("document.querySelector('#latency').getAttribute('viewBox')?.startsWith('0 0 3')");
     assert_eq!(
-        browser.find("document.documentElement.scrollWidth <= innerWidth"),
+        browser.evaluate("document.documentElement.scrollWidth <= innerWidth"),
         true,
         "nothing sticks out on a phone"
     );
-    browser.picture("phone-dark");
-    browser.find("document.querySelector('#topics .pager a').click()");
+    browser.screenshot("phone-dark");
+    browser.evaluate("document.querySelector('#topics .pager a').click()");
     browser.wait_for("document.querySelectorAll('#topics tbody tr').length === 20");
-    browser.find("document.querySelectorAll('#topics .pager button')[1].click()");
+    browser.evaluate("document.querySelectorAll('#topics .pager button')[1].click()");
     browser.wait_for("/21 to 40 of 1.?001/.test(document.querySelector('#topics .pager').innerText)");
-    browser.find("document.querySelector('#filter').value = 'onerror'; document.querySelector('#filter').oninput()");
+    browser.evaluate("document.querySelector('#filter').value = 'onerror'; document.querySelector('#filter').oninput()");
     browser.wait_for("document.querySelector('#topics .pager').innerText.includes('1 to 20 of 143')");
-    assert_eq!(browser.find("document.querySelectorAll('#topics img').length"), 0, "a name is text, whatever it says");
-    assert_eq!(browser.complaints, Vec::<String>::new());
+    assert_eq!(browser.evaluate("document.querySelectorAll('#topics img').length"), 0, "a name is text, whatever it says");
+    assert_eq!(browser.errors, Vec::<String>::new());
 }
 
 #[test]
 fn an_orphan_is_restored_and_a_policy_changed_by_hand() {
     let Some(mut browser) = Browser::start() else { return };
-    let open = Open::with(|store| fill(store, 12), Schedule::default());
-    orphan(&open.store, open.root.path());
-    browser.look_like(1_000, 800, "dark");
-    browser.go(&format!("http://{}/", open.address));
+    let server = TestServer::with(|store| fill(store, 12), Schedule::default());
+    orphan(&server.store, server.root.path());
+    browser.set_viewport(1_000, 800, "dark");
+    browser.navigate(&format!("http://{}/", server.address));
     browser.wait_for("!document.querySelector('#entry').hidden");
-    browser.picture("entry");
+    browser.screenshot("entry");
     let enter = |token: &str| {
         format!(
             "document.querySelector('#token').value = {}; document.querySelector('#entry').requestSubmit()",
             json!(token)
         )
     };
-    browser.find(&enter(&open.reader));
+    browser.evaluate(&enter(&server.reader));
     browser.wait_for("document.querySelector('#alerts li')");
-    browser.find("location.hash = 'policies'");
+    browser.evaluate("location.hash = 'policies'");
     browser.wait_for("document.querySelector('#policies td')");
-    browser.find("location.hash = 'storage'");
+    browser.evaluate("location.hash = 'storage'");
     browser.wait_for("document.querySelectorAll('#orphans tbody tr').length === 1");
-    let state = browser.find("document.querySelector('#state').innerText");
-    let warnings = browser.find("document.querySelectorAll('#alerts li').length");
+    let state = browser.evaluate("document.querySelector('#state').innerText");
+    let warnings = browser.evaluate("document.querySelectorAll('#alerts li').length");
     assert!(state.as_str().is_some_and(|state| state.contains(&format!("{warnings} warnings at"))), "{state}");
     assert_eq!(
-        browser.find("document.querySelectorAll('#orphans button, #policies button').length"),
+        browser.evaluate("document.querySelectorAll('#orphans button, #policies button').length"),
         0,
         "a reader changes nothing"
     );
-    browser.find(&enter(&open.administrator));
+    browser.evaluate(&enter(&server.administrator));
     browser.wait_for("document.querySelector('#orphans button')");
-    browser.find("document.querySelector('#orphans button').click()");
+    browser.evaluate("document.querySelector('#orphans button').click()");
     browser.wait_for("document.querySelector('#orphans').innerText.includes('restored')");
-    assert!(open.root.path().join("ghost-r0-s7").is_dir());
+    assert!(server.root.path().join("ghost-r0-s7").is_dir());
     let change = "[...document.querySelectorAll('#policies tr')].find((row) => row.innerText.includes('week')).querySelector('button').click()";
-    browser.find("location.hash = 'policies'");
+    browser.evaluate("location.hash = 'policies'");
     browser.wait_for("document.querySelector('#policies button')");
-    browser.find(change);
+    browser.evaluate(change);
     browser.wait_for("document.querySelector('#editor').open");
-    browser.picture("editor");
+    browser.screenshot("editor");
     let set = |field: &str, state: &str, value: &str| {
         format!(
             "{{ const state = document.getElementById('field-{field}'); state.value = '{state}'; state.onchange(); \
              state.nextElementSibling.querySelector('input').value = '{value}' }}"
         )
     };
-    browser.find(&set("retention.segment_max_age_ms", "is", "5 s"));
-    browser.find("document.querySelector('#save').click()");
+    browser.evaluate(&set("retention.segment_max_age_ms", "is", "5 s"));
+    browser.evaluate("document.querySelector('#save').click()");
     browser.wait_for("document.querySelector('#refusal').innerText.includes('60000')");
-    browser.find(&set("retention.segment_max_age_ms", "is", "2 Hours"));
-    browser.find(&set("retention.max_age_ms", "off", ""));
-    browser.find(&set("retention.max_bytes", "inherits", ""));
-    browser.find("document.querySelector('#save').click()");
+    browser.evaluate(&set("retention.segment_max_age_ms", "is", "2 Hours"));
+    browser.evaluate(&set("retention.max_age_ms", "off", ""));
+    browser.evaluate(&set("retention.max_bytes", "inherits", ""));
+    browser.evaluate("document.querySelector('#save').click()");
     browser.wait_for("!document.querySelector('#editor').open");
-    let policies = open.store.policies().list().expect("policies");
+    let policies = server.store.policies().list().expect("policies");
     let week = &policies.definitions[&PolicyName::new("week").expect("a name")];
     assert_eq!(
         *week,
@@ -184,8 +184,8 @@ fn an_orphan_is_restored_and_a_policy_changed_by_hand() {
             .expect("a policy")
     );
     let expected =
-        |complaint: &String| complaint.contains("400 (Bad Request)") || complaint.contains("401 (Unauthorized)");
-    assert!(browser.complaints.iter().all(expected), "{:?}", browser.complaints);
+        |error: &String| error.contains("400 (Bad Request)") || error.contains("401 (Unauthorized)");
+    assert!(browser.errors.iter().all(expected), "{:?}", browser.errors);
 }
 
 /// Reports a `bytes_out` value that the test controls.
@@ -223,25 +223,25 @@ impl Application for Broker {
 #[test]
 fn throughput_partitions_and_the_total_lag_of_a_group_are_shown() {
     let Some(mut browser) = Browser::start() else { return };
-    let (open, broker) = (Open::new(), Arc::new(Broker::default()));
+    let (server, broker) = (TestServer::new(), Arc::new(Broker::default()));
     // More partitions than the page lists, so that the total cannot come from that list.
-    let logs = open.store.create_topic(&topic("wide"), 30).expect("created");
+    let logs = server.store.create_topic(&topic("wide"), 30).expect("created");
     for log in &logs {
         let mut batch = log.batch();
         (0..5).for_each(|_| batch.push(&Record::default()).expect("pushed"));
         log.append_blocking(batch.build().expect("a batch")).expect("appended");
     }
-    let desk = Desk::new(open.store.clone(), None, Schedule::default())
+    let service = AdminService::new(server.store.clone(), None, Schedule::default())
         .with_consumers(move || logs.iter().map(|log| ConsumerLag::new("billing", log, 1)).collect())
         .with_application(broker.clone());
     let token = Token::random().expect("a token");
     let access = Access::parse(&token.line("ann", Role::Reader), Budget::default()).expect("access");
     let address =
-        open.also(Office::open_with_pulse(desk, access, Duration::from_millis(200)).expect("an office").router());
+        server.also(HttpApi::open_with_pulse(service, access, Duration::from_millis(200)).expect("an HTTP API").router());
     let since = Instant::now();
     // Stop loading once a sample has seen it.
     let rate = loop {
-        open.append(1);
+        server.append(1);
         broker.0.fetch_add(1 << 20, Ordering::Relaxed);
         std::thread::sleep(Duration::from_millis(100));
         let overview: Value = serde_json::from_str(&get(address, "/overview", token.reveal()).body).expect("JSON");
@@ -261,10 +261,10 @@ fn throughput_partitions_and_the_total_lag_of_a_group_are_shown() {
             && rate["bytes_in"].as_u64() > rate["records_in"].as_u64(),
         "{rate}"
     );
-    browser.go(&format!("http://{address}/#token={}", token.reveal()));
+    browser.navigate(&format!("http://{address}/#token={}", token.reveal()));
     browser.wait_for("document.querySelectorAll('#throughput path').length === 2");
     let mut text = |selector: &str| {
-        browser.find(&format!("[...document.querySelectorAll('{selector}')].map((cell) => cell.innerText)"))
+        browser.evaluate(&format!("[...document.querySelectorAll('{selector}')].map((cell) => cell.innerText)"))
     };
     assert_eq!(text("#groups td"), json!(["billing", "2", "30", "120"]));
     assert_eq!(text("#topics td:nth-child(3)"), json!(["30", "1"]));
@@ -273,41 +273,41 @@ fn throughput_partitions_and_the_total_lag_of_a_group_are_shown() {
             .iter()
             .all(|rate| rate.as_str().is_some_and(|rate| rate.ends_with("B/s")))
     );
-    browser.find("document.querySelector('#groups a').click()");
+    browser.evaluate("document.querySelector('#groups a').click()");
     browser.wait_for("document.querySelector('#members').innerText.includes('<b>till</b>')");
     browser.wait_for("document.querySelector('#lags .pager').innerText.includes('of 30')");
-    browser.picture("group");
-    browser.find("document.querySelector('#lags a').click()");
+    browser.screenshot("group");
+    browser.evaluate("document.querySelector('#lags a').click()");
     browser.wait_for("document.querySelector('#readers').innerText.includes('120')");
-    assert_eq!(browser.find("document.querySelector('#browse').hidden"), true, "a reader gets no records");
-    assert_eq!(browser.complaints, Vec::<String>::new());
+    assert_eq!(browser.evaluate("document.querySelector('#browse').hidden"), true, "a reader gets no records");
+    assert_eq!(browser.errors, Vec::<String>::new());
 }
 
 #[test]
 fn an_administrator_reads_records_by_offset_or_time_as_text() {
     let Some(mut browser) = Browser::start() else { return };
-    let open = Open::new();
-    let log = log_of(&open.store, "..");
+    let server = TestServer::new();
+    let log = log_of(&server.store, "..");
     let mut batch = log.batch();
     for day in 0..50 {
         let value = Some(&b"<img src=x onerror=alert(1)>\x1b"[..]);
         batch.push(&Record { value, timestamp_ms: Some(day * 86_400_000), ..Record::default() }).expect("space");
     }
     log.append_blocking(batch.build().expect("a batch")).expect("durable");
-    assert_eq!(get(open.address, "/records?topic=..&partition=0", &open.reader).status, 403);
-    browser.look_like(1_400, 900, "light");
-    browser.go(&format!("http://{}/#token={}&topic=..", open.address, open.administrator));
+    assert_eq!(get(server.address, "/records?topic=..&partition=0", &server.reader).status, 403);
+    browser.set_viewport(1_400, 900, "light");
+    browser.navigate(&format!("http://{}/#token={}&topic=..", server.address, server.administrator));
     browser.wait_for("document.querySelector('#settings').innerText.includes('retention.max_age_ms')");
     let starts_at = |offset: u64| format!("document.querySelector('#records td').innerText === '{offset}'");
     for (from, first) in [("", 30), ("1970-01-11", 10), ("7", 7)] {
-        browser.find(&format!(
+        browser.evaluate(&format!(
             "document.querySelector('#from').value = '{from}'; document.querySelector('#browse').requestSubmit()"
         ));
         browser.wait_for(&starts_at(first));
     }
-    browser.find("document.querySelector('#records button').click()");
+    browser.evaluate("document.querySelector('#records button').click()");
     browser.wait_for(&starts_at(27));
-    browser.picture("topic");
-    assert_eq!(browser.find("document.querySelector('#records pre').innerText"), "<img src=x onerror=alert(1)>\\x1b");
-    assert_eq!(browser.complaints, Vec::<String>::new());
+    browser.screenshot("topic");
+    assert_eq!(browser.evaluate("document.querySelector('#records pre').innerText"), "<img src=x onerror=alert(1)>\\x1b");
+    assert_eq!(browser.errors, Vec::<String>::new());
 }

@@ -1,7 +1,7 @@
 //! For an application that rolls segments at their age limit, the CLI reports the same whether or not it is running.
 
 use crate::common::cli;
-use crate::server::{Open, append, small, topic};
+use crate::server::{TestServer, append, small, topic};
 use std::time::Duration;
 use strandline::policy::DefaultRetention;
 use strandline::{Bound, Config, HostClock, Policy, Store};
@@ -11,17 +11,17 @@ use strandline_sweeper::schedule::Schedule;
 fn get_explain_and_preview_show_the_derived_roll_on_a_running_and_a_stopped_store() {
     let mut defaults = DefaultRetention::default();
     (defaults.rolls_at_max_age, defaults.max_age_ms) = (true, Some(7_200_000));
-    let mut open = Open::with(|store| store.policies().set_default_retention(defaults), Schedule::default());
-    let root = std::mem::replace(&mut open.root, tempfile::tempdir().expect("a directory"));
+    let mut server = TestServer::with(|store| store.policies().set_default_retention(defaults), Schedule::default());
+    let root = std::mem::replace(&mut server.root, tempfile::tempdir().expect("a directory"));
     assert_eq!(cli(root.path(), &["policy", "define", "hour", "--set", "retention.max_age_ms=1h"]).code, 0);
-    let answers = || {
+    let responses = || {
         [&["policy", "get", "orders"][..], &["explain", "orders"], &["policy", "preview", "orders", "hour"]]
-            .map(|words| cli(root.path(), &[&["--json"], words].concat()).json())
+            .map(|args| cli(root.path(), &[&["--json"], args].concat()).json())
     };
-    let running = answers();
+    let running = responses();
     let preview = cli(root.path(), &["policy", "preview", "orders", "hour"]).out;
-    drop(open);
-    let stopped = answers();
+    drop(server);
+    let stopped = responses();
     assert_eq!(running[0], stopped[0]);
     for [get, explain, preview] in [running, stopped] {
         assert_eq!([&get["fields"][2]["value"], &explain["fields"][2]["value"]], [7_200_000; 2]);

@@ -1,6 +1,6 @@
 //! Backups and buckets of a node with several drives.
 
-use crate::common::assert_says;
+use crate::common::assert_output;
 use crate::host::{ALL, Host, assert_whole, counts, fill, has_problem, is_online, values};
 use crate::node::until;
 use strandline::Topic;
@@ -29,7 +29,7 @@ fn one_command_backs_up_all_drives_and_one_restores_them() {
     let again = host.cli("c", &["--json", "backup", "--all-drives", &host.text("backups")]).json();
     assert!(again["shared_bytes"].as_u64() > Some(0) && again["is_complete"] == true, "{again}");
     let backup = again["path"].as_str().expect("a path");
-    assert_says(host.cli("a", &["restore", backup, "--to", &host.text("x")]), 2, "holds drives 0, 1, 2");
+    assert_output(host.cli("a", &["restore", backup, "--to", &host.text("x")]), 2, "holds drives 0, 1, 2");
     restore(&host, backup, NEW, &[]);
     // The originals still run.
     let restored = host.open(&["y"]);
@@ -38,15 +38,15 @@ fn one_command_backs_up_all_drives_and_one_restores_them() {
     assert_eq!(values(&node.log("t", 0).expect("listed")).len(), 2);
 
     host.unmount("c");
-    assert_says(host.cli("a", &["backup", "--all-drives", &host.text("backups")]), 1, "drive 2 is not included");
+    assert_output(host.cli("a", &["backup", "--all-drives", &host.text("backups")]), 1, "drive 2 is not included");
 }
 
 #[test]
-fn a_part_says_what_it_lacks() {
+fn restoring_one_drive_reports_the_missing_partitions() {
     let host = Host::new();
     fill(&host.open(&ALL[..2]), "t", 4, &Policy::default());
-    let said = restore(&host, &host.back_up("a", &[]), &["x"], &[]);
-    assert!(said.contains("only drive 0 of 2 drives, and lacks these partitions: t-r1, t-r3"), "{said}");
+    let output = restore(&host, &host.back_up("a", &[]), &["x"], &[]);
+    assert!(output.contains("only drive 0 of 2 drives, and lacks these partitions: t-r1, t-r3"), "{output}");
     let node = host.open(&["x"]);
     assert!(has_problem(&node, "partition_missing") && node.add_drive(host.path("y")).is_err());
     std::fs::remove_file(host.path("x").join(SavedLayout::FILE)).expect("removed");

@@ -1,6 +1,6 @@
 //! Node invariants under drive failures. The sweeper's model test covers the layout's rules with random histories.
 
-use crate::common::assert_says;
+use crate::common::assert_output;
 use crate::host::{ALL, Host, assert_whole, counts, fill, has_problem, is_online, values};
 use crate::node::until;
 use strandline::policy::RETENTION_HOLD;
@@ -107,8 +107,8 @@ fn the_objects_of_a_retired_drive_are_deleted_and_its_partitions_keep_theirs() {
     until(|| ALL.iter().all(|drive| host.state(drive).records().any(|(_, record)| record.is_remote())));
     let urls = Vec::from_iter(node.drives().expect("open").into_iter().filter_map(|drive| drive.remote_url));
     node.close().expect("closed");
-    for words in [["cordon", "1"], ["drain", "0"], ["retire", "0"], ["drain", "1"], ["retire", "1"]] {
-        host.succeed("c", &[&["drive"], &words[..]].concat());
+    for args in [["cordon", "1"], ["drain", "0"], ["retire", "0"], ["drain", "1"], ["retire", "1"]] {
+        host.succeed("c", &[&["drive"], &args[..]].concat());
     }
     let node = host.open(&["c"]);
     let objects = |url: &String| {
@@ -181,7 +181,7 @@ fn draining_moves_the_rest_when_an_active_segment_is_lost() {
     let host = Host::new();
     fill(&host.open(&ALL[..2]), "t", 6, &Policy::default());
     std::fs::remove_dir_all(host.path("b/t-r1-s1")).expect("removed");
-    assert_says(
+    assert_output(
         host.cli("a", &["drive", "drain", "1"]),
         3,
         "moved 2 partitions, but these are missing or have failed: t-r1",
@@ -220,7 +220,7 @@ fn the_node_wide_forms_report_each_drive() {
     let host = Host::new();
     let node = host.open(ALL);
     fill(&node, "t", 3, &Policy { max_bytes: Bound::Off, ..Policy::default() });
-    for words in [
+    for args in [
         &["du"][..],
         &["verify"],
         &["audit"],
@@ -228,18 +228,18 @@ fn the_node_wide_forms_report_each_drive() {
         &["snapshot", "take", "s"],
         &["orphans", "list"],
     ] {
-        let said = host.cli("b", &[&["--json", "--all-drives"], words].concat());
-        let drives = said.json()["drives"].as_array().cloned().unwrap_or_default();
+        let output = host.cli("b", &[&["--json", "--all-drives"], args].concat());
+        let drives = output.json()["drives"].as_array().cloned().unwrap_or_default();
         assert_eq!(
             Vec::from_iter(drives.iter().map(|drive| drive["number"].as_u64())),
             [0, 1, 2].map(Some),
-            "{words:?}"
+            "{args:?}"
         );
-        assert!(said.code == 0 && drives.iter().all(|drive| !drive["result"].is_null()), "{words:?}: {}", said.out);
+        assert!(output.code == 0 && drives.iter().all(|drive| !drive["result"].is_null()), "{args:?}: {}", output.out);
     }
     assert!(host.cli("b", &["--json", "du"]).err.contains("only drive 1"));
     assert!(host.succeed("a", &["dump", "t-r2-s0"]).contains("first of 2"));
     host.unmount("c");
-    let said = host.cli("b", &["--json", "--all-drives", "verify"]);
-    assert_eq!((said.code, said.json()["drives"][2]["error"]["error"].as_str()), (5, Some("drive_offline")));
+    let output = host.cli("b", &["--json", "--all-drives", "verify"]);
+    assert_eq!((output.code, output.json()["drives"][2]["error"]["error"].as_str()), (5, Some("drive_offline")));
 }

@@ -1,6 +1,6 @@
 //! A node with several drives.
 
-use crate::common::assert_says;
+use crate::common::assert_output;
 use crate::host::{ALL, Host, assert_whole, counts, fill, has_problem, is_online, values};
 use crate::node::until;
 use strandline_embed::Policy;
@@ -54,15 +54,15 @@ fn a_running_store_gets_a_second_drive_and_a_cordoned_one_gets_nothing() {
     let node = host.open(&["a"]);
     let policy = Policy::default().with_max_bytes(1 << 30);
     let old = fill(&node, "old", 5, &policy);
-    assert_says(host.cli("a", &["drive", "add", &host.text("a/inside")]), 3, "directory of drive 0");
+    assert_output(host.cli("a", &["drive", "add", &host.text("a/inside")]), 3, "directory of drive 0");
     host.succeed("a", &["drive", "add", &host.text("b")]);
     fill(&node, "new", 4, &policy);
     assert_eq!((counts(&node), old[0].append("x").ok()), (vec![7, 2], Some(2)));
     host.succeed("a", &["drive", "cordon", "1"]);
     node.log("later", 3).expect("created");
     assert_eq!(counts(&node), [8, 2]);
-    assert_says(host.cli("a", &["drive", "drain", "1"]), 3, "stopped");
-    assert_says(host.cli("a", &["drive", "retire", "1", "--discard", "--yes"]), 3, "drain it first");
+    assert_output(host.cli("a", &["drive", "drain", "1"]), 3, "stopped");
+    assert_output(host.cli("a", &["drive", "retire", "1", "--discard", "--yes"]), 3, "drain it first");
     node.close().expect("closed");
     let node = host.open(&["b"]);
     assert_whole(&node, "old", 5);
@@ -115,8 +115,8 @@ fn draining_keeps_offsets_seal_times_keys_and_tiers() {
     let before = first_segments();
     // To a drive that has never uploaded, and back.
     host.succeed("a", &["drive", "add", &host.text("d")]);
-    for words in [&["drain", "0"][..], &["cordon", "0", "--undo"], &["drain", "3"], &["retire", "3"], &["drain", "1"]] {
-        host.succeed("a", &[&["drive"], words].concat());
+    for args in [&["drain", "0"][..], &["cordon", "0", "--undo"], &["drain", "3"], &["retire", "3"], &["drain", "1"]] {
+        host.succeed("a", &[&["drive"], args].concat());
     }
     assert_eq!(first_segments(), before);
     assert!(host.state("d").remote.claim.is_some(), "it had objects in a prefix that it did not own");
@@ -160,7 +160,7 @@ fn a_replaced_drive_gets_its_partitions_from_the_bucket() {
 }
 
 #[test]
-fn what_a_snapshot_lacks_is_not_recreated_unless_that_is_asked_for() {
+fn partitions_missing_from_a_snapshot_are_recreated_only_on_request() {
     let host = Host::new();
     let node = host.open(ALL);
     fill(&node, "t", 3, &Policy::default());

@@ -1,7 +1,7 @@
 //! Encryption on real files, through the API and the CLI.
 #![cfg(feature = "remote")]
 
-use crate::common::{Place, Said, assert_says, fill, log, run};
+use crate::common::{StoreDir, CliOutput, assert_output, fill, log, run};
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -19,26 +19,26 @@ use strandline_sweeper::tiering::{TierLimits, TierSweep};
 const SECRET: &[u8] = b"attack at dawn";
 
 struct Encrypted {
-    place: Place,
+    dir: StoreDir,
     root: PathBuf,
     key: String,
 }
 
 impl Encrypted {
     fn new() -> Encrypted {
-        let place = Place::new();
-        let (root, key) = (place.root(), place.root().with_file_name("master.key").display().to_string());
+        let dir = StoreDir::new();
+        let (root, key) = (dir.root(), dir.root().with_file_name("master.key").display().to_string());
         assert_eq!(run(&["key", "generate", &key], &[]).code, 0);
-        Encrypted { place, root, key }
+        Encrypted { dir, root, key }
     }
 
     fn path(&self, name: &str) -> PathBuf {
         self.root.with_file_name(name)
     }
 
-    fn run(&self, root: &Path, words: &[&str]) -> Said {
+    fn run(&self, root: &Path, args: &[&str]) -> CliOutput {
         run(
-            &[&["--root", root.to_str().expect("text")], words].concat(),
+            &[&["--root", root.to_str().expect("text")], args].concat(),
             &[("STRANDLINE_ENCRYPTION_KEY_FILE", &self.key)],
         )
     }
@@ -126,7 +126,7 @@ fn records_appear_in_no_file_and_no_object() {
         assert!(
             ["bucket/", "journal/", "snapshots/", "aside/", "kept-r0"]
                 .iter()
-                .all(|place| found.contains(place) != is_encrypted),
+                .all(|dir| found.contains(dir) != is_encrypted),
             "{found}"
         );
         assert_eq!(found.is_empty(), is_encrypted, "{found}");
@@ -146,18 +146,18 @@ fn old_plaintext_stays_readable_and_only_records_need_the_key() {
     log.seal().wait().expect("a seal");
     drop((log, engine));
 
-    let usage = store.place.json(&["du"]);
+    let usage = store.dir.json(&["du"]);
     let size = |row: usize| usage["keys"][row]["logical_bytes"].as_u64().expect("a size");
     assert!(
         usage["keys"][0]["key"] == "plaintext" && usage["keys"][1]["master_key"].is_string() && size(0) > 20 * 128,
         "{usage}"
     );
     assert_eq!(size(0) + size(1), usage["topics"]["t"]["logical_bytes"]);
-    assert_says(store.place.run(&["verify"]), 0, "all is well");
-    assert_says(store.place.run(&["dump", "t"]), 2, "needs master key");
-    assert_says(store.run(&store.root, &["dump", "t"]), 0, "attack at dawn");
-    store.place.json(&["policy", "global", "--set", "cleanup=compact"]);
-    assert_says(store.place.run(&["compact", "--once"]), 1, "needs master key");
+    assert_output(store.dir.run(&["verify"]), 0, "all is well");
+    assert_output(store.dir.run(&["dump", "t"]), 2, "needs master key");
+    assert_output(store.run(&store.root, &["dump", "t"]), 0, "attack at dawn");
+    store.dir.json(&["policy", "global", "--set", "cleanup=compact"]);
+    assert_output(store.dir.run(&["compact", "--once"]), 1, "needs master key");
     assert_eq!(store.run(&store.root, &["compact", "--once"]).code, 0);
     assert_eq!(
         (offsets(&crate::common::log(&store.open(), "t")), holders(&store.root)),
@@ -180,16 +180,16 @@ fn a_missing_wrong_or_readable_key_changes_nothing() {
     let (store, other) = (Encrypted::new(), Encrypted::new());
     append(&log(&store.open(), "t"), 0..1, Codec::None);
     let before = files(&store.root);
-    for words in [&["sweep", "--once"][..], &["dump", "t"], &["key", "rotate"]] {
-        assert_says(other.run(&store.root, words), 2, "wrong master key");
+    for args in [&["sweep", "--once"][..], &["dump", "t"], &["key", "rotate"]] {
+        assert_output(other.run(&store.root, args), 2, "wrong master key");
     }
-    assert_says(run(&["key", "generate", &store.key], &[]), 2, "exists already");
+    assert_output(run(&["key", "generate", &store.key], &[]), 2, "exists already");
     fs::set_permissions(&store.key, fs::Permissions::from_mode(0o644)).expect("a mode");
-    assert_says(store.run(&store.root, &["sweep", "--once"]), 2, "chmod 600");
+    assert_output(store.run(&store.root, &["sweep", "--once"]), 2, "chmod 600");
     fs::write(&other.key, "hunter2").expect("a write");
-    assert_says(other.run(&store.root, &["sweep", "--once"]), 2, "line 1 is not a key");
+    assert_output(other.run(&store.root, &["sweep", "--once"]), 2, "line 1 is not a key");
     fs::remove_file(&store.key).expect("a removal");
-    assert_says(store.run(&store.root, &["sweep", "--once"]), 2, "No such file");
+    assert_output(store.run(&store.root, &["sweep", "--once"]), 2, "No such file");
     assert!(files(&store.root) == before);
 }
 
@@ -200,14 +200,14 @@ fn a_damaged_or_missing_topic_key_is_reported() {
     append(&log(&store.open(), "t"), 0..2, Codec::None);
     let keys = store.root.join("strandline.keys");
     files(&keys).keys().for_each(|file| fs::write(file, b"").expect("a truncation"));
-    assert_says(store.place.run(&["repair", "--apply"]), 1, "is damaged: restore it from a backup\n");
+    assert_output(store.dir.run(&["repair", "--apply"]), 1, "is damaged: restore it from a backup\n");
     files(&keys).keys().for_each(|file| fs::remove_file(file).expect("a removal"));
-    assert_says(store.place.run(&["verify"]), 1, "of topic t needs key");
-    assert_says(store.place.run(&["verify", "plain"]), 0, "all is well");
-    assert_says(store.run(&store.root, &["doctor"]), 1, "of topic t needs key");
-    assert_says(store.run(&store.root, &["snapshot", "take", "monday"]), 1, "of topic t needs key");
+    assert_output(store.dir.run(&["verify"]), 1, "of topic t needs key");
+    assert_output(store.dir.run(&["verify", "plain"]), 0, "all is well");
+    assert_output(store.run(&store.root, &["doctor"]), 1, "of topic t needs key");
+    assert_output(store.run(&store.root, &["snapshot", "take", "monday"]), 1, "of topic t needs key");
     fs::remove_dir(keys).expect("a removal");
-    assert_says(store.run(&store.root, &["verify"]), 1, "of topic t needs key");
+    assert_output(store.run(&store.root, &["verify"]), 1, "of topic t needs key");
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn dump_names_the_invalid_setting_that_hides_the_key() {
     let store = Encrypted::new();
     append(&log(&store.open(), "t"), 0..1, Codec::None);
     let variables = [("STRANDLINE_ENCRYPTION_KEY_FILE", store.key.as_str()), ("STRANDLINE_SHARDS", "many")];
-    assert_says(run(&["--root", store.root.to_str().expect("text"), "dump", "t"], &variables), 2, "shards");
+    assert_output(run(&["--root", store.root.to_str().expect("text"), "dump", "t"], &variables), 2, "shards");
 }
 
 #[test]
@@ -240,7 +240,7 @@ fn tampering_is_detected_despite_correct_checksums() {
         header.payload_crc = strandline::format::checksum::crc32c(payload);
         bytes[4096..][..HEADER_BYTES].copy_from_slice(&header.encode(uid, at));
         fs::write(&path, bytes).expect("a write");
-        assert_says(store.run(&store.root, &["--json", "dump", "t"]), 1, "damaged_from");
+        assert_output(store.run(&store.root, &["--json", "dump", "t"]), 1, "damaged_from");
         let error = offsets(&log(&store.open(), "t")).expect_err("forged");
         assert!(
             matches!(&error, ReadError::Corrupt { to: Offset(2), reason, .. } if reason.contains("tampered")),
@@ -255,29 +255,29 @@ fn rotation_and_deletion_reach_snapshots_and_two_restores_share_no_nonce() {
     let engine = Arc::new(store.open());
     ["kept", "deleted"].iter().for_each(|topic| append(&log(&engine, topic), 0..3, Codec::None));
     engine.snapshot("monday", "test").expect("a snapshot");
-    let desk = strandline_ops::desk::Desk::new(engine.clone(), None, Default::default());
-    let server = strandline_ops::http::AdminServer::start(desk, None).expect("a server");
+    let service = strandline_ops::desk::AdminService::new(engine.clone(), None, Default::default());
+    let server = strandline_ops::http::AdminServer::start(service, None).expect("a server");
     let (old, segment) =
         (fs::read_to_string(&store.key).expect("a key"), fs::read(store.root.join("kept-r0-s0/data.0")).ok());
-    assert_says(store.run(&store.root, &["key", "rotate"]), 0, "rewrapped 2 topic keys");
-    assert_says(store.run(&store.root, &["topic", "delete", "deleted", "--yes"]), 0, "");
+    assert_output(store.run(&store.root, &["key", "rotate"]), 0, "rewrapped 2 topic keys");
+    assert_output(store.run(&store.root, &["topic", "delete", "deleted", "--yes"]), 0, "");
     drop((server, engine));
     let new = fs::read_to_string(&store.key).expect("a key").strip_suffix(&old).expect("the old key stays").to_owned();
     assert!(
         fs::read(store.root.join("kept-r0-s0/data.0")).ok() == segment
-            && store.place.audit().iter().any(|line| line["event"] == "key_rotated")
+            && store.dir.audit().iter().any(|line| line["event"] == "key_rotated")
     );
     fs::write(&store.key, old).expect("a write");
-    assert_says(store.run(&store.root.join("snapshots/monday"), &["dump", "kept"]), 2, "wrong master key");
+    assert_output(store.run(&store.root.join("snapshots/monday"), &["dump", "kept"]), 2, "wrong master key");
     fs::write(&store.key, new).expect("a write");
     let trailers = ["first", "second"].map(|name| {
         let root = store.path(name);
-        assert_says(
+        assert_output(
             store.run(&store.root, &["restore", "monday", "--to", root.to_str().expect("text")]),
             1,
             "of topic deleted needs key",
         );
-        assert_says(store.run(&root, &["dump", "deleted"]), 2, "destroyed");
+        assert_output(store.run(&root, &["dump", "deleted"]), 2, "destroyed");
         let engine = open(&root, &[("encryption.key_file", &store.key)]);
         append(&log(&engine, "kept"), 3..4, Codec::None);
         assert!(offsets(&log(&engine, "kept")) == Ok(vec![0, 1, 2, 3]) && offsets(&log(&engine, "deleted")).is_err());
@@ -363,9 +363,9 @@ fn repair_takes_a_lost_key_from_the_bucket() {
         ("STRANDLINE_REMOTE_URL", &url),
         ("STRANDLINE_ENCRYPTION_KEY_FILE", &store.key),
     ];
-    assert_says(run(&["verify", "--remote"], &variables), 1, "only in the bucket");
-    assert_says(run(&["repair", "--apply"], &variables), 0, "restored a key of topic t");
-    assert_says(run(&["dump", "t"], &variables), 0, "attack at dawn");
+    assert_output(run(&["verify", "--remote"], &variables), 1, "only in the bucket");
+    assert_output(run(&["repair", "--apply"], &variables), 0, "restored a key of topic t");
+    assert_output(run(&["dump", "t"], &variables), 0, "attack at dawn");
 }
 
 #[test]
@@ -396,15 +396,15 @@ fn a_topic_that_a_producer_recreates_during_its_deletion_has_a_new_key() {
 fn hard_linked_snapshots_keep_their_keys_and_are_named() {
     let store = Encrypted::new();
     append(&log(&store.open(), "t"), 0..3, Codec::None);
-    store.place.json(&["snapshot", "take", "monday"]);
+    store.dir.json(&["snapshot", "take", "monday"]);
     for (backup, command) in [("first", &["key", "rotate"][..]), ("second", &["topic", "delete", "t", "--yes"])] {
         let copy = std::process::Command::new("cp")
             .arg("-al")
             .args([store.root.join("snapshots/monday"), store.path(backup)])
             .status();
         assert!(copy.expect("cp").success());
-        assert_says(store.run(&store.root, command), 0, "keep the old key: snapshots/monday/strandline.keys/");
-        assert_says(store.run(&store.path(backup), &["dump", "t"]), 0, "attack at dawn");
+        assert_output(store.run(&store.root, command), 0, "keep the old key: snapshots/monday/strandline.keys/");
+        assert_output(store.run(&store.path(backup), &["dump", "t"]), 0, "attack at dawn");
     }
     assert!(files(&store.root.join("snapshots/monday/strandline.keys")).is_empty());
 }
@@ -454,8 +454,8 @@ fn a_key_that_is_pasted_as_the_key_file_is_not_echoed() {
     let config = store.path("store.toml");
     for value in [key.clone(), format!("\"{key}\"")] {
         fs::write(&config, format!("encryption.key_file = {value}")).expect("a write");
-        let said = run(&["--config", config.to_str().expect("text"), "config", "show"], &[]);
-        assert!(said.code == 2 && !said.err.contains(&key) && said.err.contains("looks like a key"), "{}", said.err);
+        let output = run(&["--config", config.to_str().expect("text"), "config", "show"], &[]);
+        assert!(output.code == 2 && !output.err.contains(&key) && output.err.contains("looks like a key"), "{}", output.err);
     }
 }
 

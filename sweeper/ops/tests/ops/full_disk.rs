@@ -9,7 +9,7 @@ use strandline_testkit::mounted::Mounted;
 /// Appends to 12 partitions in turn. Returns false if an append is rejected.
 fn append_to_all(store: &Store, value: &[u8]) -> bool {
     (0..12).all(|range| {
-        let log = store.log(&topic("clicks"), RangeNumber::new(range).expect("a range")).expect("a log");
+        let log = store.log(&topic("clicks"), RangeNumber::new(range).expect("a partition")).expect("a log");
         let mut batch = log.batch();
         batch.push(&Record { value: Some(value), ..Record::default() }).expect("pushed");
         log.append_blocking(batch.build().expect("a batch")).is_ok()
@@ -30,10 +30,10 @@ fn a_lower_size_limit_frees_a_disk_that_active_segments_fill() {
             while other.write_all(&[1; 4_096]).is_ok() {}
         }
 
-        let cli = |words: &[&str]| {
-            let said = cli(&root, words);
-            assert_eq!(said.code, 0, "{words:?}: {}{}", said.out, said.err);
-            said.out
+        let cli = |args: &[&str]| {
+            let output = cli(&root, args);
+            assert_eq!(output.code, 0, "{args:?}: {}{}", output.out, output.err);
+            output.out
         };
         cli(&["policy", "define", "larger", "--set", "retention.max_bytes=60MiB"]);
         assert!(cli(&["policy", "preview", "clicks", "larger"]).contains("0 segments"));

@@ -1,6 +1,6 @@
 //! Anything that would fail appends, reads, expiry or the next start is reported as a problem first.
 
-use crate::common::{Place, fill, log};
+use crate::common::{StoreDir, fill, log};
 use std::path::Path;
 use std::sync::Arc;
 use strandline::encryption::{KeyFile, MasterKey};
@@ -21,11 +21,11 @@ fn segment_file(root: &Path, seq: u32) -> std::path::PathBuf {
 #[test]
 fn a_missing_segment_is_a_failure_from_the_start_until_it_is_back() {
     for seq in 0..3 {
-        let place = Place::filled("t", 3);
-        let file = segment_file(&place.root(), seq);
-        let aside = place.root().with_file_name("aside");
+        let dir = StoreDir::filled("t", 3);
+        let file = segment_file(&dir.root(), seq);
+        let aside = dir.root().with_file_name("aside");
         std::fs::rename(&file, &aside).expect("moved");
-        let node = Node::open(Options::new(Config::new(place.root()))).expect("a node");
+        let node = Node::open(Options::new(Config::new(dir.root()))).expect("a node");
         assert_eq!(codes(&node.failures()), ["read_failed"], "segment {seq}");
         std::fs::rename(&aside, &file).expect("moved back");
         assert!(!codes(&node.problems()).contains(&"read_failed"), "segment {seq}");
@@ -34,12 +34,12 @@ fn a_missing_segment_is_a_failure_from_the_start_until_it_is_back() {
 
 #[test]
 fn a_log_that_fails_at_open_is_a_failure_until_it_is_deleted() {
-    let place = Place::new();
-    let store = place.open();
+    let dir = StoreDir::new();
+    let store = dir.open();
     fill(&log(&store, "t"), 1);
     // A copy of an open store has no clean logs.
-    let copy = place.root().with_file_name("copy");
-    assert!(std::process::Command::new("cp").arg("-a").args([&place.root(), &copy]).status().expect("cp").success());
+    let copy = dir.root().with_file_name("copy");
+    assert!(std::process::Command::new("cp").arg("-a").args([&dir.root(), &copy]).status().expect("cp").success());
     std::fs::remove_file(segment_file(&copy, 0)).expect("removed");
     let node = Node::open(Options::new(Config::new(&copy))).expect("a node");
     assert!(codes(&node.failures()).contains(&"log_failed"), "{:?}", node.failures());
@@ -49,11 +49,11 @@ fn a_log_that_fails_at_open_is_a_failure_until_it_is_deleted() {
 
 #[test]
 fn a_replaced_master_key_is_named_and_an_added_one_is_not() {
-    let place = Place::new();
-    let path = place.root().with_file_name("master.key");
+    let dir = StoreDir::new();
+    let path = dir.root().with_file_name("master.key");
     let file = KeyFile::new(&path);
     let first = file.generate().expect("a key");
-    let store = Strandline::builder(place.root()).key_file(&path).open().expect("a store");
+    let store = Strandline::builder(dir.root()).key_file(&path).open().expect("a store");
     store.log("t", 0).expect("a log").append("v").expect("stored");
     let message = || {
         let problems = store.problems().expect("open");
@@ -70,14 +70,14 @@ fn a_replaced_master_key_is_named_and_an_added_one_is_not() {
 #[test]
 fn a_snapshot_keeps_the_oldest_readable_run_of_segments() {
     for (lost, offsets) in [(0, 10..40), (1, 0..10), (2, 0..20)] {
-        let place = Place::filled("t", 4);
-        std::fs::remove_file(segment_file(&place.root(), lost)).expect("removed");
-        let snapshot = place.open().snapshot("s", "test").expect("a snapshot").done;
+        let dir = StoreDir::filled("t", 4);
+        std::fs::remove_file(segment_file(&dir.root(), lost)).expect("removed");
+        let snapshot = dir.open().snapshot("s", "test").expect("a snapshot").done;
         assert_eq!((snapshot.left_out.len(), snapshot.cut_short.len()), (0, 1), "{snapshot:?}");
-        let restored = place.root().with_file_name("restored");
-        let source = place.root().join(&snapshot.path);
-        let said = place.run(&["restore", source.to_str().expect("text"), "--to", restored.to_str().expect("text")]);
-        assert_eq!(said.code, 0, "{}{}", said.out, said.err);
+        let restored = dir.root().with_file_name("restored");
+        let source = dir.root().join(&snapshot.path);
+        let output = dir.run(&["restore", source.to_str().expect("text"), "--to", restored.to_str().expect("text")]);
+        assert_eq!(output.code, 0, "{}{}", output.out, output.err);
         let store = Store::open(Config::new(&restored)).expect("a store");
         let bounds = log(&store, "t").bounds();
         assert_eq!(bounds.start.0..bounds.end.0, offsets);
@@ -105,10 +105,10 @@ fn a_lack_of_inodes_is_named() {
 #[test]
 fn a_damaged_segment_that_holds_up_retention_is_named() {
     use std::os::unix::fs::FileExt;
-    let place = Place::filled("t", 1);
-    let file = std::fs::File::options().write(true).open(segment_file(&place.root(), 0)).expect("a file");
+    let dir = StoreDir::filled("t", 1);
+    let file = std::fs::File::options().write(true).open(segment_file(&dir.root(), 0)).expect("a file");
     file.write_all_at(&[0xff; 8], 4_096 + 130).expect("corrupted");
-    let store = Strandline::builder(place.root()).retention_bytes(1).open().expect("a store");
+    let store = Strandline::builder(dir.root()).retention_bytes(1).open().expect("a store");
     fill(store.log("t", 0).expect("a log").engine(), 3);
     let problems = store.problems().expect("open");
     assert!(problems.iter().any(|problem| problem.message.contains("t-r0 (segment 0 is damaged")), "{problems:?}");
@@ -116,11 +116,11 @@ fn a_damaged_segment_that_holds_up_retention_is_named() {
 
 #[test]
 fn a_file_that_is_deleted_while_in_use_is_named_and_takes_no_more_appends() {
-    let place = Place::new();
-    let store = Strandline::builder(place.root()).open().expect("a store");
+    let dir = StoreDir::new();
+    let store = Strandline::builder(dir.root()).open().expect("a store");
     let log = store.log("t", 0).expect("a log");
     log.append("lost").expect("stored");
-    std::fs::remove_file(segment_file(&place.root(), 0)).expect("removed");
+    std::fs::remove_file(segment_file(&dir.root(), 0)).expect("removed");
     assert!(codes(&store.problems().expect("open")).contains(&"file_missing"));
     log.append("kept").expect("stored");
     assert_eq!(log.engine().stats().wait().expect("stats").segments.len(), 2);
@@ -131,7 +131,7 @@ fn a_file_that_is_deleted_while_in_use_is_named_and_takes_no_more_appends() {
 /// Whichever file a store has lost, a read or an append fails only if a failure was listed before it.
 #[test]
 fn no_lost_file_is_first_noticed_by_a_client() {
-    let place = Place::new();
+    let dir = StoreDir::new();
     let options = |root: &Path| {
         let config = Config { reserve_bytes: 0, manifest_bytes: 256 << 10, ..Config::new(root) };
         Options::new(config).journal_bytes(1 << 20).encryption(Arc::new(MasterKey::new([1; 32])))
@@ -139,17 +139,17 @@ fn no_lost_file_is_first_noticed_by_a_client() {
     let copy = |from: &Path, to: &Path| {
         assert!(std::process::Command::new("cp").arg("-a").args([from, to]).status().expect("cp").success());
     };
-    let store = Store::open_with(options(&place.root())).expect("a store");
+    let store = Store::open_with(options(&dir.root())).expect("a store");
     fill(&log(&store, "a"), 1);
     fill(&log(&store, "b"), 3);
     store.close().expect("closed");
     let entries =
         |directory: &Path| std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut harmful = 0;
-    for file in entries(&place.root()).flat_map(|directory| entries(&directory)).filter(|file| file.is_file()) {
-        let damaged = Place::new();
-        copy(&place.root(), &damaged.root());
-        std::fs::remove_file(damaged.root().join(file.strip_prefix(place.root()).expect("below"))).expect("removed");
+    for file in entries(&dir.root()).flat_map(|directory| entries(&directory)).filter(|file| file.is_file()) {
+        let damaged = StoreDir::new();
+        copy(&dir.root(), &damaged.root());
+        std::fs::remove_file(damaged.root().join(file.strip_prefix(dir.root()).expect("below"))).expect("removed");
         let Ok(node) = Node::open(options(&damaged.root())) else { continue };
         let listed = node.failures();
         let fails = |topic| {
@@ -169,10 +169,10 @@ fn no_lost_file_is_first_noticed_by_a_client() {
 
 #[test]
 fn a_replica_that_cannot_be_compared_is_a_problem_until_it_is_reset() {
-    let places = [Place::new(), Place::new()];
+    let dirs = [StoreDir::new(), StoreDir::new()];
     let [leader, replica] = [0, 1].map(|number| {
         let key = Arc::new(MasterKey::new([number as u8; 32]));
-        let store = Strandline::builder(places[number].root())
+        let store = Strandline::builder(dirs[number].root())
             .options(|options| options.encryption(key))
             .open()
             .expect("a store");
@@ -189,18 +189,18 @@ fn a_replica_that_cannot_be_compared_is_a_problem_until_it_is_reset() {
 
 #[test]
 fn a_topic_key_that_is_lost_while_in_use_is_named_and_can_be_put_back() {
-    let place = Place::new();
-    let path = place.root().with_file_name("master.key");
+    let dir = StoreDir::new();
+    let path = dir.root().with_file_name("master.key");
     KeyFile::new(&path).generate().expect("a key");
-    let open = || Strandline::builder(place.root()).key_file(&path).admin_socket().open().expect("a store");
+    let open = || Strandline::builder(dir.root()).key_file(&path).admin_socket().open().expect("a store");
     let store = open();
     store.log("t", 0).expect("a log").append("v").expect("stored");
     let is_named = || store.problems().expect("open").iter().any(|problem| problem.code == "file_missing");
-    let key = std::fs::read_dir(place.root().join("strandline.keys")).expect("keys").flatten().next().expect("a key");
+    let key = std::fs::read_dir(dir.root().join("strandline.keys")).expect("keys").flatten().next().expect("a key");
     std::fs::remove_file(key.path()).expect("removed");
     assert!(is_named());
-    place.json(&["snapshot", "take", "keys"]);
-    std::fs::copy(place.root().join("snapshots/keys/strandline.keys").join(key.file_name()), key.path())
+    dir.json(&["snapshot", "take", "keys"]);
+    std::fs::copy(dir.root().join("snapshots/keys/strandline.keys").join(key.file_name()), key.path())
         .expect("copied");
     assert!(!is_named());
     drop(store);

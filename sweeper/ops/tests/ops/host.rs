@@ -1,6 +1,6 @@
 //! A machine with several drives. Renaming a directory stands in for unmounting it.
 
-use crate::common::{Said, run};
+use crate::common::{CliOutput, run};
 use std::path::PathBuf;
 use strandline::view::View;
 use strandline_embed::{DriveStatus, Log, Policy, Strandline};
@@ -46,14 +46,14 @@ impl Host {
         self.try_open(drives).expect("opened")
     }
 
-    pub fn cli(&self, drive: &str, words: &[&str]) -> Said {
-        run(&[&["--root", &self.text(drive), "--config", &self.text("config.toml")], words].concat(), &[])
+    pub fn cli(&self, drive: &str, args: &[&str]) -> CliOutput {
+        run(&[&["--root", &self.text(drive), "--config", &self.text("config.toml")], args].concat(), &[])
     }
 
-    pub fn succeed(&self, drive: &str, words: &[&str]) -> String {
-        let said = self.cli(drive, words);
-        assert_eq!(said.code, 0, "{words:?}: {}{}", said.out, said.err);
-        said.out
+    pub fn succeed(&self, drive: &str, args: &[&str]) -> String {
+        let output = self.cli(drive, args);
+        assert_eq!(output.code, 0, "{args:?}: {}{}", output.out, output.err);
+        output.out
     }
 
     pub fn unmount(&self, drive: &str) {
@@ -77,10 +77,10 @@ impl Host {
     }
 
     /// Returns the backup's directory.
-    pub fn back_up(&self, drive: &str, words: &[&str]) -> String {
-        let said = self.cli(drive, &[&["--json", "backup", &self.text("backups"), "--rate=0"], words].concat());
-        assert_eq!(said.code, 0, "{}{}", said.out, said.err);
-        said.json()["path"].as_str().expect("a path").to_owned()
+    pub fn back_up(&self, drive: &str, args: &[&str]) -> String {
+        let output = self.cli(drive, &[&["--json", "backup", &self.text("backups"), "--rate=0"], args].concat());
+        assert_eq!(output.code, 0, "{}{}", output.out, output.err);
+        output.json()["path"].as_str().expect("a path").to_owned()
     }
 
     pub fn state(&self, drive: &str) -> strandline::manifest::state::State {

@@ -1,6 +1,6 @@
 //! Responses and rejections of the HTTP routes, over real connections to a real store.
 
-use crate::server::{Answer, Open, ask, get, log_of};
+use crate::server::{HttpResponse, TestServer, http_request, get, log_of};
 use std::time::{Duration, Instant};
 use strandline::Record;
 use strandline_ops::ask::Role;
@@ -8,25 +8,25 @@ use strandline_ops::http::{Access, Budget, Token};
 use strandline_testkit::{child, seccomp};
 
 #[test]
-fn whoever_has_no_token_or_a_wrong_one_is_told_nothing() {
-    let open = Open::new();
-    let wrong = format!("{}x", open.reader);
-    for token in ["", "x", &wrong, &open.reader[1..]] {
+fn a_missing_or_wrong_token_reveals_nothing() {
+    let server = TestServer::new();
+    let wrong = format!("{}x", server.reader);
+    for token in ["", "x", &wrong, &server.reader[1..]] {
         for path in ["/overview", "/topics", "/metrics", "/policies", "/orphans/1/restore"] {
-            let Answer { status, body, .. } = get(open.address, path, token);
+            let HttpResponse { status, body, .. } = get(server.address, path, token);
             assert_eq!(status, 401, "{path}: {body}");
             assert!(body.contains("no_token") && !body.contains("orders"), "{body}");
         }
     }
-    assert_eq!(get(open.address, "/health", "").status, 200, "that the store is well is no secret");
-    assert!(!get(open.address, "/", "").body.contains("orders"), "the page holds no data");
-    open.is_unharmed();
+    assert_eq!(get(server.address, "/health", "").status, 200, "health needs no token");
+    assert!(!get(server.address, "/", "").body.contains("orders"), "the page holds no data");
+    server.assert_intact();
 }
 
 #[test]
-fn a_reader_looks_and_changes_nothing() {
-    let open = Open::new();
-    assert_eq!(get(open.address, "/overview", &open.reader).status, 200);
+fn a_reader_token_cannot_change_anything() {
+    let server = TestServer::new();
+    assert_eq!(get(server.address, "/overview", &server.reader).status, 200);
     for (method, path, body) in [
         ("PUT", "/policies/short", r#"{"fields": {"retention.max_age_ms": 0}}"#),
         ("DELETE", "/policies/short", ""),
@@ -36,37 +36,37 @@ fn a_reader_looks_and_changes_nothing() {
         ("POST", "/clock/confirm", ""),
         ("DELETE", "/orphans/1", ""),
     ] {
-        let answer = ask(open.address, method, path, &open.reader, body.as_bytes());
-        assert_eq!(answer.status, 403, "{method} {path}: {}", answer.body);
+        let response = http_request(server.address, method, path, &server.reader, body.as_bytes());
+        assert_eq!(response.status, 403, "{method} {path}: {}", response.body);
     }
-    open.is_unharmed();
+    server.assert_intact();
 }
 
 #[test]
 fn a_body_that_is_too_large_is_refused_before_it_is_read_and_also_when_it_lies() {
-    let open = Open::new();
+    let server = TestServer::new();
     let path = "/policies/short";
-    let whole = ask(open.address, "PUT", path, &open.administrator, &vec![b' '; 100 << 10]);
+    let whole = http_request(server.address, "PUT", path, &server.administrator, &vec![b' '; 100 << 10]);
     assert_eq!((whole.status, whole.body.contains("65536 bytes")), (413, true), "{}", whole.body);
-    let stated = open.raw(&format!(
+    let stated = server.raw(&format!(
         "PUT {path} HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {}\r\ncontent-length: 99999999999\r\n\r\n",
-        open.administrator
+        server.administrator
     ));
     assert!(stated.starts_with("HTTP/1.1 413"), "{stated}");
     let chunk = format!("10000\r\n{}\r\n", " ".repeat(0x10000));
-    let unstated = open.raw(&format!(
+    let unstated = server.raw(&format!(
         "PUT {path} HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {}\r\ntransfer-encoding: chunked\r\n\r\n{chunk}{chunk}0\r\n\r\n",
-        open.administrator
+        server.administrator
     ));
     assert!(unstated.starts_with("HTTP/1.1 413"), "{unstated}");
-    let head = open.raw(&format!("GET / HTTP/1.1\r\nhost: x\r\nx: {}\r\n\r\n", "y".repeat(64 << 10)));
+    let head = server.raw(&format!("GET / HTTP/1.1\r\nhost: x\r\nx: {}\r\n\r\n", "y".repeat(64 << 10)));
     assert!(head.starts_with("HTTP/1.1 431"), "{head}");
-    open.is_unharmed();
+    server.assert_intact();
 }
 
 #[test]
 fn no_spelling_of_a_path_leads_out_of_the_routes() {
-    let open = Open::new();
+    let server = TestServer::new();
     for path in [
         "/../../../etc/passwd",
         "/..%2f..%2f..%2fetc%2fpasswd",
@@ -82,61 +82,61 @@ fn no_spelling_of_a_path_leads_out_of_the_routes() {
         "/ask",
     ] {
         for method in ["GET", "DELETE", "POST"] {
-            let Answer { status, body, .. } = ask(open.address, method, path, &open.administrator, b"");
+            let HttpResponse { status, body, .. } = http_request(server.address, method, path, &server.administrator, b"");
             assert!((400..500).contains(&status), "{method} {path}: {status} {body}");
             assert!(!body.contains("root:") && body.contains("\"message\""), "{method} {path}: {body}");
         }
     }
-    open.is_unharmed();
+    server.assert_intact();
 }
 
 #[test]
 fn a_token_that_has_spent_its_budget_waits_and_another_does_not() {
-    let open = Open::new();
+    let server = TestServer::new();
     // The bucket refills so slowly that the test exhausts it even on a busy machine.
     let [spender, other] = [(); 2].map(|()| Token::random().expect("random bytes"));
     let lines = [spender.line("ann", Role::Reader), other.line("bo", Role::Administrator)].join("\n");
-    open.office.take_tokens(Access::parse(&lines, Budget { per_second: 1.0, burst: 5.0 }).expect("two tokens"));
-    let answers: Vec<Answer> = (0..10).map(|_| get(open.address, "/nothing-that-is-there", spender.reveal())).collect();
-    assert!(answers.iter().all(|answer| answer.status == 404), "what is not there costs nothing");
-    let answers: Vec<Answer> = (0..30).map(|_| get(open.address, "/overview", spender.reveal())).collect();
-    let refused = answers.iter().find(|answer| answer.status == 429).expect("30 at once are more than the budget");
+    server.api.take_tokens(Access::parse(&lines, Budget { per_second: 1.0, burst: 5.0 }).expect("two tokens"));
+    let responses: Vec<HttpResponse> = (0..10).map(|_| get(server.address, "/nothing-that-is-there", spender.reveal())).collect();
+    assert!(responses.iter().all(|response| response.status == 404), "what is not there costs nothing");
+    let responses: Vec<HttpResponse> = (0..30).map(|_| get(server.address, "/overview", spender.reveal())).collect();
+    let refused = responses.iter().find(|response| response.status == 429).expect("30 at once are more than the budget");
     assert!(refused.head.contains("retry-after: 1"), "{}", refused.head);
-    assert_eq!(get(open.address, "/overview", other.reveal()).status, 200);
+    assert_eq!(get(server.address, "/overview", other.reveal()).status, 200);
     std::thread::sleep(Duration::from_millis(1_100));
-    assert_eq!(get(open.address, "/overview", spender.reveal()).status, 200);
+    assert_eq!(get(server.address, "/overview", spender.reveal()).status, 200);
 }
 
 #[test]
-fn ten_thousand_requests_at_once_are_all_answered_or_refused_and_appends_go_on() {
+fn ten_thousand_concurrent_requests_all_get_responses_and_appends_continue() {
     let _exclusive = crate::server::load_test();
-    let open = Open::new();
+    let server = TestServer::new();
     let (threads, each) = (100, 100);
     let statuses: Vec<u16> = std::thread::scope(|scope| {
-        let asking: Vec<_> = (0..threads)
+        let clients: Vec<_> = (0..threads)
             .map(|thread| {
-                let (address, token) = (open.address, if thread % 2 == 0 { &open.reader } else { &open.administrator });
+                let (address, token) = (server.address, if thread % 2 == 0 { &server.reader } else { &server.administrator });
                 scope.spawn(move || crate::server::many(address, "/overview", token, each))
             })
             .collect();
-        open.append(20);
-        asking.into_iter().flat_map(|thread| thread.join().expect("a thread")).collect()
+        server.append(20);
+        clients.into_iter().flat_map(|thread| thread.join().expect("a thread")).collect()
     });
     assert_eq!(statuses.len(), threads * each);
     assert!(statuses.iter().all(|status| [200, 429].contains(status)), "{statuses:?}");
     assert!(statuses.contains(&200) && statuses.contains(&429));
-    open.is_unharmed();
+    server.assert_intact();
 }
 
 #[test]
-fn whoever_says_nothing_keeps_nobody_else_out() {
+fn silent_connections_do_not_block_other_clients() {
     let _exclusive = crate::server::load_test();
-    let open = Open::new();
+    let server = TestServer::new();
     // More than `CONNECTIONS_MAX`.
-    let silent: Vec<_> = (0..300).map(|_| std::net::TcpStream::connect(open.address).expect("a connection")).collect();
+    let silent: Vec<_> = (0..300).map(|_| std::net::TcpStream::connect(server.address).expect("a connection")).collect();
     let since = Instant::now();
     for _ in 0..3 {
-        assert_eq!(get(open.address, "/overview", &open.reader).status, 200);
+        assert_eq!(get(server.address, "/overview", &server.reader).status, 200);
     }
     assert!(since.elapsed() < Duration::from_secs(15), "they were served only after the silent ones had timed out");
     drop(silent);
@@ -145,56 +145,56 @@ fn whoever_says_nothing_keeps_nobody_else_out() {
 #[test]
 fn a_new_connection_is_not_evicted_before_its_request_arrives() {
     let _exclusive = crate::server::load_test();
-    let open = Open::new();
-    let connect = |_| std::net::TcpStream::connect(open.address).expect("a connection");
+    let server = TestServer::new();
+    let connect = |_| std::net::TcpStream::connect(server.address).expect("a connection");
     let streams: Vec<_> = (0..=strandline_ops::http::listen::CONNECTIONS_MAX).map(connect).collect();
     std::thread::sleep(Duration::from_millis(50)); // Lets the server reach its limit.
     for stream in streams {
-        assert_eq!(crate::server::over(stream, "GET", "/topics", "", b"").status, 401);
+        assert_eq!(crate::server::request_over(stream, "GET", "/topics", "", b"").status, 401);
     }
 }
 
 /// Regression test: with one connection per request, 250 of 10,000 requests got no response.
 #[test]
-fn ten_thousand_connections_are_all_answered_or_refused() {
+fn ten_thousand_connections_all_get_responses() {
     let _exclusive = crate::server::load_test();
-    let open = Open::new();
+    let server = TestServer::new();
     let (threads, each) = (200, 50);
     let statuses: Vec<u16> = std::thread::scope(|scope| {
-        let ask = || (0..each).map(|_| get(open.address, "/topics", "wrong").status).collect::<Vec<_>>();
-        let asking: Vec<_> = (0..threads).map(|_| scope.spawn(ask)).collect();
-        open.append(20);
-        asking.into_iter().flat_map(|thread| thread.join().expect("a thread")).collect()
+        let client = || (0..each).map(|_| get(server.address, "/topics", "wrong").status).collect::<Vec<_>>();
+        let clients: Vec<_> = (0..threads).map(|_| scope.spawn(client)).collect();
+        server.append(20);
+        clients.into_iter().flat_map(|thread| thread.join().expect("a thread")).collect()
     });
     assert_eq!(statuses.iter().filter(|status| **status == 401).count(), threads * each, "{statuses:?}");
-    open.is_unharmed();
+    server.assert_intact();
 }
 
 /// Regression test: a revoked token used to stay valid.
 #[test]
-fn tokens_are_exchanged_while_it_serves() {
-    let open = Open::new();
+fn tokens_can_be_replaced_while_serving() {
+    let server = TestServer::new();
     let new = Token::random().expect("random bytes");
     let access = Access::parse(&new.line("cy", Role::Reader), Budget::default()).expect("a token");
-    open.office.take_tokens(access);
-    assert_eq!(get(open.address, "/overview", &open.reader).status, 401);
-    assert_eq!(get(open.address, "/overview", new.reveal()).status, 200);
+    server.api.take_tokens(access);
+    assert_eq!(get(server.address, "/overview", &server.reader).status, 401);
+    assert_eq!(get(server.address, "/overview", new.reveal()).status, 200);
 }
 
 #[test]
-fn a_host_mounts_the_routes_below_a_path_of_its_own() {
-    let open = Open::new();
+fn an_application_mounts_the_routes_under_its_own_prefix() {
+    let server = TestServer::new();
     let router = axum::Router::new()
-        .nest_service("/admin/store", open.office.router())
+        .nest_service("/admin/store", server.api.router())
         .route("/", axum::routing::get(|| async { "the host" }));
-    let address = open.also(router);
+    let address = server.also(router);
     assert_eq!(get(address, "/", "").body, "the host");
     for page in ["/admin/store", "/admin/store/"] {
         assert!(get(address, page, "").body.contains("<title>Strandline"), "{page}");
     }
-    assert!(get(address, "/admin/store/topics", &open.reader).body.contains("orders"));
+    assert!(get(address, "/admin/store/topics", &server.reader).body.contains("orders"));
     assert_eq!(get(address, "/admin/store/topics", "").status, 401);
-    assert_eq!(get(address, "/topics", &open.reader).status, 404);
+    assert_eq!(get(address, "/topics", &server.reader).status, 404);
 }
 
 /// The health check must fail at once, without waiting for the next pass.
@@ -207,22 +207,22 @@ fn ur_12_a_store_whose_shard_is_gone_is_not_well() {
     if child::child_with(test, false, |child| child).is_none() {
         return;
     }
-    let open = Open::new();
-    assert_eq!(get(open.address, "/health", "").status, 200);
-    if open.store.counters().without_ring > 0 {
+    let server = TestServer::new();
+    assert_eq!(get(server.address, "/health", "").status, 200);
+    if server.store.counters().without_ring > 0 {
         return strandline_testkit::skipped("this tests io_uring, and the store got no ring");
     }
     // Get the log first, since the shard may fail as soon as the filter is installed.
-    let log = log_of(&open.store, "orders");
+    let log = log_of(&server.store, "orders");
     seccomp::refuse_everywhere(libc::SYS_io_uring_enter as u32, libc::EPERM);
     let mut batch = log.batch();
-    batch.push(&Record { value: Some(b"one"), ..Record::default() }).expect("room");
+    batch.push(&Record { value: Some(b"one"), ..Record::default() }).expect("space");
     let batch = batch.build().expect("a batch");
-    let answer = log.append(batch).map(|pending| pending.wait());
-    assert!(!matches!(answer, Ok(Ok(_))), "{answer:?}");
+    let response = log.append(batch).map(|pending| pending.wait());
+    assert!(!matches!(response, Ok(Ok(_))), "{response:?}");
     let until = Instant::now() + Duration::from_secs(10);
-    while get(open.address, "/health", "").status != 503 {
-        assert!(Instant::now() < until, "it is said to be well");
+    while get(server.address, "/health", "").status != 503 {
+        assert!(Instant::now() < until, "the store is still reported healthy");
         std::thread::sleep(Duration::from_millis(10));
     }
 }

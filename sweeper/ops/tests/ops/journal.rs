@@ -1,7 +1,7 @@
 //! The CLI on stores whose latest records are only in the journal, and on stores that have no journal yet.
 
-use crate::common::{Place, fill, log, run};
-use crate::server::{Open, append};
+use crate::common::{StoreDir, fill, log, run};
+use crate::server::{TestServer, append};
 use serde_json::{Value, json};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -39,64 +39,64 @@ fn journalled(root: &Path) -> Store {
 }
 
 /// The same store after its process ended without closing it.
-pub fn crashed() -> Place {
+pub fn crashed() -> StoreDir {
     if let Some(root) = root_of_child() {
         let _store = journalled(&root);
         std::process::exit(0);
     }
-    let (place, thread) = (Place::new(), std::thread::current());
-    let status = child_at(thread.name().expect("the test's name"), &place.root(), false, |child| child);
+    let (dir, thread) = (StoreDir::new(), std::thread::current());
+    let status = child_at(thread.name().expect("the test's name"), &dir.root(), false, |child| child);
     assert!(status.expect("the child ran").success());
-    place
+    dir
 }
 
-fn offsets(place: &Place, topic: &str) -> Vec<u64> {
-    let dump = place.run(&["dump", topic]).out;
+fn offsets(dir: &StoreDir, topic: &str) -> Vec<u64> {
+    let dump = dir.run(&["dump", topic]).out;
     dump.lines().filter_map(|line| line.strip_prefix("  ")?.split('\t').next()?.parse().ok()).collect()
 }
 
-pub fn assert_all_visible(place: &Place) {
-    assert_eq!(place.json(&["ls", "a"])["ranges"][0]["end"], 10);
-    assert_eq!(offsets(place, "a"), Vec::from_iter(0..10));
-    assert!(place.run(&["dump", "b", "--from", "9"]).out.contains("record 9 of b"));
-    assert_eq!(place.json(&["verify"])["batches"], 20);
-    assert!(place.json(&["du"])["topics"]["a"]["logical_bytes"].as_u64() > Some(130));
-    assert_eq!(place.json(&["repair", "--plan"])["segments"], json!({}));
+pub fn assert_all_visible(dir: &StoreDir) {
+    assert_eq!(dir.json(&["ls", "a"])["ranges"][0]["end"], 10);
+    assert_eq!(offsets(dir, "a"), Vec::from_iter(0..10));
+    assert!(dir.run(&["dump", "b", "--from", "9"]).out.contains("record 9 of b"));
+    assert_eq!(dir.json(&["verify"])["batches"], 20);
+    assert!(dir.json(&["du"])["topics"]["a"]["logical_bytes"].as_u64() > Some(130));
+    assert_eq!(dir.json(&["repair", "--plan"])["segments"], json!({}));
 }
 
 /// Takes a snapshot of the store at `root` and restores it.
-fn restored(root: &Path, name: &str) -> Place {
-    let copy = Place::new();
-    for words in [&["snapshot", "take", name][..], &["restore", name, "--to", copy.root().to_str().expect("UTF-8")]] {
-        let output = run(words, &[("STRANDLINE_ROOT", root.to_str().expect("UTF-8"))]);
-        assert_eq!(output.code, 0, "{words:?}: {}{}", output.out, output.err);
+fn restored(root: &Path, name: &str) -> StoreDir {
+    let copy = StoreDir::new();
+    for args in [&["snapshot", "take", name][..], &["restore", name, "--to", copy.root().to_str().expect("UTF-8")]] {
+        let output = run(args, &[("STRANDLINE_ROOT", root.to_str().expect("UTF-8"))]);
+        assert_eq!(output.code, 0, "{args:?}: {}{}", output.out, output.err);
     }
     copy
 }
 
-fn field_level(place: &Place) -> u32 {
-    View::open(&place.root()).and_then(|view| view.read()).expect("a manifest").state.policies.levels.fields
+fn field_level(dir: &StoreDir) -> u32 {
+    View::open(&dir.root()).and_then(|view| view.read()).expect("a manifest").state.policies.levels.fields
 }
 
 #[test]
 fn a_live_store_shows_journalled_records_and_the_journals_size() {
-    let place = Place::new();
-    let _store = journalled(&place.root());
-    assert_all_visible(&place);
-    assert!(place.json(&["du"])["journal_bytes"].as_u64() >= Some(JOURNAL_BYTES));
-    assert!(place.run(&["du"]).out.contains("journal"));
+    let dir = StoreDir::new();
+    let _store = journalled(&dir.root());
+    assert_all_visible(&dir);
+    assert!(dir.json(&["du"])["journal_bytes"].as_u64() >= Some(JOURNAL_BYTES));
+    assert!(dir.run(&["du"]).out.contains("journal"));
 }
 
 #[test]
 fn a_crashed_store_and_its_snapshot_show_journalled_records() {
-    let place = crashed();
-    assert_all_visible(&place);
-    assert_all_visible(&restored(&place.root(), "crashed"));
+    let dir = crashed();
+    assert_all_visible(&dir);
+    assert_all_visible(&restored(&dir.root(), "crashed"));
 }
 
 #[test]
 fn a_snapshot_of_a_live_store_includes_journalled_records() {
-    let server = Open::new();
+    let server = TestServer::new();
     append(&server.store, "late", b"only in the journal");
     assert_eq!(find(&server.root.path().join("late-r0-s0/data.0"), "only in the journal"), None);
     assert!(restored(server.root.path(), "live").run(&["dump", "late"]).out.contains("only in the journal"));
@@ -104,11 +104,11 @@ fn a_snapshot_of_a_live_store_includes_journalled_records() {
 
 #[test]
 fn a_corrupt_frame_is_reported_and_repair_keeps_the_other_records() {
-    let place = crashed();
-    let journal = &journals(&place.root())[0];
+    let dir = crashed();
+    let journal = &journals(&dir.root())[0];
     corrupt(journal, find(journal, "record 5 of a").expect("journalled"));
-    for words in [&["verify"][..], &["verify", "b"], &["repair", "--plan"]] {
-        let (text, json) = (place.run(words), place.run(&[&["--json"], words].concat()).json());
+    for args in [&["verify"][..], &["verify", "b"], &["repair", "--plan"]] {
+        let (text, json) = (dir.run(args), dir.run(&[&["--json"], args].concat()).json());
         assert!(
             text.code == 1 && text.out.contains("corrupt frame") && !text.out.contains("rewritten"),
             "{}",
@@ -116,20 +116,20 @@ fn a_corrupt_frame_is_reported_and_repair_keeps_the_other_records() {
         );
         assert!(json["manifest"] == json!([]) && json["journal"][0].is_string(), "{json}");
     }
-    assert!(place.run(&["verify"]).out.contains("offsets 5 to 6 cannot be read"));
-    assert_eq!(place.json(&["repair", "--apply"])["journal_replayed"], true);
-    place.json(&["verify"]);
-    assert_eq!(offsets(&place, "a"), [0, 1, 2, 3, 4, 6, 7, 8, 9]);
-    assert_eq!(offsets(&place, "b"), Vec::from_iter(0..10));
+    assert!(dir.run(&["verify"]).out.contains("offsets 5 to 6 cannot be read"));
+    assert_eq!(dir.json(&["repair", "--apply"])["journal_replayed"], true);
+    dir.json(&["verify"]);
+    assert_eq!(offsets(&dir, "a"), [0, 1, 2, 3, 4, 6, 7, 8, 9]);
+    assert_eq!(offsets(&dir, "b"), Vec::from_iter(0..10));
 }
 
 #[test]
 fn repair_does_not_claim_to_fix_a_journal_without_headers() {
-    let place = crashed();
-    let journal = &journals(&place.root())[0];
+    let dir = crashed();
+    let journal = &journals(&dir.root())[0];
     [20, 4096 + 20].into_iter().for_each(|position| corrupt(journal, position));
-    for words in [&["verify"][..], &["repair", "--apply"]] {
-        let output = place.run(words);
+    for args in [&["verify"][..], &["repair", "--apply"]] {
+        let output = dir.run(args);
         assert!(output.code == 1 && output.out.contains("both headers"), "{}{}", output.out, output.err);
     }
     assert!(journal.exists());
@@ -137,11 +137,11 @@ fn repair_does_not_claim_to_fix_a_journal_without_headers() {
 
 #[test]
 fn journal_settings_come_from_the_file_and_the_environment() {
-    let place = Place::filled("clicks", 1);
-    let (root, file) = (place.root(), place.root().with_file_name("store.toml"));
+    let dir = StoreDir::filled("clicks", 1);
+    let (root, file) = (dir.root(), dir.root().with_file_name("store.toml"));
     fs::write(&file, "journal_bytes = '3MiB'\nwrite_back_bytes = '1MiB'").expect("written");
     let common = ["--json", "--root", root.to_str().expect("UTF-8"), "--config", file.to_str().expect("UTF-8")];
-    let cli = |words: [&str; 2], variables: &[(&str, &str)]| run(&[&common[..], &words].concat(), variables);
+    let cli = |args: [&str; 2], variables: &[(&str, &str)]| run(&[&common[..], &args].concat(), variables);
     let shown: Vec<Value> = serde_json::from_str(&cli(["config", "show"], &[]).out).expect("a list");
     assert!(shown.iter().any(|setting| setting["name"] == "write_back_bytes" && setting["value"] == "1MiB"));
     // With `auto`, a journal keeps its size until the store is busy.
@@ -157,34 +157,34 @@ fn journal_settings_come_from_the_file_and_the_environment() {
 
 #[test]
 fn a_released_store_is_maintained_at_format_1_until_it_is_finalized() {
-    let place = Place::new();
-    let (root, archive) = (place.root(), "../../tests/golden/store-1-killed.tar.gz");
+    let dir = StoreDir::new();
+    let (root, archive) = (dir.root(), "../../tests/golden/store-1-killed.tar.gz");
     fs::create_dir(&root).expect("created");
     assert!(Command::new("tar").args(["-xzf", archive, "-C"]).arg(&root).status().expect("tar runs").success());
-    let store = place.open();
+    let store = dir.open();
     fill(&log(&store, "table"), 4);
     store.close().expect("closed");
 
-    place.json(&["policy", "define", "latest", "--set", "cleanup=compact"]);
-    place.json(&["policy", "bind", "table", "latest"]);
-    place.json(&["compact", "--once"]);
-    assert_eq!(offsets(&place, "table"), Vec::from_iter(20..40));
+    dir.json(&["policy", "define", "latest", "--set", "cleanup=compact"]);
+    dir.json(&["policy", "bind", "table", "latest"]);
+    dir.json(&["compact", "--once"]);
+    assert_eq!(offsets(&dir, "table"), Vec::from_iter(20..40));
     corrupt(&root.join("rolled-r0-s0/data.0"), 4096 + 130);
-    assert!(place.json(&["repair", "--apply"])["segments"]["rolled-r0-s0"]["repaired"].is_object());
-    for place in [&place, &restored(&root, "before")] {
-        assert_eq!((field_level(place), place.root().join("journal").exists()), (2, false));
+    assert!(dir.json(&["repair", "--apply"])["segments"]["rolled-r0-s0"]["repaired"].is_object());
+    for dir in [&dir, &restored(&root, "before")] {
+        assert_eq!((field_level(dir), dir.root().join("journal").exists()), (2, false));
     }
 
-    let is_advised = || place.run(&["doctor"]).out.contains("strandline upgrade --finalize");
+    let is_advised = || dir.run(&["doctor"]).out.contains("strandline upgrade --finalize");
     assert!(is_advised());
-    for words in [["upgrade", "--help"], ["upgrade", "--finalize"]] {
-        let output = place.run(&words);
+    for args in [["upgrade", "--help"], ["upgrade", "--finalize"]] {
+        let output = dir.run(&args);
         assert!(output.code == 0 && output.out.contains("format 5"), "{}{}", output.out, output.err);
     }
     assert!(!is_advised());
-    for place in [&place, &restored(&root, "after")] {
-        place.open().close().expect("closed"); // The application creates the journal, in its own size.
-        assert_eq!((field_level(place), journals(&place.root()).len()), (6, 1));
-        assert_eq!(offsets(place, "rolled"), Vec::from_iter(20..600));
+    for dir in [&dir, &restored(&root, "after")] {
+        dir.open().close().expect("closed"); // The application creates the journal, in its own size.
+        assert_eq!((field_level(dir), journals(&dir.root()).len()), (6, 1));
+        assert_eq!(offsets(dir, "rolled"), Vec::from_iter(20..600));
     }
 }

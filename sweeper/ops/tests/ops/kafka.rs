@@ -7,9 +7,9 @@ use strandline::{Batch, Codec, ForeignBatch, Header};
 use strandline_ops::kafka::{BatchHeader, normalize, own};
 
 /// A compacted topic with two batches of two values for one key.
-fn store_with(change: fn(&mut [u8])) -> Place {
-    let (place, headers) = (Place::new(), [Header { name: b"h", value: Some(b"1") }]);
-    let store = place.open();
+fn store_with(change: fn(&mut [u8])) -> StoreDir {
+    let (dir, headers) = (StoreDir::new(), [Header { name: b"h", value: Some(b"1") }]);
+    let store = dir.open();
     let plain = own::batch(0, [b"1", b"2"].map(|value| (Some(5), Some(&b"a"[..]), Some(&value[..]), &headers[..])));
     for codec in [Codec::None, Codec::Lz4] {
         let (mut payload, _) =
@@ -23,23 +23,23 @@ fn store_with(change: fn(&mut [u8])) -> Place {
     }
     log(&store, "t").seal().wait().expect("sealed");
     drop(store);
-    place.json(&["policy", "global", "--set", "cleanup=DELETE, compact"]);
-    place
+    dir.json(&["policy", "global", "--set", "cleanup=DELETE, compact"]);
+    dir
 }
 
 #[test]
 fn kafka_batches_are_dumped_and_compacted() {
-    let place = store_with(|_| {});
+    let dir = store_with(|_| {});
     let record = |offset, value| json!([{ "offset": offset, "timestamp_ms": 5, "key": "a", "value": value, "headers": [["h", "1"]] }]);
-    assert_eq!(place.json(&["dump", "t", "--limit", "1", "--values", "TEXT"])["records"], record(0, "1"));
-    assert_eq!(place.json(&["compact", "--once"])["logs"][0]["superseded"], 3);
-    assert_eq!(place.json(&["dump", "t"])["records"], record(3, "2"));
+    assert_eq!(dir.json(&["dump", "t", "--limit", "1", "--values", "TEXT"])["records"], record(0, "1"));
+    assert_eq!(dir.json(&["compact", "--once"])["logs"][0]["superseded"], 3);
+    assert_eq!(dir.json(&["dump", "t"])["records"], record(3, "2"));
 }
 
 #[test]
 fn another_layout_stays_dirty_and_counts_towards_the_limit() {
-    let place = store_with(|payload| payload[17] ^= 1);
-    assert!(place.json(&["dump", "t", "--limit", "1"])["records"][0]["unreadable"].is_string());
-    assert_eq!(place.json(&["compact", "--once"])["logs"][0]["superseded"], 0);
-    assert_eq!(log(&place.open(), "t").stats().wait().expect("stats").cleaned.unwrap_or_default().to.0, 0);
+    let dir = store_with(|payload| payload[17] ^= 1);
+    assert!(dir.json(&["dump", "t", "--limit", "1"])["records"][0]["unreadable"].is_string());
+    assert_eq!(dir.json(&["compact", "--once"])["logs"][0]["superseded"], 0);
+    assert_eq!(log(&dir.open(), "t").stats().wait().expect("stats").cleaned.unwrap_or_default().to.0, 0);
 }

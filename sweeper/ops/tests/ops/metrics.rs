@@ -1,6 +1,6 @@
 //! Checks the metric definitions against a real scrape, the Grafana dashboard, the alert rules and the manual.
 
-use crate::server::{Open, append, get, log_of, topic};
+use crate::server::{TestServer, append, get, log_of, topic};
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::Path;
@@ -54,14 +54,14 @@ fn fill(store: &Store) {
 }
 
 #[test]
-fn a_store_answers_with_exactly_the_series_that_there_are() {
-    let open = Open::with(fill, Schedule::default());
+fn a_scrape_has_exactly_the_defined_series() {
+    let server = TestServer::with(fill, Schedule::default());
     let expected: BTreeSet<&str> =
         known().into_iter().filter(|name| !SILENT.contains(name) && !name.starts_with("strandline_remote_")).collect();
     let begun = Instant::now();
     // The workers finish their first passes in any order.
     let text = loop {
-        let text = get(open.address, "/metrics", &open.reader).body;
+        let text = get(server.address, "/metrics", &server.reader).body;
         let passes =
             ["strandline_expired_bytes_total{", "strandline_topic_unresolved_passes_total{", "worker=\"scrub\""];
         let missing = Vec::from_iter(expected.difference(&declared(&text)).map(ToString::to_string));
@@ -71,21 +71,21 @@ fn a_store_answers_with_exactly_the_series_that_there_are() {
         assert!(begun.elapsed() < Duration::from_secs(60), "{missing:?}\n{text}");
         std::thread::sleep(Duration::from_millis(300));
     };
-    let said = declared(&text);
-    assert!(said.is_subset(&known()), "{said:?}");
+    let published = declared(&text);
+    assert!(published.is_subset(&known()), "{published:?}");
     assert!(
         text.contains("# TYPE strandline_pass_duration_seconds histogram"),
-        "not as quantiles, which nobody can add up"
+        "not as quantiles, which cannot be aggregated"
     );
     let topics = text.lines().filter(|line| line.starts_with("strandline_topic_bytes{")).count();
-    assert_eq!(topics, TOPICS_MAX + 1, "so many topics, and the others together");
+    assert_eq!(topics, TOPICS_MAX + 1, "one series per labelled topic, and one for the rest");
     assert!(text.contains(&format!("topic=\"{OTHERS}\"")));
     assert!(!text.contains("-r0-s"), "no segment is ever a label");
     promtool(&["check", "metrics"], &text);
 }
 
 #[test]
-fn dashboard_rules_and_knobs_speak_of_no_series_that_is_not_there() {
+fn dashboard_rules_and_settings_refer_only_to_defined_series() {
     serde_json::from_str::<serde_json::Value>(DASHBOARD).expect("JSON");
     for (what, text) in [("the dashboard", DASHBOARD), ("the rules", RULES), ("docs/reference/settings.md", KNOBS)] {
         let named = names(text);
@@ -97,7 +97,7 @@ fn dashboard_rules_and_knobs_speak_of_no_series_that_is_not_there() {
 }
 
 #[test]
-fn the_document_has_each_series_with_its_kind_labels_and_sentence() {
+fn the_manual_has_each_series_with_its_kind_labels_and_description() {
     for series in SERIES {
         let kind = match series.kind {
             Kind::Counter => "counter",
@@ -126,7 +126,7 @@ fn promtool(arguments: &[&str], input: &str) {
         return skipped("there is no promtool");
     };
     tool.stdin.take().expect("a pipe").write_all(input.as_bytes()).expect("it reads");
-    let said = tool.wait_with_output().expect("it ends");
-    let told = [said.stdout, said.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
-    assert!(said.status.success(), "promtool {arguments:?}: {told}");
+    let output = tool.wait_with_output().expect("it ends");
+    let printed = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
+    assert!(output.status.success(), "promtool {arguments:?}: {printed}");
 }

@@ -1,6 +1,6 @@
 //! Consumer offsets, tables, Kafka's retention rules and the list of problems, through the facade and the CLI.
 
-use crate::common::{Place, assert_says, cli, run};
+use crate::common::{StoreDir, assert_output, cli, run};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -34,22 +34,22 @@ pub fn until(mut is_done: impl FnMut() -> bool) {
 
 #[test]
 fn offsets_are_durable_can_be_reset_and_never_outrun_a_shortened_log() {
-    let place = Place::new();
-    let store = open(&place.root());
+    let dir = StoreDir::new();
+    let store = open(&dir.root());
     append(&store, 5);
     store.commit("g", &log(&store), 4).expect("committed");
-    place.json(&["group", "reset", "new", "--topic", "t", "--to", "2", "--yes"]);
+    dir.json(&["group", "reset", "new", "--topic", "t", "--to", "2", "--yes"]);
     assert_eq!(Vec::from_iter(store.consumer_lag().expect("lag").iter().map(|lag| lag.lag)), [1, 3]);
     // A snapshot under load has offsets that are newer than their log.
     log(&store).engine().truncate_to(strandline::Offset(3)).wait().expect("truncated");
     drop(store);
     for _ in 0..2 {
-        let store = open(&place.root());
+        let store = open(&dir.root());
         append(&store, 5);
         assert_eq!(["g", "new"].map(|group| committed(&store, group)), [Some(3), Some(2)]);
     }
-    open(&place.root()).delete_consumer_group("g").expect("deleted");
-    assert_eq!(committed(&open(&place.root()), "g"), None);
+    open(&dir.root()).delete_consumer_group("g").expect("deleted");
+    assert_eq!(committed(&open(&dir.root()), "g"), None);
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn a_topic_that_was_deleted_on_a_full_disk_leaves_its_successor_no_offsets() {
 #[cfg(feature = "remote")]
 #[test]
 fn offsets_come_back_from_the_bucket_but_not_ahead_of_the_data() {
-    let [lost, restored] = [Place::new(), Place::new()];
+    let [lost, restored] = [StoreDir::new(), StoreDir::new()];
     let objects = tempfile::tempdir().expect("a directory");
     let url = format!("file://{}", objects.path().display());
     let open = |root: &Path| {
@@ -104,15 +104,15 @@ fn offsets_come_back_from_the_bucket_but_not_ahead_of_the_data() {
         store.commit(group, &log(&store), offset).expect("committed");
     }
     store.close().expect("closed");
-    let said = run(&["restore", &url, "--take-over", "--to", restored.root().to_str().expect("text")], &[]);
-    assert!(said.code == 0 && !said.out.contains("not restored"), "{}{}", said.out, said.err);
+    let output = run(&["restore", &url, "--take-over", "--to", restored.root().to_str().expect("text")], &[]);
+    assert!(output.code == 0 && !output.out.contains("not restored"), "{}{}", output.out, output.err);
     assert_eq!(["ahead", "behind"].map(|group| committed(&open(&restored.root()), group)), [Some(3), Some(2)]);
 }
 
 #[test]
 fn concurrent_compare_and_sets_lose_no_update() {
-    let place = Place::new();
-    let store = open(&place.root());
+    let dir = StoreDir::new();
+    let store = open(&dir.root());
     let count = || {
         let table = store.table("counters").expect("a table");
         let increment = || {
@@ -125,7 +125,7 @@ fn concurrent_compare_and_sets_lose_no_update() {
     };
     std::thread::scope(|scope| (0..4).for_each(|_| _ = scope.spawn(count)));
     drop(store);
-    let store = open(&place.root());
+    let store = open(&dir.root());
     let table = store.table("counters").expect("a table");
     table.put("gone", "v").and_then(|()| table.delete("gone")).expect("written");
     assert_eq!(table.rows().expect("rows"), [(b"n".to_vec(), vec![100])].into());
@@ -139,8 +139,8 @@ fn concurrent_compare_and_sets_lose_no_update() {
 
 #[test]
 fn a_creation_that_fails_halfway_leaves_nothing() {
-    let place = Place::new();
-    let store = Strandline::builder(place.root()).configure(|config| config.logs_max = 4).open().expect("a store");
+    let dir = StoreDir::new();
+    let store = Strandline::builder(dir.root()).configure(|config| config.logs_max = 4).open().expect("a store");
     append(&store, 1);
     assert!(store.create_topic("other", 4, &Policy::default().with_max_bytes(1 << 20)).is_err());
     assert_eq!(store.topics().expect("topics").len(), 1);
@@ -149,12 +149,12 @@ fn a_creation_that_fails_halfway_leaves_nothing() {
 
 #[test]
 fn a_stuck_consumer_is_a_problem_until_the_repair() {
-    let place = Place::new();
-    let store = open(&place.root());
+    let dir = StoreDir::new();
+    let store = open(&dir.root());
     append(&store, 3);
     let segment = log(&store).engine().seal().wait().expect("sealed").segment.expect("a segment");
     drop(store);
-    let directory = place.root().join(strandline::layout::directory_name(&segment).as_str());
+    let directory = dir.root().join(strandline::layout::directory_name(&segment).as_str());
     let path = directory.read_dir().expect("files").next().expect("a file").expect("a file").path();
     let position =
         std::fs::read(&path).expect("read").windows(7).position(|bytes| bytes == b"payload").expect("a record");
@@ -164,19 +164,19 @@ fn a_stuck_consumer_is_a_problem_until_the_repair() {
         .expect("opened")
         .write_all_at(b"X", position as u64)
         .expect("written");
-    let store = open(&place.root());
+    let store = open(&dir.root());
     let stuck = || store.problems().expect("problems").into_iter().find(|problem| problem.code == "read_failed");
     assert!(stuck().is_none() && log(&store).records(0).any(|record| record.is_err()));
     assert!(stuck().expect("listed").message.contains("strandline repair"));
-    assert!(place.run(&["doctor"]).out.contains("Consumers of t-r0 are stuck at offset 0"));
+    assert!(dir.run(&["doctor"]).out.contains("Consumers of t-r0 are stuck at offset 0"));
     store.with(|store, _| store.repair_segment(&segment, "test").map(drop)).expect("open").expect("repaired");
     until(|| stuck().is_none());
 }
 
 #[test]
 fn kafka_rules_keep_the_size_limit_and_count_from_record_timestamps() {
-    let place = Place::new();
-    let store = open(&place.root());
+    let dir = StoreDir::new();
+    let store = open(&dir.root());
     for topic in ["size", "age", "lag"] {
         let log = store.log(topic, 0).expect("a log");
         // The last segment has no timestamps, so its seal counts.
@@ -192,7 +192,7 @@ fn kafka_rules_keep_the_size_limit_and_count_from_record_timestamps() {
         }
     }
     drop(store);
-    let store = open(&place.root());
+    let store = open(&dir.root());
     let hour = Duration::from_secs(3_600);
     let cases = [
         ("size", Policy::default().with_max_bytes(25_000), [2, 1], 1),
@@ -205,29 +205,29 @@ fn kafka_rules_keep_the_size_limit_and_count_from_record_timestamps() {
                 .with(|store, _| store.policies().define(topic, policy.clone().with_rules(rules), "test"))
                 .expect("open")
                 .expect("defined");
-            place.json(&["policy", "preview", topic, topic])["expires"].as_array().expect("a list").len()
+            dir.json(&["policy", "preview", topic, topic])["expires"].as_array().expect("a list").len()
         });
         assert_eq!(expiring, previewed, "{topic}");
         store.set_policy(topic, &policy.with_rules(RetentionRules::Kafka)).expect("set");
         let log = store.log(topic, 0).expect("a log");
         until(|| log.records(log.offsets().start).flatten().next().is_some_and(|record| record.offset() == first));
-        let explained = place.run(&["explain", topic]).out;
+        let explained = dir.run(&["explain", topic]).out;
         assert!(explained.contains("kafka") && !explained.contains("due: 3"), "{explained}");
     }
 }
 
 #[test]
 fn settings_are_explained_truthfully() {
-    let place = Place::filled("t", 1);
-    let file = place.root().with_file_name("settings.toml");
+    let dir = StoreDir::filled("t", 1);
+    let file = dir.root().with_file_name("settings.toml");
     let get = |text: &str| {
         std::fs::write(&file, text).expect("written");
-        cli(&place.root(), &["--config", file.to_str().expect("text"), "policy", "get", "t"])
+        cli(&dir.root(), &["--config", file.to_str().expect("text"), "policy", "get", "t"])
     };
-    assert_says(get("[orphans]\nshards = 2"), 2, "move it to the top level");
+    assert_output(get("[orphans]\nshards = 2"), 2, "move it to the top level");
     assert!((1..400).contains(&get(&format!("{} = 1", "x".repeat(1_000_000))).err.len()));
     assert!(get("spread_by = 'rack'").out.contains("spread_by\track\t(global)"));
-    let store = place.open();
+    let store = dir.open();
     let policies = store.policies();
     policies
         .define("p", Policy::default(), "test")

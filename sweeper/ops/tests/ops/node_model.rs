@@ -1,7 +1,7 @@
 //! Random histories of a node: a group never skips a record that it has not read, and a table equals its log.
 #![cfg(feature = "remote")]
 
-use crate::common::Place;
+use crate::common::StoreDir;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use strandline::Offset;
@@ -12,7 +12,7 @@ use strandline_testkit::Random;
 const TOPICS: [&str; 2] = ["a", "b"];
 
 struct Model {
-    place: Place,
+    dir: StoreDir,
     root: PathBuf,
     store: Option<Strandline>,
     table: Option<Table>,
@@ -22,8 +22,8 @@ struct Model {
     read: BTreeSet<Vec<u8>>,
 }
 
-fn options(place: &Place, options: strandline::Options) -> strandline::Options {
-    let bucket = place.root().with_file_name("bucket");
+fn options(dir: &StoreDir, options: strandline::Options) -> strandline::Options {
+    let bucket = dir.root().with_file_name("bucket");
     std::fs::create_dir_all(&bucket).expect("a directory");
     let bucket = strandline_remote::Remote::new(format!("file://{}", bucket.display())).connect().expect("a bucket");
     options.journal_bytes(1 << 20).remote(bucket)
@@ -37,8 +37,8 @@ fn values(log: &Log, offsets: std::ops::Range<u64>) -> Vec<Vec<u8>> {
 
 impl Model {
     fn new() -> Model {
-        let place = Place::new();
-        let mut model = Model { root: place.root(), place, store: None, table: None, serial: 0, read: BTreeSet::new() };
+        let dir = StoreDir::new();
+        let mut model = Model { root: dir.root(), dir, store: None, table: None, serial: 0, read: BTreeSet::new() };
         model.open();
         model
     }
@@ -53,7 +53,7 @@ impl Model {
 
     fn open(&mut self) {
         self.close();
-        let bucket = options(&self.place, strandline::Config::new(&self.root).into()).check().expect("valid");
+        let bucket = options(&self.dir, strandline::Config::new(&self.root).into()).check().expect("valid");
         let bucket = bucket.bucket().expect("a bucket").clone();
         let builder = Strandline::builder(&self.root).configure(|config| config.reserve_bytes = 0);
         let store = builder.options(|options| options.journal_bytes(1 << 20).remote(bucket)).open().expect("a store");
@@ -63,7 +63,7 @@ impl Model {
 
     fn next_root(&mut self) -> PathBuf {
         self.serial += 1;
-        self.place.root().with_file_name(format!("store{}", self.serial))
+        self.dir.root().with_file_name(format!("store{}", self.serial))
     }
 
     fn apply(&mut self, kind: usize, topic: &str, random: &mut Random) {
@@ -113,7 +113,7 @@ impl Model {
         self.close();
         if loses_disk {
             self.root = self.next_root();
-            let options = options(&self.place, strandline::Config::new(&self.root).into());
+            let options = options(&self.dir, strandline::Config::new(&self.root).into());
             strandline_sweeper::tiering::restore(options, RestoreMode::TakeOver).expect("a restore");
         }
         self.open();

@@ -1,6 +1,6 @@
 //! Offsets and tables under truncation, replication, restores and contention.
 
-use crate::common::Place;
+use crate::common::StoreDir;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use strandline::Offset;
 use strandline::pending::block_on;
@@ -8,8 +8,8 @@ use strandline_embed::{Log, Policy, Strandline};
 
 const OFFSETS: &str = "__consumer_offsets";
 
-fn open(place: &Place) -> Strandline {
-    Strandline::builder(place.root()).admin_socket().open().expect("a store")
+fn open(dir: &StoreDir) -> Strandline {
+    Strandline::builder(dir.root()).admin_socket().open().expect("a store")
 }
 
 fn log(store: &Strandline, topic: &str) -> Log {
@@ -38,8 +38,8 @@ pub fn replicate(leader: &Strandline, replica: &Strandline, topic: &str) {
 
 #[test]
 fn an_offset_moves_back_to_the_lowest_truncation_and_no_further() {
-    let place = Place::new();
-    let store = open(&place);
+    let dir = StoreDir::new();
+    let store = open(&dir);
     append(&store, 10);
     store.commit("g", &log(&store, "t"), 10).expect("committed");
     for end in [6, 9] {
@@ -49,14 +49,14 @@ fn an_offset_moves_back_to_the_lowest_truncation_and_no_further() {
     }
     drop(store);
     for _ in 0..2 {
-        assert_eq!(committed(&open(&place)), Some(6));
+        assert_eq!(committed(&open(&dir)), Some(6));
     }
 }
 
 #[test]
 fn a_replica_has_the_leaders_offsets_until_it_replaces_their_records() {
-    let places = [Place::new(), Place::new()];
-    let [leader, replica] = places.each_ref().map(open);
+    let dirs = [StoreDir::new(), StoreDir::new()];
+    let [leader, replica] = dirs.each_ref().map(open);
     append(&leader, 4);
     replicate(&leader, &replica, "t");
     for offset in [3, 8] {
@@ -66,7 +66,7 @@ fn a_replica_has_the_leaders_offsets_until_it_replaces_their_records() {
         assert_eq!(committed(&replica), Some(offset));
     }
     drop(replica);
-    let replica = open(&places[1]);
+    let replica = open(&dirs[1]);
     replicate(&leader, &replica, OFFSETS);
     assert_eq!(committed(&replica), Some(8));
     log(&replica, "t").engine().begin_epoch(1).wait().expect("promoted");
@@ -78,8 +78,8 @@ fn a_replica_has_the_leaders_offsets_until_it_replaces_their_records() {
 
 #[test]
 fn a_table_follows_a_replaced_tail() {
-    let place = Place::new();
-    let store = open(&place);
+    let dir = StoreDir::new();
+    let store = open(&dir);
     let table = store.table("table").expect("a table");
     table.put("k", "old").expect("stored");
     assert!(table.get("k").expect("a row").is_some());
@@ -93,8 +93,8 @@ fn a_table_follows_a_replaced_tail() {
 
 #[test]
 fn a_swap_conflicts_only_on_its_key() {
-    let place = Place::new();
-    let store = open(&place);
+    let dir = StoreDir::new();
+    let store = open(&dir);
     let is_done = AtomicBool::new(false);
     let increment = || {
         let table = store.table("table").expect("a table");
@@ -123,9 +123,9 @@ fn a_swap_conflicts_only_on_its_key() {
 
 #[test]
 fn offsets_cannot_be_trimmed_and_any_group_can_be_deleted() {
-    let place = Place::new();
+    let dir = StoreDir::new();
     let store =
-        Strandline::builder(place.root()).configure(|config| config.batch_records_max = 4).open().expect("a store");
+        Strandline::builder(dir.root()).configure(|config| config.batch_records_max = 4).open().expect("a store");
     for log in store.create_topic("t", 9, &Policy::default()).expect("a topic") {
         store.commit("g", &log, 0).expect("committed");
     }
@@ -137,20 +137,20 @@ fn offsets_cannot_be_trimmed_and_any_group_can_be_deleted() {
 
 #[test]
 fn a_binding_ends_compaction_only_on_request() {
-    let place = Place::new();
-    let store = open(&place);
+    let dir = StoreDir::new();
+    let store = open(&dir);
     store.table("table").expect("a table");
-    place.json(&["policy", "define", "short", "--set", "retention.max_age_ms=1h"]);
-    for words in [&["policy", "bind", "table", "short"][..], &["policy", "unbind", "table"]] {
-        let said = place.run(words);
-        assert!(said.code != 0 && said.err.contains("--force"), "{}", said.err);
+    dir.json(&["policy", "define", "short", "--set", "retention.max_age_ms=1h"]);
+    for args in [&["policy", "bind", "table", "short"][..], &["policy", "unbind", "table"]] {
+        let output = dir.run(args);
+        assert!(output.code != 0 && output.err.contains("--force"), "{}", output.err);
         store.table("table").expect("still a table");
     }
-    assert_eq!(place.run(&["topic", "set", "table", "--inherit", "cleanup"]).code, 3);
+    assert_eq!(dir.run(&["topic", "set", "table", "--inherit", "cleanup"]).code, 3);
     let _open = store.table("table").expect("a table");
     store.set_policy("table", &Policy::default().with_max_bytes(1)).expect("set");
     store.table("table").expect("still a table");
-    place.json(&["policy", "bind", "table", "short", "--force"]);
+    dir.json(&["policy", "bind", "table", "short", "--force"]);
     assert!(store.table("table").is_err());
 }
 
@@ -158,8 +158,8 @@ fn a_binding_ends_compaction_only_on_request() {
 fn the_catalog_follows_every_change_and_a_topic_keeps_its_id_until_it_is_recreated() {
     use strandline::{Bound, Config, Topic};
     use strandline_sweeper::node::{NewPolicy, Node};
-    let place = Place::new();
-    let open = || Node::open(Config { reserve_bytes: 0, ..Config::new(place.root()) }.into()).expect("a node");
+    let dir = StoreDir::new();
+    let open = || Node::open(Config { reserve_bytes: 0, ..Config::new(dir.root()) }.into()).expect("a node");
     let [a, b] = ["a", "b"].map(|name| Topic::new(name).expect("a name"));
     let create =
         |node: &Node, topic| drop(node.create_topic(topic, 2, &NewPolicy::Inherited, "test").expect("created"));
@@ -192,8 +192,8 @@ fn the_catalog_follows_every_change_and_a_topic_keeps_its_id_until_it_is_recreat
 
 #[test]
 fn a_late_commit_moves_back_to_the_lowest_truncation_since_the_last() {
-    let place = Place::new();
-    let store = open(&place);
+    let dir = StoreDir::new();
+    let store = open(&dir);
     append(&store, 10);
     store.commit("g", &log(&store, "t"), 2).expect("committed");
     for end in [4, 6] {
@@ -208,8 +208,8 @@ fn a_late_commit_moves_back_to_the_lowest_truncation_since_the_last() {
 
 #[test]
 fn a_replica_learns_of_the_leaders_truncation() {
-    let places = [Place::new(), Place::new()];
-    let [leader, replica] = places.each_ref().map(open);
+    let dirs = [StoreDir::new(), StoreDir::new()];
+    let [leader, replica] = dirs.each_ref().map(open);
     append(&leader, 10);
     leader.commit("g", &log(&leader, "t"), 10).expect("committed");
     log(&leader, "t").engine().truncate_to(Offset(6)).wait().expect("truncated");
@@ -225,8 +225,8 @@ fn a_replica_learns_of_the_leaders_truncation() {
 #[test]
 fn a_topic_that_a_replica_recreates_has_only_the_offsets_that_were_committed_since() {
     for is_promoted in [false, true] {
-        let places = [Place::new(), Place::new()];
-        let [leader, replica] = places.each_ref().map(open);
+        let dirs = [StoreDir::new(), StoreDir::new()];
+        let [leader, replica] = dirs.each_ref().map(open);
         append(&leader, 4);
         leader.commit("g", &log(&leader, "t"), 4).expect("committed");
         ["t", OFFSETS].into_iter().for_each(|topic| replicate(&leader, &replica, topic));
@@ -235,7 +235,7 @@ fn a_topic_that_a_replica_recreates_has_only_the_offsets_that_were_committed_sin
         append(&replica, 5);
         assert_eq!(committed(&replica), None);
         drop(replica);
-        let replica = open(&places[1]);
+        let replica = open(&dirs[1]);
         assert_eq!(committed(&replica), None);
         if is_promoted {
             replica.commit("other", &log(&replica, "t"), 1).expect("committed");
@@ -253,8 +253,8 @@ fn a_topic_that_a_replica_recreates_has_only_the_offsets_that_were_committed_sin
 fn the_catalog_equals_a_fresh_listing_after_any_changes() {
     use strandline::{Config, Topic};
     use strandline_sweeper::node::{NewPolicy, Node};
-    let place = Place::new();
-    let node = Node::open(Config { reserve_bytes: 0, ..Config::new(place.root()) }.into()).expect("a node");
+    let dir = StoreDir::new();
+    let node = Node::open(Config { reserve_bytes: 0, ..Config::new(dir.root()) }.into()).expect("a node");
     let mut random = strandline_testkit::Random::new(87);
     let policies = node.store().policies();
     for step in 1..200 {
@@ -285,8 +285,8 @@ fn promote(store: &Strandline, topic: &str, epoch: u64) {
 
 #[test]
 fn a_commit_does_not_cover_the_tail_of_another_leader() {
-    let places = [Place::new(), Place::new()];
-    let [old, new] = places.each_ref().map(open);
+    let dirs = [StoreDir::new(), StoreDir::new()];
+    let [old, new] = dirs.each_ref().map(open);
     promote(&old, "t", 1);
     append(&old, 6);
     replicate(&old, &new, "t");
@@ -301,8 +301,8 @@ fn a_commit_does_not_cover_the_tail_of_another_leader() {
 
 #[test]
 fn a_commit_past_the_end_skips_nothing_after_a_restart_or_a_promotion() {
-    let place = Place::new();
-    let store = open(&place);
+    let dir = StoreDir::new();
+    let store = open(&dir);
     append(&store, 5);
     store.commit("g", &log(&store, "t"), 10).expect("committed");
     promote(&store, "t", 1);
@@ -310,7 +310,7 @@ fn a_commit_past_the_end_skips_nothing_after_a_restart_or_a_promotion() {
     assert_eq!(committed(&store), Some(5));
     log(&store, "t").engine().truncate_to(Offset(6)).wait().expect("truncated");
     drop(store);
-    let store = open(&place);
+    let store = open(&dir);
     store.commit("g", &log(&store, "t"), 13).expect("committed");
     append(&store, 8);
     assert_eq!(committed(&store), Some(5));
@@ -318,8 +318,8 @@ fn a_commit_past_the_end_skips_nothing_after_a_restart_or_a_promotion() {
 
 #[test]
 fn a_group_that_was_only_copied_can_be_deleted() {
-    let places = [Place::new(), Place::new()];
-    let [leader, replica] = places.each_ref().map(open);
+    let dirs = [StoreDir::new(), StoreDir::new()];
+    let [leader, replica] = dirs.each_ref().map(open);
     append(&leader, 5);
     leader.commit("g", &log(&leader, "t"), 5).expect("committed");
     ["t", OFFSETS].into_iter().for_each(|topic| replicate(&leader, &replica, topic));
@@ -329,8 +329,8 @@ fn a_group_that_was_only_copied_can_be_deleted() {
 
 #[test]
 fn a_table_follows_a_lowered_high_watermark() {
-    let place = Place::new();
-    let store = open(&place);
+    let dir = StoreDir::new();
+    let store = open(&dir);
     let table = store.table("table").expect("a table");
     [1, 2].into_iter().for_each(|value| table.put("k", [value]).expect("stored"));
     for end in [2, 1, 2] {

@@ -1,28 +1,28 @@
 //! The policy routes as docs/reference/http.md specifies them, and the admin socket.
 
-use crate::server::{Answer, Open, ask, get, over};
+use crate::server::{HttpResponse, TestServer, http_request, get, request_over};
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 
-fn said(answer: &Answer) -> Value {
-    serde_json::from_str(&answer.body).unwrap_or_else(|error| panic!("{error}: {answer:?}"))
+fn json_of(response: &HttpResponse) -> Value {
+    serde_json::from_str(&response.body).unwrap_or_else(|error| panic!("{error}: {response:?}"))
 }
 
-fn put(open: &Open, path: &str, body: &str) -> Answer {
-    ask(open.address, "PUT", path, &open.administrator, body.as_bytes())
+fn put(server: &TestServer, path: &str, body: &str) -> HttpResponse {
+    http_request(server.address, "PUT", path, &server.administrator, body.as_bytes())
 }
 
 #[test]
 fn a_policy_is_defined_bound_read_back_and_deleted() {
-    let open = Open::new();
-    let delete = |path: &str| ask(open.address, "DELETE", path, &open.administrator, b"");
+    let server = TestServer::new();
+    let delete = |path: &str| http_request(server.address, "DELETE", path, &server.administrator, b"");
     assert_eq!(
-        put(&open, "/policies/short", r#"{"fields": {"retention.max_age_ms": 0, "retention.max_bytes": null}}"#).status,
+        put(&server, "/policies/short", r#"{"fields": {"retention.max_age_ms": 0, "retention.max_bytes": null}}"#).status,
         200
     );
-    assert_eq!(put(&open, "/topics/orders/policy", r#"{"policy": "short"}"#).status, 200);
-    let applied = said(&get(open.address, "/topics/orders/policy", &open.reader));
+    assert_eq!(put(&server, "/topics/orders/policy", r#"{"policy": "short"}"#).status, 200);
+    let applied = json_of(&get(server.address, "/topics/orders/policy", &server.reader));
     assert_eq!((&applied["policy"], &applied["undefined"]), (&json!("short"), &json!(false)), "{applied}");
     let field = |name: &str| {
         let fields = applied["fields"].as_array().expect("fields");
@@ -33,16 +33,16 @@ fn a_policy_is_defined_bound_read_back_and_deleted() {
     assert_eq!(of("retention.max_bytes"), (Value::Null, json!("policy")), "null is off");
     assert_eq!(of("retention.segment_max_age_ms").1, json!("global"), "what is left out is inherited");
     let refused = delete("/policies/short");
-    assert_eq!((refused.status, &said(&refused)["error"]), (409, &json!("policy_in_use")));
+    assert_eq!((refused.status, &json_of(&refused)["error"]), (409, &json!("policy_in_use")));
     assert_eq!(delete("/policies/short?force=true").status, 200);
-    assert_eq!(said(&get(open.address, "/topics/orders/policy", &open.reader))["undefined"], true);
+    assert_eq!(json_of(&get(server.address, "/topics/orders/policy", &server.reader))["undefined"], true);
     assert_eq!(delete("/topics/orders/policy").status, 200);
 }
 
 #[test]
-fn what_is_not_exactly_right_is_refused_by_field_value_and_what_to_write() {
-    let open = Open::new();
-    for (body, status, says) in [
+fn invalid_policy_requests_are_rejected_with_the_cause() {
+    let server = TestServer::new();
+    for (body, status, expected) in [
         (r#"{"fields": {"retention.max_bytes": "10GB"}}"#, 400, "10GB"),
         (r#"{"fields": {"retention.max_bytes": -1}}"#, 400, "-1"),
         (r#"{"fields": {"retention.max_bytes": 1, "retention.max_bytes": 2}}"#, 400, "given twice"),
@@ -52,46 +52,46 @@ fn what_is_not_exactly_right_is_refused_by_field_value_and_what_to_write() {
         ("{", 400, "fields"),
         ("", 400, "fields"),
     ] {
-        let answer = put(&open, "/policies/p", body);
-        assert_eq!(answer.status, status, "{body}: {}", answer.body);
-        assert!(answer.body.contains(says), "{body}: {}", answer.body);
+        let response = put(&server, "/policies/p", body);
+        assert_eq!(response.status, status, "{body}: {}", response.body);
+        assert!(response.body.contains(expected), "{body}: {}", response.body);
     }
-    assert_eq!(put(&open, "/topics/orders/policy", r#"{"policy": "none"}"#).status, 404);
+    assert_eq!(put(&server, "/topics/orders/policy", r#"{"policy": "none"}"#).status, 404);
     assert_eq!(
-        ask(open.address, "DELETE", "/policies/p?forced=true", &open.administrator, b"").status,
+        http_request(server.address, "DELETE", "/policies/p?forced=true", &server.administrator, b"").status,
         400,
-        "a word that means nothing"
+        "an unknown parameter"
     );
-    assert!(open.store.policies().list().expect("policies").definitions.is_empty());
-    open.is_unharmed();
+    assert!(server.store.policies().list().expect("policies").definitions.is_empty());
+    server.assert_intact();
 }
 
 #[test]
-fn the_audit_log_says_whose_token_it_was_also_of_what_was_refused() {
-    let open = Open::new();
-    put(&open, "/policies/short", r#"{"fields": {}}"#);
-    put(&open, "/topics/orders/policy", r#"{"policy": "none"}"#);
-    let lines = crate::common::audit(open.root.path());
-    let told: Vec<_> = lines
+fn the_audit_log_names_the_token_even_for_rejected_requests() {
+    let server = TestServer::new();
+    put(&server, "/policies/short", r#"{"fields": {}}"#);
+    put(&server, "/topics/orders/policy", r#"{"policy": "none"}"#);
+    let lines = crate::common::audit(server.root.path());
+    let records: Vec<_> = lines
         .iter()
         .map(|line| [&line["event"], &line["actor"], &line["outcome"]].map(|word| word.as_str().unwrap_or("")))
         .collect();
-    assert_eq!(told, [["policy_defined", "bo", "done"], ["topic_policy_bound", "bo", "refused"]]);
+    assert_eq!(records, [["policy_defined", "bo", "done"], ["topic_policy_bound", "bo", "refused"]]);
 }
 
 #[test]
-fn the_socket_is_its_owners_alone_and_takes_what_the_command_asks() {
-    let open = Open::new();
-    let path = open.root.path().join("strandline.sock");
+fn the_socket_is_private_to_its_owner_and_accepts_cli_requests() {
+    let server = TestServer::new();
+    let path = server.root.path().join("strandline.sock");
     assert_eq!(std::fs::metadata(&path).expect("a socket").permissions().mode() & 0o777, 0o600);
-    let ask = |question: &str| {
+    let post = |request: &str| {
         let stream = UnixStream::connect(&path).expect("a connection");
-        over(stream, "POST", "/ask", "strandline-actor: cli@here\r\n", question.as_bytes())
+        request_over(stream, "POST", "/ask", "strandline-actor: cli@here\r\n", request.as_bytes())
     };
-    let topics = said(&ask(r#"{"ask": "topics"}"#));
+    let topics = json_of(&post(r#"{"ask": "topics"}"#));
     assert_eq!(topics["topics"][0]["topic"], "orders");
-    assert_eq!(ask(r#"{"ask": "define_policy", "name": "short", "fields": {}}"#).status, 200);
-    assert_eq!(ask(r#"{"ask": "everything"}"#).status, 400);
-    let lines = std::fs::read_to_string(open.root.path().join("audit/0.jsonl")).expect("an audit log");
+    assert_eq!(post(r#"{"ask": "define_policy", "name": "short", "fields": {}}"#).status, 200);
+    assert_eq!(post(r#"{"ask": "everything"}"#).status, 400);
+    let lines = std::fs::read_to_string(server.root.path().join("audit/0.jsonl")).expect("an audit log");
     assert!(lines.contains("cli@here"), "{lines}");
 }

@@ -2,7 +2,7 @@
 
 use crate::host::Host;
 use crate::node::until;
-use crate::server::{Open, get, log_of};
+use crate::server::{TestServer, get, log_of};
 use strandline::{Cleanup, Record, Store};
 use strandline_embed::Policy;
 use strandline_sweeper::schedule::Schedule;
@@ -44,16 +44,16 @@ fn the_newest_page_of_a_compacted_topic_is_full() {
         log.append_blocking(batch.build().expect("a batch")).expect("appended");
         log.seal().wait().expect("sealed");
     };
-    let open = Open::with(fill, Schedule::default());
+    let server = TestServer::with(fill, Schedule::default());
     let offsets = || {
-        let page = get(open.address, "/records?topic=t&partition=0", &open.administrator).body;
+        let page = get(server.address, "/records?topic=t&partition=0", &server.administrator).body;
         let page: serde_json::Value = serde_json::from_str(&page).expect("JSON");
         Vec::from_iter(
             page["records"].as_array().expect("records").iter().filter_map(|record| record["offset"].as_u64()),
         )
     };
     until(|| {
-        open.sweeper.compaction().inspect(|worker| worker.nudge());
+        server.sweeper.compaction().inspect(|worker| worker.nudge());
         !offsets().contains(&598)
     });
     assert_eq!(offsets(), Vec::from_iter((81..100).chain([599])));

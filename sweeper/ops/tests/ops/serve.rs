@@ -1,6 +1,6 @@
 //! Runs `strandline serve` as a process, which prints its address, serves there, and closes the store on SIGTERM.
 
-use crate::server::{Open, append, get, over, small};
+use crate::server::{TestServer, append, get, request_over, small};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::os::unix::net::UnixStream;
@@ -28,7 +28,7 @@ fn strandline() -> Command {
 }
 
 #[test]
-fn it_answers_where_it_says_and_closes_the_store_when_it_is_told_to_stop() {
+fn serve_listens_on_the_printed_addresses_and_closes_the_store_on_sigterm() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let store = Store::open(small(root.path())).expect("a store");
     append(&store, "orders", b"one");
@@ -40,22 +40,22 @@ fn it_answers_where_it_says_and_closes_the_store_when_it_is_told_to_stop() {
     let mut served = Served(command.spawn().expect("a process"));
     let mut line = String::new();
     BufReader::new(served.0.stdout.take().expect("a pipe")).read_line(&mut line).expect("a line");
-    let told: Value = serde_json::from_str(&line).expect("JSON");
-    let address = told["http"].as_str().and_then(|http| http.strip_prefix("http://")?.strip_suffix('/')?.parse().ok());
-    let (address, token) = (address.expect("an address"), told["token"].as_str().expect("a token"));
+    let addresses: Value = serde_json::from_str(&line).expect("JSON");
+    let address = addresses["http"].as_str().and_then(|http| http.strip_prefix("http://")?.strip_suffix('/')?.parse().ok());
+    let (address, token) = (address.expect("an address"), addresses["token"].as_str().expect("a token"));
     assert!(get(address, "/topics", token).body.contains("orders"));
     assert_eq!(get(address, "/topics", "another").status, 401);
-    let socket = UnixStream::connect(told["socket"].as_str().expect("a path")).expect("a connection");
-    assert_eq!(over(socket, "GET", "/topics", "", b"").status, 200);
+    let socket = UnixStream::connect(addresses["socket"].as_str().expect("a path")).expect("a connection");
+    assert_eq!(request_over(socket, "GET", "/topics", "", b"").status, 200);
     let stopped = Command::new("kill").args(["-TERM", &served.0.id().to_string()]).status().expect("kill");
     assert!(stopped.success() && served.0.wait().expect("an end").success());
-    assert!(!root.path().join("strandline.sock").exists(), "nobody is asked who is not there");
+    assert!(!root.path().join("strandline.sock").exists(), "the socket is removed");
     let again = Store::open(small(root.path())).expect("a store");
     assert_eq!(again.report().logs_recovered, 0, "it was closed cleanly");
 }
 
 #[test]
-fn who_stops_listening_to_where_it_is_reached_does_not_end_it() {
+fn serve_survives_a_closed_standard_output() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let mut command = strandline();
     command.arg("--root").arg(root.path()).args(["serve", "--listen", "127.0.0.1:0"]).stderr(Stdio::inherit());
@@ -65,45 +65,45 @@ fn who_stops_listening_to_where_it_is_reached_does_not_end_it() {
     while reached().is_err() && served.0.try_wait().expect("a process").is_none() {
         std::thread::sleep(Duration::from_millis(10));
     }
-    assert_eq!(reached().map(|socket| over(socket, "GET", "/topics", "", b"").status).ok(), Some(200));
+    assert_eq!(reached().map(|socket| request_over(socket, "GET", "/topics", "", b"").status).ok(), Some(200));
 }
 
 #[test]
 fn a_changed_configuration_applies_as_far_as_it_can_and_a_bad_one_changes_nothing() {
-    let place = tempfile::tempdir().expect("a temporary directory");
-    let (root, file) = (place.path().join("store"), place.path().join("store.toml"));
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (root, file) = (dir.path().join("store"), dir.path().join("store.toml"));
     let write = |text: &str| std::fs::write(&file, text).expect("written");
     write("shards = 1\n[retention]\ninterval = \"60s\"\n");
     let mut command = strandline();
     command.arg("--root").arg(&root).arg("--config").arg(&file).args(["--json", "serve", "--listen", "127.0.0.1:0"]);
     let mut served = Served(command.spawn().expect("a process"));
-    let mut said = BufReader::new(served.0.stdout.take().expect("a pipe")).lines();
-    let mut complaints = BufReader::new(served.0.stderr.take().expect("a pipe")).lines();
-    let mut line = || -> Value { serde_json::from_str(&said.next().expect("a line").expect("text")).expect("JSON") };
+    let mut stdout = BufReader::new(served.0.stdout.take().expect("a pipe")).lines();
+    let mut stderr = BufReader::new(served.0.stderr.take().expect("a pipe")).lines();
+    let mut line = || -> Value { serde_json::from_str(&stdout.next().expect("a line").expect("text")).expect("JSON") };
     assert!(line()["http"].is_string());
     let id = served.0.id().to_string();
-    let tell = |signal: &str| assert!(Command::new("kill").args([signal, &id]).status().expect("kill").success());
+    let send_signal = |signal: &str| assert!(Command::new("kill").args([signal, &id]).status().expect("kill").success());
     write("shards = 2\n[retention]\ninterval = \"30s\"\n");
-    tell("-HUP");
-    let turned = line();
-    assert_eq!(turned["applied"], serde_json::json!([{ "name": "retention.interval", "from": "1m", "to": "30s" }]));
-    assert_eq!(turned["after_a_restart"], serde_json::json!([{ "name": "shards", "from": "1", "to": "2" }]));
+    send_signal("-HUP");
+    let reloaded = line();
+    assert_eq!(reloaded["applied"], serde_json::json!([{ "name": "retention.interval", "from": "1m", "to": "30s" }]));
+    assert_eq!(reloaded["after_a_restart"], serde_json::json!([{ "name": "shards", "from": "1", "to": "2" }]));
     write("shards = 2\n[retention]\nintervall = \"5s\"\n");
-    tell("-HUP");
+    send_signal("-HUP");
     let refused =
-        complaints.by_ref().map_while(Result::ok).find(|line| !line.contains("POSIX backend")).expect("a line");
+        stderr.by_ref().map_while(Result::ok).find(|line| !line.contains("POSIX backend")).expect("a line");
     assert!(refused.contains("unknown_key") && refused.contains("did you mean `retention.interval`?"), "{refused}");
     write("shards = 1\n[retention]\ninterval = \"30s\"\n");
-    tell("-HUP");
-    assert_eq!(line(), serde_json::json!({ "applied": [], "after_a_restart": [] }), "it is as it runs");
-    tell("-TERM");
+    send_signal("-HUP");
+    assert_eq!(line(), serde_json::json!({ "applied": [], "after_a_restart": [] }), "the file matches the running settings");
+    send_signal("-TERM");
     assert!(served.0.wait().expect("an end").success());
     let lines = crate::common::audit(&root);
-    let said: Vec<_> = lines.iter().map(|line| [&line["event"], &line["outcome"], &line["settings"]]).collect();
+    let records: Vec<_> = lines.iter().map(|line| [&line["event"], &line["outcome"], &line["settings"]]).collect();
     let (event, settings) = (Value::from("configuration_reloaded"), serde_json::json!({ "retention.interval": "30s" }));
     let wanted = [("done", settings), ("refused", Value::Null), ("done", Value::Null)]
         .map(|(outcome, settings)| (Value::from(outcome), settings));
-    assert_eq!(said, wanted.each_ref().map(|(outcome, settings)| [&event, outcome, settings]));
+    assert_eq!(records, wanted.each_ref().map(|(outcome, settings)| [&event, outcome, settings]));
 }
 
 #[test]
@@ -139,7 +139,7 @@ const ORPHANS: [&str; 3] = ["ghost-r0-s1", "ghost-r0-s2", "ghost-r0-s3"];
 fn orphans_after_extra_passes(root: &Path, reload: impl Fn()) -> usize {
     let request = |method, path| {
         let socket = UnixStream::connect(root.join("strandline.sock")).expect("connect");
-        let response = over(socket, method, path, "", b"");
+        let response = request_over(socket, method, path, "", b"");
         assert_eq!(response.status, 200, "{response:?}");
         serde_json::from_str::<Value>(&response.body).expect("JSON")
     };
@@ -168,17 +168,17 @@ fn rescheduling_and_admin_requests_cannot_bypass_the_orphan_guards() {
         let limits = &mut schedule.orphans.limits;
         (limits.age_min_ms, limits.review.mode) = (0, Mode::Delete);
         (limits.review.sightings, limits.review.removals_per_pass) = (sightings, 1);
-        let open = Open::with(|_| {}, schedule);
-        ORPHANS.iter().for_each(|name| std::fs::create_dir(open.root.path().join(name)).expect("mkdir"));
-        assert_eq!(orphans_after_extra_passes(open.root.path(), || open.sweeper.reschedule(schedule)), survivors);
+        let server = TestServer::with(|_| {}, schedule);
+        ORPHANS.iter().for_each(|name| std::fs::create_dir(server.root.path().join(name)).expect("mkdir"));
+        assert_eq!(orphans_after_extra_passes(server.root.path(), || server.sweeper.reschedule(schedule)), survivors);
     }
 }
 
 #[test]
 #[ignore = "waits for orphans.age_min, which `serve` does not accept below one minute"]
 fn sighup_cannot_bypass_the_orphan_guards() {
-    let place = crate::common::Place::filled("orders", 1);
-    let (root, file) = (place.root(), place.root().with_extension("toml"));
+    let dir = crate::common::StoreDir::filled("orders", 1);
+    let (root, file) = (dir.root(), dir.root().with_extension("toml"));
     let config = "orphans = { mode = 'delete', removals_per_pass = 1, interval = '1h', sightings = 1, age_min = '1m' }";
     std::fs::write(&file, config).expect("write");
     ORPHANS.iter().for_each(|name| std::fs::create_dir(root.join(name)).expect("mkdir"));

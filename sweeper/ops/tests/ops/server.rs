@@ -8,15 +8,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use strandline::{Config, Log, RangeNumber, Record, Store, Topic};
 use strandline_ops::ask::Role;
-use strandline_ops::desk::Desk;
-use strandline_ops::http::{Access, Budget, Office, Token, bind_socket, listen};
+use strandline_ops::desk::AdminService;
+use strandline_ops::http::{Access, Budget, HttpApi, Token, bind_socket, listen};
 use strandline_sweeper::schedule::{Schedule, Sweeper};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
 /// A store with a topic `orders`, its sweeper, and the routes.
-pub struct Open {
+pub struct TestServer {
     pub address: SocketAddr,
     pub reader: String,
     pub administrator: String,
@@ -24,14 +24,14 @@ pub struct Open {
     appended: AtomicU64,
     stop: watch::Sender<bool>,
     runtime: Option<Runtime>,
-    pub office: Office,
+    pub api: HttpApi,
     pub sweeper: Arc<Sweeper>,
     pub root: TempDir,
 }
 
 /// An HTTP response.
 #[derive(Debug)]
-pub struct Answer {
+pub struct HttpResponse {
     pub status: u16,
     pub head: String,
     pub body: String,
@@ -55,26 +55,26 @@ pub fn small(root: &Path) -> Config {
     }
 }
 
-impl Open {
-    pub fn new() -> Open {
-        Open::with(|_| {}, Schedule::default())
+impl TestServer {
+    pub fn new() -> TestServer {
+        TestServer::with(|_| {}, Schedule::default())
     }
 
     /// Calls `fill` on the store before serving it.
-    pub fn with(fill: impl FnOnce(&Store), schedule: Schedule) -> Open {
-        Open::at(tempfile::tempdir().expect("a temporary directory"), fill, schedule)
+    pub fn with(fill: impl FnOnce(&Store), schedule: Schedule) -> TestServer {
+        TestServer::at(tempfile::tempdir().expect("a temporary directory"), fill, schedule)
     }
 
     /// The same in a directory that may already hold a store.
-    pub fn at(root: TempDir, fill: impl FnOnce(&Store), schedule: Schedule) -> Open {
+    pub fn at(root: TempDir, fill: impl FnOnce(&Store), schedule: Schedule) -> TestServer {
         let store = Arc::new(Store::open(small(root.path())).expect("an open store"));
         fill(&store);
         let sweeper = Arc::new(Sweeper::start(store.clone(), schedule).expect("a sweeper"));
-        let desk = Desk::new(store.clone(), Some(sweeper.clone()), schedule);
+        let service = AdminService::new(store.clone(), Some(sweeper.clone()), schedule);
         let [reader, administrator] = [Token::random(), Token::random()].map(|token| token.expect("random bytes"));
         let lines = [reader.line("ann", Role::Reader), administrator.line("bo", Role::Administrator)].join("\n");
         let access = Access::parse(&lines, Budget::default()).expect("two tokens");
-        let office = Office::open_with_pulse(desk, access, Duration::from_millis(200)).expect("an office");
+        let api = HttpApi::open_with_pulse(service, access, Duration::from_millis(200)).expect("an HTTP API");
         let runtime = Runtime::new().expect("a runtime");
         let (stop, stopped) = watch::channel(false);
         let (listener, socket) = runtime.block_on(async {
@@ -83,13 +83,13 @@ impl Open {
             (tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port"), socket)
         });
         let address = listener.local_addr().expect("an address");
-        runtime.spawn(listen::serve(listener, office.router(), stopped.clone()));
-        runtime.spawn(listen::serve(socket, office.socket_router(), stopped));
+        runtime.spawn(listen::serve(listener, api.router(), stopped.clone()));
+        runtime.spawn(listen::serve(socket, api.socket_router(), stopped));
         let [reader, administrator] = [reader, administrator].map(|token| token.reveal().to_owned());
         let (appended, runtime) = (AtomicU64::new(0), Some(runtime));
-        let open = Open { office, sweeper, address, reader, administrator, store, appended, stop, runtime, root };
-        open.append(3);
-        open
+        let server = TestServer { api, sweeper, address, reader, administrator, store, appended, stop, runtime, root };
+        server.append(3);
+        server
     }
 
     /// Serves another router as well, until the end of the test.
@@ -110,7 +110,7 @@ impl Open {
     }
 
     /// Asserts that all appended records are readable and that appends still work.
-    pub fn is_unharmed(&self) {
+    pub fn assert_intact(&self) {
         self.append(1);
         let log = log_of(&self.store, "orders");
         assert_eq!(log.latest().0, self.appended.load(Ordering::Relaxed));
@@ -128,13 +128,13 @@ impl Open {
         stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a time");
         // The server may reject the request and close before it has been sent in full.
         let _ = stream.write_all(request.as_bytes());
-        let mut answer = vec![0; 4_096];
-        let got = stream.read(&mut answer).expect("an answer");
-        String::from_utf8_lossy(&answer[..got]).into_owned()
+        let mut response = vec![0; 4_096];
+        let got = stream.read(&mut response).expect("a response");
+        String::from_utf8_lossy(&response[..got]).into_owned()
     }
 }
 
-impl Drop for Open {
+impl Drop for TestServer {
     fn drop(&mut self) {
         self.stop.send_replace(true);
         if let Some(runtime) = self.runtime.take() {
@@ -156,31 +156,31 @@ pub fn log_of(store: &Store, name: &str) -> Log {
 pub fn append(store: &Store, name: &str, value: &[u8]) {
     let log = log_of(store, name);
     let mut batch = log.batch();
-    batch.push(&Record { key: Some(b"k"), value: Some(value), ..Record::default() }).expect("room in the batch");
+    batch.push(&Record { key: Some(b"k"), value: Some(value), ..Record::default() }).expect("space in the batch");
     log.append_blocking(batch.build().expect("a record")).expect("an append");
 }
 
-pub fn get(address: SocketAddr, path: &str, token: &str) -> Answer {
-    ask(address, "GET", path, token, b"")
+pub fn get(address: SocketAddr, path: &str, token: &str) -> HttpResponse {
+    http_request(address, "GET", path, token, b"")
 }
 
 /// One request on a connection of its own.
-pub fn ask(address: SocketAddr, method: &str, path: &str, token: &str, body: &[u8]) -> Answer {
+pub fn http_request(address: SocketAddr, method: &str, path: &str, token: &str, body: &[u8]) -> HttpResponse {
     let stream = TcpStream::connect(address).expect("a connection");
     stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a time");
-    over(stream, method, path, &format!("authorization: Bearer {token}\r\n"), body)
+    request_over(stream, method, path, &format!("authorization: Bearer {token}\r\n"), body)
 }
 
 /// Sends one request over any stream.
-pub fn over(mut stream: impl Read + Write, method: &str, path: &str, headers: &str, body: &[u8]) -> Answer {
+pub fn request_over(mut stream: impl Read + Write, method: &str, path: &str, headers: &str, body: &[u8]) -> HttpResponse {
     let length = body.len();
     let head = format!(
         "{method} {path} HTTP/1.1\r\nhost: here\r\nconnection: close\r\n{headers}content-length: {length}\r\n\r\n"
     );
     let _ = stream.write_all(&[head.as_bytes(), body].concat());
-    let mut answer = Vec::new();
-    let _ = stream.read_to_end(&mut answer);
-    parsed(&String::from_utf8_lossy(&answer))
+    let mut response = Vec::new();
+    let _ = stream.read_to_end(&mut response);
+    parsed(&String::from_utf8_lossy(&response))
 }
 
 /// Pipelines `count` requests on one connection and returns their status codes.
@@ -203,11 +203,11 @@ pub fn many(address: SocketAddr, path: &str, token: &str, count: usize) -> Vec<u
         .collect()
 }
 
-fn parsed(answer: &str) -> Answer {
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((answer, ""));
+fn parsed(response: &str) -> HttpResponse {
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or((response, ""));
     let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
-    Answer {
-        status: status.unwrap_or_else(|| panic!("no answer: {answer:?}")),
+    HttpResponse {
+        status: status.unwrap_or_else(|| panic!("no response: {response:?}")),
         head: head.to_owned(),
         body: body.to_owned(),
     }

@@ -1,6 +1,6 @@
 //! Takes, lists, inspects and restores snapshots.
 
-use crate::common::{Place, fill, log, run};
+use crate::common::{StoreDir, fill, log, run};
 use std::os::unix::fs::MetadataExt;
 use strandline::{Config, Store};
 use strandline_disk::Name;
@@ -8,39 +8,39 @@ use strandline_disk::host::pregrow_directory;
 use strandline_testkit::mounted::{EXT4_NO_JOURNAL, Mounted, assert_has_room};
 
 #[test]
-fn a_snapshot_keeps_what_the_store_gives_up_and_becomes_a_store_of_its_own() {
-    let place = Place::filled("clicks", 3);
-    place.json(&["policy", "define", "short", "--set", "retention.max_age_ms=1h"]);
-    place.json(&["policy", "bind", "clicks", "short"]);
-    assert!(place.run(&["snapshot", "list"]).out.contains("no snapshots"));
-    let taken = place.json(&["snapshot", "take", "monday"]);
+fn a_snapshot_keeps_deleted_segments_and_restores_to_a_new_store() {
+    let dir = StoreDir::filled("clicks", 3);
+    dir.json(&["policy", "define", "short", "--set", "retention.max_age_ms=1h"]);
+    dir.json(&["policy", "bind", "clicks", "short"]);
+    assert!(dir.run(&["snapshot", "list"]).out.contains("no snapshots"));
+    let taken = dir.json(&["snapshot", "take", "monday"]);
     assert_eq!(
         (&taken["logs"], &taken["segments"], &taken["left_out"]),
         (&1.into(), &3.into(), &serde_json::json!([]))
     );
     let links = |name: &str| {
-        let path = place.root().join("snapshots/monday").join(name).join("data.0");
+        let path = dir.root().join("snapshots/monday").join(name).join("data.0");
         std::fs::metadata(path).expect("a file").nlink()
     };
     assert_eq!(["clicks-r0-s0", "clicks-r0-s1", "clicks-r0-s2"].map(links), [2; 3]);
-    place.json(&["trim", "clicks", "--before", "30"]);
-    assert_eq!(["clicks-r0-s0", "clicks-r0-s1", "clicks-r0-s2"].map(links), [1; 3], "the store gave them up");
-    let listed = place.json(&["snapshot", "list"]);
+    dir.json(&["trim", "clicks", "--before", "30"]);
+    assert_eq!(["clicks-r0-s0", "clicks-r0-s1", "clicks-r0-s2"].map(links), [1; 3], "the store deleted its links");
+    let listed = dir.json(&["snapshot", "list"]);
     assert_eq!((&listed[0]["name"], &listed[0]["is_whole"]), (&"monday".into(), &true.into()));
     assert!(listed[0]["held_bytes"].as_u64().is_some_and(|held| held > 0), "{listed}");
     // Read-only commands work on a snapshot as on a store.
-    let inside = place.root().join("snapshots/monday");
+    let inside = dir.root().join("snapshots/monday");
     let inside = inside.to_str().expect("text");
     assert!(run(&["--root", inside, "verify"], &[]).out.contains("all is well"));
     assert_eq!(run(&["--root", inside, "trim", "clicks", "--before", "5"], &[]).code, 2, "nothing changes it");
-    let new = place.root().with_file_name("new");
+    let new = dir.root().with_file_name("new");
     let to = new.to_str().expect("text");
-    let restored = place.json(&["restore", "monday", "--to", to]);
+    let restored = dir.json(&["restore", "monday", "--to", to]);
     assert_eq!(restored["segments"], 3);
     let line = &crate::common::audit(&new)[0];
     assert_eq!((&line["event"], &line["outcome"]), (&"store_restored".into(), &"done".into()));
     assert!(line["snapshot"].as_str().is_some_and(|from| from.ends_with("snapshots/monday")), "{line}");
-    assert!(place.run(&["restore", "monday", "--to", to]).err.contains("directory is not empty"));
+    assert!(dir.run(&["restore", "monday", "--to", to]).err.contains("directory is not empty"));
     let config =
         Config { segment_bytes: 1 << 20, batch_bytes_max: 64 << 10, commit_bytes_max: 128 << 10, ..Config::new(&new) };
     let store = Store::open(config).expect("a store");
@@ -54,42 +54,42 @@ fn a_snapshot_keeps_what_the_store_gives_up_and_becomes_a_store_of_its_own() {
 }
 
 #[test]
-fn what_was_not_finished_is_said_to_be_half_made_and_is_not_restored() {
-    let place = Place::filled("clicks", 2);
-    place.json(&["snapshot", "take", "monday"]);
-    let refused = place.run(&["snapshot", "take", "monday"]);
+fn an_unfinished_snapshot_is_reported_and_not_restored() {
+    let dir = StoreDir::filled("clicks", 2);
+    dir.json(&["snapshot", "take", "monday"]);
+    let refused = dir.run(&["snapshot", "take", "monday"]);
     assert_eq!((refused.code, refused.err.contains("already exists")), (3, true), "{}", refused.err);
-    assert_eq!(place.run(&["snapshot", "take", "../x"]).code, 2);
-    std::fs::remove_file(place.root().join("snapshots/monday/strandline.snapshot")).expect("removed");
-    assert!(place.run(&["snapshot", "list"]).out.contains("half made"));
-    let new = place.root().with_file_name("new");
-    let refused = place.run(&["restore", "monday", "--to", new.to_str().expect("text")]);
+    assert_eq!(dir.run(&["snapshot", "take", "../x"]).code, 2);
+    std::fs::remove_file(dir.root().join("snapshots/monday/strandline.snapshot")).expect("removed");
+    assert!(dir.run(&["snapshot", "list"]).out.contains("half made"));
+    let new = dir.root().with_file_name("new");
+    let refused = dir.run(&["restore", "monday", "--to", new.to_str().expect("text")]);
     assert_eq!((refused.code, refused.err.contains("not a complete snapshot")), (3, true), "{}", refused.err);
     assert!(!new.exists());
-    let events: Vec<_> = place.audit().iter().map(|line| line["outcome"].clone()).collect();
+    let events: Vec<_> = dir.audit().iter().map(|line| line["outcome"].clone()).collect();
     assert_eq!(events, ["done", "refused", "refused"]);
 }
 
 #[test]
-fn what_a_snapshot_lacks_is_named_and_is_no_success() {
-    let place = Place::filled("clicks", 3);
-    let another = place.root().with_file_name("another");
+fn an_incomplete_snapshot_names_what_it_lacks_and_exits_with_1() {
+    let dir = StoreDir::filled("clicks", 3);
+    let another = dir.root().with_file_name("another");
     // A second hard link makes the active segment unwritable, so it cannot be sealed.
-    std::fs::hard_link(place.root().join("clicks-r0-s2/data.0"), &another).expect("linked");
-    let taken = place.run(&["snapshot", "take", "monday"]);
-    let said = taken.out.contains("clicks-r0 is included only up to offset 20: ");
-    assert_eq!((taken.code, said), (1, true), "{}{}", taken.out, taken.err);
+    std::fs::hard_link(dir.root().join("clicks-r0-s2/data.0"), &another).expect("linked");
+    let taken = dir.run(&["snapshot", "take", "monday"]);
+    let is_reported = taken.out.contains("clicks-r0 is included only up to offset 20: ");
+    assert_eq!((taken.code, is_reported), (1, true), "{}{}", taken.out, taken.err);
     std::fs::remove_file(&another).expect("removed");
-    let taken = place.json(&["snapshot", "take", "tuesday"]);
+    let taken = dir.json(&["snapshot", "take", "tuesday"]);
     assert_eq!((&taken["segments"], &taken["cut_short"]), (&3.into(), &serde_json::json!([])));
 }
 
 #[test]
-fn a_restored_root_has_room_to_grow_on_ext4_without_a_journal() {
+fn a_restored_root_directory_is_pregrown_on_ext4_without_a_journal() {
     let Some(mounted) = Mounted::new(2_048, &EXT4_NO_JOURNAL, &[], "defaults") else { return };
-    let (place, root) = (Place::filled("clicks", 2), mounted.root());
-    place.json(&["snapshot", "take", "monday"]);
-    place.json(&["restore", "monday", "--to", root.to_str().expect("text")]);
+    let (dir, root) = (StoreDir::filled("clicks", 2), mounted.root());
+    dir.json(&["snapshot", "take", "monday"]);
+    dir.json(&["restore", "monday", "--to", root.to_str().expect("text")]);
     let store = Store::open(Config::new(&root)).expect("a store");
     assert_eq!(store.report().strays, Vec::<String>::new());
     store.close().expect("closed");

@@ -1,7 +1,7 @@
 //! `topic`, `seal` and `dump --follow`, on running and stopped stores.
 
-use crate::common::{Place, audit, cli, fill, log, strandline};
-use crate::server::{Open, append, ask, get, topic};
+use crate::common::{StoreDir, audit, cli, fill, log, strandline};
+use crate::server::{TestServer, append, http_request, get, topic};
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -9,10 +9,10 @@ use strandline::{Header, RangeNumber, Record, Store};
 
 #[test]
 fn topics_are_created_sealed_and_deleted_and_each_attempt_is_audited() {
-    let (running, stopped) = (Open::new(), Place::filled("orders", 1));
+    let (running, stopped) = (TestServer::new(), StoreDir::filled("orders", 1));
     for root in [running.root.path(), &stopped.root()] {
         assert_eq!(cli(root, &["policy", "define", "week", "--set", "retention.max_age_ms=7d"]).code, 0);
-        for (words, exit, says, event) in [
+        for (args, exit, expected, event) in [
             ("topic create clicks --partitions 3 --policy week", 0, "3 partitions", "topic_created done"),
             ("topic create clicks", 3, "already exists", "topic_created refused"),
             ("topic create other --policy weak", 3, "not defined", "topic_created refused"),
@@ -26,12 +26,12 @@ fn topics_are_created_sealed_and_deleted_and_each_attempt_is_audited() {
             ("topic delete order --yes", 3, "no topic", "topic_deleted refused"),
             ("topic delete orders --yes", 0, "1 partition", "topic_deleted done"),
         ] {
-            let said = cli(root, &words.split(' ').collect::<Vec<_>>());
+            let output = cli(root, &args.split(' ').collect::<Vec<_>>());
             assert!(
-                said.code == exit && (said.out.clone() + &said.err).contains(says),
-                "{words}: {}{}",
-                said.out,
-                said.err
+                output.code == exit && (output.out.clone() + &output.err).contains(expected),
+                "{args}: {}{}",
+                output.out,
+                output.err
             );
             let last = audit(root).pop().expect("a record");
             assert_eq!([&last["event"], &last["outcome"]].map(|word| word.as_str().expect("text")).join(" "), event);
@@ -45,23 +45,23 @@ fn topics_are_created_sealed_and_deleted_and_each_attempt_is_audited() {
 
 #[test]
 fn http_changes_topics_for_administrators_only() {
-    let open = Open::new();
+    let server = TestServer::new();
     for (method, path) in
         [("PUT", "/topics/new?partitions=2"), ("POST", "/topics/new/seal?range=1"), ("DELETE", "/topics/new")]
     {
         let statuses =
-            [&open.reader, &open.administrator].map(|token| ask(open.address, method, path, token, b"").status);
+            [&server.reader, &server.administrator].map(|token| http_request(server.address, method, path, token, b"").status);
         assert_eq!(statuses, [403, 200], "{method} {path}");
-        assert_eq!(audit(open.root.path()).pop().expect("a record")["actor"], "bo");
+        assert_eq!(audit(server.root.path()).pop().expect("a record")["actor"], "bo");
     }
-    assert_eq!(ask(open.address, "PUT", "/topics/orders", &open.administrator, b"").status, 409);
-    assert_eq!(ask(open.address, "DELETE", "/topics/orders?dry_run=true", &open.administrator, b"").status, 400);
-    assert_eq!(ask(open.address, "POST", "/operation", &open.administrator, b"{}").status, 404, "no records over TCP");
-    open.is_unharmed();
+    assert_eq!(http_request(server.address, "PUT", "/topics/orders", &server.administrator, b"").status, 409);
+    assert_eq!(http_request(server.address, "DELETE", "/topics/orders?dry_run=true", &server.administrator, b"").status, 400);
+    assert_eq!(http_request(server.address, "POST", "/operation", &server.administrator, b"{}").status, 404, "no records over TCP");
+    server.assert_intact();
 }
 
 fn append_with_headers(store: &Store, range: u32, value: &str) {
-    let log = store.log(&topic("orders"), RangeNumber::new(range).expect("a range")).expect("a log");
+    let log = store.log(&topic("orders"), RangeNumber::new(range).expect("a partition")).expect("a log");
     let headers = [Header { name: b"trace", value: Some(b"7\x1b") }, Header { name: b"a=b", value: None }];
     let mut batch = log.batch();
     batch.push(&Record { value: Some(value.as_bytes()), headers: &headers, ..Record::default() }).expect("pushed");
@@ -70,10 +70,10 @@ fn append_with_headers(store: &Store, range: u32, value: &str) {
 
 #[test]
 fn follow_prints_each_record_once_with_headers_across_rolls_and_new_partitions() {
-    let (served, place) = (Open::new(), Place::new());
-    let without_socket = place.open();
+    let (served, dir) = (TestServer::new(), StoreDir::new());
+    let without_socket = dir.open();
     (0..3).for_each(|_| append(&without_socket, "orders", b"one"));
-    for (store, root) in [(&*served.store, served.root.path()), (&without_socket, &place.root())] {
+    for (store, root) in [(&*served.store, served.root.path()), (&without_socket, &dir.root())] {
         let mut command = strandline();
         command.arg("--root").arg(root).args(["dump", "orders", "--follow", "--from", "2", "--limit", "4"]);
         let mut child = command.stdout(Stdio::piped()).spawn().expect("started");
@@ -91,10 +91,10 @@ fn follow_prints_each_record_once_with_headers_across_rolls_and_new_partitions()
 
 #[test]
 fn follow_from_the_end_skips_old_records_and_stops_when_its_reader_does() {
-    let (served, place) = (Open::new(), Place::new());
-    let without_socket = place.open();
+    let (served, dir) = (TestServer::new(), StoreDir::new());
+    let without_socket = dir.open();
     fill(&log(&without_socket, "orders"), 2);
-    for (store, root) in [(&*served.store, served.root.path()), (&without_socket, &place.root())] {
+    for (store, root) in [(&*served.store, served.root.path()), (&without_socket, &dir.root())] {
         let mut command = strandline();
         command.arg("--root").arg(root).args(["--json", "dump", "orders", "--follow", "--from-end"]);
         let mut child = command.stdout(Stdio::piped()).spawn().expect("started");
@@ -118,7 +118,7 @@ fn follow_from_the_end_skips_old_records_and_stops_when_its_reader_does() {
 fn similar_names_stay_distinct_in_every_output() {
     let names: [&[u8]; 9] =
         [b"a", b"a ", b" a", "a\u{200b}".as_bytes(), b"a\x01", b"a\\x01", b"a\xff", b"a\\xff", b"(others)"];
-    let open = Open::with(
+    let server = TestServer::with(
         |store| {
             store.policies().define("none", strandline::Fields::new(), "test").expect("defined");
             for name in names.map(|name| strandline::Topic::new(name).expect("a name")) {
@@ -128,7 +128,7 @@ fn similar_names_stay_distinct_in_every_output() {
         },
         strandline_sweeper::schedule::Schedule::default(),
     );
-    let root = open.root.path();
+    let root = server.root.path();
     let listing = cli(root, &["ls"]).out;
     let listed: BTreeSet<_> = listing.lines().skip(1).filter_map(|line| line.split_whitespace().next()).collect();
     assert!(
@@ -143,14 +143,14 @@ fn similar_names_stay_distinct_in_every_output() {
     let audited: BTreeSet<_> =
         audit(root).iter().filter_map(|record| record["topic"].as_str().map(str::to_owned)).collect();
     assert_eq!(audited.len(), names.len(), "{audited:?}");
-    let metrics = get(open.address, "/metrics", &open.reader).body;
+    let metrics = get(server.address, "/metrics", &server.reader).body;
     let series = metrics.lines().filter(|line| line.starts_with("strandline_topic_bytes{"));
     let labels: BTreeSet<_> = series.filter_map(|line| Some(line.rsplit_once(' ')?.0)).collect();
     assert!(labels.len() == names.len() + 1 && !metrics.contains("\"(others)\""), "{labels:?}");
     if let Some(mut browser) = crate::browser::Browser::start() {
-        browser.go(&format!("http://{}/#topics&token={}", open.address, open.reader));
+        browser.navigate(&format!("http://{}/#topics&token={}", server.address, server.reader));
         browser.wait_for("document.querySelector('#topics td')");
         let shown = "new Set([...document.querySelectorAll('#topics td:first-child')].map((cell) => cell.innerText.replace('\\u200b', ''))).size";
-        assert_eq!(browser.find(shown), names.len() + 1);
+        assert_eq!(browser.evaluate(shown), names.len() + 1);
     }
 }

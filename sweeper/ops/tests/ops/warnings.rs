@@ -1,7 +1,7 @@
 //! What `doctor`, `/warnings`, `/health` and the dashboard report.
 
 use crate::common::{cli, strandline};
-use crate::server::{Open, append, get, small};
+use crate::server::{TestServer, append, get, small};
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::os::unix::fs::chown;
@@ -62,21 +62,21 @@ fn fast_commit_is_detected_without_access_to_the_device() {
 
 #[test]
 fn du_works_beside_an_unreadable_directory() {
-    let place = crate::common::Place::filled("t", 1);
+    let dir = crate::common::StoreDir::filled("t", 1);
     let owned = std::process::Command::new("chown")
         .args(["-R", &NOBODY.to_string()])
-        .arg(place.root().parent().expect("a parent"))
+        .arg(dir.root().parent().expect("a parent"))
         .output();
     if !owned.expect("chown").status.success() {
         return; // Needs root.
     }
     std::os::unix::fs::DirBuilderExt::mode(&mut std::fs::DirBuilder::new(), 0o700)
-        .create(place.root().join("lost+found"))
+        .create(dir.root().join("lost+found"))
         .expect("created");
     let program = std::fs::File::open(strandline().get_program()).expect("the CLI");
     let mut du = std::process::Command::new("/proc/self/fd/0");
     let output =
-        du.stdin(program).uid(NOBODY).gid(NOBODY).arg("--root").arg(place.root()).arg("du").output().expect("run");
+        du.stdin(program).uid(NOBODY).gid(NOBODY).arg("--root").arg(dir.root()).arg("du").output().expect("run");
     assert!(output.status.success(), "{output:?}");
 }
 
@@ -89,28 +89,28 @@ fn a_clock_hold_after_two_days_of_downtime_is_a_warning_and_not_a_failure() {
     store.close().expect("closed");
     assert!(cli(root.path(), &["doctor"]).out.contains("strandline clock confirm"), "on a stopped store");
 
-    let open = Open::at(root, |_| {}, Schedule::default());
-    while open.sweeper.orphans().expect("a worker").health().passes == 0 {
+    let server = TestServer::at(root, |_| {}, Schedule::default());
+    while server.sweeper.orphans().expect("a worker").health().passes == 0 {
         std::thread::sleep(Duration::from_millis(5));
     }
-    assert_eq!(get(open.address, "/health", "").status, 200);
-    assert!(get(open.address, "/metrics", &open.reader).body.contains("strandline_worker_well{worker=\"orphans\"} 1"));
+    assert_eq!(get(server.address, "/health", "").status, 200);
+    assert!(get(server.address, "/metrics", &server.reader).body.contains("strandline_worker_well{worker=\"orphans\"} 1"));
     let names_the_hold = || {
-        let [warnings, overview] = ["/warnings", "/overview"].map(|path| get(open.address, path, &open.reader).body);
-        [warnings, overview, cli(open.root.path(), &["doctor"]).out]
+        let [warnings, overview] = ["/warnings", "/overview"].map(|path| get(server.address, path, &server.reader).body);
+        [warnings, overview, cli(server.root.path(), &["doctor"]).out]
             .map(|text| text.contains("strandline clock confirm"))
     };
     assert_eq!(names_the_hold(), [true; 3]);
-    assert_eq!(cli(open.root.path(), &["clock", "confirm"]).code, 0);
+    assert_eq!(cli(server.root.path(), &["clock", "confirm"]).code, 0);
     assert_eq!(names_the_hold(), [false; 3]);
 }
 
 /// The warnings of a running store, once `doctor`, `/warnings` and `/overview` agree on them.
-fn agreed_warnings(open: &Open) -> String {
-    let json = |path| serde_json::from_str::<Value>(&get(open.address, path, &open.reader).body).expect("JSON");
+fn agreed_warnings(server: &TestServer) -> String {
+    let json = |path| serde_json::from_str::<Value>(&get(server.address, path, &server.reader).body).expect("JSON");
     let since = Instant::now();
     loop {
-        let (doctor, warnings) = (cli(open.root.path(), &["--json", "doctor"]), json("/warnings"));
+        let (doctor, warnings) = (cli(server.root.path(), &["--json", "doctor"]), json("/warnings"));
         // The overview is cached, and free space changes.
         if doctor.json()["warnings"] == warnings && json("/overview")["warnings"] == warnings {
             assert_eq!(doctor.code, 1);
@@ -128,37 +128,37 @@ fn orphans_found_in_report_mode_are_warnings() {
         append(store, "known", b"1");
         std::fs::create_dir(store.config().root.join("lost-r0-s3")).expect("created");
     };
-    let mut open = Open::with(fill, schedule);
-    while open.sweeper.orphans().expect("a worker").health().passes == 0 {
+    let mut server = TestServer::with(fill, schedule);
+    while server.sweeper.orphans().expect("a worker").health().passes == 0 {
         std::thread::sleep(Duration::from_millis(5));
     }
-    let warnings = agreed_warnings(&open);
+    let warnings = agreed_warnings(&server);
     assert!(warnings.contains("lost-r0-s3 found and kept") && warnings.contains("orphans.mode"), "{warnings}");
-    let root = std::mem::replace(&mut open.root, tempfile::tempdir().expect("a directory"));
-    drop(open);
+    let root = std::mem::replace(&mut server.root, tempfile::tempdir().expect("a directory"));
+    drop(server);
     assert!(cli(root.path(), &["doctor"]).out.contains("lost-r0-s3"), "on the stopped store too");
 }
 
 #[test]
 fn rejected_appends_are_a_warning_even_if_the_disk_is_too_full_to_measure() {
     let Some(disk) = Mounted::new(64, &["mkfs.ext4", "-q", "-m0"], &[], "rw") else { return };
-    let mut open = Open::at(tempfile::tempdir_in(disk.at("")).expect("a directory"), |_| {}, Schedule::default());
-    assert!(!cli(open.root.path(), &["doctor"]).out.contains("Appends are rejected"));
+    let mut server = TestServer::at(tempfile::tempdir_in(disk.at("")).expect("a directory"), |_| {}, Schedule::default());
+    assert!(!cli(server.root.path(), &["doctor"]).out.contains("Appends are rejected"));
     let mut other = std::fs::File::create(disk.at("other")).expect("created");
     let since = Instant::now();
-    while get(open.address, "/health", "").status == 200 {
+    while get(server.address, "/health", "").status == 200 {
         while other.write_all(&[1; 4_096]).is_ok() {}
-        open.store.inventory().expect("listing makes the store check its free space");
+        server.store.inventory().expect("listing makes the store check its free space");
         assert!(since.elapsed() < Duration::from_secs(60));
         std::thread::sleep(Duration::from_millis(100));
     }
-    assert!(get(open.address, "/health", "").body.contains("disk_full"));
+    assert!(get(server.address, "/health", "").body.contains("disk_full"));
     for path in ["/warnings", "/overview"] {
-        assert!(get(open.address, path, &open.reader).body.contains("Appends are rejected"), "{path}");
+        assert!(get(server.address, path, &server.reader).body.contains("Appends are rejected"), "{path}");
     }
-    let root = std::mem::replace(&mut open.root, tempfile::tempdir().expect("a directory"));
+    let root = std::mem::replace(&mut server.root, tempfile::tempdir().expect("a directory"));
     let running = cli(root.path(), &["doctor"]);
-    drop(open);
+    drop(server);
     for doctor in [running, cli(root.path(), &["doctor"])] {
         assert!(doctor.code == 1 && doctor.out.contains("Appends are rejected"), "{}{}", doctor.out, doctor.err);
     }
@@ -180,8 +180,8 @@ fn data_that_is_deleted_but_not_freed_shows_on_every_surface() {
             std::thread::sleep(Duration::from_millis(10));
         }
     };
-    let open = Open::at(directory, fill, Schedule::default());
-    let text = |path| get(open.address, path, &open.reader).body;
+    let server = TestServer::at(directory, fill, Schedule::default());
+    let text = |path| get(server.address, path, &server.reader).body;
     assert!(text("/warnings").contains("is deleted but not yet freed"), "{}", text("/warnings"));
     let overview: Value = serde_json::from_str(&text("/overview")).expect("JSON");
     assert!(overview["budget"]["exceeded_seconds"]["removal"].is_u64(), "{overview}");

@@ -3,12 +3,12 @@
 use super::key_usage;
 use crate::advice::flushes::Flushes;
 use crate::advice::{self, Advice};
-use crate::ask::Ask;
+use crate::ask::AdminRequest;
 use crate::cli::Cli;
 use crate::client::Client;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
-use crate::reach::{Reach, check_store};
+use crate::reach::{StoreHandle, check_store};
 use clap::Args;
 use serde::Serialize;
 use std::fmt;
@@ -36,7 +36,7 @@ enum SeenBy {
 }
 
 #[derive(Debug, Serialize)]
-struct Report {
+struct DoctorReport {
     seen_by: SeenBy,
     capabilities: Capabilities,
     free_bytes: u64,
@@ -55,7 +55,7 @@ impl Doctor {
         let root = cli.root()?;
         let (probed, is_store) = (probe(root), check_store(root).is_ok());
         let seen_by = if Client::find(root).is_some() { SeenBy::Server } else { SeenBy::Command };
-        let (of_store, mut warnings) = match is_store.then(|| ask_store(cli)) {
+        let (of_store, mut warnings) = match is_store.then(|| query_store(cli)) {
             Some(Ok((capabilities, warnings))) => (capabilities, warnings),
             Some(Err(error)) => (None, vec![format!("cannot check the store: {error}")]),
             None => (None, Vec::new()),
@@ -72,10 +72,10 @@ impl Doctor {
             }
             (Err(error), None) => return Err(error),
         };
-        let space = rustix::fs::statvfs(Place::parent(root)?);
+        let space = rustix::fs::statvfs(TempDirectory::parent(root)?);
         let space = space.map_err(|error| OpsError::new(Exit::Failed, "disk", error.to_string()))?;
-        let mut advice = flushes.map(|flushes| advice::of_flushes(&capabilities, &flushes)).unwrap_or_default();
-        advice.extend(advice::of_the_host(&capabilities));
+        let mut advice = flushes.map(|flushes| advice::for_flushes(&capabilities, &flushes)).unwrap_or_default();
+        advice.extend(advice::for_host(&capabilities));
         let (free_bytes, total_bytes) = (space.f_bavail * space.f_frsize, space.f_blocks * space.f_frsize);
         let picture = View::open(root).and_then(|view| view.read()).ok();
         warnings.extend(check_bucket(cli, picture.as_ref()));
@@ -83,7 +83,7 @@ impl Doctor {
         keys.retain(|problem| !warnings.iter().any(|warning| warning.contains(problem)));
         warnings.extend(keys);
         let remote = crate::seen::tiers(cli, picture.as_ref(), None)?;
-        let report = Report { seen_by, capabilities, free_bytes, total_bytes, flushes, advice, warnings, remote };
+        let report = DoctorReport { seen_by, capabilities, free_bytes, total_bytes, flushes, advice, warnings, remote };
         print(cli, &report)?;
         Ok(if report.advice.is_empty() && report.warnings.is_empty() { Exit::Well } else { Exit::Found })
     }
@@ -100,26 +100,26 @@ fn check_bucket(cli: &Cli, picture: Option<&Picture>) -> Option<String> {
 
 /// Measures in a directory of its own, because the store may be locked.
 fn probe(root: &Path) -> Result<(Capabilities, Flushes), OpsError> {
-    let place = Place::make(root)?;
-    let disk = RealDisk::open(&place.0, &DiskOptions::default());
+    let directory = TempDirectory::create(root)?;
+    let disk = RealDisk::open(&directory.0, &DiskOptions::default());
     let capabilities =
         (*disk.map_err(|error| OpsError::new(Exit::Found, "no_disk", error.to_string()))?.capabilities()).clone();
-    Ok((capabilities, Flushes::measure(&place.0)?))
+    Ok((capabilities, Flushes::measure(&directory.0)?))
 }
 
 /// The store's capabilities, unless another release serves it, and its warnings.
-fn ask_store(cli: &Cli) -> Result<(Option<Capabilities>, Vec<String>), OpsError> {
-    let reach = Reach::open(cli)?;
-    let mut warnings: Vec<String> = reach.ask(Ask::Warnings {})?;
-    let capabilities = reach.ask(Ask::Capabilities {}).ok();
-    warnings.extend(reach.close().err().map(|error| error.message));
+fn query_store(cli: &Cli) -> Result<(Option<Capabilities>, Vec<String>), OpsError> {
+    let handle = StoreHandle::open(cli)?;
+    let mut warnings: Vec<String> = handle.request(AdminRequest::Warnings {})?;
+    let capabilities = handle.request(AdminRequest::Capabilities {}).ok();
+    warnings.extend(handle.close().err().map(|error| error.message));
     Ok((capabilities, warnings))
 }
 
 /// A temporary directory on the file system under test. It is removed on drop.
-struct Place(PathBuf);
+struct TempDirectory(PathBuf);
 
-impl Place {
+impl TempDirectory {
     /// The root, or its parent if the root does not exist yet.
     fn parent(root: &Path) -> Result<&Path, OpsError> {
         let parent = root.parent().map(|parent| if parent.as_os_str().is_empty() { Path::new(".") } else { parent });
@@ -135,8 +135,8 @@ impl Place {
     }
 
     /// Creates the directory under a name that cannot collide with a segment's.
-    fn make(root: &Path) -> Result<Place, OpsError> {
-        let path = Place::parent(root)?.join(format!(".strandline-doctor-{}", std::process::id()));
+    fn create(root: &Path) -> Result<TempDirectory, OpsError> {
+        let path = TempDirectory::parent(root)?.join(format!(".strandline-doctor-{}", std::process::id()));
         match fs::create_dir(&path) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => {
                 let advice = match error.kind() {
@@ -149,18 +149,18 @@ impl Place {
                 let message = format!("cannot create {}: {error}; {advice}", path.display());
                 Err(OpsError::new(Exit::Failed, "not_ours", message))
             }
-            _ => Ok(Place(path)),
+            _ => Ok(TempDirectory(path)),
         }
     }
 }
 
-impl Drop for Place {
+impl Drop for TempDirectory {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for DoctorReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Capabilities { backend, kernel, ring, filesystem, drive, direct, .. } = &self.capabilities;
         let yes = |yes: bool| if yes { "yes" } else { "no" };
