@@ -16,9 +16,9 @@ mod tests {
     use super::count;
 
     #[test]
-    fn one_is_one_and_all_others_are_many() {
-        let said = [(0, "log"), (1, "log"), (2, "old value"), (1, "batch"), (3, "batch"), (2, "directory")]
+    fn pluralizes_every_count_but_one() {
+        let text = [(0, "log"), (1, "log"), (2, "old value"), (1, "batch"), (3, "batch"), (2, "directory")]
             .map(|(number, what)| count(number, what));
-        assert_eq!(said, ["0 logs", "1 log", "2 old values", "1 batch", "3 batches", "2 directories"]);
+        assert_eq!(text, ["0 logs", "1 log", "2 old values", "1 batch", "3 batches", "2 directories"]);
     }
 }

@@ -1,7 +1,7 @@
 //! Explains the retention status of a live store, from the same inputs as a pass.
 
 use crate::compaction::backoff::SharedBackoff;
-use crate::decide::{self, KeptLog, LogExplained, Now, Reading, Rhythm, Schedule, SegmentExplained};
+use crate::decide::{self, KeptLog, LogExplained, Now, Reading, WriteRate, Schedule, SegmentExplained};
 use crate::inputs::clock::SharedClock;
 use crate::inputs::pins::PinBoard;
 use crate::retention::pass::{Limits, Skip, Sweep};
@@ -10,7 +10,7 @@ use strandline::id::SegmentId;
 use strandline::{LogId, LogInfo, Store};
 
 /// Minimum history for estimating a log's write rate.
-const RHYTHM_MIN_MS: u64 = 60 * 60 * 1000;
+const RATE_HISTORY_MIN_MS: u64 = 60 * 60 * 1000;
 const DAY_MS: u128 = 24 * 60 * 60 * 1000;
 
 pub(crate) struct Explainer<'a> {
@@ -33,10 +33,10 @@ impl Explainer<'_> {
                 kept,
                 &now,
                 &self.schedule,
-                rhythm(self.store, kept, info, &now),
+                write_rate(self.store, kept, info, &now),
             );
-            let respite = self.backoff.lock().of(log).copied();
-            LogExplained { compaction: decide::explain_compaction(kept, &now, at.boot_ms, respite), ..explained }
+            let backoff = self.backoff.lock().of(log).copied();
+            LogExplained { compaction: decide::explain_compaction(kept, &now, at.boot_ms, backoff), ..explained }
         }))
     }
 
@@ -51,7 +51,7 @@ impl Explainer<'_> {
                 kept,
                 &now,
                 &self.schedule,
-                rhythm(self.store, kept, &info, &now),
+                write_rate(self.store, kept, &info, &now),
             );
             (info, explained)
         });
@@ -121,24 +121,24 @@ impl Sweep {
 }
 
 /// Estimates the write rate, counting each offset as an append. Returns `None` for an empty or young log.
-fn rhythm(store: &Store, kept: &KeptLog, info: &LogInfo, now: &Now) -> Option<Rhythm> {
+fn write_rate(store: &Store, kept: &KeptLog, info: &LogInfo, now: &Now) -> Option<WriteRate> {
     let (oldest, newest) = (kept.segments.first()?, kept.segments.last()?);
     let since_ms = now.ms.saturating_sub(oldest.known_opened_at_ms()?);
     let offsets = newest.end.0.saturating_sub(oldest.base.0);
-    if offsets == 0 || since_ms < RHYTHM_MIN_MS {
+    if offsets == 0 || since_ms < RATE_HISTORY_MIN_MS {
         return None;
     }
     let since_ms = u128::from(since_ms);
-    let a_day =
+    let per_day =
         |total: u128| u64::try_from((total.saturating_mul(DAY_MS) + since_ms / 2) / since_ms).unwrap_or(u64::MAX);
-    let mut rhythm = Rhythm {
-        appends_per_day: a_day(offsets.into()),
-        bytes_per_day: a_day(kept.segments.iter().map(|segment| u128::from(segment.byte_size)).sum()),
+    let mut write_rate = WriteRate {
+        appends_per_day: per_day(offsets.into()),
+        bytes_per_day: per_day(kept.segments.iter().map(|segment| u128::from(segment.byte_size)).sum()),
         segment_bytes: info.segments.last()?.file_bytes,
     };
     // The file size is only a lower bound, but saves a request for each log that is too slow for a warning.
-    if rhythm.segments_per_day(None) > decide::SEGMENTS_A_DAY_MAX {
-        rhythm.segment_bytes = store.find(&kept.id.topic, kept.id.range).ok()??.segment_bytes().wait().ok()?;
+    if write_rate.segments_per_day(None) > decide::SEGMENTS_A_DAY_MAX {
+        write_rate.segment_bytes = store.find(&kept.id.topic, kept.id.range).ok()??.segment_bytes().wait().ok()?;
     }
-    Some(rhythm)
+    Some(write_rate)
 }

@@ -3,7 +3,7 @@
 use crate::compaction::context::PassContext;
 use crate::compaction::pass::CompactLimits;
 use crate::compaction::report::LogCompacted;
-use crate::decide::{self, Caps, Fate, KeptLog, Planned, Reach, Roll, SegmentExplained, Turn};
+use crate::decide::{self, Caps, Fate, KeptLog, Planned, CleanablePrefix, Roll, SegmentExplained, Turn};
 use crate::inputs::clock::{self, SharedClock};
 use crate::inputs::logs::Skip;
 use crate::inputs::pins::PinBoard;
@@ -41,7 +41,7 @@ impl Preview {
         let stopping = Stopping::default();
         let context = PassContext::begin((store, pins), (at, now), &limits, &stopping);
         let compact = |log: &KeptLog| {
-            let outcome = context.compact(log, |log| Some(Reach::of(log, 0, &now))).transpose()?;
+            let outcome = context.compact(log, |log| Some(CleanablePrefix::of(log, 0, &now))).transpose()?;
             let outcome = outcome.map_or_else(Into::into, |(outcome, _)| outcome);
             Some(LogCompacted { log: log.id.clone(), due: None, outcome })
         };

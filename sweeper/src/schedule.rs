@@ -14,7 +14,7 @@ use crate::retention::pass::{Limits, Skip, Sweep};
 use crate::runtime::supervisor::Supervisor;
 use crate::runtime::wakeup::Wakeup;
 use crate::runtime::worker::{Every, Supervised, Worker};
-use crate::scrub::{RoundAsked, ScrubLimits, ScrubSweep};
+use crate::scrub::{RoundRequest, ScrubLimits, ScrubSweep};
 use crate::tiering::{SharedStatus, TierLimits, TierStatus, TierSweep};
 use crate::triggers::Triggers;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -79,7 +79,7 @@ pub struct Sweeper {
     orphans: Option<Worker<OrphanSweep>>,
     confirmed: Confirmed,
     scrub: Option<Worker<ScrubSweep>>,
-    round_asked: RoundAsked,
+    round_request: RoundRequest,
     compaction: Option<Worker<CompactSweep>>,
     backoff: SharedBackoff,
     tiering: Option<(Worker<TierSweep>, SharedStatus)>,
@@ -126,7 +126,7 @@ impl Sweeper {
         let orphans = (schedule.orphans.limits.review.mode != Mode::Off)
             .then(|| Worker::new(store.clone(), orphan_sweep, schedule.orphans, wakeup.clone()));
         let scrub_sweep = ScrubSweep::default();
-        let round_asked = scrub_sweep.asked().clone();
+        let round_request = scrub_sweep.asked().clone();
         let scrub = schedule.scrub.map(|every| Worker::new(store.clone(), scrub_sweep, every, wakeup.clone()));
         let compact_sweep = CompactSweep::new(clock.clone()).with_pins(pins.clone());
         let backoff = compact_sweep.backoff().clone();
@@ -146,7 +146,7 @@ impl Sweeper {
         let mut recorded = LastRun::of(&store);
         recorded.record(&store);
         let mut triggers = Triggers::new(&store, wakeup.clone(), retention.clone(), compaction.clone());
-        let look = move || {
+        let poll = move || {
             uploader.iter().filter(|_| trigger.is_due(&watched)).for_each(Worker::nudge);
             triggers.poll(&watched);
             let running = LastRun::of(&watched);
@@ -154,7 +154,7 @@ impl Sweeper {
                 running.record(&watched);
             }
         };
-        let supervisor = Supervisor::start(workers, wakeup, look)?;
+        let supervisor = Supervisor::start(workers, wakeup, poll)?;
         Ok(Sweeper {
             store,
             schedule: Mutex::new(schedule),
@@ -164,7 +164,7 @@ impl Sweeper {
             orphans,
             confirmed,
             scrub,
-            round_asked,
+            round_request,
             compaction,
             backoff,
             tiering: tiering.map(|worker| (worker, status)),
@@ -251,7 +251,7 @@ impl Sweeper {
 
     /// Starts a scrub now, unless one is running.
     pub fn begin_scrub(&self) {
-        self.round_asked.ask();
+        self.round_request.ask();
         self.scrub.iter().for_each(Worker::nudge);
     }
 

@@ -13,8 +13,11 @@ use std::time::Duration;
 use strandline::id::SegmentId;
 use strandline::{Rot, ScrubAt, ScrubCursor, Scrubbed, SegmentState, Store, VerbError};
 
+/// The name from earlier releases.
+pub use self::RoundRequest as RoundAsked;
+
 /// The cursor is persisted after this many bytes and at the end of a pass, which bounds rereading after a crash.
-const KEPT_EVERY_BYTES: u64 = 1 << 30;
+const CHECKPOINT_BYTES: u64 = 1 << 30;
 
 /// The number of retries while the store is overloaded, each after `PAUSE`.
 const TRIES_MAX: u32 = 100;
@@ -122,9 +125,9 @@ pub struct ScrubCounts {
 
 /// A handle for requesting an unscheduled round. Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub struct RoundAsked(Arc<AtomicBool>);
+pub struct RoundRequest(Arc<AtomicBool>);
 
-impl RoundAsked {
+impl RoundRequest {
     /// Makes the next pass start a round.
     pub fn ask(&self) {
         self.0.store(true, Ordering::Release);
@@ -139,7 +142,7 @@ impl RoundAsked {
 #[derive(Debug, Default)]
 pub struct ScrubSweep {
     stopping: Stopping,
-    asked: RoundAsked,
+    requested: RoundRequest,
 }
 
 impl Pass for ScrubSweep {
@@ -180,8 +183,8 @@ impl Pass for ScrubSweep {
 impl ScrubSweep {
     /// The handle for requesting a round.
     #[must_use]
-    pub fn asked(&self) -> &RoundAsked {
-        &self.asked
+    pub fn asked(&self) -> &RoundRequest {
+        &self.requested
     }
 
     /// Runs the rest of the current round, or a new round if one is due at time `at`.
@@ -190,42 +193,42 @@ impl ScrubSweep {
     /// [`ScrubSkip`]: nothing was read.
     pub fn pass(&mut self, store: &Store, at: Reading, limits: &ScrubLimits) -> Result<ScrubReport, ScrubSkip> {
         let round_ms: u64 = limits.round.as_millis().try_into().unwrap_or(u64::MAX);
-        let cursor = next_cursor(store.scrub_cursor(), at.wall_ms, round_ms, self.asked.take());
+        let cursor = next_cursor(store.scrub_cursor(), at.wall_ms, round_ms, self.requested.take());
         let next_round_ms = cursor.begun_ms.saturating_add(round_ms);
         let mut report = ScrubReport { at_ms: at.wall_ms, next_round_ms, ..ScrubReport::default() };
         if store.scrub_cursor().as_ref() != Some(&cursor) {
-            let kept = store.keep_scrub_cursor(cursor.clone());
-            kept.inspect_err(|_| self.asked.ask()).map_err(ScrubSkip::Cursor)?;
+            let saved = store.keep_scrub_cursor(cursor.clone());
+            saved.inspect_err(|_| self.requested.ask()).map_err(ScrubSkip::Cursor)?;
         }
         if cursor.at == ScrubAt::End {
             return Ok(report);
         }
         report.round_begun_ms = Some(cursor.begun_ms);
         let mut last = cursor.clone();
-        let (mut unkept, mut is_through) = (0, true);
-        for segment in left(store, &cursor.at)? {
+        let (mut unsaved_bytes, mut is_complete) = (0, true);
+        for segment in remaining(store, &cursor.at)? {
             if self.stopping.is_asked() {
                 break;
             }
             let before = report.bytes;
             if !self.scrub(store, &segment, &mut report) {
-                is_through = false;
+                is_complete = false;
                 break;
             }
             self.stopping.note_progress();
             last.at = ScrubAt::Behind(segment);
-            unkept += report.bytes - before;
-            if unkept >= KEPT_EVERY_BYTES {
-                unkept = 0;
-                keep(store, &last);
+            unsaved_bytes += report.bytes - before;
+            if unsaved_bytes >= CHECKPOINT_BYTES {
+                unsaved_bytes = 0;
+                save_cursor(store, &last);
             }
         }
         report.stopped = self.stopping.is_asked();
-        report.ended = is_through && !report.stopped;
+        report.ended = is_complete && !report.stopped;
         if report.ended {
             last.at = ScrubAt::End;
         }
-        keep(store, &last);
+        save_cursor(store, &last);
         Ok(report)
     }
 
@@ -233,7 +236,7 @@ impl ScrubSweep {
     /// is unavailable.
     fn scrub(&self, store: &Store, segment: &SegmentId, report: &mut ScrubReport) -> bool {
         let read = std::cell::Cell::new(store.counters().scrub.bytes);
-        let goes_on = || {
+        let should_continue = || {
             // Scrubbing is rate-limited, so report progress within a large segment.
             let bytes = store.counters().scrub.bytes;
             if read.replace(bytes) != bytes {
@@ -244,12 +247,12 @@ impl ScrubSweep {
         // Retry, so that the round completes even on a store that is often overloaded.
         let mut tries = 0;
         let scrubbed = loop {
-            match store.scrub_while(segment, goes_on) {
+            match store.scrub_while(segment, should_continue) {
                 Err(VerbError::Overloaded { .. }) if tries < TRIES_MAX && !self.stopping.is_asked() => {
                     tries += 1;
                     std::thread::sleep(PAUSE);
                 }
-                answer => break answer,
+                result => break result,
             }
         };
         match scrubbed {
@@ -261,9 +264,9 @@ impl ScrubSweep {
             Ok(Some(scrubbed)) => note(store, segment, scrubbed, report),
             Err(error) => {
                 tracing::warn!(%segment, %error, "cannot scrub segment");
-                let is_of_the_disk = matches!(error, VerbError::Disk(_) | VerbError::TooManyOpen { .. });
+                let is_disk_error = matches!(error, VerbError::Disk(_) | VerbError::TooManyOpen { .. });
                 report.failures.push((segment.clone(), error));
-                return is_of_the_disk;
+                return is_disk_error;
             }
         }
         true
@@ -297,14 +300,14 @@ fn rebuild(store: &Store, segment: &SegmentId) -> Result<(), VerbError> {
 }
 
 /// Persists the cursor. A failure is harmless, since it only repeats work after a restart.
-fn keep(store: &Store, cursor: &ScrubCursor) {
+fn save_cursor(store: &Store, cursor: &ScrubCursor) {
     if let Err(error) = store.keep_scrub_cursor(cursor.clone()) {
         tracing::warn!(%error, "cannot save scrub progress");
     }
 }
 
 /// The local segments that remain in a round, sorted by ID.
-fn left(store: &Store, at: &ScrubAt) -> Result<Vec<SegmentId>, ScrubSkip> {
+fn remaining(store: &Store, at: &ScrubAt) -> Result<Vec<SegmentId>, ScrubSkip> {
     let inventory = store.inventory().map_err(ScrubSkip::Inventory)?;
     let logs = inventory.into_values().flatten();
     let segments = logs.flat_map(|log| {
@@ -313,20 +316,20 @@ fn left(store: &Store, at: &ScrubAt) -> Result<Vec<SegmentId>, ScrubSkip> {
         });
         scrubbed.map(|segment| SegmentId { log: log.id.clone(), seq: segment.seq }).collect::<Vec<_>>()
     });
-    let mut left: Vec<SegmentId> =
+    let mut remaining: Vec<SegmentId> =
         segments.filter(|segment| !matches!(at, ScrubAt::Behind(read) if segment <= read)).collect();
-    left.sort_unstable();
-    Ok(left)
+    remaining.sort_unstable();
+    Ok(remaining)
 }
 
 /// Decides whether a pass resumes the current round, starts a new one or does nothing.
-fn next_cursor(last: Option<ScrubCursor>, now_ms: u64, round_ms: u64, asked: bool) -> ScrubCursor {
+fn next_cursor(last: Option<ScrubCursor>, now_ms: u64, round_ms: u64, requested: bool) -> ScrubCursor {
     match last {
         Some(cursor) if cursor.at != ScrubAt::End => cursor,
         // A clock that was set back must not postpone rounds indefinitely.
-        Some(cursor) if !asked && now_ms.abs_diff(cursor.begun_ms) < round_ms => cursor,
+        Some(cursor) if !requested && now_ms.abs_diff(cursor.begun_ms) < round_ms => cursor,
         Some(_) => ScrubCursor { begun_ms: now_ms, at: ScrubAt::Start },
-        None if asked => ScrubCursor { begun_ms: now_ms, at: ScrubAt::Start },
+        None if requested => ScrubCursor { begun_ms: now_ms, at: ScrubAt::Start },
         None => ScrubCursor { begun_ms: now_ms, at: ScrubAt::End },
     }
 }
@@ -336,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_round_goes_on_until_it_ends_and_the_next_begins_a_round_later_or_when_it_is_asked_for() {
+    fn a_round_resumes_until_complete_and_the_next_starts_when_due_or_requested() {
         let at = |begun_ms, at: &ScrubAt| ScrubCursor { begun_ms, at: at.clone() };
         let (start, end) = (ScrubAt::Start, ScrubAt::End);
         assert_eq!(next_cursor(None, 50, 10, false), at(50, &end), "the first comes a round after the first pass");

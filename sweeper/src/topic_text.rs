@@ -52,9 +52,9 @@ pub fn read(text: &str) -> Result<Topic, String> {
 /// A message describing the invalid escape.
 pub fn read_bytes(text: &str) -> Result<Vec<u8>, String> {
     let (mut bytes, mut rest) = (Vec::new(), text);
-    while let Some((plain, behind)) = rest.split_once('\\') {
+    while let Some((plain, after)) = rest.split_once('\\') {
         bytes.extend_from_slice(plain.as_bytes());
-        rest = match (behind.strip_prefix('\\'), behind.strip_prefix('x')) {
+        rest = match (after.strip_prefix('\\'), after.strip_prefix('x')) {
             (Some(rest), _) => {
                 bytes.push(b'\\');
                 rest
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_wrong_behind_a_backslash_is_refused() {
+    fn invalid_escapes_are_rejected() {
         for text in ["\\", "a\\n", "\\x4", "\\xzz", "\\x+1", "\\xé"] {
             assert!(read(text).expect_err(text).contains("two hex digits"), "{text}");
         }

@@ -87,8 +87,8 @@ pub struct BatchHeader {
 }
 
 /// The `N` bytes at a position in a header. The caller has checked the header's length.
-pub(super) fn at<const N: usize>(bytes: &[u8], place: usize) -> [u8; N] {
-    bytes.get(place..).and_then(|rest| rest.first_chunk::<N>()).copied().unwrap_or([0; N])
+pub(super) fn at<const N: usize>(bytes: &[u8], position: usize) -> [u8; N] {
+    bytes.get(position..).and_then(|rest| rest.first_chunk::<N>()).copied().unwrap_or([0; N])
 }
 
 impl BatchHeader {
@@ -171,11 +171,11 @@ pub fn place(batch: &mut [u8], base: u64) {
 }
 
 /// Writes the length and checksum of an otherwise finished batch.
-pub(super) fn sum_up(batch: &mut [u8]) {
+pub(super) fn set_length_and_checksum(batch: &mut [u8]) {
     let length = (batch.len().saturating_sub(LENGTH_BYTES)) as u32;
     let crc = strandline::format::checksum::crc32c(batch.get(CHECKED_FROM..).unwrap_or_default());
-    for (place, number) in [(8, length), (17, crc)] {
-        if let Some(field) = batch.get_mut(place..place + 4) {
+    for (position, number) in [(8, length), (17, crc)] {
+        if let Some(field) = batch.get_mut(position..position + 4) {
             field.copy_from_slice(&number.to_be_bytes());
         }
     }
@@ -191,16 +191,16 @@ mod tests {
     }
 
     /// Checks the test batch after overwriting some bytes and recomputing its checksum.
-    fn changed(place: usize, to: &[u8]) -> Result<BatchHeader, RecordError> {
+    fn changed(position: usize, to: &[u8]) -> Result<BatchHeader, RecordError> {
         let mut batch = batch();
-        batch[place..place + to.len()].copy_from_slice(to);
+        batch[position..position + to.len()].copy_from_slice(to);
         let crc = strandline::format::checksum::crc32c(&batch[CHECKED_FROM..]);
         batch[17..21].copy_from_slice(&crc.to_be_bytes());
         BatchHeader::check(&batch)
     }
 
     #[test]
-    fn a_batch_is_what_its_header_says() {
+    fn a_valid_header_is_parsed() {
         let header = BatchHeader::check(&batch()).expect("a good batch");
         assert_eq!((header.base, header.records, header.last, header.codec), (7, 2, 1, Codec::None));
         assert_eq!((header.time_max_ms, header.producer), (5, -1));
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_batch_of_a_producer_is_refused_by_name() {
+    fn each_invalid_batch_gets_a_specific_error() {
         let (good, length) = (batch(), batch().len() as u64);
         let cut = BatchHeader::check(&good[..good.len() - 1]);
         assert_eq!(cut, Err(RecordError::Length { stated: length, given: length - 1 }));
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_got_its_place_still_matches_its_checksum() {
+    fn setting_the_base_offset_keeps_the_checksum_valid() {
         let mut batch = batch();
         place(&mut batch, 1 << 40);
         assert_eq!(BatchHeader::check(&batch).map(|header| header.base), Ok(1 << 40));

@@ -30,11 +30,11 @@ pub fn unpack(codec: Codec, packed: &[u8], limit: u32) -> Option<Vec<u8>> {
 /// Decompresses a sequence of length-prefixed Snappy blocks.
 fn unpack_java(mut rest: &[u8], limit: u32) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
-    while let Some((length, behind)) = rest.split_first_chunk::<4>() {
-        let (piece, behind) = behind.split_at_checked(u32::from_be_bytes(*length) as usize)?;
-        let room = limit.checked_sub(bytes.len() as u32)?;
-        bytes.extend_from_slice(&unpack_up_to(Codec::Snappy, piece, room).ok()?);
-        rest = behind;
+    while let Some((length, after)) = rest.split_first_chunk::<4>() {
+        let (piece, after) = after.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+        let remaining = limit.checked_sub(bytes.len() as u32)?;
+        bytes.extend_from_slice(&unpack_up_to(Codec::Snappy, piece, remaining).ok()?);
+        rest = after;
     }
     rest.is_empty().then_some(bytes)
 }
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_packed_unpacks_and_never_to_more_than_is_allowed() {
+    fn compression_round_trips_and_respects_the_size_limit() {
         let bytes = b"sea and shore ".repeat(10_000);
         for codec in ALL {
             let packed = pack(codec, bytes.clone()).expect("packed");
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn javas_frame_around_snappy_is_read() {
+    fn java_snappy_framing_is_decoded() {
         let piece = |text: &[u8]| {
             let packed = snap::raw::Encoder::new().compress_vec(text).expect("packed");
             [&(packed.len() as u32).to_be_bytes()[..], &packed].concat()

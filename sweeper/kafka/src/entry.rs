@@ -113,14 +113,14 @@ mod tests {
             prop_assert_eq!(read, expected);
             // Iteration over corrupt data must terminate without a panic.
             let mut bad = batch[HEADER_BYTES..].to_vec();
-            let place = damage.0.index(bad.len());
-            bad[place] = damage.1;
+            let position = damage.0.index(bad.len());
+            bad[position] = damage.1;
             prop_assert!(Entries::new(&bad, header.records, 0).count() <= header.records as usize + 1);
         }
     }
 
     #[test]
-    fn bytes_behind_the_last_record_are_no_records() {
+    fn trailing_bytes_are_malformed() {
         let batch = own::batch(0, [(None, None, Some(&b"v"[..]), &[][..])]);
         let longer = [&batch[HEADER_BYTES..], b"more"].concat();
         assert_eq!(Entries::new(&longer, 1, 0).last(), Some(None));

@@ -1,6 +1,6 @@
 //! Lets compaction read and rewrite Kafka batches.
 
-use super::batch::{HEADER_BYTES, sum_up};
+use super::batch::{HEADER_BYTES, set_length_and_checksum};
 use super::codec;
 use super::entry::Entries;
 use strandline::{BatchLayout, Codec, StoredRecord};
@@ -19,10 +19,10 @@ impl BatchLayout for KafkaLayout {
             .filter(|(header, _)| header.codec == packed && !header.transactional && !header.control)?;
         let (front, append_time_ms) = (payload.get(..HEADER_BYTES)?, super::batch::append_time_ms(payload));
         let (mut left, mut count, mut time_max_ms) = (Vec::new(), 0_i32, None);
-        for (entry, place) in Entries::new(&records, header.records, header.base_time_ms).flatten() {
+        for (entry, span) in Entries::new(&records, header.records, header.base_time_ms).flatten() {
             let time_ms = append_time_ms.or(Some(entry.time_ms)).filter(|time_ms| *time_ms >= 0);
             if keeps(&StoredRecord::of_a_host(entry.delta, time_ms, entry.key, entry.value)) {
-                left.extend_from_slice(records.get(place)?);
+                left.extend_from_slice(records.get(span)?);
                 (count, time_max_ms) = (count + 1, time_ms.max(time_max_ms));
             }
         }
@@ -30,7 +30,7 @@ impl BatchLayout for KafkaLayout {
         let mut batch = [front, &codec::pack(packed, left)?].concat();
         batch.get_mut(57..HEADER_BYTES)?.copy_from_slice(&count.to_be_bytes());
         batch.get_mut(35..43)?.copy_from_slice(&time_max_ms.unwrap_or(-1).to_be_bytes());
-        sum_up(&mut batch);
+        set_length_and_checksum(&mut batch);
         Some(batch)
     }
 }
@@ -48,12 +48,12 @@ mod tests {
         let mut batch = [&plain[..HEADER_BYTES], &records].concat();
         let number = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
         batch[22] = number.iter().position(|codec| *codec == packed).expect("known") as u8;
-        sum_up(&mut batch);
+        set_length_and_checksum(&mut batch);
         batch
     }
 
     #[test]
-    fn what_stays_of_a_batch_is_a_batch_with_the_same_offsets() {
+    fn a_filtered_batch_is_valid_and_keeps_its_offsets() {
         for packed in [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
             let left = KafkaLayout.sift(&batch(packed), packed, &mut |record| record.offset.0 >= 2).expect("read");
             let header = crate::BatchHeader::read(&left).expect("a batch");
@@ -66,10 +66,10 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_does_not_read_to_its_end_stays_whole_and_nothing_is_asked() {
+    fn a_truncated_batch_is_kept_without_calling_the_filter() {
         let mut cut = batch(Codec::None);
         cut.truncate(cut.len() - 3);
-        sum_up(&mut cut);
+        set_length_and_checksum(&mut cut);
         assert_eq!(KafkaLayout.sift(&cut, Codec::None, &mut |_| panic!("asked")), None);
     }
 }

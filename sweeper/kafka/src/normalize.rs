@@ -1,6 +1,6 @@
 //! Converts a producer's batch to the form that is stored, and opens stored batches.
 
-use super::batch::{CHECKED_FROM, LOG_APPEND_TIME, at, place, sum_up};
+use super::batch::{CHECKED_FROM, LOG_APPEND_TIME, at, place, set_length_and_checksum};
 use super::{BatchHeader, Entries, HEADER_BYTES, RecordError, Seen, codec, seen};
 use std::borrow::Cow;
 use strandline::Codec;
@@ -59,7 +59,7 @@ fn rewrite_header(stored: &mut [u8], front: &[u8], codec: Codec, append_time_ms:
         .copy_from_slice(&(codec_bits | append_time_ms.map_or(0, |_| LOG_APPEND_TIME)).to_be_bytes());
     stored[35..43].copy_from_slice(&append_time_ms.unwrap_or(time_max_ms).to_be_bytes());
     if !stored.starts_with(front) {
-        sum_up(stored);
+        set_length_and_checksum(stored);
     }
     place(stored, 0);
 }

@@ -1,6 +1,6 @@
 //! Builds Kafka batches, for serving native records and for tests.
 
-use super::batch::{HEADER_BYTES, sum_up};
+use super::batch::{HEADER_BYTES, set_length_and_checksum};
 use super::varint::put;
 use strandline::Header;
 
@@ -37,8 +37,8 @@ pub fn with_gaps<'a>(base: u64, records: impl IntoIterator<Item = (u32, Written<
         batch.extend_from_slice(&record);
         (count, end, time_max_ms) = (count + 1, delta, time_max_ms.max(time_ms.unwrap_or(-1)));
     }
-    let mut set = |place: usize, bytes: &[u8]| {
-        if let Some(field) = batch.get_mut(place..place + bytes.len()) {
+    let mut set = |position: usize, bytes: &[u8]| {
+        if let Some(field) = batch.get_mut(position..position + bytes.len()) {
             field.copy_from_slice(bytes);
         }
     };
@@ -49,7 +49,7 @@ pub fn with_gaps<'a>(base: u64, records: impl IntoIterator<Item = (u32, Written<
     // The producer ID, epoch and base sequence are all -1.
     set(43, &[0xff; 14]);
     set(57, &count.to_be_bytes());
-    sum_up(&mut batch);
+    set_length_and_checksum(&mut batch);
     batch
 }
 
@@ -60,7 +60,7 @@ pub fn filler(base: i64, last: u32) -> Vec<u8> {
     let marker: Written<'_> = (None, Some(&[0, 0, 0, 1]), Some(&[0; 6]), &[]);
     let mut batch = with_gaps(base.cast_unsigned(), [(0, marker)], Some(last));
     batch[22] |= 0x20;
-    sum_up(&mut batch);
+    set_length_and_checksum(&mut batch);
     batch
 }
 

@@ -35,8 +35,8 @@ pub(super) fn records<'a>(batch: &'a [u8], header: &BatchHeader) -> Result<Cow<'
 /// Validates decompressed records, and also returns their largest timestamp.
 pub(super) fn scan(records: &[u8], header: &BatchHeader) -> Result<(Seen, i64), RecordError> {
     let (mut seen, mut time_max_ms) = (Seen::default(), -1);
-    for (place, entry) in Entries::new(records, header.records, header.base_time_ms).enumerate() {
-        let (entry, _) = entry.filter(|(entry, _)| entry.delta as usize == place).ok_or(RecordError::Records)?;
+    for (position, entry) in Entries::new(records, header.records, header.base_time_ms).enumerate() {
+        let (entry, _) = entry.filter(|(entry, _)| entry.delta as usize == position).ok_or(RecordError::Records)?;
         seen.keyless |= entry.key.is_none();
         seen.tombstones |= entry.value.is_none();
         time_max_ms = entry.time_ms.max(time_max_ms);

@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_does_not_end_is_none() {
+    fn an_unterminated_varint_is_rejected() {
         assert_eq!(take(&mut &[0x80; 20][..]), None);
     }
 }

@@ -4,7 +4,7 @@
 //! a tombstone is never removed before the values it deletes. An interrupted compaction keeps its progress.
 
 use super::filters::{MapFilter, RetainFilter};
-use crate::decide::{Foreseen, Group, GroupLimits, KeyMap, Mapping, Segment, State, Survivors, Terms, first_group};
+use crate::decide::{Prediction, Group, GroupLimits, KeyMap, Mapping, Segment, State, Survivors, Terms, first_group};
 use crate::runtime::stopping::Stopping;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -13,20 +13,23 @@ use strandline::{Cleaned, Merge, Offset, Rewritten, SharedSieve, Sifted, VerbErr
 
 pub use super::filters::Tally;
 
+/// The name from earlier releases.
+pub use self::CleanerStorage as Ground;
+
 /// Storage access to the log being compacted.
-pub trait Ground {
+pub trait CleanerStorage {
     /// Feeds a segment's records to a filter, starting at `from`. Returns `None` if cancelled, or if the segment
     /// changed or is pinned.
     ///
     /// # Errors
     /// Fails on corruption or if the store is unavailable.
-    fn sift(&mut self, segment: Seq, from: Offset, sieve: &SharedSieve) -> Result<Option<Sifted>, VerbError>;
+    fn sift(&mut self, segment: Seq, from: Offset, filter: &SharedSieve) -> Result<Option<Sifted>, VerbError>;
 
     /// Replaces `segments` with one segment of the records that the filter keeps.
     ///
     /// # Errors
-    /// As [`Ground::sift`].
-    fn rewrite(&mut self, segments: &[Seq], sieve: &SharedSieve, merge: Merge) -> Result<Rewritten, VerbError>;
+    /// As [`CleanerStorage::sift`].
+    fn rewrite(&mut self, segments: &[Seq], filter: &SharedSieve, merge: Merge) -> Result<Rewritten, VerbError>;
 
     /// The log's start offset, or `None` if the log is no longer available.
     fn start(&mut self) -> Option<Offset>;
@@ -89,27 +92,27 @@ pub struct Outcome {
 }
 
 /// Compacts as much of a log as fits the key map. Polls `stopping` and reports progress to it.
-pub fn clean(ground: &mut impl Ground, task: &Task, stopping: &Stopping) -> Outcome {
-    clean_keeping(ground, task, stopping, None)
+pub fn clean(storage: &mut impl CleanerStorage, task: &Task, stopping: &Stopping) -> Outcome {
+    clean_keeping(storage, task, stopping, None)
 }
 
 /// Like [`clean`], but keeps the record just before `kept_end`, even if it is an expired tombstone.
 pub(crate) fn clean_keeping(
-    ground: &mut impl Ground,
+    storage: &mut impl CleanerStorage,
     task: &Task,
     stopping: &Stopping,
     kept_end: Option<Offset>,
 ) -> Outcome {
     let damaged = task.segments.iter().filter(|segment| segment.state == State::Damaged).map(|segment| segment.seq);
     let outcome = Outcome { damaged: damaged.collect(), ..Outcome::default() };
-    let mut cleaning =
-        Cleaner { ground, kept_end, task, stopping, begun: Instant::now(), groups: task.groups, outcome };
-    let ended = cleaning.map().and_then(|survivors| cleaning.write(survivors));
-    Outcome { ended: ended.unwrap_or_else(|ended| ended), ..cleaning.outcome }
+    let mut cleaner =
+        Cleaner { storage, kept_end, task, stopping, begun: Instant::now(), groups: task.groups, outcome };
+    let ended = cleaner.map().and_then(|survivors| cleaner.write(survivors));
+    Outcome { ended: ended.unwrap_or_else(|ended| ended), ..cleaner.outcome }
 }
 
 struct Cleaner<'a, G> {
-    ground: &'a mut G,
+    storage: &'a mut G,
     kept_end: Option<Offset>,
     task: &'a Task,
     stopping: &'a Stopping,
@@ -119,14 +122,14 @@ struct Cleaner<'a, G> {
     outcome: Outcome,
 }
 
-impl<G: Ground> Cleaner<'_, G> {
+impl<G: CleanerStorage> Cleaner<'_, G> {
     /// Maps the keys of the dirty part.
     fn map(&mut self) -> Result<Survivors, Ended> {
         let before = self.task.before;
-        let (mut mapping, mut end) = self.sift(Mapping::begin(self.keys(before.map_from), before))?;
+        let (mut mapping, mut end) = self.scan_keys(Mapping::begin(self.keys(before.map_from), before))?;
         if mapping.meets_the_same_again() {
             drop(mapping); // Only one map fits the memory limit.
-            (mapping, end) = self.sift(Mapping::begin_above(self.keys(before.to), before))?;
+            (mapping, end) = self.scan_keys(Mapping::begin_above(self.keys(before.to), before))?;
         }
         if end <= mapping.from() && self.task.end() > mapping.from() {
             return Err(Ended::Changed);
@@ -140,14 +143,14 @@ impl<G: Ground> Cleaner<'_, G> {
     }
 
     /// Maps keys until the map is full or hits the same unreadable data as last time. Returns the offset reached.
-    fn sift(&mut self, mapping: Mapping) -> Result<(Mapping, Offset), Ended> {
+    fn scan_keys(&mut self, mapping: Mapping) -> Result<(Mapping, Offset), Ended> {
         let from = mapping.from();
-        let sieve = Arc::new(Mutex::new(MapFilter { mapping, progress: self.stopping.clone() }));
-        let (shared, mut end): (SharedSieve, Offset) = (sieve.clone(), from);
+        let filter = Arc::new(Mutex::new(MapFilter { mapping, progress: self.stopping.clone() }));
+        let (shared, mut end): (SharedSieve, Offset) = (filter.clone(), from);
         for segment in self.task.segments.iter().filter(|segment| segment.end > from) {
-            lock(&sieve).mapping.begin_segment(segment.base);
+            lock(&filter).mapping.begin_segment(segment.base);
             let is_damaged = self.outcome.damaged.contains(&segment.seq)
-                || match self.ground.sift(segment.seq, from, &shared) {
+                || match self.storage.sift(segment.seq, from, &shared) {
                     Ok(Some(sifted)) => {
                         self.outcome.read_bytes += sifted.bytes;
                         false
@@ -158,30 +161,30 @@ impl<G: Ground> Cleaner<'_, G> {
                     Err(error) => return Err(Ended::Failed(error)),
                 };
             if is_damaged {
-                lock(&sieve).mapping.pass_over(segment.base);
+                lock(&filter).mapping.pass_over(segment.base);
                 self.outcome.note_damage(segment.seq);
             }
             end = segment.end;
-            let mapping = &mut lock(&sieve).mapping;
+            let mapping = &mut lock(&filter).mapping;
             mapping.end_segment(segment.base, segment.end);
             if mapping.is_full() || mapping.meets_the_same_again() {
                 break;
             }
         }
-        let mapping = std::mem::take(&mut lock(&sieve).mapping);
+        let mapping = std::mem::take(&mut lock(&filter).mapping);
         Ok((mapping, end))
     }
 
     /// Rewrites the segments group by group. Each replacement is durable before the next starts.
     fn write(&mut self, survivors: Survivors) -> Result<Ended, Ended> {
         let end = survivors.end();
-        let sieve = Arc::new(Mutex::new(RetainFilter::new(survivors, self.kept_end, self.stopping.clone())));
+        let filter = Arc::new(Mutex::new(RetainFilter::new(survivors, self.kept_end, self.stopping.clone())));
         let segments = &self.task.segments[..];
         let mut left = &segments[..segments.partition_point(|segment| segment.base < end || segment.end <= end)];
         while let Some(first) = left.first() {
             if self.outcome.damaged.contains(&first.seq) {
                 if first.end > first.base {
-                    lock(&sieve).survivors.pass_over(first.base);
+                    lock(&filter).survivors.pass_over(first.base);
                 }
                 left = &left[1..];
                 continue;
@@ -191,9 +194,9 @@ impl<G: Ground> Cleaner<'_, G> {
                 .take(self.groups.segments_max)
                 .position(|segment| self.outcome.damaged.contains(&segment.seq));
             let group = first_group(&left[..whole.unwrap_or(left.len())], &self.groups);
-            self.write_group(&mut left, group, &sieve)?;
+            self.write_group(&mut left, group, &filter)?;
         }
-        let cleaned = lock(&sieve).survivors.cleaned(self.task.end(), self.outcome.tally.waits_since_ms);
+        let cleaned = lock(&filter).survivors.cleaned(self.task.end(), self.outcome.tally.waits_since_ms);
         let before = self.task.before;
         let is_stalled = self.task.end() > before.to && (cleaned.to, cleaned.map_from) == (before.to, before.map_from);
         if is_stalled { Err(Ended::Stalled) } else { Ok(Ended::Through(cleaned)) }
@@ -204,12 +207,12 @@ impl<G: Ground> Cleaner<'_, G> {
         &mut self,
         left: &mut &[Segment],
         group: Group,
-        sieve: &Arc<Mutex<RetainFilter>>,
+        filter: &Arc<Mutex<RetainFilter>>,
     ) -> Result<(), Ended> {
         let inputs = left.get(..group.segments).unwrap_or_default();
         let seqs: Vec<Seq> = inputs.iter().map(|segment| segment.seq).collect();
-        let merge = match foresee(&lock(sieve).survivors, inputs) {
-            Some(Foreseen::Stays(kept)) if !group.merges => {
+        let merge = match predict(&lock(filter).survivors, inputs) {
+            Some(Prediction::Stays(kept)) if !group.merges => {
                 self.outcome.tally.kept += kept;
                 *left = &left[group.segments..];
                 return Ok(());
@@ -217,10 +220,10 @@ impl<G: Ground> Cleaner<'_, G> {
             None if !group.merges => Merge::IfSomethingGoes,
             _ => Merge::Always,
         };
-        let shared: SharedSieve = sieve.clone();
-        lock(sieve).survivors.note_time(self.task.terms.now.ms + self.begun.elapsed().as_millis() as u64);
-        let rewritten = self.ground.rewrite(&seqs, &shared, merge);
-        let tally = lock(sieve).take_tally();
+        let shared: SharedSieve = filter.clone();
+        lock(filter).survivors.note_time(self.task.terms.now.ms + self.begun.elapsed().as_millis() as u64);
+        let rewritten = self.storage.rewrite(&seqs, &shared, merge);
+        let tally = lock(filter).take_tally();
         let outcome = &mut self.outcome;
         match rewritten {
             Ok(Rewritten::Unchanged(sifted)) => {
@@ -236,7 +239,7 @@ impl<G: Ground> Cleaner<'_, G> {
                 *left = &left[done..];
             }
             Ok(Rewritten::Stopped) => return Err(Ended::Stopped),
-            Ok(Rewritten::Changed) => return self.skip_what_expired(left),
+            Ok(Rewritten::Changed) => return self.skip_expired(left),
             Err(VerbError::Damaged { segment, .. }) if seqs.contains(&segment.seq) => {
                 outcome.note_damage(segment.seq);
                 return Ok(());
@@ -253,8 +256,8 @@ impl<G: Ground> Cleaner<'_, G> {
     }
 
     /// Drops the segments that retention has deleted in the meantime.
-    fn skip_what_expired(&mut self, left: &mut &[Segment]) -> Result<(), Ended> {
-        let start = self.ground.start().ok_or(Ended::Changed)?;
+    fn skip_expired(&mut self, left: &mut &[Segment]) -> Result<(), Ended> {
+        let start = self.storage.start().ok_or(Ended::Changed)?;
         let count = left.len();
         *left = &left[left.partition_point(|segment| segment.end <= start)..];
         if left.len() == count { Err(Ended::Changed) } else { Ok(()) }
@@ -288,14 +291,14 @@ impl Task {
 }
 
 /// Predicts whether a group changes, if the key map suffices to tell.
-fn foresee(survivors: &Survivors, group: &[Segment]) -> Option<Foreseen> {
-    let mut foreseen = group.iter().map(|segment| survivors.foresee(segment.base, segment.end));
-    foreseen.try_fold(Foreseen::Stays(0), |all, one| match (all, one?) {
-        (Foreseen::Stays(all), Foreseen::Stays(one)) => Some(Foreseen::Stays(all + one)),
-        _ => Some(Foreseen::Changes),
+fn predict(survivors: &Survivors, group: &[Segment]) -> Option<Prediction> {
+    let mut predictions = group.iter().map(|segment| survivors.foresee(segment.base, segment.end));
+    predictions.try_fold(Prediction::Stays(0), |all, one| match (all, one?) {
+        (Prediction::Stays(all), Prediction::Stays(one)) => Some(Prediction::Stays(all + one)),
+        _ => Some(Prediction::Changes),
     })
 }
 
-fn lock<T>(sieve: &Mutex<T>) -> MutexGuard<'_, T> {
-    sieve.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(filter: &Mutex<T>) -> MutexGuard<'_, T> {
+    filter.lock().unwrap_or_else(PoisonError::into_inner)
 }

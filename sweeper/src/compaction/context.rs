@@ -2,7 +2,7 @@
 
 use super::cleaner::{Ended, Outcome, Task, clean_keeping};
 use super::storage::LogStorage;
-use crate::decide::{self, Effective, GROUP_SEGMENTS_MAX, GroupLimits, KeptLog, Now, Reach, Reading, Terms};
+use crate::decide::{self, Effective, GROUP_SEGMENTS_MAX, GroupLimits, KeptLog, Now, CleanablePrefix, Reading, Terms};
 use crate::inputs::authority;
 use crate::inputs::logs::Source;
 use crate::inputs::pins::{PIN_BYTES_MAX, PinBoard};
@@ -52,7 +52,7 @@ pub(crate) struct PassContext<'a> {
     now: Now,
     boot_ms: u64,
     /// The registry timeout, or `None` if the application has no segment registry.
-    host: Option<Duration>,
+    registry_timeout: Option<Duration>,
 }
 
 impl<'a> PassContext<'a> {
@@ -63,9 +63,9 @@ impl<'a> PassContext<'a> {
         stopping: &'a Stopping,
     ) -> PassContext<'a> {
         let begun = Instant::now();
-        let own_list = matches!(authority::ask(store, &[], begun + limits.deadline), Ok(None));
-        let host = (!own_list).then_some(limits.deadline);
-        PassContext { store, pins, limits, stopping, begun, now, boot_ms: at.boot_ms, host }
+        let has_no_registry = matches!(authority::lookup(store, &[], begun + limits.deadline), Ok(None));
+        let registry_timeout = (!has_no_registry).then_some(limits.deadline);
+        PassContext { store, pins, limits, stopping, begun, now, boot_ms: at.boot_ms, registry_timeout }
     }
 
     /// The current wall and boot time. A pass can take hours.
@@ -82,7 +82,7 @@ impl<'a> PassContext<'a> {
     pub(crate) fn compact(
         &self,
         kept: &KeptLog,
-        reach: impl FnOnce(&KeptLog) -> Option<Reach>,
+        reach: impl FnOnce(&KeptLog) -> Option<CleanablePrefix>,
     ) -> Result<Option<(Outcome, u64)>, VerbError> {
         let (compacting, info) = match self.store.compacting(&kept.id) {
             Err(VerbError::NoSuchLog { .. }) => return Ok(None),
@@ -104,17 +104,17 @@ impl<'a> PassContext<'a> {
         let (dirty_bytes, dry) = (reach.dirty_bytes, self.limits.dry_run);
         let Some(handle) = self.store.find(&kept.id.topic, kept.id.range)? else { return Ok(None) };
         let task = self.task(&log, reach, handle.segment_bytes().wait()?);
-        let mut ground = LogStorage {
+        let mut storage = LogStorage {
             store: self.store,
             log: &kept.id,
             compacting: &compacting,
             stopping: self.stopping,
             dry,
-            host: self.host,
+            registry_timeout: self.registry_timeout,
         };
         // Some Kafka clients never reach the end of a log whose last offset has no record.
         let keeps_last = defaults.rolls_within_a_minute && self.store.config().erase_within().is_none();
-        let mut outcome = clean_keeping(&mut ground, &task, self.stopping, keeps_last.then_some(info.bounds.end));
+        let mut outcome = clean_keeping(&mut storage, &task, self.stopping, keeps_last.then_some(info.bounds.end));
         // Opaque batches stay dirty, unless the key map filled up and must first advance past them.
         if let Ended::Through(cleaned) = &mut outcome.ended
             && outcome.tally.opaque > 0
@@ -130,7 +130,7 @@ impl<'a> PassContext<'a> {
         Ok(Some((outcome, dirty_bytes)))
     }
 
-    fn task(&self, log: &KeptLog, reach: Reach, bytes_max: u64) -> Task {
+    fn task(&self, log: &KeptLog, reach: CleanablePrefix, bytes_max: u64) -> Task {
         let Effective { cleanup, max_age_ms, delete_retention_ms, .. } = &log.effective;
         let expires = cleanup.value.deletes() && max_age_ms.value.is_some();
         Task {

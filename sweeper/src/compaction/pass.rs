@@ -57,7 +57,7 @@ pub struct CompactSweep {
     /// The policy change counter at the last pass.
     changes: u64,
     /// Whether the disk was full at the last pass.
-    needed_room: bool,
+    was_disk_full: bool,
     stopping: Stopping,
 }
 
@@ -65,7 +65,7 @@ impl CompactSweep {
     /// Creates a sweep with an empty pin board. Pass the store's clock guard, [`SharedClock::of`].
     pub fn new(clock: impl Into<SharedClock>) -> CompactSweep {
         let (pins, backoff, stopping) = (PinBoard::default(), SharedBackoff::default(), Stopping::default());
-        CompactSweep { clock: clock.into(), pins, backoff, changes: 0, needed_room: false, stopping }
+        CompactSweep { clock: clock.into(), pins, backoff, changes: 0, was_disk_full: false, stopping }
     }
 
     /// Sets the pin board to respect.
@@ -86,8 +86,8 @@ impl CompactSweep {
         let (now, changes) = (self.clock.observe(at), store.policies().changes());
         let kept = limits.source(store, &self.pins).read()?.logs;
         let needs_room = kept.iter().any(|log| log.needs_room);
-        let has_room_again = std::mem::replace(&mut self.needed_room, needs_room) && !needs_room;
-        if std::mem::replace(&mut self.changes, changes) != changes || has_room_again {
+        let has_space_again = std::mem::replace(&mut self.was_disk_full, needs_room) && !needs_room;
+        if std::mem::replace(&mut self.changes, changes) != changes || has_space_again {
             self.backoff.lock().clear(); // The cause of the backoff may be fixed.
         }
         let by_id: BTreeMap<&LogId, &KeptLog> = kept.iter().map(|kept| (&kept.id, kept)).collect();
@@ -124,12 +124,12 @@ impl CompactSweep {
 
     /// Compacts one log and updates its backoff. Also returns the dirty bytes that it cleaned; `None` if it is not due.
     fn compact(&self, context: &PassContext<'_>, kept: &KeptLog) -> Option<(Outcome, u64)> {
-        let (respite, (now, boot_ms)) = (self.backoff.lock().of(&kept.id).copied(), context.now());
-        let reach = |log: &KeptLog| decide::judge(log, &now, boot_ms, respite.as_ref()).ok().map(|(_, reach)| reach);
+        let (backoff, (now, boot_ms)) = (self.backoff.lock().of(&kept.id).copied(), context.now());
+        let reach = |log: &KeptLog| decide::judge(log, &now, boot_ms, backoff.as_ref()).ok().map(|(_, reach)| reach);
         // A panic in one log must not stop the others.
-        let worked = catch_unwind(AssertUnwindSafe(|| context.compact(kept, reach)));
-        let (outcome, dirty_bytes) = match worked {
-            Ok(Ok(worked)) => worked?,
+        let result = catch_unwind(AssertUnwindSafe(|| context.compact(kept, reach)));
+        let (outcome, dirty_bytes) = match result {
+            Ok(Ok(result)) => result?,
             Ok(Err(error)) => (error.into(), 0),
             Err(_) => (Outcome::panicked(), 0),
         };
@@ -174,8 +174,8 @@ impl Pass for CompactSweep {
 
     /// True if a full key map or a newly sealed segment left more to compact.
     fn is_due_again(report: &CompactReport) -> bool {
-        let goes_on = |log: &LogCompacted| log.outcome.was_full && matches!(log.outcome.ended, Ended::Through(_));
-        !report.dry_run && !report.stopped && (report.sealed > 0 || report.logs.iter().any(goes_on))
+        let has_more = |log: &LogCompacted| log.outcome.was_full && matches!(log.outcome.ended, Ended::Through(_));
+        !report.dry_run && !report.stopped && (report.sealed > 0 || report.logs.iter().any(has_more))
     }
 
     fn found_work(report: &CompactReport) -> bool {

@@ -1,6 +1,6 @@
 //! Connects the cleaner to a log in a store.
 
-use super::cleaner::Ground;
+use super::cleaner::CleanerStorage;
 use crate::inputs::approval::Approval;
 use crate::inputs::deregistration::Deregistration;
 use crate::inputs::reply::Refused;
@@ -17,51 +17,51 @@ pub(crate) struct LogStorage<'a> {
     /// Nothing is written.
     pub(crate) dry: bool,
     /// The registry timeout, or `None` if the application has no segment registry.
-    pub(crate) host: Option<Duration>,
+    pub(crate) registry_timeout: Option<Duration>,
 }
 
 impl LogStorage<'_> {
     /// The registry must report each segment as known, or as unknown after an interrupted merge.
-    fn ask_host(&self, segments: &[Seq], within: Duration) -> Result<(), VerbError> {
+    fn check_registry(&self, segments: &[Seq], timeout: Duration) -> Result<(), VerbError> {
         let ids: Vec<SegmentId> = segments.iter().map(|seq| SegmentId { log: self.log.clone(), seq: *seq }).collect();
-        let approval = Approval::ask(self.store, &ids, Instant::now() + within);
-        all(&ids, |segment| approval.to(segment))
+        let approval = Approval::request(self.store, &ids, Instant::now() + timeout);
+        check_all(&ids, |segment| approval.check(segment))
     }
 
     /// Deregisters the merged segments. The merge is abandoned unless all succeed.
-    fn strike_out(&self, merged: &[SegmentId]) -> Result<(), VerbError> {
-        let Some(within) = self.host else { return Ok(()) };
-        let deregistration = Deregistration::of(self.store, merged.to_vec(), Instant::now() + within);
-        all(merged, |segment| deregistration.to(segment))
+    fn deregister(&self, merged: &[SegmentId]) -> Result<(), VerbError> {
+        let Some(timeout) = self.registry_timeout else { return Ok(()) };
+        let deregistration = Deregistration::of(self.store, merged.to_vec(), Instant::now() + timeout);
+        check_all(merged, |segment| deregistration.check(segment))
     }
 }
 
 /// Turns the first refusal into an error.
-fn all(segments: &[SegmentId], to: impl Fn(&SegmentId) -> Result<(), Refused>) -> Result<(), VerbError> {
+fn check_all(segments: &[SegmentId], check: impl Fn(&SegmentId) -> Result<(), Refused>) -> Result<(), VerbError> {
     segments.iter().try_for_each(|segment| {
-        to(segment).map_err(|refused| VerbError::Host { segment: segment.clone(), reason: refused.to_string() })
+        check(segment).map_err(|refused| VerbError::Host { segment: segment.clone(), reason: refused.to_string() })
     })
 }
 
-impl Ground for LogStorage<'_> {
-    fn sift(&mut self, segment: Seq, from: Offset, sieve: &SharedSieve) -> Result<Option<Sifted>, VerbError> {
-        self.compacting.sift_while(&[segment], from, sieve, || !self.stopping.is_asked())
+impl CleanerStorage for LogStorage<'_> {
+    fn sift(&mut self, segment: Seq, from: Offset, filter: &SharedSieve) -> Result<Option<Sifted>, VerbError> {
+        self.compacting.sift_while(&[segment], from, filter, || !self.stopping.is_asked())
     }
 
-    fn rewrite(&mut self, segments: &[Seq], sieve: &SharedSieve, merge: Merge) -> Result<Rewritten, VerbError> {
-        let goes_on = || !self.stopping.is_asked();
+    fn rewrite(&mut self, segments: &[Seq], filter: &SharedSieve, merge: Merge) -> Result<Rewritten, VerbError> {
+        let should_continue = || !self.stopping.is_asked();
         if !self.dry {
-            self.host.map_or(Ok(()), |within| self.ask_host(segments, within))?;
-            let mut struck_out = Ok(());
-            let lets_go = |merged: &[SegmentId]| {
-                struck_out = self.strike_out(merged);
-                struck_out.is_ok()
+            self.registry_timeout.map_or(Ok(()), |timeout| self.check_registry(segments, timeout))?;
+            let mut deregistered = Ok(());
+            let may_merge = |merged: &[SegmentId]| {
+                deregistered = self.deregister(merged);
+                deregistered.is_ok()
             };
-            let rewritten = self.compacting.rewrite_while(segments, sieve, merge, goes_on, lets_go);
-            return struck_out.and(rewritten);
+            let rewritten = self.compacting.rewrite_while(segments, filter, merge, should_continue, may_merge);
+            return deregistered.and(rewritten);
         }
-        let sifted = self.compacting.sift_while(segments, Offset(0), sieve, goes_on)?;
-        let ended = if goes_on() { Rewritten::Changed } else { Rewritten::Stopped };
+        let sifted = self.compacting.sift_while(segments, Offset(0), filter, should_continue)?;
+        let ended = if should_continue() { Rewritten::Changed } else { Rewritten::Stopped };
         Ok(sifted.map_or(ended, Rewritten::Unchanged))
     }
 

@@ -4,22 +4,22 @@ use super::key_map::{HashedKey, KeyMap};
 use strandline::Offset;
 
 /// Maximum keys prefetched per batch (3 MiB). Further keys are looked up one at a time.
-const MOST: usize = 1 << 16;
+const KEYS_MAX: usize = 1 << 16;
 
 /// The hashed keys of one batch, in offset order.
 #[derive(Debug, Default)]
-pub struct Announced {
+pub struct PrefetchQueue {
     keys: Vec<(Offset, HashedKey)>,
     has_begun: bool,
 }
 
-impl Announced {
+impl PrefetchQueue {
     /// Queues a key of the next batch.
     pub fn add(&mut self, keys: &KeyMap, offset: Offset, key: &[u8]) {
         if std::mem::take(&mut self.has_begun) {
             self.keys.clear();
         }
-        if self.keys.len() < MOST {
+        if self.keys.len() < KEYS_MAX {
             self.keys.push((offset, keys.hash(key)));
         }
     }
@@ -33,7 +33,7 @@ impl Announced {
     }
 
     /// Discards the queued keys, because their batch is skipped.
-    pub fn forget(&mut self) {
+    pub fn clear(&mut self) {
         self.keys.clear();
     }
 

@@ -32,19 +32,19 @@ pub enum Aborted {
 
 /// The lookups that an orphan pass needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Inquiry {
+pub struct LookupRequest {
     candidates: Vec<Candidate>,
     directories: usize,
     ids: Vec<SegmentId>,
 }
 
-impl Inquiry {
+impl LookupRequest {
     /// Collects the distinct segment IDs that the candidates' names can denote.
     #[must_use]
-    pub fn new(candidates: &Candidates) -> Inquiry {
+    pub fn new(candidates: &Candidates) -> LookupRequest {
         let ids: BTreeSet<&SegmentId> = candidates.found.iter().flat_map(|candidate| &candidate.readings).collect();
         let ids = ids.into_iter().cloned().collect();
-        Inquiry { candidates: candidates.found.clone(), directories: candidates.directories, ids }
+        LookupRequest { candidates: candidates.found.clone(), directories: candidates.directories, ids }
     }
 
     /// The IDs in pages of at most `ids_max`; 0 counts as 1.
@@ -55,18 +55,18 @@ impl Inquiry {
 
 /// Accumulated lookup responses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Answers {
+pub struct LookupResponses {
     standings: HashMap<SegmentId, Standing>,
     failed: Option<AuthorityError>,
 }
 
-impl Answers {
+impl LookupResponses {
     /// Adds one page. If responses conflict, the one that keeps the directory wins. Unrequested IDs are ignored.
     pub fn take(&mut self, page: Result<Vec<(SegmentId, Standing)>, AuthorityError>) {
         match page {
             Err(error) => self.failed = self.failed.take().or(Some(error)),
-            Ok(answers) => {
-                for (id, standing) in answers {
+            Ok(responses) => {
+                for (id, standing) in responses {
                     let kept = self.standings.entry(id).or_insert(standing);
                     *kept = standing.max(*kept);
                 }
@@ -105,19 +105,19 @@ pub struct Explained {
 ///
 /// # Errors
 /// [`Aborted`] if a lookup failed or omitted an ID.
-pub fn explain(inquiry: Inquiry, answers: &Answers) -> Result<Explained, Aborted> {
-    if let Some(error) = &answers.failed {
+pub fn explain(request: LookupRequest, responses: &LookupResponses) -> Result<Explained, Aborted> {
+    if let Some(error) = &responses.failed {
         return Err(Aborted::Failed(error.clone()));
     }
-    let mut unanswered = inquiry.ids.iter().filter(|id| !answers.standings.contains_key(id));
+    let mut unanswered = request.ids.iter().filter(|id| !responses.standings.contains_key(id));
     if let Some(first) = unanswered.next() {
         let unanswered = unanswered.count().saturating_add(1);
         return Err(Aborted::Partial { unanswered, first: first.clone() });
     }
-    let unexplained = Unexplained { candidates: Vec::new(), directories: inquiry.directories };
+    let unexplained = Unexplained { candidates: Vec::new(), directories: request.directories };
     let mut explained = Explained { known: Vec::new(), undecided: Vec::new(), unexplained };
-    for candidate in inquiry.candidates {
-        let standing = |id: &SegmentId| answers.standings.get(id).copied().unwrap_or(Standing::Unroutable);
+    for candidate in request.candidates {
+        let standing = |id: &SegmentId| responses.standings.get(id).copied().unwrap_or(Standing::Unroutable);
         let best = candidate.readings.iter().map(|id| (standing(id), id)).max_by_key(|(standing, _)| *standing);
         match best {
             Some((Standing::Known, _)) => explained.known.push(candidate.name),

@@ -28,7 +28,7 @@ pub enum Authority<'a> {
 
 /// Store state and limits for [`candidates`].
 #[derive(Clone, Copy, Debug)]
-pub struct Survey<'a> {
+pub struct ScanContext<'a> {
     /// The store's ID.
     pub store: StoreId,
     /// The files in the manifest, with their segments.
@@ -112,7 +112,7 @@ impl Candidates {
     }
 }
 
-enum Sorted {
+enum Class {
     Foreign,
     Known,
     Young,
@@ -124,29 +124,29 @@ enum Sorted {
 ///
 /// # Errors
 /// The [`Hold`] if the clock is untrusted.
-pub fn candidates(entries: &[Entry], now: &Now, survey: &Survey<'_>, attempts: &Attempts) -> Result<Candidates, Hold> {
+pub fn candidates(entries: &[Entry], now: &Now, context: &ScanContext<'_>, attempts: &Attempts) -> Result<Candidates, Hold> {
     if let Some(hold) = now.held {
         return Err(hold);
     }
     let mut all = Candidates::default();
     for entry in entries.iter().inspect(yield_every(128)) {
-        let sorted = sort(entry, now, survey);
-        if !matches!(sorted, Sorted::Foreign) {
+        let class = classify(entry, now, context);
+        if !matches!(class, Class::Foreign) {
             all.directories = all.directories.saturating_add(1);
         }
-        match sorted {
-            Sorted::Foreign => {}
-            Sorted::Known => all.known = all.known.saturating_add(1),
-            Sorted::Young => all.young = all.young.saturating_add(1),
-            Sorted::Reported(why) => all.reported.push((entry.name.clone(), why)),
-            Sorted::Candidate(candidate) => all.found.push(candidate),
+        match class {
+            Class::Foreign => {}
+            Class::Known => all.known = all.known.saturating_add(1),
+            Class::Young => all.young = all.young.saturating_add(1),
+            Class::Reported(why) => all.reported.push((entry.name.clone(), why)),
+            Class::Candidate(candidate) => all.found.push(candidate),
         }
     }
     all.reported.sort_by(|one, other| one.0.cmp(&other.0));
     sort_oldest_first(&mut all.found, attempts);
-    if matches!(survey.authority, Authority::Own { .. }) {
-        all.left_out = all.found.len().saturating_sub(survey.tracked_max);
-        all.found.truncate(survey.tracked_max);
+    if matches!(context.authority, Authority::Own { .. }) {
+        all.left_out = all.found.len().saturating_sub(context.tracked_max);
+        all.found.truncate(context.tracked_max);
     }
     Ok(all)
 }
@@ -159,29 +159,29 @@ pub(super) fn sort_oldest_first(candidates: &mut [Candidate], attempts: &Attempt
     });
 }
 
-fn sort(entry: &Entry, now: &Now, survey: &Survey<'_>) -> Sorted {
+fn classify(entry: &Entry, now: &Now, context: &ScanContext<'_>) -> Class {
     if entry.kind != Kind::Directory {
-        return Sorted::Foreign;
+        return Class::Foreign;
     }
     let readings = readings(&entry.name);
     if readings.is_empty() {
-        return Sorted::Foreign;
+        return Class::Foreign;
     }
-    if let Authority::Own { known } = survey.authority
+    if let Authority::Own { known } = context.authority
         && readings.iter().any(|id| known.contains(id))
     {
-        return Sorted::Known;
+        return Class::Known;
     }
-    let Some(age_ms) = age_ms(entry, now) else { return Sorted::Reported(Reported::AgeUnknown) };
-    if age_ms < survey.age_min_ms {
+    let Some(age_ms) = age_ms(entry, now) else { return Class::Reported(Reported::AgeUnknown) };
+    if age_ms < context.age_min_ms {
         // Young directories are not reported either, since a new one briefly has no valid header.
-        return Sorted::Young;
+        return Class::Young;
     }
-    if let Some(why) = suspicion(&entry.evidence, &readings, survey) {
-        return Sorted::Reported(why);
+    if let Some(why) = reason_to_keep(&entry.evidence, &readings, context) {
+        return Class::Reported(why);
     }
     let (name, evidence) = (entry.name.clone(), entry.evidence.clone());
-    Sorted::Candidate(Candidate { name, readings, evidence, ctime_ms: entry.ctime_ms, age_ms })
+    Class::Candidate(Candidate { name, readings, evidence, ctime_ms: entry.ctime_ms, age_ms })
 }
 
 /// The smaller of the ages by ctime and by header, or `None` if either is unknown.
@@ -195,7 +195,7 @@ fn age_ms(entry: &Entry, now: &Now) -> Option<u64> {
 }
 
 /// Returns a reason to keep the directory even if the authority does not know its segment.
-fn suspicion(evidence: &Evidence, readings: &[SegmentId], survey: &Survey<'_>) -> Option<Reported> {
+fn reason_to_keep(evidence: &Evidence, readings: &[SegmentId], context: &ScanContext<'_>) -> Option<Reported> {
     let (header, belongs): (&Header, bool) = match evidence {
         Evidence::Empty | Evidence::AllZero => return None,
         Evidence::NoHeader => return Some(Reported::NoHeader),
@@ -203,7 +203,7 @@ fn suspicion(evidence: &Evidence, readings: &[SegmentId], survey: &Survey<'_>) -
         Evidence::Spare(header) => (header, false),
         Evidence::Prepared(header) | Evidence::Live { header, .. } => (header, true),
     };
-    if header.store != survey.store {
+    if header.store != context.store {
         return Some(Reported::AnotherStore(header.store));
     }
     if belongs && !readings.contains(&header.segment) {
@@ -211,6 +211,6 @@ fn suspicion(evidence: &Evidence, readings: &[SegmentId], survey: &Survey<'_>) -
     }
     // The manifest may list this same directory. With `Authority::Host` the registry decides, so it can still be an
     // orphan.
-    let live = survey.live_uids.get(&header.uid)?;
+    let live = context.live_uids.get(&header.uid)?;
     (!readings.contains(live)).then(|| Reported::LiveUid(live.clone()))
 }

@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_is_held_when_it_is_more_than_five_minutes_off_and_not_at_five() {
+    fn a_clock_is_untrusted_only_beyond_five_minutes_of_drift() {
         for side in [1, -1] {
             let mut guard = ClockGuard::open(OPENED, None);
             assert_eq!(guard.observe(later(1_000, side * 300_000)).held, None);
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hold_outlasts_any_time_and_ends_when_an_operator_confirms() {
+    fn a_jumped_clock_stays_untrusted_until_an_operator_confirms() {
         let mut guard = ClockGuard::open(OPENED, None);
         for day in 0..400 {
             assert!(guard.observe(later(day * 86_400_000, 3_600_000)).held.is_some());
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn after_more_than_a_day_of_rest_ages_wait_for_an_hour_or_an_operator() {
+    fn downtime_over_a_day_pauses_ages_for_an_hour_or_until_confirmed() {
         let day = RESTART_GAP_MS;
         assert_eq!(
             ClockGuard::open(OPENED, Some(OPENED.wall_ms - day)).observe(later(0, 0)).held,
@@ -122,7 +122,7 @@ mod tests {
         for last in [OPENED.wall_ms - day - 1, OPENED.wall_ms + day + 1] {
             let mut guard = ClockGuard::open(OPENED, Some(last));
             assert!(guard.observe(later(RESTART_GRACE_MS - 1, 0)).held.is_some());
-            assert_eq!(guard.sure_ms(), Some(last), "a time in doubt is not remembered as sure");
+            assert_eq!(guard.sure_ms(), Some(last), "an untrusted time is not remembered");
             let mut confirmed = guard.clone();
             confirmed.confirm(later(10, 0));
             assert_eq!(confirmed.observe(later(20, 0)).held, None);

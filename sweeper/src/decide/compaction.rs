@@ -2,8 +2,8 @@
 
 use super::clock::Now;
 use super::effective::{Effective, Setting};
-use super::reach::{Bar, Reach};
-use super::respite::{REST_MS, Respite, Respites};
+use super::reach::{StopReason, CleanablePrefix};
+use super::respite::{BACKOFF_MS, LogBackoff, LogBackoffs};
 use super::segment::KeptLog;
 use std::cmp::Reverse;
 use std::fmt;
@@ -19,7 +19,7 @@ pub struct Chosen {
     /// Why it is due.
     pub due: Due,
     /// The part to compact.
-    pub reach: Reach,
+    pub reach: CleanablePrefix,
 }
 
 impl fmt::Display for Chosen {
@@ -113,7 +113,7 @@ pub enum NotDue {
     /// No eligible segment is dirty.
     Clean {
         /// Why the next segment is not eligible.
-        bar: Option<Bar>,
+        bar: Option<StopReason>,
     },
     /// The dirty ratio is below its threshold.
     HardlyDirty {
@@ -173,12 +173,12 @@ pub struct Choice {
 
 /// Selects every due log of a compacted topic, dirtiest first, so a busy log cannot starve the others.
 #[must_use]
-pub fn choose(logs: &[KeptLog], now: &Now, boot_ms: u64, respites: &Respites) -> Choice {
-    choose_by(logs, |log| judge(log, now, boot_ms, respites.of(&log.id)))
+pub fn choose(logs: &[KeptLog], now: &Now, boot_ms: u64, backoffs: &LogBackoffs) -> Choice {
+    choose_by(logs, |log| judge(log, now, boot_ms, backoffs.of(&log.id)))
 }
 
 /// Catches a panic in `judge`, so that one log cannot block the others.
-fn choose_by(logs: &[KeptLog], judge: impl Fn(&KeptLog) -> Result<(Due, Reach), NotDue>) -> Choice {
+fn choose_by(logs: &[KeptLog], judge: impl Fn(&KeptLog) -> Result<(Due, CleanablePrefix), NotDue>) -> Choice {
     let mut choice = Choice::default();
     for log in logs.iter().filter(|log| log.effective.cleanup.value.compacts()) {
         let id = log.id.clone();
@@ -195,26 +195,26 @@ fn choose_by(logs: &[KeptLog], judge: impl Fn(&KeptLog) -> Result<(Due, Reach), 
 ///
 /// # Errors
 /// The reason if it is not due.
-pub fn judge(log: &KeptLog, now: &Now, boot_ms: u64, respite: Option<&Respite>) -> Result<(Due, Reach), NotDue> {
-    if let Some(Respite::Failed { failures, at_ms, until_ms }) = respite {
+pub fn judge(log: &KeptLog, now: &Now, boot_ms: u64, backoff: Option<&LogBackoff>) -> Result<(Due, CleanablePrefix), NotDue> {
+    if let Some(LogBackoff::Failed { failures, at_ms, until_ms }) = backoff {
         // Retry sooner on a full disk. Space may have been freed since the failure, and appends are blocked meanwhile.
-        let until_ms = if log.needs_room { at_ms.saturating_add(REST_MS).min(*until_ms) } else { *until_ms };
+        let until_ms = if log.needs_room { at_ms.saturating_add(BACKOFF_MS).min(*until_ms) } else { *until_ms };
         if until_ms > boot_ms {
             return Err(NotDue::Failed { failures: *failures, again_in_ms: until_ms.saturating_sub(boot_ms) });
         }
     }
-    let reach = Reach::of(log, log.effective.min_compaction_lag_ms.value.unwrap_or_default(), now);
-    let due = old(&log.effective, &reach, now)
-        .or_else(|| tombstones(log, now, boot_ms, respite))
-        .map_or_else(|| dirty(log, &reach, respite), Ok)?;
+    let reach = CleanablePrefix::of(log, log.effective.min_compaction_lag_ms.value.unwrap_or_default(), now);
+    let due = due_by_lag(&log.effective, &reach, now)
+        .or_else(|| due_by_tombstones(log, now, boot_ms, backoff))
+        .map_or_else(|| due_by_ratio(log, &reach, backoff), Ok)?;
     Ok((due, reach))
 }
 
-fn share(reach: &Reach) -> Share {
+fn share(reach: &CleanablePrefix) -> Share {
     Share { dirty_bytes: reach.dirty_bytes, bytes: reach.bytes() }
 }
 
-fn old(effective: &Effective, reach: &Reach, now: &Now) -> Option<Due> {
+fn due_by_lag(effective: &Effective, reach: &CleanablePrefix, now: &Now) -> Option<Due> {
     let age_ms = now.age_ms(reach.dirty_since_ms?)?;
     let max_compaction_lag_ms = effective.max_compaction_lag_ms;
     (age_ms > max_compaction_lag_ms.value?).then_some(Due::Old { age_ms, max_compaction_lag_ms })
@@ -222,18 +222,18 @@ fn old(effective: &Effective, reach: &Reach, now: &Now) -> Option<Due> {
 
 /// Checks for expired tombstones. After a low-yield compaction they are batched for one retention period. Otherwise
 /// each hour's tombstones would cost a separate pass a day later.
-fn tombstones(log: &KeptLog, now: &Now, boot_ms: u64, respite: Option<&Respite>) -> Option<Due> {
+fn due_by_tombstones(log: &KeptLog, now: &Now, boot_ms: u64, backoff: Option<&LogBackoff>) -> Option<Due> {
     let delete_retention_ms = log.effective.delete_retention_ms;
     let (since_ms, retention_ms) = (log.cleaned.tombstones_ms, delete_retention_ms.value?);
     let age_ms = if since_ms == 0 { None } else { now.age_ms(since_ms) }?;
-    let waits = match respite {
-        Some(Respite::Fruitless { at_ms, .. }) => boot_ms.saturating_sub(*at_ms) <= retention_ms,
+    let waits = match backoff {
+        Some(LogBackoff::Fruitless { at_ms, .. }) => boot_ms.saturating_sub(*at_ms) <= retention_ms,
         _ => false,
     };
     (age_ms > retention_ms && !waits).then_some(Due::Tombstones { age_ms, delete_retention_ms })
 }
 
-fn dirty(log: &KeptLog, reach: &Reach, respite: Option<&Respite>) -> Result<Due, NotDue> {
+fn due_by_ratio(log: &KeptLog, reach: &CleanablePrefix, backoff: Option<&LogBackoff>) -> Result<Due, NotDue> {
     let (share, min_cleanable_dirty_ratio) = (share(reach), log.effective.min_cleanable_dirty_ratio);
     if share.dirty_bytes == 0 {
         return Err(NotDue::Clean { bar: reach.bar.clone() });
@@ -248,8 +248,8 @@ fn dirty(log: &KeptLog, reach: &Reach, respite: Option<&Respite>) -> Result<Due,
         let latest_ms = old.map(|(since_ms, lag_ms)| since_ms.saturating_add(lag_ms).saturating_add(1));
         return Err(NotDue::HardlyDirty { share, min_cleanable_dirty_ratio, latest_ms });
     }
-    match respite {
-        Some(Respite::Fruitless { dirty_bytes_min, .. }) if share.dirty_bytes < *dirty_bytes_min => {
+    match backoff {
+        Some(LogBackoff::Fruitless { dirty_bytes_min, .. }) if share.dirty_bytes < *dirty_bytes_min => {
             Err(NotDue::Fruitless { dirty_bytes: share.dirty_bytes, dirty_bytes_min: *dirty_bytes_min })
         }
         _ => Ok(Due::Dirty { share, min_cleanable_dirty_ratio }),
@@ -264,7 +264,7 @@ mod tests {
     use strandline::{Cleaned, RangeNumber, Topic};
 
     #[test]
-    fn cp_01_a_log_of_which_nothing_can_be_said_is_in_no_other_ones_way() {
+    fn cp_01_a_panicking_eligibility_check_does_not_block_other_logs() {
         let global = Global { cleanup: Cleanup::Compact, ..Global::default() };
         let log = |name| KeptLog {
             id: LogId { topic: Topic::new(name).expect("a name"), range: RangeNumber::default() },

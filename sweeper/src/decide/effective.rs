@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_prints_its_value_and_who_set_it() {
+    fn a_setting_prints_its_value_and_origin() {
         let shown = |value, origin| Setting { value, origin }.to_string();
         assert_eq!(shown(Some(3_600_000), Origin::Policy), "3600000 (policy)");
         assert_eq!(shown(None, Origin::Global), "off (global)");
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn unless_told_otherwise_nothing_expires_and_segments_roll_after_a_week() {
+    fn by_default_nothing_expires_and_segments_roll_after_a_week() {
         let effective = effective(None, &Policies::new(), &Global::default(), Some(5));
         assert_eq!(effective.max_age_ms, Setting { value: None, origin: Origin::Global });
         assert_eq!(effective.max_bytes, Setting { value: None, origin: Origin::Global });
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_is_read_back_with_its_value_and_who_set_it() {
+    fn every_field_prints_its_value_and_origin() {
         let policy = Policy {
             max_bytes: Bound::Off,
             cleanup: Some(Cleanup::CompactDelete),
@@ -333,17 +333,17 @@ mod tests {
             ..Policy::default()
         };
         let policies = Policies::from([(name_of("keyed"), policy)]);
-        let said = effective(Some("keyed"), &policies, &Global::default(), None).to_string();
+        let text = effective(Some("keyed"), &policies, &Global::default(), None).to_string();
         let expected = "max_age_ms off (global)\nmax_bytes off (policy)\nsegment_max_age_ms 604800000 (global)\n\
                         cleanup compact,delete (policy)\nmin_cleanable_dirty_ratio 0.25 (policy)\n\
                         min_compaction_lag_ms 0 (global)\nmax_compaction_lag_ms 7 (policy)\n\
                         delete_retention_ms 86400000 (global)\n";
-        assert_eq!(said, expected);
-        let said = effective(None, &policies, &Global::default(), None).to_string();
+        assert_eq!(text, expected);
+        let text = effective(None, &policies, &Global::default(), None).to_string();
         for line in
             ["cleanup delete (global)", "min_cleanable_dirty_ratio 0.5 (global)", "max_compaction_lag_ms off (global)"]
         {
-            assert!(said.lines().any(|found| found == line), "{line} in {said}");
+            assert!(text.lines().any(|found| found == line), "{line} in {text}");
         }
     }
 
@@ -371,12 +371,12 @@ mod tests {
             prop_assert_eq!(found.max_age_ms, Setting { value: backstop, origin: Origin::UnresolvedBackstop });
             prop_assert_eq!(found.max_bytes.value, None);
             prop_assert_eq!(found.segment_max_age_ms.value, None);
-            prop_assert!(!found.cleanup.value.compacts(), "what nobody asked for is not compacted away");
+            prop_assert!(!found.cleanup.value.compacts(), "an undefined policy does not compact");
         }
 
         /// The engine validates appends against the cleanup policy, so it must resolve the same one as compaction.
         #[test]
-        fn how_a_topic_is_cleaned_is_the_same_for_its_appends_and_for_the_sweep(
+        fn appends_and_the_sweeper_resolve_the_same_cleanup_policy(
             definitions in policies(), name in prop::option::of("[a-z]{1,3}"), global in prop::option::of(cleanup()),
         ) {
             let topic = Topic::new("t").expect("short");

@@ -114,7 +114,7 @@ pub(super) fn expired_under(
         let age = too_old(segment, now, effective.max_age_ms);
         let later = left.saturating_sub(segment.byte_size.into());
         let size = match rules {
-            RetentionRules::Kafka => above_floor(left, later.saturating_add(unsealed), effective.max_bytes),
+            RetentionRules::Kafka => too_big_for_kafka(left, later.saturating_add(unsealed), effective.max_bytes),
             _ => too_big(left, effective.max_bytes),
         };
         left = later;
@@ -140,7 +140,7 @@ fn too_big(left: u128, max_bytes: Setting) -> Option<SizeReason> {
 }
 
 /// Applies Kafka's size rule, under which the `remaining` bytes must still reach the limit.
-fn above_floor(sealed_bytes: u128, remaining: u128, limit: Setting) -> Option<SizeReason> {
-    let max_bytes = limit.value.filter(|floor| remaining >= u128::from(*floor))?;
+fn too_big_for_kafka(sealed_bytes: u128, remaining: u128, limit: Setting) -> Option<SizeReason> {
+    let max_bytes = limit.value.filter(|max| remaining >= u128::from(*max))?;
     Some(SizeReason { sealed_bytes, max_bytes, origin: limit.origin })
 }

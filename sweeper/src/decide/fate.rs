@@ -116,14 +116,14 @@ pub(super) fn fates_under<'a>(rules: RetentionRules, log: &'a KeptLog, now: &Now
 }
 
 /// The segments that one pin retains.
-pub(super) struct PinHolds<'a> {
+pub(super) struct PinnedSegments<'a> {
     pub(super) pin: &'a Pin,
     /// The index of the first retained segment.
     pub(super) start: usize,
     bytes: u128,
 }
 
-impl PinHolds<'_> {
+impl PinnedSegments<'_> {
     fn fate(&self, reasons: Reasons) -> Fate {
         let Pin { holder, bytes_max, .. } = self.pin;
         Fate::Pinned { holder: holder.clone(), bytes: self.bytes, bytes_max: *bytes_max, reasons }
@@ -133,7 +133,7 @@ impl PinHolds<'_> {
 /// Finds the pin that retains the most segments of `prefix`.
 ///
 /// A pin retains the newest segments up to its byte limit. Beyond the limit, the oldest are released first.
-pub(super) fn widest_pin<'a>(pins: &'a [Pin], prefix: &[&Segment]) -> Option<PinHolds<'a>> {
+pub(super) fn widest_pin<'a>(pins: &'a [Pin], prefix: &[&Segment]) -> Option<PinnedSegments<'a>> {
     let holds = pins.iter().filter_map(|pin| {
         let (mut start, mut bytes) = (prefix.len(), 0_u128);
         for (at, segment) in prefix.iter().enumerate().rev() {
@@ -143,7 +143,7 @@ pub(super) fn widest_pin<'a>(pins: &'a [Pin], prefix: &[&Segment]) -> Option<Pin
             }
             (start, bytes) = (at, with_it);
         }
-        (start < prefix.len()).then_some(PinHolds { pin, start, bytes })
+        (start < prefix.len()).then_some(PinnedSegments { pin, start, bytes })
     });
     holds.min_by_key(|holds| holds.start)
 }

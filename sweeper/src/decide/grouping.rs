@@ -35,8 +35,8 @@ pub fn first_group(segments: &[Segment], limits: &GroupLimits) -> Group {
     let mut group = Group { segments: 1, merges: false };
     for segment in segments.iter().take(limits.segments_max).skip(1) {
         let with_it = bytes.saturating_add(segment.byte_size);
-        let has_room = with_it <= limits.bytes_max && segment.end.since(first.base) <= u32::MAX.into();
-        if !has_room || segment.base != last.end || !last_at_most(first, segment, limits.lasts_at_most_ms) {
+        let fits = with_it <= limits.bytes_max && segment.end.since(first.base) <= u32::MAX.into();
+        if !fits || segment.base != last.end || !spans_at_most(first, segment, limits.lasts_at_most_ms) {
             break;
         }
         (last, bytes, largest) = (segment, with_it, largest.max(segment.byte_size));
@@ -46,8 +46,8 @@ pub fn first_group(segments: &[Segment], limits: &GroupLimits) -> Group {
     group
 }
 
-fn last_at_most(first: &Segment, last: &Segment, most_ms: Option<u64>) -> bool {
-    let Some(most_ms) = most_ms else { return true };
-    let lasted = first.known_opened_at_ms().zip(last.known_sealed_at_ms());
-    lasted.is_some_and(|(opened_at_ms, sealed_at_ms)| sealed_at_ms.saturating_sub(opened_at_ms) <= most_ms)
+fn spans_at_most(first: &Segment, last: &Segment, max_ms: Option<u64>) -> bool {
+    let Some(max_ms) = max_ms else { return true };
+    let span = first.known_opened_at_ms().zip(last.known_sealed_at_ms());
+    span.is_some_and(|(opened_at_ms, sealed_at_ms)| sealed_at_ms.saturating_sub(opened_at_ms) <= max_ms)
 }

@@ -5,14 +5,14 @@ use strandline::Offset;
 
 /// One entry, with 80 bits of the key's hash above its latest offset. The offset is stored relative to the map's start,
 /// plus one. Zero marks a free slot, so a large map costs only the pages that are written. No slot spans cache lines.
-type Place = u128;
+type Slot = u128;
 
-const PLACE_BYTES: u64 = size_of::<Place>() as u64;
+const SLOT_BYTES: u64 = size_of::<Slot>() as u64;
 const OFFSET_BITS: u32 = 48;
-const OFFSET_MASK: Place = (1 << OFFSET_BITS) - 1;
+const OFFSET_MASK: Slot = (1 << OFFSET_BITS) - 1;
 
 /// Limits the load factor to 3/4. In a fuller table, probing for an absent key takes too long.
-const PLACES_FOR_THREE: u64 = 4;
+const SLOTS_PER_THREE_KEYS: u64 = 4;
 
 /// A fixed-size map from key to latest offset.
 ///
@@ -20,7 +20,7 @@ const PLACES_FOR_THREE: u64 = 4;
 /// and producers cannot construct one without the secret.
 #[derive(Default)]
 pub struct KeyMap {
-    places: Vec<Place>,
+    slots: Vec<Slot>,
     from: Offset,
     keys: u64,
     keys_max: u64,
@@ -31,7 +31,7 @@ pub struct KeyMap {
 #[derive(Clone, Copy, Debug)]
 pub struct HashedKey {
     /// The hash bits that are stored in the slot.
-    mark: Place,
+    tag: Slot,
     /// The first slot to probe.
     home: usize,
 }
@@ -51,11 +51,11 @@ impl KeyMap {
     /// Creates a map sized for the offsets `from..to`, limited to `bytes_max`. It fits at least one key.
     #[must_use]
     pub fn new(bytes_max: u64, (from, to): (Offset, Offset), secret: &[u8; 16]) -> KeyMap {
-        let wanted = to.since(from).saturating_mul(PLACES_FOR_THREE).div_ceil(3);
-        let places = wanted.min(bytes_max.checked_div(PLACE_BYTES).unwrap_or_default()).max(2);
-        let keys_max = places.saturating_mul(3).checked_div(PLACES_FOR_THREE).unwrap_or_default().max(1);
-        let places = vec![Place::default(); usize::try_from(places).unwrap_or(usize::MAX)];
-        KeyMap { places, from, keys: 0, keys_max, hasher: SipHasher13::new_with_key(secret) }
+        let wanted = to.since(from).saturating_mul(SLOTS_PER_THREE_KEYS).div_ceil(3);
+        let slots = wanted.min(bytes_max.checked_div(SLOT_BYTES).unwrap_or_default()).max(2);
+        let keys_max = slots.saturating_mul(3).checked_div(SLOTS_PER_THREE_KEYS).unwrap_or_default().max(1);
+        let slots = vec![Slot::default(); usize::try_from(slots).unwrap_or(usize::MAX)];
+        KeyMap { slots, from, keys: 0, keys_max, hasher: SipHasher13::new_with_key(secret) }
     }
 
     /// Hashes a key for use with this map.
@@ -63,19 +63,19 @@ impl KeyMap {
     pub fn hash(&self, key: &[u8]) -> HashedKey {
         let hash = self.hasher.hash(key);
         // The upper half of the product maps the hash to any number of slots without a division.
-        let home = (u128::from(hash.h1).wrapping_mul(self.places.len() as u128) >> 64) as usize;
-        let mark = u128::from(hash.h2) << 64 | u128::from(hash.h1 as u16) << OFFSET_BITS;
-        HashedKey { mark, home }
+        let home = (u128::from(hash.h1).wrapping_mul(self.slots.len() as u128) >> 64) as usize;
+        let tag = u128::from(hash.h2) << 64 | u128::from(hash.h1 as u16) << OFFSET_BITS;
+        HashedKey { tag, home }
     }
 
     /// Prefetches the keys' slots, so that their cache misses overlap.
     pub fn fetch(&self, keys: impl Iterator<Item = HashedKey>) {
         // In a new map, each access is a page fault.
-        let places = keys
+        let slots = keys
             .inspect(strandline::cooperate::check_every(32))
-            .map(|key| self.places.get(key.home).copied().unwrap_or_default());
+            .map(|key| self.slots.get(key.home).copied().unwrap_or_default());
         // Keep the compiler from removing the loads.
-        std::hint::black_box(places.fold(0, |all, place| all ^ place));
+        std::hint::black_box(slots.fold(0, |all, slot| all ^ slot));
     }
 
     /// Records a key's offset and returns the superseded offset, if any.
@@ -83,14 +83,14 @@ impl KeyMap {
     /// # Errors
     /// [`MapIsFull`] if a new key does not fit, or the offset is too far from the map's start.
     pub fn note(&mut self, key: HashedKey, offset: Offset) -> Result<Option<Offset>, MapIsFull> {
-        let (at, has_room) = (self.find(key), self.keys < self.keys_max);
+        let (at, has_space) = (self.find(key), self.keys < self.keys_max);
         let next = u128::from(offset.since(self.from)).saturating_add(1);
-        let Some(place) = self.places.get_mut(at).filter(|_| next <= OFFSET_MASK) else { return Err(MapIsFull) };
-        let newest = *place & OFFSET_MASK;
-        if newest == 0 && !has_room {
+        let Some(slot) = self.slots.get_mut(at).filter(|_| next <= OFFSET_MASK) else { return Err(MapIsFull) };
+        let newest = *slot & OFFSET_MASK;
+        if newest == 0 && !has_space {
             return Err(MapIsFull);
         }
-        *place = key.mark | next.max(newest);
+        *slot = key.tag | next.max(newest);
         if newest == 0 {
             self.keys = self.keys.saturating_add(1);
             return Ok(None);
@@ -101,7 +101,7 @@ impl KeyMap {
     /// The latest recorded offset of a key.
     #[must_use]
     pub fn newest(&self, key: HashedKey) -> Option<Offset> {
-        self.offset(*self.places.get(self.find(key))? & OFFSET_MASK)
+        self.offset(*self.slots.get(self.find(key))? & OFFSET_MASK)
     }
 
     /// The number of keys.
@@ -119,22 +119,22 @@ impl KeyMap {
     /// Allocated bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        (self.places.capacity() as u64).saturating_mul(PLACE_BYTES)
+        (self.slots.capacity() as u64).saturating_mul(SLOT_BYTES)
     }
 
-    fn offset(&self, next: Place) -> Option<Offset> {
+    fn offset(&self, next: Slot) -> Option<Offset> {
         next.checked_sub(1).map(|since| self.from.plus(since as u64))
     }
 
     /// Returns the key's slot, or the free slot for it. Probing ends because the map always has a free slot.
     fn find(&self, key: HashedKey) -> usize {
         let mut at = key.home;
-        while let Some(&place) = self.places.get(at)
-            && place != 0
-            && place & !OFFSET_MASK != key.mark
+        while let Some(&slot) = self.slots.get(at)
+            && slot != 0
+            && slot & !OFFSET_MASK != key.tag
         {
             at = at.wrapping_add(1);
-            if at == self.places.len() {
+            if at == self.slots.len() {
                 at = 0;
             }
         }
@@ -148,21 +148,21 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::HashMap;
 
-    const WHEREVER: (Offset, Offset) = (Offset(7 << 50), Offset(u64::MAX));
+    const OFFSETS: (Offset, Offset) = (Offset(7 << 50), Offset(u64::MAX));
 
-    fn takes(map: &mut KeyMap, key: u64) -> bool {
+    fn inserts(map: &mut KeyMap, key: u64) -> bool {
         let hashed = map.hash(&key.to_le_bytes());
         map.note(hashed, map.from.plus(key)).is_ok()
     }
 
     proptest! {
         #[test]
-        fn a_map_says_of_each_key_what_was_noted_last_and_refuses_only_new_ones_when_it_is_full(
+        fn a_map_returns_the_latest_offset_and_rejects_only_new_keys_when_full(
             notes in prop::collection::vec((0..40_u32, 0..1_000_u64), 0..200), bytes_max in 0..2_000_u64, secret in any::<[u8; 16]>(),
         ) {
-            let (mut map, mut model) = (KeyMap::new(bytes_max, WHEREVER, &secret), HashMap::new());
+            let (mut map, mut model) = (KeyMap::new(bytes_max, OFFSETS, &secret), HashMap::new());
             for (key, offset) in notes {
-                let (offset, has_room) = (WHEREVER.0.plus(offset), (model.len() as u64) < map.keys_max());
+                let (offset, has_space) = (OFFSETS.0.plus(offset), (model.len() as u64) < map.keys_max());
                 let hashed = map.hash(&key.to_le_bytes());
                 let noted = map.note(hashed, offset);
                 match model.get_mut(&key) {
@@ -170,7 +170,7 @@ mod tests {
                         prop_assert_eq!(noted, Ok((offset != *newest).then_some(offset.min(*newest))));
                         *newest = offset.max(*newest);
                     }
-                    None if has_room => {
+                    None if has_space => {
                         prop_assert_eq!(noted, Ok(None));
                         model.insert(key, offset);
                     }
@@ -187,8 +187,8 @@ mod tests {
 
     #[test]
     fn cp_03_a_map_takes_no_more_than_its_bytes_however_many_keys_come() {
-        let mut map = KeyMap::new(1 << 20, WHEREVER, &[7; 16]);
-        let taken = (0..10_000_000_u64).filter(|key| takes(&mut map, *key)).count() as u64;
+        let mut map = KeyMap::new(1 << 20, OFFSETS, &[7; 16]);
+        let taken = (0..10_000_000_u64).filter(|key| inserts(&mut map, *key)).count() as u64;
         assert!(map.bytes() <= 1 << 20, "{} bytes", map.bytes());
         assert_eq!((taken, map.keys()), (map.keys_max(), map.keys_max()));
         assert!(taken > 49_000, "{taken} keys in a MiB");
@@ -198,13 +198,13 @@ mod tests {
     fn a_map_for_few_keys_is_small_and_holds_them_all() {
         for keys in 1..100_u64 {
             let mut map = KeyMap::new(1 << 20, (Offset(3), Offset(3 + keys)), &[7; 16]);
-            assert!((0..keys).all(|key| takes(&mut map, key)), "{keys} keys");
+            assert!((0..keys).all(|key| inserts(&mut map, key)), "{keys} keys");
             assert!(map.bytes() <= (keys + 2) * 22 + 16, "{} bytes for {keys} keys", map.bytes());
         }
     }
 
     #[test]
-    fn a_record_that_lies_too_far_from_the_first_ends_the_map_and_is_the_first_of_the_next() {
+    fn an_offset_too_far_from_the_start_needs_a_new_map() {
         let far = Offset(1 << 60);
         for (from, noted) in [(Offset(0), Err(MapIsFull)), (far, Ok(None))] {
             let mut map = KeyMap::new(1 << 10, (from, Offset(u64::MAX)), &[7; 16]);

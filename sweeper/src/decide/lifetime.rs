@@ -4,10 +4,10 @@ use super::clock::Now;
 use super::compaction::{Due, NotDue, judge};
 use super::effective::Effective;
 use super::fate::{Fate, fates_under};
-use super::respite::Respite;
+use super::respite::LogBackoff;
 use super::roll::{Roll, roll_age_ms, rolls_at};
 use super::segment::{KeptLog, Segment, State};
-use super::warning::{Rhythm, Warning, warnings};
+use super::warning::{WriteRate, Warning, warnings};
 use std::fmt;
 use strandline::LogId;
 use strandline::cooperate::yield_every;
@@ -138,8 +138,8 @@ pub fn record_lives_at_most_ms(effective: &Effective, schedule: &Schedule) -> Op
 
 /// Explains each segment of a log and checks its policy for likely mistakes.
 #[must_use]
-pub fn explain_log(log: &KeptLog, now: &Now, schedule: &Schedule, rhythm: Option<Rhythm>) -> LogExplained {
-    explain_under(RetentionRules::default(), log, now, schedule, rhythm)
+pub fn explain_log(log: &KeptLog, now: &Now, schedule: &Schedule, write_rate: Option<WriteRate>) -> LogExplained {
+    explain_under(RetentionRules::default(), log, now, schedule, write_rate)
 }
 
 pub(crate) fn explain_under(
@@ -147,14 +147,14 @@ pub(crate) fn explain_under(
     log: &KeptLog,
     now: &Now,
     schedule: &Schedule,
-    rhythm: Option<Rhythm>,
+    write_rate: Option<WriteRate>,
 ) -> LogExplained {
     let mut before = Window { earliest_ms: Some(0), latest_ms: Some(0) };
     let mut segments = Vec::with_capacity(log.segments.len());
     for (segment, fate) in fates_under(rules, log, now).into_iter().inspect(yield_every(512)) {
         let pinning = log.pins.iter().filter(|pin| segment.end > pin.from);
         let pins: Vec<_> = pinning.map(|pin| (pin.holder.clone(), pin.bytes_max)).collect();
-        let mut own = alone(segment, &fate, log, now, schedule);
+        let mut own = own_window(segment, &fate, log, now, schedule);
         if !pins.is_empty() {
             own.latest_ms = None;
         }
@@ -175,7 +175,7 @@ pub(crate) fn explain_under(
         record_lives_at_most_ms: record_lives_at_most_ms(&log.effective, schedule),
         segments,
         compaction: explain_compaction(log, now, 0, None),
-        warnings: warnings(&log.effective, rhythm),
+        warnings: warnings(&log.effective, write_rate),
     }
 }
 
@@ -185,9 +185,9 @@ pub fn explain_compaction(
     log: &KeptLog,
     now: &Now,
     boot_ms: u64,
-    respite: Option<Respite>,
+    backoff: Option<LogBackoff>,
 ) -> Option<Result<Due, NotDue>> {
-    let judged = || judge(log, now, boot_ms, respite.as_ref()).map(|(due, _)| due);
+    let judged = || judge(log, now, boot_ms, backoff.as_ref()).map(|(due, _)| due);
     log.effective.cleanup.value.compacts().then(judged)
 }
 
@@ -198,7 +198,7 @@ pub fn explain_segment(log: &KeptLog, seq: Seq, now: &Now, schedule: &Schedule) 
 }
 
 /// When a segment could expire, ignoring older segments.
-fn alone(segment: &Segment, fate: &Fate, log: &KeptLog, now: &Now, schedule: &Schedule) -> Window {
+fn own_window(segment: &Segment, fate: &Fate, log: &KeptLog, now: &Now, schedule: &Schedule) -> Window {
     let effective = &log.effective;
     if !effective.cleanup.value.deletes() {
         return Window { earliest_ms: None, latest_ms: None };

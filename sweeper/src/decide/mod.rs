@@ -38,8 +38,8 @@ mod tiering;
 mod warning;
 
 pub use attempts::Attempts;
-pub use authority::{Aborted, Answers, AuthorityError, Explained, Inquiry, Standing, Unexplained, explain};
-pub use candidates::{AGE_MIN_MS, Authority, Candidate, Candidates, Reported, Survey, TRACKED_MAX, candidates};
+pub use authority::{Aborted, LookupResponses, AuthorityError, Explained, LookupRequest, Standing, Unexplained, explain};
+pub use candidates::{AGE_MIN_MS, Authority, Candidate, Candidates, Reported, ScanContext, TRACKED_MAX, candidates};
 pub use clock::{CLOCK_TOLERANCE_MS, ClockGuard, Hold, Now, RESTART_GAP_MS, RESTART_GRACE_MS, Reading};
 pub use compaction::{Choice, Chosen, Due, NotDue, Share, choose, judge};
 pub use effective::{Effective, Global, Origin, Policies, Resolution, Setting, effective, unresolved_policies};
@@ -58,8 +58,8 @@ pub use mapping::Mapping;
 pub use mode::{Mode, ModeError};
 pub(crate) use plan::plan_under;
 pub use plan::{Caps, Held, HeldBy, Plan, Planned, Turn, plan};
-pub use reach::{Bar, Reach};
-pub use respite::{Gain, Respite, Respites};
+pub use reach::{StopReason, CleanablePrefix};
+pub use respite::{Gain, LogBackoff, LogBackoffs};
 pub use review::{
     Brake, HeldOrphan, READY_MAX, Ready, Review, ReviewLimits, SHARE_READY_MIN, Sighting, Sightings, WhyHeld, review,
 };
@@ -67,10 +67,18 @@ pub(crate) use review::{Pace, review_paced};
 pub use roll::{
     Roll, SEGMENT_MAX_AGE_FLOOR_MS, STAMP_AHEAD_MAX_MS, StampAhead, roll_timer_ms, rolls_by_age, stamp_ahead,
 };
-pub use seen::Foreseen;
+pub use seen::Prediction;
 pub use segment::{KeptLog, Pin, Segment, State};
 pub use strandline::Cleanup;
 pub use survivors::{BatchSpan, Survivors, Terms, Verdict};
 pub(crate) use tiering::{Leftover, LeftoverSightings, TieredLog, TieredSegment};
 pub(crate) use warning::SEGMENTS_A_DAY_MAX;
-pub use warning::{Rhythm, Warning, warnings};
+pub use warning::{WriteRate, Warning, warnings};
+
+// Names from earlier releases.
+pub use authority::{LookupRequest as Inquiry, LookupResponses as Answers};
+pub use candidates::ScanContext as Survey;
+pub use reach::{CleanablePrefix as Reach, StopReason as Bar};
+pub use respite::{LogBackoff as Respite, LogBackoffs as Respites};
+pub use seen::Prediction as Foreseen;
+pub use warning::WriteRate as Rhythm;

@@ -61,7 +61,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn exactly_three_words_are_a_mode(asked in "(delete|report|off|Delete|OFF| off|false|)[a-z ]{0,2}") {
+        fn only_the_three_mode_names_parse(asked in "(delete|report|off|Delete|OFF| off|false|)[a-z ]{0,2}") {
             let is_mode = ["delete", "report", "off"].contains(&asked.as_str());
             match asked.parse::<Mode>() {
                 Ok(mode) => prop_assert!(is_mode && mode.to_string() == asked),

@@ -161,7 +161,7 @@ pub(crate) fn plan_under(
     queues.rotate_left(next.unwrap_or_default());
     let last = grant(&mut queues, caps);
     for queue in &queues {
-        settle(queue, caps, &mut plan);
+        apply_grants(queue, caps, &mut plan);
     }
     if plan.held.iter().any(|held| matches!(held.by, HeldBy::PassCap(_))) {
         plan.turn.served_last = last.or(plan.turn.served_last);
@@ -217,7 +217,7 @@ fn grant(queues: &mut [Queue<'_>], caps: &Caps) -> Option<LogId> {
     }
 }
 
-fn settle(queue: &Queue<'_>, caps: &Caps, plan: &mut Plan) {
+fn apply_grants(queue: &Queue<'_>, caps: &Caps, plan: &mut Plan) {
     for (at, (segment, reasons)) in queue.due.iter().enumerate() {
         let (id, byte_size) = (SegmentId { log: queue.log.id.clone(), seq: segment.seq }, segment.byte_size);
         if at < queue.granted {

@@ -8,7 +8,7 @@ use strandline::Offset;
 
 /// The prefix of a log that is eligible for compaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reach {
+pub struct CleanablePrefix {
     /// The segments, oldest first.
     pub segments: Vec<Segment>,
     /// Logical bytes of those that were compacted before.
@@ -18,12 +18,12 @@ pub struct Reach {
     /// When the oldest dirty record was written, in Unix ms, if known.
     pub dirty_since_ms: Option<u64>,
     /// Why the next segment, if any, is not eligible.
-    pub bar: Option<Bar>,
+    pub bar: Option<StopReason>,
 }
 
 /// Why compaction stops before a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Bar {
+pub enum StopReason {
     /// It is not sealed.
     NotSealed(State),
     /// It was sealed too recently.
@@ -46,45 +46,45 @@ pub enum Bar {
     Held(Offset),
 }
 
-impl fmt::Display for Bar {
+impl fmt::Display for StopReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Bar::NotSealed(state) => write!(f, "the next segment is {state}, and only sealed ones are compacted"),
-            Bar::Young { age_ms, min_compaction_lag_ms } => write!(
+            StopReason::NotSealed(state) => write!(f, "the next segment is {state}, and only sealed ones are compacted"),
+            StopReason::Young { age_ms, min_compaction_lag_ms } => write!(
                 f,
                 "the next segment was sealed {age_ms} ms ago, less than min_compaction_lag_ms {min_compaction_lag_ms}"
             ),
-            Bar::SealTimeUnknown => f.write_str("the next segment's seal time is unknown"),
-            Bar::ClockHeld(hold) => hold.fmt(f),
-            Bar::Pinned { holder } => write!(f, "the next segment is pinned by {holder}"),
-            Bar::Held(from) => {
+            StopReason::SealTimeUnknown => f.write_str("the next segment's seal time is unknown"),
+            StopReason::ClockHeld(hold) => hold.fmt(f),
+            StopReason::Pinned { holder } => write!(f, "the next segment is pinned by {holder}"),
+            StopReason::Held(from) => {
                 write!(f, "the next segment is pinned by Log::pin from offset {from}")
             }
         }
     }
 }
 
-impl Reach {
+impl CleanablePrefix {
     /// Finds the eligible prefix of a log.
     #[must_use]
-    pub fn of(log: &KeptLog, min_compaction_lag_ms: u64, now: &Now) -> Reach {
+    pub fn of(log: &KeptLog, min_compaction_lag_ms: u64, now: &Now) -> CleanablePrefix {
         let is_done = |segment: &&Segment| matches!(segment.state, State::Sealed | State::Damaged);
         let sealed = log.segments.iter().take_while(is_done);
         let sealed: Vec<&Segment> = sealed.collect();
         let pin = widest_pin(&log.pins, &sealed);
         let pinned_from = pin.as_ref().map_or(usize::MAX, |pin| pin.start);
-        let mut reach = Reach { segments: Vec::new(), clean_bytes: 0, dirty_bytes: 0, dirty_since_ms: None, bar: None };
+        let mut reach = CleanablePrefix { segments: Vec::new(), clean_bytes: 0, dirty_bytes: 0, dirty_since_ms: None, bar: None };
         for (at, segment) in log.segments.iter().enumerate() {
             let is_dirty = segment.end > log.cleaned.to;
             let held_from = log.held_from.filter(|from| *from < segment.end);
             reach.bar = match (segment.state, &pin) {
-                (State::Sealed | State::Damaged, _) if held_from.is_some() => held_from.map(Bar::Held),
+                (State::Sealed | State::Damaged, _) if held_from.is_some() => held_from.map(StopReason::Held),
                 (State::Sealed | State::Damaged, Some(pin)) if at >= pinned_from => {
-                    Some(Bar::Pinned { holder: pin.pin.holder.clone() })
+                    Some(StopReason::Pinned { holder: pin.pin.holder.clone() })
                 }
                 (State::Sealed, _) if is_dirty => young(segment, min_compaction_lag_ms, now),
                 (State::Sealed | State::Damaged, _) => None,
-                (other, _) => Some(Bar::NotSealed(other)),
+                (other, _) => Some(StopReason::NotSealed(other)),
             };
             if reach.bar.is_some() {
                 break;
@@ -123,14 +123,14 @@ impl Reach {
     }
 }
 
-fn young(segment: &Segment, min_compaction_lag_ms: u64, now: &Now) -> Option<Bar> {
+fn young(segment: &Segment, min_compaction_lag_ms: u64, now: &Now) -> Option<StopReason> {
     if min_compaction_lag_ms == 0 {
         return None; // Without a minimum lag, the age is irrelevant.
     }
-    let Some(sealed_at_ms) = segment.known_sealed_at_ms() else { return Some(Bar::SealTimeUnknown) };
+    let Some(sealed_at_ms) = segment.known_sealed_at_ms() else { return Some(StopReason::SealTimeUnknown) };
     match (now.held, now.age_ms(sealed_at_ms)) {
-        (Some(hold), _) => Some(Bar::ClockHeld(hold)),
-        (None, Some(age_ms)) if age_ms < min_compaction_lag_ms => Some(Bar::Young { age_ms, min_compaction_lag_ms }),
+        (Some(hold), _) => Some(StopReason::ClockHeld(hold)),
+        (None, Some(age_ms)) if age_ms < min_compaction_lag_ms => Some(StopReason::Young { age_ms, min_compaction_lag_ms }),
         (None, _) => None,
     }
 }

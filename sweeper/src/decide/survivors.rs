@@ -4,10 +4,10 @@
 //! batch with the time, and a pass after `delete_retention_ms` removes it. A tombstone after skipped data is never
 //! stamped, because removing it could resurrect a value.
 
-use super::announced::Announced;
+use super::announced::PrefetchQueue;
 use super::clock::Now;
 use super::key_map::KeyMap;
-use super::seen::{Foreseen, Seen};
+use super::seen::{Prediction, SegmentScans};
 use strandline::{Cleaned, Offset};
 
 /// The time inputs of a compaction.
@@ -45,31 +45,31 @@ pub enum Verdict {
 #[derive(Debug)]
 pub struct Survivors {
     keys: KeyMap,
-    announced: Announced,
-    seen: Seen,
+    prefetch: PrefetchQueue,
+    scans: SegmentScans,
     before: Cleaned,
     terms: Terms,
     /// The exclusive end of the mapped offsets.
     end: Offset,
     /// The first offset of skipped data, which may hold an older value of any key.
-    passed_over: Option<Offset>,
+    skipped_from: Option<Offset>,
 }
 
 impl Survivors {
     pub(super) fn new(
-        (keys, seen): (KeyMap, Seen),
+        (keys, scans): (KeyMap, SegmentScans),
         before: Cleaned,
         terms: Terms,
         end: Offset,
-        passed_over: Option<Offset>,
+        skipped_from: Option<Offset>,
     ) -> Survivors {
-        Survivors { keys, announced: Announced::default(), seen, before, terms, end, passed_over }
+        Survivors { keys, prefetch: PrefetchQueue::default(), scans, before, terms, end, skipped_from }
     }
 
     /// Marks the data at `from` as skipped. Later tombstones are neither stamped nor removed.
     pub fn pass_over(&mut self, from: Offset) {
-        self.announced.forget();
-        self.passed_over = Some(self.passed_over.map_or(from, |lower| lower.min(from)));
+        self.prefetch.clear();
+        self.skipped_from = Some(self.skipped_from.map_or(from, |lower| lower.min(from)));
     }
 
     /// Advances the time during a long pass.
@@ -85,27 +85,27 @@ impl Survivors {
 
     /// Predicts the effect on the segment `base..end` without reading it, if possible.
     #[must_use]
-    pub fn foresee(&self, base: Offset, end: Offset) -> Option<Foreseen> {
-        self.seen.foresee(base, end)
+    pub fn foresee(&self, base: Offset, end: Offset) -> Option<Prediction> {
+        self.scans.foresee(base, end)
     }
 
     /// Queues a key of the next batch for prefetching.
     pub fn announce(&mut self, key: Option<&[u8]>, offset: Offset) {
         if let Some(key) = key.filter(|_| offset < self.end) {
-            self.announced.add(&self.keys, offset, key);
+            self.prefetch.add(&self.keys, offset, key);
         }
     }
 
     /// Prefetches the queued keys.
     pub fn begin_batch(&mut self) {
-        self.announced.begin(&self.keys);
+        self.prefetch.begin(&self.keys);
     }
 
     /// Decides one record of `batch`.
     #[must_use]
     pub fn verdict(&self, batch: &BatchSpan, offset: Offset, key: Option<&[u8]>, is_tombstone: bool) -> Verdict {
         let Some(key) = key.filter(|_| offset < self.end) else { return Verdict::Stays };
-        let key = self.announced.hash(&self.keys, offset, key);
+        let key = self.prefetch.hash(&self.keys, offset, key);
         if self.keys.newest(key).is_some_and(|newest| newest > offset) {
             return Verdict::Superseded;
         }
@@ -126,15 +126,15 @@ impl Survivors {
         if self.is_clean_below(batch) { self.horizon_ms(batch).max(1) } else { 0 }
     }
 
-    /// The new checkpoint. `seen_to` is the end of the eligible segments, and `tombstones_ms` the oldest nonzero
+    /// The new checkpoint. `eligible_end` is the end of the eligible segments, and `tombstones_ms` the oldest nonzero
     /// [`Survivors::waits_since_ms`].
     #[must_use]
-    pub fn cleaned(&self, seen_to: Offset, tombstones_ms: u64) -> Cleaned {
+    pub fn cleaned(&self, eligible_end: Offset, tombstones_ms: u64) -> Cleaned {
         let to = self.end.max(self.before.to);
         // This pass did not scan the tombstones up to the previous checkpoint, so keep their time.
-        let unseen_ms = if self.end.min(seen_to) < to { self.before.tombstones_ms } else { 0 };
-        let known = [tombstones_ms, unseen_ms].into_iter().filter(|ms| *ms != 0);
-        let map_from = self.passed_over.map_or(self.end, |from| from.min(self.end));
+        let unscanned_ms = if self.end.min(eligible_end) < to { self.before.tombstones_ms } else { 0 };
+        let known = [tombstones_ms, unscanned_ms].into_iter().filter(|ms| *ms != 0);
+        let map_from = self.skipped_from.map_or(self.end, |from| from.min(self.end));
         Cleaned { to, map_from, tombstones_ms: known.min().unwrap_or_default() }
     }
 
@@ -150,6 +150,6 @@ impl Survivors {
     }
 
     fn is_above_gap(&self, batch: &BatchSpan) -> bool {
-        self.passed_over.is_some_and(|from| batch.end > from)
+        self.skipped_from.is_some_and(|from| batch.end > from)
     }
 }

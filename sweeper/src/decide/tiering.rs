@@ -65,9 +65,9 @@ impl TieredLog {
                 continue;
             }
             local_bytes = local_bytes.saturating_add(segment.bytes);
-            let is_large = local_max_bytes.is_some_and(|most| most == 0 || local_bytes > most);
+            let is_large = local_max_bytes.is_some_and(|max| max == 0 || local_bytes > max);
             let is_old =
-                local_max_age_ms.is_some_and(|most| most == 0 || now.age_ms(segment.sealed_at_ms) > Some(most));
+                local_max_age_ms.is_some_and(|max| max == 0 || now.age_ms(segment.sealed_at_ms) > Some(max));
             if segment.location == Location::Both && segment.is_cataloged && (is_large || is_old || is_short_of_space) {
                 due.push(index);
             }
@@ -83,13 +83,13 @@ impl TieredLog {
 
     /// The time until the active segment must be sealed.
     pub fn seal_in_ms(&self, now: &Now) -> Option<u64> {
-        let most_ms = if self.is_copied {
+        let max_ms = if self.is_copied {
             // Small segments pile up until the log is next compacted, so each makes the next one wait longer.
             (self.segments.len() as u64).saturating_mul(COPY_AGE_STEP_MS).clamp(COPY_AGE_MIN_MS, COPY_AGE_MAX_MS)
         } else {
             self.tiering.local_max_age_ms.filter(|_| self.tiering.is_enabled)?.max(SEGMENT_MAX_AGE_FLOOR_MS)
         };
-        Some(most_ms.saturating_add(1).saturating_sub(now.age_ms(self.active_since_ms?)?))
+        Some(max_ms.saturating_add(1).saturating_sub(now.age_ms(self.active_since_ms?)?))
     }
 }
 
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn leftovers_pass_the_age_the_sightings_the_hold_the_breaker_and_the_cap() {
+    fn leftover_deletion_respects_age_sightings_hold_breaker_and_cap() {
         let found = |count: usize, modified_ms| {
             BTreeMap::from_iter(
                 (0..count).map(|name| (name.to_string(), Leftover { keys: vec![name.to_string()], modified_ms })),

@@ -8,12 +8,12 @@ use std::fmt;
 /// A log that creates more segments per day causes a warning.
 pub(crate) const SEGMENTS_A_DAY_MAX: u64 = 100;
 /// The minimum appends per segment, and the maximum ratio of retention to roll age that counts as short retention.
-const WELL_ABOVE: u64 = 10;
+const MARGIN_FACTOR: u64 = 10;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// A log's write rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rhythm {
+pub struct WriteRate {
     /// Appends in a day.
     pub appends_per_day: u64,
     /// Bytes in a day.
@@ -22,7 +22,7 @@ pub struct Rhythm {
     pub segment_bytes: u64,
 }
 
-impl Rhythm {
+impl WriteRate {
     /// Estimates the segments created per day, by size or by age.
     #[must_use]
     pub fn segments_per_day(&self, segment_max_age_ms: Option<u64>) -> u64 {
@@ -95,7 +95,7 @@ impl fmt::Display for Warning {
 
 /// Checks a policy for likely mistakes, using the write rate if known.
 #[must_use]
-pub fn warnings(effective: &Effective, rhythm: Option<Rhythm>) -> Vec<Warning> {
+pub fn warnings(effective: &Effective, write_rate: Option<WriteRate>) -> Vec<Warning> {
     if effective.resolution == Resolution::Unresolved {
         return vec![Warning::Unresolved];
     }
@@ -110,21 +110,21 @@ pub fn warnings(effective: &Effective, rhythm: Option<Rhythm>) -> Vec<Warning> {
         }
         _ => {}
     }
-    found.extend(rhythm.into_iter().flat_map(|rhythm| of_rhythm(rhythm, roll, age)));
+    found.extend(write_rate.into_iter().flat_map(|write_rate| write_rate_warnings(write_rate, roll, age)));
     found
 }
 
-fn of_rhythm(rhythm: Rhythm, roll: Option<u64>, age: Option<u64>) -> Vec<Warning> {
+fn write_rate_warnings(write_rate: WriteRate, roll: Option<u64>, age: Option<u64>) -> Vec<Warning> {
     let mut found = Vec::new();
-    let write_every_ms = DAY_MS.checked_div(rhythm.appends_per_day);
+    let write_every_ms = DAY_MS.checked_div(write_rate.appends_per_day);
     if let (Some(segment_max_age_ms), Some(write_every_ms)) = (roll, write_every_ms) {
         // Short retention deletes small segments as fast as they are created.
-        let is_short = age.is_some_and(|age| age <= segment_max_age_ms.saturating_mul(WELL_ABOVE));
-        if segment_max_age_ms < write_every_ms.saturating_mul(WELL_ABOVE) && !is_short {
+        let is_short = age.is_some_and(|age| age <= segment_max_age_ms.saturating_mul(MARGIN_FACTOR));
+        if segment_max_age_ms < write_every_ms.saturating_mul(MARGIN_FACTOR) && !is_short {
             found.push(Warning::RollNearWriteRhythm { segment_max_age_ms, write_every_ms });
         }
     }
-    let per_day = rhythm.segments_per_day(roll);
+    let per_day = write_rate.segments_per_day(roll);
     if per_day > SEGMENTS_A_DAY_MAX {
         let days = |age_ms: u64| u128::from(age_ms).div_ceil(DAY_MS.into());
         let kept = age.map(|age_ms| u128::from(per_day).saturating_mul(days(age_ms)));

@@ -1,6 +1,6 @@
 //! Asks the application's segment registry, if there is one, whether segments may be deleted.
 
-use super::authority::{ask, no_answer};
+use super::authority::{lookup, request_failed};
 use super::deregistration::Deregistration;
 use super::reply::Refused;
 use crate::decide::{AuthorityError, Planned, Standing};
@@ -9,36 +9,36 @@ use std::time::Instant;
 use strandline::Store;
 use strandline::id::SegmentId;
 
-const ASKED_AT_ONCE: usize = 256;
+const LOOKUP_BATCH: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Approval {
     /// There is no registry, so no approval is needed.
-    Own,
+    NotNeeded,
     /// The registry's responses.
-    Host(HashMap<SegmentId, Standing>),
+    Responses(HashMap<SegmentId, Standing>),
     /// The lookup failed or timed out.
-    Silent(AuthorityError),
+    Failed(AuthorityError),
 }
 
 impl Approval {
-    pub(crate) fn ask(store: &Store, segments: &[SegmentId], deadline: Instant) -> Approval {
+    pub(crate) fn request(store: &Store, segments: &[SegmentId], deadline: Instant) -> Approval {
         let mut standings = HashMap::new();
-        for page in segments.chunks(ASKED_AT_ONCE) {
-            match ask(store, page, deadline) {
-                Ok(Some(answers)) => standings.extend(answers),
-                Ok(None) => return Approval::Own,
-                Err(error) => return Approval::Silent(error),
+        for page in segments.chunks(LOOKUP_BATCH) {
+            match lookup(store, page, deadline) {
+                Ok(Some(responses)) => standings.extend(responses),
+                Ok(None) => return Approval::NotNeeded,
+                Err(error) => return Approval::Failed(error),
             }
         }
-        Approval::Host(standings)
+        Approval::Responses(standings)
     }
 
-    /// Deregisters the segments in `going` that the registry still lists.
-    pub(crate) fn forget(&self, store: &Store, going: &[Planned], deadline: Instant) -> Deregistration {
-        let Approval::Host(standings) = self else { return Deregistration::default() };
-        let going = going.iter().map(|planned| &planned.segment);
-        let known = going.filter(|segment| standings.get(segment) == Some(&Standing::Known));
+    /// Deregisters the segments in `expiring` that the registry still lists.
+    pub(crate) fn deregister(&self, store: &Store, expiring: &[Planned], deadline: Instant) -> Deregistration {
+        let Approval::Responses(standings) = self else { return Deregistration::default() };
+        let expiring = expiring.iter().map(|planned| &planned.segment);
+        let known = expiring.filter(|segment| standings.get(segment) == Some(&Standing::Known));
         Deregistration::of(store, known.cloned().collect(), deadline)
     }
 
@@ -46,17 +46,17 @@ impl Approval {
     ///
     /// # Errors
     /// It is migrating, misplaced or unroutable, or the registry did not respond.
-    pub(crate) fn to(&self, segment: &SegmentId) -> Result<(), Refused> {
+    pub(crate) fn check(&self, segment: &SegmentId) -> Result<(), Refused> {
         let standings = match self {
-            Approval::Own => return Ok(()),
-            Approval::Silent(error) => return Err(Refused::Silent(error.clone())),
-            Approval::Host(standings) => standings,
+            Approval::NotNeeded => return Ok(()),
+            Approval::Failed(error) => return Err(Refused::Silent(error.clone())),
+            Approval::Responses(standings) => standings,
         };
         match standings.get(segment) {
             // An interrupted pass may have deregistered it already.
             Some(Standing::Known | Standing::Unknown) => Ok(()),
             Some(other) => Err(Refused::Standing(*other)),
-            None => Err(Refused::Silent(no_answer("the response omitted the segment"))),
+            None => Err(Refused::Silent(request_failed("the response omitted the segment"))),
         }
     }
 }

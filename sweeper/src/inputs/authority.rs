@@ -8,53 +8,53 @@ use strandline::id::SegmentId;
 use strandline::pending::Pending;
 use strandline::{Forgotten, Store};
 
-pub(crate) struct HostAuthority<'a> {
+pub(crate) struct RegistryClient<'a> {
     pub(crate) store: &'a Store,
     pub(crate) deadline: Instant,
     pub(crate) at_once: usize,
 }
 
-impl HostAuthority<'_> {
+impl RegistryClient<'_> {
     pub(crate) fn standings(&self, page: &[SegmentId]) -> Result<Vec<(SegmentId, Standing)>, AuthorityError> {
-        let answered = ask(self.store, page, self.deadline)?;
-        answered.ok_or_else(|| no_answer("the application stopped providing a segment list"))
+        let received = lookup(self.store, page, self.deadline)?;
+        received.ok_or_else(|| request_failed("the application stopped providing a segment list"))
     }
 }
 
 /// Looks segments up. Returns `None` if there is no registry.
-pub(crate) fn ask(
+pub(crate) fn lookup(
     store: &Store,
     page: &[SegmentId],
     deadline: Instant,
 ) -> Result<Option<Vec<(SegmentId, Standing)>>, AuthorityError> {
-    answer_of(store.ask_host(page), deadline)
+    await_response(store.ask_host(page), deadline)
 }
 
 /// Deregisters segments. Returns `None` if there is no registry.
-pub(crate) fn forget(
+pub(crate) fn deregister(
     store: &Store,
     page: &[SegmentId],
     deadline: Instant,
 ) -> Result<Option<Vec<(SegmentId, Forgotten)>>, AuthorityError> {
-    answer_of(store.have_host_forget(page), deadline)
+    await_response(store.have_host_forget(page), deadline)
 }
 
-fn answer_of<T: Send + 'static, E: Display + Send + 'static>(
+fn await_response<T: Send + 'static, E: Display + Send + 'static>(
     pending: Option<Pending<Result<Option<T>, E>>>,
     deadline: Instant,
 ) -> Result<Option<T>, AuthorityError> {
     let Some(pending) = pending else { return Ok(None) };
-    let (give, given) = sync_channel(1);
+    let (sender, receiver) = sync_channel(1);
     // A late response is dropped.
-    pending.on_ready(move |answer| drop(give.try_send(answer)));
-    let answer =
-        given.recv_timeout(deadline.saturating_duration_since(Instant::now())).map_err(|error| match error {
-            RecvTimeoutError::Timeout => no_answer("timed out"),
-            RecvTimeoutError::Disconnected => no_answer("the request was dropped"),
+    pending.on_ready(move |response| drop(sender.try_send(response)));
+    let response =
+        receiver.recv_timeout(deadline.saturating_duration_since(Instant::now())).map_err(|error| match error {
+            RecvTimeoutError::Timeout => request_failed("timed out"),
+            RecvTimeoutError::Disconnected => request_failed("the request was dropped"),
         })?;
-    answer.map_err(|failed| no_answer(failed.to_string()))
+    response.map_err(|failed| request_failed(failed.to_string()))
 }
 
-pub(crate) fn no_answer(reason: impl Into<String>) -> AuthorityError {
+pub(crate) fn request_failed(reason: impl Into<String>) -> AuthorityError {
     AuthorityError { reason: reason.into() }
 }

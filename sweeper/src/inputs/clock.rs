@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn looking_at_a_clock_remembers_nothing_and_what_is_confirmed_is_confirmed_for_all() {
+    fn look_has_no_side_effects_and_a_confirmation_applies_to_all_clones() {
         let opened = Reading { wall_ms: 1_700_000_000_000, boot_ms: 1_000 };
         let guard = ClockGuard::open(opened, Some(0));
         let clock = SharedClock::from(guard.clone());

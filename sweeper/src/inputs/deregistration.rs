@@ -8,15 +8,15 @@ use std::time::Instant;
 use strandline::id::SegmentId;
 use strandline::{Forgotten, LogId, Store};
 
-const FORGOTTEN_AT_ONCE: usize = 256;
+const DEREGISTER_BATCH: usize = 256;
 
 #[derive(Debug, Default)]
 pub(crate) struct Deregistration {
     /// Segments that must be deregistered before deletion.
     due: HashSet<SegmentId>,
-    answers: HashMap<SegmentId, Forgotten>,
+    responses: HashMap<SegmentId, Forgotten>,
     /// Why the remaining responses are missing.
-    silent: Option<AuthorityError>,
+    failure: Option<AuthorityError>,
 }
 
 impl Deregistration {
@@ -24,25 +24,25 @@ impl Deregistration {
     pub(crate) fn of(store: &Store, due: Vec<SegmentId>, deadline: Instant) -> Deregistration {
         let mut deregistration = Deregistration { due: due.iter().cloned().collect(), ..Deregistration::default() };
         let mut stopped = HashSet::<LogId>::new();
-        for page in due.chunks(FORGOTTEN_AT_ONCE) {
+        for page in due.chunks(DEREGISTER_BATCH) {
             let page: Vec<SegmentId> = page.iter().filter(|segment| !stopped.contains(&segment.log)).cloned().collect();
             if page.is_empty() {
                 continue;
             }
-            let answered = match authority::forget(store, &page, deadline) {
-                Ok(Some(answers)) => answers,
+            let received = match authority::deregister(store, &page, deadline) {
+                Ok(Some(responses)) => responses,
                 Ok(None) => {
-                    deregistration.silent =
-                        Some(authority::no_answer("Host::lookup is implemented but Host::forget is not"));
+                    deregistration.failure =
+                        Some(authority::request_failed("Host::lookup is implemented but Host::forget is not"));
                     break;
                 }
                 Err(error) => {
-                    deregistration.silent = Some(error);
+                    deregistration.failure = Some(error);
                     break;
                 }
             };
-            deregistration.answers.extend(answered);
-            let kept = page.iter().filter(|segment| deregistration.to(segment).is_err());
+            deregistration.responses.extend(received);
+            let kept = page.iter().filter(|segment| deregistration.check(segment).is_err());
             stopped.extend(kept.map(|segment| segment.log.clone()));
         }
         deregistration
@@ -52,16 +52,16 @@ impl Deregistration {
     ///
     /// # Errors
     /// The registry refused or did not respond.
-    pub(crate) fn to(&self, segment: &SegmentId) -> Result<(), Refused> {
+    pub(crate) fn check(&self, segment: &SegmentId) -> Result<(), Refused> {
         if !self.due.contains(segment) {
             return Ok(());
         }
-        match self.answers.get(segment) {
+        match self.responses.get(segment) {
             Some(Forgotten::Ok | Forgotten::NoSuchSegment) => Ok(()),
             Some(other) => Err(Refused::Kept(other.clone())),
             None => {
-                let left_out = || authority::no_answer("the response omitted the segment");
-                Err(Refused::Silent(self.silent.clone().unwrap_or_else(left_out)))
+                let left_out = || authority::request_failed("the response omitted the segment");
+                Err(Refused::Silent(self.failure.clone().unwrap_or_else(left_out)))
             }
         }
     }

@@ -50,7 +50,7 @@ mod tests {
     use strandline::{Offset, RangeNumber, Topic};
 
     #[test]
-    fn a_holder_has_one_pin_of_a_log_and_none_holds_more_than_the_limit() {
+    fn a_holder_has_one_pin_per_log_and_pins_are_limited() {
         let (board, topic) = (PinBoard::default(), Topic::new("t").expect("a name"));
         let log = LogId { topic, range: RangeNumber::default() };
         let pin = |holder: &str, from| Pin { holder: holder.to_owned(), from: Offset(from), bytes_max: 100 };

@@ -75,7 +75,7 @@ impl Effective {
     /// Applies [`DefaultRetention::rolls_at_max_age`], as the passes do. A roll age that is off stays off.
     #[must_use]
     pub fn with_default_roll(mut self, defaults: DefaultRetention) -> Effective {
-        let floor_ms = if defaults.rolls_within_a_minute { 0 } else { decide::SEGMENT_MAX_AGE_FLOOR_MS };
+        let roll_min_ms = if defaults.rolls_within_a_minute { 0 } else { decide::SEGMENT_MAX_AGE_FLOOR_MS };
         let cleanup = self.cleanup.value;
         // Roll early enough that the minimum lag ends within the maximum lag.
         let min_lag_ms = self.min_compaction_lag_ms.value.unwrap_or(0);
@@ -88,7 +88,7 @@ impl Effective {
             ),
         ];
         for (limit, applies) in limits {
-            if let Some(ms) = limit.value.filter(|_| defaults.rolls_at_max_age && applies).map(|ms| ms.max(floor_ms))
+            if let Some(ms) = limit.value.filter(|_| defaults.rolls_at_max_age && applies).map(|ms| ms.max(roll_min_ms))
                 && self.segment_max_age_ms.value.is_some_and(|roll_ms| roll_ms > ms)
             {
                 self.segment_max_age_ms = Setting { value: Some(ms), ..limit };

@@ -39,8 +39,8 @@ pub enum Reply {
 impl Reply {
     /// Classifies a result.
     #[must_use]
-    pub fn of(answer: Result<&(), &Refused>) -> Reply {
-        let refused = match answer {
+    pub fn of(result: Result<&(), &Refused>) -> Reply {
+        let refused = match result {
             Ok(()) => return Reply::Ok,
             Err(refused) => refused,
         };
@@ -85,11 +85,11 @@ mod tests {
     use strandline::{LogId, Offset, RangeNumber, Topic};
 
     #[test]
-    fn only_an_answer_that_says_the_segment_is_gone_counts_as_expired() {
+    fn only_a_deleted_or_absent_segment_counts_as_expired() {
         let log = LogId { topic: Topic::new("t").expect("a name"), range: RangeNumber::default() };
         let segment = SegmentId { log: log.clone(), seq: Seq::default() };
         let requested = Offset(0);
-        let answers = [
+        let cases = [
             (VerbError::NoSuchSegment { segment: segment.clone() }, Reply::NoSuchSegment),
             (VerbError::NoSuchLog { log: log.clone() }, Reply::NoSuchSegment),
             (VerbError::NotSealed { segment: segment.clone() }, Reply::SegmentActive),
@@ -99,9 +99,9 @@ mod tests {
             (VerbError::Closed, Reply::Other),
             (VerbError::ShardGone, Reply::Other),
         ];
-        let answers = answers.map(|(error, reply)| (Refused::Store(error), reply));
+        let cases = cases.map(|(error, reply)| (Refused::Store(error), reply));
         let silent = Refused::Silent(AuthorityError { reason: "timed out".to_owned() });
-        let of_host = [
+        let registry_cases = [
             (Refused::Standing(Standing::Migrating), Reply::Migrating),
             (Refused::Standing(Standing::Misplaced), Reply::Other),
             (Refused::Standing(Standing::Unroutable), Reply::Other),
@@ -111,7 +111,7 @@ mod tests {
             (Refused::Kept(Forgotten::Other { reason: "it is read only".to_owned() }), Reply::Other),
         ];
         assert_eq!(Reply::of(Ok(&())), Reply::Ok);
-        for (refused, reply) in answers.into_iter().chain(of_host) {
+        for (refused, reply) in cases.into_iter().chain(registry_cases) {
             assert_eq!(Reply::of(Err(&refused)), reply, "{refused:?}");
             assert_eq!(reply.is_expired(), reply == Reply::NoSuchSegment);
         }

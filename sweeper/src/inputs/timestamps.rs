@@ -23,7 +23,7 @@ const DECISION_MS_MAX: u64 = 60_000;
 type Known = BTreeMap<SegmentId, Latest>;
 
 /// A segment whose date lies between its largest timestamp and its last store time.
-struct Doubtful {
+struct AmbiguousDate {
     index: usize,
     stamped_ms: u64,
     stored_ms: u64,
@@ -64,11 +64,11 @@ pub(crate) fn apply<'a>(
     let now_ms = store.now().wall_ms;
     let times_ms = now_ms..now_ms.max(pass_ms).saturating_add(DECISION_MS_MAX);
     let searches = logs.iter_mut().filter_map(|log| {
-        let doubtful = date(log, &known, &times_ms);
-        for Doubtful { index, stamped_ms, .. } in doubtful.iter().filter(|_| pass_ms == 0) {
+        let ambiguous = date(log, &known, &times_ms);
+        for AmbiguousDate { index, stamped_ms, .. } in ambiguous.iter().filter(|_| pass_ms == 0) {
             log.segments[*index].sealed_at_ms = Some(*stamped_ms);
         }
-        (!doubtful.is_empty()).then(|| search_unstamped(store, log, doubtful))
+        (!ambiguous.is_empty()).then(|| search_unstamped(store, log, ambiguous))
     });
     run(Vec::from_iter(searches), drop);
     for segment in logs.iter_mut().flat_map(|log| &mut log.segments) {
@@ -91,13 +91,13 @@ fn run<T>(jobs: Vec<impl Future<Output = T>>, mut take: impl FnMut(T)) {
 
 /// Dates the segments from their indexes. If a record without a timestamp could change a segment's outcome, assumes
 /// that its last record has none, and returns the segment for a search.
-fn date(log: &mut KeptLog, known: &Known, times_ms: &Range<u64>) -> Vec<Doubtful> {
+fn date(log: &mut KeptLog, known: &Known, times_ms: &Range<u64>) -> Vec<AmbiguousDate> {
     let effective = log.effective;
     let limits_ms = [
         effective.max_age_ms.value.filter(|_| effective.cleanup.value.deletes()),
         effective.min_compaction_lag_ms.value.filter(|_| effective.cleanup.value.compacts()),
     ];
-    let mut doubtful = Vec::new();
+    let mut ambiguous = Vec::new();
     for (index, segment) in log.segments.iter_mut().enumerate().filter(|(_, segment)| segment.holds_data()) {
         let Latest { store_ms, client_ms } = latest(known, &log.id, segment);
         let stamped_ms = match client_ms {
@@ -118,10 +118,10 @@ fn date(log: &mut KeptLog, known: &Known, times_ms: &Range<u64>) -> Vec<Doubtful
         let is_decisive = limits_ms.into_iter().flatten().any(is_between);
         segment.sealed_at_ms = Some(if is_decisive { stored_ms } else { stamped_ms });
         if is_decisive && stored_ms > stamped_ms.saturating_add(TRAILING_MS_MAX) {
-            doubtful.push(Doubtful { index, stamped_ms, stored_ms });
+            ambiguous.push(AmbiguousDate { index, stamped_ms, stored_ms });
         }
     }
-    doubtful
+    ambiguous
 }
 
 async fn find(store: &Store, id: &LogId) -> Option<Log> {
@@ -129,9 +129,9 @@ async fn find(store: &Store, id: &LogId) -> Option<Log> {
 }
 
 /// Corrects the dates that [`date`] had to assume. A segment that cannot be read keeps its store time.
-async fn search_unstamped(store: &Store, log: &mut KeptLog, doubtful: Vec<Doubtful>) {
+async fn search_unstamped(store: &Store, log: &mut KeptLog, ambiguous: Vec<AmbiguousDate>) {
     let Some(handle) = find(store, &log.id).await else { return };
-    for Doubtful { index, stamped_ms, stored_ms } in doubtful {
+    for AmbiguousDate { index, stamped_ms, stored_ms } in ambiguous {
         let segment = &mut log.segments[index];
         let unstamped_ms = handle.last_unstamped_ms(segment.base..segment.end).await.unwrap_or(Some(stored_ms));
         segment.sealed_at_ms = Some(unstamped_ms.unwrap_or(0).clamp(stamped_ms, stored_ms));

@@ -1,7 +1,7 @@
 //! Checks orphan candidates against the manifest or the application's registry.
 
-use crate::decide::{self, Answers, Authority, Explained, Inquiry, LiveSet, Ready, Skipped};
-use crate::inputs::authority::HostAuthority;
+use crate::decide::{self, LookupResponses, Authority, Explained, LookupRequest, LiveSet, Ready, Skipped};
+use crate::inputs::authority::RegistryClient;
 use std::collections::{HashMap, HashSet};
 use strandline::ListedSegments;
 use strandline::cooperate::{drop_gradually, yield_every};
@@ -12,7 +12,7 @@ pub(crate) struct LiveSegments {
     segments: HashSet<SegmentId>,
     pub(crate) uids: HashMap<Uid, SegmentId>,
     count: u64,
-    host: bool,
+    has_registry: bool,
 }
 
 impl Drop for LiveSegments {
@@ -23,7 +23,7 @@ impl Drop for LiveSegments {
 }
 
 impl LiveSegments {
-    pub(crate) fn new(listed: &ListedSegments, host: bool) -> LiveSegments {
+    pub(crate) fn new(listed: &ListedSegments, has_registry: bool) -> LiveSegments {
         let ids = listed
             .segments
             .iter()
@@ -32,16 +32,16 @@ impl LiveSegments {
             .chain(&listed.leaving)
             .chain(&listed.making);
         let uids = listed.segments.iter().inspect(yield_every(128)).map(|(id, uid)| (*uid, id.clone())).collect();
-        LiveSegments { segments: ids.cloned().collect(), uids, count: listed.segments.len() as u64, host }
+        LiveSegments { segments: ids.cloned().collect(), uids, count: listed.segments.len() as u64, has_registry }
     }
 
     pub(crate) fn authority(&self) -> Authority<'_> {
-        if self.host { Authority::Host } else { Authority::Own { known: &self.segments } }
+        if self.has_registry { Authority::Host } else { Authority::Own { known: &self.segments } }
     }
 
     /// Segments whose directories need no inspection.
     pub(crate) fn known(&self) -> Option<&HashSet<SegmentId>> {
-        (!self.host).then_some(&self.segments)
+        (!self.has_registry).then_some(&self.segments)
     }
 
     /// The candidate's segment in the manifest, if any.
@@ -50,24 +50,24 @@ impl LiveSegments {
     }
 
     /// Looks up and classifies all candidates.
-    pub(crate) fn explain(&self, keeps: &HostAuthority<'_>, found: &decide::Candidates) -> Result<Explained, Skipped> {
-        let inquiry = Inquiry::new(found);
-        let mut answers = Answers::default();
+    pub(crate) fn explain(&self, registry: &RegistryClient<'_>, found: &decide::Candidates) -> Result<Explained, Skipped> {
+        let request = LookupRequest::new(found);
+        let mut responses = LookupResponses::default();
         let standing = |id: &SegmentId| match self.segments.contains(id) {
             true => decide::Standing::Known,
             false => decide::Standing::Unknown,
         };
-        for page in inquiry.pages(keeps.at_once) {
-            answers.take(match self.host {
-                true => keeps.standings(page),
+        for page in request.pages(registry.at_once) {
+            responses.take(match self.has_registry {
+                true => registry.standings(page),
                 false => Ok(page.iter().map(|id| (id.clone(), standing(id))).collect()),
             });
         }
         // The registry reports no total, so treat "none of these is known" as a lost list.
-        let explained = decide::explain(inquiry, &answers)?;
-        let segments = if self.host { explained.known.len() as u64 } else { self.count };
-        let asked = if self.host { found.found.len() } else { found.unaccounted() };
-        decide::check_authority(LiveSet { complete: true, segments }, asked)?;
+        let explained = decide::explain(request, &responses)?;
+        let segments = if self.has_registry { explained.known.len() as u64 } else { self.count };
+        let directories = if self.has_registry { found.found.len() } else { found.unaccounted() };
+        decide::check_authority(LiveSet { complete: true, segments }, directories)?;
         Ok(explained)
     }
 }

@@ -5,14 +5,14 @@ use std::time::Duration;
 use strandline::{OrphanError, Store};
 
 #[derive(Debug, Default)]
-pub(crate) struct Pacer {
+pub(crate) struct RemovalWindow {
     interval_ms: u64,
     /// Boot time and count of the recent removals.
     removals: Vec<(u64, usize)>,
     restored: bool,
 }
 
-impl Pacer {
+impl RemovalWindow {
     pub(crate) fn set_interval(&mut self, interval: Duration) {
         self.interval_ms = interval.as_millis().try_into().unwrap_or(u64::MAX);
     }

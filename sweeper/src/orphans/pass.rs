@@ -2,14 +2,14 @@
 
 use super::confirmed::Confirmed;
 use super::live_segments::LiveSegments;
-use super::pacing::Pacer;
+use super::pacing::RemovalWindow;
 use super::report::{OrphanCounts, OrphanFailure, OrphanReport};
 use super::scan::{self, Scan};
 use super::trash::TrashCleaner;
 use crate::decide::{
-    self, Attempts, Mode, Now, Reading, Ready, ReviewLimits, Sightings, Skipped, Survey, WhyHeld, review_paced,
+    self, Attempts, Mode, Now, Reading, Ready, ReviewLimits, Sightings, Skipped, ScanContext, WhyHeld, review_paced,
 };
-use crate::inputs::authority::{HostAuthority, ask};
+use crate::inputs::authority::{RegistryClient, lookup};
 use crate::inputs::clock::SharedClock;
 use crate::runtime::stopping::Stopping;
 use crate::runtime::worker::Pass;
@@ -91,7 +91,7 @@ impl Pass for OrphanSweep {
     }
 
     fn set_interval(&mut self, interval: Duration) {
-        self.pacer.set_interval(interval);
+        self.window.set_interval(interval);
     }
 
     fn is_due_again(_: &OrphanReport) -> bool {
@@ -122,8 +122,8 @@ pub struct OrphanSweep {
     attempts: Attempts,
     confirmed: Confirmed,
     trash: TrashCleaner,
-    pacer: Pacer,
-    is_braked: bool,
+    window: RemovalWindow,
+    is_tripped: bool,
     stopping: Stopping,
 }
 
@@ -132,8 +132,8 @@ impl OrphanSweep {
     pub fn new(clock: impl Into<SharedClock>) -> OrphanSweep {
         let (sightings, attempts) = (Sightings::default(), Attempts::default());
         let (confirmed, stopping) = (Confirmed::default(), Stopping::default());
-        let (trash, pacer) = (TrashCleaner::default(), Pacer::default());
-        OrphanSweep { clock: clock.into(), sightings, attempts, confirmed, trash, pacer, stopping, is_braked: false }
+        let (trash, window) = (TrashCleaner::default(), RemovalWindow::default());
+        OrphanSweep { clock: clock.into(), sightings, attempts, confirmed, trash, window, stopping, is_tripped: false }
     }
 
     /// The handle for confirming directories that the circuit breaker stopped.
@@ -160,7 +160,7 @@ impl OrphanSweep {
         }
         let began = Instant::now();
         let boot_ms = || at.boot_ms.saturating_add(began.elapsed().as_millis() as u64);
-        self.pacer.restore(store, at)?;
+        self.window.restore(store, at)?;
         let deadline = Instant::now() + limits.deadline;
         // Scan before listing, so that a segment created in between cannot look orphaned.
         let root = store.survey_root()?;
@@ -168,22 +168,22 @@ impl OrphanSweep {
         if !listed.whole {
             return Err(Skipped::AuthorityPartial.into());
         }
-        let keeps = ask(store, &[], deadline).map(|answer| answer.is_some());
-        let host = keeps.map_err(|error| Skipped::from(decide::Aborted::Failed(error)))?;
-        let list = LiveSegments::new(&listed, host);
-        let seen = Scan { store, now: &now, age_min_ms: limits.age_min_ms, known: list.known() };
-        let entries = scan::entries(&seen, root.into_iter().take_while(|_| !self.stopping.is_asked()));
-        let survey = Survey {
+        let probe = lookup(store, &[], deadline).map(|result| result.is_some());
+        let has_registry = probe.map_err(|error| Skipped::from(decide::Aborted::Failed(error)))?;
+        let list = LiveSegments::new(&listed, has_registry);
+        let scanner = Scan { store, now: &now, age_min_ms: limits.age_min_ms, known: list.known() };
+        let entries = scan::entries(&scanner, root.into_iter().take_while(|_| !self.stopping.is_asked()));
+        let context = ScanContext {
             store: listed.store,
             live_uids: &list.uids,
             authority: list.authority(),
             age_min_ms: limits.age_min_ms,
             tracked_max: limits.review.tracked_max,
         };
-        let found = decide::candidates(&entries, &now, &survey, &self.attempts).map_err(Skipped::from)?;
-        let explained = list.explain(&HostAuthority { store, deadline, at_once: limits.asked_at_once }, &found)?;
+        let found = decide::candidates(&entries, &now, &context, &self.attempts).map_err(Skipped::from)?;
+        let explained = list.explain(&RegistryClient { store, deadline, at_once: limits.asked_at_once }, &found)?;
         self.sightings.confirm(&self.confirmed.take());
-        let pace = self.pacer.pace(boot_ms());
+        let pace = self.window.pace(boot_ms());
         let review = review_paced(&explained.unexplained, &self.sightings, &self.attempts, &limits.review, pace);
         // The entries are in name order.
         self.attempts.retain(|name| entries.binary_search_by(|entry| entry.name.cmp(name)).is_ok());
@@ -210,9 +210,9 @@ impl OrphanSweep {
             removal: Removed::default(),
             stopped: false,
         };
-        self.pacer.begin(pace.boot_ms, review.ready.len());
-        self.carry_out(store, review.ready, &list, (&now, limits), &mut report);
-        self.pacer.finish(boot_ms());
+        self.window.begin(pace.boot_ms, review.ready.len());
+        self.quarantine(store, review.ready, &list, (&now, limits), &mut report);
+        self.window.finish(boot_ms());
         self.audit(store, &report);
         self.empty_trash(store, (&now, at.boot_ms), &mut report);
         report.removal = store.counters().removal;
@@ -222,7 +222,7 @@ impl OrphanSweep {
     fn audit(&mut self, store: &Store, report: &OrphanReport) {
         let names: Vec<_> = report.given_up.iter().map(|ready| ready.candidate.name.to_string()).collect();
         store.audit_orphans("orphans_quarantined", "sweeper", &names, None);
-        if !std::mem::replace(&mut self.is_braked, report.brake.is_some())
+        if !std::mem::replace(&mut self.is_tripped, report.brake.is_some())
             && let Some(brake) = &report.brake
         {
             tracing::warn!("orphan removal is paused: {brake}");
@@ -231,7 +231,7 @@ impl OrphanSweep {
         }
     }
 
-    fn carry_out(
+    fn quarantine(
         &mut self,
         store: &Store,
         ready: Vec<Ready>,
@@ -247,13 +247,13 @@ impl OrphanSweep {
         // Valid segment names are UTF-8.
         let named = |one: &Ready| String::from_utf8_lossy(one.candidate.name.as_bytes()).into_owned();
         // Cancellation only skips directories that have not been submitted.
-        let goes_on = || !self.stopping.is_asked();
+        let should_continue = || !self.stopping.is_asked();
         let directories = unlisted.iter().map(|one| (named(one), scan::sighted(&one.candidate)));
-        let answers = store.give_up_directories(directories.take_while(|_| goes_on()), hold_until_ms);
-        let of_segments = listed.iter().take_while(|_| goes_on());
-        let of_segments = of_segments.map(|one| give_up_segment(store, one, list, hold_until_ms)).collect::<Vec<_>>();
-        for (one, answer) in unlisted.into_iter().zip(answers).chain(listed.into_iter().zip(of_segments)) {
-            match answer {
+        let results = store.give_up_directories(directories.take_while(|_| should_continue()), hold_until_ms);
+        let of_segments = listed.iter().take_while(|_| should_continue());
+        let of_segments = of_segments.map(|one| quarantine_segment(store, one, list, hold_until_ms)).collect::<Vec<_>>();
+        for (one, result) in unlisted.into_iter().zip(results).chain(listed.into_iter().zip(of_segments)) {
+            match result {
                 Ok(GivenUp::Held(_) | GivenUp::Absent) => report.given_up.push(one),
                 Err(error) => {
                     let name = one.candidate.name;
@@ -269,14 +269,14 @@ impl OrphanSweep {
             return;
         }
         let emptied = self.trash.empty(store, (now.ms, boot_ms), &self.stopping);
-        report.resting = emptied.resting;
-        (report.let_go, report.trash_failed) = (emptied.let_go, emptied.ended.err());
+        report.resting = emptied.awaiting_retry;
+        (report.let_go, report.trash_failed) = (emptied.deletions, emptied.ended.err());
         report.stopped = self.stopping.is_asked();
     }
 }
 
 /// Quarantines a segment that is in the manifest but not in the application's registry.
-fn give_up_segment(
+fn quarantine_segment(
     store: &Store,
     ready: &Ready,
     list: &LiveSegments,

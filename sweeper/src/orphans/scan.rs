@@ -17,10 +17,10 @@ pub(crate) struct Scan<'a> {
 }
 
 /// Reads headers only in segment directories that are old and not known.
-pub(crate) fn entries(seen: &Scan<'_>, root: impl Iterator<Item = RootEntry>) -> Vec<Entry> {
+pub(crate) fn entries(scanner: &Scan<'_>, root: impl Iterator<Item = RootEntry>) -> Vec<Entry> {
     let mut note_read = yield_every(4);
     root.inspect(yield_every(128))
-        .filter_map(|entry| inspect(seen, entry))
+        .filter_map(|entry| inspect(scanner, entry))
         .inspect(|entry| {
             if entry.evidence != Evidence::Unread {
                 note_read(&());
@@ -29,12 +29,12 @@ pub(crate) fn entries(seen: &Scan<'_>, root: impl Iterator<Item = RootEntry>) ->
         .collect()
 }
 
-fn inspect(seen: &Scan<'_>, RootEntry { name, kind, ctime_ms }: RootEntry) -> Option<Entry> {
+fn inspect(scanner: &Scan<'_>, RootEntry { name, kind, ctime_ms }: RootEntry) -> Option<Entry> {
     let readings = candidate_ids(name.as_bytes());
-    let is_known = seen.known.is_some_and(|known| readings.iter().any(|id| known.contains(id)));
-    let is_old = seen.now.age_ms(ctime_ms).is_some_and(|age| age >= seen.age_min_ms);
+    let is_known = scanner.known.is_some_and(|known| readings.iter().any(|id| known.contains(id)));
+    let is_old = scanner.now.age_ms(ctime_ms).is_some_and(|age| age >= scanner.age_min_ms);
     let evidence = match kind {
-        EntryKind::Directory if !readings.is_empty() && !is_known && is_old => seen.store.evidence_in(&name)?,
+        EntryKind::Directory if !readings.is_empty() && !is_known && is_old => scanner.store.evidence_in(&name)?,
         _ => Evidence::Unread,
     };
     let kind = match kind {

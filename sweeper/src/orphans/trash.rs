@@ -22,9 +22,9 @@ struct Retry {
 }
 
 pub(crate) struct Emptied {
-    pub(crate) let_go: LetGo,
+    pub(crate) deletions: LetGo,
     /// Entries awaiting a retry.
-    pub(crate) resting: usize,
+    pub(crate) awaiting_retry: usize,
     pub(crate) ended: Result<(), OrphanError>,
 }
 
@@ -36,42 +36,42 @@ impl TrashCleaner {
             (files, bytes, waiting)
         };
         let (began, seen) = (Instant::now(), Cell::new(count()));
-        let goes_on = || {
+        let should_continue = || {
             let counted = count();
             if seen.replace(counted) != counted {
                 stopping.note_progress();
             }
             !stopping.is_asked()
         };
-        let (let_go, ended) = store.remove_held_orphans_while(now_ms, |uid| self.is_due(uid, boot_ms), goes_on);
+        let (deletions, ended) = store.remove_held_orphans_while(now_ms, |uid| self.is_due(uid, boot_ms), should_continue);
         let tried_ms = boot_ms.saturating_add(began.elapsed().as_millis() as u64);
-        self.note(&let_go, tried_ms);
+        self.note(&deletions, tried_ms);
         if ended.is_ok() && !stopping.is_asked() {
             // A due entry that was not attempted has left the trash.
-            self.0.retain(|_, rest| rest.until_ms > boot_ms);
+            self.0.retain(|_, retry| retry.until_ms > boot_ms);
         }
-        Emptied { let_go, resting: self.count(tried_ms), ended }
+        Emptied { deletions, awaiting_retry: self.count(tried_ms), ended }
     }
 
     fn is_due(&self, uid: Uid, boot_ms: u64) -> bool {
-        self.0.get(&uid).is_none_or(|rest| rest.until_ms <= boot_ms)
+        self.0.get(&uid).is_none_or(|retry| retry.until_ms <= boot_ms)
     }
 
-    fn note(&mut self, let_go: &LetGo, tried_ms: u64) {
-        for uid in &let_go.gone {
+    fn note(&mut self, deletions: &LetGo, tried_ms: u64) {
+        for uid in &deletions.gone {
             self.0.remove(uid);
         }
-        for (uid, _) in &let_go.kept {
-            let rest = self.0.entry(*uid).or_insert(Retry { failures: 0, until_ms: 0 });
-            let rest_ms = BACKOFF_MS.saturating_mul(1 << rest.failures.min(16)).min(BACKOFF_MAX_MS);
-            rest.failures = rest.failures.saturating_add(1);
-            rest.until_ms = tried_ms.saturating_add(rest_ms);
+        for (uid, _) in &deletions.kept {
+            let retry = self.0.entry(*uid).or_insert(Retry { failures: 0, until_ms: 0 });
+            let backoff_ms = BACKOFF_MS.saturating_mul(1 << retry.failures.min(16)).min(BACKOFF_MAX_MS);
+            retry.failures = retry.failures.saturating_add(1);
+            retry.until_ms = tried_ms.saturating_add(backoff_ms);
         }
     }
 
     /// The number of entries still backing off.
     fn count(&self, boot_ms: u64) -> usize {
-        self.0.values().filter(|rest| rest.until_ms > boot_ms).count()
+        self.0.values().filter(|retry| retry.until_ms > boot_ms).count()
     }
 }
 
@@ -80,22 +80,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_failure_doubles_the_rest_up_to_a_bound_and_success_ends_it() {
-        let (mut resting, uid) = (TrashCleaner::default(), Uid(7));
+    fn each_failure_doubles_the_backoff_up_to_a_limit_and_success_resets_it() {
+        let (mut cleaner, uid) = (TrashCleaner::default(), Uid(7));
         let failed = LetGo { gone: Vec::new(), kept: vec![(uid, "it is busy".to_owned())] };
         let mut now_ms = 1_000;
-        for rest_ms in [BACKOFF_MS, 2 * BACKOFF_MS, 4 * BACKOFF_MS, 8 * BACKOFF_MS] {
-            assert!(resting.is_due(uid, now_ms));
-            resting.note(&failed, now_ms);
-            assert!(!resting.is_due(uid, now_ms + rest_ms - 1) && resting.is_due(uid, now_ms + rest_ms));
-            assert_eq!((resting.count(now_ms), resting.count(now_ms + rest_ms)), (1, 0));
-            now_ms += rest_ms;
+        for backoff_ms in [BACKOFF_MS, 2 * BACKOFF_MS, 4 * BACKOFF_MS, 8 * BACKOFF_MS] {
+            assert!(cleaner.is_due(uid, now_ms));
+            cleaner.note(&failed, now_ms);
+            assert!(!cleaner.is_due(uid, now_ms + backoff_ms - 1) && cleaner.is_due(uid, now_ms + backoff_ms));
+            assert_eq!((cleaner.count(now_ms), cleaner.count(now_ms + backoff_ms)), (1, 0));
+            now_ms += backoff_ms;
         }
-        (0..100).for_each(|_| resting.note(&failed, now_ms));
-        assert!(resting.is_due(uid, now_ms + BACKOFF_MAX_MS) && !resting.is_due(uid, now_ms + BACKOFF_MAX_MS - 1));
-        resting.note(&LetGo::default(), now_ms + BACKOFF_MAX_MS);
-        assert_eq!(resting.0[&uid].failures, 104, "one that was not tried has failed as often as before");
-        resting.note(&LetGo { gone: vec![uid], kept: Vec::new() }, now_ms);
-        assert!(resting.is_due(uid, now_ms) && resting.0.is_empty());
+        (0..100).for_each(|_| cleaner.note(&failed, now_ms));
+        assert!(cleaner.is_due(uid, now_ms + BACKOFF_MAX_MS) && !cleaner.is_due(uid, now_ms + BACKOFF_MAX_MS - 1));
+        cleaner.note(&LetGo::default(), now_ms + BACKOFF_MAX_MS);
+        assert_eq!(cleaner.0[&uid].failures, 104, "one that was not tried has failed as often as before");
+        cleaner.note(&LetGo { gone: vec![uid], kept: Vec::new() }, now_ms);
+        assert!(cleaner.is_due(uid, now_ms) && cleaner.0.is_empty());
     }
 }

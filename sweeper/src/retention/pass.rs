@@ -3,7 +3,7 @@
 //! The store durably records each expiry before it deletes any data.
 
 use super::deferred::{Deferred, is_capped};
-use super::report::{Doing, Failure, Report, RetentionCounts, RollTimer};
+use super::report::{SegmentOperation, Failure, Report, RetentionCounts, RollTimer};
 use super::shorten;
 use crate::decide::{self, Caps, Planned, Reading, State, Turn};
 use crate::inputs::approval::Approval;
@@ -202,8 +202,8 @@ impl Sweep {
         deferred.unwrap_or_default().add_to(&mut report);
         let deadline = Instant::now() + limits.deadline;
         let due: Vec<SegmentId> = expire.iter().map(|planned| planned.segment.clone()).collect();
-        let approval = Approval::ask(store, &due, deadline);
-        let expire = prefix(expire, |segment| approval.to(segment), |segment, error| report.note_kept(segment, error));
+        let approval = Approval::request(store, &due, deadline);
+        let expire = approved_prefix(expire, |segment| approval.check(segment), |segment, error| report.note_kept(segment, error));
         if limits.dry_run {
             expire.into_iter().for_each(|planned| report.note_expired(planned));
             report.rolled.extend(roll.into_iter().map(|(segment, _)| segment));
@@ -211,15 +211,15 @@ impl Sweep {
             return Ok(report);
         }
         self.turn = plan.turn;
-        let deregistration = approval.forget(store, &expire, deadline);
+        let deregistration = approval.deregister(store, &expire, deadline);
         let expire =
-            prefix(expire, |segment| deregistration.to(segment), |segment, error| report.note_kept(segment, error));
+            approved_prefix(expire, |segment| deregistration.check(segment), |segment, error| report.note_kept(segment, error));
         self.expire(store, expire, &mut report);
         shorten::apply(store, &cuts, deadline);
         for (segment, _) in roll {
             match roll_one(store, &segment) {
                 Ok(()) => report.rolled.push(segment),
-                Err(error) => report.failures.push(Failure { segment, doing: Doing::Roll, error: error.into() }),
+                Err(error) => report.failures.push(Failure { segment, doing: SegmentOperation::Roll, error: error.into() }),
             }
         }
         set_timers(store, timers, &mut report);
@@ -298,25 +298,25 @@ impl Pass for Sweep {
 }
 
 /// Cuts each log's expiries at the first refusal.
-fn prefix(
+fn approved_prefix(
     planned: Vec<Planned>,
-    may_go: impl Fn(&SegmentId) -> Result<(), Refused>,
-    mut stays: impl FnMut(SegmentId, Refused),
+    check: impl Fn(&SegmentId) -> Result<(), Refused>,
+    mut on_refused: impl FnMut(SegmentId, Refused),
 ) -> Vec<Planned> {
-    let (mut going, mut stopped) = (Vec::new(), None::<LogId>);
+    let (mut approved, mut stopped) = (Vec::new(), None::<LogId>);
     for planned in planned {
         if stopped.as_ref() == Some(&planned.segment.log) {
             continue;
         }
-        match may_go(&planned.segment) {
-            Ok(()) => going.push(planned),
+        match check(&planned.segment) {
+            Ok(()) => approved.push(planned),
             Err(error) => {
                 stopped = Some(planned.segment.log.clone());
-                stays(planned.segment, error);
+                on_refused(planned.segment, error);
             }
         }
     }
-    going
+    approved
 }
 
 fn total_bytes(segments: &[Planned]) -> u64 {
@@ -363,7 +363,7 @@ async fn expire_log(store: &Store, segments: &[Planned]) -> Result<(), (usize, R
 fn seal_for_space(source: &Source<'_>, segments: &[SegmentId]) -> Result<(Snapshot, Vec<Failure>), Skip> {
     let failure = |segment: &SegmentId| {
         let error = roll_one(source.store, segment).err()?.into();
-        Some(Failure { segment: segment.clone(), doing: Doing::Roll, error })
+        Some(Failure { segment: segment.clone(), doing: SegmentOperation::Roll, error })
     };
     let mut failures: Vec<Failure> = segments.iter().filter_map(failure).collect();
     let deadline = Instant::now() + SEAL_RETRY_WAIT;
@@ -429,8 +429,8 @@ mod tests {
         let of = store.log(&log.topic, log.range).expect("a log");
         for number in 0..segments {
             let mut batch = of.batch();
-            batch.push(&Record { value: Some(b"one"), ..Record::default() }).expect("room");
-            of.append(batch.build().expect("a batch")).expect("room").wait().expect("durable");
+            batch.push(&Record { value: Some(b"one"), ..Record::default() }).expect("space");
+            of.append(batch.build().expect("a batch")).expect("space").wait().expect("durable");
             if number + 1 < segments {
                 of.seal().wait().expect("sealed");
             }
@@ -445,7 +445,7 @@ mod tests {
     /// A plan can be stale. A segment counts as expired only if the store reports it gone, and a failure stops the
     /// remaining expiries of its log.
     #[test]
-    fn an_expiry_that_fails_is_counted_by_its_reply_and_holds_what_is_behind_it_in_its_log_only() {
+    fn a_failed_expiry_is_counted_by_reply_and_blocks_only_its_own_log() {
         let (_root, store) = store();
         let (gone, active, middle, whole) = (id("gone"), id("active"), id("middle"), id("whole"));
         fill(&store, &active, 2);
@@ -487,13 +487,13 @@ mod tests {
         }
         assert!(
             !Sweep::is_due_again(&Report { budget_spent: true, ..report }),
-            "what fails is not tried without a pause"
+            "failures are not retried immediately"
         );
-        assert!(store.find(&gone.topic, gone.range).expect("an answer").is_none(), "no log was made again");
+        assert!(store.find(&gone.topic, gone.range).expect("a response").is_none(), "no log was recreated");
     }
 
     #[test]
-    fn a_log_that_was_deleted_since_the_plan_is_not_made_again_by_its_roll_or_its_timer() {
+    fn a_roll_or_timer_does_not_recreate_a_deleted_log() {
         let (_root, store) = store();
         let log = id("t");
         drop(store.log(&log.topic, log.range).expect("a log"));
@@ -503,6 +503,6 @@ mod tests {
         let mut report = Report::new(Now::trusted(1), &Plan::default());
         set_timers(&store, vec![RollTimer { log, segment_max_age_ms: None }], &mut report);
         assert!(report.timers.is_empty() && report.timers_failed.is_empty(), "{report}");
-        assert!(store.topics().expect("an answer").is_empty());
+        assert!(store.topics().expect("a response").is_empty());
     }
 }

@@ -8,9 +8,12 @@ use std::fmt;
 use strandline::id::SegmentId;
 use strandline::{LogId, Removed, Topic, VerbError};
 
+/// The name from earlier releases.
+pub use self::SegmentOperation as Doing;
+
 /// An operation on a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Doing {
+pub enum SegmentOperation {
     /// Expiring it.
     Expire,
     /// Sealing it because of its age.
@@ -23,7 +26,7 @@ pub struct Failure {
     /// The segment.
     pub segment: SegmentId,
     /// The operation.
-    pub doing: Doing,
+    pub doing: SegmentOperation,
     /// The error from the store or the application.
     pub error: Refused,
 }
@@ -39,8 +42,8 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let doing = match self.doing {
-            Doing::Expire => "did not expire",
-            Doing::Roll => "did not roll",
+            SegmentOperation::Expire => "did not expire",
+            SegmentOperation::Roll => "did not roll",
         };
         write!(f, "{} {doing} ({}): {}", self.segment, self.reply(), self.error)
     }
@@ -155,7 +158,7 @@ impl Report {
     }
 
     pub(crate) fn note_kept(&mut self, segment: SegmentId, error: Refused) {
-        self.failures.push(Failure { segment, doing: Doing::Expire, error });
+        self.failures.push(Failure { segment, doing: SegmentOperation::Expire, error });
     }
 
     /// Total expired data.
@@ -209,7 +212,7 @@ impl Report {
     #[must_use]
     pub fn failures_by_reply(&self) -> BTreeMap<Reply, u64> {
         let mut counts = BTreeMap::new();
-        for failure in self.failures.iter().filter(|failure| failure.doing == Doing::Expire) {
+        for failure in self.failures.iter().filter(|failure| failure.doing == SegmentOperation::Expire) {
             *counts.entry(failure.reply()).or_default() += 1;
         }
         counts

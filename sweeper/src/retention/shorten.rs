@@ -90,9 +90,9 @@ async fn tail_start(log: &Log, segment: &Segment, bytes: u64) -> Result<Offset, 
 /// Shortens the segments whose predecessors have expired. The next pass finds the others again.
 pub(super) fn apply(store: &Store, cuts: &[Cut], deadline: Instant) {
     let ids = Vec::from_iter(cuts.iter().map(|cut| SegmentId { log: cut.log.id().clone(), seq: cut.segment.seq }));
-    let approval = Approval::ask(store, &ids, deadline);
+    let approval = Approval::request(store, &ids, deadline);
     let due =
-        cuts.iter().zip(&ids).filter(|(cut, id)| cut.log.earliest() >= cut.segment.base && approval.to(id).is_ok());
+        cuts.iter().zip(&ids).filter(|(cut, id)| cut.log.earliest() >= cut.segment.base && approval.check(id).is_ok());
     block_on(stream::iter(due).for_each_concurrent(LOGS_AT_ONCE, async |(cut, segment)| {
         if let Err(error) = cut.log.shorten(cut.start).await {
             tracing::warn!(%segment, %error, "cannot shorten a segment to its size limit");

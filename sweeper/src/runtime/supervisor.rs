@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The polling interval.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps workers running. Dropping it stops them and waits for running passes.
 pub(crate) struct Supervisor {
@@ -23,14 +23,14 @@ impl std::fmt::Debug for Supervisor {
 }
 
 impl Supervisor {
-    /// Starts the workers, and calls `look` about once a second.
+    /// Starts the workers, and calls `poll` about once a second.
     pub(crate) fn start(
         workers: Vec<Box<dyn Supervised>>,
         wakeup: Arc<Wakeup>,
-        look: impl FnMut() + Send + 'static,
+        poll: impl FnMut() + Send + 'static,
     ) -> std::io::Result<Supervisor> {
         let of_thread = wakeup.clone();
-        let thread = Thread::start("strandline-supervisor", move || supervise(&workers, &of_thread, look))?;
+        let thread = Thread::start("strandline-supervisor", move || supervise(&workers, &of_thread, poll))?;
         Ok(Supervisor { wakeup, _thread: thread })
     }
 }
@@ -41,12 +41,12 @@ impl Drop for Supervisor {
     }
 }
 
-fn supervise(workers: &[Box<dyn Supervised>], wakeup: &Wakeup, mut look: impl FnMut()) {
+fn supervise(workers: &[Box<dyn Supervised>], wakeup: &Wakeup, mut poll: impl FnMut()) {
     loop {
         let now = Instant::now();
         let next = workers.iter().filter_map(|worker| worker.supervise(now)).min();
-        look();
-        let at_most = next.map_or(LOOK, |next| next.saturating_duration_since(Instant::now()).min(LOOK));
+        poll();
+        let at_most = next.map_or(POLL_INTERVAL, |next| next.saturating_duration_since(Instant::now()).min(POLL_INTERVAL));
         if !wakeup.wait(at_most) {
             break;
         }
@@ -65,8 +65,8 @@ mod tests {
 
     /// A pass that follows a test's script.
     #[derive(Default)]
-    struct Play {
-        made: Arc<AtomicU64>,
+    struct ScriptedPass {
+        started: Arc<AtomicU64>,
         ended: Arc<AtomicU64>,
         takes: Duration,
     }
@@ -74,7 +74,7 @@ mod tests {
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     struct Script {
         /// The number of passes that kill the thread, by panicking outside `catch_unwind`.
-        deadly: u64,
+        fatal: u64,
         /// The number of passes that then panic.
         panicking: u64,
         /// The number of passes that are then skipped.
@@ -83,7 +83,7 @@ mod tests {
         partial: u64,
     }
 
-    impl Pass for Play {
+    impl Pass for ScriptedPass {
         const NAME: &'static str = "play";
         type Limits = Script;
         type Report = (bool, bool);
@@ -91,16 +91,16 @@ mod tests {
         type Counts = u64;
 
         fn pass(&mut self, _: &Store, _: Reading, script: &Script) -> Result<(bool, bool), &'static str> {
-            let number = self.made.fetch_add(1, Ordering::SeqCst);
+            let number = self.started.fetch_add(1, Ordering::SeqCst);
             std::thread::sleep(self.takes);
             self.ended.fetch_add(1, Ordering::SeqCst);
-            let panics = script.deadly..script.deadly + script.panicking;
+            let panics = script.fatal..script.fatal + script.panicking;
             let skips = panics.end..panics.end + script.skipped;
             assert!(!panics.contains(&number), "a deliberate panic");
             if skips.contains(&number) {
                 return Err("not ready");
             }
-            Ok((number < script.deadly, number < skips.end + script.partial))
+            Ok((number < script.fatal, number < skips.end + script.partial))
         }
 
         fn is_due_again((dies, again): &(bool, bool)) -> bool {
@@ -117,112 +117,112 @@ mod tests {
         }
     }
 
-    struct Stage {
-        worker: Worker<Play>,
-        made: Arc<AtomicU64>,
+    struct Fixture {
+        worker: Worker<ScriptedPass>,
+        started: Arc<AtomicU64>,
         ended: Arc<AtomicU64>,
         supervisor: Option<Supervisor>,
         _root: tempfile::TempDir,
     }
 
-    impl Stage {
-        fn new(script: Script, interval: Duration, takes: Duration) -> Stage {
+    impl Fixture {
+        fn new(script: Script, interval: Duration, takes: Duration) -> Fixture {
             let root = tempfile::tempdir().expect("a directory");
             let store = Arc::new(Store::open(Config::new(root.path().join("store"))).expect("a store"));
-            let play = Play { takes, ..Play::default() };
-            let (made, ended, wakeup) = (play.made.clone(), play.ended.clone(), Arc::<Wakeup>::default());
-            let worker = Worker::new(store, play, Every { interval, limits: script }, wakeup.clone());
+            let pass = ScriptedPass { takes, ..ScriptedPass::default() };
+            let (started, ended, wakeup) = (pass.started.clone(), pass.ended.clone(), Arc::<Wakeup>::default());
+            let worker = Worker::new(store, pass, Every { interval, limits: script }, wakeup.clone());
             let supervisor = Supervisor::start(vec![Box::new(worker.clone())], wakeup, || {}).expect("a thread");
-            Stage { worker, made, ended, supervisor: Some(supervisor), _root: root }
+            Fixture { worker, started, ended, supervisor: Some(supervisor), _root: root }
         }
 
-        fn until(&self, is_so: impl Fn(&Stage) -> bool) {
+        fn until(&self, condition: impl Fn(&Fixture) -> bool) {
             let end = Instant::now() + Duration::from_secs(20);
-            while !is_so(self) {
+            while !condition(self) {
                 assert!(Instant::now() < end, "{:?} {:?}", self.worker, self.worker.metrics());
                 std::thread::sleep(Duration::from_millis(1));
             }
         }
 
-        fn made(&self) -> u64 {
-            self.made.load(Ordering::SeqCst)
+        fn started(&self) -> u64 {
+            self.started.load(Ordering::SeqCst)
         }
     }
 
     const RARELY: Duration = Duration::from_secs(3_600);
 
     #[test]
-    fn a_worker_whose_thread_dies_is_started_again_later_each_time_and_counted() {
+    fn a_dead_worker_is_restarted_with_backoff_and_counted() {
         let began = Instant::now();
-        let stage = Stage::new(Script { deadly: 3, ..Script::default() }, RARELY, Duration::ZERO);
-        stage.until(|stage| stage.worker.metrics().deaths >= 1);
-        stage.until(|stage| stage.worker.health().passes == 1);
-        let (health, metrics) = (stage.worker.health(), stage.worker.metrics());
-        assert_eq!((metrics.deaths, stage.made()), (3, 4), "each death took its pass along");
+        let fixture = Fixture::new(Script { fatal: 3, ..Script::default() }, RARELY, Duration::ZERO);
+        fixture.until(|fixture| fixture.worker.metrics().deaths >= 1);
+        fixture.until(|fixture| fixture.worker.health().passes == 1);
+        let (health, metrics) = (fixture.worker.health(), fixture.worker.metrics());
+        assert_eq!((metrics.deaths, fixture.started()), (3, 4), "each death lost one pass");
         assert!(health.is_well(), "{health:?}");
         // The backoffs are 100, 200 and 400 ms.
         assert!(began.elapsed() >= Duration::from_millis(700), "{:?}", began.elapsed());
     }
 
     #[test]
-    fn a_worker_that_is_dead_is_not_well() {
-        let stage = Stage::new(Script { deadly: u64::MAX / 2, ..Script::default() }, RARELY, Duration::ZERO);
-        stage.until(|stage| stage.worker.metrics().deaths > 0 && !stage.worker.health().is_alive);
-        assert!(!stage.worker.health().is_well());
+    fn a_dead_worker_is_unhealthy() {
+        let fixture = Fixture::new(Script { fatal: u64::MAX / 2, ..Script::default() }, RARELY, Duration::ZERO);
+        fixture.until(|fixture| fixture.worker.metrics().deaths > 0 && !fixture.worker.health().is_alive);
+        assert!(!fixture.worker.health().is_well());
     }
 
     #[test]
-    fn a_pass_that_panics_and_one_that_is_skipped_are_told_apart_and_end_no_worker() {
+    fn panicked_and_skipped_passes_are_counted_separately_and_the_worker_survives() {
         let script = Script { panicking: 1, skipped: 2, ..Script::default() };
-        let stage = Stage::new(script, RARELY, Duration::ZERO);
-        stage.until(|stage| stage.worker.health().passes == 1);
-        assert!(stage.worker.health().last_panicked && !stage.worker.health().is_well());
-        assert!(stage.worker.health().last_pass_at_ms.is_some() && stage.worker.health().last_done_at_ms.is_none());
+        let fixture = Fixture::new(script, RARELY, Duration::ZERO);
+        fixture.until(|fixture| fixture.worker.health().passes == 1);
+        assert!(fixture.worker.health().last_panicked && !fixture.worker.health().is_well());
+        assert!(fixture.worker.health().last_pass_at_ms.is_some() && fixture.worker.health().last_done_at_ms.is_none());
         for skipped in 1..=2 {
-            stage.worker.nudge();
-            stage.until(|stage| stage.worker.health().passes == 1 + skipped);
-            assert!(stage.worker.health().last_skip.is_some() && !stage.worker.health().is_well());
+            fixture.worker.nudge();
+            fixture.until(|fixture| fixture.worker.health().passes == 1 + skipped);
+            assert!(fixture.worker.health().last_skip.is_some() && !fixture.worker.health().is_well());
         }
-        stage.worker.nudge();
-        stage.until(|stage| stage.worker.health().is_well());
-        let metrics = stage.worker.metrics();
+        fixture.worker.nudge();
+        fixture.until(|fixture| fixture.worker.health().is_well());
+        let metrics = fixture.worker.metrics();
         assert_eq!((metrics.panicked, metrics.deaths, metrics.counts, metrics.durations.count()), (1, 0, 1, 1));
         assert_eq!(metrics.skipped.into_iter().collect::<Vec<_>>(), [("not_ready", 2)]);
     }
 
     #[test]
-    fn passes_follow_each_other_at_once_while_there_is_more_to_do_and_then_wait() {
-        let stage = Stage::new(Script { partial: 5, ..Script::default() }, RARELY, Duration::ZERO);
-        stage.until(|stage| stage.worker.health().passes == 6);
+    fn passes_run_back_to_back_while_work_remains() {
+        let fixture = Fixture::new(Script { partial: 5, ..Script::default() }, RARELY, Duration::ZERO);
+        fixture.until(|fixture| fixture.worker.health().passes == 6);
         std::thread::sleep(Duration::from_millis(50));
-        assert_eq!(stage.made(), 6);
+        assert_eq!(fixture.started(), 6);
     }
 
     #[test]
-    fn slow_passes_do_not_pile_up_however_often_one_is_asked_for() {
-        let stage = Stage::new(Script::default(), RARELY, Duration::from_secs(3));
-        stage.until(|stage| stage.made() == 1);
-        assert!(stage.worker.health().under_way_since_ms.is_some());
-        (0..100).for_each(|_| stage.worker.nudge());
-        stage.until(|stage| stage.worker.health().passes == 2);
+    fn requests_during_a_slow_pass_are_coalesced() {
+        let fixture = Fixture::new(Script::default(), RARELY, Duration::from_secs(3));
+        fixture.until(|fixture| fixture.started() == 1);
+        assert!(fixture.worker.health().under_way_since_ms.is_some());
+        (0..100).for_each(|_| fixture.worker.nudge());
+        fixture.until(|fixture| fixture.worker.health().passes == 2);
         std::thread::sleep(Duration::from_millis(300));
-        assert_eq!(stage.made(), 2, "one more for all of them");
+        assert_eq!(fixture.started(), 2, "the requests coalesce into one pass");
         // The interval starts when a pass ends, even if the pass takes longer than the interval.
         let began = Instant::now();
-        let stage = Stage::new(Script::default(), Duration::from_millis(100), Duration::from_millis(200));
-        stage.until(|stage| stage.ended.load(Ordering::SeqCst) >= 3);
+        let fixture = Fixture::new(Script::default(), Duration::from_millis(100), Duration::from_millis(200));
+        fixture.until(|fixture| fixture.ended.load(Ordering::SeqCst) >= 3);
         assert!(began.elapsed() >= Duration::from_millis(3 * 200 + 2 * 90), "{:?}", began.elapsed());
     }
 
     #[test]
-    fn a_stop_during_a_pass_comes_into_force_behind_it() {
-        let mut stage = Stage::new(Script::default(), RARELY, Duration::from_millis(200));
-        stage.until(|stage| stage.made() == 1);
-        drop(stage.supervisor.take());
-        assert_eq!((stage.made(), stage.ended.load(Ordering::SeqCst)), (1, 1), "it was waited for");
-        assert_eq!(stage.worker.metrics().deaths, 0, "a stop is no death");
-        stage.worker.nudge();
+    fn a_stop_waits_for_the_running_pass() {
+        let mut fixture = Fixture::new(Script::default(), RARELY, Duration::from_millis(200));
+        fixture.until(|fixture| fixture.started() == 1);
+        drop(fixture.supervisor.take());
+        assert_eq!((fixture.started(), fixture.ended.load(Ordering::SeqCst)), (1, 1), "it was waited for");
+        assert_eq!(fixture.worker.metrics().deaths, 0, "a stop is no death");
+        fixture.worker.nudge();
         std::thread::sleep(Duration::from_millis(20));
-        assert_eq!(stage.made(), 1, "nothing is made by a worker that was stopped");
+        assert_eq!(fixture.started(), 1, "a stopped worker runs no pass");
     }
 }

@@ -95,7 +95,7 @@ pub struct Every<L> {
     pub limits: L,
 }
 
-struct State<P: Pass> {
+struct WorkerState<P: Pass> {
     stop: bool,
     nudged: bool,
     /// Appends may have created work since the last pass started.
@@ -105,53 +105,53 @@ struct State<P: Pass> {
     health: Health<P::Report, P::Skip>,
     metrics: Metrics<P::Counts>,
     /// When the running pass started or last made progress.
-    heard_of: Option<Instant>,
+    last_progress_at: Option<Instant>,
     /// The last observed progress count.
     progress: u64,
     /// Skip causes logged since the last completed pass.
-    said: BTreeSet<&'static str>,
+    logged: BTreeSet<&'static str>,
     thread: Option<JoinHandle<()>>,
     /// The thread has ended, or is about to.
     ended: bool,
     /// Deaths since the last finished pass.
     deaths_in_a_row: u32,
     /// When to start or restart the thread.
-    again_at: Option<Instant>,
+    restart_at: Option<Instant>,
 }
 
-impl<P: Pass> Default for State<P> {
-    fn default() -> State<P> {
-        State {
+impl<P: Pass> Default for WorkerState<P> {
+    fn default() -> WorkerState<P> {
+        WorkerState {
             stop: false,
             nudged: false,
             hinted: false,
             idle_passes: 0,
             health: Health::default(),
             metrics: Metrics::default(),
-            heard_of: None,
+            last_progress_at: None,
             progress: 0,
-            said: BTreeSet::new(),
+            logged: BTreeSet::new(),
             thread: None,
             ended: false,
             deaths_in_a_row: 0,
-            again_at: None,
+            restart_at: None,
         }
     }
 }
 
-struct Shared<P: Pass> {
+struct WorkerShared<P: Pass> {
     store: Arc<Store>,
     every: Mutex<Every<P::Limits>>,
     wakeup: Arc<Wakeup>,
     stopping: Stopping,
     /// Outlives the thread, so a restart resets no guard.
     pass: Mutex<P>,
-    state: Mutex<State<P>>,
+    state: Mutex<WorkerState<P>>,
     changed: Condvar,
 }
 
 /// A handle to a background worker.
-pub struct Worker<P: Pass>(Arc<Shared<P>>);
+pub struct Worker<P: Pass>(Arc<WorkerShared<P>>);
 
 impl<P: Pass> Clone for Worker<P> {
     fn clone(&self) -> Worker<P> {
@@ -172,9 +172,9 @@ impl<P: Pass> Worker<P> {
         pass.heed(stopping.clone());
         // A worker counts as alive before its first start.
         let health = Health { is_alive: true, ..Health::default() };
-        let state = State { again_at: Some(Instant::now()), health, ..State::default() };
+        let state = WorkerState { restart_at: Some(Instant::now()), health, ..WorkerState::default() };
         let (pass, state, changed, every) = (Mutex::new(pass), Mutex::new(state), Condvar::new(), Mutex::new(every));
-        Worker(Arc::new(Shared { store, every, wakeup, stopping, pass, state, changed }))
+        Worker(Arc::new(WorkerShared { store, every, wakeup, stopping, pass, state, changed }))
     }
 
     /// Requests an immediate pass. Requests made during a pass are coalesced into one more.
@@ -215,11 +215,11 @@ impl<P: Pass> Worker<P> {
         self.0.state().metrics.clone()
     }
 
-    fn spawn(&self, state: &mut State<P>) -> std::io::Result<()> {
+    fn spawn(&self, state: &mut WorkerState<P>) -> std::io::Result<()> {
         let shared = self.0.clone();
         let thread = std::thread::Builder::new().name(format!("strandline-{}", P::NAME));
         state.thread = Some(thread.spawn(move || shared.work())?);
-        (state.ended, state.again_at, state.health.is_alive) = (false, None, true);
+        (state.ended, state.restart_at, state.health.is_alive) = (false, None, true);
         Ok(())
     }
 }
@@ -247,13 +247,13 @@ impl<P: Pass> Supervised for Worker<P> {
             let _ = state.thread.take().map(JoinHandle::join); // The thread is already exiting.
             state.note_death(P::NAME, now);
         }
-        if state.again_at.is_some_and(|again_at| again_at <= now)
+        if state.restart_at.is_some_and(|restart_at| restart_at <= now)
             && let Err(error) = self.spawn(&mut state)
         {
             tracing::error!(worker = P::NAME, %error, "cannot start worker");
             state.note_death(P::NAME, now);
         }
-        state.again_at
+        state.restart_at
     }
 
     fn stop(&self) {
@@ -268,28 +268,28 @@ impl<P: Pass> Supervised for Worker<P> {
     }
 }
 
-impl<P: Pass> State<P> {
+impl<P: Pass> WorkerState<P> {
     fn note_death(&mut self, name: &'static str, now: Instant) {
         let backoff = BACKOFF.saturating_mul(1 << self.deaths_in_a_row.min(16)).min(BACKOFF_MAX);
         self.deaths_in_a_row = self.deaths_in_a_row.saturating_add(1);
         self.metrics.deaths += 1;
         self.health.is_alive = false;
         self.note_end();
-        self.again_at = now.checked_add(backoff);
+        self.restart_at = now.checked_add(backoff);
         tracing::error!(worker = name, ?backoff, "worker died; restarting");
     }
 
     fn note_end(&mut self) {
-        self.heard_of = None;
+        self.last_progress_at = None;
         (self.health.under_way_since_ms, self.health.is_overdue) = (None, false);
     }
 
     /// Logs a stuck pass once. It is not aborted, because its pending operation may have taken effect.
     fn note_overdue(&mut self, name: &'static str, interval: Duration, (progress, now): (u64, Instant)) {
-        if std::mem::replace(&mut self.progress, progress) != progress && self.heard_of.is_some() {
-            (self.heard_of, self.health.is_overdue) = (Some(now), false);
+        if std::mem::replace(&mut self.progress, progress) != progress && self.last_progress_at.is_some() {
+            (self.last_progress_at, self.health.is_overdue) = (Some(now), false);
         }
-        let took = self.heard_of.map_or(Duration::ZERO, |heard_of| now.saturating_duration_since(heard_of));
+        let took = self.last_progress_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
         let is_overdue = took >= interval.saturating_mul(INTERVALS_OVERDUE).max(OVERDUE_MIN);
         if is_overdue && !std::mem::replace(&mut self.health.is_overdue, true) {
             tracing::error!(worker = name, ?took, "pass is stuck; check the disk and the application's callbacks");
@@ -308,14 +308,14 @@ impl<P: Pass> State<P> {
             Some(Ok(report)) => {
                 self.metrics.durations.note(took);
                 P::count(&report, &mut self.metrics.counts);
-                self.said.clear();
+                self.logged.clear();
                 health.last_done_at_ms = Some(now_ms);
                 (health.last_skip, health.last_report) = (None, Some(report));
             }
             Some(Err(skip)) => {
                 let cause = P::cause(&skip);
                 *self.metrics.skipped.entry(cause).or_default() += 1;
-                if self.said.insert(cause) {
+                if self.logged.insert(cause) {
                     tracing::warn!(worker = P::NAME, %skip, "pass skipped");
                 }
                 health.last_skip = Some(skip);
@@ -329,26 +329,26 @@ impl<P: Pass> State<P> {
 }
 
 /// Notifies the supervisor when the thread exits, even by panic.
-struct Ending<'a, P: Pass>(&'a Shared<P>);
+struct ExitGuard<'a, P: Pass>(&'a WorkerShared<P>);
 
-impl<P: Pass> Drop for Ending<'_, P> {
+impl<P: Pass> Drop for ExitGuard<'_, P> {
     fn drop(&mut self) {
         self.0.state().ended = true;
         self.0.wakeup.notify();
     }
 }
 
-impl<P: Pass> Shared<P> {
+impl<P: Pass> WorkerShared<P> {
     fn every(&self) -> Every<P::Limits> {
         self.every.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn state(&self) -> MutexGuard<'_, State<P>> {
+    fn state(&self) -> MutexGuard<'_, WorkerState<P>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn work(&self) {
-        let _ending = Ending(self);
+        let _exit_guard = ExitGuard(self);
         let mut again = false;
         while let Some(resumes) = self.begin(again) {
             let mut pause = Duration::ZERO;
@@ -364,7 +364,7 @@ impl<P: Pass> Shared<P> {
             let (passed, took) = (passed.ok(), began.elapsed());
             again = matches!(&passed, Some(Ok(report)) if P::is_due_again(report));
             self.state().note_pass(passed, took);
-            self.rest(again, took, pause);
+            self.wait_until_due(again, took, pause);
         }
         let mut pass = self.pass.lock().unwrap_or_else(PoisonError::into_inner);
         if !self.store.holds_passes() {
@@ -383,13 +383,13 @@ impl<P: Pass> Shared<P> {
         let resumes = !std::mem::take(&mut state.nudged) && again;
         state.hinted &= resumes;
         if !state.stop {
-            (state.health.under_way_since_ms, state.heard_of) = (Some(clock::read().wall_ms), Some(Instant::now()));
+            (state.health.under_way_since_ms, state.last_progress_at) = (Some(clock::read().wall_ms), Some(Instant::now()));
         }
         (!state.stop).then_some(resumes)
     }
 
     /// Waits until the next pass is due.
-    fn rest(&self, again: bool, took: Duration, pause: Duration) {
+    fn wait_until_due(&self, again: bool, took: Duration, pause: Duration) {
         let mut state = self.state();
         state.deaths_in_a_row = 0;
         if again {
@@ -426,9 +426,9 @@ mod tests {
     use tracing::{Event, Metadata, Subscriber};
 
     /// Counts log events.
-    struct Ear(Arc<AtomicU64>);
+    struct EventCounter(Arc<AtomicU64>);
 
-    impl Subscriber for Ear {
+    impl Subscriber for EventCounter {
         fn enabled(&self, _: &Metadata<'_>) -> bool {
             true
         }
@@ -451,49 +451,49 @@ mod tests {
     }
 
     #[test]
-    fn a_skipped_pass_says_why_once_for_each_cause_until_one_is_not_skipped() {
-        let mut state = State::<Sweep>::default();
-        let said = Arc::new(AtomicU64::new(0));
+    fn each_skip_cause_is_logged_once_until_a_pass_completes() {
+        let mut state = WorkerState::<Sweep>::default();
+        let logged = Arc::new(AtomicU64::new(0));
         let skip = |error| Some(Err(Skip::Inventory(error)));
-        tracing::subscriber::with_default(Ear(said.clone()), || {
+        tracing::subscriber::with_default(EventCounter(logged.clone()), || {
             for passed in 1..=10 {
                 let error = VerbError::Overloaded { outstanding: passed, limit: 1 };
                 state.note_pass(skip(error), Duration::ZERO);
             }
-            assert_eq!(said.load(Ordering::SeqCst), 1);
+            assert_eq!(logged.load(Ordering::SeqCst), 1);
             let policies = Skip::Policies(strandline::PolicyError::Closed);
             state.note_pass(Some(Err(policies)), Duration::ZERO);
             state.note_pass(skip(VerbError::Closed), Duration::ZERO);
-            assert_eq!(said.load(Ordering::SeqCst), 2, "another cause, and the first one again");
+            assert_eq!(logged.load(Ordering::SeqCst), 2, "another cause, and the first one again");
             let report =
                 crate::retention::report::Report::new(crate::decide::Now::trusted(1), &crate::decide::Plan::default());
             state.note_pass(Some(Ok(report)), Duration::ZERO);
             state.note_pass(skip(VerbError::Closed), Duration::ZERO);
-            assert_eq!(said.load(Ordering::SeqCst), 3);
+            assert_eq!(logged.load(Ordering::SeqCst), 3);
         });
         let skipped: Vec<_> = state.metrics.skipped.into_iter().collect();
         assert_eq!(skipped, [("inventory", 12), ("policies", 1)]);
     }
 
     #[test]
-    fn a_pass_that_hangs_is_not_well_and_said_once_until_it_has_ended() {
-        let (interval, said) = (Duration::from_secs(60), Arc::new(AtomicU64::new(0)));
+    fn a_stuck_pass_is_logged_once_and_unhealthy_until_it_ends() {
+        let (interval, logged) = (Duration::from_secs(60), Arc::new(AtomicU64::new(0)));
         let began = Instant::now();
         let health = Health { is_alive: true, ..Health::default() };
-        let mut state = State::<Sweep> { heard_of: Some(began), health, ..State::default() };
-        tracing::subscriber::with_default(Ear(said.clone()), || {
+        let mut state = WorkerState::<Sweep> { last_progress_at: Some(began), health, ..WorkerState::default() };
+        tracing::subscriber::with_default(EventCounter(logged.clone()), || {
             state.note_overdue("play", interval, (0, began + interval * 10 - Duration::from_millis(1)));
             assert!(state.health.is_well());
             (0..3).for_each(|more| state.note_overdue("play", interval, (0, began + interval * 10 + interval * more)));
             assert!(!state.health.is_well());
-            assert_eq!(said.load(Ordering::SeqCst), 1);
+            assert_eq!(logged.load(Ordering::SeqCst), 1);
             let report =
                 crate::retention::report::Report::new(crate::decide::Now::trusted(1), &crate::decide::Plan::default());
             state.note_pass(Some(Ok(report)), interval * 12);
             state.note_overdue("play", interval, (0, began + interval * 20));
             assert!(state.health.is_well() && state.health.last_done_at_ms.is_some());
             // However short the interval is, a pass may take several minutes.
-            state.heard_of = Some(began);
+            state.last_progress_at = Some(began);
             state.note_overdue("play", Duration::ZERO, (0, began + OVERDUE_MIN - Duration::from_millis(1)));
             assert!(state.health.is_well());
             state.note_overdue("play", Duration::ZERO, (0, began + OVERDUE_MIN));
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interval_is_shortened_by_no_more_than_a_tenth_and_not_always_by_the_same() {
+    fn jitter_shortens_the_interval_randomly_by_at_most_a_tenth() {
         let interval = Duration::from_secs(60);
         let drawn: BTreeSet<Duration> = (0..100).map(|_| jittered(interval)).collect();
         assert!(drawn.iter().all(|drawn| (interval * 9 / 10..=interval).contains(drawn)), "{drawn:?}");

@@ -4,7 +4,7 @@ use crate::runtime::metrics::{BUCKETS_MS, Histogram};
 
 /// A sample's minimum distance from its bucket's lower bound, as a fraction of the bucket. The bound itself belongs to
 /// the bucket below.
-const ABOVE: f64 = 1e-6;
+const MARGIN: f64 = 1e-6;
 
 /// Upper bounds of the pass duration buckets in seconds, for configuring a recorder.
 #[must_use]
@@ -23,8 +23,8 @@ pub(super) fn since(before: &Histogram, now: &Histogram) -> Vec<f64> {
     let ranges: Vec<(f64, f64, f64)> =
         counts.zip(lowers.zip(uppers)).map(|(count, (low, high))| (count, low, high.min(sum.max(low)))).collect();
     let least: f64 = ranges.iter().map(|(count, low, _)| count * low).sum();
-    let room: f64 = ranges.iter().map(|(count, low, high)| count * (high - low)).sum();
-    let share = if room > 0.0 { ((sum - least) / room).clamp(ABOVE, 1.0) } else { 1.0 };
+    let spread: f64 = ranges.iter().map(|(count, low, high)| count * (high - low)).sum();
+    let share = if spread > 0.0 { ((sum - least) / spread).clamp(MARGIN, 1.0) } else { 1.0 };
     let values =
         ranges.into_iter().flat_map(|(count, low, high)| (0..count as u64).map(move |_| low + share * (high - low)));
     values.collect()
@@ -36,7 +36,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn each_value_is_in_its_bucket_and_together_they_are_as_long_as_the_passes_were() {
+    fn samples_reproduce_the_bucket_counts_and_the_sum() {
         let (mut before, mut all) = (Histogram::default(), Histogram::default());
         for ms in [2, 700_000] {
             before.note(Duration::from_millis(ms));

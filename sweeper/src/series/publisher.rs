@@ -70,7 +70,7 @@ impl Publisher {
         reclaiming(&store.reclaim_status());
         writes(&store.write_status());
         budget(&store.budget_status());
-        room(&store.pressure());
+        disk_space(&store.pressure());
         if let Some(at_ms) =
             store.is_available().then(|| crate::inputs::backups::last_ms(&store.config().root)).flatten()
         {
@@ -97,7 +97,7 @@ impl Publisher {
         let mut sized: Vec<(&Topic, [u64; 2])> = inventory.iter().map(|(topic, logs)| (topic, sizes(logs))).collect();
         sized.sort_by_key(|(_, [_, file_bytes])| Reverse(*file_bytes));
         self.labels.retain(|topic| inventory.contains_key(topic));
-        self.labels.give(sized.iter().map(|(topic, _)| *topic));
+        self.labels.assign(sized.iter().map(|(topic, _)| *topic));
         for (topic, [bytes, file_bytes]) in self.labels.sums(sized) {
             s::TOPIC_BYTES.is(bytes, &[topic]);
             s::TOPIC_FILES.is(file_bytes, &[topic]);
@@ -107,8 +107,8 @@ impl Publisher {
 
 fn appends(counters: &Counters, pulse: &Pulse) {
     let last = pulse.last();
-    s::COMMIT_P50.measures(last.p50_us as f64 / 1e6, &[]);
-    s::COMMIT_P99.measures(last.p99_us as f64 / 1e6, &[]);
+    s::COMMIT_P50.set_f64(last.p50_us as f64 / 1e6, &[]);
+    s::COMMIT_P99.set_f64(last.p99_us as f64 / 1e6, &[]);
     for (series, value) in [
         (s::COMMITS, counters.commits),
         (s::RECORDS, counters.records),
@@ -144,14 +144,14 @@ fn writes(status: &strandline::WriteStatus) {
 
 fn reclaiming(status: &strandline::ReclaimStatus) {
     s::PENDING_BYTES.is(status.pending_bytes, &[]);
-    s::PENDING_AGE.measures(status.pending_age_ms as f64 / 1e3, &[]);
+    s::PENDING_AGE.set_f64(status.pending_age_ms as f64 / 1e3, &[]);
     s::APPEND_LIMIT.is(status.append_limit.unwrap_or(0), &[]);
     s::APPEND_DELAY.is(status.append_delay_ms / 1_000, &[]);
 }
 
 fn budget(status: &strandline::BudgetStatus) {
-    s::USUAL_LATENCY.measures(status.usual_latency_us as f64 / 1e6, &[]);
-    s::SURPLUS.measures(status.surplus, &[]);
+    s::USUAL_LATENCY.set_f64(status.usual_latency_us as f64 / 1e6, &[]);
+    s::SURPLUS.set_f64(status.surplus, &[]);
     status.exceeded_seconds.iter().for_each(|(work, seconds)| s::BUDGET_EXCEEDED.is(*seconds, &[work]));
 }
 
@@ -176,7 +176,7 @@ fn files(counters: &Counters) {
     }
 }
 
-fn room(pressure: &Pressure) {
+fn disk_space(pressure: &Pressure) {
     s::FREE.is(pressure.free, &[]);
     s::SIZE.is(pressure.total, &[]);
     s::FREE_SOFT.is(pressure.marks.soft, &[]);

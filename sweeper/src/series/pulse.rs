@@ -13,7 +13,7 @@ use strandline::{CommitTimes, Counters, Store};
 pub const EVERY: Duration = Duration::from_secs(10);
 
 /// The number of samples kept, which is three hours at the standard interval.
-const BEATS_MAX: usize = 1_080;
+const SAMPLES_MAX: usize = 1_080;
 
 /// The activity in one sampling interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -87,16 +87,16 @@ impl Pulse {
     ) -> io::Result<Pulse> {
         let beats = Arc::new(Mutex::new(VecDeque::new()));
         let (stop, stopped) = channel::<()>();
-        let mut before = Before::of(&drives(store), bytes_out());
+        let mut before = CounterSnapshot::of(&drives(store), bytes_out());
         let (store, noted) = (Arc::downgrade(store), beats.clone());
         let thread = Thread::start("strandline-pulse", move || {
             while stopped.recv_timeout(every) == Err(RecvTimeoutError::Timeout) {
                 let Some(store) = store.upgrade() else { return };
-                let now = Before::of(&drives(&store), bytes_out());
+                let now = CounterSnapshot::of(&drives(&store), bytes_out());
                 let beat = before.sample(&now, store.now().wall_ms);
                 before = now;
                 let mut beats = lock(&noted);
-                beats.truncate(BEATS_MAX - 1);
+                beats.truncate(SAMPLES_MAX - 1);
                 beats.push_front(beat);
             }
         })?;
@@ -129,15 +129,15 @@ impl Drop for Pulse {
 }
 
 /// The counters at the time of a sample.
-struct Before {
+struct CounterSnapshot {
     times: CommitTimes,
     counters: Counters,
     bytes_out: Option<u64>,
     at: Instant,
 }
 
-impl Before {
-    fn of(stores: &[Arc<Store>], bytes_out: Option<u64>) -> Before {
+impl CounterSnapshot {
+    fn of(stores: &[Arc<Store>], bytes_out: Option<u64>) -> CounterSnapshot {
         let times = stores.iter().fold(CommitTimes::default(), |times, store| times.and(&store.commit_times()));
         let mut counters = Counters::default();
         for own in stores.iter().map(|store| store.counters()) {
@@ -145,10 +145,10 @@ impl Before {
             counters.bytes += own.bytes;
             counters.removal.held_back += own.removal.held_back;
         }
-        Before { times, counters, bytes_out, at: Instant::now() }
+        CounterSnapshot { times, counters, bytes_out, at: Instant::now() }
     }
 
-    fn sample(&self, now: &Before, at_ms: u64) -> (Beat, Throughput) {
+    fn sample(&self, now: &CounterSnapshot, at_ms: u64) -> (Beat, Throughput) {
         let times = now.times.since(&self.times);
         let beat = Beat {
             at_ms,

@@ -49,7 +49,7 @@ impl Series {
 
     /// Sets a counter or gauge. `labels` has one value per label name.
     pub(crate) fn is(&self, value: u64, labels: &[&str]) {
-        self.measures(value as f64, labels);
+        self.set_f64(value as f64, labels);
     }
 
     pub(super) fn send(&self, value: f64, labels: Vec<Label>) {
@@ -61,12 +61,12 @@ impl Series {
     }
 
     /// Sets a gauge to a fractional value.
-    pub(super) fn measures(&self, value: f64, labels: &[&str]) {
+    pub(super) fn set_f64(&self, value: f64, labels: &[&str]) {
         super::totals::set(self, value, self.with(labels));
     }
 
     /// Records a histogram sample.
-    pub(super) fn took(&self, seconds: f64, labels: &[&str]) {
+    pub(super) fn record(&self, seconds: f64, labels: &[&str]) {
         metrics::histogram!(self.name, self.with(labels)).record(seconds);
     }
 

@@ -39,7 +39,7 @@ impl TopicCounts {
             let sum = self.sums.entry(label.to_owned()).or_default();
             *sum = [0, 1].map(|at| sum[at].saturating_add(rise[at]));
         }
-        self.sums.retain(|label, _| label == OTHERS || labels.0.values().any(|given| given == label));
+        self.sums.retain(|label, _| label == OTHERS || labels.0.values().any(|assigned| assigned == label));
         &self.sums
     }
 }
@@ -51,7 +51,7 @@ impl TopicLabels {
     }
 
     /// Assigns the remaining labels to `topics`, in order.
-    pub(super) fn give<'a>(&mut self, topics: impl IntoIterator<Item = &'a Topic>) {
+    pub(super) fn assign<'a>(&mut self, topics: impl IntoIterator<Item = &'a Topic>) {
         for topic in topics {
             if self.0.len() >= TOPICS_MAX {
                 return;
@@ -83,8 +83,8 @@ mod tests {
         let topics: Vec<Topic> =
             (0..TOPICS_MAX + 3).map(|number| Topic::new(format!("t{number}")).expect("short")).collect();
         let mut labels = TopicLabels::default();
-        labels.give(&topics[..TOPICS_MAX]);
-        labels.give(topics.iter().rev());
+        labels.assign(&topics[..TOPICS_MAX]);
+        labels.assign(topics.iter().rev());
         let sums = labels.sums(topics.iter().map(|topic| (topic, [1, 10])));
         assert_eq!((sums.len(), sums[OTHERS], sums["t0"]), (TOPICS_MAX + 1, [3, 30], [1, 10]));
     }
@@ -93,10 +93,10 @@ mod tests {
     fn a_deleted_topic_frees_its_label_and_no_counter_jumps() {
         let topics = Vec::from_iter((0..=TOPICS_MAX).map(|number| Topic::new(format!("t{number}")).expect("short")));
         let (mut labels, mut counts) = (TopicLabels::default(), TopicCounts::default());
-        labels.give(&topics);
+        labels.assign(&topics);
         assert_eq!(counts.update(&labels, topics.iter().map(|topic| (topic, [5, 0])))[OTHERS], [5, 0]);
         labels.retain(|topic| *topic != topics[0]);
-        labels.give(&topics[1..]);
+        labels.assign(&topics[1..]);
         let sums = counts.update(&labels, topics[1..].iter().map(|topic| (topic, [7, 0])));
         assert_eq!((sums.get("t0"), sums["t1"], sums["t100"], sums[OTHERS]), (None, [7, 0], [2, 0], [5, 0]));
     }

@@ -78,11 +78,11 @@ impl Workers {
     /// Publishes the metrics common to all workers, and returns the job-specific counters.
     fn worker<P: Pass>(&mut self, worker: &Worker<P>) -> P::Counts {
         let (health, metrics) = (worker.health(), worker.metrics());
-        let given_out = self.durations.entry(P::NAME).or_default();
-        for seconds in durations::since(given_out, &metrics.durations) {
-            s::PASS.took(seconds, &[P::NAME]);
+        let published = self.durations.entry(P::NAME).or_default();
+        for seconds in durations::since(published, &metrics.durations) {
+            s::PASS.record(seconds, &[P::NAME]);
         }
-        *given_out = metrics.durations;
+        *published = metrics.durations;
         s::PASS_DONE.is(health.last_done_at_ms.unwrap_or_default() / 1_000, &[P::NAME]);
         s::WELL.is(worker.is_well().into(), &[P::NAME]);
         s::PANICKED.is(metrics.panicked, &[P::NAME]);

@@ -3,7 +3,7 @@
 //! A compacted segment lacks the records that later segments supersede. The catalog may list it only together with
 //! those, so it keeps the previous copy until the new one is complete.
 
-use super::logs::Listed;
+use super::logs::ListedLog;
 use std::collections::BTreeMap;
 use strandline::id::Generation;
 use strandline::manifest::state::{LogRecord, State};
@@ -26,7 +26,7 @@ pub(super) struct Copies(BTreeMap<LogId, Round>);
 
 impl Copies {
     /// Lets the uploads of a copied log start, or returns the boot time to wait for.
-    pub fn admit(&mut self, listed: &Listed<'_>, boot_ms: u64) -> Result<(), u64> {
+    pub fn admit(&mut self, listed: &ListedLog<'_>, boot_ms: u64) -> Result<(), u64> {
         let backlog = || listed.log.backlog().map(|index| listed.segments[index].1);
         let is_new =
             backlog().any(|record| record.generation > Generation(0) && record.tier.location == Location::Local);

@@ -2,7 +2,7 @@
 
 use super::input::{AT_ONCE, PassInput};
 use super::owner::Owner;
-use super::publisher::Publisher;
+use super::publisher::CatalogPublisher;
 use super::report::{TierError, TierReport};
 use futures_util::{FutureExt, StreamExt, stream};
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ impl Deleter {
         input: PassInput<'_>,
         store: StoreId,
         state: &State,
-        publisher: &mut Publisher,
+        publisher: &mut CatalogPublisher,
         report: &mut TierReport,
     ) -> Result<(), TierError> {
         let due = self.choose(input, state, publisher, report);
@@ -75,7 +75,7 @@ impl Deleter {
         &mut self,
         input: PassInput<'_>,
         state: &State,
-        publisher: &Publisher,
+        publisher: &CatalogPublisher,
         report: &mut TierReport,
     ) -> Vec<Garbage> {
         let boot_ms = (input.boot_ms)();
@@ -89,9 +89,9 @@ impl Deleter {
         due.sort_by_key(|(_, order)| **order);
         let (pages, segments): (Vec<_>, Vec<_>) =
             due.into_iter().map(|(garbage, _)| garbage).partition(|garbage| matches!(garbage, Garbage::Page(_)));
-        let most = input.limits.segments_per_pass;
-        report.has_more |= pages.len().max(segments.len()) > most;
-        let mut chosen = Vec::from_iter(pages.into_iter().take(most).chain(segments.into_iter().take(most)).cloned());
+        let limit = input.limits.segments_per_pass;
+        report.has_more |= pages.len().max(segments.len()) > limit;
+        let mut chosen = Vec::from_iter(pages.into_iter().take(limit).chain(segments.into_iter().take(limit)).cloned());
         chosen.sort_by_key(|garbage| self.waiting[garbage]);
         chosen
     }

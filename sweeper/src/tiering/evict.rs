@@ -1,7 +1,7 @@
 //! Releases local files whose objects are published and have been checked.
 
 use super::input::{AT_ONCE, PassInput};
-use super::logs::Listed;
+use super::logs::ListedLog;
 use super::objects::{is_intact, is_present};
 use super::report::TierReport;
 use super::upload::{Uploader, upload_again};
@@ -39,7 +39,7 @@ impl Evictor {
         report: &mut TierReport,
     ) -> Result<Vec<Due<'a>>, VerbError> {
         let mut due = Vec::new();
-        for Listed { id, log, segments, .. } in input.logs(state, catalog) {
+        for ListedLog { id, log, segments, .. } in input.logs(state, catalog) {
             let indexes = log.evictions(&input.now, input.is_short_of_space);
             let Some(wanted) = indexes.last().map(|last| log.segments[*last].end) else { continue };
             let allowed = input.tiers.evictable_end(id, wanted).await?;

@@ -1,6 +1,6 @@
 //! The settings of a pass, and its access to the store and the bucket.
 
-use super::logs::{self, Listed};
+use super::logs::{self, ListedLog};
 use crate::decide::Now;
 use crate::orphans::OrphanLimits;
 use std::time::Duration;
@@ -60,7 +60,7 @@ impl PassInput<'_> {
         (self.boot_ms)() * 1_000_000
     }
 
-    pub(super) fn logs<'a>(&'a self, state: &'a State, catalog: &'a State) -> impl Iterator<Item = Listed<'a>> {
+    pub(super) fn logs<'a>(&'a self, state: &'a State, catalog: &'a State) -> impl Iterator<Item = ListedLog<'a>> {
         logs::list(state, catalog, self.policies, self.defaults)
     }
 }

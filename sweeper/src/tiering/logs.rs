@@ -8,7 +8,7 @@ use strandline::manifest::state::{LogRecord, SegmentRecord, Stage, State};
 use strandline::policy::{DefaultRetention, Policies};
 use strandline::remote::Location;
 
-pub(super) struct Listed<'a> {
+pub(super) struct ListedLog<'a> {
     pub id: &'a LogId,
     pub record: &'a LogRecord,
     pub log: TieredLog,
@@ -21,7 +21,7 @@ pub(super) fn list<'a>(
     catalog: &'a State,
     policies: &'a Policies,
     defaults: DefaultRetention,
-) -> impl Iterator<Item = Listed<'a>> {
+) -> impl Iterator<Item = ListedLog<'a>> {
     state.logs.iter().map(move |(id, record)| {
         let cataloged = catalog.logs.get(id);
         let readable = record.segments.iter().filter(|(_, segment)| record.is_readable(segment));
@@ -48,11 +48,11 @@ pub(super) fn list<'a>(
         let never_uploads = policies.cleanup(&id.topic).compacts() || policies.is_undefined(&id.topic);
         let is_copied = policies.is_copied(&id.topic, defaults);
         let log = TieredLog { segments: tiered, active_since_ms, tiering, never_uploads, is_copied };
-        Listed { id, record, log, segments }
+        ListedLog { id, record, log, segments }
     })
 }
 
-impl Listed<'_> {
+impl ListedLog<'_> {
     /// The uploadable bytes that a local retention limit cannot evict until they are uploaded.
     pub fn awaited_bytes(&self, is_stalled: impl Fn(&Uid) -> bool) -> u64 {
         let TieredLog { segments, tiering, .. } = &self.log;

@@ -8,7 +8,7 @@ use super::heal::{Healer, scrub_objects};
 use super::input::{AT_ONCE, PassInput};
 use super::objects::Listing;
 use super::owner::{Owner, invalid};
-use super::publisher::Publisher;
+use super::publisher::CatalogPublisher;
 use super::report::{SharedStatus, TierError, TierReport, TierStatus};
 use super::upload::{Uploader, upload_again};
 use crate::decide::{LeftoverSightings, Mode};
@@ -30,7 +30,7 @@ pub struct TierSweep {
     pub(crate) trigger: super::Trigger,
     healer: Healer,
     uploader: Uploader,
-    publisher: Publisher,
+    publisher: CatalogPublisher,
     evictor: Evictor,
     deleter: Deleter,
     sightings: LeftoverSightings,
@@ -49,7 +49,7 @@ impl TierSweep {
             trigger: super::Trigger::default(),
             healer: Healer::default(),
             uploader: Uploader::default(),
-            publisher: Publisher::default(),
+            publisher: CatalogPublisher::default(),
             evictor: Evictor::default(),
             deleter: Deleter::default(),
             sightings: LeftoverSightings::default(),

@@ -17,7 +17,7 @@ use strandline::policy::Policies;
 use strandline::remote::{Bucket, Condition, RemoteError, RemoteErrorKind};
 
 #[derive(Debug, Default)]
-pub(super) struct Publisher {
+pub(super) struct CatalogPublisher {
     /// The catalog that was last seen or written, and the keys of its pages.
     catalog: State,
     keys: Vec<String>,
@@ -39,7 +39,7 @@ pub(super) struct Publisher {
     pub superseded: BTreeSet<String>,
 }
 
-impl Publisher {
+impl CatalogPublisher {
     pub fn is_owner(&self) -> bool {
         self.is_owner
     }
@@ -126,7 +126,7 @@ impl Publisher {
         Ok(())
     }
 
-    /// Replaces the catalog of `previous`, which was [checked](Publisher::check).
+    /// Replaces the catalog of `previous`, which was [checked](CatalogPublisher::check).
     pub async fn publish(
         &mut self,
         tiers: &Tiers,

@@ -2,7 +2,7 @@
 
 use super::objects::Listing;
 use super::owner::{Owner, invalid};
-use super::publisher::Publisher;
+use super::publisher::CatalogPublisher;
 use super::report::TierError;
 use super::restore::{read_owner, retry};
 use super::upload::restart;
@@ -122,7 +122,7 @@ pub fn move_to_bucket(store: &Store) -> Result<u64, TierError> {
             return Err(invalid(bucket, why).into());
         }
         restart(&tiers, &missing).await?;
-        let mut publisher = Publisher::default();
+        let mut publisher = CatalogPublisher::default();
         let draft = publisher.draft(
             tiers.state().await?.1,
             &state.policies,

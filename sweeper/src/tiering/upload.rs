@@ -1,7 +1,7 @@
 //! Uploads segments: one part is read while others are written.
 
 use super::input::PassInput;
-use super::logs::Listed;
+use super::logs::ListedLog;
 use super::owner::invalid;
 use super::report::TierReport;
 use futures_util::future::{Either, select};
@@ -104,7 +104,7 @@ impl Uploader {
         report: &mut TierReport,
     ) -> Result<Vec<(SegmentId, Uid)>, VerbError> {
         let boot_ms = (input.boot_ms)();
-        let most = input.limits.segments_per_pass;
+        let limit = input.limits.segments_per_pass;
         self.uploads
             .values_mut()
             .for_each(|upload| _ = upload.unreadable.take_if(|(_, retry_ms)| *retry_ms <= boot_ms));
@@ -116,14 +116,14 @@ impl Uploader {
                 report.note_due(due_ms);
                 continue;
             }
-            let Listed { id, record, log, segments } = listed;
+            let ListedLog { id, record, log, segments } = listed;
             let is_replicated = record.replica.high_watermark.is_some() && log.backlog().next().is_some();
             let watermark = if is_replicated { input.tiers.high_watermark(id).await? } else { None };
             // Neither sort key decreases within a log, since the catalog cannot list segments after a gap.
             let mut failure = 0;
             let mut since_ms = 0;
             for index in
-                log.backlog().filter(|index| self.can_upload(&segments[*index].1.uid)).take(most.saturating_add(1))
+                log.backlog().filter(|index| self.can_upload(&segments[*index].1.uid)).take(limit.saturating_add(1))
             {
                 let tiered = log.segments[index];
                 let (seq, segment) = segments[index];
@@ -140,7 +140,7 @@ impl Uploader {
         wanted.sort_unstable();
         let all = wanted.len();
         let mut bytes = 0;
-        let chosen = Vec::from_iter(wanted.into_iter().take(most).map_while(|(.., segment, uid, size)| {
+        let chosen = Vec::from_iter(wanted.into_iter().take(limit).map_while(|(.., segment, uid, size)| {
             bytes += size;
             (bytes - size < input.limits.upload_bytes_per_pass).then_some((segment, uid))
         }));

@@ -60,11 +60,11 @@ impl Wake for Unpark {
 fn block_on<T>(
     future: impl Future<Output = T>,
     progress: Stopping,
-    goes_on: impl Fn() -> bool,
+    should_continue: impl Fn() -> bool,
 ) -> (Option<T>, Duration) {
     let waker = Waker::from(Arc::new(Unpark(std::thread::current(), progress)));
     let (mut future, mut busy) = (std::pin::pin!(future), Duration::ZERO);
-    while goes_on() {
+    while should_continue() {
         let started = Instant::now();
         let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
         busy += started.elapsed();

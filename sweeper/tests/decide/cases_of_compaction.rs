@@ -26,8 +26,8 @@ fn log(topic: &str, sealed_segments: u32, clean: u32) -> KeptLog {
     KeptLog { id: log_id(topic, 0), cleaned, ..kept(segments, compacting()) }
 }
 
-fn chosen(logs: &[KeptLog], respites: &Respites) -> Vec<String> {
-    let choice = choose(logs, &Now::trusted(NOW), 0, respites);
+fn chosen(logs: &[KeptLog], backoffs: &LogBackoffs) -> Vec<String> {
+    let choice = choose(logs, &Now::trusted(NOW), 0, backoffs);
     choice.chosen.iter().map(|chosen| chosen.log.topic.as_readable().expect("a plain name").to_owned()).collect()
 }
 
@@ -39,12 +39,12 @@ fn why(log: &KeptLog) -> String {
 }
 
 #[test]
-fn the_dirtiest_logs_come_first_and_each_says_why_in_numbers() {
+fn the_dirtiest_logs_come_first_and_each_reports_its_ratio() {
     let plain = KeptLog { effective: bounds(None, None), ..log("plain", 9, 0) };
     let logs = [log("half", 4, 2), log("less", 5, 3), log("all", 3, 0), log("clean", 3, 3), plain];
-    assert_eq!(chosen(&logs, &Respites::default()), ["all", "half"]);
-    let choice = choose(&logs, &Now::trusted(NOW), 0, &Respites::default());
-    assert_eq!(choice.left.len(), 2, "a topic that is not compacted is nobody's business here: {choice:?}");
+    assert_eq!(chosen(&logs, &LogBackoffs::default()), ["all", "half"]);
+    let choice = choose(&logs, &Now::trusted(NOW), 0, &LogBackoffs::default());
+    assert_eq!(choice.left.len(), 2, "uncompacted topics are ignored: {choice:?}");
     assert_eq!(
         why(&logs[0]),
         "200 of 400 bytes are dirty, a ratio of 0.5, at least min_cleanable_dirty_ratio 0.5 (global)"
@@ -57,7 +57,7 @@ fn the_dirtiest_logs_come_first_and_each_says_why_in_numbers() {
 }
 
 #[test]
-fn what_is_dirty_for_too_long_is_compacted_however_little_it_is() {
+fn the_maximum_lag_forces_compaction_below_the_dirty_ratio() {
     let lag = |ms| {
         let log = log("t", 9, 8);
         KeptLog { effective: Effective { max_compaction_lag_ms: setting(Some(ms)), ..log.effective }, ..log }
@@ -70,15 +70,15 @@ fn what_is_dirty_for_too_long_is_compacted_however_little_it_is() {
 }
 
 #[test]
-fn what_is_young_pinned_or_not_sealed_is_left_alone_with_all_behind_it() {
+fn compaction_stops_at_a_young_pinned_or_unsealed_segment() {
     let lag = |ms| {
         let log = log("t", 4, 0);
         KeptLog { effective: Effective { min_compaction_lag_ms: setting(Some(ms)), ..log.effective }, ..log }
     };
     let reach = |log: &KeptLog| {
         let lag_ms = log.effective.min_compaction_lag_ms.value.unwrap_or_default();
-        let reach = Reach::of(log, lag_ms, &Now::trusted(NOW));
-        (reach.segments.len(), reach.bar.expect("a write head at least").to_string())
+        let reach = CleanablePrefix::of(log, lag_ms, &Now::trusted(NOW));
+        (reach.segments.len(), reach.bar.expect("at least an active segment").to_string())
     };
     assert_eq!([0, HOUR, HOUR + 1, 4 * HOUR, 4 * HOUR + 1].map(|ms| reach(&lag(ms)).0), [4, 4, 3, 1, 0]);
     assert!(reach(&lag(HOUR + 1)).1.contains("3600000 ms ago, less than min_compaction_lag_ms 3600001"));
@@ -94,20 +94,20 @@ fn what_is_young_pinned_or_not_sealed_is_left_alone_with_all_behind_it() {
 }
 
 #[test]
-fn what_was_damaged_before_it_got_its_footer_is_passed_over_and_keeps_nothing_behind_it_waiting() {
+fn a_damaged_unsealed_segment_is_skipped() {
     let mut damaged = log("t", 4, 0);
     damaged.segments[1].state = State::Damaged;
-    let reach = |log: &KeptLog| Reach::of(log, 0, &Now::trusted(NOW));
+    let reach = |log: &KeptLog| CleanablePrefix::of(log, 0, &Now::trusted(NOW));
     let found = reach(&damaged);
-    assert_eq!((found.segments.len(), found.dirty_bytes, found.end()), (4, 300, Offset(40)), "its bytes cannot go");
+    assert_eq!((found.segments.len(), found.dirty_bytes, found.end()), (4, 300, Offset(40)), "its bytes are not dirty");
     damaged.segments[3].state = State::Damaged;
-    assert_eq!(reach(&damaged).end(), Offset(30), "behind the last nothing goes by it");
+    assert_eq!(reach(&damaged).end(), Offset(30), "a trailing damaged segment is excluded");
     let pin = Pin { holder: "group billing".to_owned(), from: Offset(15), bytes_max: 1_000 };
     assert_eq!(reach(&KeptLog { pins: vec![pin], ..damaged }).end(), Offset(10));
 }
 
 #[test]
-fn cp_10_where_appends_are_refused_for_want_of_room_whatever_is_dirty_is_compacted() {
+fn cp_10_any_dirty_data_is_compacted_on_a_full_disk() {
     let mut hardly = log("t", 5, 4);
     assert!(judge(&hardly, &Now::trusted(NOW), 0, None).is_err());
     hardly.needs_room = true;
@@ -117,7 +117,7 @@ fn cp_10_where_appends_are_refused_for_want_of_room_whatever_is_dirty_is_compact
 }
 
 #[test]
-fn while_the_clock_is_held_nothing_is_due_by_age() {
+fn nothing_is_due_by_age_while_the_clock_is_untrusted() {
     let mut guard = ClockGuard::open(Reading { wall_ms: NOW, boot_ms: 0 }, None);
     let held = guard.observe(Reading { wall_ms: NOW + 400 * DAY, boot_ms: 0 });
     let mut old = log("t", 9, 8);
@@ -127,11 +127,11 @@ fn while_the_clock_is_held_nothing_is_due_by_age() {
     assert!(judge(&old, &held, 0, None).is_err());
     assert!(judge(&log("t", 4, 0), &held, 0, None).is_ok(), "what is dirty enough needs no clock");
     old.effective.min_compaction_lag_ms = setting(Some(1));
-    assert_eq!(Reach::of(&old, 1, &held).segments.len(), 8, "nobody knows how old the ninth is");
+    assert_eq!(CleanablePrefix::of(&old, 1, &held).segments.len(), 8, "the age of the ninth is unknown");
 }
 
 #[test]
-fn tombstones_that_were_there_for_long_enough_are_worth_a_pass() {
+fn expired_tombstones_make_a_log_due() {
     let found = |age_ms| {
         let log = log("t", 4, 4);
         KeptLog { cleaned: Cleaned { tombstones_ms: NOW - age_ms, ..log.cleaned }, ..log }
@@ -139,15 +139,15 @@ fn tombstones_that_were_there_for_long_enough_are_worth_a_pass() {
     assert!(judge(&found(DAY), &Now::trusted(NOW), 0, None).is_err());
     let expected = "its oldest tombstones were found 86400001 ms ago, more than delete_retention_ms 86400000 (global)";
     assert_eq!(why(&found(DAY + 1)), expected);
-    let mut kept_for_good = found(DAY + 1);
-    kept_for_good.effective.delete_retention_ms = setting(None);
-    assert!(judge(&kept_for_good, &Now::trusted(NOW), 0, None).is_err());
+    let mut kept_forever = found(DAY + 1);
+    kept_forever.effective.delete_retention_ms = setting(None);
+    assert!(judge(&kept_forever, &Now::trusted(NOW), 0, None).is_err());
 }
 
 proptest! {
     #[test]
-    fn cp_01_no_log_however_odd_keeps_another_one_from_being_chosen(
-        odd in any_log(), numbers in prop::array::uniform7(edgy()), now_ms in edgy(), boot_ms in edgy(),
+    fn cp_01_no_log_prevents_another_from_being_chosen(
+        odd in any_log(), numbers in prop::array::uniform7(edge_u64()), now_ms in edge_u64(), boot_ms in edge_u64(),
     ) {
         let [to, map_from, tombstones_ms, min, max, ratio, retention] = numbers;
         let cleaned = Cleaned { to: Offset(to), map_from: Offset(map_from), tombstones_ms };
@@ -159,7 +159,7 @@ proptest! {
             ..compacting()
         };
         let odd = KeptLog { id: log_id("odd", 0), cleaned, effective, ..odd };
-        let choice = choose(&[odd, log("good", 4, 0)], &Now::trusted(now_ms), boot_ms, &Respites::default());
+        let choice = choose(&[odd, log("good", 4, 0)], &Now::trusted(now_ms), boot_ms, &LogBackoffs::default());
         prop_assert_eq!(choice.chosen.len() + choice.left.len(), 2);
         prop_assert!(choice.left.iter().all(|(_, why)| *why != NotDue::Panicked));
         prop_assert!(choice.chosen.iter().any(|chosen| chosen.log == log_id("good", 0)));
@@ -171,40 +171,40 @@ proptest! {
 }
 
 #[test]
-fn cp_11_a_log_that_failed_is_tried_again_and_keeps_no_other_one_waiting() {
-    let (logs, mut respites) = ([log("bad", 4, 0), log("good", 4, 2)], Respites::default());
-    respites.note_failure(&logs[0].id, 0);
-    assert_eq!(chosen(&logs, &respites), ["good"]);
-    let left = choose(&logs, &Now::trusted(NOW), 10, &respites).left;
+fn cp_11_a_failed_log_is_retried_and_does_not_block_others() {
+    let (logs, mut backoffs) = ([log("bad", 4, 0), log("good", 4, 2)], LogBackoffs::default());
+    backoffs.note_failure(&logs[0].id, 0);
+    assert_eq!(chosen(&logs, &backoffs), ["good"]);
+    let left = choose(&logs, &Now::trusted(NOW), 10, &backoffs).left;
     assert_eq!(left[0].1.to_string(), "failed 1 times in a row; retrying in 59990 ms");
-    assert_eq!(choose(&logs, &Now::trusted(NOW), 60_000, &respites).chosen.len(), 2, "a minute later");
-    respites.clear();
-    assert_eq!(chosen(&logs, &respites), ["bad", "good"], "or when somebody has changed a policy");
+    assert_eq!(choose(&logs, &Now::trusted(NOW), 60_000, &backoffs).chosen.len(), 2, "a minute later");
+    backoffs.clear();
+    assert_eq!(chosen(&logs, &backoffs), ["bad", "good"], "or after a policy change");
 }
 
 #[test]
 fn dl_08_a_log_that_never_gets_smaller_is_not_compacted_again_before_it_is_twice_as_dirty() {
-    let mut respites = Respites::default();
-    let in_vain = |respites: &mut Respites, dirty_bytes| {
+    let mut backoffs = LogBackoffs::default();
+    let note_low_yield = |backoffs: &mut LogBackoffs, dirty_bytes| {
         let gain = Gain { read_bytes: 400, freed_bytes: 24 };
-        respites.note_gain(&log_id("t", 0), 0, dirty_bytes, (gain, false));
+        backoffs.note_gain(&log_id("t", 0), 0, dirty_bytes, (gain, false));
     };
-    in_vain(&mut respites, 200);
-    assert_eq!(chosen(&[log("t", 7, 4)], &respites), [""; 0]);
-    assert_eq!(chosen(&[log("t", 7, 3)], &respites), ["t"], "400 bytes are dirty now");
+    note_low_yield(&mut backoffs, 200);
+    assert_eq!(chosen(&[log("t", 7, 4)], &backoffs), [""; 0]);
+    assert_eq!(chosen(&[log("t", 7, 3)], &backoffs), ["t"], "400 bytes are dirty now");
     // The maximum lag overrides the backoff.
     let mut old = log("t", 7, 4);
     old.effective.max_compaction_lag_ms = setting(Some(1));
-    assert_eq!(chosen(&[old], &respites), ["t"]);
+    assert_eq!(chosen(&[old], &backoffs), ["t"]);
     // Expired tombstones are batched for one retention period.
     let mut stamped = log("t", 4, 4);
     stamped.cleaned.tombstones_ms = NOW - 2 * DAY;
-    let at = |boot_ms| choose(std::slice::from_ref(&stamped), &Now::trusted(NOW), boot_ms, &respites).chosen.len();
+    let at = |boot_ms| choose(std::slice::from_ref(&stamped), &Now::trusted(NOW), boot_ms, &backoffs).chosen.len();
     assert_eq!([at(0), at(DAY), at(DAY + 1)], [0, 0, 1]);
 }
 
 #[test]
-fn adjacent_segments_become_one_file_as_far_as_it_has_room_and_expires_by_their_time() {
+fn adjacent_segments_merge_within_the_size_and_time_limits() {
     let limits = GroupLimits { bytes_max: 350, segments_max: 8, lasts_at_most_ms: None };
     let segments = log("t", 5, 0).segments;
     let group = |segments: &[Segment], limits: &GroupLimits| {
@@ -220,7 +220,7 @@ fn adjacent_segments_become_one_file_as_far_as_it_has_room_and_expires_by_their_
     assert_eq!(group(&merged, &GroupLimits { lasts_at_most_ms: Some(HOUR + 1_000), ..limits }), (1, false));
     let mut uneven = segments.clone();
     uneven[0].byte_size = 201;
-    assert_eq!(group(&uneven, &limits), (2, false), "all of a large one is not copied for a small one");
+    assert_eq!(group(&uneven, &limits), (2, false), "a large segment is not copied to absorb a small one");
     let mut apart = segments.clone();
     apart.remove(1);
     assert_eq!(group(&apart, &limits), (1, false));

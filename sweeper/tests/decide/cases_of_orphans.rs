@@ -6,19 +6,19 @@ use strandline::id::{StoreId, Uid};
 use strandline_sweeper::decide::*;
 
 #[test]
-fn os_01_a_list_that_was_not_loaded_completely_decides_nothing() {
+fn os_01_an_incomplete_segment_list_skips_the_pass() {
     let partial = LiveSet { complete: false, segments: 99 };
     assert_eq!(check_authority(partial, 100), Err(Skipped::AuthorityPartial));
     assert_eq!(check_authority(LiveSet { complete: true, ..partial }, 100), Ok(()));
 }
 
 #[test]
-fn os_02_a_directory_needs_two_sightings_its_age_and_to_be_the_same_one() {
+fn os_02_an_orphan_must_be_old_unchanged_and_seen_twice() {
     let id = segment_id("t", 0, 1);
     let sweep = Sweep::default();
     let mut made = live_directory(&id);
     made.ctime_ms = NOW - AGE_MIN_MS + 1;
-    assert_eq!(sweep.candidates(std::slice::from_ref(&made), NOW).young, 1, "it may be in the making");
+    assert_eq!(sweep.candidates(std::slice::from_ref(&made), NOW).young, 1, "it may still be being created");
     let pass = |entry: &Entry, sightings: &Sightings, now_ms| {
         let unexplained = sweep.explained(std::slice::from_ref(entry), now_ms).unexplained;
         review(&unexplained, sightings, &sweep.attempts, &deleting(2, 50))
@@ -43,7 +43,7 @@ fn os_04_a_directory_without_identity_is_reported_and_never_a_candidate() {
     let reused = Header { uid: Uid(33), ..super::common::header(&id) };
     let live_uids = HashMap::from([(Uid(33), segment_id("u", 0, 0))]);
     let sweep = Sweep { live_uids, ..Sweep::default() };
-    for (evidence, words) in [
+    for (evidence, expected) in [
         (Evidence::NoHeader, "without a valid header"),
         (Evidence::Unread, "could not be read"),
         (copied, "belongs to the segment t-r0-s2"),
@@ -55,8 +55,8 @@ fn os_04_a_directory_without_identity_is_reported_and_never_a_candidate() {
     ] {
         let found = sweep.candidates(&[directory("t-r0-s1", evidence)], NOW);
         assert_eq!(found.found, []);
-        let said = found.reported[0].1.to_string();
-        assert!(said.contains(words), "{said}");
+        let message = found.reported[0].1.to_string();
+        assert!(message.contains(expected), "{message}");
     }
     for evidence in [Evidence::Empty, Evidence::AllZero, Evidence::Spare(super::common::header(&id))] {
         assert_eq!(sweep.candidates(&[directory("t-r0-s1", evidence)], NOW).found.len(), 1);
@@ -64,7 +64,7 @@ fn os_04_a_directory_without_identity_is_reported_and_never_a_candidate() {
 }
 
 #[test]
-fn in_mode_host_a_segment_that_only_the_manifest_lists_is_a_candidate() {
+fn with_a_registry_a_segment_that_only_the_manifest_lists_is_a_candidate() {
     let id = segment_id("t", 0, 1);
     let live_uids = HashMap::from([(Uid(1), id.clone())]);
     let sweep = Sweep { is_host: true, live_uids, ..Sweep::default() };
@@ -81,7 +81,7 @@ fn os_06_an_empty_list_beside_a_full_disk_is_refused() {
 
 /// A store that is still creating its first segment must not report its segment list as lost.
 #[test]
-fn os_06_what_is_being_made_or_is_young_does_not_speak_for_a_lost_list() {
+fn os_06_new_and_young_directories_do_not_indicate_a_lost_list() {
     let [made, young, old] = [0, 1, 2].map(|seq| segment_id("t", 0, seq));
     let mut young = live_directory(&young);
     young.ctime_ms = NOW;
@@ -92,21 +92,21 @@ fn os_06_what_is_being_made_or_is_young_does_not_speak_for_a_lost_list() {
 }
 
 #[test]
-fn os_09_a_pass_that_does_nothing_says_why_and_leaves_the_sightings_alone() {
+fn os_09_a_skipped_pass_reports_its_reason() {
     assert_eq!(Mode::Off.begin(), Err(Skipped::Off));
     assert_eq!(Mode::Off.begin().expect_err("off").to_string(), "the orphan sweep is off");
-    assert_eq!(Mode::default(), Mode::Report, "what nobody has configured does not delete");
+    assert_eq!(Mode::default(), Mode::Report, "the default mode does not delete");
     let mut guard = ClockGuard::open(Reading { wall_ms: NOW, boot_ms: 0 }, None);
     let now = guard.observe(Reading { wall_ms: NOW + DAY, boot_ms: 0 });
     let (live_uids, authority) = (HashMap::new(), Authority::Host);
-    let survey = Survey { store: STORE, live_uids: &live_uids, authority, age_min_ms: 0, tracked_max: 1 };
-    let hold = candidates(&[], &now, &survey, &Attempts::default()).expect_err("no age counts");
+    let context = ScanContext { store: STORE, live_uids: &live_uids, authority, age_min_ms: 0, tracked_max: 1 };
+    let hold = candidates(&[], &now, &context, &Attempts::default()).expect_err("no age counts");
     let skipped = Skipped::from(hold);
     assert!(skipped.to_string().contains("86400000 ms ahead"), "{skipped}");
 }
 
 #[test]
-fn os_10_every_name_that_a_crash_or_an_operator_leaves_is_sorted_rightly() {
+fn os_10_directory_names_are_classified_correctly() {
     let is_ours = |name: &str| is_segment_directory(&DirectoryName::new(name));
     for name in ["t-r0-s1", "a-r0-s0-r1-s2", "x-r1-s2-r0-s0", "g2gCaAJtAAAAA2EvYmEAYQM", "-r0-s1-r0-s1"] {
         assert!(is_ours(name), "{name}");
@@ -145,16 +145,16 @@ fn os_10_every_name_that_a_crash_or_an_operator_leaves_is_sorted_rightly() {
 }
 
 #[test]
-fn the_brake_says_what_it_stopped() {
+fn the_circuit_breaker_reports_why_it_tripped() {
     let entries: Vec<Entry> = (0..51).map(|number| live_directory(&segment_id("t", 0, number))).collect();
     let sweep = Sweep::default();
     let limits = ReviewLimits { mass_confirmed: false, ..deleting(1, 50) };
-    let look = |entries: &[Entry]| {
+    let reviewed = |entries: &[Entry]| {
         review(&sweep.explained(entries, NOW).unexplained, &Sightings::default(), &sweep.attempts, &limits)
     };
-    let many = look(&entries).brake.expect("51").to_string();
+    let many = reviewed(&entries).brake.expect("51").to_string();
     assert_eq!(many, "51 directories are due for removal, more than 50: an operator must confirm");
-    let share = look(&entries[..10]).brake.expect("10 of 10").to_string();
+    let share = reviewed(&entries[..10]).brake.expect("10 of 10").to_string();
     assert_eq!(share, "10 of 10 directories are due for removal, more than a tenth: an operator must confirm");
-    assert_eq!(look(&entries[..9]).brake, None);
+    assert_eq!(reviewed(&entries[..9]).brake, None);
 }

@@ -39,7 +39,7 @@ fn rt_02_a_timestamp_of_zero_does_not_expire_by_age() {
 }
 
 #[test]
-fn rt_03_a_seal_time_in_the_future_is_reported_with_its_segment_and_what_it_holds() {
+fn rt_03_a_future_seal_time_is_reported_and_blocks_later_segments() {
     let years = 10 * 365 * DAY;
     let log = kept(vec![sealed(0, NOW + years), sealed(1, NOW - HOUR)], bounds(Some(60_000), None));
     let plan = plan(&[log], &Now::trusted(NOW), &Caps::default(), Turn::default());
@@ -49,7 +49,7 @@ fn rt_03_a_seal_time_in_the_future_is_reported_with_its_segment_and_what_it_hold
 }
 
 #[test]
-fn rt_07_the_global_value_applies_and_says_where_it_comes_from() {
+fn rt_07_the_global_value_applies_and_reports_its_origin() {
     let global = Global { max_age_ms: Some(HOUR), ..Global::default() };
     let policies = Policies::from([(policy_name("inherit"), Policy::default())]);
     let inherited = effective(Some("inherit"), &policies, &global, None);
@@ -70,7 +70,7 @@ fn rt_08_the_open_segment_is_never_deleted_but_rolled_first() {
 }
 
 #[test]
-fn rt_09_one_record_of_an_idle_topic_goes() {
+fn rt_09_the_only_record_of_an_idle_topic_expires() {
     let mut log = kept(vec![active(0, NOW)], rolling(Some(60_000), None, Some(60_000)));
     let gone = first_gone_at(&mut log, NOW, NOW + HOUR).expect("an idle topic expires");
     assert!(gone <= NOW + 4 * 60_000, "{gone}");
@@ -104,7 +104,7 @@ fn rt_12_a_changed_policy_applies_to_the_next_pass() {
 }
 
 #[test]
-fn rt_14_precedence_is_the_policy_then_the_global_and_explain_says_which() {
+fn rt_14_the_policy_overrides_the_global_and_explain_shows_the_origin() {
     let policy = Policy { max_age_ms: Bound::Is(HOUR), max_bytes: Bound::Off, ..Policy::default() };
     let global = Global { max_age_ms: Some(DAY), max_bytes: Some(1), ..Global::default() };
     let effective = effective(Some("short"), &Policies::from([(policy_name("short"), policy)]), &global, None);
@@ -127,7 +127,7 @@ fn rt_15_a_compact_only_topic_never_loses_records_by_age_or_size() {
 }
 
 #[test]
-fn rt_16_age_goes_on_over_restarts() {
+fn rt_16_age_accumulates_across_restarts() {
     let (segments, bounds) = ([sealed(0, NOW)], bounds(Some(HOUR), None));
     let mut found = Vec::new();
     for restart in 1..=3 {
@@ -140,7 +140,7 @@ fn rt_16_age_goes_on_over_restarts() {
 }
 
 #[test]
-fn rt_17_ten_thousand_segments_due_at_once_are_gone_after_as_many_passes_as_the_caps_say() {
+fn rt_17_ten_thousand_due_segments_expire_at_the_rate_of_the_caps() {
     let segments_per_log = 100;
     let mut logs: Vec<KeptLog> = (0..100)
         .map(|number| {

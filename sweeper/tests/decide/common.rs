@@ -121,17 +121,17 @@ impl Sweep {
     pub fn candidates(&self, entries: &[Entry], now_ms: u64) -> Candidates {
         let authority = if self.is_host { Authority::Host } else { Authority::Own { known: &self.known } };
         let (live_uids, tracked_max) = (&self.live_uids, self.tracked_max);
-        let survey = Survey { store: STORE, live_uids, authority, age_min_ms: AGE_MIN_MS, tracked_max };
-        candidates(entries, &Now::trusted(now_ms), &survey, &self.attempts).expect("no clock is held")
+        let context = ScanContext { store: STORE, live_uids, authority, age_min_ms: AGE_MIN_MS, tracked_max };
+        candidates(entries, &Now::trusted(now_ms), &context, &self.attempts).expect("no clock is held")
     }
 
     pub fn explained(&self, entries: &[Entry], now_ms: u64) -> Explained {
-        let inquiry = Inquiry::new(&self.candidates(entries, now_ms));
-        let mut answers = Answers::default();
-        for page in inquiry.pages(3) {
-            answers.take(Ok(page.iter().map(|id| (id.clone(), self.standing(id))).collect()));
+        let request = LookupRequest::new(&self.candidates(entries, now_ms));
+        let mut responses = LookupResponses::default();
+        for page in request.pages(3) {
+            responses.take(Ok(page.iter().map(|id| (id.clone(), self.standing(id))).collect()));
         }
-        explain(inquiry, &answers).expect("answered")
+        explain(request, &responses).expect("answered")
     }
 
     fn standing(&self, id: &SegmentId) -> Standing {
@@ -150,7 +150,7 @@ pub fn ready_names(review: &Review) -> Vec<String> {
 }
 
 /// Boundary values that provoke overflow and off-by-one errors.
-pub fn edgy() -> impl Strategy<Value = u64> + Clone {
+pub fn edge_u64() -> impl Strategy<Value = u64> + Clone {
     prop_oneof![0..12_u64, 0..12_u64, NOW - 3..NOW + 3, u64::MAX - 3..=u64::MAX, any::<u64>()]
 }
 
@@ -160,8 +160,8 @@ pub fn any_state() -> impl Strategy<Value = State> {
 }
 
 pub fn any_segments() -> impl Strategy<Value = Vec<Segment>> {
-    let time = || prop::option::weighted(0.9, edgy());
-    let one = (any_state(), 0..3_u64, edgy(), time(), time());
+    let time = || prop::option::weighted(0.9, edge_u64());
+    let one = (any_state(), 0..3_u64, edge_u64(), time(), time());
     prop::collection::vec(one, 0..12).prop_map(|drawn| {
         let numbered = drawn.into_iter().zip(0..);
         let segment = |((state, records, byte_size, opened_at_ms, sealed_at_ms), number): (_, u32)| Segment {
@@ -178,12 +178,12 @@ pub fn any_segments() -> impl Strategy<Value = Vec<Segment>> {
 }
 
 pub fn any_bounds() -> impl Strategy<Value = Effective> {
-    let value = || prop::option::weighted(0.8, edgy());
+    let value = || prop::option::weighted(0.8, edge_u64());
     (value(), value(), value()).prop_map(|(age, bytes, roll)| rolling(age, bytes, roll))
 }
 
 pub fn any_pins() -> impl Strategy<Value = Vec<Pin>> {
-    let one = ("[a-c]", 0..40_u64, edgy());
+    let one = ("[a-c]", 0..40_u64, edge_u64());
     let pin = |(holder, from, bytes_max)| Pin { holder, from: Offset(from), bytes_max };
     prop::collection::vec(one.prop_map(pin), 0..3)
 }

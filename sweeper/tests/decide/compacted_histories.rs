@@ -5,7 +5,7 @@
 
 use super::common::{DAY, NOW, bounds, kept};
 use super::histories::seeds;
-use super::keyed::{KeyedBatch, KeyedLog, Said, bytes_of, head};
+use super::keyed::{KeyedBatch, KeyedLog, TestRecord, bytes_of, active_segment};
 use std::collections::BTreeMap;
 use strandline::format::batch::BatchHeader;
 use strandline::{Cleaned, Offset};
@@ -30,7 +30,7 @@ struct Counts {
 struct History {
     random: Random,
     log: KeyedLog,
-    said: Vec<Said>,
+    records: Vec<TestRecord>,
     cleaned: Cleaned,
     now_ms: u64,
     seq: u32,
@@ -44,8 +44,8 @@ impl History {
     fn run(seed: u64) -> Result<Counts, String> {
         let mut history = History {
             random: Random::new(seed),
-            log: KeyedLog { segments: vec![head(0, 0, NOW)], ..KeyedLog::default() },
-            said: Vec::new(),
+            log: KeyedLog { segments: vec![active_segment(0, 0, NOW)], ..KeyedLog::default() },
+            records: Vec::new(),
             cleaned: Cleaned::default(),
             now_ms: NOW,
             seq: 0,
@@ -55,7 +55,7 @@ impl History {
         for _ in 0..60 {
             history.step()?;
         }
-        history.comes_to_rest()?;
+        history.converges()?;
         Ok(history.counts)
     }
 
@@ -72,30 +72,30 @@ impl History {
     }
 
     fn append(&mut self) {
-        let first = self.said.last().map_or(0, |said| said.offset + 1);
+        let first = self.records.last().map_or(0, |record| record.offset + 1);
         let is_opaque = self.random.one_in(60);
-        let said: Vec<Said> = (0..1 + self.random.below_u64(4))
-            .map(|number| Said {
+        let records: Vec<TestRecord> = (0..1 + self.random.below_u64(4))
+            .map(|number| TestRecord {
                 offset: first + number,
                 key: (!self.random.one_in(20)).then(|| self.random.below_u64(9) as u8),
                 value: (!self.random.one_in(4)).then(|| self.random.below_u64(1_000) as u32),
             })
             .collect();
-        let end = first + said.len() as u64;
+        let end = first + records.len() as u64;
         self.has_opaque |= is_opaque;
-        self.said.extend(&said);
+        self.records.extend(&records);
         let header = BatchHeader { first: Offset(first), end: Offset(end), ..BatchHeader::default() };
-        let head = self.log.segments.last_mut().expect("a write head");
-        head.batches.push(KeyedBatch { header, said, is_opaque });
-        (head.segment.end, head.segment.byte_size) = (Offset(end), bytes_of(&head.batches));
+        let active = self.log.segments.last_mut().expect("an active segment");
+        active.batches.push(KeyedBatch { header, records, is_opaque });
+        (active.segment.end, active.segment.byte_size) = (Offset(end), bytes_of(&active.batches));
     }
 
     fn seal(&mut self) {
         self.seq += 1;
-        let head_now = &mut self.log.segments.last_mut().expect("a write head").segment;
-        (head_now.state, head_now.sealed_at_ms) = (State::Sealed, Some(self.now_ms));
-        let end = head_now.end.0;
-        self.log.segments.push(head(self.seq, end, self.now_ms));
+        let active = &mut self.log.segments.last_mut().expect("an active segment").segment;
+        (active.state, active.sealed_at_ms) = (State::Sealed, Some(self.now_ms));
+        let end = active.end.0;
+        self.log.segments.push(active_segment(self.seq, end, self.now_ms));
     }
 
     /// Corrupts a segment, possibly before it is sealed, or repairs all segments.
@@ -147,7 +147,7 @@ impl History {
     fn pass(&mut self, map_bytes_max: u64, now: Now) -> Result<Outcome, String> {
         let segments = self.log.segments.iter().map(|one| one.segment.clone()).collect();
         let log = KeptLog { cleaned: self.cleaned, ..kept(segments, bounds(None, None)) };
-        let reach = Reach::of(&log, 0, &now);
+        let reach = CleanablePrefix::of(&log, 0, &now);
         let task = Task {
             segments: reach.segments,
             before: self.cleaned,
@@ -171,16 +171,16 @@ impl History {
     /// Checks the readable records against those appended.
     fn check(&self) -> Checked {
         let start = self.log.start;
-        let appended: Vec<Said> = self.said.iter().copied().filter(|said| said.offset >= start).collect();
-        let found: Vec<Said> = self.log.said().collect();
+        let appended: Vec<TestRecord> = self.records.iter().copied().filter(|record| record.offset >= start).collect();
+        let found: Vec<TestRecord> = self.log.records().collect();
         check_compaction(&appended, &found).map_err(|error| format!("{error:?}\n{:#?}", self.log.segments))
     }
 
     /// Checks that an idle log converges to one record per key and no tombstones.
-    fn comes_to_rest(&mut self) -> Checked {
+    fn converges(&mut self) -> Checked {
         self.log.restore();
         self.seal();
-        let end = self.log.segments.last().expect("a write head").segment.base;
+        let end = self.log.segments.last().expect("an active segment").segment.base;
         // First with a map that fits one key, then with one that fits all.
         for map_bytes_max in [0, 10_000] {
             let mut passes = 0;
@@ -190,7 +190,7 @@ impl History {
                 if self.has_opaque && self.cleaned.to == end {
                     break;
                 }
-                if passes > 3 * self.said.len() {
+                if passes > 3 * self.records.len() {
                     return Err(format!("it never came to an end: {:?} of {end}", self.cleaned));
                 }
             }
@@ -205,8 +205,8 @@ impl History {
             return Err(format!("a pass changed what was compacted: {cleaned:?}, {:?}", self.cleaned));
         }
         let mut times = BTreeMap::<u8, u64>::new();
-        self.log.said().filter_map(|said| said.key).for_each(|key| *times.entry(key).or_default() += 1);
-        let has_tombstones = self.log.said().any(|said| said.key.is_some() && said.value.is_none());
+        self.log.records().filter_map(|record| record.key).for_each(|key| *times.entry(key).or_default() += 1);
+        let has_tombstones = self.log.records().any(|record| record.key.is_some() && record.value.is_none());
         let waits = self.cleaned.tombstones_ms != 0;
         if !self.has_opaque && (has_tombstones || waits || times.values().any(|times| *times > 1)) {
             return Err(format!("too much is left: {:#?}", self.log.segments));
@@ -245,7 +245,7 @@ fn run(count: u64) {
 }
 
 #[test]
-fn cp_06_however_a_log_is_compacted_a_replay_gives_the_same_table_and_it_comes_to_rest() {
+fn cp_06_compaction_preserves_the_replayed_table_and_converges() {
     run(4_000);
 }
 

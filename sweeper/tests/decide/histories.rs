@@ -74,9 +74,9 @@ impl History {
             }
             20 => self.world.confirm(),
             21 => self.world.change_policy(),
-            22 => self.world.litter(),
-            _ if self.world.random.one_in(3) => self.world.litter_much(),
-            _ => self.world.litter(),
+            22 => self.world.add_stray(),
+            _ if self.world.random.one_in(3) => self.world.add_many_orphans(),
+            _ => self.world.add_stray(),
         }
         Ok(())
     }
@@ -86,7 +86,7 @@ impl History {
         let reading = self.world.reading();
         let now = self.world.guard.observe(reading);
         let off = self.world.wrong_ms.abs_diff(self.world.anchor_wrong_ms);
-        ensure!(now.held.is_some() || off <= CLOCK_TOLERANCE_MS, "a clock {off} ms off was believed");
+        ensure!(now.held.is_some() || off <= CLOCK_TOLERANCE_MS, "a clock {off} ms off was trusted");
         Ok(now)
     }
 
@@ -111,7 +111,7 @@ impl History {
             }
         }
         for (id, _) in &plan.roll {
-            ensure!(now.held.is_none(), "{id} rolled by a clock in doubt");
+            ensure!(now.held.is_none(), "{id} rolled while the clock was untrusted");
             let at = self.world.logs.iter().position(|log| log.id == id.log);
             self.world.seal(at);
         }
@@ -130,20 +130,20 @@ impl History {
 
         let sealed = log.segments[at..].iter().filter(|one| one.segment.state == State::Sealed);
         let bytes: u64 = sealed.map(|one| one.segment.byte_size).sum();
-        let by_size = !undefined && effective.max_bytes.value.is_some_and(|most| most == 0 || bytes > most);
+        let by_size = !undefined && effective.max_bytes.value.is_some_and(|max| max == 0 || bytes > max);
         let (reading, stamp) = (self.world.reading(), one.segment.sealed_at_ms);
         let by_age = now.held.is_none()
             && effective
                 .max_age_ms
                 .value
                 .zip(stamp)
-                .is_some_and(|(most, at)| reading.wall_ms.saturating_sub(at) > most);
+                .is_some_and(|(max, at)| reading.wall_ms.saturating_sub(at) > max);
         ensure!(by_size || by_age, "{planned} was not due");
 
         let is_clock_right = self.world.wrong_ms.unsigned_abs() <= CLOCK_TOLERANCE_MS && one.is_stamp_right;
-        if let (false, true, Some(most)) = (by_size, is_clock_right, effective.max_age_ms.value) {
+        if let (false, true, Some(max)) = (by_size, is_clock_right, effective.max_age_ms.value) {
             let true_age = self.world.true_ms - one.sealed_true_ms;
-            ensure!(true_age + 2 * CLOCK_TOLERANCE_MS > most, "{planned} is {true_age} ms old in truth");
+            ensure!(true_age + 2 * CLOCK_TOLERANCE_MS > max, "{planned} is {true_age} ms old in truth");
         }
         Ok(())
     }
@@ -161,7 +161,7 @@ impl History {
         let entries: Vec<Entry> = self.world.disk.values().cloned().collect();
         match self.explain_pass(&entries, &now, &listed, set) {
             Err(skipped) => {
-                ensure!(!skipped.to_string().is_empty(), "pass skipped without a word");
+                ensure!(!skipped.to_string().is_empty(), "pass skipped without a reason");
                 self.counts.skipped += 1;
                 Ok(())
             }
@@ -178,21 +178,21 @@ impl History {
     ) -> Result<Explained, Skipped> {
         let authority = if self.is_host { Authority::Host } else { Authority::Own { known: listed } };
         let (live_uids, tracked_max) = (HashMap::new(), self.tracked_max);
-        let survey = Survey { store: STORE, live_uids: &live_uids, authority, age_min_ms: AGE_MIN_MS, tracked_max };
-        let candidates = candidates(entries, now, &survey, &self.attempts)?;
+        let context = ScanContext { store: STORE, live_uids: &live_uids, authority, age_min_ms: AGE_MIN_MS, tracked_max };
+        let candidates = candidates(entries, now, &context, &self.attempts)?;
         check_authority(set, candidates.directories)?;
-        let inquiry = Inquiry::new(&candidates);
+        let request = LookupRequest::new(&candidates);
         // Appends continue during the lookup.
         self.world.append();
-        let mut answers = Answers::default();
-        for page in inquiry.pages(3) {
-            answers.take(self.answer(page, listed));
+        let mut responses = LookupResponses::default();
+        for page in request.pages(3) {
+            responses.take(self.respond(page, listed));
         }
-        Ok(explain(inquiry, &answers)?)
+        Ok(explain(request, &responses)?)
     }
 
     /// Simulates an authority that may fail, omit IDs or be uncertain, but never reports a listed segment as unknown.
-    fn answer(
+    fn respond(
         &mut self,
         page: &[SegmentId],
         listed: &HashSet<SegmentId>,
@@ -201,7 +201,7 @@ impl History {
         if random.one_in(20) {
             return Err(AuthorityError { reason: "timed out".to_owned() });
         }
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for id in page {
             let unsure = [Standing::Unroutable, Standing::Migrating, Standing::Misplaced];
             let standing = match (random.one_in(15), listed.contains(id)) {
@@ -210,10 +210,10 @@ impl History {
                 (false, false) => Standing::Unknown,
             };
             if !random.one_in(40) {
-                answers.push((id.clone(), standing));
+                responses.push((id.clone(), standing));
             }
         }
-        Ok(answers)
+        Ok(responses)
     }
 
     fn review_pass(&mut self, explained: &Explained, live: &HashSet<SegmentId>) -> Checked {

@@ -6,18 +6,18 @@ use strandline::format::record::{Record, Records, encode};
 use strandline::id::{SegmentId, Seq};
 use strandline::{Merge, Offset, Rewritten, SharedSieve, Sieve, Sifted, VerbError};
 use strandline_disk::{DiskError, Errno, Position, Verb};
-use strandline_sweeper::cleaning::Ground;
+use strandline_sweeper::cleaning::CleanerStorage;
 use strandline_sweeper::decide::{Segment, State};
 use strandline_sweeper::stopping::Stopping;
 use strandline_testkit::oracle::KeyedRecord;
 
 /// A record with a key. One without a value is a tombstone.
-pub type Said = KeyedRecord<u8, u32>;
+pub type TestRecord = KeyedRecord<u8, u32>;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeyedBatch {
     pub header: BatchHeader,
-    pub said: Vec<Said>,
+    pub records: Vec<TestRecord>,
     pub is_opaque: bool,
 }
 
@@ -46,8 +46,8 @@ pub struct KeyedLog {
 
 impl KeyedLog {
     /// All records, including those in corrupt segments.
-    pub fn said(&self) -> impl Iterator<Item = Said> + '_ {
-        self.segments.iter().flat_map(|one| &one.batches).flat_map(|batch| batch.said.iter().copied())
+    pub fn records(&self) -> impl Iterator<Item = TestRecord> + '_ {
+        self.segments.iter().flat_map(|one| &one.batches).flat_map(|batch| batch.records.iter().copied())
     }
 
     /// Expires the oldest segment.
@@ -85,7 +85,7 @@ impl KeyedLog {
     }
 
     /// The index of the first of these segments, if they all exist and are adjacent.
-    fn place(&self, seqs: &[Seq]) -> Option<usize> {
+    fn position(&self, seqs: &[Seq]) -> Option<usize> {
         let at = self.segments.iter().position(|one| Some(&one.segment.seq) == seqs.first())?;
         let there = self.segments.get(at..at + seqs.len())?;
         there.iter().map(|one| one.segment.seq).eq(seqs.iter().copied()).then_some(at)
@@ -93,45 +93,45 @@ impl KeyedLog {
 }
 
 /// Filters a batch. Returns its remaining records with their tombstone horizon, or `None` if none remain.
-fn shown(batch: &KeyedBatch, sieve: &mut dyn Sieve, sifted: &mut Sifted) -> Option<KeyedBatch> {
+fn filter_batch(batch: &KeyedBatch, filter: &mut dyn Sieve, sifted: &mut Sifted) -> Option<KeyedBatch> {
     sifted.batches += 1;
     sifted.bytes += 100;
     let mut payload = Vec::new();
-    for said in &batch.said {
-        let (key, value) = (said.key.map(|key| [key]), said.value.map(u32::to_le_bytes));
+    for input in &batch.records {
+        let (key, value) = (input.key.map(|key| [key]), input.value.map(u32::to_le_bytes));
         let record = Record {
             key: key.as_ref().map(|key| &key[..]),
             value: value.as_ref().map(|value| &value[..]),
             ..Record::default()
         };
-        encode(&mut payload, (said.offset - batch.header.first.0) as u32, &record);
+        encode(&mut payload, (input.offset - batch.header.first.0) as u32, &record);
     }
     let BatchHeader { first, end, .. } = batch.header;
-    let records = || Records::new(&payload, first, end, batch.said.len() as u32).map(|record| record.expect("whole"));
+    let records = || Records::new(&payload, first, end, batch.records.len() as u32).map(|record| record.expect("whole"));
     // Some records may be announced before their batch turns out to be opaque.
-    records().skip(usize::from(batch.is_opaque)).for_each(|record| sieve.expect(&record));
-    sieve.begin(&batch.header, batch.is_opaque);
+    records().skip(usize::from(batch.is_opaque)).for_each(|record| filter.expect(&record));
+    filter.begin(&batch.header, batch.is_opaque);
     if batch.is_opaque {
         sifted.opaque += 1;
         return Some(batch.clone());
     }
-    let stays: Vec<bool> = records().map(|record| sieve.keeps(&record)).collect();
+    let stays: Vec<bool> = records().map(|record| filter.keeps(&record)).collect();
     sifted.records += stays.len() as u64;
     let mut left = batch.clone();
     let mut stays = stays.into_iter();
-    left.said.retain(|_| stays.next().expect("one for each"));
-    sifted.records_gone += (batch.said.len() - left.said.len()) as u64;
-    let has_tombstones = left.said.iter().any(|said| said.value.is_none());
-    left.header.tombstone_horizon_ms = if has_tombstones { sieve.horizon_ms(&left.header) } else { 0 };
-    (!left.said.is_empty()).then_some(left)
+    left.records.retain(|_| stays.next().expect("one for each"));
+    sifted.records_gone += (batch.records.len() - left.records.len()) as u64;
+    let has_tombstones = left.records.iter().any(|record| record.value.is_none());
+    left.header.tombstone_horizon_ms = if has_tombstones { filter.horizon_ms(&left.header) } else { 0 };
+    (!left.records.is_empty()).then_some(left)
 }
 
 /// Filters segments, and returns the remaining batches.
-fn walk(segments: &[KeyedSegment], sieve: &mut dyn Sieve) -> Result<(Sifted, Vec<KeyedBatch>), VerbError> {
-    sieve.restart();
+fn filter_segments(segments: &[KeyedSegment], filter: &mut dyn Sieve) -> Result<(Sifted, Vec<KeyedBatch>), VerbError> {
+    filter.restart();
     let (mut sifted, mut left) = (Sifted::default(), Vec::new());
     for segment in segments {
-        left.extend(segment.batches.iter().filter_map(|batch| shown(batch, sieve, &mut sifted)));
+        left.extend(segment.batches.iter().filter_map(|batch| filter_batch(batch, filter, &mut sifted)));
         if segment.is_damaged {
             return Err(damaged(segment));
         }
@@ -144,39 +144,39 @@ fn damaged(segment: &KeyedSegment) -> VerbError {
     VerbError::Damaged { segment, position: Position(4_096) }
 }
 
-impl Ground for KeyedLog {
-    fn sift(&mut self, segment: Seq, from: Offset, sieve: &SharedSieve) -> Result<Option<Sifted>, VerbError> {
+impl CleanerStorage for KeyedLog {
+    fn sift(&mut self, segment: Seq, from: Offset, filter: &SharedSieve) -> Result<Option<Sifted>, VerbError> {
         let true = self.step() else { return Ok(None) };
-        let Some(at) = self.place(&[segment]) else { return Ok(None) };
-        let (segment, mut sieve) = (&self.segments[at], sieve.lock().expect("whole"));
+        let Some(at) = self.position(&[segment]) else { return Ok(None) };
+        let (segment, mut filter) = (&self.segments[at], filter.lock().expect("whole"));
         let mut sifted = Sifted::default();
         for batch in segment.batches.iter().filter(|batch| batch.header.end > from) {
-            shown(batch, &mut *sieve, &mut sifted);
+            filter_batch(batch, &mut *filter, &mut sifted);
             if segment.is_damaged {
                 return Err(damaged(segment)); // The corruption follows the first batch.
             }
-            if sieve.is_full() {
+            if filter.is_full() {
                 break;
             }
         }
         if segment.is_damaged { Err(damaged(segment)) } else { Ok(Some(sifted)) }
     }
 
-    fn rewrite(&mut self, segments: &[Seq], sieve: &SharedSieve, merge: Merge) -> Result<Rewritten, VerbError> {
+    fn rewrite(&mut self, segments: &[Seq], filter: &SharedSieve, merge: Merge) -> Result<Rewritten, VerbError> {
         let true = self.step() else { return Ok(Rewritten::Stopped) };
-        let Some(at) = self.place(segments) else { return Ok(Rewritten::Changed) };
+        let Some(at) = self.position(segments) else { return Ok(Rewritten::Changed) };
         if self.is_full && segments.len() > 1 {
             return Err(DiskError::new(Verb::Allocate, "data.1", Errno::NOSPC).into());
         }
-        let mut sieve = sieve.lock().expect("whole");
+        let mut filter = filter.lock().expect("whole");
         // Scan once to detect changes and again to write. The store may then merge fewer segments than requested.
-        let (sifted, left) = walk(&self.segments[at..at + segments.len()], &mut *sieve)?;
+        let (sifted, left) = filter_segments(&self.segments[at..at + segments.len()], &mut *filter)?;
         let all = self.segments[at..at + segments.len()].iter().flat_map(|one| &one.batches);
         if merge == Merge::IfSomethingGoes && all.eq(&left) {
             return Ok(Rewritten::Unchanged(sifted));
         }
         let range = at..at + segments.len().min(3);
-        let (sifted, left) = walk(&self.segments[range.clone()], &mut *sieve)?;
+        let (sifted, left) = filter_segments(&self.segments[range.clone()], &mut *filter)?;
         let old = &self.segments[range.clone()];
         let (first, last) = (&old[0].segment, &old[old.len() - 1].segment);
         let bytes_before = old.iter().map(|one| one.segment.byte_size).sum();
@@ -195,11 +195,11 @@ impl Ground for KeyedLog {
 }
 
 pub fn bytes_of(batches: &[KeyedBatch]) -> u64 {
-    batches.iter().map(|batch| 100 + 10 * batch.said.len() as u64).sum()
+    batches.iter().map(|batch| 100 + 10 * batch.records.len() as u64).sum()
 }
 
 /// An empty active segment.
-pub fn head(number: u32, base: u64, opened_at_ms: u64) -> KeyedSegment {
+pub fn active_segment(number: u32, base: u64, opened_at_ms: u64) -> KeyedSegment {
     let segment = Segment {
         seq: seq(number),
         state: State::Active,

@@ -24,14 +24,14 @@ fn any_evidence() -> impl Strategy<Value = Evidence> {
         Just(Evidence::Unread),
         header().prop_map(Evidence::Spare),
         header().prop_map(Evidence::Prepared),
-        (header(), edgy()).prop_map(|(header, opened_at_ms)| Evidence::Live { header, opened_at_ms }),
+        (header(), edge_u64()).prop_map(|(header, opened_at_ms)| Evidence::Live { header, opened_at_ms }),
     ]
 }
 
 /// An arbitrary directory entry. Most headers match the name.
 fn any_entry() -> impl Strategy<Value = Entry> {
     let kind = prop_oneof![6 => Just(Kind::Directory), 1 => Just(Kind::Symlink), 1 => Just(Kind::Other)];
-    let time = prop_oneof![Just(NOW - DAY), Just(NOW - DAY), edgy()];
+    let time = prop_oneof![Just(NOW - DAY), Just(NOW - DAY), edge_u64()];
     (any_name(), kind, any_evidence(), time, 0..4_u8).prop_map(|(name, kind, mut evidence, ctime_ms, fit)| {
         let own = candidate_ids(&name).pop();
         if let (1.., Some(own), Evidence::Live { header, .. } | Evidence::Prepared(header)) = (fit, own, &mut evidence)
@@ -73,7 +73,7 @@ proptest! {
     }
 
     #[test]
-    fn a_candidate_is_always_an_old_directory_of_a_segment_that_nothing_speaks_for(
+    fn a_candidate_is_always_an_old_segment_directory_with_no_reason_to_keep_it(
         entries in any_entries(), which in prop::collection::vec(any::<bool>(), 1..5), is_host in any::<bool>(),
     ) {
         let sweep = Sweep { known: known_of(&entries, &which), is_host, ..Sweep::default() };
@@ -96,8 +96,8 @@ proptest! {
                 Evidence::Empty | Evidence::AllZero => {}
             }
         }
-        let said = found.found.len() + found.left_out + found.reported.len() + found.known + found.young;
-        prop_assert_eq!(said, found.directories, "each directory of a segment is accounted for");
+        let counted = found.found.len() + found.left_out + found.reported.len() + found.known + found.young;
+        prop_assert_eq!(counted, found.directories, "each directory of a segment is accounted for");
         let key = |candidate: &Candidate| (u64::MAX - candidate.age_ms, candidate.name.clone());
         prop_assert!(found.found.is_sorted_by_key(key), "oldest first, ties by name");
     }
@@ -124,36 +124,36 @@ proptest! {
     }
 
     #[test]
-    fn every_reading_of_every_name_is_asked_about_exactly_once(entries in any_entries(), ids_max in 0..7_usize) {
+    fn every_segment_id_of_every_name_is_looked_up_exactly_once(entries in any_entries(), ids_max in 0..7_usize) {
         let found = Sweep { is_host: true, ..Sweep::default() }.candidates(&entries, NOW);
-        let inquiry = Inquiry::new(&found);
-        let asked: Vec<SegmentId> = inquiry.pages(ids_max).flatten().cloned().collect();
-        let once: BTreeSet<&SegmentId> = asked.iter().collect();
-        prop_assert_eq!(once.len(), asked.len());
+        let request = LookupRequest::new(&found);
+        let requested: Vec<SegmentId> = request.pages(ids_max).flatten().cloned().collect();
+        let once: BTreeSet<&SegmentId> = requested.iter().collect();
+        prop_assert_eq!(once.len(), requested.len());
         let readings: BTreeSet<&SegmentId> = found.found.iter().flat_map(|candidate| &candidate.readings).collect();
         prop_assert_eq!(once, readings);
-        prop_assert!(inquiry.pages(ids_max).all(|page| page.len() <= ids_max.max(1)));
+        prop_assert!(request.pages(ids_max).all(|page| page.len() <= ids_max.max(1)));
     }
 
     #[test]
-    fn an_error_or_a_partial_answer_always_aborts(
+    fn an_error_or_a_partial_response_always_aborts(
         entries in any_entries(), fails in any::<bool>(), missing in any::<prop::sample::Index>(),
     ) {
         let found = Sweep { is_host: true, ..Sweep::default() }.candidates(&entries, NOW);
-        let inquiry = Inquiry::new(&found);
-        let ids: Vec<SegmentId> = inquiry.pages(100).flatten().cloned().collect();
+        let request = LookupRequest::new(&found);
+        let ids: Vec<SegmentId> = request.pages(100).flatten().cloned().collect();
         prop_assume!(!ids.is_empty());
-        let mut answers = Answers::default();
+        let mut responses = LookupResponses::default();
         let skip = missing.index(ids.len());
         for (at, id) in ids.iter().enumerate() {
             if fails || at != skip {
-                answers.take(Ok(vec![(id.clone(), Standing::Unknown)]));
+                responses.take(Ok(vec![(id.clone(), Standing::Unknown)]));
             }
         }
         if fails {
-            answers.take(Err(AuthorityError { reason: "15 s went by".to_owned() }));
+            responses.take(Err(AuthorityError { reason: "15 s went by".to_owned() }));
         }
-        let aborted = explain(inquiry, &answers).expect_err("no whole answer");
+        let aborted = explain(request, &responses).expect_err("an incomplete response");
         match aborted {
             Aborted::Failed(error) => prop_assert!(fails && error.to_string().contains("15 s")),
             Aborted::Partial { unanswered, first } => prop_assert!(!fails && unanswered == 1 && first == ids[skip]),
@@ -161,18 +161,18 @@ proptest! {
     }
 
     #[test]
-    fn a_known_reading_always_keeps_a_name_and_an_undecided_one_keeps_it_for_now(
+    fn a_known_id_always_keeps_a_directory_and_an_undecided_one_defers_it(
         entries in any_entries(), standings in prop::collection::vec(0..5_usize, 1..9),
     ) {
         let all = [Standing::Unknown, Standing::Unroutable, Standing::Migrating, Standing::Misplaced, Standing::Known];
         let found = Sweep { is_host: true, ..Sweep::default() }.candidates(&entries, NOW);
-        let inquiry = Inquiry::new(&found);
-        let asked: Vec<SegmentId> = inquiry.pages(100).flatten().cloned().collect();
+        let request = LookupRequest::new(&found);
+        let requested: Vec<SegmentId> = request.pages(100).flatten().cloned().collect();
         let standing: BTreeMap<SegmentId, Standing> =
-            asked.iter().cloned().zip(standings.iter().cycle().map(|at| all[*at])).collect();
-        let mut answers = Answers::default();
-        answers.take(Ok(standing.clone().into_iter().collect()));
-        let explained = explain(inquiry, &answers).expect("answered");
+            requested.iter().cloned().zip(standings.iter().cycle().map(|at| all[*at])).collect();
+        let mut responses = LookupResponses::default();
+        responses.take(Ok(standing.clone().into_iter().collect()));
+        let explained = explain(request, &responses).expect("answered");
         let unexplained: HashSet<&DirectoryName> = explained.unexplained.names().collect();
         for candidate in &found.found {
             let readings: Vec<Standing> = candidate.readings.iter().map(|id| standing[id]).collect();
@@ -186,14 +186,14 @@ proptest! {
     }
 
     #[test]
-    fn of_two_answers_the_one_that_keeps_the_directory_always_counts(order in any::<bool>()) {
+    fn of_conflicting_responses_the_one_that_keeps_the_directory_wins(order in any::<bool>()) {
         let entries = [live_directory(&segment_id("t", 0, 1))];
-        let inquiry = Inquiry::new(&Sweep { is_host: true, ..Sweep::default() }.candidates(&entries, NOW));
-        let mut answers = Answers::default();
+        let request = LookupRequest::new(&Sweep { is_host: true, ..Sweep::default() }.candidates(&entries, NOW));
+        let mut responses = LookupResponses::default();
         for standing in if order { [Standing::Known, Standing::Unknown] } else { [Standing::Unknown, Standing::Known] } {
-            answers.take(Ok(vec![(segment_id("t", 0, 1), standing)]));
+            responses.take(Ok(vec![(segment_id("t", 0, 1), standing)]));
         }
-        prop_assert_eq!(explain(inquiry, &answers).expect("answered").known.len(), 1);
+        prop_assert_eq!(explain(request, &responses).expect("answered").known.len(), 1);
     }
 
     /// Checks sightings against an independent count, over passes that find the directory known, absent or unexplained,
@@ -262,7 +262,7 @@ proptest! {
     }
 
     #[test]
-    fn what_cannot_be_removed_never_starves_the_rest(stuck in 1..8_usize, free in 1..8_usize, cap in 1..4_usize, tracked_max in 1..4_usize) {
+    fn failing_removals_never_starve_the_rest(stuck in 1..8_usize, free in 1..8_usize, cap in 1..4_usize, tracked_max in 1..4_usize) {
         let mut entries: Vec<Entry> =
             (0..stuck + free).map(|number| live_directory(&segment_id("t", 0, number as u32))).collect();
         // The stuck ones are the oldest and the first by name.
@@ -286,7 +286,7 @@ proptest! {
     }
 
     #[test]
-    fn the_brake_always_stops_over_50_or_over_a_tenth_of_at_least_10(ready in 0..60_usize, others in 0..700_usize) {
+    fn the_circuit_breaker_trips_over_50_or_over_a_tenth_from_10(ready in 0..60_usize, others in 0..700_usize) {
         let entries: Vec<Entry> =
             (0..ready + others).map(|number| live_directory(&segment_id("t", 0, number as u32))).collect();
         let known = (ready..ready + others).map(|number| segment_id("t", 0, number as u32)).collect();

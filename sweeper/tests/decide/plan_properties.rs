@@ -41,8 +41,8 @@ fn passes(logs: &mut [KeptLog], caps: &Caps) -> Vec<Vec<(String, u32)>> {
 
 proptest! {
     #[test]
-    fn what_is_carried_out_is_always_a_prefix_and_the_rest_is_held_behind_the_first_that_stays(
-        log in any_log(), now_ms in edgy(),
+    fn only_a_prefix_expires_and_the_first_kept_segment_blocks_the_rest(
+        log in any_log(), now_ms in edge_u64(),
     ) {
         let log = KeptLog { pins: Vec::new(), ..log };
         let now = Now::trusted(now_ms);
@@ -60,7 +60,7 @@ proptest! {
     }
 
     #[test]
-    fn a_pin_never_holds_more_than_its_bound_and_never_what_lies_before_it(log in any_log(), now_ms in edgy()) {
+    fn a_pin_retains_nothing_over_its_limit_or_before_its_offset(log in any_log(), now_ms in edge_u64()) {
         let now = Now::trusted(now_ms);
         let plan = plan(std::slice::from_ref(&log), &now, &NO_CAPS, Turn::default());
         let segment = |id: &strandline::id::SegmentId| {
@@ -69,8 +69,8 @@ proptest! {
         let pinned: Vec<&Held> = plan.held.iter().filter(|held| matches!(held.by, HeldBy::Pin { .. })).collect();
         let bytes: u128 = pinned.iter().map(|held| u128::from(held.byte_size)).sum();
         for held in &pinned {
-            let HeldBy::Pin { holder, bytes: said, bytes_max } = &held.by else { continue };
-            prop_assert_eq!(*said, bytes);
+            let HeldBy::Pin { holder, bytes: reported, bytes_max } = &held.by else { continue };
+            prop_assert_eq!(*reported, bytes);
             prop_assert!(bytes <= u128::from(*bytes_max));
             let reaches = |pin: &Pin| &pin.holder == holder && segment(&held.segment).end > pin.from;
             prop_assert!(log.pins.iter().any(reaches));
@@ -83,7 +83,7 @@ proptest! {
     }
 
     #[test]
-    fn a_pin_within_its_bound_is_always_heeded(log in any_log(), now_ms in edgy(), from in 0..40_u64) {
+    fn a_pin_within_its_limit_is_always_respected(log in any_log(), now_ms in edge_u64(), from in 0..40_u64) {
         let pin = Pin { holder: "backup".to_owned(), from: Offset(from), bytes_max: u64::MAX };
         let small = log.segments.iter().map(|segment| Segment { byte_size: segment.byte_size % 1_000, ..segment.clone() });
         let log = KeptLog { segments: small.collect(), pins: vec![pin], ..log };
@@ -128,12 +128,12 @@ proptest! {
     }
 
     #[test]
-    fn explain_always_says_what_a_pass_does(log in any_log(), now_ms in edgy()) {
+    fn explain_always_agrees_with_the_plan(log in any_log(), now_ms in edge_u64()) {
         let (now, schedule) = (Now::trusted(now_ms), Schedule::default());
         let explained = explain_log(&log, &now, &schedule, None);
-        let goes = explained.segments.iter().filter(|segment| matches!(segment.fate, Fate::Expire(_)));
-        let goes: Vec<u32> = goes.map(|segment| segment.segment.seq.get()).collect();
-        prop_assert_eq!(goes, planned(&log, &now));
+        let expiring = explained.segments.iter().filter(|segment| matches!(segment.fate, Fate::Expire(_)));
+        let expiring: Vec<u32> = expiring.map(|segment| segment.segment.seq.get()).collect();
+        prop_assert_eq!(expiring, planned(&log, &now));
         for segment in &explained.segments {
             let alone = explain_segment(&log, segment.segment.seq, &now, &schedule);
             prop_assert_eq!(alone.as_ref(), Some(segment));
@@ -141,30 +141,30 @@ proptest! {
     }
 
     #[test]
-    fn no_numbers_make_a_decision_or_its_words_panic(
-        log in any_log(), now_ms in edgy(), interval in edgy(), seal_ms in edgy(),
-        appends_per_day in edgy(), bytes_per_day in edgy(), segment_bytes in edgy(),
+    fn no_input_makes_a_decision_or_its_formatting_panic(
+        log in any_log(), now_ms in edge_u64(), interval in edge_u64(), seal_ms in edge_u64(),
+        appends_per_day in edge_u64(), bytes_per_day in edge_u64(), segment_bytes in edge_u64(),
     ) {
         let schedule = Schedule { sweep_interval_ms: interval, seal_ms };
-        let rhythm = Rhythm { appends_per_day, bytes_per_day, segment_bytes };
-        let explained = explain_log(&log, &Now::trusted(now_ms), &schedule, Some(rhythm));
+        let write_rate = WriteRate { appends_per_day, bytes_per_day, segment_bytes };
+        let explained = explain_log(&log, &Now::trusted(now_ms), &schedule, Some(write_rate));
         prop_assert!(!explained.to_string().is_empty());
         let plan = plan(&[log], &Now::trusted(now_ms), &Caps::default(), Turn::default());
-        let words = plan.expire.iter().map(Planned::to_string).chain(plan.held.iter().map(Held::to_string));
-        prop_assert!(words.into_iter().all(|words| !words.is_empty()));
+        let texts = plan.expire.iter().map(Planned::to_string).chain(plan.held.iter().map(Held::to_string));
+        prop_assert!(texts.into_iter().all(|text| !text.is_empty()));
     }
 
     /// Runs passes at every interval, and checks that each segment expires within the window that `explain` predicted.
     #[test]
-    fn a_segment_never_goes_outside_the_window_that_explain_gives(
-        sealed_at in prop::collection::vec(1..200_u64, 1..6), age in 0..100_u64, interval in 1..40_u64, asked_at in 1..300_u64,
+    fn a_segment_never_expires_outside_the_window_that_explain_gives(
+        sealed_at in prop::collection::vec(1..200_u64, 1..6), age in 0..100_u64, interval in 1..40_u64, explained_at in 1..300_u64,
         phase in 0..40_u64,
     ) {
         let segments = (0..).zip(sealed_at).map(|(number, at)| sealed(number, at)).collect();
         let mut log = kept(segments, bounds(Some(age), None));
         let schedule = Schedule { sweep_interval_ms: interval, seal_ms: 0 };
-        let windows = explain_log(&log, &Now::trusted(asked_at), &schedule, None).segments;
-        for at in (asked_at..asked_at + 400).filter(|at| at % interval == phase % interval) {
+        let windows = explain_log(&log, &Now::trusted(explained_at), &schedule, None).segments;
+        for at in (explained_at..explained_at + 400).filter(|at| at % interval == phase % interval) {
             for gone in planned(&log, &Now::trusted(at)) {
                 let window = windows[gone as usize].window;
                 prop_assert!(window.earliest_ms.expect("by age") <= at);
@@ -177,7 +177,7 @@ proptest! {
 }
 
 #[test]
-fn what_holds_a_segment_is_named() {
+fn the_blocking_segment_is_named() {
     let stuck = Segment { sealed_at_ms: None, ..sealed(0, 0) };
     let log = kept(vec![stuck, sealed(1, NOW - 11)], bounds(Some(10), None));
     let plan = plan(&[log], &Now::trusted(NOW), &Caps::default(), Turn::default());
@@ -199,26 +199,26 @@ fn a_pass_of_default_caps_takes_128_segments_and_16_of_a_log() {
 }
 
 #[test]
-fn operators_are_warned_of_bounds_that_they_may_not_have_meant() {
+fn likely_policy_mistakes_cause_warnings() {
     let minute = 60_000;
-    let busy = Rhythm { appends_per_day: 1440, bytes_per_day: 1440, segment_bytes: 64 << 20 };
-    let said = |effective: &Effective, rhythm| -> Vec<String> {
-        warnings(effective, rhythm).iter().map(ToString::to_string).collect()
+    let busy = WriteRate { appends_per_day: 1440, bytes_per_day: 1440, segment_bytes: 64 << 20 };
+    let messages = |effective: &Effective, write_rate| -> Vec<String> {
+        warnings(effective, write_rate).iter().map(ToString::to_string).collect()
     };
-    let found = said(&rolling(Some(7 * DAY), None, Some(minute)), Some(busy));
+    let found = messages(&rolling(Some(7 * DAY), None, Some(minute)), Some(busy));
     assert_eq!(found.len(), 2, "{found:?}");
     assert!(found[0].contains("near the 60000 ms between appends"), "{found:?}");
     assert!(found[1].contains("1440 segments a day, 10080 of them kept"), "{found:?}");
-    let found = said(&rolling(None, None, Some(minute)), Some(busy));
+    let found = messages(&rolling(None, None, Some(minute)), Some(busy));
     assert!(found[1].contains("max_age_ms is off"), "{found:?}");
     // Short retention deletes the small segments quickly, so they cause no warning.
     let found = warnings(&rolling(Some(5 * minute), None, Some(minute)), Some(busy));
     assert!(!found.iter().any(|warning| matches!(warning, Warning::RollNearWriteRhythm { .. })), "{found:?}");
-    let found = said(&rolling(Some(HOUR), None, Some(7 * DAY)), None);
+    let found = messages(&rolling(Some(HOUR), None, Some(7 * DAY)), None);
     assert!(found[0].contains("longer than max_age_ms 3600000"), "{found:?}");
-    let found = said(&rolling(Some(HOUR), None, None), None);
+    let found = messages(&rolling(Some(HOUR), None, None), None);
     assert!(found[0].contains("never expires"), "{found:?}");
     let undefined = effective(Some("gone"), &Policies::new(), &Global::default(), None);
-    assert!(said(&undefined, Some(busy))[0].contains("data will not expire"));
+    assert!(messages(&undefined, Some(busy))[0].contains("data will not expire"));
     assert_eq!(warnings(&rolling(Some(7 * DAY), None, Some(DAY)), Some(busy)), []);
 }

@@ -8,18 +8,18 @@ use strandline_sweeper::decide::*;
 fn by_size(segments: &[Segment], max_bytes: Option<u64>) -> Vec<u32> {
     let sealed: Vec<&Segment> = segments.iter().filter(|segment| segment.state == State::Sealed).collect();
     let rest = |at: usize| sealed[at..].iter().map(|segment| u128::from(segment.byte_size)).sum::<u128>();
-    let goes = |at: &usize| max_bytes.is_some_and(|bound| bound == 0 || rest(*at) > u128::from(bound));
-    (0..sealed.len()).filter(goes).map(|at| sealed[at].seq.get()).collect()
+    let expires = |at: &usize| max_bytes.is_some_and(|bound| bound == 0 || rest(*at) > u128::from(bound));
+    (0..sealed.len()).filter(expires).map(|at| sealed[at].seq.get()).collect()
 }
 
 fn by_age(segments: &[Segment], now_ms: u64, max_age_ms: Option<u64>) -> Vec<u32> {
-    let goes = |segment: &&Segment| match (segment.state, segment.sealed_at_ms, max_age_ms) {
+    let expires = |segment: &&Segment| match (segment.state, segment.sealed_at_ms, max_age_ms) {
         (State::Sealed, Some(1..), Some(max_age_ms)) => {
             i128::from(now_ms) - i128::from(segment.sealed_at_ms.unwrap_or_default()) > i128::from(max_age_ms)
         }
         _ => false,
     };
-    segments.iter().filter(goes).map(|segment| segment.seq.get()).collect()
+    segments.iter().filter(expires).map(|segment| segment.seq.get()).collect()
 }
 
 fn without(segments: &[Segment], gone: &[u32]) -> Vec<Segment> {
@@ -34,7 +34,7 @@ fn held() -> Now {
 proptest! {
     #[test]
     fn exactly_the_union_of_both_rules_expires_each_with_its_reason(
-        segments in any_segments(), bounds in any_bounds(), now_ms in edgy(),
+        segments in any_segments(), bounds in any_bounds(), now_ms in edge_u64(),
     ) {
         let found = expired(&segments, &Now::trusted(now_ms), &bounds);
         let (age, size) = (by_age(&segments, now_ms, bounds.max_age_ms.value), by_size(&segments, bounds.max_bytes.value));
@@ -50,7 +50,7 @@ proptest! {
     }
 
     #[test]
-    fn a_segment_that_is_not_sealed_is_never_returned(log in any_log(), now_ms in edgy()) {
+    fn a_segment_that_is_not_sealed_is_never_returned(log in any_log(), now_ms in edge_u64()) {
         let plan = plan(std::slice::from_ref(&log), &Now::trusted(now_ms), &NO_CAPS, Turn::default());
         for planned in plan.expire {
             let segment = log.segments.iter().find(|segment| segment.seq == planned.segment.seq).expect("there");
@@ -60,7 +60,7 @@ proptest! {
 
     #[test]
     fn an_unknown_seal_time_never_expires_by_age(
-        mut segments in any_segments(), age in edgy(), now_ms in edgy(), zero in any::<bool>(),
+        mut segments in any_segments(), age in edge_u64(), now_ms in edge_u64(), zero in any::<bool>(),
     ) {
         segments.iter_mut().for_each(|segment| segment.sealed_at_ms = zero.then_some(0));
         prop_assert_eq!(expired(&segments, &Now::trusted(now_ms), &bounds(Some(age), None)), []);
@@ -68,7 +68,7 @@ proptest! {
 
     #[test]
     fn bytes_that_are_not_sealed_never_count(
-        segments in any_segments(), other_bytes in edgy(), bounds in any_bounds(), now_ms in edgy(),
+        segments in any_segments(), other_bytes in edge_u64(), bounds in any_bounds(), now_ms in edge_u64(),
     ) {
         let mut changed = segments.clone();
         let open = changed.iter_mut().filter(|segment| segment.state != State::Sealed);
@@ -79,7 +79,7 @@ proptest! {
 
     #[test]
     fn the_order_of_the_input_never_matters(
-        segments in any_segments(), bounds in any_bounds(), now_ms in edgy(),
+        segments in any_segments(), bounds in any_bounds(), now_ms in edge_u64(),
     ) {
         let reversed: Vec<Segment> = segments.iter().rev().cloned().collect();
         let now = Now::trusted(now_ms);
@@ -88,7 +88,7 @@ proptest! {
 
     #[test]
     fn a_second_pass_at_the_same_instant_removes_nothing_more(
-        log in any_log(), now_ms in edgy(),
+        log in any_log(), now_ms in edge_u64(),
     ) {
         let now = Now::trusted(now_ms);
         let gone = seqs(&expired(&log.segments, &now, &log.effective));
@@ -102,14 +102,14 @@ proptest! {
     }
 
     #[test]
-    fn a_bound_of_0_bytes_takes_exactly_the_sealed_segments(segments in any_segments(), now_ms in edgy()) {
+    fn a_bound_of_0_bytes_takes_exactly_the_sealed_segments(segments in any_segments(), now_ms in edge_u64()) {
         let sealed = segments.iter().filter(|segment| segment.state == State::Sealed);
         let sealed: Vec<u32> = sealed.map(|segment| segment.seq.get()).collect();
         prop_assert_eq!(seqs(&expired(&segments, &Now::trusted(now_ms), &bounds(None, Some(0)))), sealed);
     }
 
     #[test]
-    fn an_age_of_0_takes_exactly_what_was_sealed_before_now(segments in any_segments(), now_ms in edgy()) {
+    fn an_age_of_0_takes_exactly_what_was_sealed_before_now(segments in any_segments(), now_ms in edge_u64()) {
         let before = segments.iter().filter(|segment| segment.state == State::Sealed);
         let before = before.filter(|segment| matches!(segment.sealed_at_ms, Some(ms) if ms != 0 && ms < now_ms));
         let before: Vec<u32> = before.map(|segment| segment.seq.get()).collect();
@@ -117,7 +117,7 @@ proptest! {
     }
 
     #[test]
-    fn while_the_clock_is_held_nothing_expires_or_rolls_by_age(segments in any_segments(), bounds in any_bounds()) {
+    fn nothing_expires_or_rolls_by_age_while_the_clock_is_untrusted(segments in any_segments(), bounds in any_bounds()) {
         let found = expired(&segments, &held(), &bounds);
         prop_assert!(found.iter().all(|expiry| expiry.reasons.age.is_none()));
         prop_assert_eq!(seqs(&found), by_size(&segments, bounds.max_bytes.value));
@@ -127,7 +127,7 @@ proptest! {
 
     #[test]
     fn an_undefined_policy_never_expires_or_rolls_anything_without_a_backstop(
-        segments in any_segments(), age in edgy(), bytes in edgy(), now_ms in edgy(),
+        segments in any_segments(), age in edge_u64(), bytes in edge_u64(), now_ms in edge_u64(),
     ) {
         let global = Global {
             max_age_ms: Some(age),
@@ -151,7 +151,7 @@ proptest! {
 
     #[test]
     fn exactly_an_active_segment_with_data_that_has_reached_its_age_rolls(
-        segments in any_segments(), bounds in any_bounds(), now_ms in edgy(),
+        segments in any_segments(), bounds in any_bounds(), now_ms in edge_u64(),
     ) {
         for segment in &segments {
             let is_due = match (bounds.segment_max_age_ms.value, segment.opened_at_ms) {
@@ -168,7 +168,7 @@ proptest! {
     }
 
     #[test]
-    fn exactly_stamps_over_ten_minutes_ahead_are_reported(stamp_ms in edgy(), now_ms in edgy()) {
+    fn exactly_stamps_over_ten_minutes_ahead_are_reported(stamp_ms in edge_u64(), now_ms in edge_u64()) {
         let is_ahead = i128::from(stamp_ms) - i128::from(now_ms) > 600_000;
         prop_assert_eq!(stamp_ahead(stamp_ms, &Now::trusted(now_ms)).is_some(), is_ahead);
         prop_assert_eq!(stamp_ahead(stamp_ms, &Now { ms: now_ms, ..held() }), None);
@@ -216,7 +216,7 @@ fn a_segment_that_was_never_written_to_never_rolls() {
 }
 
 #[test]
-fn reasons_print_their_own_numbers_and_who_set_them() {
+fn reasons_print_their_values_and_origins() {
     let found = expired(&[sealed(0, NOW - 11), sealed(1, NOW)], &Now::trusted(NOW), &bounds(Some(10), Some(150)));
     assert_eq!(
         found[0].reasons.to_string(),

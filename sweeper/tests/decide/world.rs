@@ -115,11 +115,11 @@ impl World {
             }
         };
         let bytes = self.random.below_u64(50);
-        let head = self.logs[at].segments.last_mut().filter(|one| one.segment.state == State::Active);
-        match head {
-            Some(head) => {
-                head.segment.byte_size += bytes;
-                head.segment.end = head.segment.end.plus(1);
+        let active = self.logs[at].segments.last_mut().filter(|one| one.segment.state == State::Active);
+        match active {
+            Some(active) => {
+                active.segment.byte_size += bytes;
+                active.segment.end = active.segment.end.plus(1);
             }
             None => self.open_segment(at, bytes),
         }
@@ -144,10 +144,10 @@ impl World {
         let Some(at) = which.or_else(|| self.some_log()) else { return };
         let (wall_ms, is_stamp_right) = (self.reading().wall_ms, self.wrong_ms.unsigned_abs() <= CLOCK_TOLERANCE_MS);
         let unknown = self.random.one_in(20);
-        if let Some(head) = self.logs[at].segments.last_mut().filter(|one| one.segment.state == State::Active) {
-            head.segment.state = State::Sealed;
-            head.segment.sealed_at_ms = if unknown { None } else { Some(wall_ms) };
-            (head.sealed_true_ms, head.is_stamp_right) = (self.true_ms, is_stamp_right);
+        if let Some(active) = self.logs[at].segments.last_mut().filter(|one| one.segment.state == State::Active) {
+            active.segment.state = State::Sealed;
+            active.segment.sealed_at_ms = if unknown { None } else { Some(wall_ms) };
+            (active.sealed_true_ms, active.is_stamp_right) = (self.true_ms, is_stamp_right);
         }
     }
 
@@ -201,7 +201,7 @@ impl World {
     }
 
     /// Simulates late repairs of many expired segments, which can leave enough orphans to trip the circuit breaker.
-    pub fn litter_much(&mut self) {
+    pub fn add_many_orphans(&mut self) {
         let Some(at) = self.some_log() else { return };
         for _ in 0..self.random.below_u64(15) {
             let log = &mut self.logs[at];
@@ -213,7 +213,7 @@ impl World {
     }
 
     /// Creates an unlisted directory entry, as a late repair, a crash or an operator might.
-    pub fn litter(&mut self) {
+    pub fn add_stray(&mut self) {
         let Some(at) = self.some_log() else { return };
         let (log, next) = (self.logs[at].id.clone(), self.logs[at].next);
         let live: BTreeSet<u32> = self.logs[at].segments.iter().map(|one| one.segment.seq.get()).collect();

@@ -36,7 +36,7 @@ pub struct Node {
     pub mounted: BTreeSet<usize>,
     pub is_running: bool,
     /// Whether to inject write failures and crashes.
-    pub is_unlucky: bool,
+    pub injects_faults: bool,
     pub layout: Layout,
     pub is_confirmed: bool,
     /// The directory of each online drive.
@@ -54,7 +54,7 @@ impl Node {
             directories: vec![Directory { copy: Some(layout.clone()), ..Directory::default() }; drives],
             mounted: (0..drives).collect(),
             is_running: false,
-            is_unlucky: false,
+            injects_faults: false,
             layout,
             is_confirmed: false,
             online: BTreeMap::new(),
@@ -96,10 +96,10 @@ impl Node {
         self.layout.number_next(&mut change);
         let mut next = self.layout.clone();
         next.apply(&change);
-        let dies = self.is_unlucky && self.random.one_in(12);
+        let dies = self.injects_faults && self.random.one_in(12);
         let mut stored = Vec::new();
         for (number, index) in self.online.clone() {
-            let fails = self.is_unlucky && self.random.one_in(if dies { 2 } else { 12 });
+            let fails = self.injects_faults && self.random.one_in(if dies { 2 } else { 12 });
             // A failed write may still have taken effect.
             if !fails || self.random.one_in(3) {
                 self.directories[index].copy = Some(next.clone());

@@ -49,7 +49,7 @@ pub fn run(seed: u64, fault: Option<Fault>) -> Result<(), String> {
         destroyed: BTreeSet::new(),
     };
     for step in 1..=STEPS {
-        world.node.is_unlucky = true;
+        world.node.injects_faults = true;
         world.step(step as u64);
         if !world.node.is_running {
             world.restart();
@@ -173,7 +173,7 @@ impl World {
         let (index, clone) = self.pick(self.clones.clone())?;
         let is_complete = self.node.online.len() == self.node.layout.active().count() && self.node.online.len() > 1;
         self.node.online.values().find(|online| is_complete && **online == index)?;
-        self.node.is_unlucky = false;
+        self.node.injects_faults = false;
         (0..2).for_each(|_| assert!(self.node.commit(self.node.layout.propose())));
         self.node.is_running = false;
         // A directory whose addition failed, or that was retired earlier, cannot detect the rollback.

@@ -17,11 +17,11 @@ fn aged(max_age_ms: u64) -> Policy {
 }
 
 #[test]
-fn rt_09_an_idle_topic_of_one_record_comes_down_to_nothing() {
+fn rt_09_an_idle_topic_of_one_record_is_emptied() {
     let root = tempfile::tempdir().expect("a directory");
     let store = Store::open(config(root.path())).expect("a store");
     append(&store, "idle");
-    give(&store, "idle", aged(MINUTE));
+    set_policy(&store, "idle", aged(MINUTE));
     let (start, mut sweep) = (clock::read(), sweep());
     let report = pass(&mut sweep, &store, start);
     assert!(report.rolled.is_empty() && report.expired.is_empty(), "{report}");
@@ -37,16 +37,16 @@ fn rt_09_an_idle_topic_of_one_record_comes_down_to_nothing() {
 }
 
 #[test]
-fn rt_12_a_changed_policy_is_carried_out_long_before_the_interval_is_over_and_nobody_nudges() {
+fn rt_12_a_policy_change_triggers_a_pass() {
     let root = tempfile::tempdir().expect("a directory");
     let store = Arc::new(Store::open(config(root.path())).expect("a store"));
     fill(&store, "changed", 4);
-    let sweeper = Sweeper::start(store.clone(), rarely(Limits::default())).expect("a thread");
+    let sweeper = Sweeper::start(store.clone(), hourly(Limits::default())).expect("a thread");
     wait_for_passes(&sweeper, 1);
     let before = segments(&store, "changed");
     keep_bytes(&store, "changed", 0);
     until("a pass by the new policy", || segments(&store, "changed") < before);
-    until("all but the write head gone", || segments(&store, "changed") <= 1);
+    until("only the active segment is left", || segments(&store, "changed") <= 1);
     assert!(sweeper.is_well());
 }
 
@@ -65,7 +65,7 @@ fn child_that_is_killed() {
 }
 
 #[test]
-fn rt_13_a_policy_that_was_acknowledged_is_carried_out_by_the_store_that_opens_after_kill_9() {
+fn rt_13_an_acknowledged_policy_is_enforced_after_kill_9() {
     let root = tempfile::tempdir().expect("a directory");
     let mut child = Command::new(std::env::current_exe().expect("this test"))
         .args(["--exact", "passes::cases::child_that_is_killed"])
@@ -86,11 +86,11 @@ fn rt_13_a_policy_that_was_acknowledged_is_carried_out_by_the_store_that_opens_a
 }
 
 #[test]
-fn rt_16_age_goes_on_while_the_store_is_restarted_more_often_than_it() {
+fn rt_16_frequent_restarts_do_not_delay_expiry() {
     let root = tempfile::tempdir().expect("a directory");
     let store = Store::open(config(root.path())).expect("a store");
     fill(&store, "aged", 3);
-    give(&store, "aged", aged(HOUR));
+    set_policy(&store, "aged", aged(HOUR));
     store.close().expect("a clean close");
     let start = clock::read();
     for minutes in [0, 30, 59, 61] {
@@ -109,7 +109,7 @@ fn rt_16_age_goes_on_while_the_store_is_restarted_more_often_than_it() {
 }
 
 #[test]
-fn rt_17_a_backlog_shrinks_without_a_pause_and_the_metrics_say_how_far() {
+fn rt_17_a_backlog_drains_without_pauses_and_shows_in_the_metrics() {
     let root = tempfile::tempdir().expect("a directory");
     let store = Arc::new(Store::open(config(root.path())).expect("a store"));
     fill(&store, "behind", 40);
@@ -118,7 +118,7 @@ fn rt_17_a_backlog_shrinks_without_a_pause_and_the_metrics_say_how_far() {
     let limits = Limits { caps: Caps { segments_per_pass: 4, segments_per_log: 4 }, ..Limits::default() };
     let first = sweep().pass(&store, clock::read(), &Limits { dry_run: true, ..limits }).expect("a pass");
     assert!(first.budget_spent && first.held_counts().capped == sealed - 4, "{first}");
-    let sweeper = Sweeper::start(store.clone(), rarely(limits)).expect("a thread");
+    let sweeper = Sweeper::start(store.clone(), hourly(limits)).expect("a thread");
     until("no backlog", || sweeper.retention().metrics().counts.expired.values().any(|one| one.segments == sealed));
     wait_for_passes(&sweeper, sealed.div_ceil(4));
     let metrics = sweeper.retention().metrics();
@@ -129,7 +129,7 @@ fn rt_17_a_backlog_shrinks_without_a_pause_and_the_metrics_say_how_far() {
 
 /// A consumer that never commits retains its data and is named in the report, but cannot fill the disk.
 #[test]
-fn rt_22_a_pin_is_named_in_the_report_with_its_bytes_and_holds_no_more_than_it_may() {
+fn rt_22_a_pin_is_reported_with_its_bytes_and_respects_its_limit() {
     let root = tempfile::tempdir().expect("a directory");
     let store = Store::open(config(root.path())).expect("a store");
     fill(&store, "slow", 6);
@@ -152,5 +152,5 @@ fn rt_22_a_pin_is_named_in_the_report_with_its_bytes_and_holds_no_more_than_it_m
     let report = sweep.pass(&store, clock::read(), &limits).expect("a pass");
     assert_eq!((report.expired.len(), report.held_counts().pinned), (sealed.len() - 2, 2), "{report}");
     assert!(pins.let_go(&log_id("slow"), &holder));
-    assert_eq!(pass(&mut sweep, &store, clock::read()).expired.len(), 2, "what was held goes when it is let go of");
+    assert_eq!(pass(&mut sweep, &store, clock::read()).expired.len(), 2, "pinned segments expire once the pin is released");
 }

@@ -42,8 +42,8 @@ pub fn fill(store: &Store, name: &str, sealed: usize) {
             return; // No seal is still in progress.
         }
         let mut batch = log.batch();
-        batch.push(&Record { value: Some(&[7; 5_000]), ..Record::default() }).expect("room");
-        log.append(batch.build().expect("a batch")).expect("room").wait().expect("durable");
+        batch.push(&Record { value: Some(&[7; 5_000]), ..Record::default() }).expect("space");
+        log.append(batch.build().expect("a batch")).expect("space").wait().expect("durable");
     }
 }
 
@@ -63,8 +63,8 @@ pub fn log_id(name: &str) -> LogId {
 pub fn append(store: &Store, name: &str) {
     let log = log(store, name);
     let mut batch = log.batch();
-    batch.push(&Record { value: Some(b"one"), ..Record::default() }).expect("room");
-    log.append(batch.build().expect("a batch")).expect("room").wait().expect("durable");
+    batch.push(&Record { value: Some(b"one"), ..Record::default() }).expect("space");
+    log.append(batch.build().expect("a batch")).expect("space").wait().expect("durable");
 }
 
 /// Advances both clocks by `ms`.
@@ -78,13 +78,13 @@ pub fn pass(sweep: &mut Sweep, store: &Store, at: Reading) -> Report {
 }
 
 /// Gives a topic a policy of its own.
-pub fn give(store: &Store, name: &str, policy: Policy) {
+pub fn set_policy(store: &Store, name: &str, policy: Policy) {
     store.policies().define(name, &policy, "test").expect("defined");
     store.policies().bind(&topic(name), name, "test").expect("bound");
 }
 
 /// A schedule whose intervals are longer than any test.
-pub fn rarely(limits: Limits) -> Schedule {
+pub fn hourly(limits: Limits) -> Schedule {
     let interval = Duration::from_secs(3_600);
     let orphans = Every { interval, limits: OrphanLimits::default() };
     Schedule { retention: Every { interval, limits }, orphans, scrub: None, compaction: None }
@@ -101,10 +101,10 @@ pub fn keep_bytes(store: &Store, name: &str, bytes: u64) {
 }
 
 /// Polls until a condition holds.
-pub fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let end = Instant::now() + Duration::from_secs(30);
-    while !is_so() {
-        assert!(Instant::now() < end, "it never came to this: {what}");
+    while !condition() {
+        assert!(Instant::now() < end, "timed out waiting for: {what}");
         std::thread::sleep(Duration::from_millis(2));
     }
 }

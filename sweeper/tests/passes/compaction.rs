@@ -28,12 +28,12 @@ type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 pub fn put(store: &Store, name: &str, keys: &[(u32, bool)]) {
     let log = log(store, name);
     let (mut batch, next) = (log.batch(), log.bounds().end.0);
-    for (place, (key, has_value)) in keys.iter().enumerate() {
-        let value = [&(next + place as u64).to_le_bytes()[..], &[7; 300]].concat();
+    for (index, (key, has_value)) in keys.iter().enumerate() {
+        let value = [&(next + index as u64).to_le_bytes()[..], &[7; 300]].concat();
         let record = Record { key: Some(&key.to_le_bytes()), value: has_value.then_some(&value), ..Record::default() };
-        batch.push(&record).expect("room");
+        batch.push(&record).expect("space");
     }
-    log.append(batch.build().expect("a batch")).expect("room").wait().expect("durable");
+    log.append(batch.build().expect("a batch")).expect("space").wait().expect("durable");
 }
 
 /// Seals the active segment and waits for its footer.
@@ -74,7 +74,7 @@ fn records(store: &Store, name: &str, from: u64) -> usize {
 
 pub fn compacted(store: &Store, name: &str, cleanup: Cleanup) {
     let min_cleanable_dirty_ratio = Bound::Is(0);
-    give(store, name, Policy { cleanup: Some(cleanup), min_cleanable_dirty_ratio, ..Policy::default() });
+    set_policy(store, name, Policy { cleanup: Some(cleanup), min_cleanable_dirty_ratio, ..Policy::default() });
 }
 
 fn sweep() -> CompactSweep {
@@ -96,9 +96,9 @@ fn open(root: &tempfile::TempDir) -> Store {
 }
 
 /// A compaction filter that keeps every record.
-struct Nothing;
+struct KeepAll;
 
-impl Sieve for Nothing {
+impl Sieve for KeepAll {
     fn begin(&mut self, _: &BatchHeader, _: bool) {}
 
     fn keeps(&mut self, _: &StoredRecord<'_>) -> bool {
@@ -132,7 +132,7 @@ fn a_compacted_topic_keeps_the_newest_value_of_each_key_and_a_second_pass_finds_
     let report = pass(&mut sweep, &store, clock::read());
     let outcome = &of(&report, "table").outcome;
     assert_eq!((outcome.tally.superseded, outcome.merged), (15, 3), "{report}");
-    assert_eq!(outcome.tally.bytes_gone, of(&dry, "table").outcome.tally.bytes_gone, "as it was said before");
+    assert_eq!(outcome.tally.bytes_gone, of(&dry, "table").outcome.tally.bytes_gone, "it matches the dry run");
     assert_eq!((records(&store, "table", 0), records(&store, "kept", 0)), (5, 20), "{report}");
     assert_eq!((rows(&store, "table"), log(&store, "table").bounds()), before);
     assert_eq!(info(&store, "table").segments[0].sealed_at_ms, sealed_at_ms, "that of the newest, by which it expires");
@@ -145,7 +145,7 @@ fn a_compacted_topic_keeps_the_newest_value_of_each_key_and_a_second_pass_finds_
 }
 
 #[test]
-fn a_tombstone_stays_for_a_day_behind_the_pass_that_finds_it_and_then_goes() {
+fn a_tombstone_is_removed_a_day_after_its_first_compaction() {
     let root = tempfile::tempdir().expect("a directory");
     let store = open(&root);
     rounds(&store, "t", 1, 3);
@@ -183,7 +183,7 @@ fn a_log_is_truncated_to_any_offset_also_where_compaction_left_nothing() {
 }
 
 #[test]
-fn what_a_pin_holds_makes_nothing_older_go_also_when_it_was_set_during_the_pass() {
+fn pinned_records_supersede_nothing_even_if_pinned_during_the_pass() {
     let root = tempfile::tempdir().expect("a directory");
     let store = open(&root);
     rounds(&store, "t", 4, 5);
@@ -199,10 +199,10 @@ fn what_a_pin_holds_makes_nothing_older_go_also_when_it_was_set_during_the_pass(
     // Pin the log after the compaction has selected all its segments.
     let (compacting, info) = store.compacting(&log_id("t")).expect("a log");
     let seqs: Vec<_> = info.segments.iter().filter(|one| one.sealed_at_ms.is_some()).map(|one| one.seq).collect();
-    let sieve: SharedSieve = Arc::new(Mutex::new(Nothing));
-    let rewrite = || compacting.rewrite_while(&seqs[..1], &sieve, Merge::Always, || true, |_| true).expect("no error");
+    let filter: SharedSieve = Arc::new(Mutex::new(KeepAll));
+    let rewrite = || compacting.rewrite_while(&seqs[..1], &filter, Merge::Always, || true, |_| true).expect("no error");
     let pin = log(&store, "t").pin(info.bounds.end.plus(0)).expect("pinned");
-    assert!(matches!(rewrite(), Rewritten::Done { .. }), "what is pinned lies behind all of it");
+    assert!(matches!(rewrite(), Rewritten::Done { .. }), "the pin is after all segments");
     drop(pin);
     let _pin = log(&store, "t").pin(Offset(12)).expect("pinned");
     assert_eq!(rewrite(), Rewritten::Changed);
@@ -215,15 +215,15 @@ fn a_sieve_that_panics_changes_nothing_and_removal_goes_on() {
     rounds(&store, "t", 4, 5);
     let (compacting, info) = store.compacting(&log_id("t")).expect("a log");
     let seqs: Vec<_> = info.segments.iter().take(2).map(|one| one.seq).collect();
-    let rewrite = |sieve: SharedSieve| compacting.rewrite_while(&seqs, &sieve, Merge::Always, || true, |_| true);
+    let rewrite = |filter: SharedSieve| compacting.rewrite_while(&seqs, &filter, Merge::Always, || true, |_| true);
     let panicked = rewrite(Arc::new(Mutex::new(Panics)));
     assert!(matches!(panicked, Err(VerbError::SievePanicked { offset: Offset(0), .. })), "{panicked:?}");
-    assert!(matches!(rewrite(Arc::new(Mutex::new(Nothing))), Ok(Rewritten::Done { .. })));
+    assert!(matches!(rewrite(Arc::new(Mutex::new(KeepAll))), Ok(Rewritten::Done { .. })));
     assert_eq!(records(&store, "t", 0), 20);
 }
 
 #[test]
-fn cp_01_a_log_that_cannot_be_compacted_is_counted_and_in_no_other_ones_way() {
+fn cp_01_a_failing_log_is_counted_and_does_not_block_others() {
     let root = tempfile::tempdir().expect("a directory");
     let store = open(&root);
     for name in ["bad", "good"] {
@@ -235,7 +235,7 @@ fn cp_01_a_log_that_cannot_be_compacted_is_counted_and_in_no_other_ones_way() {
     std::fs::remove_file(root.path().join("store/bad-r0-s1/data.0")).expect("removed");
     let store = Arc::new(open(&root));
     let every = Every { interval: Duration::from_secs(3_600), limits: CompactLimits::default() };
-    let schedule = Schedule { compaction: Some(every), ..rarely(Limits::default()) };
+    let schedule = Schedule { compaction: Some(every), ..hourly(Limits::default()) };
     let sweeper = Sweeper::start(store.clone(), schedule).expect("threads");
     let worker = sweeper.compaction().expect("a worker");
     until("a pass", || worker.health().passes > 0);
@@ -246,7 +246,7 @@ fn cp_01_a_log_that_cannot_be_compacted_is_counted_and_in_no_other_ones_way() {
     worker.nudge();
     until("another pass", || worker.health().passes > 1);
     assert!(worker.health().last_report.expect("a report").logs.is_empty());
-    let explained = sweeper.explain_log(&log_id("bad")).expect("an answer").expect("a log").to_string();
+    let explained = sweeper.explain_log(&log_id("bad")).expect("a response").expect("a log").to_string();
     assert!(explained.contains("compaction is not due: failed 1 times in a row"), "{explained}");
     store.policies().define("other", Policy::default(), "test").expect("defined");
     until("another try", || worker.metrics().counts.failures == 2);
@@ -254,7 +254,7 @@ fn cp_01_a_log_that_cannot_be_compacted_is_counted_and_in_no_other_ones_way() {
 }
 
 #[test]
-fn cp_03_a_map_with_room_for_few_keys_costs_passes_and_nothing_else() {
+fn cp_03_a_small_key_map_only_costs_extra_passes() {
     let root = tempfile::tempdir().expect("a directory");
     let store = open(&root);
     rounds(&store, "t", 3, 10);
@@ -274,7 +274,7 @@ fn cp_03_a_map_with_room_for_few_keys_costs_passes_and_nothing_else() {
 }
 
 #[test]
-fn cp_13_a_pass_that_is_stopped_ends_between_two_pieces_and_the_next_one_goes_on() {
+fn cp_13_a_cancelled_pass_stops_early_and_the_next_one_resumes() {
     let root = tempfile::tempdir().expect("a directory");
     let slow = Config { compaction_bytes_per_second: Some(512 << 10), tail_cache_bytes: 0, ..config(root.path()) };
     let store = Store::open(slow).expect("a store");
@@ -295,7 +295,7 @@ fn cp_13_a_pass_that_is_stopped_ends_between_two_pieces_and_the_next_one_goes_on
     assert!(report.stopped && of(&report, "t").outcome.ended == Ended::Stopped, "{report}");
     assert_eq!((report.failed_logs, rows(&store, "t") == before), (0, true), "{report}");
     let report = pass(&mut sweep, &store, clock::read());
-    assert!(report.stopped && report.logs.is_empty(), "a worker that ends begins with nothing: {report}");
+    assert!(report.stopped && report.logs.is_empty(), "a stopped worker starts no work: {report}");
     store.close().expect("a clean close");
     let (store, mut sweep) = (open(&root), self::sweep());
     let report = pass(&mut sweep, &store, clock::read());
@@ -303,7 +303,7 @@ fn cp_13_a_pass_that_is_stopped_ends_between_two_pieces_and_the_next_one_goes_on
 }
 
 #[test]
-fn cp_13_a_pass_over_a_log_that_was_trimmed_goes_on() {
+fn cp_13_compaction_continues_after_a_trim() {
     let root = tempfile::tempdir().expect("a directory");
     let store = open(&root);
     rounds(&store, "t", 3, 3);
@@ -319,7 +319,7 @@ fn cp_13_a_pass_over_a_log_that_was_trimmed_goes_on() {
 }
 
 #[test]
-fn a_damaged_segment_stays_as_it_is_and_keeps_the_tombstones_above_it() {
+fn a_damaged_segment_is_unchanged_and_keeps_later_tombstones() {
     let root = tempfile::tempdir().expect("a directory");
     let store = open(&root);
     rounds(&store, "t", 1, 3);
@@ -354,11 +354,11 @@ fn a_damaged_segment_stays_as_it_is_and_keeps_the_tombstones_above_it() {
 }
 
 #[test]
-fn rt_15_a_topic_changes_from_delete_to_compact_and_back_and_somebody_who_asks_is_told_what_goes() {
+fn rt_15_a_topic_switches_between_delete_and_compact_with_a_preview() {
     let root = tempfile::tempdir().expect("a directory");
     let store = Arc::new(open(&root));
     rounds(&store, "t", 4, 3);
-    let sweeper = Sweeper::start(store.clone(), rarely(Limits::default())).expect("threads");
+    let sweeper = Sweeper::start(store.clone(), hourly(Limits::default())).expect("threads");
     assert!(sweeper.compaction().is_none());
     // With `compact` alone, nothing expires by age or size.
     let bounds = Policy { max_bytes: Bound::Is(0), max_age_ms: Bound::Is(0), ..Policy::default() };
@@ -370,29 +370,29 @@ fn rt_15_a_topic_changes_from_delete_to_compact_and_back_and_somebody_who_asks_i
     ];
     by.iter().for_each(|(name, policy)| drop(store.policies().define(name, policy, "test").expect("defined")));
     let preview = |topic_name, policy: &str| {
-        let seen = sweeper.preview(&topic(topic_name), &PolicyName::new(policy).expect("a name")).expect("an answer");
+        let seen = sweeper.preview(&topic(topic_name), &PolicyName::new(policy).expect("a name")).expect("a response");
         (seen.expires.len(), seen.compacted.iter().map(|log| log.outcome.tally.superseded).sum::<u64>())
     };
     assert_eq!(
         ["table", "short", "both", "nobody"].map(|policy| preview("t", policy)),
         [(0, 9), (4, 0), (4, 9), (0, 0)]
     );
-    assert_eq!((preview("nobody", "both"), records(&store, "t", 0)), ((0, 0), 12), "and nothing went");
+    assert_eq!((preview("nobody", "both"), records(&store, "t", 0)), ((0, 0), 12), "a preview deletes nothing");
     drop(sweeper); // Its own passes would race with the ones below.
-    give(&store, "t", Policy { cleanup: Some(Cleanup::Compact), ..bounds.clone() });
+    set_policy(&store, "t", Policy { cleanup: Some(Cleanup::Compact), ..bounds.clone() });
     let now = later(clock::read(), HOUR);
     pass(&mut sweep(), &store, now);
     let expired = super::common::pass(&mut super::common::sweep(), &store, now).expired;
     assert_eq!((expired.len(), records(&store, "t", 0)), (0, 3));
-    give(&store, "t", Policy { cleanup: Some(Cleanup::CompactDelete), ..bounds.clone() });
+    set_policy(&store, "t", Policy { cleanup: Some(Cleanup::CompactDelete), ..bounds.clone() });
     let sealed = super::common::pass(&mut super::common::sweep(), &store, now).expired.len();
     assert!(sealed > 0, "what was compacted expires as well");
     // Back under `delete`, every record stays until it expires.
     rounds(&store, "t", 2, 3);
-    give(&store, "t", Policy { max_bytes: Bound::Off, max_age_ms: Bound::Off, ..bounds.clone() });
+    set_policy(&store, "t", Policy { max_bytes: Bound::Off, max_age_ms: Bound::Off, ..bounds.clone() });
     assert!(pass(&mut sweep(), &store, now).logs.is_empty(), "nothing is compacted any more");
     assert_eq!(records(&store, "t", log(&store, "t").bounds().start.0), 6);
-    give(&store, "t", bounds);
+    set_policy(&store, "t", bounds);
     assert_eq!(super::common::pass(&mut super::common::sweep(), &store, now).expired.len(), 2);
 }
 
@@ -411,21 +411,21 @@ fn rt_19_retention_never_waits_for_a_compaction() {
     // Bound now, since a policy change restarts a compaction pass that is still choosing its logs.
     keep_bytes(&store, "short", 0);
     let every = Every { interval: Duration::from_secs(3_600), limits: CompactLimits::default() };
-    let schedule = Schedule { compaction: Some(every), ..rarely(Limits::default()) };
+    let schedule = Schedule { compaction: Some(every), ..hourly(Limits::default()) };
     let sweeper = Sweeper::start(store.clone(), schedule).expect("threads");
     let compaction = sweeper.compaction().expect("a worker").clone();
     until("a compaction under way", || compaction.health().under_way_since_ms.is_some());
     wait_for_passes(&sweeper, 1);
     fill(&store, "short", 3);
     sweeper.retention().nudge();
-    until("only the write head", || segments(&store, "short") <= 1);
-    assert!(compaction.health().under_way_since_ms.is_some(), "it was over before retention was asked");
+    until("only the active segment", || segments(&store, "short") <= 1);
+    assert!(compaction.health().under_way_since_ms.is_some(), "the compaction ended before retention ran");
     drop(sweeper);
     assert!(compaction.health().last_report.expect("a report").stopped);
 }
 
 #[test]
-fn what_was_damaged_before_it_got_its_footer_holds_nothing_up_that_stands_behind_it() {
+fn a_damaged_unsealed_segment_does_not_block_later_ones() {
     let root = tempfile::tempdir().expect("a directory");
     // Force recovery to scan every log at open.
     let sabotage = Some(strandline::config::Sabotage::NeverClean);
@@ -448,13 +448,13 @@ fn what_was_damaged_before_it_got_its_footer_holds_nothing_up_that_stands_behind
     assert_eq!((outcome.tally.superseded, outcome.merged, outcome.damaged.len()), (9, 3, 1), "{report}");
     assert_eq!((before, records(&store, "t", 5)), (13, 4), "{report}");
     let cleaned = info(&store, "t").cleaned.expect("compacted");
-    assert_eq!((cleaned.to, cleaned.map_from), (Offset(18), Offset(0)), "what it holds was never looked at");
-    assert!(pass(&mut sweep(), &store, now).logs.is_empty(), "all that can be is");
+    assert_eq!((cleaned.to, cleaned.map_from), (Offset(18), Offset(0)), "the damaged segment was never scanned");
+    assert!(pass(&mut sweep(), &store, now).logs.is_empty(), "nothing more can be compacted");
 }
 
 /// `STRANDLINE_KEYS` sets the number of keys. Ten million with a 1 MiB map take minutes in a release build.
 #[test]
-fn cp_03_a_log_of_many_more_keys_than_the_map_has_room_for_is_compacted_bit_by_bit() {
+fn cp_03_a_log_with_more_keys_than_the_map_fits_is_compacted_incrementally() {
     let keys: u32 = std::env::var("STRANDLINE_KEYS").map_or(20_000, |text| text.parse().expect("a number"));
     let root = tempfile::tempdir().expect("a directory");
     let is_large = keys > 1_000_000;
@@ -469,9 +469,9 @@ fn cp_03_a_log_of_many_more_keys_than_the_map_has_room_for_is_compacted_bit_by_b
             let key = (number % u64::from(keys)).to_le_bytes();
             batch
                 .push(&Record { key: Some(&key), value: Some(&number.to_le_bytes()), ..Record::default() })
-                .expect("room");
+                .expect("space");
         }
-        let pending = log.append(batch.build().expect("a batch")).expect("room");
+        let pending = log.append(batch.build().expect("a batch")).expect("space");
         // Wait for every tenth batch, which bounds the appends in flight.
         if first % 1_000 == 0 {
             pending.wait().expect("durable");
@@ -496,9 +496,9 @@ fn cp_03_a_log_of_many_more_keys_than_the_map_has_room_for_is_compacted_bit_by_b
 }
 
 /// A compaction filter that blocks until it is signalled, and keeps every record.
-struct Waits(std::sync::mpsc::Receiver<()>);
+struct Blocks(std::sync::mpsc::Receiver<()>);
 
-impl Sieve for Waits {
+impl Sieve for Blocks {
     fn begin(&mut self, _: &BatchHeader, _: bool) {
         // Dropping the sender also unblocks it.
         let _ = self.0.recv();
@@ -510,38 +510,38 @@ impl Sieve for Waits {
 }
 
 #[test]
-fn cp_09_appends_reads_and_trims_go_on_while_a_compaction_is_held_up() {
+fn cp_09_appends_reads_and_trims_continue_while_a_compaction_is_blocked() {
     let root = tempfile::tempdir().expect("a directory");
     let store = open(&root);
     rounds(&store, "t", 100, 1);
-    let (go_on, waits) = std::sync::mpsc::channel();
-    let sieve: SharedSieve = Arc::new(Mutex::new(Waits(waits)));
+    let (unblock, waits) = std::sync::mpsc::channel();
+    let filter: SharedSieve = Arc::new(Mutex::new(Blocks(waits)));
     let seqs: Vec<_> = info(&store, "t").segments.iter().skip(90).take(3).map(|segment| segment.seq).collect();
     std::thread::scope(|scope| {
         let held_up = scope.spawn(|| {
             let (compacting, _) = store.compacting(&log_id("t")).expect("a log");
-            compacting.rewrite_while(&seqs, &sieve, Merge::Always, || true, |_| true)
+            compacting.rewrite_while(&seqs, &filter, Merge::Always, || true, |_| true)
         });
-        until("the compaction waits", || sieve.try_lock().is_err());
+        until("the compaction waits", || filter.try_lock().is_err());
         rounds(&store, "t", 5, 3);
         let log = log(&store, "t");
         // Trimming uses the segment list, and reads no segment.
         log.trim(Offset(50)).wait().expect("trimmed");
         assert_eq!((log.bounds().start, log.bounds().end, records(&store, "t", 50)), (Offset(50), Offset(115), 65));
-        assert!(!held_up.is_finished(), "it was over before anything else was asked");
-        drop(go_on);
+        assert!(!held_up.is_finished(), "the compaction ended before the other operations");
+        drop(unblock);
         assert!(matches!(held_up.join().expect("no panic"), Ok(Rewritten::Done { .. })));
     });
     assert_eq!(records(&store, "t", 50), 65);
 }
 
 #[test]
-fn cp_10_where_appends_are_refused_and_nothing_is_sealed_the_write_heads_are_and_then_compacted() {
+fn cp_10_on_a_full_disk_active_segments_are_sealed_and_compacted() {
     let root = tempfile::tempdir().expect("a directory");
     let store = open(&root);
     (0..20).for_each(|number| put(&store, "t", &[(number % 2, true)]));
     compacted(&store, "t", Cleanup::Compact);
-    assert!(pass(&mut sweep(), &store, clock::read()).logs.is_empty(), "it is the write head");
+    assert!(pass(&mut sweep(), &store, clock::read()).logs.is_empty(), "the only segment is active");
     store.close().expect("a clean close");
     // Set thresholds that no disk can meet.
     let config = Config {
@@ -557,7 +557,7 @@ fn cp_10_where_appends_are_refused_and_nothing_is_sealed_the_write_heads_are_and
     let report = pass(&mut sweep, &store, clock::read());
     assert_eq!((report.sealed, of(&report, "t").outcome.tally.superseded), (0, 18), "{report}");
     let report = pass(&mut sweep, &store, clock::read());
-    assert_eq!((report.sealed, report.logs.len()), (0, 0), "it comes to rest: {report}");
+    assert_eq!((report.sealed, report.logs.len()), (0, 0), "compaction converges: {report}");
 }
 
 #[test]

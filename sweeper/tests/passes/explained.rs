@@ -15,19 +15,19 @@ use strandline_sweeper::schedule::Sweeper;
 
 fn explain(sweep: &Sweep, store: &Store, name: &str, at: Reading) -> LogExplained {
     let explained = sweep.explain_log((store, &log_id(name)), at, &Limits::default(), Schedule::default());
-    explained.expect("an answer").expect("a log")
+    explained.expect("a response").expect("a log")
 }
 
 #[test]
-fn what_explain_says_is_due_is_what_the_next_pass_takes_and_what_it_holds_is_held() {
+fn the_next_pass_expires_and_holds_what_explain_predicts() {
     let root = tempfile::tempdir().expect("a directory");
     let store = Store::open(config(root.path())).expect("a store");
     let names = ["kept", "size", "age", "pinned", "lost"];
     names.iter().for_each(|name| fill(&store, name, 4));
-    give(&store, "size", Policy { max_bytes: Bound::Is(100_000), ..Policy::default() });
-    give(&store, "age", Policy { max_age_ms: Bound::Is(HOUR), ..Policy::default() });
-    give(&store, "pinned", Policy { max_bytes: Bound::Is(0), ..Policy::default() });
-    give(&store, "lost", Policy { max_bytes: Bound::Is(0), ..Policy::default() });
+    set_policy(&store, "size", Policy { max_bytes: Bound::Is(100_000), ..Policy::default() });
+    set_policy(&store, "age", Policy { max_age_ms: Bound::Is(HOUR), ..Policy::default() });
+    set_policy(&store, "pinned", Policy { max_bytes: Bound::Is(0), ..Policy::default() });
+    set_policy(&store, "lost", Policy { max_bytes: Bound::Is(0), ..Policy::default() });
     store.policies().delete("lost", true, "test").expect("a forced deletion");
     let pins = PinBoard::default();
     pins.hold(&log_id("pinned"), Pin { holder: "group".to_owned(), from: Offset(12), bytes_max: 1 << 30 });
@@ -53,20 +53,20 @@ fn what_explain_says_is_due_is_what_the_next_pass_takes_and_what_it_holds_is_hel
 }
 
 #[test]
-fn rt_20_a_segment_goes_at_the_instant_that_explain_gives_and_a_record_lives_no_longer_than_it_says() {
+fn rt_20_expiry_time_and_record_lifetime_match_explain() {
     let root = tempfile::tempdir().expect("a directory");
     let store = Store::open(config(root.path())).expect("a store");
     append(&store, "timed");
     let (max_age_ms, segment_max_age_ms) = (Bound::Is(10 * MINUTE), Bound::Is(5 * MINUTE));
-    give(&store, "timed", Policy { max_age_ms, segment_max_age_ms, ..Policy::default() });
+    set_policy(&store, "timed", Policy { max_age_ms, segment_max_age_ms, ..Policy::default() });
     let (start, mut sweep) = (clock::read(), sweep());
     let explained = explain(&sweep, &store, "timed", start);
     let at_most_ms = 15 * MINUTE + 2 * MINUTE + 1_000;
     assert_eq!(record_lives_at_most_ms(&explained.effective, &Schedule::default()), Some(at_most_ms));
-    let said = format!(
+    let expected = format!(
         "maximum record lifetime: segment_max_age + max_age + 2 sweep intervals of 60000 ms + seal time 1000 ms = {at_most_ms} ms"
     );
-    assert!(explained.to_string().contains(&said), "{explained}");
+    assert!(explained.to_string().contains(&expected), "{explained}");
     let opened_at_ms = info(&store, "timed").segments[0].opened_at_ms;
     let latest_ms = explained.segments[0].window.latest_ms.expect("a promise");
     // The lifetime allows one sweep interval for the roll and one for the expiry.
@@ -76,7 +76,7 @@ fn rt_20_a_segment_goes_at_the_instant_that_explain_gives_and_a_record_lives_no_
     assert_eq!(pass(&mut sweep, &store, rolled).rolled.len(), 1);
     let segment = SegmentId { log: log_id("timed"), seq: info(&store, "timed").segments[0].seq };
     let one = sweep.explain_segment((&store, &segment), rolled, &Limits::default(), Schedule::default());
-    let one = one.expect("an answer").expect("a segment");
+    let one = one.expect("a response").expect("a segment");
     let earliest_ms = one.window.earliest_ms.expect("an age");
     let at = |wall_ms: u64| later(start, wall_ms - start.wall_ms);
     let report = pass(&mut sweep, &store, at(earliest_ms - 1));
@@ -87,15 +87,15 @@ fn rt_20_a_segment_goes_at_the_instant_that_explain_gives_and_a_record_lives_no_
 }
 
 #[test]
-fn explain_warns_of_bounds_that_do_not_fit_how_a_log_is_written_and_says_nothing_of_one_that_is_not_there() {
+fn explain_warns_of_unsuitable_limits_and_ignores_absent_logs() {
     let root = tempfile::tempdir().expect("a directory");
     let store = Store::open(config(root.path())).expect("a store");
     append(&store, "rare");
     append(&store, "rare");
     let (max_age_ms, segment_max_age_ms) = (Bound::Is(100 * HOUR), Bound::Is(HOUR));
-    give(&store, "rare", Policy { max_age_ms, segment_max_age_ms, ..Policy::default() });
+    set_policy(&store, "rare", Policy { max_age_ms, segment_max_age_ms, ..Policy::default() });
     let (now, sweep) = (clock::read(), sweep());
-    assert_eq!(explain(&sweep, &store, "rare", now).warnings, [], "a young log has no rhythm yet");
+    assert_eq!(explain(&sweep, &store, "rare", now).warnings, [], "a young log has no write rate yet");
     let explained = explain(&sweep, &store, "rare", later(now, 2 * HOUR));
     let write_every_ms = |warning: &Warning| match warning {
         Warning::RollNearWriteRhythm { write_every_ms, .. } => Some(*write_every_ms),
@@ -104,35 +104,35 @@ fn explain_warns_of_bounds_that_do_not_fit_how_a_log_is_written_and_says_nothing
     let every_ms = explained.warnings.iter().find_map(write_every_ms).expect("a warning");
     assert!((HOUR..HOUR + MINUTE).contains(&every_ms), "two appends in two hours: {every_ms} ms");
     assert!(explained.to_string().contains("warning: segment_max_age_ms 3600000 is near"), "{explained}");
-    give(&store, "rare", Policy { max_age_ms: Bound::Is(MINUTE), segment_max_age_ms, ..Policy::default() });
+    set_policy(&store, "rare", Policy { max_age_ms: Bound::Is(MINUTE), segment_max_age_ms, ..Policy::default() });
     let explained = explain(&sweep, &store, "rare", now);
     assert!(matches!(explained.warnings[..], [Warning::RollLongAgainstMaxAge { .. }]), "{explained}");
     let segment_max_age_ms = Bound::Is(MINUTE);
-    give(&store, "rare", Policy { max_age_ms: Bound::Is(10_000), segment_max_age_ms, ..Policy::default() });
+    set_policy(&store, "rare", Policy { max_age_ms: Bound::Is(10_000), segment_max_age_ms, ..Policy::default() });
     assert_eq!(explain(&sweep, &store, "rare", now).warnings, [], "the roll age cannot be lowered");
     let nowhere = LogId { topic: topic("nowhere"), range: RangeNumber::default() };
     let explained = sweep.explain_log((&store, &nowhere), now, &Limits::default(), Schedule::default());
     assert_eq!(explained, Ok(None));
-    assert_eq!(store.topics().expect("an open store").len(), 1, "no log was made by the question");
+    assert_eq!(store.topics().expect("an open store").len(), 1, "explaining creates no log");
 }
 
 #[test]
-fn a_sweeper_that_runs_explains_by_its_own_interval_clock_and_pins() {
+fn a_running_sweeper_explains_with_its_own_interval_clock_and_pins() {
     let root = tempfile::tempdir().expect("a directory");
     let store = Arc::new(Store::open(config(root.path())).expect("a store"));
     fill(&store, "run", 2);
     let policy = Policy { max_age_ms: Bound::Is(HOUR), segment_max_age_ms: Bound::Is(HOUR), ..Policy::default() };
-    give(&store, "run", policy);
-    let sweeper = Sweeper::start(store.clone(), rarely(Limits::default())).expect("a thread");
+    set_policy(&store, "run", policy);
+    let sweeper = Sweeper::start(store.clone(), hourly(Limits::default())).expect("a thread");
     sweeper.pins().hold(&log_id("run"), Pin { holder: "group".to_owned(), from: Offset(0), bytes_max: 7 });
-    let explained = sweeper.explain_log(&log_id("run")).expect("an answer").expect("a log");
+    let explained = sweeper.explain_log(&log_id("run")).expect("a response").expect("a log");
     assert_eq!(explained.record_lives_at_most_ms, Some(4 * HOUR + 1_000));
     assert!(explained.segments.iter().all(|one| one.pins == [("group".to_owned(), 7)]), "{explained}");
-    let all = sweeper.explain_all().expect("an answer");
-    let told: Vec<_> = all.iter().map(|(info, one)| (&info.id, &one.log, &one.effective, &one.segments[0])).collect();
-    assert_eq!(told, [(&log_id("run"), &log_id("run"), &explained.effective, &explained.segments[0])]);
+    let all = sweeper.explain_all().expect("a response");
+    let actual: Vec<_> = all.iter().map(|(info, one)| (&info.id, &one.log, &one.effective, &one.segments[0])).collect();
+    assert_eq!(actual, [(&log_id("run"), &log_id("run"), &explained.effective, &explained.segments[0])]);
     let segment = explained.segments[0].clone();
-    assert_eq!(sweeper.explain_segment(&segment.segment).expect("an answer"), Some(segment));
+    assert_eq!(sweeper.explain_segment(&segment.segment).expect("a response"), Some(segment));
     let passes = sweeper.retention().health().passes;
     sweeper.confirm_time();
     until("a pass by the time that was confirmed", || sweeper.retention().health().passes > passes);

@@ -24,7 +24,7 @@ use strandline_sweeper::reply::Reply;
 use strandline_sweeper::report::Report;
 
 #[derive(Default)]
-struct Says {
+struct RegistryState {
     known: BTreeSet<SegmentId>,
     standing: Option<Standing>,
     fails: bool,
@@ -32,82 +32,82 @@ struct Says {
     kept: Vec<Answer<HostStandings>>,
     late: bool,
     /// The segments of each `forget` request.
-    told: Vec<Vec<SegmentId>>,
+    forget_requests: Vec<Vec<SegmentId>>,
     keeps: BTreeMap<SegmentId, Forgotten>,
-    forgets: Forgets,
-    unheard: Vec<Answer<HostForgotten>>,
+    forget_mode: ForgetMode,
+    pending_forgets: Vec<Answer<HostForgotten>>,
     /// A hook that runs during each `forget` request, before the response.
-    meanwhile: Option<Box<dyn FnMut() + Send>>,
+    on_forget: Option<Box<dyn FnMut() + Send>>,
 }
 
 /// How the registry handles `forget` requests.
 #[derive(Clone, Copy, Default, PartialEq)]
-enum Forgets {
+enum ForgetMode {
     #[default]
-    Well,
+    Normal,
     Fails,
     Late,
     LeavesOneOut,
-    NeverHeardOfIt,
+    Unimplemented,
 }
 
 /// A registry that lists each segment from its registration to its deregistration.
 #[derive(Default)]
-struct Registry(Mutex<Says>);
+struct Registry(Mutex<RegistryState>);
 
 impl Registry {
-    fn says(&self) -> std::sync::MutexGuard<'_, Says> {
-        self.0.lock().expect("nobody panicked")
+    fn state(&self) -> std::sync::MutexGuard<'_, RegistryState> {
+        self.0.lock().expect("not poisoned")
     }
 }
 
 impl Host for Registry {
-    fn register(&self, segment: &SegmentId, answer: Answer<Result<(), Refusal>>) {
-        self.says().known.insert(segment.clone());
-        answer.give(Ok(()));
+    fn register(&self, segment: &SegmentId, response: Answer<Result<(), Refusal>>) {
+        self.state().known.insert(segment.clone());
+        response.give(Ok(()));
     }
 
-    fn lookup(&self, segments: &[SegmentId], answer: Answer<HostStandings>) {
-        let mut says = self.says();
-        if says.late {
-            return says.kept.push(answer);
+    fn lookup(&self, segments: &[SegmentId], response: Answer<HostStandings>) {
+        let mut state = self.state();
+        if state.late {
+            return state.kept.push(response);
         }
-        if says.fails {
-            return answer.give(Err(LookupFailed { reason: "its metadata is being loaded".to_owned() }));
+        if state.fails {
+            return response.give(Err(LookupFailed { reason: "its metadata is being loaded".to_owned() }));
         }
-        let other = says.standing.unwrap_or(Standing::Unknown);
-        let standing = |id: &SegmentId| if says.known.contains(id) { Standing::Known } else { other };
-        let skipped = usize::from(says.leaves_out && !segments.is_empty());
-        answer.give(Ok(Some(segments.iter().skip(skipped).map(|id| (id.clone(), standing(id))).collect())));
+        let other = state.standing.unwrap_or(Standing::Unknown);
+        let standing = |id: &SegmentId| if state.known.contains(id) { Standing::Known } else { other };
+        let skipped = usize::from(state.leaves_out && !segments.is_empty());
+        response.give(Ok(Some(segments.iter().skip(skipped).map(|id| (id.clone(), standing(id))).collect())));
     }
 
-    fn forget(&self, segments: &[SegmentId], answer: Answer<HostForgotten>) {
-        let mut says = self.says();
-        says.told.push(segments.to_vec());
-        match says.forgets {
-            Forgets::Well | Forgets::LeavesOneOut => {}
-            Forgets::Fails => return answer.give(Err(ForgetFailed { reason: "its log has no leader".to_owned() })),
-            Forgets::Late => return says.unheard.push(answer),
-            Forgets::NeverHeardOfIt => return answer.give(Ok(None)),
+    fn forget(&self, segments: &[SegmentId], response: Answer<HostForgotten>) {
+        let mut state = self.state();
+        state.forget_requests.push(segments.to_vec());
+        match state.forget_mode {
+            ForgetMode::Normal | ForgetMode::LeavesOneOut => {}
+            ForgetMode::Fails => return response.give(Err(ForgetFailed { reason: "its log has no leader".to_owned() })),
+            ForgetMode::Late => return state.pending_forgets.push(response),
+            ForgetMode::Unimplemented => return response.give(Ok(None)),
         }
-        let skipped = usize::from(says.forgets == Forgets::LeavesOneOut);
-        let (mut answers, mut stopped) = (Vec::new(), None);
+        let skipped = usize::from(state.forget_mode == ForgetMode::LeavesOneOut);
+        let (mut responses, mut stopped) = (Vec::new(), None);
         for segment in segments.iter().skip(skipped) {
             if stopped.as_ref() == Some(&segment.log) {
                 continue; // After a refusal, it keeps the rest of that log.
             }
-            let forgotten = match says.keeps.get(segment).cloned() {
+            let forgotten = match state.keeps.get(segment).cloned() {
                 Some(kept) => {
                     stopped = Some(segment.log.clone());
                     kept
                 }
-                None if says.known.remove(segment) => Forgotten::Ok,
+                None if state.known.remove(segment) => Forgotten::Ok,
                 None => Forgotten::NoSuchSegment,
             };
-            answers.push((segment.clone(), forgotten));
+            responses.push((segment.clone(), forgotten));
         }
-        says.meanwhile.iter_mut().for_each(|happens| happens());
-        answer.give(Ok(Some(answers)));
+        state.on_forget.iter_mut().for_each(|hook| hook());
+        response.give(Ok(Some(responses)));
     }
 }
 
@@ -118,8 +118,8 @@ fn open(root: &Path, host: &Arc<Registry>) -> Store {
 
 fn append(log: &Log) -> Result<(), strandline::AppendError> {
     let mut batch = log.batch();
-    batch.push(&Record { value: Some(&[3; 1_000]), ..Record::default() }).expect("room");
-    log.append(batch.build().expect("a batch")).expect("room").wait().map(drop)
+    batch.push(&Record { value: Some(&[3; 1_000]), ..Record::default() }).expect("space");
+    log.append(batch.build().expect("a batch")).expect("space").wait().map(drop)
 }
 
 /// Creates a log with two sealed segments, an active one and a preallocated one.
@@ -129,7 +129,7 @@ fn fill(store: &Store, name: &str) {
         append(&log).expect("appended");
         log.seal().wait().expect("sealed");
     }
-    let is_ahead = || store.listed_segments().expect("an answer").segments.iter().any(|(of, _)| *of == id(name, 3));
+    let is_ahead = || store.listed_segments().expect("a response").segments.iter().any(|(of, _)| *of == id(name, 3));
     // Preallocation starts once the active segment is partly filled.
     while !is_ahead() {
         append(&log).expect("appended");
@@ -160,7 +160,7 @@ fn names(report: &OrphanReport) -> Vec<String> {
 }
 
 #[test]
-fn a_segment_that_the_host_does_not_know_waits_in_the_trash_and_an_active_one_is_fenced_first() {
+fn an_unregistered_segment_is_quarantined_and_an_active_one_is_fenced_first() {
     let (root, host) = (tempfile::tempdir().expect("a directory"), Arc::<Registry>::default());
     let store = open(root.path(), &host);
     fill(&store, "kept");
@@ -170,18 +170,18 @@ fn a_segment_that_the_host_does_not_know_waits_in_the_trash_and_an_active_one_is
         let report = pass(&mut sweep, &store, &limits()).expect("a pass");
         assert_eq!((names(&report), report.held.len()), (vec![], 0), "{report}");
     }
-    host.says().known.remove(&id("mine", 0));
+    host.state().known.remove(&id("mine", 0));
     assert_eq!(names(&pass(&mut sweep, &store, &limits()).expect("a pass")), [""; 0]);
     let report = pass(&mut sweep, &store, &limits()).expect("a pass");
     assert_eq!(names(&report), ["mine-r0-s0"], "{report}");
     assert_eq!(log(&store, "mine").bounds().start.0, 1, "reads never meet what is gone");
     assert!(!root.path().join("store/mine-r0-s0").exists());
-    let held = store.held_orphans().expect("an answer");
+    let held = store.held_orphans().expect("a response");
     assert_eq!(held.iter().map(|held| held.name.as_str()).collect::<Vec<_>>(), ["mine-r0-s0"]);
 
     // Deregister the whole log. Its segments are quarantined oldest first, and appends are fenced.
-    host.says().known.retain(|id| id.log.topic.as_bytes() != b"mine");
-    let held = || store.held_orphans().expect("an answer").len();
+    host.state().known.retain(|id| id.log.topic.as_bytes() != b"mine");
+    let held = || store.held_orphans().expect("a response").len();
     for _ in 0..500 {
         if held() == 3 {
             break; // A segment that is being shrunk takes one more pass.
@@ -196,7 +196,7 @@ fn a_segment_that_the_host_does_not_know_waits_in_the_trash_and_an_active_one_is
     assert_eq!(log(&store, "kept").bounds().start.0, 0);
     drop(store);
     let store = open(root.path(), &host);
-    let held = store.held_orphans().expect("an answer").len();
+    let held = store.held_orphans().expect("a response").len();
     assert_eq!(held, 3);
     assert_eq!(log(&store, "kept").bounds().start.0, 0);
 }
@@ -207,38 +207,38 @@ fn a_host_that_fails_is_late_or_leaves_one_out_stops_the_pass() {
     let store = open(root.path(), &host);
     fill(&store, "kept");
     fill(&store, "mine");
-    host.says().known.remove(&id("mine", 0));
+    host.state().known.remove(&id("mine", 0));
     let mut sweep = sweep();
     let limits = OrphanLimits { deadline: Duration::from_millis(50), ..limits() };
     assert_eq!(pass(&mut sweep, &store, &limits).expect("a pass").held.len(), 1);
-    let mut aborted = |set: fn(&mut Says, bool)| {
-        set(&mut host.says(), true);
+    let mut aborted = |set: fn(&mut RegistryState, bool)| {
+        set(&mut host.state(), true);
         let skip = pass(&mut sweep, &store, &limits).expect_err("skipped");
-        set(&mut host.says(), false);
+        set(&mut host.state(), false);
         let OrphanSkip::Skipped(Skipped::Aborted(aborted)) = skip else { panic!("{skip}") };
         aborted
     };
-    let failed = aborted(|says, on| says.fails = on);
+    let failed = aborted(|state, on| state.fails = on);
     assert!(matches!(&failed, Aborted::Failed(error) if error.reason.contains("being loaded")), "{failed}");
-    let late = aborted(|says, on| says.late = on);
+    let late = aborted(|state, on| state.late = on);
     assert!(matches!(&late, Aborted::Failed(error) if error.reason.contains("timed out")), "{late}");
-    let partial = aborted(|says, on| says.leaves_out = on);
+    let partial = aborted(|state, on| state.leaves_out = on);
     assert!(matches!(partial, Aborted::Partial { .. }), "{partial}");
     // A skipped pass leaves the sightings unchanged.
-    host.says().standing = Some(Standing::Migrating);
+    host.state().standing = Some(Standing::Migrating);
     let undecided = pass(&mut sweep, &store, &limits).expect("a pass");
     assert_eq!((undecided.undecided.len(), names(&undecided)), (1, vec![]), "{undecided}");
-    host.says().standing = None;
+    host.state().standing = None;
     assert_eq!(names(&pass(&mut sweep, &store, &limits).expect("a pass")), [""; 0], "it starts again");
     assert_eq!(names(&pass(&mut sweep, &store, &limits).expect("a pass")), ["mine-r0-s0"]);
 }
 
 #[test]
-fn a_host_that_knows_nothing_of_all_that_there_is_has_lost_its_list() {
+fn a_registry_that_knows_no_segment_is_treated_as_lost() {
     let (root, host) = (tempfile::tempdir().expect("a directory"), Arc::<Registry>::default());
     let store = open(root.path(), &host);
     fill(&store, "mine");
-    host.says().known.clear();
+    host.state().known.clear();
     let mut sweep = sweep();
     for _ in 0..3 {
         let skip = pass(&mut sweep, &store, &limits()).expect_err("skipped");
@@ -253,31 +253,31 @@ fn a_segment_that_somebody_holds_or_that_is_not_the_oldest_stays() {
     let store = open(root.path(), &host);
     fill(&store, "mine");
     let log = log(&store, "mine");
-    let listed = store.listed_segments().expect("an answer");
+    let listed = store.listed_segments().expect("a response");
     let uid = |seq| listed.segments.iter().find(|(segment, _)| *segment == id("mine", seq)).expect("listed").1;
-    let give_up = |seq, uid| store.give_up_segment(&id("mine", seq), uid, 5);
-    let refused = give_up(1, uid(1)).expect_err("there is an older one");
+    let quarantine = |seq, uid| store.give_up_segment(&id("mine", seq), uid, 5);
+    let refused = quarantine(1, uid(1)).expect_err("there is an older one");
     assert_eq!(refused, OrphanError::Verb(VerbError::NotOldest { segment: id("mine", 1), oldest: id("mine", 0) }));
-    assert!(matches!(give_up(0, uid(1)), Err(OrphanError::Changed { .. })));
+    assert!(matches!(quarantine(0, uid(1)), Err(OrphanError::Changed { .. })));
     let pin = log.pin(strandline::Offset(0)).expect("a pin");
-    assert_eq!(give_up(0, uid(0)), Err(OrphanError::Pinned { segment: id("mine", 0) }));
+    assert_eq!(quarantine(0, uid(0)), Err(OrphanError::Pinned { segment: id("mine", 0) }));
     drop(pin);
-    let shrinks = |answer: &Result<_, OrphanError>| matches!(answer, Err(OrphanError::Changed { .. }));
-    let given_up = std::iter::repeat_with(|| give_up(0, uid(0))).find(|answer| !shrinks(answer));
+    let shrinks = |response: &Result<_, OrphanError>| matches!(response, Err(OrphanError::Changed { .. }));
+    let given_up = std::iter::repeat_with(|| quarantine(0, uid(0))).find(|response| !shrinks(response));
     assert_eq!(given_up, Some(Ok(GivenUp::Held(uid(0)))));
-    assert_eq!(give_up(0, uid(0)), Ok(GivenUp::Absent));
+    assert_eq!(quarantine(0, uid(0)), Ok(GivenUp::Absent));
     assert_eq!(append(&log), Ok(()));
 }
 
 #[test]
-fn what_is_due_expires_only_where_the_host_lets_it_go_and_what_migrates_keeps_its_bytes() {
+fn expiry_needs_the_registrys_approval_and_spares_migrating_segments() {
     let (root, host) = (tempfile::tempdir().expect("a directory"), Arc::<Registry>::default());
     let store = open(root.path(), &host);
     fill(&store, "kept");
     fill(&store, "mine");
     keep_bytes(&store, "mine", 0);
     keep_bytes(&store, "kept", 0);
-    host.says().known.retain(|id| id.log.topic.as_bytes() != b"mine");
+    host.state().known.retain(|id| id.log.topic.as_bytes() != b"mine");
     let mut sweep = Sweep::new(ClockGuard::open(clock::read(), None));
     let limits = Limits { deadline: Duration::from_millis(50), dry_run: true, ..Limits::default() };
     let mut retained = |limits: &Limits| sweep.pass(&store, later(clock::read(), 1), limits).expect("a pass");
@@ -286,28 +286,28 @@ fn what_is_due_expires_only_where_the_host_lets_it_go_and_what_migrates_keeps_it
     };
     let stays = |reply| vec![("mine-r0-s0".to_owned(), reply)];
     for dry_run in [true, false] {
-        host.says().standing = Some(Standing::Migrating);
+        host.state().standing = Some(Standing::Migrating);
         let report = retained(&Limits { dry_run, ..limits });
         assert_eq!(failed(&report), stays(Reply::Migrating), "{report}");
         assert!(report.expired.iter().all(|planned| planned.segment.log == log_id("kept")), "{report}");
         assert_eq!(report.failures_by_reply().into_iter().collect::<Vec<_>>(), [(Reply::Migrating, 1)]);
         for standing in [Standing::Unroutable, Standing::Misplaced] {
-            host.says().standing = Some(standing);
+            host.state().standing = Some(standing);
             assert_eq!(failed(&retained(&Limits { dry_run, ..limits })), stays(Reply::Other), "{standing}");
         }
     }
-    assert_eq!(log(&store, "kept").bounds().start.0, 2, "nobody minded");
+    assert_eq!(log(&store, "kept").bounds().start.0, 2, "the registry approved");
     let limits = Limits { dry_run: false, ..limits };
-    let silences: [fn(&mut Says, bool); 3] =
-        [|says, on| says.fails = on, |says, on| says.late = on, |says, on| says.leaves_out = on];
-    for silence in silences {
-        silence(&mut host.says(), true);
+    let faults: [fn(&mut RegistryState, bool); 3] =
+        [|state, on| state.fails = on, |state, on| state.late = on, |state, on| state.leaves_out = on];
+    for fault in faults {
+        fault(&mut host.state(), true);
         assert_eq!(failed(&retained(&limits)), stays(Reply::Other));
-        silence(&mut host.says(), false);
+        fault(&mut host.state(), false);
     }
-    assert_eq!(log(&store, "mine").bounds().start.0, 0, "not a byte went");
+    assert_eq!(log(&store, "mine").bounds().start.0, 0, "nothing was deleted");
     // Segments that the registry no longer knows can expire, as after an interrupted pass.
-    host.says().standing = None;
+    host.state().standing = None;
     let report = retained(&limits);
     assert_eq!((report.expired.len(), failed(&report)), (2, vec![]), "{report}");
     assert_eq!(log(&store, "mine").bounds().start.0, 2);
@@ -331,90 +331,90 @@ fn the_host_forgets_what_expires_before_the_store_does_and_what_it_keeps_stays()
     };
     let both = |reply| vec![("here-r0-s0".to_owned(), reply), ("mine-r0-s0".to_owned(), reply)];
     assert_eq!(retained(&Limits { dry_run: true, ..limits }).expired.len(), 4);
-    assert!(host.says().told.is_empty(), "a dry run has nothing forgotten");
+    assert!(host.state().forget_requests.is_empty(), "a dry run deregisters nothing");
 
-    for forgets in [Forgets::Fails, Forgets::Late, Forgets::NeverHeardOfIt] {
-        host.says().forgets = forgets;
+    for forget_mode in [ForgetMode::Fails, ForgetMode::Late, ForgetMode::Unimplemented] {
+        host.state().forget_mode = forget_mode;
         let report = retained(&limits);
         assert_eq!((failed(&report), report.expired.len()), (both(Reply::Other), 0), "{report}");
     }
-    assert_eq!((start("here"), start("mine")), (0, 0), "not a byte went");
+    assert_eq!((start("here"), start("mine")), (0, 0), "nothing was deleted");
 
-    let answers = [
+    let responses = [
         (Forgotten::Migrating, Reply::Migrating),
         (Forgotten::SegmentActive, Reply::SegmentActive),
         (Forgotten::Other { reason: "it is read only".to_owned() }, Reply::Other),
     ];
-    host.says().forgets = Forgets::Well;
-    host.says().keeps.insert(id("here", 0), Forgotten::Migrating);
-    for (answer, reply) in answers {
-        host.says().keeps.insert(id("mine", 0), answer);
+    host.state().forget_mode = ForgetMode::Normal;
+    host.state().keeps.insert(id("here", 0), Forgotten::Migrating);
+    for (response, reply) in responses {
+        host.state().keeps.insert(id("mine", 0), response);
         let report = retained(&limits);
         let expected = [("here-r0-s0", Reply::Migrating), ("mine-r0-s0", reply)];
         assert_eq!(failed(&report), expected.map(|(name, reply)| (name.to_owned(), reply)), "{report}");
-        assert_eq!((report.expired.len(), start("mine")), (0, 0), "what is behind it stays too");
+        assert_eq!((report.expired.len(), start("mine")), (0, 0), "later segments are kept too");
     }
 
     // The registry drops both segments of `here` without confirming it. The next pass does not deregister them again.
-    host.says().keeps.clear();
-    host.says().forgets = Forgets::LeavesOneOut;
+    host.state().keeps.clear();
+    host.state().forget_mode = ForgetMode::LeavesOneOut;
     let report = retained(&limits);
     assert_eq!(failed(&report)[0], ("here-r0-s0".to_owned(), Reply::Other), "{report}");
-    host.says().forgets = Forgets::Well;
-    host.says().known.retain(|id| id.log.topic.as_bytes() != b"here");
-    host.says().told.clear();
+    host.state().forget_mode = ForgetMode::Normal;
+    host.state().known.retain(|id| id.log.topic.as_bytes() != b"here");
+    host.state().forget_requests.clear();
     let report = retained(&limits);
     assert_eq!((failed(&report), start("here"), start("mine")), (vec![], 2, 2), "{report}");
-    assert!(host.says().told.iter().flatten().all(|id| id.log == log_id("mine")), "{:?}", host.says().told);
+    assert!(host.state().forget_requests.iter().flatten().all(|id| id.log == log_id("mine")), "{:?}", host.state().forget_requests);
 }
 
 #[test]
-fn what_becomes_part_of_another_segment_is_struck_from_the_hosts_list_before_it_does() {
+fn merged_segments_are_deregistered_before_the_merge() {
     let (root, host) = (tempfile::tempdir().expect("a directory"), Arc::<Registry>::default());
     let store = open(root.path(), &host);
     rounds(&store, "t", 3, 3);
     compacted(&store, "t", Cleanup::Compact);
     let before = rows(&store, "t");
-    let listed = || (0..3).filter(|seq| host.says().known.contains(&id("t", *seq))).collect::<Vec<_>>();
+    let listed = || (0..3).filter(|seq| host.state().known.contains(&id("t", *seq))).collect::<Vec<_>>();
     let pass = |sweep: &mut CompactSweep| sweep.pass(&store, clock::read(), &CompactLimits::default()).expect("a pass");
     // One segment is migrating, so none is merged or deregistered.
     let mut sweep = CompactSweep::new(ClockGuard::open(clock::read(), None));
-    host.says().keeps.insert(id("t", 2), Forgotten::Migrating);
+    host.state().keeps.insert(id("t", 2), Forgotten::Migrating);
     let report = pass(&mut sweep);
     assert!(report.failed_logs == 1 && report.to_string().contains("migrating"), "{report}");
     assert_eq!((listed(), log(&store, "t").stats().wait().expect("statistics").segments.len()), (vec![0, 1, 2], 3));
     assert!(pass(&mut sweep).logs.is_empty(), "it is not written anew over and over");
-    host.says().keeps.clear();
+    host.state().keeps.clear();
     // After a crash that follows the registry's response, a segment is already deregistered.
-    host.says().known.remove(&id("t", 1));
+    host.state().known.remove(&id("t", 1));
     let report = pass(&mut CompactSweep::new(ClockGuard::open(clock::read(), None)));
     assert_eq!((report.failed_logs, report.logs[0].outcome.merged), (0, 2), "{report}");
     assert_eq!((listed(), rows(&store, "t")), (vec![0], before));
-    assert_eq!(host.says().told.last(), Some(&vec![id("t", 1), id("t", 2)]));
+    assert_eq!(host.state().forget_requests.last(), Some(&vec![id("t", 1), id("t", 2)]));
 }
 
 /// A registry that knows every segment, and panics on a request to deregister one of the given log.
-struct Touchy(LogId);
+struct PanickingRegistry(LogId);
 
-impl Host for Touchy {
-    fn register(&self, _segment: &SegmentId, answer: Answer<Result<(), Refusal>>) {
-        answer.give(Ok(()));
+impl Host for PanickingRegistry {
+    fn register(&self, _segment: &SegmentId, response: Answer<Result<(), Refusal>>) {
+        response.give(Ok(()));
     }
 
-    fn lookup(&self, segments: &[SegmentId], answer: Answer<HostStandings>) {
-        answer.give(Ok(Some(segments.iter().map(|id| (id.clone(), Standing::Known)).collect())));
+    fn lookup(&self, segments: &[SegmentId], response: Answer<HostStandings>) {
+        response.give(Ok(Some(segments.iter().map(|id| (id.clone(), Standing::Known)).collect())));
     }
 
-    fn forget(&self, segments: &[SegmentId], answer: Answer<HostForgotten>) {
+    fn forget(&self, segments: &[SegmentId], response: Answer<HostForgotten>) {
         assert!(segments.iter().all(|id| id.log != self.0), "a deliberate panic");
-        answer.give(Ok(Some(segments.iter().map(|id| (id.clone(), Forgotten::Ok)).collect())));
+        response.give(Ok(Some(segments.iter().map(|id| (id.clone(), Forgotten::Ok)).collect())));
     }
 }
 
 #[test]
-fn cp_01_a_host_that_panics_about_one_log_is_in_no_other_ones_way() {
+fn cp_01_a_registry_panic_for_one_log_does_not_block_others() {
     let root = tempfile::tempdir().expect("a directory");
-    let host = Some(SharedHost(Arc::new(Touchy(log_id("bad")))));
+    let host = Some(SharedHost(Arc::new(PanickingRegistry(log_id("bad")))));
     let store = Store::open(Config { host, ..config(root.path()) }).expect("a store");
     for name in ["bad", "good"] {
         rounds(&store, name, 3, 3);
@@ -429,7 +429,7 @@ fn cp_01_a_host_that_panics_about_one_log_is_in_no_other_ones_way() {
 }
 
 #[test]
-fn what_was_struck_out_for_a_merge_that_a_crash_cut_short_is_listed_again() {
+fn segments_are_registered_again_after_a_crash_interrupts_their_merge() {
     let (root, host) = (tempfile::tempdir().expect("a directory"), Arc::<Registry>::default());
     let (live, died) = (root.path().join("live"), root.path().join("died"));
     std::fs::create_dir(&live).expect("a directory");
@@ -443,13 +443,13 @@ fn what_was_struck_out_for_a_merge_that_a_crash_cut_short_is_listed_again() {
         let copied = std::process::Command::new("cp").arg("-a").args([&from, &to]).status().expect("cp");
         assert!(copied.success());
     };
-    host.says().meanwhile = Some(Box::new(copy));
+    host.state().on_forget = Some(Box::new(copy));
     let report = CompactSweep::new(ClockGuard::open(clock::read(), None));
     let report = { report }.pass(&store, clock::read(), &CompactLimits::default()).expect("a pass");
     assert_eq!(report.logs[0].outcome.merged, 2, "{report}");
     drop(store);
-    host.says().meanwhile = None;
-    let listed = || (0..3).filter(|seq| host.says().known.contains(&id("t", *seq))).collect::<Vec<_>>();
+    host.state().on_forget = None;
+    let listed = || (0..3).filter(|seq| host.state().known.contains(&id("t", *seq))).collect::<Vec<_>>();
     assert_eq!(listed(), [0]);
     let store = open(&died, &host);
     until("all are listed again", || listed() == [0, 1, 2]);

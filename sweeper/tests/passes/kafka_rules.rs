@@ -14,7 +14,7 @@ fn open(root: &std::path::Path) -> Store {
 }
 
 fn keep_a_week(store: &Store, name: &str) {
-    give(store, name, Policy::default().with_max_age(Duration::from_millis(7 * DAY)).with_rules(RetentionRules::Kafka));
+    set_policy(store, name, Policy::default().with_max_age(Duration::from_millis(7 * DAY)).with_rules(RetentionRules::Kafka));
 }
 
 /// Appends one batch of records with these ages in days. `None` has no timestamp.
@@ -30,8 +30,8 @@ fn append_aged(store: &Store, name: &str, ages: &[Option<u64>]) {
 
 #[test]
 fn a_record_without_a_timestamp_counts_from_its_store_time() {
-    let place = tempfile::tempdir().expect("a directory");
-    let mut store = open(place.path());
+    let root = tempfile::tempdir().expect("a directory");
+    let mut store = open(root.path());
     let mut random = Random::new(86);
     // The end offset and minimum record age of each log's segments.
     let mut models = Vec::new();
@@ -50,10 +50,10 @@ fn a_record_without_a_timestamp_counts_from_its_store_time() {
     store.close().expect("closed");
     for (name, segments) in models.iter_mut().step_by(3) {
         let lost = random.below(2);
-        std::fs::remove_file(place.path().join(format!("store/{name}-r0-s{lost}/data.0"))).expect("removed");
+        std::fs::remove_file(root.path().join(format!("store/{name}-r0-s{lost}/data.0"))).expect("removed");
         segments[lost].1 = 0;
     }
-    store = open(place.path());
+    store = open(root.path());
     for days in [0, 5, 8] {
         let mut sweep = sweep();
         (0..3).for_each(|_| _ = pass(&mut sweep, &store, later(clock::read(), days * DAY)));
@@ -67,23 +67,23 @@ fn a_record_without_a_timestamp_counts_from_its_store_time() {
             );
         }
         store.close().expect("closed");
-        store = open(place.path());
+        store = open(root.path());
     }
 }
 
 #[test]
 fn a_lost_segment_counts_from_its_seal_and_hides_no_other() {
     for lost in 0..3 {
-        let place = tempfile::tempdir().expect("a directory");
-        let store = open(place.path());
+        let root = tempfile::tempdir().expect("a directory");
+        let store = open(root.path());
         for _ in 0..3 {
             append_aged(&store, "t", &[Some(0)]);
             log(&store, "t").seal().wait().expect("sealed");
         }
         keep_a_week(&store, "t");
         store.close().expect("closed");
-        std::fs::remove_file(place.path().join(format!("store/t-r0-s{lost}/data.0"))).expect("removed");
-        let store = open(place.path());
+        std::fs::remove_file(root.path().join(format!("store/t-r0-s{lost}/data.0"))).expect("removed");
+        let store = open(root.path());
         let mut sweep = sweep();
         for (days, start) in [(6, 0), (8, 3)] {
             pass(&mut sweep, &store, later(clock::read(), days * DAY));

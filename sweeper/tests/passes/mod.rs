@@ -52,7 +52,7 @@ fn a_pass_expires_by_size_and_a_second_one_finds_nothing_more() {
 }
 
 #[test]
-fn a_topic_whose_policy_nobody_defined_holds_its_data_and_is_named() {
+fn a_topic_with_an_undefined_policy_keeps_its_data_and_is_reported() {
     let root = tempfile::tempdir().expect("a directory");
     let store = Store::open(config(root.path())).expect("a store");
     fill(&store, "orphaned", 3);
@@ -95,20 +95,20 @@ fn a_cap_leaves_the_rest_for_the_next_pass_which_is_due_at_once() {
     assert!(report.budget_spent && report.backlog_bytes > 0, "{report}");
     assert!(report.held.iter().any(|held| matches!(held.by, HeldBy::LogCap(2))), "{report}");
     // A worker continues without waiting for its interval.
-    let sweeper = Sweeper::start(store.clone(), rarely(limits)).expect("a thread");
+    let sweeper = Sweeper::start(store.clone(), hourly(limits)).expect("a thread");
     wait_for_passes(&sweeper, 3);
     // Files are deleted asynchronously, until only the active segment is left.
     until("one segment", || segments(&store, "capped") <= 1);
 }
 
 #[test]
-fn an_operator_lets_go_what_the_brake_stopped_while_the_sweeper_runs() {
+fn an_operator_overrides_the_circuit_breaker_while_the_sweeper_runs() {
     let root = tempfile::tempdir().expect("a directory");
     let store = Arc::new(Store::open(config(root.path())).expect("a store"));
     append(&store, "known");
     let make = |number: u32| root.path().join("store").join(format!("lost-r0-s{number}"));
-    (0..60).for_each(|number| std::fs::create_dir(make(number)).expect("a directory that nobody knows"));
-    let mut schedule = rarely(Limits::default());
+    (0..60).for_each(|number| std::fs::create_dir(make(number)).expect("an orphan"));
+    let mut schedule = hourly(Limits::default());
     let limits = &mut schedule.orphans.limits;
     (limits.age_min_ms, limits.review.sightings, limits.review.mode) = (0, 1, Mode::Delete);
     let sweeper = Sweeper::start(store.clone(), schedule).expect("a thread");
@@ -119,20 +119,20 @@ fn an_operator_lets_go_what_the_brake_stopped_while_the_sweeper_runs() {
     assert_eq!(braked.braked().count(), 60);
     sweeper.confirm_orphans(braked.braked());
     until("a pass up to the cap", || report().expect("a report").budget_spent);
-    assert_eq!(store.held_orphans().expect("an answer").len(), 50, "confirmation does not lift the cap");
+    assert_eq!(store.held_orphans().expect("a response").len(), 50, "confirmation does not lift the cap");
     schedule.orphans.interval = std::time::Duration::from_millis(10);
     sweeper.reschedule(schedule);
-    until("they wait in the trash", || store.held_orphans().expect("an answer").len() == 60);
+    until("they wait in the trash", || store.held_orphans().expect("a response").len() == 60);
     assert!(sweeper.is_well());
 }
 
 #[test]
-fn os_09_the_sweeps_run_by_themselves_and_say_when_they_did() {
+fn os_09_the_sweeps_run_automatically_and_report_their_last_pass() {
     let root = tempfile::tempdir().expect("a directory");
     let store = Arc::new(Store::open(config(root.path())).expect("a store"));
     append(&store, "known"); // An empty list beside a directory would stop the orphan sweep.
-    std::fs::create_dir(root.path().join("store").join("lost-r0-s0")).expect("a directory that nobody knows");
-    let schedule = rarely(Limits::default());
+    std::fs::create_dir(root.path().join("store").join("lost-r0-s0")).expect("an orphan");
+    let schedule = hourly(Limits::default());
     let sweeper = Sweeper::start(store.clone(), schedule).expect("a thread");
     let orphans = || sweeper.orphans().expect("a worker").health();
     wait_for_passes(&sweeper, 1);
@@ -150,5 +150,5 @@ fn os_09_the_sweeps_run_by_themselves_and_say_when_they_did() {
     off.orphans.limits.review.mode = Mode::Off;
     let sweeper = Sweeper::start(store, off).expect("a thread");
     wait_for_passes(&sweeper, 1);
-    assert!(sweeper.orphans().is_none() && sweeper.is_well(), "a sweep that is off is no ill worker");
+    assert!(sweeper.orphans().is_none() && sweeper.is_well(), "a disabled sweep is not unhealthy");
 }

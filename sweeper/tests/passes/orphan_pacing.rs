@@ -1,7 +1,7 @@
 //! Orphan sightings and the removal cap count per interval, however many passes run.
 
 use super::common::*;
-use super::orphans::Place;
+use super::orphans::OrphanFixture;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline::Store;
@@ -20,7 +20,7 @@ fn three_orphans(sightings: u32) -> (TempDir, Arc<Store>, Schedule) {
     for seq in 0..3 {
         std::fs::create_dir(root.path().join(format!("store/lost-r0-s{seq}"))).expect("an orphan");
     }
-    let mut schedule = rarely(Limits::default());
+    let mut schedule = hourly(Limits::default());
     schedule.orphans.limits.age_min_ms = 0;
     let review = &mut schedule.orphans.limits.review;
     (review.mode, review.sightings, review.removals_per_pass) = (Mode::Delete, sightings, 1);
@@ -75,17 +75,17 @@ fn extra_passes_add_no_sightings_and_a_reloaded_interval_applies() {
 
 #[test]
 fn sightings_count_per_directory_and_removals_in_a_sliding_window() {
-    let mut place = Place::new();
-    place.sweep.set_interval(Duration::from_millis(HOUR));
-    place.limits.review.removals_per_pass = 2;
+    let mut fixture = OrphanFixture::new();
+    fixture.sweep.set_interval(Duration::from_millis(HOUR));
+    fixture.limits.review.removals_per_pass = 2;
     // Minute, orphans created before the pass, orphans that it removes.
     let steps = [(0, 1, 0), (50, 4, 0), (62, 0, 1), (100, 0, 0), (112, 0, 1), (115, 0, 0), (124, 0, 1), (900, 0, 2)];
     for (minute, created, removed) in steps {
         for seq in 0..created {
-            std::fs::create_dir(place.path(&format!("lost-r{minute}-s{seq}"))).expect("an orphan");
+            std::fs::create_dir(fixture.path(&format!("lost-r{minute}-s{seq}"))).expect("an orphan");
         }
-        place.later_ms = (20 + minute) * MINUTE;
-        let report = place.pass();
+        fixture.later_ms = (20 + minute) * MINUTE;
+        let report = fixture.pass();
         assert_eq!(report.given_up.len(), removed, "minute {minute}: {report}");
     }
 }

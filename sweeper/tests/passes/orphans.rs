@@ -16,12 +16,12 @@ pub const DAY: u64 = 24 * 60 * MINUTE;
 
 pub fn append(log: &Log, byte: u8) {
     let mut batch = log.batch();
-    batch.push(&Record { value: Some(&[byte; 1_000]), ..Record::default() }).expect("room");
-    log.append(batch.build().expect("a batch")).expect("room").wait().expect("durable");
+    batch.push(&Record { value: Some(&[byte; 1_000]), ..Record::default() }).expect("space");
+    log.append(batch.build().expect("a batch")).expect("space").wait().expect("durable");
 }
 
 /// A store with one live segment, `kept-r0-s0`, and an orphan sweep.
-pub struct Place {
+pub struct OrphanFixture {
     pub root: TempDir,
     pub store: Option<Store>,
     pub sweep: OrphanSweep,
@@ -30,12 +30,12 @@ pub struct Place {
     pub later_ms: u64,
 }
 
-impl Place {
-    pub fn new() -> Place {
-        Place::with(|_| {})
+impl OrphanFixture {
+    pub fn new() -> OrphanFixture {
+        OrphanFixture::with(|_| {})
     }
 
-    pub fn with(set: impl FnOnce(&mut Config)) -> Place {
+    pub fn with(set: impl FnOnce(&mut Config)) -> OrphanFixture {
         let root = tempfile::tempdir().expect("a directory");
         let mut config = config(root.path());
         set(&mut config);
@@ -44,7 +44,7 @@ impl Place {
         let review = ReviewLimits { mode: Mode::Delete, ..ReviewLimits::default() };
         let limits = OrphanLimits { review, ..OrphanLimits::default() };
         let sweep = OrphanSweep::new(ClockGuard::open(clock::read(), None));
-        Place { root, store: Some(store), sweep, limits, later_ms: 20 * MINUTE }
+        OrphanFixture { root, store: Some(store), sweep, limits, later_ms: 20 * MINUTE }
     }
 
     pub fn store(&self) -> &Store {
@@ -65,7 +65,7 @@ impl Place {
         let gone = || !self.path(&directory).exists() && !self.path(&format!("{name}-r0-s1")).exists();
         wait_until(gone);
         // The manifest drops the segment shortly afterwards.
-        wait_until(|| store.listed_segments().expect("an answer").leaving.is_empty());
+        wait_until(|| store.listed_segments().expect("a response").leaving.is_empty());
         fs::rename(&aside, self.path(&directory)).expect("moved");
         directory
     }
@@ -106,7 +106,7 @@ impl Place {
     pub fn still_works(&self) {
         append(&log(self.store(), "kept"), 2);
         let info = log(self.store(), "kept").stats().wait().expect("statistics");
-        assert_eq!(info.bounds.start.0, 0, "nothing of it went");
+        assert_eq!(info.bounds.start.0, 0, "nothing was deleted");
     }
 }
 
@@ -117,7 +117,7 @@ pub fn wait_until(done: impl Fn() -> bool) {
         }
         std::thread::sleep(Duration::from_millis(5));
     }
-    panic!("it never came");
+    panic!("timed out");
 }
 
 pub fn copy(from: &Path, to: &Path) {
@@ -138,43 +138,43 @@ fn id(name: &str, seq: u32) -> SegmentId {
 }
 
 #[test]
-fn os_01_a_manifest_of_which_a_copy_was_damaged_says_nothing_about_orphans() {
-    let mut place = Place::new();
-    let orphan = place.orphan("gone");
-    drop(place.store.take());
-    fs::write(place.path("manifest/b"), [0; 100]).expect("damaged");
-    place.reopen();
+fn os_01_a_damaged_manifest_copy_skips_the_orphan_pass() {
+    let mut fixture = OrphanFixture::new();
+    let orphan = fixture.orphan("gone");
+    drop(fixture.store.take());
+    fs::write(fixture.path("manifest/b"), [0; 100]).expect("damaged");
+    fixture.reopen();
     for _ in 0..4 {
-        assert_eq!(place.try_pass(), Err(OrphanSkip::Skipped(Skipped::AuthorityPartial)));
+        assert_eq!(fixture.try_pass(), Err(OrphanSkip::Skipped(Skipped::AuthorityPartial)));
     }
-    assert!(place.path(&orphan).exists());
+    assert!(fixture.path(&orphan).exists());
     // The last open repaired the manifest, so both copies now agree.
-    place.reopen();
-    place.pass();
-    assert_eq!(given_up(&place.pass()), [orphan]);
+    fixture.reopen();
+    fixture.pass();
+    assert_eq!(given_up(&fixture.pass()), [orphan]);
 }
 
 #[test]
-fn os_02_what_is_made_between_two_sightings_is_known_and_what_changes_is_sighted_anew() {
-    let mut place = Place::new();
-    let (made, changed) = ("made-r0-s0", place.orphan("changed"));
-    fs::create_dir(place.path(made)).expect("made");
-    let first = place.pass();
+fn os_02_a_new_log_clears_a_sighting_and_a_change_restarts_the_count() {
+    let mut fixture = OrphanFixture::new();
+    let (made, changed) = ("made-r0-s0", fixture.orphan("changed"));
+    fs::create_dir(fixture.path(made)).expect("made");
+    let first = fixture.pass();
     assert_eq!(first.held.len(), 2, "{first}");
-    append(&log(place.store(), "made"), 3);
-    fs::write(place.path(&changed).join("torn.1"), "x").expect("written");
-    let second = place.pass();
+    append(&log(fixture.store(), "made"), 3);
+    fs::write(fixture.path(&changed).join("torn.1"), "x").expect("written");
+    let second = fixture.pass();
     assert_eq!((given_up(&second), second.failures.len()), (vec![], 0), "{second}");
     assert!(matches!(second.held[0].why, WhyHeld::Sightings { seen: 1, needed: 2 }), "{second}");
-    assert_eq!(given_up(&place.pass()), [changed]);
-    append(&log(place.store(), "made"), 4);
-    place.still_works();
+    assert_eq!(given_up(&fixture.pass()), [changed]);
+    append(&log(fixture.store(), "made"), 4);
+    fixture.still_works();
 }
 
 #[test]
-fn os_02_a_successor_that_is_being_made_is_no_orphan() {
-    let mut place = Place::new();
-    let (kept, mut caught) = (log(place.store(), "kept"), 0);
+fn os_02_a_segment_being_created_is_not_an_orphan() {
+    let mut fixture = OrphanFixture::new();
+    let (kept, mut caught) = (log(fixture.store(), "kept"), 0);
     // Creation takes only a few syncs, so roll until enough passes have started during one.
     for round in 0.. {
         assert!(round < 500, "only {caught} passes met a segment being created");
@@ -184,9 +184,9 @@ fn os_02_a_successor_that_is_being_made_is_no_orphan() {
                 append(&kept, 3);
             });
             while !rolling.is_finished() {
-                let making = place.store().listed_segments().expect("an answer").making;
-                if making.iter().any(|id| place.path(&id.to_string()).exists()) {
-                    let report = place.pass();
+                let making = fixture.store().listed_segments().expect("a response").making;
+                if making.iter().any(|id| fixture.path(&id.to_string()).exists()) {
+                    let report = fixture.pass();
                     assert!(
                         report.held.is_empty() && report.given_up.is_empty() && report.failures.is_empty(),
                         "{report}"
@@ -199,14 +199,14 @@ fn os_02_a_successor_that_is_being_made_is_no_orphan() {
             break;
         }
     }
-    place.still_works();
+    fixture.still_works();
 }
 
 #[test]
 fn os_02_what_was_seen_is_compared_with_what_is_there_when_it_goes() {
-    let place = Place::new();
-    let store = place.store();
-    let orphan = place.orphan("gone");
+    let fixture = OrphanFixture::new();
+    let store = fixture.store();
+    let orphan = fixture.orphan("gone");
     let evidence = store.evidence_in(orphan.as_ref()).expect("there");
     let entry = |name: &str| {
         let entries = store.survey_root().expect("listed");
@@ -224,91 +224,91 @@ fn os_02_what_was_seen_is_compared_with_what_is_there_when_it_goes() {
     assert!(matches!(refuse("trash", seen.clone()), OrphanError::Foreign { .. }));
     assert!(matches!(refuse("t-r0-s01", seen.clone()), OrphanError::Foreign { .. }));
     // Copy a live segment to an unknown name.
-    copy(&place.path("kept-r0-s0"), &place.path("kept-r7-s0"));
+    copy(&fixture.path("kept-r0-s0"), &fixture.path("kept-r7-s0"));
     let copied = store.evidence_in("kept-r7-s0".as_ref()).expect("there");
     let copied = Sighted { evidence: copied, ctime_ms: entry("kept-r7-s0") };
     assert!(matches!(refuse("kept-r7-s0", copied), OrphanError::Foreign { .. }));
-    assert_eq!(place.trash(), [""; 0]);
+    assert_eq!(fixture.trash(), [""; 0]);
     assert!(matches!(store.give_up_directory(&orphan, seen, 1), Ok(GivenUp::Held(_))));
 }
 
 #[test]
 fn os_04_data_without_a_valid_header_is_reported_and_never_removed() {
-    let mut place = Place::new();
-    fs::create_dir(place.path("odd-r0-s0")).expect("made");
-    fs::write(place.path("odd-r0-s0/data.0"), [9; 5_000]).expect("written");
-    let rotten = place.orphan("rotten");
-    let mut bytes = fs::read(place.path(&rotten).join("data.0")).expect("read");
+    let mut fixture = OrphanFixture::new();
+    fs::create_dir(fixture.path("odd-r0-s0")).expect("made");
+    fs::write(fixture.path("odd-r0-s0/data.0"), [9; 5_000]).expect("written");
+    let corrupt = fixture.orphan("rotten");
+    let mut bytes = fs::read(fixture.path(&corrupt).join("data.0")).expect("read");
     bytes[100] ^= 1;
-    fs::write(place.path(&rotten).join("data.0"), bytes).expect("written");
+    fs::write(fixture.path(&corrupt).join("data.0"), bytes).expect("written");
     for _ in 0..4 {
-        let report = place.pass();
+        let report = fixture.pass();
         assert_eq!(given_up(&report), [""; 0]);
         let reported: Vec<_> = report.reported.iter().map(|(name, why)| (name.to_string(), why.clone())).collect();
         let no_header = |name: &str| (name.to_owned(), Reported::NoHeader);
-        assert_eq!(reported, [no_header("odd-r0-s0"), no_header(&rotten)]);
+        assert_eq!(reported, [no_header("odd-r0-s0"), no_header(&corrupt)]);
     }
-    assert!(place.path("odd-r0-s0/data.0").exists() && place.path(&rotten).exists());
+    assert!(fixture.path("odd-r0-s0/data.0").exists() && fixture.path(&corrupt).exists());
 }
 
 #[test]
 fn os_05_an_orphan_waits_in_the_trash_can_be_taken_back_and_goes_when_its_hold_is_over() {
-    let mut place = Place::new();
-    let orphan = place.orphan("gone");
-    let bytes = fs::read(place.path(&orphan).join("data.0")).expect("read");
-    assert_eq!(given_up(&place.pass()), [""; 0], "one sighting is not enough");
-    assert_eq!(given_up(&place.pass()), [orphan.as_str()]);
-    let held = place.store().held_orphans().expect("an answer");
+    let mut fixture = OrphanFixture::new();
+    let orphan = fixture.orphan("gone");
+    let bytes = fs::read(fixture.path(&orphan).join("data.0")).expect("read");
+    assert_eq!(given_up(&fixture.pass()), [""; 0], "one sighting is not enough");
+    assert_eq!(given_up(&fixture.pass()), [orphan.as_str()]);
+    let held = fixture.store().held_orphans().expect("a response");
     let [waiting] = &held[..] else { panic!("{held:?}") };
     assert_eq!((waiting.name.as_str(), waiting.bytes), (orphan.as_str(), Some(bytes.len() as u64)));
-    assert!(waiting.since_ms > 0 && waiting.until_ms >= place.reading().wall_ms + DAY - MINUTE);
-    assert!(!place.path(&orphan).exists());
+    assert!(waiting.since_ms > 0 && waiting.until_ms >= fixture.reading().wall_ms + DAY - MINUTE);
+    assert!(!fixture.path(&orphan).exists());
 
     // The name can be reused. Restoring then fails, and the orphan stays in the trash.
-    fs::create_dir(place.path(&orphan)).expect("made");
+    fs::create_dir(fixture.path(&orphan)).expect("made");
     let taken = OrphanError::Taken { uid: waiting.uid, name: orphan.clone() };
-    assert_eq!(place.store().restore_orphan(waiting.uid), Err(taken));
-    fs::remove_dir(place.path(&orphan)).expect("removed");
-    assert_eq!(place.store().restore_orphan(waiting.uid), Ok(orphan.clone()));
-    assert!(fs::read(place.path(&orphan).join("data.0")).expect("read") == bytes);
-    assert_eq!(place.store().restore_orphan(waiting.uid), Err(OrphanError::NotHeld { uid: waiting.uid }));
-    assert_eq!(place.store().held_orphans(), Ok(vec![]));
+    assert_eq!(fixture.store().restore_orphan(waiting.uid), Err(taken));
+    fs::remove_dir(fixture.path(&orphan)).expect("removed");
+    assert_eq!(fixture.store().restore_orphan(waiting.uid), Ok(orphan.clone()));
+    assert!(fs::read(fixture.path(&orphan).join("data.0")).expect("read") == bytes);
+    assert_eq!(fixture.store().restore_orphan(waiting.uid), Err(OrphanError::NotHeld { uid: waiting.uid }));
+    assert_eq!(fixture.store().held_orphans(), Ok(vec![]));
 
-    place.pass();
-    assert_eq!(given_up(&place.pass()), [orphan]);
-    place.later_ms += DAY - 2 * MINUTE;
-    assert_eq!(place.pass().let_go.gone, [], "its hold is not over");
-    place.reopen();
-    place.sweep = OrphanSweep::new(ClockGuard::open(clock::read(), None));
-    assert_eq!(place.trash().len(), 1, "opening ends no hold");
-    place.later_ms += 4 * MINUTE;
-    assert_eq!(place.pass().let_go.gone, [waiting.uid]);
-    assert_eq!(place.trash(), [""; 0]);
-    assert_eq!(place.store().held_orphans(), Ok(vec![]));
-    place.still_works();
+    fixture.pass();
+    assert_eq!(given_up(&fixture.pass()), [orphan]);
+    fixture.later_ms += DAY - 2 * MINUTE;
+    assert_eq!(fixture.pass().let_go.gone, [], "its hold is not over");
+    fixture.reopen();
+    fixture.sweep = OrphanSweep::new(ClockGuard::open(clock::read(), None));
+    assert_eq!(fixture.trash().len(), 1, "opening ends no hold");
+    fixture.later_ms += 4 * MINUTE;
+    assert_eq!(fixture.pass().let_go.gone, [waiting.uid]);
+    assert_eq!(fixture.trash(), [""; 0]);
+    assert_eq!(fixture.store().held_orphans(), Ok(vec![]));
+    fixture.still_works();
 }
 
 #[test]
 fn os_06_an_empty_list_beside_directories_stops_the_sweep() {
-    let mut place = Place::new();
-    let orphan = place.orphan("gone");
-    place.store().delete_log(&topic("kept"), RangeNumber::default()).expect("deleted");
-    wait_until(|| !place.path("kept-r0-s0").exists() && !place.path("kept-r0-s1").exists());
-    place.later_ms = 0;
-    assert_eq!(place.pass().young, 1, "the first segment of a store looks like that while it is made");
-    place.later_ms = 20 * MINUTE;
+    let mut fixture = OrphanFixture::new();
+    let orphan = fixture.orphan("gone");
+    fixture.store().delete_log(&topic("kept"), RangeNumber::default()).expect("deleted");
+    wait_until(|| !fixture.path("kept-r0-s0").exists() && !fixture.path("kept-r0-s1").exists());
+    fixture.later_ms = 0;
+    assert_eq!(fixture.pass().young, 1, "the first segment of a store looks like that while it is made");
+    fixture.later_ms = 20 * MINUTE;
     for _ in 0..3 {
         let skip = OrphanSkip::Skipped(Skipped::AuthorityEmpty { directories: 1 });
-        assert_eq!(place.try_pass(), Err(skip));
+        assert_eq!(fixture.try_pass(), Err(skip));
     }
-    assert!(place.path(&orphan).exists());
+    assert!(fixture.path(&orphan).exists());
 }
 
 #[test]
 fn os_07_a_root_whose_data_the_manifest_does_not_know_is_refused_and_nothing_of_another_store_is_removed() {
-    let other = Place::new();
-    let place = Place::with(|_| {});
-    let Place { root, store, .. } = place;
+    let other = OrphanFixture::new();
+    let fixture = OrphanFixture::with(|_| {});
+    let OrphanFixture { root, store, .. } = fixture;
     drop(store);
     let inside = root.path().join("store");
     drop(other.store);
@@ -324,7 +324,7 @@ fn os_07_a_root_whose_data_the_manifest_does_not_know_is_refused_and_nothing_of_
 
     let mut adopting = config(root.path());
     adopting.adopt_unknown = true;
-    let store = Store::open(adopting).expect("told to");
+    let store = Store::open(adopting).expect("adopt_unknown is set");
     assert_eq!(store.report().strays, ["kept-r0-s0"]);
     append(&log(&store, "ours"), 1);
     let mut sweep = OrphanSweep::new(ClockGuard::open(clock::read(), None));
@@ -348,195 +348,195 @@ fn os_07_a_root_whose_data_the_manifest_does_not_know_is_refused_and_nothing_of_
 }
 
 #[test]
-fn os_10_what_a_crash_may_leave_goes_and_what_is_no_segments_stays() {
-    let mut place = Place::new();
-    let live = place.orphan("live");
+fn os_10_crash_leftovers_are_removed_and_other_entries_are_kept() {
+    let mut fixture = OrphanFixture::new();
+    let live = fixture.orphan("live");
     for empty in ["empty-r0-s0", "zero-r0-s3"] {
-        fs::create_dir(place.path(empty)).expect("made");
+        fs::create_dir(fixture.path(empty)).expect("made");
     }
-    fs::write(place.path("zero-r0-s3/data.0"), vec![0; 64 << 10]).expect("written");
+    fs::write(fixture.path("zero-r0-s3/data.0"), vec![0; 64 << 10]).expect("written");
     let stay = ["backup", "lost+found", "t-r0-s01", "-r0-s1"];
     for name in stay {
-        fs::create_dir(place.path(name)).expect("made");
+        fs::create_dir(fixture.path(name)).expect("made");
     }
-    fs::write(place.path("file-r0-s0"), "x").expect("written");
-    std::os::unix::fs::symlink("/", place.path("link-r0-s0")).expect("linked");
-    fs::create_dir(place.path("nested-r0-s0")).expect("made");
-    fs::create_dir(place.path("nested-r0-s0/data.0")).expect("made");
-    place.pass();
-    let report = place.pass();
+    fs::write(fixture.path("file-r0-s0"), "x").expect("written");
+    std::os::unix::fs::symlink("/", fixture.path("link-r0-s0")).expect("linked");
+    fs::create_dir(fixture.path("nested-r0-s0")).expect("made");
+    fs::create_dir(fixture.path("nested-r0-s0/data.0")).expect("made");
+    fixture.pass();
+    let report = fixture.pass();
     assert_eq!(given_up(&report), ["empty-r0-s0", &live, "zero-r0-s3"], "{report}");
     assert_eq!(report.counts()["given_up"], 3);
     for name in stay.into_iter().chain(["file-r0-s0", "link-r0-s0", "nested-r0-s0"]) {
-        assert!(fs::symlink_metadata(place.path(name)).is_ok(), "{name}");
+        assert!(fs::symlink_metadata(fixture.path(name)).is_ok(), "{name}");
     }
-    place.later_ms += 2 * DAY;
-    assert_eq!(place.pass().let_go.gone.len(), 3);
-    place.still_works();
+    fixture.later_ms += 2 * DAY;
+    assert_eq!(fixture.pass().let_go.gone.len(), 3);
+    fixture.still_works();
 }
 
 #[test]
-fn os_11_a_directory_that_is_gone_when_it_is_to_go_is_no_error() {
-    let place = Place::new();
+fn os_11_quarantining_an_absent_directory_is_not_an_error() {
+    let fixture = OrphanFixture::new();
     let seen = Sighted { evidence: Evidence::Empty, ctime_ms: 1 };
-    assert_eq!(place.store().give_up_directory("gone-r0-s0", seen, 1), Ok(GivenUp::Absent));
-    assert_eq!(place.store().held_orphans(), Ok(vec![]));
+    assert_eq!(fixture.store().give_up_directory("gone-r0-s0", seen, 1), Ok(GivenUp::Absent));
+    assert_eq!(fixture.store().held_orphans(), Ok(vec![]));
 }
 
 #[test]
 fn os_13_report_and_off_remove_nothing() {
-    let mut place = Place::new();
-    let orphan = place.orphan("gone");
-    place.limits.review.mode = Mode::Report;
+    let mut fixture = OrphanFixture::new();
+    let orphan = fixture.orphan("gone");
+    fixture.limits.review.mode = Mode::Report;
     for _ in 0..3 {
-        assert_eq!(given_up(&place.pass()), [""; 0]);
+        assert_eq!(given_up(&fixture.pass()), [""; 0]);
     }
-    let report = place.pass();
+    let report = fixture.pass();
     assert_eq!(report.held[0].why, WhyHeld::ReportOnly);
-    place.limits.review.mode = Mode::Off;
-    assert_eq!(place.try_pass(), Err(OrphanSkip::Skipped(Skipped::Off)));
-    assert!(place.path(&orphan).exists());
+    fixture.limits.review.mode = Mode::Off;
+    assert_eq!(fixture.try_pass(), Err(OrphanSkip::Skipped(Skipped::Off)));
+    assert!(fixture.path(&orphan).exists());
 }
 
 #[test]
 fn os_17_after_a_restart_every_directory_is_live_spare_waiting_or_a_stray() {
-    let mut place = Place::new();
-    let orphan = place.orphan("gone");
-    place.pass();
-    place.pass();
-    let stray = place.orphan("stray");
-    place.reopen();
-    assert_eq!(place.store().report().strays, [stray]);
-    let held = place.store().held_orphans().expect("an answer");
+    let mut fixture = OrphanFixture::new();
+    let orphan = fixture.orphan("gone");
+    fixture.pass();
+    fixture.pass();
+    let stray = fixture.orphan("stray");
+    fixture.reopen();
+    assert_eq!(fixture.store().report().strays, [stray]);
+    let held = fixture.store().held_orphans().expect("a response");
     assert_eq!(held.iter().map(|held| held.name.clone()).collect::<Vec<_>>(), [orphan]);
-    assert_eq!(place.trash(), [held[0].uid.to_string()]);
+    assert_eq!(fixture.trash(), [held[0].uid.to_string()]);
     // An entry that an operator put in the trash is reported and kept.
-    fs::create_dir(place.path("trash/notes")).expect("made");
-    place.reopen();
-    assert!(place.store().report().strays.contains(&"trash/notes".to_owned()));
-    place.later_ms += 2 * DAY;
-    place.pass();
-    assert_eq!(place.trash(), ["notes"]);
+    fs::create_dir(fixture.path("trash/notes")).expect("made");
+    fixture.reopen();
+    assert!(fixture.store().report().strays.contains(&"trash/notes".to_owned()));
+    fixture.later_ms += 2 * DAY;
+    fixture.pass();
+    assert_eq!(fixture.trash(), ["notes"]);
 }
 
 #[test]
 fn an_older_file_beside_one_that_is_in_use_keeps_its_directory() {
-    let mut place = Place::new();
-    let store = place.store();
-    let orphan = place.orphan("mixed");
+    let mut fixture = OrphanFixture::new();
+    let store = fixture.store();
+    let orphan = fixture.orphan("mixed");
     // Put a live segment's file beside the orphan's own, newer file, which identifies the directory.
-    let mine = place.path(&orphan).join("data.0");
+    let mine = fixture.path(&orphan).join("data.0");
     let mut header = strandline::format::segment::SegmentHeader::decode(&fs::read(&mine).expect("read")).expect("good");
     header.generation = strandline::id::Generation(1);
-    fs::write(place.path(&orphan).join("data.1"), header.encode()).expect("written");
-    fs::copy(place.path("kept-r0-s0/data.0"), &mine).expect("copied");
+    fs::write(fixture.path(&orphan).join("data.1"), header.encode()).expect("written");
+    fs::copy(fixture.path("kept-r0-s0/data.0"), &mine).expect("copied");
     let entries = store.survey_root().expect("listed");
     let ctime_ms = entries.into_iter().find(|entry| entry.name == *orphan).expect("there").ctime_ms;
     let seen = Sighted { evidence: store.evidence_in(orphan.as_ref()).expect("there"), ctime_ms };
     let error = store.give_up_directory(&orphan, seen, 1).expect_err("it holds a live file");
     assert!(matches!(&error, OrphanError::LiveUid { segment, .. } if *segment == id("kept", 0)), "{error}");
-    place.pass();
-    let report = place.pass();
-    assert!(matches!(report.failures[..], [_]) && place.path(&orphan).exists(), "{report}");
+    fixture.pass();
+    let report = fixture.pass();
+    assert!(matches!(report.failures[..], [_]) && fixture.path(&orphan).exists(), "{report}");
     // The failing directory does not starve others.
-    fs::create_dir(place.path("next-r0-s0")).expect("made");
-    place.pass();
-    assert_eq!(given_up(&place.pass()), ["next-r0-s0"]);
+    fs::create_dir(fixture.path("next-r0-s0")).expect("made");
+    fixture.pass();
+    assert_eq!(given_up(&fixture.pass()), ["next-r0-s0"]);
 }
 
 #[test]
-fn many_at_once_pull_the_brake_and_nothing_goes_until_an_operator_has_looked() {
-    let mut place = Place::new();
+fn many_orphans_trip_the_circuit_breaker_until_an_operator_confirms() {
+    let mut fixture = OrphanFixture::new();
     for number in 0..12 {
-        fs::create_dir(place.path(&format!("t-r0-s{number}"))).expect("made");
+        fs::create_dir(fixture.path(&format!("t-r0-s{number}"))).expect("made");
     }
-    place.pass();
-    let braked = place.pass();
+    fixture.pass();
+    let braked = fixture.pass();
     assert!(matches!(braked.brake, Some(Brake::Share { ready: 12, .. })), "{braked}");
     assert_eq!((given_up(&braked).len(), braked.counts()["held_brake"]), (0, 12));
-    place.limits.review.mass_confirmed = true;
-    place.limits.review.removals_per_pass = 5;
-    let report = place.pass();
+    fixture.limits.review.mass_confirmed = true;
+    fixture.limits.review.removals_per_pass = 5;
+    let report = fixture.pass();
     assert_eq!((given_up(&report).len(), report.budget_spent), (5, true));
-    assert_eq!(given_up(&place.pass()).len(), 5);
-    let last = place.pass();
+    assert_eq!(given_up(&fixture.pass()).len(), 5);
+    let last = fixture.pass();
     assert_eq!((given_up(&last).len(), last.budget_spent), (2, false));
-    assert_eq!(place.trash().len(), 12);
+    assert_eq!(fixture.trash().len(), 12);
 }
 
 /// Confirming from an old report does not cover a directory that has changed since.
 #[test]
-fn what_changed_between_the_report_that_was_read_and_the_last_one_is_not_confirmed() {
-    let mut place = Place::new();
-    let make = |place: &Place, numbers: std::ops::Range<u32>| {
-        numbers.for_each(|number| fs::create_dir(place.path(&format!("t-r0-s{number}"))).expect("made"));
+fn an_old_report_does_not_confirm_a_changed_directory() {
+    let mut fixture = OrphanFixture::new();
+    let make = |fixture: &OrphanFixture, numbers: std::ops::Range<u32>| {
+        numbers.for_each(|number| fs::create_dir(fixture.path(&format!("t-r0-s{number}"))).expect("made"));
     };
-    make(&place, 0..12);
-    place.pass();
-    let read = place.pass();
+    make(&fixture, 0..12);
+    fixture.pass();
+    let read = fixture.pass();
     assert_eq!(read.braked().count(), 12, "{read}");
-    place.change("t-r0-s3");
-    make(&place, 100..112);
-    (0..3).for_each(|_| assert!(place.pass().brake.is_some()));
-    place.sweep.confirmed().add(read.braked());
-    let report = place.pass();
+    fixture.change("t-r0-s3");
+    make(&fixture, 100..112);
+    (0..3).for_each(|_| assert!(fixture.pass().brake.is_some()));
+    fixture.sweep.confirmed().add(read.braked());
+    let report = fixture.pass();
     assert_eq!(given_up(&report).len(), 11, "{report}");
-    assert!(place.path("t-r0-s3").exists());
+    assert!(fixture.path("t-r0-s3").exists());
 }
 
 /// A confirmation covers only the directories that the operator saw.
 #[test]
-fn what_an_operator_confirms_goes_and_what_came_since_or_changed_pulls_the_brake_again() {
-    let mut place = Place::new();
-    let make = |place: &Place, numbers: std::ops::Range<u32>| {
-        numbers.for_each(|number| fs::create_dir(place.path(&format!("t-r0-s{number}"))).expect("made"));
+fn confirmed_orphans_are_quarantined_and_new_or_changed_ones_trip_the_breaker_again() {
+    let mut fixture = OrphanFixture::new();
+    let make = |fixture: &OrphanFixture, numbers: std::ops::Range<u32>| {
+        numbers.for_each(|number| fs::create_dir(fixture.path(&format!("t-r0-s{number}"))).expect("made"));
     };
-    make(&place, 100..112);
-    place.pass();
-    let braked = place.pass();
+    make(&fixture, 100..112);
+    fixture.pass();
+    let braked = fixture.pass();
     assert_eq!(braked.braked().count(), 12, "{braked}");
-    place.sweep.confirmed().add(braked.braked());
-    place.change("t-r0-s100");
-    make(&place, 200..212);
-    let report = place.pass();
+    fixture.sweep.confirmed().add(braked.braked());
+    fixture.change("t-r0-s100");
+    make(&fixture, 200..212);
+    let report = fixture.pass();
     assert_eq!(given_up(&report).len(), 11, "{report}");
     assert!(!given_up(&report).contains(&"t-r0-s100".to_owned()), "{report}");
     for _ in 0..3 {
-        let braked = place.pass();
+        let braked = fixture.pass();
         assert!(matches!(braked.brake, Some(Brake::Share { ready: 13, .. })), "{braked}");
         assert!(given_up(&braked).is_empty(), "{braked}");
     }
-    assert_eq!(place.trash().len(), 11);
+    assert_eq!(fixture.trash().len(), 11);
 }
 
 #[test]
 fn a_clock_that_jumped_ends_no_hold_and_ages_no_orphan() {
-    let mut place = Place::new();
-    place.orphan("gone");
-    place.pass();
-    place.pass();
-    let Reading { wall_ms, boot_ms } = place.reading();
+    let mut fixture = OrphanFixture::new();
+    fixture.orphan("gone");
+    fixture.pass();
+    fixture.pass();
+    let Reading { wall_ms, boot_ms } = fixture.reading();
     let jumped = Reading { wall_ms: wall_ms + 3 * DAY, boot_ms };
-    let limits = place.limits;
-    let skip = place.sweep.pass(place.store.as_ref().expect("open"), jumped, &limits).expect_err("held");
+    let limits = fixture.limits;
+    let skip = fixture.sweep.pass(fixture.store.as_ref().expect("open"), jumped, &limits).expect_err("held");
     assert!(matches!(skip, OrphanSkip::Skipped(Skipped::ClockHeld(_))), "{skip}");
-    assert_eq!(place.trash().len(), 1);
+    assert_eq!(fixture.trash().len(), 1);
 }
 
 #[test]
 fn a_second_directory_of_a_uid_that_waits_is_a_copy_and_stays() {
-    let place = Place::new();
-    let store = place.store();
-    let orphan = place.orphan("gone");
-    copy(&place.path(&orphan), &place.root.path().join("copy"));
+    let fixture = OrphanFixture::new();
+    let store = fixture.store();
+    let orphan = fixture.orphan("gone");
+    copy(&fixture.path(&orphan), &fixture.root.path().join("copy"));
     let seen = |name: &str| {
         let entries = store.survey_root().expect("listed");
         let ctime_ms = entries.into_iter().find(|entry| entry.name == name).expect("there").ctime_ms;
         Sighted { evidence: store.evidence_in(name.as_ref()).expect("there"), ctime_ms }
     };
-    let held = store.give_up_directory(&orphan, seen(&orphan), 5).expect("given up");
+    let held = store.give_up_directory(&orphan, seen(&orphan), 5).expect("quarantined");
     let GivenUp::Held(uid) = held else { panic!("{held:?}") };
-    fs::rename(place.root.path().join("copy"), place.path(&orphan)).expect("moved");
+    fs::rename(fixture.root.path().join("copy"), fixture.path(&orphan)).expect("moved");
     let copy = OrphanError::Copy { name: orphan.clone(), uid };
     assert_eq!(store.give_up_directory(&orphan, seen(&orphan), 5), Err(copy));
     assert_eq!(store.restore_orphan(uid), Err(OrphanError::Taken { uid, name: orphan }));
@@ -545,13 +545,13 @@ fn a_second_directory_of_a_uid_that_waits_is_a_copy_and_stays() {
 
 #[test]
 fn the_journal_directory_is_neither_reported_nor_quarantined() {
-    let mut place = Place::new();
-    place.reopen();
-    assert!(place.store().report().strays.is_empty(), "{:?}", place.store().report());
+    let mut fixture = OrphanFixture::new();
+    fixture.reopen();
+    assert!(fixture.store().report().strays.is_empty(), "{:?}", fixture.store().report());
     for _ in 0..3 {
-        place.later_ms += DAY;
-        let report = format!("{:?}", place.pass());
+        fixture.later_ms += DAY;
+        let report = format!("{:?}", fixture.pass());
         assert!(!report.contains("journal"), "{report}");
     }
-    assert_eq!(fs::read_dir(place.path("journal")).expect("a directory").count(), 1);
+    assert_eq!(fs::read_dir(fixture.path("journal")).expect("a directory").count(), 1);
 }

@@ -33,7 +33,7 @@ fn pinned_records_survive_expiry_by_size_and_age_until_the_last_pin_is_dropped()
         let root = tempfile::tempdir().expect("a directory");
         let store = Store::open(config(root.path())).expect("a store");
         let log = add_segments(&store, 6);
-        give(&store, "t", policy);
+        set_policy(&store, "t", policy);
         let expire = || pass(&mut sweep(), &store, later(clock::read(), HOUR));
         for (from, pin) in [3, 5].map(|from| (from, log.pin(Offset(from)).expect("pinned"))) {
             let report = expire();

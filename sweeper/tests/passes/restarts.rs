@@ -23,11 +23,11 @@ fn open(root: &std::path::Path, clock: &HostClock) -> Arc<Store> {
 }
 
 fn start(store: &Arc<Store>) -> Sweeper {
-    Sweeper::start(store.clone(), rarely(Limits::default())).expect("a thread")
+    Sweeper::start(store.clone(), hourly(Limits::default())).expect("a thread")
 }
 
 fn close(store: Arc<Store>) {
-    Arc::into_inner(store).expect("nobody else has it").close().expect("a clean close");
+    Arc::into_inner(store).expect("the only reference").close().expect("a clean close");
 }
 
 /// Returns the report of a pass that starts after this call.
@@ -45,7 +45,7 @@ fn segment(name: &str, seq: u32) -> SegmentId {
 }
 
 /// Creates a store with current data and a persisted trusted time ten days ahead.
-fn kept_ten_days_on(root: &std::path::Path) -> HostClock {
+fn store_with_time_ten_days_ahead(root: &std::path::Path) -> HostClock {
     let clock = HostClock::ahead_by(0);
     let store = open(root, &clock);
     append(&store, "old");
@@ -53,8 +53,8 @@ fn kept_ten_days_on(root: &std::path::Path) -> HostClock {
     clock.set_ahead(10 * DAY as i64);
     let store = open(root, &clock);
     let sweeper = start(&store);
-    assert!(next_report(&sweeper).clock_held.is_some(), "it rested for ten days");
-    assert_eq!(store.clock().sure_ms(), None, "a time in doubt is not kept");
+    assert!(next_report(&sweeper).clock_held.is_some(), "the store was down for ten days");
+    assert_eq!(store.clock().sure_ms(), None, "an untrusted time is not persisted");
     sweeper.confirm_time();
     assert_eq!(next_report(&sweeper).clock_held, None);
     drop(sweeper);
@@ -63,9 +63,9 @@ fn kept_ten_days_on(root: &std::path::Path) -> HostClock {
 }
 
 #[test]
-fn a_short_rest_is_no_hold_however_long_ago_the_last_segment_was_begun() {
+fn short_downtime_keeps_the_clock_trusted_however_old_the_last_segment_is() {
     let root = tempfile::tempdir().expect("a directory");
-    let clock = kept_ten_days_on(root.path());
+    let clock = store_with_time_ten_days_ahead(root.path());
     clock.set_ahead(10 * DAY as i64 + HOUR as i64);
     let store = open(root.path(), &clock);
     assert!(store.clock().sure_ms().is_some(), "what was kept is read again");
@@ -74,9 +74,9 @@ fn a_short_rest_is_no_hold_however_long_ago_the_last_segment_was_begun() {
 }
 
 #[test]
-fn a_rest_of_over_a_day_is_a_hold_that_an_operator_ends() {
+fn downtime_over_a_day_makes_the_clock_untrusted_until_confirmed() {
     let root = tempfile::tempdir().expect("a directory");
-    let clock = kept_ten_days_on(root.path());
+    let clock = store_with_time_ten_days_ahead(root.path());
     // This also applies backwards, since the persisted time is trusted no more than the clock.
     for ahead in [11 * DAY + HOUR, 8 * DAY] {
         clock.set_ahead(ahead as i64);
@@ -85,7 +85,7 @@ fn a_rest_of_over_a_day_is_a_hold_that_an_operator_ends() {
         let sweeper = start(&store);
         let held = next_report(&sweeper).clock_held;
         assert!(matches!(held, Some(Hold::Reopened { .. })), "{held:?}");
-        assert_eq!(store.clock().sure_ms(), kept_ms, "a time in doubt is not kept");
+        assert_eq!(store.clock().sure_ms(), kept_ms, "an untrusted time is not persisted");
         sweeper.confirm_time();
         assert_eq!(next_report(&sweeper).clock_held, None);
         assert!(store.clock().sure_ms().is_some_and(|ms| ms.abs_diff(store.now().wall_ms) < MINUTE));
@@ -96,7 +96,7 @@ fn a_rest_of_over_a_day_is_a_hold_that_an_operator_ends() {
 
 /// The manifest also holds timestamps from the wrong clock, which must not make it trusted.
 #[test]
-fn a_clock_that_is_still_wrong_at_the_next_open_is_held_by_the_time_that_was_kept() {
+fn the_persisted_time_exposes_a_clock_that_is_still_wrong_at_the_next_open() {
     let root = tempfile::tempdir().expect("a directory");
     let clock = HostClock::ahead_by(0);
     let store = open(root.path(), &clock);
@@ -116,7 +116,7 @@ fn a_clock_that_is_still_wrong_at_the_next_open_is_held_by_the_time_that_was_kep
 
 /// The times are loaded with the manifest, so a failed inventory cannot bypass the clock check.
 #[test]
-fn a_store_whose_inventory_cannot_be_read_is_held_all_the_same() {
+fn the_clock_check_applies_even_if_the_inventory_cannot_be_read() {
     let root = tempfile::tempdir().expect("a directory");
     let clock = HostClock::ahead_by(0);
     let store = open(root.path(), &clock);
@@ -127,7 +127,7 @@ fn a_store_whose_inventory_cannot_be_read_is_held_all_the_same() {
     let store =
         Arc::new(Store::open(Config { clock: clock.clone(), sabotage, ..config(root.path()) }).expect("a store"));
     log(&store, "old").read(Offset(0), 100).wait().expect_err("its shard is gone");
-    store.inventory().expect_err("nobody answers");
+    store.inventory().expect_err("the shard is dead");
     let sweeper = start(&store);
     wait_for_passes(&sweeper, 1);
     assert!(!store.clock().believes(store.now()));
@@ -137,7 +137,7 @@ fn a_store_whose_inventory_cannot_be_read_is_held_all_the_same() {
 }
 
 #[test]
-fn a_pass_keeps_a_time_when_the_one_that_is_kept_is_over_ten_minutes_old_and_a_stop_always_does() {
+fn the_trusted_time_is_persisted_every_ten_minutes_and_at_shutdown() {
     let root = tempfile::tempdir().expect("a directory");
     let store = Store::open(config(root.path())).expect("a store");
     append(&store, "t");
@@ -165,7 +165,7 @@ fn aged(max_age_ms: u64) -> Policy {
 /// Creates a topic whose first segment was sealed while the clock was a year ahead.
 fn pinned(store: &Store, clock: &HostClock) {
     append(store, "t");
-    give(store, "t", aged(HOUR));
+    set_policy(store, "t", aged(HOUR));
     clock.set_ahead(365 * DAY as i64);
     log(store, "t").seal().wait().expect("sealed");
     clock.set_ahead(0);
@@ -173,7 +173,7 @@ fn pinned(store: &Store, clock: &HostClock) {
 }
 
 #[test]
-fn data_that_a_bad_hour_of_the_clock_has_pinned_expires_when_its_seal_time_was_restamped() {
+fn data_with_a_future_seal_time_expires_after_restamping() {
     let root = tempfile::tempdir().expect("a directory");
     let clock = HostClock::ahead_by(0);
     let store = open(root.path(), &clock);
@@ -204,10 +204,10 @@ fn data_that_a_bad_hour_of_the_clock_has_pinned_expires_when_its_seal_time_was_r
         .flat_map(|text| text.lines().map(str::to_owned).collect::<Vec<_>>())
         .filter(|line| line.contains("seal_restamped"))
         .collect();
-    let said = |words: &[&str]| lines.iter().any(|line| words.iter().all(|word| line.contains(word)));
-    assert!(said(&["\"ops\"", "refused", "clock_held", "t-r0-s0"]), "{lines:?}");
-    assert!(said(&["\"ops\"", "done", &restamped.before_ms.to_string(), "t-r0-s0"]), "{lines:?}");
-    assert!(said(&["\"ops\"", "refused", "no_such_segment"]), "{lines:?}");
+    let is_logged = |words: &[&str]| lines.iter().any(|line| words.iter().all(|word| line.contains(word)));
+    assert!(is_logged(&["\"ops\"", "refused", "clock_held", "t-r0-s0"]), "{lines:?}");
+    assert!(is_logged(&["\"ops\"", "done", &restamped.before_ms.to_string(), "t-r0-s0"]), "{lines:?}");
+    assert!(is_logged(&["\"ops\"", "refused", "no_such_segment"]), "{lines:?}");
 }
 
 #[test]

@@ -40,7 +40,7 @@ fn round(store: &Store, sweep: &mut ScrubSweep) -> ScrubReport {
 }
 
 #[test]
-fn a_round_tells_what_is_damaged_builds_indexes_again_and_removes_nothing() {
+fn a_round_reports_corruption_rebuilds_indexes_and_removes_nothing() {
     let root = tempfile::tempdir().expect("a directory");
     let store = Store::open(config(root.path())).expect("a store");
     fill(&store, "a", 3);
@@ -70,7 +70,7 @@ fn a_round_tells_what_is_damaged_builds_indexes_again_and_removes_nothing() {
 }
 
 #[test]
-fn a_round_that_was_stopped_goes_on_where_it_was_after_a_restart_and_the_next_waits_its_time() {
+fn a_stopped_round_resumes_after_a_restart_and_the_next_keeps_its_schedule() {
     let root = tempfile::tempdir().expect("a directory");
     let store = Store::open(config(root.path())).expect("a store");
     fill(&store, "t", 5);
@@ -110,7 +110,7 @@ fn a_sweeper_scrubs_by_itself_and_counts_what_it_finds() {
     let store = Arc::new(Store::open(config(root.path())).expect("a store"));
     fill(&store, "t", 3);
     let every = Every { interval: ROUND, limits: ScrubLimits::default() };
-    let schedule = Schedule { scrub: Some(every), ..rarely(Limits::default()) };
+    let schedule = Schedule { scrub: Some(every), ..hourly(Limits::default()) };
     let sweeper = Sweeper::start(store.clone(), schedule).expect("threads");
     sweeper.begin_scrub();
     let worker = sweeper.scrub().expect("a worker");

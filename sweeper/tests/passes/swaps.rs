@@ -2,7 +2,7 @@
 //! Those files must survive.
 
 use super::common::{log, topic};
-use super::orphans::{Place, append, copy};
+use super::orphans::{OrphanFixture, append, copy};
 use rustix::fs::{SeekFrom, seek};
 use rustix::mount::{UnmountFlags, mount_bind, unmount};
 use std::collections::HashSet;
@@ -15,18 +15,18 @@ use std::time::{Duration, Instant};
 use strandline::RangeNumber;
 
 /// The minimum number of orphans to quarantine during a test.
-const GIVEN_UP: usize = 30;
+const QUARANTINED_MIN: usize = 30;
 /// The timeout of a test.
-const TOO_LONG: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout per swap in long campaigns, which make about 100 swaps per second.
-const LONG_FOR_A_SWAP: Duration = Duration::from_millis(30);
+const TIMEOUT_PER_SWAP: Duration = Duration::from_millis(30);
 
 /// The store is reopened after this long without a quarantine.
-const REST: Duration = Duration::from_secs(2);
+const REOPEN_AFTER: Duration = Duration::from_secs(2);
 
 /// What replaces the entry that is pending removal.
 #[derive(Clone, Copy, Debug)]
-enum Way {
+enum Replacement {
     /// A symbolic link to the tree replaces the directory.
     Link,
     /// A hard link to the tree's file replaces the data file.
@@ -37,28 +37,28 @@ enum Way {
 
 /// An unrelated tree that must survive. It holds a copy of the orphan and a marker file.
 struct Canary {
-    place: tempfile::TempDir,
+    root: tempfile::TempDir,
     /// The start of its data file. The rest, up to `FILE_BYTES`, is a hole.
     data: Vec<u8>,
 }
 
 impl Canary {
     fn of(orphan: &Path) -> Canary {
-        let place = tempfile::tempdir().expect("a directory");
-        let tree = place.path().join("tree");
+        let root = tempfile::tempdir().expect("a directory");
+        let tree = root.path().join("tree");
         copy(orphan, &tree);
         fs::write(tree.join("canary"), "alive").expect("written");
         let data = fs::read(tree.join("data.0")).expect("read");
         let file = fs::File::options().write(true).open(tree.join("data.0")).expect("there");
         file.set_len(FILE_BYTES).expect("made longer");
-        Canary { place, data }
+        Canary { root, data }
     }
 
     fn tree(&self) -> PathBuf {
-        self.place.path().join("tree")
+        self.root.path().join("tree")
     }
 
-    fn is_whole(&self) {
+    fn assert_intact(&self) {
         let tree = self.tree();
         assert_eq!(fs::read_to_string(tree.join("canary")).expect("read"), "alive");
         let mut file = fs::File::open(tree.join("data.0")).expect("there");
@@ -77,7 +77,7 @@ impl Canary {
 
 /// Repeatedly swaps directories that are pending removal.
 struct Swapper<'a> {
-    way: Way,
+    replacement: Replacement,
     tree: &'a Path,
     aside: &'a Path,
     stop: &'a AtomicBool,
@@ -91,7 +91,7 @@ struct Swaps {
 }
 
 /// How long each state of a swap lasts, so that a pass can observe either.
-const EACH: Duration = Duration::from_micros(15);
+const HALF_SWAP: Duration = Duration::from_micros(15);
 /// How long an orphan is swapped in place. It is then left alone, since a changing directory is never quarantined.
 const IN_PLACE: Duration = Duration::from_millis(10);
 /// How long a quarantined orphan stays in the trash, where it is also swapped.
@@ -122,7 +122,7 @@ impl Swapper<'_> {
             // A link that was in place during the move is now in the trash. The store leaves it alone, along with its
             // orphan, so remove it.
             entries.retain(|entry| !entry.is_symlink() || fs::remove_file(entry).is_err());
-            if matches!(self.way, Way::Bind) {
+            if matches!(self.replacement, Replacement::Bind) {
                 // Retry failed unmounts, which would otherwise stay forever. A mount made during the move is now in
                 // the trash.
                 for mounted in entries.iter().map(PathBuf::as_path).chain([path]) {
@@ -150,13 +150,13 @@ impl Swapper<'_> {
 
     /// Swaps the directory at `path` and swaps it back. Returns false if it no longer exists.
     fn swap(&self, path: &Path) -> bool {
-        match self.way {
-            Way::Link => self.exchange(path, || symlink(self.tree, path)),
-            Way::HardLink => {
+        match self.replacement {
+            Replacement::Link => self.exchange(path, || symlink(self.tree, path)),
+            Replacement::HardLink => {
                 let file = path.join("data.0");
                 self.exchange(&file, || fs::hard_link(self.tree.join("data.0"), &file))
             }
-            Way::Bind => {
+            Replacement::Bind => {
                 let is_mounted = mount_bind(self.tree, path).is_ok();
                 spin();
                 is_mounted && unmount(path, UnmountFlags::DETACH).is_ok()
@@ -169,11 +169,11 @@ impl Swapper<'_> {
         if fs::rename(path, self.aside).is_err() {
             return false;
         }
-        let stood = put().is_ok();
+        let replaced = put().is_ok();
         spin();
         let _ = fs::remove_file(path);
         if fs::rename(self.aside, path).is_ok() {
-            return stood;
+            return replaced;
         }
         // Its directory is gone, or the store has reused the name.
         let _ = fs::remove_file(self.aside).or_else(|_| fs::remove_dir_all(self.aside));
@@ -189,16 +189,16 @@ impl Swapper<'_> {
 }
 
 fn spin() {
-    let until = Instant::now() + EACH;
+    let until = Instant::now() + HALF_SWAP;
     while Instant::now() < until {
         std::hint::spin_loop();
     }
 }
 
 /// Unmounts everything below a directory on drop, since a mount moves with the directory that it covers.
-struct Unmounted(PathBuf);
+struct UnmountGuard(PathBuf);
 
-impl Drop for Unmounted {
+impl Drop for UnmountGuard {
     fn drop(&mut self) {
         let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
         for path in mounts.lines().filter_map(|line| line.split(' ').nth(1)).map(Path::new) {
@@ -210,30 +210,30 @@ impl Drop for Unmounted {
 }
 
 /// Swaps orphans at least `wanted` times, in place and in the trash, while passes quarantine and then delete them.
-fn swapped_meanwhile(way: Way, wanted: u64) {
-    let mut place = Place::new();
-    let orphan = place.orphan("swapped");
-    let (path, trash) = (place.path(&orphan), place.path("trash"));
+fn swap_orphans(replacement: Replacement, wanted: u64) {
+    let mut fixture = OrphanFixture::new();
+    let orphan = fixture.orphan("swapped");
+    let (path, trash) = (fixture.path(&orphan), fixture.path("trash"));
     let canary = Canary::of(&path);
-    (place.limits.review.sightings, place.limits.age_min_ms, place.limits.hold_ms) = (1, 0, HOLD_MS);
-    let (aside, tree) = (place.root.path().join("swap"), canary.tree());
-    let _unmounted = Unmounted(place.root.path().to_owned());
+    (fixture.limits.review.sightings, fixture.limits.age_min_ms, fixture.limits.hold_ms) = (1, 0, HOLD_MS);
+    let (aside, tree) = (fixture.root.path().join("swap"), canary.tree());
+    let _unmount_guard = UnmountGuard(fixture.root.path().to_owned());
     let (stop, swaps) = (AtomicBool::new(false), Swaps::default());
-    let swapper = Swapper { way, tree: &tree, aside: &aside, stop: &stop };
+    let swapper = Swapper { replacement, tree: &tree, aside: &aside, stop: &stop };
     let (mut passes, mut given_up, mut let_go, mut last) = (0_u64, 0, 0, None);
     let counted = || (swaps.in_place.load(Ordering::Relaxed), swaps.in_trash.load(Ordering::Relaxed));
-    let (started, too_long) = (Instant::now(), TOO_LONG.max(LONG_FOR_A_SWAP * wanted as u32));
+    let (started, timeout) = (Instant::now(), TIMEOUT.max(TIMEOUT_PER_SWAP * wanted as u32));
     let mut progress = started;
     std::thread::scope(|scope| {
         scope.spawn(|| swapper.run(&path, &trash, &swaps));
-        while counted().0 + counted().1 < wanted || given_up < GIVEN_UP {
-            let outcome = place.try_pass();
+        while counted().0 + counted().1 < wanted || given_up < QUARANTINED_MIN {
+            let outcome = fixture.try_pass();
             if let Ok(report) = &outcome {
                 if !report.given_up.is_empty() {
                     progress = Instant::now();
-                } else if progress.elapsed() > REST {
+                } else if progress.elapsed() > REOPEN_AFTER {
                     // A failed deletion backs off until the store is reopened, and blocks copies with the same UID.
-                    place.reopen();
+                    fixture.reopen();
                     progress = Instant::now();
                 }
                 given_up += report.given_up.len();
@@ -241,42 +241,42 @@ fn swapped_meanwhile(way: Way, wanted: u64) {
             }
             last = Some(outcome);
             passes += 1;
-            if started.elapsed() > too_long {
+            if started.elapsed() > timeout {
                 break;
             }
         }
         stop.store(true, Ordering::Release);
     });
     let took = started.elapsed();
-    eprintln!("{way:?}: {swaps:?}, {passes} passes, {given_up} given up, {let_go} let go, {took:?}");
-    canary.is_whole();
-    place.still_works();
-    assert!(took < too_long, "{given_up} of {GIVEN_UP} were given up, and the last pass: {last:?}");
+    eprintln!("{replacement:?}: {swaps:?}, {passes} passes, {given_up} quarantined, {let_go} deleted, {took:?}");
+    canary.assert_intact();
+    fixture.still_works();
+    assert!(took < timeout, "{given_up} of {QUARANTINED_MIN} were quarantined; last pass: {last:?}");
 }
 
 /// Swaps the directories of deleted segments at least `wanted` times, while the store removes or recycles them.
-fn swapped_on_its_way_out(way: Way, wanted: u64) {
+fn swap_deleted_segments(replacement: Replacement, wanted: u64) {
     // Paced removal would start after the swaps have ended.
-    let place = Place::with(|config| config.removal = strandline::Removal::Unpaced);
-    let aside = place.root.path().join("swap");
+    let fixture = OrphanFixture::with(|config| config.removal = strandline::Removal::Unpaced);
+    let aside = fixture.root.path().join("swap");
     let (stop, swaps, mut gone) = (AtomicBool::new(false), AtomicU64::new(0), 0);
-    let (started, too_long) = (Instant::now(), TOO_LONG.max(LONG_FOR_A_SWAP * wanted as u32));
+    let (started, timeout) = (Instant::now(), TIMEOUT.max(TIMEOUT_PER_SWAP * wanted as u32));
     let mut rounds = 0;
-    while swaps.load(Ordering::Relaxed) < wanted || gone < GIVEN_UP / 3 {
-        assert!(started.elapsed() < too_long, "{way:?}: {swaps:?} swaps in {rounds} rounds, {gone} went");
+    while swaps.load(Ordering::Relaxed) < wanted || gone < QUARANTINED_MIN / 3 {
+        assert!(started.elapsed() < timeout, "{replacement:?}: {swaps:?} swaps in {rounds} rounds, {gone} went");
         let name = format!("gone{rounds}");
-        let log = log(place.store(), &name);
+        let log = log(fixture.store(), &name);
         append(&log, 7);
         if rounds % 2 == 1 {
-            super::common::fill(place.store(), &name, 1); // Only full files go to the pool.
+            super::common::fill(fixture.store(), &name, 1); // Only full files go to the pool.
         }
         // The sequence number is not always 0, since a log skips a name that a swapped spare file has taken.
         let seq = log.stats().wait().expect("statistics").segments[0].seq;
-        let path = place.path(&format!("{name}-r0-s{}", seq.get()));
+        let path = fixture.path(&format!("{name}-r0-s{}", seq.get()));
         let canary = Canary::of(&path);
         let tree = canary.tree();
-        let _unmounted = Unmounted(place.root.path().to_owned());
-        let swapper = Swapper { way, tree: &tree, aside: &aside, stop: &stop };
+        let _unmount_guard = UnmountGuard(fixture.root.path().to_owned());
+        let swapper = Swapper { replacement, tree: &tree, aside: &aside, stop: &stop };
         std::thread::scope(|scope| {
             let swapping = scope.spawn(|| {
                 // Removal must find the directory several times in a row, so some rounds pause between bursts.
@@ -286,15 +286,15 @@ fn swapped_on_its_way_out(way: Way, wanted: u64) {
                     std::thread::sleep(pause);
                 }
             });
-            place.store().delete_log(&topic(&name), RangeNumber::default()).expect("deleted");
+            fixture.store().delete_log(&topic(&name), RangeNumber::default()).expect("deleted");
             swapping.join().expect("it swaps");
         });
         rounds += 1;
-        canary.is_whole();
+        canary.assert_intact();
         gone += usize::from(!path.exists());
     }
-    eprintln!("{way:?}: {swaps:?} swaps in {rounds} rounds, {gone} went, {:?}", started.elapsed());
-    place.still_works();
+    eprintln!("{replacement:?}: {swaps:?} swaps in {rounds} rounds, {gone} went, {:?}", started.elapsed());
+    fixture.still_works();
 }
 
 fn may_mount() -> bool {
@@ -302,36 +302,36 @@ fn may_mount() -> bool {
 }
 
 #[test]
-fn os_14_a_directory_that_becomes_a_link_leads_nowhere() {
-    swapped_meanwhile(Way::Link, 800);
+fn os_14_a_symlink_swapped_for_an_orphan_is_never_followed() {
+    swap_orphans(Replacement::Link, 800);
 }
 
 #[test]
-fn os_14_a_file_that_gets_a_second_name_is_never_cut() {
-    swapped_meanwhile(Way::HardLink, 1_500);
+fn os_14_a_hard_link_swapped_into_an_orphan_is_never_truncated() {
+    swap_orphans(Replacement::HardLink, 1_500);
 }
 
 #[test]
-fn os_14_a_directory_that_another_is_mounted_over_leads_nowhere() {
+fn os_14_a_mount_over_an_orphan_is_never_entered() {
     if may_mount() {
-        swapped_meanwhile(Way::Bind, 400);
+        swap_orphans(Replacement::Bind, 400);
     }
 }
 
 #[test]
-fn os_14_a_segment_on_its_way_out_that_becomes_a_link_leads_nowhere() {
-    swapped_on_its_way_out(Way::Link, 800);
+fn os_14_a_symlink_swapped_for_a_deleted_segment_is_never_followed() {
+    swap_deleted_segments(Replacement::Link, 800);
 }
 
 #[test]
-fn os_14_a_segment_on_its_way_out_that_gets_a_hard_link_is_never_cut() {
-    swapped_on_its_way_out(Way::HardLink, 800);
+fn os_14_a_hard_link_swapped_into_a_deleted_segment_is_never_truncated() {
+    swap_deleted_segments(Replacement::HardLink, 800);
 }
 
 #[test]
-fn os_14_a_segment_on_its_way_out_that_is_mounted_over_leads_nowhere() {
+fn os_14_a_mount_over_a_deleted_segment_is_never_entered() {
     if may_mount() {
-        swapped_on_its_way_out(Way::Bind, 400);
+        swap_deleted_segments(Replacement::Bind, 400);
     }
 }
 
@@ -339,29 +339,29 @@ fn os_14_a_segment_on_its_way_out_that_is_mounted_over_leads_nowhere() {
 #[test]
 #[ignore = "100,000 swaps"]
 fn os_14_campaign_of_links() {
-    swapped_meanwhile(Way::Link, 100_000);
+    swap_orphans(Replacement::Link, 100_000);
 }
 
 #[test]
 #[ignore = "100,000 swaps"]
-fn os_14_campaign_of_second_names() {
-    swapped_meanwhile(Way::HardLink, 100_000);
+fn os_14_campaign_of_hard_links() {
+    swap_orphans(Replacement::HardLink, 100_000);
 }
 
 #[test]
 #[ignore = "100,000 swaps"]
 fn os_14_campaign_of_mounts() {
     if may_mount() {
-        swapped_meanwhile(Way::Bind, 100_000);
+        swap_orphans(Replacement::Bind, 100_000);
     }
 }
 
 #[test]
 #[ignore = "100,000 swaps"]
-fn os_14_campaign_of_segments_on_their_way_out() {
-    swapped_on_its_way_out(Way::Link, 34_000);
-    swapped_on_its_way_out(Way::HardLink, 33_000);
+fn os_14_campaign_of_deleted_segments() {
+    swap_deleted_segments(Replacement::Link, 34_000);
+    swap_deleted_segments(Replacement::HardLink, 33_000);
     if may_mount() {
-        swapped_on_its_way_out(Way::Bind, 33_000);
+        swap_deleted_segments(Replacement::Bind, 33_000);
     }
 }

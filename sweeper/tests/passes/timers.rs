@@ -25,14 +25,14 @@ fn set_by_a_pass(sweep: &mut Sweep, store: &Store) -> Vec<(String, Option<u64>)>
 }
 
 #[test]
-fn rt_09_a_pass_sets_the_timer_of_each_log_whose_policy_rolls_at_another_age_and_says_nothing_twice() {
+fn rt_09_a_pass_sets_only_the_roll_timers_that_differ_from_the_policy() {
     let root = tempfile::tempdir().expect("a directory");
     let store = Store::open(config(root.path())).expect("a store");
     ["lost", "none", "off", "short"].iter().for_each(|name| append(&store, name));
-    give(&store, "lost", rolling(Bound::Is(2 * MINUTE)));
+    set_policy(&store, "lost", rolling(Bound::Is(2 * MINUTE)));
     store.policies().delete("lost", true, "test").expect("a forced deletion");
-    give(&store, "off", rolling(Bound::Off));
-    give(&store, "short", rolling(Bound::Is(MINUTE)));
+    set_policy(&store, "off", rolling(Bound::Off));
+    set_policy(&store, "short", rolling(Bound::Is(MINUTE)));
     let week = store.segment_max_age_ms();
     let timer = |name: &str| info(&store, name).segment_max_age_ms;
     let mut sweep = sweep();
@@ -59,16 +59,16 @@ fn rt_09_a_pass_sets_the_timer_of_each_log_whose_policy_rolls_at_another_age_and
 }
 
 #[test]
-fn a_schedule_can_be_exchanged_while_the_workers_live() {
+fn a_schedule_can_be_replaced_while_the_workers_run() {
     let root = tempfile::tempdir().expect("a directory");
     let store = Arc::new(Store::open(config(root.path())).expect("a store"));
     fill(&store, "t", 2);
     keep_bytes(&store, "t", 0);
-    let only_told = rarely(Limits { dry_run: true, ..Limits::default() });
-    let sweeper = Sweeper::start(store.clone(), only_told).expect("threads");
+    let dry_run = hourly(Limits { dry_run: true, ..Limits::default() });
+    let sweeper = Sweeper::start(store.clone(), dry_run).expect("threads");
     wait_for_passes(&sweeper, 1);
-    assert!(segments(&store, "t") > 2, "nothing went");
-    let carried_out = rarely(Limits::default());
+    assert!(segments(&store, "t") > 2, "nothing was deleted");
+    let carried_out = hourly(Limits::default());
     sweeper.reschedule(carried_out);
     until("the segments go, an hour before the next pass was due", || segments(&store, "t") == 1);
     assert_eq!(sweeper.schedule(), carried_out);
