@@ -15,7 +15,7 @@ const RECORDS: u64 = 50;
 
 /// Serves one client until it disconnects. Concurrent clients share flushes.
 async fn serve(log: Log, mut client: TcpStream) -> Outcome<()> {
-    let (requests, mut answers) = client.split();
+    let (requests, mut responses) = client.split();
     let (mut requests, mut last) = (BufReader::new(requests), None);
     while let Ok(level) = requests.read_u8().await {
         let level = match level {
@@ -29,7 +29,7 @@ async fn serve(log: Log, mut client: TcpStream) -> Outcome<()> {
         batch.push(&Record { value: Some(&value), ..Record::default() })?;
         // Fails if the store is overloaded; `Log::append_when_room` would wait instead.
         let receipt = log.append_with(batch.build()?, level)?.await?;
-        answers.write_u64(receipt.first.0).await?;
+        responses.write_u64(receipt.first.0).await?;
         last = Some(receipt);
     }
     if let Some(last) = last {

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn each_condition_that_fails_or_is_not_known_refuses_and_is_named() {
+    fn each_failed_or_unknown_condition_disables_barriers_with_a_reason() {
         let external = Some(Journal::External { mode: "ordered".into() });
         let table = [
             (Filesystem { options: options(&["rw", "barrier", "nobarrier"]), ..ext4() }, "without barriers"),
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn without_direct_writes_no_file_system_is_good_enough() {
+    fn barriers_require_direct_io() {
         let direct = Direct { reason: "switched off by the options".into(), ..Direct::default() };
         for filesystem in [ext4(), xfs()] {
             let Barrier { allowed, reason } = decide(&filesystem, &Drive::default(), &direct);

@@ -44,7 +44,7 @@ struct Free {
 
 impl Free {
     /// Brings `pieces` up to date before it is used.
-    fn settle(&mut self) {
+    fn merge_deferred(&mut self) {
         self.last_taken = None;
         if let Some(piece) = self.unmerged.take() {
             self.merge(piece.start, piece.class);
@@ -96,12 +96,12 @@ impl Pool {
         let (from, start) = if let Some(piece) = free.unmerged.take_if(|piece| piece.class == class) {
             (class, piece.start)
         } else {
-            free.settle();
+            free.merge_deferred();
             let from = (class..free.pieces.len()).find(|&class| !free.pieces[class].is_empty())?;
             (from, free.pieces[from].pop_first()?)
         };
         free.last_taken = Some(start);
-        Some(self.cut(&mut free, from, start, class, length))
+        Some(self.split_piece(&mut free, from, start, class, length))
     }
 
     /// Like [`Pool::take`], but from the upper half of the arena only. Use it for long-lived buffers, so that they
@@ -111,7 +111,7 @@ impl Pool {
         self.take_returned();
         let (class, half) = (class_of(length), self.0.length / 2);
         let mut free = self.0.free.borrow_mut();
-        free.settle();
+        free.merge_deferred();
         let all = free.pieces.len() - 1;
         let highest = |from: usize| Some((from, *free.pieces[from].last()?));
         let upper = (class..all).filter_map(highest).find(|(_, start)| *start >= half);
@@ -126,7 +126,7 @@ impl Pool {
             }
             None => return None,
         };
-        Some(self.cut(&mut free, from, start, class, length))
+        Some(self.split_piece(&mut free, from, start, class, length))
     }
 
     /// A buffer that writes `range` of other memory instead of a copy. Direct I/O needs that to be block-aligned.
@@ -140,7 +140,7 @@ impl Pool {
     }
 
     /// Cuts a piece of class `from` down to one of `class`.
-    fn cut(&self, free: &mut Free, from: usize, start: usize, class: usize, length: usize) -> Buffer {
+    fn split_piece(&self, free: &mut Free, from: usize, start: usize, class: usize, length: usize) -> Buffer {
         for split in (class..from).rev() {
             free.pieces[split].insert(start + (BLOCK << split));
         }
@@ -189,7 +189,7 @@ impl Pool {
     fn take_all_returned(&self) {
         self.0.memory.returns().take_all(|piece| {
             self.0.lent.set(self.0.lent.get() - piece.bytes());
-            self.give_back(piece.start, piece.class);
+            self.free_piece(piece.start, piece.class);
         });
     }
 
@@ -199,13 +199,13 @@ impl Pool {
         (self.0.start, self.0.length)
     }
 
-    fn give_back(&self, start: usize, class: usize) {
+    fn free_piece(&self, start: usize, class: usize) {
         let mut free = self.0.free.borrow_mut();
         free.bytes += BLOCK << class;
         if free.last_taken.take() == Some(start) {
             free.unmerged = Some(Piece { start, class });
         } else {
-            free.settle();
+            free.merge_deferred();
             free.merge(start, class);
         }
     }
@@ -310,7 +310,7 @@ impl DerefMut for Buffer {
 impl Drop for Buffer {
     fn drop(&mut self) {
         if !self.shared {
-            self.pool.give_back(self.start, self.class as usize);
+            self.pool.free_piece(self.start, self.class as usize);
         }
     }
 }
@@ -327,7 +327,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn what_is_given_back_can_be_dealt_again_as_one_piece() {
+    fn freed_buffers_merge_into_one_allocation() {
         let pool = Pool::new(64 * BLOCK).expect("a small map");
         let buffers: Vec<_> = (0..64).map(|_| pool.take(BLOCK).expect("room")).collect();
         assert!(pool.take(1).is_none());
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_long_never_takes_the_lower_half() {
+    fn long_lived_buffers_never_use_the_lower_half() {
         let pool = Pool::new(64 * BLOCK).expect("a small map");
         assert!(pool.take_upper(64 * BLOCK).is_none() && pool.take_upper(33 * BLOCK).is_none());
         let held: Vec<_> = std::iter::from_fn(|| pool.take_upper(3 * BLOCK)).collect();
@@ -373,7 +373,7 @@ mod tests {
                         _ => drop(held.pop()),
                     }
                     if is_eager {
-                        pool.0.free.borrow_mut().settle();
+                        pool.0.free.borrow_mut().merge_deferred();
                     }
                     (held.last().map(|buffer| buffer.start), pool.free_bytes())
                 }))
@@ -382,7 +382,7 @@ mod tests {
         }
 
         #[test]
-        fn however_the_upper_half_is_held_the_lower_one_is_dealt_again(
+        fn long_lived_buffers_never_fragment_the_lower_half(
             sizes in proptest::collection::vec((1usize..20_000, any::<u8>(), any::<bool>()), 1..80),
         ) {
             let pool = Pool::new(64 * BLOCK).expect("a small map");

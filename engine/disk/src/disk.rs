@@ -4,7 +4,7 @@ use crate::buffer::{Buffer, Pool};
 use crate::capabilities::Capabilities;
 use crate::clock::Now;
 use crate::doorbell::Doorbell;
-use crate::error::{DiskError, Verb};
+use crate::error::{DiskError, OperationKind};
 use crate::handle::{Directory, File, Handles};
 use crate::name::Name;
 use crate::position::Position;
@@ -174,24 +174,24 @@ pub enum Operation {
 impl Operation {
     /// The operation kind, for errors and traces.
     #[must_use]
-    pub fn verb(&self) -> Verb {
+    pub fn verb(&self) -> OperationKind {
         match self {
-            Operation::Write { durable, .. } => Verb::of_write(*durable),
-            Operation::Read { .. } => Verb::Read,
-            Operation::Sync { .. } => Verb::Sync,
-            Operation::Barrier { .. } => Verb::Barrier,
-            Operation::Allocate { .. } => Verb::Allocate,
-            Operation::WriteZeroes { .. } => Verb::WriteZeroes,
-            Operation::Truncate { .. } => Verb::Truncate,
-            Operation::Open { .. } => Verb::Open,
-            Operation::OpenDirectory { .. } => Verb::OpenDirectory,
-            Operation::CreateDirectory { .. } => Verb::CreateDirectory,
-            Operation::SyncDirectory { .. } => Verb::SyncDirectory,
-            Operation::Rename { .. } => Verb::Rename,
-            Operation::Link { .. } => Verb::Link,
-            Operation::Unlink { .. } => Verb::Unlink,
-            Operation::RemoveDirectory { .. } => Verb::RemoveDirectory,
-            Operation::Sleep { .. } => Verb::Sleep,
+            Operation::Write { durable, .. } => OperationKind::of_write(*durable),
+            Operation::Read { .. } => OperationKind::Read,
+            Operation::Sync { .. } => OperationKind::Sync,
+            Operation::Barrier { .. } => OperationKind::Barrier,
+            Operation::Allocate { .. } => OperationKind::Allocate,
+            Operation::WriteZeroes { .. } => OperationKind::WriteZeroes,
+            Operation::Truncate { .. } => OperationKind::Truncate,
+            Operation::Open { .. } => OperationKind::Open,
+            Operation::OpenDirectory { .. } => OperationKind::OpenDirectory,
+            Operation::CreateDirectory { .. } => OperationKind::CreateDirectory,
+            Operation::SyncDirectory { .. } => OperationKind::SyncDirectory,
+            Operation::Rename { .. } => OperationKind::Rename,
+            Operation::Link { .. } => OperationKind::Link,
+            Operation::Unlink { .. } => OperationKind::Unlink,
+            Operation::RemoveDirectory { .. } => OperationKind::RemoveDirectory,
+            Operation::Sleep { .. } => OperationKind::Sleep,
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 /// The kind of an I/O operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Verb {
+pub enum OperationKind {
     /// A write that is not durable by itself.
     Write,
     /// A durable write: a write and a flush in one.
@@ -54,44 +54,46 @@ pub enum Verb {
     Lock,
 }
 
-impl Verb {
+pub use self::OperationKind as Verb;
+
+impl OperationKind {
     /// `DurableWrite` if `durable`, otherwise `Write`.
     #[must_use]
-    pub fn of_write(durable: bool) -> Verb {
-        if durable { Verb::DurableWrite } else { Verb::Write }
+    pub fn of_write(durable: bool) -> OperationKind {
+        if durable { OperationKind::DurableWrite } else { OperationKind::Write }
     }
 
     /// Whether this kind matches `wanted`. `DurableWrite` also matches `Write`.
     #[must_use]
-    pub fn is_a(self, wanted: Verb) -> bool {
-        self == wanted || (self, wanted) == (Verb::DurableWrite, Verb::Write)
+    pub fn is_a(self, wanted: OperationKind) -> bool {
+        self == wanted || (self, wanted) == (OperationKind::DurableWrite, OperationKind::Write)
     }
 
     fn doing(self) -> &'static str {
         match self {
-            Verb::Write => "writing",
-            Verb::DurableWrite => "writing durably",
-            Verb::Read => "reading",
-            Verb::Sync => "syncing",
-            Verb::Barrier => "flushing the drive through",
-            Verb::SyncDirectory => "syncing directory",
-            Verb::Allocate => "preallocating",
-            Verb::WriteZeroes => "preallocating as written zeros",
-            Verb::Truncate => "resizing",
-            Verb::Open => "opening",
-            Verb::OpenDirectory => "opening directory",
-            Verb::CreateDirectory => "creating directory",
-            Verb::List => "listing",
-            Verb::Stat => "reading metadata of",
-            Verb::Space => "querying free space of",
-            Verb::Rename => "renaming",
-            Verb::Link => "linking",
-            Verb::Unlink => "unlinking",
-            Verb::RemoveDirectory => "removing directory",
-            Verb::Sleep => "waiting in",
-            Verb::Turn => "polling I/O for",
-            Verb::Setup => "setting up",
-            Verb::Lock => "locking",
+            OperationKind::Write => "writing",
+            OperationKind::DurableWrite => "writing durably",
+            OperationKind::Read => "reading",
+            OperationKind::Sync => "syncing",
+            OperationKind::Barrier => "flushing the drive through",
+            OperationKind::SyncDirectory => "syncing directory",
+            OperationKind::Allocate => "preallocating",
+            OperationKind::WriteZeroes => "preallocating as written zeros",
+            OperationKind::Truncate => "resizing",
+            OperationKind::Open => "opening",
+            OperationKind::OpenDirectory => "opening directory",
+            OperationKind::CreateDirectory => "creating directory",
+            OperationKind::List => "listing",
+            OperationKind::Stat => "reading metadata of",
+            OperationKind::Space => "querying free space of",
+            OperationKind::Rename => "renaming",
+            OperationKind::Link => "linking",
+            OperationKind::Unlink => "unlinking",
+            OperationKind::RemoveDirectory => "removing directory",
+            OperationKind::Sleep => "waiting in",
+            OperationKind::Turn => "polling I/O for",
+            OperationKind::Setup => "setting up",
+            OperationKind::Lock => "locking",
         }
     }
 }
@@ -104,7 +106,7 @@ pub(crate) const NO_INODES: &str = " (the file system has no free inodes)";
 #[error("{}", self.message())]
 pub struct DiskError {
     /// The operation that failed.
-    pub verb: Verb,
+    pub verb: OperationKind,
     /// The file or directory, relative to the store's root.
     pub path: Arc<str>,
     /// The kernel's error code.
@@ -113,7 +115,7 @@ pub struct DiskError {
 
 impl DiskError {
     /// Builds an error.
-    pub fn new(verb: Verb, path: impl Into<Arc<str>>, errno: Errno) -> DiskError {
+    pub fn new(verb: OperationKind, path: impl Into<Arc<str>>, errno: Errno) -> DiskError {
         DiskError { verb, path: path.into(), errno }
     }
 
@@ -161,8 +163,8 @@ impl DiskError {
     #[must_use]
     pub fn is_failed_flush(&self) -> bool {
         match self.verb {
-            Verb::Sync | Verb::SyncDirectory | Verb::Barrier => true,
-            Verb::DurableWrite => !self.is_without_room(),
+            OperationKind::Sync | OperationKind::SyncDirectory | OperationKind::Barrier => true,
+            OperationKind::DurableWrite => !self.is_without_room(),
             _ => false,
         }
     }
@@ -170,13 +172,13 @@ impl DiskError {
     /// Whether this is a transient read or write error that [`crate::transfer`] retries.
     #[must_use]
     pub fn is_tried_again(&self) -> bool {
-        matches!(self.verb, Verb::Read | Verb::Write | Verb::DurableWrite) && self.is_passing()
+        matches!(self.verb, OperationKind::Read | OperationKind::Write | OperationKind::DurableWrite) && self.is_passing()
     }
 
     /// Whether an open failed with `EMFILE` or `ENFILE`. It had no effect and can be retried.
     #[must_use]
     pub fn is_out_of_descriptors(&self) -> bool {
-        let opens = matches!(self.verb, Verb::Open | Verb::OpenDirectory);
+        let opens = matches!(self.verb, OperationKind::Open | OperationKind::OpenDirectory);
         opens && (self.errno == Errno::MFILE || self.errno == Errno::NFILE)
     }
 

@@ -11,10 +11,10 @@ use std::sync::Arc;
 ///
 /// The disk closes them on its next turn, before opening anything else.
 #[derive(Clone, Debug, Default)]
-pub struct Handles(Rc<Counted>);
+pub struct Handles(Rc<HandleCounts>);
 
 #[derive(Debug, Default)]
-struct Counted {
+struct HandleCounts {
     released: RefCell<Vec<u32>>,
     open: Cell<usize>,
     shortages: Cell<u64>,
@@ -46,31 +46,31 @@ impl Handles {
 }
 
 #[derive(Debug)]
-struct Held {
+struct OpenHandle {
     number: u32,
     path: Arc<str>,
     handles: Handles,
 }
 
-impl Held {
-    fn new(number: u32, path: Arc<str>, handles: &Handles) -> Rc<Held> {
+impl OpenHandle {
+    fn new(number: u32, path: Arc<str>, handles: &Handles) -> Rc<OpenHandle> {
         handles.0.open.set(handles.0.open.get() + 1);
-        Rc::new(Held { number, path, handles: handles.clone() })
+        Rc::new(OpenHandle { number, path, handles: handles.clone() })
     }
 }
 
-impl Drop for Held {
+impl Drop for OpenHandle {
     fn drop(&mut self) {
-        let Handles(counted) = &self.handles;
-        counted.open.set(counted.open.get() - 1);
-        counted.released.borrow_mut().push(self.number);
+        let Handles(counts) = &self.handles;
+        counts.open.set(counts.open.get() - 1);
+        counts.released.borrow_mut().push(self.number);
     }
 }
 
 /// An open regular file.
 #[derive(Clone)]
 pub struct File {
-    held: Rc<Held>,
+    inner: Rc<OpenHandle>,
     length: u64,
     direct: bool,
     read_only: bool,
@@ -81,7 +81,7 @@ impl File {
     /// Creates a handle. The backend assigns `number` and gets it back through `handles` after the last drop.
     #[must_use]
     pub fn new(number: u32, path: Arc<str>, length: u64, direct: bool, handles: &Handles) -> File {
-        File { held: Held::new(number, path, handles), length, direct, read_only: false, allocated: 0 }
+        File { inner: OpenHandle::new(number, path, handles), length, direct, read_only: false, allocated: 0 }
     }
 
     /// Marks the handle read-only.
@@ -105,13 +105,13 @@ impl File {
     /// The handle number assigned by the backend.
     #[must_use]
     pub fn number(&self) -> u32 {
-        self.held.number
+        self.inner.number
     }
 
     /// Its path, relative to the root.
     #[must_use]
     pub fn path(&self) -> &Arc<str> {
-        &self.held.path
+        &self.inner.path
     }
 
     /// Its length in bytes when it was opened.
@@ -123,7 +123,7 @@ impl File {
     /// The number of clones, including those held by in-flight operations.
     #[must_use]
     pub fn holders(&self) -> usize {
-        Rc::strong_count(&self.held)
+        Rc::strong_count(&self.inner)
     }
 
     /// Whether the file was opened read-only, by request or because its file system was read-only.
@@ -148,26 +148,26 @@ impl fmt::Debug for File {
 /// An open directory.
 #[derive(Clone)]
 pub struct Directory {
-    held: Rc<Held>,
+    inner: Rc<OpenHandle>,
 }
 
 impl Directory {
     /// Creates a handle. The backend assigns `number` and gets it back through `handles` after the last drop.
     #[must_use]
     pub fn new(number: u32, path: Arc<str>, handles: &Handles) -> Directory {
-        Directory { held: Held::new(number, path, handles) }
+        Directory { inner: OpenHandle::new(number, path, handles) }
     }
 
     /// The handle number assigned by the backend.
     #[must_use]
     pub fn number(&self) -> u32 {
-        self.held.number
+        self.inner.number
     }
 
     /// Its path, relative to the root (`.` for the root itself).
     #[must_use]
     pub fn path(&self) -> &Arc<str> {
-        &self.held.path
+        &self.inner.path
     }
 
     /// The path of an entry in this directory, for messages.

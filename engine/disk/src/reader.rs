@@ -6,7 +6,7 @@ use crate::capabilities::Capabilities;
 use crate::clock::Now;
 use crate::disk::{Access, Disk, Entry, OpenFile, Operation, Space, Stat, Success, Wait};
 use crate::doorbell::Doorbell;
-use crate::error::{DiskError, Verb};
+use crate::error::{DiskError, OperationKind};
 use crate::handle::{Directory, File, Handles};
 use crate::host::beneath::open_beneath;
 use crate::host::{look, ways};
@@ -49,7 +49,7 @@ impl ReadDisk {
     /// # Errors
     /// Any I/O error, such as `ENOENT` if `root` does not exist.
     pub fn open(root: &Path, arena_bytes: usize) -> Result<ReadDisk, DiskError> {
-        let failed = |errno| DiskError::new(Verb::Open, root.to_string_lossy(), errno);
+        let failed = |errno| DiskError::new(OperationKind::Open, root.to_string_lossy(), errno);
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let directory = rustix::fs::open(root, flags, Mode::empty()).map_err(failed)?;
         let pool =
@@ -100,14 +100,14 @@ impl ReadDisk {
         number
     }
 
-    fn carry_out(&self, token: Token) {
+    fn complete(&self, token: Token) {
         let slots = &self.0.slots;
         let Some((verb, path)) = slots.with(token, |operation| (operation.verb(), operation.path())) else { return };
-        let done = slots.with(token, |operation| self.answer(operation)).unwrap_or(Err(Errno::BADF));
+        let done = slots.with(token, |operation| self.execute(operation)).unwrap_or(Err(Errno::BADF));
         slots.finish(token, done.map_err(|errno| DiskError::new(verb, path, errno)));
     }
 
-    fn answer(&self, operation: &mut Operation) -> Result<Success, Errno> {
+    fn execute(&self, operation: &mut Operation) -> Result<Success, Errno> {
         let path = operation.path();
         match operation {
             Operation::Read { file, buffer, span, position } => {
@@ -172,7 +172,7 @@ impl Disk for ReadDisk {
         }
         // Operations that woken futures start are left for the next turn.
         let queued = std::mem::take(&mut *self.0.queue.borrow_mut());
-        queued.into_iter().for_each(|token| self.carry_out(token));
+        queued.into_iter().for_each(|token| self.complete(token));
         Ok(())
     }
 
@@ -186,17 +186,17 @@ impl Disk for ReadDisk {
 
     fn list(&self, directory: &Directory) -> Result<Vec<Entry>, DiskError> {
         let listed = self.descriptor(directory.number()).and_then(|directory| look::list(directory.as_fd()));
-        listed.map_err(|errno| DiskError::new(Verb::List, directory.path().clone(), errno))
+        listed.map_err(|errno| DiskError::new(OperationKind::List, directory.path().clone(), errno))
     }
 
     fn stat(&self, directory: &Directory, name: &Name) -> Result<Stat, DiskError> {
-        let looked = self.descriptor(directory.number()).and_then(|within| look::stat(within.as_fd(), name.as_c_str()));
-        looked.map_err(|errno| DiskError::new(Verb::Stat, directory.path_of(name.as_str()), errno))
+        let result = self.descriptor(directory.number()).and_then(|within| look::stat(within.as_fd(), name.as_c_str()));
+        result.map_err(|errno| DiskError::new(OperationKind::Stat, directory.path_of(name.as_str()), errno))
     }
 
     fn space(&self) -> Result<Space, DiskError> {
         let found = self.descriptor(ROOT).and_then(|root| rustix::fs::fstatvfs(&*root));
-        let found = found.map_err(|errno| DiskError::new(Verb::Space, ".", errno))?;
+        let found = found.map_err(|errno| DiskError::new(OperationKind::Space, ".", errno))?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
         Ok(Space { free: bytes(found.f_bavail), total: bytes(found.f_blocks) })
     }

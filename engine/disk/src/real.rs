@@ -15,10 +15,10 @@ use std::sync::Arc;
 
 /// A disk backed by real files, bound to the thread that opened it. Dropping the last clone waits for in-flight I/O.
 #[derive(Clone)]
-pub struct RealDisk(Carrier);
+pub struct RealDisk(AnyDisk);
 
 #[derive(Clone)]
-enum Carrier {
+enum AnyDisk {
     Uring(UringDisk),
     Posix(PosixDisk),
 }
@@ -39,27 +39,27 @@ impl RealDisk {
     pub fn open_locked(lock: Arc<RootLock>, options: &DiskOptions) -> Result<RealDisk, SetupError> {
         check_file_size("the direct I/O probe file", PROBE_BYTES)?;
         let posix = |fallback: Option<&SetupError>| PosixDisk::open_locked(lock.clone(), options, fallback);
-        let carrier = match options.backend.unless_overruled()? {
-            Backend::Uring => Carrier::Uring(UringDisk::open_locked(lock, options)?),
-            Backend::Posix => Carrier::Posix(posix(None)?),
+        let inner = match options.backend.unless_overruled()? {
+            Backend::Uring => AnyDisk::Uring(UringDisk::open_locked(lock, options)?),
+            Backend::Posix => AnyDisk::Posix(posix(None)?),
             Backend::Auto => match UringDisk::open_locked(lock.clone(), options) {
-                Ok(disk) => Carrier::Uring(disk),
+                Ok(disk) => AnyDisk::Uring(disk),
                 Err(reason) if reason.is_of_the_ring() => {
                     lock.warn_of_fallback(&reason);
-                    Carrier::Posix(posix(Some(&reason))?)
+                    AnyDisk::Posix(posix(Some(&reason))?)
                 }
                 Err(error) => return Err(error),
             },
         };
-        Ok(RealDisk(carrier))
+        Ok(RealDisk(inner))
     }
 
     /// The backend in use: [`Backend::Uring`] or [`Backend::Posix`].
     #[must_use]
     pub fn backend(&self) -> Backend {
         match &self.0 {
-            Carrier::Uring(_) => Backend::Uring,
-            Carrier::Posix(_) => Backend::Posix,
+            AnyDisk::Uring(_) => Backend::Uring,
+            AnyDisk::Posix(_) => Backend::Posix,
         }
     }
 
@@ -69,8 +69,8 @@ impl RealDisk {
     /// `Unsupported` on the POSIX backend, or no descriptor is free.
     pub fn readiness(&self) -> std::io::Result<std::os::fd::OwnedFd> {
         match &self.0 {
-            Carrier::Uring(disk) => disk.readiness(),
-            Carrier::Posix(_) => {
+            AnyDisk::Uring(disk) => disk.readiness(),
+            AnyDisk::Posix(_) => {
                 Err(std::io::Error::new(std::io::ErrorKind::Unsupported, "polling a shard needs io_uring"))
             }
         }
@@ -92,26 +92,26 @@ impl RealDisk {
 impl OnHost for RealDisk {
     fn base(&self) -> &Base {
         match &self.0 {
-            Carrier::Uring(disk) => disk.base(),
-            Carrier::Posix(disk) => disk.base(),
+            AnyDisk::Uring(disk) => disk.base(),
+            AnyDisk::Posix(disk) => disk.base(),
         }
     }
 
     fn cycle(&self, wait: Wait) -> Result<(), DiskError> {
         match &self.0 {
-            Carrier::Uring(disk) => disk.cycle(wait),
-            Carrier::Posix(disk) => disk.cycle(wait),
+            AnyDisk::Uring(disk) => disk.cycle(wait),
+            AnyDisk::Posix(disk) => disk.cycle(wait),
         }
     }
 
     fn with_descriptor<R>(
         &self,
         number: u32,
-        look: impl FnOnce(BorrowedFd<'_>) -> Result<R, Errno>,
+        action: impl FnOnce(BorrowedFd<'_>) -> Result<R, Errno>,
     ) -> Result<R, Errno> {
         match &self.0 {
-            Carrier::Uring(disk) => disk.with_descriptor(number, look),
-            Carrier::Posix(disk) => disk.with_descriptor(number, look),
+            AnyDisk::Uring(disk) => disk.with_descriptor(number, action),
+            AnyDisk::Posix(disk) => disk.with_descriptor(number, action),
         }
     }
 }

@@ -57,7 +57,7 @@ impl Returns {
     }
 
     /// Pushes a piece that the caller owned and no longer reads.
-    pub(crate) fn give(&self, piece: Piece) {
+    pub(crate) fn push(&self, piece: Piece) {
         let link = &self.prepare()[piece.start / BLOCK];
         let mut last = self.last.load(Ordering::Relaxed);
         loop {
@@ -100,18 +100,18 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_is_taken_once_the_last_first() {
+    fn pieces_are_popped_once_in_lifo_order() {
         let returns = Returns::new(16 * BLOCK);
         assert_eq!(taken(&returns), []);
         for block in [3, 8, 0, 15] {
-            returns.give(Piece { start: block * BLOCK, class: 0 });
+            returns.push(Piece { start: block * BLOCK, class: 0 });
         }
         assert_eq!(taken(&returns), [15, 0, 8, 3]);
         assert_eq!(taken(&returns), []);
     }
 
     #[test]
-    fn a_piece_keeps_its_place_and_class() {
+    fn a_piece_round_trips_through_its_bits() {
         for piece in
             [Piece { start: 0, class: 0 }, Piece { start: BLOCK, class: 22 }, Piece { start: 1 << 40, class: 7 }]
         {
@@ -124,12 +124,12 @@ mod tests {
     fn a_piece_may_be_given_back_while_the_others_are_being_taken() {
         let returns = Returns::new(4 * BLOCK);
         for block in 0..3 {
-            returns.give(Piece { start: block * BLOCK, class: 0 });
+            returns.push(Piece { start: block * BLOCK, class: 0 });
         }
         let mut seen = Vec::new();
         returns.take_all(|piece| {
             seen.push(piece.start / BLOCK);
-            returns.give(piece);
+            returns.push(piece);
         });
         assert_eq!((seen, taken(&returns)), (vec![2, 1, 0], vec![0, 1, 2]));
     }
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn of_what_many_threads_give_back_nothing_is_lost_or_taken_twice() {
+    fn concurrent_pushes_are_neither_lost_nor_duplicated() {
         const THREADS: usize = 4;
         const PIECES: usize = 8;
         const ROUNDS: usize = 2_000;
@@ -152,7 +152,7 @@ mod tests {
         // Whether the producer owns the piece. Like a real buffer handover, the flag orders earlier accesses.
         let held: Vec<AtomicBool> = (0..THREADS * PIECES).map(|_| AtomicBool::new(true)).collect();
         let over = AtomicBool::new(false);
-        let give = &|thread: usize| {
+        let push = &|thread: usize| {
             for block in (0..ROUNDS).flat_map(|_| thread * PIECES..(thread + 1) * PIECES) {
                 while !held[block].swap(false, Ordering::Acquire) {
                     if over.load(Ordering::Relaxed) {
@@ -160,13 +160,13 @@ mod tests {
                     }
                     std::thread::yield_now();
                 }
-                returns.give(Piece { start: block * BLOCK, class: 0 });
+                returns.push(Piece { start: block * BLOCK, class: 0 });
             }
         };
         let mut all = 0;
         std::thread::scope(|scope| {
             let _end = End(&over);
-            (0..THREADS).for_each(|thread| drop(scope.spawn(move || give(thread))));
+            (0..THREADS).for_each(|thread| drop(scope.spawn(move || push(thread))));
             let started = Instant::now();
             while all < THREADS * PIECES * ROUNDS && started.elapsed() < Duration::from_secs(60) {
                 returns.take_all(|piece| {

@@ -51,8 +51,8 @@ impl AsRef<[u8]> for SharedBuffer {
 
 impl Drop for SharedBuffer {
     fn drop(&mut self) {
-        // This thread's reads happen before the next owner's writes: `give` releases, and `take_all` acquires.
-        self.memory.returns().give(self.piece);
+        // This thread's reads happen before the next owner's writes: `push` releases, and `take_all` acquires.
+        self.memory.returns().push(self.piece);
     }
 }
 
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shared_is_missing_from_the_pool_until_it_is_dropped() {
+    fn a_shared_buffer_occupies_the_pool_until_it_is_dropped() {
         let pool = Pool::new(16 * BLOCK).expect("a small map");
         let shared = filled(&pool, 3 * BLOCK - 1, 7).expect("room").share();
         assert_eq!((shared.len(), shared.lent_bytes()), (3 * BLOCK - 1, 4 * BLOCK));
@@ -109,7 +109,7 @@ mod tests {
         Share(usize),
         Drop(usize),
         DropShared(usize),
-        Look,
+        Check,
     }
 
     fn step() -> impl Strategy<Value = Step> {
@@ -118,7 +118,7 @@ mod tests {
             2 => any::<usize>().prop_map(Step::Share),
             1 => any::<usize>().prop_map(Step::Drop),
             2 => any::<usize>().prop_map(Step::DropShared),
-            1 => Just(Step::Look),
+            1 => Just(Step::Check),
         ]
     }
 
@@ -138,7 +138,7 @@ mod tests {
                     }
                     Step::Drop(which) if !owned.is_empty() => drop(owned.swap_remove(which % owned.len())),
                     Step::DropShared(which) if !shared.is_empty() => drop(shared.swap_remove(which % shared.len())),
-                    Step::Look => {
+                    Step::Check => {
                         let lent: usize = shared.iter().map(|(_, buffer)| buffer.lent_bytes()).sum();
                         let held: usize = owned.iter().map(|(_, buffer)| buffer.capacity()).sum();
                         prop_assert_eq!((pool.lent_bytes(), pool.free_bytes()), (lent, 64 * BLOCK - lent - held));

@@ -7,7 +7,7 @@
 //!    from a forked child, has a stale generation and is ignored.
 
 use crate::disk::{Operation, Outcome, Success};
-use crate::error::{DiskError, Verb};
+use crate::error::{DiskError, OperationKind};
 use std::cell::RefCell;
 use std::future::Future;
 use std::pin::Pin;
@@ -38,8 +38,8 @@ impl Token {
 #[derive(Debug)]
 enum State {
     Free,
-    Flying { operation: Operation, waker: Option<Waker>, awaited: bool },
-    Landed(Outcome),
+    Running { operation: Operation, waker: Option<Waker>, awaited: bool },
+    Completed(Outcome),
 }
 
 #[derive(Debug)]
@@ -52,7 +52,7 @@ struct Slot {
 struct Table {
     slots: Vec<Slot>,
     free: Vec<u32>,
-    flying: usize,
+    in_flight: usize,
     failed_flush: Option<DiskError>,
     flushed: bool,
     flushes_started: u64,
@@ -69,10 +69,10 @@ impl Slots {
     #[must_use]
     pub fn begin(&self, operation: Operation) -> (Token, InFlight) {
         let mut table = self.0.borrow_mut();
-        table.flying += 1;
+        table.in_flight += 1;
         let is_flush =
-            matches!(operation.verb(), Verb::DurableWrite | Verb::Sync | Verb::Barrier | Verb::SyncDirectory);
-        let state = State::Flying { operation, waker: None, awaited: true };
+            matches!(operation.verb(), OperationKind::DurableWrite | OperationKind::Sync | OperationKind::Barrier | OperationKind::SyncDirectory);
+        let state = State::Running { operation, waker: None, awaited: true };
         let index = match table.free.pop() {
             Some(index) => {
                 table.slots[index as usize].state = state;
@@ -92,12 +92,12 @@ impl Slots {
         (token, InFlight { slots: self.clone(), token })
     }
 
-    /// Calls `look` on an in-flight operation. Returns `None` for a stale token.
-    pub fn with<R>(&self, token: Token, look: impl FnOnce(&mut Operation) -> R) -> Option<R> {
+    /// Calls `visit` on an in-flight operation. Returns `None` for a stale token.
+    pub fn with<R>(&self, token: Token, visit: impl FnOnce(&mut Operation) -> R) -> Option<R> {
         let mut table = self.0.borrow_mut();
         let slot = table.slots.get_mut(token.index as usize)?;
         match &mut slot.state {
-            State::Flying { operation, .. } if slot.generation == token.generation => Some(look(operation)),
+            State::Running { operation, .. } if slot.generation == token.generation => Some(visit(operation)),
             _ => None,
         }
     }
@@ -106,13 +106,13 @@ impl Slots {
     pub fn finish(&self, token: Token, result: Result<Success, DiskError>) -> bool {
         let mut table = self.0.borrow_mut();
         let Some(slot) = table.slots.get_mut(token.index as usize) else { return false };
-        if slot.generation != token.generation || !matches!(slot.state, State::Flying { .. }) {
+        if slot.generation != token.generation || !matches!(slot.state, State::Running { .. }) {
             return false;
         }
-        let State::Flying { operation, waker, awaited } = std::mem::replace(&mut slot.state, State::Free) else {
+        let State::Running { operation, waker, awaited } = std::mem::replace(&mut slot.state, State::Free) else {
             return false;
         };
-        table.flying -= 1;
+        table.in_flight -= 1;
         if let Some(index) = table.flushes.iter().position(|(_, other)| *other == token) {
             table.flushes.remove(index);
             table.flushed = true;
@@ -125,7 +125,7 @@ impl Slots {
         }
         if awaited {
             table.slots[token.index as usize].state =
-                State::Landed(Outcome { result, buffer: operation.into_buffer() });
+                State::Completed(Outcome { result, buffer: operation.into_buffer() });
             drop(table);
             if let Some(waker) = waker {
                 waker.wake();
@@ -158,15 +158,15 @@ impl Slots {
     /// Operations in flight.
     #[must_use]
     pub fn flying(&self) -> usize {
-        self.0.borrow().flying
+        self.0.borrow().in_flight
     }
 
     /// The tokens of all operations in flight, oldest slot first.
     #[must_use]
     pub fn tokens(&self) -> Vec<Token> {
         let table = self.0.borrow();
-        let flying = table.slots.iter().enumerate().filter(|(_, slot)| matches!(slot.state, State::Flying { .. }));
-        flying.map(|(index, slot)| Token { index: index as u32, generation: slot.generation }).collect()
+        let in_flight = table.slots.iter().enumerate().filter(|(_, slot)| matches!(slot.state, State::Running { .. }));
+        in_flight.map(|(index, slot)| Token { index: index as u32, generation: slot.generation }).collect()
     }
 }
 
@@ -194,12 +194,12 @@ impl Future for InFlight {
         let slot = &mut table.slots[self.token.index as usize];
         assert_eq!(slot.generation, self.token.generation, "an outcome is taken once");
         match std::mem::replace(&mut slot.state, State::Free) {
-            State::Landed(outcome) => {
+            State::Completed(outcome) => {
                 table.release(self.token.index);
                 Poll::Ready(outcome)
             }
-            State::Flying { operation, awaited, .. } => {
-                slot.state = State::Flying { operation, waker: Some(context.waker().clone()), awaited };
+            State::Running { operation, awaited, .. } => {
+                slot.state = State::Running { operation, waker: Some(context.waker().clone()), awaited };
                 Poll::Pending
             }
             State::Free => unreachable!("a slot stays taken while its future lives"),
@@ -215,15 +215,15 @@ impl Drop for InFlight {
             return; // Taken already.
         }
         match &mut slot.state {
-            State::Flying { awaited, waker, .. } => {
+            State::Running { awaited, waker, .. } => {
                 *awaited = false;
                 *waker = None;
             }
-            State::Landed(_) => {
-                let landed = std::mem::replace(&mut slot.state, State::Free);
+            State::Completed(_) => {
+                let completed = std::mem::replace(&mut slot.state, State::Free);
                 table.release(self.token.index);
                 drop(table);
-                drop(landed);
+                drop(completed);
             }
             State::Free => {}
         }

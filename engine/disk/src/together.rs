@@ -12,17 +12,19 @@ use std::rc::Rc;
 
 /// Syncs of one directory, shared by the tasks of one thread. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct Together(Rc<Shared>);
+pub struct DirectorySyncer(Rc<SyncState>);
+
+pub use self::DirectorySyncer as Together;
 
 #[derive(Debug, Default)]
-struct Shared {
+struct SyncState {
     /// Held by the caller that syncs for all.
     leader: Mutex<()>,
     /// The callers that the next sync serves.
     waiting: RefCell<Vec<oneshot::Sender<Result<(), DiskError>>>>,
 }
 
-impl Together {
+impl DirectorySyncer {
     /// Makes the current entries of `directory` durable. Every call must pass the same directory.
     ///
     /// # Errors

@@ -2,7 +2,7 @@
 
 use crate::buffer::{BLOCK, Buffer};
 use crate::disk::{Access, Disk, OpenFile, Operation, Success};
-use crate::error::{DiskError, Verb};
+use crate::error::{DiskError, OperationKind};
 use crate::handle::{Directory, File};
 use crate::name::Name;
 use crate::position::Position;
@@ -29,13 +29,13 @@ pub async fn write<D: Disk>(
 ) -> (Buffer, Result<(), DiskError>) {
     let (mut done, mut stalls) = (0, 0);
     while done < buffer.len() {
-        let from = restart(file, done);
+        let from = resume_offset(file, done);
         let (span, at) = (from..buffer.len(), position.plus(from));
         let outcome = disk.start(Operation::Write { file: file.clone(), buffer, span, position: at, durable }).await;
-        buffer = given_back(outcome.buffer);
+        buffer = returned_buffer(outcome.buffer);
         match advance(outcome.result, done - from, &mut done, &mut stalls) {
             Ok(0) if stalls > STALLS_MAX => {
-                return (buffer, Err(DiskError::new(Verb::of_write(durable), file.path().clone(), Errno::IO)));
+                return (buffer, Err(DiskError::new(OperationKind::of_write(durable), file.path().clone(), Errno::IO)));
             }
             Ok(_) => {}
             Err(error) => return (buffer, Err(error)),
@@ -109,15 +109,15 @@ pub async fn read_part<D: Disk>(
 ) -> (Buffer, Result<usize, DiskError>) {
     let (mut done, mut stalls) = (part.start, 0);
     while done < part.end {
-        let from = restart(file, done);
+        let from = resume_offset(file, done);
         let (span, at) = (from..part.end, position.plus(from));
         let outcome = disk.start(Operation::Read { file: file.clone(), buffer, span, position: at }).await;
-        buffer = given_back(outcome.buffer);
-        let passing = matches!(&outcome.result, Err(error) if error.is_passing());
+        buffer = returned_buffer(outcome.buffer);
+        let is_transient = matches!(&outcome.result, Err(error) if error.is_passing());
         match advance(outcome.result, done - from, &mut done, &mut stalls) {
-            Ok(0) if !passing => break, // The end of the file.
+            Ok(0) if !is_transient => break, // The end of the file.
             Ok(0) if stalls > STALLS_MAX => {
-                return (buffer, Err(DiskError::new(Verb::Read, file.path().clone(), Errno::IO)));
+                return (buffer, Err(DiskError::new(OperationKind::Read, file.path().clone(), Errno::IO)));
             }
             Ok(_) => {}
             Err(error) => return (buffer, Err(error)),
@@ -128,19 +128,19 @@ pub async fn read_part<D: Disk>(
 
 /// Where a transfer resumes after `done` bytes. A direct transfer resumes at a block boundary: after a read of a
 /// 4,097-byte file, the read that detects its end starts at 4,096.
-fn restart(file: &File, done: usize) -> usize {
+fn resume_offset(file: &File, done: usize) -> usize {
     if file.is_direct() { done - done % BLOCK } else { done }
 }
 
-/// Counts the bytes transferred, excluding the `again` bytes that were repeated. A transient error counts as 0 bytes.
+/// Counts the bytes transferred, excluding the `repeated` bytes that were repeated. A transient error counts as 0 bytes.
 fn advance(
     result: Result<Success, DiskError>,
-    again: usize,
+    repeated: usize,
     done: &mut usize,
     stalls: &mut u32,
 ) -> Result<usize, DiskError> {
     let moved = match result {
-        Ok(Success::Moved(moved)) => moved.saturating_sub(again),
+        Ok(Success::Moved(moved)) => moved.saturating_sub(repeated),
         Ok(_) => unreachable!("a transfer answers how much it moved"),
         Err(error) if error.is_passing() => 0,
         Err(error) => return Err(error),
@@ -150,15 +150,15 @@ fn advance(
     if *stalls > STALLS_MAX { Ok(0) } else { Ok(moved) }
 }
 
-fn given_back(buffer: Option<Buffer>) -> Buffer {
+fn returned_buffer(buffer: Option<Buffer>) -> Buffer {
     buffer.expect("a transfer gives its buffer back")
 }
 
 /// Retries an operation without a buffer on `EINTR` or `EAGAIN`. A failed sync is never retried.
-async fn steady<D: Disk>(disk: &D, make: impl Fn() -> Operation) -> Result<Success, DiskError> {
+async fn retry_transient<D: Disk>(disk: &D, operation: impl Fn() -> Operation) -> Result<Success, DiskError> {
     let mut stalls = 0;
     loop {
-        match disk.start(make()).await.result {
+        match disk.start(operation()).await.result {
             Err(error) if error.is_passing() && stalls < STALLS_MAX => stalls += 1,
             result => return result,
         }
@@ -166,10 +166,10 @@ async fn steady<D: Disk>(disk: &D, make: impl Fn() -> Operation) -> Result<Succe
 }
 
 /// Retries an open that lacks a descriptor, with backoff. It reports each shortage so that idle files can be closed.
-async fn patient<D: Disk>(disk: &D, make: impl Fn() -> Operation) -> Result<Success, DiskError> {
+async fn retry_open<D: Disk>(disk: &D, operation: impl Fn() -> Operation) -> Result<Success, DiskError> {
     let mut pause = SHORTAGE_PAUSE;
     loop {
-        match steady(disk, &make).await {
+        match retry_transient(disk, &operation).await {
             Err(error) if error.is_out_of_descriptors() && pause <= SHORTAGE_PAUSE_MAX => {
                 disk.handles().note_shortage();
                 sleep(disk, pause).await?;
@@ -182,32 +182,32 @@ async fn patient<D: Disk>(disk: &D, make: impl Fn() -> Operation) -> Result<Succ
 
 /// Makes all completed writes to `file` durable. Retries if interrupted; any other failure is final.
 pub async fn sync<D: Disk>(disk: &D, file: &File) -> Result<(), DiskError> {
-    steady(disk, || Operation::Sync { file: file.clone() }).await.map(drop)
+    retry_transient(disk, || Operation::Sync { file: file.clone() }).await.map(drop)
 }
 
 /// Runs an [`Operation::Barrier`] on `file`. A failure is final and affects every write it might have covered.
 pub async fn barrier<D: Disk>(disk: &D, file: &File) -> Result<(), DiskError> {
-    steady(disk, || Operation::Barrier { file: file.clone() }).await.map(drop)
+    retry_transient(disk, || Operation::Barrier { file: file.clone() }).await.map(drop)
 }
 
 /// Makes the entries of `directory` durable.
 pub async fn sync_directory<D: Disk>(disk: &D, directory: &Directory) -> Result<(), DiskError> {
-    steady(disk, || Operation::SyncDirectory { directory: directory.clone() }).await.map(drop)
+    retry_transient(disk, || Operation::SyncDirectory { directory: directory.clone() }).await.map(drop)
 }
 
 /// Preallocates the file up to `length` and sets its length.
 pub async fn allocate<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), DiskError> {
-    steady(disk, || Operation::Allocate { file: file.clone(), length }).await.map(drop)
+    retry_transient(disk, || Operation::Allocate { file: file.clone(), length }).await.map(drop)
 }
 
 /// Runs [`Operation::WriteZeroes`], which requires `write_zeroes` in the capability report.
 pub async fn write_zeroes<D: Disk>(disk: &D, file: &File, from: Position, length: u64) -> Result<(), DiskError> {
-    steady(disk, || Operation::WriteZeroes { file: file.clone(), from, length }).await.map(drop)
+    retry_transient(disk, || Operation::WriteZeroes { file: file.clone(), from, length }).await.map(drop)
 }
 
 /// Sets the file's length.
 pub async fn truncate<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), DiskError> {
-    steady(disk, || Operation::Truncate { file: file.clone(), length }).await.map(drop)
+    retry_transient(disk, || Operation::Truncate { file: file.clone(), length }).await.map(drop)
 }
 
 /// Opens or creates a file, retrying briefly if file descriptors are exhausted.
@@ -218,8 +218,8 @@ pub async fn open<D: Disk>(
     how: OpenFile,
     access: Access,
 ) -> Result<File, DiskError> {
-    let make = || Operation::Open { directory: directory.clone(), name: name.clone(), how, access };
-    match patient(disk, make).await? {
+    let operation = || Operation::Open { directory: directory.clone(), name: name.clone(), how, access };
+    match retry_open(disk, operation).await? {
         Success::File(file) => Ok(file),
         _ => unreachable!("an open answers a file"),
     }
@@ -227,8 +227,8 @@ pub async fn open<D: Disk>(
 
 /// Opens a directory, retrying like [`open`].
 pub async fn open_directory<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<Directory, DiskError> {
-    let make = || Operation::OpenDirectory { directory: directory.clone(), name: name.clone() };
-    match patient(disk, make).await? {
+    let operation = || Operation::OpenDirectory { directory: directory.clone(), name: name.clone() };
+    match retry_open(disk, operation).await? {
         Success::Directory(directory) => Ok(directory),
         _ => unreachable!("an open answers a directory"),
     }
@@ -255,7 +255,7 @@ pub async fn open_or_create_directory<D: Disk>(
 
 /// Creates a directory.
 pub async fn create_directory<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
-    steady(disk, || Operation::CreateDirectory { directory: directory.clone(), name: name.clone() }).await.map(drop)
+    retry_transient(disk, || Operation::CreateDirectory { directory: directory.clone(), name: name.clone() }).await.map(drop)
 }
 
 /// Renames within `directory`, replacing any file at the destination.
@@ -269,13 +269,13 @@ pub async fn rename_to<D: Disk>(
     (from, from_name): (&Directory, &Name),
     (to, to_name): (&Directory, &Name),
 ) -> Result<(), DiskError> {
-    let make = || Operation::Rename {
+    let operation = || Operation::Rename {
         from: from.clone(),
         from_name: from_name.clone(),
         to: to.clone(),
         to_name: to_name.clone(),
     };
-    steady(disk, make).await.map(drop)
+    retry_transient(disk, operation).await.map(drop)
 }
 
 /// Creates a hard link, failing if the destination exists.
@@ -284,13 +284,13 @@ pub async fn link<D: Disk>(
     (from, from_name): (&Directory, &Name),
     (to, to_name): (&Directory, &Name),
 ) -> Result<(), DiskError> {
-    let make = || Operation::Link {
+    let operation = || Operation::Link {
         from: from.clone(),
         from_name: from_name.clone(),
         to: to.clone(),
         to_name: to_name.clone(),
     };
-    steady(disk, make).await.map(drop)
+    retry_transient(disk, operation).await.map(drop)
 }
 
 /// Removes a file's name. On ext4 without a journal it also syncs the directory: after a power failure, e2fsck would
@@ -305,7 +305,7 @@ pub async fn unlink<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Re
 
 /// Like [`unlink`], for a caller that syncs or removes the directory next.
 pub async fn unlink_unsynced<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
-    steady(disk, || Operation::Unlink { directory: directory.clone(), name: name.clone() }).await.map(drop)
+    retry_transient(disk, || Operation::Unlink { directory: directory.clone(), name: name.clone() }).await.map(drop)
 }
 
 /// Removes an empty directory. On ext4 without a journal it also syncs it, before its block can be reused: after a
@@ -314,7 +314,7 @@ pub async fn remove_directory<D: Disk>(disk: &D, directory: &Directory, name: &N
     let needs_sync = disk.capabilities().filesystem.is_ext4_without_journal();
     let held = if needs_sync { Some(open_directory(disk, directory, name).await?) } else { None };
     let removed =
-        steady(disk, || Operation::RemoveDirectory { directory: directory.clone(), name: name.clone() }).await;
+        retry_transient(disk, || Operation::RemoveDirectory { directory: directory.clone(), name: name.clone() }).await;
     if let Some(held) = held {
         sync_directory(disk, &held).await?;
     }
@@ -332,7 +332,7 @@ pub async fn pregrow_directory<D: Disk>(disk: &D, directory: &Directory, prefix:
 
 /// Sleeps on the disk's clock.
 pub async fn sleep<D: Disk>(disk: &D, duration: Duration) -> Result<(), DiskError> {
-    steady(disk, || Operation::Sleep { duration }).await.map(drop)
+    retry_transient(disk, || Operation::Sleep { duration }).await.map(drop)
 }
 
 /// Starts a transfer immediately instead of on first poll.

@@ -1,9 +1,9 @@
 //! The in-memory index of all groups that share a log. Opening replays the log into it, and every later record is
 //! applied in log order. It does no I/O.
 
-use crate::note::{Note, Said};
+use crate::note::{Note, RecordContents};
 use crate::sizes::Sizes;
-use crate::state::{Run, State};
+use crate::state::{Run, GroupState};
 use openraft::NodeId;
 use std::collections::BTreeMap;
 use strandline::Offset;
@@ -19,67 +19,67 @@ const SPAN_BYTES_MIN: u64 = 64 << 20;
 
 /// The thresholds for trimming the shared log.
 #[derive(Clone, Copy, Debug)]
-pub struct Tidiness {
+pub struct TrimThresholds {
     /// The number of records between attempts to trim. The store removes only whole segments.
     pub every: u64,
     /// The number of obsolete records that is always tolerated before an idle group is rewritten.
     pub span_min: u64,
 }
 
-impl Default for Tidiness {
-    fn default() -> Tidiness {
-        Tidiness { every: 1 << 14, span_min: 1 << 16 }
+impl Default for TrimThresholds {
+    fn default() -> TrimThresholds {
+        TrimThresholds { every: 1 << 14, span_min: 1 << 16 }
     }
 }
 
 /// The state of every group in the shared log.
 #[derive(Clone, Debug)]
-pub(crate) struct Book<N: NodeId> {
-    groups: BTreeMap<u64, State<N>>,
+pub(crate) struct GroupIndex<N: NodeId> {
+    groups: BTreeMap<u64, GroupState<N>>,
     /// The offset of the next record.
     pub(crate) next: Offset,
-    pub(crate) tidiness: Tidiness,
+    pub(crate) thresholds: TrimThresholds,
     pub(crate) sizes: Sizes,
     /// The count and bytes of the entries that were purged, truncated or deleted since the last trim began.
     pub(crate) released: (u64, u64),
 }
 
-impl<N: NodeId> Book<N> {
+impl<N: NodeId> GroupIndex<N> {
     /// Creates an empty index for a log that starts at `next`.
-    pub(crate) fn new(next: Offset, tidiness: Tidiness) -> Book<N> {
-        Book { groups: BTreeMap::new(), next, tidiness, sizes: Sizes::default(), released: (0, 0) }
+    pub(crate) fn new(next: Offset, thresholds: TrimThresholds) -> GroupIndex<N> {
+        GroupIndex { groups: BTreeMap::new(), next, thresholds, sizes: Sizes::default(), released: (0, 0) }
     }
 
     /// Applies the log's next record to its group.
-    pub(crate) fn hear(&mut self, group: u64, said: Said<N>) {
+    pub(crate) fn apply(&mut self, group: u64, contents: RecordContents<N>) {
         let offset = self.next;
         self.next = offset.plus(1);
-        let (from, to) = match &said {
-            Said::Note(Note::Summary { purged: Some(purged), .. }) => (0, purged.index + 1),
-            Said::Note(Note::Truncated(from)) => (*from, u64::MAX),
-            Said::Note(Note::Deleted) => (0, u64::MAX),
+        let (from, to) = match &contents {
+            RecordContents::Note(Note::Summary { purged: Some(purged), .. }) => (0, purged.index + 1),
+            RecordContents::Note(Note::Truncated(from)) => (*from, u64::MAX),
+            RecordContents::Note(Note::Deleted) => (0, u64::MAX),
             _ => (0, 0),
         };
         if from < to {
-            for run in self.look(group, |state| state.places(from, to)).unwrap_or_default() {
+            for run in self.with_state(group, |state| state.runs_between(from, to)).unwrap_or_default() {
                 self.released = (self.released.0 + run.count, self.released.1 + self.bytes_of(&run));
             }
         }
-        match said {
-            Said::Note(Note::Witness) => {}
-            Said::Note(Note::Deleted) => drop(self.groups.remove(&group)),
-            said => self.groups.entry(group).or_insert_with(|| State::new(offset)).hear(offset, said),
+        match contents {
+            RecordContents::Note(Note::Witness) => {}
+            RecordContents::Note(Note::Deleted) => drop(self.groups.remove(&group)),
+            contents => self.groups.entry(group).or_insert_with(|| GroupState::new(offset)).apply(offset, contents),
         }
     }
 
     /// A copy of a group's state, which is empty for an unknown group.
-    pub(crate) fn of(&self, group: u64) -> State<N> {
-        self.groups.get(&group).cloned().unwrap_or_else(|| State::new(self.next))
+    pub(crate) fn state_of(&self, group: u64) -> GroupState<N> {
+        self.groups.get(&group).cloned().unwrap_or_else(|| GroupState::new(self.next))
     }
 
     /// Reads a group's state without copying it.
-    pub(crate) fn look<T>(&self, group: u64, look: impl FnOnce(&State<N>) -> T) -> Option<T> {
-        self.groups.get(&group).map(look)
+    pub(crate) fn with_state<T>(&self, group: u64, read: impl FnOnce(&GroupState<N>) -> T) -> Option<T> {
+        self.groups.get(&group).map(read)
     }
 
     /// A group that needs a record before `offset`.
@@ -94,7 +94,7 @@ impl<N: NodeId> Book<N> {
 
     /// Nothing before this offset is needed.
     pub(crate) fn start(&self) -> Offset {
-        self.groups.values().map(State::start).fold(self.next, Offset::min)
+        self.groups.values().map(GroupState::start).fold(self.next, Offset::min)
     }
 
     fn bytes_of(&self, run: &Run<N>) -> u64 {
@@ -103,26 +103,26 @@ impl<N: NodeId> Book<N> {
 
     /// Whether a trim is worthwhile, by the count or the bytes of the released entries.
     pub(crate) fn has_released_enough(&self) -> bool {
-        self.released.0 >= self.tidiness.every || self.released.1 >= RELEASED_BYTES_MAX
+        self.released.0 >= self.thresholds.every || self.released.1 >= RELEASED_BYTES_MAX
     }
 
     /// The bytes of all live entries.
     pub(crate) fn needed_bytes(&self) -> u64 {
-        self.groups.values().flat_map(|state| state.places(0, u64::MAX)).map(|run| self.bytes_of(&run)).sum()
+        self.groups.values().flat_map(|state| state.runs_between(0, u64::MAX)).map(|run| self.bytes_of(&run)).sum()
     }
 
-    /// Like [`Book::in_the_way`], by bytes.
+    /// Like [`GroupIndex::holds_back_records`], by bytes.
     pub(crate) fn holds_back_bytes(&self, needed_bytes: u64) -> Option<u64> {
         let (number, oldest) = self.groups.iter().min_by_key(|(_, state)| state.start())?;
         (self.sizes.between(oldest.start(), self.next) > SPAN_BYTES_MIN + SPAN_TIMES * needed_bytes).then_some(*number)
     }
 
     /// The group to rewrite because its oldest record keeps too many obsolete records from being trimmed.
-    pub(crate) fn in_the_way(&self) -> Option<u64> {
+    pub(crate) fn holds_back_records(&self) -> Option<u64> {
         let (number, oldest) = self.groups.iter().min_by_key(|(_, state)| state.start())?;
-        let needed = self.groups.values().map(State::count).sum::<u64>();
+        let needed = self.groups.values().map(GroupState::count).sum::<u64>();
         let span = self.next.since(oldest.start());
-        (span > self.tidiness.span_min + SPAN_TIMES * needed).then_some(*number)
+        (span > self.thresholds.span_min + SPAN_TIMES * needed).then_some(*number)
     }
 }
 
@@ -141,7 +141,7 @@ mod tests {
 
     /// An operation on a group.
     #[derive(Clone, Copy, Debug)]
-    enum Ask {
+    enum Op {
         Append(u64),
         Vote,
         Commit(u64),
@@ -150,22 +150,22 @@ mod tests {
         /// Purges beyond the last entry, as when a snapshot is installed.
         Install(u64),
         /// Rewrites the whole group at the end of the log.
-        Move,
+        Rewrite,
         Delete,
     }
 
-    fn asks() -> impl Strategy<Value = Vec<(u64, Ask)>> {
-        let ask = prop_oneof![
-            6 => (1..6_u64).prop_map(Ask::Append),
-            2 => Just(Ask::Vote),
-            2 => (0..9_u64).prop_map(Ask::Commit),
-            3 => (0..6_u64).prop_map(Ask::Truncate),
-            2 => (0..9_u64).prop_map(Ask::Purge),
-            1 => (1..9_u64).prop_map(Ask::Install),
-            2 => Just(Ask::Move),
-            1 => Just(Ask::Delete),
+    fn ops() -> impl Strategy<Value = Vec<(u64, Op)>> {
+        let op = prop_oneof![
+            6 => (1..6_u64).prop_map(Op::Append),
+            2 => Just(Op::Vote),
+            2 => (0..9_u64).prop_map(Op::Commit),
+            3 => (0..6_u64).prop_map(Op::Truncate),
+            2 => (0..9_u64).prop_map(Op::Purge),
+            1 => (1..9_u64).prop_map(Op::Install),
+            2 => Just(Op::Rewrite),
+            1 => Just(Op::Delete),
         ];
-        proptest::collection::vec((0..3_u64, ask), 1..60)
+        proptest::collection::vec((0..3_u64, op), 1..60)
     }
 
     /// The expected state of a group.
@@ -178,18 +178,18 @@ mod tests {
     }
 
     impl Model {
-        fn hear(&mut self, said: Said<u64>) {
-            match said {
-                Said::Entry(id) => drop(self.entries.insert(id.index, id)),
-                Said::Note(Note::Vote(vote)) => self.vote = Some(vote),
-                Said::Note(Note::Committed(committed)) => self.committed = committed,
-                Said::Note(Note::Truncated(from)) => self.entries.retain(|index, _| *index < from),
-                Said::Note(Note::Summary { purged, .. }) => {
+        fn apply(&mut self, contents: RecordContents<u64>) {
+            match contents {
+                RecordContents::Entry(id) => drop(self.entries.insert(id.index, id)),
+                RecordContents::Note(Note::Vote(vote)) => self.vote = Some(vote),
+                RecordContents::Note(Note::Committed(committed)) => self.committed = committed,
+                RecordContents::Note(Note::Truncated(from)) => self.entries.retain(|index, _| *index < from),
+                RecordContents::Note(Note::Summary { purged, .. }) => {
                     self.entries.retain(|index, _| purged.is_none_or(|purged| *index > purged.index));
                     self.purged = purged;
                 }
-                Said::Note(Note::Deleted) => *self = Model::default(),
-                Said::Note(Note::Witness) => {}
+                RecordContents::Note(Note::Deleted) => *self = Model::default(),
+                RecordContents::Note(Note::Witness) => {}
             }
         }
 
@@ -199,11 +199,11 @@ mod tests {
     }
 
     /// Builds the model from the index, and checks that each entry points to the right record.
-    fn told(book: &Book<u64>, group: u64, records: &[(u64, Said<u64>)]) -> Model {
-        let state = book.of(group);
-        let each = state.places(0, u64::MAX).into_iter().flat_map(Run::entries);
+    fn model_of(group_index: &GroupIndex<u64>, group: u64, records: &[(u64, RecordContents<u64>)]) -> Model {
+        let state = group_index.state_of(group);
+        let each = state.runs_between(0, u64::MAX).into_iter().flat_map(Run::entries);
         let entries = each.map(|(offset, id)| match &records[offset.0 as usize] {
-            (of, Said::Entry(said)) if *of == group && *said == id => (id.index, id),
+            (owner, RecordContents::Entry(stored)) if *owner == group && *stored == id => (id.index, id),
             other => panic!("entry {id} of group {group} is not {other:?}"),
         });
         Model { entries: entries.collect(), vote: state.vote, committed: state.committed, purged: state.purged }
@@ -212,43 +212,43 @@ mod tests {
     proptest! {
         /// A crash can end the log after any record, with or without the latest trims of its start.
         #[test]
-        fn whatever_a_crash_leaves_is_found_as_it_was(asks in asks()) {
-            let (mut book, mut models, mut term) = (Book::new(Offset(0), Tidiness::default()), [const { None }; 3], 1);
+        fn replay_after_any_crash_matches_the_model(ops in ops()) {
+            let (mut group_index, mut models, mut term) = (GroupIndex::new(Offset(0), TrimThresholds::default()), [const { None }; 3], 1);
             let (mut records, mut starts) = (Vec::new(), vec![0]);
-            for (group, ask) in asks {
+            for (group, op) in ops {
                 let model: &mut Model = models[group as usize].get_or_insert_default();
                 let next = model.last().map_or(0, |last| last.index + 1);
                 let back = |by: u64| model.entries.values().rev().nth(by as usize).copied();
-                let state = book.of(group);
-                let new: Vec<Said<u64>> = match ask {
-                    Ask::Append(count) => (next..next + count).map(|index| Said::Entry(id(term, index))).collect(),
-                    Ask::Vote => {
+                let state = group_index.state_of(group);
+                let new: Vec<RecordContents<u64>> = match op {
+                    Op::Append(count) => (next..next + count).map(|index| RecordContents::Entry(id(term, index))).collect(),
+                    Op::Vote => {
                         term += 1;
-                        vec![Said::Note(Note::Vote(Vote::new(term, term % 3)))]
+                        vec![RecordContents::Note(Note::Vote(Vote::new(term, term % 3)))]
                     }
-                    Ask::Commit(by) => vec![Said::Note(Note::Committed(back(by)))],
-                    Ask::Truncate(by) => vec![Said::Note(Note::Truncated(back(by).map_or(next, |id| id.index)))],
-                    Ask::Purge(by) => back(by).map(|id| Said::Note(state.summary(Some(id)))).into_iter().collect(),
-                    Ask::Install(by) => vec![Said::Note(state.summary(Some(id(term, next + by))))],
-                    Ask::Move => {
-                        let entries = model.entries.values().copied().map(Said::Entry);
-                        entries.chain([Said::Note(state.summary(state.purged))]).collect()
+                    Op::Commit(by) => vec![RecordContents::Note(Note::Committed(back(by)))],
+                    Op::Truncate(by) => vec![RecordContents::Note(Note::Truncated(back(by).map_or(next, |id| id.index)))],
+                    Op::Purge(by) => back(by).map(|id| RecordContents::Note(state.summary(Some(id)))).into_iter().collect(),
+                    Op::Install(by) => vec![RecordContents::Note(state.summary(Some(id(term, next + by))))],
+                    Op::Rewrite => {
+                        let entries = model.entries.values().copied().map(RecordContents::Entry);
+                        entries.chain([RecordContents::Note(state.summary(state.purged))]).collect()
                     }
-                    Ask::Delete => vec![Said::Note(Note::Deleted)],
+                    Op::Delete => vec![RecordContents::Note(Note::Deleted)],
                 };
-                for said in new {
-                    models[group as usize].get_or_insert_default().hear(said.clone());
-                    book.hear(group, said.clone());
-                    records.push((group, said));
+                for contents in new {
+                    models[group as usize].get_or_insert_default().apply(contents.clone());
+                    group_index.apply(group, contents.clone());
+                    records.push((group, contents));
                     for start in &starts {
-                        let mut found = Book::new(Offset(*start), Tidiness::default());
-                        records[*start as usize..].iter().for_each(|(group, said)| found.hear(*group, said.clone()));
+                        let mut found = GroupIndex::new(Offset(*start), TrimThresholds::default());
+                        records[*start as usize..].iter().for_each(|(group, contents)| found.apply(*group, contents.clone()));
                         for (group, model) in (0..).zip(&models) {
                             let model = model.clone().unwrap_or_default();
-                            prop_assert_eq!(&told(&found, group, &records), &model, "group {} from {}", group, start);
+                            prop_assert_eq!(&model_of(&found, group, &records), &model, "group {} from {}", group, start);
                         }
                     }
-                    starts.push(book.start().0);
+                    starts.push(group_index.start().0);
                     let oldest = starts.len().saturating_sub(3);
                     starts.drain(..oldest);
                 }
@@ -257,19 +257,19 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_rests_is_in_the_way_when_much_that_is_not_needed_stands_behind_it() {
-        let mut book = Book::new(Offset(0), Tidiness::default());
-        book.hear(7, Said::Entry(id(1, 0)));
-        while book.in_the_way().is_none() {
-            book.hear(8, Said::Note(Note::Vote(Vote::new(book.next.0, 1))));
+    fn an_idle_group_is_rewritten_once_it_holds_back_too_many_records() {
+        let mut group_index = GroupIndex::new(Offset(0), TrimThresholds::default());
+        group_index.apply(7, RecordContents::Entry(id(1, 0)));
+        while group_index.holds_back_records().is_none() {
+            group_index.apply(8, RecordContents::Note(Note::Vote(Vote::new(group_index.next.0, 1))));
         }
-        let span_min = book.tidiness.span_min;
-        assert_eq!((book.in_the_way(), book.next.0), (Some(7), span_min + SPAN_TIMES + 1));
-        let summary = |book: &Book<u64>, group| Said::Note(book.of(group).summary(None));
-        book.hear(7, Said::Entry(id(1, 0)));
-        book.hear(7, summary(&book, 7));
-        assert_eq!((book.in_the_way(), book.start()), (Some(8), Offset(1)));
-        book.hear(8, summary(&book, 8));
-        assert_eq!((book.in_the_way(), book.start().0), (None, span_min + SPAN_TIMES + 1));
+        let span_min = group_index.thresholds.span_min;
+        assert_eq!((group_index.holds_back_records(), group_index.next.0), (Some(7), span_min + SPAN_TIMES + 1));
+        let summary = |group_index: &GroupIndex<u64>, group| RecordContents::Note(group_index.state_of(group).summary(None));
+        group_index.apply(7, RecordContents::Entry(id(1, 0)));
+        group_index.apply(7, summary(&group_index, 7));
+        assert_eq!((group_index.holds_back_records(), group_index.start()), (Some(8), Offset(1)));
+        group_index.apply(8, summary(&group_index, 8));
+        assert_eq!((group_index.holds_back_records(), group_index.start().0), (None, span_min + SPAN_TIMES + 1));
     }
 }

@@ -1,10 +1,10 @@
 //! openraft's log storage for one Raft group. Entries and votes are appended to one log in order, so a crash leaves a
 //! prefix that includes everything acknowledged.
 
-use crate::book::Tidiness;
+use crate::book::TrimThresholds;
 use crate::note::Note;
 use crate::retention::{self, LogPin};
-use crate::shared::{Encoded, READ_BYTES, Shared, decoded, encoded, other};
+use crate::shared::{Encoded, READ_BYTES, SharedLog, decoded, encoded, other};
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{AnyError, LogId, NodeId, RaftLogId, RaftLogReader, RaftTypeConfig, StorageError, StorageIOError, Vote};
 use std::fmt::Debug;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use strandline::config::ConfigError;
 use strandline::{Level, Log, LogError, LogOptions, Offset, RangeNumber, Store, Topic};
 
-type Stored<C, T> = Result<T, StorageError<<C as RaftTypeConfig>::NodeId>>;
+type StorageResult<C, T> = Result<T, StorageError<<C as RaftTypeConfig>::NodeId>>;
 
 /// Raft groups that share one log, so that one write and one flush serve them all.
 ///
@@ -38,13 +38,13 @@ type Stored<C, T> = Result<T, StorageError<<C as RaftTypeConfig>::NodeId>>;
 /// # }
 /// ```
 #[derive(Debug)]
-pub struct Groups<C: RaftTypeConfig>(Arc<Shared<C>>);
+pub struct Groups<C: RaftTypeConfig>(Arc<SharedLog<C>>);
 
 /// The log storage of one Raft group. openraft writes through one clone; the others may only read.
 #[derive(Debug)]
 pub struct Group<C: RaftTypeConfig> {
     number: u64,
-    shared: Arc<Shared<C>>,
+    shared: Arc<SharedLog<C>>,
 }
 
 impl<C: RaftTypeConfig> Clone for Groups<C> {
@@ -78,7 +78,7 @@ impl<C: RaftTypeConfig> Groups<C> {
             error => other(error),
         })?;
         let pin = LogPin::new(log.clone()).await;
-        let shared = Shared::open(log, Tidiness::default(), options.begins_at, Some(pin)).await?;
+        let shared = SharedLog::open(log, TrimThresholds::default(), options.begins_at, Some(pin)).await?;
         // After the replay, so that a topic opened by mistake keeps its policy.
         retention::ensure_policy(store, topic).await?;
         retention::mark_as_raft(store, topic).await;
@@ -87,8 +87,8 @@ impl<C: RaftTypeConfig> Groups<C> {
 
     /// Like [`Groups::open`] on an open log, without the pin and the policy.
     #[doc(hidden)]
-    pub async fn of(log: Log, tidiness: Tidiness) -> io::Result<Groups<C>> {
-        Ok(Groups(Arc::new(Shared::open(log, tidiness, Offset(0), None).await?)))
+    pub async fn of(log: Log, thresholds: TrimThresholds) -> io::Result<Groups<C>> {
+        Ok(Groups(Arc::new(SharedLog::open(log, thresholds, Offset(0), None).await?)))
     }
 
     /// Returns a group's log storage, which is empty for a new group.
@@ -109,7 +109,7 @@ impl<C: RaftTypeConfig> Groups<C> {
     /// The numbers of all groups that have stored state.
     #[must_use]
     pub fn numbers(&self) -> Vec<u64> {
-        self.0.inner().book.groups()
+        self.0.inner().group_index.groups()
     }
 
     /// Deletes the entries and vote of a group that this node has left. Its number can then be reused.
@@ -118,28 +118,28 @@ impl<C: RaftTypeConfig> Groups<C> {
     /// The write fails.
     pub async fn delete(&self, number: u64) -> io::Result<()> {
         self.0.note(number, Note::Deleted).await?;
-        self.0.tidy_later();
+        self.0.schedule_trim();
         Ok(())
     }
 }
 
 /// Converts an I/O error for openraft, which shuts down after a storage error.
-fn unread<N: NodeId>(error: io::Error) -> StorageError<N> {
+fn read_error<N: NodeId>(error: io::Error) -> StorageError<N> {
     StorageIOError::read_logs(AnyError::new(&error)).into()
 }
 
-fn unwritten<N: NodeId>(error: io::Error) -> StorageError<N> {
+fn write_error<N: NodeId>(error: io::Error) -> StorageError<N> {
     StorageIOError::write_logs(AnyError::new(&error)).into()
 }
 
 impl<C: RaftTypeConfig> Group<C> {
-    async fn read(&self, range: (u64, u64), most: usize) -> Stored<C, Vec<C::Entry>> {
-        let entries = self.shared.read(self.number, range, most).await.map_err(unread)?;
-        entries.iter().map(|(_, entry)| decoded(entry)).collect::<io::Result<_>>().map_err(unread)
+    async fn read(&self, range: (u64, u64), max_bytes: usize) -> StorageResult<C, Vec<C::Entry>> {
+        let entries = self.shared.read(self.number, range, max_bytes).await.map_err(read_error)?;
+        entries.iter().map(|(_, entry)| decoded(entry)).collect::<io::Result<_>>().map_err(read_error)
     }
 
-    async fn note(&self, note: Note<C::NodeId>) -> Stored<C, ()> {
-        self.shared.note(self.number, note).await.map_err(unwritten)
+    async fn note(&self, note: Note<C::NodeId>) -> StorageResult<C, ()> {
+        self.shared.note(self.number, note).await.map_err(write_error)
     }
 }
 
@@ -147,7 +147,7 @@ impl<C: RaftTypeConfig> RaftLogReader<C> for Group<C> {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + Send>(
         &mut self,
         range: RB,
-    ) -> Stored<C, Vec<C::Entry>> {
+    ) -> StorageResult<C, Vec<C::Entry>> {
         let from = match range.start_bound() {
             End::Included(from) => *from,
             End::Excluded(before) => before.saturating_add(1),
@@ -161,7 +161,7 @@ impl<C: RaftTypeConfig> RaftLogReader<C> for Group<C> {
         self.read((from, to), usize::MAX).await
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Stored<C, Vec<C::Entry>> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> StorageResult<C, Vec<C::Entry>> {
         self.read((start, end), READ_BYTES).await
     }
 }
@@ -169,9 +169,9 @@ impl<C: RaftTypeConfig> RaftLogReader<C> for Group<C> {
 impl<C: RaftTypeConfig> RaftLogStorage<C> for Group<C> {
     type LogReader = Group<C>;
 
-    async fn get_log_state(&mut self) -> Stored<C, LogState<C>> {
-        self.shared.forget_unstored().await.map_err(unread)?;
-        let known = self.shared.inner().book.look(self.number, |state| (state.purged.clone(), state.last()));
+    async fn get_log_state(&mut self) -> StorageResult<C, LogState<C>> {
+        self.shared.forget_unstored().await.map_err(read_error)?;
+        let known = self.shared.inner().group_index.with_state(self.number, |state| (state.purged.clone(), state.last()));
         let (last_purged_log_id, last_log_id) = known.unwrap_or_default();
         Ok(LogState { last_purged_log_id, last_log_id })
     }
@@ -180,29 +180,29 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for Group<C> {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote<C::NodeId>) -> Stored<C, ()> {
+    async fn save_vote(&mut self, vote: &Vote<C::NodeId>) -> StorageResult<C, ()> {
         self.note(Note::Vote(vote.clone())).await
     }
 
-    async fn read_vote(&mut self) -> Stored<C, Option<Vote<C::NodeId>>> {
-        self.shared.forget_unstored().await.map_err(unread)?;
-        Ok(self.shared.inner().book.look(self.number, |state| state.vote.clone()).flatten())
+    async fn read_vote(&mut self) -> StorageResult<C, Option<Vote<C::NodeId>>> {
+        self.shared.forget_unstored().await.map_err(read_error)?;
+        Ok(self.shared.inner().group_index.with_state(self.number, |state| state.vote.clone()).flatten())
     }
 
     /// Does not wait for a flush: the value becomes durable with the next write or after `flush_interval`.
-    async fn save_committed(&mut self, committed: Option<LogId<C::NodeId>>) -> Stored<C, ()> {
+    async fn save_committed(&mut self, committed: Option<LogId<C::NodeId>>) -> StorageResult<C, ()> {
         self.shared
             .submit_note(self.number, Note::Committed(committed), Level::Accepted, |_| true)
             .await
-            .map_err(unwritten)
+            .map_err(write_error)
     }
 
-    async fn read_committed(&mut self) -> Stored<C, Option<LogId<C::NodeId>>> {
-        self.shared.forget_unstored().await.map_err(unread)?;
-        Ok(self.shared.inner().book.look(self.number, |state| state.committed.clone()).flatten())
+    async fn read_committed(&mut self) -> StorageResult<C, Option<LogId<C::NodeId>>> {
+        self.shared.forget_unstored().await.map_err(read_error)?;
+        Ok(self.shared.inner().group_index.with_state(self.number, |state| state.committed.clone()).flatten())
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<C>) -> Stored<C, ()>
+    async fn append<I>(&mut self, entries: I, callback: LogFlushed<C>) -> StorageResult<C, ()>
     where
         I: IntoIterator<Item = C::Entry> + Send,
         I::IntoIter: Send,
@@ -211,12 +211,12 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for Group<C> {
             let value: Encoded = encoded(&entry)?.into();
             Ok((entry.get_log_id().clone(), value))
         };
-        let laid = self.shared.lay_entries(self.number, entries.into_iter().map(written)).map_err(unwritten)?;
-        let (mut laid, mut callback) = (laid.into_iter().peekable(), Some(callback));
-        while let Some(next) = laid.next() {
+        let prepared = self.shared.prepare_entries(self.number, entries.into_iter().map(written)).map_err(write_error)?;
+        let (mut prepared, mut callback) = (prepared.into_iter().peekable(), Some(callback));
+        while let Some(next) = prepared.next() {
             // Once the last batch is durable, all are.
-            let callback = if laid.peek().is_none() { callback.take() } else { None };
-            self.shared.write_entries(self.number, next, |_| true, callback).await.map_err(unwritten)?;
+            let callback = if prepared.peek().is_none() { callback.take() } else { None };
+            self.shared.write_entries(self.number, next, |_| true, callback).await.map_err(write_error)?;
         }
         if let Some(callback) = callback {
             callback.log_io_completed(Ok(()));
@@ -224,14 +224,14 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for Group<C> {
         Ok(())
     }
 
-    async fn truncate(&mut self, from: LogId<C::NodeId>) -> Stored<C, ()> {
+    async fn truncate(&mut self, from: LogId<C::NodeId>) -> StorageResult<C, ()> {
         self.note(Note::Truncated(from.index)).await
     }
 
-    async fn purge(&mut self, through: LogId<C::NodeId>) -> Stored<C, ()> {
-        let summary = self.shared.inner().book.of(self.number).summary(Some(through));
+    async fn purge(&mut self, through: LogId<C::NodeId>) -> StorageResult<C, ()> {
+        let summary = self.shared.inner().group_index.state_of(self.number).summary(Some(through));
         self.note(summary).await?;
-        self.shared.tidy_later();
+        self.shared.schedule_trim();
         Ok(())
     }
 }

@@ -17,6 +17,6 @@ mod snapshots;
 mod state;
 
 #[doc(hidden)]
-pub use book::Tidiness;
+pub use book::{TrimThresholds, TrimThresholds as Tidiness};
 pub use group::{Group, Groups};
 pub use snapshots::{SnapshotError, Snapshots};

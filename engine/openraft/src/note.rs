@@ -30,7 +30,7 @@ pub(crate) enum Note<N: NodeId> {
 
 /// A decoded record, without an entry's payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Said<N: NodeId> {
+pub(crate) enum RecordContents<N: NodeId> {
     /// A Raft log entry.
     Entry(LogId<N>),
     /// A metadata record.

@@ -1,7 +1,7 @@
 //! Tracks the writes that are not durable yet, and notifies their callers in log order. If the store is reopened
 //! meanwhile, the writes that it lost are repeated.
 
-use crate::note::Said;
+use crate::note::RecordContents;
 use crate::shared::{Encoded, encoded, other};
 use crate::state::Run;
 use openraft::NodeId;
@@ -27,7 +27,7 @@ pub(crate) struct Write<N: NodeId> {
     pub first: Offset,
     pub group: u64,
     /// One for each record.
-    pub said: Vec<Said<N>>,
+    pub contents: Vec<RecordContents<N>>,
     /// The values of its records, unless it is a note.
     pub entries: Vec<Encoded>,
     pub level: Level,
@@ -36,15 +36,15 @@ pub(crate) struct Write<N: NodeId> {
 
 impl<N: NodeId> Write<N> {
     fn end(&self) -> Offset {
-        self.first.plus(self.said.len() as u64)
+        self.first.plus(self.contents.len() as u64)
     }
 
     fn rebuild(&self, log: &Log) -> io::Result<Batch> {
         let mut batch = log.batch();
-        for (index, said) in self.said.iter().enumerate() {
-            let (id, value) = match said {
-                Said::Entry(id) => (encoded(id)?, self.entries[index].clone()),
-                Said::Note(note) => (Vec::new(), encoded(note)?.into()),
+        for (index, contents) in self.contents.iter().enumerate() {
+            let (id, value) = match contents {
+                RecordContents::Entry(id) => (encoded(id)?, self.entries[index].clone()),
+                RecordContents::Note(note) => (Vec::new(), encoded(note)?.into()),
             };
             let key = [&self.group.to_be_bytes()[..], &id].concat();
             batch.push(&Record { key: Some(&key), value: Some(&value), ..Record::default() }).map_err(other)?;
@@ -56,14 +56,14 @@ impl<N: NodeId> Write<N> {
 pub(crate) struct Outbox<N: NodeId> {
     log: Log,
     /// Never locked during a callback.
-    state: Mutex<State<N>>,
+    state: Mutex<OutboxState<N>>,
     /// The number of unhandled wakeups. The first thread to wake the outbox polls for all of them.
     woken: AtomicUsize,
     /// An append has failed, so the index may contain records that the log lacks.
     has_failed: AtomicBool,
 }
 
-struct State<N: NodeId> {
+struct OutboxState<N: NodeId> {
     writes: VecDeque<Write<N>>,
     /// The pending appends, which correspond to the last elements of `writes`.
     appends: VecDeque<Appending>,
@@ -82,7 +82,7 @@ impl<N: NodeId> Debug for Outbox<N> {
 impl<N: NodeId> Outbox<N> {
     pub(crate) fn new(log: Log) -> Arc<Outbox<N>> {
         let state =
-            State { writes: VecDeque::new(), appends: VecDeque::new(), is_recovering: false, interrupted: None };
+            OutboxState { writes: VecDeque::new(), appends: VecDeque::new(), is_recovering: false, interrupted: None };
         Arc::new(Outbox {
             log,
             state: Mutex::new(state),
@@ -95,7 +95,7 @@ impl<N: NodeId> Outbox<N> {
         self.has_failed.load(Ordering::Acquire)
     }
 
-    fn state(&self) -> MutexGuard<'_, State<N>> {
+    fn state(&self) -> MutexGuard<'_, OutboxState<N>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -116,10 +116,10 @@ impl<N: NodeId> Outbox<N> {
     }
 
     /// The values of the given entries that are not durable yet.
-    pub(crate) fn entries(&self, places: &[Run<N>]) -> BTreeMap<Offset, Encoded> {
+    pub(crate) fn entries(&self, runs: &[Run<N>]) -> BTreeMap<Offset, Encoded> {
         let writes = &self.state().writes;
         let Some(oldest) = writes.front() else { return BTreeMap::new() };
-        let late = places.iter().filter(|run| run.offset.plus(run.count) > oldest.first);
+        let late = runs.iter().filter(|run| run.offset.plus(run.count) > oldest.first);
         let offsets = late.flat_map(|run| (0..run.count).map(|at| run.offset.plus(at)));
         let entry = |offset: Offset| {
             let write = writes.get(writes.partition_point(|write| write.first <= offset).checked_sub(1)?)?;
@@ -179,7 +179,7 @@ impl<N: NodeId> Outbox<N> {
             }
     }
 
-    fn start_recovery(self: &Arc<Self>, state: &mut State<N>) -> bool {
+    fn start_recovery(self: &Arc<Self>, state: &mut OutboxState<N>) -> bool {
         let deadline = *state.interrupted.get_or_insert_with(Instant::now) + REOPENING_MAX;
         let outbox = self.clone();
         let recover = move || outbox.recover(deadline);

@@ -1,11 +1,11 @@
 //! Reads, writes and trims the log that the groups share. An entry's key is its group number and log ID, and a note's
 //! key is only the group number.
 
-use crate::book::{Book, Tidiness};
-use crate::note::{Note, Said};
+use crate::book::{GroupIndex, TrimThresholds};
+use crate::note::{Note, RecordContents};
 use crate::outbox::{Callback, Outbox, REOPENING_MAX, REOPENING_POLL, Write};
 use crate::retention::{LogPin, TrimMarker, check_not_restored, check_start, records_lost};
-use crate::state::{Run, State};
+use crate::state::{Run, GroupState};
 use openraft::async_runtime::AsyncOneshotSendExt;
 use openraft::storage::LogFlushed;
 use openraft::{AsyncRuntime, LogId, NodeId, RaftTypeConfig};
@@ -18,13 +18,13 @@ use strandline::batch::BatchError;
 use strandline::{Batch, Level, Log, Offset, ReadAnswer, ReadError, Record, StoredRecord, VerbError};
 
 /// The pause before retrying a request to an overloaded store.
-const ROOM_WAIT: Duration = Duration::from_millis(1);
+const OVERLOAD_BACKOFF: Duration = Duration::from_millis(1);
 
 /// The size of one read from the store.
 pub(crate) const READ_BYTES: usize = 1 << 20;
 
 /// A group's entries are read together if they are at most this many offsets apart.
-const DENSE: u64 = 16;
+const DENSE_GAP_MAX: u64 = 16;
 
 /// An upper bound in bytes on a record's key plus the size that the log ID adds to its entry.
 const KEY_BYTES_MAX: usize = 256;
@@ -34,7 +34,7 @@ pub(crate) type Encoded = Arc<[u8]>;
 
 /// The shared log and its in-memory index.
 #[derive(Debug)]
-pub(crate) struct Shared<C: RaftTypeConfig> {
+pub(crate) struct SharedLog<C: RaftTypeConfig> {
     log: Log,
     /// The same log, which also takes entries that were stored under a higher batch limit.
     stored: Log,
@@ -46,10 +46,10 @@ pub(crate) struct Shared<C: RaftTypeConfig> {
 
 #[derive(Debug)]
 pub(crate) struct Inner<N: NodeId> {
-    pub(crate) book: Book<N>,
+    pub(crate) group_index: GroupIndex<N>,
     /// The log's end after the last trim attempt.
-    tidied: Offset,
-    is_tidying: bool,
+    end_at_last_trim: Offset,
+    is_trimming: bool,
     /// Where the log starts unless something else has trimmed it.
     expected_start: Offset,
     /// Whether the index was rebuilt from the log after a failed append.
@@ -57,9 +57,9 @@ pub(crate) struct Inner<N: NodeId> {
 }
 
 /// A batch that is ready to append, and its decoded records.
-pub(crate) struct Laid<N: NodeId> {
+pub(crate) struct PreparedBatch<N: NodeId> {
     batch: Batch,
-    said: Vec<Said<N>>,
+    contents: Vec<RecordContents<N>>,
     /// The serialized entries. A batch holds either entries or one note.
     entries: Vec<Encoded>,
 }
@@ -77,68 +77,68 @@ pub(crate) fn decoded<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
 }
 
 /// Decodes a record's group number and contents.
-fn said<N: NodeId>(record: &StoredRecord<'_>) -> io::Result<(u64, Said<N>)> {
+fn decode_record<N: NodeId>(record: &StoredRecord<'_>) -> io::Result<(u64, RecordContents<N>)> {
     let parts = record.key.and_then(|key| key.split_first_chunk());
     let (group, id) = parts.ok_or_else(|| other("the key has no group number"))?;
-    let said = match id {
-        [] => Said::Note(decoded(record.value.unwrap_or_default())?),
-        id => Said::Entry(decoded(id)?),
+    let contents = match id {
+        [] => RecordContents::Note(decoded(record.value.unwrap_or_default())?),
+        id => RecordContents::Entry(decoded(id)?),
     };
-    Ok((u64::from_be_bytes(*group), said))
+    Ok((u64::from_be_bytes(*group), contents))
 }
 
 /// Reads a log from `start` to its durable end. Also returns its last trim marker.
 async fn replay<C: RaftTypeConfig>(
     log: &Log,
     start: Offset,
-    tidiness: Tidiness,
-) -> io::Result<(Book<C::NodeId>, Option<TrimMarker>)> {
-    let (mut book, mut marker) = (Book::new(start, tidiness), None);
-    while book.next < log.latest() {
-        let read = read_when_room::<C>(log, book.next, READ_BYTES).await.map_err(other)?;
+    thresholds: TrimThresholds,
+) -> io::Result<(GroupIndex<C::NodeId>, Option<TrimMarker>)> {
+    let (mut group_index, mut marker) = (GroupIndex::new(start, thresholds), None);
+    while group_index.next < log.latest() {
+        let read = read_with_retry::<C>(log, group_index.next, READ_BYTES).await.map_err(other)?;
         for record in read.batches.iter().flat_map(|batch| batch.records()) {
             let record = record.map_err(other)?;
-            if record.offset >= book.next {
-                let (group, said) = said(&record).map_err(|error| {
+            if record.offset >= group_index.next {
+                let (group, contents) = decode_record(&record).map_err(|error| {
                     other(format!("{} has an invalid Raft record at offset {}: {error}", log.id(), record.offset))
                 })?;
-                if said == Said::Note(Note::Witness) {
+                if contents == RecordContents::Note(Note::Witness) {
                     marker = Some(TrimMarker(group));
                 }
-                book.sizes.add(book.next, record.value.map_or(0, <[u8]>::len));
-                book.hear(group, said);
+                group_index.sizes.add(group_index.next, record.value.map_or(0, <[u8]>::len));
+                group_index.apply(group, contents);
             }
         }
-        if book.next != read.next {
+        if group_index.next != read.next {
             return Err(records_lost(log.id(), read.next));
         }
     }
-    Ok((book, marker))
+    Ok((group_index, marker))
 }
 
-impl<C: RaftTypeConfig> Shared<C> {
+impl<C: RaftTypeConfig> SharedLog<C> {
     /// Replays the log to rebuild the state of its groups.
     pub(crate) async fn open(
         log: Log,
-        tidiness: Tidiness,
+        thresholds: TrimThresholds,
         begins_at: Offset,
         pin: Option<Arc<LogPin>>,
-    ) -> io::Result<Shared<C>> {
+    ) -> io::Result<SharedLog<C>> {
         // After this call, writes that an earlier open in this process did not wait for are durable.
         let info = log.stats().await.map_err(other)?;
         check_not_restored(&info)?;
         let start = info.bounds.start;
-        let (book, marker) = replay::<C>(&log, start, tidiness).await?;
+        let (group_index, marker) = replay::<C>(&log, start, thresholds).await?;
         check_start(&info, marker, begins_at)?;
         let inner = Mutex::new(Inner {
-            tidied: book.start(),
-            book,
-            is_tidying: false,
+            end_at_last_trim: group_index.start(),
+            group_index,
+            is_trimming: false,
             expected_start: start,
             is_reloaded: false,
         });
         let stored = log.for_stored_records();
-        let shared = Shared { outbox: Outbox::new(stored.clone()), stored, log, pin, inner };
+        let shared = SharedLog { outbox: Outbox::new(stored.clone()), stored, log, pin, inner };
         // Lets the next open check the start exactly.
         if marker.map_or(start > Offset(0), |marker| marker == TrimMarker::LEGACY)
             && let Err(error) = shared.note(TrimMarker::at(start).0, Note::Witness).await
@@ -159,20 +159,20 @@ impl<C: RaftTypeConfig> Shared<C> {
         }
         // Nothing new is submitted, so the log's end is final once the appends in flight have completed.
         let _failed = self.log.flush().await;
-        let tidiness = self.inner().book.tidiness;
-        let (book, _) = replay::<C>(&self.log, self.log.earliest(), tidiness).await?;
+        let thresholds = self.inner().group_index.thresholds;
+        let (group_index, _) = replay::<C>(&self.log, self.log.earliest(), thresholds).await?;
         let mut inner = self.inner();
-        inner.book = book;
+        inner.group_index = group_index;
         inner.is_reloaded = true;
         Ok(())
     }
 
     /// Builds a batch with one note.
-    pub(crate) fn lay_note(&self, group: u64, note: Note<C::NodeId>) -> io::Result<Laid<C::NodeId>> {
+    pub(crate) fn prepare_note(&self, group: u64, note: Note<C::NodeId>) -> io::Result<PreparedBatch<C::NodeId>> {
         let mut batch = self.log.batch();
         let record = Record { key: Some(&group.to_be_bytes()), value: Some(&encoded(&note)?), ..Record::default() };
         batch.push(&record).map_err(other)?;
-        Ok(Laid { batch: batch.build().map_err(other)?, said: vec![Said::Note(note)], entries: Vec::new() })
+        Ok(PreparedBatch { batch: batch.build().map_err(other)?, contents: vec![RecordContents::Note(note)], entries: Vec::new() })
     }
 
     /// Checks that an entry fits in a batch with the longest possible key.
@@ -182,22 +182,22 @@ impl<C: RaftTypeConfig> Shared<C> {
     }
 
     /// Packs entries into as few batches as possible.
-    pub(crate) fn lay_entries(
+    pub(crate) fn prepare_entries(
         &self,
         group: u64,
         entries: impl Iterator<Item = io::Result<(LogId<C::NodeId>, Encoded)>>,
-    ) -> io::Result<Vec<Laid<C::NodeId>>> {
-        Self::lay_for(&self.log, group, entries)
+    ) -> io::Result<Vec<PreparedBatch<C::NodeId>>> {
+        Self::prepare_for(&self.log, group, entries)
     }
 
     /// Batches stored entries again. If one exceeds the current limit, each gets a batch of its own.
-    async fn lay_stored(
+    async fn prepare_stored(
         &self,
         group: u64,
         entries: &[(LogId<C::NodeId>, Encoded)],
-    ) -> io::Result<Vec<Laid<C::NodeId>>> {
-        let too_large = match self.lay_entries(group, entries.iter().cloned().map(Ok)) {
-            Ok(laid) => return Ok(laid),
+    ) -> io::Result<Vec<PreparedBatch<C::NodeId>>> {
+        let too_large = match self.prepare_entries(group, entries.iter().cloned().map(Ok)) {
+            Ok(prepared) => return Ok(prepared),
             Err(error) => error,
         };
         // A batch that the store rejects would stop the node.
@@ -205,40 +205,40 @@ impl<C: RaftTypeConfig> Shared<C> {
         if entries.iter().any(|(_, value)| value.len() as u64 > segment_bytes / 2) {
             return Err(too_large);
         }
-        let mut laid = Vec::new();
+        let mut prepared = Vec::new();
         for entry in entries {
-            laid.extend(Self::lay_for(&self.stored, group, std::iter::once(Ok(entry.clone())))?);
+            prepared.extend(Self::prepare_for(&self.stored, group, std::iter::once(Ok(entry.clone())))?);
         }
-        Ok(laid)
+        Ok(prepared)
     }
 
-    fn lay_for(
+    fn prepare_for(
         log: &Log,
         group: u64,
         entries: impl Iterator<Item = io::Result<(LogId<C::NodeId>, Encoded)>>,
-    ) -> io::Result<Vec<Laid<C::NodeId>>> {
-        let (mut laid, mut batch) = (Vec::new(), log.batch());
-        let (mut said, mut values) = (Vec::new(), Vec::new());
+    ) -> io::Result<Vec<PreparedBatch<C::NodeId>>> {
+        let (mut prepared, mut batch) = (Vec::new(), log.batch());
+        let (mut contents, mut values) = (Vec::new(), Vec::new());
         for entry in entries {
             let (id, value) = entry?;
             let key = [&group.to_be_bytes()[..], &encoded(&id)?].concat();
             let record = Record { key: Some(&key), value: Some(&value), ..Record::default() };
             match batch.push(&record) {
-                Err(BatchError::TooLarge { .. } | BatchError::TooManyRecords { .. }) if !said.is_empty() => {
+                Err(BatchError::TooLarge { .. } | BatchError::TooManyRecords { .. }) if !contents.is_empty() => {
                     let full = std::mem::replace(&mut batch, log.batch());
-                    let (said, entries) = (std::mem::take(&mut said), std::mem::take(&mut values));
-                    laid.push(Laid { batch: full.build().map_err(other)?, said, entries });
+                    let (contents, entries) = (std::mem::take(&mut contents), std::mem::take(&mut values));
+                    prepared.push(PreparedBatch { batch: full.build().map_err(other)?, contents, entries });
                     batch.push(&record).map_err(other)?;
                 }
                 pushed => pushed.map_err(other)?,
             }
-            said.push(Said::Entry(id));
+            contents.push(RecordContents::Entry(id));
             values.push(value);
         }
-        if !said.is_empty() {
-            laid.push(Laid { batch: batch.build().map_err(other)?, said, entries: values });
+        if !contents.is_empty() {
+            prepared.push(PreparedBatch { batch: batch.build().map_err(other)?, contents, entries: values });
         }
-        Ok(laid)
+        Ok(prepared)
     }
 
     /// Submits a batch at the index's end once the store has capacity, unless `is_wanted` is false by then. It fails
@@ -246,9 +246,9 @@ impl<C: RaftTypeConfig> Shared<C> {
     async fn write(
         &self,
         group: u64,
-        Laid { mut batch, mut said, mut entries }: Laid<C::NodeId>,
+        PreparedBatch { mut batch, mut contents, mut entries }: PreparedBatch<C::NodeId>,
         level: Level,
-        is_wanted: impl Fn(&Book<C::NodeId>) -> bool,
+        is_wanted: impl Fn(&GroupIndex<C::NodeId>) -> bool,
         mut callback: Option<Callback>,
     ) -> io::Result<()> {
         loop {
@@ -261,18 +261,18 @@ impl<C: RaftTypeConfig> Shared<C> {
                         "an earlier append to Raft log {log} failed: fix its cause and open the log again"
                     )));
                 }
-                let book = &mut inner.book;
-                if !is_wanted(book) {
+                let group_index = &mut inner.group_index;
+                if !is_wanted(group_index) {
                     return Ok(());
                 }
-                let first = book.next;
+                let first = group_index.next;
                 let write = || {
-                    for (at, said) in said.iter().enumerate() {
-                        book.sizes.add(book.next, entries.get(at).map_or(0, |entry| entry.len()));
-                        book.hear(group, said.clone());
+                    for (at, contents) in contents.iter().enumerate() {
+                        group_index.sizes.add(group_index.next, entries.get(at).map_or(0, |entry| entry.len()));
+                        group_index.apply(group, contents.clone());
                     }
-                    let (said, entries) = (std::mem::take(&mut said), std::mem::take(&mut entries));
-                    Write { first, group, said, entries, level, callback: callback.take() }
+                    let (contents, entries) = (std::mem::take(&mut contents), std::mem::take(&mut entries));
+                    Write { first, group, contents, entries, level, callback: callback.take() }
                 };
                 match self.outbox.submit((first, level), batch, write) {
                     Ok(needs_poll) => {
@@ -283,7 +283,7 @@ impl<C: RaftTypeConfig> Shared<C> {
                     Err(returned) => batch = returned,
                 }
             }
-            C::AsyncRuntime::sleep(ROOM_WAIT).await;
+            C::AsyncRuntime::sleep(OVERLOAD_BACKOFF).await;
         }
     }
 
@@ -291,19 +291,19 @@ impl<C: RaftTypeConfig> Shared<C> {
     pub(crate) async fn write_entries(
         &self,
         group: u64,
-        laid: Laid<C::NodeId>,
-        is_wanted: impl Fn(&Book<C::NodeId>) -> bool,
-        waits: Option<LogFlushed<C>>,
+        prepared: PreparedBatch<C::NodeId>,
+        is_wanted: impl Fn(&GroupIndex<C::NodeId>) -> bool,
+        flushed: Option<LogFlushed<C>>,
     ) -> io::Result<()> {
-        let callback = waits.map(|waits| Box::new(|result| waits.log_io_completed(result)) as Callback);
-        self.write(group, laid, Level::Durable, is_wanted, callback).await
+        let callback = flushed.map(|flushed| Box::new(|result| flushed.log_io_completed(result)) as Callback);
+        self.write(group, prepared, Level::Durable, is_wanted, callback).await
     }
 
     /// Writes a note and waits until it is durable, along with everything before it.
     pub(crate) async fn note(&self, group: u64, note: Note<C::NodeId>) -> io::Result<()> {
-        let laid = self.lay_note(group, note)?;
+        let prepared = self.prepare_note(group, note)?;
         let (sender, receiver) = C::AsyncRuntime::oneshot();
-        self.write(group, laid, Level::Durable, |_| true, Some(Box::new(|result| drop(sender.send(result))))).await?;
+        self.write(group, prepared, Level::Durable, |_| true, Some(Box::new(|result| drop(sender.send(result))))).await?;
         receiver.await.map_err(|error| other(error.to_string()))?
     }
 
@@ -313,42 +313,42 @@ impl<C: RaftTypeConfig> Shared<C> {
         group: u64,
         note: Note<C::NodeId>,
         level: Level,
-        is_wanted: impl Fn(&Book<C::NodeId>) -> bool,
+        is_wanted: impl Fn(&GroupIndex<C::NodeId>) -> bool,
     ) -> io::Result<()> {
-        self.write(group, self.lay_note(group, note)?, level, is_wanted, None).await
+        self.write(group, self.prepare_note(group, note)?, level, is_wanted, None).await
     }
 
-    /// Reads a group's entries with indexes in `from..to`. Stops after about `most` bytes, but not before one entry.
+    /// Reads a group's entries with indexes in `from..to`. Stops after about `max_bytes` bytes, but not before one entry.
     pub(crate) async fn read(
         &self,
         group: u64,
         (from, to): (u64, u64),
-        most: usize,
+        max_bytes: usize,
     ) -> io::Result<Vec<(LogId<C::NodeId>, Encoded)>> {
         'again: loop {
             self.forget_unstored().await?;
-            let (places, flying) = {
+            let (runs, pending) = {
                 let inner = self.inner();
-                let places = inner.book.look(group, |state| state.places(from, to)).unwrap_or_default();
-                let flying = self.outbox.entries(&places);
-                (places, flying)
+                let runs = inner.group_index.with_state(group, |state| state.runs_between(from, to)).unwrap_or_default();
+                let pending = self.outbox.entries(&runs);
+                (runs, pending)
             };
-            let mut wanted = places.into_iter().flat_map(Run::entries).peekable();
+            let mut wanted = runs.into_iter().flat_map(Run::entries).peekable();
             let (mut entries, mut bytes, mut last) = (Vec::new(), 0, None);
             while let Some((next, id)) = wanted.peek().cloned() {
-                if bytes >= most && !entries.is_empty() {
+                if bytes >= max_bytes && !entries.is_empty() {
                     break;
                 }
                 // If other groups' records lie in between, reading more than one batch is wasted.
-                let is_dense = last.is_some_and(|last: Offset| next.since(last) <= DENSE);
+                let is_dense = last.is_some_and(|last: Offset| next.since(last) <= DENSE_GAP_MAX);
                 last = Some(next);
-                if let Some(entry) = flying.get(&next) {
+                if let Some(entry) = pending.get(&next) {
                     wanted.next();
                     bytes += entry.len();
                     entries.push((id, entry.clone()));
                     continue;
                 }
-                let read = match read_when_room::<C>(&self.log, next, if is_dense { READ_BYTES } else { 1 }).await {
+                let read = match read_with_retry::<C>(&self.log, next, if is_dense { READ_BYTES } else { 1 }).await {
                     Ok(read) => read,
                     Err(ReadError::OutOfRange { .. }) if self.has_moved(group, id.index, next) => continue 'again,
                     Err(ReadError::OutOfRange { .. }) => return Err(records_lost(self.log.id(), next.plus(1))),
@@ -375,60 +375,60 @@ impl<C: RaftTypeConfig> Shared<C> {
 
     /// Whether the entry that was at `offset` has since been purged, truncated or rewritten.
     fn has_moved(&self, group: u64, index: u64, offset: Offset) -> bool {
-        let places = self.inner().book.look(group, |state| state.places(index, index + 1));
-        !places.iter().flatten().any(|run| run.offset == offset)
+        let runs = self.inner().group_index.with_state(group, |state| state.runs_between(index, index + 1));
+        !runs.iter().flatten().any(|run| run.offset == offset)
     }
 
     /// Starts a background trim if one is due and none is running.
-    pub(crate) fn tidy_later(self: &Arc<Self>) {
+    pub(crate) fn schedule_trim(self: &Arc<Self>) {
         {
             let mut inner = self.inner();
             let is_due =
-                inner.book.next.since(inner.tidied) >= inner.book.tidiness.every || inner.book.has_released_enough();
-            if inner.is_tidying || !(is_due || self.log.earliest() > inner.expected_start) {
+                inner.group_index.next.since(inner.end_at_last_trim) >= inner.group_index.thresholds.every || inner.group_index.has_released_enough();
+            if inner.is_trimming || !(is_due || self.log.earliest() > inner.expected_start) {
                 return;
             }
-            (inner.is_tidying, inner.book.released) = (true, (0, 0));
+            (inner.is_trimming, inner.group_index.released) = (true, (0, 0));
         }
         let shared = self.clone();
         // The task runs detached.
         drop(C::AsyncRuntime::spawn(async move {
-            if let Err(error) = shared.tidy().await {
+            if let Err(error) = shared.trim().await {
                 tracing::warn!(log = %shared.log.id(), %error, "cannot trim the Raft log; will retry after a later purge");
             }
             let mut inner = shared.inner();
-            (inner.is_tidying, inner.tidied) = (false, inner.book.next);
+            (inner.is_trimming, inner.end_at_last_trim) = (false, inner.group_index.next);
             // A purge during this trim may be the last one.
-            if inner.book.has_released_enough() {
+            if inner.group_index.has_released_enough() {
                 drop(inner);
-                shared.tidy_later();
+                shared.schedule_trim();
             }
         }));
     }
 
     /// Trims the records that no group needs, after rewriting idle groups that hold back too many of them.
-    async fn tidy(self: &Arc<Self>) -> io::Result<()> {
+    async fn trim(self: &Arc<Self>) -> io::Result<()> {
         // A rewrite moves a group to the end of the log, so each needs at most one.
-        let most = self.inner().book.groups().len();
-        let needed_bytes = self.inner().book.needed_bytes();
-        for _ in 0..most {
+        let group_count = self.inner().group_index.groups().len();
+        let needed_bytes = self.inner().group_index.needed_bytes();
+        for _ in 0..group_count {
             // Votes that something else has trimmed are still in memory, and rewriting the group restores them.
-            let trimmed = self.inner().book.group_before(self.log.earliest());
-            let by_count = trimmed.or_else(|| self.inner().book.in_the_way());
-            let Some(group) = by_count.or_else(|| self.inner().book.holds_back_bytes(needed_bytes)) else { break };
-            if let Err(error) = self.move_on(group).await {
+            let trimmed = self.inner().group_index.group_before(self.log.earliest());
+            let by_count = trimmed.or_else(|| self.inner().group_index.holds_back_records());
+            let Some(group) = by_count.or_else(|| self.inner().group_index.holds_back_bytes(needed_bytes)) else { break };
+            if let Err(error) = self.rewrite_group(group).await {
                 tracing::warn!(log = %self.log.id(), group, %error, "cannot rewrite a Raft group");
                 break;
             }
         }
-        let start = self.inner().book.start();
+        let start = self.inner().group_index.start();
         // The index includes pending writes. They must be durable before the records that they replace are trimmed.
         self.note(TrimMarker::at(start).0, Note::Witness).await?;
         self.inner().expected_start = start;
-        self.inner().book.sizes.trim(start);
+        self.inner().group_index.sizes.trim(start);
         loop {
             match self.log.trim(start).await {
-                Err(VerbError::Overloaded { .. }) => C::AsyncRuntime::sleep(ROOM_WAIT).await,
+                Err(VerbError::Overloaded { .. }) => C::AsyncRuntime::sleep(OVERLOAD_BACKOFF).await,
                 Err(error) => return Err(other(error)),
                 Ok(_) => return self.pin.as_ref().map_or(Ok(()), LogPin::advance),
             }
@@ -436,38 +436,38 @@ impl<C: RaftTypeConfig> Shared<C> {
     }
 
     /// Rewrites a group's entries and metadata at the end of the log, skipping whatever changes meanwhile.
-    async fn move_on(self: &Arc<Self>, group: u64) -> io::Result<()> {
-        let (mut from, end) = (0, self.inner().book.of(group).last().map_or(0, |last| last.index + 1));
+    async fn rewrite_group(self: &Arc<Self>, group: u64) -> io::Result<()> {
+        let (mut from, end) = (0, self.inner().group_index.state_of(group).last().map_or(0, |last| last.index + 1));
         while from < end {
-            let was = self.inner().book.of(group);
+            let was = self.inner().group_index.state_of(group);
             let entries = self.read(group, (from, end), READ_BYTES).await?;
             let Some((last, _)) = entries.last() else { break };
             from = last.index + 1;
-            for laid in self.lay_stored(group, &entries).await? {
-                let Some((first, end)) = laid.indexes() else { continue };
-                let places = was.places(first, end);
+            for prepared in self.prepare_stored(group, &entries).await? {
+                let Some((first, end)) = prepared.indexes() else { continue };
+                let runs = was.runs_between(first, end);
                 let is_there =
-                    |book: &Book<C::NodeId>| book.look(group, |now| now.places(first, end) == places).unwrap_or(false);
-                self.write_entries(group, laid, is_there, None).await?;
+                    |group_index: &GroupIndex<C::NodeId>| group_index.with_state(group, |now| now.runs_between(first, end) == runs).unwrap_or(false);
+                self.write_entries(group, prepared, is_there, None).await?;
             }
         }
-        let state = self.inner().book.of(group);
-        let is_same = |book: &Book<C::NodeId>| {
-            let noted = |now: &State<C::NodeId>| {
+        let state = self.inner().group_index.state_of(group);
+        let is_same = |group_index: &GroupIndex<C::NodeId>| {
+            let noted = |now: &GroupState<C::NodeId>| {
                 (&now.vote, &now.committed, &now.purged) == (&state.vote, &state.committed, &state.purged)
             };
-            book.look(group, noted).unwrap_or(false)
+            group_index.with_state(group, noted).unwrap_or(false)
         };
         self.submit_note(group, state.summary(state.purged.clone()), Level::Durable, is_same).await
     }
 }
 
 /// Reads from the log, waiting while the store is overloaded or being reopened.
-async fn read_when_room<C: RaftTypeConfig>(log: &Log, from: Offset, bytes: usize) -> ReadAnswer {
+async fn read_with_retry<C: RaftTypeConfig>(log: &Log, from: Offset, bytes: usize) -> ReadAnswer {
     let mut waited = Duration::ZERO;
     loop {
         match log.read(from, bytes).await {
-            Err(ReadError::Overloaded { .. }) => C::AsyncRuntime::sleep(ROOM_WAIT).await,
+            Err(ReadError::Overloaded { .. }) => C::AsyncRuntime::sleep(OVERLOAD_BACKOFF).await,
             Err(ReadError::ShardGone) if log.is_supervised() && waited < REOPENING_MAX => {
                 waited += REOPENING_POLL;
                 C::AsyncRuntime::sleep(REOPENING_POLL).await
@@ -477,13 +477,13 @@ async fn read_when_room<C: RaftTypeConfig>(log: &Log, from: Offset, bytes: usize
     }
 }
 
-impl<N: NodeId> Laid<N> {
+impl<N: NodeId> PreparedBatch<N> {
     /// The half-open range of its entries' indexes.
     fn indexes(&self) -> Option<(u64, u64)> {
-        let index = |said: &Said<N>| match said {
-            Said::Entry(id) => Some(id.index),
-            Said::Note(_) => None,
+        let index = |contents: &RecordContents<N>| match contents {
+            RecordContents::Entry(id) => Some(id.index),
+            RecordContents::Note(_) => None,
         };
-        Some((self.said.first().and_then(index)?, self.said.last().and_then(index)? + 1))
+        Some((self.contents.first().and_then(index)?, self.contents.last().and_then(index)? + 1))
     }
 }

@@ -32,7 +32,7 @@ type Parts = (u64, Vec<u8>, Vec<u8>);
 pub struct Snapshots {
     directory: PathBuf,
     /// Serializes writes, since a node may build one snapshot while it receives another.
-    keeping: Arc<Mutex<()>>,
+    write_lock: Arc<Mutex<()>>,
 }
 
 impl Snapshots {
@@ -48,7 +48,7 @@ impl Snapshots {
             let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
             File::open(parent)?.sync_all()?;
         }
-        Ok(Snapshots { directory: directory.to_owned(), keeping: Arc::default() })
+        Ok(Snapshots { directory: directory.to_owned(), write_lock: Arc::default() })
     }
 
     /// Atomically replaces the stored snapshot, unless that has a higher `index`. Blocks until it is durable.
@@ -56,7 +56,7 @@ impl Snapshots {
     /// # Errors
     /// Any file system error. A partial write never replaces the previous snapshot.
     pub fn keep(&self, index: u64, meta: &impl Serialize, data: &[u8]) -> io::Result<()> {
-        let _turn = self.keeping.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
         // A corrupt snapshot is always replaced.
         if self.parts().is_ok_and(|last| last.is_some_and(|(last, ..)| last > index)) {
             return Ok(());
@@ -81,7 +81,7 @@ impl Snapshots {
     /// A file system error or a [`SnapshotError`].
     pub fn last<M: DeserializeOwned>(&self) -> io::Result<Option<(M, Vec<u8>)>> {
         let Some((_, meta, data)) = self.parts()? else { return Ok(None) };
-        let meta = rmp_serde::from_slice(&meta).map_err(|error| self.broken(error.to_string()))?;
+        let meta = rmp_serde::from_slice(&meta).map_err(|error| self.corrupt(error.to_string()))?;
         Ok(Some((meta, data)))
     }
 
@@ -92,19 +92,19 @@ impl Snapshots {
             bytes => bytes?,
         };
         let parts = bytes.split_at_checked(HEADER_BYTES).filter(|(header, _)| header.starts_with(&MAGIC));
-        let (header, rest) = parts.ok_or_else(|| self.broken("invalid header"))?;
+        let (header, rest) = parts.ok_or_else(|| self.corrupt("invalid header"))?;
         let number = |at: usize, length: usize| {
             header[at..at + length].iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
         };
         if u64::from(crc32c::crc32c(&bytes[CHECKED_FROM..])) != number(8, 4) {
-            return Err(self.broken("checksum mismatch"));
+            return Err(self.corrupt("checksum mismatch"));
         }
         let (meta, data) =
-            rest.split_at_checked(number(CHECKED_FROM, 4) as usize).ok_or_else(|| self.broken("truncated"))?;
+            rest.split_at_checked(number(CHECKED_FROM, 4) as usize).ok_or_else(|| self.corrupt("truncated"))?;
         Ok(Some((number(16, 8), meta.to_vec(), data.to_vec())))
     }
 
-    fn broken(&self, reason: impl Into<String>) -> io::Error {
+    fn corrupt(&self, reason: impl Into<String>) -> io::Error {
         io::Error::other(SnapshotError { path: self.file(), reason: reason.into() })
     }
 
@@ -118,9 +118,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_snapshot_is_whole_or_not_one() {
-        let place = tempfile::tempdir().expect("a directory");
-        let snapshots = Snapshots::open(&place.path().join("of-a-group")).expect("a directory");
+    fn the_latest_snapshot_is_kept_and_corruption_is_detected() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let snapshots = Snapshots::open(&dir.path().join("of-a-group")).expect("a directory");
         assert!(snapshots.last::<String>().expect("read").is_none());
         snapshots.keep(1, &"first", b"1").expect("kept");
         snapshots.keep(9, &"second", &[7; 100_000]).expect("kept");

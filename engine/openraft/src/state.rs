@@ -1,6 +1,6 @@
 //! The in-memory state of one group, which is its latest metadata and the offsets of its entries. It does no I/O.
 
-use crate::note::{Note, Said};
+use crate::note::{Note, RecordContents};
 use openraft::{CommittedLeaderId, LogId, NodeId, Vote};
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -41,7 +41,7 @@ impl<N: NodeId> Run<N> {
 
 /// The state of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct State<N: NodeId> {
+pub(crate) struct GroupState<N: NodeId> {
     pub(crate) vote: Option<Vote<N>>,
     pub(crate) committed: Option<LogId<N>>,
     /// The last purged entry.
@@ -59,10 +59,10 @@ struct Span {
     count: u64,
 }
 
-impl<N: NodeId> State<N> {
+impl<N: NodeId> GroupState<N> {
     /// The state of a new group whose first record is at `since`.
-    pub(crate) fn new(since: Offset) -> State<N> {
-        State { vote: None, committed: None, purged: None, runs: VecDeque::new(), since, span: Cell::default() }
+    pub(crate) fn new(since: Offset) -> GroupState<N> {
+        GroupState { vote: None, committed: None, purged: None, runs: VecDeque::new(), since, span: Cell::default() }
     }
 
     /// The last entry, or else the last purged one.
@@ -71,18 +71,18 @@ impl<N: NodeId> State<N> {
     }
 
     /// Applies the record at `offset`.
-    pub(crate) fn hear(&mut self, offset: Offset, said: Said<N>) {
-        match said {
-            Said::Entry(id) => self.append(offset, id),
-            Said::Note(Note::Vote(vote)) => self.vote = Some(vote),
-            Said::Note(Note::Committed(committed)) => self.committed = committed,
-            Said::Note(Note::Truncated(from)) => self.keep(0, from),
-            Said::Note(Note::Summary { purged, vote, committed }) => {
+    pub(crate) fn apply(&mut self, offset: Offset, contents: RecordContents<N>) {
+        match contents {
+            RecordContents::Entry(id) => self.append(offset, id),
+            RecordContents::Note(Note::Vote(vote)) => self.vote = Some(vote),
+            RecordContents::Note(Note::Committed(committed)) => self.committed = committed,
+            RecordContents::Note(Note::Truncated(from)) => self.keep(0, from),
+            RecordContents::Note(Note::Summary { purged, vote, committed }) => {
                 self.keep(purged.as_ref().map_or(0, |purged| purged.index + 1), u64::MAX);
                 (self.purged, self.vote, self.committed, self.since) = (purged, vote, committed, offset);
             }
             // The index of all groups handles these.
-            Said::Note(Note::Deleted | Note::Witness) => {}
+            RecordContents::Note(Note::Deleted | Note::Witness) => {}
         }
     }
 
@@ -120,8 +120,8 @@ impl<N: NodeId> State<N> {
         self.span.take();
         while self.runs.pop_front_if(|run| run.end() <= from).is_some() {}
         while self.runs.pop_back_if(|run| run.index >= to).is_some() {}
-        for place in [0, self.runs.len().saturating_sub(1)] {
-            if let Some(run) = self.runs.get_mut(place)
+        for end_run in [0, self.runs.len().saturating_sub(1)] {
+            if let Some(run) = self.runs.get_mut(end_run)
                 && let Some(part) = run.part(from, to)
             {
                 *run = part;
@@ -130,18 +130,18 @@ impl<N: NodeId> State<N> {
     }
 
     /// The locations of the existing entries with indexes in `from..to`.
-    pub(crate) fn places(&self, from: u64, to: u64) -> Vec<Run<N>> {
+    pub(crate) fn runs_between(&self, from: u64, to: u64) -> Vec<Run<N>> {
         let first = self.runs.partition_point(|run| run.end() <= from);
         let those = self.runs.range(first..).take_while(|run| run.index < to);
         those.filter_map(|run| run.part(from, to)).collect()
     }
 
     fn span(&self) -> Span {
-        let look = || Span {
+        let compute = || Span {
             start: self.runs.iter().map(|run| run.offset).min().unwrap_or(Offset(u64::MAX)),
             count: self.runs.iter().map(|run| run.count).sum(),
         };
-        let span = self.span.get().unwrap_or_else(look);
+        let span = self.span.get().unwrap_or_else(compute);
         self.span.set(Some(span));
         span
     }

@@ -2,7 +2,7 @@
 
 use crate::Remote;
 use crate::directory::{Directory, version_of};
-use crate::errors::{explain, place};
+use crate::errors::{explain, location};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use object_store::path::Path;
@@ -25,7 +25,7 @@ const DEADLINE_FACTOR_MAX: u32 = 16;
 pub struct Target {
     pub store: Arc<dyn ObjectStore>,
     /// Like `store`, without a deadline for each attempt.
-    pub patient_store: Arc<dyn ObjectStore>,
+    pub upload_store: Arc<dyn ObjectStore>,
     /// For `file://`.
     pub directory: Option<Arc<Directory>>,
     pub endpoint: Option<String>,
@@ -105,7 +105,7 @@ impl Client {
         let mut task = AbortOnDrop(self.runtime.spawn(async move { tokio::time::timeout(timeout, work).await }));
         async move {
             let unavailable =
-                |why| RemoteError::new(RemoteErrorKind::Unavailable, format!("{}: {why}", place(&url, &target)));
+                |why| RemoteError::new(RemoteErrorKind::Unavailable, format!("{}: {why}", location(&url, &target)));
             // A caller that blocks inside a tokio task would use up that task's budget, and never be woken.
             match tokio::task::unconstrained(&mut task.0).await {
                 Ok(Ok(result)) => result.map_err(|error| explain(&url, &target, &error)),
@@ -132,7 +132,7 @@ async fn put(target: Arc<Target>, path: Path, bytes: Bytes, condition: Condition
         Condition::Version(tag) => PutMode::Update(UpdateVersion { e_tag: Some(tag), version: None }),
         condition => return Err(Error::NotSupported { source: format!("{condition:?}").into() }),
     };
-    let store = if bytes.len() < LARGE_BYTES { &target.store } else { &target.patient_store };
+    let store = if bytes.len() < LARGE_BYTES { &target.store } else { &target.upload_store };
     store.put_opts(&path, bytes.into(), mode.into()).await.map(drop)
 }
 

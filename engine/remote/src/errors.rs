@@ -45,9 +45,9 @@ pub fn explain(url: &str, target: &Target, error: &Error) -> RemoteError {
         _ if text.contains("AWS_REGION") || text.contains("redirect") => (Invalid, "check AWS_REGION"),
         _ => (Unavailable, "the request failed"),
     };
-    RemoteError::new(kind, format!("{}: {advice} ({cause})", place(url, target)))
+    RemoteError::new(kind, format!("{}: {advice} ({cause})", location(url, target)))
 }
 
-pub fn place(url: &str, target: &Target) -> String {
+pub fn location(url: &str, target: &Target) -> String {
     target.endpoint.as_ref().map_or(url.to_owned(), |endpoint| format!("{url} at {endpoint}"))
 }

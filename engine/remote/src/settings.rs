@@ -112,7 +112,7 @@ impl Remote {
             _ if url.len() > URL_BYTES_MAX || url.contains(char::is_control) => {
                 Err("it is too long or has control characters".to_owned())
             }
-            Some(("s3", place)) => self.s3(place),
+            Some(("s3", location)) => self.s3(location),
             Some(("file", path)) if path.starts_with('/') => directory(path),
             _ => Err("use s3://BUCKET/PREFIX or file:///PATH".to_owned()),
         };
@@ -145,13 +145,13 @@ impl Remote {
         Ok(builder)
     }
 
-    fn s3(&self, place: &str) -> Result<Target, String> {
-        if place.contains(['@', '?']) {
+    fn s3(&self, location: &str) -> Result<Target, String> {
+        if location.contains(['@', '?']) {
             return Err(
                 "it must not hold credentials or options; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned()
             );
         }
-        let (name, prefix) = place.split_once('/').unwrap_or((place, ""));
+        let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
         if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)) {
             return Err(format!("{name:?} is not a bucket name; a server's address goes in remote.endpoint"));
         }
@@ -205,8 +205,8 @@ impl Remote {
                 .map_err(|error| with_root_cause(&error))
         };
         let secrets = keys.into_iter().skip(1).flatten().collect();
-        let patient_store = build(Duration::from_secs(86_400))?;
-        Ok(Target { store: build(self.timeout / 2)?, patient_store, directory: None, endpoint, secrets })
+        let upload_store = build(Duration::from_secs(86_400))?;
+        Ok(Target { store: build(self.timeout / 2)?, upload_store, directory: None, endpoint, secrets })
     }
 }
 
@@ -242,7 +242,7 @@ fn directory(path: &str) -> Result<Target, String> {
     let store = LocalFileSystem::new_with_prefix(path).map_err(|error| error.to_string())?;
     let store = Arc::new(store.with_fsync(true).with_automatic_cleanup(true));
     Ok(Target {
-        patient_store: store.clone(),
+        upload_store: store.clone(),
         store,
         directory: Some(Arc::new(Directory::new(path.into()))),
         endpoint: None,

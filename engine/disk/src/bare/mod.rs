@@ -14,7 +14,7 @@ mod threads;
 mod transfer;
 
 use crate::buffer::{BLOCK, Buffer, Pool};
-use crate::error::{DiskError, Verb};
+use crate::error::{DiskError, OperationKind};
 use crate::host::Backend;
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
@@ -55,7 +55,7 @@ pub struct Tally {
 
 /// A block of one of the files.
 #[derive(Clone, Copy)]
-struct Spot {
+struct BlockAddress {
     file: u32,
     position: u64,
 }
@@ -86,13 +86,13 @@ pub struct BareRing {
     shape: Shape,
     path: String,
     direct: bool,
-    flying: usize,
+    in_flight: usize,
     started: Vec<Instant>,
 }
 
 impl Drop for BareRing {
     fn drop(&mut self) {
-        if self.flying > 0 {
+        if self.in_flight > 0 {
             std::mem::forget(self.pool.clone()); // Invariant 1.
         }
     }
@@ -116,22 +116,22 @@ impl BareRing {
         // Use the largest write size that divides the length, so that no write extends the file.
         let piece = (FILL.block as u64).min(1 << length.trailing_zeros());
         let access = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL;
-        let mut fill = BareRing::over(paths, access, Shape { block: piece as usize, ..FILL })?;
+        let mut fill = BareRing::open_with(paths, access, Shape { block: piece as usize, ..FILL })?;
         let at = |file: usize, verb| move |errno| DiskError::new(verb, paths[file].display().to_string(), errno);
         for file in 0..paths.len() {
             match rustix::fs::fallocate(&fill.files[file], FallocateFlags::empty(), 0, length) {
                 Err(Errno::OPNOTSUPP) => {} // The writes allocate it.
-                allocated => allocated.map_err(at(file, Verb::Allocate))?,
+                allocated => allocated.map_err(at(file, OperationKind::Allocate))?,
             }
-            let spots = (0..length).step_by(piece as usize).map(|position| Spot { file: file as u32, position });
-            fill.turn(Kind::Write { durable: false }, Wake::First, spots, |_| {})?;
+            let addresses = (0..length).step_by(piece as usize).map(|position| BlockAddress { file: file as u32, position });
+            fill.run(Kind::Write { durable: false }, Wake::First, addresses, |_| {})?;
         }
         // Without it, the first durable write would pay for everything that was written here.
         for (file, written) in fill.files.iter().enumerate() {
-            rustix::fs::fsync(written).map_err(at(file, Verb::Sync))?;
+            rustix::fs::fsync(written).map_err(at(file, OperationKind::Sync))?;
         }
         drop(fill);
-        BareRing::over(paths, OFlags::RDWR, shape)
+        BareRing::open_with(paths, OFlags::RDWR, shape)
     }
 
     /// Opens a fully written file for reading and writing.
@@ -139,7 +139,7 @@ impl BareRing {
     /// # Errors
     /// Any I/O error.
     pub fn reopen(path: &Path, shape: Shape) -> Result<BareRing, DiskError> {
-        BareRing::over(&[path.to_owned()], OFlags::RDWR, shape)
+        BareRing::open_with(&[path.to_owned()], OFlags::RDWR, shape)
     }
 
     /// Opens a file for reading, with direct I/O where supported.
@@ -147,7 +147,7 @@ impl BareRing {
     /// # Errors
     /// Any I/O error.
     pub fn open(path: &Path, shape: Shape) -> Result<BareRing, DiskError> {
-        BareRing::over(&[path.to_owned()], OFlags::RDONLY, shape)
+        BareRing::open_with(&[path.to_owned()], OFlags::RDONLY, shape)
     }
 
     /// Whether the files use direct I/O.
@@ -181,7 +181,7 @@ impl BareRing {
         positions: impl Iterator<Item = u64>,
         seen: impl FnMut(Duration),
     ) -> Result<Tally, DiskError> {
-        self.turn(Kind::Write { durable: true }, Wake::First, of_one_file(positions), seen)
+        self.run(Kind::Write { durable: true }, Wake::First, of_one_file(positions), seen)
     }
 
     /// Writes the block at `position` in every file, up to the queue depth at once, with `RWF_DSYNC` if `durable`.
@@ -190,8 +190,8 @@ impl BareRing {
     /// As [`BareRing::write_loop`].
     pub fn write_round(&mut self, position: u64, durable: bool) -> Result<Tally, DiskError> {
         let files = self.files.len() as u32;
-        let spots = (0..files).map(|file| Spot { file, position });
-        self.turn(Kind::Write { durable }, Wake::All, spots, |_| {})
+        let addresses = (0..files).map(|file| BlockAddress { file, position });
+        self.run(Kind::Write { durable }, Wake::All, addresses, |_| {})
     }
 
     /// Like [`BareRing::write_loop`], but reads.
@@ -203,7 +203,7 @@ impl BareRing {
         positions: impl Iterator<Item = u64>,
         seen: impl FnMut(Duration),
     ) -> Result<Tally, DiskError> {
-        self.turn(Kind::Read, Wake::First, of_one_file(positions), seen)
+        self.run(Kind::Read, Wake::First, of_one_file(positions), seen)
     }
 
     /// Like [`BareRing::read_loop`], but also passes each block to `inspect`, whose time counts as latency.
@@ -216,14 +216,14 @@ impl BareRing {
         inspect: impl FnMut(&[u8]),
         seen: impl FnMut(Duration),
     ) -> Result<Tally, DiskError> {
-        self.turn_inspecting(Kind::Read, Wake::First, of_one_file(positions), inspect, seen)
+        self.run_inspecting(Kind::Read, Wake::First, of_one_file(positions), inspect, seen)
     }
 
-    fn over(paths: &[PathBuf], access: OFlags, shape: Shape) -> Result<BareRing, DiskError> {
+    fn open_with(paths: &[PathBuf], access: OFlags, shape: Shape) -> Result<BareRing, DiskError> {
         assert!(shape.depth > 0 && shape.block > 0 && shape.block.is_multiple_of(BLOCK), "{shape:?} moves no blocks");
         assert!(!paths.is_empty(), "a ring over no file");
         let name = paths[0].display().to_string();
-        let setup = |error: std::io::Error| DiskError::new(Verb::Setup, name.clone(), errno_of(&error));
+        let setup = |error: std::io::Error| DiskError::new(OperationKind::Setup, name.clone(), errno_of(&error));
         let (mut files, mut direct) = (Vec::with_capacity(paths.len()), true);
         for path in paths {
             let (file, is_direct) = open_file(path, access)?;
@@ -235,7 +235,7 @@ impl BareRing {
         let mut buffer = pool.take(bytes).expect("a new pool has room for all of it");
         fill_with_noise(&mut buffer);
         let files: Arc<[OwnedFd]> = files.into();
-        let refused = |errno| DiskError::new(Verb::Setup, name.clone(), errno);
+        let refused = |errno| DiskError::new(OperationKind::Setup, name.clone(), errno);
         let backend = Backend::Auto.unless_overruled().map_err(|_| refused(Errno::INVAL))?;
         // SAFETY: invariant 1.
         let ring = (backend != Backend::Posix).then(|| unsafe { Ring::new(shape.depth, &files, &mut buffer) });
@@ -248,48 +248,48 @@ impl BareRing {
         };
         let memory = buffer.as_mut_ptr();
         let started = vec![Instant::now(); shape.depth];
-        Ok(BareRing { queue, files, pool, _buffer: buffer, memory, shape, path: name, direct, flying: 0, started })
+        Ok(BareRing { queue, files, pool, _buffer: buffer, memory, shape, path: name, direct, in_flight: 0, started })
     }
 
-    fn turn(
+    fn run(
         &mut self,
         kind: Kind,
         wake: Wake,
-        spots: impl Iterator<Item = Spot>,
+        addresses: impl Iterator<Item = BlockAddress>,
         seen: impl FnMut(Duration),
     ) -> Result<Tally, DiskError> {
-        self.turn_inspecting(kind, wake, spots, |_| {}, seen)
+        self.run_inspecting(kind, wake, addresses, |_| {}, seen)
     }
 
-    fn turn_inspecting(
+    fn run_inspecting(
         &mut self,
         kind: Kind,
         wake: Wake,
-        mut spots: impl Iterator<Item = Spot>,
+        mut addresses: impl Iterator<Item = BlockAddress>,
         mut inspect: impl FnMut(&[u8]),
         mut seen: impl FnMut(Duration),
     ) -> Result<Tally, DiskError> {
-        assert_eq!(self.flying, 0, "a loop that panicked left transfers in flight");
+        assert_eq!(self.in_flight, 0, "a loop that panicked left transfers in flight");
         let mut tally = Tally::default();
         let mut failed = None;
         for slot in 0..self.shape.depth {
-            let Some(spot) = spots.next() else { break };
-            self.start(kind, slot, spot);
+            let Some(address) = addresses.next() else { break };
+            self.start(kind, slot, address);
         }
-        while self.flying > 0 {
+        while self.in_flight > 0 {
             let awaited = match wake {
                 Wake::First => 1,
-                Wake::All => self.flying,
+                Wake::All => self.in_flight,
             };
             match &mut self.queue {
                 Queue::Ring(ring) => {
                     tally.enters += 1;
-                    ring.wait(awaited).map_err(|errno| DiskError::new(Verb::Turn, self.path.as_str(), errno))?;
+                    ring.wait(awaited).map_err(|errno| DiskError::new(OperationKind::Turn, self.path.as_str(), errno))?;
                 }
                 Queue::Threads(threads) => threads.wait(awaited),
             }
             while let Some(Completion { slot, result }) = self.completed() {
-                self.flying -= 1;
+                self.in_flight -= 1;
                 tally.transfers += 1;
                 // SAFETY: invariant 2: the slot's transfer is complete, and the next has not started.
                 inspect(unsafe { std::slice::from_raw_parts(self.memory_of(slot), self.shape.block) });
@@ -298,9 +298,9 @@ impl BareRing {
                     failed.get_or_insert(DiskError::new(kind.verb(), self.path.as_str(), errno_in(result)));
                 }
                 if failed.is_none()
-                    && let Some(spot) = spots.next()
+                    && let Some(address) = addresses.next()
                 {
-                    self.start(kind, slot, spot);
+                    self.start(kind, slot, address);
                 }
             }
         }
@@ -318,7 +318,7 @@ impl BareRing {
         self.memory.wrapping_add(slot * self.shape.block)
     }
 
-    fn start(&mut self, kind: Kind, slot: usize, Spot { file, position }: Spot) {
+    fn start(&mut self, kind: Kind, slot: usize, BlockAddress { file, position }: BlockAddress) {
         let transfer = Transfer { kind, slot, file, position, memory: self.memory_of(slot), length: self.shape.block };
         self.started[slot] = Instant::now();
         // SAFETY: invariants 1 and 2: the slot's memory outlives the transfer, and no other operation has it.
@@ -328,7 +328,7 @@ impl BareRing {
                 Queue::Threads(threads) => threads.start(transfer),
             }
         }
-        self.flying += 1;
+        self.in_flight += 1;
     }
 }
 
@@ -337,8 +337,8 @@ fn allows_fallback(errno: Errno) -> bool {
     matches!(errno, Errno::PERM | Errno::ACCESS | Errno::NOSYS | Errno::NOMEM)
 }
 
-fn of_one_file(positions: impl Iterator<Item = u64>) -> impl Iterator<Item = Spot> {
-    positions.map(|position| Spot { file: 0, position })
+fn of_one_file(positions: impl Iterator<Item = u64>) -> impl Iterator<Item = BlockAddress> {
+    positions.map(|position| BlockAddress { file: 0, position })
 }
 
 /// Opens a file for direct I/O, or buffered if the file system rejects that.
@@ -351,7 +351,7 @@ fn open_file(path: &Path, access: OFlags) -> Result<(OwnedFd, bool), DiskError> 
         Err(Errno::INVAL) => rustix::fs::open(path, access - OFlags::EXCL, mode).map(|file| (file, false)),
         Err(errno) => Err(errno),
     };
-    opened.map_err(|errno| DiskError::new(Verb::Open, path.display().to_string(), errno))
+    opened.map_err(|errno| DiskError::new(OperationKind::Open, path.display().to_string(), errno))
 }
 
 /// Fills `bytes` from a fixed seed with data that no drive or hypervisor can compress or deduplicate.
@@ -371,7 +371,7 @@ mod tests {
     const SHAPE: Shape = Shape { block: 2 * BLOCK, depth: 2 };
 
     #[test]
-    fn every_position_is_moved_once_and_seen_once() {
+    fn every_position_is_transferred_and_timed_once() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("file");
         let mut ring = BareRing::create(&path, 3 << 20, SHAPE).expect("a ring");
@@ -412,12 +412,12 @@ mod tests {
     }
 
     #[test]
-    fn a_short_transfer_is_an_error_and_the_ring_serves_on() {
+    fn a_short_transfer_fails_and_the_ring_stays_usable() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("file");
         let mut ring = BareRing::create(&path, 1 << 20, SHAPE).expect("a ring");
         let error = ring.read_loop([0, 1 << 20, 8192].into_iter(), |_| {}).expect_err("a read past the end");
-        assert_eq!((error.verb, error.errno), (Verb::Read, Errno::IO));
+        assert_eq!((error.verb, error.errno), (OperationKind::Read, Errno::IO));
         assert_eq!(ring.read_loop([0, 8192].into_iter(), |_| {}).expect("reads").transfers, 2);
     }
 
@@ -430,10 +430,10 @@ mod tests {
             let ring = BareRing::create(&path, 1 << 20, Shape { depth, ..SHAPE }).expect("a baseline");
             assert_eq!((ring.backend(), ring.has_registered_buffer()), (Backend::Posix, false));
         }
-        every_position_is_moved_once_and_seen_once();
+        every_position_is_transferred_and_timed_once();
         inspection_sees_the_bytes_that_were_read();
         a_round_writes_the_same_block_of_every_file();
-        a_short_transfer_is_an_error_and_the_ring_serves_on();
+        a_short_transfer_fails_and_the_ring_stays_usable();
     }
 
     #[test]
@@ -455,7 +455,7 @@ mod tests {
         let path = directory.path().join("file");
         std::fs::write(&path, "precious").expect("a file");
         let error = BareRing::create(&path, 1 << 20, SHAPE).err().expect("a refusal");
-        assert_eq!((error.verb, error.errno), (Verb::Open, Errno::EXIST));
+        assert_eq!((error.verb, error.errno), (OperationKind::Open, Errno::EXIST));
         assert_eq!(std::fs::read(&path).expect("the file"), b"precious");
     }
 }

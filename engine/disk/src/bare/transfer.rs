@@ -1,6 +1,6 @@
 //! The requests and completions common to both baseline backends.
 
-use crate::error::Verb;
+use crate::error::OperationKind;
 use crate::host::flush::DURABLE_WRITE;
 use rustix::io::ReadWriteFlags;
 
@@ -11,10 +11,10 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    pub(super) fn verb(self) -> Verb {
+    pub(super) fn verb(self) -> OperationKind {
         match self {
-            Kind::Read => Verb::Read,
-            Kind::Write { durable } => Verb::of_write(durable),
+            Kind::Read => OperationKind::Read,
+            Kind::Write { durable } => OperationKind::of_write(durable),
         }
     }
 

@@ -28,11 +28,11 @@ impl Backend {
     /// # Errors
     /// [`SetupError::UnknownBackend`].
     pub fn unless_overruled(self) -> Result<Backend, SetupError> {
-        self.overruled_by(std::env::var_os(BACKEND_VARIABLE).map(|value| value.to_string_lossy().into_owned()))
+        self.overridden_by(std::env::var_os(BACKEND_VARIABLE).map(|value| value.to_string_lossy().into_owned()))
     }
 
-    fn overruled_by(self, said: Option<String>) -> Result<Backend, SetupError> {
-        let Some(value) = said.filter(|value| !value.is_empty()) else { return Ok(self) };
+    fn overridden_by(self, setting: Option<String>) -> Result<Backend, SetupError> {
+        let Some(value) = setting.filter(|value| !value.is_empty()) else { return Ok(self) };
         let named = Backend::ALL.into_iter().find(|backend| backend.to_string() == value);
         named.ok_or(SetupError::UnknownBackend { value })
     }
@@ -53,14 +53,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ur_13_the_environment_overrules_the_configuration_and_nonsense_is_refused() {
+    fn ur_13_the_environment_overrides_the_backend_and_is_validated() {
         for configured in Backend::ALL {
-            assert_eq!(configured.overruled_by(None), Ok(configured));
-            assert_eq!(configured.overruled_by(Some(String::new())), Ok(configured));
-            for said in Backend::ALL {
-                assert_eq!(configured.overruled_by(Some(said.to_string())), Ok(said));
+            assert_eq!(configured.overridden_by(None), Ok(configured));
+            assert_eq!(configured.overridden_by(Some(String::new())), Ok(configured));
+            for setting in Backend::ALL {
+                assert_eq!(configured.overridden_by(Some(setting.to_string())), Ok(setting));
             }
-            let refused = configured.overruled_by(Some("Posix".into())).expect_err("it is written otherwise");
+            let refused = configured.overridden_by(Some("Posix".into())).expect_err("it is written otherwise");
             assert_eq!(refused, SetupError::UnknownBackend { value: "Posix".into() });
             assert!(refused.to_string().contains("STRANDLINE_BACKEND"), "{refused}");
         }

@@ -8,7 +8,7 @@ use crate::buffer::Pool;
 use crate::capabilities::Capabilities;
 use crate::disk::{Access, Operation, Success};
 use crate::doorbell::Doorbell;
-use crate::error::{DiskError, Verb};
+use crate::error::{DiskError, OperationKind};
 use crate::handle::{Directory, File, Handles};
 use crate::host_clock::HostClock;
 use crate::slot::{InFlight, Slots, Token};
@@ -68,7 +68,7 @@ impl Base {
         clock: HostClock,
         insert: impl FnOnce(OwnedFd) -> u32,
     ) -> Result<Base, DiskError> {
-        let failed = |errno| DiskError::new(Verb::Setup, lock.path().to_string_lossy(), errno);
+        let failed = |errno| DiskError::new(OperationKind::Setup, lock.path().to_string_lossy(), errno);
         let handles = Handles::default();
         let root = rustix::io::fcntl_dupfd_cloexec(lock.directory(), 0).map_err(failed)?;
         let root = Directory::new(insert(root), ".".into(), &handles);
@@ -139,15 +139,15 @@ impl Base {
     }
 
     /// Records the result of a turn. After the first failure, no operation completes.
-    pub(crate) fn turned(&self, turned: Result<(), Errno>) -> Result<(), DiskError> {
-        turned.map_err(|errno| {
+    pub(crate) fn finish_turn(&self, result: Result<(), Errno>) -> Result<(), DiskError> {
+        result.map_err(|errno| {
             self.failed.set(Some(errno));
-            DiskError::new(Verb::Turn, self.lock.path().to_string_lossy(), errno)
+            DiskError::new(OperationKind::Turn, self.lock.path().to_string_lossy(), errno)
         })
     }
 
     /// Creates the handle for a completed open.
-    pub(crate) fn admit(&self, token: Token, opened: Opened) -> Success {
+    pub(crate) fn create_handle(&self, token: Token, opened: Opened) -> Success {
         let path = self.slots.with(token, |operation| operation.path());
         let path = path.unwrap_or_else(|| self.root.path().clone());
         match opened {
@@ -162,18 +162,18 @@ impl Base {
     /// Completes an operation. The caller must hold no borrow of the disk, since this wakes futures and drops handles.
     pub(crate) fn finish(&self, token: Token, result: Result<Success, Errno>) {
         if matches!(result, Ok(Success::Moved(bytes)) if bytes % BLOCK != 0) {
-            self.file_size.look_again();
+            self.file_size.refresh();
         }
         let result = result.map_err(|errno| {
             let about = self
                 .slots
-                .with(token, |operation| (operation.verb(), operation.path(), self.file_size.meant(operation, errno)));
-            let (verb, path, errno) = about.unwrap_or_else(|| (Verb::Turn, self.root.path().clone(), errno));
+                .with(token, |operation| (operation.verb(), operation.path(), self.file_size.translate_errno(operation, errno)));
+            let (verb, path, errno) = about.unwrap_or_else(|| (OperationKind::Turn, self.root.path().clone(), errno));
             let lacks_inodes = || {
                 rustix::fs::fstatvfs(self.lock.directory()).is_ok_and(|found| found.f_files > 0 && found.f_favail == 0)
             };
             if errno == Errno::NOSPC
-                && matches!(verb, Verb::Open | Verb::CreateDirectory | Verb::Link)
+                && matches!(verb, OperationKind::Open | OperationKind::CreateDirectory | OperationKind::Link)
                 && lacks_inodes()
             {
                 return DiskError::new(verb, format!("{path}{}", crate::error::NO_INODES), errno);
@@ -184,7 +184,7 @@ impl Base {
     }
 
     /// Logs that in-flight operations could not be drained. The caller then leaks their resources.
-    pub(crate) fn give_up_draining(&self, errno: Errno) {
+    pub(crate) fn log_failed_drain(&self, errno: Errno) {
         tracing::error!(
             in_flight = self.slots.flying(),
             %errno,

@@ -71,9 +71,9 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     #[test]
-    fn names_by_themselves_lead_nowhere_else_than_the_call_does() {
-        let place = tempfile::tempdir().expect("a directory");
-        let root = place.path();
+    fn the_fallback_resolves_paths_like_openat2() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let root = dir.path();
         std::fs::create_dir_all(root.join("in/deep")).expect("made");
         std::fs::write(root.join("in/deep/file"), "x").expect("written");
         symlink("deep", root.join("in/link")).expect("linked");

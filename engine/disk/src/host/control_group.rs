@@ -64,7 +64,7 @@ mod tests {
 ";
 
     #[test]
-    fn the_limits_of_a_group_and_of_all_above_it_are_looked_at() {
+    fn the_limits_of_a_cgroup_and_its_ancestors_are_read() {
         let files = limit_files("4:memory:/a/b\n1:cpu:/\n0::/c\n", &mounts::parse(MOUNTS));
         let expected = [
             "/sys/fs/cgroup/memory/a/b/memory.limit_in_bytes",
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn no_limit_is_no_limit() {
+    fn unlimited_values_parse_as_none() {
         assert_eq!(parse_limit("max\n"), None);
         assert_eq!(parse_limit("9223372036854771712\n"), None);
         assert_eq!(parse_limit("1048576\n"), Some(1 << 20));

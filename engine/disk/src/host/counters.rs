@@ -29,15 +29,15 @@ impl DiskCounters {
         self.completed.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn called(&self, calls: u64) {
+    pub(crate) fn add_enters(&self, calls: u64) {
         add(&self.enters, calls);
     }
 
-    pub(crate) fn submitted_more(&self, operations: u64) {
+    pub(crate) fn add_submitted(&self, operations: u64) {
         add(&self.submitted, operations);
     }
 
-    pub(crate) fn handled(&self, completions: u64) {
+    pub(crate) fn add_completed(&self, completions: u64) {
         add(&self.completed, completions);
     }
 }

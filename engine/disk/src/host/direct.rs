@@ -27,7 +27,7 @@ const RAMFS_MAGIC: u32 = 0x8584_58f6;
 
 /// The results of the probe.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Trial {
+pub(super) struct ProbeResults {
     pub direct: Direct,
     pub fallocate: Vec<String>,
     /// Unlike an empty list of modes, this is never due to a full disk.
@@ -38,21 +38,21 @@ pub(super) struct Trial {
 }
 
 /// Runs all probes in `root`.
-pub(super) fn run(root: BorrowedFd<'_>) -> Trial {
-    let mut trial = Trial { direct: buffered(Reported::default(), String::new()), ..Trial::default() };
+pub(super) fn run(root: BorrowedFd<'_>) -> ProbeResults {
+    let mut results = ProbeResults { direct: buffered(Reported::default(), String::new()), ..ProbeResults::default() };
     match ProbeFile::new(root, PROBE_NAME) {
         Ok(file) => {
-            trial.direct = try_direct(root, &file);
-            trial.fallocate = try_fallocate(&file);
-            trial.lacks_fallocate =
+            results.direct = try_direct(root, &file);
+            results.fallocate = try_fallocate(&file);
+            results.lacks_fallocate =
                 rustix::fs::fallocate(&file.file, FallocateFlags::empty(), 0, 1) == Err(Errno::OPNOTSUPP);
-            trial.reflink = try_clone(root, &file);
-            trial.nocow = rustix::fs::ioctl_getflags(&file.file).ok().map(|flags| flags.contains(IFlags::NOCOW));
+            results.reflink = try_clone(root, &file);
+            results.nocow = rustix::fs::ioctl_getflags(&file.file).ok().map(|flags| flags.contains(IFlags::NOCOW));
         }
-        Err(errno) if is_full(errno) => trial.direct = on_a_full_disk(lock_alignment(root)),
-        Err(errno) => trial.direct.reason = format!("cannot create the probe file: {errno}"),
+        Err(errno) if is_full(errno) => results.direct = on_a_full_disk(lock_alignment(root)),
+        Err(errno) => results.direct.reason = format!("cannot create the probe file: {errno}"),
     }
-    trial
+    results
 }
 
 fn is_full(errno: Errno) -> bool {
@@ -90,10 +90,10 @@ impl Reported {
     fn of(file: BorrowedFd<'_>) -> Reported {
         let wanted = StatxFlags::DIOALIGN | READ_ALIGNMENT;
         let Ok(stat) = rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, wanted) else { return Reported::default() };
-        let told = |flag: StatxFlags, bytes| (stat.stx_mask & flag.bits() != 0).then_some(bytes);
+        let if_reported = |flag: StatxFlags, bytes| (stat.stx_mask & flag.bits() != 0).then_some(bytes);
         Reported {
-            writes: told(StatxFlags::DIOALIGN, stat.stx_dio_offset_align.max(stat.stx_dio_mem_align)),
-            reads: told(READ_ALIGNMENT, stat.stx_dio_read_offset_align),
+            writes: if_reported(StatxFlags::DIOALIGN, stat.stx_dio_offset_align.max(stat.stx_dio_mem_align)),
+            reads: if_reported(READ_ALIGNMENT, stat.stx_dio_read_offset_align),
         }
     }
 
@@ -161,13 +161,13 @@ fn try_direct(root: BorrowedFd<'_>, probe: &ProbeFile<'_>) -> Direct {
     };
     match write_and_read(&direct, &probe.file) {
         Ok(reason) => Direct { effective: true, ..buffered(reported, reason.into()) },
-        Err(Trouble::Full) => on_a_full_disk(reported),
-        Err(Trouble::Other(reason)) => buffered(reported, reason),
+        Err(ProbeError::Full) => on_a_full_disk(reported),
+        Err(ProbeError::Other(reason)) => buffered(reported, reason),
     }
 }
 
 /// Why the direct I/O probe failed.
-enum Trouble {
+enum ProbeError {
     /// The disk is full.
     Full,
     /// Direct I/O does not work, for this reason.
@@ -175,12 +175,12 @@ enum Trouble {
 }
 
 /// Writes two blocks with O_DIRECT, checks that they bypassed the page cache, and reads them back.
-fn write_and_read(direct: &OwnedFd, cached: &OwnedFd) -> Result<&'static str, Trouble> {
-    let other = |reason: &str| Trouble::Other(reason.to_owned());
-    let told = |doing: &'static str| {
+fn write_and_read(direct: &OwnedFd, cached: &OwnedFd) -> Result<&'static str, ProbeError> {
+    let other = |reason: &str| ProbeError::Other(reason.to_owned());
+    let failed = |doing: &'static str| {
         move |errno: Errno| match is_full(errno) {
-            true => Trouble::Full,
-            false => Trouble::Other(format!("{doing} with O_DIRECT fails: {errno}")),
+            true => ProbeError::Full,
+            false => ProbeError::Other(format!("{doing} with O_DIRECT fails: {errno}")),
         }
     };
     let (mut written, mut read) = buffers().ok_or_else(|| other("no memory for the probe"))?;
@@ -188,20 +188,20 @@ fn write_and_read(direct: &OwnedFd, cached: &OwnedFd) -> Result<&'static str, Tr
         *byte = (index % 251) as u8;
     }
     read.fill(0);
-    let moved = rustix::io::pwrite(direct, &written, 0).map_err(told("writing"))?;
+    let moved = rustix::io::pwrite(direct, &written, 0).map_err(failed("writing"))?;
     if moved != written.len() {
         // A nearly full disk returns a short write, and reports ENOSPC only on the next one.
         let rest = rustix::io::pwrite(direct, &written[moved..], moved as u64);
         let full = rest.is_err_and(is_full);
         let reason = format!("writing with O_DIRECT moved {moved} of {} bytes", written.len());
-        return Err(if full { Trouble::Full } else { Trouble::Other(reason) });
+        return Err(if full { ProbeError::Full } else { ProbeError::Other(reason) });
     }
     let verdict = match is_cached(cached) {
         Some(true) => return Err(other("the file system accepts O_DIRECT but uses the page cache")),
         Some(false) => "a write and a read bypassed the page cache",
         None => "a write and a read succeeded; cannot tell whether they bypassed the page cache",
     };
-    let moved = rustix::io::pread(direct, &mut *read, 0).map_err(told("reading"))?;
+    let moved = rustix::io::pread(direct, &mut *read, 0).map_err(failed("reading"))?;
     if moved != read.len() || *read != *written {
         return Err(other("data written with O_DIRECT did not read back intact"));
     }
@@ -224,8 +224,8 @@ fn is_cached(file: &OwnedFd) -> Option<bool> {
     // A page is never smaller than a block, so one status byte suffices.
     let mut resident = 0_u8;
     // SAFETY: the range is that of `map`, which is alive, and the kernel writes one byte, to `resident`.
-    let answer = unsafe { libc::mincore(map.as_ptr().cast_mut().cast(), BLOCK, &raw mut resident) };
-    (answer == 0).then_some(resident & 1 != 0)
+    let status = unsafe { libc::mincore(map.as_ptr().cast_mut().cast(), BLOCK, &raw mut resident) };
+    (status == 0).then_some(resident & 1 != 0)
 }
 
 fn try_fallocate(probe: &ProbeFile<'_>) -> Vec<String> {
@@ -261,19 +261,19 @@ mod tests {
     }
 
     #[test]
-    fn the_trial_leaves_nothing_behind_and_clears_what_a_killed_one_left() {
-        let place = tempfile::tempdir().expect("a temporary directory");
-        std::fs::write(place.path().join(PROBE_NAME), "stale").expect("written");
-        let trial = run(open(place.path()).as_fd());
-        assert!(trial.fallocate.contains(&"allocate".to_owned()), "{trial:?}");
-        assert!(trial.reflink.is_some(), "{trial:?}");
-        assert_eq!(std::fs::read_dir(place.path()).expect("listed").count(), 0);
+    fn the_probe_removes_its_own_and_stale_files() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        std::fs::write(dir.path().join(PROBE_NAME), "stale").expect("written");
+        let results = run(open(dir.path()).as_fd());
+        assert!(results.fallocate.contains(&"allocate".to_owned()), "{results:?}");
+        assert!(results.reflink.is_some(), "{results:?}");
+        assert_eq!(std::fs::read_dir(dir.path()).expect("listed").count(), 0);
     }
 
     #[test]
     fn the_verdict_is_the_same_each_time() {
-        let place = tempfile::tempdir().expect("a temporary directory");
-        let root = open(place.path());
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let root = open(dir.path());
         let first = run(root.as_fd()).direct;
         for number in 0..200 {
             assert_eq!(run(root.as_fd()).direct, first, "trial {number}");
@@ -281,9 +281,9 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_through_the_page_cache_is_found_there() {
-        let place = tempfile::tempdir().expect("a temporary directory");
-        let root = open(place.path());
+    fn a_buffered_write_is_detected_in_the_page_cache() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let root = open(dir.path());
         let probe = ProbeFile::new(root.as_fd(), PROBE_NAME).expect("a file");
         rustix::io::write(&probe.file, &[1; 2 * BLOCK]).expect("written");
         assert_eq!(is_cached(&probe.file), Some(true));
@@ -297,7 +297,7 @@ mod tests {
 
     /// statx reports the read alignment since Linux 6.16, and the write alignment since 6.1.
     #[test]
-    fn od_03_od_04_what_asks_for_more_than_a_block_is_not_tried_and_what_is_not_told_is() {
+    fn od_03_od_04_the_probe_is_skipped_only_for_an_unsupported_alignment() {
         let block = BLOCK as u32;
         for (writes, reads, is_tried) in [
             (None, None, true),
@@ -317,24 +317,24 @@ mod tests {
     }
 
     #[test]
-    fn on_a_full_disk_what_the_file_system_says_counts() {
+    fn a_full_disk_uses_the_reported_alignment() {
         let effective = |writes| on_a_full_disk(Reported { writes, reads: None }).effective;
-        let said = [None, Some(0), Some(512), Some(BLOCK as u32), Some(2 * BLOCK as u32)].map(effective);
-        assert_eq!(said, [false, false, true, true, false]);
+        let verdicts = [None, Some(0), Some(512), Some(BLOCK as u32), Some(2 * BLOCK as u32)].map(effective);
+        assert_eq!(verdicts, [false, false, true, true, false]);
     }
 
     #[test]
-    fn memory_is_not_taken_for_a_drive() {
-        let Ok(place) = tempfile::tempdir_in("/dev/shm") else { return };
-        let trial = run(open(place.path()).as_fd());
-        assert!(!trial.direct.effective, "{trial:?}");
-        assert!(!trial.direct.reason.is_empty());
+    fn tmpfs_does_not_use_direct_io() {
+        let Ok(dir) = tempfile::tempdir_in("/dev/shm") else { return };
+        let results = run(open(dir.path()).as_fd());
+        assert!(!results.direct.effective, "{results:?}");
+        assert!(!results.direct.reason.is_empty());
     }
 
     #[test]
     fn a_root_that_cannot_be_written_to_is_buffered_for_a_reason() {
-        let trial = run(open(Path::new("/proc")).as_fd());
-        assert!(!trial.direct.effective);
-        assert!(trial.direct.reason.contains("probe file"), "{trial:?}");
+        let results = run(open(Path::new("/proc")).as_fd());
+        assert!(!results.direct.effective);
+        assert!(results.direct.reason.contains("probe file"), "{results:?}");
     }
 }

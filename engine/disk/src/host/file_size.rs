@@ -44,29 +44,29 @@ impl FileSize {
     /// rejects a write, since the limit may have been raised. A write below the cached limit costs no system call, so
     /// only the kernel notices if the limit was lowered.
     pub(crate) fn refusal(&self, operation: &Operation) -> Option<Errno> {
-        let (end, ahead) = match operation {
+        let (end, preallocates) = match operation {
             Operation::Write { span, position, .. } => (position.0.saturating_add(span.len() as u64), false),
             Operation::Allocate { length, .. } => (*length, true),
             Operation::WriteZeroes { from, length, .. } => (from.0.saturating_add(*length), true),
             _ => return None,
         };
-        if ahead || end > self.0.get() {
+        if preallocates || end > self.0.get() {
             self.0.set(limit());
         }
         (end > self.0.get()).then_some(Errno::FBIG)
     }
 
     /// Rereads the limit. A write that ends within a block may have been cut short by a lowered limit.
-    pub(crate) fn look_again(&self) {
+    pub(crate) fn refresh(&self) {
         self.0.set(limit());
     }
 
     /// Maps `EINVAL` to `EFBIG` where a lowered limit is the cause: an unaligned limit makes direct writes unaligned.
-    pub(crate) fn meant(&self, operation: &Operation, errno: Errno) -> Errno {
+    pub(crate) fn translate_errno(&self, operation: &Operation, errno: Errno) -> Errno {
         if errno != Errno::INVAL {
             return errno;
         }
-        self.look_again();
+        self.refresh();
         self.refusal(operation).unwrap_or(errno)
     }
 }

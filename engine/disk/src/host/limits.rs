@@ -34,7 +34,7 @@ fn maps_all_users(map: &str) -> bool {
 }
 
 /// Formats a limit for a message.
-pub(crate) fn say(bytes: Option<u64>) -> String {
+pub(crate) fn describe(bytes: Option<u64>) -> String {
     bytes.map_or_else(|| "not limited".to_owned(), |bytes| format!("limited to {bytes} bytes"))
 }
 

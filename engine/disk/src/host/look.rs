@@ -1,6 +1,6 @@
 //! Lists directories, reads metadata and reads file headers with blocking calls that bypass the I/O backend.
 //!
-//! Nothing here writes or follows symlinks. A [`Look`] works on any thread, so that scanning ten thousand directories
+//! Nothing here writes or follows symlinks. A [`RootReader`] works on any thread, so that scanning ten thousand directories
 //! does not stall a shard.
 
 use super::beneath::open_beneath;
@@ -9,7 +9,7 @@ use super::ways::check_file;
 use crate::buffer::BLOCK;
 use crate::cooperate::yield_every;
 use crate::disk::{Entry, EntryKind, OpenFile, Stat};
-use crate::error::{DiskError, Verb};
+use crate::error::{DiskError, OperationKind};
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, RawDir, SeekFrom};
 use rustix::io::Errno;
@@ -20,16 +20,16 @@ use std::sync::Arc;
 
 /// Blocking, read-only access to a store's root from any thread. Never follows symlinks.
 #[derive(Clone, Debug)]
-pub struct Look(Arc<RootLock>);
+pub struct RootReader(Arc<RootLock>);
 
 /// The buffer size for one `getdents` call.
 const LISTED_BYTES: usize = 16 << 10;
 
-impl Look {
+impl RootReader {
     /// Creates a reader for a locked root.
     #[must_use]
-    pub fn new(lock: Arc<RootLock>) -> Look {
-        Look(lock)
+    pub fn new(lock: Arc<RootLock>) -> RootReader {
+        RootReader(lock)
     }
 
     /// The root's entries and their metadata, in name order. Entries removed meanwhile are skipped.
@@ -38,13 +38,13 @@ impl Look {
     /// Any I/O error.
     pub fn entries(&self) -> Result<Vec<(OsString, Stat)>, DiskError> {
         let root = self.0.directory();
-        let listed = list(root).map_err(|errno| DiskError::new(Verb::List, ".", errno))?;
+        let listed = list(root).map_err(|errno| DiskError::new(OperationKind::List, ".", errno))?;
         let mut entries = Vec::with_capacity(listed.len());
         for Entry { name, .. } in listed.into_iter().inspect(yield_every(32)) {
             match stat(root, &*name) {
                 Ok(stat) => entries.push((name, stat)),
                 Err(Errno::NOENT) => {}
-                Err(errno) => return Err(DiskError::new(Verb::Stat, name.to_string_lossy(), errno)),
+                Err(errno) => return Err(DiskError::new(OperationKind::Stat, name.to_string_lossy(), errno)),
             }
         }
         Ok(entries)
@@ -55,12 +55,12 @@ impl Look {
     /// # Errors
     /// Any I/O error.
     pub fn stat(&self, path: &[&OsStr]) -> Result<Stat, DiskError> {
-        let Some((name, above)) = path.split_last() else { return Err(failed(Verb::Stat, path, Errno::INVAL)) };
-        let looked = self.open(above).and_then(|directory| match &directory {
+        let Some((name, above)) = path.split_last() else { return Err(failed(OperationKind::Stat, path, Errno::INVAL)) };
+        let result = self.open(above).and_then(|directory| match &directory {
             Some(directory) => stat(directory.as_fd(), *name),
             None => stat(self.0.directory(), *name),
         });
-        looked.map_err(|errno| failed(Verb::Stat, path, errno))
+        result.map_err(|errno| failed(OperationKind::Stat, path, errno))
     }
 
     /// Lists the directory at `path`, given as components below the root.
@@ -72,7 +72,7 @@ impl Look {
             Some(directory) => list_own(directory.as_fd()),
             None => list(self.0.directory()),
         });
-        listed.map_err(|errno| failed(Verb::List, path, errno))
+        listed.map_err(|errno| failed(OperationKind::List, path, errno))
     }
 
     /// Reads the first block of the regular file at `path`, zero-padded if the file is shorter.
@@ -96,7 +96,7 @@ impl Look {
             }
             Ok(block)
         };
-        read().map_err(|errno| failed(Verb::Read, path, errno))
+        read().map_err(|errno| failed(OperationKind::Read, path, errno))
     }
 
     /// Opens a directory below the root. Returns `None` for the root itself.
@@ -114,7 +114,7 @@ impl Look {
     }
 }
 
-fn failed(verb: Verb, path: &[&OsStr], errno: Errno) -> DiskError {
+fn failed(verb: OperationKind, path: &[&OsStr], errno: Errno) -> DiskError {
     DiskError::new(verb, path.join(OsStr::new("/")).to_string_lossy(), errno)
 }
 
@@ -152,19 +152,19 @@ pub(crate) fn list_own(directory: BorrowedFd<'_>) -> Result<Vec<Entry>, Errno> {
 }
 
 /// Falls back to `stat` on file systems that do not report the entry type.
-fn kind_of(directory: BorrowedFd<'_>, name: &CStr, told: FileType) -> Result<Option<EntryKind>, Errno> {
-    match told {
+fn kind_of(directory: BorrowedFd<'_>, name: &CStr, file_type: FileType) -> Result<Option<EntryKind>, Errno> {
+    match file_type {
         FileType::Unknown => match stat(directory, name) {
             Ok(stat) => Ok(Some(stat.kind)),
             Err(Errno::NOENT) => Ok(None),
             Err(errno) => Err(errno),
         },
-        told => Ok(Some(kind(told))),
+        file_type => Ok(Some(kind(file_type))),
     }
 }
 
-fn kind(told: FileType) -> EntryKind {
-    match told {
+fn kind(file_type: FileType) -> EntryKind {
+    match file_type {
         FileType::RegularFile => EntryKind::File,
         FileType::Directory => EntryKind::Directory,
         FileType::Symlink => EntryKind::Symlink,

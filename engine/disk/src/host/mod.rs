@@ -30,7 +30,7 @@ pub use counters::DiskCounters;
 pub use directory::pregrow_directory;
 pub use file_size::{check_file_size, file_size_limit};
 pub use limits::open_files;
-pub use look::Look;
+pub use look::{RootReader, RootReader as Look};
 pub use options::{DirectMode, DiskOptions};
 pub use root::{LOCK_NAME, RootLock};
 pub use setup_error::SetupError;

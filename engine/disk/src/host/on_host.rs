@@ -9,7 +9,7 @@ use crate::capabilities::Capabilities;
 use crate::clock::Now;
 use crate::disk::{Disk, Entry, Operation, Space, Stat, Wait};
 use crate::doorbell::Doorbell;
-use crate::error::{DiskError, Verb};
+use crate::error::{DiskError, OperationKind};
 use crate::handle::{Directory, File, Handles};
 use crate::name::Name;
 use crate::slot::InFlight;
@@ -21,7 +21,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 /// 64 unpredictable bits from the standard library's hash keys.
-fn hashed() -> u64 {
+fn random_u64() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
@@ -43,7 +43,7 @@ pub trait OnHost: Clone + 'static {
     fn with_descriptor<R>(
         &self,
         number: u32,
-        look: impl FnOnce(BorrowedFd<'_>) -> Result<R, Errno>,
+        action: impl FnOnce(BorrowedFd<'_>) -> Result<R, Errno>,
     ) -> Result<R, Errno>;
 }
 
@@ -56,7 +56,7 @@ fn change_allocation(
     if !disk.base().capabilities.filesystem.is_ext4_without_journal() {
         return Ok(());
     }
-    disk.with_descriptor(number, change).map_err(|errno| DiskError::new(Verb::Allocate, path.clone(), errno))
+    disk.with_descriptor(number, change).map_err(|errno| DiskError::new(OperationKind::Allocate, path.clone(), errno))
 }
 
 impl<T: OnHost> Disk for T {
@@ -69,7 +69,7 @@ impl<T: OnHost> Disk for T {
         let base = self.base();
         // Futures see their outcomes only after this turn, so no flush appears complete before the syncfs.
         if base.needs_syncfs && base.slots.take_flushed() {
-            rustix::fs::syncfs(base.lock.directory()).map_err(|errno| DiskError::new(Verb::Sync, ".", errno))?;
+            rustix::fs::syncfs(base.lock.directory()).map_err(|errno| DiskError::new(OperationKind::Sync, ".", errno))?;
         }
         Ok(())
     }
@@ -102,7 +102,7 @@ impl<T: OnHost> Disk for T {
         let flags = FallocateFlags::UNSHARE_RANGE | FallocateFlags::KEEP_SIZE;
         match self.with_descriptor(file.number(), |descriptor| fallocate(descriptor, flags, 0, file.length().max(1))) {
             Ok(()) | Err(Errno::OPNOTSUPP) => Ok(()),
-            Err(errno) => Err(DiskError::new(Verb::Allocate, file.path().clone(), errno)),
+            Err(errno) => Err(DiskError::new(OperationKind::Allocate, file.path().clone(), errno)),
         }
     }
 
@@ -113,18 +113,18 @@ impl<T: OnHost> Disk for T {
     fn list(&self, directory: &Directory) -> Result<Vec<Entry>, DiskError> {
         let list = if self.base().is_root(directory) { look::list } else { look::list_own };
         self.with_descriptor(directory.number(), list)
-            .map_err(|errno| DiskError::new(Verb::List, directory.path().clone(), errno))
+            .map_err(|errno| DiskError::new(OperationKind::List, directory.path().clone(), errno))
     }
 
     fn stat(&self, directory: &Directory, name: &Name) -> Result<Stat, DiskError> {
         self.with_descriptor(directory.number(), |directory| look::stat(directory, name.as_c_str()))
-            .map_err(|errno| DiskError::new(Verb::Stat, directory.path_of(name.as_str()), errno))
+            .map_err(|errno| DiskError::new(OperationKind::Stat, directory.path_of(name.as_str()), errno))
     }
 
     fn space(&self) -> Result<Space, DiskError> {
         let root = &self.base().root;
         let found = self.with_descriptor(root.number(), |root| rustix::fs::fstatvfs(root));
-        let found = found.map_err(|errno| DiskError::new(Verb::Space, root.path().clone(), errno))?;
+        let found = found.map_err(|errno| DiskError::new(OperationKind::Space, root.path().clone(), errno))?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
         Ok(Space { free: bytes(found.f_bavail), total: bytes(found.f_blocks) })
     }
@@ -149,7 +149,7 @@ impl<T: OnHost> Disk for T {
                 Ok(more) => filled += more,
                 Err(Errno::INTR) => {}
                 // A seccomp filter denies the call. The standard library has fallback sources for its hash keys.
-                Err(_) => return u128::from(hashed()) << 64 | u128::from(hashed()),
+                Err(_) => return u128::from(random_u64()) << 64 | u128::from(random_u64()),
             }
         }
         u128::from_ne_bytes(bytes)

@@ -29,25 +29,25 @@ impl Host {
     pub(crate) fn probe(root: BorrowedFd<'_>) -> Host {
         super::flush::sync_existing(root);
         let (mut filesystem, device) = filesystem::inspect(root);
-        let trial = direct::run(root);
-        filesystem.reflink = trial.reflink;
-        filesystem.copies_on_write = trial.nocow.filter(|_| filesystem.kind == "btrfs").map(|nocow| !nocow);
+        let results = direct::run(root);
+        filesystem.reflink = results.reflink;
+        filesystem.copies_on_write = results.nocow.filter(|_| filesystem.kind == "btrfs").map(|nocow| !nocow);
         for warning in data_loss_warnings(&filesystem) {
             tracing::warn!("{warning}");
         }
-        if !trial.direct.effective {
-            tracing::warn!(reason = %trial.direct.reason, "direct I/O is unavailable; files are opened buffered");
+        if !results.direct.effective {
+            tracing::warn!(reason = %results.direct.reason, "direct I/O is unavailable; files are opened buffered");
         }
-        if trial.lacks_fallocate {
+        if results.lacks_fallocate {
             tracing::warn!("{NO_FALLOCATE}");
         }
         Host {
             kernel: kernel_release(),
-            lacks_fallocate: trial.lacks_fallocate,
+            lacks_fallocate: results.lacks_fallocate,
             filesystem,
             drive: drive::inspect(device),
-            direct: trial.direct,
-            fallocate: trial.fallocate,
+            direct: results.direct,
+            fallocate: results.fallocate,
             limits: limits::read(),
         }
     }
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_operator_should_know_is_said() {
+    fn risky_configurations_produce_warnings() {
         let mut filesystem = Filesystem { kind: "ext4".into(), discard: true, ..Filesystem::default() };
         assert_eq!(warnings(&filesystem, Some(8 << 20)).len(), 2, "a journal that is not known is not missing");
         filesystem.journal = Some(crate::capabilities::Journal::Absent);

@@ -2,7 +2,7 @@
 
 use super::probe::Host;
 use super::setup_error::SetupError;
-use crate::error::{DiskError, Verb};
+use crate::error::{DiskError, OperationKind};
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::fs::{AtFlags, FileType, FlockOperation, Mode, OFlags, Stat};
 use rustix::io::Errno;
@@ -96,7 +96,7 @@ impl Drop for RootLock {
 fn open_root(root: &Path) -> Result<OwnedFd, SetupError> {
     let failed = |errno| match errno {
         Errno::ROFS => SetupError::ReadOnly { path: root.to_owned() },
-        errno => SetupError::Disk(DiskError::new(Verb::Setup, root.to_string_lossy(), errno)),
+        errno => SetupError::Disk(DiskError::new(OperationKind::Setup, root.to_string_lossy(), errno)),
     };
     match rustix::fs::mkdir(root, Mode::RWXU) {
         Ok(()) => sync_parent(root).map_err(failed)?,
@@ -137,7 +137,7 @@ fn check_owner(path: &Path, stat: &Stat) -> Result<(), SetupError> {
 fn lock_within(directory: &OwnedFd, path: &Path, wait: Duration) -> Result<OwnedFd, SetupError> {
     let started = Instant::now();
     let mut pause = PAUSE_FIRST;
-    let mut told = false;
+    let mut has_logged = false;
     loop {
         if let Some(lock) = try_lock(directory, path)? {
             return Ok(lock);
@@ -146,8 +146,8 @@ fn lock_within(directory: &OwnedFd, path: &Path, wait: Duration) -> Result<Owned
         if waited >= wait {
             return Err(SetupError::LockHeld { path: path.to_owned(), waited });
         }
-        if !told {
-            told = true;
+        if !has_logged {
+            has_logged = true;
             tracing::info!(path = %path.display(), ?wait, "waiting for the lock on the store");
         }
         std::thread::sleep(pause.min(wait - waited));
@@ -160,7 +160,7 @@ fn try_lock(directory: &OwnedFd, path: &Path) -> Result<Option<OwnedFd>, SetupEr
     let failed = |errno| match errno {
         Errno::LOOP | Errno::ISDIR | Errno::NXIO => SetupError::OddLockFile { path: path.to_owned() },
         Errno::ROFS => SetupError::ReadOnly { path: path.parent().unwrap_or(path).to_owned() },
-        errno => SetupError::Disk(DiskError::new(Verb::Lock, path.to_string_lossy(), errno)),
+        errno => SetupError::Disk(DiskError::new(OperationKind::Lock, path.to_string_lossy(), errno)),
     };
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
     let lock = rustix::fs::openat(directory, LOCK_NAME, flags, Mode::RUSR | Mode::WUSR).map_err(failed)?;

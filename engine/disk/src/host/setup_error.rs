@@ -2,7 +2,7 @@
 
 use super::limits;
 use super::probe::kernel_release;
-use crate::error::{DiskError, Verb};
+use crate::error::{DiskError, OperationKind};
 use rustix::io::Errno;
 use rustix::thread::CapabilitySet;
 use std::path::PathBuf;
@@ -45,7 +45,7 @@ pub enum SetupError {
         "cannot allocate the io_uring queues (ENOMEM): they need about {needed_bytes} bytes, and locked memory is \
          {}, shared by all processes of this user; raise that limit (`ulimit -l`, LimitMEMLOCK=) or the memory \
          limit of the control group",
-        limits::say(*limit_bytes)
+        limits::describe(*limit_bytes)
     )]
     NoMemory {
         /// The ring's size, excluding the arena.
@@ -163,7 +163,7 @@ impl Evidence {
     }
 
     /// Whether `ENOSYS` means that the kernel lacks io_uring, rather than that a filter denies it.
-    fn kernel_lacks_it(&self) -> bool {
+    fn kernel_lacks_io_uring(&self) -> bool {
         let has_it = self.disabled.is_some() || self.filtered && version(&self.release) >= Some(KERNEL_MIN);
         !has_it
     }
@@ -189,14 +189,14 @@ impl SetupError {
     }
 
     fn classify(call: &'static str, errno: Errno, evidence: Evidence) -> SetupError {
-        let binds = |value: &u32| *value >= 2 || *value == 1 && !evidence.privileged;
-        match (errno, evidence.disabled.filter(binds)) {
+        let applies = |value: &u32| *value >= 2 || *value == 1 && !evidence.privileged;
+        match (errno, evidence.disabled.filter(applies)) {
             (Errno::PERM, Some(value)) => SetupError::BlockedBySysctl { value },
-            (Errno::NOSYS, _) if evidence.kernel_lacks_it() => {
+            (Errno::NOSYS, _) if evidence.kernel_lacks_io_uring() => {
                 SetupError::KernelTooOld { release: evidence.release, missing: call.into() }
             }
             (Errno::PERM | Errno::ACCESS | Errno::NOSYS, _) => SetupError::BlockedByPolicy { call, errno },
-            _ => SetupError::Disk(DiskError::new(Verb::Setup, call, errno)),
+            _ => SetupError::Disk(DiskError::new(OperationKind::Setup, call, errno)),
         }
     }
 
@@ -248,7 +248,7 @@ mod tests {
 
     #[test]
     fn ur_02_each_message_says_what_to_change() {
-        let telling = [
+        let cases = [
             (classify(Errno::PERM, &of_release("6.1.0")), "425, 426 and 427"),
             (SetupError::BlockedBySysctl { value: 2 }, "kernel.io_uring_disabled is 2; set it to 0"),
             (classify(Errno::NOSYS, &of_release("4.19.0")), "4.19.0) lacks io_uring_setup: 5.15 or newer"),
@@ -256,8 +256,8 @@ mod tests {
             (SetupError::NoMemory { needed_bytes: 9_000, limit_bytes: Some(4_096) }, "limited to 4096 bytes"),
             (SetupError::NoMemory { needed_bytes: 9_000, limit_bytes: None }, "not limited"),
         ];
-        for (error, telling) in telling {
-            assert!(error.is_of_the_ring() && error.to_string().contains(telling), "{telling}: {error}");
+        for (error, expected) in cases {
+            assert!(error.is_of_the_ring() && error.to_string().contains(expected), "{expected}: {error}");
         }
         assert!(!SetupError::UnknownBackend { value: "x".into() }.is_of_the_ring());
     }

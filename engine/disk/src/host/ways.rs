@@ -12,7 +12,7 @@ use std::ops::Range;
 const FILE: OFlags = OFlags::RDWR.union(OFlags::CLOEXEC).union(OFlags::NOFOLLOW);
 
 /// File systems that report a name as deleted only after an unlink (linux/magic.h): ext4, XFS, btrfs and tmpfs.
-const LASTING_NAMES: [u32; 4] = [0xef53, 0x5846_5342, 0x9123_683e, 0x0102_1994];
+const STABLE_NAME_FILESYSTEMS: [u32; 4] = [0xef53, 0x5846_5342, 0x9123_683e, 0x0102_1994];
 
 /// The mode of a new file, and of a new directory.
 pub(crate) const FILE_MODE: u32 = 0o600;
@@ -44,9 +44,9 @@ pub(crate) fn check_file(file: &OwnedFd, how: OpenFile) -> Result<Stat, Errno> {
     if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
         return Err(Errno::PERM);
     }
-    check_ours(&stat)?;
+    check_ownership(&stat)?;
     let is_written = how != OpenFile::ToRead;
-    if is_written && (stat.st_nlink != 1 || how == OpenFile::Existing && lost_its_name(file)) {
+    if is_written && (stat.st_nlink != 1 || how == OpenFile::Existing && was_unlinked(file)) {
         return Err(Errno::MLINK);
     }
     Ok(stat)
@@ -55,14 +55,14 @@ pub(crate) fn check_file(file: &OwnedFd, how: OpenFile) -> Result<Stat, Errno> {
 /// Whether the name used to open the file has since been unlinked, so that its remaining link is a different one.
 ///
 /// Returns false without /proc, and on file systems that may invalidate names on their own.
-fn lost_its_name(file: &OwnedFd) -> bool {
+fn was_unlinked(file: &OwnedFd) -> bool {
     let link = format!("/proc/self/fd/{}", file.as_raw_fd());
     let is_gone = rustix::fs::readlink(link, Vec::new()).is_ok_and(|path| path.as_bytes().ends_with(b" (deleted)"));
-    is_gone && rustix::fs::fstatfs(file).is_ok_and(|found| LASTING_NAMES.contains(&(found.f_type as u32)))
+    is_gone && rustix::fs::fstatfs(file).is_ok_and(|found| STABLE_NAME_FILESYSTEMS.contains(&(found.f_type as u32)))
 }
 
 /// Checks that this user owns the file or directory and that it is not world-writable.
-pub(crate) fn check_ours(stat: &Stat) -> Result<(), Errno> {
+pub(crate) fn check_ownership(stat: &Stat) -> Result<(), Errno> {
     let is_ours = stat.st_uid == rustix::process::geteuid().as_raw() && stat.st_mode & 0o002 == 0;
     if is_ours { Ok(()) } else { Err(Errno::PERM) }
 }
@@ -96,9 +96,9 @@ mod tests {
 
     /// The link count alone cannot show that the remaining link is not the one that was opened.
     #[test]
-    fn os_14_a_file_whose_name_went_while_it_was_opened_is_somebody_elses() {
-        let place = tempfile::tempdir().expect("a temporary directory");
-        let (own, other) = (place.path().join("own"), place.path().join("other"));
+    fn os_14_a_hard_link_unlinked_during_the_open_is_rejected() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let (own, other) = (dir.path().join("own"), dir.path().join("other"));
         std::fs::write(&other, "alive").expect("written");
         std::fs::hard_link(&other, &own).expect("linked");
         let open =

@@ -8,26 +8,26 @@ use rustix::io::Errno;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The result of one call.
-pub(super) type Answer = (Token, Result<Reply, Errno>);
+pub(super) type Completion = (Token, Result<Reply, Errno>);
 
 /// Completions that the disk's thread has not taken yet.
 #[derive(Debug)]
-pub(super) struct Answers {
-    given: Mutex<Given>,
+pub(super) struct CompletionQueue {
+    state: Mutex<QueueState>,
     event: OwnedFd,
 }
 
 #[derive(Debug, Default)]
-struct Given {
-    answers: Vec<Answer>,
+struct QueueState {
+    completions: Vec<Completion>,
     /// The disk's thread is waiting on the eventfd, which has not been signalled yet.
-    awaited: bool,
+    is_waiting: bool,
 }
 
-impl Answers {
-    pub(super) fn new() -> Result<Answers, Errno> {
+impl CompletionQueue {
+    pub(super) fn new() -> Result<CompletionQueue, Errno> {
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        Ok(Answers { given: Mutex::default(), event })
+        Ok(CompletionQueue { state: Mutex::default(), event })
     }
 
     /// Becomes readable when a completion arrives while the disk's thread waits.
@@ -36,38 +36,38 @@ impl Answers {
     }
 
     /// Queues a completion. Makes a system call only if the disk's thread is waiting.
-    pub(super) fn give(&self, answer: Answer) {
-        let mut given = self.locked();
-        given.answers.push(answer);
-        let awaited = std::mem::take(&mut given.awaited);
-        drop(given);
-        if awaited {
+    pub(super) fn push(&self, completion: Completion) {
+        let mut state = self.locked();
+        state.completions.push(completion);
+        let is_waiting = std::mem::take(&mut state.is_waiting);
+        drop(state);
+        if is_waiting {
             // A full counter (EAGAIN) means that it is readable already.
             let _ = rustix::io::write(&self.event, &1u64.to_ne_bytes());
         }
     }
 
     /// Announces that the disk's thread is about to wait. Returns false if a completion is already queued.
-    pub(super) fn await_some(&self) -> bool {
-        let mut given = self.locked();
-        given.awaited = given.answers.is_empty();
-        given.awaited
+    pub(super) fn begin_wait(&self) -> bool {
+        let mut state = self.locked();
+        state.is_waiting = state.completions.is_empty();
+        state.is_waiting
     }
 
     /// Announces the end of the wait. Returns true if a completion is queued.
-    pub(super) fn awaited(&self) -> bool {
-        let mut given = self.locked();
-        given.awaited = false;
-        !given.answers.is_empty()
+    pub(super) fn end_wait(&self) -> bool {
+        let mut state = self.locked();
+        state.is_waiting = false;
+        !state.completions.is_empty()
     }
 
     /// Swaps the queued completions with `into`, which must be empty, so that its allocation is reused.
-    pub(super) fn take(&self, into: &mut Vec<Answer>) {
-        std::mem::swap(&mut self.locked().answers, into);
+    pub(super) fn take(&self, into: &mut Vec<Completion>) {
+        std::mem::swap(&mut self.locked().completions, into);
     }
 
-    fn locked(&self) -> MutexGuard<'_, Given> {
+    fn locked(&self) -> MutexGuard<'_, QueueState> {
         // No critical section can panic and leave the state inconsistent.
-        self.given.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -14,68 +14,68 @@ use std::io::IoSlice;
 use std::sync::Arc;
 
 /// A descriptor that stays open at least until the call returns.
-pub(super) type Held = Arc<OwnedFd>;
+pub(super) type SharedFd = Arc<OwnedFd>;
 
 /// A system call and its arguments.
 #[derive(Debug)]
 pub(super) enum Call {
     Write {
-        file: Held,
+        file: SharedFd,
         part: Loan,
         position: u64,
         durable: bool,
     },
     Read {
-        file: Held,
+        file: SharedFd,
         part: Loan,
         position: u64,
     },
     /// fdatasync.
     SyncData {
-        file: Held,
+        file: SharedFd,
     },
     /// fsync, since fdatasync may skip some of a directory's entries.
     SyncAll {
-        directory: Held,
+        directory: SharedFd,
     },
     Allocate {
-        file: Held,
+        file: SharedFd,
         mode: FallocateFlags,
         from: u64,
         length: u64,
     },
     Truncate {
-        file: Held,
+        file: SharedFd,
         length: u64,
     },
     Open {
-        directory: Held,
+        directory: SharedFd,
         name: Name,
         how: OpenFile,
         direct: bool,
     },
     OpenDirectory {
-        directory: Held,
+        directory: SharedFd,
         name: Name,
     },
     CreateDirectory {
-        directory: Held,
+        directory: SharedFd,
         name: Name,
     },
     Rename {
-        from: Held,
+        from: SharedFd,
         from_name: Name,
-        to: Held,
+        to: SharedFd,
         to_name: Name,
     },
     Link {
-        from: Held,
+        from: SharedFd,
         from_name: Name,
-        to: Held,
+        to: SharedFd,
         to_name: Name,
     },
     Unlink {
-        directory: Held,
+        directory: SharedFd,
         name: Name,
         flags: AtFlags,
     },
@@ -102,7 +102,7 @@ impl Call {
     }
 
     /// Executes the call. Its buffer loan and descriptors are released before this returns.
-    pub(super) fn carry_out(self) -> Result<Reply, Errno> {
+    pub(super) fn execute(self) -> Result<Reply, Errno> {
         match self {
             Call::Write { file, part, position, durable: true } => {
                 let parts = [IoSlice::new(part.bytes())];
@@ -121,7 +121,7 @@ impl Call {
             Call::Open { directory, name, how, direct } => open(&directory, &name, how, direct),
             Call::OpenDirectory { directory, name } => {
                 let opened = open_beneath(&directory, name.as_c_str(), ways::DIRECTORY, Mode::empty())?;
-                ways::check_ours(&rustix::fs::fstat(&opened)?)?;
+                ways::check_ownership(&rustix::fs::fstat(&opened)?)?;
                 Ok(Reply::Directory(opened))
             }
             Call::CreateDirectory { directory, name } => {
@@ -136,13 +136,13 @@ impl Call {
             }
             Call::Unlink { directory, name, flags } => done(rustix::fs::unlinkat(&directory, name.as_c_str(), flags)),
             #[cfg(test)]
-            Call::Try(tried) => tried(),
+            Call::Try(function) => function(),
         }
     }
 }
 
-fn done(answered: Result<(), Errno>) -> Result<Reply, Errno> {
-    answered.map(|()| Reply::Done)
+fn done(result: Result<(), Errno>) -> Result<Reply, Errno> {
+    result.map(|()| Reply::Done)
 }
 
 fn open(directory: &OwnedFd, name: &Name, how: OpenFile, direct: bool) -> Result<Reply, Errno> {

@@ -1,8 +1,8 @@
 //! A thread pool that executes calls in FIFO order.
 
-use super::answers::Answers;
+use super::answers::CompletionQueue;
 use super::call::Call;
-use crate::error::{DiskError, Verb};
+use crate::error::{DiskError, OperationKind};
 use crate::slot::Token;
 use rustix::io::Errno;
 use std::collections::VecDeque;
@@ -15,15 +15,15 @@ const STACK_BYTES: usize = 256 << 10;
 
 /// Worker threads and their queue. Dropping the pool finishes the queued calls and joins the threads.
 #[derive(Debug)]
-pub(super) struct Crew {
-    work: Arc<Work>,
+pub(super) struct ThreadPool {
+    work: Arc<WorkQueue>,
     threads: Vec<JoinHandle<()>>,
 }
 
 #[derive(Debug, Default)]
-struct Work {
+struct WorkQueue {
     queue: Mutex<Queue>,
-    some: Condvar,
+    has_work: Condvar,
 }
 
 #[derive(Debug, Default)]
@@ -33,25 +33,25 @@ struct Queue {
     closed: bool,
 }
 
-impl Crew {
+impl ThreadPool {
     /// Starts `threads` workers, but at least one.
-    pub(super) fn start(name: &str, threads: u32, answers: &Arc<Answers>) -> Result<Crew, DiskError> {
-        let mut crew = Crew { work: Arc::default(), threads: Vec::new() };
+    pub(super) fn start(name: &str, threads: u32, completions: &Arc<CompletionQueue>) -> Result<ThreadPool, DiskError> {
+        let mut workers = ThreadPool { work: Arc::default(), threads: Vec::new() };
         for number in 0..threads.max(1) {
-            let (work, answers) = (crew.work.clone(), answers.clone());
+            let (work, completions) = (workers.work.clone(), completions.clone());
             let thread = std::thread::Builder::new().name(format!("{name}-{number}")).stack_size(STACK_BYTES);
-            let started = thread.spawn(move || serve(&work, &answers));
+            let started = thread.spawn(move || serve(&work, &completions));
             let refused = |error: std::io::Error| {
                 let errno = Errno::from_io_error(&error).unwrap_or(Errno::AGAIN);
-                DiskError::new(Verb::Setup, "a POSIX backend thread", errno)
+                DiskError::new(OperationKind::Setup, "a POSIX backend thread", errno)
             };
-            crew.threads.push(started.map_err(refused)?);
+            workers.threads.push(started.map_err(refused)?);
         }
-        Ok(crew)
+        Ok(workers)
     }
 
     /// Queues calls in order and wakes up to one idle worker per call. Returns the number woken.
-    pub(super) fn give(&self, calls: &mut Vec<(Token, Call)>) -> u64 {
+    pub(super) fn submit(&self, calls: &mut Vec<(Token, Call)>) -> u64 {
         if calls.is_empty() {
             return 0;
         }
@@ -59,7 +59,7 @@ impl Crew {
         queue.calls.extend(calls.drain(..));
         let woken = queue.idle.min(queue.calls.len());
         drop(queue);
-        (0..woken).for_each(|_| self.work.some.notify_one());
+        (0..woken).for_each(|_| self.work.has_work.notify_one());
         woken as u64
     }
 
@@ -70,19 +70,19 @@ impl Crew {
     }
 }
 
-impl Drop for Crew {
+impl Drop for ThreadPool {
     fn drop(&mut self) {
         if self.threads.is_empty() {
             return;
         }
         self.work.locked().closed = true;
-        self.work.some.notify_all();
+        self.work.has_work.notify_all();
         // Workers never panic, since `serve` catches the panics of calls.
         self.threads.drain(..).for_each(|thread| drop(thread.join()));
     }
 }
 
-impl Work {
+impl WorkQueue {
     fn locked(&self) -> MutexGuard<'_, Queue> {
         // No critical section can panic and leave the state inconsistent.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
@@ -99,22 +99,22 @@ impl Work {
                 return None;
             }
             queue.idle += 1;
-            queue = self.some.wait(queue).unwrap_or_else(PoisonError::into_inner);
+            queue = self.has_work.wait(queue).unwrap_or_else(PoisonError::into_inner);
             queue.idle -= 1;
         }
     }
 }
 
 /// The worker loop. Every call completes, even if it panics, and only after its resources are released.
-fn serve(work: &Work, answers: &Answers) {
+fn serve(work: &WorkQueue, completions: &CompletionQueue) {
     block_signals();
     while let Some((token, call)) = work.next() {
-        let carried_out = catch_unwind(AssertUnwindSafe(|| call.carry_out()));
-        let answer = carried_out.unwrap_or_else(|_| {
+        let result = catch_unwind(AssertUnwindSafe(|| call.execute()));
+        let completion = result.unwrap_or_else(|_| {
             tracing::error!("a POSIX backend thread panicked; failing its operation");
             Err(Errno::IO)
         });
-        answers.give((token, answer));
+        completions.push((token, completion));
     }
 }
 

@@ -1,12 +1,12 @@
 //! Shuts down the POSIX backend without freeing memory that a worker still uses.
 
-use super::shared::Shared;
+use super::shared::PosixState;
 use crate::disk::Wait;
 use crate::host::DRAIN_MAX_NS;
 use crate::host_clock::boot_ns;
 use rustix::io::Errno;
 
-impl Drop for Shared {
+impl Drop for PosixState {
     /// Drains, joins the workers, closes files and unlocks last. Sleeps and unsubmitted operations get `ECANCELED`.
     fn drop(&mut self) {
         // A forked child has no workers and no arena, and in-flight operations belong to the parent.
@@ -17,13 +17,13 @@ impl Drop for Shared {
         let asleep = self.sleeps.borrow_mut().take_all();
         asleep.for_each(|token| self.base.finish(token, Err(Errno::CANCELED)));
         if let Err(errno) = self.drain() {
-            self.base.give_up_draining(errno);
+            self.base.log_failed_drain(errno);
             self.leak();
         }
     }
 }
 
-impl Shared {
+impl PosixState {
     fn drain(&self) -> Result<(), Errno> {
         let deadline = boot_ns() + DRAIN_MAX_NS;
         while self.base.slots.flying() > 0 {
@@ -32,7 +32,7 @@ impl Shared {
             }
             // A full turn would also submit operations that woken futures have started meanwhile.
             let waited = self.wait(Wait::Until(deadline));
-            self.settle();
+            self.complete_pending();
             waited?;
         }
         Ok(())
@@ -42,8 +42,8 @@ impl Shared {
     fn leak(&mut self) {
         self.transfers.leak();
         self.others.leak();
-        std::mem::forget(self.answers.clone());
-        std::mem::forget(self.held.clone());
+        std::mem::forget(self.completions.clone());
+        std::mem::forget(self.descriptors.clone());
         self.base.leak();
     }
 }

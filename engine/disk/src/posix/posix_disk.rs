@@ -1,9 +1,9 @@
 //! Opens the POSIX backend for a locked root.
 
-use super::shared::Shared;
+use super::shared::PosixState;
 use crate::buffer::Pool;
 use crate::disk::Wait;
-use crate::error::{DiskError, Verb};
+use crate::error::{DiskError, OperationKind};
 use crate::host::{Backend, Base, DiskOptions, OnHost, RootLock, SetupError, limits};
 use rustix::fd::BorrowedFd;
 use rustix::io::Errno;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// A disk on blocking system calls, bound to the thread that opened it. Dropping the last clone drains it.
 #[derive(Clone)]
-pub(crate) struct PosixDisk(Rc<Shared>);
+pub(crate) struct PosixDisk(Rc<PosixState>);
 
 impl PosixDisk {
     /// Starts the workers for an already locked root. `fallback` is the reason why io_uring is unavailable, if it is.
@@ -25,7 +25,7 @@ impl PosixDisk {
         let arena_bytes = limits::arena_bytes(options);
         let pool = Pool::new(arena_bytes).map_err(|error| {
             let errno = Errno::from_io_error(&error).unwrap_or(Errno::NOMEM);
-            DiskError::new(Verb::Setup, "the arena", errno)
+            DiskError::new(OperationKind::Setup, "the arena", errno)
         })?;
         capabilities.ring.arena_bytes = pool.arena().1 as u64;
         capabilities.ring.reasons.extend(limits::explain_arena(options.arena_bytes, arena_bytes));
@@ -33,7 +33,7 @@ impl PosixDisk {
             capabilities.fallback = Some(reason.to_string());
             capabilities.warnings.push(format!("Using the POSIX backend instead of io_uring: {reason}."));
         }
-        Ok(PosixDisk(Rc::new(Shared::new(pool, capabilities, lock, options)?)))
+        Ok(PosixDisk(Rc::new(PosixState::new(pool, capabilities, lock, options)?)))
     }
 }
 
@@ -49,8 +49,8 @@ impl OnHost for PosixDisk {
     fn with_descriptor<R>(
         &self,
         number: u32,
-        look: impl FnOnce(BorrowedFd<'_>) -> Result<R, Errno>,
+        action: impl FnOnce(BorrowedFd<'_>) -> Result<R, Errno>,
     ) -> Result<R, Errno> {
-        self.0.with_descriptor(number, look)
+        self.0.with_descriptor(number, action)
     }
 }

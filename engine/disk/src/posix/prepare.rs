@@ -1,11 +1,11 @@
 //! Translates operations into calls for the workers.
 
-use super::call::{Call, Held};
+use super::call::{Call, SharedFd};
 use super::loan::Loan;
 use crate::disk::{Access, Operation};
 use crate::handle::{Directory, File};
 use crate::host::direct::WRITE_ZEROES;
-use crate::host::numbers::Numbers;
+use crate::host::numbers::HandleTable;
 use crate::host_clock::boot_ns;
 use rustix::fs::{AtFlags, FallocateFlags};
 use rustix::io::Errno;
@@ -19,9 +19,9 @@ pub(super) enum Prepared {
 }
 
 /// Resolves an operation's handles and buffer.
-pub(super) fn prepare(operation: &mut Operation, held: &Numbers<Held>, direct: bool) -> Result<Prepared, Errno> {
-    let of_file = |file: &File| held.get(file.number()).cloned().ok_or(Errno::BADF);
-    let of = |directory: &Directory| held.get(directory.number()).cloned().ok_or(Errno::BADF);
+pub(super) fn prepare(operation: &mut Operation, descriptors: &HandleTable<SharedFd>, direct: bool) -> Result<Prepared, Errno> {
+    let of_file = |file: &File| descriptors.get(file.number()).cloned().ok_or(Errno::BADF);
+    let of = |directory: &Directory| descriptors.get(directory.number()).cloned().ok_or(Errno::BADF);
     Ok(Prepared::Call(match operation {
         Operation::Write { file, buffer, span, position, durable } => {
             let part = Loan::of_source(buffer, span, *position)?;

@@ -36,27 +36,27 @@ struct Version {
     sequence: u64,
     mask: u8,
     content: Content,
-    made: Made,
+    cause: Cause,
 }
 
 /// The cause of a version, which decides what makes it durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Made {
+enum Cause {
     /// An ordinary write.
     Written,
     /// A direct overwrite of an anchored block, which a barrier makes durable.
     Overwritten,
     /// A truncation, which persists exactly when the new length does.
-    Cut,
+    Truncated,
 }
 
 impl Version {
-    fn is_cut(&self) -> bool {
-        self.made == Made::Cut
+    fn is_truncation(&self) -> bool {
+        self.cause == Cause::Truncated
     }
 
-    fn is_settled_by_barrier(&self, through: u64) -> bool {
-        self.made == Made::Overwritten && self.sequence <= through
+    fn is_covered_by_barrier(&self, through: u64) -> bool {
+        self.cause == Cause::Overwritten && self.sequence <= through
     }
 }
 
@@ -87,13 +87,13 @@ impl Block {
         self.anchored
     }
 
-    pub(super) fn is_loose(&self) -> bool {
+    pub(super) fn has_unsynced(&self) -> bool {
         !self.versions.is_empty() || self.extent != self.durable_extent
     }
 
     /// Whether an extent change or a truncation is not durable yet.
     pub(super) fn has_pending_extent(&self) -> bool {
-        self.extent != self.durable_extent || self.versions.iter().any(Version::is_cut)
+        self.extent != self.durable_extent || self.versions.iter().any(Version::is_truncation)
     }
 
     /// Whether the page cache differs from the device.
@@ -128,8 +128,8 @@ impl Block {
         };
         self.cached = None;
         self.current = Some(content.clone());
-        let made = if self.anchored && !buffered { Made::Overwritten } else { Made::Written };
-        self.push(sequence, if whole_page { ALL } else { touched }, Some(content), made);
+        let cause = if self.anchored && !buffered { Cause::Overwritten } else { Cause::Written };
+        self.push(sequence, if whole_page { ALL } else { touched }, Some(content), cause);
         if self.extent != Extent::Written {
             (self.extent, self.extent_sequence) = (Extent::Written, sequence);
         }
@@ -143,7 +143,7 @@ impl Block {
     }
 
     /// Truncates the block at offset `within`. At 0, the whole block becomes a hole.
-    pub(super) fn cut(&mut self, sequence: u64, within: usize) {
+    pub(super) fn truncate(&mut self, sequence: u64, within: usize) {
         if !self.is_allocated() {
             return;
         }
@@ -152,25 +152,25 @@ impl Block {
             self.current = None;
             (self.extent, self.extent_sequence) = (Extent::Unallocated, sequence);
             self.anchored = false;
-            self.push(sequence, ALL, None, Made::Cut);
+            self.push(sequence, ALL, None, Cause::Truncated);
         } else if self.current.is_some() {
             let mut page = page_of(self.current.as_deref());
             writable(&mut page)[within..].fill(0);
             self.current = Some(page.clone());
-            self.push(sequence, mask_of(within, BLOCK - within), Some(page), Made::Cut);
+            self.push(sequence, mask_of(within, BLOCK - within), Some(page), Cause::Truncated);
         }
     }
 
-    fn push(&mut self, sequence: u64, mask: u8, content: Content, made: Made) {
-        self.versions.push(Version { sequence, mask, content, made });
+    fn push(&mut self, sequence: u64, mask: u8, content: Content, cause: Cause) {
+        self.versions.push(Version { sequence, mask, content, cause });
     }
 
     /// Makes the changes up to and including sequence number `through` durable.
-    pub(super) fn settle(&mut self, through: u64) {
-        let settled = self.versions.partition_point(|version| version.sequence <= through);
+    pub(super) fn persist(&mut self, through: u64) {
+        let persisted = self.versions.partition_point(|version| version.sequence <= through);
         let mut last = None;
-        for version in self.versions.drain(..settled) {
-            last = Some(version.is_cut());
+        for version in self.versions.drain(..persisted) {
+            last = Some(version.is_truncation());
             self.durable = overlay(&self.durable, version.mask, &version.content);
         }
         // If the extent changed again after `through`, the last synced version determines its durable state.
@@ -188,8 +188,8 @@ impl Block {
 
     /// Applies a barrier, which makes the direct overwrites up to and including `through` durable. Earlier writes to
     /// the same sectors are discarded, as a direct write invalidates them in the page cache.
-    pub(super) fn settle_overwrites(&mut self, through: u64) {
-        while let Some(overwritten) = self.versions.iter().position(|version| version.is_settled_by_barrier(through)) {
+    pub(super) fn persist_overwrites(&mut self, through: u64) {
+        while let Some(overwritten) = self.versions.iter().position(|version| version.is_covered_by_barrier(through)) {
             let Version { sequence, mask, content, .. } = self.versions.remove(overwritten);
             self.durable = overlay(&self.durable, mask, &content);
             self.forget(mask, |version| version.sequence <= sequence);
@@ -197,7 +197,7 @@ impl Block {
     }
 
     /// Completes a durable write by making the current bytes at `within` and the extent durable.
-    pub(super) fn harden(&mut self, within: usize, length: usize) {
+    pub(super) fn persist_write(&mut self, within: usize, length: usize) {
         let mask = mask_of(within, length);
         self.durable = overlay(&self.durable, mask, &self.current);
         self.forget(mask, |_| true);
@@ -209,7 +209,7 @@ impl Block {
     /// page, so no later sync writes them.
     pub(super) fn drop_dirty(&mut self, buffered: bool) {
         let dirty =
-            self.versions.iter().filter(|version| !version.is_cut()).fold(0, |mask, version| mask | version.mask);
+            self.versions.iter().filter(|version| !version.is_truncation()).fold(0, |mask, version| mask | version.mask);
         if dirty == 0 {
             return;
         }
@@ -217,7 +217,7 @@ impl Block {
             self.cached = Some(page_of(self.current.as_deref()));
         }
         self.current = overlay(&self.current, dirty, &self.durable);
-        self.versions.retain(Version::is_cut);
+        self.versions.retain(Version::is_truncation);
     }
 
     /// Evicts the clean page: reads show the device again.
@@ -226,22 +226,22 @@ impl Block {
     }
 
     /// Visits every unsynced sector of every version. Skips truncations, which persist with the file's length.
-    pub(super) fn each_loose(&self, mut see: impl FnMut(u64, usize)) {
-        for version in self.versions.iter().filter(|version| !version.is_cut()) {
+    pub(super) fn each_unsynced(&self, mut visit: impl FnMut(u64, usize)) {
+        for version in self.versions.iter().filter(|version| !version.is_truncation()) {
             for sector in (0..SECTORS).filter(|sector| version.mask >> sector & 1 == 1) {
-                see(version.sequence, sector);
+                visit(version.sequence, sector);
             }
         }
     }
 
     /// Discards the sectors in `mask` of the write `sequence`.
     pub(super) fn lose(&mut self, sequence: u64, mask: u8) {
-        self.forget(mask, |version| version.sequence == sequence && !version.is_cut());
+        self.forget(mask, |version| version.sequence == sequence && !version.is_truncation());
     }
 
     /// Discards the truncation `sequence`.
-    pub(super) fn lose_cut(&mut self, sequence: u64) {
-        self.forget(ALL, |version| version.sequence == sequence && version.is_cut());
+    pub(super) fn lose_truncation(&mut self, sequence: u64) {
+        self.forget(ALL, |version| version.sequence == sequence && version.is_truncation());
     }
 
     fn forget(&mut self, mask: u8, of: impl Fn(&Version) -> bool) {
@@ -253,11 +253,11 @@ impl Block {
 
     /// Completes a power failure by making the surviving versions durable; the caller evicts the cache. The last one
     /// decides the extent, because the extent conversion and the data persist together or the block reads as zeros.
-    pub(super) fn collapse(&mut self, keep_allocation: bool) {
+    pub(super) fn finish_power_failure(&mut self, keep_allocation: bool) {
         let allocated = keep_allocation && self.extent == Extent::Unwritten;
         // Skip truncations within the block, which do not change its extent.
-        let extent = match self.versions.iter().rev().find(|version| !version.is_cut() || version.content.is_none()) {
-            Some(version) if !version.is_cut() => Extent::Written,
+        let extent = match self.versions.iter().rev().find(|version| !version.is_truncation() || version.content.is_none()) {
+            Some(version) if !version.is_truncation() => Extent::Written,
             Some(version) if version.mask != ALL => self.durable_extent,
             Some(_) if allocated => Extent::Unwritten,
             Some(_) => Extent::Unallocated,
@@ -266,7 +266,7 @@ impl Block {
         };
         self.extent = extent;
         self.extent_sequence = 0;
-        self.settle(u64::MAX);
+        self.persist(u64::MAX);
         self.current = self.durable.clone();
     }
 

@@ -31,24 +31,24 @@ pub enum Loss {
 
 /// A change that is not durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Loose {
+pub(super) struct UnsyncedChange {
     sequence: u64,
-    of: Of,
+    target: Target,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Of {
+enum Target {
     File(Inode, Change),
     /// A directory change, by its index among the unsynced ones.
     Name(usize),
 }
 
-impl Of {
+impl Target {
     /// Whether both are sectors of the same block.
-    fn is_beside(self, other: Of) -> bool {
+    fn is_in_same_block(self, other: Target) -> bool {
         match (self, other) {
-            (Of::File(file, Change::Sector { block, .. }), Of::File(other, Change::Sector { block: of, .. })) => {
-                file == other && block == of
+            (Target::File(file, Change::Sector { block, .. }), Target::File(other, Change::Sector { block: other_block, .. })) => {
+                file == other && block == other_block
             }
             _ => false,
         }
@@ -57,7 +57,7 @@ impl Of {
     /// Its bit in the block's sector mask.
     fn bit(self) -> u8 {
         match self {
-            Of::File(_, Change::Sector { sector, .. }) => 1 << sector,
+            Target::File(_, Change::Sector { sector, .. }) => 1 << sector,
             _ => 1,
         }
     }
@@ -66,103 +66,103 @@ impl Of {
 impl World {
     /// See [`super::SimWorld::kill`].
     pub(super) fn kill(&mut self) {
-        self.life += 1;
+        self.incarnation += 1;
         self.handles.clear();
-        let mut flights = self.flights.take_all();
-        self.shuffle(&mut flights);
-        let mut landed = 0;
-        for mut flight in flights {
-            flight.token = None;
+        let mut pending_ops = self.pending_ops.take_all();
+        self.shuffle(&mut pending_ops);
+        let mut applied = 0;
+        for mut op in pending_ops {
+            op.token = None;
             match self.random.below(4) {
-                _ if !flight.effect.may_outlive_its_process() => {}
+                _ if !op.effect.may_outlive_its_process() => {}
                 // It had not been submitted yet, or the kernel cancelled it.
                 0 => {}
-                1 => self.flights.add(flight),
+                1 => self.pending_ops.add(op),
                 _ => {
-                    landed += 1;
+                    applied += 1;
                     // The process is dead, so the result is discarded.
-                    let _ = self.land(&mut flight);
+                    let _ = self.apply(&mut op);
                 }
             }
         }
-        let left = self.flights.iter().count();
-        self.trace.note(&[landed, left as u64], || format!("kill: {landed} landed, {left} still in flight"));
+        let left = self.pending_ops.iter().count();
+        self.trace.record(&[applied, left as u64], || format!("kill: {applied} landed, {left} still in flight"));
         self.forget_unreachable();
     }
 
     /// See [`super::SimWorld::power_failure`].
     pub(super) fn power_failure(&mut self, loss: Loss) {
-        let loose = self.loosen(matches!(loss, Loss::Random));
-        let mut kept = choose(&loose, loss, &mut self.random);
-        close_lengths(&loose, &mut kept);
+        let unsynced = self.collect_unsynced(matches!(loss, Loss::Random));
+        let mut kept = choose(&unsynced, loss, &mut self.random);
+        keep_earlier_lengths(&unsynced, &mut kept);
         let count = kept.iter().filter(|kept| **kept).count();
         let bits = kept.iter().fold(0u64, |bits, kept| bits.rotate_left(1) ^ u64::from(*kept));
-        self.trace.note(&[loose.len() as u64, bits], || format!("power failure: kept {count} of {}", loose.len()));
-        self.lost += (loose.len() - count) as u64;
-        self.lose(&loose, &kept);
-        self.collapse(loss);
-        self.life += 1;
+        self.trace.record(&[unsynced.len() as u64, bits], || format!("power failure: kept {count} of {}", unsynced.len()));
+        self.lost += (unsynced.len() - count) as u64;
+        self.lose(&unsynced, &kept);
+        self.finish_power_failure(loss);
+        self.incarnation += 1;
         self.handles.clear();
-        self.flights.take_all();
+        self.pending_ops.take_all();
         let off_ms = 1_000 + self.random.below(60_000) as u64;
         self.clock.reboot(off_ms);
         self.forget_unreachable();
     }
 
     /// Applies all in-flight operations without making them durable, and lists the unsynced changes.
-    pub(super) fn loosen(&mut self, any_order: bool) -> Vec<Loose> {
-        let mut flights = self.flights.take_all();
+    pub(super) fn collect_unsynced(&mut self, any_order: bool) -> Vec<UnsyncedChange> {
+        let mut pending_ops = self.pending_ops.take_all();
         if any_order {
-            self.shuffle(&mut flights);
+            self.shuffle(&mut pending_ops);
         }
-        flights.iter_mut().for_each(|flight| self.land_loosely(flight));
-        let mut loose = Vec::new();
+        pending_ops.iter_mut().for_each(|op| self.apply_unsynced(op));
+        let mut unsynced = Vec::new();
         for (inode, file) in &self.files {
-            file.each_loose(|sequence, change| loose.push(Loose { sequence, of: Of::File(*inode, change) }));
+            file.each_unsynced(|sequence, change| unsynced.push(UnsyncedChange { sequence, target: Target::File(*inode, change) }));
         }
-        let names = self.names.loose().enumerate();
-        loose.extend(names.map(|(index, sequence)| Loose { sequence, of: Of::Name(index) }));
-        loose.sort_unstable();
-        loose
+        let names = self.names.unsynced().enumerate();
+        unsynced.extend(names.map(|(index, sequence)| UnsyncedChange { sequence, target: Target::Name(index) }));
+        unsynced.sort_unstable();
+        unsynced
     }
 
-    fn lose(&mut self, loose: &[Loose], kept: &[bool]) {
-        let mut names = vec![false; self.names.loose().count()];
+    fn lose(&mut self, unsynced: &[UnsyncedChange], kept: &[bool]) {
+        let mut names = vec![false; self.names.unsynced().count()];
         let mut rest = kept.iter();
-        for group in loose.chunk_by(|one, other| one.sequence == other.sequence && one.of.is_beside(other.of)) {
-            let lost = group.iter().zip(&mut rest).filter(|(_, kept)| !**kept).map(|(change, _)| change.of);
-            let mask = lost.fold(0u8, |mask, of| mask | of.bit());
-            match group[0].of {
-                Of::Name(index) => names[index] = mask == 0,
-                Of::File(..) if mask == 0 => {}
-                Of::File(file, Change::Length) => self.file(file).lose_length(group[0].sequence),
-                Of::File(file, Change::Sector { block, .. }) => {
+        for group in unsynced.chunk_by(|one, other| one.sequence == other.sequence && one.target.is_in_same_block(other.target)) {
+            let lost = group.iter().zip(&mut rest).filter(|(_, kept)| !**kept).map(|(change, _)| change.target);
+            let mask = lost.fold(0u8, |mask, target| mask | target.bit());
+            match group[0].target {
+                Target::Name(index) => names[index] = mask == 0,
+                Target::File(..) if mask == 0 => {}
+                Target::File(file, Change::Length) => self.file(file).lose_length(group[0].sequence),
+                Target::File(file, Change::Sector { block, .. }) => {
                     self.file(file).lose_sectors(group[0].sequence, block, mask);
                 }
             }
         }
-        self.names.close(&mut names);
-        self.names().collapse(&names);
+        self.names.keep_dependencies(&mut names);
+        self.names().finish_power_failure(&names);
     }
 
-    fn collapse(&mut self, loss: Loss) {
-        for file in self.files.values_mut().filter(|file| file.is_loose()) {
+    fn finish_power_failure(&mut self, loss: Loss) {
+        for file in self.files.values_mut().filter(|file| file.has_unsynced()) {
             let keep_allocation = match loss {
                 Loss::KeepAll => true,
                 Loss::Random => self.random.chance(1, 2),
                 _ => false,
             };
-            Rc::make_mut(file).collapse(keep_allocation);
+            Rc::make_mut(file).finish_power_failure(keep_allocation);
         }
     }
 }
 
 /// Chooses which changes survive.
-fn choose(loose: &[Loose], loss: Loss, random: &mut Random) -> Vec<bool> {
-    let count = loose.len();
+fn choose(unsynced: &[UnsyncedChange], loss: Loss, random: &mut Random) -> Vec<bool> {
+    let count = unsynced.len();
     let first = |first: usize| (0..count).map(|index| index < first).collect();
     match loss {
-        Loss::Random => choose_any(loose, random),
+        Loss::Random => choose_any(unsynced, random),
         Loss::DropAll => first(0),
         Loss::KeepAll => first(count),
         Loss::Prefix => first(random.below(count + 1)),
@@ -175,16 +175,16 @@ fn choose(loose: &[Loose], loss: Loss, random: &mut Random) -> Vec<bool> {
 
 /// A coin flip per sector would almost never keep or lose a 100-sector write whole, and those crashes matter most. So
 /// each operation is, with equal probability, kept, lost, torn evenly, or torn with a bias chosen per crash.
-fn choose_any(loose: &[Loose], random: &mut Random) -> Vec<bool> {
+fn choose_any(unsynced: &[UnsyncedChange], random: &mut Random) -> Vec<bool> {
     match random.below(8) {
-        0 => return choose(loose, Loss::DropAll, random),
-        1 => return choose(loose, Loss::KeepAll, random),
-        2 => return choose(loose, Loss::Prefix, random),
+        0 => return choose(unsynced, Loss::DropAll, random),
+        1 => return choose(unsynced, Loss::KeepAll, random),
+        2 => return choose(unsynced, Loss::Prefix, random),
         _ => {}
     }
     let bias = [1, 8, 15][random.below(3)];
-    let mut kept = Vec::with_capacity(loose.len());
-    for operation in loose.chunk_by(|one, other| one.sequence == other.sequence) {
+    let mut kept = Vec::with_capacity(unsynced.len());
+    for operation in unsynced.chunk_by(|one, other| one.sequence == other.sequence) {
         let hits = [0, 16, 8, bias][random.below(4)];
         kept.extend(operation.iter().map(|_| random.chance(hits, 16)));
     }
@@ -193,10 +193,10 @@ fn choose_any(loose: &[Loose], random: &mut Random) -> Vec<bool> {
 
 /// A surviving length change also keeps the file's earlier ones, including truncations, since the length is a single
 /// inode field that is updated in order.
-fn close_lengths(loose: &[Loose], kept: &mut [bool]) {
+fn keep_earlier_lengths(unsynced: &[UnsyncedChange], kept: &mut [bool]) {
     let mut later: BTreeSet<Inode> = BTreeSet::new();
-    for (change, kept) in loose.iter().zip(kept).rev() {
-        if let Of::File(inode, Change::Length) = change.of {
+    for (change, kept) in unsynced.iter().zip(kept).rev() {
+        if let Target::File(inode, Change::Length) = change.target {
             *kept |= later.contains(&inode);
             if *kept {
                 later.insert(inode);

@@ -56,7 +56,7 @@ impl SimWorld {
         let removed = world.names().unlink(sequence, directory, name);
         world.touch(directory);
         assert!(removed.is_ok(), "there is no file {path}");
-        world.names().settle_one(sequence);
+        world.names().persist_one(sequence);
         world.forget_unreachable();
     }
 
@@ -73,7 +73,7 @@ impl SimWorld {
         }
         let mut world = self.0.borrow_mut();
         let (directory, name) = world.parent(path);
-        let inode = world.place(directory, name, EntryKind::File);
+        let inode = world.create_entry(directory, name, EntryKind::File);
         world.files.insert(inode, Rc::new(File::durable_of(bytes)));
     }
 
@@ -90,7 +90,7 @@ impl SimWorld {
     fn put_other(&self, path: &str, kind: EntryKind) {
         let mut world = self.0.borrow_mut();
         let (directory, name) = world.parent(path);
-        let _ = world.place(directory, name, kind);
+        let _ = world.create_entry(directory, name, kind);
     }
 
     /// Evicts all clean pages from the page cache, losing data that a failed sync left only there.
@@ -116,17 +116,17 @@ impl World {
         for directory in directories.split('/').filter(|name| !name.is_empty()) {
             at = match self.names.get(at, directory) {
                 Ok(link) => link.inode,
-                Err(_) => self.place(at, directory, EntryKind::Directory),
+                Err(_) => self.create_entry(at, directory, EntryKind::Directory),
             };
         }
         (at, name)
     }
 
-    fn place(&mut self, directory: Inode, name: &str, kind: EntryKind) -> Inode {
+    fn create_entry(&mut self, directory: Inode, name: &str, kind: EntryKind) -> Inode {
         let (inode, sequence) = (self.next_inode(), self.tick());
-        let placed = self.names().add(sequence, directory, name, Link { inode, kind });
-        assert!(placed.is_ok(), "{name} cannot be put there: {placed:?}");
-        self.names().settle_one(sequence);
+        let added = self.names().add(sequence, directory, name, Link { inode, kind });
+        assert!(added.is_ok(), "{name} cannot be put there: {added:?}");
+        self.names().persist_one(sequence);
         self.touch(inode);
         self.touch(directory);
         inode

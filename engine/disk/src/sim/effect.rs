@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 /// A name in a directory.
-pub(super) type Place = (Inode, Arc<str>);
+pub(super) type EntryName = (Inode, Arc<str>);
 
 /// The change that an operation makes when it is applied.
 #[derive(Clone, Debug)]
@@ -19,14 +19,14 @@ pub(super) enum Effect {
     Allocate { file: Inode, from: u64, length: u64 },
     WriteZeroes { file: Inode, from: u64, length: u64 },
     Truncate { file: Inode, length: u64 },
-    Open { at: Place, how: OpenFile, access: Access },
-    OpenDirectory { at: Place },
-    CreateDirectory { at: Place },
+    Open { at: EntryName, how: OpenFile, access: Access },
+    OpenDirectory { at: EntryName },
+    CreateDirectory { at: EntryName },
     SyncDirectory { directory: Inode },
-    Rename { from: Place, to: Place },
-    Link { from: Place, to: Place },
-    Unlink { at: Place },
-    RemoveDirectory { at: Place },
+    Rename { from: EntryName, to: EntryName },
+    Link { from: EntryName, to: EntryName },
+    Unlink { at: EntryName },
+    RemoveDirectory { at: EntryName },
     Sleep { due_ns: u64 },
 }
 

@@ -1,32 +1,32 @@
 //! Selects the operations that injected faults affect. The `land` module applies their effects.
 
-use crate::error::Verb;
+use crate::error::OperationKind;
 use rustix::io::Errno;
 
 /// An injected I/O fault.
 #[derive(Clone, Debug)]
 pub struct Fault {
-    /// The operations to affect. Sleeps are ignored unless selected by `When::Verb(Verb::Sleep)`.
-    pub when: When,
+    /// The operations to affect. Sleeps are ignored unless selected by `FaultTrigger::Verb(OperationKind::Sleep)`.
+    pub when: FaultTrigger,
     /// The effect.
-    pub what: What,
+    pub what: FaultEffect,
     /// How often it fires.
     pub times: Times,
 }
 
 /// Selects operations for a fault. They are counted from 1 in start order, beginning at the injection.
 #[derive(Clone, Debug)]
-pub enum When {
+pub enum FaultTrigger {
     /// The k-th operation; with `Times::Forever`, all from the k-th on.
     KthOperation(u64),
     /// The k-th operation of this kind; with `Times::Forever`, all from the k-th on.
-    KthOf(Verb, u64),
+    KthOf(OperationKind, u64),
     /// Operations of this kind.
-    Verb(Verb),
+    Verb(OperationKind),
     /// Operations whose path (the source, for a rename) contains this string.
     PathContains(String),
     /// Operations of this kind whose path contains this string.
-    VerbOnPath(Verb, String),
+    VerbOnPath(OperationKind, String),
 }
 
 /// How often a fault fires.
@@ -40,7 +40,7 @@ pub enum Times {
 
 /// A fault's effect. Operations to which it cannot apply, such as a short sync, run normally.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum FaultEffect {
     /// Fails with this errno and no effect, except that a write failing with `EIO` may partly overwrite written blocks.
     Errno(Errno),
     /// A short transfer, in whole blocks if direct and whole sectors (if several) if buffered. A one-block direct write
@@ -59,14 +59,14 @@ pub enum What {
     Delay(u32),
 }
 
-impl What {
-    fn fits(&self, verb: Verb, durable: bool) -> bool {
+impl FaultEffect {
+    fn fits(&self, verb: OperationKind, durable: bool) -> bool {
         match self {
-            What::Errno(_) | What::Delay(_) => true,
-            What::Short => verb == Verb::Read || verb.is_a(Verb::Write),
-            What::Nothing | What::Misdirected => verb.is_a(Verb::Write),
-            What::FailedSyncDropsDirty | What::FailedSyncDropsDevice => {
-                matches!(verb, Verb::Sync | Verb::Barrier) || durable
+            FaultEffect::Errno(_) | FaultEffect::Delay(_) => true,
+            FaultEffect::Short => verb == OperationKind::Read || verb.is_a(OperationKind::Write),
+            FaultEffect::Nothing | FaultEffect::Misdirected => verb.is_a(OperationKind::Write),
+            FaultEffect::FailedSyncDropsDirty | FaultEffect::FailedSyncDropsDevice => {
+                matches!(verb, OperationKind::Sync | OperationKind::Barrier) || durable
             }
         }
     }
@@ -100,30 +100,30 @@ impl Faults {
     }
 
     /// Counts a starting operation and returns its fault, if any. If several match, the oldest fires.
-    pub(super) fn strike(&mut self, verb: Verb, durable: bool, path: &str) -> Option<What> {
-        let mut struck = None;
+    pub(super) fn fire(&mut self, verb: OperationKind, durable: bool, path: &str) -> Option<FaultEffect> {
+        let mut effect = None;
         for armed in &mut self.armed {
-            let strikes = armed.count(verb, path) && armed.fault.what.fits(verb, durable) && struck.is_none();
-            if strikes {
+            let fires = armed.count(verb, path) && armed.fault.what.fits(verb, durable) && effect.is_none();
+            if fires {
                 armed.spent |= armed.fault.times == Times::Once;
-                struck = Some(armed.fault.what.clone());
+                effect = Some(armed.fault.what.clone());
             }
         }
         self.armed.retain(|armed| !armed.spent);
-        self.fired += u64::from(struck.is_some());
-        struck
+        self.fired += u64::from(effect.is_some());
+        effect
     }
 }
 
 impl Armed {
     /// Counts the operation if it matches the fault's selector, and returns whether the fault is due.
-    fn count(&mut self, verb: Verb, path: &str) -> bool {
+    fn count(&mut self, verb: OperationKind, path: &str) -> bool {
         let (counts, first) = match &self.fault.when {
-            When::KthOperation(k) => (verb != Verb::Sleep, *k),
-            When::KthOf(wanted, k) => (verb.is_a(*wanted), *k),
-            When::Verb(wanted) => return verb.is_a(*wanted),
-            When::PathContains(part) => return verb != Verb::Sleep && path.contains(part),
-            When::VerbOnPath(wanted, part) => return verb.is_a(*wanted) && path.contains(part),
+            FaultTrigger::KthOperation(k) => (verb != OperationKind::Sleep, *k),
+            FaultTrigger::KthOf(wanted, k) => (verb.is_a(*wanted), *k),
+            FaultTrigger::Verb(wanted) => return verb.is_a(*wanted),
+            FaultTrigger::PathContains(part) => return verb != OperationKind::Sleep && path.contains(part),
+            FaultTrigger::VerbOnPath(wanted, part) => return verb.is_a(*wanted) && path.contains(part),
         };
         self.counted += u64::from(counts);
         counts && if self.fault.times == Times::Once { self.counted == first } else { self.counted >= first }

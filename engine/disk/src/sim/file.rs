@@ -21,9 +21,9 @@ pub(super) enum Change {
 pub(super) struct File {
     blocks: Vec<Block>,
     /// The blocks that are not wholly durable.
-    loose: BTreeSet<usize>,
+    unsynced: BTreeSet<usize>,
     /// The blocks that the device cannot read, until they are written again.
-    spoilt: BTreeSet<usize>,
+    unreadable: BTreeSet<usize>,
     length: u64,
     durable_length: u64,
     /// The unsynced lengths, each with the sequence number of its change.
@@ -34,7 +34,7 @@ pub(super) struct File {
 struct Piece {
     block: usize,
     within: usize,
-    of: Range<usize>,
+    span: Range<usize>,
 }
 
 impl File {
@@ -67,16 +67,16 @@ impl File {
     /// Whether the span has no unreadable block.
     pub(super) fn can_be_read(&self, position: u64, length: usize) -> bool {
         let length = clip(position, length, self.length);
-        self.spoilt.is_empty() || pieces(position, length).all(|piece| !self.spoilt.contains(&piece.block))
+        self.unreadable.is_empty() || pieces(position, length).all(|piece| !self.unreadable.contains(&piece.block))
     }
 
     /// Makes the block at `position` unreadable.
     pub(super) fn spoil(&mut self, position: u64) {
-        self.spoilt.insert(position as usize / BLOCK);
+        self.unreadable.insert(position as usize / BLOCK);
     }
 
     pub(super) fn unspoil(&mut self) {
-        self.spoilt.clear();
+        self.unreadable.clear();
     }
 
     /// The durable bytes, up to the durable length.
@@ -86,52 +86,52 @@ impl File {
 
     fn gather<'a>(&'a self, position: u64, length: usize, view: impl Fn(&'a Block) -> Option<&'a [u8]>) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(length);
-        for Piece { block, within, of } in pieces(position, length) {
+        for Piece { block, within, span } in pieces(position, length) {
             match self.blocks.get(block).and_then(&view) {
-                Some(content) => bytes.extend_from_slice(&content[within..within + of.len()]),
-                None => bytes.resize(of.end, 0),
+                Some(content) => bytes.extend_from_slice(&content[within..within + span.len()]),
+                None => bytes.resize(span.end, 0),
             }
         }
         bytes
     }
 
     /// Writes `bytes`, skipping the sectors that were already applied, which are given as one mask per block.
-    pub(super) fn write(&mut self, sequence: u64, position: u64, bytes: &[u8], buffered: bool, landed: &[u8]) {
+    pub(super) fn write(&mut self, sequence: u64, position: u64, bytes: &[u8], buffered: bool, applied: &[u8]) {
         if bytes.is_empty() {
             return;
         }
-        for (index, Piece { block, within, of }) in pieces(position, bytes.len()).enumerate() {
-            let only = !landed.get(index).copied().unwrap_or(0);
-            self.block(block).write(sequence, within, &bytes[of], buffered, only);
-            self.loose.insert(block);
+        for (index, Piece { block, within, span }) in pieces(position, bytes.len()).enumerate() {
+            let only = !applied.get(index).copied().unwrap_or(0);
+            self.block(block).write(sequence, within, &bytes[span], buffered, only);
+            self.unsynced.insert(block);
             // Drives remap an unreadable sector when it is written.
-            self.spoilt.remove(&block);
+            self.unreadable.remove(&block);
         }
         self.grow(sequence, position + bytes.len() as u64);
     }
 
     /// Applies the sectors of an in-flight write that `choose` selects. Only written extents inside the file qualify,
     /// because a new length or a converted extent becomes visible only on completion.
-    pub(super) fn scatter(
+    pub(super) fn write_sectors(
         &mut self,
         sequence: u64,
         (position, bytes, buffered): (u64, &[u8], bool),
-        landed: &mut Vec<u8>,
+        applied: &mut Vec<u8>,
         mut choose: impl FnMut(usize, usize) -> bool,
     ) {
         let inside = clip(position, bytes.len(), self.length);
-        landed.resize(pieces(position, bytes.len()).count(), 0);
-        for (index, Piece { block, within, of }) in pieces(position, inside).enumerate() {
-            let sectors = mask_of(within, of.len()) & !landed[index];
+        applied.resize(pieces(position, bytes.len()).count(), 0);
+        for (index, Piece { block, within, span }) in pieces(position, inside).enumerate() {
+            let sectors = mask_of(within, span.len()) & !applied[index];
             if !self.blocks.get(block).is_some_and(Block::is_written) {
                 continue;
             }
             let chosen = (0..SECTORS).filter(|sector| sectors >> sector & 1 == 1 && choose(block, *sector));
             let only = chosen.fold(0u8, |mask, sector| mask | 1 << sector);
             if only != 0 {
-                self.block(block).write(sequence, within, &bytes[of], buffered, only);
-                self.loose.insert(block);
-                landed[index] |= only;
+                self.block(block).write(sequence, within, &bytes[span], buffered, only);
+                self.unsynced.insert(block);
+                applied[index] |= only;
             }
         }
     }
@@ -145,7 +145,7 @@ impl File {
     pub(super) fn allocate(&mut self, sequence: u64, from: u64, length: u64) {
         for block in from as usize / BLOCK..length.div_ceil(BLOCK as u64) as usize {
             self.block(block).allocate(sequence);
-            self.note(block);
+            self.update_unsynced(block);
         }
         self.grow(sequence, length);
     }
@@ -158,8 +158,8 @@ impl File {
         let first = (length / BLOCK as u64) as usize;
         for block in first..self.blocks.len() {
             let within = if block == first { (length % BLOCK as u64) as usize } else { 0 };
-            self.blocks[block].cut(sequence, within);
-            self.note(block);
+            self.blocks[block].truncate(sequence, within);
+            self.update_unsynced(block);
         }
         self.length = length;
         self.lengths.push((sequence, length));
@@ -174,58 +174,58 @@ impl File {
 
     /// Makes the data, extents and length durable up to and including sequence number `through`.
     pub(super) fn sync(&mut self, through: u64) {
-        for block in std::mem::take(&mut self.loose) {
-            self.blocks[block].settle(through);
-            self.note(block);
+        for block in std::mem::take(&mut self.unsynced) {
+            self.blocks[block].persist(through);
+            self.update_unsynced(block);
         }
-        self.settle_length(through);
+        self.persist_length(through);
     }
 
     /// Applies another file's barrier, which makes the direct overwrites up to and including `through` durable, unless
     /// a length or extent change is pending.
-    pub(super) fn settle_overwrites(&mut self, through: u64) {
+    pub(super) fn persist_overwrites(&mut self, through: u64) {
         if self.has_pending_change() {
             return;
         }
-        for block in self.loose.clone() {
-            self.blocks[block].settle_overwrites(through);
-            self.note(block);
+        for block in self.unsynced.clone() {
+            self.blocks[block].persist_overwrites(through);
+            self.update_unsynced(block);
         }
     }
 
     fn has_pending_change(&self) -> bool {
-        !self.lengths.is_empty() || self.loose.iter().any(|block| self.blocks[*block].has_pending_extent())
+        !self.lengths.is_empty() || self.unsynced.iter().any(|block| self.blocks[*block].has_pending_extent())
     }
 
     /// Whether any block has unsynced changes.
-    pub(super) fn has_loose_blocks(&self) -> bool {
-        !self.loose.is_empty()
+    pub(super) fn has_unsynced_blocks(&self) -> bool {
+        !self.unsynced.is_empty()
     }
 
     /// Completes a durable write that started at sequence number `through`, persisting its bytes, extents and length.
-    pub(super) fn harden(&mut self, through: u64, position: u64, length: usize) {
-        for Piece { block, within, of } in pieces(position, length) {
-            self.blocks[block].harden(within, of.len());
-            self.note(block);
+    pub(super) fn persist_write(&mut self, through: u64, position: u64, length: usize) {
+        for Piece { block, within, span } in pieces(position, length) {
+            self.blocks[block].persist_write(within, span.len());
+            self.update_unsynced(block);
         }
-        self.settle_length(through);
+        self.persist_length(through);
         self.durable_length = self.durable_length.max(self.length.min(position + length as u64));
-        let settled = self.lengths.iter().take_while(|(_, length)| *length == self.durable_length).count();
-        self.lengths.drain(..settled);
+        let persisted = self.lengths.iter().take_while(|(_, length)| *length == self.durable_length).count();
+        self.lengths.drain(..persisted);
     }
 
-    fn settle_length(&mut self, through: u64) {
-        let settled = self.lengths.partition_point(|(sequence, _)| *sequence <= through);
-        if let Some((_, length)) = self.lengths.drain(..settled).next_back() {
+    fn persist_length(&mut self, through: u64) {
+        let persisted = self.lengths.partition_point(|(sequence, _)| *sequence <= through);
+        if let Some((_, length)) = self.lengths.drain(..persisted).next_back() {
             self.durable_length = length;
         }
     }
 
     /// A failed sync drops the bytes that are not durable; new lengths and extents stay pending.
     pub(super) fn drop_dirty(&mut self, buffered: bool) {
-        for block in std::mem::take(&mut self.loose) {
+        for block in std::mem::take(&mut self.unsynced) {
             self.blocks[block].drop_dirty(buffered);
-            self.note(block);
+            self.update_unsynced(block);
         }
     }
 
@@ -235,11 +235,11 @@ impl File {
     }
 
     /// Visits every unsynced change with its sequence number.
-    pub(super) fn each_loose(&self, mut see: impl FnMut(u64, Change)) {
-        for block in &self.loose {
-            self.blocks[*block].each_loose(|sequence, sector| see(sequence, Change::Sector { block: *block, sector }));
+    pub(super) fn each_unsynced(&self, mut visit: impl FnMut(u64, Change)) {
+        for block in &self.unsynced {
+            self.blocks[*block].each_unsynced(|sequence, sector| visit(sequence, Change::Sector { block: *block, sector }));
         }
-        self.lengths.iter().for_each(|(sequence, _)| see(*sequence, Change::Length));
+        self.lengths.iter().for_each(|(sequence, _)| visit(*sequence, Change::Length));
     }
 
     /// Discards the sectors in `mask` that the write `sequence` made to one block.
@@ -250,26 +250,26 @@ impl File {
     /// Discards the length change `sequence`, including the effect of a truncation.
     pub(super) fn lose_length(&mut self, sequence: u64) {
         self.lengths.retain(|(other, _)| *other != sequence);
-        self.loose.iter().for_each(|block| self.blocks[*block].lose_cut(sequence));
+        self.unsynced.iter().for_each(|block| self.blocks[*block].lose_truncation(sequence));
     }
 
-    pub(super) fn is_loose(&self) -> bool {
-        !self.loose.is_empty() || !self.lengths.is_empty() || self.blocks.iter().any(Block::has_cache)
+    pub(super) fn has_unsynced(&self) -> bool {
+        !self.unsynced.is_empty() || !self.lengths.is_empty() || self.blocks.iter().any(Block::has_cache)
     }
 
     /// Completes a power failure by making the surviving changes durable.
-    pub(super) fn collapse(&mut self, keep_allocation: bool) {
-        self.settle_length(u64::MAX);
+    pub(super) fn finish_power_failure(&mut self, keep_allocation: bool) {
+        self.persist_length(u64::MAX);
         self.length = self.durable_length;
-        for block in std::mem::take(&mut self.loose) {
-            self.blocks[block].collapse(keep_allocation);
+        for block in std::mem::take(&mut self.unsynced) {
+            self.blocks[block].finish_power_failure(keep_allocation);
         }
         self.evict();
-        self.cut_to_length();
+        self.free_past_end();
     }
 
     /// Frees the blocks past the end, as a mount after a crash does. Otherwise they would reappear when the file grows.
-    fn cut_to_length(&mut self) {
+    fn free_past_end(&mut self) {
         let whole = self.length.div_ceil(BLOCK as u64) as usize;
         self.blocks.truncate(whole);
         let within = (self.length % BLOCK as u64) as usize;
@@ -282,9 +282,9 @@ impl File {
 
     /// Corrupts the durable contents and all later versions alike. `change` receives each slice and its position.
     pub(super) fn damage(&mut self, position: u64, length: usize, change: impl Fn(u64, &mut [u8])) {
-        for Piece { block, within, of } in pieces(position, length) {
-            let at = position + of.start as u64;
-            self.block(block).damage(|page| change(at, &mut page[within..within + of.len()]));
+        for Piece { block, within, span } in pieces(position, length) {
+            let at = position + span.start as u64;
+            self.block(block).damage(|page| change(at, &mut page[within..within + span.len()]));
         }
     }
 
@@ -301,11 +301,11 @@ impl File {
         &mut self.blocks[block]
     }
 
-    fn note(&mut self, block: usize) {
-        if self.blocks[block].is_loose() {
-            self.loose.insert(block);
+    fn update_unsynced(&mut self, block: usize) {
+        if self.blocks[block].has_unsynced() {
+            self.unsynced.insert(block);
         } else {
-            self.loose.remove(&block);
+            self.unsynced.remove(&block);
         }
     }
 }
@@ -322,8 +322,8 @@ fn pieces(position: u64, length: usize) -> impl Iterator<Item = Piece> {
         let at = position + done as u64;
         let within = (at % BLOCK as u64) as usize;
         let piece = (BLOCK - within).min(length - done);
-        let of = done..done + piece;
+        let span = done..done + piece;
         done += piece;
-        (piece > 0).then_some(Piece { block: (at / BLOCK as u64) as usize, within, of })
+        (piece > 0).then_some(Piece { block: (at / BLOCK as u64) as usize, within, span })
     })
 }

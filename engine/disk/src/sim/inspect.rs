@@ -17,25 +17,25 @@ impl SimWorld {
     /// A file's contents as seen through the page cache, or `None` if it does not exist.
     #[must_use]
     pub fn read_file(&self, path: &str) -> Option<Vec<u8>> {
-        self.0.borrow().look(path, false, |file| file.read(0, file.length() as usize, true))
+        self.0.borrow().view_file(path, false, |file| file.read(0, file.length() as usize, true))
     }
 
     /// A file's contents after a worst-case power failure, or `None` if its name is not durable.
     #[must_use]
     pub fn durable_file(&self, path: &str) -> Option<Vec<u8>> {
-        self.0.borrow().look(path, true, File::durable)
+        self.0.borrow().view_file(path, true, File::durable)
     }
 
     /// Whether all blocks in the range were written and then synced through this file, as a barrier requires.
     #[must_use]
     pub fn is_anchored(&self, path: &str, position: u64, length: usize) -> bool {
-        self.0.borrow().look(path, false, |file| file.is_anchored(position, length)).unwrap_or(false)
+        self.0.borrow().view_file(path, false, |file| file.is_anchored(position, length)).unwrap_or(false)
     }
 
     /// The number of blocks allocated to a file, or 0 if it does not exist.
     #[must_use]
     pub fn allocated_blocks(&self, path: &str) -> usize {
-        self.0.borrow().look(path, false, File::allocated_blocks).unwrap_or(0)
+        self.0.borrow().view_file(path, false, File::allocated_blocks).unwrap_or(0)
     }
 
     /// The numbers of the disks that have this path open.
@@ -59,7 +59,7 @@ impl SimWorld {
     /// Describes each in-flight operation in start order, including those of killed processes.
     #[must_use]
     pub fn pending(&self) -> Vec<String> {
-        self.0.borrow().flights.iter().map(ToString::to_string).collect()
+        self.0.borrow().pending_ops.iter().map(ToString::to_string).collect()
     }
 
     /// The number of operations started, including listings but not sleeps.
@@ -100,7 +100,7 @@ impl SimWorld {
 }
 
 impl World {
-    fn look<R>(&self, path: &str, durable: bool, view: impl FnOnce(&File) -> R) -> Option<R> {
+    fn view_file<R>(&self, path: &str, durable: bool, view: impl FnOnce(&File) -> R) -> Option<R> {
         let link = self.names.find(path, durable).filter(|link| link.kind == EntryKind::File)?;
         self.files.get(&link.inode).map(|file| view(file))
     }

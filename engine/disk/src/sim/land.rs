@@ -1,10 +1,10 @@
 //! Applies operations to the simulated machine, including injected faults and violated guarantees.
 
 use super::block::SECTOR;
-use super::effect::{Effect, Place, Write};
-use super::fault::What;
+use super::effect::{Effect, EntryName, Write};
+use super::fault::FaultEffect;
 use super::file::{FILE_BYTES_MAX, File};
-use super::flight::Flight;
+use super::flight::PendingOp;
 use super::names::{Inode, Link};
 use super::world::World;
 use crate::buffer::BLOCK;
@@ -14,7 +14,7 @@ use std::rc::Rc;
 
 /// The result of a successful operation.
 #[derive(Debug)]
-pub(super) enum Answer {
+pub(super) enum Reply {
     Done,
     Moved(usize),
     Bytes(Vec<u8>),
@@ -24,98 +24,98 @@ pub(super) enum Answer {
 
 impl World {
     /// Applies one operation and records it in the trace.
-    pub(super) fn land(&mut self, flight: &mut Flight) -> Result<Answer, Errno> {
-        let result = self.carry_out(flight);
+    pub(super) fn apply(&mut self, op: &mut PendingOp) -> Result<Reply, Errno> {
+        let result = self.execute(op);
         let code = match &result {
-            Ok(Answer::Bytes(bytes)) => bytes.len() as u64,
-            Ok(Answer::Moved(moved)) => *moved as u64,
+            Ok(Reply::Bytes(bytes)) => bytes.len() as u64,
+            Ok(Reply::Moved(moved)) => *moved as u64,
             Ok(_) => u64::MAX,
             Err(errno) => u64::MAX - errno.raw_os_error() as u64,
         };
         let now = self.clock.now().boot_ns;
-        self.trace.note(&[flight.number, code, now], || match &result {
-            Ok(Answer::Bytes(bytes)) => format!("land  {flight}: {} bytes", bytes.len()),
-            result => format!("land  {flight}: {result:?}"),
+        self.trace.record(&[op.number, code, now], || match &result {
+            Ok(Reply::Bytes(bytes)) => format!("land  {op}: {} bytes", bytes.len()),
+            result => format!("land  {op}: {result:?}"),
         });
         result
     }
 
-    fn carry_out(&mut self, flight: &mut Flight) -> Result<Answer, Errno> {
-        if let Some(What::Errno(errno)) = flight.fate {
-            if let (Errno::IO, Effect::Write(write)) = (errno, &flight.effect) {
-                self.land_in_part(write, &mut flight.landed);
+    fn execute(&mut self, op: &mut PendingOp) -> Result<Reply, Errno> {
+        if let Some(FaultEffect::Errno(errno)) = op.fault {
+            if let (Errno::IO, Effect::Write(write)) = (errno, &op.effect) {
+                self.apply_partially(write, &mut op.applied);
             }
             return Err(errno);
         }
-        let skipped = self.lies.skips(flight.verb, &flight.path);
-        let (started, fate) = (flight.started, flight.fate.clone());
-        self.check_alone(flight);
-        match &flight.effect {
+        let skipped = self.lies.skips(op.verb, &op.path);
+        let (started, fault) = (op.started, op.fault.clone());
+        self.check_not_linked(op);
+        match &op.effect {
             Effect::Write(write) => {
                 let durable = write.durable && !skipped;
-                self.land_write(write, started, fate, durable, &flight.landed).map(Answer::Moved)
+                self.apply_write(write, started, fault, durable, &op.applied).map(Reply::Moved)
             }
             Effect::Read { file, position, length, direct } => {
-                self.stir(*file, *position, *length);
-                let length = match strict_part(*length, *direct) {
-                    part if part > 0 && fate == Some(What::Short) => part,
+                self.apply_overlapping_writes(*file, *position, *length);
+                let length = match short_length(*length, *direct) {
+                    part if part > 0 && fault == Some(FaultEffect::Short) => part,
                     _ => *length,
                 };
                 if !self.file(*file).can_be_read(*position, length) {
                     return Err(Errno::IO);
                 }
-                Ok(Answer::Bytes(self.file(*file).read(*position, length, !direct)))
+                Ok(Reply::Bytes(self.file(*file).read(*position, length, !direct)))
             }
-            Effect::Sync { file, direct } => self.land_sync(*file, *direct, started, fate, skipped),
+            Effect::Sync { file, direct } => self.apply_sync(*file, *direct, started, fault, skipped),
             Effect::Barrier { file, direct } => {
-                let answer = self.land_sync(*file, *direct, started, fate, skipped)?;
+                let reply = self.apply_sync(*file, *direct, started, fault, skipped)?;
                 if self.options.barrier_works && !skipped {
-                    self.land_barrier(started);
+                    self.apply_barrier(started);
                 }
-                Ok(answer)
+                Ok(reply)
             }
-            Effect::Allocate { file, from, length } => self.land_allocate(*file, *from, *length),
-            Effect::WriteZeroes { file, from, length } => self.land_write_zeroes(*file, *from, *length),
+            Effect::Allocate { file, from, length } => self.apply_allocate(*file, *from, *length),
+            Effect::WriteZeroes { file, from, length } => self.apply_write_zeroes(*file, *from, *length),
             Effect::Truncate { length, .. } if *length > FILE_BYTES_MAX => Err(Errno::FBIG),
             Effect::Truncate { file, length } => {
                 let sequence = self.tick();
                 self.file(*file).truncate(sequence, *length);
-                Ok(Answer::Done)
+                Ok(Reply::Done)
             }
             Effect::SyncDirectory { directory } => {
                 if !skipped {
                     self.names().sync(*directory, started);
                 }
                 self.forget_unreachable();
-                Ok(Answer::Done)
+                Ok(Reply::Done)
             }
-            Effect::Sleep { .. } => Ok(Answer::Done),
-            effect => self.land_name(effect, flight.token.map(|_| flight.disk)),
+            Effect::Sleep { .. } => Ok(Reply::Done),
+            effect => self.apply_name_change(effect, op.token.map(|_| op.disk)),
         }
     }
 
     /// Panics on a change to a hard-linked file. The check at open misses links that are created later.
-    fn check_alone(&self, flight: &Flight) {
+    fn check_not_linked(&self, op: &PendingOp) {
         if let Effect::Write(Write { file, .. })
         | Effect::Allocate { file, .. }
         | Effect::WriteZeroes { file, .. }
-        | Effect::Truncate { file, .. } = &flight.effect
+        | Effect::Truncate { file, .. } = &op.effect
         {
-            assert!(self.names.links(*file) <= 1, "{} has two names and is changed: {flight}", flight.path);
+            assert!(self.names.links(*file) <= 1, "{} has two names and is changed: {op}", op.path);
         }
     }
 
-    fn land_name(&mut self, effect: &Effect, disk: Option<u32>) -> Result<Answer, Errno> {
+    fn apply_name_change(&mut self, effect: &Effect, disk: Option<u32>) -> Result<Reply, Errno> {
         let sequence = self.tick();
         match effect {
-            Effect::Open { at, how, access } => self.land_open(at, *how, *access, disk, sequence),
+            Effect::Open { at, how, access } => self.apply_open(at, *how, *access, disk, sequence),
             Effect::OpenDirectory { at: (directory, name) } => {
                 let link = self.names.get(*directory, name)?;
                 if link.kind != EntryKind::Directory {
                     return Err(Errno::NOTDIR);
                 }
-                self.has_a_descriptor()?;
-                Ok(Answer::Directory { number: disk.map_or(0, |disk| self.handle(disk, link.inode)) })
+                self.check_descriptor_limit()?;
+                Ok(Reply::Directory { number: disk.map_or(0, |disk| self.handle(disk, link.inode)) })
             }
             Effect::CreateDirectory { at: (directory, name) } => {
                 let link = Link { inode: self.next_inode(), kind: EntryKind::Directory };
@@ -144,21 +144,21 @@ impl World {
         }
     }
 
-    fn touched(&mut self, changed: &[Inode]) -> Result<Answer, Errno> {
+    fn touched(&mut self, changed: &[Inode]) -> Result<Reply, Errno> {
         changed.iter().for_each(|inode| self.touch(*inode));
-        Ok(Answer::Done)
+        Ok(Reply::Done)
     }
 
-    fn land_open(
+    fn apply_open(
         &mut self,
-        (directory, name): &Place,
+        (directory, name): &EntryName,
         how: OpenFile,
         access: Access,
         disk: Option<u32>,
         sequence: u64,
-    ) -> Result<Answer, Errno> {
+    ) -> Result<Reply, Errno> {
         // Linux allocates the descriptor before it resolves the name.
-        self.has_a_descriptor()?;
+        self.check_descriptor_limit()?;
         let inode = match how {
             OpenFile::New => {
                 let link = Link { inode: self.next_inode(), kind: EntryKind::File };
@@ -184,74 +184,74 @@ impl World {
         let length = self.file(inode).length();
         let direct = self.options.direct && access == Access::Auto;
         let (number, read_only) = (disk.map_or(0, |disk| self.handle(disk, inode)), how == OpenFile::ToRead);
-        Ok(Answer::File { number, length, direct, read_only })
+        Ok(Reply::File { number, length, direct, read_only })
     }
 
     /// Applies as much of a write as its fault allows, and returns the bytes written.
-    fn land_write(
+    fn apply_write(
         &mut self,
         write: &Write,
         started: u64,
-        fate: Option<What>,
+        fault: Option<FaultEffect>,
         durable: bool,
-        landed: &[u8],
+        applied: &[u8],
     ) -> Result<usize, Errno> {
-        match fate {
-            Some(What::Nothing) => return Ok(0),
-            Some(What::Misdirected) => {
-                self.land_elsewhere(write, durable);
+        match fault {
+            Some(FaultEffect::Nothing) => return Ok(0),
+            Some(FaultEffect::Misdirected) => {
+                self.apply_misdirected(write, durable);
                 return Ok(write.bytes.len());
             }
             _ => {}
         }
         let moved =
-            if fate == Some(What::Short) { strict_part(write.bytes.len(), write.direct) } else { write.bytes.len() };
-        let moved = self.room_for(write, moved)?;
+            if fault == Some(FaultEffect::Short) { short_length(write.bytes.len(), write.direct) } else { write.bytes.len() };
+        let moved = self.bytes_that_fit(write, moved)?;
         let sequence = self.tick();
         let file = self.file(write.file);
-        file.write(sequence, write.position, &write.bytes[..moved], !write.direct, landed);
-        match fate {
-            Some(What::FailedSyncDropsDirty) => {
+        file.write(sequence, write.position, &write.bytes[..moved], !write.direct, applied);
+        match fault {
+            Some(FaultEffect::FailedSyncDropsDirty) => {
                 file.drop_dirty(!write.direct);
                 return Err(Errno::IO);
             }
-            Some(What::FailedSyncDropsDevice) => {
+            Some(FaultEffect::FailedSyncDropsDevice) => {
                 self.drop_dirty_everywhere(write.file, write.direct);
                 return Err(Errno::IO);
             }
-            _ if durable => file.harden(started, write.position, moved),
+            _ if durable => file.persist_write(started, write.position, moved),
             _ => {}
         }
         Ok(moved)
     }
 
-    fn land_sync(
+    fn apply_sync(
         &mut self,
         file: Inode,
         direct: bool,
         started: u64,
-        fate: Option<What>,
+        fault: Option<FaultEffect>,
         skipped: bool,
-    ) -> Result<Answer, Errno> {
-        match fate {
-            Some(What::FailedSyncDropsDirty) => self.file(file).drop_dirty(!direct),
-            Some(What::FailedSyncDropsDevice) => self.drop_dirty_everywhere(file, direct),
+    ) -> Result<Reply, Errno> {
+        match fault {
+            Some(FaultEffect::FailedSyncDropsDirty) => self.file(file).drop_dirty(!direct),
+            Some(FaultEffect::FailedSyncDropsDevice) => self.drop_dirty_everywhere(file, direct),
             _ => {
                 if !skipped {
                     self.file(file).sync(started);
                 }
-                return Ok(Answer::Done);
+                return Ok(Reply::Done);
             }
         }
         Err(Errno::IO)
     }
 
     /// Applies a barrier's effect on other files.
-    fn land_barrier(&mut self, started: u64) {
-        let passed_over = self.lies.unsynced(&self.names);
+    fn apply_barrier(&mut self, started: u64) {
+        let skipped_files = self.lies.skipped_files(&self.names);
         for (inode, file) in &mut self.files {
-            if file.has_loose_blocks() && !passed_over.contains(inode) {
-                Rc::make_mut(file).settle_overwrites(started);
+            if file.has_unsynced_blocks() && !skipped_files.contains(inode) {
+                Rc::make_mut(file).persist_overwrites(started);
             }
         }
     }
@@ -263,7 +263,7 @@ impl World {
         files.into_iter().for_each(|file| self.file(file).drop_dirty(!direct));
     }
 
-    fn land_allocate(&mut self, file: Inode, from: u64, length: u64) -> Result<Answer, Errno> {
+    fn apply_allocate(&mut self, file: Inode, from: u64, length: u64) -> Result<Reply, Errno> {
         if length > FILE_BYTES_MAX {
             return Err(Errno::FBIG);
         }
@@ -275,10 +275,10 @@ impl World {
         }
         let sequence = self.tick();
         self.file(file).allocate(sequence, from, length);
-        Ok(Answer::Done)
+        Ok(Reply::Done)
     }
 
-    fn land_write_zeroes(&mut self, file: Inode, from: u64, length: u64) -> Result<Answer, Errno> {
+    fn apply_write_zeroes(&mut self, file: Inode, from: u64, length: u64) -> Result<Reply, Errno> {
         if !self.options.write_zeroes {
             return Err(Errno::OPNOTSUPP);
         }
@@ -291,12 +291,12 @@ impl World {
         }
         let sequence = self.tick();
         self.file(file).write(sequence, from, &vec![0; length as usize], false, &[]);
-        Ok(Answer::Done)
+        Ok(Reply::Done)
     }
 
     /// How many of a write's first `length` bytes fit. As on Linux, the write is short if some blocks fit, and fails
     /// with `ENOSPC` only if none does.
-    fn room_for(&mut self, write: &Write, length: usize) -> Result<usize, Errno> {
+    fn bytes_that_fit(&mut self, write: &Write, length: usize) -> Result<usize, Errno> {
         if write.position + length as u64 > FILE_BYTES_MAX {
             return Err(Errno::FBIG);
         }
@@ -316,72 +316,72 @@ impl World {
     }
 
     /// Applies a write to a random other block of any file, or drops it if there is none.
-    fn land_elsewhere(&mut self, write: &Write, durable: bool) {
+    fn apply_misdirected(&mut self, write: &Write, durable: bool) {
         let blocks = write.bytes.len().div_ceil(BLOCK) as u64;
-        let mut places = Vec::new();
+        let mut targets = Vec::new();
         for (_, inode) in self.names.files() {
             let whole = self.file(inode).length() / BLOCK as u64;
             let starts = (0..(whole + 1).saturating_sub(blocks)).map(|block| block * BLOCK as u64);
-            places.extend(starts.filter(|at| inode != write.file || *at != write.position).map(|at| (inode, at)));
+            targets.extend(starts.filter(|at| inode != write.file || *at != write.position).map(|at| (inode, at)));
         }
-        if places.is_empty() {
+        if targets.is_empty() {
             return;
         }
-        let (inode, position) = places[self.random.below(places.len())];
+        let (inode, position) = targets[self.random.below(targets.len())];
         let sequence = self.tick();
         let file = self.file(inode);
         file.write(sequence, position, &write.bytes, !write.direct, &[]);
         if durable {
-            file.harden(sequence, position, write.bytes.len());
+            file.persist_write(sequence, position, write.bytes.len());
         }
     }
 
     /// Applies random sectors of a write that then fails.
-    fn land_in_part(&mut self, write: &Write, landed: &mut Vec<u8>) {
+    fn apply_partially(&mut self, write: &Write, applied: &mut Vec<u8>) {
         let sequence = self.tick();
         let random = &mut self.random;
         let file = Rc::make_mut(self.files.get_mut(&write.file).expect("a file in use stays"));
         let what = (write.position, &*write.bytes, !write.direct);
-        file.scatter(sequence, what, landed, |_, _| random.chance(1, 2));
+        file.write_sectors(sequence, what, applied, |_, _| random.chance(1, 2));
     }
 
     /// Before a read, applies random sectors of the overlapping in-flight writes. The read sees each sector either old
     /// or new, and no later read sees an older state.
-    fn stir(&mut self, file: Inode, position: u64, length: usize) {
-        let writes = self.flights.writes_over(file, position, length);
+    fn apply_overlapping_writes(&mut self, file: Inode, position: u64, length: usize) {
+        let writes = self.pending_ops.writes_over(file, position, length);
         if writes.is_empty() {
             return;
         }
         self.sequence += 1;
         let random = &mut self.random;
         let file = Rc::make_mut(self.files.get_mut(&file).expect("a file in use stays"));
-        for (write, landed) in writes {
+        for (write, applied) in writes {
             let what = (write.position, &*write.bytes, !write.direct);
-            file.scatter(self.sequence, what, landed, |_, _| random.chance(1, 2));
+            file.write_sectors(self.sequence, what, applied, |_, _| random.chance(1, 2));
         }
     }
 
     /// Applies an operation that is in flight at a power failure, without making anything durable.
-    pub(super) fn land_loosely(&mut self, flight: &mut Flight) {
-        if flight.fate.is_some() {
+    pub(super) fn apply_unsynced(&mut self, op: &mut PendingOp) {
+        if op.fault.is_some() {
             return;
         }
-        let landed = match &flight.effect {
-            Effect::Write(write) => self.land_write(write, flight.started, None, false, &flight.landed).map(drop),
+        let result = match &op.effect {
+            Effect::Write(write) => self.apply_write(write, op.started, None, false, &op.applied).map(drop),
             Effect::Sync { .. } | Effect::Barrier { .. } | Effect::SyncDirectory { .. } => Ok(()),
             effect if effect.may_outlive_its_process() => {
-                flight.token = None;
-                self.carry_out(flight).map(drop)
+                op.token = None;
+                self.execute(op).map(drop)
             }
             _ => Ok(()),
         };
         // A failed operation has changed nothing, and no caller is left to receive the error.
-        let _ = landed;
+        let _ = result;
     }
 }
 
 /// The length of a short transfer, about half of `length` and aligned. It is 0 if no such length exists.
-fn strict_part(length: usize, direct: bool) -> usize {
+fn short_length(length: usize, direct: bool) -> usize {
     let unit = if direct { BLOCK } else { SECTOR };
     match length.div_ceil(unit) {
         0 | 1 if direct => 0,

@@ -1,7 +1,7 @@
 //! Deliberate violations of the disk's guarantees, as negative controls for crash tests.
 
 use super::names::{Inode, Names};
-use crate::error::Verb;
+use crate::error::OperationKind;
 use std::collections::BTreeSet;
 
 /// A guarantee that the disk silently violates, to check that crash tests detect it.
@@ -33,18 +33,18 @@ impl Lies {
     }
 
     /// Whether this operation on `path` silently fails to make data durable.
-    pub(super) fn skips(&self, verb: Verb, path: &str) -> bool {
+    pub(super) fn skips(&self, verb: OperationKind, path: &str) -> bool {
         self.0.iter().any(|lie| match lie {
-            Lie::SkipSync => verb != Verb::SyncDirectory,
-            Lie::SkipSyncOf(part) => verb != Verb::SyncDirectory && path.contains(part),
-            Lie::SkipBarrier => verb == Verb::Barrier,
-            Lie::SkipDirectorySync => verb == Verb::SyncDirectory,
+            Lie::SkipSync => verb != OperationKind::SyncDirectory,
+            Lie::SkipSyncOf(part) => verb != OperationKind::SyncDirectory && path.contains(part),
+            Lie::SkipBarrier => verb == OperationKind::Barrier,
+            Lie::SkipDirectorySync => verb == OperationKind::SyncDirectory,
             Lie::AnswerBeforeCompletion => false,
         })
     }
 
     /// The files that another file's barrier skips.
-    pub(super) fn unsynced(&self, names: &Names) -> BTreeSet<Inode> {
+    pub(super) fn skipped_files(&self, names: &Names) -> BTreeSet<Inode> {
         let lied_about =
             |path: &str| self.0.iter().any(|lie| matches!(lie, Lie::SkipSyncOf(part) if path.contains(part)));
         if !self.0.iter().any(|lie| matches!(lie, Lie::SkipSyncOf(_))) {
@@ -54,7 +54,7 @@ impl Lies {
     }
 
     /// Whether writes complete before they take effect.
-    pub(super) fn answers_early(&self) -> bool {
+    pub(super) fn completes_early(&self) -> bool {
         self.0.contains(&Lie::AnswerBeforeCompletion)
     }
 }

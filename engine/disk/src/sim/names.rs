@@ -181,21 +181,21 @@ impl Names {
 
     /// Makes a directory's changes up to and including `through` durable, along with those that they depend on.
     pub(super) fn sync(&mut self, directory: Inode, through: u64) {
-        let mut settled: Vec<bool> = Vec::with_capacity(self.changes.len());
+        let mut persisted: Vec<bool> = Vec::with_capacity(self.changes.len());
         for change in &mut self.changes {
             let covered = change.sequence <= through;
             let parts = change.parts.iter_mut().filter(|part| covered && part.directory == directory);
             parts.for_each(|part| part.synced = true);
-            settled.push(change.parts.iter().all(|part| part.synced));
+            persisted.push(change.parts.iter().all(|part| part.synced));
         }
-        self.close(&mut settled);
-        self.settle(&settled);
+        self.keep_dependencies(&mut persisted);
+        self.persist(&persisted);
     }
 
     /// Adds to `kept` the earlier changes that a kept one depends on: those to the same name, and those inside a
     /// removed directory. Otherwise a crash could leave a directory under two names (`a -> b` lost and `b -> c` kept),
     /// or lose a file that was moved out of a directory before its removal.
-    pub(super) fn close(&self, kept: &mut [bool]) {
+    pub(super) fn keep_dependencies(&self, kept: &mut [bool]) {
         let mut names: BTreeSet<(Inode, &str)> = BTreeSet::new();
         let mut removed: BTreeSet<Inode> = BTreeSet::new();
         for (change, kept) in self.changes.iter().zip(kept).rev() {
@@ -209,11 +209,11 @@ impl Names {
         }
     }
 
-    fn settle(&mut self, settled: &[bool]) {
-        let mut settled = settled.iter();
+    fn persist(&mut self, persisted: &[bool]) {
+        let mut persisted = persisted.iter();
         let changes = std::mem::take(&mut self.changes);
         for change in changes {
-            if settled.next() == Some(&true) {
+            if persisted.next() == Some(&true) {
                 apply(&mut self.durable, &change);
             } else {
                 self.changes.push(change);
@@ -222,13 +222,13 @@ impl Names {
     }
 
     /// The sequence numbers of the unsynced changes, in order.
-    pub(super) fn loose(&self) -> impl Iterator<Item = u64> {
+    pub(super) fn unsynced(&self) -> impl Iterator<Item = u64> {
         self.changes.iter().map(|change| change.sequence)
     }
 
     /// Completes a power failure by keeping only the changes in `kept`, which must include their dependencies.
-    pub(super) fn collapse(&mut self, kept: &[bool]) {
-        self.settle(kept);
+    pub(super) fn finish_power_failure(&mut self, kept: &[bool]) {
+        self.persist(kept);
         self.changes.clear();
         let mut reached = Tree::new();
         collect(&self.durable, ROOT, &mut reached);
@@ -237,10 +237,10 @@ impl Names {
     }
 
     /// Makes one change and its dependencies durable, for tests that edit the disk directly.
-    pub(super) fn settle_one(&mut self, sequence: u64) {
-        let mut settled: Vec<bool> = self.changes.iter().map(|change| change.sequence == sequence).collect();
-        self.close(&mut settled);
-        self.settle(&settled);
+    pub(super) fn persist_one(&mut self, sequence: u64) {
+        let mut persisted: Vec<bool> = self.changes.iter().map(|change| change.sequence == sequence).collect();
+        self.keep_dependencies(&mut persisted);
+        self.persist(&persisted);
     }
 
     /// Every inode that a current, durable or pending entry refers to.

@@ -1,12 +1,12 @@
 //! Starts operations and chooses which of them complete in each turn. The `land` module applies them.
 
 use super::effect::Effect;
-use super::flight::Flight;
-use super::land::Answer;
+use super::flight::PendingOp;
+use super::land::Reply;
 use super::trace::digest;
 use super::world::World;
 use crate::disk::Wait;
-use crate::error::Verb;
+use crate::error::OperationKind;
 use crate::slot::Token;
 use rustix::io::Errno;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use std::sync::Arc;
 const TURN_NS_MAX: usize = 50_000;
 
 /// A finished operation, for its disk to deliver.
-pub(super) struct Landed {
+pub(super) struct Completion {
     pub(super) token: Token,
-    pub(super) verb: Verb,
+    pub(super) verb: OperationKind,
     pub(super) path: Arc<str>,
-    pub(super) result: Result<Answer, Errno>,
+    pub(super) result: Result<Reply, Errno>,
 }
 
 impl World {
@@ -31,51 +31,51 @@ impl World {
         &mut self,
         disk: u32,
         token: Token,
-        verb: Verb,
+        verb: OperationKind,
         path: Arc<str>,
         effect: Effect,
-    ) -> Option<Landed> {
+    ) -> Option<Completion> {
         let mut durable = false;
         let mut early = None;
         if let Effect::Write(write) = &effect {
             durable = write.durable;
             if !self.options.allow_overlap
-                && let Some(other) = self.flights.overlap(write)
+                && let Some(other) = self.pending_ops.overlap(write)
             {
                 panic!("two writes in flight touch the same block: {other}, and now {path}{effect}");
             }
-            early = self.lies.answers_early().then_some(write.bytes.len());
+            early = self.lies.completes_early().then_some(write.bytes.len());
         }
-        self.operations += u64::from(verb != Verb::Sleep);
-        let fate = self.faults.strike(verb, durable, &path);
-        let (fate, delay) = match fate {
-            Some(super::What::Delay(turns)) => (None, turns),
-            fate => (fate, 0),
+        self.operations += u64::from(verb != OperationKind::Sleep);
+        let fault = self.faults.fire(verb, durable, &path);
+        let (fault, delay) = match fault {
+            Some(super::FaultEffect::Delay(turns)) => (None, turns),
+            fault => (fault, 0),
         };
-        let early = early.filter(|_| fate.is_none());
-        let (number, started) = (self.next_flight(), self.sequence);
+        let early = early.filter(|_| fault.is_none());
+        let (number, started) = (self.next_op_number(), self.sequence);
         let kept = if early.is_some() { None } else { Some(token) };
-        let answer = early.map(|moved| Landed { token, verb, path: path.clone(), result: Ok(Answer::Moved(moved)) });
-        let flight = Flight { number, disk, token: kept, verb, path, effect, fate, delay, started, landed: Vec::new() };
-        let (first, second) = flight.effect.numbers();
-        let hashes = [number, u64::from(disk), flight.verb as u64, digest(flight.path.as_bytes()), first, second];
-        self.trace.note(&hashes, || format!("start {flight}"));
-        self.flights.add(flight);
-        answer
+        let reply = early.map(|moved| Completion { token, verb, path: path.clone(), result: Ok(Reply::Moved(moved)) });
+        let op = PendingOp { number, disk, token: kept, verb, path, effect, fault, delay, started, applied: Vec::new() };
+        let (first, second) = op.effect.numbers();
+        let hashes = [number, u64::from(disk), op.verb as u64, digest(op.path.as_bytes()), first, second];
+        self.trace.record(&hashes, || format!("start {op}"));
+        self.pending_ops.add(op);
+        reply
     }
 
     /// Runs one turn of a disk: advances time, may apply strays, and completes some of the disk's operations.
     ///
     /// With [`Wait::Event`] and nothing in flight it returns at once, since nothing could end the wait.
-    pub(super) fn turn(&mut self, disk: u32, wait: Wait) -> Vec<Landed> {
-        self.note_moment();
+    pub(super) fn turn(&mut self, disk: u32, wait: Wait) -> Vec<Completion> {
+        self.save_snapshot();
         self.pass_time();
-        self.land_strays(false);
+        self.apply_strays(false);
         loop {
-            let delayed = self.flights.count_down(disk);
+            let delayed = self.pending_ops.count_down(disk);
             let numbers = self.choose(disk, wait);
             if !numbers.is_empty() {
-                return numbers.into_iter().filter_map(|number| self.land_number(number)).collect();
+                return numbers.into_iter().filter_map(|number| self.apply_number(number)).collect();
             }
             let until = match wait {
                 Wait::No => return Vec::new(),
@@ -83,7 +83,7 @@ impl World {
                 Wait::Until(boot_ns) if boot_ns <= self.clock.now().boot_ns => return Vec::new(),
                 Wait::Until(boot_ns) => boot_ns,
             };
-            match (delayed, self.flights.first_due(disk)) {
+            match (delayed, self.pending_ops.first_due(disk)) {
                 (true, _) => self.pass_time(),
                 // Only sleeps: nothing happens until the first is due, so time jumps there.
                 (false, Some(due)) => self.clock.advance_to(due.min(until)),
@@ -100,8 +100,8 @@ impl World {
 
     /// Chooses the operations to complete in this turn, in order: all due sleeps, then a few others.
     fn choose(&mut self, disk: u32, wait: Wait) -> Vec<u64> {
-        let mut chosen = self.flights.due(disk, self.clock.now().boot_ns);
-        let mut ready = self.flights.ready(disk);
+        let mut chosen = self.pending_ops.due(disk, self.clock.now().boot_ns);
+        let mut ready = self.pending_ops.ready(disk);
         let few = match self.random.below(8) {
             0 | 1 if wait == Wait::No => 0,
             7 => ready.len(),
@@ -114,12 +114,12 @@ impl World {
     }
 
     /// Applies all strays, or each with a probability of 1/8.
-    pub(super) fn land_strays(&mut self, all: bool) {
-        let mut strays = self.flights.strays();
+    pub(super) fn apply_strays(&mut self, all: bool) {
+        let mut strays = self.pending_ops.strays();
         self.shuffle(&mut strays);
         for number in strays {
             if all || self.random.chance(1, 8) {
-                self.land_number(number);
+                self.apply_number(number);
             }
         }
     }
@@ -130,10 +130,10 @@ impl World {
         }
     }
 
-    fn land_number(&mut self, number: u64) -> Option<Landed> {
-        let mut flight = self.flights.take(number)?;
-        let result = self.land(&mut flight);
-        let (token, verb, path) = (flight.token?, flight.verb, flight.path);
-        Some(Landed { token, verb, path, result })
+    fn apply_number(&mut self, number: u64) -> Option<Completion> {
+        let mut op = self.pending_ops.take(number)?;
+        let result = self.apply(&mut op);
+        let (token, verb, path) = (op.token?, op.verb, op.path);
+        Some(Completion { token, verb, path, result })
     }
 }

@@ -1,19 +1,19 @@
 //! The simulated [`Disk`], which models one ring of a process. It owns slots, buffers and handles, but no file data.
 
 use super::SimWorld;
-use super::effect::{Effect, Place, Write};
-use super::fault::What;
-use super::land::Answer;
+use super::effect::{Effect, EntryName, Write};
+use super::fault::FaultEffect;
+use super::land::Reply;
 use super::names::Inode;
 use super::random::Random;
-use super::schedule::Landed;
+use super::schedule::Completion;
 use super::world::{Options, World};
 use crate::buffer::{BLOCK, Pool};
 use crate::capabilities::{Barrier, Capabilities, Direct, Drive, Filesystem, Limits, Ring, WRITE_ZEROES};
 use crate::clock::Now;
 use crate::disk::{Disk, Entry, EntryKind, Operation, Space, Stat, Success, Wait};
 use crate::doorbell::Doorbell;
-use crate::error::{DiskError, Verb};
+use crate::error::{DiskError, OperationKind};
 use crate::handle::{Directory, File, Handles};
 use crate::name::Name;
 use crate::slot::{InFlight, Slots, Token};
@@ -39,7 +39,7 @@ pub struct SimDisk(Rc<Inner>);
 struct Inner {
     world: SimWorld,
     disk: u32,
-    life: u32,
+    incarnation: u32,
     slots: Slots,
     pool: Pool,
     handles: Handles,
@@ -50,7 +50,7 @@ struct Inner {
 }
 
 impl SimDisk {
-    pub(super) fn new(world: SimWorld, disk: u32, life: u32, root: u32, random: Random, options: &Options) -> SimDisk {
+    pub(super) fn new(world: SimWorld, disk: u32, incarnation: u32, root: u32, random: Random, options: &Options) -> SimDisk {
         let handles = Handles::default();
         let root = Directory::new(root, ".".into(), &handles);
         let pool = pool_of(options.pool_bytes);
@@ -58,7 +58,7 @@ impl SimDisk {
         SimDisk(Rc::new(Inner {
             world,
             disk,
-            life,
+            incarnation,
             slots: Slots::default(),
             pool,
             handles,
@@ -84,7 +84,7 @@ impl SimDisk {
     /// False once its process has died.
     #[must_use]
     pub fn is_alive(&self) -> bool {
-        self.0.world.0.borrow().life == self.0.life
+        self.0.world.0.borrow().incarnation == self.0.incarnation
     }
 
     /// Closes the handles that were dropped.
@@ -95,30 +95,30 @@ impl SimDisk {
         }
     }
 
-    fn finish(&self, landed: Landed) {
-        let Landed { token, verb, path, result } = landed;
+    fn finish(&self, completion: Completion) {
+        let Completion { token, verb, path, result } = completion;
         let success = match result {
-            Ok(answer) => Ok(self.success(token, &path, answer)),
+            Ok(reply) => Ok(self.success(token, &path, reply)),
             Err(errno) => Err(DiskError { verb, path, errno }),
         };
         let was_in_flight = self.0.slots.finish(token, success);
         assert!(was_in_flight, "every operation completes once");
     }
 
-    fn success(&self, token: Token, path: &Arc<str>, answer: Answer) -> Success {
+    fn success(&self, token: Token, path: &Arc<str>, reply: Reply) -> Success {
         let handles = &self.0.handles;
-        match answer {
-            Answer::Done => Success::Done,
-            Answer::Moved(moved) => Success::Moved(moved),
-            Answer::Bytes(bytes) => {
+        match reply {
+            Reply::Done => Success::Done,
+            Reply::Moved(moved) => Success::Moved(moved),
+            Reply::Bytes(bytes) => {
                 self.0.slots.with(token, |operation| fill(operation, &bytes));
                 Success::Moved(bytes.len())
             }
-            Answer::File { number, length, direct, read_only } => {
+            Reply::File { number, length, direct, read_only } => {
                 let file = File::new(number, path.clone(), length, direct, handles);
                 Success::File(if read_only { file.only_to_read() } else { file })
             }
-            Answer::Directory { number } => Success::Directory(Directory::new(number, path.clone(), handles)),
+            Reply::Directory { number } => Success::Directory(Directory::new(number, path.clone(), handles)),
         }
     }
 }
@@ -135,18 +135,18 @@ impl Disk for SimDisk {
         let (token, future) = self.0.slots.begin(operation);
         let early = world.start(self.0.disk, token, verb, path, effect);
         drop(world);
-        early.into_iter().for_each(|landed| self.finish(landed));
+        early.into_iter().for_each(|completion| self.finish(completion));
         future
     }
 
     /// Runs one turn in virtual time. Returns immediately for [`Wait::Event`] with nothing in flight.
     fn turn(&self, wait: Wait) -> Result<(), DiskError> {
         if !self.is_alive() {
-            return Err(DiskError::new(Verb::Turn, ".", Errno::SHUTDOWN));
+            return Err(DiskError::new(OperationKind::Turn, ".", Errno::SHUTDOWN));
         }
         self.close_released();
-        let landed = self.0.world.0.borrow_mut().turn(self.0.disk, wait);
-        landed.into_iter().for_each(|landed| self.finish(landed));
+        let completions = self.0.world.0.borrow_mut().turn(self.0.disk, wait);
+        completions.into_iter().for_each(|completion| self.finish(completion));
         Ok(())
     }
 
@@ -163,13 +163,13 @@ impl Disk for SimDisk {
     }
 
     fn list(&self, directory: &Directory) -> Result<Vec<Entry>, DiskError> {
-        let refuse = |errno| DiskError::new(Verb::List, directory.path().clone(), errno);
+        let refuse = |errno| DiskError::new(OperationKind::List, directory.path().clone(), errno);
         if !self.is_alive() {
             return Err(refuse(Errno::SHUTDOWN));
         }
         let mut world = self.0.world.0.borrow_mut();
         world.operations += 1;
-        if let Some(What::Errno(errno)) = world.faults.strike(Verb::List, false, directory.path()) {
+        if let Some(FaultEffect::Errno(errno)) = world.faults.fire(OperationKind::List, false, directory.path()) {
             return Err(refuse(errno));
         }
         let inode = inode_of(&world, self.0.disk, directory.number(), directory.path());
@@ -178,25 +178,25 @@ impl Disk for SimDisk {
     }
 
     fn space(&self) -> Result<Space, DiskError> {
-        let refuse = |errno| DiskError::new(Verb::Space, ".", errno);
+        let refuse = |errno| DiskError::new(OperationKind::Space, ".", errno);
         if !self.is_alive() {
             return Err(refuse(Errno::SHUTDOWN));
         }
         let mut world = self.0.world.0.borrow_mut();
-        if let Some(What::Errno(errno)) = world.faults.strike(Verb::Space, false, ".") {
+        if let Some(FaultEffect::Errno(errno)) = world.faults.fire(OperationKind::Space, false, ".") {
             return Err(refuse(errno));
         }
         Ok(Space { free: world.free_bytes(), total: world.options.capacity })
     }
 
     fn stat(&self, directory: &Directory, name: &Name) -> Result<Stat, DiskError> {
-        let refuse = |errno| DiskError::new(Verb::Stat, directory.path_of(name.as_str()), errno);
+        let refuse = |errno| DiskError::new(OperationKind::Stat, directory.path_of(name.as_str()), errno);
         if !self.is_alive() {
             return Err(refuse(Errno::SHUTDOWN));
         }
         let mut world = self.0.world.0.borrow_mut();
         world.operations += 1;
-        if let Some(What::Errno(errno)) = world.faults.strike(Verb::Stat, false, &directory.path_of(name.as_str())) {
+        if let Some(FaultEffect::Errno(errno)) = world.faults.fire(OperationKind::Stat, false, &directory.path_of(name.as_str())) {
             return Err(refuse(errno));
         }
         let inode = inode_of(&world, self.0.disk, directory.number(), directory.path());
@@ -247,10 +247,10 @@ impl Drop for Inner {
     fn drop(&mut self) {
         // The world is still borrowed only during a panic, after which it is not used again.
         if let Ok(mut world) = self.world.0.try_borrow_mut()
-            && world.life == self.life
+            && world.incarnation == self.incarnation
         {
             world.handles.retain(|_, handle| handle.disk != self.disk);
-            world.flights.abandon(self.disk);
+            world.pending_ops.abandon(self.disk);
         }
         // Reusing a pool with live buffers would give the next process less memory and break determinism.
         if self.pool.free_bytes() == self.pool.largest() {
@@ -265,7 +265,7 @@ impl Drop for Inner {
 
 impl fmt::Debug for SimDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "SimDisk({} of life {})", self.0.disk, self.0.life)
+        write!(f, "SimDisk({} of life {})", self.0.disk, self.0.incarnation)
     }
 }
 
@@ -334,7 +334,7 @@ fn inode_of(world: &World, disk: u32, number: u32, path: &str) -> Inode {
 fn effect_of(operation: &Operation, world: &World, disk: u32) -> Effect {
     let file = |file: &File| inode_of(world, disk, file.number(), file.path());
     let directory = |directory: &Directory| inode_of(world, disk, directory.number(), directory.path());
-    let at = |parent: &Directory, name: &Name| -> Place { (directory(parent), name.as_str().into()) };
+    let at = |parent: &Directory, name: &Name| -> EntryName { (directory(parent), name.as_str().into()) };
     check_writable(operation);
     match operation {
         Operation::Write { file: handle, buffer, span, position, durable } => {

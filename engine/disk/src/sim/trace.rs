@@ -10,7 +10,7 @@ pub(super) struct Trace {
 
 impl Trace {
     /// Records an event. Calls `text` only if the text log is enabled.
-    pub(super) fn note(&mut self, parts: &[u64], text: impl FnOnce() -> String) {
+    pub(super) fn record(&mut self, parts: &[u64], text: impl FnOnce() -> String) {
         for part in parts {
             self.hash = mix(self.hash.wrapping_add(*part).wrapping_add(0x9e37_79b9_7f4a_7c15));
         }

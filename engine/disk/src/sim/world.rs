@@ -6,7 +6,7 @@ use super::clock::Clock;
 use super::crash::Loss;
 use super::fault::{Fault, Faults};
 use super::file::File;
-use super::flight::Flights;
+use super::flight::PendingOps;
 use super::lie::{Lie, Lies};
 use super::names::{Inode, Names, ROOT};
 use super::random::Random;
@@ -53,7 +53,7 @@ pub(super) struct World {
     /// Each inode's ctime in Unix milliseconds. A crash does not roll it back, since losing entries is a change too.
     pub(super) changed_ms: BTreeMap<Inode, u64>,
     pub(super) handles: BTreeMap<u32, Handle>,
-    pub(super) flights: Flights,
+    pub(super) pending_ops: PendingOps,
     pub(super) faults: Faults,
     pub(super) lies: Lies,
     pub(super) options: Options,
@@ -64,7 +64,7 @@ pub(super) struct World {
     /// Counts changes that power failures have lost.
     pub(super) lost: u64,
     /// Counts process restarts. A disk with an older value belongs to a dead process.
-    pub(super) life: u32,
+    pub(super) incarnation: u32,
     /// Whether each turn starts by saving a snapshot of the machine.
     pub(super) keep_moments: bool,
     pub(super) moment: Option<SimWorld>,
@@ -97,7 +97,7 @@ impl SimWorld {
             files: BTreeMap::new(),
             changed_ms: BTreeMap::new(),
             handles: BTreeMap::new(),
-            flights: Flights::default(),
+            pending_ops: PendingOps::default(),
             faults: Faults::default(),
             lies: Lies::default(),
             options,
@@ -105,7 +105,7 @@ impl SimWorld {
             sequence: 0,
             operations: 0,
             lost: 0,
-            life: 0,
+            incarnation: 0,
             keep_moments: false,
             moment: None,
             started: 0,
@@ -123,12 +123,12 @@ impl SimWorld {
     pub fn open(&self) -> SimDisk {
         let mut world = self.0.borrow_mut();
         world.disks += 1;
-        let (disk, life, options) = (world.disks, world.life, world.options.clone());
+        let (disk, incarnation, options) = (world.disks, world.incarnation, world.options.clone());
         // Forking by disk number keeps uids distinct even if a test reuses an earlier seed.
         let random = world.random.fork(disk);
         let number = world.handle(disk, ROOT);
         drop(world);
-        SimDisk::new(self.clone(), disk, life, number, random, &options)
+        SimDisk::new(self.clone(), disk, incarnation, number, random, &options)
     }
 
     /// Kills the process. Completed writes remain but do not become durable. Each in-flight operation randomly takes
@@ -139,7 +139,7 @@ impl SimWorld {
 
     /// Applies the in-flight operations of killed processes in seeded order, as happens before their lock is released.
     pub fn land_strays(&self) {
-        self.0.borrow_mut().land_strays(true);
+        self.0.borrow_mut().apply_strays(true);
     }
 
     /// Cuts power and reboots. Durable data survives, and `loss` selects which other changes do.
@@ -151,7 +151,7 @@ impl SimWorld {
     /// them.
     #[must_use]
     pub fn loose_changes(&self) -> usize {
-        self.0.borrow().clone().loosen(false).len()
+        self.0.borrow().clone().collect_unsynced(false).len()
     }
 
     /// A copy-on-write copy of the machine. Disks stay with the original; the copy treats their in-flight operations as
@@ -288,7 +288,7 @@ impl SimWorld {
 
 impl World {
     /// Saves a snapshot of the machine, if enabled.
-    pub(super) fn note_moment(&mut self) {
+    pub(super) fn save_snapshot(&mut self) {
         if self.keep_moments {
             self.moment = None;
             let mut copy = self.clone();
@@ -304,7 +304,7 @@ impl World {
     }
 
     /// The number of the next operation.
-    pub(super) fn next_flight(&mut self) -> u64 {
+    pub(super) fn next_op_number(&mut self) -> u64 {
         self.started += 1;
         self.started
     }
@@ -328,7 +328,7 @@ impl World {
     }
 
     /// Fails with `EMFILE` if the process is at its descriptor limit.
-    pub(super) fn has_a_descriptor(&self) -> Result<(), Errno> {
+    pub(super) fn check_descriptor_limit(&self) -> Result<(), Errno> {
         if self.handles.len() < self.options.descriptors { Ok(()) } else { Err(Errno::MFILE) }
     }
 
@@ -356,7 +356,7 @@ impl World {
     pub(super) fn forget_unreachable(&mut self) {
         let mut kept = self.names.named();
         kept.extend(self.handles.values().map(|handle| handle.inode));
-        kept.extend(self.flights.iter().filter_map(|flight| flight.effect.file()));
+        kept.extend(self.pending_ops.iter().filter_map(|op| op.effect.file()));
         self.files.retain(|inode, _| kept.contains(inode));
     }
 }

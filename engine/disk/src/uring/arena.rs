@@ -4,7 +4,7 @@ use super::ring::errno;
 use super::setup;
 use crate::buffer::Pool;
 use crate::capabilities;
-use crate::error::{DiskError, Verb};
+use crate::error::{DiskError, OperationKind};
 use crate::host::{DiskOptions, SetupError, limits};
 use io_uring::IoUring;
 use rustix::io::Errno;
@@ -48,7 +48,7 @@ impl Arena {
         report: &mut capabilities::Ring,
     ) -> Result<(Pool, Arena), SetupError> {
         let least = wanted.min(options.arena_bytes_min);
-        let locked = Locked { limit: limits::memlock_bytes(), ring: setup::ring_bytes(options.entries) };
+        let locked = LockedMemory { limit: limits::memlock_bytes(), ring: setup::ring_bytes(options.entries) };
         let limit = locked.limit.map_or(usize::MAX, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
         let mut bytes = wanted;
         let mut refused = Errno::NOMEM;
@@ -77,16 +77,16 @@ impl Arena {
 }
 
 fn map(bytes: usize) -> Result<Pool, SetupError> {
-    Pool::new(bytes).map_err(|error| SetupError::Disk(DiskError::new(Verb::Setup, "the arena", errno(&error))))
+    Pool::new(bytes).map_err(|error| SetupError::Disk(DiskError::new(OperationKind::Setup, "the arena", errno(&error))))
 }
 
 /// The limit on locked memory and the ring's own usage, in bytes.
-struct Locked {
+struct LockedMemory {
     limit: Option<u64>,
     ring: u64,
 }
 
-impl Locked {
+impl LockedMemory {
     /// Explains why the arena is smaller than configured, if it is.
     fn explain(&self, bytes: usize, wanted: usize) -> Option<String> {
         let reason = || {
@@ -98,7 +98,7 @@ impl Locked {
 
     /// Advice for the operator. All processes of a user share the limit, and the ring counts against it too.
     fn advice(&self, wanted: usize) -> String {
-        let (needed, limit) = (wanted as u64 + self.ring, limits::say(self.limit));
+        let (needed, limit) = (wanted as u64 + self.ring, limits::describe(self.limit));
         format!("Locked memory is {limit}, and {needed} bytes are needed: raise it (`ulimit -l`, LimitMEMLOCK=).")
     }
 }

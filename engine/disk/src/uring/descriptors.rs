@@ -4,7 +4,7 @@
 //! higher numbers and use plain descriptors.
 
 use super::ring::Ring;
-use crate::host::numbers::Numbers;
+use crate::host::numbers::HandleTable;
 use rustix::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 /// How a submission entry refers to its file.
@@ -19,14 +19,14 @@ pub(super) enum Target {
 /// The open descriptors of one disk.
 #[derive(Debug)]
 pub(super) struct Descriptors {
-    slots: Numbers<OwnedFd>,
-    plain: Numbers<OwnedFd>,
+    slots: HandleTable<OwnedFd>,
+    plain: HandleTable<OwnedFd>,
 }
 
 impl Descriptors {
     /// A table beside a ring's file table of `slots` slots (0 for none).
     pub(super) fn new(slots: u32) -> Descriptors {
-        Descriptors { slots: Numbers::new(1, slots), plain: Numbers::new(slots.max(1), u32::MAX) }
+        Descriptors { slots: HandleTable::new(1, slots), plain: HandleTable::new(slots.max(1), u32::MAX) }
     }
 
     /// Adds an open file, registering it if a slot is free. Returns its handle number.

@@ -1,7 +1,7 @@
 //! Shuts down the io_uring backend without freeing memory that the kernel still uses.
 
 use super::operation::CANCEL;
-use super::shared::Shared;
+use super::shared::UringState;
 use crate::disk::{Operation, Wait};
 use crate::host::DRAIN_MAX_NS;
 use crate::host_clock::boot_ns;
@@ -9,7 +9,7 @@ use crate::slot::Token;
 use io_uring::opcode;
 use rustix::io::Errno;
 
-impl Drop for Shared {
+impl Drop for UringState {
     /// Drains, unregisters, closes files and unlocks last. Sleeps and unsubmitted operations get `ECANCELED`.
     fn drop(&mut self) {
         // A forked child has neither the ring nor the arena, and in-flight operations belong to the parent.
@@ -18,14 +18,14 @@ impl Drop for Shared {
         }
         self.base.cancel_queued();
         if let Err(errno) = self.drain() {
-            self.base.give_up_draining(errno);
+            self.base.log_failed_drain(errno);
             return self.leak();
         }
         self.ring.borrow().unregister();
     }
 }
 
-impl Shared {
+impl UringState {
     fn drain(&self) -> Result<(), Errno> {
         let deadline = boot_ns() + DRAIN_MAX_NS;
         if self.base.slots.flying() > 0 && self.base.failed.get().is_none() {
@@ -40,7 +40,7 @@ impl Shared {
             }
             // A full turn would also submit operations that woken futures have started meanwhile.
             let cycled = self.ring.borrow_mut().cycle(Wait::Until(deadline));
-            self.settle();
+            self.complete_pending();
             cycled?;
         }
         Ok(())

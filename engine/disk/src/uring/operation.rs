@@ -31,7 +31,7 @@ const TRANSFER_MAX: usize = 0x7fff_f000;
 pub(super) type Sleeps = HashMap<Token, Box<Timespec>>;
 
 /// The disk state needed to build a submission entry.
-pub(super) struct Parts<'disk> {
+pub(super) struct EntryContext<'disk> {
     pub descriptors: &'disk Descriptors,
     pub arena: &'disk Arena,
     pub truncates: bool,
@@ -44,19 +44,19 @@ pub(super) enum Prepared {
     /// An entry to submit. The memory it points to is static, or owned by the operation or [`Sleeps`] (invariant 1).
     Submit(Entry),
     /// The result of an operation that completed without the ring.
-    Answer(Result<Success, Errno>),
+    Complete(Result<Success, Errno>),
 }
 
 /// Builds an operation's submission entry, or completes the operation at once.
-pub(super) fn prepare(operation: &mut Operation, token: Token, parts: Parts<'_>) -> Prepared {
+pub(super) fn prepare(operation: &mut Operation, token: Token, context: EntryContext<'_>) -> Prepared {
     if let Operation::Truncate { file, length } = operation
-        && !parts.truncates
+        && !context.truncates
     {
-        return Prepared::Answer(truncate(parts.descriptors, file, *length));
+        return Prepared::Complete(truncate(context.descriptors, file, *length));
     }
-    match entry(operation, token, parts) {
+    match entry(operation, token, context) {
         Ok(entry) => Prepared::Submit(entry.user_data(token.to_bits())),
-        Err(errno) => Prepared::Answer(Err(errno)),
+        Err(errno) => Prepared::Complete(Err(errno)),
     }
 }
 
@@ -65,16 +65,16 @@ fn truncate(descriptors: &Descriptors, file: &File, length: u64) -> Result<Succe
     rustix::fs::ftruncate(descriptor, length).map(|()| Success::Done)
 }
 
-fn entry(operation: &mut Operation, token: Token, parts: Parts<'_>) -> Result<Entry, Errno> {
-    let at = parts.descriptors;
+fn entry(operation: &mut Operation, token: Token, context: EntryContext<'_>) -> Result<Entry, Errno> {
+    let at = context.descriptors;
     Ok(match operation {
         Operation::Write { file, buffer, span, position, durable } => {
-            let part = transfer(ways::source(buffer, span, *position)?.into(), *position, parts.arena);
+            let part = transfer(ways::source(buffer, span, *position)?.into(), *position, context.arena);
             let flags = if *durable { DURABLE_WRITE.bits() as i32 } else { 0 };
             on_file(at, file, |fd| part.write(fd, flags))?
         }
         Operation::Read { file, buffer, span, position } => {
-            let part = transfer(ways::part(buffer, span, *position)?.into(), *position, parts.arena);
+            let part = transfer(ways::part(buffer, span, *position)?.into(), *position, context.arena);
             let flags = if buffer.is_offloaded() { Flags::ASYNC } else { Flags::empty() };
             on_file(at, file, |fd| part.read(fd))?.flags(flags)
         }
@@ -91,7 +91,7 @@ fn entry(operation: &mut Operation, token: Token, parts: Parts<'_>) -> Result<En
         })?,
         Operation::Truncate { file, length } => on_file(at, file, |fd| opcode::Ftruncate::new(fd, *length).build())?,
         Operation::Open { directory, name, how, access } => {
-            let how = open_how(*how, *access == Access::Auto && parts.direct);
+            let how = open_how(*how, *access == Access::Auto && context.direct);
             opcode::OpenAt2::new(in_directory(at, directory)?, pointer(name), how).build()
         }
         Operation::OpenDirectory { directory, name } => {
@@ -118,7 +118,7 @@ fn entry(operation: &mut Operation, token: Token, parts: Parts<'_>) -> Result<En
             opcode::UnlinkAt::new(in_directory(at, directory)?, pointer(name)).flags(flags).build()
         }
         Operation::Sleep { duration } => {
-            let time = parts.sleeps.entry(token).insert_entry(Box::new(Timespec::from(*duration))).into_mut();
+            let time = context.sleeps.entry(token).insert_entry(Box::new(Timespec::from(*duration))).into_mut();
             opcode::Timeout::new(&raw const **time).flags(TimeoutFlags::BOOTTIME).build()
         }
     })
@@ -206,7 +206,7 @@ fn open_how(how: OpenFile, direct: bool) -> &'static OpenHow {
 
 /// The result of a successful completion.
 #[derive(Debug)]
-pub(super) enum Answer {
+pub(super) enum Reply {
     Done,
     /// The number of bytes transferred.
     Moved(usize),
@@ -216,19 +216,19 @@ pub(super) enum Answer {
 }
 
 /// Decodes the result of `operation`. Call it once per completion, since it takes ownership of an opened descriptor.
-pub(super) fn answer(operation: &Operation, result: i32) -> Result<Answer, Errno> {
+pub(super) fn decode(operation: &Operation, result: i32) -> Result<Reply, Errno> {
     let timed_out = -Errno::TIME.raw_os_error();
     if matches!(operation, Operation::Sleep { .. }) && result == timed_out {
-        return Ok(Answer::Done);
+        return Ok(Reply::Done);
     }
     if result < 0 {
         return Err(Errno::from_raw_os_error(-result));
     }
     Ok(match operation {
-        Operation::Write { .. } | Operation::Read { .. } => Answer::Moved(result as usize),
-        Operation::Open { access, how, .. } => Answer::File(opened(result), *access, *how),
-        Operation::OpenDirectory { .. } => Answer::Directory(opened(result)),
-        _ => Answer::Done,
+        Operation::Write { .. } | Operation::Read { .. } => Reply::Moved(result as usize),
+        Operation::Open { access, how, .. } => Reply::File(opened(result), *access, *how),
+        Operation::OpenDirectory { .. } => Reply::Directory(opened(result)),
+        _ => Reply::Done,
     })
 }
 

@@ -21,7 +21,7 @@ const REFUSAL_PAUSE_MAX: Duration = Duration::from_millis(10);
 
 /// A reaped completion entry.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Landed {
+pub(super) struct Completion {
     pub user_data: u64,
     pub result: i32,
     /// More completions of the same entry will follow.
@@ -43,7 +43,7 @@ pub(super) struct Ring {
     counters: Arc<DiskCounters>,
     readiness: Option<Readiness>,
     /// Completions that were reaped but not yet handled.
-    pub landed: Vec<Landed>,
+    pub reaped: Vec<Completion>,
 }
 
 impl Ring {
@@ -80,7 +80,7 @@ impl Ring {
                 .push("The kernel lacks io_uring FTRUNCATE (6.9): files are resized by a blocking call.".into());
         }
         let counters = Arc::new(DiskCounters::default());
-        let mut ring = Ring { io, arena, files, truncates, counters, readiness: None, landed: Vec::new() };
+        let mut ring = Ring { io, arena, files, truncates, counters, readiness: None, reaped: Vec::new() };
         // An empty call detects a policy against io_uring_enter now, rather than at the first write.
         if let Err(errno @ (Errno::PERM | Errno::ACCESS | Errno::NOSYS)) = ring.enter(false, None) {
             return Err(refused("io_uring_enter", errno));
@@ -163,13 +163,13 @@ impl Ring {
                 let queue = self.io.submission();
                 (queue.len(), queue.taskrun(), queue.cq_overflow())
             };
-            let patience = if self.landed.is_empty() { patience(wait) } else { Patience::None };
-            let to_run = deferred && !entered && self.landed.is_empty();
-            if queued == 0 && !overflown && !to_run && patience == Patience::None {
+            let wait_limit = if self.reaped.is_empty() { wait_limit(wait) } else { WaitLimit::None };
+            let to_run = deferred && !entered && self.reaped.is_empty();
+            if queued == 0 && !overflown && !to_run && wait_limit == WaitLimit::None {
                 return Ok(());
             }
-            let waiting = patience != Patience::None;
-            let limit = if let Patience::Limited(limit) = patience { Some(limit) } else { None };
+            let waiting = wait_limit != WaitLimit::None;
+            let limit = if let WaitLimit::Limited(limit) = wait_limit { Some(limit) } else { None };
             entered = true;
             match self.enter(waiting, limit) {
                 Ok(taken) if taken > 0 || queued == 0 => refusals = 0,
@@ -207,37 +207,37 @@ impl Ring {
             Some(limit) => submitter.submit_with_args(want, &SubmitArgs::new().timespec(&Timespec::from(limit))),
             None => submitter.submit_and_wait(want),
         };
-        self.counters.called(1);
-        self.counters.submitted_more(*taken.as_ref().unwrap_or(&0) as u64);
+        self.counters.add_enters(1);
+        self.counters.add_submitted(*taken.as_ref().unwrap_or(&0) as u64);
         taken.map_err(|error| errno(&error))
     }
 
     fn collect(&mut self) {
         let more = |entry: &io_uring::cqueue::Entry| io_uring::cqueue::more(entry.flags());
-        let landed = self.io.completion().map(|entry| Landed {
+        let reaped = self.io.completion().map(|entry| Completion {
             user_data: entry.user_data(),
             result: entry.result(),
             more: more(&entry),
         });
-        self.landed.extend(landed);
+        self.reaped.extend(reaped);
     }
 }
 
 /// How long `io_uring_enter` may block.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Patience {
+enum WaitLimit {
     None,
     Limited(Duration),
-    Endless,
+    Unlimited,
 }
 
-fn patience(wait: Wait) -> Patience {
+fn wait_limit(wait: Wait) -> WaitLimit {
     match wait {
-        Wait::No => Patience::None,
-        Wait::Event => Patience::Endless,
+        Wait::No => WaitLimit::None,
+        Wait::Event => WaitLimit::Unlimited,
         Wait::Until(time) => match time.saturating_sub(boot_ns()) {
-            0 => Patience::None,
-            nanoseconds => Patience::Limited(Duration::from_nanos(nanoseconds)),
+            0 => WaitLimit::None,
+            nanoseconds => WaitLimit::Limited(Duration::from_nanos(nanoseconds)),
         },
     }
 }

@@ -34,7 +34,7 @@ const REGISTER_EVENTFD: u8 = 4;
 const REGISTER_FILES_UPDATE: u8 = 6;
 
 /// The sets of setup flags, best first: for Linux 6.1, for 5.19, and for any kernel.
-const LADDER: [&[&str]; 3] = [
+const FLAG_SETS: [&[&str]; 3] = [
     &["SINGLE_ISSUER", "DEFER_TASKRUN", "TASKRUN_FLAG", "SUBMIT_ALL"],
     &["COOP_TASKRUN", "TASKRUN_FLAG", "SUBMIT_ALL"],
     &[],
@@ -42,10 +42,10 @@ const LADDER: [&[&str]; 3] = [
 
 /// Creates a disabled ring with the best set of flags that the kernel supports, starting at index `first`.
 pub(super) fn build(first: usize, entries: u32, report: &mut capabilities::Ring) -> Result<IoUring, SetupError> {
-    for (rung, flags) in LADDER.into_iter().enumerate().skip(first) {
+    for (index, flags) in FLAG_SETS.into_iter().enumerate().skip(first) {
         let mut builder = IoUring::builder();
         builder.dontfork().setup_clamp().setup_r_disabled().setup_cqsize(entries.saturating_mul(4).max(2));
-        match rung {
+        match index {
             0 => builder.setup_single_issuer().setup_defer_taskrun().setup_taskrun_flag().setup_submit_all(),
             1 => builder.setup_coop_taskrun().setup_taskrun_flag().setup_submit_all(),
             _ => &mut builder,
@@ -79,9 +79,9 @@ fn too_old(missing: &str) -> SetupError {
 /// The supported opcodes among those that the store uses. Fails if a required one is missing.
 pub(super) fn supported_opcodes(io: &IoUring, entries: u32) -> Result<Vec<u8>, SetupError> {
     let mut probe = Probe::new();
-    let answer = io.submitter().register_probe(&mut probe);
+    let result = io.submitter().register_probe(&mut probe);
     let refused = |error| SetupError::from_ring_call("io_uring_register", errno(&error), ring_bytes(entries));
-    answer.map_err(refused)?;
+    result.map_err(refused)?;
     if let Some((_, name)) = OPCODES_NEEDED.iter().find(|(code, _)| !probe.is_supported(*code)) {
         return Err(too_old(&format!("the io_uring operation {name}")));
     }

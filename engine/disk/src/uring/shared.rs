@@ -4,14 +4,14 @@
 //! handles.
 
 use super::descriptors::Descriptors;
-use super::operation::{self, Answer, CANCEL, DOORBELL, Parts, Prepared, Sleeps};
-use super::ring::{Landed, Ring};
+use super::operation::{self, Reply, CANCEL, DOORBELL, EntryContext, Prepared, Sleeps};
+use super::ring::{Completion, Ring};
 use crate::buffer::Pool;
 use crate::capabilities::Capabilities;
 use crate::disk::{Access, OpenFile, Operation, Success, Wait};
 use crate::error::DiskError;
 use crate::host::beneath::open_beneath;
-use crate::host::ways::{check_file, check_ours, file_to_read};
+use crate::host::ways::{check_file, check_ownership, file_to_read};
 use crate::host::{Base, Opened, RootLock};
 use crate::host_clock::HostClock;
 use crate::slot::Token;
@@ -23,35 +23,35 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-pub(super) struct Shared {
+pub(super) struct UringState {
     /// Reference-counted, like the sleeps and the descriptors, so that a failed drain can leak it.
     pub(super) ring: Rc<RefCell<Ring>>,
     pub(super) sleeps: Rc<RefCell<Sleeps>>,
     pub(super) descriptors: Rc<RefCell<Descriptors>>,
     /// Operations that completed without reaching the ring.
-    answered: RefCell<Vec<(Token, Result<Success, Errno>)>>,
+    completed: RefCell<Vec<(Token, Result<Success, Errno>)>>,
     pub(super) doorbell_watched: Cell<bool>,
     /// Declared last, since the pool must outlive the ring and the lock must outlive everything else.
     pub(super) base: Base,
 }
 
-impl Shared {
+impl UringState {
     pub(super) fn new(
         ring: Ring,
         pool: Pool,
         capabilities: Capabilities,
         lock: Arc<RootLock>,
         clock: HostClock,
-    ) -> Result<Shared, DiskError> {
+    ) -> Result<UringState, DiskError> {
         let mut descriptors = Descriptors::new(ring.files());
         let counters = ring.counters().clone();
         let insert = |root| descriptors.insert_plain(root);
         let base = Base::new(pool, capabilities, counters, lock, clock, insert)?;
-        Ok(Shared {
+        Ok(UringState {
             ring: Rc::new(RefCell::new(ring)),
             sleeps: Rc::default(),
             descriptors: Rc::new(RefCell::new(descriptors)),
-            answered: RefCell::default(),
+            completed: RefCell::default(),
             doorbell_watched: Cell::new(false),
             base,
         })
@@ -60,28 +60,28 @@ impl Shared {
     pub(super) fn with_descriptor<R>(
         &self,
         number: u32,
-        look: impl FnOnce(BorrowedFd<'_>) -> Result<R, Errno>,
+        action: impl FnOnce(BorrowedFd<'_>) -> Result<R, Errno>,
     ) -> Result<R, Errno> {
         let descriptors = self.descriptors.borrow();
-        descriptors.descriptor(number).ok_or(Errno::BADF).and_then(look)
+        descriptors.descriptor(number).ok_or(Errno::BADF).and_then(action)
     }
 
     /// Submits, waits and completes. See [`crate::Disk::turn`].
     pub(super) fn turn(&self, wait: Wait) -> Result<(), DiskError> {
         self.close_released();
-        let turned = match self.base.failed.get() {
+        let result = match self.base.failed.get() {
             Some(errno) => Err(errno),
             None => self.cycle(wait),
         };
-        self.settle();
-        self.base.turned(turned)
+        self.complete_pending();
+        self.base.finish_turn(result)
     }
 
     fn cycle(&self, wait: Wait) -> Result<(), Errno> {
         let mut ring = self.ring.borrow_mut();
         self.watch_doorbell(&mut ring)?;
         self.push_queued(&mut ring)?;
-        let wait = if self.answered.borrow().is_empty() { wait } else { Wait::No };
+        let wait = if self.completed.borrow().is_empty() { wait } else { Wait::No };
         ring.cycle(wait).inspect(|()| ring.reset_readiness(self.base.doorbell.event()))
     }
 
@@ -106,7 +106,7 @@ impl Shared {
         self.doorbell_watched.set(true);
         if rung {
             // The wakeup that the read consumed must still end a wait.
-            ring.landed.push(Landed { user_data: CANCEL, result: 0, more: false });
+            ring.reaped.push(Completion { user_data: CANCEL, result: 0, more: false });
         }
         Ok(())
     }
@@ -118,16 +118,16 @@ impl Shared {
             let Some(token) = self.base.queue.borrow_mut().pop_front() else { return Ok(()) };
             let prepared = self.base.slots.with(token, |operation| {
                 if let Some(errno) = self.base.refusal(operation) {
-                    return Prepared::Answer(Err(errno));
+                    return Prepared::Complete(Err(errno));
                 }
-                let parts = Parts {
+                let context = EntryContext {
                     descriptors: &self.descriptors.borrow(),
                     arena: ring.arena(),
                     truncates: ring.truncates(),
                     direct,
                     sleeps: &mut self.sleeps.borrow_mut(),
                 };
-                operation::prepare(operation, token, parts)
+                operation::prepare(operation, token, context)
             });
             match prepared {
                 Some(Prepared::Submit(entry)) => {
@@ -140,21 +140,21 @@ impl Shared {
                         return Err(errno);
                     }
                 }
-                Some(Prepared::Answer(result)) => self.answered.borrow_mut().push((token, result)),
+                Some(Prepared::Complete(result)) => self.completed.borrow_mut().push((token, result)),
                 None => {}
             }
         }
     }
 
     /// Handles all pending completions.
-    pub(super) fn settle(&self) {
-        let mut answered = std::mem::take(&mut *self.answered.borrow_mut());
-        for (token, result) in answered.drain(..) {
+    pub(super) fn complete_pending(&self) {
+        let mut completed = std::mem::take(&mut *self.completed.borrow_mut());
+        for (token, result) in completed.drain(..) {
             self.base.finish(token, result);
         }
-        let mut landed = std::mem::take(&mut self.ring.borrow_mut().landed);
-        let count = landed.len() as u64;
-        for Landed { user_data, result, more } in landed.drain(..) {
+        let mut reaped = std::mem::take(&mut self.ring.borrow_mut().reaped);
+        let count = reaped.len() as u64;
+        for Completion { user_data, result, more } in reaped.drain(..) {
             match user_data {
                 DOORBELL => self.doorbell_watched.set(more),
                 CANCEL => {}
@@ -162,37 +162,37 @@ impl Shared {
             }
         }
         let mut ring = self.ring.borrow_mut();
-        ring.counters().handled(count);
+        ring.counters().add_completed(count);
         // Reuse the vectors so that a turn does not allocate, unless a waker has filled new ones meanwhile.
-        if ring.landed.is_empty() {
-            ring.landed = landed;
+        if ring.reaped.is_empty() {
+            ring.reaped = reaped;
         }
-        let mut place = self.answered.borrow_mut();
-        if place.is_empty() {
-            *place = answered;
+        let mut stored = self.completed.borrow_mut();
+        if stored.is_empty() {
+            *stored = completed;
         }
     }
 
     fn complete(&self, token: Token, result: i32) {
         let read = self.base.slots.with(token, |operation| {
-            let answer = operation::answer(operation, result);
+            let reply = operation::decode(operation, result);
             if matches!(operation, Operation::Sleep { .. }) {
                 self.sleeps.borrow_mut().remove(&token);
             }
-            answer
+            reply
         });
-        let Some(answer) = read else { return };
-        let read_only = matches!(answer, Err(Errno::ROFS));
-        let answer = if read_only { self.open_to_read(token) } else { answer };
-        let admit = |opened| self.base.admit(token, opened);
-        let result = answer.and_then(|answer| match answer {
-            Answer::Done => Ok(Success::Done),
-            Answer::Moved(bytes) => Ok(Success::Moved(bytes)),
-            Answer::File(descriptor, access, how) => self.admit_file(descriptor, (access, how), read_only).map(admit),
-            Answer::Directory(descriptor) => {
-                check_ours(&rustix::fs::fstat(&descriptor)?)?;
+        let Some(reply) = read else { return };
+        let read_only = matches!(reply, Err(Errno::ROFS));
+        let reply = if read_only { self.open_to_read(token) } else { reply };
+        let create_handle = |opened| self.base.create_handle(token, opened);
+        let result = reply.and_then(|reply| match reply {
+            Reply::Done => Ok(Success::Done),
+            Reply::Moved(bytes) => Ok(Success::Moved(bytes)),
+            Reply::File(descriptor, access, how) => self.register_file(descriptor, (access, how), read_only).map(create_handle),
+            Reply::Directory(descriptor) => {
+                check_ownership(&rustix::fs::fstat(&descriptor)?)?;
                 let number = self.descriptors.borrow_mut().insert_plain(descriptor);
-                Ok(admit(Opened::Directory(number)))
+                Ok(create_handle(Opened::Directory(number)))
             }
         });
         self.base.finish(token, result);
@@ -200,7 +200,7 @@ impl Shared {
 
     /// Retries an open as read-only after `EROFS`; any other operation keeps the error. This blocks, but a read-only
     /// file system has no appends to delay.
-    fn open_to_read(&self, token: Token) -> Result<Answer, Errno> {
+    fn open_to_read(&self, token: Token) -> Result<Reply, Errno> {
         let open = |operation: &mut Operation| {
             let Operation::Open { directory, name, how: OpenFile::Existing, access } = operation else {
                 return Err(Errno::ROFS);
@@ -209,12 +209,12 @@ impl Shared {
             let directory = descriptors.descriptor(directory.number()).ok_or(Errno::BADF)?;
             let flags = file_to_read(self.base.is_direct(*access));
             let file = open_beneath(directory, name.as_c_str(), flags, Mode::empty())?;
-            Ok(Answer::File(file, *access, OpenFile::Existing))
+            Ok(Reply::File(file, *access, OpenFile::Existing))
         };
         self.base.slots.with(token, open).unwrap_or(Err(Errno::ROFS))
     }
 
-    fn admit_file(
+    fn register_file(
         &self,
         descriptor: OwnedFd,
         (access, how): (Access, OpenFile),

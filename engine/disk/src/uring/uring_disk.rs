@@ -1,7 +1,7 @@
 //! Opens the io_uring backend for a locked root.
 
 use super::ring::Ring;
-use super::shared::Shared;
+use super::shared::UringState;
 use crate::capabilities::Capabilities;
 use crate::disk::Wait;
 use crate::error::DiskError;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 /// A disk on io_uring, bound to the thread that opened it. Dropping the last clone drains it.
 #[derive(Clone)]
-pub(crate) struct UringDisk(Rc<Shared>);
+pub(crate) struct UringDisk(Rc<UringState>);
 
 impl UringDisk {
     pub(crate) fn readiness(&self) -> std::io::Result<std::os::fd::OwnedFd> {
@@ -27,7 +27,7 @@ impl UringDisk {
         let (ring, pool, report) = Ring::open(options, arena_bytes, lock.descriptor())?;
         capabilities.ring = report;
         explain(&mut capabilities, options.arena_bytes, arena_bytes);
-        Ok(UringDisk(Rc::new(Shared::new(ring, pool, capabilities, lock, options.clock.clone())?)))
+        Ok(UringDisk(Rc::new(UringState::new(ring, pool, capabilities, lock, options.clock.clone())?)))
     }
 }
 
@@ -43,9 +43,9 @@ impl OnHost for UringDisk {
     fn with_descriptor<R>(
         &self,
         number: u32,
-        look: impl FnOnce(BorrowedFd<'_>) -> Result<R, Errno>,
+        action: impl FnOnce(BorrowedFd<'_>) -> Result<R, Errno>,
     ) -> Result<R, Errno> {
-        self.0.with_descriptor(number, look)
+        self.0.with_descriptor(number, action)
     }
 }
 

@@ -1,18 +1,18 @@
 //! Barriers on real files, and their capability report on real file systems.
 
-use crate::support::{filled, make_file, on_ring, open_at, options, place, run};
+use crate::support::{filled, create_file, on_ring, open_at, options, temp_dir, run};
 use rustix::io::Errno;
 use std::fs;
 use strandline_disk::capabilities::{Capabilities, Journal};
 use strandline_disk::host::{Backend, DirectMode, DiskOptions};
 use strandline_disk::real::RealDisk;
-use strandline_disk::{BLOCK, Disk, DiskError, File, Position, Verb, transfer};
+use strandline_disk::{BLOCK, Disk, DiskError, File, Position, OperationKind, transfer};
 use strandline_testkit::mounted::Mounted;
 use strandline_testkit::seccomp;
 
 /// Writes and syncs two files, overwrites both, and issues one barrier. Returns their expected contents.
 fn overwrite_two(disk: &RealDisk) -> [Vec<u8>; 2] {
-    let files = ["one", "two"].map(|name| make_file(disk, &disk.root(), name).expect("made"));
+    let files = ["one", "two"].map(|name| create_file(disk, &disk.root(), name).expect("made"));
     let put = |file: &File, seed: u8| {
         let written = filled(disk, 4 * BLOCK, seed);
         let (written, result) = run(disk, transfer::write(disk, file, written, Position(0), false));
@@ -30,45 +30,45 @@ fn overwrite_two(disk: &RealDisk) -> [Vec<u8>; 2] {
 }
 
 #[test]
-fn a_barrier_is_answered_and_leaves_what_was_written() {
+fn a_barrier_completes_and_preserves_written_data() {
     for access in [DirectMode::Auto, DirectMode::Off] {
-        let place = place();
-        let disk = open_at(place.path(), &DiskOptions { access, ..options() });
+        let dir = temp_dir();
+        let disk = open_at(dir.path(), &DiskOptions { access, ..options() });
         let report = &disk.capabilities().barrier;
         assert!(!report.reason.is_empty());
         assert!(!report.allowed || disk.capabilities().direct.effective, "{report:?}");
         let written = overwrite_two(&disk);
         for (name, bytes) in ["one", "two"].into_iter().zip(written) {
-            assert_eq!(fs::read(place.path().join(name)).expect("there"), bytes);
+            assert_eq!(fs::read(dir.path().join(name)).expect("there"), bytes);
         }
     }
 }
 
 #[test]
-fn a_barrier_that_fails_says_what_it_was_and_of_which_file() {
-    let place = place();
-    let disk = open_at(place.path(), &options());
-    let other = open_at(&place.path().join("other"), &options());
+fn a_failed_barrier_reports_its_operation_and_path() {
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
+    let other = open_at(&dir.path().join("other"), &options());
     let numbers: Vec<File> =
-        (0..8).map(|number| make_file(&other, &other.root(), &format!("f{number}")).expect("made")).collect();
+        (0..8).map(|number| create_file(&other, &other.root(), &format!("f{number}")).expect("made")).collect();
     let error = run(&disk, transfer::barrier(&disk, &numbers[7])).expect_err("this disk has no such file open");
-    assert_eq!((error.verb, &*error.path), (Verb::Barrier, "f7"));
+    assert_eq!((error.verb, &*error.path), (OperationKind::Barrier, "f7"));
 }
 
 /// A seccomp filter, which the workers inherit, fails one sync call at a time to show which operations use it.
 #[test]
-fn over_plain_calls_what_is_to_be_durable_is_asked_for_as_such() {
+fn the_posix_backend_uses_the_right_sync_calls() {
     const REFUSED: Errno = Errno::NOTRECOVERABLE;
     let errno = REFUSED.raw_os_error();
     let filtered = move |filter: fn(i32), durable: bool, sync: bool, names: bool| {
-        let look = move || {
-            let place = place();
+        let check = move || {
+            let dir = temp_dir();
             filter(errno);
-            let disk = open_at(place.path(), &DiskOptions { backend: Backend::Posix, ..options() });
+            let disk = open_at(dir.path(), &DiskOptions { backend: Backend::Posix, ..options() });
             if on_ring(&disk) {
                 return; // The environment overrules the options.
             }
-            let file = make_file(&disk, &disk.root(), "x").expect("made");
+            let file = create_file(&disk, &disk.root(), "x").expect("made");
             let write =
                 |durable| run(&disk, transfer::write(&disk, &file, filled(&disk, BLOCK, 1), Position(0), durable));
             write(false).1.expect("what is not durable needs nothing of it");
@@ -78,7 +78,7 @@ fn over_plain_calls_what_is_to_be_durable_is_asked_for_as_such() {
             assert_eq!(refused(run(&disk, transfer::barrier(&disk, &file))), sync);
             assert_eq!(refused(run(&disk, transfer::sync_directory(&disk, &disk.root()))), names);
         };
-        std::thread::spawn(look).join().expect("no panic");
+        std::thread::spawn(check).join().expect("no panic");
     };
     filtered(
         |errno| seccomp::refuse_flagged(libc::SYS_pwritev2 as u32, libc::RWF_DSYNC as u32, errno),
@@ -91,9 +91,9 @@ fn over_plain_calls_what_is_to_be_durable_is_asked_for_as_such() {
 }
 
 /// Mounts a new file system and checks the capability report of a disk on it. Drops the disk before unmounting.
-fn on(megabytes: u64, mkfs: &[&str], tune: &[&str], mount: &str, look: impl FnOnce(&Capabilities)) {
+fn on(megabytes: u64, mkfs: &[&str], tune: &[&str], mount: &str, check: impl FnOnce(&Capabilities)) {
     if let Some(mounted) = Mounted::new(megabytes, mkfs, tune, mount) {
-        look(&open_at(&mounted.root(), &options()).capabilities());
+        check(&open_at(&mounted.root(), &options()).capabilities());
     }
 }
 
@@ -105,7 +105,7 @@ fn refused(named: &'static str) -> impl FnOnce(&Capabilities) {
 }
 
 #[test]
-fn each_way_to_mount_ext4_is_told_apart() {
+fn ext4_barrier_support_follows_its_options() {
     let ext4 = ["mkfs.ext4", "-q", "-F"];
     let with = |more: &'static [&'static str]| [&ext4[..], more].concat();
     on(32, &with(&["-O", "^has_journal"]), &[], "rw", |report| {

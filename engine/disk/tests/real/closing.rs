@@ -1,6 +1,6 @@
 //! Operations whose futures are dropped, or that are in flight when their disk is dropped.
 
-use crate::support::{descriptors_below, filled, make_file, name, on_ring, open_at, options, place, ready, run};
+use crate::support::{descriptors_below, filled, create_file, name, on_ring, open_at, options, temp_dir, ready, run};
 use rustix::io::Errno;
 use std::collections::VecDeque;
 use std::fs;
@@ -15,10 +15,10 @@ const PIECE: usize = 16 * BLOCK;
 
 #[test]
 fn an_operation_dropped_in_flight_completes_and_gives_back_what_it_owned() {
-    let place = place();
-    let disk = open_at(place.path(), &options());
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
     let all = disk.pool().free_bytes();
-    let file = make_file(&disk, &disk.root(), "x").expect("made");
+    let file = create_file(&disk, &disk.root(), "x").expect("made");
     let mut written = Vec::new();
     for index in 0..200_u64 {
         let Some(mut buffer) = disk.pool().take(PIECE) else {
@@ -46,8 +46,8 @@ fn an_operation_dropped_in_flight_completes_and_gives_back_what_it_owned() {
     }
     disk.turn(Wait::No).expect("a turn");
     assert_eq!(disk.pool().free_bytes(), all);
-    assert_eq!(descriptors_below(&place.path().join("x")), 1);
-    let bytes = fs::read(place.path().join("x")).expect("there");
+    assert_eq!(descriptors_below(&dir.path().join("x")), 1);
+    let bytes = fs::read(dir.path().join("x")).expect("there");
     for (index, piece) in bytes.chunks(PIECE).enumerate() {
         let expected = if written.contains(&(index as u64)) { index as u8 } else { 0 };
         assert!(piece.iter().all(|&byte| byte == expected), "piece {index} holds something else");
@@ -56,11 +56,11 @@ fn an_operation_dropped_in_flight_completes_and_gives_back_what_it_owned() {
 
 #[test]
 fn ur_09_a_disk_dropped_with_operations_in_flight_drains_first() {
-    let place = place();
-    let disk = open_at(place.path(), &options());
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
     let pool = disk.pool().clone();
     let all = pool.free_bytes();
-    let file = make_file(&disk, &disk.root(), "x").expect("made");
+    let file = create_file(&disk, &disk.root(), "x").expect("made");
     let write = |index: u64| {
         let mut buffer = disk.pool().take(PIECE).expect("room");
         buffer.fill(index as u8 + 1);
@@ -84,34 +84,34 @@ fn ur_09_a_disk_dropped_with_operations_in_flight_drains_first() {
         assert_eq!(error.errno, Errno::CANCELED);
     }
     assert_eq!(pool.free_bytes(), all);
-    let bytes = fs::read(place.path().join("x")).expect("there");
+    let bytes = fs::read(dir.path().join("x")).expect("there");
     assert_eq!(bytes.len(), 24 * PIECE);
     for (index, piece) in bytes.chunks(PIECE).enumerate() {
         assert!(piece.iter().all(|&byte| byte == index as u8 + 1), "piece {index}");
     }
-    assert_eq!(descriptors_below(place.path()), 0);
-    open_at(place.path(), &options());
+    assert_eq!(descriptors_below(dir.path()), 0);
+    open_at(dir.path(), &options());
 }
 
 #[test]
 fn handles_and_futures_may_outlive_their_disk() {
-    let place = place();
-    let disk = open_at(place.path(), &options());
-    let file = make_file(&disk, &disk.root(), "x").expect("made");
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
+    let file = create_file(&disk, &disk.root(), "x").expect("made");
     let buffer = disk.pool().take(BLOCK).expect("room");
     let waiting = disk.start(Operation::Sync { file: file.clone() });
     let root = disk.root();
     drop(disk);
-    open_at(place.path(), &options());
+    open_at(dir.path(), &options());
     drop((file, root, waiting, buffer));
 }
 
 #[test]
-fn what_was_shared_is_readable_when_disk_and_ring_are_gone() {
-    let place = place();
-    let disk = open_at(place.path(), &options());
+fn shared_buffers_outlive_the_disk_and_its_ring() {
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
     let pool = disk.pool().clone();
-    let file = make_file(&disk, &disk.root(), "x").expect("made");
+    let file = create_file(&disk, &disk.root(), "x").expect("made");
     let (written, result) = run(&disk, transfer::write(&disk, &file, filled(&disk, PIECE, 5), Position(0), true));
     result.expect("written");
     let expected = written.to_vec();
@@ -134,10 +134,10 @@ fn what_was_shared_is_readable_when_disk_and_ring_are_gone() {
 
 /// Another thread checks shared buffers while the ring reads into others, including those that it has dropped.
 #[test]
-fn a_ring_never_touches_what_is_shared() {
-    let place = place();
-    let disk = open_at(place.path(), &options());
-    let file = make_file(&disk, &disk.root(), "x").expect("made");
+fn a_ring_never_writes_to_shared_buffers() {
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
+    let file = create_file(&disk, &disk.root(), "x").expect("made");
     for index in 0..16_u8 {
         let mut buffer = disk.pool().take(PIECE).expect("room");
         buffer.fill(index);
@@ -181,10 +181,10 @@ fn a_forked_child_leaves_its_parents_disk_alone() {
 }
 
 fn leaves_alone(backend: Backend) {
-    let place = place();
-    let disk = open_at(place.path(), &DiskOptions { backend, ..options() });
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &DiskOptions { backend, ..options() });
     let is_on_ring = on_ring(&disk);
-    let file = make_file(&disk, &disk.root(), "x").expect("made");
+    let file = create_file(&disk, &disk.root(), "x").expect("made");
     let buffer = filled(&disk, PIECE, 9);
     let write = Operation::Write { file: file.clone(), buffer, span: 0..PIECE, position: Position(0), durable: true };
     let mut write = disk.start(write);
@@ -199,6 +199,6 @@ fn leaves_alone(backend: Backend) {
     assert!(child.is_well(), "the child saw something else");
     let outcome = run(&disk, &mut write);
     assert!(matches!(outcome.result, Ok(Success::Moved(PIECE))), "{:?}", outcome.result);
-    let locked = RealDisk::open(place.path(), &options()).expect_err("the parent keeps the lock");
+    let locked = RealDisk::open(dir.path(), &options()).expect_err("the parent keeps the lock");
     assert!(matches!(locked, SetupError::LockHeld { .. }), "{locked}");
 }

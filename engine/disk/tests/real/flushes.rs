@@ -1,6 +1,6 @@
 //! The workarounds for ext4 without a journal.
 
-use crate::support::{filled, make_file, name, open_at, options, run};
+use crate::support::{filled, create_file, name, open_at, options, run};
 use std::process::Command;
 use std::task::{Context, Waker};
 use strandline_disk::real::RealDisk;
@@ -17,7 +17,7 @@ fn needs_syncfs(mounted: &Mounted, case: &str) -> bool {
         // SAFETY: takes no pointer, and changes only what `uname` reports to this thread.
         assert!(unsafe { libc::personality(UNAME26) } >= 0);
         let disk = open_at(&mounted.root(), &options());
-        let file = make_file(&disk, &disk.root(), case).expect("a file");
+        let file = create_file(&disk, &disk.root(), case).expect("a file");
         run(&disk, transfer::write(&disk, &file, filled(&disk, BLOCK, 1), Position(0), true)).1.expect("a write");
         seccomp::refuse(libc::SYS_syncfs as u32, libc::EIO);
         let (buffer, position) = (filled(&disk, BLOCK, 2), Position(0));
@@ -53,7 +53,7 @@ fn changing_extents_reports_errors_only_where_it_is_needed() {
         let Some(mounted) = Mounted::new(32, &["mkfs.ext4", "-q", "-F", "-O", feature], &[], "rw") else { return };
         let pin = || {
             let disk = open_at(&mounted.root(), &options());
-            let file = make_file(&disk, &disk.root(), "file").expect("a file");
+            let file = create_file(&disk, &disk.root(), "file").expect("a file");
             seccomp::refuse(libc::SYS_fallocate as u32, errno);
             [disk.pin_extent_tree(&file), disk.split_extent(&file, Position(0))]
         };
@@ -88,9 +88,9 @@ fn check_blocks_are_never_shared(free: impl AsyncFn(&RealDisk, &Name, &File) -> 
         let pad = |prefix| {
             (0..32).for_each(|n| std::fs::write(mounted.root().join(format!("{prefix}{n}")), "").expect("padding"))
         };
-        let new = make_file(&disk, &root, "new").expect("the new file");
+        let new = create_file(&disk, &root, "new").expect("the new file");
         pad("before");
-        let (old, old_name) = (make_file(&disk, &root, "old").expect("the old file"), name("old"));
+        let (old, old_name) = (create_file(&disk, &root, "old").expect("the old file"), name("old"));
         allocate(&old);
         pad("after");
         rustix::fs::syncfs(std::fs::File::open(mounted.root()).expect("the mount point")).expect("a full sync");

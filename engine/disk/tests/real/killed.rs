@@ -1,6 +1,6 @@
 //! Writes that are still in flight on a throttled device after their process was killed.
 
-use crate::support::{filled, make_file, on_ring, open_at, open_file, options, run};
+use crate::support::{filled, create_file, on_ring, open_at, open_file, options, run};
 use rustix::process::{Signal, getpid, kill_process};
 use std::os::unix::process::ExitStatusExt;
 use std::time::{Duration, Instant};
@@ -45,7 +45,7 @@ fn the_lock_outlives_the_slow_writes_of_a_process_that_was_killed() {
     let root = image.root();
     std::fs::create_dir(&root).expect("made");
     let disk = open_at(&root, &options());
-    let file = make_file(&disk, &disk.root(), "x").expect("made");
+    let file = create_file(&disk, &disk.root(), "x").expect("made");
     run(&disk, transfer::write(&disk, &file, filled(&disk, LENGTH, 1), Position(0), true)).1.expect("written");
     let is_on_ring = on_ring(&disk);
     drop((file, disk));

@@ -1,6 +1,6 @@
 //! Behaviour under resource limits and seccomp filters. Each case runs in its own process, since limits are global.
 
-use crate::support::{filled, make_file, open_at, open_file, options, run};
+use crate::support::{filled, create_file, open_at, open_file, options, run};
 use crate::transfers::round_trip;
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use strandline_disk::host::{BACKEND_VARIABLE, Backend, DiskOptions, SetupError};
 use strandline_disk::real::RealDisk;
-use strandline_disk::{BLOCK, Disk, DiskError, Position, Verb, transfer};
+use strandline_disk::{BLOCK, Disk, DiskError, Position, OperationKind, transfer};
 use strandline_testkit::child::{child_with, ignore_file_size_signal};
 use strandline_testkit::{has_io_uring, seccomp, skipped};
 
@@ -28,13 +28,13 @@ fn limit(resource: Resource, value: u64) {
     setrlimit(resource, Rlimit { current: value, maximum: value }).expect("lowered");
 }
 
-/// Opens a disk for which `is_so` holds. All processes of a user share the locked memory, so this waits for other tests
+/// Opens a disk for which `condition` holds. All processes of a user share the locked memory, so this waits for other tests
 /// to end. If other programs keep it, the test is skipped.
-fn open_when_alone(root: &Path, options: &DiskOptions, is_so: impl Fn(&RealDisk) -> bool) -> Option<RealDisk> {
+fn open_when_alone(root: &Path, options: &DiskOptions, condition: impl Fn(&RealDisk) -> bool) -> Option<RealDisk> {
     let until = Instant::now() + Duration::from_secs(60);
     while Instant::now() < until {
         match RealDisk::open(root, options) {
-            Ok(disk) if is_so(&disk) => return Some(disk),
+            Ok(disk) if condition(&disk) => return Some(disk),
             Ok(_) | Err(SetupError::NoMemory { .. }) => std::thread::sleep(Duration::from_millis(50)),
             Err(error) => panic!("{error}"),
         }
@@ -127,8 +127,8 @@ fn ur_02_a_policy_that_refuses_the_ring_is_named_whichever_call_it_refuses() {
 }
 
 #[test]
-fn ur_02_where_a_policy_refuses_the_ring_plain_calls_take_over_and_say_why() {
-    let test = "limits::ur_02_where_a_policy_refuses_the_ring_plain_calls_take_over_and_say_why";
+fn ur_02_a_denied_ring_falls_back_to_posix_with_a_reason() {
+    let test = "limits::ur_02_a_denied_ring_falls_back_to_posix_with_a_reason";
     let Some(root) = child_root(test, false) else { return };
     for (number, (call, errno)) in REFUSALS.into_iter().enumerate() {
         let root = root.join(number.to_string());
@@ -160,8 +160,8 @@ fn ur_01_where_not_even_the_ring_may_be_locked_the_error_names_limit_and_need() 
     let Err(error) = refused else {
         // Kernels since 5.12 that do not charge the ring's own memory only leave the arena unregistered.
         let capabilities = refused.expect("a ring").capabilities();
-        let told = capabilities.ring.reasons.iter().any(|reason| reason.contains("limited to 4096 bytes"));
-        return assert!(told && !capabilities.ring.buffers_registered, "{:?}", capabilities.ring);
+        let is_reported = capabilities.ring.reasons.iter().any(|reason| reason.contains("limited to 4096 bytes"));
+        return assert!(is_reported && !capabilities.ring.buffers_registered, "{:?}", capabilities.ring);
     };
     println!("{error}");
     let SetupError::NoMemory { needed_bytes, limit_bytes: Some(4096) } = error else { panic!("{error}") };
@@ -173,8 +173,8 @@ fn ur_01_where_not_even_the_ring_may_be_locked_the_error_names_limit_and_need() 
 
 /// Kernels that charge a ring's memory to the limit fail with `ENOMEM`.
 #[test]
-fn ur_01_where_the_kernel_has_no_memory_for_a_ring_it_is_named_and_plain_calls_serve() {
-    let test = "limits::ur_01_where_the_kernel_has_no_memory_for_a_ring_it_is_named_and_plain_calls_serve";
+fn ur_01_enomem_for_the_ring_is_reported_and_falls_back_to_posix() {
+    let test = "limits::ur_01_enomem_for_the_ring_is_reported_and_falls_back_to_posix";
     let Some(root) = child_root(test, true) else { return };
     limit(Resource::Memlock, 64 << 10);
     seccomp::refuse(libc::SYS_io_uring_setup as u32, libc::ENOMEM);
@@ -188,8 +188,8 @@ fn ur_01_where_the_kernel_has_no_memory_for_a_ring_it_is_named_and_plain_calls_s
 }
 
 #[test]
-fn ur_13_the_environment_forces_plain_calls_whatever_the_options_say() {
-    let test = "limits::ur_13_the_environment_forces_plain_calls_whatever_the_options_say";
+fn ur_13_the_environment_forces_the_posix_backend() {
+    let test = "limits::ur_13_the_environment_forces_the_posix_backend";
     let Some(root) = child_with(test, false, |child| child.env(BACKEND_VARIABLE, "posix")) else { return };
     for backend in [Backend::Auto, Backend::Uring, Backend::Posix] {
         let disk = open_at(&root.join(backend.to_string()), &DiskOptions { backend, ..options() });
@@ -227,8 +227,8 @@ fn limit_files(bytes: u64) {
 }
 
 #[test]
-fn a_limit_on_files_that_not_even_the_trial_of_direct_io_fits_refuses_the_disk() {
-    let test = "limits::a_limit_on_files_that_not_even_the_trial_of_direct_io_fits_refuses_the_disk";
+fn a_file_size_limit_below_the_probe_size_fails_the_open() {
+    let test = "limits::a_file_size_limit_below_the_probe_size_fails_the_open";
     let Some(root) = child_with(test, true, |child| child) else { return };
     limit_files(4 * BLOCK as u64 - 1);
     let error = RealDisk::open(&root, &options()).expect_err("refused");
@@ -242,13 +242,13 @@ fn a_limit_on_files_that_not_even_the_trial_of_direct_io_fits_refuses_the_disk()
 
 /// The kernel returns `EINVAL` for a limit within a block. A log once took that for corruption and stopped appending.
 #[test]
-fn a_limit_that_is_lowered_under_a_file_is_named_wherever_it_ends() {
-    let test = "limits::a_limit_that_is_lowered_under_a_file_is_named_wherever_it_ends";
+fn a_lowered_file_size_limit_gives_efbig_at_any_alignment() {
+    let test = "limits::a_lowered_file_size_limit_gives_efbig_at_any_alignment";
     let Some(root) = child_with(test, true, |child| child) else { return };
     ignore_file_size_signal(true);
     let block = BLOCK as u64;
     let disk = open_at(&root, &options());
-    let file = make_file(&disk, &disk.root(), "long").expect("made");
+    let file = create_file(&disk, &disk.root(), "long").expect("made");
     run(&disk, transfer::allocate(&disk, &file, 32 * block)).expect("allocated");
     let write =
         |at, blocks| run(&disk, transfer::write(&disk, &file, filled(&disk, blocks * BLOCK, 1), Position(at), true)).1;
@@ -263,14 +263,14 @@ fn a_limit_that_is_lowered_under_a_file_is_named_wherever_it_ends() {
 
 /// SIGXFSZ is not ignored here, so an oversized operation that reached the kernel would kill the process.
 #[test]
-fn what_would_pass_the_limit_on_files_is_refused_without_a_signal_and_taken_when_it_is_raised() {
-    let test = "limits::what_would_pass_the_limit_on_files_is_refused_without_a_signal_and_taken_when_it_is_raised";
+fn exceeding_the_file_size_limit_fails_without_a_signal_until_it_is_raised() {
+    let test = "limits::exceeding_the_file_size_limit_fails_without_a_signal_until_it_is_raised";
     let Some(root) = child_with(test, true, |child| child) else { return };
     ignore_file_size_signal(false);
     let block = BLOCK as u64;
     for how in ["written before", "open when it was lowered"] {
         let disk = open_at(&root, &options());
-        let file = make_file(&disk, &disk.root(), "long").expect("made");
+        let file = create_file(&disk, &disk.root(), "long").expect("made");
         run(&disk, transfer::allocate(&disk, &file, 32 * block)).expect("allocated");
         let disk = if how == "written before" {
             drop((file, disk));
@@ -281,22 +281,22 @@ fn what_would_pass_the_limit_on_files_is_refused_without_a_signal_and_taken_when
             disk
         };
         let long = open_file(&disk, &disk.root(), "long").expect("there");
-        let short = make_file(&disk, &disk.root(), "short").expect("made");
-        let refused = |verb: Verb, answer: Result<(), DiskError>| {
-            let error = answer.expect_err("past the limit");
+        let short = create_file(&disk, &disk.root(), "short").expect("made");
+        let refused = |verb: OperationKind, result: Result<(), DiskError>| {
+            let error = result.expect_err("past the limit");
             assert_eq!((error.verb, error.errno), (verb, Errno::FBIG), "{how}: {error}");
             assert!(error.is_without_room() && !error.is_full() && !error.is_failed_flush(), "{error}");
             assert!(error.remedy().contains("RLIMIT_FSIZE"), "{}", error.remedy());
         };
         // A preallocation rereads the limit, so later writes see it.
-        refused(Verb::Allocate, run(&disk, transfer::allocate(&disk, &short, 8 * block + 1)));
-        refused(Verb::WriteZeroes, run(&disk, transfer::write_zeroes(&disk, &short, Position(7 * block), 2 * block)));
+        refused(OperationKind::Allocate, run(&disk, transfer::allocate(&disk, &short, 8 * block + 1)));
+        refused(OperationKind::WriteZeroes, run(&disk, transfer::write_zeroes(&disk, &short, Position(7 * block), 2 * block)));
         let write = |file, at, durable| {
             run(&disk, transfer::write(&disk, file, filled(&disk, BLOCK, 1), Position(at), durable)).1
         };
-        refused(Verb::Write, write(&long, 8 * block, false));
-        refused(Verb::DurableWrite, write(&long, 31 * block, true));
-        refused(Verb::DurableWrite, write(&short, u64::from(u32::MAX) / block * block, true));
+        refused(OperationKind::Write, write(&long, 8 * block, false));
+        refused(OperationKind::DurableWrite, write(&long, 31 * block, true));
+        refused(OperationKind::DurableWrite, write(&short, u64::from(u32::MAX) / block * block, true));
         run(&disk, transfer::allocate(&disk, &short, 8 * block)).expect("at the limit");
         write(&short, 7 * block, true).expect("at the limit");
         let (_, read) = run(&disk, transfer::read(&disk, &long, filled(&disk, BLOCK, 0), Position(31 * block)));

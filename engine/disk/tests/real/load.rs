@@ -1,6 +1,6 @@
 //! Many operations of all kinds at once.
 
-use crate::support::{make_file, name, on_ring, open_at, options, place, run};
+use crate::support::{create_file, name, on_ring, open_at, options, temp_dir, run};
 use std::fs;
 use std::time::Duration;
 use strandline_disk::host::DiskOptions;
@@ -75,19 +75,19 @@ impl Load {
 }
 
 #[test]
-fn ten_thousand_mixed_operations_answer_each_once() {
-    let place = place();
-    let disk = open_at(place.path(), &DiskOptions { entries: 8, ..options() });
+fn ten_thousand_mixed_operations_each_complete_once() {
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &DiskOptions { entries: 8, ..options() });
     let root = disk.root();
-    let files = (0..FILES).map(|index| make_file(&disk, &root, &format!("f{index}")).expect("made")).collect();
+    let files = (0..FILES).map(|index| create_file(&disk, &root, &format!("f{index}")).expect("made")).collect();
     let seed = 0x2545_f491_4f6c_dd1d;
     println!("seed {seed:#x}");
     let mut load = Load { random: Random::new(seed), root, files, model: vec![[0; BLOCKS]; FILES], names: 0 };
-    let mut answered = 0;
-    while answered < 10_000 {
+    let mut completed = 0;
+    while completed < 10_000 {
         for (expected, in_flight) in load.start(&disk) {
             let outcome = run(&disk, in_flight);
-            answered += 1;
+            completed += 1;
             match (expected, outcome.result.expect("every operation works")) {
                 (Expected::Done, Success::Done) => {}
                 (Expected::Written, Success::Moved(moved)) => assert_eq!(moved, BLOCK),
@@ -105,7 +105,7 @@ fn ten_thousand_mixed_operations_answer_each_once() {
     // The ring's poll on the doorbell is still pending.
     assert_eq!(counters.submitted(), counters.completed() + u64::from(on_ring(&disk)));
     for (index, blocks) in load.model.iter().enumerate() {
-        let bytes = fs::read(place.path().join(format!("f{index}"))).expect("there");
+        let bytes = fs::read(dir.path().join(format!("f{index}"))).expect("there");
         for (block, piece) in bytes.chunks(BLOCK).enumerate() {
             assert!(piece.iter().all(|&byte| byte == blocks[block]), "file {index} block {block}");
         }

@@ -1,12 +1,12 @@
 //! Directory operations, and the checks on opened files.
 
-use crate::support::{descriptors_below, filled, make_file, name, open_at, open_file, options, place, run};
+use crate::support::{descriptors_below, filled, create_file, name, open_at, open_file, options, temp_dir, run};
 use rustix::io::Errno;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::time::Duration;
-use strandline_disk::host::{Backend, DiskOptions, LOCK_NAME, Look, RootLock};
+use strandline_disk::host::{Backend, DiskOptions, LOCK_NAME, RootReader, RootLock};
 use strandline_disk::real::RealDisk;
 use strandline_disk::{Access, BLOCK, Disk, EntryKind, OpenFile, Operation, Position, Wait, transfer};
 use strandline_testkit::child::NOBODY;
@@ -14,18 +14,18 @@ use strandline_testkit::{is_root, skipped};
 
 #[test]
 fn links_and_other_kinds_are_not_opened() {
-    let place = place();
-    let disk = open_at(place.path(), &options());
-    let outside = crate::support::place();
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
+    let outside = crate::support::temp_dir();
     fs::write(outside.path().join("canary"), "alive").expect("written");
-    symlink(outside.path().join("canary"), place.path().join("link")).expect("linked");
-    symlink(outside.path(), place.path().join("dirlink")).expect("linked");
-    fs::write(place.path().join("one"), "x").expect("written");
-    fs::hard_link(place.path().join("one"), place.path().join("two")).expect("linked");
-    fs::create_dir(place.path().join("dir")).expect("made");
+    symlink(outside.path().join("canary"), dir.path().join("link")).expect("linked");
+    symlink(outside.path(), dir.path().join("dirlink")).expect("linked");
+    fs::write(dir.path().join("one"), "x").expect("written");
+    fs::hard_link(dir.path().join("one"), dir.path().join("two")).expect("linked");
+    fs::create_dir(dir.path().join("dir")).expect("made");
     rustix::fs::mknodat(
         rustix::fs::CWD,
-        place.path().join("pipe"),
+        dir.path().join("pipe"),
         rustix::fs::FileType::Fifo,
         rustix::fs::Mode::RUSR | rustix::fs::Mode::WUSR,
         0,
@@ -43,22 +43,22 @@ fn links_and_other_kinds_are_not_opened() {
     assert_eq!(&*error.path, "dirlink");
     let error = run(&disk, transfer::open_directory(&disk, &root, &name("one"))).expect_err("refused");
     assert_eq!(error.errno, Errno::NOTDIR);
-    assert_eq!(make_file(&disk, &root, "one").expect_err("it exists").errno, Errno::EXIST);
+    assert_eq!(create_file(&disk, &root, "one").expect_err("it exists").errno, Errno::EXIST);
     // Unlinking a symlink leaves its target alone.
     run(&disk, transfer::unlink(&disk, &root, &name("link"))).expect("unlinked");
     assert_eq!(fs::read_to_string(outside.path().join("canary")).expect("there"), "alive");
     disk.turn(Wait::No).expect("a turn");
     for refused in ["one", "pipe"] {
-        assert_eq!(descriptors_below(&place.path().join(refused)), 0, "what is refused is closed");
+        assert_eq!(descriptors_below(&dir.path().join(refused)), 0, "what is refused is closed");
     }
 }
 
 #[test]
-fn a_file_that_everybody_can_write_is_not_opened_until_that_has_changed() {
-    let place = place();
-    let disk = open_at(place.path(), &options());
-    drop(make_file(&disk, &disk.root(), "open").expect("made"));
-    let path = place.path().join("open");
+fn a_world_writable_file_is_rejected() {
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
+    drop(create_file(&disk, &disk.root(), "open").expect("made"));
+    let path = dir.path().join("open");
     assert_eq!(fs::metadata(&path).expect("there").permissions().mode() & 0o777, 0o600);
     fs::set_permissions(&path, fs::Permissions::from_mode(0o666)).expect("set");
     let error = open_file(&disk, &disk.root(), "open").expect_err("refused");
@@ -68,12 +68,12 @@ fn a_file_that_everybody_can_write_is_not_opened_until_that_has_changed() {
 }
 
 #[test]
-fn a_directory_that_everybody_can_write_to_or_that_is_somebody_elses_is_not_entered() {
-    let place = place();
-    let disk = open_at(place.path(), &options());
+fn a_world_writable_or_foreign_directory_is_rejected() {
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
     let enter = || run(&disk, transfer::open_directory(&disk, &disk.root(), &name("a")));
     run(&disk, transfer::create_directory(&disk, &disk.root(), &name("a"))).expect("made");
-    let path = place.path().join("a");
+    let path = dir.path().join("a");
     fs::set_permissions(&path, fs::Permissions::from_mode(0o777)).expect("set");
     let error = enter().expect_err("refused");
     assert!(error.errno == Errno::PERM && error.remedy().contains("chmod o-w"), "{error}");
@@ -86,14 +86,14 @@ fn a_directory_that_everybody_can_write_to_or_that_is_somebody_elses_is_not_ente
 }
 
 #[test]
-fn a_file_of_somebody_else_is_not_opened() {
+fn a_file_of_another_user_is_rejected() {
     if !is_root("give a file away") {
         return;
     }
-    let place = place();
-    let disk = open_at(place.path(), &options());
-    fs::write(place.path().join("theirs"), "x").expect("written");
-    std::os::unix::fs::chown(place.path().join("theirs"), Some(NOBODY), None).expect("given away");
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
+    fs::write(dir.path().join("theirs"), "x").expect("written");
+    std::os::unix::fs::chown(dir.path().join("theirs"), Some(NOBODY), None).expect("given away");
     assert_eq!(open_file(&disk, &disk.root(), "theirs").expect_err("refused").errno, Errno::PERM);
 }
 
@@ -110,20 +110,20 @@ fn another_mount_is_not_entered() {
 
 #[test]
 fn names_and_directories_follow_their_operations() {
-    let place = place();
-    let disk = open_at(place.path(), &options());
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
     let root = disk.root();
     run(&disk, transfer::create_directory(&disk, &root, &name("a"))).expect("made");
     run(&disk, transfer::sync_directory(&disk, &root)).expect("synced");
     let directory = run(&disk, transfer::open_directory(&disk, &root, &name("a"))).expect("opened");
-    let file = make_file(&disk, &directory, "x").expect("made");
+    let file = create_file(&disk, &directory, "x").expect("made");
     assert_eq!(&**file.path(), "a/x");
     run(&disk, transfer::allocate(&disk, &file, 64 * BLOCK as u64)).expect("allocated");
-    let metadata = fs::metadata(place.path().join("a/x")).expect("there");
+    let metadata = fs::metadata(dir.path().join("a/x")).expect("there");
     assert_eq!(metadata.len(), 64 * BLOCK as u64);
     assert_eq!(metadata.permissions().mode() & 0o7777, 0o600);
     assert!(metadata.blocks() * 512 >= metadata.len());
-    let mode = fs::metadata(place.path().join("a")).expect("there").permissions().mode();
+    let mode = fs::metadata(dir.path().join("a")).expect("there").permissions().mode();
     assert_eq!(mode & 0o7777, 0o700);
     run(&disk, transfer::truncate(&disk, &file, BLOCK as u64)).expect("cut");
     assert_eq!(open_file(&disk, &directory, "x").expect("opened").length(), BLOCK as u64);
@@ -143,11 +143,11 @@ fn names_and_directories_follow_their_operations() {
 
 #[test]
 fn a_file_that_is_linked_keeps_its_bytes_and_is_only_read_from_then_on() {
-    let place = place();
+    let dir = temp_dir();
     for backend in [Backend::Auto, Backend::Posix] {
-        let disk = RealDisk::open(place.path(), &DiskOptions { backend, ..options() }).expect("a disk");
+        let disk = RealDisk::open(dir.path(), &DiskOptions { backend, ..options() }).expect("a disk");
         let root = disk.root();
-        let file = make_file(&disk, &root, "f").expect("made");
+        let file = create_file(&disk, &root, "f").expect("made");
         run(&disk, transfer::write(&disk, &file, filled(&disk, BLOCK, 7), Position(0), true)).1.expect("written");
         let link = |to: &str| run(&disk, transfer::link(&disk, (&root, &name("f")), (&root, &name(to))));
         link("g").expect("linked");
@@ -168,13 +168,13 @@ fn a_file_that_is_linked_keeps_its_bytes_and_is_only_read_from_then_on() {
 
 #[test]
 fn files_beyond_the_rings_table_work_and_closed_ones_leave_nothing_open() {
-    let place = place();
-    let disk = open_at(place.path(), &DiskOptions { files_max: 4, ..options() });
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &DiskOptions { files_max: 4, ..options() });
     let root = disk.root();
     for round in 0..3 {
-        let open = descriptors_below(place.path());
+        let open = descriptors_below(dir.path());
         let files: Vec<_> =
-            (0..10).map(|index| make_file(&disk, &root, &format!("{round}-{index}")).expect("made")).collect();
+            (0..10).map(|index| create_file(&disk, &root, &format!("{round}-{index}")).expect("made")).collect();
         for (index, file) in files.iter().enumerate() {
             let buffer = filled(&disk, BLOCK, index as u8);
             let (_, result) = run(&disk, transfer::write(&disk, file, buffer, Position(0), true));
@@ -188,41 +188,41 @@ fn files_beyond_the_rings_table_work_and_closed_ones_leave_nothing_open() {
         }
         drop(files);
         disk.turn(Wait::No).expect("a turn");
-        assert_eq!(descriptors_below(place.path()), open);
+        assert_eq!(descriptors_below(dir.path()), open);
     }
 }
 
 #[test]
-fn a_look_past_the_ring_sees_what_is_there_and_follows_nothing() {
-    let outside = place();
+fn the_root_reader_sees_entries_and_follows_no_symlinks() {
+    let outside = temp_dir();
     fs::create_dir(outside.path().join("tree")).expect("made");
     fs::write(outside.path().join("tree/canary"), "alive").expect("written");
-    let place = place();
-    let disk = open_at(place.path(), &options());
-    fs::create_dir(place.path().join("d")).expect("made");
-    fs::write(place.path().join("d/short"), "abc").expect("written");
-    fs::hard_link(place.path().join("d/short"), place.path().join("d/second")).expect("linked");
-    symlink(outside.path().join("tree"), place.path().join("link")).expect("linked");
-    symlink(outside.path().join("tree/canary"), place.path().join("d/link")).expect("linked");
-    let look = Look::new(disk.lock());
-    let entries = look.entries().expect("listed");
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
+    fs::create_dir(dir.path().join("d")).expect("made");
+    fs::write(dir.path().join("d/short"), "abc").expect("written");
+    fs::hard_link(dir.path().join("d/short"), dir.path().join("d/second")).expect("linked");
+    symlink(outside.path().join("tree"), dir.path().join("link")).expect("linked");
+    symlink(outside.path().join("tree/canary"), dir.path().join("d/link")).expect("linked");
+    let reader = RootReader::new(disk.lock());
+    let entries = reader.entries().expect("listed");
     let kinds: Vec<_> = entries.iter().map(|(name, stat)| (name.to_str().expect("text"), stat.kind)).collect();
     assert_eq!(kinds, [("d", EntryKind::Directory), ("link", EntryKind::Symlink), (LOCK_NAME, EntryKind::File)]);
     let path = |text: &'static str| text.split('/').map(std::ffi::OsStr::new).collect::<Vec<_>>();
-    let meta = fs::metadata(place.path().join("d")).expect("there");
+    let meta = fs::metadata(dir.path().join("d")).expect("there");
     let ctime_ms = meta.ctime() as u64 * 1_000 + meta.ctime_nsec() as u64 / 1_000_000;
-    assert_eq!(look.stat(&path("d")).expect("there").ctime_ms, ctime_ms);
-    assert_eq!(disk.stat(&disk.root(), &name("d")).expect("there"), look.stat(&path("d")).expect("there"));
+    assert_eq!(reader.stat(&path("d")).expect("there").ctime_ms, ctime_ms);
+    assert_eq!(disk.stat(&disk.root(), &name("d")).expect("there"), reader.stat(&path("d")).expect("there"));
     assert_eq!(disk.stat(&disk.root(), &name("link")).expect("there").kind, EntryKind::Symlink);
     assert_eq!(disk.stat(&disk.root(), &name("absent")).expect_err("absent").errno, Errno::NOENT);
     for name in ["d/short", "d/second"] {
-        let block = look.first_block(&path(name)).expect("read, whatever other names it has");
+        let block = reader.first_block(&path(name)).expect("read, whatever other names it has");
         assert!(block.starts_with(b"abc") && block[3..].iter().all(|byte| *byte == 0));
     }
-    let refused = |text| look.first_block(&path(text)).expect_err("refused").errno;
+    let refused = |text| reader.first_block(&path(text)).expect_err("refused").errno;
     for link in ["d/link", "link/canary"] {
         assert_eq!(refused(link), Errno::LOOP, "{link}");
     }
-    assert!(look.list(&path("link")).is_err());
-    assert!(look.list(&path("..")).is_err() && look.stat(&path("../x")).is_err());
+    assert!(reader.list(&path("link")).is_err());
+    assert!(reader.list(&path("..")).is_err() && reader.stat(&path("../x")).is_err());
 }

@@ -23,7 +23,7 @@ pub fn options() -> DiskOptions {
     }
 }
 
-pub fn place() -> TempDir {
+pub fn temp_dir() -> TempDir {
     tempfile::tempdir().expect("a temporary directory")
 }
 
@@ -58,7 +58,7 @@ pub fn ready(in_flight: &mut InFlight) -> Option<Outcome> {
     }
 }
 
-pub fn make_file(disk: &RealDisk, directory: &Directory, text: &str) -> Result<File, DiskError> {
+pub fn create_file(disk: &RealDisk, directory: &Directory, text: &str) -> Result<File, DiskError> {
     run(disk, transfer::open(disk, directory, &name(text), OpenFile::New, Access::Auto))
 }
 

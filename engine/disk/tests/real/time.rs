@@ -1,6 +1,6 @@
 //! How long turns and sleeps last, and what ends them.
 
-use crate::support::{filled, make_file, on_ring, open_at, options, place, ready, run};
+use crate::support::{filled, create_file, on_ring, open_at, options, temp_dir, ready, run};
 use std::time::{Duration, Instant};
 use strandline_disk::{BLOCK, Disk, Operation, Position, Wait, transfer};
 
@@ -8,9 +8,9 @@ const LONG_NS: u64 = 120_000_000_000;
 const LONG: Duration = Duration::from_secs(60);
 
 #[test]
-fn sleeps_and_waits_last_as_long_as_asked() {
-    let place = place();
-    let disk = open_at(place.path(), &options());
+fn sleeps_and_waits_last_the_requested_time() {
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
     let started = Instant::now();
     run(&disk, transfer::sleep(&disk, Duration::from_millis(60))).expect("slept");
     let slept = started.elapsed();
@@ -33,8 +33,8 @@ fn sleeps_and_waits_last_as_long_as_asked() {
 
 #[test]
 fn a_signal_does_not_cut_a_wait_short() {
-    let place = place();
-    let disk = open_at(place.path(), &options());
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
     interrupt::ignore_by_handler();
     let sleeper = interrupt::this_thread();
     let interrupting = std::thread::spawn(move || {
@@ -77,15 +77,15 @@ mod interrupt {
 
 #[test]
 fn a_turn_makes_one_system_call_or_none() {
-    let place = place();
-    let disk = open_at(place.path(), &options());
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
     disk.turn(Wait::No).expect("a turn");
     let before = disk.counters().enters();
     for _ in 0..100 {
         disk.turn(Wait::No).expect("a turn");
     }
     assert_eq!(disk.counters().enters(), before, "there was nothing to do");
-    let file = make_file(&disk, &disk.root(), "x").expect("made");
+    let file = create_file(&disk, &disk.root(), "x").expect("made");
     for _ in 0..10 {
         let before = disk.counters().enters();
         let (_, result) = run(&disk, transfer::write(&disk, &file, filled(&disk, BLOCK, 1), Position(0), true));
@@ -100,9 +100,9 @@ fn a_turn_makes_one_system_call_or_none() {
 
 #[test]
 fn polling_turns_complete_operations_too() {
-    let place = place();
-    let disk = open_at(place.path(), &options());
-    let file = make_file(&disk, &disk.root(), "x").expect("made");
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
+    let file = create_file(&disk, &disk.root(), "x").expect("made");
     let mut sync = disk.start(Operation::Sync { file });
     let started = Instant::now();
     while ready(&mut sync).is_none() {
@@ -113,8 +113,8 @@ fn polling_turns_complete_operations_too() {
 
 #[test]
 fn the_doorbell_wakes_a_sleeping_turn_each_time_it_rings() {
-    let place = place();
-    let disk = open_at(place.path(), &options());
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
     let doorbell = disk.doorbell();
     for _ in 0..5 {
         let bell = doorbell.clone();
@@ -139,9 +139,9 @@ fn the_doorbell_wakes_a_sleeping_turn_each_time_it_rings() {
 }
 
 #[test]
-fn a_bell_rung_before_the_first_turn_is_heard() {
-    let place = place();
-    let disk = open_at(place.path(), &options());
+fn a_wakeup_before_the_first_turn_is_not_lost() {
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
     disk.doorbell().about_to_sleep();
     disk.doorbell().ring();
     let started = Instant::now();

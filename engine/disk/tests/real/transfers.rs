@@ -1,6 +1,6 @@
 //! Reads and writes, and the kernel workers that they need.
 
-use crate::support::{filled, make_file, name, on_ring, open_at, open_file, options, place, run};
+use crate::support::{filled, create_file, name, on_ring, open_at, open_file, options, temp_dir, run};
 use futures_util::future::join_all;
 use rustix::io::Errno;
 use std::fs;
@@ -10,7 +10,7 @@ use strandline_disk::{BLOCK, Disk, Operation, Pool, Position, transfer};
 use strandline_testkit::skipped;
 
 pub fn round_trip(disk: &RealDisk) {
-    let file = make_file(disk, &disk.root(), "data.0").expect("a new file");
+    let file = create_file(disk, &disk.root(), "data.0").expect("a new file");
     assert_eq!(file.is_direct(), disk.capabilities().direct.effective);
     let written = filled(disk, 8 * BLOCK, 7);
     let (written, result) = run(disk, transfer::write(disk, &file, written, Position(2 * BLOCK as u64), true));
@@ -31,11 +31,11 @@ pub fn round_trip(disk: &RealDisk) {
 
 #[test]
 fn what_is_written_is_read_back_direct_and_buffered_and_in_memory() {
-    let direct = place();
+    let direct = temp_dir();
     let disk = open_at(direct.path(), &options());
     println!("{:#?}", disk.capabilities());
     round_trip(&disk);
-    let cached = place();
+    let cached = temp_dir();
     let disk = open_at(cached.path(), &DiskOptions { access: DirectMode::Off, ..options() });
     assert!(!disk.capabilities().direct.effective);
     round_trip(&disk);
@@ -49,9 +49,9 @@ fn what_is_written_is_read_back_direct_and_buffered_and_in_memory() {
 
 #[test]
 fn a_wrong_transfer_is_an_error_and_gives_its_buffer_back() {
-    let place = place();
-    let disk = open_at(place.path(), &options());
-    let file = make_file(&disk, &disk.root(), "x").expect("made");
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
+    let file = create_file(&disk, &disk.root(), "x").expect("made");
     #[expect(clippy::reversed_empty_ranges, reason = "a wrong span is the point")]
     let wrong = [
         (0..2 * BLOCK, 0),
@@ -68,31 +68,31 @@ fn a_wrong_transfer_is_an_error_and_gives_its_buffer_back() {
         assert_eq!(outcome.result.expect_err("refused").errno, Errno::INVAL, "{span:?} at {position}");
         assert_eq!(outcome.buffer.expect("the buffer").len(), BLOCK);
     }
-    assert_eq!(fs::metadata(place.path().join("x")).expect("there").len(), 0);
+    assert_eq!(fs::metadata(dir.path().join("x")).expect("there").len(), 0);
 }
 
 #[test]
 fn memory_of_another_pool_is_moved_too() {
-    let place = place();
-    let disk = open_at(place.path(), &options());
-    let file = make_file(&disk, &disk.root(), "x").expect("made");
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
+    let file = create_file(&disk, &disk.root(), "x").expect("made");
     let foreign = Pool::new(4 * BLOCK).expect("a pool");
     let mut buffer = foreign.take(BLOCK).expect("room");
     buffer.fill(3);
     let (_, result) = run(&disk, transfer::write(&disk, &file, buffer, Position(0), true));
     result.expect("written");
-    assert_eq!(fs::read(place.path().join("x")).expect("there"), vec![3; BLOCK]);
+    assert_eq!(fs::read(dir.path().join("x")).expect("there"), vec![3; BLOCK]);
 }
 
 #[test]
 fn durable_writes_into_written_extents_start_no_kernel_worker() {
-    let place = place();
-    let disk = open_at(place.path(), &options());
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
     if !on_ring(&disk) {
         return without_ring();
     }
     let lock = disk.lock();
-    let file = make_file(&disk, &disk.root(), "x").expect("made");
+    let file = create_file(&disk, &disk.root(), "x").expect("made");
     let (_, result) = run(&disk, transfer::write(&disk, &file, filled(&disk, 64 * BLOCK, 1), Position(0), true));
     result.expect("written");
     run(&disk, transfer::sync(&disk, &file)).expect("synced");
@@ -124,15 +124,15 @@ fn durable_writes_into_written_extents_start_no_kernel_worker() {
 
 #[test]
 fn dl_01_ur_06_unlinks_start_no_more_kernel_workers_than_their_ring_was_given() {
-    let place = place();
-    let disk = open_at(place.path(), &options());
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
     if !on_ring(&disk) {
         return without_ring();
     }
     let mut most = Vec::new();
     for workers in [1, 2, 8] {
         let names: Vec<String> = (0..512).map(|number| format!("{workers}-{number}")).collect();
-        names.iter().for_each(|text| fs::write(place.path().join(text), "x").expect("written"));
+        names.iter().for_each(|text| fs::write(dir.path().join(text), "x").expect("written"));
         let lock = disk.lock();
         let unlink = move || {
             let disk = RealDisk::open_locked(lock, &DiskOptions { workers, ..options() }).expect("a disk");

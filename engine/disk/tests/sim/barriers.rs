@@ -2,8 +2,8 @@
 
 use crate::support::*;
 use std::collections::BTreeSet;
-use strandline_disk::sim::{Fault, Lie, Loss, SimDisk, SimWorld, Times, What, When, drive};
-use strandline_disk::{Access, BLOCK, Disk, DiskError, File, OpenFile, Operation, Verb, transfer};
+use strandline_disk::sim::{Fault, Lie, Loss, SimDisk, SimWorld, Times, FaultEffect, FaultTrigger, drive};
+use strandline_disk::{Access, BLOCK, Disk, DiskError, File, OpenFile, Operation, OperationKind, transfer};
 
 /// A world with durable files `f` and `g`, of two blocks of `o` each.
 fn two_files(seed: u64) -> (SimWorld, SimDisk, File, File) {
@@ -106,11 +106,11 @@ fn a_file_system_whose_syncs_cover_one_file_says_so_and_does_so() {
 #[test]
 fn a_failed_barrier_drops_what_its_fault_says_and_the_next_one_succeeds() {
     let mut found = BTreeSet::new();
-    for what in [What::FailedSyncDropsDirty, What::FailedSyncDropsDevice] {
+    for what in [FaultEffect::FailedSyncDropsDirty, FaultEffect::FailedSyncDropsDevice] {
         let (world, disk, file, other) = two_files(1);
         write(&disk, &file, b'n', 0, BLOCK, false);
         write(&disk, &other, b'n', 0, BLOCK, false);
-        world.inject(Fault { when: When::Verb(Verb::Barrier), what, times: Times::Once });
+        world.inject(Fault { when: FaultTrigger::Verb(OperationKind::Barrier), what, times: Times::Once });
         assert!(barrier(&disk, &file).is_err());
         barrier(&disk, &file).expect("flushed");
         found.insert((read(&disk, &file, 0, 1)[0], read(&disk, &other, 0, 1)[0]));

@@ -19,17 +19,17 @@ fn a_kill_keeps_what_was_written_but_does_not_make_it_durable() {
 }
 
 #[test]
-fn a_write_in_flight_at_a_kill_lands_then_or_later_or_never() {
+fn a_write_in_flight_at_a_kill_takes_effect_then_or_later_or_never() {
     let (mut then, mut later, mut never) = (0, 0, 0);
     for seed in 0..200 {
         let world = world_with(seed, &[b'o'; BLOCK]);
         let disk = world.open();
         let file = open_f(&disk);
-        let flight = disk.start(write_operation(&disk, &file, b'n', 0, BLOCK));
+        let pending = disk.start(write_operation(&disk, &file, b'n', 0, BLOCK));
         world.kill();
-        drop(flight);
-        let landed = || world.read_file("f").expect("it is there") == [b'n'; BLOCK];
-        if landed() {
+        drop(pending);
+        let applied = || world.read_file("f").expect("it is there") == [b'n'; BLOCK];
+        if applied() {
             then += 1;
             continue;
         }
@@ -38,9 +38,9 @@ fn a_write_in_flight_at_a_kill_lands_then_or_later_or_never() {
         for _ in 0..200 {
             next.turn(Wait::No).expect("it lives");
         }
-        assert_eq!(landed(), strays == 1, "seed {seed}");
+        assert_eq!(applied(), strays == 1, "seed {seed}");
         assert!(world.pending().is_empty());
-        if landed() { later += 1 } else { never += 1 }
+        if applied() { later += 1 } else { never += 1 }
     }
     assert!(then > 20 && later > 20 && never > 20, "then {then}, later {later}, never {never}");
 }
@@ -59,7 +59,7 @@ fn strays_can_be_waited_for_as_the_lock_does() {
 }
 
 #[test]
-fn a_dead_process_changes_nothing_and_hears_nothing() {
+fn a_dead_process_has_no_effect_and_gets_no_completions() {
     for power in [false, true] {
         let world = world_with(1, &[b'o'; BLOCK]);
         let disk = world.open();
@@ -113,7 +113,7 @@ fn two_rings_of_one_process_see_the_same_files_and_die_together() {
 }
 
 #[test]
-fn a_ring_that_is_dropped_closes_its_files_and_leaves_its_writes_to_land() {
+fn a_dropped_disk_closes_its_files_and_its_writes_still_take_effect() {
     let world = world_with(1, &[b'o'; BLOCK]);
     world.put_file("gone", &[b'o'; BLOCK]);
     world.set_capacity(3 * BLOCK as u64);
@@ -121,11 +121,11 @@ fn a_ring_that_is_dropped_closes_its_files_and_leaves_its_writes_to_land() {
     let file = open_f(&disk);
     let open_gone = open(&disk, &disk.root(), "gone", OpenFile::Existing, Access::Auto);
     unlink(&disk, &disk.root(), "gone");
-    let flights = [
+    let pending = [
         disk.start(write_operation(&disk, &file, b'n', 0, BLOCK)),
         disk.start(Operation::Sleep { duration: Duration::from_secs(1) }),
     ];
-    drop((disk, file, open_gone, flights));
+    drop((disk, file, open_gone, pending));
     assert_eq!(world.free_bytes(), 2 * BLOCK as u64);
     assert_eq!(world.pending().len(), 1);
     world.land_strays();
@@ -133,7 +133,7 @@ fn a_ring_that_is_dropped_closes_its_files_and_leaves_its_writes_to_land() {
 }
 
 #[test]
-fn every_subset_of_the_loose_changes_can_be_asked_for() {
+fn any_subset_of_the_unsynced_changes_can_be_kept() {
     let world = world_with(1, &[b'o'; BLOCK]);
     let disk = world.open();
     let file = open_f(&disk);
@@ -151,7 +151,7 @@ fn every_subset_of_the_loose_changes_can_be_asked_for() {
 }
 
 #[test]
-fn what_is_in_flight_is_among_the_loose_changes() {
+fn in_flight_writes_count_as_unsynced_changes() {
     let world = world_with(1, &[b'o'; BLOCK]);
     let disk = world.open();
     let file = open_f(&disk);
@@ -163,7 +163,7 @@ fn what_is_in_flight_is_among_the_loose_changes() {
 }
 
 #[test]
-fn a_snapshot_and_its_original_go_their_own_ways() {
+fn a_snapshot_is_independent_of_its_original() {
     let world = world_with(1, &[b'o'; BLOCK]);
     let disk = world.open();
     let file = open_f(&disk);

@@ -13,7 +13,7 @@ fn found(world: &SimWorld, expected: &[u8]) {
 }
 
 #[test]
-fn rot_flips_the_bits_it_names() {
+fn corruption_flips_the_given_bits() {
     let world = world_with(1, &[0x0f; 2 * BLOCK]);
     world.rot("f", 5_000, 0x81);
     let mut expected = [0x0f; 2 * BLOCK];
@@ -22,7 +22,7 @@ fn rot_flips_the_bits_it_names() {
 }
 
 #[test]
-fn rot_strikes_what_is_not_durable_too() {
+fn corruption_also_affects_unsynced_data() {
     let world = world_with(1, &[b'o'; BLOCK]);
     let disk = world.open();
     write(&disk, &open_f(&disk), b'n', 0, BLOCK, false);
@@ -32,7 +32,7 @@ fn rot_strikes_what_is_not_durable_too() {
 }
 
 #[test]
-fn stale_and_zeroed_bytes_stand_where_they_were_put() {
+fn stale_and_zeroed_ranges_survive_crashes() {
     let world = world_with(1, &[b'o'; 3 * BLOCK]);
     world.stale("f", 4_000, &[b's'; 200]);
     world.zero("f", 8_000..9_000);
@@ -55,7 +55,7 @@ fn files_can_be_cut_copied_and_removed() {
 }
 
 #[test]
-fn surgery_leaves_the_loose_names_loose() {
+fn put_file_does_not_sync_other_entries() {
     let world = SimWorld::new(1);
     let disk = world.open();
     open(&disk, &disk.root(), "loose", OpenFile::New, Access::Auto);

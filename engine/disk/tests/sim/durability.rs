@@ -82,7 +82,7 @@ fn a_sync_covers_only_what_had_completed_when_it_started() {
 }
 
 #[test]
-fn a_sync_through_the_middle_of_the_versions_leaves_the_later_ones_loose() {
+fn a_sync_leaves_later_versions_of_a_block_unsynced() {
     for seed in 0..50 {
         let world = world_with(seed, &[b'o'; BLOCK]);
         let disk = world.open();
@@ -238,12 +238,12 @@ fn a_write_in_flight_may_be_torn_by_a_power_failure() {
         let world = world_with(seed, &[b'o'; 2 * BLOCK]);
         let disk = world.open();
         let file = open_f(&disk);
-        let flight = disk.start(write_operation(&disk, &file, b'n', 0, 2 * BLOCK));
+        let pending = disk.start(write_operation(&disk, &file, b'n', 0, 2 * BLOCK));
         world.power_failure(Loss::Random);
         let found = sectors(&world.read_file("f").expect("it is there"));
         assert!(found.iter().all(|byte| b"on".contains(byte)));
         torn += usize::from(found.contains(&b'o') && found.contains(&b'n'));
-        drop(flight);
+        drop(pending);
     }
     assert!(torn > 10, "torn {torn}");
 }

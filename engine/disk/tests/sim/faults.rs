@@ -3,10 +3,10 @@
 use crate::support::*;
 use rustix::io::Errno;
 use std::collections::BTreeSet;
-use strandline_disk::sim::{Fault, Loss, SimDisk, SimWorld, Times, What, When, drive};
-use strandline_disk::{Access, BLOCK, Disk, File, OpenFile, Operation, Position, Success, Verb, Wait, transfer};
+use strandline_disk::sim::{Fault, Loss, SimDisk, SimWorld, Times, FaultEffect, FaultTrigger, drive};
+use strandline_disk::{Access, BLOCK, Disk, File, OpenFile, Operation, Position, Success, OperationKind, Wait, transfer};
 
-fn once(when: When, what: What) -> Fault {
+fn once(when: FaultTrigger, what: FaultEffect) -> Fault {
     Fault { when, what, times: Times::Once }
 }
 
@@ -24,7 +24,7 @@ fn the_kth_operation_fails_and_no_other() {
         let world = world_with(k, &[b'o'; BLOCK]);
         let disk = world.open();
         let file = open_f(&disk);
-        world.inject(Fault { when: When::KthOperation(k), what: What::Errno(Errno::IO), times });
+        world.inject(Fault { when: FaultTrigger::KthOperation(k), what: FaultEffect::Errno(Errno::IO), times });
         let failed: Vec<u64> = (1..=6).filter(|_| write_result(&disk, &file, BLOCK).is_err()).collect();
         let expected: Vec<u64> = (1..=6).filter(|n| *n == k || (times == Times::Forever && *n > k)).collect();
         assert_eq!(failed, expected);
@@ -33,11 +33,11 @@ fn the_kth_operation_fails_and_no_other() {
 }
 
 #[test]
-fn the_kth_of_a_verb_is_counted_among_its_like() {
+fn kth_of_counts_only_operations_of_its_kind() {
     let world = world_with(1, &[b'o'; BLOCK]);
     let disk = world.open();
     let file = open_f(&disk);
-    world.inject(once(When::KthOf(Verb::Sync, 2), What::Errno(Errno::IO)));
+    world.inject(once(FaultTrigger::KthOf(OperationKind::Sync, 2), FaultEffect::Errno(Errno::IO)));
     sync(&disk, &file);
     write(&disk, &file, b'n', 0, BLOCK, false);
     assert!(drive(&disk, transfer::sync(&disk, &file)).is_err());
@@ -45,22 +45,22 @@ fn the_kth_of_a_verb_is_counted_among_its_like() {
 }
 
 #[test]
-fn a_fault_finds_its_path_and_its_verb() {
+fn a_fault_matches_by_path_and_operation_kind() {
     let world = world_with(1, &[b'o'; BLOCK]);
     world.put_file("other", &[b'o'; BLOCK]);
     let disk = world.open();
     let other = open(&disk, &disk.root(), "other", OpenFile::Existing, Access::Auto);
     let file = open_f(&disk);
-    let what = What::Errno(Errno::NOSPC);
-    world.inject(Fault { when: When::VerbOnPath(Verb::Write, "oth".into()), what, times: Times::Forever });
+    let what = FaultEffect::Errno(Errno::NOSPC);
+    world.inject(Fault { when: FaultTrigger::VerbOnPath(OperationKind::Write, "oth".into()), what, times: Times::Forever });
     assert_eq!(write_result(&disk, &file, BLOCK), Ok(BLOCK));
     sync(&disk, &other);
     assert_eq!(write_result(&disk, &other, BLOCK), Err(Errno::NOSPC));
     assert_eq!(write_result(&disk, &other, BLOCK), Err(Errno::NOSPC));
     world.clear_faults();
     assert_eq!(write_result(&disk, &other, BLOCK), Ok(BLOCK));
-    world.inject(once(When::PathContains("other".into()), What::Errno(Errno::IO)));
-    world.inject(once(When::Verb(Verb::List), What::Errno(Errno::IO)));
+    world.inject(once(FaultTrigger::PathContains("other".into()), FaultEffect::Errno(Errno::IO)));
+    world.inject(once(FaultTrigger::Verb(OperationKind::List), FaultEffect::Errno(Errno::IO)));
     assert!(disk.list(&disk.root()).is_err() && disk.list(&disk.root()).is_ok());
     assert!(drive(&disk, transfer::sync(&disk, &other)).is_err());
 }
@@ -72,7 +72,7 @@ fn a_write_that_fails_with_eio_leaves_each_sector_old_or_new() {
         let world = world_with(seed, &[b'o'; BLOCK]);
         let disk = world.open();
         let file = open_f(&disk);
-        world.inject(once(When::Verb(Verb::Write), What::Errno(Errno::IO)));
+        world.inject(once(FaultTrigger::Verb(OperationKind::Write), FaultEffect::Errno(Errno::IO)));
         assert_eq!(write_result(&disk, &file, BLOCK), Err(Errno::IO));
         found.extend(sectors(&world.read_file("f").expect("it is there")));
     }
@@ -86,8 +86,8 @@ fn a_failed_sync_drops_what_was_dirty_and_the_next_one_succeeds() {
         let disk = world.open();
         let file = open_f_buffered(&disk);
         write(&disk, &file, b'n', 0, BLOCK, false);
-        let verb = if durable { Verb::Write } else { Verb::Sync };
-        world.inject(once(When::Verb(verb), What::FailedSyncDropsDirty));
+        let verb = if durable { OperationKind::Write } else { OperationKind::Sync };
+        world.inject(once(FaultTrigger::Verb(verb), FaultEffect::FailedSyncDropsDirty));
         if durable {
             let buffer = filled(&disk, b'n', BLOCK);
             let at = Position(BLOCK as u64);
@@ -118,7 +118,7 @@ fn a_failed_sync_of_a_direct_file_shows_at_once() {
     let disk = world.open();
     let file = open_f(&disk);
     write(&disk, &file, b'n', 0, BLOCK, false);
-    world.inject(once(When::Verb(Verb::Sync), What::FailedSyncDropsDirty));
+    world.inject(once(FaultTrigger::Verb(OperationKind::Sync), FaultEffect::FailedSyncDropsDirty));
     assert!(drive(&disk, transfer::sync(&disk, &file)).is_err());
     assert_eq!(read(&disk, &file, 0, BLOCK), [b'o'; BLOCK]);
 }
@@ -129,7 +129,7 @@ fn rewriting_a_page_that_a_failed_sync_dropped_writes_all_of_it() {
     let disk = world.open();
     let file = open_f_buffered(&disk);
     write(&disk, &file, b'n', 0, BLOCK, false);
-    world.inject(once(When::Verb(Verb::Sync), What::FailedSyncDropsDirty));
+    world.inject(once(FaultTrigger::Verb(OperationKind::Sync), FaultEffect::FailedSyncDropsDirty));
     assert!(drive(&disk, transfer::sync(&disk, &file)).is_err());
     write(&disk, &file, b'm', 100, 1, true);
     sync(&disk, &file);
@@ -145,7 +145,7 @@ fn a_failed_flush_can_cost_every_file_of_the_device() {
     let file = open_f(&disk);
     let other = open(&disk, &disk.root(), "g", OpenFile::Existing, Access::Auto);
     write(&disk, &other, b'n', 0, BLOCK, false);
-    world.inject(once(When::Verb(Verb::Sync), What::FailedSyncDropsDevice));
+    world.inject(once(FaultTrigger::Verb(OperationKind::Sync), FaultEffect::FailedSyncDropsDevice));
     assert!(drive(&disk, transfer::sync(&disk, &file)).is_err());
     sync(&disk, &other);
     assert_eq!(read(&disk, &other, 0, BLOCK), [b'o'; BLOCK]);
@@ -159,13 +159,13 @@ fn a_short_transfer_moves_a_strict_part_that_its_alignment_allows() {
         let world = world_with(1, b"");
         let disk = world.open();
         let file = open(&disk, &disk.root(), "f", OpenFile::Existing, access);
-        world.inject(once(When::Verb(Verb::Write), What::Short));
+        world.inject(once(FaultTrigger::Verb(OperationKind::Write), FaultEffect::Short));
         let moved = write_result(&disk, &file, length).expect("short is no error");
         assert!(moved > 0 && moved < length && moved.is_multiple_of(unit), "{moved} of {length}");
         assert_eq!(world.files(), [("f".to_owned(), moved as u64)]);
-        world.inject(once(When::Verb(Verb::Write), What::Short));
+        world.inject(once(FaultTrigger::Verb(OperationKind::Write), FaultEffect::Short));
         write(&disk, &file, b'x', 0, length, true);
-        world.inject(once(When::Verb(Verb::Read), What::Short));
+        world.inject(once(FaultTrigger::Verb(OperationKind::Read), FaultEffect::Short));
         let expected = vec![b'x'; length];
         assert_eq!(read(&disk, &file, 0, length), expected);
         assert_eq!(world.durable_file("f"), Some(expected), "every part of a short durable write is durable");
@@ -178,50 +178,50 @@ fn a_write_may_move_nothing() {
     let world = world_with(1, &[b'o'; BLOCK]);
     let disk = world.open();
     let file = open_f(&disk);
-    world.inject(once(When::Verb(Verb::Write), What::Nothing));
+    world.inject(once(FaultTrigger::Verb(OperationKind::Write), FaultEffect::Nothing));
     assert_eq!(write_result(&disk, &file, BLOCK), Ok(0));
     assert_eq!(world.read_file("f").expect("it is there"), [b'o'; BLOCK]);
 }
 
 #[test]
-fn a_misdirected_write_answers_ok_and_lands_elsewhere() {
-    let mut places = BTreeSet::new();
+fn a_misdirected_write_succeeds_but_goes_elsewhere() {
+    let mut indexes = BTreeSet::new();
     for seed in 0..60 {
         let world = world_with(seed, &[b'o'; 3 * BLOCK]);
         world.put_file("g", &[b'o'; BLOCK]);
         let disk = world.open();
         let file = open_f(&disk);
-        world.inject(once(When::Verb(Verb::Write), What::Misdirected));
+        world.inject(once(FaultTrigger::Verb(OperationKind::Write), FaultEffect::Misdirected));
         write(&disk, &file, b'n', 0, BLOCK, true);
         let all = [world.durable_file("f").expect("there"), world.durable_file("g").expect("there")].concat();
-        let landed: Vec<usize> =
-            all.chunks(BLOCK).enumerate().filter(|(_, block)| block[0] == b'n').map(|(place, _)| place).collect();
-        assert_eq!(landed.len(), 1);
-        places.extend(landed);
+        let written: Vec<usize> =
+            all.chunks(BLOCK).enumerate().filter(|(_, block)| block[0] == b'n').map(|(index, _)| index).collect();
+        assert_eq!(written.len(), 1);
+        indexes.extend(written);
     }
-    assert_eq!(places, BTreeSet::from([1, 2, 3]));
+    assert_eq!(indexes, BTreeSet::from([1, 2, 3]));
 }
 
 #[test]
-fn a_delayed_operation_waits_its_turns_and_then_lands() {
+fn a_delayed_operation_completes_after_its_turns() {
     let world = world_with(1, &[b'o'; BLOCK]);
     let disk = world.open();
     let file = open_f(&disk);
-    world.inject(once(When::Verb(Verb::Write), What::Delay(50)));
-    let flight = disk.start(write_operation(&disk, &file, b'n', 0, BLOCK));
+    world.inject(once(FaultTrigger::Verb(OperationKind::Write), FaultEffect::Delay(50)));
+    let pending = disk.start(write_operation(&disk, &file, b'n', 0, BLOCK));
     for _ in 0..49 {
         disk.turn(Wait::No).expect("it lives");
         assert_eq!(disk.in_flight(), 1);
     }
-    drive(&disk, flight).result.expect("it is written");
+    drive(&disk, pending).result.expect("it is written");
     assert_eq!(world.read_file("f").expect("it is there"), [b'n'; BLOCK]);
 }
 
 #[test]
-fn a_fault_that_an_operation_cannot_suffer_passes_it_by() {
+fn an_inapplicable_fault_does_not_fire() {
     let world = SimWorld::new(1);
     let disk = world.open();
-    world.inject(once(When::KthOperation(1), What::Short));
+    world.inject(once(FaultTrigger::KthOperation(1), FaultEffect::Short));
     let file = open(&disk, &disk.root(), "f", OpenFile::New, Access::Auto);
     write(&disk, &file, b'n', 0, 2 * BLOCK, false);
     assert_eq!(world.faults_fired(), 0);
@@ -233,7 +233,7 @@ fn sleeps_are_not_counted() {
     let disk = world.open();
     let file = open_f(&disk);
     let before = world.operations();
-    world.inject(once(When::KthOperation(1), What::Errno(Errno::IO)));
+    world.inject(once(FaultTrigger::KthOperation(1), FaultEffect::Errno(Errno::IO)));
     let wait = Operation::Sleep { duration: std::time::Duration::from_millis(1) };
     drive(&disk, disk.start(wait)).result.expect("it sleeps");
     assert_eq!(world.operations(), before);
@@ -241,12 +241,12 @@ fn sleeps_are_not_counted() {
 }
 
 #[test]
-fn a_stat_fails_where_it_is_told_to() {
+fn a_fault_can_fail_a_stat() {
     let world = world_with(1, b"x");
     let disk = world.open();
     let stat = || disk.stat(&disk.root(), &name("f"));
-    world.inject(once(When::VerbOnPath(Verb::Stat, "f".into()), What::Errno(Errno::IO)));
+    world.inject(once(FaultTrigger::VerbOnPath(OperationKind::Stat, "f".into()), FaultEffect::Errno(Errno::IO)));
     let error = stat().expect_err("it was told to");
-    assert_eq!((error.verb, &*error.path, error.errno), (Verb::Stat, "f", Errno::IO));
+    assert_eq!((error.verb, &*error.path, error.errno), (OperationKind::Stat, "f", Errno::IO));
     assert!(stat().is_ok());
 }

@@ -2,8 +2,8 @@
 
 use crate::support::*;
 use rustix::io::Errno;
-use strandline_disk::sim::{Fault, Times, What, When, drive};
-use strandline_disk::{Access, BLOCK, Disk, OpenFile, Position, Space, Success, Verb, transfer};
+use strandline_disk::sim::{Fault, Times, FaultEffect, FaultTrigger, drive};
+use strandline_disk::{Access, BLOCK, Disk, OpenFile, Position, Space, Success, OperationKind, transfer};
 
 #[test]
 fn a_full_disk_refuses_new_blocks_and_serves_old_ones() {
@@ -26,13 +26,13 @@ fn a_full_disk_refuses_new_blocks_and_serves_old_ones() {
 }
 
 #[test]
-fn the_room_is_what_may_still_be_allocated_and_asking_for_it_can_fail() {
+fn free_space_is_reported_and_the_query_can_fail() {
     let world = world_with(1, &[b'o'; 2 * BLOCK]);
     world.set_capacity(10 * BLOCK as u64);
     let disk = world.open();
     assert_eq!(disk.space(), Ok(Space { free: 8 * BLOCK as u64, total: 10 * BLOCK as u64 }));
-    let what = What::Errno(Errno::IO);
-    world.inject(Fault { when: When::Verb(Verb::Space), what, times: Times::Once });
+    let what = FaultEffect::Errno(Errno::IO);
+    world.inject(Fault { when: FaultTrigger::Verb(OperationKind::Space), what, times: Times::Once });
     assert_eq!(disk.space().map_err(|error| error.errno), Err(Errno::IO));
     assert!(disk.space().is_ok());
 }
@@ -48,7 +48,7 @@ fn a_write_takes_what_fits() {
 }
 
 #[test]
-fn an_unlinked_file_gives_its_room_back_when_it_is_closed() {
+fn an_unlinked_file_frees_its_space_when_it_is_closed() {
     let world = world_with(1, &[b'o'; 2 * BLOCK]);
     world.set_capacity(2 * BLOCK as u64);
     let disk = world.open();
@@ -61,7 +61,7 @@ fn an_unlinked_file_gives_its_room_back_when_it_is_closed() {
 }
 
 #[test]
-fn an_overwrite_needs_room_only_where_the_file_system_copies() {
+fn an_overwrite_needs_free_space_only_with_copy_on_write() {
     let mut refused = 0;
     for (seed, copies) in (0..40).flat_map(|seed| [(seed, false), (seed, true)]) {
         let world = world_with(seed, &[b'o'; BLOCK]);

@@ -20,7 +20,7 @@ fn left_under(lie: Option<Lie>, durable: bool) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn a_skipped_sync_loses_what_was_answered_durable() {
+fn a_skipped_sync_loses_acknowledged_data() {
     for durable in [false, true] {
         assert_eq!(left_under(None, durable), Some(vec![b'n'; BLOCK]));
         assert_eq!(left_under(Some(Lie::SkipSync), durable), Some(Vec::new()));
@@ -35,8 +35,8 @@ fn a_skipped_directory_sync_loses_the_name() {
 }
 
 #[test]
-fn an_early_answer_comes_before_the_bytes_which_a_crash_may_stop() {
-    let (mut landed, mut lost) = (0, 0);
+fn a_write_that_completes_early_can_be_lost_in_a_crash() {
+    let (mut applied, mut lost) = (0, 0);
     for seed in 0..100 {
         let world = world_with(seed, &[b'o'; BLOCK]);
         world.sabotage(Lie::AnswerBeforeCompletion);
@@ -45,21 +45,21 @@ fn an_early_answer_comes_before_the_bytes_which_a_crash_may_stop() {
         let content = || world.read_file("f").expect("it is there");
         write(&disk, &file, b'n', 0, BLOCK, true);
         assert_eq!((disk.in_flight(), content()), (0, vec![b'o'; BLOCK]));
-        let patient = world.snapshot();
-        let after = patient.open();
+        let uncrashed = world.snapshot();
+        let after = uncrashed.open();
         for _ in 0..200 {
             after.turn(Wait::No).expect("it lives");
         }
-        assert_eq!(patient.read_file("f").expect("it is there"), [b'n'; BLOCK], "without a crash it lands");
+        assert_eq!(uncrashed.read_file("f").expect("it is there"), [b'n'; BLOCK], "without a crash it lands");
         world.kill();
         world.land_strays();
-        if content() == [b'n'; BLOCK] { landed += 1 } else { lost += 1 }
+        if content() == [b'n'; BLOCK] { applied += 1 } else { lost += 1 }
     }
-    assert!(landed > 20 && lost > 10, "landed {landed}, lost {lost}");
+    assert!(applied > 20 && lost > 10, "landed {applied}, lost {lost}");
 }
 
 #[test]
-fn an_honest_disk_can_be_had_back() {
+fn ending_sabotage_restores_durability() {
     let world = world_with(1, &[b'o'; BLOCK]);
     world.sabotage(Lie::SkipSync);
     world.end_sabotage();

@@ -49,7 +49,7 @@ fn put(bytes: &mut Vec<u8>, position: usize, length: usize, byte: u8) {
     bytes[position..position + length].fill(byte);
 }
 
-fn open_or_make(disk: &SimDisk, model: &mut Model, path: &str, access: Access) -> strandline_disk::File {
+fn open_or_create(disk: &SimDisk, model: &mut Model, path: &str, access: Access) -> strandline_disk::File {
     let how = if model.contains_key(path) { OpenFile::Existing } else { OpenFile::New };
     model.entry(path.to_owned()).or_default();
     open(disk, &disk.root(), path, how, access)
@@ -59,33 +59,33 @@ fn apply(world: &SimWorld, disk: &mut SimDisk, model: &mut Model, step: &Step, b
     let path = |file: &usize| format!("file{file}");
     match step {
         Step::Write { file, block, blocks, durable } => {
-            let handle = open_or_make(disk, model, &path(file), Access::Auto);
+            let handle = open_or_create(disk, model, &path(file), Access::Auto);
             write(disk, &handle, byte, block * 4096, blocks * 4096, *durable);
             put(model.get_mut(&path(file)).expect("made"), *block as usize * 4096, blocks * 4096, byte);
         }
         Step::Patch { file, position, length, durable } => {
-            let handle = open_or_make(disk, model, &path(file), Access::Buffered);
+            let handle = open_or_create(disk, model, &path(file), Access::Buffered);
             write(disk, &handle, byte, *position, *length, *durable);
             put(model.get_mut(&path(file)).expect("made"), *position as usize, *length, byte);
         }
         Step::Truncate { file, length } => {
-            let handle = open_or_make(disk, model, &path(file), Access::Auto);
+            let handle = open_or_create(disk, model, &path(file), Access::Auto);
             drive(disk, transfer::truncate(disk, &handle, *length)).expect("it is cut");
             model.get_mut(&path(file)).expect("made").resize(*length as usize, 0);
         }
         Step::Allocate { file, length } => {
-            let handle = open_or_make(disk, model, &path(file), Access::Auto);
+            let handle = open_or_create(disk, model, &path(file), Access::Auto);
             drive(disk, transfer::allocate(disk, &handle, *length)).expect("room");
             let bytes = model.get_mut(&path(file)).expect("made");
             bytes.resize(bytes.len().max(*length as usize), 0);
         }
         Step::Read { file, block, blocks } => {
-            let handle = open_or_make(disk, model, &path(file), Access::Auto);
+            let handle = open_or_create(disk, model, &path(file), Access::Auto);
             let (from, all) = (*block as usize * 4096, &model[&path(file)]);
             let expected = &all[from.min(all.len())..(from + blocks * 4096).min(all.len())];
             assert_eq!(read(disk, &handle, from as u64, blocks * 4096), expected);
         }
-        Step::Sync { file } => sync(disk, &open_or_make(disk, model, &path(file), Access::Auto)),
+        Step::Sync { file } => sync(disk, &open_or_create(disk, model, &path(file), Access::Auto)),
         Step::Rename { from, to } if model.contains_key(&path(from)) => {
             rename(disk, (&disk.root(), &path(from)), (&disk.root(), &path(to)));
             let bytes = model.remove(&path(from)).expect("it is there");
@@ -117,14 +117,14 @@ fn writes_in_any_order_add_up_to_the_same_file() {
         let disk = world.open();
         let file = open_f(&disk);
         let buffers = (0..16u8).map(|block| (block, filled(&disk, block, 4096)));
-        let flights: Vec<_> = buffers
+        let pending: Vec<_> = buffers
             .map(|(block, buffer)| {
                 let position = Position(u64::from(block) * 4096);
                 let (file, span) = (file.clone(), 0..4096);
                 disk.start(strandline_disk::Operation::Write { file, buffer, span, position, durable: block % 2 == 0 })
             })
             .collect();
-        flights.into_iter().for_each(|flight| drop(drive(&disk, flight).result.expect("it is written")));
+        pending.into_iter().for_each(|write| drop(drive(&disk, write).result.expect("it is written")));
         let expected: Vec<u8> = (0..16u8).flat_map(|block| [block; 4096]).collect();
         assert_eq!(world.read_file("f"), Some(expected), "seed {seed}");
     }

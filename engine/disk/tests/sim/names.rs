@@ -3,8 +3,8 @@
 use crate::support::*;
 use rustix::io::Errno;
 use std::collections::BTreeSet;
-use strandline_disk::sim::{Fault, Loss, SimDisk, SimWorld, Times, What, When, drive};
-use strandline_disk::{Access, BLOCK, Disk, Entry, EntryKind, OpenFile, Operation, Verb, transfer};
+use strandline_disk::sim::{Fault, Loss, SimDisk, SimWorld, Times, FaultEffect, FaultTrigger, drive};
+use strandline_disk::{Access, BLOCK, Disk, Entry, EntryKind, OpenFile, Operation, OperationKind, transfer};
 
 fn names(world: &SimWorld) -> Vec<String> {
     world.files().into_iter().map(|(path, _)| path).collect()
@@ -45,7 +45,7 @@ fn a_synced_file_vanishes_unless_its_directory_was_synced_too() {
 #[test]
 fn a_directory_whose_parent_was_not_synced_vanishes_with_all_inside() {
     let make = |disk: &SimDisk| {
-        let directory = make_directory(disk, "d");
+        let directory = create_directory(disk, "d");
         open(disk, &directory, "f", OpenFile::New, Access::Auto);
         sync_directory(disk, &directory);
     };
@@ -62,7 +62,7 @@ fn a_rename_is_found_under_exactly_one_name() {
     let within = |disk: &SimDisk| rename(disk, (&disk.root(), "a"), (&disk.root(), "b"));
     assert_eq!(outcomes(&["a"], within), sets(&[&["a"], &["b"]]));
     let across = |disk: &SimDisk| {
-        let directory = make_directory(disk, "d");
+        let directory = create_directory(disk, "d");
         sync_directory(disk, &disk.root());
         rename(disk, (&disk.root(), "a"), (&directory, "b"));
         sync_directory(disk, &directory);
@@ -78,7 +78,7 @@ fn a_rename_is_found_under_exactly_one_name() {
 #[test]
 fn a_second_name_is_there_or_not_and_the_first_always_is() {
     let link = |disk: &SimDisk| {
-        let directory = make_directory(disk, "d");
+        let directory = create_directory(disk, "d");
         sync_directory(disk, &disk.root());
         let root = disk.root();
         drive(disk, transfer::link(disk, (&root, &name("a")), (&directory, &name("b")))).expect("linked");
@@ -112,14 +112,14 @@ fn a_file_with_two_names_is_opened_only_to_be_read() {
     }
     unlink(&disk, &root, "g");
     assert!(!open_f(&disk).is_read_only(), "it is alone again");
-    world.inject(Fault { when: When::Verb(Verb::Link), what: What::Errno(Errno::NOSPC), times: Times::Once });
+    world.inject(Fault { when: FaultTrigger::Verb(OperationKind::Link), what: FaultEffect::Errno(Errno::NOSPC), times: Times::Once });
     assert_eq!(link("h").expect_err("no room for a name").errno, Errno::NOSPC);
     assert_eq!(names(&world), ["f", "taken"]);
 }
 
 #[test]
 #[should_panic(expected = "f has two names and is changed")]
-fn a_file_that_was_opened_before_it_got_another_name_is_written_by_nobody() {
+fn writing_a_file_that_was_hard_linked_after_its_open_panics() {
     let world = world_with(1, &[b'x'; BLOCK]);
     let disk = world.open();
     let (file, root) = (open_f(&disk), disk.root());
@@ -213,27 +213,27 @@ fn wrong_names_get_the_errno_of_linux() {
     world.put_file("e/sub/h", b"");
     let disk = world.open();
     let root = disk.root();
-    let answer = |operation| drive(&disk, disk.start(operation)).result.map(drop).map_err(|error| error.errno);
+    let run = |operation| drive(&disk, disk.start(operation)).result.map(drop).map_err(|error| error.errno);
     let open = |text: &str, how| {
-        answer(Operation::Open { directory: root.clone(), name: name(text), how, access: Access::Auto })
+        run(Operation::Open { directory: root.clone(), name: name(text), how, access: Access::Auto })
     };
     assert_eq!(open("g", OpenFile::New), Err(Errno::EXIST));
     assert_eq!(open("x", OpenFile::Existing), Err(Errno::NOENT));
     assert_eq!(open("d", OpenFile::Existing), Err(Errno::ISDIR));
     let in_root = |text: &str| (root.clone(), name(text));
     let (directory, text) = in_root("g");
-    assert_eq!(answer(Operation::OpenDirectory { directory, name: text }), Err(Errno::NOTDIR));
+    assert_eq!(run(Operation::OpenDirectory { directory, name: text }), Err(Errno::NOTDIR));
     let (directory, text) = in_root("d");
-    assert_eq!(answer(Operation::CreateDirectory { directory, name: text }), Err(Errno::EXIST));
+    assert_eq!(run(Operation::CreateDirectory { directory, name: text }), Err(Errno::EXIST));
     let (directory, text) = in_root("d");
-    assert_eq!(answer(Operation::RemoveDirectory { directory, name: text }), Err(Errno::NOTEMPTY));
+    assert_eq!(run(Operation::RemoveDirectory { directory, name: text }), Err(Errno::NOTEMPTY));
     let (directory, text) = in_root("g");
-    assert_eq!(answer(Operation::RemoveDirectory { directory, name: text }), Err(Errno::NOTDIR));
+    assert_eq!(run(Operation::RemoveDirectory { directory, name: text }), Err(Errno::NOTDIR));
     let (directory, text) = in_root("d");
-    assert_eq!(answer(Operation::Unlink { directory, name: text }), Err(Errno::ISDIR));
+    assert_eq!(run(Operation::Unlink { directory, name: text }), Err(Errno::ISDIR));
     let rename = |from: &str, to: &str| {
         let (from, from_name) = in_root(from);
-        answer(Operation::Rename { from, from_name, to: root.clone(), to_name: name(to) })
+        run(Operation::Rename { from, from_name, to: root.clone(), to_name: name(to) })
     };
     assert_eq!(rename("x", "y"), Err(Errno::NOENT));
     assert_eq!(rename("g", "d"), Err(Errno::ISDIR));
@@ -241,7 +241,7 @@ fn wrong_names_get_the_errno_of_linux() {
     assert_eq!(rename("d", "e"), Err(Errno::NOTEMPTY));
     let inside = drive(&disk, transfer::open_directory(&disk, &root, &name("e"))).expect("it opens");
     let (from, from_name) = in_root("e");
-    assert_eq!(answer(Operation::Rename { from, from_name, to: inside, to_name: name("e") }), Err(Errno::INVAL));
+    assert_eq!(run(Operation::Rename { from, from_name, to: inside, to_name: name("e") }), Err(Errno::INVAL));
     assert_eq!(names(&world), ["d/f", "e/sub/h", "g"]);
 }
 

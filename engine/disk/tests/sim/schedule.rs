@@ -6,8 +6,8 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Waker};
 use std::time::Duration;
-use strandline_disk::sim::{Driven, Fault, Loss, Times, What, When, drive, drive_steps};
-use strandline_disk::{BLOCK, Disk, InFlight, Operation, Position, Verb, Wait, transfer};
+use strandline_disk::sim::{Driven, Fault, Loss, Times, FaultEffect, FaultTrigger, drive, drive_steps};
+use strandline_disk::{BLOCK, Disk, InFlight, Operation, Position, OperationKind, Wait, transfer};
 
 /// Starts five writes and returns their completion order and the trace.
 fn order(seed: u64) -> (Vec<usize>, u64, Vec<String>) {
@@ -15,15 +15,15 @@ fn order(seed: u64) -> (Vec<usize>, u64, Vec<String>) {
     world.keep_trace(true);
     let disk = world.open();
     let file = open_f(&disk);
-    let mut flights: Vec<(usize, InFlight)> = (0..5)
+    let mut pending: Vec<(usize, InFlight)> = (0..5)
         .map(|index| (index, disk.start(write_operation(&disk, &file, b'n', (index * BLOCK) as u64, BLOCK))))
         .collect();
     let mut order = Vec::new();
     let mut context = Context::from_waker(Waker::noop());
-    while !flights.is_empty() {
+    while !pending.is_empty() {
         disk.turn(Wait::Event).expect("it lives");
-        flights.retain_mut(|(index, flight)| {
-            let ready = Pin::new(flight).poll(&mut context).is_ready();
+        pending.retain_mut(|(index, write)| {
+            let ready = Pin::new(write).poll(&mut context).is_ready();
             order.extend(ready.then_some(*index));
             !ready
         });
@@ -61,7 +61,7 @@ fn a_turn_that_does_not_wait_may_complete_nothing() {
         let world = world_with(seed, &[b'o'; BLOCK]);
         let disk = world.open();
         let file = open_f(&disk);
-        let _flight = disk.start(write_operation(&disk, &file, b'n', 0, BLOCK));
+        let _pending = disk.start(write_operation(&disk, &file, b'n', 0, BLOCK));
         disk.turn(Wait::No).expect("it lives");
         if disk.in_flight() == 0 { some += 1 } else { none += 1 }
     }
@@ -91,7 +91,7 @@ fn two_buffered_writes_in_flight_on_one_block_are_a_bug_too() {
 }
 
 #[test]
-fn overlapping_writes_land_in_either_order_where_a_test_allows_them() {
+fn overlapping_writes_apply_in_either_order_if_allowed() {
     let mut last = BTreeSet::new();
     for seed in 0..40 {
         let world = world_with(seed, &[b'o'; BLOCK]);
@@ -135,7 +135,7 @@ fn a_write_in_flight_shows_nothing_of_a_new_length_or_extent_before_it_completes
         let disk = world.open();
         let file = open_f(&disk);
         drive(&disk, transfer::allocate(&disk, &file, BLOCK as u64)).expect("room");
-        world.inject(Fault { when: When::Verb(Verb::Write), what: What::Delay(100), times: Times::Once });
+        world.inject(Fault { when: FaultTrigger::Verb(OperationKind::Write), what: FaultEffect::Delay(100), times: Times::Once });
         let writing = disk.start(write_operation(&disk, &file, b'n', 0, 2 * BLOCK));
         assert_eq!(read(&disk, &file, 0, 2 * BLOCK), [0; BLOCK]);
         drive(&disk, writing).result.expect("it is written");
@@ -159,7 +159,7 @@ fn time_jumps_to_the_next_sleep_when_nothing_else_is_pending() {
 }
 
 #[test]
-fn a_turn_waits_no_longer_than_told() {
+fn a_turn_waits_no_longer_than_its_deadline() {
     let world = world_with(1, b"");
     let disk = world.open();
     let start = disk.now().boot_ns;
@@ -182,7 +182,7 @@ fn with_nothing_in_flight_a_turn_returns() {
 
 #[test]
 #[should_panic(expected = "waits for something that this disk will never complete")]
-fn driving_what_nothing_can_wake_is_noticed() {
+fn drive_panics_on_a_deadlock() {
     drive(&world_with(1, b"").open(), std::future::pending::<()>());
 }
 
@@ -233,7 +233,7 @@ fn uids_follow_from_the_seed() {
 }
 
 #[test]
-fn an_operation_that_nobody_waits_for_still_lands() {
+fn an_abandoned_operation_still_takes_effect() {
     let world = world_with(1, &[b'o'; BLOCK]);
     let disk = world.open();
     let file = open_f(&disk);

@@ -63,7 +63,7 @@ pub fn sync_directory(disk: &SimDisk, directory: &Directory) {
     drive(disk, transfer::sync_directory(disk, directory)).expect("it is synced");
 }
 
-pub fn make_directory(disk: &SimDisk, text: &str) -> Directory {
+pub fn create_directory(disk: &SimDisk, text: &str) -> Directory {
     let root = disk.root();
     drive(disk, transfer::create_directory(disk, &root, &name(text))).expect("it is made");
     drive(disk, transfer::open_directory(disk, &root, &name(text))).expect("it opens")

@@ -2,9 +2,9 @@
 
 use futures_util::future::join_all;
 use rustix::io::Errno;
-use strandline_disk::sim::{Fault, Loss, SimWorld, Times, What, When, drive};
-use strandline_disk::together::Together;
-use strandline_disk::{Access, Disk, Name, OpenFile, Verb, transfer};
+use strandline_disk::sim::{Fault, Loss, SimWorld, Times, FaultEffect, FaultTrigger, drive};
+use strandline_disk::together::DirectorySyncer;
+use strandline_disk::{Access, Disk, Name, OpenFile, OperationKind, transfer};
 
 fn name(number: usize) -> Name {
     Name::new(&format!("f{number}")).expect("a plain name")
@@ -13,13 +13,13 @@ fn name(number: usize) -> Name {
 /// Creates files concurrently, and requests a sync of the root for each.
 fn make(world: &SimWorld, count: usize) -> Vec<Result<(), Errno>> {
     let disk = world.open();
-    let together = Together::default();
+    let syncer = DirectorySyncer::default();
     let work = Box::pin(async {
         let made = (0..count).map(|number| {
-            let (disk, together) = (disk.clone(), together.clone());
+            let (disk, syncer) = (disk.clone(), syncer.clone());
             async move {
                 transfer::open(&disk, &disk.root(), &name(number), OpenFile::New, Access::Auto).await.expect("a file");
-                together.sync(&disk, &disk.root()).await.map_err(|error| error.errno)
+                syncer.sync(&disk, &disk.root()).await.map_err(|error| error.errno)
             }
         });
         join_all(made).await
@@ -32,7 +32,7 @@ fn syncs(world: &SimWorld) -> usize {
 }
 
 #[test]
-fn many_who_wait_share_syncs_and_each_is_covered() {
+fn concurrent_callers_share_syncs_and_each_is_covered() {
     for seed in 0..50 {
         let world = SimWorld::new(seed);
         world.keep_trace(true);
@@ -46,31 +46,31 @@ fn many_who_wait_share_syncs_and_each_is_covered() {
 }
 
 #[test]
-fn a_failed_sync_is_answered_to_all_who_waited_for_it() {
+fn a_failed_sync_is_reported_to_all_its_waiters() {
     for seed in 0..50 {
         let world = SimWorld::new(seed);
-        let what = What::Errno(Errno::IO);
-        world.inject(Fault { when: When::Verb(Verb::SyncDirectory), what: what.clone(), times: Times::Forever });
+        let what = FaultEffect::Errno(Errno::IO);
+        world.inject(Fault { when: FaultTrigger::Verb(OperationKind::SyncDirectory), what: what.clone(), times: Times::Forever });
         assert_eq!(make(&world, 8), vec![Err(Errno::IO); 8], "seed {seed}");
         let world = SimWorld::new(seed);
-        world.inject(Fault { when: When::KthOf(Verb::SyncDirectory, 1), what, times: Times::Once });
-        let answers = make(&world, 8);
-        assert!(answers.contains(&Err(Errno::IO)), "seed {seed}: {answers:?}");
+        world.inject(Fault { when: FaultTrigger::KthOf(OperationKind::SyncDirectory, 1), what, times: Times::Once });
+        let results = make(&world, 8);
+        assert!(results.contains(&Err(Errno::IO)), "seed {seed}: {results:?}");
     }
 }
 
 #[test]
-fn whoever_is_dropped_while_it_syncs_for_all_leaves_nobody_waiting() {
+fn dropping_the_leader_does_not_strand_its_waiters() {
     let world = SimWorld::new(1);
     let disk = world.open();
-    let together = Together::default();
+    let syncer = DirectorySyncer::default();
     let root = disk.root();
-    let mut first = Box::pin(together.sync(&disk, &root));
+    let mut first = Box::pin(syncer.sync(&disk, &root));
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     assert!(first.as_mut().poll(&mut context).is_pending());
     let mut second = Box::pin({
-        let (disk, together) = (disk.clone(), together.clone());
-        async move { together.sync(&disk, &disk.root()).await }
+        let (disk, syncer) = (disk.clone(), syncer.clone());
+        async move { syncer.sync(&disk, &disk.root()).await }
     });
     assert!(second.as_mut().poll(&mut context).is_pending());
     drop(first);
@@ -82,10 +82,10 @@ fn later_callers_do_not_hold_up_the_first() {
     let world = SimWorld::new(1);
     world.keep_trace(true);
     let disk = world.open();
-    let together = Together::default();
+    let syncer = DirectorySyncer::default();
     let caller = async |count: usize| {
         for _ in 0..count {
-            together.sync(&disk, &disk.root()).await.expect("a sync");
+            syncer.sync(&disk, &disk.root()).await.expect("a sync");
         }
         syncs(&world)
     };
@@ -97,10 +97,10 @@ fn the_callers_of_a_dropped_leader_share_the_next_syncs() {
     let world = SimWorld::new(1);
     world.keep_trace(true);
     let disk = world.open();
-    let together = Together::default();
+    let syncer = DirectorySyncer::default();
     let root = disk.root();
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-    let mut callers = Vec::from_iter((0..10).map(|_| Box::pin(together.sync(&disk, &root))));
+    let mut callers = Vec::from_iter((0..10).map(|_| Box::pin(syncer.sync(&disk, &root))));
     // The second leader has taken over all other callers.
     for _ in 0..2 {
         assert!(callers.iter_mut().all(|caller| caller.as_mut().poll(&mut context).is_pending()));

@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The timeout of one request.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause before trying another node.
-const REST: Duration = Duration::from_millis(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// A client of the cluster.
 #[derive(Clone, Debug)]
@@ -35,14 +35,14 @@ impl Client {
     ///
     /// # Errors
     /// The node does not respond.
-    pub async fn ask<A: DeserializeOwned>(
+    pub async fn call<A: DeserializeOwned>(
         &self,
         number: u64,
         route: &str,
-        question: &impl Serialize,
+        request: &impl Serialize,
     ) -> Result<A, BoxError> {
         let address = self.nodes.get(&number).map_or("", |node| &node.addr);
-        self.client.post(format!("http://{address}/{route}"), question, ANSWER_MAX).await
+        self.client.post(format!("http://{address}/{route}"), request, REQUEST_TIMEOUT).await
     }
 
     /// The lines that a node has applied.
@@ -50,7 +50,7 @@ impl Client {
     /// # Errors
     /// The node does not respond.
     pub async fn lines(&self, number: u64) -> Result<Vec<String>, BoxError> {
-        self.ask(number, "lines", &()).await
+        self.call(number, "lines", &()).await
     }
 
     /// The last known leader.
@@ -61,17 +61,17 @@ impl Client {
     /// Appends a line, retrying until it is acknowledged. A lost response can cause a duplicate.
     pub async fn append(&mut self, line: &str) -> u64 {
         loop {
-            let answer = self.ask::<Written>(self.leader, "append", &line).await;
-            let told = match answer {
+            let response = self.call::<Written>(self.leader, "append", &line).await;
+            let hint = match response {
                 Ok(Ok(count)) => return count,
                 Ok(Err(refused)) => refused.forward_to_leader().and_then(|to| to.leader_id),
                 Err(_) => None,
             };
-            self.leader = told.filter(|told| *told != self.leader).unwrap_or_else(|| {
+            self.leader = hint.filter(|hint| *hint != self.leader).unwrap_or_else(|| {
                 let next = self.nodes.range(self.leader + 1..).next();
                 next.or_else(|| self.nodes.first_key_value()).map_or(1, |(number, _)| *number)
             });
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 }

@@ -16,7 +16,7 @@ openraft::declare_raft_types!(
     pub Types: D = String, R = u64
 );
 
-type Stored<T> = Result<T, StorageError<u64>>;
+type StorageResult<T> = Result<T, StorageError<u64>>;
 
 /// What has been applied.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -56,7 +56,7 @@ impl Machine {
     }
 
     /// Saves a snapshot on a blocking thread.
-    async fn keep(&self, meta: SnapshotMeta<u64, BasicNode>, data: Vec<u8>) -> Stored<Snapshot<Types>> {
+    async fn save(&self, meta: SnapshotMeta<u64, BasicNode>, data: Vec<u8>) -> StorageResult<Snapshot<Types>> {
         let snapshots = self.snapshots.clone();
         let kept = tokio::task::spawn_blocking(move || {
             snapshots.keep(meta.last_log_id.map_or(0, |last| last.index), &meta, &data)?;
@@ -67,30 +67,30 @@ impl Machine {
 }
 
 impl RaftSnapshotBuilder<Types> for Machine {
-    async fn build_snapshot(&mut self) -> Stored<Snapshot<Types>> {
+    async fn build_snapshot(&mut self) -> StorageResult<Snapshot<Types>> {
         let applied = self.applied().clone();
         let data = serde_json::to_vec(&applied).map_err(|error| failed(error.into()))?;
         let Applied { last: last_log_id, membership: last_membership, lines } = applied;
         let snapshot_id = format!("{last_log_id:?}-{}", lines.len());
-        self.keep(SnapshotMeta { last_log_id, last_membership, snapshot_id }, data).await
+        self.save(SnapshotMeta { last_log_id, last_membership, snapshot_id }, data).await
     }
 }
 
 impl RaftStateMachine<Types> for Machine {
     type SnapshotBuilder = Machine;
 
-    async fn applied_state(&mut self) -> Stored<(Option<LogId<u64>>, StoredMembership<u64, BasicNode>)> {
+    async fn applied_state(&mut self) -> StorageResult<(Option<LogId<u64>>, StoredMembership<u64, BasicNode>)> {
         let applied = self.applied();
         Ok((applied.last, applied.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Stored<Vec<u64>>
+    async fn apply<I>(&mut self, entries: I) -> StorageResult<Vec<u64>>
     where
         I: IntoIterator<Item = Entry<Types>> + Send,
         I::IntoIter: Send,
     {
         let mut applied = self.applied();
-        let answers = entries.into_iter().map(|entry| {
+        let responses = entries.into_iter().map(|entry| {
             applied.last = Some(entry.log_id);
             match entry.payload {
                 EntryPayload::Blank => {}
@@ -101,14 +101,14 @@ impl RaftStateMachine<Types> for Machine {
             }
             applied.lines.len() as u64
         });
-        Ok(answers.collect())
+        Ok(responses.collect())
     }
 
     async fn get_snapshot_builder(&mut self) -> Machine {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Stored<Box<Cursor<Vec<u8>>>> {
+    async fn begin_receiving_snapshot(&mut self) -> StorageResult<Box<Cursor<Vec<u8>>>> {
         Ok(Box::default())
     }
 
@@ -116,15 +116,15 @@ impl RaftStateMachine<Types> for Machine {
         &mut self,
         meta: &SnapshotMeta<u64, BasicNode>,
         snapshot: Box<Cursor<Vec<u8>>>,
-    ) -> Stored<()> {
+    ) -> StorageResult<()> {
         let data = snapshot.into_inner();
         let applied = serde_json::from_slice(&data).map_err(|error| failed(error.into()))?;
-        self.keep(meta.clone(), data).await?;
+        self.save(meta.clone(), data).await?;
         *self.applied() = applied;
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Stored<Option<Snapshot<Types>>> {
+    async fn get_current_snapshot(&mut self) -> StorageResult<Option<Snapshot<Types>>> {
         let last = self.snapshots.last().map_err(failed)?;
         Ok(last.map(|(meta, data)| Snapshot { meta, snapshot: Box::new(Cursor::new(data)) }))
     }

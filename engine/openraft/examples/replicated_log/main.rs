@@ -22,9 +22,9 @@ type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 struct Process(Child);
 
 impl Process {
-    fn start(number: u64, port: u16, place: &Path) -> Outcome<Process> {
+    fn start(number: u64, port: u16, dir: &Path) -> Outcome<Process> {
         let mut command = Command::new(std::env::current_exe()?);
-        command.args([number.to_string(), port.to_string()]).arg(place.join(number.to_string()));
+        command.args([number.to_string(), port.to_string()]).arg(dir.join(number.to_string()));
         Ok(Process(command.spawn()?))
     }
 }
@@ -43,9 +43,9 @@ fn port() -> Outcome<u16> {
 }
 
 /// Polls a condition for up to 20 seconds.
-async fn until(what: &str, is_so: impl AsyncFn() -> bool) -> Outcome<()> {
+async fn until(what: &str, condition: impl AsyncFn() -> bool) -> Outcome<()> {
     for _ in 0..200 {
-        if is_so().await {
+        if condition().await {
             return Ok(());
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -54,16 +54,16 @@ async fn until(what: &str, is_so: impl AsyncFn() -> bool) -> Outcome<()> {
 }
 
 async fn demonstrate() -> Outcome<()> {
-    let place = tempfile::tempdir()?;
+    let dir = tempfile::tempdir()?;
     let ports = [port()?, port()?, port()?, port()?];
     let mut nodes = Vec::new();
     for (number, port) in (1..).zip(&ports[..3]) {
-        nodes.push(Process::start(number, *port, place.path())?);
+        nodes.push(Process::start(number, *port, dir.path())?);
     }
     let mut client = Client::new((1..).zip(ports[..3].iter().copied()));
     let first = client.nodes.clone();
     until("the cluster is initialised", async || {
-        matches!(client.ask::<Option<String>>(1, "begin", &first).await, Ok(None))
+        matches!(client.call::<Option<String>>(1, "begin", &first).await, Ok(None))
     })
     .await?;
     println!("started a three-node cluster");
@@ -79,19 +79,19 @@ async fn demonstrate() -> Outcome<()> {
         client.append(&format!("line {number}")).await;
     }
     println!("appended 500 more; the new leader is node {}", client.leader());
-    nodes.insert(at, Process::start(killed, ports[at], place.path())?);
+    nodes.insert(at, Process::start(killed, ports[at], dir.path())?);
     let has_all = async |number| client.lines(number).await.is_ok_and(|lines| lines.len() >= 2_000);
     until("the node catches up", async || has_all(killed).await).await?;
     println!("node {killed} restarted and caught up");
 
-    nodes.push(Process::start(4, ports[3], place.path())?);
+    nodes.push(Process::start(4, ports[3], dir.path())?);
     client.nodes = Client::new((1..).zip(ports)).nodes;
     let new = (4, client.nodes[&4].clone());
     let leader = client.leader();
-    until("the node joins", async || matches!(client.ask::<Option<String>>(leader, "join", &new).await, Ok(None)))
+    until("the node joins", async || matches!(client.call::<Option<String>>(leader, "join", &new).await, Ok(None)))
         .await?;
     until("the node catches up", async || client.lines(4).await.is_ok_and(|lines| lines.len() >= 2_000)).await?;
-    assert!(place.path().join("4/snapshots/snapshot").exists(), "node 4 received no snapshot");
+    assert!(dir.path().join("4/snapshots/snapshot").exists(), "node 4 received no snapshot");
     println!("node 4 joined from a snapshot, because the first entries were purged");
 
     let wanted: Vec<String> = (0..2_000).map(|number| format!("line {number}")).collect();

@@ -35,15 +35,15 @@ impl RaftNetworkFactory<Types> for Transport {
 }
 
 impl Peer {
-    async fn ask<Q, A, E>(&self, route: &str, question: &Q, option: &RPCOption) -> Result<A, Failed<E>>
+    async fn call<Q, A, E>(&self, route: &str, request: &Q, option: &RPCOption) -> Result<A, Failed<E>>
     where
         Q: Serialize,
         A: DeserializeOwned,
         E: std::error::Error + DeserializeOwned,
     {
-        let sent = self.client.post(format!("http://{}/raft/{route}", self.address), question, option.hard_ttl()).await;
-        let answer: Result<A, RaftError<u64, E>> = sent.map_err(|error| Unreachable::new(&AnyError::error(error)))?;
-        answer.map_err(|error| RPCError::RemoteError(RemoteError::new(self.number, error)))
+        let sent = self.client.post(format!("http://{}/raft/{route}", self.address), request, option.hard_ttl()).await;
+        let response: Result<A, RaftError<u64, E>> = sent.map_err(|error| Unreachable::new(&AnyError::error(error)))?;
+        response.map_err(|error| RPCError::RemoteError(RemoteError::new(self.number, error)))
     }
 }
 
@@ -53,7 +53,7 @@ impl RaftNetwork<Types> for Peer {
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, Failed<openraft::error::Infallible>> {
-        self.ask("append", &request, &option).await
+        self.call("append", &request, &option).await
     }
 
     async fn install_snapshot(
@@ -61,7 +61,7 @@ impl RaftNetwork<Types> for Peer {
         request: InstallSnapshotRequest<Types>,
         option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, Failed<InstallSnapshotError>> {
-        self.ask("snapshot", &request, &option).await
+        self.call("snapshot", &request, &option).await
     }
 
     async fn vote(
@@ -69,6 +69,6 @@ impl RaftNetwork<Types> for Peer {
         request: VoteRequest<u64>,
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, Failed<openraft::error::Infallible>> {
-        self.ask("vote", &request, &option).await
+        self.call("vote", &request, &option).await
     }
 }

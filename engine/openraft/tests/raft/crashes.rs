@@ -14,14 +14,14 @@ use strandline::shard::{self, Shard};
 use strandline::{Config, Log, LogOptions, RangeNumber, Topic};
 use strandline_disk::sim::{Fault, Loss, SimDisk, SimWorld, Times, What, When, drive};
 use strandline_disk::{Disk, Errno, Verb};
-use strandline_openraft::{Group, Groups, Tidiness};
+use strandline_openraft::{Group, Groups, TrimThresholds};
 
 /// Low thresholds, so that a short script triggers trims.
-const TIDINESS: Tidiness = Tidiness { every: 8, span_min: 16 };
+const THRESHOLDS: TrimThresholds = TrimThresholds { every: 8, span_min: 16 };
 
 /// A group's entries by index, its vote, and its last purged index.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Held {
+struct GroupState {
     entries: BTreeMap<u64, String>,
     vote: Option<u64>,
     purged: Option<u64>,
@@ -37,7 +37,7 @@ enum Step {
 }
 
 /// The acknowledged state, and the state after the step in flight. Either may survive a crash.
-type Known = RefCell<(Held, Held)>;
+type Known = RefCell<(GroupState, GroupState)>;
 
 fn id(term: u64, index: u64) -> LogId<u64> {
     LogId::new(CommittedLeaderId::new(term, 1), index)
@@ -48,23 +48,23 @@ fn text(term: u64, index: u64) -> String {
     format!("{term}/{index} {}", "x".repeat(3_000))
 }
 
-impl Held {
-    fn after(&self, step: &Step, term: u64) -> Held {
-        let mut held = self.clone();
+impl GroupState {
+    fn after(&self, step: &Step, term: u64) -> GroupState {
+        let mut state = self.clone();
         match step {
-            Step::Append(indexes) => held.entries.extend(indexes.clone().map(|index| (index, text(term, index)))),
-            Step::Vote(vote) => held.vote = Some(*vote),
-            Step::Truncate(from) => held.entries.retain(|index, _| index < from),
+            Step::Append(indexes) => state.entries.extend(indexes.clone().map(|index| (index, text(term, index)))),
+            Step::Vote(vote) => state.vote = Some(*vote),
+            Step::Truncate(from) => state.entries.retain(|index, _| index < from),
             Step::Purge(through) => {
-                held.entries.retain(|index, _| index > through);
-                held.purged = Some(*through);
+                state.entries.retain(|index, _| index > through);
+                state.purged = Some(*through);
             }
         }
-        held
+        state
     }
 }
 
-async fn take(group: &mut Group<Types>, step: &Step, term: u64) -> Result<(), StorageError<u64>> {
+async fn run_step(group: &mut Group<Types>, step: &Step, term: u64) -> Result<(), StorageError<u64>> {
     match step {
         Step::Append(indexes) => {
             let entry = |index| Entry { log_id: id(term, index), payload: EntryPayload::Normal(text(term, index)) };
@@ -76,13 +76,13 @@ async fn take(group: &mut Group<Types>, step: &Step, term: u64) -> Result<(), St
     }
 }
 
-async fn held(mut group: Group<Types>) -> Held {
+async fn read_state(mut group: Group<Types>) -> GroupState {
     let entries = group.try_get_log_entries(..).await.expect("entries");
     let text = |entry: Entry<Types>| match entry.payload {
         EntryPayload::Normal(text) => (entry.log_id.index, text),
         other => panic!("{other:?} was never appended"),
     };
-    Held {
+    GroupState {
         entries: entries.into_iter().map(text).collect(),
         vote: group.read_vote().await.expect("a vote").map(|vote| vote.leader_id.term),
         purged: group.get_log_state().await.expect("a state").last_purged_log_id.map(|id| id.index),
@@ -90,15 +90,15 @@ async fn held(mut group: Group<Types>) -> Held {
 }
 
 /// One incarnation of a store on the simulated disk.
-struct Life {
+struct Incarnation {
     shard: RefCell<Shard<SimDisk>>,
     queue: Arc<Queue>,
     config: Config,
     turns: Cell<usize>,
 }
 
-impl Life {
-    fn begin(world: &SimWorld, sabotage: Option<Sabotage>) -> Life {
+impl Incarnation {
+    fn begin(world: &SimWorld, sabotage: Option<Sabotage>) -> Incarnation {
         let config = Config {
             segment_bytes: 128 << 10,
             batch_bytes_max: 32 << 10,
@@ -113,7 +113,7 @@ impl Life {
         let queue = Queue::new(&checked, disk.doorbell());
         let opened = drive(&disk, shard::open(disk.clone(), checked, queue.clone()));
         let (shard, _) = opened.expect("a store opens after any crash");
-        Life { shard: RefCell::new(shard), queue, config, turns: Cell::new(0) }
+        Incarnation { shard: RefCell::new(shard), queue, config, turns: Cell::new(0) }
     }
 
     /// Runs the store alongside `work`. Returns `None` if the turn limit is reached first.
@@ -137,7 +137,7 @@ impl Life {
         let opened = pending.await.expect("a log");
         let config = self.config.clone().check().expect("a configuration");
         let log = Log::simulated(log, opened, &config, self.queue.clone());
-        Groups::of(log, TIDINESS).await.expect("groups")
+        Groups::of(log, THRESHOLDS).await.expect("groups")
     }
 }
 
@@ -161,16 +161,16 @@ fn script(group: u64) -> Vec<(u64, Step)> {
 }
 
 /// Runs the script and, like openraft, stops at the first storage error.
-async fn follow(mut group: Group<Types>, script: Vec<(u64, Step)>, known: &Known) {
+async fn run_script(mut group: Group<Types>, script: Vec<(u64, Step)>, known: &Known) {
     for (term, step) in script {
         let after = known.borrow().0.after(&step, term);
         known.borrow_mut().1 = after.clone();
-        if take(&mut group, &step, term).await.is_err() {
+        if run_step(&mut group, &step, term).await.is_err() {
             // Any state reported from now on must be durable too.
-            let told = held(group).await;
-            let (durable, asked) = &mut *known.borrow_mut();
-            assert!(told == *durable || told == *asked, "after {step:?}: {told:?}");
-            *durable = told;
+            let reported = read_state(group).await;
+            let (durable, pending) = &mut *known.borrow_mut();
+            assert!(reported == *durable || reported == *pending, "after {step:?}: {reported:?}");
+            *durable = reported;
             return;
         }
         known.borrow_mut().0 = after;
@@ -179,39 +179,39 @@ async fn follow(mut group: Group<Types>, script: Vec<(u64, Step)>, known: &Known
 
 /// The faults to inject.
 #[derive(Clone, Copy, Debug, Default)]
-struct Misfortune {
+struct FaultPlan {
     sabotage: Option<Sabotage>,
     /// After this many turns, the disk has no space for another segment.
     full_after: Option<usize>,
 }
 
 /// Runs the scripts, cuts power after `after` turns and checks the recovered state. Returns the number of turns.
-fn cut(after: usize, loss: Loss, misfortune: Misfortune) -> Result<usize, String> {
+fn cut_power(after: usize, loss: Loss, faults: FaultPlan) -> Result<usize, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     let world = SimWorld::new(after as u64);
     let known: [Known; 3] = Default::default();
     let turns = runtime.block_on(async {
-        let life = Life::begin(&world, misfortune.sabotage);
+        let incarnation = Incarnation::begin(&world, faults.sabotage);
         let work = async {
-            let groups = life.groups().await;
+            let groups = incarnation.groups().await;
             let [first, second, third] = &known;
             tokio::join!(
-                follow(groups.group(0), script(0), first),
-                follow(groups.group(1), script(1), second),
-                follow(groups.group(2), script(2), third)
+                run_script(groups.group(0), script(0), first),
+                run_script(groups.group(1), script(1), second),
+                run_script(groups.group(2), script(2), third)
             );
         };
         let mut work = std::pin::pin!(work);
         let mut is_done = false;
-        if let Some(turns) = misfortune.full_after {
-            is_done = life.drive(&mut work, turns).await.is_some();
+        if let Some(turns) = faults.full_after {
+            is_done = incarnation.drive(&mut work, turns).await.is_some();
             let what = What::Errno(Errno::NOSPC);
             world.inject(Fault { when: When::Verb(Verb::Allocate), what, times: Times::Forever });
         }
         if !is_done {
-            let _ = life.drive(&mut work, after).await;
+            let _ = incarnation.drive(&mut work, after).await;
         }
-        life.turns.get()
+        incarnation.turns.get()
     });
     // Dropping the runtime abandons the remaining work, as a crash does.
     drop(runtime);
@@ -219,18 +219,18 @@ fn cut(after: usize, loss: Loss, misfortune: Misfortune) -> Result<usize, String
     world.power_failure(loss);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     let found = runtime.block_on(async {
-        let life = Life::begin(&world, None);
-        let look = async {
-            let groups = life.groups().await;
-            [held(groups.group(0)).await, held(groups.group(1)).await, held(groups.group(2)).await]
+        let incarnation = Incarnation::begin(&world, None);
+        let read_back = async {
+            let groups = incarnation.groups().await;
+            [read_state(groups.group(0)).await, read_state(groups.group(1)).await, read_state(groups.group(2)).await]
         };
-        life.drive(look, usize::MAX).await.expect("no power cut")
+        incarnation.drive(read_back, usize::MAX).await.expect("no power cut")
     });
     for (number, (found, known)) in found.iter().zip(&known).enumerate() {
-        let (durable, asked) = &*known.borrow();
-        if found != durable && found != asked {
+        let (durable, pending) = &*known.borrow();
+        if found != durable && found != pending {
             return Err(format!(
-                "cut after turn {after}, {loss:?}, {misfortune:?}: group {number} holds {found:?}, and not {durable:?} or {asked:?}"
+                "cut after turn {after}, {loss:?}, {faults:?}: group {number} holds {found:?}, and not {durable:?} or {pending:?}"
             ));
         }
     }
@@ -238,46 +238,46 @@ fn cut(after: usize, loss: Loss, misfortune: Misfortune) -> Result<usize, String
 }
 
 #[test]
-fn nothing_that_was_acknowledged_is_lost_or_returns_wherever_the_power_goes() {
-    let whole = cut(usize::MAX, Loss::DropAll, Misfortune::default()).expect("nothing is wrong at the end");
+fn acknowledged_state_survives_a_power_cut_at_any_turn() {
+    let whole = cut_power(usize::MAX, Loss::DropAll, FaultPlan::default()).expect("nothing is wrong at the end");
     assert!(whole > 50, "{whole} turns are no script");
     for after in 0..whole {
         for loss in [Loss::DropAll, Loss::KeepAll, Loss::Random] {
-            cut(after, loss, Misfortune::default()).unwrap_or_else(|wrong| panic!("{wrong}"));
+            cut_power(after, loss, FaultPlan::default()).unwrap_or_else(|wrong| panic!("{wrong}"));
         }
     }
 }
 
 /// All groups share the index, so after a rejected write none may trim the records that it was meant to replace.
 #[test]
-fn a_disk_that_is_full_from_any_turn_on_takes_nothing_that_was_acknowledged() {
+fn acknowledged_state_survives_a_disk_that_fills_at_any_turn() {
     for turns in 0..100 {
         for after in [turns + 30, turns + 400] {
-            let misfortune = Misfortune { full_after: Some(turns), ..Misfortune::default() };
-            cut(after, Loss::DropAll, misfortune).unwrap_or_else(|wrong| panic!("{wrong}"));
+            let faults = FaultPlan { full_after: Some(turns), ..FaultPlan::default() };
+            cut_power(after, Loss::DropAll, faults).unwrap_or_else(|wrong| panic!("{wrong}"));
         }
     }
 }
 
 #[test]
-fn a_store_that_does_not_flush_is_found_out() {
-    let misfortune = Misfortune { sabotage: Some(Sabotage::SkipFlush), ..Misfortune::default() };
-    let found = (0..2_000).step_by(7).find_map(|after| cut(after, Loss::DropAll, misfortune).err());
+fn a_store_that_skips_flushes_is_detected() {
+    let faults = FaultPlan { sabotage: Some(Sabotage::SkipFlush), ..FaultPlan::default() };
+    let found = (0..2_000).step_by(7).find_map(|after| cut_power(after, Loss::DropAll, faults).err());
     assert!(found.is_some(), "a power cut takes what was never flushed");
 }
 
 #[test]
-fn after_a_refused_append_raft_is_told_only_what_is_stored() {
+fn after_a_failed_append_only_stored_state_is_reported() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     for (verb, errno) in [(Verb::Allocate, Errno::NOSPC), (Verb::Write, Errno::IO)] {
         let world = SimWorld::new(1);
-        let life = Life::begin(&world, None);
+        let incarnation = Incarnation::begin(&world, None);
         let work = async {
-            let mut group = life.groups().await.group(0);
-            take(&mut group, &Step::Append(0..2), 1).await.expect("stored");
+            let mut group = incarnation.groups().await.group(0);
+            run_step(&mut group, &Step::Append(0..2), 1).await.expect("stored");
             world.inject(Fault { when: When::Verb(verb), what: What::Errno(errno), times: Times::Forever });
             let mut end = 2;
-            while take(&mut group, &Step::Append(end..end + 8), 1).await.is_ok() {
+            while run_step(&mut group, &Step::Append(end..end + 8), 1).await.is_ok() {
                 end += 8;
             }
             world.clear_faults();
@@ -285,19 +285,19 @@ fn after_a_refused_append_raft_is_told_only_what_is_stored() {
             let _refused = group.save_vote(&Vote::new(9, 1)).await;
             assert_eq!(group.get_log_state().await.expect("a state").last_log_id, Some(id(1, end - 1)), "{verb:?}");
             assert_eq!(group.read_committed().await.expect("a commit"), None);
-            held(group).await
+            read_state(group).await
         };
-        let told = runtime.block_on(life.drive(work, usize::MAX)).expect("no power cut");
-        drop(life);
+        let reported = runtime.block_on(incarnation.drive(work, usize::MAX)).expect("no power cut");
+        drop(incarnation);
         world.power_failure(Loss::KeepAll);
-        let life = Life::begin(&world, None);
-        let look = async {
-            let mut group = life.groups().await.group(0);
-            (group.read_committed().await.expect("a commit"), held(group).await)
+        let incarnation = Incarnation::begin(&world, None);
+        let read_back = async {
+            let mut group = incarnation.groups().await.group(0);
+            (group.read_committed().await.expect("a commit"), read_state(group).await)
         };
-        let (committed, found) = runtime.block_on(life.drive(look, usize::MAX)).expect("no power cut");
+        let (committed, found) = runtime.block_on(incarnation.drive(read_back, usize::MAX)).expect("no power cut");
         // A write that failed may have reached the disk even so.
-        assert!(told.entries.iter().all(|(index, text)| found.entries.get(index) == Some(text)), "{verb:?}");
-        assert_eq!((committed, found.vote, told.vote), (None, None, None), "{verb:?}");
+        assert!(reported.entries.iter().all(|(index, text)| found.entries.get(index) == Some(text)), "{verb:?}");
+        assert_eq!((committed, found.vote, reported.vote), (None, None, None), "{verb:?}");
     }
 }

@@ -1,7 +1,7 @@
 //! A Raft log on a node whose drives fail.
 
 use crate::Types;
-use crate::many::{entries, groups, id, told};
+use crate::many::{entries, groups, id, read_state};
 use openraft::Vote;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use strandline::{Config, LogOptions, Topic};
@@ -21,7 +21,7 @@ async fn a_raft_log_is_not_created_again_while_its_drive_is_away() {
     let mut group = groups(node.store()).await.group(0);
     group.save_vote(&Vote::new(7, 1)).await.expect("voted");
     group.blocking_append(entries(0, 0..50)).await.expect("appended");
-    let before = told(group).await;
+    let before = read_state(group).await;
     node.close().expect("closed");
 
     std::fs::rename(&first, &away).expect("unmounted");
@@ -33,13 +33,13 @@ async fn a_raft_log_is_not_created_again_while_its_drive_is_away() {
 
     std::fs::rename(&away, &first).expect("mounted");
     let node = open();
-    assert_eq!(told(groups(node.store()).await.group(0)).await, before);
+    assert_eq!(read_state(groups(node.store()).await.group(0)).await, before);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn raft_waits_while_its_store_is_reopened() {
-    let place = tempfile::tempdir().expect("a directory");
-    let config = Config { segment_bytes: 2 << 20, ..Config::new(place.path()) };
+    let dir = tempfile::tempdir().expect("a directory");
+    let config = Config { segment_bytes: 2 << 20, ..Config::new(dir.path()) };
     let node = Node::open(config.into()).and_then(Node::with_maintenance).expect("opened");
     let mut group = groups(node.store()).await.group(0);
     for round in 0..3 {
@@ -49,8 +49,8 @@ async fn raft_waits_while_its_store_is_reopened() {
         group.save_vote(&Vote::new(round, 1)).await.expect("voted");
     }
     node.store().suspend();
-    let before = told(group).await;
+    let before = read_state(group).await;
     assert_eq!(before.0.len(), 30);
     node.close().expect("closed");
-    assert_eq!(told(groups(&crate::many::open(place.path())).await.group(0)).await, before);
+    assert_eq!(read_state(groups(&crate::many::open(dir.path())).await.group(0)).await, before);
 }

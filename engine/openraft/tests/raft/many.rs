@@ -27,7 +27,7 @@ pub fn entries(group: u64, indexes: std::ops::Range<u64>) -> impl Iterator<Item 
 }
 
 /// A group's entries, vote and last purged index.
-pub async fn told(mut group: Group<Types>) -> (Vec<String>, Option<Vote<u64>>, Option<u64>) {
+pub async fn read_state(mut group: Group<Types>) -> (Vec<String>, Option<Vote<u64>>, Option<u64>) {
     let entries = group.try_get_log_entries(..).await.expect("entries");
     let vote = group.read_vote().await.expect("a vote");
     let purged = group.get_log_state().await.expect("a state").last_purged_log_id;
@@ -35,9 +35,9 @@ pub async fn told(mut group: Group<Types>) -> (Vec<String>, Option<Vote<u64>>, O
 }
 
 #[tokio::test(flavor = "multi_thread")]
-pub async fn groups_that_rest_keep_nothing_else_and_lose_nothing() {
-    let place = tempfile::tempdir().expect("a directory");
-    let root = place.path().join("store");
+pub async fn idle_groups_neither_block_trimming_nor_lose_state() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let root = dir.path().join("store");
     let store = open(&root);
     let all = groups(&store).await;
     for number in 0..20 {
@@ -73,7 +73,7 @@ pub async fn groups_that_rest_keep_nothing_else_and_lose_nothing() {
 
     let mut before = Vec::new();
     for number in all.numbers() {
-        before.push((number, told(all.group(number)).await));
+        before.push((number, read_state(all.group(number)).await));
     }
     assert_eq!(before.len(), 19, "one is gone");
     for (number, (entries, vote, purged)) in &before {
@@ -85,15 +85,15 @@ pub async fn groups_that_rest_keep_nothing_else_and_lose_nothing() {
     let store = open(&root);
     let all = groups(&store).await;
     for (number, before) in before {
-        assert_eq!(told(all.group(number)).await, before, "group {number}");
+        assert_eq!(read_state(all.group(number)).await, before, "group {number}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_few_large_entries_are_trimmed_once_purged() {
     for (has_idle_group, purges) in [(false, &[197][..]), (false, &[0, 197]), (true, &[0, 197])] {
-        let place = tempfile::tempdir().expect("a directory");
-        let store = open(place.path());
+        let dir = tempfile::tempdir().expect("a directory");
+        let store = open(dir.path());
         let all = groups(&store).await;
         if has_idle_group {
             all.group(2).blocking_append(entries(2, 0..3)).await.expect("appended");
@@ -112,21 +112,21 @@ async fn a_few_large_entries_are_trimmed_once_purged() {
             assert!(since.elapsed() < Duration::from_secs(30), "{kept} bytes stay after purges {purges:?}");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        assert_eq!(told(group).await.0.len(), 2);
-        assert_eq!(told(all.group(2)).await.0.len(), if has_idle_group { 3 } else { 0 });
+        assert_eq!(read_state(group).await.0.len(), 2);
+        assert_eq!(read_state(all.group(2)).await.0.len(), if has_idle_group { 3 } else { 0 });
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_group_with_an_entry_above_a_lowered_batch_limit_does_not_block_trimming() {
-    let place = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("a directory");
     let entry = |index, bytes| Entry { log_id: id(index), payload: EntryPayload::Normal("x".repeat(bytes)) };
-    let store = open(place.path());
+    let store = open(dir.path());
     let large = [entry(0, 10), entry(1, 900 << 10), entry(2, 10)];
     groups(&store).await.group(2).blocking_append(large).await.expect("appended");
     store.close().expect("closed");
 
-    let lowered = Config { segment_bytes: 2 << 20, batch_bytes_max: 600 << 10, ..Config::new(place.path()) };
+    let lowered = Config { segment_bytes: 2 << 20, batch_bytes_max: 600 << 10, ..Config::new(dir.path()) };
     let store = Store::open(lowered).expect("a store");
     let all = groups(&store).await;
     let mut group = all.group(1);
@@ -140,5 +140,5 @@ async fn an_idle_group_with_an_entry_above_a_lowered_batch_limit_does_not_block_
         assert!(since.elapsed() < Duration::from_secs(30), "the log starts at {}", log.earliest());
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!(told(all.group(2)).await.0.len(), 3);
+    assert_eq!(read_state(all.group(2)).await.0.len(), 3);
 }

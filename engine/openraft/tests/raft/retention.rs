@@ -1,7 +1,7 @@
 //! Retention, compaction and trims of the Raft topic: loss is prevented where possible and reported otherwise.
 
 use crate::Types;
-use crate::many::{entries, groups, id, open, told};
+use crate::many::{entries, groups, id, open, read_state};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{RaftLogReader, Vote};
 use std::sync::{Arc, mpsc};
@@ -72,7 +72,7 @@ fn sweep(store: &Store) {
 }
 
 async fn assert_intact(store: &Store, case: &str) {
-    let (entries, vote, _) = told(groups(store).await.group(1)).await;
+    let (entries, vote, _) = read_state(groups(store).await.group(1)).await;
     assert_eq!((entries.len(), vote), (3, Some(Vote::new(7, 2))), "{case}");
 }
 

@@ -16,75 +16,75 @@ fn tokens(count: usize) -> Vec<Token> {
 }
 
 /// Takes `count` completions in arrival order.
-fn take(answers: &Answers, count: usize) -> Vec<(Token, Result<Reply, Errno>)> {
+fn take(completions: &CompletionQueue, count: usize) -> Vec<(Token, Result<Reply, Errno>)> {
     let (mut taken, deadline) = (Vec::new(), boot_ns() + 10_000_000_000);
     while taken.len() < count && boot_ns() < deadline {
-        let mut some = Vec::new();
-        answers.take(&mut some);
-        taken.append(&mut some);
+        let mut batch = Vec::new();
+        completions.take(&mut batch);
+        taken.append(&mut batch);
         std::thread::sleep(Duration::from_millis(1));
     }
     taken
 }
 
 #[test]
-fn a_call_that_panics_is_answered_as_failed_and_its_thread_goes_on() {
-    let answers = Arc::new(Answers::new().expect("an eventfd"));
-    let crew = Crew::start("panics", 1, &answers).expect("threads");
+fn a_panicking_call_fails_and_its_worker_continues() {
+    let completions = Arc::new(CompletionQueue::new().expect("an eventfd"));
+    let workers = ThreadPool::start("panics", 1, &completions).expect("threads");
     let tokens = tokens(3);
     let mut calls = vec![
         (tokens[0], Call::Try(|| panic!("as it was told"))),
         (tokens[1], Call::Try(|| Ok(Reply::Done))),
         (tokens[2], Call::Try(|| Err(Errno::NOSPC))),
     ];
-    crew.give(&mut calls);
-    let taken = take(&answers, 3);
+    workers.submit(&mut calls);
+    let taken = take(&completions, 3);
     assert!(matches!(taken[0], (token, Err(Errno::IO)) if token == tokens[0]), "{taken:?}");
     assert!(matches!(taken[1], (token, Ok(Reply::Done)) if token == tokens[1]), "{taken:?}");
     assert!(matches!(taken[2], (token, Err(Errno::NOSPC)) if token == tokens[2]), "{taken:?}");
 }
 
 #[test]
-fn a_crew_that_goes_has_answered_everything_first() {
+fn dropping_a_pool_completes_its_queued_calls() {
     static DONE: AtomicUsize = AtomicUsize::new(0);
-    let answers = Arc::new(Answers::new().expect("an eventfd"));
-    let crew = Crew::start("goes", 2, &answers).expect("threads");
+    let completions = Arc::new(CompletionQueue::new().expect("an eventfd"));
+    let workers = ThreadPool::start("goes", 2, &completions).expect("threads");
     let slow = || {
         std::thread::sleep(Duration::from_millis(2));
         DONE.fetch_add(1, Ordering::Relaxed);
         Ok(Reply::Done)
     };
-    crew.give(&mut tokens(40).into_iter().map(|token| (token, Call::Try(slow))).collect());
-    drop(crew);
-    assert_eq!((DONE.load(Ordering::Relaxed), take(&answers, 40).len()), (40, 40));
+    workers.submit(&mut tokens(40).into_iter().map(|token| (token, Call::Try(slow))).collect());
+    drop(workers);
+    assert_eq!((DONE.load(Ordering::Relaxed), take(&completions, 40).len()), (40, 40));
 }
 
 #[test]
-fn what_one_crew_blocks_on_holds_up_no_other() {
-    static OVER: AtomicBool = AtomicBool::new(false);
-    let answers = Arc::new(Answers::new().expect("an eventfd"));
-    let (quick, slow) = (Crew::start("quick", 1, &answers), Crew::start("slow", 1, &answers));
+fn a_blocked_pool_does_not_delay_another() {
+    static IS_UNBLOCKED: AtomicBool = AtomicBool::new(false);
+    let completions = Arc::new(CompletionQueue::new().expect("an eventfd"));
+    let (quick, slow) = (ThreadPool::start("quick", 1, &completions), ThreadPool::start("slow", 1, &completions));
     let (quick, slow) = (quick.expect("threads"), slow.expect("threads"));
     let tokens = tokens(9);
     let blocks = || {
-        while !OVER.load(Ordering::Relaxed) {
+        while !IS_UNBLOCKED.load(Ordering::Relaxed) {
             std::thread::sleep(Duration::from_millis(1));
         }
         Ok(Reply::Done)
     };
-    slow.give(&mut vec![(tokens[0], Call::Try(blocks))]);
-    quick.give(&mut tokens[1..].iter().map(|token| (*token, Call::Try(|| Ok(Reply::Done)))).collect());
-    assert_eq!(take(&answers, 8).len(), 8);
-    OVER.store(true, Ordering::Relaxed);
-    assert_eq!(take(&answers, 1).len(), 1);
+    slow.submit(&mut vec![(tokens[0], Call::Try(blocks))]);
+    quick.submit(&mut tokens[1..].iter().map(|token| (*token, Call::Try(|| Ok(Reply::Done)))).collect());
+    assert_eq!(take(&completions, 8).len(), 8);
+    IS_UNBLOCKED.store(true, Ordering::Relaxed);
+    assert_eq!(take(&completions, 1).len(), 1);
 }
 
 #[test]
-fn a_thread_takes_no_signals_of_the_host() {
+fn workers_block_signals() {
     static SIGUSR1_BLOCKED: AtomicBool = AtomicBool::new(false);
-    let answers = Arc::new(Answers::new().expect("an eventfd"));
-    let crew = Crew::start("signals", 1, &answers).expect("threads");
-    let look = || {
+    let completions = Arc::new(CompletionQueue::new().expect("an eventfd"));
+    let workers = ThreadPool::start("signals", 1, &completions).expect("threads");
+    let check_mask = || {
         // SAFETY: the set is written by the call before it is read; nothing is changed.
         let blocked = unsafe {
             let mut mask = std::mem::MaybeUninit::<libc::sigset_t>::zeroed();
@@ -94,7 +94,7 @@ fn a_thread_takes_no_signals_of_the_host() {
         SIGUSR1_BLOCKED.store(blocked, Ordering::Relaxed);
         Ok(Reply::Done)
     };
-    crew.give(&mut vec![(tokens(1)[0], Call::Try(look))]);
-    assert_eq!(take(&answers, 1).len(), 1);
+    workers.submit(&mut vec![(tokens(1)[0], Call::Try(check_mask))]);
+    assert_eq!(take(&completions, 1).len(), 1);
     assert!(SIGUSR1_BLOCKED.load(Ordering::Relaxed));
 }

@@ -9,26 +9,26 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-static OVER: AtomicBool = AtomicBool::new(false);
+static IS_UNBLOCKED: AtomicBool = AtomicBool::new(false);
 
 fn blocks() -> Result<Reply, Errno> {
-    while !OVER.load(Ordering::Relaxed) {
+    while !IS_UNBLOCKED.load(Ordering::Relaxed) {
         std::thread::sleep(Duration::from_millis(1));
     }
     Ok(Reply::Done)
 }
 
 /// Unblocks the workers on drop, even if the test fails.
-struct Over;
+struct UnblockOnDrop;
 
-impl Drop for Over {
+impl Drop for UnblockOnDrop {
     fn drop(&mut self) {
-        OVER.store(true, Ordering::Relaxed);
+        IS_UNBLOCKED.store(true, Ordering::Relaxed);
     }
 }
 
 /// Turns the disk until `future` is ready, or returns `None` after a timeout.
-fn run<F: Future>(shared: &Shared, future: F) -> Option<F::Output> {
+fn run<F: Future>(shared: &PosixState, future: F) -> Option<F::Output> {
     let (mut future, started) = (pin!(future), Instant::now());
     while started.elapsed() < Duration::from_secs(10) {
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -40,24 +40,24 @@ fn run<F: Future>(shared: &Shared, future: F) -> Option<F::Output> {
 }
 
 #[test]
-fn while_all_that_may_block_is_blocked_appends_and_reads_go_on() {
-    let place = tempfile::tempdir().expect("a temporary directory");
+fn writes_continue_while_all_other_workers_are_blocked() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let options = DiskOptions { arena_bytes: 1 << 20, workers: 2, ..DiskOptions::default() };
-    let lock = RootLock::acquire(place.path(), Duration::ZERO).expect("the lock");
+    let lock = RootLock::acquire(dir.path(), Duration::ZERO).expect("the lock");
     let report = lock.host().report(Backend::Posix, options.access);
-    let shared = Shared::new(Pool::new(1 << 20).expect("a pool"), report, lock, &options).expect("a disk");
+    let shared = PosixState::new(Pool::new(1 << 20).expect("a pool"), report, lock, &options).expect("a disk");
     let open = |name: &str| {
         let name = crate::Name::new(name).expect("a name");
         let (how, access) = (crate::OpenFile::New, Access::Auto);
         shared.base.start(Operation::Open { directory: shared.base.root.clone(), name, how, access })
     };
-    let over = Over;
+    let unblock = UnblockOnDrop;
     let opened = run(&shared, open("x")).and_then(|outcome| outcome.result.ok());
     let Some(Success::File(file)) = opened else { panic!("{opened:?}") };
     let stuck: Vec<InFlight> = (0..2)
         .map(|_| {
             let (token, in_flight) = shared.base.slots.begin(Operation::Sync { file: file.clone() });
-            shared.others.give(&mut vec![(token, Call::Try(blocks))]);
+            shared.others.submit(&mut vec![(token, Call::Try(blocks))]);
             in_flight
         })
         .collect();
@@ -70,7 +70,7 @@ fn while_all_that_may_block_is_blocked_appends_and_reads_go_on() {
         let written = run(&shared, shared.base.start(write)).and_then(|outcome| outcome.result.ok());
         assert!(matches!(written, Some(Success::Moved(crate::BLOCK))), "{written:?}");
     }
-    drop(over);
+    drop(unblock);
     for in_flight in stuck {
         assert!(run(&shared, in_flight).is_some());
     }

@@ -22,9 +22,9 @@ fn ring(lock: &OwnedFd, entries: u32) -> Option<(Ring, Pool)> {
     Some((ring, pool))
 }
 
-fn lock_file(place: &tempfile::TempDir) -> OwnedFd {
+fn lock_file(dir: &tempfile::TempDir) -> OwnedFd {
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC;
-    rustix::fs::open(place.path().join("lock"), flags, Mode::RUSR | Mode::WUSR).expect("a file")
+    rustix::fs::open(dir.path().join("lock"), flags, Mode::RUSR | Mode::WUSR).expect("a file")
 }
 
 fn push(ring: &mut Ring, entry: squeue::Entry) {
@@ -33,30 +33,30 @@ fn push(ring: &mut Ring, entry: squeue::Entry) {
 }
 
 /// Takes `count` completions, sorted by `user_data`, and checks that there are no more.
-fn take(ring: &mut Ring, count: usize, waits: bool) -> Vec<Landed> {
+fn take(ring: &mut Ring, count: usize, waits: bool) -> Vec<Completion> {
     let mut taken = Vec::new();
     let deadline = boot_ns() + 5_000_000_000;
     while taken.len() < count && boot_ns() < deadline {
         ring.cycle(if waits { Wait::Until(deadline) } else { Wait::No }).expect("a cycle");
-        taken.append(&mut ring.landed);
+        taken.append(&mut ring.reaped);
     }
     ring.cycle(Wait::No).expect("a cycle");
-    assert!(ring.landed.is_empty());
-    taken.sort_by_key(|landed| landed.user_data);
+    assert!(ring.reaped.is_empty());
+    taken.sort_by_key(|completion| completion.user_data);
     taken
 }
 
 #[test]
-fn an_opcode_that_is_not_ours_is_refused() {
-    let place = tempfile::tempdir().expect("a temporary directory");
-    let Some((mut ring, _pool)) = ring(&lock_file(&place), 8) else { return };
+fn an_unlisted_opcode_is_rejected() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some((mut ring, _pool)) = ring(&lock_file(&dir), 8) else { return };
     let path = c"/etc/hostname".as_ptr();
     push(&mut ring, opcode::Nop::new().build().user_data(7));
     push(&mut ring, opcode::OpenAt::new(io_uring::types::Fd(libc::AT_FDCWD), path).build().user_data(8));
     let flagged = opcode::Timeout::new(&TIME).build().flags(squeue::Flags::SKIP_SUCCESS).user_data(9);
     push(&mut ring, flagged);
     push(&mut ring, opcode::Timeout::new(&TIME).build().user_data(10));
-    let results: Vec<i32> = take(&mut ring, 4, true).into_iter().map(|landed| landed.result).collect();
+    let results: Vec<i32> = take(&mut ring, 4, true).into_iter().map(|completion| completion.result).collect();
     assert_eq!(results, [-libc::EACCES, -libc::EACCES, -libc::EACCES, -libc::ETIME]);
     let registered = ring.io.submitter().register_personality().expect_err("refused");
     assert_eq!(registered.raw_os_error(), Some(libc::EACCES));
@@ -66,8 +66,8 @@ static TIME: Timespec = Timespec::new();
 
 #[test]
 fn completions_beyond_the_queue_are_not_lost() {
-    let place = tempfile::tempdir().expect("a temporary directory");
-    let Some((mut ring, _pool)) = ring(&lock_file(&place), 4) else { return };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some((mut ring, _pool)) = ring(&lock_file(&dir), 4) else { return };
     assert_eq!(ring.io.params().cq_entries(), 16);
     for round in 0..10_u64 {
         for index in 0..4 {
@@ -79,18 +79,18 @@ fn completions_beyond_the_queue_are_not_lost() {
         ring.io.submit().expect("submitted");
     }
     assert!(ring.io.submission().cq_overflow(), "the queue is too small on purpose");
-    let seen: Vec<u64> = take(&mut ring, 40, false).into_iter().map(|landed| landed.user_data).collect();
+    let seen: Vec<u64> = take(&mut ring, 40, false).into_iter().map(|completion| completion.user_data).collect();
     assert_eq!(seen, (100..140).collect::<Vec<_>>());
 }
 
 #[test]
 fn the_ring_keeps_the_lock_when_its_descriptor_is_gone() {
-    let place = tempfile::tempdir().expect("a temporary directory");
-    let lock = lock_file(&place);
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let lock = lock_file(&dir);
     rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive).expect("free");
     let Some((ring, _pool)) = ring(&lock, 8) else { return };
     drop(lock);
-    let other = lock_file(&place);
+    let other = lock_file(&dir);
     let taken = rustix::fs::flock(&other, FlockOperation::NonBlockingLockExclusive);
     assert_eq!(taken, Err(Errno::WOULDBLOCK));
     ring.unregister();
@@ -98,9 +98,9 @@ fn the_ring_keeps_the_lock_when_its_descriptor_is_gone() {
 }
 
 #[test]
-fn a_closed_file_is_held_by_nobody_the_rings_table_included() {
-    let place = tempfile::tempdir().expect("a temporary directory");
-    let Some((ring, _pool)) = ring(&lock_file(&place), 8) else { return };
+fn closing_a_file_also_unregisters_it() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some((ring, _pool)) = ring(&lock_file(&dir), 8) else { return };
     let mut descriptors = Descriptors::new(ring.files());
     for round in 0..3 {
         let (reader, writer) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::NONBLOCK).expect("a pipe");
@@ -116,9 +116,9 @@ fn a_closed_file_is_held_by_nobody_the_rings_table_included() {
 
 #[test]
 fn rings_of_older_kernels_wait_and_poll_alike() {
-    let place = tempfile::tempdir().expect("a temporary directory");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     for first in 0..3 {
-        let Some((mut ring, _pool, report)) = open_from(first, &lock_file(&place), 4) else { return };
+        let Some((mut ring, _pool, report)) = open_from(first, &lock_file(&dir), 4) else { return };
         println!("{:?}", report.flags);
         assert_eq!(report.flags.contains(&"DEFER_TASKRUN".to_owned()), first == 0);
         assert_eq!(report.flags.contains(&"COOP_TASKRUN".to_owned()), first == 1);
@@ -130,7 +130,7 @@ fn rings_of_older_kernels_wait_and_poll_alike() {
             }
             let taken = take(&mut ring, 10, waits);
             assert_eq!(taken.len(), 10, "rung {first}, waits: {waits}");
-            assert!(taken.iter().all(|landed| landed.result == 0), "{taken:?}");
+            assert!(taken.iter().all(|completion| completion.result == 0), "{taken:?}");
         }
     }
 }

@@ -14,7 +14,7 @@ use strandline_testkit::Random;
 const NODE: &str = "STRANDLINE_TEST_NODE";
 
 /// The time allowed for the nodes to converge.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// After this many lines, the snapshot exceeds a megabyte and the first entries are purged.
 const SNAPSHOT_AFTER: usize = 1_300;
@@ -25,10 +25,10 @@ fn line(number: usize) -> String {
 }
 
 /// Runs a node in a child process.
-fn spawn_node(number: u64, port: u16, place: &Path) -> Process {
+fn spawn_node(number: u64, port: u16, dir: &Path) -> Process {
     let mut command = Command::new(std::env::current_exe().expect("this program"));
     command.args(["tests::kills::nodes_that_are_killed_under_load_lose_nothing_that_was_acknowledged", "--exact"]);
-    command.env(NODE, format!("{number} {port} {}", place.join(number.to_string()).display()));
+    command.env(NODE, format!("{number} {port} {}", dir.join(number.to_string()).display()));
     Process(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("a process"))
 }
 
@@ -38,7 +38,7 @@ fn number(name: &str, otherwise: u64) -> u64 {
 }
 
 /// Waits until a node has exactly these lines. Panics if it has a different one.
-async fn comes_to_have(client: &Client, number: u64, wanted: &[String]) {
+async fn wait_for_lines(client: &Client, number: u64, wanted: &[String]) {
     let since = Instant::now();
     loop {
         let mut lines = client.lines(number).await.unwrap_or_default();
@@ -48,7 +48,7 @@ async fn comes_to_have(client: &Client, number: u64, wanted: &[String]) {
         }
         let differs = lines.iter().zip(wanted).position(|(line, wanted)| line != wanted);
         assert!(differs.is_none(), "node {number} has another line {differs:?} of {}", wanted.len());
-        assert!(since.elapsed() < PATIENCE, "node {number} has {} lines of {}", lines.len(), wanted.len());
+        assert!(since.elapsed() < TIMEOUT, "node {number} has {} lines of {}", lines.len(), wanted.len());
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -58,15 +58,15 @@ async fn kill_under_load() {
     let (kills, seed) = (number("STRANDLINE_KILLS", 6), number("STRANDLINE_SEED", now_ns));
     eprintln!("STRANDLINE_SEED={seed}, {kills} kills");
     let mut random = Random::new(seed);
-    let place = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("a directory");
     let listeners = [(); 4].map(|()| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port"));
     let ports = listeners.map(|listener| listener.local_addr().expect("an address").port());
-    let start = |at: usize| spawn_node(at as u64 + 1, ports[at], place.path());
+    let start = |at: usize| spawn_node(at as u64 + 1, ports[at], dir.path());
     let mut nodes: Vec<Process> = (0..3).map(start).collect();
     let mut client = Client::new((1..).zip(ports[..3].iter().copied()));
     let begun = Instant::now();
-    while !matches!(client.ask::<Option<String>>(1, "begin", &client.nodes).await, Ok(None)) {
-        assert!(begun.elapsed() < PATIENCE, "no group begins");
+    while !matches!(client.call::<Option<String>>(1, "begin", &client.nodes).await, Ok(None)) {
+        assert!(begun.elapsed() < TIMEOUT, "no group begins");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 
@@ -81,7 +81,7 @@ async fn kill_under_load() {
     let appended = async |count: usize| {
         let since = Instant::now();
         while acknowledged.load(Ordering::Relaxed) < count {
-            assert!(since.elapsed() < PATIENCE, "{} of {count} lines", acknowledged.load(Ordering::Relaxed));
+            assert!(since.elapsed() < TIMEOUT, "{} of {count} lines", acknowledged.load(Ordering::Relaxed));
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -99,18 +99,18 @@ async fn kill_under_load() {
     nodes.push(start(3));
     client.nodes = Client::new((1..).zip(ports)).nodes;
     let (new, since) = ((4, client.nodes[&4].clone()), Instant::now());
-    let joined = async |number| matches!(client.ask::<Option<String>>(number, "join", &new).await, Ok(None));
+    let joined = async |number| matches!(client.call::<Option<String>>(number, "join", &new).await, Ok(None));
     while !(joined(1).await || joined(2).await || joined(3).await) {
-        assert!(since.elapsed() < PATIENCE, "the new node does not join");
+        assert!(since.elapsed() < TIMEOUT, "the new node does not join");
     }
     stop.store(true, Ordering::Relaxed);
     producing.await.expect("no panic");
 
     let wanted: Vec<String> = (0..acknowledged.load(Ordering::Relaxed)).map(line).collect();
     for number in 1..=4 {
-        comes_to_have(&client, number, &wanted).await;
+        wait_for_lines(&client, number, &wanted).await;
     }
-    assert!(place.path().join("4/snapshots/snapshot").exists(), "node 4 received no snapshot");
+    assert!(dir.path().join("4/snapshots/snapshot").exists(), "node 4 received no snapshot");
     eprintln!("{} lines were acknowledged", wanted.len());
     assert!(wanted.len() as u64 >= 20 * kills);
 }
@@ -118,8 +118,8 @@ async fn kill_under_load() {
 #[test]
 fn nodes_that_are_killed_under_load_lose_nothing_that_was_acknowledged() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let Ok(told) = std::env::var(NODE) else { return runtime.block_on(kill_under_load()) };
-    let [number, port, directory] = told.splitn(3, ' ').collect::<Vec<_>>()[..] else { panic!("{told}") };
+    let Ok(arguments) = std::env::var(NODE) else { return runtime.block_on(kill_under_load()) };
+    let [number, port, directory] = arguments.splitn(3, ' ').collect::<Vec<_>>()[..] else { panic!("{arguments}") };
     let (number, port) = (number.parse().expect("a number"), port.parse().expect("a port"));
     runtime.block_on(node::run(number, port, Path::new(directory))).expect("it serves");
 }

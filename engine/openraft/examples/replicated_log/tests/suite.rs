@@ -11,26 +11,26 @@ use tempfile::TempDir;
 /// Each test has a group of its own, in the log of a store that all share.
 struct Tests {
     groups: Groups<Types>,
-    place: TempDir,
+    dir: TempDir,
     count: AtomicU64,
 }
 
 impl StoreBuilder<Types, Group<Types>, Machine> for Tests {
     async fn build(&self) -> Result<((), Group<Types>, Machine), StorageError<u64>> {
         let number = self.count.fetch_add(1, Ordering::Relaxed);
-        let machine = Machine::open(&self.place.path().join(number.to_string()));
+        let machine = Machine::open(&self.dir.path().join(number.to_string()));
         let machine = machine.map_err(|error| StorageIOError::read(AnyError::new(&error)))?;
         Ok(((), self.groups.group(number), machine))
     }
 }
 
 #[test]
-fn openraft_finds_nothing_wrong() {
-    let place = tempfile::tempdir().expect("a directory");
-    let config = Config { segment_bytes: 2 << 20, ..Config::new(place.path().join("store")) };
+fn the_openraft_storage_suite_passes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let config = Config { segment_bytes: 2 << 20, ..Config::new(dir.path().join("store")) };
     let store = Store::open(config).expect("a store");
     let topic = Topic::new("raft").expect("short");
     let open = Groups::open(&store, &topic, LogOptions::default());
     let groups = tokio::runtime::Runtime::new().expect("a runtime").block_on(open).expect("groups");
-    Suite::test_all(Tests { groups, place, count: 0.into() }).expect("nothing wrong");
+    Suite::test_all(Tests { groups, dir, count: 0.into() }).expect("nothing wrong");
 }
