@@ -329,7 +329,7 @@ mod tests {
     #[test]
     fn freed_buffers_merge_into_one_allocation() {
         let pool = Pool::new(64 * BLOCK).expect("a small map");
-        let buffers: Vec<_> = (0..64).map(|_| pool.take(BLOCK).expect("room")).collect();
+        let buffers: Vec<_> = (0..64).map(|_| pool.take(BLOCK).expect("free space")).collect();
         assert!(pool.take(1).is_none());
         drop(buffers);
         assert_eq!(pool.take(64 * BLOCK).expect("all of it").len(), 64 * BLOCK);
@@ -339,7 +339,7 @@ mod tests {
     fn wrapped_memory_is_not_copied_and_takes_nothing_from_the_arena() {
         let pool = Pool::new(4 * BLOCK).expect("a small map");
         let memory = Arc::new(vec![1, 2, 3, 4]);
-        let held = pool.take(BLOCK).expect("room");
+        let held = pool.take(BLOCK).expect("free space");
         let buffer = pool.wrap(memory.clone(), 1..3);
         assert_eq!(buffer.as_ptr_range(), memory[1..3].as_ptr_range());
         drop(buffer);

@@ -84,9 +84,9 @@ mod tests {
             assert!(Name::new(text).is_err(), "{text:?}");
         }
         for text in ["a", "...", "data.0", &"x".repeat(255)] {
-            assert_eq!(Name::new(text).expect("a plain name").as_str(), text);
+            assert_eq!(Name::new(text).expect("a valid name").as_str(), text);
         }
-        let [directory, file] = ["a", "data.0"].map(|text| Name::new(text).expect("a plain name"));
+        let [directory, file] = ["a", "data.0"].map(|text| Name::new(text).expect("a valid name"));
         assert_eq!(directory.of(&file).as_str(), "a/data.0");
     }
 }

@@ -250,7 +250,7 @@ mod tests {
             if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
                 return output;
             }
-            disk.turn(Wait::No).expect("it never fails as a whole");
+            disk.turn(Wait::No).expect("a turn");
         }
     }
 
@@ -258,11 +258,11 @@ mod tests {
     fn a_file_is_read_whatever_its_length_and_nothing_can_be_written() {
         let root = tempfile::tempdir().expect("a directory");
         std::fs::write(root.path().join("f"), vec![7; BLOCK + 1]).expect("written");
-        let disk = ReadDisk::open(root.path(), 1 << 20).expect("it is there");
-        let name = Name::new("f").expect("plain");
+        let disk = ReadDisk::open(root.path(), 1 << 20).expect("it exists");
+        let name = Name::new("f").expect("a valid name");
         let root = disk.root();
         drive(&disk, async {
-            let file = transfer::open(&disk, &root, &name, OpenFile::Existing, Access::Auto).await.expect("there");
+            let file = transfer::open(&disk, &root, &name, OpenFile::Existing, Access::Auto).await.expect("it exists");
             let buffer = transfer::take_buffer(&disk, 4 * BLOCK).await;
             let (buffer, read) = transfer::read(&disk, &file, buffer, Position(0)).await;
             assert_eq!(read, Ok(BLOCK + 1));
@@ -272,7 +272,7 @@ mod tests {
             let removed = transfer::unlink(&disk, &root, &name).await;
             assert_eq!(removed.expect_err("it only reads").errno, Errno::ROFS);
         });
-        disk.turn(Wait::No).expect("it never fails as a whole");
+        disk.turn(Wait::No).expect("a turn");
         assert_eq!(disk.handles().open(), 1, "only the root is left open");
     }
 
@@ -280,8 +280,8 @@ mod tests {
     fn a_link_to_elsewhere_is_not_followed() {
         let root = tempfile::tempdir().expect("a directory");
         std::os::unix::fs::symlink("/etc/hostname", root.path().join("f")).expect("linked");
-        let disk = ReadDisk::open(root.path(), 1 << 20).expect("it is there");
-        let (root, name) = (disk.root(), Name::new("f").expect("plain"));
+        let disk = ReadDisk::open(root.path(), 1 << 20).expect("it exists");
+        let (root, name) = (disk.root(), Name::new("f").expect("a valid name"));
         let opened = drive(&disk, transfer::open(&disk, &root, &name, OpenFile::Existing, Access::Auto));
         assert_eq!(opened.expect_err("a link").errno, Errno::LOOP);
     }

@@ -84,7 +84,7 @@ mod tests {
     #[test]
     fn a_shared_buffer_occupies_the_pool_until_it_is_dropped() {
         let pool = Pool::new(16 * BLOCK).expect("a small map");
-        let shared = filled(&pool, 3 * BLOCK - 1, 7).expect("room").share();
+        let shared = filled(&pool, 3 * BLOCK - 1, 7).expect("free space").share();
         assert_eq!((shared.len(), shared.lent_bytes()), (3 * BLOCK - 1, 4 * BLOCK));
         assert!(shared.iter().all(|byte| *byte == 7));
         assert_eq!((pool.lent_bytes(), pool.free_bytes()), (4 * BLOCK, 12 * BLOCK));
@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn a_shared_buffer_outlives_its_pool() {
         let pool = Pool::new(16 * BLOCK).expect("a small map");
-        let [one, two] = [1, 2].map(|byte| filled(&pool, BLOCK, byte).expect("room").share());
+        let [one, two] = [1, 2].map(|byte| filled(&pool, BLOCK, byte).expect("free space").share());
         drop(one);
         drop(pool);
         std::thread::spawn(move || assert_eq!(two[..], [2; BLOCK])).join().expect("no panic");

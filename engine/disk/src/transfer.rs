@@ -132,7 +132,7 @@ fn resume_offset(file: &File, done: usize) -> usize {
     if file.is_direct() { done - done % BLOCK } else { done }
 }
 
-/// Counts the bytes transferred, excluding the `repeated` bytes that were repeated. A transient error counts as 0 bytes.
+/// Counts the bytes transferred, excluding the `repeated` ones. A transient error counts as 0 bytes.
 fn advance(
     result: Result<Success, DiskError>,
     repeated: usize,
@@ -141,7 +141,7 @@ fn advance(
 ) -> Result<usize, DiskError> {
     let moved = match result {
         Ok(Success::Moved(moved)) => moved.saturating_sub(repeated),
-        Ok(_) => unreachable!("a transfer answers how much it moved"),
+        Ok(_) => unreachable!("a transfer returns a byte count"),
         Err(error) if error.is_passing() => 0,
         Err(error) => return Err(error),
     };
@@ -151,7 +151,7 @@ fn advance(
 }
 
 fn returned_buffer(buffer: Option<Buffer>) -> Buffer {
-    buffer.expect("a transfer gives its buffer back")
+    buffer.expect("a transfer returns its buffer")
 }
 
 /// Retries an operation without a buffer on `EINTR` or `EAGAIN`. A failed sync is never retried.
@@ -221,7 +221,7 @@ pub async fn open<D: Disk>(
     let operation = || Operation::Open { directory: directory.clone(), name: name.clone(), how, access };
     match retry_open(disk, operation).await? {
         Success::File(file) => Ok(file),
-        _ => unreachable!("an open answers a file"),
+        _ => unreachable!("an open returns a file"),
     }
 }
 
@@ -230,7 +230,7 @@ pub async fn open_directory<D: Disk>(disk: &D, directory: &Directory, name: &Nam
     let operation = || Operation::OpenDirectory { directory: directory.clone(), name: name.clone() };
     match retry_open(disk, operation).await? {
         Success::Directory(directory) => Ok(directory),
-        _ => unreachable!("an open answers a directory"),
+        _ => unreachable!("an open returns a directory"),
     }
 }
 

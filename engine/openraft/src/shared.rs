@@ -318,7 +318,7 @@ impl<C: RaftTypeConfig> SharedLog<C> {
         self.write(group, self.prepare_note(group, note)?, level, is_wanted, None).await
     }
 
-    /// Reads a group's entries with indexes in `from..to`. Stops after about `max_bytes` bytes, but not before one entry.
+    /// Reads a group's entries with indexes in `from..to`. Stops after about `max_bytes`, but not before one entry.
     pub(crate) async fn read(
         &self,
         group: u64,

@@ -1,7 +1,7 @@
 //! Retries every request after a reset connection or a timeout.
 //!
-//! `object_store` does not retry conditional writes and bulk deletions, since they may have taken effect. Both are safe to
-//! repeat: a deletion ignores absent objects, and the writer checks whether a conflict is with its own write.
+//! `object_store` does not retry conditional writes and bulk deletions, since they may have taken effect. Both are safe
+//! to repeat: a deletion ignores absent objects, and the writer checks whether a conflict is with its own write.
 
 use object_store::ClientOptions;
 use object_store::client::{

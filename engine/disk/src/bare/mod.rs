@@ -5,8 +5,8 @@
 //! not use it. Short transfers are errors.
 //!
 //! Invariants cited by the unsafe code:
-//! 1. **Outlived.** The queue's owner also owns the buffer and files, and a loop returns only with nothing in flight. If
-//!    the ring fails with transfers in flight, the buffer is never unmapped.
+//! 1. **Lifetime.** The queue's owner also owns the buffer and files, and a loop returns only with nothing in flight.
+//!    If the ring fails with transfers in flight, the buffer is never unmapped.
 //! 2. **One operation per slot.** A slot's part of the buffer is reused only after its previous completion is reaped.
 
 mod ring;
@@ -232,7 +232,7 @@ impl BareRing {
         }
         let bytes = shape.block * shape.depth;
         let pool = Pool::new(bytes.next_power_of_two().max(ARENA_BYTES_MIN)).map_err(setup)?;
-        let mut buffer = pool.take(bytes).expect("a new pool has room for all of it");
+        let mut buffer = pool.take(bytes).expect("a new pool fits the buffer");
         fill_with_noise(&mut buffer);
         let files: Arc<[OwnedFd]> = files.into();
         let refused = |errno| DiskError::new(OperationKind::Setup, name.clone(), errno);

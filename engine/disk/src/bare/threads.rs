@@ -1,4 +1,4 @@
-//! The baseline on blocking system calls. One transfer at a time runs on the caller's thread, and more on a thread pool.
+//! The baseline on blocking system calls. It uses the caller's thread at depth 1, and a thread pool otherwise.
 
 use super::transfer::{Completion, Kind, Transfer};
 use rustix::fd::OwnedFd;

@@ -60,7 +60,7 @@ mod tests {
             for setting in Backend::ALL {
                 assert_eq!(configured.overridden_by(Some(setting.to_string())), Ok(setting));
             }
-            let refused = configured.overridden_by(Some("Posix".into())).expect_err("it is written otherwise");
+            let refused = configured.overridden_by(Some("Posix".into())).expect_err("names are case-sensitive");
             assert_eq!(refused, SetupError::UnknownBackend { value: "Posix".into() });
             assert!(refused.to_string().contains("STRANDLINE_BACKEND"), "{refused}");
         }

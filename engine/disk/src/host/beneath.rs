@@ -74,12 +74,12 @@ mod tests {
     fn the_fallback_resolves_paths_like_openat2() {
         let dir = tempfile::tempdir().expect("a directory");
         let root = dir.path();
-        std::fs::create_dir_all(root.join("in/deep")).expect("made");
+        std::fs::create_dir_all(root.join("in/deep")).expect("created");
         std::fs::write(root.join("in/deep/file"), "x").expect("written");
         symlink("deep", root.join("in/link")).expect("linked");
         symlink("file", root.join("in/deep/last")).expect("linked");
         let directory =
-            rustix::fs::openat(CWD, root, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).expect("there");
+            rustix::fs::openat(CWD, root, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).expect("it exists");
         let flags = OFlags::RDONLY | OFlags::CLOEXEC;
         let both = |directory: &OwnedFd, path: &str| {
             let path = Path::new(path);
@@ -95,7 +95,7 @@ mod tests {
             let (whole, steps) = both(&directory, path);
             assert!(whole.is_err() && steps.is_err(), "{path}: {whole:?}, {steps:?}");
         }
-        let top = rustix::fs::openat(CWD, "/", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).expect("there");
+        let top = rustix::fs::openat(CWD, "/", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).expect("it exists");
         assert_eq!(both(&top, "proc/self"), (Err(Errno::XDEV), Err(Errno::XDEV)), "another mount");
         assert!(open_beneath(&top, c"proc", flags, Mode::empty()).is_err());
     }

@@ -38,8 +38,8 @@ mod tests {
     fn a_partition_is_described_by_its_disk() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let disk = dir.path().join("sda");
-        std::fs::create_dir_all(disk.join("queue")).expect("made");
-        std::fs::create_dir_all(disk.join("sda1")).expect("made");
+        std::fs::create_dir_all(disk.join("queue")).expect("created");
+        std::fs::create_dir_all(disk.join("sda1")).expect("created");
         for (file, text) in [("write_cache", "write back\n"), ("fua", "0\n"), ("logical_block_size", "512\n")] {
             std::fs::write(disk.join("queue").join(file), text).expect("written");
         }

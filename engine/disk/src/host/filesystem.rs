@@ -204,8 +204,8 @@ mod tests {
     #[test]
     fn whether_xfs_is_zoned_is_known_only_where_it_is_described() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        std::fs::create_dir_all(dir.path().join("sda1")).expect("made");
-        std::fs::create_dir_all(dir.path().join("sdb/zoned")).expect("made");
+        std::fs::create_dir_all(dir.path().join("sda1")).expect("created");
+        std::fs::create_dir_all(dir.path().join("sdb/zoned")).expect("created");
         let zoned = |device: &str| is_zoned_xfs(dir.path(), Some(device.to_owned()));
         assert_eq!((zoned("sda1"), zoned("sdb"), zoned("sdc")), (Some(false), Some(true), None));
     }

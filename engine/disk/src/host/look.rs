@@ -1,7 +1,7 @@
 //! Lists directories, reads metadata and reads file headers with blocking calls that bypass the I/O backend.
 //!
-//! Nothing here writes or follows symlinks. A [`RootReader`] works on any thread, so that scanning ten thousand directories
-//! does not stall a shard.
+//! Nothing here writes or follows symlinks. A [`RootReader`] works on any thread, so that scanning ten thousand
+//! directories does not stall a shard.
 
 use super::beneath::open_beneath;
 use super::root::RootLock;

@@ -33,7 +33,7 @@ impl<T> HandleTable<T> {
 
     /// Stores a value and returns its number.
     pub(crate) fn insert(&mut self, value: T) -> u32 {
-        let number = self.free().expect("descriptors end long before numbers do");
+        let number = self.free().expect("descriptors run out before handle numbers");
         self.put(number, value);
         number
     }

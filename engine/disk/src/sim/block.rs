@@ -303,7 +303,7 @@ fn page_of(bytes: Option<&[u8]>) -> Rc<[u8]> {
 }
 
 fn writable(page: &mut Rc<[u8]>) -> &mut [u8] {
-    Rc::get_mut(page).expect("a page just made has one owner")
+    Rc::get_mut(page).expect("a new page has one owner")
 }
 
 /// Copies `bytes` to offset `within` of the page, limited to the sectors in `mask`.

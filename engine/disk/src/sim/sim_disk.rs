@@ -273,7 +273,7 @@ fn pool_of(bytes: usize) -> Pool {
     let fits =
         |pool: &Pool| pool.largest() <= bytes && bytes < 2 * pool.largest() && pool.free_bytes() == pool.largest();
     let spare = SPARE_POOLS.with_borrow_mut(|spare| spare.iter().position(fits).map(|index| spare.swap_remove(index)));
-    spare.unwrap_or_else(|| Pool::new(bytes).expect("the host has room for the pool of a simulated disk"))
+    spare.unwrap_or_else(|| Pool::new(bytes).expect("memory for the simulated disk's pool"))
 }
 
 fn report(arena_bytes: usize, options: &Options) -> Capabilities {
@@ -319,7 +319,7 @@ fn barrier(options: &Options) -> Barrier {
 
 /// Copies what was read into the operation's buffer.
 fn fill(operation: &mut Operation, bytes: &[u8]) {
-    let Operation::Read { buffer, span, .. } = operation else { unreachable!("only a read answers bytes") };
+    let Operation::Read { buffer, span, .. } = operation else { unreachable!("only a read returns bytes") };
     buffer[span.start..span.start + bytes.len()].copy_from_slice(bytes);
 }
 

@@ -12,7 +12,7 @@ use strandline_testkit::seccomp;
 
 /// Writes and syncs two files, overwrites both, and issues one barrier. Returns their expected contents.
 fn overwrite_two(disk: &RealDisk) -> [Vec<u8>; 2] {
-    let files = ["one", "two"].map(|name| create_file(disk, &disk.root(), name).expect("made"));
+    let files = ["one", "two"].map(|name| create_file(disk, &disk.root(), name).expect("created"));
     let put = |file: &File, seed: u8| {
         let written = filled(disk, 4 * BLOCK, seed);
         let (written, result) = run(disk, transfer::write(disk, file, written, Position(0), false));
@@ -39,7 +39,7 @@ fn a_barrier_completes_and_preserves_written_data() {
         assert!(!report.allowed || disk.capabilities().direct.effective, "{report:?}");
         let written = overwrite_two(&disk);
         for (name, bytes) in ["one", "two"].into_iter().zip(written) {
-            assert_eq!(fs::read(dir.path().join(name)).expect("there"), bytes);
+            assert_eq!(fs::read(dir.path().join(name)).expect("it exists"), bytes);
         }
     }
 }
@@ -50,7 +50,7 @@ fn a_failed_barrier_reports_its_operation_and_path() {
     let disk = open_at(dir.path(), &options());
     let other = open_at(&dir.path().join("other"), &options());
     let numbers: Vec<File> =
-        (0..8).map(|number| create_file(&other, &other.root(), &format!("f{number}")).expect("made")).collect();
+        (0..8).map(|number| create_file(&other, &other.root(), &format!("f{number}")).expect("created")).collect();
     let error = run(&disk, transfer::barrier(&disk, &numbers[7])).expect_err("this disk has no such file open");
     assert_eq!((error.verb, &*error.path), (OperationKind::Barrier, "f7"));
 }
@@ -68,7 +68,7 @@ fn the_posix_backend_uses_the_right_sync_calls() {
             if on_ring(&disk) {
                 return; // The environment overrules the options.
             }
-            let file = create_file(&disk, &disk.root(), "x").expect("made");
+            let file = create_file(&disk, &disk.root(), "x").expect("created");
             let write =
                 |durable| run(&disk, transfer::write(&disk, &file, filled(&disk, BLOCK, 1), Position(0), durable));
             write(false).1.expect("what is not durable needs nothing of it");

@@ -18,7 +18,7 @@ fn an_operation_dropped_in_flight_completes_and_gives_back_what_it_owned() {
     let dir = temp_dir();
     let disk = open_at(dir.path(), &options());
     let all = disk.pool().free_bytes();
-    let file = create_file(&disk, &disk.root(), "x").expect("made");
+    let file = create_file(&disk, &disk.root(), "x").expect("created");
     let mut written = Vec::new();
     for index in 0..200_u64 {
         let Some(mut buffer) = disk.pool().take(PIECE) else {
@@ -47,7 +47,7 @@ fn an_operation_dropped_in_flight_completes_and_gives_back_what_it_owned() {
     disk.turn(Wait::No).expect("a turn");
     assert_eq!(disk.pool().free_bytes(), all);
     assert_eq!(descriptors_below(&dir.path().join("x")), 1);
-    let bytes = fs::read(dir.path().join("x")).expect("there");
+    let bytes = fs::read(dir.path().join("x")).expect("it exists");
     for (index, piece) in bytes.chunks(PIECE).enumerate() {
         let expected = if written.contains(&(index as u64)) { index as u8 } else { 0 };
         assert!(piece.iter().all(|&byte| byte == expected), "piece {index} holds something else");
@@ -60,9 +60,9 @@ fn ur_09_a_disk_dropped_with_operations_in_flight_drains_first() {
     let disk = open_at(dir.path(), &options());
     let pool = disk.pool().clone();
     let all = pool.free_bytes();
-    let file = create_file(&disk, &disk.root(), "x").expect("made");
+    let file = create_file(&disk, &disk.root(), "x").expect("created");
     let write = |index: u64| {
-        let mut buffer = disk.pool().take(PIECE).expect("room");
+        let mut buffer = disk.pool().take(PIECE).expect("free space");
         buffer.fill(index as u8 + 1);
         let position = Position(index * PIECE as u64);
         disk.start(Operation::Write { file: file.clone(), buffer, span: 0..PIECE, position, durable: true })
@@ -84,7 +84,7 @@ fn ur_09_a_disk_dropped_with_operations_in_flight_drains_first() {
         assert_eq!(error.errno, Errno::CANCELED);
     }
     assert_eq!(pool.free_bytes(), all);
-    let bytes = fs::read(dir.path().join("x")).expect("there");
+    let bytes = fs::read(dir.path().join("x")).expect("it exists");
     assert_eq!(bytes.len(), 24 * PIECE);
     for (index, piece) in bytes.chunks(PIECE).enumerate() {
         assert!(piece.iter().all(|&byte| byte == index as u8 + 1), "piece {index}");
@@ -97,8 +97,8 @@ fn ur_09_a_disk_dropped_with_operations_in_flight_drains_first() {
 fn handles_and_futures_may_outlive_their_disk() {
     let dir = temp_dir();
     let disk = open_at(dir.path(), &options());
-    let file = create_file(&disk, &disk.root(), "x").expect("made");
-    let buffer = disk.pool().take(BLOCK).expect("room");
+    let file = create_file(&disk, &disk.root(), "x").expect("created");
+    let buffer = disk.pool().take(BLOCK).expect("free space");
     let waiting = disk.start(Operation::Sync { file: file.clone() });
     let root = disk.root();
     drop(disk);
@@ -111,13 +111,13 @@ fn shared_buffers_outlive_the_disk_and_its_ring() {
     let dir = temp_dir();
     let disk = open_at(dir.path(), &options());
     let pool = disk.pool().clone();
-    let file = create_file(&disk, &disk.root(), "x").expect("made");
+    let file = create_file(&disk, &disk.root(), "x").expect("created");
     let (written, result) = run(&disk, transfer::write(&disk, &file, filled(&disk, PIECE, 5), Position(0), true));
     result.expect("written");
     let expected = written.to_vec();
     drop(written);
     let read = || {
-        let buffer = disk.pool().take(PIECE).expect("room");
+        let buffer = disk.pool().take(PIECE).expect("free space");
         let (buffer, moved) = run(&disk, transfer::read(&disk, &file, buffer, Position(0)));
         assert_eq!(moved.expect("a read"), PIECE);
         buffer.share()
@@ -137,9 +137,9 @@ fn shared_buffers_outlive_the_disk_and_its_ring() {
 fn a_ring_never_writes_to_shared_buffers() {
     let dir = temp_dir();
     let disk = open_at(dir.path(), &options());
-    let file = create_file(&disk, &disk.root(), "x").expect("made");
+    let file = create_file(&disk, &disk.root(), "x").expect("created");
     for index in 0..16_u8 {
-        let mut buffer = disk.pool().take(PIECE).expect("room");
+        let mut buffer = disk.pool().take(PIECE).expect("free space");
         buffer.fill(index);
         let at = Position(u64::from(index) * PIECE as u64);
         run(&disk, transfer::write(&disk, &file, buffer, at, false)).1.expect("written");
@@ -184,14 +184,14 @@ fn leaves_alone(backend: Backend) {
     let dir = temp_dir();
     let disk = open_at(dir.path(), &DiskOptions { backend, ..options() });
     let is_on_ring = on_ring(&disk);
-    let file = create_file(&disk, &disk.root(), "x").expect("made");
+    let file = create_file(&disk, &disk.root(), "x").expect("created");
     let buffer = filled(&disk, PIECE, 9);
     let write = Operation::Write { file: file.clone(), buffer, span: 0..PIECE, position: Position(0), durable: true };
     let mut write = disk.start(write);
     disk.turn(Wait::No).expect("a turn");
     let Some(child) = fork() else {
         // On the POSIX backend, a turn reports the fork.
-        let refused = is_on_ring || disk.turn(Wait::Event).expect_err("nobody would ever answer").errno == Errno::CHILD;
+        let refused = is_on_ring || disk.turn(Wait::Event).expect_err("a forked child has no workers").errno == Errno::CHILD;
         std::mem::forget(write);
         drop((file, disk));
         end_fork(refused)

@@ -22,11 +22,11 @@ fn child_with_a_slow_write() {
     let Some(root) = root_of_child() else { return };
     control_group::enter();
     let disk = open_at(&root, &options());
-    let file = open_file(&disk, &disk.root(), "x").expect("there");
+    let file = open_file(&disk, &disk.root(), "x").expect("it exists");
     // Most of these writes have not started when the process dies.
     let piece = LENGTH / 8;
     let write = |index: usize| {
-        let mut buffer = disk.pool().take(piece).expect("room");
+        let mut buffer = disk.pool().take(piece).expect("free space");
         buffer.fill(2);
         let position = Position((index * piece) as u64);
         disk.start(Operation::Write { file: file.clone(), buffer, span: 0..piece, position, durable: false })
@@ -36,16 +36,16 @@ fn child_with_a_slow_write() {
     // On the POSIX backend, a worker has to pick up the writes first.
     std::thread::sleep(Duration::from_millis(100));
     assert!(disk.in_flight() > 0, "the device is fast: {} writes", writes.len());
-    kill_process(getpid(), Signal::KILL).expect("ours");
+    kill_process(getpid(), Signal::KILL).expect("the signal is sent");
 }
 
 #[test]
 fn the_lock_outlives_the_slow_writes_of_a_process_that_was_killed() {
     let Some(image) = Mounted::new(64, &["mkfs.ext4", "-q", "-F", "-b", "4096"], &[], "defaults") else { return };
     let root = image.root();
-    std::fs::create_dir(&root).expect("made");
+    std::fs::create_dir(&root).expect("created");
     let disk = open_at(&root, &options());
-    let file = create_file(&disk, &disk.root(), "x").expect("made");
+    let file = create_file(&disk, &disk.root(), "x").expect("created");
     run(&disk, transfer::write(&disk, &file, filled(&disk, LENGTH, 1), Position(0), true)).1.expect("written");
     let is_on_ring = on_ring(&disk);
     drop((file, disk));
@@ -60,14 +60,14 @@ fn the_lock_outlives_the_slow_writes_of_a_process_that_was_killed() {
     }
     let disk = open_at(&root, &DiskOptions { lock_wait: Duration::from_secs(60), ..options() });
     println!("the lock was free {:?} after the process had gone", killed.elapsed());
-    let file = open_file(&disk, &disk.root(), "x").expect("there");
+    let file = open_file(&disk, &disk.root(), "x").expect("it exists");
     let read = || {
         let (buffer, moved) = run(&disk, transfer::read(&disk, &file, filled(&disk, LENGTH, 0), Position(0)));
         assert_eq!(moved.expect("a read"), LENGTH);
         buffer.to_vec()
     };
     let found = read();
-    assert!(found.contains(&2) && found[..BLOCK].iter().all(|&byte| byte == 2), "something of it has landed");
+    assert!(found.contains(&2) && found[..BLOCK].iter().all(|&byte| byte == 2), "part of the data was written");
     std::thread::sleep(Duration::from_secs(3));
-    assert!(read() == found, "a write of the dead process landed after the lock was free");
+    assert!(read() == found, "a write of the dead process completed after the lock was released");
 }

@@ -28,8 +28,8 @@ fn limit(resource: Resource, value: u64) {
     setrlimit(resource, Rlimit { current: value, maximum: value }).expect("lowered");
 }
 
-/// Opens a disk for which `condition` holds. All processes of a user share the locked memory, so this waits for other tests
-/// to end. If other programs keep it, the test is skipped.
+/// Opens a disk for which `condition` holds. All processes of a user share the locked memory, so this waits for other
+/// tests to end. If other programs keep it, the test is skipped.
 fn open_when_alone(root: &Path, options: &DiskOptions, condition: impl Fn(&RealDisk) -> bool) -> Option<RealDisk> {
     let until = Instant::now() + Duration::from_secs(60);
     while Instant::now() < until {
@@ -195,7 +195,7 @@ fn ur_13_the_environment_forces_the_posix_backend() {
         let disk = open_at(&root.join(backend.to_string()), &DiskOptions { backend, ..options() });
         let capabilities = disk.capabilities();
         assert_eq!((disk.backend(), capabilities.backend.as_str()), (Backend::Posix, "posix"));
-        assert_eq!(capabilities.fallback, None, "nothing was fallen back from");
+        assert_eq!(capabilities.fallback, None, "this is not a fallback");
         round_trip(&disk);
     }
 }
@@ -248,7 +248,7 @@ fn a_lowered_file_size_limit_gives_efbig_at_any_alignment() {
     ignore_file_size_signal(true);
     let block = BLOCK as u64;
     let disk = open_at(&root, &options());
-    let file = create_file(&disk, &disk.root(), "long").expect("made");
+    let file = create_file(&disk, &disk.root(), "long").expect("created");
     run(&disk, transfer::allocate(&disk, &file, 32 * block)).expect("allocated");
     let write =
         |at, blocks| run(&disk, transfer::write(&disk, &file, filled(&disk, blocks * BLOCK, 1), Position(at), true)).1;
@@ -270,7 +270,7 @@ fn exceeding_the_file_size_limit_fails_without_a_signal_until_it_is_raised() {
     let block = BLOCK as u64;
     for how in ["written before", "open when it was lowered"] {
         let disk = open_at(&root, &options());
-        let file = create_file(&disk, &disk.root(), "long").expect("made");
+        let file = create_file(&disk, &disk.root(), "long").expect("created");
         run(&disk, transfer::allocate(&disk, &file, 32 * block)).expect("allocated");
         let disk = if how == "written before" {
             drop((file, disk));
@@ -280,8 +280,8 @@ fn exceeding_the_file_size_limit_fails_without_a_signal_until_it_is_raised() {
             limit_files(8 * block);
             disk
         };
-        let long = open_file(&disk, &disk.root(), "long").expect("there");
-        let short = create_file(&disk, &disk.root(), "short").expect("made");
+        let long = open_file(&disk, &disk.root(), "long").expect("it exists");
+        let short = create_file(&disk, &disk.root(), "short").expect("created");
         let refused = |verb: OperationKind, result: Result<(), DiskError>| {
             let error = result.expect_err("past the limit");
             assert_eq!((error.verb, error.errno), (verb, Errno::FBIG), "{how}: {error}");

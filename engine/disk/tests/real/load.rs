@@ -48,7 +48,7 @@ impl Load {
         let kind = self.random.below_u64(8);
         let (expected, operation) = match kind {
             0..=2 if free => {
-                let mut buffer = disk.pool().take(BLOCK).expect("room");
+                let mut buffer = disk.pool().take(BLOCK).expect("free space");
                 let value = self.random.below_u64(255) as u8 + 1;
                 buffer.fill(value);
                 self.model[file][block] = value;
@@ -56,7 +56,7 @@ impl Load {
                 (Expected::Written, Operation::Write { file, buffer, span, position, durable })
             }
             3..=5 if free => {
-                let buffer = disk.pool().take(BLOCK).expect("room");
+                let buffer = disk.pool().take(BLOCK).expect("free space");
                 let expected = Expected::Read(self.model[file][block]);
                 (expected, Operation::Read { file: self.files[file].clone(), buffer, span, position })
             }
@@ -79,7 +79,7 @@ fn ten_thousand_mixed_operations_each_complete_once() {
     let dir = temp_dir();
     let disk = open_at(dir.path(), &DiskOptions { entries: 8, ..options() });
     let root = disk.root();
-    let files = (0..FILES).map(|index| create_file(&disk, &root, &format!("f{index}")).expect("made")).collect();
+    let files = (0..FILES).map(|index| create_file(&disk, &root, &format!("f{index}")).expect("created")).collect();
     let seed = 0x2545_f491_4f6c_dd1d;
     println!("seed {seed:#x}");
     let mut load = Load { random: Random::new(seed), root, files, model: vec![[0; BLOCKS]; FILES], names: 0 };
@@ -96,7 +96,7 @@ fn ten_thousand_mixed_operations_each_complete_once() {
                     assert!(buffer[..moved].iter().all(|&byte| byte == value), "a read saw another value");
                     assert!(moved == BLOCK || value == 0, "only what was never written may be past the end");
                 }
-                (_, success) => panic!("an odd answer: {success:?}"),
+                (_, success) => panic!("an unexpected result: {success:?}"),
             }
         }
     }
@@ -105,7 +105,7 @@ fn ten_thousand_mixed_operations_each_complete_once() {
     // The ring's poll on the doorbell is still pending.
     assert_eq!(counters.submitted(), counters.completed() + u64::from(on_ring(&disk)));
     for (index, blocks) in load.model.iter().enumerate() {
-        let bytes = fs::read(dir.path().join(format!("f{index}"))).expect("there");
+        let bytes = fs::read(dir.path().join(format!("f{index}"))).expect("it exists");
         for (block, piece) in bytes.chunks(BLOCK).enumerate() {
             assert!(piece.iter().all(|&byte| byte == blocks[block]), "file {index} block {block}");
         }

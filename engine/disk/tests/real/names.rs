@@ -22,7 +22,7 @@ fn links_and_other_kinds_are_not_opened() {
     symlink(outside.path(), dir.path().join("dirlink")).expect("linked");
     fs::write(dir.path().join("one"), "x").expect("written");
     fs::hard_link(dir.path().join("one"), dir.path().join("two")).expect("linked");
-    fs::create_dir(dir.path().join("dir")).expect("made");
+    fs::create_dir(dir.path().join("dir")).expect("created");
     rustix::fs::mknodat(
         rustix::fs::CWD,
         dir.path().join("pipe"),
@@ -30,7 +30,7 @@ fn links_and_other_kinds_are_not_opened() {
         rustix::fs::Mode::RUSR | rustix::fs::Mode::WUSR,
         0,
     )
-    .expect("made");
+    .expect("created");
     let root = disk.root();
     let errno = |text| open_file(&disk, &root, text).expect_err("refused").errno;
     assert_eq!(errno("link"), Errno::LOOP);
@@ -46,7 +46,7 @@ fn links_and_other_kinds_are_not_opened() {
     assert_eq!(create_file(&disk, &root, "one").expect_err("it exists").errno, Errno::EXIST);
     // Unlinking a symlink leaves its target alone.
     run(&disk, transfer::unlink(&disk, &root, &name("link"))).expect("unlinked");
-    assert_eq!(fs::read_to_string(outside.path().join("canary")).expect("there"), "alive");
+    assert_eq!(fs::read_to_string(outside.path().join("canary")).expect("it exists"), "alive");
     disk.turn(Wait::No).expect("a turn");
     for refused in ["one", "pipe"] {
         assert_eq!(descriptors_below(&dir.path().join(refused)), 0, "what is refused is closed");
@@ -57,9 +57,9 @@ fn links_and_other_kinds_are_not_opened() {
 fn a_world_writable_file_is_rejected() {
     let dir = temp_dir();
     let disk = open_at(dir.path(), &options());
-    drop(create_file(&disk, &disk.root(), "open").expect("made"));
+    drop(create_file(&disk, &disk.root(), "open").expect("created"));
     let path = dir.path().join("open");
-    assert_eq!(fs::metadata(&path).expect("there").permissions().mode() & 0o777, 0o600);
+    assert_eq!(fs::metadata(&path).expect("it exists").permissions().mode() & 0o777, 0o600);
     fs::set_permissions(&path, fs::Permissions::from_mode(0o666)).expect("set");
     let error = open_file(&disk, &disk.root(), "open").expect_err("refused");
     assert!(error.errno == Errno::PERM && error.remedy().contains("chmod o-w"), "{error}");
@@ -72,7 +72,7 @@ fn a_world_writable_or_foreign_directory_is_rejected() {
     let dir = temp_dir();
     let disk = open_at(dir.path(), &options());
     let enter = || run(&disk, transfer::open_directory(&disk, &disk.root(), &name("a")));
-    run(&disk, transfer::create_directory(&disk, &disk.root(), &name("a"))).expect("made");
+    run(&disk, transfer::create_directory(&disk, &disk.root(), &name("a"))).expect("created");
     let path = dir.path().join("a");
     fs::set_permissions(&path, fs::Permissions::from_mode(0o777)).expect("set");
     let error = enter().expect_err("refused");
@@ -80,7 +80,7 @@ fn a_world_writable_or_foreign_directory_is_rejected() {
     fs::set_permissions(&path, fs::Permissions::from_mode(0o770)).expect("set");
     enter().expect("its group is trusted");
     if is_root("give a directory away") {
-        std::os::unix::fs::chown(&path, Some(NOBODY), None).expect("given away");
+        std::os::unix::fs::chown(&path, Some(NOBODY), None).expect("chowned");
         assert_eq!(enter().expect_err("refused").errno, Errno::PERM);
     }
 }
@@ -93,7 +93,7 @@ fn a_file_of_another_user_is_rejected() {
     let dir = temp_dir();
     let disk = open_at(dir.path(), &options());
     fs::write(dir.path().join("theirs"), "x").expect("written");
-    std::os::unix::fs::chown(dir.path().join("theirs"), Some(NOBODY), None).expect("given away");
+    std::os::unix::fs::chown(dir.path().join("theirs"), Some(NOBODY), None).expect("chowned");
     assert_eq!(open_file(&disk, &disk.root(), "theirs").expect_err("refused").errno, Errno::PERM);
 }
 
@@ -113,19 +113,19 @@ fn names_and_directories_follow_their_operations() {
     let dir = temp_dir();
     let disk = open_at(dir.path(), &options());
     let root = disk.root();
-    run(&disk, transfer::create_directory(&disk, &root, &name("a"))).expect("made");
+    run(&disk, transfer::create_directory(&disk, &root, &name("a"))).expect("created");
     run(&disk, transfer::sync_directory(&disk, &root)).expect("synced");
     let directory = run(&disk, transfer::open_directory(&disk, &root, &name("a"))).expect("opened");
-    let file = create_file(&disk, &directory, "x").expect("made");
+    let file = create_file(&disk, &directory, "x").expect("created");
     assert_eq!(&**file.path(), "a/x");
     run(&disk, transfer::allocate(&disk, &file, 64 * BLOCK as u64)).expect("allocated");
-    let metadata = fs::metadata(dir.path().join("a/x")).expect("there");
+    let metadata = fs::metadata(dir.path().join("a/x")).expect("it exists");
     assert_eq!(metadata.len(), 64 * BLOCK as u64);
     assert_eq!(metadata.permissions().mode() & 0o7777, 0o600);
     assert!(metadata.blocks() * 512 >= metadata.len());
-    let mode = fs::metadata(dir.path().join("a")).expect("there").permissions().mode();
+    let mode = fs::metadata(dir.path().join("a")).expect("it exists").permissions().mode();
     assert_eq!(mode & 0o7777, 0o700);
-    run(&disk, transfer::truncate(&disk, &file, BLOCK as u64)).expect("cut");
+    run(&disk, transfer::truncate(&disk, &file, BLOCK as u64)).expect("truncated");
     assert_eq!(open_file(&disk, &directory, "x").expect("opened").length(), BLOCK as u64);
     run(&disk, transfer::rename(&disk, &directory, &name("x"), &name("y"))).expect("renamed");
     let moved = Operation::Rename { from: directory, from_name: name("y"), to: root.clone(), to_name: name("z") };
@@ -147,7 +147,7 @@ fn a_file_that_is_linked_keeps_its_bytes_and_is_only_read_from_then_on() {
     for backend in [Backend::Auto, Backend::Posix] {
         let disk = RealDisk::open(dir.path(), &DiskOptions { backend, ..options() }).expect("a disk");
         let root = disk.root();
-        let file = create_file(&disk, &root, "f").expect("made");
+        let file = create_file(&disk, &root, "f").expect("created");
         run(&disk, transfer::write(&disk, &file, filled(&disk, BLOCK, 7), Position(0), true)).1.expect("written");
         let link = |to: &str| run(&disk, transfer::link(&disk, (&root, &name("f")), (&root, &name(to))));
         link("g").expect("linked");
@@ -174,14 +174,14 @@ fn files_beyond_the_rings_table_work_and_closed_ones_leave_nothing_open() {
     for round in 0..3 {
         let open = descriptors_below(dir.path());
         let files: Vec<_> =
-            (0..10).map(|index| create_file(&disk, &root, &format!("{round}-{index}")).expect("made")).collect();
+            (0..10).map(|index| create_file(&disk, &root, &format!("{round}-{index}")).expect("created")).collect();
         for (index, file) in files.iter().enumerate() {
             let buffer = filled(&disk, BLOCK, index as u8);
             let (_, result) = run(&disk, transfer::write(&disk, file, buffer, Position(0), true));
             result.expect("written");
         }
         for (index, file) in files.iter().enumerate() {
-            let read = disk.pool().take(BLOCK).expect("room");
+            let read = disk.pool().take(BLOCK).expect("free space");
             let (read, result) = run(&disk, transfer::read(&disk, file, read, Position(0)));
             assert_eq!(result.expect("read"), BLOCK);
             assert_eq!(read[..], filled(&disk, BLOCK, index as u8)[..]);
@@ -195,11 +195,11 @@ fn files_beyond_the_rings_table_work_and_closed_ones_leave_nothing_open() {
 #[test]
 fn the_root_reader_sees_entries_and_follows_no_symlinks() {
     let outside = temp_dir();
-    fs::create_dir(outside.path().join("tree")).expect("made");
+    fs::create_dir(outside.path().join("tree")).expect("created");
     fs::write(outside.path().join("tree/canary"), "alive").expect("written");
     let dir = temp_dir();
     let disk = open_at(dir.path(), &options());
-    fs::create_dir(dir.path().join("d")).expect("made");
+    fs::create_dir(dir.path().join("d")).expect("created");
     fs::write(dir.path().join("d/short"), "abc").expect("written");
     fs::hard_link(dir.path().join("d/short"), dir.path().join("d/second")).expect("linked");
     symlink(outside.path().join("tree"), dir.path().join("link")).expect("linked");
@@ -209,11 +209,11 @@ fn the_root_reader_sees_entries_and_follows_no_symlinks() {
     let kinds: Vec<_> = entries.iter().map(|(name, stat)| (name.to_str().expect("text"), stat.kind)).collect();
     assert_eq!(kinds, [("d", EntryKind::Directory), ("link", EntryKind::Symlink), (LOCK_NAME, EntryKind::File)]);
     let path = |text: &'static str| text.split('/').map(std::ffi::OsStr::new).collect::<Vec<_>>();
-    let meta = fs::metadata(dir.path().join("d")).expect("there");
+    let meta = fs::metadata(dir.path().join("d")).expect("it exists");
     let ctime_ms = meta.ctime() as u64 * 1_000 + meta.ctime_nsec() as u64 / 1_000_000;
-    assert_eq!(reader.stat(&path("d")).expect("there").ctime_ms, ctime_ms);
-    assert_eq!(disk.stat(&disk.root(), &name("d")).expect("there"), reader.stat(&path("d")).expect("there"));
-    assert_eq!(disk.stat(&disk.root(), &name("link")).expect("there").kind, EntryKind::Symlink);
+    assert_eq!(reader.stat(&path("d")).expect("it exists").ctime_ms, ctime_ms);
+    assert_eq!(disk.stat(&disk.root(), &name("d")).expect("it exists"), reader.stat(&path("d")).expect("it exists"));
+    assert_eq!(disk.stat(&disk.root(), &name("link")).expect("it exists").kind, EntryKind::Symlink);
     assert_eq!(disk.stat(&disk.root(), &name("absent")).expect_err("absent").errno, Errno::NOENT);
     for name in ["d/short", "d/second"] {
         let block = reader.first_block(&path(name)).expect("read, whatever other names it has");

@@ -16,7 +16,7 @@ struct Block([u8; BYTES]);
 /// Runs one operation and returns its result.
 fn run_one(ring: &mut IoUring, operation: &squeue::Entry) -> i32 {
     // SAFETY: the caller keeps the operation's memory alive, and this function waits for its completion.
-    unsafe { ring.submission().push(operation) }.expect("room");
+    unsafe { ring.submission().push(operation) }.expect("free space");
     let begun = Instant::now();
     loop {
         // Polling returns without a completion when another task needs the CPU.
@@ -24,7 +24,7 @@ fn run_one(ring: &mut IoUring, operation: &squeue::Entry) -> i32 {
         if let Some(completion) = ring.completion().next() {
             return completion.result();
         }
-        assert!(begun.elapsed() < Duration::from_secs(20), "nothing answers");
+        assert!(begun.elapsed() < Duration::from_secs(20), "no completion arrived");
     }
 }
 

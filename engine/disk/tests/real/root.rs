@@ -98,12 +98,12 @@ fn a_root_that_is_not_safe_is_refused() {
     symlink(dir.path(), &link).expect("linked");
     assert!(matches!(refused(&link), SetupError::NotADirectory { .. }));
     let open = dir.path().join("open");
-    fs::create_dir(&open).expect("made");
+    fs::create_dir(&open).expect("created");
     fs::set_permissions(&open, fs::Permissions::from_mode(0o777)).expect("set");
     assert!(matches!(refused(&open), SetupError::WorldWritable { .. }));
     assert!(matches!(refused(&dir.path().join("no/parent")), SetupError::Disk(_)));
     let trapped = dir.path().join("trapped");
-    fs::create_dir(&trapped).expect("made");
+    fs::create_dir(&trapped).expect("created");
     symlink("/etc/passwd", trapped.join(LOCK_NAME)).expect("linked");
     assert!(matches!(refused(&trapped), SetupError::OddLockFile { .. }));
     // As after `cp -al`: another store would write to the same file.
@@ -114,10 +114,10 @@ fn a_root_that_is_not_safe_is_refused() {
     assert!(matches!(error, SetupError::OddLockFile { .. }) && error.to_string().contains("a copy of it"), "{error}");
     let new = dir.path().join("new");
     drop(open_at(&new, &options()));
-    assert_eq!(fs::metadata(&new).expect("made").permissions().mode() & 0o7777, 0o700);
-    assert_eq!(fs::metadata(new.join(LOCK_NAME)).expect("made").permissions().mode() & 0o7777, 0o600);
+    assert_eq!(fs::metadata(&new).expect("created").permissions().mode() & 0o7777, 0o700);
+    assert_eq!(fs::metadata(new.join(LOCK_NAME)).expect("created").permissions().mode() & 0o7777, 0o600);
     if is_root("give a directory away") {
-        std::os::unix::fs::chown(&new, Some(NOBODY), None).expect("given away");
+        std::os::unix::fs::chown(&new, Some(NOBODY), None).expect("chowned");
         assert!(matches!(refused(&new), SetupError::NotOurs { owner: 65534, .. }));
     }
 }

@@ -68,7 +68,7 @@ pub fn open_file(disk: &RealDisk, directory: &Directory, text: &str) -> Result<F
 
 /// A buffer of bytes that depend on `seed`.
 pub fn filled(disk: &RealDisk, length: usize, seed: u8) -> Buffer {
-    let mut buffer = disk.pool().take(length).expect("room in the pool");
+    let mut buffer = disk.pool().take(length).expect("space in the pool");
     for (index, byte) in buffer.iter_mut().enumerate() {
         *byte = (index as u8).wrapping_mul(31).wrapping_add(seed);
     }
@@ -77,7 +77,7 @@ pub fn filled(disk: &RealDisk, length: usize, seed: u8) -> Buffer {
 
 /// Descriptors of this process on `path` and below it.
 pub fn descriptors_below(path: &Path) -> usize {
-    let path = std::fs::canonicalize(path).expect("there");
+    let path = std::fs::canonicalize(path).expect("it exists");
     let entries = std::fs::read_dir("/proc/self/fd").expect("listed");
     let links = entries.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
     links.filter(|link| link.starts_with(&path)).count()

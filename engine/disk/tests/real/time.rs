@@ -85,7 +85,7 @@ fn a_turn_makes_one_system_call_or_none() {
         disk.turn(Wait::No).expect("a turn");
     }
     assert_eq!(disk.counters().enters(), before, "there was nothing to do");
-    let file = create_file(&disk, &disk.root(), "x").expect("made");
+    let file = create_file(&disk, &disk.root(), "x").expect("created");
     for _ in 0..10 {
         let before = disk.counters().enters();
         let (_, result) = run(&disk, transfer::write(&disk, &file, filled(&disk, BLOCK, 1), Position(0), true));
@@ -102,7 +102,7 @@ fn a_turn_makes_one_system_call_or_none() {
 fn polling_turns_complete_operations_too() {
     let dir = temp_dir();
     let disk = open_at(dir.path(), &options());
-    let file = create_file(&disk, &disk.root(), "x").expect("made");
+    let file = create_file(&disk, &disk.root(), "x").expect("created");
     let mut sync = disk.start(Operation::Sync { file });
     let started = Instant::now();
     while ready(&mut sync).is_none() {

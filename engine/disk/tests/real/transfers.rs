@@ -18,7 +18,7 @@ pub fn round_trip(disk: &RealDisk) {
     let (again, result) = run(disk, transfer::write(disk, &file, filled(disk, BLOCK, 9), Position(0), false));
     result.expect("a plain write");
     run(disk, transfer::sync(disk, &file)).expect("a sync");
-    let mut read = disk.pool().take(16 * BLOCK).expect("room");
+    let mut read = disk.pool().take(16 * BLOCK).expect("free space");
     read.fill(0xff);
     let (read, result) = run(disk, transfer::read(disk, &file, read, Position(0)));
     assert_eq!(result.expect("a read"), 10 * BLOCK, "a read ends at the end of the file");
@@ -51,7 +51,7 @@ fn what_is_written_is_read_back_direct_and_buffered_and_in_memory() {
 fn a_wrong_transfer_is_an_error_and_gives_its_buffer_back() {
     let dir = temp_dir();
     let disk = open_at(dir.path(), &options());
-    let file = create_file(&disk, &disk.root(), "x").expect("made");
+    let file = create_file(&disk, &disk.root(), "x").expect("created");
     #[expect(clippy::reversed_empty_ranges, reason = "a wrong span is the point")]
     let wrong = [
         (0..2 * BLOCK, 0),
@@ -68,20 +68,20 @@ fn a_wrong_transfer_is_an_error_and_gives_its_buffer_back() {
         assert_eq!(outcome.result.expect_err("refused").errno, Errno::INVAL, "{span:?} at {position}");
         assert_eq!(outcome.buffer.expect("the buffer").len(), BLOCK);
     }
-    assert_eq!(fs::metadata(dir.path().join("x")).expect("there").len(), 0);
+    assert_eq!(fs::metadata(dir.path().join("x")).expect("it exists").len(), 0);
 }
 
 #[test]
 fn memory_of_another_pool_is_moved_too() {
     let dir = temp_dir();
     let disk = open_at(dir.path(), &options());
-    let file = create_file(&disk, &disk.root(), "x").expect("made");
+    let file = create_file(&disk, &disk.root(), "x").expect("created");
     let foreign = Pool::new(4 * BLOCK).expect("a pool");
-    let mut buffer = foreign.take(BLOCK).expect("room");
+    let mut buffer = foreign.take(BLOCK).expect("free space");
     buffer.fill(3);
     let (_, result) = run(&disk, transfer::write(&disk, &file, buffer, Position(0), true));
     result.expect("written");
-    assert_eq!(fs::read(dir.path().join("x")).expect("there"), vec![3; BLOCK]);
+    assert_eq!(fs::read(dir.path().join("x")).expect("it exists"), vec![3; BLOCK]);
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn durable_writes_into_written_extents_start_no_kernel_worker() {
         return without_ring();
     }
     let lock = disk.lock();
-    let file = create_file(&disk, &disk.root(), "x").expect("made");
+    let file = create_file(&disk, &disk.root(), "x").expect("created");
     let (_, result) = run(&disk, transfer::write(&disk, &file, filled(&disk, 64 * BLOCK, 1), Position(0), true));
     result.expect("written");
     run(&disk, transfer::sync(&disk, &file)).expect("synced");

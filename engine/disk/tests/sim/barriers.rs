@@ -36,7 +36,7 @@ fn an_overwrite_survives_every_power_failure_after_a_barrier_through_another_fil
         barrier(&disk, &file).expect("flushed");
         assert_eq!(world.loose_changes(), 0);
         world.power_failure(loss);
-        assert_eq!(world.read_file("g").expect("it is there"), [b'n'; 2 * BLOCK], "seed {seed}, {loss:?}");
+        assert_eq!(world.read_file("g").expect("it exists"), [b'n'; 2 * BLOCK], "seed {seed}, {loss:?}");
     }
 }
 
@@ -44,7 +44,7 @@ fn an_overwrite_survives_every_power_failure_after_a_barrier_through_another_fil
 fn a_write_into_an_unwritten_extent_is_not_covered() {
     let (world, disk, file, _) = two_files(1);
     let fresh = open(&disk, &disk.root(), "fresh", OpenFile::New, Access::Auto);
-    drive(&disk, transfer::allocate(&disk, &fresh, 2 * BLOCK as u64)).expect("room");
+    drive(&disk, transfer::allocate(&disk, &fresh, 2 * BLOCK as u64)).expect("free space");
     sync(&disk, &fresh);
     sync_directory(&disk, &disk.root());
     write(&disk, &fresh, b'n', 0, BLOCK, false);
@@ -69,7 +69,7 @@ fn a_buffered_overwrite_is_not_covered() {
 #[test]
 fn a_file_with_a_pending_change_of_length_or_allocation_is_not_covered() {
     let (world, disk, file, other) = two_files(1);
-    drive(&disk, transfer::allocate(&disk, &other, 4 * BLOCK as u64)).expect("room");
+    drive(&disk, transfer::allocate(&disk, &other, 4 * BLOCK as u64)).expect("free space");
     write(&disk, &other, b'n', 0, BLOCK, false);
     barrier(&disk, &file).expect("flushed");
     assert_eq!(left(&world, "g")[0], b'o');

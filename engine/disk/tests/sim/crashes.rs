@@ -15,7 +15,7 @@ fn a_kill_keeps_what_was_written_but_does_not_make_it_durable() {
     let disk = world.open();
     assert_eq!(read(&disk, &open_f(&disk), 0, BLOCK), [b'n'; BLOCK]);
     world.power_failure(Loss::DropAll);
-    assert_eq!(world.read_file("f").expect("it is there"), [b'o'; BLOCK]);
+    assert_eq!(world.read_file("f").expect("it exists"), [b'o'; BLOCK]);
 }
 
 #[test]
@@ -28,7 +28,7 @@ fn a_write_in_flight_at_a_kill_takes_effect_then_or_later_or_never() {
         let pending = disk.start(write_operation(&disk, &file, b'n', 0, BLOCK));
         world.kill();
         drop(pending);
-        let applied = || world.read_file("f").expect("it is there") == [b'n'; BLOCK];
+        let applied = || world.read_file("f").expect("it exists") == [b'n'; BLOCK];
         if applied() {
             then += 1;
             continue;
@@ -36,7 +36,7 @@ fn a_write_in_flight_at_a_kill_takes_effect_then_or_later_or_never() {
         let strays = world.pending().len();
         let next = world.open();
         for _ in 0..200 {
-            next.turn(Wait::No).expect("it lives");
+            next.turn(Wait::No).expect("a turn");
         }
         assert_eq!(applied(), strays == 1, "seed {seed}");
         assert!(world.pending().is_empty());
@@ -75,12 +75,12 @@ fn a_dead_process_has_no_effect_and_gets_no_completions() {
         assert!(disk.turn(Wait::Event).is_err() && disk.list(&disk.root()).is_err());
         let next = world.open();
         match drive_steps(&next, &mut write, 100) {
-            Driven::Ready(outcome) => panic!("a dead process was answered: {outcome:?}"),
+            Driven::Ready(outcome) => panic!("a dead process got a completion: {outcome:?}"),
             Driven::Pending(_) => assert_eq!(disk.in_flight(), 1),
         }
         drop(file);
         assert_eq!((world.trace_hash(), world.operations()), (hash, operations));
-        assert_eq!(world.read_file("f").expect("it is there"), [b'o'; BLOCK]);
+        assert_eq!(world.read_file("f").expect("it exists"), [b'o'; BLOCK]);
     }
 }
 
@@ -129,7 +129,7 @@ fn a_dropped_disk_closes_its_files_and_its_writes_still_take_effect() {
     assert_eq!(world.free_bytes(), 2 * BLOCK as u64);
     assert_eq!(world.pending().len(), 1);
     world.land_strays();
-    assert_eq!(world.read_file("f").expect("it is there"), [b'n'; BLOCK]);
+    assert_eq!(world.read_file("f").expect("it exists"), [b'n'; BLOCK]);
 }
 
 #[test]
@@ -139,14 +139,14 @@ fn any_subset_of_the_unsynced_changes_can_be_kept() {
     let file = open_f(&disk);
     write(&disk, &file, b'n', 0, BLOCK, false);
     assert_eq!(world.loose_changes(), 8);
-    let image = |loss| sectors(&world.crash_image(0, loss).read_file("f").expect("it is there"));
+    let image = |loss| sectors(&world.crash_image(0, loss).read_file("f").expect("it exists"));
     let subsets: BTreeSet<Vec<u8>> = (0..256).map(|bits| image(Loss::Subset(bits))).collect();
     assert_eq!(subsets.len(), 256);
     assert_eq!(image(Loss::First(3)), *b"nnnooooo");
     assert_eq!(image(Loss::Only(3)), *b"ooonoooo");
     assert_eq!(image(Loss::AllBut(3)), *b"nnnonnnn");
     let prefixes: BTreeSet<Vec<u8>> =
-        (0..200).map(|seed| sectors(&world.crash_image(seed, Loss::Prefix).read_file("f").expect("there"))).collect();
+        (0..200).map(|seed| sectors(&world.crash_image(seed, Loss::Prefix).read_file("f").expect("it exists"))).collect();
     assert_eq!(prefixes.len(), 9);
 }
 
@@ -157,7 +157,7 @@ fn in_flight_writes_count_as_unsynced_changes() {
     let file = open_f(&disk);
     drop(disk.start(write_operation(&disk, &file, b'n', 0, BLOCK)));
     assert_eq!(world.loose_changes(), 8);
-    let image = |loss| world.crash_image(0, loss).read_file("f").expect("it is there");
+    let image = |loss| world.crash_image(0, loss).read_file("f").expect("it exists");
     assert_eq!((image(Loss::KeepAll), image(Loss::DropAll)), (vec![b'n'; BLOCK], vec![b'o'; BLOCK]));
     assert_eq!(world.pending().len(), 1, "looking changes nothing");
 }
@@ -169,7 +169,7 @@ fn a_snapshot_is_independent_of_its_original() {
     let file = open_f(&disk);
     let before = world.snapshot();
     write(&disk, &file, b'n', 0, BLOCK, true);
-    assert_eq!(before.read_file("f").expect("it is there"), [b'o'; BLOCK]);
+    assert_eq!(before.read_file("f").expect("it exists"), [b'o'; BLOCK]);
     before.power_failure(Loss::Random);
     let copy = before.open();
     write(&copy, &open_f(&copy), b'c', 0, BLOCK, true);
@@ -185,11 +185,11 @@ fn bytes_past_a_lost_length_do_not_show_when_the_file_grows_again() {
     // The sectors persist, the length does not.
     let changes = world.loose_changes();
     world.power_failure(Loss::Subset((1 << (changes - 1)) - 1));
-    assert_eq!(world.read_file("f").expect("it is there").len(), 100);
+    assert_eq!(world.read_file("f").expect("it exists").len(), 100);
     let disk = world.open();
     let file = open_f(&disk);
     drive(&disk, transfer::truncate(&disk, &file, 2 * BLOCK as u64)).expect("it grows");
-    assert!(world.read_file("f").expect("it is there")[100..].iter().all(|byte| *byte == 0));
+    assert!(world.read_file("f").expect("it exists")[100..].iter().all(|byte| *byte == 0));
 }
 
 #[test]

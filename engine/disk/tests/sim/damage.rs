@@ -27,8 +27,8 @@ fn corruption_also_affects_unsynced_data() {
     let disk = world.open();
     write(&disk, &open_f(&disk), b'n', 0, BLOCK, false);
     world.rot("f", 0, 1);
-    assert_eq!(world.crash_image(1, Loss::DropAll).read_file("f").expect("there")[0], b'o' ^ 1);
-    assert_eq!(world.crash_image(1, Loss::KeepAll).read_file("f").expect("there")[0], b'n' ^ 1);
+    assert_eq!(world.crash_image(1, Loss::DropAll).read_file("f").expect("it exists")[0], b'o' ^ 1);
+    assert_eq!(world.crash_image(1, Loss::KeepAll).read_file("f").expect("it exists")[0], b'n' ^ 1);
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn files_can_be_cut_copied_and_removed() {
     world.copy_file("f", "d/e/copy");
     world.truncate_file("f", 100);
     found(&world, &[b'o'; 100]);
-    assert_eq!(world.durable_file("d/e/copy").expect("it is there"), [b'o'; 2 * BLOCK]);
+    assert_eq!(world.durable_file("d/e/copy").expect("it exists"), [b'o'; 2 * BLOCK]);
     world.remove_file("f");
     world.power_failure(Loss::Random);
     assert_eq!(world.files(), [("d/e/copy".to_owned(), 2 * BLOCK as u64)]);

@@ -32,7 +32,7 @@ fn an_unsynced_overwrite_is_kept_lost_or_torn_between_sectors() {
         let world = world_with(seed, &[b'o'; 4 * BLOCK]);
         let disk = world.open();
         write(&disk, &open_f(&disk), b'n', 0, 4 * BLOCK, false);
-        assert_eq!(world.durable_file("f").expect("it is there"), [b'o'; 4 * BLOCK]);
+        assert_eq!(world.durable_file("f").expect("it exists"), [b'o'; 4 * BLOCK]);
         world.power_failure(Loss::Random);
         let found = sectors(&world.read_file("f").expect("its name is durable"));
         match found.iter().filter(|byte| **byte == b'n').count() {
@@ -91,8 +91,8 @@ fn a_sync_leaves_later_versions_of_a_block_unsynced() {
         let syncing = disk.start(Operation::Sync { file: file.clone() });
         drive(&disk, disk.start(write_operation(&disk, &file, b'2', 0, BLOCK))).result.expect("it is written");
         drive(&disk, syncing).result.expect("it is synced");
-        assert_eq!(world.durable_file("f").expect("it is there"), [b'1'; BLOCK], "seed {seed}");
-        assert_eq!(world.read_file("f").expect("it is there"), [b'2'; BLOCK], "seed {seed}");
+        assert_eq!(world.durable_file("f").expect("it exists"), [b'1'; BLOCK], "seed {seed}");
+        assert_eq!(world.read_file("f").expect("it exists"), [b'2'; BLOCK], "seed {seed}");
     }
 }
 
@@ -106,8 +106,8 @@ fn a_sync_of_one_file_makes_no_other_durable() {
     write(&disk, &other, b'n', 0, BLOCK, true);
     sync(&disk, &other);
     world.power_failure(Loss::DropAll);
-    assert_eq!(world.read_file("f").expect("it is there"), [b'o'; BLOCK]);
-    assert_eq!(world.read_file("g").expect("it is there"), [b'n'; BLOCK]);
+    assert_eq!(world.read_file("f").expect("it exists"), [b'o'; BLOCK]);
+    assert_eq!(world.read_file("g").expect("it exists"), [b'n'; BLOCK]);
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn a_durable_write_carries_its_own_blocks_and_length_and_nothing_else() {
     write(&disk, &file, b'2', BLOCK as u64, BLOCK, true);
     write(&disk, &file, b'3', 2 * BLOCK as u64, BLOCK, false);
     world.power_failure(Loss::DropAll);
-    assert_eq!(sectors(&world.read_file("f").expect("it is there")), [[0; 8], [b'2'; 8]].concat());
+    assert_eq!(sectors(&world.read_file("f").expect("it exists")), [[0; 8], [b'2'; 8]].concat());
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn a_durable_write_does_not_carry_a_length_that_came_while_it_was_in_flight() {
         write(&disk, &file, b'1', 0, BLOCK, true);
         drive(&disk, growing).result.expect("it is written");
         world.power_failure(Loss::DropAll);
-        assert_eq!(world.read_file("f").expect("it is there"), [b'1'; BLOCK], "seed {seed}");
+        assert_eq!(world.read_file("f").expect("it exists"), [b'1'; BLOCK], "seed {seed}");
     }
 }
 
@@ -143,13 +143,13 @@ fn a_preallocation_and_its_conversion_are_durable_only_after_a_sync() {
         let world = world_with(seed, b"");
         let disk = world.open();
         let file = open_f(&disk);
-        drive(&disk, transfer::allocate(&disk, &file, 2 * BLOCK as u64)).expect("room");
-        assert_eq!(world.crash_image(seed, Loss::DropAll).read_file("f").expect("it is there").len(), 0);
+        drive(&disk, transfer::allocate(&disk, &file, 2 * BLOCK as u64)).expect("free space");
+        assert_eq!(world.crash_image(seed, Loss::DropAll).read_file("f").expect("it exists").len(), 0);
         sync(&disk, &file);
         write(&disk, &file, b'n', 0, BLOCK, false);
         assert!(!world.is_anchored("f", 0, BLOCK));
         world.power_failure(Loss::Random);
-        let bytes = world.read_file("f").expect("it is there");
+        let bytes = world.read_file("f").expect("it exists");
         assert_eq!(bytes.len(), 2 * BLOCK);
         found.extend(sectors(&bytes[..BLOCK]));
         assert!(bytes[BLOCK..].iter().all(|byte| *byte == 0));
@@ -162,14 +162,14 @@ fn a_block_is_anchored_by_a_sync_of_its_own_file_until_it_is_cut_off() {
     let world = world_with(1, b"");
     let disk = world.open();
     let file = open_f(&disk);
-    drive(&disk, transfer::allocate(&disk, &file, 4 * BLOCK as u64)).expect("room");
+    drive(&disk, transfer::allocate(&disk, &file, 4 * BLOCK as u64)).expect("free space");
     sync(&disk, &file);
     assert!(!world.is_anchored("f", 0, BLOCK), "an unwritten extent is not anchored by a sync");
     write(&disk, &file, b'n', 0, 4 * BLOCK, false);
     assert!(!world.is_anchored("f", 0, BLOCK));
     sync(&disk, &file);
     assert!(world.is_anchored("f", 0, 4 * BLOCK));
-    drive(&disk, transfer::truncate(&disk, &file, BLOCK as u64)).expect("it is cut");
+    drive(&disk, transfer::truncate(&disk, &file, BLOCK as u64)).expect("truncated");
     write(&disk, &file, b'n', BLOCK as u64, BLOCK, false);
     assert!(world.is_anchored("f", 0, BLOCK) && !world.is_anchored("f", BLOCK as u64, BLOCK));
     write(&disk, &file, b'n', BLOCK as u64, BLOCK, true);
@@ -186,9 +186,9 @@ fn a_length_is_durable_only_after_a_sync() {
         for block in 0..3 {
             write(&disk, &file, b'n', block * BLOCK as u64, BLOCK, false);
         }
-        assert_eq!(world.durable_file("f").expect("it is there").len(), 0);
+        assert_eq!(world.durable_file("f").expect("it exists").len(), 0);
         world.power_failure(Loss::Random);
-        lengths.insert(world.read_file("f").expect("it is there").len() / BLOCK);
+        lengths.insert(world.read_file("f").expect("it exists").len() / BLOCK);
     }
     assert_eq!(lengths, BTreeSet::from([0, 1, 2, 3]));
 }
@@ -200,12 +200,12 @@ fn a_truncation_is_kept_or_lost_whole() {
         let world = world_with(seed, &[b'o'; 4 * BLOCK]);
         let disk = world.open();
         let file = open_f(&disk);
-        drive(&disk, transfer::truncate(&disk, &file, 1000)).expect("it is cut");
+        drive(&disk, transfer::truncate(&disk, &file, 1000)).expect("truncated");
         drive(&disk, transfer::truncate(&disk, &file, 2 * BLOCK as u64)).expect("it grows");
-        let now = world.read_file("f").expect("it is there");
+        let now = world.read_file("f").expect("it exists");
         assert!(now.len() == 2 * BLOCK && now[..1000] == [b'o'; 1000] && now[1000..].iter().all(|byte| *byte == 0));
         world.power_failure(Loss::Random);
-        let bytes = world.read_file("f").expect("it is there");
+        let bytes = world.read_file("f").expect("it exists");
         if bytes.len() == 4 * BLOCK {
             lost += 1;
             assert_eq!(bytes, [b'o'; 4 * BLOCK], "seed {seed}: the old length, but not the old bytes");
@@ -223,10 +223,10 @@ fn a_truncation_is_durable_after_a_sync() {
         let world = world_with(seed, &[b'o'; 4 * BLOCK]);
         let disk = world.open();
         let file = open_f(&disk);
-        drive(&disk, transfer::truncate(&disk, &file, BLOCK as u64)).expect("it is cut");
+        drive(&disk, transfer::truncate(&disk, &file, BLOCK as u64)).expect("truncated");
         sync(&disk, &file);
         world.power_failure(loss);
-        assert_eq!(world.read_file("f").expect("it is there"), [b'o'; BLOCK]);
+        assert_eq!(world.read_file("f").expect("it exists"), [b'o'; BLOCK]);
         assert_eq!(world.allocated_blocks("f"), 1);
     }
 }
@@ -240,7 +240,7 @@ fn a_write_in_flight_may_be_torn_by_a_power_failure() {
         let file = open_f(&disk);
         let pending = disk.start(write_operation(&disk, &file, b'n', 0, 2 * BLOCK));
         world.power_failure(Loss::Random);
-        let found = sectors(&world.read_file("f").expect("it is there"));
+        let found = sectors(&world.read_file("f").expect("it exists"));
         assert!(found.iter().all(|byte| b"on".contains(byte)));
         torn += usize::from(found.contains(&b'o') && found.contains(&b'n'));
         drop(pending);

@@ -13,7 +13,7 @@ fn once(when: FaultTrigger, what: FaultEffect) -> Fault {
 fn write_result(disk: &SimDisk, file: &File, length: usize) -> Result<usize, Errno> {
     match drive(disk, disk.start(write_operation(disk, file, b'n', 0, length))).result {
         Ok(Success::Moved(moved)) => Ok(moved),
-        Ok(other) => panic!("a write answered {other:?}"),
+        Ok(other) => panic!("a write returned {other:?}"),
         Err(error) => Err(error.errno),
     }
 }
@@ -74,7 +74,7 @@ fn a_write_that_fails_with_eio_leaves_each_sector_old_or_new() {
         let file = open_f(&disk);
         world.inject(once(FaultTrigger::Verb(OperationKind::Write), FaultEffect::Errno(Errno::IO)));
         assert_eq!(write_result(&disk, &file, BLOCK), Err(Errno::IO));
-        found.extend(sectors(&world.read_file("f").expect("it is there")));
+        found.extend(sectors(&world.read_file("f").expect("it exists")));
     }
     assert_eq!(found, BTreeSet::from(*b"on"));
 }
@@ -101,14 +101,14 @@ fn a_failed_sync_drops_what_was_dirty_and_the_next_one_succeeds() {
         assert_eq!(read(&disk, &direct, 0, 2 * BLOCK), [b'o'; 2 * BLOCK], "a direct read shows the medium");
         world.kill();
         assert_eq!(
-            world.read_file("f").expect("it is there")[..BLOCK],
+            world.read_file("f").expect("it exists")[..BLOCK],
             [b'n'; BLOCK],
             "the cache outlives the process"
         );
         let image = world.crash_image(1, Loss::KeepAll);
-        assert_eq!(image.read_file("f").expect("it is there"), [b'o'; 2 * BLOCK]);
+        assert_eq!(image.read_file("f").expect("it exists"), [b'o'; 2 * BLOCK]);
         world.drop_caches();
-        assert_eq!(world.read_file("f").expect("it is there"), [b'o'; 2 * BLOCK]);
+        assert_eq!(world.read_file("f").expect("it exists"), [b'o'; 2 * BLOCK]);
     }
 }
 
@@ -133,7 +133,7 @@ fn rewriting_a_page_that_a_failed_sync_dropped_writes_all_of_it() {
     assert!(drive(&disk, transfer::sync(&disk, &file)).is_err());
     write(&disk, &file, b'm', 100, 1, true);
     sync(&disk, &file);
-    let durable = world.durable_file("f").expect("it is there");
+    let durable = world.durable_file("f").expect("it exists");
     assert!(durable[100] == b'm' && durable[..100] == [b'n'; 100] && durable[101..] == [b'n'; BLOCK - 101]);
 }
 
@@ -180,7 +180,7 @@ fn a_write_may_move_nothing() {
     let file = open_f(&disk);
     world.inject(once(FaultTrigger::Verb(OperationKind::Write), FaultEffect::Nothing));
     assert_eq!(write_result(&disk, &file, BLOCK), Ok(0));
-    assert_eq!(world.read_file("f").expect("it is there"), [b'o'; BLOCK]);
+    assert_eq!(world.read_file("f").expect("it exists"), [b'o'; BLOCK]);
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn a_misdirected_write_succeeds_but_goes_elsewhere() {
         let file = open_f(&disk);
         world.inject(once(FaultTrigger::Verb(OperationKind::Write), FaultEffect::Misdirected));
         write(&disk, &file, b'n', 0, BLOCK, true);
-        let all = [world.durable_file("f").expect("there"), world.durable_file("g").expect("there")].concat();
+        let all = [world.durable_file("f").expect("it exists"), world.durable_file("g").expect("it exists")].concat();
         let written: Vec<usize> =
             all.chunks(BLOCK).enumerate().filter(|(_, block)| block[0] == b'n').map(|(index, _)| index).collect();
         assert_eq!(written.len(), 1);
@@ -210,11 +210,11 @@ fn a_delayed_operation_completes_after_its_turns() {
     world.inject(once(FaultTrigger::Verb(OperationKind::Write), FaultEffect::Delay(50)));
     let pending = disk.start(write_operation(&disk, &file, b'n', 0, BLOCK));
     for _ in 0..49 {
-        disk.turn(Wait::No).expect("it lives");
+        disk.turn(Wait::No).expect("a turn");
         assert_eq!(disk.in_flight(), 1);
     }
     drive(&disk, pending).result.expect("it is written");
-    assert_eq!(world.read_file("f").expect("it is there"), [b'n'; BLOCK]);
+    assert_eq!(world.read_file("f").expect("it exists"), [b'n'; BLOCK]);
 }
 
 #[test]
@@ -246,7 +246,7 @@ fn a_fault_can_fail_a_stat() {
     let disk = world.open();
     let stat = || disk.stat(&disk.root(), &name("f"));
     world.inject(once(FaultTrigger::VerbOnPath(OperationKind::Stat, "f".into()), FaultEffect::Errno(Errno::IO)));
-    let error = stat().expect_err("it was told to");
+    let error = stat().expect_err("the injected fault");
     assert_eq!((error.verb, &*error.path, error.errno), (OperationKind::Stat, "f", Errno::IO));
     assert!(stat().is_ok());
 }

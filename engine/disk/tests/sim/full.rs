@@ -20,7 +20,7 @@ fn a_full_disk_refuses_new_blocks_and_serves_old_ones() {
     let end = Position(4 * BLOCK as u64);
     assert_eq!(full(drive(&disk, transfer::write(&disk, &file, more, end, false)).1), Errno::NOSPC);
     let other = open(&disk, &disk.root(), "g", OpenFile::New, Access::Auto);
-    drive(&disk, transfer::truncate(&disk, &file, BLOCK as u64)).expect("cutting needs no room");
+    drive(&disk, transfer::truncate(&disk, &file, BLOCK as u64)).expect("truncating needs no free space");
     assert_eq!(world.free_bytes(), 3 * BLOCK as u64);
     write(&disk, &other, b'n', 0, 3 * BLOCK, true);
 }
@@ -75,7 +75,7 @@ fn an_overwrite_needs_free_space_only_with_copy_on_write() {
                 assert!(copies && error.is_full());
                 refused += 1;
             }
-            Ok(_) => assert_eq!(world.read_file("f").expect("it is there"), [b'n'; BLOCK]),
+            Ok(_) => assert_eq!(world.read_file("f").expect("it exists"), [b'n'; BLOCK]),
         }
     }
     assert!(refused > 5 && refused < 35, "refused {refused} of 40");

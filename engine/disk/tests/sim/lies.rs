@@ -42,20 +42,20 @@ fn a_write_that_completes_early_can_be_lost_in_a_crash() {
         world.sabotage(Lie::AnswerBeforeCompletion);
         let disk = world.open();
         let file = open_f(&disk);
-        let content = || world.read_file("f").expect("it is there");
+        let content = || world.read_file("f").expect("it exists");
         write(&disk, &file, b'n', 0, BLOCK, true);
         assert_eq!((disk.in_flight(), content()), (0, vec![b'o'; BLOCK]));
         let uncrashed = world.snapshot();
         let after = uncrashed.open();
         for _ in 0..200 {
-            after.turn(Wait::No).expect("it lives");
+            after.turn(Wait::No).expect("a turn");
         }
-        assert_eq!(uncrashed.read_file("f").expect("it is there"), [b'n'; BLOCK], "without a crash it lands");
+        assert_eq!(uncrashed.read_file("f").expect("it exists"), [b'n'; BLOCK], "without a crash it takes effect");
         world.kill();
         world.land_strays();
         if content() == [b'n'; BLOCK] { applied += 1 } else { lost += 1 }
     }
-    assert!(applied > 20 && lost > 10, "landed {applied}, lost {lost}");
+    assert!(applied > 20 && lost > 10, "applied {applied}, lost {lost}");
 }
 
 #[test]
@@ -67,5 +67,5 @@ fn ending_sabotage_restores_durability() {
     let file = open_f(&disk);
     drive(&disk, disk.start(write_operation(&disk, &file, b'n', 0, BLOCK))).result.expect("it is written");
     sync(&disk, &file);
-    assert_eq!(world.durable_file("f").expect("it is there"), [b'n'; BLOCK]);
+    assert_eq!(world.durable_file("f").expect("it exists"), [b'n'; BLOCK]);
 }

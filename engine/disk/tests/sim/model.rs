@@ -61,22 +61,22 @@ fn apply(world: &SimWorld, disk: &mut SimDisk, model: &mut Model, step: &Step, b
         Step::Write { file, block, blocks, durable } => {
             let handle = open_or_create(disk, model, &path(file), Access::Auto);
             write(disk, &handle, byte, block * 4096, blocks * 4096, *durable);
-            put(model.get_mut(&path(file)).expect("made"), *block as usize * 4096, blocks * 4096, byte);
+            put(model.get_mut(&path(file)).expect("created"), *block as usize * 4096, blocks * 4096, byte);
         }
         Step::Patch { file, position, length, durable } => {
             let handle = open_or_create(disk, model, &path(file), Access::Buffered);
             write(disk, &handle, byte, *position, *length, *durable);
-            put(model.get_mut(&path(file)).expect("made"), *position as usize, *length, byte);
+            put(model.get_mut(&path(file)).expect("created"), *position as usize, *length, byte);
         }
         Step::Truncate { file, length } => {
             let handle = open_or_create(disk, model, &path(file), Access::Auto);
-            drive(disk, transfer::truncate(disk, &handle, *length)).expect("it is cut");
-            model.get_mut(&path(file)).expect("made").resize(*length as usize, 0);
+            drive(disk, transfer::truncate(disk, &handle, *length)).expect("truncated");
+            model.get_mut(&path(file)).expect("created").resize(*length as usize, 0);
         }
         Step::Allocate { file, length } => {
             let handle = open_or_create(disk, model, &path(file), Access::Auto);
-            drive(disk, transfer::allocate(disk, &handle, *length)).expect("room");
-            let bytes = model.get_mut(&path(file)).expect("made");
+            drive(disk, transfer::allocate(disk, &handle, *length)).expect("free space");
+            let bytes = model.get_mut(&path(file)).expect("created");
             bytes.resize(bytes.len().max(*length as usize), 0);
         }
         Step::Read { file, block, blocks } => {
@@ -88,7 +88,7 @@ fn apply(world: &SimWorld, disk: &mut SimDisk, model: &mut Model, step: &Step, b
         Step::Sync { file } => sync(disk, &open_or_create(disk, model, &path(file), Access::Auto)),
         Step::Rename { from, to } if model.contains_key(&path(from)) => {
             rename(disk, (&disk.root(), &path(from)), (&disk.root(), &path(to)));
-            let bytes = model.remove(&path(from)).expect("it is there");
+            let bytes = model.remove(&path(from)).expect("it exists");
             model.insert(path(to), bytes);
         }
         Step::Unlink { file } if model.remove(&path(file)).is_some() => unlink(disk, &disk.root(), &path(file)),
@@ -144,7 +144,7 @@ proptest! {
         let files: Vec<(String, u64)> = model.iter().map(|(path, bytes)| (path.clone(), bytes.len() as u64)).collect();
         prop_assert_eq!(world.files(), files);
         for (path, bytes) in &model {
-            prop_assert_eq!(&world.read_file(path).expect("it is there"), bytes);
+            prop_assert_eq!(&world.read_file(path).expect("it exists"), bytes);
         }
         // All synced, nothing may be lost, whatever a power failure chooses.
         for path in model.keys() {
@@ -155,7 +155,7 @@ proptest! {
         prop_assert_eq!(world.loose_changes(), 0);
         world.power_failure(strandline_disk::sim::Loss::Random);
         for (path, bytes) in &model {
-            prop_assert_eq!(&world.read_file(path).expect("it is there"), bytes);
+            prop_assert_eq!(&world.read_file(path).expect("it exists"), bytes);
         }
     }
 }

@@ -111,9 +111,9 @@ fn a_file_with_two_names_is_opened_only_to_be_read() {
         assert_eq!(world.read_file(path).as_deref(), Some(b"bytes".as_slice()));
     }
     unlink(&disk, &root, "g");
-    assert!(!open_f(&disk).is_read_only(), "it is alone again");
+    assert!(!open_f(&disk).is_read_only(), "it has one link again");
     world.inject(Fault { when: FaultTrigger::Verb(OperationKind::Link), what: FaultEffect::Errno(Errno::NOSPC), times: Times::Once });
-    assert_eq!(link("h").expect_err("no room for a name").errno, Errno::NOSPC);
+    assert_eq!(link("h").expect_err("no space for the entry").errno, Errno::NOSPC);
     assert_eq!(names(&world), ["f", "taken"]);
 }
 
@@ -198,7 +198,7 @@ fn a_sync_of_a_directory_covers_only_what_had_completed_when_it_started() {
         let (directory, how, access) = (disk.root(), OpenFile::New, Access::Auto);
         let making = disk.start(Operation::Open { directory: directory.clone(), name: name("f"), how, access });
         let syncing = disk.start(Operation::SyncDirectory { directory });
-        drive(&disk, making).result.expect("it is made");
+        drive(&disk, making).result.expect("created");
         drive(&disk, syncing).result.expect("it is synced");
         world.power_failure(Loss::DropAll);
         assert_eq!(world.files(), []);

@@ -21,7 +21,7 @@ fn order(seed: u64) -> (Vec<usize>, u64, Vec<String>) {
     let mut order = Vec::new();
     let mut context = Context::from_waker(Waker::noop());
     while !pending.is_empty() {
-        disk.turn(Wait::Event).expect("it lives");
+        disk.turn(Wait::Event).expect("a turn");
         pending.retain_mut(|(index, write)| {
             let ready = Pin::new(write).poll(&mut context).is_ready();
             order.extend(ready.then_some(*index));
@@ -62,7 +62,7 @@ fn a_turn_that_does_not_wait_may_complete_nothing() {
         let disk = world.open();
         let file = open_f(&disk);
         let _pending = disk.start(write_operation(&disk, &file, b'n', 0, BLOCK));
-        disk.turn(Wait::No).expect("it lives");
+        disk.turn(Wait::No).expect("a turn");
         if disk.in_flight() == 0 { some += 1 } else { none += 1 }
     }
     assert!(none > 10 && some > 30, "none {none}, some {some}");
@@ -102,7 +102,7 @@ fn overlapping_writes_apply_in_either_order_if_allowed() {
         let two = disk.start(write_operation(&disk, &file, b'2', 0, BLOCK));
         drive(&disk, one).result.expect("it is written");
         drive(&disk, two).result.expect("it is written");
-        last.extend(sectors(&world.read_file("f").expect("it is there")));
+        last.extend(sectors(&world.read_file("f").expect("it exists")));
     }
     assert_eq!(last, BTreeSet::from(*b"12"));
 }
@@ -134,7 +134,7 @@ fn a_write_in_flight_shows_nothing_of_a_new_length_or_extent_before_it_completes
         let world = world_with(seed, b"");
         let disk = world.open();
         let file = open_f(&disk);
-        drive(&disk, transfer::allocate(&disk, &file, BLOCK as u64)).expect("room");
+        drive(&disk, transfer::allocate(&disk, &file, BLOCK as u64)).expect("free space");
         world.inject(Fault { when: FaultTrigger::Verb(OperationKind::Write), what: FaultEffect::Delay(100), times: Times::Once });
         let writing = disk.start(write_operation(&disk, &file, b'n', 0, 2 * BLOCK));
         assert_eq!(read(&disk, &file, 0, 2 * BLOCK), [0; BLOCK]);
@@ -164,9 +164,9 @@ fn a_turn_waits_no_longer_than_its_deadline() {
     let disk = world.open();
     let start = disk.now().boot_ns;
     let _sleep = disk.start(Operation::Sleep { duration: Duration::from_secs(60) });
-    disk.turn(Wait::Until(start + 1_000_000_000)).expect("it lives");
+    disk.turn(Wait::Until(start + 1_000_000_000)).expect("a turn");
     assert_eq!((disk.now().boot_ns - start, disk.in_flight()), (1_000_000_000, 1));
-    disk.turn(Wait::No).expect("it lives");
+    disk.turn(Wait::No).expect("a turn");
     assert!(disk.now().boot_ns - start < 1_001_000_000, "without waiting time hardly moves");
 }
 
@@ -174,9 +174,9 @@ fn a_turn_waits_no_longer_than_its_deadline() {
 fn with_nothing_in_flight_a_turn_returns() {
     let world = world_with(1, b"");
     let disk = world.open();
-    disk.turn(Wait::Event).expect("it lives");
+    disk.turn(Wait::Event).expect("a turn");
     let until = disk.now().boot_ns + 5_000_000_000;
-    disk.turn(Wait::Until(until)).expect("it lives");
+    disk.turn(Wait::Until(until)).expect("a turn");
     assert_eq!(disk.now().boot_ns, until);
 }
 
@@ -210,7 +210,7 @@ fn a_direct_write_is_block_aligned() {
 fn a_direct_read_is_block_aligned() {
     let world = world_with(1, &[b'o'; BLOCK]);
     let disk = world.open();
-    let buffer = disk.pool().take(512).expect("room");
+    let buffer = disk.pool().take(512).expect("free space");
     drive(&disk, transfer::read(&disk, &open_f(&disk), buffer, Position(0))).1.expect("it is read");
 }
 
@@ -240,5 +240,5 @@ fn an_abandoned_operation_still_takes_effect() {
     drop(disk.start(write_operation(&disk, &file, b'n', 0, BLOCK)));
     turn(&disk, 5);
     assert_eq!((disk.in_flight(), disk.pool().free_bytes()), (0, disk.pool().largest()));
-    assert_eq!(world.read_file("f").expect("it is there"), [b'n'; BLOCK]);
+    assert_eq!(world.read_file("f").expect("it exists"), [b'n'; BLOCK]);
 }

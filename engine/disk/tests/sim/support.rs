@@ -6,7 +6,7 @@ use strandline_disk::{Access, BLOCK, Buffer, Directory, Disk, File, Name, OpenFi
 pub const LOSSES: [Loss; 4] = [Loss::Random, Loss::DropAll, Loss::KeepAll, Loss::Prefix];
 
 pub fn name(text: &str) -> Name {
-    Name::new(text).expect("a plain name")
+    Name::new(text).expect("a valid name")
 }
 
 /// A world with a durable file `f` of the given bytes.
@@ -17,7 +17,7 @@ pub fn world_with(seed: u64, bytes: &[u8]) -> SimWorld {
 }
 
 pub fn filled(disk: &SimDisk, byte: u8, length: usize) -> Buffer {
-    let mut buffer = disk.pool().take(length).expect("room in the pool");
+    let mut buffer = disk.pool().take(length).expect("space in the pool");
     buffer.fill(byte);
     buffer
 }
@@ -48,7 +48,7 @@ pub fn write_operation(disk: &SimDisk, file: &File, byte: u8, position: u64, len
 
 /// Reads up to `length` bytes, rounded up to a block.
 pub fn read(disk: &SimDisk, file: &File, position: u64, length: usize) -> Vec<u8> {
-    let buffer = disk.pool().take(length.next_multiple_of(BLOCK)).expect("room in the pool");
+    let buffer = disk.pool().take(length.next_multiple_of(BLOCK)).expect("space in the pool");
     let mut buffer = buffer;
     buffer.set_length(length.next_multiple_of(BLOCK));
     let (buffer, moved) = drive(disk, transfer::read(disk, file, buffer, Position(position)));
@@ -65,7 +65,7 @@ pub fn sync_directory(disk: &SimDisk, directory: &Directory) {
 
 pub fn create_directory(disk: &SimDisk, text: &str) -> Directory {
     let root = disk.root();
-    drive(disk, transfer::create_directory(disk, &root, &name(text))).expect("it is made");
+    drive(disk, transfer::create_directory(disk, &root, &name(text))).expect("created");
     drive(disk, transfer::open_directory(disk, &root, &name(text))).expect("it opens")
 }
 

@@ -7,7 +7,7 @@ use strandline_disk::together::DirectorySyncer;
 use strandline_disk::{Access, Disk, Name, OpenFile, OperationKind, transfer};
 
 fn name(number: usize) -> Name {
-    Name::new(&format!("f{number}")).expect("a plain name")
+    Name::new(&format!("f{number}")).expect("a valid name")
 }
 
 /// Creates files concurrently, and requests a sync of the root for each.

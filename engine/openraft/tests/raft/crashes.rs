@@ -130,9 +130,9 @@ impl Incarnation {
     }
 
     async fn groups(&self) -> Groups<Types> {
-        let log = strandline::LogId { topic: Topic::new("raft").expect("short"), range: RangeNumber::default() };
+        let log = strandline::LogId { topic: Topic::new("raft").expect("a valid name"), range: RangeNumber::default() };
         let (answer, pending) = pair();
-        let admitted = self.queue.admit(Class::Control).expect("room");
+        let admitted = self.queue.admit(Class::Control).expect("free space");
         self.queue.push(Command::OpenLog { log: log.clone(), options: LogOptions::default(), answer, admitted });
         let opened = pending.await.expect("a log");
         let config = self.config.clone().check().expect("a configuration");
@@ -240,7 +240,7 @@ fn cut_power(after: usize, loss: Loss, faults: FaultPlan) -> Result<usize, Strin
 #[test]
 fn acknowledged_state_survives_a_power_cut_at_any_turn() {
     let whole = cut_power(usize::MAX, Loss::DropAll, FaultPlan::default()).expect("nothing is wrong at the end");
-    assert!(whole > 50, "{whole} turns are no script");
+    assert!(whole > 50, "the script took only {whole} turns");
     for after in 0..whole {
         for loss in [Loss::DropAll, Loss::KeepAll, Loss::Random] {
             cut_power(after, loss, FaultPlan::default()).unwrap_or_else(|wrong| panic!("{wrong}"));

@@ -13,7 +13,7 @@ pub fn open(root: &Path) -> Store {
 }
 
 pub async fn groups(store: &Store) -> Groups<Types> {
-    let topic = Topic::new("raft").expect("short");
+    let topic = Topic::new("raft").expect("a valid name");
     Groups::open(store, &topic, LogOptions::default()).await.expect("groups")
 }
 
@@ -63,7 +63,7 @@ pub async fn idle_groups_neither_block_trimming_nor_lose_state() {
     for one in busy.collect::<Vec<_>>() {
         one.await.expect("no panic");
     }
-    let log = store.log(&Topic::new("raft").expect("short"), RangeNumber::default()).expect("the log");
+    let log = store.log(&Topic::new("raft").expect("a valid name"), RangeNumber::default()).expect("the log");
     let since = Instant::now();
     while log.latest().0 - log.earliest().0 > 100_000 {
         assert!(since.elapsed() < Duration::from_secs(20), "{:?} is kept for a few hundred entries", log.bounds());
@@ -106,7 +106,7 @@ async fn a_few_large_entries_are_trimmed_once_purged() {
         for through in purges {
             group.purge(id(*through)).await.expect("purged");
         }
-        let log = store.log(&Topic::new("raft").expect("short"), RangeNumber::default()).expect("the log");
+        let log = store.log(&Topic::new("raft").expect("a valid name"), RangeNumber::default()).expect("the log");
         let since = Instant::now();
         while let kept @ 8_000_000.. = log.stats().await.expect("statistics").byte_size() {
             assert!(since.elapsed() < Duration::from_secs(30), "{kept} bytes stay after purges {purges:?}");
@@ -134,7 +134,7 @@ async fn an_idle_group_with_an_entry_above_a_lowered_batch_limit_does_not_block_
         group.blocking_append([entry(index, 512 << 10)]).await.expect("appended");
     }
     group.purge(id(197)).await.expect("purged");
-    let log = store.log(&Topic::new("raft").expect("short"), RangeNumber::default()).expect("the log");
+    let log = store.log(&Topic::new("raft").expect("a valid name"), RangeNumber::default()).expect("the log");
     let since = Instant::now();
     while log.earliest().0 < 100 {
         assert!(since.elapsed() < Duration::from_secs(30), "the log starts at {}", log.earliest());

@@ -33,7 +33,7 @@ fn a_panicking_call_fails_and_its_worker_continues() {
     let workers = ThreadPool::start("panics", 1, &completions).expect("threads");
     let tokens = tokens(3);
     let mut calls = vec![
-        (tokens[0], Call::Try(|| panic!("as it was told"))),
+        (tokens[0], Call::Try(|| panic!("a deliberate panic"))),
         (tokens[1], Call::Try(|| Ok(Reply::Done))),
         (tokens[2], Call::Try(|| Err(Errno::NOSPC))),
     ];

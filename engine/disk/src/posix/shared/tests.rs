@@ -63,7 +63,7 @@ fn writes_continue_while_all_other_workers_are_blocked() {
         .collect();
     let behind = open("y");
     for _ in 0..20 {
-        let mut buffer = shared.base.pool.take(crate::BLOCK).expect("room");
+        let mut buffer = shared.base.pool.take(crate::BLOCK).expect("free space");
         buffer.fill(7);
         let (span, position) = (0..crate::BLOCK, crate::Position(0));
         let write = Operation::Write { file: file.clone(), buffer, span, position, durable: true };

@@ -73,7 +73,7 @@ fn completions_beyond_the_queue_are_not_lost() {
         for index in 0..4 {
             let entry = opcode::PollAdd::new(io_uring::types::Fd(-1), 1).build().user_data(100 + round * 4 + index);
             // SAFETY: a poll points to no memory; this one fails at once.
-            unsafe { ring.io.submission().push(&entry) }.expect("room");
+            unsafe { ring.io.submission().push(&entry) }.expect("free space");
         }
         // Bypass `cycle`, which would reap the completions.
         ring.io.submit().expect("submitted");
@@ -129,7 +129,7 @@ fn rings_of_older_kernels_wait_and_poll_alike() {
                 push(&mut ring, sync.user_data(number));
             }
             let taken = take(&mut ring, 10, waits);
-            assert_eq!(taken.len(), 10, "rung {first}, waits: {waits}");
+            assert_eq!(taken.len(), 10, "flag set {first}, waits: {waits}");
             assert!(taken.iter().all(|completion| completion.result == 0), "{taken:?}");
         }
     }

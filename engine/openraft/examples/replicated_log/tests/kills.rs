@@ -90,7 +90,7 @@ async fn kill_under_load() {
         let killed = random.below(4);
         let (first, end) = if killed == 3 { (0, 3) } else { (killed, killed + 1) };
         // All are dead before the first one is started again.
-        nodes[first..end].iter_mut().for_each(|node| node.0.kill().expect("it is ours"));
+        nodes[first..end].iter_mut().for_each(|node| node.0.kill().expect("the node is killed"));
         tokio::time::sleep(Duration::from_millis(random.below_u64(400))).await;
         (first..end).for_each(|at| nodes[at] = start(at));
     }

@@ -29,7 +29,7 @@ fn the_openraft_storage_suite_passes() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = Config { segment_bytes: 2 << 20, ..Config::new(dir.path().join("store")) };
     let store = Store::open(config).expect("a store");
-    let topic = Topic::new("raft").expect("short");
+    let topic = Topic::new("raft").expect("a valid name");
     let open = Groups::open(&store, &topic, LogOptions::default());
     let groups = tokio::runtime::Runtime::new().expect("a runtime").block_on(open).expect("groups");
     Suite::test_all(Tests { groups, dir, count: 0.into() }).expect("nothing wrong");
