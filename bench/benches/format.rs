@@ -1,4 +1,4 @@
-//! What the formats cost without a disk: building a batch, and scanning a segment's bytes as recovery does.
+//! Measures the CPU cost of the formats without a disk: building a batch, and scanning a segment as recovery does.
 //!
 //! `cargo bench -p strandline-bench --features criterion`; `-- --test` runs each once.
 
@@ -54,7 +54,7 @@ fn scanning(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// As many copies of the batch as a read holds whole, as they stand in a file from position 0 on.
+/// Returns as many whole copies of the batch as fit in one read, laid out as in a file from position 0.
 fn segment(batch: &Batch) -> Vec<u8> {
     let mut data = Vec::with_capacity(READ_BYTES);
     let mut next = Offset(0);

@@ -11,7 +11,7 @@ use strandline::encryption::MasterKey;
 use strandline::{Config, Options, RangeNumber, Record, Store, Topic};
 use strandline_measure::runner::{Runner, summary};
 
-/// The size of a batch of one record, how many are in flight, and the bytes in all.
+/// The size of a single-record batch, the number of appends in flight, and the total bytes.
 const WORKLOADS: [(usize, usize, usize); 2] = [(1 << 10, 256, 256 << 20), (256 << 10, 16, 1 << 30)];
 
 /// MiB/s of durable appends, and of reading them after a reopen.

@@ -2,8 +2,8 @@
 //!
 //! `cargo run --release -p strandline-bench --example host -- DIR [DIR...]`
 //!
-//! With one directory, it gives each thread's CPU time per GiB. With several, each on its own drive, it compares the rate
-//! of all with that of the first. `LOGS`, `SEGMENT_MIB` and `SECONDS_EACH` change the load.
+//! With one directory, it gives each thread's CPU time per GiB. With several, each on its own drive, it compares the
+//! rate of all with that of the first. `LOGS`, `SEGMENT_MIB` and `SECONDS_EACH` change the load.
 
 use anyhow::{Context, Result};
 use std::collections::{BTreeMap, VecDeque};

@@ -1,4 +1,4 @@
-//! What other topics cost the creation and deletion of one, and what other keys cost a table's swaps.
+//! Measures how other topics slow down creating and deleting a topic, and how other keys slow down compare-and-set.
 //!
 //! `cargo run --release -p strandline-bench --example topics -- DIR`
 
@@ -26,7 +26,7 @@ fn open(root: &Path, topics: usize) -> Result<Node> {
     Ok(node)
 }
 
-/// The process's CPU time for a change, and for the catalog that has it.
+/// The process's CPU time for a change and for the catalog read that follows it.
 fn cpu_time(node: &Node, change: impl FnOnce() -> Result<()>) -> Result<Duration> {
     let before = clock_gettime(ClockId::ProcessCPUTime);
     change()?;

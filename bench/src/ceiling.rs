@@ -1,6 +1,6 @@
-//! The ceiling: a bare ring on a file of its own, measured between the windows of the store, in the same run.
+//! Raw I/O baselines, which use a bare ring on their own files and run between the store's windows.
 //!
-//! What the machine does in one second it may not do in the next; only figures taken in turn can be compared.
+//! A machine's performance varies from second to second, so only alternating measurements are comparable.
 
 use crate::paced::Schedule;
 use anyhow::Result;
@@ -12,16 +12,16 @@ use strandline_disk::bare::{BareRing, Shape};
 use strandline_disk::{BLOCK, DiskError};
 use strandline_measure::{Interrupt, Window, workdir};
 
-/// The file that durable writes go round in: as large as a segment by default.
+/// The size of the file that durable writes wrap around in. It equals the default segment size.
 pub const APPEND_FILE_BYTES: u64 = 64 << 20;
 
-/// No write of a ceiling is larger than the largest commit.
+/// No baseline write is larger than the largest commit.
 const APPEND_BLOCK_BYTES_MAX: usize = 4 << 20;
 
-/// Large pieces, two of them on their way.
+/// Large blocks, two in flight.
 const COPY_SHAPE: Shape = Shape { block: 1 << 20, depth: 2 };
 
-/// Each of many files that are written in rounds: small, for there are many, and gone round in.
+/// The size of each file in the many-files baseline. It is small because there are many, and writes wrap around.
 const ROUND_FILE_BYTES: u64 = 256 << 10;
 
 fn noted(ring: BareRing) -> BareRing {
@@ -40,7 +40,7 @@ pub struct AppendCeiling {
     wraps: bool,
 }
 
-/// What each write of a ceiling counts for.
+/// The payload that each baseline write represents.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Payload {
     /// Payload bytes.
@@ -50,7 +50,7 @@ pub struct Payload {
 }
 
 impl AppendCeiling {
-    /// Writes the file whole, all `length` bytes, for one record per write, one write at a time. A record takes whole blocks.
+    /// Prewrites a file of `length` bytes. Writes start with one in flight and one record each, padded to whole blocks.
     pub fn create(path: &Path, length: u64, record_bytes: usize) -> Result<AppendCeiling, DiskError> {
         let shape = Shape { block: record_bytes.next_multiple_of(BLOCK), depth: 1 };
         let ring = noted(BareRing::create(path, length, shape)?);
@@ -84,7 +84,7 @@ impl AppendCeiling {
         Ok((open(OFlags::DIRECT).or_else(|_| open(OFlags::empty()))?.into(), self.length))
     }
 
-    /// Group commit on a schedule: each durable write takes all records that are due, and each counts from then.
+    /// Runs group commit on a schedule. Each durable write takes all due records, and latency counts from the due time.
     pub fn open_loop(&self, schedule: Schedule<'_>) -> Result<Window> {
         self.open_loop_in(Window::new(), schedule)
     }
@@ -112,7 +112,7 @@ impl AppendCeiling {
         Ok(window)
     }
 
-    /// Writes for so long.
+    /// Writes for `time`.
     pub fn window(&mut self, time: Duration, interrupt: &Interrupt) -> Result<Window, DiskError> {
         let mut window = Window::new();
         let AppendCeiling { ring, length, shape, payload, next, wraps, .. } = self;
@@ -134,7 +134,7 @@ impl AppendCeiling {
     }
 }
 
-/// A block of every one of many files a round, as a store with so many logs writes them.
+/// Writes one block to each of many files per round, like a store with that many logs.
 pub struct ManyFilesCeiling {
     ring: BareRing,
     files: u64,
@@ -142,14 +142,14 @@ pub struct ManyFilesCeiling {
 }
 
 impl ManyFilesCeiling {
-    /// Makes the files in `directory` and writes them whole.
+    /// Creates and prewrites the files in `directory`.
     pub fn create(directory: &Path, files: usize) -> Result<ManyFilesCeiling, DiskError> {
         let paths: Vec<PathBuf> = (0..files).map(|file| directory.join(format!("ceiling-{file}"))).collect();
         let ring = noted(BareRing::create_many(&paths, ROUND_FILE_BYTES, Shape { block: BLOCK, depth: files })?);
         Ok(ManyFilesCeiling { ring, files: files as u64, next: 0 })
     }
 
-    /// Does rounds for so long: with each write on stable storage by itself if `durable`, else without any sync.
+    /// Runs rounds for `time`. If `durable`, each write is synced individually; otherwise none is.
     pub fn window(&mut self, time: Duration, durable: bool, interrupt: &Interrupt) -> Result<Window, DiskError> {
         let mut window = Window::new();
         window.timed(|window| {
@@ -178,14 +178,14 @@ pub struct ReadCeiling {
 }
 
 impl ReadCeiling {
-    /// Writes a file of its own, of `length` bytes, to read from.
+    /// Creates a file of `length` bytes to read from.
     pub fn create(path: &Path, length: u64, shape: Shape, record_bytes: u64) -> Result<ReadCeiling, DiskError> {
-        // A file that was just written through this ring is opened again for reading only, as the store opens its own.
+        // Reopen the file read-only after writing it, as the store does.
         drop(BareRing::create(path, length, shape)?);
         ReadCeiling::open(path, shape, record_bytes)
     }
 
-    /// Reads a file that is there. `record_bytes` is what counts as one record.
+    /// Opens an existing file. `record_bytes` is the size that counts as one record.
     pub fn open(path: &Path, shape: Shape, record_bytes: u64) -> Result<ReadCeiling, DiskError> {
         Ok(ReadCeiling { ring: noted(BareRing::open(path, shape)?), shape, record_bytes })
     }
@@ -220,7 +220,7 @@ impl ReadCeiling {
     }
 }
 
-/// Bytes that are read from one file while as many are written to another.
+/// Reads one file while writing as many bytes to another.
 pub struct CopyCeiling {
     from: PathBuf,
     to: BareRing,
@@ -228,7 +228,7 @@ pub struct CopyCeiling {
 }
 
 impl CopyCeiling {
-    /// Writes both files whole, of `length` bytes each.
+    /// Prewrites both files, with `length` bytes each.
     pub fn create(directory: &Path, length: u64) -> Result<CopyCeiling, DiskError> {
         let from = directory.join("ceiling-from");
         drop(BareRing::create(&from, length, COPY_SHAPE)?);
@@ -236,7 +236,7 @@ impl CopyCeiling {
         Ok(CopyCeiling { from, to, length })
     }
 
-    /// Moves all of it once, each side in a thread of its own.
+    /// Reads and writes the full length once, on separate threads.
     pub fn window(&mut self) -> Result<Window, DiskError> {
         let mut window = Window::new();
         let CopyCeiling { from, to, length } = self;

@@ -1,4 +1,4 @@
-//! What a job's process tells the supervisor, as MessagePack on its standard output. JSON has no NaN or infinity.
+//! Events that a job's process sends to the supervisor on stdout. They use MessagePack, as JSON has no NaN or infinity.
 
 use crate::limits::{self, Limit};
 use crate::rounds::Outcome;
@@ -16,7 +16,7 @@ pub enum Event {
     Limits(Vec<Limit>),
     /// The final results of all its cases.
     Finished(Vec<Outcome>),
-    /// The host lacks something.
+    /// The host lacks a resource that the job needs.
     CannotRun(String),
     Failed(String),
 }

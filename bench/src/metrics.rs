@@ -1,4 +1,4 @@
-//! Metrics: every name that a report may carry. They are read by other people's scripts: add, never rename.
+//! The metrics that a report can contain. External scripts read these names, so add new ones but never rename any.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -89,7 +89,7 @@ metrics! {
     Descriptors "descriptors" "Open file descriptors",
 }
 
-/// A trial says nothing about latency if more of its appends than this met a pause of the whole machine.
+/// A trial's latency is inconclusive if a larger share of its appends overlapped a pause of the whole machine.
 pub const PAUSED_PERCENT_MAX: f64 = 2.0;
 
 pub fn is_inconclusive(paused_percent: f64) -> bool {
@@ -167,16 +167,16 @@ impl TryFrom<String> for Metric {
     }
 }
 
-/// One figure and its ceiling, as a scenario measured them.
+/// One measured value and its baseline.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Measurement {
-    /// What was measured.
+    /// The metric.
     pub metric: Metric,
-    /// What the store did.
+    /// The store's value.
     pub value: f64,
-    /// What the baseline did in the same run, if it has such a figure.
+    /// The baseline's value in the same run, if it has this metric.
     pub ceiling: Option<f64>,
-    /// What raw I/O did, in cases where the baseline does more than that.
+    /// The value for raw I/O, in cases where the baseline does more than that.
     pub raw: Option<f64>,
 }
 

@@ -1,4 +1,4 @@
-//! Output to the terminal and to the report files. A closed pipe or terminal must not cost the report.
+//! Output to the terminal and to the report files. A closed pipe or terminal must not prevent writing the report.
 
 use crate::options::Options;
 use anyhow::Result;

@@ -1,7 +1,7 @@
-//! Paced: an open loop. Work is asked for by a schedule, whether what was asked for before has been answered or not.
+//! Open-loop load, in which operations start on a schedule whether or not earlier ones have completed.
 //!
-//! Latency counts from when an operation was due, so a stall is charged to every operation that it kept waiting (no
-//! coordinated omission). What is due while too many wait, or is refused, is given up and counted.
+//! Latency counts from when an operation was due, so a stall is charged to every operation that it delayed (no
+//! coordinated omission). An operation that is rejected, or is due while the backlog is full, is dropped and counted.
 
 use crate::subject::Appending;
 use anyhow::Result;
@@ -12,15 +12,15 @@ use strandline_measure::{Interrupt, Window};
 /// The limit on outstanding operations. It is above a default store's, so that the store is the one to reject.
 pub const BACKLOG_MAX: usize = 8_192;
 
-/// Sleeping takes about this much longer than asked for: a schedule that has something due sooner is kept awake for.
+/// The typical overshoot of a sleep. The loop stays awake for an operation that is due sooner.
 const SLEEP_EXCESS: Duration = Duration::from_micros(150);
 
-/// An operation that will be answered. They are answered in the order in which they were asked for.
+/// An operation in flight. Operations complete in submission order.
 pub trait Answered {
-    /// Whether the answer unparks the thread, which otherwise has to poll.
+    /// Whether completion unparks the thread, which otherwise has to poll.
     const UNPARKS: bool = false;
 
-    /// Whether the answer has come.
+    /// Whether the operation has completed.
     fn answered(&mut self) -> Result<bool>;
 }
 
@@ -30,22 +30,22 @@ impl Answered for Appending {
     }
 }
 
-/// What is asked for when.
+/// A fixed-rate schedule of operations.
 #[derive(Clone, Copy)]
 pub struct Schedule<'a> {
-    /// Operations a second.
+    /// Operations per second.
     pub rate: f64,
-    /// How many.
+    /// The total number of operations.
     pub count: u64,
-    /// Payload bytes of each.
+    /// Payload bytes per operation.
     pub bytes: usize,
-    /// Whether the user has asked to stop.
+    /// Stops the schedule on a signal.
     pub interrupt: &'a Interrupt,
 }
 
 impl Schedule<'_> {
-    /// Follows it, starting each operation with `start`, which gives `None` where it is refused, until all are answered. Says
-    /// how many were given up.
+    /// Runs the schedule until all operations have completed, and returns how many were dropped. `start` submits an
+    /// operation, or returns `None` if it is rejected.
     pub fn follow<A: Answered>(
         &self,
         window: &mut Window,
@@ -88,7 +88,7 @@ impl Schedule<'_> {
     }
 }
 
-/// Sleeps where nothing is due soon and no answer is awaited; else lets others run and looks again.
+/// Sleeps if nothing is in flight or due soon, and otherwise yields.
 fn rest_until(due: Option<Instant>, idle: bool) {
     let left = due.map_or(Duration::ZERO, |due| due.saturating_duration_since(Instant::now()));
     if idle && left > 2 * SLEEP_EXCESS {
@@ -102,7 +102,7 @@ fn rest_until(due: Option<Instant>, idle: bool) {
 mod tests {
     use super::*;
 
-    /// Answered once it has been polled this many times.
+    /// Completes once it has been polled this many times.
     struct After(u64);
 
     impl Answered for After {
@@ -112,7 +112,7 @@ mod tests {
         }
     }
 
-    /// Calls `first` to start the first operation. The others are answered at once.
+    /// Calls `first` to start the first operation. The others complete immediately.
     fn follow(rate: f64, count: u64, first: impl FnOnce() -> After) -> (Window, u64) {
         let (mut window, interrupt, mut first) = (Window::new(), Interrupt::default(), Some(first));
         let schedule = Schedule { rate, count, bytes: 1, interrupt: &interrupt };

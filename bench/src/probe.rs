@@ -1,4 +1,4 @@
-//! What a run finds out about the host before it starts.
+//! Probes the host before a run.
 
 use crate::limits;
 use crate::output::say;
@@ -8,7 +8,7 @@ use anyhow::Result;
 use std::path::Path;
 use strandline_measure::{Host, workdir};
 
-/// Prints what the host is and which limits it has. Opens a small store to find out, if there is space for one.
+/// Prints the host's description and limits. Opens a small store to detect them, if there is space for one.
 pub fn probe(directory: &Path) -> Result<(Host, Resources)> {
     let mut host = Host::probe(directory);
     let mut resources = Resources::of(directory)?;

@@ -1,13 +1,13 @@
-//! The progress bar. Nothing is drawn while something is measured, and nothing at all where no terminal is.
+//! The progress bar. It is never redrawn during a measurement, and is hidden without a terminal.
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// How far the run has come, in windows.
+/// The progress of the run, in windows.
 #[derive(Debug)]
 pub struct Progress(ProgressBar);
 
 impl Progress {
-    /// A bar over so many windows.
+    /// Creates a bar with `windows` steps.
     pub fn over(windows: u64) -> Progress {
         let bar = ProgressBar::new(windows);
         let style = ProgressStyle::with_template("{bar:30} {percent:>3} %  {elapsed} of about {duration}  {wide_msg}");
@@ -15,18 +15,18 @@ impl Progress {
         Progress(bar)
     }
 
-    /// Says what comes now.
+    /// Shows what runs next.
     pub fn say(&self, what: String) {
         self.0.set_message(what);
         self.0.tick();
     }
 
-    /// A window is done.
+    /// Advances by one window.
     pub fn step(&self) {
         self.0.inc(1);
     }
 
-    /// The bar goes, so that the table has the screen.
+    /// Clears the bar before the results are printed.
     pub fn end(&self) {
         self.0.finish_and_clear();
     }

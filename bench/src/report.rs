@@ -1,4 +1,4 @@
-//! The report: what was measured, beside its ceiling and its target.
+//! The report, which lists each measurement with its baseline and its target.
 
 use crate::limits::Limit;
 use crate::metrics::{Measurement, Metric, PAUSED_PERCENT_MAX, is_inconclusive};
@@ -12,25 +12,25 @@ use strandline_measure::Host;
 use strandline_measure::partitions::Skipped;
 use strandline_measure::table::figure;
 
-/// A measurement, judged.
+/// A measurement, evaluated against its target.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Row {
     /// The scenario.
     pub scenario: &'static str,
     /// The case.
     pub case: String,
-    /// What was measured.
+    /// The metric.
     pub metric: Metric,
-    /// What the store did.
+    /// The store's value.
     pub value: f64,
-    /// What the baseline did in the same run.
+    /// The baseline's value in the same run.
     pub ceiling: Option<f64>,
-    /// value / ceiling.
+    /// The store's value divided by the baseline's.
     pub ratio: Option<f64>,
-    /// What raw I/O did, in cases where the baseline does more than that.
+    /// The value for raw I/O, in cases where the baseline does more than that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub raw: Option<f64>,
-    /// What was asked for.
+    /// The target, if there is one.
     pub target: Option<Target>,
     /// Whether it was met; absent without a target or a verdict.
     pub met: Option<bool>,
@@ -59,7 +59,7 @@ impl Row {
     }
 }
 
-/// What became of the planned cases. One that stopped after some rounds also has an outcome.
+/// The results of the planned cases. A case that stopped after some rounds also has an outcome.
 #[derive(Debug, Default)]
 pub struct Results {
     pub outcomes: Vec<Outcome>,
@@ -90,7 +90,7 @@ pub struct Report {
     pub host: Host,
     /// The git commit of the sources, with `-dirty` when they had changes.
     pub commit: String,
-    /// A row a metric.
+    /// One row per case and metric.
     pub results: Vec<Row>,
     /// The limits of the host that the run met.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -106,13 +106,13 @@ pub struct Report {
     pub interrupted: Vec<Skipped>,
     #[serde(flatten)]
     pub load_test: Option<Summary>,
-    /// What the page draws. Scripts read figures.
+    /// The charts of the HTML report. The JSON omits them.
     #[serde(skip)]
     pub charts: Vec<Chart>,
 }
 
 impl Report {
-    /// Holds what was measured against the targets.
+    /// Evaluates the measurements against the targets.
     pub fn new(host: Host, commit: String, measured: Results, targets: &Targets) -> Report {
         let Results { outcomes, skipped, failed, interrupted } = measured;
         let (mut results, mut charts) = (Vec::new(), Vec::new());
@@ -164,7 +164,7 @@ impl Report {
         self.results.chunk_by(|a, b| (a.scenario, &a.case) == (b.scenario, &b.case))
     }
 
-    /// What is drawn of a case.
+    /// The chart data of a case.
     pub fn chart(&self, scenario: &str, case: &str) -> Option<&Chart> {
         self.charts.iter().find(|chart| chart.scenario == scenario && chart.case == case)
     }
@@ -192,7 +192,7 @@ impl Report {
         }
     }
 
-    /// Rows that have a target.
+    /// The number of rows that have a target.
     pub fn aimed(&self) -> usize {
         self.results.iter().filter(|row| row.target.is_some()).count()
     }
@@ -212,7 +212,7 @@ pub(crate) mod tests {
     use strandline_measure::Window;
     use strandline_measure::series::Slice;
 
-    /// One row met, one missed, one without ceiling and target; a chart.
+    /// A report with a chart and three rows: one met, one missed, and one without baseline or target.
     pub(crate) fn example() -> Report {
         let measured = |metric, value, ceiling, raw| Measurement { metric, value, ceiling, raw };
         let targets = Targets::load(&Scenario::ALL.map(Scenario::name)).expect("bench/targets.toml");

@@ -1,16 +1,16 @@
-//! Rounds: all windows of a case, store and ceiling in turn, and the figures and the chart that they become.
+//! Collects the alternating store and baseline windows of a case, and reduces them to measurements and a chart.
 
 use crate::metrics::{self, Figures, Measurement, Metric};
 use crate::trace::{self, Chart, Trace};
 use hdrhistogram::Histogram;
 use strandline_measure::Window;
 
-/// What a case came to.
+/// The result of a case.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Outcome {
-    /// A figure a metric.
+    /// One measurement per metric.
     pub measurements: Vec<Measurement>,
-    /// What is drawn of it.
+    /// The chart data.
     pub chart: Chart,
 }
 
@@ -22,7 +22,7 @@ impl Outcome {
     }
 }
 
-/// The rounds of one case: store and ceiling in turn.
+/// The rounds of one case, in which the store and the baseline alternate.
 #[derive(Debug, Default)]
 pub struct Rounds {
     store: Side,
@@ -45,17 +45,17 @@ impl Rounds {
         self.ceiling(baseline, Figures::new());
     }
 
-    /// Adds what the store did in a round, with figures that only the scenario knows.
+    /// Adds the store's window for a round, with any scenario-specific metrics.
     pub fn store(&mut self, window: &Window, further: Figures) {
         self.store.add(window, further);
     }
 
-    /// Adds what the ceiling did in a round, with figures that only the scenario knows.
+    /// Adds the baseline's window for a round, with any scenario-specific metrics.
     pub fn ceiling(&mut self, window: &Window, further: Figures) {
         self.ceiling.add(window, further);
     }
 
-    /// Adds what raw I/O did in a round. It is reported, but no target refers to it.
+    /// Adds the raw I/O window for a round. It is reported, but no target refers to it.
     pub fn raw(&mut self, window: &Window, further: Figures) {
         self.raw.add(window, further);
     }

@@ -1,4 +1,4 @@
-//! The subject: the store under test, through the few verbs that scenarios need. Nothing else knows its API.
+//! Wraps the store under test in the few operations that scenarios need, which isolates them from its API.
 
 mod compaction;
 mod driven;
@@ -27,13 +27,13 @@ use strandline_sweeper::schedule::{Schedule, Sweeper};
 pub use verify::verify;
 pub use victim::Victim;
 
-/// Appends between two looks of retention at the end of its log.
+/// Retention checks the log end offset once per this many appends.
 const LOOKS_EVERY: u64 = 1_024;
 
 /// Segments that retention keeps.
 const SEGMENTS_KEPT: u64 = 3;
 
-/// How long files that were given up may take to become ready.
+/// How long deleted segments may take to become spare files.
 const WARM_WAIT: Duration = Duration::from_secs(20);
 
 /// Appends in flight while a store is filled.
@@ -52,11 +52,11 @@ pub struct Subject {
     lanes: Vec<Lane>,
 }
 
-/// One log of it. Every thread may have its own.
+/// A handle to one log. Each thread can have its own clone.
 #[derive(Clone)]
 pub struct Lane(Log);
 
-/// Retention as a broker has it: gives up what is older than some segments, a segment at a time, while the log grows.
+/// Broker-style size retention, which trims a growing log to a few segments, one segment at a time.
 pub struct Retention {
     lane: Lane,
     keep_records: u64,
@@ -65,13 +65,13 @@ pub struct Retention {
 }
 
 impl Retention {
-    /// Keeps a few segments of records of so many bytes.
+    /// Keeps a few segments' worth of records of this size.
     pub fn new(subject: &Subject, record_bytes: usize) -> Retention {
         let of_segment = (subject.segment_bytes / record_bytes as u64).max(1);
         Retention { lane: subject.lane().clone(), keep_records: SEGMENTS_KEPT * of_segment, start: 0, asked: 0 }
     }
 
-    /// One more append was asked for. Looks now and then where the log ends.
+    /// Counts a submitted append, and periodically checks the log end offset.
     pub fn asked(&mut self) {
         self.asked += 1;
         if self.asked.is_multiple_of(LOOKS_EVERY) {
@@ -79,7 +79,7 @@ impl Retention {
         }
     }
 
-    /// The log ends here. Asks for a trim when enough is too old, and does not wait for it.
+    /// Given the log end offset, starts a trim if a segment's worth is over the limit. Does not wait for the trim.
     pub fn grown_to(&mut self, end: u64) {
         if end - self.start.min(end) >= self.keep_records + self.keep_records / SEGMENTS_KEPT {
             self.start = end - self.keep_records;
@@ -88,26 +88,26 @@ impl Retention {
     }
 }
 
-/// An append that has been asked for.
+/// An append in flight.
 pub struct Appending(Pending<Result<Receipt, AppendError>>);
 
-/// What a read gave.
+/// The result of a read.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadBack {
     /// Payload bytes of whole, verified batches.
     pub bytes: u64,
     /// Their records.
     pub records: u64,
-    /// Where to read on.
+    /// The next offset to read.
     pub next: u64,
 }
 
-/// The store's defaults: what an embedder gets who sets nothing.
+/// The store's default configuration.
 pub fn config(root: &Path) -> Config {
     Config::new(root)
 }
 
-/// A store for many logs: small segments, and as many logs allowed.
+/// A configuration for many logs, with small segments and a sufficient `logs_max`.
 pub fn config_of_many(root: &Path, logs: usize) -> Config {
     let mut config = config(root);
     config.segment_bytes = SMALL_SEGMENT_BYTES;
@@ -116,7 +116,7 @@ pub fn config_of_many(root: &Path, logs: usize) -> Config {
     config
 }
 
-/// The same with segments of another size.
+/// Changes the segment size.
 pub fn with_segments_of(mut config: Config, bytes: u64) -> Config {
     config.segment_bytes = bytes;
     config
@@ -128,7 +128,7 @@ impl Subject {
         Subject::open_many(config, 1)
     }
 
-    /// Opens the store and so many logs.
+    /// Opens the store and `logs` logs.
     pub fn open_many(options: impl Into<Options>, logs: usize) -> Result<Subject> {
         let config = options.into().check().context("cannot open the store")?;
         let (root, segment_bytes, arena_bytes) = (config.root.clone(), config.segment_bytes, config.arena_bytes);
@@ -150,7 +150,7 @@ impl Subject {
         self.store.create_topic(&Topic::new("bench")?, logs).map(drop).context("cannot create a topic")
     }
 
-    /// Opens so many logs of another topic, with segments of so many bytes.
+    /// Opens `logs` logs of a topic, with the given segment size.
     pub fn logs_of(&self, topic: &str, logs: usize, segment_bytes: u64) -> Result<Vec<Lane>> {
         let topic = Topic::new(topic).context("cannot name a topic")?;
         let options = LogOptions { segment_bytes: Some(segment_bytes), ..LogOptions::default() };
@@ -186,7 +186,7 @@ impl Subject {
         Ok(())
     }
 
-    /// Deletes a topic, with all that is in it.
+    /// Deletes a topic and its data.
     pub fn delete(&self, topic: &str) -> Result<()> {
         let topic = Topic::new(topic).context("cannot name a topic")?;
         self.store.delete_topic(&topic).context("cannot delete a topic")
@@ -205,7 +205,7 @@ impl Subject {
         Ok(())
     }
 
-    /// Closes it in order.
+    /// Closes the store cleanly.
     pub fn close(self) -> Result<()> {
         drop(self.lanes);
         Arc::into_inner(self.store).context("the store is still in use")?.close().context("cannot close the store")
@@ -226,7 +226,7 @@ impl Subject {
         &self.lanes
     }
 
-    /// Does `work` with the clocks of `window` running, and counts what the store counted meanwhile.
+    /// Times `work` in `window`, and adds the store's commits and `io_uring_enter` calls during that time.
     pub fn timed(&self, window: &mut Window, work: impl FnOnce(&mut Window) -> Result<()>) -> Result<()> {
         let before = self.store.counters();
         window.timed(work)?;
@@ -246,20 +246,19 @@ impl Subject {
         self.store.capabilities().ring.arena_bytes
     }
 
-    /// What the store found out about its host.
+    /// The host capabilities that the store detected.
     pub fn capabilities(&self) -> serde_json::Value {
         serde_json::to_value(self.store.capabilities()).unwrap_or_default()
     }
 }
 
 impl Lane {
-    /// Asks for one record, in a batch of its own, to be appended durably.
+    /// Starts a durable append of one record in its own batch.
     pub fn start(&self, value: &[u8]) -> Result<Appending> {
         self.0.append(self.batch(value)?).map(Appending).context("cannot append")
     }
 
-    /// Asks for one record, in a batch of its own, to be appended and answered at `level`. `None` when the store has too much
-    /// in hand already.
+    /// Starts an append of one record in its own batch, acknowledged at `level`. Returns `None` under back-pressure.
     pub fn try_start(&self, value: &[u8], level: Level) -> Result<Option<Appending>> {
         Ok(self.0.append_with(self.batch(value)?, level).ok().map(Appending))
     }
@@ -287,7 +286,7 @@ impl Lane {
         batch.build().context("cannot build a batch")
     }
 
-    /// Asks for the write head to be sealed: the next append begins another segment.
+    /// Seals the active segment, so that the next append starts a new one.
     pub fn seal(&self) -> Asked<Sealed> {
         self.0.seal()
     }
@@ -297,7 +296,7 @@ impl Lane {
         self.start(value)?.wait()
     }
 
-    /// Appends so many records, a batch each, many of them in flight, and waits until all are durable.
+    /// Appends `records` single-record batches, pipelined, and waits until all are durable.
     pub fn fill(&self, value: &[u8], records: u64, interrupt: &Interrupt) -> Result<()> {
         let load = Until::new(Duration::MAX, records * value.len() as u64, interrupt).appending(value.len());
         load.pipelined(
@@ -327,12 +326,12 @@ impl Appending {
         Ok(polled.map(|result| result.context("cannot append"))?.is_ready())
     }
 
-    /// Waits for its answer: where its log ends then.
+    /// Waits for the acknowledgement, and returns the append's end offset.
     pub fn wait(self) -> Result<u64> {
         self.0.wait().map(|receipt| receipt.end.0).context("cannot append")
     }
 
-    /// Where its log ends with it, if it was answered already.
+    /// Returns the append's end offset, if it is already acknowledged.
     pub fn take(&mut self) -> Result<Option<u64>> {
         self.0.try_take().transpose().map(|taken| taken.map(|receipt| receipt.end.0)).context("cannot append")
     }

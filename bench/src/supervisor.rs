@@ -92,7 +92,7 @@ impl Supervisor<'_> {
         })
     }
 
-    /// Handles the child's events until it exits or a signal arrives. Returns its last word, if it had one.
+    /// Handles the child's events until it exits or a signal arrives. Returns its final event, if it sent one.
     fn follow(&self, child: &mut Child, progress: &Progress, outcomes: &mut Vec<Outcome>) -> Option<Event> {
         let mut output = BufReader::new(child.stdout.take().expect("a pipe"));
         let (sender, events) = channel();
@@ -123,7 +123,7 @@ fn keep(outcomes: &mut Vec<Outcome>, latest: Outcome) {
     }
 }
 
-/// The end of a process that sent no last word.
+/// Classifies the exit of a process that sent no final event.
 fn death(status: ExitStatus) -> Stop {
     match status.signal().and_then(Signal::from_named_raw) {
         Some(Signal::XFSZ) => Stop::CannotRun("a file exceeds the size limit; raise `ulimit -f`".to_owned()),

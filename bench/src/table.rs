@@ -7,7 +7,7 @@ use strandline_measure::table::figure;
 
 const HEADINGS: [&str; 7] = ["metric", "strandline", "baseline", "ratio", "raw I/O", "target", ""];
 
-/// The answers that come first.
+/// The overview at the top of the output.
 pub fn overview(report: &Report) -> String {
     let lines: String = overview::lines(report).iter().map(|(label, text)| format!("  {label:<21} {text}\n")).collect();
     if lines.is_empty() { lines } else { format!("\n{}\n{lines}", overview::TITLE) }
@@ -98,7 +98,7 @@ fn widths(lines: &[[String; 7]]) -> [usize; 7] {
     std::array::from_fn(|column| lines.iter().map(|line| line[column].len()).max().unwrap_or(0))
 }
 
-/// Names to the left, figures to the right.
+/// Aligns text to the left and numbers to the right.
 fn aligned(line: &[String; 7], widths: &[usize; 7]) -> String {
     let mut text = String::new();
     for (column, (cell, &width)) in line.iter().zip(widths).enumerate() {

@@ -1,4 +1,4 @@
-//! Targets: what `bench/targets.toml` asks for, and whether a figure meets it.
+//! Loads the targets in `bench/targets.toml` and checks values against them.
 
 use crate::metrics::{Measurement, Metric};
 use serde::{Deserialize, Serialize};
@@ -12,30 +12,30 @@ const TEXT: &str = include_str!("../targets.toml");
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Target {
-    /// value / ceiling is at most this.
+    /// The maximum ratio to the baseline.
     RatioMax(f64),
-    /// value / ceiling is at least this.
+    /// The minimum ratio to the baseline.
     RatioMin(f64),
     /// The value itself is at most this.
     ValueMax(f64),
     /// The value itself is at least this.
     ValueMin(f64),
-    /// One of two bounds is kept.
+    /// Either of two bounds must hold.
     Either(Budget),
 }
 
-/// A bound relative to the ceiling, and a value that is good enough wherever the ceiling is.
+/// A bound relative to the baseline, and an absolute value that is acceptable whatever the baseline.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Budget {
-    /// value / ceiling is at most this.
+    /// The maximum ratio to the baseline.
     pub ratio_max: f64,
     /// Or the value itself is at most this.
     pub value_max: f64,
 }
 
 impl Target {
-    /// Whether a figure meets it. A figure that is not comparable (no ceiling, not a number) does not.
+    /// Whether a value meets the target. NaN never does, nor does a missing ratio where one is needed.
     pub fn met(self, value: f64, ratio: Option<f64>) -> bool {
         match self {
             Target::RatioMax(bound) => ratio.is_some_and(|ratio| ratio <= bound),
@@ -66,7 +66,7 @@ impl fmt::Display for Target {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 pub struct Targets(BTreeMap<String, BTreeMap<String, BTreeMap<Metric, Target>>>);
 
-/// Targets that cannot be held against a run.
+/// An invalid targets file.
 #[derive(Debug, thiserror::Error)]
 pub enum TargetsError {
     /// The file does not parse.

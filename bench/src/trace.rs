@@ -1,4 +1,4 @@
-//! A trace: what of a case is drawn. The curve of one side's latencies, and its course over the rounds.
+//! The chart data of a case, which is each side's latency percentiles and time series.
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
@@ -10,22 +10,22 @@ const POINTS_PER_NINE: u32 = 16;
 /// A point of a percentile curve.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Point {
-    /// How many nines: 1 is the 90th percentile, 2 the 99th. Infinite for the slowest of all.
+    /// The percentile in nines: 1 is the 90th, 2 the 99th. It is infinite for the maximum.
     pub nines: f64,
-    /// So many microseconds or less it took.
+    /// The latency at that percentile, in microseconds.
     pub us: f64,
 }
 
-/// What one side of a case is drawn from.
+/// The chart data of one side of a case.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Trace {
-    /// Latencies by percentile, as far as there were operations to tell them; the slowest last. Empty without latencies.
+    /// Latencies by percentile, as far as the sample size allows, ending with the maximum. Empty without latencies.
     pub curve: Vec<Point>,
     /// The slices of each round.
     pub rounds: Vec<Vec<Slice>>,
 }
 
-/// What a case is drawn from.
+/// The chart data of a case.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Chart {
     /// The scenario.
@@ -34,13 +34,13 @@ pub struct Chart {
     pub case: String,
     /// The store.
     pub store: Trace,
-    /// The bare ring, in the same run.
+    /// The baseline in the same run.
     pub ceiling: Trace,
     pub gauges: Vec<Gauge>,
     pub load: Option<crate::search::LoadCurve>,
 }
 
-/// A level that was sampled while a case ran.
+/// A value that was sampled while a case ran.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Gauge {
     pub caption: String,
@@ -53,7 +53,7 @@ pub fn curve(latency: &Histogram<u64>) -> Vec<Point> {
     if latency.is_empty() {
         return Vec::new();
     }
-    // With n operations nothing is known past the one that is the n-th part of all.
+    // With n samples, no quantile above 1 - 1/n is known.
     let told = (latency.len() as f64).log10();
     let steps = (told * f64::from(POINTS_PER_NINE)).floor() as u32;
     let at = |nines: f64| latency.value_at_quantile(1.0 - 10f64.powf(-nines)) as f64 / 1e3;

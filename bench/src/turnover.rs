@@ -1,7 +1,8 @@
-//! Turnover: which files and directories of segments a store makes and gives back, by the file system's account and not the store's.
+//! Counts the segment files and directories that a store creates and removes. It scans the file system rather than
+//! trusting the store's counters.
 //!
-//! A file that goes round keeps its inode, whatever it is called; one that was unlinked does not come back. Whoever looks once while
-//! a file exists has seen it, so looks that are closer together than a file lives miss none.
+//! A recycled file keeps its inode across renames, and an unlinked one never reappears. No file is missed as long as
+//! the interval between scans is shorter than a file's lifetime.
 
 use anyhow::{Context as _, Result};
 use std::collections::HashSet;
@@ -11,10 +12,10 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use strandline::layout::{AUDIT_DIRECTORY, JOURNAL_DIRECTORY, MANIFEST_DIRECTORY, SPARE_DIRECTORY, TRASH_DIRECTORY};
 
-/// A file or directory. Its inode alone does not tell: numbers are given out again at once.
+/// The inode number and creation time. The number alone is ambiguous, since it is reused immediately.
 type Identity = (u64, Option<SystemTime>);
 
-/// What was seen since the beginning.
+/// The files and directories seen since the first scan.
 pub struct Turnover {
     root: PathBuf,
     files: Seen,
@@ -28,19 +29,19 @@ struct Seen {
     now: HashSet<Identity>,
 }
 
-/// What became of them.
+/// The changes between the first scan and the last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Turned {
-    /// Data files that were made.
+    /// Data files created.
     pub files_made: usize,
-    /// Data files that are gone.
+    /// Data files unlinked.
     pub files_gone: usize,
-    /// Directories of segments that are gone.
+    /// Segment directories removed.
     pub directories_gone: usize,
 }
 
 impl Turnover {
-    /// Begins with what a store has now.
+    /// Starts with a scan of the store's current files.
     pub fn begin(root: &Path) -> Result<Turnover> {
         let mut turnover = Turnover { root: root.to_owned(), files: Seen::default(), directories: Seen::default() };
         turnover.look()?;
@@ -50,7 +51,7 @@ impl Turnover {
         Ok(turnover)
     }
 
-    /// Looks what is there. What moves meanwhile may be missed: it is not taken to be gone until the end.
+    /// Scans the store. A concurrently renamed entry can be missed, so nothing counts as removed until the end.
     pub fn look(&mut self) -> Result<()> {
         self.files.now.clear();
         self.directories.now.clear();
@@ -58,7 +59,7 @@ impl Turnover {
         self.look_below(&root)
     }
 
-    /// Looks twice more, since one look can miss a directory that is being recycled.
+    /// Scans twice more, since one scan can miss a directory that is being recycled.
     pub fn end(mut self) -> Result<Turned> {
         self.look()?;
         self.look_below(&self.root.clone())?;
@@ -79,7 +80,7 @@ impl Turnover {
         Ok(())
     }
 
-    /// What is gone before it was looked at is not seen.
+    /// Ignores entries that disappear during the scan.
     fn look_into(&mut self, segment: &DirEntry) {
         let Some(found) = segment.metadata().ok().filter(Metadata::is_dir) else { return };
         self.directories.see(identity(&found));

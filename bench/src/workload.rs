@@ -1,4 +1,4 @@
-//! A broker's load: batches for random logs on a fixed schedule, and consumers at the tail.
+//! A broker-like load, with batches for random logs on a fixed schedule and consumers at the tail.
 
 use crate::paced::{Answered, Schedule};
 use crate::subject::{Appending, Lane};

@@ -166,7 +166,7 @@ fn an_interrupted_search_keeps_the_peak_rate() {
     let run = Run::start("--smoke --scenario broker-day --rounds 1000");
     let job = run.job("BrokerDay");
     let scratch = std::fs::read_dir(run.directory.path().join("scratch")).expect("a directory").flatten().next();
-    // Each trial starts with it.
+    // Each trial starts by creating this directory.
     let orphan = scratch.expect("the run's directory").path().join("job/case/store").join("orphan-r0-s0");
     let deadline = Instant::now() + Duration::from_secs(300);
     while !orphan.exists() {

@@ -1,12 +1,12 @@
-//! A chart: lines in a frame with two axes, as inline SVG whose colours come from the page.
+//! Line charts with two axes, as inline SVG whose colours come from the page.
 
 use crate::{Mark, Scale};
 use maud::{Markup, html};
 use std::fmt::Write;
 
-/// How wide a chart is, in pixels.
+/// The width of a chart, in pixels.
 pub const WIDTH: f64 = 560.0;
-/// How high it is.
+/// The height of a chart, in pixels.
 pub const HEIGHT: f64 = 260.0;
 
 const LEFT: f64 = 46.0;
@@ -14,14 +14,14 @@ const RIGHT: f64 = 14.0;
 const TOP: f64 = 22.0;
 const BOTTOM: f64 = 24.0;
 
-/// One line of a chart. `class` is its colour, and its name in the legend.
+/// One line of a chart.
 #[derive(Debug)]
 pub struct Line {
-    /// What it shows: `store` or `ceiling`.
+    /// The CSS class that sets its colour: `store` or `ceiling`.
     pub class: &'static str,
     /// Its name in the legend.
     pub name: &'static str,
-    /// Points, from 0 to 1 along both axes. A gap where nothing is known.
+    /// Points, from 0 to 1 along both axes. `None` leaves a gap.
     pub points: Vec<Option<(f64, f64)>>,
     /// Whether its last point is marked.
     pub marked: bool,
@@ -30,22 +30,22 @@ pub struct Line {
 /// A chart.
 #[derive(Debug)]
 pub struct Drawing<'a> {
-    /// What kind it is.
+    /// The CSS class of the chart.
     pub class: &'static str,
-    /// What it shows.
+    /// The caption.
     pub caption: &'a str,
-    /// Marks along the lower edge.
+    /// The ticks of the x axis.
     pub across: Vec<Mark>,
-    /// The scale of the left edge.
+    /// The scale of the y axis.
     pub up: Scale,
-    /// Where one round ends and the next begins, from 0 to 1.
+    /// The boundaries between rounds, from 0 to 1 along the x axis.
     pub turns: Vec<f64>,
     /// Its lines.
     pub lines: Vec<Line>,
 }
 
 impl Drawing<'_> {
-    /// Draws it, with its caption, for a page.
+    /// Renders the chart with its caption, for an HTML page.
     #[must_use]
     pub fn draw(&self) -> Markup {
         html! {
@@ -58,7 +58,7 @@ impl Drawing<'_> {
         }
     }
 
-    /// Draws it without its caption, for an image that holds several.
+    /// Renders the chart without its caption, for an image that holds several.
     #[must_use]
     pub fn inside(&self) -> Markup {
         html! {
@@ -106,7 +106,7 @@ impl Line {
         }
     }
 
-    /// Moves to the first point after a gap, and draws to each other.
+    /// Builds the SVG path, which starts a new subpath after each gap.
     fn path(&self) -> String {
         let (mut path, mut drawing) = (String::new(), false);
         for (at, point) in self.points.iter().enumerate() {
@@ -114,7 +114,7 @@ impl Line {
                 drawing = false;
                 continue;
             };
-            // A point between two gaps would not be seen: it becomes a short stroke.
+            // A point between two gaps would be invisible, so it is drawn as a short stroke.
             let alone = !drawing && self.points.get(at + 1).is_none_or(Option::is_none);
             let _ = write!(path, "{}{} {}", if drawing { 'L' } else { 'M' }, x(*across), y(*up));
             path += if alone { "h2" } else { "" };

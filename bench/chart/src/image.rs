@@ -5,7 +5,7 @@ use maud::{Markup, PreEscaped, html};
 
 const ROW: f64 = 20.0;
 
-/// Not every viewer knows CSS variables.
+/// Colours are literal, since not every viewer supports CSS variables.
 const STYLE: &str = "
 svg { color: #68737d } .paper { fill: #fdfdfb } .caption { color: #1d2329; font-size: 12.5px }
 .store { color: #0b63b5 } .ceiling { color: #b8600b } .grid, .excluded { color: #d9dee2 } .turn { stroke-dasharray: 2 3 }
@@ -34,7 +34,7 @@ pub fn image(title: &str, width: f64, charts: &[(&str, f64, Markup)]) -> String 
     markup.into_string()
 }
 
-/// Horizontal bars, 760 pixels wide with their texts, and their height. Each has a class, a name, a value and a label.
+/// Returns the height and markup of a bar chart, 760 pixels wide. Each bar has a class, a name, a value and a label.
 #[must_use]
 pub fn bars(bars: &[(&str, String, f64, String)]) -> (f64, Markup) {
     let longest = bars.iter().map(|bar| bar.2).fold(f64::MIN_POSITIVE, f64::max);

@@ -1,6 +1,6 @@
-//! A scale: from figures to places in a chart, and the marks along an axis.
+//! Axis scales, which map values to positions and choose the ticks.
 
-/// A range of figures along an axis of a chart.
+/// The range of values along an axis.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Scale {
     low: f64,
@@ -8,42 +8,42 @@ pub struct Scale {
     logarithmic: bool,
 }
 
-/// A mark on an axis: where, in parts of the axis from 0 to 1, and what it says.
+/// A tick on an axis.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Mark {
-    /// Where it stands.
+    /// The position along the axis, from 0 to 1.
     pub place: f64,
-    /// What it says.
+    /// The label.
     pub text: String,
 }
 
 impl Scale {
-    /// From `low` to `high`, evenly.
+    /// A linear scale from `low` to `high`.
     #[must_use]
     pub fn linear(low: f64, high: f64) -> Scale {
         Scale { low, high: high.max(low + 1e-9), logarithmic: false }
     }
 
-    /// By powers of ten around all of `figures`, which are positive.
+    /// A logarithmic scale that covers all positive `figures`.
     #[must_use]
     pub fn logarithmic(figures: impl Iterator<Item = f64>) -> Scale {
         let (mut low, mut high) = (f64::INFINITY, 0.0f64);
         for figure in figures.filter(|figure| figure.is_finite() && *figure > 0.0) {
             (low, high) = (low.min(figure), high.max(figure));
         }
-        // Half a step of room: a flat line is not drawn on the edge.
+        // The margin keeps a flat line off the edge.
         let (low, high) = if low <= high { (low / 1.3, high * 1.3) } else { (1.0, 10.0) };
         Scale { low, high, logarithmic: true }
     }
 
-    /// From 0 to a round figure above all of `figures`.
+    /// A linear scale from 0 to just above the largest of `figures`.
     #[must_use]
     pub fn from_zero(figures: impl Iterator<Item = f64>) -> Scale {
         let highest = figures.filter(|figure| figure.is_finite()).fold(0.0, f64::max);
         Scale::linear(0.0, if highest > 0.0 { highest * 1.05 } else { 1.0 })
     }
 
-    /// Where a figure stands, from 0 to 1; what lies outside stands on the edge.
+    /// The position of a value, clamped to between 0 and 1.
     #[must_use]
     pub fn place(&self, figure: f64) -> f64 {
         let along = |figure: f64| if self.logarithmic { figure.max(1e-9).log10() } else { figure };
@@ -51,7 +51,7 @@ impl Scale {
         ((along(figure) - low) / (high - low)).clamp(0.0, 1.0)
     }
 
-    /// Marks at round figures.
+    /// Ticks at round values.
     #[must_use]
     pub fn marks(&self) -> Vec<Mark> {
         let figures = if self.logarithmic { self.decades() } else { self.steps() };
@@ -80,7 +80,7 @@ impl Scale {
     }
 }
 
-/// A round figure, shortly: 20, 0.5, 2k, 1.5M.
+/// Formats a round value compactly: 20, 0.5, 2k, 1.5M.
 fn short(figure: f64) -> String {
     let (scaled, unit) = match figure.abs() {
         size if size >= 1e6 => (figure / 1e6, "M"),

@@ -21,7 +21,7 @@ impl Child {
         Ok(Child { name: name.to_owned(), output: BufReader::new(process.stdout.take().expect("a pipe")), process })
     }
 
-    /// The process, with its input.
+    /// The underlying process, which gives access to its stdin.
     pub fn process(&mut self) -> &mut std::process::Child {
         &mut self.process
     }
@@ -33,7 +33,7 @@ impl Child {
         Ok(line)
     }
 
-    /// Waits for what it passes to [`send`].
+    /// Waits for the next message that the child passes to [`send`].
     pub fn receive<T: DeserializeOwned>(&mut self) -> Result<T> {
         serde_json::from_str(&self.line()?).with_context(|| format!("invalid response from {}", self.name))
     }

@@ -27,7 +27,7 @@ pub struct Host {
     pub optimised: bool,
     /// Average number of cores used by other processes during the run.
     pub cores_of_others: f64,
-    /// The capabilities that the store detected, if the tool asked for them.
+    /// The capabilities that the store detected, if the tool probed them.
     #[serde(skip_serializing_if = "serde_json::Value::is_null")]
     pub capabilities: serde_json::Value,
 }

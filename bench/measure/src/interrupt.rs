@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Whether the user has asked to stop. The default value is never set.
+/// Whether a termination signal has arrived. The default value is never set.
 #[derive(Clone, Debug, Default)]
 pub struct Interrupt(Arc<AtomicBool>);
 
@@ -61,7 +61,8 @@ fn is_ignored(signal: i32) -> bool {
     mask.is_some_and(|mask| mask >> (signal - 1) & 1 == 1)
 }
 
-/// Runs `work` and then sets `flag`, even after a panic. A thread scope would otherwise wait forever for those that poll it.
+/// Runs `work` and then sets `flag`, even after a panic. A thread scope would otherwise wait forever for the threads
+/// that poll the flag.
 pub fn set_after<T>(flag: &AtomicBool, work: impl FnOnce() -> T) -> T {
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
     flag.store(true, Ordering::Release);

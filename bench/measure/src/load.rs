@@ -1,4 +1,4 @@
-//! Background load: the CPU time that other processes use during a run.
+//! Measures background load, which is the CPU time that other processes use during a run.
 
 use std::time::Instant;
 
@@ -25,13 +25,14 @@ impl Load {
     }
 }
 
-/// Ticks that were spent on anything but this process and its children that have ended.
+/// CPU ticks spent outside this process and its reaped children.
 fn others() -> u64 {
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
     busy(&read("/proc/stat")).saturating_sub(own(&read("/proc/self/stat")))
 }
 
-/// `cpu user nice system idle iowait irq softirq steal ..` (proc_stat(5)): all but idle and iowait. Guests are in user.
+/// Sums `cpu user nice system idle iowait irq softirq steal ..` (proc_stat(5)), except idle and iowait. Guest time is
+/// included in user.
 fn busy(stat: &str) -> u64 {
     let fields = stat.lines().next().unwrap_or_default().split_whitespace().skip(1).take(8);
     let counted = fields.enumerate().filter(|(at, _)| !matches!(at, 3 | 4));

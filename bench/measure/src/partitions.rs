@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-/// Nothing is deleted, so a round ends after this much payload unless the user asked for more.
+/// Nothing is deleted, so a round ends after this much payload unless the user sets a higher minimum.
 pub const ROUND_BYTES_MAX: u64 = 1 << 30;
 
 /// Logs that are created to estimate the disk space of the rest.

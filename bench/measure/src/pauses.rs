@@ -1,7 +1,7 @@
 //! Detects pauses of the whole machine, such as those that a hypervisor causes.
 //!
 //! A thread on each core sleeps in short steps. If it wakes late by more than it waited in the kernel's run queue,
-//! nothing could have run there. This needs no privileges, and a program that merely keeps the cores busy is no pause.
+//! nothing could have run there. This needs no privileges, and cores that are merely busy do not count as paused.
 
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use std::fs::File;
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 const STEP: Duration = Duration::from_millis(2);
 const CORES_MAX: usize = 8;
 
-/// The pauses so far. Each is followed by twice its length, in which queues drain.
+/// The pauses detected so far. Each is extended by twice its length, to let queues drain.
 #[derive(Clone, Debug, Default)]
 pub struct Pauses(Arc<Mutex<Vec<Range<Instant>>>>);
 
@@ -56,7 +56,7 @@ impl Pauses {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push(pause);
     }
 
-    /// Those that end after `time`.
+    /// The pauses that end after `time`.
     pub(crate) fn since(&self, time: Instant) -> Vec<Range<Instant>> {
         let pauses = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         pauses.iter().filter(|pause| pause.end > time).cloned().collect()

@@ -1,4 +1,4 @@
-//! What every benchmark program does: rounds, their summary, and the exit status.
+//! Rounds, summaries and exit handling shared by all benchmark programs.
 
 use crate::table::figure;
 use crate::{Interrupt, describe, median};
@@ -6,7 +6,7 @@ use anyhow::Result;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// How often to measure.
+/// Runs measurements in rounds.
 #[derive(Clone, Copy)]
 pub struct Runner<'a> {
     rounds: u32,

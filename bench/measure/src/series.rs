@@ -6,10 +6,10 @@ use std::time::Duration;
 /// Slice length: long enough for a p99, short enough to show a stall of a few milliseconds.
 pub const SLICE: Duration = Duration::from_millis(50);
 
-/// Most slices that are kept. What comes later than this is in the window's figures, but in no chart.
+/// The maximum number of slices. Later operations count in the window's statistics, but appear in no chart.
 const SLICES_MAX: usize = 4_800;
 
-/// A slice needs no more than two leading digits of a latency, and counts no more than 32 bits hold.
+/// The precision of a slice's histogram. Two leading digits of a latency and 32-bit counts are enough.
 const DIGITS: u8 = 1;
 
 /// A slice of a window.
@@ -21,7 +21,7 @@ pub struct Slice {
     pub p99_us: Option<f64>,
 }
 
-/// The slices of a window, as they fill.
+/// The per-slice histograms of a window.
 #[derive(Clone, Debug)]
 pub(crate) struct Series {
     latency_ns_max: u64,
@@ -29,12 +29,12 @@ pub(crate) struct Series {
 }
 
 impl Series {
-    /// No slices yet. Latencies above `latency_ns_max` count as that.
+    /// An empty series. Latencies are clamped to `latency_ns_max`.
     pub fn new(latency_ns_max: u64) -> Series {
         Series { latency_ns_max, slices: Vec::new() }
     }
 
-    /// An operation ended at this time of the window and had taken so long.
+    /// Records an operation that ended at time `at` of the window.
     pub fn took(&mut self, at: Duration, latency_ns: u64) {
         let slice = (at.as_nanos() / SLICE.as_nanos()) as usize;
         if slice < SLICES_MAX {
@@ -43,7 +43,7 @@ impl Series {
         }
     }
 
-    /// Takes over what another thread saw in the same window.
+    /// Merges the series that another thread recorded in the same window.
     pub fn absorb(&mut self, other: &Series) {
         self.reach(other.slices.len());
         for (slice, seen) in self.slices.iter_mut().zip(&other.slices) {
@@ -51,8 +51,8 @@ impl Series {
         }
     }
 
-    /// What each slice of a window of this length came to. The last one reaches to the end of the window, and takes in
-    /// what would be less than half a slice.
+    /// Summarises each slice of a window of this length. The last slice extends to the end of the window, and includes
+    /// any remainder shorter than half a slice.
     pub fn slices(&self, length: Duration) -> Vec<Slice> {
         let whole = (length.as_secs_f64() / SLICE.as_secs_f64()).round() as usize;
         let count = whole.clamp(1, SLICES_MAX);

@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Where no file is.
+/// The prefix of the marker paths, none of which exists.
 const MARKERS: &str = "/strandline-peers/append/";
 
-/// What strace has to follow for this.
+/// The system calls to trace.
 const TRACED: &str =
     "trace=fsync,fdatasync,sync_file_range,msync,openat,write,writev,pwrite64,pwritev,pwritev2,io_uring_enter";
 
@@ -22,9 +22,9 @@ const TRACED: &str =
 pub struct Syncs {
     /// Appends that were marked.
     pub appends: u64,
-    /// Those of them that were durable when they were acknowledged.
+    /// Marked appends that were durable when they were acknowledged.
     pub durable: u64,
-    /// Successful calls that make something durable, by their names.
+    /// Counts of the successful calls that made data durable, by name.
     pub calls: BTreeMap<String, u64>,
 }
 
@@ -58,15 +58,15 @@ struct Reader<'a> {
     directory: &'a str,
     record_bytes: u64,
     syncs: Syncs,
-    /// Descriptors and paths that were opened to write durably.
+    /// Descriptors, with their paths, that were opened with `O_SYNC` or `O_DSYNC`.
     durable_files: HashSet<String>,
-    /// Calls that have begun, by thread.
+    /// Unfinished calls, by thread.
     begun: HashMap<&'a str, Begun<'a>>,
-    /// The append that is being looked at.
+    /// The current append.
     append: Option<Append>,
 }
 
-/// A call that has begun, and how many bytes had been written when it did.
+/// A system call, and the bytes that had been written when it started.
 #[derive(Clone, Copy)]
 struct Begun<'a> {
     call: &'a str,
@@ -81,7 +81,7 @@ struct Append {
 }
 
 impl<'a> Reader<'a> {
-    /// `PID call(arguments) = result`, or one of the two parts of a call that another thread's came between.
+    /// Parses `PID call(arguments) = result`, or either half of a call that another thread's output interrupted.
     fn line(&mut self, line: &'a str) {
         let Some((thread, rest)) = line.split_once(' ') else { return };
         let rest = rest.trim_start();
@@ -96,7 +96,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A call that has ended; `ending` ends with its result.
+    /// Handles a completed call. `ending` ends with its result.
     fn done(&mut self, begun: Begun<'a>, ending: &str) {
         let Some((name, arguments)) = begun.call.split_once('(') else { return };
         let Some((_, result)) = ending.rsplit_once(" = ") else { return };
@@ -108,7 +108,7 @@ impl<'a> Reader<'a> {
         let is_ours = file.contains(self.directory);
         match name {
             "fsync" | "fdatasync" if is_ours => self.synced(name, begun.written_before),
-            // It names no file.
+            // msync has no file argument.
             "msync" if arguments.contains("MS_SYNC") => self.synced(name, begun.written_before),
             "write" | "writev" | "pwrite64" | "pwritev" | "pwritev2" if is_ours => {
                 let is_durable = arguments.contains("RWF_DSYNC")
@@ -120,19 +120,19 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// `AT_FDCWD</..>, "path", FLAGS, MODE`, and `7</path>` or an error.
+    /// Handles `openat`. `arguments` is `AT_FDCWD</..>, "path", FLAGS, MODE`, and `result` is `7</path>` or an error.
     fn opened(&mut self, arguments: &str, result: &str) {
         if arguments.contains(MARKERS) {
             self.next_append();
         } else if arguments.contains("O_SYNC") || arguments.contains("O_DSYNC") {
             self.durable_files.insert(result.trim().to_owned());
         } else {
-            // The number may have been another file's.
+            // Descriptor numbers are reused.
             self.durable_files.remove(result.trim());
         }
     }
 
-    /// The append before this mark was acknowledged.
+    /// Handles a mark, which means that the previous append was acknowledged.
     fn next_append(&mut self) {
         if let Some(append) = self.append.replace(Append::default()) {
             self.syncs.appends += 1;
@@ -175,7 +175,7 @@ mod tests {
     const OPEN: &str =
         "7 openat(AT_FDCWD</>, \"/strandline-peers/append/0\", O_RDONLY|O_CLOEXEC) = -1 ENOENT (No such file)\n";
 
-    /// Between two marks.
+    /// Counts the syncs of `calls`, placed between two marks.
     fn counted(calls: &str) -> Syncs {
         count(&format!("{OPEN}{calls}{}", OPEN.replace("append/0", "append/1")), "/data/engine", 1024)
     }
@@ -201,10 +201,10 @@ mod tests {
         for calls in [
             String::new(),
             write.to_owned(),
-            // Before the write, or begun before its end.
+            // The sync starts before the write has completed.
             format!("{sync}{write}"),
             format!("8 fdatasync(3</data/engine/log> <unfinished ...>\n{write}8 <... fdatasync resumed>) = 0\n"),
-            // It failed.
+            // The sync fails.
             format!("{write}7 fdatasync(3</data/engine/log>) = -1 EIO (Input/output error)\n"),
             // Another file.
             format!("{write}7 fdatasync(3</data/other/log>) = 0\n"),
@@ -212,7 +212,7 @@ mod tests {
             // Less than the record.
             format!("7 write(3</data/engine/log>, \"\"..., 12) = 12\n{sync}"),
             format!("{write}7 msync(0x7f0, 4096, MS_ASYNC) = 0\n"),
-            // Not waited for.
+            // The sync has not completed.
             format!("{write}7 fdatasync(3</data/engine/log> <unfinished ...>\n"),
         ] {
             assert!(!is_durable(&calls), "{calls}");

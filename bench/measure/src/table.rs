@@ -6,7 +6,7 @@ pub fn header(columns: &str) -> String {
     format!("| {} |\n|{rule}\n", columns.replace('>', ""))
 }
 
-/// The cell that says whether a target was met.
+/// The cell that shows whether a target was met.
 pub fn verdict(is_met: bool) -> &'static str {
     if is_met { "met" } else { "**missed**" }
 }

@@ -1,4 +1,4 @@
-//! A measurement window: the latencies, counts and clocks of one side of a comparison in one round.
+//! The latencies, counts and clocks of one measurement window, which covers one side of a comparison in one round.
 
 use crate::process::cpu_time;
 use crate::series::{Series, Slice};
@@ -29,11 +29,11 @@ pub struct Window {
     elapsed: Duration,
     cpu: Duration,
     pauses: Option<Pauses>,
-    /// The ends and latencies of operations that are not yet checked against them.
+    /// The end times and latencies of operations not yet checked against `pauses`.
     held: VecDeque<(Instant, Duration)>,
-    /// The latencies of operations that met one and are left out.
+    /// The latencies of operations that overlapped a pause and are excluded.
     paused: Option<Histogram<u64>>,
-    /// Operations that met one, whether or not they are left out.
+    /// Operations that overlapped a pause, whether or not they are excluded.
     paused_count: u64,
     /// Operations that were due but never started, and so have no latency.
     pub rejected: u64,
@@ -79,8 +79,9 @@ impl Window {
         }
     }
 
-    /// Leaves out the latency of operations that meet one of `pauses` during [`Window::timed`]. If most do, the rest
-    /// say little, and none is left out. The time series and [`Window::all_latencies`] always have every operation.
+    /// Excludes the latency of operations that overlap one of `pauses` during [`Window::timed`]. If most do, the rest
+    /// are not representative, and none is excluded. The time series and [`Window::all_latencies`] always include
+    /// every operation.
     pub fn leave_out(&mut self, pauses: &Pauses) {
         self.pauses = Some(pauses.clone());
     }
@@ -129,7 +130,7 @@ impl Window {
             return self.latency.saturating_record(nanoseconds(latency));
         }
         self.held.push_back((end, latency));
-        // A few at a time, since the caller keeps a schedule.
+        // Release a few at a time, so that the caller stays on schedule.
         if self.held.get(16).is_some_and(|(held_end, _)| end > *held_end + PAUSE_KNOWN_AFTER) {
             self.release_held(16);
         }
@@ -155,12 +156,12 @@ impl Window {
         self.paused.as_ref().map_or(0, Histogram::len)
     }
 
-    /// The share of operations that were left out, in percent.
+    /// The share of operations that were excluded, in percent.
     pub fn left_out_percent(&self) -> f64 {
         self.percent_of_completed(self.left_out())
     }
 
-    /// The share of operations that met a pause, in percent, or `None` if pauses were not watched.
+    /// The share of operations that overlapped a pause, in percent, or `None` if pauses were not watched.
     pub fn paused_percent(&self) -> Option<f64> {
         self.pauses.as_ref().map(|_| self.percent_of_completed(self.paused_count))
     }
@@ -185,7 +186,7 @@ impl Window {
         Window { cpu: Duration::ZERO, ..self }
     }
 
-    /// The latencies that are not left out, in nanoseconds.
+    /// The latencies that are not excluded, in nanoseconds.
     pub fn latency(&self) -> &Histogram<u64> {
         &self.latency
     }

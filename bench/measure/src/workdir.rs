@@ -25,7 +25,7 @@ pub fn create(parent: Option<&Path>, prefix: &str, allow_tmpfs: Option<bool>) ->
     TempDir::with_prefix_in(prefix, parent).with_context(failed)
 }
 
-/// The directories that [`create`] made for other runs: one that is still running, or was killed.
+/// The directories that [`create`] left for other runs, which are still running or were killed.
 pub fn leftovers(parent: Option<&Path>, prefix: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(parent.unwrap_or(Path::new("target"))).into_iter().flatten().flatten();
     let paths = entries.filter(|entry| entry.file_name().as_encoded_bytes().starts_with(prefix.as_bytes()));

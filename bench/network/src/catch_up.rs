@@ -1,4 +1,4 @@
-//! Catching up: what consumers that read old data from the disk, as fast as they can, do to a producer at a steady rate.
+//! Measures how consumers that read a backlog from disk at full speed affect a producer with a fixed rate.
 
 use crate::consumer::Consumer;
 use crate::paced::{self, Pace};
@@ -15,16 +15,16 @@ use strandline_client::Client;
 use strandline_measure::table::{header, verdict};
 use strandline_measure::{Load, Stats, Window, median, noise};
 
-/// Consumers at once.
+/// The numbers of concurrent consumers.
 const READERS: [usize; 3] = [0, 1, 4];
 
-/// How much longer the producer may wait for them, at the 99th percentile.
+/// The highest acceptable ratio of the produce p99 with consumers to that without.
 const RATIO_MAX: f64 = 1.5;
 
 const OLD: &str = "old";
 const NEW: &str = "new";
 
-/// Measures it, and prints what came of it.
+/// Runs the benchmark and prints the results.
 pub fn run(&Run { options, programs, runner, place, .. }: &Run<'_>, rate: u64, old_mib: u64) -> Result<()> {
     let server = Server::start(Kind::Strandline, programs, &place.join("catch-up"))?;
     let mut client = Client::connect(server.address)?;
@@ -51,7 +51,7 @@ pub fn run(&Run { options, programs, runner, place, .. }: &Run<'_>, rate: u64, o
     Ok(())
 }
 
-/// Old data, and the offset behind it.
+/// Writes the backlog and returns its end offset.
 fn fill(client: &mut Client, bytes: u64) -> Result<i64> {
     let value = Bytes::from(noise(BATCHES.record_bytes));
     let batch = kafka::batch(std::iter::repeat_n(value, BATCHES.records))?;
@@ -63,7 +63,8 @@ fn fill(client: &mut Client, bytes: u64) -> Result<i64> {
     Ok((batches * BATCHES.records as u64) as i64)
 }
 
-/// A stretch of new records beside so many consumers of old ones, which begin again where the old ones end. And how many bytes they read a second.
+/// Produces for one window while `readers` consumers read the backlog in a loop. Also returns the bytes that they read
+/// per second.
 fn window(address: SocketAddr, (readers, end): (usize, i64), pace: Pace) -> Result<(Stats, f64)> {
     let (mut produced, is_over, read) = (Window::without_series(), AtomicBool::new(false), AtomicU64::new(0));
     let begun = Instant::now();

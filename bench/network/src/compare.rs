@@ -1,4 +1,4 @@
-//! The comparison: the reference broker and NATS JetStream take the same records in turn.
+//! Runs the same workloads on the reference broker and on NATS JetStream, in alternating rounds.
 
 use crate::producer::Producer;
 use crate::report::{self, Row};
@@ -12,10 +12,10 @@ use strandline_measure::strace::Syncs;
 use strandline_measure::{Load, Stats};
 use tokio::runtime::Runtime;
 
-/// Who is compared, each with one connection.
+/// The servers to compare, each over one connection.
 const COMPARED: [Kind; 2] = [Kind::Strandline, Kind::Jetstream];
 
-/// Compares them, and prints what came of it.
+/// Runs the comparison and prints the results.
 pub fn run(run @ &Run { options, programs, place, .. }: &Run<'_>, runtime: &Runtime) -> Result<()> {
     let kinds = match (options.only, options.only.is_none().then(|| programs.nats_problem()).flatten()) {
         (Some(only), _) => vec![only],
@@ -34,7 +34,8 @@ pub fn run(run @ &Run { options, programs, place, .. }: &Run<'_>, runtime: &Runt
     Ok(())
 }
 
-/// Both are durable before they answer, or nothing is compared. A server that was told not to sync has to be noticed.
+/// Fails unless each server syncs before it acknowledges. As a negative control, a server with syncing disabled must
+/// fail this check.
 fn count_syncs(kinds: &[Kind], programs: &Programs, place: &Path) -> Result<Vec<(Kind, Syncs)>> {
     const RECORDS: u64 = 200;
     if kinds.contains(&Kind::Jetstream) && syncs::look(Kind::JetstreamUnsynced, programs, place, RECORDS)?.is_durable()
@@ -50,7 +51,7 @@ fn count_syncs(kinds: &[Kind], programs: &Programs, place: &Path) -> Result<Vec<
     kinds.iter().map(|&kind| if kind.is_ours() { Kind::StrandlinePosix } else { kind }).map(look).collect()
 }
 
-/// Each round has every server do one window of each workload, and begins with another server each time.
+/// In each round, every server runs one window of each workload. The order rotates between rounds.
 fn measure(run: &Run<'_>, kinds: &[Kind], runtime: &Runtime) -> Result<Vec<Row>> {
     let workloads = [SINGLE, BATCHES];
     let start = |kind: &Kind| {

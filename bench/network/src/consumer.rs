@@ -1,4 +1,4 @@
-//! A consumer of the reference broker, without a group: one connection, all partitions of a topic.
+//! A consumer without a group, which reads all partitions of a topic from the reference broker over one connection.
 
 use crate::kafka;
 use anyhow::{Result, bail};
@@ -8,20 +8,20 @@ use kafka_protocol::messages::{FetchRequest, TopicName};
 use std::net::SocketAddr;
 use strandline_client::Client;
 
-/// The version of Fetch that is spoken.
+/// The Fetch API version.
 const FETCH: i16 = 11;
 
-/// How long the broker may wait for something to send, and how much of a partition it sends at once.
+/// The `max_wait_ms` and `partition_max_bytes` of each fetch.
 const WAIT_MS: i32 = 500;
 const PARTITION_BYTES: i32 = 1 << 20;
 
-/// Where a batch has its length, and the distance of its last offset from its first.
+/// The byte positions of `batchLength` and `lastOffsetDelta` in a record batch.
 const LENGTH_AT: usize = 8;
 const LAST_AT: usize = 23;
-/// How much stands in front of what the length counts.
+/// The leading bytes of a batch that `batchLength` does not count.
 const FRONT_BYTES: usize = 12;
 
-/// One that is connected.
+/// A connected consumer.
 #[derive(Debug)]
 pub struct Consumer {
     client: Client,
@@ -31,7 +31,7 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    /// Connects, to read from the earliest record on.
+    /// Connects, starting at the earliest offset.
     pub fn connect(address: SocketAddr, topic: &str, partitions: usize) -> Result<Consumer> {
         let client = Client::connect(address)?;
         Ok(Consumer { client, topic: kafka::name(topic), next: vec![0; partitions] })
@@ -42,12 +42,12 @@ impl Consumer {
         self.next.iter().all(|next| *next >= offset)
     }
 
-    /// Begins again with the earliest record.
+    /// Seeks back to the earliest offset.
     pub fn rewind(&mut self) {
         self.next.fill(0);
     }
 
-    /// Waits for more, and hands over the bytes of each partition that has some: whole batches.
+    /// Fetches once, and calls `each` with the whole batches of every partition that returned data.
     pub fn poll(&mut self, mut each: impl FnMut(Bytes)) -> Result<()> {
         let partition = |(index, next): (usize, &i64)| {
             let partition = FetchPartition::default().with_partition(index as i32).with_current_leader_epoch(-1);
@@ -75,7 +75,7 @@ impl Consumer {
     }
 }
 
-/// The offset behind whole batches.
+/// The offset after the last record of `batches`, which must be whole.
 fn end(mut batches: &[u8]) -> Option<i64> {
     let mut end = None;
     while let (Some(first), Some(length), Some(last)) =

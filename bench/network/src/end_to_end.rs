@@ -1,4 +1,4 @@
-//! From producer to consumer: records at a steady rate to 1, 10 and 100 partitions, and a consumer that waits for them.
+//! Measures producer-to-consumer latency at a fixed rate, with 1, 10 and 100 partitions.
 
 use crate::consumer::Consumer;
 use crate::paced::{self, Pace};
@@ -15,10 +15,10 @@ use strandline_measure::{Load, Stats, Window};
 
 const PARTITIONS: [usize; 3] = [1, 10, 100];
 
-/// How much longer the way to the consumer may take than the answer to the producer, at the 99th percentile.
+/// The highest acceptable ratio of the end-to-end p99 to the produce p99.
 const RATIO_MAX: f64 = 3.0;
 
-/// Measures it, and prints what came of it.
+/// Runs the benchmark and prints the results.
 pub fn run(&Run { options, programs, runner, place, .. }: &Run<'_>, rate: u64) -> Result<()> {
     let server = Server::start(Kind::Strandline, programs, &place.join("end-to-end"))?;
     let mut client = Client::connect(server.address)?;
@@ -48,7 +48,7 @@ pub fn run(&Run { options, programs, runner, place, .. }: &Run<'_>, rate: u64) -
     Ok(())
 }
 
-/// One stretch of records: how long until they were answered, and until they were read.
+/// Runs one window. Returns the produce latencies and the end-to-end latencies.
 fn window(
     address: SocketAddr,
     topic: &str,

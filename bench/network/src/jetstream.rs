@@ -1,4 +1,4 @@
-//! A producer of NATS JetStream, by its own Rust client: one connection, each record published and its acknowledgement waited for.
+//! A NATS JetStream producer that uses the official Rust client over one connection and awaits each acknowledgement.
 
 use crate::workload::Workload;
 use anyhow::{Context as _, Result};
@@ -12,10 +12,10 @@ use std::net::SocketAddr;
 use std::time::Instant;
 use strandline_measure::{Window, noise};
 
-/// What its stream takes.
+/// The subject and name of the stream.
 const SUBJECT: &str = "records";
 
-/// A producer that is connected.
+/// A connected producer.
 #[derive(Debug)]
 pub struct Producer {
     context: Context,
@@ -23,7 +23,7 @@ pub struct Producer {
 }
 
 impl Producer {
-    /// Connects, and makes the stream: in files, with batches that are stored whole or not at all.
+    /// Connects and creates the stream, with file storage and atomic batches.
     pub async fn connect(address: SocketAddr) -> Result<Producer> {
         let client = async_nats::connect(address.to_string()).await?;
         let context = async_nats::jetstream::new(client);
@@ -38,7 +38,7 @@ impl Producer {
         Ok(Producer { context, batches: 0 })
     }
 
-    /// Produces for so long, and waits for the answers of what is on its way then.
+    /// Produces until `until` returns true, then waits for the outstanding acknowledgements.
     pub async fn produce(
         &mut self,
         workload: Workload,
@@ -52,14 +52,14 @@ impl Producer {
                 let begun = Instant::now();
                 sent.push_back((begun, self.publish(workload.records, &value).await?));
             }
-            // A stream answers in its order.
+            // A stream acknowledges in order.
             let Some((begun, answer)) = sent.pop_front() else { return Ok(()) };
             answer.await?;
             window.took(begun.elapsed());
         }
     }
 
-    /// A record, or a batch of records by the server's own way of storing them together, which answers the last one.
+    /// Publishes one record, or an atomic batch, of which the server acknowledges only the last record.
     async fn publish(&mut self, records: usize, value: &Bytes) -> Result<PublishAckFuture> {
         if records == 1 {
             return self.context.publish(SUBJECT, value.clone()).await.context("cannot publish");

@@ -92,7 +92,7 @@ fn main() -> ExitCode {
     runner::exit("strandline-network", done)
 }
 
-/// What a measurement runs with.
+/// The context of a benchmark run.
 struct Run<'a> {
     options: &'a Options,
     programs: &'a Programs,

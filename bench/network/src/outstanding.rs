@@ -1,4 +1,4 @@
-//! A producer of the reference broker that keeps so many requests on their way: acks=all, one thread and one connection.
+//! A Kafka producer that keeps a fixed number of requests in flight, with acks=all, one thread and one connection.
 
 use crate::kafka::{self, PRODUCE};
 use crate::workload::Workload;
@@ -12,10 +12,10 @@ use std::time::Instant;
 use strandline_client::Client;
 use strandline_measure::{Window, noise};
 
-/// What of a log is kept while it is measured: files that are given up are used again, as in a broker that runs for long.
+/// The size retention of each topic. It makes the broker recycle segment files, as a long-running one does.
 const RETENTION_BYTES: u64 = 256 << 20;
 
-/// A connection that gathers small requests, and sends them when it has to wait.
+/// A connection that buffers small requests, and flushes them before a read would block.
 #[derive(Debug)]
 pub struct Gathering {
     answers: BufReader<TcpStream>,
@@ -41,7 +41,7 @@ impl Write for Gathering {
     }
 }
 
-/// A producer that is connected.
+/// A connected producer.
 #[derive(Debug)]
 pub struct Producer(Client<Gathering>);
 
@@ -50,7 +50,7 @@ fn topic_of(workload: Workload) -> String {
 }
 
 impl Producer {
-    /// Connects, and makes the topic of each workload.
+    /// Connects and creates a topic for each workload.
     pub fn connect(address: SocketAddr, workloads: &[Workload]) -> Result<Producer> {
         let connected = TcpStream::connect(address).and_then(|stream| {
             stream.set_nodelay(true)?;
@@ -63,7 +63,7 @@ impl Producer {
         Ok(Producer(client))
     }
 
-    /// Produces for so long, and waits for the answers of what is on its way then.
+    /// Produces until `until` returns true, then waits for the outstanding responses.
     pub fn produce(&mut self, workload: Workload, mut until: impl FnMut() -> bool, window: &mut Window) -> Result<()> {
         let value = Bytes::from(noise(workload.record_bytes));
         let batch = kafka::batch(std::iter::repeat_n(value, workload.records))?;

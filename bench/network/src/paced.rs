@@ -1,4 +1,5 @@
-//! A producer that sends records at a steady rate, however long their answers take: each has in it when it was due.
+//! An open-loop producer, whose rate does not depend on response times. Each record carries its sequence number, which
+//! gives its scheduled time.
 
 use crate::kafka::{self, PRODUCE};
 use anyhow::Result;
@@ -14,21 +15,21 @@ use strandline_measure::{Window, noise};
 /// Bytes of a record.
 const RECORD_BYTES: usize = 1 << 10;
 
-/// A stretch of records: from when, how many a second, and how many.
+/// A fixed-rate schedule of records.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
-    /// When the first one is due.
+    /// The scheduled time of the first record.
     pub start: Instant,
-    /// Records a second.
+    /// Records per second.
     pub rate: u64,
-    /// How many there are.
+    /// The total number of records.
     pub records: u64,
-    /// The first ones, which only warm up.
+    /// The number of initial records that are only a warm-up.
     pub warming: u64,
 }
 
 impl Pace {
-    /// One that begins in a moment, and warms up for a fifth of the time that is measured.
+    /// A schedule that starts shortly, with a warm-up of a fifth of the measured time.
     pub fn of(rate: u64, time: Duration) -> Pace {
         let measured = rate * time.as_millis() as u64 / 1_000;
         let start = Instant::now() + Duration::from_millis(20);
@@ -40,19 +41,19 @@ impl Pace {
         self.start + Duration::from_nanos(number * 1_000_000_000 / self.rate)
     }
 
-    /// How long ago a record was due, if it counts.
+    /// The time since a record was due, or `None` for a warm-up record.
     pub fn age(&self, number: u64) -> Option<Duration> {
         (number >= self.warming).then(|| self.due(number).elapsed())
     }
 }
 
-/// Sends the records to the partitions in turn, and waits for every answer.
+/// Sends the records to the partitions round-robin, and waits for every response.
 pub fn produce(address: SocketAddr, topic: &str, partitions: usize, pace: Pace, window: &mut Window) -> Result<()> {
     let mut sending = Client::connect(address)?;
     let mut answers = Client::over(sending.stream.try_clone()?);
     std::thread::scope(|scope| {
         let sender = scope.spawn(move || {
-            // A sleep is over when it is over, not 50 us later. Where that is refused the figures are as much worse.
+            // Remove the default timer slack of 50 us. If this fails, the latencies are higher by that much.
             let _ = set_current_timer_slack(NonZeroU64::new(1));
             let (topic, mut value) = (kafka::name(topic), noise(RECORD_BYTES));
             for number in 0..pace.records {
@@ -72,7 +73,7 @@ pub fn produce(address: SocketAddr, topic: &str, partitions: usize, pace: Pace, 
             })
         });
         if answered.is_err() {
-            // The sender waits for nobody who has gone.
+            // Unblock the sender, since no more responses will be read.
             let _ = answers.stream.shutdown(std::net::Shutdown::Both);
         }
         answered.and(sender.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))

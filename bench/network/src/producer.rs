@@ -1,4 +1,4 @@
-//! A producer of either server.
+//! A common interface to the producers of both servers.
 
 use crate::server::Server;
 use crate::workload::Workload;
@@ -7,12 +7,12 @@ use anyhow::Result;
 use strandline_measure::Window;
 use tokio::runtime::Runtime;
 
-/// One that is connected.
+/// A connected producer.
 #[derive(Debug)]
 pub enum Producer<'a> {
-    /// Of the reference broker.
+    /// A producer for the reference broker.
     Kafka(Box<outstanding::Producer>),
-    /// Of JetStream, whose client needs a runtime.
+    /// A producer for JetStream, whose client needs a runtime.
     Jetstream(&'a Runtime, Box<jetstream::Producer>),
 }
 
@@ -26,7 +26,7 @@ impl<'a> Producer<'a> {
         })
     }
 
-    /// Produces until it is asked and says so. It is asked before each request.
+    /// Produces until `until`, which is called before each request, returns true.
     pub fn produce(&mut self, workload: Workload, until: impl FnMut() -> bool) -> Result<Window> {
         let mut window = Window::without_series();
         window.timed(|window| match self {

@@ -1,4 +1,4 @@
-//! The report: what a run comes to, for people, with the host's facts.
+//! Formats the results of a run and the description of its host.
 
 use crate::server::Kind;
 use crate::workload::{BATCHES, SINGLE, Workload};
@@ -9,14 +9,14 @@ use strandline_measure::strace::Syncs;
 use strandline_measure::table::{figure, header, verdict};
 use strandline_measure::{Load, Stats};
 
-/// How many times JetStream's records per second are wanted, and which part of its p99, with single records.
+/// The targets for single records, as ratios to JetStream's rate and p99.
 const RATE_RATIO: f64 = 10.0;
 const P99_RATIO: f64 = 0.25;
 
-/// Records per second that are wanted in batches.
+/// The target for batches, in records per second.
 const BATCHED_RATE: f64 = 400_000.0;
 
-/// What one server did with a workload.
+/// The result of one server and workload.
 #[derive(Clone, Debug)]
 pub struct Row {
     /// The server.
@@ -63,7 +63,7 @@ pub fn markdown(rows: &[Row], syncs: &[(Kind, Syncs)]) -> String {
     text
 }
 
-/// Each target: its name, what is wanted, what was measured, and whether it is met.
+/// The name, bound and measured value of each target, and whether it is met.
 fn targets(rows: &[Row]) -> Vec<(&'static str, f64, f64, bool)> {
     let find = |kind: Kind, workload: Workload| rows.iter().find(|row| row.kind == kind && row.workload == workload);
     let mut targets = Vec::new();

@@ -1,4 +1,4 @@
-//! Servers: each a process of its own over a directory of its own, on a port that the system chose. Whatever becomes of this process, it ends.
+//! Runs each server as a child process, with its own directory and an ephemeral port. Dropping a server kills it.
 
 use anyhow::{Context as _, Result, bail};
 use std::net::SocketAddr;
@@ -7,10 +7,11 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use strandline_measure::child::Child;
 
-/// How long a server may take until it says where it listens.
+/// How long a server may take to report its address.
 const START_MAX: Duration = Duration::from_secs(30);
 
-/// How often the reference broker looks for what has expired. A run has minutes for what takes a broker days: coming to use its old files again.
+/// The reference broker's retention interval. It is short so that a run of minutes reaches the steady state, in which
+/// segment files are recycled.
 const RETENTION_INTERVAL: &str = "2s";
 
 /// Which server.
@@ -43,7 +44,7 @@ impl Kind {
     }
 }
 
-/// Where the programs are.
+/// The paths of the server executables.
 #[derive(Clone, Debug)]
 pub struct Programs {
     /// `strandline-broker`.
@@ -74,10 +75,10 @@ fn nats_version(printed: &str) -> Option<(u32, u32)> {
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
 
-/// One that runs until it is dropped.
+/// A server that runs until it is dropped.
 #[derive(Debug)]
 pub struct Server {
-    /// Which.
+    /// Which server this is.
     pub kind: Kind,
     /// Where it listens.
     pub address: SocketAddr,
@@ -85,7 +86,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts one over a directory, which it makes, and waits until it says where it listens.
+    /// Creates `directory`, starts a server in it, and waits until the server reports its address.
     pub fn start(kind: Kind, programs: &Programs, directory: &Path) -> Result<Server> {
         std::fs::create_dir(directory).context("cannot create a directory")?;
         if kind.is_ours() {
@@ -130,7 +131,7 @@ fn jetstream(kind: Kind, program: &Path, directory: &Path) -> Result<Server> {
     bail!("{} exited or did not listen within {START_MAX:?}: {log}", kind.name())
 }
 
-/// Where clients connect, by the file that nats-server writes of its ports.
+/// Reads the client address from the ports file that nats-server writes.
 fn client_port(ports: &str) -> Option<SocketAddr> {
     let ports: serde_json::Value = serde_json::from_str(ports).ok()?;
     ports.get("nats")?.get(0)?.as_str()?.strip_prefix("nats://")?.parse().ok()

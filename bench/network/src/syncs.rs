@@ -1,6 +1,6 @@
-//! Counting syncs: each server under strace with a client that sends one record at a time, so that nothing is believed that was not seen.
+//! Verifies durability by running each server under strace, with a client that sends one record at a time.
 //!
-//! strace does not see a ring. In its place the reference broker runs over plain system calls, where its store does the same writes.
+//! strace cannot see io_uring operations, so the reference broker uses the POSIX backend, which does the same writes.
 
 use crate::producer::Producer;
 use crate::server::{Kind, Programs, Server};
@@ -10,7 +10,7 @@ use std::path::Path;
 use strandline_measure::strace::{self, Syncs};
 use tokio::runtime::Runtime;
 
-/// Has a server answer so many records under strace, and looks at when each was durable.
+/// Produces `records` records under strace, and counts those that were durable when acknowledged.
 pub fn look(kind: Kind, programs: &Programs, place: &Path, records: u64) -> Result<Syncs> {
     let directory = place.join(format!("syncs-{}", kind.name()));
     let written = place.join(format!("strace-{}", kind.name()));
@@ -24,11 +24,11 @@ pub fn look(kind: Kind, programs: &Programs, place: &Path, records: u64) -> Resu
     Ok(syncs)
 }
 
-/// What runs under strace: the server, and a client that marks where each record begins.
+/// Runs under strace. Starts the server and a client that marks the start of each record.
 pub fn marked(runtime: &Runtime, kind: Kind, programs: &Programs, directory: &Path, records: u64) -> Result<()> {
     let server = Server::start(kind, programs, directory)?;
     let mut producer = Producer::connect(runtime, &server, &[ALONE])?;
-    // The first ones make files and threads.
+    // Warm up, since the first records create files and threads.
     let mut first = 0;
     producer.produce(ALONE, || {
         first += 1;

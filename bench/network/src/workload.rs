@@ -1,23 +1,24 @@
-//! Workloads: one client, records of one size, so many requests on their way. Each is answered when all of its records are durable.
+//! The workloads. Each has one client, one record size and a fixed number of requests in flight. A request is
+//! acknowledged when all its records are durable.
 
 /// A workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Workload {
     /// Its name in reports.
     pub name: &'static str,
-    /// Records that go together and are answered together.
+    /// Records per request.
     pub records: usize,
-    /// Bytes of each.
+    /// Bytes per record.
     pub record_bytes: usize,
-    /// Requests on their way at once.
+    /// Requests in flight.
     pub outstanding: usize,
 }
 
-/// What latency is measured by: each record by itself.
+/// The latency workload, with one record per request.
 pub const SINGLE: Workload =
     Workload { name: "64 outstanding, 1 KiB", records: 1, record_bytes: 1 << 10, outstanding: 64 };
 
-/// What throughput is. Five on their way are what Kafka's producers have.
+/// The throughput workload. Kafka producers also keep five requests in flight.
 pub const BATCHES: Workload = Workload {
     name: "batches of 1,000 x 1,000 bytes, 5 outstanding",
     records: 1_000,
@@ -25,5 +26,5 @@ pub const BATCHES: Workload = Workload {
     outstanding: 5,
 };
 
-/// One at a time, to count what is durable.
+/// One record at a time, for the durability check.
 pub const ALONE: Workload = Workload { name: "one at a time", records: 1, record_bytes: 1 << 10, outstanding: 1 };

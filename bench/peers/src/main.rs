@@ -107,12 +107,12 @@ fn measure(options: &Options, place: &Path, interrupt: &Interrupt) -> Result<Mea
     Ok((syncs, rows, skipped))
 }
 
-/// The command that this is, without the machine's paths.
+/// The command line of this run, without local paths.
 fn command() -> String {
     let mut arguments = std::env::args().skip(1);
     let mut told = vec!["strandline-peers".to_owned()];
     while let Some(argument) = arguments.next() {
-        // Where it runs and what it writes is nobody's matter.
+        // The working directory and output files do not belong in a published report.
         if ["--dir", "--json", "--svg", "--markdown"].contains(&argument.as_str()) {
             arguments.next();
         } else {

@@ -79,7 +79,7 @@ pub enum Instead {
 }
 
 impl Options {
-    /// The engines, each once, in their own order.
+    /// The selected engines, deduplicated and in run order.
     pub fn engines(&self) -> Vec<Kind> {
         match self.engines.as_slice() {
             [] => Kind::MEASURED.to_vec(),
@@ -90,7 +90,7 @@ impl Options {
         }
     }
 
-    /// How much of everything.
+    /// The duration and size of the run.
     pub fn plan(&self) -> Plan {
         let (window, rounds) = match self.smoke {
             true => (Duration::from_millis(200), 1),
@@ -105,7 +105,7 @@ impl Options {
         }
     }
 
-    /// Appends of each engine whose syncs are counted before a run.
+    /// Appends per engine in the durability check that precedes a run.
     pub fn appends(&self) -> u64 {
         if self.smoke { 20 } else { 200 }
     }

@@ -1,8 +1,8 @@
-//! A part: what one engine does in a process of its own, for the process that compares.
+//! The child process that runs one engine.
 //!
-//! Each engine has its own process: some keep threads and state for as long as a process lives, one has to find its directory in the
-//! environment, and CPU time is counted by process. It opens the engine, says that it is ready, and does one window for each line that it
-//! reads, until there are no more.
+//! Each engine has its own process, because some keep threads and state until the process exits, one reads its
+//! directory from the environment, and CPU time is counted per process. The child opens the engine, reports that it is
+//! ready, and runs one window for each line on stdin until end of file.
 
 use crate::engine::{Kind, Setting};
 use crate::producing::produce;
@@ -18,10 +18,10 @@ use strandline_measure::child::send;
 use strandline_measure::strace::mark;
 use strandline_measure::{Interrupt, Producers, Until, Window, describe, median, mib, noise, process};
 
-/// Of the time of a window, the part for which the engine is loaded before it.
+/// The warm-up before each window lasts 1/n of the window.
 const WARM_PART: u32 = 5;
 
-/// What a process is asked to do.
+/// The instructions for a child process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
     /// Which engine.
@@ -44,12 +44,12 @@ impl Part {
     }
 }
 
-/// What is done with it.
+/// The work that a child process does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Work {
     /// A window for each line read.
     Windows { time: Duration, bytes_min: u64, bytes_max: u64 },
-    /// So many appends by one producer, with a mark before each that strace sees.
+    /// This many appends from one producer, each preceded by a mark for strace.
     Marked(u64),
 }
 
@@ -65,7 +65,7 @@ pub struct Volume {
 /// A response to the parent: `()` once the engine is open, `Stats` for each window, and finally a [`Volume`].
 pub type Response<T> = Result<T, String>;
 
-/// Does it.
+/// Runs a [`Part`] given as JSON.
 pub fn run(part: &str) -> Result<()> {
     let part: Part = serde_json::from_str(part)?;
     match (serve(&part).context(part.kind.name()), part.work) {
@@ -75,7 +75,7 @@ pub fn run(part: &str) -> Result<()> {
 }
 
 fn serve(part: &Part) -> Result<()> {
-    // Whatever ends the process that compares ends this one.
+    // Exit with the parent, however it ends.
     set_parent_process_death_signal(Some(Signal::TERM)).context("cannot set the parent-death signal")?;
     let interrupt = Interrupt::listen()?;
     let engine = part.kind.open(&part.directory, part.setting, &interrupt)?;
@@ -108,7 +108,7 @@ fn serve(part: &Part) -> Result<()> {
         }
         Work::Marked(appends) => {
             let (value, before) = (noise(part.record_bytes), engine.commits());
-            // The first ones roll files and make threads.
+            // Warm up, since the first append rolls files and starts threads.
             engine.append(0, &value)?;
             let before = engine.commits().or(before);
             for number in 0..appends {

@@ -1,4 +1,4 @@
-//! Producing: the closed loop that every engine is loaded with, and the housekeeping beside it.
+//! Runs the closed-loop load on an engine, with retention on a second thread.
 
 use crate::engine::Engine;
 use anyhow::Result;
@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use strandline_measure::{Producers, Until, Window, set_after};
 
-/// Between two times at which an engine gives up what is old.
+/// The interval between retention runs.
 const TIDY_EVERY: Duration = Duration::from_millis(100);
 
-/// Loads an engine for so long, counting into `window`.
+/// Appends until a limit of `until` is reached, recording into `window`.
 pub fn produce(
     engine: &dyn Engine,
     producers: Producers,

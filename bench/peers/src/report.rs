@@ -1,4 +1,4 @@
-//! The report: what was measured and what was seen of durability, as markdown for people and as JSON for scripts.
+//! Formats the measurements and the durability check as Markdown, JSON and SVG.
 
 use crate::engine::Kind;
 use crate::host::Host;
@@ -17,33 +17,33 @@ use strandline_measure::table::{self, header, thousands};
 pub struct Report {
     /// Where it ran, and with which versions.
     pub host: Host,
-    /// The command that it was.
+    /// The command line.
     pub command: String,
-    /// Seconds of a window, and how many rounds.
+    /// The length of a window, in seconds.
     pub window_s: f64,
     /// How many windows each engine had.
     pub rounds: u32,
-    /// What was seen of durability. `None` when nobody looked.
+    /// The results of the durability check, or `None` if it was skipped.
     pub syncs: Option<Vec<Found>>,
-    /// What was measured.
+    /// The measurements.
     pub rows: Vec<Row>,
     /// Cases that could not be measured.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<Skipped>,
-    /// Ours against the best peer.
+    /// Strandline against the best peer.
     pub verdicts: Vec<Verdict>,
-    /// The same against naive-grouped alone, which is no engine.
+    /// Strandline against naive-grouped, which is a baseline rather than a real engine.
     pub against_grouped: Vec<Verdict>,
 }
 
 impl Report {
-    /// Engines that were not seen to be durable. They are not compared.
+    /// The engines that failed the durability check and are excluded from comparisons.
     pub fn struck(syncs: Option<&[Found]>) -> Vec<&'static str> {
         let not_durable = syncs.unwrap_or_default().iter().filter(|found| !found.is_durable);
         not_durable.map(|found| found.engine).collect()
     }
 
-    /// Judges what was measured.
+    /// Evaluates the measurements against the targets.
     pub fn new(
         host: Host,
         command: String,
@@ -129,7 +129,7 @@ impl Report {
                 Figure::Rate => ("records/s", "&ge;"),
                 Figure::P99 => ("p99", "&le;"),
             };
-            // It is no engine: what is asked for is asked for beside engines.
+            // Targets apply only to real engines, which naive-grouped is not.
             let outcome =
                 if verdict.peer == Kind::NaiveGrouped.name() { "no target" } else { table::verdict(verdict.is_met) };
             let Verdict { workload, ours, peer, ratio, bound, .. } = verdict;
@@ -161,7 +161,7 @@ impl Report {
     }
 }
 
-/// A table of what was seen of durability.
+/// Formats the results of the durability check as a table.
 pub fn seen(found: &[Found]) -> String {
     let mut text = header("engine | >appends | >durable when acknowledged | evidence | result");
     for Found { engine, syncs, commits, is_durable } in found {

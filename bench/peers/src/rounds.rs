@@ -1,4 +1,4 @@
-//! Rounds: each round has every engine do one window, one after the other, and begins with another one each time.
+//! Runs a workload in rounds. In each round every engine runs one window, and the order rotates between rounds.
 
 use crate::engine::{Kind, Setting};
 use crate::part::{Part, Response, Volume, Work};
@@ -13,35 +13,35 @@ use strandline_measure::partitions::{ROUND_BYTES_MAX, ensure_fits};
 use strandline_measure::runner::Runner;
 use strandline_measure::{Interrupt, Producers, Stats, workdir};
 
-/// Between two windows: what one engine has left to the device is not to be paid for by the next.
+/// The pause between windows (normal, smoke), so that an engine does not pay for the previous one's pending I/O.
 const SETTLE: [Duration; 2] = [Duration::from_millis(300), Duration::from_millis(10)];
 
 /// Payload limit of a window, since some engines never free space.
 const BYTES_MAX: u64 = 6 << 30;
 
-/// How much of everything.
+/// The duration and size of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     /// How long a window is.
     pub window: Duration,
     /// How many rounds.
     pub rounds: u32,
-    /// Small files, where only the way is tried.
+    /// Whether to use small files, for functional checks.
     pub small: bool,
     /// Minimum payload per round of `partitions`.
     pub payload_bytes_min: u64,
 }
 
-/// What one engine did with a workload.
+/// The result of one engine and workload.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Row {
     /// The workload.
     pub workload: &'static str,
     /// The engine.
     pub engine: &'static str,
-    /// Whether it is ours.
+    /// Whether the engine is Strandline.
     pub is_ours: bool,
-    /// Who appended.
+    /// The concurrency, such as `64 threads`.
     pub producers: String,
     /// Whether that was one thread with many appends in flight.
     pub is_outstanding: bool,
@@ -121,7 +121,8 @@ fn start(kind: Kind, workload: &Workload, plan: Plan, place: &Path) -> Result<Ch
     receive(&mut child).map(|()| child)
 }
 
-/// Who does a window in each round, by its place among `kinds`: threads on every engine, and many in flight where there is a verb for it.
+/// The windows of a round, each with an index into `kinds`. Every engine runs with threads, and those with a
+/// non-blocking append also run pipelined.
 fn turns(workload: &Workload, kinds: &[Kind]) -> Vec<(usize, Producers)> {
     if let Layout::Partitions(case) = workload.layout {
         return (0..kinds.len()).map(|at| (at, case.producers)).collect();

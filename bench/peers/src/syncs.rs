@@ -1,7 +1,7 @@
-//! Counting syncs: each engine once more, under strace, with one producer, so that nothing is believed that was not seen.
+//! Verifies durability by running each engine under strace with one producer.
 //!
-//! Ring operations are not seen by strace. For ours the store's own count of commits stands for them, and the same store over plain system
-//! calls is looked at as well. An engine that was told not to sync runs beside them: were it found durable, the check would be blind.
+//! strace cannot see io_uring operations. For Strandline, the store's own commit count stands in for them, and the
+//! POSIX backend is traced as well. As a negative control, an engine with syncing disabled must fail the check.
 
 use crate::engine::{Kind, Setting};
 use crate::part::{Part, Work};
@@ -16,14 +16,14 @@ use strandline_measure::strace::{self, Syncs};
 /// Bytes of a record.
 const RECORD_BYTES: usize = 1 << 10;
 
-/// What was found of one engine.
+/// The result of the durability check for one engine.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Found {
-    /// Which.
+    /// The engine's name.
     pub engine: &'static str,
     /// What strace saw.
     pub syncs: Syncs,
-    /// What the engine itself counted, where its operations are not seen.
+    /// The engine's own commit count, if strace cannot see its operations.
     pub commits: Option<u64>,
     /// Whether every append was durable when it was acknowledged.
     pub is_durable: bool,
@@ -37,7 +37,7 @@ impl Found {
     }
 }
 
-/// Looks at all engines that are measured, at ours over plain system calls, and at one that does not sync.
+/// Checks `kinds`, Strandline on the POSIX backend, and the negative control.
 pub fn check(place: &Path, kinds: &[Kind], appends: u64, interrupt: &Interrupt) -> Result<Vec<Found>> {
     look(place, Kind::Naive, appends, false)?.ensure_not_durable()?;
     let mut kinds = kinds.to_vec();
@@ -51,7 +51,7 @@ pub fn check(place: &Path, kinds: &[Kind], appends: u64, interrupt: &Interrupt) 
     each.collect()
 }
 
-/// Has one engine append under strace.
+/// Runs one engine's appends under strace.
 pub fn look(place: &Path, kind: Kind, appends: u64, synced: bool) -> Result<Found> {
     let made = tempfile::Builder::new().prefix(&format!("{}-syncs-", kind.name())).tempdir_in(place);
     let made = made.context("cannot create a directory")?;

@@ -1,4 +1,4 @@
-//! Verdicts: ours against the best of the peers whose durability was seen, for each target. Pure.
+//! Pure functions that compare Strandline with the best durable peer for each target.
 
 use crate::rounds::Row;
 use crate::workload::{Layout, SCALE, WORKLOADS, Workload};
@@ -8,37 +8,37 @@ use strandline_measure::partitions::{CASES, Case};
 /// What a target compares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum Figure {
-    /// Records per second: ours has to be at least so many times the peer's.
+    /// Records per second. The bound is a minimum ratio to the peer.
     Rate,
-    /// The 99th percentile: ours has to be at most such a part of the peer's.
+    /// The p99 latency. The bound is a maximum ratio to the peer.
     P99,
 }
 
-/// What was asked for.
+/// A bound on the ratio of Strandline to the best peer.
 struct Target {
     workload: &'static str,
-    /// Ours with many in flight, or with as many threads as the peers.
+    /// Whether Strandline runs pipelined, rather than with as many threads as the peers.
     is_outstanding: bool,
     figure: Figure,
     bound: f64,
 }
 
-/// What became of a target.
+/// The result for one target.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Verdict {
     /// The workload.
     pub workload: &'static str,
-    /// Who appended to ours.
+    /// Strandline's concurrency.
     pub ours: String,
     /// What is compared.
     pub figure: Figure,
     /// The peer that it is compared with: the fastest of all in records per second.
     pub peer: &'static str,
-    /// Ours divided by the peer's.
+    /// Strandline's value divided by the peer's.
     pub ratio: f64,
     /// What the ratio has to be at least (rate) or at most (p99).
     pub bound: f64,
-    /// Whether it is.
+    /// Whether the ratio is within the bound.
     pub is_met: bool,
 }
 
@@ -58,22 +58,22 @@ const TARGETS: [Target; 9] = [
     Target { workload: "64 producers, 1 KiB", is_outstanding: false, figure: Figure::Rate, bound: 1.5 },
     Target { workload: "64 producers, 1 KiB", is_outstanding: false, figure: Figure::P99, bound: 0.5 },
     Target { workload: "1 producer, 1 KiB", is_outstanding: false, figure: Figure::P99, bound: 1.0 },
-    // Held against both: peers have threads only.
+    // Both of Strandline's modes are compared with the peers' threads, which is their only mode.
     Target { workload: "16 producers, 16 KiB", is_outstanding: false, figure: Figure::Rate, bound: 2.0 },
     Target { workload: "16 producers, 16 KiB", is_outstanding: true, figure: Figure::Rate, bound: 2.0 },
     Target { workload: "1,000 groups, 1 KiB", is_outstanding: true, figure: Figure::Rate, bound: 3.0 },
     Target { workload: "1,000 groups, 1 KiB", is_outstanding: true, figure: Figure::P99, bound: 1.0 },
 ];
 
-/// Judges all targets for which there are figures. Engines in `struck` were not found durable: they are no peers. `among` says which of the
-/// others are.
+/// Evaluates every target that has measurements. Engines in `struck` failed the durability check and are ignored.
+/// `among` selects the peers from the rest.
 pub fn judge(rows: &[Row], struck: &[&str], among: impl Fn(&str) -> bool) -> Vec<Verdict> {
     let is_peer = |row: &&Row| !row.is_ours && !struck.contains(&row.engine) && among(row.engine);
     let verdict = |target: &Target| {
         let of_workload = || rows.iter().filter(|row| row.workload == target.workload);
         let ours = of_workload().find(|row| row.is_ours && row.is_outstanding == target.is_outstanding)?;
         let peers = of_workload().filter(is_peer);
-        // With one producer nobody has more than one record at a time: the best there is whose p99 is the lowest.
+        // With one producer only one record is in flight, so the best peer is the one with the lowest p99.
         let best = match target.workload {
             "1 producer, 1 KiB" => peers.min_by(|a, b| a.median.p99_us.total_cmp(&b.median.p99_us)),
             _ => peers.max_by(|a, b| a.median.records_per_second.total_cmp(&b.median.records_per_second)),
@@ -122,7 +122,7 @@ pub fn judge_appends(rows: &[Row], struck: &[&str], is_fast: bool) -> Vec<Verdic
     WORKLOADS.iter().filter_map(verdicts).flatten().chain(scale).collect()
 }
 
-/// Where a peer has a better figure than ours with as many threads: workload, peer, what, and the ratio of ours to theirs.
+/// Lists where a peer beats Strandline at the same concurrency, as workload, peer, metric and Strandline's ratio to it.
 pub fn wins_of_peers(rows: &[Row], struck: &[&str]) -> Vec<(&'static str, &'static str, &'static str, f64)> {
     let mut wins = Vec::new();
     for theirs in rows.iter().filter(|row| !row.is_ours && !struck.contains(&row.engine)) {
@@ -153,7 +153,7 @@ pub mod tests {
     use super::*;
     use strandline_measure::Stats;
 
-    /// A row whose figures are plain.
+    /// A row with round numbers.
     pub fn row(engine: &'static str, is_outstanding: bool, rate: f64, p99_us: f64) -> Row {
         let median =
             Stats { records_per_second: rate, p50_us: p99_us / 2.0, p99_us, max_us: 9e3, cpu_us_per_record: 2.0 };

@@ -15,7 +15,7 @@ pub struct Workload {
     pub outstanding: Option<usize>,
     pub layout: Layout,
     pub mode: Mode,
-    /// The least rate and the most p99 as ratios to the peer, on a disk and on the fast drive.
+    /// The minimum rate and maximum p99 as ratios to the peer, on a disk and on the fast drive.
     pub targets: [Option<(f64, f64)>; 2],
 }
 
@@ -29,7 +29,7 @@ pub enum Mode {
     Multi,
     /// One append per record at `Level::Written`, against a buffered file per log.
     Written,
-    /// Durable batches of so many records from async tasks, with a consumer per log and size retention.
+    /// Durable batches of this many records from async tasks, with a consumer per log and size retention.
     Service(usize),
 }
 
@@ -45,7 +45,7 @@ impl Workload {
 /// Logs, appends in flight, record size, mode and targets.
 type AppendRow = (usize, usize, usize, Mode, [Option<(f64, f64)>; 2]);
 
-/// The whole job, then the cases that show the cost of the append path.
+/// The `service` cases, then the cases that show the cost of the append path.
 const APPEND_ROWS: [AppendRow; 15] = [
     (100, 64, 1_024, Mode::Service(1), [None; 2]),
     (100, 64, 1_024, Mode::Service(16), [None; 2]),
@@ -79,7 +79,7 @@ pub enum Layout {
 }
 
 impl Layout {
-    /// Tells the reader of a report what is compared.
+    /// The note in a report that explains what is compared.
     pub fn note(self) -> &'static str {
         match self {
             Layout::Native => "Warm stores. raft-engine and walrus use one log per thread; the others use one in all.",

@@ -133,7 +133,7 @@ fn p99_during(store: &Store, work: impl FnOnce() -> Result<()> + Send) -> Result
     Ok(times[times.len() * 99 / 100].as_secs_f64() * 1e6)
 }
 
-/// The result of `work`, and by how many MiB the heap grew at most meanwhile.
+/// The result of `work`, and the peak growth of the heap while it ran, in MiB.
 fn with_peak(work: impl FnOnce() -> Result<f64> + Send) -> Result<(f64, f64)> {
     let (before, mut peak) = (heap_bytes(), 0);
     std::thread::scope(|scope| {

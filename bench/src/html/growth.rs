@@ -1,4 +1,4 @@
-//! Growth: how what a store costs grows with its logs.
+//! Charts of how a store's costs scale with its number of logs.
 
 use crate::metrics::Metric;
 use crate::report::Report;
@@ -7,7 +7,7 @@ use crate::scenario::ten_thousand::CASES;
 use maud::{Markup, html};
 use strandline_chart::{Drawing, Line, Scale};
 
-/// What is drawn, and what it says above it.
+/// The metric and caption of each chart.
 const CURVES: [(Metric, &str); 5] = [
     (Metric::P50, "p50 of appends to a random log, microseconds"),
     (Metric::Rss, "resident memory, MiB"),
@@ -16,7 +16,7 @@ const CURVES: [(Metric, &str); 5] = [
     (Metric::Close, "close time, ms"),
 ];
 
-/// Draws the curves; nothing where the stores were not measured.
+/// Draws the charts, or nothing if `ten-thousand` did not run.
 pub fn section(report: &Report) -> Markup {
     let curves: Vec<Markup> = CURVES.iter().filter_map(|(metric, caption)| curve(report, *metric, caption)).collect();
     html! {
@@ -42,7 +42,7 @@ fn curve(report: &Report, metric: Metric, caption: &str) -> Option<Markup> {
     Some(Drawing { class: "growth", caption, across, up, turns: Vec::new(), lines: vec![line] }.draw())
 }
 
-/// Logs and figure of each store, the smallest first; of several cases of one store the first.
+/// The log count and value of each store, in ascending order. If several cases share a store, the first one counts.
 fn points(report: &Report, metric: Metric) -> Vec<(f64, f64)> {
     let of_case = |name: &str| {
         let mut rows = report.results.iter().filter(|row| row.scenario == Scenario::TenThousand.name());

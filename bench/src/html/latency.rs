@@ -1,15 +1,15 @@
-//! The percentile curve: latency over nines, so that the slowest one in a hundred has as much room as the other 99.
+//! The latency percentile chart. Its x axis is in nines, to make the tail visible.
 
 use crate::trace::{Chart, Point};
 use maud::Markup;
 use strandline_chart::{Drawing, Line, Mark, Scale};
 
-/// The axis ends here, at 99.999 percent, with the slowest of all.
+/// The axis ends at 99.999 percent, where the maximum is drawn.
 const NINES_MAX: f64 = 5.0;
-/// Percentiles in between stop here, so that the slowest stands apart.
+/// The last percentile that is plotted, which leaves a gap before the maximum.
 const NINES_TOLD: f64 = 4.5;
 
-/// Draws the latencies of both sides. `None` where there are none.
+/// Draws the latencies of the store and the baseline, or returns `None` if there are none.
 pub fn percentiles(chart: &Chart) -> Option<Markup> {
     let (store, ceiling) = (told(&chart.store.curve), told(&chart.ceiling.curve));
     if store.is_empty() {
@@ -33,7 +33,7 @@ pub fn percentiles(chart: &Chart) -> Option<Markup> {
     Some(Drawing { class: "percentiles", caption, across, up, turns: Vec::new(), lines }.draw())
 }
 
-/// The part of a curve that the axis has room for, and its end.
+/// The points of a curve that fit on the axis, and its maximum.
 fn told(curve: &[Point]) -> Vec<Point> {
     curve.iter().copied().filter(|point| point.nines <= NINES_TOLD || point.nines.is_infinite()).collect()
 }

@@ -1,4 +1,4 @@
-//! The page: the report for people. One file with everything in it: no script, nothing loaded from anywhere.
+//! The HTML report, which is one self-contained file without scripts or external resources.
 
 mod growth;
 mod latency;
@@ -81,7 +81,7 @@ fn listing(report: &Report, heading: &str, rows: Vec<&Row>) -> Markup {
     }
 }
 
-/// A block per case: its figures, and its charts where it has any.
+/// Renders a section per case, with its table and any charts.
 fn cases(report: &Report) -> Markup {
     html! {
         @for rows in report.cases() {
@@ -154,7 +154,7 @@ fn host(host: &Host) -> Markup {
     }
 }
 
-/// The name of a case's block in the page: letters, digits and dashes.
+/// The ID of a case's section, made of letters, digits and dashes.
 fn anchor(scenario: &str, case: &str) -> String {
     let plain = |letter: char| if letter.is_ascii_alphanumeric() { letter.to_ascii_lowercase() } else { '-' };
     format!("{scenario}-{case}").chars().map(plain).collect()
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
     use crate::report::tests::example;
 
-    /// What HTML closes by itself.
+    /// Void elements, which have no closing tag.
     const VOID: [&str; 1] = ["meta"];
 
     /// The elements of a page in order, after checking that each is closed where it must be.

@@ -1,4 +1,4 @@
-//! The course of a case: slice by slice over all rounds of both sides, so that a stall is seen.
+//! Time series charts of a case, over all rounds of the store and the baseline. They make stalls visible.
 
 use crate::trace::{Chart, Gauge, Trace};
 use maud::Markup;
@@ -25,7 +25,7 @@ pub fn throughput(chart: &Chart) -> Option<Markup> {
     Some(course(chart, "throughput", &caption, up, |slice| Some(slice.per_second)))
 }
 
-/// Draws a sampled level.
+/// Draws a sampled gauge.
 pub fn gauge(Gauge { caption, samples }: &Gauge) -> Markup {
     let seconds = samples.last().map_or(0.0, |(at, _)| *at).max(SLICE.as_secs_f64());
     let up = Scale::from_zero(samples.iter().map(|(_, value)| *value).chain([1.0]));
@@ -44,7 +44,7 @@ fn all(trace: &Trace) -> impl Iterator<Item = &Slice> {
     trace.rounds.iter().flatten()
 }
 
-/// Both sides, one behind the other in time but drawn over each other, round upon round.
+/// Draws the rounds in sequence. Within a round the store and the baseline are overlaid, although they ran in turn.
 fn course(
     chart: &Chart,
     class: &'static str,
@@ -73,7 +73,7 @@ fn course(
     Drawing { class, caption, across, up, turns, lines }.draw()
 }
 
-/// How many slices wide each round is: as many as its longer side has.
+/// The width of each round in slices, which is that of its longer side.
 fn widths(chart: &Chart) -> Vec<usize> {
     let length = |trace: &Trace, round: usize| trace.rounds.get(round).map_or(0, Vec::len);
     let rounds = chart.store.rounds.len().max(chart.ceiling.rounds.len());

@@ -22,7 +22,7 @@ use strandline_measure::partitions::{ensure_fits, wait_for_writes};
 use strandline_measure::{Interrupt, describe, noise, workdir};
 use strandline_ops::settings::Settings;
 
-/// Before the trials, which check the space for their own payload.
+/// The resources needed before the trials, each of which checks the space for its own payload.
 const NEEDS: Needs = Needs::mib(512, 200);
 
 /// Returns whether the test passed for every variant. After an error or a signal, the report has the finished trials.

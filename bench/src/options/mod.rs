@@ -87,7 +87,7 @@ impl Options {
         options
     }
 
-    /// The scenarios to run, each once, in their own order.
+    /// The scenarios to run, deduplicated and in run order.
     pub fn scenarios(&self) -> Vec<Scenario> {
         let core = self.is_core();
         let wanted = |scenario: &Scenario| match self.scenarios.as_slice() {
@@ -98,7 +98,7 @@ impl Options {
         Scenario::ALL.into_iter().filter(wanted).collect()
     }
 
-    /// How much of everything.
+    /// The duration and size of the run.
     pub fn plan(&self) -> Plan {
         let core = self.is_core();
         let (scale, time, rounds) = match (self.smoke, self.full, core) {
@@ -125,7 +125,7 @@ impl Options {
         self.details || self.full || !self.scenarios.is_empty()
     }
 
-    /// Nothing was named: a run that is short enough to be made often.
+    /// Whether this is the default run, which is short enough to repeat often.
     fn is_core(&self) -> bool {
         self.scenarios.is_empty() && !self.full && !self.smoke
     }

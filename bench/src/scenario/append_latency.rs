@@ -1,6 +1,6 @@
-//! append-latency: one producer, one record per batch, each durable before the next.
+//! The `append-latency` scenario has one producer and one record per batch, each durable before the next.
 //!
-//! The store has been in use, with a short retention. Latency counts from before the record is pushed into a builder
+//! The store is warm and has a short retention. Latency counts from before the record is pushed into a builder
 //! until its receipt. The baseline is the [reference log](crate::reference), and raw I/O is one durable io_uring write
 //! of the same size in whole blocks. The last case compares the POSIX backend with a store on io_uring.
 
@@ -74,7 +74,7 @@ pub fn run(context: &Context<'_>, name: &str, (record_bytes, mode): (usize, Mode
         Some(shard) => shard.append_for(&subject, &value, time),
         None => append_for(context, &subject, &value, time),
     };
-    // Unmeasured: files are there to be used again, the first segment is made, buffers are touched for the first time.
+    // Warm up: fill the spare pool, create the first segment and fault in the buffers.
     subject.warm(context.plan.spare_segments(), context.interrupt)?;
     append(window / 10)?;
     ceiling.window(window / 10, context.interrupt)?;
@@ -93,7 +93,7 @@ pub fn run(context: &Context<'_>, name: &str, (record_bytes, mode): (usize, Mode
     subject.close().map(|()| outcome)
 }
 
-/// Appends for so long.
+/// Appends for `time`.
 fn append_for(context: &Context<'_>, subject: &Subject, value: &[u8], time: Duration) -> Result<Window> {
     let (mut window, mut retention) = (Window::new(), Retention::new(subject, value.len()));
     let until = Until::new(time, u64::MAX, context.interrupt);

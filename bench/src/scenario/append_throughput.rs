@@ -1,8 +1,8 @@
-//! append-throughput: many appends in flight, a batch a record, each durable when it is answered.
+//! The `append-throughput` scenario keeps many durable single-record appends in flight.
 //!
-//! Store: one that has been in use, with a short retention, so that the files of old segments become those of new ones; one producer
-//! with many in flight, or many producers that wait. The baseline is the [reference log](crate::reference) with the
-//! same producers. Raw I/O is a bare ring whose writes are as large as the store's mean commit of the same round.
+//! The store is warm and has a short retention, so segment files are recycled. The load is one pipelined producer or
+//! many blocking ones. The baseline is the [reference log](crate::reference) with the same producers. Raw I/O is a bare
+//! ring whose writes are as large as the store's mean commit of the same round.
 
 use super::produce::{keep_in_flight, side_by_side};
 use super::{Context, Plan};
@@ -15,7 +15,7 @@ use anyhow::Result;
 use std::time::Duration;
 use strandline_measure::{Producers, Until, Window, noise};
 
-/// A size of record, how many are asked for at once, and how many writes the ceiling has in flight.
+/// The record size, the concurrency, and the queue depth of the raw writes.
 #[derive(Clone, Copy)]
 pub struct Case {
     pub record_bytes: usize,
@@ -23,7 +23,7 @@ pub struct Case {
     pub ceiling_depth: usize,
 }
 
-/// The case that other scenarios load a store with as well.
+/// The load that other scenarios also use.
 pub const BUSY: Case = Case { record_bytes: 1 << 10, producers: Producers::Outstanding(64), ceiling_depth: 1 };
 
 pub const CASES: [(&str, Case); 5] = [
@@ -67,7 +67,7 @@ fn compare(context: &Context<'_>, name: &str, case: &Case, store: Subject, mut r
     store.close().map(|()| outcome)
 }
 
-/// Appends for so long.
+/// Appends for `time`.
 pub fn append(context: &Context<'_>, subject: &Subject, case: &Case, time: Duration) -> Result<Window> {
     let value = noise(case.record_bytes);
     let mut window = Window::new();
@@ -81,14 +81,14 @@ pub fn append(context: &Context<'_>, subject: &Subject, case: &Case, time: Durat
     Ok(window)
 }
 
-/// What one commit of a window held on average.
+/// The mean payload per commit in a window.
 pub fn per_commit(window: &Window, record_bytes: usize) -> Payload {
     let commits = window.commits.max(1) as f64;
     let records = (window.records as f64 / commits).max(1.0);
     Payload { bytes: records * record_bytes as f64, records }
 }
 
-/// Payload bytes that a window may append: not every scenario gives anything up, and disks are finite.
+/// The payload limit of a window, since not every scenario deletes data.
 pub fn bytes_max(plan: Plan) -> u64 {
     let of_case: u64 = plan.scale.pick(256 << 20, 10 << 30, 16 << 30);
     plan.round_bytes_max(of_case / u64::from(plan.rounds))
@@ -103,7 +103,7 @@ mod tests {
         let mut window = Window::new();
         (window.records, window.commits) = (90, 2);
         assert_eq!(per_commit(&window, 1 << 10), Payload { bytes: 46_080.0, records: 45.0 });
-        // Commits of the round before may end in this one.
+        // Commits from the previous round can complete in this one.
         window.commits = 100;
         assert_eq!(per_commit(&window, 1 << 10).records, 1.0);
     }

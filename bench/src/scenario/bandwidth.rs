@@ -1,4 +1,4 @@
-//! bandwidth: the share of the drive's sequential durable write bandwidth that becomes payload under a deep queue.
+//! Measures the share of the drive's sequential durable write bandwidth that becomes payload under a deep queue.
 //!
 //! The store chooses its write route while it is saturated, so each window follows its warm-up without a break. Raw
 //! writes run before and after. A size limit on each log bounds the disk space, however fast the drive is.

@@ -1,4 +1,4 @@
-//! Beside: one producer whose every record is durable before the next, alone or while something else goes on.
+//! Runs a producer with one durable append in flight, alone or concurrently with background work.
 
 use super::{Context, Scale};
 use crate::metrics::Figures;
@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use strandline_measure::{Window, noise};
 
 const RECORD_BYTES: usize = 16 << 10;
-/// Fewer appends tell no p99.
+/// The minimum number of appends for a meaningful p99.
 const APPENDS_MIN: u64 = 1_000;
 const APPENDS_MIN_OF_SMOKE: u64 = 20;
 
-/// Appends for so long.
+/// Appends for `time`.
 pub fn append_alone(context: &Context<'_>, subject: &Subject, time: Duration) -> Result<Window> {
     let mut window = Window::new();
     let end = Instant::now() + time;
@@ -22,7 +22,7 @@ pub fn append_alone(context: &Context<'_>, subject: &Subject, time: Duration) ->
     Ok(window)
 }
 
-/// Appends until `work` is done, which another thread does, and says what came of that.
+/// Appends until `work` finishes on another thread. Returns the window and the result of `work`.
 pub fn append_beside<T: Send>(
     context: &Context<'_>,
     subject: &Subject,
@@ -37,12 +37,12 @@ pub fn append_beside<T: Send>(
             Ok(())
         })
     })?;
-    // The rings were entered for the work as well.
+    // The count includes the background work's `io_uring_enter` calls.
     window.enters = 0;
     Ok((window.without_cpu(), done.expect("it was joined")))
 }
 
-/// Appends while it is wanted, and as many records as a p99 needs.
+/// Appends while `wanted` returns true, and until there are enough records for a p99.
 fn append(context: &Context<'_>, subject: &Subject, window: &mut Window, wanted: impl Fn() -> bool) -> Result<()> {
     let appends_min = if context.plan.scale == Scale::Smoke { APPENDS_MIN_OF_SMOKE } else { APPENDS_MIN };
     let (value, mut started) = (noise(RECORD_BYTES), Instant::now());

@@ -1,5 +1,5 @@
-//! broker-day: the highest open-loop rate at which 100 logs hold a p99 target while everything else that a broker does
-//! is running.
+//! The `broker-day` scenario finds the highest open-loop rate at which 100 logs hold a p99 target while all of a
+//! broker's other work is running.
 //!
 //! The logs are at their size limit, under a sweeper with default settings. Short trials bisect the rates below the
 //! peak. The result then has to hold until the data has turned over three times, and steps down if it does not.

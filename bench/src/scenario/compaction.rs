@@ -1,7 +1,8 @@
-//! compaction: how fast sealed segments are written anew, and what a pass of compaction reads and writes.
+//! Measures how fast sealed segments are rewritten, and how much a compaction pass reads and writes.
 //!
-//! Store: without a limit on its rate. `copy`: every record stays, so that bytes are only moved; the ceiling is a bare ring that reads a file while
-//! another one writes one. `half of it old`: each key stands twice in the log, and a sweeper's pass takes the older half away.
+//! Compaction is not rate-limited here. In `copy`, every record is kept, and the baseline is one bare ring reading a
+//! file while a second writes another. In `half of it old`, each key occurs twice, and a sweeper pass removes the older
+//! half.
 
 use super::Context;
 use crate::ceiling::CopyCeiling;

@@ -1,4 +1,4 @@
-//! What a scenario runs with: its directory, its rounds and its stores.
+//! The context of a scenario, which provides its directory, rounds and stores.
 
 use super::{Plan, RemovalPlan, Scale, Scenario};
 use crate::ceiling::{APPEND_FILE_BYTES, AppendCeiling};
@@ -28,7 +28,7 @@ impl Context<'_> {
         (self.send)(Event::Status(format!("{}, {what}", self.scenario.name())));
     }
 
-    /// An empty directory in place of the previous one.
+    /// Replaces the previous case directory with an empty one.
     pub fn new_directory(&self) -> Result<PathBuf> {
         self.status("preparing");
         let path = self.directory.join("case");

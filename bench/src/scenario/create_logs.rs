@@ -1,4 +1,4 @@
-//! create-logs: the time and disk space for new logs with one record each, in a new store with default settings.
+//! Measures the time and disk space to create logs with one record each, in a new store with default settings.
 
 use super::Context;
 use crate::metrics::{Figures, Metric};
@@ -34,7 +34,7 @@ fn logs(context: &Context<'_>, is_bulk: bool) -> usize {
     context.plan.scale.pick(20, 1_000, 1_000) * if is_bulk { 10 } else { 1 }
 }
 
-/// The milliseconds that it takes to make a directory with a file of `content` for each log, durably.
+/// Durably creates a directory with a file of `content` for each log. Returns the elapsed milliseconds.
 pub fn plain_logs(parent: &Path, logs: usize, content: &[u8], syncs_each: bool) -> Result<f64> {
     let started = Instant::now();
     for log in 0..logs {

@@ -1,7 +1,7 @@
-//! expire-many: thousands of small segments over many logs become due at once, and the sweeper's passes let them go.
+//! In the `expire-many` scenario, thousands of small segments in many logs expire at once.
 //!
-//! Store: passes with the caps that they have by default, each made at once when the one before left something, while one producer
-//! appends to a log of its own. Ceiling: the same producer while nothing is due, in the same round. Limits: two intervals of the sweeper.
+//! Retention passes run back to back with their default caps, while one producer appends to a separate log. The
+//! baseline is the same producer in the same round, with nothing to expire. The target is two sweeper intervals.
 
 use super::beside;
 use super::{Context, Scale};
@@ -16,12 +16,12 @@ pub const CASE: &str = "10000 segments";
 
 const TOPIC: &str = "many";
 const SEGMENT_BYTES: u64 = 64 << 10;
-/// A segment has room for four of them beside its header and its index, and not for five.
+/// Exactly four records of this size fit in a segment, with its header and index.
 const RECORD_BYTES: u64 = 12 << 10;
 const RECORDS_A_SEGMENT: u64 = 4;
 const BATCH_BYTES_MAX: u32 = 20 << 10;
 
-/// How many logs, and how many segments of each become due.
+/// The number of logs, and of expiring segments in each.
 #[derive(Clone, Copy)]
 struct Size {
     logs: usize,
@@ -40,7 +40,7 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     beside::compare(context, CASE, subject, prepare, |subject| expire(subject, size))
 }
 
-/// Writes as many segments as are to be due, and has the last one of each log begun: the one that is written never goes.
+/// Writes the segments that will expire, and starts one more per log, since the active segment never expires.
 fn fill(context: &Context<'_>, lanes: &[Lane], size: Size) -> Result<()> {
     let value = noise(RECORD_BYTES as usize);
     for _ in 0..size.segments_of_log * RECORDS_A_SEGMENT {
@@ -51,7 +51,7 @@ fn fill(context: &Context<'_>, lanes: &[Lane], size: Size) -> Result<()> {
     Ok(())
 }
 
-/// Makes passes until nothing is due any more.
+/// Runs passes until nothing is left to expire.
 fn expire(subject: &Subject, size: Size) -> Result<Figures> {
     let (started, mut expiry) = (Instant::now(), Expiry::of(subject));
     subject.keep_bytes(TOPIC, 0)?;
@@ -64,7 +64,7 @@ fn expire(subject: &Subject, size: Size) -> Result<Figures> {
         }
     }
     let time = started.elapsed();
-    // One segment of each log may still be on its way to being sealed.
+    // One segment of each log may not be sealed yet.
     let due = size.logs as u64 * (size.segments_of_log - 2);
     if expired < due {
         bail!("only {expired} of {due} due segments expired");

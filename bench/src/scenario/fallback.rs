@@ -1,7 +1,7 @@
-//! fallback: one producer, each record durable before the next, in small segments that no pool has files for.
+//! The `fallback` scenario runs one durable append at a time, on small segments without recycled files.
 //!
-//! Store: new segments are fallocated. The two `preallocate` values are synonyms; both cases stay for scripts.
-//! Ceiling: the same producer in a store whose pool has written files for all of it, in the same round.
+//! New segments are fallocated. The two `preallocate` values are synonyms; both cases stay for scripts. The baseline is
+//! the same producer in the same round, in a store with enough prewritten spare files for the whole window.
 
 use super::beside::append_alone;
 use super::{Context, Scale};
@@ -14,10 +14,10 @@ use strandline_measure::Window;
 pub const CASES: [(&str, Preallocate); 2] =
     [("allocated", Preallocate::Allocated), ("empty pool", Preallocate::Written)];
 
-/// A segment lasts for a few hundred appends, so that rolls are many.
+/// A segment holds a few hundred appends, so that rolls are frequent.
 const SEGMENT_BYTES: u64 = 4 << 20;
 
-/// More than one producer of 16 KiB writes in a second.
+/// An upper bound on the segments that one producer of 16 KiB records fills per second.
 const SEGMENTS_A_SECOND: u64 = 48;
 
 pub fn run(context: &Context<'_>, name: &str, case: Preallocate) -> Result<Outcome> {
@@ -27,7 +27,7 @@ pub fn run(context: &Context<'_>, name: &str, case: Preallocate) -> Result<Outco
     })
 }
 
-/// Appends to a store of its own: of a case, or one with a pool.
+/// Appends to a new store, configured for `case` or, if that is `None`, with a spare pool.
 fn window_of(context: &Context<'_>, case: Option<Preallocate>) -> Result<Window> {
     let directory = context.new_directory()?;
     let time = context.plan.window();
@@ -41,7 +41,7 @@ fn window_of(context: &Context<'_>, case: Option<Preallocate>) -> Result<Window>
     if case.is_none() {
         subject.warm(spares, context.interrupt)?;
     }
-    // Unmeasured: buffers are touched for the first time.
+    // Warm up, to fault in the buffers.
     append_alone(context, &subject, Duration::ZERO)?;
     context.settle()?;
     let window = append_alone(context, &subject, time)?;

@@ -1,7 +1,7 @@
-//! idle: an open store of many logs that nobody asks anything of.
+//! The `idle` scenario measures an open store with many logs and no requests.
 //!
-//! Store: CPU time of the whole process, kernel threads of its rings included, as a part of one core. A bare ring that has
-//! nothing to do does nothing, so there is no ceiling.
+//! It reports the CPU time of the whole process, including io_uring's kernel threads, as a share of one core. An idle
+//! bare ring uses none, so there is no baseline.
 
 use super::Context;
 use crate::metrics::{Figures, Metric};
@@ -18,13 +18,13 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     let directory = context.new_directory()?;
     let subject = Subject::open_many(config_of_many(&directory.join("store"), LOGS), LOGS)?;
     let value = noise(1 << 10);
-    // Each log has been used, and has something that it might look after.
+    // Use each log once, so that it has state that could cause background work.
     subject.lanes().iter().try_for_each(|lane| lane.append(&value).map(drop))?;
     let outcome = context.rounds(CASE, |rounds| {
-        // Marks of resting logs and successors in the making are no idleness yet.
+        // Wait until the idle marks are written and the next segments are prepared.
         context.settle()?;
         let mut window = Window::new();
-        // No ceiling takes its half of the time.
+        // Without a baseline, the store gets both halves of the time.
         window.timed(|_| context.interrupt.sleep(context.plan.window() * 2))?;
         let resident = mib(process::resident_bytes());
         rounds.store(

@@ -1,4 +1,4 @@
-//! Jobs: the cases of a scenario that are measured together, in one process.
+//! A job is a set of a scenario's cases that are measured together, in one process.
 
 use super::*;
 use crate::resources::Needs;

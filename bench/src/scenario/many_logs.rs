@@ -1,7 +1,7 @@
-//! many-logs: rounds of 4 KiB to each of many logs; the next round starts when all of one are durable.
+//! The `many-logs` scenario appends 4 KiB to each of many logs per round. A round starts when the last one is durable.
 //!
-//! Store: one producer that appends to every log and then awaits all. Baseline: a bare ring that durably writes 4 KiB to
-//! each of as many files at once. Raw I/O: the same without any sync.
+//! One producer appends to every log and then waits for all of them. The baseline is a bare ring that durably writes
+//! 4 KiB to each of as many files at once. Raw I/O is the same without any sync.
 
 use super::{Context, Scale};
 use crate::ceiling::ManyFilesCeiling;
@@ -15,7 +15,7 @@ use strandline_measure::{Window, noise};
 pub const CASES: [(&str, usize); 4] = [("1 log", 1), ("16 logs", 16), ("128 logs", 128), ("1000 logs", 1_000)];
 
 const VALUE_BYTES: usize = 4 << 10;
-/// Where only the way is tried, so many logs stand for more.
+/// The maximum number of logs in a smoke run.
 const LOGS_MAX_OF_SMOKE: usize = 24;
 
 pub fn run(context: &Context<'_>, name: &str, logs: usize) -> Result<Outcome> {
@@ -41,7 +41,7 @@ pub fn run(context: &Context<'_>, name: &str, logs: usize) -> Result<Outcome> {
     subject.close().map(|()| outcome)
 }
 
-/// Appends rounds for so long. A round is one operation.
+/// Appends rounds for `time`. Each round counts as one operation.
 fn append_rounds(context: &Context<'_>, subject: &Subject, value: &[u8], time: Duration) -> Result<Window> {
     let mut window = Window::new();
     subject.timed(&mut window, |window| {

@@ -1,7 +1,7 @@
-//! mixed: appends at full rate while one reader follows the end of their log and another scans a cold one.
+//! The `mixed` scenario appends at full rate while one reader tails the log and another scans a cold log.
 //!
-//! Store: appends with both readers. Ceiling: the same appends without any reader, in turn; the ratio is what readers cost. What the
-//! readers get is told beside it.
+//! The baseline is the same appends without readers, so the ratio shows the cost of the readers. Their own throughput
+//! is reported as separate cases.
 
 use super::Context;
 use super::append_throughput::{BUSY, bytes_max};
@@ -20,7 +20,7 @@ pub const CASES: [&str; 3] = ["appends", "tail reader", "cold scan"];
 const COLD_RECORD_BYTES: u64 = 16 << 10;
 const COLD_READ_BYTES: usize = 1 << 20;
 const TAIL_READ_BYTES: usize = 64 << 10;
-/// How long the tail reader rests when it has read everything.
+/// How long the tail reader sleeps when it has caught up.
 const TAIL_REST: Duration = Duration::from_micros(100);
 
 /// What the readers share with the producer.
@@ -55,11 +55,11 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     subject.close().map(|()| outcomes)
 }
 
-/// Appends for so long; says where the log ended.
+/// Appends for `time`. Also returns the log end offset.
 fn append(context: &Context<'_>, subject: &Subject, time: Duration, durable: impl Fn(u64)) -> Result<(Window, u64)> {
     let Producers::Outstanding(in_flight) = BUSY.producers else { unreachable!("one thread appends") };
     let (value, mut window, mut last) = (noise(BUSY.record_bytes), Window::new(), 0);
-    // Two windows a round append.
+    // Two windows per round append, so each gets half of the limit.
     let until = Until::new(time, bytes_max(context.plan) / 2, context.interrupt);
     subject.timed(&mut window, |window| {
         keep_in_flight(&subject.lanes()[..1], &value, in_flight, until, window, |end| {
@@ -70,7 +70,7 @@ fn append(context: &Context<'_>, subject: &Subject, time: Duration, durable: imp
     Ok((window, last))
 }
 
-/// Appends with both readers; the windows of all three, and where the log ended.
+/// Appends with both readers running. Returns all three windows and the log end offset.
 fn append_beside_readers(
     context: &Context<'_>,
     subject: &Subject,
@@ -92,12 +92,12 @@ fn append_beside_readers(
         appended
     })?;
     let (mut appends, end) = appended;
-    // The ring was entered for reads as well.
+    // The count includes the readers' `io_uring_enter` calls.
     appends.enters = 0;
     Ok(([appends, tail, cold].map(Window::without_cpu), end))
 }
 
-/// Reads whatever has become durable behind `next`.
+/// Tails the durable records, starting at `next`.
 fn follow(lane: &Lane, mut next: u64, shared: &Shared, window: &mut Window) -> Result<()> {
     while !shared.over.load(Ordering::Acquire) {
         if next < shared.durable.load(Ordering::Acquire) {
@@ -109,7 +109,7 @@ fn follow(lane: &Lane, mut next: u64, shared: &Shared, window: &mut Window) -> R
     Ok(())
 }
 
-/// Reads the cold log from end to end, again and again.
+/// Scans the cold log repeatedly.
 fn scan(lane: &Lane, records: u64, shared: &Shared, window: &mut Window) -> Result<()> {
     let mut next = 0;
     while !shared.over.load(Ordering::Acquire) {

@@ -1,4 +1,4 @@
-//! Scenarios: what is measured, and how much of it.
+//! The benchmark scenarios, and the plan that sets their size.
 
 mod append_latency;
 mod append_throughput;
@@ -120,14 +120,14 @@ scenarios! {
 /// The needs of each job allow for rounds of this size.
 const ROUND_BYTES_MIN: u64 = 16 << 20;
 
-/// How large.
+/// The size of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Scale {
-    /// To see that it works.
+    /// A functional check.
     Smoke,
-    /// To measure.
+    /// A normal measurement.
     Normal,
-    /// To measure long.
+    /// A longer measurement with more data.
     Full,
 }
 
@@ -137,20 +137,19 @@ impl Scale {
     }
 }
 
-/// How much of everything.
+/// The duration, size and settings of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
-    /// How large.
     pub scale: Scale,
-    /// Time of measuring per case, store and ceiling together.
+    /// The measurement time per case, for the store and the baseline together.
     pub time: Duration,
-    /// How often store and ceiling take turns.
+    /// How often the store and the baseline alternate.
     pub rounds: u32,
-    /// Whether only the core set is wanted.
+    /// Whether to run only the default cases.
     pub core: bool,
-    /// How files are removed, where that is not as by default.
+    /// Overrides of the removal settings.
     pub removal: RemovalPlan,
-    /// How many directories `orphans` has emptied, where that is not as by default.
+    /// Overrides the number of directories that `orphans` removes.
     pub directories: Option<u64>,
     /// Minimum payload per round of `partitions`.
     pub payload_bytes_min: u64,
@@ -160,17 +159,17 @@ pub struct Plan {
     pub spare_bytes: u64,
 }
 
-/// How files are removed; what is not set is as by default.
+/// Removal settings. `None` keeps the store's default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovalPlan {
-    /// So many files are unlinked at once.
+    /// Files unlinked per batch.
     pub batch: Option<usize>,
-    /// So many kernel threads may work at it.
+    /// The maximum number of kernel workers.
     pub workers: Option<u32>,
 }
 
 impl Plan {
-    /// How many files a store is to have ready before it is measured.
+    /// The number of spare files that the warm-up prepares.
     pub fn spare_segments(self) -> u64 {
         if self.scale == Scale::Smoke { 3 } else { 8 }
     }
@@ -181,7 +180,7 @@ impl Plan {
         wanted.min((self.spare_bytes / (3 * (u64::from(self.rounds) + 1))).max(ROUND_BYTES_MIN))
     }
 
-    /// How long one side is measured at a stretch.
+    /// The length of one side's window in a round.
     fn window(&self) -> Duration {
         self.time / (2 * self.rounds)
     }
@@ -195,7 +194,7 @@ impl Scenario {
             || matches!(self, BrokerDay | Removal | Bandwidth | CreateLogs | Replay)
     }
 
-    /// Scenarios that build a large store or warm up for each round have fewer.
+    /// The number of rounds. Scenarios that build a large store or warm up for each round have fewer.
     fn rounds(self, plan: Plan) -> u32 {
         match self {
             Scenario::BrokerDay => 1,

@@ -1,6 +1,6 @@
-//! open-loop and levels: records arrive on a schedule, and latency counts from when each was due.
+//! In `open-loop` and `levels`, records arrive on a schedule, and latency counts from when each was due.
 //!
-//! Baseline: direct durable writes on the same schedule, or for `accepted` a round trip between two threads.
+//! The baseline is direct durable writes on the same schedule, or for `accepted` a round trip between two threads.
 
 use super::append_throughput::{BUSY, append, bytes_max};
 use super::{Context, round_trip};

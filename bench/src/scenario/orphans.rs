@@ -1,9 +1,9 @@
-//! orphans: ten thousand directories that no log knows, of one to three files each, are emptied.
+//! The `orphans` scenario removes 10,000 directories that belong to no log, with one to three files each.
 //!
-//! Store: the sweeper's way for orphans with all that holds it back lifted: caps, hold and the pace of removal. Ceiling:
-//! `std::fs::remove_dir_all` of each of as many directories; for the figure whose name begins with `rm`, one `rm -rf` of as many. None of
-//! these syncs anything; the store does. Under load removal keeps its pace, and a producer appends; its ceiling is the producer alone, in the
-//! same round.
+//! The store runs the orphan sweep without its caps, hold period or removal pacing. The baseline calls
+//! `std::fs::remove_dir_all` on as many directories, or runs one `rm -rf` for the metric that starts with `rm`. Only
+//! the store syncs. Under load, removal is paced while a producer appends, and the baseline is the producer alone in
+//! the same round.
 
 use super::beside;
 use super::{Context, Plan, Scale};
@@ -20,10 +20,10 @@ use strandline_measure::{Window, workdir};
 pub const CASE: &str = "10000 directories";
 pub const CASE_UNDER_LOAD: &str = "10000 directories under load";
 
-/// What a directory may hold beside its data: another generation, and what recovery had set aside.
+/// The files of a directory: its data, a second generation, and a torn tail that recovery set aside.
 const FILES: [&str; 3] = ["data.0", "data.1", "torn.1"];
 
-/// As fast as it goes, beside what others do.
+/// Compares unpaced removal with `remove_dir_all` and `rm -rf`.
 pub fn emptied(context: &Context<'_>) -> Result<Outcome> {
     let count = directories(context.plan);
     let directory = context.new_directory()?;
@@ -31,7 +31,7 @@ pub fn emptied(context: &Context<'_>) -> Result<Outcome> {
     let mut config = context.config(config(&root));
     config.removal = Removal::Unpaced;
     let subject = Subject::open(config)?;
-    // A store that lists no segment at all takes nothing for an orphan.
+    // A store without any segment treats no directory as an orphan.
     subject.lane().append(&[7])?;
     let outcome = context.rounds(CASE, |rounds| {
         let mut of_trash = Duration::ZERO;
@@ -50,7 +50,7 @@ pub fn emptied(context: &Context<'_>) -> Result<Outcome> {
                 (Metric::RmDirectoriesPerSecond, whole),
             ])
         };
-        // One emptying a round is no distribution: there are figures, and nothing to draw.
+        // One removal per round gives no latency distribution, so the windows are empty.
         rounds.store(&Window::new(), figures(of_store, count as f64 / of_trash.as_secs_f64(), of_store));
         rounds.ceiling(&Window::new(), figures(of_std, of_std, of_rm));
         Ok(())
@@ -58,7 +58,7 @@ pub fn emptied(context: &Context<'_>) -> Result<Outcome> {
     subject.close().map(|()| outcome)
 }
 
-/// As a store does that sets nothing, beside a producer.
+/// Measures removal with default settings while a producer appends.
 pub fn emptied_under_load(context: &Context<'_>) -> Result<Outcome> {
     let count = directories(context.plan);
     let directory = context.new_directory()?;
@@ -76,7 +76,7 @@ fn directories(plan: Plan) -> u64 {
     plan.directories.unwrap_or(if plan.scale == Scale::Smoke { 200 } else { 10_000 })
 }
 
-/// Makes the directories, has them emptied, and says how fast that went.
+/// Creates the directories, removes them with `empty`, and returns the directories removed per second.
 fn per_second(context: &Context<'_>, root: &Path, count: u64, empty: impl FnOnce() -> Result<()>) -> Result<f64> {
     make_orphans(root, count)?;
     context.settle()?;
@@ -85,7 +85,7 @@ fn per_second(context: &Context<'_>, root: &Path, count: u64, empty: impl FnOnce
     Ok(count as f64 / started.elapsed().as_secs_f64())
 }
 
-/// Makes directories as a store has them whose segments nobody knows any more. Their header blocks were never written.
+/// Creates segment directories that the manifest does not list. Their header blocks are blank.
 pub fn make_orphans(root: &Path, count: u64) -> Result<()> {
     let block = [0; BLOCK];
     for number in 0..count {
@@ -96,7 +96,7 @@ pub fn make_orphans(root: &Path, count: u64) -> Result<()> {
                 .with_context(|| format!("cannot write below {}", directory.display()))?;
         }
     }
-    // What is removed was on the disk.
+    // Sync, so that the removal has to free blocks on disk.
     workdir::sync(root)
 }
 

@@ -1,4 +1,4 @@
-//! What runs in a child process: a whole job, or a part of one that reports its figures and is then killed.
+//! The work of a child process. It is a whole job, or a step of one that reports its metrics and is then killed.
 
 use super::replay::{self, KilledStore};
 use super::ten_thousand::{self, Many};
@@ -71,7 +71,7 @@ impl Part {
     }
 }
 
-/// Whether the host refused something before it was tried.
+/// Whether the error means that the host lacks a resource, rather than that the job failed.
 fn is_shortage(error: &anyhow::Error) -> bool {
     error.is::<DoesNotFit>()
         || matches!(error.downcast_ref(), Some(OpenError::Setup(cause))

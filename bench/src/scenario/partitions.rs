@@ -1,8 +1,8 @@
-//! partitions: a broker's workload on a new store with default settings.
+//! The `partitions` scenario runs a broker's workload on a new store with default settings.
 //!
-//! The baseline is raw io_uring on one file: prewritten like the journal, or newly fallocated like a segment for records
-//! that bypass the journal. Write amplification covers everything from the warm-up to the end of `close`, so deferred
-//! writes count and the creation of the store and its logs does not.
+//! The baseline is raw io_uring on one file: prewritten like the journal, or newly fallocated like a segment for
+//! records that bypass the journal. Write amplification covers everything from the warm-up to the end of `close`, so
+//! deferred writes count and the creation of the store and its logs does not.
 
 use super::{Context, Scale};
 use crate::ceiling::{AppendCeiling, Payload};
@@ -56,7 +56,7 @@ pub fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outcome> {
     })?;
     store.subject.close()?;
     match smaller {
-        // The kernel counts writes per process, so those of two stores cannot be told apart.
+        // The kernel counts writes per process, so it cannot separate those of two stores.
         Some(smaller) => smaller.subject.close()?,
         None => {
             let written = process::disk_written_bytes() - written_before - baseline_bytes as f64;

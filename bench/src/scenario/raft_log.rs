@@ -1,6 +1,7 @@
-//! raft-log: Raft groups that share a log of the store, each with one entry of 1 KiB on its way, durable before the next.
+//! In the `raft-log` scenario, Raft groups share one log. Each has one durable entry of 1 KiB in flight.
 //!
-//! Store: `strandline-openraft` as openraft asks it. Ceiling: plain appends to a log of the same store, as many in flight: what groups and their encoding cost.
+//! It drives `strandline-openraft` as openraft would. The baseline is plain appends to a log of the same store at the
+//! same concurrency, so the ratio shows the cost of the groups and their encoding.
 
 use super::append_throughput::bytes_max;
 use super::produce::keep_in_flight;

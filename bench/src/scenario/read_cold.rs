@@ -1,7 +1,7 @@
-//! read-cold: a log that is in no cache of this machine, read from its first offset to its last in reads of 1 MiB.
+//! The `read-cold` scenario reads an uncached log from its first offset to its last, 1 MiB at a time.
 //!
-//! Store: whole batches, their checksums verified. Baseline: a bare ring that checksums what it reads, with the same
-//! bytes per read and one read in flight per reader. Raw I/O: the same without checksums.
+//! The store returns whole batches with verified checksums. The baseline is a bare ring that checksums what it reads,
+//! with the same read size and one read in flight per reader. Raw I/O is the same without checksums.
 
 use super::Context;
 use crate::ceiling::ReadCeiling;
@@ -65,7 +65,7 @@ fn run_case(context: &Context<'_>, &(name, readers): &(&str, u64), directory: &P
     })
 }
 
-/// What each reader reads in this stretch: every reader has a region of its own, and goes through it stretch by stretch.
+/// The range that each reader reads in this turn. Every reader has its own region, and reads one part of it per turn.
 fn parts(readers: u64, stretch: u64, total: u64) -> impl Iterator<Item = Range<u64>> {
     let region = total / readers;
     (0..readers).map(move |reader| {
@@ -74,13 +74,13 @@ fn parts(readers: u64, stretch: u64, total: u64) -> impl Iterator<Item = Range<u
     })
 }
 
-/// The numbers of all ranges, one of each in turn.
+/// Interleaves the numbers of the ranges round-robin.
 fn in_turn(ranges: &[Range<u64>]) -> impl Iterator<Item = u64> {
     let longest = ranges.iter().map(|range| range.end - range.start).max().unwrap_or(0);
     (0..longest).flat_map(|at| ranges.iter().filter_map(move |range| range.clone().nth(at as usize)))
 }
 
-/// Reads each range of records on a thread of its own; a single one on this thread.
+/// Reads each range of records on its own thread, or on this thread if there is only one.
 fn read_side_by_side(subject: &Subject, window: &mut Window, ranges: &[Range<u64>]) -> Result<()> {
     let mut windows: Vec<Window> = ranges.iter().map(|_| window.helper()).collect();
     window.timed(|_| match (windows.as_mut_slice(), ranges) {
@@ -95,7 +95,7 @@ fn read_side_by_side(subject: &Subject, window: &mut Window, ranges: &[Range<u64
     Ok(())
 }
 
-/// Reads until all of `records` has been seen.
+/// Reads all of `records`.
 fn read(subject: &Subject, window: &mut Window, records: &Range<u64>) -> Result<()> {
     let mut next = records.start;
     while next < records.end {

@@ -1,8 +1,8 @@
-//! read-tail: a reader at the end of a log that is being appended to, one record a read, as each becomes durable.
+//! The `read-tail` scenario reads each record at the end of a growing log as soon as it is durable.
 //!
-//! Store: the time of each read; it always finds its record, for it is asked when the append has been answered. What the
-//! process reads from the disk meanwhile is counted by the kernel, and is to be nothing. Baseline: a `pread` of as
-//! many bytes from the page cache at the same moments, which is how a log without a cache of its own serves its tail.
+//! It times each read. A read starts after the append is acknowledged, so it always finds its record. The kernel's
+//! count of disk reads should stay at zero. The baseline is a `pread` of as many bytes from the page cache at the same
+//! moments, which is how a log without a cache of its own serves its tail.
 
 use super::Context;
 use crate::metrics::{Figures, Metric};
@@ -18,7 +18,7 @@ use strandline_measure::{Window, noise, process};
 pub const CASE: &str = "1 KiB";
 
 const RECORD_BYTES: usize = 1 << 10;
-/// Slow enough that each append is answered before the next is due, so that appends do not wait for each other.
+/// Slow enough that each append is acknowledged before the next is due, so that appends do not queue.
 const RECORDS_PER_SECOND: u32 = 2_000;
 const CACHED_RECORDS: u64 = 64;
 
@@ -51,7 +51,7 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     subject.close().map(|()| outcome)
 }
 
-/// Appends at the fixed rate for so long, with a reader at the end.
+/// Appends at the fixed rate for `time`, with a tail reader.
 fn follow(context: &Context<'_>, subject: &Subject, time: Duration, source: Source<'_>) -> Result<Window> {
     let next = subject.lane().append(&noise(RECORD_BYTES))?;
     let mut window = Window::new();
@@ -61,7 +61,7 @@ fn follow(context: &Context<'_>, subject: &Subject, time: Duration, source: Sour
         std::thread::scope(|scope| {
             let reader = scope.spawn(|| read(source, next, told, &mut reads));
             let appended = append(context, subject.lane(), time, &tell);
-            // The reader ends when nobody can tell it of more.
+            // Closing the channel stops the reader.
             drop(tell);
             reader.join().expect("the reader does not panic").and(appended)
         })
@@ -72,7 +72,7 @@ fn follow(context: &Context<'_>, subject: &Subject, time: Duration, source: Sour
     Ok(window.without_cpu())
 }
 
-/// Appends by the schedule and tells where the log ends.
+/// Appends on schedule, and sends each new end offset to the reader.
 fn append(context: &Context<'_>, lane: &Lane, time: Duration, tell: &Sender<u64>) -> Result<()> {
     let (value, started) = (noise(RECORD_BYTES), Instant::now());
     for number in 0..(time.as_secs_f64() * f64::from(RECORDS_PER_SECOND)).max(1.0) as u32 {
@@ -81,14 +81,14 @@ fn append(context: &Context<'_>, lane: &Lane, time: Duration, tell: &Sender<u64>
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
         let end = lane.append(&value)?;
         if tell.send(end).is_err() {
-            // The reader has failed, and says why.
+            // The reader has failed, and returns the error itself.
             break;
         }
     }
     Ok(())
 }
 
-/// Reads record by record up to each end that is told.
+/// Reads one record at a time, up to each end offset that it receives.
 fn read(source: Source<'_>, mut next: u64, told: Receiver<u64>, window: &mut Window) -> Result<()> {
     for end in told {
         while next < end {

@@ -1,6 +1,6 @@
-//! read-turns: one reader takes turns over 200 uncached logs, as a consumer of many partitions does.
+//! In `read-turns`, one reader goes round-robin over 200 uncached logs, as a consumer of many partitions does.
 //!
-//! Baseline: the same reads of the same store, one log after another. The store is reopened before each side.
+//! The baseline is the same reads of the same store, one log after another. The store is reopened before each side.
 
 use super::Context;
 use crate::metrics::{Figures, Metric};

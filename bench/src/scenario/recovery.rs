@@ -1,7 +1,8 @@
-//! recovery: a store whose process was killed with a segment full of records that nobody sealed, opened again.
+//! The `recovery` scenario reopens a store that was killed with a large unsealed segment.
 //!
-//! Store: a child opens it, says how long that took, and is killed; nothing is ever closed in order. Baseline: a bare ring
-//! that reads and checksums the same file, 1 MiB at a time with four in flight. Raw I/O: the same without checksums.
+//! A child process opens the store, reports the time, and is killed, so there is never a clean close. The baseline is a
+//! bare ring that reads and checksums the same file, 1 MiB at a time with four in flight. Raw I/O is the same without
+//! checksums.
 
 use super::Context;
 use super::part::{Part, report};
@@ -35,7 +36,7 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
         remove_index_checkpoints(&root)?;
         workdir::drop_cached(&root)?;
         context.settle()?;
-        // One opening a round is no distribution: there are figures, and nothing to draw.
+        // One open per round gives no latency distribution, so the windows are empty.
         rounds.store(&Window::new(), Part::RecoveryOpener(root.clone(), bytes).run_in_child()?);
         rounds.ceiling(&Window::new(), scan_figures(&verified));
         rounds.raw(&Window::new(), scan_figures(&raw));
@@ -43,7 +44,7 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     })
 }
 
-/// The worst case, in which everything is scanned.
+/// Forces the worst case, in which recovery scans the whole segment.
 fn remove_index_checkpoints(root: &Path) -> Result<()> {
     for entry in std::fs::read_dir(root.join("manifest"))? {
         let entry = entry?;
@@ -75,7 +76,7 @@ pub fn reopen(root: &Path, bytes: u64) -> Result<()> {
     ]))
 }
 
-/// One segment holds everything: headers take 1 part in 100, index and reserve less.
+/// Sizes one segment to hold all the data. Headers add 1%, and the index and reserve add less.
 fn open(root: &Path, bytes: u64) -> Result<Subject> {
     let mut config = config(root);
     config.segment_bytes = (bytes + bytes / 16).next_multiple_of(1 << 20) + (8 << 20);
@@ -88,7 +89,7 @@ fn unsealed_file(root: &Path, bytes: u64) -> Result<PathBuf> {
     let list = |path: &Path| std::fs::read_dir(path).with_context(|| format!("cannot list {}", path.display()));
     for directory in list(root)? {
         let directory = directory.context("cannot list the store")?.path();
-        // `data.` and nothing below spare/ or trash/, whose files are one level deeper.
+        // This skips the files below spare/ and trash/, which are one level deeper.
         for file in if directory.is_dir() { list(&directory)?.flatten().collect() } else { Vec::new() } {
             let is_data = file.file_name().to_string_lossy().starts_with("data.");
             if is_data && file.metadata().is_ok_and(|metadata| metadata.len() >= bytes) {

@@ -1,4 +1,4 @@
-//! removal: append latency while expired segments or orphan directories are removed, governed or as fast as possible.
+//! Measures append latency while expired segments or orphan directories are removed, governed or as fast as possible.
 //!
 //! The appends follow a schedule, so a stall counts against every append that it keeps waiting. Each window is equally
 //! long, whether the removal ends within it or not. The baseline is the same schedule alone, in the same store.

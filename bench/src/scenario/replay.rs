@@ -1,4 +1,4 @@
-//! replay: opening a store that was killed with a full journal.
+//! The `replay` scenario opens a store that was killed with a full journal.
 //!
 //! Write-back normally keeps a journal from filling. For the worst case, the writer gets a larger journal and buffer,
 //! and stops after one default journal's worth of entries. The opener has the default buffer.

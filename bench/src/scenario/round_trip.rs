@@ -1,7 +1,7 @@
-//! A round trip: what it costs to hand something to another thread and to hear of it, with nothing done in between.
+//! Measures an empty round trip to another thread.
 //!
-//! It is the ceiling of an append that is answered before it is written. The way is the store's own: a lock-free queue there, a place of one
-//! element for the answer, and a thread on the other side that is parked when it has nothing to do.
+//! This is the baseline for appends that are acknowledged before they are written. It uses the store's mechanism: a
+//! lock-free request queue, a one-element response slot, and a worker thread that parks when idle.
 
 use crate::paced::{Answered, BACKLOG_MAX, Schedule};
 use anyhow::Result;
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::Thread;
 use strandline_measure::Window;
 
-/// Where an answer is put, and who may wait for it.
+/// The slot for a response, and the thread that waits for it.
 struct Place {
     answer: ArrayQueue<u64>,
     asker: Thread,
@@ -25,10 +25,10 @@ impl Answered for Asked {
     }
 }
 
-/// Sends as the schedule says to a thread that only answers. Says how many were given up.
+/// Sends requests on schedule to a thread that only responds. Returns how many were dropped.
 pub fn follow(schedule: Schedule<'_>, window: &mut Window) -> Result<u64> {
     let (there, over) = (ArrayQueue::<Arc<Place>>::new(BACKLOG_MAX), AtomicBool::new(false));
-    // Places are used again, as the store's are: nothing is allocated while the clock runs.
+    // Slots are reused, as in the store, so that nothing is allocated during the measurement.
     let asker = std::thread::current();
     let places: Vec<_> =
         (0..=BACKLOG_MAX).map(|_| Arc::new(Place { answer: ArrayQueue::new(1), asker: asker.clone() })).collect();
@@ -39,7 +39,7 @@ pub fn follow(schedule: Schedule<'_>, window: &mut Window) -> Result<u64> {
         let timed = window.timed(|window| {
             given_up = schedule.follow(window, || {
                 let place = unused.next().expect("a cycle of places does not end");
-                // The backlog of the schedule is as long as the queue: there is room.
+                // The queue is as large as the schedule's backlog, so the push cannot fail.
                 let _ = there.push(place.clone());
                 answering.thread().unpark();
                 Ok(Some(Asked(place)))
@@ -60,7 +60,7 @@ fn answer(there: &ArrayQueue<Arc<Place>>, over: &AtomicBool) {
             let _ = place.answer.push(answered);
             place.asker.unpark();
         }
-        // A token that came in between makes this return at once.
+        // This returns immediately if the thread was unparked since the last check.
         std::thread::park();
     }
 }

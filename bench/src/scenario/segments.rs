@@ -1,4 +1,4 @@
-//! segments: open time, memory and append latency with up to 500,000 sealed segments in 100 logs.
+//! Measures open time, memory and append latency with up to 500,000 sealed segments in 100 logs.
 
 use super::beside::{append_alone, append_beside};
 use super::part::{Part, report};
@@ -82,7 +82,7 @@ fn measure_open(context: &Context<'_>, case: &str, segments: u32, roots: [&Path;
     })
 }
 
-/// In a child process, so that its memory is the store's.
+/// Runs in a child process, so that resident memory covers only the store.
 pub fn open(root: &Path) -> Result<()> {
     let started = Instant::now();
     let subject = Subject::open_many(config(root), 0)?;

@@ -1,7 +1,7 @@
-//! steady-state: appends and expiry in balance over segments of 4 MiB, and what the file system has to do for it.
+//! The `steady-state` scenario counts file system operations while expiry keeps up with appends to 4 MiB segments.
 //!
-//! Store: one producer with many in flight, while the sweeper keeps the log at a few segments. Files that are made or unlinked are
-//! counted by the file system's account. Ceiling: a bare ring that writes as many bytes at once as the store's commits had.
+//! One pipelined producer appends while the sweeper keeps the log at a few segments. Created and unlinked files are
+//! counted by scanning the directories. The baseline is a bare ring with writes as large as the store's mean commit.
 
 use super::Context;
 use super::append_throughput::{bytes_max, per_commit};
@@ -16,21 +16,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use strandline_measure::{Until, Window, noise};
 
-/// Whether files may be kept for new segments.
+/// Each case, and whether it has a pool of spare files.
 pub const CASES: [(&str, bool); 2] = [("pool", true), ("no pool", false)];
 
 const SEGMENT_BYTES: u64 = 4 << 20;
-/// The policy of the log.
+/// The size retention of the log.
 const SEGMENTS_KEPT: u64 = 8;
-/// Until it holds so many, nothing is measured.
+/// Segments written during the warm-up.
 const SEGMENTS_GROWN: u64 = 2 * SEGMENTS_KEPT;
-/// Segments that wait to be used again before anything expires: what the log comes to hold, and what it grows by when a pass is late.
+/// Spare files prepared in advance. They cover the retained segments and the growth when a pass is late.
 const SEGMENTS_SPARE: u64 = 4 * SEGMENTS_KEPT;
 const RECORD_BYTES: usize = 64 << 10;
 const IN_FLIGHT: usize = 16;
-/// A segment lasts a little longer than this, so that each is seen several times before it goes.
+/// Shorter than the time to fill a segment, so that each is seen several times before it is deleted.
 const PASS_EVERY: Duration = Duration::from_millis(10);
-/// Long enough for anything that is bounded by bytes.
+/// A time limit long enough that the byte limit always applies first.
 const UNBOUNDED: Duration = Duration::from_secs(600);
 
 pub fn run(context: &Context<'_>, name: &str, has_pool: bool) -> Result<Outcome> {
@@ -51,7 +51,7 @@ pub fn run(context: &Context<'_>, name: &str, has_pool: bool) -> Result<Outcome>
     subject.close().map(|()| outcome)
 }
 
-/// A store whose log is at its size.
+/// Opens a store and fills its log to the retention limit.
 fn open(context: &Context<'_>, has_pool: bool, root: &Path) -> Result<Subject> {
     let mut config = with_segments_of(config(root), SEGMENT_BYTES);
     if !has_pool {
@@ -67,7 +67,7 @@ fn open(context: &Context<'_>, has_pool: bool, root: &Path) -> Result<Subject> {
     Ok(subject)
 }
 
-/// Appends while another thread makes passes and looks what files there are.
+/// Appends while another thread runs retention passes and scans the files.
 fn turn_over(context: &Context<'_>, subject: &Subject, root: &Path, until: Until<'_>) -> Result<(Window, Figures)> {
     let (value, mut window, over) = (noise(RECORD_BYTES), Window::new(), AtomicBool::new(false));
     context.settle()?;
@@ -90,14 +90,14 @@ fn turn_over(context: &Context<'_>, subject: &Subject, root: &Path, until: Until
             sweeper.join().expect("a sweeper does not panic").and(appended)
         })
     })?;
-    // What expired last is on its way.
+    // Wait for the removal of the last expired segments.
     context.settle()?;
-    // The ring was entered for the sweeper as well.
+    // The count includes the sweeper's `io_uring_enter` calls.
     window.enters = 0;
     Ok((window.without_cpu(), per_thousand(turnover.end()?, expired)))
 }
 
-/// What it took to turn over 1,000 segments.
+/// The file system operations per 1,000 expired segments.
 fn per_thousand(turned: Turned, expired: u64) -> Figures {
     let of_thousand = |count: usize| count as f64 * 1_000.0 / expired as f64;
     Figures::from([
@@ -130,7 +130,7 @@ mod tests {
         };
         let [pool, no_pool] = CASES.map(figures);
         assert!(pool.values().all(|figure| *figure == 0.0), "{pool:?}");
-        // What expired last may still be there: removal begins with a look at the appends, for which 20 segments were over too soon.
+        // The last expired segments may remain. Removal first samples the appends, which outlasts 20 segments.
         assert!((100.0..1_500.0).contains(&no_pool[&Metric::Unlinks]), "{no_pool:?}");
     }
 

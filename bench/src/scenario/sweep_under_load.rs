@@ -1,8 +1,8 @@
-//! sweep-under-load: one producer, each record durable before the next, while written segments of another topic are removed.
+//! The `sweep-under-load` scenario runs one durable append at a time while another topic's segments are removed.
 //!
-//! Store: a window lasts from the deletion until the last byte is gone, and for a thousand appends at least. Ceiling: the same
-//! producer in a store that removes nothing, in the same round: `idle` for stores without a pool, and
-//! `idle with pool` for the one with. A figure beside it says how fast the bytes went.
+//! A window lasts from the deletion until the last byte is freed, and for at least 1,000 appends. The baseline is the
+//! same producer in the same round, in a store that removes nothing: `idle` for stores without a pool, and
+//! `idle with pool` for the other. The removal rate is reported too.
 
 use super::beside::{append_alone, append_beside};
 use super::{Context, Plan};
@@ -13,12 +13,11 @@ use anyhow::Result;
 use std::time::Duration;
 use strandline_measure::{Window, mib};
 
-/// A way to remove.
+/// A removal configuration.
 pub struct Case {
     pub name: &'static str,
-    /// What is removed, and how.
     way: Way,
-    /// Whether files may be kept for new segments.
+    /// Whether the store has a pool of spare files.
     pool: bool,
 }
 
@@ -26,13 +25,13 @@ pub struct Case {
 enum Way {
     /// Nothing is removed.
     Idle,
-    /// As fast as it goes, so many files at once; as many as by default.
+    /// Removal at full speed, with this many files per batch or else the default.
     Unpaced(Option<usize>),
-    /// As a store does that sets nothing.
+    /// Removal with default settings.
     Governed,
 }
 
-/// Each stands behind the one that it is compared with.
+/// Each case comes after its baseline.
 pub const CASES: [Case; 6] = [
     Case { name: "idle", way: Way::Idle, pool: false },
     Case { name: "naive", way: Way::Unpaced(Some(1)), pool: false },
@@ -42,7 +41,7 @@ pub const CASES: [Case; 6] = [
     Case { name: "recycled", way: Way::Governed, pool: true },
 ];
 
-/// A removal that takes longer than this has shown how slow it is.
+/// The longest wait for a removal. That is enough to measure its rate.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
@@ -63,7 +62,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     })
 }
 
-/// A store of its own: none begins with what another left.
+/// Uses a new store, so that cases do not affect each other.
 fn run_case(context: &Context<'_>, case: &Case) -> Result<(Window, Figures)> {
     let directory = context.new_directory()?;
     let config = context.config(config(&directory.join("store")));
@@ -75,7 +74,7 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<(Window, Figures)> {
     if case.pool {
         subject.warm(context.plan.spare_segments(), context.interrupt)?;
     }
-    // Unmeasured: the first segment is made, buffers are touched for the first time.
+    // Warm up: create the first segment and fault in the buffers.
     append_alone(context, &subject, Duration::ZERO)?;
     context.settle()?;
     let (window, figures) = match victim {
@@ -94,7 +93,7 @@ fn config_of(plan: Plan, case: &Case, mut config: Config) -> Config {
     config.spare_bytes_max = match case {
         Case { pool: false, .. } => 0,
         Case { way: Way::Idle, .. } => config.spare_bytes_max,
-        // All that is removed may be used again, or it would be `governed` for the most part.
+        // The pool must hold every removed file, or this case would mostly repeat `governed`.
         _ => config.spare_bytes_max.max(2 * victim_bytes(plan)),
     };
     if let Way::Unpaced(batch) = case.way {

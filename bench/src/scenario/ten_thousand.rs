@@ -1,8 +1,8 @@
-//! ten-thousand: stores of one log up to ten thousand, of ten segments of 256 KiB each. What opening and closing them costs, what they take of
-//! memory and descriptors, and what an append to one of them costs.
+//! The `ten-thousand` scenario uses stores of 1 to 10,000 logs, each with ten segments of 256 KiB. It measures open and
+//! close times, memory, descriptors and append latency.
 //!
-//! All but the last segment of a log were sealed after one record: their number counts here, not their bytes. Each step is a process of its own, so
-//! that memory is that of a store and nothing else. The ceiling of an append is the same one in the store of one log.
+//! All but the last segment of a log are sealed after one record, since only their number matters. Each step runs in
+//! its own process, so that memory covers only the store. The baseline for an append is the store with one log.
 
 use super::part::{Part, report};
 use super::{Context, Plan, Scale};
@@ -15,13 +15,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use strandline_measure::{Interrupt, Skew, Until, Window, mib, noise, process, workdir};
 
-/// So many logs.
+/// A store size.
 pub struct Case {
     pub name: &'static str,
     pub logs: usize,
-    /// How many of them are dirty when the process is killed.
+    /// How many logs are dirty when the process is killed.
     dirty: usize,
-    /// The store of the case before it is opened once more.
+    /// Whether to reuse the previous case's store.
     again: bool,
 }
 
@@ -37,26 +37,24 @@ pub const CASES: [Case; 6] = [
 const SEGMENT_BYTES: u64 = 256 << 10;
 const SEGMENTS: usize = 10;
 const VALUE_BYTES: usize = 4 << 10;
-/// What a manifest takes for a segment at most, with its share of the edits that have not been summed up yet.
+/// The maximum manifest bytes per segment, including its share of the edits since the last checkpoint.
 const MANIFEST_BYTES_PER_SEGMENT: u64 = 512;
-/// As a store has that may open 1,024 files.
+/// The descriptor budget of a store whose open file limit is 1,024.
 const DESCRIPTORS: usize = 640;
-/// Operations in flight where logs are filled or touched one after the other.
+/// Operations in flight when iterating over all logs.
 const DEPTH: usize = 64;
 const LOGS_MAX_OF_SMOKE: usize = 50;
 
-/// What a child is told of the store.
+/// The description of the store that a child process receives.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Many {
-    /// Its directory.
     root: PathBuf,
-    /// Its logs.
     logs: usize,
-    /// Segments of each.
+    /// Segments per log.
     segments: usize,
-    /// How many of them are made dirty.
+    /// How many logs to make dirty.
     dirty: usize,
-    /// How long they are appended to, in milliseconds.
+    /// How long to append, in milliseconds.
     window_ms: u64,
 }
 
@@ -109,7 +107,7 @@ fn with_bytes_per_log(mut figures: Figures, of_one: &Figures, logs: usize) -> Fi
 }
 
 impl Many {
-    /// Uses the store and closes it, then makes some logs dirty, kills it, and opens it. Only the latter where it is opened `again`.
+    /// Uses and closes the store, unless `again` is set. Then dirties some logs, and reopens after a kill.
     fn round(&self, again: bool) -> Result<Figures> {
         let mut figures = if again { Figures::new() } else { Part::ManyUser(self.clone()).run_in_child()? };
         Part::ManySoiler(self.clone()).run_in_child()?;
@@ -136,7 +134,7 @@ impl Many {
     }
 }
 
-/// Makes the logs and their segments.
+/// Creates the logs and their segments.
 pub fn fill(many: &Many) -> Result<()> {
     let (subject, lanes, _) = many.open()?;
     let value = noise(VALUE_BYTES);
@@ -151,7 +149,7 @@ pub fn fill(many: &Many) -> Result<()> {
     report(&Figures::new())
 }
 
-/// Opens a store that was closed in order, appends to its logs, and closes it.
+/// Opens a cleanly closed store, appends to its logs, and closes it.
 pub fn put_to_use(many: &Many) -> Result<()> {
     let (subject, lanes, opened) = many.open()?;
     let value = noise(VALUE_BYTES);
@@ -160,7 +158,7 @@ pub fn put_to_use(many: &Many) -> Result<()> {
     let of_each = touching.elapsed() / lanes.len().max(1) as u32;
     let mut window = Window::new();
     window.timed(|window| append_to_any(window, &lanes, &value, Duration::from_millis(many.window_ms)))?;
-    // Marks are written, and what only that kept busy rests.
+    // Wait until the idle marks are written and the logs have become idle.
     std::thread::sleep(Duration::from_millis(500));
     let mut figures = metrics::figures(&window);
     figures.insert(Metric::OpenClean, opened.as_secs_f64() * 1e3);
@@ -175,14 +173,14 @@ pub fn put_to_use(many: &Many) -> Result<()> {
     report(&figures)
 }
 
-/// Makes some logs dirty and has the store killed.
+/// Dirties some logs, then waits to be killed.
 pub fn soil(many: &Many) -> Result<()> {
     let (_subject, lanes, _) = many.open()?;
     append_to_each(&lanes[..many.dirty.min(lanes.len())], &noise(VALUE_BYTES))?;
     report(&Figures::new())
 }
 
-/// Opens a store that was killed. It is open when every log has been asked for and the last one that was dirty reads back.
+/// Times the opening of a killed store and all its logs, then reads back the last dirty log.
 pub fn open_again(many: &Many) -> Result<()> {
     let started = Instant::now();
     let (_subject, lanes, _) = many.open()?;
@@ -208,7 +206,7 @@ fn for_each_log<P>(lanes: &[Lane], submit: impl Fn(&Lane) -> Result<P>, wait: im
     in_flight.into_iter().try_for_each(wait)
 }
 
-/// Appends for so long, one at a time, each to any log.
+/// Appends one record at a time to random logs, for `time`.
 fn append_to_any(window: &mut Window, lanes: &[Lane], value: &[u8], time: Duration) -> Result<()> {
     let (mut pick, interrupt) = (Skew::Uniform.picker(lanes.len(), 0), Interrupt::default());
     let append = || lanes[pick()].append(value).map(drop);

@@ -1,4 +1,4 @@
-//! scrub-under-load and compaction-under-load: one producer appends while another log's segments are read or rewritten.
+//! In `scrub-under-load` and `compaction-under-load`, a producer appends while another log is read or rewritten.
 
 use super::{Context, beside};
 use crate::metrics::{Figures, Metric};

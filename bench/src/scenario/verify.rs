@@ -1,7 +1,7 @@
-//! verify: all segments of a store that is closed and in no cache of this machine, as `strandline verify` reads them.
+//! The `verify` scenario reads all segments of a closed, uncached store, as `strandline verify` does.
 //!
-//! Store: several segments at once, every header, checksum and index. Baseline: a bare ring that reads and checksums
-//! as many bytes, with as many 1 MiB reads in flight. Raw I/O: the same without checksums.
+//! It checks every header, checksum and index, several segments at a time. The baseline is a bare ring that reads and
+//! checksums as many bytes, with as many 1 MiB reads in flight. Raw I/O is the same without checksums.
 
 use super::{Context, Scale};
 use crate::ceiling::ReadCeiling;
@@ -17,13 +17,13 @@ pub const CASE: &str = "8 at once";
 
 const RECORD_BYTES: u64 = 16 << 10;
 const READ_BYTES: u64 = 1 << 20;
-/// As many as the command reads at once on two cores.
+/// The command's concurrency on two cores.
 const JOBS: usize = 8;
 
 pub fn run(context: &Context<'_>) -> Result<Outcome> {
     let directory = context.new_directory()?;
     let root = directory.join("store");
-    // Many for each job, so that all of them end together.
+    // Use many segments per job, so that all jobs finish at about the same time.
     let (bytes, segments) = if context.plan.scale == Scale::Smoke { (32 << 20, 8) } else { (2 << 30, 128) };
     let subject = Subject::open(with_segments_of(config(&root), bytes / segments))?;
     subject.lane().fill(&noise(RECORD_BYTES as usize), bytes / RECORD_BYTES, context.interrupt)?;

@@ -1,4 +1,4 @@
-//! Compaction: a log of keyed records, its segments written anew as they are, or compacted as a sweeper does it.
+//! Fills a log with keyed records, then rewrites its segments unchanged or compacts them as the sweeper does.
 
 use super::Subject;
 use anyhow::{Context as _, Result, bail};
@@ -19,10 +19,10 @@ use strandline_sweeper::decide::ClockGuard;
 const RECORDS: u64 = 16;
 const VALUE_BYTES: usize = 1 << 10;
 
-/// What was read and written of a log.
+/// The I/O of compacting a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moved {
-    /// Logical bytes of its sealed segments before.
+    /// Logical bytes of the sealed segments before compaction.
     pub before: u64,
     /// Bytes that were read.
     pub read: u64,
@@ -30,7 +30,7 @@ pub struct Moved {
     pub written: u64,
 }
 
-/// A sieve through which everything stays.
+/// A compaction filter that keeps every record.
 struct All;
 
 impl Sieve for All {
@@ -46,8 +46,8 @@ fn log_of(topic: &str) -> Result<LogId> {
 }
 
 impl Subject {
-    /// Writes so many bytes of records to a topic, each key `versions` times over the whole log, and seals them. Its segments are of this size, or
-    /// what the store takes.
+    /// Writes `bytes` of records to a topic, with each key `versions` times, and seals the log. Without a segment size,
+    /// the store's applies.
     pub fn fill_keyed(
         &self,
         (topic, segment_bytes): (&str, Option<u64>),
@@ -74,8 +74,8 @@ impl Subject {
         Ok(())
     }
 
-    /// Writes the sealed segments of a topic anew as they are, one after the other and from the first again, until then, or once. Gives the bytes
-    /// that were copied.
+    /// Rewrites a topic's sealed segments unchanged, in a loop until the deadline, or once if there is none. Returns
+    /// the bytes copied.
     pub fn copy_segments(&self, topic: &str, until: Option<Instant>) -> Result<u64> {
         let (log, mut copied) = (log_of(topic)?, 0);
         let goes_on = || until.is_none_or(|until| Instant::now() < until);
@@ -104,7 +104,7 @@ impl Subject {
         policies.bind(&log.topic, "table", "bench").map(drop).context("cannot bind a policy")
     }
 
-    /// Has a topic compacted, all of it.
+    /// Compacts a whole topic.
     pub fn compact(&self, topic: &str) -> Result<Moved> {
         let log = log_of(topic)?;
         self.bind_compaction(topic)?;

@@ -1,4 +1,4 @@
-//! Expiry: a policy that lets segments go, and the sweeper's passes that carry it out, one at a time.
+//! Sets retention policies, and runs the sweeper's retention passes one at a time.
 
 use super::Subject;
 use anyhow::{Context as _, Result, bail};
@@ -8,23 +8,23 @@ use strandline_sweeper::clock;
 use strandline_sweeper::decide::ClockGuard;
 use strandline_sweeper::pass::{Limits, Sweep};
 
-/// Passes over a store, as the sweeper's thread makes them.
+/// Runs retention passes over a store, as the sweeper's thread does.
 pub struct Expiry<'a> {
     subject: &'a Subject,
     sweep: Sweep,
 }
 
-/// What a pass did.
+/// The result of a pass.
 #[derive(Clone, Copy, Debug)]
 pub struct Passed {
     /// Segments that expired.
     pub expired: u64,
-    /// Its caps left some: the next one is due at once.
+    /// Whether the pass hit its caps, so that another is due immediately.
     pub again: bool,
 }
 
 impl Subject {
-    /// From now on a topic keeps so many bytes of sealed segments in each of its logs.
+    /// Limits each log of a topic to `bytes` of sealed segments.
     pub fn keep_bytes(&self, topic: &str, bytes: u64) -> Result<()> {
         self.bind(topic, &Policy { max_bytes: Bound::Is(bytes), ..Policy::default() })
     }
@@ -40,12 +40,12 @@ impl Subject {
 }
 
 impl Expiry<'_> {
-    /// None was made yet. The clock is that of this moment.
+    /// Creates a sweep whose clock guard starts at the current time.
     pub fn of(subject: &Subject) -> Expiry<'_> {
         Expiry { subject, sweep: Sweep::new(ClockGuard::open(clock::read(), None)) }
     }
 
-    /// Makes one, with the caps that it has by default.
+    /// Runs one pass with the default caps.
     pub fn pass(&mut self) -> Result<Passed> {
         let passed = self.sweep.pass(&self.subject.store, clock::read(), &Limits::default());
         let report = passed.context("cannot run a retention pass")?;

@@ -1,4 +1,5 @@
-//! Groups: the logs of many Raft groups over a store, asked as openraft asks: each group appends an entry, waits until it is durable, and appends the next.
+//! Drives the logs of many Raft groups as openraft would. Each group waits until an entry is durable before it appends
+//! the next.
 
 use super::Subject;
 use anyhow::{Context as _, Result};
@@ -11,30 +12,30 @@ use strandline_measure::Window;
 use strandline_openraft::{Group, Groups};
 use tokio::runtime::Runtime;
 
-/// Entries that a group keeps behind what it has given up, and between two times at which it gives something up.
+/// The entries that a group retains after a purge, and the entries between purges.
 const KEPT: u64 = 64;
 const PURGED_EVERY: u64 = 256;
 
 openraft::declare_raft_types!(
-    /// Values are appended; nobody applies them.
+    /// Values are appended but never applied.
     pub Types: D = String, R = ()
 );
 
-/// The groups, and where each of them ends.
+/// The groups, and the next index of each.
 pub struct RaftGroups {
     groups: Groups<Types>,
     runtime: Runtime,
     ends: Vec<u64>,
 }
 
-/// What one group did in a window.
+/// One group's results in a window.
 struct Done {
     end: u64,
     took: Vec<(Instant, Duration)>,
 }
 
 impl Subject {
-    /// Opens so many groups, in one log of the store.
+    /// Opens `count` groups that share one log.
     pub fn raft_groups(&self, count: usize) -> Result<RaftGroups> {
         let runtime = Runtime::new().context("cannot start a runtime")?;
         let topic = Topic::new("raft").context("cannot name a topic")?;
@@ -45,7 +46,7 @@ impl Subject {
 }
 
 impl RaftGroups {
-    /// Has every group append for so long.
+    /// Appends to all groups concurrently for `time`.
     pub fn append(&mut self, value: &str, time: Duration, window: &mut Window) -> Result<()> {
         let until = Instant::now() + time;
         let start = |(number, end): (usize, &u64)| {

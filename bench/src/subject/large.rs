@@ -1,4 +1,4 @@
-//! A store with many sealed segments, and the work that has to look at all of them.
+//! Generates a store with many sealed segments, and runs the background work that scans all of them.
 
 use super::{Expiry, Subject};
 use anyhow::{Context, Result, ensure};

@@ -1,4 +1,4 @@
-//! Orphans: one pass of the sweep over directories that no log knows, with everything that holds it back lifted, and their removal.
+//! Runs one orphan pass with its safety limits lifted, and removes the directories that it finds.
 
 use super::Subject;
 use anyhow::{Context as _, Result, bail};
@@ -7,12 +7,12 @@ use strandline_sweeper::clock;
 use strandline_sweeper::decide::{ClockGuard, Mode, ReviewLimits};
 use strandline_sweeper::orphans::{OrphanLimits, OrphanSweep};
 
-/// How long they wait, so that the pass that gives them up does not remove them too. Nobody sits that out.
+/// The hold period. It keeps the pass that quarantines the orphans from also removing them, and is never waited out.
 const HOLD_MS: u64 = 3_600_000;
 
 impl Subject {
-    /// Has so many directories given up and removed for good: seen once, young, all in one pass, and then not held. Says how long the
-    /// removal took of that.
+    /// Quarantines `directories` orphans in one pass, on first sight and whatever their age, then removes them without
+    /// waiting for the hold period. Returns the time of the removal alone.
     pub fn empty_orphans(&self, directories: u64) -> Result<Duration> {
         let limits = OrphanLimits {
             review: ReviewLimits {

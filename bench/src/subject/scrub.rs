@@ -1,4 +1,4 @@
-//! Scrub: sealed segments of a log are read again, as a sweeper does.
+//! Scrubs the sealed segments of a log, as the sweeper does.
 
 use super::Subject;
 use anyhow::{Context as _, Result, bail};
@@ -7,7 +7,7 @@ use strandline::id::SegmentId;
 use strandline::{SegmentState, Topic};
 
 impl Subject {
-    /// Reads the sealed segments of a topic again, one after the other and from the first again, until then. Bytes a second.
+    /// Scrubs a topic's sealed segments in a loop until the deadline. Returns bytes per second.
     pub fn scrub(&self, topic: &str, until: Instant) -> Result<f64> {
         let topic = Topic::new(topic).context("cannot name a topic")?;
         let logs = self.store.inventory().context("cannot list segments")?.remove(&topic).unwrap_or_default();

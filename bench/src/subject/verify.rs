@@ -1,4 +1,4 @@
-//! Verify: every segment of a store that is closed is read from front to end, as `strandline verify` does it.
+//! Reads every segment of a closed store in full, as `strandline verify` does.
 
 use anyhow::{Context as _, Result, bail};
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::time::Instant;
 use strandline::view::{ListedSegment, View};
 use strandline_measure::Window;
 
-/// Reads all segments, so many at once. A segment is one operation.
+/// Verifies all segments, `jobs` at a time. Each segment counts as one operation.
 pub fn verify(root: &Path, jobs: usize, window: &mut Window) -> Result<()> {
     let picture = View::open(root).context("cannot inspect the store")?.read().context("cannot inspect the store")?;
     let segments: Vec<ListedSegment> = picture.logs.into_iter().flat_map(|log| log.segments).collect();

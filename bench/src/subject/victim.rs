@@ -1,4 +1,4 @@
-//! A victim: written segments in a topic of their own, which a scenario has removed while it measures something else.
+//! A topic of written segments that a scenario deletes while it measures appends.
 
 use super::Subject;
 use anyhow::{Context as _, Result};
@@ -13,37 +13,37 @@ const VALUE_BYTES: u64 = 256 << 10;
 /// Progress is polled at this fraction (1/n) of the time so far. Each poll takes a core from the measured appends.
 const POLL_FRACTION: u32 = 50;
 
-/// Segments that are there to be removed.
+/// The segments to remove.
 pub struct Victim<'a> {
     subject: &'a Subject,
     bytes: u64,
 }
 
-/// What became of a victim.
+/// The result of a removal.
 #[derive(Clone, Copy, Debug)]
 pub struct Removed {
-    /// Bytes of files that are gone, into the pool or back to the file system.
+    /// Bytes of the files that were recycled or unlinked.
     pub bytes: u64,
-    /// From the deletion until they were, or until nobody waited any longer.
+    /// The time from the deletion until the removal finished or timed out.
     pub time: Duration,
 }
 
 impl Victim<'_> {
-    /// Writes segments of so many bytes together.
+    /// Writes segments with `bytes` of payload in total.
     pub fn write<'a>(subject: &'a Subject, bytes: u64, interrupt: &Interrupt) -> Result<Victim<'a>> {
         let lanes = subject.logs_of(TOPIC, 1, subject.segment_bytes)?;
         lanes[0].fill(&noise(VALUE_BYTES as usize), bytes / VALUE_BYTES, interrupt)?;
         Ok(Victim { subject, bytes: bytes_below(&subject.root)? })
     }
 
-    /// Deletes the topic and waits until the last byte is gone, or for so long.
+    /// Deletes the topic, and waits until all its files are removed or the timeout expires.
     pub fn remove(self, patience: Duration) -> Result<Removed> {
         let (topic, started) = (Topic::new(TOPIC).context("cannot name a topic")?, Instant::now());
         self.subject.store.delete_topic(&topic).context("cannot delete a topic")?;
         loop {
             let time = started.elapsed();
-            // Blocks are freed when a file is closed, which may be well after its name is gone. Listing the files at every
-            // poll would delay the appends that are measured.
+            // Blocks are freed when a file is closed, which may be well after it is unlinked. Listing the files at
+            // every poll would delay the appends that are measured.
             if self.subject.store.counters().removal.waiting == 0 || time > patience {
                 let left = bytes_below(&self.subject.root)?;
                 if left == 0 || time > patience {
@@ -55,7 +55,7 @@ impl Victim<'_> {
     }
 }
 
-/// Bytes of files in directories of the victim, by the file system's own account. What goes while it is looked at is gone.
+/// The total size of the files in the topic's directories. Files removed during the scan do not count.
 fn bytes_below(root: &Path) -> Result<u64> {
     let mut bytes = 0;
     for entry in std::fs::read_dir(root).with_context(|| format!("cannot list {}", root.display()))?.flatten() {

@@ -1,5 +1,5 @@
-//! fjall: a key-value store whose journal is the log. Each record is an insert under the next number, and then
-//! `persist(PersistMode::SyncAll)`, which is an `fsync` of the journal under its lock.
+//! Uses the journal of fjall, a key-value store, as a log. Each record is inserted under the next sequence number,
+//! followed by `persist(PersistMode::SyncAll)`, which is an `fsync` of the journal under its lock.
 
 use super::{Engine, Setting};
 use anyhow::{Context as _, Result};
@@ -11,7 +11,7 @@ const NAME: &str = "fjall";
 
 /// The database with its one keyspace.
 pub struct Journal {
-    // Before the database: it is closed first.
+    // Declared before the database, so that it is dropped first.
     records: Keyspace,
     database: Database,
     next: AtomicU64,
@@ -19,9 +19,8 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Opens it.
     pub fn open(directory: &Path, setting: Setting) -> Result<Journal> {
-        // The journal is flushed to the system once, by what syncs it.
+        // With manual persistence, the journal is flushed only once per record, by `persist`.
         let opened = Database::builder(directory.join(NAME)).manual_journal_persist(true).open();
         let database = opened.context("cannot open the store")?;
         let options = || KeyspaceCreateOptions::default().manual_journal_persist(true);

@@ -1,5 +1,5 @@
-//! naive-grouped: what an afternoon buys. One file whose blocks were all written before, a buffer that records gather in, and whoever comes
-//! first writes and syncs what all have gathered. No checksums, no recovery, nothing to read.
+//! The `naive-grouped` engine, a minimal group commit to one prewritten file. Records collect in a buffer, and the
+//! first waiting thread writes and syncs it for all. There are no checksums, recovery or reads.
 
 use super::{Engine, Setting};
 use anyhow::{Context as _, Result, ensure};
@@ -8,10 +8,10 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
-/// The file, and the one of a trial.
+/// The file size in a normal run and in a smoke run.
 const FILE_BYTES: [u64; 2] = [256 << 20, 4 << 20];
 
-/// The file and who waits for it.
+/// The file and its group commit state.
 pub struct Grouped {
     file: File,
     file_bytes: u64,
@@ -26,16 +26,16 @@ struct Gathered {
     bytes: Vec<u8>,
     spare: Vec<u8>,
     position: u64,
-    /// The commit that what is gathered now will be part of.
+    /// The number of the commit that will include the buffered records.
     next: u64,
-    /// Commits that are durable.
+    /// The number of the last durable commit.
     durable: u64,
     is_committing: bool,
     failed: bool,
 }
 
 impl Grouped {
-    /// Makes the file and writes all of it.
+    /// Creates and prewrites the file.
     pub fn open(directory: &Path, setting: Setting) -> Result<Grouped> {
         let file = File::create_new(directory.join("log")).context("cannot create the log file")?;
         let (file_bytes, zeros) = (FILE_BYTES[usize::from(setting.small)], vec![0; 1 << 20]);
@@ -51,7 +51,7 @@ impl Grouped {
         self.gathered.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes and syncs what was gathered, without the lock, and takes it back.
+    /// Releases the lock, writes and syncs the buffered records, and reacquires the lock.
     fn commit<'a>(&'a self, mut gathered: MutexGuard<'a, Gathered>) -> Result<MutexGuard<'a, Gathered>> {
         gathered.is_committing = true;
         let (commit, spare) = (gathered.next, std::mem::take(&mut gathered.spare));

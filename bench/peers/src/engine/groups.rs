@@ -1,4 +1,4 @@
-//! Ours with the logs of many Raft groups: openraft's log storage over one log that all share, asked as openraft asks it.
+//! Drives Strandline's openraft log storage as openraft would, with many Raft groups sharing one log.
 
 use super::Engine;
 use super::ours::NAME;
@@ -16,15 +16,15 @@ use strandline_measure::{Until, Window};
 use strandline_openraft::Groups as Logs;
 use tokio::runtime::Runtime;
 
-/// Entries that a group keeps, as the peer's do.
+/// Entries that each group retains, the same as for raft-engine.
 const KEPT: u64 = 64;
 
-/// Bytes, and no list of numbers.
+/// Serialized as a byte string rather than a sequence of numbers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Value(#[serde(with = "serde_bytes")] Vec<u8>);
 
 openraft::declare_raft_types!(
-    /// Values are appended; nobody applies them.
+    /// Values are appended but never applied.
     pub Types: D = Value, R = ()
 );
 
@@ -38,7 +38,6 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// Opens it.
     pub fn open(directory: &Path, groups: usize, backend: Backend) -> Result<Groups> {
         let runtime = Runtime::new().context("cannot start a runtime")?;
         let store = Store::open(Config { backend, ..Config::new(directory.join(NAME)) });
@@ -50,7 +49,7 @@ impl Groups {
         Ok(Groups { store, logs, last, purged, runtime })
     }
 
-    /// A group has one writer: it waits for each entry before the next.
+    /// Each group has one writer, which waits for an entry before it appends the next.
     async fn append_to(&self, number: usize, value: &[u8]) -> Result<()> {
         let index = self.last[number].load(Ordering::Relaxed);
         let entry = Entry { log_id: id(index), payload: EntryPayload::Normal(Value(value.to_vec())) };

@@ -1,7 +1,7 @@
-//! Engines: ours and its peers behind the one verb that they share.
+//! A common append interface to Strandline and its peers.
 //!
-//! Each is set up as its own documentation advises for a log that is kept short: what is old is given up, so that files are used again by
-//! whoever can.
+//! Each engine is configured as its documentation advises for short retention. Old data is deleted, so that engines
+//! that can recycle files do so.
 
 mod fjall;
 mod grouped;
@@ -25,22 +25,22 @@ pub trait Engine: Send + Sync {
     /// Appends one record, and returns when it is durable. `producer` is the number of the calling thread, from 0.
     fn append(&self, producer: usize, value: &[u8]) -> Result<()>;
 
-    /// One thread that keeps so many appends in flight. Only for engines with a verb that does not wait.
+    /// Keeps `depth` appends in flight on one thread. Only engines with a non-blocking append implement this.
     fn outstanding(&self, depth: usize, _value: &[u8], _until: Until<'_>, _window: &mut Window) -> Result<()> {
         bail!("this engine cannot keep {depth} appends in flight on one thread")
     }
 
-    /// Gives up what is old. Called now and then from a thread of its own while others append.
+    /// Deletes old data. Called periodically from a separate thread while others append.
     fn tidy(&self) -> Result<()> {
         Ok(())
     }
 
-    /// Commits that the engine itself counted as durable, where it has such a count.
+    /// The engine's own count of durable commits, if it has one.
     fn commits(&self) -> Option<u64> {
         None
     }
 
-    /// Closes it in order.
+    /// Closes the engine cleanly.
     fn close(self: Box<Self>) -> Result<()> {
         Ok(())
     }
@@ -54,9 +54,9 @@ pub struct Setting {
     /// Which logs they append to.
     pub layout: Layout,
     pub mode: Mode,
-    /// Small files, where only the way is tried.
+    /// Whether to use small files, for functional checks.
     pub small: bool,
-    /// Whether appends are durable. They are not only to see that the check finds that.
+    /// Whether appends are durable. False only for the negative control of the durability check.
     pub synced: bool,
 }
 
@@ -82,7 +82,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// All that are measured.
+    /// The engines measured by default.
     pub const MEASURED: [Kind; 7] =
         [Kind::Strandline, Kind::Okaywal, Kind::RaftEngine, Kind::Walrus, Kind::Fjall, Kind::Naive, Kind::NaiveGrouped];
 
@@ -100,7 +100,7 @@ impl Kind {
         }
     }
 
-    /// The package that it comes from; `None` for what is written here.
+    /// The package that provides the engine, or `None` if it is implemented here.
     pub fn package(self) -> Option<&'static str> {
         match self {
             Kind::Strandline | Kind::StrandlinePosix => Some("strandline"),
@@ -112,7 +112,7 @@ impl Kind {
         }
     }
 
-    /// Whether it is ours.
+    /// Whether the engine is Strandline.
     pub fn is_ours(self) -> bool {
         matches!(self, Kind::Strandline | Kind::StrandlinePosix)
     }
@@ -122,22 +122,22 @@ impl Kind {
         self.is_ours()
     }
 
-    /// Whether it keeps thousands of logs, as many Raft groups in one process have them.
+    /// Whether the engine supports thousands of logs, as a process with many Raft groups needs.
     pub fn has_groups(self) -> bool {
         self.is_ours() || self == Kind::RaftEngine
     }
 
-    /// Whether it can be told not to sync.
+    /// Whether syncing can be disabled.
     pub fn can_be_unsynced(self) -> bool {
         !matches!(self, Kind::Okaywal)
     }
 
-    /// Whether what it does to be durable are ring operations, which strace does not see.
+    /// Whether the engine syncs through io_uring, which strace cannot see.
     pub fn has_ring(self) -> bool {
         self == Kind::Strandline
     }
 
-    /// Opens it in an empty directory, with files ready to be used again where it uses files again.
+    /// Opens the engine in an empty directory, and prepares spare files if it recycles them.
     pub fn open(self, directory: &Path, setting: Setting, interrupt: &Interrupt) -> Result<Box<dyn Engine>> {
         let backend = if self.has_ring() { strandline::Backend::Uring } else { strandline::Backend::Posix };
         if let (Layout::Partitions(case), Mode::Service(records)) = (setting.layout, setting.mode) {
@@ -166,10 +166,10 @@ impl Kind {
         })
     }
 
-    /// What its process has to find in its environment.
+    /// The environment variables that the engine's process needs.
     pub fn environment(self, directory: &Path) -> Vec<(&'static str, std::ffi::OsString)> {
         match self {
-            // It prints a line for every append to standard output unless it is told to be quiet.
+            // Without WALRUS_QUIET, walrus prints a line to stdout for every append.
             Kind::Walrus => {
                 vec![("WALRUS_QUIET", "1".into()), ("WALRUS_DATA_DIR", directory.join("walrus").into_os_string())]
             }

@@ -1,4 +1,4 @@
-//! naive: one file that grows, one lock, `write` and `fdatasync` for each record.
+//! The `naive` engine has one growing file and one lock, and calls `write` and `fdatasync` for each record.
 
 use super::{Engine, Setting};
 use anyhow::{Context as _, Result};
@@ -7,17 +7,17 @@ use std::io::{Seek, Write};
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
-/// Where it begins again at the start of its file: disks are finite.
+/// Writes wrap around at this size, to bound disk usage.
 const FILE_BYTES: u64 = 2 << 30;
 
-/// The file.
+/// The file and its write position.
 pub struct Naive {
     file: Mutex<(File, u64)>,
     synced: bool,
 }
 
 impl Naive {
-    /// Makes the file.
+    /// Creates the file.
     pub fn open(directory: &Path, setting: Setting) -> Result<Naive> {
         let file = File::create_new(directory.join("log")).context("cannot create the log file")?;
         file.sync_all().context("cannot sync the log file")?;

@@ -1,5 +1,5 @@
-//! okaywal: entries of one chunk in the one log of all producers. `commit` returns after an `fdatasync` that one of the waiting threads
-//! does for all.
+//! Appends single-chunk entries to one okaywal log that all producers share. `commit` returns after an `fdatasync` that
+//! one waiting thread issues for the group.
 
 use super::{Engine, Setting};
 use anyhow::{Context as _, Result};
@@ -9,20 +9,20 @@ use strandline_measure::workdir;
 
 const NAME: &str = "okaywal";
 
-/// A segment, its part at which it is checkpointed, and the buffer: for records of many KiB the defaults (1 MiB, 768 KiB, 16 KiB) roll
-/// some hundred times a second.
+/// The segment and buffer sizes. With large records, the defaults (1 MiB segments, checkpointed at 768 KiB, and a
+/// 16 KiB buffer) roll hundreds of times per second.
 const SEGMENT_BYTES: u32 = 64 << 20;
 const SEGMENT_BYTES_OF_TRIAL: u32 = 4 << 20;
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Segments that are made before anything is measured.
+/// Segments created during the warm-up.
 const SEGMENTS_AHEAD: usize = 4;
 
-/// The log. What is checkpointed is given up at once: its segments go round.
+/// The log. Checkpointed segments are recycled immediately.
 pub struct Okaywal(WriteAheadLog);
 
 impl Okaywal {
-    /// Opens it, and has some segments written and checkpointed, so that they go round.
+    /// Opens the log, then writes and checkpoints a few segments so that there are files to recycle.
     pub fn open(directory: &Path, setting: Setting) -> Result<Okaywal> {
         let segment_bytes = if setting.small { SEGMENT_BYTES_OF_TRIAL } else { SEGMENT_BYTES };
         let configured = Configuration::default_for(directory.join(NAME))

@@ -1,5 +1,5 @@
-//! Ours: one log of a store with its defaults, which has been in use: files of segments wait to be used again, and a short retention gives
-//! up others.
+//! Appends to one log of a warm Strandline store with default settings. Spare segment files are ready for reuse, and a
+//! short retention frees more.
 
 use super::{Engine, Setting};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -11,15 +11,15 @@ use strandline_measure::{Until, Window, noise};
 
 pub(super) const NAME: &str = "strandline";
 
-/// Segments that retention keeps, and those that are written and given up before anything is measured.
+/// Segments that retention keeps, and segments that the warm-up writes and deletes.
 const SEGMENTS_KEPT: u64 = 3;
 const SEGMENTS_AHEAD: u64 = 6;
 const SEGMENT_BYTES_OF_TRIAL: u64 = 8 << 20;
 
-/// How long files that were given up may take to become ready.
+/// How long deleted segments may take to become spare files.
 const WARM_WAIT: Duration = Duration::from_secs(20);
 
-/// Appends of which one looks at how long the log is.
+/// Retention checks the length of the log once per this many appends.
 const LOOKS_EVERY: u64 = 1_024;
 
 /// The store and its log.
@@ -28,12 +28,12 @@ pub struct Ours {
     log: Log,
     level: Level,
     segment_bytes: u64,
-    /// From where on records are kept.
+    /// The log start offset.
     start: Mutex<u64>,
 }
 
 impl Ours {
-    /// Opens it, and has some segments written and given up.
+    /// Opens the store and warms it up by writing and deleting some segments.
     pub fn open(directory: &Path, setting: Setting, backend: Backend) -> Result<Ours> {
         let mut config = Config::new(directory.join(NAME));
         config.backend = backend;
@@ -73,7 +73,7 @@ impl Ours {
         Ok(())
     }
 
-    /// The log ends here: gives up what is older than some segments, and does not wait for that.
+    /// Given the log end offset, trims all but the last few segments. Does not wait for the trim.
     fn grown_to(&self, end: u64, record_bytes: usize) {
         if !end.is_multiple_of(LOOKS_EVERY) {
             return;
@@ -119,7 +119,7 @@ fn log(store: &Store, topic: &str) -> Result<Log> {
     store.log_with(&topic, range, LogOptions::default()).context("cannot open a log")
 }
 
-/// Asks for one record, in a batch of its own.
+/// Submits one record in its own batch.
 pub(super) fn start(
     log: &Log,
     value: &[u8],

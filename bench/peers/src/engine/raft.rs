@@ -1,5 +1,5 @@
-//! raft-engine: one Raft group a producer, all in the one log that the engine keeps for all groups. `write` with `sync` returns after an
-//! `fdatasync` that the leader of a group of writers does for all of them.
+//! Gives each producer a Raft group in raft-engine, which keeps all groups in one log. `write` with `sync` returns
+//! after an `fdatasync` that the leader of a write group issues for all its members.
 
 use super::{Engine, Setting};
 use anyhow::{Context as _, Result};
@@ -12,8 +12,8 @@ use strandline_measure::workdir;
 
 const NAME: &str = "raft-engine";
 
-/// A file of its log (the default), and from how many bytes on it gives up files. It keeps half as many again to be used again, and all
-/// are written before it is opened.
+/// The size of a log file (the default) and the purge threshold. The engine keeps half as many files again for
+/// recycling, and prefills them all when it opens.
 const FILE_MIB: u64 = 128;
 const PURGE_MIB: u64 = 512;
 const FILE_MIB_OF_TRIAL: u64 = 4;
@@ -42,7 +42,7 @@ pub struct Raft {
 }
 
 impl Raft {
-    /// Opens it with recycling and prefilling, and waits until what was prefilled is on the disk.
+    /// Opens the engine with recycling and prefilling, and syncs the prefilled files.
     pub fn open(directory: &Path, setting: Setting) -> Result<Raft> {
         let (file, purge) = match setting.small {
             true => (FILE_MIB_OF_TRIAL, PURGE_MIB_OF_TRIAL),

@@ -1,4 +1,4 @@
-//! The whole job: tasks on one thread append durable batches, a task tails every log, and size retention runs.
+//! The `service` workload. Tasks on one thread append durable batches, a task tails each log, and size retention runs.
 
 use super::raft::{Indexed, Raft, group};
 use super::{Engine, Kind};
@@ -18,7 +18,7 @@ use tokio::sync::{oneshot, watch};
 const RETAINED_BYTES: usize = 1_000 << 20;
 const INDEX_BYTES: usize = 8;
 
-/// A log, its entry with space for the index, and who waits for that index.
+/// The log number, an entry with space for its index, and the channel that receives the index.
 type Request = (usize, BytesValue, oneshot::Sender<u64>);
 
 enum Logs {

@@ -1,7 +1,7 @@
-//! walrus: a topic a producer (a topic has one lock, so threads on one topic would sync one after the other). With `SyncEach` each append
-//! is one `pwrite` to a descriptor opened with `O_SYNC`, and an `fsync` behind it.
+//! Gives each producer its own walrus topic, since a topic has one lock and would serialize their syncs. With
+//! `SyncEach`, each append is one `pwrite` to a descriptor opened with `O_SYNC`, followed by an `fsync`.
 //!
-//! It has no way to give anything up but to read it, and removes files only some hours later: it writes to fresh blocks.
+//! walrus frees data only once it is read, and removes files hours later, so it always writes to new blocks.
 
 use super::{Engine, Setting};
 use anyhow::{Context as _, Result};
@@ -14,7 +14,7 @@ pub struct OfTopics {
 }
 
 impl OfTopics {
-    /// Opens it where its environment says.
+    /// Opens the log in `WALRUS_DATA_DIR`.
     pub fn open(setting: Setting) -> Result<OfTopics> {
         let schedule = if setting.synced { FsyncSchedule::SyncEach } else { FsyncSchedule::NoFsync };
         let consistency = ReadConsistency::StrictlyAtOnce;
