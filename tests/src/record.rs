@@ -1,5 +1,5 @@
-//! The record: a line of JSON for each run of a tier, and the table that is made of it. `strandline-campaign` and `strandline-powercut` write
-//! into the same one.
+//! Records each run of a tier as a line of JSON, and formats the runs as a table. `strandline-campaign` and
+//! `strandline-powercut` share one record file.
 
 use crate::tiers::Tally;
 use serde::{Deserialize, Serialize};
@@ -14,21 +14,21 @@ pub struct Run {
     pub date: String,
     /// Which tier.
     pub tier: String,
-    /// The first case; where a seed decides many cases, the first seed.
+    /// The first case, or the first seed if a seed determines many cases.
     pub from: u64,
     /// One past the last.
     pub to: u64,
     /// How many cases were run.
     pub runs: u64,
-    /// How many there are, where they have an end.
+    /// The tier's total number of cases, if it is finite.
     pub of: Option<u64>,
-    /// What was done.
+    /// The crash and fault counts.
     pub tally: Tally,
-    /// Of the host.
+    /// The host's kernel release.
     pub kernel: String,
-    /// That the files were on; "simulated" for the simulated disk.
+    /// The file system under test, or "simulated" for the simulated disk.
     pub file_system: String,
-    /// What was built.
+    /// The commit under test.
     pub commit: String,
     /// How long it took.
     pub seconds: f64,
@@ -36,19 +36,19 @@ pub struct Run {
     pub violations: u64,
 }
 
-/// Where it runs.
+/// The environment of a run.
 #[derive(Debug)]
 pub struct Host {
     /// Its kernel.
     pub kernel: String,
-    /// That files are on.
+    /// The file system under test.
     pub file_system: String,
-    /// What was built: `STRANDLINE_COMMIT`, else the git commit of the sources.
+    /// The commit under test: `STRANDLINE_COMMIT`, or else the sources' Git commit.
     pub commit: String,
 }
 
 impl Host {
-    /// Looks at the host. The files are on `file_system`.
+    /// Probes the host. The test files are on `file_system`.
     #[must_use]
     pub fn look(file_system: impl Into<String>) -> Host {
         Host {
@@ -59,19 +59,19 @@ impl Host {
     }
 }
 
-/// What stands for the file system where the disk is simulated.
+/// The file system name that is recorded for the simulated disk.
 pub const SIMULATED: &str = "simulated";
 
-/// What the directory for temporary files is on.
+/// The file system of the temporary directory.
 #[must_use]
 pub fn of_temporary_files() -> String {
     strandline_measure::Host::probe(&std::env::temp_dir()).mount.filesystem
 }
 
-/// The runs of a record; none when there is no such file.
+/// Reads a record's runs. A missing file has none.
 ///
 /// # Panics
-/// When a line is no run.
+/// If a line does not parse.
 #[must_use]
 pub fn read(path: &Path) -> Vec<Run> {
     let text = std::fs::read_to_string(path).unwrap_or_default();
@@ -112,7 +112,7 @@ impl Run {
     }
 }
 
-/// The case at which a tier goes on with files on this file system: behind what was run in one piece from 0.
+/// The case at which a tier resumes on this file system: the end of the contiguous passing runs from case 0.
 #[must_use]
 pub fn next(runs: &[Run], tier: &str, file_system: &str) -> u64 {
     let is_wanted = |run: &&Run| run.tier == tier && run.file_system == file_system && run.violations == 0;

@@ -12,15 +12,15 @@ use strandline_testkit::Random;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
     Refused,
-    /// It is refused with this kind of error.
+    /// The request fails with this kind of error.
     Rejected(RemoteErrorKind),
-    /// It takes effect, and reports an error.
+    /// The request takes effect, but returns an error.
     ResponseLost,
-    /// It reports an error, and takes effect during a later request.
+    /// The request returns an error, and takes effect during a later request.
     Late,
-    /// It takes effect twice, as when a client retries, and reports the second result.
+    /// The request takes effect twice, as when a client retries, and returns the second result.
     Repeated,
-    /// It waits until the rule is lifted.
+    /// The request hangs until the rule is removed.
     Hangs,
 }
 
@@ -33,18 +33,18 @@ pub struct Contents {
     pub objects: Objects,
     /// Requests as `VERB key`.
     pub requests: Vec<String>,
-    /// One request in so many fails at random; none if 0.
+    /// One request in this many fails at random. 0 disables random failures.
     pub fails_one_in: u64,
-    /// Exempts reads of segments from that.
+    /// Exempts segment reads from random failures.
     pub has_reliable_reads: bool,
     pub ignores_conditions: bool,
     /// Writes and deletions fail if they include a key that contains this.
     pub locked: Option<String>,
-    /// The sum of the ranges that were asked for.
+    /// The total length of all requested byte ranges.
     pub bytes_read: u64,
     /// Sees the objects after each request, before its response.
     pub observer: Option<Observer>,
-    /// Applies to requests that start with the text.
+    /// A failure for all requests that start with this prefix.
     rule: Option<(&'static str, Failure)>,
     random: Random,
     late: Vec<Effect>,
@@ -197,7 +197,7 @@ impl Bucket for SimBucket {
         })
     }
 
-    /// In reverse order, and every object is very old.
+    /// Lists in reverse order, and reports every object as very old.
     fn list(&self, directory: &str) -> BoxStream<'static, Result<ObjectInfo, RemoteError>> {
         let prefix = format!("{directory}/");
         let listing = self.request(format!("LIST {directory}"), move |objects| {

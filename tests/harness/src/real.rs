@@ -1,5 +1,5 @@
-//! What the tests on the real ring share: small stores in temporary directories, batches that tell what they are, and the
-//! reading of a whole log. What goes wrong in here is a failed test: everything panics.
+//! Helpers for tests on real files, which create small stores in temporary directories, build batches and read whole
+//! logs. They panic on any error.
 #![allow(clippy::missing_panics_doc, clippy::must_use_candidate, reason = "these are parts of tests")]
 
 use std::future::Future;
@@ -15,7 +15,7 @@ use strandline_disk::host::SetupError;
 use strandline_testkit::Random;
 use tempfile::TempDir;
 
-/// A directory that is gone after the test, also after one that failed.
+/// A temporary directory that is removed even if the test fails.
 pub fn place() -> TempDir {
     tempfile::tempdir().expect("a temporary directory")
 }
@@ -29,12 +29,12 @@ pub fn small(root: &Path) -> Config {
         arena_bytes: 1 << 20,
         manifest_bytes: 512 << 10,
         lock_wait: Duration::from_secs(10),
-        tail_cache_bytes: 0, // Reads are to reach the disk.
+        tail_cache_bytes: 0, // Reads must reach the disk.
         ..Config::new(root)
     }
 }
 
-/// A store that opens. One that requires io_uring waits for locked memory, which all of a user's tests share.
+/// Opens a store. One that requires io_uring waits for locked memory, which all of a user's tests share.
 pub fn open(config: Config) -> Store {
     let deadline = Instant::now() + Duration::from_secs(300);
     loop {
@@ -52,7 +52,7 @@ pub fn topic(name: impl AsRef<[u8]>) -> Topic {
     Topic::new(name).expect("a topic within the limits")
 }
 
-/// The log of this topic, and range 0.
+/// Opens partition 0 of this topic.
 pub fn log_of(store: &Store, name: impl AsRef<[u8]>) -> Log {
     store.log(&topic(name), RangeNumber::default()).expect("a log")
 }
@@ -76,12 +76,12 @@ pub fn append(log: &Log, value: &[u8]) -> Receipt {
     log.append(one(log, value)).expect("room in the queue").wait().expect("an append")
 }
 
-/// `length` bytes that `seed` decides.
+/// `length` pseudorandom bytes from `seed`.
 pub fn bytes_of(seed: u64, length: usize) -> Vec<u8> {
     Random::new(seed).bytes(length)
 }
 
-/// Reads batches from `from` to the end; the first error ends it.
+/// Reads all batches from `from` to the end.
 ///
 /// # Errors
 /// The first error of a read.
@@ -115,7 +115,7 @@ pub fn values_from(log: &Log, start: Offset) -> Vec<Vec<u8>> {
     values
 }
 
-/// Polls a future on this thread, which sleeps between.
+/// Runs a future to completion, parking this thread between polls.
 pub fn block_on<F: Future>(future: F) -> F::Output {
     struct Unpark(std::thread::Thread);
     impl Wake for Unpark {
@@ -133,7 +133,7 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
     }
 }
 
-/// Tries until `done`; after 20 seconds it is an error.
+/// Polls `done` until it is true. Panics after 20 seconds.
 pub fn eventually(what: &str, mut done: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(20);
     while !done() {

@@ -1,4 +1,4 @@
-//! One append that a test asks for by itself and waits for, beside what its machine does.
+//! Submits and awaits a single append, bypassing the model.
 
 use strandline::Level;
 use strandline::pending::Pending;
@@ -6,7 +6,7 @@ use strandline::shard::protocol::AppendAnswer;
 use strandline_tests::harness::Machine;
 use strandline_tests::harness::machine::batch_of;
 
-/// Asks for the append of one record, durably.
+/// Submits a durable append of one record.
 pub fn ask(machine: &mut Machine, log: usize, serial: u64, bytes: usize) -> Pending<AppendAnswer> {
     let model = machine.model.clone();
     let batch = batch_of(serial, 1, bytes);
@@ -14,7 +14,7 @@ pub fn ask(machine: &mut Machine, log: usize, serial: u64, bytes: usize) -> Pend
     machine.running().appends.pop().expect("the append that was just asked").answer
 }
 
-/// Turns the machine until the append is answered.
+/// Turns the machine until the append completes.
 pub fn answer(machine: &mut Machine, mut pending: Pending<AppendAnswer>) -> AppendAnswer {
     for _ in 0..100_000 {
         if let Some(answer) = pending.try_take() {

@@ -83,7 +83,7 @@ fn a_directory_left_over_from_a_crash_is_reported_as_a_stray_and_used_by_the_seg
     let mut machine = Machine::new(5, small());
     machine.open().expect("an open");
     machine.run(&[Step::OpenLog(0), Step::Answer]).expect("a log");
-    // Stops while the successor is being made: its directory is there, the manifest does not know it yet.
+    // Stop while the next segment is being created: its directory exists, but the manifest does not list it yet.
     machine.run(&[Step::Append { log: 0, batches: 6, records: 1, bytes: 5_500 }]).expect("an append");
     for _ in 0..200 {
         machine.turn().expect("a turn");
@@ -99,8 +99,8 @@ fn a_directory_left_over_from_a_crash_is_reported_as_a_stray_and_used_by_the_seg
     assert!(machine.world.files().iter().any(|(path, _)| path == "t0-r0-s2/data.0"));
 }
 
-/// A stamp that lies over ten minutes ahead of the clock goes back to true time once. Opening the store again must not make that happen
-/// a second time, by taking the stamps of the older segment for the newest: the next stamp would go back with the clock.
+/// After a timestamp more than ten minutes ahead of the clock, store times return to clock time once. A reopen must not
+/// repeat that by taking the older segment's timestamps for the newest, or the next one would follow the clock back.
 #[test]
 fn store_times_go_back_to_true_time_once_and_not_again_after_a_reopen() {
     let mut machine = Machine::new(6, small());
@@ -135,7 +135,7 @@ fn a_segment_that_is_old_enough_is_rolled_though_nothing_is_appended_and_the_nex
     machine.apply(Step::Reopen).expect("an open");
 }
 
-/// What a sweep does with a policy. The timer that was set for the longer age must not keep the shorter one waiting.
+/// A sweep changes the age like this to apply a policy. The timer for the longer age must not delay the shorter one.
 #[test]
 fn the_age_at_which_segments_roll_is_changed_and_switched_off_while_the_store_is_open() {
     let minute = Duration::from_secs(60);
@@ -156,7 +156,7 @@ fn the_age_at_which_segments_roll_is_changed_and_switched_off_while_the_store_is
     machine.set_segment_max_age(0, Some(minute * 600)).expect("an answer").expect("a longer age");
     let short = Some(Duration::from_millis(59_999));
     machine.set_segment_max_age(0, short).expect("an answer").expect_err("below the floor");
-    // A turn with nothing else to do lasts until the next timer: after an append the one of the age is not due yet.
+    // An idle turn lasts until the next timer. After an append, that is not the age timer.
     machine.run(&[append, Step::Answer]).expect("an append");
     let asked_ns = machine.world.now().boot_ns;
     machine.set_segment_max_age(0, Some(minute)).expect("an answer").expect("the floor");

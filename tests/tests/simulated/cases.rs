@@ -1,4 +1,4 @@
-//! What the cases share: a store with some logs, and what it starts on its disks, read from the trace of the simulated ones.
+//! Shared helpers that open a store with some logs, and parse the simulated disks' I/O trace.
 
 use strandline::config::Config;
 use strandline::pending::{Answer, Pending, Unanswered, pair};
@@ -6,14 +6,14 @@ use strandline::shard::protocol::{Admitted, Class, Command, LogNumber, Operation
 use strandline_disk::Verb;
 use strandline_tests::harness::{Machine, Step};
 
-/// Verbs that make files.
+/// Operations that create files.
 pub const MAKING: [Verb; 4] = [Verb::CreateDirectory, Verb::Allocate, Verb::WriteZeroes, Verb::SyncDirectory];
 
 pub const fn append(log: usize) -> Step {
     Step::Append { log, batches: 1, records: 1, bytes: 300 }
 }
 
-/// A store with so many logs, at rest.
+/// An idle store with this many logs.
 pub fn opened(seed: u64, config: Config, logs: usize) -> Machine {
     let mut machine = Machine::new(seed, config);
     machine.open().expect("an open");
@@ -22,14 +22,14 @@ pub fn opened(seed: u64, config: Config, logs: usize) -> Machine {
     machine
 }
 
-/// Seals the head of a log, past the model: what it says of a seal looks at the whole disk.
+/// Seals a log's active segment. Bypasses the model, whose check of a seal inspects the whole disk.
 pub fn seal(machine: &mut Machine, log: usize) {
     let (answer, pending) = pair();
     assert!(machine.running().verb(log, Asked::Seal { at: None, answer }), "room");
     drop(answer_of(machine, pending).expect("sealed"));
 }
 
-/// Turns until it is answered.
+/// Turns until the response arrives.
 pub fn answer_of<T>(machine: &mut Machine, mut pending: Pending<T>) -> T {
     for _ in 0..10_000 {
         if let Some(answer) = pending.try_take() {
@@ -40,7 +40,7 @@ pub fn answer_of<T>(machine: &mut Machine, mut pending: Pending<T>) -> T {
     panic!("never answered")
 }
 
-/// Hands a command to the shard of a log, or to the first one, past the model.
+/// Sends a command to a log's shard, or to the first shard if the log is not open. Bypasses the model.
 pub fn send<T: Unanswered>(
     machine: &mut Machine,
     log: usize,
@@ -54,16 +54,16 @@ pub fn send<T: Unanswered>(
     pending
 }
 
-/// An operation, and on whose ring.
+/// An I/O operation from the trace.
 #[derive(Clone, Debug)]
 pub struct Operation {
-    /// Whose ring it is on.
+    /// The ring that it was submitted on.
     pub disk: u32,
     line: String,
 }
 
 impl Operation {
-    /// Of a line that says what is in flight, or what was started.
+    /// Parses a line that describes an in-flight or started operation.
     pub fn of(line: &str) -> Operation {
         let (line, disk) = line.rsplit_once(" of disk ").expect("every operation is a disk's");
         let disk = disk.split(':').next().expect("a number").parse().expect("a number");
@@ -82,24 +82,24 @@ impl Operation {
         verbs.iter().any(|verb| self.is(*verb))
     }
 
-    /// The path that it is about.
+    /// The path that it operates on.
     pub fn path(&self) -> &str {
         self.word(2)
     }
 }
 
-/// Forgets what happened so far, and listens from now on.
+/// Clears the trace and starts recording.
 pub fn listen(machine: &Machine) {
     machine.world.keep_trace(false);
     machine.world.keep_trace(true);
 }
 
-/// What was started since somebody began to listen.
+/// The operations that were started since tracing began.
 pub fn started(machine: &Machine) -> Vec<Operation> {
     machine.world.trace().iter().filter_map(|line| line.strip_prefix("start ")).map(Operation::of).collect()
 }
 
-/// Calls `seen` for each operation that was started, with those that were in flight then.
+/// Calls `seen` for each started operation, with the operations that were in flight at that time.
 pub fn each_start(machine: &Machine, mut seen: impl FnMut(&Operation, &[Operation])) {
     let mut flying: Vec<Operation> = Vec::new();
     for line in machine.world.trace() {
@@ -120,7 +120,7 @@ pub fn rings(machine: &mut Machine) -> (u32, u32) {
     (disks[0].number(), disks[1].number())
 }
 
-/// Turns until all is answered, and how many that were.
+/// Turns until every request has a response. Returns the number of turns.
 pub fn answered(machine: &mut Machine) -> usize {
     let mut turns = 0;
     while machine.running().asked() > 0 {
@@ -131,7 +131,7 @@ pub fn answered(machine: &mut Machine) -> usize {
     turns
 }
 
-/// Appends to a log, and gives how many turns that took.
+/// Appends to a log, and returns how many turns that took.
 pub fn turns_of_an_append(machine: &mut Machine, log: usize) -> usize {
     machine.apply(append(log)).expect("room");
     answered(machine)

@@ -1,5 +1,5 @@
-//! Cases of crashes by their ids, as far as no other test has them: what is answered before what is durable, what failed rolls and seals
-//! cost, what opening looks at, and what a crash brings back.
+//! Crash cases that no other test covers, by case ID: acknowledgement before durability, failed rolls and seals, the
+//! I/O of recovery, and files that reappear after a crash.
 
 use crate::cases::{Operation, append, direct, listen, opened, seal, started};
 use std::cell::Cell;
@@ -19,7 +19,7 @@ use strandline_tests::harness::{Ask, At, Checked, Machine, Step};
 
 const KILL: Step = Step::Kill { again_after: None };
 
-/// So large that nine fill a segment.
+/// An append of which nine fill a segment.
 const fn big(log: usize) -> Step {
     Step::Append { log, batches: 1, records: 1, bytes: 5_500 }
 }
@@ -28,7 +28,8 @@ fn state_on(world: &SimWorld, config: &CheckedConfig) -> Disk {
     Disk::look(world, config).expect("a manifest")
 }
 
-/// Appends once at a level and cuts the power as soon as it is answered: the level that the receipt names, and whether it is there.
+/// Appends at a level and cuts the power right after the response. Returns the receipt's level, and whether the batch
+/// survived.
 fn append_and_cut(seed: u64, level: Level) -> (Level, bool) {
     let mut machine = opened(seed, small(), 1);
     machine.run(&[append(0), Step::Idle]).expect("an append before it");
@@ -59,7 +60,7 @@ fn cr_01_what_is_answered_as_durable_outlives_a_power_cut_and_what_is_less_says_
     assert!(lost > 20, "only {lost} of 40 appends that were not durable were lost");
 }
 
-/// What fails while a log rolls: a verb, on what.
+/// The operations to fail during a roll, with their paths.
 const ROLLS: [(Verb, &str); 8] = [
     (Verb::CreateDirectory, "t0-r0-s1"),
     (Verb::OpenDirectory, "t0-r0-s1"),
@@ -71,19 +72,19 @@ const ROLLS: [(Verb, &str); 8] = [
     (Verb::Write, "t0-r0-s0"),
 ];
 
-/// Fills a log while something that a roll or a seal needs fails. Gives how often that struck.
+/// Fills a log while an operation that a roll or seal needs fails. Returns how often the fault fired.
 fn roll_under(seed: u64, (verb, path): (Verb, &str), errno: Errno, times: Times) -> Checked<u64> {
     let mut machine = opened(seed, Config { spare_bytes_max: 0, ..small() }, 2);
     machine.apply(Step::Reopen)?;
     if path.ends_with("s0") {
-        // All but full: nothing is written to it any more but its index and its footer.
+        // Fill the segment, so that only its index and footer remain to be written.
         (0..9).try_for_each(|_| machine.run(&[big(0), Step::Answer]))?;
         machine.apply(Step::Idle)?;
     }
     machine.world.inject(Fault { when: When::VerbOnPath(verb, path.to_owned()), what: What::Errno(errno), times });
     machine.tolerant = true;
     if path.ends_with("s0") {
-        // While nothing is in flight: a durable write that failed takes that along, as a flush does.
+        // Seal with nothing in flight, since a failed durable write, like a failed flush, fails in-flight writes too.
         machine.run(&[Step::Verb { log: 0, ask: Ask::Seal }, Step::Answer])?;
     }
     for _ in 0..30 {
@@ -93,12 +94,12 @@ fn roll_under(seed: u64, (verb, path): (Verb, &str), errno: Errno, times: Times)
     }
     let struck = machine.world.faults_fired();
     machine.world.clear_faults();
-    // A failed flush may have taken bytes of any file along: who had something in flight waits for the next open (CR-21).
+    // A failed flush may lose data of any file, so logs with writes in flight fail until the next open (CR-21).
     if [Verb::Sync, Verb::SyncDirectory].contains(&verb) {
         machine.apply(KILL)?;
     } else {
         assert_eq!(machine.model.logs[1].held.len(), 30, "{verb:?} {errno:?}: the other log does not notice");
-        // What could not be made is tried again after a while, without an open.
+        // Creating the segment is retried after a delay, without a reopen.
         machine.apply(Step::Turn(6_000))?;
     }
     let end = machine.model.logs[0].end();
@@ -125,7 +126,7 @@ fn cr_08_a_roll_or_a_seal_that_fails_leaves_the_log_readable_and_it_goes_on_by_i
     }
 }
 
-/// Cuts the power of a copy after each of so many appends to two logs: what was acknowledged is there.
+/// Appends to two logs alternately. After each append, checks that a power cut would keep everything acknowledged.
 fn cut_after_each_append(machine: &mut Machine, rounds: usize) {
     for round in 0..rounds {
         let log = round % 2;
@@ -148,7 +149,7 @@ fn cr_17_the_names_of_a_new_segment_are_durable_before_anything_in_it_is_acknowl
         machine.apply(Step::Reopen).expect("an open");
         cut_after_each_append(&mut machine, 40);
     }
-    // Segments that come out of the pool: nothing else syncs the root meanwhile.
+    // Now with recycled segments, for which nothing else syncs the root.
     let mut machine = opened(18, small(), 2);
     (0..80).try_for_each(|round| machine.run(&[big(round % 2), Step::Answer])).expect("appends");
     machine.run(&[Step::Verb { log: 0, ask: Ask::Trim(At::Back(1)) }, Step::Answer, Step::Idle]).expect("a trim");
@@ -159,7 +160,7 @@ fn cr_17_the_names_of_a_new_segment_are_durable_before_anything_in_it_is_acknowl
     assert!(used_again >= 3, "{used_again}");
 }
 
-/// Closes a store while a flush of log 0 fails, and tells which logs are left as clean.
+/// Closes a store while flushes of log 0 fail. Returns which logs the manifest marks as clean.
 fn clean_after_a_failed_close(machine: &mut Machine) -> Vec<bool> {
     machine.tolerant = true;
     let (when, what) = (When::PathContains("t0-r0-s0".to_owned()), What::FailedSyncDropsDirty);
@@ -173,7 +174,7 @@ fn clean_after_a_failed_close(machine: &mut Machine) -> Vec<bool> {
 
 #[test]
 fn cr_18_a_log_whose_flush_fails_when_the_store_closes_is_not_left_as_clean() {
-    // One that still has to be flushed, and one whose mark is all that is missing.
+    // A log that still needs a flush, and one that only lacks its mark.
     for level in [Level::Written, Level::Durable] {
         let mut machine = opened(18, small(), 2);
         machine.run(&[append(0), append(1), Step::Idle]).expect("appends");
@@ -187,14 +188,14 @@ fn cr_18_a_log_whose_flush_fails_when_the_store_closes_is_not_left_as_clean() {
     }
 }
 
-/// A store of two logs that were left as clean, and is opened again.
+/// A closed store with two clean logs.
 fn at_rest(seed: u64, sabotage: Option<Sabotage>) -> Machine {
     let mut machine = opened(seed, Config { sabotage, ..small() }, 2);
     machine.run(&[append(0), append(1), Step::Idle]).and_then(|()| machine.close()).expect("a clean close");
     machine
 }
 
-/// Calls `seen` with every world in which a write of log 0 is on its way, and with what a power cut would leave of it.
+/// Whenever a write to log 0 is in flight, calls `seen` with the image that a power cut would leave.
 fn each_write(machine: &mut Machine, mut seen: impl FnMut(&SimWorld) + 'static) {
     machine.observer = Some(Box::new(move |world: &SimWorld, _: &Model| {
         let is_write = |one: &Operation| {
@@ -213,7 +214,7 @@ fn cr_18_a_clean_log_is_durably_dirty_before_it_is_written_and_loading_it_leaves
     for turns in 0..60 {
         let mut machine = Machine::on(world.world.snapshot(), world.config.clone(), world.model.clone());
         machine.world.reseed(turns);
-        // It dies while it loads: nothing was written to any log, so both are as clean as they were.
+        // Crash during the open. No log was written, so both stay clean.
         machine.start(Some(turns as usize)).expect("an open");
         machine.crash(|world| world.power_failure(Loss::Random)).expect("a crash");
         machine.open().unwrap_or_else(|violation| panic!("{turns} turns: {violation}"));
@@ -226,7 +227,7 @@ fn cr_18_a_clean_log_is_durably_dirty_before_it_is_written_and_loading_it_leaves
             assert_eq!(clean, None, "a power cut here would leave it as clean");
             counted.set(counted.get() + 1);
         });
-        // So slowly that a write which did not wait for the manifest would be there first.
+        // Delay the manifest, so that a data write that did not wait for it would complete first.
         let (when, what) = (When::VerbOnPath(Verb::Write, "manifest/".to_owned()), What::Delay(100));
         machine.world.inject(Fault { when, what, times: Times::Forever });
         machine.run(&[append(0), Step::Answer, append(0), Step::Answer]).expect("appends");
@@ -238,7 +239,7 @@ fn cr_18_a_clean_log_is_durably_dirty_before_it_is_written_and_loading_it_leaves
     }
 }
 
-/// What opening a store costs that was killed at work: the operations of a kind that it starts on its segments, and bytes scanned.
+/// The cost of opening a store that was killed while busy: operations on its segments, and bytes scanned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Opening {
     opens: usize,
@@ -249,7 +250,7 @@ struct Opening {
 
 const LOGS: usize = 20;
 
-/// A killed store of 20 logs with so many sealed segments each, and a head.
+/// A killed store of 20 logs, each with this many sealed segments and an active one.
 fn killed(config: Config, segments: usize) -> Machine {
     let mut machine = opened(20, Config { manifest_bytes: 1 << 20, spare_bytes_max: 0, ..config }, LOGS);
     for log in 0..LOGS {
@@ -292,7 +293,7 @@ fn cr_19_opening_after_a_kill_looks_at_the_last_segment_of_each_log_whatever_is_
     assert_eq!(few, many, "with one sealed segment in each log, and with ten");
     assert_eq!(many.recovered, LOGS);
     assert!(many.scanned <= (LOGS * small().segment_bytes as usize) as u64 && many.opens <= 2 * LOGS, "{many:?}");
-    // An index that does not verify is found when it is needed, and costs its own segment only.
+    // A corrupt index is detected on first use, and causes I/O only on its own segment.
     let mut machine = killed(small(), 10);
     for log in 0..LOGS {
         let path = format!("t{log}-r0-s0/data.0");
@@ -328,13 +329,13 @@ fn a_dirty_log_costs_one_open_and_one_read_for_each_file_that_may_hold_its_end()
     }
 }
 
-/// Recovers what a crash has left while the oldest segments of log 0 were given up, and lets what is left of them go. Gives how many of
-/// their files were back.
+/// Recovers from a crash during a trim of log 0, and lets removal finish. Returns how many of the trimmed files were in
+/// the crash image.
 fn recover_and_look(image: SimWorld, model: &Model, config: &CheckedConfig, gone: &[String]) -> Checked<usize> {
     let back = gone.iter().filter(|path| image.read_file(path).is_some()).count();
     let mut machine = Machine::on(image, config.clone(), model.clone());
     machine.model.power_failed();
-    // This checks that what lies before the start is out of range.
+    // This also checks that offsets before the start are out of range.
     machine.open()?;
     let start = machine.model.logs[0].start;
     machine.apply(Step::Idle)?;

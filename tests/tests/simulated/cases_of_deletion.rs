@@ -1,4 +1,4 @@
-//! Cases of deletion by their ids: what removal, rolls and closing cost those who append, counted in operations and turns and not in time.
+//! Deletion cases, by case ID. They measure what removal, rolls and closing cost appends, in operations and turns.
 
 use crate::cases::{
     MAKING, Operation, answered, append, direct, each_start, listen, opened, rings, seal, started, turns_of_an_append,
@@ -13,15 +13,15 @@ use strandline_tests::harness::{Ask, At, Machine, Step};
 
 const TRIM: Step = Step::Verb { log: 0, ask: Ask::Trim(At::Back(1)) };
 
-/// Verbs that give bytes or names back.
+/// Operations that free space or directory entries.
 const REMOVAL: [Verb; 4] = [Verb::Truncate, Verb::Unlink, Verb::RemoveDirectory, Verb::Rename];
 
-/// No pool, and room in the manifest for a thousand segments.
+/// No spare pool, and a manifest large enough for a thousand segments.
 fn config() -> Config {
     Config { spare_bytes_max: 0, manifest_bytes: 1 << 20, ..small() }
 }
 
-/// Log 0 has so many sealed segments with one append each, and a head.
+/// A store whose log 0 has this many sealed segments with one append each, and an active one.
 fn many(seed: u64, config: Config, segments: usize) -> Machine {
     many_of(seed, config, segments, append(0))
 }
@@ -37,7 +37,7 @@ fn many_of(seed: u64, config: Config, segments: usize, of_each: Step) -> Machine
     machine
 }
 
-/// Turns until so many files are gone, and calls `seen` before each.
+/// Turns until this many files are removed, and calls `seen` before each turn.
 fn until_removed(machine: &mut Machine, files: u64, mut seen: impl FnMut(&mut Machine)) {
     for _ in 0..200_000 {
         if machine.running().removed().files >= files {
@@ -73,7 +73,7 @@ fn dl_01_unlinks_go_in_batches_of_their_bound_and_share_their_syncs() {
     }
 }
 
-/// The most bytes that went in any `window_ns`, and those that went in all.
+/// Trims log 0. Returns the most bytes freed in any window of `window_ns`, and the total.
 fn most_freed(machine: &mut Machine, window_ns: u64) -> (u64, u64) {
     let used = |world: &SimWorld| -> u64 {
         let files = world.files().into_iter().filter(|(path, _)| path.starts_with("t0-"));
@@ -84,7 +84,7 @@ fn most_freed(machine: &mut Machine, window_ns: u64) -> (u64, u64) {
     let mut seen = vec![(machine.world.now().boot_ns, 0)];
     machine.apply(TRIM).expect("a trim");
     until_removed(machine, segments, |machine| {
-        // A head that grows meanwhile takes nothing from it: nobody appends to log 0.
+        // Log 0 gets no appends, so no growth offsets the freed bytes.
         seen.push((machine.world.now().boot_ns, first.saturating_sub(used(&machine.world))));
     });
     let mut most = 0;
@@ -138,7 +138,7 @@ fn dl_02_appends_that_suffer_slow_removal_down() {
     assert!(removed.held_back > 0 && slowest < before && slowest >= least, "{removed:?}, {slowest} of {before}");
 }
 
-/// A log of its own is flushed again and again, beside one that is flushed and deleted.
+/// Flushes one log repeatedly, while another is flushed and deleted.
 fn flush_and_delete(config: Config, turns: usize, gone: Option<Verb>) -> usize {
     let written = |log| Step::AppendAt { log, batches: 1, records: 1, bytes: 300, level: Level::Written };
     let flush = |log| Step::UntilDurable { log, now: true };
@@ -187,7 +187,7 @@ fn dl_05_a_flush_that_meets_a_deletion_at_any_turn_is_no_failure_of_the_disk() {
     }
 }
 
-/// Truncation is what writes a segment again here, and shrinking what makes one smaller: both change what others give up.
+/// Truncation rewrites a segment and shrinking resizes one. Both race with operations that release the segment.
 #[test]
 fn dl_07_a_cut_a_trim_a_deletion_and_a_shrink_that_meet_at_any_turn_leave_one_of_their_outcomes() {
     let (cut, trim) = (Ask::Truncate(At::PerMille(500)), Ask::Trim(At::PerMille(400)));
@@ -198,7 +198,7 @@ fn dl_07_a_cut_a_trim_a_deletion_and_a_shrink_that_meet_at_any_turn_leave_one_of
         for (first, second) in
             [(cut, trim), (trim, cut), (Ask::Seal, cut), (Ask::Seal, Ask::Delete), (cut, Ask::Delete)]
         {
-            // With a pool: a file that somebody still works at must not become another segment's.
+            // Use the spare pool, since a file that is still in use must not be recycled.
             let mut machine = opened(turns as u64, small(), 1);
             let run = outcome(|| {
                 for _ in 0..2 {
@@ -224,7 +224,7 @@ fn dl_09_a_file_that_shrinks_or_goes_is_open_on_the_removers_ring_only() {
         let mut machine = many_of(9, Config { removal, ..large() }, 24, FULL);
         let (shard, remover) = rings(&mut machine);
         let read = |per_mille| Step::Read { log: 0, per_mille, bytes: 60_000 };
-        // Readers have files open, and one is at work when they are given up.
+        // Readers have files open, and one read is in flight during the trim.
         machine.run(&[read(0), read(300), read(700), Step::Answer]).expect("reads");
         for verb in REMOVAL {
             // Long enough to be seen between two turns.
@@ -235,13 +235,13 @@ fn dl_09_a_file_that_shrinks_or_goes_is_open_on_the_removers_ring_only() {
         machine.run(&[read(10), TRIM]).expect("a trim beside a read");
         let (mut seen, mut beside) = (0, 0);
         until_removed(&mut machine, 24, |machine| {
-            // With nothing else to do the shard would sleep until the read has ended.
+            // Keep the shard busy, or it would sleep until the read completes.
             machine.apply(append(1)).expect("room");
             let pending: Vec<Operation> = machine.world.pending().iter().map(|line| Operation::of(line)).collect();
             let is_read = pending.iter().any(|one| one.disk == shard && one.is(Verb::Read));
             for one in pending.iter().filter(|one| one.is_any(&REMOVAL)) {
                 assert_eq!(one.disk, remover, "{one:?}");
-                // The last one that closes an unlinked file frees its blocks: that must not be the shard's thread.
+                // The last close of an unlinked file frees its blocks, which must not happen on the shard's thread.
                 let holders = machine.world.holders(one.path());
                 assert!(!holders.contains(&shard), "{one:?}, open on {holders:?}");
                 (seen, beside) = (seen + 1, beside + usize::from(is_read));
@@ -257,7 +257,7 @@ fn dl_10_appends_beside_the_removal_of_a_thousand_segments_wait_for_none_of_it()
     const SEGMENTS: usize = 1_000;
     let mut machine = many(10, config(), SEGMENTS);
     let (shard, remover) = rings(&mut machine);
-    // How long one append waits is the simulated disk's chance; how long they wait on the average is not.
+    // The simulated disk randomizes each append's latency, so compare averages.
     let alone = (0..60).map(|number| turns_of_an_append(&mut machine, number % 2)).sum::<usize>() as f64 / 60.0;
     machine.apply(Step::Idle).expect("it rests");
 
@@ -288,7 +288,7 @@ fn dl_10_appends_beside_the_removal_of_a_thousand_segments_wait_for_none_of_it()
     assert_eq!(machine.running().removed().files, SEGMENTS as u64);
 }
 
-/// The operations of an orderly close of a store with so many sealed segments and logs that were appended to just now.
+/// The I/O of a clean close, with this many sealed segments and recently appended logs.
 fn operations_of_a_close(segments: usize, dirty: usize) -> (u64, Vec<Operation>) {
     let mut machine = many(11, config(), segments);
     let logs: Vec<Step> = (2..8).map(Step::OpenLog).chain([Step::Answer]).chain((2..8).map(append)).collect();
@@ -310,7 +310,7 @@ fn operations_of_a_close(segments: usize, dirty: usize) -> (u64, Vec<Operation>)
 
 #[test]
 fn dl_11_closing_costs_something_for_a_busy_log_and_nothing_for_a_sealed_segment() {
-    // Not one operation more: neither a file nor a directory of those that rest is looked at.
+    // Closing touches no file or directory of an idle log.
     let (few, _) = operations_of_a_close(10, 1);
     let (many, all) = operations_of_a_close(800, 1);
     assert!(many <= few, "{all:?}");
@@ -322,7 +322,7 @@ fn dl_11_closing_costs_something_for_a_busy_log_and_nothing_for_a_sealed_segment
 
 #[test]
 fn dl_04_dl_14_a_roll_waits_for_no_file_no_allocation_and_no_directory() {
-    // A turn takes up to 50 us: making a file takes tens of milliseconds.
+    // A turn takes up to 50 us, so creating a file takes tens of milliseconds.
     const DELAY: u32 = 2_000;
     for write_zeroes in [false, true] {
         let mut machine = opened(14, config(), 1);

@@ -1,5 +1,5 @@
-//! Cases of full disks and of allocation by their ids, as far as no other test has them: what is taken of a disk and when, what that costs
-//! those who append, and what comes back.
+//! Full-disk and allocation cases that no other test covers, by case ID: when space is allocated, what that costs
+//! appends, and what is freed.
 
 use crate::cases::{Operation, answered, append, listen, opened, rings, started, turns_of_an_append};
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use strandline_tests::harness::{Ask, At, Machine, Step};
 
 const SEGMENT: u64 = 64 << 10;
 
-/// So many of these fill a segment.
+/// How many `big` appends fill a segment.
 const IN_A_SEGMENT: usize = 9;
 
 const fn big(log: usize) -> Step {
@@ -57,7 +57,7 @@ fn df_01_no_more_than_a_segment_is_allocated_at_once_and_logs_that_share_the_las
         }
         let made: Vec<u64> = started(&machine).iter().filter_map(allocates).collect();
         assert!(!made.is_empty() && made.iter().all(|bytes| *bytes == SEGMENT), "{made:?}");
-        // Whoever came late fills what he has.
+        // Logs that got no second segment can still fill their first.
         let held: Vec<usize> = machine.model.logs.iter().map(|log| log.held.len()).collect();
         let with_two = held.iter().filter(|held| **held == 2 * IN_A_SEGMENT).count() as u64;
         let with_one = held.iter().filter(|held| **held == IN_A_SEGMENT).count();
@@ -75,8 +75,8 @@ fn df_01_no_more_than_a_segment_is_allocated_at_once_and_logs_that_share_the_las
     }
 }
 
-/// What a log looks like that was written slowly under a strategy: whether each block of its segments had been written before, the blocks
-/// that its head has, and the length of that.
+/// Writes a log slowly with a preallocation mode. Returns whether all blocks of its segments were written in advance,
+/// and the active segment's block count and length.
 fn written_under(preallocate: Preallocate, write_zeroes: bool) -> (bool, usize, u64) {
     let mut machine = opened(5, Config { preallocate, spare_bytes_max: 0, ..small() }, 0);
     machine.world.set_write_zeroes(write_zeroes);
@@ -115,13 +115,13 @@ fn df_08_a_file_that_is_used_again_is_written_without_a_read_or_an_allocation_an
     (0..24).try_for_each(|_| machine.run(&round)).expect("appends");
     assert!(opened_segments(&machine).len() >= segments + 2, "it rolls");
     let (shard, _) = rings(&mut machine);
-    // The header block of a file is read once, when it comes out of the pool: it must be what its name says.
+    // A recycled file's header block is read once, to check that it matches the file's name.
     let of_shard = started(&machine).into_iter().filter(|one| one.disk == shard && one.path().ends_with("/data.0"));
     let bad = of_shard.clone().find(|one| allocates(one).is_some() || one.is(Verb::Read) && one.word(4) != "0..4096");
     assert!(bad.is_none(), "{bad:?}");
     assert!(of_shard.clone().any(|one| one.is(Verb::Write)), "it was written");
 
-    // One that has to be filled: appends go on beside the zeros.
+    // Appends continue while a new file is being filled.
     let mut machine = opened(9, Config { spare_bytes_max: 0, ..small() }, 1);
     let alone = (0..5).map(|_| turns_of_an_append(&mut machine, 0)).max().expect("some");
     machine.apply(Step::Idle).expect("it rests");
@@ -180,7 +180,7 @@ fn df_11_a_burst_that_empties_the_pool_goes_on_with_plain_files_and_the_pool_is_
     machine.run(&[trim(0), Step::Answer, Step::Idle]).expect("a trim");
     let before = spares(&machine);
     listen(&machine);
-    // Until a plain file is there its predecessor is full.
+    // Slow down file creation, so that each segment is full before its successor exists.
     let when = When::VerbOnPath(Verb::CreateDirectory, "t0-".to_owned());
     machine.world.inject(Fault { when, what: What::Delay(2_000), times: Times::Forever });
     let (mut slowest, mut empty) = (0, 0);
@@ -193,7 +193,7 @@ fn df_11_a_burst_that_empties_the_pool_goes_on_with_plain_files_and_the_pool_is_
     let (shard, remover) = rings(&mut machine);
     let plain = started(&machine).iter().filter(|one| one.disk == shard && one.is(Verb::CreateDirectory)).count();
     assert!(before >= 4 && empty > 100 && plain >= 8, "{before} spare files, {empty} appends without, {plain} made");
-    // Who waits for a file waits for names, an allocation, syncs and an edit, and not for the filling.
+    // An append that needs a new file waits for its creation, syncs and manifest edit, but not for it to be filled.
     let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
     let unfilled = disk.segments().iter().filter(|segment| !segment.record.written).count();
     assert!(unfilled >= 8 && slowest < 80, "{unfilled} were used as they were, an append took {slowest} turns");
@@ -244,7 +244,7 @@ fn df_14_a_slow_allocation_holds_neither_its_own_log_up_nor_its_neighbours() {
     }
 }
 
-/// What is known of the disk is older than the last segment that somebody else took.
+/// The store's view of free space can predate another log's latest allocation.
 #[test]
 fn cp_10_logs_that_roll_at_once_leave_the_room_that_a_compaction_needs() {
     const LOGS: usize = 8;

@@ -1,4 +1,4 @@
-//! How far a log was compacted: kept durably, and never further than it can be true.
+//! A log's compaction checkpoint is durable, and never covers data that was not compacted.
 
 use super::cases::answer_of;
 use super::clock::{crash_everywhere, fail_everywhere, pictures};
@@ -93,8 +93,8 @@ fn what_is_not_sealed_is_not_clean_whoever_says_so() {
     );
 }
 
-/// The pass read a segment that is gone. By the time that it says so, others stand at the same offsets, sealed as well, and a tombstone
-/// among them would count as one that an earlier pass had found.
+/// The pass read a segment that was then truncated. By the time it reports, other sealed records have the same offsets,
+/// and a tombstone among them would count as seen by an earlier pass.
 #[test]
 fn a_pass_that_a_truncation_overtook_says_nothing_of_what_was_appended_since() {
     let mut machine = sealed(3);

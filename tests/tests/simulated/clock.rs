@@ -1,4 +1,4 @@
-//! A wall clock that is wrong: nothing rolls by it, and what is said of it durably is whole or absent after a crash at every turn.
+//! A wrong wall clock triggers no roll, and durable clock state changes atomically under a crash at any turn.
 
 use super::cases::{answer_of, send};
 use std::time::Duration;
@@ -32,10 +32,10 @@ pub(super) fn opened(seed: u64, config: Config) -> Machine {
     machine
 }
 
-/// The age at which segments roll here. A store that is idle lets minutes go by.
+/// The age at which segments roll here. It is long because an idle simulation skips minutes.
 const AGE: u64 = 12 * HOUR;
 
-/// One whose segments roll by age. Its log rests soon, or never.
+/// A store whose segments roll by age. Its log is marked clean either soon or never.
 fn rolling(seed: u64, rests: bool) -> Machine {
     let idle_clean_after = if rests { Duration::from_millis(3) } else { Duration::from_secs(86_400) };
     opened(seed, Config { segment_max_age: Some(Duration::from_millis(AGE)), idle_clean_after, ..small() })
@@ -49,7 +49,7 @@ fn states(machine: &mut Machine) -> Vec<SegmentState> {
     info(machine).segments.iter().map(|segment| segment.state).collect()
 }
 
-/// Lets time go by on both clocks, and the store do what is due.
+/// Advances both clocks, and lets the store do the work that is due.
 fn pass(machine: &mut Machine, ms: u64) {
     machine.world.let_pass(ms);
     machine.run(&[Step::Turn(4), Step::Idle]).expect("time goes by");
@@ -78,7 +78,7 @@ fn restamp(machine: &mut Machine, seq: u32) -> Verdict<Restamped> {
     answer_of(machine, pending)
 }
 
-/// Segment 0 was sealed while the clock stood a year ahead; segment 1 is the write head.
+/// Segment 0 was sealed while the clock was a year ahead, and segment 1 is active.
 fn pinned(seed: u64) -> Machine {
     let mut machine = opened(seed, small());
     machine.run(&[FORWARD, SEAL, Step::Answer, BACK, APPEND, Step::Idle]).expect("a bad hour");
@@ -89,7 +89,7 @@ fn sealed_at_ms(machine: &mut Machine) -> u64 {
     info(machine).segments[0].sealed_at_ms.expect("it is sealed")
 }
 
-/// What the manifest on the medium says: the time that is kept, and the seal time of the first segment.
+/// The trusted time and the first segment's seal time, as stored in the manifest.
 fn durably(world: &SimWorld, machine: &Machine) -> (Option<u64>, Option<u64>) {
     let disk = Disk::look(world, &machine.config).expect("a manifest");
     let sealed = disk.segments().first().and_then(|segment| match segment.record.stage {
@@ -99,7 +99,8 @@ fn durably(world: &SimWorld, machine: &Machine) -> (Option<u64>, Option<u64>) {
     (disk.state().clock_sure_ms, sealed)
 }
 
-/// Waits for an answer, and leaves a picture of every turn until some turns behind it: the medium, and whether the answer had been given.
+/// Waits for a response. Also returns a snapshot of every turn until shortly after it, each with whether the response
+/// had arrived.
 pub(super) fn pictures<T>(machine: &mut Machine, mut pending: Pending<T>) -> (T, Vec<(SimWorld, bool)>) {
     let (mut answer, mut behind, mut pictures) = (None, 0, Vec::new());
     machine.world.keep_moments(true);
@@ -119,7 +120,8 @@ pub(super) fn pictures<T>(machine: &mut Machine, mut pending: Pending<T>) -> (T,
     (answer.expect("it was given"), pictures)
 }
 
-/// Crashes each picture in every way, and opens what is left twice. `is_right` is asked what is found then, and whether it was answered.
+/// Crashes each snapshot in every way, and recovers it twice. `is_right` receives the recovered machine, and whether
+/// the response had arrived.
 pub(super) fn crash_everywhere(
     machine: &Machine,
     seed: u64,
@@ -144,7 +146,7 @@ pub(super) fn crash_everywhere(
     images
 }
 
-/// Fails every operation of `work` in turn, once or from then on. `work` says what its answer was.
+/// Fails each I/O of `work` in turn, once or from then on. `work` checks its own result.
 pub(super) fn fail_everywhere(begin: impl Fn(u64) -> Machine, work: impl Fn(&mut Machine, Option<u64>)) {
     let mut machine = begin(0);
     let start = machine.world.operations();
@@ -169,7 +171,7 @@ fn a_clock_that_jumped_a_year_rolls_nothing_until_it_is_back_and_rolls_go_on_the
         let mut machine = rolling(1, rests);
         machine.run(&[FORWARD, Step::Idle]).expect("a jump");
         assert_eq!(states(&mut machine), [SegmentState::Active], "rests: {rests}");
-        // What is appended meanwhile takes no new segment either, and the store does not wake over and over.
+        // An append meanwhile starts no new segment either, and the store does not busy-loop.
         machine.run(&[APPEND, Step::Idle]).expect("an append");
         let before_ns = machine.world.now().boot_ns;
         machine.apply(Step::Turn(10)).expect("turns");
@@ -322,7 +324,7 @@ fn any_operation_may_fail_while_a_seal_time_is_restamped_and_no_answer_lies() {
     });
 }
 
-/// While a clock is not believed it stamps nothing older than it can be: what it sealed would expire when it is right again.
+/// An untrusted clock must not backdate a seal, or the segment would expire once the clock is corrected.
 #[test]
 fn what_a_clock_that_is_a_year_behind_seals_or_cuts_is_not_older_for_it() {
     const CUT: Step = Step::Verb { log: 0, ask: Ask::Truncate(At::PerMille(500)) };
@@ -353,7 +355,7 @@ fn what_cannot_be_restamped_is_refused_with_its_seal_time_and_what_to_do() {
     assert!(matches!(refused, Err(VerbError::NotSealed { .. })), "{refused:?}");
     let refused = restamp(&mut machine, 7);
     assert!(matches!(refused, Err(VerbError::NoSuchSegment { .. })), "{refused:?}");
-    // While the clock is not believed no stamp is made by it.
+    // Restamping is rejected while the clock is untrusted.
     machine.apply(Step::Jump(6 * MINUTE as i64)).expect("a jump");
     let held = restamp(&mut machine, 0).expect_err("the clock is held");
     assert!(matches!(held, VerbError::ClockHeld { .. }), "{held:?}");
@@ -377,7 +379,7 @@ fn ten_minutes_ahead_is_not_restamped_and_more_is() {
     for (ahead_ms, restamped) in [(10 * MINUTE, false), (10 * MINUTE + 1, true)] {
         let mut machine = opened(31, small());
         machine.run(&[SEAL, Step::Answer, Step::Idle]).expect("a seal");
-        // As a tolerated step back of the clock after some longer ones that were confirmed.
+        // Simulate a tolerated backward step of the clock, after larger ones that were confirmed.
         let sealed_ms = sealed_at_ms(&mut machine);
         let now = machine.world.now();
         machine.world.jump_clock(sealed_ms as i64 - ahead_ms as i64 - now.wall_ms as i64);

@@ -1,4 +1,4 @@
-//! Segments that become one: whatever happens meanwhile and whenever the machine dies, their log holds what it held.
+//! Merging segments preserves a log's contents, under concurrent operations and crashes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +22,7 @@ use strandline_tests::tiers::tables;
 const MERGE: Step = Step::Merge { log: 0, place: 0, count: 3 };
 const APPEND: Step = Step::Append { log: 0, batches: 2, records: 2, bytes: 900 };
 
-/// A log of five sealed segments and a head.
+/// A log with five sealed segments and an active one.
 fn sealed(seed: u64, config: Config) -> Checked<Machine> {
     let mut machine = Machine::new(seed, config);
     machine.open()?;
@@ -47,9 +47,9 @@ fn segments_become_one_and_nothing_that_was_given_up_is_left() {
     assert_eq!(swapped.len(), 1);
     assert!(swapped[0].bytes_after <= swapped[0].bytes_before, "{swapped:?}");
     assert_eq!(segments(&machine), before - 2);
-    // By this an older release knows that there may be gaps.
+    // This signals to an older release that offsets may have gaps.
     assert_eq!(machine.info(0).expect("an answer").expect("statistics").cleaned, Some(Cleaned::default()));
-    // What became one becomes one again, with others.
+    // A merged segment can be merged again.
     machine.run(&[MERGE, Step::Answer, Step::Idle]).expect("merged again");
     assert_eq!((segments(&machine), machine.running().compacted.len()), (before - 4, 2));
     let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
@@ -86,7 +86,7 @@ fn names(paths: impl IntoIterator<Item = String>) -> String {
     names.join(" ")
 }
 
-/// Two segments become one, and the power fails at every turn of it: what is there, what the manifest knows, and what is left behind the next open.
+/// Cuts the power at every turn of a merge. Records the files on disk, in the manifest, and left after the next open.
 #[test]
 fn cp_08_every_combination_of_names_that_a_crash_leaves_has_one_outcome() {
     let found = Rc::new(RefCell::new(BTreeMap::<(String, String), BTreeSet<String>>::new()));
@@ -125,7 +125,7 @@ fn cp_08_every_combination_of_names_that_a_crash_leaves_has_one_outcome() {
         });
         run.unwrap_or_else(|text| panic!("seed {seed}: {text}"));
     }
-    // What is there, what the manifest knows, and what stays.
+    // The files on disk, those in the manifest, and those that remain.
     let one_outcome = [
         ("0.0 0.1", "0.1", "0.1"),
         ("0.0 0.1 1.0", "0.0 1.0", "0.0 1.0"),
@@ -167,7 +167,7 @@ fn dl_07_whatever_is_asked_of_the_log_meanwhile_is_done_and_nothing_else_is_lost
     assert!((20..350).contains(&merged), "{merged} were swapped before the verb: it tells nothing");
 }
 
-/// The machine compares each answer with what the log holds.
+/// The machine checks each response against the model.
 #[test]
 fn who_reads_what_becomes_one_gets_the_same_before_during_and_after() {
     let (mut early, mut late) = (0, 0);
@@ -188,7 +188,7 @@ fn who_reads_what_becomes_one_gets_the_same_before_during_and_after() {
     assert!(early > 10 && late > 10, "{early} read before the swap, {late} behind it: it tells nothing");
 }
 
-/// Removal ends before the shards do: what became one just then is cut all the same.
+/// The remover stops before the shards do. A segment that was merged just then must still be truncated.
 #[test]
 fn a_truncation_of_what_became_one_while_the_store_was_closed_is_done() {
     for turns in 0..80 {
@@ -201,7 +201,7 @@ fn a_truncation_of_what_became_one_while_the_store_was_closed_is_done() {
     }
 }
 
-/// A sieve through which nothing stays when it is looked at first, and everything when it is written then.
+/// A compaction filter that drops every record on its first pass, and keeps every record on the rewrite.
 #[derive(Default)]
 struct SecondThoughts {
     walks: usize,
@@ -219,7 +219,7 @@ impl Sieve for SecondThoughts {
     }
 }
 
-/// Both write the first segment anew: neither takes the other one's file for its own.
+/// Both rewrite the first segment, and neither may use the other's output file.
 #[test]
 fn a_truncation_and_a_compaction_that_want_the_same_segment_get_files_of_their_own() {
     let mut merged = 0;

@@ -1,4 +1,4 @@
-//! Crashes: at every turn of scripted histories, and anywhere in random ones.
+//! Crashes at every turn of scripted histories, and at random points of random ones.
 
 use crate::cases::direct;
 use std::cell::Cell;
@@ -17,7 +17,7 @@ use strandline_tests::harness::step::{Ask, At};
 use strandline_tests::harness::workload::{self, Twist};
 use strandline_tests::harness::{Checked, Machine, Step};
 
-/// Opens a store and does `before` undisturbed, then `script` with a crash after every turn. Gives the world before and after it.
+/// Opens a store, runs `before`, then runs `script` with a crash after every turn. Returns the world before and after.
 fn crash_everywhere(seed: u64, before: &[Step], script: &[Step]) -> [SimWorld; 2] {
     let mut machine = Machine::new(seed, small());
     let count = Rc::new(Cell::new(0));
@@ -37,7 +37,7 @@ fn crash_everywhere(seed: u64, before: &[Step], script: &[Step]) -> [SimWorld; 2
     [from, machine.world]
 }
 
-/// The sequence of the manifest's region in force.
+/// The sequence number of the manifest's current region.
 fn region_in_force(world: &SimWorld) -> u64 {
     let bytes = world.read_file("manifest/a").expect("the manifest");
     let headers = bytes.chunks(bytes.len() / 2).filter_map(|half| RegionHeader::decode(&half[..BLOCK]).ok());
@@ -71,7 +71,7 @@ fn a_crash_at_any_turn_of_a_roll_and_a_seal_keeps_what_was_acknowledged() {
     let fill: Vec<Step> = MADE.into_iter().chain([append(7, 5_500), Step::Idle]).collect();
     let roll = [append(2, 5_500), Step::Turn(2), append(3, 400), Step::Answer, append(1, 100), Step::Idle];
     crash_everywhere(3, &fill, &roll);
-    // Without a mark and a rest before it, and into a successor that is not ready.
+    // Again without a preceding mark or idle period, and with a successor that is not ready.
     let fill: Vec<Step> = MADE.into_iter().chain([append(8, 5_500), Step::Answer]).collect();
     crash_everywhere(4, &fill, &[append(12, 5_500), Step::Answer, Step::Idle]);
 }
@@ -106,7 +106,7 @@ fn a_crash_at_any_turn_of_an_idle_mark_keeps_what_was_acknowledged() {
 
 #[test]
 fn a_crash_while_the_manifest_turns_its_page_leaves_one_page_or_the_other() {
-    // A clock that jumps forth and back by an hour makes every other append roll, so that edits come thick and data does not.
+    // Moving the clock back and forth by an hour makes every other append roll, for many edits with little data.
     let roll =
         [Step::Jump(3_600_000), append(1, 60), Step::Answer, Step::Jump(-3_600_000), append(1, 60), Step::Answer];
     let mut probe = Machine::new(21, small());
@@ -122,8 +122,8 @@ fn a_crash_while_the_manifest_turns_its_page_leaves_one_page_or_the_other() {
     assert_eq!(to, from + 1, "the script is to turn one page");
 }
 
-/// Every single change, every run of the oldest and every run of the newest, kept alone or lost alone: a roll is one write of a
-/// header block and some batches, of which any sectors may be left.
+/// A roll writes a header block and some batches at once, and any of its sectors may survive. This tries keeping or
+/// losing each single change, and keeping every prefix and suffix.
 #[test]
 fn a_roll_may_be_torn_at_any_sector() {
     let mut machine = Machine::new(30, small());
@@ -142,22 +142,22 @@ fn a_roll_may_be_torn_at_any_sector() {
     outcome(|| machine.run(&roll)).unwrap_or_else(|text| panic!("{text}"));
 }
 
-/// A roll whose header block reached the disk alone leaves a base offset behind. When the log then goes on in its old segment, and the
-/// next roll loses its header block, that base must not be taken for the new one: it would hide what was acknowledged meanwhile.
+/// A roll of which only the header block reached the disk leaves a stale base offset. If the log continues in its old
+/// segment and the next roll loses its header block, using that base would hide records acknowledged in between.
 #[test]
 fn the_base_offset_of_a_torn_roll_never_hides_a_record() {
-    // The roll's header block is the first or the second block of what is loose: sealing the segment before it may come first.
+    // The header is the first or second unflushed block, since the previous segment's seal may come first.
     for first in [0, BLOCK / SECTOR] {
         let header = 0xff_u64 << first;
         outcome(|| tear_two_rolls(header, !header)).unwrap_or_else(|text| panic!("header from sector {first}: {text}"));
     }
 }
 
-/// The first roll keeps some of its changes and the second one some others; in between the log goes on in its old segment.
+/// Tears two rolls, keeping a different subset of each. In between, the log continues in its old segment.
 fn tear_two_rolls(first: u64, second: u64) -> Checked {
     let mut machine = Machine::new(31, direct(small()));
     machine.open()?;
-    // So much that a batch of 5,500 bytes does not fit any more, and small ones do.
+    // Fill the segment until a batch of 5,500 bytes no longer fits, but small ones do.
     machine.run(&[Step::OpenLog(0), Step::Idle, append(8, 5_500), Step::Idle, append(1, 3_000), Step::Answer])?;
     for kept in [first, second] {
         machine.apply(append(1, 5_500))?;
@@ -169,15 +169,15 @@ fn tear_two_rolls(first: u64, second: u64) -> Checked {
     machine.run(&[append(1, 5_500), Step::Answer, Step::Reopen])
 }
 
-/// The edit that announces a segment may come behind the one that names the file made after it: with the log's segment 1 rolled into and
-/// segment 2 prepared, both stand in the manifest as prepared, and the records of segment 1 were acknowledged.
+/// The edit that makes a segment live may follow the edit that prepares its successor. The manifest then lists segments
+/// 1 and 2 as prepared, although segment 1 has acknowledged records.
 #[test]
 fn a_roll_is_found_also_when_the_manifest_knows_a_later_file_already() {
     let mut machine = Machine::new(32, small());
     let run = || {
         machine.open()?;
         machine.run(&[Step::OpenLog(0), Step::Idle, append(8, 5_500), Step::Idle])?;
-        // The manifest hears that the log is dirty here, and of the roll below.
+        // The manifest records that the log is dirty here, and the roll below.
         machine.run(&[append(1, 60), Step::Answer, append(2, 5_500)])?;
         machine.turn_until_in_flight(&["Write manifest/a"])?;
         machine.crash(|world| world.power_failure(Loss::DropAll))?;
@@ -218,7 +218,7 @@ fn the_same_seed_twice_gives_the_same_trace() {
     assert_ne!(trace(1).expect("an honest history"), trace(2).expect("an honest history"));
 }
 
-/// The follower of a log that has given up its beginning begins there too.
+/// A follower of a trimmed log starts at the leader's start offset.
 #[test]
 fn a_log_that_begins_later_begins_there_after_a_crash_at_any_turn() {
     let (begins_at, count) = (Offset(1_000), Rc::new(Cell::new(0)));

@@ -1,5 +1,5 @@
-//! Descriptors: a store with more logs than it may have files open holds all that it must, never opens more than it may, and where the host
-//! has none left answers so and goes on when it has.
+//! A store with more logs than file descriptors loses nothing and stays within its budget. If the OS runs out of
+//! descriptors, the store reports that, and resumes when some are available.
 
 use super::asked::{answer, ask};
 use crate::cases::direct;
@@ -17,11 +17,11 @@ use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
 use strandline_tests::harness::{Ask, At, Checked, Machine, Random, Step};
 
-/// More logs than there may be files open.
+/// More logs than the descriptor budget.
 const LOGS: usize = 24;
-/// How many a shard may have open.
+/// A shard's descriptor budget.
 const MOST: usize = DESCRIPTORS_MIN + DESCRIPTORS_OF_ITS_OWN;
-/// What the disk of the remover has open beside that.
+/// The remover's additional descriptors.
 const REMOVER: usize = 6;
 
 fn tight() -> Config {
@@ -36,7 +36,7 @@ const fn read(log: usize) -> Step {
     Step::Read { log, per_mille: 0, bytes: 64 << 10 }
 }
 
-/// A store of so many logs, each with a batch.
+/// A store with this many logs, each with a batch.
 fn begun(seed: u64, config: Config, logs: usize) -> Checked<Machine> {
     let mut machine = Machine::new(seed, config);
     machine.open()?;
@@ -53,12 +53,12 @@ fn held(machine: &mut Machine) -> usize {
     machine.running().disks[0].handles().open()
 }
 
-/// How often the first shard's host had none for it.
+/// How often the OS denied the first shard a descriptor.
 fn shortages(machine: &mut Machine) -> u64 {
     machine.running().disks[0].handles().shortages()
 }
 
-/// How many writes of logs have landed, marks included.
+/// How many log writes have completed, including marks.
 fn commits(machine: &mut Machine) -> u64 {
     machine.running().queues[0].counters.commits.load(Ordering::Relaxed)
 }
@@ -81,7 +81,7 @@ fn read_all(machine: &mut Machine) -> Checked {
 fn sc_04_with_more_logs_than_descriptors_all_is_kept_and_no_more_is_opened_than_may_be() {
     for_each_seed(6, |seed| {
         let mut machine = Machine::new(seed, tight());
-        // The host gives no more than the store said that it would take.
+        // Limit the OS to the store's declared budget.
         machine.world.set_descriptors(MOST + REMOVER);
         machine.open()?;
         let mut random = Random::new(seed);
@@ -116,13 +116,13 @@ fn sc_04_with_more_logs_than_descriptors_all_is_kept_and_no_more_is_opened_than_
     });
 }
 
-/// A store that has room for all of its logs, and lets go of those that are quiet.
+/// A store with enough descriptors for all its logs, which closes idle ones.
 fn quiet() -> Config {
     let never = Duration::from_nanos(u64::MAX); // Time jumps to whatever is due next.
     Config { idle_close_after: Some(Duration::from_millis(3)), idle_clean_after: never, ..small() }
 }
 
-/// What an append to the first log starts, which was let go of before.
+/// The segment reads that an append to the first log causes, after its file was closed.
 fn started_by_an_append(config: Config, logs: usize) -> Vec<String> {
     let mut machine = begun(3, config, logs).expect("logs");
     machine.apply(Step::Idle).expect("rest");
@@ -143,7 +143,7 @@ fn a_head_that_was_quiet_goes_on_where_it_ended_and_its_last_block_is_all_that_i
     assert!(reads.iter().all(|line| line.contains(" at 4096..8192")) && !reads.is_empty(), "{reads:?}");
 }
 
-/// Its mark fills the block, since it will be let go of.
+/// The mark is padded to the end of its block, since the file is about to be closed.
 #[test]
 fn a_head_that_made_room_for_others_goes_on_in_a_block_of_its_own_and_nothing_is_read() {
     let config = Config { idle_clean_after: quiet().idle_clean_after, ..tight() };
@@ -184,7 +184,7 @@ fn a_crash_at_any_turn_of_letting_go_and_opening_again_keeps_what_was_acknowledg
     assert!(count.get() > 200);
 }
 
-/// What goes on while opens fail.
+/// The workload that runs while opens fail.
 fn script() -> Vec<Step> {
     let mut script: Vec<Step> = (0..14).flat_map(|log| [append(log, 1, 5_500), Step::Turn(1)]).collect();
     script.extend((0..14).map(read));
@@ -239,7 +239,7 @@ fn where_the_host_leaves_none_an_append_and_a_read_say_so_nothing_is_latched_and
     let verified = verified.try_take().expect("an answer");
     assert!(matches!(&verified, Err(VerbError::TooManyOpen { .. })), "{verified:?}");
     assert!(shortages(&mut machine) > 0);
-    // It gave up some of what it had: with as many as it holds now it gets on.
+    // The store closed some files, and can continue with about as many as it now holds.
     let left = machine.world.descriptors();
     machine.world.set_descriptors(left + 3);
     machine.tolerant = false;
@@ -255,7 +255,7 @@ fn where_the_host_leaves_none_an_append_and_a_read_say_so_nothing_is_latched_and
 fn where_nothing_can_be_let_go_of_whoever_waits_is_refused_by_name_and_the_others_go_on() {
     let mut machine = begun(6, direct(tight()), LOGS).expect("logs");
     machine.tolerant = true;
-    // Logs whose write failed keep their heads open.
+    // Logs whose write failed keep their active segments open.
     let mut failed = 0;
     let refused = loop {
         assert!(failed < LOGS - 1, "it never ran out");
@@ -272,7 +272,7 @@ fn where_nothing_can_be_let_go_of_whoever_waits_is_refused_by_name_and_the_other
     assert!(matches!(&refused, AppendError::TooManyOpen { budget: MOST, held, .. } if *held <= MOST), "{refused:?}");
     machine.world.clear_faults();
     assert_eq!(shortages(&mut machine), 0, "the host was not asked for more");
-    // The others have not failed: with an answer from the first of them on there was no head that could go.
+    // The rejected log has not failed. It was rejected only because no file could be evicted.
     machine.kill().expect("all were answered");
     assert!(machine.start(None).expect("an open"));
     machine.run(&[Step::OpenLog(failed), Step::Answer]).expect("it is there");
@@ -292,7 +292,7 @@ fn whoever_waits_for_a_descriptor_while_the_machine_stands_still_is_not_refused_
     }
 }
 
-/// Each of them waits for room, and the only files that could be let go of are those that were read of the same logs.
+/// Every log waits for a descriptor, and the only evictable files are the read handles of the same logs.
 #[test]
 fn logs_that_were_read_and_are_all_written_at_once_get_on() {
     for seed in 0..8 {
@@ -310,7 +310,7 @@ fn logs_that_were_read_and_are_all_written_at_once_get_on() {
     }
 }
 
-/// With the journal, that time counts from its write-back.
+/// With the journal, the idle time counts from write-back.
 #[test]
 fn sc_04_a_log_that_is_idle_holds_one_descriptor_at_most_and_none_after_thirty_seconds() {
     for (config, seconds) in [(direct(small()), 40), (small(), 100)] {
@@ -325,7 +325,7 @@ fn sc_04_a_log_that_is_idle_holds_one_descriptor_at_most_and_none_after_thirty_s
             machine.turn().expect("marks");
         }
         assert!((LOGS..=LOGS + own).contains(&held(&mut machine)), "{}", held(&mut machine));
-        // One goes on: it keeps its own.
+        // One log stays busy, and keeps its descriptors.
         for _ in 0..seconds {
             machine.world.let_pass(1_000);
             machine.run(&[append(0, 1, 300), Step::Answer]).expect("an append");
@@ -340,10 +340,10 @@ fn sc_04_a_log_that_is_idle_holds_one_descriptor_at_most_and_none_after_thirty_s
     }
 }
 
-/// Each mark is a durable write: a log that is written now and then would have one for each append.
+/// Each mark is a durable write, so a rarely written log would otherwise pay for one per append.
 #[test]
 fn where_descriptors_are_few_a_log_rests_longer_before_it_gets_its_mark() {
-    // Room for many times as many heads, or for each and little else.
+    // A budget of many descriptors per log, and one of a single descriptor per log.
     for (most, rest_ms) in [(16 * LOGS, 100), (LOGS, 1_000)] {
         let idle_mark_after = Duration::from_millis(100);
         let config = Config { idle_mark_after, descriptors_max: Some(most), ..direct(small()) };
@@ -355,7 +355,7 @@ fn where_descriptors_are_few_a_log_rests_longer_before_it_gets_its_mark() {
         let written_ns = now_ns(&mut machine);
         machine.run(&[append(0, 1, 300), Step::Answer]).expect("an append");
         let (mut marked_ns, written) = (written_ns, commits(&mut machine));
-        // At the end of a turn with nothing left to do time jumps to whatever is due next.
+        // At the end of an idle turn, time jumps to the next timer.
         while commits(&mut machine) == written {
             marked_ns = now_ns(&mut machine);
             machine.apply(Step::Turn(1)).expect("time goes by");
@@ -376,7 +376,7 @@ fn a_log_that_is_being_roused_is_not_told_to_be_clean_however_long_that_takes() 
         machine.apply(Step::Turn(usize::from(machine.world.faults_fired() == 0))).expect("its file is being opened");
     }
     assert_eq!(machine.world.faults_fired(), 1, "it had been let go of");
-    // Meanwhile it has rested for so long that it would be clean.
+    // Meanwhile, the log has been idle long enough to be marked clean.
     machine.world.let_pass(2 * machine.config.idle_clean_after.as_millis() as u64);
     machine.run(&[Step::Answer, append(0, 1, 300), Step::Answer]).expect("an append");
     machine

@@ -1,5 +1,5 @@
-//! Faults: every operation of scripted histories fails once, in every way. Nothing acknowledged is lost, everyone is answered,
-//! nothing hangs and nothing panics.
+//! Fails each I/O of scripted histories in every way. Nothing acknowledged is lost, every request gets a response, and
+//! nothing hangs or panics.
 
 use super::asked::{answer, ask};
 use std::sync::atomic::Ordering;
@@ -22,7 +22,8 @@ fn begin(seed: u64) -> strandline_tests::harness::Checked<Machine> {
     faults::begin(seed, Setup::Chosen, None)
 }
 
-/// Lets every other operation of every script fail in these ways, once and for ever: the process decides which half. All of them, and the other setups, are for a campaign.
+/// Fails every other I/O of each script in the selected ways, once and permanently. The process ID picks the half.
+/// A campaign covers all of them, and the other setups.
 fn every_operation_fails(is_wanted: impl Fn(&What) -> bool) {
     every_operation_fails_in(Setup::Chosen, is_wanted);
 }
@@ -75,7 +76,7 @@ fn any_operation_may_be_interrupted_or_put_off() {
     every_operation_fails(|what| [What::Errno(Errno::INTR), What::Errno(Errno::AGAIN)].contains(what));
 }
 
-/// A flush that completes beside a failed one may have lost its data to it, which the page cache then hides.
+/// A flush that succeeds while another fails may have lost its data too, which the page cache then hides.
 #[test]
 fn a_flush_that_fails_beside_the_logs_is_heeded_before_theirs() {
     every_operation_fails_in(Setup::BufferedJournal, |what| *what == What::FailedSyncDropsDevice);
@@ -212,7 +213,7 @@ fn many_large_reads_share_a_small_arena_and_all_are_answered() {
     let mut config = small();
     config.read_bytes_max = 1 << 20;
     let mut machine = Machine::new(8, config);
-    // What is left when the host's limits have halved the arena again and again.
+    // The size that is left after OS limits have halved the arena repeatedly.
     machine.world.set_pool_bytes(64 << 10);
     machine.open().expect("an open");
     machine.run(&[Step::OpenLog(0), Step::Answer, append(0, 60, 5_500), Step::Answer]).expect("appends");
@@ -222,7 +223,8 @@ fn many_large_reads_share_a_small_arena_and_all_are_answered() {
     machine.run(&[append(0, 10, 5_500), Step::Answer]).expect("all are answered");
 }
 
-/// The manifest may know a file whose edit was answered with an error. What stands in its place when the next process uses it has a name that lasts.
+/// The manifest may list a file although its edit returned an error. When the next process uses that segment, its
+/// directory entry must be durable.
 #[test]
 fn cr_17_a_segment_whose_edit_failed_and_landed_keeps_its_name_through_a_power_failure() {
     let (mut rolled, mut struck) = (0, 0);
@@ -235,10 +237,10 @@ fn cr_17_a_segment_whose_edit_failed_and_landed_keeps_its_name_through_a_power_f
         while !machine.world.trace().iter().any(is_named) {
             machine.turn()?;
         }
-        // One copy has the edit, the other has no room for it.
+        // One copy gets the edit, and the other hits ENOSPC.
         let write = When::VerbOnPath(Verb::DurableWrite, "manifest/b".to_owned());
         machine.world.inject(Fault { when: write, what: What::Errno(Errno::NOSPC), times: Times::Forever });
-        // The head is full, and its successor is wanted again, until the process dies somewhere on the way to it.
+        // Fill the active segment, so that creating its successor is retried, and kill the process during that.
         machine.run(&[append(0, 2, 5_500), Step::Answer])?;
         machine.world.let_pass(200);
         machine.run(&[append(0, 4, 5_500), Step::Turn(seed as usize % 30)])?;

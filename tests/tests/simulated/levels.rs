@@ -1,5 +1,5 @@
-//! Levels and pipelined commits: what was answered at a level is as safe as that says, in whatever order commits land, and no log that is
-//! always busy keeps its neighbours waiting.
+//! Each acknowledgement level keeps its guarantee in whatever order pipelined commits complete, and a busy log does not
+//! starve the others.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -11,7 +11,7 @@ use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::outcome;
 use strandline_tests::harness::{Machine, Step};
 
-/// Commits of one log beside each other: more payload than a pipelined commit waits for, in segments that hold it.
+/// Allows concurrent commits of one log: batches exceed the pipelining threshold, and segments are large enough.
 fn pipelined(sync: SyncMode, small_commits: SmallCommits) -> Config {
     Config {
         segment_bytes: 1 << 20,
@@ -61,7 +61,7 @@ fn a_crash_at_any_turn_of_pipelined_commits_of_every_level_keeps_what_was_answer
     }
 }
 
-/// A turn lands some of what is in flight, so a commit takes a few of them.
+/// A turn completes only some of the in-flight I/O, so a commit takes several turns.
 const TURNS_FOR_A_NEIGHBOUR: usize = 40;
 
 #[test]

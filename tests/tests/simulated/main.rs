@@ -1,4 +1,4 @@
-//! The store on the simulated disk: what it does when nothing goes wrong, and after every crash and failure that a seed can name.
+//! Tests of the store on the simulated disk, in normal operation and under seeded crashes and faults.
 
 mod asked;
 mod behaviour;

@@ -1,5 +1,5 @@
-//! What meets in a store: a verb and what waits behind it, work in the background and what is given up meanwhile, one log's failure and
-//! the others. Driven by hand on the simulated disk, one turn earlier or later each time.
+//! Races within a store: an operation against the requests queued after it, background work against deletion, and one
+//! log's failure against the others. The tests shift the timing by one turn at a time.
 
 use super::cases::{answer_of, cut_power_without_faults, direct, opened as opened_with, send};
 use std::time::Duration;
@@ -14,14 +14,14 @@ use strandline_disk::{Errno, Verb as Kind};
 use strandline_tests::harness::machine::{batch_of, small};
 use strandline_tests::harness::{Ask, At, Machine, Step};
 
-/// Turns within which everything short comes to pass.
+/// Enough turns for any short operation to complete.
 const TURNS: usize = 60;
 
 const fn append(log: usize) -> Step {
     Step::Append { log, batches: 1, records: 2, bytes: 300 }
 }
 
-/// Written, and exposed until its flush interval is over.
+/// An append that stays unflushed until its flush interval ends.
 const fn written(log: usize) -> Step {
     Step::AppendAt { log, batches: 1, records: 1, bytes: 300, level: Level::Written }
 }
@@ -113,7 +113,7 @@ fn a_trim_that_raises_nothing_gives_up_what_an_earlier_one_had_to_leave() {
     machine.run(&[append(0), Step::Answer]).expect("an append");
     let pin = machine.running().opened[&0].1.shared.pins.hold(Offset(0));
     machine.run(&[ask(Ask::Trim(At::Back(0))), ask(Ask::Seal), Step::Idle]).expect("sealed");
-    // As a pin that is dropped while the store has too much in hand.
+    // Release the pin without notifying the shard, as happens when the queue is full.
     machine.running().opened[&0].1.shared.pins.let_go(pin);
     machine.run(&[ask(Ask::Trim(At::Back(0))), Step::Idle]).expect("a trim");
     assert!(!is_there(&machine, "t0-r0-s0/"), "nobody holds it");
@@ -182,7 +182,7 @@ fn no_segment_is_made_in_a_directory_that_is_being_deleted() {
 #[test]
 fn a_failed_sync_of_the_root_latches_what_is_exposed_whoever_asked_for_it() {
     let mut machine = opened(7, 1);
-    // What is made in the background syncs the root, too: it is done by then.
+    // Background file creation also syncs the root, so let it finish first.
     machine.run(&[append(0), Step::Idle, written(0), Step::Answer]).expect("appends");
     machine.tolerant = true;
     machine.world.put_file("t9-r0-s0/data.0", b"a stray");
@@ -192,7 +192,7 @@ fn a_failed_sync_of_the_root_latches_what_is_exposed_whoever_asked_for_it() {
         if let Some(deleted) = pending.try_take() {
             break deleted;
         }
-        // Something is exposed all the time.
+        // Always keep some data unflushed.
         machine.run(&[written(0), Step::Turn(1)]).expect("an append");
     };
     assert!(matches!(deleted, Err(VerbError::Disk(_))), "{deleted:?}");
@@ -205,7 +205,7 @@ fn a_manifest_that_fails_for_a_new_log_latches_what_is_exposed() {
     machine.run(&[append(0), Step::Idle, append(0), Step::Answer]).expect("appends");
     machine.tolerant = true;
     fail(&machine, Kind::Write, "manifest", Times::Once);
-    // Side by side: with nothing else to do the clock would go on to the flush of what was written.
+    // Submit both together, or the idle clock would jump ahead to the append's flush.
     machine.run(&[written(0), Step::OpenLog(1), Step::Answer]).expect("an answer");
     assert_eq!(machine.world.faults_fired(), 1);
     assert!(has_failed(&mut machine, 0), "what it had written may be gone");
@@ -217,7 +217,7 @@ fn a_cut_right_behind_a_rotten_batch_changes_nothing() {
     machine.run(&[append(0), append(0), Step::Idle]).expect("appends");
     let file = "t0-r0-s0/data.0";
     let before = machine.world.read_file(file).expect("its file");
-    // In the payload of the second batch, which only a mark follows.
+    // Corrupt the payload of the second batch, which so far only a mark follows.
     let used = before.iter().rposition(|byte| *byte != 0).expect("batches");
     machine.run(&[append(0), Step::Idle]).expect("an append");
     machine.world.rot(file, (used - HEADER_BYTES - 20) as u64, 4);
@@ -234,7 +234,7 @@ fn a_cut_right_behind_a_rotten_batch_changes_nothing() {
 #[test]
 fn a_verb_that_a_latched_manifest_refuses_leaves_its_log_as_it_is() {
     let mut machine = opened(10, 2);
-    // Not idle: a log that rests is not written before the manifest has heard of it.
+    // Do not idle, since writing to a clean log needs a manifest edit first.
     machine.run(&[append(0), append(0), append(1), Step::Answer]).expect("appends");
     machine.tolerant = true;
     fail(&machine, Kind::Write, "manifest", Times::Once);
@@ -286,14 +286,14 @@ fn a_segment_that_a_fence_kept_from_beginning_with_the_true_time_begins_with_the
     assert_eq!(segments.len(), 2, "stamps never go back within a segment: {segments:?}");
 }
 
-/// A batch nine minutes ahead of the clock, then the clock is an hour further. What happens there goes back with it.
+/// Appends a batch with the clock nine minutes ahead, then moves the clock another hour ahead.
 fn nine_minutes_ahead_and_an_hour(seed: u64) -> Machine {
     let mut machine = opened(seed, 1);
     machine.run(&[Step::Jump(540_000), append(0), Step::Answer, Step::Jump(3_600_000)]).expect("an append");
     machine
 }
 
-/// Found by seed 424 of the histories of 1,000 operations. The checker looks at the stamps.
+/// Found by seed 424 of the histories of 1,000 operations. The checker verifies the timestamps.
 #[test]
 fn a_batch_that_a_fence_refused_an_hour_ahead_does_not_turn_the_time_back() {
     let mut machine = nine_minutes_ahead_and_an_hour(14);
@@ -342,8 +342,8 @@ fn a_segment_that_was_rewritten_while_a_flush_failed_does_not_take_the_place_of_
     }
 }
 
-/// Found by a durable write that failed below a store on the real ring: it made the next segment of one log, and took along what another log
-/// had written. The file comes out of the pool, so that its header is written durably; that is the first write to it.
+/// Found on a real file system, where a durable write failed while creating one log's next segment, and lost another
+/// log's unflushed data. The file is recycled, so its first write is the durable write of its header.
 #[test]
 fn a_durable_write_that_fails_in_the_making_of_a_segment_takes_along_what_other_logs_have_written() {
     let written = Step::AppendAt { log: 1, batches: 1, records: 2, bytes: 300, level: Level::Written };

@@ -1,5 +1,5 @@
-//! Orphans on the simulated disk: a crash at every turn of giving one up, taking it back and letting it go, and every operation failing
-//! once. The directory is always in exactly one place, the manifest says which, and no live segment is ever touched.
+//! Quarantines, restores and deletes orphans, with a crash at every turn and a fault at every I/O. The directory is
+//! always in exactly one location, the manifest records which, and no live segment is touched.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -24,7 +24,7 @@ const LOSSES: [Loss; 4] = [Loss::DropAll, Loss::KeepAll, Loss::Random, Loss::Pre
 /// Names of two directories that hold copies of one file.
 const SPARE: [&str; 2] = ["t7-r0-s0", "t8-r0-s0"];
 
-/// An orphan: a segment that was given up, and whose directory came back.
+/// A deleted segment whose directory has reappeared.
 #[derive(Clone)]
 struct Orphan {
     name: &'static str,
@@ -49,7 +49,7 @@ fn seen_at(world: &SimWorld, name: &str) -> Sighted {
     }
 }
 
-/// A running store with a log that goes on, and an orphan beside it.
+/// A running store with an active log and an orphan.
 fn orphaned(seed: u64, config: Config) -> (Machine, Orphan) {
     let mut machine = Machine::new(seed, config);
     machine.open().expect("an open");
@@ -64,7 +64,7 @@ fn orphaned(seed: u64, config: Config) -> (Machine, Orphan) {
     (machine, Orphan { name: NAME, bytes, uid, seen })
 }
 
-/// Two more beside an orphan, of the same spare file.
+/// Creates two more orphans, which are copies of one spare file.
 fn copies(machine: &Machine, orphan: &Orphan) -> [Orphan; 2] {
     let live = SegmentHeader::decode(&orphan.bytes[..BLOCK]).expect("a good header");
     let uid = Uid(live.uid.0 + 1);
@@ -123,7 +123,7 @@ fn let_go(machine: &mut Machine, uids: &[Uid]) -> Checked<OrphanAnswer<LetGo>> {
     answered(machine, pending)
 }
 
-/// Where the orphan is. Never in two places, and the manifest knows it if and only if it is in the trash.
+/// Locates the orphan. It must not be in two locations, and the manifest must list it while it is in the trash.
 fn place_of(machine: &Machine, orphan: &Orphan) -> Checked<Option<&'static str>> {
     let disk = Disk::look(&machine.world, &machine.config)?;
     let (home, trash) = (format!("{}/data.0", orphan.name), format!("trash/{}/data.0", orphan.uid));
@@ -146,7 +146,7 @@ fn place_of(machine: &Machine, orphan: &Orphan) -> Checked<Option<&'static str>>
     })
 }
 
-/// Crashes a copy of every moment in every way, opens it, and looks where the orphan is.
+/// Installs an observer that crashes every turn in every way, recovers, and checks where the orphans are.
 fn watch(machine: &mut Machine, orphans: &[&Orphan], may_be_gone: bool) -> Rc<Cell<usize>> {
     let orphans: Vec<Orphan> = orphans.iter().map(|orphan| (*orphan).clone()).collect();
     let (count, counted, config) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(0)), machine.config.clone());
@@ -180,7 +180,7 @@ fn watch(machine: &mut Machine, orphans: &[&Orphan], may_be_gone: bool) -> Rc<Ce
                 let nothing = left.iter().all(Option::is_none) && disk.state().released.is_empty();
                 ensure(nothing, "what was let go is gone", || format!("{left:?} {:?}", disk.state().released))?;
             }
-            // The log goes on, and no segment of it takes the orphan's place.
+            // The log must accept appends, without reusing the orphan's directory.
             machine.run(&[Step::Append { log: 0, batches: 2, records: 2, bytes: 900 }, Step::Answer, Step::Reopen])?;
             count_here.set(count_here.get() + 1);
         }
@@ -206,7 +206,7 @@ fn a_crash_at_any_turn_of_giving_up_and_taking_back_leaves_an_orphan_in_exactly_
 #[test]
 fn a_crash_at_any_turn_of_letting_go_is_finished_by_the_next_pass() {
     let (mut machine, orphan) = orphaned(2, small());
-    // What recovery had set aside goes with it.
+    // The torn file that recovery saved is deleted with the orphan.
     machine.world.put_file("t0-r0-s0/torn.1", b"set aside");
     let orphan = Orphan { seen: seen(&machine.world), ..orphan };
     assert_eq!(give_up(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
@@ -324,7 +324,7 @@ fn an_orphan_that_could_not_be_moved_is_no_segment_that_the_store_removes() {
     assert_eq!(give_up(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
 }
 
-/// Whatever fails once: the orphan is whole, in one place, and the same call again or the next open ends what was begun.
+/// After any single fault, the orphan is intact and in one location, and a retry or the next open finishes the work.
 #[test]
 fn whichever_operation_fails_an_orphan_is_in_one_place_and_the_same_call_again_goes_on() {
     let mut struck = 0;
@@ -347,7 +347,7 @@ fn whichever_operation_fails_an_orphan_is_in_one_place_and_the_same_call_again_g
             machine.world.clear_faults();
             struck += usize::from(machine.world.faults_fired() > fired);
             if first.is_err() {
-                // A manifest that failed takes nothing more until the next open; all else goes on at once.
+                // A failed manifest rejects edits until the next open. Everything else can be retried at once.
                 let again = attempt(&mut machine);
                 eprintln!("{verb}, operation {k}: {first:?}, then {again:?}");
             }
@@ -391,8 +391,8 @@ fn a_segment_that_is_being_made_is_no_orphan_and_none_is_made_where_one_is_being
     }
 }
 
-/// Of directories that are emptied together names go many at a time, and syncs are shared. How fast that is beside `rm -rf` says the benchmark
-/// `orphans`.
+/// Directories that are deleted together are unlinked concurrently, and share syncs. The `orphans` benchmark compares
+/// the speed with `rm -rf`.
 #[test]
 fn os_15_many_orphans_are_moved_and_emptied_together() {
     const COUNT: usize = 64;
@@ -427,7 +427,7 @@ fn os_15_many_orphans_are_moved_and_emptied_together() {
     assert!((4..=128).contains(&most), "{most} unlinks in flight at once");
 }
 
-/// A store with so many orphans beside a log that goes on.
+/// A store with an active log and this many orphans.
 fn many_orphans(count: usize) -> (Machine, Vec<String>) {
     let mut machine = Machine::new(15, Config { manifest_bytes: 1 << 20, ..small() });
     machine.open().expect("an open");

@@ -1,4 +1,4 @@
-//! Pressure: what a store does while the disk fills, at every stage, and how it comes back by itself.
+//! How a store behaves at each stage of disk space pressure, and how it recovers by itself.
 
 use crate::cases::direct;
 use std::cell::Cell;
@@ -29,7 +29,7 @@ fn config() -> Config {
     Config { free_soft_bytes, free_hard_bytes, reserve_bytes: RESERVE, ..small() }
 }
 
-/// A store of about four segments, and three in the pool; and the room that it takes.
+/// A store with about four segments in use and three in the spare pool.
 fn filled(seed: u64, config: Config) -> Machine {
     let mut machine = Machine::new(seed, config);
     let run = outcome(|| {
@@ -43,7 +43,7 @@ fn filled(seed: u64, config: Config) -> Machine {
     machine
 }
 
-/// Segments of several steps.
+/// Segments large enough to be removed in several steps.
 fn large() -> Config {
     let (segment_bytes, arena_bytes) = (1 << 20, 4 << 20);
     Config { segment_bytes, arena_bytes, batch_bytes_max: 60 << 10, commit_bytes_max: 128 << 10, ..config() }
@@ -61,12 +61,12 @@ fn used(world: &SimWorld) -> u64 {
     world.files().iter().map(|(path, _)| world.allocated_blocks(path) as u64 * 4096).sum()
 }
 
-/// Leaves so much room from now on.
+/// Sets the disk's capacity so that `free` bytes are left.
 fn leave(machine: &Machine, free: u64) {
     machine.world.set_capacity(used(&machine.world) + free);
 }
 
-/// Has a segment of the other log made, so that the store looks at the disk.
+/// Makes log 1 create a segment, so that the store checks free space.
 fn look(machine: &mut Machine) -> Checked {
     machine.run(&[Step::Verb { log: 1, ask: Ask::Seal }, Step::Answer])?;
     machine.run(&[HALF_A_SEGMENT, Step::Answer, Step::Idle])
@@ -84,7 +84,7 @@ fn released(machine: &Machine) -> usize {
     Disk::look(&machine.world, &machine.config).expect("a manifest").state().released.len()
 }
 
-/// An append beside the model, and its answer.
+/// Appends without the model, and returns the response.
 fn append(machine: &mut Machine, serial: u64, bytes: usize) -> AppendAnswer {
     let queue = machine.running().queues[0].clone();
     let (log, batch) = (machine.running().opened[&0].1.number, batch_of(1 << 40 | serial, 1, bytes));
@@ -97,7 +97,7 @@ fn append(machine: &mut Machine, serial: u64, bytes: usize) -> AppendAnswer {
     }
 }
 
-/// Turns until the store has seen that it is like this.
+/// Turns until the store reports this pressure stage.
 fn until(machine: &mut Machine, stage: Stage) {
     for _ in 0..2_000 {
         if machine.running().pressure().stage == stage {
@@ -112,7 +112,7 @@ fn until(machine: &mut Machine, stage: Stage) {
 fn df_07_under_the_soft_mark_the_pool_is_given_back_and_takes_nothing_in() {
     let mut machine = filled(1, config());
     assert!(spares(&machine.world) >= 2, "{}", spares(&machine.world));
-    // So little that the pool is not enough to be calm again.
+    // So little that freeing the pool does not end the pressure.
     leave(&machine, SOFT / 2);
     let run = outcome(|| {
         look(&mut machine)?;
@@ -142,7 +142,7 @@ fn no_more_of_the_pool_is_given_back_than_makes_the_disk_calm() {
     let mut machine = filled(2, config);
     let before = spares(&machine.world);
     assert!(before >= 4, "{before}");
-    // Calm comes with a quarter more than the mark.
+    // The pressure ends at 1.25 times the soft threshold.
     leave(&machine, soft - 4096);
     look(&mut machine).unwrap_or_else(|violation| panic!("{violation:?}"));
     assert_eq!(machine.running().pressure().stage, Stage::Calm);
@@ -194,7 +194,7 @@ fn df_02_a_store_with_no_byte_free_opens_reads_trims_deletes_and_comes_back_by_i
         assert!(matches!(append(&mut machine, 1, 300), Err(AppendError::DiskAlmostFull { .. })));
         machine.run(&[Step::Read { log: 0, per_mille: 999, bytes: 1_000 }, Step::Answer, Step::Idle])?;
         assert_eq!(spares(&machine.world), 0, "the pool went first");
-        // Whoever filled the disk takes that, too.
+        // Whatever filled the disk takes the freed space too.
         machine.world.set_capacity(used(&machine.world));
         machine.run(&[Step::Verb { log: 0, ask: Ask::Trim(At::Back(1)) }, Step::Answer, Step::Idle])?;
         assert_eq!(released(&machine), 0);
@@ -246,7 +246,7 @@ fn a_reserve_is_made_when_there_is_room_and_removed_when_it_is_not_wanted() {
     assert_eq!(machine.world.read_file(RESERVE_FILE), None);
 }
 
-/// Room enough for all that images do, and yet always too little.
+/// Leaves enough space for the crash images' work, but always less than the soft threshold.
 fn always_soft(machine: &mut Machine) {
     let soft = 1 << 30;
     machine.close().expect("a clean close");
@@ -285,7 +285,7 @@ fn what_a_crash_leaves_of_the_pool_is_removed_after_the_next_open_and_never_used
                     Some(loss) => world.power_failure(loss),
                     None => world.kill(),
                 })?;
-                // With room again: whole ones are used, and what is left of others is removed all the same.
+                // With space available again, intact spare files are kept, and partly removed ones are still removed.
                 machine.world.set_capacity(u64::MAX);
                 machine.open()?;
                 assert_eq!(machine.running().report.strays, [""; 0], "{parts:?} {loss:?}");
@@ -325,7 +325,7 @@ fn a_disk_that_does_not_say_how_much_room_there_is_stops_nothing() {
     run.unwrap_or_else(|text| panic!("{text}"));
 }
 
-/// A store whose files grow, or whose writes take new blocks, on a disk that is full by now: the last append failed.
+/// A store whose last append failed on a full disk, because its files grow or the file system is copy-on-write.
 fn met_a_full_disk(seed: u64) -> Option<Machine> {
     let copies = seed.is_multiple_of(2);
     let preallocate = if copies { Preallocate::Allocated } else { Preallocate::Off };
@@ -342,10 +342,10 @@ fn met_a_full_disk(seed: u64) -> Option<Machine> {
             return Some(machine);
         }
     }
-    None // It met the full disk while a segment was made.
+    None // The disk filled up while a segment was being created.
 }
 
-/// Appends until the log takes them again, and says how many it refused; `None` when it never does.
+/// Appends until the log accepts one. Returns how many it rejected, or `None` if it never resumes.
 fn until_it_takes_appends(machine: &mut Machine) -> Checked<Option<u64>> {
     let append = Step::Append { log: 0, batches: 1, records: 1, bytes: 700 };
     let end = machine.running().opened[&0].1.shared.bounds().end;
@@ -393,7 +393,7 @@ fn a_log_with_a_prepared_segment_resumes_after_its_journal_write_found_no_space(
     machine.run(&[append, Step::Answer, Step::Reopen]).expect("all is there");
 }
 
-/// What the flush took along only the next open knows: the log went on by itself, as after a full disk alone.
+/// Only the next open can tell what the failed flush lost, so the log must not resume as it does after ENOSPC alone.
 #[test]
 fn a_log_whose_flush_fails_behind_a_write_without_room_waits_for_the_next_open() {
     let mut struck = 0;
@@ -423,7 +423,7 @@ fn a_log_whose_flush_fails_behind_a_write_without_room_waits_for_the_next_open()
     assert!(struck > 0, "the two never met");
 }
 
-/// Whoever looks for what has failed, and appends it again where it is not, would otherwise store twice what is found there a moment later.
+/// Otherwise, a client that checks for a failed batch and appends it again if missing could store it twice.
 #[test]
 fn an_append_in_order_does_not_follow_a_look_from_before_the_log_went_on() {
     let mut machine = (0..40).find_map(met_a_full_disk).expect("a write that failed");
@@ -504,11 +504,11 @@ fn cp_10_what_appends_are_kept_from_is_room_for_a_compaction_and_a_disk_without_
     machine.tolerant = true;
     machine.run(&[Step::Answer, MERGE, Step::Answer, Step::Idle]).expect("merged");
     assert_eq!(machine.running().compacted.len(), 1);
-    // Not a block is left: it is refused before it has written anything, and everything goes on.
+    // With no free block, the compaction fails before it writes anything, and the store keeps working.
     leave(&machine, 0);
     machine.run(&[MERGE, Step::Answer, Step::Idle]).expect("refused");
     assert_eq!(machine.running().compacted.len(), 1);
-    // What goes whole needs no room, and leaves some.
+    // Deleting whole segments needs no space, and frees some.
     let before = used(&machine.world);
     machine.run(&[Step::Verb { log: 0, ask: Ask::Trim(At::Back(3)) }, Step::Answer, Step::Idle]).expect("trimmed");
     assert!(used(&machine.world) < before);
@@ -519,7 +519,7 @@ fn cp_10_what_appends_are_kept_from_is_room_for_a_compaction_and_a_disk_without_
 fn cp_10_a_compaction_takes_no_more_room_than_what_stays() {
     let mut machine = filled(11, Config { spare_bytes_max: 0, ..config() });
     machine.run(&[Step::Answer, Step::Idle]).expect("at rest");
-    // There is never room for all of its inputs at once.
+    // There is never enough space to preallocate the size of all inputs.
     machine.world.inject(Fault {
         when: When::Verb(Verb::Allocate),
         what: What::Errno(Errno::NOSPC),

@@ -1,5 +1,5 @@
-//! Recycling: the file of a segment that was given up becomes the file of a later one. Nothing of its former life is ever read, nobody
-//! who still reads it is disturbed, and a crash at any step loses a spare file at most.
+//! A deleted segment's file is reused for a later segment. Its old contents are never read, its current readers are
+//! unaffected, and a crash at any step loses at most a spare file.
 
 use crate::cases::cut_power_without_faults;
 use std::cell::Cell;
@@ -212,15 +212,15 @@ fn a_file_that_a_kill_left_in_the_pool_stays_when_it_is_used_and_the_power_fails
     assert!(used.get() > 20, "only {} spare files", used.get());
 }
 
-/// Fills segments, and cuts the power so that nothing stays which was not made durable.
+/// Fills segments, then cuts the power and drops everything that is not durable.
 fn use_spares(machine: &mut Machine) -> Checked {
     machine.run(&[Step::OpenLog(0), Step::Idle])?;
     fill(machine)?;
     machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })
 }
 
-/// A step of using a file again fails once, when its directory has its new name. The next attempt builds in that directory. There is one spare
-/// file: whoever uses another syncs the pool.
+/// One step of reusing a file fails after its directory was renamed, and the retry uses that directory. There is only
+/// one spare file, since taking another would sync the pool.
 #[test]
 fn a_directory_that_a_failed_attempt_took_from_the_pool_does_not_go_back_there() {
     let mut fired = 0;
@@ -241,12 +241,13 @@ fn a_directory_that_a_failed_attempt_took_from_the_pool_does_not_go_back_there()
 
 #[test]
 fn a_rewritten_file_that_a_crash_met_on_its_way_into_the_pool_is_not_left_behind() {
-    // Only one that was cut near its end is used again: of others too much was never written.
+    // Only a file that was truncated near its end is recycled. The others have too many unwritten blocks.
     let met = (20..60).filter(|back| crash_under_first_name(*back)).count();
     assert!(met > 0, "none was met");
 }
 
-/// Whether the file of a segment that was cut so far back was met with its first name again, its directory not moved yet.
+/// Truncates `back` offsets, then crashes while the rewritten file is being recycled. Returns whether the crash came
+/// after its rename to `data.0`, and before its directory moved.
 fn crash_under_first_name(back: u64) -> bool {
     let mut machine = machine(21, small());
     fill(&mut machine).expect("appends");
@@ -269,12 +270,12 @@ fn crash_under_first_name(back: u64) -> bool {
     machine.open().expect("an open");
     machine.run(&[Step::OpenLog(0), Step::Idle, Step::Reopen]).expect("another");
     assert_eq!(machine.running().report.strays, [""; 0], "{back} back");
-    // Its first name in the directory was not durable when the process died.
+    // The rename to `data.0` was not durable when the process died.
     use_spares(&mut machine).unwrap_or_else(|violation| panic!("{back} back: {violation}"));
     met
 }
 
-/// Whoever may write in the root can put anything there. It is left alone, and costs a number.
+/// Any user with write access can put files in the root. The store leaves them alone, and skips that segment number.
 #[test]
 fn what_has_the_name_of_the_next_segment_and_is_none_is_left_alone_and_the_log_goes_on() {
     for spare_bytes_max in [0, small().spare_bytes_max] {
@@ -290,7 +291,7 @@ fn what_has_the_name_of_the_next_segment_and_is_none_is_left_alone_and_the_log_g
         assert_eq!(machine.world.read_file(&name(next + 1)).as_deref(), Some(&b"by an operator"[..]));
         let start = machine.model.logs[0].readable().0;
         machine.read_all(0, start).expect("all of it").expect("nothing failed");
-        // The checker knows of directories only.
+        // The checker accepts only directories as strays.
         (next..next + 2).for_each(|number| machine.world.remove_file(&name(number)));
         machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None }).expect("nothing was lost");
     }

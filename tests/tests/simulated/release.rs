@@ -1,4 +1,4 @@
-//! Release: what was given up is removed, only that, and whatever a crash interrupts is finished at the next open.
+//! Released files are removed and no others. The next open finishes any removal that a crash interrupted.
 
 use strandline::Offset;
 use strandline::format::manifest::{Edit, ReleaseReason};
@@ -12,7 +12,7 @@ use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::outcome;
 use strandline_tests::harness::{Checked, Machine, Step};
 
-/// The path of the segment that is given up.
+/// The path of the segment that is released.
 const FIRST: &str = "t0-r0-s0/data.0";
 
 /// A closed store with some sealed segments.
@@ -33,7 +33,7 @@ fn first(machine: &Machine) -> SegmentFile {
     look(machine).segments().iter().find(|segment| segment.path == FIRST).expect("the first segment").clone()
 }
 
-/// Gives the first segment up, as retention does: the start of the log first.
+/// Releases the first segment as retention does, by first advancing the log's start.
 fn release(machine: &Machine, hold_until_ms: u64) {
     let SegmentFile { id, record, .. } = first(machine);
     edit(&machine.world, &machine.config, None, |state| {
@@ -46,7 +46,7 @@ fn release(machine: &Machine, hold_until_ms: u64) {
     .expect("edits");
 }
 
-/// Opens the store and lets it do what it does in the background. Gives the released files that the manifest still knows.
+/// Opens the store and finishes its background work. Returns the released files that the manifest still lists.
 fn open_and_idle(machine: &mut Machine) -> Checked<Vec<Uid>> {
     assert!(machine.start(None)?);
     machine.idle()?;
@@ -59,7 +59,7 @@ fn open_and_idle(machine: &mut Machine) -> Checked<Vec<Uid>> {
 #[test]
 fn a_released_segment_is_removed_after_the_open_and_forgotten_then() {
     let mut machine = closed(1);
-    // What recovery once set aside goes with it.
+    // The torn file that recovery saved is removed with the segment.
     machine.world.put_file("t0-r0-s0/torn.1", b"set aside");
     let paths = |machine: &Machine| machine.world.files().into_iter().map(|(path, _)| path).collect::<Vec<_>>();
     let before = paths(&machine);
@@ -166,12 +166,12 @@ fn cr_27_a_crash_anywhere_in_a_removal_leaves_nothing_behind_that_nobody_knows()
     }
 }
 
-/// The old file of a compacted segment goes, and the directory stays with the new one.
+/// A compacted segment's old file is removed, and its directory stays with the new file.
 #[test]
 fn a_superseded_file_goes_and_the_generation_after_it_stays() {
     let mut machine = closed(7);
     let SegmentFile { id, record, .. } = first(&machine);
-    // The generations differ in their uids: this one's header block is made by hand, its batches are not looked at here.
+    // Generations have different UIDs. Only the header block is patched, since this test reads no batches.
     let mut bytes = machine.world.read_file(FIRST).expect("its file");
     let header = strandline::format::segment::SegmentHeader::decode(&bytes[..BLOCK]).expect("a header");
     let (uid, generation) = (Uid(4711), strandline::id::Generation(1));

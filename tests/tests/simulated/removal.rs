@@ -1,4 +1,4 @@
-//! Removal of what the pool does not take: in steps, in batches, finished after any crash, and never held up by one file that resists.
+//! Files that are not recycled are removed in steps and batches, despite crashes and individual files that fail.
 
 use crate::cases::direct;
 use std::cell::Cell;
@@ -16,7 +16,7 @@ use strandline_tests::harness::{Ask, At, Checked, Machine, Step};
 
 const TRIM: Step = Step::Verb { log: 0, ask: Ask::Trim(At::Back(2)) };
 
-/// No pool, and segments of several steps.
+/// No spare pool, and segments large enough to be removed in several steps.
 fn config() -> Config {
     let mut config = small();
     config.segment_bytes = 1 << 20;
@@ -41,7 +41,7 @@ fn trim(machine: &mut Machine) -> Checked {
     machine.run(&[TRIM, Step::Answer, Step::Idle])
 }
 
-/// What was done, in its order, as far as it has all of `parts`.
+/// The trace lines that contain all of `parts`, in order.
 fn done(machine: &Machine, parts: &[&str]) -> Vec<String> {
     let trace = machine.world.trace();
     trace.into_iter().filter(|line| parts.iter().all(|part| line.contains(part))).collect()
@@ -93,7 +93,7 @@ fn one_that_resists_is_tried_again_and_holds_up_no_other() {
     machine.world.inject(Fault { when, what: What::Errno(Errno::ACCESS), times: Times::Forever });
     machine.world.keep_trace(true);
     machine.run(&[TRIM, Step::Answer]).expect("a trim");
-    // It is tried for ever: the disk is never idle.
+    // The unlink is retried forever, so the disk never becomes idle.
     for _ in 0..300 {
         machine.turn().expect("a turn");
     }
@@ -159,8 +159,8 @@ fn what_closing_interrupts_is_finished_after_the_next_open() {
     assert_eq!(released(&machine), 0);
 }
 
-/// A flush that failed beside the appends may have taken their bytes along, whoever asked for it.
-/// A journal frame is written again instead.
+/// Any failed flush may have lost the data of concurrent appends, so their logs fail. With the journal, the frame is
+/// written again instead.
 #[test]
 fn a_flush_of_the_removal_that_fails_latches_the_logs_with_something_in_flight() {
     for (config, fails) in [(direct(config()), true), (config(), false)] {

@@ -1,4 +1,4 @@
-//! Repair: what verifies of a damaged segment takes its place, whenever the machine dies, and the damaged file stays.
+//! A repair replaces a damaged segment with its valid batches and preserves the damaged file, under any crash.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -17,7 +17,7 @@ use strandline_tests::harness::{Ask, Machine, Step};
 const APPEND: Step = Step::Append { log: 0, batches: 6, records: 2, bytes: 900 };
 const SEAL: Step = Step::Verb { log: 0, ask: Ask::Seal };
 
-/// A log of three sealed segments and a head.
+/// A log with three sealed segments and an active one.
 fn sealed(seed: u64) -> Machine {
     let mut machine = Machine::new(seed, small());
     machine.open().expect("an open");
@@ -37,7 +37,7 @@ fn seq(number: u32) -> Seq {
     Seq::new(number).expect("small")
 }
 
-/// Has the newest segment of `sealed` closed without a footer, since that cannot be written, and its header block rot. No record is lost by that.
+/// Fails the footer write of the newest segment of `sealed`, and corrupts its header block. No record is lost.
 fn close_damaged(machine: &mut Machine, errno: Errno) {
     let when = When::VerbOnPath(Verb::Write, "t0-r0-s3".to_owned());
     machine.world.inject(Fault { when, what: What::Errno(errno), times: Times::Once });
@@ -62,7 +62,7 @@ fn cr_26_a_damaged_batch_is_passed_over_and_its_file_is_kept_as_it_was() {
     let damaged = machine.world.read_file(&before.path).expect("the file");
     let found = repaired(&mut machine, 1);
     assert_eq!((found.rot.len(), found.rot[0].from, found.rot[0].to), (1, lost.first, lost.end()));
-    // A release that knows no gaps refuses this edit.
+    // A release that does not support offset gaps rejects this edit.
     let known = Disk::look(&machine.world, &machine.config).expect("it can be read");
     assert_eq!(known.state().logs[&machine.model.logs[0].id].cleaned, Some(Cleaned::default()));
     let aside = found.aside.expect("it is kept");
@@ -81,7 +81,7 @@ fn cr_26_a_damaged_batch_is_passed_over_and_its_file_is_kept_as_it_was() {
 fn a_crash_at_any_turn_of_a_repair_leaves_every_record_and_the_damaged_file() {
     let mut machine = sealed(2);
     let before = segment(&machine, 0);
-    // Its footer: all its records are there, so that the model of the log holds.
+    // Corrupt only the footer, so that all records survive and the model stays valid.
     let footer = machine.world.read_file(&before.path).expect("the file").len() as u64 - BLOCK as u64;
     machine.world.rot(&before.path, footer + 20, 1);
     let (damaged, name) = (machine.world.durable_file(&before.path).expect("the file"), before.path.clone());
@@ -126,7 +126,7 @@ fn no_footer_is_written_into_a_segment_while_it_is_repaired() {
     let mut machine = sealed(4);
     close_damaged(&mut machine, Errno::NOSPC);
     let damaged = machine.world.read_file("t0-r0-s3/data.0").expect("the file");
-    // So long that others are sealed meanwhile: what had found no room is tried again after that.
+    // Delay the repair until other segments are sealed, which retries the seal that hit ENOSPC.
     let when = When::VerbOnPath(Verb::Allocate, "t0-r0-s3".to_owned());
     machine.world.inject(Fault { when, what: What::Delay(5_000), times: Times::Once });
     let (answer, mut pending) = pair::<Verdict<Repaired>>();
@@ -143,7 +143,7 @@ fn no_footer_is_written_into_a_segment_while_it_is_repaired() {
         "there is room"
     );
     let much = Step::Append { log: 0, batches: 40, records: 2, bytes: 5_500 };
-    // Not longer: where nothing else is in flight, time jumps to the end of what is delayed.
+    // No more turns, since with nothing else in flight, time jumps to the end of the delay.
     machine.run(&[much, Step::Turn(50)]).expect("appends go on");
     assert!(matches!(segment(&machine, 4).record.stage, Stage::Sealed { .. }), "the next one was sealed");
     assert!(pending.try_take().is_none(), "it is at work still");
@@ -173,7 +173,7 @@ fn a_repair_that_fails_when_the_damaged_file_is_kept_leaves_a_segment_that_can_b
     machine.world.inject(Fault { when, what: What::Errno(Errno::NOSPC), times: Times::Once });
     let failed = machine.repair(0, seq(3)).expect("no promise is broken").expect("there is room");
     assert!(failed.is_err(), "{failed:?}");
-    // What had found no room would be sealed now, and is not written any more.
+    // This would retry the seal that hit ENOSPC, but the damaged file must not be written any more.
     machine.run(&[APPEND, SEAL, Step::Answer, Step::Idle]).expect("the next one is sealed");
     assert!(matches!(segment(&machine, 3).record.stage, Stage::Fenced { .. }));
     assert!(machine.read_all(0, Offset(0)).expect("an answer").is_some(), "all of it is read");

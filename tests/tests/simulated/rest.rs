@@ -1,4 +1,4 @@
-//! Rest: a log of which the manifest says where it ends is not looked at when the store opens, and loses nothing by it.
+//! A clean log, whose end the manifest records, is not scanned when the store opens, and loses nothing.
 
 use strandline::config::CheckedConfig;
 use strandline::format::manifest::Edit;
@@ -30,7 +30,7 @@ fn look(world: &SimWorld, config: &CheckedConfig) -> Disk {
     Disk::look(world, config).expect("a manifest")
 }
 
-/// Tells the manifest that every log that is marked rests.
+/// Marks every log that ends in a mark as clean in the manifest.
 fn let_rest(machine: &Machine) -> Checked<usize> {
     let edits = clean(&look(&machine.world, &machine.config));
     let count = edits.len();
@@ -55,14 +55,14 @@ fn cr_19_a_log_that_rests_is_opened_without_a_look_at_its_files_and_holds_what_i
     machine.run(&[append(0, 12, 5_500), append(1, 2, 100), Step::Answer, crash]).expect("they go on");
     assert_eq!(machine.running().report.logs_recovered, 2, "they do not rest any more");
 
-    // Without the file of a live segment nothing is noticed before it is read.
+    // A missing active segment is not detected until it is read.
     let mut machine = Machine::on(world, machine.config.clone(), machine.model.clone());
     machine.world.remove_file(&live(&look(&machine.world, &machine.config), "t0-").path);
     assert!(machine.start(None).expect("an open"));
     assert_eq!(machine.running().report.damaged, [""; 0]);
 }
 
-/// Stops handing `edits` in after every number of turns, loses power, and checks that the store holds all and goes on.
+/// Cuts the power after each turn of committing `edits`, and checks that the store loses nothing and keeps working.
 fn crash_within(machine: &Machine, edits: &[Edit]) {
     let mut turns = 0;
     loop {
@@ -123,7 +123,7 @@ fn random_histories_with_rests_in_between_keep_every_promise() {
     assert!(found > 24, "only {found} logs were found at rest");
 }
 
-/// Rouses the live segment of log 0.
+/// Reopens the idle active segment of log 0.
 fn roused(machine: &Machine) -> (Reopened, SegmentFile) {
     let disk = look(&machine.world, &machine.config);
     let segment = live(&disk, "t0-");
@@ -142,7 +142,7 @@ fn a_log_that_is_roused_goes_on_exactly_where_it_ended() {
     let machine = closed(3);
     let_rest(&machine).expect("edits");
     let clean = look(&machine.world, &machine.config).state().logs[&machine.model.logs[0].id].clean.expect("it rests");
-    // Bytes that nothing wrote there must not be taken for data behind the next append.
+    // Garbage past the end must not be taken for data after the next append.
     let path = live(&look(&machine.world, &machine.config), "t0-").path;
     machine.world.stale(&path, clean.end_position.0 + 700, &[0x5a; 900]);
     let (roused, _) = roused(&machine);

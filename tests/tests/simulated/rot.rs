@@ -1,5 +1,5 @@
-//! Rot: damage below the durable end is reported with its position, never repaired by guessing, never appended over; everything
-//! that is intact can be read.
+//! Corruption below the durable end is reported with its position, and is never repaired by guessing or overwritten.
+//! All intact data stays readable.
 
 use crate::cases::direct;
 use strandline::format::batch::{BatchHeader, HEADER_BYTES};
@@ -16,7 +16,7 @@ use strandline_tests::harness::model::Held;
 use strandline_tests::harness::running::{Opening, open};
 use strandline_tests::harness::{Machine, Step};
 
-/// A configuration under which no log is known as clean: opening looks at each.
+/// A configuration that never marks a log as clean, so that every open scans each log.
 pub(super) fn looked_at() -> strandline::Config {
     strandline::Config { sabotage: Some(strandline::config::Sabotage::NeverClean), ..small() }
 }
@@ -55,15 +55,15 @@ pub(super) fn batches(machine: &Machine, path: &str) -> Vec<(Position, BatchHead
     found.into_iter().filter(|(_, header)| !header.is_mark()).collect()
 }
 
-/// Opens the store, which must succeed whatever was done to it, and both logs.
+/// Opens the store and both logs, which must succeed despite any corruption.
 pub(super) fn reopen(machine: &mut Machine) -> OpenReport {
     assert!(machine.start(None).expect("the store opens whatever rots"));
     machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("both logs open");
     machine.running().report.clone()
 }
 
-/// Reads every batch of a log by itself: the intact ones must come, those of `damaged` must be reported and nothing else.
-/// Gives the positions that were reported.
+/// Reads each batch of a log separately. Exactly those that `damaged` selects must fail. Returns the positions that the
+/// errors report.
 pub(super) fn read_each(
     machine: &mut Machine,
     log: usize,
@@ -91,7 +91,7 @@ pub(super) fn read_each(
                     assert!(to <= next, "offset {offset}: told to go on at {to}, {next} is intact");
                     reported.push(position);
                 }
-                // Nothing around it can be read either: it may be the device, which comes back.
+                // If the surrounding blocks are unreadable too, the cause may be a transient device failure.
                 Err(ReadError::Disk { position, source, .. }) if damaged(&held) && source.errno == Errno::IO => {
                     reported.push(position);
                 }
@@ -102,7 +102,7 @@ pub(super) fn read_each(
     reported
 }
 
-/// Appends to both logs, reopens, and checks that log 1 never noticed anything.
+/// Appends to both logs, reopens, and checks that log 1 is unaffected.
 pub(super) fn goes_on(machine: &mut Machine) {
     let end = machine.model.logs[0].end();
     machine.run(&[append(0, 2, 500), append(1, 2, 500), Step::Answer]).expect("appends go on");
@@ -118,7 +118,7 @@ pub(super) fn goes_on(machine: &mut Machine) {
 
 #[test]
 fn cr_02_one_flipped_byte_in_a_sealed_segment_hides_its_batch_and_no_other() {
-    // Several batches in a block, and batches over several blocks; in the header and in the payload.
+    // Cover several batches per block and several blocks per batch, with the flip in the header or the payload.
     for (bytes, read_bytes) in [(300, 1), (300, 9_000), (5_500, 1), (5_500, 30_000)] {
         for within in [0, 9, 30, HEADER_BYTES, HEADER_BYTES + 50] {
             let mut machine = store(1, bytes);
@@ -192,7 +192,7 @@ fn rot_below_the_durable_end_of_the_active_segment_fences_it_and_the_log_goes_on
     }
 }
 
-/// The manifest does not say how late the batches of a damaged segment are.
+/// The manifest does not record the latest timestamp of a damaged segment.
 #[test]
 fn store_times_do_not_go_backwards_behind_a_damaged_segment_that_was_opened_again() {
     let mut machine = Machine::new(5, looked_at());
@@ -229,7 +229,7 @@ fn cr_05_a_file_cut_anywhere_in_its_last_batch_ends_after_the_one_before_it() {
     for cut in at.0..whole {
         let mut machine = Machine::on(world.snapshot(), machine.config.clone(), model.clone());
         machine.world.truncate_file(path, cut);
-        // The last batch is in the window in which damage to acknowledged bytes looks torn: nothing behind it proves it.
+        // No later data proves the last batch durable, so damage to it looks like a torn write.
         let log = &mut machine.model.logs[0];
         let lost = log.held.pop().expect("the last batch");
         assert_eq!(lost.first, header.first);
@@ -384,7 +384,7 @@ fn a_manifest_copy_that_is_damaged_missing_or_cut_is_replaced_from_the_other() {
             assert_eq!(read_each(&mut machine, 0, |_| false, 1 << 16), [], "{copy}, harm {number}");
             goes_on(&mut machine);
             assert!(machine.running().report.warnings.is_empty(), "it healed: {:?}", machine.running().report);
-            // The copy that had been good is not needed any more.
+            // The repaired copy is enough on its own.
             machine.close().expect("a clean close");
             let other = if copy == "manifest/a" { "manifest/b" } else { "manifest/a" };
             machine.world.remove_file(other);
@@ -397,7 +397,7 @@ fn a_manifest_copy_that_is_damaged_missing_or_cut_is_replaced_from_the_other() {
 #[test]
 fn both_manifest_copies_damaged_at_one_place_are_a_typed_refusal_and_nothing_is_changed() {
     let mut machine = store(11, 5_500);
-    // A few frames behind the snapshot, in both regions.
+    // Add a few frames after the snapshot, then corrupt both regions.
     reopen(&mut machine);
     machine.run(&[append(0, 30, 5_500), Step::Idle]).expect("rolls");
     machine.kill().expect("a kill");
@@ -413,7 +413,7 @@ fn both_manifest_copies_damaged_at_one_place_are_a_typed_refusal_and_nothing_is_
     assert!(before == after, "a refusal changes nothing");
 }
 
-/// The newest page of the manifest, whose header block stands at this byte of both copies.
+/// The position of the newest manifest page's header block, in both copies.
 fn newest_page(machine: &Machine) -> u64 {
     let bytes = machine.world.read_file("manifest/a").expect("a copy");
     let half = bytes.len() / 2;

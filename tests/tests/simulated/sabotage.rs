@@ -1,10 +1,10 @@
-//! Sabotages: each deliberate defect must be noticed by the tiers that the table names, on runs that pass without it.
+//! Each deliberate defect must be detected by the tiers that the table names, on runs that pass without it.
 
 use strandline::config::{self, Sabotage};
 use strandline_disk::sim::Lie;
 use strandline_tests::tiers::controls::{self, By, Control, Defect, Tier};
 
-/// Runs the rows of a defect that the simulation can run.
+/// Runs the table's rows for this defect and tier.
 fn is_noticed(defect: &Defect, tier: Tier) {
     let is_wanted = |control: &Control| control.defect == *defect && control.tier() == Some(tier);
     let rows: Vec<Control> = controls::table().into_iter().filter(is_wanted).collect();

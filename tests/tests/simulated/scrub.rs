@@ -1,4 +1,4 @@
-//! Scrubbing: a sealed segment is read again beside its log. All damage is told with its place, none that is not there, and nothing is written.
+//! Scrubbing rereads a segment in the background. It reports exactly the real damage with positions, and never writes.
 
 use super::cases::{answer_of, send};
 use super::clock::{crash_everywhere, fail_everywhere, pictures};
@@ -54,7 +54,7 @@ fn scrub(machine: &mut Machine, seq: u32) -> ScrubAnswer {
     answer_of(machine, pending)
 }
 
-/// The file of a segment, and where its batches stand.
+/// A segment's path, and the position and length of each of its batches.
 fn placed(machine: &Machine, seq: usize) -> (String, Vec<(Position, u64)>) {
     let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
     let segment = &disk.segments()[seq];
@@ -97,7 +97,7 @@ fn an_active_segment_is_scrubbed_whether_it_is_open_or_idle() {
     }
 }
 
-/// A flipped bit in each block of a file: told where it stands, or it stands where nothing is.
+/// Flips bits throughout a file. Each must be reported with its position, unless it is in unused space.
 #[test]
 fn a_flipped_bit_anywhere_is_told_with_its_place_and_the_file_stays_as_it_is() {
     let whole = sealed(2, small());
@@ -126,9 +126,9 @@ fn a_flipped_bit_anywhere_is_told_with_its_place_and_the_file_stays_as_it_is() {
                 assert_eq!((damage.position, index), (Position(0), None), "byte {byte}");
                 in_header += 1;
             }
-            // Behind the batches: index and footer, or nothing.
+            // After the batches come the index, the footer, and unused space.
             (None, []) if byte >= BLOCK as u64 => in_index += usize::from(index.is_some()),
-            // What pads a batch is under no checksum, nor is what follows the fields of a header.
+            // No checksum covers a batch's padding, or the bytes after a header's fields.
             (_, []) => assert_eq!(index, None, "byte {byte}"),
             other => panic!("byte {byte}: {other:?}"),
         }
@@ -136,7 +136,7 @@ fn a_flipped_bit_anywhere_is_told_with_its_place_and_the_file_stays_as_it_is() {
     assert!(in_header > 0 && in_batches > 100 && in_index > 0, "{in_header} {in_batches} {in_index}");
 }
 
-/// What is removed, cut, or made anew while it is read looks damaged at most to whoever does not ask once more what it is.
+/// A segment that is removed, truncated or recycled during a scrub may look damaged, so the caller must recheck it.
 #[test]
 fn what_is_removed_or_cut_while_it_is_read_is_never_taken_for_damaged() {
     let mut changed = 0;
@@ -150,7 +150,7 @@ fn what_is_removed_or_cut_while_it_is_read_is_never_taken_for_damaged() {
             }
             let early = pending.try_take();
             machine.run(&[Step::Verb { log: 0, ask }, Step::Answer]).expect("done");
-            // Others are made in the files that the first ones left.
+            // New segments reuse the released files.
             for _ in 0..3 {
                 machine.run(&[APPEND, Step::Answer, SEAL, Step::Answer]).expect("a segment");
             }
@@ -178,7 +178,7 @@ fn any_operation_may_fail_while_a_segment_is_read_and_the_log_goes_on() {
             let target = target(machine, 0).expect("it is sealed");
             let pending = begin(machine, target);
             let answer = answer_of(machine, pending);
-            // A part of the disk that cannot be read is damage, as long as it cannot be.
+            // An unreadable part of the disk counts as damage for as long as it is unreadable.
             let unread = |damage: &Damage| damage.reason.contains("cannot be read");
             assert!(answer.iter().flat_map(|found| &found.damage).all(unread), "operation {k:?}: {answer:?}");
             machine.world.clear_faults();
@@ -188,7 +188,7 @@ fn any_operation_may_fail_while_a_segment_is_read_and_the_log_goes_on() {
     );
 }
 
-/// One at a time: who asks for the second waits, and the thread that reads rests meanwhile.
+/// Scrubs run one at a time, so later requests wait.
 #[test]
 fn what_is_asked_for_together_is_read_one_after_the_other() {
     let mut machine = sealed(5, small());
@@ -200,8 +200,8 @@ fn what_is_asked_for_together_is_read_one_after_the_other() {
     }
 }
 
-/// A segment that was sealed far from full and shrunk has room for the index that it has, and its batches stand where a full one would have the
-/// largest index that there may be.
+/// A shrunk segment has space only for its actual index, so its batches extend into the area that a full segment of
+/// that size would reserve for the largest index.
 #[test]
 fn a_segment_that_was_shrunk_is_whole_up_to_its_own_index() {
     let config = Config {
@@ -225,7 +225,7 @@ fn a_segment_that_was_shrunk_is_whole_up_to_its_own_index() {
     assert!(size < 2 << 20 && data_end > batch_limit(size).0, "{size} bytes, data to {data_end}: it tells nothing");
     let found = scrub(&mut machine, 0).expect("read");
     assert_eq!((found.batches, found.damage, found.index), (batches.len() as u64, vec![], None));
-    // The footer alone is damaged: everything can be read, and it is written again.
+    // With only the footer damaged, all data is readable and the footer can be rebuilt.
     machine.close().expect("a clean close");
     machine.world.rot(&path, size - 100, 1);
     machine.world.rot(&path, size - BLOCK as u64, 1);
@@ -265,7 +265,7 @@ fn long_with(scrub_bytes_per_second: u64) -> Machine {
     machine
 }
 
-/// Appends are to notice nothing of it, so it takes the time that its rate says, and little more.
+/// A scrub must not disturb appends, so it takes the time that its rate implies, and little more.
 #[test]
 fn a_segment_is_read_no_faster_than_its_rate() {
     for rate in [256 << 10, 1 << 20] {
@@ -278,14 +278,14 @@ fn a_segment_is_read_no_faster_than_its_rate() {
         let begun_ns = machine.world.now().boot_ns;
         let found = scrub(&mut machine, 0).expect("read");
         let took = (machine.world.now().boot_ns - begun_ns) as f64 / 1e9;
-        // What was saved up may be read at once: a piece.
+        // The initial burst allowance covers one piece.
         let at_least = found.bytes.saturating_sub(1 << 20) as f64 / rate as f64;
         assert!(took >= at_least && at_least > 0.05, "{} bytes in {took:.2} s at {rate} a second", found.bytes);
         assert!(took < 1.3 * found.bytes as f64 / rate as f64, "{took:.2} s at {rate} a second");
     }
 }
 
-/// Stretches of a file are damaged. Whoever reads it in pieces never reads more than one at a time, and finds what a look at all of it finds.
+/// Corrupts byte ranges of a file. A scrub must read one piece at a time, and find the same as a full scan.
 #[test]
 fn a_damaged_segment_is_read_a_piece_at_a_time_and_told_of_as_by_a_survey() {
     let mut machine = long();
@@ -317,7 +317,7 @@ fn a_damaged_segment_is_read_a_piece_at_a_time_and_told_of_as_by_a_survey() {
         })
         .expect("a disk without faults");
         told.borrow_mut()[found.damage.len().min(3)] += 1;
-        // What was read once is not read again.
+        // Data is not read over and over.
         proptest::prop_assert!(found.bytes <= 2 * target.size);
         proptest::prop_assert_eq!((found.batches, found.damage), (whole.batches, whole.damage));
         Ok(())

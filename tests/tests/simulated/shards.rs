@@ -1,5 +1,5 @@
-//! Several shards of one process: their edits meet in one manifest, a flush that fails in one concerns all, and their number may change
-//! from one open to the next.
+//! The shards of one process share a manifest, a failed flush in one affects all, and their number may change between
+//! opens.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -111,7 +111,7 @@ fn a_failed_journal_flush_fails_the_logs_of_other_shards_that_have_unflushed_wri
     let (one, other) = (0, homes.iter().position(|home| *home != homes[0]).expect("two shards are used"));
     machine.tolerant = true;
     let written = |log| Step::AppendAt { log, batches: 1, records: 1, bytes: 300, level: Level::Written };
-    // Exposed there: written, and not flushed before its interval is over.
+    // Leave data in the other shard that stays unflushed until its interval ends.
     machine.run(&[written(other), Step::Answer]).expect("a written append");
     let when = When::VerbOnPath(Verb::Write, "journal/".to_owned());
     machine.world.inject(Fault { when, what: What::FailedSyncDropsDevice, times: Times::Once });

@@ -1,5 +1,5 @@
-//! Shortages: what could not be opened, or was let go of while somebody waited for it, is found again, tried again or named; nothing is taken
-//! for damage and nothing goes by what it once was.
+//! A file that could not be opened, or was evicted while a request waited for it, is reopened, retried or reported.
+//! A resource shortage is never taken for corruption, and no stale state is used.
 
 use crate::cases::direct;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use strandline_tests::harness::running::{Opening, open};
 use strandline_tests::harness::snapshot::give_another_name;
 use strandline_tests::harness::{Checked, Machine, Step};
 
-/// More logs than there may be files open.
+/// More logs than the descriptor budget.
 const LOGS: usize = 24;
 
 fn tight() -> Config {
@@ -28,7 +28,7 @@ const fn append(log: usize, batches: usize, bytes: usize) -> Step {
     Step::Append { log, batches, records: 2, bytes }
 }
 
-/// A store of so many logs, each with a batch.
+/// A store with this many logs, each with a batch.
 fn begun(seed: u64, config: Config, logs: usize) -> Machine {
     let mut machine = Machine::new(seed, config);
     let run = |machine: &mut Machine| -> Checked {
@@ -41,12 +41,12 @@ fn begun(seed: u64, config: Config, logs: usize) -> Machine {
     machine
 }
 
-/// From here on, each time or once, what opens this path, or writes to it, is answered so.
+/// Fails this operation on this path with `errno`, once or from now on.
 fn strike(machine: &mut Machine, verb: Verb, path: &str, errno: Errno, times: Times) {
     machine.world.inject(Fault { when: When::VerbOnPath(verb, path.to_owned()), what: What::Errno(errno), times });
 }
 
-/// Turns until all appends are answered, whatever else is not.
+/// Turns until all appends have completed, ignoring other requests.
 fn appended(machine: &mut Machine) -> usize {
     for turns in 0..10_000 {
         if machine.running().appends.is_empty() {
@@ -73,7 +73,7 @@ fn seal(machine: &mut Machine, log: usize) -> Verdict<Sealed> {
     until_answered(machine, pending)
 }
 
-/// Whether the manifest knows the first segment of a log as sealed.
+/// Whether the manifest lists a log's first segment as sealed.
 fn is_sealed(machine: &Machine, log: usize) -> bool {
     let disk = files::Disk::look(&machine.world, &machine.config).expect("a manifest");
     let record = &disk.state().logs[&machine.model.logs[log].id];
@@ -83,9 +83,9 @@ fn is_sealed(machine: &Machine, log: usize) -> bool {
 
 #[test]
 fn an_open_that_finds_no_descriptor_for_a_log_is_refused_by_name_and_the_next_one_has_all() {
-    // A live segment, one that was made ahead, and one that was found damaged.
+    // A live segment, a prepared one, and one that was found damaged.
     for (path, damaged) in [("t0-r0-s0/", false), ("t0-r0-s1/", false), ("t0-r0-s0/", true)] {
-        // None of them is known as clean yet: each is looked at.
+        // No log is clean yet, so the open scans each.
         let mut machine = begun(1, if damaged { direct(small()) } else { small() }, 3); // Replay would repair it.
         machine.run(&[append(0, 6, 5_500), Step::Answer]).expect("appends");
         for _ in 0..40 {
@@ -163,7 +163,7 @@ fn a_file_made_ahead_that_was_replaced_is_given_up_together_with_the_one_in_its_
     machine.run(&[append(0, 14, 5_500), Step::Answer]).expect("it goes on in another");
     assert!(machine.world.faults_fired() > 0, "it had been let go of");
     machine.kill().expect("all were answered");
-    // The file still cannot be opened, and nobody asks for it.
+    // The file still cannot be opened, but nothing needs it.
     machine.open().expect("all is there");
     machine.run(&[append(0, 1, 300), Step::Answer]).expect("it goes on");
     machine.world.clear_faults();
@@ -252,7 +252,7 @@ fn a_seal_that_finds_no_room_or_no_descriptor_is_tried_again_and_takes_nothing_a
     let refused = seal(&mut machine, 0);
     assert!(matches!(&refused, Err(VerbError::Disk(source)) if source.is_full()), "{refused:?}");
     assert!(machine.world.holders("t0-r0-s0/data.0").is_empty(), "its file is not held open for that");
-    // What another log has written and not flushed is not lost by an open that fails.
+    // A failed open does not lose another log's unflushed writes.
     let written = Step::AppendAt { log: 1, batches: 1, records: 1, bytes: 300, level: Level::Written };
     machine.run(&[written, Step::Answer]).expect("written");
     strike(&mut machine, Verb::Open, "t0-r0-s0/", Errno::MFILE, Times::Forever);
@@ -318,7 +318,7 @@ fn what_was_recovered_and_waits_for_its_footer_says_how_many_bytes_it_has() {
     assert_eq!(bytes(&mut machine), before);
 }
 
-/// How many bytes the first segment of the first log has, as its shard says.
+/// The size of the first log's first segment, as its shard reports it.
 fn bytes(machine: &mut Machine) -> u64 {
     let (answer, pending) = pair();
     assert!(machine.running().verb(0, Asked::Stats { answer }), "room in the queue");

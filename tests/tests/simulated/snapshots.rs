@@ -1,4 +1,4 @@
-//! Snapshots: whenever the machine dies there is a whole one or none, the store loses nothing, and nothing that a snapshot has is ever changed.
+//! A crash leaves a complete snapshot or none, the store loses nothing, and a snapshot's files never change.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use strandline_tests::harness::{Ask, At, Machine, Step};
 
 const APPEND: Step = Step::Append { log: 0, batches: 6, records: 2, bytes: 900 };
 
-/// A log of two sealed segments and a head, and one that has only a head.
+/// Two logs with an active segment each. The first also has two sealed segments.
 fn filled(seed: u64) -> Machine {
     let mut machine = Machine::new(seed, small());
     machine.open().expect("an open");
@@ -46,7 +46,7 @@ fn fail_a_write(machine: &mut Machine, segment: &str, errno: Errno) {
     machine.tolerant = true;
 }
 
-/// Closes a store in which something had failed, and opens it again. Nothing fails any more.
+/// Closes a store after a failure, clears all faults, and opens it again.
 fn open_again(machine: &mut Machine) {
     machine.close().expect("it closes");
     machine.world.clear_faults();
@@ -61,7 +61,7 @@ fn after_restore(model: &Model) -> Model {
     model
 }
 
-/// The snapshot has all that log 0 held before this offset, nothing behind it, and all of the other log.
+/// Checks that the snapshot holds log 0 exactly up to `end`, and all of the other log.
 fn has_only_the_beginning(machine: &Machine, end: Offset) {
     let mut then = machine.model.clone();
     then.logs[0].waiting.clear();
@@ -170,7 +170,7 @@ fn a_segment_whose_footer_could_not_be_written_is_named_and_not_linked_and_its_l
 fn a_segment_that_waits_for_its_footer_is_read_while_it_has_another_name_and_not_written() {
     let mut machine = filled(5);
     let seal = Step::Verb { log: 0, ask: Ask::Seal };
-    // Tried again with the next seal that finds room.
+    // The next successful seal retries this one.
     fail_a_write(&mut machine, "t0-r0-s2", Errno::NOSPC);
     machine.run(&[seal, Step::Answer]).expect("it is told");
     give_another_name(&machine.world, "t0-r0-s2");
@@ -232,7 +232,7 @@ fn of_a_log_that_has_failed_a_snapshot_says_up_to_where_it_is_there() {
 fn of_a_log_with_a_segment_that_cannot_be_read_a_snapshot_has_what_stands_before_it() {
     let seal = Step::Verb { log: 0, ask: Ask::Seal };
     let (head, between) = (vec![APPEND, Step::Answer], vec![seal, Step::Answer, APPEND, seal, Step::Answer]);
-    // A head that rests, one that does not, and a segment without a footer before others that have theirs.
+    // An idle active segment, a busy one, and a segment without a footer followed by sealed ones.
     for steps in [Vec::new(), head, between] {
         let mut machine = filled(8);
         if steps.len() > 2 {
@@ -264,7 +264,7 @@ fn what_is_far_from_full_is_shrunk_before_it_is_linked() {
 fn a_store_that_closes_does_not_wait_for_a_snapshot_that_waits_to_shrink_a_segment() {
     let mut machine = filled(10);
     let seal = |log| Step::Verb { log, ask: Ask::Seal };
-    // What is cut of the one log holds up the other.
+    // Shrinking one log's segment delays the other's.
     let when = When::VerbOnPath(Verb::Truncate, "t1-r0-s0".to_owned());
     machine.world.inject(Fault { when, what: What::Delay(500), times: Times::Once });
     machine.run(&[seal(1), Step::Answer]).expect("sealed");

@@ -1,4 +1,4 @@
-//! The tiers of a campaign, at the size that every run of the tests can afford: samples that a printed seed draws.
+//! Runs a sample of each campaign tier, small enough for every test run. Random samples print their seed.
 
 use strandline_tests::harness::Random;
 use strandline_tests::harness::seeds::{for_each_seed, outcome, seeds};
@@ -18,7 +18,7 @@ fn long_histories_go_the_same_way_twice() {
     }
 }
 
-/// A few moments of a few sequences: all of them are a campaign's.
+/// Samples a few crash points of a few sequences. A campaign covers all of them.
 #[test]
 fn short_sequences_keep_every_promise_in_some_crashes() {
     let width = Width { all_subsets_of: 6, seeded_subsets: 8, one_in: 5 };
@@ -38,7 +38,7 @@ fn short_sequences_keep_every_promise_in_some_crashes() {
     assert!(crashes > 100);
 }
 
-/// A case is a number: each has its own, and the last is the longest.
+/// Case numbers map to distinct sequences, and the last one is the longest.
 #[test]
 fn every_sequence_has_a_number() {
     let mut all: Vec<String> =
@@ -49,7 +49,7 @@ fn every_sequence_has_a_number() {
     assert_eq!(exhaustive::case(exhaustive::cases() - 1).sequence.len(), 3);
 }
 
-/// Some bits and some lengths of every file, the manifest's as well.
+/// Samples bit flips and truncations of every file, including the manifest.
 #[test]
 fn what_is_intact_can_be_read_whatever_is_damaged() {
     let stores = Stores::new(None).expect("an honest history");

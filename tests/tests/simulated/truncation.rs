@@ -1,4 +1,4 @@
-//! Truncation as recovery sees it: what was dropped never comes back, proves nothing, and is cleared; what stands before it stays.
+//! Recovery after a truncation clears the dropped data, never restores it or uses it as proof, and keeps earlier data.
 
 use strandline::format::manifest::{Edit, ReleaseReason};
 use strandline::id::{Epoch, SegmentId};
@@ -17,7 +17,7 @@ const fn append(batches: usize, bytes: usize) -> Step {
     Step::Append { log: 0, batches, records: 2, bytes }
 }
 
-/// The group of edits that truncates a log whose last segment holds `end`: that segment goes too when all of it lies behind the cut.
+/// The edits that truncate a log within its last segment. They release that segment if it starts at or after `end`.
 fn truncation(state: &State, log: &LogId, end: Offset) -> Vec<Edit> {
     let record = &state.logs[log];
     let mut edits = vec![Edit::Truncated { log: log.clone(), end, epoch: Epoch(record.epoch.0 + 1) }];
@@ -35,8 +35,8 @@ fn truncation(state: &State, log: &LogId, end: Offset) -> Vec<Edit> {
     edits
 }
 
-/// Truncates log 0 of a store that is not running to the end of one of the batches of its last segment, or to its start; the process
-/// dies after `turns` turns. Tells the model what the manifest then says.
+/// Truncates log 0 of a stopped store to a batch boundary in its last segment, and crashes after `turns` turns.
+/// Updates the model if the truncation reached the manifest.
 fn truncate(machine: &mut Machine, pick: usize, turns: Option<usize>, loss: Option<Loss>) -> Checked<bool> {
     let id = machine.model.logs[0].id.clone();
     let disk = Disk::look(&machine.world, &machine.config)?;
@@ -46,7 +46,7 @@ fn truncate(machine: &mut Machine, pick: usize, turns: Option<usize>, loss: Opti
         return Ok(false);
     };
     let held = &machine.model.logs[0].held;
-    // A cut within a sealed segment takes a file of a newer generation, which is not made here: such a log is cut at its end.
+    // Truncating within a sealed segment needs a rewritten file, so such a log is truncated at its end instead.
     let is_live = matches!(last.stage, Stage::Live(_));
     let from = held.partition_point(|held| !is_live || held.first < opening.base);
     let kept = from + pick % (held.len() - from + 1);
@@ -70,7 +70,7 @@ fn truncate(machine: &mut Machine, pick: usize, turns: Option<usize>, loss: Opti
 fn filled(seed: u64) -> Machine {
     let mut machine = Machine::new(seed, small());
     machine.open().expect("an open");
-    // More than may ever be in flight, so that what is dropped reaches far behind the look-ahead.
+    // Write more than can be in flight, so that the dropped data extends far past the look-ahead.
     let fill = [Step::OpenLog(0), Step::Answer, append(8, 5_000), Step::Answer, append(20, 60), Step::Idle];
     machine.run(&fill).expect("appends");
     machine.kill().expect("a kill");
@@ -110,8 +110,8 @@ fn a_recovery_that_dies_while_it_clears_what_was_dropped_is_finished_by_the_next
     }
 }
 
-/// All that the cut left had been durable: when it cannot be read it is rot, and is not taken for a torn end, although nothing behind it
-/// proves it any more.
+/// Everything before a truncation point was durable. If it is unreadable, that is corruption and not a torn write, even
+/// though no later batch proves it any more.
 #[test]
 fn rot_right_below_a_cut_is_damage_and_no_torn_end() {
     let mut machine = filled(3);
@@ -163,8 +163,8 @@ fn random_appends_truncations_and_crashes_keep_every_promise() {
     assert!(truncations > 40, "{truncations} truncations");
 }
 
-/// Found by seed 100 of the histories of 1,000 operations: a stamp an hour ahead was dropped, and still made the next one true time, which
-/// was before that of the batch in front of it.
+/// Found by seed 100 of the histories of 1,000 operations. A truncated batch that was an hour ahead still reset the
+/// next timestamp to clock time, which was earlier than the previous batch's.
 #[test]
 fn a_stamp_that_was_dropped_does_not_turn_the_time_back() {
     let append = Step::Append { log: 0, batches: 1, records: 2, bytes: 300 };
@@ -219,7 +219,7 @@ fn a_log_that_was_cut_at_its_start_ends_there_although_older_segments_wait_to_be
     }
 }
 
-/// Each copy of a sealed segment reads and writes ahead: were several made out of one arena at once, all would wait for memory that the others hold.
+/// Each copy of a sealed segment buffers reads and writes. Concurrent copies from one arena could deadlock on memory.
 #[test]
 fn sealed_segments_of_many_logs_are_cut_at_once_with_little_memory() {
     const LOGS: usize = 12;

@@ -1,5 +1,5 @@
-//! Blocks that the device cannot read (EIO), for as long as nothing is written there: what stands around them is read, what might have stood in them is never
-//! taken for nothing, and when they can be read again all is there.
+//! Blocks that return EIO until they are rewritten. Data around them stays readable, they are never treated as empty,
+//! and nothing is lost once they are readable again.
 
 use super::rot::{batches, goes_on, read_each, reopen, store};
 use strandline::format::batch::HEADER_BYTES;
@@ -7,7 +7,7 @@ use strandline::{Offset, ReadError};
 use strandline_disk::{BLOCK, Position};
 use strandline_tests::harness::{Machine, Step};
 
-/// Every block of this file, one at a time, each in a store of its own.
+/// For each block of this file, a copy of the store in which that block is unreadable.
 fn each_block(whole: &Machine, path: &str) -> impl Iterator<Item = (u64, Machine)> {
     let blocks = whole.world.read_file(path).expect("the file").len().div_ceil(BLOCK) as u64;
     (0..blocks).map(move |block| {
@@ -18,7 +18,7 @@ fn each_block(whole: &Machine, path: &str) -> impl Iterator<Item = (u64, Machine
     })
 }
 
-/// The first offsets of the batches that a block of a file holds something of.
+/// The first offsets of the batches that overlap a block.
 fn held_in(whole: &Machine, path: &str, block: u64) -> Vec<Offset> {
     let (from, to) = (block * BLOCK as u64, (block + 1) * BLOCK as u64);
     let all = batches(whole, path).into_iter();
@@ -42,8 +42,8 @@ fn a_block_of_a_sealed_segment_that_cannot_be_read_hides_what_stands_in_it_and_n
     }
 }
 
-/// The head of a log. Where an unread block is known to be in the middle the log goes on in another segment. Where it may have been the end nobody can know what stood
-/// there: nothing is appended, and nothing is lost.
+/// If an unreadable block is known to be in the middle of the active segment, the log continues in a new segment.
+/// If it may have held the log's end, appends are rejected, and nothing is lost.
 #[test]
 fn where_the_end_of_a_log_cannot_be_read_it_waits_until_it_can() {
     let whole = store(3, 3_000);
@@ -79,7 +79,7 @@ fn where_the_end_of_a_log_cannot_be_read_it_waits_until_it_can() {
     assert!(goes > 0 && waits > 0, "{goes} went on, {waits} waited");
 }
 
-/// Whatever else the store keeps: it has two copies, or says by its name what cannot be read and changes nothing.
+/// Every other file either has two copies, or makes the open fail without changing anything.
 #[test]
 fn any_other_block_that_cannot_be_read_costs_nothing_or_refuses_the_open_until_it_can() {
     let whole = store(2, 3_000);

@@ -1,5 +1,5 @@
-//! Verbs of replicas and operators with a crash at every turn: each is whole or absent, what was answered stays, and nothing that was
-//! dropped comes back.
+//! Crashes replica and operator operations at every turn. Each is atomic, acknowledged ones persist, and dropped data
+//! never reappears.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -11,7 +11,7 @@ use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::outcome;
 use strandline_tests::harness::{Ask, At, Machine, Step};
 
-/// Does `before` undisturbed, then `script` with a crash after every turn; in both again a power failure at the end.
+/// Runs `before`, then `script` with a crash after every turn, and ends with a power failure.
 fn crash_everywhere_with(config: Config, seed: u64, before: &[Step], script: &[Step]) {
     let mut machine = Machine::new(seed, config);
     let count = Rc::new(Cell::new(0));
@@ -52,7 +52,7 @@ const MANY: [Step; 4] = [append(30, 5_500), Step::Idle, append(3, 400), Step::An
 
 #[test]
 fn a_truncation_in_the_active_segment_is_whole_or_absent() {
-    // At a boundary and inside a batch; with more behind it than may ever be in flight, and with little.
+    // Truncate at a batch boundary and inside a batch, dropping a little, and more than can be in flight.
     for (seed, back) in [(1, 4), (2, 5), (3, 1), (4, 38)] {
         let before = [append(10, 5_000), append(20, 60), Step::Answer];
         crash_everywhere(seed, &before, &[truncate(back), Step::Answer, append(2, 300), Step::Answer]);
@@ -103,7 +103,7 @@ fn a_truncation_of_a_log_that_rests_rouses_it_first() {
     let before = [append(5, 900), Step::Idle];
     let script = [truncate(3), Step::Answer, append(1, 300), Step::Answer, Step::Idle];
     crash_everywhere_with(config.clone(), 26, &before, &script);
-    // Dormant: closed in order and opened again, its head not opened.
+    // After a clean close and reopen, the active segment is not open.
     let before = [append(5, 900), Step::Idle, Step::Reopen];
     crash_everywhere_with(config, 27, &before, &script);
 }

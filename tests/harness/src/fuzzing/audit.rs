@@ -1,4 +1,4 @@
-//! The audit log: whatever its files hold, the next line is the newest.
+//! Fuzzes the audit log. Whatever its files contain, the next record must get the highest sequence number.
 
 use super::{choices, cut};
 use strandline::audit::{AuditLog, AuditRecord};
@@ -16,7 +16,7 @@ struct Read {
     actor: Option<String>,
 }
 
-/// Two bytes that choose which of the files are there, then what stands in them.
+/// The input is two bytes that select which files exist and how the rest is split, then the files' contents.
 pub fn check(bytes: &[u8]) {
     let ([present, at], content) = choices::<2>(cut(bytes));
     let (one, other) = content.split_at(content.len() * usize::from(at) / 256);
@@ -39,8 +39,8 @@ pub fn check(bytes: &[u8]) {
     assert_eq!(newest(&world).as_deref(), Some("third"), "also after the log was opened again");
 }
 
-/// Who stands in the line with the largest number, of the last good lines of the files: within one they grow. A number that no reader of
-/// JSON keeps exactly says nothing.
+/// The actor with the highest sequence number among the last valid lines of the files. Numbers increase within a file.
+/// Numbers too large for a JSON reader to represent exactly are ignored.
 fn newest(world: &SimWorld) -> Option<String> {
     let last = |file| {
         let content = world.read_file(file).expect("all of them are there now");

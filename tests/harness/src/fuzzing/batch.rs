@@ -1,4 +1,4 @@
-//! A batch: its header, its payload, what that unpacks to, and its records.
+//! Fuzzes the decoding of a batch's header, payload, compression and records.
 
 use super::{AT, UID, cut, sign};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use strandline::format::record;
 use strandline::id::Uid;
 use strandline::{Header, Record};
 
-/// The bytes are a batch.
+/// Decodes the input as a batch.
 pub fn check(bytes: &[u8]) {
     let bytes = cut(bytes);
     read(bytes);
@@ -41,7 +41,7 @@ fn unpack(batch: &StoredBatch) {
     }
 }
 
-/// Records lie within the offsets of their batch and grow. A payload whose records are all good has one spelling.
+/// Checks that record offsets increase within the batch's bounds, and that a valid payload has only one encoding.
 fn records(batch: &StoredBatch) {
     let (mut next, mut payload, mut is_whole) = (batch.first(), Vec::new(), !batch.header().is_mark());
     for (read, record) in batch.records().enumerate() {

@@ -1,4 +1,4 @@
-//! A frame of the manifest, with edits of every kind.
+//! Fuzzes manifest frames, with edits of every kind.
 
 use super::{STORE, cut, sign};
 use strandline::format::manifest::{
@@ -6,11 +6,11 @@ use strandline::format::manifest::{
 };
 use strandline_disk::Position;
 
-/// Where the frames of the golden files stand, and their number.
+/// The position and frame number that the golden files use.
 pub(super) const PLACE: FramePlace = FramePlace { store: STORE, sequence: 42, position: Position(4096 + 264) };
 const NUMBER: u64 = 9;
 
-/// The bytes are a frame, and the edits of a frame.
+/// Decodes the input as a frame, and as the edits of a frame.
 pub fn check(bytes: &[u8]) {
     let bytes = cut(bytes);
     read(bytes, PLACE);
@@ -22,7 +22,7 @@ pub fn check(bytes: &[u8]) {
     read(&of_edits(bytes), PLACE);
 }
 
-/// A good frame around these bytes: as many edits as their lengths say.
+/// Wraps encoded edits in a valid frame. The edit count follows from their length fields.
 pub(super) fn of_edits(edits: &[u8]) -> Vec<u8> {
     let (mut rest, mut count) = (edits, 0_u32);
     while rest.len() >= 5 {
@@ -39,12 +39,12 @@ pub(super) fn of_edits(edits: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// What one edit reads back as.
+/// Encodes one edit and decodes it again.
 pub(super) fn round_trip(edit: &Edit) -> Vec<Edit> {
     read(&encode_frame(std::slice::from_ref(edit), NUMBER, PLACE), PLACE)
 }
 
-/// Reads a frame that is to have the number of the golden files.
+/// Decodes a frame, expecting the golden files' frame number.
 pub(super) fn read(bytes: &[u8], place: FramePlace) -> Vec<Edit> {
     let Ok((frame, consumed)) = decode_frame(bytes, NUMBER, place) else { return Vec::new() };
     assert_eq!(frame.number, NUMBER);

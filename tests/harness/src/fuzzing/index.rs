@@ -1,4 +1,4 @@
-//! The index of a segment: entries that a footer speaks of, and where they say to start.
+//! Fuzzes the decoding of a segment index, and lookups in it.
 
 use super::{choices, cut};
 use strandline::format::checksum::crc32c;
@@ -6,7 +6,7 @@ use strandline::format::index::{INDEX_ENTRY_BYTES, Index, entries_max, reserve_b
 use strandline::format::segment::DATA_START;
 use strandline::id::Offset;
 
-/// The number of entries and their checksum, then the entries.
+/// The input is the entry count and the checksum, then the entries.
 pub fn check(bytes: &[u8]) {
     let (number, rest) = choices::<4>(cut(bytes));
     let (checksum, entries) = choices::<4>(rest);
@@ -28,7 +28,7 @@ fn read(bytes: &[u8], number: u32, checksum: u32) {
     assert_eq!(index.locate(Offset(0)).max(DATA_START), index.locate(Offset(0)));
     for (entry, from) in index.entries().iter().enumerate() {
         let before = |found: bool| if found { from.position } else { DATA_START };
-        // One of several equal entries is as good as another, as long as nothing that is looked for stands before it.
+        // A lookup may return any of several equal entries, as long as it skips no match.
         assert!(index.locate(from.first_offset) >= before(true), "entry {entry}");
         assert!(index.locate_time(from.store_time_ms) <= from.position, "entry {entry}");
         if let Some(time) = from.client_time_max_ms {

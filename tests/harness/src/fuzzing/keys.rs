@@ -6,7 +6,7 @@ use strandline::format::checksum::crc32c;
 use strandline::format::key::{KeyRecord, Trailer};
 use strandline_disk::BLOCK;
 
-/// The bytes are each of these.
+/// Decodes the input as each of these formats.
 pub fn check(bytes: &[u8]) {
     let bytes = cut(bytes);
     if let Ok(keys) = strandline::encryption::parse_key_file(&String::from_utf8_lossy(bytes)) {

@@ -1,4 +1,4 @@
-//! A region of the manifest in two copies: the frames that they tell together, the state that those build, and its snapshot.
+//! Fuzzes the merging of a manifest region's two copies, the resulting state, and its snapshot.
 
 use super::{STORE, choices, cut, sign};
 use strandline::format::entry::Entry;
@@ -9,7 +9,7 @@ use strandline_disk::{BLOCK, Position};
 
 const SEQUENCE: u64 = 42;
 
-/// Where the second copy differs from the first, how, and how much of it is missing; then the frames.
+/// The input is four bytes that corrupt and truncate the second copy, then the frames.
 pub fn check(bytes: &[u8]) {
     let (choices, frames) = choices::<4>(cut(bytes));
     let mut region = vec![0; BLOCK];
@@ -19,7 +19,7 @@ pub fn check(bytes: &[u8]) {
     both(&region, choices);
 }
 
-/// Signs frame behind frame for its place and its number, as long as there is the magic of one.
+/// Gives consecutive frames valid numbers and checksums, up to the first one without the frame magic.
 fn sign_frames(region: &mut [u8]) {
     let (mut at, mut number) = (BLOCK, 0_u64);
     while let Some(rest) = region.get_mut(at..).filter(|rest| rest.starts_with(&FRAME_MAGIC)) {
@@ -52,7 +52,7 @@ fn both(region: &[u8], [low, high, flip, missing]: [u8; 4]) {
     }
 }
 
-/// The snapshot of a state builds it again, is read again as a page, and fits the room that was taken for it.
+/// Checks that a snapshot rebuilds its state, decodes as a page, and fits the space reserved for it.
 fn snapshot(merged: &Merged, region: &[u8]) {
     for (copy, position) in &merged.damage {
         assert!(*copy < 2 && position.0 <= region.len() as u64, "{position}");

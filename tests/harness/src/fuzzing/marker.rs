@@ -1,11 +1,11 @@
-//! The blocks that say what a store and its manifest are: the format, the identity, and the header of a region.
+//! Fuzzes the store's format block, its identity block, and the header of a manifest region.
 
 use super::{cut, sign};
 use strandline::format::block::{RELEASE_BYTES_MAX, StoreFormat, StoreIdentity};
 use strandline::format::manifest::RegionHeader;
 use strandline_disk::BLOCK;
 
-/// The bytes are each of these blocks.
+/// Decodes the input as each of these blocks.
 pub fn check(bytes: &[u8]) {
     let bytes = cut(bytes);
     read(bytes);

@@ -1,8 +1,8 @@
-//! What is fuzzed: every decoder of bytes that come from a disk, each with a body that takes any bytes and asserts what must hold.
+//! Fuzz targets for every decoder of on-disk bytes. Each takes arbitrary input and asserts the decoder's invariants.
 //!
-//! A body reads its bytes as they are, and once more with their checksums made right, since a checksum stops nearly every input. It knows
-//! of no fuzzer: `cargo test` runs all of them over the saved corpus and over random changes of it (`tests/tests/fuzzing`), the
-//! crate in `fuzz` runs each for as long as one likes.
+//! A target decodes its input as is, and again with corrected checksums, since a checksum rejects nearly every input.
+//! The targets depend on no fuzzer. `cargo test` runs them over the saved corpus and random mutations of it
+//! (`tests/tests/fuzzing`), and the crate in `fuzz` runs them for any length of time.
 
 pub mod audit;
 pub mod batch;
@@ -23,31 +23,31 @@ pub mod sign;
 use strandline::id::{StoreId, Uid};
 use strandline_disk::Position;
 
-/// The store, the file and the place that every input claims to come from: those of the golden files.
+/// The store, file and position that every input is decoded for. They match the golden files.
 const STORE: StoreId = StoreId(0x1112_1314_1516_1718_191a_1b1c_1d1e_1f20);
 const UID: Uid = Uid(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
 const AT: Position = Position(0x1_0000_1008);
 
-/// A body and how it is called.
+/// A fuzz target.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
-    /// The name of its corpus and of its program.
+    /// The name of its corpus and of its binary.
     pub name: &'static str,
-    /// The body. It panics where something does not hold.
+    /// Checks one input, and panics if an invariant is violated.
     pub check: fn(&[u8]),
-    /// The most bytes that it may ask for at once, beside [`BYTES_PER_BYTE`] for each byte of its input.
+    /// The most bytes that it may allocate at once, in addition to [`BYTES_PER_BYTE`] for each input byte.
     pub bytes_max: usize,
 }
 
-/// How much memory a byte of an input may justify: an empty edit of five bytes becomes a value of some two hundred.
+/// The memory allowed per input byte. An empty edit of five bytes decodes to about two hundred.
 pub const BYTES_PER_BYTE: usize = 64;
 
-/// The longest input that a body looks at, in bytes. A longer one is cut.
+/// Longer inputs are truncated to this many bytes.
 pub const INPUT_BYTES_MAX: usize = 128 << 10;
 
-/// All of them.
+/// All fuzz targets.
 pub const TARGETS: [Target; 14] = [
-    // A payload may have been as long as this before it was packed.
+    // The largest uncompressed payload.
     Target { name: "batch", check: batch::check, bytes_max: 64 << 20 },
     Target { name: "scan", check: scan::check, bytes_max: 64 << 10 },
     // The simulated disk has a pool of this size.
@@ -65,12 +65,12 @@ pub const TARGETS: [Target; 14] = [
     Target { name: "audit", check: audit::check, bytes_max: 2 << 20 },
 ];
 
-/// No more of an input than is looked at.
+/// Truncates an input to [`INPUT_BYTES_MAX`].
 fn cut(bytes: &[u8]) -> &[u8] {
     bytes.get(..INPUT_BYTES_MAX).unwrap_or(bytes)
 }
 
-/// The first `N` bytes of an input, which choose what is done with the others; zeros where there are fewer.
+/// Splits off the first `N` bytes, which control how the rest is used. A shorter input yields zeros.
 fn choices<const N: usize>(bytes: &[u8]) -> ([u8; N], &[u8]) {
     match bytes.split_first_chunk::<N>() {
         Some((choices, rest)) => (*choices, rest),

@@ -1,4 +1,4 @@
-//! Names of directories and files: what a name that is found can mean, and what name an id gets.
+//! Fuzzes the parsing and formatting of directory and file names.
 
 use super::{choices, cut};
 use base64::Engine as _;
@@ -7,10 +7,10 @@ use strandline::id::{LogId, NUMBER_MAX, RangeNumber, SegmentId, Seq, Topic};
 use strandline::layout;
 use strandline_disk::name::NAME_BYTES_MAX;
 
-/// What the term of every segment begins with, in front of the length of its topic.
+/// The prefix of every segment's Erlang term, up to the length of its topic.
 const TERM: [u8; 6] = [131, 104, 2, 104, 2, 109];
 
-/// Eight bytes of numbers, then a topic; all of the bytes as a name, as a term, and as what stands behind the start of one.
+/// Uses the input as a name, as a term, as a term's suffix, and as eight bytes of numbers followed by a topic.
 pub fn check(bytes: &[u8]) {
     let bytes = cut(bytes);
     name(bytes);
@@ -26,7 +26,7 @@ pub fn check(bytes: &[u8]) {
     }
 }
 
-/// A name that reads back is written again byte for byte, and means one thing.
+/// Checks that a name that parses has one meaning, and formats back to the same bytes.
 fn name(bytes: &[u8]) {
     let ids = layout::candidate_ids(bytes);
     assert!(ids.len() <= 1, "{ids:?}");
@@ -47,7 +47,7 @@ fn name(bytes: &[u8]) {
     }
 }
 
-/// Whatever a topic is called, its segments have names that lead nowhere else and read back.
+/// Checks that any topic yields a directory name that cannot escape the root and parses back.
 fn segment(topic: &[u8], range: u32, seq: u32) {
     let Ok(topic) = Topic::new(topic) else { return };
     let (range, seq) = (RangeNumber::new(range).expect("masked"), Seq::new(seq).expect("masked"));

@@ -7,7 +7,7 @@ use strandline::manifest::catalog;
 use strandline::manifest::state::State;
 use strandline_disk::Position;
 
-/// The bytes are a name, a page, and the entries of a page.
+/// Decodes the input as a name, as a page, and as the entries of a page.
 pub fn check(bytes: &[u8]) {
     let bytes = cut(bytes);
     let name = String::from_utf8_lossy(bytes);

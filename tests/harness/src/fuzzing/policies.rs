@@ -1,13 +1,13 @@
-//! Policies: a document as it comes in a request, a name, and the edits that keep them.
+//! Fuzzes policy documents, policy names, and the manifest edits that store them.
 
 use super::{cut, frame};
 use strandline::format::manifest::{Edit, PolicyEdit};
 use strandline::policy::{FIELD_LEVEL, Fields, POLICY_NAME_BYTES_MAX, Policy, PolicyName, Vocabulary};
 
-/// The kinds of edits that speak of policies.
+/// The edit kinds that concern policies.
 const KINDS: [u8; 8] = [18, 19, 20, 21, 22, 23, 28, 29];
 
-/// The bytes are a document of JSON, a name, and the fields of an edit.
+/// Decodes the input as a JSON document, as a name, and as the fields of an edit.
 pub fn check(bytes: &[u8]) {
     let bytes = cut(bytes);
     if let Ok(fields) = serde_json::from_slice::<Fields>(bytes) {
@@ -25,7 +25,7 @@ fn vocabulary(host_fields: &[String]) -> Vocabulary<'_> {
     Vocabulary { host_fields, level: FIELD_LEVEL }
 }
 
-/// A document that is taken says the same after a trip over the wire, and can be kept.
+/// Checks that an accepted document survives a JSON round trip, and can be stored.
 fn document(fields: &Fields) {
     let host_fields = ["spread_by".to_owned(), "a".to_owned()];
     let policy = match fields.policy(vocabulary(&host_fields)) {
@@ -38,7 +38,7 @@ fn document(fields: &Fields) {
     kept(policy);
 }
 
-/// The edit that keeps a policy reads back.
+/// Checks that the edit that stores a policy survives a round trip.
 fn kept(policy: Policy) {
     let edit = Edit::Policy(PolicyEdit::Global { policy });
     assert_eq!(frame::round_trip(&edit), [edit]);
@@ -50,7 +50,7 @@ fn edit(kind: u8, fields: &[u8]) {
     for edit in frame::read(&frame::of_edits(&edits), frame::PLACE) {
         let Edit::Policy(edit) = edit else { panic!("kind {kind} is {edit:?}") };
         if let PolicyEdit::Defined { policy, .. } | PolicyEdit::Global { policy } = edit {
-            // What is read of a disk is what a request could have asked for.
+            // A policy that decodes from disk must also be valid in a request.
             let host_fields: Vec<String> = policy.host.keys().cloned().collect();
             assert_eq!(Fields::from(&policy).policy(vocabulary(&host_fields)).as_ref(), Ok(&policy));
         }

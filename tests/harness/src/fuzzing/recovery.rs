@@ -1,4 +1,4 @@
-//! What recovery makes of a segment's file, whatever the manifest says of it and whatever stands in it.
+//! Fuzzes the recovery of a segment, with arbitrary file contents and arbitrary manifest metadata.
 
 use super::{INPUT_BYTES_MAX, UID, choices, cut, sign};
 use strandline::format::batch::HEADER_BYTES;
@@ -14,7 +14,7 @@ use strandline_disk::{BLOCK, File, OpenFile, Position};
 /// The simulated disk's buffers, in bytes.
 const POOL_BYTES: usize = 1 << 20;
 
-/// Sixteen bytes that say what the manifest says, then what stands in the file from its first batch on.
+/// The input is sixteen bytes of manifest metadata, then the file's contents from its first batch on.
 pub fn check(bytes: &[u8]) {
     let (said, file) = choices::<16>(cut(bytes));
     let mut content = vec![0; BLOCK];
@@ -24,7 +24,7 @@ pub fn check(bytes: &[u8]) {
     look(&content, &expected(said, content.len()));
 }
 
-/// What the manifest may say: numbers that fit a file of this length, and any others.
+/// Derives the manifest's metadata. Each field is either plausible for a file of this length, or arbitrary.
 fn expected(said: [u8; 16], length: usize) -> Expected {
     let number =
         |at: usize| u64::from_le_bytes([0, 1, 2, 3, 4, 5, 6, 7].map(|byte| said.get(at + byte).copied().unwrap_or(0)));
@@ -61,13 +61,13 @@ fn look(content: &[u8], expected: &Expected) {
     let survey = drive(&disk, scan(SegmentSource::new(&disk, &file), expected)).expect("the disk answers");
     let reads = disk.world().operations() - before;
     within(&survey, content.len() as u64, expected);
-    // At most: the walk, its windows and what lies behind the end, each of which goes over the file a few times.
+    // The forward scan, its windows and the search past the end each read the file at most a few times.
     let most = 64 + 16 * (content.len() / BLOCK) as u64;
     assert!(reads <= most, "{reads} reads of a file of {} bytes, {} damages", content.len(), survey.damage.len());
     scrub(&disk, &file, expected, &survey);
 }
 
-/// The same file as a sealed segment: read a piece at a time, the same is found in it as at one look.
+/// Treats the file as a sealed segment, and checks that a piecewise scrub finds the same as a full scan.
 fn scrub(disk: &SimDisk, file: &File, expected: &Expected, survey: &Scanned) {
     let size = file.length().next_multiple_of(BLOCK as u64) + BLOCK as u64;
     let (base, end, look_ahead) = (expected.base, survey.end_offset, expected.look_ahead);
@@ -87,7 +87,7 @@ fn scrub(disk: &SimDisk, file: &File, expected: &Expected, survey: &Scanned) {
     let whole = drive(disk, scan(SegmentSource::new(disk, file), &closed.expected())).expect("the disk answers");
     let found = drive(disk, scrub::scrub(disk, target, async |_| Some(IoSize::single(3 * BLOCK))));
     let found = found.expect("the disk answers").expect("not stopped");
-    // Of the header block only the survey's caller looks. In words a file that ends within a block may be told of otherwise.
+    // The scan leaves the header block to its caller. Messages may differ for a file that ends within a block.
     let places = |damage: &[Damage]| {
         let behind = damage.iter().filter(|damage| damage.position >= DATA_START);
         behind.map(|damage| (damage.position, damage.until, damage.from, damage.to)).collect::<Vec<_>>()
@@ -95,12 +95,12 @@ fn scrub(disk: &SimDisk, file: &File, expected: &Expected, survey: &Scanned) {
     assert_eq!((found.batches, places(&found.damage)), (whole.batches, places(&whole.damage)));
 }
 
-/// Where the last batch of a file may end whose last bytes are missing: padding is not looked at.
+/// The furthest valid end of a file's last batch. Its padding may be missing, since padding is not checked.
 fn padded(length: u64) -> u64 {
     length.next_multiple_of(8)
 }
 
-/// Every position that is reported lies in the file, and every number agrees with the others.
+/// Checks that every reported position lies in the file, and that the reported numbers are consistent.
 fn within(survey: &Scanned, length: u64, expected: &Expected) {
     let end = padded(length);
     assert!(survey.end >= DATA_START && survey.end.0 <= end.max(DATA_START.0), "{} of {length} bytes", survey.end);

@@ -1,4 +1,4 @@
-//! The scan of a file: the walk over its batches, however its bytes come in, and the search for batches behind damage.
+//! Fuzzes the scan of a file's batches, fed in chunks of any size, and the search for batches after corruption.
 
 use super::{UID, choices, cut, sign};
 use std::ops::ControlFlow;
@@ -10,7 +10,7 @@ const START: Position = Position(BLOCK as u64);
 
 type Seen = Vec<(Position, BatchHeader)>;
 
-/// Four bytes of choices, then what stands in the file from its first batch on.
+/// The input is four control bytes, then the file's contents from its first batch on.
 pub fn check(bytes: &[u8]) {
     let (choices, file) = choices::<4>(cut(bytes));
     let pieces = choices.map(|choice| 1 + usize::from(choice) * 3);

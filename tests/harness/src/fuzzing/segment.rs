@@ -5,7 +5,7 @@ use strandline::format::index::entries_max;
 use strandline::format::segment::{DATA_START, SegmentFooter, SegmentHeader};
 use strandline_disk::BLOCK;
 
-/// The bytes are a header, and a footer.
+/// Decodes the input as a header and as a footer.
 pub fn check(bytes: &[u8]) {
     let bytes = cut(bytes);
     header(bytes);

@@ -1,4 +1,4 @@
-//! Checksums made right, by the tables of docs/reference/format.md and not by the code under test: what gets an input past them.
+//! Corrects ("signs") the checksums of fuzz inputs, following docs/reference/format.md instead of the code under test.
 
 use strandline::format::batch::{HEADER_BYTES, PAYLOAD_BYTES_MAX, total_length};
 use strandline::format::checksum::crc32c;
@@ -6,20 +6,20 @@ use strandline::format::manifest::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FramePla
 use strandline::id::Uid;
 use strandline_disk::{BLOCK, Position};
 
-/// Puts `field` at byte `at`, where there is room.
+/// Writes `field` at byte `at`, if it fits.
 pub fn put(bytes: &mut [u8], at: usize, field: &[u8]) {
     if let Some(room) = bytes.get_mut(at..at + field.len()) {
         room.copy_from_slice(field);
     }
 }
 
-/// The 32-bit number at byte `at`; 0 where the bytes end.
+/// The 32-bit number at byte `at`, or 0 if the input is too short.
 #[must_use]
 pub fn number(bytes: &[u8], at: usize) -> u32 {
     bytes.get(at..).and_then(|rest| rest.first_chunk()).map_or(0, |field| u32::from_le_bytes(*field))
 }
 
-/// Makes a whole block of these bytes, with this magic and a right checksum.
+/// Pads or truncates the bytes to one block, with this magic and a valid checksum.
 #[must_use]
 pub fn block(magic: [u8; 8], bytes: &[u8]) -> Vec<u8> {
     versioned_block(magic, 1, bytes)
@@ -37,7 +37,7 @@ pub fn versioned_block(magic: [u8; 8], version: u32, bytes: &[u8]) -> Vec<u8> {
     block
 }
 
-/// Signs the batch at the front of `bytes` for this place: its payload, as far as it is there, and its header.
+/// Signs the first batch in `bytes` for this position: its header and, if it is complete, its payload.
 pub fn batch(bytes: &mut [u8], uid: Uid, at: Position) {
     let payload = bytes.get(HEADER_BYTES..).and_then(|rest| rest.get(..number(bytes, 8) as usize)).map(crc32c);
     if let Some(payload) = payload {
@@ -46,7 +46,7 @@ pub fn batch(bytes: &mut [u8], uid: Uid, at: Position) {
     batch_header(bytes, uid, at);
 }
 
-/// Signs the header of a batch alone.
+/// Signs only the header of a batch.
 pub fn batch_header(bytes: &mut [u8], uid: Uid, at: Position) {
     put(bytes, 0, b"SLB1");
     let Some(covered) = bytes.get(8..HEADER_BYTES) else { return };
@@ -54,8 +54,8 @@ pub fn batch_header(bytes: &mut [u8], uid: Uid, at: Position) {
     put(bytes, 4, &checksum.to_le_bytes());
 }
 
-/// Signs every batch of a file whose bytes stand at `start`, wherever its magic stands outside of another batch. `spare` says of the
-/// how-many-eth batch that its payload is left as it is.
+/// Signs every batch in `bytes`, which begin at file position `start`. A batch starts at any magic outside another
+/// batch. If `skip_payload` returns true for a batch's index, its payload checksum is left unchanged.
 pub fn batches(bytes: &mut [u8], uid: Uid, start: Position, spare: impl Fn(usize) -> bool) {
     let (mut at, mut found) = (0, 0);
     while let Some(rest) = bytes.get_mut(at..).filter(|rest| rest.len() >= HEADER_BYTES) {
@@ -74,7 +74,7 @@ pub fn batches(bytes: &mut [u8], uid: Uid, start: Position, spare: impl Fn(usize
     }
 }
 
-/// Signs the frame at the front of `bytes` for this place. Answers how long it says that it is.
+/// Signs the first frame in `bytes` for this position. Returns the length that the frame claims.
 pub fn frame(bytes: &mut [u8], place: FramePlace) -> usize {
     put(bytes, 0, b"SLMF");
     let payload = number(bytes, 8) as usize;

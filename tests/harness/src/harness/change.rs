@@ -1,38 +1,38 @@
-//! A change that a verb makes to a log, as the model makes it: whole, or not at all.
+//! Models the atomic changes that operations make to a log.
 
 use super::model::LogModel;
 use strandline::Offset;
 
-/// What a verb asks of a log.
+/// A change that an operation makes to a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Drops everything at or past an offset.
     Truncate(Offset),
-    /// Gives up everything before an offset.
+    /// Deletes everything before an offset.
     Trim(Offset),
-    /// Takes no appends any more; repairs up to an offset, at least the end.
+    /// Rejects further appends, except repairs up to this offset or the log's end, whichever is later.
     Fence(Option<Offset>),
-    /// As `Fence`, and how far repairs go is known already.
+    /// As `Fence`, with the repair limit already resolved.
     FencedUntil(Offset),
-    /// Takes appends again.
+    /// Accepts appends again.
     Unfence,
-    /// Is gone, with everything in it.
+    /// Deletes the log and its contents.
     Delete,
 }
 
-/// A change that was asked for and is not known to be made, or not to be.
+/// A requested change whose outcome is not known yet.
 #[derive(Clone, Copy, Debug)]
 pub struct AskedChange {
-    /// What was sent before it has smaller numbers.
+    /// Its sequence number. Earlier requests have smaller ones.
     pub serial: u64,
-    /// What it changes.
+    /// The change.
     pub change: Change,
-    /// A failure was answered: it may have been made all the same, and what came after it too.
+    /// The request returned an error. It may have taken effect anyway, and so may later requests.
     pub failed: bool,
 }
 
-/// Which of the changes that were asked for may have been made when the process died: of those that were not answered some first ones,
-/// and of those that failed any. Fewest first.
+/// Lists the sets of pending changes that may have been applied before a crash, smallest first. Each is a prefix of
+/// the changes without a response, plus any subset of the failed ones.
 pub(super) fn possible(changes: &[AskedChange]) -> Vec<Vec<bool>> {
     let mut ways: Vec<(Vec<bool>, bool)> = vec![(Vec::new(), true)];
     for change in changes {
@@ -51,13 +51,13 @@ pub(super) fn possible(changes: &[AskedChange]) -> Vec<Vec<bool>> {
 }
 
 impl Change {
-    /// Whether a reader may find less after it.
+    /// Whether it can remove readable data.
     #[must_use]
     pub fn takes_away(self) -> bool {
         self.drops() || matches!(self, Change::Trim(_))
     }
 
-    /// Whether offsets may be given again after it.
+    /// Whether offsets may be reused after it.
     #[must_use]
     pub fn drops(self) -> bool {
         matches!(self, Change::Truncate(_) | Change::Delete)
@@ -65,7 +65,7 @@ impl Change {
 }
 
 impl LogModel {
-    /// Makes a change. False when the log is not one on which it can be made.
+    /// Applies a change. Returns false if the change is invalid for this log.
     pub fn make(&mut self, asked: &AskedChange) -> bool {
         match asked.change {
             // A trim also runs on a log that has yet to find out which of its failed batches are on disk.

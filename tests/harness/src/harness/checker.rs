@@ -1,4 +1,4 @@
-//! The checker: a function per promise of docs/internals/durability.md. Each looks at the model and at what was seen, and changes neither.
+//! Checks the guarantees of docs/internals/durability.md, one per function, by comparing the store with the model.
 
 use super::files::Disk;
 use super::model::{LogModel, Seen};
@@ -14,21 +14,21 @@ use strandline::manifest::state::Stage;
 use strandline::{Offset, Receipt};
 use strandline_disk::{BLOCK, Position};
 
-/// How far a stamp may lie ahead of the clock before the log stamps true time again, in milliseconds.
+/// How far a log's last timestamp may be ahead of the clock before the log returns to clock time, in milliseconds.
 const STAMP_AHEAD_MAX_MS: u64 = 10 * 60 * 1000;
 
-/// Promise 1.
+/// Promise 1: acknowledged records are readable.
 ///
 /// # Errors
-/// The acknowledged batch that is not there.
+/// If an acknowledged batch is missing.
 pub fn acknowledged_is_readable(log: &LogModel, read: &[StoredBatch]) -> Checked {
     is_there(log, read, true, "a record acknowledged as durable is readable after any crash")
 }
 
-/// Promise 2.
+/// Promise 2: records that were readable once stay readable.
 ///
 /// # Errors
-/// The batch that could be read and is gone.
+/// If such a batch is missing.
 pub fn what_was_read_stays_readable(log: &LogModel, read: &[StoredBatch]) -> Checked {
     is_there(log, read, false, "what was once read stays readable")
 }
@@ -49,10 +49,10 @@ fn is_same(found: &StoredBatch, first: Offset, payload: &[u8]) -> bool {
     found.first() == first && found.payload() == payload
 }
 
-/// Promise 3: behind what must be there stands a prefix of what was sent next, without a gap, each batch whole.
+/// Promise 3: the required batches are followed only by a gapless prefix of the later ones, each complete.
 ///
 /// # Errors
-/// The first batch that stands where it must not.
+/// At the first unexpected batch.
 pub fn exact_prefix_in_staged_order(log: &LogModel, read: &[StoredBatch]) -> Checked {
     const PROMISE: &str = "offsets are contiguous, batches are whole or absent, and what was dropped never returns";
     let mut next = log.end();
@@ -74,10 +74,10 @@ pub fn exact_prefix_in_staged_order(log: &LogModel, read: &[StoredBatch]) -> Che
     Ok(())
 }
 
-/// Where a log starts and ends, its epoch and its fence are those before a change that was asked for, or those after it.
+/// A log's start, end, epoch and fence are those from before a pending change, or those from after it.
 ///
 /// # Errors
-/// What is seen, and what may be.
+/// If they differ from the model's.
 pub fn bounds_are_old_or_new(log: &LogModel, read: &[StoredBatch], seen: &Seen) -> Checked {
     let end = read.last().map_or(log.start, StoredBatch::end);
     let wanted = Seen { start: log.start, end, epoch: log.epoch, fence: log.fence };
@@ -86,20 +86,20 @@ pub fn bounds_are_old_or_new(log: &LogModel, read: &[StoredBatch], seen: &Seen) 
     })
 }
 
-/// A log that was acknowledged is there, unless it was asked to be deleted.
+/// A log whose creation was acknowledged exists, unless its deletion was requested.
 ///
 /// # Errors
-/// Which log is not.
+/// If the log should not be missing.
 pub fn a_log_that_was_made_stays(log: &LogModel, may_be_deleted: bool) -> Checked {
     ensure(!log.made || may_be_deleted, "a log that was made stays", || {
         format!("log {} is not in the manifest", log.id)
     })
 }
 
-/// What was answered as written is there after the process died, with all before it.
+/// Batches acknowledged as written survive a process crash, as do all earlier ones.
 ///
 /// # Errors
-/// How much is missing.
+/// If any are missing.
 pub fn what_was_written_outlives_the_process(log: &LogModel, read: &[StoredBatch]) -> Checked {
     let needed = log.held.len() + log.kept_by_kill;
     ensure(read.len() >= needed, "what was answered as written outlives the process", || {
@@ -107,10 +107,10 @@ pub fn what_was_written_outlives_the_process(log: &LogModel, read: &[StoredBatch
     })
 }
 
-/// Promises 3 and 6: a receipt continues the offsets of what was sent before it, and comes after no failure.
+/// Promises 3 and 6: a receipt continues the offsets of earlier batches, and never follows a failure.
 ///
 /// # Errors
-/// What is wrong with the receipt.
+/// If the receipt is wrong.
 pub fn answered_in_order(log: &LogModel, serial: u64, receipt: &Receipt) -> Checked {
     ensure(!log.failed, "after a failed write nothing is acknowledged until the store is opened again", || {
         format!("log {}: batch {serial} was acknowledged behind a failure", log.id)
@@ -118,7 +118,7 @@ pub fn answered_in_order(log: &LogModel, serial: u64, receipt: &Receipt) -> Chec
     let sent = log.waiting.iter().find(|sent| sent.serial == serial);
     let (records, first) = match (sent, log.offset_of(serial)) {
         (Some(sent), Some(first)) => (sent.records, first),
-        // One that is durable has made those before it durable, whose own answers come in the same turn.
+        // A durable batch made the earlier ones durable too, and their responses arrive in the same turn.
         _ => match log.held.iter().find(|held| held.sent.serial == serial) {
             Some(held) => (held.sent.records, held.first),
             None => return broken("every answer is for what was asked", format!("log {}: batch {serial}", log.id)),
@@ -130,10 +130,10 @@ pub fn answered_in_order(log: &LogModel, serial: u64, receipt: &Receipt) -> Chec
     })
 }
 
-/// A read past the durable end gives what was sent, in order, and nothing else.
+/// A read past the durable end returns only batches that were sent, in order.
 ///
 /// # Errors
-/// The batch that differs.
+/// At the first batch that differs.
 pub fn bytes_read_past_the_end_equal_bytes_sent(log: &LogModel, offset: Offset, read: &[StoredBatch]) -> Checked {
     const PROMISE: &str = "bytes read past the durable end equal bytes sent";
     let mut next = log.end();
@@ -151,10 +151,10 @@ pub fn bytes_read_past_the_end_equal_bytes_sent(log: &LogModel, offset: Offset, 
     Ok(())
 }
 
-/// Promise 4, and never past what is durable: a read gives exactly what the model holds at its place.
+/// Promise 4: a read returns exactly the model's batches at that offset, and nothing past the durable end.
 ///
 /// # Errors
-/// The batch that differs.
+/// At the first batch that differs.
 pub fn bytes_read_equal_bytes_appended(log: &LogModel, offset: Offset, read: &[StoredBatch]) -> Checked {
     const PROMISE: &str = "bytes read equal bytes appended";
     let start = log.held.partition_point(|held| held.end() <= offset);
@@ -171,10 +171,10 @@ pub fn bytes_read_equal_bytes_appended(log: &LogModel, offset: Offset, read: &[S
     Ok(())
 }
 
-/// Store times never go backwards within a log, but where a stamp lay far ahead of the clock.
+/// Store times never decrease within a log, except after a timestamp that was far ahead of the clock.
 ///
 /// # Errors
-/// The two times.
+/// If one decreases.
 pub fn store_times_never_go_backwards(read: &[StoredBatch]) -> Checked {
     for pair in read.windows(2) {
         let (earlier, later) = (pair[0].store_time_ms(), pair[1].store_time_ms());
@@ -186,10 +186,10 @@ pub fn store_times_never_go_backwards(read: &[StoredBatch]) -> Checked {
     Ok(())
 }
 
-/// Promise 9: every file is one that the manifest explains, or stands in a directory that was reported as a stray.
+/// Promise 9: every file is accounted for by the manifest, or is in a directory that was reported as a stray.
 ///
 /// # Errors
-/// The file that nothing explains, or the segment without a file.
+/// If a file is unaccounted for, or a segment has no file.
 pub fn files_are_explained(disk: &Disk, strays: &[String]) -> Checked {
     const PROMISE: &str = "files on disk are those of the manifest and reported strays";
     for path in disk.paths() {
@@ -210,7 +210,7 @@ pub fn files_are_explained(disk: &Disk, strays: &[String]) -> Checked {
     Ok(())
 }
 
-/// Whether a file stands in the pool and says so itself.
+/// Whether a file is in the spare pool and has a matching header.
 fn is_spare(disk: &Disk, path: &str) -> bool {
     let uid = path.strip_prefix("spare/").and_then(|rest| rest.strip_suffix("/data.0"));
     let block = disk.bytes(path).and_then(|bytes| bytes.get(..BLOCK));
@@ -220,8 +220,8 @@ fn is_spare(disk: &Disk, path: &str) -> bool {
         .is_some_and(|(uid, header)| header.state == SegmentState::Spare && header.uid == uid)
 }
 
-/// Whether a file says itself that it is on its way into the pool, and the manifest knows that it was given up. A rewritten one has its first
-/// name by then.
+/// Whether a file is being recycled: its header marks it as spare, and the manifest lists its segment as released.
+/// A rewritten file has been renamed back to `data.0` by then.
 fn is_on_its_way(disk: &Disk, path: &str) -> bool {
     let block = disk.bytes(path).filter(|_| path.ends_with("/data.0")).and_then(|bytes| bytes.get(..BLOCK));
     let header = block.and_then(|block| SegmentHeader::decode(block).ok());
@@ -231,10 +231,10 @@ fn is_on_its_way(disk: &Disk, path: &str) -> bool {
     })
 }
 
-/// What was given up is removed in the end: nothing waits for that any more, and no sealed segment lies before the start of its log.
+/// Released files are eventually removed: none is pending removal, and no sealed segment precedes its log's start.
 ///
 /// # Errors
-/// What is left.
+/// If any is left.
 pub fn nothing_that_was_given_up_is_left(disk: &Disk) -> Checked {
     const PROMISE: &str = "what was given up is removed in the end";
     let released = &disk.state().released;
@@ -247,10 +247,10 @@ pub fn nothing_that_was_given_up_is_left(disk: &Disk) -> Checked {
     Ok(())
 }
 
-/// After a recovery nothing behind the end of a log verifies as a batch: what was dropped cannot return.
+/// After recovery, no valid batch lies past the end of a log, so dropped data cannot reappear.
 ///
 /// # Errors
-/// The batch behind the end.
+/// If there is such a batch.
 pub fn the_tail_is_dead(disk: &Disk) -> Checked {
     for segment in disk.segments().iter().filter(|segment| segment.is_last) {
         let Some(bytes) = disk.bytes(&segment.path) else { continue };
@@ -271,10 +271,10 @@ pub fn the_tail_is_dead(disk: &Disk) -> Checked {
     Ok(())
 }
 
-/// The index that was written when a segment was sealed is what a scan of its data gives.
+/// The index of a sealed segment matches a scan of its data.
 ///
 /// # Errors
-/// The segment, and what differs.
+/// If an index or footer differs.
 pub fn indexes_equal_scans(disk: &Disk) -> Checked {
     const PROMISE: &str = "the index of a sealed segment agrees with a scan";
     for segment in disk.segments() {
@@ -291,7 +291,7 @@ pub fn indexes_equal_scans(disk: &Disk) -> Checked {
         let from = footer.index_at.0 as usize;
         let stored = &bytes[from..from + footer.index_entries as usize * INDEX_ENTRY_BYTES];
         let stored = Index::decode(stored, footer.index_entries, footer.index_crc);
-        // It may be sparse, but it starts with the first batch and every entry is right.
+        // The index may be sparse, but it must start with the first batch and every entry must be correct.
         let (mut scanned, mut client_time_max_ms, mut end) = (Vec::new(), None, Position(BLOCK as u64));
         for (position, header) in walk(bytes, segment.record.uid) {
             if !header.is_mark() {
@@ -311,13 +311,13 @@ pub fn indexes_equal_scans(disk: &Disk) -> Checked {
     Ok(())
 }
 
-/// The footer block of a file whose size is `size`; a file that was just shrunk may be longer still.
+/// The footer block of a segment of `size` bytes. A file that is being shrunk may still be longer.
 fn footer_of(bytes: &[u8], size: u64) -> &[u8] {
     let size = size as usize;
     bytes.get(size.saturating_sub(BLOCK)..size).unwrap_or_default()
 }
 
-/// The batches and marks of a file, one behind the other, up to the first that does not verify.
+/// The batches and marks of a file, in order, up to the first invalid one.
 #[must_use]
 pub fn walk(bytes: &[u8], uid: Uid) -> Vec<(Position, BatchHeader)> {
     let mut at = Position(BLOCK as u64);

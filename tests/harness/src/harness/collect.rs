@@ -1,4 +1,4 @@
-//! Collecting: every answer that has come is checked against the model, and the model takes it over.
+//! Checks completed responses against the model, and applies them to it.
 
 use super::checker;
 use super::machine::Machine;
@@ -9,7 +9,7 @@ use strandline::Level;
 use strandline::{AppendError, LogError, ReadAnswer, ReadError, Receipt};
 
 impl Machine {
-    /// Takes every answer that has come: appends, then verbs, since a verb is answered when all before it was, then the rest.
+    /// Processes all completed responses. Appends come first, since an operation completes after all earlier appends.
     pub(super) fn collect(&mut self) -> Checked {
         self.collect_appends()?;
         self.collect_verbs()?;
@@ -58,7 +58,7 @@ impl Machine {
         running.opening.retain_mut(|asked| match asked.answer.try_take() {
             None => true,
             Some(Ok(log)) => {
-                // Asked for before it was deleted: that one is gone.
+                // If the log was deleted after this request, the handle is stale.
                 if !model.log(asked.log).is_going() && !model.log(asked.log).gone {
                     let shard = super::running::shard_of(&log.shared.id, shards);
                     opened.insert(asked.log, (shard, log));
@@ -87,7 +87,7 @@ impl Machine {
                 false
             }
             Some(Err(error)) => {
-                // By a cut whose own answer comes when the fence and the footer behind it are durable, perhaps.
+                // A truncation may fail the wait before its own response, which waits for a durable fence and footer.
                 let log = model.log(asked.log);
                 let taken_away = log.version != asked.version || log.changes.iter().any(|asked| asked.change.drops());
                 let fits = ensure(tolerant || taken_away, "what was answered becomes durable", || error.to_string());
@@ -135,7 +135,7 @@ fn take_append(
     let refused = match &error {
         AppendError::Truncating { .. } | AppendError::Fenced { .. } => asked.may_be_refused || log.fence.is_some(),
         AppendError::Deleted { .. } => log.gone || log.is_going(),
-        // What was sent before it is answered, so that the end is known, unless something of that was refused.
+        // Earlier batches have responses by now, so the end is known, unless one of them was rejected.
         AppendError::OutOfSync { expected, end, .. } => {
             let right = log.offset_of(asked.serial) == Some(*expected) && !asked.may_be_refused;
             asked.expected == Some(*expected) && expected != end && !right
@@ -159,7 +159,7 @@ fn take_read(model: &mut Model, asked: &AskedRead, answer: &ReadAnswer, tolerant
     let log = model.log(asked.log);
     let is_cut = log.changes.iter().any(|asked| asked.change.takes_away());
     if is_cut || log.version != asked.version {
-        // Something was taken away while it read: it may have seen the log before or after that, and no damage.
+        // Data was removed during the read. It may see the log before or after that, but never corruption.
         let seen_well = matches!(answer, Ok(_) | Err(ReadError::OutOfRange { .. } | ReadError::Deleted { .. }));
         return ensure(tolerant || seen_well, "bytes read equal bytes appended", || format!("{answer:?}"));
     }
@@ -169,7 +169,7 @@ fn take_read(model: &mut Model, asked: &AskedRead, answer: &ReadAnswer, tolerant
             if asked.past_durable {
                 return checker::bytes_read_past_the_end_equal_bytes_sent(log, asked.offset, &read.batches);
             }
-            // What was only written may have become durable without a word; once it was read it stays.
+            // A written batch may have become durable without a notification. Once read, it must stay.
             checker::bytes_read_past_the_end_equal_bytes_sent(log, asked.offset, &read.batches)?;
             if let Some(last) = read.batches.last() {
                 model.durable_through(asked.log, last.end());
@@ -181,7 +181,7 @@ fn take_read(model: &mut Model, asked: &AskedRead, answer: &ReadAnswer, tolerant
             })
         }
         Err(ReadError::Disk { .. } | ReadError::TooManyOpen { .. }) if tolerant => Ok(()),
-        // What a failure took back is no longer there.
+        // A failure may have rolled back the data.
         Err(ReadError::OutOfRange { .. }) if tolerant && asked.past_durable => Ok(()),
         Err(ReadError::Corrupt { from, .. }) if model.may_lose_written && asked.past_durable && *from >= asked.end => {
             Ok(())

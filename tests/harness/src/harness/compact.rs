@@ -1,5 +1,5 @@
-//! Compacting in a history: adjacent sealed segments become one of which nothing goes, beside everything else that happens to their log. So all
-//! that is promised of a log has to hold behind it as before.
+//! Merges adjacent sealed segments concurrently with other work on their log. A merge that keeps every record must
+//! leave all guarantees intact.
 
 use super::machine::Machine;
 use super::running::Running;
@@ -14,7 +14,7 @@ use strandline::segment::group::{Basis, Group};
 use strandline::shard::protocol::{Operation, Swapped, Verdict};
 use strandline::{LogInfo, Merge, SegmentState, SharedSieve, Sieve, StoredRecord, VerbError};
 
-/// A sieve through which everything stays.
+/// A compaction filter that keeps every record.
 #[derive(Debug)]
 pub struct KeepAll;
 
@@ -26,10 +26,10 @@ impl Sieve for KeepAll {
     }
 }
 
-/// Segments of a log that are to become one.
+/// A compaction in progress.
 pub struct AskedCompaction {
     log: usize,
-    /// The first of them, from the oldest on, and how many.
+    /// The index of the first input segment, counted from the oldest.
     place: usize,
     count: usize,
     sieve: SharedSieve,
@@ -37,7 +37,7 @@ pub struct AskedCompaction {
     stage: Stage,
 }
 
-/// How far it has come.
+/// The request that a compaction is waiting for.
 enum Stage {
     Looked(Pending<Verdict<LogInfo>>),
     Grouped(Pending<Verdict<Option<Group>>>),
@@ -45,7 +45,7 @@ enum Stage {
     Swapped(Pending<Verdict<Option<Swapped>>>),
 }
 
-/// What comes after a stage.
+/// The result of polling a stage.
 enum Next {
     Waits,
     Stage(Stage),
@@ -53,7 +53,7 @@ enum Next {
 }
 
 impl Machine {
-    /// Asks for segments of a log to become one of what a sieve keeps, without waiting.
+    /// Starts compacting segments of a log into one with this filter, without waiting.
     pub fn ask_compaction(&mut self, log: usize, (place, count): (usize, usize), sieve: SharedSieve, merge: Merge) {
         if !self.running().knows(log) || self.model.log(log).is_going() {
             return;
@@ -65,12 +65,12 @@ impl Machine {
         }
     }
 
-    /// The same with a sieve through which everything stays.
+    /// Starts a compaction that keeps every record.
     pub(super) fn ask_merge(&mut self, log: usize, place: usize, count: usize) {
         self.ask_compaction(log, (place, count), Arc::new(Mutex::new(KeepAll)), Merge::Always);
     }
 
-    /// Takes those a step further that were answered.
+    /// Advances each compaction whose last request has completed.
     pub(super) fn collect_compactions(&mut self) -> Checked {
         let Some(running) = self.running.as_mut() else { return Ok(()) };
         let mut outcome = Ok(());
@@ -86,7 +86,7 @@ impl Machine {
                         running.compacted.extend(swapped);
                         break;
                     }
-                    // It was deleted, or the store closes.
+                    // The log was deleted, or the store is closing.
                     Next::Over(Err(VerbError::NoSuchLog { .. } | VerbError::Closed | VerbError::ShardGone)) => break,
                     Next::Over(Err(_)) if self.tolerant => break,
                     Next::Over(Err(error)) => {
@@ -112,7 +112,7 @@ impl Running {
                     let place = asked.place % seqs.len().max(1);
                     let seqs: Vec<Seq> = seqs.into_iter().skip(place).take(asked.count).collect();
                     let (answer, pending) = pair();
-                    // Nothing of them goes, so nothing behind them counts.
+                    // No record is dropped, so later segments do not matter.
                     let basis = Basis { epoch: info.epoch, to: Offset(0) };
                     let verb = Operation::Group { seqs, basis, answer };
                     self.ask(asked.log, verb, Stage::Grouped(pending))
@@ -132,7 +132,7 @@ impl Running {
             },
             Stage::Written(group, pending) => match pending.try_take() {
                 None => Next::Waits,
-                // A file that went meanwhile cannot be read: whoever asks again is told that it is another.
+                // An input file was removed meanwhile. A retry would find that the segment has changed.
                 Some(Err(error)) if is_of_a_file(&error) => Next::Over(Ok(None)),
                 Some(Err(error)) => Next::Over(Err(error)),
                 Some(Ok(Compacted::Sifted(_) | Compacted::Stopped)) => Next::Over(Ok(None)),

@@ -1,4 +1,4 @@
-//! Edits by hand: what the verbs of a store would tell its manifest, handed in while no shard runs.
+//! Applies manifest edits directly, while no shard is running.
 
 use super::files::Disk;
 use super::violation::{Checked, Violation};
@@ -12,7 +12,7 @@ use strandline::{LogId, OpenError, layout};
 use strandline_disk::sim::{Driven, SimWorld, drive, drive_steps};
 use strandline_disk::{Disk as _, Name, transfer};
 
-/// How many turns handing edits in may take.
+/// The most turns that committing edits may take.
 const TURNS_MAX: usize = 10_000;
 
 /// Creates an empty store as a release with this field level would.
@@ -26,8 +26,8 @@ pub fn create_store(world: &SimWorld, store: StoreId, fields: u32, manifest_byte
         .expect("a store");
 }
 
-/// Hands groups of edits in, which follow from what the manifest says, and ends the process: after `turns` turns, or when all of them are
-/// durable. True when they are.
+/// Submits the edit groups that `groups` derives from the manifest's state, and stops after `turns` turns or once all
+/// are durable. Returns whether they are.
 ///
 /// # Errors
 /// When the manifest cannot be read or refuses an edit.
@@ -66,7 +66,7 @@ pub fn edit(
     }
 }
 
-/// The edits with which logs go to rest whose live segment is marked: as the manifest and the files say.
+/// The `Clean` edits for all logs whose live segment ends in a mark.
 #[must_use]
 pub fn clean(disk: &Disk) -> Vec<Edit> {
     disk.state().logs.iter().filter_map(|(id, record)| clean_of(disk, id, record)).collect()

@@ -1,4 +1,4 @@
-//! What stands on the simulated medium, looked at past the engine: the manifest's state and the files.
+//! Inspects the manifest and the files on the simulated disk, without a running store.
 
 use super::violation::{Checked, Violation};
 use std::cell::OnceCell;
@@ -11,20 +11,20 @@ use strandline::manifest::{identity, load};
 use strandline_disk::sim::{SimWorld, drive};
 use strandline_disk::{Disk as _, Name, transfer};
 
-/// A segment that the manifest names.
+/// A segment that the manifest lists.
 #[derive(Clone, Debug)]
 pub struct SegmentFile {
-    /// Which segment.
+    /// Its ID.
     pub id: SegmentId,
-    /// What the manifest says of it.
+    /// Its manifest record.
     pub record: SegmentRecord,
     /// The path of its file.
     pub path: String,
-    /// It is the newest of its log that was ever written, or one prepared behind that.
+    /// Whether it is its log's newest written segment, or a prepared one after that.
     pub is_last: bool,
 }
 
-/// A picture of a medium.
+/// A snapshot of a simulated disk.
 #[derive(Debug)]
 pub struct Disk {
     state: State,
@@ -35,7 +35,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Looks at a copy of the world; the world itself stays as it is.
+    /// Inspects a copy of the world, leaving the original unchanged.
     ///
     /// # Errors
     /// When the manifest cannot be read.
@@ -68,19 +68,19 @@ impl Disk {
         Some(self.files.get(path)?.get_or_init(|| self.world.read_file(path).unwrap_or_default()))
     }
 
-    /// The segments that the manifest names, in order.
+    /// The segments that the manifest lists, in order.
     #[must_use]
     pub fn segments(&self) -> &[SegmentFile] {
         &self.segments
     }
 
-    /// What the manifest says.
+    /// The manifest's state.
     #[must_use]
     pub fn state(&self) -> &State {
         &self.state
     }
 
-    /// Whether the manifest, or the format itself, says what this file is.
+    /// Whether the manifest or the store's layout accounts for this file.
     #[must_use]
     pub fn explains(&self, path: &str) -> bool {
         let own = [layout::FORMAT_FILE, layout::ID_FILE, layout::RESERVE_FILE, "manifest/a", "manifest/b"];
@@ -91,18 +91,18 @@ impl Disk {
             return true;
         }
         let Some((directory, name)) = path.split_once('/') else { return false };
-        // What is kept aside and in snapshots only an operator removes.
+        // Only an operator removes quarantined files and snapshots.
         if [layout::AUDIT_DIRECTORY, layout::JOURNAL_DIRECTORY, layout::ASIDE_DIRECTORY, layout::SNAPSHOTS_DIRECTORY]
             .contains(&directory)
         {
             return true;
         }
-        // An orphan waits under its uid.
+        // The trash holds each orphan under its UID.
         let waits = name.split_once('/').and_then(|(uid, _)| layout::uid_of_directory(uid));
         if directory == layout::TRASH_DIRECTORY && waits.is_some_and(|uid| self.state.released.contains_key(&uid)) {
             return true;
         }
-        // A released file is on its way out, and so is what stands beside it.
+        // A released file is pending removal, and so are the torn files next to it.
         let released = self.state.released.values().map(|released| (&released.segment, released.generation));
         let is_released = |(id, generation): (&SegmentId, _)| {
             layout::directory_name(id).as_str() == directory && layout::data_file_name(generation).as_str() == name

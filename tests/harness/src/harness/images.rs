@@ -1,4 +1,4 @@
-//! Crash images: copies of a world as a crash would leave it, each recovered and checked while the original runs on.
+//! Recovers and checks crash images, which are copies of a world as a crash would leave it. The original keeps running.
 
 use super::machine::{Machine, Observer};
 use super::model::Model;
@@ -10,11 +10,11 @@ use strandline::config::CheckedConfig;
 use strandline_disk::sim::{Loss, SimWorld};
 use strandline_testkit::Random;
 
-/// What is left of a moment when everything is tried.
+/// The kinds of data loss that power failures cycle through.
 const LOSSES: [Loss; 4] = [Loss::DropAll, Loss::KeepAll, Loss::Random, Loss::Prefix];
 
-/// An observer that crashes a copy of the world after every turn: by a kill, and by power failures of two kinds with `seeds` seeds
-/// each for those that draw. `count` counts the images.
+/// An observer that crashes copies of the world after every turn, with a kill and two kinds of power failure.
+/// Randomized crashes use `seeds` seeds each. `count` counts the images.
 #[must_use]
 pub fn crash_at_every_turn(config: CheckedConfig, seeds: u64, count: Rc<Cell<usize>>) -> Observer {
     let (mut turn, mut last, mut repeats) = (0, None, 0);
@@ -32,7 +32,7 @@ pub fn crash_at_every_turn(config: CheckedConfig, seeds: u64, count: Rc<Cell<usi
             let seed = seed * 1_000_003 + turn;
             check_killed(world, model, &config, seed)?;
             count.set(count.get() + 1);
-            // Every other one, by turns: all of them at each moment are a campaign's (`t1b`).
+            // Alternate between the kinds. The `t1b` campaign tries all of them at every crash point.
             for loss in LOSSES.into_iter().skip(turn as usize % 2).step_by(2) {
                 let draws = matches!(loss, Loss::Random | Loss::Prefix);
                 if seed >= 1_000_003 && !draws {
@@ -46,10 +46,10 @@ pub fn crash_at_every_turn(config: CheckedConfig, seeds: u64, count: Rc<Cell<usi
     })
 }
 
-/// Kills a copy of the process and checks what is left.
+/// Kills the process in a copy of the world, and checks recovery.
 ///
 /// # Errors
-/// The broken promise, with the moment.
+/// The first violation, with the kind of crash and its seed.
 pub fn check_killed(world: &SimWorld, model: &Model, config: &CheckedConfig, seed: u64) -> Checked {
     let image = world.snapshot();
     image.reseed(seed);
@@ -57,10 +57,10 @@ pub fn check_killed(world: &SimWorld, model: &Model, config: &CheckedConfig, see
     check(image, model, config, seed).map_err(|violation| at(violation, &format!("a kill, image seed {seed}")))
 }
 
-/// Cuts the power of a copy and checks what is left.
+/// Cuts the power in a copy of the world, and checks recovery.
 ///
 /// # Errors
-/// The broken promise, with the moment.
+/// The first violation, with the kind of crash and its seed.
 pub fn check_power_failure(world: &SimWorld, model: &Model, config: &CheckedConfig, seed: u64, loss: Loss) -> Checked {
     let image = world.crash_image(seed, loss);
     let mut model = model.clone();
@@ -72,8 +72,8 @@ fn at(violation: Violation, moment: &str) -> Violation {
     Violation { seen: format!("{} (after {moment})", violation.seen), ..violation }
 }
 
-/// Checks all promises on what a crash has left: it opens, also after another crash in the middle; it holds what it must; a second
-/// recovery finds the same; and every log goes on.
+/// Checks that a crash image opens, even after further crashes during recovery, and holds the required data.
+/// A second recovery must find the same, and every log must accept appends.
 fn check(world: SimWorld, model: &Model, config: &CheckedConfig, seed: u64) -> Checked {
     let mut random = Random::new(seed);
     let mut machine = Machine::on(world, config.clone(), model.clone());

@@ -1,4 +1,4 @@
-//! The machine: a simulated world, the store that runs on it, and the model beside it. It does steps and checks every answer.
+//! Runs steps against a store in a simulated world, and checks every response against the model.
 
 use super::checker;
 use super::files::Disk;
@@ -16,27 +16,27 @@ use strandline::{Level, Offset, ReadAnswer, ReadError};
 use strandline_disk::sim::SimWorld;
 use strandline_testkit::Random;
 
-/// Is called for every turn with the world as it stood when all was started and nothing had landed, and the model: to take crash
-/// images, or only to count.
+/// Called once per turn with the model and the world's "moment": a snapshot from after the turn's I/O was submitted
+/// and before any of it completed. Used to take crash images.
 pub type Observer = Box<dyn FnMut(&SimWorld, &Model) -> Checked>;
 
 /// A machine with a store.
 pub struct Machine {
-    /// The medium and everything below the process.
+    /// The simulated disk, kernel and clocks.
     pub world: SimWorld,
     /// The configuration of the next open.
     pub config: CheckedConfig,
     /// What the store must hold.
     pub model: Model,
-    /// The process, while one lives.
+    /// The store's process, if it is running.
     pub running: Option<Running>,
-    /// Faults are about: operations may answer errors. What was promised holds all the same.
+    /// Faults are being injected, so operations may fail. The durability guarantees must still hold.
     pub tolerant: bool,
     /// Called for every turn.
     pub observer: Option<Observer>,
     /// Journal and write-back buffer sizes for the next open, unless `config` sets the former. 0 lets it grow.
     pub journal: (u64, usize),
-    /// From how many backlogs a shard spills, and after how many appends its route changes, likewise.
+    /// For the next open, the backlog count at which a shard spills, and the appends between its route changes.
     pub routes: (Option<usize>, Option<u64>),
     pub(super) serial: u64,
 }
@@ -63,9 +63,9 @@ pub fn small() -> Config {
     config.flush_bytes = 8 << 10;
     config.tail_cache_bytes = 0;
     config.segment_max_age = None;
-    // Where nothing happens time jumps to whatever is due next: a log would be roused before most steps.
+    // Idle time jumps to the next timer, so logs would have to be reopened before most steps.
     config.idle_close_after = None;
-    // What a full disk answers is looked at where a test limits the room, not what the store does so that it does not fill.
+    // Tests that limit capacity want to see a full disk, so the free-space safeguards are off.
     (config.free_soft_bytes, config.free_hard_bytes, config.reserve_bytes) = (Some(0), Some(0), 0);
     config
 }
@@ -74,7 +74,7 @@ impl Machine {
     /// A machine without a store, on which nothing runs yet.
     ///
     /// # Panics
-    /// When the configuration cannot work.
+    /// If the configuration is invalid.
     #[must_use]
     pub fn new(seed: u64, config: Config) -> Machine {
         strandline_testkit::memory::keep_freed_memory();
@@ -83,10 +83,10 @@ impl Machine {
         Machine::on(world, config.check().expect("the configuration of a test"), Model::default())
     }
 
-    /// A machine on which a process has died, with what its store must hold.
+    /// A machine for the world that a dead process left, with the model of what its store must hold.
     #[must_use]
     pub fn on(world: SimWorld, config: CheckedConfig, model: Model) -> Machine {
-        // Serials of an earlier machine are below this, so that a payload is never made twice.
+        // Start above the earlier machine's serials, so that no payload repeats.
         let serial = 1 + model.logs.iter().flat_map(|log| &log.held).map(|held| held.sent.serial).max().unwrap_or(0);
         let waiting = model.logs.iter().flat_map(|log| &log.waiting).map(|sent| sent.serial).max().unwrap_or(0);
         let serial = serial.max(waiting + 1) + 1_000_000;
@@ -103,15 +103,15 @@ impl Machine {
         }
     }
 
-    /// The process.
+    /// The running process.
     ///
     /// # Panics
-    /// When none lives.
+    /// If the store is not open.
     pub fn running(&mut self) -> &mut Running {
         self.running.as_mut().expect("the store is open")
     }
 
-    /// Does some steps, one after the other.
+    /// Runs the steps in order.
     ///
     /// # Errors
     /// The first broken promise.
@@ -119,7 +119,7 @@ impl Machine {
         steps.iter().try_for_each(|step| self.apply(*step))
     }
 
-    /// Does one step.
+    /// Runs one step.
     ///
     /// # Errors
     /// The first broken promise.
@@ -199,13 +199,13 @@ impl Machine {
         self.recover(None)
     }
 
-    /// Opens the store without looking at what it holds. False when it was stopped after `turns`.
+    /// Opens the store without checking its contents. Returns false if stopped after `turns`, or by a tolerated fault.
     ///
     /// # Errors
     /// When it does not open.
     pub fn start(&mut self, turns: Option<usize>) -> Checked<bool> {
         assert!(self.running.is_none(), "one process at a time");
-        // The lock of a dead process is free only when its writes have landed.
+        // A dead process holds its lock until its in-flight writes have completed.
         self.world.land_strays();
         let (world, model, observer) = (&self.world, &self.model, &mut self.observer);
         world.keep_moments(observer.is_some());
@@ -230,7 +230,7 @@ impl Machine {
         }
     }
 
-    /// Opens the store and checks all that it holds. Under faults it may fail; then it is tried again without them.
+    /// Opens the store and checks its contents. If a fault prevents that, retries without faults.
     fn recover(&mut self, turns: Option<usize>) -> Checked {
         let opened = self.start(turns)?;
         if opened && self.check_recovered()? {
@@ -246,7 +246,7 @@ impl Machine {
         recovered
     }
 
-    /// Checks the files and every log after an open. False when a fault kept it from being read.
+    /// Checks the files and every log after an open. Returns false if a fault prevented a read.
     fn check_recovered(&mut self) -> Checked<bool> {
         let disk = Disk::look(&self.world, &self.config)?;
         let strays = self.running().report.strays.clone();
@@ -285,10 +285,10 @@ impl Machine {
         }
     }
 
-    /// Reads a log from front to end. `None` when a fault kept it from being read.
+    /// Reads a log from `start` to its end. Returns `None` if a fault prevented that.
     ///
     /// # Errors
-    /// When a read answers what it must not.
+    /// If a read fails unexpectedly.
     pub fn read_all(&mut self, log: usize, start: Offset) -> Checked<Option<Vec<StoredBatch>>> {
         let mut read = Vec::new();
         let mut offset = start;
@@ -307,10 +307,10 @@ impl Machine {
         }
     }
 
-    /// Reads once and gives the answer, whatever it is.
+    /// Reads once and returns the unchecked response.
     ///
     /// # Errors
-    /// When it is never answered.
+    /// If the read never completes.
     ///
     /// # Panics
     /// When the queue is full.
@@ -325,7 +325,7 @@ impl Machine {
         broken("every command is answered", format!("a read from {offset}"))
     }
 
-    /// One turn of every shard and of the remover, in an order that the seed chooses; takes every answer that came.
+    /// Runs one event loop iteration of every shard and of the remover, in seeded order, and collects the responses.
     ///
     /// # Errors
     /// The first broken promise.
@@ -341,15 +341,15 @@ impl Machine {
         let turned = self.running().turn_shard(place);
         let turned = turned.or_else(|error| broken("a living ring can be turned", error.to_string()))?;
         self.collect()?;
-        // Whatever was answered in this turn was answered before the moment.
+        // This turn's responses were all sent before the snapshot was taken.
         if let (Some(observer), Some(moment)) = (self.observer.as_mut(), self.world.take_moment()) {
             observer(&moment, &self.model)?;
         }
         Ok(turned)
     }
 
-    /// Turns until an operation that is listed with all of `parts` is in flight, and goes back to the moment of that turn at which all
-    /// was started and nothing had landed. The process is good for nothing but a crash after that.
+    /// Turns until an I/O whose description contains all of `parts` is in flight, then rewinds the world to just after
+    /// that turn's I/O was submitted. The only valid next step is a crash.
     ///
     /// # Errors
     /// When no such operation is started.
@@ -372,15 +372,14 @@ impl Machine {
         Ok(())
     }
 
-    /// One more turn. Gives the machine as it stood when all was started and nothing had landed: of several moments, the last at which
-    /// something was in flight.
+    /// Runs one more turn. Returns the last of its snapshots that has I/O in flight, if there is one.
     fn turn_to_a_moment(&mut self) -> Checked<SimWorld> {
         let mut moments = self.turn_with_moments()?;
         let busy = moments.iter().rposition(|moment| !moment.pending().is_empty());
         Ok(busy.map(|place| moments.swap_remove(place)).or(moments.pop()).unwrap_or_else(|| self.world.snapshot()))
     }
 
-    /// One more turn of everybody. Gives the machine as it stood in each one's turn when all was started and nothing had landed.
+    /// Runs one more turn of each thread. Returns a snapshot of each, from between I/O submission and completion.
     fn turn_with_moments(&mut self) -> Checked<Vec<SimWorld>> {
         let mut moments = Vec::new();
         for place in self.running().next_round() {
@@ -393,10 +392,10 @@ impl Machine {
         Ok(moments)
     }
 
-    /// Turns until everything was answered.
+    /// Turns until every request has a response.
     ///
     /// # Errors
-    /// When something never is.
+    /// If a request never completes.
     pub fn answer_all(&mut self) -> Checked {
         for _ in 0..TURNS_MAX {
             if self.running().asked() == 0 {
@@ -407,20 +406,20 @@ impl Machine {
         broken("every command is answered", format!("{:?} after {TURNS_MAX} turns", self.running))
     }
 
-    /// Turns until nothing happens any more.
+    /// Turns until the store is idle.
     ///
     /// # Errors
-    /// When something is never answered, or the background work never ends.
+    /// If a request or the background work never completes.
     pub fn idle(&mut self) -> Checked {
         self.answer_all()?;
         let (mut quiet, mut started) = (0, self.world.operations());
         for _ in 0..TURNS_MAX {
             self.turn()?;
-            // What is done one operation after the other may have none in flight between two turns.
+            // Sequential work may have no I/O in flight between two turns.
             let goes_on = self.running().in_flight() > 0 || self.world.operations() > started;
-            // What a fault keeps from being removed is tried again for ever.
+            // A removal that a fault blocks is retried forever.
             let goes_on = goes_on && !(self.tolerant && self.running().only_rests());
-            // While there is little room it is looked at for ever.
+            // Free space is polled for as long as it is low.
             let goes_on = goes_on && !self.running().only_watches();
             started = self.world.operations();
             quiet = if goes_on { 0 } else { quiet + 1 };
@@ -431,10 +430,10 @@ impl Machine {
         broken("work in the background ends", "the disk was never idle")
     }
 
-    /// Closes the store in order: the shard that keeps the manifest last.
+    /// Closes the store cleanly. The shard that owns the manifest closes last.
     ///
     /// # Errors
-    /// When it does not end, or answers an error although nothing failed.
+    /// If closing hangs, or fails without a fault.
     pub fn close(&mut self) -> Checked {
         self.running().close_queues();
         self.running().close_removal();
@@ -476,19 +475,19 @@ impl Machine {
         broken("closing ends", format!("{TURNS_MAX} turns were not enough"))
     }
 
-    /// The process dies; what it had in flight has landed, or never will, when the next one opens.
+    /// Kills the process. Its in-flight I/O has completed or been dropped by the next open.
     ///
     /// # Errors
-    /// When a caller was left without an answer.
+    /// If a request was left without a response.
     pub fn kill(&mut self) -> Checked {
         self.model.process_died();
         self.crash(|world| world.kill())
     }
 
-    /// Ends the process as `how` does it.
+    /// Ends the process with the crash that `how` simulates.
     ///
     /// # Errors
-    /// When a caller was left without an answer.
+    /// If a request was left without a response.
     pub fn crash(&mut self, how: impl FnOnce(&SimWorld)) -> Checked {
         how(&self.world);
         let Some(running) = self.running.take() else { return Ok(()) };
@@ -529,7 +528,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Hands over what another replica gave an offset: the right one, or one that is `off` by some.
+    /// Submits a batch with a preassigned offset, as a follower would. The offset is the log's end plus `off`.
     fn ask_follow(&mut self, log: usize, records: usize, bytes: usize, off: i64) -> Checked {
         let end = self.model.log(log).sent_end();
         let expected = Offset(end.0.saturating_add_signed(off));
@@ -542,7 +541,7 @@ impl Machine {
         if !running.knows(log) || model.log(log).is_going() {
             return;
         }
-        // What was only accepted is gone without a word when a fence or a truncation comes between.
+        // A fence or truncation silently drops batches that were only accepted.
         let unsure = !model.log(log).changes.is_empty();
         let level = if unsure { level.max(Level::Written) } else { level };
         self.serial += 1;

@@ -1,4 +1,4 @@
-//! The model: what the store must hold. Plain lists, no cleverness.
+//! A deliberately simple model of what the store must hold.
 
 use super::change::{AskedChange, Change, possible};
 use super::checker;
@@ -8,7 +8,7 @@ use std::rc::Rc;
 use strandline::batch::StoredBatch;
 use strandline::{Level, LogId, Offset, RangeNumber, Receipt, Topic};
 
-/// A batch that was handed to the store.
+/// A batch that was submitted to the store.
 #[derive(Clone, Debug)]
 pub struct Sent {
     /// Its number among all batches of the run.
@@ -17,22 +17,22 @@ pub struct Sent {
     pub payload: Rc<[u8]>,
     /// How many records it has.
     pub records: u64,
-    /// The level at which it was answered.
+    /// The level at which it was acknowledged.
     pub answered: Option<Level>,
-    /// Its write failed: it may be there or not. Of several some first ones are.
+    /// Its write failed, so it may or may not exist. Of several failed batches, a prefix exists.
     pub failed: bool,
 }
 
-/// A batch that the log must hold for ever.
+/// A batch that the log must retain.
 #[derive(Clone, Debug)]
 pub struct Held {
     /// What was sent.
     pub sent: Sent,
     /// Its first offset.
     pub first: Offset,
-    /// The time that the store stamped, where it is known.
+    /// Its store time, if known.
     pub store_time_ms: u64,
-    /// It was acknowledged; else it was only found by a recovery and could be read.
+    /// Whether it was acknowledged. Otherwise it was only found readable after a recovery.
     pub acknowledged: bool,
 }
 
@@ -47,41 +47,41 @@ impl Held {
 /// What one log must hold.
 #[derive(Clone, Debug)]
 pub struct LogModel {
-    /// Which log.
+    /// The log's ID.
     pub id: LogId,
     /// Whether the store acknowledged that it exists.
     pub made: bool,
     /// What was acknowledged or could be read, in order.
     pub held: Vec<Held>,
-    /// What was sent and is neither known to be durable nor refused, in order: a power failure may keep any prefix of it, the death of
-    /// the process keeps what was answered as written.
+    /// Batches that are neither known to be durable nor rejected, in order. A power failure may keep any prefix of
+    /// them. A process crash keeps those that were acknowledged as written.
     pub waiting: VecDeque<Sent>,
-    /// So many of those that wait must be there when only the process died.
+    /// How many of `waiting` must survive a process crash.
     pub kept_by_kill: usize,
-    /// An append failed in this life: nothing after it may be acknowledged.
+    /// An append failed in this incarnation, so no later one may be acknowledged.
     pub failed: bool,
     /// How many batches recoveries have dropped.
     pub dropped: usize,
-    /// Offsets below it were given up.
+    /// The log start offset.
     pub start: Offset,
     /// How often it was truncated.
     pub epoch: u64,
-    /// It takes no appends, and may be repaired up to here.
+    /// If fenced, the log accepts only repairs, up to this offset.
     pub fence: Option<Offset>,
-    /// It was deleted, durably, and nobody has asked for it since.
+    /// It was durably deleted, and has not been requested again.
     pub gone: bool,
-    /// Changes that were asked for and are not known to be made, or not to be, in order.
+    /// Requested changes whose outcome is not known yet, in order.
     pub changes: Vec<AskedChange>,
-    /// How often something that a reader sees has been taken away, or has been asked to be.
+    /// Incremented whenever readable data is removed, or its removal is requested.
     pub version: u64,
 }
 
-/// What is seen of a log after a recovery.
+/// A log's observed state after a recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seen {
     /// Its first offset.
     pub start: Offset,
-    /// One past its last.
+    /// One past its last offset.
     pub end: Offset,
     /// How often it was truncated.
     pub epoch: u64,
@@ -96,19 +96,19 @@ impl LogModel {
         self.held.last().map_or(self.start, Held::end)
     }
 
-    /// The offset after the last batch that was sent, when all of them stay.
+    /// The offset after the last batch that was sent, assuming that none is dropped.
     #[must_use]
     pub fn sent_end(&self) -> Offset {
         self.waiting.iter().fold(self.end(), |end, sent| end.plus(sent.records))
     }
 
-    /// Whether it was asked to be deleted, and that was not answered.
+    /// Whether a request to delete it is outstanding.
     #[must_use]
     pub fn is_going(&self) -> bool {
         self.changes.iter().any(|asked| asked.change == Change::Delete && !asked.failed)
     }
 
-    /// It is there: a deletion that was asked for was not made, nor anything after it.
+    /// Records that the log still exists, so neither a pending deletion nor any later change was applied.
     pub fn was_not_deleted(&mut self) {
         let is_deletion = |asked: &AskedChange| asked.change == Change::Delete;
         let first = self.changes.iter().position(|asked| is_deletion(asked) && !asked.failed);
@@ -116,20 +116,20 @@ impl LogModel {
         self.changes.retain(|asked| !is_deletion(asked));
     }
 
-    /// Where it starts and ends, and what has been taken away.
+    /// Its start, end and version.
     #[must_use]
     pub fn readable(&self) -> (Offset, Offset, u64) {
         (self.start, self.end(), self.version)
     }
 
-    /// Everything that was sent before `serial` is durable.
+    /// Marks every batch sent before `serial` as durable.
     pub fn hold_before(&mut self, serial: u64) {
         let before = self.waiting.iter().take_while(|sent| sent.serial < serial);
         let end = before.fold(self.end(), |end, sent| end.plus(sent.records));
         self.hold_through(end, 0);
     }
 
-    /// What the log is if those of the changes that were asked for were made, and no other.
+    /// A copy of the log with exactly the selected pending changes applied.
     #[must_use]
     pub fn with_changes(&self, made: &[bool]) -> LogModel {
         let mut log = self.clone();
@@ -153,14 +153,14 @@ impl LogModel {
         checker::what_was_written_outlives_the_process(self, read)
     }
 
-    /// The offset that a waiting batch has, when all before it stay.
+    /// The offset of a waiting batch, assuming that no earlier one is dropped.
     #[must_use]
     pub fn offset_of(&self, serial: u64) -> Option<Offset> {
         let place = self.waiting.iter().position(|sent| sent.serial == serial)?;
         Some(self.waiting.iter().take(place).fold(self.end(), |end, sent| end.plus(sent.records)))
     }
 
-    /// The log went on where `end` is when all before `serial` stay that are there: of what failed before it, the last ones are not.
+    /// Drops failed batches before `serial`, newest first, until the rest end at `end`, where the log resumed.
     pub fn settle_failed_before(&mut self, serial: u64, end: Offset) {
         let end_before = |log: &LogModel| {
             let before = log.waiting.iter().take_while(|sent| sent.serial < serial);
@@ -169,7 +169,7 @@ impl LogModel {
         while end_before(self) > end && self.forget_failed_before(serial) {}
     }
 
-    /// Forgets the last of what failed before `serial`; false when there is none.
+    /// Drops the last failed batch before `serial`. Returns false if there is none.
     fn forget_failed_before(&mut self, serial: u64) -> bool {
         let last = self.waiting.iter().rposition(|sent| sent.failed && sent.serial < serial);
         let forgotten = last.and_then(|last| self.waiting.remove(last)).is_some();
@@ -215,10 +215,10 @@ pub struct Model {
 }
 
 impl Model {
-    /// The number of a log in the model; it is added when it is new.
+    /// The log with this number, which is added if it is new.
     ///
     /// # Panics
-    /// When there are more logs than range numbers.
+    /// Never in practice, since the generated log IDs are valid.
     pub fn log(&mut self, number: usize) -> &mut LogModel {
         while self.logs.len() <= number {
             let topic = Topic::new(format!("t{}", self.logs.len())).expect("a plain topic");
@@ -242,15 +242,15 @@ impl Model {
         &mut self.logs[number]
     }
 
-    /// The store answered a batch. One that is durable makes all before it durable.
+    /// Records an acknowledgement. A durable batch makes all earlier ones durable.
     ///
     /// # Errors
-    /// When it may not have.
+    /// If the acknowledgement violates a guarantee.
     pub fn acknowledge(&mut self, log: usize, serial: u64, receipt: &Receipt, tolerant: bool) -> Checked {
         let log = self.log(log);
         if tolerant {
-            // What was accepted before a failure is gone without a word, and its offsets are given again.
-            // What failed is there or not, and when the log goes on that is settled.
+            // A failure silently drops batches that were only accepted, and their offsets are reused.
+            // Whether a failed batch survived becomes known when the log resumes.
             while log.offset_of(serial).is_some_and(|first| first > receipt.first)
                 && (log.forget_failed_before(serial) || log.forget_accepted_before(serial))
             {}
@@ -264,12 +264,12 @@ impl Model {
         Ok(())
     }
 
-    /// All that ends at or before `end` is durable.
+    /// Marks every batch that ends at or before `end` as durable.
     pub fn durable_through(&mut self, log: usize, end: Offset) {
         self.log(log).hold_through(end, 0);
     }
 
-    /// The process died, and the machine lives: what was written is there, and all before it.
+    /// Records a process crash, which every written batch and all earlier ones must survive.
     pub fn process_died(&mut self) {
         for log in &mut self.logs {
             let written = log.waiting.iter().rposition(|sent| sent.answered >= Some(Level::Written));
@@ -277,12 +277,12 @@ impl Model {
         }
     }
 
-    /// The machine lost power: only what is durable has to be there.
+    /// Records a power failure, which only durable batches must survive.
     pub fn power_failed(&mut self) {
         self.logs.iter_mut().for_each(|log| log.kept_by_kill = 0);
     }
 
-    /// The store was closed in order: everything that was answered is durable.
+    /// Records a clean close, which makes every acknowledged batch durable.
     pub fn closed(&mut self) {
         for log in &mut self.logs {
             if let Some(last) = log.waiting.iter().rposition(|sent| sent.answered.is_some()) {
@@ -292,20 +292,20 @@ impl Model {
         }
     }
 
-    /// The store refused a batch without touching the disk: it must never be found.
+    /// Records that a batch was rejected without any I/O. It must never appear.
     pub fn refuse(&mut self, log: usize, serial: u64) {
         self.log(log).take_waiting(serial);
     }
 
-    /// The write of a batch failed: it may be found or not. Nothing behind it may be acknowledged, except by a log that `heals`.
+    /// Records a failed write, whose batch may or may not survive. Unless the log `heals`, later appends must fail.
     pub fn fail(&mut self, log: usize, serial: u64, heals: bool) {
         let log = self.log(log);
         log.failed |= !heals;
         log.waiting.iter_mut().filter(|sent| sent.serial == serial).for_each(|sent| sent.failed = true);
     }
 
-    /// Takes over what a log holds after a recovery: what is not there of what waited was dropped, and must never return. Of the changes
-    /// that were asked for and not answered some first ones were made, each whole.
+    /// Updates the model to a log's recovered state. Waiting batches that are missing were dropped, and must never
+    /// reappear. A prefix of the pending changes was applied, each atomically.
     ///
     /// # Errors
     /// When the log does not hold what it must.
@@ -314,7 +314,7 @@ impl Model {
         checker::store_times_never_go_backwards(read)?;
         let mut wrong: Option<Violation> = None;
         let mut right = None;
-        // The last ones of what failed may have been cleared by a log that went on, with others behind them.
+        // A log that resumed may have cleared its last failed batches, and then appended others.
         let mut left = Some(log.clone());
         while let (Some(mut before), None) = (left.take(), &right) {
             for made in possible(&before.changes) {
@@ -324,7 +324,7 @@ impl Model {
                         right = Some(changed);
                         break;
                     }
-                    // What is said of the one whose bounds fit tells most.
+                    // The candidate with matching bounds gives the most useful error.
                     Err(why) if wrong.is_none() || changed.bounds() == (seen.start, seen.epoch, seen.fence) => {
                         wrong = Some(why);
                     }
@@ -349,10 +349,10 @@ impl Model {
         Ok(())
     }
 
-    /// A log is not there after a recovery.
+    /// Records that a log does not exist after a recovery.
     ///
     /// # Errors
-    /// When it has to be.
+    /// If it must exist.
     pub fn missing(&mut self, log: usize) -> Checked {
         let log = self.log(log);
         let deleted = possible(&log.changes).iter().map(|made| log.with_changes(made)).find(|log| log.gone);

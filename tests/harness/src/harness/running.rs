@@ -1,4 +1,4 @@
-//! A living process: the shards that were opened, and what was asked of them and not answered yet.
+//! A simulated store process, with its open shards and outstanding requests.
 
 use super::compact::AskedCompaction;
 use super::model::Model;
@@ -35,39 +35,39 @@ use strandline_testkit::Random;
 /// How many turns anything may take before it counts as hanging.
 pub const TURNS_MAX: usize = 200_000;
 
-/// An append that was handed over.
+/// An outstanding append.
 #[derive(Debug)]
 pub struct AskedAppend {
     /// Its log in the model.
     pub log: usize,
-    /// Its number.
+    /// Its batch's serial number.
     pub serial: u64,
-    /// It was to start here.
+    /// Its preassigned first offset.
     pub expected: Option<Offset>,
-    /// A fence or a truncation may keep it out.
+    /// A fence or a truncation may reject it.
     pub may_be_refused: bool,
-    /// The log had been fenced, and nobody had asked to end that.
+    /// The log was fenced, with no change pending.
     pub must_be_refused: bool,
     /// The last batch that had failed when this one was sent.
     pub after_failed: Option<u64>,
-    /// Where the answer comes.
+    /// The pending response.
     pub answer: Pending<AppendAnswer>,
 }
 
-/// A read that was asked for.
+/// An outstanding read.
 #[derive(Debug)]
 pub struct AskedRead {
     /// Its log in the model.
     pub log: usize,
-    /// From where.
+    /// The offset to read from.
     pub offset: Offset,
-    /// What was known to be durable when it was asked.
+    /// The known durable end when the read was sent.
     pub end: Offset,
-    /// It may also give what is not durable yet.
+    /// Whether it may return data that is not durable yet.
     pub past_durable: bool,
-    /// What had been taken away by then.
+    /// The log model's version when the read was sent.
     pub version: u64,
-    /// Where the answer comes.
+    /// The pending response.
     pub answer: strandline::Reading,
 }
 
@@ -78,9 +78,9 @@ pub struct AskedDurable {
     pub log: usize,
     /// One past the last offset that is waited for.
     pub end: Offset,
-    /// What had been taken away by then.
+    /// The log model's version when the wait began.
     pub version: u64,
-    /// Where the answer comes.
+    /// The pending response.
     pub answer: Pending<DurableAnswer>,
 }
 
@@ -89,83 +89,83 @@ pub struct AskedDurable {
 pub struct AskedLog {
     /// Its number in the model.
     pub log: usize,
-    /// Where the answer comes.
+    /// The pending response.
     pub answer: Pending<LogAnswer>,
 }
 
-/// A verb that was asked for.
+/// An outstanding operation other than an append or a read.
 #[derive(Debug)]
 pub struct AskedVerb {
     /// Its log in the model.
     pub log: usize,
-    /// What was sent before it has smaller numbers.
+    /// Its sequence number. Earlier requests have smaller ones.
     pub serial: u64,
-    /// How many changes of the model it makes.
+    /// How many changes it makes to the model.
     pub changes: usize,
-    /// Where the answer comes.
+    /// The pending response.
     pub answer: VerbAnswer,
 }
 
-/// Where the answer of a verb comes.
+/// The pending response to an operation, by kind of operation.
 #[derive(Debug)]
 pub enum VerbAnswer {
-    /// Of a truncation.
+    /// A truncation.
     Truncate(Pending<Verdict<Truncated>>),
-    /// Of a trim.
+    /// A trim.
     Trim(Pending<Verdict<Offset>>),
-    /// Of a seal, at an offset or not.
+    /// A seal, optionally at an offset.
     Seal(Pending<Verdict<Sealed>>),
-    /// Of a fence.
+    /// A fence.
     Fence(Pending<Verdict<Offset>>),
-    /// Of the end of one.
+    /// The removal of a fence.
     Unfence(Pending<Verdict<()>>),
-    /// Of the deletion of a log.
+    /// The deletion of a log.
     Delete(Pending<Verdict<()>>),
-    /// Of the deletion of a segment.
+    /// The deletion of a segment.
     DeleteSegment(Pending<Verdict<()>>),
-    /// Of statistics.
+    /// A request for statistics.
     Stats(Pending<Verdict<LogInfo>>),
-    /// Of a verification.
+    /// A verification.
     Verify(Pending<Verdict<Verified>>),
-    /// Of an index that is built again.
+    /// An index rebuild.
     RebuildIndex(Pending<Verdict<()>>),
 }
 
 /// The shards of a store in their process.
 pub struct Running {
-    /// The disks, one for each shard, and the one of the remover.
+    /// One disk handle for each shard, then the remover's.
     pub disks: Vec<SimDisk>,
-    /// The shards; none where one was closed.
+    /// The shards. A closed one is `None`.
     pub shards: Vec<Option<Shard<SimDisk>>>,
-    /// The ways in.
+    /// Each shard's command queue.
     pub queues: Vec<Arc<Queue>>,
-    /// What opening found.
+    /// The report from opening the store.
     pub report: OpenReport,
-    /// The logs that were opened, by their place in the model.
+    /// The open logs and their shards, by number in the model.
     pub opened: BTreeMap<usize, (usize, OpenedLog)>,
-    /// Appends not answered yet, in the order in which they were handed over.
+    /// Outstanding appends, in submission order.
     pub appends: Vec<AskedAppend>,
-    /// Reads not answered yet.
+    /// Outstanding reads.
     pub reads: Vec<AskedRead>,
     /// Logs that are being opened.
     pub opening: Vec<AskedLog>,
     /// Waits for durability.
     pub durable: Vec<AskedDurable>,
-    /// Verbs not answered yet, in the order in which they were asked for.
+    /// Other outstanding operations, in submission order.
     pub verbs: Vec<AskedVerb>,
-    /// Segments that are to become one, and what became of those that have.
+    /// Compactions in progress.
     pub compactions: Vec<AskedCompaction>,
-    /// See `compactions`.
+    /// The results of completed compactions.
     pub compacted: Vec<Swapped>,
     /// The last receipt of each log.
     pub receipts: BTreeMap<usize, Receipt>,
-    /// What removes files, while it does.
+    /// The background task that removes files, until it ends.
     remover: Option<Removing>,
     /// What the shards share.
     siblings: Arc<Siblings>,
     /// Tells the shards about the flushes of the remover, while it runs.
     flushes: Option<shard::FlushReporter>,
-    /// In which order the shards take their turns.
+    /// Chooses the order of the shards' turns.
     order: Random,
 }
 
@@ -178,15 +178,15 @@ impl std::fmt::Debug for Running {
 /// How an attempt to open ended.
 #[derive(Debug)]
 pub enum Opening {
-    /// The store serves.
+    /// The store is open.
     Serves(Box<Running>),
-    /// The turns that were allowed are over.
+    /// The turn limit was reached.
     Stopped,
-    /// It was refused.
+    /// Opening failed.
     Refused(OpenError),
 }
 
-/// Which shard a log belongs to, as a store spreads them.
+/// The shard that a store assigns this log to.
 #[must_use]
 pub fn shard_of(log: &LogId, shards: usize) -> usize {
     crc32c(log.topic.as_bytes()).wrapping_add(log.range.get()) as usize % shards.max(1)
@@ -196,7 +196,7 @@ type Removing = Pin<Box<dyn Future<Output = Result<(), strandline::error::Manife
 
 type Work<T> = Pin<Box<dyn Future<Output = Result<T, OpenError>>>>;
 
-/// A shard on its way.
+/// A shard during startup.
 enum Part {
     Opens(Work<(Shard<SimDisk>, OpenReport)>),
     Open(Box<Shard<SimDisk>>),
@@ -205,7 +205,7 @@ enum Part {
 /// Opens a store on `world`, with a disk for each shard. Stops after `turns`; calls `seen` after each.
 ///
 /// # Errors
-/// When it hangs, or when `seen` says so.
+/// If opening hangs, or `seen` fails.
 pub fn open(
     world: &SimWorld,
     config: &CheckedConfig,
@@ -277,7 +277,7 @@ pub fn open(
     broken("opening never hangs", format!("{TURNS_MAX} turns were not enough"))
 }
 
-/// What removes files, on a disk of its own.
+/// Creates the remover task, with its own disk handle.
 fn removing(opened: &Opened<SimDisk>, disk: &SimDisk, config: &CheckedConfig) -> Removing {
     let (siblings, exchange) = (opened.siblings.clone(), opened.siblings.removal.clone());
     let alarm = Box::new(move |error: &DiskError| siblings.note_failed_flush(error));
@@ -285,7 +285,7 @@ fn removing(opened: &Opened<SimDisk>, disk: &SimDisk, config: &CheckedConfig) ->
     Box::pin(upkeep(disk.clone(), manifest, exchange, Settings::of(config), alarm))
 }
 
-/// Hands every shard its share, as the threads of a store do.
+/// Distributes the logs over the shards and starts opening each, as a real store's threads do.
 fn spread(opened: Opened<SimDisk>, disks: &[SimDisk], queues: &[Arc<Queue>], config: &CheckedConfig) -> Vec<Part> {
     let Opened { manifest, store, life, logs, siblings, .. } = opened;
     let edits = manifest.edits();
@@ -343,7 +343,7 @@ impl Running {
         }
     }
 
-    /// In which order the shards, and the remover behind them, take their next turns.
+    /// A random order for the next turns. The index after the last shard stands for the remover.
     pub fn next_round(&mut self) -> Vec<usize> {
         shuffled(&mut self.order, self.shards.len() + 1)
     }
@@ -351,7 +351,7 @@ impl Running {
     /// One turn of one shard, or of the remover.
     ///
     /// # Errors
-    /// What its ring answered.
+    /// If its ring fails.
     pub fn turn_shard(&mut self, place: usize) -> Result<Turned, DiskError> {
         match self.shards.get_mut(place) {
             Some(Some(shard)) => shard.turn().inspect(|_| shard.check_invariants()),
@@ -369,7 +369,7 @@ impl Running {
         }
         let disk = &self.disks[self.shards.len()];
         self.flushes.iter().for_each(|flushes| flushes.report(disk));
-        // With nothing in flight it sleeps, while time goes by as the shards have it.
+        // With nothing in flight, it must not block. The shards advance the clock.
         disk.turn(if disk.in_flight() == 0 { Wait::No } else { Wait::Event })?;
         if let Some(error) = disk.take_failed_flush() {
             self.siblings.note_failed_flush(&error);
@@ -378,12 +378,12 @@ impl Running {
         Ok(Turned::Open)
     }
 
-    /// Tells the remover to end.
+    /// Signals the remover to stop.
     pub fn close_removal(&self) {
         self.siblings.removal.close();
     }
 
-    /// The shards have nothing to do, and the remover waits to try again what failed.
+    /// Whether the shards are idle, and the remover is only waiting to retry failed removals.
     #[must_use]
     pub fn only_rests(&self) -> bool {
         let removed = self.removed();
@@ -391,7 +391,7 @@ impl Running {
         removed.resting > 0 && removed.waiting == removed.resting && shards.map(Disk::in_flight).sum::<usize>() == 0
     }
 
-    /// Nobody has anything to do, and the remover looks again and again how much room there is.
+    /// Whether the only activity is the remover's polling of free space.
     #[must_use]
     pub fn only_watches(&self) -> bool {
         let short = self.pressure().stage > Stage::Calm;
@@ -412,37 +412,37 @@ impl Running {
         &self.siblings.removal.scheduler
     }
 
-    /// What the remover has done, and what is left.
+    /// The remover's progress and backlog.
     #[must_use]
     pub fn removed(&self) -> Removed {
         self.siblings.removal.removed()
     }
 
-    /// Where segments are put that are to be read again.
+    /// The queue of scrub requests.
     #[must_use]
     pub fn scrubs(&self) -> &Inbox<ScrubRequest> {
         &self.siblings.removal.scrubs
     }
 
-    /// Where sealed segments are put that are to be read for a sieve.
+    /// The queue of compaction requests.
     #[must_use]
     pub fn compactions_in(&self) -> &Inbox<CompactRequest> {
         &self.siblings.removal.compactions
     }
 
-    /// How far the last round of scrubbing has come.
+    /// The position of the latest scrub pass.
     #[must_use]
     pub fn scrub_cursor(&self) -> Option<ScrubCursor> {
         self.siblings.scrub.cursor()
     }
 
-    /// Whether the wall clock is believed.
+    /// Tracks whether the wall clock is trusted.
     #[must_use]
     pub fn clock(&self) -> &StoreClock {
         &self.siblings.clock
     }
 
-    /// How short of room the disk is, as far as the store knows.
+    /// The store's current view of disk space pressure.
     #[must_use]
     pub fn pressure(&self) -> Pressure {
         self.siblings.removal.gauge.read()
@@ -455,7 +455,7 @@ impl Running {
         self.disks.iter().take(self.shards.len() + usize::from(self.remover.is_some())).map(Disk::in_flight).sum()
     }
 
-    /// How much was asked and not answered yet.
+    /// The number of outstanding requests.
     #[must_use]
     pub fn asked(&self) -> usize {
         let others = self.durable.len() + self.verbs.len() + self.compactions.len();
@@ -473,12 +473,12 @@ impl Running {
         (self.queues[*shard].clone(), opened.number)
     }
 
-    /// Hands a batch over; false when the queue is full.
+    /// Submits a batch. Returns false if the queue is full or closed.
     pub fn append(&mut self, asked: (usize, u64), batch: Batch, level: Level, model: &Model) -> bool {
         self.append_at(asked, batch, (level, None), model)
     }
 
-    /// As `append`; its first record is to get an offset.
+    /// As `append`, optionally with a preassigned first offset.
     pub fn append_at(
         &mut self,
         (log, serial): (usize, u64),
@@ -508,7 +508,7 @@ impl Running {
         true
     }
 
-    /// Hands a batch over that the model knows nothing of.
+    /// Submits a batch without recording it in the model.
     ///
     /// # Panics
     /// When the queue is full.
@@ -517,7 +517,7 @@ impl Running {
         queue.append(log, batch, Level::Durable, Place::Next).expect("room in the queue")
     }
 
-    /// Asks for a read; `None` when the queue is full.
+    /// Submits a read. Returns `None` if the queue is full.
     pub fn read(
         &mut self,
         log: usize,
@@ -545,12 +545,12 @@ impl Running {
         Some(AskedDurable { log, end: receipt.end, version, answer: pending })
     }
 
-    /// Asks for a log; `None` when the queue is full.
+    /// Requests a log. Returns `None` if the queue is full.
     pub fn open_log(&mut self, id: LogId) -> Option<Pending<LogAnswer>> {
         self.open_log_with(id, strandline::LogOptions::default())
     }
 
-    /// The same with options; `None` when the queue is full.
+    /// As `open_log`, with options.
     pub fn open_log_with(&mut self, id: LogId, options: strandline::LogOptions) -> Option<Pending<LogAnswer>> {
         let queue = &self.queues[shard_of(&id, self.queues.len())];
         let admitted = queue.admit(Class::Control).ok()?;
@@ -559,7 +559,7 @@ impl Running {
         Some(pending)
     }
 
-    /// Asks for the age at which a log's segments are rolled.
+    /// Requests a new age at which a log's segments are rolled.
     pub fn segment_max_age(&mut self, id: &LogId, age: Option<Duration>) -> Option<Pending<Verdict<()>>> {
         let queue = &self.queues[shard_of(id, self.queues.len())];
         let admitted = queue.admit(Class::Control).ok()?;
@@ -568,7 +568,7 @@ impl Running {
         Some(pending)
     }
 
-    /// Asks for a verb; false when the queue is full.
+    /// Submits an operation. Returns false if the queue is full.
     pub fn verb(&mut self, log: usize, verb: Operation) -> bool {
         let (queue, number) = self.way_to(log);
         let Ok(admitted) = queue.admit(Class::Control) else { return false };
@@ -576,7 +576,7 @@ impl Running {
         true
     }
 
-    /// Lets nothing more in.
+    /// Closes every queue to new commands.
     pub fn close_queues(&self) {
         self.queues.iter().for_each(|queue| queue.close());
     }

@@ -1,17 +1,17 @@
-//! Which seeds a test runs: fixed ones, so that a run can be compared with the last, and fresh ones, so that each run tries
-//! something new. `STRANDLINE_SEED` runs that one alone; `STRANDLINE_SEEDS` says how many of each kind.
+//! Chooses a test's seeds. Fixed seeds make runs comparable, and fresh ones make each run try something new.
+//! `STRANDLINE_SEED` runs a single seed, and `STRANDLINE_SEEDS` sets how many there are of each kind.
 
 use super::violation::{Checked, broken};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// What the simulated disk ends a run for.
+/// The guarantee that the simulated disk itself enforces, by panicking.
 pub const NO_OVERLAP: &str = "no block is written twice at once, also not beside what a dead process had in flight";
 
-/// The seeds of a test that runs `count` fixed and a quarter as many fresh ones unless the environment says otherwise.
+/// Returns `count` fixed seeds and a quarter as many fresh ones, unless the environment overrides that.
 ///
 /// # Panics
-/// When a variable is set and is no number.
+/// If a variable is set but is not a number.
 #[must_use]
 pub fn seeds(count: u64) -> Vec<u64> {
     if let Some(seed) = number("STRANDLINE_SEED") {
@@ -42,10 +42,10 @@ pub fn for_each_seed(count: u64, mut run: impl FnMut(u64) -> Checked) {
     }
 }
 
-/// What a run came to; a panic counts as a broken promise, since nothing may panic.
+/// Runs `run`, and converts a panic into a violation.
 ///
 /// # Errors
-/// What was broken.
+/// The violation.
 pub fn outcome<T>(run: impl FnOnce() -> Checked<T>) -> Checked<T> {
     match catch_unwind(AssertUnwindSafe(run)) {
         Ok(checked) => checked,
@@ -53,7 +53,7 @@ pub fn outcome<T>(run: impl FnOnce() -> Checked<T>) -> Checked<T> {
             let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
             let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
             let text = text.unwrap_or_else(|| "no message".to_owned());
-            // The simulated disk looks for this itself: what then is on the medium nobody can say.
+            // The simulated disk panics on overlapping writes, since their result is undefined.
             let overlap = text.starts_with("two writes in flight touch the same block");
             broken(if overlap { NO_OVERLAP } else { "nothing panics" }, text)
         }

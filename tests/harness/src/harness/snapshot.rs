@@ -1,4 +1,4 @@
-//! Snapshots of a simulated store, step by step as a store takes them, and what one is as a store of its own.
+//! Takes snapshots of a simulated store with the same steps as a real one, and restores them.
 
 use super::machine::Machine;
 use super::running::TURNS_MAX;
@@ -11,11 +11,11 @@ use strandline::{Offset, Sealed, SnapshotError, VerbError};
 use strandline_disk::sim::{SimWorld, drive};
 use strandline_disk::{Disk as _, Name, transfer};
 
-/// A log of which a snapshot has only the beginning: the first offset that is not in it, and why.
+/// A log that a snapshot holds only a prefix of, with the first missing offset and the cause.
 pub type CutShort = (usize, Offset, VerbError);
 
 impl Machine {
-    /// Takes a snapshot of these logs. Says of which it has only the beginning.
+    /// Takes a snapshot of these logs. Returns those that it holds only a prefix of.
     ///
     /// # Errors
     /// The promise that was broken meanwhile.
@@ -67,7 +67,7 @@ impl Machine {
     }
 }
 
-/// The snapshot of this name as a store of its own, as a restore makes it. None where it was not finished.
+/// Restores a snapshot into a new world. Returns `None` if the snapshot is incomplete.
 #[must_use]
 pub fn restored(world: &SimWorld, name: &str) -> Option<SimWorld> {
     let prefix = format!("{SNAPSHOTS_DIRECTORY}/{name}/");
@@ -81,10 +81,10 @@ pub fn restored(world: &SimWorld, name: &str) -> Option<SimWorld> {
     Some(own)
 }
 
-/// Gives the data file of a segment another name, as anybody might.
+/// Creates a hard link to a segment's data file, as an external program might.
 ///
 /// # Panics
-/// When it is not there, or another has been given one.
+/// If the file is missing, or this was called before.
 pub fn give_another_name(world: &SimWorld, segment: &str) {
     let disk = world.open();
     let (root, name) = (disk.root(), |text: &str| Name::new(text).expect("a plain name"));

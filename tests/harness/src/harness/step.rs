@@ -1,157 +1,157 @@
-//! A step of a history: what is done to a store, as plain data.
+//! The steps of a test history, as plain data.
 
 use strandline::Level;
 use strandline_disk::sim::Loss;
 
-/// An offset of a log, said before it is known how far the log has come.
+/// An offset relative to a log's bounds, resolved when its step runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum At {
     /// In thousandths of what lies between its start and its end.
     PerMille(u64),
-    /// So many offsets before its end.
+    /// This many offsets before its end.
     Back(u64),
-    /// So many offsets past its end.
+    /// This many offsets past its end.
     Past(u64),
     /// Its start.
     Start,
 }
 
-/// A verb beside append and read.
+/// An operation other than an append or a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ask {
     /// Drops everything at or past an offset.
     Truncate(At),
-    /// Gives up everything before an offset.
+    /// Deletes everything before an offset.
     Trim(At),
-    /// Seals the head.
+    /// Seals the active segment.
     Seal,
-    /// Drops, fences and seals.
+    /// Truncates, fences and seals.
     SealAt(At),
-    /// Takes no appends any more, and repairs up to the end or to an offset.
+    /// Rejects further appends, except repairs up to the end or to an offset.
     Fence(Option<At>),
-    /// Takes appends again.
+    /// Accepts appends again.
     Unfence,
-    /// Gives up the log.
+    /// Deletes the log.
     Delete,
-    /// Tells everything about it.
+    /// Requests the log's statistics.
     Stats,
-    /// Reads everything.
+    /// Reads and verifies the whole log.
     Verify,
 }
 
-/// One thing that is done.
+/// One step of a history.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Step {
-    /// Opens a log, and makes it when it is new.
+    /// Opens a log, creating it if needed.
     OpenLog(usize),
-    /// Hands over some batches of about so many bytes each, without waiting.
+    /// Submits durable appends, without waiting.
     Append {
-        /// To which log.
+        /// The log.
         log: usize,
         /// How many batches.
         batches: usize,
-        /// Records of each.
+        /// Records per batch.
         records: usize,
-        /// About how many bytes each has.
+        /// Approximate bytes per batch.
         bytes: usize,
     },
-    /// As `Append`, answered at a level.
+    /// As `Append`, with a chosen acknowledgement level.
     AppendAt {
-        /// To which log.
+        /// The log.
         log: usize,
         /// How many batches.
         batches: usize,
-        /// Records of each.
+        /// Records per batch.
         records: usize,
-        /// About how many bytes each has.
+        /// Approximate bytes per batch.
         bytes: usize,
-        /// How safe they are when they are answered.
+        /// The acknowledgement level.
         level: Level,
     },
-    /// Hands over a batch that is to start where the log ends, or `off` by some, without waiting.
+    /// Submits a batch with a preassigned offset, as a follower would, without waiting.
     Follow {
-        /// To which log.
+        /// The log.
         log: usize,
         /// Its records.
         records: usize,
         /// About how many bytes it has.
         bytes: usize,
-        /// How far its first offset is off.
+        /// The distance of its first offset from the log's end. Only 0 is correct.
         off: i64,
     },
-    /// Asks for a verb, without waiting.
+    /// Submits an operation, without waiting.
     Verb {
-        /// Of which log.
+        /// The log.
         log: usize,
-        /// Which.
+        /// The operation.
         ask: Ask,
     },
-    /// Deletes a segment, and waits for that. Only the oldest may be, once it is sealed.
+    /// Deletes a segment, and waits. This succeeds only for the oldest segment, once it is sealed.
     DeleteSegment {
-        /// Of which log.
+        /// The log.
         log: usize,
-        /// Which, from the oldest on.
+        /// The segment's index, counted from the oldest.
         place: usize,
     },
-    /// Builds the index of a segment again, and waits for that.
+    /// Rebuilds a segment's index, and waits.
     RebuildIndex {
-        /// Of which log.
+        /// The log.
         log: usize,
-        /// Which, from the oldest on.
+        /// The segment, counted from the oldest.
         place: usize,
     },
-    /// Has adjacent sealed segments become one, without waiting.
+    /// Merges adjacent sealed segments, without waiting.
     Merge {
-        /// Of which log.
+        /// The log.
         log: usize,
-        /// The first of them, from the oldest on.
+        /// The first segment, counted from the oldest.
         place: usize,
-        /// How many.
+        /// How many segments.
         count: usize,
     },
-    /// Waits for what was answered last of a log to become durable, without waiting here.
+    /// Submits a wait for a log's last acknowledged batch to become durable. The step itself does not block.
     UntilDurable {
-        /// Of which log.
+        /// The log.
         log: usize,
-        /// Flushed at once.
+        /// Whether to flush immediately.
         now: bool,
     },
-    /// Asks for a read, without waiting.
+    /// Submits a read, without waiting.
     Read {
-        /// Of which log.
+        /// The log.
         log: usize,
-        /// From where, in thousandths of what the log holds.
+        /// The offset, in thousandths of the log's length.
         per_mille: u64,
         /// How many bytes.
         bytes: usize,
     },
-    /// As `Read`, also of what is not durable yet, and from the end of what is.
+    /// As `Read`, but from the durable end, and including data that is not durable yet.
     ReadPastDurable {
-        /// Of which log.
+        /// The log.
         log: usize,
     },
-    /// Lets the shard turn so many times.
+    /// Runs this many event loop iterations.
     Turn(usize),
-    /// Turns until everything was answered.
+    /// Turns until every request has a response.
     Answer,
-    /// As `Answer`, and then until nothing happens any more: marks are written, successors made, segments sealed.
+    /// As `Answer`, then until background work is done: marks are written, and segments are prepared and sealed.
     Idle,
-    /// Moves the wall clock.
+    /// Moves the wall clock by this many milliseconds.
     Jump(i64),
-    /// Lets so many milliseconds go by on both clocks.
+    /// Advances both clocks by this many milliseconds.
     LetPass(u64),
     /// Closes the store and opens it again.
     Reopen,
     /// The process dies; the store is opened again.
     Kill {
-        /// It dies again after so many turns of the recovery.
+        /// Kills it again after this many turns of recovery.
         again_after: Option<usize>,
     },
     /// The machine loses power; the store is opened again.
     PowerFailure {
-        /// What of the undurable stays.
+        /// Which unflushed changes survive.
         loss: Loss,
-        /// It loses power again after so many turns of the recovery.
+        /// Cuts the power again after this many turns of recovery.
         again_after: Option<usize>,
     },
 }

@@ -1,4 +1,4 @@
-//! Verbs beside append and read: asked for, and their answers checked against the model.
+//! Submits operations other than appends and reads, and checks their responses against the model.
 
 use super::change::{AskedChange, Change};
 use super::files::Disk;
@@ -19,7 +19,7 @@ use strandline::{LogInfo, Offset, Repaired, Sealed, SegmentState, VerbError};
 use strandline_disk::BLOCK;
 
 impl Machine {
-    /// Asks for a verb.
+    /// Submits an operation.
     pub(super) fn ask_verb(&mut self, log: usize, ask: Ask) -> Checked {
         let (running, model) = (self.running.as_mut().expect("the store is open"), &mut self.model);
         if !running.knows(log) || model.log(log).is_going() {
@@ -44,7 +44,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Takes the answers of verbs, those of a log in their order.
+    /// Processes completed operations, in submission order for each log.
     pub(super) fn collect_verbs(&mut self) -> Checked {
         let Some(running) = self.running.as_mut() else { return Ok(()) };
         let mut asked = std::mem::take(&mut running.verbs);
@@ -71,7 +71,7 @@ impl Machine {
         outcome
     }
 
-    /// Takes the answer of a verb. False when there is none yet.
+    /// Processes an operation's response. Returns false if it has not arrived.
     fn take_verb(&mut self, asked: &mut AskedVerb) -> Checked<bool> {
         let (log, serial) = (asked.log, asked.serial);
         match &mut asked.answer {
@@ -100,7 +100,7 @@ impl Machine {
                 let before = self.model.log(log).clone();
                 let Some(sealed) = self.take_verdict(asked, answer)? else { return Ok(true) };
                 self.forget_receipt(log, sealed.dropped > 0);
-                // Appends behind a plain seal go on in the next segment, and may have been answered before it.
+                // Appends after a plain seal go to the next segment, and may be acknowledged before the seal.
                 let sent_before = before_end(&before, serial);
                 let end = if asked.changes == 0 { sent_before } else { self.model.logs[log].end() };
                 self.check_sealed(&sealed, end, sent_before.since(end))?;
@@ -142,7 +142,7 @@ impl Machine {
         Ok(true)
     }
 
-    /// Takes over what a verb came to. Nothing when it was refused, as it had to be, or a fault kept it from being done.
+    /// Applies an operation's result to the model. Returns `None` if it was rightly rejected, or hit a fault.
     fn take_verdict<T>(&mut self, asked: &AskedVerb, verdict: Verdict<T>) -> Checked<Option<T>> {
         let shown = self.running().opened.get(&asked.log).map(|(_, opened)| opened.shared.bounds().end);
         let (tolerant, log) = (self.tolerant, self.model.log(asked.log));
@@ -153,7 +153,7 @@ impl Machine {
         let can_be_made = wanted.iter().all(|change| after.make(change));
         match verdict {
             Ok(answer) => {
-                // A log that has failed tells of itself as well, without what failed.
+                // A failed log also reports statistics, without its failed batches.
                 if wanted.is_empty() && !tolerant {
                     after.hold_before(asked.serial);
                 }
@@ -172,7 +172,7 @@ impl Machine {
                 ensure(tolerant || out_of_range || gone, "a verb fails only when something failed", || {
                     format!("log {}: {wanted:?}: {error}", log.id)
                 })?;
-                // Of two changes the first may have been made before the second was refused.
+                // Of two changes, the first may have been applied before the second failed.
                 let half = wanted.len() > 1 && matches!(&error, VerbError::Manifest(_) | VerbError::Damaged { .. });
                 // A truncation that fails while it clears the dropped bytes has taken effect.
                 let has_shrunk = shown == Some(after.end())
@@ -187,7 +187,7 @@ impl Machine {
                 }
                 if half || matches!(&error, VerbError::Disk(_) | VerbError::Manifest(ManifestError::Disk(_))) {
                     let until = after.fence.unwrap_or_default();
-                    // It may be durable all the same.
+                    // The change may be durable despite the error.
                     for change in log.changes.iter_mut().filter(|change| change.serial == asked.serial) {
                         change.failed = true;
                         if let Change::Fence(_) = change.change {
@@ -202,8 +202,8 @@ impl Machine {
         }
     }
 
-    /// A log that does what a failed one does not has found out what is there of what failed. Where it ended before, the answer says, or else
-    /// what it shows.
+    /// Resolves a log's failed batches after a successful operation, which shows that the log has resumed.
+    /// The end that it resumed at comes from the response, or else from the log's published bounds.
     fn settle_failed<T>(
         &mut self,
         (log, serial): (usize, u64),
@@ -223,7 +223,7 @@ impl Machine {
         }
     }
 
-    /// What a seal answers is what the manifest and the footer say.
+    /// Checks a seal's response against the manifest and the footer.
     fn check_sealed(&mut self, sealed: &Sealed, end: Offset, dropped: u64) -> Checked {
         const PROMISE: &str = "a seal answers what the manifest and the footer say";
         let same = sealed.end == end && sealed.dropped == dropped;
@@ -231,7 +231,7 @@ impl Machine {
         let Some(segment) = &sealed.segment else { return Ok(()) };
         let disk = Disk::look(&self.world, &self.config)?;
         let Some(found) = disk.segments().iter().find(|found| found.id == *segment) else {
-            // The verb behind it may have been done in the same turn.
+            // A later operation may have completed in the same turn.
             let asked = self.model.logs.iter().any(|log| log.id == segment.log && !log.changes.is_empty());
             let start = disk.state().logs.get(&segment.log).map_or(sealed.end, |log| log.start);
             // So may a compaction that merged it into another segment.
@@ -258,10 +258,10 @@ impl Machine {
         ensure(right, PROMISE, || format!("{sealed:?}, {closing:?}, {footer:?}"))
     }
 
-    /// Everything about a log, now. Nothing when a fault kept it from being told.
+    /// Fetches a log's current statistics. Returns `None` if a fault prevented that.
     ///
     /// # Errors
-    /// When it is never answered, or differs from the model.
+    /// If the request never completes, or another response contradicts the model.
     pub fn info(&mut self, log: usize) -> Checked<Option<LogInfo>> {
         self.answer_all()?;
         if !self.running().knows(log) {
@@ -280,10 +280,10 @@ impl Machine {
         broken("every command is answered", "statistics")
     }
 
-    /// Sets the age at which a log's segments are rolled, and waits for the answer.
+    /// Sets the age at which a log's segments are rolled, and waits for the response.
     ///
     /// # Errors
-    /// When it is never answered.
+    /// If the request never completes.
     ///
     /// # Panics
     /// When the queue is full.
@@ -299,24 +299,24 @@ impl Machine {
         broken("every command is answered", "an age of segments")
     }
 
-    /// Deletes a segment: the oldest, or one that may not be.
+    /// Tries to delete a segment, and checks that this succeeds only for the oldest.
     pub(super) fn delete_segment(&mut self, log: usize, place: usize) -> Checked {
         let Some(info) = self.info(log)? else { return Ok(()) };
         let Some(segment) = info.segments.get(place % info.segments.len().max(1)).cloned() else { return Ok(()) };
         let oldest = info.segments.first().is_some_and(|oldest| oldest.seq == segment.seq);
         let may = segment.state == SegmentState::Sealed && oldest;
         let (answer, pending) = pair();
-        // Its age may seal an idle one before its turn comes.
+        // An idle segment may be sealed by age before the operation runs.
         // Segments that a trim has emptied may be released before then.
         let is_next = info.segments.iter().all(|other| other.seq >= segment.seq || other.end <= info.bounds.start);
         let changes = if is_next { vec![Change::Trim(segment.end)] } else { Vec::new() };
         let asked = VerbAnswer::DeleteSegment(pending);
-        // As retention does, which chose it before.
+        // Pass the expected end, as retention does after choosing a segment.
         let verb = Operation::DeleteSegment { seq: segment.seq, end: Some(segment.end), answer };
         let Some(answer) = self.ask_and_wait(log, verb, changes, asked)? else { return Ok(()) };
         let right = match &answer {
             Ok(()) => is_next || segment.end <= self.model.logs[log].start,
-            // It may have become one with others before its turn came, or been cut.
+            // The segment may have been merged or truncated before the operation ran.
             Err(VerbError::SegmentChanged { end, .. }) => *end != segment.end,
             Err(VerbError::NotSealed { .. }) => !may,
             Err(VerbError::NotOldest { .. }) => !oldest,
@@ -327,7 +327,7 @@ impl Machine {
         })
     }
 
-    /// Builds the index of a segment again.
+    /// Rebuilds a segment's index.
     pub(super) fn rebuild_index(&mut self, log: usize, place: usize) -> Checked {
         let Some(info) = self.info(log)? else { return Ok(()) };
         let Some(segment) = info.segments.get(place % info.segments.len().max(1)).cloned() else { return Ok(()) };
@@ -336,9 +336,9 @@ impl Machine {
         let verb = Operation::RebuildIndex { seq: segment.seq, answer };
         let Some(answer) = self.ask_and_wait(log, verb, Vec::new(), asked)? else { return Ok(()) };
         let right = match &answer {
-            Ok(()) => true, // Its age may have sealed it meanwhile.
+            Ok(()) => true, // It may have been sealed by age meanwhile.
             Err(VerbError::NotSealed { .. }) => segment.state != SegmentState::Sealed,
-            // One that lies before the start goes when nobody reads it any more.
+            // A segment before the log's start is removed once it has no readers.
             Err(VerbError::NoSuchSegment { .. }) => {
                 segment.state != SegmentState::Sealed || segment.end <= info.bounds.start
             }
@@ -347,7 +347,7 @@ impl Machine {
         ensure(right, "the index of a sealed segment can be built again", || format!("{answer:?}: {info:?}"))
     }
 
-    /// Has a closed segment repaired.
+    /// Repairs a closed segment.
     ///
     /// # Errors
     /// The promise that was broken meanwhile.
@@ -375,7 +375,7 @@ impl Machine {
         Ok(told.lock().expect("nobody panicked with it").take())
     }
 
-    /// Asks for a verb and turns until it is answered. Nothing when the queue was full.
+    /// Submits an operation and turns until it completes. Returns `None` if the queue was full.
     fn ask_and_wait(
         &mut self,
         log: usize,
@@ -414,7 +414,7 @@ impl Machine {
 }
 
 impl VerbAnswer {
-    /// The answer, whatever it says.
+    /// Discards the response. Returns `None` if it has not arrived.
     #[must_use]
     pub fn take_any(self) -> Option<()> {
         match self {
@@ -431,7 +431,7 @@ impl VerbAnswer {
     }
 }
 
-/// Where the log ended when all before `serial` was there.
+/// The end of the last batch that was sent before `serial`.
 fn before_end(log: &super::model::LogModel, serial: u64) -> Offset {
     let mut log = log.clone();
     log.hold_before(serial);
@@ -439,7 +439,7 @@ fn before_end(log: &super::model::LogModel, serial: u64) -> Offset {
     of_before.map_or(log.start, |held| held.end())
 }
 
-/// What is asked of the shard, where its answer comes, and what it changes.
+/// Builds the shard operation, its pending response, and its changes to the model.
 fn verb_of(ask: Ask, offset: impl Fn(At) -> Offset) -> (Operation, VerbAnswer, Vec<Change>) {
     match ask {
         Ask::Truncate(at) => {
@@ -482,7 +482,7 @@ fn verb_of(ask: Ask, offset: impl Fn(At) -> Offset) -> (Operation, VerbAnswer, V
     }
 }
 
-/// What a log is said to be is what the model says.
+/// Checks a log's statistics against the model.
 fn check_info(model: &Model, log: usize, info: &LogInfo, tolerant: bool) -> Checked {
     const PROMISE: &str = "statistics say what the log holds";
     let log = &model.logs[log];
@@ -502,7 +502,7 @@ fn check_info(model: &Model, log: usize, info: &LogInfo, tolerant: bool) -> Chec
 }
 
 impl Running {
-    /// Whether a verb of a log waits for its answer.
+    /// Whether this log has an outstanding operation.
     #[must_use]
     pub fn waits_for_a_verb(&self, log: usize) -> bool {
         self.verbs.iter().any(|asked| asked.log == log)

@@ -1,4 +1,4 @@
-//! A broken promise: which one, and what was seen.
+//! Violations of the store's guarantees, which the harness calls promises.
 
 use std::fmt;
 
@@ -20,7 +20,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Says that a promise was broken.
+/// Returns a violation.
 ///
 /// # Errors
 /// Always.
@@ -28,7 +28,7 @@ pub fn broken<T>(promise: &'static str, seen: impl Into<String>) -> Checked<T> {
     Err(Violation { promise, seen: seen.into() })
 }
 
-/// Checks that a promise holds; `seen` is asked only when it does not.
+/// Checks that a promise holds. Calls `seen` only if it does not.
 ///
 /// # Errors
 /// The violation.

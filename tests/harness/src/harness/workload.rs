@@ -1,4 +1,4 @@
-//! The workload: random histories, every choice from the seed.
+//! Generates random histories. The seed determines every choice.
 
 use super::checker;
 use super::files::Disk;
@@ -16,12 +16,12 @@ use strandline_testkit::Random;
 /// The largest batch of the histories that have large ones. It fits no journal frame.
 const LARGE_BATCH_BYTES: usize = 40 << 10;
 
-/// How a random history differs from the honest one.
+/// Injected defects and other variations of a random history.
 #[derive(Clone, Debug, Default)]
 pub struct Twist {
     /// A defect of the engine.
     pub sabotage: Option<Sabotage>,
-    /// A lie of the disk, told from the first open on.
+    /// A defect of the disk, active from the first open.
     pub lie: Option<Lie>,
     /// A defect of the journal.
     pub defect: Option<Defect>,
@@ -39,7 +39,7 @@ impl Twist {
     }
 }
 
-/// A configuration for a seed: the knobs that change how a store writes.
+/// A random configuration that varies the settings of the write path.
 #[must_use]
 pub fn config_of(random: &mut Random) -> Config {
     let mut config = small();
@@ -126,7 +126,7 @@ pub fn prepare(seed: u64, twist: &Twist) -> Checked<(Machine, Random)> {
     let mut random = Random::new(seed);
     let mut config = config_of(&mut random);
     config.shards = twist.shards.unwrap_or(1);
-    // Drawn apart, so that a history is what it was without them.
+    // A separate generator, so that these choices do not change the history of existing seeds.
     let mut apart = Random::new(seed ^ 0xf11e5);
     config.descriptors_max = apart.pick(&[None, Some(DESCRIPTORS_MIN), Some(14)]).map(|each| each * config.shards);
     config.idle_close_after = apart.pick(&[None, Some(2), Some(20), Some(30_000)]).map(Duration::from_millis);
@@ -150,7 +150,7 @@ pub fn prepare(seed: u64, twist: &Twist) -> Checked<(Machine, Random)> {
     Ok((machine, random))
 }
 
-/// Ends a history: everything is answered, a clean close loses nothing, and what was sealed is as it must be.
+/// Ends a history, and checks that all requests complete, a clean close loses nothing, and sealed segments are valid.
 ///
 /// # Errors
 /// The first broken promise.
@@ -162,13 +162,13 @@ pub fn finish(machine: &mut Machine) -> Checked {
     machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })
 }
 
-/// What decides where segments become one. It is drawn apart, so that a history is what it was without that.
+/// The generator that schedules merges. It is separate, so that merges do not change the history of existing seeds.
 #[must_use]
 pub fn merges_of(seed: u64) -> Random {
     Random::new(seed ^ 0xc0_4bac7)
 }
 
-/// Now and then some segments become one before the next step.
+/// Occasionally returns a merge to run before the next step.
 #[must_use]
 pub fn merge(random: &mut Random, logs: usize) -> Option<Step> {
     random.chance(1, 12).then(|| Step::Merge {
@@ -205,7 +205,7 @@ pub fn choose(random: &mut Random, logs: usize) -> Step {
         76..84 => Step::Answer,
         84..88 => Step::Idle,
         88..90 => match random.pick(&[-3_600_000, -60_000, -500, 500, 60_000, 3_600_000]) {
-            // An hour that the wall clock jumps ahead would let nothing roll by age any more.
+            // A forward jump of an hour would make the clock untrusted, which stops rolling by age.
             ahead_ms @ 3_600_000 => Step::LetPass(ahead_ms as u64),
             delta_ms => Step::Jump(delta_ms),
         },
@@ -216,7 +216,7 @@ pub fn choose(random: &mut Random, logs: usize) -> Step {
     }
 }
 
-/// A verb beside append and read. What takes much away is rarer than what does not.
+/// A random operation other than an append or a read. Those that remove a lot of data are rarer.
 #[must_use]
 pub fn verb(random: &mut Random, log: usize) -> Step {
     let at = match random.below(6) {
@@ -244,7 +244,7 @@ pub fn verb(random: &mut Random, log: usize) -> Step {
     Step::Verb { log, ask }
 }
 
-/// A way to lose power.
+/// A random kind of data loss for a power failure.
 #[must_use]
 pub fn loss(random: &mut Random) -> Loss {
     match random.below(10) {

@@ -1,4 +1,4 @@
-//! The negative controls: deliberate defects, and which tier must notice which. A tier that notices nothing proves nothing.
+//! Negative controls, which inject deliberate defects to show that each test tier can detect a failure.
 
 use super::corruption::{Left, Stores};
 use super::exhaustive::{self, Operation, Width};
@@ -16,7 +16,7 @@ use strandline::config::{self, Sabotage};
 use strandline_disk::Errno;
 use strandline_disk::sim::{Lie, Times, What};
 
-/// A tier.
+/// A test tier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Tier {
     /// Random histories.
@@ -27,13 +27,13 @@ pub enum Tier {
     T1b,
     /// Kill -9 on real files.
     T2,
-    /// Power cuts under a real file system: a command of its own.
+    /// Power cuts under a real file system, run by a separate command.
     T3,
     /// The k-th operation fails.
     T5,
-    /// The k-th operation of a file system fails below the real ring: a command of its own.
+    /// The k-th operation of a real file system fails, run by a separate command.
     T5Below,
-    /// Flipped bits and cut files.
+    /// Flipped bits and truncated files.
     T6,
 }
 
@@ -44,11 +44,11 @@ pub const TIERS: [Tier; 8] =
 /// A deliberate defect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Defect {
-    /// Of the engine.
+    /// A defect of the engine.
     Engine(Sabotage),
-    /// Of the journal.
+    /// A defect of the journal.
     Journal(config::Defect),
-    /// Of the disk.
+    /// A defect of the disk.
     Disk(Lie),
 }
 
@@ -62,36 +62,36 @@ impl fmt::Display for Defect {
     }
 }
 
-/// Who notices a defect.
+/// The test that must detect a defect.
 #[derive(Clone, Copy, Debug)]
 pub enum By {
     /// Random histories.
     Histories,
     /// One of the scripts.
     Script(fn() -> Script),
-    /// A sequence.
+    /// A sequence from the exhaustive tier.
     Sequence(&'static [Operation]),
     /// A child that is killed.
     Kills,
-    /// Power cuts on ext4, so many at most: `strandline-powercut controls`, as root.
+    /// Power cuts on ext4, run by `strandline-powercut controls` as root.
     PowerCuts {
-        /// How many.
+        /// The most cuts to try.
         cuts: u64,
-        /// What is lost, by its name on the command line; all ways in turn where none is named.
+        /// The loss mode, by its command-line name. `None` cycles through all modes.
         mode: Option<&'static str>,
     },
-    /// Operations of a file system that fail, so many cases at most: the same command.
+    /// Failing file system operations, run by the same command.
     FaultsBelow {
-        /// How many.
+        /// The most cases to try.
         cases: u64,
     },
     /// An operation that fails.
     Fault,
     /// A damaged file.
     Damage,
-    /// A test of its own: the file, and the test's name.
+    /// A dedicated test, by file and name.
     Test(&'static str, &'static str),
-    /// It is no defect: what it is for.
+    /// None, since this is a test aid and not a defect. The text gives its purpose.
     Aid(&'static str),
 }
 
@@ -100,16 +100,16 @@ pub enum By {
 pub struct Control {
     /// The defect.
     pub defect: Defect,
-    /// On which kind of machine.
+    /// The variation that injects it.
     pub twist: Twist,
-    /// Who must notice it.
+    /// The test that must detect it.
     pub by: By,
-    /// As what: the promises one of which must be found broken.
+    /// The test must report one of these promises as broken.
     pub noticed_as: &'static [&'static str],
 }
 
 impl Control {
-    /// The tier that must notice it; none for what is no defect.
+    /// The tier that must detect it, or `None` for a test aid.
     #[must_use]
     pub fn tier(&self) -> Option<Tier> {
         match self.by {
@@ -150,7 +150,7 @@ fn journal(defect: config::Defect, by: By, noticed_as: &'static [&'static str]) 
     }
 }
 
-// Whose checks name these: a row that names another promise fails.
+// These must match the checkers' wording, or the rows that use them fail.
 const READABLE: &[&str] = &["a record acknowledged as durable is readable after any crash"];
 const OPENS: &[&str] = &["the store opens after any crash"];
 const STAYS: &[&str] = &["a log that was made stays"];
@@ -159,8 +159,8 @@ const CHANGES: &[&str] = &["a change that was answered stays, and one that was n
 const DROPPED: &[&str] = &["what recovery dropped never returns"];
 const UNCUT: &[&str] = &["nothing is cut off below what is proven to be durable"];
 
-/// What power cuts and faults below a file system call a loss. A record that was acknowledged and that the store calls damaged is lost as well
-/// as one that it does not know.
+/// The violations that count as data loss on a real file system. An acknowledged record is lost whether the store
+/// reports it as corrupt or as missing.
 const LOST: &[&str] = &[Promise::Kept.text(), Promise::Readable.text()];
 const WRONG_OR_LOST: &[&str] = &[Promise::Right.text(), Promise::Kept.text(), Promise::Readable.text()];
 
@@ -242,16 +242,16 @@ fn engine_and_disk_rows() -> Vec<Control> {
     ]
 }
 
-/// How many seeds may pass before a defect has to be noticed.
+/// How many seeds may be tried to detect a defect.
 const SEEDS: u64 = 1_000;
 const HISTORY: Size = Size { operations: 200, crashes: 10 };
 const SEQUENCE: Width = Width { all_subsets_of: 8, seeded_subsets: 64, one_in: 1 };
 
-/// Runs a control: the defect has to be noticed, and the same run without it has to pass. `kill_child` is the command that runs
-/// [`super::kills::child`]. Answers by what it was noticed.
+/// Runs a control. The defect must be detected, and the same run without it must pass. `kill_child` is the command that
+/// runs [`super::kills::child`]. Returns a description of how the defect was detected.
 ///
 /// # Errors
-/// That it was not noticed, or that an honest run failed.
+/// If the defect was not detected, or the run without it failed.
 pub fn run(control: &Control, kill_child: fn() -> Command) -> Result<String, String> {
     let Twist { sabotage, .. } = control.twist;
     let honest = Twist { sabotage: None, lie: None, defect: None, ..control.twist.clone() };
@@ -272,7 +272,7 @@ pub fn run(control: &Control, kill_child: fn() -> Command) -> Result<String, Str
         }
         By::Kills => {
             let mut kills = Kills::new(1, move || Kills::with_a_defect(kill_child()));
-            // Moments of kills do not repeat, so there is no honest run of the same ones; the tier itself is that.
+            // Kill timing is not reproducible, so the tier's normal test serves as the baseline.
             notice(control, 0..100, |_, is_honest| if is_honest { Ok(()) } else { kills.cycle().map(drop) })
         }
         By::Fault => {
@@ -297,8 +297,8 @@ pub fn run(control: &Control, kill_child: fn() -> Command) -> Result<String, Str
     }
 }
 
-/// The first number whose run fails with the defect, by one of the promises that the row names; without it, it must pass. What breaks another
-/// promise shows that something is wrong, and not that the tier can see this.
+/// Finds the first case that breaks one of the row's promises with the defect, and checks that it passes without.
+/// Other violations do not count, since they do not show that the tier detects this defect.
 fn notice(
     control: &Control,
     numbers: impl IntoIterator<Item = u64>,
@@ -324,7 +324,7 @@ fn notice(
     Ok(format!("run {tried} ({number}): {violation}"))
 }
 
-/// What is missing in the table: a defect of the source without a row, a tier without a defect.
+/// Lists the table's gaps: defects in the source that have no row, and tiers that have no defect.
 #[must_use]
 pub fn missing() -> Vec<String> {
     let table = table();
@@ -351,7 +351,7 @@ pub fn missing() -> Vec<String> {
     defects.chain(tiers).collect()
 }
 
-/// The names of the variants of an enum in a source.
+/// The variant names of an enum in a source file.
 fn variants(source: &str, head: &str) -> Vec<String> {
     let body = source.split_once(head).and_then(|(_, rest)| rest.split_once("\n}")).map_or("", |(body, _)| body);
     let lines = body.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//"));

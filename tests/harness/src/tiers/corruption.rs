@@ -1,7 +1,7 @@
-//! T6: every single flipped bit and every length that a file can be cut to, of every file of a small store. A case is one of them.
+//! Tier T6 applies every bit flip and every truncation to every file of a small store, one per case.
 //!
-//! What is intact can be read. What is damaged is read right, or reported with its place; it is never repaired by guessing, never appended
-//! over, and no segment goes because of it.
+//! Intact data must stay readable. Damaged data is either read correctly or reported with its position. It is never
+//! repaired by guessing or overwritten, and it causes no segment to be removed.
 
 use super::tally::Tally;
 use crate::harness::files::{Disk, SegmentFile};
@@ -19,17 +19,17 @@ use strandline::{Offset, ReadError, layout};
 use strandline_disk::Position;
 use strandline_disk::sim::{SECTOR, SimWorld};
 
-/// A file of up to so many bytes is cut to every length, a longer one to every multiple of a sector.
+/// Files up to this size are truncated to every length, and larger ones to every multiple of a sector.
 const EVERY_LENGTH_UP_TO: u64 = 32 << 10;
 
-/// How the store was left.
+/// How the store was shut down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Left {
-    /// Closed in order: the manifest knows where each log ends.
+    /// Closed cleanly, so the manifest records where each log ends.
     Closed,
-    /// Killed at rest: the mark at the end of each log says that all before it was durable.
+    /// Killed while idle, so each log ends in a mark that proves all earlier data durable.
     KilledAtRest,
-    /// Killed right behind its last answer.
+    /// Killed right after its last acknowledgement.
     KilledBusy,
     /// Killed with all batches in the journal, and some in their segment too. The other stores have no journal.
     Journalled,
@@ -42,29 +42,29 @@ const LEFT: [Left; 4] = [Left::Closed, Left::KilledAtRest, Left::KilledBusy, Lef
 pub enum Damage {
     /// One bit, counted from the start of the file.
     Flip(u64),
-    /// It ends here.
+    /// The file is truncated to this length.
     Cut(u64),
 }
 
 /// A case.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Case {
-    /// How the store was left.
+    /// How the store was shut down.
     pub left: Left,
     /// Which file is damaged.
     pub path: String,
-    /// How.
+    /// The damage.
     pub damage: Damage,
 }
 
-/// A batch, or a mark, where it stands.
+/// A batch or mark, with its position.
 struct Placed {
     at: Position,
     header: BatchHeader,
 }
 
 impl Placed {
-    /// The position after its last byte that means anything: what follows to the next batch is under no checksum.
+    /// The end of its payload. No checksum covers the padding after that.
     fn content_end(&self) -> u64 {
         self.at.0 + HEADER_BYTES as u64 + u64::from(self.header.payload_bytes)
     }
@@ -98,7 +98,7 @@ impl Framed {
     }
 }
 
-/// A store as it was left, whole.
+/// A store before it is damaged.
 struct Whole {
     left: Left,
     world: SimWorld,
@@ -130,25 +130,25 @@ impl Case {
         self.path.starts_with("journal/")
     }
 
-    /// There is one copy of these: a store whose identity cannot be read is refused, and left alone.
+    /// Whether the file has only one copy. A store with an unreadable identity must fail to open, and stay unchanged.
     fn is_of_one_copy(&self) -> bool {
         [layout::FORMAT_FILE, layout::ID_FILE].contains(&&*self.path)
     }
 }
 
-/// The stores that are damaged: each case damages a copy.
+/// The source stores. Each case damages a copy of one.
 pub struct Stores {
     sabotage: Option<Sabotage>,
     whole: Vec<Whole>,
     files: Vec<Target>,
 }
 
-/// A damaged store, to be laid out elsewhere.
+/// The files of a damaged store, for writing to a real directory.
 #[derive(Debug)]
 pub struct Laid {
     /// What is damaged.
     pub case: Case,
-    /// The configuration of its maker.
+    /// The configuration that it was created with.
     pub config: Config,
     /// The directories of the store itself.
     pub directories: Vec<&'static str>,
@@ -156,9 +156,9 @@ pub struct Laid {
     pub files: BTreeMap<String, Vec<u8>>,
     /// The directories of its live segments.
     pub live: Vec<String>,
-    /// Wall ms of its maker's clock in the end.
+    /// The wall time at its shutdown, in milliseconds.
     pub changed_ms: u64,
-    /// The damage is in a file of which there is one copy: the store may be refused.
+    /// The damaged file has only one copy, so the store may fail to open.
     pub may_be_refused: bool,
 }
 
@@ -180,16 +180,16 @@ const fn append(log: usize, batches: usize) -> Step {
 }
 
 fn config(left: Left, sabotage: Option<Sabotage>) -> Config {
-    // Files that grow hold little but what was written into them.
+    // Without preallocation, files hold little but written data.
     let preallocate = if left == Left::Journalled { Preallocate::Allocated } else { Preallocate::Off };
     Config { preallocate, batch_bytes_max: 2 << 10, sabotage, ..small() }
 }
 
 impl Stores {
-    /// Makes them.
+    /// Builds the stores.
     ///
     /// # Errors
-    /// When an honest history breaks a promise.
+    /// If building one breaks a promise.
     pub fn new(sabotage: Option<Sabotage>) -> Checked<Stores> {
         let whole = LEFT.iter().map(|left| whole(*left)).collect::<Checked<Vec<_>>>()?;
         Ok(Stores { sabotage, files: targets(&whole), whole })
@@ -201,7 +201,7 @@ impl Stores {
         self.files.iter().map(Target::cases).sum()
     }
 
-    /// How many of them, the first ones, do not damage the manifest.
+    /// How many cases do not damage the manifest. They come first.
     #[must_use]
     pub fn cases_beside_the_manifest(&self) -> u64 {
         self.files.iter().filter(|file| !file.is_manifest()).map(Target::cases).sum()
@@ -266,9 +266,10 @@ impl Stores {
     }
 }
 
-/// A store with a sealed segment, one that is written, and a second log. In the one that is closed in order two have become the sealed one.
+/// Builds a store with a sealed segment, an active one, and a second log. In the cleanly closed store, the sealed
+/// segment is the result of a merge.
 fn whole(left: Left) -> Checked<Whole> {
-    // It is made by an engine without a defect.
+    // Build it without the injected defect.
     let mut machine = Machine::new(7, config(left, None));
     machine.open()?;
     if left == Left::Journalled {
@@ -344,7 +345,7 @@ fn framed(disk: &Disk, model: &Model) -> Option<Vec<Framed>> {
     Some(framed)
 }
 
-/// The files that are damaged: the manifest's last, and in one store only, since it hardly differs in the others.
+/// The files to damage. The manifest's come last, and from one store only, since they hardly differ between stores.
 fn targets(whole: &[Whole]) -> Vec<Target> {
     let of_store = |(store, whole): (usize, &Whole)| {
         // Preallocated space that was never written is left out.
@@ -366,7 +367,7 @@ impl Target {
         self.path.starts_with("manifest/")
     }
 
-    /// What lies between two lengths that it is cut to.
+    /// The distance between truncation lengths.
     fn stride(&self) -> u64 {
         if self.length <= EVERY_LENGTH_UP_TO { 1 } else { SECTOR as u64 }
     }
@@ -394,7 +395,7 @@ impl Attempt<'_> {
         let damaged = world.read_file(&self.case.path).unwrap_or_default();
         let mut machine =
             Machine::on(world, self.config.clone().check().expect("a valid configuration"), self.whole.model.clone());
-        // There is one copy of these: a store whose identity cannot be read is refused, and left alone.
+        // A store with an unreadable identity must fail to open, and stay unchanged.
         machine.tolerant = self.case.is_of_one_copy();
         let before = machine.tolerant.then(|| contents(&machine.world));
         if !machine.start(None)? {
@@ -422,7 +423,7 @@ impl Attempt<'_> {
         for held in machine.model.logs[log].held.clone() {
             let touched = self.is_touched(machine, log, &held);
             match machine.read(log, held.first, 1)? {
-                // The window of the promise: what nothing that is left proves to have been durable looks torn, and all behind it goes.
+                // A damaged batch with no later proof of its durability looks torn, so the log may end before it.
                 Ok(read) if read.batches.is_empty() && touched && !self.is_proven(log, &held) => {
                     machine.model.log(log).held.retain(|kept| kept.first < held.first);
                     return Ok(());
@@ -474,12 +475,12 @@ impl Attempt<'_> {
         self.whole.placed.get(&self.case.path).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether a place may be named for the damage: that of a batch that it touches.
+    /// Whether an error may report this position, which must be that of a damaged batch.
     fn may_be_named(&self, position: Position) -> bool {
         self.placed().iter().any(|placed| placed.at == position && placed.is_touched(self.case.damage))
     }
 
-    /// Whether something that is left says that this batch had been durable.
+    /// Whether undamaged data proves that this batch was durable.
     fn is_proven(&self, log: usize, held: &Held) -> bool {
         if let Some(framed) = self.framed(log, held) {
             return !framed.in_last_frame && matches!(self.case.damage, Damage::Flip(_));
@@ -494,7 +495,7 @@ impl Attempt<'_> {
         later.map(|placed| placed.header.durable_to).max() >= Some(held.end())
     }
 
-    /// Appends, trims nothing, rests, closes and opens: what removes has its turn.
+    /// Gives removal a chance to run: appends, trims to the current start, idles, and reopens.
     fn go_on(&self, machine: &mut Machine) -> Checked {
         let trim = |log| Step::Verb { log, ask: Ask::Trim(At::Start) };
         machine.run(&[append(0, 1), append(1, 1), Step::Answer, trim(0), trim(1), Step::Answer, Step::Idle])?;
@@ -514,7 +515,7 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    /// A file in which something proven is damaged stays byte for byte.
+    /// Checks that a file with a damaged, provably durable batch is preserved byte for byte.
     fn what_is_damaged_is_kept(&self, machine: &Machine, damaged: &[u8]) -> Checked {
         let held = self.whole.model.logs.iter().enumerate();
         let mut held = held.flat_map(|(log, of_log)| of_log.held.iter().map(move |held| (log, held)));

@@ -1,5 +1,5 @@
-//! T1b: every short sequence of operations, with a crash at every moment of the last of them, in every way. A case is a sequence on one of
-//! two kinds of files; the moments of what comes before its last operation are those of a shorter sequence.
+//! Tier T1b runs every short sequence of operations, with every kind of crash at every point of the last one. Shorter
+//! sequences cover the crash points of the earlier operations. A case is a sequence and a preallocation mode.
 
 use super::tally::Tally;
 use crate::harness::machine::{Machine, Observer, small};
@@ -17,21 +17,21 @@ use strandline_disk::sim::{Loss, SimWorld};
 /// An operation of a sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// A batch, answered when it is written.
+    /// Appends a batch, acknowledged when it is written.
     Append,
-    /// A batch, answered when it is durable.
+    /// Appends a batch, acknowledged when it is durable.
     Commit,
-    /// Waits until all that was answered is durable.
+    /// Waits until everything acknowledged is durable.
     Sync,
-    /// Seals the segment that is written.
+    /// Seals the active segment.
     Roll,
-    /// Gives up the oldest segment.
+    /// Deletes the oldest segment.
     Release,
-    /// Gives up the older half of the offsets.
+    /// Trims the older half of the offsets.
     Trim,
     /// Closes the store and opens it again.
     Reopen,
-    /// Makes one of the two oldest sealed segments.
+    /// Merges the two oldest sealed segments.
     Compact,
 }
 
@@ -49,29 +49,29 @@ const ALL: [Operation; 8] = [
 /// Without preallocation there is no journal, so this covers both write paths.
 const KINDS: [Preallocate; 2] = [Preallocate::Off, Preallocate::Written];
 
-/// The operations of the longest sequences.
+/// The length of the longest sequences.
 pub const LENGTH_MAX: u32 = 3;
 
-/// How hard a moment is tried.
+/// How thoroughly crash points are explored.
 #[derive(Clone, Copy, Debug)]
 pub struct Width {
-    /// Every subset is tried of so many undurable changes.
+    /// With up to this many unflushed changes, every subset is tried.
     pub all_subsets_of: usize,
-    /// Of more of them: every prefix, every single loss, every single survivor, and so many subsets by seed.
+    /// With more, this many random subsets are tried, plus every prefix, single loss and single survivor.
     pub seeded_subsets: u64,
-    /// One moment in so many is tried.
+    /// One crash point in this many is tried.
     pub one_in: u64,
 }
 
-/// All of it.
+/// The coverage of a full campaign.
 pub const WHOLE: Width = Width { all_subsets_of: 8, seeded_subsets: 256, one_in: 1 };
 
 /// A case.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Case {
-    /// What is done, the last of it with a crash at every moment.
+    /// The operations. The last one is crashed at every point.
     pub sequence: Vec<Operation>,
-    /// How files are made.
+    /// How files are preallocated.
     pub preallocate: Preallocate,
 }
 
@@ -116,7 +116,7 @@ fn step_of(operation: Operation) -> Step {
     }
 }
 
-/// A store whose log has two sealed segments and one that is written, and batches that are written and not durable.
+/// A store whose log has two sealed segments, an active one, and batches that are written but not durable.
 fn begin(config: Config) -> Checked<Machine> {
     let mut machine = Machine::new(1, config);
     machine.open()?;
@@ -146,7 +146,7 @@ pub fn run(number: u64, width: Width, sabotage: Option<Sabotage>) -> Checked<Tal
     Ok(tally.get())
 }
 
-/// An observer that crashes a copy of every moment that differs from those before it.
+/// An observer that crashes copies of the world at every distinct crash point.
 fn crash_in_every_way(config: CheckedConfig, width: Width, number: u64, tally: Rc<Cell<Tally>>) -> Observer {
     let mut seen = HashSet::new();
     let mut moments = 0;
@@ -177,7 +177,7 @@ fn crash_in_every_way(config: CheckedConfig, width: Width, number: u64, tally: R
     })
 }
 
-/// What tells two moments apart: what the disk did and does, and what was answered.
+/// Identifies a crash point by its completed and in-flight disk changes, and by the responses so far.
 fn key_of(world: &SimWorld, model: &Model) -> u64 {
     let mut hasher = DefaultHasher::new();
     let changes = |line: &String| !["Read ", "Stat", "List", "Sleep"].iter().any(|verb| line.contains(verb));
@@ -187,7 +187,7 @@ fn key_of(world: &SimWorld, model: &Model) -> u64 {
     hasher.finish()
 }
 
-/// Crashes a copy, by a kill where nothing is said of a loss. It opens, holds what it must, goes on, and holds that after a power cut.
+/// Crashes a copy, by a kill if `loss` is `None`. It must recover, accept an append, and then survive a power cut.
 fn check(world: &SimWorld, model: &Model, config: &CheckedConfig, seed: u64, loss: Option<Loss>) -> Checked<Tally> {
     let (image, mut model) = (world.snapshot(), model.clone());
     image.reseed(seed);

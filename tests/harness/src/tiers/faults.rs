@@ -1,4 +1,4 @@
-//! T5: the k-th operation of a history fails, in every way, once and from then on. A case is a setup, a script, a way and a k.
+//! Tier T5 fails the k-th I/O of a script in every way, once or from then on. A case is a setup, script, failure and k.
 
 use super::tally::Tally;
 use crate::harness::machine::{Machine, small};
@@ -11,13 +11,13 @@ use strandline_disk::sim::{Fault, Loss, Times, What, When};
 /// How an operation fails, and how often.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Way {
-    /// How.
+    /// The fault.
     pub what: What,
-    /// How often.
+    /// Whether it fires once or from then on.
     pub times: Times,
 }
 
-/// Every way.
+/// All failure modes.
 #[must_use]
 pub fn ways() -> Vec<Way> {
     let errnos =
@@ -29,16 +29,16 @@ pub fn ways() -> Vec<Way> {
         What::FailedSyncDropsDevice,
     ]);
     let each = |what: What| [Times::Once, Times::Forever].map(|times| Way { what: what.clone(), times });
-    // One that is late for ever has no end.
+    // A permanent delay would never finish.
     twice.flat_map(each).chain([Way { what: What::Delay(200), times: Times::Once }]).collect()
 }
 
-/// How the store writes and syncs where faults strike.
+/// The store's write path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Setup {
     /// The defaults: the journal and direct I/O.
     Chosen,
-    /// A durable write for each log, past the page cache.
+    /// A durable direct write for each log.
     Dsync,
     /// The journal, through the page cache.
     BufferedJournal,
@@ -63,7 +63,7 @@ const fn append(log: usize, batches: usize, bytes: usize) -> Step {
     Step::Append { log, batches, records: 2, bytes }
 }
 
-/// A history in which a fault strikes: appends, rolls, seals, a new log, a mark, a reopen.
+/// A script with appends, rolls, seals, a new log, a mark and a reopen.
 #[must_use]
 pub fn appends() -> Vec<Step> {
     let read = Step::Read { log: 0, per_mille: 0, bytes: 1 << 16 };
@@ -87,7 +87,7 @@ pub fn appends() -> Vec<Step> {
     ]
 }
 
-/// A history of verbs in which a fault strikes.
+/// A script with truncations, trims, fences and other operations.
 #[must_use]
 pub fn verbs() -> Vec<Step> {
     let ask = |log, ask| Step::Verb { log, ask };
@@ -126,7 +126,7 @@ pub fn verbs() -> Vec<Step> {
     ]
 }
 
-/// A history of segments that become one, in which a fault strikes.
+/// A script that merges segments.
 #[must_use]
 pub fn merges() -> Vec<Step> {
     let (seal, merge) = (Step::Verb { log: 0, ask: Ask::Seal }, |count| Step::Merge { log: 0, place: 0, count });
@@ -145,7 +145,7 @@ pub fn merges() -> Vec<Step> {
         merge(2),
         Step::Verb { log: 0, ask: Ask::Trim(At::PerMille(700)) },
         Step::Answer,
-        // A seal that cannot open its file is tried again for ever: nothing comes to rest.
+        // Not `Idle`, since a seal that cannot open its file is retried forever.
         Step::Turn(200),
         Step::Reopen,
         append(0, 2, 900),
@@ -160,10 +160,10 @@ pub fn replays() -> Vec<Step> {
     [&round.repeat(12)[..], &[Step::Kill { again_after: None }], &round].concat()
 }
 
-/// A store of two logs, in which a fault is to strike.
+/// Opens the store of two logs that every script starts from.
 ///
 /// # Errors
-/// When an honest history breaks a promise.
+/// If that breaks a promise.
 pub fn begin(seed: u64, setup: Setup, sabotage: Option<Sabotage>) -> Checked<Machine> {
     let mut machine = Machine::new(seed, Config { sabotage, ..setup.config() });
     machine.world.set_direct(matches!(setup, Setup::Chosen | Setup::Dsync));
@@ -179,20 +179,20 @@ pub fn begin(seed: u64, setup: Setup, sabotage: Option<Sabotage>) -> Checked<Mac
     Ok(machine)
 }
 
-/// The cases, in order: setup by setup, script by script, way by way.
+/// Enumerates the cases by setup, then script, then failure mode.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Each script in each setup with the number of operations that it takes when nothing fails, and a few more.
+    /// Each script in each setup, with its I/O count in a fault-free run plus a margin.
     scripts: Vec<(Setup, Vec<Step>, u64)>,
     ways: Vec<Way>,
     sabotage: Option<Sabotage>,
 }
 
 impl Plan {
-    /// All of them in these setups.
+    /// Plans every case for these failure modes and setups.
     ///
     /// # Errors
-    /// When an honest history breaks a promise.
+    /// If a fault-free run breaks a promise.
     pub fn new(ways: Vec<Way>, setups: &[Setup], sabotage: Option<Sabotage>) -> Checked<Plan> {
         let each =
             setups.iter().flat_map(|setup| [appends(), verbs(), merges(), replays()].map(|script| (*setup, script)));
@@ -205,7 +205,7 @@ impl Plan {
         Ok(Plan { scripts: scripts.collect::<Checked<Vec<_>>>()?, ways, sabotage })
     }
 
-    /// How many there are.
+    /// The number of cases.
     #[must_use]
     pub fn cases(&self) -> u64 {
         self.scripts.iter().map(|(_, _, operations)| operations * self.ways.len() as u64).sum()
@@ -235,7 +235,7 @@ impl Plan {
     }
 }
 
-/// Runs the script with the fault at the k-th operation; then without faults: all promises hold and every log goes on.
+/// Runs the script with a fault at the k-th I/O, then clears the fault and checks that every log recovers and resumes.
 fn with_fault_at((setup, script): (Setup, &[Step]), k: u64, way: &Way, sabotage: Option<Sabotage>) -> Checked<Tally> {
     let mut machine = begin(k, setup, sabotage)?;
     machine.tolerant = true;

@@ -1,4 +1,4 @@
-//! T1: random histories against the model. A case is a seed; everything follows from it.
+//! Tier T1 checks random histories against the model. A seed determines the whole case.
 
 use super::tally::Tally;
 use crate::harness::step::Step;
@@ -9,21 +9,21 @@ use strandline_testkit::Random;
 /// How long a history is.
 #[derive(Clone, Copy, Debug)]
 pub struct Size {
-    /// Steps.
+    /// The number of steps.
     pub operations: usize,
-    /// Crashes among them, and one at the end.
+    /// The number of crashes, including one at the end.
     pub crashes: usize,
 }
 
 /// A history of 1,000 operations and 5 crashes.
 pub const WHOLE: Size = Size { operations: 1_000, crashes: 5 };
 
-/// A history, and what tells whether two went the same way.
+/// The result of a history, comparable between runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct History {
-    /// What was done to it.
+    /// Its crash and loss counts.
     pub tally: Tally,
-    /// A hash of every operation that was started and every one that landed.
+    /// A hash of every I/O submission and completion.
     pub trace: u64,
 }
 
@@ -67,10 +67,10 @@ fn is_crash(step: &Step) -> bool {
     matches!(step, Step::Kill { .. } | Step::PowerFailure { .. })
 }
 
-/// Runs a history a second time.
+/// Runs a history twice.
 ///
 /// # Errors
-/// A broken promise: one is that it goes the same way.
+/// If a promise is broken, or the two runs differ.
 pub fn run_twice(seed: u64, size: Size, twist: &Twist) -> Checked<History> {
     let (one, two) = (run(seed, size, twist)?, run(seed, size, twist)?);
     crate::harness::violation::ensure(one == two, "the same seed twice gives the same trace", || {

@@ -1,5 +1,5 @@
-//! A table in the store of a process that is killed (T2): its keys are written over and over while it is compacted. After each kill every key has the value that was
-//! acknowledged last, or a later one.
+//! The compacted table of tier T2, whose keys are overwritten continuously. After each kill, every key must have its
+//! last acknowledged value or a later one.
 
 use crate::harness::violation::{Checked, broken, ensure};
 use crate::real::{self, log_of, topic};
@@ -15,13 +15,13 @@ use strandline_sweeper::decide::ClockGuard;
 const NAME: &str = "table";
 const KEYS: u64 = 16;
 
-/// What is broken otherwise.
+/// The promise that this module checks.
 pub const KEPT: &str = "the newest value of each key survives compaction and kills";
 
 /// The child's line for a pass that removed records.
 pub(super) const COMPACTED: &str = "compacted\n";
 
-/// Has the table compacted without a rest, for as long as this process lives.
+/// Compacts the table continuously on a background thread.
 ///
 /// # Panics
 /// When the store refuses a policy, or a pass fails.
@@ -50,7 +50,7 @@ pub(super) fn log(store: &Store) -> Log {
     log_of(store, NAME)
 }
 
-/// Value `number` of a life, of about a kilobyte so that segments fill.
+/// A batch with value `number` of this incarnation. It is about a kilobyte, so that segments fill.
 pub(super) fn batch(log: &Log, life: u64, number: u64) -> Batch {
     let value = [&(life << 40 | number).to_be_bytes()[..], &[7; 1_000]].concat();
     let mut batch = log.batch();
@@ -59,12 +59,12 @@ pub(super) fn batch(log: &Log, life: u64, number: u64) -> Batch {
     batch.build().expect("a record")
 }
 
-/// What was acknowledged of the table, by key.
+/// The newest acknowledged value of each key.
 #[derive(Debug, Default)]
 pub(super) struct KnownTable(BTreeMap<u64, u64>);
 
 impl KnownTable {
-    /// Takes a line of the child: life and number.
+    /// Records an acknowledgement line from the child, which holds the incarnation and the number.
     pub(super) fn note(&mut self, line: &str) -> Option<()> {
         let mut numbers = line.trim_end().split(' ').skip(1).map(str::parse::<u64>);
         let (life, number) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
@@ -73,7 +73,7 @@ impl KnownTable {
         Some(())
     }
 
-    /// Looks at every key, and says how many records compaction has dropped.
+    /// Checks every key, and returns how many records compaction has dropped.
     pub(super) fn check(&self, store: &Store) -> Checked<u64> {
         let log = log(store);
         let mut rows: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();

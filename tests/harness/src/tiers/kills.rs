@@ -1,5 +1,5 @@
-//! T2: kill -9. A child appends to real files and is killed at a random moment, over and over in one directory. What it had told of as
-//! acknowledged is there, what is there is an unbroken prefix, and appends go on behind it. What the host refuses is a panic.
+//! Tier T2 repeatedly sends SIGKILL to a child that appends to real files in one directory. Everything acknowledged
+//! must survive, the log must be a gapless prefix, and appends must resume at its end. OS errors panic.
 
 use super::killed_table::{self, KnownTable};
 use super::tally::Tally;
@@ -19,18 +19,18 @@ use strandline_testkit::oracle::first_unmatched;
 use strandline_testkit::process::ChildGuard;
 use tempfile::TempDir;
 
-/// Tells the child where the store is, which life it is, and whether it is to have a defect.
+/// Environment variables that give the child the store's path, its incarnation, and whether to inject a defect.
 const ROOT: &str = "STRANDLINE_KILL_ROOT";
 const LIFE: &str = "STRANDLINE_KILL_LIFE";
 const DEFECT: &str = "STRANDLINE_KILL_DEFECT";
 const LOGS: [&str; 2] = ["left", "right"];
 /// How many appends of each log the child keeps outstanding.
 const OUTSTANDING: usize = 8;
-/// A directory is looked at from front to end once in so many cycles.
+/// The logs are checked from their start once in this many cycles.
 const WHOLE_EVERY: u64 = 25;
-/// After so many cycles a new directory begins.
+/// A new directory is started after this many cycles.
 const CYCLES_MAX: u64 = 300;
-/// One child in so many lives until it has compacted its table. On a slow host, no other would get that far.
+/// One child in this many runs until it has compacted its table. On a slow host, no other would get that far.
 const COMPACTS_EVERY: u64 = 10;
 /// The longest wait for that.
 const COMPACTS_WITHIN: Duration = Duration::from_secs(30);
@@ -39,7 +39,7 @@ fn config(root: &Path) -> Config {
     Config { lock_wait: Duration::from_secs(30), manifest_bytes: 4 << 20, ..real::small(root) }
 }
 
-/// What batch `number` of `life` in `log` holds: one to three records that say so, of a length that differs.
+/// Batch `number` of an incarnation: one to three records of varying length, derived from the arguments.
 fn batch(log: &Log, which: usize, life: u64, number: u64) -> Batch {
     let mut builder = log.batch();
     for record in 0..number % 3 + 1 {
@@ -57,12 +57,12 @@ fn value(which: usize, life: u64, number: u64, record: u64) -> Vec<u8> {
     bytes_of(seed, (seed.wrapping_mul(0x9e37_79b9) >> 7) as usize % 700)
 }
 
-/// What was told of as acknowledged is there.
+/// The promise that acknowledged batches survive a kill.
 pub const KEPT: &str = "what was acknowledged before a kill is there";
 const RIGHT: &str = "bytes read equal bytes appended";
 const PREFIX: &str = "what a life left is an unbroken prefix of what it appended";
 
-/// The life and the number that a batch says it has; its records must be those of [`batch`].
+/// Returns the incarnation and number that a batch claims, and checks that its records match [`batch`].
 fn verify(which: usize, batch: &StoredBatch) -> Checked<(u64, u64)> {
     let host = batch.host_bytes();
     let number_at = |at: usize| u64::from_le_bytes(host[at..at + 8].try_into().expect("8 bytes"));
@@ -78,7 +78,7 @@ fn verify(which: usize, batch: &StoredBatch) -> Checked<(u64, u64)> {
     Ok((life, number))
 }
 
-/// The child. It does nothing unless it is told where the store is; then it appends until it is killed.
+/// The child's entry point. Appends until it is killed, or returns at once if no store path is set.
 ///
 /// # Panics
 /// When an append fails.
@@ -157,11 +157,11 @@ impl Victim {
     }
 }
 
-/// What is known of one log: for each acknowledged batch its first offset, its end, and who it is.
+/// One log's acknowledged batches, by first offset, each with its end, incarnation and number.
 #[derive(Debug, Default)]
 struct Known {
     acknowledged: BTreeMap<u64, (u64, u64, u64)>,
-    /// Up to here everything was looked at before the last kill.
+    /// Everything before this offset was checked before the last kill.
     checked: u64,
     end: u64,
 }
@@ -175,7 +175,7 @@ impl Known {
         Some(())
     }
 
-    /// Looks at everything from `from` on: in order, whole, nothing acknowledged missing.
+    /// Checks that the batches from `from` on are in order and intact, and that no acknowledged one is missing.
     fn check(&mut self, which: usize, log: &Log, from: u64) -> Checked<u64> {
         let read = real::read_from(log, Offset(from));
         let batches = read.or_else(|error| broken("what is there can be read", format!("from {from}: {error}")))?;
@@ -227,24 +227,24 @@ fn check(root: &Path, known: &mut [Known; 2], whole: bool, life: u64) -> Checked
     Ok((store, bytes))
 }
 
-/// What cycles came to.
+/// Totals over all cycles.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sums {
     /// Cycles.
     pub cycles: u64,
     /// Batches that were acknowledged, and found.
     pub acknowledged: u64,
-    /// Payload bytes that were looked at.
+    /// Payload bytes that were checked.
     pub bytes: u64,
     /// Bytes past the end that recoveries cleared.
     pub torn_bytes: u64,
-    /// Cycles in which they cleared some.
+    /// Cycles in which recovery cleared any.
     pub torn: u64,
     /// Records that compaction had dropped from the table of one directory.
     pub compacted: u64,
 }
 
-/// A directory in which children live and die.
+/// Runs kill cycles in a temporary directory.
 pub struct Kills {
     child: Box<dyn Fn() -> Command>,
     random: Random,
@@ -263,7 +263,7 @@ impl std::fmt::Debug for Kills {
 }
 
 impl Kills {
-    /// `child` is a command that runs [`child`]; the moments follow from the seed as far as the host's clock lets them.
+    /// `child` is a command that runs [`child`]. The seed determines the kill times, up to the host's timing.
     #[must_use]
     pub fn new(seed: u64, child: impl Fn() -> Command + 'static) -> Kills {
         let (child, random) = (Box::new(child), Random::new(seed));
@@ -278,26 +278,26 @@ impl Kills {
         }
     }
 
-    /// A command whose child has a defect: it is answered before its writes have completed.
+    /// Injects a defect into the child, which then acknowledges appends before their writes complete.
     #[must_use]
     pub fn with_a_defect(mut command: Command) -> Command {
         command.env(DEFECT, "1");
         command
     }
 
-    /// What all cycles came to.
+    /// The totals so far.
     #[must_use]
     pub fn sums(&self) -> Sums {
         self.sums
     }
 
-    /// One life of a child, and a look at what it left.
+    /// Starts a child, kills it, and checks the store.
     ///
     /// # Errors
     /// The first broken promise.
     ///
     /// # Panics
-    /// When the host refuses something, or the child says what it should not.
+    /// On an OS error, or if the child's output is malformed.
     pub fn cycle(&mut self) -> Checked<Tally> {
         if self.cycle == CYCLES_MAX {
             self.look_at_all()?;
@@ -330,7 +330,7 @@ impl Kills {
         self.sums.torn_bytes += torn;
         self.sums.torn += u64::from(torn > 0);
         self.sums.bytes += read;
-        // Sometimes the next life finds a store that was closed, sometimes one that was dropped.
+        // The next child finds a store that was either closed or dropped.
         if self.random.below_u64(2) == 0 {
             store.close().expect("a clean close")
         } else {
@@ -339,7 +339,7 @@ impl Kills {
         Ok(Tally { crashes: 1, ..Tally::default() })
     }
 
-    /// Looks at everything that was ever acknowledged in this directory.
+    /// Checks everything that was ever acknowledged in this directory.
     ///
     /// # Errors
     /// The first broken promise.
@@ -362,7 +362,7 @@ impl Kills {
 mod tests {
     use super::*;
 
-    /// The check itself: it must notice what it is there for.
+    /// A negative control for the check itself.
     #[test]
     fn a_lost_or_changed_acknowledgement_is_noticed() {
         let place = place();
@@ -384,7 +384,7 @@ mod tests {
         assert_eq!(noticed(&|known| note(known, 1_000, (1_001, 7, 20))), Some(KEPT), "one is missing");
         assert_eq!(noticed(&|known| note(known, 0, (1, 7, 1))), Some(KEPT), "another one stands there");
         assert_eq!(noticed(&|known| note(known, 2, (3, 7, 1))), Some(KEPT), "none begins there");
-        // A batch that no child would write, and a number that is left out.
+        // A batch that no child would write.
         log.append(real::one(&log, b"strange")).expect("room").wait().expect("an append");
         assert_eq!(noticed(&|_| {}), Some(RIGHT));
     }

@@ -1,5 +1,5 @@
-//! The tiers: each kind of proof once, as cases with numbers. A test runs some of them, a campaign as many as its time allows, and the
-//! number alone repeats one.
+//! The test tiers, each a set of numbered cases. `cargo test` runs a sample, and a campaign as many as time allows.
+//! A case's number is enough to reproduce it.
 
 pub mod controls;
 pub mod corruption;

@@ -1,33 +1,33 @@
-//! The promises that power cuts and faults below a file system hold a store to. The rest of the harness names its promises where it checks
-//! them; these pass between processes, and have to be one of a list.
+//! The guarantees that the power cut and fault tests on real file systems check. They are an enum because they pass
+//! between processes. The rest of the harness names its guarantees with strings.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// A promise. One that stands further up outweighs those below it where several are broken at once.
+/// A guarantee. If several are broken at once, the one declared first takes precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Promise {
-    /// Nothing that was answered as durable, or shown, is lost.
+    /// Nothing that was acknowledged as durable, or was readable, is lost.
     Kept,
-    /// Nothing else than what was appended is there, and nothing that was given up.
+    /// The log holds only what was appended, and nothing that was deleted.
     Right,
-    /// What is there can be read, and is not called damaged.
+    /// Stored data is readable, and is not reported as corrupt.
     Readable,
-    /// Directories and the manifest tell the same.
+    /// The directories match the manifest.
     Placed,
-    /// Nothing is refused where nothing fails.
+    /// No request fails without a fault.
     GoesOn,
-    /// One log's failure is not another's.
+    /// One log's failure does not affect another.
     Apart,
     /// No process dies, panics or hangs.
     Lives,
-    /// What is below the store comes up again.
+    /// The underlying file system mounts again.
     Mounts,
 }
 
 impl Promise {
-    /// As a sentence.
+    /// The guarantee as a sentence.
     #[must_use]
     pub const fn text(self) -> &'static str {
         match self {
@@ -52,19 +52,19 @@ impl fmt::Display for Promise {
 /// A promise that was broken.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Broken {
-    /// Which one.
+    /// The promise.
     pub promise: Promise,
     /// What was seen instead.
     pub seen: String,
 }
 
 impl Broken {
-    /// Of this promise.
+    /// A violation of `promise`.
     pub fn new(promise: Promise, seen: impl Into<String>) -> Broken {
         Broken { promise, seen: seen.into() }
     }
 
-    /// The same, seen there.
+    /// Prefixes the description with where it was observed.
     #[must_use]
     pub fn of(self, place: impl fmt::Display) -> Broken {
         Broken { seen: format!("{place}: {}", self.seen), ..self }

@@ -1,4 +1,4 @@
-//! Scripts: histories written by hand in which a narrow window stands, with a crash after every turn. Here those that stand for a defect.
+//! Scripted histories that open a narrow crash window, and crash after every turn. Each here exposes a specific defect.
 
 use crate::harness::images::crash_at_every_turn;
 use crate::harness::machine::{Machine, small};
@@ -17,17 +17,17 @@ use strandline_disk::sim::{Fault, Loss, Times, What, When};
 pub struct Script {
     /// How the store is configured.
     pub config: Config,
-    /// What is done first, without a crash.
+    /// Setup steps, which run without crash images.
     pub before: Vec<Step>,
-    /// What is done with a crash after every turn.
+    /// The steps that are crashed after every turn.
     pub steps: Vec<Step>,
-    /// How many images of each kind that draws are made of every turn.
+    /// How many images of each randomized kind are taken per turn.
     pub images: u64,
     /// Operations that complete late during `steps`, so that the window opens under every schedule.
     pub slow: Option<When>,
 }
 
-/// Runs a script on a machine that differs as `twist` says.
+/// Runs a script with the defects of `twist`.
 ///
 /// # Errors
 /// The first broken promise.
@@ -82,7 +82,7 @@ pub fn rolls() -> Script {
     Script { config: direct(), slow: manifest_writes(), ..of(&[], &[append(12, 2, 5_500), Step::Answer]) }
 }
 
-/// Two bursts, so that the second is written over what the first left.
+/// Two bursts, so that the second overwrites the remains of the first.
 #[must_use]
 pub fn two_bursts() -> Script {
     Script { config: direct(), images: 8, ..of(&[], &[append(9, 1, 1_000), Step::Answer].repeat(2)) }
@@ -104,7 +104,7 @@ pub fn overwritten_truncation() -> Script {
     of(&[append(3, 2, 900), cut, written(3_000), sync, POWER_FAILURE].map(|step| [step, Step::Answer]).concat(), &[])
 }
 
-/// Rolls behind appends that are written and not flushed.
+/// Rolls after appends that are written but not flushed.
 #[must_use]
 pub fn rolls_behind_written_appends() -> Script {
     let steps = [written(100), Step::Answer, append(1, 2, 5_500), Step::Answer].repeat(3);
@@ -112,7 +112,7 @@ pub fn rolls_behind_written_appends() -> Script {
     Script { config: direct(), slow, ..of(&[append(7, 2, 5_500), Step::Idle], &steps) }
 }
 
-/// A truncation of everything: there is nothing to clear that would take longer than its edit.
+/// Truncates the whole log, so that no clearing of bytes outlasts the manifest edit.
 #[must_use]
 pub fn truncation() -> Script {
     let cut = Step::Verb { log: 0, ask: Ask::Truncate(At::Start) };
@@ -127,7 +127,7 @@ pub fn release() -> Script {
     of(&[append(2, 2, 5_500), Step::Idle].repeat(12), &[trim, Step::Answer, Step::Idle])
 }
 
-/// A log that rests and wakes.
+/// A log that goes idle and is then appended to.
 #[must_use]
 pub fn rest_and_wake() -> Script {
     let append = append(2, 2, 900);

@@ -1,5 +1,5 @@
-//! T6 behind the open: the sweeper over stores that are damaged as in [`super::corruption`]. It works on a store on the real ring, so that the
-//! damaged files are laid out in a directory. Neither retention nor the search for orphans, with leave to delete, may take a live segment.
+//! Runs the sweeper over the damaged stores of [`super::corruption`]. The sweeper needs a real store, so the files are
+//! written to a directory. Neither retention nor an orphan sweep in delete mode may remove a live segment.
 
 use super::corruption::{Laid, Stores};
 use super::tally::Tally;
@@ -15,65 +15,65 @@ use strandline_sweeper::orphans::{OrphanLimits, OrphanSkip, OrphanSweep};
 use strandline_sweeper::pass::{Limits, Sweep};
 use tempfile::TempDir;
 
-/// No live segment goes.
+/// The promise that no live segment is removed.
 pub const KEPT: &str = "no live segment is swept because of damage";
 
-/// A pass that is not made takes nothing, and shows nothing.
+/// A skipped pass removes nothing, so it proves nothing.
 const MADE: &str = "the sweeper makes its passes over a damaged store";
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
-/// Segments older than this are due.
+/// Segments older than this expire.
 const AGE_MAX_MS: u64 = HOUR_MS;
-/// The first numbers of this tier are spread over all files.
+/// Spreads this tier's first cases over all files.
 const STRIDE: u64 = 1_000_003;
 const PASSES: usize = 2;
 
-/// The damaged stores, and when they are looked at.
+/// The damaged stores, and the scenario to sweep them in.
 #[derive(Debug)]
 pub struct Sweeps {
     stores: Stores,
     when: When,
 }
 
-/// How the sweeper meets them. What is not [`When::NothingIsDue`] is for showing that the check notices.
+/// The scenario. All but [`When::NothingIsDue`] are negative controls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum When {
-    /// Retention has nothing to take.
+    /// No segment has expired.
     NothingIsDue,
-    /// It takes what is sealed.
+    /// Sealed segments have expired.
     TooLate,
-    /// It takes what is sealed, and somebody brings that back behind it: what was live is an orphan.
+    /// Sealed segments expire and their files are then restored, which makes them orphans.
     BroughtBack,
 }
 
 impl Sweeps {
-    /// They are looked at when nothing is due.
+    /// Sweeps before any segment has expired.
     ///
     /// # Errors
-    /// When an honest history breaks a promise.
+    /// If building the stores breaks a promise.
     pub fn new() -> Checked<Sweeps> {
         Ok(Sweeps { stores: Stores::new(None)?, when: When::NothingIsDue })
     }
 
-    /// They are looked at when retention may take what is sealed, so that live segments do go: the check has to notice that.
+    /// Sweeps after sealed segments have expired. The check must detect their removal.
     ///
     /// # Errors
-    /// When an honest history breaks a promise.
+    /// If building the stores breaks a promise.
     pub fn too_late() -> Checked<Sweeps> {
         Ok(Sweeps { when: When::TooLate, ..Sweeps::new()? })
     }
 
-    /// The same, and what went is laid out once more, so that the search for orphans takes it.
+    /// As `too_late`, but restores the expired files, so that the orphan sweep removes them.
     ///
     /// # Errors
-    /// When an honest history breaks a promise.
+    /// If building the stores breaks a promise.
     pub fn brought_back() -> Checked<Sweeps> {
         Ok(Sweeps { when: When::BroughtBack, ..Sweeps::new()? })
     }
 
-    /// How many cases there are: those of the damage.
+    /// The number of cases, which is that of the corruption tier.
     #[must_use]
     pub fn cases(&self) -> u64 {
         self.stores.cases()
@@ -85,7 +85,7 @@ impl Sweeps {
     /// The first broken promise, with the damage.
     ///
     /// # Panics
-    /// When the host refuses a directory or a file.
+    /// If a directory or file cannot be created.
     pub fn run(&self, number: u64) -> Checked<Tally> {
         let laid = self.stores.laid(number.wrapping_mul(STRIDE) % self.cases());
         self.sweep(&laid).map_err(|violation| {
@@ -124,7 +124,7 @@ impl Sweeps {
         store.close().or_else(|error| broken("a damaged store closes", error.to_string()))
     }
 
-    /// Passes of retention, by the clock of those who made the store. Gives what they took.
+    /// Runs retention passes on the store's simulated clock. Returns the expired segments.
     fn retain(&self, store: &Store, changed_ms: u64) -> Checked<Vec<String>> {
         let policy = Policy { max_age_ms: Bound::Is(AGE_MAX_MS), max_bytes: Bound::Is(1 << 30), ..Policy::default() };
         let told = |error: String| broken("a damaged store takes policies", error);
@@ -146,7 +146,7 @@ impl Sweeps {
     }
 }
 
-/// Passes over the directories, by the host's clock and with every brake off. Gives what they gave up.
+/// Runs orphan passes on the host's clock, with every safeguard off. Returns the directories that they released.
 fn look_for_orphans(store: &Store, laid: &Laid) -> Checked<Vec<String>> {
     let now = clock::read();
     let at = |ms| Reading { wall_ms: now.wall_ms + ms, boot_ms: now.boot_ms + ms };
@@ -158,7 +158,7 @@ fn look_for_orphans(store: &Store, laid: &Laid) -> Checked<Vec<String>> {
         let report = sweep.pass(store, at((pass as u64 + 1) * DAY_MS), &limits);
         let report = match report {
             Ok(report) => report,
-            // Where a copy of the manifest is damaged the list is not whole for it: no pass is made.
+            // With a damaged manifest copy, the segment list counts as incomplete, so the pass is skipped.
             Err(OrphanSkip::Skipped(Skipped::AuthorityPartial)) if laid.case.path.starts_with("manifest/") => continue,
             Err(skip) => return broken(MADE, format!("orphans: {skip}")),
         };
@@ -167,7 +167,7 @@ fn look_for_orphans(store: &Store, laid: &Laid) -> Checked<Vec<String>> {
     Ok(given_up)
 }
 
-/// Waits until what retention took has gone, and lays it out again.
+/// Waits until the expired segments are removed, and then restores their files.
 fn bring_back(store: &Store, root: &Path, laid: &Laid) {
     let leaves = || store.listed_segments().is_ok_and(|listed| listed.leaving.is_empty());
     let is_gone = |directory: &String| !root.join(directory).exists();

@@ -1,5 +1,5 @@
-//! Tables: random histories of a keyed log that is compacted, with crashes in the middle of passes. The model is the list of everything that was
-//! appended. A case is a seed; everything follows from it.
+//! Random histories of a compacted keyed log, with crashes during compaction passes. The model is the list of all
+//! appended records. A seed determines the whole case.
 
 use super::tally::Tally;
 use crate::harness::machine::{Machine, small};
@@ -33,7 +33,7 @@ struct Keyed {
     random: Random,
     appended: Vec<KeyedRecord<Vec<u8>, Vec<u8>>>,
     tally: Tally,
-    /// The machine dies after so many turns of a pass.
+    /// The machine crashes after this many turns of a pass.
     dies_in: Option<usize>,
     broken: Option<Violation>,
 }
@@ -99,7 +99,7 @@ impl Keyed {
         Ok(())
     }
 
-    /// One pass over the log, as the sweeper makes it, with a map of any size.
+    /// Runs one compaction pass as the sweeper would, with a random key map size.
     fn compact(&mut self) -> Checked {
         let info: LogInfo = self.ask(|answer| Operation::Stats { answer })?;
         let sealed = info.segments.iter().filter(|segment| segment.state == SegmentState::Sealed);
@@ -135,7 +135,7 @@ impl Keyed {
         }
     }
 
-    /// The machine loses power, or the process dies, and the log is what it was.
+    /// Cuts the power or kills the process, and checks that the log is unchanged.
     fn crash(&mut self) -> Checked {
         self.dies_in = None;
         let loss = loss(&mut self.random);
@@ -147,7 +147,7 @@ impl Keyed {
         self.check()
     }
 
-    /// What can be read is a part of what was appended, in order, and says the same of every key.
+    /// Checks that the log is a subsequence of what was appended, with the same final value for every key.
     fn check(&mut self) -> Checked {
         let read = self.machine.read_all(0, Offset(0))?.unwrap_or_default();
         let mut found = Vec::new();
@@ -189,14 +189,14 @@ impl Keyed {
     }
 }
 
-/// The log on the simulated machine, as a pass works on it. It ends where the machine is to die.
+/// Gives a compaction pass access to the simulated log. Its calls fail once the machine is due to crash.
 struct SimGround<'a> {
     keyed: &'a mut Keyed,
     basis: Basis,
 }
 
 impl SimGround<'_> {
-    /// Turns until there is an answer, or the machine dies.
+    /// Turns until the response arrives, or the machine is due to crash.
     fn wait<T>(&mut self, mut pending: Pending<T>) -> Result<T, VerbError> {
         for _ in 0..crate::harness::running::TURNS_MAX {
             if let Some(answer) = pending.try_take() {

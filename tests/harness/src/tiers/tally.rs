@@ -1,16 +1,16 @@
-//! What runs came to.
+//! Counters for test runs.
 
 use serde::{Deserialize, Serialize};
 use std::ops::AddAssign;
 
-/// How much was done to stores.
+/// How many crashes and faults were injected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tally {
     /// Crashes: kills and power cuts, those of crash images included.
     pub crashes: u64,
-    /// Undurable changes that power cuts dropped: sectors, lengths, names.
+    /// Unflushed changes that power cuts dropped: sectors, file lengths and directory entries.
     pub dropped: u64,
-    /// Faults that struck: failed operations, or damaged places of a medium.
+    /// Faults that fired: failed operations, or corrupted locations.
     pub faults: u64,
 }
 

@@ -1,6 +1,6 @@
-//! `strandline-campaign`: the tiers of the tests, at any size, on every core. It goes on where the last run ended, adds what it did to a
-//! record, and prints a table with a date. A broken promise ends it with exit code 1, the number that broke it and the command that
-//! repeats it.
+//! `strandline-campaign` runs the test tiers at any size, on every core. It resumes where the last run ended, appends
+//! its result to a record, and prints a dated table. On a violation, it prints the case number and the command that
+//! reproduces it, and exits with code 1.
 #![forbid(unsafe_code)]
 
 mod work;
@@ -113,7 +113,7 @@ fn run(tier: Tier, size: &Size) -> ExitCode {
     let threads = size.threads.or_else(|| std::thread::available_parallelism().ok().map(Into::into)).unwrap_or(1);
     let limit = size.minutes.map(|minutes| Duration::from_secs_f64(minutes * 60.0));
     eprintln!("{}: from {from}, {threads} threads", tier.name());
-    let host = Host::look(on); // What is committed meanwhile is not what runs.
+    let host = Host::look(on); // Read the commit now, since HEAD may move during the run.
     let ended = work::run(tier, from..from + count, threads, limit);
     for (number, text) in &ended.violations {
         println!("{} {number}: {text}", tier.name());

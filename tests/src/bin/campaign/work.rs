@@ -12,10 +12,10 @@ use strandline_tests::tiers::kills::Kills;
 use strandline_tests::tiers::sweeps::Sweeps;
 use strandline_tests::tiers::{Tally, exhaustive, histories, tables};
 
-/// One seed in so many is run twice: both must go the same way.
+/// One seed in this many runs twice, to check determinism.
 const TWICE_ONE_IN: u64 = 64;
 
-/// A tier with cases that have numbers.
+/// A tier with numbered cases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tier {
     /// Random histories.
@@ -28,16 +28,16 @@ pub enum Tier {
     T2,
     /// Failing operations.
     T5,
-    /// Damage.
+    /// Corrupt files.
     T6,
-    /// The sweeper over what is damaged.
+    /// The sweeper on corrupt stores.
     T6Sweep,
 }
 
 type Case = Box<dyn FnMut(u64) -> Checked<Tally>>;
 
 impl Tier {
-    /// As it is called on the command line.
+    /// Its name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Tier::T1 => "t1",
@@ -50,7 +50,7 @@ impl Tier {
         }
     }
 
-    /// How many cases there are, where they have an end.
+    /// The number of cases, or `None` if it is unlimited.
     pub fn cases(self) -> Option<u64> {
         match self {
             Tier::T1 | Tier::T2 | Tier::Tables => None,
@@ -61,7 +61,7 @@ impl Tier {
         }
     }
 
-    /// What runs a case, made by the thread that runs it.
+    /// Creates a case runner, on the thread that will use it.
     fn worker(self, seed: u64) -> Case {
         match self {
             Tier::T1 => Box::new(|seed| {
@@ -92,14 +92,14 @@ impl Tier {
     }
 }
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Debug, Default)]
 pub struct Ended {
     /// One past the last case that was run.
     pub to: u64,
     /// How many were run.
     pub runs: u64,
-    /// What was done in them.
+    /// Their crash and fault counts.
     pub tally: Tally,
     /// The cases that broke a promise, and how.
     pub violations: Vec<(u64, String)>,
@@ -107,7 +107,7 @@ pub struct Ended {
     pub seconds: f64,
 }
 
-/// Runs cases, in order as threads become free, until they end, the time is over, or one breaks a promise.
+/// Runs cases in order on a pool of threads, until all are done, time runs out, or one breaks a promise.
 pub fn run(tier: Tier, cases: Range<u64>, threads: usize, limit: Option<Duration>) -> Ended {
     let (next, stop, started) = (AtomicU64::new(cases.start), AtomicBool::new(false), Instant::now());
     let ended = Mutex::new(Ended::default());
