@@ -16,8 +16,8 @@ const WORKLOADS: [(usize, usize, usize); 2] = [(1 << 10, 256, 256 << 20), (256 <
 
 /// MiB/s of durable appends, and of reading them after a reopen.
 fn measure(directory: &Path, (bytes, in_flight, total): (usize, usize, usize), is_encrypted: bool) -> Result<[f64; 2]> {
-    let place = tempfile::tempdir_in(directory)?;
-    let options = Options::new(Config::new(place.path().join("store")));
+    let scratch = tempfile::tempdir_in(directory)?;
+    let options = Options::new(Config::new(scratch.path().join("store")));
     let options = if is_encrypted { options.encryption(Arc::new(MasterKey::new([1; 32]))) } else { options };
     let open = || {
         let store = Store::open_with(options.clone())?;

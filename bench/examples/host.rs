@@ -60,8 +60,8 @@ fn load(followers: &mut [Follower], time: Duration) -> Result<f64> {
 
 /// Returns GiB/s, and each thread's CPU seconds per GiB.
 fn measure(drives: &[PathBuf]) -> Result<(f64, Vec<(String, f64)>)> {
-    let places = drives.iter().map(tempfile::tempdir_in).collect::<Result<Vec<_>, _>>()?;
-    let roots = Vec::from_iter(places.iter().map(|place| place.path().join("store")));
+    let directories = drives.iter().map(tempfile::tempdir_in).collect::<Result<Vec<_>, _>>()?;
+    let roots = Vec::from_iter(directories.iter().map(|directory| directory.path().join("store")));
     let segment_bytes = setting("SEGMENT_MIB", 64)? << 20;
     let node = Node::open_drives(Config { segment_bytes, ..Config::new(&roots[0]) }.into(), &roots[1..])?;
     let node = node.start(Default::default(), Default::default())?;

@@ -172,10 +172,10 @@ impl Run<'_> {
     }
 
     fn measure(&self) -> Result<()> {
-        let place = tempfile::tempdir_in(&self.arguments.directory)?;
+        let scratch = tempfile::tempdir_in(&self.arguments.directory)?;
         let bucket = tempfile::tempdir_in(&self.arguments.bucket_in)?;
-        let used_before = used_bytes(place.path())?;
-        let open = |name| self.open(&place.path().join(name), bucket.path());
+        let used_before = used_bytes(scratch.path())?;
+        let open = |name| self.open(&scratch.path().join(name), bucket.path());
         let leader = open("leader")?;
         let replica = (self.kind == Kind::Replica).then(|| open("replica")).transpose()?;
         std::thread::scope(|scope| {

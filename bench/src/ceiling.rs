@@ -30,7 +30,7 @@ fn noted(ring: BareRing) -> BareRing {
 }
 
 /// Durable sequential writes, by default around a prewritten file.
-pub struct AppendCeiling {
+pub struct AppendBaseline {
     ring: BareRing,
     path: PathBuf,
     length: u64,
@@ -49,13 +49,13 @@ pub struct Payload {
     pub records: f64,
 }
 
-impl AppendCeiling {
+impl AppendBaseline {
     /// Prewrites a file of `length` bytes. Writes start with one in flight and one record each, padded to whole blocks.
-    pub fn create(path: &Path, length: u64, record_bytes: usize) -> Result<AppendCeiling, DiskError> {
+    pub fn create(path: &Path, length: u64, record_bytes: usize) -> Result<AppendBaseline, DiskError> {
         let shape = Shape { block: record_bytes.next_multiple_of(BLOCK), depth: 1 };
         let ring = noted(BareRing::create(path, length, shape)?);
         let payload = Payload { bytes: record_bytes as f64, records: 1.0 };
-        Ok(AppendCeiling { ring, path: path.to_owned(), length, shape, payload, next: 0, wraps: true })
+        Ok(AppendBaseline { ring, path: path.to_owned(), length, shape, payload, next: 0, wraps: true })
     }
 
     /// From now on each write is as large as `payload` in whole blocks, and `depth` of them are in flight.
@@ -115,7 +115,7 @@ impl AppendCeiling {
     /// Writes for `time`.
     pub fn window(&mut self, time: Duration, interrupt: &Interrupt) -> Result<Window, DiskError> {
         let mut window = Window::new();
-        let AppendCeiling { ring, length, shape, payload, next, wraps, .. } = self;
+        let AppendBaseline { ring, length, shape, payload, next, wraps, .. } = self;
         let block = shape.block as u64;
         window.timed(|window| {
             let end = Instant::now() + time;
@@ -135,18 +135,18 @@ impl AppendCeiling {
 }
 
 /// Writes one block to each of many files per round, like a store with that many logs.
-pub struct ManyFilesCeiling {
+pub struct ManyFilesBaseline {
     ring: BareRing,
     files: u64,
     next: u64,
 }
 
-impl ManyFilesCeiling {
+impl ManyFilesBaseline {
     /// Creates and prewrites the files in `directory`.
-    pub fn create(directory: &Path, files: usize) -> Result<ManyFilesCeiling, DiskError> {
+    pub fn create(directory: &Path, files: usize) -> Result<ManyFilesBaseline, DiskError> {
         let paths: Vec<PathBuf> = (0..files).map(|file| directory.join(format!("ceiling-{file}"))).collect();
         let ring = noted(BareRing::create_many(&paths, ROUND_FILE_BYTES, Shape { block: BLOCK, depth: files })?);
-        Ok(ManyFilesCeiling { ring, files: files as u64, next: 0 })
+        Ok(ManyFilesBaseline { ring, files: files as u64, next: 0 })
     }
 
     /// Runs rounds for `time`. If `durable`, each write is synced individually; otherwise none is.
@@ -171,31 +171,31 @@ impl ManyFilesCeiling {
 }
 
 /// Reads of one size, a fixed number of them in flight.
-pub struct ReadCeiling {
+pub struct ReadBaseline {
     ring: BareRing,
     shape: Shape,
     record_bytes: u64,
 }
 
-impl ReadCeiling {
+impl ReadBaseline {
     /// Creates a file of `length` bytes to read from.
-    pub fn create(path: &Path, length: u64, shape: Shape, record_bytes: u64) -> Result<ReadCeiling, DiskError> {
+    pub fn create(path: &Path, length: u64, shape: Shape, record_bytes: u64) -> Result<ReadBaseline, DiskError> {
         // Reopen the file read-only after writing it, as the store does.
         drop(BareRing::create(path, length, shape)?);
-        ReadCeiling::open(path, shape, record_bytes)
+        ReadBaseline::open(path, shape, record_bytes)
     }
 
     /// Opens an existing file. `record_bytes` is the size that counts as one record.
-    pub fn open(path: &Path, shape: Shape, record_bytes: u64) -> Result<ReadCeiling, DiskError> {
-        Ok(ReadCeiling { ring: noted(BareRing::open(path, shape)?), shape, record_bytes })
+    pub fn open(path: &Path, shape: Shape, record_bytes: u64) -> Result<ReadBaseline, DiskError> {
+        Ok(ReadBaseline { ring: noted(BareRing::open(path, shape)?), shape, record_bytes })
     }
 
     /// Reads a block at each of `positions` and adds them to `window`.
-    pub fn stretch(&mut self, window: &mut Window, positions: impl Iterator<Item = u64>) -> Result<(), DiskError> {
+    pub fn read_raw(&mut self, window: &mut Window, positions: impl Iterator<Item = u64>) -> Result<(), DiskError> {
         self.read(window, positions, |_| {})
     }
 
-    /// Like [`ReadCeiling::stretch`], but checksums every record, as the store must.
+    /// Like [`ReadBaseline::read_raw`], but checksums every record, as the store must.
     pub fn verify(&mut self, window: &mut Window, positions: impl Iterator<Item = u64>) -> Result<(), DiskError> {
         let record_bytes = self.record_bytes as usize;
         self.read(window, positions, |block| {
@@ -209,7 +209,7 @@ impl ReadCeiling {
         positions: impl Iterator<Item = u64>,
         inspect: impl FnMut(&[u8]),
     ) -> Result<(), DiskError> {
-        let ReadCeiling { ring, shape, record_bytes } = self;
+        let ReadBaseline { ring, shape, record_bytes } = self;
         window.timed(|window| {
             let tally = ring.inspect_loop(positions, inspect, |latency| window.took(latency))?;
             let bytes = tally.transfers * shape.block as u64;
@@ -221,25 +221,25 @@ impl ReadCeiling {
 }
 
 /// Reads one file while writing as many bytes to another.
-pub struct CopyCeiling {
+pub struct CopyBaseline {
     from: PathBuf,
     to: BareRing,
     length: u64,
 }
 
-impl CopyCeiling {
+impl CopyBaseline {
     /// Prewrites both files, with `length` bytes each.
-    pub fn create(directory: &Path, length: u64) -> Result<CopyCeiling, DiskError> {
+    pub fn create(directory: &Path, length: u64) -> Result<CopyBaseline, DiskError> {
         let from = directory.join("ceiling-from");
         drop(BareRing::create(&from, length, COPY_SHAPE)?);
         let to = noted(BareRing::create(&directory.join("ceiling-to"), length, COPY_SHAPE)?);
-        Ok(CopyCeiling { from, to, length })
+        Ok(CopyBaseline { from, to, length })
     }
 
     /// Reads and writes the full length once, on separate threads.
     pub fn window(&mut self) -> Result<Window, DiskError> {
         let mut window = Window::new();
-        let CopyCeiling { from, to, length } = self;
+        let CopyBaseline { from, to, length } = self;
         let blocks = || (0..*length / COPY_SHAPE.block as u64).map(|block| block * COPY_SHAPE.block as u64);
         let is_open = Barrier::new(2);
         std::thread::scope(|scope| {
@@ -265,23 +265,23 @@ mod tests {
     use crate::metrics::{self, Metric};
 
     #[test]
-    fn a_ceiling_writes_for_its_time_and_counts_one_call_per_write() {
+    fn a_baseline_writes_for_its_time_and_counts_one_call_per_write() {
         let directory = tempfile::tempdir().expect("a directory");
-        let mut ceiling = AppendCeiling::create(&directory.path().join("file"), 8 << 20, 1 << 10).expect("a ceiling");
-        let window = ceiling.window(Duration::from_millis(20), &Interrupt::default()).expect("writes");
+        let mut baseline = AppendBaseline::create(&directory.path().join("file"), 8 << 20, 1 << 10).expect("a baseline");
+        let window = baseline.window(Duration::from_millis(20), &Interrupt::default()).expect("writes");
         assert!(window.records > 0);
         assert_eq!(window.bytes, window.records << 10);
-        let calls = (ceiling.ring.backend() == strandline::Backend::Uring).then_some(&1.0);
+        let calls = (baseline.ring.backend() == strandline::Backend::Uring).then_some(&1.0);
         assert_eq!(metrics::figures(&window).get(&Metric::SyscallsPerCommit), calls);
     }
 
     #[test]
-    fn a_ceiling_of_many_records_per_write_counts_them_all() {
+    fn a_baseline_counts_every_record_of_a_write() {
         let directory = tempfile::tempdir().expect("a directory");
-        let mut ceiling = AppendCeiling::create(&directory.path().join("file"), 8 << 20, 1 << 10).expect("a ceiling");
-        ceiling.reshape(Payload { bytes: 51_200.0, records: 50.0 }, 2).expect("a shape");
-        assert_eq!(ceiling.shape, Shape { block: 52 << 10, depth: 2 });
-        let window = ceiling.window(Duration::from_millis(20), &Interrupt::default()).expect("writes");
+        let mut baseline = AppendBaseline::create(&directory.path().join("file"), 8 << 20, 1 << 10).expect("a baseline");
+        baseline.reshape(Payload { bytes: 51_200.0, records: 50.0 }, 2).expect("a shape");
+        assert_eq!(baseline.shape, Shape { block: 52 << 10, depth: 2 });
+        let window = baseline.window(Duration::from_millis(20), &Interrupt::default()).expect("writes");
         assert!(window.commits > 1);
         assert_eq!((window.records, window.bytes), (50 * window.commits, 51_200 * window.commits));
     }
@@ -289,7 +289,7 @@ mod tests {
     #[test]
     fn a_new_file_is_never_overwritten() {
         let directory = tempfile::tempdir().expect("a directory");
-        let mut baseline = AppendCeiling::create(&directory.path().join("old"), 1 << 20, 64 << 10).expect("a baseline");
+        let mut baseline = AppendBaseline::create(&directory.path().join("old"), 1 << 20, 64 << 10).expect("a baseline");
         baseline.use_new_file(directory.path().join("new"), 256 << 10).expect("a file");
         let window = baseline.window(Duration::from_secs(10), &Interrupt::default()).expect("writes");
         assert_eq!(window.bytes, 256 << 10);
@@ -298,21 +298,21 @@ mod tests {
     #[test]
     fn a_round_counts_a_write_per_file() {
         let directory = tempfile::tempdir().expect("a directory");
-        let mut ceiling = ManyFilesCeiling::create(directory.path(), 3).expect("a ceiling");
+        let mut baseline = ManyFilesBaseline::create(directory.path(), 3).expect("a baseline");
         for durable in [false, true] {
-            let window = ceiling.window(Duration::from_millis(20), durable, &Interrupt::default()).expect("rounds");
+            let window = baseline.window(Duration::from_millis(20), durable, &Interrupt::default()).expect("rounds");
             assert_eq!(window.records, 3 * window.latency().len());
         }
     }
 
     #[test]
-    fn a_read_ceiling_counts_what_it_reads() {
+    fn a_read_baseline_counts_what_it_reads() {
         let directory = tempfile::tempdir().expect("a directory");
         let shape = Shape { block: 1 << 20, depth: 2 };
-        let mut ceiling = ReadCeiling::create(&directory.path().join("file"), 4 << 20, shape, 16 << 10).expect("one");
+        let mut baseline = ReadBaseline::create(&directory.path().join("file"), 4 << 20, shape, 16 << 10).expect("one");
         let mut window = Window::new();
         for half in [0..2, 2..4] {
-            ceiling.stretch(&mut window, half.map(|block| block << 20)).expect("reads");
+            baseline.read_raw(&mut window, half.map(|block| block << 20)).expect("reads");
         }
         assert_eq!((window.bytes, window.records), (4 << 20, 256));
     }

@@ -30,7 +30,7 @@ mod workload;
 
 use anyhow::{Result, ensure};
 use options::Options;
-use output::say;
+use output::print_line;
 use report::Report;
 use scenario::Scenario;
 use std::process::ExitCode;
@@ -49,7 +49,7 @@ fn main() -> ExitCode {
     let done = match &options.part {
         Some(part) => scenario::Part::run(part).map(|()| ExitCode::SUCCESS),
         None if options.list => {
-            say(list().trim_end());
+            print_line(list().trim_end());
             Ok(ExitCode::SUCCESS)
         }
         None => run(&options),
@@ -78,7 +78,7 @@ fn run(options: &Options) -> Result<ExitCode> {
     ensure!(options.json.as_ref() != Some(&options.html), "--json and --html name the same file");
     options.json.iter().chain([&options.html]).try_for_each(|file| workdir::check_report(file))?;
     workdir::leftovers(options.dir.as_deref(), DIRECTORY_PREFIX).iter().for_each(|path| {
-        say(format_args!("warning: {} belongs to another run; if that was killed, remove it", path.display()));
+        print_line(format_args!("warning: {} belongs to another run; if that was killed, remove it", path.display()));
     });
     let interrupt = Interrupt::listen_without_exit()?;
     if let Some(test) = &options.load_test {
@@ -86,43 +86,43 @@ fn run(options: &Options) -> Result<ExitCode> {
         return Ok(if passed { ExitCode::SUCCESS } else { ExitCode::from(EXIT_MISSED) });
     }
     let targets = Targets::load(&Scenario::ALL.map(Scenario::name))?;
-    let place = workdir::create(options.dir.as_deref(), DIRECTORY_PREFIX, Some(options.allow_tmpfs))?;
-    let (mut host, resources) = probe::probe(place.path())?;
+    let scratch = workdir::create(options.dir.as_deref(), DIRECTORY_PREFIX, Some(options.allow_tmpfs))?;
+    let (mut host, resources) = probe::probe(scratch.path())?;
     let announced_limits = limits::met().len();
     let plan = options.plan();
     let jobs = Vec::from_iter(options.scenarios().into_iter().flat_map(|scenario| scenario.jobs(plan)));
-    let supervisor = Supervisor { directory: place.path(), plan, resources, interrupt: &interrupt };
+    let supervisor = Supervisor { directory: scratch.path(), plan, resources, interrupt: &interrupt };
     for case in supervisor.shortages(&jobs) {
-        say(format_args!("{}: will not run: {}", case.name, case.reason));
+        print_line(format_args!("{}: will not run: {}", case.name, case.reason));
     }
     let load = Load::watch();
     let mut results = supervisor.run(&jobs);
     host.cores_of_others = load.cores_of_others();
     // First, since the report may need the space.
-    let removed = workdir::remove(place.path());
+    let removed = workdir::remove(scratch.path());
     results.check(&targets);
     let mut report = Report { limits: limits::met(), ..Report::new(host, host::commit(false), results, &targets) };
     report.load_test = options.p99.and_then(|_| report.as_load_test());
     let written = output::write_reports(options, &report.to_json()?, &html::page(&report));
     print(&report, options, announced_limits);
     written.and(removed)?;
-    say(options.html.display());
+    print_line(options.html.display());
     Ok(verdict(&report, options.enforce))
 }
 
 fn print(report: &Report, options: &Options, announced_limits: usize) {
     let details = if options.shows_details() { table::render(report) } else { String::new() };
     let curves = report.charts.iter().filter_map(|chart| chart.load.as_ref());
-    curves.flat_map(|curve| &curve.points).for_each(say);
-    say(table::overview(report) + &details + &table::summary(report) + &table::raw_limits(report));
-    report.limits[announced_limits..].iter().for_each(say);
-    report.gaps().iter().for_each(say);
+    curves.flat_map(|curve| &curve.points).for_each(print_line);
+    print_line(table::overview(report) + &details + &table::summary(report) + &table::raw_limits(report));
+    report.limits[announced_limits..].iter().for_each(print_line);
+    report.gaps().iter().for_each(print_line);
     // The warning of a debug build came before the run.
     let warnings = report.host.warnings().into_iter().filter(|_| report.host.optimised);
-    warnings.for_each(|warning| say(format_args!("warning: {warning}")));
+    warnings.for_each(|warning| print_line(format_args!("warning: {warning}")));
     match report.results.is_empty() {
-        true => say("nothing was measured"),
-        false => say(report.tally()),
+        true => print_line("nothing was measured"),
+        false => print_line(report.tally()),
     }
 }
 
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_option_is_refused() {
+    fn an_unknown_flag_is_rejected() {
         let error = Options::try_parse_from(["bench", "--no-such-thing"]).expect_err("an unknown flag");
         assert_eq!(error.exit_code(), 2);
         assert!(error.use_stderr() && error.to_string().contains("--no-such-thing"));

@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_tells_its_percentiles_to_three_digits() {
+    fn percentiles_have_three_significant_digits() {
         let mut window = Window::new();
         for micros in 1..=1000 {
             window.took(Duration::from_micros(micros));
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn stretches_and_threads_add_up() {
+    fn timed_sections_and_threads_add_up() {
         let mut window = Window::new();
         let mut helper = Window::new();
         helper.took(Duration::from_micros(7));

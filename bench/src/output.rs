@@ -6,7 +6,7 @@ use std::io::Write;
 use strandline_measure::{describe, workdir};
 
 /// Prints a line.
-pub fn say(line: impl std::fmt::Display) {
+pub fn print_line(line: impl std::fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 

@@ -179,7 +179,7 @@ mod tests {
         let figures = load.into_iter().chain(busy).chain(sustained).chain(disk.into_iter().flatten());
         rounds.store(&Window::new(), figures.collect());
         let alone = [(Metric::P99, 1e3), (Metric::P99All, 1e3), (Metric::Paused, 0.0), (Metric::Unserved, 0.0)];
-        rounds.ceiling(&Window::new(), Figures::from(alone));
+        rounds.baseline(&Window::new(), Figures::from(alone));
         let targets = Targets::load(&Scenario::ALL.map(Scenario::name)).expect("bench/targets.toml");
         let results = Results { outcomes: vec![rounds.outcome("broker-day", "100 logs")], ..Results::default() };
         lines(&Report::new(Host::default(), String::new(), results, &targets))

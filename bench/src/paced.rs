@@ -16,16 +16,16 @@ pub const BACKLOG_MAX: usize = 8_192;
 const SLEEP_EXCESS: Duration = Duration::from_micros(150);
 
 /// An operation in flight. Operations complete in submission order.
-pub trait Answered {
+pub trait Completion {
     /// Whether completion unparks the thread, which otherwise has to poll.
     const UNPARKS: bool = false;
 
     /// Whether the operation has completed.
-    fn answered(&mut self) -> Result<bool>;
+    fn is_complete(&mut self) -> Result<bool>;
 }
 
-impl Answered for Appending {
-    fn answered(&mut self) -> Result<bool> {
+impl Completion for Appending {
+    fn is_complete(&mut self) -> Result<bool> {
         Ok(self.take()?.is_some())
     }
 }
@@ -46,50 +46,50 @@ pub struct Schedule<'a> {
 impl Schedule<'_> {
     /// Runs the schedule until all operations have completed, and returns how many were dropped. `start` submits an
     /// operation, or returns `None` if it is rejected.
-    pub fn follow<A: Answered>(
+    pub fn follow<A: Completion>(
         &self,
         window: &mut Window,
         mut start: impl FnMut() -> Result<Option<A>>,
     ) -> Result<u64> {
-        let mut flying: VecDeque<(Instant, A)> = VecDeque::with_capacity(BACKLOG_MAX);
-        let (started, mut next, mut given_up) = (Instant::now(), 0, 0);
+        let mut in_flight: VecDeque<(Instant, A)> = VecDeque::with_capacity(BACKLOG_MAX);
+        let (started, mut next, mut dropped) = (Instant::now(), 0, 0);
         let due = |number: u64| started + Duration::from_secs_f64(number as f64 / self.rate);
-        while next < self.count || !flying.is_empty() {
+        while next < self.count || !in_flight.is_empty() {
             self.interrupt.check()?;
             while next < self.count && due(next) <= Instant::now() {
-                let started = if flying.len() < BACKLOG_MAX { start()? } else { None };
+                let started = if in_flight.len() < BACKLOG_MAX { start()? } else { None };
                 match started {
-                    Some(operation) => flying.push_back((due(next), operation)),
-                    None => given_up += 1,
+                    Some(operation) => in_flight.push_back((due(next), operation)),
+                    None => dropped += 1,
                 }
                 next += 1;
-                self.take_answers(&mut flying, window)?;
+                self.reap_completions(&mut in_flight, window)?;
             }
-            self.take_answers(&mut flying, window)?;
+            self.reap_completions(&mut in_flight, window)?;
             if A::UNPARKS {
                 std::thread::park_timeout(due(next).saturating_duration_since(Instant::now()));
             } else {
-                rest_until((next < self.count).then(|| due(next)), flying.is_empty());
+                wait_until((next < self.count).then(|| due(next)), in_flight.is_empty());
             }
         }
-        window.rejected += given_up;
-        Ok(given_up)
+        window.rejected += dropped;
+        Ok(dropped)
     }
 
-    fn take_answers<A: Answered>(&self, flying: &mut VecDeque<(Instant, A)>, window: &mut Window) -> Result<()> {
-        while let Some((due, oldest)) = flying.front_mut() {
-            if !oldest.answered()? {
+    fn reap_completions<A: Completion>(&self, in_flight: &mut VecDeque<(Instant, A)>, window: &mut Window) -> Result<()> {
+        while let Some((due, oldest)) = in_flight.front_mut() {
+            if !oldest.is_complete()? {
                 break;
             }
             window.completed(*due, 1, self.bytes as u64);
-            flying.pop_front();
+            in_flight.pop_front();
         }
         Ok(())
     }
 }
 
 /// Sleeps if nothing is in flight or due soon, and otherwise yields.
-fn rest_until(due: Option<Instant>, idle: bool) {
+fn wait_until(due: Option<Instant>, idle: bool) {
     let left = due.map_or(Duration::ZERO, |due| due.saturating_duration_since(Instant::now()));
     if idle && left > 2 * SLEEP_EXCESS {
         std::thread::sleep(left - SLEEP_EXCESS);
@@ -105,8 +105,8 @@ mod tests {
     /// Completes once it has been polled this many times.
     struct After(u64);
 
-    impl Answered for After {
-        fn answered(&mut self) -> Result<bool> {
+    impl Completion for After {
+        fn is_complete(&mut self) -> Result<bool> {
             self.0 = self.0.saturating_sub(1);
             Ok(self.0 == 0)
         }
@@ -117,34 +117,34 @@ mod tests {
         let (mut window, interrupt, mut first) = (Window::new(), Interrupt::default(), Some(first));
         let schedule = Schedule { rate, count, bytes: 1, interrupt: &interrupt };
         let start = || Ok(Some(first.take().map_or(After(0), |first| first())));
-        let given_up = schedule.follow(&mut window, start).expect("nothing fails");
-        (window, given_up)
+        let dropped = schedule.follow(&mut window, start).expect("nothing fails");
+        (window, dropped)
     }
 
     #[test]
     fn a_stall_is_charged_to_everything_that_was_due_meanwhile() {
-        let (window, given_up) = follow(1_000.0, 50, || {
+        let (window, dropped) = follow(1_000.0, 50, || {
             std::thread::sleep(Duration::from_millis(100));
             After(0)
         });
-        assert_eq!((window.records, given_up), (50, 0));
+        assert_eq!((window.records, dropped), (50, 0));
         // The 26th was due 25 ms into the stall. A busy machine can only add to its wait.
         let median_us = window.latency().value_at_quantile(0.5) as f64 / 1e3;
         assert!(median_us > 60_000.0, "{median_us}");
     }
 
     #[test]
-    fn what_is_refused_is_given_up() {
+    fn rejected_operations_are_dropped() {
         let (mut window, interrupt) = (Window::new(), Interrupt::default());
         let schedule = Schedule { rate: 1e6, count: 10, bytes: 1, interrupt: &interrupt };
-        let given_up = schedule.follow(&mut window, || Ok(None::<After>)).expect("nothing fails");
-        assert_eq!((window.records, window.rejected, given_up), (0, 10, 10));
+        let dropped = schedule.follow(&mut window, || Ok(None::<After>)).expect("nothing fails");
+        assert_eq!((window.records, window.rejected, dropped), (0, 10, 10));
     }
 
     #[test]
-    fn what_finds_the_backlog_full_is_given_up_and_counted() {
+    fn operations_are_dropped_and_counted_when_the_backlog_is_full() {
         // All are due at once, and the first is polled once after each.
-        let (window, given_up) = follow(f64::INFINITY, BACKLOG_MAX as u64 + 7, || After(BACKLOG_MAX as u64 + 8));
-        assert_eq!((window.records, given_up), (BACKLOG_MAX as u64, 7));
+        let (window, dropped) = follow(f64::INFINITY, BACKLOG_MAX as u64 + 7, || After(BACKLOG_MAX as u64 + 8));
+        assert_eq!((window.records, dropped), (BACKLOG_MAX as u64, 7));
     }
 }

@@ -16,7 +16,7 @@ impl Progress {
     }
 
     /// Shows what runs next.
-    pub fn say(&self, what: String) {
+    pub fn set_status(&self, what: String) {
         self.0.set_message(what);
         self.0.tick();
     }

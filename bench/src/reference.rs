@@ -4,7 +4,7 @@
 //! commits everything that has arrived with one direct, synchronous write to a prewritten file. Unlike the store, it
 //! has no index, segments, retention or recovery.
 
-use crate::ceiling::AppendCeiling;
+use crate::ceiling::AppendBaseline;
 use anyhow::{Context, Result, ensure};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -19,7 +19,7 @@ const HEADER_BYTES: usize = 8;
 const ARENA_BYTES_MIN: usize = 4 << 20;
 
 /// Appends `value` from `producers`, using the file of `raw`.
-pub fn append(raw: &AppendCeiling, producers: Producers, value: &[u8], until: Until<'_>) -> Result<Window> {
+pub fn append(raw: &AppendBaseline, producers: Producers, value: &[u8], until: Until<'_>) -> Result<Window> {
     let (Producers::Threads(in_flight) | Producers::Outstanding(in_flight)) = producers;
     let mut writer = Writer::new(raw, in_flight * (HEADER_BYTES + value.len()))?;
     let (queue, load, mut window) = (&Queue::default(), until.appending(value.len()), Window::new());
@@ -43,7 +43,7 @@ pub fn append(raw: &AppendCeiling, producers: Producers, value: &[u8], until: Un
 }
 
 /// Appends one record at a time without a writer thread, like a producer that drives its shard.
-pub fn append_inline(raw: &AppendCeiling, value: &[u8], until: Until<'_>) -> Result<Window> {
+pub fn append_inline(raw: &AppendBaseline, value: &[u8], until: Until<'_>) -> Result<Window> {
     let (mut writer, mut record, mut window) =
         (Writer::new(raw, HEADER_BYTES + value.len())?, Vec::new(), Window::new());
     let append = || {
@@ -71,7 +71,7 @@ struct Writer {
 }
 
 impl Writer {
-    fn new(raw: &AppendCeiling, commit_bytes_max: usize) -> Result<Writer> {
+    fn new(raw: &AppendBaseline, commit_bytes_max: usize) -> Result<Writer> {
         let ((file, length), bytes) = (raw.durable_file()?, commit_bytes_max.next_multiple_of(BLOCK));
         let pool = Pool::new(bytes.next_power_of_two().max(ARENA_BYTES_MIN))?;
         let mut aligned = pool.take(bytes).context("cannot allocate the baseline's buffer")?;
@@ -170,7 +170,7 @@ mod tests {
         for producers in [None, Some(Producers::Outstanding(8)), Some(Producers::Threads(4))] {
             let directory = tempfile::tempdir().expect("a directory");
             let path = directory.path().join("file");
-            let raw = AppendCeiling::create(&path, 1 << 20, value.len()).expect("a file");
+            let raw = AppendBaseline::create(&path, 1 << 20, value.len()).expect("a file");
             let window = match producers {
                 None => append_inline(&raw, &value, until),
                 Some(producers) => append(&raw, producers, &value, until),

@@ -182,7 +182,7 @@ impl Report {
     /// The line that counts the verdicts.
     pub fn tally(&self) -> String {
         let met = self.results.iter().filter(|row| row.met == Some(true)).count();
-        let text = format!("{met} of {} targets met", self.aimed());
+        let text = format!("{met} of {} targets met", self.target_count());
         match self.inconclusive().count() {
             0 => text,
             count => format!(
@@ -193,7 +193,7 @@ impl Report {
     }
 
     /// The number of rows that have a target.
-    pub fn aimed(&self) -> usize {
+    pub fn target_count(&self) -> usize {
         self.results.iter().filter(|row| row.target.is_some()).count()
     }
 
@@ -245,7 +245,7 @@ pub(crate) mod tests {
         let mut rounds = Rounds::default();
         rounds.store(&Window::new(), latency.into_iter().chain(load).collect());
         let baseline = [(P99, 1_000.0), (P99All, 4_000.0), (Paused, baseline_paused), (Unserved, 0.0)];
-        rounds.ceiling(&Window::new(), baseline.into());
+        rounds.baseline(&Window::new(), baseline.into());
         let mut outcome = rounds.outcome("broker-day", "100 logs");
         let point = search::Point { rate: 1e5, inconclusive: is_inconclusive(paused), ..search::Point::default() };
         outcome.chart.load = Some(search::LoadCurve { target_ms: 10.0, points: vec![point] });
@@ -276,7 +276,7 @@ pub(crate) mod tests {
         assert_eq!(report.results[0].met, Some(true));
         assert_eq!(report.results[1].ratio, Some(2.0));
         assert_eq!(report.missed().map(|row| row.metric).collect::<Vec<_>>(), [Metric::P99]);
-        assert_eq!(report.aimed(), 2);
+        assert_eq!(report.target_count(), 2);
     }
 
     #[test]

@@ -26,7 +26,7 @@ impl Outcome {
 #[derive(Debug, Default)]
 pub struct Rounds {
     store: Side,
-    ceiling: Side,
+    baseline: Side,
     raw: Side,
 }
 
@@ -42,32 +42,32 @@ impl Rounds {
     /// Adds one round of both sides.
     pub fn pair(&mut self, store: &Window, baseline: &Window) {
         self.store(store, Figures::new());
-        self.ceiling(baseline, Figures::new());
+        self.baseline(baseline, Figures::new());
     }
 
     /// Adds the store's window for a round, with any scenario-specific metrics.
-    pub fn store(&mut self, window: &Window, further: Figures) {
-        self.store.add(window, further);
+    pub fn store(&mut self, window: &Window, extra: Figures) {
+        self.store.add(window, extra);
     }
 
     /// Adds the baseline's window for a round, with any scenario-specific metrics.
-    pub fn ceiling(&mut self, window: &Window, further: Figures) {
-        self.ceiling.add(window, further);
+    pub fn baseline(&mut self, window: &Window, extra: Figures) {
+        self.baseline.add(window, extra);
     }
 
     /// Adds the raw I/O window for a round. It is reported, but no target refers to it.
-    pub fn raw(&mut self, window: &Window, further: Figures) {
-        self.raw.add(window, further);
+    pub fn raw(&mut self, window: &Window, extra: Figures) {
+        self.raw.add(window, extra);
     }
 
     /// A measurement for each metric that the store has a figure for, in the order of [`Metric::ALL`], and the chart.
     pub fn outcome(&self, scenario: &str, case: &str) -> Outcome {
         let measurement = |metric| {
-            let (value, ceiling) = (self.store.figure(metric)?, self.ceiling.figure(metric));
+            let (value, ceiling) = (self.store.figure(metric)?, self.baseline.figure(metric));
             Some(Measurement { metric, value, ceiling, raw: self.raw.figure(metric) })
         };
         let measurements = Metric::ALL.into_iter().filter_map(measurement).collect();
-        let (store, ceiling) = (self.store.traced(), self.ceiling.traced());
+        let (store, ceiling) = (self.store.traced(), self.baseline.traced());
         Outcome {
             measurements,
             chart: Chart {
@@ -83,9 +83,9 @@ impl Rounds {
 }
 
 impl Side {
-    fn add(&mut self, window: &Window, further: Figures) {
+    fn add(&mut self, window: &Window, extra: Figures) {
         let mut figures = metrics::figures(window);
-        figures.extend(further);
+        figures.extend(extra);
         self.figures.push(figures);
         let latency = self.latency.get_or_insert_with(strandline_measure::latencies);
         latency.add(window.all_latencies()).expect("all windows have the same bounds");
@@ -107,20 +107,20 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_case_is_the_medians_of_its_rounds_and_the_worst_of_its_worst() {
+    fn rounds_combine_by_median_except_for_maxima() {
         let figures = |p99, max| Figures::from([(Metric::P99, p99), (Metric::Max, max)]);
         let mut rounds = Rounds::default();
         for (store, ceiling) in [((3.0, 90.0), (1.0, 10.0)), ((30.0, 40.0), (2.0, 20.0)), ((4.0, 50.0), (9.0, 30.0))] {
             rounds.store(&Window::new(), figures(store.0, store.1));
-            rounds.ceiling(&Window::new(), figures(ceiling.0, ceiling.1));
+            rounds.baseline(&Window::new(), figures(ceiling.0, ceiling.1));
         }
         let measured = rounds.outcome("read-cold", "1 reader").measurements;
-        let told: Vec<_> = measured.iter().map(|m| (m.metric, m.value, m.ceiling)).collect();
-        assert_eq!(told, [(Metric::P99, 4.0, Some(2.0)), (Metric::Max, 90.0, Some(30.0))]);
+        let values: Vec<_> = measured.iter().map(|m| (m.metric, m.value, m.ceiling)).collect();
+        assert_eq!(values, [(Metric::P99, 4.0, Some(2.0)), (Metric::Max, 90.0, Some(30.0))]);
     }
 
     #[test]
-    fn a_chart_has_the_latencies_of_all_rounds_and_the_course_of_each() {
+    fn a_chart_has_the_latencies_and_time_series_of_all_rounds() {
         let mut rounds = Rounds::default();
         for micros in [10, 20] {
             let mut window = Window::new();

@@ -28,7 +28,7 @@ pub use verify::verify;
 pub use victim::Victim;
 
 /// Retention checks the log end offset once per this many appends.
-const LOOKS_EVERY: u64 = 1_024;
+const CHECK_EVERY: u64 = 1_024;
 
 /// Segments that retention keeps.
 const SEGMENTS_KEPT: u64 = 3;
@@ -49,33 +49,33 @@ pub struct Subject {
     store: Arc<Store>,
     root: PathBuf,
     segment_bytes: u64,
-    lanes: Vec<Lane>,
+    logs: Vec<LogHandle>,
 }
 
 /// A handle to one log. Each thread can have its own clone.
 #[derive(Clone)]
-pub struct Lane(Log);
+pub struct LogHandle(Log);
 
 /// Broker-style size retention, which trims a growing log to a few segments, one segment at a time.
 pub struct Retention {
-    lane: Lane,
+    log: LogHandle,
     keep_records: u64,
     start: u64,
-    asked: u64,
+    submitted: u64,
 }
 
 impl Retention {
     /// Keeps a few segments' worth of records of this size.
     pub fn new(subject: &Subject, record_bytes: usize) -> Retention {
-        let of_segment = (subject.segment_bytes / record_bytes as u64).max(1);
-        Retention { lane: subject.lane().clone(), keep_records: SEGMENTS_KEPT * of_segment, start: 0, asked: 0 }
+        let per_segment = (subject.segment_bytes / record_bytes as u64).max(1);
+        Retention { log: subject.log().clone(), keep_records: SEGMENTS_KEPT * per_segment, start: 0, submitted: 0 }
     }
 
     /// Counts a submitted append, and periodically checks the log end offset.
-    pub fn asked(&mut self) {
-        self.asked += 1;
-        if self.asked.is_multiple_of(LOOKS_EVERY) {
-            self.grown_to(self.lane.0.bounds().end.0);
+    pub fn submitted(&mut self) {
+        self.submitted += 1;
+        if self.submitted.is_multiple_of(CHECK_EVERY) {
+            self.grown_to(self.log.0.bounds().end.0);
         }
     }
 
@@ -83,7 +83,7 @@ impl Retention {
     pub fn grown_to(&mut self, end: u64) {
         if end - self.start.min(end) >= self.keep_records + self.keep_records / SEGMENTS_KEPT {
             self.start = end - self.keep_records;
-            drop(self.lane.0.trim(Offset(self.start)));
+            drop(self.log.0.trim(Offset(self.start)));
         }
     }
 }
@@ -108,7 +108,7 @@ pub fn config(root: &Path) -> Config {
 }
 
 /// A configuration for many logs, with small segments and a sufficient `logs_max`.
-pub fn config_of_many(root: &Path, logs: usize) -> Config {
+pub fn many_logs_config(root: &Path, logs: usize) -> Config {
     let mut config = config(root);
     config.segment_bytes = SMALL_SEGMENT_BYTES;
     config.batch_bytes_max = SMALL_BATCH_BYTES_MAX;
@@ -134,15 +134,15 @@ impl Subject {
         let (root, segment_bytes, arena_bytes) = (config.root.clone(), config.segment_bytes, config.arena_bytes);
         let opened = Store::open_with(config.into()).context("cannot open the store")?;
         crate::limits::note_store(opened.capabilities(), arena_bytes);
-        let mut subject = Subject { store: Arc::new(opened), root, segment_bytes, lanes: Vec::new() };
-        subject.lanes = subject.logs_of("bench", logs, segment_bytes)?;
+        let mut subject = Subject { store: Arc::new(opened), root, segment_bytes, logs: Vec::new() };
+        subject.logs = subject.logs_of("bench", logs, segment_bytes)?;
         Ok(subject)
     }
 
     /// Opens a log without overriding any setting.
-    pub fn default_log(&self, index: usize) -> Result<Lane> {
+    pub fn default_log(&self, index: usize) -> Result<LogHandle> {
         let range = RangeNumber::new(index as u32).expect("a range number");
-        self.store.log(&Topic::new("bench")?, range).map(Lane).context("cannot open a log")
+        self.store.log(&Topic::new("bench")?, range).map(LogHandle).context("cannot open a log")
     }
 
     /// Creates this many logs with one call.
@@ -151,14 +151,14 @@ impl Subject {
     }
 
     /// Opens `logs` logs of a topic, with the given segment size.
-    pub fn logs_of(&self, topic: &str, logs: usize, segment_bytes: u64) -> Result<Vec<Lane>> {
+    pub fn logs_of(&self, topic: &str, logs: usize, segment_bytes: u64) -> Result<Vec<LogHandle>> {
         let topic = Topic::new(topic).context("cannot name a topic")?;
         let options = LogOptions { segment_bytes: Some(segment_bytes), ..LogOptions::default() };
-        let lane = |number: usize| {
+        let open = |number: usize| {
             let range = RangeNumber::new(number as u32).expect("a range number");
-            self.store.log_with(&topic, range, options).map(Lane).context("cannot open a log")
+            self.store.log_with(&topic, range, options).map(LogHandle).context("cannot open a log")
         };
-        (0..logs).map(lane).collect()
+        (0..logs).map(open).collect()
     }
 
     /// Fills the spare pool with about `segments` files, and rolls the first log into one of them.
@@ -180,7 +180,7 @@ impl Subject {
         let (value, reused) = (noise(VALUE_BYTES as usize), self.store.counters().reused);
         for _ in 0..self.segment_bytes / VALUE_BYTES {
             interrupt.check()?;
-            self.lane().append(&value)?;
+            self.log().append(&value)?;
         }
         ensure!(self.store.counters().reused > reused, "cannot warm up: the log did not roll into a recycled file");
         Ok(())
@@ -207,7 +207,7 @@ impl Subject {
 
     /// Closes the store cleanly.
     pub fn close(self) -> Result<()> {
-        drop(self.lanes);
+        drop(self.logs);
         Arc::into_inner(self.store).context("the store is still in use")?.close().context("cannot close the store")
     }
 
@@ -217,13 +217,13 @@ impl Subject {
     }
 
     /// Its first log.
-    pub fn lane(&self) -> &Lane {
-        &self.lanes[0]
+    pub fn log(&self) -> &LogHandle {
+        &self.logs[0]
     }
 
     /// All its logs.
-    pub fn lanes(&self) -> &[Lane] {
-        &self.lanes
+    pub fn logs(&self) -> &[LogHandle] {
+        &self.logs
     }
 
     /// Times `work` in `window`, and adds the store's commits and `io_uring_enter` calls during that time.
@@ -252,7 +252,7 @@ impl Subject {
     }
 }
 
-impl Lane {
+impl LogHandle {
     /// Starts a durable append of one record in its own batch.
     pub fn start(&self, value: &[u8]) -> Result<Appending> {
         self.0.append(self.batch(value)?).map(Appending).context("cannot append")

@@ -101,7 +101,7 @@ impl Supervisor<'_> {
         );
         loop {
             match events.recv_timeout(INTERRUPT_POLL) {
-                Ok(Event::Status(status)) => progress.say(status),
+                Ok(Event::Status(status)) => progress.set_status(status),
                 Ok(Event::Limits(met)) => met.into_iter().for_each(limits::note),
                 Ok(Event::Round(outcome)) => {
                     progress.step();

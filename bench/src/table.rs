@@ -51,12 +51,12 @@ pub fn summary(report: &Report) -> String {
         "scenario", "met", "first miss, or first target", "result"
     );
     for rows in report.results.chunk_by(|one, other| one.scenario == other.scenario) {
-        let aimed: Vec<&Row> = rows.iter().filter(|row| row.target.is_some()).collect();
-        let Some(shown) = aimed.iter().min_by_key(|row| (row.met != Some(false), !row.inconclusive)) else { continue };
-        let met = format!("{}/{}", aimed.iter().filter(|row| row.met == Some(true)).count(), aimed.len());
+        let targeted: Vec<&Row> = rows.iter().filter(|row| row.target.is_some()).collect();
+        let Some(shown) = targeted.iter().min_by_key(|row| (row.met != Some(false), !row.inconclusive)) else { continue };
+        let met = format!("{}/{}", targeted.iter().filter(|row| row.met == Some(true)).count(), targeted.len());
         let [metric, value, _, ratio, _, target, verdict] = cells(shown);
         let whole = report.whole_p99(shown).map(|text| format!(" {text}")).unwrap_or_default();
-        let inconclusive = match aimed.iter().filter(|row| row.inconclusive).count() {
+        let inconclusive = match targeted.iter().filter(|row| row.inconclusive).count() {
             count if count > usize::from(shown.inconclusive) => format!("; {count} inconclusive"),
             _ => String::new(),
         };
@@ -68,7 +68,7 @@ pub fn summary(report: &Report) -> String {
             format!("{}: {metric}", shown.case)
         );
     }
-    if report.aimed() == 0 { String::new() } else { text }
+    if report.target_count() == 0 { String::new() } else { text }
 }
 
 fn cells(row: &Row) -> [String; 7] {
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_shows_each_figure_beside_its_ceiling_and_its_target() {
+    fn a_table_shows_each_value_beside_its_baseline_and_target() {
         let expected = "
 append-latency, 1 KiB
   metric   strandline  baseline  ratio  raw I/O  target

@@ -98,8 +98,8 @@ impl Targets {
 
     /// The metrics of a case that have a target but no measurement, and so could never be missed.
     pub fn unmeasured(&self, scenario: &str, case: &str, measured: &[Measurement]) -> Vec<Metric> {
-        let aimed = self.0.get(scenario).and_then(|cases| cases.get(case)).into_iter().flat_map(BTreeMap::keys);
-        aimed.copied().filter(|&metric| measured.iter().all(|measurement| measurement.metric != metric)).collect()
+        let targeted = self.0.get(scenario).and_then(|cases| cases.get(case)).into_iter().flat_map(BTreeMap::keys);
+        targeted.copied().filter(|&metric| measured.iter().all(|measurement| measurement.metric != metric)).collect()
     }
 }
 
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_refused_by_name() {
+    fn unknown_names_are_rejected_and_quoted() {
         let refusal = |text: &str| parse(text).expect_err("a refusal").to_string();
         assert!(refusal("[read-cold.x]\np51_us = { ratio_max = 1 }").contains("p51_us"));
         assert!(refusal("[read-cold.x]\np50_us = { ratio_mux = 1 }").contains("ratio_mux"));

@@ -54,8 +54,8 @@ pub fn curve(latency: &Histogram<u64>) -> Vec<Point> {
         return Vec::new();
     }
     // With n samples, no quantile above 1 - 1/n is known.
-    let told = (latency.len() as f64).log10();
-    let steps = (told * f64::from(POINTS_PER_NINE)).floor() as u32;
+    let nines_max = (latency.len() as f64).log10();
+    let steps = (nines_max * f64::from(POINTS_PER_NINE)).floor() as u32;
     let at = |nines: f64| latency.value_at_quantile(1.0 - 10f64.powf(-nines)) as f64 / 1e3;
     let nines = (0..=steps).map(|step| f64::from(step) / f64::from(POINTS_PER_NINE));
     let slowest = Point { nines: f64::INFINITY, us: latency.max() as f64 / 1e3 };
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_curve_tells_no_more_than_there_was_to_see() {
+    fn a_curve_ends_at_the_percentile_that_the_sample_size_allows() {
         let mut latency = Histogram::new_with_bounds(1, 60_000_000_000, 3).expect("bounds");
         assert_eq!(curve(&latency), []);
         (1..=1000).for_each(|micros| latency.saturating_record(micros * 1000));

@@ -31,20 +31,20 @@ struct Seen {
 
 /// The changes between the first scan and the last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Turned {
+pub struct Changes {
     /// Data files created.
-    pub files_made: usize,
+    pub files_created: usize,
     /// Data files unlinked.
-    pub files_gone: usize,
+    pub files_removed: usize,
     /// Segment directories removed.
-    pub directories_gone: usize,
+    pub directories_removed: usize,
 }
 
 impl Turnover {
     /// Starts with a scan of the store's current files.
     pub fn begin(root: &Path) -> Result<Turnover> {
         let mut turnover = Turnover { root: root.to_owned(), files: Seen::default(), directories: Seen::default() };
-        turnover.look()?;
+        turnover.scan()?;
         for seen in [&mut turnover.files, &mut turnover.directories] {
             seen.before = seen.ever.len();
         }
@@ -52,36 +52,36 @@ impl Turnover {
     }
 
     /// Scans the store. A concurrently renamed entry can be missed, so nothing counts as removed until the end.
-    pub fn look(&mut self) -> Result<()> {
+    pub fn scan(&mut self) -> Result<()> {
         self.files.now.clear();
         self.directories.now.clear();
         let root = self.root.clone();
-        self.look_below(&root)
+        self.scan_below(&root)
     }
 
     /// Scans twice more, since one scan can miss a directory that is being recycled.
-    pub fn end(mut self) -> Result<Turned> {
-        self.look()?;
-        self.look_below(&self.root.clone())?;
+    pub fn end(mut self) -> Result<Changes> {
+        self.scan()?;
+        self.scan_below(&self.root.clone())?;
         let (files, directories) = (self.files, self.directories);
-        Ok(Turned { files_made: files.made(), files_gone: files.gone(), directories_gone: directories.gone() })
+        Ok(Changes { files_created: files.created(), files_removed: files.removed(), directories_removed: directories.removed() })
     }
 
-    fn look_below(&mut self, parent: &Path) -> Result<()> {
+    fn scan_below(&mut self, parent: &Path) -> Result<()> {
         let listing = std::fs::read_dir(parent).with_context(|| format!("cannot list {}", parent.display()))?;
         for entry in listing.flatten() {
             let name = entry.file_name();
             match name.to_str() {
                 Some(MANIFEST_DIRECTORY | AUDIT_DIRECTORY | JOURNAL_DIRECTORY) => {}
-                Some(SPARE_DIRECTORY | TRASH_DIRECTORY) => self.look_below(&entry.path())?,
-                _ => self.look_into(&entry),
+                Some(SPARE_DIRECTORY | TRASH_DIRECTORY) => self.scan_below(&entry.path())?,
+                _ => self.scan_segment(&entry),
             }
         }
         Ok(())
     }
 
     /// Ignores entries that disappear during the scan.
-    fn look_into(&mut self, segment: &DirEntry) {
+    fn scan_segment(&mut self, segment: &DirEntry) {
         let Some(found) = segment.metadata().ok().filter(Metadata::is_dir) else { return };
         self.directories.see(identity(&found));
         for file in std::fs::read_dir(segment.path()).into_iter().flatten().flatten() {
@@ -102,11 +102,11 @@ impl Seen {
         self.now.insert(identity);
     }
 
-    fn made(&self) -> usize {
+    fn created(&self) -> usize {
         self.ever.len() - self.before
     }
 
-    fn gone(&self) -> usize {
+    fn removed(&self) -> usize {
         self.ever.len() - self.now.len()
     }
 }
@@ -116,27 +116,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_moves_is_neither_made_nor_gone() {
+    fn a_renamed_file_is_neither_created_nor_removed() {
         let root = tempfile::tempdir().expect("a directory");
         let path = |name: &str| root.path().join(name);
         let make = |name: &str| {
-            std::fs::create_dir_all(path(name)).expect("made");
+            std::fs::create_dir_all(path(name)).expect("created");
             std::fs::write(path(name).join("data.0"), "x").expect("written");
         };
         ["t-r0-s0", "spare/0f", "manifest"].into_iter().for_each(make);
-        let mut turnover = Turnover::begin(root.path()).expect("a look");
+        let mut turnover = Turnover::begin(root.path()).expect("a scan");
         std::fs::rename(path("t-r0-s0"), path("spare/0e")).expect("renamed");
         std::fs::rename(path("spare/0f"), path("t-r0-s1")).expect("renamed");
-        turnover.look().expect("a look");
+        turnover.scan().expect("a scan");
         make("t-r0-s2");
-        turnover.look().expect("a look");
+        turnover.scan().expect("a scan");
         std::fs::remove_dir_all(path("t-r0-s2")).expect("removed");
-        let turned = turnover.end().expect("a look");
-        assert_eq!(turned, Turned { files_made: 1, files_gone: 1, directories_gone: 1 });
+        let changes = turnover.end().expect("a scan");
+        assert_eq!(changes, Changes { files_created: 1, files_removed: 1, directories_removed: 1 });
     }
 
     #[test]
-    fn an_inode_that_was_given_out_again_is_another_file() {
+    fn a_reused_inode_is_a_different_file() {
         let root = tempfile::tempdir().expect("a directory");
         let born = |name: &str| {
             std::fs::write(root.path().join(name), "x").expect("written");
@@ -154,6 +154,6 @@ mod tests {
         seen.before = 1;
         seen.now.clear();
         seen.see((7, born("second")));
-        assert_eq!((seen.made(), seen.gone()), (1, 1));
+        assert_eq!((seen.created(), seen.removed()), (1, 1));
     }
 }

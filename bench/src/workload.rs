@@ -1,7 +1,7 @@
 //! A broker-like load, with batches for random logs on a fixed schedule and consumers at the tail.
 
-use crate::paced::{Answered, Schedule};
-use crate::subject::{Appending, Lane};
+use crate::paced::{Completion, Schedule};
+use crate::subject::{Appending, LogHandle};
 use anyhow::{Context, Result};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -14,7 +14,7 @@ const FETCH_INTERVAL: Duration = Duration::from_millis(10);
 const FETCH_BYTES: usize = 1 << 20;
 
 pub struct Workload<'a> {
-    pub logs: &'a [Lane],
+    pub logs: &'a [LogHandle],
     pub value: Vec<u8>,
     pub batch_records: u32,
     pub interrupt: &'a Interrupt,
@@ -46,10 +46,10 @@ impl Wake for Unpark {
     }
 }
 
-impl Answered for (Appending, &Waker) {
+impl Completion for (Appending, &Waker) {
     const UNPARKS: bool = true;
 
-    fn answered(&mut self) -> Result<bool> {
+    fn is_complete(&mut self) -> Result<bool> {
         self.0.poll(self.1)
     }
 }

@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_stand_at_round_figures() {
+    fn ticks_are_at_round_values() {
         assert_eq!(texts(Scale::logarithmic([90.0, 1500.0].into_iter())), ["100", "200", "500", "1k"]);
         assert_eq!(texts(Scale::logarithmic([3.0, 40_000.0].into_iter())), ["10", "100", "1k", "10k"]);
         assert_eq!(texts(Scale::linear(0.0, 3.2)), ["0", "1", "2", "3"]);
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn every_figure_has_a_place_inside() {
+    fn positions_are_clamped_to_the_axis() {
         let scale = Scale::logarithmic([10.0, 1000.0].into_iter());
         assert!((scale.place(100.0) - 0.5).abs() < 1e-9);
         for figure in [-1.0, 0.0, 1e12, f64::INFINITY] {

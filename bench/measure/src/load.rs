@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_has_no_more_cores_than_it_has() {
+    fn the_measured_load_is_plausible() {
         let load = Load::watch();
         std::thread::sleep(std::time::Duration::from_millis(50));
         let cores = std::thread::available_parallelism().map_or(1, usize::from) as f64;

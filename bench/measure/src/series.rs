@@ -38,14 +38,14 @@ impl Series {
     pub fn took(&mut self, at: Duration, latency_ns: u64) {
         let slice = (at.as_nanos() / SLICE.as_nanos()) as usize;
         if slice < SLICES_MAX {
-            self.reach(slice + 1);
+            self.grow_to(slice + 1);
             self.slices[slice].saturating_record(latency_ns);
         }
     }
 
     /// Merges the series that another thread recorded in the same window.
     pub fn absorb(&mut self, other: &Series) {
-        self.reach(other.slices.len());
+        self.grow_to(other.slices.len());
         for (slice, seen) in self.slices.iter_mut().zip(&other.slices) {
             slice.add(seen).expect("all slices have the same bounds");
         }
@@ -69,7 +69,7 @@ impl Series {
         (0..count).map(|at| slice_of(slices.get(at), seconds_of(at))).collect()
     }
 
-    fn reach(&mut self, slices: usize) {
+    fn grow_to(&mut self, slices: usize) {
         while self.slices.len() < slices {
             let slice = Histogram::new_with_bounds(1, self.latency_ns_max, DIGITS);
             self.slices.push(slice.expect("bounds that the library allows"));
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_slice_takes_in_what_is_left() {
+    fn the_last_slice_includes_the_remainder() {
         let mut series = Series::new(MAX);
         for millis in [40, 60, 110] {
             series.took(at(millis), 1_000);

@@ -48,27 +48,27 @@ pub fn read(trace: &Path, directory: &Path, record_bytes: usize) -> Result<Syncs
 }
 
 fn count(trace: &str, directory: &str, record_bytes: u64) -> Syncs {
-    let mut reader = Reader { directory, record_bytes, ..Reader::default() };
-    trace.lines().for_each(|line| reader.line(line));
-    reader.syncs
+    let mut parser = Parser { directory, record_bytes, ..Parser::default() };
+    trace.lines().for_each(|line| parser.line(line));
+    parser.syncs
 }
 
 #[derive(Default)]
-struct Reader<'a> {
+struct Parser<'a> {
     directory: &'a str,
     record_bytes: u64,
     syncs: Syncs,
     /// Descriptors, with their paths, that were opened with `O_SYNC` or `O_DSYNC`.
     durable_files: HashSet<String>,
     /// Unfinished calls, by thread.
-    begun: HashMap<&'a str, Begun<'a>>,
+    begun: HashMap<&'a str, StartedCall<'a>>,
     /// The current append.
     append: Option<Append>,
 }
 
 /// A system call, and the bytes that had been written when it started.
 #[derive(Clone, Copy)]
-struct Begun<'a> {
+struct StartedCall<'a> {
     call: &'a str,
     written_before: u64,
 }
@@ -80,24 +80,24 @@ struct Append {
     synced: bool,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> Parser<'a> {
     /// Parses `PID call(arguments) = result`, or either half of a call that another thread's output interrupted.
     fn line(&mut self, line: &'a str) {
         let Some((thread, rest)) = line.split_once(' ') else { return };
         let rest = rest.trim_start();
         let written_before = self.append.as_ref().map_or(0, |append| append.written);
         if let Some(call) = rest.strip_suffix("<unfinished ...>") {
-            self.begun.insert(thread, Begun { call, written_before });
+            self.begun.insert(thread, StartedCall { call, written_before });
         } else if rest.starts_with("<... ") {
             let Some(begun) = self.begun.remove(thread) else { return };
             self.done(begun, rest);
         } else {
-            self.done(Begun { call: rest, written_before }, rest);
+            self.done(StartedCall { call: rest, written_before }, rest);
         }
     }
 
     /// Handles a completed call. `ending` ends with its result.
-    fn done(&mut self, begun: Begun<'a>, ending: &str) {
+    fn done(&mut self, begun: StartedCall<'a>, ending: &str) {
         let Some((name, arguments)) = begun.call.split_once('(') else { return };
         let Some((_, result)) = ending.rsplit_once(" = ") else { return };
         if name == "openat" {
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_behind_the_write_makes_an_append_durable() {
+    fn a_sync_after_the_write_makes_an_append_durable() {
         let write = "7 pwrite64(3</data/engine/log>, \"\"..., 1040, 0) = 1040\n";
         assert!(is_durable(&format!("{write}7 fdatasync(3</data/engine/log>) = 0\n")));
         assert!(is_durable(&format!("{write}7 msync(0x7f0, 4096, MS_SYNC) = 0\n")));
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_of_another_thread_counts_where_it_began_behind_the_write() {
+    fn a_sync_on_another_thread_counts_if_it_starts_after_the_write() {
         let calls = "7 write(3</data/engine/log>, \"\"..., 1040 <unfinished ...>\n\
                      8 io_uring_enter(4, 1, 0, 0, NULL, 8) = 1\n\
                      7 <... write resumed>) = 1040\n\

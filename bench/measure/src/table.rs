@@ -41,7 +41,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_have_their_thousands_apart() {
+    fn thousands_are_separated_by_commas() {
         assert_eq!([1.4, 999.6, 12_345.6, 1_234_567.0].map(thousands), ["1", "1,000", "12,346", "1,234,567"]);
     }
 }

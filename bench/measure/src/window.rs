@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_course_is_told_in_records() {
+    fn the_time_series_counts_records() {
         let mut window = Window::new();
         window.took(Duration::from_micros(7));
         window.took(Duration::from_micros(7));

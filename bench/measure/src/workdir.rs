@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_in_memory_is_refused_unless_told() {
+    fn tmpfs_is_rejected_unless_allowed() {
         let memory = Path::new("/dev/shm");
         if !memory.is_dir() || !is_in_memory(memory).expect("statfs") {
             return strandline_testkit::skipped("there is no tmpfs at /dev/shm");
@@ -131,18 +131,18 @@ mod tests {
     }
 
     #[test]
-    fn a_place_is_removed_with_all_that_is_in_it() {
+    fn the_directory_is_removed_with_its_contents() {
         let parent = tempfile::tempdir().expect("a directory");
         for orderly in [true, false] {
-            let place = create(Some(parent.path()), "run-", Some(true)).expect("a place");
-            std::fs::create_dir(place.path().join("deep")).expect("a directory");
-            std::fs::write(place.path().join("deep/file"), "x").expect("a file");
+            let scratch = create(Some(parent.path()), "run-", Some(true)).expect("a directory");
+            std::fs::create_dir(scratch.path().join("deep")).expect("a directory");
+            std::fs::write(scratch.path().join("deep/file"), "x").expect("a file");
             assert_eq!(leftovers(Some(parent.path()), "run-").len(), 1);
-            drop_cached(place.path()).expect("advice");
+            drop_cached(scratch.path()).expect("advice");
             if orderly {
-                place.close().expect("removed")
+                scratch.close().expect("removed")
             } else {
-                drop(place)
+                drop(scratch)
             }
             assert_eq!(std::fs::read_dir(parent.path()).expect("the parent").count(), 0);
         }

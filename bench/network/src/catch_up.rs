@@ -25,8 +25,8 @@ const OLD: &str = "old";
 const NEW: &str = "new";
 
 /// Runs the benchmark and prints the results.
-pub fn run(&Run { options, programs, runner, place, .. }: &Run<'_>, rate: u64, old_mib: u64) -> Result<()> {
-    let server = Server::start(Kind::Strandline, programs, &place.join("catch-up"))?;
+pub fn run(&Run { options, programs, runner, scratch, .. }: &Run<'_>, rate: u64, old_mib: u64) -> Result<()> {
+    let server = Server::start(Kind::Strandline, programs, &scratch.join("catch-up"))?;
     let mut client = Client::connect(server.address)?;
     kafka::make_topic(&mut client, OLD, 1, None)?;
     kafka::make_topic(&mut client, NEW, 1, None)?;
@@ -35,7 +35,7 @@ pub fn run(&Run { options, programs, runner, place, .. }: &Run<'_>, rate: u64, o
     let rounds =
         runner.run(READERS.len(), |side| window(server.address, (READERS[side], end), Pace::of(rate, time)))?;
     let figures: Vec<(Vec<_>, Vec<_>)> = rounds.into_iter().map(|rounds| rounds.into_iter().unzip()).collect();
-    println!("{}", report::host(place, load));
+    println!("{}", report::host(scratch, load));
     println!("{rate} records/s of 1 KiB, medians of {} rounds of {} s.\n", options.rounds, options.seconds);
     let columns = ">consumers | >read MiB/s | >produce p50 ms | >p99 ms | >p99 / idle p99";
     print!("{}", header(&format!("{columns} | at most {RATIO_MAX}")));
@@ -57,8 +57,8 @@ fn fill(client: &mut Client, bytes: u64) -> Result<i64> {
     let batch = kafka::batch(std::iter::repeat_n(value, BATCHES.records))?;
     let (batches, request) = (bytes.div_ceil(batch.len() as u64), kafka::produce(&kafka::name(OLD), 0, batch));
     (0..batches).try_for_each(|_| {
-        let answer = client.ask(kafka::PRODUCE, &request)?;
-        kafka::taken(&answer)
+        let response = client.ask(kafka::PRODUCE, &request)?;
+        kafka::taken(&response)
     })?;
     Ok((batches * BATCHES.records as u64) as i64)
 }

@@ -16,7 +16,7 @@ use tokio::runtime::Runtime;
 const COMPARED: [Kind; 2] = [Kind::Strandline, Kind::Jetstream];
 
 /// Runs the comparison and prints the results.
-pub fn run(run @ &Run { options, programs, place, .. }: &Run<'_>, runtime: &Runtime) -> Result<()> {
+pub fn run(run @ &Run { options, programs, scratch, .. }: &Run<'_>, runtime: &Runtime) -> Result<()> {
     let kinds = match (options.only, options.only.is_none().then(|| programs.nats_problem()).flatten()) {
         (Some(only), _) => vec![only],
         (None, None) => COMPARED.to_vec(),
@@ -25,10 +25,10 @@ pub fn run(run @ &Run { options, programs, place, .. }: &Run<'_>, runtime: &Runt
             vec![Kind::Strandline]
         }
     };
-    let syncs = if options.only.is_none() { count_syncs(&kinds, programs, place)? } else { Vec::new() };
+    let syncs = if options.only.is_none() { count_syncs(&kinds, programs, scratch)? } else { Vec::new() };
     let load = Load::watch();
     let rows = measure(run, &kinds, runtime)?;
-    println!("{}", report::host(place, load));
+    println!("{}", report::host(scratch, load));
     println!("Medians of {} rounds of {} s.", options.rounds, options.seconds);
     print!("{}", report::markdown(&rows, &syncs));
     Ok(())
@@ -36,26 +36,26 @@ pub fn run(run @ &Run { options, programs, place, .. }: &Run<'_>, runtime: &Runt
 
 /// Fails unless each server syncs before it acknowledges. As a negative control, a server with syncing disabled must
 /// fail this check.
-fn count_syncs(kinds: &[Kind], programs: &Programs, place: &Path) -> Result<Vec<(Kind, Syncs)>> {
+fn count_syncs(kinds: &[Kind], programs: &Programs, scratch: &Path) -> Result<Vec<(Kind, Syncs)>> {
     const RECORDS: u64 = 200;
-    if kinds.contains(&Kind::Jetstream) && syncs::look(Kind::JetstreamUnsynced, programs, place, RECORDS)?.is_durable()
+    if kinds.contains(&Kind::Jetstream) && syncs::check(Kind::JetstreamUnsynced, programs, scratch, RECORDS)?.is_durable()
     {
         bail!("the durability check is unreliable: JetStream passed with syncing disabled");
     }
-    let look = |kind: Kind| {
-        let syncs = syncs::look(kind, programs, place, RECORDS)?;
-        let (answered, durable) = (syncs.appends, syncs.durable);
-        ensure!(syncs.is_durable(), "{} acknowledged {answered} records, but only {durable} were durable", kind.name());
+    let check = |kind: Kind| {
+        let syncs = syncs::check(kind, programs, scratch, RECORDS)?;
+        let (acked, durable) = (syncs.appends, syncs.durable);
+        ensure!(syncs.is_durable(), "{} acknowledged {acked} records, but only {durable} were durable", kind.name());
         Ok((kind, syncs))
     };
-    kinds.iter().map(|&kind| if kind.is_ours() { Kind::StrandlinePosix } else { kind }).map(look).collect()
+    kinds.iter().map(|&kind| if kind.is_ours() { Kind::StrandlinePosix } else { kind }).map(check).collect()
 }
 
 /// In each round, every server runs one window of each workload. The order rotates between rounds.
 fn measure(run: &Run<'_>, kinds: &[Kind], runtime: &Runtime) -> Result<Vec<Row>> {
     let workloads = [SINGLE, BATCHES];
     let start = |kind: &Kind| {
-        let server = Server::start(*kind, run.programs, &run.place.join(kind.name()))?;
+        let server = Server::start(*kind, run.programs, &run.scratch.join(kind.name()))?;
         let producer = Producer::connect(runtime, &server, &workloads).context(kind.name())?;
         Ok((producer, server))
     };

@@ -19,7 +19,7 @@ const PARTITION_BYTES: i32 = 1 << 20;
 const LENGTH_AT: usize = 8;
 const LAST_AT: usize = 23;
 /// The leading bytes of a batch that `batchLength` does not count.
-const FRONT_BYTES: usize = 12;
+const PREFIX_BYTES: usize = 12;
 
 /// A connected consumer.
 #[derive(Debug)]
@@ -60,8 +60,8 @@ impl Consumer {
             .with_max_bytes(PARTITION_BYTES)
             .with_session_epoch(-1)
             .with_topics(vec![FetchTopic::default().with_topic(self.topic.clone()).with_partitions(partitions)]);
-        let answer = self.client.ask(FETCH, &request)?;
-        for partition in answer.responses.into_iter().flat_map(|topic| topic.partitions) {
+        let response = self.client.ask(FETCH, &request)?;
+        for partition in response.responses.into_iter().flat_map(|topic| topic.partitions) {
             if partition.error_code != 0 {
                 bail!("Fetch failed with Kafka error code {}", partition.error_code);
             }
@@ -82,7 +82,7 @@ fn end(mut batches: &[u8]) -> Option<i64> {
         (batches.first_chunk(), number(batches, LENGTH_AT), number(batches, LAST_AT))
     {
         end = Some(i64::from_be_bytes(*first) + i64::from(last) + 1);
-        batches = batches.get(FRONT_BYTES + length as usize..)?;
+        batches = batches.get(PREFIX_BYTES + length as usize..)?;
     }
     end
 }
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_whole_batches_is_behind_the_last_record() {
+    fn the_end_offset_follows_the_last_record() {
         let batch = |first: i64, records: usize| {
             let mut batch = kafka::batch(vec![Bytes::from_static(b"tide"); records]).expect("encoded").to_vec();
             batch[..8].copy_from_slice(&first.to_be_bytes());

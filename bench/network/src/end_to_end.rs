@@ -19,8 +19,8 @@ const PARTITIONS: [usize; 3] = [1, 10, 100];
 const RATIO_MAX: f64 = 3.0;
 
 /// Runs the benchmark and prints the results.
-pub fn run(&Run { options, programs, runner, place, .. }: &Run<'_>, rate: u64) -> Result<()> {
-    let server = Server::start(Kind::Strandline, programs, &place.join("end-to-end"))?;
+pub fn run(&Run { options, programs, runner, scratch, .. }: &Run<'_>, rate: u64) -> Result<()> {
+    let server = Server::start(Kind::Strandline, programs, &scratch.join("end-to-end"))?;
     let mut client = Client::connect(server.address)?;
     let topic = |partitions: usize| format!("of-{partitions}");
     let mut consumers = Vec::new();
@@ -33,7 +33,7 @@ pub fn run(&Run { options, programs, runner, place, .. }: &Run<'_>, rate: u64) -
         window(server.address, &topic(PARTITIONS[side]), PARTITIONS[side], Pace::of(rate, time), &mut consumers[side])
     })?;
     let figures: Vec<(Vec<_>, Vec<_>)> = rounds.into_iter().map(|rounds| rounds.into_iter().unzip()).collect();
-    println!("{}", report::host(place, load));
+    println!("{}", report::host(scratch, load));
     println!("{rate} records/s of 1 KiB, medians of {} rounds of {} s.\n", options.rounds, options.seconds);
     let columns = ">partitions | >produce p50 ms | >p99 ms | >end-to-end p50 ms | >p99 ms | >p99 ratio";
     print!("{}", header(&format!("{columns} | at most {RATIO_MAX}")));

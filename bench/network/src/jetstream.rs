@@ -53,8 +53,8 @@ impl Producer {
                 sent.push_back((begun, self.publish(workload.records, &value).await?));
             }
             // A stream acknowledges in order.
-            let Some((begun, answer)) = sent.pop_front() else { return Ok(()) };
-            answer.await?;
+            let Some((begun, ack)) = sent.pop_front() else { return Ok(()) };
+            ack.await?;
             window.took(begun.elapsed());
         }
     }

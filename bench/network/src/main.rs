@@ -51,11 +51,11 @@ struct Options {
     only: Option<Kind>,
     /// Runs in place of the comparison
     #[command(subcommand)]
-    instead: Option<Instead>,
+    action: Option<Action>,
 }
 
 #[derive(Debug, Subcommand)]
-enum Instead {
+enum Action {
     /// Measure the reference broker's producer-to-consumer latency with 1, 10 and 100 partitions
     EndToEnd {
         /// Records per second
@@ -98,20 +98,20 @@ struct Run<'a> {
     programs: &'a Programs,
     interrupt: &'a Interrupt,
     runner: runner::Runner<'a>,
-    place: &'a std::path::Path,
+    scratch: &'a std::path::Path,
 }
 
 fn run(options: &Options, runtime: &Runtime, interrupt: &Interrupt) -> Result<()> {
     let programs = Programs { broker: options.broker.clone(), nats: options.nats.clone() };
-    if let Some(Instead::Marked { kind, records, directory }) = &options.instead {
+    if let Some(Action::Marked { kind, records, directory }) = &options.action {
         return syncs::marked(runtime, *kind, &programs, directory, *records);
     }
-    let place = workdir::create(Some(&options.dir), "strandline-network-", None)?;
+    let scratch = workdir::create(Some(&options.dir), "strandline-network-", None)?;
     let runner = runner::Runner::new(options.rounds, std::time::Duration::from_millis(300), interrupt);
-    let run = Run { options, programs: &programs, interrupt, runner, place: place.path() };
-    match options.instead {
-        None | Some(Instead::Marked { .. }) => compare::run(&run, runtime),
-        Some(Instead::EndToEnd { rate }) => end_to_end::run(&run, rate),
-        Some(Instead::CatchUp { rate, old_mib }) => catch_up::run(&run, rate, old_mib),
+    let run = Run { options, programs: &programs, interrupt, runner, scratch: scratch.path() };
+    match options.action {
+        None | Some(Action::Marked { .. }) => compare::run(&run, runtime),
+        Some(Action::EndToEnd { rate }) => end_to_end::run(&run, rate),
+        Some(Action::CatchUp { rate, old_mib }) => catch_up::run(&run, rate, old_mib),
     }
 }

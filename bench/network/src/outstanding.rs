@@ -17,21 +17,21 @@ const RETENTION_BYTES: u64 = 256 << 20;
 
 /// A connection that buffers small requests, and flushes them before a read would block.
 #[derive(Debug)]
-pub struct Gathering {
-    answers: BufReader<TcpStream>,
+pub struct BufferedStream {
+    responses: BufReader<TcpStream>,
     requests: BufWriter<TcpStream>,
 }
 
-impl Read for Gathering {
+impl Read for BufferedStream {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        if self.answers.buffer().is_empty() {
+        if self.responses.buffer().is_empty() {
             self.requests.flush()?;
         }
-        self.answers.read(buffer)
+        self.responses.read(buffer)
     }
 }
 
-impl Write for Gathering {
+impl Write for BufferedStream {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.requests.write(bytes)
     }
@@ -43,7 +43,7 @@ impl Write for Gathering {
 
 /// A connected producer.
 #[derive(Debug)]
-pub struct Producer(Client<Gathering>);
+pub struct Producer(Client<BufferedStream>);
 
 fn topic_of(workload: Workload) -> String {
     format!("records-of-{}", workload.record_bytes)
@@ -54,7 +54,7 @@ impl Producer {
     pub fn connect(address: SocketAddr, workloads: &[Workload]) -> Result<Producer> {
         let connected = TcpStream::connect(address).and_then(|stream| {
             stream.set_nodelay(true)?;
-            Ok(Gathering { answers: BufReader::new(stream.try_clone()?), requests: BufWriter::new(stream) })
+            Ok(BufferedStream { responses: BufReader::new(stream.try_clone()?), requests: BufWriter::new(stream) })
         });
         let mut client = Client::over(connected?);
         for workload in workloads {
@@ -75,8 +75,8 @@ impl Producer {
                 self.0.send(PRODUCE, &request)?;
             }
             let Some(begun) = sent.pop_front() else { return Ok(()) };
-            let answer = self.0.receive::<ProduceRequest>(PRODUCE)?;
-            kafka::taken(&answer)?;
+            let response = self.0.receive::<ProduceRequest>(PRODUCE)?;
+            kafka::taken(&response)?;
             window.took(begun.elapsed());
         }
     }

@@ -25,7 +25,7 @@ pub struct Pace {
     /// The total number of records.
     pub records: u64,
     /// The number of initial records that are only a warm-up.
-    pub warming: u64,
+    pub warm_up: u64,
 }
 
 impl Pace {
@@ -33,7 +33,7 @@ impl Pace {
     pub fn of(rate: u64, time: Duration) -> Pace {
         let measured = rate * time.as_millis() as u64 / 1_000;
         let start = Instant::now() + Duration::from_millis(20);
-        Pace { start, rate, records: measured * 6 / 5, warming: measured / 5 }
+        Pace { start, rate, records: measured * 6 / 5, warm_up: measured / 5 }
     }
 
     /// When a record is due.
@@ -43,14 +43,14 @@ impl Pace {
 
     /// The time since a record was due, or `None` for a warm-up record.
     pub fn age(&self, number: u64) -> Option<Duration> {
-        (number >= self.warming).then(|| self.due(number).elapsed())
+        (number >= self.warm_up).then(|| self.due(number).elapsed())
     }
 }
 
 /// Sends the records to the partitions round-robin, and waits for every response.
 pub fn produce(address: SocketAddr, topic: &str, partitions: usize, pace: Pace, window: &mut Window) -> Result<()> {
     let mut sending = Client::connect(address)?;
-    let mut answers = Client::over(sending.stream.try_clone()?);
+    let mut responses = Client::over(sending.stream.try_clone()?);
     std::thread::scope(|scope| {
         let sender = scope.spawn(move || {
             // Remove the default timer slack of 50 us. If this fails, the latencies are higher by that much.
@@ -65,17 +65,17 @@ pub fn produce(address: SocketAddr, topic: &str, partitions: usize, pace: Pace, 
             }
             Ok(())
         });
-        let answered = window.timed(|window| {
+        let acked = window.timed(|window| {
             (0..pace.records).try_for_each(|number| {
-                let answer = answers.receive::<ProduceRequest>(PRODUCE)?;
+                let response = responses.receive::<ProduceRequest>(PRODUCE)?;
                 pace.age(number).into_iter().for_each(|age| window.took(age));
-                kafka::taken(&answer)
+                kafka::taken(&response)
             })
         });
-        if answered.is_err() {
+        if acked.is_err() {
             // Unblock the sender, since no more responses will be read.
-            let _ = answers.stream.shutdown(std::net::Shutdown::Both);
+            let _ = responses.stream.shutdown(std::net::Shutdown::Both);
         }
-        answered.and(sender.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        acked.and(sender.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     })
 }

@@ -34,8 +34,8 @@ impl Row {
 }
 
 /// Describes the machine and the background load.
-pub fn host(place: &Path, load: Load) -> String {
-    Host { cores_of_others: load.cores_of_others(), ..Host::probe(place) }.summary()
+pub fn host(scratch: &Path, load: Load) -> String {
+    Host { cores_of_others: load.cores_of_others(), ..Host::probe(scratch) }.summary()
 }
 
 /// The tables and the targets, in Markdown.

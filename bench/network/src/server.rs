@@ -110,9 +110,9 @@ fn ours(kind: Kind, program: &Path, directory: &Path) -> Result<Server> {
 fn jetstream(kind: Kind, program: &Path, directory: &Path) -> Result<Server> {
     let (configuration, log) = (directory.join("nats.conf"), directory.join("log"));
     let sync = if kind == Kind::Jetstream { "always" } else { "2m" };
-    let (place, store) = (directory.display(), directory.join("store"));
+    let (ports_dir, store) = (directory.display(), directory.join("store"));
     let text = format!(
-        "listen: \"127.0.0.1:-1\"\nports_file_dir: \"{place}\"\nlog_file: \"{}\"\n\
+        "listen: \"127.0.0.1:-1\"\nports_file_dir: \"{ports_dir}\"\nlog_file: \"{}\"\n\
          jetstream {{ store_dir: \"{}\", sync_interval: \"{sync}\" }}\n",
         log.display(),
         store.display()

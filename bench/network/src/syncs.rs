@@ -11,9 +11,9 @@ use strandline_measure::strace::{self, Syncs};
 use tokio::runtime::Runtime;
 
 /// Produces `records` records under strace, and counts those that were durable when acknowledged.
-pub fn look(kind: Kind, programs: &Programs, place: &Path, records: u64) -> Result<Syncs> {
-    let directory = place.join(format!("syncs-{}", kind.name()));
-    let written = place.join(format!("strace-{}", kind.name()));
+pub fn check(kind: Kind, programs: &Programs, scratch: &Path, records: u64) -> Result<Syncs> {
+    let directory = scratch.join(format!("syncs-{}", kind.name()));
+    let written = scratch.join(format!("strace-{}", kind.name()));
     let mut command = strace::trace_self(&written)?;
     command.arg("--broker").arg(&programs.broker).arg("--nats").arg(&programs.nats);
     command.args(["marked", kind.name(), &records.to_string()]).arg(&directory);

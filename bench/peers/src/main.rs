@@ -17,7 +17,7 @@ use anyhow::{Context as _, Result, bail};
 use clap::Parser;
 use engine::Kind;
 use host::Host;
-use options::{Instead, Options};
+use options::{Action, Options};
 use report::Report;
 use std::path::Path;
 use std::process::ExitCode;
@@ -27,9 +27,9 @@ use workload::{Layout, WORKLOADS};
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    let done = match &options.instead {
-        Some(Instead::Part { part }) => part::run(part),
-        Some(Instead::Syncs { appends, unsynced }) => count_syncs(&options, *appends, *unsynced),
+    let done = match &options.action {
+        Some(Action::Part { part }) => part::run(part),
+        Some(Action::Syncs { appends, unsynced }) => count_syncs(&options, *appends, *unsynced),
         None => run(&options),
     };
     strandline_measure::runner::exit("strandline-peers", done)
@@ -37,19 +37,19 @@ fn main() -> ExitCode {
 
 fn count_syncs(options: &Options, appends: u64, unsynced: bool) -> Result<()> {
     let interrupt = Interrupt::listen()?;
-    let place = workdir::create(options.dir.as_deref(), "strandline-peers-", None)?;
+    let scratch = workdir::create(options.dir.as_deref(), "strandline-peers-", None)?;
     let kinds = options.engines();
     let found = match unsynced {
-        false => syncs::check(place.path(), &kinds, appends, &interrupt),
+        false => syncs::check(scratch.path(), &kinds, appends, &interrupt),
         true => {
-            let told = kinds.into_iter().filter(|kind| kind.can_be_unsynced());
-            told.map(|kind| syncs::look(place.path(), kind, appends, false)).collect()
+            let supported = kinds.into_iter().filter(|kind| kind.can_be_unsynced());
+            supported.map(|kind| syncs::check_engine(scratch.path(), kind, appends, false)).collect()
         }
     };
-    place.close().context("cannot remove the working directory")?;
+    scratch.close().context("cannot remove the working directory")?;
     let found = found?;
-    print!("{}", report::seen(&found));
-    found.iter().filter(|_| unsynced).try_for_each(syncs::Found::ensure_not_durable)
+    print!("{}", report::durability_table(&found));
+    found.iter().filter(|_| unsynced).try_for_each(syncs::CheckResult::ensure_not_durable)
 }
 
 fn run(options: &Options) -> Result<()> {
@@ -61,18 +61,18 @@ fn run(options: &Options) -> Result<()> {
     let interrupt = Interrupt::listen()?;
     let drive = (options.fast || options.capped).then(|| fast_drive::FastDrive::mount(options.capped)).transpose()?;
     let parent = drive.as_ref().map(fast_drive::FastDrive::path).or(options.dir.clone());
-    let place = workdir::create(parent.as_deref(), "strandline-peers-", None)?;
-    let mut host = Host::probe(place.path());
+    let scratch = workdir::create(parent.as_deref(), "strandline-peers-", None)?;
+    let mut host = Host::probe(scratch.path());
     let load = Load::watch();
-    let measured = measure(options, place.path(), &interrupt);
+    let measured = measure(options, scratch.path(), &interrupt);
     host.machine.cores_of_others = load.cores_of_others();
-    place.close().context("cannot remove the working directory")?;
+    scratch.close().context("cannot remove the working directory")?;
     let (syncs, rows, skipped) = measured?;
     let plan = options.plan();
     let report = Report::new(host, command(), (plan.window.as_secs_f64(), plan.rounds), syncs, rows);
     let mut report = Report { skipped, ..report };
-    let struck = Report::struck(report.syncs.as_deref());
-    report.verdicts.extend(verdict::judge_appends(&report.rows, &struck, options.fast));
+    let excluded = Report::excluded(report.syncs.as_deref());
+    report.verdicts.extend(verdict::judge_appends(&report.rows, &excluded, options.fast));
     let markdown = report.markdown();
     print!("{markdown}");
     write(options.markdown.as_deref(), &markdown)?;
@@ -80,20 +80,20 @@ fn run(options: &Options) -> Result<()> {
     write(options.svg.as_deref(), &report.chart())
 }
 
-type Measured = (Option<Vec<syncs::Found>>, Vec<rounds::Row>, Vec<Skipped>);
+type Measured = (Option<Vec<syncs::CheckResult>>, Vec<rounds::Row>, Vec<Skipped>);
 
-fn measure(options: &Options, place: &Path, interrupt: &Interrupt) -> Result<Measured> {
+fn measure(options: &Options, scratch: &Path, interrupt: &Interrupt) -> Result<Measured> {
     let kinds: Vec<Kind> = options.engines();
     let syncs = match options.unchecked {
         true => None,
-        false => Some(syncs::check(place, &kinds, options.appends(), interrupt)?),
+        false => Some(syncs::check(scratch, &kinds, options.appends(), interrupt)?),
     };
     let (mut rows, mut skipped) = (Vec::new(), Vec::new());
     for workload in WORKLOADS.iter().filter(|workload| options.workload.iter().any(|text| workload.name.contains(text)))
     {
         let able: Vec<Kind> = kinds.iter().copied().filter(|kind| workload.runs_on(*kind)).collect();
         if !able.is_empty() {
-            let measured = rounds::run(workload, &able, options.plan(), place, interrupt);
+            let measured = rounds::run(workload, &able, options.plan(), scratch, interrupt);
             interrupt.check()?;
             match (measured, workload.layout) {
                 // A smoke run is a functional check, so there an error is fatal.
@@ -110,16 +110,16 @@ fn measure(options: &Options, place: &Path, interrupt: &Interrupt) -> Result<Mea
 /// The command line of this run, without local paths.
 fn command() -> String {
     let mut arguments = std::env::args().skip(1);
-    let mut told = vec!["strandline-peers".to_owned()];
+    let mut shown = vec!["strandline-peers".to_owned()];
     while let Some(argument) = arguments.next() {
         // The working directory and output files do not belong in a published report.
         if ["--dir", "--json", "--svg", "--markdown"].contains(&argument.as_str()) {
             arguments.next();
         } else {
-            told.push(argument);
+            shown.push(argument);
         }
     }
-    told.join(" ")
+    shown.join(" ")
 }
 
 fn write(file: Option<&Path>, text: &str) -> Result<()> {

@@ -55,12 +55,12 @@ pub struct Options {
     pub svg: Option<PathBuf>,
     /// Runs in place of the comparison.
     #[command(subcommand)]
-    pub instead: Option<Instead>,
+    pub action: Option<Action>,
 }
 
 /// Subcommands.
 #[derive(Debug, Subcommand)]
-pub enum Instead {
+pub enum Action {
     /// Run only the durability check
     Syncs {
         /// Appends per engine
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_arguments_are_rejected() {
         for line in ["peers --engine nothing", "peers --seconds 0", "peers --rounds 0", "peers syncs --appends 0"] {
             assert!(parsed(line).is_err(), "{line}");
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use strandline_measure::{Producers, Until, Window, set_after};
 
 /// The interval between retention runs.
-const TIDY_EVERY: Duration = Duration::from_millis(100);
+const RECLAIM_EVERY: Duration = Duration::from_millis(100);
 
 /// Appends until a limit of `until` is reached, recording into `window`.
 pub fn produce(
@@ -19,7 +19,7 @@ pub fn produce(
 ) -> Result<()> {
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let tidying = scope.spawn(|| tidy_until(engine, &over));
+        let reclaimer = scope.spawn(|| reclaim_until(engine, &over));
         let produced = set_after(&over, || {
             window.timed(|window| match producers {
                 Producers::Threads(threads) => {
@@ -28,15 +28,15 @@ pub fn produce(
                 Producers::Outstanding(depth) => engine.outstanding(depth, value, until, window),
             })
         });
-        tidying.thread().unpark();
-        produced.and(tidying.join().expect("housekeeping does not panic"))
+        reclaimer.thread().unpark();
+        produced.and(reclaimer.join().expect("housekeeping does not panic"))
     })
 }
 
-fn tidy_until(engine: &dyn Engine, over: &AtomicBool) -> Result<()> {
+fn reclaim_until(engine: &dyn Engine, over: &AtomicBool) -> Result<()> {
     while !over.load(Ordering::Relaxed) {
-        std::thread::park_timeout(TIDY_EVERY);
-        engine.tidy()?;
+        std::thread::park_timeout(RECLAIM_EVERY);
+        engine.reclaim()?;
     }
     Ok(())
 }
@@ -57,6 +57,6 @@ mod tests {
         produced.expect("appended");
         assert_eq!(window.records, 10);
         let refused = produce(&*engine, Producers::Outstanding(8), &[7; 1 << 10], until, &mut window);
-        assert!(refused.expect_err("it has no such verb").to_string().contains("in flight"));
+        assert!(refused.expect_err("it cannot pipeline").to_string().contains("in flight"));
     }
 }

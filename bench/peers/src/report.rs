@@ -3,7 +3,7 @@
 use crate::engine::Kind;
 use crate::host::Host;
 use crate::rounds::Row;
-use crate::syncs::Found;
+use crate::syncs::CheckResult;
 use crate::verdict::{Figure, Verdict, judge, judge_partitions, wins_of_peers};
 use crate::workload::WORKLOADS;
 use serde::Serialize;
@@ -24,7 +24,7 @@ pub struct Report {
     /// How many windows each engine had.
     pub rounds: u32,
     /// The results of the durability check, or `None` if it was skipped.
-    pub syncs: Option<Vec<Found>>,
+    pub syncs: Option<Vec<CheckResult>>,
     /// The measurements.
     pub rows: Vec<Row>,
     /// Cases that could not be measured.
@@ -38,7 +38,7 @@ pub struct Report {
 
 impl Report {
     /// The engines that failed the durability check and are excluded from comparisons.
-    pub fn struck(syncs: Option<&[Found]>) -> Vec<&'static str> {
+    pub fn excluded(syncs: Option<&[CheckResult]>) -> Vec<&'static str> {
         let not_durable = syncs.unwrap_or_default().iter().filter(|found| !found.is_durable);
         not_durable.map(|found| found.engine).collect()
     }
@@ -48,13 +48,13 @@ impl Report {
         host: Host,
         command: String,
         (window_s, rounds): (f64, u32),
-        syncs: Option<Vec<Found>>,
+        syncs: Option<Vec<CheckResult>>,
         rows: Vec<Row>,
     ) -> Report {
-        let struck = Report::struck(syncs.as_deref());
+        let excluded = Report::excluded(syncs.as_deref());
         let grouped = Kind::NaiveGrouped.name();
-        let verdicts = [judge(&rows, &struck, |engine| engine != grouped), judge_partitions(&rows, &struck)].concat();
-        let against_grouped = judge(&rows, &struck, |engine| engine == grouped);
+        let verdicts = [judge(&rows, &excluded, |engine| engine != grouped), judge_partitions(&rows, &excluded)].concat();
+        let against_grouped = judge(&rows, &excluded, |engine| engine == grouped);
         Report { host, command, window_s, rounds, syncs, rows, skipped: Vec::new(), verdicts, against_grouped }
     }
 
@@ -64,17 +64,17 @@ impl Report {
         let heading = format!("{}\nCommit {}; {}.\n", host.machine.summary(), host.commit, host.versions());
         let method = format!("Medians of {rounds} rounds of {window_s} s. `{command}`\n");
         let skipped = self.skipped.iter().map(|skipped| format!("\n{skipped}\n")).collect();
-        [heading, method, skipped, self.table(), self.judged(), self.won(), self.seen()].concat()
+        [heading, method, skipped, self.table(), self.targets_table(), self.peer_wins(), self.durability_table()].concat()
     }
 
     /// A bar chart of each workload, as SVG.
     pub fn chart(&self) -> String {
-        let struck = Report::struck(self.syncs.as_deref());
+        let excluded = Report::excluded(self.syncs.as_deref());
         let bar = |Row { engine, producers, median, is_ours, .. }: &Row| {
             let class = if *is_ours { "store" } else { "ceiling" };
             let label = format!("{}, p99 {:.2} ms", thousands(median.records_per_second), median.p99_us / 1e3);
             let name = format!("{engine}, {producers}");
-            (if struck.contains(engine) { "excluded" } else { class }, name, median.records_per_second, label)
+            (if excluded.contains(engine) { "excluded" } else { class }, name, median.records_per_second, label)
         };
         let charts = self.rows.chunk_by(|one, next| one.workload == next.workload).map(|rows| {
             let (height, content) = strandline_chart::bars(&Vec::from_iter(rows.iter().map(bar)));
@@ -86,7 +86,7 @@ impl Report {
 
     fn table(&self) -> String {
         let mut text = String::new();
-        let struck = Report::struck(self.syncs.as_deref());
+        let excluded = Report::excluded(self.syncs.as_deref());
         for workload in WORKLOADS.iter() {
             let mut rows: Vec<&Row> = self.rows.iter().filter(|row| row.workload == workload.name).collect();
             if rows.is_empty() {
@@ -101,7 +101,7 @@ impl Report {
                 let volume = row.volume.map_or_else(String::new, |volume| {
                     format!(" {:.0} | {:.2} |", volume.payload_mib, volume.write_amplification.unwrap_or(f64::NAN))
                 });
-                let engine = match struck.contains(&row.engine) {
+                let engine = match excluded.contains(&row.engine) {
                     true => format!("~~{}~~ not durable", row.engine),
                     false if row.is_ours => format!("**{}**", row.engine),
                     false => row.engine.to_owned(),
@@ -121,7 +121,7 @@ impl Report {
         text
     }
 
-    fn judged(&self) -> String {
+    fn targets_table(&self) -> String {
         let mut text = "\n### Targets\n\n".to_owned();
         text += &header("workload | producers | metric | compared with | >ratio | >target | result");
         for verdict in self.verdicts.iter().chain(&self.against_grouped) {
@@ -141,8 +141,8 @@ impl Report {
         text
     }
 
-    fn won(&self) -> String {
-        let wins = wins_of_peers(&self.rows, &Report::struck(self.syncs.as_deref()));
+    fn peer_wins(&self) -> String {
+        let wins = wins_of_peers(&self.rows, &Report::excluded(self.syncs.as_deref()));
         let mut text = "\n### Where another engine is better at the same concurrency\n\n".to_owned();
         if wins.is_empty() {
             text += "None in this run.\n";
@@ -153,18 +153,18 @@ impl Report {
         text
     }
 
-    fn seen(&self) -> String {
+    fn durability_table(&self) -> String {
         match &self.syncs {
-            Some(found) => format!("\n### Durability check (strace)\n\n{}", seen(found)),
+            Some(found) => format!("\n### Durability check (strace)\n\n{}", durability_table(found)),
             None => "\nThe durability check was skipped, so these results may not be comparable.\n".to_owned(),
         }
     }
 }
 
 /// Formats the results of the durability check as a table.
-pub fn seen(found: &[Found]) -> String {
+pub fn durability_table(found: &[CheckResult]) -> String {
     let mut text = header("engine | >appends | >durable when acknowledged | evidence | result");
-    for Found { engine, syncs, commits, is_durable } in found {
+    for CheckResult { engine, syncs, commits, is_durable } in found {
         let mut calls = syncs.call_counts();
         if let Some(commits) = commits {
             calls.push(format!("{commits} commits reported by the engine"));
@@ -187,7 +187,7 @@ pub mod tests {
     pub fn example() -> Report {
         let found = |engine, durable| {
             let syncs = Syncs { appends: 200, durable, ..Syncs::default() };
-            Found { engine, is_durable: durable == 200, syncs, commits: None }
+            CheckResult { engine, is_durable: durable == 200, syncs, commits: None }
         };
         let syncs = vec![found("okaywal", 200), found("walrus", 0)];
         let rows = vec![

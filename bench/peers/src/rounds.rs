@@ -59,14 +59,14 @@ pub fn run(
     workload: &'static Workload,
     kinds: &[Kind],
     plan: Plan,
-    place: &Path,
+    scratch: &Path,
     interrupt: &Interrupt,
 ) -> Result<Vec<Row>> {
-    let made = tempfile::Builder::new().prefix("workload-").tempdir_in(place).context("cannot create a directory")?;
+    let temp_dir = tempfile::Builder::new().prefix("workload-").tempdir_in(scratch).context("cannot create a directory")?;
     let contestants = kinds.iter().map(|kind| {
         interrupt.check()?;
         eprintln!("{}: opening {}", workload.name, kind.name());
-        start(*kind, workload, plan, made.path())
+        start(*kind, workload, plan, temp_dir.path())
     });
     let mut contestants: Vec<Child> = contestants.collect::<Result<_, _>>()?;
     let turns = turns(workload, kinds);
@@ -75,14 +75,14 @@ pub fn run(
         eprintln!("{}: measuring {}", workload.name, kinds[at].name());
         send(contestants[at].process().stdin.as_mut().expect("a pipe"), &producers)?;
         let stats = receive(&mut contestants[at])?;
-        workdir::sync(made.path()).map(|()| stats)
+        workdir::sync(temp_dir.path()).map(|()| stats)
     })?;
     let volumes = contestants.into_iter().map(|mut child| {
         child.process().stdin = None;
         receive(&mut child)
     });
     let volumes: Vec<Volume> = volumes.collect::<Result<_>>()?;
-    made.close().context("cannot remove a directory")?;
+    temp_dir.close().context("cannot remove a directory")?;
     let row = |((at, producers), rounds): ((usize, Producers), Vec<Stats>)| {
         let kind = kinds[at];
         Some(Row {
@@ -103,8 +103,8 @@ fn receive<T: serde::de::DeserializeOwned>(child: &mut Child) -> Result<T> {
     child.receive::<Response<T>>()?.map_err(anyhow::Error::msg)
 }
 
-fn start(kind: Kind, workload: &Workload, plan: Plan, place: &Path) -> Result<Child> {
-    let directory = place.join(kind.name());
+fn start(kind: Kind, workload: &Workload, plan: Plan, scratch: &Path) -> Result<Child> {
+    let directory = scratch.join(kind.name());
     std::fs::create_dir(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
     let (layout, bytes_min, bytes_max) = match workload.layout {
         Layout::Partitions(case) => {
@@ -112,7 +112,7 @@ fn start(kind: Kind, workload: &Workload, plan: Plan, place: &Path) -> Result<Ch
         }
         layout => (layout, 0, BYTES_MAX),
     };
-    ensure_fits(place, bytes_min * u64::from(plan.rounds))?;
+    ensure_fits(scratch, bytes_min * u64::from(plan.rounds))?;
     let setting = Setting { producers: workload.threads, layout, mode: workload.mode, small: plan.small, synced: true };
     let bytes_max = if matches!(workload.mode, Mode::Service(_)) { u64::MAX } else { bytes_max };
     let work = Work::Windows { time: plan.window, bytes_min, bytes_max };
@@ -141,7 +141,7 @@ mod tests {
     use crate::workload::WORKLOADS;
 
     #[test]
-    fn only_an_engine_with_a_verb_for_it_has_many_in_flight() {
+    fn only_non_blocking_engines_run_pipelined() {
         let turns = turns(&WORKLOADS[1], &[Kind::Strandline, Kind::Okaywal]);
         let (threads, outstanding) = (Producers::Threads(64), Producers::Outstanding(64));
         assert_eq!(turns, [(0, threads), (0, outstanding), (1, threads)]);

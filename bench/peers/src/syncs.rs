@@ -18,7 +18,7 @@ const RECORD_BYTES: usize = 1 << 10;
 
 /// The result of the durability check for one engine.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Found {
+pub struct CheckResult {
     /// The engine's name.
     pub engine: &'static str,
     /// What strace saw.
@@ -29,7 +29,7 @@ pub struct Found {
     pub is_durable: bool,
 }
 
-impl Found {
+impl CheckResult {
     /// The negative control: an engine with syncing disabled must fail the check.
     pub fn ensure_not_durable(&self) -> Result<()> {
         ensure!(!self.is_durable, "the durability check is unreliable: {} passed with syncing disabled", self.engine);
@@ -38,24 +38,24 @@ impl Found {
 }
 
 /// Checks `kinds`, Strandline on the POSIX backend, and the negative control.
-pub fn check(place: &Path, kinds: &[Kind], appends: u64, interrupt: &Interrupt) -> Result<Vec<Found>> {
-    look(place, Kind::Naive, appends, false)?.ensure_not_durable()?;
+pub fn check(scratch: &Path, kinds: &[Kind], appends: u64, interrupt: &Interrupt) -> Result<Vec<CheckResult>> {
+    check_engine(scratch, Kind::Naive, appends, false)?.ensure_not_durable()?;
     let mut kinds = kinds.to_vec();
     if kinds.contains(&Kind::Strandline) && !kinds.contains(&Kind::StrandlinePosix) {
         kinds.push(Kind::StrandlinePosix);
     }
     let each = kinds.into_iter().map(|kind| {
         interrupt.check()?;
-        look(place, kind, appends, true)
+        check_engine(scratch, kind, appends, true)
     });
     each.collect()
 }
 
 /// Runs one engine's appends under strace.
-pub fn look(place: &Path, kind: Kind, appends: u64, synced: bool) -> Result<Found> {
-    let made = tempfile::Builder::new().prefix(&format!("{}-syncs-", kind.name())).tempdir_in(place);
-    let made = made.context("cannot create a directory")?;
-    let (directory, written) = (made.path().join("engine"), made.path().join("strace"));
+pub fn check_engine(scratch: &Path, kind: Kind, appends: u64, synced: bool) -> Result<CheckResult> {
+    let temp_dir = tempfile::Builder::new().prefix(&format!("{}-syncs-", kind.name())).tempdir_in(scratch);
+    let temp_dir = temp_dir.context("cannot create a directory")?;
+    let (directory, written) = (temp_dir.path().join("engine"), temp_dir.path().join("strace"));
     std::fs::create_dir(&directory).context("cannot create a directory")?;
     let setting = Setting { producers: 1, layout: Layout::Native, mode: Default::default(), small: true, synced };
     let work = Work::Marked(appends);
@@ -72,6 +72,6 @@ pub fn look(place: &Path, kind: Kind, appends: u64, synced: bool) -> Result<Foun
         (true, true) => syncs.appends > 0 && commits.is_some_and(|commits| commits >= syncs.appends),
         _ => syncs.is_durable(),
     };
-    made.close().context("cannot remove a directory")?;
-    Ok(Found { engine: kind.name(), syncs, commits: commits.filter(|_| kind.has_ring()), is_durable })
+    temp_dir.close().context("cannot remove a directory")?;
+    Ok(CheckResult { engine: kind.name(), syncs, commits: commits.filter(|_| kind.has_ring()), is_durable })
 }

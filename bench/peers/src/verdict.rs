@@ -65,10 +65,10 @@ const TARGETS: [Target; 9] = [
     Target { workload: "1,000 groups, 1 KiB", is_outstanding: true, figure: Figure::P99, bound: 1.0 },
 ];
 
-/// Evaluates every target that has measurements. Engines in `struck` failed the durability check and are ignored.
+/// Evaluates every target that has measurements. Engines in `excluded` failed the durability check and are ignored.
 /// `among` selects the peers from the rest.
-pub fn judge(rows: &[Row], struck: &[&str], among: impl Fn(&str) -> bool) -> Vec<Verdict> {
-    let is_peer = |row: &&Row| !row.is_ours && !struck.contains(&row.engine) && among(row.engine);
+pub fn judge(rows: &[Row], excluded: &[&str], among: impl Fn(&str) -> bool) -> Vec<Verdict> {
+    let is_peer = |row: &&Row| !row.is_ours && !excluded.contains(&row.engine) && among(row.engine);
     let verdict = |target: &Target| {
         let of_workload = || rows.iter().filter(|row| row.workload == target.workload);
         let ours = of_workload().find(|row| row.is_ours && row.is_outstanding == target.is_outstanding)?;
@@ -84,10 +84,10 @@ pub fn judge(rows: &[Row], struck: &[&str], among: impl Fn(&str) -> bool) -> Vec
 }
 
 /// Checks the `partitions` targets: against raft-engine, and for the largest stores against our own rate on fewer logs.
-pub fn judge_partitions(rows: &[Row], struck: &[&str]) -> Vec<Verdict> {
+pub fn judge_partitions(rows: &[Row], excluded: &[&str]) -> Vec<Verdict> {
     let row = |case, is_ours| {
         let name = &WORKLOADS.iter().find(|workload| workload.layout == Layout::Partitions(case))?.name;
-        rows.iter().find(|row| row.workload == name && row.is_ours == is_ours && !struck.contains(&row.engine))
+        rows.iter().find(|row| row.workload == name && row.is_ours == is_ours && !excluded.contains(&row.engine))
     };
     let verdicts = |case: Case| {
         let ours = row(case, true)?;
@@ -107,12 +107,12 @@ pub fn judge_partitions(rows: &[Row], struck: &[&str]) -> Vec<Verdict> {
 }
 
 /// Checks the targets that workloads have on this kind of drive.
-pub fn judge_appends(rows: &[Row], struck: &[&str], is_fast: bool) -> Vec<Verdict> {
+pub fn judge_appends(rows: &[Row], excluded: &[&str], is_fast: bool) -> Vec<Verdict> {
     let verdicts = |workload: &Workload| {
         let (rate_min, p99_max) = workload.targets[usize::from(is_fast)]?;
         let row = |is_ours| {
             rows.iter()
-                .find(|row| row.workload == workload.name && row.is_ours == is_ours && !struck.contains(&row.engine))
+                .find(|row| row.workload == workload.name && row.is_ours == is_ours && !excluded.contains(&row.engine))
         };
         let (ours, peer) = (row(true)?, row(false)?);
         Some([Verdict::new(ours, peer, Figure::Rate, rate_min), Verdict::new(ours, peer, Figure::P99, p99_max)])
@@ -123,9 +123,9 @@ pub fn judge_appends(rows: &[Row], struck: &[&str], is_fast: bool) -> Vec<Verdic
 }
 
 /// Lists where a peer beats Strandline at the same concurrency, as workload, peer, metric and Strandline's ratio to it.
-pub fn wins_of_peers(rows: &[Row], struck: &[&str]) -> Vec<(&'static str, &'static str, &'static str, f64)> {
+pub fn wins_of_peers(rows: &[Row], excluded: &[&str]) -> Vec<(&'static str, &'static str, &'static str, f64)> {
     let mut wins = Vec::new();
-    for theirs in rows.iter().filter(|row| !row.is_ours && !struck.contains(&row.engine)) {
+    for theirs in rows.iter().filter(|row| !row.is_ours && !excluded.contains(&row.engine)) {
         let same =
             |row: &&Row| row.is_ours && row.is_outstanding == theirs.is_outstanding && row.workload == theirs.workload;
         let Some(ours) = rows.iter().find(same) else { continue };
@@ -170,7 +170,7 @@ pub mod tests {
     }
 
     #[test]
-    fn ours_is_held_against_the_fastest_durable_peer() {
+    fn strandline_is_compared_with_the_fastest_durable_peer() {
         let rows = [
             row("strandline", false, 150.0, 50.0),
             row("strandline", true, 290.0, 30.0),
@@ -188,7 +188,7 @@ pub mod tests {
     }
 
     #[test]
-    fn where_a_peer_wins_is_said() {
+    fn wins_of_peers_are_listed() {
         let rows = [
             row("strandline", false, 150.0, 50.0),
             row("raft-engine", false, 50.0, 20.0),

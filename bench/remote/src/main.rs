@@ -151,8 +151,8 @@ fn round(directory: &Path) -> Result<Figures> {
     let bucket =
         Remote::new(format!("s3://{BUCKET}/store")).endpoint(&minio.endpoint).credentials(KEY_ID, SECRET).connect()?;
     let (put, get) = plain(&minio, &runtime, true)?;
-    let place = tempfile::tempdir_in(directory)?;
-    let config = Config::new(place.path().join("store"));
+    let scratch = tempfile::tempdir_in(directory)?;
+    let config = Config::new(scratch.path().join("store"));
     let store = open(config.clone(), bucket.clone())?;
     fill(&log(&store, "old")?)?;
     let (uploaded, upload_mib) = with_peak(|| mib_per_second(|| upload(&store, false)))?;
@@ -199,12 +199,12 @@ fn round(directory: &Path) -> Result<Figures> {
 
 /// The growth of a reopened store's heap from 2,000 to 10,000 remote segments.
 fn bytes_per_segment() -> Result<usize> {
-    let (place, archive) = (tempfile::tempdir_in(MEMORY)?, tempfile::tempdir_in(MEMORY)?);
+    let (scratch, archive) = (tempfile::tempdir_in(MEMORY)?, tempfile::tempdir_in(MEMORY)?);
     let bucket = Remote::new(format!("file://{}", archive.path().display())).connect()?;
     let config = Config {
         manifest_bytes: 16 << 20,
         preallocate: strandline::Preallocate::Off,
-        ..Config::new(place.path().join("store"))
+        ..Config::new(scratch.path().join("store"))
     };
     let heap_after = |segments: usize| {
         let store = open(config.clone(), bucket.clone())?;

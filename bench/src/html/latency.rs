@@ -7,11 +7,11 @@ use strandline_chart::{Drawing, Line, Mark, Scale};
 /// The axis ends at 99.999 percent, where the maximum is drawn.
 const NINES_MAX: f64 = 5.0;
 /// The last percentile that is plotted, which leaves a gap before the maximum.
-const NINES_TOLD: f64 = 4.5;
+const NINES_PLOTTED: f64 = 4.5;
 
 /// Draws the latencies of the store and the baseline, or returns `None` if there are none.
 pub fn percentiles(chart: &Chart) -> Option<Markup> {
-    let (store, ceiling) = (told(&chart.store.curve), told(&chart.ceiling.curve));
+    let (store, ceiling) = (plotted(&chart.store.curve), plotted(&chart.ceiling.curve));
     if store.is_empty() {
         return None;
     }
@@ -34,8 +34,8 @@ pub fn percentiles(chart: &Chart) -> Option<Markup> {
 }
 
 /// The points of a curve that fit on the axis, and its maximum.
-fn told(curve: &[Point]) -> Vec<Point> {
-    curve.iter().copied().filter(|point| point.nines <= NINES_TOLD || point.nines.is_infinite()).collect()
+fn plotted(curve: &[Point]) -> Vec<Point> {
+    curve.iter().copied().filter(|point| point.nines <= NINES_PLOTTED || point.nines.is_infinite()).collect()
 }
 
 fn mark(nines: f64, text: &str) -> Mark {

@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_from_outside_is_text() {
+    fn external_text_is_escaped() {
         let evil = "</pre><script>\"&'";
         let mut report = example();
         report.commit = evil.into();

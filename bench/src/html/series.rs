@@ -14,7 +14,7 @@ pub fn p99(chart: &Chart) -> Option<Markup> {
     }
     let up = Scale::logarithmic(store.into_iter().chain(ceiling));
     let caption = format!("p99 latency in microseconds over time, {} ms intervals", SLICE.as_millis());
-    Some(course(chart, "p99", &caption, up, |slice| slice.p99_us))
+    Some(time_series(chart, "p99", &caption, up, |slice| slice.p99_us))
 }
 
 /// Draws the records per second of each slice. `None` where there were none.
@@ -22,7 +22,7 @@ pub fn throughput(chart: &Chart) -> Option<Markup> {
     all(&chart.store).find(|slice| slice.per_second > 0.0)?;
     let up = Scale::from_zero(all(&chart.store).chain(all(&chart.ceiling)).map(|slice| slice.per_second));
     let caption = format!("records per second over time, {} ms intervals", SLICE.as_millis());
-    Some(course(chart, "throughput", &caption, up, |slice| Some(slice.per_second)))
+    Some(time_series(chart, "throughput", &caption, up, |slice| Some(slice.per_second)))
 }
 
 /// Draws a sampled gauge.
@@ -45,7 +45,7 @@ fn all(trace: &Trace) -> impl Iterator<Item = &Slice> {
 }
 
 /// Draws the rounds in sequence. Within a round the store and the baseline are overlaid, although they ran in turn.
-fn course(
+fn time_series(
     chart: &Chart,
     class: &'static str,
     caption: &str,
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_case_without_latencies_has_no_course() {
+    fn a_case_without_latencies_has_no_time_series() {
         let mut chart = example().charts[0].clone();
         chart.store.rounds = vec![vec![Slice { per_second: 0.0, p99_us: None }]];
         assert!(p99(&chart).is_none() && throughput(&chart).is_none());

@@ -2,11 +2,11 @@
 
 mod report;
 
-use crate::ceiling::{APPEND_FILE_BYTES, AppendCeiling};
+use crate::ceiling::{APPEND_FILE_BYTES, AppendBaseline};
 use crate::limits;
 use crate::options::Options;
 use crate::options::load_test::LoadTest;
-use crate::output::{say, write_reports};
+use crate::output::{print_line, write_reports};
 use crate::paced::Schedule;
 use crate::probe::probe;
 use crate::resources::Needs;
@@ -28,11 +28,11 @@ const NEEDS: Needs = Needs::mib(512, 200);
 /// Returns whether the test passed for every variant. After an error or a signal, the report has the finished trials.
 pub fn run(options: &Options, test: &LoadTest, interrupt: &Interrupt) -> Result<bool> {
     let time = options.plan().time;
-    let place = workdir::create(options.dir.as_deref(), crate::DIRECTORY_PREFIX, Some(options.allow_tmpfs))?;
-    let root = place.path().join("store");
+    let scratch = workdir::create(options.dir.as_deref(), crate::DIRECTORY_PREFIX, Some(options.allow_tmpfs))?;
+    let root = scratch.path().join("store");
     let variants = test.variants(&root, time, &Vec::from_iter(std::env::vars_os()))?;
-    ensure_fits(place.path(), u64::from(test.rate.unwrap_or(0)).saturating_mul(test.record_bytes * time.as_secs()))?;
-    let (host, resources) = probe(place.path())?;
+    ensure_fits(scratch.path(), u64::from(test.rate.unwrap_or(0)).saturating_mul(test.record_bytes * time.as_secs()))?;
+    let (host, resources) = probe(scratch.path())?;
     let announced_limits = limits::met().len();
     if let Some(shortage) = resources.shortage(NEEDS) {
         bail!("the load test {shortage}");
@@ -48,18 +48,18 @@ pub fn run(options: &Options, test: &LoadTest, interrupt: &Interrupt) -> Result<
         errors.extend(measured.and(workdir::remove(&root)).err());
     }
     if let Some(rate) = report.failed_rate() {
-        match measure_raw_disk(test, &place.path().join("raw"), rate, time, interrupt) {
+        match measure_raw_disk(test, &scratch.path().join("raw"), rate, time, interrupt) {
             Ok(raw_disk) => report.raw_disk = Some(raw_disk),
             Err(error) => errors.push(error),
         }
     }
-    errors.extend(workdir::remove(place.path()).err());
+    errors.extend(workdir::remove(scratch.path()).err());
     report.limits = limits::met();
     let written = write_reports(options, &serde_json::to_string_pretty(&report)?, &report.page());
-    report.limits[announced_limits..].iter().for_each(say);
-    say(format_args!("\n{}", report.to_string().trim_end()));
+    report.limits[announced_limits..].iter().for_each(print_line);
+    print_line(format_args!("\n{}", report.to_string().trim_end()));
     written?;
-    say(options.html.display());
+    print_line(options.html.display());
     errors.into_iter().next().map_or(Ok(report.variants.iter().all(|variant| variant.passed)), Err)
 }
 
@@ -78,7 +78,7 @@ fn measure(
     schedule.retention.interval = schedule.retention.interval.min(time / 3);
     let sweeper = subject.sweeper(schedule)?;
     let load = Workload {
-        logs: subject.lanes(),
+        logs: subject.logs(),
         value: noise(test.record_bytes as usize),
         batch_records: test.batch_records,
         interrupt,
@@ -91,7 +91,7 @@ fn measure(
         ensure_fits(&config.root, (rate * time.as_secs_f64()) as u64 * test.record_bytes)?;
         wait_for_writes(interrupt)?;
         let point = Point::new(rate, &load.run(rate, test.consumers.into(), time)?, test.p99, time);
-        say(format_args!("{}: {point}", variant.name));
+        print_line(format_args!("{}: {point}", variant.name));
         if variant.points.is_empty() && test.rate.is_some() {
             variant.at_rate = Some(point);
         }
@@ -115,7 +115,7 @@ fn measure(
 /// Offers the same batches to one prewritten file, to show whether the disk itself can meet the target.
 fn measure_raw_disk(test: &LoadTest, file: &Path, rate: f64, time: Duration, interrupt: &Interrupt) -> Result<RawDisk> {
     let (batches, bytes) = (rate / f64::from(test.batch_records), test.batch_bytes() as usize);
-    let disk = AppendCeiling::create(file, APPEND_FILE_BYTES, BLOCK)?;
+    let disk = AppendBaseline::create(file, APPEND_FILE_BYTES, BLOCK)?;
     wait_for_writes(interrupt)?;
     let count = (batches * time.as_secs_f64()).ceil() as u64;
     let window = disk.open_loop(Schedule { rate: batches, count, bytes, interrupt })?;

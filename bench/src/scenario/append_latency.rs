@@ -63,7 +63,7 @@ pub fn run(context: &Context<'_>, name: &str, (record_bytes, mode): (usize, Mode
     }
     let directory = context.new_directory()?;
     // The baseline first: it registers all of its buffer or none, while the store adapts to the locked memory left.
-    let mut ceiling = context.append_ceiling(&directory, record_bytes)?;
+    let mut raw = context.append_baseline(&directory, record_bytes)?;
     let (subject, driven) = match mode == Mode::Driven {
         true => DrivenShard::open(context.config(config(&directory.join("store"))))
             .map(|(subject, shard)| (subject, Some(shard)))?,
@@ -77,17 +77,17 @@ pub fn run(context: &Context<'_>, name: &str, (record_bytes, mode): (usize, Mode
     // Warm up: fill the spare pool, create the first segment and fault in the buffers.
     subject.warm(context.plan.spare_segments(), context.interrupt)?;
     append(window / 10)?;
-    ceiling.window(window / 10, context.interrupt)?;
+    raw.window(window / 10, context.interrupt)?;
     let outcome = context.rounds(name, |rounds| {
         let store = append(window)?;
         context.settle()?;
         let until = Until::new(window, u64::MAX, context.interrupt);
         let baseline = match mode == Mode::Driven {
-            true => reference::append_inline(&ceiling, &value, until)?,
-            false => reference::append(&ceiling, Producers::Outstanding(1), &value, until)?,
+            true => reference::append_inline(&raw, &value, until)?,
+            false => reference::append(&raw, Producers::Outstanding(1), &value, until)?,
         };
         rounds.pair(&store, &baseline);
-        rounds.raw(&ceiling.window(window / 2, context.interrupt)?, Figures::new());
+        rounds.raw(&raw.window(window / 2, context.interrupt)?, Figures::new());
         Ok(())
     })?;
     subject.close().map(|()| outcome)
@@ -98,6 +98,6 @@ fn append_for(context: &Context<'_>, subject: &Subject, value: &[u8], time: Dura
     let (mut window, mut retention) = (Window::new(), Retention::new(subject, value.len()));
     let until = Until::new(time, u64::MAX, context.interrupt);
     let grown = |end| retention.grown_to(end);
-    subject.timed(&mut window, |window| keep_in_flight(subject.lanes(), value, 1, until, window, grown))?;
+    subject.timed(&mut window, |window| keep_in_flight(subject.logs(), value, 1, until, window, grown))?;
     Ok(window)
 }

@@ -6,7 +6,7 @@
 
 use super::produce::{keep_in_flight, side_by_side};
 use super::{Context, Plan};
-use crate::ceiling::{AppendCeiling, Payload};
+use crate::ceiling::{AppendBaseline, Payload};
 use crate::metrics::Figures;
 use crate::reference;
 use crate::rounds::Outcome;
@@ -20,11 +20,11 @@ use strandline_measure::{Producers, Until, Window, noise};
 pub struct Case {
     pub record_bytes: usize,
     pub producers: Producers,
-    pub ceiling_depth: usize,
+    pub raw_depth: usize,
 }
 
 /// The load that other scenarios also use.
-pub const BUSY: Case = Case { record_bytes: 1 << 10, producers: Producers::Outstanding(64), ceiling_depth: 1 };
+pub const BUSY: Case = Case { record_bytes: 1 << 10, producers: Producers::Outstanding(64), raw_depth: 1 };
 
 pub const CASES: [(&str, Case); 5] = [
     ("64 outstanding", BUSY),
@@ -32,32 +32,32 @@ pub const CASES: [(&str, Case); 5] = [
     ("1024 outstanding", Case { producers: Producers::Outstanding(1024), ..BUSY }),
     ("16 x 16 KiB", Case { record_bytes: 16 << 10, producers: Producers::Outstanding(16), ..BUSY }),
     // Commits this large are pipelined, so raw writes are too.
-    ("256 KiB", Case { record_bytes: 256 << 10, producers: Producers::Outstanding(16), ceiling_depth: 4 }),
+    ("256 KiB", Case { record_bytes: 256 << 10, producers: Producers::Outstanding(16), raw_depth: 4 }),
 ];
 
 pub fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outcome> {
     let directory = context.new_directory()?;
-    let ceiling = context.append_ceiling(&directory, case.record_bytes)?;
+    let raw = context.append_baseline(&directory, case.record_bytes)?;
     let subject = context.open(&directory)?;
     subject.warm(context.plan.spare_segments(), context.interrupt)?;
-    compare(context, name, &case, subject, ceiling)
+    compare(context, name, &case, subject, raw)
 }
 
 /// The `shards` scenario: [`BUSY`] over 16 logs.
 pub fn run_on_shards(context: &Context<'_>, name: &str, shards: usize) -> Result<Outcome> {
     let directory = context.new_directory()?;
-    let ceiling = context.append_ceiling(&directory, BUSY.record_bytes)?;
+    let raw = context.append_baseline(&directory, BUSY.record_bytes)?;
     let subject = Subject::open_many(context.config(Config { shards, ..config(&directory.join("store")) }), 16)?;
-    compare(context, name, &Case { ceiling_depth: shards, ..BUSY }, subject, ceiling)
+    compare(context, name, &Case { raw_depth: shards, ..BUSY }, subject, raw)
 }
 
 /// Warms up, then alternates between the store, the reference log and raw writes as large as the store's commits.
-fn compare(context: &Context<'_>, name: &str, case: &Case, store: Subject, mut raw: AppendCeiling) -> Result<Outcome> {
+fn compare(context: &Context<'_>, name: &str, case: &Case, store: Subject, mut raw: AppendBaseline) -> Result<Outcome> {
     let time = context.plan.window();
     append(context, &store, case, time / 10)?;
     let outcome = context.rounds(name, |rounds| {
         let store = append(context, &store, case, time)?;
-        raw.reshape(per_commit(&store, case.record_bytes), case.ceiling_depth)?;
+        raw.reshape(per_commit(&store, case.record_bytes), case.raw_depth)?;
         context.settle()?;
         let until = Until::new(time, bytes_max(context.plan), context.interrupt);
         rounds.pair(&store, &reference::append(&raw, case.producers, &noise(case.record_bytes), until)?);
@@ -75,8 +75,8 @@ pub fn append(context: &Context<'_>, subject: &Subject, case: &Case, time: Durat
     let mut retention = Retention::new(subject, case.record_bytes);
     let grown = |end| retention.grown_to(end);
     subject.timed(&mut window, |window| match case.producers {
-        Producers::Outstanding(count) => keep_in_flight(subject.lanes(), &value, count, until, window, grown),
-        Producers::Threads(count) => side_by_side(subject.lane(), &value, count, until, window, grown),
+        Producers::Outstanding(count) => keep_in_flight(subject.logs(), &value, count, until, window, grown),
+        Producers::Threads(count) => side_by_side(subject.log(), &value, count, until, window, grown),
     })?;
     Ok(window)
 }
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ceiling_writes_what_a_commit_held() {
+    fn raw_writes_match_the_mean_commit() {
         let mut window = Window::new();
         (window.records, window.commits) = (90, 2);
         assert_eq!(per_commit(&window, 1 << 10), Payload { bytes: 46_080.0, records: 45.0 });

@@ -38,7 +38,7 @@ pub fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outcome> {
     let interrupt = context.interrupt;
     let is_smoke = context.plan.scale == Scale::Smoke;
     let directory = context.new_directory()?;
-    let mut raw = context.append_ceiling(&directory, RECORD_BYTES)?;
+    let mut raw = context.append_baseline(&directory, RECORD_BYTES)?;
     raw.reshape(Payload { bytes: RAW_WRITE_BYTES as f64, records: 1.0 }, RAW_DEPTH)?;
 
     let mut retention = DefaultRetention::default();
@@ -48,7 +48,7 @@ pub fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outcome> {
     subject.keep_bytes("bench", 8 << 20)?;
     let sweeper = subject.sweeper(Schedule::default())?;
     let load =
-        Workload { logs: subject.lanes(), value: noise(RECORD_BYTES), batch_records: case.batch_records, interrupt };
+        Workload { logs: subject.logs(), value: noise(RECORD_BYTES), batch_records: case.batch_records, interrupt };
 
     let time = if is_smoke { context.plan.window() } else { context.plan.window().max(WINDOW_MIN) };
     let warm_up = if is_smoke { time } else { WARM_UP };
@@ -71,7 +71,7 @@ pub fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outcome> {
             (Metric::WriteAmplification, written / window.bytes as f64),
         ];
         rounds.store(&window, Figures::from(figures));
-        rounds.ceiling(&Window::new(), Figures::from([(Metric::MibPerSecond, drive)]));
+        rounds.baseline(&Window::new(), Figures::from([(Metric::MibPerSecond, drive)]));
         Ok(())
     })?;
     drop(sweeper);

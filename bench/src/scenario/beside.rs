@@ -12,7 +12,7 @@ use strandline_measure::{Window, noise};
 const RECORD_BYTES: usize = 16 << 10;
 /// The minimum number of appends for a meaningful p99.
 const APPENDS_MIN: u64 = 1_000;
-const APPENDS_MIN_OF_SMOKE: u64 = 20;
+const SMOKE_APPENDS_MIN: u64 = 20;
 
 /// Appends for `time`.
 pub fn append_alone(context: &Context<'_>, subject: &Subject, time: Duration) -> Result<Window> {
@@ -44,11 +44,11 @@ pub fn append_beside<T: Send>(
 
 /// Appends while `wanted` returns true, and until there are enough records for a p99.
 fn append(context: &Context<'_>, subject: &Subject, window: &mut Window, wanted: impl Fn() -> bool) -> Result<()> {
-    let appends_min = if context.plan.scale == Scale::Smoke { APPENDS_MIN_OF_SMOKE } else { APPENDS_MIN };
+    let appends_min = if context.plan.scale == Scale::Smoke { SMOKE_APPENDS_MIN } else { APPENDS_MIN };
     let (value, mut started) = (noise(RECORD_BYTES), Instant::now());
     while wanted() || window.records < appends_min {
         context.interrupt.check()?;
-        subject.lane().append(&value)?;
+        subject.log().append(&value)?;
         started = window.completed(started, 1, RECORD_BYTES as u64);
     }
     Ok(())
@@ -66,7 +66,7 @@ pub fn compare(
         prepare(&subject)?;
         append_alone(context, &subject, Duration::ZERO)?; // Warms up.
         context.settle()?;
-        rounds.ceiling(&append_alone(context, &subject, context.plan.window())?, Figures::new());
+        rounds.baseline(&append_alone(context, &subject, context.plan.window())?, Figures::new());
         context.settle()?;
         append_beside(context, &subject, || job(&subject)).map(|(window, figures)| rounds.store(&window, figures))
     })?;

@@ -13,7 +13,7 @@ use crate::metrics::{Figures, Metric};
 use crate::paced;
 use crate::rounds::{Outcome, Rounds};
 use crate::search::{Failure, LoadCurve, Point, bisect, confirm_early_failures};
-use crate::subject::{Lane, Options, Subject, config};
+use crate::subject::{LogHandle, Options, Subject, config};
 use crate::trace::Gauge;
 use crate::workload::{Trial, Watch, Workload};
 use anyhow::Result;
@@ -42,7 +42,7 @@ struct Day<'a> {
     subject: &'a Subject,
     root: &'a Path,
     load: Workload<'a>,
-    history: Lane,
+    history: LogHandle,
     /// The sum of the logs' size limits.
     retained_bytes: u64,
     peak: Stats,
@@ -74,7 +74,7 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     let subject = Subject::open_many(Options::new(context.config(config(&root))).default_retention(retention), logs)?;
     subject.keep_bytes("bench", limit)?;
     let fill =
-        |log: &Lane, bytes: u64| log.fill(&noise(FILL_RECORD_BYTES as usize), bytes / FILL_RECORD_BYTES, interrupt);
+        |log: &LogHandle, bytes: u64| log.fill(&noise(FILL_RECORD_BYTES as usize), bytes / FILL_RECORD_BYTES, interrupt);
     let history = subject.logs_of("history", 1, subject.segment_bytes())?.remove(0);
     // Several times the block cache, so that the reader stays cold.
     fill(&history, if is_smoke { 4 } else { 16 } * subject.segment_bytes())?;
@@ -82,13 +82,13 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     subject.logs_of("table", 1, subject.segment_bytes())?;
     subject.bind_compaction("table")?;
 
-    let load = Workload { logs: subject.lanes(), value: noise(RECORD_BYTES), batch_records: 1, interrupt };
+    let load = Workload { logs: subject.logs(), value: noise(RECORD_BYTES), batch_records: 1, interrupt };
     let time = context.plan.window().max(Duration::from_secs(if is_smoke { 0 } else { 3 }));
     load.peak(64, time / 3)?; // Fills the journal and the write-back buffer.
     context.settle()?;
     let peak = load.saturate(64, time)?.stats();
     let sweeper = subject.sweeper(Schedule::default())?;
-    subject.lanes().iter().try_for_each(|log| fill(log, limit))?;
+    subject.logs().iter().try_for_each(|log| fill(log, limit))?;
     let retained_bytes = logs as u64 * limit;
     let mut day =
         Day { context, subject: &subject, root: &root, load, history, retained_bytes, peak, points: Vec::new() };
@@ -100,7 +100,7 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
 
     let mut rounds = Rounds::default();
     rounds.store(&trial.window, figures);
-    rounds.ceiling(&alone.window, Figures::from([(Metric::Unserved, alone.unserved_percent)]));
+    rounds.baseline(&alone.window, Figures::from([(Metric::Unserved, alone.unserved_percent)]));
     let mut outcome = day.outcome(&rounds);
     let lowest_rate = day.points[0].rate;
     drop(day);
@@ -125,7 +125,7 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
 
 /// Writes the same records to one file, without a store.
 fn raw_disk(context: &Context<'_>, rate: f64, time: Duration) -> Result<Window> {
-    let disk = context.append_ceiling(&context.new_directory()?, strandline_disk::BLOCK)?;
+    let disk = context.append_baseline(&context.new_directory()?, strandline_disk::BLOCK)?;
     context.settle()?;
     let count = (rate * time.as_secs_f64()).ceil() as u64;
     let schedule = paced::Schedule { rate, count, bytes: RECORD_BYTES, interrupt: context.interrupt };
@@ -209,7 +209,7 @@ impl Day<'_> {
         let usage_before = usage();
         let (trial, backlog, read_bytes, samples) = std::thread::scope(|scope| {
             let table = scope.spawn(|| self.update_table(rate, &is_over));
-            let orphans = scope.spawn(|| self.subject.empty_orphans(ORPHANS).map(drop));
+            let orphans = scope.spawn(|| self.subject.remove_orphans(ORPHANS).map(drop));
             let reader = scope.spawn(|| catch_up(&self.history, &is_over));
             let sampler = scope.spawn(|| self.sample(before, watch, &is_over));
             let trial = strandline_measure::set_after(&is_over, || self.load.run_watched(rate, CONSUMERS, time, watch));
@@ -297,7 +297,7 @@ fn disk_bytes(root: &Path) -> Result<u64> {
 }
 
 /// Reads an old log over and over. Returns the bytes read.
-fn catch_up(log: &Lane, is_over: &AtomicBool) -> Result<u64> {
+fn catch_up(log: &LogHandle, is_over: &AtomicBool) -> Result<u64> {
     let (mut next, mut bytes) = (0, 0);
     while !is_over.load(Relaxed) {
         let read = log.read(next, 1 << 20)?;

@@ -5,7 +5,7 @@
 //! half.
 
 use super::Context;
-use crate::ceiling::CopyCeiling;
+use crate::ceiling::CopyBaseline;
 use crate::metrics::{Figures, Metric};
 use crate::rounds::Outcome;
 use crate::subject::{Subject, config};
@@ -22,13 +22,13 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     config.compaction_bytes_per_second = None;
     let subject = Subject::open(config)?;
     subject.fill_keyed(("copied", None), bytes, 1, context.interrupt)?;
-    let mut ceiling = CopyCeiling::create(&directory, bytes)?;
+    let mut baseline = CopyBaseline::create(&directory, bytes)?;
     let copy = context.rounds(COPY, |copy| {
         let mut window = Window::new();
         subject.timed(&mut window, |window| subject.copy_segments("copied", None).map(|bytes| window.bytes = bytes))?;
         copy.store(&window, Figures::new());
         context.settle()?;
-        copy.ceiling(&ceiling.window()?, Figures::new());
+        copy.baseline(&baseline.window()?, Figures::new());
         Ok(())
     })?;
     let mut round = 0;

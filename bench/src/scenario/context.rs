@@ -1,7 +1,7 @@
 //! The context of a scenario, which provides its directory, rounds and stores.
 
 use super::{Plan, RemovalPlan, Scale, Scenario};
-use crate::ceiling::{APPEND_FILE_BYTES, AppendCeiling};
+use crate::ceiling::{APPEND_FILE_BYTES, AppendBaseline};
 use crate::events::Event;
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Config, Subject, config};
@@ -63,9 +63,9 @@ impl Context<'_> {
         Ok(outcomes)
     }
 
-    pub fn append_ceiling(&self, directory: &Path, record_bytes: usize) -> Result<AppendCeiling> {
+    pub fn append_baseline(&self, directory: &Path, record_bytes: usize) -> Result<AppendBaseline> {
         let length = if self.plan.scale == Scale::Smoke { SMOKE_FILE_BYTES } else { APPEND_FILE_BYTES };
-        AppendCeiling::create(&directory.join("ceiling"), length, record_bytes)
+        AppendBaseline::create(&directory.join("ceiling"), length, record_bytes)
             .context("cannot set up the raw baseline")
     }
 

@@ -25,7 +25,7 @@ pub fn run(context: &Context<'_>, name: &str, threads: Option<usize>) -> Result<
         let directory = context.new_directory()?;
         context.settle()?;
         let create_ms = plain_logs(&directory, logs(context, threads.is_none()), &record, threads.is_some())?;
-        rounds.ceiling(&Window::new(), Figures::from([(Metric::Create, create_ms)]));
+        rounds.baseline(&Window::new(), Figures::from([(Metric::Create, create_ms)]));
         Ok(())
     })
 }

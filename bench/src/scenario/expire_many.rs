@@ -7,7 +7,7 @@ use super::beside;
 use super::{Context, Scale};
 use crate::metrics::{Figures, Metric};
 use crate::rounds::Outcome;
-use crate::subject::{Config, Expiry, Lane, Subject, config};
+use crate::subject::{Config, Expiry, LogHandle, Subject, config};
 use anyhow::{Result, bail};
 use std::time::Instant;
 use strandline_measure::noise;
@@ -18,35 +18,35 @@ const TOPIC: &str = "many";
 const SEGMENT_BYTES: u64 = 64 << 10;
 /// Exactly four records of this size fit in a segment, with its header and index.
 const RECORD_BYTES: u64 = 12 << 10;
-const RECORDS_A_SEGMENT: u64 = 4;
+const RECORDS_PER_SEGMENT: u64 = 4;
 const BATCH_BYTES_MAX: u32 = 20 << 10;
 
 /// The number of logs, and of expiring segments in each.
 #[derive(Clone, Copy)]
 struct Size {
     logs: usize,
-    segments_of_log: u64,
+    segments_per_log: u64,
 }
 
 pub fn run(context: &Context<'_>) -> Result<Outcome> {
     let config = Config { batch_bytes_max: BATCH_BYTES_MAX, ..config(&context.new_directory()?.join("store")) };
     let subject = Subject::open(context.config(config))?;
     let size = match context.plan.scale {
-        Scale::Smoke => Size { logs: 10, segments_of_log: 30 },
-        _ => Size { logs: 100, segments_of_log: 100 },
+        Scale::Smoke => Size { logs: 10, segments_per_log: 30 },
+        _ => Size { logs: 100, segments_per_log: 100 },
     };
-    let lanes = subject.logs_of(TOPIC, size.logs, SEGMENT_BYTES)?;
-    let prepare = |subject: &Subject| subject.keep_bytes(TOPIC, u64::MAX).and_then(|()| fill(context, &lanes, size));
+    let logs = subject.logs_of(TOPIC, size.logs, SEGMENT_BYTES)?;
+    let prepare = |subject: &Subject| subject.keep_bytes(TOPIC, u64::MAX).and_then(|()| fill(context, &logs, size));
     beside::compare(context, CASE, subject, prepare, |subject| expire(subject, size))
 }
 
 /// Writes the segments that will expire, and starts one more per log, since the active segment never expires.
-fn fill(context: &Context<'_>, lanes: &[Lane], size: Size) -> Result<()> {
+fn fill(context: &Context<'_>, logs: &[LogHandle], size: Size) -> Result<()> {
     let value = noise(RECORD_BYTES as usize);
-    for _ in 0..size.segments_of_log * RECORDS_A_SEGMENT {
+    for _ in 0..size.segments_per_log * RECORDS_PER_SEGMENT {
         context.interrupt.check()?;
-        let flying: Vec<_> = lanes.iter().map(|lane| lane.start(&value)).collect::<Result<_, _>>()?;
-        flying.into_iter().try_for_each(|append| append.wait().map(drop))?;
+        let in_flight: Vec<_> = logs.iter().map(|log| log.start(&value)).collect::<Result<_, _>>()?;
+        in_flight.into_iter().try_for_each(|append| append.wait().map(drop))?;
     }
     Ok(())
 }
@@ -57,15 +57,15 @@ fn expire(subject: &Subject, size: Size) -> Result<Figures> {
     subject.keep_bytes(TOPIC, 0)?;
     let (mut passes, mut expired) = (0, 0);
     loop {
-        let passed = expiry.pass()?;
-        (passes, expired) = (passes + 1, expired + passed.expired);
-        if !passed.again {
+        let pass = expiry.pass()?;
+        (passes, expired) = (passes + 1, expired + pass.expired);
+        if !pass.has_more {
             break;
         }
     }
     let time = started.elapsed();
     // One segment of each log may not be sealed yet.
-    let due = size.logs as u64 * (size.segments_of_log - 2);
+    let due = size.logs as u64 * (size.segments_per_log - 2);
     if expired < due {
         bail!("only {expired} of {due} due segments expired");
     }

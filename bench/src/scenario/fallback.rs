@@ -18,7 +18,7 @@ pub const CASES: [(&str, Preallocate); 2] =
 const SEGMENT_BYTES: u64 = 4 << 20;
 
 /// An upper bound on the segments that one producer of 16 KiB records fills per second.
-const SEGMENTS_A_SECOND: u64 = 48;
+const SEGMENTS_PER_SECOND: u64 = 48;
 
 pub fn run(context: &Context<'_>, name: &str, case: Preallocate) -> Result<Outcome> {
     context.rounds(name, |rounds| {
@@ -31,7 +31,7 @@ pub fn run(context: &Context<'_>, name: &str, case: Preallocate) -> Result<Outco
 fn window_of(context: &Context<'_>, case: Option<Preallocate>) -> Result<Window> {
     let directory = context.new_directory()?;
     let time = context.plan.window();
-    let needed = (time.as_secs_f64() * SEGMENTS_A_SECOND as f64) as u64 + 8;
+    let needed = (time.as_secs_f64() * SEGMENTS_PER_SECOND as f64) as u64 + 8;
     let spares = if context.plan.scale == Scale::Smoke { 4 } else { needed };
     let config = with_segments_of(config(&directory.join("store")), SEGMENT_BYTES);
     let subject = Subject::open(match case {

@@ -6,7 +6,7 @@
 use super::Context;
 use crate::metrics::{Figures, Metric};
 use crate::rounds::Outcome;
-use crate::subject::{Subject, config_of_many};
+use crate::subject::{Subject, many_logs_config};
 use anyhow::Result;
 use strandline_measure::{Window, mib, noise, process};
 
@@ -16,10 +16,10 @@ const LOGS: usize = 100;
 
 pub fn run(context: &Context<'_>) -> Result<Outcome> {
     let directory = context.new_directory()?;
-    let subject = Subject::open_many(config_of_many(&directory.join("store"), LOGS), LOGS)?;
+    let subject = Subject::open_many(many_logs_config(&directory.join("store"), LOGS), LOGS)?;
     let value = noise(1 << 10);
     // Use each log once, so that it has state that could cause background work.
-    subject.lanes().iter().try_for_each(|lane| lane.append(&value).map(drop))?;
+    subject.logs().iter().try_for_each(|log| log.append(&value).map(drop))?;
     let outcome = context.rounds(CASE, |rounds| {
         // Wait until the idle marks are written and the next segments are prepared.
         context.settle()?;

@@ -89,7 +89,7 @@ impl Scenario {
             SteadyState => each(&steady_state::CASES, steady_state::run),
             Orphans => {
                 let cases =
-                    [one(orphans::CASE, orphans::emptied), one(orphans::CASE_UNDER_LOAD, orphans::emptied_under_load)];
+                    [one(orphans::CASE, orphans::run), one(orphans::CASE_UNDER_LOAD, orphans::run_under_load)];
                 cases.into_iter().flatten().collect()
             }
             Fallback => each(&fallback::CASES, fallback::run),

@@ -4,10 +4,10 @@
 //! 4 KiB to each of as many files at once. Raw I/O is the same without any sync.
 
 use super::{Context, Scale};
-use crate::ceiling::ManyFilesCeiling;
+use crate::ceiling::ManyFilesBaseline;
 use crate::metrics::{self, Figures, Metric};
 use crate::rounds::Outcome;
-use crate::subject::{Appending, Subject, config_of_many};
+use crate::subject::{Appending, Subject, many_logs_config};
 use anyhow::Result;
 use std::time::{Duration, Instant};
 use strandline_measure::{Window, noise};
@@ -16,13 +16,13 @@ pub const CASES: [(&str, usize); 4] = [("1 log", 1), ("16 logs", 16), ("128 logs
 
 const VALUE_BYTES: usize = 4 << 10;
 /// The maximum number of logs in a smoke run.
-const LOGS_MAX_OF_SMOKE: usize = 24;
+const SMOKE_LOGS_MAX: usize = 24;
 
 pub fn run(context: &Context<'_>, name: &str, logs: usize) -> Result<Outcome> {
     let directory = context.new_directory()?;
-    let logs = if context.plan.scale == Scale::Smoke { logs.min(LOGS_MAX_OF_SMOKE) } else { logs };
-    let mut ceiling = ManyFilesCeiling::create(&directory, logs)?;
-    let subject = Subject::open_many(config_of_many(&directory.join("store"), logs), logs)?;
+    let logs = if context.plan.scale == Scale::Smoke { logs.min(SMOKE_LOGS_MAX) } else { logs };
+    let mut baseline = ManyFilesBaseline::create(&directory, logs)?;
+    let subject = Subject::open_many(many_logs_config(&directory.join("store"), logs), logs)?;
     let value = noise(VALUE_BYTES);
     // Three sides share the time of two, so that a case takes no longer than another's.
     let window = context.plan.window() * 2 / 3;
@@ -30,11 +30,11 @@ pub fn run(context: &Context<'_>, name: &str, logs: usize) -> Result<Outcome> {
     let outcome = context.rounds(name, |rounds| {
         let store = append_rounds(context, &subject, &value, window)?;
         context.settle()?;
-        let bare = ceiling.window(window, false, context.interrupt)?;
+        let bare = baseline.window(window, false, context.interrupt)?;
         context.settle()?;
-        let per_file = ceiling.window(window, true, context.interrupt)?;
+        let per_file = baseline.window(window, true, context.interrupt)?;
         rounds.store(&store, per_write(&store));
-        rounds.ceiling(&per_file, per_write(&per_file));
+        rounds.baseline(&per_file, per_write(&per_file));
         rounds.raw(&bare, per_write(&bare));
         Ok(())
     })?;
@@ -46,18 +46,18 @@ fn append_rounds(context: &Context<'_>, subject: &Subject, value: &[u8], time: D
     let mut window = Window::new();
     subject.timed(&mut window, |window| {
         let end = Instant::now() + time;
-        let mut flying: Vec<Appending> = Vec::with_capacity(subject.lanes().len());
+        let mut in_flight: Vec<Appending> = Vec::with_capacity(subject.logs().len());
         loop {
             let started = Instant::now();
             if started >= end || window.bytes >= context.plan.round_bytes_max(u64::MAX) {
                 return Ok(());
             }
             context.interrupt.check()?;
-            for lane in subject.lanes() {
-                flying.push(lane.start(value)?);
+            for log in subject.logs() {
+                in_flight.push(log.start(value)?);
             }
-            flying.drain(..).try_for_each(|append| append.wait().map(drop))?;
-            let records = subject.lanes().len() as u64;
+            in_flight.drain(..).try_for_each(|append| append.wait().map(drop))?;
+            let records = subject.logs().len() as u64;
             window.completed(started, records, records * value.len() as u64);
         }
     })?;

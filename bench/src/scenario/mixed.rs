@@ -8,7 +8,7 @@ use super::append_throughput::{BUSY, bytes_max};
 use super::produce::keep_in_flight;
 use crate::metrics::Figures;
 use crate::rounds::Outcome;
-use crate::subject::{Lane, Subject, config};
+use crate::subject::{LogHandle, Subject, config};
 use anyhow::Result;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -21,10 +21,10 @@ const COLD_RECORD_BYTES: u64 = 16 << 10;
 const COLD_READ_BYTES: usize = 1 << 20;
 const TAIL_READ_BYTES: usize = 64 << 10;
 /// How long the tail reader sleeps when it has caught up.
-const TAIL_REST: Duration = Duration::from_micros(100);
+const TAIL_POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 /// What the readers share with the producer.
-struct Shared {
+struct ProducerState {
     durable: AtomicU64,
     over: AtomicBool,
 }
@@ -36,7 +36,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let options =
         Options::new(context.config(config(&directory.join("store")))).block_cache_bytes(cold_bytes as usize / 4);
     let (subject, cold_records) = (Subject::open_many(options, 2)?, cold_bytes / COLD_RECORD_BYTES);
-    subject.lanes()[1].fill(&noise(COLD_RECORD_BYTES as usize), cold_records, context.interrupt)?;
+    subject.logs()[1].fill(&noise(COLD_RECORD_BYTES as usize), cold_records, context.interrupt)?;
     subject.warm(context.plan.spare_segments(), context.interrupt)?;
     let window = context.plan.window();
     let mut end = append(context, &subject, window / 10, |_| {})?.1;
@@ -46,7 +46,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
         let (with_readers, with_end) =
             append_beside_readers(context, &subject, window, end.max(alone_end), cold_records)?;
         end = with_end;
-        outcomes[0].ceiling(&alone, Figures::new());
+        outcomes[0].baseline(&alone, Figures::new());
         for (rounds, window) in outcomes.iter_mut().zip(&with_readers) {
             rounds.store(window, Figures::new());
         }
@@ -62,7 +62,7 @@ fn append(context: &Context<'_>, subject: &Subject, time: Duration, durable: imp
     // Two windows per round append, so each gets half of the limit.
     let until = Until::new(time, bytes_max(context.plan) / 2, context.interrupt);
     subject.timed(&mut window, |window| {
-        keep_in_flight(&subject.lanes()[..1], &value, in_flight, until, window, |end| {
+        keep_in_flight(&subject.logs()[..1], &value, in_flight, until, window, |end| {
             last = end;
             durable(end);
         })
@@ -78,13 +78,13 @@ fn append_beside_readers(
     end: u64,
     cold_records: u64,
 ) -> Result<([Window; 3], u64)> {
-    let shared = Shared { durable: AtomicU64::new(end), over: AtomicBool::new(false) };
+    let producer = ProducerState { durable: AtomicU64::new(end), over: AtomicBool::new(false) };
     let (mut tail, mut cold) = (Window::new(), Window::new());
     let appended = std::thread::scope(|scope| {
-        let tail = scope.spawn(|| tail.timed(|window| follow(&subject.lanes()[0], end, &shared, window)));
-        let cold = scope.spawn(|| cold.timed(|window| scan(&subject.lanes()[1], cold_records, &shared, window)));
-        let appended = strandline_measure::set_after(&shared.over, || {
-            append(context, subject, time, |end| shared.durable.store(end, Ordering::Release))
+        let tail = scope.spawn(|| tail.timed(|window| follow(&subject.logs()[0], end, &producer, window)));
+        let cold = scope.spawn(|| cold.timed(|window| scan(&subject.logs()[1], cold_records, &producer, window)));
+        let appended = strandline_measure::set_after(&producer.over, || {
+            append(context, subject, time, |end| producer.durable.store(end, Ordering::Release))
         });
         for reader in [tail, cold] {
             reader.join().expect("a reader does not panic")?;
@@ -98,30 +98,30 @@ fn append_beside_readers(
 }
 
 /// Tails the durable records, starting at `next`.
-fn follow(lane: &Lane, mut next: u64, shared: &Shared, window: &mut Window) -> Result<()> {
-    while !shared.over.load(Ordering::Acquire) {
-        if next < shared.durable.load(Ordering::Acquire) {
-            next = read(lane, next, TAIL_READ_BYTES, window)?;
+fn follow(log: &LogHandle, mut next: u64, producer: &ProducerState, window: &mut Window) -> Result<()> {
+    while !producer.over.load(Ordering::Acquire) {
+        if next < producer.durable.load(Ordering::Acquire) {
+            next = read(log, next, TAIL_READ_BYTES, window)?;
         } else {
-            std::thread::sleep(TAIL_REST);
+            std::thread::sleep(TAIL_POLL_INTERVAL);
         }
     }
     Ok(())
 }
 
 /// Scans the cold log repeatedly.
-fn scan(lane: &Lane, records: u64, shared: &Shared, window: &mut Window) -> Result<()> {
+fn scan(log: &LogHandle, records: u64, producer: &ProducerState, window: &mut Window) -> Result<()> {
     let mut next = 0;
-    while !shared.over.load(Ordering::Acquire) {
-        next = read(lane, next, COLD_READ_BYTES, window)?;
+    while !producer.over.load(Ordering::Acquire) {
+        next = read(log, next, COLD_READ_BYTES, window)?;
         next = if next < records { next } else { 0 };
     }
     Ok(())
 }
 
-fn read(lane: &Lane, next: u64, bytes: usize, window: &mut Window) -> Result<u64> {
+fn read(log: &LogHandle, next: u64, bytes: usize, window: &mut Window) -> Result<u64> {
     let started = Instant::now();
-    let read = lane.read(next, bytes)?;
+    let read = log.read(next, bytes)?;
     window.completed(started, read.records, read.bytes);
     Ok(read.next)
 }

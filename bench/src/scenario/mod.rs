@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn store_and_ceiling_share_the_time_of_a_case() {
+    fn store_and_baseline_share_the_time_of_a_case() {
         let plan = <crate::Options as clap::Parser>::parse_from(["bench", "--scenario", "idle"]).plan();
         assert_eq!(plan.window(), Duration::from_secs(2));
         let steps = |scenario: Scenario, plan| scenario.jobs(plan).iter().map(|job| job.steps(plan)).sum::<u64>();

@@ -23,7 +23,7 @@ const FIXED_RATE: f64 = 100_000.0;
 
 pub fn run(context: &Context<'_>, name: &str, (level, share): Case) -> Result<Outcome> {
     let directory = context.new_directory()?;
-    let ceiling = context.append_ceiling(&directory, BUSY.record_bytes)?;
+    let raw = context.append_baseline(&directory, BUSY.record_bytes)?;
     let subject = context.open(&directory)?;
     subject.warm(context.plan.spare_segments(), context.interrupt)?;
     let (time, value) = (context.plan.window(), noise(BUSY.record_bytes));
@@ -37,8 +37,8 @@ pub fn run(context: &Context<'_>, name: &str, (level, share): Case) -> Result<Ou
         let schedule = || Schedule { rate, count, bytes: value.len(), interrupt: context.interrupt };
         let mut retention = Retention::new(&subject, value.len());
         let submit = || {
-            retention.asked();
-            subject.lane().try_start(&value, level)
+            retention.submitted();
+            subject.log().try_start(&value, level)
         };
         context.settle()?;
         let (mut window, mut dropped) = (Window::new(), 0);
@@ -50,10 +50,10 @@ pub fn run(context: &Context<'_>, name: &str, (level, share): Case) -> Result<Ou
         let mut baseline = Window::new();
         match level {
             Level::Accepted => _ = round_trip::follow(schedule(), &mut baseline)?,
-            Level::Durable => baseline = ceiling.open_loop(schedule())?,
+            Level::Durable => baseline = raw.open_loop(schedule())?,
             _ => return Ok(()),
         }
-        rounds.ceiling(&baseline, Figures::from([(Metric::P99All, baseline.p99_all_us())]));
+        rounds.baseline(&baseline, Figures::from([(Metric::P99All, baseline.p99_all_us())]));
         Ok(())
     })?;
     subject.close().map(|()| outcome)

@@ -24,7 +24,7 @@ pub const CASE_UNDER_LOAD: &str = "10000 directories under load";
 const FILES: [&str; 3] = ["data.0", "data.1", "torn.1"];
 
 /// Compares unpaced removal with `remove_dir_all` and `rm -rf`.
-pub fn emptied(context: &Context<'_>) -> Result<Outcome> {
+pub fn run(context: &Context<'_>) -> Result<Outcome> {
     let count = directories(context.plan);
     let directory = context.new_directory()?;
     let root = directory.join("store");
@@ -32,41 +32,41 @@ pub fn emptied(context: &Context<'_>) -> Result<Outcome> {
     config.removal = Removal::Unpaced;
     let subject = Subject::open(config)?;
     // A store without any segment treats no directory as an orphan.
-    subject.lane().append(&[7])?;
+    subject.log().append(&[7])?;
     let outcome = context.rounds(CASE, |rounds| {
-        let mut of_trash = Duration::ZERO;
-        let of_store = per_second(context, &root, count, || {
-            of_trash = subject.empty_orphans(count)?;
+        let mut trash = Duration::ZERO;
+        let store_rate = per_second(context, &root, count, || {
+            trash = subject.remove_orphans(count)?;
             Ok(())
         })?;
-        let lot = directory.join("baseline");
-        std::fs::create_dir(&lot)?;
-        let of_std = per_second(context, &lot, count, || remove_each(&lot))?;
-        let of_rm = per_second(context, &lot, count, || rm(&lot))?;
-        let figures = |each, of_trash, whole| {
+        let parent = directory.join("baseline");
+        std::fs::create_dir(&parent)?;
+        let std_rate = per_second(context, &parent, count, || remove_each(&parent))?;
+        let rm_rate = per_second(context, &parent, count, || rm(&parent))?;
+        let figures = |each, trash, whole| {
             Figures::from([
                 (Metric::DirectoriesPerSecond, each),
-                (Metric::TrashDirectoriesPerSecond, of_trash),
+                (Metric::TrashDirectoriesPerSecond, trash),
                 (Metric::RmDirectoriesPerSecond, whole),
             ])
         };
         // One removal per round gives no latency distribution, so the windows are empty.
-        rounds.store(&Window::new(), figures(of_store, count as f64 / of_trash.as_secs_f64(), of_store));
-        rounds.ceiling(&Window::new(), figures(of_std, of_std, of_rm));
+        rounds.store(&Window::new(), figures(store_rate, count as f64 / trash.as_secs_f64(), store_rate));
+        rounds.baseline(&Window::new(), figures(std_rate, std_rate, rm_rate));
         Ok(())
     })?;
     subject.close().map(|()| outcome)
 }
 
 /// Measures removal with default settings while a producer appends.
-pub fn emptied_under_load(context: &Context<'_>) -> Result<Outcome> {
+pub fn run_under_load(context: &Context<'_>) -> Result<Outcome> {
     let count = directories(context.plan);
     let directory = context.new_directory()?;
     let root = directory.join("store");
     let subject = Subject::open(context.config(config(&root)))?;
     let job = |subject: &Subject| {
         let started = Instant::now();
-        subject.empty_orphans(count)?;
+        subject.remove_orphans(count)?;
         Ok(Figures::from([(Metric::DirectoriesPerSecond, count as f64 / started.elapsed().as_secs_f64())]))
     };
     beside::compare(context, CASE_UNDER_LOAD, subject, |_| make_orphans(&root, count), job)
@@ -101,16 +101,16 @@ pub fn make_orphans(root: &Path, count: u64) -> Result<()> {
 }
 
 /// Removes each directory below this one.
-fn remove_each(lot: &Path) -> Result<()> {
-    let listed = std::fs::read_dir(lot).with_context(|| format!("cannot list {}", lot.display()))?;
+fn remove_each(parent: &Path) -> Result<()> {
+    let listed = std::fs::read_dir(parent).with_context(|| format!("cannot list {}", parent.display()))?;
     listed.flatten().try_for_each(|entry| {
         std::fs::remove_dir_all(entry.path()).with_context(|| format!("cannot remove {}", entry.path().display()))
     })
 }
 
 /// Removes this directory and all below it.
-fn rm(lot: &Path) -> Result<()> {
-    let status = Command::new("rm").arg("-rf").arg(lot).status().context("cannot start rm")?;
+fn rm(parent: &Path) -> Result<()> {
+    let status = Command::new("rm").arg("-rf").arg(parent).status().context("cannot start rm")?;
     ensure!(status.success(), "rm -rf failed: {status}");
     Ok(())
 }

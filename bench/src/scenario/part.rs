@@ -1,7 +1,7 @@
 //! The work of a child process. It is a whole job, or a step of one that reports its metrics and is then killed.
 
 use super::replay::{self, KilledStore};
-use super::ten_thousand::{self, Many};
+use super::ten_thousand::{self, StoreSpec};
 use super::{Context, Plan, Scenario, recovery, segments};
 use crate::events::{self, Event};
 use crate::metrics::Figures;
@@ -23,10 +23,10 @@ pub enum Part {
     Job(Scenario, usize, Plan, PathBuf),
     RecoveryWriter(PathBuf, u64),
     RecoveryOpener(PathBuf, u64),
-    ManyFiller(Many),
-    ManyUser(Many),
-    ManySoiler(Many),
-    ManyOpener(Many),
+    ManyFiller(StoreSpec),
+    ManyUser(StoreSpec),
+    ManySoiler(StoreSpec),
+    ManyOpener(StoreSpec),
     ReplayWriter(KilledStore),
     ReplayOpener(KilledStore),
     SegmentsOpener(PathBuf),
@@ -61,9 +61,9 @@ impl Part {
             Part::RecoveryWriter(root, bytes) => recovery::write(&root, bytes),
             Part::RecoveryOpener(root, bytes) => recovery::reopen(&root, bytes),
             Part::ManyFiller(store) => ten_thousand::fill(&store),
-            Part::ManyUser(store) => ten_thousand::put_to_use(&store),
-            Part::ManySoiler(store) => ten_thousand::soil(&store),
-            Part::ManyOpener(store) => ten_thousand::open_again(&store),
+            Part::ManyUser(store) => ten_thousand::exercise(&store),
+            Part::ManySoiler(store) => ten_thousand::make_dirty(&store),
+            Part::ManyOpener(store) => ten_thousand::reopen(&store),
             Part::ReplayWriter(store) => replay::write(&store),
             Part::ReplayOpener(store) => replay::reopen(&store),
             Part::SegmentsOpener(root) => segments::open(&root),

@@ -5,10 +5,10 @@
 //! deferred writes count and the creation of the store and its logs does not.
 
 use super::{Context, Scale};
-use crate::ceiling::{AppendCeiling, Payload};
+use crate::ceiling::{AppendBaseline, Payload};
 use crate::metrics::{Figures, Metric};
 use crate::rounds::Outcome;
-use crate::subject::{Appending, Lane, Subject, config};
+use crate::subject::{Appending, LogHandle, Subject, config};
 use anyhow::Result;
 use std::path::Path;
 use strandline_measure::partitions::{CASES, Case, ROUND_BYTES_MAX};
@@ -49,7 +49,7 @@ pub fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outcome> {
             None => raw.window(time, interrupt)?,
         };
         rounds.store(&window, Figures::from([(Metric::Payload, mib(window.bytes))]));
-        rounds.ceiling(&baseline, Figures::from([(Metric::Payload, mib(baseline.bytes))]));
+        rounds.baseline(&baseline, Figures::from([(Metric::Payload, mib(baseline.bytes))]));
         payload_bytes += window.bytes;
         baseline_bytes += baseline.bytes;
         Ok(())
@@ -67,17 +67,17 @@ pub fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outcome> {
 }
 
 /// Keeps as many bytes in flight as the store's producers do, in writes of at most 1 MiB.
-fn raw_baseline(context: &Context<'_>, case: Case, directory: &Path) -> Result<AppendCeiling> {
+fn raw_baseline(context: &Context<'_>, case: Case, directory: &Path) -> Result<AppendBaseline> {
     let (Producers::Threads(in_flight) | Producers::Outstanding(in_flight)) = case.producers;
     let depth = (in_flight * case.record_bytes).div_ceil(1 << 20);
     let records = (in_flight / depth) as f64;
-    let mut raw = context.append_ceiling(directory, case.record_bytes)?;
+    let mut raw = context.append_baseline(directory, case.record_bytes)?;
     raw.reshape(Payload { bytes: records * case.record_bytes as f64, records }, depth)?;
     Ok(raw)
 }
 
 struct NewStore {
-    logs: Vec<Lane>,
+    logs: Vec<LogHandle>,
     subject: Subject,
     case: Case,
     value: Vec<u8>,
@@ -87,7 +87,7 @@ impl NewStore {
     fn create(context: &Context<'_>, case: Case, root: &Path) -> Result<NewStore> {
         let case = if context.plan.scale == Scale::Smoke { case.small() } else { case };
         let (subject, value) = (Subject::open_many(context.config(config(root)), 0)?, noise(case.record_bytes));
-        let (open, append) = (|index| subject.default_log(index), |log: &Lane| log.append(&value).map(drop));
+        let (open, append) = (|index| subject.default_log(index), |log: &LogHandle| log.append(&value).map(drop));
         let logs = case.create_logs(root, context.interrupt, open, append)?;
         Ok(NewStore { logs, subject, case, value })
     }

@@ -1,27 +1,27 @@
 //! Closed-loop producers shared by several scenarios.
 
-use crate::subject::{Appending, Lane};
+use crate::subject::{Appending, LogHandle};
 use anyhow::Result;
 use std::sync::Mutex;
 use strandline_measure::{Until, Window};
 
-/// Keeps `depth` appends in flight, round-robin over `lanes`. `durable` receives the end offset of each.
+/// Keeps `depth` appends in flight, round-robin over `logs`. `durable` receives the end offset of each.
 pub fn keep_in_flight(
-    lanes: &[Lane],
+    logs: &[LogHandle],
     value: &[u8],
     depth: usize,
     until: Until<'_>,
     window: &mut Window,
     mut durable: impl FnMut(u64),
 ) -> Result<()> {
-    let mut lanes = lanes.iter().cycle();
-    let submit = || lanes.next().expect("at least one log").start(value);
+    let mut logs = logs.iter().cycle();
+    let submit = || logs.next().expect("at least one log").start(value);
     until.appending(value.len()).pipelined(depth, window, submit, |append: Appending| append.wait().map(&mut durable))
 }
 
 /// Runs threads with one append in flight each. `durable` receives the end offsets that the first thread sees.
 pub fn side_by_side(
-    lane: &Lane,
+    log: &LogHandle,
     value: &[u8],
     threads: usize,
     until: Until<'_>,
@@ -31,7 +31,7 @@ pub fn side_by_side(
     let durable = &Mutex::new(durable);
     until.appending(value.len()).threads(threads, window, |thread| {
         let mut durable = (thread == 0).then(|| durable.lock().expect("only one thread locks it"));
-        move || lane.append(value).map(|end| durable.iter_mut().for_each(|durable| durable(end)))
+        move || log.append(value).map(|end| durable.iter_mut().for_each(|durable| durable(end)))
     })
 }
 
@@ -51,14 +51,14 @@ mod tests {
         let mut ends = Vec::new();
         let until = Until::new(Duration::from_secs(60), 10 << 10, &interrupt);
         let done = subject.timed(&mut window, |window| {
-            keep_in_flight(subject.lanes(), &[7; 1 << 10], 4, until, window, |end| ends.push(end))
+            keep_in_flight(subject.logs(), &[7; 1 << 10], 4, until, window, |end| ends.push(end))
         });
         done.expect("appended");
         assert_eq!((window.records, window.bytes, ends), (10, 10 << 10, (1..=10).collect()));
         let until = Until::new(Duration::from_millis(10), u64::MAX, &interrupt);
-        side_by_side(subject.lane(), &[7; 1 << 10], 3, until, &mut window, |_| {}).expect("appended");
+        side_by_side(subject.log(), &[7; 1 << 10], 3, until, &mut window, |_| {}).expect("appended");
         assert!(window.records >= 13);
-        assert_eq!(subject.lane().read(window.records - 1, 1).expect("the last record").next, window.records);
+        assert_eq!(subject.log().read(window.records - 1, 1).expect("the last record").next, window.records);
         subject.close().expect("closed");
     }
 }

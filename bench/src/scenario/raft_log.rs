@@ -39,7 +39,7 @@ pub fn run(context: &Context<'_>, name: &str, count: usize) -> Result<Outcome> {
         let until = Until::new(window, bytes_max(context.plan), context.interrupt);
         let mut retention = Retention::new(&subject, ENTRY_BYTES);
         let grown = |end| retention.grown_to(end);
-        subject.timed(&mut plain, |plain| keep_in_flight(subject.lanes(), &value, count, until, plain, grown))?;
+        subject.timed(&mut plain, |plain| keep_in_flight(subject.logs(), &value, count, until, plain, grown))?;
         rounds.pair(&grouped, &plain);
         Ok(())
     })?;

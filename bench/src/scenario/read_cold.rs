@@ -4,7 +4,7 @@
 //! with the same read size and one read in flight per reader. Raw I/O is the same without checksums.
 
 use super::Context;
-use crate::ceiling::ReadCeiling;
+use crate::ceiling::ReadBaseline;
 use crate::metrics::{Figures, Metric};
 use crate::rounds::Outcome;
 use crate::subject::{Subject, config};
@@ -21,14 +21,14 @@ const RECORD_BYTES: u64 = 16 << 10;
 const READ_BYTES: u64 = 1 << 20;
 
 /// The sides alternate this often in a round. Each turn ends with read-ahead that the store has to discard.
-const STRETCHES: u64 = 2;
+const TURNS: u64 = 2;
 
 pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let directory = context.new_directory()?;
     let store = directory.join("store");
     let bytes: u64 = context.plan.scale.pick(32, if context.plan.core { 256 } else { 512 }, 2_048) << 20;
     let subject = Subject::open(context.config(config(&store)))?;
-    subject.lane().fill(&noise(RECORD_BYTES as usize), bytes / RECORD_BYTES, context.interrupt)?;
+    subject.log().fill(&noise(RECORD_BYTES as usize), bytes / RECORD_BYTES, context.interrupt)?;
     subject.close()?;
     CASES.iter().map(|case| run_case(context, case, &directory, bytes)).collect()
 }
@@ -36,7 +36,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
 fn run_case(context: &Context<'_>, &(name, readers): &(&str, u64), directory: &Path, bytes: u64) -> Result<Outcome> {
     let shape = Shape { block: READ_BYTES as usize, depth: readers as usize };
     let bare_file = directory.join(format!("ceiling-{}", readers));
-    let mut ceiling = ReadCeiling::create(&bare_file, bytes, shape, RECORD_BYTES)?;
+    let mut baseline = ReadBaseline::create(&bare_file, bytes, shape, RECORD_BYTES)?;
     context.rounds(name, |rounds| {
         // Reopened, since its block cache would serve a later round.
         let subject = context.open(directory)?;
@@ -44,21 +44,21 @@ fn run_case(context: &Context<'_>, &(name, readers): &(&str, u64), directory: &P
         context.settle()?;
         let (mut store, mut bare, mut raw) = (Window::new(), Window::new(), Window::new());
         let read_before = process::disk_read_bytes();
-        for stretch in 0..STRETCHES {
+        for turn in 0..TURNS {
             context.interrupt.check()?;
-            let records: Vec<_> = parts(readers, stretch, bytes / RECORD_BYTES).collect();
+            let records: Vec<_> = parts(readers, turn, bytes / RECORD_BYTES).collect();
             read_side_by_side(&subject, &mut store, &records)?;
-            let blocks: Vec<_> = parts(readers, stretch, bytes / READ_BYTES).collect();
-            ceiling.verify(&mut bare, in_turn(&blocks).map(|block| block * READ_BYTES))?;
+            let blocks: Vec<_> = parts(readers, turn, bytes / READ_BYTES).collect();
+            baseline.verify(&mut bare, in_turn(&blocks).map(|block| block * READ_BYTES))?;
         }
         let read = process::disk_read_bytes() - read_before - bare.bytes as f64;
         rounds.store(&store, Figures::from([(Metric::DiskRead, read / 1024.0)]));
-        rounds.ceiling(&bare, Figures::new());
+        rounds.baseline(&bare, Figures::new());
         subject.close()?;
         workdir::drop_cached(directory)?;
-        for stretch in 0..STRETCHES {
-            let blocks: Vec<_> = parts(readers, stretch, bytes / READ_BYTES).collect();
-            ceiling.stretch(&mut raw, in_turn(&blocks).map(|block| block * READ_BYTES))?;
+        for turn in 0..TURNS {
+            let blocks: Vec<_> = parts(readers, turn, bytes / READ_BYTES).collect();
+            baseline.read_raw(&mut raw, in_turn(&blocks).map(|block| block * READ_BYTES))?;
         }
         rounds.raw(&raw, Figures::new());
         Ok(())
@@ -66,11 +66,11 @@ fn run_case(context: &Context<'_>, &(name, readers): &(&str, u64), directory: &P
 }
 
 /// The range that each reader reads in this turn. Every reader has its own region, and reads one part of it per turn.
-fn parts(readers: u64, stretch: u64, total: u64) -> impl Iterator<Item = Range<u64>> {
+fn parts(readers: u64, turn: u64, total: u64) -> impl Iterator<Item = Range<u64>> {
     let region = total / readers;
     (0..readers).map(move |reader| {
         let start = reader * region;
-        start + region * stretch / STRETCHES..start + region * (stretch + 1) / STRETCHES
+        start + region * turn / TURNS..start + region * (turn + 1) / TURNS
     })
 }
 
@@ -100,7 +100,7 @@ fn read(subject: &Subject, window: &mut Window, records: &Range<u64>) -> Result<
     let mut next = records.start;
     while next < records.end {
         let started = Instant::now();
-        let read = subject.lane().read(next, READ_BYTES as usize)?;
+        let read = subject.log().read(next, READ_BYTES as usize)?;
         window.completed(started, read.records, read.bytes);
         next = read.next;
     }
@@ -112,16 +112,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stretches_of_all_readers_cover_everything_once() {
+    fn turns_of_all_readers_cover_everything_once() {
         for readers in [1, 4] {
-            let mut seen: Vec<u64> = (0..STRETCHES).flat_map(|s| parts(readers, s, 512)).flatten().collect();
+            let mut seen: Vec<u64> = (0..TURNS).flat_map(|s| parts(readers, s, 512)).flatten().collect();
             seen.sort_unstable();
             assert_eq!(seen, (0..512).collect::<Vec<_>>());
         }
     }
 
     #[test]
-    fn the_ceiling_reads_all_regions_at_once() {
+    fn the_baseline_interleaves_the_regions() {
         assert_eq!(in_turn(&[0..2, 10..13]).collect::<Vec<_>>(), [0, 10, 1, 11, 12]);
         assert_eq!(in_turn(&[]).count(), 0);
     }

@@ -7,7 +7,7 @@
 use super::Context;
 use crate::metrics::{Figures, Metric};
 use crate::rounds::Outcome;
-use crate::subject::{Lane, ReadBack, Subject};
+use crate::subject::{LogHandle, ReadBack, Subject};
 use anyhow::Result;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -33,7 +33,7 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     let cached = directory.join("cached");
     std::fs::write(&cached, noise(CACHED_RECORDS as usize * RECORD_BYTES))?;
     let cached = File::open(cached)?;
-    let from_store = |next| subject.lane().read(next, RECORD_BYTES);
+    let from_store = |next| subject.log().read(next, RECORD_BYTES);
     let from_page_cache = |next: u64| {
         let mut record = vec![0; RECORD_BYTES];
         cached.read_exact_at(&mut record, next % CACHED_RECORDS * RECORD_BYTES as u64)?;
@@ -45,7 +45,7 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
         let read = follow(context, &subject, window, &from_store)?;
         let kib = (process::disk_read_bytes() - before) / 1024.0;
         rounds.store(&read, Figures::from([(Metric::DiskRead, kib)]));
-        rounds.ceiling(&follow(context, &subject, window, &from_page_cache)?, Figures::new());
+        rounds.baseline(&follow(context, &subject, window, &from_page_cache)?, Figures::new());
         Ok(())
     })?;
     subject.close().map(|()| outcome)
@@ -53,16 +53,16 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
 
 /// Appends at the fixed rate for `time`, with a tail reader.
 fn follow(context: &Context<'_>, subject: &Subject, time: Duration, source: Source<'_>) -> Result<Window> {
-    let next = subject.lane().append(&noise(RECORD_BYTES))?;
+    let next = subject.log().append(&noise(RECORD_BYTES))?;
     let mut window = Window::new();
     let mut reads = window.helper();
     subject.timed(&mut window, |_| {
-        let (tell, told) = channel();
+        let (sender, receiver) = channel();
         std::thread::scope(|scope| {
-            let reader = scope.spawn(|| read(source, next, told, &mut reads));
-            let appended = append(context, subject.lane(), time, &tell);
+            let reader = scope.spawn(|| read(source, next, receiver, &mut reads));
+            let appended = append(context, subject.log(), time, &sender);
             // Closing the channel stops the reader.
-            drop(tell);
+            drop(sender);
             reader.join().expect("the reader does not panic").and(appended)
         })
     })?;
@@ -73,14 +73,14 @@ fn follow(context: &Context<'_>, subject: &Subject, time: Duration, source: Sour
 }
 
 /// Appends on schedule, and sends each new end offset to the reader.
-fn append(context: &Context<'_>, lane: &Lane, time: Duration, tell: &Sender<u64>) -> Result<()> {
+fn append(context: &Context<'_>, log: &LogHandle, time: Duration, sender: &Sender<u64>) -> Result<()> {
     let (value, started) = (noise(RECORD_BYTES), Instant::now());
     for number in 0..(time.as_secs_f64() * f64::from(RECORDS_PER_SECOND)).max(1.0) as u32 {
         context.interrupt.check()?;
         let due = started + Duration::from_secs(1) * number / RECORDS_PER_SECOND;
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
-        let end = lane.append(&value)?;
-        if tell.send(end).is_err() {
+        let end = log.append(&value)?;
+        if sender.send(end).is_err() {
             // The reader has failed, and returns the error itself.
             break;
         }
@@ -89,8 +89,8 @@ fn append(context: &Context<'_>, lane: &Lane, time: Duration, tell: &Sender<u64>
 }
 
 /// Reads one record at a time, up to each end offset that it receives.
-fn read(source: Source<'_>, mut next: u64, told: Receiver<u64>, window: &mut Window) -> Result<()> {
-    for end in told {
+fn read(source: Source<'_>, mut next: u64, receiver: Receiver<u64>, window: &mut Window) -> Result<()> {
+    for end in receiver {
         while next < end {
             let started = Instant::now();
             let read = source(next)?;

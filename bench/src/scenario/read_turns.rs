@@ -5,7 +5,7 @@
 use super::Context;
 use crate::metrics::{Figures, Metric};
 use crate::rounds::Outcome;
-use crate::subject::{Lane, Subject, config};
+use crate::subject::{LogHandle, Subject, config};
 use anyhow::Result;
 use std::collections::VecDeque;
 use std::path::Path;
@@ -21,13 +21,13 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     let directory = context.new_directory()?;
     let (logs, log_bytes): (usize, u64) = context.plan.scale.pick((8, 1 << 20), (200, 4 << 20), (200, 16 << 20));
     let (subject, value) = (open(context, &directory, logs)?, noise(RECORD_BYTES as usize));
-    subject.lanes().iter().try_for_each(|log| log.fill(&value, log_bytes / RECORD_BYTES, context.interrupt))?;
+    subject.logs().iter().try_for_each(|log| log.fill(&value, log_bytes / RECORD_BYTES, context.interrupt))?;
     subject.close()?;
     context.rounds(CASE, |rounds| {
         let (window, figures) = read_cold(context, &directory, logs, logs)?;
         rounds.store(&window, figures);
         let (window, figures) = read_cold(context, &directory, logs, 1)?;
-        rounds.ceiling(&window, figures);
+        rounds.baseline(&window, figures);
         Ok(())
     })
 }
@@ -42,13 +42,13 @@ fn read_cold(context: &Context<'_>, directory: &Path, logs: usize, at_once: usiz
     let subject = open(context, directory, logs)?;
     context.settle()?;
     let (mut window, read_before) = (Window::new(), process::disk_read_bytes());
-    window.timed(|window| subject.lanes().chunks(at_once).try_for_each(|logs| read_in_turns(context, window, logs)))?;
+    window.timed(|window| subject.logs().chunks(at_once).try_for_each(|logs| read_in_turns(context, window, logs)))?;
     let read = process::disk_read_bytes() - read_before;
     subject.close()?;
     Ok((window, Figures::from([(Metric::DiskRead, read / 1024.0)])))
 }
 
-fn read_in_turns(context: &Context<'_>, window: &mut Window, logs: &[Lane]) -> Result<()> {
+fn read_in_turns(context: &Context<'_>, window: &mut Window, logs: &[LogHandle]) -> Result<()> {
     let mut unread: VecDeque<_> = logs.iter().map(|log| (log, log.offsets())).collect();
     while let Some((log, offsets)) = unread.pop_front() {
         context.interrupt.check()?;

@@ -6,7 +6,7 @@
 
 use super::Context;
 use super::part::{Part, report};
-use crate::ceiling::ReadCeiling;
+use crate::ceiling::ReadBaseline;
 use crate::metrics::{Figures, Metric};
 use crate::rounds::Outcome;
 use crate::subject::{Subject, config};
@@ -27,18 +27,18 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     Part::RecoveryWriter(root.clone(), bytes).run_in_child()?;
     context.rounds(CASE, |rounds| {
         let (file, mut verified, mut raw) = (unsealed_file(&root, bytes)?, Window::new(), Window::new());
-        let (mut ring, blocks) = (ReadCeiling::open(&file, READ, RECORD_BYTES)?, (0..bytes).step_by(READ.block));
+        let (mut ring, blocks) = (ReadBaseline::open(&file, READ, RECORD_BYTES)?, (0..bytes).step_by(READ.block));
         workdir::drop_cached(&root)?;
         context.settle()?;
         ring.verify(&mut verified, blocks.clone())?;
         workdir::drop_cached(&root)?;
-        ring.stretch(&mut raw, blocks)?;
+        ring.read_raw(&mut raw, blocks)?;
         remove_index_checkpoints(&root)?;
         workdir::drop_cached(&root)?;
         context.settle()?;
         // One open per round gives no latency distribution, so the windows are empty.
         rounds.store(&Window::new(), Part::RecoveryOpener(root.clone(), bytes).run_in_child()?);
-        rounds.ceiling(&Window::new(), scan_figures(&verified));
+        rounds.baseline(&Window::new(), scan_figures(&verified));
         rounds.raw(&Window::new(), scan_figures(&raw));
         Ok(())
     })
@@ -57,7 +57,7 @@ fn remove_index_checkpoints(root: &Path) -> Result<()> {
 
 pub fn write(root: &Path, bytes: u64) -> Result<()> {
     let subject = open(root, bytes)?;
-    subject.lane().fill(&noise(RECORD_BYTES as usize), bytes / RECORD_BYTES, &Interrupt::default())?;
+    subject.log().fill(&noise(RECORD_BYTES as usize), bytes / RECORD_BYTES, &Interrupt::default())?;
     report(&Figures::new())
 }
 
@@ -66,7 +66,7 @@ pub fn reopen(root: &Path, bytes: u64) -> Result<()> {
     let started = Instant::now();
     let subject = open(root, bytes)?;
     let seconds = started.elapsed().as_secs_f64();
-    subject.lane().read(bytes / RECORD_BYTES - 1, RECORD_BYTES as usize)?;
+    subject.log().read(bytes / RECORD_BYTES - 1, RECORD_BYTES as usize)?;
     report(&Figures::from([
         (Metric::Open, seconds * 1e3),
         (Metric::MibPerSecond, mib(bytes) / seconds),

@@ -42,7 +42,7 @@ fn measure(context: &Context<'_>, removal: Removal, segments: &mut Rounds, orpha
     super::orphans::make_orphans(&root, directories)?;
 
     let load =
-        Workload { logs: subject.lanes(), value: noise(1 << 10), batch_records: 1, interrupt: context.interrupt };
+        Workload { logs: subject.logs(), value: noise(1 << 10), batch_records: 1, interrupt: context.interrupt };
     let shortest = Duration::from_secs(u64::from(context.plan.scale != Scale::Smoke));
     let time = context.plan.window().max(shortest);
     load.run(RECORDS_PER_SECOND, 0, time / 4)?;
@@ -58,18 +58,18 @@ fn measure(context: &Context<'_>, removal: Removal, segments: &mut Rounds, orpha
         let window = trial?.window.without_cpu();
         let figures = [(metric, amount / took?.as_secs_f64()), (Metric::LeftOut, window.left_out_percent())];
         rounds.store(&window, Figures::from(figures));
-        rounds.ceiling(&alone.window, Figures::new());
+        rounds.baseline(&alone.window, Figures::new());
         anyhow::Ok(())
     };
     beside(segments, Metric::RemovedMibPerSecond, mib(bytes), &|| {
         subject.keep_bytes(TOPIC, 0)?;
         let mut expiry = Expiry::of(&subject);
-        while expiry.pass()?.again {}
+        while expiry.pass()?.has_more {}
         ensure!(expired.offsets().start > 0, "no segment expired");
         subject.wait_for_removal(context.interrupt)
     })?;
     beside(orphans, Metric::DirectoriesPerSecond, directories as f64, &|| {
-        subject.empty_orphans(directories).map(drop)
+        subject.remove_orphans(directories).map(drop)
     })?;
     drop(expired);
     subject.close()

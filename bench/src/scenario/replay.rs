@@ -52,7 +52,7 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
         let (directory, content) = (context.new_directory()?, noise(bytes / logs));
         context.settle()?;
         let open_ms = super::create_logs::plain_logs(&directory, logs, &content, true)?;
-        rounds.ceiling(&Window::new(), Figures::from([(Metric::Open, open_ms)]));
+        rounds.baseline(&Window::new(), Figures::from([(Metric::Open, open_ms)]));
         Ok(())
     })
 }
@@ -62,7 +62,7 @@ pub fn write(store: &KilledStore) -> Result<()> {
     let subject = Subject::open_many(store.options().write_back_bytes(HEADROOM * store.replayed_bytes), store.logs)?;
     let value = noise(RECORD_BYTES);
     for _ in 0..store.records_per_log() {
-        let appends = subject.lanes().iter().map(|log| log.start(&value)).collect::<Result<Vec<_>>>()?;
+        let appends = subject.logs().iter().map(|log| log.start(&value)).collect::<Result<Vec<_>>>()?;
         appends.into_iter().try_for_each(|append| append.wait().map(drop))?;
     }
     report(&Figures::new())
@@ -80,7 +80,7 @@ pub fn reopen(store: &KilledStore) -> Result<()> {
         (Metric::DiskRead, process::disk_read_bytes().max(0.0) / 1024.0),
         (Metric::Rss, mib(process::resident_bytes())),
     ]);
-    for log in subject.lanes() {
+    for log in subject.logs() {
         ensure!(log.read(end - 1, RECORD_BYTES)?.next == end, "a replayed log does not end at offset {end}");
     }
     report(&figures)

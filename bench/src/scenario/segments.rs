@@ -43,7 +43,7 @@ pub fn run(context: &Context<'_>, (segments, [open, cases @ ..]): (u32, [&str; 6
     [&full, &empty].into_iter().try_for_each(|store| append_alone(context, store, Duration::ZERO).map(drop))?;
     for (case, job) in cases.into_iter().zip(JOBS) {
         let outcome = context.rounds(case, |rounds| {
-            rounds.ceiling(&append_alone(context, &empty, context.plan.window())?, Figures::new());
+            rounds.baseline(&append_alone(context, &empty, context.plan.window())?, Figures::new());
             context.settle()?;
             let (window, job_ms) = append_beside(context, &full, || repeat(context, || job(&full)))?;
             rounds.store(&window, Figures::from([(Metric::Job, job_ms)]));
@@ -77,7 +77,7 @@ fn measure_open(context: &Context<'_>, case: &str, segments: u32, roots: [&Path;
             (full[&Metric::Rss] - empty[&Metric::Rss]) * f64::from(1 << 20) / f64::from(segments),
         );
         rounds.store(&Window::new(), full);
-        rounds.ceiling(&Window::new(), empty);
+        rounds.baseline(&Window::new(), empty);
         Ok(())
     })
 }

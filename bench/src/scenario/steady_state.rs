@@ -9,7 +9,7 @@ use super::produce::keep_in_flight;
 use crate::metrics::{Figures, Metric};
 use crate::rounds::Outcome;
 use crate::subject::{Expiry, Subject, config, with_segments_of};
-use crate::turnover::{Turned, Turnover};
+use crate::turnover::{Changes, Turnover};
 use anyhow::Result;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,17 +35,17 @@ const UNBOUNDED: Duration = Duration::from_secs(600);
 
 pub fn run(context: &Context<'_>, name: &str, has_pool: bool) -> Result<Outcome> {
     let directory = context.new_directory()?;
-    let mut ceiling = context.append_ceiling(&directory, RECORD_BYTES)?;
+    let mut baseline = context.append_baseline(&directory, RECORD_BYTES)?;
     let root = directory.join("store");
     let subject = open(context, has_pool, &root)?;
     let window = context.plan.window();
     let outcome = context.rounds(name, |rounds| {
         let until = Until::new(window, bytes_max(context.plan), context.interrupt);
         let (store, figures) = turn_over(context, &subject, &root, until)?;
-        ceiling.reshape(per_commit(&store, RECORD_BYTES), 1)?;
+        baseline.reshape(per_commit(&store, RECORD_BYTES), 1)?;
         context.settle()?;
         rounds.store(&store, figures);
-        rounds.ceiling(&ceiling.window(window, context.interrupt)?, Figures::new());
+        rounds.baseline(&baseline.window(window, context.interrupt)?, Figures::new());
         Ok(())
     })?;
     subject.close().map(|()| outcome)
@@ -79,13 +79,13 @@ fn turn_over(context: &Context<'_>, subject: &Subject, root: &Path, until: Until
                 let mut expiry = Expiry::of(subject);
                 while !over.load(Ordering::Acquire) {
                     expired += expiry.pass()?.expired;
-                    turnover.look()?;
+                    turnover.scan()?;
                     std::thread::sleep(PASS_EVERY);
                 }
                 Ok(())
             });
             let appended = strandline_measure::set_after(&over, || {
-                keep_in_flight(subject.lanes(), &value, IN_FLIGHT, until, window, |_| {})
+                keep_in_flight(subject.logs(), &value, IN_FLIGHT, until, window, |_| {})
             });
             sweeper.join().expect("a sweeper does not panic").and(appended)
         })
@@ -98,12 +98,12 @@ fn turn_over(context: &Context<'_>, subject: &Subject, root: &Path, until: Until
 }
 
 /// The file system operations per 1,000 expired segments.
-fn per_thousand(turned: Turned, expired: u64) -> Figures {
-    let of_thousand = |count: usize| count as f64 * 1_000.0 / expired as f64;
+fn per_thousand(changes: Changes, expired: u64) -> Figures {
+    let scaled = |count: usize| count as f64 * 1_000.0 / expired as f64;
     Figures::from([
-        (Metric::Unlinks, of_thousand(turned.files_gone)),
-        (Metric::Rmdirs, of_thousand(turned.directories_gone)),
-        (Metric::Fallocates, of_thousand(turned.files_made)),
+        (Metric::Unlinks, scaled(changes.files_removed)),
+        (Metric::Rmdirs, scaled(changes.directories_removed)),
+        (Metric::Fallocates, scaled(changes.files_created)),
     ])
 }
 
@@ -114,7 +114,7 @@ mod tests {
     use strandline_measure::Interrupt;
 
     #[test]
-    fn a_store_with_a_pool_makes_and_unlinks_nothing_and_one_without_unlinks_what_expires() {
+    fn expired_files_are_recycled_with_a_pool_and_unlinked_without() {
         let directory = tempfile::tempdir().expect("a directory");
         let plan = <crate::Options as clap::Parser>::parse_from(["bench", "--smoke"]).plan();
         let interrupt = &Interrupt::default();
@@ -135,12 +135,12 @@ mod tests {
     }
 
     #[test]
-    fn figures_are_for_a_thousand_segments_and_no_numbers_where_nothing_expired() {
-        let turned = Turned { files_made: 3, files_gone: 2, directories_gone: 1 };
-        let figures = per_thousand(turned, 500);
+    fn counts_are_per_thousand_segments_and_nan_if_none_expired() {
+        let changes = Changes { files_created: 3, files_removed: 2, directories_removed: 1 };
+        let figures = per_thousand(changes, 500);
         assert_eq!(figures[&Metric::Unlinks], 4.0);
         assert_eq!((figures[&Metric::Rmdirs], figures[&Metric::Fallocates]), (2.0, 6.0));
-        let nothing = Turned { files_made: 0, files_gone: 0, directories_gone: 0 };
+        let nothing = Changes { files_created: 0, files_removed: 0, directories_removed: 0 };
         assert!(per_thousand(nothing, 0).values().all(|figure| figure.is_nan()));
     }
 }

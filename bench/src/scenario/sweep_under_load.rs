@@ -16,13 +16,13 @@ use strandline_measure::{Window, mib};
 /// A removal configuration.
 pub struct Case {
     pub name: &'static str,
-    way: Way,
+    strategy: Strategy,
     /// Whether the store has a pool of spare files.
     pool: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Way {
+enum Strategy {
     /// Nothing is removed.
     Idle,
     /// Removal at full speed, with this many files per batch or else the default.
@@ -33,29 +33,29 @@ enum Way {
 
 /// Each case comes after its baseline.
 pub const CASES: [Case; 6] = [
-    Case { name: "idle", way: Way::Idle, pool: false },
-    Case { name: "naive", way: Way::Unpaced(Some(1)), pool: false },
-    Case { name: "batched", way: Way::Unpaced(None), pool: false },
-    Case { name: "governed", way: Way::Governed, pool: false },
-    Case { name: "idle with pool", way: Way::Idle, pool: true },
-    Case { name: "recycled", way: Way::Governed, pool: true },
+    Case { name: "idle", strategy: Strategy::Idle, pool: false },
+    Case { name: "naive", strategy: Strategy::Unpaced(Some(1)), pool: false },
+    Case { name: "batched", strategy: Strategy::Unpaced(None), pool: false },
+    Case { name: "governed", strategy: Strategy::Governed, pool: false },
+    Case { name: "idle with pool", strategy: Strategy::Idle, pool: true },
+    Case { name: "recycled", strategy: Strategy::Governed, pool: true },
 ];
 
 /// The longest wait for a removal. That is enough to measure its rate.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     context.joint_rounds(CASES.map(|case| case.name), |measured| {
         let (mut idle, mut unpaced) = (Window::new(), Figures::new());
         for (case, rounds) in CASES.iter().zip(measured) {
             let (window, figures) = run_case(context, case)?;
-            if case.way == Way::Unpaced(None) {
+            if case.strategy == Strategy::Unpaced(None) {
                 unpaced = figures.clone();
             }
             rounds.store(&window, figures);
-            match case.way {
-                Way::Idle => idle = window,
-                _ => rounds.ceiling(&idle, unpaced.clone()),
+            match case.strategy {
+                Strategy::Idle => idle = window,
+                _ => rounds.baseline(&idle, unpaced.clone()),
             }
         }
         Ok(())
@@ -67,8 +67,8 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<(Window, Figures)> {
     let directory = context.new_directory()?;
     let config = context.config(config(&directory.join("store")));
     let subject = Subject::open(config_of(context.plan, case, config))?;
-    let victim = match case.way {
-        Way::Idle => None,
+    let victim = match case.strategy {
+        Strategy::Idle => None,
         _ => Some(Victim::write(&subject, victim_bytes(context.plan), context.interrupt)?),
     };
     if case.pool {
@@ -80,7 +80,7 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<(Window, Figures)> {
     let (window, figures) = match victim {
         None => (append_alone(context, &subject, context.plan.window())?, Figures::new()),
         Some(victim) => {
-            let (window, removed) = append_beside(context, &subject, || victim.remove(PATIENCE))?;
+            let (window, removed) = append_beside(context, &subject, || victim.remove(TIMEOUT))?;
             let rate = mib(removed.bytes) / removed.time.as_secs_f64();
             (window, Figures::from([(Metric::RemovedMibPerSecond, rate)]))
         }
@@ -92,11 +92,11 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<(Window, Figures)> {
 fn config_of(plan: Plan, case: &Case, mut config: Config) -> Config {
     config.spare_bytes_max = match case {
         Case { pool: false, .. } => 0,
-        Case { way: Way::Idle, .. } => config.spare_bytes_max,
+        Case { strategy: Strategy::Idle, .. } => config.spare_bytes_max,
         // The pool must hold every removed file, or this case would mostly repeat `governed`.
         _ => config.spare_bytes_max.max(2 * victim_bytes(plan)),
     };
-    if let Way::Unpaced(batch) = case.way {
+    if let Strategy::Unpaced(batch) = case.strategy {
         config.removal = Removal::Unpaced;
         config.removal_batch = batch.unwrap_or(config.removal_batch);
     }

@@ -8,7 +8,7 @@ use super::part::{Part, report};
 use super::{Context, Plan, Scale};
 use crate::metrics::{self, Figures, Metric};
 use crate::rounds::Outcome;
-use crate::subject::{Appending, Config, Lane, Preallocate, Subject, config_of_many, with_segments_of};
+use crate::subject::{Appending, Config, LogHandle, Preallocate, Subject, many_logs_config, with_segments_of};
 use anyhow::Result;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -22,16 +22,16 @@ pub struct Case {
     /// How many logs are dirty when the process is killed.
     dirty: usize,
     /// Whether to reuse the previous case's store.
-    again: bool,
+    reuses_store: bool,
 }
 
 pub const CASES: [Case; 6] = [
-    Case { name: "1 log", logs: 1, dirty: 1, again: false },
-    Case { name: "10 logs", logs: 10, dirty: 10, again: false },
-    Case { name: "100 logs", logs: 100, dirty: 100, again: false },
-    Case { name: "1000 logs", logs: 1_000, dirty: 1_000, again: false },
-    Case { name: "10000 logs", logs: 10_000, dirty: 1_000, again: false },
-    Case { name: "10000 logs, all dirty", logs: 10_000, dirty: 10_000, again: true },
+    Case { name: "1 log", logs: 1, dirty: 1, reuses_store: false },
+    Case { name: "10 logs", logs: 10, dirty: 10, reuses_store: false },
+    Case { name: "100 logs", logs: 100, dirty: 100, reuses_store: false },
+    Case { name: "1000 logs", logs: 1_000, dirty: 1_000, reuses_store: false },
+    Case { name: "10000 logs", logs: 10_000, dirty: 1_000, reuses_store: false },
+    Case { name: "10000 logs, all dirty", logs: 10_000, dirty: 10_000, reuses_store: true },
 ];
 
 const SEGMENT_BYTES: u64 = 256 << 10;
@@ -43,11 +43,11 @@ const MANIFEST_BYTES_PER_SEGMENT: u64 = 512;
 const DESCRIPTORS: usize = 640;
 /// Operations in flight when iterating over all logs.
 const DEPTH: usize = 64;
-const LOGS_MAX_OF_SMOKE: usize = 50;
+const SMOKE_LOGS_MAX: usize = 50;
 
 /// The description of the store that a child process receives.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
-pub struct Many {
+pub struct StoreSpec {
     root: PathBuf,
     logs: usize,
     /// Segments per log.
@@ -60,19 +60,19 @@ pub struct Many {
 
 pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let mut outcomes = Vec::new();
-    let mut of_one = Vec::new();
+    let mut one_log = Vec::new();
     let mut root = PathBuf::new();
     for case in &CASES {
-        if !case.again {
+        if !case.reuses_store {
             root = context.new_directory()?.join("store");
             Part::ManyFiller(case.store(context.plan, &root)).run_in_child()?;
         }
-        let (many, mut round) = (case.store(context.plan, &root), 0);
+        let (spec, mut round) = (case.store(context.plan, &root), 0);
         outcomes.push(context.rounds(case.name, |rounds| {
-            let figures = many.round(case.again)?;
-            of_one.extend((case.logs == 1).then(|| figures.clone()));
-            rounds.store(&Window::new(), with_bytes_per_log(figures, &of_one[round], many.logs));
-            rounds.ceiling(&Window::new(), latencies_of(&of_one[round]));
+            let figures = spec.round(case.reuses_store)?;
+            one_log.extend((case.logs == 1).then(|| figures.clone()));
+            rounds.store(&Window::new(), with_bytes_per_log(figures, &one_log[round], spec.logs));
+            rounds.baseline(&Window::new(), latencies_of(&one_log[round]));
             round += 1;
             Ok(())
         })?);
@@ -81,10 +81,10 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
 }
 
 impl Case {
-    fn store(&self, plan: Plan, root: &Path) -> Many {
+    fn store(&self, plan: Plan, root: &Path) -> StoreSpec {
         let is_smoke = plan.scale == Scale::Smoke;
-        let most = if is_smoke { LOGS_MAX_OF_SMOKE } else { self.logs };
-        Many {
+        let most = if is_smoke { SMOKE_LOGS_MAX } else { self.logs };
+        StoreSpec {
             root: root.to_owned(),
             logs: self.logs.min(most),
             segments: if is_smoke { 2 } else { SEGMENTS },
@@ -99,17 +99,17 @@ fn latencies_of(figures: &Figures) -> Figures {
     figures.iter().filter(|(metric, _)| is_latency(metric)).map(|(metric, value)| (*metric, *value)).collect()
 }
 
-fn with_bytes_per_log(mut figures: Figures, of_one: &Figures, logs: usize) -> Figures {
-    if let (Some(rss), Some(least), true) = (figures.get(&Metric::Rss), of_one.get(&Metric::Rss), logs > 1) {
+fn with_bytes_per_log(mut figures: Figures, one_log: &Figures, logs: usize) -> Figures {
+    if let (Some(rss), Some(least), true) = (figures.get(&Metric::Rss), one_log.get(&Metric::Rss), logs > 1) {
         figures.insert(Metric::BytesPerLog, (rss - least) * f64::from(1 << 20) / (logs - 1) as f64);
     }
     figures
 }
 
-impl Many {
-    /// Uses and closes the store, unless `again` is set. Then dirties some logs, and reopens after a kill.
-    fn round(&self, again: bool) -> Result<Figures> {
-        let mut figures = if again { Figures::new() } else { Part::ManyUser(self.clone()).run_in_child()? };
+impl StoreSpec {
+    /// Uses and closes the store, unless `reuses_store` is set. Then dirties some logs, and reopens after a kill.
+    fn round(&self, reuses_store: bool) -> Result<Figures> {
+        let mut figures = if reuses_store { Figures::new() } else { Part::ManyUser(self.clone()).run_in_child()? };
         Part::ManySoiler(self.clone()).run_in_child()?;
         workdir::drop_cached(&self.root)?;
         figures.extend(Part::ManyOpener(self.clone()).run_in_child()?);
@@ -117,7 +117,7 @@ impl Many {
     }
 
     fn config(&self) -> Config {
-        let mut config = with_segments_of(config_of_many(&self.root, self.logs + 1), SEGMENT_BYTES);
+        let mut config = with_segments_of(many_logs_config(&self.root, self.logs + 1), SEGMENT_BYTES);
         let of_segments = (self.logs * (self.segments + 2)) as u64 * MANIFEST_BYTES_PER_SEGMENT;
         config.manifest_bytes = of_segments.next_multiple_of(8 << 10).max(config.manifest_bytes);
         config.preallocate = Preallocate::Allocated;
@@ -125,48 +125,48 @@ impl Many {
         config
     }
 
-    fn open(&self) -> Result<(Subject, Vec<Lane>, Duration)> {
+    fn open(&self) -> Result<(Subject, Vec<LogHandle>, Duration)> {
         let started = Instant::now();
         let subject = Subject::open_many(self.config(), 0)?;
         let took = started.elapsed();
-        let lanes = subject.logs_of("bench", self.logs, SEGMENT_BYTES)?;
-        Ok((subject, lanes, took))
+        let logs = subject.logs_of("bench", self.logs, SEGMENT_BYTES)?;
+        Ok((subject, logs, took))
     }
 }
 
 /// Creates the logs and their segments.
-pub fn fill(many: &Many) -> Result<()> {
-    let (subject, lanes, _) = many.open()?;
+pub fn fill(spec: &StoreSpec) -> Result<()> {
+    let (subject, logs, _) = spec.open()?;
     let value = noise(VALUE_BYTES);
-    for segment in 1..=many.segments {
-        append_to_each(&lanes, &value)?;
-        if segment < many.segments {
-            for_each_log(&lanes, |lane| Ok(lane.seal()), |seal| Ok(seal.wait().map(drop)?))?;
+    for segment in 1..=spec.segments {
+        append_to_each(&logs, &value)?;
+        if segment < spec.segments {
+            for_each_log(&logs, |log| Ok(log.seal()), |seal| Ok(seal.wait().map(drop)?))?;
         }
     }
-    drop(lanes);
+    drop(logs);
     subject.close()?;
     report(&Figures::new())
 }
 
 /// Opens a cleanly closed store, appends to its logs, and closes it.
-pub fn put_to_use(many: &Many) -> Result<()> {
-    let (subject, lanes, opened) = many.open()?;
+pub fn exercise(spec: &StoreSpec) -> Result<()> {
+    let (subject, logs, opened) = spec.open()?;
     let value = noise(VALUE_BYTES);
     let touching = Instant::now();
-    append_to_each(&lanes, &value)?;
-    let of_each = touching.elapsed() / lanes.len().max(1) as u32;
+    append_to_each(&logs, &value)?;
+    let per_log = touching.elapsed() / logs.len().max(1) as u32;
     let mut window = Window::new();
-    window.timed(|window| append_to_any(window, &lanes, &value, Duration::from_millis(many.window_ms)))?;
+    window.timed(|window| append_to_any(window, &logs, &value, Duration::from_millis(spec.window_ms)))?;
     // Wait until the idle marks are written and the logs have become idle.
     std::thread::sleep(Duration::from_millis(500));
     let mut figures = metrics::figures(&window);
     figures.insert(Metric::OpenClean, opened.as_secs_f64() * 1e3);
-    figures.insert(Metric::FirstAppend, of_each.as_secs_f64() * 1e6);
+    figures.insert(Metric::FirstAppend, per_log.as_secs_f64() * 1e6);
     figures.insert(Metric::Rss, mib(process::resident_bytes()));
     figures.insert(Metric::Descriptors, process::descriptors() as f64);
     figures.insert(Metric::Arena, mib(subject.arena_bytes()));
-    drop(lanes);
+    drop(logs);
     let closing = Instant::now();
     subject.close()?;
     figures.insert(Metric::Close, closing.elapsed().as_secs_f64() * 1e3);
@@ -174,41 +174,41 @@ pub fn put_to_use(many: &Many) -> Result<()> {
 }
 
 /// Dirties some logs, then waits to be killed.
-pub fn soil(many: &Many) -> Result<()> {
-    let (_subject, lanes, _) = many.open()?;
-    append_to_each(&lanes[..many.dirty.min(lanes.len())], &noise(VALUE_BYTES))?;
+pub fn make_dirty(spec: &StoreSpec) -> Result<()> {
+    let (_subject, logs, _) = spec.open()?;
+    append_to_each(&logs[..spec.dirty.min(logs.len())], &noise(VALUE_BYTES))?;
     report(&Figures::new())
 }
 
 /// Times the opening of a killed store and all its logs, then reads back the last dirty log.
-pub fn open_again(many: &Many) -> Result<()> {
+pub fn reopen(spec: &StoreSpec) -> Result<()> {
     let started = Instant::now();
-    let (_subject, lanes, _) = many.open()?;
+    let (_subject, logs, _) = spec.open()?;
     let took = started.elapsed();
     // What was acknowledged before the kill must be there, or the time means nothing.
-    lanes[many.dirty - 1].read(many.segments as u64, VALUE_BYTES)?;
+    logs[spec.dirty - 1].read(spec.segments as u64, VALUE_BYTES)?;
     report(&Figures::from([(Metric::Open, took.as_secs_f64() * 1e3)]))
 }
 
-fn append_to_each(lanes: &[Lane], value: &[u8]) -> Result<()> {
-    for_each_log(lanes, |lane| lane.start(value), |append: Appending| append.wait().map(drop))
+fn append_to_each(logs: &[LogHandle], value: &[u8]) -> Result<()> {
+    for_each_log(logs, |log| log.start(value), |append: Appending| append.wait().map(drop))
 }
 
 /// Runs one operation per log, with [`DEPTH`] in flight.
-fn for_each_log<P>(lanes: &[Lane], submit: impl Fn(&Lane) -> Result<P>, wait: impl Fn(P) -> Result<()>) -> Result<()> {
+fn for_each_log<P>(logs: &[LogHandle], submit: impl Fn(&LogHandle) -> Result<P>, wait: impl Fn(P) -> Result<()>) -> Result<()> {
     let mut in_flight = VecDeque::with_capacity(DEPTH);
-    for lane in lanes {
+    for log in logs {
         if in_flight.len() == DEPTH {
             in_flight.pop_front().map_or(Ok(()), &wait)?;
         }
-        in_flight.push_back(submit(lane)?);
+        in_flight.push_back(submit(log)?);
     }
     in_flight.into_iter().try_for_each(wait)
 }
 
 /// Appends one record at a time to random logs, for `time`.
-fn append_to_any(window: &mut Window, lanes: &[Lane], value: &[u8], time: Duration) -> Result<()> {
-    let (mut pick, interrupt) = (Skew::Uniform.picker(lanes.len(), 0), Interrupt::default());
-    let append = || lanes[pick()].append(value).map(drop);
+fn append_to_any(window: &mut Window, logs: &[LogHandle], value: &[u8], time: Duration) -> Result<()> {
+    let (mut pick, interrupt) = (Skew::Uniform.picker(logs.len(), 0), Interrupt::default());
+    let append = || logs[pick()].append(value).map(drop);
     Until::new(time, u64::MAX, &interrupt).appending(value.len()).pipelined(1, window, append, Ok)
 }

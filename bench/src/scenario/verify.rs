@@ -4,7 +4,7 @@
 //! checksums as many bytes, with as many 1 MiB reads in flight. Raw I/O is the same without checksums.
 
 use super::{Context, Scale};
-use crate::ceiling::ReadCeiling;
+use crate::ceiling::ReadBaseline;
 use crate::metrics::Figures;
 use crate::rounds::Outcome;
 use crate::subject::{Subject, config, verify, with_segments_of};
@@ -26,20 +26,20 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     // Use many segments per job, so that all jobs finish at about the same time.
     let (bytes, segments) = if context.plan.scale == Scale::Smoke { (32 << 20, 8) } else { (2 << 30, 128) };
     let subject = Subject::open(with_segments_of(config(&root), bytes / segments))?;
-    subject.lane().fill(&noise(RECORD_BYTES as usize), bytes / RECORD_BYTES, context.interrupt)?;
+    subject.log().fill(&noise(RECORD_BYTES as usize), bytes / RECORD_BYTES, context.interrupt)?;
     subject.close()?;
     let shape = Shape { block: READ_BYTES as usize, depth: JOBS };
-    let mut ceiling = ReadCeiling::create(&directory.join("ceiling"), bytes, shape, RECORD_BYTES)?;
+    let mut baseline = ReadBaseline::create(&directory.join("ceiling"), bytes, shape, RECORD_BYTES)?;
     context.rounds(CASE, |rounds| {
         workdir::drop_cached(&directory)?;
         context.settle()?;
         let (mut store, mut bare, mut raw) = (Window::new(), Window::new(), Window::new());
         verify(&root, JOBS, &mut store)?;
         context.settle()?;
-        ceiling.verify(&mut bare, (0..bytes).step_by(shape.block))?;
+        baseline.verify(&mut bare, (0..bytes).step_by(shape.block))?;
         rounds.pair(&store, &bare);
         workdir::drop_cached(&directory)?;
-        ceiling.stretch(&mut raw, (0..bytes).step_by(shape.block))?;
+        baseline.read_raw(&mut raw, (0..bytes).step_by(shape.block))?;
         rounds.raw(&raw, Figures::new());
         Ok(())
     })

@@ -21,7 +21,7 @@ const VALUE_BYTES: usize = 1 << 10;
 
 /// The I/O of compacting a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Moved {
+pub struct CompactionIo {
     /// Logical bytes of the sealed segments before compaction.
     pub before: u64,
     /// Bytes that were read.
@@ -31,9 +31,9 @@ pub struct Moved {
 }
 
 /// A compaction filter that keeps every record.
-struct All;
+struct KeepAll;
 
-impl Sieve for All {
+impl Sieve for KeepAll {
     fn begin(&mut self, _: &BatchHeader, _: bool) {}
 
     fn keeps(&mut self, _: &StoredRecord<'_>) -> bool {
@@ -78,17 +78,17 @@ impl Subject {
     /// the bytes copied.
     pub fn copy_segments(&self, topic: &str, until: Option<Instant>) -> Result<u64> {
         let (log, mut copied) = (log_of(topic)?, 0);
-        let goes_on = || until.is_none_or(|until| Instant::now() < until);
-        let sieve: SharedSieve = Arc::new(Mutex::new(All));
+        let in_time = || until.is_none_or(|until| Instant::now() < until);
+        let filter: SharedSieve = Arc::new(Mutex::new(KeepAll));
         loop {
             let (compacting, info) = self.store.compacting(&log).context("cannot compact")?;
             for segment in info.segments.iter().filter(|segment| segment.state == SegmentState::Sealed) {
-                let rewritten = compacting.rewrite_while(&[segment.seq], &sieve, Merge::Always, goes_on, |_| true);
+                let rewritten = compacting.rewrite_while(&[segment.seq], &filter, Merge::Always, in_time, |_| true);
                 if let Rewritten::Done { bytes_before, .. } = rewritten.context("cannot rewrite a segment")? {
                     copied += bytes_before;
                 }
             }
-            if until.is_none() || !goes_on() {
+            if until.is_none() || !in_time() {
                 return Ok(copied);
             }
         }
@@ -105,7 +105,7 @@ impl Subject {
     }
 
     /// Compacts a whole topic.
-    pub fn compact(&self, topic: &str) -> Result<Moved> {
+    pub fn compact(&self, topic: &str) -> Result<CompactionIo> {
         let log = log_of(topic)?;
         self.bind_compaction(topic)?;
         let before = self.store.compacting(&log).context("cannot inspect a log")?.1.byte_size();
@@ -114,7 +114,7 @@ impl Subject {
         let report = report.context("cannot compact")?;
         match report.logs.first() {
             Some(done) if !done.has_failed() && done.outcome.tally.superseded > 0 => {
-                Ok(Moved { before, read: done.outcome.read_bytes, written: done.outcome.bytes_after })
+                Ok(CompactionIo { before, read: done.outcome.read_bytes, written: done.outcome.bytes_after })
             }
             _ => bail!("cannot compact: {report}"),
         }

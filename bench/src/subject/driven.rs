@@ -27,14 +27,14 @@ impl DrivenShard {
                 driver.run();
             });
         })?;
-        let mut subject = Subject { store: Arc::new(store), root, segment_bytes, lanes: Vec::new() };
-        subject.lanes = subject.logs_of("bench", 1, segment_bytes)?;
+        let mut subject = Subject { store: Arc::new(store), root, segment_bytes, logs: Vec::new() };
+        subject.logs = subject.logs_of("bench", 1, segment_bytes)?;
         Ok((subject, thread.context("the store has no shard")?))
     }
 
     /// Appends one record at a time on that thread.
     pub fn append_for(&self, subject: &Subject, value: &[u8], time: std::time::Duration) -> Result<Window> {
-        let (log, value, (sender, result)) = (subject.lane().clone(), value.to_vec(), std::sync::mpsc::channel());
+        let (log, value, (sender, result)) = (subject.log().clone(), value.to_vec(), std::sync::mpsc::channel());
         let (mut window, mut retention) = (Window::new(), super::Retention::new(subject, value.len()));
         let _ = self.0.send(Box::new(move |driver| {
             let wait = |append: super::Appending| {

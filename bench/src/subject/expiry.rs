@@ -16,11 +16,11 @@ pub struct Expiry<'a> {
 
 /// The result of a pass.
 #[derive(Clone, Copy, Debug)]
-pub struct Passed {
+pub struct PassResult {
     /// Segments that expired.
     pub expired: u64,
     /// Whether the pass hit its caps, so that another is due immediately.
-    pub again: bool,
+    pub has_more: bool,
 }
 
 impl Subject {
@@ -46,12 +46,12 @@ impl Expiry<'_> {
     }
 
     /// Runs one pass with the default caps.
-    pub fn pass(&mut self) -> Result<Passed> {
-        let passed = self.sweep.pass(&self.subject.store, clock::read(), &Limits::default());
-        let report = passed.context("cannot run a retention pass")?;
+    pub fn pass(&mut self) -> Result<PassResult> {
+        let pass = self.sweep.pass(&self.subject.store, clock::read(), &Limits::default());
+        let report = pass.context("cannot run a retention pass")?;
         match report.failures.first() {
             Some(failure) => bail!("cannot expire a segment: {}", failure.error),
-            None => Ok(Passed { expired: report.expired.len() as u64, again: report.budget_spent }),
+            None => Ok(PassResult { expired: report.expired.len() as u64, has_more: report.budget_spent }),
         }
     }
 }

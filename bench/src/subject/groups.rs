@@ -29,7 +29,7 @@ pub struct RaftGroups {
 }
 
 /// One group's results in a window.
-struct Done {
+struct GroupResult {
     end: u64,
     took: Vec<(Instant, Duration)>,
 }
@@ -51,7 +51,7 @@ impl RaftGroups {
         let until = Instant::now() + time;
         let start = |(number, end): (usize, &u64)| {
             let group = self.groups.group(number as u64);
-            self.runtime.spawn(go_on(group, *end, value.to_owned(), until))
+            self.runtime.spawn(append_until(group, *end, value.to_owned(), until))
         };
         let working: Vec<_> = self.ends.iter().enumerate().map(start).collect();
         for (end, task) in self.ends.iter_mut().zip(working) {
@@ -69,12 +69,12 @@ fn id(index: u64) -> LogId<u64> {
     LogId::new(CommittedLeaderId::new(1, 1), index)
 }
 
-async fn go_on(
+async fn append_until(
     mut group: Group<Types>,
     mut end: u64,
     value: String,
     until: Instant,
-) -> Result<Done, openraft::StorageError<u64>> {
+) -> Result<GroupResult, openraft::StorageError<u64>> {
     let (mut took, mut now) = (Vec::new(), Instant::now());
     while now < until {
         let entry = Entry { log_id: id(end), payload: EntryPayload::Normal(value.clone()) };
@@ -87,5 +87,5 @@ async fn go_on(
             now = Instant::now();
         }
     }
-    Ok(Done { end, took })
+    Ok(GroupResult { end, took })
 }

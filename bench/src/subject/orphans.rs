@@ -13,7 +13,7 @@ const HOLD_MS: u64 = 3_600_000;
 impl Subject {
     /// Quarantines `directories` orphans in one pass, on first sight and whatever their age, then removes them without
     /// waiting for the hold period. Returns the time of the removal alone.
-    pub fn empty_orphans(&self, directories: u64) -> Result<Duration> {
+    pub fn remove_orphans(&self, directories: u64) -> Result<Duration> {
         let limits = OrphanLimits {
             review: ReviewLimits {
                 mode: Mode::Delete,
@@ -29,13 +29,13 @@ impl Subject {
         let mut sweep = OrphanSweep::new(ClockGuard::open(clock::read(), None));
         let passed = sweep.pass(&self.store, clock::read(), &limits);
         let report = passed.context("cannot sweep orphans")?;
-        let given_up = Instant::now();
+        let quarantined_at = Instant::now();
         let held_until_ms = clock::read().wall_ms + HOLD_MS;
-        let let_go = self.store.remove_held_orphans(held_until_ms).context("cannot remove orphans")?;
-        let gone = let_go.gone.len() as u64;
+        let removal = self.store.remove_held_orphans(held_until_ms).context("cannot remove orphans")?;
+        let gone = removal.gone.len() as u64;
         if gone < directories {
-            bail!("cannot sweep orphans: removed only {gone} of {directories} directories: {report}{:?}", let_go.kept);
+            bail!("cannot sweep orphans: removed only {gone} of {directories} directories: {report}{:?}", removal.kept);
         }
-        Ok(given_up.elapsed())
+        Ok(quarantined_at.elapsed())
     }
 }

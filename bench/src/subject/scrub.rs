@@ -20,9 +20,9 @@ impl Subject {
         let (started, before) = (Instant::now(), self.store.counters().scrub.bytes);
         for segment in sealed.iter().cycle().take_while(|_| Instant::now() < until) {
             let scrubbed = self.store.scrub_while(segment, || Instant::now() < until);
-            let rot = scrubbed.context("cannot scrub")?.map(|scrubbed| scrubbed.rot).unwrap_or_default();
-            if let Some(rot) = rot.first() {
-                bail!("the scrub found corruption: {rot:?}");
+            let corrupt = scrubbed.context("cannot scrub")?.map(|scrubbed| scrubbed.rot).unwrap_or_default();
+            if let Some(first) = corrupt.first() {
+                bail!("the scrub found corruption: {first:?}");
             }
         }
         let bytes = self.store.counters().scrub.bytes - before;

@@ -9,8 +9,8 @@ use strandline_measure::Window;
 
 /// Verifies all segments, `jobs` at a time. Each segment counts as one operation.
 pub fn verify(root: &Path, jobs: usize, window: &mut Window) -> Result<()> {
-    let picture = View::open(root).context("cannot inspect the store")?.read().context("cannot inspect the store")?;
-    let segments: Vec<ListedSegment> = picture.logs.into_iter().flat_map(|log| log.segments).collect();
+    let snapshot = View::open(root).context("cannot inspect the store")?.read().context("cannot inspect the store")?;
+    let segments: Vec<ListedSegment> = snapshot.logs.into_iter().flat_map(|log| log.segments).collect();
     let (next, bytes) = (AtomicUsize::new(0), AtomicU64::new(0));
     let work = |window: &mut Window| -> Result<()> {
         let view = View::open(root).context("cannot inspect the store")?;

@@ -31,22 +31,22 @@ pub struct Removed {
 impl Victim<'_> {
     /// Writes segments with `bytes` of payload in total.
     pub fn write<'a>(subject: &'a Subject, bytes: u64, interrupt: &Interrupt) -> Result<Victim<'a>> {
-        let lanes = subject.logs_of(TOPIC, 1, subject.segment_bytes)?;
-        lanes[0].fill(&noise(VALUE_BYTES as usize), bytes / VALUE_BYTES, interrupt)?;
+        let logs = subject.logs_of(TOPIC, 1, subject.segment_bytes)?;
+        logs[0].fill(&noise(VALUE_BYTES as usize), bytes / VALUE_BYTES, interrupt)?;
         Ok(Victim { subject, bytes: bytes_below(&subject.root)? })
     }
 
     /// Deletes the topic, and waits until all its files are removed or the timeout expires.
-    pub fn remove(self, patience: Duration) -> Result<Removed> {
+    pub fn remove(self, timeout: Duration) -> Result<Removed> {
         let (topic, started) = (Topic::new(TOPIC).context("cannot name a topic")?, Instant::now());
         self.subject.store.delete_topic(&topic).context("cannot delete a topic")?;
         loop {
             let time = started.elapsed();
             // Blocks are freed when a file is closed, which may be well after it is unlinked. Listing the files at
             // every poll would delay the appends that are measured.
-            if self.subject.store.counters().removal.waiting == 0 || time > patience {
+            if self.subject.store.counters().removal.waiting == 0 || time > timeout {
                 let left = bytes_below(&self.subject.root)?;
-                if left == 0 || time > patience {
+                if left == 0 || time > timeout {
                     return Ok(Removed { bytes: self.bytes.saturating_sub(left), time });
                 }
             }

@@ -15,14 +15,14 @@ const FILE_BYTES: [u64; 2] = [256 << 20, 4 << 20];
 pub struct Grouped {
     file: File,
     file_bytes: u64,
-    gathered: Mutex<Gathered>,
+    state: Mutex<CommitState>,
     committed: Condvar,
     synced: bool,
 }
 
 /// Records that wait for the next commit.
 #[derive(Default)]
-struct Gathered {
+struct CommitState {
     bytes: Vec<u8>,
     spare: Vec<u8>,
     position: u64,
@@ -43,51 +43,51 @@ impl Grouped {
             file.write_all_at(&zeros, position).context("cannot write the log file")?;
         }
         file.sync_all().context("cannot sync the log file")?;
-        let gathered = Mutex::new(Gathered { next: 1, ..Gathered::default() });
-        Ok(Grouped { file, file_bytes, gathered, committed: Condvar::new(), synced: setting.synced })
+        let state = Mutex::new(CommitState { next: 1, ..CommitState::default() });
+        Ok(Grouped { file, file_bytes, state, committed: Condvar::new(), synced: setting.synced })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Gathered> {
-        self.gathered.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, CommitState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Releases the lock, writes and syncs the buffered records, and reacquires the lock.
-    fn commit<'a>(&'a self, mut gathered: MutexGuard<'a, Gathered>) -> Result<MutexGuard<'a, Gathered>> {
-        gathered.is_committing = true;
-        let (commit, spare) = (gathered.next, std::mem::take(&mut gathered.spare));
-        gathered.next += 1;
-        let bytes = std::mem::replace(&mut gathered.bytes, spare);
-        if gathered.position + bytes.len() as u64 > self.file_bytes {
-            gathered.position = 0;
+    fn commit<'a>(&'a self, mut state: MutexGuard<'a, CommitState>) -> Result<MutexGuard<'a, CommitState>> {
+        state.is_committing = true;
+        let (commit, spare) = (state.next, std::mem::take(&mut state.spare));
+        state.next += 1;
+        let bytes = std::mem::replace(&mut state.bytes, spare);
+        if state.position + bytes.len() as u64 > self.file_bytes {
+            state.position = 0;
         }
-        let position = gathered.position;
-        gathered.position += bytes.len() as u64;
-        drop(gathered);
+        let position = state.position;
+        state.position += bytes.len() as u64;
+        drop(state);
         let written = self.file.write_all_at(&bytes, position);
         let written = written.and_then(|()| if self.synced { self.file.sync_data() } else { Ok(()) });
-        let mut gathered = self.lock();
-        gathered.spare = bytes;
-        gathered.spare.clear();
-        gathered.durable = commit;
-        gathered.is_committing = false;
-        gathered.failed |= written.is_err();
+        let mut state = self.lock();
+        state.spare = bytes;
+        state.spare.clear();
+        state.durable = commit;
+        state.is_committing = false;
+        state.failed |= written.is_err();
         self.committed.notify_all();
-        written.map(|()| gathered).context("cannot write and sync")
+        written.map(|()| state).context("cannot write and sync")
     }
 }
 
 impl Engine for Grouped {
     fn append(&self, _producer: usize, value: &[u8]) -> Result<()> {
-        let mut gathered = self.lock();
-        gathered.bytes.extend_from_slice(value);
-        let mine = gathered.next;
-        while gathered.durable < mine {
-            gathered = match gathered.is_committing {
-                true => self.committed.wait(gathered).unwrap_or_else(PoisonError::into_inner),
-                false => self.commit(gathered)?,
+        let mut state = self.lock();
+        state.bytes.extend_from_slice(value);
+        let mine = state.next;
+        while state.durable < mine {
+            state = match state.is_committing {
+                true => self.committed.wait(state).unwrap_or_else(PoisonError::into_inner),
+                false => self.commit(state)?,
             };
         }
-        ensure!(!gathered.failed, "a group commit failed");
+        ensure!(!state.failed, "a group commit failed");
         Ok(())
     }
 }

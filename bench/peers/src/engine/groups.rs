@@ -83,13 +83,13 @@ impl Engine for Groups {
         self.runtime.block_on(futures_util::future::join_all((0..depth).map(task))).into_iter().collect()
     }
 
-    fn tidy(&self) -> Result<()> {
+    fn reclaim(&self) -> Result<()> {
         for (number, last) in self.last.iter().enumerate() {
             let (last, purged) = (last.load(Ordering::Relaxed), &self.purged[number]);
             if last > purged.load(Ordering::Relaxed) + 4 * KEPT {
                 let through = last - KEPT;
-                let given_up = self.runtime.block_on(self.logs.group(number as u64).purge(id(through)));
-                given_up.context("cannot purge")?;
+                let result = self.runtime.block_on(self.logs.group(number as u64).purge(id(through)));
+                result.context("cannot purge")?;
                 purged.store(through, Ordering::Relaxed);
             }
         }

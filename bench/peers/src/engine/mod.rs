@@ -31,7 +31,7 @@ pub trait Engine: Send + Sync {
     }
 
     /// Deletes old data. Called periodically from a separate thread while others append.
-    fn tidy(&self) -> Result<()> {
+    fn reclaim(&self) -> Result<()> {
         Ok(())
     }
 
@@ -156,7 +156,7 @@ impl Kind {
                 Layout::Partitions(case) => Box::new(partitions::RaftEngine::open(directory, case, interrupt)?),
                 _ => Box::new(raft::Raft::open(directory, setting)?),
             },
-            Kind::Walrus => Box::new(walrus::OfTopics::open(setting)?),
+            Kind::Walrus => Box::new(walrus::WalrusLog::open(setting)?),
             Kind::Fjall => Box::new(fjall::Journal::open(directory, setting)?),
             Kind::Naive => match setting.layout {
                 Layout::Partitions(case) => Box::new(partitions::BufferedFiles::open(directory, case)?),

@@ -12,7 +12,7 @@ const NAME: &str = "okaywal";
 /// The segment and buffer sizes. With large records, the defaults (1 MiB segments, checkpointed at 768 KiB, and a
 /// 16 KiB buffer) roll hundreds of times per second.
 const SEGMENT_BYTES: u32 = 64 << 20;
-const SEGMENT_BYTES_OF_TRIAL: u32 = 4 << 20;
+const SMOKE_SEGMENT_BYTES: u32 = 4 << 20;
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// Segments created during the warm-up.
@@ -24,7 +24,7 @@ pub struct Okaywal(WriteAheadLog);
 impl Okaywal {
     /// Opens the log, then writes and checkpoints a few segments so that there are files to recycle.
     pub fn open(directory: &Path, setting: Setting) -> Result<Okaywal> {
-        let segment_bytes = if setting.small { SEGMENT_BYTES_OF_TRIAL } else { SEGMENT_BYTES };
+        let segment_bytes = if setting.small { SMOKE_SEGMENT_BYTES } else { SEGMENT_BYTES };
         let configured = Configuration::default_for(directory.join(NAME))
             .preallocate_bytes(segment_bytes)
             .checkpoint_after_bytes(u64::from(segment_bytes) / 4 * 3)

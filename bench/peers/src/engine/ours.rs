@@ -14,13 +14,13 @@ pub(super) const NAME: &str = "strandline";
 /// Segments that retention keeps, and segments that the warm-up writes and deletes.
 const SEGMENTS_KEPT: u64 = 3;
 const SEGMENTS_AHEAD: u64 = 6;
-const SEGMENT_BYTES_OF_TRIAL: u64 = 8 << 20;
+const SMOKE_SEGMENT_BYTES: u64 = 8 << 20;
 
 /// How long deleted segments may take to become spare files.
 const WARM_WAIT: Duration = Duration::from_secs(20);
 
 /// Retention checks the length of the log once per this many appends.
-const LOOKS_EVERY: u64 = 1_024;
+const CHECK_EVERY: u64 = 1_024;
 
 /// The store and its log.
 pub struct Ours {
@@ -38,7 +38,7 @@ impl Ours {
         let mut config = Config::new(directory.join(NAME));
         config.backend = backend;
         if setting.small {
-            config.segment_bytes = SEGMENT_BYTES_OF_TRIAL;
+            config.segment_bytes = SMOKE_SEGMENT_BYTES;
         }
         let segment_bytes = config.segment_bytes;
         let store = Store::open(config).context("cannot open the store")?;
@@ -75,13 +75,13 @@ impl Ours {
 
     /// Given the log end offset, trims all but the last few segments. Does not wait for the trim.
     fn grown_to(&self, end: u64, record_bytes: usize) {
-        if !end.is_multiple_of(LOOKS_EVERY) {
+        if !end.is_multiple_of(CHECK_EVERY) {
             return;
         }
-        let of_segment = (self.segment_bytes / record_bytes as u64).max(1);
+        let per_segment = (self.segment_bytes / record_bytes as u64).max(1);
         let mut start = self.start.lock().unwrap_or_else(PoisonError::into_inner);
-        if end.saturating_sub(*start) >= (SEGMENTS_KEPT + 1) * of_segment {
-            *start = end - SEGMENTS_KEPT * of_segment;
+        if end.saturating_sub(*start) >= (SEGMENTS_KEPT + 1) * per_segment {
+            *start = end - SEGMENTS_KEPT * per_segment;
             drop(self.log.trim(Offset(*start)));
         }
     }

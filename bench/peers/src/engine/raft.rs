@@ -16,8 +16,8 @@ const NAME: &str = "raft-engine";
 /// recycling, and prefills them all when it opens.
 const FILE_MIB: u64 = 128;
 const PURGE_MIB: u64 = 512;
-const FILE_MIB_OF_TRIAL: u64 = 4;
-const PURGE_MIB_OF_TRIAL: u64 = 16;
+const SMOKE_FILE_MIB: u64 = 4;
+const SMOKE_PURGE_MIB: u64 = 16;
 
 /// Entries that a group keeps.
 const KEPT: u64 = 64;
@@ -45,7 +45,7 @@ impl Raft {
     /// Opens the engine with recycling and prefilling, and syncs the prefilled files.
     pub fn open(directory: &Path, setting: Setting) -> Result<Raft> {
         let (file, purge) = match setting.small {
-            true => (FILE_MIB_OF_TRIAL, PURGE_MIB_OF_TRIAL),
+            true => (SMOKE_FILE_MIB, SMOKE_PURGE_MIB),
             false => (FILE_MIB, PURGE_MIB),
         };
         let config = Config {
@@ -89,7 +89,7 @@ impl Engine for Raft {
         self.write(&[producer], value)
     }
 
-    fn tidy(&self) -> Result<()> {
+    fn reclaim(&self) -> Result<()> {
         for (number, last) in self.last.iter().enumerate() {
             let last = last.load(Ordering::Relaxed);
             if last > 2 * KEPT {

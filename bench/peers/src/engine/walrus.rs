@@ -8,22 +8,22 @@ use anyhow::{Context as _, Result};
 use walrus_rust::{FsyncSchedule, ReadConsistency, Walrus};
 
 /// The log, and the names of its topics.
-pub struct OfTopics {
+pub struct WalrusLog {
     log: Walrus,
     topics: Vec<String>,
 }
 
-impl OfTopics {
+impl WalrusLog {
     /// Opens the log in `WALRUS_DATA_DIR`.
-    pub fn open(setting: Setting) -> Result<OfTopics> {
+    pub fn open(setting: Setting) -> Result<WalrusLog> {
         let schedule = if setting.synced { FsyncSchedule::SyncEach } else { FsyncSchedule::NoFsync };
         let consistency = ReadConsistency::StrictlyAtOnce;
         let log = Walrus::with_consistency_and_schedule(consistency, schedule).context("cannot open the store")?;
-        Ok(OfTopics { log, topics: (0..setting.producers).map(|producer| format!("topic-{producer}")).collect() })
+        Ok(WalrusLog { log, topics: (0..setting.producers).map(|producer| format!("topic-{producer}")).collect() })
     }
 }
 
-impl Engine for OfTopics {
+impl Engine for WalrusLog {
     fn append(&self, producer: usize, value: &[u8]) -> Result<()> {
         self.log.append_for_topic(&self.topics[producer], value).context("cannot append")
     }
