@@ -1,7 +1,6 @@
-//! What an append costs beside its write: allocations, system calls, kernel workers; and what memory a log takes that does nothing.
-//! Counted, not timed.
+//! Counts the allocations, system calls and kernel worker wakeups of an append, and the memory of an idle log.
 //!
-//! One test after the other, since the counts are those of the whole process.
+//! The tests run serially, since the counters cover the whole process.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -15,13 +14,13 @@ use strandline::{Config, Counters, Log, Record, Store, SyncMode};
 use strandline_testkit::skipped;
 use strandline_tests::real::{append, eventually, log_of, open, place, small};
 
-/// Counts allocations, those of each thread for itself too, and the bytes that are allocated. What it does is done by [`System`].
+/// Wraps [`System`] to count allocations, in total and per thread, and the bytes in use.
 struct Counting;
 
 static ALLOCATIONS: AtomicU64 = AtomicU64::new(0);
 static BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// Held by the test that counts.
+/// Held by the running test.
 static TURN: Mutex<()> = Mutex::new(());
 
 thread_local! {
@@ -31,34 +30,34 @@ thread_local! {
 fn count(bytes: usize) {
     ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
     BYTES.fetch_add(bytes as u64, Ordering::Relaxed);
-    // While a thread is torn down it has no counter any more, and needs none.
+    // The counter is unavailable during thread teardown, when it is not needed.
     let _ = OF_THREAD.try_with(|count| count.set(count.get() + 1));
 }
 
-// SAFETY: every call is passed on to `System` as it came; counting allocates nothing.
+// SAFETY: every call is forwarded unchanged to `System`, and counting does not allocate.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size());
-        // SAFETY: passed on to the caller.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         count(layout.size());
-        // SAFETY: passed on to the caller.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         count(size);
         BYTES.fetch_sub(layout.size() as u64, Ordering::Relaxed);
-        // SAFETY: passed on to the caller.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { System.realloc(pointer, layout, size) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         BYTES.fetch_sub(layout.size() as u64, Ordering::Relaxed);
-        // SAFETY: passed on to the caller.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { System.dealloc(pointer, layout) }
     }
 }
@@ -66,7 +65,7 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static COUNTING: Counting = Counting;
 
-/// What some appends came to.
+/// The cost of a series of appends.
 #[derive(Debug)]
 struct Cost {
     records: u64,
@@ -121,12 +120,12 @@ fn cost(before: Counted, after: Counted) -> Cost {
     }
 }
 
-/// How often each of the kernel workers of this process has been switched to, its start included.
+/// Context switches per io_uring worker of this process. A worker's start counts as one.
 fn worker_switches() -> BTreeMap<OsString, u64> {
     let tasks = std::fs::read_dir("/proc/self/task").expect("the tasks of this process");
     let mut switches = BTreeMap::new();
     for task in tasks.filter_map(|task| Some(task.ok()?.path())) {
-        // A worker that has just ended is none.
+        // Skip a worker that has just exited.
         let Ok(name) = std::fs::read_to_string(task.join("comm")) else { continue };
         let Ok(status) = std::fs::read_to_string(task.join("status")) else { continue };
         if name.starts_with("iou-wrk") {
@@ -138,13 +137,13 @@ fn worker_switches() -> BTreeMap<OsString, u64> {
     switches
 }
 
-/// How often they have been switched to since `before`. One that has ended meanwhile had rested for seconds.
+/// Worker context switches since `before`. A worker that has exited meanwhile had been idle for seconds.
 fn switches_since(before: &BTreeMap<OsString, u64>) -> u64 {
     let new = |(task, count): (OsString, u64)| count.saturating_sub(before.get(&task).copied().unwrap_or_default());
     worker_switches().into_iter().map(new).sum()
 }
 
-/// A store whose pools are filled and whose journal, if it has one, is written through.
+/// A store with warm buffer pools, whose journal, if it has one, has been written from end to end.
 fn warm(root: &std::path::Path, sync: SyncMode) -> (Store, Log) {
     let store = open(Config {
         segment_bytes: 96 << 20,
@@ -170,8 +169,8 @@ impl Cost {
         self.enters as f64 / self.commits as f64
     }
 
-    /// The system calls that these commits may have made: two each, and one for each 5 ms that a write takes, when the shard
-    /// looks whether another log was asked for something.
+    /// The system call budget: two per commit, plus one per 5 ms of write time, since the shard polls for requests to
+    /// other logs at that interval.
     fn enters_allowed(&self) -> f64 {
         2.02 * self.commits as f64 + self.took.as_secs_f64() * 200.0
     }
@@ -192,7 +191,7 @@ fn check(place: &str, root: &std::path::Path, sync: SyncMode) -> Option<[Cost; 3
         "{place}, 1 outstanding:  {alone:?}\n{place}, 64 outstanding: {crowd:?}\n{place}, 1 outstanding:  {after:?}"
     );
 
-    // Two kinds of runs tell what a commit costs from what a record costs.
+    // Comparing the two queue depths separates the cost per commit from the cost per record.
     let per_commit = (alone.of_shard + after.of_shard) as f64 / (alone.commits + after.commits) as f64;
     // A commit of several batches may also need a new page, which is two allocations.
     let per_record = (crowd.of_shard as f64 - (per_commit + 2.0) * crowd.commits as f64) / crowd.records as f64;
@@ -211,7 +210,7 @@ fn check(place: &str, root: &std::path::Path, sync: SyncMode) -> Option<[Cost; 3
     // Without the journal, commits go to unwritten extents.
     if store.capabilities().direct.effective && sync == SyncMode::Auto {
         for cost in [&alone, &crowd, &after] {
-            // Direct writes wake none, and only they can do without. What the store does now and then beside them may.
+            // Only direct writes avoid kernel workers. Occasional background work may still wake one.
             assert!(cost.worker_switches <= 16 + cost.commits / 100, "appends wake kernel workers: {cost:?}");
         }
     }
@@ -224,14 +223,14 @@ fn df_10_ur_10_an_append_allocates_nothing_makes_two_system_calls_a_commit_and_w
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     check("journal", place().path(), SyncMode::Auto);
     check("drive", place().path(), SyncMode::Dsync);
-    // Where a write takes no time, nothing but the two calls is left.
+    // On tmpfs a write completes at once, so only the two calls per commit remain.
     let memory = tempfile::tempdir_in("/dev/shm").expect("a tmpfs at /dev/shm");
     for cost in check("memory", memory.path(), SyncMode::Dsync).into_iter().flatten() {
         assert!(cost.enters_per_commit() <= 2.1, "more than 2 system calls a commit: {cost:?}");
     }
 }
 
-/// The bytes that are allocated, once they do not change any more.
+/// The allocated bytes, once that figure is stable.
 fn bytes_at_rest() -> u64 {
     let mut before = BYTES.load(Ordering::Relaxed);
     eventually("nothing is allocated any more", || {
@@ -242,11 +241,11 @@ fn bytes_at_rest() -> u64 {
     before
 }
 
-/// Logs of which nothing is asked, and how much memory each of them may take, in bytes.
+/// The number of idle logs, followed by the memory limits per log in bytes.
 const IDLE_LOGS: usize = 2_000;
 const IDLE_BYTES_MAX: u64 = 9 << 10;
 const OPENED_BYTES_MAX: u64 = 4 << 10;
-/// The same of a log that was written and has let go of its file.
+/// The limit for a log that was written and has since closed its file.
 const ASLEEP_BYTES_MAX: u64 = 4 << 10;
 
 #[test]
@@ -315,7 +314,7 @@ fn a_store_takes_no_more_memory_than_it_says_before_it_takes_any() {
     for number in 0..6_000 {
         let log = &logs[number % logs.len()];
         let mut batch = log.batch();
-        // Every other one is small: those fill the indexes.
+        // Every other record is small, to fill the indexes.
         let length = if number % 2 == 0 { value.len() } else { 10 };
         batch.push(&Record { value: Some(&value[..length]), ..Record::default() }).expect("room");
         match log.append(batch.build().expect("a record")) {
@@ -337,7 +336,7 @@ fn a_store_takes_no_more_memory_than_it_says_before_it_takes_any() {
     store.close().expect("a clean close");
 }
 
-/// Logs that rest again and again, how often, and the bytes that all of that may leave behind.
+/// The number of logs, how often each goes idle, and the total bytes that this may leak.
 const RESTING_LOGS: usize = 100;
 const RESTS: usize = 30;
 const RESTS_BYTES_MAX: u64 = 256 << 10;
@@ -375,8 +374,8 @@ fn logs_that_come_to_rest_again_and_again_leave_no_memory_behind() {
     store.close().expect("a clean close");
 }
 
-/// Logs that are made, written and deleted one after the other, and the bytes that each of them may leave behind: its number, in a list that
-/// grows by doubling.
+/// The number of logs that are created, written and deleted in turn, and the bytes that each may leave behind: its
+/// number, in a list that grows by doubling.
 const DELETED_LOGS: u64 = 500;
 const DELETED_BYTES_MAX: u64 = 400;
 
@@ -399,10 +398,10 @@ fn a_log_that_was_deleted_leaves_little_more_than_its_number_behind() {
         }
         let topic = log.id().topic.clone();
         store.delete_topic(&topic).expect("deleted");
-        // Whoever holds it still may ask, and is told.
+        // Requests through a remaining handle fail.
         assert!(log.stats().wait().is_err() && log.truncate_to(strandline::Offset(1)).wait().is_err());
     };
-    // Long enough for pools of buffers to be full.
+    // The first 100 logs warm up the buffer pools.
     let bytes = || {
         let entries = || std::fs::read_dir(memory.path()).expect("a directory").flatten();
         let is_segment = |entry: std::fs::DirEntry| !candidate_ids(entry.file_name().as_encoded_bytes()).is_empty();

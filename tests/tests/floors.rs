@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// The floors of the engine, lowest first.
+/// The layers of the engine, lowest first.
 const ENGINE: [&[&str]; 10] = [
     &["id", "layout", "pending", "policy", "remote", "role", "semaphore", "sync", "text"],
     &["format"],
@@ -116,10 +116,10 @@ const COMPONENTS: [(&str, Names, &[Names]); 5] = [
     ),
 ];
 
-/// The towers of the disk crate: nothing but tests and the roof imports them, and they do not import each other.
+/// The backends of the disk crate. Only tests and the selector import them, and they do not import each other.
 const DISK_TOWERS: [&str; 6] = ["uring", "posix", "sim", "bare", "reader", DISK_ROOF];
 
-/// Who chooses between towers.
+/// The module that selects a backend.
 const DISK_ROOF: &str = "real";
 
 /// Where `unsafe` is allowed: the disk crate, and test code that counts allocations or filters system calls.
@@ -128,7 +128,7 @@ const UNSAFE_ALLOWED: [&str; 3] = ["engine/disk/", "tests/kit/", "tests/tests/al
 const LINES_MAX: usize = 600;
 const FUNCTION_LINES_MAX: usize = 70;
 
-/// One file of ours.
+/// A source file of this repository.
 struct Source {
     /// Its path from the root of the repository.
     path: String,
@@ -188,8 +188,8 @@ fn all_sources() -> Vec<Source> {
         .collect()
 }
 
-/// The paths that a file names by `crate::` or `super::`, in `use` lines and elsewhere, from the crate's root. Groups are
-/// opened: `crate::{a, b::c}` gives `a` and `b::c`.
+/// All `crate::` and `super::` paths in a file, in `use` lines and elsewhere, relative to the crate's root. Groups are
+/// expanded: `crate::{a, b::c}` gives `a` and `b::c`.
 fn named_paths(source: &Source, src: &str) -> Vec<Vec<String>> {
     let (code, module) = (source.code(), source.module(src));
     let mut found = Vec::new();
@@ -237,13 +237,13 @@ fn expand(rest: &str) -> Vec<Vec<String>> {
         .collect()
 }
 
-/// Which top-level module of a crate names which others, with the files in which it does.
+/// The imports between a crate's top-level modules, each with the files in which it occurs.
 fn imports(src: &str) -> BTreeMap<(String, String), BTreeSet<String>> {
     let mut edges: BTreeMap<_, BTreeSet<String>> = BTreeMap::new();
     let sources = sources(src);
     let modules: BTreeSet<String> = sources.iter().filter_map(|source| source.module(src).first().cloned()).collect();
     for source in &sources {
-        // The crate's root only says what there is.
+        // The crate's root only declares and re-exports.
         let Some(from) = source.module(src).first().cloned() else { continue };
         for path in named_paths(source, src) {
             let to = path.first().filter(|to| **to != from && modules.contains(*to));
@@ -255,14 +255,14 @@ fn imports(src: &str) -> BTreeMap<(String, String), BTreeSet<String>> {
     edges
 }
 
-/// A circle among these edges, if there is one.
+/// The edges that form cycles, if there are any.
 fn circle<'a>(edges: impl Iterator<Item = &'a (String, String)>) -> Option<Vec<String>> {
     let mut left: BTreeSet<(String, String)> = edges.cloned().collect();
     loop {
         let sources: BTreeSet<String> = left.iter().map(|(from, _)| from.clone()).collect();
         let targets: BTreeSet<String> = left.iter().map(|(_, to)| to.clone()).collect();
         let before = left.len();
-        // What nothing imports, and what imports nothing, is on no circle.
+        // A module without incoming or without outgoing edges is not part of a cycle.
         left.retain(|(from, to)| targets.contains(from) && sources.contains(to));
         match (left.len(), before) {
             (0, _) => return None,
@@ -397,7 +397,7 @@ fn the_bench_imports_without_a_circle_and_nothing_imports_it() {
 
 #[test]
 fn the_parts_of_the_engine_do_not_name_the_ring() {
-    // The shard is generic over its disk; only the store, which starts it, and the error that it passes on know which one.
+    // The shard is generic over its disk. Only the store, which starts it, and the setup error name the real one.
     for source in sources("engine/src").iter().filter(|source| source.code().contains("strandline_disk::real")) {
         assert!(
             source.path.starts_with("engine/src/store/") || source.path == "engine/src/error/mod.rs",
@@ -407,7 +407,7 @@ fn the_parts_of_the_engine_do_not_name_the_ring() {
     }
 }
 
-/// What a decision must not know: the clock, the disk, threads, the environment, the store that it decides about.
+/// Pure decision code must not use the clock, the disk, threads, the environment or the store.
 const NOT_FOR_DECISIONS: [&str; 10] = [
     "std::time",
     "std::fs",
@@ -480,7 +480,7 @@ fn no_file_and_no_function_is_too_long() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// The functions and their lengths in lines, as rustfmt lays them out: a body ends with a brace as far in as the function is.
+/// The functions and their lengths in lines. This relies on rustfmt aligning the closing brace with the signature.
 fn functions<'a>(lines: &[&'a str]) -> Vec<(&'a str, usize)> {
     let mut found = Vec::new();
     for (start, line) in lines.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! The configuration: each limit is taken and one past it refused, naming the field; so is each relation between two fields.
+//! Configuration limits and relations between fields. Each rejection names the field.
 
 use strandline::Config;
 use strandline::config::ConfigError;
@@ -20,7 +20,7 @@ const RANGES: [(&str, u64, u64, Set); 11] = [
     ("logs_max", 1, 1 << 20, |config, value| config.logs_max = value as usize),
 ];
 
-/// The defaults with one field changed, and the others so that no relation stands in the way.
+/// Checks the defaults with one field changed, and the others adjusted so that no relation between fields fails.
 fn with(field: &str, set: Set, value: u64) -> Result<(), ConfigError> {
     let mut config =
         Config { segment_bytes: 4 << 30, commit_bytes_max: 128 << 20, arena_bytes: 1 << 34, ..Config::new("x") };
@@ -75,7 +75,8 @@ fn a_field_of_policies_has_one_meaning_and_a_name_that_fits() {
     }
 }
 
-/// The refusal of a configuration in which `larger` cannot hold what `smaller` asks for; one step more must do.
+/// Checks that `config` is rejected because `larger` is too small for `smaller`, and that the suggested value is the
+/// smallest that works.
 fn contradiction(larger: &str, smaller: &str, set: Set, config: &Config) {
     let refused = config.clone().check().expect_err("a contradiction");
     let ConfigError::TooSmallFor { larger: named, needed, smaller: by, .. } = refused.clone() else {

@@ -1,5 +1,4 @@
-//! Manifests that no store would write, written by hand with right checksums: what contradicts itself, what is too large, and what is
-//! used up.
+//! Crafted manifests with valid checksums: inconsistent, oversized, or with exhausted offsets or segment numbers.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
@@ -21,12 +20,12 @@ fn log(name: &str) -> LogId {
     LogId { topic: topic(name), range: RangeNumber::default() }
 }
 
-/// A closed store whose manifest says exactly these edits.
+/// Creates a closed store whose manifest holds exactly these edits.
 fn store_with(root: &Path, edits: &[Edit]) {
     open(config(root)).close().expect("a clean close");
     let identity = std::fs::read(root.join("strandline.id")).expect("an identity");
     let store = StoreIdentity::decode(&identity).expect("an identity").store;
-    // An even sequence lives in the first half, and it is larger than what is there.
+    // An even sequence number selects the first half. This one exceeds the existing sequence number.
     let sequence = 1_000;
     let place = FramePlace { store, sequence, position: Position(4096) };
     let region = [

@@ -1,5 +1,5 @@
-//! Errors: every variant of every error that a caller may see is reached by a test, and the table of which is checked against the
-//! source. Here are also the tests of those that no other test meets.
+//! Every public error variant is covered by a test. `table` maps variants to tests and checks the map against the
+//! source. The other modules cover the variants that no other test reaches.
 
 mod config;
 mod manifest;

@@ -1,4 +1,4 @@
-//! What only a failing disk brings about, on the simulated one: a shard driven by hand.
+//! Errors that need a failing disk, tested with a manually driven shard on the simulated disk.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ impl Machine {
     }
 
     pub(super) fn open(world: SimWorld) -> Result<Machine, OpenError> {
-        // Where nothing happens time jumps to whatever is due next: a log would be tried again before it is asked.
+        // Idle simulated time jumps to the next timer, which would retry a log before the test's next request.
         let config = Config { idle_close_after: None, ..small(Path::new("/")) }.check().expect("a configuration");
         let disk = world.open();
         let queue = Queue::new(&config, disk.doorbell());
@@ -130,7 +130,8 @@ fn a_write_that_fails_latches_its_log_and_only_its_log_and_closing_says_so() {
     assert!(matches!(&unclean, CloseError::Unclean { logs: 1, first } if first.errno == Errno::IO), "{unclean}");
 }
 
-/// A producer that sends several batches at once takes an answer for all before it. Lost so were records of Kafka's clients that had been acknowledged.
+/// A pipelining producer treats an acknowledgement as covering all earlier batches. Overtaking once lost acknowledged
+/// records of Kafka clients.
 #[test]
 fn a_small_append_does_not_overtake_a_large_one_that_found_no_room() {
     let mut machine = Machine::new();
@@ -196,7 +197,7 @@ fn a_read_that_fails_says_where_and_harms_nothing() {
     machine.append(log).expect("an append");
     machine.fail(on_data(Verb::Read), Errno::IO, Times::Once);
     machine.read(log).expect("it is read again, in blocks");
-    machine.close().expect("a clean close"); // It empties the block cache.
+    machine.close().expect("a clean close"); // Closing empties the block cache.
     let mut machine = Machine::open(machine.world).expect("an open store");
     let log = machine.log("a").expect("the log");
     machine.append(log).expect("an append");

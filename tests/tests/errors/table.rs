@@ -1,4 +1,4 @@
-//! The table: which test reaches which variant. It is compared with the source, so that a variant without a test fails here.
+//! Maps each error variant to the test that reaches it. A variant in the source without a test fails here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -352,7 +352,7 @@ const REACHED: &[(&str, &str, &str)] = &[
     ("DiskError", SIMULATED, "a_read_that_fails_says_where_and_harms_nothing"),
 ];
 
-/// What no test on one machine reaches, and why it is there all the same.
+/// Variants that no test can reach on one machine, each with the reason why it exists.
 const NOT_REACHED: &[(&str, &str)] = &[
     ("OpenError::Thread", "the host must be out of threads, for which a test would have to use them up"),
     ("OpenError::NoBarrier", "released, and never returned because the store uses no barriers"),

@@ -1,4 +1,4 @@
-//! What the verbs of replicas and operators refuse, on the real ring.
+//! Errors of replication and admin operations, on real files.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,7 +61,7 @@ fn only_the_oldest_sealed_segment_is_deleted_and_one_that_is_gone_is_no_error() 
         store.delete_segment(&third).expect_err("it is active"),
         VerbError::NotSealed { segment: third.clone() }
     );
-    // Whoever chose it believed that it is shorter.
+    // The caller's end offset for the segment is stale.
     let changed = VerbError::SegmentChanged { segment: first.clone(), end: Offset(2), believed: Offset(1) };
     assert_eq!(log.expire_segment(first.seq, Offset(1)).wait(), Err(changed));
     for _ in 0..2 {
@@ -144,11 +144,11 @@ fn a_fenced_log_takes_no_append_and_repairs_only_where_it_ends_and_as_far_as_it_
 fn a_pin_holds_no_more_than_it_may_and_what_it_holds_stays_until_it_is_dropped() {
     let place = place();
     let store = open(Config { pin_bytes_max: 145 << 10, ..small(place.path()) });
-    // However little they hold.
+    // Segment files start at full size, however little they hold.
     let whole = LogOptions { segment_bytes: Some(128 << 10), ..LogOptions::default() };
     store.log_with(&topic("pin"), RangeNumber::default(), whole).expect("a log");
     let log = three_segments(&store, "pin");
-    // What was sealed far from full shrinks to a header block, a block of data, one of index and one for the footer.
+    // A nearly empty sealed segment shrinks to four blocks: header, data, index and footer.
     let sizes = || log.stats().wait().expect("statistics").segments.iter().map(|of| of.file_bytes).collect::<Vec<_>>();
     strandline_tests::real::eventually("sealed segments shrink", || sizes() == [16 << 10, 16 << 10, 128 << 10]);
     let refused = log.pin(Offset(0)).expect_err("three segments");
@@ -240,7 +240,7 @@ fn a_segment_that_the_host_does_not_want_is_not_made() {
     append(&log_of(&store, "wanted"), b"v");
 }
 
-/// Wants every segment until it is told otherwise.
+/// Accepts every segment until its flag is set.
 struct Changes(std::sync::atomic::AtomicBool);
 
 impl Host for Changes {

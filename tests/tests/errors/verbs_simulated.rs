@@ -1,4 +1,4 @@
-//! What verbs and rested logs answer when the disk fails or a caller is early, on the simulated disk.
+//! Errors of log operations and idle logs when the simulated disk fails or a request races with another.
 
 use super::simulated::{Machine, on_commit, on_data};
 use strandline::batch::{Batch, BatchLimits};
@@ -60,7 +60,7 @@ fn a_log_that_failed_is_changed_by_no_verb_but_its_deletion() {
     machine.verb(log, |answer| Operation::Delete { answer }).expect("it can be deleted");
 }
 
-/// What makes room must not need room first: the log takes no appends, and its oldest segments go all the same.
+/// Freeing space must not need space: the log rejects appends, but its oldest segments can still be deleted.
 #[test]
 fn a_log_that_failed_for_want_of_room_is_trimmed_and_then_goes_on_by_itself() {
     for errno in [Errno::NOSPC, Errno::DQUOT, Errno::FBIG] {
@@ -68,7 +68,7 @@ fn a_log_that_failed_for_want_of_room_is_trimmed_and_then_goes_on_by_itself() {
         let log = machine.log("a").expect("a log");
         machine.append(log).expect("an append");
         machine.verb(log, |answer| Operation::Seal { at: None, answer }).expect("sealed");
-        (0..2_000).for_each(|_| assert!(machine.shard.turn().is_ok())); // It is shrunk meanwhile.
+        (0..2_000).for_each(|_| assert!(machine.shard.turn().is_ok())); // Lets the sealed segment shrink.
         machine.append(log).expect("an append");
         machine.fail(on_commit(), errno, Times::Forever);
         machine.fail(on_data(DiskVerb::Write), errno, Times::Forever);
@@ -92,7 +92,7 @@ fn a_disk_that_fails_under_a_verb_is_named_and_a_damaged_segment_is_not_indexed_
     let log = machine.log("a").expect("a log");
     machine.append(log).expect("an append");
     machine.verb(log, |answer| Operation::Seal { at: None, answer }).expect("sealed");
-    (0..2_000).for_each(|_| assert!(machine.shard.turn().is_ok())); // It is shrunk meanwhile.
+    (0..2_000).for_each(|_| assert!(machine.shard.turn().is_ok())); // Lets the sealed segment shrink.
     machine.fail(on_data(DiskVerb::Read), Errno::IO, Times::Forever);
     let failed = machine.verb(log, |answer| Operation::Verify { seq: None, answer });
     assert!(matches!(&failed, Err(VerbError::Disk(source)) if source.errno == Errno::IO), "{failed:?}");

@@ -1,4 +1,4 @@
-//! What was found by fuzzing or on the way to it, each as a saved input that is read again, under the promise that it broke.
+//! Regression tests for bugs found by fuzzing or while writing the fuzz targets.
 
 use super::{check_named, folder};
 use std::time::{Duration, Instant};
@@ -17,38 +17,38 @@ fn again(target: &str, name: &str) {
     check_named(of_name, &std::fs::read(folder(target).join(name)).expect("it is kept"), name);
 }
 
-/// A look-ahead of any size was taken for a reason to ask for as much memory.
+/// Recovery allocated a buffer of the declared look-ahead, however large.
 #[test]
 fn what_is_said_of_a_file_takes_no_memory_that_the_file_does_not_fill() {
     again("recovery", "found-a-window-larger-than-memory");
 }
 
-/// The room that is kept free for the index was taken off a size that had none.
+/// Subtracting the space reserved for the index from a size of zero underflowed.
 #[test]
 fn a_file_that_is_said_to_be_empty_is_surveyed() {
     again("recovery", "found-a-size-of-nothing");
 }
 
-/// The search for batches behind damage went on by nothing, for ever.
+/// The search for batches after corruption advanced by zero bytes and never ended.
 #[test]
 fn a_search_without_look_ahead_comes_to_an_end() {
     again("recovery", "found-a-look-ahead-of-nothing");
 }
 
-/// The search went on to the end that was said, through the zeros of a file that had long ended.
+/// The search continued to the declared size, far past the end of the file.
 #[test]
 fn a_search_ends_with_the_file_whatever_size_is_said() {
     again("recovery", "found-a-size-that-no-file-has");
 }
 
-/// The number of the next line did not exist.
+/// The next line's sequence number overflowed.
 #[test]
 fn the_audit_log_goes_on_behind_a_number_that_has_no_next_one() {
     again("audit", "found-a-number-without-a-next-one");
 }
 
-/// Frames that claim to lie above each other, each with a length of its own to check, took the square of the region. Names of topics can make
-/// edits that look so, and what an older page left is looked at behind a newer one: it is no damage.
+/// Overlapping frame candidates, each with its own length to checksum, made the scan quadratic. Topic names can produce
+/// such bytes, and the remains of an older page are scanned after a newer one, so this is not corruption.
 #[test]
 fn a_region_is_not_looked_at_for_ever() {
     let mut region = vec![0; BLOCK];
@@ -60,7 +60,7 @@ fn a_region_is_not_looked_at_for_ever() {
     assert!(read.expect("an empty page").damage.is_empty());
 }
 
-/// Behind each damage everything was looked for again that may have been in flight: 91 seconds for this file of 8 MiB, which takes 0.1.
+/// After each corrupt batch the whole look-ahead was scanned again. This 8 MiB file took 91 seconds instead of 0.1.
 #[test]
 fn a_file_of_which_every_other_batch_is_damaged_is_surveyed_once() {
     let (uid, mut content) = (Uid(7), vec![0; BLOCK]);
@@ -102,7 +102,7 @@ fn a_file_of_which_every_other_batch_is_damaged_is_surveyed_once() {
         scan(SegmentSource::new(&disk, &file), &expected).await
     });
     let survey = survey.expect("a disk without faults");
-    // The last proof is that of the batch before the last good one.
+    // The last batch proven durable is the one before the last valid batch.
     assert!(
         survey.damage.len() as u64 >= batches / 2 - 2 && survey.batches >= batches / 2 - 1,
         "{} damages",

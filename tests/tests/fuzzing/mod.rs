@@ -1,7 +1,8 @@
-//! The bodies of the fuzz targets over the saved corpus, and over random changes of it.
+//! Runs the fuzz targets over the saved corpus and over random mutations of it.
 //!
-//! `fuzz/corpus/TARGET` holds a few small inputs of each target: what `seeds.rs` makes
-//! (`cargo test -p strandline-tests --test contracts fuzzing -- --ignored`) and, as `found-...`, what once was found: see `found.rs`.
+//! `fuzz/corpus/TARGET` holds a few small inputs per target: the seeds that `seeds.rs` generates
+//! (`cargo test -p strandline-tests --test contracts fuzzing -- --ignored`), and the `found-...` regression inputs
+//! that `found.rs` describes.
 
 mod found;
 mod seeds;
@@ -19,10 +20,10 @@ use strandline_tests::harness::seeds::seeds;
 #[global_allocator]
 static MEMORY: memory::Counting = memory::Counting;
 
-/// How many changes of its corpus each target gets.
+/// The number of mutated inputs per target.
 const CHANGES: usize = 400;
 
-/// The most that the corpus of all targets may hold.
+/// Limits for the combined corpus of all targets.
 const CORPUS_FILES_MAX: usize = 90;
 const CORPUS_BYTES_MAX: usize = 200 << 10;
 
@@ -41,14 +42,14 @@ fn corpus(target: &str) -> BTreeMap<String, Vec<u8>> {
     files.map(read).collect()
 }
 
-/// Runs a body, and looks at how much memory it asked for at once.
+/// Runs a target and checks the size of its largest allocation.
 fn check(target: &Target, input: &[u8]) {
     let largest = memory::largest_request(|| (target.check)(input));
     let most = target.bytes_max + BYTES_PER_BYTE * input.len();
     assert!(largest <= most, "{largest} bytes at once for an input of {}; {most} are justified", input.len());
 }
 
-/// Runs a body, and says which input it was where that fails.
+/// Runs a target and prints the input if it fails.
 fn check_named(target: &Target, input: &[u8], what: &str) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| check(target, input))) {
         eprintln!("target {}, {what}: {}", target.name, input.escape_ascii());
@@ -102,7 +103,7 @@ fn the_corpus_is_small_and_every_target_has_one() {
     let bytes: usize = saved.iter().map(|(_, input)| input.len()).sum();
     assert!(saved.len() <= CORPUS_FILES_MAX && bytes <= CORPUS_BYTES_MAX, "{} files, {bytes} bytes", saved.len());
     assert!(TARGETS.iter().all(|target| !corpus(target.name).is_empty()));
-    // One more is that of the broker, whose tests run it.
+    // The extra program is the broker's target, which the broker's tests run.
     let programs = std::fs::read_dir("../fuzz/fuzz_targets").expect("the programs").count();
     assert_eq!(programs, TARGETS.len() + 1, "each target has a program");
 }

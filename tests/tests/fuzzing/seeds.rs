@@ -1,4 +1,4 @@
-//! The inputs that the corpus begins with: the golden files, and what real files hold.
+//! Generates the seed corpus from the golden files and from realistic file contents.
 
 use super::folder;
 use std::path::Path;
@@ -15,7 +15,7 @@ use strandline_tests::fuzzing::journal::HEADER_FIELD_BYTES;
 const STORE: StoreId = StoreId(0x1112_1314_1516_1718_191a_1b1c_1d1e_1f20);
 pub const UID: Uid = Uid(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
 
-/// Makes the corpus. What is there under another name stays.
+/// Writes the seeds. Other files in the corpus are kept.
 #[test]
 #[ignore = "writes into the source: run it by name after a change of the format"]
 fn seeds_are_written_into_the_corpus() {
@@ -52,7 +52,7 @@ fn golden(name: &str) -> Vec<u8> {
     std::fs::read(Path::new("golden/format-1").join(format!("{name}.bin"))).expect("a golden file")
 }
 
-/// A block without the zeros at its end, which a body puts there again.
+/// Strips a block's trailing zeros, which the fuzz target restores.
 fn trimmed(mut block: Vec<u8>) -> Vec<u8> {
     let last = block.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     block.truncate(last);
@@ -81,7 +81,7 @@ fn batches() {
     let (whole, torn) = (file(12), [file(4), vec![0; 96], vec![7; 200]].concat());
     save("scan", "whole", &[&[255, 20, 3, 90][..], &whole].concat());
     save("scan", "torn", &[&[2, 0, 255, 1][..], &torn].concat());
-    // Bits of the first byte: a size that fits, a look-ahead that does, a base, an end, an end near the base, a cut.
+    // The bits of the first byte select: a valid size, a valid look-ahead, a base, an end, an end near the base, a cut.
     let said = |bits: u8, spared: u8| [bits, 8, 16, 40, 30, 3, 4, 0, 0, 0, 0, 0, 0, 0, 0, spared];
     save("recovery", "whole", &[&said(0b111, 255)[..], &whole].concat());
     save("recovery", "torn", &[&said(0b111, 255)[..], &torn].concat());
@@ -90,7 +90,7 @@ fn batches() {
     save("recovery", "lying-numbers", &[&said(0b1000, 4)[..], &whole].concat());
 }
 
-/// What a file holds behind its first block: batches, each with what the one before it made durable.
+/// A segment's contents after its header block. Each batch records that the previous one is durable.
 fn file(batches: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     for number in 0..batches {
@@ -255,9 +255,9 @@ fn audit() {
     save("audit", "zeros", format!("\u{1e}\0{}\0\0\0\0", line(1)).as_bytes());
 }
 
-/// What once was found, as small as it can be. The tests in `found.rs` say what it was.
+/// Minimal regression inputs. The tests in `found.rs` describe the bugs.
 fn found() {
-    // As above, of the first byte: no bit means any number of any size.
+    // The first byte has the same bits as above. With none set, the numbers are unconstrained.
     let said = |bits: u8, numbers: [u8; 3]| {
         let [size, look_ahead, base] = numbers;
         [bits, size, look_ahead, base, 255, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 3]

@@ -1,4 +1,4 @@
-//! Batches of every kind, whole: header, payload and padding.
+//! Complete batches of every kind: header, payload and padding.
 
 use super::blocks::UID;
 use super::{Golden, golden};
@@ -22,7 +22,7 @@ struct Owned {
     headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
 
-/// A batch as it is read: its header, its payload unpacked where it is ours, and its records.
+/// A decoded batch. Records are available only for native payloads.
 #[derive(Debug, PartialEq)]
 struct Read {
     header: BatchHeader,
@@ -42,7 +42,7 @@ pub fn all() -> Vec<Golden> {
     ]
 }
 
-/// What a log puts into each header.
+/// The header fields that the log fills in.
 fn context() -> BatchHeader {
     BatchHeader {
         first: Offset(1_000_000),
@@ -103,7 +103,7 @@ fn build(codec: Codec) -> Batch {
     batch
 }
 
-/// A batch of our writer. How it is compressed is the library's choice, so the packed length and checksum are the file's own.
+/// A native batch. The compression library chooses the bytes, so the compressed length and checksum come from the file.
 fn ours(name: &'static str, codec: Codec) -> Golden {
     let is_exact = codec == Codec::None;
     let check = move |bytes: &[u8]| {
@@ -142,7 +142,7 @@ fn marked(name: &'static str, mark: BatchHeader) -> Golden {
     golden(name, Read { header: mark, records: Ok(Vec::new()) }, move |it| whole(&it.header, &zeros), decode)
 }
 
-/// The batch as it stands in a file.
+/// The batch as it is stored in a file.
 fn whole(header: &BatchHeader, payload: &[u8]) -> Vec<u8> {
     let mut bytes = [&header.encode(UID, AT)[..], payload].concat();
     bytes.resize(header.total_length(), 0);
@@ -165,7 +165,7 @@ fn decode(bytes: &[u8]) -> Read {
             headers: record.headers().map(|header| (header.name.to_vec(), owned(header.value))).collect(),
         })
     });
-    // A mark that pads has a payload and no records in it.
+    // A padding mark has a payload but no records.
     let records = if header.is_mark() { Ok(Vec::new()) } else { records.collect() };
     Read { header, records }
 }

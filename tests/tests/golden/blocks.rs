@@ -78,7 +78,7 @@ fn entries() -> Vec<IndexEntry> {
     ]
 }
 
-/// The index that batches at these places make.
+/// The index of batches at these positions.
 fn index() -> Index {
     let mut index = Index::new();
     for entry in entries() {

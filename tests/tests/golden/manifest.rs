@@ -60,7 +60,7 @@ pub fn all() -> Vec<Golden> {
             [ReleaseReason::Expired, ReleaseReason::Superseded, ReleaseReason::Orphan].map(released),
         ),
         frame("edit-gone", [Edit::Gone { uid: UID }]),
-        // An odd length, so that something pads it, and more than one edit.
+        // Several edits, with an odd length that needs padding.
         frame("frame-of-two", [Edit::Opened { life: Life(18) }, Edit::LogCreated { log: log() }]),
         frame("frame-of-none", []),
     ]
@@ -71,7 +71,7 @@ pub fn all() -> Vec<Golden> {
     .collect()
 }
 
-/// What replicas, truncation, rest and compaction say.
+/// Edits for replication, truncation, idle logs and compaction.
 fn later_verbs() -> Vec<Golden> {
     let segment = segment();
     vec![
@@ -130,7 +130,7 @@ fn later_verbs() -> Vec<Golden> {
     ]
 }
 
-/// What is said of policies, with every state of a field.
+/// Policy edits, covering every state of a field.
 fn policies() -> Vec<Golden> {
     let name = |text: &str| PolicyName::new(text).expect("a name");
     let host = [("rack".to_owned(), None), ("spread_by".to_owned(), Some("zone".to_owned()))];
@@ -164,7 +164,7 @@ fn policies() -> Vec<Golden> {
     ]
 }
 
-/// What is said of compaction, with every state of its fields.
+/// Compaction edits, covering every state of their fields.
 fn compaction() -> Vec<Golden> {
     let name = PolicyName::new("keyed").expect("a name");
     let policy = Policy {

@@ -1,8 +1,9 @@
-//! Golden files: what each level of the format wrote once, and what every later release must read and write.
+//! Golden files fix the bytes of each format level, which every later release must read and write.
 //!
-//! One file per structure in `tests/golden/format-1`. To add one: add its entry to a list below, then
-//! `cargo test -p strandline-tests --test contracts golden -- --ignored`, and look at the new bytes beside the tables of docs/reference/format.md. A file
-//! that is there is never written again. Beside them lies a store, `store-1.tar.gz`. When a structure has to change, that is another level, with a folder of its own.
+//! `tests/golden/format-1` has one file per structure, and `store-1.tar.gz` next to it is a whole store. To add a file,
+//! add its entry to a list below, run `cargo test -p strandline-tests --test contracts golden -- --ignored`, and check
+//! the new bytes against docs/reference/format.md. Existing files are never rewritten. Changing a structure requires a
+//! new format level with its own folder.
 
 mod batches;
 mod blocks;
@@ -22,15 +23,15 @@ struct Golden {
     name: &'static str,
     /// The file's bytes, as this release writes them.
     encode: Box<dyn Fn() -> Vec<u8>>,
-    /// Says what is wrong with what this release reads out of the file.
+    /// Decodes the file and describes any mismatch.
     check: Check,
-    /// False where a library decides on the bytes: another version of it may compress otherwise, and has to read these all the same.
+    /// False for compressed data. Another library version may produce different bytes, but must still read these.
     is_exact: bool,
 }
 
 type Check = Box<dyn Fn(&[u8]) -> Result<(), String>>;
 
-/// A structure whose bytes are wholly ours.
+/// A structure whose bytes do not depend on a library.
 fn golden<T: Debug + PartialEq + 'static>(
     name: &'static str,
     value: T,
@@ -92,7 +93,7 @@ fn no_golden_file_goes_unread_and_no_name_is_given_twice() {
     assert_eq!(files, names);
 }
 
-/// Writes the files that are not there yet. What is there stays: it stands for stores that somebody has.
+/// Writes the missing files. Existing files are kept, since they represent deployed stores.
 #[test]
 #[ignore = "writes into the source tree"]
 fn write_golden_files() {

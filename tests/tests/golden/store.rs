@@ -1,11 +1,11 @@
-//! A whole store as this release leaves it at a crash: files that fit together, not only structures that read. `tar` packs it, with its holes.
+//! A whole store as a crash leaves it, to test that the files work together. It is packed with `tar`, holes included.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use strandline::{Bound, Config, Gate, Log, Offset, Policy, PolicyName, Store};
 use strandline_tests::real::{append, log_of, open, place, small, topic, values, values_from};
 
-/// Records of the log `events`. Its first 20 were given up, and 40 of the others stand in a sealed segment.
+/// The records of the log `events`. The first 20 were trimmed, and the next 40 are in a sealed segment.
 const RECORDS: u64 = 100;
 const START: u64 = 20;
 const SEALED: u64 = 60;
@@ -15,7 +15,7 @@ fn packed() -> PathBuf {
 }
 
 fn config(root: &Path) -> Config {
-    // Files for later would be nothing but holes.
+    // Spare files would contain only holes.
     Config { spare_files_min: 0, reserve_bytes: 0, ..small(root) }
 }
 
@@ -34,7 +34,7 @@ pub fn tar(arguments: &[&str], archive: &Path, directory: &Path) {
     assert!(run.expect("tar is there").success(), "tar {arguments:?}");
 }
 
-/// What this release makes of `root`, which is open as the answer, so that a copy of its files is what a crash leaves.
+/// Populates `root` and returns the store still open, so that a copy of its files is a crash image.
 fn make(root: &Path) -> Store {
     let store = open(config(root));
     let log = log_of(&store, "events");
@@ -55,7 +55,7 @@ fn week() -> Policy {
     Policy { max_age_ms: Bound::Is(7 * 24 * 3_600_000), ..Policy::default() }
 }
 
-/// Opens a store that was made so, whenever that was, and goes on with it.
+/// Opens a store that any release created with [`make`], and appends to it.
 fn check(root: &Path) {
     for end in [RECORDS, RECORDS + 10, RECORDS + 20] {
         let store = open(config(root));
@@ -85,7 +85,7 @@ fn a_store_that_format_1_left_at_a_crash_opens_whole_and_goes_on() {
 #[ignore = "writes into the source tree"]
 fn write_golden_store() {
     if packed().exists() {
-        return; // It stands for stores that somebody has.
+        return; // The archive represents deployed stores.
     }
     let place = place();
     let store = make(place.path());

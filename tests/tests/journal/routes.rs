@@ -173,7 +173,7 @@ fn a_small_write_back_is_one_durable_write() {
     assert_eq!(in_segments(&sim.power_cut(), 0), 3);
 }
 
-/// Its first batch ends on a block, as every large one does.
+/// The first batch ends on a block boundary, as every large batch does.
 fn after_a_large_batch(tail_cache_bytes: usize) -> Sim {
     let config = Config {
         segment_bytes: 2 << 20,

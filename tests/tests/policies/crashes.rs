@@ -1,4 +1,4 @@
-//! Crashes and failures while policies are changed: what was answered is read back, what was not is there whole or not at all.
+//! Policy changes under crashes and I/O errors. Acknowledged changes survive, and the others are atomic.
 
 use super::desk::{Desk, age, bind, define, delete, small, topic, unbind};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ fn begun(seed: u64, sabotage: Option<Sabotage>) -> Desk {
     desk.done(define("short", age(1_000)));
     desk.done(define("other", age(2_000)));
     if sabotage.is_none() {
-        desk.done(bind("t", "short")); // It looks at what came of it, so the defect would be refused.
+        desk.done(bind("t", "short")); // Binding checks its own result, so it would fail with the injected defect.
     }
     desk
 }
@@ -36,7 +36,7 @@ fn changes() -> Vec<PolicyChange> {
     ]
 }
 
-/// What readers see when another process opens what a crash has left. It opens twice: the second open finds the same.
+/// The policies after recovering a crash image. A second open must find the same.
 fn after_crash(world: SimWorld) -> Arc<Policies> {
     let desk = Desk::open(world, small()).expect("the store opens after any crash");
     let first = desk.read();
@@ -45,7 +45,7 @@ fn after_crash(world: SimWorld) -> Arc<Policies> {
     first
 }
 
-/// Makes a change on a copy with a crash after every turn. Says what was broken.
+/// Applies a change and checks a crash after every turn. Returns the number of crash images, or the violation.
 fn crash_everywhere(seed: u64, change: &PolicyChange, sabotage: Option<Sabotage>) -> Result<usize, String> {
     let mut desk = begun(seed, sabotage);
     let before = desk.read();
@@ -55,7 +55,7 @@ fn crash_everywhere(seed: u64, change: &PolicyChange, sabotage: Option<Sabotage>
     let mut answered = false;
     for _ in 0..40 {
         desk.shard.turn().expect("the ring works");
-        // What the caller knows when the crash comes.
+        // Track whether the caller had the response at the time of the crash.
         answered |= pending.try_take().is_some();
         images.extend(desk.world.take_moment().map(|moment| (moment, answered)));
         images.push((desk.world.snapshot(), answered));
@@ -90,12 +90,12 @@ fn rt_13_what_was_answered_is_read_back_after_a_crash_at_any_turn() {
 #[test]
 fn an_answer_before_the_manifest_knows_is_noticed() {
     let sabotage = Some(Sabotage::AnswerPolicyBeforeEdit);
-    // A new definition, so that the defect does not show in the answer itself.
+    // Use a new definition, so that the defect does not show in the response itself.
     let broken = crash_everywhere(1, &define("new", age(1)), sabotage);
     assert!(broken.is_err(), "a crash at every turn did not notice the defect");
 }
 
-/// Some changes with a fault at the k-th operation, once or from then on: no answer is lost, and none lies.
+/// Applies changes with a fault at the k-th operation, once or from then on. Each must get a correct response.
 fn with_fault_at(k: u64, errno: Errno, times: Times) {
     let mut desk = begun(k, None);
     let mut known = desk.read();
@@ -104,7 +104,7 @@ fn with_fault_at(k: u64, errno: Errno, times: Times) {
         match desk.ask(change.clone()) {
             Ok(_) => known = desk.read(),
             Err(PolicyError::Manifest(_)) => break,
-            // What a refusal is based on is what was answered before.
+            // Validation sees all acknowledged changes, so none of these may be rejected.
             Err(error) => panic!("operation {k}: {change:?}: {error}"),
         }
     }
@@ -113,7 +113,7 @@ fn with_fault_at(k: u64, errno: Errno, times: Times) {
     let latched = matches!(refused, Err(PolicyError::Manifest(_)));
     let known = if refused.is_ok() { desk.read() } else { known };
     let mut desk = desk.after(|world| world.power_failure(Loss::DropAll));
-    // With an error the change may be there or not; everything that was answered is.
+    // A failed change may or may not be stored. Every acknowledged change is.
     if !latched {
         assert_eq!(desk.read(), known, "operation {k}");
     }
@@ -152,14 +152,14 @@ fn a_change_stands_when_the_audit_log_fails_and_says_so() {
     assert_eq!(desk.audited().len(), 5, "the line that failed was written with the next one");
 }
 
-/// A flush that failed says nothing good of what was written and not flushed yet, whoever asked for it.
+/// After a failed flush no earlier unflushed write can be trusted, whichever file the flush was for.
 #[test]
 fn a_change_that_fails_takes_along_what_the_device_had_not_made_durable() {
     for (seed, file) in [(7, "manifest"), (8, "audit")] {
         let mut desk = begun(seed, None);
         let log = desk.log("t", 0).expect("a log");
         desk.fail(When::VerbOnPath(Verb::Write, file.to_owned()), Errno::IO, Times::Once);
-        // At once: in a turn with nothing to do the simulated clock goes on to the log's own flush.
+        // Do not wait here: in an idle turn the simulated clock would advance to the log's own flush.
         let written = desk.begin_append(log, Level::Written);
         match desk.ask(define("new", age(5))) {
             Ok(changed) => assert!(file == "audit" && changed.unaudited.is_some()),

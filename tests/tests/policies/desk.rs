@@ -1,4 +1,4 @@
-//! A desk: a simulated machine with a store on it, whose policies are changed by hand.
+//! A fixture for policy tests, with a manually driven shard on a simulated disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub fn topic(name: &str) -> Topic {
     Topic::new(name).expect("short")
 }
 
-/// Fields with one age.
+/// Fields that set only the maximum age.
 pub fn age(ms: u64) -> Fields {
     Fields::new().with("retention.max_age_ms", FieldValue::Number(ms))
 }
@@ -60,12 +60,12 @@ pub fn delete(name: &str, forced: bool) -> PolicyChange {
     PolicyChange::Delete { name: name.to_owned(), forced }
 }
 
-/// Makes the manifest of a store as a release without policies has left it.
+/// Replaces the manifest with one from a release without policies.
 pub fn make_old(world: &SimWorld) {
     make_of_levels(world, Levels::default());
 }
 
-/// Makes the manifest of a store as one that came to these levels and no further has left it, without logs and policies.
+/// Replaces the manifest with one at these levels, without logs or policies.
 pub fn make_of_levels(world: &SimWorld, levels: Levels) {
     let policies = Arc::new(Policies { levels, ..Policies::default() });
     let state = State { policies, ..State::default() };
@@ -84,7 +84,6 @@ pub fn make_of_levels(world: &SimWorld, levels: Levels) {
 }
 
 impl Desk {
-    /// A desk at a new store.
     pub fn new(seed: u64) -> Desk {
         Desk::open(SimWorld::new(seed), small()).expect("an open store")
     }
@@ -107,7 +106,7 @@ impl Desk {
         Ok(Desk { world, config, shard, queue, published })
     }
 
-    /// The process ends, the power is cut, and another process opens the store.
+    /// Stops the shard, applies `crash` to the disk, and reopens the store.
     pub fn after(self, crash: impl FnOnce(&SimWorld)) -> Desk {
         let Desk { world, config, shard, .. } = self;
         drop(shard);
@@ -121,7 +120,7 @@ impl Desk {
         self.published.read()
     }
 
-    /// Asks for a change without waiting for it.
+    /// Submits a change without waiting for it.
     pub fn begin(&self, change: PolicyChange) -> Pending<PolicyAnswer> {
         let (answer, pending) = pair();
         let admitted = self.queue.admit(Class::Control).expect("room");
@@ -134,7 +133,7 @@ impl Desk {
         self.turn_until(pending)
     }
 
-    /// Does a change that must be done, and be in the audit log.
+    /// Applies a change that must succeed and be audited.
     pub fn done(&mut self, change: PolicyChange) {
         let changed = self.ask(change.clone()).unwrap_or_else(|error| panic!("{change:?}: {error}"));
         assert_eq!(changed.unaudited, None, "{change:?}");
@@ -167,7 +166,7 @@ impl Desk {
         self.turn_until(pending)
     }
 
-    /// Makes or opens a range of a topic.
+    /// Creates or opens a partition.
     pub fn log(&mut self, name: &str, range: u32) -> Option<LogNumber> {
         let log = LogId { topic: topic(name), range: RangeNumber::new(range).expect("small") };
         let opened = self.command(|answer, queue| {
@@ -197,7 +196,7 @@ impl Desk {
         })
     }
 
-    /// What the audit log says: event, outcome and code of each line, by their numbers.
+    /// The event, outcome and code of each audit line, in sequence order.
     pub fn audited(&self) -> Vec<(String, String, Option<String>)> {
         let mut lines = BTreeMap::new();
         for number in 0..4 {

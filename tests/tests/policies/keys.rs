@@ -1,4 +1,4 @@
-//! Keys: a topic that is compacted takes no record without one, from the moment that whoever asked for it is answered.
+//! A compacted topic rejects records without a key as soon as the policy change is acknowledged.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -78,7 +78,7 @@ impl Host for Keeper {
     }
 }
 
-/// No append asks the host. Every pass does, and nothing is compacted but by a pass.
+/// Appends never query the host. Every pass does, and only passes compact.
 #[test]
 fn where_a_host_keeps_the_bindings_what_it_said_last_decides_and_nothing_is_refused_before() {
     let place = place();

@@ -1,4 +1,4 @@
-//! Policies: what was answered holds after any crash and any failure of the disk, refusals change nothing, and both are audited.
+//! Acknowledged policy changes survive crashes and disk errors, rejected ones change nothing, and both are audited.
 
 mod crashes;
 mod desk;

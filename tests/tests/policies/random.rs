@@ -1,4 +1,4 @@
-//! Random changes against a plain model, with crashes between them: every answer is the model's, and so is every picture.
+//! Random policy changes and crashes. Every response and the resulting state must match a reference model.
 
 use super::desk::{Desk, age, bind, define, delete, topic, unbind};
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use strandline_tests::harness::seeds::for_each_seed;
 const TOPICS: [&str; 3] = ["a", "b", "c"];
 const NAMES: [&str; 4] = ["p", "q", "r", "nobody"];
 
-/// What a store must say: the rules once more, in the plainest way.
+/// A minimal reimplementation of the policy rules.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Model {
     topics: Vec<String>,
@@ -20,7 +20,7 @@ struct Model {
 }
 
 impl Model {
-    /// Does a change, or says why not.
+    /// Applies a change, or returns its error code.
     fn change(&mut self, change: &PolicyChange) -> Result<(), &'static str> {
         let text = |topic: &strandline::Topic| String::from_utf8_lossy(topic.as_bytes()).into_owned();
         match change {
@@ -117,7 +117,7 @@ fn random_changes_are_answered_and_kept_as_a_plain_model_says() {
     });
 }
 
-/// Crashes, mostly with a change under way, which is then done or not.
+/// Crashes, usually with a change in flight, which may or may not survive.
 fn crash(mut desk: Desk, random: &mut Random, model: &mut Model) -> Desk {
     let change = any_change(random);
     let pending = desk.begin(change.clone());

@@ -1,4 +1,4 @@
-//! Refusals: each with its reason, none changes anything, and all of them are in the audit log.
+//! A rejected policy change gives its reason, changes nothing, and is audited.
 
 use super::desk::{Desk, age, bind, define, delete, make_of_levels, make_old, small, topic, unbind};
 use std::collections::BTreeMap;
@@ -85,7 +85,7 @@ fn a_store_of_an_older_release_takes_no_policy_until_its_upgrade_is_finished() {
     desk.done(bind("t", "short"));
 }
 
-/// Its operator may go back to the older release, which could not read them.
+/// The operator may roll back to the older release, which cannot read compaction fields.
 #[test]
 fn a_store_of_a_release_without_compaction_takes_its_fields_when_its_upgrade_is_finished_and_others_at_once() {
     let mut desk = Desk::new(8).after(|world: &SimWorld| {
@@ -161,7 +161,7 @@ fn a_manifest_that_cannot_be_written_changes_no_policy() {
     assert_eq!(desk.audited().iter().map(|line| line.1.as_str()).collect::<Vec<_>>(), ["unknown", "refused"]);
 }
 
-/// A host that keeps the bindings itself, and cannot always say which there are.
+/// A host that keeps the bindings itself and is sometimes unavailable.
 #[derive(Default)]
 struct Keeper {
     bindings: Mutex<BTreeMap<strandline::Topic, PolicyName>>,
@@ -178,7 +178,7 @@ impl Host for Keeper {
             return answer.give(Err(BindingsUnavailable { reason: "a split is moving topics".to_owned() }));
         }
         let bindings = self.bindings.lock().expect("no panic").clone();
-        // As a host answers: from another thread.
+        // Respond from another thread, as a real host does.
         std::thread::spawn(move || answer.give(Ok(Some(bindings)))).join().expect("answered");
     }
 }

@@ -1,4 +1,4 @@
-//! The library's surface, on the real ring.
+//! The public policy API, on real files.
 
 use std::sync::Arc;
 use strandline::config::Sabotage;
@@ -10,7 +10,7 @@ fn fields(json: &str) -> Fields {
     serde_json::from_str(json).expect("a map")
 }
 
-/// A pass reads the policies once: what was lowered while it decides counts for the next one, and no later.
+/// A pass reads the policies once. A limit that is lowered during a pass applies from the very next one.
 #[test]
 fn rt_12_a_lowered_retention_is_what_the_next_pass_reads() {
     let place = place();
@@ -27,7 +27,7 @@ fn rt_12_a_lowered_retention_is_what_the_next_pass_reads() {
     assert_eq!(next.get(&topic("clicks")).fields.max_age_ms, Bound::Is(60_000), "no write per topic");
 }
 
-/// There is one place for what a topic keeps: its one policy, and the global values where that does not say. Both are shown.
+/// A topic's retention comes from its one policy, with the global values as the fallback. The API returns both.
 #[test]
 fn rt_14_a_topic_has_one_policy_and_the_global_values_stand_beside_it() {
     let place = place();

@@ -1,4 +1,4 @@
-//! Answers: each way to wait for one, and what waiters get when there will be none.
+//! The ways to wait for a result, and what waiters receive when the shard dies.
 
 use std::sync::mpsc;
 use strandline::config::Sabotage;

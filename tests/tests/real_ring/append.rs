@@ -1,4 +1,4 @@
-//! Appends: every shape of record, every limit and one past it, order.
+//! Record shapes, batch limits and the order of appends.
 
 use strandline::batch::BatchLimits;
 use strandline::{AppendError, BatchBuilder, BatchError, Config, Header, Offset, Record, StoredRecord};
@@ -104,7 +104,7 @@ fn a_batch_at_each_limit_is_taken_and_one_past_it_is_refused() {
     assert_eq!(append(&log, b"on it goes").first, Offset(101));
 }
 
-/// The largest batch that [`Config::check`] lets go with the smallest segment.
+/// The largest batch size that [`Config::check`] accepts with the smallest segment.
 fn largest_batch(config: &Config) -> u32 {
     let works = |bytes: u32| Config { batch_bytes_max: bytes, ..config.clone() }.check().is_ok();
     let sizes: Vec<u32> = (1..=64 << 10).collect();

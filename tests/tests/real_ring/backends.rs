@@ -1,5 +1,5 @@
-//! Backends: a ring, plain system calls, and what a store says and does where a ring is not to be had. What is about a missing ring runs
-//! in a child, since filters stay.
+//! The io_uring and POSIX backends, and the fallback when io_uring is unavailable. Tests that block system calls run in
+//! a child process, since seccomp filters cannot be removed.
 
 use crate::heard;
 use crate::lives::within;
@@ -13,7 +13,7 @@ use strandline_tests::real::{append, log_of, one, open, place, small, values};
 const SETUP: u32 = 425;
 const ENTER: u32 = 426;
 
-/// In the child: the root to use. In the parent: runs this test again in a child, whose environment names `backend` or none.
+/// Returns the store's root in the child. The parent reruns the test in a child, with `backend` in its environment.
 fn child_root(test: &str, root: &Path, backend: Option<&str>) -> Option<PathBuf> {
     if let Some(root) = root_of_child() {
         return Some(root);
@@ -56,7 +56,7 @@ fn ur_02_without_a_ring_a_store_works_all_the_same_and_says_so_everywhere_once()
     }
 }
 
-/// Filters that are older than a call answer EPERM or ENOSYS to it. Plain calls and readers find another way.
+/// Seccomp filters return EPERM or ENOSYS for calls newer than they are. The POSIX backend and readers must fall back.
 #[test]
 fn ur_02_plain_calls_need_neither_openat2_nor_getrandom() {
     let place = place();
@@ -130,7 +130,7 @@ fn ur_14_a_store_may_change_its_backend_between_lives() {
         }
         let log = log_of(&store, "both");
         assert_eq!(values(&log).len(), life * 40);
-        // Over a segment's end, so that each life also prepares, rolls and seals.
+        // Cross a segment boundary, so that each incarnation also prepares, rolls and seals.
         for number in 0..40_u8 {
             append(&log, &vec![number; 5_000]);
         }
@@ -138,7 +138,7 @@ fn ur_14_a_store_may_change_its_backend_between_lives() {
     }
 }
 
-/// A ring that stops working under an open store: callers hear of it, nobody hangs, and the next life needs no ring.
+/// If the ring fails under an open store, callers get errors instead of hanging, and the store reopens without a ring.
 #[test]
 fn ur_12_ur_14_a_ring_that_is_taken_away_fails_its_store_and_plain_calls_open_it_again() {
     if !has_io_uring() {

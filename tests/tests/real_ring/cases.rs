@@ -1,4 +1,4 @@
-//! Cases of crashes and full disks by their ids that need a real kernel: what is locked, mounted, mapped and allocated.
+//! Crash and full-disk cases, named by case ID, that need a real kernel for locks, mounts, mappings and allocation.
 
 use crate::files::segments;
 use std::io::{BufRead, BufReader, Write};
@@ -15,11 +15,11 @@ use strandline_testkit::skipped;
 use strandline_tests::real::{append, bytes_of, log_of, one, open, place, small, values};
 use tempfile::TempDir;
 
-/// Tells a child where its store is, and what else it is to do.
+/// Environment variables that pass the store's root and the mode to a child.
 const ROOT: &str = "STRANDLINE_CASE_ROOT";
 const MAPS: &str = "STRANDLINE_CASE_MAPS";
 
-/// This program again, with one test only.
+/// A command that reruns this binary with a single test.
 fn child(test: &str, root: &Path) -> Command {
     let mut command = Command::new(std::env::current_exe().expect("this program"));
     command.args([test, "--exact", "--nocapture", "--quiet"]).env(ROOT, root).stdout(Stdio::null());
@@ -39,7 +39,7 @@ fn cr_01_an_append_is_durable_when_nothing_else_was_asked_for() {
     store.close().expect("a clean close");
 }
 
-/// What the kernel lists of the file system that holds a directory: its type, and the options of the mount and of itself.
+/// The type of the file system that holds `root`, and its mount and superblock options.
 fn mounted(root: &Path) -> (String, Vec<String>) {
     let root = root.canonicalize().expect("there");
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("the mounts");
@@ -48,7 +48,7 @@ fn mounted(root: &Path) -> (String, Vec<String>) {
         let (of_mount, of_system) = line.split_once(" - ").expect("two parts");
         let of_mount: Vec<&str> = of_mount.split(' ').collect();
         let of_system: Vec<&str> = of_system.split(' ').collect();
-        // Of several at one place the last one is on top.
+        // Of several mounts at one mount point, the last one is visible.
         if root.starts_with(of_mount[4]) && of_mount[4].len() >= found.0 {
             let options = of_mount[5].split(',').chain(of_system[2].split(',')).map(str::to_owned).collect();
             found = (of_mount[4].len(), of_system[0].to_owned(), options);
@@ -57,7 +57,7 @@ fn mounted(root: &Path) -> (String, Vec<String>) {
     (found.1, found.2)
 }
 
-/// A place on the drive and one in memory, where there is one.
+/// Temporary directories on the drive and, if available, on tmpfs.
 fn places() -> Vec<TempDir> {
     let in_memory = tempfile::tempdir_in("/dev/shm");
     let in_memory = in_memory.map_err(|error| skipped(format_args!("/dev/shm: {error}"))).ok();
@@ -77,7 +77,7 @@ fn cr_24_the_capability_report_records_the_file_system_and_its_mount_options() {
     }
 }
 
-/// Appends until it is killed, where it is told to.
+/// Appends until it is killed. Runs only as a child process.
 #[test]
 fn child_that_holds_the_lock() {
     let Some(root) = std::env::var_os(ROOT).filter(|_| std::env::var_os(MAPS).is_none()) else { return };
@@ -111,7 +111,7 @@ fn cr_29_a_store_whose_process_was_killed_opens_at_once_and_one_whose_process_li
         let (started, config) = (Instant::now(), small(place.path()));
         let refused = Store::open(Config { lock_wait: wait, ..config.clone() });
         assert!(is_held(&refused) && started.elapsed() >= wait, "{refused:?}");
-        // Not waited for: what dies still has the lock when the next one wants it.
+        // Do not wait for the child, so that it may still hold the lock at the next open.
         child.kill().expect("it runs");
         let at_once = Store::open(Config { lock_wait: Duration::ZERO, ..config.clone() });
         still_held += usize::from(is_held(&at_once));
@@ -124,7 +124,7 @@ fn cr_29_a_store_whose_process_was_killed_opens_at_once_and_one_whose_process_li
     assert!(still_held > 0, "nobody ever had to wait, so this shows nothing");
 }
 
-/// Does with a store what there is to do, where it is told to, and is killed by the kernel at the first mapping of a file.
+/// Exercises a store under a seccomp filter that kills the process on a file mapping. Runs only as a child process.
 #[test]
 fn child_that_maps_no_file() {
     let (Some(root), Some(maps)) = (std::env::var_os(ROOT), std::env::var_os(MAPS)) else { return };
@@ -133,7 +133,7 @@ fn child_that_maps_no_file() {
     seccomp::die_of_mapping_a_file();
     let other = log_of(&store, "other");
     append(&other, b"v");
-    // Rolls, seals, reads of the head and of sealed segments, a cut within one, and removal.
+    // Covers rolls, seals, reads of active and sealed segments, truncation within a segment, and removal.
     for number in 0..120 {
         append(&log, &bytes_of(number, 10_000));
     }
@@ -171,7 +171,7 @@ fn df_05_df_09_a_real_file_is_as_the_strategy_says_on_the_drive_and_in_memory() 
             let size = config.segment_bytes;
             for number in 0..30 {
                 append(&log, &bytes_of(number, 15_000));
-                // The first counts too; the one behind the head may be in the making.
+                // The first segment counts as a roll too. The active segment's successor may still be in preparation.
                 for segment in segments(&root).into_iter().take(store.counters().rolls as usize) {
                     let found = std::fs::metadata(segment.join("data.0")).expect("a data file");
                     let is_whole = found.len() == size && found.blocks() * 512 >= size;

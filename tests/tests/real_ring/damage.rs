@@ -1,4 +1,4 @@
-//! Damage made by hand in the files of a closed store: what is intact stays readable, what is not is named.
+//! Corrupts the files of a closed store. Intact records stay readable, and lost ones are reported.
 
 use crate::files::{load, segments};
 use std::fs::{self, OpenOptions};
@@ -10,7 +10,7 @@ use strandline::{Config, Log, Offset, OpenError, ReadError, Store};
 use strandline_disk::Position;
 use strandline_tests::real::{append, bytes_of, log_of, open, place, read_from, small, values};
 
-/// A configuration under which no log is known as clean: opening looks at each.
+/// A configuration that never marks logs as clean, so that every open scans them all.
 fn looked_at(root: &std::path::Path) -> Config {
     Config { sabotage: Some(strandline::config::Sabotage::NeverClean), ..small(root) }
 }
@@ -24,7 +24,7 @@ fn flip(file: &Path, at: u64, bytes: usize) {
     open.write_all_at(&found, at).expect("written");
 }
 
-/// Appends `records` of about `length` bytes, one a batch, and closes cleanly.
+/// Appends `records` of about `length` bytes, one per batch, and closes cleanly.
 fn filled(config: &Config, records: u64, length: usize) {
     let store = open(config.clone());
     let log = log_of(&store, "rot");
@@ -45,7 +45,7 @@ fn data_file(root: &Path, number: usize) -> std::path::PathBuf {
     segments(root)[number].join("data.0")
 }
 
-/// Every record but those of `lost` reads as it was appended, from every offset and in every size; the lost ones are named.
+/// Reads from every offset with several sizes. Offsets in `lost` must report corruption, and all others be intact.
 fn assert_only_lost(log: &Log, end: u64, length: usize, lost: std::ops::Range<u64>) {
     for offset in 0..end {
         for bytes in [1, 3_000, 100_000] {
@@ -176,7 +176,7 @@ fn what_lies_past_the_end_is_torn_cleared_and_reported() {
 #[test]
 fn a_last_batch_that_was_torn_is_gone_and_its_offset_is_used_again() {
     let place = place();
-    // No mark, so that nothing proves that the last batch had been durable: a crash in the middle of its write.
+    // Simulate a crash during the last write: erase the mark that proves the batch was durable.
     let config = looked_at(place.path());
     filled(&config, 20, 500);
     let (header, bytes) = load(&segments(place.path())[0]);
@@ -243,7 +243,7 @@ fn either_copy_of_the_manifest_is_enough() {
     }
 }
 
-/// Damages files of a good store and gives the refusal to open it.
+/// Damages a valid store and returns the error from opening it.
 fn refusal(damage: impl FnOnce(&Path)) -> OpenError {
     let place = place();
     let config = looked_at(place.path());
@@ -274,7 +274,7 @@ fn a_store_whose_identity_or_manifest_is_lost_is_refused_and_says_which() {
         }
     });
     assert!(matches!(refused, OpenError::ManifestLost), "{refused}");
-    // After one open the second page is in force, in the first half; its first frame is the snapshot, and edits follow it.
+    // After one open the second page is current, in the first half. Its first frame is the snapshot, and edits follow.
     let refused = refusal(|root| both(root, 4096 + 40));
     assert!(matches!(refused, OpenError::ManifestDamaged { .. }), "{refused}");
 }
@@ -286,7 +286,7 @@ fn a_copy_that_is_made_again_under_a_larger_setting_never_rolls_the_manifest_bac
         filled(&looked_at(place.path()), 20, 1_000);
         let larger = Config { manifest_bytes: 256 << 10, ..looked_at(place.path()) };
         fs::remove_file(place.path().join(lost)).expect("a copy");
-        // Several opens, so that a page of either half is the newest once.
+        // Open several times, so that each half holds the newest page at some point.
         for round in 0..4 {
             let store = open(larger.clone());
             let log = log_of(&store, format!("later-{round}"));
@@ -320,7 +320,7 @@ fn a_file_that_shrinks_while_it_is_open_is_an_error_and_no_endless_read() {
             }
         }
     }
-    // Not the last one: when the log rests a mark is written behind it, and what is kept of that block goes with it.
+    // Avoid the last record: the idle mark written after it also rewrites the cached part of that block.
     let lost = log.read(Offset(10), 1).wait().expect_err("it is gone");
     assert!(lost.to_string().contains("cannot be read"), "{lost}");
     store.close().expect("a clean close");

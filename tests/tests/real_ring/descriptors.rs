@@ -1,5 +1,5 @@
-//! Descriptors: a process that may open few files, and a store with many logs in it. Each case runs in a child, as nobody where the tests are
-//! root's, since limits are a process's.
+//! Many logs under a low limit on open files. The limit is per process, so each test runs in a child, which drops root
+//! privileges.
 
 use rustix::fd::OwnedFd;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -10,12 +10,12 @@ use strandline::{AppendError, Config, Log, Offset, OpenError, ReadError, Store, 
 use strandline_testkit::child::child_with;
 use strandline_tests::real::{append, eventually, log_of, one, small, values};
 
-/// In the child: the root to use. In the parent: runs this test again in a child.
+/// Returns the store's root in the child. The parent reruns the test in a child.
 fn child_root(test: &str) -> Option<PathBuf> {
     child_with(&format!("descriptors::{test}"), true, |child| child)
 }
 
-/// Lets this process open so many files.
+/// Sets the soft `RLIMIT_NOFILE`.
 fn limit(files: u64) {
     let hard = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: Some(files), maximum: hard }).expect("lowered");
@@ -23,11 +23,11 @@ fn limit(files: u64) {
 
 /// How many files this process has open.
 fn open_now() -> usize {
-    // The listing itself has one.
+    // Exclude the descriptor of the listing itself.
     std::fs::read_dir("/proc/self/fd").map_or(0, |listed| listed.count() - 1)
 }
 
-/// Segments of 64 KiB, so that many logs take little room.
+/// Segments of 64 KiB, so that many logs take little space.
 fn config(root: &Path) -> Config {
     Config {
         segment_bytes: 64 << 10,
@@ -53,7 +53,7 @@ fn logs(store: &Store, count: usize) -> Vec<Log> {
     (0..count).map(|number| log_of(store, format!("t{number}"))).collect()
 }
 
-/// Appends one record to each log, many at once, in an order of this round.
+/// Appends one record to each log concurrently, in an order that depends on the round.
 fn append_to_all(logs: &[Log], round: usize) {
     let order = (0..logs.len()).map(|place| (place * 211 + round * 97) % logs.len());
     let appends: Vec<_> = order
@@ -72,7 +72,7 @@ fn check_all(logs: &[Log], rounds: usize) {
     }
 }
 
-/// Says so when it goes.
+/// Sets the flag when dropped.
 struct Over<'a>(&'a AtomicBool);
 
 impl Drop for Over<'_> {
@@ -96,7 +96,7 @@ fn sc_04_five_hundred_logs_are_written_and_read_where_128_files_may_be_open() {
                 std::thread::sleep(Duration::from_micros(200));
             }
         });
-        // Also when something below is not as it should be: the scope waits for who counts.
+        // Stop the counting thread on a panic too, since the scope joins it.
         let _over = Over(&done);
         for (round, sync) in [SyncMode::Auto, SyncMode::Auto, SyncMode::Dsync, SyncMode::Dsync].into_iter().enumerate()
         {
@@ -116,7 +116,7 @@ fn sc_04_five_hundred_logs_are_written_and_read_where_128_files_may_be_open() {
             if round % 2 == 0 { store.close().expect("a clean close") } else { drop(store) }
         }
     });
-    // A quarter of the limit is the host's.
+    // A quarter of the limit is reserved for the application.
     let most = most.load(Ordering::Relaxed);
     println!("at most {most} files were open, {before} of them before");
     assert!(most <= 96 + before, "{most}");
@@ -147,17 +147,18 @@ fn compete_for_descriptors(root: &Path, sync: SyncMode) {
     let logs = logs(&store, LOGS);
     append_to_all(&logs, 0);
     let taken = take_the_rest();
-    // The store gives up some of what it has, and gets on with that.
+    // The store closes some of its own files and continues.
     append(&logs[0], &value(0, 1));
     drop(taken);
     let mut rounds = vec![1; LOGS];
     rounds[0] = 2;
-    // Those at the front are not open after this.
+    // This evicts the files of the first logs.
     for (place, log) in logs.iter().enumerate().skip(20) {
         append(log, &value(place, 1));
         rounds[place] += 1;
     }
-    // One that takes whatever is given up: now some are refused, and none is latched. It has to come just then, between a close and an open.
+    // A competing thread takes every freed descriptor, so some requests are rejected, but no log may fail. It only wins
+    // the race between a close and the next open.
     let (stop, mut refused, began) = (AtomicBool::new(false), 0, Instant::now());
     std::thread::scope(|scope| {
         scope.spawn(|| {

@@ -1,5 +1,5 @@
-//! A whole device that these tests may do anything to, below the device mapper: one that fails from some moment on, and one that notes what
-//! reaches it. Run where there is such a device, as `.ci/vm` does in a machine of its own:
+//! Destructive tests on a block device under the device mapper, which either fails or logs all writes. They need spare
+//! devices, such as those of the virtual machine in `.ci/vm`:
 //! `STRANDLINE_DEVICE=/dev/... STRANDLINE_LOG_DEVICE=/dev/... cargo test -p strandline-tests --test real_ring -- --ignored t4`.
 
 use std::fs::File;
@@ -11,7 +11,7 @@ use strandline::{AppendError, Log, Offset, ReadError, StoredBatch};
 use strandline_tests::real::{append, bytes_of, log_of, one, open, read_from, small};
 use tempfile::TempDir;
 
-/// A device with a target of the device mapper before it and ext4 on it. Dropping it takes both away.
+/// A device-mapper target with ext4 mounted on it. Dropping it unmounts and removes the target.
 struct Mapped {
     name: String,
     place: TempDir,
@@ -59,7 +59,7 @@ impl Mapped {
         run("mount", &[&self.device(), &self.point()]);
     }
 
-    /// Gives the device another table, with what it has in flight brought to its end first.
+    /// Swaps the device-mapper table after in-flight I/O has completed.
     fn turn_into(&self, table: &str) {
         run("dmsetup", &["suspend", "--noflush", "--nolockfs", &self.name]);
         run("dmsetup", &["load", &self.name, "--table", table]);
@@ -82,7 +82,7 @@ fn value(number: u64) -> Vec<u8> {
     bytes_of(number, 3_000)
 }
 
-/// The batches of a log that one call each appended, from 0 on.
+/// Checks that `batches` are the appended values from 0 on, and include all acknowledged ones.
 fn check(batches: &[StoredBatch], acknowledged: u64) {
     assert!(batches.len() as u64 >= acknowledged, "{} of {acknowledged}", batches.len());
     for (number, batch) in batches.iter().enumerate() {
@@ -91,7 +91,7 @@ fn check(batches: &[StoredBatch], acknowledged: u64) {
     }
 }
 
-/// Appends until one fails; gives how many were acknowledged, and the error.
+/// Appends until one fails. Returns the number of acknowledged records and the error.
 fn append_until_it_fails(log: &Log, from: u64) -> (u64, AppendError) {
     let until = Instant::now() + Duration::from_secs(120);
     for number in from.. {
@@ -120,12 +120,12 @@ fn t4_a_device_that_fails_every_write_loses_nothing_that_was_acknowledged() {
     mapped.turn_into(&failing);
     let (acknowledged, error) = append_until_it_fails(&log, 200);
     eprintln!("{acknowledged} were acknowledged, then: {error}");
-    // What is there can be read, unless the file system has given up its journal: then it opens no file, and that is said.
+    // Existing records stay readable, unless the file system aborted its journal. Then opens fail with a disk error.
     match read_from(&log, Offset(0)) {
         Ok(batches) => check(&batches, 200),
         Err(error) => assert!(matches!(error, ReadError::Disk { .. }), "{error}"),
     }
-    // Whoever asks again is told at once.
+    // Further appends fail at once.
     let again = log.append(one(&log, &value(0))).map(|pending| pending.wait());
     assert!(!matches!(again, Ok(Ok(_))), "{again:?}");
     drop((log, store));
@@ -141,7 +141,7 @@ fn t4_a_device_that_fails_every_write_loses_nothing_that_was_acknowledged() {
     check(&read_from(&log, Offset(0)).expect("all of it verifies"), acknowledged + 1);
 }
 
-/// What reached a device, as dm-log-writes notes it.
+/// An entry in the log of dm-log-writes.
 struct Entry {
     flushes: bool,
     is_durable: bool,
@@ -178,7 +178,7 @@ fn entries(log: &Path) -> Vec<Entry> {
     (0..number(&head, 16)).map(entry).collect()
 }
 
-/// Whether what stands in `entries` made `value` durable: a write that holds it and is durable by itself, or has a flush behind it.
+/// Whether `entries` contain a write of `value` that has FUA set or is followed by a flush.
 fn is_durable(entries: &[Entry], value: &[u8]) -> bool {
     let holds = |entry: &Entry| entry.data.windows(64).any(|window| window == &value[..64]);
     let at = entries.iter().position(holds);
@@ -211,7 +211,7 @@ fn t4_what_is_acknowledged_has_reached_the_device_with_fua_or_a_flush_behind_it(
     let count = |what: fn(&Entry) -> bool| entries.iter().filter(|entry| what(entry)).count();
     let (durable, flushes) = (count(|entry| entry.is_durable), count(|entry| entry.flushes));
     eprintln!("{marks} batches, {} entries, {durable} with FUA, {flushes} with a flush", entries.len());
-    // One that is looked for before it was appended is not there: the check can fail.
+    // As a negative control, a value is not found before it was appended.
     let first = entries.iter().position(|entry| entry.mark.as_deref() == Some("batch-0")).expect("there");
     assert!(!is_durable(&entries[..first], &value(1)));
 }

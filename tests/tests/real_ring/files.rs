@@ -1,4 +1,4 @@
-//! What stands on disk: every segment is looked at with nothing but the format.
+//! Inspects the segment files on disk using only the format decoders.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ pub fn load(segment: &Path) -> (SegmentHeader, Vec<u8>) {
     (SegmentHeader::decode(&bytes).expect("a header block"), bytes)
 }
 
-/// Checks a sealed segment that is to start at `base`; gives its end and how many records it holds.
+/// Checks a sealed segment that must start at `base`. Returns its end offset and record count.
 fn check_sealed(segment: &Path, base: Offset) -> (Offset, u64) {
     let (header, bytes) = load(segment);
     assert_eq!((header.state, header.base, header.size), (SegmentState::Live, base, bytes.len() as u64));

@@ -1,4 +1,4 @@
-//! File systems and sectors of other kinds: a whole life on each, and what the report says of direct I/O there.
+//! The store's lifecycle and its direct I/O report on various file systems and sector sizes.
 
 use crate::heard;
 use crate::lives::whole_life;
@@ -16,10 +16,10 @@ const EXT4: [&str; 5] = ["mkfs.ext4", "-q", "-F", "-b", "4096"];
 const XFS: [&str; 3] = ["mkfs.xfs", "-q", "-f"];
 const BTRFS: [&str; 3] = ["mkfs.btrfs", "-q", "-f"];
 
-/// What a life found, beside its root.
+/// The file next to the root in which the child saves the capability report.
 const FOUND: &str = "found.json";
 
-/// The life itself, as nobody.
+/// Runs the lifecycle as an unprivileged child.
 #[test]
 fn child_that_lives() {
     let Some(root) = root_of_child() else { return };
@@ -28,7 +28,7 @@ fn child_that_lives() {
     std::fs::write(root.with_file_name(FOUND), serde_json::to_vec(&found).expect("plain data")).expect("written");
 }
 
-/// A whole life on it, of somebody without privileges, and what was found there.
+/// Runs the lifecycle on `image` without privileges, and returns the capability report.
 fn live_on(image: &Mounted, kind: &str) -> Found {
     let root = image.root();
     if !root.exists() {
@@ -45,7 +45,7 @@ fn live_on(image: &Mounted, kind: &str) -> Found {
     found
 }
 
-/// What is looked at of the report.
+/// The parts of the capability report that these tests check.
 #[derive(Debug, Deserialize)]
 struct Found {
     direct: Direct,
@@ -68,7 +68,7 @@ struct FileSystem {
     copies_on_write: Option<bool>,
 }
 
-/// Whether a direct write of so many bytes at such a place is taken.
+/// Whether a direct write of this length at this position succeeds.
 fn takes(path: &Path, length: usize, position: u64) -> bool {
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::DIRECT | OFlags::CLOEXEC;
     let file = rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR).expect("opened");
@@ -87,17 +87,17 @@ fn takes(path: &Path, length: usize, position: u64) -> bool {
 fn od_02_a_device_of_4096_byte_sectors_is_written_directly_and_512_is_never_assumed() {
     for (kind, megabytes, mkfs) in [("ext4", 64, &EXT4[..]), ("xfs", 320, &XFS[..])] {
         let Some(image) = Mounted::on_sectors(4096, megabytes, mkfs, &[], "defaults") else { return };
-        // Who assumed 512 would fail here.
+        // Code that assumed 512-byte sectors would fail here.
         assert!(!takes(&image.at("probe"), 512, 512) && takes(&image.at("probe"), 4096, 4096), "{kind}");
         let direct = live_on(&image, kind).direct;
         assert!(direct.effective, "{kind}: {direct:?}");
         assert_eq!((direct.alignment, direct.reported), (4096, Some(4096)), "{kind}");
-        // Of reads alone only newer kernels tell.
+        // Only newer kernels report a separate alignment for reads.
         assert!(direct.reported_reads.is_none_or(|bytes| bytes == 4096), "{direct:?}");
     }
 }
 
-/// What direct I/O would need here is more than a block: so it is not used, rather than tried with too little.
+/// Direct I/O needs an alignment larger than a block here, so the store must not attempt it.
 #[test]
 fn od_03_od_04_a_file_system_that_asks_for_more_than_a_block_is_used_buffered_and_the_report_says_why() {
     let mkfs = ["mkfs.xfs", "-q", "-f", "-b", "size=16384", "-s", "size=16384"];
@@ -141,8 +141,9 @@ fn od_01_an_overlay_over_a_drive_passes_direct_io_on() {
     assert!(direct.effective && direct.reason.contains("bypassed the page cache"), "{direct:?}");
 }
 
-/// btrfs takes direct writes of files with checksums, and from Linux 6.14 on lets them go through the page cache. They leave nothing in there, so that
-/// only the file itself tells: whether its blocks are copied on write. Debian's 6.12 has that as well, and what was written stays there to be seen.
+/// btrfs accepts direct writes to checksummed files, but from Linux 6.14 on routes them through the page cache. They
+/// leave no pages behind, so the only evidence is whether the file is copy-on-write. Debian's 6.12 does the same, but
+/// there the written pages stay cached.
 #[test]
 fn od_05_where_btrfs_copies_on_write_the_report_says_that_direct_writes_are_not_effective() {
     for (options, attribute, copies) in

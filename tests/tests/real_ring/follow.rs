@@ -1,11 +1,11 @@
-//! Followers: nothing is missed, nobody is asked for what was appended lately, and closing wakes everybody.
+//! Followers miss no record, read recent ones from memory, and are woken when the store closes.
 
 use std::time::{Duration, Instant};
 use strandline::{Config, Level, Log, Offset, ReadError, Store, StoredBatch};
 use strandline_tests::real::{append, batch_of, block_on, bytes_of, log_of, open, place, small};
 use tempfile::TempDir;
 
-/// A store that keeps what was appended last, and a log in it.
+/// A store with a tail cache, and a log with `records` records.
 fn with_tail(records: u64) -> (TempDir, Store, Log) {
     let place = place();
     let store = strandline::Store::open_with(

@@ -1,4 +1,4 @@
-//! A full disk, on real file systems: images of their own on loop devices, filled to the last byte.
+//! Full disks, using real file systems on loop devices.
 
 use crate::lives::nobody_on;
 use std::collections::HashMap;
@@ -15,15 +15,15 @@ use strandline_sweeper::worker::Every;
 use strandline_testkit::mounted::Mounted;
 use strandline_tests::real::{self, append, log_of, one, read_from, topic};
 
-/// What other programs have on the disk.
+/// A file that stands in for other programs' data.
 struct Ballast(PathBuf);
 
 impl Ballast {
-    /// Takes all room but so many bytes; with 0, every block.
+    /// Fills the disk until `leave` bytes are free. With 0 it takes every block.
     fn fill(root: &Path, leave: u64) -> Ballast {
         let path = root.parent().expect("a mount point").join("ballast");
         let mut file = File::options().append(true).create(true).open(&path).expect("a file");
-        // XFS allocates ahead of appending writes while it has room, and frees the excess on close.
+        // XFS preallocates ahead of appending writes while it has space, and frees the excess on close.
         let bulk = free(root).saturating_sub(leave);
         if leave > 0 && bulk > 0 {
             let end = file.metadata().expect("a length").len();
@@ -52,7 +52,7 @@ fn free(root: &Path) -> u64 {
     found.f_bavail * found.f_frsize
 }
 
-/// File systems to fill, and their sizes in MiB. Where root fills them the reserved part of ext4 has to be off, since root may use it.
+/// File systems and their sizes in MiB. Tests that run as root need ext4 without reserved blocks, which root may use.
 const EXT4: (u64, &[&str]) = (96, &["mkfs.ext4", "-q", "-F", "-b", "4096", "-m", "0"]);
 const EXT4_WITH_A_RESERVE: (u64, &[&str]) = (128, &["mkfs.ext4", "-q", "-F", "-b", "4096", "-m", "20"]);
 const XFS: (u64, &[&str]) = (400, &["mkfs.xfs", "-q", "-f"]);
@@ -67,7 +67,7 @@ fn config(root: &Path) -> Config {
 
 static VALUE: [u8; 30_000] = [7; 30_000];
 
-/// A log of so many segments and a bit.
+/// A log with slightly more than `segments` segments of data.
 fn filled(store: &Store, name: &str, segments: usize) -> Log {
     let log = log_of(store, name);
     for _ in 0..segments * 34 + 5 {
@@ -80,7 +80,7 @@ fn attempt(log: &Log) -> Result<(), AppendError> {
     log.append(one(log, &VALUE)).expect("room in the queue").wait().map(drop)
 }
 
-/// Waits until it is so; false when it never is.
+/// Polls a condition, and returns false on timeout.
 fn within(seconds: u64, mut is_so: impl FnMut() -> bool) -> bool {
     let until = Instant::now() + Duration::from_secs(seconds);
     while Instant::now() < until {
@@ -92,7 +92,7 @@ fn within(seconds: u64, mut is_so: impl FnMut() -> bool) -> bool {
     false
 }
 
-/// Whether a refusal comes that names the mark.
+/// Whether an append is rejected because free space is at the threshold.
 fn is_refused(log: &Log) -> bool {
     match attempt(log) {
         Ok(()) | Err(AppendError::DiskFull { .. }) => false,
@@ -106,7 +106,7 @@ fn directories(root: &Path, start: &str) -> usize {
     entries.filter(|entry| entry.as_ref().expect("an entry").file_name().to_string_lossy().starts_with(start)).count()
 }
 
-/// As somebody for whom a part of the disk is not there, and as root.
+/// Runs both as an unprivileged user, who cannot use reserved blocks, and as root.
 #[test]
 fn df_02_a_store_on_a_disk_without_a_free_byte_opens_reads_trims_deletes_and_comes_back_by_itself() {
     let test =
@@ -160,12 +160,11 @@ fn fill_and_free(root: &Path) {
     store.close().expect("a clean close");
 }
 
-/// The directories of the pool.
 #[test]
 fn an_inventory_makes_an_idle_store_notice_that_others_filled_the_disk() {
     let Some(mounted) = image(EXT4) else { return };
     let store = real::open(config(&mounted.root()));
-    std::thread::sleep(Duration::from_millis(2_500)); // The samples that opening causes.
+    std::thread::sleep(Duration::from_millis(2_500)); // Wait out the samples taken after opening.
     let _ballast = Ballast::fill(&mounted.root(), 0);
     store.inventory().expect("listed");
     assert!(within(10, || store.pressure().stage == Stage::Hard));
@@ -185,7 +184,7 @@ fn df_07_the_pool_is_given_back_before_anything_else_when_a_disk_fills() {
         log.trim(Offset(log.latest().0 - 1)).wait().expect("a trim");
         let kind = store.capabilities().filesystem.kind.clone();
         assert!(within(60, || store.counters().spare_files >= 2), "{kind}: {:?}", store.counters());
-        // Not any that comes later: when it is calm again, segments may ask for more.
+        // Track only these files, since the pool may be refilled once the pressure ends.
         let pooled = files_in_the_pool(&root);
         assert!(pooled.len() >= 2, "{kind}: {pooled:?}");
         let ballast = Ballast::fill(&root, 6 << 20);
@@ -197,9 +196,9 @@ fn df_07_the_pool_is_given_back_before_anything_else_when_a_disk_fills() {
             attempt(&log).is_ok() && store.counters().spare_files == 0
         });
         assert!(gone, "{kind}: {:?} {:?}", store.pressure(), store.counters());
-        // With the pool back it may be calm again by now.
+        // Freeing the pool may already have ended the pressure.
         assert!(store.pressure().risen > 0, "{kind}: {:?}", store.pressure());
-        // The last of them, and one that was being made, are still on their way when the pool has none any more.
+        // The pool counts as empty while its last files, and one in preparation, are still being removed.
         let left = || -> Vec<&PathBuf> { pooled.iter().filter(|file| file.exists()).collect() };
         let is_empty = within(60, || left().is_empty());
         assert!(is_empty, "{kind}: {:?}, {:?}, {:?}", left(), store.pressure(), store.counters());
@@ -221,7 +220,8 @@ fn dl_12_the_capability_report_warns_of_a_file_system_that_discards() {
     }
 }
 
-/// What is live takes half of the disk, and no log gets dirty enough for its policy before all of it is full: what is superseded goes when appends need its room.
+/// Live data takes half of the disk, which fills before the log reaches its dirty ratio. Compaction must still run when
+/// appends need the space.
 #[test]
 fn cp_10_a_store_that_only_compacts_takes_many_times_what_its_disk_holds() {
     const KEYS: u64 = 1_400;

@@ -1,20 +1,20 @@
-//! Warnings that a program has heard: for tests that are a process of their own.
+//! Counts logged warnings. The subscriber is global, so a test that uses it needs its own process.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Counts warnings with these words from now on.
+/// Starts counting warnings that contain `words`.
 pub fn count(words: &'static str) {
     tracing::subscriber::set_global_default(Counting(words)).expect("the only one");
 }
 
-/// How many there were.
+/// The number of matching warnings so far.
 pub fn counted() -> usize {
     WARNINGS.load(Ordering::Relaxed)
 }
 
 static WARNINGS: AtomicUsize = AtomicUsize::new(0);
 
-/// Counts those with these words.
+/// A subscriber that counts warnings containing this text.
 struct Counting(&'static str);
 
 impl tracing::Subscriber for Counting {

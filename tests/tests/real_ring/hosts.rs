@@ -1,10 +1,10 @@
-//! Hosts: buffered and direct, on a drive and in memory, prepared in each way.
+//! Buffered and direct I/O with each preallocation mode, on a drive and on tmpfs.
 
 use std::path::Path;
 use strandline::{Config, DirectIo, Offset, Preallocate};
 use strandline_tests::real::{append, bytes_of, log_of, one, open, place, small, values};
 
-/// Fills some segments, opens again, goes on.
+/// Fills some segments and reads them back, across several restarts.
 fn round_trip(config: &Config) {
     let mut wanted: Vec<Vec<u8>> = Vec::new();
     for life in 0..3 {

@@ -1,6 +1,6 @@
-//! Kill -9, at the size that every run of the tests can afford.
+//! A SIGKILL campaign that is small enough for every test run.
 //!
-//! `STRANDLINE_KILLS` says how often (300), `STRANDLINE_SEED` repeats a run.
+//! `STRANDLINE_KILLS` sets the number of kills (default 300), and `STRANDLINE_SEED` repeats a run.
 
 use std::process::Command;
 use std::time::Instant;
@@ -11,7 +11,7 @@ use strandline_tests::tiers::kills::{self, KEPT, Kills, Sums};
 
 const DIRECTORIES: u64 = 4;
 
-/// The child: a test that does nothing unless it is told where the store is.
+/// Does nothing unless the parent passes it a store.
 #[test]
 fn child_that_is_killed() {
     kills::child();
@@ -23,7 +23,7 @@ fn command() -> Command {
     command
 }
 
-/// In several directories side by side: a cycle mostly waits.
+/// Uses several directories in parallel, since a cycle mostly waits.
 #[test]
 fn what_was_acknowledged_survives_every_kill() {
     let cycles: u64 = std::env::var("STRANDLINE_KILLS").ok().and_then(|text| text.parse().ok()).unwrap_or(300);

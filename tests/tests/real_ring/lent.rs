@@ -1,5 +1,5 @@
-//! What was read is held by its readers, in memory of the store: it stays what it was, whoever holds it and for how long, and takes
-//! nothing from appends or other reads.
+//! Read results borrow the store's buffers. They stay valid on any thread for as long as they are held, and starve
+//! neither appends nor other reads.
 
 use std::path::Path;
 use strandline::{Config, Level, Log, Offset, ReadOptions, Record, Store, StoredBatch};
@@ -7,7 +7,7 @@ use strandline_tests::real::{append, bytes_of, log_of, open, place, read_from, s
 
 const LENGTH: usize = 8_000;
 
-/// Reads of up to 256 KiB, of an arena of 1 MiB, half of which may be lent.
+/// Reads of up to 256 KiB from an arena of 1 MiB, half of which readers may hold.
 fn lending(root: &Path) -> Config {
     Config { segment_bytes: 1 << 20, read_bytes_max: 256 << 10, ..small(root) }
 }
@@ -42,7 +42,7 @@ fn a_reader_who_holds_more_than_the_arena_stops_nobody() {
     }
     assert_as_appended(&held);
     assert_as_appended(&read_from(&log, Offset(300)).expect("readable"));
-    // One batch of each read keeps what it came with; the rest comes and goes around it.
+    // One batch from each read keeps its buffer alive while the other buffers are reused.
     let few: Vec<_> = held.into_iter().step_by(29).collect();
     for _ in 0..3 {
         assert_as_appended(&read_from(&log, Offset(0)).expect("readable"));

@@ -1,4 +1,4 @@
-//! What a process is limited to: the size of its files, and the memory of its control group. Each case runs in a process of its own.
+//! Process limits on file size and cgroup memory. Each test runs in its own process.
 
 use crate::lives::{attempt, bounded, within};
 use rustix::io::Errno;
@@ -13,7 +13,7 @@ use strandline_testkit::child::{become_nobody, child_at, child_with, ignore_file
 use strandline_testkit::control_group::{self, ControlGroup, Limit};
 use strandline_tests::real::{append, bytes_of, log_of, open, place, read_from, small, topic, values};
 
-/// The limit on the size of a file, which may be raised again.
+/// Sets the soft `RLIMIT_FSIZE`, which can be raised again.
 fn limit_files(bytes: Option<u64>) {
     setrlimit(Resource::Fsize, Rlimit { current: bytes, maximum: None }).expect("set");
 }
@@ -40,7 +40,7 @@ fn files_larger_than_the_limit_refuse_the_open_with_field_need_and_limit_and_no_
     let why = refused(&Config { manifest_bytes: 256 << 10, ..config.clone() });
     let wanted = SetupError::FileSizeLimit { what: "manifest_bytes", needed_bytes: 256 << 10, limit_bytes: 128 << 10 };
     assert_eq!(*why, wanted);
-    // At the limit all of a store fits.
+    // Every file of the store fits exactly at the limit.
     bounded(move || {
         let store = open(config);
         let log = log_of(&store, "fits");
@@ -54,7 +54,7 @@ fn files_larger_than_the_limit_refuse_the_open_with_field_need_and_limit_and_no_
     });
 }
 
-/// A log may have larger segments than the configuration, which the open knows nothing of.
+/// A log may override the segment size, which the check at open cannot foresee.
 #[test]
 fn a_log_whose_segments_the_limit_does_not_allow_is_refused_alone_and_goes_on_when_it_is_raised() {
     let test = "limits::a_log_whose_segments_the_limit_does_not_allow_is_refused_alone_and_goes_on_when_it_is_raised";
@@ -87,7 +87,7 @@ fn a_log_whose_segments_the_limit_does_not_allow_is_refused_alone_and_goes_on_wh
     });
 }
 
-/// What is written in segments that are there already, by a process that ignores the signal, as a host may have it.
+/// Covers writes to existing segments in a process that ignores SIGXFSZ, as an application may.
 #[test]
 fn a_limit_that_is_lowered_under_an_open_segment_refuses_and_the_log_goes_on_when_it_is_raised() {
     let test = "limits::a_limit_that_is_lowered_under_an_open_segment_refuses_and_the_log_goes_on_when_it_is_raised";
@@ -126,7 +126,7 @@ fn first_refusal(log: &Log) -> AppendError {
     (8..24).find_map(|number| attempt(log, &bytes_of(number, 10_000)).err()).expect("past the limit")
 }
 
-/// Lowers the limit under an open segment, and does nothing about the signal.
+/// Lowers the limit under an open segment without ignoring SIGXFSZ.
 #[test]
 fn child_that_dies_of_the_limit() {
     let Some(root) = root_of_child() else { return };
@@ -138,7 +138,7 @@ fn child_that_dies_of_the_limit() {
     }
     limit_files(Some(64 << 10));
     let refused = first_refusal(&log);
-    // A kernel that writes in a worker has nobody to send the signal to.
+    // No signal is delivered if the kernel performs the write in a worker thread.
     println!("it lives: {refused}");
     std::process::exit(7);
 }
@@ -198,7 +198,7 @@ fn a_memory_limit_below_what_the_configuration_needs_refuses_the_open() {
     assert_eq!(std::fs::read_dir(&root).expect("there").count(), 0, "nothing was changed");
 }
 
-/// At the least that is accepted, and somewhat above: everything that a store may take is taken, and the kernel kills nobody.
+/// At the minimum accepted limit and slightly above it, a store that uses its whole budget is not OOM-killed.
 #[test]
 fn at_a_memory_limit_that_was_accepted_a_store_under_load_is_not_killed() {
     let test = "limits::at_a_memory_limit_that_was_accepted_a_store_under_load_is_not_killed";
@@ -264,15 +264,15 @@ fn append_burst(log: &Log, value: &[u8], count: usize) {
     }
 }
 
-/// What is tried at the limits.
+/// The configuration for tests under a memory limit.
 fn in_little(root: &Path) -> Config {
     Config { segment_bytes: 4 << 20, manifest_bytes: 1 << 20, ..Config::new(root) }
 }
 
-/// Logs that are dirty when their store is killed, each with this many batches.
+/// The number of dirty logs when the store is killed, and the batches in each.
 const DIRTY: (u32, usize) = (100, 6);
 
-/// Leaves logs whose batches take 800 KB in memory and next to nothing in a file, and ends without a word while more are on their way.
+/// Writes batches of 800 KB that compress to almost nothing, and exits without closing while more are in flight.
 #[test]
 fn child_that_is_gone_while_it_writes() {
     let Some(root) = root_of_child() else { return };
@@ -293,7 +293,7 @@ fn child_that_is_gone_while_it_writes() {
     std::process::exit(0);
 }
 
-/// Many logs are recovered at once then, by as much memory as there is, and what was packed is unpacked.
+/// Recovers many logs concurrently within the memory limit, and decompresses their batches.
 #[test]
 fn child_that_goes_on_in_little_memory() {
     let Some(root) = root_of_child() else { return };
@@ -339,10 +339,10 @@ fn at_the_least_memory_that_is_accepted_what_a_killed_store_left_is_recovered_an
     assert!(status.success(), "{status}");
 }
 
-/// Tells the child how to write.
+/// Passes the direct I/O mode to the child.
 const DIRECT: &str = "STRANDLINE_TEST_DIRECT";
 
-/// Four writers that keep as much waiting as they may, and readers of everything, behind the end and at it.
+/// Runs four writers at the in-flight limit, with both catch-up and tail readers.
 fn work_hard(config: &Config) {
     let store = open(config.clone());
     let warned = &store.capabilities().warnings;

@@ -1,4 +1,4 @@
-//! A whole life of a store on whatever file system it is put: open, append, roll, seal, read, open again, trim, remove.
+//! A store's whole lifecycle on any file system: open, append, roll, seal, read, reopen, trim and delete.
 
 use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
@@ -12,10 +12,10 @@ use strandline_testkit::child::{NOBODY, child_at, end_fork, fork, root_of_child}
 use strandline_testkit::mounted::Mounted;
 use strandline_tests::real::{append, bytes_of, log_of, one, open, place, read_from, small, topic, values};
 
-/// After this long a store hangs.
+/// A store that takes longer than this is considered hung.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Does something on a thread of its own, and fails when it takes for ever.
+/// Runs `what` on another thread, and panics on timeout.
 pub fn bounded<T: Send + 'static>(what: impl FnOnce() -> T + Send + 'static) -> T {
     let (tell, told) = mpsc::channel();
     let thread = std::thread::spawn(move || tell.send(what()).is_ok());
@@ -26,7 +26,7 @@ pub fn bounded<T: Send + 'static>(what: impl FnOnce() -> T + Send + 'static) -> 
     }
 }
 
-/// Waits until it is so; false when it never is.
+/// Polls a condition, and returns false on timeout.
 pub fn within(seconds: u64, mut is_so: impl FnMut() -> bool) -> bool {
     let until = Instant::now() + Duration::from_secs(seconds);
     while Instant::now() < until {
@@ -38,18 +38,18 @@ pub fn within(seconds: u64, mut is_so: impl FnMut() -> bool) -> bool {
     false
 }
 
-/// Directories below a root whose names begin so.
+/// Counts the entries of `root` whose names begin with `start`.
 pub fn directories(root: &Path, start: &str) -> usize {
     let entries = std::fs::read_dir(root).expect("listed");
     entries.filter(|entry| entry.as_ref().expect("an entry").file_name().to_string_lossy().starts_with(start)).count()
 }
 
-/// Tries one append, and gives its refusal.
+/// Appends one record and returns any error.
 pub fn attempt(log: &Log, value: &[u8]) -> Result<(), AppendError> {
     log.append(one(log, value)).expect("room in the queue").wait().map(drop)
 }
 
-/// In the child, which is nobody: its root. In the parent: runs `test` again there, as nobody, below what `image` mounts.
+/// Returns the store's root in the child. The parent reruns `test` in an unprivileged child on `image`.
 pub fn nobody_on(test: &str, image: impl FnOnce() -> Option<Mounted>) -> Option<PathBuf> {
     if let Some(root) = root_of_child() {
         return Some(root);
@@ -59,14 +59,14 @@ pub fn nobody_on(test: &str, image: impl FnOnce() -> Option<Mounted>) -> Option<
     if !root.exists() {
         std::fs::create_dir(&root).expect("made");
     }
-    // What fills a disk lies beside the store.
+    // The child creates its ballast file next to the store.
     chown(image.at(""), Some(NOBODY), Some(NOBODY)).expect("given away");
     let status = child_at(test, &root, true, |child| child)?;
     assert!(status.success(), "the child failed: {status}");
     None
 }
 
-/// The whole of it, with segments of the configuration's size, which is to be small. Gives what was found of the host.
+/// Runs the lifecycle and returns the capability report. The configuration must have small segments.
 pub fn whole_life(config: Config) -> Capabilities {
     bounded(move || live(&config))
 }
@@ -93,7 +93,7 @@ fn live(config: &Config) -> Capabilities {
         assert!(values(&log) == wanted, "life {life}");
         assert!(store.counters().rolls >= 3, "{:?}", store.counters());
         assert!(log.verify(None).wait().expect("looked at").rot.is_empty(), "life {life}");
-        // Once in three it goes without a word.
+        // One incarnation in three is dropped instead of closed.
         if life == 1 { drop(store) } else { store.close().expect("a clean close") }
     }
     let store = open(config.clone());
@@ -108,7 +108,7 @@ fn live(config: &Config) -> Capabilities {
     found
 }
 
-/// The threads of a store are not in a child: there it goes without a word, and its parent's goes on.
+/// A forked child lacks the store's threads. Dropping the store there must be silent and leave the parent's unaffected.
 #[test]
 fn a_forked_child_lets_the_store_go() {
     let place = place();

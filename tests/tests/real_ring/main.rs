@@ -1,5 +1,5 @@
-//! The public API on real files, in temporary directories, as any user: over a ring, and over plain system calls where the
-//! environment says so (`STRANDLINE_BACKEND=posix`).
+//! The public API on real files in temporary directories, as any user. The tests use io_uring, or the POSIX backend
+//! with `STRANDLINE_BACKEND=posix`.
 
 mod answers;
 mod append;

@@ -1,4 +1,4 @@
-//! Opening: again after a close or a drop, with other knobs, and when it must not be.
+//! Reopening after a close or a drop or with other settings, and opens that must fail.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -161,14 +161,14 @@ fn a_manifest_without_room_says_so() {
     assert!(needed > room && room == 32 << 10, "{needed} {room}");
     let log = log_of(&store, name(0));
     append(&log, b"what there is goes on");
-    // Until it needs another segment, which the manifest cannot take in.
+    // Appends work until the log needs another segment, which the manifest cannot record.
     let value = bytes_of(1, 30 << 10);
     let full = (0..10).find_map(|_| log.append(one(&log, &value)).expect("room").wait().err());
     assert!(matches!(&full, Some(AppendError::DiskFull { .. })), "{full:?}");
     assert!(full.is_some_and(|error| error.to_string().contains("strandline upgrade --finalize")));
     let kept = values(&log);
     drop(store);
-    // Opening needs no more room than was there: one that was full opens.
+    // Opening needs no additional manifest space, so a full manifest still opens.
     let store = open(config);
     assert!(store.report().damaged.is_empty(), "{:?}", store.report());
     assert!(kept.len() > 1 && values(&log_of(&store, name(0))) == kept);

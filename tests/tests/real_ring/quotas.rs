@@ -1,5 +1,5 @@
-//! A quota that is used up (EDQUOT), and btrfs without a free block: the room is the file system's to give, and comes back.
-//! A qgroup of btrfs is the quota, since it needs nothing of the kernel that is not there wherever btrfs is.
+//! An exhausted quota (EDQUOT) and a full btrfs, and recovery once there is space again.
+//! The quota is a btrfs qgroup, which needs no kernel feature beyond btrfs itself.
 
 use crate::lives::{attempt, bounded, directories, nobody_on, within};
 use rustix::io::Errno;
@@ -14,7 +14,7 @@ fn config(root: &Path) -> Config {
     Config { segment_bytes: 1 << 20, spare_bytes_max: 0, ..real::small(root) }
 }
 
-/// A btrfs whose root for a store is a subvolume with a quota.
+/// A btrfs image in which the store's root is a subvolume with a quota.
 fn with_quota(megabytes: u64, options: &str) -> Option<Mounted> {
     let image = Mounted::new(512, &["mkfs.btrfs", "-q", "-f"], &[], options)?;
     let (top, root) = (path(&image.at("")), path(&image.root()));
@@ -28,12 +28,11 @@ fn path(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-/// What a record of this number holds.
 fn value(number: u64) -> Vec<u8> {
     bytes_of(number, 30_000)
 }
 
-/// Appends until that is refused for want of room, and gives that and how many were acknowledged.
+/// Appends until one is rejected. Returns the number of acknowledged records and the error.
 fn fill(log: &Log, from: u64) -> (u64, AppendError) {
     for number in from.. {
         if let Err(error) = attempt(log, &value(number)) {
@@ -43,7 +42,7 @@ fn fill(log: &Log, from: u64) -> (u64, AppendError) {
     unreachable!("the numbers end before the disk")
 }
 
-/// That the first records are these. Behind them may stand what was refused when it was under way.
+/// Checks the first `count` records. Appends that failed in flight may follow them.
 fn holds(log: &Log, count: u64) {
     let batches = read_from(log, Offset(0)).expect("readable");
     let records = batches.iter().flat_map(|batch| batch.records()).map(|record| record.expect("a record"));
@@ -52,7 +51,7 @@ fn holds(log: &Log, count: u64) {
     assert!(values.iter().zip(0..count).all(|(found, number)| *found == value(number)));
 }
 
-/// What the disk answered, whichever step of an append it was.
+/// The errno behind an append error, whichever step failed.
 fn errno_of(error: &AppendError) -> Option<Errno> {
     match error {
         AppendError::DiskFull { source, .. } | AppendError::Rouse { source, .. } => Some(source.errno),
@@ -78,7 +77,7 @@ fn a_quota_that_is_used_up_refuses_appends_only_and_room_that_is_made_is_noticed
         let again = attempt(&log, &value(kept)).expect_err("it is used up");
         assert_eq!(errno_of(&again), Some(Errno::DQUOT), "{again}");
         holds(&log, kept);
-        // What gives room back goes on: a log, and the oldest records of another.
+        // Operations that free space still work: trimming one log and deleting another.
         let before = directories(&root, "log-");
         let pinned = read_from(&log, Offset(kept - 2)).expect("readable").len();
         log.trim(Offset(kept / 2)).wait().expect("a trim needs no room");
@@ -99,7 +98,7 @@ fn a_quota_that_is_lifted_is_noticed_without_a_restart_and_one_that_is_used_up_s
         let log = log_of(&store, "log");
         let (kept, _) = fill(&log, 0);
         drop(log);
-        // What could not be marked is looked at when it is opened again.
+        // A log that could not be marked clean is scanned at the next open.
         println!("closed: {:?}", store.close());
         let store = Store::open(config(&root)).expect("a quota that is used up stops no open");
         let log = log_of(&store, "log");
@@ -117,7 +116,7 @@ fn a_quota_that_is_lifted_is_noticed_without_a_restart_and_one_that_is_used_up_s
     });
 }
 
-/// What other programs have on the disk.
+/// Fills the disk, as another program might.
 fn take_all(path: &PathBuf) {
     let mut file = File::options().append(true).create(true).open(path).expect("a file");
     let mut piece = vec![1; 1 << 20];
@@ -159,8 +158,8 @@ fn df_02_btrfs_without_copies_on_write_and_without_a_free_block_refuses_appends_
     });
 }
 
-/// Where files are copied on write an overwrite needs new blocks: what was preallocated is no promise there, and not even the manifest can be
-/// written without room. Then less goes on by itself, and nothing that was acknowledged is lost.
+/// With copy-on-write an overwrite needs new blocks, so preallocation guarantees nothing, and even manifest writes fail
+/// on a full disk. Less recovers automatically, but nothing acknowledged is lost.
 #[test]
 fn copies_on_write_without_room_refuse_what_needs_some_and_lose_nothing() {
     for quota in [true, false] {
@@ -181,7 +180,7 @@ fn copies_on_write_without_room_refuse_what_needs_some_and_lose_nothing() {
             }
             let (kept, refused) = fill(&log, 150);
             println!("{kept} records, then {refused}");
-            // What a quota refuses to a copy on write is a full disk to some kernels, now and then: 6.1 is one.
+            // Some kernels, such as 6.1, occasionally report ENOSPC when a copy-on-write exceeds the quota.
             let is_expected = |errno| errno == Errno::NOSPC || quota && errno == Errno::DQUOT;
             assert!(errno_of(&refused).is_some_and(is_expected), "{refused}");
             holds(&log, kept);

@@ -1,9 +1,9 @@
-//! Reads: from every offset, in every size, at both ends.
+//! Reads from every offset, in every size, and beyond both ends of a log.
 
 use strandline::{Config, Log, Offset, ReadError, Store, Time};
 use strandline_tests::real::{append, batch_of, bytes_of, log_of, open, place, small};
 
-/// Batches of 1 to 5 records and very different sizes over several segments; gives where each batch starts and ends.
+/// Appends batches of 1 to 5 records of varied sizes over several segments. Returns each batch's offset range.
 fn filled(store: &Store, name: &str) -> (Log, Vec<(u64, u64)>) {
     let log = log_of(store, name);
     let mut spans = Vec::new();
@@ -68,7 +68,7 @@ fn what_was_trimmed_is_refused_with_the_earliest_live_offset_also_when_it_was_re
     let end = spans.last().expect("batches").1;
     let mut next = Offset(0);
     for _ in 0..3 {
-        next = log.read(next, 6_000).wait().expect("readable").next; // Others are on their way behind the third.
+        next = log.read(next, 6_000).wait().expect("readable").next; // The third read starts read-ahead.
     }
     let start = Offset(end - 3);
     assert_eq!(log.trim(start).wait().expect("trimmed"), start);

@@ -45,7 +45,7 @@ fn a_store_on_a_read_only_file_system_is_refused_as_such_and_opens_when_it_is_wr
     }
 }
 
-/// Tells the child where it can write nothing.
+/// Passes the read-only path to the child.
 const PLACE: &str = "STRANDLINE_TEST_READ_ONLY";
 
 #[test]
@@ -65,7 +65,7 @@ fn somebody_without_privileges_is_told_that_the_file_system_is_read_only_too() {
     assert_eq!(*why, SetupError::ReadOnly { path });
 }
 
-/// As ext4 does it after an error, with files open: no unmount, no warning.
+/// ext4 remounts itself read-only after an error, without warning and with files still open.
 #[test]
 fn a_file_system_that_becomes_read_only_refuses_appends_serves_reads_and_loses_nothing() {
     let ext4 = ["mkfs.ext4", "-q", "-F", "-b", "4096"];
@@ -83,7 +83,7 @@ fn a_file_system_that_becomes_read_only_refuses_appends_serves_reads_and_loses_n
     let marker = root.join("strandline.format");
     let (kept, start) = bounded(move || {
         for (number, log) in [&log, &log, &other, &log].into_iter().enumerate() {
-            // Linux 6.1 still writes to a file that is open and whose blocks are there, and says that it is durable.
+            // Linux 6.1 still writes to allocated blocks of an open file, and reports the write as durable.
             let refused = match attempt(log, &[7; 20_000]) {
                 Ok(_) if number == 2 => continue,
                 Ok(_) => {
@@ -93,7 +93,7 @@ fn a_file_system_that_becomes_read_only_refuses_appends_serves_reads_and_loses_n
                 Err(refused) => refused,
             };
             println!("{refused}");
-            // What fails first is a write, or the next segment; a log that a write failed in says so from then on.
+            // A write or the next segment's preparation fails first. After a failed write the log stays failed.
             let source = match &refused {
                 AppendError::Failed { latch, .. } | AppendError::Latched { latch, .. } => &latch.source,
                 AppendError::Prepare { source, .. } => source,
@@ -101,7 +101,7 @@ fn a_file_system_that_becomes_read_only_refuses_appends_serves_reads_and_loses_n
             };
             assert!([Errno::ROFS, Errno::IO].contains(&source.errno), "append {number}: {refused}");
         }
-        // Linux 6.12 serves nothing at all any more: what is there is read after the next mount.
+        // Linux 6.12 fails reads too. The records are then checked only after the remount.
         match std::fs::read(&marker) {
             Ok(_) => {
                 assert!(values(&log) == kept, "what is there is read");
@@ -115,7 +115,7 @@ fn a_file_system_that_becomes_read_only_refuses_appends_serves_reads_and_loses_n
         println!("closed: {:?}", store.close());
         (kept, trimmed.unwrap_or(Offset(0)))
     });
-    // What ext4 found wrong it notes on the device; here there was nothing.
+    // ext4 records the error on the device, but nothing is actually corrupt.
     image.remount("rw");
     let store = open(small(&root));
     let log = log_of(&store, "log");

@@ -1,9 +1,9 @@
-//! Room: the limits on what is outstanding, and the two ways to wait for it.
+//! Backpressure from the limits on outstanding requests, and the blocking and async ways to wait for capacity.
 
 use strandline::{AppendError, Config, Level, LogError, Offset, Overloaded, RangeNumber, ReadError, Receipt, Topic};
 use strandline_tests::real::{append, batch_of, block_on, bytes_of, log_of, one, open, place, small, values};
 
-/// Appends until the store refuses for want of room; gives what it had taken, and the refusal.
+/// Appends until the store is overloaded. Returns the admitted appends and the error.
 fn overload(
     log: &strandline::Log,
     value: &[u8],
@@ -60,7 +60,7 @@ fn a_wait_for_durability_is_refused_when_too_much_is_outstanding() {
     assert_eq!(written.level.min(Level::Written), Level::Written);
     let mut receipt: Receipt = written;
     receipt.level = Level::Written;
-    // Both places are taken by waits for what never comes; each further wait is refused.
+    // Waits that never complete occupy both slots, so any further wait is rejected.
     let mut later = receipt;
     later.end = Offset(1_000);
     let waits = [log.until_durable(&later, false), log.until_durable(&later, false)];

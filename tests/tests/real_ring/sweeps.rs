@@ -1,4 +1,4 @@
-//! The sweeper over damaged stores, at the size that every run of the tests can afford.
+//! The sweeper on damaged stores, in a campaign that is small enough for every test run.
 
 use strandline_tests::harness::seeds::outcome;
 use strandline_tests::real::seed;
@@ -15,7 +15,7 @@ fn no_live_segment_is_swept_whatever_is_damaged() {
     }
 }
 
-/// The controls: retention takes what is due, and the search for orphans what somebody brought back behind that.
+/// Negative controls: retention deletes expired segments, and the orphan scan deletes those restored afterwards.
 #[test]
 fn a_live_segment_that_is_swept_is_noticed() {
     for (sweeps, by) in [(Sweeps::too_late(), "retention takes"), (Sweeps::brought_back(), "given up as orphans")] {

@@ -1,4 +1,4 @@
-//! A keyed log as a table that a host keeps, and what it does when its log was given up past it.
+//! A keyed log materialized as an application's table, including a trim past the table's position.
 
 use std::collections::HashMap;
 use strandline::{Log, Offset, ReadError, Record};
@@ -6,7 +6,7 @@ use strandline_tests::real::{block_on, log_of, open, place, small};
 
 type Rows = HashMap<Vec<u8>, Vec<u8>>;
 
-/// Says what a key has now; nothing deletes it.
+/// Sets a key's value. `None` appends a tombstone.
 fn say(log: &Log, key: &str, value: Option<&str>) {
     let mut batch = log.batch();
     let record = Record { key: Some(key.as_bytes()), value: value.map(str::as_bytes), ..Record::default() };

@@ -1,4 +1,4 @@
-//! Positions by time, against a model: the batches as they read back, in the order of their offsets.
+//! Offset lookups by time, compared with a linear scan of the batches.
 
 use proptest::prelude::*;
 use std::collections::BTreeSet;
@@ -6,7 +6,7 @@ use strandline::batch::BatchLimits;
 use strandline::{Batch, ForeignBatch, Log, Offset, ReadError, Record, Store, StoredBatch, Time};
 use strandline_tests::real::{append, log_of, open, place, read_from, small};
 
-/// A batch: the client timestamps of its records, the size of each, and whether a host laid it out.
+/// A batch's client timestamps, its record size, and whether it is a foreign batch.
 type Shape = (Vec<Option<i64>>, usize, bool);
 
 fn shapes() -> impl Strategy<Value = Vec<Shape>> {
@@ -57,7 +57,7 @@ fn by_client_time(batches: &[StoredBatch], time_ms: i64, end: Offset) -> Offset 
     records.filter(|record| record.timestamp_ms >= Some(time_ms)).map(|record| record.offset).next().expect("one")
 }
 
-/// Asks for every stamp that there is, and for its neighbours.
+/// Looks up every stored timestamp and its neighbours.
 fn check(log: &Log) {
     let batches = read_from(log, log.earliest()).expect("readable");
     let end = log.latest();

@@ -91,7 +91,7 @@ fn a_damaged_object_is_uploaded_again_and_never_replaces_its_file() {
 fn a_lookup_whose_file_is_evicted_and_cleared_under_it_is_repeated() {
     let store = with_two_copies();
     let mut store = store.reopen(store.sim.power_cut(), store.bucket.fork());
-    // As while it is being freed.
+    // The file looks like this while it is being freed.
     store.sim.world.truncate_file(SEGMENT, 4096);
     let mut lookups = Vec::new();
     store.watch_pass(|sim| {

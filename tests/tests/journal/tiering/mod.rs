@@ -117,7 +117,7 @@ impl Tiered {
         self.sim.wait(state).expect("the state").1
     }
 
-    /// Those of the sealed segments of all logs.
+    /// The locations of the sealed segments of all logs.
     pub fn locations(&mut self) -> Vec<Location> {
         let state = self.state();
         let sealed = state.logs.values().flat_map(|log| log.segments.values());
