@@ -21,17 +21,17 @@ static ALLOCATIONS: AtomicU64 = AtomicU64::new(0);
 static BYTES: AtomicU64 = AtomicU64::new(0);
 
 /// Held by the running test.
-static TURN: Mutex<()> = Mutex::new(());
+static TEST_LOCK: Mutex<()> = Mutex::new(());
 
 thread_local! {
-    static OF_THREAD: Cell<u64> = const { Cell::new(0) };
+    static THREAD_ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
 }
 
 fn count(bytes: usize) {
     ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
     BYTES.fetch_add(bytes as u64, Ordering::Relaxed);
     // The counter is unavailable during thread teardown, when it is not needed.
-    let _ = OF_THREAD.try_with(|count| count.set(count.get() + 1));
+    let _ = THREAD_ALLOCATIONS.try_with(|count| count.set(count.get() + 1));
 }
 
 // SAFETY: every call is forwarded unchanged to `System`, and counting does not allocate.
@@ -81,8 +81,8 @@ struct Cost {
 }
 
 /// Appends batches of one record of 100 bytes with `depth` outstanding.
-fn appends(store: &Store, log: &Log, count: u64, depth: usize, waiting: &mut VecDeque<Answer>) -> Cost {
-    let counted = || (ALLOCATIONS.load(Ordering::Relaxed), OF_THREAD.with(Cell::get), store.counters());
+fn appends(store: &Store, log: &Log, count: u64, depth: usize, waiting: &mut VecDeque<PendingAppend>) -> Cost {
+    let counted = || (ALLOCATIONS.load(Ordering::Relaxed), THREAD_ALLOCATIONS.with(Cell::get), store.counters());
     let switches = worker_switches();
     let started = Instant::now();
     let before = counted();
@@ -104,7 +104,7 @@ fn appends(store: &Store, log: &Log, count: u64, depth: usize, waiting: &mut Vec
     Cost { worker_switches: switches_since(&switches), took, ..cost(before, after) }
 }
 
-type Answer = strandline::Pending<Result<strandline::Receipt, strandline::AppendError>>;
+type PendingAppend = strandline::Pending<Result<strandline::Receipt, strandline::AppendError>>;
 type Counted = (u64, u64, Counters);
 
 fn cost(before: Counted, after: Counted) -> Cost {
@@ -177,30 +177,30 @@ impl Cost {
 }
 
 /// Appends with 1 and with 64 outstanding, and checks what they cost. Returns the costs if it ran on io_uring.
-fn check(place: &str, root: &std::path::Path, sync: SyncMode) -> Option<[Cost; 3]> {
+fn check(label: &str, root: &std::path::Path, sync: SyncMode) -> Option<[Cost; 3]> {
     let (store, log) = warm(root, sync);
     let has_ring = store.counters().without_ring == 0;
     if !has_ring {
-        skipped(format_args!("counting io_uring calls ({place}), since the store got no ring"));
+        skipped(format_args!("counting io_uring calls ({label}), since the store got no ring"));
     }
     let mut waiting = VecDeque::with_capacity(256);
-    let alone = appends(&store, &log, 500, 1, &mut waiting);
-    let crowd = appends(&store, &log, 10_000, 64, &mut waiting);
+    let serial = appends(&store, &log, 500, 1, &mut waiting);
+    let pipelined = appends(&store, &log, 10_000, 64, &mut waiting);
     let after = appends(&store, &log, 500, 1, &mut waiting);
     println!(
-        "{place}, 1 outstanding:  {alone:?}\n{place}, 64 outstanding: {crowd:?}\n{place}, 1 outstanding:  {after:?}"
+        "{label}, 1 outstanding:  {serial:?}\n{label}, 64 outstanding: {pipelined:?}\n{label}, 1 outstanding:  {after:?}"
     );
 
     // Comparing the two queue depths separates the cost per commit from the cost per record.
-    let per_commit = (alone.of_shard + after.of_shard) as f64 / (alone.commits + after.commits) as f64;
+    let per_commit = (serial.of_shard + after.of_shard) as f64 / (serial.commits + after.commits) as f64;
     // A commit of several batches may also need a new page, which is two allocations.
-    let per_record = (crowd.of_shard as f64 - (per_commit + 2.0) * crowd.commits as f64) / crowd.records as f64;
-    println!("{place}: {per_commit:.2} allocations per commit and {per_record:.4} per record on the shard's thread");
-    let (one, many) = (alone.enters_per_commit(), crowd.enters_per_commit());
-    println!("{place}: {one:.2} system calls per commit with 1 outstanding, {many:.2} with 64");
-    assert!(crowd.commits < crowd.records / 4, "a crowd shares commits: {crowd:?}");
+    let per_record = (pipelined.of_shard as f64 - (per_commit + 2.0) * pipelined.commits as f64) / pipelined.records as f64;
+    println!("{label}: {per_commit:.2} allocations per commit and {per_record:.4} per record on the shard's thread");
+    let (one, many) = (serial.enters_per_commit(), pipelined.enters_per_commit());
+    println!("{label}: {one:.2} system calls per commit with 1 outstanding, {many:.2} with 64");
+    assert!(pipelined.commits < pipelined.records / 4, "a crowd shares commits: {pipelined:?}");
     assert!(per_record < 0.01, "the shard allocates for a record: {per_record}");
-    for cost in [&alone, &crowd, &after] {
+    for cost in [&serial, &pipelined, &after] {
         // The write-back buffer holds more payloads than the pool does, and write-back can take a turn of its own.
         let (payloads, turns) = if sync == SyncMode::Auto { (cost.records, cost.commits) } else { (0, 0) };
         assert!(cost.of_caller <= payloads + cost.records / 500, "the caller allocates for a record: {cost:?}");
@@ -209,18 +209,18 @@ fn check(place: &str, root: &std::path::Path, sync: SyncMode) -> Option<[Cost; 3
     }
     // Without the journal, commits go to unwritten extents.
     if store.capabilities().direct.effective && sync == SyncMode::Auto {
-        for cost in [&alone, &crowd, &after] {
+        for cost in [&serial, &pipelined, &after] {
             // Only direct writes avoid kernel workers. Occasional background work may still wake one.
             assert!(cost.worker_switches <= 16 + cost.commits / 100, "appends wake kernel workers: {cost:?}");
         }
     }
     store.close().expect("a clean close");
-    has_ring.then_some([alone, crowd, after])
+    has_ring.then_some([serial, pipelined, after])
 }
 
 #[test]
 fn df_10_ur_10_an_append_allocates_nothing_makes_two_system_calls_a_commit_and_wakes_no_kernel_worker() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     check("journal", place().path(), SyncMode::Auto);
     check("drive", place().path(), SyncMode::Dsync);
     // On tmpfs a write completes at once, so only the two calls per commit remain.
@@ -231,7 +231,7 @@ fn df_10_ur_10_an_append_allocates_nothing_makes_two_system_calls_a_commit_and_w
 }
 
 /// The allocated bytes, once that figure is stable.
-fn bytes_at_rest() -> u64 {
+fn settled_bytes() -> u64 {
     let mut before = BYTES.load(Ordering::Relaxed);
     eventually("nothing is allocated any more", || {
         std::thread::sleep(Duration::from_millis(30));
@@ -246,11 +246,11 @@ const IDLE_LOGS: usize = 2_000;
 const IDLE_BYTES_MAX: u64 = 9 << 10;
 const OPENED_BYTES_MAX: u64 = 4 << 10;
 /// The limit for a log that was written and has since closed its file.
-const ASLEEP_BYTES_MAX: u64 = 4 << 10;
+const CLOSED_BYTES_MAX: u64 = 4 << 10;
 
 #[test]
-fn df_13_sc_03_a_log_that_does_nothing_takes_a_few_kibibytes_of_memory() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+fn df_13_sc_03_an_idle_log_takes_a_few_kibibytes_of_memory() {
+    let _guard = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let memory = tempfile::tempdir_in("/dev/shm").expect("a tmpfs at /dev/shm");
     let config = Config {
         segment_bytes: 64 << 10,
@@ -260,22 +260,22 @@ fn df_13_sc_03_a_log_that_does_nothing_takes_a_few_kibibytes_of_memory() {
         outstanding_max: 64, // Write-back fills the payload pool, which does not grow with the logs.
         ..small(memory.path())
     };
-    let of_each = |before: u64| bytes_at_rest().saturating_sub(before) / IDLE_LOGS as u64;
+    let per_log = |before: u64| settled_bytes().saturating_sub(before) / IDLE_LOGS as u64;
     let started = Instant::now();
     let store = open(config.clone());
     append(&log_of(&store, "first"), b"v");
-    let before = bytes_at_rest();
+    let before = settled_bytes();
     for number in 0..IDLE_LOGS {
         append(&log_of(&store, format!("log {number}")), &[7; 1_000]);
     }
-    let written = of_each(before);
+    let written = per_log(before);
     store.close().expect("a clean close");
-    let before = bytes_at_rest();
+    let before = settled_bytes();
     let store = open(config.clone());
-    let opened = of_each(before);
+    let opened = per_log(before);
     assert_eq!(store.report().logs_clean, IDLE_LOGS + 1);
     store.close().expect("a clean close");
-    let before = bytes_at_rest();
+    let before = settled_bytes();
     let store = open(Config { idle_close_after: Some(Duration::from_millis(300)), ..config });
     for number in 0..IDLE_LOGS {
         append(&log_of(&store, format!("log {number}")), &[7; 1_000]);
@@ -283,10 +283,10 @@ fn df_13_sc_03_a_log_that_does_nothing_takes_a_few_kibibytes_of_memory() {
     let few = || store.counters().descriptors <= 16;
     eventually("logs that are idle let go of their files", few);
     // Logs whose records are still in the write-back buffer have no file open either.
-    eventually("idle logs take little memory", || of_each(before) <= ASLEEP_BYTES_MAX);
-    let asleep = of_each(before);
+    eventually("idle logs take little memory", || per_log(before) <= CLOSED_BYTES_MAX);
+    let closed = per_log(before);
     println!(
-        "{written} bytes for a log that was written, {opened} for one that was only opened, {asleep} for one that was let go of; {:?}",
+        "{written} bytes for a log that was written, {opened} for one that was only opened, {closed} for one that was let go of; {:?}",
         started.elapsed()
     );
     assert!(written <= IDLE_BYTES_MAX && opened <= OPENED_BYTES_MAX, "{written} and {opened} bytes");
@@ -294,8 +294,8 @@ fn df_13_sc_03_a_log_that_does_nothing_takes_a_few_kibibytes_of_memory() {
 }
 
 #[test]
-fn a_store_takes_no_more_memory_than_it_says_before_it_takes_any() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+fn a_store_stays_within_its_reported_memory_bounds() {
+    let _guard = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let memory = tempfile::tempdir_in("/dev/shm").expect("a tmpfs at /dev/shm");
     let config = Config {
         outstanding_bytes_max: 4 << 20,
@@ -305,11 +305,11 @@ fn a_store_takes_no_more_memory_than_it_says_before_it_takes_any() {
         outstanding_max: 256,
         ..small(memory.path())
     };
-    let before = bytes_at_rest();
+    let before = settled_bytes();
     let store = open(config);
     let bounds = store.memory_bounds();
     let logs: Vec<Log> = (0..16).map(|number| log_of(&store, format!("log {number}"))).collect();
-    let (value, mut most, mut refused) = (vec![7; 20_000], 0, 0);
+    let (value, mut peak, mut refused) = (vec![7; 20_000], 0, 0);
     let mut waiting = VecDeque::new();
     for number in 0..6_000 {
         let log = &logs[number % logs.len()];
@@ -324,26 +324,26 @@ fn a_store_takes_no_more_memory_than_it_says_before_it_takes_any() {
         if number % 100 == 0 {
             let _ = log.read(log.earliest(), 256 << 10).wait();
         }
-        most = most.max(BYTES.load(Ordering::Relaxed).saturating_sub(before));
+        peak = peak.max(BYTES.load(Ordering::Relaxed).saturating_sub(before));
         while waiting.len() > 200 {
             drop(waiting.pop_front());
         }
     }
-    println!("{most} bytes of {bounds}; {refused} appends were refused");
+    println!("{peak} bytes of {bounds}; {refused} appends were refused");
     assert!(refused > 0, "it was never full");
-    assert!(most <= bounds.total() - bounds.arenas, "{most} bytes of {bounds}");
-    assert!(most >= bounds.waiting / 2, "{most} bytes of {bounds}: it tells nothing");
+    assert!(peak <= bounds.total() - bounds.arenas, "{peak} bytes of {bounds}");
+    assert!(peak >= bounds.waiting / 2, "{peak} bytes of {bounds}: it tells nothing");
     store.close().expect("a clean close");
 }
 
 /// The number of logs, how often each goes idle, and the total bytes that this may leak.
-const RESTING_LOGS: usize = 100;
-const RESTS: usize = 30;
-const RESTS_BYTES_MAX: u64 = 256 << 10;
+const IDLING_LOGS: usize = 100;
+const IDLE_CYCLES: usize = 30;
+const IDLE_CYCLES_BYTES_MAX: u64 = 256 << 10;
 
 #[test]
-fn logs_that_come_to_rest_again_and_again_leave_no_memory_behind() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+fn logs_that_repeatedly_go_idle_leak_no_memory() {
+    let _guard = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let memory = tempfile::tempdir_in("/dev/shm").expect("a tmpfs at /dev/shm");
     let config = Config {
         segment_bytes: 256 << 10,
@@ -355,22 +355,22 @@ fn logs_that_come_to_rest_again_and_again_leave_no_memory_behind() {
         ..small(memory.path())
     };
     let store = open(config);
-    let logs: Vec<Log> = (0..RESTING_LOGS).map(|number| log_of(&store, format!("log {number}"))).collect();
-    let rest = || {
+    let logs: Vec<Log> = (0..IDLING_LOGS).map(|number| log_of(&store, format!("log {number}"))).collect();
+    let go_idle = || {
         for log in &logs {
             append(log, b"v");
         }
         std::thread::sleep(Duration::from_millis(15));
     };
     // Until each log has filled a block, its copy of the last block still grows.
-    (0..RESTS).for_each(|_| rest());
-    let (before, commits) = (bytes_at_rest(), store.counters().commits);
-    (0..RESTS).for_each(|_| rest());
-    let (left, appends) = (bytes_at_rest().saturating_sub(before), (RESTS * RESTING_LOGS) as u64);
+    (0..IDLE_CYCLES).for_each(|_| go_idle());
+    let (before, commits) = (settled_bytes(), store.counters().commits);
+    (0..IDLE_CYCLES).for_each(|_| go_idle());
+    let (left, appends) = (settled_bytes().saturating_sub(before), (IDLE_CYCLES * IDLING_LOGS) as u64);
     let marks = store.counters().commits - commits - appends;
     println!("{left} bytes behind {marks} marks");
     assert!(marks > appends / 2, "{marks} marks: too few to show anything");
-    assert!(left <= RESTS_BYTES_MAX, "{left} bytes behind {marks} marks");
+    assert!(left <= IDLE_CYCLES_BYTES_MAX, "{left} bytes behind {marks} marks");
     store.close().expect("a clean close");
 }
 
@@ -381,7 +381,7 @@ const DELETED_BYTES_MAX: u64 = 400;
 
 #[test]
 fn a_log_that_was_deleted_leaves_little_more_than_its_number_behind() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let memory = tempfile::tempdir_in("/dev/shm").expect("a tmpfs at /dev/shm");
     let config = Config {
         segment_bytes: 64 << 10,
@@ -391,7 +391,7 @@ fn a_log_that_was_deleted_leaves_little_more_than_its_number_behind() {
         ..small(memory.path())
     };
     let store = open(config);
-    let live = |number: u64| {
+    let create_and_delete = |number: u64| {
         let log = log_of(&store, format!("log {number}"));
         for _ in 0..20 {
             append(&log, &[7; 1_000]);
@@ -406,11 +406,11 @@ fn a_log_that_was_deleted_leaves_little_more_than_its_number_behind() {
         let entries = || std::fs::read_dir(memory.path()).expect("a directory").flatten();
         let is_segment = |entry: std::fs::DirEntry| !candidate_ids(entry.file_name().as_encoded_bytes()).is_empty();
         eventually("the files of all are removed", || !entries().any(is_segment));
-        bytes_at_rest()
+        settled_bytes()
     };
-    (0..100).for_each(live);
+    (0..100).for_each(create_and_delete);
     let before = bytes();
-    (100..100 + DELETED_LOGS).for_each(live);
+    (100..100 + DELETED_LOGS).for_each(create_and_delete);
     let left = bytes().saturating_sub(before) / DELETED_LOGS;
     println!("{left} bytes for a log that was deleted");
     assert!(left <= DELETED_BYTES_MAX, "{left} bytes for a log that was deleted");
@@ -419,14 +419,14 @@ fn a_log_that_was_deleted_leaves_little_more_than_its_number_behind() {
 
 #[test]
 fn the_facade_allocates_nothing_per_record() {
-    let (_turn, directory) = (TURN.lock(), tempfile::tempdir().expect("a directory"));
+    let (_guard, directory) = (TEST_LOCK.lock(), tempfile::tempdir().expect("a directory"));
     let builder = strandline_embed::Strandline::builder(directory.path().join("store"))
         .configure(|config| config.tail_cache_bytes = 0);
     let log = builder.open().and_then(|store| store.log("t", 0)).expect("a log");
     let allocations = |work: &dyn Fn()| {
-        let before = OF_THREAD.get();
+        let before = THREAD_ALLOCATIONS.get();
         work();
-        OF_THREAD.get() - before
+        THREAD_ALLOCATIONS.get() - before
     };
     let batch = |count| {
         let mut batch = log.engine().batch();

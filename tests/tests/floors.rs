@@ -117,10 +117,10 @@ const COMPONENTS: [(&str, Names, &[Names]); 5] = [
 ];
 
 /// The backends of the disk crate. Only tests and the selector import them, and they do not import each other.
-const DISK_TOWERS: [&str; 6] = ["uring", "posix", "sim", "bare", "reader", DISK_ROOF];
+const DISK_BACKENDS: [&str; 6] = ["uring", "posix", "sim", "bare", "reader", DISK_SELECTOR];
 
 /// The module that selects a backend.
-const DISK_ROOF: &str = "real";
+const DISK_SELECTOR: &str = "real";
 
 /// Where `unsafe` is allowed: the disk crate, and test code that counts allocations or filters system calls.
 const UNSAFE_ALLOWED: [&str; 3] = ["engine/disk/", "tests/kit/", "tests/tests/allocations.rs"];
@@ -256,7 +256,7 @@ fn imports(src: &str) -> BTreeMap<(String, String), BTreeSet<String>> {
 }
 
 /// The edges that form cycles, if there are any.
-fn circle<'a>(edges: impl Iterator<Item = &'a (String, String)>) -> Option<Vec<String>> {
+fn cycle<'a>(edges: impl Iterator<Item = &'a (String, String)>) -> Option<Vec<String>> {
     let mut left: BTreeSet<(String, String)> = edges.cloned().collect();
     loop {
         let sources: BTreeSet<String> = left.iter().map(|(from, _)| from.clone()).collect();
@@ -276,13 +276,13 @@ fn circle<'a>(edges: impl Iterator<Item = &'a (String, String)>) -> Option<Vec<S
 
 #[test]
 fn the_engine_imports_downward_only() {
-    check_floors("engine/src", &ENGINE);
-    assert_eq!(circle(imports("engine/src").keys()), None);
+    check_layers("engine/src", &ENGINE);
+    assert_eq!(cycle(imports("engine/src").keys()), None);
 }
 
 #[test]
 fn the_admin_crate_imports_downward_only() {
-    check_floors("sweeper/ops/src", &OPS);
+    check_layers("sweeper/ops/src", &OPS);
 }
 
 #[test]
@@ -305,8 +305,8 @@ fn front_ends_get_logs_and_settings_from_the_node() {
 }
 
 #[test]
-fn only_the_controller_asks_how_many_drives_a_node_has() {
-    let questions = [
+fn only_the_controller_depends_on_the_number_of_drives() {
+    let patterns = [
         "several",
         "has_layout",
         ".only()",
@@ -315,14 +315,14 @@ fn only_the_controller_asks_how_many_drives_a_node_has() {
         "drives.len() >",
         "drives.len() ==",
     ];
-    let asks = |source: &Source| {
+    let counts_drives = |source: &Source| {
         // Messages may speak of several drives.
         let code = String::from_iter(source.code().split('"').step_by(2));
-        questions.iter().any(|question| code.contains(question))
+        patterns.iter().any(|pattern| code.contains(pattern))
     };
     let all = ["bench/broker/src", "sweeper/embed/src", "sweeper/ops/src", "sweeper/src"].into_iter().flat_map(sources);
     let (inside, outside): (Vec<_>, Vec<_>) =
-        all.filter(asks).map(|source| source.path).partition(|path| path.contains("node/controller/"));
+        all.filter(counts_drives).map(|source| source.path).partition(|path| path.contains("node/controller/"));
     assert!(!inside.is_empty() && outside.is_empty(), "{outside:?}");
 }
 
@@ -334,13 +334,13 @@ fn the_rules_of_the_layout_are_pure() {
     }
 }
 
-fn check_floors(src: &str, floors: &[&[&str]]) {
-    let floor = |module: &str| floors.iter().position(|floor| floor.contains(&module));
+fn check_layers(src: &str, layers: &[&[&str]]) {
+    let layer = |module: &str| layers.iter().position(|layer| layer.contains(&module));
     let edges = imports(src);
     assert!(edges.len() > 20, "the imports were found: {edges:?}");
     let mut wrong = Vec::new();
     for ((from, to), files) in &edges {
-        match (floor(from), floor(to)) {
+        match (layer(from), layer(to)) {
             (Some(below), Some(above)) if above > below => {
                 wrong.push(format!("{from} imports {to}, a floor above, in {files:?}"))
             }
@@ -377,8 +377,8 @@ fn components_import_only_from_lower_layers() {
 #[test]
 fn the_disk_crate_knows_no_engine_and_its_disks_do_not_know_each_other() {
     for ((from, to), files) in imports("engine/disk/src") {
-        let into_tower = DISK_TOWERS.contains(&to.as_str()) && from != DISK_ROOF;
-        assert!(!into_tower, "{from} imports {to} in {files:?}");
+        let into_backend = DISK_BACKENDS.contains(&to.as_str()) && from != DISK_SELECTOR;
+        assert!(!into_backend, "{from} imports {to} in {files:?}");
     }
     for source in sources("engine/disk") {
         assert!(!source.code().contains("strandline::"), "{} imports the engine", source.path);
@@ -386,9 +386,9 @@ fn the_disk_crate_knows_no_engine_and_its_disks_do_not_know_each_other() {
 }
 
 #[test]
-fn the_bench_imports_without_a_circle_and_nothing_imports_it() {
+fn the_bench_has_no_import_cycle_and_nothing_imports_it() {
     if root().join("bench/src").is_dir() {
-        assert_eq!(circle(imports("bench/src").keys()), None);
+        assert_eq!(cycle(imports("bench/src").keys()), None);
     }
     for source in ["engine", "tests"].into_iter().flat_map(sources) {
         assert!(!source.code().contains(concat!("strandline_", "bench")), "{} imports the bench", source.path);
@@ -422,7 +422,7 @@ const NOT_FOR_DECISIONS: [&str; 10] = [
 ];
 
 #[test]
-fn decisions_are_pure_and_their_files_import_without_a_circle() {
+fn decisions_are_pure_and_have_no_import_cycle() {
     let decisions = sources("sweeper/src/decide");
     let mut edges = BTreeSet::new();
     for source in &decisions {
@@ -437,7 +437,7 @@ fn decisions_are_pure_and_their_files_import_without_a_circle() {
         );
     }
     assert!(edges.len() > 20, "the imports were found: {edges:?}");
-    assert_eq!(circle(edges.iter()), None);
+    assert_eq!(cycle(edges.iter()), None);
 }
 
 #[test]
@@ -450,13 +450,13 @@ fn imports_are_found_in_every_spelling() {
     assert_eq!(found, ["a", "b::c", "b::d", "i::j", "m::e::f", "m::n::g"]);
     let edges = [("a", "b"), ("b", "c"), ("c", "b"), ("c", "d")].map(|(from, to)| (from.to_owned(), to.to_owned()));
     assert_eq!(
-        circle(edges.iter()),
+        cycle(edges.iter()),
         Some(vec!["b -> c".to_owned(), "c -> b".to_owned()].into_iter().chain([]).collect())
     );
 }
 
 #[test]
-fn every_file_begins_by_saying_what_it_is_about() {
+fn every_file_begins_with_a_module_comment() {
     for source in all_sources() {
         assert!(source.text.starts_with("//! "), "{} does not begin with a `//!` line", source.path);
     }
@@ -525,7 +525,7 @@ fn unsafe_code_lives_in_the_disk_crate_only() {
 }
 
 #[test]
-fn no_path_of_somebodys_machine_stands_in_the_source() {
+fn the_source_contains_no_machine_specific_path() {
     let paths =
         ["ho", "ro", "wo", "Us"].into_iter().zip(["me", "ot", "rk", "ers"]).map(|(one, two)| format!("/{one}{two}/"));
     let paths: Vec<String> = paths.collect();

@@ -33,7 +33,7 @@ fn with(field: &str, set: Set, value: u64) -> Result<(), ConfigError> {
 }
 
 #[test]
-fn each_field_is_taken_at_its_limits_and_refused_one_past_them() {
+fn each_field_is_accepted_at_its_limits_and_rejected_past_them() {
     for (field, low, high, set) in RANGES {
         for value in [low, high] {
             assert_eq!(with(field, set, value), Ok(()), "{field} = {value}");
@@ -56,7 +56,7 @@ fn sizes_that_must_be_whole_blocks_are_refused_between_them() {
 }
 
 #[test]
-fn a_field_of_policies_has_one_meaning_and_a_name_that_fits() {
+fn host_policy_fields_need_unique_names_of_valid_length() {
     let check = |names: &[&str]| {
         let host_fields = names.iter().map(|name| (*name).to_owned()).collect();
         Config { host_fields, ..Config::new("x") }.check().map(drop)
@@ -92,7 +92,7 @@ fn contradiction(larger: &str, smaller: &str, set: Set, config: &Config) {
 }
 
 #[test]
-fn two_fields_that_contradict_each_other_are_both_named_with_what_would_do() {
+fn conflicting_fields_are_both_named_with_the_required_value() {
     let base = Config::new("x");
     let config = Config { commit_bytes_max: 1 << 20, ..base.clone() };
     contradiction(

@@ -27,10 +27,10 @@ fn store_with(root: &Path, edits: &[Edit]) {
     let store = StoreIdentity::decode(&identity).expect("an identity").store;
     // An even sequence number selects the first half. This one exceeds the existing sequence number.
     let sequence = 1_000;
-    let place = FramePlace { store, sequence, position: Position(4096) };
+    let position = FramePlace { store, sequence, position: Position(4096) };
     let region = [
         &RegionHeader { store, sequence, region_bytes: MANIFEST_BYTES / 2 }.encode()[..],
-        &encode_frame(edits, 0, place),
+        &encode_frame(edits, 0, position),
     ]
     .concat();
     assert!(region.len() as u64 <= MANIFEST_BYTES / 2, "{} bytes", region.len());
@@ -42,19 +42,19 @@ fn store_with(root: &Path, edits: &[Edit]) {
 
 #[test]
 fn a_manifest_that_contradicts_itself_is_refused() {
-    let place = place();
+    let dir = place();
     let created = Edit::LogCreated { log: log("twice") };
-    store_with(place.path(), &[created.clone(), created]);
-    let refused = Store::open(config(place.path())).expect_err("a log is created once");
+    store_with(dir.path(), &[created.clone(), created]);
+    let refused = Store::open(config(dir.path())).expect_err("a log is created once");
     assert!(matches!(&refused, OpenError::ManifestContradiction(text) if text.contains("twice")), "{refused}");
 }
 
 #[test]
 fn a_manifest_that_its_files_cannot_hold_is_refused_with_the_bytes_that_it_needs() {
-    let place = place();
+    let dir = place();
     let edits: Vec<_> = (0..100).map(|number| Edit::LogCreated { log: log(&format!("{number:0231}")) }).collect();
-    store_with(place.path(), &edits);
-    let refused = Store::open(config(place.path())).expect_err("twice as large as a snapshot");
+    store_with(dir.path(), &edits);
+    let refused = Store::open(config(dir.path())).expect_err("twice as large as a snapshot");
     assert!(
         matches!(refused, OpenError::ManifestFull { needed, room } if needed > room && room == MANIFEST_BYTES / 2),
         "{refused}"
@@ -67,8 +67,8 @@ fn refusal(store: &Store, name: &str) -> Result<Receipt, AppendError> {
 }
 
 #[test]
-fn a_log_whose_offsets_or_segment_numbers_are_used_up_says_so_and_no_other_suffers() {
-    let place = place();
+fn exhausted_offsets_or_segment_numbers_affect_only_that_log() {
+    let dir = place();
     let (full, last) = (1 << 62, SegmentId { log: log("numbers"), seq: Seq::new(NUMBER_MAX).expect("the last") });
     let edits = [
         Edit::LogCreated { log: log("offsets") },
@@ -83,8 +83,8 @@ fn a_log_whose_offsets_or_segment_numbers_are_used_up_says_so_and_no_other_suffe
             written: false,
         },
     ];
-    store_with(place.path(), &edits);
-    let store = open(config(place.path()));
+    store_with(dir.path(), &edits);
+    let store = open(config(dir.path()));
     assert_eq!(refusal(&store, "offsets").expect("the last offset").end, Offset(full + 1));
     let offsets = AppendError::Exhausted { log: log("offsets"), what: "offsets" };
     assert_eq!(refusal(&store, "offsets"), Err(offsets));

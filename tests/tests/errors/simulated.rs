@@ -52,7 +52,7 @@ impl Machine {
         panic!("100,000 turns brought no answer")
     }
 
-    pub(super) fn ask<T: Unanswered>(
+    pub(super) fn request<T: Unanswered>(
         &mut self,
         command: impl FnOnce(strandline::pending::Answer<T>, &Arc<Queue>) -> Command,
     ) -> T {
@@ -68,7 +68,7 @@ impl Machine {
 
     fn opened(&mut self, name: &str) -> Result<OpenedLog, LogError> {
         let log = LogId { topic: Topic::new(name).expect("a topic"), range: RangeNumber::default() };
-        self.ask(|answer, queue| Command::OpenLog {
+        self.request(|answer, queue| Command::OpenLog {
             log,
             options: strandline::LogOptions::default(),
             answer,
@@ -94,14 +94,14 @@ impl Machine {
     pub(super) fn read(&mut self, log: LogNumber) -> ReadAnswer {
         let (offset, bytes) = (Offset(0), 1);
         let past_durable = false;
-        verified(self.ask(|answer, queue| {
+        verified(self.request(|answer, queue| {
             let admitted = queue.admit(Class::Control).expect("room");
             Command::Read { log, offset, bytes, past_durable, answer, admitted }
         }))
     }
 
     pub(super) fn close(&mut self) -> Result<(), CloseError> {
-        self.ask(|answer, _| Command::Close { answer })
+        self.request(|answer, _| Command::Close { answer })
     }
 }
 
@@ -114,7 +114,7 @@ pub(super) fn on_data(verb: Verb) -> When {
 }
 
 #[test]
-fn a_write_that_fails_latches_its_log_and_only_its_log_and_closing_says_so() {
+fn a_failed_write_fails_only_its_log_and_close_reports_it() {
     let mut machine = Machine::new();
     let (log, other) = (machine.log("a").expect("a log"), machine.log("b").expect("a log"));
     machine.append(log).expect("an append");
@@ -133,7 +133,7 @@ fn a_write_that_fails_latches_its_log_and_only_its_log_and_closing_says_so() {
 /// A pipelining producer treats an acknowledgement as covering all earlier batches. Overtaking once lost acknowledged
 /// records of Kafka clients.
 #[test]
-fn a_small_append_does_not_overtake_a_large_one_that_found_no_room() {
+fn a_small_append_does_not_overtake_a_large_one_that_ran_out_of_space() {
     let mut machine = Machine::new();
     let OpenedLog { number: log, shared } = machine.opened("full").expect("a log");
     machine.fail(When::Verb(Verb::Allocate), Errno::NOSPC, Times::Forever);
@@ -150,7 +150,7 @@ fn a_small_append_does_not_overtake_a_large_one_that_found_no_room() {
 }
 
 #[test]
-fn a_segment_that_cannot_be_prepared_is_named_with_its_cause_and_tried_again() {
+fn a_failed_segment_preparation_reports_its_cause_and_is_retried() {
     let mut machine = Machine::new();
     machine.fail(When::Verb(Verb::Allocate), Errno::NOSPC, Times::Once);
     let log = machine.log("full").expect("a log");
@@ -166,20 +166,20 @@ fn a_segment_that_cannot_be_prepared_is_named_with_its_cause_and_tried_again() {
 }
 
 #[test]
-fn an_append_that_was_accepted_and_could_not_be_written_is_named_to_whoever_waits_for_it() {
+fn an_accepted_append_that_cannot_be_written_is_reported_as_lost() {
     let mut machine = Machine::new();
     machine.fail(When::Verb(Verb::Allocate), Errno::NOSPC, Times::Once);
     let log = machine.log("full").expect("a log");
     let receipt = machine.append_at(log, Level::Accepted).expect("it is in memory");
     assert_eq!((receipt.first, receipt.level), (Offset(0), Level::Accepted));
-    let lost = machine.ask(|answer, queue| {
+    let lost = machine.request(|answer, queue| {
         let admitted = queue.admit(Class::Control).expect("room");
         Command::UntilDurable { log, receipt, now: true, answer, admitted }
     });
     assert!(matches!(lost, Err(AppendError::Lost { first: Offset(0), .. })), "{lost:?}");
     let again = (0..100_000).find_map(|_| machine.append(log).ok());
     assert_eq!(again.map(|receipt| receipt.first), Some(Offset(0)), "its offset is given again");
-    let lost = machine.ask(|answer, queue| {
+    let lost = machine.request(|answer, queue| {
         let admitted = queue.admit(Class::Control).expect("room");
         Command::UntilDurable { log, receipt, now: true, answer, admitted }
     });
@@ -187,7 +187,7 @@ fn an_append_that_was_accepted_and_could_not_be_written_is_named_to_whoever_wait
 }
 
 #[test]
-fn a_read_that_fails_says_where_and_harms_nothing() {
+fn a_failed_read_reports_a_disk_error_and_harms_nothing() {
     let mut machine = Machine::new();
     let log = machine.log("a").expect("a log");
     machine.append(log).expect("an append");
@@ -210,7 +210,7 @@ fn a_read_that_fails_says_where_and_harms_nothing() {
 }
 
 #[test]
-fn a_manifest_that_cannot_be_written_makes_no_log() {
+fn a_manifest_write_error_fails_log_creation() {
     let mut machine = Machine::new();
     machine.fail(When::VerbOnPath(Verb::Write, "manifest".to_owned()), Errno::IO, Times::Once);
     let failed = machine.log("a").expect_err("its edit is not durable");
@@ -219,7 +219,7 @@ fn a_manifest_that_cannot_be_written_makes_no_log() {
 }
 
 #[test]
-fn a_disk_that_fails_while_opening_is_named() {
+fn a_disk_error_during_open_is_reported() {
     let world = SimWorld::new(1);
     world.inject(Fault { when: When::Verb(Verb::Write), what: What::Errno(Errno::ROFS), times: Times::Forever });
     let refused = Machine::open(world).err().expect("nothing can be written");
@@ -227,7 +227,7 @@ fn a_disk_that_fails_while_opening_is_named() {
 }
 
 #[test]
-fn a_shard_that_goes_answers_whoever_waits_for_a_log() {
+fn a_dead_shard_fails_pending_log_opens() {
     let machine = Machine::new();
     let (answer, pending) = pair();
     let log = LogId { topic: Topic::new("a").expect("a topic"), range: RangeNumber::default() };
@@ -244,9 +244,9 @@ fn a_shard_that_goes_answers_whoever_waits_for_a_log() {
 
 #[test]
 fn a_panic_while_opening_is_an_error_of_opening() {
-    let place = strandline_tests::real::place();
+    let dir = strandline_tests::real::place();
     let refused =
-        Store::open(Config { sabotage: Some(Sabotage::PanicOnOpen), ..small(place.path()) }).expect_err("it panicked");
+        Store::open(Config { sabotage: Some(Sabotage::PanicOnOpen), ..small(dir.path()) }).expect_err("it panicked");
     assert!(matches!(&refused, OpenError::ShardGone(text) if text.contains("a deliberate panic")), "{refused}");
-    strandline_tests::real::open(small(place.path())).close().expect("the lock is free again");
+    strandline_tests::real::open(small(dir.path())).close().expect("the lock is free again");
 }

@@ -32,9 +32,9 @@ fn three_segments(store: &Store, name: &str) -> Log {
 }
 
 #[test]
-fn an_offset_that_is_not_in_the_log_is_refused_by_every_verb_that_takes_one() {
-    let place = place();
-    let store = open(small(place.path()));
+fn every_operation_rejects_an_offset_outside_the_log() {
+    let dir = place();
+    let store = open(small(dir.path()));
     let log = three_segments(&store, "range");
     let out_of_range = |requested, start, end| VerbError::OutOfRange {
         log: log.id().clone(),
@@ -51,8 +51,8 @@ fn an_offset_that_is_not_in_the_log_is_refused_by_every_verb_that_takes_one() {
 
 #[test]
 fn only_the_oldest_sealed_segment_is_deleted_and_one_that_is_gone_is_no_error() {
-    let place = place();
-    let store = open(small(place.path()));
+    let dir = place();
+    let store = open(small(dir.path()));
     let log = three_segments(&store, "oldest");
     let (first, second, third) = (segment(&log, 0), segment(&log, 1), segment(&log, 2));
     let refused = store.delete_segment(&second).expect_err("the first one is older");
@@ -76,9 +76,9 @@ fn only_the_oldest_sealed_segment_is_deleted_and_one_that_is_gone_is_no_error() 
 }
 
 #[test]
-fn a_log_that_was_deleted_says_so_to_whoever_holds_it() {
-    let place = place();
-    let store = open(small(place.path()));
+fn handles_of_a_deleted_log_report_the_deletion() {
+    let dir = place();
+    let store = open(small(dir.path()));
     let log = three_segments(&store, "gone");
     store.delete_log(&topic("gone"), RangeNumber::default()).expect("deleted");
     store.delete_log(&topic("gone"), RangeNumber::default()).expect("gone already");
@@ -93,9 +93,9 @@ fn a_log_that_was_deleted_says_so_to_whoever_holds_it() {
 }
 
 #[test]
-fn a_directory_is_deleted_only_when_no_segment_is_meant_and_nothing_else_is_in_it() {
-    let place = place();
-    let store = open(small(place.path()));
+fn a_directory_with_a_live_segment_or_foreign_files_is_not_deleted() {
+    let dir = place();
+    let store = open(small(dir.path()));
     let log = log_of(&store, "d");
     append(&log, b"v");
     let known = store.delete_directory("d-r0-s0").expect_err("a live segment");
@@ -103,7 +103,7 @@ fn a_directory_is_deleted_only_when_no_segment_is_meant_and_nothing_else_is_in_i
     for name in ["manifest", "lost+found", "..", "d-r0-s00"] {
         assert!(matches!(store.delete_directory(name), Err(VerbError::Foreign { .. })), "{name}");
     }
-    let stray = place.path().join("d-r7-s1");
+    let stray = dir.path().join("d-r7-s1");
     std::fs::create_dir(&stray).expect("a directory");
     std::fs::write(stray.join("data.0"), b"old").expect("a file");
     std::fs::write(stray.join("notes.txt"), b"mine").expect("a file");
@@ -117,9 +117,9 @@ fn a_directory_is_deleted_only_when_no_segment_is_meant_and_nothing_else_is_in_i
 }
 
 #[test]
-fn a_fenced_log_takes_no_append_and_repairs_only_where_it_ends_and_as_far_as_it_may() {
-    let place = place();
-    let store = open(small(place.path()));
+fn a_fenced_log_accepts_only_copies_at_its_end_and_up_to_the_fence() {
+    let dir = place();
+    let store = open(small(dir.path()));
     let log = log_of(&store, "fence");
     append(&log, b"one");
     assert_eq!(log.fence(Some(Offset(2))).wait(), Ok(Offset(2)));
@@ -133,7 +133,7 @@ fn a_fenced_log_takes_no_append_and_repairs_only_where_it_ends_and_as_far_as_it_
     assert_eq!(store.fenced(&[log.id().clone()]), Ok(vec![true]));
     drop(log);
     store.close().expect("a clean close");
-    let store = open(small(place.path()));
+    let store = open(small(dir.path()));
     let log = log_of(&store, "fence");
     assert_eq!(log.append(one(&log, b"v")).expect("room").wait(), Err(fenced), "a fence outlives the process");
     log.unfence().wait().expect("unfenced");
@@ -141,9 +141,9 @@ fn a_fenced_log_takes_no_append_and_repairs_only_where_it_ends_and_as_far_as_it_
 }
 
 #[test]
-fn a_pin_holds_no_more_than_it_may_and_what_it_holds_stays_until_it_is_dropped() {
-    let place = place();
-    let store = open(Config { pin_bytes_max: 145 << 10, ..small(place.path()) });
+fn a_pin_is_limited_in_size_and_keeps_its_segments_until_dropped() {
+    let dir = place();
+    let store = open(Config { pin_bytes_max: 145 << 10, ..small(dir.path()) });
     // Segment files start at full size, however little they hold.
     let whole = LogOptions { segment_bytes: Some(128 << 10), ..LogOptions::default() };
     store.log_with(&topic("pin"), RangeNumber::default(), whole).expect("a log");
@@ -155,17 +155,17 @@ fn a_pin_holds_no_more_than_it_may_and_what_it_holds_stays_until_it_is_dropped()
     assert_eq!(refused, VerbError::PinTooLarge { offset: Offset(0), bytes: 160 << 10, limit: 145 << 10 });
     let pin = log.pin(Offset(2)).expect("two segments");
     log.trim(Offset(6)).wait().expect("trimmed");
-    let there = |number: u32| place.path().join(format!("pin-r0-s{number}")).exists();
-    strandline_tests::real::eventually("what no pin holds goes", || !there(0));
-    assert!(there(1), "a pin holds it");
+    let exists = |number: u32| dir.path().join(format!("pin-r0-s{number}")).exists();
+    strandline_tests::real::eventually("what no pin holds goes", || !exists(0));
+    assert!(exists(1), "a pin holds it");
     drop(pin);
-    strandline_tests::real::eventually("what was held goes", || !there(1));
+    strandline_tests::real::eventually("what was held goes", || !exists(1));
 }
 
 #[test]
-fn a_closed_store_and_one_with_too_much_in_hand_refuse_verbs() {
-    let place = place();
-    let store = open(Config { outstanding_max: 1, ..small(place.path()) });
+fn a_closed_or_overloaded_store_rejects_operations() {
+    let dir = place();
+    let store = open(Config { outstanding_max: 1, ..small(dir.path()) });
     let log = log_of(&store, "busy");
     let refusal =
         (0..100_000).find_map(|_| [(); 2].map(|()| log.stats()).into_iter().find_map(|stats| stats.wait().err()));
@@ -176,8 +176,8 @@ fn a_closed_store_and_one_with_too_much_in_hand_refuse_verbs() {
 
 #[test]
 fn options_that_cannot_work_are_refused_and_name_the_field() {
-    let place = place();
-    let store = open(small(place.path()));
+    let dir = place();
+    let store = open(small(dir.path()));
     let options = LogOptions { segment_bytes: Some(1), ..LogOptions::default() };
     let refused = store.log_with(&topic("o"), RangeNumber::default(), options).expect_err("too small");
     assert!(matches!(&refused, LogError::Options(error) if error.to_string().contains("segment_bytes")), "{refused}");
@@ -187,17 +187,17 @@ fn options_that_cannot_work_are_refused_and_name_the_field() {
 }
 
 #[test]
-fn an_age_under_a_minute_rolls_no_segment_and_a_log_that_does_not_exist_has_none() {
-    let place = place();
-    let store = open(small(place.path()));
+fn a_segment_age_under_a_minute_or_for_a_missing_log_is_rejected() {
+    let dir = place();
+    let store = open(small(dir.path()));
     let log = log_of(&store, "rolled");
-    let ask = |age_ms: u64| store.set_segment_max_age(log.id(), Some(Duration::from_millis(age_ms))).wait();
+    let set_age = |age_ms: u64| store.set_segment_max_age(log.id(), Some(Duration::from_millis(age_ms))).wait();
     let too_short = VerbError::SegmentMaxAgeTooShort { log: log.id().clone(), age_ms: 59_999, floor_ms: 60_000 };
-    assert_eq!(ask(59_999), Err(too_short));
+    assert_eq!(set_age(59_999), Err(too_short));
     let before = log.stats().wait().expect("statistics").segment_max_age_ms;
     assert_eq!(before, store.segment_max_age_ms(), "nothing was changed");
     for age_ms in [60_000, u64::MAX] {
-        assert_eq!(ask(age_ms), Ok(()));
+        assert_eq!(set_age(age_ms), Ok(()));
         assert_eq!(log.stats().wait().expect("statistics").segment_max_age_ms, Some(age_ms));
     }
     assert_eq!(store.set_segment_max_age(log.id(), None).wait(), Ok(()));
@@ -209,16 +209,16 @@ fn an_age_under_a_minute_rolls_no_segment_and_a_log_that_does_not_exist_has_none
 
 #[test]
 fn the_barrier_setting_is_accepted_even_without_direct_io() {
-    let place = place();
-    let store = open(Config { sync: SyncMode::Barrier, direct: DirectIo::Off, ..small(place.path()) });
+    let dir = place();
+    let store = open(Config { sync: SyncMode::Barrier, direct: DirectIo::Off, ..small(dir.path()) });
     let log = log_of(&store, "a");
     append(&log, b"v");
     assert_eq!(log.latest(), Offset(1));
 }
 
-struct Refuses;
+struct RejectingHost;
 
-impl Host for Refuses {
+impl Host for RejectingHost {
     fn register(&self, segment: &SegmentId, answer: Answer<Result<(), Refusal>>) {
         let result = if segment.log.topic.as_bytes() == b"unwanted" {
             Err(Refusal { reason: "no such topic".to_owned() })
@@ -230,20 +230,20 @@ impl Host for Refuses {
 }
 
 #[test]
-fn a_segment_that_the_host_does_not_want_is_not_made() {
-    let place = place();
-    let store = open(Config { host: Some(SharedHost(Arc::new(Refuses))), ..small(place.path()) });
+fn a_segment_that_the_host_rejects_is_not_created() {
+    let dir = place();
+    let store = open(Config { host: Some(SharedHost(Arc::new(RejectingHost))), ..small(dir.path()) });
     let log = log_of(&store, "unwanted");
     let refused = log.append(one(&log, b"v")).expect("room").wait().expect_err("the host says no");
     assert!(matches!(&refused, AppendError::Host { reason, .. } if reason == "no such topic"), "{refused}");
-    assert!(!place.path().join("unwanted-r0-s0").join("data.0").exists());
+    assert!(!dir.path().join("unwanted-r0-s0").join("data.0").exists());
     append(&log_of(&store, "wanted"), b"v");
 }
 
 /// Accepts every segment until its flag is set.
-struct Changes(std::sync::atomic::AtomicBool);
+struct RevokingHost(std::sync::atomic::AtomicBool);
 
-impl Host for Changes {
+impl Host for RevokingHost {
     fn register(&self, segment: &SegmentId, answer: Answer<Result<(), Refusal>>) {
         let gone = self.0.load(std::sync::atomic::Ordering::Relaxed);
         let reason = format!("segment {segment} was given up");
@@ -252,10 +252,10 @@ impl Host for Changes {
 }
 
 #[test]
-fn a_sealed_segment_that_the_host_has_given_up_is_not_rewritten() {
-    let place = place();
-    let host = Arc::new(Changes(false.into()));
-    let store = open(Config { host: Some(SharedHost(host.clone())), ..small(place.path()) });
+fn a_sealed_segment_that_the_host_has_dropped_is_not_rewritten() {
+    let dir = place();
+    let host = Arc::new(RevokingHost(false.into()));
+    let store = open(Config { host: Some(SharedHost(host.clone())), ..small(dir.path()) });
     let log = three_segments(&store, "cut");
     host.0.store(true, std::sync::atomic::Ordering::Relaxed);
     let refused = log.truncate_to(Offset(1)).wait();
@@ -267,9 +267,9 @@ fn a_sealed_segment_that_the_host_has_given_up_is_not_rewritten() {
 }
 
 #[test]
-fn a_pin_that_meets_a_trim_is_refused_or_holds() {
-    let place = place();
-    let store = open(small(place.path()));
+fn a_pin_that_races_with_a_trim_is_rejected_or_holds() {
+    let dir = place();
+    let store = open(small(dir.path()));
     let log = log_of(&store, "race");
     for _ in 0..12 {
         append(&log, b"v");
@@ -284,7 +284,7 @@ fn a_pin_that_meets_a_trim_is_refused_or_holds() {
         match pin {
             Ok(_pin) => {
                 std::thread::sleep(std::time::Duration::from_millis(10));
-                assert!(place.path().join(format!("race-r0-s{number}")).exists(), "offset {number} is held");
+                assert!(dir.path().join(format!("race-r0-s{number}")).exists(), "offset {number} is held");
             }
             Err(error) => assert!(matches!(error, VerbError::OutOfRange { .. }), "{error}"),
         }
@@ -292,9 +292,9 @@ fn a_pin_that_meets_a_trim_is_refused_or_holds() {
 }
 
 #[test]
-fn a_snapshot_has_a_plain_name_that_nothing_else_has() {
-    let place = place();
-    let store = open(small(place.path()));
+fn a_snapshot_name_must_be_valid_and_unique() {
+    let dir = place();
+    let store = open(small(dir.path()));
     append(&log_of(&store, "t"), b"one");
     let refused = |name: &str| store.snapshot(name, "test").map(drop);
     for name in ["", ".", "..", ".hidden", "a/b", "a b", "\u{e9}", &"x".repeat(65)] {

@@ -10,14 +10,14 @@ use strandline_disk::sim::{Fault, Times, What, When};
 use strandline_disk::{Errno, Verb as DiskVerb};
 
 impl Machine {
-    fn verb<T>(
+    fn operation<T>(
         &mut self,
         log: LogNumber,
-        verb: impl FnOnce(strandline::pending::Answer<Verdict<T>>) -> Operation,
+        build: impl FnOnce(strandline::pending::Answer<Verdict<T>>) -> Operation,
     ) -> Verdict<T> {
-        self.ask(|answer, queue| Command::Operation {
+        self.request(|answer, queue| Command::Operation {
             log,
-            operation: verb(answer),
+            operation: build(answer),
             admitted: queue.admit(Class::Control).expect("room"),
         })
     }
@@ -30,14 +30,14 @@ fn batch() -> Batch {
 }
 
 #[test]
-fn an_append_that_meets_a_truncation_is_refused_and_taken_when_that_was_answered() {
+fn an_append_is_rejected_during_a_truncation_and_accepted_after_it() {
     let mut machine = Machine::new();
     let log = machine.log("a").expect("a log");
     machine.append(log).expect("an append");
     let (answer, truncated) = pair();
     let admitted = machine.queue.admit(Class::Control).expect("room");
-    let verb = Operation::Truncate { end: Offset(0), answer };
-    machine.queue.push(Command::Operation { log, operation: verb, admitted });
+    let operation = Operation::Truncate { end: Offset(0), answer };
+    machine.queue.push(Command::Operation { log, operation, admitted });
     let refused = machine.queue.append(log, batch(), strandline::Level::Durable, Place::Next).expect("room");
     let refused = machine.turn_until(refused);
     assert!(matches!(refused, Err(AppendError::Truncating { .. })), "{refused:?}");
@@ -47,38 +47,38 @@ fn an_append_that_meets_a_truncation_is_refused_and_taken_when_that_was_answered
 }
 
 #[test]
-fn a_log_that_failed_is_changed_by_no_verb_but_its_deletion() {
+fn a_failed_log_rejects_every_change_but_deletion() {
     let mut machine = Machine::new();
     let log = machine.log("a").expect("a log");
     machine.append(log).expect("an append");
     machine.fail(on_commit(), Errno::IO, Times::Once);
     machine.append(log).expect_err("its write failed");
-    let refused = machine.verb(log, |answer| Operation::Seal { at: None, answer });
+    let refused = machine.operation(log, |answer| Operation::Seal { at: None, answer });
     assert!(matches!(refused, Err(VerbError::Latched { .. })), "{refused:?}");
-    let info = machine.verb(log, |answer| Operation::Stats { answer }).expect("it can be looked at");
+    let info = machine.operation(log, |answer| Operation::Stats { answer }).expect("it can be looked at");
     assert!(info.failed.is_some());
-    machine.verb(log, |answer| Operation::Delete { answer }).expect("it can be deleted");
+    machine.operation(log, |answer| Operation::Delete { answer }).expect("it can be deleted");
 }
 
 /// Freeing space must not need space: the log rejects appends, but its oldest segments can still be deleted.
 #[test]
-fn a_log_that_failed_for_want_of_room_is_trimmed_and_then_goes_on_by_itself() {
+fn a_log_that_ran_out_of_space_can_be_trimmed_and_resumes() {
     for errno in [Errno::NOSPC, Errno::DQUOT, Errno::FBIG] {
         let mut machine = Machine::new();
         let log = machine.log("a").expect("a log");
         machine.append(log).expect("an append");
-        machine.verb(log, |answer| Operation::Seal { at: None, answer }).expect("sealed");
+        machine.operation(log, |answer| Operation::Seal { at: None, answer }).expect("sealed");
         (0..2_000).for_each(|_| assert!(machine.shard.turn().is_ok())); // Lets the sealed segment shrink.
         machine.append(log).expect("an append");
         machine.fail(on_commit(), errno, Times::Forever);
         machine.fail(on_data(DiskVerb::Write), errno, Times::Forever);
         let failed = machine.append(log).expect_err("there is no room");
         assert!(matches!(failed, AppendError::Failed { .. }), "{failed}");
-        let refused = machine.verb(log, |answer| Operation::Seal { at: None, answer });
+        let refused = machine.operation(log, |answer| Operation::Seal { at: None, answer });
         assert!(matches!(refused, Err(VerbError::Latched { .. })), "{errno}: {refused:?}");
-        let trimmed = machine.verb(log, |answer| Operation::Trim { start: Offset(1), answer });
+        let trimmed = machine.operation(log, |answer| Operation::Trim { start: Offset(1), answer });
         assert_eq!(trimmed, Ok(Offset(1)), "{errno}");
-        let info = machine.verb(log, |answer| Operation::Stats { answer }).expect("it can be looked at");
+        let info = machine.operation(log, |answer| Operation::Stats { answer }).expect("it can be looked at");
         assert_eq!((info.bounds.start, info.segments.len()), (Offset(1), 1), "{errno}: {info:?}");
         machine.world.clear_faults();
         let again = (0..100_000).find_map(|_| machine.append(log).ok());
@@ -87,26 +87,26 @@ fn a_log_that_failed_for_want_of_room_is_trimmed_and_then_goes_on_by_itself() {
 }
 
 #[test]
-fn a_disk_that_fails_under_a_verb_is_named_and_a_damaged_segment_is_not_indexed_again() {
+fn operations_report_disk_errors_and_a_corrupt_segment_is_not_reindexed() {
     let mut machine = Machine::new();
     let log = machine.log("a").expect("a log");
     machine.append(log).expect("an append");
-    machine.verb(log, |answer| Operation::Seal { at: None, answer }).expect("sealed");
+    machine.operation(log, |answer| Operation::Seal { at: None, answer }).expect("sealed");
     (0..2_000).for_each(|_| assert!(machine.shard.turn().is_ok())); // Lets the sealed segment shrink.
     machine.fail(on_data(DiskVerb::Read), Errno::IO, Times::Forever);
-    let failed = machine.verb(log, |answer| Operation::Verify { seq: None, answer });
+    let failed = machine.operation(log, |answer| Operation::Verify { seq: None, answer });
     assert!(matches!(&failed, Err(VerbError::Disk(source)) if source.errno == Errno::IO), "{failed:?}");
     machine.world.clear_faults();
     let seq = Seq::new(0).expect("small");
     machine.world.rot("a-r0-s0/data.0", 4096 + 140, 8);
-    let damaged = machine.verb(log, |answer| Operation::RebuildIndex { seq, answer });
+    let damaged = machine.operation(log, |answer| Operation::RebuildIndex { seq, answer });
     assert!(matches!(damaged, Err(VerbError::Damaged { .. })), "{damaged:?}");
-    let verified = machine.verb(log, |answer| Operation::Verify { seq: Some(seq), answer }).expect("it was read");
+    let verified = machine.operation(log, |answer| Operation::Verify { seq: Some(seq), answer }).expect("it was read");
     assert_eq!((verified.segments, verified.rot.len()), (1, 1));
 }
 
 #[test]
-fn a_manifest_that_cannot_be_written_does_no_verb() {
+fn a_manifest_write_error_fails_the_operation() {
     let mut machine = Machine::new();
     let log = machine.log("a").expect("a log");
     machine.append(log).expect("an append");
@@ -115,12 +115,12 @@ fn a_manifest_that_cannot_be_written_does_no_verb() {
         what: What::Errno(Errno::IO),
         times: Times::Forever,
     });
-    let refused = machine.verb(log, |answer| Operation::Fence { until: None, answer });
+    let refused = machine.operation(log, |answer| Operation::Fence { until: None, answer });
     assert!(matches!(refused, Err(VerbError::Manifest(_))), "{refused:?}");
 }
 
 #[test]
-fn a_log_that_rested_and_cannot_be_read_says_so_and_is_roused_by_a_later_append() {
+fn a_failed_reopen_of_an_idle_log_is_reported_and_retried_by_the_next_append() {
     let mut machine = Machine::new();
     let log = machine.log("a").expect("a log");
     machine.append(log).expect("an append");
@@ -134,7 +134,7 @@ fn a_log_that_rested_and_cannot_be_read_says_so_and_is_roused_by_a_later_append(
 }
 
 #[test]
-fn a_shard_that_goes_answers_whoever_waits_for_a_verb() {
+fn a_dead_shard_fails_pending_operations() {
     let mut machine = Machine::new();
     let log = machine.log("a").expect("a log");
     let (answer, waiting) = pair::<Verdict<_>>();

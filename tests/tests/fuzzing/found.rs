@@ -12,45 +12,45 @@ use strandline_disk::sim::{SimWorld, drive};
 use strandline_disk::{Access, BLOCK, Disk, Name, OpenFile, Position, transfer};
 use strandline_tests::fuzzing::TARGETS;
 
-fn again(target: &str, name: &str) {
-    let of_name = TARGETS.iter().find(|of_name| of_name.name == target).expect("a target");
-    check_named(of_name, &std::fs::read(folder(target).join(name)).expect("it is kept"), name);
+fn replay(target: &str, name: &str) {
+    let found = TARGETS.iter().find(|found| found.name == target).expect("a target");
+    check_named(found, &std::fs::read(folder(target).join(name)).expect("it is kept"), name);
 }
 
 /// Recovery allocated a buffer of the declared look-ahead, however large.
 #[test]
-fn what_is_said_of_a_file_takes_no_memory_that_the_file_does_not_fill() {
-    again("recovery", "found-a-window-larger-than-memory");
+fn a_declared_look_ahead_does_not_allocate_beyond_the_file() {
+    replay("recovery", "found-a-window-larger-than-memory");
 }
 
 /// Subtracting the space reserved for the index from a size of zero underflowed.
 #[test]
-fn a_file_that_is_said_to_be_empty_is_surveyed() {
-    again("recovery", "found-a-size-of-nothing");
+fn a_file_with_a_declared_size_of_zero_is_scanned() {
+    replay("recovery", "found-a-size-of-nothing");
 }
 
 /// The search for batches after corruption advanced by zero bytes and never ended.
 #[test]
 fn a_search_without_look_ahead_comes_to_an_end() {
-    again("recovery", "found-a-look-ahead-of-nothing");
+    replay("recovery", "found-a-look-ahead-of-nothing");
 }
 
 /// The search continued to the declared size, far past the end of the file.
 #[test]
-fn a_search_ends_with_the_file_whatever_size_is_said() {
-    again("recovery", "found-a-size-that-no-file-has");
+fn a_search_ends_with_the_file_whatever_its_declared_size() {
+    replay("recovery", "found-a-size-that-no-file-has");
 }
 
 /// The next line's sequence number overflowed.
 #[test]
-fn the_audit_log_goes_on_behind_a_number_that_has_no_next_one() {
-    again("audit", "found-a-number-without-a-next-one");
+fn the_audit_log_continues_after_the_largest_sequence_number() {
+    replay("audit", "found-a-number-without-a-next-one");
 }
 
 /// Overlapping frame candidates, each with its own length to checksum, made the scan quadratic. Topic names can produce
 /// such bytes, and the remains of an older page are scanned after a newer one, so this is not corruption.
 #[test]
-fn a_region_is_not_looked_at_for_ever() {
+fn scanning_a_manifest_region_is_not_quadratic() {
     let mut region = vec![0; BLOCK];
     region.extend(Page::snapshot(StoreId(1), 2, &Default::default()).bytes);
     while region.len() < 4 << 20 {
@@ -62,7 +62,7 @@ fn a_region_is_not_looked_at_for_ever() {
 
 /// After each corrupt batch the whole look-ahead was scanned again. This 8 MiB file took 91 seconds instead of 0.1.
 #[test]
-fn a_file_of_which_every_other_batch_is_damaged_is_surveyed_once() {
+fn a_file_with_every_other_batch_corrupt_is_scanned_once() {
     let (uid, mut content) = (Uid(7), vec![0; BLOCK]);
     let mut batches = 0;
     while content.len() < 8 << 20 {
@@ -97,16 +97,16 @@ fn a_file_of_which_every_other_batch_is_damaged_is_surveyed_once() {
         cut: None,
     };
     let begun = Instant::now();
-    let survey = drive(&disk, async {
+    let scanned = drive(&disk, async {
         let file = transfer::open(&disk, &disk.root(), &name, OpenFile::Existing, Access::Auto).await?;
         scan(SegmentSource::new(&disk, &file), &expected).await
     });
-    let survey = survey.expect("a disk without faults");
+    let scanned = scanned.expect("a disk without faults");
     // The last batch proven durable is the one before the last valid batch.
     assert!(
-        survey.damage.len() as u64 >= batches / 2 - 2 && survey.batches >= batches / 2 - 1,
+        scanned.damage.len() as u64 >= batches / 2 - 2 && scanned.batches >= batches / 2 - 1,
         "{} damages",
-        survey.damage.len()
+        scanned.damage.len()
     );
     assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", begun.elapsed());
 }

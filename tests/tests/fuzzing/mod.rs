@@ -21,7 +21,7 @@ use strandline_tests::harness::seeds::seeds;
 static MEMORY: memory::Counting = memory::Counting;
 
 /// The number of mutated inputs per target.
-const CHANGES: usize = 400;
+const MUTATIONS: usize = 400;
 
 /// Limits for the combined corpus of all targets.
 const CORPUS_FILES_MAX: usize = 90;
@@ -58,7 +58,7 @@ fn check_named(target: &Target, input: &[u8], what: &str) {
 }
 
 #[test]
-fn every_saved_input_keeps_every_promise() {
+fn every_saved_input_passes_its_target() {
     for target in &TARGETS {
         check_named(target, &[], "nothing at all");
         for (name, input) in corpus(target.name) {
@@ -68,16 +68,16 @@ fn every_saved_input_keeps_every_promise() {
 }
 
 #[test]
-fn random_changes_of_saved_inputs_keep_every_promise() {
+fn mutations_of_saved_inputs_pass_their_target() {
     let seed = *seeds(4).last().expect("a seed");
     eprintln!("STRANDLINE_SEED={seed}");
     for target in &TARGETS {
         let mut random = Random::new(seed);
         let inputs: Vec<Vec<u8>> = corpus(target.name).into_values().collect();
-        for change in 0..CHANGES {
+        for mutation in 0..MUTATIONS {
             let (input, other) = (random.below(inputs.len()), random.below(inputs.len()));
             let input = mutated(&mut random, &inputs[input], &inputs[other]);
-            check_named(target, &input, &format!("change {change}"));
+            check_named(target, &input, &format!("change {mutation}"));
         }
     }
 }

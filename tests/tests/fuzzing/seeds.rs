@@ -82,12 +82,12 @@ fn batches() {
     save("scan", "whole", &[&[255, 20, 3, 90][..], &whole].concat());
     save("scan", "torn", &[&[2, 0, 255, 1][..], &torn].concat());
     // The bits of the first byte select: a valid size, a valid look-ahead, a base, an end, an end near the base, a cut.
-    let said = |bits: u8, spared: u8| [bits, 8, 16, 40, 30, 3, 4, 0, 0, 0, 0, 0, 0, 0, 0, spared];
-    save("recovery", "whole", &[&said(0b111, 255)[..], &whole].concat());
-    save("recovery", "torn", &[&said(0b111, 255)[..], &torn].concat());
-    save("recovery", "damaged-below-its-end", &[&said(0b1_1111, 3)[..], &whole].concat());
-    save("recovery", "truncated", &[&said(0b10_0111, 255)[..], &whole].concat());
-    save("recovery", "lying-numbers", &[&said(0b1000, 4)[..], &whole].concat());
+    let declared = |bits: u8, spared: u8| [bits, 8, 16, 40, 30, 3, 4, 0, 0, 0, 0, 0, 0, 0, 0, spared];
+    save("recovery", "whole", &[&declared(0b111, 255)[..], &whole].concat());
+    save("recovery", "torn", &[&declared(0b111, 255)[..], &torn].concat());
+    save("recovery", "damaged-below-its-end", &[&declared(0b1_1111, 3)[..], &whole].concat());
+    save("recovery", "truncated", &[&declared(0b10_0111, 255)[..], &whole].concat());
+    save("recovery", "lying-numbers", &[&declared(0b1000, 4)[..], &whole].concat());
 }
 
 /// A segment's contents after its header block. Each batch records that the previous one is durable.
@@ -258,14 +258,14 @@ fn audit() {
 /// Minimal regression inputs. The tests in `found.rs` describe the bugs.
 fn found() {
     // The first byte has the same bits as above. With none set, the numbers are unconstrained.
-    let said = |bits: u8, numbers: [u8; 3]| {
+    let declared = |bits: u8, numbers: [u8; 3]| {
         let [size, look_ahead, base] = numbers;
         [bits, size, look_ahead, base, 255, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 3]
     };
-    save("recovery", "found-a-window-larger-than-memory", &[&said(0, [255; 3])[..], &file(2)].concat());
+    save("recovery", "found-a-window-larger-than-memory", &[&declared(0, [255; 3])[..], &file(2)].concat());
     save("recovery", "found-a-size-of-nothing", &[&[0b110][..], &[0; 15], &file(2)].concat());
-    save("recovery", "found-a-look-ahead-of-nothing", &[&said(0b1_1111, [16, 0, 40])[..], &file(6)].concat());
-    save("recovery", "found-a-size-that-no-file-has", &[&said(0b1_1110, [39, 8, 40])[..], &file(6)].concat());
+    save("recovery", "found-a-look-ahead-of-nothing", &[&declared(0b1_1111, [16, 0, 40])[..], &file(6)].concat());
+    save("recovery", "found-a-size-that-no-file-has", &[&declared(0b1_1110, [39, 8, 40])[..], &file(6)].concat());
     let last = format!("\0\0{{\"seq\":{}}}\n", u64::MAX);
     save("audit", "found-a-number-without-a-next-one", last.as_bytes());
 }

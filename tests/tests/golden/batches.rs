@@ -32,9 +32,9 @@ struct Read {
 pub fn all() -> Vec<Golden> {
     let mark = BatchHeader { records: 0, end: Offset(1_000_000), ..context() };
     vec![
-        ours("batch-none", Codec::None),
-        ours("batch-lz4", Codec::Lz4),
-        ours("batch-zstd", Codec::Zstd),
+        native("batch-none", Codec::None),
+        native("batch-lz4", Codec::Lz4),
+        native("batch-zstd", Codec::Zstd),
         foreign("batch-foreign-gzip", Codec::Gzip, Some(5000)),
         foreign("batch-foreign-none", Codec::None, None),
         marked("mark", mark),
@@ -104,7 +104,7 @@ fn build(codec: Codec) -> Batch {
 }
 
 /// A native batch. The compression library chooses the bytes, so the compressed length and checksum come from the file.
-fn ours(name: &'static str, codec: Codec) -> Golden {
+fn native(name: &'static str, codec: Codec) -> Golden {
     let is_exact = codec == Codec::None;
     let check = move |bytes: &[u8]| {
         let found = decode(bytes);

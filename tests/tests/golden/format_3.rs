@@ -17,10 +17,10 @@ fn archive(is_encrypted: bool) -> PathBuf {
     Path::new("golden").join(if is_encrypted { "store-3-encrypted.tar.gz" } else { "store-3-plain.tar.gz" })
 }
 
-fn options(place: &Path, name: &str, is_encrypted: bool) -> Options {
-    let bucket = Remote::new(format!("file://{}", place.join("bucket").display())).connect().expect("a bucket");
+fn options(dir: &Path, name: &str, is_encrypted: bool) -> Options {
+    let bucket = Remote::new(format!("file://{}", dir.join("bucket").display())).connect().expect("a bucket");
     let options =
-        Options::new(Config { reserve_bytes: 0, ..small(&place.join(name)) }).journal_bytes(1 << 20).remote(bucket);
+        Options::new(Config { reserve_bytes: 0, ..small(&dir.join(name)) }).journal_bytes(1 << 20).remote(bucket);
     if is_encrypted { options.encryption(Arc::new(MasterKey::new([3; 32]))) } else { options }
 }
 
@@ -34,13 +34,13 @@ fn pass(store: &Store) {
 }
 
 #[test]
-fn stores_and_buckets_of_format_3_open_whole_and_go_on() {
+fn stores_and_buckets_of_format_3_open_whole_and_accept_appends() {
     for is_encrypted in [false, true] {
-        let place = place();
-        tar(&["-xzf"], &archive(is_encrypted), place.path());
-        restore(options(place.path(), "restored", is_encrypted), RestoreMode::ReadOnly).expect("a restore");
+        let dir = place();
+        tar(&["-xzf"], &archive(is_encrypted), dir.path());
+        restore(options(dir.path(), "restored", is_encrypted), RestoreMode::ReadOnly).expect("a restore");
         for (name, count) in [("restored", 20), ("store", RECORDS), ("store", RECORDS + 1)] {
-            let store = Store::open_with(options(place.path(), name, is_encrypted)).expect("a store");
+            let store = Store::open_with(options(dir.path(), name, is_encrypted)).expect("a store");
             let log = log_of(&store, "events");
             assert_eq!((values(&log), log.latest(), store.report().damaged.len()), (events(count), Offset(count), 0));
             assert_eq!(store.policies().stored().global, Policy::default().with_local_max_bytes(3_000));
@@ -49,7 +49,7 @@ fn stores_and_buckets_of_format_3_open_whole_and_go_on() {
                 pass(&store);
             }
         }
-        let keyless = Store::open_with(options(place.path(), "store", false)).expect("a store");
+        let keyless = Store::open_with(options(dir.path(), "store", false)).expect("a store");
         assert_eq!(keyless.lacks_master_key(), is_encrypted);
     }
 }
@@ -58,9 +58,9 @@ fn stores_and_buckets_of_format_3_open_whole_and_go_on() {
 #[ignore = "writes into the source tree"]
 fn write_golden_stores() {
     for is_encrypted in [false, true].into_iter().filter(|is_encrypted| !archive(*is_encrypted).exists()) {
-        let place = place();
-        std::fs::create_dir(place.path().join("bucket")).expect("a directory");
-        let store = Store::open_with(options(place.path(), "store", is_encrypted)).expect("a store");
+        let dir = place();
+        std::fs::create_dir(dir.path().join("bucket")).expect("a directory");
+        let store = Store::open_with(options(dir.path(), "store", is_encrypted)).expect("a store");
         store.policies().set_global(Policy::default().with_local_max_bytes(3_000), "golden").expect("a policy");
         let log = log_of(&store, "events");
         for (index, values) in events(RECORDS).chunks(10).enumerate() {
@@ -69,6 +69,6 @@ fn write_golden_stores() {
             (index < 2).then(|| pass(&store));
         }
         assert!(log.stats().wait().expect("stats").segments[0].is_remote());
-        tar(&["--sparse", "--owner=0", "--group=0", "--sort=name", "-czf"], &archive(is_encrypted), place.path());
+        tar(&["--sparse", "--owner=0", "--group=0", "--sort=name", "-czf"], &archive(is_encrypted), dir.path());
     }
 }

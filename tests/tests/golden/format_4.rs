@@ -19,16 +19,16 @@ impl KeyProvider for Masters {
     }
 }
 
-fn open(place: &Path, masters: &'static [u8]) -> Store {
-    let options = Options::new(Config { reserve_bytes: 0, ..small(&place.join("store")) }).journal_bytes(1 << 20);
+fn open(dir: &Path, masters: &'static [u8]) -> Store {
+    let options = Options::new(Config { reserve_bytes: 0, ..small(&dir.join("store")) }).journal_bytes(1 << 20);
     Store::open_with(options.encryption(Arc::new(Masters(masters)))).expect("a store")
 }
 
 #[test]
 fn a_store_of_format_4_opens_whole() {
-    let place = place();
-    tar(&["-xzf"], Path::new(ARCHIVE), place.path());
-    let store = open(place.path(), &[2]);
+    let dir = place();
+    tar(&["-xzf"], Path::new(ARCHIVE), dir.path());
+    let store = open(dir.path(), &[2]);
     let policies = store.policies().stored();
     assert_eq!((policies.levels.fields, policies.global.rules()), (FORMAT_4_LEVEL, Some(RetentionRules::Kafka)));
     assert_eq!(values(&log_of(&store, "events")), [b"before", b"behind"]);
@@ -40,10 +40,10 @@ fn write_golden_store() {
     if Path::new(ARCHIVE).exists() {
         return;
     }
-    let place = place();
-    append(&log_of(&open(place.path(), &[1]), "events"), b"before");
-    let store = open(place.path(), &[2, 1]);
+    let dir = place();
+    append(&log_of(&open(dir.path(), &[1]), "events"), b"before");
+    let store = open(dir.path(), &[2, 1]);
     store.policies().set_global(Policy::default().with_rules(RetentionRules::Kafka), "golden").expect("a policy");
     append(&log_of(&store, "events"), b"behind");
-    tar(&["--sparse", "--owner=0", "--group=0", "--sort=name", "-czf"], Path::new(ARCHIVE), place.path());
+    tar(&["--sparse", "--owner=0", "--group=0", "--sort=name", "-czf"], Path::new(ARCHIVE), dir.path());
 }

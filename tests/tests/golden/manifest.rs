@@ -65,14 +65,14 @@ pub fn all() -> Vec<Golden> {
         frame("frame-of-none", []),
     ]
     .into_iter()
-    .chain(later_verbs())
+    .chain(later_operations())
     .chain(policies())
     .chain(compaction())
     .collect()
 }
 
 /// Edits for replication, truncation, idle logs and compaction.
-fn later_verbs() -> Vec<Golden> {
+fn later_operations() -> Vec<Golden> {
     let segment = segment();
     vec![
         frame("edit-truncated", [Edit::Truncated { log: log(), end: Offset(1_000_020), epoch: Epoch(6) }]),

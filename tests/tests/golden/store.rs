@@ -67,18 +67,18 @@ fn check(root: &Path) {
         assert_eq!((log.earliest(), log.latest()), (Offset(START), Offset(end)));
         assert_eq!(values_from(&log, Offset(START)), (START..end).map(value).collect::<Vec<_>>());
         assert_eq!(values(&log_of(&store, "other")), [b"alone"]);
-        let said = store.policies().get(&topic("events")).expect("a policy");
-        assert_eq!((said.policy.as_ref().map(PolicyName::as_str), said.fields), (Some("week"), week()));
+        let resolved = store.policies().get(&topic("events")).expect("a policy");
+        assert_eq!((resolved.policy.as_ref().map(PolicyName::as_str), resolved.fields), (Some("week"), week()));
         append_events(&log, end..end + 10);
         store.close().expect("closed");
     }
 }
 
 #[test]
-fn a_store_that_format_1_left_at_a_crash_opens_whole_and_goes_on() {
-    let place = place();
-    tar(&["-xzf"], &packed(), place.path());
-    check(place.path());
+fn a_crashed_store_of_format_1_opens_whole_and_accepts_appends() {
+    let dir = place();
+    tar(&["-xzf"], &packed(), dir.path());
+    check(dir.path());
 }
 
 #[test]
@@ -87,8 +87,8 @@ fn write_golden_store() {
     if packed().exists() {
         return; // The archive represents deployed stores.
     }
-    let place = place();
-    let store = make(place.path());
-    tar(&["--sparse", "--owner=0", "--group=0", "--sort=name", "-czf"], &packed(), place.path());
+    let dir = place();
+    let store = make(dir.path());
+    tar(&["--sparse", "--owner=0", "--group=0", "--sort=name", "-czf"], &packed(), dir.path());
     store.close().expect("closed");
 }

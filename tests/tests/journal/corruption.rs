@@ -72,10 +72,10 @@ fn one_bad_header_or_a_bad_block_past_the_end_is_harmless() {
     let (sim, _) = five_frames();
     let ring = ring(&sim.world);
     for at in [0, BLOCK as u64, frames(&sim.world)[4].0 + 2 * BLOCK as u64] {
-        let (rotten, unreadable) = (sim.killed(), sim.killed());
-        rotten.rot(&ring, at + 40, 1);
+        let (corrupt, unreadable) = (sim.killed(), sim.killed());
+        corrupt.rot(&ring, at + 40, 1);
         unreadable.spoil(&ring, at);
-        assert_eq!([rotten, unreadable].map(|world| sim.reopen(world).check()), [Ok(()), Ok(())], "at {at}");
+        assert_eq!([corrupt, unreadable].map(|world| sim.reopen(world).check()), [Ok(()), Ok(())], "at {at}");
     }
 }
 

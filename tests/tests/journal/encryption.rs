@@ -234,7 +234,7 @@ fn a_rotation_replaces_a_hard_linked_key_file_and_survives_a_crash_at_any_step()
 }
 
 #[test]
-fn a_read_that_its_topics_deletion_overtakes_says_so() {
+fn a_read_overtaken_by_its_topics_deletion_reports_it() {
     let mut sim = Sim::new(with(&[1]), 1);
     sim.commit(&[0], 2);
     let log = sim.logs[0].clone();

@@ -217,8 +217,8 @@ fn a_store_that_outgrew_its_manifest_can_be_viewed_and_snapshotted() {
     for world in [sim.power_cut(), restored(&sim.world, "backup").expect("a snapshot")] {
         assert!(world.read_file(COPIES[0]).is_some_and(|copy| copy.len() as u64 > INITIAL_BYTES));
         let root = export(&world);
-        let picture = View::open(root.path()).and_then(|view| view.read()).expect("a manifest");
-        assert_eq!((picture.logs.iter().flat_map(|log| &log.segments).count(), picture.damage.len()), (logs.len(), 0));
+        let overview = View::open(root.path()).and_then(|view| view.read()).expect("a manifest");
+        assert_eq!((overview.logs.iter().flat_map(|log| &log.segments).count(), overview.damage.len()), (logs.len(), 0));
         sim.reopen(world).check().expect("nothing is lost");
     }
 }

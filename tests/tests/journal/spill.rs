@@ -279,9 +279,9 @@ fn a_view_follows_records_that_were_spilled_after_it_read_the_journal() {
     let (logs, view) = (["t0", "t1"].map(|name| log_of(&store, name)), View::open(root.path()).expect("a store"));
     let append_all = |count| (0..count).for_each(|_| logs.iter().for_each(|log| _ = append(log, b"record")));
     append_all(2);
-    let picture = view.read().expect("a manifest");
+    let overview = view.read().expect("a manifest");
     append_all(16);
-    let end = view.measure(&picture.logs[0].segments[0]).expect("readable").and_then(|segment| segment.end);
+    let end = view.measure(&overview.logs[0].segments[0]).expect("readable").and_then(|segment| segment.end);
     assert!(end >= Some(Offset(2)), "{end:?}");
     assert!(!String::from_utf8_lossy(&std::fs::read(root.path().join(SEGMENT)).expect("a segment")).contains("record"));
 }

@@ -20,10 +20,10 @@ pub fn export(world: &SimWorld) -> TempDir {
 /// The batches of each log of an undamaged store.
 pub fn dump(root: &Path) -> Vec<Vec<StoredBatch>> {
     let view = View::open(root).expect("a store");
-    let picture = view.read().expect("a manifest");
-    assert_eq!(picture.damage, [""; 0]);
-    let mut logs = vec![Vec::new(); picture.logs.len()];
-    for (log, batches) in picture.logs.iter().zip(&mut logs) {
+    let overview = view.read().expect("a manifest");
+    assert_eq!(overview.damage, [""; 0]);
+    let mut logs = vec![Vec::new(); overview.logs.len()];
+    for (log, batches) in overview.logs.iter().zip(&mut logs) {
         for segment in &log.segments {
             let each = |stretch| {
                 let Stretch::Batch(batch) = stretch else { panic!("{stretch:?}") };
@@ -105,9 +105,9 @@ fn a_view_misses_nothing_while_a_writer_laps_the_ring() {
         let writer = scope.spawn(|| (0..300).map(|_| append(&log, b"record").end).max());
         loop {
             let (is_done, acknowledged) = (writer.is_finished(), log.latest());
-            let picture = view.read().expect("a manifest");
-            let end = view.measure(&picture.logs[0].segments[0]).expect("readable").and_then(|segment| segment.end);
-            assert!(end >= Some(acknowledged) && picture.damage.is_empty(), "{end:?} of {acknowledged}: {picture:?}");
+            let overview = view.read().expect("a manifest");
+            let end = view.measure(&overview.logs[0].segments[0]).expect("readable").and_then(|segment| segment.end);
+            assert!(end >= Some(acknowledged) && overview.damage.is_empty(), "{end:?} of {acknowledged}: {overview:?}");
             if is_done {
                 break;
             }

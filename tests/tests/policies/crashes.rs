@@ -1,6 +1,6 @@
 //! Policy changes under crashes and I/O errors. Acknowledged changes survive, and the others are atomic.
 
-use super::desk::{Desk, age, bind, define, delete, small, topic, unbind};
+use super::desk::{PolicyFixture, age, bind, define, delete, small, topic, unbind};
 use std::sync::Arc;
 use strandline::config::Sabotage;
 use strandline::policy::FieldValue;
@@ -11,15 +11,15 @@ use strandline_disk::{Errno, Verb};
 const LOSSES: [Loss; 4] = [Loss::DropAll, Loss::KeepAll, Loss::Random, Loss::Prefix];
 
 /// A store with a topic, two policies and a binding.
-fn begun(seed: u64, sabotage: Option<Sabotage>) -> Desk {
-    let mut desk = Desk::sabotaged(seed, sabotage);
-    desk.log("t", 0).expect("a log");
-    desk.done(define("short", age(1_000)));
-    desk.done(define("other", age(2_000)));
+fn populated(seed: u64, sabotage: Option<Sabotage>) -> PolicyFixture {
+    let mut fixture = PolicyFixture::sabotaged(seed, sabotage);
+    fixture.log("t", 0).expect("a log");
+    fixture.apply_ok(define("short", age(1_000)));
+    fixture.apply_ok(define("other", age(2_000)));
     if sabotage.is_none() {
-        desk.done(bind("t", "short")); // Binding checks its own result, so it would fail with the injected defect.
+        fixture.apply_ok(bind("t", "short")); // Binding checks its own result, so it would fail with the injected defect.
     }
-    desk
+    fixture
 }
 
 fn changes() -> Vec<PolicyChange> {
@@ -38,41 +38,41 @@ fn changes() -> Vec<PolicyChange> {
 
 /// The policies after recovering a crash image. A second open must find the same.
 fn after_crash(world: SimWorld) -> Arc<Policies> {
-    let desk = Desk::open(world, small()).expect("the store opens after any crash");
-    let first = desk.read();
-    let again = desk.after(SimWorld::kill);
+    let fixture = PolicyFixture::open(world, small()).expect("the store opens after any crash");
+    let first = fixture.read();
+    let again = fixture.reopen_after(SimWorld::kill);
     assert_eq!(again.read(), first, "opening twice finds the same");
     first
 }
 
 /// Applies a change and checks a crash after every turn. Returns the number of crash images, or the violation.
 fn crash_everywhere(seed: u64, change: &PolicyChange, sabotage: Option<Sabotage>) -> Result<usize, String> {
-    let mut desk = begun(seed, sabotage);
-    let before = desk.read();
-    desk.world.keep_moments(true);
-    let mut pending = desk.begin(change.clone());
+    let mut fixture = populated(seed, sabotage);
+    let before = fixture.read();
+    fixture.world.keep_moments(true);
+    let mut pending = fixture.begin(change.clone());
     let mut images: Vec<(SimWorld, bool)> = Vec::new();
-    let mut answered = false;
+    let mut acknowledged = false;
     for _ in 0..40 {
-        desk.shard.turn().expect("the ring works");
+        fixture.shard.turn().expect("the ring works");
         // Track whether the caller had the response at the time of the crash.
-        answered |= pending.try_take().is_some();
-        images.extend(desk.world.take_moment().map(|moment| (moment, answered)));
-        images.push((desk.world.snapshot(), answered));
+        acknowledged |= pending.try_take().is_some();
+        images.extend(fixture.world.take_moment().map(|moment| (moment, acknowledged)));
+        images.push((fixture.world.snapshot(), acknowledged));
     }
-    assert!(answered, "40 turns are enough");
-    let after = desk.read();
+    assert!(acknowledged, "40 turns are enough");
+    let after = fixture.read();
     assert!(before != after, "{change:?} changes something");
     let count = images.len() * (LOSSES.len() + 1);
-    for (turn, (world, answered)) in images.into_iter().enumerate() {
+    for (turn, (world, acknowledged)) in images.into_iter().enumerate() {
         let killed = world.snapshot();
         killed.kill();
         let crashed = LOSSES.map(|loss| world.crash_image(seed + turn as u64, loss));
         for image in crashed.into_iter().chain([killed]) {
             let found = after_crash(image);
-            let holds = found == after || (!answered && found == before);
+            let holds = found == after || (!acknowledged && found == before);
             if !holds {
-                return Err(format!("{change:?}, turn {turn}, answered: {answered}: {found:?}"));
+                return Err(format!("{change:?}, turn {turn}, answered: {acknowledged}: {found:?}"));
             }
         }
     }
@@ -80,7 +80,7 @@ fn crash_everywhere(seed: u64, change: &PolicyChange, sabotage: Option<Sabotage>
 }
 
 #[test]
-fn rt_13_what_was_answered_is_read_back_after_a_crash_at_any_turn() {
+fn rt_13_acknowledged_changes_survive_a_crash_at_any_turn() {
     for (seed, change) in changes().iter().enumerate() {
         let images = crash_everywhere(seed as u64, change, None).unwrap_or_else(|broken| panic!("{broken}"));
         assert!(images > 100, "{images} images");
@@ -97,40 +97,40 @@ fn an_answer_before_the_manifest_knows_is_noticed() {
 
 /// Applies changes with a fault at the k-th operation, once or from then on. Each must get a correct response.
 fn with_fault_at(k: u64, errno: Errno, times: Times) {
-    let mut desk = begun(k, None);
-    let mut known = desk.read();
-    desk.fail(When::KthOperation(k), errno, times);
+    let mut fixture = populated(k, None);
+    let mut known = fixture.read();
+    fixture.fail(When::KthOperation(k), errno, times);
     for change in changes() {
-        match desk.ask(change.clone()) {
-            Ok(_) => known = desk.read(),
+        match fixture.apply(change.clone()) {
+            Ok(_) => known = fixture.read(),
             Err(PolicyError::Manifest(_)) => break,
             // Validation sees all acknowledged changes, so none of these may be rejected.
             Err(error) => panic!("operation {k}: {change:?}: {error}"),
         }
     }
-    assert_eq!(desk.read(), known, "operation {k}: readers see nothing that may be lost");
-    let refused = desk.ask(define("later", age(9)));
+    assert_eq!(fixture.read(), known, "operation {k}: readers see nothing that may be lost");
+    let refused = fixture.apply(define("later", age(9)));
     let latched = matches!(refused, Err(PolicyError::Manifest(_)));
-    let known = if refused.is_ok() { desk.read() } else { known };
-    let mut desk = desk.after(|world| world.power_failure(Loss::DropAll));
+    let known = if refused.is_ok() { fixture.read() } else { known };
+    let mut fixture = fixture.reopen_after(|world| world.power_failure(Loss::DropAll));
     // A failed change may or may not be stored. Every acknowledged change is.
     if !latched {
-        assert_eq!(desk.read(), known, "operation {k}");
+        assert_eq!(fixture.read(), known, "operation {k}");
     }
-    desk.done(define("again", age(3)));
-    desk.done(bind("t", "again"));
-    let bound = desk.after(|world| world.power_failure(Loss::DropAll)).read().get(&topic("t"));
+    fixture.apply_ok(define("again", age(3)));
+    fixture.apply_ok(bind("t", "again"));
+    let bound = fixture.reopen_after(|world| world.power_failure(Loss::DropAll)).read().get(&topic("t"));
     assert!(bound.policy.is_some_and(|name| name.as_str() == "again") && !bound.undefined);
 }
 
 #[test]
-fn any_operation_may_fail_while_policies_are_changed_and_no_answer_lies() {
-    let mut desk = begun(0, None);
-    let start = desk.world.operations();
+fn policy_responses_are_correct_whichever_disk_operation_fails() {
+    let mut fixture = populated(0, None);
+    let start = fixture.world.operations();
     for change in changes() {
-        desk.done(change);
+        fixture.apply_ok(change);
     }
-    let operations = desk.world.operations() - start;
+    let operations = fixture.world.operations() - start;
     assert!(operations > 20, "{operations} operations");
     for k in 1..=operations + 2 {
         for errno in [Errno::IO, Errno::NOSPC] {
@@ -141,67 +141,67 @@ fn any_operation_may_fail_while_policies_are_changed_and_no_answer_lies() {
 }
 
 #[test]
-fn a_change_stands_when_the_audit_log_fails_and_says_so() {
-    let mut desk = begun(3, None);
-    desk.fail(When::VerbOnPath(Verb::Write, "audit".to_owned()), Errno::NOSPC, Times::Once);
-    let changed = desk.ask(define("new", age(5))).expect("the change itself is done");
+fn a_change_succeeds_and_reports_a_failed_audit_write() {
+    let mut fixture = populated(3, None);
+    fixture.fail(When::VerbOnPath(Verb::Write, "audit".to_owned()), Errno::NOSPC, Times::Once);
+    let changed = fixture.apply(define("new", age(5))).expect("the change itself is done");
     assert_eq!(changed.unaudited.map(|error| error.errno), Some(Errno::NOSPC));
-    desk.done(define("next", age(6)));
-    let desk = desk.after(|world| world.power_failure(Loss::DropAll));
-    assert_eq!(desk.read().definitions.len(), 4);
-    assert_eq!(desk.audited().len(), 5, "the line that failed was written with the next one");
+    fixture.apply_ok(define("next", age(6)));
+    let fixture = fixture.reopen_after(|world| world.power_failure(Loss::DropAll));
+    assert_eq!(fixture.read().definitions.len(), 4);
+    assert_eq!(fixture.audit_lines().len(), 5, "the line that failed was written with the next one");
 }
 
 /// After a failed flush no earlier unflushed write can be trusted, whichever file the flush was for.
 #[test]
-fn a_change_that_fails_takes_along_what_the_device_had_not_made_durable() {
+fn an_io_error_during_a_change_also_fails_unflushed_appends() {
     for (seed, file) in [(7, "manifest"), (8, "audit")] {
-        let mut desk = begun(seed, None);
-        let log = desk.log("t", 0).expect("a log");
-        desk.fail(When::VerbOnPath(Verb::Write, file.to_owned()), Errno::IO, Times::Once);
+        let mut fixture = populated(seed, None);
+        let log = fixture.log("t", 0).expect("a log");
+        fixture.fail(When::VerbOnPath(Verb::Write, file.to_owned()), Errno::IO, Times::Once);
         // Do not wait here: in an idle turn the simulated clock would advance to the log's own flush.
-        let written = desk.begin_append(log, Level::Written);
-        match desk.ask(define("new", age(5))) {
+        let written = fixture.begin_append(log, Level::Written);
+        match fixture.apply(define("new", age(5))) {
             Ok(changed) => assert!(file == "audit" && changed.unaudited.is_some()),
             Err(error) => assert!(file == "manifest" && matches!(error, PolicyError::Manifest(_)), "{error}"),
         }
-        if let Ok(receipt) = desk.turn_until(written) {
-            desk.until_durable(log, receipt).expect_err("a good flush that comes later would not cover it");
+        if let Ok(receipt) = fixture.turn_until(written) {
+            fixture.until_durable(log, receipt).expect_err("a good flush that comes later would not cover it");
         }
     }
 }
 
 #[test]
-fn a_disk_without_room_stops_neither_a_change_nor_its_line() {
-    let mut desk = begun(4, None);
-    desk.fail(When::Verb(Verb::Allocate), Errno::NOSPC, Times::Forever);
+fn a_full_disk_blocks_neither_a_change_nor_its_audit_line() {
+    let mut fixture = populated(4, None);
+    fixture.fail(When::Verb(Verb::Allocate), Errno::NOSPC, Times::Forever);
     for n in 0..600 {
-        desk.done(define("short", age(n)));
+        fixture.apply_ok(define("short", age(n)));
     }
-    let desk = desk.after(|world| world.power_failure(Loss::DropAll));
-    assert_eq!(desk.read().get(&topic("t")).fields.max_age_ms, strandline::Bound::Is(599));
+    let fixture = fixture.reopen_after(|world| world.power_failure(Loss::DropAll));
+    assert_eq!(fixture.read().get(&topic("t")).fields.max_age_ms, strandline::Bound::Is(599));
 }
 
 #[test]
-fn the_end_of_an_upgrade_survives_a_crash_and_opens_what_was_closed() {
-    let desk = Desk::new(5);
-    let mut desk = desk.after(|world| {
+fn a_finalized_upgrade_survives_a_crash_and_enables_policies() {
+    let fixture = PolicyFixture::new(5);
+    let mut fixture = fixture.reopen_after(|world| {
         world.kill();
         world.land_strays();
         super::desk::make_old(world);
     });
-    desk.done(PolicyChange::Finalize { gate: Gate::Bindings });
-    let mut desk = desk.after(|world| world.power_failure(Loss::DropAll));
-    desk.log("t", 0).expect("a log");
-    desk.done(define("short", age(1)));
-    desk.done(bind("t", "short"));
+    fixture.apply_ok(PolicyChange::Finalize { gate: Gate::Bindings });
+    let mut fixture = fixture.reopen_after(|world| world.power_failure(Loss::DropAll));
+    fixture.log("t", 0).expect("a log");
+    fixture.apply_ok(define("short", age(1)));
+    fixture.apply_ok(bind("t", "short"));
 }
 
 #[test]
-fn a_shard_that_goes_answers_whoever_waits_for_a_change() {
-    let desk = Desk::new(6);
-    let waiting = desk.begin(define("short", age(1)));
-    drop(desk.shard);
-    desk.queue.abandon();
+fn a_dead_shard_fails_pending_policy_changes() {
+    let fixture = PolicyFixture::new(6);
+    let waiting = fixture.begin(define("short", age(1)));
+    drop(fixture.shard);
+    fixture.queue.abandon();
     assert_eq!(waiting.wait(), Err(PolicyError::ShardGone));
 }

@@ -23,7 +23,7 @@ use strandline_disk::sim::{Fault, SimDisk, SimWorld, Times, What, When, drive};
 use strandline_disk::{BLOCK, Disk, Errno};
 use strandline_tests::harness::machine;
 
-pub struct Desk {
+pub struct PolicyFixture {
     pub world: SimWorld,
     pub config: CheckedConfig,
     pub shard: Shard<SimDisk>,
@@ -83,36 +83,36 @@ pub fn make_of_levels(world: &SimWorld, levels: Levels) {
     }
 }
 
-impl Desk {
-    pub fn new(seed: u64) -> Desk {
-        Desk::open(SimWorld::new(seed), small()).expect("an open store")
+impl PolicyFixture {
+    pub fn new(seed: u64) -> PolicyFixture {
+        PolicyFixture::open(SimWorld::new(seed), small()).expect("an open store")
     }
 
-    pub fn sabotaged(seed: u64, sabotage: Option<Sabotage>) -> Desk {
-        Desk::open(SimWorld::new(seed), Config { sabotage, ..small() }).expect("an open store")
+    pub fn sabotaged(seed: u64, sabotage: Option<Sabotage>) -> PolicyFixture {
+        PolicyFixture::open(SimWorld::new(seed), Config { sabotage, ..small() }).expect("an open store")
     }
 
-    pub fn open(world: SimWorld, config: Config) -> Result<Desk, OpenError> {
-        Desk::on(world, config.check().expect("a configuration"))
+    pub fn open(world: SimWorld, config: Config) -> Result<PolicyFixture, OpenError> {
+        PolicyFixture::on(world, config.check().expect("a configuration"))
     }
 
-    pub fn on(world: SimWorld, config: CheckedConfig) -> Result<Desk, OpenError> {
+    pub fn on(world: SimWorld, config: CheckedConfig) -> Result<PolicyFixture, OpenError> {
         world.set_pool_bytes(config.arena_bytes);
         world.land_strays();
         let disk = world.open();
         let queue = Queue::new(&config, disk.doorbell());
         let (shard, _) = drive(&disk, shard::open(disk.clone(), config.clone(), queue.clone()))?;
         let published = shard.policies().expect("it keeps the manifest");
-        Ok(Desk { world, config, shard, queue, published })
+        Ok(PolicyFixture { world, config, shard, queue, published })
     }
 
     /// Stops the shard, applies `crash` to the disk, and reopens the store.
-    pub fn after(self, crash: impl FnOnce(&SimWorld)) -> Desk {
-        let Desk { world, config, shard, .. } = self;
+    pub fn reopen_after(self, crash: impl FnOnce(&SimWorld)) -> PolicyFixture {
+        let PolicyFixture { world, config, shard, .. } = self;
         drop(shard);
         world.clear_faults();
         crash(&world);
-        Desk::on(world, config).expect("the store opens after any crash")
+        PolicyFixture::on(world, config).expect("the store opens after any crash")
     }
 
     /// What readers see.
@@ -128,20 +128,20 @@ impl Desk {
         pending
     }
 
-    pub fn ask(&mut self, change: PolicyChange) -> PolicyAnswer {
+    pub fn apply(&mut self, change: PolicyChange) -> PolicyAnswer {
         let pending = self.begin(change);
         self.turn_until(pending)
     }
 
     /// Applies a change that must succeed and be audited.
-    pub fn done(&mut self, change: PolicyChange) {
-        let changed = self.ask(change.clone()).unwrap_or_else(|error| panic!("{change:?}: {error}"));
+    pub fn apply_ok(&mut self, change: PolicyChange) {
+        let changed = self.apply(change.clone()).unwrap_or_else(|error| panic!("{change:?}: {error}"));
         assert_eq!(changed.unaudited, None, "{change:?}");
     }
 
     pub fn refused(&mut self, change: PolicyChange) -> PolicyError {
         let before = self.read();
-        let error = self.ask(change.clone()).expect_err("a refusal");
+        let error = self.apply(change.clone()).expect_err("a refusal");
         assert_eq!(self.read(), before, "{change:?} was refused and changed something");
         error
     }
@@ -197,7 +197,7 @@ impl Desk {
     }
 
     /// The event, outcome and code of each audit line, in sequence order.
-    pub fn audited(&self) -> Vec<(String, String, Option<String>)> {
+    pub fn audit_lines(&self) -> Vec<(String, String, Option<String>)> {
         let mut lines = BTreeMap::new();
         for number in 0..4 {
             let content = self.world.read_file(&format!("audit/{number}.jsonl")).unwrap_or_default();
@@ -205,8 +205,8 @@ impl Desk {
                 let line: serde_json::Value = serde_json::from_slice(line).expect("a line of JSON");
                 let text = |field: &str| line[field].as_str().map(str::to_owned);
                 assert!(line["time_ms"].is_u64() && line["actor"] == "tester", "{line}");
-                let said = (text("event").expect("an event"), text("outcome").expect("an outcome"), text("code"));
-                lines.insert(line["seq"].as_u64().expect("a number"), said);
+                let entry = (text("event").expect("an event"), text("outcome").expect("an outcome"), text("code"));
+                lines.insert(line["seq"].as_u64().expect("a number"), entry);
             }
         }
         lines.into_values().collect()

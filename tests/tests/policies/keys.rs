@@ -32,9 +32,9 @@ const KEYED: &[Option<&[u8]>] = &[Some(b"k"), Some(b"")];
 const MIXED: &[Option<&[u8]>] = &[Some(b"k"), None];
 
 #[test]
-fn a_compacted_topic_takes_no_record_without_a_key_and_says_what_to_change() {
-    let place = place();
-    let store = open(small(place.path()));
+fn a_compacted_topic_rejects_records_without_a_key_and_explains_why() {
+    let dir = place();
+    let store = open(small(dir.path()));
     let (log, other) = (log_of(&store, "clicks"), log_of(&store, "other"));
     let policies = store.policies();
     append(&log, MIXED).expect("it is not compacted");
@@ -66,9 +66,9 @@ fn a_compacted_topic_takes_no_record_without_a_key_and_says_what_to_change() {
 
 /// A host that keeps the bindings itself.
 #[derive(Default)]
-struct Keeper(Mutex<Option<BTreeMap<Topic, PolicyName>>>);
+struct BindingsHost(Mutex<Option<BTreeMap<Topic, PolicyName>>>);
 
-impl Host for Keeper {
+impl Host for BindingsHost {
     fn register(&self, _: &SegmentId, answer: Answer<Result<(), Refusal>>) {
         answer.give(Ok(()));
     }
@@ -80,11 +80,11 @@ impl Host for Keeper {
 
 /// Appends never query the host. Every pass does, and only passes compact.
 #[test]
-fn where_a_host_keeps_the_bindings_what_it_said_last_decides_and_nothing_is_refused_before() {
-    let place = place();
-    let keeper = Arc::new(Keeper::default());
-    *keeper.0.lock().expect("no panic") = Some(BTreeMap::new());
-    let store = open(Config { host: Some(SharedHost(keeper.clone())), ..small(place.path()) });
+fn key_checks_use_the_hosts_last_reported_bindings_and_start_with_the_first() {
+    let dir = place();
+    let bindings_host = Arc::new(BindingsHost::default());
+    *bindings_host.0.lock().expect("no panic") = Some(BTreeMap::new());
+    let store = open(Config { host: Some(SharedHost(bindings_host.clone())), ..small(dir.path()) });
     let (log, policies) = (log_of(&store, "clicks"), store.policies());
     policies.define("plain", cleaned(Cleanup::Delete), "ops").expect("defined");
     policies.set_global(cleaned(Cleanup::Compact), "ops").expect("set");
@@ -92,10 +92,10 @@ fn where_a_host_keeps_the_bindings_what_it_said_last_decides_and_nothing_is_refu
     policies.list().expect("it answers");
     assert!(append(&log, MIXED).is_err(), "it has not");
     let plain = PolicyName::new("plain").expect("a name");
-    *keeper.0.lock().expect("no panic") = Some(BTreeMap::from([(topic("clicks"), plain)]));
+    *bindings_host.0.lock().expect("no panic") = Some(BTreeMap::from([(topic("clicks"), plain)]));
     policies.list().expect("it answers");
     append(&log, MIXED).expect("it has now");
-    *keeper.0.lock().expect("no panic") = None;
+    *bindings_host.0.lock().expect("no panic") = None;
     policies.list().expect("it answers");
     assert!(append(&log, MIXED).is_err(), "it leaves the bindings to the store, where the topic has none");
     policies.set_global(cleaned(Cleanup::Delete), "ops").expect("set");

@@ -1,6 +1,6 @@
 //! Random policy changes and crashes. Every response and the resulting state must match a reference model.
 
-use super::desk::{Desk, age, bind, define, delete, topic, unbind};
+use super::desk::{PolicyFixture, age, bind, define, delete, topic, unbind};
 use std::collections::BTreeMap;
 use strandline::{Bound, Policies, PolicyChange};
 use strandline_disk::sim::{Loss, SimWorld};
@@ -78,15 +78,15 @@ fn any_change(random: &mut Random) -> PolicyChange {
 }
 
 #[test]
-fn random_changes_are_answered_and_kept_as_a_plain_model_says() {
+fn random_changes_match_a_reference_model() {
     for_each_seed(40, |seed| {
         let mut random = Random::new(seed);
-        let (mut desk, mut model) = (Desk::new(seed), Model::default());
+        let (mut fixture, mut model) = (PolicyFixture::new(seed), Model::default());
         for _ in 0..60 {
             match random.below(12) {
                 0 => {
                     let name = random.pick(&TOPICS);
-                    desk.log(name, 0).expect("a log");
+                    fixture.log(name, 0).expect("a log");
                     if !model.topics.iter().any(|topic| topic == name) {
                         model.topics.push(name.to_owned());
                     }
@@ -94,43 +94,43 @@ fn random_changes_are_answered_and_kept_as_a_plain_model_says() {
                 1 => {
                     let name = random.pick(&TOPICS);
                     if model.topics.iter().any(|topic| topic == name) {
-                        let log = desk.log(name, 0).expect("a log");
-                        desk.delete_log(log).expect("deleted");
+                        let log = fixture.log(name, 0).expect("a log");
+                        fixture.delete_log(log).expect("deleted");
                         model.topics.retain(|topic| topic != name);
                         model.bound.remove(name);
                     }
                 }
-                2 => desk = crash(desk, &mut random, &mut model),
+                2 => fixture = crash(fixture, &mut random, &mut model),
                 _ => {
                     let change = any_change(&mut random);
-                    let answer = desk.ask(change.clone()).map(drop).map_err(|error| error.code());
-                    assert_eq!(answer, model.change(&change), "seed {seed}: {change:?}");
+                    let response = fixture.apply(change.clone()).map(drop).map_err(|error| error.code());
+                    assert_eq!(response, model.change(&change), "seed {seed}: {change:?}");
                 }
             }
-            assert_eq!(Model::of(&desk.read(), &model.topics), model, "seed {seed}");
+            assert_eq!(Model::of(&fixture.read(), &model.topics), model, "seed {seed}");
         }
         for name in TOPICS {
-            let said = desk.read().get(&topic(name));
-            assert_eq!(said.policy.map(|name| name.as_str().to_owned()), model.bound.get(name).cloned());
+            let resolved = fixture.read().get(&topic(name));
+            assert_eq!(resolved.policy.map(|name| name.as_str().to_owned()), model.bound.get(name).cloned());
         }
         Ok(())
     });
 }
 
 /// Crashes, usually with a change in flight, which may or may not survive.
-fn crash(mut desk: Desk, random: &mut Random, model: &mut Model) -> Desk {
+fn crash(mut fixture: PolicyFixture, random: &mut Random, model: &mut Model) -> PolicyFixture {
     let change = any_change(random);
-    let pending = desk.begin(change.clone());
+    let pending = fixture.begin(change.clone());
     for _ in 0..random.below(8) {
-        desk.shard.turn().expect("the ring works");
+        fixture.shard.turn().expect("the ring works");
     }
     drop(pending);
     let loss = random.pick(&[Loss::DropAll, Loss::KeepAll, Loss::Random]);
     let kill = random.chance(1, 2);
-    let desk = desk.after(|world: &SimWorld| if kill { world.kill() } else { world.power_failure(loss) });
-    let found = Model::of(&desk.read(), &model.topics);
+    let fixture = fixture.reopen_after(|world: &SimWorld| if kill { world.kill() } else { world.power_failure(loss) });
+    let found = Model::of(&fixture.read(), &model.topics);
     if found != *model {
         let _ = model.change(&change);
     }
-    desk
+    fixture
 }

@@ -13,8 +13,8 @@ fn fields(json: &str) -> Fields {
 /// A pass reads the policies once. A limit that is lowered during a pass applies from the very next one.
 #[test]
 fn rt_12_a_lowered_retention_is_what_the_next_pass_reads() {
-    let place = place();
-    let store = open(small(place.path()));
+    let dir = place();
+    let store = open(small(dir.path()));
     append(&log_of(&store, "clicks"), b"one");
     let policies = store.policies();
     policies.define("short", fields(r#"{"retention.max_age_ms": 3600000}"#), "ops").expect("defined");
@@ -29,9 +29,9 @@ fn rt_12_a_lowered_retention_is_what_the_next_pass_reads() {
 
 /// A topic's retention comes from its one policy, with the global values as the fallback. The API returns both.
 #[test]
-fn rt_14_a_topic_has_one_policy_and_the_global_values_stand_beside_it() {
-    let place = place();
-    let store = open(small(place.path()));
+fn rt_14_a_topic_has_one_policy_and_falls_back_to_the_global_values() {
+    let dir = place();
+    let store = open(small(dir.path()));
     log_of(&store, "clicks");
     let (policies, clicks) = (store.policies(), topic("clicks"));
     let global = fields(r#"{"retention.max_age_ms": 1, "retention.max_bytes": 2, "spread_by": "rack"}"#);
@@ -43,23 +43,23 @@ fn rt_14_a_topic_has_one_policy_and_the_global_values_stand_beside_it() {
     policies.bind(&clicks, "a", "ops").expect("bound");
     policies.bind(&clicks, "b", "ops").expect("bound instead");
     store.close().expect("a clean close");
-    let store = open(small(place.path()));
-    let said = store.policies().get(&clicks).expect("read");
-    assert_eq!(said.policy.as_ref().map(|name| name.as_str()), Some("b"), "the last one, and no mixture");
+    let store = open(small(dir.path()));
+    let resolved = store.policies().get(&clicks).expect("read");
+    assert_eq!(resolved.policy.as_ref().map(|name| name.as_str()), Some("b"), "the last one, and no mixture");
     let bounds = |policy: &Policy| (policy.max_age_ms, policy.max_bytes, policy.segment_max_age_ms);
-    assert_eq!(bounds(&said.fields), (Bound::Inherit, Bound::Is(0), Bound::Inherit));
-    assert_eq!(bounds(&said.global), (Bound::Is(1), Bound::Is(2), Bound::Inherit));
-    assert_eq!(said.global.host["spread_by"].as_deref(), Some("rack"));
+    assert_eq!(bounds(&resolved.fields), (Bound::Inherit, Bound::Is(0), Bound::Inherit));
+    assert_eq!(bounds(&resolved.global), (Bound::Is(1), Bound::Is(2), Bound::Inherit));
+    assert_eq!(resolved.global.host["spread_by"].as_deref(), Some("rack"));
 }
 
 #[test]
-fn a_host_says_what_it_takes_as_values_of_its_fields() {
-    let place = place();
+fn a_host_validates_the_values_of_its_fields() {
+    let dir = place();
     let rule = |field: &str, value: &str| match (field, value) {
         ("spread_by", "rack") => Ok(()),
         _ => Err("give rack".to_owned()),
     };
-    let store = open(Config { field_rule: Some(SharedFieldRule(Arc::new(rule))), ..small(place.path()) });
+    let store = open(Config { field_rule: Some(SharedFieldRule(Arc::new(rule))), ..small(dir.path()) });
     let policies = store.policies();
     let (right, wrong) = (fields(r#"{"spread_by": "rack"}"#), fields(r#"{"spread_by": "moon"}"#));
     policies.check(&right).expect("it would be taken");
@@ -72,9 +72,9 @@ fn a_host_says_what_it_takes_as_values_of_its_fields() {
 }
 
 #[test]
-fn every_verb_of_the_desk_works_over_several_shards() {
-    let place = place();
-    let store = open(Config { shards: 2, ..small(place.path()) });
+fn every_policy_operation_works_with_several_shards() {
+    let dir = place();
+    let store = open(Config { shards: 2, ..small(dir.path()) });
     let names = ["a", "b", "c", "d"].map(topic);
     names.iter().for_each(|topic| drop(store.create_topic(topic, 3).expect("a topic")));
     let policies = store.policies();
@@ -90,20 +90,20 @@ fn every_verb_of_the_desk_works_over_several_shards() {
     assert!(policies.get(&names[2]).expect("read").undefined);
     let strays = {
         store.close().expect("a clean close");
-        open(small(place.path())).report().strays.clone()
+        open(small(dir.path())).report().strays.clone()
     };
     assert_eq!(strays, [""; 0], "the audit log is no stray");
 }
 
 #[test]
-fn a_store_with_too_much_in_hand_and_one_that_is_closed_refuse_changes() {
+fn an_overloaded_or_closed_store_rejects_changes() {
     let busy = place();
     let store = open(Config { outstanding_max: 1, ..small(busy.path()) });
     let change = || PolicyChange::Define { name: "short".to_owned(), fields: Fields::new() };
-    let asked: Vec<_> = (0..50).map(|_| store.policies().change(change(), "ops")).collect();
-    let answers: Vec<_> = asked.into_iter().map(strandline::Pending::wait).collect();
-    let refused = answers.iter().filter(|answer| matches!(answer, Err(PolicyError::Overloaded { limit: 1, .. })));
-    assert!(refused.count() > 0 && answers.iter().any(Result::is_ok), "{answers:?}");
+    let pending: Vec<_> = (0..50).map(|_| store.policies().change(change(), "ops")).collect();
+    let responses: Vec<_> = pending.into_iter().map(strandline::Pending::wait).collect();
+    let refused = responses.iter().filter(|response| matches!(response, Err(PolicyError::Overloaded { limit: 1, .. })));
+    assert!(refused.count() > 0 && responses.iter().any(Result::is_ok), "{responses:?}");
 
     let other = place();
     let store = open(Config { sabotage: Some(Sabotage::PanicOnRead), ..small(other.path()) });

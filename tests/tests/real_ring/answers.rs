@@ -6,9 +6,9 @@ use strandline::{AppendError, CloseError, Config, LogError, Offset, RangeNumber,
 use strandline_tests::real::{append, block_on, eventually, log_of, one, open, place, small, values};
 
 #[test]
-fn an_answer_can_be_waited_for_polled_awaited_and_called_back() {
-    let place = place();
-    let store = open(small(place.path()));
+fn a_result_can_be_waited_for_polled_awaited_or_passed_to_a_callback() {
+    let dir = place();
+    let store = open(small(dir.path()));
     let log = log_of(&store, "answers");
     let append = |value: &[u8]| log.append(one(&log, value)).expect("room");
     for round in 0..50_u64 {
@@ -16,27 +16,27 @@ fn an_answer_can_be_waited_for_polled_awaited_and_called_back() {
         assert_eq!(append(b"waited").wait().expect("an append").first, first);
 
         let mut polled = append(b"polled");
-        let mut answer = None;
+        let mut result = None;
         eventually("an answer", || {
-            answer = polled.try_take();
-            answer.is_some()
+            result = polled.try_take();
+            result.is_some()
         });
-        assert_eq!(answer.expect("an answer").expect("an append").first, first.plus(1));
+        assert_eq!(result.expect("an answer").expect("an append").first, first.plus(1));
         assert!(polled.try_take().is_none(), "an answer is taken once");
 
         assert_eq!(block_on(append(b"awaited")).expect("an append").first, first.plus(2));
 
-        let (tell, told) = mpsc::channel();
-        append(b"called back").on_ready(move |answer| tell.send(answer).expect("the test listens"));
-        assert_eq!(told.recv().expect("a call").expect("an append").first, first.plus(3));
+        let (sender, receiver) = mpsc::channel();
+        append(b"called back").on_ready(move |result| sender.send(result).expect("the test listens"));
+        assert_eq!(receiver.recv().expect("a call").expect("an append").first, first.plus(3));
     }
     store.close().expect("a clean close");
 }
 
 #[test]
-fn an_append_whose_answer_nobody_wants_is_done_all_the_same() {
-    let place = place();
-    let store = open(small(place.path()));
+fn an_append_completes_even_if_its_result_is_dropped() {
+    let dir = place();
+    let store = open(small(dir.path()));
     let log = log_of(&store, "dropped");
     for number in 0..100_u8 {
         drop(log.append(one(&log, &[number])).expect("room"));
@@ -47,25 +47,25 @@ fn an_append_whose_answer_nobody_wants_is_done_all_the_same() {
 
 #[test]
 fn a_callback_may_append_and_read() {
-    let place = place();
-    let store = open(small(place.path()));
+    let dir = place();
+    let store = open(small(dir.path()));
     let log = log_of(&store, "chained");
-    let (tell, told) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     let of_callback = log.clone();
-    log.append(one(&log, b"first")).expect("room").on_ready(move |answer| {
-        let receipt = answer.expect("an append");
-        let tell_read = tell.clone();
-        of_callback.read(receipt.first, 1).on_ready(move |read| tell_read.send(read.is_ok()).expect("a listener"));
+    log.append(one(&log, b"first")).expect("room").on_ready(move |result| {
+        let receipt = result.expect("an append");
+        let read_sender = sender.clone();
+        of_callback.read(receipt.first, 1).on_ready(move |read| read_sender.send(read.is_ok()).expect("a listener"));
         let second = of_callback.append(one(&of_callback, b"second")).expect("room");
-        second.on_ready(move |answer| tell.send(answer.is_ok()).expect("a listener"));
+        second.on_ready(move |result| sender.send(result.is_ok()).expect("a listener"));
     });
-    assert_eq!(told.iter().collect::<Vec<_>>(), [true, true]);
+    assert_eq!(receiver.iter().collect::<Vec<_>>(), [true, true]);
 }
 
 #[test]
-fn a_callback_that_panics_harms_nobody_else() {
-    let place = place();
-    let store = open(small(place.path()));
+fn a_panicking_callback_does_not_harm_the_store() {
+    let dir = place();
+    let store = open(small(dir.path()));
     let log = log_of(&store, "host");
     // If the result comes first, the callback runs on this thread.
     let panics_here = |_: &u64| {
@@ -79,9 +79,9 @@ fn a_callback_that_panics_harms_nobody_else() {
 }
 
 #[test]
-fn a_panic_on_the_shards_thread_answers_every_waiter() {
-    let place = place();
-    let store = open(Config { sabotage: Some(Sabotage::PanicOnRead), ..small(place.path()) });
+fn a_panic_on_the_shards_thread_fails_every_waiter() {
+    let dir = place();
+    let store = open(Config { sabotage: Some(Sabotage::PanicOnRead), ..small(dir.path()) });
     let log = log_of(&store, "panics");
     let acknowledged = append(&log, b"before");
     let waiting: Vec<_> = (0..200).map(|_| log.append(one(&log, b"in flight")).expect("room")).collect();
@@ -106,7 +106,7 @@ fn a_panic_on_the_shards_thread_answers_every_waiter() {
     assert_eq!(refused.expect_err("closed"), LogError::Closed);
     assert_eq!(store.close(), Err(CloseError::ShardGone));
 
-    let store = open(small(place.path()));
+    let store = open(small(dir.path()));
     let log = log_of(&store, "panics");
     assert!(values(&log).len() as u64 >= end.0, "what was acknowledged is there");
 }

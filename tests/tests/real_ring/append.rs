@@ -38,8 +38,8 @@ fn assert_same(stored: &StoredRecord<'_>, wanted: &Record<'_>, offset: u64) {
 
 #[test]
 fn every_shape_of_record_comes_back_as_it_was_appended() {
-    let place = place();
-    let store = open(small(place.path()));
+    let dir = place();
+    let store = open(small(dir.path()));
     let log = log_of(&store, "shapes");
     let shapes = every_shape();
     let mut builder = log.batch();
@@ -67,9 +67,9 @@ fn every_shape_of_record_comes_back_as_it_was_appended() {
 }
 
 #[test]
-fn a_batch_at_each_limit_is_taken_and_one_past_it_is_refused() {
-    let place = place();
-    let store = open(Config { batch_records_max: 100, ..small(place.path()) });
+fn a_batch_at_each_limit_is_accepted_and_one_past_it_is_rejected() {
+    let dir = place();
+    let store = open(Config { batch_records_max: 100, ..small(dir.path()) });
     let log = log_of(&store, "limits");
     let mut builder = log.batch();
     for _ in 0..100 {
@@ -113,8 +113,8 @@ fn largest_batch(config: &Config) -> u32 {
 
 #[test]
 fn the_largest_batch_of_the_smallest_segment_fits_and_each_takes_a_segment_of_its_own() {
-    let place = place();
-    let config = Config { segment_bytes: 64 << 10, commit_bytes_max: 64 << 10, ..small(place.path()) };
+    let dir = place();
+    let config = Config { segment_bytes: 64 << 10, commit_bytes_max: 64 << 10, ..small(dir.path()) };
     let largest = largest_batch(&config);
     assert!(largest > 32 << 10, "{largest}");
     let config = Config { batch_bytes_max: largest, ..config };
@@ -133,8 +133,8 @@ fn the_largest_batch_of_the_smallest_segment_fits_and_each_takes_a_segment_of_it
 
 #[test]
 fn appends_of_one_thread_keep_their_order_in_each_log() {
-    let place = place();
-    let store = open(small(place.path()));
+    let dir = place();
+    let store = open(small(dir.path()));
     let logs = [log_of(&store, "a"), log_of(&store, "b")];
     let mut waiting = Vec::new();
     for number in 0..2_000_u64 {
@@ -163,8 +163,8 @@ fn appends_of_one_thread_keep_their_order_in_each_log() {
 
 #[test]
 fn appends_of_many_threads_lose_nothing_and_keep_each_threads_order() {
-    let place = place();
-    let store = open(small(place.path()));
+    let dir = place();
+    let store = open(small(dir.path()));
     let log = log_of(&store, "shared");
     std::thread::scope(|scope| {
         for thread in 0..4_u8 {
@@ -187,9 +187,9 @@ fn appends_of_many_threads_lose_nothing_and_keep_each_threads_order() {
 }
 
 #[test]
-fn counters_say_what_was_done() {
-    let place = place();
-    let store = open(small(place.path()));
+fn counters_reflect_an_append() {
+    let dir = place();
+    let store = open(small(dir.path()));
     let log = log_of(&store, "counted");
     let before = store.counters();
     let batch = batch_of(&log, &[b"one", b"two"]);

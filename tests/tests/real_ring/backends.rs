@@ -31,10 +31,10 @@ fn with(root: &Path, backend: Backend) -> Config {
 }
 
 #[test]
-fn ur_02_without_a_ring_a_store_works_all_the_same_and_says_so_everywhere_once() {
-    let place = place();
-    let test = "ur_02_without_a_ring_a_store_works_all_the_same_and_says_so_everywhere_once";
-    let Some(root) = child_root(test, place.path(), None) else { return };
+fn ur_02_without_a_ring_a_store_falls_back_reports_it_and_warns_once() {
+    let dir = place();
+    let test = "ur_02_without_a_ring_a_store_falls_back_reports_it_and_warns_once";
+    let Some(root) = child_root(test, dir.path(), None) else { return };
     heard::count("falling back to the POSIX backend");
     seccomp::refuse(SETUP, libc::EPERM);
     let store = open(Config { shards: 3, ..small(&root) });
@@ -58,10 +58,10 @@ fn ur_02_without_a_ring_a_store_works_all_the_same_and_says_so_everywhere_once()
 
 /// Seccomp filters return EPERM or ENOSYS for calls newer than they are. The POSIX backend and readers must fall back.
 #[test]
-fn ur_02_plain_calls_need_neither_openat2_nor_getrandom() {
-    let place = place();
-    let test = "ur_02_plain_calls_need_neither_openat2_nor_getrandom";
-    let Some(root) = child_root(test, place.path(), Some("posix")) else { return };
+fn ur_02_the_posix_backend_needs_neither_openat2_nor_getrandom() {
+    let dir = place();
+    let test = "ur_02_the_posix_backend_needs_neither_openat2_nor_getrandom";
+    let Some(root) = child_root(test, dir.path(), Some("posix")) else { return };
     seccomp::refuse_everywhere(libc::SYS_openat2 as u32, libc::EPERM);
     seccomp::refuse_everywhere(libc::SYS_getrandom as u32, libc::ENOSYS);
     let store = open(small(&root));
@@ -74,13 +74,13 @@ fn ur_02_plain_calls_need_neither_openat2_nor_getrandom() {
 }
 
 #[test]
-fn ur_02_a_store_that_asks_for_a_ring_is_refused_without_one_and_leaves_no_lock() {
+fn ur_02_a_store_that_requires_a_ring_is_refused_without_one_and_leaves_no_lock() {
     if !has_io_uring() {
         return;
     }
-    let place = place();
-    let test = "ur_02_a_store_that_asks_for_a_ring_is_refused_without_one_and_leaves_no_lock";
-    let Some(root) = child_root(test, place.path(), None) else { return };
+    let dir = place();
+    let test = "ur_02_a_store_that_requires_a_ring_is_refused_without_one_and_leaves_no_lock";
+    let Some(root) = child_root(test, dir.path(), None) else { return };
     drop(open(with(&root, Backend::Uring)));
     seccomp::refuse(SETUP, libc::ENOSYS);
     for _ in 0..2 {
@@ -93,9 +93,9 @@ fn ur_02_a_store_that_asks_for_a_ring_is_refused_without_one_and_leaves_no_lock(
 
 #[test]
 fn ur_13_the_environment_overrules_the_configuration_of_a_store() {
-    let place = place();
+    let dir = place();
     let test = "ur_13_the_environment_overrules_the_configuration_of_a_store";
-    let Some(root) = child_root(test, place.path(), Some("posix")) else { return };
+    let Some(root) = child_root(test, dir.path(), Some("posix")) else { return };
     for backend in [Backend::Uring, Backend::Auto] {
         let store = open(with(&root, backend));
         assert_eq!((store.capabilities().backend.as_str(), &store.report().fallback), ("posix", &None));
@@ -104,24 +104,24 @@ fn ur_13_the_environment_overrules_the_configuration_of_a_store() {
 
 #[test]
 fn ur_13_a_backend_that_the_environment_misspells_refuses_the_store() {
-    let place = place();
+    let dir = place();
     let test = "ur_13_a_backend_that_the_environment_misspells_refuses_the_store";
-    let Some(root) = child_root(test, place.path(), Some("syscalls")) else { return };
+    let Some(root) = child_root(test, dir.path(), Some("syscalls")) else { return };
     let refused = Store::open(small(&root)).expect_err("nobody knows it");
     let OpenError::Setup(why) = refused else { panic!("{refused}") };
     assert_eq!(*why, SetupError::UnknownBackend { value: "syscalls".into() });
 }
 
 #[test]
-fn ur_14_a_store_may_change_its_backend_between_lives() {
+fn ur_14_a_store_may_change_its_backend_between_opens() {
     if !has_io_uring() {
         return;
     }
-    let place = place();
-    let test = "ur_14_a_store_may_change_its_backend_between_lives";
-    let Some(root) = child_root(test, place.path(), None) else { return };
-    let lives = [Backend::Uring, Backend::Posix, Backend::Posix, Backend::Uring, Backend::Auto];
-    for (life, backend) in lives.into_iter().enumerate() {
+    let dir = place();
+    let test = "ur_14_a_store_may_change_its_backend_between_opens";
+    let Some(root) = child_root(test, dir.path(), None) else { return };
+    let backends = [Backend::Uring, Backend::Posix, Backend::Posix, Backend::Uring, Backend::Auto];
+    for (incarnation, backend) in backends.into_iter().enumerate() {
         let store = open(with(&root, backend));
         match backend {
             Backend::Posix => assert_eq!(store.counters().without_ring, 2),
@@ -129,24 +129,24 @@ fn ur_14_a_store_may_change_its_backend_between_lives() {
             Backend::Auto => {} // Other tests may hold this user's locked memory.
         }
         let log = log_of(&store, "both");
-        assert_eq!(values(&log).len(), life * 40);
+        assert_eq!(values(&log).len(), incarnation * 40);
         // Cross a segment boundary, so that each incarnation also prepares, rolls and seals.
         for number in 0..40_u8 {
             append(&log, &vec![number; 5_000]);
         }
-        if life % 2 == 0 { store.close().expect("a clean close") } else { drop(store) }
+        if incarnation % 2 == 0 { store.close().expect("a clean close") } else { drop(store) }
     }
 }
 
 /// If the ring fails under an open store, callers get errors instead of hanging, and the store reopens without a ring.
 #[test]
-fn ur_12_ur_14_a_ring_that_is_taken_away_fails_its_store_and_plain_calls_open_it_again() {
+fn ur_12_ur_14_a_revoked_ring_fails_its_store_and_the_posix_backend_reopens_it() {
     if !has_io_uring() {
         return;
     }
-    let place = place();
-    let test = "ur_12_ur_14_a_ring_that_is_taken_away_fails_its_store_and_plain_calls_open_it_again";
-    if let Some(root) = child_root(test, place.path(), None) {
+    let dir = place();
+    let test = "ur_12_ur_14_a_revoked_ring_fails_its_store_and_the_posix_backend_reopens_it";
+    if let Some(root) = child_root(test, dir.path(), None) {
         let store = open(with(&root, Backend::Uring));
         let log = log_of(&store, "cut");
         append(&log, b"acknowledged");
@@ -159,7 +159,7 @@ fn ur_12_ur_14_a_ring_that_is_taken_away_fails_its_store_and_plain_calls_open_it
         assert!(within(10, || store.counters().shards_gone == 1), "nobody says that the shard is gone");
         return;
     }
-    let store = open(with(place.path(), Backend::Posix));
+    let store = open(with(dir.path(), Backend::Posix));
     let log = log_of(&store, "cut");
     assert_eq!(values(&log)[0], b"acknowledged");
     assert!(append(&log, b"goes on").first >= Offset(1));

@@ -27,9 +27,9 @@ fn child(test: &str, root: &Path) -> Command {
 }
 
 #[test]
-fn cr_01_an_append_is_durable_when_nothing_else_was_asked_for() {
-    let place = place();
-    let store = open(small(place.path()));
+fn cr_01_an_append_is_durable_by_default() {
+    let dir = place();
+    let store = open(small(dir.path()));
     let log = log_of(&store, "levels");
     for level in [Level::Accepted, Level::Written, Level::Durable] {
         assert_eq!(append(&log, b"v").level, Level::Durable);
@@ -58,7 +58,7 @@ fn mounted(root: &Path) -> (String, Vec<String>) {
 }
 
 /// Temporary directories on the drive and, if available, on tmpfs.
-fn places() -> Vec<TempDir> {
+fn test_dirs() -> Vec<TempDir> {
     let in_memory = tempfile::tempdir_in("/dev/shm");
     let in_memory = in_memory.map_err(|error| skipped(format_args!("/dev/shm: {error}"))).ok();
     [Some(place()), in_memory].into_iter().flatten().collect()
@@ -66,10 +66,10 @@ fn places() -> Vec<TempDir> {
 
 #[test]
 fn cr_24_the_capability_report_records_the_file_system_and_its_mount_options() {
-    for place in places() {
-        let store = open(small(place.path()));
+    for dir in test_dirs() {
+        let store = open(small(dir.path()));
         let found = store.capabilities().filesystem.clone();
-        let (kind, options) = mounted(place.path());
+        let (kind, options) = mounted(dir.path());
         assert_eq!(found.kind, kind);
         let missing: Vec<&String> = options.iter().filter(|option| !found.options.contains(option)).collect();
         assert!(missing.is_empty() && !options.is_empty(), "{missing:?} of {options:?} are not in {found:?}");
@@ -96,19 +96,19 @@ fn is_held(opened: &Result<Store, OpenError>) -> bool {
 }
 
 #[test]
-fn cr_29_a_store_whose_process_was_killed_opens_at_once_and_one_whose_process_lives_says_that_it_is_held() {
-    let place = place();
+fn cr_29_a_store_is_locked_while_its_process_runs_and_opens_once_that_is_killed() {
+    let dir = place();
     let (mut acknowledged, mut still_held) = (0, 0);
     for _ in 0..8 {
-        let mut command = child("cases::child_that_holds_the_lock", place.path());
+        let mut command = child("cases::child_that_holds_the_lock", dir.path());
         let mut child = ChildGuard::spawn(command.stderr(Stdio::piped())).expect("a child");
-        let mut told = BufReader::new(child.stderr.take().expect("piped"));
+        let mut stderr = BufReader::new(child.stderr.take().expect("piped"));
         let mut line = String::new();
-        told.read_line(&mut line).expect("a line");
+        stderr.read_line(&mut line).expect("a line");
         assert_eq!(line, "32\n");
         acknowledged += 32;
         let wait = Duration::from_millis(30);
-        let (started, config) = (Instant::now(), small(place.path()));
+        let (started, config) = (Instant::now(), small(dir.path()));
         let refused = Store::open(Config { lock_wait: wait, ..config.clone() });
         assert!(is_held(&refused) && started.elapsed() >= wait, "{refused:?}");
         // Do not wait for the child, so that it may still hold the lock at the next open.
@@ -152,17 +152,17 @@ fn child_that_maps_no_file() {
 #[test]
 fn dl_09_df_03_sc_02_an_open_store_never_maps_a_file_not_even_for_a_moment() {
     for (maps, signal) in [("no", None), ("yes", Some(libc::SIGSYS))] {
-        let place = place();
-        let status = child("cases::child_that_maps_no_file", place.path()).env(MAPS, maps).status().expect("a child");
+        let dir = place();
+        let status = child("cases::child_that_maps_no_file", dir.path()).env(MAPS, maps).status().expect("a child");
         assert_eq!((status.signal(), status.success()), (signal, signal.is_none()), "{maps}: {status}");
     }
 }
 
 #[test]
-fn df_05_df_09_a_real_file_is_as_the_strategy_says_on_the_drive_and_in_memory() {
-    for place in places() {
+fn df_05_df_09_files_follow_the_preallocation_mode_on_a_drive_and_on_tmpfs() {
+    for dir in test_dirs() {
         for preallocate in [Preallocate::Written, Preallocate::Allocated, Preallocate::Off] {
-            let root = place.path().join(format!("{preallocate:?}"));
+            let root = dir.path().join(format!("{preallocate:?}"));
             let config = Config { preallocate, spare_bytes_max: 0, ..small(&root) };
             let store = open(config.clone());
             let allocates = store.capabilities().fallocate.iter().any(|mode| mode == "allocate");
@@ -180,9 +180,9 @@ fn df_05_df_09_a_real_file_is_as_the_strategy_says_on_the_drive_and_in_memory() 
             }
             let rolls = store.counters().rolls as usize;
             assert!(rolls >= 3, "{rolls}");
-            let head = segments(&root)[rolls - 1].join("data.0");
-            let grows = std::fs::metadata(&head).expect("a data file").blocks() * 512 < size;
-            assert_eq!(grows, preallocate == Preallocate::Off, "{}", head.display());
+            let active = segments(&root)[rolls - 1].join("data.0");
+            let grows = std::fs::metadata(&active).expect("a data file").blocks() * 512 < size;
+            assert_eq!(grows, preallocate == Preallocate::Off, "{}", active.display());
             assert_eq!(values(&log).len(), 30);
             store.close().expect("a clean close");
         }

@@ -11,7 +11,7 @@ use strandline_disk::Position;
 use strandline_tests::real::{append, bytes_of, log_of, open, place, read_from, small, values};
 
 /// A configuration that never marks logs as clean, so that every open scans them all.
-fn looked_at(root: &std::path::Path) -> Config {
+fn always_scanned(root: &std::path::Path) -> Config {
     Config { sabotage: Some(strandline::config::Sabotage::NeverClean), ..small(root) }
 }
 
@@ -69,14 +69,14 @@ fn assert_only_lost(log: &Log, end: u64, length: usize, lost: std::ops::Range<u6
 }
 
 #[test]
-fn rot_in_a_sealed_segment_costs_only_the_batch_that_it_hit() {
+fn corruption_in_a_sealed_segment_costs_only_the_affected_batch() {
     for (length, in_header) in [(300, false), (300, true), (20_000, false), (20_000, true)] {
-        let place = place();
-        let config = looked_at(place.path());
+        let dir = place();
+        let config = always_scanned(dir.path());
         filled(&config, 400_000 / (length as u64 + 200), length);
-        let in_first = batches(place.path(), 0);
+        let in_first = batches(dir.path(), 0);
         let hit = in_first[in_first.len() / 2];
-        flip(&data_file(place.path(), 0), hit.position.0 + if in_header { 20 } else { 128 + 40 }, 1);
+        flip(&data_file(dir.path(), 0), hit.position.0 + if in_header { 20 } else { 128 + 40 }, 1);
         let store = open(config);
         let log = log_of(&store, "rot");
         assert!(store.report().damaged.is_empty(), "a sealed segment is not looked at when the store opens");
@@ -89,15 +89,15 @@ fn rot_in_a_sealed_segment_costs_only_the_batch_that_it_hit() {
 #[test]
 fn a_damaged_footer_or_index_costs_nothing() {
     for which in 0..3 {
-        let place = place();
-        let config = looked_at(place.path());
+        let dir = place();
+        let config = always_scanned(dir.path());
         filled(&config, 300, 900);
-        let file = data_file(place.path(), 0);
+        let file = data_file(dir.path(), 0);
         let size = fs::metadata(&file).expect("there").len();
         match which {
             0 => flip(&file, size - 4096 + 30, 8),
             1 => {
-                let last = *batches(place.path(), 0).last().expect("batches");
+                let last = *batches(dir.path(), 0).last().expect("batches");
                 let index = last.position.plus(last.header.total_length()).block_ceiling(4096);
                 flip(&file, index.0 + 8, 4);
             }
@@ -110,12 +110,12 @@ fn a_damaged_footer_or_index_costs_nothing() {
 
 #[test]
 fn a_lost_data_file_of_a_sealed_segment_takes_no_other_down() {
-    let place = place();
-    let config = looked_at(place.path());
+    let dir = place();
+    let config = always_scanned(dir.path());
     filled(&config, 300, 900);
-    let lost = batches(place.path(), 0);
+    let lost = batches(dir.path(), 0);
     let end = lost.last().expect("batches").header.end;
-    fs::remove_file(data_file(place.path(), 0)).expect("removed");
+    fs::remove_file(data_file(dir.path(), 0)).expect("removed");
     let store = open(config);
     let log = log_of(&store, "rot");
     let refused = log.read(Offset(0), 1).wait().expect_err("its file is gone");
@@ -125,43 +125,43 @@ fn a_lost_data_file_of_a_sealed_segment_takes_no_other_down() {
 }
 
 /// The number of the last live segment.
-fn head(root: &Path) -> usize {
+fn active_segment(root: &Path) -> usize {
     let live = segments(root).iter().filter(|segment| load(segment).0.state == SegmentState::Live).count();
     live - 1
 }
 
 #[test]
-fn rot_below_the_durable_end_of_the_write_head_is_kept_named_and_never_appended_over() {
-    let place = place();
-    let config = looked_at(place.path());
+fn corruption_below_the_active_segments_durable_end_is_kept_reported_and_never_overwritten() {
+    let dir = place();
+    let config = always_scanned(dir.path());
     filled(&config, 60, 500);
-    let found = batches(place.path(), 0);
+    let found = batches(dir.path(), 0);
     let hit = found[30];
-    let file = data_file(place.path(), 0);
+    let file = data_file(dir.path(), 0);
     flip(&file, hit.position.0 + 200, 1);
     let before = fs::read(&file).expect("there");
-    fs::remove_file(place.path().join("manifest/index.0.1")).expect("a checkpoint, which would hide it from recovery");
-    for life in 0..3_u64 {
+    fs::remove_file(dir.path().join("manifest/index.0.1")).expect("a checkpoint, which would hide it from recovery");
+    for incarnation in 0..3_u64 {
         let store = open(config.clone());
         let report = store.report();
         assert!(report.damaged.iter().any(|line| line.contains("damaged")) && report.torn_bytes == 0, "{report:?}");
         let log = log_of(&store, "rot");
         assert_only_lost(&log, 60, 500, 30..31);
-        assert_eq!(append(&log, b"on it goes").first, Offset(60 + life));
+        assert_eq!(append(&log, b"on it goes").first, Offset(60 + incarnation));
         store.close().expect("a clean close");
     }
     assert!(fs::read(&file).expect("there")[..64 << 10] == before[..64 << 10], "what is damaged is kept as it is");
 }
 
 #[test]
-fn what_lies_past_the_end_is_torn_cleared_and_reported() {
-    let place = place();
-    let config = looked_at(place.path());
+fn a_torn_tail_is_cleared_and_reported() {
+    let dir = place();
+    let config = always_scanned(dir.path());
     filled(&config, 20, 500);
-    let (header, bytes) = load(&segments(place.path())[0]);
+    let (header, bytes) = load(&segments(dir.path())[0]);
     let last = *find_batches(&bytes[4096..], Position(4096), header.uid, 64 << 20).last().expect("a mark");
     let end = last.position.plus(last.header.total_length());
-    let file = data_file(place.path(), 0);
+    let file = data_file(dir.path(), 0);
     flip(&file, end.0 + 100, 5_000);
     let store = open(config.clone());
     assert_eq!((store.report().torn_bytes, store.report().damaged.len()), (5_100, 0), "{:?}", store.report());
@@ -175,15 +175,15 @@ fn what_lies_past_the_end_is_torn_cleared_and_reported() {
 
 #[test]
 fn a_last_batch_that_was_torn_is_gone_and_its_offset_is_used_again() {
-    let place = place();
+    let dir = place();
     // Simulate a crash during the last write: erase the mark that proves the batch was durable.
-    let config = looked_at(place.path());
+    let config = always_scanned(dir.path());
     filled(&config, 20, 500);
-    let (header, bytes) = load(&segments(place.path())[0]);
+    let (header, bytes) = load(&segments(dir.path())[0]);
     let found = find_batches(&bytes[4096..], Position(4096), header.uid, 64 << 20);
     let (last, mark) = (found[19], found[20]);
     assert!(mark.header.is_mark());
-    let file = data_file(place.path(), 0);
+    let file = data_file(dir.path(), 0);
     let zeros = vec![0; mark.header.total_length()];
     let open_file = OpenOptions::new().write(true).open(&file).expect("ours");
     open_file.write_all_at(&zeros, mark.position.0).expect("written");
@@ -197,11 +197,11 @@ fn a_last_batch_that_was_torn_is_gone_and_its_offset_is_used_again() {
 }
 
 #[test]
-fn a_header_block_that_rotted_costs_nothing_and_is_reported() {
-    let place = place();
-    let config = looked_at(place.path());
+fn a_corrupt_header_block_costs_nothing_and_is_reported() {
+    let dir = place();
+    let config = always_scanned(dir.path());
     filled(&config, 20, 500);
-    flip(&data_file(place.path(), head(place.path())), 40, 4);
+    flip(&data_file(dir.path(), active_segment(dir.path())), 40, 4);
     let store = open(config);
     assert!(store.report().damaged.iter().any(|line| line.contains("header block")), "{:?}", store.report());
     assert_eq!(values(&log_of(&store, "rot")).len(), 20);
@@ -209,24 +209,24 @@ fn a_header_block_that_rotted_costs_nothing_and_is_reported() {
 
 #[test]
 fn a_stray_directory_is_reported_and_left_alone() {
-    let place = place();
-    let config = looked_at(place.path());
+    let dir = place();
+    let config = always_scanned(dir.path());
     filled(&config, 2, 10);
-    fs::create_dir(place.path().join("rot-r0-s77")).expect("made");
-    fs::write(place.path().join("rot-r0-s77/data.0"), "something").expect("written");
+    fs::create_dir(dir.path().join("rot-r0-s77")).expect("made");
+    fs::write(dir.path().join("rot-r0-s77/data.0"), "something").expect("written");
     let store = open(config);
     assert_eq!(store.report().strays, ["rot-r0-s77"]);
-    assert_eq!(fs::read(place.path().join("rot-r0-s77/data.0")).expect("still there"), b"something");
+    assert_eq!(fs::read(dir.path().join("rot-r0-s77/data.0")).expect("still there"), b"something");
 }
 
 #[test]
 fn either_copy_of_the_manifest_is_enough() {
     for copy in ["manifest/a", "manifest/b"] {
         for how in 0..3 {
-            let place = place();
-            let config = looked_at(place.path());
+            let dir = place();
+            let config = always_scanned(dir.path());
             filled(&config, 300, 900);
-            let file = place.path().join(copy);
+            let file = dir.path().join(copy);
             match how {
                 0 => fs::remove_file(&file).expect("removed"),
                 1 => flip(&file, 0, fs::metadata(&file).expect("there").len() as usize),
@@ -245,15 +245,15 @@ fn either_copy_of_the_manifest_is_enough() {
 
 /// Damages a valid store and returns the error from opening it.
 fn refusal(damage: impl FnOnce(&Path)) -> OpenError {
-    let place = place();
-    let config = looked_at(place.path());
+    let dir = place();
+    let config = always_scanned(dir.path());
     filled(&config, 300, 900);
-    damage(place.path());
+    damage(dir.path());
     Store::open(config).expect_err("it must not open")
 }
 
 #[test]
-fn a_store_whose_identity_or_manifest_is_lost_is_refused_and_says_which() {
+fn a_lost_identity_or_manifest_fails_the_open_with_a_specific_error() {
     let identity = |file: &'static str| refusal(|root| flip(&root.join(file), 20, 4));
     for file in ["strandline.format", "strandline.id"] {
         let refused = identity(file);
@@ -280,12 +280,12 @@ fn a_store_whose_identity_or_manifest_is_lost_is_refused_and_says_which() {
 }
 
 #[test]
-fn a_copy_that_is_made_again_under_a_larger_setting_never_rolls_the_manifest_back() {
+fn a_copy_recreated_under_a_larger_setting_never_rolls_the_manifest_back() {
     for lost in ["manifest/a", "manifest/b"] {
-        let place = place();
-        filled(&looked_at(place.path()), 20, 1_000);
-        let larger = Config { manifest_bytes: 256 << 10, ..looked_at(place.path()) };
-        fs::remove_file(place.path().join(lost)).expect("a copy");
+        let dir = place();
+        filled(&always_scanned(dir.path()), 20, 1_000);
+        let larger = Config { manifest_bytes: 256 << 10, ..always_scanned(dir.path()) };
+        fs::remove_file(dir.path().join(lost)).expect("a copy");
         // Open several times, so that each half holds the newest page at some point.
         for round in 0..4 {
             let store = open(larger.clone());
@@ -302,15 +302,15 @@ fn a_copy_that_is_made_again_under_a_larger_setting_never_rolls_the_manifest_bac
 
 #[test]
 fn a_file_that_shrinks_while_it_is_open_is_an_error_and_no_endless_read() {
-    let place = place();
-    let config = looked_at(place.path());
+    let dir = place();
+    let config = always_scanned(dir.path());
     let store = open(config.clone());
     let log = log_of(&store, "rot");
     for number in 0..20 {
         append(&log, &bytes_of(number, 1_000));
     }
     log.verify(None).wait().expect("written back");
-    let file = OpenOptions::new().write(true).open(data_file(place.path(), 0)).expect("a file of ours");
+    let file = OpenOptions::new().write(true).open(data_file(dir.path(), 0)).expect("a file of ours");
     file.set_len(8_192).expect("cut");
     for offset in 0..20 {
         for bytes in [1, 3_000, 100_000] {

@@ -55,27 +55,27 @@ fn logs(store: &Store, count: usize) -> Vec<Log> {
 
 /// Appends one record to each log concurrently, in an order that depends on the round.
 fn append_to_all(logs: &[Log], round: usize) {
-    let order = (0..logs.len()).map(|place| (place * 211 + round * 97) % logs.len());
+    let order = (0..logs.len()).map(|index| (index * 211 + round * 97) % logs.len());
     let appends: Vec<_> = order
-        .map(|place| (place, logs[place].append(one(&logs[place], &value(place, round))).expect("room")))
+        .map(|index| (index, logs[index].append(one(&logs[index], &value(index, round))).expect("room")))
         .collect();
-    for (place, pending) in appends {
-        let receipt = pending.wait().unwrap_or_else(|error| panic!("log {place}: {error}"));
-        assert_eq!(receipt.first, Offset(round as u64), "log {place}");
+    for (index, pending) in appends {
+        let receipt = pending.wait().unwrap_or_else(|error| panic!("log {index}: {error}"));
+        assert_eq!(receipt.first, Offset(round as u64), "log {index}");
     }
 }
 
 fn check_all(logs: &[Log], rounds: usize) {
-    for (place, log) in logs.iter().enumerate() {
-        let wanted: Vec<_> = (0..rounds).map(|round| value(place, round)).collect();
-        assert!(values(log) == wanted, "log {place} holds {} of {rounds}", values(log).len());
+    for (index, log) in logs.iter().enumerate() {
+        let wanted: Vec<_> = (0..rounds).map(|round| value(index, round)).collect();
+        assert!(values(log) == wanted, "log {index} holds {} of {rounds}", values(log).len());
     }
 }
 
 /// Sets the flag when dropped.
-struct Over<'a>(&'a AtomicBool);
+struct SetOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Over<'_> {
+impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -88,16 +88,16 @@ fn sc_04_five_hundred_logs_are_written_and_read_where_128_files_may_be_open() {
     const LOGS: usize = 500;
     limit(128);
     let before = open_now();
-    let (most, done) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let (peak, done) = (AtomicUsize::new(0), AtomicBool::new(false));
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !done.load(Ordering::Relaxed) {
-                most.fetch_max(open_now(), Ordering::Relaxed);
+                peak.fetch_max(open_now(), Ordering::Relaxed);
                 std::thread::sleep(Duration::from_micros(200));
             }
         });
         // Stop the counting thread on a panic too, since the scope joins it.
-        let _over = Over(&done);
+        let _guard = SetOnDrop(&done);
         for (round, sync) in [SyncMode::Auto, SyncMode::Auto, SyncMode::Dsync, SyncMode::Dsync].into_iter().enumerate()
         {
             let store = Store::open(Config { sync, ..config(&root) }).expect("an open store");
@@ -117,9 +117,9 @@ fn sc_04_five_hundred_logs_are_written_and_read_where_128_files_may_be_open() {
         }
     });
     // A quarter of the limit is reserved for the application.
-    let most = most.load(Ordering::Relaxed);
-    println!("at most {most} files were open, {before} of them before");
-    assert!(most <= 96 + before, "{most}");
+    let peak = peak.load(Ordering::Relaxed);
+    println!("at most {peak} files were open, {before} of them before");
+    assert!(peak <= 96 + before, "{peak}");
 }
 
 /// Opens files until there is no descriptor left.
@@ -132,8 +132,8 @@ fn take_the_rest() -> Vec<OwnedFd> {
 }
 
 #[test]
-fn a_host_that_takes_every_descriptor_is_told_so_and_the_store_goes_on_when_it_has_some_again() {
-    let test = "a_host_that_takes_every_descriptor_is_told_so_and_the_store_goes_on_when_it_has_some_again";
+fn descriptor_exhaustion_by_the_application_is_reported_and_the_store_recovers() {
+    let test = "descriptor_exhaustion_by_the_application_is_reported_and_the_store_recovers";
     let Some(root) = child_root(test) else { return };
     limit(128);
     for sync in [SyncMode::Auto, SyncMode::Dsync] {
@@ -153,9 +153,9 @@ fn compete_for_descriptors(root: &Path, sync: SyncMode) {
     let mut rounds = vec![1; LOGS];
     rounds[0] = 2;
     // This evicts the files of the first logs.
-    for (place, log) in logs.iter().enumerate().skip(20) {
-        append(log, &value(place, 1));
-        rounds[place] += 1;
+    for (index, log) in logs.iter().enumerate().skip(20) {
+        append(log, &value(index, 1));
+        rounds[index] += 1;
     }
     // A competing thread takes every freed descriptor, so some requests are rejected, but no log may fail. It only wins
     // the race between a close and the next open.
@@ -168,38 +168,38 @@ fn compete_for_descriptors(root: &Path, sync: SyncMode) {
                 std::thread::yield_now();
             }
         });
-        let _over = Over(&stop);
+        let _guard = SetOnDrop(&stop);
         std::thread::sleep(Duration::from_millis(50));
-        for (asked, (place, log)) in logs.iter().enumerate().cycle().enumerate() {
-            if asked >= 12 && refused > 0 || began.elapsed() > Duration::from_secs(60) {
+        for (attempts, (index, log)) in logs.iter().enumerate().cycle().enumerate() {
+            if attempts >= 12 && refused > 0 || began.elapsed() > Duration::from_secs(60) {
                 break;
             }
-            match log.append(one(log, &value(place, rounds[place]))).expect("room").wait() {
-                Ok(_) => rounds[place] += 1,
+            match log.append(one(log, &value(index, rounds[index]))).expect("room").wait() {
+                Ok(_) => rounds[index] += 1,
                 Err(error @ AppendError::TooManyOpen { .. }) => {
-                    let said = error.to_string();
-                    assert!(said.contains("RLIMIT_NOFILE") && said.contains("descriptors_max"), "{said}");
+                    let message = error.to_string();
+                    assert!(message.contains("RLIMIT_NOFILE") && message.contains("descriptors_max"), "{message}");
                     refused += 1;
                 }
-                Err(error) => panic!("log {place}: {error}"),
+                Err(error) => panic!("log {index}: {error}"),
             }
             match log.read(Offset(0), 4_096).wait() {
                 Ok(_) => {}
                 Err(ReadError::TooManyOpen { .. }) => refused += 1,
-                Err(error) => panic!("log {place}: {error}"),
+                Err(error) => panic!("log {index}: {error}"),
             }
         }
     });
     println!("{refused} were refused; {:?}", store.counters());
     assert!(refused > 0 && store.counters().descriptors_refused > 0);
-    for (place, log) in logs.iter().enumerate() {
-        append(log, &value(place, rounds[place]));
-        rounds[place] += 1;
+    for (index, log) in logs.iter().enumerate() {
+        append(log, &value(index, rounds[index]));
+        rounds[index] += 1;
     }
     store.close().expect("a clean close");
     let store = Store::open(config(root)).expect("an open store");
-    for (place, log) in self::logs(&store, LOGS).iter().enumerate() {
-        assert_eq!(values(log).len(), rounds[place], "log {place}");
+    for (index, log) in self::logs(&store, LOGS).iter().enumerate() {
+        assert_eq!(values(log).len(), rounds[index], "log {index}");
     }
 }
 
@@ -240,8 +240,8 @@ fn store_closes_after_a_seal_got_no_descriptor() {
 }
 
 #[test]
-fn sc_04_a_limit_that_is_too_low_is_refused_by_name_and_the_least_that_it_names_will_do() {
-    let test = "sc_04_a_limit_that_is_too_low_is_refused_by_name_and_the_least_that_it_names_will_do";
+fn sc_04_too_low_a_limit_is_rejected_and_the_reported_minimum_works() {
+    let test = "sc_04_too_low_a_limit_is_rejected_and_the_reported_minimum_works";
     let Some(root) = child_root(test) else { return };
     limit(40);
     let error = Store::open(config(&root)).expect_err("too few");

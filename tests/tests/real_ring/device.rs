@@ -14,13 +14,13 @@ use tempfile::TempDir;
 /// A device-mapper target with ext4 mounted on it. Dropping it unmounts and removes the target.
 struct Mapped {
     name: String,
-    place: TempDir,
+    mount_dir: TempDir,
 }
 
 fn run(program: &str, arguments: &[&str]) {
     let output = Command::new(program).args(arguments).output().expect("the program is there");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{program} {arguments:?}: {}: {said}", output.status);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{program} {arguments:?}: {}: {stderr}", output.status);
 }
 
 fn device(variable: &str) -> String {
@@ -37,7 +37,7 @@ impl Mapped {
     fn new(name: &str, table: &str) -> Mapped {
         let name = format!("strandline-{name}-{}", std::process::id());
         run("dmsetup", &["create", &name, "--table", table]);
-        let mapped = Mapped { name, place: tempfile::tempdir().expect("a directory") };
+        let mapped = Mapped { name, mount_dir: tempfile::tempdir().expect("a directory") };
         run("mkfs.ext4", &["-q", "-F", &mapped.device()]);
         mapped.mount();
         mapped
@@ -48,11 +48,11 @@ impl Mapped {
     }
 
     fn point(&self) -> String {
-        self.place.path().to_string_lossy().into_owned()
+        self.mount_dir.path().to_string_lossy().into_owned()
     }
 
     fn root(&self) -> PathBuf {
-        self.place.path().join("store")
+        self.mount_dir.path().join("store")
     }
 
     fn mount(&self) {
@@ -60,7 +60,7 @@ impl Mapped {
     }
 
     /// Swaps the device-mapper table after in-flight I/O has completed.
-    fn turn_into(&self, table: &str) {
+    fn swap_table(&self, table: &str) {
         run("dmsetup", &["suspend", "--noflush", "--nolockfs", &self.name]);
         run("dmsetup", &["load", &self.name, "--table", table]);
         run("dmsetup", &["resume", &self.name]);
@@ -117,7 +117,7 @@ fn t4_a_device_that_fails_every_write_loses_nothing_that_was_acknowledged() {
     for number in 0..200 {
         append(&log, &value(number));
     }
-    mapped.turn_into(&failing);
+    mapped.swap_table(&failing);
     let (acknowledged, error) = append_until_it_fails(&log, 200);
     eprintln!("{acknowledged} were acknowledged, then: {error}");
     // Existing records stay readable, unless the file system aborted its journal. Then opens fail with a disk error.
@@ -130,7 +130,7 @@ fn t4_a_device_that_fails_every_write_loses_nothing_that_was_acknowledged() {
     assert!(!matches!(again, Ok(Ok(_))), "{again:?}");
     drop((log, store));
     run("umount", &[&mapped.point()]);
-    mapped.turn_into(&good);
+    mapped.swap_table(&good);
     run("sh", &["-c", &format!("e2fsck -fy {} >/dev/null; [ $? -le 1 ]", mapped.device())]);
     mapped.mount();
     let store = open(small(&mapped.root()));
@@ -163,19 +163,19 @@ fn entries(log: &Path) -> Vec<Entry> {
         piece
     };
     let number = |bytes: &[u8], at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
-    let head = take(512);
-    assert_eq!((number(&head, 0), number(&head, 8)), (LOG_MAGIC, 1), "no log of dm-log-writes");
-    let sector = u64::from(u32::from_le_bytes(head[24..28].try_into().expect("4 bytes")));
+    let header = take(512);
+    assert_eq!((number(&header, 0), number(&header, 8)), (LOG_MAGIC, 1), "no log of dm-log-writes");
+    let sector = u64::from(u32::from_le_bytes(header[24..28].try_into().expect("4 bytes")));
     take(sector - 512);
     let entry = |_| {
-        let head = take(sector);
-        let (sectors, flags, length) = (number(&head, 8), number(&head, 16), number(&head, 24) as usize);
-        let text = || String::from_utf8_lossy(&head[32..32 + length]).into_owned();
+        let header = take(sector);
+        let (sectors, flags, length) = (number(&header, 8), number(&header, 16), number(&header, 24) as usize);
+        let text = || String::from_utf8_lossy(&header[32..32 + length]).into_owned();
         let data = if flags & DISCARD == 0 { take(sectors * sector) } else { Vec::new() };
         let mark = (flags & MARK != 0).then(text);
         Entry { flushes: flags & FLUSH != 0, is_durable: flags & FUA != 0, mark, data }
     };
-    (0..number(&head, 16)).map(entry).collect()
+    (0..number(&header, 16)).map(entry).collect()
 }
 
 /// Whether `entries` contain a write of `value` that has FUA set or is followed by a flush.
@@ -187,10 +187,10 @@ fn is_durable(entries: &[Entry], value: &[u8]) -> bool {
 
 #[test]
 #[ignore = "needs two devices of its own and the device mapper"]
-fn t4_what_is_acknowledged_has_reached_the_device_with_fua_or_a_flush_behind_it() {
+fn t4_acknowledged_writes_reach_the_device_with_fua_or_a_following_flush() {
     const BATCHES: u64 = 60;
-    let (below, noted) = (device("STRANDLINE_DEVICE"), device("STRANDLINE_LOG_DEVICE"));
-    let mapped = Mapped::new("noted", &format!("0 {} log-writes {below} {noted}", sectors(&below)));
+    let (below, log_device) = (device("STRANDLINE_DEVICE"), device("STRANDLINE_LOG_DEVICE"));
+    let mapped = Mapped::new("noted", &format!("0 {} log-writes {below} {log_device}", sectors(&below)));
     let store = open(small(&mapped.root()));
     let log = log_of(&store, "noted");
     for number in 0..BATCHES {
@@ -200,7 +200,7 @@ fn t4_what_is_acknowledged_has_reached_the_device_with_fua_or_a_flush_behind_it(
     store.close().expect("a clean close");
     drop(log);
     drop(mapped);
-    let entries = entries(Path::new(&noted));
+    let entries = entries(Path::new(&log_device));
     let (mut marks, mut from) = (0, 0);
     for number in 0..BATCHES {
         let mark = format!("batch-{number}");

@@ -7,7 +7,7 @@ use std::time::Duration;
 use strandline::{AppendError, Config, Log, OpenError, ShardDriver, Store, VerbError};
 use strandline_tests::real::{append, log_of, one, open, place, small, topic, values};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn poll_until_closed(mut driver: ShardDriver) {
     let Ok(readiness) = driver.readiness() else { return driver.run() };
@@ -18,8 +18,8 @@ fn poll_until_closed(mut driver: ShardDriver) {
 
 #[test]
 fn polled_shards_serve_other_threads_and_end_with_the_store() {
-    let place = place();
-    let config = Config { shards: 2, ..small(&place.path().join("store")) };
+    let dir = place();
+    let config = Config { shards: 2, ..small(&dir.path().join("store")) };
     std::thread::scope(|scope| {
         let store =
             Store::open_driven(config.clone().into(), |shard| _ = scope.spawn(|| shard.start().map(poll_until_closed)))
@@ -35,17 +35,17 @@ fn polled_shards_serve_other_threads_and_end_with_the_store() {
 /// Some kernels do not wake a thread that polls the ring's own descriptor; `.ci/vm` runs this on one.
 #[test]
 fn a_request_from_another_thread_makes_an_idle_shard_readable() {
-    let place = place();
+    let dir = place();
     let missed = AtomicUsize::new(0);
     let drive = |mut driver: ShardDriver| {
         let Ok(readiness) = driver.readiness() else { return driver.run() };
         while let Some(timeout) = driver.poll() {
-            let limit = Timespec::try_from(timeout.min(PATIENCE)).expect("a short time");
+            let limit = Timespec::try_from(timeout.min(TIMEOUT)).expect("a short time");
             let ready = poll(&mut [PollFd::new(&readiness, PollFlags::IN)], Some(&limit));
-            missed.fetch_add(usize::from(ready == Ok(0) && timeout >= PATIENCE), Ordering::Relaxed);
+            missed.fetch_add(usize::from(ready == Ok(0) && timeout >= TIMEOUT), Ordering::Relaxed);
         }
     };
-    let mut config = small(&place.path().join("store"));
+    let mut config = small(&dir.path().join("store"));
     // No timer may end the wait.
     (config.segment_max_age, config.idle_clean_after) = (None, Duration::from_secs(3600));
     std::thread::scope(|scope| {
@@ -63,8 +63,8 @@ fn a_request_from_another_thread_makes_an_idle_shard_readable() {
 #[test]
 fn a_store_dropped_or_closed_in_a_callback_closes_in_the_background() {
     for closes in [false, true] {
-        let place = place();
-        let config = Config { linger: Duration::from_millis(200), ..small(place.path()) };
+        let dir = place();
+        let config = Config { linger: Duration::from_millis(200), ..small(dir.path()) };
         let (store, (done, finished)) = (open(config.clone()), mpsc::channel());
         let log = log_of(&store, "t");
         log.append(one(&log, b"kept")).expect("admitted").on_ready(move |_| {
@@ -75,16 +75,16 @@ fn a_store_dropped_or_closed_in_a_callback_closes_in_the_background() {
             }
             done.send(()).expect("sent");
         });
-        finished.recv_timeout(PATIENCE).expect("the callback returns");
+        finished.recv_timeout(TIMEOUT).expect("the callback returns");
         assert_eq!(values(&log_of(&open(config), "t")), [b"kept"]);
     }
 }
 
 #[test]
 fn appends_on_the_driving_thread_are_durable_when_its_driver_is_dropped() {
-    let (place, (assign, assigned)) = (place(), mpsc::channel::<strandline::ShardStarter>());
+    let (dir, (assign, assigned)) = (place(), mpsc::channel::<strandline::ShardStarter>());
     let (config, (give, given)) =
-        (small(&place.path().join("store")), strandline::pending::pair::<Result<Log, VerbError>>());
+        (small(&dir.path().join("store")), strandline::pending::pair::<Result<Log, VerbError>>());
     let thread = std::thread::spawn(move || {
         assigned.recv().ok()?.start()?.block_on(async {
             let log = given.await.expect("a log");
@@ -102,18 +102,18 @@ fn appends_on_the_driving_thread_are_durable_when_its_driver_is_dropped() {
 
 #[test]
 fn a_shard_that_is_never_started_fails_the_open() {
-    let place = place();
+    let dir = place();
     assert!(matches!(
-        Store::open_driven(small(&place.path().join("store")).into(), drop),
+        Store::open_driven(small(&dir.path().join("store")).into(), drop),
         Err(OpenError::ShardGone(_))
     ));
 }
 
 #[test]
 fn a_store_dropped_on_its_driving_thread_closes() {
-    let (place, (assign, assigned)) = (place(), mpsc::channel::<strandline::ShardStarter>());
+    let (dir, (assign, assigned)) = (place(), mpsc::channel::<strandline::ShardStarter>());
     let (config, (give, given)) =
-        (small(&place.path().join("store")), strandline::pending::pair::<Result<Store, VerbError>>());
+        (small(&dir.path().join("store")), strandline::pending::pair::<Result<Store, VerbError>>());
     let thread = std::thread::spawn(move || {
         let mut driver = assigned.recv().expect("assigned").start().expect("starts");
         drop(driver.block_on(given));
@@ -123,5 +123,5 @@ fn a_store_dropped_on_its_driving_thread_closes() {
     append(&log_of(&store, "t"), b"kept");
     give.give(Ok(store));
     thread.join().expect("no panic");
-    assert_eq!(values(&log_of(&open(Config { lock_wait: PATIENCE, ..config }), "t")), [b"kept"]);
+    assert_eq!(values(&log_of(&open(Config { lock_wait: TIMEOUT, ..config }), "t")), [b"kept"]);
 }

@@ -21,8 +21,8 @@ fn fill(store: &Store) {
 
 #[test]
 fn a_deleted_topic_and_the_original_of_its_repaired_segment_leave_every_file() {
-    let place = place();
-    let root = place.path().join("store");
+    let dir = place();
+    let root = dir.path().join("store");
     // Once erasure is on, it can outrun a search of the journal.
     let store = open(small(&root));
     fill(&store);

@@ -61,8 +61,8 @@ fn check_sealed(segment: &Path, base: Offset) -> (Offset, u64) {
 
 #[test]
 fn every_rolled_segment_is_sealed_with_header_index_and_footer_on_disk() {
-    let place = place();
-    let config = Config { segment_bytes: 64 << 10, batch_bytes_max: 16 << 10, ..small(place.path()) };
+    let dir = place();
+    let config = Config { segment_bytes: 64 << 10, batch_bytes_max: 16 << 10, ..small(dir.path()) };
     let store = open(config.clone());
     let log = log_of(&store, "rolls");
     let wanted: Vec<_> = (0..300_u64).map(|number| bytes_of(number, (number * 37 % 5_000) as usize)).collect();
@@ -72,7 +72,7 @@ fn every_rolled_segment_is_sealed_with_header_index_and_footer_on_disk() {
     assert!(store.counters().rolls > 10, "{:?}", store.counters());
     store.close().expect("a clean close");
 
-    let segments = segments(place.path());
+    let segments = segments(dir.path());
     let live: Vec<_> = segments.iter().filter(|segment| load(segment).0.state == SegmentState::Live).collect();
     assert!(segments.len() - live.len() <= 1, "at most one successor is prepared");
     let (mut end, mut records) = (Offset(0), 0);
@@ -89,9 +89,9 @@ fn every_rolled_segment_is_sealed_with_header_index_and_footer_on_disk() {
 
 /// Logs share buffers, and a batch is padded.
 #[test]
-fn no_byte_of_one_topic_stands_in_the_files_of_another() {
-    let place = place();
-    let store = open(small(place.path()));
+fn no_byte_of_one_topic_leaks_into_the_files_of_another() {
+    let dir = place();
+    let store = open(small(dir.path()));
     let (secret, other) = (log_of(&store, "secret"), log_of(&store, "other"));
     for length in 0..200 {
         append(&secret, &[0xee; 6_000]);
@@ -99,7 +99,7 @@ fn no_byte_of_one_topic_stands_in_the_files_of_another() {
     }
     store.close().expect("a clean close");
     let files_of = |topic: &str| {
-        let directories = std::fs::read_dir(place.path()).expect("listed").map(|entry| entry.expect("an entry"));
+        let directories = std::fs::read_dir(dir.path()).expect("listed").map(|entry| entry.expect("an entry"));
         let own = directories.filter(|entry| entry.file_name().to_string_lossy().starts_with(topic));
         own.map(|entry| std::fs::read(entry.path().join("data.0")).expect("read")).collect::<Vec<_>>()
     };
@@ -109,9 +109,9 @@ fn no_byte_of_one_topic_stands_in_the_files_of_another() {
 }
 
 #[test]
-fn nobody_else_may_look_into_the_files() {
-    let place = place();
-    let root = place.path().join("store");
+fn files_are_accessible_only_to_their_owner() {
+    let dir = place();
+    let root = dir.path().join("store");
     let store = open(small(&root));
     append(&log_of(&store, "private"), b"v");
     store.close().expect("a clean close");
@@ -128,8 +128,8 @@ fn nobody_else_may_look_into_the_files() {
 
 #[test]
 fn dl_09_no_file_of_a_store_is_mapped_into_memory() {
-    let place = place();
-    let root = place.path().canonicalize().expect("there");
+    let dir = place();
+    let root = dir.path().canonicalize().expect("there");
     let store = open(small(&root));
     let log = log_of(&store, "mapped");
     let mapped = |what: &Path| {

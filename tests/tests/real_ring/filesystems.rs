@@ -1,7 +1,7 @@
 //! The store's lifecycle and its direct I/O report on various file systems and sector sizes.
 
 use crate::heard;
-use crate::lives::whole_life;
+use crate::lives::run_lifecycle;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use serde::Deserialize;
@@ -21,21 +21,21 @@ const FOUND: &str = "found.json";
 
 /// Runs the lifecycle as an unprivileged child.
 #[test]
-fn child_that_lives() {
+fn child_that_runs_the_lifecycle() {
     let Some(root) = root_of_child() else { return };
     assert!(!rustix::process::geteuid().is_root());
-    let found = whole_life(small(&root));
+    let found = run_lifecycle(small(&root));
     std::fs::write(root.with_file_name(FOUND), serde_json::to_vec(&found).expect("plain data")).expect("written");
 }
 
 /// Runs the lifecycle on `image` without privileges, and returns the capability report.
-fn live_on(image: &Mounted, kind: &str) -> Found {
+fn lifecycle_on(image: &Mounted, kind: &str) -> Found {
     let root = image.root();
     if !root.exists() {
         std::fs::create_dir(&root).expect("made");
     }
     chown(image.at(""), Some(NOBODY), Some(NOBODY)).expect("given away");
-    let status = child_at("filesystems::child_that_lives", &root, true, |child| child).expect("it was run");
+    let status = child_at("filesystems::child_that_runs_the_lifecycle", &root, true, |child| child).expect("it was run");
     assert!(status.success(), "the child failed: {status}");
     let found = std::fs::read(root.with_file_name(FOUND)).expect("it said what it found");
     let found: Found = serde_json::from_slice(&found).expect("a report");
@@ -89,7 +89,7 @@ fn od_02_a_device_of_4096_byte_sectors_is_written_directly_and_512_is_never_assu
         let Some(image) = Mounted::on_sectors(4096, megabytes, mkfs, &[], "defaults") else { return };
         // Code that assumed 512-byte sectors would fail here.
         assert!(!takes(&image.at("probe"), 512, 512) && takes(&image.at("probe"), 4096, 4096), "{kind}");
-        let direct = live_on(&image, kind).direct;
+        let direct = lifecycle_on(&image, kind).direct;
         assert!(direct.effective, "{kind}: {direct:?}");
         assert_eq!((direct.alignment, direct.reported), (4096, Some(4096)), "{kind}");
         // Only newer kernels report a separate alignment for reads.
@@ -99,30 +99,30 @@ fn od_02_a_device_of_4096_byte_sectors_is_written_directly_and_512_is_never_assu
 
 /// Direct I/O needs an alignment larger than a block here, so the store must not attempt it.
 #[test]
-fn od_03_od_04_a_file_system_that_asks_for_more_than_a_block_is_used_buffered_and_the_report_says_why() {
+fn od_03_od_04_an_alignment_above_a_block_falls_back_to_buffered_io_with_a_reason() {
     let mkfs = ["mkfs.xfs", "-q", "-f", "-b", "size=16384", "-s", "size=16384"];
     let Some(image) = Mounted::on_sectors(16_384, 400, &mkfs, &[], "defaults") else { return };
     assert!(!takes(&image.at("probe"), 4096, 4096) && takes(&image.at("probe"), 16_384, 16_384));
-    let direct = live_on(&image, "xfs").direct;
+    let direct = lifecycle_on(&image, "xfs").direct;
     assert_eq!((direct.effective, direct.reported), (false, Some(16_384)), "{direct:?}");
     assert!(direct.reason.contains("alignment of 16384 bytes"), "{direct:?}");
 }
 
 #[test]
-fn od_01_in_memory_and_on_an_overlay_over_memory_a_store_is_buffered_and_says_why() {
+fn od_01_tmpfs_and_an_overlay_on_it_use_buffered_io_with_a_reason() {
     let Some(memory) = Mounted::in_memory(64) else { return };
-    let direct = live_on(&memory, "tmpfs").direct;
+    let direct = lifecycle_on(&memory, "tmpfs").direct;
     assert!(!direct.effective && direct.reason.contains("is in memory"), "{direct:?}");
     let Some(overlay) = memory.overlay() else { return };
-    let direct = live_on(&overlay, "overlay").direct;
+    let direct = lifecycle_on(&overlay, "overlay").direct;
     assert!(!direct.effective, "{direct:?}");
 }
 
 #[test]
-fn od_01_files_that_are_buffered_are_told_of_by_one_warning_and_in_the_report() {
+fn od_01_buffered_io_is_reported_and_causes_one_warning() {
     let Some(root) = root_of_child() else {
         let Some(memory) = Mounted::in_memory(64) else { return };
-        let test = "filesystems::od_01_files_that_are_buffered_are_told_of_by_one_warning_and_in_the_report";
+        let test = "filesystems::od_01_buffered_io_is_reported_and_causes_one_warning";
         let status = child_at(test, &memory.root(), false, |command| command).expect("it was run");
         return assert!(status.success(), "the child failed: {status:?}");
     };
@@ -137,7 +137,7 @@ fn od_01_files_that_are_buffered_are_told_of_by_one_warning_and_in_the_report() 
 fn od_01_an_overlay_over_a_drive_passes_direct_io_on() {
     let Some(image) = Mounted::new(64, &EXT4, &[], "defaults") else { return };
     let Some(overlay) = image.overlay() else { return };
-    let direct = live_on(&overlay, "overlay").direct;
+    let direct = lifecycle_on(&overlay, "overlay").direct;
     assert!(direct.effective && direct.reason.contains("bypassed the page cache"), "{direct:?}");
 }
 
@@ -154,7 +154,7 @@ fn od_05_where_btrfs_copies_on_write_the_report_says_that_direct_writes_are_not_
             std::fs::create_dir(image.root()).expect("made");
             assert!(image.changed_by("chattr", &["+C", &image.root().to_string_lossy()]));
         }
-        let found = live_on(&image, "btrfs");
+        let found = lifecycle_on(&image, "btrfs");
         assert!(found.direct.effective || copies, "{:?}", found.direct);
         assert_eq!(found.filesystem.copies_on_write, Some(copies), "{options}, chattr +C: {attribute}");
         let warned = found.warnings.iter().any(|warning| warning.contains("not effective for writes"));

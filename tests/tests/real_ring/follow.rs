@@ -7,16 +7,16 @@ use tempfile::TempDir;
 
 /// A store with a tail cache, and a log with `records` records.
 fn with_tail(records: u64) -> (TempDir, Store, Log) {
-    let place = place();
+    let dir = place();
     let store = strandline::Store::open_with(
-        strandline::Options::new(Config { tail_cache_bytes: 4 << 20, ..small(place.path()) }).journal_bytes(4 << 20),
+        strandline::Options::new(Config { tail_cache_bytes: 4 << 20, ..small(dir.path()) }).journal_bytes(4 << 20),
     )
     .expect("a store");
     let log = log_of(&store, "followed");
     for number in 0..records {
         append(&log, &bytes_of(number, 300));
     }
-    (place, store, log)
+    (dir, store, log)
 }
 
 fn offsets(batches: &[StoredBatch]) -> Vec<u64> {
@@ -24,8 +24,8 @@ fn offsets(batches: &[StoredBatch]) -> Vec<u64> {
 }
 
 #[test]
-fn what_was_appended_last_is_read_without_the_disk() {
-    let (_place, store, log) = with_tail(50);
+fn recent_appends_are_read_without_the_disk() {
+    let (_dir, store, log) = with_tail(50);
     let mut follower = log.follower(Offset(0));
     while follower.position() < Offset(50) {
         let from = follower.position().0;
@@ -38,7 +38,7 @@ fn what_was_appended_last_is_read_without_the_disk() {
 #[test]
 fn several_followers_see_every_record_once_and_in_order_while_it_is_appended() {
     const RECORDS: u64 = 600;
-    let (_place, _store, log) = with_tail(0);
+    let (_dir, _store, log) = with_tail(0);
     std::thread::scope(|scope| {
         for thread in 0..4 {
             let log = &log;
@@ -69,8 +69,8 @@ fn several_followers_see_every_record_once_and_in_order_while_it_is_appended() {
 
 #[test]
 fn a_follower_whose_offset_left_the_cache_reads_it_from_the_disk_and_goes_on() {
-    let place = place();
-    let store = open(small(place.path()));
+    let dir = place();
+    let store = open(small(dir.path()));
     let log = log_of(&store, "followed");
     for number in 0..200 {
         append(&log, &bytes_of(number, 2_000));
@@ -87,8 +87,8 @@ fn a_follower_whose_offset_left_the_cache_reads_it_from_the_disk_and_goes_on() {
 }
 
 #[test]
-fn a_follower_at_the_end_waits_no_longer_than_it_was_told() {
-    let (_place, _store, log) = with_tail(1);
+fn a_follower_at_the_end_honours_its_timeout() {
+    let (_dir, _store, log) = with_tail(1);
     let mut follower = log.follower(Offset(1));
     let started = Instant::now();
     let read = follower.next_blocking(1, Some(Duration::from_millis(30))).expect("no error");
@@ -99,15 +99,15 @@ fn a_follower_at_the_end_waits_no_longer_than_it_was_told() {
 }
 
 #[test]
-fn a_follower_outside_the_log_is_told_what_there_is() {
-    let (_place, _store, log) = with_tail(3);
+fn a_follower_outside_the_log_gets_the_valid_range() {
+    let (_dir, _store, log) = with_tail(3);
     let refused = log.follower(Offset(9)).next_blocking(1, None).expect_err("past the end");
     assert!(matches!(refused, ReadError::OutOfRange { earliest: Offset(0), end: Offset(3), .. }), "{refused}");
 }
 
 #[test]
-fn closing_the_store_wakes_whoever_waits_for_more() {
-    let (_place, store, log) = with_tail(3);
+fn closing_the_store_wakes_waiting_followers() {
+    let (_dir, store, log) = with_tail(3);
     let waiting: Vec<_> = (0..4)
         .map(|thread| {
             let mut follower = log.follower(Offset(3));

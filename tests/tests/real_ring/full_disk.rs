@@ -1,6 +1,6 @@
 //! Full disks, using real file systems on loop devices.
 
-use crate::lives::nobody_on;
+use crate::lives::unprivileged_on;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::Write;
@@ -81,10 +81,10 @@ fn attempt(log: &Log) -> Result<(), AppendError> {
 }
 
 /// Polls a condition, and returns false on timeout.
-fn within(seconds: u64, mut is_so: impl FnMut() -> bool) -> bool {
+fn within(seconds: u64, mut condition: impl FnMut() -> bool) -> bool {
     let until = Instant::now() + Duration::from_secs(seconds);
     while Instant::now() < until {
-        if is_so() {
+        if condition() {
             return true;
         }
         std::thread::sleep(Duration::from_millis(50));
@@ -108,11 +108,11 @@ fn directories(root: &Path, start: &str) -> usize {
 
 /// Runs both as an unprivileged user, who cannot use reserved blocks, and as root.
 #[test]
-fn df_02_a_store_on_a_disk_without_a_free_byte_opens_reads_trims_deletes_and_comes_back_by_itself() {
+fn df_02_a_store_on_a_full_disk_opens_reads_trims_deletes_and_recovers() {
     let test =
-        "full_disk::df_02_a_store_on_a_disk_without_a_free_byte_opens_reads_trims_deletes_and_comes_back_by_itself";
+        "full_disk::df_02_a_store_on_a_full_disk_opens_reads_trims_deletes_and_recovers";
     for kind in [EXT4_WITH_A_RESERVE, XFS] {
-        if let Some(root) = nobody_on(test, || image(kind)) {
+        if let Some(root) = unprivileged_on(test, || image(kind)) {
             return fill_and_free(&root);
         }
     }
@@ -175,7 +175,7 @@ fn files_in_the_pool(root: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn df_07_the_pool_is_given_back_before_anything_else_when_a_disk_fills() {
+fn df_07_the_spare_pool_is_freed_first_when_a_disk_fills() {
     for image in [EXT4, XFS].into_iter().filter_map(image) {
         let root = image.root();
         let config = Config { free_soft_bytes: Some(12 << 20), free_hard_bytes: Some(1 << 20), ..config(&root) };
@@ -240,7 +240,7 @@ fn cp_10_a_store_that_only_compacts_takes_many_times_what_its_disk_holds() {
     let mut refused = 0;
     for number in 0..KEYS * 8 {
         let value = [&number.to_le_bytes()[..], &VALUE].concat();
-        let said = || {
+        let try_append = || {
             let mut batch = log.batch();
             let key = (number % KEYS).to_le_bytes();
             batch.push(&Record { key: Some(&key), value: Some(&value), ..Record::default() }).expect("room");
@@ -249,7 +249,7 @@ fn cp_10_a_store_that_only_compacts_takes_many_times_what_its_disk_holds() {
             appended.is_ok()
         };
         let health = || sweeper.compaction().map(|worker| worker.health());
-        assert!(within(60, said), "value {number}: {:?}, {:?}", store.pressure(), health());
+        assert!(within(60, try_append), "value {number}: {:?}, {:?}", store.pressure(), health());
     }
     assert!(refused > 0, "the disk was never full: it tells nothing");
     let mut rows: HashMap<Vec<u8>, Vec<u8>> = HashMap::new();

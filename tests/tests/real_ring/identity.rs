@@ -8,7 +8,7 @@ use strandline_tests::real::{append, eventually, log_of, open, place, small, top
 
 fn wait_for_removal(store: &Store) {
     let view = View::open(&store.config().root).expect("a view");
-    eventually("nothing is pending removal", || view.read().is_ok_and(|picture| picture.state.released.is_empty()));
+    eventually("nothing is pending removal", || view.read().is_ok_and(|overview| overview.state.released.is_empty()));
 }
 
 fn sealed_log(store: &Store, name: &str) -> Log {
@@ -20,8 +20,8 @@ fn sealed_log(store: &Store, name: &str) -> Log {
 
 #[test]
 fn a_file_that_recovery_released_does_not_take_its_recreated_topic_along() {
-    let place = place();
-    let config = Config::new(place.path().join("store"));
+    let dir = place();
+    let config = Config::new(dir.path().join("store"));
     drop(log_of(&open(config.clone()), "t"));
 
     let config = Config { commit_bytes_max: 4 << 20, ..config };
@@ -39,8 +39,8 @@ fn a_file_that_recovery_released_does_not_take_its_recreated_topic_along() {
 
 #[test]
 fn another_linked_file_under_a_released_name_stays() {
-    let place = place();
-    let root = place.path().join("store");
+    let dir = place();
+    let root = dir.path().join("store");
     let store = open(small(&root));
     sealed_log(&store, "old");
     sealed_log(&store, "other");
@@ -58,8 +58,8 @@ fn another_linked_file_under_a_released_name_stays() {
 
 #[test]
 fn a_new_segment_does_not_replace_records_behind_a_corrupt_header() {
-    let place = place();
-    let root = place.path().join("store");
+    let dir = place();
+    let root = dir.path().join("store");
     let store = open(small(&root));
     sealed_log(&store, "source");
     let path = root.join("t-r0-s0/data.0");
@@ -74,8 +74,8 @@ fn a_new_segment_does_not_replace_records_behind_a_corrupt_header() {
 
 #[test]
 fn a_live_segment_in_a_renamed_directory_is_not_deleted_as_a_stray() {
-    let place = place();
-    let root = place.path().join("store");
+    let dir = place();
+    let root = dir.path().join("store");
     let store = open(small(&root));
     sealed_log(&store, "t");
     fs::rename(root.join("t-r0-s0"), root.join("u-r0-s0")).expect("renamed");

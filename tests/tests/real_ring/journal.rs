@@ -87,9 +87,9 @@ fn either_backend_replays_the_journal_of_either() {
         if writer != reader && !strandline_testkit::has_io_uring() {
             return;
         }
-        let place = place();
-        append_and_exit(place.path(), &[(LOGS, "3"), (BACKEND_VARIABLE, writer)]);
-        let status = child_at("journal::child_replays", place.path(), false, |child| {
+        let dir = place();
+        append_and_exit(dir.path(), &[(LOGS, "3"), (BACKEND_VARIABLE, writer)]);
+        let status = child_at("journal::child_replays", dir.path(), false, |child| {
             child.env(LOGS, "3").env(BACKEND_VARIABLE, reader)
         });
         assert!(status.expect("the child ran").success(), "written on {writer}, replayed on {reader}");
@@ -99,9 +99,9 @@ fn either_backend_replays_the_journal_of_either() {
 #[test]
 fn journal_larger_than_the_memory_limit_is_replayed() {
     let Some(group) = ControlGroup::for_child(Limit::Memory(48 << 20)) else { return };
-    let place = place();
-    append_and_exit(place.path(), &[(LOGS, "100")]);
+    let dir = place();
+    append_and_exit(dir.path(), &[(LOGS, "100")]);
     let test = "journal::child_replays_in_a_control_group";
-    let status = child_at(test, place.path(), false, |child| group.told_to(child).env(LOGS, "100"));
+    let status = child_at(test, dir.path(), false, |child| group.told_to(child).env(LOGS, "100"));
     assert!(status.expect("the child ran").success(), "{status:?}");
 }

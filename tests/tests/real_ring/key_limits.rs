@@ -29,13 +29,13 @@ fn check(config: &Config) {
 #[test]
 fn a_batch_of_batch_bytes_max_is_accepted_with_a_key() {
     for (segment_bytes, commit_bytes_max) in [(64 << 10, 128 << 10), (1 << 20, 32 << 10)] {
-        let place = place();
+        let dir = place();
         let with = |bytes: u32| Config {
             segment_bytes,
             commit_bytes_max,
             batch_bytes_max: bytes,
             outstanding_bytes_max: bytes as usize,
-            ..small(place.path())
+            ..small(dir.path())
         };
         check(&(1..64 << 10).rev().map(with).find(|config| config.clone().check().is_ok()).expect("a configuration"));
     }
@@ -44,8 +44,8 @@ fn a_batch_of_batch_bytes_max_is_accepted_with_a_key() {
 #[test]
 #[ignore = "needs 1 GiB of memory"]
 fn so_is_the_largest_batch_of_the_format() {
-    let place = place();
-    let config = Config::new(place.path());
+    let dir = place();
+    let config = Config::new(dir.path());
     check(&Config {
         batch_bytes_max: 64 << 20,
         commit_bytes_max: 65 << 20,

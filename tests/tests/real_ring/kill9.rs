@@ -25,10 +25,10 @@ fn command() -> Command {
 
 /// Uses several directories in parallel, since a cycle mostly waits.
 #[test]
-fn what_was_acknowledged_survives_every_kill() {
+fn acknowledged_records_survive_every_kill() {
     let cycles: u64 = std::env::var("STRANDLINE_KILLS").ok().and_then(|text| text.parse().ok()).unwrap_or(300);
     let (seed, started) = (seed("kill -9"), Instant::now());
-    let live = |directory: u64| {
+    let run_cycles = |directory: u64| {
         let mut kills = Kills::new(seed.wrapping_add(directory), command);
         for _ in 0..cycles.div_ceil(DIRECTORIES) {
             kills.cycle()?;
@@ -37,9 +37,9 @@ fn what_was_acknowledged_survives_every_kill() {
         Ok(kills.sums())
     };
     std::thread::scope(|scope| {
-        let lives: Vec<_> = (0..DIRECTORIES).map(|directory| scope.spawn(move || live(directory))).collect();
-        for life in lives {
-            let sums: Checked<Sums> = life.join().expect("nothing panics");
+        let threads: Vec<_> = (0..DIRECTORIES).map(|directory| scope.spawn(move || run_cycles(directory))).collect();
+        for thread in threads {
+            let sums: Checked<Sums> = thread.join().expect("nothing panics");
             let sums = sums.unwrap_or_else(|violation| panic!("{violation}"));
             println!("{sums:?} in {:.1} s", started.elapsed().as_secs_f64());
             assert!(sums.acknowledged >= cycles / DIRECTORIES, "the children did append");
@@ -49,7 +49,7 @@ fn what_was_acknowledged_survives_every_kill() {
 }
 
 #[test]
-fn an_answer_before_the_write_has_completed_is_noticed_by_kills() {
+fn kills_detect_an_acknowledgement_before_the_write_completes() {
     let mut kills = Kills::new(seed("kill -9 of a liar"), || Kills::with_a_defect(command()));
     let noticed = (0..100).find_map(|cycle| kills.cycle().err().map(|violation| (cycle, violation)));
     let (cycle, violation) = noticed.expect("100 kills are enough");

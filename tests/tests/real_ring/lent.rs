@@ -31,9 +31,9 @@ fn assert_as_appended(batches: &[StoredBatch]) {
 }
 
 #[test]
-fn a_reader_who_holds_more_than_the_arena_stops_nobody() {
-    let place = place();
-    let store = open(lending(place.path()));
+fn a_reader_that_holds_more_than_the_arena_blocks_nothing() {
+    let dir = place();
+    let store = open(lending(dir.path()));
     let log = filled(&store, 400);
     let held = read_from(&log, Offset(0)).expect("readable");
     assert_eq!(held.len(), 400);
@@ -53,9 +53,9 @@ fn a_reader_who_holds_more_than_the_arena_stops_nobody() {
 }
 
 #[test]
-fn what_was_read_may_be_dropped_on_any_thread_while_others_read_on() {
-    let place = place();
-    let store = open(lending(place.path()));
+fn read_results_may_be_dropped_on_any_thread_during_other_reads() {
+    let dir = place();
+    let store = open(lending(dir.path()));
     let log = filled(&store, 300);
     std::thread::scope(|scope| {
         for thread in 0..3 {
@@ -76,8 +76,8 @@ fn what_was_read_may_be_dropped_on_any_thread_while_others_read_on() {
 
 #[test]
 fn a_detached_batch_is_the_same_batch() {
-    let place = place();
-    let store = open(lending(place.path()));
+    let dir = place();
+    let store = open(lending(dir.path()));
     let log = filled(&store, 40);
     let held = read_from(&log, Offset(0)).expect("readable");
     let detached: Vec<_> = held.iter().map(StoredBatch::detached).collect();
@@ -92,9 +92,9 @@ fn a_detached_batch_is_the_same_batch() {
 }
 
 #[test]
-fn one_who_reads_on_gets_every_batch_once_whatever_the_size_of_his_reads() {
-    let place = place();
-    let store = open(lending(place.path()));
+fn a_sequential_reader_gets_every_batch_once_at_any_read_size() {
+    let dir = place();
+    let store = open(lending(dir.path()));
     let log = log_of(&store, "sizes");
     let mut lengths = Vec::new();
     for number in 0..600_u64 {
@@ -123,8 +123,8 @@ fn one_who_reads_on_gets_every_batch_once_whatever_the_size_of_his_reads() {
 #[test]
 fn a_read_gives_what_fits_its_limit_and_not_one_byte_more() {
     for tail_cache_bytes in [0, 4 << 20] {
-        let place = place();
-        let store = open(Config { tail_cache_bytes, ..lending(place.path()) });
+        let dir = place();
+        let store = open(Config { tail_cache_bytes, ..lending(dir.path()) });
         let log = filled(&store, 10);
         let one = read_from(&log, Offset(0)).expect("readable")[0].payload().len();
         let given = |bytes| log.read(Offset(0), bytes).wait().expect("readable").batches.len();
@@ -136,31 +136,31 @@ fn a_read_gives_what_fits_its_limit_and_not_one_byte_more() {
 
 #[test]
 fn a_scan_of_old_records_evicts_nothing_of_the_tail() {
-    let place = place();
-    let store = open(Config { tail_cache_bytes: 1 << 20, ..lending(place.path()) });
+    let dir = place();
+    let store = open(Config { tail_cache_bytes: 1 << 20, ..lending(dir.path()) });
     let log = filled(&store, 400);
-    let tail_is_at_hand = || {
+    let tail_is_cached = || {
         let before = store.counters().reads;
         let read = log.read(Offset(390), 100_000).wait().expect("readable");
         assert_as_appended(&read.batches);
         assert_eq!(read.next, Offset(400));
         store.counters().reads == before
     };
-    assert!(tail_is_at_hand());
+    assert!(tail_is_cached());
     let before = store.counters().reads;
     let mut next = Offset(0);
     while next < Offset(200) {
         next = log.read(next, 200_000).wait().expect("readable").next;
     }
     assert!(store.counters().reads > before, "the old ones come from the disk");
-    assert!(tail_is_at_hand());
+    assert!(tail_is_cached());
 }
 
 #[test]
-fn what_is_written_and_not_durable_is_read_from_the_disk_when_asked_for() {
-    let place = place();
+fn written_records_that_are_not_yet_durable_are_readable_on_request() {
+    let dir = place();
     let never = std::time::Duration::from_secs(50);
-    let store = open(Config { flush_interval: never, ..lending(place.path()) });
+    let store = open(Config { flush_interval: never, ..lending(dir.path()) });
     let log = filled(&store, 1);
     for number in 1..4 {
         let mut batch = log.batch();
@@ -186,6 +186,6 @@ fn what_is_written_and_not_durable_is_read_from_the_disk_when_asked_for() {
         follower.next_blocking(1, None).expect("batches");
     }
     store.close().expect("a clean close");
-    let store = open(lending(place.path()));
+    let store = open(lending(dir.path()));
     assert_eq!(values(&log_of(&store, "lent")).len(), 4);
 }

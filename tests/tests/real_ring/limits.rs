@@ -1,6 +1,6 @@
 //! Process limits on file size and cgroup memory. Each test runs in its own process.
 
-use crate::lives::{attempt, bounded, within};
+use crate::lives::{attempt, with_timeout, within};
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use std::os::unix::process::ExitStatusExt;
@@ -19,8 +19,8 @@ fn limit_files(bytes: Option<u64>) {
 }
 
 #[test]
-fn files_larger_than_the_limit_refuse_the_open_with_field_need_and_limit_and_no_signal_comes() {
-    let test = "limits::files_larger_than_the_limit_refuse_the_open_with_field_need_and_limit_and_no_signal_comes";
+fn files_above_the_size_limit_fail_the_open_with_details_and_without_a_signal() {
+    let test = "limits::files_above_the_size_limit_fail_the_open_with_details_and_without_a_signal";
     let Some(root) = child_with(test, true, |child| child) else { return };
     ignore_file_size_signal(false);
     let config = Config { manifest_bytes: 64 << 10, audit_bytes: 64 << 10, reserve_bytes: 0, ..small(&root) };
@@ -41,7 +41,7 @@ fn files_larger_than_the_limit_refuse_the_open_with_field_need_and_limit_and_no_
     let wanted = SetupError::FileSizeLimit { what: "manifest_bytes", needed_bytes: 256 << 10, limit_bytes: 128 << 10 };
     assert_eq!(*why, wanted);
     // Every file of the store fits exactly at the limit.
-    bounded(move || {
+    with_timeout(move || {
         let store = open(config);
         let log = log_of(&store, "fits");
         let wanted: Vec<Vec<u8>> = (0..40).map(|number| bytes_of(number, 10_000)).collect();
@@ -56,12 +56,12 @@ fn files_larger_than_the_limit_refuse_the_open_with_field_need_and_limit_and_no_
 
 /// A log may override the segment size, which the check at open cannot foresee.
 #[test]
-fn a_log_whose_segments_the_limit_does_not_allow_is_refused_alone_and_goes_on_when_it_is_raised() {
-    let test = "limits::a_log_whose_segments_the_limit_does_not_allow_is_refused_alone_and_goes_on_when_it_is_raised";
+fn a_log_with_segments_above_the_size_limit_fails_alone_and_resumes_when_it_is_raised() {
+    let test = "limits::a_log_with_segments_above_the_size_limit_fails_alone_and_resumes_when_it_is_raised";
     let Some(root) = child_with(test, true, |child| child) else { return };
     ignore_file_size_signal(false);
     limit_files(Some(1 << 20));
-    bounded(move || {
+    with_timeout(move || {
         let store = open(Config { audit_bytes: 64 << 10, reserve_bytes: 0, ..small(&root) });
         let options = LogOptions { segment_bytes: Some(2 << 20), ..LogOptions::default() };
         let large = store.log_with(&topic("large"), RangeNumber::default(), options).expect("a log");
@@ -89,11 +89,11 @@ fn a_log_whose_segments_the_limit_does_not_allow_is_refused_alone_and_goes_on_wh
 
 /// Covers writes to existing segments in a process that ignores SIGXFSZ, as an application may.
 #[test]
-fn a_limit_that_is_lowered_under_an_open_segment_refuses_and_the_log_goes_on_when_it_is_raised() {
-    let test = "limits::a_limit_that_is_lowered_under_an_open_segment_refuses_and_the_log_goes_on_when_it_is_raised";
+fn a_size_limit_lowered_under_an_open_segment_fails_appends_until_it_is_raised() {
+    let test = "limits::a_size_limit_lowered_under_an_open_segment_fails_appends_until_it_is_raised";
     let Some(root) = child_with(test, true, |child| child) else { return };
     ignore_file_size_signal(true);
-    bounded(move || {
+    with_timeout(move || {
         let store = strandline::Store::open_with(strandline::Options::new(small(&root)).journal_bytes(4 << 20))
             .expect("a store");
         let (log, other) = (log_of(&store, "log"), log_of(&store, "other"));
@@ -144,9 +144,9 @@ fn child_that_dies_of_the_limit() {
 }
 
 #[test]
-fn a_process_that_the_limit_ends_by_its_signal_has_what_it_acknowledged() {
-    let place = place();
-    let root = place.path().join("store");
+fn a_process_killed_by_sigxfsz_keeps_its_acknowledged_records() {
+    let dir = place();
+    let root = dir.path().join("store");
     std::fs::create_dir(&root).expect("made");
     let Some(status) = child_at("limits::child_that_dies_of_the_limit", &root, false, |child| child) else { return };
     println!("{status}");
@@ -158,26 +158,26 @@ fn a_process_that_the_limit_ends_by_its_signal_has_what_it_acknowledged() {
 }
 
 #[test]
-fn ur_01_a_store_opens_and_serves_with_whatever_memory_it_may_lock_and_says_what_it_did_not_get() {
-    let test = "limits::ur_01_a_store_opens_and_serves_with_whatever_memory_it_may_lock_and_says_what_it_did_not_get";
+fn ur_01_a_store_works_under_any_memlock_limit_and_reports_what_it_lacks() {
+    let test = "limits::ur_01_a_store_works_under_any_memlock_limit_and_reports_what_it_lacks";
     let Some(root) = child_with(test, true, |child| child) else { return };
-    for (life, limit_bytes) in [8 << 20, 64 << 10, 4096].into_iter().enumerate() {
+    for (incarnation, limit_bytes) in [8 << 20, 64 << 10, 4096].into_iter().enumerate() {
         let limit_bytes = rustix::process::getrlimit(Resource::Memlock).maximum.unwrap_or(u64::MAX).min(limit_bytes);
         setrlimit(Resource::Memlock, Rlimit { current: Some(limit_bytes), maximum: Some(limit_bytes) }).expect("set");
         let config = Config { arena_bytes: 16 << 20, ..small(&root) };
-        bounded(move || {
+        with_timeout(move || {
             let store = open(config);
             let (found, log) = (store.capabilities(), log_of(&store, "log"));
             println!("{limit_bytes}: {:?} {:?}", found.ring, found.warnings);
             assert_eq!(found.limits.memlock_bytes, Some(limit_bytes));
             if found.backend == "uring" {
                 assert!(!found.ring.buffers_registered || found.ring.arena_bytes <= limit_bytes, "{:?}", found.ring);
-                let told =
+                let reported =
                     found.ring.reasons.iter().any(|why| why.contains(&format!("limited to {limit_bytes} bytes")));
-                assert!(told && !found.warnings.is_empty(), "{found:?}");
+                assert!(reported && !found.warnings.is_empty(), "{found:?}");
             }
-            append(&log, &bytes_of(life as u64, 20_000));
-            assert_eq!(values(&log).len(), life + 1);
+            append(&log, &bytes_of(incarnation as u64, 20_000));
+            assert_eq!(values(&log).len(), incarnation + 1);
             store.close().expect("a clean close");
         });
     }
@@ -209,8 +209,8 @@ fn at_a_memory_limit_that_was_accepted_a_store_under_load_is_not_killed() {
         control_group::enter();
         become_nobody(&root);
         let direct =
-            if std::env::var_os(DIRECT).is_some_and(|said| said == "Off") { DirectIo::Off } else { DirectIo::Auto };
-        return bounded(move || work_hard(&Config { direct, ..in_little(&root) }));
+            if std::env::var_os(DIRECT).is_some_and(|value| value == "Off") { DirectIo::Off } else { DirectIo::Auto };
+        return with_timeout(move || run_load(&Config { direct, ..low_memory_config(&root) }));
     }
 }
 
@@ -221,8 +221,8 @@ fn with_one_malloc_arena_a_memory_limit_holds_for_many_producer_threads() {
     let Some(group) = ControlGroup::for_child(Limit::Memory(48 << 20)) else { return };
     let Some(root) = child_with(test, false, |child| group.told_to(child).env("MALLOC_ARENA_MAX", "1")) else { return };
     control_group::enter();
-    bounded(move || {
-        let store = open(in_little(&root));
+    with_timeout(move || {
+        let store = open(low_memory_config(&root));
         assert!(store.capabilities().warnings.iter().any(|warning| warning.contains("MALLOC_ARENA_MAX=1")));
         let (log, value) = (log_of(&store, "log"), bytes_of(1, 200_000));
         let (turn, finished) = (std::sync::Mutex::new(()), std::sync::Barrier::new(12));
@@ -265,7 +265,7 @@ fn append_burst(log: &Log, value: &[u8], count: usize) {
 }
 
 /// The configuration for tests under a memory limit.
-fn in_little(root: &Path) -> Config {
+fn low_memory_config(root: &Path) -> Config {
     Config { segment_bytes: 4 << 20, manifest_bytes: 1 << 20, ..Config::new(root) }
 }
 
@@ -274,9 +274,9 @@ const DIRTY: (u32, usize) = (100, 6);
 
 /// Writes batches of 800 KB that compress to almost nothing, and exits without closing while more are in flight.
 #[test]
-fn child_that_is_gone_while_it_writes() {
+fn child_that_exits_while_writing() {
     let Some(root) = root_of_child() else { return };
-    let (store, value) = (open(in_little(&root)), vec![7; 800_000]);
+    let (store, value) = (open(low_memory_config(&root)), vec![7; 800_000]);
     let packed = |log: &Log| {
         let mut builder = log.batch();
         builder.push(&Record { value: Some(&value), ..Record::default() }).expect("room in the batch");
@@ -289,18 +289,18 @@ fn child_that_is_gone_while_it_writes() {
             pending.wait().expect("an append");
         }
     }
-    let _on_their_way: Vec<_> = logs.iter().map(|log| log.append(packed(log))).collect();
+    let _in_flight: Vec<_> = logs.iter().map(|log| log.append(packed(log))).collect();
     std::process::exit(0);
 }
 
 /// Recovers many logs concurrently within the memory limit, and decompresses their batches.
 #[test]
-fn child_that_goes_on_in_little_memory() {
+fn child_that_recovers_in_little_memory() {
     let Some(root) = root_of_child() else { return };
     control_group::enter();
     become_nobody(&root);
-    bounded(move || {
-        let store = open(in_little(&root));
+    with_timeout(move || {
+        let store = open(low_memory_config(&root));
         assert!(store.report().damaged.is_empty(), "{:?}", store.report());
         for number in 0..DIRTY.0 {
             let (log, mut next, mut records) = (log_of(&store, format!("dirty-{number}")), Offset(0), 0);
@@ -326,15 +326,15 @@ fn child_that_goes_on_in_little_memory() {
 }
 
 #[test]
-fn at_the_least_memory_that_is_accepted_what_a_killed_store_left_is_recovered_and_read() {
+fn a_killed_store_is_recovered_and_read_with_the_minimum_memory() {
     let Some(group) = ControlGroup::for_child(Limit::Memory(48 << 20)) else { return };
-    let place = place();
-    let root = place.path().join("store");
+    let dir = place();
+    let root = dir.path().join("store");
     std::fs::create_dir(&root).expect("made");
-    let left = child_at("limits::child_that_is_gone_while_it_writes", &root, true, |child| child);
+    let left = child_at("limits::child_that_exits_while_writing", &root, true, |child| child);
     let Some(left) = left else { return };
     assert!(left.success(), "{left}");
-    let test = "limits::child_that_goes_on_in_little_memory";
+    let test = "limits::child_that_recovers_in_little_memory";
     let status = child_at(test, &root, false, |child| group.told_to(child)).expect("as before");
     assert!(status.success(), "{status}");
 }
@@ -343,7 +343,7 @@ fn at_the_least_memory_that_is_accepted_what_a_killed_store_left_is_recovered_an
 const DIRECT: &str = "STRANDLINE_TEST_DIRECT";
 
 /// Runs four writers at the in-flight limit, with both catch-up and tail readers.
-fn work_hard(config: &Config) {
+fn run_load(config: &Config) {
     let store = open(config.clone());
     let warned = &store.capabilities().warnings;
     println!("{warned:?} {:?}", store.capabilities().ring.arena_bytes);

@@ -13,13 +13,13 @@ use strandline_testkit::mounted::Mounted;
 use strandline_tests::real::{append, bytes_of, log_of, one, open, place, read_from, small, topic, values};
 
 /// A store that takes longer than this is considered hung.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs `what` on another thread, and panics on timeout.
-pub fn bounded<T: Send + 'static>(what: impl FnOnce() -> T + Send + 'static) -> T {
-    let (tell, told) = mpsc::channel();
-    let thread = std::thread::spawn(move || tell.send(what()).is_ok());
-    match told.recv_timeout(PATIENCE) {
+pub fn with_timeout<T: Send + 'static>(what: impl FnOnce() -> T + Send + 'static) -> T {
+    let (sender, receiver) = mpsc::channel();
+    let thread = std::thread::spawn(move || sender.send(what()).is_ok());
+    match receiver.recv_timeout(TIMEOUT) {
         Ok(done) => done,
         Err(mpsc::RecvTimeoutError::Timeout) => panic!("it hangs"),
         Err(mpsc::RecvTimeoutError::Disconnected) => std::panic::resume_unwind(thread.join().expect_err("it panicked")),
@@ -27,10 +27,10 @@ pub fn bounded<T: Send + 'static>(what: impl FnOnce() -> T + Send + 'static) -> 
 }
 
 /// Polls a condition, and returns false on timeout.
-pub fn within(seconds: u64, mut is_so: impl FnMut() -> bool) -> bool {
+pub fn within(seconds: u64, mut condition: impl FnMut() -> bool) -> bool {
     let until = Instant::now() + Duration::from_secs(seconds);
     while Instant::now() < until {
-        if is_so() {
+        if condition() {
             return true;
         }
         std::thread::sleep(Duration::from_millis(50));
@@ -50,7 +50,7 @@ pub fn attempt(log: &Log, value: &[u8]) -> Result<(), AppendError> {
 }
 
 /// Returns the store's root in the child. The parent reruns `test` in an unprivileged child on `image`.
-pub fn nobody_on(test: &str, image: impl FnOnce() -> Option<Mounted>) -> Option<PathBuf> {
+pub fn unprivileged_on(test: &str, image: impl FnOnce() -> Option<Mounted>) -> Option<PathBuf> {
     if let Some(root) = root_of_child() {
         return Some(root);
     }
@@ -67,34 +67,34 @@ pub fn nobody_on(test: &str, image: impl FnOnce() -> Option<Mounted>) -> Option<
 }
 
 /// Runs the lifecycle and returns the capability report. The configuration must have small segments.
-pub fn whole_life(config: Config) -> Capabilities {
-    bounded(move || live(&config))
+pub fn run_lifecycle(config: Config) -> Capabilities {
+    with_timeout(move || lifecycle(&config))
 }
 
-fn live(config: &Config) -> Capabilities {
+fn lifecycle(config: &Config) -> Capabilities {
     let most = u64::from(config.batch_bytes_max) - 100;
-    let fresh = |life: u64| (0..24).map(move |number| bytes_of(life * 100 + number, (number * 7_919 % most) as usize));
+    let fresh = |incarnation: u64| (0..24).map(move |number| bytes_of(incarnation * 100 + number, (number * 7_919 % most) as usize));
     let mut wanted: Vec<Vec<u8>> = Vec::new();
     let mut found = Capabilities::default();
-    for life in 0..3 {
+    for incarnation in 0..3 {
         let store = open(config.clone());
         found = store.capabilities().clone();
         let log = log_of(&store, "life");
         assert_eq!(store.report().damaged.len(), 0, "{:?}", store.report());
-        assert!(values(&log) == wanted, "life {life}: {} of {} records", values(&log).len(), wanted.len());
+        assert!(values(&log) == wanted, "life {incarnation}: {} of {} records", values(&log).len(), wanted.len());
         append(&log_of(&store, "other"), b"v");
-        for value in fresh(life) {
+        for value in fresh(incarnation) {
             append(&log, &value);
             wanted.push(value);
         }
         log.seal().wait().expect("sealed");
         append(&log, b"behind it");
         wanted.push(b"behind it".to_vec());
-        assert!(values(&log) == wanted, "life {life}");
+        assert!(values(&log) == wanted, "life {incarnation}");
         assert!(store.counters().rolls >= 3, "{:?}", store.counters());
-        assert!(log.verify(None).wait().expect("looked at").rot.is_empty(), "life {life}");
+        assert!(log.verify(None).wait().expect("looked at").rot.is_empty(), "life {incarnation}");
         // One incarnation in three is dropped instead of closed.
-        if life == 1 { drop(store) } else { store.close().expect("a clean close") }
+        if incarnation == 1 { drop(store) } else { store.close().expect("a clean close") }
     }
     let store = open(config.clone());
     let log = log_of(&store, "life");
@@ -110,9 +110,9 @@ fn live(config: &Config) -> Capabilities {
 
 /// A forked child lacks the store's threads. Dropping the store there must be silent and leave the parent's unaffected.
 #[test]
-fn a_forked_child_lets_the_store_go() {
-    let place = place();
-    let store = Arc::new(open(small(place.path())));
+fn a_forked_child_can_drop_the_store() {
+    let dir = place();
+    let store = Arc::new(open(small(dir.path())));
     let log = log_of(&store, "kept");
     append(&log, b"before");
     let sweeper = Sweeper::start(store.clone(), Schedule::default()).expect("threads");
@@ -125,5 +125,5 @@ fn a_forked_child_lets_the_store_go() {
     append(&log, b"after");
     drop((sweeper, pulse));
     Arc::into_inner(store).expect("nobody else has it").close().expect("a clean close");
-    assert_eq!(values(&log_of(&open(small(place.path())), "kept")), [b"before".as_slice(), b"after"]);
+    assert_eq!(values(&log_of(&open(small(dir.path())), "kept")), [b"before".as_slice(), b"after"]);
 }

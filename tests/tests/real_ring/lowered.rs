@@ -18,14 +18,14 @@ fn catch_up(leader: &Log, replica: &Log) -> Result<(), ReplicationError> {
 
 #[test]
 fn stored_logs_and_batches_can_be_read_verified_cut_and_continued() {
-    let place = place();
-    let (store, stored) = (open(roomy(place.path())), Vec::from_iter((0..4).map(|seed| bytes_of(seed, 900 << 10))));
+    let dir = place();
+    let (store, stored) = (open(roomy(dir.path())), Vec::from_iter((0..4).map(|seed| bytes_of(seed, 900 << 10))));
     for name in ["a", "b", "c"] {
         stored.iter().for_each(|value| _ = append(&log_of(&store, name), value));
     }
     store.close().expect("closed");
 
-    let store = open(Config { logs_max: 1, batch_records_max: 1, read_bytes_max: 1, ..small(place.path()) });
+    let store = open(Config { logs_max: 1, batch_records_max: 1, read_bytes_max: 1, ..small(dir.path()) });
     for log in ["a", "b", "c"].map(|name| log_of(&store, name)) {
         assert!(values(&log) == stored);
         log.verify(None).wait().expect("verified");

@@ -6,8 +6,8 @@ use strandline_tests::real::{log_of, one, open, place, small, topic, values};
 
 #[test]
 fn each_batch_gets_its_own_result_in_order_on_any_shard() {
-    let place = place();
-    let config = Config { shards: 2, ..small(place.path()) };
+    let dir = place();
+    let config = Config { shards: 2, ..small(dir.path()) };
     let store = open(config.clone());
     let (logs, fenced) = (store.create_topic(&topic("t"), 5).expect("created"), log_of(&store, "fenced"));
     fenced.fence(None).wait().expect("fenced");
@@ -30,8 +30,8 @@ fn each_batch_gets_its_own_result_in_order_on_any_shard() {
 
 #[test]
 fn resubmitting_what_found_no_capacity_keeps_the_order_and_dropped_results_cancel_nothing() {
-    let place = place();
-    let store = open(Config { outstanding_max: 7, ..small(place.path()) });
+    let dir = place();
+    let store = open(Config { outstanding_max: 7, ..small(dir.path()) });
     let log = log_of(&store, "t");
     let (mut batches, mut calls) = (Vec::from_iter((0..100).map(|number| one(&log, &[number]))), 0);
     while !batches.is_empty() {

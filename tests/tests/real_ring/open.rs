@@ -13,50 +13,50 @@ use strandline_tests::harness::files::export_to;
 use strandline_tests::real::{append, bytes_of, log_of, one, open, place, small, values};
 
 #[test]
-fn a_store_that_was_closed_or_dropped_opens_with_everything_and_goes_on() {
-    let place = place();
+fn a_closed_or_dropped_store_reopens_with_all_records_and_accepts_appends() {
+    let dir = place();
     let mut wanted = Vec::new();
-    for life in 0..8_u64 {
-        let store = open(small(place.path()));
+    for incarnation in 0..8_u64 {
+        let store = open(small(dir.path()));
         let log = log_of(&store, "lives");
         assert_eq!(values(&log), wanted);
         for number in 0..20 {
-            let value = bytes_of(life * 100 + number, 1_500);
+            let value = bytes_of(incarnation * 100 + number, 1_500);
             assert_eq!(append(&log, &value).first, Offset(wanted.len() as u64));
             wanted.push(value);
         }
         let report = store.report();
-        assert_eq!((report.torn_bytes, report.logs), (0, usize::from(life > 0)), "{report:?}");
+        assert_eq!((report.torn_bytes, report.logs), (0, usize::from(incarnation > 0)), "{report:?}");
         assert!(report.damaged.is_empty() && report.strays.is_empty() && report.warnings.is_empty(), "{report:?}");
-        if life % 2 == 0 { store.close().expect("a clean close") } else { drop(store) }
+        if incarnation % 2 == 0 { store.close().expect("a clean close") } else { drop(store) }
     }
 }
 
 #[test]
-fn a_drop_finishes_what_was_asked_for() {
-    let place = place();
-    let store = open(small(place.path()));
+fn a_drop_completes_pending_appends() {
+    let dir = place();
+    let store = open(small(dir.path()));
     let log = log_of(&store, "dropped");
     let waiting: Vec<_> =
         (0..500_u16).map(|number| log.append(one(&log, &number.to_le_bytes())).expect("room")).collect();
     drop(store);
     assert!(waiting.into_iter().all(|pending| pending.wait().is_ok()));
-    let store = open(small(place.path()));
+    let store = open(small(dir.path()));
     assert_eq!(values(&log_of(&store, "dropped")).len(), 500);
 }
 
 #[test]
 fn logs_of_any_name_live_side_by_side() {
-    let place = place();
+    let dir = place();
     let longest = "x".repeat(231);
     let names: [&[u8]; 7] = [b"plain", b"a/b", b"..", b"", b"\xc3\xa9", b"plain-r0-s0", longest.as_bytes()];
-    for life in 0..2 {
-        let store = open(small(place.path()));
+    for incarnation in 0..2 {
+        let store = open(small(dir.path()));
         for (number, name) in names.into_iter().enumerate() {
             for range in [0, 1, i32::MAX as u32] {
                 let topic = Topic::new(name).expect("a topic");
                 let log = store.log(&topic, RangeNumber::new(range).expect("a range")).expect("a log");
-                assert_eq!(values(&log), vec![format!("{number} {range}").into_bytes(); life]);
+                assert_eq!(values(&log), vec![format!("{number} {range}").into_bytes(); incarnation]);
                 append(&log, format!("{number} {range}").as_bytes());
             }
         }
@@ -66,9 +66,9 @@ fn logs_of_any_name_live_side_by_side() {
 }
 
 #[test]
-fn one_log_is_one_however_often_it_is_asked_for() {
-    let place = place();
-    let store = open(Config { logs_max: 1, ..small(place.path()) });
+fn opening_a_log_repeatedly_returns_the_same_log() {
+    let dir = place();
+    let store = open(Config { logs_max: 1, ..small(dir.path()) });
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| append(&log_of(&store, "same"), b"v"));
@@ -81,74 +81,74 @@ fn one_log_is_one_however_often_it_is_asked_for() {
 
 #[test]
 fn a_second_opener_is_refused_and_admitted_after_the_first_has_closed() {
-    let place = place();
-    let store = open(small(place.path()));
+    let dir = place();
+    let store = open(small(dir.path()));
     append(&log_of(&store, "mine"), b"v");
     let wait = Duration::from_millis(60);
     let started = Instant::now();
-    let refused = Store::open(Config { lock_wait: wait, ..small(place.path()) }).expect_err("one store, one opener");
+    let refused = Store::open(Config { lock_wait: wait, ..small(dir.path()) }).expect_err("one store, one opener");
     assert!(started.elapsed() >= wait);
     let OpenError::Setup(why) = refused else { panic!("{refused}") };
     assert!(matches!(&*why, SetupError::LockHeld { path, .. } if path.ends_with("strandline.id")), "{why}");
     store.close().expect("a clean close");
-    let store = open(Config { lock_wait: Duration::ZERO, ..small(place.path()) });
+    let store = open(Config { lock_wait: Duration::ZERO, ..small(dir.path()) });
     assert_eq!(values(&log_of(&store, "mine")).len(), 1);
 }
 
 #[test]
 fn a_directory_with_other_things_in_it_is_refused_and_left_alone() {
-    let place = place();
-    fs::write(place.path().join("precious"), "data").expect("written");
-    let refused = Store::open(small(place.path())).expect_err("not a store");
+    let dir = place();
+    fs::write(dir.path().join("precious"), "data").expect("written");
+    let refused = Store::open(small(dir.path())).expect_err("not a store");
     let OpenError::NotAStore { root, entry } = refused else { panic!("{refused}") };
-    assert_eq!((root.as_path(), entry.as_str()), (place.path(), "precious"));
-    assert_eq!(fs::read(place.path().join("precious")).expect("still there"), b"data");
-    let names = fs::read_dir(place.path()).expect("listed").map(|entry| entry.expect("an entry").file_name());
+    assert_eq!((root.as_path(), entry.as_str()), (dir.path(), "precious"));
+    assert_eq!(fs::read(dir.path().join("precious")).expect("still there"), b"data");
+    let names = fs::read_dir(dir.path()).expect("listed").map(|entry| entry.expect("an entry").file_name());
     assert!(names.into_iter().all(|name| name == "precious" || name == "strandline.id"));
 }
 
 #[test]
-fn a_configuration_that_cannot_work_is_refused_before_anything_is_made() {
-    let place = place();
-    let root = place.path().join("store");
+fn an_invalid_configuration_is_rejected_before_anything_is_created() {
+    let dir = place();
+    let root = dir.path().join("store");
     let refused = Store::open(Config { segment_bytes: 1, ..small(&root) }).expect_err("too small");
     assert!(matches!(refused, OpenError::Config(ConfigError::OutOfRange { field: "segment_bytes", .. })), "{refused}");
     assert!(!root.exists());
 }
 
 #[test]
-fn knobs_may_change_between_opens() {
-    let place = place();
+fn settings_may_change_between_opens() {
+    let dir = place();
     let mut wanted = Vec::new();
     let sizes: [(u64, u32); 5] = [(64, 16), (512, 200), (64, 16), (1024, 400), (128, 32)];
-    for (life, (segment_kib, batch_kib)) in sizes.into_iter().enumerate() {
+    for (incarnation, (segment_kib, batch_kib)) in sizes.into_iter().enumerate() {
         let config = Config {
             segment_bytes: segment_kib << 10,
             batch_bytes_max: batch_kib << 10,
             commit_bytes_max: (batch_kib + 64) << 10,
-            manifest_bytes: (512 + 64 * life as u64) << 10,
-            ..small(place.path())
+            manifest_bytes: (512 + 64 * incarnation as u64) << 10,
+            ..small(dir.path())
         };
         let store = open(config);
         let log = log_of(&store, "knobs");
-        assert!(values(&log) == wanted, "life {life}");
+        assert!(values(&log) == wanted, "life {incarnation}");
         for number in 0..5 {
             let value = bytes_of(number, ((batch_kib << 10) - 100) as usize);
             append(&log, &value);
             wanted.push(value);
         }
-        assert!(values(&log) == wanted, "life {life}");
+        assert!(values(&log) == wanted, "life {incarnation}");
         store.close().expect("a clean close");
     }
-    let store = open(small(place.path()));
+    let store = open(small(dir.path()));
     assert!(store.report().damaged.is_empty() && store.report().strays.is_empty(), "{:?}", store.report());
     assert!(values(&log_of(&store, "knobs")) == wanted);
 }
 
 #[test]
-fn a_manifest_without_room_says_so() {
-    let place = place();
-    let config = Config { manifest_bytes: 64 << 10, ..small(place.path()) };
+fn a_full_manifest_is_reported() {
+    let dir = place();
+    let config = Config { manifest_bytes: 64 << 10, ..small(dir.path()) };
     // Only at format 1 can the manifest not grow.
     let world = SimWorld::new(1);
     create_store(&world, StoreId(1), COMPACTION_LEVEL, config.manifest_bytes);

@@ -6,8 +6,8 @@ use strandline_tests::real::{append, log_of, one, open, place, small, topic};
 
 #[test]
 fn everything_else_works_while_the_append_queue_is_full() {
-    let place = place();
-    let config = Config { outstanding_max: 2, ..small(place.path()) };
+    let dir = place();
+    let config = Config { outstanding_max: 2, ..small(dir.path()) };
     let store = open(config.clone());
     let other = log_of(&store, "other");
     append(&other, b"old");
@@ -38,8 +38,8 @@ fn everything_else_works_while_the_append_queue_is_full() {
 
 #[test]
 fn followers_wait_for_read_capacity() {
-    let place = place();
-    let store = open(Config { outstanding_max: 1, ..small(place.path()) });
+    let dir = place();
+    let store = open(Config { outstanding_max: 1, ..small(dir.path()) });
     let log = log_of(&store, "t");
     (0..200).for_each(|_| _ = append(&log, b"v"));
     std::thread::scope(|scope| {

@@ -1,7 +1,7 @@
 //! An exhausted quota (EDQUOT) and a full btrfs, and recovery once there is space again.
 //! The quota is a btrfs qgroup, which needs no kernel feature beyond btrfs itself.
 
-use crate::lives::{attempt, bounded, directories, nobody_on, within};
+use crate::lives::{attempt, with_timeout, directories, unprivileged_on, within};
 use rustix::io::Errno;
 use std::fs::File;
 use std::io::Write;
@@ -43,7 +43,7 @@ fn fill(log: &Log, from: u64) -> (u64, AppendError) {
 }
 
 /// Checks the first `count` records. Appends that failed in flight may follow them.
-fn holds(log: &Log, count: u64) {
+fn assert_holds(log: &Log, count: u64) {
     let batches = read_from(log, Offset(0)).expect("readable");
     let records = batches.iter().flat_map(|batch| batch.records()).map(|record| record.expect("a record"));
     let values: Vec<Vec<u8>> = records.map(|record| record.value.expect("a value").to_vec()).collect();
@@ -62,10 +62,10 @@ fn errno_of(error: &AppendError) -> Option<Errno> {
 }
 
 #[test]
-fn a_quota_that_is_used_up_refuses_appends_only_and_room_that_is_made_is_noticed() {
-    let test = "quotas::a_quota_that_is_used_up_refuses_appends_only_and_room_that_is_made_is_noticed";
-    let Some(root) = nobody_on(test, || with_quota(24, "nodatacow")) else { return };
-    bounded(move || {
+fn an_exhausted_quota_rejects_only_appends_and_freed_space_is_noticed() {
+    let test = "quotas::an_exhausted_quota_rejects_only_appends_and_freed_space_is_noticed";
+    let Some(root) = unprivileged_on(test, || with_quota(24, "nodatacow")) else { return };
+    with_timeout(move || {
         let store = Store::open(config(&root)).expect("a store");
         let (log, other) = (log_of(&store, "log"), log_of(&store, "other"));
         let (kept, refused) = fill(&log, 0);
@@ -76,7 +76,7 @@ fn a_quota_that_is_used_up_refuses_appends_only_and_room_that_is_made_is_noticed
         assert!(refused.to_string().contains("free space or raise the quota"), "{refused}");
         let again = attempt(&log, &value(kept)).expect_err("it is used up");
         assert_eq!(errno_of(&again), Some(Errno::DQUOT), "{again}");
-        holds(&log, kept);
+        assert_holds(&log, kept);
         // Operations that free space still work: trimming one log and deleting another.
         let before = directories(&root, "log-");
         let pinned = read_from(&log, Offset(kept - 2)).expect("readable").len();
@@ -90,9 +90,9 @@ fn a_quota_that_is_used_up_refuses_appends_only_and_room_that_is_made_is_noticed
 }
 
 #[test]
-fn a_quota_that_is_lifted_is_noticed_without_a_restart_and_one_that_is_used_up_stops_no_open() {
+fn an_exhausted_quota_blocks_no_open_and_lifting_it_needs_no_restart() {
     let Some(image) = with_quota(24, "nodatacow") else { return };
-    bounded(move || {
+    with_timeout(move || {
         let root = image.root();
         let store = Store::open(config(&root)).expect("a store");
         let log = log_of(&store, "log");
@@ -102,16 +102,16 @@ fn a_quota_that_is_lifted_is_noticed_without_a_restart_and_one_that_is_used_up_s
         println!("closed: {:?}", store.close());
         let store = Store::open(config(&root)).expect("a quota that is used up stops no open");
         let log = log_of(&store, "log");
-        holds(&log, kept);
+        assert_holds(&log, kept);
         let (end, refused) = fill(&log, log.latest().0);
         println!("again: {end} records, then {refused}");
         assert_eq!(errno_of(&refused), Some(Errno::DQUOT), "{refused}");
         assert!(image.changed_by("btrfs", &["qgroup", "limit", "none", &path(&root)]));
         assert!(within(20, || attempt(&log, b"there is room").is_ok()), "{:?}", attempt(&log, b"?"));
-        holds(&log, kept);
+        assert_holds(&log, kept);
         store.close().expect("a clean close");
         let store = Store::open(config(&root)).expect("a store");
-        holds(&log_of(&store, "log"), kept);
+        assert_holds(&log_of(&store, "log"), kept);
         store.close().expect("a clean close");
     });
 }
@@ -128,10 +128,10 @@ fn take_all(path: &PathBuf) {
 }
 
 #[test]
-fn df_02_btrfs_without_copies_on_write_and_without_a_free_block_refuses_appends_serves_reads_trims_and_comes_back_by_itself()
+fn df_02_a_full_nodatacow_btrfs_rejects_appends_serves_reads_trims_and_recovers()
  {
     let Some(image) = Mounted::new(160, &["mkfs.btrfs", "-q", "-f"], &[], "nodatacow") else { return };
-    bounded(move || {
+    with_timeout(move || {
         let root = image.root();
         let store = Store::open(config(&root)).expect("a store");
         let log = log_of(&store, "log");
@@ -142,12 +142,12 @@ fn df_02_btrfs_without_copies_on_write_and_without_a_free_block_refuses_appends_
         let (kept, refused) = fill(&log, 150);
         println!("{kept} records, then {refused}");
         assert_eq!(errno_of(&refused), Some(Errno::NOSPC), "{refused}");
-        holds(&log, kept);
+        assert_holds(&log, kept);
         drop(log);
         println!("closed: {:?}", store.close());
         let store = Store::open(config(&root)).expect("a full disk stops no open");
         let log = log_of(&store, "log");
-        holds(&log, kept);
+        assert_holds(&log, kept);
         let before = directories(&root, "log-");
         log.trim(Offset(kept - 1)).wait().expect("a trim needs no room");
         assert!(within(30, || directories(&root, "log-") < before), "files are removed");
@@ -161,14 +161,14 @@ fn df_02_btrfs_without_copies_on_write_and_without_a_free_block_refuses_appends_
 /// With copy-on-write an overwrite needs new blocks, so preallocation guarantees nothing, and even manifest writes fail
 /// on a full disk. Less recovers automatically, but nothing acknowledged is lost.
 #[test]
-fn copies_on_write_without_room_refuse_what_needs_some_and_lose_nothing() {
+fn a_full_copy_on_write_file_system_rejects_writes_and_loses_nothing() {
     for quota in [true, false] {
         let image = match quota {
             true => with_quota(24, "datacow"),
             false => Mounted::new(160, &["mkfs.btrfs", "-q", "-f"], &[], "datacow"),
         };
         let Some(image) = image else { return };
-        bounded(move || {
+        with_timeout(move || {
             let root = image.root();
             let store = Store::open(config(&root)).expect("a store");
             let log = log_of(&store, "log");
@@ -183,14 +183,14 @@ fn copies_on_write_without_room_refuse_what_needs_some_and_lose_nothing() {
             // Some kernels, such as 6.1, occasionally report ENOSPC when a copy-on-write exceeds the quota.
             let is_expected = |errno| errno == Errno::NOSPC || quota && errno == Errno::DQUOT;
             assert!(errno_of(&refused).is_some_and(is_expected), "{refused}");
-            holds(&log, kept);
+            assert_holds(&log, kept);
             drop(log);
             println!("closed: {:?}", store.close());
             match Store::open(config(&root)) {
-                Ok(store) => holds(&log_of(&store, "log"), kept),
+                Ok(store) => assert_holds(&log_of(&store, "log"), kept),
                 Err(OpenError::Disk(source)) if is_expected(source.errno) => {
-                    let told = OpenError::Disk(source).to_string();
-                    assert!(told.contains("free space"), "{told}");
+                    let message = OpenError::Disk(source).to_string();
+                    assert!(message.contains("free space"), "{message}");
                 }
                 Err(other) => panic!("{other}"),
             }
@@ -201,7 +201,7 @@ fn copies_on_write_without_room_refuse_what_needs_some_and_lose_nothing() {
             }
             let store = Store::open(config(&root)).expect("there is room");
             let log = log_of(&store, "log");
-            holds(&log, kept);
+            assert_holds(&log, kept);
             assert!(within(20, || attempt(&log, b"there is room").is_ok()), "{:?}", attempt(&log, b"?"));
             store.close().expect("a clean close");
         });

@@ -20,11 +20,11 @@ fn filled(store: &Store, name: &str) -> (Log, Vec<(u64, u64)>) {
 fn check_every_offset(log: &Log, spans: &[(u64, u64)]) {
     let end = spans.last().expect("batches").1;
     for offset in 0..end {
-        let place = spans.partition_point(|span| span.1 <= offset);
+        let index = spans.partition_point(|span| span.1 <= offset);
         for bytes in [0, 1, 5_000, 40_000, usize::MAX] {
             let read = log.read(Offset(offset), bytes).wait().expect("readable");
             let found: Vec<_> = read.batches.iter().map(|batch| (batch.first().0, batch.end().0)).collect();
-            assert_eq!(found[..], spans[place..place + found.len()], "offset {offset}, {bytes} bytes");
+            assert_eq!(found[..], spans[index..index + found.len()], "offset {offset}, {bytes} bytes");
             assert!(!found.is_empty());
             assert_eq!(read.next.0, found.last().expect("a batch").1);
             assert!(bytes > 1 || found.len() == 1, "no more than was asked for");
@@ -36,20 +36,20 @@ fn check_every_offset(log: &Log, spans: &[(u64, u64)]) {
 
 #[test]
 fn a_read_starts_with_the_batch_that_holds_the_offset() {
-    let place = place();
-    let store = open(small(place.path()));
+    let dir = place();
+    let store = open(small(dir.path()));
     let (log, spans) = filled(&store, "offsets");
     assert!(store.counters().rolls > 2, "{:?}", store.counters());
     check_every_offset(&log, &spans);
     store.close().expect("a clean close");
-    let store = open(small(place.path()));
+    let store = open(small(dir.path()));
     check_every_offset(&log_of(&store, "offsets"), &spans);
 }
 
 #[test]
-fn an_offset_outside_the_log_is_refused_with_what_there_is() {
-    let place = place();
-    let store = open(small(place.path()));
+fn an_offset_outside_the_log_is_rejected_with_the_valid_range() {
+    let dir = place();
+    let store = open(small(dir.path()));
     let log = log_of(&store, "bounds");
     assert!(log.read(Offset(0), 1).wait().expect("empty").batches.is_empty());
     append(&log, b"v");
@@ -61,9 +61,9 @@ fn an_offset_outside_the_log_is_refused_with_what_there_is() {
 }
 
 #[test]
-fn what_was_trimmed_is_refused_with_the_earliest_live_offset_also_when_it_was_read_ahead() {
-    let place = place();
-    let store = open(small(place.path()));
+fn trimmed_offsets_are_rejected_with_the_log_start_even_after_read_ahead() {
+    let dir = place();
+    let store = open(small(dir.path()));
     let (log, spans) = filled(&store, "trimmed");
     let end = spans.last().expect("batches").1;
     let mut next = Offset(0);
@@ -87,16 +87,16 @@ fn what_was_trimmed_is_refused_with_the_earliest_live_offset_also_when_it_was_re
 
 #[test]
 fn a_read_gives_at_most_what_the_store_allows() {
-    let place = place();
-    let store = open(Config { read_bytes_max: 1, ..small(place.path()) });
+    let dir = place();
+    let store = open(Config { read_bytes_max: 1, ..small(dir.path()) });
     let (log, _) = filled(&store, "capped");
     assert_eq!(log.read(Offset(0), usize::MAX).wait().expect("readable").batches.len(), 1);
 }
 
 #[test]
 fn many_reads_at_once_beside_appends_all_see_whole_batches() {
-    let place = place();
-    let store = open(small(place.path()));
+    let dir = place();
+    let store = open(small(dir.path()));
     let (log, spans) = filled(&store, "busy");
     let end = spans.last().expect("batches").1;
     std::thread::scope(|scope| {
@@ -124,8 +124,8 @@ fn many_reads_at_once_beside_appends_all_see_whole_batches() {
 
 #[test]
 fn reading_many_segments_keeps_only_some_of_them_open() {
-    let place = place();
-    let store = open(small(place.path()));
+    let dir = place();
+    let store = open(small(dir.path()));
     let log = log_of(&store, "many");
     let mut end = Offset(0);
     while store.counters().rolls < 100 {
@@ -135,7 +135,7 @@ fn reading_many_segments_keeps_only_some_of_them_open() {
     let open_files = || {
         let descriptors = std::fs::read_dir("/proc/self/fd").expect("descriptors").filter_map(Result::ok);
         let targets = descriptors.filter_map(|descriptor| std::fs::read_link(descriptor.path()).ok());
-        targets.filter(|target| target.starts_with(place.path()) && target.ends_with("data.0")).count()
+        targets.filter(|target| target.starts_with(dir.path()) && target.ends_with("data.0")).count()
     };
     for _ in 0..2 {
         let mut next = Offset(0);

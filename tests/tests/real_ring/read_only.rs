@@ -1,6 +1,6 @@
 //! A file system that is read-only, from the start or from some moment on.
 
-use crate::lives::{attempt, bounded};
+use crate::lives::{attempt, with_timeout};
 use rustix::io::Errno;
 use std::os::unix::fs::chown;
 use std::path::PathBuf;
@@ -28,7 +28,7 @@ fn a_store_on_a_read_only_file_system_is_refused_as_such_and_opens_when_it_is_wr
         store.close().expect("a clean close");
         image.remount("ro");
         for root in [root.clone(), image.at("another")] {
-            let refused = bounded({
+            let refused = with_timeout({
                 let config = small(&root);
                 move || Store::open(config).expect_err("nothing can be written")
             });
@@ -46,17 +46,17 @@ fn a_store_on_a_read_only_file_system_is_refused_as_such_and_opens_when_it_is_wr
 }
 
 /// Passes the read-only path to the child.
-const PLACE: &str = "STRANDLINE_TEST_READ_ONLY";
+const ROOT_VARIABLE: &str = "STRANDLINE_TEST_READ_ONLY";
 
 #[test]
-fn somebody_without_privileges_is_told_that_the_file_system_is_read_only_too() {
-    let test = "read_only::somebody_without_privileges_is_told_that_the_file_system_is_read_only_too";
-    let Some(path) = std::env::var_os(PLACE).map(PathBuf::from) else {
+fn an_unprivileged_user_also_gets_the_read_only_error() {
+    let test = "read_only::an_unprivileged_user_also_gets_the_read_only_error";
+    let Some(path) = std::env::var_os(ROOT_VARIABLE).map(PathBuf::from) else {
         for (_, mut image) in images() {
             std::fs::create_dir(image.root()).expect("made");
             chown(image.root(), Some(NOBODY), Some(NOBODY)).expect("given away");
             image.remount("ro");
-            assert_eq!(child_with(test, true, |child| child.env(PLACE, image.root())), None, "it ran");
+            assert_eq!(child_with(test, true, |child| child.env(ROOT_VARIABLE, image.root())), None, "it ran");
         }
         return;
     };
@@ -81,7 +81,7 @@ fn a_file_system_that_becomes_read_only_refuses_appends_serves_reads_and_loses_n
     append(&other, b"v");
     std::fs::write(format!("/sys/fs/ext4/{}/trigger_fs_error", image.device()), "strandline").expect("an error");
     let marker = root.join("strandline.format");
-    let (kept, start) = bounded(move || {
+    let (kept, start) = with_timeout(move || {
         for (number, log) in [&log, &log, &other, &log].into_iter().enumerate() {
             // Linux 6.1 still writes to allocated blocks of an open file, and reports the write as durable.
             let refused = match attempt(log, &[7; 20_000]) {

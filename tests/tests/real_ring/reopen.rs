@@ -30,8 +30,8 @@ fn append(log: &Log) -> Result<u64, AppendError> {
 
 #[test]
 fn handles_followers_and_receipts_outlive_a_reopening() {
-    let place = tempfile::tempdir().expect("a directory");
-    let store = Store::open(config(place.path())).expect("opened");
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = Store::open(config(dir.path())).expect("opened");
     // Recovery would number them in another order.
     let [deleted, logs @ ..] =
         ["z", "y", "c", "b", "a"].map(|name| store.log(&topic(name), RangeNumber::default()).expect("a log"));
@@ -66,13 +66,13 @@ fn handles_followers_and_receipts_outlive_a_reopening() {
 
 #[test]
 fn a_follower_and_a_receipt_learn_of_records_that_did_not_survive() {
-    let place = tempfile::tempdir().expect("a directory");
-    let store = Store::open(config(place.path())).expect("opened");
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = Store::open(config(dir.path())).expect("opened");
     let log = store.log(&topic("a"), RangeNumber::default()).expect("a log");
     let receipt = log.append_with(batch(&log), Level::Written).expect("room").wait().expect("written");
     let mut follower = log.follower(receipt.end);
     store.release();
-    let other = Store::open(config(place.path())).expect("the lock was released");
+    let other = Store::open(config(dir.path())).expect("the lock was released");
     other.log(&topic("a"), RangeNumber::default()).expect("a log").truncate_to(Offset(0)).wait().expect("truncated");
     drop(other);
     store.reopen().expect("reopened");
@@ -83,10 +83,10 @@ fn a_follower_and_a_receipt_learn_of_records_that_did_not_survive() {
 
 #[test]
 fn reopening_creates_no_store_and_closing_ends_the_waits() {
-    let place = tempfile::tempdir().expect("a directory");
-    let store = Store::open(config(place.path())).expect("opened");
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = Store::open(config(dir.path())).expect("opened");
     let mut follower = store.log(&topic("a"), RangeNumber::default()).expect("a log").follower(Offset(0));
-    std::fs::rename(&store.config().root, place.path().join("away")).expect("moved");
+    std::fs::rename(&store.config().root, dir.path().join("away")).expect("moved");
     assert!(store.reopen().is_err_and(|error| error.to_string().contains("mounted")));
     assert!(!store.config().root.exists());
     store.close().expect("closed");
@@ -95,8 +95,8 @@ fn reopening_creates_no_store_and_closing_ends_the_waits() {
 
 #[test]
 fn a_node_replaces_a_dead_shard() {
-    let place = tempfile::tempdir().expect("a directory");
-    let config = Config { sabotage: Some(Sabotage::PanicOnRead), tail_cache_bytes: 0, ..config(place.path()) };
+    let dir = tempfile::tempdir().expect("a directory");
+    let config = Config { sabotage: Some(Sabotage::PanicOnRead), tail_cache_bytes: 0, ..config(dir.path()) };
     let node = Node::open(config.into()).and_then(Node::with_maintenance).expect("opened");
     let log = node.store().log(&topic("a"), RangeNumber::default()).expect("a log");
     for round in 0..2 {

@@ -20,8 +20,8 @@ fn overload(
 
 #[test]
 fn too_many_appends_are_refused_at_once_and_the_batch_comes_back() {
-    let place = place();
-    let store = open(Config { outstanding_max: 3, ..small(place.path()) });
+    let dir = place();
+    let store = open(Config { outstanding_max: 3, ..small(dir.path()) });
     let log = log_of(&store, "few");
     let (taken, refused) = overload(&log, b"refused");
     assert_eq!((refused.limit, refused.outstanding >= 3), (3, true), "{refused}");
@@ -36,8 +36,8 @@ fn too_many_appends_are_refused_at_once_and_the_batch_comes_back() {
 
 #[test]
 fn too_many_bytes_are_refused_at_once_and_the_batch_comes_back() {
-    let place = place();
-    let store = open(Config { outstanding_bytes_max: 32 << 10, ..small(place.path()) });
+    let dir = place();
+    let store = open(Config { outstanding_bytes_max: 32 << 10, ..small(dir.path()) });
     let log = log_of(&store, "bytes");
     let value = bytes_of(1, 20 << 10);
     let (taken, refused) = overload(&log, &value);
@@ -53,8 +53,8 @@ fn too_many_bytes_are_refused_at_once_and_the_batch_comes_back() {
 
 #[test]
 fn a_wait_for_durability_is_refused_when_too_much_is_outstanding() {
-    let place = place();
-    let store = open(Config { outstanding_max: 2, ..small(place.path()) });
+    let dir = place();
+    let store = open(Config { outstanding_max: 2, ..small(dir.path()) });
     let log = log_of(&store, "waits");
     let written = log.append_with(one(&log, b"v"), Level::Written).expect("room").wait().expect("an append");
     assert_eq!(written.level.min(Level::Written), Level::Written);
@@ -70,9 +70,9 @@ fn a_wait_for_durability_is_refused_when_too_much_is_outstanding() {
 }
 
 #[test]
-fn room_is_there_again_when_an_answer_is() {
-    let place = place();
-    let store = open(Config { outstanding_max: 1, ..small(place.path()) });
+fn capacity_is_released_before_the_response() {
+    let dir = place();
+    let store = open(Config { outstanding_max: 1, ..small(dir.path()) });
     let log = log_of(&store, "one");
     for number in 0..500 {
         let pending = log.append(one(&log, b"v")).unwrap_or_else(|refused| panic!("append {number}: {refused}"));
@@ -85,8 +85,8 @@ fn room_is_there_again_when_an_answer_is() {
 
 #[test]
 fn reads_and_new_logs_have_limits_of_their_own() {
-    let place = place();
-    let store = open(Config { outstanding_max: 1, ..small(place.path()) });
+    let dir = place();
+    let store = open(Config { outstanding_max: 1, ..small(dir.path()) });
     let log = log_of(&store, "one");
     append(&log, b"v");
     let read = (0..100_000)
@@ -101,9 +101,9 @@ fn reads_and_new_logs_have_limits_of_their_own() {
 }
 
 #[test]
-fn appends_that_wait_for_room_all_get_it() {
-    let place = place();
-    let store = open(Config { outstanding_max: 2, outstanding_bytes_max: 32 << 10, ..small(place.path()) });
+fn all_appends_that_wait_for_capacity_get_it() {
+    let dir = place();
+    let store = open(Config { outstanding_max: 2, outstanding_bytes_max: 32 << 10, ..small(dir.path()) });
     let log = log_of(&store, "waits");
     std::thread::scope(|scope| {
         for thread in 0..8_u8 {
@@ -125,9 +125,9 @@ fn appends_that_wait_for_room_all_get_it() {
 }
 
 #[test]
-fn room_for_many_is_used_by_many() {
-    let place = place();
-    let store = open(Config { outstanding_max: 16, ..small(place.path()) });
+fn freed_capacity_wakes_enough_waiters_to_fill_it() {
+    let dir = place();
+    let store = open(Config { outstanding_max: 16, ..small(dir.path()) });
     let log = log_of(&store, "crowd");
     std::thread::scope(|scope| {
         for _ in 0..64 {
@@ -145,9 +145,9 @@ fn room_for_many_is_used_by_many() {
 }
 
 #[test]
-fn closing_ends_the_waiting_for_room() {
-    let place = place();
-    let store = open(Config { outstanding_max: 1, ..small(place.path()) });
+fn closing_ends_waits_for_capacity() {
+    let dir = place();
+    let store = open(Config { outstanding_max: 1, ..small(dir.path()) });
     let log = log_of(&store, "closing");
     std::thread::scope(|scope| {
         let appenders: Vec<_> = (0..4)

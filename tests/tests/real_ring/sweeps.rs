@@ -9,7 +9,7 @@ const CASES: u64 = 60;
 #[test]
 fn no_live_segment_is_swept_whatever_is_damaged() {
     let (sweeps, seed) = (Sweeps::new().expect("an honest history"), seed("sweeps"));
-    for number in (0..CASES).map(|place| seed.wrapping_add(place) % sweeps.cases()) {
+    for number in (0..CASES).map(|index| seed.wrapping_add(index) % sweeps.cases()) {
         let run = outcome(|| sweeps.run(number));
         run.unwrap_or_else(|violation| panic!("strandline-campaign t6-sweep --from {number} --seeds 1: {violation}"));
     }

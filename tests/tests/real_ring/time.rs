@@ -76,26 +76,26 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 6, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_time_leads_to_the_first_offset_that_is_as_late(shapes in shapes()) {
-        let place = place();
-        let store = open(small(place.path()));
+    fn a_time_lookup_finds_the_first_offset_at_or_after_the_time(shapes in shapes()) {
+        let dir = place();
+        let store = open(small(dir.path()));
         check(&filled(&store, &shapes));
         store.close().expect("a clean close");
-        let store = open(small(place.path()));
+        let store = open(small(dir.path()));
         check(&log_of(&store, "time"));
     }
 }
 
 #[test]
 fn segments_that_end_before_the_time_are_not_read() {
-    let place = place();
-    let store = open(small(place.path()));
+    let dir = place();
+    let store = open(small(dir.path()));
     let log = log_of(&store, "time");
     while store.counters().rolls < 10 {
         append(&log, &[7; 8_000]);
     }
     store.close().expect("a clean close");
-    let store = open(small(place.path()));
+    let store = open(small(dir.path()));
     let log = log_of(&store, "time");
     let late = Time::Client(1);
     assert_eq!(log.offset_at(late).wait().expect("an offset"), log.latest());
@@ -110,8 +110,8 @@ fn segments_that_end_before_the_time_are_not_read() {
 
 #[test]
 fn a_time_in_an_empty_log_is_its_end_and_in_a_closed_store_an_error() {
-    let place = place();
-    let store = open(small(place.path()));
+    let dir = place();
+    let store = open(small(dir.path()));
     let log = log_of(&store, "empty");
     assert_eq!((log.earliest(), log.latest()), (Offset(0), Offset(0)));
     for time in [Time::Store(0), Time::Client(0)] {

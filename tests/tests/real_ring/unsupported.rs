@@ -26,8 +26,8 @@ fn ext3_works_with_one_warning() {
 
 #[test]
 fn a_size_that_a_reopen_cannot_apply_gets_a_warning() {
-    let place = place();
-    let config = small(&place.path().join("store"));
+    let dir = place();
+    let config = small(&dir.path().join("store"));
     open(config.clone()).policies().define("week", Policy::default(), "test").expect("defined");
     for (changed, expected) in [
         (config.clone(), &[][..]),

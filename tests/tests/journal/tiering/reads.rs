@@ -8,7 +8,7 @@ use strandline_sweeper::decide::Mode;
 fn reads_and_time_lookups_do_not_change() {
     let mut store = Tiered::filled(1, 0);
     (0..70).for_each(|_| store.sim.append(0, 9_000).expect("an append"));
-    let look = |store: &mut Tiered| {
+    let observe = |store: &mut Tiered| {
         let log = store.sim.logs[0].clone();
         let batches = store.sim.read(0, Offset(0), 20_000).expect("a read");
         let stored = Vec::from_iter(
@@ -19,11 +19,11 @@ fn reads_and_time_lookups_do_not_change() {
         let followed = store.sim.wait(log.follower(Offset(5)).next(1)).expect("a batch").next;
         (stored, found, followed)
     };
-    let local = look(&mut store);
+    let local = observe(&mut store);
     store.settle();
     assert_eq!((store.locations(), store.sim.world.read_file(SEGMENT)), (vec![Location::Remote; 2], None));
-    assert!(look(&mut store) == local && store.bucket.requests("GET segments") > 0);
-    assert!(look(&mut store.reopen(store.sim.power_cut(), store.bucket.fork())) == local);
+    assert!(observe(&mut store) == local && store.bucket.requests("GET segments") > 0);
+    assert!(observe(&mut store.reopen(store.sim.power_cut(), store.bucket.fork())) == local);
 }
 
 #[test]
