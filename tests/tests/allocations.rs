@@ -93,8 +93,8 @@ fn appends(store: &Store, log: &Log, count: u64, depth: usize, waiting: &mut Vec
             pending.wait().expect("an append");
         }
         let mut builder = log.batch();
-        builder.push(&Record { key: Some(b"key"), value: Some(&[7; 100]), ..Record::default() }).expect("room");
-        waiting.push_back(log.append(builder.build().expect("a record")).expect("room"));
+        builder.push(&Record { key: Some(b"key"), value: Some(&[7; 100]), ..Record::default() }).expect("fits");
+        waiting.push_back(log.append(builder.build().expect("a record")).expect("capacity"));
     }
     for pending in waiting.drain(..) {
         pending.wait().expect("an append");
@@ -157,7 +157,7 @@ fn warm(root: &std::path::Path, sync: SyncMode) -> (Store, Log) {
         appends(&store, &log, count, depth, &mut VecDeque::new());
     }
     let mut before = worker_switches();
-    eventually("the workers rest", || {
+    eventually("the workers are idle", || {
         std::thread::sleep(std::time::Duration::from_millis(50));
         switches_since(&std::mem::replace(&mut before, worker_switches())) == 0
     });
@@ -198,7 +198,7 @@ fn check(label: &str, root: &std::path::Path, sync: SyncMode) -> Option<[Cost; 3
     println!("{label}: {per_commit:.2} allocations per commit and {per_record:.4} per record on the shard's thread");
     let (one, many) = (serial.enters_per_commit(), pipelined.enters_per_commit());
     println!("{label}: {one:.2} system calls per commit with 1 outstanding, {many:.2} with 64");
-    assert!(pipelined.commits < pipelined.records / 4, "a crowd shares commits: {pipelined:?}");
+    assert!(pipelined.commits < pipelined.records / 4, "pipelined appends share commits: {pipelined:?}");
     assert!(per_record < 0.01, "the shard allocates for a record: {per_record}");
     for cost in [&serial, &pipelined, &after] {
         // The write-back buffer holds more payloads than the pool does, and write-back can take a turn of its own.
@@ -281,12 +281,12 @@ fn df_13_sc_03_an_idle_log_takes_a_few_kibibytes_of_memory() {
         append(&log_of(&store, format!("log {number}")), &[7; 1_000]);
     }
     let few = || store.counters().descriptors <= 16;
-    eventually("logs that are idle let go of their files", few);
+    eventually("idle logs close their files", few);
     // Logs whose records are still in the write-back buffer have no file open either.
     eventually("idle logs take little memory", || per_log(before) <= CLOSED_BYTES_MAX);
     let closed = per_log(before);
     println!(
-        "{written} bytes for a log that was written, {opened} for one that was only opened, {closed} for one that was let go of; {:?}",
+        "{written} bytes for a log that was written, {opened} for one that was only opened, {closed} for one that was closed; {:?}",
         started.elapsed()
     );
     assert!(written <= IDLE_BYTES_MAX && opened <= OPENED_BYTES_MAX, "{written} and {opened} bytes");
@@ -316,7 +316,7 @@ fn a_store_stays_within_its_reported_memory_bounds() {
         let mut batch = log.batch();
         // Every other record is small, to fill the indexes.
         let length = if number % 2 == 0 { value.len() } else { 10 };
-        batch.push(&Record { value: Some(&value[..length]), ..Record::default() }).expect("room");
+        batch.push(&Record { value: Some(&value[..length]), ..Record::default() }).expect("fits");
         match log.append(batch.build().expect("a record")) {
             Ok(pending) => waiting.push_back(pending),
             Err(_) => refused += 1,
@@ -332,7 +332,7 @@ fn a_store_stays_within_its_reported_memory_bounds() {
     println!("{peak} bytes of {bounds}; {refused} appends were refused");
     assert!(refused > 0, "it was never full");
     assert!(peak <= bounds.total() - bounds.arenas, "{peak} bytes of {bounds}");
-    assert!(peak >= bounds.waiting / 2, "{peak} bytes of {bounds}: it tells nothing");
+    assert!(peak >= bounds.waiting / 2, "{peak} bytes of {bounds}: the test proves nothing");
     store.close().expect("a clean close");
 }
 

@@ -342,10 +342,10 @@ fn check_layers(src: &str, layers: &[&[&str]]) {
     for ((from, to), files) in &edges {
         match (layer(from), layer(to)) {
             (Some(below), Some(above)) if above > below => {
-                wrong.push(format!("{from} imports {to}, a floor above, in {files:?}"))
+                wrong.push(format!("{from} imports {to}, a higher layer, in {files:?}"))
             }
-            (None, _) => wrong.push(format!("{from} stands on no floor: {files:?}")),
-            (_, None) => wrong.push(format!("{to} stands on no floor: {files:?}")),
+            (None, _) => wrong.push(format!("{from} is in no layer: {files:?}")),
+            (_, None) => wrong.push(format!("{to} is in no layer: {files:?}")),
             _ => {}
         }
     }

@@ -85,7 +85,7 @@ fn contradiction(larger: &str, smaller: &str, set: Set, config: &Config) {
     assert_eq!((named, by), (larger, smaller));
     let mut enough = config.clone();
     set(&mut enough, needed.next_multiple_of(4096));
-    assert!(enough.check().is_ok(), "what is said to be needed is enough: {refused}");
+    assert!(enough.check().is_ok(), "the suggested value is enough: {refused}");
     let mut less = config.clone();
     set(&mut less, (needed - 1) / 4096 * 4096);
     assert!(less.check().is_err(), "and no less: {refused}");

@@ -63,7 +63,7 @@ fn a_manifest_that_its_files_cannot_hold_is_refused_with_the_bytes_that_it_needs
 
 fn refusal(store: &Store, name: &str) -> Result<Receipt, AppendError> {
     let log = log_of(store, name);
-    log.append(one(&log, b"v")).expect("room").wait()
+    log.append(one(&log, b"v")).expect("capacity").wait()
 }
 
 #[test]

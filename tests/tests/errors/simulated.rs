@@ -49,7 +49,7 @@ impl Machine {
             }
             self.shard.turn().expect("the ring works");
         }
-        panic!("100,000 turns brought no answer")
+        panic!("100,000 turns brought no response")
     }
 
     pub(super) fn request<T: Unanswered>(
@@ -72,7 +72,7 @@ impl Machine {
             log,
             options: strandline::LogOptions::default(),
             answer,
-            admitted: queue.admit(Class::Control).expect("room"),
+            admitted: queue.admit(Class::Control).expect("capacity"),
         })
     }
 
@@ -86,16 +86,16 @@ impl Machine {
 
     fn append_of(&mut self, bytes: usize, log: LogNumber, level: Level, place: Place) -> AppendAnswer {
         let mut builder = BatchBuilder::new(BatchLimits { records_max: 10, bytes_max: 32 << 10 });
-        builder.push(&Record { value: Some(&vec![b'v'; bytes]), ..Record::default() }).expect("room");
+        builder.push(&Record { value: Some(&vec![b'v'; bytes]), ..Record::default() }).expect("fits");
         let batch = builder.build().expect("a record");
-        self.turn_until(self.queue.append(log, batch, level, place).expect("room"))
+        self.turn_until(self.queue.append(log, batch, level, place).expect("capacity"))
     }
 
     pub(super) fn read(&mut self, log: LogNumber) -> ReadAnswer {
         let (offset, bytes) = (Offset(0), 1);
         let past_durable = false;
         verified(self.request(|answer, queue| {
-            let admitted = queue.admit(Class::Control).expect("room");
+            let admitted = queue.admit(Class::Control).expect("capacity");
             Command::Read { log, offset, bytes, past_durable, answer, admitted }
         }))
     }
@@ -122,7 +122,7 @@ fn a_failed_write_fails_only_its_log_and_close_reports_it() {
     machine.fail(on_commit(), Errno::IO, Times::Forever);
     let failed = machine.append(log).expect_err("its write failed");
     assert!(matches!(&failed, AppendError::Failed { latch, .. } if latch.source.errno == Errno::IO), "{failed}");
-    let latched = machine.append(log).expect_err("the log is latched");
+    let latched = machine.append(log).expect_err("the log has failed");
     assert!(matches!(&latched, AppendError::Latched { latch, .. } if latch.source.verb.is_a(Verb::Write)), "{latched}");
     machine.append(other).expect("the other log goes on");
     assert_eq!(machine.read(log).expect("what was acknowledged stays readable").next, Offset(1));
@@ -140,13 +140,13 @@ fn a_small_append_does_not_overtake_a_large_one_that_ran_out_of_space() {
     let mut append = |bytes, place| machine.append_of(bytes, log, Level::Durable, place);
     while append(20 << 10, Place::Next).is_ok() {}
     let before = Place::Behind(shared.refusals());
-    let large = append(20 << 10, before).expect_err("no room");
+    let large = append(20 << 10, before).expect_err("full");
     assert!(matches!(large, AppendError::DiskFull { .. }), "{large}");
     for _ in 0..2 {
         let small = append(1, before).expect_err("it would overtake the large one");
         assert!(matches!(small, AppendError::Overtaking { .. }), "{small}");
     }
-    append(1, Place::Behind(shared.refusals())).expect("there is room for it, and nothing before it");
+    append(1, Place::Behind(shared.refusals())).expect("it fits and overtakes nothing");
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn a_failed_segment_preparation_reports_its_cause_and_is_retried() {
     let mut machine = Machine::new();
     machine.fail(When::Verb(Verb::Allocate), Errno::NOSPC, Times::Once);
     let log = machine.log("full").expect("a log");
-    let full = machine.append(log).expect_err("no room");
+    let full = machine.append(log).expect_err("full");
     assert!(matches!(&full, AppendError::DiskFull { source, .. } if source.is_full()), "{full}");
     machine.world.jump_clock(0);
     machine.fail(When::Verb(Verb::Allocate), Errno::IO, Times::Once);
@@ -173,14 +173,14 @@ fn an_accepted_append_that_cannot_be_written_is_reported_as_lost() {
     let receipt = machine.append_at(log, Level::Accepted).expect("it is in memory");
     assert_eq!((receipt.first, receipt.level), (Offset(0), Level::Accepted));
     let lost = machine.request(|answer, queue| {
-        let admitted = queue.admit(Class::Control).expect("room");
+        let admitted = queue.admit(Class::Control).expect("capacity");
         Command::UntilDurable { log, receipt, now: true, answer, admitted }
     });
     assert!(matches!(lost, Err(AppendError::Lost { first: Offset(0), .. })), "{lost:?}");
     let again = (0..100_000).find_map(|_| machine.append(log).ok());
     assert_eq!(again.map(|receipt| receipt.first), Some(Offset(0)), "its offset is given again");
     let lost = machine.request(|answer, queue| {
-        let admitted = queue.admit(Class::Control).expect("room");
+        let admitted = queue.admit(Class::Control).expect("capacity");
         Command::UntilDurable { log, receipt, now: true, answer, admitted }
     });
     assert!(matches!(lost, Err(AppendError::Lost { .. })), "another append's offset makes it no less lost: {lost:?}");
@@ -235,7 +235,7 @@ fn a_dead_shard_fails_pending_log_opens() {
         log,
         options: strandline::LogOptions::default(),
         answer,
-        admitted: machine.queue.admit(Class::Control).expect("room"),
+        admitted: machine.queue.admit(Class::Control).expect("capacity"),
     });
     machine.queue.abandon();
     drop(machine);

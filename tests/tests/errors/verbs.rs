@@ -83,7 +83,7 @@ fn handles_of_a_deleted_log_report_the_deletion() {
     store.delete_log(&topic("gone"), RangeNumber::default()).expect("deleted");
     store.delete_log(&topic("gone"), RangeNumber::default()).expect("gone already");
     let id = log.id().clone();
-    let refused = log.append(one(&log, b"v")).expect("room").wait();
+    let refused = log.append(one(&log, b"v")).expect("capacity").wait();
     assert_eq!(refused, Err(AppendError::Deleted { log: id.clone() }));
     assert_eq!(log.read(Offset(0), 1).wait().expect_err("gone"), ReadError::Deleted { log: id.clone() });
     assert_eq!(log.stats().wait(), Err(VerbError::NoSuchLog { log: id }));
@@ -107,7 +107,7 @@ fn a_directory_with_a_live_segment_or_foreign_files_is_not_deleted() {
     std::fs::create_dir(&stray).expect("a directory");
     std::fs::write(stray.join("data.0"), b"old").expect("a file");
     std::fs::write(stray.join("notes.txt"), b"mine").expect("a file");
-    let refused = store.delete_directory("d-r7-s1").expect_err("it holds a stranger");
+    let refused = store.delete_directory("d-r7-s1").expect_err("it holds a foreign file");
     assert!(refused.to_string().contains("notes.txt"), "{refused}");
     assert!(stray.join("data.0").exists(), "nothing was removed");
     std::fs::remove_file(stray.join("notes.txt")).expect("ours to remove");
@@ -124,18 +124,18 @@ fn a_fenced_log_accepts_only_copies_at_its_end_and_up_to_the_fence() {
     append(&log, b"one");
     assert_eq!(log.fence(Some(Offset(2))).wait(), Ok(Offset(2)));
     let fenced = AppendError::Fenced { log: log.id().clone(), until: Offset(2) };
-    assert_eq!(log.append(one(&log, b"v")).expect("room").wait(), Err(fenced.clone()));
-    let wrong = log.follow(Offset(0), one(&log, b"v")).expect("room").wait();
+    assert_eq!(log.append(one(&log, b"v")).expect("capacity").wait(), Err(fenced.clone()));
+    let wrong = log.follow(Offset(0), one(&log, b"v")).expect("capacity").wait();
     let (expected, end) = (Offset(0), Offset(1));
     assert_eq!(wrong, Err(AppendError::OutOfSync { log: log.id().clone(), expected, end }));
-    assert_eq!(log.follow(Offset(1), one(&log, b"two")).expect("room").wait().map(|r| r.first), Ok(Offset(1)));
-    assert_eq!(log.follow(Offset(2), one(&log, b"three")).expect("room").wait(), Err(fenced.clone()));
+    assert_eq!(log.follow(Offset(1), one(&log, b"two")).expect("capacity").wait().map(|r| r.first), Ok(Offset(1)));
+    assert_eq!(log.follow(Offset(2), one(&log, b"three")).expect("capacity").wait(), Err(fenced.clone()));
     assert_eq!(store.fenced(&[log.id().clone()]), Ok(vec![true]));
     drop(log);
     store.close().expect("a clean close");
     let store = open(small(dir.path()));
     let log = log_of(&store, "fence");
-    assert_eq!(log.append(one(&log, b"v")).expect("room").wait(), Err(fenced), "a fence outlives the process");
+    assert_eq!(log.append(one(&log, b"v")).expect("capacity").wait(), Err(fenced), "a fence outlives the process");
     log.unfence().wait().expect("unfenced");
     assert_eq!(append(&log, b"three").first, Offset(2));
 }
@@ -156,10 +156,10 @@ fn a_pin_is_limited_in_size_and_keeps_its_segments_until_dropped() {
     let pin = log.pin(Offset(2)).expect("two segments");
     log.trim(Offset(6)).wait().expect("trimmed");
     let exists = |number: u32| dir.path().join(format!("pin-r0-s{number}")).exists();
-    strandline_tests::real::eventually("what no pin holds goes", || !exists(0));
+    strandline_tests::real::eventually("the unpinned segment is deleted", || !exists(0));
     assert!(exists(1), "a pin holds it");
     drop(pin);
-    strandline_tests::real::eventually("what was held goes", || !exists(1));
+    strandline_tests::real::eventually("the released segment is deleted", || !exists(1));
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn a_segment_that_the_host_rejects_is_not_created() {
     let dir = place();
     let store = open(Config { host: Some(SharedHost(Arc::new(RejectingHost))), ..small(dir.path()) });
     let log = log_of(&store, "unwanted");
-    let refused = log.append(one(&log, b"v")).expect("room").wait().expect_err("the host says no");
+    let refused = log.append(one(&log, b"v")).expect("capacity").wait().expect_err("the host says no");
     assert!(matches!(&refused, AppendError::Host { reason, .. } if reason == "no such topic"), "{refused}");
     assert!(!dir.path().join("unwanted-r0-s0").join("data.0").exists());
     append(&log_of(&store, "wanted"), b"v");

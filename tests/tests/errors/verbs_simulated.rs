@@ -18,14 +18,14 @@ impl Machine {
         self.request(|answer, queue| Command::Operation {
             log,
             operation: build(answer),
-            admitted: queue.admit(Class::Control).expect("room"),
+            admitted: queue.admit(Class::Control).expect("capacity"),
         })
     }
 }
 
 fn batch() -> Batch {
     let mut builder = BatchBuilder::new(BatchLimits { records_max: 10, bytes_max: 1000 });
-    builder.push(&Record { value: Some(b"v"), ..Record::default() }).expect("room");
+    builder.push(&Record { value: Some(b"v"), ..Record::default() }).expect("fits");
     builder.build().expect("a record")
 }
 
@@ -35,10 +35,10 @@ fn an_append_is_rejected_during_a_truncation_and_accepted_after_it() {
     let log = machine.log("a").expect("a log");
     machine.append(log).expect("an append");
     let (answer, truncated) = pair();
-    let admitted = machine.queue.admit(Class::Control).expect("room");
+    let admitted = machine.queue.admit(Class::Control).expect("capacity");
     let operation = Operation::Truncate { end: Offset(0), answer };
     machine.queue.push(Command::Operation { log, operation, admitted });
-    let refused = machine.queue.append(log, batch(), strandline::Level::Durable, Place::Next).expect("room");
+    let refused = machine.queue.append(log, batch(), strandline::Level::Durable, Place::Next).expect("capacity");
     let refused = machine.turn_until(refused);
     assert!(matches!(refused, Err(AppendError::Truncating { .. })), "{refused:?}");
     let truncated = machine.turn_until(truncated).expect("truncated");
@@ -55,7 +55,7 @@ fn a_failed_log_rejects_every_change_but_deletion() {
     machine.append(log).expect_err("its write failed");
     let refused = machine.operation(log, |answer| Operation::Seal { at: None, answer });
     assert!(matches!(refused, Err(VerbError::Latched { .. })), "{refused:?}");
-    let info = machine.operation(log, |answer| Operation::Stats { answer }).expect("it can be looked at");
+    let info = machine.operation(log, |answer| Operation::Stats { answer }).expect("stats still work");
     assert!(info.failed.is_some());
     machine.operation(log, |answer| Operation::Delete { answer }).expect("it can be deleted");
 }
@@ -72,13 +72,13 @@ fn a_log_that_ran_out_of_space_can_be_trimmed_and_resumes() {
         machine.append(log).expect("an append");
         machine.fail(on_commit(), errno, Times::Forever);
         machine.fail(on_data(DiskVerb::Write), errno, Times::Forever);
-        let failed = machine.append(log).expect_err("there is no room");
+        let failed = machine.append(log).expect_err("no space");
         assert!(matches!(failed, AppendError::Failed { .. }), "{failed}");
         let refused = machine.operation(log, |answer| Operation::Seal { at: None, answer });
         assert!(matches!(refused, Err(VerbError::Latched { .. })), "{errno}: {refused:?}");
         let trimmed = machine.operation(log, |answer| Operation::Trim { start: Offset(1), answer });
         assert_eq!(trimmed, Ok(Offset(1)), "{errno}");
-        let info = machine.operation(log, |answer| Operation::Stats { answer }).expect("it can be looked at");
+        let info = machine.operation(log, |answer| Operation::Stats { answer }).expect("stats still work");
         assert_eq!((info.bounds.start, info.segments.len()), (Offset(1), 1), "{errno}: {info:?}");
         machine.world.clear_faults();
         let again = (0..100_000).find_map(|_| machine.append(log).ok());
@@ -138,7 +138,7 @@ fn a_dead_shard_fails_pending_operations() {
     let mut machine = Machine::new();
     let log = machine.log("a").expect("a log");
     let (answer, waiting) = pair::<Verdict<_>>();
-    let admitted = machine.queue.admit(Class::Control).expect("room");
+    let admitted = machine.queue.admit(Class::Control).expect("capacity");
     machine.queue.push(Command::Operation { log, operation: Operation::Stats { answer }, admitted });
     drop(machine.shard);
     machine.queue.abandon();

@@ -96,7 +96,7 @@ fn build(codec: Codec) -> Batch {
     for Owned { timestamp_ms, key, value, headers, .. } in records() {
         let headers: Vec<_> = headers.iter().map(|(name, value)| Header { name, value: value.as_deref() }).collect();
         let (key, value) = (key.as_deref(), value.as_deref());
-        builder.push(&Record { key, value, headers: &headers, timestamp_ms }).expect("room");
+        builder.push(&Record { key, value, headers: &headers, timestamp_ms }).expect("fits");
     }
     let batch = builder.build_compressed(codec).expect("four records");
     assert_eq!(batch.codec(), codec, "the example shrinks");

@@ -72,7 +72,7 @@ fn crash_everywhere(seed: u64, change: &PolicyChange, sabotage: Option<Sabotage>
             let found = after_crash(image);
             let holds = found == after || (!acknowledged && found == before);
             if !holds {
-                return Err(format!("{change:?}, turn {turn}, answered: {acknowledged}: {found:?}"));
+                return Err(format!("{change:?}, turn {turn}, acknowledged: {acknowledged}: {found:?}"));
             }
         }
     }

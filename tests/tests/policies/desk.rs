@@ -123,7 +123,7 @@ impl PolicyFixture {
     /// Submits a change without waiting for it.
     pub fn begin(&self, change: PolicyChange) -> Pending<PolicyAnswer> {
         let (answer, pending) = pair();
-        let admitted = self.queue.admit(Class::Control).expect("room");
+        let admitted = self.queue.admit(Class::Control).expect("capacity");
         self.queue.push(Command::Policy(PolicyAsked { change, actor: "tester".to_owned(), answer, admitted }));
         pending
     }
@@ -153,7 +153,7 @@ impl PolicyFixture {
             }
             self.shard.turn().expect("the ring works");
         }
-        panic!("100,000 turns brought no answer")
+        panic!("100,000 turns brought no response")
     }
 
     pub fn fail(&self, when: When, errno: Errno, times: Times) {
@@ -170,7 +170,7 @@ impl PolicyFixture {
     pub fn log(&mut self, name: &str, range: u32) -> Option<LogNumber> {
         let log = LogId { topic: topic(name), range: RangeNumber::new(range).expect("small") };
         let opened = self.command(|answer, queue| {
-            let (options, admitted) = (LogOptions::default(), queue.admit(Class::Control).expect("room"));
+            let (options, admitted) = (LogOptions::default(), queue.admit(Class::Control).expect("capacity"));
             Command::OpenLog { log, options, answer, admitted }
         });
         opened.ok().map(|opened| opened.number)
@@ -178,20 +178,20 @@ impl PolicyFixture {
 
     pub fn begin_append(&self, log: LogNumber, level: Level) -> Pending<AppendAnswer> {
         let mut builder = BatchBuilder::new(BatchLimits { records_max: 10, bytes_max: 1_000 });
-        builder.push(&Record { value: Some(b"v"), ..Record::default() }).expect("room");
-        self.queue.append(log, builder.build().expect("a record"), level, Place::Next).expect("room")
+        builder.push(&Record { value: Some(b"v"), ..Record::default() }).expect("fits");
+        self.queue.append(log, builder.build().expect("a record"), level, Place::Next).expect("capacity")
     }
 
     pub fn until_durable(&mut self, log: LogNumber, receipt: Receipt) -> Result<(), AppendError> {
         self.command(|answer, queue| {
-            let admitted = queue.admit(Class::Control).expect("room");
+            let admitted = queue.admit(Class::Control).expect("capacity");
             Command::UntilDurable { log, receipt, now: true, answer, admitted }
         })
     }
 
     pub fn delete_log(&mut self, log: LogNumber) -> Result<(), VerbError> {
         self.command(|answer, queue| {
-            let admitted = queue.admit(Class::Control).expect("room");
+            let admitted = queue.admit(Class::Control).expect("capacity");
             Command::Operation { log, operation: Operation::Delete { answer }, admitted }
         })
     }

@@ -15,13 +15,13 @@ use strandline_tests::real::{log_of, open, place, small, topic};
 fn batch(log: &Log, keys: &[Option<&[u8]>]) -> Batch {
     let mut builder = log.batch();
     for key in keys {
-        builder.push(&Record { key: *key, value: Some(b"v"), ..Record::default() }).expect("room in the batch");
+        builder.push(&Record { key: *key, value: Some(b"v"), ..Record::default() }).expect("fits");
     }
     builder.build().expect("a record")
 }
 
 fn append(log: &Log, keys: &[Option<&[u8]>]) -> Result<(), AppendError> {
-    log.append(batch(log, keys)).expect("room in the queue").wait().map(drop)
+    log.append(batch(log, keys)).expect("queued").wait().map(drop)
 }
 
 fn cleaned(cleanup: Cleanup) -> Policy {
@@ -50,10 +50,10 @@ fn a_compacted_topic_rejects_records_without_a_key_and_explains_why() {
     }
     let foreign = ForeignBatch { payload: vec![0], records: 1, has_keyless: true, ..ForeignBatch::default() };
     let foreign = Batch::foreign(foreign, BatchLimits { records_max: 1, bytes_max: 1 }).expect("a batch");
-    let refused = log.append(foreign).expect("room in the queue").wait();
+    let refused = log.append(foreign).expect("queued").wait();
     assert!(matches!(refused, Err(AppendError::Keyless { .. })), "its host says that it has some: {refused:?}");
     let end = log.latest();
-    log.follow(end, batch(&log, MIXED)).expect("room in the queue").wait().expect("the leader took it");
+    log.follow(end, batch(&log, MIXED)).expect("queued").wait().expect("the leader took it");
     policies.delete("keyed", true, "ops").expect("forced");
     append(&log, MIXED).expect("a topic whose policy is undefined is not compacted");
     policies.unbind(&topic("clicks"), "ops").expect("unbound");
@@ -89,15 +89,15 @@ fn key_checks_use_the_hosts_last_reported_bindings_and_start_with_the_first() {
     policies.define("plain", cleaned(Cleanup::Delete), "ops").expect("defined");
     policies.set_global(cleaned(Cleanup::Compact), "ops").expect("set");
     append(&log, MIXED).expect("the host may have bound it to another policy");
-    policies.list().expect("it answers");
+    policies.list().expect("the host responds");
     assert!(append(&log, MIXED).is_err(), "it has not");
     let plain = PolicyName::new("plain").expect("a name");
     *bindings_host.0.lock().expect("no panic") = Some(BTreeMap::from([(topic("clicks"), plain)]));
-    policies.list().expect("it answers");
+    policies.list().expect("the host responds");
     append(&log, MIXED).expect("it has now");
     *bindings_host.0.lock().expect("no panic") = None;
-    policies.list().expect("it answers");
+    policies.list().expect("the host responds");
     assert!(append(&log, MIXED).is_err(), "it leaves the bindings to the store, where the topic has none");
     policies.set_global(cleaned(Cleanup::Delete), "ops").expect("set");
-    append(&log, MIXED).expect("as soon as that is answered");
+    append(&log, MIXED).expect("as soon as that is acknowledged");
 }

@@ -118,9 +118,9 @@ fn deleting_a_topic_removes_its_binding() {
     fixture.apply_ok(define("short", age(1)));
     fixture.apply_ok(bind("t", "short"));
     fixture.delete_log(logs[0]).expect("deleted");
-    assert!(fixture.read().bindings.contains_key(&topic("t")), "it has a range");
+    assert!(fixture.read().bindings.contains_key(&topic("t")), "it still has a partition");
     fixture.delete_log(logs[1]).expect("deleted");
-    assert!(fixture.read().bindings.is_empty(), "as soon as that is answered");
+    assert!(fixture.read().bindings.is_empty(), "as soon as that is acknowledged");
     fixture.apply_ok(delete("short", false));
     let mut fixture = fixture.reopen_after(|world| world.power_failure(Loss::DropAll));
     fixture.log("t", 0).expect("a log");

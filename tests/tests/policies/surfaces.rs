@@ -19,11 +19,11 @@ fn rt_12_a_lowered_retention_is_what_the_next_pass_reads() {
     let policies = store.policies();
     policies.define("short", fields(r#"{"retention.max_age_ms": 3600000}"#), "ops").expect("defined");
     policies.bind(&topic("clicks"), "short", "ops").expect("bound");
-    let pass = policies.list().expect("one picture");
+    let pass = policies.list().expect("the policies");
     let changed = policies.define("short", fields(r#"{"retention.max_age_ms": 60000}"#), "ops").expect("lowered");
     assert_eq!(changed.unaudited, None);
     assert_eq!(pass.get(&topic("clicks")).fields.max_age_ms, Bound::Is(3_600_000), "one reading for a whole pass");
-    let next = policies.list().expect("the next picture");
+    let next = policies.list().expect("the new policies");
     assert_eq!(next.get(&topic("clicks")).fields.max_age_ms, Bound::Is(60_000), "no write per topic");
 }
 
@@ -63,7 +63,7 @@ fn a_host_validates_the_values_of_its_fields() {
     let policies = store.policies();
     let (right, wrong) = (fields(r#"{"spread_by": "rack"}"#), fields(r#"{"spread_by": "moon"}"#));
     policies.check(&right).expect("it would be taken");
-    assert!(policies.list().expect("read").definitions.is_empty(), "a look changes nothing");
+    assert!(policies.list().expect("read").definitions.is_empty(), "a check changes nothing");
     policies.define("a", right, "ops").expect("taken");
     for refused in [policies.check(&wrong).map(drop), policies.define("b", wrong.clone(), "ops").map(drop)] {
         let refused = refused.expect_err("no value of it");

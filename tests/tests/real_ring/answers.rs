@@ -10,19 +10,19 @@ fn a_result_can_be_waited_for_polled_awaited_or_passed_to_a_callback() {
     let dir = place();
     let store = open(small(dir.path()));
     let log = log_of(&store, "answers");
-    let append = |value: &[u8]| log.append(one(&log, value)).expect("room");
+    let append = |value: &[u8]| log.append(one(&log, value)).expect("capacity");
     for round in 0..50_u64 {
         let first = Offset(round * 4);
         assert_eq!(append(b"waited").wait().expect("an append").first, first);
 
         let mut polled = append(b"polled");
         let mut result = None;
-        eventually("an answer", || {
+        eventually("a result", || {
             result = polled.try_take();
             result.is_some()
         });
-        assert_eq!(result.expect("an answer").expect("an append").first, first.plus(1));
-        assert!(polled.try_take().is_none(), "an answer is taken once");
+        assert_eq!(result.expect("a result").expect("an append").first, first.plus(1));
+        assert!(polled.try_take().is_none(), "a result is taken once");
 
         assert_eq!(block_on(append(b"awaited")).expect("an append").first, first.plus(2));
 
@@ -39,7 +39,7 @@ fn an_append_completes_even_if_its_result_is_dropped() {
     let store = open(small(dir.path()));
     let log = log_of(&store, "dropped");
     for number in 0..100_u8 {
-        drop(log.append(one(&log, &[number])).expect("room"));
+        drop(log.append(one(&log, &[number])).expect("capacity"));
     }
     append(&log, &[100]);
     assert_eq!(values(&log), (0..=100).map(|number| vec![number]).collect::<Vec<_>>());
@@ -52,11 +52,11 @@ fn a_callback_may_append_and_read() {
     let log = log_of(&store, "chained");
     let (sender, receiver) = mpsc::channel();
     let of_callback = log.clone();
-    log.append(one(&log, b"first")).expect("room").on_ready(move |result| {
+    log.append(one(&log, b"first")).expect("capacity").on_ready(move |result| {
         let receipt = result.expect("an append");
         let read_sender = sender.clone();
         of_callback.read(receipt.first, 1).on_ready(move |read| read_sender.send(read.is_ok()).expect("a listener"));
-        let second = of_callback.append(one(&of_callback, b"second")).expect("room");
+        let second = of_callback.append(one(&of_callback, b"second")).expect("capacity");
         second.on_ready(move |result| sender.send(result.is_ok()).expect("a listener"));
     });
     assert_eq!(receiver.iter().collect::<Vec<_>>(), [true, true]);
@@ -69,7 +69,7 @@ fn a_panicking_callback_does_not_harm_the_store() {
     let log = log_of(&store, "host");
     // If the result comes first, the callback runs on this thread.
     let panics_here = |_: &u64| {
-        let first = log.append(one(&log, b"first")).expect("room");
+        let first = log.append(one(&log, b"first")).expect("capacity");
         let register = || first.on_ready(|_| panic!("a deliberate panic of the host"));
         std::panic::catch_unwind(std::panic::AssertUnwindSafe(register)).is_err()
     };
@@ -84,9 +84,9 @@ fn a_panic_on_the_shards_thread_fails_every_waiter() {
     let store = open(Config { sabotage: Some(Sabotage::PanicOnRead), ..small(dir.path()) });
     let log = log_of(&store, "panics");
     let acknowledged = append(&log, b"before");
-    let waiting: Vec<_> = (0..200).map(|_| log.append(one(&log, b"in flight")).expect("room")).collect();
+    let waiting: Vec<_> = (0..200).map(|_| log.append(one(&log, b"in flight")).expect("capacity")).collect();
     let reading = log.read(Offset(0), 1);
-    let late: Vec<_> = (0..200).map(|_| log.append(one(&log, b"late")).expect("room")).collect();
+    let late: Vec<_> = (0..200).map(|_| log.append(one(&log, b"late")).expect("capacity")).collect();
     let mut end = acknowledged.end;
     for pending in waiting {
         match pending.wait() {
@@ -99,7 +99,7 @@ fn a_panic_on_the_shards_thread_fails_every_waiter() {
         assert!(matches!(pending.wait(), Err(AppendError::ShardGone | AppendError::Closed)));
     }
     eventually("the store says that it is closed", || {
-        matches!(log.append(one(&log, b"after")).expect("room").wait(), Err(AppendError::Closed))
+        matches!(log.append(one(&log, b"after")).expect("capacity").wait(), Err(AppendError::Closed))
     });
     assert_eq!(log.read(Offset(0), 1).wait().expect_err("closed"), ReadError::Closed);
     let refused = store.log(&Topic::new("other").expect("a topic"), RangeNumber::default());

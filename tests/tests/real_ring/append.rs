@@ -45,14 +45,14 @@ fn every_shape_of_record_comes_back_as_it_was_appended() {
     let mut builder = log.batch();
     builder.set_host_bytes([7; 32]);
     for record in &shapes {
-        builder.push(record).expect("room");
+        builder.push(record).expect("fits");
     }
-    let receipt = log.append(builder.build().expect("records")).expect("room").wait().expect("an append");
+    let receipt = log.append(builder.build().expect("records")).expect("capacity").wait().expect("an append");
     assert_eq!((receipt.first, receipt.end), (Offset(0), Offset(shapes.len() as u64)));
     for record in &shapes {
         let mut builder = log.batch();
-        builder.push(record).expect("room");
-        log.append(builder.build().expect("a record")).expect("room").wait().expect("an append");
+        builder.push(record).expect("fits");
+        log.append(builder.build().expect("a record")).expect("capacity").wait().expect("an append");
     }
 
     let batches = read_from(&log, Offset(0)).expect("readable");
@@ -73,10 +73,10 @@ fn a_batch_at_each_limit_is_accepted_and_one_past_it_is_rejected() {
     let log = log_of(&store, "limits");
     let mut builder = log.batch();
     for _ in 0..100 {
-        builder.push(&Record::default()).expect("room");
+        builder.push(&Record::default()).expect("fits");
     }
     assert_eq!(builder.push(&Record::default()), Err(BatchError::TooManyRecords { limit: 100 }));
-    let receipt = log.append(builder.build().expect("records")).expect("room").wait().expect("at the limit");
+    let receipt = log.append(builder.build().expect("records")).expect("capacity").wait().expect("at the limit");
     assert_eq!(receipt.end, Offset(100));
 
     let value = bytes_of(1, (32 << 10) - 28);
@@ -84,7 +84,7 @@ fn a_batch_at_each_limit_is_accepted_and_one_past_it_is_rejected() {
     let past = Record { value: Some(&bytes_of(1, value.len() + 1)), ..Record::default() };
     assert_eq!(builder.push(&past), Err(BatchError::TooLarge { limit: 32 << 10, size: (32 << 10) + 1 }));
     builder.push(&Record { value: Some(&value), ..Record::default() }).expect("at the limit");
-    log.append(builder.build().expect("a record")).expect("room").wait().expect("at the limit");
+    log.append(builder.build().expect("a record")).expect("capacity").wait().expect("at the limit");
     let read = log.read(Offset(100), 1).wait().expect("readable");
     let record = read.batches[0].records().next().expect("one").expect("a record");
     assert_eq!(record.value, Some(&value[..]));
@@ -92,14 +92,14 @@ fn a_batch_at_each_limit_is_accepted_and_one_past_it_is_rejected() {
     // A batch that was built with other limits than the store's is refused by the store.
     let limits = BatchLimits { records_max: 101, bytes_max: 64 << 10 };
     let mut builder = BatchBuilder::new(limits);
-    builder.push(&past).expect("room");
-    let refused = log.append(builder.build().expect("a record")).expect("room").wait();
+    builder.push(&past).expect("fits");
+    let refused = log.append(builder.build().expect("a record")).expect("capacity").wait();
     assert_eq!(refused, Err(AppendError::BatchTooLarge { bytes: (32 << 10) + 1, limit: 32 << 10 }));
     let mut builder = BatchBuilder::new(limits);
     for _ in 0..101 {
-        builder.push(&Record::default()).expect("room");
+        builder.push(&Record::default()).expect("fits");
     }
-    let refused = log.append(builder.build().expect("records")).expect("room").wait();
+    let refused = log.append(builder.build().expect("records")).expect("capacity").wait();
     assert_eq!(refused, Err(AppendError::TooManyRecords { records: 101, limit: 100 }));
     assert_eq!(append(&log, b"on it goes").first, Offset(101));
 }
@@ -140,7 +140,7 @@ fn appends_of_one_thread_keep_their_order_in_each_log() {
     for number in 0..2_000_u64 {
         let log = &logs[number as usize % 2];
         let value = bytes_of(number, number as usize % 300);
-        waiting.push(log.append(batch_of(log, &[&value, b"second"])).expect("room for 2,000"));
+        waiting.push(log.append(batch_of(log, &[&value, b"second"])).expect("queued"));
     }
     for (number, pending) in waiting.into_iter().enumerate() {
         let first = number as u64 / 2 * 2;
@@ -170,7 +170,7 @@ fn appends_of_many_threads_lose_nothing_and_keep_each_threads_order() {
         for thread in 0..4_u8 {
             let log = &log;
             scope.spawn(move || {
-                let append = |number: u8| log.append(one(log, &[thread, number])).expect("room for 800");
+                let append = |number: u8| log.append(one(log, &[thread, number])).expect("queued");
                 let waiting: Vec<_> = (0..200).map(append).collect();
                 let offsets: Vec<_> =
                     waiting.into_iter().map(|pending| pending.wait().expect("an append").first).collect();
@@ -194,7 +194,7 @@ fn counters_reflect_an_append() {
     let before = store.counters();
     let batch = batch_of(&log, &[b"one", b"two"]);
     let bytes = batch.payload().len() as u64;
-    log.append(batch).expect("room").wait().expect("an append");
+    log.append(batch).expect("capacity").wait().expect("an append");
     let after = store.counters();
     assert_eq!((after.commits - before.commits, after.records, after.bytes), (1, 2, bytes));
     assert!(after.enters > before.enters && after.submitted > before.submitted, "{before:?} {after:?}");

@@ -107,7 +107,7 @@ fn ur_13_a_backend_that_the_environment_misspells_refuses_the_store() {
     let dir = place();
     let test = "ur_13_a_backend_that_the_environment_misspells_refuses_the_store";
     let Some(root) = child_root(test, dir.path(), Some("syscalls")) else { return };
-    let refused = Store::open(small(&root)).expect_err("nobody knows it");
+    let refused = Store::open(small(&root)).expect_err("an unknown backend");
     let OpenError::Setup(why) = refused else { panic!("{refused}") };
     assert_eq!(*why, SetupError::UnknownBackend { value: "syscalls".into() });
 }
@@ -156,7 +156,7 @@ fn ur_12_ur_14_a_revoked_ring_fails_its_store_and_the_posix_backend_reopens_it()
         println!("{failed:?}");
         let refused = log.append(one(&log, b"not either")).map(|pending| pending.wait().expect_err("nor later"));
         println!("{refused:?}");
-        assert!(within(10, || store.counters().shards_gone == 1), "nobody says that the shard is gone");
+        assert!(within(10, || store.counters().shards_gone == 1), "the dead shard is not counted");
         return;
     }
     let store = open(with(dir.path(), Backend::Posix));

@@ -33,7 +33,7 @@ fn cr_01_an_append_is_durable_by_default() {
     let log = log_of(&store, "levels");
     for level in [Level::Accepted, Level::Written, Level::Durable] {
         assert_eq!(append(&log, b"v").level, Level::Durable);
-        let receipt = log.append_with(one(&log, b"v"), level).expect("room").wait().expect("an append");
+        let receipt = log.append_with(one(&log, b"v"), level).expect("capacity").wait().expect("an append");
         assert!(receipt.level >= level, "{receipt:?} for {level:?}");
     }
     store.close().expect("a clean close");
@@ -85,7 +85,7 @@ fn child_that_holds_the_lock() {
     let log = log_of(&store, "held");
     let mut out = std::io::stderr();
     loop {
-        let pending: Vec<_> = (0..32).map(|_| log.append(one(&log, &[7; 900])).expect("room")).collect();
+        let pending: Vec<_> = (0..32).map(|_| log.append(one(&log, &[7; 900])).expect("capacity")).collect();
         assert!(pending.into_iter().all(|pending| pending.wait().is_ok()));
         out.write_all(b"32\n").expect("the parent listens");
     }
@@ -121,7 +121,7 @@ fn cr_29_a_store_is_locked_while_its_process_runs_and_opens_once_that_is_killed(
         store.close().expect("a clean close");
     }
     println!("of 8 stores {still_held} were held by a dead process");
-    assert!(still_held > 0, "nobody ever had to wait, so this shows nothing");
+    assert!(still_held > 0, "no open had to wait, so the test proves nothing");
 }
 
 /// Exercises a store under a seccomp filter that kills the process on a file mapping. Runs only as a child process.

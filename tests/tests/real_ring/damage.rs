@@ -79,7 +79,7 @@ fn corruption_in_a_sealed_segment_costs_only_the_affected_batch() {
         flip(&data_file(dir.path(), 0), hit.position.0 + if in_header { 20 } else { 128 + 40 }, 1);
         let store = open(config);
         let log = log_of(&store, "rot");
-        assert!(store.report().damaged.is_empty(), "a sealed segment is not looked at when the store opens");
+        assert!(store.report().damaged.is_empty(), "a sealed segment is not scanned when the store opens");
         let end = 400_000 / (length as u64 + 200);
         assert_only_lost(&log, end, length, hit.header.first.0..hit.header.end.0);
         assert_eq!(append(&log, b"on it goes").first, Offset(end));

@@ -57,7 +57,7 @@ fn logs(store: &Store, count: usize) -> Vec<Log> {
 fn append_to_all(logs: &[Log], round: usize) {
     let order = (0..logs.len()).map(|index| (index * 211 + round * 97) % logs.len());
     let appends: Vec<_> = order
-        .map(|index| (index, logs[index].append(one(&logs[index], &value(index, round))).expect("room")))
+        .map(|index| (index, logs[index].append(one(&logs[index], &value(index, round))).expect("capacity")))
         .collect();
     for (index, pending) in appends {
         let receipt = pending.wait().unwrap_or_else(|error| panic!("log {index}: {error}"));
@@ -174,7 +174,7 @@ fn compete_for_descriptors(root: &Path, sync: SyncMode) {
             if attempts >= 12 && refused > 0 || began.elapsed() > Duration::from_secs(60) {
                 break;
             }
-            match log.append(one(log, &value(index, rounds[index]))).expect("room").wait() {
+            match log.append(one(log, &value(index, rounds[index]))).expect("capacity").wait() {
                 Ok(_) => rounds[index] += 1,
                 Err(error @ AppendError::TooManyOpen { .. }) => {
                     let message = error.to_string();
@@ -268,8 +268,8 @@ fn sc_04_idle_logs_have_no_file_open() {
     let none = open_now();
     let logs = logs(&store, 100);
     append_to_all(&logs, 0);
-    assert!(open_now() >= none + 90, "each has its head open");
-    eventually("idle logs let go of all that they have open", || open_now() <= none + 2);
+    assert!(open_now() >= none + 90, "each has its active segment open");
+    eventually("idle logs close their files", || open_now() <= none + 2);
     check_all(&logs, 1);
     append_to_all(&logs, 1);
     check_all(&logs, 2);

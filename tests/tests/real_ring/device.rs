@@ -96,7 +96,7 @@ fn append_until_it_fails(log: &Log, from: u64) -> (u64, AppendError) {
     let until = Instant::now() + Duration::from_secs(120);
     for number in from.. {
         assert!(Instant::now() < until, "nothing fails on a device that fails every write");
-        let Ok(pending) = log.append(one(log, &value(number))) else { panic!("there is room") };
+        let Ok(pending) = log.append(one(log, &value(number))) else { panic!("the queue is full") };
         if let Err(error) = pending.wait() {
             return (number, error);
         }
@@ -205,7 +205,7 @@ fn t4_acknowledged_writes_reach_the_device_with_fua_or_a_following_flush() {
     for number in 0..BATCHES {
         let mark = format!("batch-{number}");
         let at = entries.iter().position(|entry| entry.mark.as_deref() == Some(&mark)).expect("each mark is there");
-        assert!(is_durable(&entries[from..at], &value(number)), "batch {number} was answered before it was durable");
+        assert!(is_durable(&entries[from..at], &value(number)), "batch {number} was acknowledged before it was durable");
         (marks, from) = (marks + 1, at);
     }
     let count = |what: fn(&Entry) -> bool| entries.iter().filter(|entry| what(entry)).count();

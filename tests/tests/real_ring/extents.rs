@@ -1,4 +1,4 @@
-//! The workarounds for ext4 without a journal, where a power cut can lose extents and directory entries that are moving.
+//! Workarounds for ext4 without a journal, where a power cut can lose extents and directory entries that are moving.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;

@@ -67,7 +67,7 @@ fn every_rolled_segment_is_sealed_with_header_index_and_footer_on_disk() {
     let log = log_of(&store, "rolls");
     let wanted: Vec<_> = (0..300_u64).map(|number| bytes_of(number, (number * 37 % 5_000) as usize)).collect();
     let waiting: Vec<_> =
-        wanted.iter().map(|value| log.append(strandline_tests::real::one(&log, value)).expect("room")).collect();
+        wanted.iter().map(|value| log.append(strandline_tests::real::one(&log, value)).expect("capacity")).collect();
     assert!(waiting.into_iter().all(|pending| pending.wait().is_ok()));
     assert!(store.counters().rolls > 10, "{:?}", store.counters());
     store.close().expect("a clean close");

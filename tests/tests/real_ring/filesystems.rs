@@ -34,10 +34,10 @@ fn lifecycle_on(image: &Mounted, kind: &str) -> Found {
     if !root.exists() {
         std::fs::create_dir(&root).expect("made");
     }
-    chown(image.at(""), Some(NOBODY), Some(NOBODY)).expect("given away");
+    chown(image.at(""), Some(NOBODY), Some(NOBODY)).expect("chown");
     let status = child_at("filesystems::child_that_runs_the_lifecycle", &root, true, |child| child).expect("it was run");
     assert!(status.success(), "the child failed: {status}");
-    let found = std::fs::read(root.with_file_name(FOUND)).expect("it said what it found");
+    let found = std::fs::read(root.with_file_name(FOUND)).expect("the child saved its report");
     let found: Found = serde_json::from_slice(&found).expect("a report");
     println!("{kind}: {found:?}");
     assert_eq!(found.filesystem.kind, kind);

@@ -62,7 +62,7 @@ fn several_followers_see_every_record_once_and_in_order_while_it_is_appended() {
         for number in 0..RECORDS {
             let batch = batch_of(&log, &[&bytes_of(number, 100)]);
             let level = if number % 3 == 0 { Level::Written } else { Level::Durable };
-            log.append_with(batch, level).expect("room in the queue").wait().expect("an append");
+            log.append_with(batch, level).expect("queued").wait().expect("an append");
         }
     });
 }

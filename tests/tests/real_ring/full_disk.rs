@@ -77,7 +77,7 @@ fn filled(store: &Store, name: &str, segments: usize) -> Log {
 }
 
 fn attempt(log: &Log) -> Result<(), AppendError> {
-    log.append(one(log, &VALUE)).expect("room in the queue").wait().map(drop)
+    log.append(one(log, &VALUE)).expect("queued").wait().map(drop)
 }
 
 /// Polls a condition, and returns false on timeout.
@@ -148,10 +148,10 @@ fn fill_and_free(root: &Path) {
     assert!(is_refused(&log), "{kind}");
     assert!(!read_from(&log, Offset(0)).expect("a full disk can be read").is_empty(), "{kind}");
     let before = directories(root, "log-");
-    log.trim(Offset(end.0 - 1)).wait().expect("a trim needs no room");
+    log.trim(Offset(end.0 - 1)).wait().expect("a trim needs no space");
     assert!(within(10, || directories(root, "log-") < before), "{kind}: files are removed");
     assert_eq!(log.earliest(), Offset(end.0 - 1));
-    store.delete_log(&topic("other"), RangeNumber::default()).expect("a delete needs no room");
+    store.delete_log(&topic("other"), RangeNumber::default()).expect("a delete needs no space");
     assert!(within(10, || directories(root, "other-") == 0), "{kind}: a log is removed");
 
     ballast.remove();
@@ -243,15 +243,15 @@ fn cp_10_a_store_that_only_compacts_takes_many_times_what_its_disk_holds() {
         let try_append = || {
             let mut batch = log.batch();
             let key = (number % KEYS).to_le_bytes();
-            batch.push(&Record { key: Some(&key), value: Some(&value), ..Record::default() }).expect("room");
-            let appended = log.append(batch.build().expect("a record")).expect("room in the queue").wait();
+            batch.push(&Record { key: Some(&key), value: Some(&value), ..Record::default() }).expect("fits");
+            let appended = log.append(batch.build().expect("a record")).expect("queued").wait();
             refused += u64::from(appended.is_err());
             appended.is_ok()
         };
         let health = || sweeper.compaction().map(|worker| worker.health());
         assert!(within(60, try_append), "value {number}: {:?}, {:?}", store.pressure(), health());
     }
-    assert!(refused > 0, "the disk was never full: it tells nothing");
+    assert!(refused > 0, "the disk was never full: the test proves nothing");
     let mut rows: HashMap<Vec<u8>, Vec<u8>> = HashMap::new();
     log.table().catch_up(&mut rows).expect("a table");
     for number in KEYS * 7..KEYS * 8 {

@@ -10,15 +10,15 @@ fn round_trip(config: &Config) {
     for incarnation in 0..3 {
         let store = open(config.clone());
         let log = log_of(&store, "trip");
-        assert!(values(&log) == wanted, "life {incarnation} of {config:?}");
+        assert!(values(&log) == wanted, "incarnation {incarnation} of {config:?}");
         let fresh: Vec<_> =
             (0..100_u64).map(|number| bytes_of(incarnation * 100 + number, (number * 53 % 7_000) as usize)).collect();
-        let waiting: Vec<_> = fresh.iter().map(|value| log.append(one(&log, value)).expect("room")).collect();
+        let waiting: Vec<_> = fresh.iter().map(|value| log.append(one(&log, value)).expect("capacity")).collect();
         for (number, pending) in waiting.into_iter().enumerate() {
             assert_eq!(pending.wait().expect("an append").first, Offset((wanted.len() + number) as u64));
         }
         wanted.extend(fresh);
-        assert!(values(&log) == wanted, "life {incarnation} of {config:?}");
+        assert!(values(&log) == wanted, "incarnation {incarnation} of {config:?}");
         assert!(store.counters().rolls >= 2, "{:?}", store.counters());
         assert!(store.report().damaged.is_empty() && store.report().torn_bytes == 0, "{:?}", store.report());
         if incarnation == 1 { drop(store) } else { store.close().expect("a clean close") }

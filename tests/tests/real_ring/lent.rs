@@ -164,9 +164,9 @@ fn written_records_that_are_not_yet_durable_are_readable_on_request() {
     let log = filled(&store, 1);
     for number in 1..4 {
         let mut batch = log.batch();
-        batch.push(&Record { value: Some(&bytes_of(number, LENGTH)), ..Record::default() }).expect("room");
+        batch.push(&Record { value: Some(&bytes_of(number, LENGTH)), ..Record::default() }).expect("fits");
         let batch = batch.build().expect("a record");
-        log.append_with(batch, Level::Written).expect("room in the queue").wait().expect("an append");
+        log.append_with(batch, Level::Written).expect("queued").wait().expect("an append");
     }
     let bounds = log.bounds();
     assert_eq!((bounds.end, bounds.written_end), (Offset(1), Offset(4)));

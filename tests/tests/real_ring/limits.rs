@@ -279,12 +279,12 @@ fn child_that_exits_while_writing() {
     let (store, value) = (open(low_memory_config(&root)), vec![7; 800_000]);
     let packed = |log: &Log| {
         let mut builder = log.batch();
-        builder.push(&Record { value: Some(&value), ..Record::default() }).expect("room in the batch");
+        builder.push(&Record { value: Some(&value), ..Record::default() }).expect("fits");
         builder.build_compressed(Codec::Zstd).expect("a record")
     };
     let logs: Vec<_> = (0..DIRTY.0).map(|number| log_of(&store, format!("dirty-{number}"))).collect();
     for _ in 0..DIRTY.1 {
-        let waiting: Vec<_> = logs.iter().map(|log| log.append(packed(log)).expect("room in the queue")).collect();
+        let waiting: Vec<_> = logs.iter().map(|log| log.append(packed(log)).expect("queued")).collect();
         for pending in waiting {
             pending.wait().expect("an append");
         }

@@ -46,7 +46,7 @@ pub fn directories(root: &Path, start: &str) -> usize {
 
 /// Appends one record and returns any error.
 pub fn attempt(log: &Log, value: &[u8]) -> Result<(), AppendError> {
-    log.append(one(log, value)).expect("room in the queue").wait().map(drop)
+    log.append(one(log, value)).expect("queued").wait().map(drop)
 }
 
 /// Returns the store's root in the child. The parent reruns `test` in an unprivileged child on `image`.
@@ -60,7 +60,7 @@ pub fn unprivileged_on(test: &str, image: impl FnOnce() -> Option<Mounted>) -> O
         std::fs::create_dir(&root).expect("made");
     }
     // The child creates its ballast file next to the store.
-    chown(image.at(""), Some(NOBODY), Some(NOBODY)).expect("given away");
+    chown(image.at(""), Some(NOBODY), Some(NOBODY)).expect("chown");
     let status = child_at(test, &root, true, |child| child)?;
     assert!(status.success(), "the child failed: {status}");
     None
@@ -81,7 +81,7 @@ fn lifecycle(config: &Config) -> Capabilities {
         found = store.capabilities().clone();
         let log = log_of(&store, "life");
         assert_eq!(store.report().damaged.len(), 0, "{:?}", store.report());
-        assert!(values(&log) == wanted, "life {incarnation}: {} of {} records", values(&log).len(), wanted.len());
+        assert!(values(&log) == wanted, "incarnation {incarnation}: {} of {} records", values(&log).len(), wanted.len());
         append(&log_of(&store, "other"), b"v");
         for value in fresh(incarnation) {
             append(&log, &value);
@@ -90,9 +90,9 @@ fn lifecycle(config: &Config) -> Capabilities {
         log.seal().wait().expect("sealed");
         append(&log, b"behind it");
         wanted.push(b"behind it".to_vec());
-        assert!(values(&log) == wanted, "life {incarnation}");
+        assert!(values(&log) == wanted, "incarnation {incarnation}");
         assert!(store.counters().rolls >= 3, "{:?}", store.counters());
-        assert!(log.verify(None).wait().expect("looked at").rot.is_empty(), "life {incarnation}");
+        assert!(log.verify(None).wait().expect("verified").rot.is_empty(), "incarnation {incarnation}");
         // One incarnation in three is dropped instead of closed.
         if incarnation == 1 { drop(store) } else { store.close().expect("a clean close") }
     }
@@ -124,6 +124,6 @@ fn a_forked_child_can_drop_the_store() {
     assert!(child.is_well(), "the child hung or panicked");
     append(&log, b"after");
     drop((sweeper, pulse));
-    Arc::into_inner(store).expect("nobody else has it").close().expect("a clean close");
+    Arc::into_inner(store).expect("the last reference").close().expect("a clean close");
     assert_eq!(values(&log_of(&open(small(dir.path())), "kept")), [b"before".as_slice(), b"after"]);
 }

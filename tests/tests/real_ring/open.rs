@@ -38,7 +38,7 @@ fn a_drop_completes_pending_appends() {
     let store = open(small(dir.path()));
     let log = log_of(&store, "dropped");
     let waiting: Vec<_> =
-        (0..500_u16).map(|number| log.append(one(&log, &number.to_le_bytes())).expect("room")).collect();
+        (0..500_u16).map(|number| log.append(one(&log, &number.to_le_bytes())).expect("capacity")).collect();
     drop(store);
     assert!(waiting.into_iter().all(|pending| pending.wait().is_ok()));
     let store = open(small(dir.path()));
@@ -131,13 +131,13 @@ fn settings_may_change_between_opens() {
         };
         let store = open(config);
         let log = log_of(&store, "knobs");
-        assert!(values(&log) == wanted, "life {incarnation}");
+        assert!(values(&log) == wanted, "incarnation {incarnation}");
         for number in 0..5 {
             let value = bytes_of(number, ((batch_kib << 10) - 100) as usize);
             append(&log, &value);
             wanted.push(value);
         }
-        assert!(values(&log) == wanted, "life {incarnation}");
+        assert!(values(&log) == wanted, "incarnation {incarnation}");
         store.close().expect("a clean close");
     }
     let store = open(small(dir.path()));
@@ -163,7 +163,7 @@ fn a_full_manifest_is_reported() {
     append(&log, b"what there is goes on");
     // Appends work until the log needs another segment, which the manifest cannot record.
     let value = bytes_of(1, 30 << 10);
-    let full = (0..10).find_map(|_| log.append(one(&log, &value)).expect("room").wait().err());
+    let full = (0..10).find_map(|_| log.append(one(&log, &value)).expect("capacity").wait().err());
     assert!(matches!(&full, Some(AppendError::DiskFull { .. })), "{full:?}");
     assert!(full.is_some_and(|error| error.to_string().contains("strandline upgrade --finalize")));
     let kept = values(&log);

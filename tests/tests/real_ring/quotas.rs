@@ -80,10 +80,10 @@ fn an_exhausted_quota_rejects_only_appends_and_freed_space_is_noticed() {
         // Operations that free space still work: trimming one log and deleting another.
         let before = directories(&root, "log-");
         let pinned = read_from(&log, Offset(kept - 2)).expect("readable").len();
-        log.trim(Offset(kept / 2)).wait().expect("a trim needs no room");
+        log.trim(Offset(kept / 2)).wait().expect("a trim needs no space");
         assert!(within(30, || directories(&root, "log-") < before), "files are removed");
-        assert!(within(30, || attempt(&other, b"v").is_ok()), "with room there are appends again");
-        store.delete_log(&topic("other"), RangeNumber::default()).expect("a deletion needs no room");
+        assert!(within(30, || attempt(&other, b"v").is_ok()), "appends resume with free space");
+        store.delete_log(&topic("other"), RangeNumber::default()).expect("a deletion needs no space");
         assert_eq!(read_from(&log, Offset(kept - 2)).expect("readable").len(), pinned);
         store.close().expect("a clean close");
     });
@@ -149,7 +149,7 @@ fn df_02_a_full_nodatacow_btrfs_rejects_appends_serves_reads_trims_and_recovers(
         let log = log_of(&store, "log");
         assert_holds(&log, kept);
         let before = directories(&root, "log-");
-        log.trim(Offset(kept - 1)).wait().expect("a trim needs no room");
+        log.trim(Offset(kept - 1)).wait().expect("a trim needs no space");
         assert!(within(30, || directories(&root, "log-") < before), "files are removed");
         std::fs::remove_file(image.at("ballast")).expect("removed");
         assert!(within(30, || attempt(&log, b"there is room").is_ok()), "{:?}", store.pressure());
@@ -199,7 +199,7 @@ fn a_full_copy_on_write_file_system_rejects_writes_and_loses_nothing() {
             } else {
                 std::fs::remove_file(image.at("ballast")).expect("removed");
             }
-            let store = Store::open(config(&root)).expect("there is room");
+            let store = Store::open(config(&root)).expect("there is free space");
             let log = log_of(&store, "log");
             assert_holds(&log, kept);
             assert!(within(20, || attempt(&log, b"there is room").is_ok()), "{:?}", attempt(&log, b"?"));

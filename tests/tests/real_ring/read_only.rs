@@ -54,7 +54,7 @@ fn an_unprivileged_user_also_gets_the_read_only_error() {
     let Some(path) = std::env::var_os(ROOT_VARIABLE).map(PathBuf::from) else {
         for (_, mut image) in images() {
             std::fs::create_dir(image.root()).expect("made");
-            chown(image.root(), Some(NOBODY), Some(NOBODY)).expect("given away");
+            chown(image.root(), Some(NOBODY), Some(NOBODY)).expect("chown");
             image.remount("ro");
             assert_eq!(child_with(test, true, |child| child.env(ROOT_VARIABLE, image.root())), None, "it ran");
         }

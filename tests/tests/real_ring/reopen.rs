@@ -37,7 +37,7 @@ fn handles_followers_and_receipts_outlive_a_reopening() {
         ["z", "y", "c", "b", "a"].map(|name| store.log(&topic(name), RangeNumber::default()).expect("a log"));
     store.delete_topic(&topic("z")).expect("deleted");
     let receipts =
-        logs.each_ref().map(|log| log.append_with(batch(log), Level::Written).expect("room").wait().expect("written"));
+        logs.each_ref().map(|log| log.append_with(batch(log), Level::Written).expect("capacity").wait().expect("written"));
     let refusals = logs[0].refusals();
     store.release();
 
@@ -51,7 +51,7 @@ fn handles_followers_and_receipts_outlive_a_reopening() {
     store.reopen().expect("reopened");
 
     assert_eq!(reading.join().expect("no panic").expect("it has waited").next, Offset(1));
-    let overtaking = logs[0].append_in_order(batch(&logs[0]), Level::Durable, refusals).expect("room").wait();
+    let overtaking = logs[0].append_in_order(batch(&logs[0]), Level::Durable, refusals).expect("capacity").wait();
     assert!(matches!(overtaking, Err(AppendError::Overtaking { .. })), "{overtaking:?}");
     for (log, receipt) in logs.iter().zip(receipts) {
         log.until_durable(&receipt, true).wait().expect("it was kept");
@@ -69,7 +69,7 @@ fn a_follower_and_a_receipt_learn_of_records_that_did_not_survive() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Store::open(config(dir.path())).expect("opened");
     let log = store.log(&topic("a"), RangeNumber::default()).expect("a log");
-    let receipt = log.append_with(batch(&log), Level::Written).expect("room").wait().expect("written");
+    let receipt = log.append_with(batch(&log), Level::Written).expect("capacity").wait().expect("written");
     let mut follower = log.follower(receipt.end);
     store.release();
     let other = Store::open(config(dir.path())).expect("the lock was released");

@@ -30,7 +30,7 @@ fn too_many_appends_are_refused_at_once_and_the_batch_comes_back() {
     for pending in taken {
         pending.wait().expect("what was taken is done");
     }
-    let receipt = log.append(refused.batch).expect("room again").wait().expect("an append");
+    let receipt = log.append(refused.batch).expect("queued").wait().expect("an append");
     assert_eq!(receipt.first, Offset(count as u64));
 }
 
@@ -56,7 +56,7 @@ fn a_wait_for_durability_is_refused_when_too_much_is_outstanding() {
     let dir = place();
     let store = open(Config { outstanding_max: 2, ..small(dir.path()) });
     let log = log_of(&store, "waits");
-    let written = log.append_with(one(&log, b"v"), Level::Written).expect("room").wait().expect("an append");
+    let written = log.append_with(one(&log, b"v"), Level::Written).expect("capacity").wait().expect("an append");
     assert_eq!(written.level.min(Level::Written), Level::Written);
     let mut receipt: Receipt = written;
     receipt.level = Level::Written;
@@ -64,7 +64,7 @@ fn a_wait_for_durability_is_refused_when_too_much_is_outstanding() {
     let mut later = receipt;
     later.end = Offset(1_000);
     let waits = [log.until_durable(&later, false), log.until_durable(&later, false)];
-    let refused = log.until_durable(&receipt, true).wait().expect_err("no room");
+    let refused = log.until_durable(&receipt, true).wait().expect_err("full");
     assert_eq!(refused, AppendError::Overloaded { outstanding: 2, limit: 2 });
     drop(waits);
 }
@@ -140,7 +140,7 @@ fn freed_capacity_wakes_enough_waiters_to_fill_it() {
     });
     let counters = store.counters();
     let per_commit = counters.records as f64 / counters.commits as f64;
-    println!("64 threads in room for 16: {per_commit:.1} records per commit");
+    println!("64 threads with capacity for 16: {per_commit:.1} records per commit");
     assert!(per_commit > 5.0, "a commit of 16 must wake 16: {counters:?}");
 }
 

@@ -10,8 +10,8 @@ type Rows = HashMap<Vec<u8>, Vec<u8>>;
 fn put(log: &Log, key: &str, value: Option<&str>) {
     let mut batch = log.batch();
     let record = Record { key: Some(key.as_bytes()), value: value.map(str::as_bytes), ..Record::default() };
-    batch.push(&record).expect("room");
-    log.append(batch.build().expect("a batch")).expect("room").wait().expect("durable");
+    batch.push(&record).expect("fits");
+    log.append(batch.build().expect("a batch")).expect("capacity").wait().expect("durable");
 }
 
 fn row(key: &str, value: &str) -> (Vec<u8>, Vec<u8>) {

@@ -20,7 +20,7 @@ fn build(log: &Log, (timestamps, size, is_foreign): &Shape) -> Batch {
     let value = vec![7; *size];
     for timestamp_ms in timestamps {
         let record = Record { value: Some(&value), timestamp_ms: *timestamp_ms, ..Record::default() };
-        builder.push(&record).expect("room in the batch");
+        builder.push(&record).expect("fits");
     }
     let batch = builder.build().expect("a record");
     if !is_foreign {
@@ -38,7 +38,7 @@ fn filled(store: &Store, shapes: &[Shape]) -> Log {
         if number % 16 == 0 {
             std::thread::sleep(std::time::Duration::from_millis(2)); // So that some stamps differ.
         }
-        log.append(build(&log, shape)).expect("room in the queue").wait().expect("an append");
+        log.append(build(&log, shape)).expect("queued").wait().expect("an append");
     }
     log
 }
