@@ -1,5 +1,5 @@
-//! Embedding in a tokio-uring broker, whose network side runs on rings of its own. It pins its own io-uring, so it is no
-//! dependency of the engine: the two meet in `Pending`, which is a future like any other.
+//! Embeds the store in a tokio-uring broker. tokio-uring has its own rings and pins its own io-uring version, so the
+//! engine does not depend on it. They interoperate through `Pending`, an ordinary future.
 use strandline::{Config, Offset, RangeNumber, Record, Store, Topic};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -7,7 +7,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let store = Store::open(Config::new(&directory))?;
     let log = store.log(&Topic::new("wire")?, RangeNumber::new(0).ok_or("a range number")?)?;
     tokio_uring::start(async {
-        // What a broker would read from a socket comes from a pair of them here.
+        // A loopback connection stands in for a client.
         let listener = tokio_uring::net::TcpListener::bind("127.0.0.1:0".parse()?)?;
         let client = tokio_uring::net::TcpStream::connect(listener.local_addr()?).await?;
         let (server, _) = listener.accept().await?;

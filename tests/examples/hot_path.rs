@@ -1,4 +1,4 @@
-//! Appends on the simulated disk, with one thread and no clock but its own: what `.ci/instructions` counts the instructions of.
+//! Single-threaded appends on the simulated disk and clock. `.ci/instructions` counts this program's instructions.
 
 use clap::Parser;
 use std::collections::VecDeque;
@@ -10,16 +10,16 @@ use strandline::{Config, Level};
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::{Machine, Step};
 
-/// What is appended.
+/// Appends records on the simulated disk.
 #[derive(Parser)]
 struct Options {
-    /// How many records, a batch each.
+    /// Number of records, one per batch.
     #[arg(long, default_value_t = 1_000)]
     records: u64,
-    /// How many are asked for at once.
+    /// Number of appends in flight.
     #[arg(long, default_value_t = 64)]
     outstanding: usize,
-    /// How large each is, in bytes.
+    /// Record size in bytes.
     #[arg(long, default_value_t = 1_024)]
     bytes: usize,
     /// Append to two logs in turn, through the journal, instead of directly to one.
@@ -32,7 +32,7 @@ struct Options {
 
 fn main() {
     let Options { records, outstanding, bytes, journal, api } = Options::parse();
-    // One segment, of which nothing is made ahead: no roll is counted among the appends.
+    // Everything fits one segment and no successor is preallocated, so the count includes no roll.
     let config = Config {
         segment_bytes: 64 << 20,
         arena_bytes: 8 << 20,
@@ -78,7 +78,7 @@ fn main() {
             flying.push_back(queue.append(log, batch, Level::Durable, Place::Next).expect("room"));
             asked += 1;
         }
-        // As callers who are answered together come back together.
+        // Drain all appends before refilling, like callers that are acknowledged together and resubmit together.
         while let Some(mut pending) = flying.pop_front() {
             match pending.try_take() {
                 Some(answer) => drop(answer.expect("durable")),

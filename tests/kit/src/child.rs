@@ -1,4 +1,5 @@
-//! A test in a process of its own, since limits are a process's: as nobody where they do not bind root, and never for longer than it may take.
+//! Runs a test in a child process with a timeout, since resource limits apply per process. The child can run as the
+//! `nobody` user, because some limits do not apply to root.
 
 use crate::process::ChildGuard;
 use crate::skipped;
@@ -9,17 +10,17 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// Tells the child where it is to work.
+/// The environment variable that passes the data directory to the child.
 const ROOT: &str = "STRANDLINE_TEST_ROOT";
 
-/// Who may do nothing.
+/// The user and group ID of `nobody`.
 pub const NOBODY: u32 = 65534;
 
-/// After this long a child hangs.
+/// A child that runs longer than this is considered hung.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// In the child: the root to use. In the parent: runs this same test again in a child, as nobody when we are root and it is to be
-/// unprivileged, and fails unless that ends well.
+/// In the child, returns the data directory. In the parent, reruns `test` in a child and asserts that it succeeds.
+/// If `unprivileged` is set and this process is root, the child runs as `nobody`.
 pub fn child_with(
     test: &str,
     unprivileged: bool,
@@ -37,8 +38,8 @@ pub fn child_with(
     None
 }
 
-/// Runs `test` in a child with this root, which is made over to nobody where the child is to be that. Gives how it ended; nothing where it
-/// could not be run, which is said.
+/// Runs `test` in a child with the data directory `root`, which is chowned to `nobody` if the child runs as that user.
+/// Returns the exit status, or reports a skip and returns `None` if the child cannot be run.
 pub fn child_at(
     test: &str,
     root: &Path,
@@ -54,7 +55,7 @@ pub fn child_at(
         }
         chown(root, Some(NOBODY), Some(NOBODY)).expect("given away");
         if !everybody_may_run(&program) {
-            // It was built in a directory of root's own.
+            // The binary is in a directory that only root can access.
             let copy = place.path().join("test");
             std::fs::copy(&program, &copy).expect("room for a copy");
             std::fs::set_permissions(&copy, std::fs::Permissions::from_mode(0o755)).expect("set");
@@ -70,7 +71,7 @@ pub fn child_at(
     if as_nobody {
         command.uid(NOBODY).gid(NOBODY);
     }
-    // Through pipes: what it says must not itself meet a limit on files.
+    // Use pipes, so that a file size limit does not affect the child's output.
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = ChildGuard::spawn(prepare(&mut command)).expect("started");
     let (out, err) = (child.stdout.take(), child.stderr.take());
@@ -93,7 +94,7 @@ fn read(mut from: Option<impl Read>) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// In a child that is root, since only root could prepare it: goes on as nobody, whose root this is then. Whoever is nobody special stays so.
+/// Chowns `root` to `nobody` and switches to that user, after setup that needed root. Does nothing unless run as root.
 pub fn become_nobody(root: &Path) {
     if !rustix::process::geteuid().is_root() {
         return;
@@ -101,13 +102,13 @@ pub fn become_nobody(root: &Path) {
     let above = root.parent().expect("a place that is ours");
     std::fs::set_permissions(above, std::fs::Permissions::from_mode(0o755)).expect("set");
     chown(root, Some(NOBODY), Some(NOBODY)).expect("given away");
-    // SAFETY: these change what all threads of this process may do, and touch no memory of ours; the list is empty.
+    // SAFETY: these calls change the credentials of all threads and access no memory. The group list is empty.
     let is_done =
         unsafe { libc::setgroups(0, std::ptr::null()) == 0 && libc::setgid(NOBODY) == 0 && libc::setuid(NOBODY) == 0 };
     assert!(is_done && !rustix::process::geteuid().is_root(), "{}", std::io::Error::last_os_error());
 }
 
-/// In the child: the root to use.
+/// Returns the data directory if this process is the child.
 pub fn root_of_child() -> Option<PathBuf> {
     std::env::var_os(ROOT).map(PathBuf::from)
 }
@@ -123,10 +124,10 @@ fn everybody_may_run(program: &Path) -> bool {
     program.ancestors().all(open)
 }
 
-/// Has this process ignore SIGXFSZ, or not.
+/// Ignores SIGXFSZ in this process, or restores the default action.
 pub fn ignore_file_size_signal(ignored: bool) {
     let handler = if ignored { libc::SIG_IGN } else { libc::SIG_DFL };
-    // SAFETY: neither of the two is a function of ours that would have to be safe in a signal.
+    // SAFETY: no handler function is installed, so async-signal safety is not a concern.
     let before = unsafe { libc::signal(libc::SIGXFSZ, handler) };
     assert_ne!(before, libc::SIG_ERR, "a signal that exists");
 }
@@ -134,30 +135,31 @@ pub fn ignore_file_size_signal(ignored: bool) {
 /// A child that this process has forked.
 pub struct Forked(libc::pid_t);
 
-/// Forks: gives the child to its parent, and nothing to the child, which only drops what it has and [ends](end_fork). One that hangs is ended after a minute.
+/// Forks, and returns `None` in the child. The child may only drop its values and [exit](end_fork). It is killed if it
+/// runs for a minute.
 pub fn fork() -> Option<Forked> {
-    // SAFETY: the child touches its own copies only, and ends without running anything that was registered for an exit.
+    // SAFETY: the child touches only its own copies, and exits without running exit handlers.
     let child = unsafe { libc::fork() };
     assert!(child >= 0, "there is no room for a child");
     if child == 0 {
-        // SAFETY: it only sets when a signal comes.
+        // SAFETY: this only sets a timer.
         unsafe { libc::alarm(60) };
         return None;
     }
     Some(Forked(child))
 }
 
-/// Ends a forked child at once, well or not.
+/// Exits a forked child immediately, with success or failure.
 pub fn end_fork(is_well: bool) -> ! {
-    // SAFETY: nothing is run on the way.
+    // SAFETY: `_exit` runs no handlers.
     unsafe { libc::_exit(i32::from(!is_well)) }
 }
 
 impl Forked {
-    /// Waits for it: whether it ended well.
+    /// Waits for the child and returns whether it succeeded.
     pub fn is_well(&self) -> bool {
         let mut status = 1;
-        // SAFETY: it waits for a child of ours, and writes its status to `status`.
+        // SAFETY: this waits for our own child, and `status` is valid for writes.
         let ended = unsafe { libc::waitpid(self.0, &raw mut status, 0) };
         ended == self.0 && status == 0
     }

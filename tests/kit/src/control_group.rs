@@ -1,4 +1,4 @@
-//! A control group of one's own with one limit, below the one that this process is in, and gone however the test ends.
+//! A temporary cgroup with one limit, removed however the test ends.
 
 use crate::skipped;
 use std::path::{Path, PathBuf};
@@ -6,10 +6,10 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// Tells a child which group it is to enter.
+/// The environment variable that passes the cgroup's path to the child.
 const GROUP: &str = "STRANDLINE_TEST_GROUP";
 
-/// What is limited.
+/// A resource limit.
 #[derive(Clone, Copy)]
 pub enum Limit<'a> {
     /// Memory, in bytes.
@@ -22,7 +22,7 @@ pub enum Limit<'a> {
 pub struct ControlGroup(Option<PathBuf>);
 
 impl ControlGroup {
-    /// In the parent: a new group with this limit, or nothing, which is said. In a child: nothing new.
+    /// In the parent, creates a cgroup with this limit, or reports a skip and returns `None`. A child creates nothing.
     pub fn for_child(limit: Limit<'_>) -> Option<ControlGroup> {
         if std::env::var_os(GROUP).is_some() {
             return Some(ControlGroup(None));
@@ -30,7 +30,7 @@ impl ControlGroup {
         make(limit).map_err(|why| skipped(format_args!("no control group is to be had: {why}"))).ok()
     }
 
-    /// Tells a child about the group, and undoes CI's malloc settings, under which freed memory is never returned.
+    /// Passes the cgroup to a child, and undoes CI's malloc settings, under which freed memory is never returned.
     pub fn told_to<'child>(&self, child: &'child mut Command) -> &'child mut Command {
         child.env_remove("MALLOC_TRIM_THRESHOLD_").env_remove("MALLOC_MMAP_THRESHOLD_");
         child.env(GROUP, self.0.as_deref().expect("it is the parent that starts children"))
@@ -41,7 +41,7 @@ impl Drop for ControlGroup {
     fn drop(&mut self) {
         let Some(path) = &self.0 else { return };
         for _ in 0..50 {
-            // What died in it leaves a little later.
+            // Exited processes leave the cgroup after a short delay.
             if std::fs::remove_dir(path).is_ok() {
                 return;
             }
@@ -51,7 +51,7 @@ impl Drop for ControlGroup {
     }
 }
 
-/// In the child: enters the group that it was told of.
+/// Moves the child into the cgroup that its parent passed.
 pub fn enter() {
     let group = std::env::var_os(GROUP).expect("a child is told");
     std::fs::write(Path::new(&group).join("cgroup.procs"), "0").expect("entered");
@@ -66,7 +66,7 @@ fn make(limit: Limit<'_>) -> Result<ControlGroup, String> {
     let group = ControlGroup(Some(path.clone()));
     let (file, value) = limit.told_to(version)?;
     std::fs::write(path.join(file), value).map_err(|error| format!("{file}: {error}"))?;
-    // Where there is no swap there is no such file.
+    // This file does not exist without swap.
     let _ = std::fs::write(path.join("memory.swap.max"), "0");
     Ok(group)
 }
@@ -79,7 +79,7 @@ enum Version {
 }
 
 impl Limit<'_> {
-    /// The name of what keeps it, in each version.
+    /// The controller's name in cgroup v1 and v2.
     fn controllers(self) -> [&'static str; 2] {
         match self {
             Limit::Memory(_) => ["memory", "memory"],
@@ -87,7 +87,7 @@ impl Limit<'_> {
         }
     }
 
-    /// The file that holds it, and what is to be written there.
+    /// The control file for this limit, and the value to write to it.
     fn told_to(self, version: Version) -> Result<(&'static str, String), String> {
         let number = |device: &str| {
             let path = format!("/sys/block/{device}/dev");
@@ -106,8 +106,8 @@ impl Limit<'_> {
     }
 }
 
-/// Where groups of ours may be made: in version 1 below our own. In version 2 no group but the top one has both processes and limited groups below it, so that
-/// it is the nearest above ours that limits what we want limited.
+/// Finds the parent for new cgroups. In v1, this is our own cgroup. In v2, only the root may have both processes and
+/// limited children, so it is the nearest ancestor that enables the controller for its children.
 fn place_for_groups([first, second]: [&str; 2]) -> Result<(PathBuf, Version), String> {
     let groups = std::fs::read_to_string("/proc/self/cgroup").map_err(|error| error.to_string())?;
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").map_err(|error| error.to_string())?;
@@ -136,7 +136,7 @@ fn place_for_groups([first, second]: [&str; 2]) -> Result<(PathBuf, Version), St
         let given = std::fs::read_to_string(above.join("cgroup.subtree_control")).unwrap_or_default();
         given.split_whitespace().any(|controller| controller == second)
     };
-    // Our own is never among them, unless it is the top one.
+    // Our own cgroup matches only if it is the root.
     let above = own.ancestors().take_while(|above| above.starts_with(&mount)).find(gives).map(Path::to_owned);
     above.map(|above| (above, Version::Two)).ok_or_else(|| format!("no group above ours limits `{second}` of others"))
 }

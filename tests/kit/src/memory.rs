@@ -14,7 +14,7 @@ pub fn keep_freed_memory() {
     }
 }
 
-/// Notes the largest request of each thread. What it does is done by [`System`].
+/// Wraps [`System`] and records each thread's largest allocation.
 pub struct Counting;
 
 thread_local! {
@@ -22,32 +22,32 @@ thread_local! {
 }
 
 fn note(bytes: usize) {
-    // While a thread is torn down it has no counter any more, and needs none.
+    // The counter is unavailable, and not needed, during thread teardown.
     let _ = LARGEST.try_with(|largest| largest.set(largest.get().max(bytes)));
 }
 
-// SAFETY: every call is passed on to `System` as it came; noting allocates nothing.
+// SAFETY: every call is forwarded unchanged to `System`, and recording does not allocate.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         note(layout.size());
-        // SAFETY: passed on to the caller.
+        // SAFETY: the caller upholds the same contract.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         note(layout.size());
-        // SAFETY: passed on to the caller.
+        // SAFETY: the caller upholds the same contract.
         unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         note(size);
-        // SAFETY: passed on to the caller.
+        // SAFETY: the caller upholds the same contract.
         unsafe { System.realloc(pointer, layout, size) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: passed on to the caller.
+        // SAFETY: the caller upholds the same contract.
         unsafe { System.dealloc(pointer, layout) }
     }
 }

@@ -1,4 +1,4 @@
-//! A file system of one's own: an image file on a loop device, mounted, and taken down again however the test ends.
+//! A temporary file system on a loop device, unmounted however the test ends.
 
 use crate::skipped;
 use std::os::unix::fs::PermissionsExt;
@@ -31,22 +31,22 @@ pub struct Mounted {
 struct Missing(String);
 
 impl Mounted {
-    /// Makes an image of `megabytes` with `mkfs` (the program and its arguments), changes it with `tune` when there is any,
-    /// and mounts it. None, which is said, where mounting is not for us: not root, no loop device, no such program.
+    /// Formats an image with `mkfs` (a program and its arguments), runs `tune` on it unless that is empty, and mounts
+    /// it. Reports a skip and returns `None` without root, a loop device or the program.
     ///
-    /// `JOURNAL` among the arguments of `mkfs` stands for a second device, made as a journal of its own.
+    /// `JOURNAL` in the arguments of `mkfs` is replaced by a second device, formatted as an external journal.
     pub fn new(megabytes: u64, mkfs: &[&str], tune: &[&str], options: &str) -> Option<Mounted> {
         Mounted::on_sectors(512, megabytes, mkfs, tune, options)
     }
 
-    /// The same on a device whose logical sectors have so many bytes.
+    /// Like [`Mounted::new`], with a logical sector size of `sector` bytes.
     pub fn on_sectors(sector: u32, megabytes: u64, mkfs: &[&str], tune: &[&str], options: &str) -> Option<Mounted> {
         let made = Mounted::make(sector, megabytes, mkfs, tune, options);
         let told = |Missing(why)| skipped(format_args!("{mkfs:?} {tune:?} on {sector} -o {options}: {why}"));
         made.map_err(told).ok()
     }
 
-    /// A file system of so many megabytes in memory.
+    /// Mounts a tmpfs of this size.
     pub fn in_memory(megabytes: u64) -> Option<Mounted> {
         let make = || {
             let mut mounted = Mounted::nothing()?;
@@ -58,12 +58,12 @@ impl Mounted {
         make().map_err(|Missing(why)| skipped(format_args!("tmpfs: {why}"))).ok()
     }
 
-    /// An overlay whose upper directory is on this one, which has to stay longer.
+    /// Mounts an overlay whose upper directory is on this file system, which must outlive it.
     pub fn overlay(&self) -> Option<Mounted> {
         self.overlay_with("")
     }
 
-    /// The same with more mount options, each preceded by a comma.
+    /// Like [`Mounted::overlay`], with more mount options, each preceded by a comma.
     pub fn overlay_with(&self, more: &str) -> Option<Mounted> {
         let make = || {
             let mut mounted = Mounted::nothing()?;
@@ -84,7 +84,7 @@ impl Mounted {
             return Err(Missing("only root may mount".into()));
         }
         let place = tempfile::tempdir().expect("a temporary directory");
-        // Somebody else may be sent there.
+        // The test may run as another user.
         std::fs::set_permissions(place.path(), std::fs::Permissions::from_mode(0o755)).expect("ours");
         Ok(Mounted { place, devices: Vec::new(), mounted: false })
     }
@@ -116,27 +116,27 @@ impl Mounted {
         Ok(mounted)
     }
 
-    /// A directory on it for a root: the top one holds what mkfs left.
+    /// A path for a store's data directory. The top directory holds files from mkfs.
     pub fn root(&self) -> PathBuf {
         self.at("root")
     }
 
-    /// A path on it.
+    /// The path of `name` on this file system.
     pub fn at(&self, name: &str) -> PathBuf {
         self.place.path().join("mounted").join(name)
     }
 
-    /// The name of its device, as `loop0`.
+    /// The device name, such as `loop0`.
     pub fn device(&self) -> &str {
         self.devices[0].trim_start_matches("/dev/")
     }
 
-    /// A program that changes it; false where it is not installed, which is said.
+    /// Runs a program that modifies the file system. Reports a skip and returns false if it is not installed.
     pub fn changed_by(&self, program: &str, arguments: &[&str]) -> bool {
         run(program, arguments).map_err(|Missing(why)| skipped(why)).is_ok()
     }
 
-    /// Unmounts and mounts again, so that what is read then comes from the device.
+    /// Unmounts and mounts again, so that later reads come from the device.
     pub fn remount(&mut self, options: &str) {
         let point = self.place.path().join("mounted");
         assert!(unmount(&point), "nobody uses it any more");
@@ -211,7 +211,7 @@ pub fn e2fsck(device: &Path) -> std::io::Result<()> {
     }
 }
 
-/// A closed ring lets go of its files a little later than its owner is told.
+/// Retries, because io_uring releases a closed ring's files asynchronously.
 fn unmount(point: &Path) -> bool {
     for _ in 0..50 {
         if Command::new("umount").arg(point).output().is_ok_and(|output| output.status.success()) {
@@ -222,7 +222,7 @@ fn unmount(point: &Path) -> bool {
     false
 }
 
-/// A program that is not installed is missing; one that fails fails the test.
+/// Returns an error if the program is not installed, and panics if it fails.
 fn run(program: &str, arguments: &[&str]) -> Result<(), Missing> {
     let output = match Command::new(program).args(arguments).output() {
         Ok(output) => output,

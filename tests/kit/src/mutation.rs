@@ -1,15 +1,15 @@
-//! Random changes of an input, as far as they need no fuzzer: what every run of the tests does with the corpus.
+//! Random input mutations, which ordinary test runs apply to the fuzz corpus without a fuzzer.
 
 use crate::Random;
 
-/// Numbers at which things go wrong.
+/// Boundary values.
 const NUMBERS: [u64; 12] =
     [0, 1, 7, 8, 127, 4096, 0xffff, 1 << 20, 64 << 20, u32::MAX as u64, i64::MAX as u64, u64::MAX];
 
-/// The longest stretch that is taken out, put in or doubled.
+/// The most bytes that one mutation removes, inserts or duplicates.
 const STRETCH: usize = 200;
 
-/// A few changes of `input`, some of them with bytes of `other`.
+/// Applies a few mutations to `input`. Some splice in bytes of `other`.
 #[must_use]
 pub fn mutated(random: &mut Random, input: &[u8], other: &[u8]) -> Vec<u8> {
     let mut bytes = input.to_vec();
@@ -29,7 +29,7 @@ fn change(random: &mut Random, bytes: &mut Vec<u8>, other: &[u8]) {
         3 | 4 => {
             let width = random.pick(&[1, 2, 4, 8]);
             let number = random.pick(&NUMBERS).wrapping_add(random.below(3) as u64).wrapping_sub(1).to_le_bytes();
-            // Fields stand at even places, mostly.
+            // Most fields start at even offsets.
             let at = at & !1;
             bytes[at..].iter_mut().zip(&number[..width]).for_each(|(byte, new)| *byte = *new);
         }

@@ -1,4 +1,4 @@
-//! The bucket of a workload. Its history is recorded by the disk's clock, so that a cut has the bucket of its moment.
+//! The workload's bucket. Changes are timestamped by the disk's clock, so that the bucket can be rewound to any cut.
 
 use crate::check::read_all;
 use crate::clock::Clock;
@@ -19,7 +19,7 @@ use strandline_sweeper::clock::{SharedClock, read_of};
 use strandline_sweeper::tiering::{RestoreMode, TierLimits, TierSweep, restore};
 use strandline_tests::bucket::{Objects, SimBucket};
 
-/// After so many events of the disk, a key had these bytes of the data file, or was deleted.
+/// The disk's event count, a key, and the span of its new value in the data file (`None` for a deletion).
 type Change = (u64, String, Option<std::ops::Range<usize>>);
 type Fallible<T> = Result<T, Box<dyn Error>>;
 
@@ -105,7 +105,7 @@ impl Archive {
     }
 }
 
-/// The bucket when the disk had had `position` events.
+/// The bucket as it was after `position` disk events.
 pub fn bucket_at(job: &Job, position: u64) -> io::Result<SimBucket> {
     let data = std::fs::read(job.answer.with_file_name("bucket.data"))?;
     let changes: Vec<Change> = load(&job.answer.with_file_name("bucket"))?;
@@ -119,7 +119,7 @@ fn repair(store: &Store, segment: &SegmentId) -> Fallible<()> {
     lost.map_or(Ok(()), |rot| Err(format!("a repair lost {rot:?}").into()))
 }
 
-/// Finishes the repairs that a cut has interrupted, and checks that a restore has what the store calls uploaded.
+/// Finishes the repairs that a cut interrupted, and checks that a restore contains every segment marked as uploaded.
 pub fn check(job: &Job, store: &Store) -> Fallible<()> {
     let (_, state) = store.tiers().state().wait()?;
     let uploaded = Vec::from_iter(state.records().filter(|(segment, record)| {

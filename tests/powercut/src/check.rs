@@ -1,4 +1,4 @@
-//! Check: opens a store after a cut and compares all that is there with what may be.
+//! Opens a store after a power cut and checks its contents against the allowed states.
 
 use crate::archive;
 use crate::clock::Clock;
@@ -14,13 +14,9 @@ use strandline::id::SegmentId;
 use strandline::{Log, Offset, RangeNumber, ReadError, Store, layout};
 use strandline_tests::tiers::promise::{Broken, Promise};
 
-/// The bytes that one read asks for.
 const READ_BYTES: usize = 256 << 10;
 
-/// Makes the check of this job.
-///
-/// # Errors
-/// The clock cannot be read. What is wrong with the store is no error.
+/// Runs the job's check. Violations are part of the result; an error means that the check could not run.
 pub fn check(job: &Job) -> Result<Checked, String> {
     let Task::Check { ways, position, again } = &job.task else { return Err("this job is no check".to_owned()) };
     let clock = Clock::open(&job.clock).map_err(|error| format!("the clock: {error}"))?;
@@ -38,7 +34,7 @@ pub fn check(job: &Job) -> Result<Checked, String> {
             {
                 checked.broke(Promise::Kept, format!("the node: {error}"));
             }
-            // This process ends now: closing in order would show nothing, and take its time.
+            // The process is about to exit, so a clean close would only waste time.
             std::mem::forget(store);
         }
         Err(error) => checked.violations.push(Broken::new(Promise::GoesOn, error)),
@@ -58,7 +54,7 @@ impl Expected<'_> {
         self.clock.read().map(|time| time.events).map_err(|error| format!("the clock: {error}"))
     }
 
-    /// Compares what was found of a log with all the ways in which it may be there.
+    /// Checks that a log matches at least one of its allowed states.
     fn compare(&self, which: usize, read: Option<&Read>) -> Result<(), Broken> {
         let mut found = read.map(|read| read.found.clone());
         let left = read.map_or(&[][..], |read| &read.offsets[..]);
@@ -73,7 +69,7 @@ impl Expected<'_> {
             false => way.allows(found.as_ref()),
         };
         let refusals: Vec<Broken> = ways.iter().filter_map(|way| allows(way).err()).collect();
-        // What breaks every way breaks the promise that weighs most.
+        // If no state matches, report the most severe violation.
         match refusals.iter().map(|broken| broken.promise).min() {
             Some(promise) if refusals.len() == ways.len() => {
                 let seen: Vec<String> = refusals.into_iter().map(|broken| broken.seen).collect();
@@ -135,16 +131,16 @@ fn check_log(log: Option<&Log>, expected: &Expected, which: usize, checked: &mut
 /// Why a log could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum Unread {
-    /// The store refused.
+    /// The store returned an error.
     #[error("reading at {0}: {1}")]
     Refused(Offset, ReadError),
-    /// It gave what was never appended.
+    /// The store returned data that was never appended.
     #[error("{0}")]
     Wrong(String),
 }
 
 impl Unread {
-    /// The promise that it breaks.
+    /// The corresponding violation.
     pub fn broken(&self) -> Broken {
         let promise = match self {
             Unread::Refused(..) => Promise::Readable,
@@ -154,26 +150,19 @@ impl Unread {
     }
 }
 
-/// What was read of a log.
+/// The result of reading a whole log.
 pub struct Read {
-    /// Its batches.
     pub found: Found,
-    /// The offsets of its records, which have gaps where it is a table.
+    /// The record offsets, which have gaps in a compacted log.
     pub offsets: Vec<u64>,
 }
 
-/// Everything in the log.
-///
-/// # Errors
-/// The first read that was refused, or gave what it should not.
+/// Reads a whole log, and stops at the first failed read or wrong batch.
 pub fn read(log: &Log, which: usize) -> Result<Found, Unread> {
     read_all(log, which).map(|read| read.found)
 }
 
-/// The same, with the offsets of the records.
-///
-/// # Errors
-/// As [`read`].
+/// Like [`read`], and also returns the record offsets.
 pub fn read_all(log: &Log, which: usize) -> Result<Read, Unread> {
     let (bounds, mut offsets) = (log.bounds(), Vec::new());
     let mut found = Found { start: bounds.start.0, end: bounds.end.0, batches: Vec::new() };
@@ -194,15 +183,12 @@ pub fn read_all(log: &Log, which: usize) -> Result<Read, Unread> {
             offsets.extend(batch.records().flatten().map(|record| record.offset.0));
         }
     }
-    // More may have become durable meanwhile.
+    // More records may have become durable during the scan.
     found.end = found.end.max(next.0);
     Ok(Read { found, offsets })
 }
 
-/// Everything in the log verifies.
-///
-/// # Errors
-/// What does not.
+/// Checks that verification finds no corruption in the log.
 pub fn verify(log: &Log) -> Result<(), String> {
     let verified = log.verify(None).wait().map_err(|error| format!("verifying: {error}"))?;
     match verified.rot.first() {
@@ -211,7 +197,7 @@ pub fn verify(log: &Log) -> Result<(), String> {
     }
 }
 
-/// The log takes another batch, right at its end, and gives it back.
+/// Checks that the log accepts another batch at its end offset, and that the batch can be read back.
 fn go_on(log: &Log, which: usize, found: &Found, expected: &Expected) -> Result<Seen, String> {
     let (end, read) = (found.end, expected.now()?);
     verify(log)?;
@@ -228,7 +214,7 @@ fn go_on(log: &Log, which: usize, found: &Found, expected: &Expected) -> Result<
     Ok(Seen { log: which, end, read, appended })
 }
 
-/// What the manifest lists, told by the names of its directories.
+/// The directory names of the segments in the manifest.
 struct Listed {
     live: BTreeSet<String>,
     others: BTreeSet<String>,
@@ -241,11 +227,8 @@ fn listed(store: &Store) -> Result<Listed, String> {
     Ok(Listed { live, others: listed.leaving.iter().chain(&listed.making).map(name).collect() })
 }
 
-/// Live segments whose directories are gone, and directories that are no segment's and no known stray. What changes while it is looked at counts
-/// only where it is so before and after.
-///
-/// # Errors
-/// The store does not say.
+/// Reports live segments without a directory, and directories that are neither segments nor known strays. The manifest
+/// is listed before and after the scan, so that concurrent changes are not reported.
 pub fn misplaced(store: &Store) -> Result<Vec<String>, String> {
     let before = listed(store)?;
     let entries = store.survey_root().map_err(|error| format!("what lies below the root: {error}"))?;

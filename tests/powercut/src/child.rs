@@ -1,4 +1,4 @@
-//! Child: a job in a process of its own, watched and ended when it hangs.
+//! Runs a job in a child process, and kills it if it hangs.
 
 use crate::error::{Trouble, system};
 use crate::job::{load, save};
@@ -10,25 +10,24 @@ use std::time::{Duration, Instant};
 use strandline_measure::Interrupt;
 use strandline_testkit::process::ChildGuard;
 
-/// How a job came out.
 pub enum Outcome<T> {
-    /// It gave its answer.
+    /// The job saved its result.
     Answered(T),
-    /// It did not: what it left to read.
+    /// The job left no result. Holds its exit status and standard error.
     Died(String),
 }
 
-/// How a job is done.
+/// How to run a job's process.
 pub struct Errand<'a> {
-    /// What the program is to be called with before the name of the job's file.
+    /// The arguments that precede `--job`.
     pub arguments: &'a [&'a str],
-    /// Where the answer will be.
+    /// The file in which the job saves its result.
     pub answer: &'a Path,
-    /// A directory for what the process reads and writes.
+    /// The directory for the job file and standard error.
     pub place: &'a Path,
-    /// After how long it hangs.
+    /// A job that runs longer than this is considered hung.
     pub limit: Duration,
-    /// Lets it go where it is held, before it is killed.
+    /// Unblocks the child before it is killed.
     pub release: &'a dyn Fn(),
 }
 
@@ -77,10 +76,7 @@ pub fn job_command(
     Ok((command, StderrFile(stderr_path)))
 }
 
-/// Does a job and waits for its answer.
-///
-/// # Errors
-/// It cannot be started, or the user has asked to stop.
+/// Runs a job and waits for its result. Fails if the job cannot be started or the run is interrupted.
 pub fn run<T: for<'a> Deserialize<'a>>(
     job: &impl Serialize,
     errand: &Errand<'_>,
@@ -88,7 +84,7 @@ pub fn run<T: for<'a> Deserialize<'a>>(
 ) -> Result<Outcome<T>, Trouble> {
     let (mut command, stderr) = job_command(job, errand.arguments, errand.place)?;
     command.stdin(Stdio::null()).stdout(Stdio::null());
-    // An answer of an earlier job would pass for this one's.
+    // An earlier job's result must not be mistaken for this one's.
     let _ = std::fs::remove_file(errand.answer);
     let child = ChildGuard::spawn(&mut command).map_err(system("starting a job"))?;
     let mut running = ReleaseOnDrop { child, release: errand.release };

@@ -1,47 +1,37 @@
-//! Clock: how far the record of the disk has come, told to another process through a file in memory. It is set before a write is answered, so
-//! whoever was answered reads a number that counts that write.
+//! A logical clock: the length of the disk's trace, shared between processes through an in-memory file. It is updated
+//! before a write completes, so a reading taken after the completion includes that write.
 
 use rustix::io::{pread, pwrite};
 use std::fs::File;
 use std::io;
 use std::path::Path;
 
-/// The clock, on either side.
+/// A handle for reading or setting the clock.
 #[derive(Debug)]
 pub struct Clock(File);
 
-/// What it shows.
+/// A clock reading.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Time {
-    /// How many events there are.
+    /// The number of recorded events.
     pub events: u64,
-    /// How many bytes their writes have.
+    /// The total size of the recorded writes.
     pub bytes: u64,
 }
 
 impl Clock {
-    /// A new one, at zero.
-    ///
-    /// # Errors
-    /// What the file system answered.
+    /// Creates a clock at zero.
     pub fn make(path: &Path) -> io::Result<Clock> {
         let clock = Clock(File::options().create(true).truncate(true).read(true).write(true).open(path)?);
         clock.set(Time::default())?;
         Ok(clock)
     }
 
-    /// One that another process has made.
-    ///
-    /// # Errors
-    /// What the file system answered.
+    /// Opens a clock that another process created.
     pub fn open(path: &Path) -> io::Result<Clock> {
         File::open(path).map(Clock)
     }
 
-    /// Sets it.
-    ///
-    /// # Errors
-    /// What the file system answered.
     pub fn set(&self, time: Time) -> io::Result<()> {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&time.events.to_le_bytes());
@@ -50,10 +40,6 @@ impl Clock {
         Ok(())
     }
 
-    /// Reads it.
-    ///
-    /// # Errors
-    /// What the file system answered.
     pub fn read(&self) -> io::Result<Time> {
         let mut bytes = [0; 16];
         pread(&self.0, &mut bytes, 0)?;

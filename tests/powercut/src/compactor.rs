@@ -1,4 +1,4 @@
-//! Compactor: compacts the tables of a workload over and over, while they are written.
+//! Repeatedly compacts the workload's tables while they are written.
 
 use crate::content::{self, LOGS};
 use strandline::policy::{Bound, Policy};
@@ -9,10 +9,7 @@ use strandline_sweeper::compact::{CompactLimits, CompactSweep};
 use strandline_sweeper::decide::ClockGuard;
 use strandline_testkit::Random;
 
-/// Says that a table is to be compacted: one of them so that its segments may expire as well. A topic that is deleted forgets it.
-///
-/// # Errors
-/// What the store answered.
+/// Binds a table to a compaction policy; one table also gets `delete` cleanup. Deleting the topic drops the binding.
 pub fn ask_for_it(store: &Store, table: usize) -> Result<(), String> {
     let cleanup = if table == LOGS { Cleanup::Compact } else { Cleanup::CompactDelete };
     let policy = Policy {
@@ -26,7 +23,7 @@ pub fn ask_for_it(store: &Store, table: usize) -> Result<(), String> {
     store.policies().bind(&content::topic(table), &name, "test").map_err(told).map(drop)
 }
 
-/// Makes passes.
+/// Runs compaction passes.
 #[derive(Debug)]
 pub struct Compactor {
     sweep: CompactSweep,
@@ -34,20 +31,17 @@ pub struct Compactor {
 }
 
 impl Compactor {
-    /// Begins.
     pub fn new(random: Random) -> Compactor {
         Compactor { sweep: CompactSweep::new(ClockGuard::open(clock::read(), None)), random }
     }
 
-    /// One pass, by a map of any size. Says whether a segment was written anew.
-    ///
-    /// # Errors
-    /// A log could not be compacted, although nothing fails.
+    /// Runs one pass with a random key map size, and returns whether it rewrote a segment. No faults are injected, so a
+    /// failure to compact is an error.
     pub fn pass(&mut self, store: &Store) -> Result<bool, String> {
         let limits = CompactLimits { map_bytes: self.random.pick(&[64, 1 << 20]), ..CompactLimits::default() };
         let report = self.sweep.pass(store, clock::read(), &limits);
         let report = report.map_err(|skip| format!("a pass of compaction: {skip}"))?;
-        // Whoever deletes a log does not wait for its compaction.
+        // A log may be deleted during its compaction.
         let is_gone = |ended: &Ended| matches!(ended, Ended::Failed(VerbError::NoSuchLog { .. }));
         match report.logs.iter().find(|log| log.has_failed() && !is_gone(&log.outcome.ended)) {
             Some(failed) => Err(failed.to_string()),

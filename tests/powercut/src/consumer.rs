@@ -1,7 +1,7 @@
 //! A node on the workload's store, with a topic, a consumer group and a table. The invariant: the group never skips a
 //! record that it has not read, keeps its acknowledged commits, and the table equals its log.
 //!
-//! Values are ascending serial numbers, and a commit notes the last one that the group has read.
+//! Values are ascending serial numbers, and a commit's metadata is the last one that the group has read.
 
 use crate::job::{Job, load, save};
 use std::collections::BTreeMap;
@@ -17,13 +17,13 @@ type Fallible<T> = Result<T, Box<dyn Error>>;
 const GROUP: &str = "group";
 const ACTOR: &str = "test";
 
-/// From this event of the disk on, the group's note is at least this serial number. A deletion sets it back to 0.
+/// A disk event count, and a lower bound from then on for the committed serial number. A deletion resets it to 0.
 type Floor = (u64, u64);
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Floors {
     group: Vec<Floor>,
-    /// The same for the highest value in the table, which a truncation sets back.
+    /// Lower bounds for the highest value in the table. A truncation resets them.
     table: Vec<Floor>,
 }
 
@@ -65,7 +65,7 @@ fn highest_below(log: &Log, end: Offset) -> Fallible<u64> {
     Ok(highest)
 }
 
-/// Checks the group, and returns its note.
+/// Checks the group, and returns its committed serial number.
 fn check_group(node: &Node) -> Fallible<u64> {
     node.require_offsets()?;
     let Some(log) = block_on(node.find(&stream(), RangeNumber::default()))? else { return Ok(0) };

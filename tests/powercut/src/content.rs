@@ -1,25 +1,25 @@
-//! Content: what the batch of a number holds, so that it can be told whether it is whole and where it belongs.
+//! Derives each batch's contents from its number, so that a reader can detect damaged or misplaced batches.
 
 use crate::history::Held;
 use strandline::{Batch, Log, Record, StoredBatch, Topic};
 use strandline_testkit::Random;
 
-/// The logs of a workload that keep all they are given.
+/// The number of uncompacted logs in a workload.
 pub const LOGS: usize = 4;
 
-/// These, and behind them those that are tables: compacted, so that old values of a key go.
+/// The number of logs, including the tables (compacted logs), which come last.
 pub const ALL: usize = LOGS + 2;
 
-/// The keys of a table.
+/// The number of distinct keys in a table.
 const KEYS: u64 = 8;
 
 /// The longest ordinary value, in bytes.
 const VALUE_BYTES_MAX: u64 = 1_500;
 
-/// From here on numbers stand for the same logs with longer values, so that few batches fill a segment.
+/// Adding this to a log index selects the same log with longer values, so that a few batches fill a segment.
 pub const LONG: usize = 100 * LOGS;
 
-/// Batches of these numbers and above are appended after a recovery.
+/// The first number of the batches that are appended after a recovery.
 pub const AFTER_RECOVERY: u64 = 1 << 40;
 
 /// The topic of a log.
@@ -38,27 +38,26 @@ pub fn is_table(log: usize) -> bool {
     (LOGS..ALL).contains(&log)
 }
 
-/// Which topic it is.
+/// The index of the log's topic.
 fn place(log: usize) -> usize {
     if is_table(log) { log } else { log % LOGS }
 }
 
-/// What a record of a table says.
+/// A record of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Said {
-    /// Of which key.
     pub key: u8,
-    /// Without a value the key is deleted.
+    /// False for a tombstone.
     pub has_value: bool,
 }
 
-/// What a record of the batch of this number says, if the log is a table.
+/// The key update in record `record` of a table's batch `number`.
 pub fn said(log: usize, number: u64, record: u64) -> Said {
     let mut random = Random::salted(number << 3 | record, log as u64 + 200);
     Said { key: b'a' + random.below_u64(KEYS) as u8, has_value: !random.one_in(5) }
 }
 
-/// How many records the batch of this number has.
+/// The number of records in batch `number`.
 pub fn records(log: usize, number: u64) -> u64 {
     1 + Random::salted(number, log as u64).below_u64(4)
 }
@@ -89,7 +88,7 @@ fn content(log: usize, number: u64, record: u64) -> (Option<[u8; 1]>, Option<Vec
     (Some([key]), has_value.then(|| value(log, number, record)))
 }
 
-/// The batch of this number.
+/// Builds batch `number`.
 pub fn batch(to: &Log, log: usize, number: u64) -> Batch {
     let mut builder = to.batch();
     for record in 0..records(log, number) {
@@ -104,10 +103,7 @@ pub fn batch(to: &Log, log: usize, number: u64) -> Batch {
     builder.build().expect("at least one record")
 }
 
-/// Which batch it is. Some records of a table's may be gone.
-///
-/// # Errors
-/// Its bytes are not those of the number that it names.
+/// Identifies a batch and checks its contents against its number. A table's batch may lack compacted records.
 pub fn recognize(log: usize, batch: &StoredBatch) -> Result<Held, String> {
     let host = batch.host_bytes();
     let number = host[..8].iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));

@@ -1,4 +1,5 @@
-//! Controls: deliberate defects that power cuts and faults must notice, each as what the table says. The table is that of all tiers.
+//! Negative controls: injected defects that the power-cut and fault tests must detect as the expected violations. All
+//! test tiers share one table of controls.
 
 use crate::error::{Trouble, system};
 use crate::faults;
@@ -13,7 +14,7 @@ use strandline_measure::table::header;
 use strandline_tests::tiers::controls::{self, By, Control, Tier};
 use strandline_tests::tiers::promise::Promise;
 
-/// Which controls.
+/// Options of `controls`.
 #[derive(Clone, Debug, Args)]
 pub struct ControlOptions {
     /// Seed for each run.
@@ -21,10 +22,7 @@ pub struct ControlOptions {
     pub seed: u64,
 }
 
-/// Runs every row of the table that is for this program. True when each defect was noticed as what it is.
-///
-/// # Errors
-/// What keeps a run from going on.
+/// Runs this program's controls. Returns whether every defect caused an expected violation.
 pub fn run(options: &ControlOptions) -> Result<bool, Trouble> {
     let mut all = true;
     print!("{}", header("defect | tier | verdict | seconds | of"));
@@ -44,7 +42,7 @@ pub fn run(options: &ControlOptions) -> Result<bool, Trouble> {
     Ok(all)
 }
 
-/// The command line that is a row; none where it is for somebody else.
+/// The command line for a control, or `None` if another program runs it.
 fn arguments(control: &Control, seed: u64) -> Option<Vec<String>> {
     let defect = |defect: &Defect| in_table(*defect) == control.defect;
     let mut words: Vec<String> = match control.by {
@@ -84,10 +82,7 @@ fn noticed(arguments: &[String], control: &Control) -> Result<Result<String, Str
     Ok(judge(control.noticed_as, &broken).map(|()| format!("noticed, {tried} tried: {broken:?}")))
 }
 
-/// What a run with this defect must find, as the table says.
-///
-/// # Errors
-/// The table has no such row.
+/// The violations that this defect is expected to cause. Fails if the table has no such control.
 pub fn noticed_as(sabotage: Option<Defect>, tier: Tier) -> Result<&'static [&'static str], String> {
     let defect = sabotage.map(in_table);
     let is_row = |control: &Control| Some(&control.defect) == defect.as_ref() && control.tier() == Some(tier);
@@ -95,10 +90,7 @@ pub fn noticed_as(sabotage: Option<Defect>, tier: Tier) -> Result<&'static [&'st
     row.ok_or_else(|| format!("the table of controls does not say what {tier:?} should notice of {sabotage:?}"))
 }
 
-/// Whether what was found broken is what was to be noticed.
-///
-/// # Errors
-/// Nothing was found, or something else.
+/// Succeeds if at least one of the violations found was expected.
 pub fn judge(noticed_as: &[&str], broken: &BTreeSet<Promise>) -> Result<(), String> {
     if broken.is_empty() {
         return Err("no violation was found, and one was expected".to_owned());

@@ -1,4 +1,4 @@
-//! Cut: which bytes a disk holds after the power went away at some moment of what was recorded. Pure.
+//! Computes a disk's contents after a power cut at any point of a recorded trace. Does no I/O.
 
 use crate::image::{Image, SECTOR};
 use clap::ValueEnum;
@@ -6,19 +6,17 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use strandline_testkit::Random;
 
-/// What a disk was asked to do, in order.
+/// An entry in a disk's trace.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// Bytes were handed over.
+    /// A write was issued.
     Write {
-        /// Where they go.
         offset: u64,
-        /// The bytes.
         bytes: Arc<[u8]>,
     },
-    /// The write of this number among the events is about to be answered.
+    /// The write with this event index is about to complete.
     Done(usize),
-    /// A flush was asked.
+    /// A flush was issued.
     Flush,
 }
 
@@ -38,32 +36,30 @@ pub enum Mode {
     Strict,
 }
 
-/// All of them.
 pub const MODES: [Mode; 5] = [Mode::Prefix, Mode::Subset, Mode::Torn, Mode::Drop, Mode::Strict];
 
-/// What a cut left.
+/// The disk after a power cut.
 #[derive(Clone, Debug)]
 pub struct Left {
-    /// The disk.
     pub image: Image,
-    /// How many writes are not there at all.
+    /// The number of writes that were lost entirely.
     pub dropped: u64,
-    /// How many are there in part.
+    /// The number of writes that were applied in part.
     pub torn: u64,
 }
 
-/// Walks through what was recorded, forwards only: cuts are asked for in their order.
+/// Replays a trace forwards, so cuts must be requested in order.
 pub struct Cutter<'a> {
     events: &'a [Event],
     strict: bool,
     at: usize,
     flushed: Image,
-    /// Writes that no flush covers yet, with whether they were answered.
+    /// The event index of each unflushed write, and whether it has completed.
     open: Vec<(usize, bool)>,
 }
 
 impl<'a> Cutter<'a> {
-    /// From this disk on. `strict` is for cuts of that mode only, which need a cutter of their own.
+    /// Starts from `base`. Cuts in [`Mode::Strict`] need a separate cutter with `strict` set.
     pub fn new(base: &Image, events: &'a [Event], strict: bool) -> Cutter<'a> {
         Cutter { events, strict, at: 0, flushed: base.clone(), open: Vec::new() }
     }
@@ -95,8 +91,8 @@ impl<'a> Cutter<'a> {
         self.at += 1;
     }
 
-    /// Applies what the flush covers, in the order of the writes. One that is not covered but stands under a later one that is goes along: it
-    /// must not come out on top.
+    /// Applies the writes that a flush covers, in order. An uncovered write is applied too if a later covered write
+    /// overlaps it, because it must not overwrite the newer data afterwards.
     fn flush(&mut self) {
         let covered = |at: usize, open: &[(usize, bool)]| {
             let (number, done) = open[at];
@@ -126,7 +122,7 @@ fn overlap(one: &Event, other: &Event) -> bool {
     }
 }
 
-/// Applies one write that no flush covers, or a part of it, or nothing.
+/// Applies all, part or none of an unflushed write.
 fn keep_some(left: &mut Left, mode: Mode, (offset, bytes): (u64, &[u8]), random: &mut Random) {
     let kept = match mode {
         Mode::Prefix => true,

@@ -1,4 +1,4 @@
-//! Disk: an image that keeps a record of what it is asked to do.
+//! An in-memory disk that records a trace of its writes and flushes.
 
 use crate::clock::{Clock, Time};
 use crate::cut::Event;
@@ -22,17 +22,16 @@ struct Record {
     clock: Clock,
 }
 
-/// What was recorded, and the disk as it was before.
+/// A finished trace.
 #[derive(Debug)]
 pub struct Recorded {
-    /// The disk when the record began.
+    /// The disk's contents when recording began.
     pub base: Image,
-    /// What it was asked to do since.
     pub events: Vec<Event>,
 }
 
 impl Disk {
-    /// A disk that holds this, and keeps no record.
+    /// Creates a disk that is not recording yet.
     pub fn new(image: Image) -> Disk {
         Disk { image, record: None, fails_writes: false }
     }
@@ -42,25 +41,22 @@ impl Disk {
         self.record.as_ref().map_or(0, |record| record.events.len())
     }
 
-    /// What it holds now.
+    /// The current contents.
     pub fn image(&self) -> &Image {
         &self.image
     }
 
-    /// Begins a record, whose length `clock` shows. All that was written before it counts as flushed.
+    /// Starts recording, and publishes the trace's length through `clock`. Earlier writes count as flushed.
     pub fn begin(&mut self, clock: Clock) {
         self.record = Some(Record { base: self.image.clone(), events: Vec::new(), bytes: 0, clock });
     }
 
-    /// Ends the record and gives it.
+    /// Stops recording and returns the trace.
     pub fn end(&mut self) -> Option<Recorded> {
         self.record.take().map(|record| Recorded { base: record.base, events: record.events })
     }
 
-    /// Writes. Gives how many bytes, and under which number [`Disk::done`] is to hear of it.
-    ///
-    /// # Errors
-    /// The clock could not be set.
+    /// Returns the number of bytes written, and the event index to pass to [`Disk::done`].
     pub fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<(usize, Option<usize>)> {
         if self.fails_writes {
             return Err(rustix::io::Errno::IO.into());
@@ -71,18 +67,12 @@ impl Disk {
         Ok((written, number))
     }
 
-    /// A write is about to be answered.
-    ///
-    /// # Errors
-    /// The clock could not be set.
+    /// Records that a write is about to complete.
     pub fn done(&mut self, number: usize) -> io::Result<()> {
         self.note(|| Event::Done(number))
     }
 
-    /// A flush was asked.
-    ///
-    /// # Errors
-    /// The clock could not be set.
+    /// Records a flush.
     pub fn flush(&mut self) -> io::Result<()> {
         self.note(|| Event::Flush)
     }

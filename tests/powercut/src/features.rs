@@ -15,7 +15,7 @@ pub enum Feature {
     Erasure,
     Snapshots,
     Replica,
-    /// Of uploaded segments that the workload corrupts.
+    /// Repair of uploaded segments that the workload corrupts.
     Repair,
     /// Recovery runs with other settings than the workload.
     ChangedSettings,

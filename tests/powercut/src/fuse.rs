@@ -1,4 +1,4 @@
-//! Fuse: a file system of ours at a directory. Dropping it unmounts.
+//! Mounts a FUSE file system that this process serves.
 
 use fuser::{BackgroundSession, Config, Filesystem, MountOption};
 use rustix::mount::{UnmountFlags, unmount};
@@ -7,19 +7,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// Answers that are held back keep a thread each.
+/// Each delayed reply occupies a thread.
 const THREADS: usize = 8;
 
-/// A temporary directory for a run: in memory where there is some.
-///
-/// # Errors
-/// It cannot be made.
+/// Creates a temporary directory, in memory if possible.
 pub fn place() -> io::Result<TempDir> {
     let memory = Path::new("/dev/shm");
     if memory.is_dir() { TempDir::new_in(memory) } else { TempDir::new() }
 }
 
-/// What is mounted. Whoever uses it must be gone before it is.
+/// A FUSE mount, unmounted on drop. All its users must have closed their files by then.
 #[derive(Debug)]
 pub struct Fuse {
     point: PathBuf,
@@ -27,15 +24,12 @@ pub struct Fuse {
 }
 
 impl Fuse {
-    /// Serves at this directory, by threads of this process.
-    ///
-    /// # Errors
-    /// The kernel has no FUSE, or mounting is not for us.
+    /// Mounts at `point`. Fails without FUSE or permission to mount.
     pub fn start(served: impl Filesystem, point: &Path) -> io::Result<Fuse> {
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("strandline-powercut".to_owned())];
         config.n_threads = Some(THREADS);
-        // These threads must not wait for memory that only they can free by taking writes. The attribute goes to the threads they start.
+        // The server threads must not wait for memory that only their own writes can free. They inherit this attribute.
         let flusher = rustix::process::configure_io_flusher_behavior(true).is_ok();
         let session = fuser::spawn_mount(served, point, &config);
         if flusher {
@@ -44,7 +38,7 @@ impl Fuse {
         Ok(Fuse { point: point.to_owned(), session: Some(session?) })
     }
 
-    /// Where it is mounted.
+    /// The mount point.
     pub fn point(&self) -> &Path {
         &self.point
     }
@@ -52,7 +46,7 @@ impl Fuse {
 
 impl Drop for Fuse {
     fn drop(&mut self) {
-        // The last loop device, or ring, lets go of its files a little after it is gone.
+        // Loop devices and io_uring release their files asynchronously.
         for _ in 0..50 {
             if unmount(&self.point, UnmountFlags::empty()).is_ok() {
                 break;

@@ -1,85 +1,73 @@
-//! History: what a workload asked of its logs, when, and what may be there after a cut at some moment. Pure.
+//! The history of a workload's requests, and the states that it allows a log to have after a power cut.
 
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 use strandline_tests::tiers::promise::{Broken, Promise};
 
-/// One thing that was asked of a log. Steps of a log stand in the order in which they were asked.
+/// One request to a log. The steps of a log are in submission order.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Step {
-    /// Which log.
     pub log: usize,
-    /// Events of the disk before it was asked.
+    /// The disk's event count before the request was submitted.
     pub begun: u64,
-    /// Events of the disk when it was answered as durable. `None` is never, or not durable.
+    /// The disk's event count when the request was acknowledged as durable, if it was.
     pub answered: Option<u64>,
-    /// What was asked.
     pub what: What,
 }
 
-/// What can be asked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum What {
-    /// A log is made, empty, with this start.
+    /// Creates an empty log that starts at `start`.
     Create {
-        /// The offset.
         start: u64,
     },
-    /// A batch goes to the end.
     Append(Held),
-    /// Everything before an offset goes.
+    /// Deletes the records before `start`.
     Trim {
-        /// The offset.
         start: u64,
     },
-    /// Everything from an offset on goes. Only while nothing else of the log is in flight.
+    /// Deletes the records from `end` on. No other request to the log is in flight.
     Truncate {
-        /// The end of what stays.
         end: u64,
     },
-    /// The log goes. Only while nothing else of it is in flight.
+    /// Deletes the log. No other request to it is in flight.
     Delete,
 }
 
-/// A batch, as the model and the check know it.
+/// The position and identity of a batch that a log holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
     /// Its first offset.
     pub first: u64,
     /// One past its last offset.
     pub end: u64,
-    /// Its number among the appends of its log, from which its bytes follow.
+    /// Its sequence number among the log's appends, which determines its contents.
     pub number: u64,
 }
 
-/// What is found of a log.
+/// The observed contents of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
-    /// Its start.
     pub start: u64,
-    /// Its end.
     pub end: u64,
-    /// Its batches from the start on.
     pub batches: Vec<Held>,
 }
 
-/// One way in which a log may be there.
+/// One allowed state of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Way {
-    /// It is not.
     Absent,
-    /// It is.
     There {
-        /// The least and the largest start.
+        /// The lowest and highest allowed start offset.
         start: (u64, u64),
-        /// Every batch that may be there.
+        /// Every batch that may be present.
         batches: Vec<Held>,
-        /// What it must reach.
+        /// The lowest allowed end offset.
         sure_end: u64,
     },
 }
 
-/// The ways in which a log may be there after a cut before the event `position`.
+/// The allowed states of a log after a cut before event `position`.
 pub fn ways(steps: &[Step], log: usize, position: u64) -> Vec<Way> {
     let mut ways = vec![Way::Absent];
     for step in steps.iter().filter(|step| step.log == log && step.begun < position) {
@@ -101,7 +89,7 @@ pub fn ways(steps: &[Step], log: usize, position: u64) -> Vec<Way> {
     ways
 }
 
-/// It is so now, or, unless that is sure, still may be as it was.
+/// Adds the new states. The old ones stay allowed unless the change was acknowledged.
 fn replace(ways: &mut Vec<Way>, now: Vec<Way>, sure: bool) {
     if sure {
         ways.clear();
@@ -137,10 +125,7 @@ fn trim(way: &mut Way, to: u64, sure: bool) {
 }
 
 impl Way {
-    /// Whether what was found is this way.
-    ///
-    /// # Errors
-    /// What is different.
+    /// Checks that `found` matches this state.
     pub fn allows(&self, found: Option<&Found>) -> Result<(), Broken> {
         match (self, found) {
             (Way::Absent, None) => Ok(()),
@@ -151,27 +136,18 @@ impl Way {
     }
 }
 
-/// What was acknowledged or shown is not there.
-///
-/// # Errors
-/// Always.
+/// A violation in which acknowledged or previously read data is missing.
 pub fn lost(seen: String) -> Result<(), Broken> {
     Err(Broken::new(Promise::Kept, seen))
 }
 
-/// Something is there that should not.
-///
-/// # Errors
-/// Always.
+/// A violation in which unexpected data is present.
 pub fn wrong(seen: String) -> Result<(), Broken> {
     Err(Broken::new(Promise::Right, seen))
 }
 
 impl Found {
-    /// Whether it starts where it may, and reaches what it must.
-    ///
-    /// # Errors
-    /// It does not.
+    /// Checks that the start offset is within `start` and that the end offset is at least `sure_end`.
     pub fn reaches(&self, start: (u64, u64), sure_end: u64) -> Result<(), Broken> {
         self.check_start(start.0..=start.1)?;
         if self.end < sure_end {
@@ -217,11 +193,9 @@ fn allows(start: (u64, u64), batches: &[Held], sure_end: u64, found: &Found) -> 
     found.check_end()
 }
 
-/// What else must hold when the power went away again, after a recovery had read up to `end` and appended another batch there. The batch is taken out
-/// of what was found; `numbers_from` is where the numbers of such batches begin.
-///
-/// # Errors
-/// What was read is gone, or the other batch is not where it was appended.
+/// Checks a log after a second power cut, which interrupted a recovery that read up to `end` and appended a batch
+/// there. The records that it read must survive, and so must the batch if it was acknowledged. Removes that batch,
+/// whose number is at least `numbers_from`, from `found`.
 pub fn after_recovery(found: &mut Found, end: u64, was: (bool, bool), numbers_from: u64) -> Result<(), Broken> {
     let (was_read, was_appended) = was;
     let last = found.batches.pop_if(|held| held.number >= numbers_from);

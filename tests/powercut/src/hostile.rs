@@ -1,5 +1,5 @@
-//! Hostile: a directory in memory for a command that runs meanwhile, and that says when it is to fail. The command finds the directory in STRANDLINE_HOSTILE_ROOT, and
-//! writes a word and a line's end to the pipe that STRANDLINE_HOSTILE_ORDERS names.
+//! Runs a command with an in-memory directory whose faults it controls. `STRANDLINE_HOSTILE_ROOT` is the directory. The
+//! command selects a fault by writing its name and a newline to the FIFO at `STRANDLINE_HOSTILE_ORDERS`.
 
 use crate::error::{Trouble, system};
 use crate::faults::fault::{Fault, Kind, Times, Way};
@@ -14,7 +14,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::process::Command;
 
-/// What is run.
+/// Options of `hostile`.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
     /// The command and its arguments, after `--`.
@@ -22,25 +22,22 @@ pub struct Options {
     command: Vec<OsString>,
 }
 
-/// What an order does: nothing where nobody knows the word.
+/// Parses a fault's name. Returns `Some(None)` for `lift`, and `None` for an unknown name.
 fn fault(order: &str) -> Option<Option<Fault>> {
     let forever = |kind, way| Some(Some(Fault { kind, k: 1, way, times: Times::Forever }));
     match order {
-        // No file gets any more room.
+        // Every allocation fails.
         "full" => forever(Kind::Allocate, Way::Errno(Errno::NOSPC)),
-        // Files are there, and what is written to them finds room for its first half.
+        // Files can be created, but durable writes run out of space halfway.
         "quota" => forever(Kind::DurableWrite, Way::Torn(Errno::NOSPC)),
-        // Nothing becomes durable.
+        // Every durable write fails.
         "io" => forever(Kind::DurableWrite, Way::Errno(Errno::IO)),
         "lift" => Some(None),
         _ => None,
     }
 }
 
-/// Runs the command to its end. True when that went well.
-///
-/// # Errors
-/// The directory cannot be served, or the command not be started.
+/// Runs the command and returns whether it succeeded.
 pub fn run(options: &Options) -> Result<bool, Trouble> {
     let place = fuse::place().map_err(system("a directory for the run"))?;
     let (root, orders) = (place.path().join("disk"), place.path().join("orders"));
@@ -49,7 +46,7 @@ pub fn run(options: &Options) -> Result<bool, Trouble> {
         .map_err(|errno| system("a pipe for orders")(errno.into()))?;
     let server = Server::start(&root).map_err(system("serving a directory"))?;
     server.put_up(Tree::default(), None, None);
-    // Written as well by whoever reads it, it never ends.
+    // Opening the FIFO for writing too keeps reads from returning end of file.
     let pipe = File::options().read(true).write(true).open(&orders).map_err(system("opening the pipe"))?;
     let Some((program, arguments)) = options.command.split_first() else { return Ok(true) };
     let mut command = Command::new(program);

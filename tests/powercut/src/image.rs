@@ -1,11 +1,11 @@
-//! Image: the bytes of a disk, in pages that copies of it share.
+//! A disk image with copy-on-write pages.
 
 use std::sync::Arc;
 
 /// The unit in which copies share bytes.
 const PAGE: usize = 4096;
 
-/// What a drive writes whole or not at all, in bytes.
+/// The unit of atomic writes, in bytes.
 pub const SECTOR: usize = 512;
 
 /// Pages are shared in groups, so that cloning a large image is cheap.
@@ -14,7 +14,7 @@ const GROUP_PAGES: usize = 256;
 type Page = [u8; PAGE];
 type Group = Vec<Option<Arc<Page>>>;
 
-/// A disk's bytes. What was never written is zero and takes no memory; a clone takes memory for what changes only.
+/// Unwritten pages read as zeros and take no memory. A clone allocates only the pages that change.
 #[derive(Clone, Debug)]
 pub struct Image {
     groups: Vec<Arc<Group>>,
@@ -22,7 +22,7 @@ pub struct Image {
 }
 
 impl Image {
-    /// An empty disk of so many bytes, rounded down to pages.
+    /// Creates an empty image, with its size rounded down to whole pages.
     pub fn new(bytes: u64) -> Image {
         let (pages, empty) = ((bytes / PAGE as u64) as usize, Arc::new(vec![None; GROUP_PAGES]));
         Image { groups: vec![empty; pages.div_ceil(GROUP_PAGES)], pages }
@@ -33,7 +33,7 @@ impl Image {
         (self.pages * PAGE) as u64
     }
 
-    /// Bytes from `offset` on, cut at the end of the disk.
+    /// Returns fewer than `length` bytes at the end of the disk.
     pub fn read(&self, offset: u64, length: usize) -> Vec<u8> {
         let end = self.len().min(offset.saturating_add(length as u64));
         let mut bytes = Vec::with_capacity(length);
@@ -47,7 +47,7 @@ impl Image {
         bytes
     }
 
-    /// Writes, and says how much: what does not fit is left out.
+    /// Returns the number of bytes written, which excludes any past the end of the disk.
     pub fn write(&mut self, offset: u64, bytes: &[u8]) -> usize {
         let end = self.len().min(offset.saturating_add(bytes.len() as u64));
         let mut at = offset;
@@ -63,7 +63,7 @@ impl Image {
         end.saturating_sub(offset) as usize
     }
 
-    /// Its pages that hold anything, with where they stand.
+    /// The written pages, with their offsets.
     pub fn pages(&self) -> impl Iterator<Item = (u64, &[u8])> {
         (0..self.pages).filter_map(|number| Some(((number * PAGE) as u64, &self.page(number)?[..])))
     }

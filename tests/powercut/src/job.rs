@@ -1,4 +1,4 @@
-//! Job: what one process of a run is to do. Workloads and checks run in processes of their own, so that one that hangs or dies takes nothing along.
+//! Jobs and their results. Workloads and checks run in child processes, so that a hang or crash does not end the run.
 
 use crate::history::{Step, Way};
 use crate::shape::{Io, Shape, Sync};
@@ -8,38 +8,35 @@ use std::io;
 use std::path::{Path, PathBuf};
 use strandline_tests::tiers::promise::Broken;
 
-/// What to do, as a file tells the process.
+/// A job, passed to the child in a file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Job<T = Task> {
     /// The store's directory.
     pub root: PathBuf,
-    /// The clock of what it is on.
+    /// The disk's clock file.
     pub clock: PathBuf,
-    /// Where the answer goes.
+    /// The file in which the child saves its result.
     pub answer: PathBuf,
     /// The store's configuration.
     pub shape: Shape,
-    /// What exactly.
     pub task: T,
 }
 
-/// A kind of job.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Task {
-    /// Runs a store under load until its disk was given so many bytes, or that long.
+    /// Runs a workload until it reaches either limit.
     Work {
         /// Bytes written to the disk.
         bytes_max: u64,
-        /// The longest, in milliseconds.
         time_ms: u64,
     },
-    /// Opens a store after a cut and says what is wrong with it.
+    /// Opens a store after a cut and reports violations.
     Check {
         /// For each log, the states that the history up to the cut allows.
         ways: Vec<Vec<Way>>,
         /// The event before which the workload was cut.
         position: u64,
-        /// Where the power went away a second time, during an earlier check.
+        /// Set if the power was cut a second time, during an earlier check.
         again: Option<Again>,
     },
 }
@@ -47,74 +44,66 @@ pub enum Task {
 /// A second cut.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Again {
-    /// It stands before this event of the disk of the earlier check.
+    /// The cut precedes this event in the earlier check's trace.
     pub position: u64,
-    /// What that check had found and done.
+    /// The earlier check's progress on each log.
     pub seen: Vec<Seen>,
 }
 
-/// What a check found of a log, and when, by the clock of its own disk.
+/// A check's progress on one log. Times are event counts of the check's own disk.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Seen {
-    /// Which log.
     pub log: usize,
-    /// Its end.
+    /// The end offset after recovery.
     pub end: u64,
-    /// When everything up to there had been read.
+    /// When the log had been read up to `end`.
     pub read: u64,
-    /// When the append after it was answered; `None` is never.
+    /// When the following append was acknowledged, if it was.
     pub appended: Option<u64>,
 }
 
-/// What a workload answers.
+/// The result of a workload.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Worked {
-    /// All that it asked for.
+    /// Every request that it made.
     pub steps: Vec<Step>,
-    /// When it did more than append.
+    /// When operations other than appends ran.
     pub spans: Vec<Span>,
-    /// How often it did what.
+    /// How often each operation ran.
     pub done: Vec<(Verb, u64)>,
     /// Journal frames with several entries.
     pub barriers: u64,
     /// How often a journal wrapped.
     pub laps: u64,
-    /// How the store wrote and synced, whatever it was asked for.
+    /// The effective I/O and sync modes, which may differ from the configured ones.
     pub in_force: (Io, Sync),
 }
 
-/// What a check answers.
+/// The result of a check.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Checked {
-    /// What is wrong.
     pub violations: Vec<Broken>,
-    /// The kernel does not mount the disk.
+    /// Whether the kernel refused to mount the disk.
     pub refused: bool,
     /// Batches that were read and compared.
     pub batches: u64,
     /// Bytes past durable ends that opening cleared.
     pub torn_bytes: u64,
-    /// What was found and done, for a second cut.
+    /// The check's progress on each log, for a second cut.
     pub seen: Vec<Seen>,
 }
 
-/// Writes something for another process.
-///
-/// # Errors
-/// What the file system answered.
+/// Saves a value as JSON for another process.
 pub fn save<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
     std::fs::write(path, serde_json::to_vec(value)?)
 }
 
-/// Reads what another process has written.
-///
-/// # Errors
-/// What the file system answered; what is not what was expected.
+/// Loads a value that [`save`] wrote.
 pub fn load<T: for<'a> Deserialize<'a>>(path: &Path) -> io::Result<T> {
     Ok(serde_json::from_slice(&std::fs::read(path)?)?)
 }
 
-/// What is wrong, a line each.
+/// Formats violations, one per line.
 pub fn sentences(violations: &[Broken]) -> String {
     violations.iter().map(Broken::to_string).collect::<Vec<_>>().join("\n  ")
 }

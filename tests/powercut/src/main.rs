@@ -1,7 +1,8 @@
-//! Power cuts under a store on a real file system. A file that FUSE serves is the disk: it keeps a record of every write and every flush. A loop
-//! device, a file system and a store stand on it. Then disks are built as a power cut at some moment would have left them, the kernel mounts
-//! them, the store opens, and everything that was acknowledged before that moment must be there. `faults` serves the store's directory itself,
-//! and makes its operations fail; `soak` runs a store for long, and looks whether anything grows.
+//! Power-cut tests of a store on a real file system. The file system runs on a loop device backed by a FUSE file, which
+//! records every write and flush. From that trace, the test builds the images that power cuts would have left, mounts
+//! each, opens the store, and checks that everything acknowledged before the cut is present.
+//!
+//! `faults` serves the store's directory through FUSE and fails its operations. `soak` checks a long run for leaks.
 #![forbid(unsafe_code)]
 
 mod archive;
@@ -46,7 +47,7 @@ use strandline_measure::Interrupt;
 use strandline_tests::record;
 use strandline_tests::tiers::controls::Tier;
 
-/// Says that this process has a mount namespace of its own.
+/// Set once this process has its own mount namespace.
 const INSIDE: &str = "STRANDLINE_POWERCUT_INSIDE";
 
 fn main() -> ExitCode {
@@ -77,8 +78,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Starts again in a mount namespace of its own: what is mounted there is gone when the last process in it is, however that ends. Comes back
-/// only when that fails.
+/// Re-executes this program in a private mount namespace, so that its mounts disappear however it exits. Returns only
+/// on failure.
 fn enter_namespace() -> Trouble {
     let program = match std::env::current_exe() {
         Ok(program) => program,
@@ -89,7 +90,7 @@ fn enter_namespace() -> Trouble {
     Trouble::Program { program: "unshare", source: command.env(INSIDE, "1").exec() }
 }
 
-/// Makes the cuts. True when it came out as it should.
+/// Runs the power cuts, and returns whether the test passed.
 fn run(options: &Options) -> Result<bool, Trouble> {
     let seed = options.seed.unwrap_or_else(|| next_seed(options.record.as_deref(), report::TIER, options.fs.name()));
     let options = &Options { seed: Some(seed), ..options.clone() };
@@ -106,7 +107,7 @@ fn run(options: &Options) -> Result<bool, Trouble> {
     Ok(says(verdict))
 }
 
-/// Tells why a run did not come out as it should. True when it did.
+/// Prints the reason for a failure, and returns whether the test passed.
 fn says(verdict: Result<(), String>) -> bool {
     if let Err(why) = &verdict {
         eprintln!("strandline-powercut: {why}");
@@ -114,14 +115,14 @@ fn says(verdict: Result<(), String>) -> bool {
     verdict.is_ok()
 }
 
-/// The seed behind those that a record has of this tier; 1 where there are none.
+/// The seed after those recorded for this tier and file system, or 1.
 fn next_seed(record: Option<&Path>, tier: &str, file_system: &str) -> u64 {
     let runs = record.map(record::read).unwrap_or_default();
     let of_tier = runs.iter().filter(|run| run.tier == tier && run.file_system == file_system);
     of_tier.map(|run| run.to).max().unwrap_or(1)
 }
 
-/// Adds a run to a record, and prints the table of all of it.
+/// Appends a run to the `--record` file, and prints a table of all its runs.
 fn keep_record(path: Option<&Path>, run: &record::Run) {
     if let Some(path) = path {
         record::add(path, run);
@@ -129,9 +130,9 @@ fn keep_record(path: Option<&Path>, run: &record::Run) {
     }
 }
 
-/// Does one job for a run.
+/// The entry point of a child process.
 fn do_job(file: &Path, other: Option<&Other>) -> Result<(), Trouble> {
-    // When the run is gone nobody serves this disk any more.
+    // The parent serves this process's disk, so the child must not outlive it.
     let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL));
     match other {
         Some(Other::Faults(_)) => return faults::do_job(file),

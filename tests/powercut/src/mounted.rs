@@ -1,4 +1,4 @@
-//! Mounted: a file system on a loop device on a served disk. Dropping it unmounts; the device goes with the mount.
+//! A file system on a loop device backed by a FUSE file. Dropping the mount also detaches the device.
 
 use crate::error::{Trouble, system};
 use clap::ValueEnum;
@@ -24,7 +24,7 @@ pub enum FileSystem {
 }
 
 impl FileSystem {
-    /// The size of the disk it is tried on, in bytes: about the smallest on which it can be made and the workload has room.
+    /// The disk size in bytes: roughly the smallest that mkfs accepts and the workload fits.
     pub fn disk_bytes(self) -> u64 {
         match self {
             FileSystem::Ext4 | FileSystem::Ext4NoJournal => 32 << 20,
@@ -43,7 +43,7 @@ impl FileSystem {
         }
     }
 
-    /// Discarding is left out: it would be one request per disk that says nothing.
+    /// Discards are disabled, because they add a request per disk and test nothing.
     fn mkfs(self) -> (&'static str, &'static [&'static str]) {
         match self {
             FileSystem::Ext4 => ("mkfs.ext4", &["-q", "-F", "-E", "nodiscard,lazy_itable_init=0,lazy_journal_init=0"]),
@@ -57,7 +57,7 @@ impl FileSystem {
 
     fn options(self) -> &'static CStr {
         match self {
-            // Each is a copy of one disk: without `nouuid` a second one is refused.
+            // The images are copies of one disk, and XFS rejects a duplicate UUID.
             FileSystem::Xfs => c"nouuid",
             _ => c"",
         }
@@ -69,15 +69,12 @@ impl FileSystem {
 pub struct Device {
     name: String,
     file: String,
-    /// It was told to go with its mount, and must not be told again: by then it may be somebody else's.
+    /// Set once the device detaches itself on unmount. A second detach could hit another process's device.
     goes: bool,
 }
 
 impl Device {
-    /// Attaches one to this file, past the page cache.
-    ///
-    /// # Errors
-    /// There is none to be had.
+    /// Attaches a free loop device to `file`, with direct I/O.
     pub fn attach(file: &Path) -> Result<Device, Trouble> {
         let file = file.to_string_lossy().into_owned();
         let name = run("losetup", &["--find", "--show", "--direct-io=on", &file])?;
@@ -90,20 +87,14 @@ impl Device {
         Ok(device)
     }
 
-    /// Makes a file system on it.
-    ///
-    /// # Errors
-    /// What the program says.
+    /// Creates a file system on the device.
     pub fn format(&self, kind: FileSystem) -> Result<(), Trouble> {
         let (program, arguments) = kind.mkfs();
         let arguments: Vec<&str> = arguments.iter().copied().chain([self.name.as_str()]).collect();
         run(program, &arguments).map(drop)
     }
 
-    /// Mounts it at this directory.
-    ///
-    /// # Errors
-    /// What `mount` says: after a cut that is a violation by the file system itself.
+    /// Mounts the device at `point`. A failure after a power cut is a violation by the file system itself.
     pub fn mount(self, mut kind: FileSystem, point: &Path) -> Result<Mounted, Trouble> {
         if kind == FileSystem::Ext4NoJournal {
             e2fsck(Path::new(&self.name)).map_err(system("repairing the file system"))?;
@@ -112,7 +103,7 @@ impl Device {
         rustix::mount::mount(&self.name, point, kind.name(), rustix::mount::MountFlags::empty(), kind.options())
             .map_err(|errno| system("mounting")(errno.into()))?;
         let mut mounted = Mounted { point: point.to_owned(), device: self };
-        // While it is in use this only says that it goes with its last user, also when this process is killed.
+        // On a device in use, this only sets autoclear, which takes effect even if this process is killed.
         run("losetup", &["--detach", &mounted.device.name])?;
         mounted.device.goes = true;
         Ok(mounted)
@@ -144,13 +135,13 @@ impl Drop for Device {
 #[derive(Debug)]
 pub struct Mounted {
     point: PathBuf,
-    /// Let go of after the mount is gone.
+    /// Dropped after the unmount.
     device: Device,
 }
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        // A closed ring lets go of its files a little later than its owner is told.
+        // io_uring releases a closed ring's files asynchronously.
         let since = Instant::now();
         loop {
             match rustix::mount::unmount(&self.point, rustix::mount::UnmountFlags::empty()) {
@@ -166,7 +157,7 @@ impl Drop for Mounted {
     }
 }
 
-/// Runs a program and gives what it prints.
+/// Runs a program and returns its standard output.
 pub fn run(program: &'static str, arguments: &[&str]) -> Result<String, Trouble> {
     let output =
         Command::new(program).args(arguments).output().map_err(|source| Trouble::Program { program, source })?;

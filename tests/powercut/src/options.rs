@@ -1,4 +1,4 @@
-//! Options: the command line.
+//! Command-line options.
 
 use crate::controls::ControlOptions;
 use crate::cut::Mode;

@@ -1,4 +1,4 @@
-//! Report: what was cut and found, as a table and as a line of JSON.
+//! The results of a power-cut run, as a table and as a line of JSON.
 
 use crate::cut::Mode;
 use crate::mounted::FileSystem;
@@ -12,76 +12,71 @@ use strandline_tests::record::{Host, Run};
 use strandline_tests::tiers::Tally;
 use strandline_tests::tiers::promise::Promise;
 
-/// As the tier is called in the record.
+/// The tier's name in the `--record` file.
 pub const TIER: &str = "t3";
 
-/// What is counted for each way to cut.
+/// Totals over a set of cuts.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Counts {
     /// Cuts that were checked.
     pub cuts: u64,
-    /// Writes that were not there at all.
+    /// Writes that were lost entirely.
     pub dropped: u64,
-    /// Writes that were there in part.
+    /// Writes that were applied in part.
     pub torn: u64,
     /// Batches that were read and compared.
     pub batches: u64,
     /// Bytes that opening cleared.
     pub cleared: u64,
-    /// Torn disks that the kernel does not mount: the file system's own limit, and nothing of the store was checked.
+    /// Torn images that the kernel refused to mount. This is a limit of the file system, and the store was not checked.
     pub refused: u64,
-    /// Cuts after which something was wrong.
+    /// Cuts with a violation.
     pub violations: u64,
 }
 
-/// A run.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// Which file system.
     pub file_system: FileSystem,
     /// The first seed.
     pub seed: u64,
     /// The deliberate defect, if any.
     pub sabotage: Option<Defect>,
-    /// The kernel.
     pub kernel: String,
-    /// The commit of the source, with `+` where it was changed since.
+    /// The source commit, with `+` if there were uncommitted changes.
     pub commit: String,
     /// Workloads that were cut.
     pub workloads: u64,
     /// Always 0; kept for readers of the JSON line.
     pub barrier_refused: u64,
-    /// How often they did what is more than an append, and how many cuts met it in flight.
+    /// The coverage of each operation other than appends.
     pub verbs: BTreeMap<Verb, Exercised>,
     /// Journal frames with several entries.
     pub barriers: u64,
     /// How often a journal wrapped.
     pub laps: u64,
-    /// Cuts that stand in the recovery after another one.
+    /// Cuts during the recovery from an earlier cut.
     pub again: u64,
-    /// Milliseconds that the run took.
     pub took_ms: u64,
-    /// All ways together.
     pub total: Counts,
-    /// Each way that was in force by itself.
+    /// The counts for each effective I/O mode, sync mode and cut mode.
     #[serde(skip)]
     pub ways: BTreeMap<(Io, Sync, &'static str), Counts>,
-    /// What was found to be wrong, with how to see it again.
+    /// A description of each violation, with its seed and position.
     pub violations: Vec<String>,
-    /// The promises that were broken.
+    /// The violated guarantees.
     pub broken: BTreeSet<Promise>,
 }
 
-/// What became of a verb.
+/// The coverage of one operation.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Exercised {
-    /// How often it was done.
+    /// How often it ran.
     pub done: u64,
-    /// Cuts that met it in flight.
+    /// How many cuts interrupted it.
     pub cut: u64,
 }
 
-/// A run of so many cuts must have met every verb in flight: the size that CI has of each file system.
+/// The number of cuts that CI runs on this file system. A run of this size must interrupt every operation.
 fn ci_cuts(file_system: FileSystem) -> u64 {
     match file_system {
         FileSystem::Ext4 | FileSystem::Ext4NoJournal | FileSystem::Xfs => 400,
@@ -89,7 +84,6 @@ fn ci_cuts(file_system: FileSystem) -> u64 {
     }
 }
 
-/// The name of a mode.
 pub fn mode_name(mode: Mode) -> &'static str {
     match mode {
         Mode::Prefix => "prefix",
@@ -101,7 +95,6 @@ pub fn mode_name(mode: Mode) -> &'static str {
 }
 
 impl Counts {
-    /// Adds what one cut came to.
     pub fn add(&mut self, other: Counts) {
         self.cuts += other.cuts;
         self.dropped += other.dropped;
@@ -114,7 +107,6 @@ impl Counts {
 }
 
 impl Report {
-    /// Of a run that begins.
     pub fn new(file_system: FileSystem, seed: u64, sabotage: Option<Defect>) -> Report {
         let Host { kernel, commit, .. } = Host::look(file_system.name());
         Report {
@@ -137,7 +129,7 @@ impl Report {
         }
     }
 
-    /// As a line of the record.
+    /// The run's entry for the `--record` file.
     pub fn run(&self) -> Run {
         let host = Host {
             kernel: self.kernel.clone(),
@@ -153,10 +145,7 @@ impl Report {
         }
     }
 
-    /// Whether the run came out as it should: nothing was broken, and it shows something.
-    ///
-    /// # Errors
-    /// Why not.
+    /// Succeeds if there was no violation and the run had enough coverage.
     pub fn verdict(&self, drops: bool) -> Result<(), String> {
         if !self.violations.is_empty() {
             return Err(format!("{} cuts broke a promise", self.violations.len()));
@@ -171,17 +160,17 @@ impl Report {
         Ok(())
     }
 
-    /// Whether the run is large enough that every verb must have been cut in flight, and one was not.
+    /// Whether the run is large enough that it must interrupt every operation, but has missed one.
     pub fn lacks_verbs(&self) -> bool {
         self.total.cuts >= ci_cuts(self.file_system) && self.missed().next().is_some()
     }
 
-    /// The verbs that no cut met in flight.
+    /// The operations that no cut interrupted.
     fn missed(&self) -> impl Iterator<Item = Verb> {
         self.verbs.iter().filter(|(_, exercised)| exercised.cut == 0).map(|(verb, _)| *verb)
     }
 
-    /// A cut stands here: counts what it met in flight.
+    /// Counts the operations that a cut at `position` interrupts.
     pub fn met(&mut self, spans: &[Span], position: u64) {
         let met: BTreeSet<Verb> = spans.iter().filter(|span| span.is_cut_at(position)).map(|span| span.verb).collect();
         for verb in met {
@@ -189,7 +178,7 @@ impl Report {
         }
     }
 
-    /// Adds what one cut came to.
+    /// Adds the result of one cut.
     pub fn add(&mut self, io: Io, sync: Sync, mode: Mode, counts: Counts) {
         self.total.add(counts);
         self.ways.entry((io, sync, mode_name(mode))).or_default().add(counts);

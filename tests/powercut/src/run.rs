@@ -1,4 +1,4 @@
-//! Run: workloads under a record of their disk, and cuts of each.
+//! Records the disk traces of workloads, and checks power cuts at points of each trace.
 
 use crate::child::{self, Errand, Outcome};
 use crate::clock::Clock;
@@ -25,13 +25,12 @@ use strandline_testkit::Random;
 use strandline_tests::tiers::promise::{Broken, Promise};
 use tempfile::TempDir;
 
-/// The longest that a workload lasts.
 const WORKLOAD_MS_MAX: u64 = 10_000;
 
-/// After how long a job hangs.
+/// A job that runs longer than this is considered hung.
 const HANGS_AFTER: Duration = Duration::from_secs(60);
 
-/// Cuts of a run. Fields are dropped in their order: the server last but for the directory that it stands in.
+/// The field order is the drop order: the server must unmount before its directory is removed.
 pub struct Run<'a> {
     options: &'a Options,
     interrupt: Interrupt,
@@ -40,7 +39,7 @@ pub struct Run<'a> {
     place: TempDir,
 }
 
-/// What the disk was asked to do after a cut.
+/// The disk's trace during the recovery from a cut.
 struct Recovery {
     recorded: Recorded,
     /// The leading events that came from `e2fsck`. It is not crash-safe, so a second cut comes after them.
@@ -54,7 +53,6 @@ struct Work {
     worked: Worked,
 }
 
-/// A cut that is to be made.
 #[derive(Clone, Copy, Debug)]
 struct Wanted {
     number: u64,
@@ -62,17 +60,14 @@ struct Wanted {
     mode: Mode,
 }
 
-/// One recovery in so many is cut too.
+/// One in this many recoveries is cut too.
 const AGAIN_ONE_IN: u64 = 3;
 
-/// A run that has not cut some verb in flight continues, up to this multiple of the requested cuts.
+/// A run that has not interrupted every operation continues, up to this multiple of the requested cuts.
 const EXTENSION_MAX: u64 = 8;
 
 impl<'a> Run<'a> {
-    /// Serves disks at a temporary directory in memory.
-    ///
-    /// # Errors
-    /// There is no FUSE, or mounting is not for us.
+    /// Serves disks from an in-memory temporary directory. Fails without FUSE or permission to mount.
     pub fn new(options: &'a Options, interrupt: Interrupt) -> Result<Run<'a>, Trouble> {
         let place = fuse::place().map_err(system("a temporary directory"))?;
         for name in ["disks", "mounted"] {
@@ -89,10 +84,7 @@ impl<'a> Run<'a> {
         Ok(Run { options, interrupt, report, server, place })
     }
 
-    /// Makes as many cuts as were asked for.
-    ///
-    /// # Errors
-    /// What keeps the run from going on. Violations stand in the report.
+    /// Runs the requested cuts. Violations are part of the report, not errors.
     pub fn run(mut self) -> Result<Report, Trouble> {
         let since = Instant::now();
         let until = self.options.seconds.map(|seconds| since + Duration::from_secs(seconds));
@@ -143,7 +135,7 @@ impl<'a> Run<'a> {
         child::run(job, &errand, &self.interrupt)
     }
 
-    /// Makes a file system, runs a workload on it, and gives all that its disk was asked to do.
+    /// Creates a file system, runs a workload on it, and returns the disk's trace.
     fn work(&mut self, shape: Shape) -> Result<Work, Trouble> {
         self.interrupt.check().or(Err(Trouble::Interrupted))?;
         let (number, file, disk) = self.server.put_up(Disk::new(Image::new(self.options.fs.disk_bytes())));
@@ -175,7 +167,7 @@ impl<'a> Run<'a> {
         Ok(Work { shape, recorded, worked })
     }
 
-    /// Checks what one cut left.
+    /// Checks the image from one cut.
     fn cut(&mut self, work: &Work, wanted: Wanted, left: Left) -> Result<(), Trouble> {
         self.interrupt.check().or(Err(Trouble::Interrupted))?;
         let (checked, recovery) = self.check(work, wanted, &left, None)?;
@@ -190,7 +182,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Cuts the recovery after a cut.
+    /// Cuts the power again during a recovery.
     fn cut_again(&mut self, work: &Work, wanted: Wanted, recovery: &Recovery, checked: Checked) -> Result<(), Trouble> {
         let mut random = Random::salted(work.shape.seed, wanted.number + 2_000);
         let (before, first) = (&recovery.recorded, recovery.repair_events);
@@ -220,7 +212,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Mounts what a cut left and has it checked. Gives also what the disk was asked to do meanwhile.
+    /// Mounts and checks the image from a cut. Also returns the trace of the recovery.
     fn check(
         &mut self,
         work: &Work,
@@ -251,7 +243,7 @@ impl<'a> Run<'a> {
         let device = Device::attach(file)?;
         let mounted = match device.mount(self.options.fs, &self.path("mounted")) {
             Ok(mounted) => mounted,
-            // Some file systems rest on blocks that are written whole: what they make of torn ones is not the store's doing.
+            // Some file systems assume atomic block writes, so a failure on a torn image is not the store's fault.
             Err(_) if torn => return Ok((Checked { refused: true, ..Checked::default() }, 0)),
             Err(trouble) => return Ok(violated(Promise::Mounts, trouble.to_string())),
         };
@@ -262,7 +254,7 @@ impl<'a> Run<'a> {
             FileSystem::Ext4 | FileSystem::Xfs | FileSystem::Btrfs => 0,
         };
         let ways = (0..ALL).map(|log| ways(&work.worked.steps, log, wanted.position as u64)).collect();
-        // What recovers is whole, except where the defect is one of recovery.
+        // Inject the defect into the check only if it is a recovery defect.
         let defect = work.shape.defect.filter(|defect| defect.affects_recovery());
         let job =
             self.job(Shape { defect, ..work.shape }, Task::Check { ways, position: wanted.position as u64, again });
@@ -275,7 +267,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Tells of a violation, and keeps what shows it where that is wanted.
+    /// Reports a violation, and saves its image and history if `--keep` is given.
     fn violated(&mut self, work: &Work, wanted: Wanted, image: &Image, checked: &Checked) -> Result<(), Trouble> {
         let Wanted { number, position, mode } = wanted;
         let (seed, shape, what) = (work.shape.seed, work.shape, sentences(&checked.violations));
@@ -293,7 +285,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// The shape of a workload: what is not named on the command line comes in turn.
+/// The configuration of workload `number`. Modes that the command line does not fix are rotated.
 fn shape(options: &Options, number: u64) -> Shape {
     const TURNS: [(Io, Sync); 13] = [
         (Io::Direct, Sync::Auto),
@@ -321,8 +313,8 @@ fn shape(options: &Options, number: u64) -> Shape {
     Shape { io, sync, defect: options.sabotage, mixes_features: options.sabotage.is_none(), seed }
 }
 
-/// Where a workload is cut, in order: anywhere; right behind an answer, where what was just acknowledged is youngest; right before a flush, where
-/// most is lost; or where something else than an append is in flight, each in turn.
+/// Chooses the cuts of a workload, in order. A cut falls at a random point, right after an acknowledgement, right
+/// before a flush (where the most is lost), or during an operation other than an append.
 fn wanted(work: &Work, mode: Option<Mode>, cuts: u64) -> Vec<Wanted> {
     let mut random = Random::salted(work.shape.seed, 500);
     let length = work.recorded.events.len();
@@ -338,7 +330,7 @@ fn wanted(work: &Work, mode: Option<Mode>, cuts: u64) -> Vec<Wanted> {
             let anywhere = random.below_u64(length as u64 + 1) as usize;
             let position = match random.below_u64(4) {
                 _ if number % 3 == 2 && !flying.is_empty() => {
-                    // Workloads are short: the next one goes on with the next verb.
+                    // Workloads are short, so the rotation of operations continues across them.
                     let turn = (work.shape.seed.wrapping_mul(cuts) + number) / 3;
                     let Span { begun, answered, .. } = random.pick(&flying[turn as usize % flying.len()]);
                     (begun + 1 + random.below_u64(answered - begun - 1)) as usize

@@ -1,4 +1,5 @@
-//! Server: the disks as files of a directory, served to the kernel by threads that touch no file system themselves but the clock's, in memory.
+//! Serves in-memory disks as the files of a FUSE directory. The server threads access no file except the in-memory
+//! clock.
 
 use crate::disk::Disk;
 use crate::fuse::Fuse;
@@ -15,25 +16,25 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 use strandline_testkit::Random;
 
-/// The largest write that is taken in one piece, in bytes.
+/// The largest FUSE write request, in bytes.
 const WRITE_MAX: u32 = 1 << 20;
 
-/// The longest for which an answer is held back, in microseconds.
+/// The longest delay of a reply, in microseconds.
 const DELAY_US_MAX: u64 = 400;
 
-/// A disk that is served, as both sides hold it.
+/// A disk, shared between the server and the test.
 pub type SharedDisk = Arc<Mutex<Disk>>;
 
-/// What is served, by file number.
+/// The served disks, by inode number.
 #[derive(Debug, Default)]
 struct Shelf {
     disks: Mutex<BTreeMap<u64, SharedDisk>>,
-    /// One answer in so many is held back; 0 is none.
+    /// One in this many replies is delayed. 0 disables delays.
     delayed_one_in: AtomicU64,
     requests: AtomicU64,
 }
 
-/// The directory of disks. Dropping it unmounts it: every loop device on it must be gone.
+/// The directory of disks. Dropping it unmounts it, so its loop devices must be detached first.
 #[derive(Debug)]
 pub struct Server {
     shelf: Arc<Shelf>,
@@ -41,23 +42,20 @@ pub struct Server {
     fuse: Fuse,
 }
 
-/// Takes a lock whatever happened to a thread that held it: what it guards is plain bytes.
+/// Locks `mutex` and ignores poisoning, since the guarded values are plain data.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Server {
-    /// Serves at this directory.
-    ///
-    /// # Errors
-    /// The kernel has no FUSE, or mounting is not for us.
+    /// Mounts at `point`. Fails without FUSE or permission to mount.
     pub fn start(point: &Path) -> io::Result<Server> {
         let shelf = Arc::new(Shelf::default());
         let fuse = Fuse::start(Served(shelf.clone()), point)?;
         Ok(Server { shelf, next: 2, fuse })
     }
 
-    /// Puts a disk up, and says where its file is.
+    /// Starts serving a disk. Returns its number, its path and a handle.
     pub fn put_up(&mut self, disk: Disk) -> (u64, PathBuf, SharedDisk) {
         let (number, disk) = (self.next, Arc::new(Mutex::new(disk)));
         self.next += 1;
@@ -65,12 +63,12 @@ impl Server {
         (number, self.fuse.point().join(number.to_string()), disk)
     }
 
-    /// Takes a disk down.
+    /// Stops serving a disk.
     pub fn take_down(&self, number: u64) {
         lock(&self.shelf.disks).remove(&number);
     }
 
-    /// Holds one answer to a write in so many back for a moment, so that flushes overtake it; 0 is none.
+    /// Briefly delays one in `times` write replies, so that flushes can overtake them. 0 disables delays.
     pub fn delay_one_in(&self, times: u64) {
         self.shelf.delayed_one_in.store(times, Ordering::Relaxed);
     }
@@ -107,7 +105,7 @@ impl Served {
         })
     }
 
-    /// Holds this answer back, when its turn has come.
+    /// Delays the current reply if it is chosen at random.
     fn delay(&self) {
         let one_in = self.0.delayed_one_in.load(Ordering::Relaxed);
         if one_in == 0 {
@@ -124,7 +122,7 @@ impl Served {
         let (written, event) = lock(&disk).write(offset, data).map_err(|_| Errno::EIO)?;
         if let Some(event) = event {
             self.delay();
-            // Before the answer: whoever hears it knows that every later flush covers this write.
+            // Record the completion before replying: every flush issued after the reply must cover this write.
             lock(&disk).done(event).map_err(|_| Errno::EIO)?;
         }
         Ok(written as u32)
@@ -133,7 +131,7 @@ impl Served {
 
 impl Filesystem for Served {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // What the kernel does not know of is done without.
+        // Settings that the kernel does not support are optional.
         let _ = config.set_max_write(WRITE_MAX);
         let _ = config.add_capabilities(InitFlags::FUSE_ASYNC_DIO);
         let _ = config.set_max_background(64);
@@ -195,7 +193,7 @@ impl Filesystem for Served {
     }
 
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
-        // The close of a descriptor, which makes nothing durable.
+        // FUSE sends this when a descriptor is closed. It makes nothing durable.
         reply.ok();
     }
 

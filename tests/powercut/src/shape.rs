@@ -1,4 +1,5 @@
-//! Shape: the configuration of a store under test. Small, so that rolls, recycling and snapshots of the manifest come often.
+//! The configuration of a store under test. Sizes are small, so that rolls, recycling and manifest snapshots are
+//! frequent.
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
@@ -65,7 +66,7 @@ pub enum Defect {
 }
 
 impl Defect {
-    /// As the engine knows it.
+    /// The engine's equivalent.
     pub fn engine(self) -> config::Defect {
         config::Defect::Sabotage(match self {
             Defect::SkipFlush => Sabotage::SkipFlush,
@@ -90,7 +91,7 @@ impl Defect {
     }
 }
 
-/// What decides a configuration.
+/// The parameters from which a store's configuration is derived.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Shape {
     /// Direct or buffered.
@@ -101,11 +102,11 @@ pub struct Shape {
     pub defect: Option<Defect>,
     /// Whether the seed also chooses [features](crate::features).
     pub mixes_features: bool,
-    /// Decides the rest.
+    /// Determines all other settings.
     pub seed: u64,
 }
 
-/// Fields of policies that fill the manifest's page.
+/// Application-defined policy fields, used to fill the manifest.
 pub const HOST_FIELDS: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
 
 impl Shape {
@@ -141,7 +142,7 @@ impl Shape {
             reserve_bytes: 64 << 10,
             free_soft_bytes: Some(0),
             free_hard_bytes: Some(0),
-            tail_cache_bytes: 0, // Reads are to reach the disk.
+            tail_cache_bytes: 0, // Reads must reach the disk.
             lock_wait: Duration::from_secs(10),
             direct: if self.io == Io::Direct { DirectIo::Auto } else { DirectIo::Off },
             sync: match self.sync {

@@ -1,15 +1,12 @@
-//! Table: what a log that is compacted must still say after a cut. Pure.
+//! Checks a compacted log after a power cut.
 
 use crate::content::{self, Said};
 use crate::history::{Found, Held, Way, lost, wrong};
 use strandline_testkit::oracle::{CompactionError, KeyedRecord, check_compaction, first_unmatched};
 use strandline_tests::tiers::promise::Broken;
 
-/// Whether what was found of a table is this way: every batch is where it was appended, in order, the newest value of each key is there, and none of a key
-/// that was deleted. `left` are the offsets of the records that were read, in order.
-///
-/// # Errors
-/// What is different.
+/// Checks that a table matches an allowed state: batches keep their offsets and order, each key has its latest value,
+/// and no deleted key has reappeared. `left` holds the sorted offsets of the records that were read.
 pub fn allows(way: &Way, which: usize, found: Option<&Found>, left: &[u64]) -> Result<(), Broken> {
     let (Way::There { start, batches, sure_end }, Some(found)) = (way, found) else { return way.allows(found) };
     found.reaches(*start, *sure_end)?;

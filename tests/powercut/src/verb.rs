@@ -1,26 +1,26 @@
-//! Verb: what a power cut is to meet in flight, how often it was done, and when.
+//! The operations that power cuts should interrupt, and when they ran.
 
 use serde::{Deserialize, Serialize};
 
-/// Something that is more than an append.
+/// An operation other than an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verb {
-    /// A log goes on in its next segment.
+    /// A log rolls to a new segment.
     Roll,
-    /// A segment is sealed by command.
+    /// A segment is sealed on request.
     Seal,
-    /// Offsets are given up at the front.
+    /// Records are removed from the start of a log.
     Trim,
-    /// Offsets are dropped at the end.
+    /// Records are removed from the end of a log.
     Truncate,
-    /// A segment, or a log, is given up.
+    /// A segment or a log is deleted.
     Release,
-    /// The file of a segment that was given up becomes another's.
+    /// A deleted segment's file is reused.
     Recycle,
-    /// The manifest is written anew, and its page turned.
+    /// The manifest writes a snapshot and switches regions.
     Snapshot,
-    /// Segments are written anew without old values, and take the place of the old ones.
+    /// Compacted segments replace the originals.
     Compact,
     /// A journal's tail advances, after write-back.
     Checkpoint,
@@ -30,7 +30,6 @@ pub enum Verb {
     Repair,
 }
 
-/// All of them.
 pub const VERBS: [Verb; 11] = [
     Verb::Roll,
     Verb::Seal,
@@ -45,24 +44,23 @@ pub const VERBS: [Verb; 11] = [
     Verb::Repair,
 ];
 
-/// When one was done, by the events of the disk.
+/// The interval in which an operation ran, in disk events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Span {
-    /// What.
     pub verb: Verb,
-    /// Events before it was asked; of what the store does by itself, when it had not been counted yet.
+    /// The event count before the request. For a background operation, at the last poll before it was seen.
     pub begun: u64,
-    /// Events when it was answered, or had been counted.
+    /// The event count when the operation returned or was first seen.
     pub answered: u64,
 }
 
 impl Span {
-    /// Whether a cut before this event leaves some of what the disk was asked meanwhile, and not all.
+    /// Whether a cut before event `position` falls strictly within the interval.
     pub fn is_cut_at(&self, position: u64) -> bool {
         self.begun < position && position < self.answered
     }
 
-    /// Whether any cut does.
+    /// Whether any cut can fall within the interval.
     pub fn can_be_cut(&self) -> bool {
         self.begun + 1 < self.answered
     }

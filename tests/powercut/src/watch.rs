@@ -1,4 +1,4 @@
-//! Watch: sees what a store does by itself while it works, by looking at what it counts again and again.
+//! Detects the store's background operations by polling its counters and file headers.
 
 use crate::verb::{Span, Verb};
 use std::fs::File;
@@ -10,10 +10,9 @@ use strandline::format::journal::JournalHeader;
 use strandline::format::manifest::RegionHeader;
 use strandline::layout::{JOURNAL_DIRECTORY, MANIFEST_DIRECTORY};
 
-/// How often each of these was seen.
+/// How often each background operation was seen.
 type Counted = [(Verb, u64); 4];
 
-/// What was seen so far.
 #[derive(Debug)]
 pub struct Watch {
     /// One copy of the manifest, and where its two regions start.
@@ -24,16 +23,13 @@ pub struct Watch {
     journals: Vec<(File, JournalHeader)>,
     checkpoints: u64,
     last: Counted,
-    /// Events before it was counted last.
+    /// The disk's event count before the previous poll.
     since: u64,
     spans: Vec<Span>,
 }
 
 impl Watch {
-    /// Of a store that was just opened at this root.
-    ///
-    /// # Errors
-    /// Its manifest or a journal cannot be opened.
+    /// Watches the store that was just opened at `root`.
     pub fn new(root: &Path) -> std::io::Result<Watch> {
         let none = || std::io::Error::from(std::io::ErrorKind::NotFound);
         let copy = std::fs::read_dir(root.join(MANIFEST_DIRECTORY))?.next().ok_or_else(none)??;
@@ -52,7 +48,7 @@ impl Watch {
         Ok(watch)
     }
 
-    /// The number of the manifest's page.
+    /// The sequence number of the manifest's current region.
     fn page(&self) -> u64 {
         let header = |start: u64| {
             let mut bytes = [0; BLOCK_BYTES];
@@ -82,7 +78,7 @@ impl Watch {
         self.checkpoints
     }
 
-    /// Looks again: `before` and `after` are the events of the disk around the counters.
+    /// Polls once. `before` and `after` are the disk's event counts before and after `counters` was read.
     pub fn look(&mut self, before: u64, counters: &Counters, after: u64) {
         let pages = self.page().saturating_sub(self.first_page);
         let now = [
@@ -99,7 +95,7 @@ impl Watch {
         (self.last, self.since) = (now, before);
     }
 
-    /// How often each was seen, and when.
+    /// Returns how often each operation was seen, and when.
     pub fn end(self) -> (Counted, Vec<Span>) {
         (self.last, self.spans)
     }

@@ -1,5 +1,5 @@
-//! Work: a store under a seeded load, one thread for each log. Each step is noted with how far the disk had come before it and when it was
-//! answered.
+//! A seeded workload with one thread per log. Each request is recorded with the disk's event count at its submission
+//! and at its acknowledgement.
 
 use crate::archive::Archive;
 use crate::clock::Clock;
@@ -24,22 +24,22 @@ use strandline::{AppendError, Level, Log, Offset, RangeNumber, Receipt, Replicat
 use strandline_testkit::Random;
 use strandline_tests::bucket::SimBucket;
 
-/// Appends of a log that are outstanding at most.
+/// The most appends in flight per log.
 const OUTSTANDING_MAX: usize = 12;
 
-/// Bytes of a log's segments above which it is trimmed whatever the dice say.
+/// A log with more batches than this is always trimmed.
 const BATCHES_MAX: usize = 400;
 
 /// Appends that a log makes while the others wait.
 const SOLO_APPENDS: usize = 64;
 
-/// Large edits of the manifest that come together.
+/// The number of large manifest edits in a burst.
 const EDITS: u64 = 10;
 
-/// How long the store is left alone between two looks at what it counts.
+/// The interval for polling the store's counters.
 const LOOKS_EVERY: Duration = Duration::from_millis(1);
 
-/// How long tables are left alone between two passes of compaction.
+/// The interval between background passes.
 const PASSES_EVERY: Duration = Duration::from_millis(10);
 
 /// The threads after those of the logs and of compaction.
@@ -62,10 +62,7 @@ struct Shared {
     until: Instant,
 }
 
-/// Runs the workload of this job.
-///
-/// # Errors
-/// What the store refused although no power was cut.
+/// Runs the job's workload. No faults are injected, so any error from the store fails the job.
 pub fn work(job: &Job) -> Result<Worked, String> {
     let Task::Work { bytes_max, time_ms } = job.task else { return Err("this job is no workload".to_owned()) };
     let until = Instant::now() + Duration::from_millis(time_ms);
@@ -124,7 +121,7 @@ pub fn work(job: &Job) -> Result<Worked, String> {
     Ok(Worked { steps, spans, done, barriers: counters.barriers, laps, in_force })
 }
 
-/// Compacts the tables until all is over.
+/// Compacts the tables until the workload ends.
 fn compact(shared: &Shared, random: Random) -> Result<(), String> {
     let mut compactor = Compactor::new(random);
     while !shared.is_over()? {
@@ -181,7 +178,7 @@ fn copy(shared: &Shared, mut random: Random) -> Result<(), String> {
     Ok(())
 }
 
-/// What was asked for and what the store did by itself: when, and how often.
+/// Merges the spans of requested and background operations, and counts each operation.
 fn done(mut spans: Vec<Span>, watch: Watch) -> (Vec<Span>, Vec<(Verb, u64)>) {
     let (counted, watched) = watch.end();
     let asked = |verb: Verb| spans.iter().filter(|span| span.verb == verb).count() as u64;
@@ -193,7 +190,7 @@ fn done(mut spans: Vec<Span>, watch: Watch) -> (Vec<Span>, Vec<(Verb, u64)>) {
     (spans, done.to_vec())
 }
 
-/// Takes what the threads shared. The last answer's callback lets go of it a little after it has told of it.
+/// Waits for sole ownership of the shared state. The last callback releases its reference shortly after it has run.
 fn alone(mut shared: Arc<Shared>) -> Result<Shared, String> {
     let since = Instant::now();
     loop {
@@ -220,7 +217,7 @@ pub fn open(job: &Job, bucket: SimBucket) -> Result<Store, String> {
         .map_err(told("opening"))
 }
 
-/// What the store does, whatever it was asked for.
+/// The effective I/O and sync modes, which may differ from the configured ones.
 fn in_force(store: &Store, job: &Job, watch: &Watch) -> (Io, Sync) {
     let io = if store.capabilities().direct.effective { Io::Direct } else { Io::Buffered };
     let sync = match job.shape.sync {
@@ -240,7 +237,7 @@ impl Shared {
         self.clock.read().map(|time| time.events).map_err(told("the clock"))
     }
 
-    /// Notes that something is about to be asked. Gives its number.
+    /// Records that a request is about to be submitted, and returns its step index.
     fn begin(&self, log: usize, what: What) -> Result<usize, String> {
         let begun = self.now()?;
         let mut steps = lock(&self.steps);
@@ -248,14 +245,14 @@ impl Shared {
         Ok(steps.len() - 1)
     }
 
-    /// Notes that it was answered as durable.
+    /// Records that a request was acknowledged as durable.
     fn end(&self, step: usize) -> Result<(), String> {
         let now = self.now()?;
         lock(&self.steps)[step].answered = Some(now);
         Ok(())
     }
 
-    /// Does something that is not an append, and notes when.
+    /// Runs an operation and records its span.
     fn span<T>(&self, verb: Verb, does: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
         let begun = self.now()?;
         let done = does()?;
@@ -264,7 +261,7 @@ impl Shared {
         Ok(done)
     }
 
-    /// The same for something that returns whether it had anything to do.
+    /// Like `span`, but records nothing if the operation returns that it had no work.
     fn span_if(&self, verb: Verb, does: impl FnOnce() -> Result<bool, String>) -> Result<(), String> {
         let begun = self.now()?;
         if does()? {
@@ -288,11 +285,11 @@ struct Writer {
     which: usize,
     log: Log,
     random: Random,
-    /// What is in the log as far as it was asked for.
+    /// The log's batches, including those in flight.
     batches: Vec<Held>,
     start: u64,
     end: u64,
-    /// The end of what was answered as durable.
+    /// The end offset that was acknowledged as durable.
     durable: u64,
     number: u64,
     outstanding: Vec<u64>,
@@ -326,7 +323,7 @@ impl Writer {
             match self.random.below_u64(100) {
                 _ if self.batches.len() > BATCHES_MAX => self.trim()?,
                 0..=1 => self.seal()?,
-                // A truncation could take the newest value of a key, and a segment may have become another one's part meanwhile.
+                // A truncation could remove a key's latest value, and compaction may have merged the oldest segment.
                 6..=9 if is_table(self.which) => self.seal()?,
                 2..=5 => self.trim()?,
                 6..=7 => self.truncate()?,
@@ -378,7 +375,7 @@ impl Writer {
                 Ok(receipt) if receipt.level == Level::Durable => shared.end(step),
                 Ok(_) => Ok(()),
             };
-            // A thread that has failed listens no more.
+            // The receiver is gone if its thread has failed.
             let _ = tell.send(end);
         };
         self.log.append_with(batch, level).map_err(told("an append"))?.on_ready(answered);
@@ -388,7 +385,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Waits for the answer that comes next; a log answers in order.
+    /// Waits for the next acknowledgement. A log acknowledges in order.
     fn take_answer(&mut self) -> Result<(), String> {
         self.told.recv().map_err(told("an answer"))??;
         self.durable = self.durable.max(self.outstanding.remove(0));
@@ -435,7 +432,7 @@ impl Writer {
         self.drain()?;
         let asked = self.end - self.random.below_u64((self.end - self.start).min(40) + 1);
         let end = self.batches.iter().map(|held| held.end).filter(|end| *end <= asked).max();
-        // Where not even the first batch stays, the log ends where it starts; a start within that batch is not asked for here.
+        // Skip a truncation that would keep no batch, since the start offset may lie within the first batch.
         let Some(end) = end else { return self.append() };
         let step = self.shared.begin(self.which, What::Truncate { end })?;
         let truncate = || self.log.truncate_to(Offset(asked)).wait().map_err(told("a truncation"));
@@ -463,7 +460,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes large edits of the manifest, so that its page is turned also where a file system writes much for each of them.
+    /// Makes large manifest edits, to force a snapshot even on file systems whose write amplification limits the number
+    /// of edits in a workload.
     fn define(&mut self) -> Result<(), String> {
         for edit in 0..EDITS {
             let value = format!("{:0>250}", self.number * EDITS + edit);
@@ -489,7 +487,7 @@ impl Writer {
     }
 }
 
-/// Makes the log. A new log starts at 0.
+/// Creates the log, which must start at offset 0.
 fn create(shared: &Arc<Shared>, which: usize) -> Result<(Log, u64), String> {
     let step = shared.begin(which, What::Create { start: 0 })?;
     let log = shared.store.log(&content::topic(which), RangeNumber::default()).map_err(told("a new log"))?;

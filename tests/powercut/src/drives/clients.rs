@@ -1,5 +1,5 @@
-//! Idempotent producers that commit offsets, and the check of what they were promised. Record `n` of a partition has the
-//! sequence number and the offset `n`, so any loss or duplicate shows.
+//! Idempotent producers that commit offsets, and a check of what was acknowledged to them. Record `n` of a partition
+//! has sequence number and offset `n`, so any loss or duplicate is detected.
 
 use super::Outcome;
 use crate::server::lock;
@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use strandline_client::Client;
 
-/// Of every topic. Partition `n` of the first is on drive `n % 3`.
+/// Partitions per topic. Partition `n` of the first topic is on drive `n % 3`.
 pub const PARTITIONS: usize = 6;
 pub const TOPIC: &str = "events";
 const GROUP: &str = "readers";
@@ -199,7 +199,7 @@ pub fn check(address: SocketAddr, ledger: &Ledger) -> Outcome {
         else {
             return Err(format!("partition {partition} has the end and offset {found:?}, against {own:?}").into());
         };
-        // A retry is recognized, and the next record is taken.
+        // A retry must be deduplicated, and the next record accepted.
         for number in (end - 1).max(0)..=end {
             if produce(client, partition, number)? != 0 {
                 return Err(format!("partition {partition} rejects record {number}").into());

@@ -11,7 +11,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 use strandline_testkit::Random;
 
-/// What was acknowledged before the disks had recorded so many events.
+/// A snapshot of what was acknowledged, with each disk's event count at that time.
 pub struct Moment<L = Ledger> {
     pub ledger: L,
     pub positions: Vec<usize>,
@@ -37,7 +37,7 @@ pub fn run(options: &Options) -> Outcome {
     let mut cutters = Vec::from_iter(records.iter().map(|record| Cutter::new(&record.base, &record.events, false)));
     let mut random = Random::new(options.seed);
     for cut in 0..options.cuts {
-        // Each phase gets the same number, evenly spread.
+        // Each phase gets the same number of cuts, evenly spread.
         let share = cut * phases.len();
         let (phase, moments) = &phases[share / options.cuts];
         let moment = &moments[share % options.cuts * moments.len() / options.cuts];
@@ -95,7 +95,7 @@ fn workload(options: &Options, drives: &[Drive]) -> Outcome<Vec<(&'static str, V
     ])
 }
 
-/// The distinct moments of `work`.
+/// Runs `work`, and takes a snapshot whenever the disks have advanced.
 pub fn sample<L: Clone>(
     drives: &[Drive],
     ledger: &Mutex<L>,

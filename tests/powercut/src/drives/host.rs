@@ -20,7 +20,7 @@ const SETTINGS: [(&str, &str); 5] = [
     ("STRANDLINE_MANIFEST_BYTES", "512KiB"),
 ];
 
-/// Each has its own server, so that it can hang alone. Dropped in this order.
+/// Each drive has its own FUSE server, so that it can hang alone. The field order is the required drop order.
 pub struct Drive {
     pub mounted: Option<Mounted>,
     pub disk: SharedDisk,
@@ -56,7 +56,7 @@ impl Drive {
         Ok(())
     }
 
-    /// Mounts what a power cut has left.
+    /// Mounts a disk image from a power cut.
     pub fn load(&mut self, image: Image) -> Outcome {
         self.mounted = None;
         self.server.take_down(self.number);
@@ -65,7 +65,7 @@ impl Drive {
     }
 }
 
-/// It is killed when this is dropped.
+/// A broker process, killed on drop.
 pub struct Broker {
     _process: ChildGuard,
     pub address: SocketAddr,

@@ -12,7 +12,7 @@ use crate::mounted::FileSystem;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// An error is a violation, or keeps the run from looking for one.
+/// An error is either a violation or a failure of the test itself.
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 /// Arguments of `drives`.
@@ -52,7 +52,7 @@ pub fn run(options: &Options) -> Result<bool, Trouble> {
     Ok(if options.lying_drive { result.is_err_and(|error| error.contains("acknowledged")) } else { result.is_ok() })
 }
 
-/// Returns how long it took.
+/// Waits until `holds` returns true, and returns the elapsed time.
 fn wait_for(what: &str, limit: Duration, mut holds: impl FnMut() -> bool) -> Outcome<Duration> {
     let started = Instant::now();
     while !holds() {

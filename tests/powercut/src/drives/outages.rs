@@ -7,7 +7,7 @@ use crate::server::lock;
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// For noticing a fault, and for recovering after it.
+/// The time allowed for detecting a fault, and for recovering from it.
 const LIMIT: Duration = Duration::from_secs(10);
 const STORAGE_ERROR: i16 = 56;
 
@@ -61,13 +61,13 @@ struct Outage<'a> {
 }
 
 impl Outage<'_> {
-    /// Of the victim's partitions, or of the others.
+    /// The progress of the failed drive's partitions if `is_hit`, or else of the other partitions.
     fn progress(&self, is_hit: bool) -> Vec<Progress> {
         let all = lock(self.ledger).partitions.into_iter().enumerate();
         all.filter(|(number, _)| (number % self.drives.len() == self.victim) == is_hit).map(|(_, own)| own).collect()
     }
 
-    /// Waits until they have appended, consumed and committed. Returns the mean latency of their appends.
+    /// Waits until those partitions' clients have appended, consumed and committed. Returns their mean append latency.
     fn advance(&self, is_hit: bool, records: i64) -> Outcome<Duration> {
         let before = self.progress(is_hit);
         let both = || self.progress(is_hit).into_iter().zip(&before);

@@ -1,4 +1,4 @@
-//! Fault: which operation of a file system goes wrong, how, and how often. It only counts and picks. Pure.
+//! Counts file system operations and decides which of them fail, and how. Does no I/O.
 
 use rustix::io::Errno;
 use serde::Serialize;
@@ -8,39 +8,28 @@ use std::time::Duration;
 /// A kind of operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// Bytes are read.
     Read,
-    /// Bytes are written.
     Write,
-    /// Bytes are written, and durable before the answer.
+    /// A write that is durable before it completes.
     DurableWrite,
-    /// A file is synced.
     Sync,
-    /// A directory is synced.
     SyncDirectory,
-    /// Room is allocated, or given back in the middle.
+    /// Allocating space, or punching a hole.
     Allocate,
-    /// A file's length is set.
     Truncate,
-    /// A file is made.
     Create,
-    /// A file that is there is opened.
+    /// Opening an existing file.
     Open,
-    /// A directory is made.
     MakeDirectory,
-    /// A directory is listed.
+    /// Listing a directory.
     List,
-    /// Something is renamed.
     Rename,
-    /// A file's name is removed.
     Unlink,
-    /// A directory is removed.
     RemoveDirectory,
-    /// Anything that changes or syncs.
+    /// Any operation that modifies or syncs.
     Change,
 }
 
-/// All of them.
 pub const KINDS: [Kind; 15] = [
     Kind::Read,
     Kind::Write,
@@ -59,7 +48,7 @@ pub const KINDS: [Kind; 15] = [
     Kind::Change,
 ];
 
-/// How often each kind was met.
+/// The number of operations of each kind.
 pub type Counts = [u64; KINDS.len()];
 
 impl Kind {
@@ -69,7 +58,8 @@ impl Kind {
     }
 
     /// A transfer that always fails with EAGAIN takes too long: io_uring repeats each of the engine's thousand attempts
-    /// about 128 times. That includes the sync within a durable write. A read that is always short is the end of the file.
+    /// about 128 times. That includes the sync within a durable write. A read that is always short is the end of the
+    /// file.
     fn has_no_end(self, way: Way) -> bool {
         (self.is_transfer() || self == Kind::Sync) && way == Way::Errno(Errno::AGAIN)
             || self == Kind::Read && way == Way::Short
@@ -79,12 +69,12 @@ impl Kind {
         matches!(self, Kind::Read | Kind::Write | Kind::DurableWrite)
     }
 
-    /// Its place in [`Counts`].
+    /// The kind's index in [`Counts`].
     pub fn place(self) -> usize {
         self as usize
     }
 
-    /// The ways in which it can go wrong, each with how often that makes sense.
+    /// The failure modes that apply to this kind, each with its useful repetitions.
     pub fn ways(self) -> Vec<(Way, Times)> {
         let errnos: &[Errno] = match self {
             Kind::Read | Kind::Open | Kind::List => &[Errno::IO, Errno::INTR, Errno::AGAIN, Errno::CANCELED],
@@ -98,7 +88,7 @@ impl Kind {
                 &[Way::Late, Way::Torn(Errno::IO), Way::Torn(Errno::NOSPC), Way::Short, Way::DropsFile, Way::DropsAll]
             }
             Kind::Sync => &[Way::DropsFile, Way::DropsAll],
-            // The kernel would go on believing that what it could not rename is where it was.
+            // A rename that succeeds but reports failure would leave the kernel's dentry cache stale.
             Kind::Rename => &[],
             Kind::Open | Kind::List | Kind::SyncDirectory | Kind::Change => &[],
             _ => &[Way::Late],
@@ -110,56 +100,52 @@ impl Kind {
     }
 }
 
-/// How an operation goes wrong.
+/// How an operation fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// It answers this, and does nothing.
+    /// It has no effect and returns this error.
     Errno(Errno),
-    /// It is done, and answers EIO all the same.
+    /// It takes effect but returns EIO.
     Late,
-    /// Of a write the first half is done, and it answers this.
+    /// Half of the write is applied, and it returns this error.
     Torn(Errno),
-    /// Of a transfer the first half is done, and it says so.
+    /// Half of the bytes are transferred, and it returns that count.
     Short,
-    /// It answers EIO, and what of the file was not durable is gone.
+    /// It returns EIO, and the file's unsynced data is lost.
     DropsFile,
-    /// It answers EIO, and what of any file was not durable is gone.
+    /// It returns EIO, and the unsynced data of all files is lost.
     DropsAll,
-    /// It is done, after a while.
+    /// It succeeds after a delay.
     Delay,
 }
 
-/// How long a delay is.
+/// The duration of an injected delay.
 pub const DELAY: Duration = Duration::from_millis(200);
 
-/// How often.
+/// How often a fault fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Times {
-    /// Once.
     Once,
-    /// From then on.
+    /// On every matching operation from the first failure on.
     Forever,
 }
 
-/// What an operation that changes or syncs can answer.
+/// The errors that a modifying or syncing operation can return.
 const ERRNOS: [Errno; 8] =
     [Errno::IO, Errno::NOSPC, Errno::DQUOT, Errno::ROFS, Errno::FBIG, Errno::INTR, Errno::AGAIN, Errno::CANCELED];
 
-/// One fault.
+/// A fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// What it strikes.
     pub kind: Kind,
-    /// Which one of these, from 1.
+    /// Which operation of that kind fails, counting from 1.
     pub k: u64,
-    /// How.
     pub way: Way,
-    /// How often.
     pub times: Times,
 }
 
 impl Fault {
-    /// Whether nobody who uses the store may notice: a transfer that is cut short or interrupted once is finished, and a delay ends.
+    /// Whether the store must hide this fault from callers: a delay, or a single short or interrupted transfer.
     pub fn is_harmless(&self) -> bool {
         match self.way {
             Way::Delay => true,
@@ -177,7 +163,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Counts operations and strikes the one that was chosen.
+/// Counts operations and fails the chosen ones.
 #[derive(Clone, Debug, Default)]
 pub struct Faults {
     armed: Option<Fault>,
@@ -185,37 +171,35 @@ pub struct Faults {
     fired: Fired,
 }
 
-/// What became of a fault.
+/// The effect of an armed fault.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Fired {
-    /// How often it struck.
+    /// How often it fired.
     pub times: u64,
-    /// What it struck first.
+    /// The first operation that it affected.
     pub first: Option<String>,
 }
 
 impl Faults {
-    /// Counts anew, and strikes where this says.
+    /// Resets the counts and arms `fault`.
     pub fn arm(&mut self, fault: Option<Fault>) {
         *self = Faults { armed: fault, ..Faults::default() };
     }
 
-    /// Strikes no more. What was counted stays.
+    /// Disarms the fault and keeps the counts.
     pub fn lift(&mut self) {
         self.armed = None;
     }
 
-    /// What was counted.
     pub fn counts(&self) -> Counts {
         self.counts
     }
 
-    /// What became of the fault.
     pub fn fired(&self) -> &Fired {
         &self.fired
     }
 
-    /// An operation of this kind begins, on `path`: how it goes wrong, if it does.
+    /// Counts an operation on `path`, and returns how it should fail, if at all.
     pub fn next(&mut self, kind: Kind, path: impl FnOnce() -> String) -> Option<Way> {
         self.counts[kind.place()] += 1;
         if kind.changes() {

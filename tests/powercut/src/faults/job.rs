@@ -1,4 +1,4 @@
-//! Job: what one process of a run is to do, and what it answers.
+//! The jobs that child processes run, and their results.
 
 use super::model::Model;
 use super::plan::End;
@@ -11,60 +11,55 @@ use std::path::Path;
 use std::sync::Mutex;
 use strandline_tests::tiers::promise::{Broken, Promise};
 
-/// What to do, as a file tells the process. The events of its clock are how often the fault has struck.
+/// A job, passed to the child in a file. Its clock counts how often the fault has fired.
 pub type Job = crate::job::Job<Task>;
 
-/// A kind of job.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Task {
-    /// Makes a store with something in every log.
+    /// Creates a store with data in every log.
     Make,
-    /// Runs the script while something fails.
+    /// Runs the script with a fault armed.
     Load {
-        /// What the logs hold.
+        /// The current contents of the logs.
         models: Vec<Model>,
-        /// The fault strikes once.
+        /// Whether the fault fires only once.
         once: bool,
-        /// The fault takes what is written and not durable.
+        /// Whether the fault discards unsynced data.
         drops: bool,
         /// How the script ends.
         end: End,
     },
-    /// Looks at all that is there, and goes on, while nothing fails.
+    /// Checks all logs and appends to them, with no fault armed.
     Look {
-        /// What the logs should hold.
+        /// The expected contents of the logs.
         models: Vec<Model>,
-        /// Whether the store is closed in the end.
+        /// Whether to close the store afterwards.
         closes: bool,
     },
 }
 
-/// What a job answers.
+/// The result of a job.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Answer {
-    /// What the logs should hold from now on.
+    /// The expected contents of the logs after the job.
     pub models: Vec<Model>,
-    /// What is wrong.
     pub violations: Vec<Broken>,
-    /// Calls that were answered.
+    /// The number of calls that returned.
     pub calls: u64,
-    /// Calls that were refused.
+    /// The number of calls that failed.
     pub refused: u64,
-    /// The first of them, a sentence each.
+    /// The first few error messages.
     pub refusals: Vec<String>,
-    /// The append to the log that had been at rest all the time was refused although the fault was over.
+    /// The error, if an append to the idle log failed after the fault had ended.
     pub quiet: Option<String>,
-    /// Batches that were acknowledged as durable, and were looked for.
+    /// The number of durably acknowledged batches that were checked.
     pub checked: u64,
 }
 
-/// What threads that panicked said.
+/// The panic messages of all threads.
 static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// Does the job of this file.
-///
-/// # Errors
-/// It cannot be read, or its answer not be written.
+/// Runs the job in `file` and saves its result.
 pub fn do_job(file: &Path) -> Result<(), Trouble> {
     std::panic::set_hook(Box::new(|panic| lock(&PANICS).push(panic.to_string())));
     let job: Job = load(file).map_err(system("reading a job"))?;

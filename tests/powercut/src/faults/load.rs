@@ -1,4 +1,4 @@
-//! Load: the script that runs while something fails. It goes on whatever is refused.
+//! The script that runs with a fault armed. It continues after errors.
 
 use super::job::{Answer, Job};
 use super::model::{Model, Went};
@@ -8,13 +8,13 @@ use crate::content::{LOGS, LONG};
 use std::time::Duration;
 use strandline::Level;
 
-/// The log that is at rest until the first part of the script has ended.
+/// The log that stays idle during the first part of the script.
 const QUIET: usize = LOGS - 1;
 
-/// Longer than it takes until a log counts as at rest.
+/// Long enough for a log to become idle.
 const REST: Duration = Duration::from_millis(40);
 
-/// Makes a store with something in every log.
+/// Creates a store with data in every log.
 pub fn make(job: &Job) -> Answer {
     let models: Vec<Model> = (0..LOGS).map(|log| Model::new(LONG + log)).collect();
     let mut session = Session::new(job, &models);
@@ -40,7 +40,7 @@ pub fn load(job: &Job, models: &[Model], (once, drops): (bool, bool), end: End) 
         session.close(unclean);
     }
     for _ in 0..2 {
-        // A fault that was over before this cannot be why anything is refused behind it.
+        // A one-time fault that has already fired cannot excuse later errors.
         session.strict = once && session.struck() > 0;
         if session.open() {
             second_part(&mut session);
@@ -50,7 +50,7 @@ pub fn load(job: &Job, models: &[Model], (once, drops): (bool, bool), end: End) 
     match end {
         End::Close => session.close(unclean),
         End::Kill | End::PowerAll | End::PowerSome => {
-            // The process ends with these in flight.
+            // The process exits with these appends in flight.
             for log in [0, 1] {
                 session.start(log, 4, Level::Durable);
             }
@@ -86,7 +86,7 @@ fn first_part(session: &mut Session<'_>) {
     std::thread::sleep(REST);
 }
 
-/// The log that was at rest while the fault struck, once and elsewhere, goes on.
+/// Checks that a log that was idle during a one-time fault elsewhere still accepts appends.
 fn quiet(session: &mut Session<'_>, once: bool) {
     let over = once && session.struck() > 0;
     let told = session.answer.refusals.len();

@@ -1,4 +1,4 @@
-//! Look: opens a store after the fault has ended, and compares all that is there with what may be. Whatever is refused now is wrong.
+//! Opens a store after the fault has ended and checks it against the models. Any error is now a violation.
 
 use super::job::{Answer, Job};
 use super::model::{Model, Went};
@@ -7,10 +7,10 @@ use crate::check::{misplaced, read};
 use strandline::Level;
 use strandline_tests::tiers::promise::{Broken, Promise};
 
-/// Batches that each log takes in the end.
+/// The number of batches appended to each log after its check.
 const MORE: usize = 2;
 
-/// Looks at all logs, and has each go on.
+/// Checks every log, and then appends to it.
 pub fn look(job: &Job, models: &[Model], closes: bool) -> Answer {
     let mut session = Session::new(job, models);
     session.strict = true;

@@ -1,6 +1,6 @@
-//! Faults: operations of a file system fail below a store on the real ring. A directory that FUSE serves from memory is the file system: it counts
-//! what it is asked to do and makes the k-th operation of a kind go wrong. A store runs a script on it; then the fault ends, the store opens in
-//! another process, and everything that had been acknowledged must be there.
+//! File system fault injection under a store that uses real io_uring. An in-memory FUSE file system counts operations
+//! and fails the k-th one of a kind while the store runs a script. The fault is then lifted, another process opens the
+//! store, and all acknowledged data must be present.
 
 pub mod fault;
 mod job;
@@ -26,10 +26,7 @@ use strandline_measure::Interrupt;
 use strandline_tests::tiers::controls::Tier;
 use strandline_tests::tiers::promise::Promise;
 
-/// Runs the cases. True when it came out as it should.
-///
-/// # Errors
-/// What keeps the run from going on.
+/// Runs the cases, and returns whether the test passed.
 pub fn run(options: &Options) -> Result<bool, Trouble> {
     let seed = options.seed.unwrap_or_else(|| next_seed(options.record.as_deref(), report::TIER, report::FILE_SYSTEM));
     let options = &Options { seed: Some(seed), ..options.clone() };
@@ -46,20 +43,14 @@ pub fn run(options: &Options) -> Result<bool, Trouble> {
     Ok(says(verdict))
 }
 
-/// Runs the cases of a control. Gives the promises that were broken, and how many cases it took.
-///
-/// # Errors
-/// What keeps the run from going on.
+/// Runs the cases of a negative control. Returns the violated guarantees and the number of cases run.
 pub fn broken(options: &Options, interrupt: Interrupt) -> Result<(BTreeSet<Promise>, u64), Trouble> {
     let report = run::Run::new(options, interrupt)?.run()?;
     let cases = report.cases();
     Ok((report.broken, cases))
 }
 
-/// Does one job for a run.
-///
-/// # Errors
-/// The job cannot be read, or its answer not be written.
+/// The entry point of a child process.
 pub fn do_job(file: &Path) -> Result<(), Trouble> {
     job::do_job(file)
 }

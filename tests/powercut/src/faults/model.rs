@@ -1,4 +1,4 @@
-//! Model: what a log must, may and must not hold after calls that were answered, refused or left open. Pure.
+//! Models what a log must, may and must not contain after calls that succeeded, failed or never returned.
 
 use crate::content;
 use crate::history::{Found, Held, lost, wrong};
@@ -8,18 +8,18 @@ use strandline::Level;
 use strandline_testkit::oracle::first_unmatched;
 use strandline_tests::tiers::promise::Broken;
 
-/// What became of a batch.
+/// What is known about a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Fate {
-    /// It is there, at this offset.
+    /// Durable at this offset.
     Sure(u64),
-    /// It was answered, at this offset, and is in memory only (false) or written (true).
+    /// Acknowledged at this offset but not durable. The flag is true if it was written, and false if only in memory.
     Weak(u64, bool),
-    /// It was written, and its process is gone: it is there, unless the power goes too.
+    /// Written by a process that has exited, so it survives unless the power is cut.
     Kept(u64),
-    /// It may be there; where it was answered, at this offset.
+    /// Possibly present. The offset is known if the batch was acknowledged.
     Perhaps(Option<u64>),
-    /// It is not.
+    /// Must be absent.
     Never,
 }
 
@@ -31,40 +31,40 @@ enum There {
     Perhaps,
 }
 
-/// How the process or the machine went.
+/// How the store was shut down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Went {
-    /// The store was closed in order.
+    /// The store was closed cleanly.
     Closed,
-    /// The process went, and the page cache stayed.
+    /// The process was killed, and the page cache survived.
     Killed,
-    /// Everything that was not durable may be gone.
+    /// Any data that was not durable may be lost.
     Lost,
 }
 
-/// One log, as it should be. Batches carry numbers that count up over all its lives.
+/// The expected state of one log. Batch numbers keep increasing when the log is deleted and recreated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Model {
-    /// Which log: what its batches hold follows from that.
+    /// The log index, which determines the contents of its batches.
     log: usize,
     there: There,
-    /// The least and the largest offset at which it may start.
+    /// The lowest and highest allowed start offset.
     start: (u64, u64),
-    /// What was once read stays.
+    /// The offset up to which the log was read. Those records must survive.
     seen: u64,
-    /// A truncation to here, or with 0 a deletion, was not answered: it may come to light when the store is opened again.
+    /// The target of an unacknowledged truncation, or 0 for a deletion. It may take effect when the store is reopened.
     cut: Option<u64>,
     next: u64,
     batches: BTreeMap<u64, Fate>,
 }
 
 impl Model {
-    /// A log that is not there yet.
+    /// Models a log that does not exist yet.
     pub fn new(log: usize) -> Model {
         Model { log, there: There::No, start: (0, 0), seen: 0, cut: None, next: 0, batches: BTreeMap::new() }
     }
 
-    /// What its batches follow from.
+    /// The log index, which determines the contents of its batches.
     pub fn log(&self) -> usize {
         self.log
     }
@@ -73,7 +73,7 @@ impl Model {
         first + content::records(self.log, number)
     }
 
-    /// The ends of all batches that are sure, in order.
+    /// The end offsets of the durable batches, in order.
     pub fn sure_ends(&self) -> Vec<u64> {
         let sure = self.batches.iter().filter_map(|(number, fate)| match fate {
             Fate::Sure(first) => Some(self.end_of(*number, *first)),
@@ -82,26 +82,26 @@ impl Model {
         sure.filter(|end| *end > self.start.1).collect()
     }
 
-    /// How many are sure.
+    /// The number of durable batches.
     pub fn sure(&self) -> u64 {
         self.sure_ends().len() as u64
     }
 
-    /// The log was made or found.
+    /// Records that the log was created or found.
     pub fn made(&mut self) {
         if self.cut != Some(0) {
             self.there = There::Yes;
         }
     }
 
-    /// A call that makes the log was refused.
+    /// Records an attempt to create the log whose outcome is unknown.
     pub fn perhaps_made(&mut self) {
         if self.there == There::No {
             self.there = There::Perhaps;
         }
     }
 
-    /// A batch is about to be handed over: its number.
+    /// Records that a batch is about to be submitted, and returns its number.
     pub fn append(&mut self) -> u64 {
         let number = self.next;
         self.next += 1;
@@ -109,20 +109,20 @@ impl Model {
         number
     }
 
-    /// A batch of this number, which is larger than all before it, is about to be handed over.
+    /// Like [`Model::append`], with a given number, which must exceed all earlier ones.
     pub fn append_as(&mut self, number: u64) {
         self.next = number + 1;
         self.batches.insert(number, Fate::Perhaps(None));
     }
 
-    /// It was answered where something fails: what is before it, and was not answered as durable, may be lost all the same.
+    /// Records an acknowledgement during a fault, when earlier batches that were not durable may still be lost.
     pub fn appended_by_itself(&mut self, number: u64, first: u64, level: Level) {
         let fate = if level == Level::Durable { Fate::Sure(first) } else { Fate::Weak(first, level == Level::Written) };
         self.batches.insert(number, fate);
         self.there = if level == Level::Durable { There::Yes } else { self.there };
     }
 
-    /// It was answered. Durable is a prefix.
+    /// Records an acknowledgement. A durable batch makes all earlier batches durable.
     pub fn appended(&mut self, number: u64, first: u64, level: Level) {
         let fate = if level == Level::Durable { Fate::Sure(first) } else { Fate::Weak(first, level == Level::Written) };
         self.batches.insert(number, fate);
@@ -135,12 +135,12 @@ impl Model {
         }
     }
 
-    /// It was refused before anything was done.
+    /// Records that an append was rejected without effect.
     pub fn refused(&mut self, number: u64) {
         self.batches.insert(number, Fate::Never);
     }
 
-    /// What is before `to` was asked to go, and that was answered or not.
+    /// Records a trim to `to`, which may or may not have been acknowledged.
     pub fn trimmed(&mut self, to: u64, sure: bool) {
         self.start.1 = self.start.1.max(to);
         if sure {
@@ -148,7 +148,7 @@ impl Model {
         }
     }
 
-    /// What is at or past `end` was asked to go, while nothing was in flight, and that was answered or not.
+    /// Records a truncation to `end`, which may or may not have been acknowledged. No appends may be in flight.
     pub fn truncated(&mut self, end: u64, sure: bool) {
         self.seen = self.seen.min(end);
         if !sure {
@@ -168,7 +168,7 @@ impl Model {
         });
     }
 
-    /// The log was asked to go, and that was answered or not.
+    /// Records a deletion of the log, which may or may not have been acknowledged.
     pub fn deleted(&mut self, sure: bool) {
         self.seen = 0;
         if sure {
@@ -183,7 +183,7 @@ impl Model {
         }
     }
 
-    /// The store is not open any more.
+    /// Records that the store was shut down.
     pub fn went(&mut self, how: Went) {
         self.cut = None;
         self.settle(|fate| match (fate, how) {
@@ -198,12 +198,12 @@ impl Model {
         self.batches.values_mut().for_each(|fate| *fate = settled(*fate));
     }
 
-    /// Everything up to here was read: it stays.
+    /// Records a read up to `end`. Those records must survive.
     pub fn read_to(&mut self, end: u64) {
         self.seen = self.seen.max(end);
     }
 
-    /// The number, first offset and end of each batch that may be there and has a place, in order.
+    /// The number, first offset and end of each batch that may be present at a known offset, in order.
     pub fn places(&self) -> impl DoubleEndedIterator<Item = (u64, u64, u64)> + '_ {
         self.batches.iter().filter_map(|(number, fate)| match fate {
             Fate::Sure(first) | Fate::Weak(first, _) | Fate::Kept(first) | Fate::Perhaps(Some(first)) => {
@@ -213,7 +213,7 @@ impl Model {
         })
     }
 
-    /// Forgets what cannot be there any more: were it found, it would count as never appended.
+    /// Forgets the batches that must be absent. If one is found later, it counts as never appended.
     pub fn forget(&mut self) {
         let (log, start) = (self.log, self.start.0);
         self.batches.retain(|number, fate| match fate {
@@ -225,12 +225,12 @@ impl Model {
         });
     }
 
-    /// Whether what stands at this offset was to be dropped by a truncation that was not answered: it may have been cleared already.
+    /// Whether an unacknowledged truncation may already have cleared the data at `offset`.
     pub fn may_be_cleared(&self, offset: u64) -> bool {
         self.cut.is_some_and(|cut| offset >= cut)
     }
 
-    /// What was found was shown to somebody: at least that is there from now on.
+    /// Records that a reader saw `found`, which must survive from now on.
     pub fn shown(&mut self, found: &Found) {
         let cut = self.cut.unwrap_or(u64::MAX);
         self.seen = self.seen.max(found.end.min(cut));
@@ -239,7 +239,7 @@ impl Model {
         }
     }
 
-    /// The store was opened without a fault: what was found is all that there is.
+    /// Resets the model to `found`, the log's complete contents after an open without faults.
     pub fn is(&mut self, found: Option<&Found>) {
         self.settle(|_| Fate::Never);
         match found {
@@ -251,10 +251,7 @@ impl Model {
         }
     }
 
-    /// Whether a log may be as it was found.
-    ///
-    /// # Errors
-    /// What is wrong.
+    /// Checks `found` against the model.
     pub fn allows(&self, found: Option<&Found>) -> Result<(), Broken> {
         match (self.there, found) {
             (There::Yes, None) => lost("it is not there".to_owned()),
@@ -280,7 +277,7 @@ impl Model {
         }
     }
 
-    /// An unbroken run of batches that were appended, in the order in which they were.
+    /// Checks that the batches are contiguous, were all appended, and are in append order.
     fn in_order(&self, found: &Found) -> Result<(), Broken> {
         let mut before: Option<&Held> = None;
         for held in &found.batches {
@@ -310,7 +307,7 @@ impl Model {
 mod tests {
     use super::*;
 
-    /// A log with this many batches, all answered at this level.
+    /// A log with `batches` batches, all acknowledged at `level`.
     fn of(batches: u64, level: Level) -> (Model, Found) {
         let (mut model, mut found) = (Model::new(0), Found { start: 0, end: 0, batches: Vec::new() });
         model.made();

@@ -1,4 +1,4 @@
-//! Options: the command line.
+//! Command-line options of `faults`.
 
 use crate::shape::Defect;
 use clap::Args;

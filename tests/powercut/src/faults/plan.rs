@@ -1,47 +1,44 @@
-//! Plan: which cases a seed makes. Each way of each kind comes once before any comes twice, in an order that the seed decides. Pure.
+//! Derives the cases from a seed. Each combination of operation and failure mode runs once, in shuffled order, before
+//! any is repeated.
 
 use super::fault::{Counts, Fault, KINDS, Kind, Times, Way};
 use serde::{Deserialize, Serialize};
 use strandline_testkit::Random;
 
-/// How a load ends before the store is looked at.
+/// How the script ends before the store is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum End {
-    /// It closes the store.
+    /// The store is closed cleanly.
     Close,
-    /// Its process goes, with appends in flight.
+    /// The process exits with appends in flight.
     Kill,
-    /// The power goes, and with it all that is not durable.
+    /// A power cut loses all unsynced data.
     PowerAll,
-    /// The power goes, and with it some of what is not durable.
+    /// A power cut loses some unsynced data.
     PowerSome,
 }
 
-/// One case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Case {
-    /// Its number.
     pub number: u64,
-    /// Which of the configurations.
+    /// The index of the store configuration.
     pub turn: usize,
-    /// What goes wrong.
     pub fault: Fault,
-    /// How the load ends.
     pub end: End,
 }
 
-/// All that a seed decides.
+/// The cases of one seed.
 #[derive(Debug)]
 pub struct Plan {
     seed: u64,
-    /// How many of each kind may be struck, for each configuration.
+    /// For each configuration, the number of operations of each kind that a fault may target.
     counts: Vec<Counts>,
     ways: Vec<(Kind, Way, Times)>,
 }
 
 impl Plan {
-    /// Of this seed, where each kind is met at least so often in each configuration. The last eighth is left out: chance decides whether it is
-    /// met. Kinds that no configuration meets are left out.
+    /// `met` holds each configuration's minimum operation counts. The last eighth of the operations is not targeted,
+    /// because a run may not reach it. Kinds that never occur are skipped.
     pub fn new(seed: u64, met: &[Counts]) -> Plan {
         let counts: Vec<Counts> = met.iter().map(|counts| counts.map(|count| count - count.div_ceil(8))).collect();
         let met = |kind: &Kind| counts.iter().any(|counts| counts[kind.place()] > 0);
@@ -54,7 +51,7 @@ impl Plan {
         Plan { seed, counts, ways }
     }
 
-    /// The case of this number. Cases are distinct while there is another operation to strike.
+    /// Returns case `number`. Cases are distinct until every operation has been targeted.
     pub fn case(&self, number: u64) -> Case {
         let (place, round) = (number as usize % self.ways.len(), number / self.ways.len() as u64);
         let (kind, way, times) = self.ways[place];

@@ -1,4 +1,4 @@
-//! Report: what a run came to.
+//! The results of a fault injection run.
 
 use super::fault::{KINDS, Kind};
 use super::job::Answer;
@@ -12,33 +12,31 @@ use strandline_tests::record::{Host, Run};
 use strandline_tests::tiers::Tally;
 use strandline_tests::tiers::promise::Promise;
 
-/// As the tier, and what stands below the store, are called in the record.
+/// The tier and file system names in the `--record` file.
 pub const TIER: &str = "t5-below";
 pub const FILE_SYSTEM: &str = "fuse";
 
-/// Of a hundred faults so many must have struck: one that never does shows nothing.
+/// The share of faults that must fire. A fault that never fires tests nothing.
 const FIRED_PERCENT_MIN: u64 = 90;
 
-/// Of some cases.
+/// Totals over a set of cases.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Sums {
-    /// Cases that were run.
     pub cases: u64,
-    /// Faults that struck, at least once each.
+    /// Faults that fired at least once.
     pub fired: u64,
-    /// Calls that were answered while a fault was in waiting.
+    /// Calls that returned while a fault was armed.
     pub calls: u64,
-    /// Calls that were refused.
+    /// Calls that failed.
     pub refused: u64,
-    /// Batches that had been acknowledged as durable, and were looked for.
+    /// Durably acknowledged batches that were checked.
     pub checked: u64,
-    /// Cases whose process, or power, went away.
+    /// Cases that ended with a kill or a power cut.
     pub crashes: u64,
-    /// Cases with something wrong.
+    /// Cases with a violation.
     pub violations: u64,
 }
 
-/// Of a run.
 #[derive(Debug, Serialize)]
 pub struct Report {
     seed: u64,
@@ -49,9 +47,9 @@ pub struct Report {
     total: Sums,
     #[serde(skip)]
     kinds: BTreeMap<Kind, Sums>,
-    /// What was wrong, and how to see it again.
+    /// A description of each violation, with the command that reproduces it.
     pub violations: Vec<String>,
-    /// The promises that were broken.
+    /// The violated guarantees.
     pub broken: BTreeSet<Promise>,
     unfired: Vec<String>,
 }
@@ -69,7 +67,6 @@ impl Sums {
 }
 
 impl Report {
-    /// Of a run that begins.
     pub fn new(seed: u64, sabotage: Option<Defect>) -> Report {
         let Host { kernel, commit, .. } = Host::look(FILE_SYSTEM);
         let (kinds, total) = (BTreeMap::new(), Sums::default());
@@ -77,17 +74,17 @@ impl Report {
         Report { seed, sabotage, kernel, commit, took_ms: 0, total, kinds, violations, broken, unfired }
     }
 
-    /// Cases that were run.
+    /// The number of cases run.
     pub fn cases(&self) -> u64 {
         self.total.cases
     }
 
-    /// How long it took.
+    /// Sets the run's duration.
     pub fn took(&mut self, ms: u64) {
         self.took_ms = ms;
     }
 
-    /// Adds what one case came to.
+    /// Adds the result of one case.
     pub fn add(&mut self, case: &Case, fired: u64, answer: &Answer, checked: u64) {
         let violations = u64::from(!answer.violations.is_empty());
         let Answer { calls, refused, .. } = *answer;
@@ -100,7 +97,7 @@ impl Report {
         }
     }
 
-    /// As a line of the record.
+    /// The run's entry for the `--record` file.
     pub fn run(&self) -> Run {
         let host =
             Host { kernel: self.kernel.clone(), file_system: FILE_SYSTEM.to_owned(), commit: self.commit.clone() };
@@ -113,10 +110,7 @@ impl Report {
         }
     }
 
-    /// Whether the run came out as it should.
-    ///
-    /// # Errors
-    /// Why not.
+    /// Succeeds if there was no violation and enough faults fired.
     pub fn verdict(&self) -> Result<(), String> {
         let Sums { cases, fired, .. } = self.total;
         match self.violations.len() {

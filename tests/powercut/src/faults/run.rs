@@ -1,4 +1,4 @@
-//! Run: case after case, each on a fresh copy of a store in memory.
+//! Runs each case on a fresh in-memory copy of a store.
 
 use super::fault::{Counts, Fault, Fired, KINDS, Times, Way};
 use super::job::{Answer, Job, Task};
@@ -21,7 +21,7 @@ use strandline_testkit::Random;
 use strandline_tests::tiers::promise::{Broken, Promise};
 use tempfile::TempDir;
 
-/// After how long a call counts as never answered. A process makes a few hundred of them in well under a second.
+/// A job that runs longer than this is considered hung. It normally makes a few hundred calls in well under a second.
 const HANGS_AFTER: Duration = Duration::from_secs(30);
 
 /// The configurations: four with the journal, and three on the direct path.
@@ -35,10 +35,10 @@ const TURNS: [(Io, Sync); 7] = [
     (Io::Buffered, Sync::File),
 ];
 
-/// How often a configuration runs without a fault before the cases, to see how often each kind is met at least.
+/// The number of fault-free runs per configuration that establish the minimum operation counts.
 const REHEARSALS: usize = 3;
 
-/// Cases of a run. Fields are dropped in their order: the server last but for the directory that it stands in.
+/// The field order is the drop order: the server must unmount before its directory is removed.
 pub struct Run<'a> {
     options: &'a Options,
     interrupt: Interrupt,
@@ -47,14 +47,14 @@ pub struct Run<'a> {
     place: TempDir,
 }
 
-/// A store that was made where nothing failed.
+/// A store that was created without faults.
 struct Base {
     shape: Shape,
     tree: Tree,
     models: Vec<Model>,
 }
 
-/// What one process left.
+/// A job's result and the state of the file system afterwards.
 struct Left {
     answer: Answer,
     tree: Tree,
@@ -63,10 +63,7 @@ struct Left {
 }
 
 impl<'a> Run<'a> {
-    /// Serves at a temporary directory.
-    ///
-    /// # Errors
-    /// There is no FUSE, or mounting is not for us.
+    /// Mounts the file system in a temporary directory. Fails without FUSE or permission to mount.
     pub fn new(options: &'a Options, interrupt: Interrupt) -> Result<Run<'a>, Trouble> {
         let place = fuse::place().map_err(system("a temporary directory"))?;
         let point = place.path().join("mounted");
@@ -76,10 +73,7 @@ impl<'a> Run<'a> {
         Ok(Run { options, interrupt, report, server, place })
     }
 
-    /// Runs as many cases as were asked for.
-    ///
-    /// # Errors
-    /// What keeps the run from going on. Violations stand in the report.
+    /// Runs the requested cases. Violations are part of the report, not errors.
     pub fn run(mut self) -> Result<Report, Trouble> {
         let since = Instant::now();
         let mut bases = Vec::new();
@@ -114,7 +108,7 @@ impl<'a> Run<'a> {
         self.place.path().join(name)
     }
 
-    /// Has a job done on a tree, with a fault in waiting.
+    /// Runs a job on `tree` with `fault` armed.
     fn send(&self, shape: Shape, tree: Tree, fault: Option<Fault>, task: Task) -> Result<Left, Trouble> {
         self.interrupt.check().or(Err(Trouble::Interrupted))?;
         let (root, clock, answer) = (self.path("mounted/store"), self.path("clock"), self.path("answer"));
@@ -140,7 +134,7 @@ impl<'a> Run<'a> {
         Ok(Base { shape: Shape { defect: self.options.sabotage, ..shape }, tree, models: answer.models })
     }
 
-    /// How often each kind is met at least where nothing fails.
+    /// The minimum number of operations of each kind in fault-free runs.
     fn rehearse(&self, base: &Base) -> Result<Counts, Trouble> {
         let mut least = [u64::MAX; KINDS.len()];
         let shape = Shape { defect: None, ..base.shape };
@@ -203,7 +197,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Where nothing fails nothing is refused.
+/// Aborts the run if a fault-free job had a violation.
 fn honest(answer: &Answer, shape: Shape) -> Result<(), Trouble> {
     match answer.violations.first() {
         None => Ok(()),
@@ -211,7 +205,8 @@ fn honest(answer: &Answer, shape: Shape) -> Result<(), Trouble> {
     }
 }
 
-/// What the processes cannot see: whether anybody may notice this fault at all, and where it struck.
+/// Adds the checks that need to know the fault, which the child does not: a harmless fault must cause no errors, and a
+/// fault in one log must not affect an idle one.
 fn judge(fault: &Fault, fired: &Fired, answer: &mut Answer) {
     if fault.is_harmless() && answer.refused > 0 {
         let seen = format!("{} calls were refused for what harms nobody", answer.refused);

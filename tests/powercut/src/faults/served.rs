@@ -1,5 +1,5 @@
-//! Served: a tree as the kernel sees it, with one operation that goes wrong. What is served can be put in another's place at any moment: whoever
-//! still holds something of the old one is told that it is gone.
+//! Serves an in-memory tree through FUSE and injects faults. The tree can be replaced at any time, after which handles
+//! into the old one return ESTALE.
 
 use super::fault::{Counts, DELAY, Fault, Faults, Fired, Kind, Way};
 use super::tree::{Done, Node, ROOT, Tree};
@@ -20,23 +20,23 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The largest write that is taken in one piece, in bytes.
+/// The largest FUSE write request, in bytes.
 const WRITE_MAX: u32 = 1 << 20;
 
-/// Nothing is kept by the kernel: each look at a name comes here.
+/// Disables the kernel's entry and attribute caches, so that every lookup reaches the server.
 const KEPT: Duration = Duration::ZERO;
 
 /// The size of the file system in blocks of 4,096 bytes.
 const BLOCKS: u64 = 1 << 20;
 
-/// Halves of transfers end at a multiple of this.
+/// Short and torn transfers end at a multiple of this size.
 const BLOCK: usize = 4096;
 
-/// The directory. Dropping it unmounts it.
+/// The mounted file system, unmounted on drop.
 #[derive(Debug)]
 pub struct Server {
     shared: Arc<Mutex<Shared>>,
-    // Held for its end.
+    // Unmounts on drop.
     _fuse: Fuse,
 }
 
@@ -46,17 +46,14 @@ struct Shared {
     /// The kernel's lookup count of each node that it may still refer to.
     lookups: BTreeMap<u64, u64>,
     faults: Faults,
-    /// Counts up with every tree: what was opened on an earlier one is gone.
+    /// Incremented for each new tree, to invalidate the inode numbers of earlier ones.
     era: u64,
-    /// Shows how often the fault has struck.
+    /// Publishes how often the fault has fired.
     clock: Option<Clock>,
 }
 
 impl Server {
-    /// Serves at this directory.
-    ///
-    /// # Errors
-    /// The kernel has no FUSE, or mounting is not for us.
+    /// Mounts at `point`. Fails without FUSE or permission to mount.
     pub fn start(point: &Path) -> io::Result<Server> {
         let shared =
             Shared { tree: Tree::default(), lookups: BTreeMap::new(), faults: Faults::default(), era: 0, clock: None };
@@ -65,7 +62,7 @@ impl Server {
         Ok(Server { shared, _fuse: fuse })
     }
 
-    /// Puts a tree up, with a fault in waiting. The clock shows in its events how often it has struck.
+    /// Serves `tree` with `fault` armed. The clock's event count is the number of times that the fault has fired.
     pub fn put_up(&self, tree: Tree, fault: Option<Fault>, clock: Option<Clock>) {
         let mut shared = lock(&self.shared);
         shared.faults.arm(fault);
@@ -74,27 +71,27 @@ impl Server {
         shared.era += 1;
     }
 
-    /// Ends the fault.
+    /// Disarms the fault.
     pub fn lift(&self) {
         lock(&self.shared).faults.lift();
     }
 
-    /// Puts a fault in waiting, below what uses the tree now, in place of one that is there.
+    /// Arms a fault on the current tree, replacing any earlier fault.
     pub fn arm(&self, fault: Fault) {
         lock(&self.shared).faults.arm(Some(fault));
     }
 
-    /// How often the fault that was put in waiting last has struck.
+    /// How often the most recently armed fault has fired.
     pub fn struck(&self) -> u64 {
         lock(&self.shared).faults.fired().times
     }
 
-    /// How many files and directories there are, and the bytes of the files.
+    /// The number of files and directories, and the total file size.
     pub fn extent(&self) -> (u64, u64) {
         lock(&self.shared).tree.extent()
     }
 
-    /// Takes the tree down. Writes that are still on their way are lost.
+    /// Removes the tree and returns it. Writes that are still in flight are lost.
     pub fn take_down(&self) -> (Tree, Counts, Fired) {
         let mut shared = lock(&self.shared);
         shared.era += 1;
@@ -105,11 +102,11 @@ impl Server {
 
 struct Served(Arc<Mutex<Shared>>);
 
-/// What an operation that changes something is to do.
+/// The effect of an operation on the tree.
 type Change<'a, T> = &'a mut dyn FnMut(&mut Tree) -> Done<T>;
 
 impl Shared {
-    /// The node that the kernel means.
+    /// Maps an inode number to a node of the current tree.
     fn inside(&self, number: INodeNo) -> Done<u64> {
         match number.0 {
             1 => Ok(ROOT),
@@ -153,7 +150,7 @@ impl Shared {
         Ok(attributes)
     }
 
-    /// Whether the operation that begins goes wrong. Before anybody hears of it, the clock shows it.
+    /// Returns how an operation should fail, if at all. The clock is updated before the caller can see the failure.
     fn strike(&mut self, kind: Kind, at: (u64, Option<&OsStr>)) -> Option<Way> {
         let tree = &self.tree;
         let path = || {
@@ -162,7 +159,7 @@ impl Shared {
         };
         let way = self.faults.next(kind, path)?;
         if let Some(clock) = &self.clock {
-            // It cannot fail: a few bytes of a file in memory.
+            // Writing a few bytes to an in-memory file cannot fail.
             let _ = clock.set(Time { events: self.faults.fired().times, bytes: 0 });
         }
         Some(way)
@@ -180,7 +177,7 @@ fn half(length: usize) -> usize {
 }
 
 impl Served {
-    /// Does an operation on a name or a file, as far as the fault lets it.
+    /// Applies an operation to the tree, subject to the armed fault.
     fn change<T>(&self, kind: Kind, at: (INodeNo, Option<&OsStr>), change: Change<'_, T>) -> Result<T, Errno> {
         let mut shared = lock(&self.0);
         let number = shared.inside(at.0).map_err(errno)?;
@@ -205,7 +202,7 @@ impl Served {
         .map_err(errno)
     }
 
-    /// A node, after whatever changed it.
+    /// The entry for a newly created node.
     fn entry(&self, number: u64) -> Result<FileAttr, Errno> {
         lock(&self.0).entry(number).map_err(errno)
     }
@@ -215,7 +212,7 @@ impl Served {
         shared.inside(number).and_then(|number| shared.attributes(number)).map_err(errno)
     }
 
-    /// Writes as much as the fault lets it, and gives how much that is.
+    /// Writes, subject to the armed fault, and returns the number of bytes written.
     fn write_to(&self, ino: INodeNo, offset: u64, data: &[u8], durable: bool) -> Result<u32, Errno> {
         let kind = if durable { Kind::DurableWrite } else { Kind::Write };
         let mut shared = lock(&self.0);
@@ -252,7 +249,8 @@ impl Served {
         drop(shared);
         match way {
             Some(Way::Errno(refusal)) => return Err(errno(refusal)),
-            // Nothing would be the end of the file. Of one that is not opened past the page cache a ring would get the rest from the wrong place.
+            // An empty read would mean end of file. Without O_DIRECT, io_uring would continue a short read at the
+            // wrong offset.
             Some(Way::Short) if is_direct(flags) && half(bytes.len()) > 0 => bytes.truncate(half(bytes.len())),
             Some(Way::Delay) => std::thread::sleep(DELAY),
             _ => {}
@@ -261,8 +259,8 @@ impl Served {
     }
 }
 
-/// Everything comes here at once. Files that are opened past the page cache need no flag for that, and must not have it: the kernel would then finish
-/// a short transfer by itself, at the place where it began.
+/// Bypasses the page cache for every file. Files opened with O_DIRECT already do so, and must not get the flag: the
+/// kernel would then complete a short transfer itself, from its original offset.
 fn opened(flags: i32) -> FopenFlags {
     if is_direct(flags) { FopenFlags::empty() } else { FopenFlags::FOPEN_DIRECT_IO }
 }
@@ -294,8 +292,8 @@ fn attributes(reply: ReplyAttr, found: Result<FileAttr, Errno>) {
 
 impl Filesystem for Served {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // What the kernel does not know of is done without.
-        // Not FUSE_ASYNC_DIO: with it the kernel itself makes EIO of a short write.
+        // Settings that the kernel does not support are optional.
+        // FUSE_ASYNC_DIO stays off, because it makes the kernel turn a short write into EIO.
         let _ = config.set_max_write(WRITE_MAX);
         let _ = config.set_max_background(64);
         Ok(())
@@ -426,7 +424,7 @@ impl Filesystem for Served {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        // The kernel hands RWF_DSYNC on as a flag of the open file.
+        // The kernel passes RWF_DSYNC as an open flag.
         let durable = flags.0 & rustix::fs::OFlags::DSYNC.bits() as i32 != 0;
         match self.write_to(ino, offset, data, durable) {
             Ok(written) => reply.written(written),
@@ -435,7 +433,7 @@ impl Filesystem for Served {
     }
 
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
-        // The close of a descriptor, which makes nothing durable.
+        // FUSE sends this when a descriptor is closed. It makes nothing durable.
         reply.ok();
     }
 
@@ -446,7 +444,7 @@ impl Filesystem for Served {
 
     fn readdir(&self, _: &Request, ino: INodeNo, _: FileHandle, offset: u64, mut reply: ReplyDirectory) {
         let at = lock(&self.0).inside(ino).unwrap_or(u64::MAX);
-        // Only its first part counts as a listing.
+        // Only the first request of a listing counts as an operation.
         let listed = match offset {
             0 => self.change(Kind::List, (ino, None), &mut |tree| tree.list(at)),
             _ => lock(&self.0).tree.list(at).map_err(errno),

@@ -1,4 +1,4 @@
-//! Session: a store, its logs, and the model of each, kept up with every answer.
+//! Wraps a store and its logs, and updates each log's model with the result of every call.
 
 use super::job::{Answer, Job};
 use super::model::{Model, Went};
@@ -17,7 +17,7 @@ use strandline::{
 use strandline_tests::harness::compact::KeepAll;
 use strandline_tests::tiers::promise::{Broken, Promise};
 
-/// Refusals that are told word by word.
+/// The number of error messages to keep.
 const TOLD_MAX: usize = 6;
 
 /// A store in use.
@@ -26,16 +26,16 @@ pub struct Session<'a> {
     clock: Option<Clock>,
     store: Option<Store>,
     logs: Vec<Option<Log>>,
-    /// Nothing may be refused any more.
+    /// Whether any error is a violation.
     pub strict: bool,
-    /// What will be answered.
+    /// The job's result so far.
     pub answer: Answer,
 }
 
-/// Appends that were not answered yet, with their numbers.
+/// Appends in flight, with their batch numbers.
 pub type Waiting = Vec<(u64, Appending)>;
 
-/// Half of the configurations have no room for spare files: what is given up is then cut short and removed, and not used again.
+/// Buffered configurations keep no spare files, so deleted segments are truncated and unlinked instead of recycled.
 fn config(job: &Job) -> Config {
     let config = job.shape.config(&job.root);
     match job.shape.io {
@@ -45,19 +45,19 @@ fn config(job: &Job) -> Config {
 }
 
 impl<'a> Session<'a> {
-    /// Of logs that should hold this. Nothing is open yet.
+    /// Starts a session with these expected contents. Does not open the store.
     pub fn new(job: &'a Job, models: &[Model]) -> Session<'a> {
         let answer = Answer { models: models.to_vec(), ..Answer::default() };
         let logs = models.iter().map(|_| None).collect();
         Session { job, clock: Clock::open(&job.clock).ok(), store: None, logs, strict: false, answer }
     }
 
-    /// How often the fault has struck.
+    /// How often the fault has fired.
     pub fn struck(&self) -> u64 {
         self.clock.as_ref().and_then(|clock| clock.read().ok()).map_or(0, |time| time.events)
     }
 
-    /// Something is wrong whatever has failed.
+    /// Records a violation that no fault excuses.
     pub fn violated(&mut self, broken: Broken) {
         self.answer.violations.push(broken);
     }
@@ -66,7 +66,7 @@ impl<'a> Session<'a> {
         self.violated(Broken::new(promise, seen));
     }
 
-    /// A call was answered: gives the answer, or notes that it was refused.
+    /// Counts a call, and returns its value or records its error.
     pub fn answered<T, E: Display>(&mut self, doing: &str, answer: Result<T, E>) -> Option<T> {
         self.answer.calls += 1;
         let error = match answer {
@@ -89,21 +89,20 @@ impl<'a> Session<'a> {
         self.store.as_ref()
     }
 
-    /// A log that is open.
+    /// The log, if it is open.
     pub fn log(&self, which: usize) -> Option<Log> {
         self.logs[which].clone()
     }
 
-    /// The model of a log.
     pub fn model(&mut self, which: usize) -> &mut Model {
         &mut self.answer.models[which]
     }
 
-    /// Opens the store, without its logs. False when that was refused.
+    /// Opens the store but not its logs. Returns false on failure.
     pub fn open(&mut self) -> bool {
         let opened = Store::open_with(self.job.shape.options(config(self.job)));
         self.store = self.answered("opening", opened);
-        // Where the disk fails while the store opens, what could not be read counts as damaged until the next open.
+        // If the disk fails during an open, unreadable data counts as damaged until the next open.
         let fails = !self.strict && self.struck() > 0;
         let damaged = self.store.as_ref().map(|store| store.report().damaged.clone());
         for damaged in damaged.unwrap_or_default() {
@@ -113,7 +112,7 @@ impl<'a> Session<'a> {
         self.store.is_some()
     }
 
-    /// Opens or makes a log.
+    /// Opens or creates a log.
     pub fn open_log(&mut self, which: usize) {
         let Some(store) = &self.store else { return };
         let opened = store.log(&content::topic(which), RangeNumber::default());
@@ -124,14 +123,14 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Opens a log that is there.
+    /// Opens a log if it exists.
     pub fn find_log(&mut self, which: usize) {
         let Some(store) = &self.store else { return };
         let found = store.find(&content::topic(which), RangeNumber::default());
         self.logs[which] = self.answered("finding a log", found).flatten();
     }
 
-    /// Closes the store. `otherwise` is what an unclean end counts as.
+    /// Closes the store. If that fails, the shutdown counts as `otherwise`.
     pub fn close(&mut self, otherwise: Went) {
         let Some(store) = self.store.take() else { return };
         self.logs.iter_mut().for_each(|log| *log = None);
@@ -139,7 +138,7 @@ impl<'a> Session<'a> {
         self.went(if closed.is_some() { Went::Closed } else { otherwise });
     }
 
-    /// The store is not used any more, and is not closed either: its process ends.
+    /// Abandons the store without closing it, because the process is about to exit.
     pub fn leave(&mut self, how: Went) {
         std::mem::forget(self.store.take());
         self.went(how);
@@ -149,7 +148,7 @@ impl<'a> Session<'a> {
         self.answer.models.iter_mut().for_each(|model| model.went(how));
     }
 
-    /// Hands batches over.
+    /// Submits batches without waiting.
     pub fn start(&mut self, which: usize, batches: usize, level: Level) -> Waiting {
         let Some(log) = self.log(which) else { return Waiting::new() };
         let mut waiting = Waiting::new();
@@ -164,7 +163,7 @@ impl<'a> Session<'a> {
         waiting
     }
 
-    /// Waits for what was handed over. Gives how many were taken.
+    /// Waits for submitted batches, and returns how many were acknowledged.
     pub fn finish(&mut self, which: usize, waiting: Waiting) -> usize {
         let mut taken = 0;
         for (number, appending) in waiting {
@@ -183,7 +182,7 @@ impl<'a> Session<'a> {
         taken
     }
 
-    /// Appends and waits. Gives how many were taken.
+    /// Appends batches, and returns how many were acknowledged.
     pub fn append(&mut self, which: usize, batches: usize, level: Level) -> usize {
         let waiting = self.start(which, batches, level);
         self.finish(which, waiting)
@@ -208,14 +207,14 @@ impl<'a> Session<'a> {
         Some(found)
     }
 
-    /// Seals the segment that is written to.
+    /// Seals the active segment.
     pub fn seal(&mut self, which: usize) {
         let Some(log) = self.log(which) else { return };
         let sealed = log.seal().wait();
         self.answered("a seal", sealed);
     }
 
-    /// Has the sealed segments of a log become one. Nothing of them goes.
+    /// Merges a log's sealed segments into one, keeping every record.
     pub fn merge(&mut self, which: usize) {
         let Some(store) = self.store.take() else { return };
         let log = LogId { topic: content::topic(which), range: RangeNumber::default() };
@@ -244,7 +243,7 @@ impl<'a> Session<'a> {
         self.model(which).truncated(end, truncated.is_some());
     }
 
-    /// Gives up what is before the n-th batch.
+    /// Trims the oldest batches.
     pub fn trim(&mut self, which: usize, batches: usize) {
         let (Some(log), ends) = (self.log(which), self.model(which).sure_ends()) else { return };
         let Some(start) = ends.get(batches).copied() else { return };
@@ -256,7 +255,7 @@ impl<'a> Session<'a> {
         self.model(which).trimmed(start, trimmed.is_some());
     }
 
-    /// Gives up the oldest segment, where it is not the only one.
+    /// Deletes the oldest segment, unless it is the only one.
     pub fn delete_oldest(&mut self, which: usize) {
         let Some(log) = self.log(which) else { return };
         let stats = log.stats().wait();
@@ -267,7 +266,7 @@ impl<'a> Session<'a> {
         self.model(which).trimmed(next.base.0, deleted.is_some());
     }
 
-    /// Gives the whole log up.
+    /// Deletes the log.
     pub fn delete(&mut self, which: usize) {
         let Some(store) = &self.store else { return };
         let deleted = store.delete_log(&content::topic(which), RangeNumber::default());
@@ -276,7 +275,7 @@ impl<'a> Session<'a> {
         self.model(which).deleted(deleted.is_some());
     }
 
-    /// Reads all that lies on disk.
+    /// Verifies the log's data on disk.
     pub fn verify(&mut self, which: usize) {
         let Some(log) = self.log(which) else { return };
         let verified = log.verify(None).wait();

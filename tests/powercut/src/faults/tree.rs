@@ -1,19 +1,19 @@
-//! Tree: files and directories in memory, each as it is and as it would be after the power went away. Pure.
+//! An in-memory file tree that tracks both the current and the durable state of each file and directory.
 
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use strandline_testkit::Random;
 
-/// What may be lost by itself, in bytes.
+/// The unit of data loss, in bytes.
 const BLOCK: usize = 4096;
 
-/// The number of the root.
+/// The node number of the root directory.
 pub const ROOT: u64 = 0;
 
 type Names = BTreeMap<OsString, u64>;
 
-/// All of it. The numbers of nodes are never used twice.
+/// Node numbers are never reused.
 #[derive(Clone, Debug)]
 pub struct Tree {
     nodes: BTreeMap<u64, Node>,
@@ -23,38 +23,32 @@ pub struct Tree {
 /// A file or a directory.
 #[derive(Clone, Debug)]
 pub enum Node {
-    /// A file.
     File(Content),
-    /// A directory.
     Directory {
-        /// What it holds.
+        /// The current entries.
         now: Names,
-        /// What it holds after a power cut.
+        /// The entries that survive a power cut.
         durable: Names,
-        /// The directory that it lies in.
         parent: u64,
     },
 }
 
-/// What a file holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Content {
-    /// For whoever reads it.
+    /// The bytes that reads return.
     pub now: Vec<u8>,
-    /// After a power cut.
+    /// The bytes that survive a power cut.
     pub durable: Vec<u8>,
 }
 
-/// What a power cut takes of what is not durable.
+/// How much unsynced state a power cut loses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// All of it.
     All,
-    /// As chance has it: names all or none, of files each block by itself.
+    /// A random part: all directory changes or none, and each file block independently.
     Some,
 }
 
-/// What an operation came to.
 pub type Done<T> = Result<T, Errno>;
 
 impl Default for Tree {
@@ -89,10 +83,6 @@ impl Content {
 }
 
 impl Tree {
-    /// The node of this number.
-    ///
-    /// # Errors
-    /// There is none.
     pub fn node(&self, number: u64) -> Done<&Node> {
         self.nodes.get(&number).ok_or(Errno::NOENT)
     }
@@ -120,23 +110,17 @@ impl Tree {
         }
     }
 
-    /// The number that a name stands for.
-    ///
-    /// # Errors
-    /// There is no such name.
+    /// Looks up a name in a directory.
     pub fn find(&self, directory: u64, name: &OsStr) -> Done<u64> {
         self.names(directory)?.get(name).copied().ok_or(Errno::NOENT)
     }
 
     /// The entries of a directory, in name order.
-    ///
-    /// # Errors
-    /// It is none.
     pub fn list(&self, directory: u64) -> Done<Vec<(OsString, u64)>> {
         Ok(self.names(directory)?.iter().map(|(name, number)| (name.clone(), *number)).collect())
     }
 
-    /// Where a node lies, for people: from the root down, without it.
+    /// A node's path below the root, for messages.
     pub fn path(&self, number: u64) -> String {
         let name_in = |parent: u64| {
             let names = self.names(parent).ok()?;
@@ -152,18 +136,11 @@ impl Tree {
         }
     }
 
-    /// Makes a file, empty.
-    ///
-    /// # Errors
-    /// The name is taken.
+    /// Creates an empty file.
     pub fn create(&mut self, directory: u64, name: &OsStr) -> Done<u64> {
         self.add(directory, name, Node::File(Content::default()))
     }
 
-    /// Makes a directory.
-    ///
-    /// # Errors
-    /// The name is taken.
     pub fn make_directory(&mut self, directory: u64, name: &OsStr) -> Done<u64> {
         self.add(directory, name, Node::Directory { now: Names::new(), durable: Names::new(), parent: directory })
     }
@@ -180,10 +157,7 @@ impl Tree {
         Ok(number)
     }
 
-    /// Removes a file's name. Who has it open goes on with it.
-    ///
-    /// # Errors
-    /// There is no such file.
+    /// Removes a file's name. Open handles keep working.
     pub fn unlink(&mut self, directory: u64, name: &OsStr) -> Done<()> {
         self.file(self.find(directory, name)?)?;
         self.names_mut(directory)?.remove(name);
@@ -191,9 +165,6 @@ impl Tree {
     }
 
     /// Removes an empty directory.
-    ///
-    /// # Errors
-    /// There is none, or it is not empty.
     pub fn remove_directory(&mut self, directory: u64, name: &OsStr) -> Done<()> {
         if !self.names(self.find(directory, name)?)?.is_empty() {
             return Err(Errno::NOTEMPTY);
@@ -202,10 +173,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Renames. What had the new name loses it; `exclusive` refuses that.
-    ///
-    /// # Errors
-    /// There is no such name, or the new one is not free for it.
+    /// Renames an entry, and replaces an existing target unless `exclusive` is set.
     pub fn rename(&mut self, from: (u64, &OsStr), to: (u64, &OsStr), exclusive: bool) -> Done<()> {
         let number = self.find(from.0, from.1)?;
         match self.find(to.0, to.1) {
@@ -224,20 +192,14 @@ impl Tree {
         Ok(())
     }
 
-    /// Reads. Short at the end of the file.
-    ///
-    /// # Errors
-    /// It is no file.
+    /// Returns fewer than `length` bytes at the end of the file.
     pub fn read(&mut self, number: u64, offset: u64, length: usize) -> Done<Vec<u8>> {
         let now = &self.file(number)?.now;
         let from = (offset as usize).min(now.len());
         Ok(now[from..now.len().min(from + length)].to_vec())
     }
 
-    /// Writes; durably, when that was asked for.
-    ///
-    /// # Errors
-    /// It is no file.
+    /// Also updates the durable contents if `durable` is set.
     pub fn write(&mut self, number: u64, offset: u64, bytes: &[u8], durable: bool) -> Done<()> {
         let content = self.file(number)?;
         Content::write(&mut content.now, offset as usize, bytes);
@@ -248,18 +210,12 @@ impl Tree {
     }
 
     /// Sets a file's length.
-    ///
-    /// # Errors
-    /// It is no file.
     pub fn resize(&mut self, number: u64, length: u64) -> Done<()> {
         self.file(number)?.now.resize(length as usize, 0);
         Ok(())
     }
 
-    /// Makes sure that a file reaches as far as this, and fills with zeros what was asked.
-    ///
-    /// # Errors
-    /// It is no file.
+    /// Implements `fallocate`: extends the file if `grows` is set, and zeroes the span if `zeroes` is set.
     pub fn allocate(&mut self, number: u64, (offset, length): (u64, u64), zeroes: bool, grows: bool) -> Done<()> {
         let now = &mut self.file(number)?.now;
         let end = (offset + length) as usize;
@@ -274,16 +230,13 @@ impl Tree {
     }
 
     /// Makes a file durable.
-    ///
-    /// # Errors
-    /// It is no file.
     pub fn sync(&mut self, number: u64) -> Done<()> {
         let content = self.file(number)?;
         content.durable.clone_from(&content.now);
         Ok(())
     }
 
-    /// Makes names durable: all there are, as a journal does that writes changes of names in their order.
+    /// Makes the entries of all directories durable, like a file system that journals directory changes in order.
     pub fn sync_names(&mut self) {
         for node in self.nodes.values_mut() {
             if let Node::Directory { now, durable, .. } = node {
@@ -292,17 +245,14 @@ impl Tree {
         }
     }
 
-    /// A file goes back to what of it is durable: a sync has failed, and what was dirty is gone.
-    ///
-    /// # Errors
-    /// It is no file.
+    /// Discards a file's unsynced data, as a failed sync does.
     pub fn drop_dirty(&mut self, number: u64) -> Done<()> {
         let content = self.file(number)?;
         content.now.clone_from(&content.durable);
         Ok(())
     }
 
-    /// The same for every file: the drive has lost its cache.
+    /// Discards the unsynced data of all files, as when a drive loses its cache.
     pub fn drop_all_dirty(&mut self) {
         for node in self.nodes.values_mut() {
             if let Node::File(content) = node {
@@ -311,7 +261,7 @@ impl Tree {
         }
     }
 
-    /// The power goes away and comes back. What was open is not any more, so nodes without a name go.
+    /// Simulates a power cut. No handle survives it, so unlinked nodes are freed.
     pub fn cut(&mut self, loss: Loss, random: &mut Random) {
         if loss == Loss::Some && random.one_in(2) {
             self.sync_names();
@@ -335,7 +285,7 @@ impl Tree {
         self.nodes.retain(|number, _| found.contains(number) || is_in_use(*number));
     }
 
-    /// How many files and directories have a name, and the bytes of these files.
+    /// The number of linked files and directories, and the total file size.
     pub fn extent(&self) -> (u64, u64) {
         let (mut count, mut bytes, mut at) = (0, 0, vec![ROOT]);
         while let Some(number) = at.pop() {

@@ -1,5 +1,5 @@
-//! Books: what the logs must hold, kept by the run from what the process of the store tells, and outliving that process. Pure, but for the time
-//! that is passed in.
+//! Tracks what the logs must contain, from the messages of the store's process. The state lives in the parent, so it
+//! survives that process. Does no I/O, and takes the time as an argument.
 
 use super::role::{AGES_KEPT_MS, BYTES_KEPT, Keep, ROLES};
 use super::told::{Counted, Told, Verb};
@@ -9,22 +9,22 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use strandline_tests::tiers::promise::{Broken, Promise};
 
-/// What a batch takes beside its payload, at most.
+/// An upper bound on a batch's size beyond its payload.
 const BATCH_OVERHEAD: u64 = 128;
 
-/// A policy that keeps bytes may let go of a segment's more, and a crash of what was not durable.
+/// Size-based retention may delete one extra segment, and a crash may lose data that was not durable.
 const BYTES_SLACK: u64 = (64 + 64) << 10;
 
-/// How much two readings of the wall clock may lie apart the wrong way.
+/// The tolerated error between two wall clock readings.
 const CLOCK_SLACK_MS: u64 = 100;
 
-/// Refusals that are told word by word.
+/// The number of error messages to keep.
 const TOLD_MAX: usize = 5;
 
-/// Whether something may be refused.
+/// When calls are allowed to fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusals {
-    /// No: nothing fails.
+    /// Never, because no fault is active.
     No,
     /// Until this moment.
     Until(Instant),
@@ -32,54 +32,51 @@ pub enum Refusals {
     UntilOpened,
 }
 
-/// All logs of a store.
+/// The expected state of all logs of a store.
 #[derive(Debug)]
 pub struct Books {
     logs: Vec<Kept>,
-    /// Whether something may be refused now.
     pub refusals: Refusals,
-    /// Something has failed since the store was opened: what was not acknowledged as durable may be lost.
+    /// Whether a fault has occurred since the store was opened, so that data that was not durable may be lost.
     rough: bool,
-    /// The store is open.
     open: bool,
-    /// How often it was opened.
+    /// How often the store was opened.
     pub openings: u64,
-    /// When that was last.
+    /// When the store was last opened.
     pub opened: Instant,
-    /// The store was closed since it was opened last.
+    /// Whether the store was closed since it was last opened.
     pub closed: bool,
-    /// What is wrong.
+    /// The violations found.
     pub broken: Vec<Broken>,
-    /// Batches that had been acknowledged as durable, and were looked for.
+    /// The number of durably acknowledged batches that were checked.
     pub checked: u64,
-    /// Calls that were refused while something failed.
+    /// The number of calls that failed during a fault.
     pub refused: u64,
-    /// The first of them.
+    /// The first few error messages.
     pub refusals_told: Vec<String>,
-    /// What the process has done so far.
+    /// The current process's counters.
     pub counted: Counted,
-    /// When the process was heard of last.
+    /// When the last message arrived.
     pub heard: Instant,
 }
 
-/// One log.
 #[derive(Debug)]
 struct Kept {
     model: Model,
     keep: Keep,
-    /// When each batch was handed over, wall ms, and its bytes.
+    /// Each batch's submission time (wall clock, in ms) and size, by batch number.
     written: BTreeMap<u64, (u64, u64)>,
-    /// A truncation or deletion that was not answered so far.
+    /// A truncation or deletion in flight.
     asked: Option<Verb>,
-    /// How far readers have come.
+    /// The offset that readers have reached.
     read: u64,
-    /// How often it was looked at since the store was opened.
+    /// The number of scans since the store was opened.
     looks: u64,
     halted: bool,
 }
 
 impl Kept {
-    /// Up to where the policy may have let records go by this wall time.
+    /// The offset up to which retention may have deleted records by wall time `at_ms`.
     fn may_expire(&self, at_ms: u64) -> u64 {
         let age = AGES_KEPT_MS[0] - CLOCK_SLACK_MS;
         let kept = BYTES_KEPT[0] - BYTES_SLACK;
@@ -100,7 +97,7 @@ impl Kept {
         }
     }
 
-    /// Compares what was found, the first time after an opening or later.
+    /// Checks a scan against the model, and returns the number of durable batches checked.
     fn look(&mut self, at_ms: u64, found: Option<&Found>) -> Result<u64, Broken> {
         self.model.trimmed(self.may_expire(at_ms), false);
         let checked = self.model.sure();
@@ -120,7 +117,7 @@ impl Kept {
         Ok(checked)
     }
 
-    /// What was read before stays.
+    /// Records that a scan begins. It must contain everything that was read before.
     fn looking(&mut self) {
         self.model.read_to(std::mem::take(&mut self.read));
     }
@@ -134,7 +131,7 @@ impl Kept {
         }
     }
 
-    /// Whether what stands there may have been cleared already, by what was not answered.
+    /// Whether an unacknowledged truncation or deletion may already have cleared the data at `offset`.
     fn may_be_cleared(&self, offset: u64) -> bool {
         let asked = match self.asked {
             Some(Verb::Truncate(end)) => offset >= end,
@@ -155,7 +152,7 @@ impl Kept {
 }
 
 impl Books {
-    /// Of a store that was not made yet.
+    /// Starts with a store that does not exist yet.
     pub fn new(now: Instant) -> Books {
         let kept = |role: &super::role::Role| Kept {
             model: Model::new(role.of),
@@ -183,29 +180,29 @@ impl Books {
         }
     }
 
-    /// Something is about to fail. `refusals` says until when that may be heard of.
+    /// Records that a fault is about to start, and for how long it excuses errors.
     pub fn fails(&mut self, refusals: Refusals) {
         (self.refusals, self.rough) = (refusals, true);
     }
 
-    /// How often each log was looked at since the store was opened, at least; those apart of which nothing is asked any more.
+    /// The lowest number of scans of any log since the store was opened, ignoring halted logs.
     pub fn looks(&self) -> u64 {
         self.logs.iter().filter(|kept| !kept.halted).map(|kept| kept.looks).min().unwrap_or(u64::MAX)
     }
 
-    /// Whether the store is open, and each log was looked at since.
+    /// Whether the store is open and every log has been scanned since.
     pub fn settled(&self) -> bool {
         self.open && self.logs.iter().all(|kept| kept.looks > 0)
     }
 
-    /// The store is not open any more.
+    /// Records that the store was shut down.
     pub fn went(&mut self, how: Went) {
         let how = if self.rough { Went::Lost } else { how };
         self.logs.iter_mut().for_each(|kept| kept.went(how));
         (self.refusals, self.rough, self.open) = (Refusals::No, false, false);
     }
 
-    /// Takes what was counted by a process that is gone.
+    /// Takes the counters of a process that has exited.
     pub fn take_counted(&mut self) -> Counted {
         std::mem::take(&mut self.counted)
     }
@@ -230,7 +227,7 @@ impl Books {
         }
     }
 
-    /// Hears what the process tells.
+    /// Applies a message from the store's process.
     pub fn hear(&mut self, told: Told, now: Instant) {
         self.heard = now;
         match told {
@@ -259,7 +256,7 @@ impl Books {
             Told::Ask(log, verb) => self.logs[log].asked = Some(verb),
             Told::Done(log, verb, done) => self.logs[log].done(verb, done),
             Told::Looking(log) => self.logs[log].looking(),
-            // A look that is under way may have begun before.
+            // A scan in progress may have begun before this read, so only the next scan must cover it.
             Told::Read(log, end) => self.logs[log].read = end,
             Told::Damaged(log, from, error) if self.logs[log].may_be_cleared(from) => {
                 self.refused(ROLES[log].topic, &error, now);
@@ -275,7 +272,7 @@ impl Books {
         }
     }
 
-    /// Nothing was heard for so long.
+    /// The time since the last message.
     pub fn silent(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.heard)
     }
@@ -291,7 +288,7 @@ mod tests {
     const LOG_OF_BYTES: usize = 0;
     const LOG_OF_AGES: usize = 2;
 
-    /// Books in which a log has so many durable batches of 8 KiB, a second apart, and what would be found of it.
+    /// Models a log with `batches` durable batches of 8 KiB, a second apart. Also returns the log's contents.
     fn of(log: usize, batches: u64) -> (Books, Found, Instant) {
         let now = Instant::now();
         let (mut books, mut found) = (Books::new(now), Found { start: 0, end: 0, batches: Vec::new() });
@@ -330,7 +327,7 @@ mod tests {
 
     #[test]
     fn what_the_policy_keeps_of_bytes_has_not_expired() {
-        // 128 KiB at least: 15 batches with what is around them reach less, 16 more.
+        // At least 128 KiB must remain, which takes 16 batches with their overhead.
         assert!(is_well(LOG_OF_BYTES, 100, 84, 0));
         assert!(!is_well(LOG_OF_BYTES, 100, 86, 0));
         assert!(!is_well(LOG_OF_BYTES, 10, 1, 0), "it never had that many");
@@ -341,7 +338,7 @@ mod tests {
         let (mut books, found, now) = of(LOG_OF_AGES, 10);
         for gone in [5, 4] {
             books.hear(Told::Found { log: LOG_OF_AGES, at_ms: 9_000, found: from(&found, gone) }, now);
-            // The first look after the opening was before there was anything.
+            // The first scan after opening ran while the log was still absent.
             assert_eq!(books.broken.is_empty(), gone == 5);
         }
     }

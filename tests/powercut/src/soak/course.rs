@@ -1,4 +1,4 @@
-//! Course: what a part of a run has come to, plain data that can be kept and judged again.
+//! Soak results, as plain data that can be saved and evaluated again.
 
 use super::sample::Sample;
 use super::told::Counted;
@@ -6,46 +6,41 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use strandline_tests::tiers::promise::Broken;
 
-/// One part.
+/// The result of one part of a run.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Course {
-    /// What the store stood on.
+    /// The file system under the store.
     pub on: String,
-    /// Seconds that it took.
     pub took_s: f64,
-    /// A sample each second in which the store was open.
+    /// One sample for each second in which the store was open.
     pub samples: Vec<Sample>,
     /// When each process ended, in seconds.
     pub ends: Vec<f64>,
-    /// What happened, and how often.
+    /// How often each event occurred.
     pub faults: BTreeMap<String, u64>,
-    /// Kills and power cuts among them.
+    /// The number of kills and power cuts.
     pub crashes: u64,
-    /// Operations that went wrong below the store.
+    /// The number of file system operations that faults affected.
     pub struck: u64,
-    /// What the store has done.
     pub counted: Counted,
-    /// Batches that had been acknowledged as durable, and were looked for.
+    /// The number of durably acknowledged batches that were checked.
     pub checked: u64,
-    /// Calls that were refused while something failed.
+    /// The number of calls that failed during a fault.
     pub refused: u64,
-    /// The first of them.
+    /// The first few error messages.
     pub refusals: Vec<String>,
-    /// What is wrong.
+    /// The violations found.
     pub broken: Vec<Broken>,
 }
 
-/// All of a run, as it is kept.
+/// A whole run, as saved by `--samples`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Kept {
-    /// Its seed.
     pub seed: u64,
-    /// The host's kernel.
     pub kernel: String,
-    /// What ran.
     pub commit: String,
-    /// When it ended, UTC.
+    /// When the run ended, in UTC.
     pub date: String,
-    /// Its parts.
+    /// The result of each part.
     pub courses: Vec<Course>,
 }

@@ -1,4 +1,4 @@
-//! Ground: what a store stands on for a part of the run.
+//! The storage under the store during one part of a run.
 
 use super::sample;
 use crate::error::{Trouble, system};
@@ -11,26 +11,20 @@ use strandline_testkit::Random;
 use strandline_tests::record::of_temporary_files;
 use tempfile::TempDir;
 
-/// Fields are dropped in their order: the server before the directory that it stands in.
+/// The field order is the drop order: the server must unmount before its directory is removed.
 pub struct Ground {
     server: Option<Server>,
     place: TempDir,
 }
 
 impl Ground {
-    /// In the directory for temporary files.
-    ///
-    /// # Errors
-    /// There can be none.
+    /// Uses the system's temporary directory.
     pub fn disk() -> Result<Ground, Trouble> {
         let place = TempDir::with_prefix("strandline-soak-").map_err(system("a temporary directory"))?;
         Ok(Ground { server: None, place })
     }
 
-    /// Served from memory.
-    ///
-    /// # Errors
-    /// There is no FUSE, or mounting is not for us.
+    /// Uses an in-memory FUSE file system. Fails without FUSE or permission to mount.
     pub fn fuse() -> Result<Ground, Trouble> {
         let place = fuse::place().map_err(system("a temporary directory"))?;
         let point = place.path().join("mounted");
@@ -40,17 +34,17 @@ impl Ground {
         Ok(Ground { server: Some(server), place })
     }
 
-    /// Whether operations can be made to fail.
+    /// Whether faults can be injected.
     pub fn fails(&self) -> bool {
         self.server.is_some()
     }
 
-    /// As it is called in the record.
+    /// The file system's name in the `--record` file.
     pub fn name(&self) -> String {
         if self.fails() { "fuse".to_owned() } else { of_temporary_files() }
     }
 
-    /// Where the run keeps what is not the store's.
+    /// The directory for the test's own files.
     pub fn place(&self) -> &Path {
         self.place.path()
     }
@@ -60,23 +54,23 @@ impl Ground {
         self.place.path().join(if self.fails() { "mounted/store" } else { "store" })
     }
 
-    /// Files and directories of the store, and the bytes of the files.
+    /// The number of the store's files and directories, and the total file size.
     pub fn extent(&self) -> (u64, u64) {
         self.server.as_ref().map_or_else(|| sample::extent(&self.root()), Server::extent)
     }
 
-    /// Has an operation go wrong.
+    /// Arms a fault.
     pub fn arm(&self, fault: Fault) {
         self.server.iter().for_each(|server| server.arm(fault));
     }
 
-    /// Nothing goes wrong any more. Says how often it has.
+    /// Disarms the fault, and returns how often it fired.
     pub fn lift(&self) -> u64 {
         self.server.iter().for_each(Server::lift);
         self.server.as_ref().map_or(0, Server::struck)
     }
 
-    /// No process uses it just now. The power goes meanwhile, if that is asked for.
+    /// Invalidates all handles, and simulates a power cut if `cut` is given. No process may be using the store.
     pub fn rest(&self, cut: Option<Loss>, random: &mut Random) {
         let Some(server) = &self.server else { return };
         let (mut tree, ..) = server.take_down();

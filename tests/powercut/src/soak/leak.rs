@@ -1,11 +1,11 @@
-//! Leak: what a control lets grow, so that it is seen whether the rule of slopes notices.
+//! Injected leaks, the negative controls for the growth test.
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::path::Path;
 
-/// How much memory, or how many bytes of a file, a round leaks.
+/// The bytes of memory or disk leaked per round.
 const BYTES: usize = 64 << 10;
 
 /// A deliberate leak of the process under load, once a second. The engine itself has none.
@@ -22,13 +22,10 @@ pub enum Leak {
 }
 
 impl Leak {
-    /// Leaks once. `round` is a number that did not come before in this directory.
-    ///
-    /// # Errors
-    /// What the system answered.
+    /// Leaks once. `round` must be unique within `root`.
     pub fn leak(self, root: &Path, round: u64) -> std::io::Result<()> {
         match self {
-            // Memory that nobody can have looked at would not be allocated at all.
+            // Without `black_box`, the optimizer would remove the allocation.
             Leak::Memory => std::mem::forget(std::hint::black_box(vec![round as u8 | 1; BYTES])),
             Leak::Descriptor => std::mem::forget(File::open("/dev/null")?),
             Leak::Disk => std::fs::write(root.join(format!("leaked-{round}")), vec![1; BYTES])?,

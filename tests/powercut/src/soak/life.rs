@@ -1,4 +1,4 @@
-//! Life: one process of the store, as the run holds it. Dropping it ends it.
+//! The parent's handle to the store's process.
 
 use super::books::Books;
 use super::told::{Asked, Job, Told};
@@ -15,7 +15,7 @@ use std::time::Instant;
 use strandline_testkit::process::ChildGuard;
 use strandline_tests::tiers::promise::{Broken, Promise};
 
-/// One process, and the thread that hears it.
+/// A child process and the thread that reads its messages. The process is killed on drop.
 #[derive(Debug)]
 pub struct Life {
     child: ChildGuard,
@@ -27,14 +27,11 @@ pub struct Life {
 }
 
 impl Life {
-    /// Starts a process; what it tells goes into the books.
-    ///
-    /// # Errors
-    /// It cannot be started.
+    /// Starts a process, and applies its messages to `books`.
     pub fn start(job: &Job, place: &Path, books: &Arc<Mutex<Books>>) -> Result<Life, Trouble> {
         let (mut command, stderr) = job_command(job, &["soak"], place)?;
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        // With an arena of the allocator for each thread, memory would say less of the store; and it is to give back what it can.
+        // Per-thread malloc arenas and retained free memory would obscure the store's own memory use.
         command.env("MALLOC_ARENA_MAX", "2").env_remove("MALLOC_TRIM_THRESHOLD_").env_remove("MALLOC_MMAP_THRESHOLD_");
         let mut child = ChildGuard::spawn(&mut command).map_err(system("starting a process"))?;
         let (Some(asks), Some(tells)) = (child.stdin.take(), child.stdout.take()) else {
@@ -56,24 +53,23 @@ impl Life {
         Ok(Life { child, asks, hearing: Some(hearing), stderr, since })
     }
 
-    /// Its number.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Asks it for something. One that is gone is noticed elsewhere.
+    /// Sends a command. A process that has exited is detected elsewhere.
     pub fn ask(&mut self, asked: Asked) {
         if let Ok(line) = serde_json::to_string(&asked) {
             let _ = writeln!(self.asks, "{line}").and_then(|()| self.asks.flush());
         }
     }
 
-    /// Stops it, or lets it go on.
+    /// Sends a signal, to stop or resume the process.
     pub fn signal(&self, signal: Signal) {
         let _ = self.child.signal(signal);
     }
 
-    /// How it ended, and what it said, if it did.
+    /// The exit status and standard error, if the process has exited.
     pub fn ended(&mut self) -> Option<String> {
         let status = self.child.try_wait().ok().flatten()?;
         Some(self.stderr.describe_exit(status))
@@ -83,7 +79,7 @@ impl Life {
 impl Drop for Life {
     fn drop(&mut self) {
         let _ = self.child.kill_and_wait();
-        // What it had told before is in the pipe.
+        // Drain the messages that are still in the pipe.
         if let Some(hearing) = self.hearing.take() {
             let _ = hearing.join();
         }

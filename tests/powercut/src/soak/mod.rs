@@ -1,7 +1,7 @@
-//! Soak: a store in a process of its own under a mixed load, as a broker has it, for minutes or hours, while things fail and it is stopped, killed
-//! and opened again. Memory, descriptors, threads and disk are sampled each second and must not grow; what was acknowledged must be there. One
-//! half of the time the store stands on the disk, the other one on a directory that FUSE serves from memory, where operations can be made to
-//! fail.
+//! The soak test runs a store in a child process under a broker-like load for minutes or hours, with faults, pauses,
+//! kills and restarts. Memory, descriptors, threads and disk use are sampled each second and must not grow, and
+//! acknowledged data must survive. A run has two parts: one on disk, and one on an in-memory FUSE file system that can
+//! inject faults.
 
 mod books;
 mod course;
@@ -39,10 +39,7 @@ use std::time::Duration;
 use strandline_measure::Interrupt;
 use strandline_tests::record::{Host, Run};
 
-/// Runs it. True when it came out as it should.
-///
-/// # Errors
-/// What keeps the run from going on.
+/// Runs the soak test, and returns whether it passed.
 pub fn run(options: &Options) -> Result<bool, Trouble> {
     let report = Report::new(match &options.again {
         Some(samples) => load(samples).map_err(system("reading samples"))?,
@@ -64,7 +61,7 @@ pub fn run(options: &Options) -> Result<bool, Trouble> {
     }))
 }
 
-/// Runs the parts, one after the other, up to a broken promise.
+/// Runs the parts in order, and stops after a violation.
 fn courses(options: &Options) -> Result<Kept, Trouble> {
     let seed = options.seed.unwrap_or_else(|| next_seed(options.record.as_deref(), report::TIER, "fuse"));
     let grounds: &[fn() -> Result<Ground, Trouble>] = match options.on {
@@ -89,10 +86,7 @@ fn courses(options: &Options) -> Result<Kept, Trouble> {
     Ok(Kept { kernel, commit, date, ..kept })
 }
 
-/// Does one job for a run.
-///
-/// # Errors
-/// The job cannot be read.
+/// The entry point of a child process.
 pub fn do_job(file: &Path) -> Result<(), Trouble> {
     workload::run(file)
 }

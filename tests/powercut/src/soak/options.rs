@@ -1,4 +1,4 @@
-//! Options: the command line.
+//! Command-line options of `soak`.
 
 use super::leak::Leak;
 use clap::{Args, ValueEnum};

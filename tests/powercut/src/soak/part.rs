@@ -1,4 +1,4 @@
-//! Part: a store on one ground, loaded for so long, while things happen to it. Process after process.
+//! One part of a soak run: a series of processes that load a store on one kind of storage while faults are injected.
 
 use super::books::{Books, Refusals};
 use super::course::Course;
@@ -20,28 +20,27 @@ use strandline_measure::Interrupt;
 use strandline_testkit::Random;
 use strandline_tests::tiers::promise::{Broken, Promise};
 
-/// After how long a call counts as never answered.
+/// A call that takes longer than this is considered hung.
 const HANGS_AFTER: Duration = Duration::from_secs(30);
 
-/// Opening, and closing, may take as long: both may wait for a call of that kind.
+/// The timeout for opening and closing, which may first have to wait for a slow call.
 const OPENS_WITHIN: Duration = Duration::from_secs(60);
 
-/// How long what a process has told may be on its way.
+/// The time allowed for a message to arrive.
 const HEARD_WITHIN: Duration = Duration::from_secs(1);
 
-/// Between two looks at what the process has told.
+/// The polling interval.
 const TICK: Duration = Duration::from_millis(20);
 
-/// Between two samples.
 const SAMPLES_EVERY: Duration = Duration::from_secs(1);
 
-/// How long an operation may go wrong that nobody may notice.
+/// How long a harmless fault stays armed.
 const GENTLE: Duration = Duration::from_millis(1_500);
 
-/// How long after there is room again something may still be refused.
+/// How long calls may still fail after disk space is available again.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(5);
 
-/// A part that runs. Fields are dropped in their order: the process before what it stands on.
+/// The field order is the drop order: the process must exit before its storage is removed.
 pub struct Part {
     life: Option<Life>,
     lives: u64,
@@ -59,11 +58,10 @@ pub struct Part {
     ground: Ground,
 }
 
-/// Whether the run goes on: it does not behind a broken promise.
+/// Whether to continue. The run stops at the first violation.
 type Goes = Result<bool, Trouble>;
 
 impl Part {
-    /// On this ground, for so long.
     pub fn new(ground: Ground, (seed, takes): (u64, Duration), options: &Options, interrupt: Interrupt) -> Part {
         let since = Instant::now();
         Part {
@@ -84,13 +82,10 @@ impl Part {
         }
     }
 
-    /// Runs it to its end, or to the first promise that is broken.
-    ///
-    /// # Errors
-    /// What keeps the run from going on.
+    /// Runs until the time is up or a violation is found.
     pub fn run(mut self) -> Result<Course, Trouble> {
         while Instant::now() < self.until && self.live()? {}
-        // One more process shows that all of it is there.
+        // A final process verifies that all data survived.
         if self.books().broken.is_empty() && self.start()? {
             self.end(End::Close)?;
         }
@@ -109,12 +104,12 @@ impl Part {
         lock(&self.books)
     }
 
-    /// One process.
+    /// Runs one process from start to end.
     fn live(&mut self) -> Goes {
         if !self.start()? {
             return Ok(false);
         }
-        // A control is given one life: how fast it leaks is what counts.
+        // A negative control uses a single process, so that its leak accumulates.
         let until = match self.leak {
             None if !self.calm => self.until.min(Instant::now() + self.plan.life()),
             _ => self.until,
@@ -157,11 +152,11 @@ impl Part {
         self.books().broken.push(Broken::new(Promise::Lives, seen));
     }
 
-    /// Takes samples and sees that the process lives.
+    /// Takes a sample if one is due, and checks that the process is alive.
     fn tick(&mut self) -> Goes {
         self.interrupt.check().or(Err(Trouble::Interrupted))?;
         let ended = self.life.as_mut().and_then(Life::ended);
-        // What it told last may not have been heard yet.
+        // Its last messages may not have arrived yet.
         if let Some(ended) = ended.filter(|_| self.books().silent(Instant::now()) > HEARD_WITHIN)
             && !self.is_closed()
         {
@@ -192,7 +187,7 @@ impl Part {
         self.course.samples.push(Sample { at_s, age_s, life: self.lives, opening, open_s, bytes, files, ..sample });
     }
 
-    /// Lets time pass.
+    /// Keeps sampling for `time`.
     fn pass(&mut self, time: Duration) -> Goes {
         let until = Instant::now() + time;
         while self.tick()? {
@@ -205,7 +200,7 @@ impl Part {
         Ok(false)
     }
 
-    /// Waits for something that must come within `limit`.
+    /// Waits for a condition. Exceeding `limit` is a violation.
     fn wait(&mut self, what: &str, limit: Duration, has_come: impl Fn(&Books) -> bool) -> Goes {
         let until = Instant::now() + limit;
         while self.tick()? {
@@ -221,7 +216,7 @@ impl Part {
         Ok(false)
     }
 
-    /// Has each log read whole, and compared.
+    /// Scans every log and checks it against its model.
     fn look(&mut self) -> Goes {
         let before = self.books().looks();
         self.ask(Asked::Look);

@@ -1,4 +1,4 @@
-//! Plan: which faults a seed makes, when, and how long a process lives. Pure.
+//! Derives the faults, their timing and the process lifetimes from a seed.
 
 use crate::faults::fault::{Fault, KINDS, Kind, Times, Way};
 use crate::faults::tree::Loss;
@@ -7,32 +7,33 @@ use std::fmt;
 use std::time::Duration;
 use strandline_testkit::Random;
 
-/// The share of a part that its first process lives. Only a long life shows a memory leak; the short ones after it add crashes.
+/// The share of a part for which its first process runs. Only a long-lived process reveals a memory leak, and the
+/// short-lived ones after it add crashes.
 const FIRST_LIFE: f64 = 0.75;
 
 /// What happens to a store while it is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Its process is stopped for so long.
+    /// The process is paused for this long.
     Stop(Duration),
     /// The store is closed and opened again by the same process.
     Reopen,
-    /// An operation below it goes wrong in a way that nobody may notice.
+    /// A fault that the store must hide from callers.
     Gentle(Fault),
-    /// An operation below it goes wrong, or all of a kind for so long. It is opened again by the same process.
+    /// A fault that may cause errors, armed for this long. The same process then reopens the store.
     Harsh(Fault, Duration),
-    /// There is no room for so long.
+    /// The disk is full for this long.
     Full(Duration),
 }
 
-/// How a life ends.
+/// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// The store is closed in order, and its process ends.
+    /// It closes the store and exits.
     Close,
-    /// Its process is killed.
+    /// It is killed.
     Kill,
-    /// The power goes as well.
+    /// It is killed, and the power is cut.
     Power(Loss),
 }
 
@@ -58,7 +59,7 @@ impl fmt::Display for End {
     }
 }
 
-/// All that a seed decides.
+/// The random choices of one part.
 #[derive(Debug)]
 pub struct Plan {
     random: Random,
@@ -67,7 +68,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Of a part that takes so long. `below`: what is below the store can be made to fail.
+    /// Plans a part of this duration. `below` is whether the file system can inject faults.
     pub fn new(seed: u64, takes: Duration, below: bool) -> Plan {
         let first_life = Some(takes.mul_f64(FIRST_LIFE));
         Plan { random: Random::salted(seed, 300 + u64::from(below)), below, first_life }
@@ -82,19 +83,20 @@ impl Plan {
         self.first_life.take().unwrap_or_else(|| self.between(15_000, 45_000))
     }
 
-    /// How long nothing happens.
+    /// The time until the next event.
     pub fn pause(&mut self) -> Duration {
         self.between(2_000, 7_000)
     }
 
-    /// How the life ends.
+    /// How the current process ends.
     pub fn end(&mut self) -> End {
         let ends = [End::Kill, End::Close, End::Power(Loss::Some), End::Power(Loss::All)];
         let ends = if self.below { &ends[..] } else { &ends[..2] };
         self.random.pick(ends)
     }
 
-    /// What happens next. Unless it `reopens`, the store stays open: what it keeps while it is open is seen to grow only where that takes long.
+    /// The next event. It reopens the store only if `reopens` is set, because state that an open store leaks takes a
+    /// long time to show.
     pub fn event(&mut self, reopens: bool) -> Event {
         loop {
             let event = self.any();
@@ -128,7 +130,7 @@ impl Plan {
     }
 }
 
-/// Room for nothing new.
+/// Fails every allocation with ENOSPC.
 pub const NO_ROOM: Fault = Fault { kind: Kind::Allocate, k: 1, way: Way::Errno(Errno::NOSPC), times: Times::Forever };
 
 #[cfg(test)]

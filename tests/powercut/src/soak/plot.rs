@@ -1,4 +1,4 @@
-//! Plot: memory, descriptors and disk over the time of a run, as an image that shows itself in light and dark pages.
+//! Plots memory, descriptor and disk use over a run, as an SVG for light and dark backgrounds.
 
 use super::course::Kept;
 use super::sample::Sample;
@@ -6,12 +6,12 @@ use super::slope::{Measure, bins};
 use maud::Markup;
 use strandline_chart::{Drawing, HEIGHT, Line, Mark, Scale, WIDTH};
 
-/// Seconds without a sample behind which a line begins anew.
+/// A line is interrupted after this many seconds without a sample.
 const GAP_S: f64 = 15.0;
 
 const MIB: f64 = 1024.0;
 
-/// A line: its colour, its name, what it measures, and by what that is divided.
+/// A line's CSS class, name, metric and divisor.
 type Curve = (&'static str, &'static str, Measure, f64);
 
 const CHARTS: [(&str, &[Curve]); 3] = [
@@ -55,7 +55,7 @@ fn chart(kept: &Kept, caption: &str, curves: &[Curve]) -> Markup {
     Drawing { class: "soak", caption, across, up, turns, lines }.inside()
 }
 
-/// When each part began, and it.
+/// Each part with its start time.
 fn begun(kept: &Kept) -> impl Iterator<Item = (f64, &super::course::Course)> {
     kept.courses.iter().scan(0.0, |begun, course| {
         let this = *begun;
@@ -69,7 +69,7 @@ fn ends(kept: &Kept) -> impl Iterator<Item = f64> {
     begun(kept).flat_map(|(begun, course)| course.ends.iter().map(move |end| begun + end))
 }
 
-/// The bins of each part, which are what was judged.
+/// The binned samples of each part, as the growth test sees them.
 fn points(kept: &Kept, (_, _, measure, unit): Curve) -> Vec<Vec<(f64, f64)>> {
     let parts = begun(kept).map(|(begun, course)| {
         let point = |sample: &Sample| (begun + sample.at_s, measure.of(sample) / unit);

@@ -1,4 +1,4 @@
-//! Reader: threads that read what was appended last, and what is old, while it is written and expires.
+//! Tailing and catch-up readers, which run concurrently with appends and retention.
 
 use super::role::{Keep, ROLES};
 use super::told::Told;
@@ -10,29 +10,29 @@ use std::time::{Duration, Instant};
 use strandline::{Follower, Log, Offset, ReadError, StoredBatch};
 use strandline_tests::tiers::promise::Promise;
 
-/// The bytes that one read asks for.
 const READ_BYTES: usize = 64 << 10;
 
-/// How long a follower waits for more before the next one is looked at.
+/// How long a follower waits for data before the next follower is polled.
 const PATIENCE: Duration = Duration::from_millis(30);
 
-/// How often it is told how far a follower has come.
+/// How often a follower reports its position.
 const TOLD_EVERY: Duration = Duration::from_millis(300);
 
-/// Rest after a log that was read, and after something was refused.
+/// The pause after reading a log, and after an error.
 const REST: Duration = Duration::from_millis(150);
 
-/// The followers' logs: such that are never cut and never go.
+/// The logs to tail: those that are never truncated or deleted.
 fn followed() -> impl Iterator<Item = usize> {
     (0..ROLES.len()).filter(|log| matches!(ROLES[*log].keep, Keep::Bytes | Keep::Age))
 }
 
-/// The logs that are never deleted: [`strandline::Store::find`] makes one that goes between its two looks again.
+/// The logs that are never deleted. [`strandline::Store::find`] recreates a log that is deleted between its two
+/// lookups.
 pub fn stays() -> impl Iterator<Item = usize> {
     (0..ROLES.len()).filter(|log| ROLES[*log].keep != Keep::Guest)
 }
 
-/// Follows logs at their ends.
+/// Tails the logs.
 pub fn follow(shared: &Arc<Shared>) {
     let mut followers: Vec<(usize, Option<Follower>, Instant)> =
         followed().map(|log| (log, None, Instant::now())).collect();
@@ -54,7 +54,7 @@ pub fn follow(shared: &Arc<Shared>) {
                         shared.teller.tell(&Told::Read(*which, follower.position().0));
                     }
                 }
-                // It was too slow: what it was to read has expired.
+                // The follower fell behind retention.
                 Err(ReadError::OutOfRange { earliest, .. }) => follower.seek(earliest),
                 Err(error) => {
                     unread(shared, *which, &error);
@@ -65,7 +65,7 @@ pub fn follow(shared: &Arc<Shared>) {
     }
 }
 
-/// Reads all logs from their beginnings, one after the other, again and again.
+/// Repeatedly reads each log from its start.
 pub fn catch_up(shared: &Arc<Shared>) {
     while !shared.is_over() {
         for which in stays() {
@@ -81,7 +81,7 @@ fn read_whole(shared: &Arc<Shared>, which: usize, log: &Log) {
     let (mut next, end) = (log.earliest(), log.latest());
     while next < end && !shared.is_over() {
         match log.read(next, READ_BYTES).wait() {
-            Ok(read) if read.batches.is_empty() => return, // It was cut meanwhile.
+            Ok(read) if read.batches.is_empty() => return, // The log was truncated meanwhile.
             Ok(read) => {
                 compare(shared, which, next, &read.batches);
                 next = read.next;
@@ -90,7 +90,7 @@ fn read_whole(shared: &Arc<Shared>, which: usize, log: &Log) {
             Err(ReadError::OutOfRange { .. } | ReadError::Deleted { .. }) => return,
             Err(error) => return unread(shared, which, &error),
         }
-        // A reader that catches up leaves time for others.
+        // Leave time for the other threads.
         shared.rest(Duration::from_millis(1));
     }
 }
@@ -103,12 +103,12 @@ fn unread(shared: &Arc<Shared>, which: usize, error: &ReadError) {
     shared.rest(REST);
 }
 
-/// They hold what their numbers say, and follow each other without a gap.
+/// Checks that the batches have the expected contents and are contiguous.
 fn compare(shared: &Arc<Shared>, which: usize, from: Offset, batches: &[StoredBatch]) {
     let mut next = from.0;
     for (place, batch) in batches.iter().enumerate() {
         match content::recognize(ROLES[which].of, batch) {
-            // The first one holds what was asked for.
+            // The first batch may start before the requested offset.
             Ok(held) if held.first == next || place == 0 && held.first < next => next = held.end,
             Ok(held) => {
                 let seen = format!("{}: {held:?} where {next} was to be", ROLES[which].topic);

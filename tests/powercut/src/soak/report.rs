@@ -1,4 +1,4 @@
-//! Report: what a run came to, as a table, as lines of the record, and as a verdict.
+//! The results of a soak run: a table, entries for the `--record` file, and a verdict.
 
 use super::course::{Course, Kept};
 use super::leak::Leak;
@@ -9,10 +9,9 @@ use strandline_measure::table::header;
 use strandline_tests::record::{Host, Run};
 use strandline_tests::tiers::Tally;
 
-/// As the tier is called in the record.
+/// The tier's name in the `--record` file.
 pub const TIER: &str = "t10";
 
-/// Of a run.
 #[derive(Debug)]
 pub struct Report {
     kept: Kept,
@@ -20,18 +19,18 @@ pub struct Report {
 }
 
 impl Report {
-    /// Judges it.
+    /// Evaluates a run.
     pub fn new(kept: Kept) -> Report {
         let judged = kept.courses.iter().map(|course| judge(&course.samples)).collect();
         Report { kept, judged }
     }
 
-    /// What it is made of.
+    /// The raw results.
     pub fn kept(&self) -> &Kept {
         &self.kept
     }
 
-    /// As lines of the record, one for each part.
+    /// The entries for the `--record` file, one per part.
     pub fn runs(&self) -> Vec<Run> {
         let of = |(course, judged): (&Course, &Vec<Judged>)| {
             let Kept { seed, kernel, commit, date, .. } = &self.kept;
@@ -49,15 +48,12 @@ impl Report {
         self.kept.courses.iter().zip(&self.judged).map(of).collect()
     }
 
-    /// Measures that grow, in any part.
+    /// The metrics that grow in any part.
     fn grown(&self) -> BTreeSet<Measure> {
         self.judged.iter().flatten().filter(|judged| judged.grows).map(|judged| judged.measure).collect()
     }
 
-    /// Whether it came out as it should: nothing grows, no promise was broken, and there was enough to judge.
-    ///
-    /// # Errors
-    /// Why not.
+    /// Succeeds if nothing grew, there was no violation, and there were enough samples.
     pub fn verdict(&self) -> Result<(), String> {
         let broken: Vec<String> =
             self.kept.courses.iter().flat_map(|course| &course.broken).map(ToString::to_string).collect();
@@ -73,10 +69,7 @@ impl Report {
         }
     }
 
-    /// Whether a leak was noticed, and as nothing else.
-    ///
-    /// # Errors
-    /// Why not.
+    /// Succeeds if the injected leak was detected in the expected metrics and in no others.
     pub fn notices(&self, leak: Leak) -> Result<(), String> {
         let (must, may): (&[Measure], &[Measure]) = match leak {
             Leak::Memory => (&[Measure::Anonymous], &[Measure::Resident]),
@@ -121,7 +114,8 @@ impl fmt::Display for Report {
     }
 }
 
-/// The whole part, and of the processes and the openings the one that grows most, measured by what it may; and all that grow.
+/// Prints each metric's trend for the whole part, for the process and the open period that grow most relative to the
+/// tolerance, and for every window that grows.
 fn table(f: &mut fmt::Formatter<'_>, judged: &[Judged]) -> fmt::Result {
     f.write_str(&header("measure | of | level | slope an hour | 99 % interval | comes to | may come to | grows"))?;
     for measure in MEASURES {

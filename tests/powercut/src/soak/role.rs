@@ -1,31 +1,29 @@
-//! Role: the logs of the load, and what each of them is there for.
+//! The logs of the soak workload and their roles.
 
 use crate::content::LONG;
 use std::time::Duration;
 
-/// What is given up of a log.
+/// How a log's records are deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keep {
-    /// What is over the bytes that its policy allows.
+    /// By size-based retention.
     Bytes,
-    /// What is older than its policy allows.
+    /// By time-based retention.
     Age,
-    /// What it is told to, by trims, truncations and deletions of segments.
+    /// By explicit trims, truncations and segment deletions.
     Told,
-    /// All of it: the topic is deleted, and another one made, again and again.
+    /// By repeatedly deleting the topic and creating a new one.
     Guest,
 }
 
-/// One log.
 #[derive(Clone, Copy, Debug)]
 pub struct Role {
-    /// Its topic; of a guest the beginning of it.
+    /// The topic name, or its prefix for a transient topic.
     pub topic: &'static str,
-    /// What the bytes of its batches follow from.
+    /// The log index that determines the contents of its batches.
     pub of: usize,
-    /// What is given up of it.
     pub keep: Keep,
-    /// How long its writer rests between two bursts, at most.
+    /// The writer's longest pause between bursts.
     pub rest: Duration,
 }
 
@@ -33,7 +31,6 @@ const fn role(topic: &'static str, of: usize, keep: Keep, rest_ms: u64) -> Role 
     Role { topic, of, keep, rest: Duration::from_millis(rest_ms) }
 }
 
-/// All of them.
 pub const ROLES: [Role; 8] = [
     role("orders", 0, Keep::Bytes, 20),
     role("frames", LONG + 1, Keep::Bytes, 60),
@@ -41,14 +38,14 @@ pub const ROLES: [Role; 8] = [
     role("metrics", LONG + 3, Keep::Age, 100),
     role("replica", 8, Keep::Told, 30),
     role("archive", LONG + 5, Keep::Told, 100),
-    // It comes to rest between bursts: marked, clean, roused again.
+    // This log goes idle between bursts, so it is marked, cleaned and reopened.
     role("seldom", 6, Keep::Bytes, 3_000),
     role("guest", LONG + 7, Keep::Guest, 60),
 ];
 
-/// What the policies allow, one or the other.
+/// The size limits between which the policy alternates.
 pub const BYTES_KEPT: [u64; 2] = [256 << 10, 512 << 10];
-/// What the policies allow, one or the other, in milliseconds.
+/// The age limits between which the policy alternates, in milliseconds.
 pub const AGES_KEPT_MS: [u64; 2] = [3_000, 6_000];
 
 /// The name of the policy.

@@ -1,30 +1,29 @@
-//! Sample: what the process of a store and its directory take up at a moment.
+//! Samples the resource use of the store's process and directory.
 
 use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use strandline_measure::host::proc_number;
 
-/// One look.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Sample {
     /// Seconds since the part began.
     pub at_s: f64,
-    /// Which process of the part.
+    /// The number of the process within the part.
     pub life: u64,
     /// Seconds since that process was started.
     pub age_s: f64,
     /// How often the store had been opened in this part.
     pub opening: u64,
-    /// Seconds since it was opened last.
+    /// Seconds since the store was last opened.
     pub open_s: f64,
     /// Resident memory in bytes.
     pub resident: u64,
-    /// Of it what no file stands behind.
+    /// Anonymous resident memory in bytes.
     pub anonymous: u64,
     /// Open descriptors.
     pub descriptors: u64,
-    /// Threads; those that the kernel has for its ring among them.
+    /// Threads, including io_uring's kernel workers.
     pub threads: u64,
     /// Bytes of the store's directory.
     pub bytes: u64,
@@ -33,7 +32,7 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// Looks at a process. `None` when it is gone.
+    /// Samples a process. Returns `None` if it has exited.
     pub fn of_process(pid: u32) -> Option<Sample> {
         let process = Path::new("/proc").join(pid.to_string());
         let status = process.join("status");
@@ -48,7 +47,8 @@ impl Sample {
     }
 }
 
-/// How many files and directories lie below a directory, and the bytes that are allocated for them. What goes meanwhile is not counted.
+/// The number of files and directories below `directory`, and their allocated bytes. Skips entries that vanish
+/// meanwhile.
 pub fn extent(directory: &Path) -> (u64, u64) {
     let (mut count, mut bytes) = (0, 0);
     let Ok(entries) = std::fs::read_dir(directory) else { return (0, 0) };

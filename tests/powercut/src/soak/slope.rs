@@ -1,36 +1,40 @@
-//! Slope: whether a measure grows over time, told apart from noise. Pure.
+//! Distinguishes a metric's growth from noise.
 //!
-//! Samples are taken each second and judged over a whole part, each process, and each time that the store was open. The warm-up of each
-//! process or opening is left out ([`Measure::warm_up_s`]), and so is the first third of a part (90 s at most), in which the store fills.
-//! The rest is put into bins of 5 s, each with the median of its times and figures. The slope is the
-//! median of the slopes of all pairs of bins (Theil and Sen). Its interval is that of Sen at 99 %: the slopes at the ranks (N -+ 2.576 s) / 2
-//! of the N pairs, where s squared is n (n - 1) (2 n + 5) / 18 for n bins, made larger by (1 + r) / (1 - r) for what a bin has of the one
-//! before it, r being the correlation of neighbours among what the line leaves (0 at least, 0.9 at most).
+//! Samples are taken each second, and evaluated over a whole part, each process, and each period in which the store was
+//! open. The warm-up of each process or period is excluded ([`Measure::warm_up_s`]), and so is the first third of a
+//! part (at most 90 s), in which the store fills. The rest is grouped into 5 s bins, each represented by its median
+//! time and value.
 //!
-//! A measure grows when the lower end of the interval is above 0 and the slope, over the time that was looked at, comes to more than its floor
-//! ([`Measure::floor`]), which is what one step of it more or less may be. At a lower end of exactly 0 it must come to twice the floor. Fewer
-//! than 24 bins are not judged. A measure that shrinks does not grow.
+//! The slope is the Theil-Sen estimate: the median slope of all N pairs of bins. Sen's 99% confidence interval consists
+//! of the slopes at ranks (N ± 2.576 s) / 2, where s² = n (n - 1) (2 n + 5) / 18 for n bins. To allow for
+//! autocorrelation, s² is multiplied by (1 + r) / (1 - r), where r is the lag-1 autocorrelation of the residuals,
+//! clamped to between 0 and 0.9.
+//!
+//! A metric grows if the interval's lower bound is positive and the growth over the window exceeds a tolerance
+//! ([`Measure::floor`]), which allows for a single step. If the lower bound is exactly 0, the growth must exceed twice
+//! the tolerance. Windows with fewer than 24 bins are not evaluated.
 
 use super::sample::Sample;
 use serde::Serialize;
 
-/// Seconds of a bin.
+/// The width of a bin, in seconds.
 const BIN_S: f64 = 5.0;
 
-/// Fewer bins are not judged: segment counts swing by a fifth within a minute, and one upswing would look like a leak.
+/// Shorter windows are skipped: segment counts swing by a fifth within a minute, and one upswing would look like a
+/// leak.
 const BINS_MIN: usize = 24;
 
-/// The quantile of 99 %, both sides.
+/// The normal quantile for a two-sided 99% interval.
 const QUANTILE: f64 = 2.576;
 
-/// The largest correlation of neighbours that is made up for.
+/// The highest autocorrelation that is corrected for.
 const CORRELATION_MAX: f64 = 0.9;
 
-/// What is measured.
+/// A sampled metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Measure {
-    /// Memory that no file stands behind.
+    /// Anonymous resident memory.
     Anonymous,
     /// Resident memory.
     Resident,
@@ -44,12 +48,11 @@ pub enum Measure {
     Files,
 }
 
-/// All of them.
 pub const MEASURES: [Measure; 6] =
     [Measure::Anonymous, Measure::Resident, Measure::Descriptors, Measure::Threads, Measure::Bytes, Measure::Files];
 
 impl Measure {
-    /// As it is called.
+    /// The label in reports.
     pub fn name(self) -> &'static str {
         match self {
             Measure::Anonymous => "anonymous memory, KiB",
@@ -61,7 +64,7 @@ impl Measure {
         }
     }
 
-    /// What a sample says of it.
+    /// The metric's value in `sample`.
     pub fn of(self, sample: &Sample) -> f64 {
         match self {
             Measure::Anonymous => sample.anonymous as f64 / 1024.0,
@@ -82,12 +85,12 @@ impl Measure {
         }
     }
 
-    /// How much it may come to more over the time that was looked at, where it stands at `level`.
+    /// The tolerated growth over a window in which the metric's median is `level`.
     pub fn floor(self, level: f64) -> f64 {
         let (least, share) = match self {
             Measure::Anonymous | Measure::Resident => (2_048.0, 0.05),
             Measure::Threads => (3.0, 0.03),
-            // A segment is a descriptor while its file is open, and two entries of the directory: their number swings with the load.
+            // A segment takes two directory entries, and a descriptor while open. Segment counts vary with the load.
             Measure::Descriptors => (3.0, 0.15),
             Measure::Bytes => (512.0, 0.15),
             Measure::Files => (4.0, 0.15),
@@ -96,25 +99,24 @@ impl Measure {
     }
 }
 
-/// A line through a measure over time.
+/// A metric's linear trend.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Slope {
-    /// The median of the measure.
+    /// The metric's median.
     pub level: f64,
-    /// How much more each second.
+    /// The growth per second.
     pub per_s: f64,
-    /// The lower end of its interval.
+    /// The lower bound of the confidence interval.
     pub low: f64,
-    /// The upper end of it.
+    /// The upper bound of the confidence interval.
     pub high: f64,
     /// Seconds from the first bin to the last.
     pub span_s: f64,
-    /// How many bins there are.
     pub bins: usize,
 }
 
 impl Slope {
-    /// Of points, which are a time in seconds and a figure each, in the order of time. `None` where there are too few.
+    /// Fits a line to `(seconds, value)` points in time order. Returns `None` if there are too few.
     pub fn through(points: &[(f64, f64)]) -> Option<Slope> {
         let bins = bins(points);
         let (Some(first), Some(last)) = (bins.first(), bins.last()) else { return None };
@@ -136,12 +138,12 @@ impl Slope {
         Some(Slope { level, per_s, low, high, span_s, bins: bins.len() })
     }
 
-    /// How much it comes to over the time that was looked at.
+    /// The total growth over the window.
     pub fn growth(&self) -> f64 {
         self.per_s * self.span_s
     }
 
-    /// Whether it grows.
+    /// Whether the growth is significant and exceeds the tolerance.
     pub fn grows(&self, measure: Measure) -> bool {
         let floors = self.growth() / measure.floor(self.level);
         // Resident memory rises in steps, whose flat stretches put the lower end at exactly 0.
@@ -153,7 +155,7 @@ fn median(figures: &[f64]) -> f64 {
     strandline_measure::median(figures.iter().copied()).unwrap_or(0.0)
 }
 
-/// The bins of points that stand in the order of time: the median of the times and of the figures of each.
+/// Groups points, which must be in time order, into bins. Returns each bin's median time and value.
 pub fn bins(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
     let bin = |point: &(f64, f64)| (point.0 / BIN_S).floor();
     points
@@ -165,7 +167,7 @@ pub fn bins(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
         .collect()
 }
 
-/// By how much the variance is larger than that of bins that know nothing of each other.
+/// The factor by which autocorrelation inflates the variance.
 fn widening(bins: &[(f64, f64)], per_s: f64) -> f64 {
     let mut left: Vec<f64> = bins.iter().map(|(time, figure)| figure - per_s * time).collect();
     let middle = median(&left);
@@ -176,7 +178,7 @@ fn widening(bins: &[(f64, f64)], per_s: f64) -> f64 {
     (1.0 + correlation) / (1.0 - correlation)
 }
 
-/// A stretch of time.
+/// A window of time over which growth is evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stretch {
@@ -184,24 +186,20 @@ pub enum Stretch {
     Whole,
     /// A process, by its number.
     Process(u64),
-    /// From an opening of the store, by its number, to the next one.
+    /// The period from one open of the store, by its number, to the next.
     Opening(u64),
 }
 
-/// What was found of one measure in one stretch.
+/// The trend of one metric in one window.
 #[derive(Clone, Debug, Serialize)]
 pub struct Judged {
-    /// Of what.
     pub measure: Measure,
-    /// When.
     pub stretch: Stretch,
-    /// The line.
     pub slope: Slope,
-    /// Whether it grows.
     pub grows: bool,
 }
 
-/// Judges the samples of a part, measure by measure.
+/// Evaluates every metric in every window of a part.
 pub fn judge(samples: &[Sample]) -> Vec<Judged> {
     let judged = MEASURES.into_iter().flat_map(|measure| {
         stretches(samples, measure.warm_up_s()).into_iter().filter_map(move |(stretch, samples)| {
@@ -213,7 +211,7 @@ pub fn judge(samples: &[Sample]) -> Vec<Judged> {
     judged.collect()
 }
 
-/// The samples of each stretch, without those that are left out.
+/// The samples of each window, without the warm-up.
 fn stretches(samples: &[Sample], warm_up_s: f64) -> Vec<(Stretch, Vec<Sample>)> {
     let of = |is_of: &dyn Fn(&Sample) -> bool| samples.iter().copied().filter(is_of).collect::<Vec<_>>();
     let from = (samples.last().map_or(0.0, |sample| sample.at_s) / 3.0).min(90.0);
@@ -232,7 +230,7 @@ mod tests {
     use super::*;
     use strandline_testkit::Random;
 
-    /// A sample each second, of a figure that `figure` gives for the second and a number from 0 to 1.
+    /// One point per second. `figure` computes its value from the time and a random number between 0 and 1.
     fn points(seconds: u64, seed: u64, figure: impl Fn(f64, f64) -> f64) -> Vec<(f64, f64)> {
         let mut random = Random::salted(seed, 1);
         let chance = |random: &mut Random| random.below_u64(1 << 20) as f64 / f64::from(1 << 20);
@@ -246,14 +244,14 @@ mod tests {
     #[test]
     fn a_leak_of_a_known_size_grows_and_its_slope_is_found() {
         for seed in 0..50 {
-            // 8 KiB a second under a noise of 4 MiB, and a descriptor in 30 s under a noise of 10.
+            // A leak of 8 KiB/s under 4 MiB of noise, and one descriptor per 30 s under a noise of 10.
             let memory = points(600, seed, |at, chance| 20_000.0 + 8.0 * at + 4_096.0 * chance);
             let slope = Slope::through(&memory).expect("enough");
             assert!(slope.low < 8.0 && 8.0 < slope.high && (slope.per_s - 8.0).abs() < 1.0, "{slope:?}");
             assert!(slope.grows(Measure::Anonymous));
             let descriptors = points(600, seed, |at, chance| (60.0 + at / 30.0 + 10.0 * chance).floor());
             assert!(grows(Measure::Descriptors, &descriptors));
-            // What the store throws away and takes again, and a file of 64 KiB that stays in each 10 s.
+            // A sawtooth from deletion and reuse, plus one leaked 64 KiB file per 10 s.
             let disk = points(600, seed, |at, chance| 9_000.0 + 6.4 * at + 500.0 * (at % 37.0) / 37.0 + 300.0 * chance);
             assert!(grows(Measure::Bytes, &disk));
         }
@@ -311,8 +309,8 @@ mod tests {
     fn each_stretch_is_judged_by_what_is_left_when_it_is_warm() {
         let sample = |at: u64| {
             let (life, age_s, open_s) = (at / 400, (at % 400) as f64, (at % 200) as f64);
-            // Memory grows by 6 MiB while each process warms up; the disk grows from process to process; descriptors only in the second one;
-            // threads while the store is open for the third time.
+            // Memory grows by 6 MiB during each warm-up, and disk use from process to process. Descriptors grow only in
+            // the second process, and threads only in the third open period.
             let anonymous = (10 << 20) + (age_s.min(180.0) as u64) * (6 << 20) / 180;
             let (bytes, descriptors) = ((20 << 20) + (life << 20), if life == 1 { 50 + at % 400 } else { 100 });
             let threads = if at / 200 == 2 { at % 200 } else { 100 };

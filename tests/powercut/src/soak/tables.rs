@@ -1,5 +1,5 @@
-//! Tables: two logs are given the same records, a ledger that keeps them all, and a table that is compacted. Whatever happens to the store, the table
-//! says what the ledger does.
+//! Appends the same records to an uncompacted log (the ledger) and a compacted one (the table). After any fault, both
+//! must replay to the same state.
 
 use super::told::Told;
 use super::workload::Shared;
@@ -15,26 +15,26 @@ use strandline::policy::{Bound, Policy};
 use strandline::{Cleanup, Log, RangeNumber, Topic};
 use strandline_tests::tiers::promise::Promise;
 
-/// What the bytes of both follow from.
+/// The log index that determines the contents of both logs.
 const OF: usize = LOGS;
 
-/// Both logs begin anew behind so many records.
+/// Both logs are replaced after this many records.
 const RECORDS_MAX: u64 = 2_000;
 
-/// They are compared after so many batches, and it rests after each.
+/// The logs are compared after this many batches.
 const COMPARED_EVERY: u64 = 100;
 const REST: Duration = Duration::from_millis(5);
 
 const POLICY: &str = "of-tables";
 
-/// The two logs. There is a pair when there is a ledger: the table is made before it and deleted behind it.
+/// A pair exists exactly when its ledger does: the table is created first and deleted last.
 struct Pair {
     ledger: Log,
     table: Log,
 }
 
-/// Writes and compares until it is over. What was refused may still come to light: nothing more is asked of these logs then, until the store is opened
-/// again.
+/// Writes and compares until shutdown. A failed call may still take effect, so an error stops this thread until the
+/// store is reopened.
 pub fn run(shared: &Arc<Shared>) {
     if let Err(refused) = work(shared) {
         shared.teller.refused("tables", refused);
@@ -74,7 +74,7 @@ fn topics(number: u64) -> [Topic; 2] {
     ["ledger", "table"].map(|name| Topic::new(format!("{name}-{number}")).expect("short names are topics"))
 }
 
-/// The pair that is there. Of one that was being made or deleted the rest goes.
+/// Opens the current pair, and deletes any table left by an interrupted creation or deletion.
 fn find(shared: &Shared) -> Result<Pair, String> {
     let known: Vec<String> =
         shared.store.topics().map_err(told("topics"))?.into_keys().map(|topic| topic.to_string()).collect();
@@ -93,7 +93,7 @@ fn find(shared: &Shared) -> Result<Pair, String> {
     make(shared, *number)
 }
 
-/// Makes a pair, or opens it.
+/// Creates or opens a pair.
 fn make(shared: &Shared, number: u64) -> Result<Pair, String> {
     let log = |topic: &Topic| shared.store.log(topic, RangeNumber::default()).map_err(told("making a table"));
     let [ledger, table] = topics(number);
@@ -106,7 +106,7 @@ impl Pair {
     fn append(&self, shared: &Shared, number: u64) -> Result<(), String> {
         let append =
             |log: &Log| log.append_blocking(content::batch(log, OF, number)).map_err(told("an append to a table"));
-        // The table never has what its ledger has not.
+        // The ledger is written first, so that the table is never ahead.
         let first = append(&self.ledger)?.first;
         let second = append(&self.table)?.first;
         if first != second {
@@ -117,7 +117,7 @@ impl Pair {
         Ok(())
     }
 
-    /// The table gets what only the ledger got: one batch at most.
+    /// Appends to the table the batch, at most one, that only reached the ledger.
     fn catch_up(&self, shared: &Shared) -> Result<(), String> {
         let (end, ledger) = (self.table.bounds().end.0, read(&self.ledger)?);
         let missing: Vec<&Held> = ledger.found.batches.iter().filter(|held| held.end > end).collect();

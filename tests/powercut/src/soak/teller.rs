@@ -1,4 +1,4 @@
-//! Teller: says what happens, a line at a time, from any thread. What was told before a kill has been told.
+//! Sends messages to the parent from any thread, one per line. A message that was sent survives a kill.
 
 use super::told::{Counted, Told};
 use crate::server::lock;
@@ -9,15 +9,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use strandline::VerbError;
 use strandline_tests::tiers::promise::{Broken, Promise};
 
-/// Speaks to the run.
 #[derive(Debug, Default)]
 pub struct Teller {
     line: Mutex<Vec<u8>>,
-    /// Changes of policies, topics that were made, batches that readers took.
+    /// The number of policy changes.
     pub policies: AtomicU64,
-    /// As above.
+    /// The number of topics created.
     pub topics: AtomicU64,
-    /// As above.
+    /// The number of batches that readers checked.
     pub read: AtomicU64,
 }
 
@@ -27,7 +26,7 @@ pub fn now_ms() -> u64 {
 }
 
 impl Teller {
-    /// Says it. A process that nobody hears any more ends.
+    /// Sends a message, and exits if the parent is gone.
     pub fn tell(&self, told: &Told) {
         let mut line = lock(&self.line);
         line.clear();
@@ -41,12 +40,12 @@ impl Teller {
         line.shrink_to(64 << 10);
     }
 
-    /// Says that something was refused.
+    /// Reports a failed call.
     pub fn refused(&self, doing: &str, error: impl std::fmt::Display) {
         self.tell(&Told::Refused(doing.to_owned(), error.to_string()));
     }
 
-    /// Says that a verb was refused, unless what it was asked of has gone by itself meanwhile.
+    /// Reports a failed operation, unless its target was concurrently removed.
     pub fn refused_unless_gone<T>(&self, doing: &str, answer: Result<T, VerbError>) -> Option<T> {
         match answer {
             Ok(answer) => Some(answer),
@@ -64,12 +63,12 @@ impl Teller {
         }
     }
 
-    /// Says that a promise was broken.
+    /// Reports a violation.
     pub fn broke(&self, promise: Promise, seen: impl Into<String>) {
         self.tell(&Told::Broke(Broken::new(promise, seen)));
     }
 
-    /// What was counted here.
+    /// The counters kept here.
     pub fn counted(&self) -> Counted {
         let get = |number: &AtomicU64| number.load(Ordering::Relaxed);
         Counted {

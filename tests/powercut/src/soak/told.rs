@@ -1,4 +1,4 @@
-//! Told: what the process of a store and the run that started it say to each other, a line of JSON each.
+//! The protocol between the soak test and the store's process: one JSON value per line.
 
 use super::leak::Leak;
 use crate::history::Found;
@@ -9,110 +9,99 @@ use std::path::PathBuf;
 use strandline::Level;
 use strandline_tests::tiers::promise::Broken;
 
-/// What a process is started with.
+/// The parameters of a process.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Job {
     /// The store's directory.
     pub root: PathBuf,
     /// The store's configuration.
     pub shape: Shape,
-    /// How many processes there were before it.
+    /// The number of earlier processes.
     pub life: u64,
-    /// What it leaks, as a control.
+    /// The leak to inject, as a negative control.
     pub leak: Option<Leak>,
-    /// Whether it leaves directories behind that belong to no segment, for the sweep of orphans.
+    /// Whether to create orphan directories for the orphan sweep.
     pub plants: bool,
 }
 
-/// What a process is asked for.
+/// A command from the parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Asked {
-    /// Each log is read and told whole.
+    /// Scan every log and report its contents.
     Look,
-    /// The store is closed and opened again.
+    /// Close and reopen the store.
     Reopen,
-    /// The store is closed, and the process ends.
+    /// Close the store and exit.
     Close,
 }
 
-/// What a process tells. What is about to be asked of the store is told before, what it answered after.
+/// A message to the parent. A call is reported before it is made, and its result afterwards.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Told {
-    /// The store is open; opening calls these damaged.
+    /// The store was opened and reported this damage.
     Opened(Vec<String>),
-    /// A log is about to be read whole: what others have told to have read of it before, will be there.
+    /// A scan of this log begins. It must contain all records that were reported as read before.
     Looking(usize),
-    /// A log, whole, at this wall time in ms. `None` when it is not there. The first look after an opening comes before anything else of the log.
+    /// The result of a scan. After each open, a log is scanned before anything else is done with it.
     Found {
-        /// Which log.
         log: usize,
-        /// When the look had ended.
+        /// The wall time at which the scan ended, in ms.
         at_ms: u64,
-        /// What was found.
+        /// `None` if the log does not exist.
         found: Option<Found>,
     },
-    /// No more is asked of the log until the next opening: a verb of it was refused, and may come to light then.
+    /// The log is left alone until the next open, when a failed operation on it may take effect.
     Halted(usize),
-    /// A log is about to be made.
+    /// The log is about to be created.
     Making(usize),
-    /// It was made.
+    /// The log was created.
     Made(usize),
-    /// A batch is handed over.
+    /// A batch is about to be submitted.
     Begin {
-        /// To which log.
         log: usize,
-        /// Its number.
         number: u64,
         /// Wall time in ms.
         at_ms: u64,
-        /// Bytes of its payload.
+        /// The payload size.
         bytes: u64,
     },
-    /// A batch was answered.
+    /// A batch was acknowledged.
     Answered {
-        /// By which log.
         log: usize,
-        /// Its number.
         number: u64,
         /// Its first offset.
         first: u64,
-        /// What it has reached.
         level: Reached,
     },
-    /// A batch was refused before anything was done with it.
+    /// A batch was rejected without effect.
     Untried {
-        /// By which log.
         log: usize,
-        /// Its number.
         number: u64,
     },
-    /// A truncation, a trim, the deletion of a log is about to be asked for.
+    /// A truncation, trim or deletion is about to be requested.
     Ask(usize, Verb),
-    /// It was answered: done, or refused.
+    /// That request returned. The flag is whether it succeeded.
     Done(usize, Verb, bool),
-    /// A reader has read up to there.
+    /// A reader reached this offset.
     Read(usize, u64),
-    /// A reader was told that there is damage from this offset on.
+    /// A reader found corruption from this offset on.
     Damaged(usize, u64, String),
-    /// Something was refused: what was asked for, and the answer.
+    /// A call failed. Holds the operation and the error.
     Refused(String, String),
-    /// A promise was broken whatever fails.
+    /// A violation that no fault excuses.
     Broke(Broken),
-    /// What the process has done so far.
+    /// The process's counters so far.
     Counted(Counted),
-    /// The store was closed; false when that was refused.
+    /// The store was closed. The flag is whether that succeeded.
     Closed(bool),
 }
 
-/// What a batch has reached: a [`Level`] that can be told.
+/// A serializable [`Level`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reached {
-    /// It is in memory.
     Accepted,
-    /// It is written.
     Written,
-    /// It is durable.
     Durable,
 }
 
@@ -136,47 +125,46 @@ impl From<Reached> for Level {
     }
 }
 
-/// What gives records up.
+/// An operation that removes records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verb {
-    /// Everything from this offset on.
+    /// Removes the records from this offset on.
     Truncate(u64),
-    /// Everything before this offset.
+    /// Removes the records before this offset.
     Trim(u64),
-    /// The log.
+    /// Deletes the log.
     Delete,
 }
 
-/// What was done, as far as it was counted.
+/// Activity counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counted {
     /// Records that were acknowledged.
     pub records: u64,
     /// Their bytes.
     pub bytes: u64,
-    /// Commits.
     pub commits: u64,
     /// Segments rolled.
     pub rolls: u64,
-    /// Files used again.
+    /// Files recycled.
     pub reused: u64,
     /// Files removed.
     pub removed: u64,
     /// Segments that expired.
     pub expired: u64,
-    /// Orphans given up.
+    /// Orphans deleted.
     pub orphans: u64,
     /// Segments scrubbed.
     pub scrubbed: u64,
-    /// Old values of tables that went.
+    /// Superseded records that compaction removed.
     pub superseded: u64,
-    /// Passes over a table that failed.
+    /// Failed compaction passes.
     pub uncompacted: u64,
-    /// Changes of policies.
+    /// Policy changes.
     pub policies: u64,
-    /// Topics that were made.
+    /// Topics created.
     pub topics: u64,
-    /// Batches that readers took and compared.
+    /// Batches that readers checked.
     pub read: u64,
 }
 

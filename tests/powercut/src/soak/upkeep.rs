@@ -1,4 +1,4 @@
-//! Upkeep: what operators, hosts and dashboards ask of a store beside its load: statistics, policies, scrubbing, verification, pins, orphans.
+//! Administrative load beside the appends: statistics, policy changes, scrubbing, verification, pins and orphans.
 
 use super::reader::stays;
 use super::role::{AGES_KEPT_MS, BYTES_KEPT, Keep, ROLES, policy};
@@ -14,23 +14,22 @@ use strandline_sweeper::schedule::Sweeper;
 use strandline_testkit::Random;
 use strandline_tests::tiers::promise::Promise;
 
-/// Between two things that are asked.
+/// The interval between requests.
 const EVERY: Duration = Duration::from_millis(150);
 
-/// Between two leaks.
 const LEAKS_EVERY: Duration = Duration::from_secs(1);
 
-/// Between two directories that are left behind, and how many lie there at most.
+/// The interval between planted orphan directories, and how many may exist at once.
 const PLANTS_EVERY: Duration = Duration::from_secs(10);
 const PLANTED_MAX: usize = 4;
 
-/// How long it is waited for the directory of a log that was deleted.
+/// The time allowed for removing a deleted log's directory.
 const GOES_WITHIN: Duration = Duration::from_secs(10);
 
-/// The topic whose directories are left behind.
+/// The topic prefix of planted orphans.
 const PLANTED: &str = "planted";
 
-/// The thread that asks.
+/// The thread that makes administrative requests.
 pub struct Upkeep {
     shared: Arc<Shared>,
     sweeper: Arc<Sweeper>,
@@ -39,13 +38,12 @@ pub struct Upkeep {
 }
 
 impl Upkeep {
-    /// Of an open store.
     pub fn new(shared: Arc<Shared>, sweeper: Arc<Sweeper>) -> Upkeep {
         let random = Random::salted(shared.job.shape.seed ^ shared.opening << 8, 55);
         Upkeep { shared, sweeper, random, rounds: 0 }
     }
 
-    /// Asks until it is over.
+    /// Runs until shutdown.
     pub fn run(mut self) {
         let (mut leaked, mut planted) = (Instant::now(), Instant::now());
         self.change_policies();
@@ -137,7 +135,7 @@ impl Upkeep {
         ROLES.iter().position(|role| topic.starts_with(role.topic)).unwrap_or(0)
     }
 
-    /// What the policies say is one or the other.
+    /// Redefines each retention policy with one of its two limits.
     fn change_policies(&mut self) {
         for keep in [Keep::Bytes, Keep::Age] {
             let said = match keep {
@@ -152,7 +150,7 @@ impl Upkeep {
         }
     }
 
-    /// Leaves a directory behind as a repair does that came too late: it was a segment's that is gone.
+    /// Plants an orphan: the directory of a deleted segment, as a repair that finished too late would leave it.
     fn plant(&self) {
         let planted = std::fs::read_dir(&self.shared.job.root).map(|entries| {
             entries.flatten().filter(|entry| entry.file_name().to_string_lossy().starts_with(PLANTED)).count()

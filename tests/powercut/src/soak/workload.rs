@@ -27,36 +27,32 @@ use strandline_sweeper::scrub::ScrubLimits;
 use strandline_sweeper::worker::Every;
 use strandline_tests::tiers::promise::Promise;
 
-/// How often it tells what it has counted.
+/// How often the counters are reported.
 const COUNTS_EVERY: Duration = Duration::from_secs(1);
 
-/// Threads that read what was appended last, what is old, and what is compacted.
+/// The threads for tailing reads, catch-up reads and compacted logs.
 const READERS: [fn(&Arc<Shared>); 3] = [reader::follow, reader::catch_up, tables::run];
 
-/// What all threads of an opening share.
+/// The state that all threads share while the store is open.
 #[derive(Debug)]
 pub struct Shared {
-    /// The job.
     pub job: Job,
-    /// The open store.
     pub store: Arc<Store>,
-    /// Who is told.
     pub teller: Arc<Teller>,
-    /// How often a look was asked for.
+    /// The number of scans that the parent has requested.
     pub looks: AtomicU64,
-    /// The threads are to end.
+    /// Set to stop the threads.
     pub over: AtomicBool,
-    /// How many openings there were before, in all processes: numbers of batches begin with it.
+    /// Identifies this open of the store across all processes. It forms the high bits of batch numbers.
     pub opening: u64,
 }
 
 impl Shared {
-    /// Whether the threads are to end.
     pub fn is_over(&self) -> bool {
         self.over.load(Ordering::Relaxed)
     }
 
-    /// Rests, or until it is over.
+    /// Sleeps for this long, or until shutdown.
     pub fn rest(&self, rest: Duration) {
         let until = Instant::now() + rest;
         while !self.is_over() {
@@ -68,7 +64,7 @@ impl Shared {
         }
     }
 
-    /// The topic of a log that is there; of a guest whichever there is.
+    /// The log's current topic, if it exists. A transient topic is matched by prefix.
     pub fn topic(&self, log: usize) -> Option<Topic> {
         let role = &ROLES[log];
         let topics = self.teller.refused_unless_gone("topics", self.store.topics())?;
@@ -83,17 +79,14 @@ impl Shared {
         found.pop()
     }
 
-    /// A log that is there.
+    /// Opens the log if it exists.
     pub fn find(&self, log: usize) -> Option<Log> {
         let topic = self.topic(log)?;
         self.teller.refused_unless_gone("finding a log", self.store.find(&topic, RangeNumber::default()))?
     }
 }
 
-/// Does the job of this file.
-///
-/// # Errors
-/// It cannot be read.
+/// Runs the job in `file`.
 pub fn run(file: &Path) -> Result<(), Trouble> {
     static TELLER: OnceLock<Arc<Teller>> = OnceLock::new();
     let job: Job = load(file).map_err(system("reading a job"))?;
@@ -123,7 +116,7 @@ pub fn run(file: &Path) -> Result<(), Trouble> {
     Ok(())
 }
 
-/// Hears what is asked. When nobody asks any more this process ends.
+/// Reads commands from standard input, and exits the process when that is closed.
 fn listen() -> Receiver<Asked> {
     let (tell, told) = channel();
     std::thread::spawn(move || {
@@ -140,11 +133,11 @@ fn listen() -> Receiver<Asked> {
 
 fn config(job: &Job) -> Config {
     Config {
-        tail_cache_bytes: 256 << 10, // Small enough to be full before it is measured, and the buffers that go round with it.
+        tail_cache_bytes: 256 << 10, // Small, so that the cache and its buffers fill up during the warm-up.
         segment_bytes: 64 << 10,
         manifest_bytes: 1 << 20,
         logs_max: 64,
-        // What a commit is filled up with would count as bytes of its log, and policies would let go of what the books call too young.
+        // Padding would count towards a log's size, so retention would delete records that the model expects.
         small_commits: SmallCommits::Rewrite,
         shards: 2,
         ..job.shape.config(&job.root)
@@ -163,7 +156,7 @@ fn schedule() -> Schedule {
     }
 }
 
-/// Serves an open store until it is to be closed. True when it is to be opened again.
+/// Loads an open store until the parent asks to close it. Returns whether to reopen it.
 fn serve(shared: Arc<Shared>, asked: &Receiver<Asked>, before: &mut Counted) -> Result<bool, Trouble> {
     let mut threads = start_threads(&shared);
     let sweeper = Sweeper::start(shared.store.clone(), schedule()).map_err(system("starting the sweeper"))?;
@@ -182,7 +175,7 @@ fn serve(shared: Arc<Shared>, asked: &Receiver<Asked>, before: &mut Counted) -> 
     };
     shared.over.store(true, Ordering::Relaxed);
     for thread in threads {
-        // A panic was told by the hook.
+        // The panic hook has already reported any panic.
         let _ = thread.join();
     }
     *before += counted(&shared, &sweeper);
@@ -210,7 +203,7 @@ fn start_threads(shared: &Arc<Shared>) -> Vec<JoinHandle<()>> {
     writers.chain(readers).collect()
 }
 
-/// Policies under which topics can be bound; what they say comes with the first change of them.
+/// Defines empty policies, so that topics can be bound. The first policy change sets their limits.
 fn define(shared: &Arc<Shared>) {
     let names = ROLES.iter().filter_map(|role| policy(role.keep));
     let known = shared.store.policies().list().map(|policies| policies.definitions.clone()).unwrap_or_default();
@@ -241,7 +234,7 @@ fn counted(shared: &Shared, sweeper: &Sweeper) -> Counted {
     }
 }
 
-/// Takes the store from those who shared it. Callbacks let go of it a little after they were told.
+/// Waits for sole ownership of the store. Callbacks release their references shortly after they have run.
 fn alone(shared: Arc<Shared>) -> Option<Store> {
     let until = Instant::now() + Duration::from_secs(5);
     let mut store = shared.store.clone();

@@ -1,4 +1,5 @@
-//! Writer: the thread of a log. It alone changes the log, apart from retention, so that what it reads when nothing of it is in flight is all.
+//! The writer thread of one log. Apart from retention, only this thread modifies the log, so a scan with no appends in
+//! flight sees its complete contents.
 
 use super::role::{Keep, ROLES, Role, policy};
 use super::teller::now_ms;
@@ -14,24 +15,22 @@ use strandline::{AppendError, Appending, Level, Log, Offset, PolicyError, RangeN
 use strandline_testkit::Random;
 use strandline_tests::tiers::promise::Promise;
 
-/// Appends of a log that are in flight at most.
 const IN_FLIGHT_MAX: usize = 12;
 
-/// Ends of batches that are kept, to truncate to.
+/// The number of batch end offsets kept as truncation targets.
 const ENDS_KEPT: usize = 32;
 
-/// Records of a log that is told what to give up, above which it is trimmed; and which part of it then goes. Little each time: what the load does
-/// in swings hides what grows.
+/// A log without retention is trimmed by `1 / TRIMMED_PART` when it exceeds this many records. Trims are small, because
+/// large swings would hide a leak.
 const RECORDS_MAX: u64 = 1_000;
 const TRIMMED_PART: u64 = 16;
 
-/// How long a log rests that was refused something.
+/// The backoff after an error.
 const AFTER_REFUSAL: Duration = Duration::from_millis(50);
 
-/// How often a look is begun again, because what it was about to read expired.
+/// The number of attempts at a scan, which restarts when retention overtakes it.
 const LOOKS_MAX: usize = 100;
 
-/// The thread of a log.
 pub struct Writer {
     shared: Arc<Shared>,
     which: usize,
@@ -40,14 +39,13 @@ pub struct Writer {
     random: Random,
     number: u64,
     in_flight: VecDeque<(u64, Appending)>,
-    /// The ends of the last batches that were answered as durable, in one piece.
+    /// The end offsets of the latest durable batches since the last failure.
     ends: VecDeque<u64>,
     looked: u64,
     halted: bool,
 }
 
 impl Writer {
-    /// Of a log that may be there.
     pub fn new(shared: Arc<Shared>, which: usize) -> Writer {
         let random = Random::salted(shared.job.shape.seed ^ shared.opening << 8, which as u64);
         Writer {
@@ -68,7 +66,7 @@ impl Writer {
         self.shared.teller.tell(&told);
     }
 
-    /// Loads the log until it is over.
+    /// Loads the log until shutdown.
     pub fn run(mut self) {
         self.log = self.shared.find(self.which);
         self.look();
@@ -117,7 +115,7 @@ impl Writer {
         }
     }
 
-    /// Something was refused: no use in asking again at once.
+    /// Reports an error and backs off.
     fn refused(&self, doing: &str, error: impl std::fmt::Display) {
         self.shared.teller.refused(&format!("{}: {doing}", self.role.topic), error);
         self.shared.rest(AFTER_REFUSAL);
@@ -166,7 +164,7 @@ impl Writer {
         }
     }
 
-    /// Takes answers until so many are left in flight. A log answers in order.
+    /// Waits until at most `left` appends are in flight. A log acknowledges in order.
     fn settle(&mut self, left: usize) {
         while self.in_flight.len() > left
             && let Some((number, appending)) = self.in_flight.pop_front()
@@ -176,7 +174,7 @@ impl Writer {
                 Ok(receipt) => {
                     let (first, level) = (receipt.first.0, receipt.level.into());
                     self.tell(Told::Answered { log, number, first, level });
-                    // What is not durable yet may still be lost with a failure, and a truncation finds the log shorter then.
+                    // A fault may still lose a batch that is not durable, so its end is not a safe truncation target.
                     if receipt.level == Level::Durable {
                         self.ends.push_back(first + content::records(self.role.of, number));
                     }
@@ -201,7 +199,7 @@ impl Writer {
         self.settle(0);
     }
 
-    /// Reads the log whole, and tells what is there.
+    /// Scans the whole log and reports its contents.
     fn look(&mut self) {
         let log = self.which;
         let Some(open) = self.log.clone() else {
@@ -211,7 +209,7 @@ impl Writer {
             self.tell(Told::Looking(log));
             match check::read(&open, self.role.of) {
                 Ok(found) => return self.tell(Told::Found { log, at_ms: now_ms(), found: Some(found) }),
-                // What was to be read next has expired meanwhile.
+                // Retention overtook the scan.
                 Err(Unread::Refused(_, ReadError::OutOfRange { .. })) => {}
                 Err(Unread::Refused(_, ReadError::Corrupt { from, .. })) => {
                     return self.tell(Told::Damaged(log, from.0, "a look finds damage".to_owned()));
@@ -229,8 +227,8 @@ impl Writer {
         }
     }
 
-    /// Asks for something that gives records up, when nothing of the log is in flight. What was refused may still come to light: nothing more
-    /// is asked of the log then.
+    /// Runs an operation that removes records. No appends may be in flight. A failed operation may still take effect,
+    /// so it halts this writer.
     fn give_up<T, E: std::fmt::Display>(&mut self, verb: Verb, ask: impl FnOnce() -> Result<T, E>) -> Option<T> {
         self.tell(Told::Ask(self.which, verb));
         let answer = ask();
