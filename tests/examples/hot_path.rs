@@ -63,27 +63,27 @@ fn main() {
     let shard = running.shards[0].as_mut().expect("it is open");
     let (value, limits) = (vec![7; bytes], BatchLimits { bytes_max: 64 << 10, records_max: 1_024 });
     let before = queue.counters.commits.load(std::sync::atomic::Ordering::Relaxed);
-    let (mut asked, mut flying) = (0, VecDeque::with_capacity(outstanding));
-    while asked < records || !flying.is_empty() {
-        while asked < records && flying.len() < outstanding {
+    let (mut submitted, mut in_flight) = (0, VecDeque::with_capacity(outstanding));
+    while submitted < records || !in_flight.is_empty() {
+        while submitted < records && in_flight.len() < outstanding {
             if let Some(is_facade) = is_facade {
-                flying.push_back(strandline_append(&log, is_facade, &value));
-                asked += 1;
+                in_flight.push_back(strandline_append(&log, is_facade, &value));
+                submitted += 1;
                 continue;
             }
             let mut batch = BatchBuilder::with_buffer(limits, queue.payload());
             batch.push(&Record { value: Some(&value), ..Record::default() }).expect("room");
             let batch = batch.build().expect("a record");
-            let log = numbers[asked as usize % 2];
-            flying.push_back(queue.append(log, batch, Level::Durable, Place::Next).expect("room"));
-            asked += 1;
+            let log = numbers[submitted as usize % 2];
+            in_flight.push_back(queue.append(log, batch, Level::Durable, Place::Next).expect("room"));
+            submitted += 1;
         }
         // Drain all appends before refilling, like callers that are acknowledged together and resubmit together.
-        while let Some(mut pending) = flying.pop_front() {
+        while let Some(mut pending) = in_flight.pop_front() {
             match pending.try_take() {
-                Some(answer) => drop(answer.expect("durable")),
+                Some(result) => drop(result.expect("durable")),
                 None => {
-                    flying.push_front(pending);
+                    in_flight.push_front(pending);
                     shard.turn().expect("a turn");
                 }
             }

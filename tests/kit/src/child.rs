@@ -17,7 +17,7 @@ const ROOT: &str = "STRANDLINE_TEST_ROOT";
 pub const NOBODY: u32 = 65534;
 
 /// A child that runs longer than this is considered hung.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// In the child, returns the data directory. In the parent, reruns `test` in a child and asserts that it succeeds.
 /// If `unprivileged` is set and this process is root, the child runs as `nobody`.
@@ -29,8 +29,8 @@ pub fn child_with(
     if let Some(root) = std::env::var_os(ROOT) {
         return Some(root.into());
     }
-    let place = tempfile::tempdir().expect("a temporary directory");
-    let root = place.path().join("store");
+    let temp_dir = tempfile::tempdir().expect("a temporary directory");
+    let root = temp_dir.path().join("store");
     std::fs::create_dir(&root).expect("made");
     if let Some(status) = child_at(test, &root, unprivileged, prepare) {
         assert!(status.success(), "the child failed: {status}");
@@ -48,20 +48,20 @@ pub fn child_at(
 ) -> Option<ExitStatus> {
     let mut program = std::env::current_exe().expect("this program");
     let as_nobody = unprivileged && rustix::process::geteuid().is_root();
-    let place = tempfile::tempdir().expect("a temporary directory");
+    let temp_dir = tempfile::tempdir().expect("a temporary directory");
     if as_nobody {
-        for above in [root.parent().expect("a place that is ours"), place.path()] {
+        for above in [root.parent().expect("a place that is ours"), temp_dir.path()] {
             std::fs::set_permissions(above, std::fs::Permissions::from_mode(0o755)).expect("set");
         }
         chown(root, Some(NOBODY), Some(NOBODY)).expect("given away");
-        if !everybody_may_run(&program) {
+        if !is_world_executable(&program) {
             // The binary is in a directory that only root can access.
-            let copy = place.path().join("test");
+            let copy = temp_dir.path().join("test");
             std::fs::copy(&program, &copy).expect("room for a copy");
             std::fs::set_permissions(&copy, std::fs::Permissions::from_mode(0o755)).expect("set");
             program = copy;
         }
-        if !everybody_may_run(&program) {
+        if !is_world_executable(&program) {
             skipped(format_args!("an unprivileged user cannot reach {}", program.display()));
             return None;
         }
@@ -76,12 +76,12 @@ pub fn child_at(
     let mut child = ChildGuard::spawn(prepare(&mut command)).expect("started");
     let (out, err) = (child.stdout.take(), child.stderr.take());
     std::thread::scope(|scope| {
-        let told = [scope.spawn(|| read(out)), scope.spawn(|| read(err))];
+        let output = [scope.spawn(|| read(out)), scope.spawn(|| read(err))];
         let status = wait(&mut child);
-        for told in told.map(|told| told.join().expect("read")) {
-            print!("{told}");
+        for output in output.map(|output| output.join().expect("read")) {
+            print!("{output}");
             // The test harness hides the line above if the test passes.
-            let skips = told.lines().filter(|line| line.starts_with("skipped "));
+            let skips = output.lines().filter(|line| line.starts_with("skipped "));
             skips.for_each(|line| _ = writeln!(std::io::stderr(), "{line}"));
         }
         Some(status)
@@ -114,12 +114,12 @@ pub fn root_of_child() -> Option<PathBuf> {
 }
 
 fn wait(child: &mut ChildGuard) -> ExitStatus {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let status = child.poll_exit(Duration::from_millis(5), || Instant::now() > deadline).expect("polled");
     status.unwrap_or_else(|| panic!("the child hung and was killed: {}", child.kill_and_wait().expect("killed")))
 }
 
-fn everybody_may_run(program: &Path) -> bool {
+fn is_world_executable(program: &Path) -> bool {
     let open = |path: &Path| std::fs::metadata(path).is_ok_and(|found| found.permissions().mode() & 0o001 != 0);
     program.ancestors().all(open)
 }
@@ -150,9 +150,9 @@ pub fn fork() -> Option<Forked> {
 }
 
 /// Exits a forked child immediately, with success or failure.
-pub fn end_fork(is_well: bool) -> ! {
+pub fn end_fork(success: bool) -> ! {
     // SAFETY: `_exit` runs no handlers.
-    unsafe { libc::_exit(i32::from(!is_well)) }
+    unsafe { libc::_exit(i32::from(!success)) }
 }
 
 impl Forked {

@@ -59,12 +59,12 @@ pub fn enter() {
 
 fn make(limit: Limit<'_>) -> Result<ControlGroup, String> {
     static NUMBER: AtomicU32 = AtomicU32::new(0);
-    let (above, version) = place_for_groups(limit.controllers())?;
+    let (above, version) = parent_cgroup(limit.controllers())?;
     let number = NUMBER.fetch_add(1, Ordering::Relaxed);
     let path = above.join(format!("strandline-test-{}-{number}", std::process::id()));
     std::fs::create_dir(&path).map_err(|error| format!("{}: {error}", path.display()))?;
     let group = ControlGroup(Some(path.clone()));
-    let (file, value) = limit.told_to(version)?;
+    let (file, value) = limit.control_file(version)?;
     std::fs::write(path.join(file), value).map_err(|error| format!("{file}: {error}"))?;
     // This file does not exist without swap.
     let _ = std::fs::write(path.join("memory.swap.max"), "0");
@@ -88,7 +88,7 @@ impl Limit<'_> {
     }
 
     /// The control file for this limit, and the value to write to it.
-    fn told_to(self, version: Version) -> Result<(&'static str, String), String> {
+    fn control_file(self, version: Version) -> Result<(&'static str, String), String> {
         let number = |device: &str| {
             let path = format!("/sys/block/{device}/dev");
             std::fs::read_to_string(&path)
@@ -108,7 +108,7 @@ impl Limit<'_> {
 
 /// Finds the parent for new cgroups. In v1, this is our own cgroup. In v2, only the root may have both processes and
 /// limited children, so it is the nearest ancestor that enables the controller for its children.
-fn place_for_groups([first, second]: [&str; 2]) -> Result<(PathBuf, Version), String> {
+fn parent_cgroup([first, second]: [&str; 2]) -> Result<(PathBuf, Version), String> {
     let groups = std::fs::read_to_string("/proc/self/cgroup").map_err(|error| error.to_string())?;
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").map_err(|error| error.to_string())?;
     let own = |wanted: &str| {

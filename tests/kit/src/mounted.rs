@@ -22,7 +22,7 @@ pub fn assert_has_room(directory: &Path, entries: u32) {
 
 /// A mounted image. Dropping it unmounts, detaches and removes.
 pub struct Mounted {
-    place: TempDir,
+    temp_dir: TempDir,
     devices: Vec<String>,
     mounted: bool,
 }
@@ -42,14 +42,14 @@ impl Mounted {
     /// Like [`Mounted::new`], with a logical sector size of `sector` bytes.
     pub fn on_sectors(sector: u32, megabytes: u64, mkfs: &[&str], tune: &[&str], options: &str) -> Option<Mounted> {
         let made = Mounted::make(sector, megabytes, mkfs, tune, options);
-        let told = |Missing(why)| skipped(format_args!("{mkfs:?} {tune:?} on {sector} -o {options}: {why}"));
-        made.map_err(told).ok()
+        let report_skip = |Missing(why)| skipped(format_args!("{mkfs:?} {tune:?} on {sector} -o {options}: {why}"));
+        made.map_err(report_skip).ok()
     }
 
     /// Mounts a tmpfs of this size.
     pub fn in_memory(megabytes: u64) -> Option<Mounted> {
         let make = || {
-            let mut mounted = Mounted::nothing()?;
+            let mut mounted = Mounted::unmounted()?;
             let point = mounted.make_point();
             run("mount", &["-t", "tmpfs", "-o", &format!("size={megabytes}m"), "none", &point.to_string_lossy()])?;
             mounted.mounted = true;
@@ -66,9 +66,9 @@ impl Mounted {
     /// Like [`Mounted::overlay`], with more mount options, each preceded by a comma.
     pub fn overlay_with(&self, more: &str) -> Option<Mounted> {
         let make = || {
-            let mut mounted = Mounted::nothing()?;
+            let mut mounted = Mounted::unmounted()?;
             let point = mounted.make_point();
-            let [lower, upper, work] = [mounted.place.path().join("lower"), self.at("upper"), self.at("work")];
+            let [lower, upper, work] = [mounted.temp_dir.path().join("lower"), self.at("upper"), self.at("work")];
             [&lower, &upper, &work].into_iter().for_each(|path| std::fs::create_dir(path).expect("made"));
             let (lower, upper, work) = (lower.display(), upper.display(), work.display());
             let options = format!("lowerdir={lower},upperdir={upper},workdir={work}{more}");
@@ -79,24 +79,24 @@ impl Mounted {
         make().map_err(|Missing(why)| skipped(format_args!("overlay: {why}"))).ok()
     }
 
-    fn nothing() -> Result<Mounted, Missing> {
+    fn unmounted() -> Result<Mounted, Missing> {
         if !rustix::process::geteuid().is_root() {
             return Err(Missing("only root may mount".into()));
         }
-        let place = tempfile::tempdir().expect("a temporary directory");
+        let temp_dir = tempfile::tempdir().expect("a temporary directory");
         // The test may run as another user.
-        std::fs::set_permissions(place.path(), std::fs::Permissions::from_mode(0o755)).expect("ours");
-        Ok(Mounted { place, devices: Vec::new(), mounted: false })
+        std::fs::set_permissions(temp_dir.path(), std::fs::Permissions::from_mode(0o755)).expect("ours");
+        Ok(Mounted { temp_dir, devices: Vec::new(), mounted: false })
     }
 
     fn make_point(&self) -> PathBuf {
-        let point = self.place.path().join("mounted");
+        let point = self.temp_dir.path().join("mounted");
         std::fs::create_dir(&point).expect("made");
         point
     }
 
     fn make(sector: u32, megabytes: u64, mkfs: &[&str], tune: &[&str], options: &str) -> Result<Mounted, Missing> {
-        let mut mounted = Mounted::nothing()?;
+        let mut mounted = Mounted::unmounted()?;
         let device = mounted.attach("image", megabytes, sector)?;
         let mut arguments: Vec<String> = mkfs.iter().map(|&argument| argument.to_owned()).collect();
         for argument in arguments.iter_mut().filter(|argument| argument.contains("JOURNAL")) {
@@ -123,7 +123,7 @@ impl Mounted {
 
     /// The path of `name` on this file system.
     pub fn at(&self, name: &str) -> PathBuf {
-        self.place.path().join("mounted").join(name)
+        self.temp_dir.path().join("mounted").join(name)
     }
 
     /// The device name, such as `loop0`.
@@ -138,7 +138,7 @@ impl Mounted {
 
     /// Unmounts and mounts again, so that later reads come from the device.
     pub fn remount(&mut self, options: &str) {
-        let point = self.place.path().join("mounted");
+        let point = self.temp_dir.path().join("mounted");
         assert!(unmount(&point), "nobody uses it any more");
         self.mounted = false;
         run("mount", &["-o", options, &self.devices[0], &point.to_string_lossy()]).ok().expect("mounted again");
@@ -149,8 +149,8 @@ impl Mounted {
     /// Nothing may be writing to the file system. Writes that reached the device are kept, flushed or not.
     pub fn after_power_cut(&self, options: &str) -> Option<Mounted> {
         let make = || {
-            let mut mounted = Mounted::nothing()?;
-            let [from, to] = [self, &mounted].map(|of| of.place.path().join("image"));
+            let mut mounted = Mounted::unmounted()?;
+            let [from, to] = [self, &mounted].map(|of| of.temp_dir.path().join("image"));
             run("cp", &["--sparse=always", &from.to_string_lossy(), &to.to_string_lossy()])?;
             if rustix::fs::statfs(self.at("")).expect("mounted").f_type == libc::EXT4_SUPER_MAGIC {
                 e2fsck(&to).expect("the file system can be repaired");
@@ -164,7 +164,7 @@ impl Mounted {
     }
 
     fn attach(&mut self, name: &str, megabytes: u64, sector: u32) -> Result<String, Missing> {
-        let image = self.place.path().join(name);
+        let image = self.temp_dir.path().join(name);
         let file = std::fs::File::create(&image).expect("made");
         file.set_len(megabytes << 20).expect("room for a sparse file");
         self.attach_image(&image, sector)
@@ -189,8 +189,8 @@ impl Mounted {
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        if self.mounted && !unmount(&self.place.path().join("mounted")) {
-            eprintln!("{} stays mounted: somebody still uses it", self.place.path().display());
+        if self.mounted && !unmount(&self.temp_dir.path().join("mounted")) {
+            eprintln!("{} stays mounted: somebody still uses it", self.temp_dir.path().display());
             return;
         }
         for device in &self.devices {
@@ -228,7 +228,7 @@ fn run(program: &str, arguments: &[&str]) -> Result<(), Missing> {
         Ok(output) => output,
         Err(error) => return Err(Missing(format!("{program}: {error}"))),
     };
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{program} {arguments:?}: {told}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{program} {arguments:?}: {stderr}");
     Ok(())
 }

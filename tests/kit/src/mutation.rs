@@ -7,7 +7,7 @@ const NUMBERS: [u64; 12] =
     [0, 1, 7, 8, 127, 4096, 0xffff, 1 << 20, 64 << 20, u32::MAX as u64, i64::MAX as u64, u64::MAX];
 
 /// The most bytes that one mutation removes, inserts or duplicates.
-const STRETCH: usize = 200;
+const SPAN_MAX: usize = 200;
 
 /// Applies a few mutations to `input`. Some splice in bytes of `other`.
 #[must_use]
@@ -21,7 +21,7 @@ pub fn mutated(random: &mut Random, input: &[u8], other: &[u8]) -> Vec<u8> {
 
 fn change(random: &mut Random, bytes: &mut Vec<u8>, other: &[u8]) {
     let at = random.below(bytes.len());
-    let to = (at + 1 + random.below(STRETCH)).min(bytes.len());
+    let to = (at + 1 + random.below(SPAN_MAX)).min(bytes.len());
     match random.below(9) {
         _ if bytes.is_empty() => bytes.push(random.bits() as u8),
         0 | 1 => bytes[at] ^= 1 << random.below(8),
@@ -41,8 +41,8 @@ fn change(random: &mut Random, bytes: &mut Vec<u8>, other: &[u8]) {
         7 => bytes.truncate(at),
         _ => {
             let from = random.below(other.len());
-            let stretch = &other[from..(from + STRETCH).min(other.len())];
-            bytes.splice(at..at, stretch.iter().copied());
+            let span = &other[from..(from + SPAN_MAX).min(other.len())];
+            bytes.splice(at..at, span.iter().copied());
         }
     }
 }

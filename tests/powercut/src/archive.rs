@@ -100,15 +100,15 @@ impl Archive {
 
     pub fn save(&self, job: &Job) -> io::Result<()> {
         let history = lock(&self.history);
-        std::fs::write(job.answer.with_file_name("bucket.data"), &history.data)?;
-        save(&job.answer.with_file_name("bucket"), &history.changes)
+        std::fs::write(job.result_path.with_file_name("bucket.data"), &history.data)?;
+        save(&job.result_path.with_file_name("bucket"), &history.changes)
     }
 }
 
 /// The bucket as it was after `position` disk events.
 pub fn bucket_at(job: &Job, position: u64) -> io::Result<SimBucket> {
-    let data = std::fs::read(job.answer.with_file_name("bucket.data"))?;
-    let changes: Vec<Change> = load(&job.answer.with_file_name("bucket"))?;
+    let data = std::fs::read(job.result_path.with_file_name("bucket.data"))?;
+    let changes: Vec<Change> = load(&job.result_path.with_file_name("bucket"))?;
     let mut latest = BTreeMap::new();
     latest.extend(changes.into_iter().filter(|(events, ..)| *events <= position).map(|(_, key, span)| (key, span)));
     Ok(SimBucket::new(1, latest.into_iter().filter_map(|(key, span)| Some((key, (data[span?].into(), 1)))).collect()))
@@ -131,9 +131,9 @@ pub fn check(job: &Job, store: &Store) -> Fallible<()> {
     for (segment, _) in uploaded.iter().filter(|(_, record)| !record.is_remote() && job.shape.has(Feature::Repair)) {
         repair(store, segment)?;
     }
-    let place = tempfile::tempdir_in(job.answer.parent().ok_or("no directory")?)?;
+    let temp_dir = tempfile::tempdir_in(job.result_path.parent().ok_or("no directory")?)?;
     let options = strandline::Options::from(store.config().clone())
-        .configure(|config| config.root = place.path().join("restored"));
+        .configure(|config| config.root = temp_dir.path().join("restored"));
     restore(options.clone(), RestoreMode::ReadOnly)?;
     let restored = Arc::new(Store::open_with(options)?);
     crate::consumer::check_restored(&restored)?;

@@ -5,8 +5,8 @@ use crate::clock::Clock;
 use crate::consumer;
 use crate::content::{self, AFTER_RECOVERY, ALL, is_table};
 use crate::features::Feature;
-use crate::history::{Found, Way, after_recovery};
-use crate::job::{Again, Checked, Job, Seen, Task};
+use crate::history::{LogContents, LogState, after_recovery};
+use crate::job::{SecondCut, CheckResult, Job, CheckProgress, Task};
 use crate::table;
 use crate::work::open;
 use std::collections::BTreeSet;
@@ -17,22 +17,22 @@ use strandline_tests::tiers::promise::{Broken, Promise};
 const READ_BYTES: usize = 256 << 10;
 
 /// Runs the job's check. Violations are part of the result; an error means that the check could not run.
-pub fn check(job: &Job) -> Result<Checked, String> {
-    let Task::Check { ways, position, again } = &job.task else { return Err("this job is no check".to_owned()) };
+pub fn check(job: &Job) -> Result<CheckResult, String> {
+    let Task::Check { allowed_states, position, again } = &job.task else { return Err("this job is no check".to_owned()) };
     let clock = Clock::open(&job.clock).map_err(|error| format!("the clock: {error}"))?;
-    let expected = Expected { ways, again: again.as_ref(), clock };
-    let mut checked = Checked::default();
+    let expected = Expected { allowed_states, again: again.as_ref(), clock };
+    let mut checked = CheckResult::default();
     match open(job, archive::bucket_at(job, *position).map_err(|error| format!("the bucket: {error}"))?) {
         Ok(store) => {
             let store = std::sync::Arc::new(store);
             if let Err(error) = archive::check(job, &store) {
-                checked.broke(Promise::Kept, error.to_string());
+                checked.add_violation(Promise::Kept, error.to_string());
             }
             check_store(&store, &expected, &mut checked);
             if job.shape.has(Feature::Node)
                 && let Err(error) = consumer::check(job, &store, *position)
             {
-                checked.broke(Promise::Kept, format!("the node: {error}"));
+                checked.add_violation(Promise::Kept, format!("the node: {error}"));
             }
             // The process is about to exit, so a clean close would only waste time.
             std::mem::forget(store);
@@ -44,8 +44,8 @@ pub fn check(job: &Job) -> Result<Checked, String> {
 
 /// What a store is compared with.
 struct Expected<'a> {
-    ways: &'a [Vec<Way>],
-    again: Option<&'a Again>,
+    allowed_states: &'a [Vec<LogState>],
+    again: Option<&'a SecondCut>,
     clock: Clock,
 }
 
@@ -63,16 +63,16 @@ impl Expected<'_> {
             let was = (seen.read <= again.position, seen.appended.is_some_and(|at| at <= again.position));
             after_recovery(found, seen.end, was, AFTER_RECOVERY)?;
         }
-        let ways = &self.ways[which];
-        let allows = |way: &Way| match is_table(which) {
-            true => table::allows(way, which, found.as_ref(), left),
-            false => way.allows(found.as_ref()),
+        let allowed_states = &self.allowed_states[which];
+        let allows = |state: &LogState| match is_table(which) {
+            true => table::allows(state, which, found.as_ref(), left),
+            false => state.allows(found.as_ref()),
         };
-        let refusals: Vec<Broken> = ways.iter().filter_map(|way| allows(way).err()).collect();
+        let mismatches: Vec<Broken> = allowed_states.iter().filter_map(|state| allows(state).err()).collect();
         // If no state matches, report the most severe violation.
-        match refusals.iter().map(|broken| broken.promise).min() {
-            Some(promise) if refusals.len() == ways.len() => {
-                let seen: Vec<String> = refusals.into_iter().map(|broken| broken.seen).collect();
+        match mismatches.iter().map(|broken| broken.promise).min() {
+            Some(promise) if mismatches.len() == allowed_states.len() => {
+                let seen: Vec<String> = mismatches.into_iter().map(|broken| broken.seen).collect();
                 Err(Broken::new(promise, seen.join("; or ")))
             }
             _ => Ok(()),
@@ -80,16 +80,16 @@ impl Expected<'_> {
     }
 }
 
-fn check_store(store: &Store, expected: &Expected, checked: &mut Checked) {
+fn check_store(store: &Store, expected: &Expected, checked: &mut CheckResult) {
     let report = store.report();
     checked.torn_bytes = report.torn_bytes;
     for damaged in &report.damaged {
-        checked.broke(Promise::Readable, format!("opening says that something is damaged: {damaged}"));
+        checked.add_violation(Promise::Readable, format!("opening says that something is damaged: {damaged}"));
     }
     for log in 0..ALL {
         match find(store, log) {
             Ok(found) => check_log(found.as_ref(), expected, log, checked),
-            Err(error) => checked.broke(Promise::GoesOn, format!("log {log}: {error}")),
+            Err(error) => checked.add_violation(Promise::GoesOn, format!("log {log}: {error}")),
         }
     }
     if let Ok(Some(replica)) = store.find(&content::replica_topic(), RangeNumber::default())
@@ -98,12 +98,12 @@ fn check_store(store: &Store, expected: &Expected, checked: &mut Checked) {
         checked.violations.push(error.broken().of(format_args!("the replica")));
     }
     for wrong in misplaced(store).unwrap_or_else(|error| vec![error]) {
-        checked.broke(Promise::Placed, wrong);
+        checked.add_violation(Promise::Placed, wrong);
     }
 }
 
-impl Checked {
-    fn broke(&mut self, promise: Promise, seen: String) {
+impl CheckResult {
+    fn add_violation(&mut self, promise: Promise, seen: String) {
         self.violations.push(Broken::new(promise, seen));
     }
 }
@@ -112,7 +112,7 @@ fn find(store: &Store, log: usize) -> Result<Option<Log>, String> {
     store.find(&content::topic(log), RangeNumber::default()).map_err(|error| error.to_string())
 }
 
-fn check_log(log: Option<&Log>, expected: &Expected, which: usize, checked: &mut Checked) {
+fn check_log(log: Option<&Log>, expected: &Expected, which: usize, checked: &mut CheckResult) {
     let found = match log.map(|log| read_all(log, which)).transpose() {
         Ok(found) => found,
         Err(error) => return checked.violations.push(error.broken().of(format_args!("log {which}"))),
@@ -122,15 +122,15 @@ fn check_log(log: Option<&Log>, expected: &Expected, which: usize, checked: &mut
         checked.violations.push(broken.of(format_args!("log {which}")));
     }
     let (Some(log), Some(Read { found, .. })) = (log, found) else { return };
-    match go_on(log, which, &found, expected) {
+    match check_append(log, which, &found, expected) {
         Ok(seen) => checked.seen.push(seen),
-        Err(error) => checked.broke(Promise::GoesOn, format!("log {which}: {error}")),
+        Err(error) => checked.add_violation(Promise::GoesOn, format!("log {which}: {error}")),
     }
 }
 
 /// Why a log could not be read.
 #[derive(Debug, thiserror::Error)]
-pub enum Unread {
+pub enum ReadFailure {
     /// The store returned an error.
     #[error("reading at {0}: {1}")]
     Refused(Offset, ReadError),
@@ -139,12 +139,12 @@ pub enum Unread {
     Wrong(String),
 }
 
-impl Unread {
+impl ReadFailure {
     /// The corresponding violation.
     pub fn broken(&self) -> Broken {
         let promise = match self {
-            Unread::Refused(..) => Promise::Readable,
-            Unread::Wrong(_) => Promise::Right,
+            ReadFailure::Refused(..) => Promise::Readable,
+            ReadFailure::Wrong(_) => Promise::Right,
         };
         Broken::new(promise, self.to_string())
     }
@@ -152,32 +152,32 @@ impl Unread {
 
 /// The result of reading a whole log.
 pub struct Read {
-    pub found: Found,
+    pub found: LogContents,
     /// The record offsets, which have gaps in a compacted log.
     pub offsets: Vec<u64>,
 }
 
 /// Reads a whole log, and stops at the first failed read or wrong batch.
-pub fn read(log: &Log, which: usize) -> Result<Found, Unread> {
+pub fn read(log: &Log, which: usize) -> Result<LogContents, ReadFailure> {
     read_all(log, which).map(|read| read.found)
 }
 
 /// Like [`read`], and also returns the record offsets.
-pub fn read_all(log: &Log, which: usize) -> Result<Read, Unread> {
+pub fn read_all(log: &Log, which: usize) -> Result<Read, ReadFailure> {
     let (bounds, mut offsets) = (log.bounds(), Vec::new());
-    let mut found = Found { start: bounds.start.0, end: bounds.end.0, batches: Vec::new() };
+    let mut found = LogContents { start: bounds.start.0, end: bounds.end.0, batches: Vec::new() };
     let mut next = bounds.start;
     while next < bounds.end {
-        let read = log.read(next, READ_BYTES).wait().map_err(|error| Unread::Refused(next, error))?;
+        let read = log.read(next, READ_BYTES).wait().map_err(|error| ReadFailure::Refused(next, error))?;
         next = match read.batches.last() {
             Some(last) => last.end(),
             None if is_table(which) && read.next > next => read.next,
-            None => return Err(Unread::Wrong(format!("nothing is read at {next}, before the end {}", bounds.end))),
+            None => return Err(ReadFailure::Wrong(format!("nothing is read at {next}, before the end {}", bounds.end))),
         };
         for batch in &read.batches {
-            let held = content::recognize(which, batch).map_err(Unread::Wrong)?;
+            let held = content::recognize(which, batch).map_err(ReadFailure::Wrong)?;
             if !is_table(which) && found.batches.last().is_some_and(|before| before.end != held.first) {
-                return Err(Unread::Wrong(format!("there is a gap before {held:?}")));
+                return Err(ReadFailure::Wrong(format!("there is a gap before {held:?}")));
             }
             found.batches.push(held);
             offsets.extend(batch.records().flatten().map(|record| record.offset.0));
@@ -198,7 +198,7 @@ pub fn verify(log: &Log) -> Result<(), String> {
 }
 
 /// Checks that the log accepts another batch at its end offset, and that the batch can be read back.
-fn go_on(log: &Log, which: usize, found: &Found, expected: &Expected) -> Result<Seen, String> {
+fn check_append(log: &Log, which: usize, found: &LogContents, expected: &Expected) -> Result<CheckProgress, String> {
     let (end, read) = (found.end, expected.now()?);
     verify(log)?;
     let number = AFTER_RECOVERY + u64::from(expected.again.is_some());
@@ -211,7 +211,7 @@ fn go_on(log: &Log, which: usize, found: &Found, expected: &Expected) -> Result<
     let back = log.read(receipt.first, READ_BYTES).wait().map_err(|error| format!("reading it: {error}"))?;
     let held = back.batches.first().ok_or("the append after it is not there")?;
     content::recognize(which, held)?;
-    Ok(Seen { log: which, end, read, appended })
+    Ok(CheckProgress { log: which, end, read, appended })
 }
 
 /// The directory names of the segments in the manifest.

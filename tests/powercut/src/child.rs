@@ -1,6 +1,6 @@
 //! Runs a job in a child process, and kills it if it hangs.
 
-use crate::error::{Trouble, system};
+use crate::error::{RunError, system};
 use crate::job::{load, save};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -12,19 +12,19 @@ use strandline_testkit::process::ChildGuard;
 
 pub enum Outcome<T> {
     /// The job saved its result.
-    Answered(T),
+    Finished(T),
     /// The job left no result. Holds its exit status and standard error.
     Died(String),
 }
 
 /// How to run a job's process.
-pub struct Errand<'a> {
+pub struct ChildSpec<'a> {
     /// The arguments that precede `--job`.
     pub arguments: &'a [&'a str],
     /// The file in which the job saves its result.
-    pub answer: &'a Path,
+    pub result_path: &'a Path,
     /// The directory for the job file and standard error.
-    pub place: &'a Path,
+    pub temp_dir: &'a Path,
     /// A job that runs longer than this is considered hung.
     pub limit: Duration,
     /// Unblocks the child before it is killed.
@@ -65,7 +65,7 @@ pub fn job_command(
     job: &impl Serialize,
     arguments: &[&str],
     directory: &Path,
-) -> Result<(Command, StderrFile), Trouble> {
+) -> Result<(Command, StderrFile), RunError> {
     let job_path = directory.join("job");
     save(&job_path, job).map_err(system("writing a job"))?;
     let stderr_path = directory.join("stderr");
@@ -79,22 +79,22 @@ pub fn job_command(
 /// Runs a job and waits for its result. Fails if the job cannot be started or the run is interrupted.
 pub fn run<T: for<'a> Deserialize<'a>>(
     job: &impl Serialize,
-    errand: &Errand<'_>,
+    spec: &ChildSpec<'_>,
     interrupt: &Interrupt,
-) -> Result<Outcome<T>, Trouble> {
-    let (mut command, stderr) = job_command(job, errand.arguments, errand.place)?;
+) -> Result<Outcome<T>, RunError> {
+    let (mut command, stderr) = job_command(job, spec.arguments, spec.temp_dir)?;
     command.stdin(Stdio::null()).stdout(Stdio::null());
     // An earlier job's result must not be mistaken for this one's.
-    let _ = std::fs::remove_file(errand.answer);
+    let _ = std::fs::remove_file(spec.result_path);
     let child = ChildGuard::spawn(&mut command).map_err(system("starting a job"))?;
-    let mut running = ReleaseOnDrop { child, release: errand.release };
+    let mut running = ReleaseOnDrop { child, release: spec.release };
     let since = Instant::now();
-    let cancelled = || interrupt.check().is_err() || since.elapsed() > errand.limit;
+    let cancelled = || interrupt.check().is_err() || since.elapsed() > spec.limit;
     let status = running.child.poll_exit(Duration::from_micros(500), cancelled).map_err(system("waiting for a job"))?;
-    interrupt.check().or(Err(Trouble::Interrupted))?;
-    let ended = status.map_or_else(|| format!("no answer within {:?}", errand.limit), |status| status.to_string());
-    match load(errand.answer) {
-        Ok(answer) => Ok(Outcome::Answered(answer)),
+    interrupt.check().or(Err(RunError::Interrupted))?;
+    let ended = status.map_or_else(|| format!("no answer within {:?}", spec.limit), |status| status.to_string());
+    match load(spec.result_path) {
+        Ok(result) => Ok(Outcome::Finished(result)),
         Err(_) => Ok(Outcome::Died(stderr.describe_exit(ended))),
     }
 }

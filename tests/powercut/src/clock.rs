@@ -54,8 +54,8 @@ mod tests {
 
     #[test]
     fn what_one_side_sets_the_other_reads() {
-        let place = tempfile::tempdir().expect("a directory");
-        let path = place.path().join("clock");
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let path = temp_dir.path().join("clock");
         let (here, there) = (Clock::make(&path).expect("made"), Clock::open(&path).expect("opened"));
         let time = Time { events: 1 << 33, bytes: 77 };
         here.set(time).expect("set");

@@ -10,7 +10,7 @@ use strandline_sweeper::decide::ClockGuard;
 use strandline_testkit::Random;
 
 /// Binds a table to a compaction policy; one table also gets `delete` cleanup. Deleting the topic drops the binding.
-pub fn ask_for_it(store: &Store, table: usize) -> Result<(), String> {
+pub fn enable_compaction(store: &Store, table: usize) -> Result<(), String> {
     let cleanup = if table == LOGS { Cleanup::Compact } else { Cleanup::CompactDelete };
     let policy = Policy {
         cleanup: Some(cleanup),
@@ -18,9 +18,9 @@ pub fn ask_for_it(store: &Store, table: usize) -> Result<(), String> {
         delete_retention_ms: Bound::Is(1),
         ..Policy::default()
     };
-    let (name, told) = (format!("table-{table}"), |error| format!("the policy of a table: {error}"));
-    store.policies().define(&name, &policy, "test").map_err(told)?;
-    store.policies().bind(&content::topic(table), &name, "test").map_err(told).map(drop)
+    let (name, context) = (format!("table-{table}"), |error| format!("the policy of a table: {error}"));
+    store.policies().define(&name, &policy, "test").map_err(context)?;
+    store.policies().bind(&content::topic(table), &name, "test").map_err(context).map(drop)
 }
 
 /// Runs compaction passes.

@@ -18,17 +18,17 @@ const GROUP: &str = "group";
 const ACTOR: &str = "test";
 
 /// A disk event count, and a lower bound from then on for the committed serial number. A deletion resets it to 0.
-type Floor = (u64, u64);
+type LowerBound = (u64, u64);
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
-struct Floors {
-    group: Vec<Floor>,
+struct LowerBounds {
+    group: Vec<LowerBound>,
     /// Lower bounds for the highest value in the table. A truncation resets them.
-    table: Vec<Floor>,
+    table: Vec<LowerBound>,
 }
 
-fn floor_at(floors: &[Floor], position: u64) -> u64 {
-    floors.iter().rfind(|(events, _)| *events <= position).map_or(0, |(_, serial)| *serial)
+fn lower_bound_at(lower_bounds: &[LowerBound], position: u64) -> u64 {
+    lower_bounds.iter().rfind(|(events, _)| *events <= position).map_or(0, |(_, serial)| *serial)
 }
 
 fn stream() -> Topic {
@@ -89,14 +89,14 @@ pub struct Consumer {
     node: Node,
     table: Table,
     serial: u64,
-    floors: Floors,
+    lower_bounds: LowerBounds,
 }
 
 impl Consumer {
     pub fn new(store: &Arc<Store>) -> Fallible<Consumer> {
         let node = Node::attach(store.clone(), None);
         node.recover();
-        Ok(Consumer { table: node.table(&table(), ACTOR)?, node, serial: 0, floors: Floors::default() })
+        Ok(Consumer { table: node.table(&table(), ACTOR)?, node, serial: 0, lower_bounds: LowerBounds::default() })
     }
 
     /// `now` reads the disk's clock.
@@ -109,16 +109,16 @@ impl Consumer {
                 let mut committed = Committed::new(log.bounds().written_end.0 as i64);
                 committed.metadata = self.serial.to_string();
                 block_on(self.node.commit(GROUP, &[(log, Some(committed))]))?;
-                self.floors.group.push((now()?, self.serial));
+                self.lower_bounds.group.push((now()?, self.serial));
             }
             10..=11 => {
                 block_on(self.table.set(&[random.below(3) as u8], Some(&self.serial.to_be_bytes())))?;
-                self.floors.table.push((now()?, self.serial));
+                self.lower_bounds.table.push((now()?, self.serial));
             }
             12..=13 => {
                 let of_table = block_on(self.node.log(&table(), RangeNumber::default()))?;
                 let log = if random.one_in(3) {
-                    self.floors.table.push((now()?, 0));
+                    self.lower_bounds.table.push((now()?, 0));
                     of_table
                 } else {
                     log
@@ -129,7 +129,7 @@ impl Consumer {
             }
             14 => _ = log.seal().wait()?,
             _ => {
-                self.floors.group.push((now()?, 0));
+                self.lower_bounds.group.push((now()?, 0));
                 self.node.delete_topic(&stream(), ACTOR)?;
             }
         }
@@ -138,7 +138,7 @@ impl Consumer {
     }
 
     pub fn save(self, job: &Job) -> std::io::Result<()> {
-        save(&job.answer.with_file_name("commits"), &self.floors)
+        save(&job.result_path.with_file_name("commits"), &self.lower_bounds)
     }
 }
 
@@ -146,11 +146,11 @@ impl Consumer {
 pub fn check(job: &Job, store: &Arc<Store>, position: u64) -> Fallible<()> {
     let node = Node::attach(store.clone(), None);
     node.recover();
-    let floors: Floors = load(&job.answer.with_file_name("commits"))?;
-    let floor = floor_at(&floors.group, position);
-    let note = check_group(&node)?;
-    if note < floor {
-        return Err(format!("the commit at record {floor} was acknowledged, and the group is at {note}").into());
+    let lower_bounds: LowerBounds = load(&job.result_path.with_file_name("commits"))?;
+    let minimum = lower_bound_at(&lower_bounds.group, position);
+    let committed_serial = check_group(&node)?;
+    if committed_serial < minimum {
+        return Err(format!("the commit at record {minimum} was acknowledged, and the group is at {committed_serial}").into());
     }
     if let Some(entry) = node.topic(&stream())? {
         if entry.partitions.len() != 2 {
@@ -160,7 +160,7 @@ pub fn check(job: &Job, store: &Arc<Store>, position: u64) -> Fallible<()> {
     }
     check_group(&node)?;
     let open = node.table(&table(), ACTOR)?;
-    let put = floor_at(&floors.table, position);
+    let put = lower_bound_at(&lower_bounds.table, position);
     if put > 0 && block_on(open.rows())?.into_values().max() < Some(put.to_be_bytes().into()) {
         return Err(format!("the table lacks its acknowledged value {put}").into());
     }

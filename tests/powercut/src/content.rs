@@ -24,7 +24,7 @@ pub const AFTER_RECOVERY: u64 = 1 << 40;
 
 /// The topic of a log.
 pub fn topic(log: usize) -> Topic {
-    let name = ["barley", "millet", "oats", "rye", "sorghum", "spelt"][place(log)];
+    let name = ["barley", "millet", "oats", "rye", "sorghum", "spelt"][topic_index(log)];
     Topic::new(name).expect("short names are topics")
 }
 
@@ -39,22 +39,22 @@ pub fn is_table(log: usize) -> bool {
 }
 
 /// The index of the log's topic.
-fn place(log: usize) -> usize {
+fn topic_index(log: usize) -> usize {
     if is_table(log) { log } else { log % LOGS }
 }
 
 /// A record of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Said {
+pub struct KeyUpdate {
     pub key: u8,
     /// False for a tombstone.
     pub has_value: bool,
 }
 
 /// The key update in record `record` of a table's batch `number`.
-pub fn said(log: usize, number: u64, record: u64) -> Said {
+pub fn key_update(log: usize, number: u64, record: u64) -> KeyUpdate {
     let mut random = Random::salted(number << 3 | record, log as u64 + 200);
-    Said { key: b'a' + random.below_u64(KEYS) as u8, has_value: !random.one_in(5) }
+    KeyUpdate { key: b'a' + random.below_u64(KEYS) as u8, has_value: !random.one_in(5) }
 }
 
 /// The number of records in batch `number`.
@@ -84,7 +84,7 @@ fn content(log: usize, number: u64, record: u64) -> (Option<[u8; 1]>, Option<Vec
     if !is_table(log) {
         return (None, Some(value(log, number, record)));
     }
-    let Said { key, has_value } = said(log, number, record);
+    let KeyUpdate { key, has_value } = key_update(log, number, record);
     (Some([key]), has_value.then(|| value(log, number, record)))
 }
 
@@ -98,7 +98,7 @@ pub fn batch(to: &Log, log: usize, number: u64) -> Batch {
     }
     let mut host = [0; 32];
     host[..8].copy_from_slice(&number.to_le_bytes());
-    host[8] = place(log) as u8;
+    host[8] = topic_index(log) as u8;
     builder.set_host_bytes(host);
     builder.build().expect("at least one record")
 }
@@ -109,16 +109,16 @@ pub fn recognize(log: usize, batch: &StoredBatch) -> Result<Held, String> {
     let number = host[..8].iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
     let held = Held { first: batch.first().0, end: batch.end().0, number };
     let (count, appended) = (u64::from(batch.record_count()), records(log, number));
-    if host[8] as usize != place(log) || count > appended || (count < appended && !is_table(log)) {
+    if host[8] as usize != topic_index(log) || count > appended || (count < appended && !is_table(log)) {
         return Err(format!("{held:?} is not of this log, or has another number of records"));
     }
-    for (place, stored) in batch.records().enumerate() {
-        let stored = stored.map_err(|error| format!("{held:?}, record {place}: {error}"))?;
-        let record = if is_table(log) { stored.offset.0.wrapping_sub(held.first) } else { place as u64 };
+    for (index, stored) in batch.records().enumerate() {
+        let stored = stored.map_err(|error| format!("{held:?}, record {index}: {error}"))?;
+        let record = if is_table(log) { stored.offset.0.wrapping_sub(held.first) } else { index as u64 };
         let (key, value) = content(log, number, record);
         let is_same = stored.key == key.as_ref().map(|key| &key[..]) && stored.value == value.as_deref();
         if !is_same || record >= appended || stored.offset.0 != held.first + record {
-            return Err(format!("{held:?}: record {place} has other bytes or another offset than were appended"));
+            return Err(format!("{held:?}: record {index} has other bytes or another offset than were appended"));
         }
     }
     Ok(held)

@@ -1,9 +1,9 @@
 //! Negative controls: injected defects that the power-cut and fault tests must detect as the expected violations. All
 //! test tiers share one table of controls.
 
-use crate::error::{Trouble, system};
+use crate::error::{RunError, system};
 use crate::faults;
-use crate::options::{Options, Other};
+use crate::options::{Options, TestCommand};
 use crate::run::Run;
 use crate::shape::Defect;
 use clap::{Args, Parser, ValueEnum};
@@ -23,13 +23,13 @@ pub struct ControlOptions {
 }
 
 /// Runs this program's controls. Returns whether every defect caused an expected violation.
-pub fn run(options: &ControlOptions) -> Result<bool, Trouble> {
+pub fn run(options: &ControlOptions) -> Result<bool, RunError> {
     let mut all = true;
     print!("{}", header("defect | tier | verdict | seconds | of"));
     for control in controls::table() {
         let Some(arguments) = arguments(&control, options.seed) else { continue };
         let since = Instant::now();
-        let verdict = match noticed(&arguments, &control)? {
+        let verdict = match run_control(&arguments, &control)? {
             Ok(how) => how,
             Err(why) => {
                 all = false;
@@ -68,12 +68,12 @@ fn in_table(defect: Defect) -> controls::Defect {
     }
 }
 
-fn noticed(arguments: &[String], control: &Control) -> Result<Result<String, String>, Trouble> {
+fn run_control(arguments: &[String], control: &Control) -> Result<Result<String, String>, RunError> {
     let parsed = Options::try_parse_from(arguments)
         .map_err(|error| system("a row of the table")(std::io::Error::other(error)))?;
     let interrupt = Interrupt::listen_without_exit().map_err(system("installing signal handlers"))?;
     let (broken, tried) = match &parsed.other {
-        Some(Other::Faults(options)) => faults::broken(options, interrupt)?,
+        Some(TestCommand::Faults(options)) => faults::broken(options, interrupt)?,
         _ => {
             let report = Run::new(&parsed, interrupt)?.run()?;
             (report.broken, report.total.cuts)
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_row_is_a_command_that_can_be_run_and_names_promises_that_there_are() {
+    fn every_control_is_a_valid_command_and_names_known_guarantees() {
         const ALL: [Promise; 8] = [
             Promise::Kept,
             Promise::Right,
@@ -122,7 +122,7 @@ mod tests {
             let Some(arguments) = arguments(&control, 3) else { continue };
             let parsed = Options::try_parse_from(&arguments).expect("a command");
             let (sabotage, tier) = match &parsed.other {
-                Some(Other::Faults(options)) => (options.sabotage, Tier::T5Below),
+                Some(TestCommand::Faults(options)) => (options.sabotage, Tier::T5Below),
                 _ => (parsed.sabotage, Tier::T3),
             };
             assert_eq!(noticed_as(sabotage, tier), Ok(control.noticed_as));
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_defect_must_be_noticed_as_what_it_is() {
+    fn a_defect_must_cause_an_expected_violation() {
         let expected = [Promise::Kept.text()];
         assert!(judge(&expected, &BTreeSet::new()).is_err());
         assert!(judge(&expected, &BTreeSet::from([Promise::Lives, Promise::Mounts])).is_err(), "another kind");

@@ -40,7 +40,7 @@ pub const MODES: [Mode; 5] = [Mode::Prefix, Mode::Subset, Mode::Torn, Mode::Drop
 
 /// The disk after a power cut.
 #[derive(Clone, Debug)]
-pub struct Left {
+pub struct CutResult {
     pub image: Image,
     /// The number of writes that were lost entirely.
     pub dropped: u64,
@@ -65,12 +65,12 @@ impl<'a> Cutter<'a> {
     }
 
     /// The disk after a cut before the event `position`.
-    pub fn cut(&mut self, position: usize, mode: Mode, random: &mut Random) -> Left {
+    pub fn cut(&mut self, position: usize, mode: Mode, random: &mut Random) -> CutResult {
         assert!(position >= self.at, "cuts are asked for in their order");
         while self.at < position {
             self.step();
         }
-        let mut left = Left { image: self.flushed.clone(), dropped: 0, torn: 0 };
+        let mut left = CutResult { image: self.flushed.clone(), dropped: 0, torn: 0 };
         for (number, _) in &self.open {
             let Event::Write { offset, bytes } = &self.events[*number] else { continue };
             keep_some(&mut left, mode, (*offset, bytes), random);
@@ -123,7 +123,7 @@ fn overlap(one: &Event, other: &Event) -> bool {
 }
 
 /// Applies all, part or none of an unflushed write.
-fn keep_some(left: &mut Left, mode: Mode, (offset, bytes): (u64, &[u8]), random: &mut Random) {
+fn keep_some(left: &mut CutResult, mode: Mode, (offset, bytes): (u64, &[u8]), random: &mut Random) {
     let kept = match mode {
         Mode::Prefix => true,
         Mode::Drop => false,
@@ -162,18 +162,18 @@ mod tests {
         Event::Write { offset, bytes: vec![letter; length].into() }
     }
 
-    fn cut(events: &[Event], position: usize, mode: Mode, seed: u64) -> Left {
+    fn cut(events: &[Event], position: usize, mode: Mode, seed: u64) -> CutResult {
         let base = Image::new(1 << 20);
         Cutter::new(&base, events, mode == Mode::Strict).cut(position, mode, &mut Random::salted(seed, 0))
     }
 
     /// The first letter of each block of 4,096 bytes.
-    fn letters(left: &Left, blocks: u64) -> Vec<u8> {
+    fn letters(left: &CutResult, blocks: u64) -> Vec<u8> {
         (0..blocks).map(|block| left.image.read(block * 4096, 1)[0]).collect()
     }
 
     #[test]
-    fn a_prefix_has_everything_before_the_cut_and_nothing_behind() {
+    fn prefix_mode_keeps_exactly_the_writes_before_the_cut() {
         let events = [write(0, b'a', 4096), Event::Done(0), write(4096, b'b', 4096)];
         assert_eq!(letters(&cut(&events, 2, Mode::Prefix, 1), 2), [b'a', 0]);
         assert_eq!(letters(&cut(&events, 3, Mode::Prefix, 1), 2), [b'a', b'b']);
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_in_flight_does_not_come_out_above_a_later_flushed_one() {
+    fn a_write_in_flight_does_not_overwrite_a_later_flushed_one() {
         let events = [write(0, b'a', 512), write(0, b'b', 512), Event::Done(1), Event::Flush];
         for seed in 0..32 {
             assert_eq!(letters(&cut(&events, 4, Mode::Strict, seed), 1), [b'b']);
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn one_walk_gives_what_walks_from_the_start_give() {
+    fn incremental_cuts_match_fresh_replays() {
         let events = [write(0, b'a', 512), Event::Flush, write(4096, b'b', 512), Event::Flush, write(8192, b'c', 512)];
         let base = Image::new(1 << 20);
         let mut cutter = Cutter::new(&base, &events, false);

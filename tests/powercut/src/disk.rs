@@ -93,9 +93,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_record_begins_with_what_was_there_and_has_all_since() {
-        let place = tempfile::tempdir().expect("a directory");
-        let path = place.path().join("clock");
+    fn a_trace_has_the_base_image_and_all_later_events() {
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let path = temp_dir.path().join("clock");
         let mut disk = Disk::new(Image::new(8192));
         disk.write(0, b"before").expect("written");
         disk.begin(Clock::make(&path).expect("made"));

@@ -3,7 +3,7 @@
 use std::io;
 
 #[derive(Debug, thiserror::Error)]
-pub enum Trouble {
+pub enum RunError {
     /// A program is not installed, or cannot be run.
     #[error("{program}: {source}: install it, and run this as root")]
     Program {
@@ -11,12 +11,12 @@ pub enum Trouble {
         source: io::Error,
     },
     /// A program failed.
-    #[error("{program} {arguments}: {told}")]
+    #[error("{program} {arguments}: {stderr}")]
     Failed {
         program: &'static str,
         arguments: String,
         /// The program's standard error.
-        told: String,
+        stderr: String,
     },
     /// A system operation failed.
     #[error("{doing}: {source}")]
@@ -34,6 +34,6 @@ pub enum Trouble {
 }
 
 /// Returns a `map_err` adapter that names the failed operation.
-pub fn system(doing: &'static str) -> impl FnOnce(io::Error) -> Trouble {
-    move |source| Trouble::System { doing, source }
+pub fn system(doing: &'static str) -> impl FnOnce(io::Error) -> RunError {
+    move |source| RunError::System { doing, source }
 }

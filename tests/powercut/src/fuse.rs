@@ -11,7 +11,7 @@ use tempfile::TempDir;
 const THREADS: usize = 8;
 
 /// Creates a temporary directory, in memory if possible.
-pub fn place() -> io::Result<TempDir> {
+pub fn temp_dir() -> io::Result<TempDir> {
     let memory = Path::new("/dev/shm");
     if memory.is_dir() { TempDir::new_in(memory) } else { TempDir::new() }
 }

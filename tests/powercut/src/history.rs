@@ -12,11 +12,11 @@ pub struct Step {
     pub begun: u64,
     /// The disk's event count when the request was acknowledged as durable, if it was.
     pub answered: Option<u64>,
-    pub what: What,
+    pub what: Request,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum What {
+pub enum Request {
     /// Creates an empty log that starts at `start`.
     Create {
         start: u64,
@@ -47,7 +47,7 @@ pub struct Held {
 
 /// The observed contents of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Found {
+pub struct LogContents {
     pub start: u64,
     pub end: u64,
     pub batches: Vec<Held>,
@@ -55,83 +55,83 @@ pub struct Found {
 
 /// One allowed state of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Way {
+pub enum LogState {
     Absent,
-    There {
+    Present {
         /// The lowest and highest allowed start offset.
         start: (u64, u64),
         /// Every batch that may be present.
         batches: Vec<Held>,
         /// The lowest allowed end offset.
-        sure_end: u64,
+        min_end: u64,
     },
 }
 
 /// The allowed states of a log after a cut before event `position`.
-pub fn ways(steps: &[Step], log: usize, position: u64) -> Vec<Way> {
-    let mut ways = vec![Way::Absent];
+pub fn allowed_states(steps: &[Step], log: usize, position: u64) -> Vec<LogState> {
+    let mut allowed_states = vec![LogState::Absent];
     for step in steps.iter().filter(|step| step.log == log && step.begun < position) {
-        let sure = step.answered.is_some_and(|answered| answered <= position);
+        let acknowledged = step.answered.is_some_and(|answered| answered <= position);
         match &step.what {
-            What::Create { start } => {
-                let made = Way::There { start: (*start, *start), batches: Vec::new(), sure_end: *start };
-                replace(&mut ways, vec![made], sure);
+            Request::Create { start } => {
+                let created = LogState::Present { start: (*start, *start), batches: Vec::new(), min_end: *start };
+                replace(&mut allowed_states, vec![created], acknowledged);
             }
-            What::Delete => replace(&mut ways, vec![Way::Absent], sure),
-            What::Truncate { end } => {
-                let cut = ways.iter().map(|way| truncated(way, *end)).collect();
-                replace(&mut ways, cut, sure);
+            Request::Delete => replace(&mut allowed_states, vec![LogState::Absent], acknowledged),
+            Request::Truncate { end } => {
+                let cut = allowed_states.iter().map(|state| truncated(state, *end)).collect();
+                replace(&mut allowed_states, cut, acknowledged);
             }
-            What::Append(held) => ways.iter_mut().for_each(|way| append(way, *held, sure)),
-            What::Trim { start } => ways.iter_mut().for_each(|way| trim(way, *start, sure)),
+            Request::Append(held) => allowed_states.iter_mut().for_each(|state| append(state, *held, acknowledged)),
+            Request::Trim { start } => allowed_states.iter_mut().for_each(|state| trim(state, *start, acknowledged)),
         }
     }
-    ways
+    allowed_states
 }
 
 /// Adds the new states. The old ones stay allowed unless the change was acknowledged.
-fn replace(ways: &mut Vec<Way>, now: Vec<Way>, sure: bool) {
-    if sure {
-        ways.clear();
+fn replace(allowed_states: &mut Vec<LogState>, now: Vec<LogState>, acknowledged: bool) {
+    if acknowledged {
+        allowed_states.clear();
     }
-    ways.extend(now);
+    allowed_states.extend(now);
 }
 
-fn truncated(way: &Way, end: u64) -> Way {
-    let mut way = way.clone();
-    if let Way::There { batches, sure_end, .. } = &mut way {
+fn truncated(state: &LogState, end: u64) -> LogState {
+    let mut state = state.clone();
+    if let LogState::Present { batches, min_end, .. } = &mut state {
         batches.retain(|held| held.end <= end);
-        *sure_end = end;
+        *min_end = end;
     }
-    way
+    state
 }
 
-fn append(way: &mut Way, held: Held, sure: bool) {
-    if let Way::There { batches, sure_end, .. } = way {
+fn append(state: &mut LogState, held: Held, acknowledged: bool) {
+    if let LogState::Present { batches, min_end, .. } = state {
         batches.push(held);
-        if sure {
-            *sure_end = held.end;
+        if acknowledged {
+            *min_end = held.end;
         }
     }
 }
 
-fn trim(way: &mut Way, to: u64, sure: bool) {
-    if let Way::There { start, .. } = way {
+fn trim(state: &mut LogState, to: u64, acknowledged: bool) {
+    if let LogState::Present { start, .. } = state {
         start.1 = start.1.max(to);
-        if sure {
+        if acknowledged {
             start.0 = start.0.max(to);
         }
     }
 }
 
-impl Way {
+impl LogState {
     /// Checks that `found` matches this state.
-    pub fn allows(&self, found: Option<&Found>) -> Result<(), Broken> {
+    pub fn allows(&self, found: Option<&LogContents>) -> Result<(), Broken> {
         match (self, found) {
-            (Way::Absent, None) => Ok(()),
-            (Way::Absent, Some(found)) => wrong(format!("it is there, {}..{}", found.start, found.end)),
-            (Way::There { .. }, None) => lost("it is not there".to_owned()),
-            (Way::There { start, batches, sure_end }, Some(found)) => allows(*start, batches, *sure_end, found),
+            (LogState::Absent, None) => Ok(()),
+            (LogState::Absent, Some(found)) => wrong(format!("it is there, {}..{}", found.start, found.end)),
+            (LogState::Present { .. }, None) => lost("it is not there".to_owned()),
+            (LogState::Present { start, batches, min_end }, Some(found)) => allows(*start, batches, *min_end, found),
         }
     }
 }
@@ -146,12 +146,12 @@ pub fn wrong(seen: String) -> Result<(), Broken> {
     Err(Broken::new(Promise::Right, seen))
 }
 
-impl Found {
-    /// Checks that the start offset is within `start` and that the end offset is at least `sure_end`.
-    pub fn reaches(&self, start: (u64, u64), sure_end: u64) -> Result<(), Broken> {
+impl LogContents {
+    /// Checks that the start offset is within `start` and that the end offset is at least `min_end`.
+    pub fn reaches(&self, start: (u64, u64), min_end: u64) -> Result<(), Broken> {
         self.check_start(start.0..=start.1)?;
-        if self.end < sure_end {
-            return lost(format!("it ends at {}: what was acknowledged up to {sure_end} is lost", self.end));
+        if self.end < min_end {
+            return lost(format!("it ends at {}: what was acknowledged up to {min_end} is lost", self.end));
         }
         Ok(())
     }
@@ -180,8 +180,8 @@ impl Found {
     }
 }
 
-fn allows(start: (u64, u64), batches: &[Held], sure_end: u64, found: &Found) -> Result<(), Broken> {
-    found.reaches(start, sure_end)?;
+fn allows(start: (u64, u64), batches: &[Held], min_end: u64, found: &LogContents) -> Result<(), Broken> {
+    found.reaches(start, min_end)?;
     let mut expected = batches.iter().filter(|held| held.end > found.start);
     for held in &found.batches {
         match expected.next() {
@@ -196,7 +196,7 @@ fn allows(start: (u64, u64), batches: &[Held], sure_end: u64, found: &Found) -> 
 /// Checks a log after a second power cut, which interrupted a recovery that read up to `end` and appended a batch
 /// there. The records that it read must survive, and so must the batch if it was acknowledged. Removes that batch,
 /// whose number is at least `numbers_from`, from `found`.
-pub fn after_recovery(found: &mut Found, end: u64, was: (bool, bool), numbers_from: u64) -> Result<(), Broken> {
+pub fn after_recovery(found: &mut LogContents, end: u64, was: (bool, bool), numbers_from: u64) -> Result<(), Broken> {
     let (was_read, was_appended) = was;
     let last = found.batches.pop_if(|held| held.number >= numbers_from);
     if let Some(held) = last {
@@ -218,34 +218,34 @@ mod tests {
         Held { first: number * 2, end: number * 2 + 2, number }
     }
 
-    fn step(begun: u64, answered: u64, what: What) -> Step {
+    fn step(begun: u64, answered: u64, what: Request) -> Step {
         Step { log: 0, begun, answered: Some(answered), what }
     }
 
     /// A log, three appends, a trim, a truncation to two batches, a deletion.
     fn history() -> Vec<Step> {
         vec![
-            step(0, 2, What::Create { start: 0 }),
-            step(2, 4, What::Append(held(0))),
-            step(3, 6, What::Append(held(1))),
-            step(4, 8, What::Append(held(2))),
-            step(8, 10, What::Trim { start: 2 }),
-            step(10, 12, What::Truncate { end: 4 }),
-            step(12, 14, What::Delete),
+            step(0, 2, Request::Create { start: 0 }),
+            step(2, 4, Request::Append(held(0))),
+            step(3, 6, Request::Append(held(1))),
+            step(4, 8, Request::Append(held(2))),
+            step(8, 10, Request::Trim { start: 2 }),
+            step(10, 12, Request::Truncate { end: 4 }),
+            step(12, 14, Request::Delete),
         ]
     }
 
-    fn found(start: u64, numbers: std::ops::Range<u64>) -> Found {
+    fn found(start: u64, numbers: std::ops::Range<u64>) -> LogContents {
         let batches: Vec<Held> = numbers.map(held).collect();
-        Found { start, end: batches.last().map_or(start, |last| last.end), batches }
+        LogContents { start, end: batches.last().map_or(start, |last| last.end), batches }
     }
 
-    fn allowed(position: u64, found: Option<&Found>) -> bool {
-        ways(&history(), 0, position).iter().any(|way| way.allows(found).is_ok())
+    fn allowed(position: u64, found: Option<&LogContents>) -> bool {
+        allowed_states(&history(), 0, position).iter().any(|state| state.allows(found).is_ok())
     }
 
     #[test]
-    fn what_was_acknowledged_must_be_there_and_what_was_asked_may() {
+    fn acknowledged_requests_must_survive_and_submitted_ones_may() {
         assert!(allowed(1, None) && allowed(1, Some(&found(0, 0..0))));
         assert!(!allowed(2, None), "the log was made");
         assert!(!allowed(4, Some(&found(0, 0..0))), "the first batch is lost");
@@ -263,12 +263,12 @@ mod tests {
         let mut other = found(0, 0..3);
         other.batches[1].number = 7;
         assert!(!allowed(8, Some(&other)));
-        let longer = Found { end: 8, ..found(0, 0..3) };
+        let longer = LogContents { end: 8, ..found(0, 0..3) };
         assert!(!allowed(8, Some(&longer)));
     }
 
     #[test]
-    fn verbs_in_flight_have_happened_or_not_and_answered_ones_have() {
+    fn operations_must_apply_if_acknowledged_and_may_if_in_flight() {
         assert!(allowed(9, Some(&found(0, 0..3))) && allowed(9, Some(&found(2, 1..3))));
         assert!(!allowed(10, Some(&found(0, 0..3))), "it was trimmed");
         assert!(allowed(11, Some(&found(2, 1..3))) && allowed(11, Some(&found(2, 1..2))));
@@ -280,11 +280,11 @@ mod tests {
     }
 
     #[test]
-    fn what_a_recovery_showed_and_appended_stays() {
+    fn records_read_or_appended_after_a_recovery_survive() {
         let other = Held { first: 4, end: 5, number: 100 };
-        let with = Found { start: 0, end: 5, batches: vec![held(0), held(1), other] };
+        let with = LogContents { start: 0, end: 5, batches: vec![held(0), held(1), other] };
         let without = found(0, 0..2);
-        let after = |mut found: Found, end, was| after_recovery(&mut found, end, was, 100).map(|()| found.end);
+        let after = |mut found: LogContents, end, was| after_recovery(&mut found, end, was, 100).map(|()| found.end);
         assert_eq!(after(with.clone(), 4, (true, true)), Ok(4));
         assert_eq!(after(without.clone(), 4, (true, false)), Ok(4));
         assert!(after(without.clone(), 4, (true, true)).is_err(), "the append is lost");
@@ -296,12 +296,12 @@ mod tests {
     #[test]
     fn a_trim_into_a_batch_leaves_it_whole() {
         let steps = [
-            step(0, 1, What::Create { start: 0 }),
-            step(1, 2, What::Append(held(0))),
-            step(2, 3, What::Append(held(1))),
-            step(3, 4, What::Trim { start: 1 }),
+            step(0, 1, Request::Create { start: 0 }),
+            step(1, 2, Request::Append(held(0))),
+            step(2, 3, Request::Append(held(1))),
+            step(3, 4, Request::Trim { start: 1 }),
         ];
-        let way = &ways(&steps, 0, 4)[0];
-        assert_eq!(way.allows(Some(&found(1, 0..2))), Ok(()));
+        let state = &allowed_states(&steps, 0, 4)[0];
+        assert_eq!(state.allows(Some(&found(1, 0..2))), Ok(()));
     }
 }

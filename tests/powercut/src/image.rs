@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_stands_past_the_end() {
+    fn reads_and_writes_stop_at_the_end() {
         let mut image = Image::new(PAGE as u64);
         assert_eq!(image.write(PAGE as u64 - 2, b"abc"), 2);
         assert_eq!(image.read(PAGE as u64 - 2, 10), b"ab");

@@ -1,8 +1,8 @@
 //! Jobs and their results. Workloads and checks run in child processes, so that a hang or crash does not end the run.
 
-use crate::history::{Step, Way};
+use crate::history::{Step, LogState};
 use crate::shape::{Io, Shape, Sync};
-use crate::verb::{Span, Verb};
+use crate::verb::{Span, Operation};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ pub struct Job<T = Task> {
     /// The disk's clock file.
     pub clock: PathBuf,
     /// The file in which the child saves its result.
-    pub answer: PathBuf,
+    pub result_path: PathBuf,
     /// The store's configuration.
     pub shape: Shape,
     pub task: T,
@@ -33,26 +33,26 @@ pub enum Task {
     /// Opens a store after a cut and reports violations.
     Check {
         /// For each log, the states that the history up to the cut allows.
-        ways: Vec<Vec<Way>>,
+        allowed_states: Vec<Vec<LogState>>,
         /// The event before which the workload was cut.
         position: u64,
         /// Set if the power was cut a second time, during an earlier check.
-        again: Option<Again>,
+        again: Option<SecondCut>,
     },
 }
 
 /// A second cut.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Again {
+pub struct SecondCut {
     /// The cut precedes this event in the earlier check's trace.
     pub position: u64,
     /// The earlier check's progress on each log.
-    pub seen: Vec<Seen>,
+    pub seen: Vec<CheckProgress>,
 }
 
 /// A check's progress on one log. Times are event counts of the check's own disk.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Seen {
+pub struct CheckProgress {
     pub log: usize,
     /// The end offset after recovery.
     pub end: u64,
@@ -64,13 +64,13 @@ pub struct Seen {
 
 /// The result of a workload.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Worked {
+pub struct WorkResult {
     /// Every request that it made.
     pub steps: Vec<Step>,
     /// When operations other than appends ran.
     pub spans: Vec<Span>,
     /// How often each operation ran.
-    pub done: Vec<(Verb, u64)>,
+    pub done: Vec<(Operation, u64)>,
     /// Journal frames with several entries.
     pub barriers: u64,
     /// How often a journal wrapped.
@@ -81,7 +81,7 @@ pub struct Worked {
 
 /// The result of a check.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Checked {
+pub struct CheckResult {
     pub violations: Vec<Broken>,
     /// Whether the kernel refused to mount the disk.
     pub refused: bool,
@@ -90,7 +90,7 @@ pub struct Checked {
     /// Bytes past durable ends that opening cleared.
     pub torn_bytes: u64,
     /// The check's progress on each log, for a second cut.
-    pub seen: Vec<Seen>,
+    pub seen: Vec<CheckProgress>,
 }
 
 /// Saves a value as JSON for another process.
@@ -104,6 +104,6 @@ pub fn load<T: for<'a> Deserialize<'a>>(path: &Path) -> io::Result<T> {
 }
 
 /// Formats violations, one per line.
-pub fn sentences(violations: &[Broken]) -> String {
+pub fn format_violations(violations: &[Broken]) -> String {
     violations.iter().map(Broken::to_string).collect::<Vec<_>>().join("\n  ")
 }

@@ -38,8 +38,8 @@ mod work;
 
 use clap::Parser;
 use controls::{judge, noticed_as};
-use error::{Trouble, system};
-use options::{Options, Other};
+use error::{RunError, system};
+use options::{Options, TestCommand};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitCode};
@@ -53,26 +53,26 @@ const INSIDE: &str = "STRANDLINE_POWERCUT_INSIDE";
 fn main() -> ExitCode {
     let options = Options::parse();
     let job = match &options.other {
-        Some(Other::Faults(faults)) => &faults.job,
-        Some(Other::Soak(soak)) => &soak.job,
-        Some(Other::Controls(_) | Other::Drives(_) | Other::Hostile(_)) => &None,
+        Some(TestCommand::Faults(faults)) => &faults.job,
+        Some(TestCommand::Soak(soak)) => &soak.job,
+        Some(TestCommand::Controls(_) | TestCommand::Drives(_) | TestCommand::Hostile(_)) => &None,
         None => &options.job,
     };
     let ended = match (job, &options.other) {
-        (Some(job), other) => do_job(job, other.as_ref()).map(|()| true),
+        (Some(job), other) => run_job(job, other.as_ref()).map(|()| true),
         (None, _) if std::env::var_os(INSIDE).is_none() => Err(enter_namespace()),
-        (None, Some(Other::Faults(options))) => faults::run(options),
-        (None, Some(Other::Soak(options))) => soak::run(options),
-        (None, Some(Other::Controls(options))) => controls::run(options),
-        (None, Some(Other::Hostile(options))) => hostile::run(options),
-        (None, Some(Other::Drives(options))) => drives::run(options),
+        (None, Some(TestCommand::Faults(options))) => faults::run(options),
+        (None, Some(TestCommand::Soak(options))) => soak::run(options),
+        (None, Some(TestCommand::Controls(options))) => controls::run(options),
+        (None, Some(TestCommand::Hostile(options))) => hostile::run(options),
+        (None, Some(TestCommand::Drives(options))) => drives::run(options),
         (None, None) => run(&options),
     };
     match ended {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
-        Err(trouble) => {
-            eprintln!("strandline-powercut: {trouble}");
+        Err(error) => {
+            eprintln!("strandline-powercut: {error}");
             ExitCode::from(2)
         }
     }
@@ -80,18 +80,18 @@ fn main() -> ExitCode {
 
 /// Re-executes this program in a private mount namespace, so that its mounts disappear however it exits. Returns only
 /// on failure.
-fn enter_namespace() -> Trouble {
+fn enter_namespace() -> RunError {
     let program = match std::env::current_exe() {
         Ok(program) => program,
-        Err(source) => return Trouble::System { doing: "the path of this program", source },
+        Err(source) => return RunError::System { doing: "the path of this program", source },
     };
     let mut command = Command::new("unshare");
     command.args(["--mount", "--propagation", "private", "--"]).arg(program).args(std::env::args_os().skip(1));
-    Trouble::Program { program: "unshare", source: command.env(INSIDE, "1").exec() }
+    RunError::Program { program: "unshare", source: command.env(INSIDE, "1").exec() }
 }
 
 /// Runs the power cuts, and returns whether the test passed.
-fn run(options: &Options) -> Result<bool, Trouble> {
+fn run(options: &Options) -> Result<bool, RunError> {
     let seed = options.seed.unwrap_or_else(|| next_seed(options.record.as_deref(), report::TIER, options.fs.name()));
     let options = &Options { seed: Some(seed), ..options.clone() };
     let report =
@@ -104,11 +104,11 @@ fn run(options: &Options) -> Result<bool, Trouble> {
         true => noticed_as(options.sabotage, Tier::T3).and_then(|noticed_as| judge(noticed_as, &report.broken)),
         false => report.verdict(options.mode != Some(cut::Mode::Prefix)),
     };
-    Ok(says(verdict))
+    Ok(report_verdict(verdict))
 }
 
 /// Prints the reason for a failure, and returns whether the test passed.
-fn says(verdict: Result<(), String>) -> bool {
+fn report_verdict(verdict: Result<(), String>) -> bool {
     if let Err(why) = &verdict {
         eprintln!("strandline-powercut: {why}");
     }
@@ -131,18 +131,18 @@ fn keep_record(path: Option<&Path>, run: &record::Run) {
 }
 
 /// The entry point of a child process.
-fn do_job(file: &Path, other: Option<&Other>) -> Result<(), Trouble> {
+fn run_job(file: &Path, other: Option<&TestCommand>) -> Result<(), RunError> {
     // The parent serves this process's disk, so the child must not outlive it.
     let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL));
     match other {
-        Some(Other::Faults(_)) => return faults::do_job(file),
-        Some(Other::Soak(_)) => return soak::do_job(file),
-        Some(Other::Controls(_) | Other::Drives(_) | Other::Hostile(_)) | None => {}
+        Some(TestCommand::Faults(_)) => return faults::run_job(file),
+        Some(TestCommand::Soak(_)) => return soak::run_job(file),
+        Some(TestCommand::Controls(_) | TestCommand::Drives(_) | TestCommand::Hostile(_)) | None => {}
     }
     let job: job::Job = job::load(file).map_err(system("reading a job"))?;
     let saved = match job.task {
-        job::Task::Work { .. } => job::save(&job.answer, &work::work(&job)),
-        job::Task::Check { .. } => job::save(&job.answer, &check::check(&job)),
+        job::Task::Work { .. } => job::save(&job.result_path, &work::work(&job)),
+        job::Task::Check { .. } => job::save(&job.result_path, &check::check(&job)),
     };
     saved.map_err(system("saving an answer"))
 }

@@ -1,6 +1,6 @@
 //! A file system on a loop device backed by a FUSE file. Dropping the mount also detaches the device.
 
-use crate::error::{Trouble, system};
+use crate::error::{RunError, system};
 use clap::ValueEnum;
 use serde::Serialize;
 use std::ffi::CStr;
@@ -70,15 +70,15 @@ pub struct Device {
     name: String,
     file: String,
     /// Set once the device detaches itself on unmount. A second detach could hit another process's device.
-    goes: bool,
+    autoclears: bool,
 }
 
 impl Device {
     /// Attaches a free loop device to `file`, with direct I/O.
-    pub fn attach(file: &Path) -> Result<Device, Trouble> {
+    pub fn attach(file: &Path) -> Result<Device, RunError> {
         let file = file.to_string_lossy().into_owned();
         let name = run("losetup", &["--find", "--show", "--direct-io=on", &file])?;
-        let device = Device { name: name.trim().to_owned(), file, goes: false };
+        let device = Device { name: name.trim().to_owned(), file, autoclears: false };
         // "write through" outlives an earlier user of the device, and the kernel then drops every flush.
         let cache = Path::new("/sys/block").join(device.name.trim_start_matches("/dev/")).join("queue/write_cache");
         if std::fs::read_to_string(&cache).is_ok_and(|mode| mode.trim() != "write back") {
@@ -88,14 +88,14 @@ impl Device {
     }
 
     /// Creates a file system on the device.
-    pub fn format(&self, kind: FileSystem) -> Result<(), Trouble> {
+    pub fn format(&self, kind: FileSystem) -> Result<(), RunError> {
         let (program, arguments) = kind.mkfs();
         let arguments: Vec<&str> = arguments.iter().copied().chain([self.name.as_str()]).collect();
         run(program, &arguments).map(drop)
     }
 
     /// Mounts the device at `point`. A failure after a power cut is a violation by the file system itself.
-    pub fn mount(self, mut kind: FileSystem, point: &Path) -> Result<Mounted, Trouble> {
+    pub fn mount(self, mut kind: FileSystem, point: &Path) -> Result<Mounted, RunError> {
         if kind == FileSystem::Ext4NoJournal {
             e2fsck(Path::new(&self.name)).map_err(system("repairing the file system"))?;
             kind = FileSystem::Ext4;
@@ -105,7 +105,7 @@ impl Device {
         let mut mounted = Mounted { point: point.to_owned(), device: self };
         // On a device in use, this only sets autoclear, which takes effect even if this process is killed.
         run("losetup", &["--detach", &mounted.device.name])?;
-        mounted.device.goes = true;
+        mounted.device.autoclears = true;
         Ok(mounted)
     }
 
@@ -118,7 +118,7 @@ impl Device {
 
 impl Drop for Device {
     fn drop(&mut self) {
-        if !self.goes {
+        if !self.autoclears {
             let _ = Command::new("losetup").args(["--detach", &self.name]).output();
         }
         let since = Instant::now();
@@ -158,12 +158,12 @@ impl Drop for Mounted {
 }
 
 /// Runs a program and returns its standard output.
-pub fn run(program: &'static str, arguments: &[&str]) -> Result<String, Trouble> {
+pub fn run(program: &'static str, arguments: &[&str]) -> Result<String, RunError> {
     let output =
-        Command::new(program).args(arguments).output().map_err(|source| Trouble::Program { program, source })?;
+        Command::new(program).args(arguments).output().map_err(|source| RunError::Program { program, source })?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let arguments = arguments.join(" ");
-    Err(Trouble::Failed { program, arguments, told: String::from_utf8_lossy(&output.stderr).trim().to_owned() })
+    Err(RunError::Failed { program, arguments, stderr: String::from_utf8_lossy(&output.stderr).trim().to_owned() })
 }

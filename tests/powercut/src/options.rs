@@ -13,7 +13,7 @@ use std::path::PathBuf;
 pub struct Options {
     /// A test to run instead of power cuts.
     #[command(subcommand)]
-    pub other: Option<Other>,
+    pub other: Option<TestCommand>,
     /// File system to test.
     #[arg(long, value_enum, default_value = "ext4")]
     pub fs: FileSystem,
@@ -61,7 +61,7 @@ pub struct Options {
 
 /// Subcommands.
 #[derive(Clone, Debug, Subcommand)]
-pub enum Other {
+pub enum TestCommand {
     /// Inject file system errors under a store, one case at a time, and verify its data. Needs root and /dev/fuse.
     Faults(crate::faults::Options),
     /// Fail each drive of a broker under live clients, and cut the power of all. Needs root, /dev/fuse and loop devices.

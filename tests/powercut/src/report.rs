@@ -3,7 +3,7 @@
 use crate::cut::Mode;
 use crate::mounted::FileSystem;
 use crate::shape::{Defect, Io, Sync};
-use crate::verb::{Span, VERBS, Verb};
+use crate::verb::{Span, OPERATIONS, Operation};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -49,7 +49,7 @@ pub struct Report {
     /// Always 0; kept for readers of the JSON line.
     pub barrier_refused: u64,
     /// The coverage of each operation other than appends.
-    pub verbs: BTreeMap<Verb, Exercised>,
+    pub verbs: BTreeMap<Operation, Exercised>,
     /// Journal frames with several entries.
     pub barriers: u64,
     /// How often a journal wrapped.
@@ -60,7 +60,7 @@ pub struct Report {
     pub total: Counts,
     /// The counts for each effective I/O mode, sync mode and cut mode.
     #[serde(skip)]
-    pub ways: BTreeMap<(Io, Sync, &'static str), Counts>,
+    pub by_mode: BTreeMap<(Io, Sync, &'static str), Counts>,
     /// A description of each violation, with its seed and position.
     pub violations: Vec<String>,
     /// The violated guarantees.
@@ -117,13 +117,13 @@ impl Report {
             commit,
             workloads: 0,
             barrier_refused: 0,
-            verbs: VERBS.into_iter().map(|verb| (verb, Exercised::default())).collect(),
+            verbs: OPERATIONS.into_iter().map(|operation| (operation, Exercised::default())).collect(),
             barriers: 0,
             laps: 0,
             again: 0,
             took_ms: 0,
             total: Counts::default(),
-            ways: BTreeMap::new(),
+            by_mode: BTreeMap::new(),
             violations: Vec::new(),
             broken: BTreeSet::new(),
         }
@@ -153,35 +153,35 @@ impl Report {
         if drops && self.total.dropped == 0 {
             return Err("no write was dropped: this run shows nothing".to_owned());
         }
-        if self.lacks_verbs() {
-            let missed: Vec<Verb> = self.missed().collect();
+        if self.lacks_coverage() {
+            let missed: Vec<Operation> = self.missed().collect();
             return Err(format!("no cut of {} met these in flight: {missed:?}", self.total.cuts));
         }
         Ok(())
     }
 
     /// Whether the run is large enough that it must interrupt every operation, but has missed one.
-    pub fn lacks_verbs(&self) -> bool {
+    pub fn lacks_coverage(&self) -> bool {
         self.total.cuts >= ci_cuts(self.file_system) && self.missed().next().is_some()
     }
 
     /// The operations that no cut interrupted.
-    fn missed(&self) -> impl Iterator<Item = Verb> {
-        self.verbs.iter().filter(|(_, exercised)| exercised.cut == 0).map(|(verb, _)| *verb)
+    fn missed(&self) -> impl Iterator<Item = Operation> {
+        self.verbs.iter().filter(|(_, exercised)| exercised.cut == 0).map(|(operation, _)| *operation)
     }
 
     /// Counts the operations that a cut at `position` interrupts.
     pub fn met(&mut self, spans: &[Span], position: u64) {
-        let met: BTreeSet<Verb> = spans.iter().filter(|span| span.is_cut_at(position)).map(|span| span.verb).collect();
-        for verb in met {
-            self.verbs.entry(verb).or_default().cut += 1;
+        let met: BTreeSet<Operation> = spans.iter().filter(|span| span.is_cut_at(position)).map(|span| span.operation).collect();
+        for operation in met {
+            self.verbs.entry(operation).or_default().cut += 1;
         }
     }
 
     /// Adds the result of one cut.
     pub fn add(&mut self, io: Io, sync: Sync, mode: Mode, counts: Counts) {
         self.total.add(counts);
-        self.ways.entry((io, sync, mode_name(mode))).or_default().add(counts);
+        self.by_mode.entry((io, sync, mode_name(mode))).or_default().add(counts);
     }
 }
 
@@ -190,20 +190,20 @@ impl fmt::Display for Report {
         f.write_str(&header(
             "io | sync | mode | cuts | dropped | torn | batches read | bytes cleared | not mounted | violations",
         ))?;
-        let line = |f: &mut fmt::Formatter<'_>, way: &str, of: &Counts| {
+        let line = |f: &mut fmt::Formatter<'_>, label: &str, of: &Counts| {
             let Counts { cuts, dropped, torn, batches, cleared, refused, violations } = of;
-            writeln!(f, "| {way} | {cuts} | {dropped} | {torn} | {batches} | {cleared} | {refused} | {violations} |")
+            writeln!(f, "| {label} | {cuts} | {dropped} | {torn} | {batches} | {cleared} | {refused} | {violations} |")
         };
-        for ((io, sync, mode), counts) in &self.ways {
+        for ((io, sync, mode), counts) in &self.by_mode {
             line(f, &format!("{io:?} | {sync:?} | {mode}").to_lowercase(), counts)?;
         }
         line(f, "all | | ", &self.total)?;
         write!(f, "\n{}", header("verb | done | cut in flight"))?;
-        for (verb, Exercised { done, cut }) in &self.verbs {
-            writeln!(f, "| {} | {done} | {cut} |", format!("{verb:?}").to_lowercase())?;
+        for (operation, Exercised { done, cut }) in &self.verbs {
+            writeln!(f, "| {} | {done} | {cut} |", format!("{operation:?}").to_lowercase())?;
         }
         writeln!(f, "journal laps: {}", self.laps)?;
-        let missed: Vec<Verb> = self.missed().collect();
+        let missed: Vec<Operation> = self.missed().collect();
         if !missed.is_empty() {
             writeln!(f, "NO CUT MET THESE IN FLIGHT: {missed:?}")?;
         }
@@ -235,14 +235,14 @@ mod tests {
     }
 
     #[test]
-    fn a_run_of_the_size_of_ci_that_met_a_verb_nowhere_fails() {
-        for verb in VERBS {
+    fn a_ci_sized_run_fails_if_an_operation_was_never_interrupted() {
+        for operation in OPERATIONS {
             let met_nowhere = |cuts| {
                 let mut report = of(cuts, 1);
-                report.verbs.insert(verb, Exercised { done: 9, cut: 0 });
+                report.verbs.insert(operation, Exercised { done: 9, cut: 0 });
                 report
             };
-            assert!(met_nowhere(400).verdict(true).is_err(), "{verb:?}");
+            assert!(met_nowhere(400).verdict(true).is_err(), "{operation:?}");
             assert!(met_nowhere(399).verdict(true).is_ok() && met_nowhere(399).to_string().contains("NO CUT MET"));
         }
     }

@@ -1,21 +1,21 @@
 //! Records the disk traces of workloads, and checks power cuts at points of each trace.
 
-use crate::child::{self, Errand, Outcome};
+use crate::child::{self, ChildSpec, Outcome};
 use crate::clock::Clock;
 use crate::content::ALL;
-use crate::cut::{Cutter, Event, Left, MODES, Mode};
+use crate::cut::{Cutter, Event, CutResult, MODES, Mode};
 use crate::disk::{Disk, Recorded};
-use crate::error::{Trouble, system};
+use crate::error::{RunError, system};
 use crate::fuse;
-use crate::history::ways;
+use crate::history::allowed_states;
 use crate::image::Image;
-use crate::job::{Again, Checked, Job, Task, Worked, save, sentences};
+use crate::job::{SecondCut, CheckResult, Job, Task, WorkResult, save, format_violations};
 use crate::mounted::{Device, FileSystem};
 use crate::options::Options;
 use crate::report::{Counts, Report};
-use crate::server::{Server, lock};
+use crate::server::{DiskServer, lock};
 use crate::shape::{Io, Shape, Sync};
-use crate::verb::{Span, VERBS, Verb};
+use crate::verb::{Span, OPERATIONS, Operation};
 use serde::Deserialize;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -28,15 +28,15 @@ use tempfile::TempDir;
 const WORKLOAD_MS_MAX: u64 = 10_000;
 
 /// A job that runs longer than this is considered hung.
-const HANGS_AFTER: Duration = Duration::from_secs(60);
+const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The field order is the drop order: the server must unmount before its directory is removed.
 pub struct Run<'a> {
     options: &'a Options,
     interrupt: Interrupt,
     report: Report,
-    server: Server,
-    place: TempDir,
+    server: DiskServer,
+    temp_dir: TempDir,
 }
 
 /// The disk's trace during the recovery from a cut.
@@ -50,45 +50,45 @@ struct Recovery {
 struct Work {
     shape: Shape,
     recorded: Recorded,
-    worked: Worked,
+    worked: WorkResult,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Wanted {
+struct PlannedCut {
     number: u64,
     position: usize,
     mode: Mode,
 }
 
 /// One in this many recoveries is cut too.
-const AGAIN_ONE_IN: u64 = 3;
+const SECOND_CUT_ONE_IN: u64 = 3;
 
 /// A run that has not interrupted every operation continues, up to this multiple of the requested cuts.
 const EXTENSION_MAX: u64 = 8;
 
 impl<'a> Run<'a> {
     /// Serves disks from an in-memory temporary directory. Fails without FUSE or permission to mount.
-    pub fn new(options: &'a Options, interrupt: Interrupt) -> Result<Run<'a>, Trouble> {
-        let place = fuse::place().map_err(system("a temporary directory"))?;
+    pub fn new(options: &'a Options, interrupt: Interrupt) -> Result<Run<'a>, RunError> {
+        let temp_dir = fuse::temp_dir().map_err(system("a temporary directory"))?;
         for name in ["disks", "mounted"] {
-            std::fs::create_dir(place.path().join(name)).map_err(system("a directory to mount at"))?;
+            std::fs::create_dir(temp_dir.path().join(name)).map_err(system("a directory to mount at"))?;
         }
-        let server = Server::start(&place.path().join("disks")).map_err(system("mounting FUSE: this needs root"))?;
+        let server = DiskServer::start(&temp_dir.path().join("disks")).map_err(system("mounting FUSE: this needs root"))?;
         let mut report = Report::new(options.fs, options.seed.unwrap_or(1), options.sabotage);
         if matches!(options.sync, Some(Sync::Dsync | Sync::File)) {
-            report.verbs.remove(&Verb::Checkpoint); // These use no journal.
+            report.verbs.remove(&Operation::Checkpoint); // These use no journal.
         }
         if options.sabotage.is_some() {
-            report.verbs.retain(|verb, _| ![Verb::Tier, Verb::Repair].contains(verb));
+            report.verbs.retain(|operation, _| ![Operation::Tier, Operation::Repair].contains(operation));
         }
-        Ok(Run { options, interrupt, report, server, place })
+        Ok(Run { options, interrupt, report, server, temp_dir })
     }
 
     /// Runs the requested cuts. Violations are part of the report, not errors.
-    pub fn run(mut self) -> Result<Report, Trouble> {
+    pub fn run(mut self) -> Result<Report, RunError> {
         let since = Instant::now();
         let until = self.options.seconds.map(|seconds| since + Duration::from_secs(seconds));
-        let cuts_max = |report: &Report| match report.lacks_verbs() && report.violations.is_empty() {
+        let cuts_max = |report: &Report| match report.lacks_coverage() && report.violations.is_empty() {
             true => self.options.cuts.saturating_mul(EXTENSION_MAX),
             false => self.options.cuts,
         };
@@ -103,15 +103,15 @@ impl<'a> Run<'a> {
             let cuts = self.options.cuts_each.min(cuts_max(&self.report) - self.report.total.cuts);
             for strict in [false, true] {
                 let mut cutter = Cutter::new(&work.recorded.base, &work.recorded.events, strict);
-                for wanted in
-                    wanted(&work, self.options.mode, cuts).iter().filter(|w| (w.mode == Mode::Strict) == strict)
+                for planned in
+                    planned(&work, self.options.mode, cuts).iter().filter(|w| (w.mode == Mode::Strict) == strict)
                 {
                     if is_over(&self.report) {
                         break;
                     }
-                    let mut random = Random::salted(work.shape.seed, wanted.number + 1_000);
-                    let left = cutter.cut(wanted.position, wanted.mode, &mut random);
-                    self.cut(&work, *wanted, left)?;
+                    let mut random = Random::salted(work.shape.seed, planned.number + 1_000);
+                    let left = cutter.cut(planned.position, planned.mode, &mut random);
+                    self.cut(&work, *planned, left)?;
                 }
             }
             number += 1;
@@ -121,24 +121,24 @@ impl<'a> Run<'a> {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.place.path().join(name)
+        self.temp_dir.path().join(name)
     }
 
     fn job(&self, shape: Shape, task: Task) -> Job {
-        let (root, clock, answer) = (self.path("mounted/store"), self.path("clock"), self.path("answer"));
-        Job { root, clock, answer, shape, task }
+        let (root, clock, result_path) = (self.path("mounted/store"), self.path("clock"), self.path("answer"));
+        Job { root, clock, result_path, shape, task }
     }
 
-    fn send<T: for<'b> Deserialize<'b>>(&self, job: &Job) -> Result<Outcome<T>, Trouble> {
-        let (answer, place) = (job.answer.as_path(), self.place.path());
-        let errand = Errand { arguments: &[], answer, place, limit: HANGS_AFTER, release: &|| {} };
-        child::run(job, &errand, &self.interrupt)
+    fn send<T: for<'b> Deserialize<'b>>(&self, job: &Job) -> Result<Outcome<T>, RunError> {
+        let (result_path, temp_dir) = (job.result_path.as_path(), self.temp_dir.path());
+        let spec = ChildSpec { arguments: &[], result_path, temp_dir, limit: HANG_TIMEOUT, release: &|| {} };
+        child::run(job, &spec, &self.interrupt)
     }
 
     /// Creates a file system, runs a workload on it, and returns the disk's trace.
-    fn work(&mut self, shape: Shape) -> Result<Work, Trouble> {
-        self.interrupt.check().or(Err(Trouble::Interrupted))?;
-        let (number, file, disk) = self.server.put_up(Disk::new(Image::new(self.options.fs.disk_bytes())));
+    fn work(&mut self, shape: Shape) -> Result<Work, RunError> {
+        self.interrupt.check().or(Err(RunError::Interrupted))?;
+        let (number, file, disk) = self.server.start_serving(Disk::new(Image::new(self.options.fs.disk_bytes())));
         let device = Device::attach(&file)?;
         device.format(self.options.fs)?;
         let mounted = device.mount(self.options.fs, &self.path("mounted"))?;
@@ -146,69 +146,69 @@ impl<'a> Run<'a> {
         lock(&disk).begin(Clock::make(&self.path("clock")).map_err(system("the clock"))?);
         self.server.delay_one_in(if shape.seed.is_multiple_of(3) { 0 } else { 6 });
         let task = Task::Work { bytes_max: self.options.write_mb << 20, time_ms: WORKLOAD_MS_MAX };
-        let outcome = self.send::<Result<Worked, String>>(&self.job(shape, task));
+        let outcome = self.send::<Result<WorkResult, String>>(&self.job(shape, task));
         let recorded = lock(&disk).end();
         self.server.delay_one_in(0);
         drop(mounted);
-        self.server.take_down(number);
+        self.server.stop_serving(number);
         let worked = match outcome? {
-            Outcome::Answered(Ok(worked)) => worked,
-            Outcome::Answered(Err(why)) | Outcome::Died(why) => {
-                return Err(Trouble::Workload(format!("{why} (seed {}, {shape:?})", shape.seed)));
+            Outcome::Finished(Ok(worked)) => worked,
+            Outcome::Finished(Err(why)) | Outcome::Died(why) => {
+                return Err(RunError::Workload(format!("{why} (seed {}, {shape:?})", shape.seed)));
             }
         };
         self.report.workloads += 1;
         self.report.barriers += worked.barriers;
         self.report.laps += worked.laps;
-        for (verb, done) in &worked.done {
-            self.report.verbs.entry(*verb).and_modify(|exercised| exercised.done += done);
+        for (operation, done) in &worked.done {
+            self.report.verbs.entry(*operation).and_modify(|exercised| exercised.done += done);
         }
-        let recorded = recorded.ok_or_else(|| Trouble::Workload("its disk kept no record".to_owned()))?;
+        let recorded = recorded.ok_or_else(|| RunError::Workload("its disk kept no record".to_owned()))?;
         Ok(Work { shape, recorded, worked })
     }
 
     /// Checks the image from one cut.
-    fn cut(&mut self, work: &Work, wanted: Wanted, left: Left) -> Result<(), Trouble> {
-        self.interrupt.check().or(Err(Trouble::Interrupted))?;
-        let (checked, recovery) = self.check(work, wanted, &left, None)?;
+    fn cut(&mut self, work: &Work, planned: PlannedCut, left: CutResult) -> Result<(), RunError> {
+        self.interrupt.check().or(Err(RunError::Interrupted))?;
+        let (checked, recovery) = self.check(work, planned, &left, None)?;
         let whole = checked.violations.is_empty() && !checked.refused;
         if !checked.refused {
-            self.report.met(&work.worked.spans, wanted.position as u64);
+            self.report.met(&work.worked.spans, planned.position as u64);
         }
-        self.note(work, wanted, &left, &checked)?;
-        if whole && wanted.number.is_multiple_of(AGAIN_ONE_IN) {
-            self.cut_again(work, wanted, &recovery, checked)?;
+        self.note(work, planned, &left, &checked)?;
+        if whole && planned.number.is_multiple_of(SECOND_CUT_ONE_IN) {
+            self.cut_again(work, planned, &recovery, checked)?;
         }
         Ok(())
     }
 
     /// Cuts the power again during a recovery.
-    fn cut_again(&mut self, work: &Work, wanted: Wanted, recovery: &Recovery, checked: Checked) -> Result<(), Trouble> {
-        let mut random = Random::salted(work.shape.seed, wanted.number + 2_000);
+    fn cut_again(&mut self, work: &Work, planned: PlannedCut, recovery: &Recovery, checked: CheckResult) -> Result<(), RunError> {
+        let mut random = Random::salted(work.shape.seed, planned.number + 2_000);
         let (before, first) = (&recovery.recorded, recovery.repair_events);
         let position = first + random.below_u64(before.events.len() as u64 + 1 - first);
-        let mut cutter = Cutter::new(&before.base, &before.events, wanted.mode == Mode::Strict);
-        let left = cutter.cut(position as usize, wanted.mode, &mut random);
-        let (mut checked, _) = self.check(work, wanted, &left, Some(Again { position, seen: checked.seen }))?;
+        let mut cutter = Cutter::new(&before.base, &before.events, planned.mode == Mode::Strict);
+        let left = cutter.cut(position as usize, planned.mode, &mut random);
+        let (mut checked, _) = self.check(work, planned, &left, Some(SecondCut { position, seen: checked.seen }))?;
         for broken in &mut checked.violations {
             broken.seen += &format!(" (after a second cut, before event {position} of the recovery)");
         }
         self.report.again += 1;
-        self.note(work, wanted, &left, &checked)
+        self.note(work, planned, &left, &checked)
     }
 
-    fn note(&mut self, work: &Work, wanted: Wanted, left: &Left, checked: &Checked) -> Result<(), Trouble> {
-        let Left { image, dropped, torn } = left;
+    fn note(&mut self, work: &Work, planned: PlannedCut, left: &CutResult, checked: &CheckResult) -> Result<(), RunError> {
+        let CutResult { image, dropped, torn } = left;
         let (dropped, torn) = (*dropped, *torn);
         let mut counts = Counts { cuts: 1, dropped, torn, ..Counts::default() };
         (counts.batches, counts.cleared) = (checked.batches, checked.torn_bytes);
         counts.refused = u64::from(checked.refused);
         if !checked.violations.is_empty() {
             counts.violations = 1;
-            self.violated(work, wanted, image, checked)?;
+            self.violated(work, planned, image, checked)?;
         }
         let (io, sync) = work.worked.in_force;
-        self.report.add(io, sync, wanted.mode, counts);
+        self.report.add(io, sync, planned.mode, counts);
         Ok(())
     }
 
@@ -216,16 +216,16 @@ impl<'a> Run<'a> {
     fn check(
         &mut self,
         work: &Work,
-        wanted: Wanted,
-        left: &Left,
-        again: Option<Again>,
-    ) -> Result<(Checked, Recovery), Trouble> {
+        planned: PlannedCut,
+        left: &CutResult,
+        again: Option<SecondCut>,
+    ) -> Result<(CheckResult, Recovery), RunError> {
         let mut disk = Disk::new(left.image.clone());
         disk.begin(Clock::make(&self.path("clock")).map_err(system("the clock"))?);
-        let (number, file, disk) = self.server.put_up(disk);
-        let checked = self.check_disk(work, (wanted, left.torn > 0), &file, again);
-        self.server.take_down(number);
-        let recorded = lock(&disk).end().ok_or_else(|| Trouble::Workload("its disk kept no record".to_owned()))?;
+        let (number, file, disk) = self.server.start_serving(disk);
+        let checked = self.check_disk(work, (planned, left.torn > 0), &file, again);
+        self.server.stop_serving(number);
+        let recorded = lock(&disk).end().ok_or_else(|| RunError::Workload("its disk kept no record".to_owned()))?;
         let (checked, repair_events) = checked?;
         Ok((checked, Recovery { recorded, repair_events }))
     }
@@ -234,18 +234,18 @@ impl<'a> Run<'a> {
     fn check_disk(
         &self,
         work: &Work,
-        (wanted, torn): (Wanted, bool),
+        (planned, torn): (PlannedCut, bool),
         file: &Path,
-        again: Option<Again>,
-    ) -> Result<(Checked, u64), Trouble> {
+        again: Option<SecondCut>,
+    ) -> Result<(CheckResult, u64), RunError> {
         let violated =
-            |promise, seen: String| (Checked { violations: vec![Broken::new(promise, seen)], ..Checked::default() }, 0);
+            |promise, seen: String| (CheckResult { violations: vec![Broken::new(promise, seen)], ..CheckResult::default() }, 0);
         let device = Device::attach(file)?;
         let mounted = match device.mount(self.options.fs, &self.path("mounted")) {
             Ok(mounted) => mounted,
             // Some file systems assume atomic block writes, so a failure on a torn image is not the store's fault.
-            Err(_) if torn => return Ok((Checked { refused: true, ..Checked::default() }, 0)),
-            Err(trouble) => return Ok(violated(Promise::Mounts, trouble.to_string())),
+            Err(_) if torn => return Ok((CheckResult { refused: true, ..CheckResult::default() }, 0)),
+            Err(error) => return Ok(violated(Promise::Mounts, error.to_string())),
         };
         let repair_events = match self.options.fs {
             FileSystem::Ext4NoJournal => {
@@ -253,24 +253,24 @@ impl<'a> Run<'a> {
             }
             FileSystem::Ext4 | FileSystem::Xfs | FileSystem::Btrfs => 0,
         };
-        let ways = (0..ALL).map(|log| ways(&work.worked.steps, log, wanted.position as u64)).collect();
+        let allowed_states = (0..ALL).map(|log| allowed_states(&work.worked.steps, log, planned.position as u64)).collect();
         // Inject the defect into the check only if it is a recovery defect.
         let defect = work.shape.defect.filter(|defect| defect.affects_recovery());
         let job =
-            self.job(Shape { defect, ..work.shape }, Task::Check { ways, position: wanted.position as u64, again });
-        let outcome = self.send::<Result<Checked, String>>(&job)?;
+            self.job(Shape { defect, ..work.shape }, Task::Check { allowed_states, position: planned.position as u64, again });
+        let outcome = self.send::<Result<CheckResult, String>>(&job)?;
         drop(mounted);
         match outcome {
-            Outcome::Answered(Ok(checked)) => Ok((checked, repair_events)),
-            Outcome::Answered(Err(why)) => Err(Trouble::Workload(why)),
+            Outcome::Finished(Ok(checked)) => Ok((checked, repair_events)),
+            Outcome::Finished(Err(why)) => Err(RunError::Workload(why)),
             Outcome::Died(why) => Ok(violated(Promise::Lives, why)),
         }
     }
 
     /// Reports a violation, and saves its image and history if `--keep` is given.
-    fn violated(&mut self, work: &Work, wanted: Wanted, image: &Image, checked: &Checked) -> Result<(), Trouble> {
-        let Wanted { number, position, mode } = wanted;
-        let (seed, shape, what) = (work.shape.seed, work.shape, sentences(&checked.violations));
+    fn violated(&mut self, work: &Work, planned: PlannedCut, image: &Image, checked: &CheckResult) -> Result<(), RunError> {
+        let PlannedCut { number, position, mode } = planned;
+        let (seed, shape, what) = (work.shape.seed, work.shape, format_violations(&checked.violations));
         let text = format!("seed {seed}, cut {number} before event {position}, {mode:?}, {shape:?}:\n  {what}");
         eprintln!("violation: {text}");
         if let Some(keep) = &self.options.keep {
@@ -287,7 +287,7 @@ impl<'a> Run<'a> {
 
 /// The configuration of workload `number`. Modes that the command line does not fix are rotated.
 fn shape(options: &Options, number: u64) -> Shape {
-    const TURNS: [(Io, Sync); 13] = [
+    const ROTATION: [(Io, Sync); 13] = [
         (Io::Direct, Sync::Auto),
         (Io::Buffered, Sync::Auto),
         (Io::Direct, Sync::Dsync),
@@ -305,7 +305,7 @@ fn shape(options: &Options, number: u64) -> Shape {
     let fits = |(io, sync): &&(Io, Sync)| {
         options.io.is_none_or(|wanted| wanted == *io) && options.sync.is_none_or(|wanted| wanted == *sync)
     };
-    let turns: Vec<&(Io, Sync)> = TURNS.iter().filter(fits).collect();
+    let turns: Vec<&(Io, Sync)> = ROTATION.iter().filter(fits).collect();
     let wanted = (options.io.unwrap_or(Io::Direct), options.sync.unwrap_or(Sync::Auto));
     // By seed, so that runs with adjacent seed ranges add up to one long run.
     let seed = options.seed.unwrap_or(1) + number;
@@ -315,36 +315,36 @@ fn shape(options: &Options, number: u64) -> Shape {
 
 /// Chooses the cuts of a workload, in order. A cut falls at a random point, right after an acknowledgement, right
 /// before a flush (where the most is lost), or during an operation other than an append.
-fn wanted(work: &Work, mode: Option<Mode>, cuts: u64) -> Vec<Wanted> {
+fn plan_cuts(work: &Work, mode: Option<Mode>, cuts: u64) -> Vec<PlannedCut> {
     let mut random = Random::salted(work.shape.seed, 500);
     let length = work.recorded.events.len();
-    let answers: Vec<u64> = work.worked.steps.iter().filter_map(|step| step.answered).collect();
-    let of = |verb| {
-        let spans = work.worked.spans.iter().filter(move |span| span.verb == verb && span.can_be_cut());
+    let ack_positions: Vec<u64> = work.worked.steps.iter().filter_map(|step| step.answered).collect();
+    let of = |operation| {
+        let spans = work.worked.spans.iter().filter(move |span| span.operation == operation && span.can_be_cut());
         spans.copied().collect::<Vec<_>>()
     };
-    let flying: Vec<Vec<Span>> = VERBS.into_iter().map(of).filter(|spans| !spans.is_empty()).collect();
+    let in_flight: Vec<Vec<Span>> = OPERATIONS.into_iter().map(of).filter(|spans| !spans.is_empty()).collect();
     let is_flush = |at: &usize| matches!(work.recorded.events.get(*at), Some(Event::Flush));
-    let mut wanted: Vec<Wanted> = (0..cuts)
+    let mut planned: Vec<PlannedCut> = (0..cuts)
         .map(|number| {
             let anywhere = random.below_u64(length as u64 + 1) as usize;
             let position = match random.below_u64(4) {
-                _ if number % 3 == 2 && !flying.is_empty() => {
+                _ if number % 3 == 2 && !in_flight.is_empty() => {
                     // Workloads are short, so the rotation of operations continues across them.
                     let turn = (work.shape.seed.wrapping_mul(cuts) + number) / 3;
-                    let Span { begun, answered, .. } = random.pick(&flying[turn as usize % flying.len()]);
+                    let Span { begun, answered, .. } = random.pick(&in_flight[turn as usize % in_flight.len()]);
                     (begun + 1 + random.below_u64(answered - begun - 1)) as usize
                 }
                 0 => anywhere,
-                1 if !answers.is_empty() => random.pick(&answers) as usize,
+                1 if !ack_positions.is_empty() => random.pick(&ack_positions) as usize,
                 _ => (anywhere..length).find(is_flush).unwrap_or(length),
             };
             let mode = mode.unwrap_or(MODES[number as usize % MODES.len()]);
-            Wanted { number, position: position.min(length), mode }
+            PlannedCut { number, position: position.min(length), mode }
         })
         .collect();
-    wanted.sort_by_key(|wanted| wanted.position);
-    wanted
+    planned.sort_by_key(|planned| planned.position);
+    planned
 }
 
 fn keep_image(path: &Path, image: &Image) -> std::io::Result<()> {

@@ -27,7 +27,7 @@ pub type SharedDisk = Arc<Mutex<Disk>>;
 
 /// The served disks, by inode number.
 #[derive(Debug, Default)]
-struct Shelf {
+struct DiskRegistry {
     disks: Mutex<BTreeMap<u64, SharedDisk>>,
     /// One in this many replies is delayed. 0 disables delays.
     delayed_one_in: AtomicU64,
@@ -36,8 +36,8 @@ struct Shelf {
 
 /// The directory of disks. Dropping it unmounts it, so its loop devices must be detached first.
 #[derive(Debug)]
-pub struct Server {
-    shelf: Arc<Shelf>,
+pub struct DiskServer {
+    registry: Arc<DiskRegistry>,
     next: u64,
     fuse: Fuse,
 }
@@ -47,36 +47,36 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Server {
+impl DiskServer {
     /// Mounts at `point`. Fails without FUSE or permission to mount.
-    pub fn start(point: &Path) -> io::Result<Server> {
-        let shelf = Arc::new(Shelf::default());
-        let fuse = Fuse::start(Served(shelf.clone()), point)?;
-        Ok(Server { shelf, next: 2, fuse })
+    pub fn start(point: &Path) -> io::Result<DiskServer> {
+        let registry = Arc::new(DiskRegistry::default());
+        let fuse = Fuse::start(DiskFs(registry.clone()), point)?;
+        Ok(DiskServer { registry, next: 2, fuse })
     }
 
     /// Starts serving a disk. Returns its number, its path and a handle.
-    pub fn put_up(&mut self, disk: Disk) -> (u64, PathBuf, SharedDisk) {
+    pub fn start_serving(&mut self, disk: Disk) -> (u64, PathBuf, SharedDisk) {
         let (number, disk) = (self.next, Arc::new(Mutex::new(disk)));
         self.next += 1;
-        lock(&self.shelf.disks).insert(number, disk.clone());
+        lock(&self.registry.disks).insert(number, disk.clone());
         (number, self.fuse.point().join(number.to_string()), disk)
     }
 
     /// Stops serving a disk.
-    pub fn take_down(&self, number: u64) {
-        lock(&self.shelf.disks).remove(&number);
+    pub fn stop_serving(&self, number: u64) {
+        lock(&self.registry.disks).remove(&number);
     }
 
     /// Briefly delays one in `times` write replies, so that flushes can overtake them. 0 disables delays.
     pub fn delay_one_in(&self, times: u64) {
-        self.shelf.delayed_one_in.store(times, Ordering::Relaxed);
+        self.registry.delayed_one_in.store(times, Ordering::Relaxed);
     }
 }
 
-struct Served(Arc<Shelf>);
+struct DiskFs(Arc<DiskRegistry>);
 
-impl Served {
+impl DiskFs {
     fn disk(&self, number: u64) -> Option<SharedDisk> {
         lock(&self.0.disks).get(&number).cloned()
     }
@@ -129,7 +129,7 @@ impl Served {
     }
 }
 
-impl Filesystem for Served {
+impl Filesystem for DiskFs {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         // Settings that the kernel does not support are optional.
         let _ = config.set_max_write(WRITE_MAX);

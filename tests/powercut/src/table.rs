@@ -1,15 +1,15 @@
 //! Checks a compacted log after a power cut.
 
-use crate::content::{self, Said};
-use crate::history::{Found, Held, Way, lost, wrong};
+use crate::content::{self, KeyUpdate};
+use crate::history::{LogContents, Held, LogState, lost, wrong};
 use strandline_testkit::oracle::{CompactionError, KeyedRecord, check_compaction, first_unmatched};
 use strandline_tests::tiers::promise::Broken;
 
 /// Checks that a table matches an allowed state: batches keep their offsets and order, each key has its latest value,
 /// and no deleted key has reappeared. `left` holds the sorted offsets of the records that were read.
-pub fn allows(way: &Way, which: usize, found: Option<&Found>, left: &[u64]) -> Result<(), Broken> {
-    let (Way::There { start, batches, sure_end }, Some(found)) = (way, found) else { return way.allows(found) };
-    found.reaches(*start, *sure_end)?;
+pub fn allows(state: &LogState, which: usize, found: Option<&LogContents>, left: &[u64]) -> Result<(), Broken> {
+    let (LogState::Present { start, batches, min_end }, Some(found)) = (state, found) else { return state.allows(found) };
+    found.reaches(*start, *min_end)?;
     let there: Vec<Held> =
         batches.iter().filter(|held| held.end > found.start && held.end <= found.end).copied().collect();
     if there.last().map_or(found.start, |last| last.end) != found.end {
@@ -32,7 +32,7 @@ fn records(which: usize, start: u64, batches: &[Held]) -> Vec<KeyedRecord<u8, u6
     let mut records = Vec::new();
     for held in batches {
         for offset in held.first.max(start)..held.end {
-            let Said { key, has_value } = content::said(which, held.number, offset - held.first);
+            let KeyUpdate { key, has_value } = content::key_update(which, held.number, offset - held.first);
             records.push(KeyedRecord { offset, key: Some(key), value: has_value.then_some(offset) });
         }
     }
@@ -47,7 +47,7 @@ mod tests {
     const TABLE: usize = content::LOGS;
 
     /// Ten batches, and the offsets that a compaction of the first nine leaves.
-    fn compacted() -> (Way, Found, Vec<u64>) {
+    fn compacted() -> (LogState, LogContents, Vec<u64>) {
         let (mut batches, mut end) = (Vec::new(), 0);
         for number in 0..10 {
             let first = end;
@@ -59,33 +59,33 @@ mod tests {
         left.sort_unstable();
         left.dedup();
         let has_some = |held: &&Held| left.iter().any(|offset| (held.first..held.end).contains(offset));
-        let found = Found { start: 0, end, batches: batches.iter().filter(has_some).copied().collect() };
-        (Way::There { start: (0, 0), batches, sure_end: end }, found, left)
+        let found = LogContents { start: 0, end, batches: batches.iter().filter(has_some).copied().collect() };
+        (LogState::Present { start: (0, 0), batches, min_end: end }, found, left)
     }
 
     #[test]
-    fn old_values_may_go_and_no_newest_one() {
-        let (way, found, left) = compacted();
-        assert_eq!(allows(&way, TABLE, Some(&found), &left), Ok(()));
-        assert!(way.allows(Some(&found)).is_err(), "no other log may lose any");
-        let mut noticed = 0;
+    fn only_superseded_values_may_be_removed() {
+        let (state, found, left) = compacted();
+        assert_eq!(allows(&state, TABLE, Some(&found), &left), Ok(()));
+        assert!(state.allows(Some(&found)).is_err(), "no other log may lose any");
+        let mut detected = 0;
         for gone in &left {
             let less: Vec<u64> = left.iter().copied().filter(|offset| offset != gone).collect();
-            noticed += usize::from(allows(&way, TABLE, Some(&found), &less).is_err());
+            detected += usize::from(allows(&state, TABLE, Some(&found), &less).is_err());
         }
-        assert!(noticed >= 3, "{noticed} of {left:?}");
+        assert!(detected >= 3, "{detected} of {left:?}");
     }
 
     #[test]
     fn a_batch_from_elsewhere_and_a_wrong_end_are_noticed() {
-        let (way, found, left) = compacted();
+        let (state, found, left) = compacted();
         let mut other = found.clone();
         other.batches[0].number += 100;
-        assert!(allows(&way, TABLE, Some(&other), &left).is_err());
+        assert!(allows(&state, TABLE, Some(&other), &left).is_err());
         let mut turned = found.clone();
         turned.batches.reverse();
-        assert!(allows(&way, TABLE, Some(&turned), &left).is_err());
-        assert!(allows(&way, TABLE, Some(&Found { end: found.end - 1, ..found.clone() }), &left).is_err());
-        assert!(allows(&way, TABLE, None, &left).is_err() && allows(&Way::Absent, TABLE, Some(&found), &left).is_err());
+        assert!(allows(&state, TABLE, Some(&turned), &left).is_err());
+        assert!(allows(&state, TABLE, Some(&LogContents { end: found.end - 1, ..found.clone() }), &left).is_err());
+        assert!(allows(&state, TABLE, None, &left).is_err() && allows(&LogState::Absent, TABLE, Some(&found), &left).is_err());
     }
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// An operation other than an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Verb {
+pub enum Operation {
     /// A log rolls to a new segment.
     Roll,
     /// A segment is sealed on request.
@@ -30,24 +30,24 @@ pub enum Verb {
     Repair,
 }
 
-pub const VERBS: [Verb; 11] = [
-    Verb::Roll,
-    Verb::Seal,
-    Verb::Trim,
-    Verb::Truncate,
-    Verb::Release,
-    Verb::Recycle,
-    Verb::Snapshot,
-    Verb::Compact,
-    Verb::Checkpoint,
-    Verb::Tier,
-    Verb::Repair,
+pub const OPERATIONS: [Operation; 11] = [
+    Operation::Roll,
+    Operation::Seal,
+    Operation::Trim,
+    Operation::Truncate,
+    Operation::Release,
+    Operation::Recycle,
+    Operation::Snapshot,
+    Operation::Compact,
+    Operation::Checkpoint,
+    Operation::Tier,
+    Operation::Repair,
 ];
 
 /// The interval in which an operation ran, in disk events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Span {
-    pub verb: Verb,
+    pub operation: Operation,
     /// The event count before the request. For a background operation, at the last poll before it was seen.
     pub begun: u64,
     /// The event count when the operation returned or was first seen.
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn a_cut_is_in_flight_only_strictly_between() {
-        let span = Span { verb: Verb::Trim, begun: 4, answered: 6 };
+        let span = Span { operation: Operation::Trim, begun: 4, answered: 6 };
         assert!(span.can_be_cut() && span.is_cut_at(5));
         assert!(!span.is_cut_at(4) && !span.is_cut_at(6));
         assert!(!Span { answered: 5, ..span }.can_be_cut());

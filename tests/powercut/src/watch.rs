@@ -1,6 +1,6 @@
 //! Detects the store's background operations by polling its counters and file headers.
 
-use crate::verb::{Span, Verb};
+use crate::verb::{Span, Operation};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -11,7 +11,7 @@ use strandline::format::manifest::RegionHeader;
 use strandline::layout::{JOURNAL_DIRECTORY, MANIFEST_DIRECTORY};
 
 /// How often each background operation was seen.
-type Counted = [(Verb, u64); 4];
+type Counted = [(Operation, u64); 4];
 
 #[derive(Debug)]
 pub struct Watch {
@@ -35,7 +35,7 @@ impl Watch {
         let copy = std::fs::read_dir(root.join(MANIFEST_DIRECTORY))?.next().ok_or_else(none)??;
         let manifest = File::open(copy.path())?;
         let starts = [0, manifest.metadata()?.len() / 2];
-        let last = [(Verb::Roll, 0), (Verb::Recycle, 0), (Verb::Snapshot, 0), (Verb::Checkpoint, 0)];
+        let last = [(Operation::Roll, 0), (Operation::Recycle, 0), (Operation::Snapshot, 0), (Operation::Checkpoint, 0)];
         let mut journals = Vec::new();
         for entry in std::fs::read_dir(root.join(JOURNAL_DIRECTORY)).into_iter().flatten() {
             let file = File::open(entry?.path())?;
@@ -79,17 +79,17 @@ impl Watch {
     }
 
     /// Polls once. `before` and `after` are the disk's event counts before and after `counters` was read.
-    pub fn look(&mut self, before: u64, counters: &Counters, after: u64) {
+    pub fn poll(&mut self, before: u64, counters: &Counters, after: u64) {
         let pages = self.page().saturating_sub(self.first_page);
         let now = [
-            (Verb::Roll, counters.rolls),
-            (Verb::Recycle, counters.reused),
-            (Verb::Snapshot, pages),
-            (Verb::Checkpoint, self.count_checkpoints()),
+            (Operation::Roll, counters.rolls),
+            (Operation::Recycle, counters.reused),
+            (Operation::Snapshot, pages),
+            (Operation::Checkpoint, self.count_checkpoints()),
         ];
-        for ((verb, was), (_, is)) in self.last.into_iter().zip(now) {
+        for ((operation, was), (_, is)) in self.last.into_iter().zip(now) {
             if is > was {
-                self.spans.push(Span { verb, begun: self.since, answered: after });
+                self.spans.push(Span { operation, begun: self.since, answered: after });
             }
         }
         (self.last, self.since) = (now, before);

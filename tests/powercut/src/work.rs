@@ -7,11 +7,11 @@ use crate::compactor::{self, Compactor};
 use crate::consumer::Consumer;
 use crate::content::{self, ALL, is_table};
 use crate::features::Feature;
-use crate::history::{Held, Step, What};
-use crate::job::{Job, Task, Worked};
+use crate::history::{Held, Step, Request};
+use crate::job::{Job, Task, WorkResult};
 use crate::server::lock;
 use crate::shape::{HOST_FIELDS, Io, Shape, Sync};
-use crate::verb::{Span, VERBS, Verb};
+use crate::verb::{Span, OPERATIONS, Operation};
 use crate::watch::Watch;
 use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,10 +37,10 @@ const SOLO_APPENDS: usize = 64;
 const EDITS: u64 = 10;
 
 /// The interval for polling the store's counters.
-const LOOKS_EVERY: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The interval between background passes.
-const PASSES_EVERY: Duration = Duration::from_millis(10);
+const PASS_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The threads after those of the logs and of compaction.
 const TIERING: usize = ALL + 1;
@@ -48,7 +48,7 @@ const COPYING: usize = ALL + 2;
 const CONSUMING: usize = ALL + 3;
 
 /// What all threads of a workload share.
-struct Shared {
+struct Workload {
     store: Arc<Store>,
     shape: Shape,
     archive: Archive,
@@ -63,16 +63,16 @@ struct Shared {
 }
 
 /// Runs the job's workload. No faults are injected, so any error from the store fails the job.
-pub fn work(job: &Job) -> Result<Worked, String> {
+pub fn work(job: &Job) -> Result<WorkResult, String> {
     let Task::Work { bytes_max, time_ms } = job.task else { return Err("this job is no workload".to_owned()) };
     let until = Instant::now() + Duration::from_millis(time_ms);
-    let clock = Clock::open(&job.clock).map_err(told("the clock"))?;
+    let clock = Clock::open(&job.clock).map_err(context("the clock"))?;
     let (steps, spans, over) = (Mutex::default(), Mutex::default(), AtomicBool::new(false));
-    let archive = Archive::new(job).map_err(told("the bucket"))?;
+    let archive = Archive::new(job).map_err(context("the bucket"))?;
     let store = Arc::new(open(job, archive.bucket.clone())?);
-    let mut watch = Watch::new(&job.root).map_err(told("the manifest and the journals"))?;
+    let mut watch = Watch::new(&job.root).map_err(context("the manifest and the journals"))?;
     let in_force = in_force(&store, job, &watch);
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(Workload {
         store,
         shape: job.shape,
         archive,
@@ -102,100 +102,100 @@ pub fn work(job: &Job) -> Result<Worked, String> {
         .collect();
     while !shared.is_over()? {
         let (before, counters) = (shared.now()?, shared.store.counters());
-        watch.look(before, &counters, shared.now()?);
-        std::thread::sleep(LOOKS_EVERY);
+        watch.poll(before, &counters, shared.now()?);
+        std::thread::sleep(POLL_INTERVAL);
     }
     for end in ends {
         end.join().map_err(|_| "a thread of the workload panicked")??;
     }
-    let shared = alone(shared)?;
-    shared.archive.save(job).map_err(told("the bucket"))?;
+    let shared = into_sole_owner(shared)?;
+    shared.archive.save(job).map_err(context("the bucket"))?;
     let counters = shared.store.counters();
-    watch.look(shared.now()?, &counters, shared.now()?);
+    watch.poll(shared.now()?, &counters, shared.now()?);
     if Random::salted(job.shape.seed, 99).one_in(2) {
-        Arc::into_inner(shared.store).ok_or("the store is still in use")?.close().map_err(told("closing"))?;
+        Arc::into_inner(shared.store).ok_or("the store is still in use")?.close().map_err(context("closing"))?;
     }
-    let steps = shared.steps.into_inner().map_err(told("the steps"))?;
+    let steps = shared.steps.into_inner().map_err(context("the steps"))?;
     let laps = watch.laps();
-    let (spans, done) = done(shared.spans.into_inner().map_err(told("the spans"))?, watch);
-    Ok(Worked { steps, spans, done, barriers: counters.barriers, laps, in_force })
+    let (spans, done) = done(shared.spans.into_inner().map_err(context("the spans"))?, watch);
+    Ok(WorkResult { steps, spans, done, barriers: counters.barriers, laps, in_force })
 }
 
 /// Compacts the tables until the workload ends.
-fn compact(shared: &Shared, random: Random) -> Result<(), String> {
+fn compact(shared: &Workload, random: Random) -> Result<(), String> {
     let mut compactor = Compactor::new(random);
     while !shared.is_over()? {
-        shared.span_if(Verb::Compact, || compactor.pass(&shared.store))?;
-        std::thread::sleep(PASSES_EVERY);
+        shared.span_if(Operation::Compact, || compactor.pass(&shared.store))?;
+        std::thread::sleep(PASS_INTERVAL);
     }
     Ok(())
 }
 
-fn tier(shared: &Shared, mut random: Random) -> Result<(), String> {
+fn tier(shared: &Workload, mut random: Random) -> Result<(), String> {
     while !shared.is_over()? {
         if shared.shape.has(Feature::Bucket) {
             let limit = random.pick(&[None, Some(0), Some(64 << 10)]);
-            shared.span_if(Verb::Tier, || shared.archive.pass(&shared.store, limit).map_err(told("tiering")))?;
+            shared.span_if(Operation::Tier, || shared.archive.pass(&shared.store, limit).map_err(context("tiering")))?;
         }
-        std::thread::sleep(PASSES_EVERY);
+        std::thread::sleep(PASS_INTERVAL);
     }
     Ok(())
 }
 
-fn consume(shared: &Shared, job: &Job, mut random: Random) -> Result<(), String> {
+fn consume(shared: &Workload, job: &Job, mut random: Random) -> Result<(), String> {
     let wanted = shared.shape.has(Feature::Node).then(|| Consumer::new(&shared.store));
-    let mut consumer = wanted.transpose().map_err(told("a node"))?;
+    let mut consumer = wanted.transpose().map_err(context("a node"))?;
     while !shared.is_over()? {
         match &mut consumer {
-            Some(consumer) => consumer.step(&mut random, || shared.now()).map_err(told("the node"))?,
-            None => std::thread::sleep(PASSES_EVERY),
+            Some(consumer) => consumer.step(&mut random, || shared.now()).map_err(context("the node"))?,
+            None => std::thread::sleep(PASS_INTERVAL),
         }
     }
-    consumer.map_or(Ok(()), |consumer| consumer.save(job)).map_err(told("the commits"))
+    consumer.map_or(Ok(()), |consumer| consumer.save(job)).map_err(context("the commits"))
 }
 
 /// Takes snapshots, and replicates log 0.
-fn copy(shared: &Shared, mut random: Random) -> Result<(), String> {
+fn copy(shared: &Workload, mut random: Random) -> Result<(), String> {
     let store = &shared.store;
     while !shared.is_over()? {
         if shared.shape.has(Feature::Snapshots) && random.one_in(16) {
-            store.snapshot(&random.bits().to_string(), "test").map_err(told("a snapshot"))?;
+            store.snapshot(&random.bits().to_string(), "test").map_err(context("a snapshot"))?;
         }
-        let leader = store.find(&content::topic(0), RangeNumber::default()).map_err(told("the leader"))?;
+        let leader = store.find(&content::topic(0), RangeNumber::default()).map_err(context("the leader"))?;
         if let Some(leader) = leader.filter(|_| shared.shape.has(Feature::Replica)) {
-            let replica = store.log(&content::replica_topic(), RangeNumber::default()).map_err(told("the replica"))?;
+            let replica = store.log(&content::replica_topic(), RangeNumber::default()).map_err(context("the replica"))?;
             // The leader may be deleted meanwhile, and is truncated without a new epoch.
             let Ok(update) = block_on(leader.fetch_for_replica(replica.replica_position(), 32 << 10)) else { continue };
             match block_on(replica.replicate(&update)) {
                 Err(ReplicationError::Diverged { .. }) => {
-                    replica.reset(Offset(0)).wait().map(drop).map_err(told("a reset"))?
+                    replica.reset(Offset(0)).wait().map(drop).map_err(context("a reset"))?
                 }
-                result => result.map_err(told("replication"))?,
+                result => result.map_err(context("replication"))?,
             }
         }
-        std::thread::sleep(PASSES_EVERY);
+        std::thread::sleep(PASS_INTERVAL);
     }
     Ok(())
 }
 
 /// Merges the spans of requested and background operations, and counts each operation.
-fn done(mut spans: Vec<Span>, watch: Watch) -> (Vec<Span>, Vec<(Verb, u64)>) {
+fn done(mut spans: Vec<Span>, watch: Watch) -> (Vec<Span>, Vec<(Operation, u64)>) {
     let (counted, watched) = watch.end();
-    let asked = |verb: Verb| spans.iter().filter(|span| span.verb == verb).count() as u64;
-    let done = VERBS.map(|verb| {
-        let watched = counted.iter().find(|(of, _)| *of == verb).map(|(_, count)| *count);
-        (verb, watched.unwrap_or_else(|| asked(verb)))
+    let count_spans = |operation: Operation| spans.iter().filter(|span| span.operation == operation).count() as u64;
+    let done = OPERATIONS.map(|operation| {
+        let watched = counted.iter().find(|(of, _)| *of == operation).map(|(_, count)| *count);
+        (operation, watched.unwrap_or_else(|| count_spans(operation)))
     });
     spans.extend(watched);
     (spans, done.to_vec())
 }
 
 /// Waits for sole ownership of the shared state. The last callback releases its reference shortly after it has run.
-fn alone(mut shared: Arc<Shared>) -> Result<Shared, String> {
+fn into_sole_owner(mut shared: Arc<Workload>) -> Result<Workload, String> {
     let since = Instant::now();
     loop {
         shared = match Arc::try_unwrap(shared) {
-            Ok(alone) => return Ok(alone),
+            Ok(owned) => return Ok(owned),
             Err(_) if since.elapsed() > Duration::from_secs(5) => {
                 return Err("a callback still holds the store".to_owned());
             }
@@ -214,7 +214,7 @@ pub fn open(job: &Job, bucket: SimBucket) -> Result<Store, String> {
     }
     let options = job.shape.with_features(job.shape.options(config), matches!(job.task, Task::Check { .. }));
     Store::open_with(if job.shape.has(Feature::Bucket) { options.remote(Arc::new(bucket)) } else { options })
-        .map_err(told("opening"))
+        .map_err(context("opening"))
 }
 
 /// The effective I/O and sync modes, which may differ from the configured ones.
@@ -228,17 +228,17 @@ fn in_force(store: &Store, job: &Job, watch: &Watch) -> (Io, Sync) {
     (io, sync)
 }
 
-fn told<E: Display>(doing: &'static str) -> impl FnOnce(E) -> String {
+fn context<E: Display>(doing: &'static str) -> impl FnOnce(E) -> String {
     move |error| format!("{doing}: {error}")
 }
 
-impl Shared {
+impl Workload {
     fn now(&self) -> Result<u64, String> {
-        self.clock.read().map(|time| time.events).map_err(told("the clock"))
+        self.clock.read().map(|time| time.events).map_err(context("the clock"))
     }
 
     /// Records that a request is about to be submitted, and returns its step index.
-    fn begin(&self, log: usize, what: What) -> Result<usize, String> {
+    fn begin(&self, log: usize, what: Request) -> Result<usize, String> {
         let begun = self.now()?;
         let mut steps = lock(&self.steps);
         steps.push(Step { log, begun, answered: None, what });
@@ -253,35 +253,35 @@ impl Shared {
     }
 
     /// Runs an operation and records its span.
-    fn span<T>(&self, verb: Verb, does: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+    fn span<T>(&self, operation: Operation, does: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
         let begun = self.now()?;
         let done = does()?;
         let answered = self.now()?;
-        lock(&self.spans).push(Span { verb, begun, answered });
+        lock(&self.spans).push(Span { operation, begun, answered });
         Ok(done)
     }
 
     /// Like `span`, but records nothing if the operation returns that it had no work.
-    fn span_if(&self, verb: Verb, does: impl FnOnce() -> Result<bool, String>) -> Result<(), String> {
+    fn span_if(&self, operation: Operation, does: impl FnOnce() -> Result<bool, String>) -> Result<(), String> {
         let begun = self.now()?;
         if does()? {
             let answered = self.now()?;
-            lock(&self.spans).push(Span { verb, begun, answered });
+            lock(&self.spans).push(Span { operation, begun, answered });
         }
         Ok(())
     }
 
     fn is_over(&self) -> Result<bool, String> {
-        let bytes = self.clock.read().map_err(told("the clock"))?.bytes;
+        let bytes = self.clock.read().map_err(context("the clock"))?.bytes;
         Ok(self.over.load(Ordering::Relaxed) || bytes >= self.bytes_max || Instant::now() >= self.until)
     }
 }
 
-type Answered = Result<(), String>;
+type AppendOutcome = Result<(), String>;
 
 /// The thread of one log.
 struct Writer {
-    shared: Arc<Shared>,
+    shared: Arc<Workload>,
     which: usize,
     log: Log,
     random: Random,
@@ -293,13 +293,13 @@ struct Writer {
     durable: u64,
     number: u64,
     outstanding: Vec<u64>,
-    tell: Sender<Answered>,
-    told: Receiver<Answered>,
+    ack_sender: Sender<AppendOutcome>,
+    ack_receiver: Receiver<AppendOutcome>,
 }
 
 impl Writer {
-    fn new(shared: &Arc<Shared>, which: usize, random: Random) -> Result<Writer, String> {
-        let (tell, told) = channel();
+    fn new(shared: &Arc<Workload>, which: usize, random: Random) -> Result<Writer, String> {
+        let (ack_sender, ack_receiver) = channel();
         let (log, start) = create(shared, which)?;
         Ok(Writer {
             shared: shared.clone(),
@@ -312,8 +312,8 @@ impl Writer {
             durable: start,
             number: 0,
             outstanding: Vec::new(),
-            tell,
-            told,
+            ack_sender,
+            ack_receiver,
         })
     }
 
@@ -333,7 +333,7 @@ impl Writer {
                 15 if self.random.one_in(4) => self.append_alone()?,
                 16..=17 if self.shared.shape.has(Feature::Bucket) && self.shared.shape.has(Feature::Repair) => {
                     let repair = || self.shared.archive.corrupt_and_repair(&self.shared.store, &self.log);
-                    self.shared.span_if(Verb::Repair, || repair().map_err(told("a repair")))?;
+                    self.shared.span_if(Operation::Repair, || repair().map_err(context("a repair")))?;
                 }
                 13..=14 => {
                     self.drain()?;
@@ -358,7 +358,7 @@ impl Writer {
 
     fn append(&mut self) -> Result<(), String> {
         while self.outstanding.len() >= OUTSTANDING_MAX {
-            self.take_answer()?;
+            self.wait_for_ack()?;
         }
         let (log, number) = (self.which, self.number);
         let (first, end) = (self.end, self.end + content::records(log, number));
@@ -366,8 +366,8 @@ impl Writer {
         let batch = content::batch(&self.log, log, number);
         let level =
             self.random.pick(&[Level::Durable, Level::Durable, Level::Durable, Level::Written, Level::Accepted]);
-        let step = self.shared.begin(log, What::Append(held))?;
-        let (shared, tell) = (self.shared.clone(), self.tell.clone());
+        let step = self.shared.begin(log, Request::Append(held))?;
+        let (shared, ack_sender) = (self.shared.clone(), self.ack_sender.clone());
         let answered = move |receipt: Result<Receipt, AppendError>| {
             let end = match receipt {
                 Err(error) => Err(format!("append {number} of log {log}: {error}")),
@@ -376,9 +376,9 @@ impl Writer {
                 Ok(_) => Ok(()),
             };
             // The receiver is gone if its thread has failed.
-            let _ = tell.send(end);
+            let _ = ack_sender.send(end);
         };
-        self.log.append_with(batch, level).map_err(told("an append"))?.on_ready(answered);
+        self.log.append_with(batch, level).map_err(context("an append"))?.on_ready(answered);
         self.batches.push(held);
         (self.end, self.number) = (end, number + 1);
         self.outstanding.push(if level == Level::Durable { end } else { 0 });
@@ -386,38 +386,38 @@ impl Writer {
     }
 
     /// Waits for the next acknowledgement. A log acknowledges in order.
-    fn take_answer(&mut self) -> Result<(), String> {
-        self.told.recv().map_err(told("an answer"))??;
+    fn wait_for_ack(&mut self) -> Result<(), String> {
+        self.ack_receiver.recv().map_err(context("an answer"))??;
         self.durable = self.durable.max(self.outstanding.remove(0));
         Ok(())
     }
 
     fn drain(&mut self) -> Result<(), String> {
         while !self.outstanding.is_empty() {
-            self.take_answer()?;
+            self.wait_for_ack()?;
         }
         Ok(())
     }
 
     fn seal(&mut self) -> Result<(), String> {
-        self.shared.span(Verb::Seal, || self.log.seal().wait().map(drop).map_err(told("a seal")))
+        self.shared.span(Operation::Seal, || self.log.seal().wait().map(drop).map_err(context("a seal")))
     }
 
     fn trim(&mut self) -> Result<(), String> {
         while self.outstanding.len() > OUTSTANDING_MAX / 2 {
-            self.take_answer()?;
+            self.wait_for_ack()?;
         }
-        let room = self.durable.saturating_sub(self.start);
-        if room == 0 {
+        let trimmable = self.durable.saturating_sub(self.start);
+        if trimmable == 0 {
             return self.append();
         }
-        let start = self.start + 1 + self.random.below_u64(room);
-        let step = self.shared.begin(self.which, What::Trim { start })?;
-        let trim = || self.log.trim(Offset(start)).wait().map_err(told("a trim"));
-        let answer = self.shared.span(Verb::Trim, trim)?;
+        let start = self.start + 1 + self.random.below_u64(trimmable);
+        let step = self.shared.begin(self.which, Request::Trim { start })?;
+        let trim = || self.log.trim(Offset(start)).wait().map_err(context("a trim"));
+        let new_start = self.shared.span(Operation::Trim, trim)?;
         self.shared.end(step)?;
-        if answer.0 != start {
-            return Err(format!("a trim to {start} says that the log starts at {answer}"));
+        if new_start.0 != start {
+            return Err(format!("a trim to {start} says that the log starts at {new_start}"));
         }
         self.starts_at(start);
         Ok(())
@@ -430,16 +430,16 @@ impl Writer {
 
     fn truncate(&mut self) -> Result<(), String> {
         self.drain()?;
-        let asked = self.end - self.random.below_u64((self.end - self.start).min(40) + 1);
-        let end = self.batches.iter().map(|held| held.end).filter(|end| *end <= asked).max();
+        let target = self.end - self.random.below_u64((self.end - self.start).min(40) + 1);
+        let end = self.batches.iter().map(|held| held.end).filter(|end| *end <= target).max();
         // Skip a truncation that would keep no batch, since the start offset may lie within the first batch.
         let Some(end) = end else { return self.append() };
-        let step = self.shared.begin(self.which, What::Truncate { end })?;
-        let truncate = || self.log.truncate_to(Offset(asked)).wait().map_err(told("a truncation"));
-        let truncated = self.shared.span(Verb::Truncate, truncate)?;
+        let step = self.shared.begin(self.which, Request::Truncate { end })?;
+        let truncate = || self.log.truncate_to(Offset(target)).wait().map_err(context("a truncation"));
+        let truncated = self.shared.span(Operation::Truncate, truncate)?;
         self.shared.end(step)?;
         if truncated.end.0 != end {
-            return Err(format!("a truncation to {asked} says {truncated:?}, not {end}"));
+            return Err(format!("a truncation to {target} says {truncated:?}, not {end}"));
         }
         self.batches.retain(|held| held.end <= end);
         (self.end, self.durable) = (end, end);
@@ -448,12 +448,12 @@ impl Writer {
 
     fn delete_oldest(&mut self) -> Result<(), String> {
         self.drain()?;
-        let info = self.log.stats().wait().map_err(told("statistics"))?;
+        let info = self.log.stats().wait().map_err(context("statistics"))?;
         let [oldest, next, ..] = &info.segments[..] else { return self.append() };
         let start = next.base.0.max(self.start);
-        let step = self.shared.begin(self.which, What::Trim { start })?;
-        let delete = || self.log.delete_segment(oldest.seq).wait().map_err(told("the deletion of a segment"));
-        self.shared.span(Verb::Release, delete)?;
+        let step = self.shared.begin(self.which, Request::Trim { start })?;
+        let delete = || self.log.delete_segment(oldest.seq).wait().map_err(context("the deletion of a segment"));
+        self.shared.span(Operation::Release, delete)?;
         self.shared.end(step)?;
         self.starts_at(start);
         self.durable = self.end;
@@ -467,17 +467,17 @@ impl Writer {
             let value = format!("{:0>250}", self.number * EDITS + edit);
             let host = HOST_FIELDS.iter().map(|field| ((*field).to_owned(), Some(value.clone()))).collect();
             let (policy, policies) = (Policy { host, ..Policy::default() }, self.shared.store.policies());
-            policies.define(&format!("of-{}", self.which), &policy, "test").map(drop).map_err(told("a policy"))?;
+            policies.define(&format!("of-{}", self.which), &policy, "test").map(drop).map_err(context("a policy"))?;
         }
         Ok(())
     }
 
     fn delete(&mut self) -> Result<(), String> {
         self.drain()?;
-        let step = self.shared.begin(self.which, What::Delete)?;
+        let step = self.shared.begin(self.which, Request::Delete)?;
         let topic = content::topic(self.which);
-        let delete = || self.shared.store.delete_log(&topic, RangeNumber::default()).map_err(told("a deletion"));
-        self.shared.span(Verb::Release, delete)?;
+        let delete = || self.shared.store.delete_log(&topic, RangeNumber::default()).map_err(context("a deletion"));
+        self.shared.span(Operation::Release, delete)?;
         self.shared.end(step)?;
         let (log, start) = create(&self.shared, self.which)?;
         self.log = log;
@@ -488,16 +488,16 @@ impl Writer {
 }
 
 /// Creates the log, which must start at offset 0.
-fn create(shared: &Arc<Shared>, which: usize) -> Result<(Log, u64), String> {
-    let step = shared.begin(which, What::Create { start: 0 })?;
-    let log = shared.store.log(&content::topic(which), RangeNumber::default()).map_err(told("a new log"))?;
+fn create(shared: &Arc<Workload>, which: usize) -> Result<(Log, u64), String> {
+    let step = shared.begin(which, Request::Create { start: 0 })?;
+    let log = shared.store.log(&content::topic(which), RangeNumber::default()).map_err(context("a new log"))?;
     shared.end(step)?;
     let bounds = log.bounds();
     if bounds.start.0 != 0 || bounds.end.0 != 0 {
         return Err(format!("a new log has {bounds:?}"));
     }
     if is_table(which) {
-        compactor::ask_for_it(&shared.store, which)?;
+        compactor::enable_compaction(&shared.store, which)?;
     }
     Ok((log, 0))
 }

@@ -4,7 +4,7 @@ use super::{Options, Outcome};
 use crate::disk::Disk;
 use crate::image::Image;
 use crate::mounted::{Device, FileSystem, Mounted};
-use crate::server::{Server, SharedDisk};
+use crate::server::{DiskServer, SharedDisk};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
@@ -26,24 +26,24 @@ pub struct Drive {
     pub disk: SharedDisk,
     number: u64,
     file: PathBuf,
-    server: Server,
+    server: DiskServer,
     fs: FileSystem,
-    pub place: tempfile::TempDir,
+    pub temp_dir: tempfile::TempDir,
 }
 
 impl Drive {
     pub fn new(fs: FileSystem) -> Outcome<Drive> {
-        let place = tempfile::tempdir()?;
-        ["served", "mounted"].iter().try_for_each(|name| std::fs::create_dir(place.path().join(name)))?;
-        let mut server = Server::start(&place.path().join("served"))?;
-        let (number, file, disk) = server.put_up(Disk::new(Image::new(DISK_BYTES)));
+        let temp_dir = tempfile::tempdir()?;
+        ["served", "mounted"].iter().try_for_each(|name| std::fs::create_dir(temp_dir.path().join(name)))?;
+        let mut server = DiskServer::start(&temp_dir.path().join("served"))?;
+        let (number, file, disk) = server.start_serving(Disk::new(Image::new(DISK_BYTES)));
         Device::attach(&file)?.format(fs)?;
-        let mut drive = Drive { mounted: None, disk, number, file, server, fs, place };
+        let mut drive = Drive { mounted: None, disk, number, file, server, fs, temp_dir };
         drive.mount().map(|()| drive)
     }
 
     pub fn point(&self) -> PathBuf {
-        self.place.path().join("mounted")
+        self.temp_dir.path().join("mounted")
     }
 
     pub fn root(&self) -> PathBuf {
@@ -59,8 +59,8 @@ impl Drive {
     /// Mounts a disk image from a power cut.
     pub fn load(&mut self, image: Image) -> Outcome {
         self.mounted = None;
-        self.server.take_down(self.number);
-        (self.number, self.file, self.disk) = self.server.put_up(Disk::new(image));
+        self.server.stop_serving(self.number);
+        (self.number, self.file, self.disk) = self.server.start_serving(Disk::new(image));
         self.mount()
     }
 }
@@ -85,7 +85,7 @@ impl Broker {
             command.args([flag, "127.0.0.1:0"]);
         }
         drives.iter().for_each(|drive| _ = command.arg("--data").arg(drive.root()));
-        let log = drives[0].place.path().join("broker.log");
+        let log = drives[0].temp_dir.path().join("broker.log");
         command.arg("--no-auto-create").stdout(Stdio::piped()).stderr(std::fs::File::create(&log)?);
         let mut process = ChildGuard::spawn(&mut command)?;
         let lines = Vec::from_iter(
@@ -120,6 +120,6 @@ impl Broker {
 
 pub fn cli(options: &Options, drive: &Drive, words: &[&str]) -> Outcome {
     let output = command(options, "strandline").arg("--root").arg(drive.root()).args(words).output()?;
-    let said = [output.stdout, output.stderr].concat();
-    if output.status.success() { Ok(()) } else { Err(format!("{words:?}: {}", String::from_utf8_lossy(&said)).into()) }
+    let printed = [output.stdout, output.stderr].concat();
+    if output.status.success() { Ok(()) } else { Err(format!("{words:?}: {}", String::from_utf8_lossy(&printed)).into()) }
 }

@@ -7,7 +7,7 @@ mod host;
 mod outages;
 mod transfers;
 
-use crate::error::Trouble;
+use crate::error::RunError;
 use crate::mounted::FileSystem;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -41,7 +41,7 @@ pub struct Options {
     lying_drive: bool,
 }
 
-pub fn run(options: &Options) -> Result<bool, Trouble> {
+pub fn run(options: &Options) -> Result<bool, RunError> {
     let result = match options {
         Options { atomic: true, .. } => atomic::run(options),
         Options { only_cuts: false, lying_drive: false, .. } => outages::run(options).and_then(|()| cuts::run(options)),

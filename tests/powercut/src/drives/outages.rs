@@ -32,7 +32,7 @@ pub fn run(options: &Options) -> Outcome {
             let name = format!("drive {victim} of {count}, {fault:?}");
             print!("{name}: ");
             Outage { options, drives: &mut drives, victim, ledger: &ledger }.run(*fault).map_err(|error| {
-                let log = std::fs::read_to_string(drives[0].place.path().join("broker.log")).unwrap_or_default();
+                let log = std::fs::read_to_string(drives[0].temp_dir.path().join("broker.log")).unwrap_or_default();
                 format!("{name}: {error}\n{log}")
             })?;
         }
@@ -140,8 +140,8 @@ impl Outage<'_> {
         }
         wait_for("storage errors", LIMIT, || self.progress(true).iter().all(|own| own.last_error == STORAGE_ERROR))?;
         let code = if fault == Fault::Full { "drive_full" } else { "drive_offline" };
-        let is_told = || Some(broker.health()).is_some_and(|health| health.contains(code) && health.contains(" 200 "));
-        wait_for(code, LIMIT, is_told).map_err(|_| broker.health())?;
+        let is_reported = || Some(broker.health()).is_some_and(|health| health.contains(code) && health.contains(" 200 "));
+        wait_for(code, LIMIT, is_reported).map_err(|_| broker.health())?;
         let client = &mut clients::connect(broker.address)?;
         let least = self.progress(true)[0].committed;
         if clients::committed(client, self.victim)?.is_some_and(|offset| offset < least) {

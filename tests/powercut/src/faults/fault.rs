@@ -60,9 +60,9 @@ impl Kind {
     /// A transfer that always fails with EAGAIN takes too long: io_uring repeats each of the engine's thousand attempts
     /// about 128 times. That includes the sync within a durable write. A read that is always short is the end of the
     /// file.
-    fn has_no_end(self, way: Way) -> bool {
-        (self.is_transfer() || self == Kind::Sync) && way == Way::Errno(Errno::AGAIN)
-            || self == Kind::Read && way == Way::Short
+    fn never_completes(self, failure: FailureMode) -> bool {
+        (self.is_transfer() || self == Kind::Sync) && failure == FailureMode::Errno(Errno::AGAIN)
+            || self == Kind::Read && failure == FailureMode::Short
     }
 
     fn is_transfer(self) -> bool {
@@ -70,39 +70,39 @@ impl Kind {
     }
 
     /// The kind's index in [`Counts`].
-    pub fn place(self) -> usize {
+    pub fn index(self) -> usize {
         self as usize
     }
 
     /// The failure modes that apply to this kind, each with its useful repetitions.
-    pub fn ways(self) -> Vec<(Way, Times)> {
+    pub fn failure_modes(self) -> Vec<(FailureMode, Repeat)> {
         let errnos: &[Errno] = match self {
             Kind::Read | Kind::Open | Kind::List => &[Errno::IO, Errno::INTR, Errno::AGAIN, Errno::CANCELED],
             Kind::Change => &[Errno::IO, Errno::NOSPC, Errno::ROFS],
             _ => &ERRNOS,
         };
-        let more: &[Way] = match self {
-            Kind::Read => &[Way::Short],
-            Kind::Write => &[Way::Late, Way::Torn(Errno::IO), Way::Torn(Errno::NOSPC), Way::Short],
+        let more: &[FailureMode] = match self {
+            Kind::Read => &[FailureMode::Short],
+            Kind::Write => &[FailureMode::Late, FailureMode::Torn(Errno::IO), FailureMode::Torn(Errno::NOSPC), FailureMode::Short],
             Kind::DurableWrite => {
-                &[Way::Late, Way::Torn(Errno::IO), Way::Torn(Errno::NOSPC), Way::Short, Way::DropsFile, Way::DropsAll]
+                &[FailureMode::Late, FailureMode::Torn(Errno::IO), FailureMode::Torn(Errno::NOSPC), FailureMode::Short, FailureMode::DropsFile, FailureMode::DropsAll]
             }
-            Kind::Sync => &[Way::DropsFile, Way::DropsAll],
+            Kind::Sync => &[FailureMode::DropsFile, FailureMode::DropsAll],
             // A rename that succeeds but reports failure would leave the kernel's dentry cache stale.
             Kind::Rename => &[],
             Kind::Open | Kind::List | Kind::SyncDirectory | Kind::Change => &[],
-            _ => &[Way::Late],
+            _ => &[FailureMode::Late],
         };
-        let ways = errnos.iter().map(|errno| Way::Errno(*errno)).chain(more.iter().copied());
-        let twice = ways.flat_map(|way| [(way, Times::Once), (way, Times::Forever)]);
-        let ends = |(way, times): &(Way, Times)| *times == Times::Once || !self.has_no_end(*way);
-        twice.filter(ends).chain([(Way::Delay, Times::Once)]).collect()
+        let failure_modes = errnos.iter().map(|errno| FailureMode::Errno(*errno)).chain(more.iter().copied());
+        let twice = failure_modes.flat_map(|failure| [(failure, Repeat::Once), (failure, Repeat::Forever)]);
+        let ends = |(failure, times): &(FailureMode, Repeat)| *times == Repeat::Once || !self.never_completes(*failure);
+        twice.filter(ends).chain([(FailureMode::Delay, Repeat::Once)]).collect()
     }
 }
 
 /// How an operation fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum FailureMode {
     /// It has no effect and returns this error.
     Errno(Errno),
     /// It takes effect but returns EIO.
@@ -124,7 +124,7 @@ pub const DELAY: Duration = Duration::from_millis(200);
 
 /// How often a fault fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Times {
+pub enum Repeat {
     Once,
     /// On every matching operation from the first failure on.
     Forever,
@@ -140,16 +140,16 @@ pub struct Fault {
     pub kind: Kind,
     /// Which operation of that kind fails, counting from 1.
     pub k: u64,
-    pub way: Way,
-    pub times: Times,
+    pub failure: FailureMode,
+    pub times: Repeat,
 }
 
 impl Fault {
     /// Whether the store must hide this fault from callers: a delay, or a single short or interrupted transfer.
     pub fn is_harmless(&self) -> bool {
-        match self.way {
-            Way::Delay => true,
-            Way::Short | Way::Errno(Errno::INTR | Errno::AGAIN) => self.kind.is_transfer() && self.times == Times::Once,
+        match self.failure {
+            FailureMode::Delay => true,
+            FailureMode::Short | FailureMode::Errno(Errno::INTR | Errno::AGAIN) => self.kind.is_transfer() && self.times == Repeat::Once,
             _ => false,
         }
     }
@@ -157,9 +157,9 @@ impl Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Fault { kind, k, way, times } = self;
-        let times = if *times == Times::Once { "once" } else { "from then on" };
-        write!(f, "{kind:?} {k}: {way:?} {times}")
+        let Fault { kind, k, failure, times } = self;
+        let times = if *times == Repeat::Once { "once" } else { "from then on" };
+        write!(f, "{kind:?} {k}: {failure:?} {times}")
     }
 }
 
@@ -187,7 +187,7 @@ impl Faults {
     }
 
     /// Disarms the fault and keeps the counts.
-    pub fn lift(&mut self) {
+    pub fn disarm(&mut self) {
         self.armed = None;
     }
 
@@ -200,23 +200,23 @@ impl Faults {
     }
 
     /// Counts an operation on `path`, and returns how it should fail, if at all.
-    pub fn next(&mut self, kind: Kind, path: impl FnOnce() -> String) -> Option<Way> {
-        self.counts[kind.place()] += 1;
+    pub fn next(&mut self, kind: Kind, path: impl FnOnce() -> String) -> Option<FailureMode> {
+        self.counts[kind.index()] += 1;
         if kind.changes() {
-            self.counts[Kind::Change.place()] += 1;
+            self.counts[Kind::Change.index()] += 1;
         }
         let fault = self.armed?;
         if fault.kind != kind && !(fault.kind == Kind::Change && kind.changes()) {
             return None;
         }
-        let at = self.counts[fault.kind.place()];
-        let strikes = if fault.times == Times::Once { at == fault.k } else { at >= fault.k };
-        if !strikes {
+        let at = self.counts[fault.kind.index()];
+        let fires = if fault.times == Repeat::Once { at == fault.k } else { at >= fault.k };
+        if !fires {
             return None;
         }
         self.fired.times += 1;
         self.fired.first.get_or_insert_with(|| format!("{kind:?} {}", path()));
-        Some(fault.way)
+        Some(fault.failure)
     }
 }
 
@@ -224,40 +224,40 @@ impl Faults {
 mod tests {
     use super::*;
 
-    fn struck(fault: Fault, kinds: &[Kind]) -> Vec<bool> {
+    fn affected(fault: Fault, kinds: &[Kind]) -> Vec<bool> {
         let mut faults = Faults::default();
         faults.arm(Some(fault));
         kinds.iter().map(|kind| faults.next(*kind, String::new).is_some()).collect()
     }
 
     #[test]
-    fn exactly_the_kth_of_a_kind_is_struck_or_all_from_there_on() {
+    fn a_fault_fires_on_the_kth_operation_or_from_then_on() {
         let kinds = [Kind::Write, Kind::Sync, Kind::Write, Kind::Read, Kind::Write];
-        let fault = Fault { kind: Kind::Write, k: 2, way: Way::Late, times: Times::Once };
-        assert_eq!(struck(fault, &kinds), [false, false, true, false, false]);
-        let fault = Fault { times: Times::Forever, ..fault };
-        assert_eq!(struck(fault, &kinds), [false, false, true, false, true]);
+        let fault = Fault { kind: Kind::Write, k: 2, failure: FailureMode::Late, times: Repeat::Once };
+        assert_eq!(affected(fault, &kinds), [false, false, true, false, false]);
+        let fault = Fault { times: Repeat::Forever, ..fault };
+        assert_eq!(affected(fault, &kinds), [false, false, true, false, true]);
         let fault = Fault { kind: Kind::Change, ..fault };
-        assert_eq!(struck(fault, &kinds), [false, true, true, false, true]);
+        assert_eq!(affected(fault, &kinds), [false, true, true, false, true]);
     }
 
     #[test]
-    fn a_fault_that_was_lifted_strikes_no_more_and_says_what_it_struck() {
+    fn a_disarmed_fault_stops_firing_and_keeps_its_counts() {
         let mut faults = Faults::default();
-        faults.arm(Some(Fault { kind: Kind::Sync, k: 1, way: Way::DropsAll, times: Times::Forever }));
-        assert_eq!(faults.next(Kind::Sync, || "/a".to_owned()), Some(Way::DropsAll));
-        assert_eq!(faults.next(Kind::Sync, || "/b".to_owned()), Some(Way::DropsAll));
-        faults.lift();
+        faults.arm(Some(Fault { kind: Kind::Sync, k: 1, failure: FailureMode::DropsAll, times: Repeat::Forever }));
+        assert_eq!(faults.next(Kind::Sync, || "/a".to_owned()), Some(FailureMode::DropsAll));
+        assert_eq!(faults.next(Kind::Sync, || "/b".to_owned()), Some(FailureMode::DropsAll));
+        faults.disarm();
         assert_eq!(faults.next(Kind::Sync, String::new), None);
         assert_eq!(faults.fired(), &Fired { times: 2, first: Some("Sync /a".to_owned()) });
-        assert_eq!((faults.counts()[Kind::Sync.place()], faults.counts()[Kind::Change.place()]), (3, 3));
+        assert_eq!((faults.counts()[Kind::Sync.index()], faults.counts()[Kind::Change.index()]), (3, 3));
     }
 
     #[test]
-    fn every_kind_knows_its_place_and_a_way_to_go_wrong() {
-        for (place, kind) in KINDS.iter().enumerate() {
-            assert_eq!(kind.place(), place);
-            assert!(kind.ways().contains(&(Way::Errno(Errno::IO), Times::Once)));
+    fn every_kind_has_its_index_and_a_failure_mode() {
+        for (index, kind) in KINDS.iter().enumerate() {
+            assert_eq!(kind.index(), index);
+            assert!(kind.failure_modes().contains(&(FailureMode::Errno(Errno::IO), Repeat::Once)));
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::model::Model;
 use super::plan::End;
 use super::{load, look};
-use crate::error::{Trouble, system};
+use crate::error::{RunError, system};
 use crate::job::{load, save};
 use crate::server::lock;
 use serde::{Deserialize, Serialize};
@@ -30,7 +30,7 @@ pub enum Task {
         end: End,
     },
     /// Checks all logs and appends to them, with no fault armed.
-    Look {
+    Check {
         /// The expected contents of the logs.
         models: Vec<Model>,
         /// Whether to close the store afterwards.
@@ -40,7 +40,7 @@ pub enum Task {
 
 /// The result of a job.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Answer {
+pub struct JobResult {
     /// The expected contents of the logs after the job.
     pub models: Vec<Model>,
     pub violations: Vec<Broken>,
@@ -60,14 +60,14 @@ pub struct Answer {
 static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 /// Runs the job in `file` and saves its result.
-pub fn do_job(file: &Path) -> Result<(), Trouble> {
+pub fn run_job(file: &Path) -> Result<(), RunError> {
     std::panic::set_hook(Box::new(|panic| lock(&PANICS).push(panic.to_string())));
     let job: Job = load(file).map_err(system("reading a job"))?;
-    let mut answer = match &job.task {
+    let mut result = match &job.task {
         Task::Make => load::make(&job),
         Task::Load { models, once, drops, end } => load::load(&job, models, (*once, *drops), *end),
-        Task::Look { models, closes } => look::look(&job, models, *closes),
+        Task::Check { models, closes } => look::check_all(&job, models, *closes),
     };
-    answer.violations.extend(lock(&PANICS).iter().map(|panic| Broken::new(Promise::Lives, panic.clone())));
-    save(&job.answer, &answer).map_err(system("saving an answer"))
+    result.violations.extend(lock(&PANICS).iter().map(|panic| Broken::new(Promise::Lives, panic.clone())));
+    save(&job.result_path, &result).map_err(system("saving an answer"))
 }

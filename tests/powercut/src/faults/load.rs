@@ -1,7 +1,7 @@
 //! The script that runs with a fault armed. It continues after errors.
 
-use super::job::{Answer, Job};
-use super::model::{Model, Went};
+use super::job::{JobResult, Job};
+use super::model::{Model, Shutdown};
 use super::plan::End;
 use super::session::Session;
 use crate::content::{LOGS, LONG};
@@ -9,31 +9,31 @@ use std::time::Duration;
 use strandline::Level;
 
 /// The log that stays idle during the first part of the script.
-const QUIET: usize = LOGS - 1;
+const IDLE: usize = LOGS - 1;
 
 /// Long enough for a log to become idle.
-const REST: Duration = Duration::from_millis(40);
+const IDLE_TIME: Duration = Duration::from_millis(40);
 
 /// Creates a store with data in every log.
-pub fn make(job: &Job) -> Answer {
+pub fn make(job: &Job) -> JobResult {
     let models: Vec<Model> = (0..LOGS).map(|log| Model::new(LONG + log)).collect();
     let mut session = Session::new(job, &models);
     session.strict = true;
     session.open();
-    for (log, batches) in [(0, 24), (1, 10), (2, 6), (QUIET, 4)] {
+    for (log, batches) in [(0, 24), (1, 10), (2, 6), (IDLE, 4)] {
         session.open_log(log);
         session.append(log, batches, Level::Durable);
     }
     session.seal(1);
-    std::thread::sleep(REST);
-    session.close(Went::Lost);
-    session.answer
+    std::thread::sleep(IDLE_TIME);
+    session.close(Shutdown::Lost);
+    session.result
 }
 
 /// Runs the script.
-pub fn load(job: &Job, models: &[Model], (once, drops): (bool, bool), end: End) -> Answer {
+pub fn load(job: &Job, models: &[Model], (once, drops): (bool, bool), end: End) -> JobResult {
     let mut session = Session::new(job, models);
-    let unclean = if drops { Went::Lost } else { Went::Killed };
+    let unclean = if drops { Shutdown::Lost } else { Shutdown::Killed };
     if session.open() {
         first_part(&mut session);
         quiet(&mut session, once);
@@ -41,7 +41,7 @@ pub fn load(job: &Job, models: &[Model], (once, drops): (bool, bool), end: End) 
     }
     for _ in 0..2 {
         // A one-time fault that has already fired cannot excuse later errors.
-        session.strict = once && session.struck() > 0;
+        session.strict = once && session.times_fired() > 0;
         if session.open() {
             second_part(&mut session);
             break;
@@ -54,10 +54,10 @@ pub fn load(job: &Job, models: &[Model], (once, drops): (bool, bool), end: End) 
             for log in [0, 1] {
                 session.start(log, 4, Level::Durable);
             }
-            session.leave(if end == End::Kill { unclean } else { Went::Lost });
+            session.leave(if end == End::Kill { unclean } else { Shutdown::Lost });
         }
     }
-    session.answer
+    session.result
 }
 
 fn first_part(session: &mut Session<'_>) {
@@ -81,24 +81,24 @@ fn first_part(session: &mut Session<'_>) {
     session.delete(2);
     session.open_log(2);
     session.append(2, 2, Level::Durable);
-    (0..QUIET).for_each(|log| drop(session.read(log)));
+    (0..IDLE).for_each(|log| drop(session.read(log)));
     session.verify(1);
-    std::thread::sleep(REST);
+    std::thread::sleep(IDLE_TIME);
 }
 
 /// Checks that a log that was idle during a one-time fault elsewhere still accepts appends.
 fn quiet(session: &mut Session<'_>, once: bool) {
-    let over = once && session.struck() > 0;
-    let told = session.answer.refusals.len();
-    if session.append(QUIET, 1, Level::Durable) == 0 && over {
-        let last = session.answer.refusals.get(told..).and_then(|told| told.last().cloned());
-        session.answer.quiet = Some(last.unwrap_or_else(|| "it was refused, or not open".to_owned()));
+    let over = once && session.times_fired() > 0;
+    let before = session.result.refusals.len();
+    if session.append(IDLE, 1, Level::Durable) == 0 && over {
+        let last = session.result.refusals.get(before..).and_then(|errors| errors.last().cloned());
+        session.result.quiet = Some(last.unwrap_or_else(|| "it was refused, or not open".to_owned()));
     }
 }
 
 fn second_part(session: &mut Session<'_>) {
     (0..LOGS).for_each(|log| session.open_log(log));
-    let waiting = [0, 1, 2, QUIET].map(|log| (log, session.start(log, 4, Level::Durable)));
+    let waiting = [0, 1, 2, IDLE].map(|log| (log, session.start(log, 4, Level::Durable)));
     for (log, waiting) in waiting {
         session.finish(log, waiting);
     }

@@ -18,8 +18,8 @@ pub mod tree;
 pub use options::Options;
 
 use crate::controls::{judge, noticed_as};
-use crate::error::{Trouble, system};
-use crate::{keep_record, next_seed, says};
+use crate::error::{RunError, system};
+use crate::{keep_record, next_seed, report_verdict};
 use std::collections::BTreeSet;
 use std::path::Path;
 use strandline_measure::Interrupt;
@@ -27,7 +27,7 @@ use strandline_tests::tiers::controls::Tier;
 use strandline_tests::tiers::promise::Promise;
 
 /// Runs the cases, and returns whether the test passed.
-pub fn run(options: &Options) -> Result<bool, Trouble> {
+pub fn run(options: &Options) -> Result<bool, RunError> {
     let seed = options.seed.unwrap_or_else(|| next_seed(options.record.as_deref(), report::TIER, report::FILE_SYSTEM));
     let options = &Options { seed: Some(seed), ..options.clone() };
     let report =
@@ -40,17 +40,17 @@ pub fn run(options: &Options) -> Result<bool, Trouble> {
         true => noticed_as(options.sabotage, Tier::T5Below).and_then(|noticed_as| judge(noticed_as, &report.broken)),
         false => report.verdict(),
     };
-    Ok(says(verdict))
+    Ok(report_verdict(verdict))
 }
 
 /// Runs the cases of a negative control. Returns the violated guarantees and the number of cases run.
-pub fn broken(options: &Options, interrupt: Interrupt) -> Result<(BTreeSet<Promise>, u64), Trouble> {
+pub fn broken(options: &Options, interrupt: Interrupt) -> Result<(BTreeSet<Promise>, u64), RunError> {
     let report = run::Run::new(options, interrupt)?.run()?;
     let cases = report.cases();
     Ok((report.broken, cases))
 }
 
 /// The entry point of a child process.
-pub fn do_job(file: &Path) -> Result<(), Trouble> {
-    job::do_job(file)
+pub fn run_job(file: &Path) -> Result<(), RunError> {
+    job::run_job(file)
 }

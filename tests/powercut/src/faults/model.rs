@@ -1,7 +1,7 @@
 //! Models what a log must, may and must not contain after calls that succeeded, failed or never returned.
 
 use crate::content;
-use crate::history::{Found, Held, lost, wrong};
+use crate::history::{LogContents, Held, lost, wrong};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use strandline::Level;
@@ -10,30 +10,30 @@ use strandline_tests::tiers::promise::Broken;
 
 /// What is known about a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Fate {
+enum BatchState {
     /// Durable at this offset.
-    Sure(u64),
+    Durable(u64),
     /// Acknowledged at this offset but not durable. The flag is true if it was written, and false if only in memory.
-    Weak(u64, bool),
+    Volatile(u64, bool),
     /// Written by a process that has exited, so it survives unless the power is cut.
-    Kept(u64),
+    InPageCache(u64),
     /// Possibly present. The offset is known if the batch was acknowledged.
-    Perhaps(Option<u64>),
+    Maybe(Option<u64>),
     /// Must be absent.
-    Never,
+    Absent,
 }
 
 /// Whether a log exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum There {
+enum Existence {
     Yes,
     No,
-    Perhaps,
+    Maybe,
 }
 
 /// How the store was shut down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Went {
+pub enum Shutdown {
     /// The store was closed cleanly.
     Closed,
     /// The process was killed, and the page cache survived.
@@ -47,7 +47,7 @@ pub enum Went {
 pub struct Model {
     /// The log index, which determines the contents of its batches.
     log: usize,
-    there: There,
+    exists: Existence,
     /// The lowest and highest allowed start offset.
     start: (u64, u64),
     /// The offset up to which the log was read. Those records must survive.
@@ -55,13 +55,13 @@ pub struct Model {
     /// The target of an unacknowledged truncation, or 0 for a deletion. It may take effect when the store is reopened.
     cut: Option<u64>,
     next: u64,
-    batches: BTreeMap<u64, Fate>,
+    batches: BTreeMap<u64, BatchState>,
 }
 
 impl Model {
     /// Models a log that does not exist yet.
     pub fn new(log: usize) -> Model {
-        Model { log, there: There::No, start: (0, 0), seen: 0, cut: None, next: 0, batches: BTreeMap::new() }
+        Model { log, exists: Existence::No, start: (0, 0), seen: 0, cut: None, next: 0, batches: BTreeMap::new() }
     }
 
     /// The log index, which determines the contents of its batches.
@@ -74,30 +74,30 @@ impl Model {
     }
 
     /// The end offsets of the durable batches, in order.
-    pub fn sure_ends(&self) -> Vec<u64> {
-        let sure = self.batches.iter().filter_map(|(number, fate)| match fate {
-            Fate::Sure(first) => Some(self.end_of(*number, *first)),
+    pub fn durable_ends(&self) -> Vec<u64> {
+        let ends = self.batches.iter().filter_map(|(number, state)| match state {
+            BatchState::Durable(first) => Some(self.end_of(*number, *first)),
             _ => None,
         });
-        sure.filter(|end| *end > self.start.1).collect()
+        ends.filter(|end| *end > self.start.1).collect()
     }
 
     /// The number of durable batches.
-    pub fn sure(&self) -> u64 {
-        self.sure_ends().len() as u64
+    pub fn durable_count(&self) -> u64 {
+        self.durable_ends().len() as u64
     }
 
     /// Records that the log was created or found.
-    pub fn made(&mut self) {
+    pub fn created(&mut self) {
         if self.cut != Some(0) {
-            self.there = There::Yes;
+            self.exists = Existence::Yes;
         }
     }
 
     /// Records an attempt to create the log whose outcome is unknown.
-    pub fn perhaps_made(&mut self) {
-        if self.there == There::No {
-            self.there = There::Perhaps;
+    pub fn maybe_created(&mut self) {
+        if self.exists == Existence::No {
+            self.exists = Existence::Maybe;
         }
     }
 
@@ -105,97 +105,97 @@ impl Model {
     pub fn append(&mut self) -> u64 {
         let number = self.next;
         self.next += 1;
-        self.batches.insert(number, Fate::Perhaps(None));
+        self.batches.insert(number, BatchState::Maybe(None));
         number
     }
 
     /// Like [`Model::append`], with a given number, which must exceed all earlier ones.
     pub fn append_as(&mut self, number: u64) {
         self.next = number + 1;
-        self.batches.insert(number, Fate::Perhaps(None));
+        self.batches.insert(number, BatchState::Maybe(None));
     }
 
     /// Records an acknowledgement during a fault, when earlier batches that were not durable may still be lost.
-    pub fn appended_by_itself(&mut self, number: u64, first: u64, level: Level) {
-        let fate = if level == Level::Durable { Fate::Sure(first) } else { Fate::Weak(first, level == Level::Written) };
-        self.batches.insert(number, fate);
-        self.there = if level == Level::Durable { There::Yes } else { self.there };
+    pub fn appended_during_fault(&mut self, number: u64, first: u64, level: Level) {
+        let state = if level == Level::Durable { BatchState::Durable(first) } else { BatchState::Volatile(first, level == Level::Written) };
+        self.batches.insert(number, state);
+        self.exists = if level == Level::Durable { Existence::Yes } else { self.exists };
     }
 
     /// Records an acknowledgement. A durable batch makes all earlier batches durable.
     pub fn appended(&mut self, number: u64, first: u64, level: Level) {
-        let fate = if level == Level::Durable { Fate::Sure(first) } else { Fate::Weak(first, level == Level::Written) };
-        self.batches.insert(number, fate);
+        let state = if level == Level::Durable { BatchState::Durable(first) } else { BatchState::Volatile(first, level == Level::Written) };
+        self.batches.insert(number, state);
         if level == Level::Durable {
-            self.there = There::Yes;
-            self.settle(|fate| match fate {
-                Fate::Weak(before, _) if before < first => Fate::Sure(before),
-                fate => fate,
+            self.exists = Existence::Yes;
+            self.settle(|state| match state {
+                BatchState::Volatile(before, _) if before < first => BatchState::Durable(before),
+                state => state,
             });
         }
     }
 
     /// Records that an append was rejected without effect.
-    pub fn refused(&mut self, number: u64) {
-        self.batches.insert(number, Fate::Never);
+    pub fn rejected(&mut self, number: u64) {
+        self.batches.insert(number, BatchState::Absent);
     }
 
     /// Records a trim to `to`, which may or may not have been acknowledged.
-    pub fn trimmed(&mut self, to: u64, sure: bool) {
+    pub fn trimmed(&mut self, to: u64, acknowledged: bool) {
         self.start.1 = self.start.1.max(to);
-        if sure {
+        if acknowledged {
             self.start.0 = self.start.0.max(to);
         }
     }
 
     /// Records a truncation to `end`, which may or may not have been acknowledged. No appends may be in flight.
-    pub fn truncated(&mut self, end: u64, sure: bool) {
+    pub fn truncated(&mut self, end: u64, acknowledged: bool) {
         self.seen = self.seen.min(end);
-        if !sure {
+        if !acknowledged {
             self.cut = Some(self.cut.map_or(end, |cut| cut.min(end)));
         }
-        self.settle(|fate| match fate {
-            Fate::Sure(first) | Fate::Weak(first, _) | Fate::Kept(first) | Fate::Perhaps(Some(first))
+        self.settle(|state| match state {
+            BatchState::Durable(first) | BatchState::Volatile(first, _) | BatchState::InPageCache(first) | BatchState::Maybe(Some(first))
                 if first >= end =>
             {
-                if sure {
-                    Fate::Never
+                if acknowledged {
+                    BatchState::Absent
                 } else {
-                    Fate::Perhaps(Some(first))
+                    BatchState::Maybe(Some(first))
                 }
             }
-            fate => fate,
+            state => state,
         });
     }
 
     /// Records a deletion of the log, which may or may not have been acknowledged.
-    pub fn deleted(&mut self, sure: bool) {
+    pub fn deleted(&mut self, acknowledged: bool) {
         self.seen = 0;
-        if sure {
-            (self.there, self.start) = (There::No, (0, 0));
-            self.settle(|_| Fate::Never);
+        if acknowledged {
+            (self.exists, self.start) = (Existence::No, (0, 0));
+            self.settle(|_| BatchState::Absent);
         } else {
-            (self.there, self.start, self.cut) = (There::Perhaps, (0, self.start.1), Some(0));
-            self.settle(|fate| match fate {
-                Fate::Sure(first) | Fate::Weak(first, _) | Fate::Kept(first) => Fate::Perhaps(Some(first)),
-                fate => fate,
+            (self.exists, self.start, self.cut) = (Existence::Maybe, (0, self.start.1), Some(0));
+            self.settle(|state| match state {
+                BatchState::Durable(first) | BatchState::Volatile(first, _) | BatchState::InPageCache(first) => BatchState::Maybe(Some(first)),
+                state => state,
             });
         }
     }
 
     /// Records that the store was shut down.
-    pub fn went(&mut self, how: Went) {
+    pub fn shut_down(&mut self, how: Shutdown) {
         self.cut = None;
-        self.settle(|fate| match (fate, how) {
-            (Fate::Weak(first, _) | Fate::Kept(first), Went::Closed) => Fate::Sure(first),
-            (Fate::Weak(first, true) | Fate::Kept(first), Went::Killed) => Fate::Kept(first),
-            (Fate::Weak(first, _) | Fate::Kept(first), _) => Fate::Perhaps(Some(first)),
-            (fate, _) => fate,
+        self.settle(|state| match (state, how) {
+            (BatchState::Volatile(first, _) | BatchState::InPageCache(first), Shutdown::Closed) => BatchState::Durable(first),
+            (BatchState::Volatile(first, true) | BatchState::InPageCache(first), Shutdown::Killed) => BatchState::InPageCache(first),
+            (BatchState::Volatile(first, _) | BatchState::InPageCache(first), _) => BatchState::Maybe(Some(first)),
+            (state, _) => state,
         });
     }
 
-    fn settle(&mut self, settled: impl Fn(Fate) -> Fate) {
-        self.batches.values_mut().for_each(|fate| *fate = settled(*fate));
+    fn settle(&mut self, settled: impl Fn(BatchState) -> BatchState) {
+        self.batches.values_mut().for_each(|state| *state = settled(*state));
     }
 
     /// Records a read up to `end`. Those records must survive.
@@ -204,24 +204,24 @@ impl Model {
     }
 
     /// The number, first offset and end of each batch that may be present at a known offset, in order.
-    pub fn places(&self) -> impl DoubleEndedIterator<Item = (u64, u64, u64)> + '_ {
-        self.batches.iter().filter_map(|(number, fate)| match fate {
-            Fate::Sure(first) | Fate::Weak(first, _) | Fate::Kept(first) | Fate::Perhaps(Some(first)) => {
+    pub fn positions(&self) -> impl DoubleEndedIterator<Item = (u64, u64, u64)> + '_ {
+        self.batches.iter().filter_map(|(number, state)| match state {
+            BatchState::Durable(first) | BatchState::Volatile(first, _) | BatchState::InPageCache(first) | BatchState::Maybe(Some(first)) => {
                 Some((*number, *first, self.end_of(*number, *first)))
             }
-            Fate::Perhaps(None) | Fate::Never => None,
+            BatchState::Maybe(None) | BatchState::Absent => None,
         })
     }
 
     /// Forgets the batches that must be absent. If one is found later, it counts as never appended.
     pub fn forget(&mut self) {
         let (log, start) = (self.log, self.start.0);
-        self.batches.retain(|number, fate| match fate {
-            Fate::Sure(first) | Fate::Weak(first, _) | Fate::Kept(first) | Fate::Perhaps(Some(first)) => {
+        self.batches.retain(|number, state| match state {
+            BatchState::Durable(first) | BatchState::Volatile(first, _) | BatchState::InPageCache(first) | BatchState::Maybe(Some(first)) => {
                 *first + content::records(log, *number) > start
             }
-            Fate::Perhaps(None) => true,
-            Fate::Never => false,
+            BatchState::Maybe(None) => true,
+            BatchState::Absent => false,
         });
     }
 
@@ -231,44 +231,44 @@ impl Model {
     }
 
     /// Records that a reader saw `found`, which must survive from now on.
-    pub fn shown(&mut self, found: &Found) {
+    pub fn observed(&mut self, found: &LogContents) {
         let cut = self.cut.unwrap_or(u64::MAX);
         self.seen = self.seen.max(found.end.min(cut));
         for held in found.batches.iter().filter(|held| held.end <= cut) {
-            self.batches.insert(held.number, Fate::Sure(held.first));
+            self.batches.insert(held.number, BatchState::Durable(held.first));
         }
     }
 
     /// Resets the model to `found`, the log's complete contents after an open without faults.
-    pub fn is(&mut self, found: Option<&Found>) {
-        self.settle(|_| Fate::Never);
+    pub fn reset_to(&mut self, found: Option<&LogContents>) {
+        self.settle(|_| BatchState::Absent);
         match found {
-            None => (self.there, self.seen, self.start) = (There::No, 0, (0, 0)),
+            None => (self.exists, self.seen, self.start) = (Existence::No, 0, (0, 0)),
             Some(found) => {
-                (self.there, self.seen, self.start) = (There::Yes, found.end, (found.start, found.start));
-                self.shown(found);
+                (self.exists, self.seen, self.start) = (Existence::Yes, found.end, (found.start, found.start));
+                self.observed(found);
             }
         }
     }
 
     /// Checks `found` against the model.
-    pub fn allows(&self, found: Option<&Found>) -> Result<(), Broken> {
-        match (self.there, found) {
-            (There::Yes, None) => lost("it is not there".to_owned()),
+    pub fn allows(&self, found: Option<&LogContents>) -> Result<(), Broken> {
+        match (self.exists, found) {
+            (Existence::Yes, None) => lost("it is not there".to_owned()),
             (_, None) => Ok(()),
-            (There::No, Some(found)) => wrong(format!("it was deleted, and is there: {}..{}", found.start, found.end)),
+            (Existence::No, Some(found)) => wrong(format!("it was deleted, and is there: {}..{}", found.start, found.end)),
             (_, Some(found)) => self.allows_found(found),
         }
     }
 
-    fn allows_found(&self, found: &Found) -> Result<(), Broken> {
+    fn allows_found(&self, found: &LogContents) -> Result<(), Broken> {
         found.check_start(self.start.0..=self.start.1)?;
-        if self.there == There::Yes && found.end < self.seen {
+        if self.exists == Existence::Yes && found.end < self.seen {
             return lost(format!("it ends at {}, and was read up to {}", found.end, self.seen));
         }
         self.in_order(found)?;
-        let acknowledged = self.batches.iter().filter_map(|(number, fate)| {
-            let (Fate::Sure(first) | Fate::Kept(first)) = fate else { return None };
+        let acknowledged = self.batches.iter().filter_map(|(number, state)| {
+            let (BatchState::Durable(first) | BatchState::InPageCache(first)) = state else { return None };
             Some(Held { first: *first, end: self.end_of(*number, *first), number: *number })
         });
         match first_unmatched(acknowledged.filter(|held| held.end > found.start), found.batches.iter().copied()) {
@@ -278,17 +278,17 @@ impl Model {
     }
 
     /// Checks that the batches are contiguous, were all appended, and are in append order.
-    fn in_order(&self, found: &Found) -> Result<(), Broken> {
+    fn in_order(&self, found: &LogContents) -> Result<(), Broken> {
         let mut before: Option<&Held> = None;
         for held in &found.batches {
             match self.batches.get(&held.number) {
-                Some(Fate::Sure(first) | Fate::Weak(first, _) | Fate::Kept(first) | Fate::Perhaps(Some(first)))
+                Some(BatchState::Durable(first) | BatchState::Volatile(first, _) | BatchState::InPageCache(first) | BatchState::Maybe(Some(first)))
                     if *first != held.first =>
                 {
                     return wrong(format!("{held:?} was answered at {first}"));
                 }
                 None => return wrong(format!("{held:?} was never appended")),
-                Some(Fate::Never) => return wrong(format!("{held:?} was refused, truncated or deleted, and is there")),
+                Some(BatchState::Absent) => return wrong(format!("{held:?} was refused, truncated or deleted, and is there")),
                 Some(_) => {}
             }
             match before {
@@ -308,9 +308,9 @@ mod tests {
     use super::*;
 
     /// A log with `batches` batches, all acknowledged at `level`.
-    fn of(batches: u64, level: Level) -> (Model, Found) {
-        let (mut model, mut found) = (Model::new(0), Found { start: 0, end: 0, batches: Vec::new() });
-        model.made();
+    fn of(batches: u64, level: Level) -> (Model, LogContents) {
+        let (mut model, mut found) = (Model::new(0), LogContents { start: 0, end: 0, batches: Vec::new() });
+        model.created();
         for _ in 0..batches {
             let number = model.append();
             let held = Held { first: found.end, end: model.end_of(number, found.end), number };
@@ -321,7 +321,7 @@ mod tests {
         (model, found)
     }
 
-    fn without(found: &Found, last: usize) -> Found {
+    fn without(found: &LogContents, last: usize) -> LogContents {
         let mut found = found.clone();
         found.batches.truncate(found.batches.len() - last);
         found.end = found.batches.last().map_or(found.start, |held| held.end);
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_acknowledged_as_durable_must_be_there_and_the_rest_as_far_as_the_end_allows() {
+    fn durable_batches_must_survive_and_others_depend_on_the_shutdown() {
         let (mut model, found) = of(4, Level::Durable);
         assert_eq!(model.allows(Some(&found)), Ok(()));
         assert!(model.allows(Some(&without(&found, 1))).is_err());
@@ -337,12 +337,12 @@ mod tests {
         model.append();
         assert_eq!(model.allows(Some(&found)), Ok(()));
         let (weak, found) = of(4, Level::Written);
-        for (how, allowed) in [(Went::Closed, false), (Went::Killed, false), (Went::Lost, true)] {
+        for (how, allowed) in [(Shutdown::Closed, false), (Shutdown::Killed, false), (Shutdown::Lost, true)] {
             let mut model = weak.clone();
-            model.went(how);
+            model.shut_down(how);
             assert_eq!(model.allows(Some(&without(&found, 2))).is_ok(), allowed, "{how:?}");
-            model.went(Went::Lost);
-            assert_eq!(model.allows(Some(&without(&found, 2))).is_ok(), how != Went::Closed, "{how:?}");
+            model.shut_down(Shutdown::Lost);
+            assert_eq!(model.allows(Some(&without(&found, 2))).is_ok(), how != Shutdown::Closed, "{how:?}");
         }
     }
 
@@ -351,7 +351,7 @@ mod tests {
         let (mut model, mut found) = of(2, Level::Accepted);
         let number = model.append();
         model.appended(number, found.end, Level::Durable);
-        model.went(Went::Lost);
+        model.shut_down(Shutdown::Lost);
         assert!(model.allows(Some(&without(&found, 1))).is_err());
         found.batches.push(Held { first: found.end, end: model.end_of(number, found.end), number });
         found.end = model.end_of(number, found.end);
@@ -359,14 +359,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_refused_or_never_appended_must_not_be_there() {
+    fn rejected_and_unknown_batches_must_be_absent() {
         let (mut model, mut found) = of(2, Level::Durable);
         let number = model.append();
         let held = Held { first: found.end, end: model.end_of(number, found.end), number };
         found.batches.push(held);
         found.end = held.end;
         assert_eq!(model.allows(Some(&found)), Ok(()), "nobody said what became of it");
-        model.refused(number);
+        model.rejected(number);
         assert!(model.allows(Some(&found)).is_err());
         found.batches[2].number += 1;
         assert!(model.allows(Some(&found)).is_err(), "nobody appended it");
@@ -387,30 +387,30 @@ mod tests {
     }
 
     #[test]
-    fn a_truncation_drops_what_it_was_answered_for_and_may_drop_what_it_was_not() {
+    fn a_truncation_must_apply_if_acknowledged_and_may_otherwise() {
         let (model, found) = of(4, Level::Durable);
         let end = found.batches[2].first;
         let cut = without(&found, 2);
-        let mut sure = model.clone();
-        sure.truncated(end, true);
-        assert!(sure.allows(Some(&cut)).is_ok() && sure.allows(Some(&found)).is_err());
+        let mut acknowledged = model.clone();
+        acknowledged.truncated(end, true);
+        assert!(acknowledged.allows(Some(&cut)).is_ok() && acknowledged.allows(Some(&found)).is_err());
         let mut open = model.clone();
         open.truncated(end, false);
         assert!(open.allows(Some(&cut)).is_ok() && open.allows(Some(&found)).is_ok());
         assert!(open.allows(Some(&without(&found, 3))).is_err());
         assert!(open.may_be_cleared(end) && !open.may_be_cleared(end - 1));
-        open.shown(&found);
-        open.went(Went::Killed);
+        open.observed(&found);
+        open.shut_down(Shutdown::Killed);
         assert!(open.allows(Some(&cut)).is_ok(), "it may have come to light now");
-        open.shown(&found);
+        open.observed(&found);
         assert!(open.allows(Some(&cut)).is_err(), "it has not");
     }
 
     #[test]
-    fn a_trim_moves_the_start_or_may_and_a_deletion_takes_all_or_may() {
+    fn trims_and_deletions_must_apply_if_acknowledged_and_may_otherwise() {
         let (model, found) = of(4, Level::Durable);
         let start = found.batches[1].first;
-        let trimmed = Found { start, batches: found.batches[1..].to_vec(), ..found };
+        let trimmed = LogContents { start, batches: found.batches[1..].to_vec(), ..found };
         for (is_sure, old) in [(true, false), (false, true)] {
             let mut after = model.clone();
             after.trimmed(start, is_sure);
@@ -420,36 +420,36 @@ mod tests {
             after.deleted(is_sure);
             assert!(after.allows(None).is_ok());
             assert_eq!(after.allows(Some(&found)).is_ok(), old);
-            after.made();
-            after.went(Went::Killed);
+            after.created();
+            after.shut_down(Shutdown::Killed);
             assert_eq!(after.allows(None).is_ok(), old, "a deletion that was not answered may come to light");
         }
         assert!(model.allows(Some(&trimmed)).is_err());
     }
 
     #[test]
-    fn what_is_forgotten_was_given_up_and_the_rest_is_held_to_as_before() {
+    fn forgetting_trimmed_batches_keeps_the_checks_on_the_rest() {
         let (mut model, found) = of(4, Level::Durable);
         let start = found.batches[2].first;
-        let trimmed = Found { start, batches: found.batches[2..].to_vec(), ..found.clone() };
+        let trimmed = LogContents { start, batches: found.batches[2..].to_vec(), ..found.clone() };
         model.trimmed(start, true);
         model.forget();
-        assert_eq!(model.places().count(), 2);
+        assert_eq!(model.positions().count(), 2);
         assert!(model.allows(Some(&trimmed)).is_ok() && model.allows(Some(&without(&trimmed, 1))).is_err());
         assert!(model.allows(Some(&found)).is_err(), "it was given up");
         model.append_as(77);
-        model.appended_by_itself(77, found.end, Level::Durable);
+        model.appended_during_fault(77, found.end, Level::Durable);
         assert!(model.allows(Some(&trimmed)).is_err(), "that one is missing");
     }
 
     #[test]
-    fn where_something_fails_a_durable_batch_says_nothing_of_those_before_it() {
+    fn during_a_fault_a_durable_batch_does_not_cover_earlier_ones() {
         let (mut model, found) = of(2, Level::Accepted);
         model.append_as(7);
-        model.appended_by_itself(7, found.start, Level::Durable);
-        model.went(Went::Lost);
+        model.appended_during_fault(7, found.start, Level::Durable);
+        model.shut_down(Shutdown::Lost);
         let end = model.end_of(7, found.start);
-        let other = Found { start: 0, end, batches: vec![Held { first: 0, end, number: 7 }] };
+        let other = LogContents { start: 0, end, batches: vec![Held { first: 0, end, number: 7 }] };
         assert_eq!(model.allows(Some(&other)), Ok(()), "it has the place of what was lost");
         model.read_to(end + 1);
         assert!(model.allows(Some(&other)).is_err(), "more was read");
@@ -458,11 +458,11 @@ mod tests {
     #[test]
     fn what_was_read_stays() {
         let (mut model, found) = of(3, Level::Accepted);
-        model.shown(&without(&found, 1));
-        model.went(Went::Lost);
+        model.observed(&without(&found, 1));
+        model.shut_down(Shutdown::Lost);
         assert!(model.allows(Some(&without(&found, 1))).is_ok());
         assert!(model.allows(Some(&without(&found, 2))).is_err());
-        model.is(Some(&without(&found, 1)));
+        model.reset_to(Some(&without(&found, 1)));
         assert!(model.allows(Some(&found)).is_err(), "it was opened without the last one");
     }
 }

@@ -1,7 +1,7 @@
 //! Derives the cases from a seed. Each combination of operation and failure mode runs once, in shuffled order, before
 //! any is repeated.
 
-use super::fault::{Counts, Fault, KINDS, Kind, Times, Way};
+use super::fault::{Counts, Fault, KINDS, Kind, Repeat, FailureMode};
 use serde::{Deserialize, Serialize};
 use strandline_testkit::Random;
 
@@ -22,7 +22,7 @@ pub enum End {
 pub struct Case {
     pub number: u64,
     /// The index of the store configuration.
-    pub turn: usize,
+    pub config: usize,
     pub fault: Fault,
     pub end: End,
 }
@@ -33,7 +33,7 @@ pub struct Plan {
     seed: u64,
     /// For each configuration, the number of operations of each kind that a fault may target.
     counts: Vec<Counts>,
-    ways: Vec<(Kind, Way, Times)>,
+    failure_modes: Vec<(Kind, FailureMode, Repeat)>,
 }
 
 impl Plan {
@@ -41,28 +41,28 @@ impl Plan {
     /// because a run may not reach it. Kinds that never occur are skipped.
     pub fn new(seed: u64, met: &[Counts]) -> Plan {
         let counts: Vec<Counts> = met.iter().map(|counts| counts.map(|count| count - count.div_ceil(8))).collect();
-        let met = |kind: &Kind| counts.iter().any(|counts| counts[kind.place()] > 0);
-        let of = |kind: Kind| kind.ways().into_iter().map(move |(way, times)| (kind, way, times));
-        let mut ways: Vec<_> = KINDS.into_iter().filter(met).flat_map(of).collect();
+        let met = |kind: &Kind| counts.iter().any(|counts| counts[kind.index()] > 0);
+        let of = |kind: Kind| kind.failure_modes().into_iter().map(move |(failure, times)| (kind, failure, times));
+        let mut failure_modes: Vec<_> = KINDS.into_iter().filter(met).flat_map(of).collect();
         let mut random = Random::salted(seed, 21);
-        for left in (1..ways.len()).rev() {
-            ways.swap(left, random.below_u64(left as u64 + 1) as usize);
+        for left in (1..failure_modes.len()).rev() {
+            failure_modes.swap(left, random.below_u64(left as u64 + 1) as usize);
         }
-        Plan { seed, counts, ways }
+        Plan { seed, counts, failure_modes }
     }
 
     /// Returns case `number`. Cases are distinct until every operation has been targeted.
     pub fn case(&self, number: u64) -> Case {
-        let (place, round) = (number as usize % self.ways.len(), number / self.ways.len() as u64);
-        let (kind, way, times) = self.ways[place];
-        let mut random = Random::salted(self.seed, 1_000 + place as u64);
-        let turns: Vec<usize> = (0..self.counts.len()).filter(|turn| self.counts[*turn][kind.place()] > 0).collect();
-        let turn = turns[(random.below_u64(turns.len() as u64) + round) as usize % turns.len()];
-        let count = self.counts[turn][kind.place()];
-        let k = 1 + (random.below_u64(count) + round / turns.len() as u64) % count;
+        let (index, round) = (number as usize % self.failure_modes.len(), number / self.failure_modes.len() as u64);
+        let (kind, failure, times) = self.failure_modes[index];
+        let mut random = Random::salted(self.seed, 1_000 + index as u64);
+        let configs: Vec<usize> = (0..self.counts.len()).filter(|config| self.counts[*config][kind.index()] > 0).collect();
+        let config = configs[(random.below_u64(configs.len() as u64) + round) as usize % configs.len()];
+        let count = self.counts[config][kind.index()];
+        let k = 1 + (random.below_u64(count) + round / configs.len() as u64) % count;
         let end =
             Random::salted(self.seed, 2_000 + number).pick(&[End::Close, End::Kill, End::PowerAll, End::PowerSome]);
-        Case { number, turn, fault: Fault { kind, k, way, times }, end }
+        Case { number, config, fault: Fault { kind, k, failure, times }, end }
     }
 }
 
@@ -72,22 +72,22 @@ mod tests {
 
     fn counts() -> Vec<Counts> {
         let mut most = [40; KINDS.len()];
-        most[Kind::Sync.place()] = 0;
+        most[Kind::Sync.index()] = 0;
         let mut few = [5; KINDS.len()];
-        few[Kind::Rename.place()] = 0;
+        few[Kind::Rename.index()] = 0;
         vec![most, few]
     }
 
     #[test]
-    fn a_seed_gives_distinct_cases_that_can_be_met() {
+    fn a_seed_gives_distinct_reachable_cases() {
         let plan = Plan::new(7, &counts());
         let cases: Vec<Case> = (0..600).map(|number| plan.case(number)).collect();
         for case in &cases {
-            let count = counts()[case.turn][case.fault.kind.place()];
+            let count = counts()[case.config][case.fault.kind.index()];
             assert!((1..=count).contains(&case.fault.k), "{case:?}");
         }
         for (at, case) in cases.iter().enumerate() {
-            let same = |other: &Case| (other.turn, other.fault) == (case.turn, case.fault);
+            let same = |other: &Case| (other.config, other.fault) == (case.config, case.fault);
             assert!(!cases[at + 1..].iter().any(same), "{case:?} comes twice");
         }
     }
@@ -100,9 +100,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_never_met_is_left_out() {
+    fn kinds_that_never_occur_are_skipped() {
         let mut none = [2; KINDS.len()];
-        none[Kind::List.place()] = 0;
+        none[Kind::List.index()] = 0;
         let plan = Plan::new(1, &[none]);
         assert!((0..400).all(|number| plan.case(number).fault.kind != Kind::List));
     }

@@ -1,7 +1,7 @@
 //! The results of a fault injection run.
 
 use super::fault::{KINDS, Kind};
-use super::job::Answer;
+use super::job::JobResult;
 use super::plan::{Case, End};
 use crate::shape::Defect;
 use serde::Serialize;
@@ -85,9 +85,9 @@ impl Report {
     }
 
     /// Adds the result of one case.
-    pub fn add(&mut self, case: &Case, fired: u64, answer: &Answer, checked: u64) {
-        let violations = u64::from(!answer.violations.is_empty());
-        let Answer { calls, refused, .. } = *answer;
+    pub fn add(&mut self, case: &Case, fired: u64, result: &JobResult, checked: u64) {
+        let violations = u64::from(!result.violations.is_empty());
+        let JobResult { calls, refused, .. } = *result;
         let crashes = u64::from(case.end != End::Close);
         let sums = Sums { cases: 1, fired: u64::from(fired > 0), calls, refused, checked, crashes, violations };
         self.total.add(sums);
@@ -149,22 +149,22 @@ impl fmt::Display for Report {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fault::{Fault, Times, Way};
+    use super::super::fault::{Fault, Repeat, FailureMode};
     use super::*;
 
     fn of(fired: u64, violations: u64) -> Report {
         let mut report = Report::new(1, None);
-        let fault = Fault { kind: Kind::Sync, k: 1, way: Way::Delay, times: Times::Once };
-        let case = Case { number: 0, turn: 0, fault, end: End::Close };
+        let fault = Fault { kind: Kind::Sync, k: 1, failure: FailureMode::Delay, times: Repeat::Once };
+        let case = Case { number: 0, config: 0, fault, end: End::Close };
         for number in 0..10 {
-            report.add(&case, u64::from(number < fired), &Answer::default(), 0);
+            report.add(&case, u64::from(number < fired), &JobResult::default(), 0);
         }
         report.violations = (0..violations).map(|number| number.to_string()).collect();
         report
     }
 
     #[test]
-    fn a_run_whose_faults_did_not_strike_fails() {
+    fn a_run_whose_faults_did_not_fire_fails() {
         assert!(of(9, 0).verdict().is_ok());
         assert!(of(8, 0).verdict().is_err());
         assert!(Report::new(1, None).verdict().is_err(), "no case at all");

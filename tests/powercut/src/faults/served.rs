@@ -1,8 +1,8 @@
 //! Serves an in-memory tree through FUSE and injects faults. The tree can be replaced at any time, after which handles
 //! into the old one return ESTALE.
 
-use super::fault::{Counts, DELAY, Fault, Faults, Fired, Kind, Way};
-use super::tree::{Done, Node, ROOT, Tree};
+use super::fault::{Counts, DELAY, Fault, Faults, Fired, Kind, FailureMode};
+use super::tree::{FsResult, Node, ROOT, Tree};
 use crate::clock::{Clock, Time};
 use crate::fuse::Fuse;
 use crate::server::lock;
@@ -24,7 +24,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 const WRITE_MAX: u32 = 1 << 20;
 
 /// Disables the kernel's entry and attribute caches, so that every lookup reaches the server.
-const KEPT: Duration = Duration::ZERO;
+const CACHE_TTL: Duration = Duration::ZERO;
 
 /// The size of the file system in blocks of 4,096 bytes.
 const BLOCKS: u64 = 1 << 20;
@@ -34,46 +34,46 @@ const BLOCK: usize = 4096;
 
 /// The mounted file system, unmounted on drop.
 #[derive(Debug)]
-pub struct Server {
-    shared: Arc<Mutex<Shared>>,
+pub struct FaultServer {
+    shared: Arc<Mutex<FsState>>,
     // Unmounts on drop.
     _fuse: Fuse,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct FsState {
     tree: Tree,
     /// The kernel's lookup count of each node that it may still refer to.
     lookups: BTreeMap<u64, u64>,
     faults: Faults,
     /// Incremented for each new tree, to invalidate the inode numbers of earlier ones.
-    era: u64,
+    generation: u64,
     /// Publishes how often the fault has fired.
     clock: Option<Clock>,
 }
 
-impl Server {
+impl FaultServer {
     /// Mounts at `point`. Fails without FUSE or permission to mount.
-    pub fn start(point: &Path) -> io::Result<Server> {
+    pub fn start(point: &Path) -> io::Result<FaultServer> {
         let shared =
-            Shared { tree: Tree::default(), lookups: BTreeMap::new(), faults: Faults::default(), era: 0, clock: None };
+            FsState { tree: Tree::default(), lookups: BTreeMap::new(), faults: Faults::default(), generation: 0, clock: None };
         let shared = Arc::new(Mutex::new(shared));
-        let fuse = Fuse::start(Served(shared.clone()), point)?;
-        Ok(Server { shared, _fuse: fuse })
+        let fuse = Fuse::start(FaultFs(shared.clone()), point)?;
+        Ok(FaultServer { shared, _fuse: fuse })
     }
 
     /// Serves `tree` with `fault` armed. The clock's event count is the number of times that the fault has fired.
-    pub fn put_up(&self, tree: Tree, fault: Option<Fault>, clock: Option<Clock>) {
+    pub fn start_serving(&self, tree: Tree, fault: Option<Fault>, clock: Option<Clock>) {
         let mut shared = lock(&self.shared);
         shared.faults.arm(fault);
         (shared.tree, shared.clock) = (tree, clock);
         shared.lookups.clear();
-        shared.era += 1;
+        shared.generation += 1;
     }
 
     /// Disarms the fault.
-    pub fn lift(&self) {
-        lock(&self.shared).faults.lift();
+    pub fn disarm(&self) {
+        lock(&self.shared).faults.disarm();
     }
 
     /// Arms a fault on the current tree, replacing any earlier fault.
@@ -82,7 +82,7 @@ impl Server {
     }
 
     /// How often the most recently armed fault has fired.
-    pub fn struck(&self) -> u64 {
+    pub fn times_fired(&self) -> u64 {
         lock(&self.shared).faults.fired().times
     }
 
@@ -92,40 +92,40 @@ impl Server {
     }
 
     /// Removes the tree and returns it. Writes that are still in flight are lost.
-    pub fn take_down(&self) -> (Tree, Counts, Fired) {
+    pub fn stop_serving(&self) -> (Tree, Counts, Fired) {
         let mut shared = lock(&self.shared);
-        shared.era += 1;
+        shared.generation += 1;
         let tree = std::mem::take(&mut shared.tree);
         (tree, shared.faults.counts(), shared.faults.fired().clone())
     }
 }
 
-struct Served(Arc<Mutex<Shared>>);
+struct FaultFs(Arc<Mutex<FsState>>);
 
 /// The effect of an operation on the tree.
-type Change<'a, T> = &'a mut dyn FnMut(&mut Tree) -> Done<T>;
+type Change<'a, T> = &'a mut dyn FnMut(&mut Tree) -> FsResult<T>;
 
-impl Shared {
+impl FsState {
     /// Maps an inode number to a node of the current tree.
-    fn inside(&self, number: INodeNo) -> Done<u64> {
+    fn node_of(&self, number: INodeNo) -> FsResult<u64> {
         match number.0 {
             1 => Ok(ROOT),
-            number if number >> 32 == self.era => Ok(number & u64::from(u32::MAX)),
+            number if number >> 32 == self.generation => Ok(number & u64::from(u32::MAX)),
             _ => Err(System::STALE),
         }
     }
 
-    fn outside(&self, number: u64) -> INodeNo {
-        INodeNo(if number == ROOT { 1 } else { self.era << 32 | number })
+    fn inode_of(&self, number: u64) -> INodeNo {
+        INodeNo(if number == ROOT { 1 } else { self.generation << 32 | number })
     }
 
-    fn attributes(&self, number: u64) -> Done<FileAttr> {
+    fn attributes(&self, number: u64) -> FsResult<FileAttr> {
         let (kind, size, perm) = match self.tree.node(number)? {
             Node::Directory { .. } => (FileType::Directory, 0, 0o700),
             Node::File(content) => (FileType::RegularFile, content.now.len() as u64, 0o600),
         };
         Ok(FileAttr {
-            ino: self.outside(number),
+            ino: self.inode_of(number),
             size,
             blocks: size / 512,
             atime: UNIX_EPOCH,
@@ -144,25 +144,25 @@ impl Shared {
     }
 
     /// The attributes for a reply that gives the kernel a reference to the node.
-    fn entry(&mut self, number: u64) -> Done<FileAttr> {
+    fn entry(&mut self, number: u64) -> FsResult<FileAttr> {
         let attributes = self.attributes(number)?;
         *self.lookups.entry(number).or_default() += 1;
         Ok(attributes)
     }
 
     /// Returns how an operation should fail, if at all. The clock is updated before the caller can see the failure.
-    fn strike(&mut self, kind: Kind, at: (u64, Option<&OsStr>)) -> Option<Way> {
+    fn inject(&mut self, kind: Kind, at: (u64, Option<&OsStr>)) -> Option<FailureMode> {
         let tree = &self.tree;
         let path = || {
             let name = at.1.map(|name| format!("/{}", name.to_string_lossy()));
             tree.path(at.0) + &name.unwrap_or_default()
         };
-        let way = self.faults.next(kind, path)?;
+        let failure = self.faults.next(kind, path)?;
         if let Some(clock) = &self.clock {
             // Writing a few bytes to an in-memory file cannot fail.
             let _ = clock.set(Time { events: self.faults.fired().times, bytes: 0 });
         }
-        Some(way)
+        Some(failure)
     }
 }
 
@@ -176,25 +176,25 @@ fn half(length: usize) -> usize {
     length / 2 / unit * unit
 }
 
-impl Served {
+impl FaultFs {
     /// Applies an operation to the tree, subject to the armed fault.
     fn change<T>(&self, kind: Kind, at: (INodeNo, Option<&OsStr>), change: Change<'_, T>) -> Result<T, Errno> {
         let mut shared = lock(&self.0);
-        let number = shared.inside(at.0).map_err(errno)?;
-        let way = shared.strike(kind, (number, at.1));
-        match way {
-            None | Some(Way::Short | Way::Torn(_)) => change(&mut shared.tree),
-            Some(Way::Delay) => {
+        let number = shared.node_of(at.0).map_err(errno)?;
+        let failure = shared.inject(kind, (number, at.1));
+        match failure {
+            None | Some(FailureMode::Short | FailureMode::Torn(_)) => change(&mut shared.tree),
+            Some(FailureMode::Delay) => {
                 drop(shared);
                 std::thread::sleep(DELAY);
                 let mut shared = lock(&self.0);
-                shared.inside(at.0).map_err(errno)?;
+                shared.node_of(at.0).map_err(errno)?;
                 change(&mut shared.tree)
             }
-            Some(Way::Errno(errno)) => Err(errno),
-            Some(Way::Late) => change(&mut shared.tree).and(Err(System::IO)),
-            Some(Way::DropsFile) => shared.tree.drop_dirty(number).and(Err(System::IO)),
-            Some(Way::DropsAll) => {
+            Some(FailureMode::Errno(errno)) => Err(errno),
+            Some(FailureMode::Late) => change(&mut shared.tree).and(Err(System::IO)),
+            Some(FailureMode::DropsFile) => shared.tree.drop_dirty(number).and(Err(System::IO)),
+            Some(FailureMode::DropsAll) => {
                 shared.tree.drop_all_dirty();
                 Err(System::IO)
             }
@@ -207,35 +207,35 @@ impl Served {
         lock(&self.0).entry(number).map_err(errno)
     }
 
-    fn look(&self, number: INodeNo) -> Result<FileAttr, Errno> {
+    fn stat(&self, number: INodeNo) -> Result<FileAttr, Errno> {
         let shared = lock(&self.0);
-        shared.inside(number).and_then(|number| shared.attributes(number)).map_err(errno)
+        shared.node_of(number).and_then(|number| shared.attributes(number)).map_err(errno)
     }
 
     /// Writes, subject to the armed fault, and returns the number of bytes written.
     fn write_to(&self, ino: INodeNo, offset: u64, data: &[u8], durable: bool) -> Result<u32, Errno> {
         let kind = if durable { Kind::DurableWrite } else { Kind::Write };
         let mut shared = lock(&self.0);
-        let number = shared.inside(ino).map_err(errno)?;
-        let way = shared.strike(kind, (number, None));
-        let written = if matches!(way, Some(Way::Short | Way::Torn(_))) { half(data.len()) } else { data.len() };
+        let number = shared.node_of(ino).map_err(errno)?;
+        let failure = shared.inject(kind, (number, None));
+        let written = if matches!(failure, Some(FailureMode::Short | FailureMode::Torn(_))) { half(data.len()) } else { data.len() };
         let write = |tree: &mut Tree, durable| tree.write(number, offset, &data[..written], durable);
-        match way {
-            Some(Way::Errno(refusal)) => Err(refusal),
-            Some(Way::DropsFile) => shared.tree.drop_dirty(number).and(Err(System::IO)),
-            Some(Way::DropsAll) => {
+        match failure {
+            Some(FailureMode::Errno(error)) => Err(error),
+            Some(FailureMode::DropsFile) => shared.tree.drop_dirty(number).and(Err(System::IO)),
+            Some(FailureMode::DropsAll) => {
                 shared.tree.drop_all_dirty();
                 Err(System::IO)
             }
-            Some(Way::Late) => write(&mut shared.tree, false).and(Err(System::IO)),
-            Some(Way::Torn(refusal)) => write(&mut shared.tree, false).and(Err(refusal)),
-            Some(Way::Delay) => {
+            Some(FailureMode::Late) => write(&mut shared.tree, false).and(Err(System::IO)),
+            Some(FailureMode::Torn(error)) => write(&mut shared.tree, false).and(Err(error)),
+            Some(FailureMode::Delay) => {
                 drop(shared);
                 std::thread::sleep(DELAY);
                 let mut shared = lock(&self.0);
-                shared.inside(ino).and_then(|_| write(&mut shared.tree, durable))
+                shared.node_of(ino).and_then(|_| write(&mut shared.tree, durable))
             }
-            Some(Way::Short) | None => write(&mut shared.tree, durable),
+            Some(FailureMode::Short) | None => write(&mut shared.tree, durable),
         }
         .map(|()| written as u32)
         .map_err(errno)
@@ -243,16 +243,16 @@ impl Served {
 
     fn read_from(&self, ino: INodeNo, (offset, size): (u64, u32), flags: i32) -> Result<Vec<u8>, Errno> {
         let mut shared = lock(&self.0);
-        let number = shared.inside(ino).map_err(errno)?;
-        let way = shared.strike(Kind::Read, (number, None));
+        let number = shared.node_of(ino).map_err(errno)?;
+        let failure = shared.inject(Kind::Read, (number, None));
         let mut bytes = shared.tree.read(number, offset, size as usize).map_err(errno)?;
         drop(shared);
-        match way {
-            Some(Way::Errno(refusal)) => return Err(errno(refusal)),
+        match failure {
+            Some(FailureMode::Errno(error)) => return Err(errno(error)),
             // An empty read would mean end of file. Without O_DIRECT, io_uring would continue a short read at the
             // wrong offset.
-            Some(Way::Short) if is_direct(flags) && half(bytes.len()) > 0 => bytes.truncate(half(bytes.len())),
-            Some(Way::Delay) => std::thread::sleep(DELAY),
+            Some(FailureMode::Short) if is_direct(flags) && half(bytes.len()) > 0 => bytes.truncate(half(bytes.len())),
+            Some(FailureMode::Delay) => std::thread::sleep(DELAY),
             _ => {}
         }
         Ok(bytes)
@@ -278,19 +278,19 @@ fn empty(reply: ReplyEmpty, done: Result<(), Errno>) {
 
 fn entry(reply: ReplyEntry, found: Result<FileAttr, Errno>) {
     match found {
-        Ok(attributes) => reply.entry(&KEPT, &attributes, Generation(0)),
+        Ok(attributes) => reply.entry(&CACHE_TTL, &attributes, Generation(0)),
         Err(errno) => reply.error(errno),
     }
 }
 
 fn attributes(reply: ReplyAttr, found: Result<FileAttr, Errno>) {
     match found {
-        Ok(attributes) => reply.attr(&KEPT, &attributes),
+        Ok(attributes) => reply.attr(&CACHE_TTL, &attributes),
         Err(errno) => reply.error(errno),
     }
 }
 
-impl Filesystem for Served {
+impl Filesystem for FaultFs {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         // Settings that the kernel does not support are optional.
         // FUSE_ASYNC_DIO stays off, because it makes the kernel turn a short write into EIO.
@@ -301,13 +301,13 @@ impl Filesystem for Served {
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let mut shared = lock(&self.0);
-        let found = shared.inside(parent).and_then(|parent| shared.tree.find(parent, name));
+        let found = shared.node_of(parent).and_then(|parent| shared.tree.find(parent, name));
         entry(reply, found.and_then(|number| shared.entry(number)).map_err(errno));
     }
 
     fn forget(&self, _: &Request, ino: INodeNo, lookups: u64) {
         let mut shared = lock(&self.0);
-        let Ok(number) = shared.inside(ino) else { return };
+        let Ok(number) = shared.node_of(ino) else { return };
         let left = shared.lookups.remove(&number).unwrap_or(0).saturating_sub(lookups);
         if left > 0 {
             shared.lookups.insert(number, left);
@@ -315,7 +315,7 @@ impl Filesystem for Served {
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        attributes(reply, self.look(ino));
+        attributes(reply, self.stat(ino));
     }
 
     fn setattr(
@@ -336,25 +336,25 @@ impl Filesystem for Served {
         _: Option<fuser::BsdFileFlags>,
         reply: ReplyAttr,
     ) {
-        let Some(size) = size else { return attributes(reply, self.look(ino)) };
+        let Some(size) = size else { return attributes(reply, self.stat(ino)) };
         let number = ino.0 & u64::from(u32::MAX);
         let done = self.change(Kind::Truncate, (ino, None), &mut |tree| tree.resize(number, size));
-        attributes(reply, done.and_then(|()| self.look(ino)));
+        attributes(reply, done.and_then(|()| self.stat(ino)));
     }
 
     fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, reply: ReplyEntry) {
-        let at = lock(&self.0).inside(parent).unwrap_or(u64::MAX);
+        let at = lock(&self.0).node_of(parent).unwrap_or(u64::MAX);
         let made = self.change(Kind::MakeDirectory, (parent, Some(name)), &mut |tree| tree.make_directory(at, name));
         entry(reply, made.and_then(|number| self.entry(number)));
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let at = lock(&self.0).inside(parent).unwrap_or(u64::MAX);
+        let at = lock(&self.0).node_of(parent).unwrap_or(u64::MAX);
         empty(reply, self.change(Kind::Unlink, (parent, Some(name)), &mut |tree| tree.unlink(at, name)));
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let at = lock(&self.0).inside(parent).unwrap_or(u64::MAX);
+        let at = lock(&self.0).node_of(parent).unwrap_or(u64::MAX);
         let removed = &mut |tree: &mut Tree| tree.remove_directory(at, name);
         empty(reply, self.change(Kind::RemoveDirectory, (parent, Some(name)), removed));
     }
@@ -373,17 +373,17 @@ impl Filesystem for Served {
         if flags.contains(RenameFlags::RENAME_EXCHANGE) {
             return reply.error(Errno::EINVAL);
         }
-        let inside = |number| lock(&self.0).inside(number).unwrap_or(u64::MAX);
-        let (from, to) = (inside(parent), inside(newparent));
+        let node_of = |number| lock(&self.0).node_of(number).unwrap_or(u64::MAX);
+        let (from, to) = (node_of(parent), node_of(newparent));
         let renamed = &mut |tree: &mut Tree| tree.rename((from, name), (to, newname), exclusive);
         empty(reply, self.change(Kind::Rename, (parent, Some(name)), renamed));
     }
 
     fn create(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, flags: i32, reply: ReplyCreate) {
-        let at = lock(&self.0).inside(parent).unwrap_or(u64::MAX);
+        let at = lock(&self.0).node_of(parent).unwrap_or(u64::MAX);
         let made = self.change(Kind::Create, (parent, Some(name)), &mut |tree| tree.create(at, name));
         match made.and_then(|number| self.entry(number)) {
-            Ok(attributes) => reply.created(&KEPT, &attributes, Generation(0), FileHandle(0), opened(flags)),
+            Ok(attributes) => reply.created(&CACHE_TTL, &attributes, Generation(0), FileHandle(0), opened(flags)),
             Err(errno) => reply.error(errno),
         }
     }
@@ -443,7 +443,7 @@ impl Filesystem for Served {
     }
 
     fn readdir(&self, _: &Request, ino: INodeNo, _: FileHandle, offset: u64, mut reply: ReplyDirectory) {
-        let at = lock(&self.0).inside(ino).unwrap_or(u64::MAX);
+        let at = lock(&self.0).node_of(ino).unwrap_or(u64::MAX);
         // Only the first request of a listing counts as an operation.
         let listed = match offset {
             0 => self.change(Kind::List, (ino, None), &mut |tree| tree.list(at)),
@@ -454,9 +454,9 @@ impl Filesystem for Served {
             Err(errno) => return reply.error(errno),
         };
         let shared = lock(&self.0);
-        for (place, (name, number)) in entries.iter().enumerate().skip(offset as usize) {
+        for (index, (name, number)) in entries.iter().enumerate().skip(offset as usize) {
             let Ok(found) = shared.attributes(*number) else { continue };
-            if reply.add(found.ino, place as u64 + 1, found.kind, name) {
+            if reply.add(found.ino, index as u64 + 1, found.kind, name) {
                 break;
             }
         }
@@ -470,7 +470,7 @@ impl Filesystem for Served {
         };
         let done = self.change(Kind::SyncDirectory, (ino, None), synced);
         // A sync visits every node, so keeping the removed ones would slow a long run down.
-        let Shared { tree, lookups, .. } = &mut *lock(&self.0);
+        let FsState { tree, lookups, .. } = &mut *lock(&self.0);
         tree.forget_nameless(|number| lookups.contains_key(&number));
         empty(reply, done);
     }
@@ -510,14 +510,14 @@ mod tests {
 
     /// The probe decides, not the name of the file system.
     #[test]
-    fn od_08_a_store_on_fuse_goes_past_the_page_cache() {
-        let place = crate::fuse::place().expect("a directory");
-        let server = match Server::start(place.path()) {
+    fn od_08_a_store_on_fuse_uses_direct_io() {
+        let temp_dir = crate::fuse::temp_dir().expect("a directory");
+        let server = match FaultServer::start(temp_dir.path()) {
             Ok(server) => server,
             Err(error) => return strandline_testkit::skipped(format_args!("nothing can be mounted here: {error}")),
         };
-        server.put_up(Tree::default(), None, None);
-        let config = Config::new(place.path().join("store"));
+        server.start_serving(Tree::default(), None, None);
+        let config = Config::new(temp_dir.path().join("store"));
         for _ in 0..2 {
             let store = Store::open(config.clone()).expect("opened");
             assert!(store.capabilities().direct.effective, "{:?}", store.capabilities());
@@ -527,17 +527,17 @@ mod tests {
 
     #[test]
     fn a_removed_file_is_freed_once_it_is_closed() {
-        let place = crate::fuse::place().expect("a directory");
-        let server = match Server::start(place.path()) {
+        let temp_dir = crate::fuse::temp_dir().expect("a directory");
+        let server = match FaultServer::start(temp_dir.path()) {
             Ok(server) => server,
             Err(error) => return strandline_testkit::skipped(format_args!("nothing can be mounted here: {error}")),
         };
-        server.put_up(Tree::default(), None, None);
-        let path = place.path().join("file");
+        server.start_serving(Tree::default(), None, None);
+        let path = temp_dir.path().join("file");
         std::fs::write(&path, "kept").expect("written");
         let number = lock(&server.shared).tree.find(ROOT, OsStr::new("file")).expect("a node");
         let is_freed = || {
-            File::open(place.path()).and_then(|directory| directory.sync_all()).expect("synced");
+            File::open(temp_dir.path()).and_then(|directory| directory.sync_all()).expect("synced");
             lock(&server.shared).tree.node(number).is_err()
         };
         let file = File::open(&path).expect("opened");

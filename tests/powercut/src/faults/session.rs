@@ -1,11 +1,11 @@
 //! Wraps a store and its logs, and updates each log's model with the result of every call.
 
-use super::job::{Answer, Job};
-use super::model::{Model, Went};
-use crate::check::{self, Unread};
+use super::job::{JobResult, Job};
+use super::model::{Model, Shutdown};
+use crate::check::{self, ReadFailure};
 use crate::clock::Clock;
 use crate::content::{self, LONG};
-use crate::history::Found;
+use crate::history::LogContents;
 use crate::shape::Io;
 use std::fmt::Display;
 use std::sync::{Arc, Mutex};
@@ -18,7 +18,7 @@ use strandline_tests::harness::compact::KeepAll;
 use strandline_tests::tiers::promise::{Broken, Promise};
 
 /// The number of error messages to keep.
-const TOLD_MAX: usize = 6;
+const ERRORS_KEPT: usize = 6;
 
 /// A store in use.
 pub struct Session<'a> {
@@ -29,7 +29,7 @@ pub struct Session<'a> {
     /// Whether any error is a violation.
     pub strict: bool,
     /// The job's result so far.
-    pub answer: Answer,
+    pub result: JobResult,
 }
 
 /// Appends in flight, with their batch numbers.
@@ -47,39 +47,39 @@ fn config(job: &Job) -> Config {
 impl<'a> Session<'a> {
     /// Starts a session with these expected contents. Does not open the store.
     pub fn new(job: &'a Job, models: &[Model]) -> Session<'a> {
-        let answer = Answer { models: models.to_vec(), ..Answer::default() };
+        let result = JobResult { models: models.to_vec(), ..JobResult::default() };
         let logs = models.iter().map(|_| None).collect();
-        Session { job, clock: Clock::open(&job.clock).ok(), store: None, logs, strict: false, answer }
+        Session { job, clock: Clock::open(&job.clock).ok(), store: None, logs, strict: false, result }
     }
 
     /// How often the fault has fired.
-    pub fn struck(&self) -> u64 {
+    pub fn times_fired(&self) -> u64 {
         self.clock.as_ref().and_then(|clock| clock.read().ok()).map_or(0, |time| time.events)
     }
 
     /// Records a violation that no fault excuses.
     pub fn violated(&mut self, broken: Broken) {
-        self.answer.violations.push(broken);
+        self.result.violations.push(broken);
     }
 
-    fn broke(&mut self, promise: Promise, seen: String) {
+    fn add_violation(&mut self, promise: Promise, seen: String) {
         self.violated(Broken::new(promise, seen));
     }
 
     /// Counts a call, and returns its value or records its error.
-    pub fn answered<T, E: Display>(&mut self, doing: &str, answer: Result<T, E>) -> Option<T> {
-        self.answer.calls += 1;
-        let error = match answer {
-            Ok(answer) => return Some(answer),
+    pub fn record_call<T, E: Display>(&mut self, doing: &str, result: Result<T, E>) -> Option<T> {
+        self.result.calls += 1;
+        let error = match result {
+            Ok(result) => return Some(result),
             Err(error) => format!("{doing}: {error}"),
         };
-        self.answer.refused += 1;
+        self.result.refused += 1;
         if self.strict {
-            self.broke(Promise::GoesOn, format!("nothing fails any more, and yet: {error}"));
-        } else if self.struck() == 0 {
-            self.broke(Promise::GoesOn, format!("nothing has failed so far, and yet: {error}"));
-        } else if self.answer.refusals.len() < TOLD_MAX {
-            self.answer.refusals.push(error);
+            self.add_violation(Promise::GoesOn, format!("nothing fails any more, and yet: {error}"));
+        } else if self.times_fired() == 0 {
+            self.add_violation(Promise::GoesOn, format!("nothing has failed so far, and yet: {error}"));
+        } else if self.result.refusals.len() < ERRORS_KEPT {
+            self.result.refusals.push(error);
         }
         None
     }
@@ -95,19 +95,19 @@ impl<'a> Session<'a> {
     }
 
     pub fn model(&mut self, which: usize) -> &mut Model {
-        &mut self.answer.models[which]
+        &mut self.result.models[which]
     }
 
     /// Opens the store but not its logs. Returns false on failure.
     pub fn open(&mut self) -> bool {
         let opened = Store::open_with(self.job.shape.options(config(self.job)));
-        self.store = self.answered("opening", opened);
+        self.store = self.record_call("opening", opened);
         // If the disk fails during an open, unreadable data counts as damaged until the next open.
-        let fails = !self.strict && self.struck() > 0;
+        let fails = !self.strict && self.times_fired() > 0;
         let damaged = self.store.as_ref().map(|store| store.report().damaged.clone());
         for damaged in damaged.unwrap_or_default() {
             let damaged = format!("opening says that something is damaged: {damaged}");
-            if fails { self.answer.refusals.push(damaged) } else { self.broke(Promise::Readable, damaged) }
+            if fails { self.result.refusals.push(damaged) } else { self.add_violation(Promise::Readable, damaged) }
         }
         self.store.is_some()
     }
@@ -116,10 +116,10 @@ impl<'a> Session<'a> {
     pub fn open_log(&mut self, which: usize) {
         let Some(store) = &self.store else { return };
         let opened = store.log(&content::topic(which), RangeNumber::default());
-        self.logs[which] = self.answered("opening a log", opened);
+        self.logs[which] = self.record_call("opening a log", opened);
         match self.logs[which] {
-            Some(_) => self.model(which).made(),
-            None => self.model(which).perhaps_made(),
+            Some(_) => self.model(which).created(),
+            None => self.model(which).maybe_created(),
         }
     }
 
@@ -127,25 +127,25 @@ impl<'a> Session<'a> {
     pub fn find_log(&mut self, which: usize) {
         let Some(store) = &self.store else { return };
         let found = store.find(&content::topic(which), RangeNumber::default());
-        self.logs[which] = self.answered("finding a log", found).flatten();
+        self.logs[which] = self.record_call("finding a log", found).flatten();
     }
 
     /// Closes the store. If that fails, the shutdown counts as `otherwise`.
-    pub fn close(&mut self, otherwise: Went) {
+    pub fn close(&mut self, otherwise: Shutdown) {
         let Some(store) = self.store.take() else { return };
         self.logs.iter_mut().for_each(|log| *log = None);
-        let closed = self.answered("closing", store.close());
-        self.went(if closed.is_some() { Went::Closed } else { otherwise });
+        let closed = self.record_call("closing", store.close());
+        self.shut_down(if closed.is_some() { Shutdown::Closed } else { otherwise });
     }
 
     /// Abandons the store without closing it, because the process is about to exit.
-    pub fn leave(&mut self, how: Went) {
+    pub fn leave(&mut self, how: Shutdown) {
         std::mem::forget(self.store.take());
-        self.went(how);
+        self.shut_down(how);
     }
 
-    fn went(&mut self, how: Went) {
-        self.answer.models.iter_mut().for_each(|model| model.went(how));
+    fn shut_down(&mut self, how: Shutdown) {
+        self.result.models.iter_mut().for_each(|model| model.shut_down(how));
     }
 
     /// Submits batches without waiting.
@@ -155,9 +155,9 @@ impl<'a> Session<'a> {
         for _ in 0..batches {
             let number = self.model(which).append();
             let started = log.append_with(content::batch(&log, LONG + which, number), level);
-            match self.answered("an append", started) {
+            match self.record_call("an append", started) {
                 Some(appending) => waiting.push((number, appending)),
-                None => self.model(which).refused(number),
+                None => self.model(which).rejected(number),
             }
         }
         waiting
@@ -167,16 +167,16 @@ impl<'a> Session<'a> {
     pub fn finish(&mut self, which: usize, waiting: Waiting) -> usize {
         let mut taken = 0;
         for (number, appending) in waiting {
-            let answer = appending.wait();
+            let result = appending.wait();
             let open =
-                matches!(answer, Err(AppendError::Failed { .. } | AppendError::Lost { .. } | AppendError::ShardGone));
-            match self.answered(&format!("append {number} to log {which}"), answer) {
+                matches!(result, Err(AppendError::Failed { .. } | AppendError::Lost { .. } | AppendError::ShardGone));
+            match self.record_call(&format!("append {number} to log {which}"), result) {
                 Some(receipt) => {
                     taken += 1;
                     self.model(which).appended(number, receipt.first.0, receipt.level);
                 }
                 None if open => {}
-                None => self.model(which).refused(number),
+                None => self.model(which).rejected(number),
             }
         }
         taken
@@ -189,21 +189,21 @@ impl<'a> Session<'a> {
     }
 
     /// Reads a log and compares it with its model.
-    pub fn read(&mut self, which: usize) -> Option<Found> {
+    pub fn read(&mut self, which: usize) -> Option<LogContents> {
         let log = self.log(which)?;
         let read = check::read(&log, LONG + which);
         let wrong = matches!(
             read,
-            Err(Unread::Wrong(_) | Unread::Refused(_, ReadError::Corrupt { .. } | ReadError::OutOfRange { .. }))
+            Err(ReadFailure::Wrong(_) | ReadFailure::Refused(_, ReadError::Corrupt { .. } | ReadError::OutOfRange { .. }))
         );
         if let (true, Err(error)) = (wrong, &read) {
             self.violated(error.broken().of(format_args!("log {which}")));
         }
-        let found = self.answered(&format!("reading log {which}"), read)?;
+        let found = self.record_call(&format!("reading log {which}"), read)?;
         if let Err(broken) = self.model(which).allows(Some(&found)) {
             self.violated(broken.of(format_args!("log {which}")));
         }
-        self.model(which).shown(&found);
+        self.model(which).observed(&found);
         Some(found)
     }
 
@@ -211,21 +211,21 @@ impl<'a> Session<'a> {
     pub fn seal(&mut self, which: usize) {
         let Some(log) = self.log(which) else { return };
         let sealed = log.seal().wait();
-        self.answered("a seal", sealed);
+        self.record_call("a seal", sealed);
     }
 
     /// Merges a log's sealed segments into one, keeping every record.
     pub fn merge(&mut self, which: usize) {
         let Some(store) = self.store.take() else { return };
         let log = LogId { topic: content::topic(which), range: RangeNumber::default() };
-        if let Some((compacting, info)) = self.answered("beginning to compact", store.compacting(&log)) {
+        if let Some((compacting, info)) = self.record_call("beginning to compact", store.compacting(&log)) {
             let is_sealed = |segment: &&SegmentInfo| segment.state == SegmentState::Sealed;
             let sealed: Vec<Seq> = info.segments.iter().filter(is_sealed).map(|segment| segment.seq).collect();
-            let sieve: SharedSieve = Arc::new(Mutex::new(KeepAll));
-            let merged = compacting.rewrite_while(&sealed, &sieve, Merge::Always, || true, |_| true);
-            let merged = self.answered("a merge", merged);
-            if merged.is_some_and(|merged| !matches!(merged, Rewritten::Done { .. })) && self.struck() == 0 {
-                self.broke(Promise::GoesOn, format!("nothing has failed so far, and yet {sealed:?} do not become one"));
+            let filter: SharedSieve = Arc::new(Mutex::new(KeepAll));
+            let merged = compacting.rewrite_while(&sealed, &filter, Merge::Always, || true, |_| true);
+            let merged = self.record_call("a merge", merged);
+            if merged.is_some_and(|merged| !matches!(merged, Rewritten::Done { .. })) && self.times_fired() == 0 {
+                self.add_violation(Promise::GoesOn, format!("nothing has failed so far, and yet {sealed:?} do not become one"));
             }
         }
         self.store = Some(store);
@@ -233,24 +233,24 @@ impl<'a> Session<'a> {
 
     /// Drops the last batches.
     pub fn truncate(&mut self, which: usize, batches: usize) {
-        let (Some(log), ends) = (self.log(which), self.model(which).sure_ends()) else { return };
+        let (Some(log), ends) = (self.log(which), self.model(which).durable_ends()) else { return };
         let Some(end) = ends.iter().rev().nth(batches).copied() else { return };
         let truncated = log.truncate_to(Offset(end)).wait();
-        let truncated = self.answered("a truncation", truncated);
+        let truncated = self.record_call("a truncation", truncated);
         if truncated.is_some_and(|truncated| truncated.end.0 != end) {
-            self.broke(Promise::Right, format!("log {which}: a truncation to {end} says {truncated:?}"));
+            self.add_violation(Promise::Right, format!("log {which}: a truncation to {end} says {truncated:?}"));
         }
         self.model(which).truncated(end, truncated.is_some());
     }
 
     /// Trims the oldest batches.
     pub fn trim(&mut self, which: usize, batches: usize) {
-        let (Some(log), ends) = (self.log(which), self.model(which).sure_ends()) else { return };
+        let (Some(log), ends) = (self.log(which), self.model(which).durable_ends()) else { return };
         let Some(start) = ends.get(batches).copied() else { return };
         let trimmed = log.trim(Offset(start)).wait();
-        let trimmed = self.answered("a trim", trimmed);
+        let trimmed = self.record_call("a trim", trimmed);
         if trimmed.is_some_and(|at| at.0 != start) {
-            self.broke(Promise::Right, format!("log {which}: a trim to {start} says {trimmed:?}"));
+            self.add_violation(Promise::Right, format!("log {which}: a trim to {start} says {trimmed:?}"));
         }
         self.model(which).trimmed(start, trimmed.is_some());
     }
@@ -259,10 +259,10 @@ impl<'a> Session<'a> {
     pub fn delete_oldest(&mut self, which: usize) {
         let Some(log) = self.log(which) else { return };
         let stats = log.stats().wait();
-        let Some(info) = self.answered("statistics", stats) else { return };
+        let Some(info) = self.record_call("statistics", stats) else { return };
         let [oldest, next, ..] = &info.segments[..] else { return };
         let deleted = log.delete_segment(oldest.seq).wait();
-        let deleted = self.answered("the deletion of a segment", deleted);
+        let deleted = self.record_call("the deletion of a segment", deleted);
         self.model(which).trimmed(next.base.0, deleted.is_some());
     }
 
@@ -270,7 +270,7 @@ impl<'a> Session<'a> {
     pub fn delete(&mut self, which: usize) {
         let Some(store) = &self.store else { return };
         let deleted = store.delete_log(&content::topic(which), RangeNumber::default());
-        let deleted = self.answered("the deletion of a log", deleted);
+        let deleted = self.record_call("the deletion of a log", deleted);
         self.logs[which] = None;
         self.model(which).deleted(deleted.is_some());
     }
@@ -279,9 +279,9 @@ impl<'a> Session<'a> {
     pub fn verify(&mut self, which: usize) {
         let Some(log) = self.log(which) else { return };
         let verified = log.verify(None).wait();
-        let rot = self.answered("verifying", verified).and_then(|verified| verified.rot.into_iter().next());
+        let rot = self.record_call("verifying", verified).and_then(|verified| verified.rot.into_iter().next());
         if let Some(rot) = rot {
-            self.broke(Promise::Readable, format!("log {which}: verifying finds {rot:?}"));
+            self.add_violation(Promise::Readable, format!("log {which}: verifying finds {rot:?}"));
         }
     }
 }

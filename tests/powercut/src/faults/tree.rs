@@ -49,7 +49,7 @@ pub enum Loss {
     Some,
 }
 
-pub type Done<T> = Result<T, Errno>;
+pub type FsResult<T> = Result<T, Errno>;
 
 impl Default for Tree {
     fn default() -> Tree {
@@ -83,11 +83,11 @@ impl Content {
 }
 
 impl Tree {
-    pub fn node(&self, number: u64) -> Done<&Node> {
+    pub fn node(&self, number: u64) -> FsResult<&Node> {
         self.nodes.get(&number).ok_or(Errno::NOENT)
     }
 
-    fn file(&mut self, number: u64) -> Done<&mut Content> {
+    fn file(&mut self, number: u64) -> FsResult<&mut Content> {
         match self.nodes.get_mut(&number) {
             Some(Node::File(content)) => Ok(content),
             Some(Node::Directory { .. }) => Err(Errno::ISDIR),
@@ -95,14 +95,14 @@ impl Tree {
         }
     }
 
-    fn names(&self, number: u64) -> Done<&Names> {
+    fn names(&self, number: u64) -> FsResult<&Names> {
         match self.node(number)? {
             Node::Directory { now, .. } => Ok(now),
             Node::File(_) => Err(Errno::NOTDIR),
         }
     }
 
-    fn names_mut(&mut self, number: u64) -> Done<&mut Names> {
+    fn names_mut(&mut self, number: u64) -> FsResult<&mut Names> {
         match self.nodes.get_mut(&number) {
             Some(Node::Directory { now, .. }) => Ok(now),
             Some(Node::File(_)) => Err(Errno::NOTDIR),
@@ -111,12 +111,12 @@ impl Tree {
     }
 
     /// Looks up a name in a directory.
-    pub fn find(&self, directory: u64, name: &OsStr) -> Done<u64> {
+    pub fn find(&self, directory: u64, name: &OsStr) -> FsResult<u64> {
         self.names(directory)?.get(name).copied().ok_or(Errno::NOENT)
     }
 
     /// The entries of a directory, in name order.
-    pub fn list(&self, directory: u64) -> Done<Vec<(OsString, u64)>> {
+    pub fn list(&self, directory: u64) -> FsResult<Vec<(OsString, u64)>> {
         Ok(self.names(directory)?.iter().map(|(name, number)| (name.clone(), *number)).collect())
     }
 
@@ -137,15 +137,15 @@ impl Tree {
     }
 
     /// Creates an empty file.
-    pub fn create(&mut self, directory: u64, name: &OsStr) -> Done<u64> {
+    pub fn create(&mut self, directory: u64, name: &OsStr) -> FsResult<u64> {
         self.add(directory, name, Node::File(Content::default()))
     }
 
-    pub fn make_directory(&mut self, directory: u64, name: &OsStr) -> Done<u64> {
+    pub fn make_directory(&mut self, directory: u64, name: &OsStr) -> FsResult<u64> {
         self.add(directory, name, Node::Directory { now: Names::new(), durable: Names::new(), parent: directory })
     }
 
-    fn add(&mut self, directory: u64, name: &OsStr, node: Node) -> Done<u64> {
+    fn add(&mut self, directory: u64, name: &OsStr, node: Node) -> FsResult<u64> {
         let number = self.next;
         let names = self.names_mut(directory)?;
         if names.contains_key(name) {
@@ -158,14 +158,14 @@ impl Tree {
     }
 
     /// Removes a file's name. Open handles keep working.
-    pub fn unlink(&mut self, directory: u64, name: &OsStr) -> Done<()> {
+    pub fn unlink(&mut self, directory: u64, name: &OsStr) -> FsResult<()> {
         self.file(self.find(directory, name)?)?;
         self.names_mut(directory)?.remove(name);
         Ok(())
     }
 
     /// Removes an empty directory.
-    pub fn remove_directory(&mut self, directory: u64, name: &OsStr) -> Done<()> {
+    pub fn remove_directory(&mut self, directory: u64, name: &OsStr) -> FsResult<()> {
         if !self.names(self.find(directory, name)?)?.is_empty() {
             return Err(Errno::NOTEMPTY);
         }
@@ -174,7 +174,7 @@ impl Tree {
     }
 
     /// Renames an entry, and replaces an existing target unless `exclusive` is set.
-    pub fn rename(&mut self, from: (u64, &OsStr), to: (u64, &OsStr), exclusive: bool) -> Done<()> {
+    pub fn rename(&mut self, from: (u64, &OsStr), to: (u64, &OsStr), exclusive: bool) -> FsResult<()> {
         let number = self.find(from.0, from.1)?;
         match self.find(to.0, to.1) {
             Ok(_) if exclusive => return Err(Errno::EXIST),
@@ -193,14 +193,14 @@ impl Tree {
     }
 
     /// Returns fewer than `length` bytes at the end of the file.
-    pub fn read(&mut self, number: u64, offset: u64, length: usize) -> Done<Vec<u8>> {
+    pub fn read(&mut self, number: u64, offset: u64, length: usize) -> FsResult<Vec<u8>> {
         let now = &self.file(number)?.now;
         let from = (offset as usize).min(now.len());
         Ok(now[from..now.len().min(from + length)].to_vec())
     }
 
     /// Also updates the durable contents if `durable` is set.
-    pub fn write(&mut self, number: u64, offset: u64, bytes: &[u8], durable: bool) -> Done<()> {
+    pub fn write(&mut self, number: u64, offset: u64, bytes: &[u8], durable: bool) -> FsResult<()> {
         let content = self.file(number)?;
         Content::write(&mut content.now, offset as usize, bytes);
         if durable {
@@ -210,13 +210,13 @@ impl Tree {
     }
 
     /// Sets a file's length.
-    pub fn resize(&mut self, number: u64, length: u64) -> Done<()> {
+    pub fn resize(&mut self, number: u64, length: u64) -> FsResult<()> {
         self.file(number)?.now.resize(length as usize, 0);
         Ok(())
     }
 
     /// Implements `fallocate`: extends the file if `grows` is set, and zeroes the span if `zeroes` is set.
-    pub fn allocate(&mut self, number: u64, (offset, length): (u64, u64), zeroes: bool, grows: bool) -> Done<()> {
+    pub fn allocate(&mut self, number: u64, (offset, length): (u64, u64), zeroes: bool, grows: bool) -> FsResult<()> {
         let now = &mut self.file(number)?.now;
         let end = (offset + length) as usize;
         if grows && now.len() < end {
@@ -230,7 +230,7 @@ impl Tree {
     }
 
     /// Makes a file durable.
-    pub fn sync(&mut self, number: u64) -> Done<()> {
+    pub fn sync(&mut self, number: u64) -> FsResult<()> {
         let content = self.file(number)?;
         content.durable.clone_from(&content.now);
         Ok(())
@@ -246,7 +246,7 @@ impl Tree {
     }
 
     /// Discards a file's unsynced data, as a failed sync does.
-    pub fn drop_dirty(&mut self, number: u64) -> Done<()> {
+    pub fn drop_dirty(&mut self, number: u64) -> FsResult<()> {
         let content = self.file(number)?;
         content.now.clone_from(&content.durable);
         Ok(())
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn chance_loses_whole_blocks_of_what_was_not_synced() {
+    fn partial_loss_drops_whole_unsynced_blocks() {
         let mut tree = Tree::default();
         let file = file(&mut tree);
         tree.allocate(file, (0, 2 * BLOCK as u64), false, true).expect("allocated");
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_takes_a_file_back() {
+    fn a_failed_sync_discards_unsynced_data() {
         let mut tree = Tree::default();
         let file = file(&mut tree);
         tree.write(file, 0, b"good", true).expect("written");
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_was_not_durably_removed_comes_back_with_all_that_was_behind_it() {
+    fn an_unsynced_removal_is_undone_by_a_power_cut() {
         let mut tree = Tree::default();
         let inner = tree.make_directory(ROOT, name("inner")).expect("made");
         let file = tree.create(inner, name("file")).expect("made");
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn names_come_and_go_as_a_directory_tells() {
+    fn directory_operations_follow_posix() {
         let mut tree = Tree::default();
         let inner = tree.make_directory(ROOT, name("inner")).expect("made");
         let file = tree.create(inner, name("file")).expect("made");
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_name_is_forgotten_unless_a_power_cut_would_bring_it_back() {
+    fn unlinked_nodes_are_freed_unless_a_power_cut_would_restore_them() {
         let mut tree = Tree::default();
         let inner = tree.make_directory(ROOT, name("inner")).expect("made");
         let (kept, gone) = (tree.create(inner, name("kept")), tree.create(inner, name("gone")));
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn allocation_grows_and_clears_as_it_was_asked() {
+    fn allocation_extends_and_zeroes_as_requested() {
         let mut tree = Tree::default();
         let file = file(&mut tree);
         tree.write(file, 0, b"abcdef", false).expect("written");

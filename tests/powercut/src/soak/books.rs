@@ -1,10 +1,10 @@
 //! Tracks what the logs must contain, from the messages of the store's process. The state lives in the parent, so it
 //! survives that process. Does no I/O, and takes the time as an argument.
 
-use super::role::{AGES_KEPT_MS, BYTES_KEPT, Keep, ROLES};
-use super::told::{Counted, Told, Verb};
-use crate::faults::model::{Model, Went};
-use crate::history::Found;
+use super::role::{AGES_KEPT_MS, BYTES_KEPT, Retention, ROLES};
+use super::told::{Counted, Message, Removal};
+use crate::faults::model::{Model, Shutdown};
+use crate::history::LogContents;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use strandline_tests::tiers::promise::{Broken, Promise};
@@ -19,11 +19,11 @@ const BYTES_SLACK: u64 = (64 + 64) << 10;
 const CLOCK_SLACK_MS: u64 = 100;
 
 /// The number of error messages to keep.
-const TOLD_MAX: usize = 5;
+const ERRORS_KEPT: usize = 5;
 
 /// When calls are allowed to fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusals {
+pub enum ErrorWindow {
     /// Never, because no fault is active.
     No,
     /// Until this moment.
@@ -34,11 +34,11 @@ pub enum Refusals {
 
 /// The expected state of all logs of a store.
 #[derive(Debug)]
-pub struct Books {
-    logs: Vec<Kept>,
-    pub refusals: Refusals,
+pub struct Oracle {
+    logs: Vec<TrackedLog>,
+    pub error_window: ErrorWindow,
     /// Whether a fault has occurred since the store was opened, so that data that was not durable may be lost.
-    rough: bool,
+    had_fault: bool,
     open: bool,
     /// How often the store was opened.
     pub openings: u64,
@@ -53,120 +53,120 @@ pub struct Books {
     /// The number of calls that failed during a fault.
     pub refused: u64,
     /// The first few error messages.
-    pub refusals_told: Vec<String>,
+    pub first_errors: Vec<String>,
     /// The current process's counters.
     pub counted: Counted,
     /// When the last message arrived.
-    pub heard: Instant,
+    pub last_message: Instant,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct TrackedLog {
     model: Model,
-    keep: Keep,
+    retention: Retention,
     /// Each batch's submission time (wall clock, in ms) and size, by batch number.
     written: BTreeMap<u64, (u64, u64)>,
     /// A truncation or deletion in flight.
-    asked: Option<Verb>,
+    pending: Option<Removal>,
     /// The offset that readers have reached.
     read: u64,
     /// The number of scans since the store was opened.
-    looks: u64,
+    scans: u64,
     halted: bool,
 }
 
-impl Kept {
+impl TrackedLog {
     /// The offset up to which retention may have deleted records by wall time `at_ms`.
     fn may_expire(&self, at_ms: u64) -> u64 {
         let age = AGES_KEPT_MS[0] - CLOCK_SLACK_MS;
-        let kept = BYTES_KEPT[0] - BYTES_SLACK;
+        let retained = BYTES_KEPT[0] - BYTES_SLACK;
         let of = |number: &u64| self.written.get(number).copied().unwrap_or_default();
-        match self.keep {
-            Keep::Told | Keep::Guest => 0,
-            Keep::Age => {
-                let old = self.model.places().filter(|(number, ..)| of(number).0 + age <= at_ms);
+        match self.retention {
+            Retention::Manual | Retention::Transient => 0,
+            Retention::Age => {
+                let old = self.model.positions().filter(|(number, ..)| of(number).0 + age <= at_ms);
                 old.map(|(.., end)| end).max().unwrap_or(0)
             }
-            Keep::Bytes => {
-                let sums = self.model.places().rev().scan(0, |sum, (number, first, _)| {
+            Retention::Bytes => {
+                let sums = self.model.positions().rev().scan(0, |sum, (number, first, _)| {
                     *sum += of(&number).1 + BATCH_OVERHEAD;
                     Some((*sum, first))
                 });
-                sums.into_iter().find(|(sum, _)| *sum >= kept).map_or(0, |(_, first)| first)
+                sums.into_iter().find(|(sum, _)| *sum >= retained).map_or(0, |(_, first)| first)
             }
         }
     }
 
     /// Checks a scan against the model, and returns the number of durable batches checked.
-    fn look(&mut self, at_ms: u64, found: Option<&Found>) -> Result<u64, Broken> {
+    fn scan(&mut self, at_ms: u64, found: Option<&LogContents>) -> Result<u64, Broken> {
         self.model.trimmed(self.may_expire(at_ms), false);
-        let checked = self.model.sure();
+        let checked = self.model.durable_count();
         self.model.allows(found)?;
         match found {
-            _ if self.looks == 0 => self.model.is(found),
+            _ if self.scans == 0 => self.model.reset_to(found),
             None => {}
             Some(found) => {
-                self.model.shown(found);
+                self.model.observed(found);
                 self.model.trimmed(found.start, true);
             }
         }
-        self.looks += 1;
+        self.scans += 1;
         self.model.forget();
-        let first = self.model.places().next().map_or(u64::MAX, |(number, ..)| number);
+        let first = self.model.positions().next().map_or(u64::MAX, |(number, ..)| number);
         self.written = self.written.split_off(&first);
         Ok(checked)
     }
 
     /// Records that a scan begins. It must contain everything that was read before.
-    fn looking(&mut self) {
+    fn begin_scan(&mut self) {
         self.model.read_to(std::mem::take(&mut self.read));
     }
 
-    fn done(&mut self, verb: Verb, done: bool) {
-        self.asked = None;
-        match verb {
-            Verb::Truncate(end) => self.model.truncated(end, done),
-            Verb::Trim(to) => self.model.trimmed(to, done),
-            Verb::Delete => self.model.deleted(done),
+    fn done(&mut self, removal: Removal, done: bool) {
+        self.pending = None;
+        match removal {
+            Removal::Truncate(end) => self.model.truncated(end, done),
+            Removal::Trim(to) => self.model.trimmed(to, done),
+            Removal::Delete => self.model.deleted(done),
         }
     }
 
     /// Whether an unacknowledged truncation or deletion may already have cleared the data at `offset`.
     fn may_be_cleared(&self, offset: u64) -> bool {
-        let asked = match self.asked {
-            Some(Verb::Truncate(end)) => offset >= end,
-            Some(Verb::Delete) => true,
+        let pending = match self.pending {
+            Some(Removal::Truncate(end)) => offset >= end,
+            Some(Removal::Delete) => true,
             _ => false,
         };
-        asked || self.model.may_be_cleared(offset)
+        pending || self.model.may_be_cleared(offset)
     }
 
-    fn went(&mut self, how: Went) {
-        if let Some(verb) = self.asked {
-            self.done(verb, false);
+    fn shut_down(&mut self, how: Shutdown) {
+        if let Some(removal) = self.pending {
+            self.done(removal, false);
         }
-        self.looking();
-        self.model.went(how);
-        (self.looks, self.halted) = (0, false);
+        self.begin_scan();
+        self.model.shut_down(how);
+        (self.scans, self.halted) = (0, false);
     }
 }
 
-impl Books {
+impl Oracle {
     /// Starts with a store that does not exist yet.
-    pub fn new(now: Instant) -> Books {
-        let kept = |role: &super::role::Role| Kept {
+    pub fn new(now: Instant) -> Oracle {
+        let tracked = |role: &super::role::Role| TrackedLog {
             model: Model::new(role.of),
-            keep: role.keep,
+            retention: role.retention,
             written: BTreeMap::new(),
-            asked: None,
+            pending: None,
             read: 0,
-            looks: 0,
+            scans: 0,
             halted: false,
         };
-        Books {
-            logs: ROLES.iter().map(kept).collect(),
-            refusals: Refusals::No,
-            rough: false,
+        Oracle {
+            logs: ROLES.iter().map(tracked).collect(),
+            error_window: ErrorWindow::No,
+            had_fault: false,
             open: false,
             openings: 0,
             opened: now,
@@ -174,32 +174,32 @@ impl Books {
             broken: Vec::new(),
             checked: 0,
             refused: 0,
-            refusals_told: Vec::new(),
+            first_errors: Vec::new(),
             counted: Counted::default(),
-            heard: now,
+            last_message: now,
         }
     }
 
     /// Records that a fault is about to start, and for how long it excuses errors.
-    pub fn fails(&mut self, refusals: Refusals) {
-        (self.refusals, self.rough) = (refusals, true);
+    pub fn fails(&mut self, error_window: ErrorWindow) {
+        (self.error_window, self.had_fault) = (error_window, true);
     }
 
     /// The lowest number of scans of any log since the store was opened, ignoring halted logs.
-    pub fn looks(&self) -> u64 {
-        self.logs.iter().filter(|kept| !kept.halted).map(|kept| kept.looks).min().unwrap_or(u64::MAX)
+    pub fn scans(&self) -> u64 {
+        self.logs.iter().filter(|tracked| !tracked.halted).map(|tracked| tracked.scans).min().unwrap_or(u64::MAX)
     }
 
     /// Whether the store is open and every log has been scanned since.
     pub fn settled(&self) -> bool {
-        self.open && self.logs.iter().all(|kept| kept.looks > 0)
+        self.open && self.logs.iter().all(|tracked| tracked.scans > 0)
     }
 
     /// Records that the store was shut down.
-    pub fn went(&mut self, how: Went) {
-        let how = if self.rough { Went::Lost } else { how };
-        self.logs.iter_mut().for_each(|kept| kept.went(how));
-        (self.refusals, self.rough, self.open) = (Refusals::No, false, false);
+    pub fn shut_down(&mut self, how: Shutdown) {
+        let how = if self.had_fault { Shutdown::Lost } else { how };
+        self.logs.iter_mut().for_each(|tracked| tracked.shut_down(how));
+        (self.error_window, self.had_fault, self.open) = (ErrorWindow::No, false, false);
     }
 
     /// Takes the counters of a process that has exited.
@@ -207,80 +207,80 @@ impl Books {
         std::mem::take(&mut self.counted)
     }
 
-    fn broke(&mut self, promise: Promise, seen: String) {
+    fn add_violation(&mut self, promise: Promise, seen: String) {
         self.broken.push(Broken::new(promise, seen));
     }
 
     fn refused(&mut self, doing: &str, error: &str, now: Instant) {
-        let may = match self.refusals {
-            Refusals::No => false,
-            Refusals::Until(until) => now <= until,
-            Refusals::UntilOpened => true,
+        let may = match self.error_window {
+            ErrorWindow::No => false,
+            ErrorWindow::Until(until) => now <= until,
+            ErrorWindow::UntilOpened => true,
         };
-        let told = format!("{doing}: {error}");
+        let message = format!("{doing}: {error}");
         if !may {
-            return self.broke(Promise::GoesOn, format!("nothing fails, and yet: {told}"));
+            return self.add_violation(Promise::GoesOn, format!("nothing fails, and yet: {message}"));
         }
         self.refused += 1;
-        if self.refusals_told.len() < TOLD_MAX && !self.refusals_told.contains(&told) {
-            self.refusals_told.push(told);
+        if self.first_errors.len() < ERRORS_KEPT && !self.first_errors.contains(&message) {
+            self.first_errors.push(message);
         }
     }
 
     /// Applies a message from the store's process.
-    pub fn hear(&mut self, told: Told, now: Instant) {
-        self.heard = now;
-        match told {
-            Told::Opened(damaged) => {
+    pub fn apply(&mut self, message: Message, now: Instant) {
+        self.last_message = now;
+        match message {
+            Message::Opened(damaged) => {
                 (self.open, self.closed) = (true, false);
                 (self.openings, self.opened) = (self.openings + 1, now);
-                damaged.into_iter().for_each(|what| self.broke(Promise::Readable, format!("opening says: {what}")));
+                damaged.into_iter().for_each(|what| self.add_violation(Promise::Readable, format!("opening says: {what}")));
             }
-            Told::Found { log, at_ms, found } => match self.logs[log].look(at_ms, found.as_ref()) {
+            Message::Scanned { log, at_ms, found } => match self.logs[log].scan(at_ms, found.as_ref()) {
                 Ok(checked) => self.checked += checked,
                 Err(broken) => self.broken.push(broken.of(format_args!("log {}", ROLES[log].topic))),
             },
-            Told::Halted(log) => self.logs[log].halted = true,
-            Told::Making(log) => self.logs[log].model.perhaps_made(),
-            Told::Made(log) => self.logs[log].model.made(),
-            Told::Begin { log, number, at_ms, bytes } => {
+            Message::Halted(log) => self.logs[log].halted = true,
+            Message::Creating(log) => self.logs[log].model.maybe_created(),
+            Message::Created(log) => self.logs[log].model.created(),
+            Message::Begin { log, number, at_ms, bytes } => {
                 self.logs[log].model.append_as(number);
                 self.logs[log].written.insert(number, (at_ms, bytes));
             }
-            Told::Answered { log, number, first, level } => match self.rough {
-                true => self.logs[log].model.appended_by_itself(number, first, level.into()),
+            Message::Acknowledged { log, number, first, level } => match self.had_fault {
+                true => self.logs[log].model.appended_during_fault(number, first, level.into()),
                 false => self.logs[log].model.appended(number, first, level.into()),
             },
-            Told::Untried { log, number } => self.logs[log].model.refused(number),
-            Told::Ask(log, Verb::Trim(to)) => self.logs[log].model.trimmed(to, false),
-            Told::Ask(log, verb) => self.logs[log].asked = Some(verb),
-            Told::Done(log, verb, done) => self.logs[log].done(verb, done),
-            Told::Looking(log) => self.logs[log].looking(),
+            Message::Rejected { log, number } => self.logs[log].model.rejected(number),
+            Message::Removing(log, Removal::Trim(to)) => self.logs[log].model.trimmed(to, false),
+            Message::Removing(log, removal) => self.logs[log].pending = Some(removal),
+            Message::Removed(log, removal, done) => self.logs[log].done(removal, done),
+            Message::Scanning(log) => self.logs[log].begin_scan(),
             // A scan in progress may have begun before this read, so only the next scan must cover it.
-            Told::Read(log, end) => self.logs[log].read = end,
-            Told::Damaged(log, from, error) if self.logs[log].may_be_cleared(from) => {
+            Message::Read(log, end) => self.logs[log].read = end,
+            Message::Damaged(log, from, error) if self.logs[log].may_be_cleared(from) => {
                 self.refused(ROLES[log].topic, &error, now);
             }
-            Told::Damaged(log, _, error) => self.broke(Promise::Readable, format!("log {}: {error}", ROLES[log].topic)),
-            Told::Refused(doing, error) => self.refused(&doing, &error, now),
-            Told::Broke(broken) => self.broken.push(broken),
-            Told::Counted(counted) => self.counted = counted,
-            Told::Closed(done) => {
+            Message::Damaged(log, _, error) => self.add_violation(Promise::Readable, format!("log {}: {error}", ROLES[log].topic)),
+            Message::Refused(doing, error) => self.refused(&doing, &error, now),
+            Message::Violation(broken) => self.broken.push(broken),
+            Message::Counted(counted) => self.counted = counted,
+            Message::Closed(done) => {
                 self.closed = true;
-                self.went(if done { Went::Closed } else { Went::Lost });
+                self.shut_down(if done { Shutdown::Closed } else { Shutdown::Lost });
             }
         }
     }
 
     /// The time since the last message.
     pub fn silent(&self, now: Instant) -> Duration {
-        now.saturating_duration_since(self.heard)
+        now.saturating_duration_since(self.last_message)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::told::Reached;
+    use super::super::told::AckLevel;
     use super::*;
     use crate::content;
     use crate::history::Held;
@@ -289,115 +289,115 @@ mod tests {
     const LOG_OF_AGES: usize = 2;
 
     /// Models a log with `batches` durable batches of 8 KiB, a second apart. Also returns the log's contents.
-    fn of(log: usize, batches: u64) -> (Books, Found, Instant) {
+    fn of(log: usize, batches: u64) -> (Oracle, LogContents, Instant) {
         let now = Instant::now();
-        let (mut books, mut found) = (Books::new(now), Found { start: 0, end: 0, batches: Vec::new() });
+        let (mut oracle, mut found) = (Oracle::new(now), LogContents { start: 0, end: 0, batches: Vec::new() });
         for log in 0..ROLES.len() {
-            books.hear(Told::Found { log, at_ms: 0, found: None }, now);
+            oracle.apply(Message::Scanned { log, at_ms: 0, found: None }, now);
         }
-        books.hear(Told::Made(log), now);
+        oracle.apply(Message::Created(log), now);
         for number in 0..batches {
             let held = Held { first: found.end, end: found.end + content::records(ROLES[log].of, number), number };
-            books.hear(Told::Begin { log, number, at_ms: number * 1_000, bytes: 8 << 10 }, now);
-            books.hear(Told::Answered { log, number, first: held.first, level: Reached::Durable }, now);
+            oracle.apply(Message::Begin { log, number, at_ms: number * 1_000, bytes: 8 << 10 }, now);
+            oracle.apply(Message::Acknowledged { log, number, first: held.first, level: AckLevel::Durable }, now);
             found.end = held.end;
             found.batches.push(held);
         }
-        (books, found, now)
+        (oracle, found, now)
     }
 
-    fn from(found: &Found, batch: usize) -> Option<Found> {
+    fn from(found: &LogContents, batch: usize) -> Option<LogContents> {
         let batches = found.batches[batch..].to_vec();
-        Some(Found { start: batches.first().map_or(found.end, |held| held.first), end: found.end, batches })
+        Some(LogContents { start: batches.first().map_or(found.end, |held| held.first), end: found.end, batches })
     }
 
-    fn is_well(log: usize, batches: u64, gone: usize, at_ms: u64) -> bool {
-        let (mut books, found, now) = of(log, batches);
-        books.hear(Told::Found { log, at_ms, found: from(&found, gone) }, now);
-        assert!(books.broken.len() < 2, "{:?}", books.broken);
-        books.broken.is_empty()
-    }
-
-    #[test]
-    fn what_is_younger_than_its_policy_allows_has_not_expired() {
-        assert!(is_well(LOG_OF_AGES, 10, 0, 9_000));
-        assert!(is_well(LOG_OF_AGES, 10, 7, 9_000), "those are 3 s old");
-        assert!(!is_well(LOG_OF_AGES, 10, 8, 9_000), "the eighth is 2 s old");
+    fn is_allowed(log: usize, batches: u64, gone: usize, at_ms: u64) -> bool {
+        let (mut oracle, found, now) = of(log, batches);
+        oracle.apply(Message::Scanned { log, at_ms, found: from(&found, gone) }, now);
+        assert!(oracle.broken.len() < 2, "{:?}", oracle.broken);
+        oracle.broken.is_empty()
     }
 
     #[test]
-    fn what_the_policy_keeps_of_bytes_has_not_expired() {
+    fn records_within_the_age_limit_must_not_expire() {
+        assert!(is_allowed(LOG_OF_AGES, 10, 0, 9_000));
+        assert!(is_allowed(LOG_OF_AGES, 10, 7, 9_000), "those are 3 s old");
+        assert!(!is_allowed(LOG_OF_AGES, 10, 8, 9_000), "the eighth is 2 s old");
+    }
+
+    #[test]
+    fn records_within_the_size_limit_must_not_expire() {
         // At least 128 KiB must remain, which takes 16 batches with their overhead.
-        assert!(is_well(LOG_OF_BYTES, 100, 84, 0));
-        assert!(!is_well(LOG_OF_BYTES, 100, 86, 0));
-        assert!(!is_well(LOG_OF_BYTES, 10, 1, 0), "it never had that many");
+        assert!(is_allowed(LOG_OF_BYTES, 100, 84, 0));
+        assert!(!is_allowed(LOG_OF_BYTES, 100, 86, 0));
+        assert!(!is_allowed(LOG_OF_BYTES, 10, 1, 0), "it never had that many");
     }
 
     #[test]
     fn what_expired_does_not_come_back() {
-        let (mut books, found, now) = of(LOG_OF_AGES, 10);
+        let (mut oracle, found, now) = of(LOG_OF_AGES, 10);
         for gone in [5, 4] {
-            books.hear(Told::Found { log: LOG_OF_AGES, at_ms: 9_000, found: from(&found, gone) }, now);
+            oracle.apply(Message::Scanned { log: LOG_OF_AGES, at_ms: 9_000, found: from(&found, gone) }, now);
             // The first scan after opening ran while the log was still absent.
-            assert_eq!(books.broken.is_empty(), gone == 5);
+            assert_eq!(oracle.broken.is_empty(), gone == 5);
         }
     }
 
     #[test]
-    fn an_acknowledged_batch_that_is_missing_breaks_a_promise_in_the_next_process_too() {
-        for how in [Went::Closed, Went::Killed, Went::Lost] {
-            let (mut books, mut found, now) = of(0, 3);
-            books.went(how);
-            assert!(!books.settled());
+    fn a_lost_batch_is_detected_after_a_restart() {
+        for how in [Shutdown::Closed, Shutdown::Killed, Shutdown::Lost] {
+            let (mut oracle, mut found, now) = of(0, 3);
+            oracle.shut_down(how);
+            assert!(!oracle.settled());
             found.end = found.batches.pop().map_or(0, |held| held.first);
-            books.hear(Told::Found { log: 0, at_ms: 0, found: Some(found) }, now);
-            assert_eq!(books.broken.first().map(|broken| broken.promise), Some(Promise::Kept), "{how:?}");
+            oracle.apply(Message::Scanned { log: 0, at_ms: 0, found: Some(found) }, now);
+            assert_eq!(oracle.broken.first().map(|broken| broken.promise), Some(Promise::Kept), "{how:?}");
         }
     }
 
     #[test]
-    fn what_was_read_before_a_look_began_must_be_in_it() {
-        let (mut books, found, now) = of(0, 3);
-        let read = Told::Read(0, found.end + 1);
-        books.hear(Told::Looking(0), now);
-        books.hear(read, now);
-        books.hear(Told::Found { log: 0, at_ms: 0, found: Some(found.clone()) }, now);
-        assert!(books.broken.is_empty(), "it was read while the look was under way");
-        books.hear(Told::Looking(0), now);
-        books.hear(Told::Found { log: 0, at_ms: 0, found: Some(found) }, now);
-        assert_eq!(books.broken.first().map(|broken| broken.promise), Some(Promise::Kept));
+    fn a_scan_must_contain_records_read_before_it_began() {
+        let (mut oracle, found, now) = of(0, 3);
+        let read = Message::Read(0, found.end + 1);
+        oracle.apply(Message::Scanning(0), now);
+        oracle.apply(read, now);
+        oracle.apply(Message::Scanned { log: 0, at_ms: 0, found: Some(found.clone()) }, now);
+        assert!(oracle.broken.is_empty(), "it was read while the look was under way");
+        oracle.apply(Message::Scanning(0), now);
+        oracle.apply(Message::Scanned { log: 0, at_ms: 0, found: Some(found) }, now);
+        assert_eq!(oracle.broken.first().map(|broken| broken.promise), Some(Promise::Kept));
     }
 
     #[test]
-    fn something_is_refused_only_while_something_fails() {
-        let (mut books, _, now) = of(0, 1);
-        let refuse = |books: &mut Books, at: Instant| {
-            books.hear(Told::Refused("a seal".to_owned(), "no".to_owned()), at);
-            books.broken.len()
+    fn errors_are_allowed_only_during_faults() {
+        let (mut oracle, _, now) = of(0, 1);
+        let refuse = |oracle: &mut Oracle, at: Instant| {
+            oracle.apply(Message::Refused("a seal".to_owned(), "no".to_owned()), at);
+            oracle.broken.len()
         };
-        books.fails(Refusals::Until(now + Duration::from_secs(1)));
-        assert_eq!(refuse(&mut books, now), 0);
-        assert_eq!(refuse(&mut books, now + Duration::from_secs(2)), 1);
-        books.fails(Refusals::UntilOpened);
-        assert_eq!(refuse(&mut books, now), 1);
-        books.went(Went::Closed);
-        assert_eq!(refuse(&mut books, now), 2);
-        assert_eq!(books.refused, 2);
+        oracle.fails(ErrorWindow::Until(now + Duration::from_secs(1)));
+        assert_eq!(refuse(&mut oracle, now), 0);
+        assert_eq!(refuse(&mut oracle, now + Duration::from_secs(2)), 1);
+        oracle.fails(ErrorWindow::UntilOpened);
+        assert_eq!(refuse(&mut oracle, now), 1);
+        oracle.shut_down(Shutdown::Closed);
+        assert_eq!(refuse(&mut oracle, now), 2);
+        assert_eq!(oracle.refused, 2);
     }
 
     #[test]
-    fn damage_is_only_where_a_truncation_was_not_answered() {
-        let (mut books, found, now) = of(4, 4);
+    fn damage_is_allowed_only_past_an_unacknowledged_truncation() {
+        let (mut oracle, found, now) = of(4, 4);
         let end = found.batches[2].first;
-        let look = |books: &mut Books, from: u64| {
-            books.hear(Told::Damaged(4, from, "damaged".to_owned()), now);
-            books.broken.len()
+        let scan = |oracle: &mut Oracle, from: u64| {
+            oracle.apply(Message::Damaged(4, from, "damaged".to_owned()), now);
+            oracle.broken.len()
         };
-        books.fails(Refusals::UntilOpened);
-        books.hear(Told::Ask(4, Verb::Truncate(end)), now);
-        assert_eq!(look(&mut books, end), 0);
-        assert_eq!(look(&mut books, end - 1), 1);
-        books.hear(Told::Done(4, Verb::Truncate(end), true), now);
-        assert_eq!(look(&mut books, end), 2, "it was answered: nothing is there any more");
+        oracle.fails(ErrorWindow::UntilOpened);
+        oracle.apply(Message::Removing(4, Removal::Truncate(end)), now);
+        assert_eq!(scan(&mut oracle, end), 0);
+        assert_eq!(scan(&mut oracle, end - 1), 1);
+        oracle.apply(Message::Removed(4, Removal::Truncate(end), true), now);
+        assert_eq!(scan(&mut oracle, end), 2, "it was answered: nothing is there any more");
     }
 }

@@ -8,7 +8,7 @@ use strandline_tests::tiers::promise::Broken;
 
 /// The result of one part of a run.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Course {
+pub struct PartResult {
     /// The file system under the store.
     pub on: String,
     pub took_s: f64,
@@ -35,12 +35,12 @@ pub struct Course {
 
 /// A whole run, as saved by `--samples`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Kept {
+pub struct RunResult {
     pub seed: u64,
     pub kernel: String,
     pub commit: String,
     /// When the run ended, in UTC.
     pub date: String,
     /// The result of each part.
-    pub courses: Vec<Course>,
+    pub courses: Vec<PartResult>,
 }

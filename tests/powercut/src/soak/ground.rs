@@ -1,9 +1,9 @@
 //! The storage under the store during one part of a run.
 
 use super::sample;
-use crate::error::{Trouble, system};
+use crate::error::{RunError, system};
 use crate::faults::fault::Fault;
-use crate::faults::served::Server;
+use crate::faults::served::FaultServer;
 use crate::faults::tree::{Loss, Tree};
 use crate::fuse;
 use std::path::{Path, PathBuf};
@@ -12,51 +12,51 @@ use strandline_tests::record::of_temporary_files;
 use tempfile::TempDir;
 
 /// The field order is the drop order: the server must unmount before its directory is removed.
-pub struct Ground {
-    server: Option<Server>,
-    place: TempDir,
+pub struct Backend {
+    server: Option<FaultServer>,
+    temp_dir: TempDir,
 }
 
-impl Ground {
+impl Backend {
     /// Uses the system's temporary directory.
-    pub fn disk() -> Result<Ground, Trouble> {
-        let place = TempDir::with_prefix("strandline-soak-").map_err(system("a temporary directory"))?;
-        Ok(Ground { server: None, place })
+    pub fn disk() -> Result<Backend, RunError> {
+        let temp_dir = TempDir::with_prefix("strandline-soak-").map_err(system("a temporary directory"))?;
+        Ok(Backend { server: None, temp_dir })
     }
 
     /// Uses an in-memory FUSE file system. Fails without FUSE or permission to mount.
-    pub fn fuse() -> Result<Ground, Trouble> {
-        let place = fuse::place().map_err(system("a temporary directory"))?;
-        let point = place.path().join("mounted");
+    pub fn fuse() -> Result<Backend, RunError> {
+        let temp_dir = fuse::temp_dir().map_err(system("a temporary directory"))?;
+        let point = temp_dir.path().join("mounted");
         std::fs::create_dir(&point).map_err(system("a directory to mount at"))?;
-        let server = Server::start(&point).map_err(system("mounting FUSE: this needs root"))?;
-        server.put_up(Tree::default(), None, None);
-        Ok(Ground { server: Some(server), place })
+        let server = FaultServer::start(&point).map_err(system("mounting FUSE: this needs root"))?;
+        server.start_serving(Tree::default(), None, None);
+        Ok(Backend { server: Some(server), temp_dir })
     }
 
     /// Whether faults can be injected.
-    pub fn fails(&self) -> bool {
+    pub fn injects_faults(&self) -> bool {
         self.server.is_some()
     }
 
     /// The file system's name in the `--record` file.
     pub fn name(&self) -> String {
-        if self.fails() { "fuse".to_owned() } else { of_temporary_files() }
+        if self.injects_faults() { "fuse".to_owned() } else { of_temporary_files() }
     }
 
     /// The directory for the test's own files.
-    pub fn place(&self) -> &Path {
-        self.place.path()
+    pub fn temp_dir(&self) -> &Path {
+        self.temp_dir.path()
     }
 
     /// The store's directory.
     pub fn root(&self) -> PathBuf {
-        self.place.path().join(if self.fails() { "mounted/store" } else { "store" })
+        self.temp_dir.path().join(if self.injects_faults() { "mounted/store" } else { "store" })
     }
 
     /// The number of the store's files and directories, and the total file size.
     pub fn extent(&self) -> (u64, u64) {
-        self.server.as_ref().map_or_else(|| sample::extent(&self.root()), Server::extent)
+        self.server.as_ref().map_or_else(|| sample::extent(&self.root()), FaultServer::extent)
     }
 
     /// Arms a fault.
@@ -65,18 +65,18 @@ impl Ground {
     }
 
     /// Disarms the fault, and returns how often it fired.
-    pub fn lift(&self) -> u64 {
-        self.server.iter().for_each(Server::lift);
-        self.server.as_ref().map_or(0, Server::struck)
+    pub fn disarm(&self) -> u64 {
+        self.server.iter().for_each(FaultServer::disarm);
+        self.server.as_ref().map_or(0, FaultServer::times_fired)
     }
 
     /// Invalidates all handles, and simulates a power cut if `cut` is given. No process may be using the store.
-    pub fn rest(&self, cut: Option<Loss>, random: &mut Random) {
+    pub fn restart(&self, cut: Option<Loss>, random: &mut Random) {
         let Some(server) = &self.server else { return };
-        let (mut tree, ..) = server.take_down();
+        let (mut tree, ..) = server.stop_serving();
         if let Some(loss) = cut {
             tree.cut(loss, random);
         }
-        server.put_up(tree, None, None);
+        server.start_serving(tree, None, None);
     }
 }

@@ -1,9 +1,9 @@
 //! The parent's handle to the store's process.
 
-use super::books::Books;
-use super::told::{Asked, Job, Told};
+use super::books::Oracle;
+use super::told::{Command, Job, Message};
 use crate::child::{StderrFile, job_command};
-use crate::error::{Trouble, system};
+use crate::error::{RunError, system};
 use crate::server::lock;
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Write};
@@ -17,40 +17,40 @@ use strandline_tests::tiers::promise::{Broken, Promise};
 
 /// A child process and the thread that reads its messages. The process is killed on drop.
 #[derive(Debug)]
-pub struct Life {
+pub struct StoreProcess {
     child: ChildGuard,
-    asks: ChildStdin,
-    hearing: Option<JoinHandle<()>>,
+    stdin: ChildStdin,
+    listener: Option<JoinHandle<()>>,
     stderr: StderrFile,
     /// When it was started.
     pub since: Instant,
 }
 
-impl Life {
-    /// Starts a process, and applies its messages to `books`.
-    pub fn start(job: &Job, place: &Path, books: &Arc<Mutex<Books>>) -> Result<Life, Trouble> {
-        let (mut command, stderr) = job_command(job, &["soak"], place)?;
+impl StoreProcess {
+    /// Starts a process, and applies its messages to `oracle`.
+    pub fn start(job: &Job, temp_dir: &Path, oracle: &Arc<Mutex<Oracle>>) -> Result<StoreProcess, RunError> {
+        let (mut command, stderr) = job_command(job, &["soak"], temp_dir)?;
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         // Per-thread malloc arenas and retained free memory would obscure the store's own memory use.
         command.env("MALLOC_ARENA_MAX", "2").env_remove("MALLOC_TRIM_THRESHOLD_").env_remove("MALLOC_MMAP_THRESHOLD_");
         let mut child = ChildGuard::spawn(&mut command).map_err(system("starting a process"))?;
-        let (Some(asks), Some(tells)) = (child.stdin.take(), child.stdout.take()) else {
-            return Err(Trouble::Workload("a process without pipes".to_owned()));
+        let (Some(stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) else {
+            return Err(RunError::Workload("a process without pipes".to_owned()));
         };
         let since = Instant::now();
-        lock(books).heard = since;
-        let books = books.clone();
-        let hearing = std::thread::spawn(move || {
-            for line in BufReader::with_capacity(256 << 10, tells).lines().map_while(Result::ok) {
-                let told = serde_json::from_str::<Told>(&line);
-                let mut books = lock(&books);
-                match told {
-                    Ok(told) => books.hear(told, Instant::now()),
-                    Err(error) => books.broken.push(Broken::new(Promise::Lives, format!("{error}: {line:.200}"))),
+        lock(oracle).last_message = since;
+        let oracle = oracle.clone();
+        let listener = std::thread::spawn(move || {
+            for line in BufReader::with_capacity(256 << 10, stdout).lines().map_while(Result::ok) {
+                let message = serde_json::from_str::<Message>(&line);
+                let mut oracle = lock(&oracle);
+                match message {
+                    Ok(message) => oracle.apply(message, Instant::now()),
+                    Err(error) => oracle.broken.push(Broken::new(Promise::Lives, format!("{error}: {line:.200}"))),
                 }
             }
         });
-        Ok(Life { child, asks, hearing: Some(hearing), stderr, since })
+        Ok(StoreProcess { child, stdin, listener: Some(listener), stderr, since })
     }
 
     pub fn pid(&self) -> u32 {
@@ -58,9 +58,9 @@ impl Life {
     }
 
     /// Sends a command. A process that has exited is detected elsewhere.
-    pub fn ask(&mut self, asked: Asked) {
-        if let Ok(line) = serde_json::to_string(&asked) {
-            let _ = writeln!(self.asks, "{line}").and_then(|()| self.asks.flush());
+    pub fn send(&mut self, command: Command) {
+        if let Ok(line) = serde_json::to_string(&command) {
+            let _ = writeln!(self.stdin, "{line}").and_then(|()| self.stdin.flush());
         }
     }
 
@@ -76,12 +76,12 @@ impl Life {
     }
 }
 
-impl Drop for Life {
+impl Drop for StoreProcess {
     fn drop(&mut self) {
         let _ = self.child.kill_and_wait();
         // Drain the messages that are still in the pipe.
-        if let Some(hearing) = self.hearing.take() {
-            let _ = hearing.join();
+        if let Some(listener) = self.listener.take() {
+            let _ = listener.join();
         }
     }
 }

@@ -26,11 +26,11 @@ mod writer;
 
 pub use options::Options;
 
-use crate::error::{Trouble, system};
+use crate::error::{RunError, system};
 use crate::job::{load, save};
-use crate::{keep_record, next_seed, says};
-use course::Kept;
-use ground::Ground;
+use crate::{keep_record, next_seed, report_verdict};
+use course::RunResult;
+use ground::Backend;
 use options::On;
 use part::Part;
 use report::Report;
@@ -40,53 +40,53 @@ use strandline_measure::Interrupt;
 use strandline_tests::record::{Host, Run};
 
 /// Runs the soak test, and returns whether it passed.
-pub fn run(options: &Options) -> Result<bool, Trouble> {
+pub fn run(options: &Options) -> Result<bool, RunError> {
     let report = Report::new(match &options.again {
         Some(samples) => load(samples).map_err(system("reading samples"))?,
-        None => courses(options)?,
+        None => run_parts(options)?,
     });
     print!("{report}");
     if let Some(samples) = &options.samples {
-        save(samples, report.kept()).map_err(system("keeping samples"))?;
+        save(samples, report.result()).map_err(system("keeping samples"))?;
     }
     if let Some(plot) = &options.plot {
-        std::fs::write(plot, plot::draw(report.kept())).map_err(system("the plot"))?;
+        std::fs::write(plot, plot::draw(report.result())).map_err(system("the plot"))?;
     }
     for run in report.runs() {
         keep_record(options.record.as_deref(), &run);
     }
-    Ok(says(match options.sabotage.filter(|_| options.expect_violation) {
+    Ok(report_verdict(match options.sabotage.filter(|_| options.expect_violation) {
         Some(leak) => report.notices(leak),
         None => report.verdict(),
     }))
 }
 
 /// Runs the parts in order, and stops after a violation.
-fn courses(options: &Options) -> Result<Kept, Trouble> {
+fn run_parts(options: &Options) -> Result<RunResult, RunError> {
     let seed = options.seed.unwrap_or_else(|| next_seed(options.record.as_deref(), report::TIER, "fuse"));
-    let grounds: &[fn() -> Result<Ground, Trouble>] = match options.on {
-        On::Disk => &[Ground::disk],
-        On::Fuse => &[Ground::fuse],
-        On::Both => &[Ground::disk, Ground::fuse],
+    let backends: &[fn() -> Result<Backend, RunError>] = match options.on {
+        On::Disk => &[Backend::disk],
+        On::Fuse => &[Backend::fuse],
+        On::Both => &[Backend::disk, Backend::fuse],
     };
     let (interrupt, takes) = (
         Interrupt::listen_without_exit().map_err(system("installing signal handlers"))?,
         Duration::from_secs_f64(options.minutes.max(0.0) * 60.0),
     );
-    let mut kept = Kept { seed, ..Kept::default() };
-    for ground in grounds {
-        let takes = takes / grounds.len() as u32;
-        let part = Part::new(ground()?, (seed, takes), options, interrupt.clone());
-        kept.courses.push(part.run()?);
-        if kept.courses.iter().any(|course| !course.broken.is_empty()) {
+    let mut result = RunResult { seed, ..RunResult::default() };
+    for backend in backends {
+        let takes = takes / backends.len() as u32;
+        let part = Part::new(backend()?, (seed, takes), options, interrupt.clone());
+        result.courses.push(part.run()?);
+        if result.courses.iter().any(|part| !part.broken.is_empty()) {
             break;
         }
     }
     let Run { date, kernel, commit, .. } = Run::ended(report::TIER, (seed, seed + 1), Host::look("fuse"));
-    Ok(Kept { kernel, commit, date, ..kept })
+    Ok(RunResult { kernel, commit, date, ..result })
 }
 
 /// The entry point of a child process.
-pub fn do_job(file: &Path) -> Result<(), Trouble> {
+pub fn run_job(file: &Path) -> Result<(), RunError> {
     workload::run(file)
 }

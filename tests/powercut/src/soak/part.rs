@@ -1,16 +1,16 @@
 //! One part of a soak run: a series of processes that load a store on one kind of storage while faults are injected.
 
-use super::books::{Books, Refusals};
-use super::course::Course;
-use super::ground::Ground;
+use super::books::{Oracle, ErrorWindow};
+use super::course::PartResult;
+use super::ground::Backend;
 use super::leak::Leak;
-use super::life::Life;
+use super::life::StoreProcess;
 use super::options::Options;
-use super::plan::{End, Event, NO_ROOM, Plan};
+use super::plan::{End, Event, DISK_FULL, Plan};
 use super::sample::Sample;
-use super::told::{Asked, Job};
-use crate::error::Trouble;
-use crate::faults::model::Went;
+use super::told::{Command, Job};
+use crate::error::RunError;
+use crate::faults::model::Shutdown;
 use crate::server::lock;
 use crate::shape::{Io, Shape, Sync};
 use rustix::process::Signal;
@@ -21,13 +21,13 @@ use strandline_testkit::Random;
 use strandline_tests::tiers::promise::{Broken, Promise};
 
 /// A call that takes longer than this is considered hung.
-const HANGS_AFTER: Duration = Duration::from_secs(30);
+const HANG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The timeout for opening and closing, which may first have to wait for a slow call.
 const OPENS_WITHIN: Duration = Duration::from_secs(60);
 
 /// The time allowed for a message to arrive.
-const HEARD_WITHIN: Duration = Duration::from_secs(1);
+const MESSAGE_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The polling interval.
 const TICK: Duration = Duration::from_millis(20);
@@ -35,17 +35,17 @@ const TICK: Duration = Duration::from_millis(20);
 const SAMPLES_EVERY: Duration = Duration::from_secs(1);
 
 /// How long a harmless fault stays armed.
-const GENTLE: Duration = Duration::from_millis(1_500);
+const HARMLESS_FAULT_TIME: Duration = Duration::from_millis(1_500);
 
 /// How long calls may still fail after disk space is available again.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(5);
 
 /// The field order is the drop order: the process must exit before its storage is removed.
 pub struct Part {
-    life: Option<Life>,
-    lives: u64,
-    books: Arc<Mutex<Books>>,
-    course: Course,
+    process: Option<StoreProcess>,
+    processes_started: u64,
+    oracle: Arc<Mutex<Oracle>>,
+    result: PartResult,
     plan: Plan,
     random: Random,
     shape: Shape,
@@ -55,21 +55,21 @@ pub struct Part {
     since: Instant,
     until: Instant,
     sampled: Instant,
-    ground: Ground,
+    backend: Backend,
 }
 
 /// Whether to continue. The run stops at the first violation.
-type Goes = Result<bool, Trouble>;
+type Continue = Result<bool, RunError>;
 
 impl Part {
-    pub fn new(ground: Ground, (seed, takes): (u64, Duration), options: &Options, interrupt: Interrupt) -> Part {
+    pub fn new(backend: Backend, (seed, takes): (u64, Duration), options: &Options, interrupt: Interrupt) -> Part {
         let since = Instant::now();
         Part {
-            life: None,
-            lives: 0,
-            books: Arc::new(Mutex::new(Books::new(since))),
-            course: Course { on: ground.name(), ..Course::default() },
-            plan: Plan::new(seed, takes, ground.fails()),
+            process: None,
+            processes_started: 0,
+            oracle: Arc::new(Mutex::new(Oracle::new(since))),
+            result: PartResult { on: backend.name(), ..PartResult::default() },
+            plan: Plan::new(seed, takes, backend.injects_faults()),
             random: Random::salted(seed, 400),
             shape: Shape { io: Io::Direct, sync: Sync::Auto, defect: None, mixes_features: false, seed },
             leak: options.sabotage,
@@ -78,40 +78,40 @@ impl Part {
             since,
             until: since + takes,
             sampled: since,
-            ground,
+            backend,
         }
     }
 
     /// Runs until the time is up or a violation is found.
-    pub fn run(mut self) -> Result<Course, Trouble> {
-        while Instant::now() < self.until && self.live()? {}
+    pub fn run(mut self) -> Result<PartResult, RunError> {
+        while Instant::now() < self.until && self.run_process()? {}
         // A final process verifies that all data survived.
-        if self.books().broken.is_empty() && self.start()? {
+        if self.oracle().broken.is_empty() && self.start()? {
             self.end(End::Close)?;
         }
-        self.life = None;
-        let mut course = self.course;
-        let mut books = lock(&self.books);
-        course.took_s = self.since.elapsed().as_secs_f64();
-        course.counted += books.take_counted();
-        (course.checked, course.refused) = (books.checked, books.refused);
-        course.refusals = std::mem::take(&mut books.refusals_told);
-        course.broken = std::mem::take(&mut books.broken);
-        Ok(course)
+        self.process = None;
+        let mut result = self.result;
+        let mut oracle = lock(&self.oracle);
+        result.took_s = self.since.elapsed().as_secs_f64();
+        result.counted += oracle.take_counted();
+        (result.checked, result.refused) = (oracle.checked, oracle.refused);
+        result.refusals = std::mem::take(&mut oracle.first_errors);
+        result.broken = std::mem::take(&mut oracle.broken);
+        Ok(result)
     }
 
-    fn books(&self) -> MutexGuard<'_, Books> {
-        lock(&self.books)
+    fn oracle(&self) -> MutexGuard<'_, Oracle> {
+        lock(&self.oracle)
     }
 
     /// Runs one process from start to end.
-    fn live(&mut self) -> Goes {
+    fn run_process(&mut self) -> Continue {
         if !self.start()? {
             return Ok(false);
         }
         // A negative control uses a single process, so that its leak accumulates.
         let until = match self.leak {
-            None if !self.calm => self.until.min(Instant::now() + self.plan.life()),
+            None if !self.calm => self.until.min(Instant::now() + self.plan.lifetime()),
             _ => self.until,
         };
         let time = until.saturating_duration_since(Instant::now());
@@ -126,69 +126,69 @@ impl Part {
             }
             let left = until.saturating_duration_since(Instant::now());
             let event = self.plan.event(left < time / 4);
-            if !(self.happens(event)? && self.look()?) {
+            if !(self.inject(event)? && self.scan()?) {
                 return Ok(false);
             }
         }
     }
 
-    fn start(&mut self) -> Goes {
-        let (root, plants) = (self.ground.root(), !self.ground.fails());
-        let job = Job { root, shape: self.shape, life: self.lives, leak: self.leak, plants };
-        self.life = Some(Life::start(&job, self.ground.place(), &self.books)?);
-        self.lives += 1;
-        self.wait("opening", OPENS_WITHIN, Books::settled)
+    fn start(&mut self) -> Continue {
+        let (root, plants) = (self.backend.root(), !self.backend.injects_faults());
+        let job = Job { root, shape: self.shape, process_number: self.processes_started, leak: self.leak, plants };
+        self.process = Some(StoreProcess::start(&job, self.backend.temp_dir(), &self.oracle)?);
+        self.processes_started += 1;
+        self.wait("opening", OPENS_WITHIN, Oracle::settled)
     }
 
-    fn ask(&mut self, asked: Asked) {
-        self.life.iter_mut().for_each(|life| life.ask(asked));
+    fn send(&mut self, command: Command) {
+        self.process.iter_mut().for_each(|process| process.send(command));
     }
 
     fn is_closed(&self) -> bool {
-        self.books().closed
+        self.oracle().closed
     }
 
-    fn broke(&self, seen: String) {
-        self.books().broken.push(Broken::new(Promise::Lives, seen));
+    fn add_violation(&self, seen: String) {
+        self.oracle().broken.push(Broken::new(Promise::Lives, seen));
     }
 
     /// Takes a sample if one is due, and checks that the process is alive.
-    fn tick(&mut self) -> Goes {
-        self.interrupt.check().or(Err(Trouble::Interrupted))?;
-        let ended = self.life.as_mut().and_then(Life::ended);
+    fn tick(&mut self) -> Continue {
+        self.interrupt.check().or(Err(RunError::Interrupted))?;
+        let ended = self.process.as_mut().and_then(StoreProcess::ended);
         // Its last messages may not have arrived yet.
-        if let Some(ended) = ended.filter(|_| self.books().silent(Instant::now()) > HEARD_WITHIN)
+        if let Some(ended) = ended.filter(|_| self.oracle().silent(Instant::now()) > MESSAGE_DELAY_MAX)
             && !self.is_closed()
         {
-            self.broke(format!("the process of the store ended by itself: {ended}"));
+            self.add_violation(format!("the process of the store ended by itself: {ended}"));
         }
         let now = Instant::now();
         if now.saturating_duration_since(self.sampled) >= SAMPLES_EVERY {
             self.sampled = now;
             self.sample(now);
         }
-        let silent = self.books().silent(now);
-        if silent > HANGS_AFTER {
-            self.broke(format!("the process of the store says nothing for {silent:?}"));
+        let silent = self.oracle().silent(now);
+        if silent > HANG_TIMEOUT {
+            self.add_violation(format!("the process of the store says nothing for {silent:?}"));
         }
-        Ok(self.books().broken.is_empty())
+        Ok(self.oracle().broken.is_empty())
     }
 
     fn sample(&mut self, now: Instant) {
-        let Some(life) = self.life.as_ref().filter(|_| self.books().settled()) else { return };
-        let Some(sample) = Sample::of_process(life.pid()) else { return };
-        let (files, bytes) = self.ground.extent();
+        let Some(process) = self.process.as_ref().filter(|_| self.oracle().settled()) else { return };
+        let Some(sample) = Sample::of_process(process.pid()) else { return };
+        let (files, bytes) = self.backend.extent();
         let since = |then: Instant| now.saturating_duration_since(then).as_secs_f64();
-        let (at_s, age_s) = (since(self.since), since(life.since));
+        let (at_s, age_s) = (since(self.since), since(process.since));
         let (opening, open_s) = {
-            let books = self.books();
-            (books.openings, since(books.opened))
+            let oracle = self.oracle();
+            (oracle.openings, since(oracle.opened))
         };
-        self.course.samples.push(Sample { at_s, age_s, life: self.lives, opening, open_s, bytes, files, ..sample });
+        self.result.samples.push(Sample { at_s, age_s, life: self.processes_started, opening, open_s, bytes, files, ..sample });
     }
 
     /// Keeps sampling for `time`.
-    fn pass(&mut self, time: Duration) -> Goes {
+    fn pass(&mut self, time: Duration) -> Continue {
         let until = Instant::now() + time;
         while self.tick()? {
             let left = until.saturating_duration_since(Instant::now());
@@ -201,14 +201,14 @@ impl Part {
     }
 
     /// Waits for a condition. Exceeding `limit` is a violation.
-    fn wait(&mut self, what: &str, limit: Duration, has_come: impl Fn(&Books) -> bool) -> Goes {
+    fn wait(&mut self, what: &str, limit: Duration, has_come: impl Fn(&Oracle) -> bool) -> Continue {
         let until = Instant::now() + limit;
         while self.tick()? {
-            if has_come(&self.books()) {
+            if has_come(&self.oracle()) {
                 return Ok(true);
             }
             if Instant::now() > until {
-                self.broke(format!("{what} has not ended within {limit:?}"));
+                self.add_violation(format!("{what} has not ended within {limit:?}"));
                 return Ok(false);
             }
             std::thread::sleep(TICK);
@@ -217,76 +217,76 @@ impl Part {
     }
 
     /// Scans every log and checks it against its model.
-    fn look(&mut self) -> Goes {
-        let before = self.books().looks();
-        self.ask(Asked::Look);
-        self.wait("a look at all logs", HANGS_AFTER, |books| books.looks() > before || books.looks() == u64::MAX)
+    fn scan(&mut self) -> Continue {
+        let before = self.oracle().scans();
+        self.send(Command::Scan);
+        self.wait("a look at all logs", HANG_TIMEOUT, |oracle| oracle.scans() > before || oracle.scans() == u64::MAX)
     }
 
-    fn reopen(&mut self) -> Goes {
-        let before = self.books().openings;
-        self.ask(Asked::Reopen);
-        self.wait("opening again", OPENS_WITHIN, |books| books.openings > before && books.settled())
+    fn reopen(&mut self) -> Continue {
+        let before = self.oracle().openings;
+        self.send(Command::Reopen);
+        self.wait("opening again", OPENS_WITHIN, |oracle| oracle.openings > before && oracle.settled())
     }
 
-    fn happens(&mut self, event: Event) -> Goes {
-        *self.course.faults.entry(event.to_string()).or_default() += 1;
+    fn inject(&mut self, event: Event) -> Continue {
+        *self.result.faults.entry(event.to_string()).or_default() += 1;
         match event {
             Event::Stop(time) => {
-                self.life.iter().for_each(|life| life.signal(Signal::STOP));
-                let goes = self.pass(time);
-                self.life.iter().for_each(|life| life.signal(Signal::CONT));
-                goes
+                self.process.iter().for_each(|process| process.signal(Signal::STOP));
+                let keep_going = self.pass(time);
+                self.process.iter().for_each(|process| process.signal(Signal::CONT));
+                keep_going
             }
             Event::Reopen => self.reopen(),
-            Event::Gentle(fault) => {
-                self.ground.arm(fault);
-                let goes = self.pass(GENTLE);
-                self.course.struck += self.ground.lift();
-                goes
+            Event::Harmless(fault) => {
+                self.backend.arm(fault);
+                let keep_going = self.pass(HARMLESS_FAULT_TIME);
+                self.result.struck += self.backend.disarm();
+                keep_going
             }
-            Event::Harsh(fault, time) => {
-                self.books().fails(Refusals::UntilOpened);
-                self.ground.arm(fault);
-                let goes = self.pass(time);
-                self.course.struck += self.ground.lift();
-                Ok(goes? && self.reopen()?)
+            Event::Disruptive(fault, time) => {
+                self.oracle().fails(ErrorWindow::UntilOpened);
+                self.backend.arm(fault);
+                let keep_going = self.pass(time);
+                self.result.struck += self.backend.disarm();
+                Ok(keep_going? && self.reopen()?)
             }
             Event::Full(time) => {
-                self.books().fails(Refusals::Until(Instant::now() + time + RECOVERS_WITHIN));
-                self.ground.arm(NO_ROOM);
-                let goes = self.pass(time);
-                self.course.struck += self.ground.lift();
-                Ok(goes? && self.pass(RECOVERS_WITHIN)?)
+                self.oracle().fails(ErrorWindow::Until(Instant::now() + time + RECOVERS_WITHIN));
+                self.backend.arm(DISK_FULL);
+                let keep_going = self.pass(time);
+                self.result.struck += self.backend.disarm();
+                Ok(keep_going? && self.pass(RECOVERS_WITHIN)?)
             }
         }
     }
 
     /// Ends the process.
-    fn end(&mut self, end: End) -> Goes {
-        *self.course.faults.entry(end.to_string()).or_default() += 1;
+    fn end(&mut self, end: End) -> Continue {
+        *self.result.faults.entry(end.to_string()).or_default() += 1;
         let (cut, how) = match end {
             End::Close => {
-                self.ask(Asked::Close);
-                if !self.wait("closing", OPENS_WITHIN, |books| books.closed)? {
+                self.send(Command::Close);
+                if !self.wait("closing", OPENS_WITHIN, |oracle| oracle.closed)? {
                     return Ok(false);
                 }
-                (None, Went::Closed)
+                (None, Shutdown::Closed)
             }
-            End::Kill => (None, Went::Killed),
-            End::Power(loss) => (Some(loss), Went::Lost),
+            End::Kill => (None, Shutdown::Killed),
+            End::Power(loss) => (Some(loss), Shutdown::Lost),
         };
-        self.life = None;
-        self.course.crashes += u64::from(end != End::Close);
-        self.course.ends.push(self.since.elapsed().as_secs_f64());
-        self.ground.rest(cut, &mut self.random);
-        let mut books = self.books();
+        self.process = None;
+        self.result.crashes += u64::from(end != End::Close);
+        self.result.ends.push(self.since.elapsed().as_secs_f64());
+        self.backend.restart(cut, &mut self.random);
+        let mut oracle = self.oracle();
         if end != End::Close {
-            books.went(how);
+            oracle.shut_down(how);
         }
-        let counted = books.take_counted();
-        drop(books);
-        self.course.counted += counted;
+        let counted = oracle.take_counted();
+        drop(oracle);
+        self.result.counted += counted;
         Ok(true)
     }
 }

@@ -1,6 +1,6 @@
 //! Derives the faults, their timing and the process lifetimes from a seed.
 
-use crate::faults::fault::{Fault, KINDS, Kind, Times, Way};
+use crate::faults::fault::{Fault, KINDS, Kind, Repeat, FailureMode};
 use crate::faults::tree::Loss;
 use rustix::io::Errno;
 use std::fmt;
@@ -9,7 +9,7 @@ use strandline_testkit::Random;
 
 /// The share of a part for which its first process runs. Only a long-lived process reveals a memory leak, and the
 /// short-lived ones after it add crashes.
-const FIRST_LIFE: f64 = 0.75;
+const FIRST_LIFETIME_SHARE: f64 = 0.75;
 
 /// What happens to a store while it is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,9 +19,9 @@ pub enum Event {
     /// The store is closed and opened again by the same process.
     Reopen,
     /// A fault that the store must hide from callers.
-    Gentle(Fault),
+    Harmless(Fault),
     /// A fault that may cause errors, armed for this long. The same process then reopens the store.
-    Harsh(Fault, Duration),
+    Disruptive(Fault, Duration),
     /// The disk is full for this long.
     Full(Duration),
 }
@@ -42,8 +42,8 @@ impl fmt::Display for Event {
         f.write_str(match self {
             Event::Stop(_) => "stopped for a moment",
             Event::Reopen => "closed and opened again",
-            Event::Gentle(_) => "short, late, interrupted",
-            Event::Harsh(..) => "failing operations",
+            Event::Harmless(_) => "short, late, interrupted",
+            Event::Disruptive(..) => "failing operations",
             Event::Full(_) => "full disk",
         })
     }
@@ -64,14 +64,14 @@ impl fmt::Display for End {
 pub struct Plan {
     random: Random,
     below: bool,
-    first_life: Option<Duration>,
+    first_lifetime: Option<Duration>,
 }
 
 impl Plan {
     /// Plans a part of this duration. `below` is whether the file system can inject faults.
     pub fn new(seed: u64, takes: Duration, below: bool) -> Plan {
-        let first_life = Some(takes.mul_f64(FIRST_LIFE));
-        Plan { random: Random::salted(seed, 300 + u64::from(below)), below, first_life }
+        let first_lifetime = Some(takes.mul_f64(FIRST_LIFETIME_SHARE));
+        Plan { random: Random::salted(seed, 300 + u64::from(below)), below, first_lifetime }
     }
 
     fn between(&mut self, low_ms: u64, high_ms: u64) -> Duration {
@@ -79,8 +79,8 @@ impl Plan {
     }
 
     /// How long the next process lives.
-    pub fn life(&mut self) -> Duration {
-        self.first_life.take().unwrap_or_else(|| self.between(15_000, 45_000))
+    pub fn lifetime(&mut self) -> Duration {
+        self.first_lifetime.take().unwrap_or_else(|| self.between(15_000, 45_000))
     }
 
     /// The time until the next event.
@@ -100,7 +100,7 @@ impl Plan {
     pub fn event(&mut self, reopens: bool) -> Event {
         loop {
             let event = self.any();
-            if reopens || !matches!(event, Event::Reopen | Event::Harsh(..)) {
+            if reopens || !matches!(event, Event::Reopen | Event::Disruptive(..)) {
                 return event;
             }
         }
@@ -112,26 +112,26 @@ impl Plan {
             (_, 2) | (false, 3..=4) => Event::Reopen,
             (false, _) => Event::Stop(self.between(50, 300)),
             (true, 3) => Event::Full(self.between(500, 2_000)),
-            (true, 4..=7) => self.strike(true),
-            (true, _) => self.strike(false),
+            (true, 4..=7) => self.random_fault(true),
+            (true, _) => self.random_fault(false),
         }
     }
 
-    fn strike(&mut self, gentle: bool) -> Event {
+    fn random_fault(&mut self, harmless: bool) -> Event {
         loop {
             let kind = self.random.pick(&KINDS);
-            let (way, times) = self.random.pick(&kind.ways());
-            let k = 1 + self.random.below_u64(if times == Times::Once { 20 } else { 3 });
-            let fault = Fault { kind, k, way, times };
-            if fault.is_harmless() == gentle {
-                return if gentle { Event::Gentle(fault) } else { Event::Harsh(fault, self.between(100, 800)) };
+            let (failure, times) = self.random.pick(&kind.failure_modes());
+            let k = 1 + self.random.below_u64(if times == Repeat::Once { 20 } else { 3 });
+            let fault = Fault { kind, k, failure, times };
+            if fault.is_harmless() == harmless {
+                return if harmless { Event::Harmless(fault) } else { Event::Disruptive(fault, self.between(100, 800)) };
             }
         }
     }
 }
 
 /// Fails every allocation with ENOSPC.
-pub const NO_ROOM: Fault = Fault { kind: Kind::Allocate, k: 1, way: Way::Errno(Errno::NOSPC), times: Times::Forever };
+pub const DISK_FULL: Fault = Fault { kind: Kind::Allocate, k: 1, failure: FailureMode::Errno(Errno::NOSPC), times: Repeat::Forever };
 
 #[cfg(test)]
 mod tests {
@@ -141,7 +141,7 @@ mod tests {
     const TAKES: Duration = Duration::from_secs(900);
 
     #[test]
-    fn a_seed_repeats_itself_and_another_is_another() {
+    fn events_are_determined_by_the_seed() {
         let events = |seed: u64| {
             let mut plan = Plan::new(seed, TAKES, true);
             (0..50).map(|_| plan.event(true)).collect::<Vec<_>>()
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_happens_where_it_can() {
+    fn every_event_that_the_backend_supports_occurs() {
         let named = |below: bool| {
             let mut plan = Plan::new(1, TAKES, below);
             let mut events: BTreeSet<String> = (0..100).map(|_| plan.event(true).to_string()).collect();
@@ -160,15 +160,15 @@ mod tests {
         };
         assert_eq!((named(true), named(false)), (8, 4));
         let mut plan = Plan::new(1, TAKES, true);
-        let stays_open = |event: Event| !matches!(event, Event::Reopen | Event::Harsh(..));
+        let stays_open = |event: Event| !matches!(event, Event::Reopen | Event::Disruptive(..));
         assert!((0..100).all(|_| stays_open(plan.event(false))));
     }
 
     #[test]
-    fn one_long_life_is_followed_by_short_ones() {
+    fn one_long_lived_process_is_followed_by_short_lived_ones() {
         let mut plan = Plan::new(1, TAKES, false);
-        assert_eq!(plan.life(), Duration::from_secs(675));
-        let lives: Vec<u64> = (0..100).map(|_| plan.life().as_secs()).collect();
-        assert!(lives.iter().all(|life| (15..45).contains(life)), "{lives:?}");
+        assert_eq!(plan.lifetime(), Duration::from_secs(675));
+        let lifetimes: Vec<u64> = (0..100).map(|_| plan.lifetime().as_secs()).collect();
+        assert!(lifetimes.iter().all(|lifetime| (15..45).contains(lifetime)), "{lifetimes:?}");
     }
 }

@@ -1,6 +1,6 @@
 //! Plots memory, descriptor and disk use over a run, as an SVG for light and dark backgrounds.
 
-use super::course::Kept;
+use super::course::RunResult;
 use super::sample::Sample;
 use super::slope::{Measure, bins};
 use maud::Markup;
@@ -27,20 +27,20 @@ const CHARTS: [(&str, &[Curve]); 3] = [
 ];
 
 /// Draws a run.
-pub fn draw(kept: &Kept) -> String {
+pub fn draw(result: &RunResult) -> String {
     let parts: Vec<String> =
-        kept.courses.iter().map(|course| format!("{:.0} min on {}", course.took_s / 60.0, course.on)).collect();
-    let title = format!("Soak, seed {}, commit {}: {}", kept.seed, kept.commit, parts.join(", then "));
+        result.courses.iter().map(|part| format!("{:.0} min on {}", part.took_s / 60.0, part.on)).collect();
+    let title = format!("Soak, seed {}, commit {}: {}", result.seed, result.commit, parts.join(", then "));
     strandline_chart::image(
         &title,
         WIDTH,
-        &CHARTS.map(|(caption, curves)| (caption, HEIGHT, chart(kept, caption, curves))),
+        &CHARTS.map(|(caption, curves)| (caption, HEIGHT, chart(result, caption, curves))),
     )
 }
 
-fn chart(kept: &Kept, caption: &str, curves: &[Curve]) -> Markup {
-    let total = kept.courses.iter().map(|course| course.took_s).sum::<f64>().max(1.0);
-    let courses: Vec<Vec<Vec<(f64, f64)>>> = curves.iter().map(|curve| points(kept, *curve)).collect();
+fn chart(result: &RunResult, caption: &str, curves: &[Curve]) -> Markup {
+    let total = result.courses.iter().map(|part| part.took_s).sum::<f64>().max(1.0);
+    let courses: Vec<Vec<Vec<(f64, f64)>>> = curves.iter().map(|curve| points(result, *curve)).collect();
     let up = Scale::from_zero(courses.iter().flatten().flatten().map(|(_, figure)| *figure));
     let lines = curves.iter().zip(&courses).map(|((class, name, ..), parts)| Line {
         class,
@@ -51,29 +51,29 @@ fn chart(kept: &Kept, caption: &str, curves: &[Curve]) -> Markup {
     let lines = lines.collect();
     let minutes = Scale::linear(0.0, total / 60.0);
     let across = minutes.marks().into_iter().map(|mark| Mark { text: mark.text + " min", ..mark }).collect();
-    let turns = ends(kept).map(|end| end / total).collect();
+    let turns = ends(result).map(|end| end / total).collect();
     Drawing { class: "soak", caption, across, up, turns, lines }.inside()
 }
 
 /// Each part with its start time.
-fn begun(kept: &Kept) -> impl Iterator<Item = (f64, &super::course::Course)> {
-    kept.courses.iter().scan(0.0, |begun, course| {
+fn begun(result: &RunResult) -> impl Iterator<Item = (f64, &super::course::PartResult)> {
+    result.courses.iter().scan(0.0, |begun, part| {
         let this = *begun;
-        *begun += course.took_s;
-        Some((this, course))
+        *begun += part.took_s;
+        Some((this, part))
     })
 }
 
 /// When processes ended.
-fn ends(kept: &Kept) -> impl Iterator<Item = f64> {
-    begun(kept).flat_map(|(begun, course)| course.ends.iter().map(move |end| begun + end))
+fn ends(result: &RunResult) -> impl Iterator<Item = f64> {
+    begun(result).flat_map(|(begun, part)| part.ends.iter().map(move |end| begun + end))
 }
 
 /// The binned samples of each part, as the growth test sees them.
-fn points(kept: &Kept, (_, _, measure, unit): Curve) -> Vec<Vec<(f64, f64)>> {
-    let parts = begun(kept).map(|(begun, course)| {
+fn points(result: &RunResult, (_, _, measure, unit): Curve) -> Vec<Vec<(f64, f64)>> {
+    let parts = begun(result).map(|(begun, part)| {
         let point = |sample: &Sample| (begun + sample.at_s, measure.of(sample) / unit);
-        bins(&course.samples.iter().map(point).collect::<Vec<_>>())
+        bins(&part.samples.iter().map(point).collect::<Vec<_>>())
     });
     parts.collect()
 }
@@ -81,8 +81,8 @@ fn points(kept: &Kept, (_, _, measure, unit): Curve) -> Vec<Vec<(f64, f64)>> {
 fn broken_at_gaps(parts: &[Vec<(f64, f64)>]) -> impl Iterator<Item = Option<(f64, f64)>> {
     let of_part = |part: &Vec<(f64, f64)>| {
         let mut points = Vec::new();
-        for (place, point) in part.iter().enumerate() {
-            let before = place.checked_sub(1).and_then(|before| part.get(before));
+        for (index, point) in part.iter().enumerate() {
+            let before = index.checked_sub(1).and_then(|before| part.get(before));
             if before.is_some_and(|before| point.0 - before.0 > GAP_S) {
                 points.push(None);
             }
@@ -96,7 +96,7 @@ fn broken_at_gaps(parts: &[Vec<(f64, f64)>]) -> impl Iterator<Item = Option<(f64
 
 #[cfg(test)]
 mod tests {
-    use super::super::course::Course;
+    use super::super::course::PartResult;
     use super::*;
 
     #[test]
@@ -112,15 +112,15 @@ mod tests {
             ..Sample::default()
         };
         let samples: Vec<Sample> = (0..60).chain(90..120).map(sample).collect();
-        let course = |on: &str| Course {
+        let part = |on: &str| PartResult {
             on: on.to_owned(),
             took_s: 120.0,
             samples: samples.clone(),
             ends: vec![60.0, 120.0],
-            ..Course::default()
+            ..PartResult::default()
         };
-        let kept = Kept { courses: vec![course("ext4"), course("fuse")], commit: "<&".to_owned(), ..Kept::default() };
-        let image = draw(&kept);
+        let result = RunResult { courses: vec![part("ext4"), part("fuse")], commit: "<&".to_owned(), ..RunResult::default() };
+        let image = draw(&result);
         assert!(image.starts_with("<svg xmlns") && image.contains("prefers-color-scheme: dark"));
         assert!(image.contains("2 min on ext4, then 2 min on fuse") && image.contains("&lt;&amp;"));
         let paths: Vec<&str> = image.split("<path").skip(1).collect();

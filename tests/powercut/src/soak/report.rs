@@ -1,8 +1,8 @@
 //! The results of a soak run: a table, entries for the `--record` file, and a verdict.
 
-use super::course::{Course, Kept};
+use super::course::{PartResult, RunResult};
 use super::leak::Leak;
-use super::slope::{Judged, MEASURES, Measure, Stretch, judge};
+use super::slope::{Evaluation, MEASURES, Measure, Window, judge};
 use std::collections::BTreeSet;
 use std::fmt;
 use strandline_measure::table::header;
@@ -14,38 +14,38 @@ pub const TIER: &str = "t10";
 
 #[derive(Debug)]
 pub struct Report {
-    kept: Kept,
-    judged: Vec<Vec<Judged>>,
+    result: RunResult,
+    judged: Vec<Vec<Evaluation>>,
 }
 
 impl Report {
     /// Evaluates a run.
-    pub fn new(kept: Kept) -> Report {
-        let judged = kept.courses.iter().map(|course| judge(&course.samples)).collect();
-        Report { kept, judged }
+    pub fn new(result: RunResult) -> Report {
+        let judged = result.courses.iter().map(|part| judge(&part.samples)).collect();
+        Report { result, judged }
     }
 
     /// The raw results.
-    pub fn kept(&self) -> &Kept {
-        &self.kept
+    pub fn result(&self) -> &RunResult {
+        &self.result
     }
 
     /// The entries for the `--record` file, one per part.
     pub fn runs(&self) -> Vec<Run> {
-        let of = |(course, judged): (&Course, &Vec<Judged>)| {
-            let Kept { seed, kernel, commit, date, .. } = &self.kept;
-            let host = Host { kernel: kernel.clone(), file_system: course.on.clone(), commit: commit.clone() };
-            let faults = course.faults.values().sum::<u64>();
+        let of = |(part, judged): (&PartResult, &Vec<Evaluation>)| {
+            let RunResult { seed, kernel, commit, date, .. } = &self.result;
+            let host = Host { kernel: kernel.clone(), file_system: part.on.clone(), commit: commit.clone() };
+            let faults = part.faults.values().sum::<u64>();
             Run {
                 date: date.clone(),
-                runs: course.ends.len() as u64,
-                tally: Tally { crashes: course.crashes, dropped: 0, faults },
-                seconds: course.took_s,
-                violations: (course.broken.len() + judged.iter().filter(|judged| judged.grows).count()) as u64,
+                runs: part.ends.len() as u64,
+                tally: Tally { crashes: part.crashes, dropped: 0, faults },
+                seconds: part.took_s,
+                violations: (part.broken.len() + judged.iter().filter(|judged| judged.grows).count()) as u64,
                 ..Run::ended(TIER, (*seed, seed + 1), host)
             }
         };
-        self.kept.courses.iter().zip(&self.judged).map(of).collect()
+        self.result.courses.iter().zip(&self.judged).map(of).collect()
     }
 
     /// The metrics that grow in any part.
@@ -56,9 +56,9 @@ impl Report {
     /// Succeeds if nothing grew, there was no violation, and there were enough samples.
     pub fn verdict(&self) -> Result<(), String> {
         let broken: Vec<String> =
-            self.kept.courses.iter().flat_map(|course| &course.broken).map(ToString::to_string).collect();
+            self.result.courses.iter().flat_map(|part| &part.broken).map(ToString::to_string).collect();
         let grown: Vec<&str> = self.grown().into_iter().map(Measure::name).collect();
-        let is_judged = |judged: &Vec<Judged>| MEASURES.iter().all(|measure| has_whole(judged, *measure));
+        let is_judged = |judged: &Vec<Evaluation>| MEASURES.iter().all(|measure| has_whole(judged, *measure));
         match () {
             () if !broken.is_empty() => Err(format!("promises were broken:\n  {}", broken.join("\n  "))),
             () if !grown.is_empty() => Err(format!("this grows: {}", grown.join("; "))),
@@ -77,7 +77,7 @@ impl Report {
             Leak::Disk => (&[Measure::Bytes, Measure::Files], &[]),
         };
         let grown = self.grown();
-        let broken: usize = self.kept.courses.iter().map(|course| course.broken.len()).sum();
+        let broken: usize = self.result.courses.iter().map(|part| part.broken.len()).sum();
         let other: Vec<&Measure> = grown.iter().filter(|grown| !must.contains(grown) && !may.contains(grown)).collect();
         match () {
             () if broken > 0 => self.verdict(),
@@ -92,23 +92,23 @@ impl Report {
     }
 }
 
-fn has_whole(judged: &[Judged], measure: Measure) -> bool {
-    judged.iter().any(|judged| judged.measure == measure && judged.stretch == Stretch::Whole)
+fn has_whole(judged: &[Evaluation], measure: Measure) -> bool {
+    judged.iter().any(|judged| judged.measure == measure && judged.window == Window::Whole)
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Kept { seed, kernel, commit, date, .. } = &self.kept;
-        for (course, judged) in self.kept.courses.iter().zip(&self.judged) {
-            writeln!(f, "on {}, {:.1} min, {} processes", course.on, course.took_s / 60.0, course.ends.len())?;
+        let RunResult { seed, kernel, commit, date, .. } = &self.result;
+        for (part, judged) in self.result.courses.iter().zip(&self.judged) {
+            writeln!(f, "on {}, {:.1} min, {} processes", part.on, part.took_s / 60.0, part.ends.len())?;
             table(f, judged)?;
-            let faults: Vec<String> = course.faults.iter().map(|(what, times)| format!("{what} {times}")).collect();
-            writeln!(f, "what happened: {}; operations that went wrong: {}", faults.join(", "), course.struck)?;
-            writeln!(f, "{:?}", course.counted)?;
-            let Course { checked, refused, refusals, .. } = course;
+            let faults: Vec<String> = part.faults.iter().map(|(what, times)| format!("{what} {times}")).collect();
+            writeln!(f, "what happened: {}; operations that went wrong: {}", faults.join(", "), part.struck)?;
+            writeln!(f, "{:?}", part.counted)?;
+            let PartResult { checked, refused, refusals, .. } = part;
             writeln!(f, "acknowledged batches looked for: {checked}; calls refused while something failed: {refused}")?;
             refusals.iter().try_for_each(|refusal| writeln!(f, "  {refusal}"))?;
-            course.broken.iter().try_for_each(|broken| writeln!(f, "broken: {broken}"))?;
+            part.broken.iter().try_for_each(|broken| writeln!(f, "broken: {broken}"))?;
         }
         writeln!(f, "soak, seed {seed}, kernel {kernel}, commit {commit}, {date}")
     }
@@ -116,13 +116,13 @@ impl fmt::Display for Report {
 
 /// Prints each metric's trend for the whole part, for the process and the open period that grow most relative to the
 /// tolerance, and for every window that grows.
-fn table(f: &mut fmt::Formatter<'_>, judged: &[Judged]) -> fmt::Result {
+fn table(f: &mut fmt::Formatter<'_>, judged: &[Evaluation]) -> fmt::Result {
     f.write_str(&header("measure | of | level | slope an hour | 99 % interval | comes to | may come to | grows"))?;
     for measure in MEASURES {
         for kind in 0..3 {
-            let of = judged.iter().filter(|judged| judged.measure == measure && place(judged.stretch) == kind);
-            let of: Vec<&Judged> = of.collect();
-            let share = |judged: &Judged| judged.slope.growth() / measure.floor(judged.slope.level);
+            let of = judged.iter().filter(|judged| judged.measure == measure && window_kind(judged.window) == kind);
+            let of: Vec<&Evaluation> = of.collect();
+            let share = |judged: &Evaluation| judged.slope.growth() / measure.tolerance(judged.slope.level);
             let worst = of.iter().copied().max_by(|one, other| share(one).total_cmp(&share(other)));
             let grown = of.iter().copied().filter(|judged| judged.grows);
             for judged in worst.filter(|worst| !worst.grows).into_iter().chain(grown) {
@@ -133,29 +133,29 @@ fn table(f: &mut fmt::Formatter<'_>, judged: &[Judged]) -> fmt::Result {
     Ok(())
 }
 
-fn place(stretch: Stretch) -> u8 {
-    match stretch {
-        Stretch::Whole => 0,
-        Stretch::Process(_) => 1,
-        Stretch::Opening(_) => 2,
+fn window_kind(window: Window) -> u8 {
+    match window {
+        Window::Whole => 0,
+        Window::Process(_) => 1,
+        Window::Opening(_) => 2,
     }
 }
 
-fn line(f: &mut fmt::Formatter<'_>, judged: &Judged, count: usize) -> fmt::Result {
-    let Judged { measure, stretch, slope, grows } = judged;
+fn line(f: &mut fmt::Formatter<'_>, judged: &Evaluation, count: usize) -> fmt::Result {
+    let Evaluation { measure, window, slope, grows } = judged;
     let name = measure.name();
-    let of = match stretch {
-        Stretch::Whole => "the whole part".to_owned(),
-        Stretch::Process(life) => format!("process {life}, the steepest of {count}"),
-        Stretch::Opening(opening) => format!("opening {opening}, the steepest of {count}"),
+    let of = match window {
+        Window::Whole => "the whole part".to_owned(),
+        Window::Process(life) => format!("process {life}, the steepest of {count}"),
+        Window::Opening(opening) => format!("opening {opening}, the steepest of {count}"),
     };
     let hourly = |per_s: f64| per_s * 3_600.0;
     let (level, per_hour, low, high) = (slope.level, hourly(slope.per_s), hourly(slope.low), hourly(slope.high));
-    let (growth, floor) = (slope.growth(), measure.floor(slope.level));
+    let (growth, tolerance) = (slope.growth(), measure.tolerance(slope.level));
     let grows = if *grows { "yes" } else { "no" };
     writeln!(
         f,
-        "| {name} | {of} | {level:.0} | {per_hour:+.0} | {low:+.0} to {high:+.0} | {growth:+.1} | {floor:.0} | {grows} |"
+        "| {name} | {of} | {level:.0} | {per_hour:+.0} | {low:+.0} to {high:+.0} | {growth:+.1} | {tolerance:.0} | {grows} |"
     )
 }
 
@@ -184,24 +184,24 @@ mod tests {
             }
         };
         let broken = if broken { vec![Broken::new(Promise::Kept, "x")] } else { Vec::new() };
-        let course =
-            Course { samples: (0..330).map(sample).collect(), broken, on: "ext4".to_owned(), ..Course::default() };
-        Report::new(Kept { courses: vec![course], ..Kept::default() })
+        let part =
+            PartResult { samples: (0..330).map(sample).collect(), broken, on: "ext4".to_owned(), ..PartResult::default() };
+        Report::new(RunResult { courses: vec![part], ..RunResult::default() })
     }
 
     #[test]
-    fn what_stands_still_passes_and_what_grows_or_breaks_a_promise_does_not() {
+    fn only_a_run_without_growth_or_violations_passes() {
         assert_eq!(of(None, false).verdict(), Ok(()));
         assert!(of(None, true).verdict().is_err());
         assert_eq!(of(None, false).runs()[0].violations, 0);
         assert_eq!(of(None, true).runs()[0].violations, 1);
-        assert!(Report::new(Kept::default()).verdict().is_err(), "nothing was judged");
-        let short = Kept { courses: vec![Course::default()], ..Kept::default() };
+        assert!(Report::new(RunResult::default()).verdict().is_err(), "nothing was judged");
+        let short = RunResult { courses: vec![PartResult::default()], ..RunResult::default() };
         assert!(Report::new(short).verdict().is_err(), "nothing was judged");
     }
 
     #[test]
-    fn each_leak_fails_the_run_and_is_noticed_as_what_it_is() {
+    fn each_leak_fails_the_run_and_is_identified() {
         for leak in [Leak::Memory, Leak::Descriptor, Leak::Disk] {
             let report = of(Some(leak), false);
             assert!(report.verdict().is_err());

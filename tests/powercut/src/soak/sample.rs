@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_takes_something_and_one_that_is_gone_nothing() {
+    fn only_a_live_process_can_be_sampled() {
         let sample = Sample::of_process(std::process::id()).expect("it is there");
         assert!(sample.resident > sample.anonymous && sample.anonymous > 0, "{sample:?}");
         assert!(sample.descriptors >= 3 && sample.threads >= 1, "{sample:?}");
@@ -79,10 +79,10 @@ mod tests {
 
     #[test]
     fn a_directory_is_counted_with_all_that_is_below_it() {
-        let place = tempfile::tempdir().expect("a directory");
-        std::fs::create_dir(place.path().join("inner")).expect("made");
-        std::fs::write(place.path().join("inner/file"), vec![1; 8_192]).expect("written");
-        let (count, bytes) = extent(place.path());
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        std::fs::create_dir(temp_dir.path().join("inner")).expect("made");
+        std::fs::write(temp_dir.path().join("inner/file"), vec![1; 8_192]).expect("written");
+        let (count, bytes) = extent(temp_dir.path());
         assert_eq!(count, 2);
         assert!(bytes >= 8_192, "{bytes}");
     }

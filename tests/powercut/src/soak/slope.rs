@@ -11,8 +11,8 @@
 //! clamped to between 0 and 0.9.
 //!
 //! A metric grows if the interval's lower bound is positive and the growth over the window exceeds a tolerance
-//! ([`Measure::floor`]), which allows for a single step. If the lower bound is exactly 0, the growth must exceed twice
-//! the tolerance. Windows with fewer than 24 bins are not evaluated.
+//! ([`Measure::tolerance`]), which allows for a single step. If the lower bound is exactly 0, the growth must exceed
+//! twice the tolerance. Windows with fewer than 24 bins are not evaluated.
 
 use super::sample::Sample;
 use serde::Serialize;
@@ -86,7 +86,7 @@ impl Measure {
     }
 
     /// The tolerated growth over a window in which the metric's median is `level`.
-    pub fn floor(self, level: f64) -> f64 {
+    pub fn tolerance(self, level: f64) -> f64 {
         let (least, share) = match self {
             Measure::Anonymous | Measure::Resident => (2_048.0, 0.05),
             Measure::Threads => (3.0, 0.03),
@@ -128,7 +128,7 @@ impl Slope {
         slopes.sort_by(f64::total_cmp);
         let per_s = median(&slopes);
         let count = bins.len() as f64;
-        let spread = (count * (count - 1.0) * (2.0 * count + 5.0) / 18.0).sqrt() * widening(&bins, per_s).sqrt();
+        let spread = (count * (count - 1.0) * (2.0 * count + 5.0) / 18.0).sqrt() * variance_inflation(&bins, per_s).sqrt();
         let rank = |side: f64| {
             let rank = (slopes.len() as f64 + side * QUANTILE * spread) / 2.0;
             slopes[(rank.round().max(0.0) as usize).min(slopes.len() - 1)]
@@ -145,9 +145,9 @@ impl Slope {
 
     /// Whether the growth is significant and exceeds the tolerance.
     pub fn grows(&self, measure: Measure) -> bool {
-        let floors = self.growth() / measure.floor(self.level);
+        let tolerances = self.growth() / measure.tolerance(self.level);
         // Resident memory rises in steps, whose flat stretches put the lower end at exactly 0.
-        (self.low > 0.0 && floors > 1.0) || (self.low == 0.0 && floors > 2.0)
+        (self.low > 0.0 && tolerances > 1.0) || (self.low == 0.0 && tolerances > 2.0)
     }
 }
 
@@ -168,7 +168,7 @@ pub fn bins(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
 }
 
 /// The factor by which autocorrelation inflates the variance.
-fn widening(bins: &[(f64, f64)], per_s: f64) -> f64 {
+fn variance_inflation(bins: &[(f64, f64)], per_s: f64) -> f64 {
     let mut left: Vec<f64> = bins.iter().map(|(time, figure)| figure - per_s * time).collect();
     let middle = median(&left);
     left.iter_mut().for_each(|left| *left -= middle);
@@ -181,7 +181,7 @@ fn widening(bins: &[(f64, f64)], per_s: f64) -> f64 {
 /// A window of time over which growth is evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Stretch {
+pub enum Window {
     /// A whole part.
     Whole,
     /// A process, by its number.
@@ -192,37 +192,37 @@ pub enum Stretch {
 
 /// The trend of one metric in one window.
 #[derive(Clone, Debug, Serialize)]
-pub struct Judged {
+pub struct Evaluation {
     pub measure: Measure,
-    pub stretch: Stretch,
+    pub window: Window,
     pub slope: Slope,
     pub grows: bool,
 }
 
 /// Evaluates every metric in every window of a part.
-pub fn judge(samples: &[Sample]) -> Vec<Judged> {
+pub fn judge(samples: &[Sample]) -> Vec<Evaluation> {
     let judged = MEASURES.into_iter().flat_map(|measure| {
-        stretches(samples, measure.warm_up_s()).into_iter().filter_map(move |(stretch, samples)| {
+        sample_windows(samples, measure.warm_up_s()).into_iter().filter_map(move |(window, samples)| {
             let points: Vec<(f64, f64)> = samples.iter().map(|sample| (sample.at_s, measure.of(sample))).collect();
             let slope = Slope::through(&points)?;
-            Some(Judged { measure, stretch, slope, grows: slope.grows(measure) })
+            Some(Evaluation { measure, window, slope, grows: slope.grows(measure) })
         })
     });
     judged.collect()
 }
 
 /// The samples of each window, without the warm-up.
-fn stretches(samples: &[Sample], warm_up_s: f64) -> Vec<(Stretch, Vec<Sample>)> {
+fn sample_windows(samples: &[Sample], warm_up_s: f64) -> Vec<(Window, Vec<Sample>)> {
     let of = |is_of: &dyn Fn(&Sample) -> bool| samples.iter().copied().filter(is_of).collect::<Vec<_>>();
     let from = (samples.last().map_or(0.0, |sample| sample.at_s) / 3.0).min(90.0);
     let whole = of(&|sample| sample.age_s >= warm_up_s && sample.at_s >= from);
     let open = of(&|sample| sample.open_s >= warm_up_s && sample.at_s >= from);
     let lives = whole.chunk_by(|one, other| one.life == other.life);
     let openings = open.chunk_by(|one, other| one.opening == other.opening);
-    let named = |stretch: fn(&Sample) -> Stretch| move |samples: &[Sample]| (stretch(&samples[0]), samples.to_vec());
-    let lives = lives.map(named(|sample| Stretch::Process(sample.life)));
-    let openings = openings.map(named(|sample| Stretch::Opening(sample.opening)));
-    [(Stretch::Whole, whole.clone())].into_iter().chain(lives).chain(openings).collect()
+    let named = |window: fn(&Sample) -> Window| move |samples: &[Sample]| (window(&samples[0]), samples.to_vec());
+    let lives = lives.map(named(|sample| Window::Process(sample.life)));
+    let openings = openings.map(named(|sample| Window::Opening(sample.opening)));
+    [(Window::Whole, whole.clone())].into_iter().chain(lives).chain(openings).collect()
 }
 
 #[cfg(test)]
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_still_shrinks_or_comes_to_less_than_a_step_does_not_grow() {
+    fn flat_shrinking_and_tolerated_trends_are_not_growth() {
         assert!(!grows(Measure::Threads, &points(300, 1, |_, _| 17.0)));
         assert!(!grows(Measure::Anonymous, &points(300, 1, |at, _| 50_000.0 - 9.0 * at)));
         assert!(!grows(Measure::Anonymous, &points(300, 1, |at, _| 20_000.0 + at)), "300 KiB in all");
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn each_stretch_is_judged_by_what_is_left_when_it_is_warm() {
+    fn each_window_is_evaluated_without_its_warm_up() {
         let sample = |at: u64| {
             let (life, age_s, open_s) = (at / 400, (at % 400) as f64, (at % 200) as f64);
             // Memory grows by 6 MiB during each warm-up, and disk use from process to process. Descriptors grow only in
@@ -318,18 +318,18 @@ mod tests {
             Sample { at_s, life, age_s, opening, open_s, anonymous, bytes, descriptors, threads, ..Sample::default() }
         };
         let judged = judge(&(0..2_000).map(sample).collect::<Vec<_>>());
-        let grown = judged.iter().filter(|judged| judged.grows).map(|judged| (judged.measure, judged.stretch));
+        let grown = judged.iter().filter(|judged| judged.grows).map(|judged| (judged.measure, judged.window));
         assert_eq!(
             grown.collect::<Vec<_>>(),
             [
-                (Measure::Descriptors, Stretch::Process(1)),
-                (Measure::Descriptors, Stretch::Opening(2)),
-                (Measure::Descriptors, Stretch::Opening(3)),
-                (Measure::Threads, Stretch::Opening(2)),
-                (Measure::Bytes, Stretch::Whole),
+                (Measure::Descriptors, Window::Process(1)),
+                (Measure::Descriptors, Window::Opening(2)),
+                (Measure::Descriptors, Window::Opening(3)),
+                (Measure::Threads, Window::Opening(2)),
+                (Measure::Bytes, Window::Whole),
             ]
         );
-        let whole = judged.iter().find(|judged| (judged.measure, judged.stretch) == (Measure::Bytes, Stretch::Whole));
+        let whole = judged.iter().find(|judged| (judged.measure, judged.window) == (Measure::Bytes, Window::Whole));
         assert!((1_890.0..=1_910.0).contains(&whole.expect("the whole part").slope.span_s), "{whole:?}");
     }
 

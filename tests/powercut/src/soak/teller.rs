@@ -1,6 +1,6 @@
 //! Sends messages to the parent from any thread, one per line. A message that was sent survives a kill.
 
-use super::told::{Counted, Told};
+use super::told::{Counted, Message};
 use crate::server::lock;
 use std::io::Write;
 use std::sync::Mutex;
@@ -10,7 +10,7 @@ use strandline::VerbError;
 use strandline_tests::tiers::promise::{Broken, Promise};
 
 #[derive(Debug, Default)]
-pub struct Teller {
+pub struct Reporter {
     line: Mutex<Vec<u8>>,
     /// The number of policy changes.
     pub policies: AtomicU64,
@@ -25,12 +25,12 @@ pub fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
-impl Teller {
+impl Reporter {
     /// Sends a message, and exits if the parent is gone.
-    pub fn tell(&self, told: &Told) {
+    pub fn send(&self, message: &Message) {
         let mut line = lock(&self.line);
         line.clear();
-        let written = serde_json::to_writer(&mut *line, told).map_err(std::io::Error::from).and_then(|()| {
+        let written = serde_json::to_writer(&mut *line, message).map_err(std::io::Error::from).and_then(|()| {
             line.push(b'\n');
             std::io::stdout().lock().write_all(&line)
         });
@@ -42,13 +42,13 @@ impl Teller {
 
     /// Reports a failed call.
     pub fn refused(&self, doing: &str, error: impl std::fmt::Display) {
-        self.tell(&Told::Refused(doing.to_owned(), error.to_string()));
+        self.send(&Message::Refused(doing.to_owned(), error.to_string()));
     }
 
     /// Reports a failed operation, unless its target was concurrently removed.
-    pub fn refused_unless_gone<T>(&self, doing: &str, answer: Result<T, VerbError>) -> Option<T> {
-        match answer {
-            Ok(answer) => Some(answer),
+    pub fn report_unless_removed<T>(&self, doing: &str, result: Result<T, VerbError>) -> Option<T> {
+        match result {
+            Ok(result) => Some(result),
             Err(
                 VerbError::NoSuchLog { .. }
                 | VerbError::NoSuchSegment { .. }
@@ -64,8 +64,8 @@ impl Teller {
     }
 
     /// Reports a violation.
-    pub fn broke(&self, promise: Promise, seen: impl Into<String>) {
-        self.tell(&Told::Broke(Broken::new(promise, seen)));
+    pub fn add_violation(&self, promise: Promise, seen: impl Into<String>) {
+        self.send(&Message::Violation(Broken::new(promise, seen)));
     }
 
     /// The counters kept here.

@@ -1,7 +1,7 @@
 //! The protocol between the soak test and the store's process: one JSON value per line.
 
 use super::leak::Leak;
-use crate::history::Found;
+use crate::history::LogContents;
 use crate::shape::Shape;
 use serde::{Deserialize, Serialize};
 use std::ops::{Add, AddAssign};
@@ -17,7 +17,7 @@ pub struct Job {
     /// The store's configuration.
     pub shape: Shape,
     /// The number of earlier processes.
-    pub life: u64,
+    pub process_number: u64,
     /// The leak to inject, as a negative control.
     pub leak: Option<Leak>,
     /// Whether to create orphan directories for the orphan sweep.
@@ -27,9 +27,9 @@ pub struct Job {
 /// A command from the parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Asked {
+pub enum Command {
     /// Scan every log and report its contents.
-    Look,
+    Scan,
     /// Close and reopen the store.
     Reopen,
     /// Close the store and exit.
@@ -38,25 +38,25 @@ pub enum Asked {
 
 /// A message to the parent. A call is reported before it is made, and its result afterwards.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Told {
+pub enum Message {
     /// The store was opened and reported this damage.
     Opened(Vec<String>),
     /// A scan of this log begins. It must contain all records that were reported as read before.
-    Looking(usize),
+    Scanning(usize),
     /// The result of a scan. After each open, a log is scanned before anything else is done with it.
-    Found {
+    Scanned {
         log: usize,
         /// The wall time at which the scan ended, in ms.
         at_ms: u64,
         /// `None` if the log does not exist.
-        found: Option<Found>,
+        found: Option<LogContents>,
     },
     /// The log is left alone until the next open, when a failed operation on it may take effect.
     Halted(usize),
     /// The log is about to be created.
-    Making(usize),
+    Creating(usize),
     /// The log was created.
-    Made(usize),
+    Created(usize),
     /// A batch is about to be submitted.
     Begin {
         log: usize,
@@ -67,22 +67,22 @@ pub enum Told {
         bytes: u64,
     },
     /// A batch was acknowledged.
-    Answered {
+    Acknowledged {
         log: usize,
         number: u64,
         /// Its first offset.
         first: u64,
-        level: Reached,
+        level: AckLevel,
     },
     /// A batch was rejected without effect.
-    Untried {
+    Rejected {
         log: usize,
         number: u64,
     },
     /// A truncation, trim or deletion is about to be requested.
-    Ask(usize, Verb),
+    Removing(usize, Removal),
     /// That request returned. The flag is whether it succeeded.
-    Done(usize, Verb, bool),
+    Removed(usize, Removal, bool),
     /// A reader reached this offset.
     Read(usize, u64),
     /// A reader found corruption from this offset on.
@@ -90,7 +90,7 @@ pub enum Told {
     /// A call failed. Holds the operation and the error.
     Refused(String, String),
     /// A violation that no fault excuses.
-    Broke(Broken),
+    Violation(Broken),
     /// The process's counters so far.
     Counted(Counted),
     /// The store was closed. The flag is whether that succeeded.
@@ -99,35 +99,35 @@ pub enum Told {
 
 /// A serializable [`Level`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reached {
+pub enum AckLevel {
     Accepted,
     Written,
     Durable,
 }
 
-impl From<Level> for Reached {
-    fn from(level: Level) -> Reached {
+impl From<Level> for AckLevel {
+    fn from(level: Level) -> AckLevel {
         match level {
-            Level::Accepted => Reached::Accepted,
-            Level::Written => Reached::Written,
-            Level::Durable => Reached::Durable,
+            Level::Accepted => AckLevel::Accepted,
+            Level::Written => AckLevel::Written,
+            Level::Durable => AckLevel::Durable,
         }
     }
 }
 
-impl From<Reached> for Level {
-    fn from(reached: Reached) -> Level {
+impl From<AckLevel> for Level {
+    fn from(reached: AckLevel) -> Level {
         match reached {
-            Reached::Accepted => Level::Accepted,
-            Reached::Written => Level::Written,
-            Reached::Durable => Level::Durable,
+            AckLevel::Accepted => Level::Accepted,
+            AckLevel::Written => Level::Written,
+            AckLevel::Durable => Level::Durable,
         }
     }
 }
 
 /// An operation that removes records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Verb {
+pub enum Removal {
     /// Removes the records from this offset on.
     Truncate(u64),
     /// Removes the records before this offset.

@@ -1,9 +1,9 @@
 //! Administrative load beside the appends: statistics, policy changes, scrubbing, verification, pins and orphans.
 
-use super::reader::stays;
-use super::role::{AGES_KEPT_MS, BYTES_KEPT, Keep, ROLES, policy};
+use super::reader::permanent_logs;
+use super::role::{AGES_KEPT_MS, BYTES_KEPT, Retention, ROLES, policy};
 use super::teller::now_ms;
-use super::workload::Shared;
+use super::workload::LoadContext;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,23 +24,23 @@ const PLANTS_EVERY: Duration = Duration::from_secs(10);
 const PLANTED_MAX: usize = 4;
 
 /// The time allowed for removing a deleted log's directory.
-const GOES_WITHIN: Duration = Duration::from_secs(10);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The topic prefix of planted orphans.
 const PLANTED: &str = "planted";
 
 /// The thread that makes administrative requests.
-pub struct Upkeep {
-    shared: Arc<Shared>,
+pub struct AdminLoad {
+    shared: Arc<LoadContext>,
     sweeper: Arc<Sweeper>,
     random: Random,
     rounds: u64,
 }
 
-impl Upkeep {
-    pub fn new(shared: Arc<Shared>, sweeper: Arc<Sweeper>) -> Upkeep {
+impl AdminLoad {
+    pub fn new(shared: Arc<LoadContext>, sweeper: Arc<Sweeper>) -> AdminLoad {
         let random = Random::salted(shared.job.shape.seed ^ shared.opening << 8, 55);
-        Upkeep { shared, sweeper, random, rounds: 0 }
+        AdminLoad { shared, sweeper, random, rounds: 0 }
     }
 
     /// Runs until shutdown.
@@ -48,13 +48,13 @@ impl Upkeep {
         let (mut leaked, mut planted) = (Instant::now(), Instant::now());
         self.change_policies();
         while !self.shared.is_over() {
-            self.ask();
+            self.random_request();
             if let Some(leak) = self.shared.job.leak.filter(|_| leaked.elapsed() > LEAKS_EVERY) {
                 leaked = Instant::now();
                 self.rounds += 1;
                 let round = self.shared.opening << 24 | self.rounds;
                 if let Err(error) = leak.leak(&self.shared.job.root, round) {
-                    self.shared.teller.refused("a leak", error);
+                    self.shared.reporter.refused("a leak", error);
                 }
             }
             if self.shared.job.plants && planted.elapsed() > PLANTS_EVERY {
@@ -62,17 +62,17 @@ impl Upkeep {
                 self.rounds += 1;
                 self.plant();
             }
-            self.shared.rest(EVERY);
+            self.shared.sleep(EVERY);
         }
     }
 
-    fn ask(&mut self) {
+    fn random_request(&mut self) {
         let shared = self.shared.clone();
-        let which = self.random.pick(&stays().collect::<Vec<_>>());
-        let teller = &shared.teller;
+        let which = self.random.pick(&permanent_logs().collect::<Vec<_>>());
+        let reporter = &shared.reporter;
         match self.random.below_u64(12) {
             0..=1 => self.change_policies(),
-            2 => drop(teller.refused_unless_gone("the inventory", shared.store.inventory())),
+            2 => drop(reporter.report_unless_removed("the inventory", shared.store.inventory())),
             3 => self.sweeper.begin_scrub(),
             4 => {
                 let health = (self.sweeper.retention().health(), self.sweeper.is_well());
@@ -80,72 +80,72 @@ impl Upkeep {
             }
             5 => {
                 if let Err(error) = shared.store.listed_segments() {
-                    teller.refused("the listed segments", error);
+                    reporter.refused("the listed segments", error);
                 }
             }
             of => {
                 let Some(log) = shared.find(which) else { return };
-                self.ask_log(of, &log);
+                self.request_on_log(of, &log);
             }
         }
     }
 
-    fn ask_log(&mut self, of: u64, log: &Log) {
-        let teller = &self.shared.teller;
+    fn request_on_log(&mut self, of: u64, log: &Log) {
+        let reporter = &self.shared.reporter;
         match of {
-            6 => drop(teller.refused_unless_gone("statistics", log.stats().wait())),
+            6 => drop(reporter.report_unless_removed("statistics", log.stats().wait())),
             7 => {
-                if let Some(rot) = teller
-                    .refused_unless_gone("verifying", log.verify(None).wait())
+                if let Some(rot) = reporter
+                    .report_unless_removed("verifying", log.verify(None).wait())
                     .and_then(|verified| verified.rot.into_iter().next())
                 {
-                    teller.tell(&super::told::Told::Damaged(
-                        self.place(log),
+                    reporter.send(&super::told::Message::Damaged(
+                        self.role_index(log),
                         rot.from.0,
                         format!("verifying: {rot:?}"),
                     ));
                 }
             }
             8 => {
-                let pin = teller.refused_unless_gone("a pin", log.pin(log.earliest()));
-                self.shared.rest(Duration::from_millis(200));
+                let pin = reporter.report_unless_removed("a pin", log.pin(log.earliest()));
+                self.shared.sleep(Duration::from_millis(200));
                 drop(pin);
             }
             9 => match log.offset_at(Time::Store(now_ms().saturating_sub(1_000))).wait() {
                 Ok(_) | Err(strandline::ReadError::Deleted { .. } | strandline::ReadError::OutOfRange { .. }) => {}
-                Err(error) => teller.refused("a search by time", error),
+                Err(error) => reporter.refused("a search by time", error),
             },
             10 => {
-                let info = teller.refused_unless_gone("statistics", log.stats().wait());
+                let info = reporter.report_unless_removed("statistics", log.stats().wait());
                 let sealed = info.into_iter().flat_map(|info| info.segments);
                 let sealed = sealed.filter(|segment| segment.state == SegmentState::Sealed).last();
                 if let Some(segment) = sealed {
-                    teller.refused_unless_gone("an index", log.rebuild_index(segment.seq).wait());
+                    reporter.report_unless_removed("an index", log.rebuild_index(segment.seq).wait());
                 }
             }
             _ => match self.sweeper.explain_log(log.id()) {
                 Ok(_) => {}
-                Err(error) => teller.refused("an explanation", error),
+                Err(error) => reporter.refused("an explanation", error),
             },
         }
     }
 
-    fn place(&self, log: &Log) -> usize {
+    fn role_index(&self, log: &Log) -> usize {
         let topic = log.id().topic.to_string();
         ROLES.iter().position(|role| topic.starts_with(role.topic)).unwrap_or(0)
     }
 
     /// Redefines each retention policy with one of its two limits.
     fn change_policies(&mut self) {
-        for keep in [Keep::Bytes, Keep::Age] {
-            let said = match keep {
-                Keep::Bytes => Policy { max_bytes: Bound::Is(self.random.pick(&BYTES_KEPT)), ..Policy::default() },
+        for retention in [Retention::Bytes, Retention::Age] {
+            let definition = match retention {
+                Retention::Bytes => Policy { max_bytes: Bound::Is(self.random.pick(&BYTES_KEPT)), ..Policy::default() },
                 _ => Policy { max_age_ms: Bound::Is(self.random.pick(&AGES_KEPT_MS)), ..Policy::default() },
             };
-            let Some(name) = policy(keep) else { continue };
-            match self.shared.store.policies().define(name, &said, "soak") {
-                Ok(_) => drop(self.shared.teller.policies.fetch_add(1, Ordering::Relaxed)),
-                Err(error) => self.shared.teller.refused("a policy", error),
+            let Some(name) = policy(retention) else { continue };
+            match self.shared.store.policies().define(name, &definition, "soak") {
+                Ok(_) => drop(self.shared.reporter.policies.fetch_add(1, Ordering::Relaxed)),
+                Err(error) => self.shared.reporter.refused("a policy", error),
             }
         }
     }
@@ -159,7 +159,7 @@ impl Upkeep {
             return;
         }
         if let Err(why) = self.try_to_plant() {
-            self.shared.teller.refused("planting an orphan", why);
+            self.shared.reporter.refused("planting an orphan", why);
         }
     }
 
@@ -178,11 +178,11 @@ impl Upkeep {
         let copied = copy(&directory, &aside).map_err(|error| error.to_string());
         store.delete_topic(&topic).map_err(|error| error.to_string())?;
         copied?;
-        let until = Instant::now() + GOES_WITHIN;
+        let until = Instant::now() + REMOVAL_TIMEOUT;
         while self.is_known(&topic, &directory).map_err(|error| error.to_string())? {
             if Instant::now() > until {
-                let seen = format!("{} is there {GOES_WITHIN:?} after its log was deleted", directory.display());
-                self.shared.teller.broke(Promise::Placed, seen);
+                let seen = format!("{} is there {REMOVAL_TIMEOUT:?} after its log was deleted", directory.display());
+                self.shared.reporter.add_violation(Promise::Placed, seen);
                 return Ok(());
             }
             std::thread::sleep(Duration::from_millis(10));

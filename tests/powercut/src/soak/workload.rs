@@ -1,13 +1,13 @@
 //! The soak's workload, run in a child process: opens the store, loads it, and closes or reopens it on request.
 
 use super::reader;
-use super::role::{Keep, ROLES, policy};
+use super::role::{Retention, ROLES, policy};
 use super::tables;
-use super::teller::Teller;
-use super::told::{Asked, Counted, Job, Told};
-use super::upkeep::Upkeep;
-use super::writer::Writer;
-use crate::error::{Trouble, system};
+use super::teller::Reporter;
+use super::told::{Command, Counted, Job, Message};
+use super::upkeep::AdminLoad;
+use super::writer::SoakWriter;
+use crate::error::{RunError, system};
 use crate::job::load;
 use std::io::BufRead;
 use std::path::Path;
@@ -31,30 +31,30 @@ use strandline_tests::tiers::promise::Promise;
 const COUNTS_EVERY: Duration = Duration::from_secs(1);
 
 /// The threads for tailing reads, catch-up reads and compacted logs.
-const READERS: [fn(&Arc<Shared>); 3] = [reader::follow, reader::catch_up, tables::run];
+const READERS: [fn(&Arc<LoadContext>); 3] = [reader::follow, reader::catch_up, tables::run];
 
 /// The state that all threads share while the store is open.
 #[derive(Debug)]
-pub struct Shared {
+pub struct LoadContext {
     pub job: Job,
     pub store: Arc<Store>,
-    pub teller: Arc<Teller>,
+    pub reporter: Arc<Reporter>,
     /// The number of scans that the parent has requested.
-    pub looks: AtomicU64,
+    pub scans: AtomicU64,
     /// Set to stop the threads.
     pub over: AtomicBool,
     /// Identifies this open of the store across all processes. It forms the high bits of batch numbers.
     pub opening: u64,
 }
 
-impl Shared {
+impl LoadContext {
     pub fn is_over(&self) -> bool {
         self.over.load(Ordering::Relaxed)
     }
 
     /// Sleeps for this long, or until shutdown.
-    pub fn rest(&self, rest: Duration) {
-        let until = Instant::now() + rest;
+    pub fn sleep(&self, duration: Duration) {
+        let until = Instant::now() + duration;
         while !self.is_over() {
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -67,14 +67,14 @@ impl Shared {
     /// The log's current topic, if it exists. A transient topic is matched by prefix.
     pub fn topic(&self, log: usize) -> Option<Topic> {
         let role = &ROLES[log];
-        let topics = self.teller.refused_unless_gone("topics", self.store.topics())?;
-        let is_it = |topic: &Topic| match role.keep {
-            Keep::Guest => topic.to_string().starts_with(role.topic),
+        let topics = self.reporter.report_unless_removed("topics", self.store.topics())?;
+        let is_it = |topic: &Topic| match role.retention {
+            Retention::Transient => topic.to_string().starts_with(role.topic),
             _ => topic.to_string() == role.topic,
         };
         let mut found: Vec<Topic> = topics.into_keys().filter(is_it).collect();
         if found.len() > 1 {
-            self.teller.broke(Promise::Right, format!("deleted topics are back: {found:?}"));
+            self.reporter.add_violation(Promise::Right, format!("deleted topics are back: {found:?}"));
         }
         found.pop()
     }
@@ -82,33 +82,33 @@ impl Shared {
     /// Opens the log if it exists.
     pub fn find(&self, log: usize) -> Option<Log> {
         let topic = self.topic(log)?;
-        self.teller.refused_unless_gone("finding a log", self.store.find(&topic, RangeNumber::default()))?
+        self.reporter.report_unless_removed("finding a log", self.store.find(&topic, RangeNumber::default()))?
     }
 }
 
 /// Runs the job in `file`.
-pub fn run(file: &Path) -> Result<(), Trouble> {
-    static TELLER: OnceLock<Arc<Teller>> = OnceLock::new();
+pub fn run(file: &Path) -> Result<(), RunError> {
+    static REPORTER: OnceLock<Arc<Reporter>> = OnceLock::new();
     let job: Job = load(file).map_err(system("reading a job"))?;
-    let teller = TELLER.get_or_init(Arc::default).clone();
+    let reporter = REPORTER.get_or_init(Arc::default).clone();
     std::panic::set_hook(Box::new(|panic| {
-        TELLER.get_or_init(Arc::default).broke(Promise::Lives, panic.to_string());
+        REPORTER.get_or_init(Arc::default).add_violation(Promise::Lives, panic.to_string());
     }));
-    let asked = listen();
+    let commands = listen();
     let mut before = Counted::default();
     for opening in 0.. {
         let store = match Store::open_with(job.shape.options(config(&job))) {
             Ok(store) => Arc::new(store),
             Err(error) => {
-                teller.refused("opening", error);
+                reporter.refused("opening", error);
                 return Ok(());
             }
         };
-        teller.tell(&Told::Opened(store.report().damaged.clone()));
-        let (looks, over) = (AtomicU64::new(0), AtomicBool::new(false));
-        let opening = job.life << 12 | opening;
-        let shared = Arc::new(Shared { job: job.clone(), store, teller: teller.clone(), looks, over, opening });
-        let again = serve(shared, &asked, &mut before)?;
+        reporter.send(&Message::Opened(store.report().damaged.clone()));
+        let (scans, over) = (AtomicU64::new(0), AtomicBool::new(false));
+        let opening = job.process_number << 12 | opening;
+        let shared = Arc::new(LoadContext { job: job.clone(), store, reporter: reporter.clone(), scans, over, opening });
+        let again = serve(shared, &commands, &mut before)?;
         if !again {
             break;
         }
@@ -117,18 +117,18 @@ pub fn run(file: &Path) -> Result<(), Trouble> {
 }
 
 /// Reads commands from standard input, and exits the process when that is closed.
-fn listen() -> Receiver<Asked> {
-    let (tell, told) = channel();
+fn listen() -> Receiver<Command> {
+    let (sender, receiver) = channel();
     std::thread::spawn(move || {
         for line in std::io::stdin().lock().lines().map_while(Result::ok) {
-            let Ok(asked) = serde_json::from_str(&line) else { continue };
-            if tell.send(asked).is_err() {
+            let Ok(command) = serde_json::from_str(&line) else { continue };
+            if sender.send(command).is_err() {
                 break;
             }
         }
         std::process::exit(3);
     });
-    told
+    receiver
 }
 
 fn config(job: &Job) -> Config {
@@ -157,21 +157,21 @@ fn schedule() -> Schedule {
 }
 
 /// Loads an open store until the parent asks to close it. Returns whether to reopen it.
-fn serve(shared: Arc<Shared>, asked: &Receiver<Asked>, before: &mut Counted) -> Result<bool, Trouble> {
+fn serve(shared: Arc<LoadContext>, commands: &Receiver<Command>, before: &mut Counted) -> Result<bool, RunError> {
     let mut threads = start_threads(&shared);
     let sweeper = Sweeper::start(shared.store.clone(), schedule()).map_err(system("starting the sweeper"))?;
     let sweeper = Arc::new(sweeper);
-    let upkeep = Upkeep::new(shared.clone(), sweeper.clone());
+    let upkeep = AdminLoad::new(shared.clone(), sweeper.clone());
     threads.push(std::thread::spawn(move || upkeep.run()));
     let again = loop {
-        match asked.recv_timeout(COUNTS_EVERY) {
-            Ok(Asked::Look) => drop(shared.looks.fetch_add(1, Ordering::Relaxed)),
-            Ok(Asked::Reopen) => break true,
-            Ok(Asked::Close) | Err(RecvTimeoutError::Disconnected) => break false,
+        match commands.recv_timeout(COUNTS_EVERY) {
+            Ok(Command::Scan) => drop(shared.scans.fetch_add(1, Ordering::Relaxed)),
+            Ok(Command::Reopen) => break true,
+            Ok(Command::Close) | Err(RecvTimeoutError::Disconnected) => break false,
             Err(RecvTimeoutError::Timeout) => {}
         }
         let counted = counted(&shared, &sweeper);
-        shared.teller.tell(&Told::Counted(counted + *before + shared.teller.counted()));
+        shared.reporter.send(&Message::Counted(counted + *before + shared.reporter.counted()));
     };
     shared.over.store(true, Ordering::Relaxed);
     for thread in threads {
@@ -179,22 +179,22 @@ fn serve(shared: Arc<Shared>, asked: &Receiver<Asked>, before: &mut Counted) -> 
         let _ = thread.join();
     }
     *before += counted(&shared, &sweeper);
-    shared.teller.tell(&Told::Counted(*before + shared.teller.counted()));
+    shared.reporter.send(&Message::Counted(*before + shared.reporter.counted()));
     drop(sweeper);
-    let teller = shared.teller.clone();
-    let closed = alone(shared).map(|store| store.close().map_err(|error| teller.refused("closing", error)));
+    let reporter = shared.reporter.clone();
+    let closed = into_sole_owner(shared).map(|store| store.close().map_err(|error| reporter.refused("closing", error)));
     if closed.is_none() {
-        teller.broke(Promise::Lives, "somebody still holds the store 5 s after all threads have ended");
+        reporter.add_violation(Promise::Lives, "somebody still holds the store 5 s after all threads have ended");
     }
-    teller.tell(&Told::Closed(closed == Some(Ok(()))));
+    reporter.send(&Message::Closed(closed == Some(Ok(()))));
     Ok(again)
 }
 
-fn start_threads(shared: &Arc<Shared>) -> Vec<JoinHandle<()>> {
+fn start_threads(shared: &Arc<LoadContext>) -> Vec<JoinHandle<()>> {
     define(shared);
     let writers = (0..ROLES.len()).map(|log| {
         let shared = shared.clone();
-        std::thread::spawn(move || Writer::new(shared, log).run())
+        std::thread::spawn(move || SoakWriter::new(shared, log).run())
     });
     let readers = READERS.into_iter().map(|read| {
         let shared = shared.clone();
@@ -204,17 +204,17 @@ fn start_threads(shared: &Arc<Shared>) -> Vec<JoinHandle<()>> {
 }
 
 /// Defines empty policies, so that topics can be bound. The first policy change sets their limits.
-fn define(shared: &Arc<Shared>) {
-    let names = ROLES.iter().filter_map(|role| policy(role.keep));
+fn define(shared: &Arc<LoadContext>) {
+    let names = ROLES.iter().filter_map(|role| policy(role.retention));
     let known = shared.store.policies().list().map(|policies| policies.definitions.clone()).unwrap_or_default();
     for name in names.filter(|name| !known.keys().any(|known| known.to_string() == *name)) {
         if let Err(error) = shared.store.policies().define(name, Policy::default(), "soak") {
-            shared.teller.refused("a policy", error);
+            shared.reporter.refused("a policy", error);
         }
     }
 }
 
-fn counted(shared: &Shared, sweeper: &Sweeper) -> Counted {
+fn counted(shared: &LoadContext, sweeper: &Sweeper) -> Counted {
     let counters = shared.store.counters();
     let expired = sweeper.retention().metrics().counts.expired;
     let compacted = sweeper.compaction().map(|worker| worker.metrics().counts).unwrap_or_default();
@@ -235,7 +235,7 @@ fn counted(shared: &Shared, sweeper: &Sweeper) -> Counted {
 }
 
 /// Waits for sole ownership of the store. Callbacks release their references shortly after they have run.
-fn alone(shared: Arc<Shared>) -> Option<Store> {
+fn into_sole_owner(shared: Arc<LoadContext>) -> Option<Store> {
     let until = Instant::now() + Duration::from_secs(5);
     let mut store = shared.store.clone();
     drop(shared);

@@ -1,11 +1,11 @@
 //! The writer thread of one log. Apart from retention, only this thread modifies the log, so a scan with no appends in
 //! flight sees its complete contents.
 
-use super::role::{Keep, ROLES, Role, policy};
+use super::role::{Retention, ROLES, Role, policy};
 use super::teller::now_ms;
-use super::told::{Told, Verb};
-use super::workload::Shared;
-use crate::check::{self, Unread};
+use super::told::{Message, Removal};
+use super::workload::LoadContext;
+use crate::check::{self, ReadFailure};
 use crate::content;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,13 +26,13 @@ const RECORDS_MAX: u64 = 1_000;
 const TRIMMED_PART: u64 = 16;
 
 /// The backoff after an error.
-const AFTER_REFUSAL: Duration = Duration::from_millis(50);
+const ERROR_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The number of attempts at a scan, which restarts when retention overtakes it.
-const LOOKS_MAX: usize = 100;
+const SCAN_ATTEMPTS: usize = 100;
 
-pub struct Writer {
-    shared: Arc<Shared>,
+pub struct SoakWriter {
+    shared: Arc<LoadContext>,
     which: usize,
     role: &'static Role,
     log: Option<Log>,
@@ -41,14 +41,14 @@ pub struct Writer {
     in_flight: VecDeque<(u64, Appending)>,
     /// The end offsets of the latest durable batches since the last failure.
     ends: VecDeque<u64>,
-    looked: u64,
+    scans_seen: u64,
     halted: bool,
 }
 
-impl Writer {
-    pub fn new(shared: Arc<Shared>, which: usize) -> Writer {
+impl SoakWriter {
+    pub fn new(shared: Arc<LoadContext>, which: usize) -> SoakWriter {
         let random = Random::salted(shared.job.shape.seed ^ shared.opening << 8, which as u64);
-        Writer {
+        SoakWriter {
             number: shared.opening << 24,
             shared,
             which,
@@ -57,27 +57,27 @@ impl Writer {
             random,
             in_flight: VecDeque::new(),
             ends: VecDeque::new(),
-            looked: 0,
+            scans_seen: 0,
             halted: false,
         }
     }
 
-    fn tell(&self, told: Told) {
-        self.shared.teller.tell(&told);
+    fn send(&self, message: Message) {
+        self.shared.reporter.send(&message);
     }
 
     /// Loads the log until shutdown.
     pub fn run(mut self) {
         self.log = self.shared.find(self.which);
-        self.look();
+        self.scan();
         while !self.shared.is_over() {
-            let looks = self.shared.looks.load(Ordering::Relaxed);
-            if std::mem::replace(&mut self.looked, looks) != looks && !self.halted {
+            let scans = self.shared.scans.load(Ordering::Relaxed);
+            if std::mem::replace(&mut self.scans_seen, scans) != scans && !self.halted {
                 self.drain();
-                self.look();
+                self.scan();
             }
             match self.log.clone() {
-                _ if self.halted => self.shared.rest(AFTER_REFUSAL),
+                _ if self.halted => self.shared.sleep(ERROR_BACKOFF),
                 Some(log) => self.step(&log),
                 None => self.make(),
             }
@@ -87,16 +87,16 @@ impl Writer {
 
     fn step(&mut self, log: &Log) {
         let bounds = log.bounds();
-        match (self.role.keep, self.random.below_u64(100)) {
-            (Keep::Told | Keep::Guest, _) if bounds.end.0 - bounds.start.0 > RECORDS_MAX => self.trim(log),
+        match (self.role.retention, self.random.below_u64(100)) {
+            (Retention::Manual | Retention::Transient, _) if bounds.end.0 - bounds.start.0 > RECORDS_MAX => self.trim(log),
             (_, 0..=1) => self.seal(log),
-            (Keep::Told, 2..=4) => self.trim(log),
-            (Keep::Told, 5..=7) => self.truncate(log),
-            (Keep::Told, 8..=9) => self.delete_oldest(log),
-            (Keep::Guest, 2) => self.delete(),
+            (Retention::Manual, 2..=4) => self.trim(log),
+            (Retention::Manual, 5..=7) => self.truncate(log),
+            (Retention::Manual, 8..=9) => self.delete_oldest(log),
+            (Retention::Transient, 2) => self.delete(),
             (_, 10) => {
                 self.drain();
-                self.look();
+                self.scan();
             }
             (_, 11..=40) => {
                 let rest = self.random.below_u64(1 + self.role.rest.as_micros() as u64);
@@ -104,35 +104,35 @@ impl Writer {
                 let drains = self.random.one_in(2) || self.role.rest >= Duration::from_secs(1);
                 let left = if drains { 0 } else { IN_FLIGHT_MAX };
                 self.settle(left);
-                self.shared.rest(self.role.rest / 2 + Duration::from_micros(rest / 2));
+                self.shared.sleep(self.role.rest / 2 + Duration::from_micros(rest / 2));
             }
             _ => {
                 for _ in 0..1 + self.random.below_u64(4) {
                     self.append(log);
                 }
-                self.shared.rest(Duration::from_millis(2));
+                self.shared.sleep(Duration::from_millis(2));
             }
         }
     }
 
     /// Reports an error and backs off.
     fn refused(&self, doing: &str, error: impl std::fmt::Display) {
-        self.shared.teller.refused(&format!("{}: {doing}", self.role.topic), error);
-        self.shared.rest(AFTER_REFUSAL);
+        self.shared.reporter.refused(&format!("{}: {doing}", self.role.topic), error);
+        self.shared.sleep(ERROR_BACKOFF);
     }
 
     fn make(&mut self) {
-        let name = match self.role.keep {
-            Keep::Guest => format!("{}-{}", self.role.topic, self.number),
+        let name = match self.role.retention {
+            Retention::Transient => format!("{}-{}", self.role.topic, self.number),
             _ => self.role.topic.to_owned(),
         };
         let topic = Topic::new(&name).expect("short names are topics");
-        self.tell(Told::Making(self.which));
+        self.send(Message::Creating(self.which));
         match self.shared.store.log(&topic, RangeNumber::default()) {
             Ok(log) => {
                 self.log = Some(log);
-                self.tell(Told::Made(self.which));
-                self.shared.teller.topics.fetch_add(1, Ordering::Relaxed);
+                self.send(Message::Created(self.which));
+                self.shared.reporter.topics.fetch_add(1, Ordering::Relaxed);
                 self.bind(&topic);
             }
             Err(error) => self.refused("making the log", error),
@@ -140,7 +140,7 @@ impl Writer {
     }
 
     fn bind(&self, topic: &Topic) {
-        let Some(policy) = policy(self.role.keep) else { return };
+        let Some(policy) = policy(self.role.retention) else { return };
         match self.shared.store.policies().bind(topic, policy, "soak") {
             Ok(_) | Err(PolicyError::NoSuchTopic { .. }) => {}
             Err(error) => self.refused("binding it to a policy", error),
@@ -154,11 +154,11 @@ impl Writer {
         let batch = content::batch(log, self.role.of, number);
         let level = self.random.pick(&[Level::Durable, Level::Durable, Level::Written, Level::Accepted]);
         let (at_ms, bytes) = (now_ms(), batch.payload().len() as u64);
-        self.tell(Told::Begin { log: which, number, at_ms, bytes });
+        self.send(Message::Begin { log: which, number, at_ms, bytes });
         match log.append_with(batch, level) {
             Ok(appending) => self.in_flight.push_back((number, appending)),
             Err(error) => {
-                self.tell(Told::Untried { log: which, number });
+                self.send(Message::Rejected { log: which, number });
                 self.refused("an append", error);
             }
         }
@@ -173,7 +173,7 @@ impl Writer {
             match appending.wait() {
                 Ok(receipt) => {
                     let (first, level) = (receipt.first.0, receipt.level.into());
-                    self.tell(Told::Answered { log, number, first, level });
+                    self.send(Message::Acknowledged { log, number, first, level });
                     // A fault may still lose a batch that is not durable, so its end is not a safe truncation target.
                     if receipt.level == Level::Durable {
                         self.ends.push_back(first + content::records(self.role.of, number));
@@ -186,7 +186,7 @@ impl Writer {
                     let open =
                         matches!(error, AppendError::Failed { .. } | AppendError::Lost { .. } | AppendError::ShardGone);
                     if !open {
-                        self.tell(Told::Untried { log, number });
+                        self.send(Message::Rejected { log, number });
                     }
                     self.ends.clear();
                     self.refused("an append", error);
@@ -200,28 +200,28 @@ impl Writer {
     }
 
     /// Scans the whole log and reports its contents.
-    fn look(&mut self) {
+    fn scan(&mut self) {
         let log = self.which;
         let Some(open) = self.log.clone() else {
-            return self.tell(Told::Found { log, at_ms: now_ms(), found: None });
+            return self.send(Message::Scanned { log, at_ms: now_ms(), found: None });
         };
-        for _ in 0..LOOKS_MAX {
-            self.tell(Told::Looking(log));
+        for _ in 0..SCAN_ATTEMPTS {
+            self.send(Message::Scanning(log));
             match check::read(&open, self.role.of) {
-                Ok(found) => return self.tell(Told::Found { log, at_ms: now_ms(), found: Some(found) }),
+                Ok(found) => return self.send(Message::Scanned { log, at_ms: now_ms(), found: Some(found) }),
                 // Retention overtook the scan.
-                Err(Unread::Refused(_, ReadError::OutOfRange { .. })) => {}
-                Err(Unread::Refused(_, ReadError::Corrupt { from, .. })) => {
-                    return self.tell(Told::Damaged(log, from.0, "a look finds damage".to_owned()));
+                Err(ReadFailure::Refused(_, ReadError::OutOfRange { .. })) => {}
+                Err(ReadFailure::Refused(_, ReadError::Corrupt { from, .. })) => {
+                    return self.send(Message::Damaged(log, from.0, "a look finds damage".to_owned()));
                 }
-                Err(Unread::Refused(_, error)) => {
+                Err(ReadFailure::Refused(_, error)) => {
                     self.refused("a look", error);
                     if self.shared.is_over() {
                         return;
                     }
                 }
-                Err(error @ Unread::Wrong(_)) => {
-                    return self.shared.teller.broke(Promise::Right, format!("{}: {error}", self.role.topic));
+                Err(error @ ReadFailure::Wrong(_)) => {
+                    return self.shared.reporter.add_violation(Promise::Right, format!("{}: {error}", self.role.topic));
                 }
             }
         }
@@ -229,16 +229,16 @@ impl Writer {
 
     /// Runs an operation that removes records. No appends may be in flight. A failed operation may still take effect,
     /// so it halts this writer.
-    fn give_up<T, E: std::fmt::Display>(&mut self, verb: Verb, ask: impl FnOnce() -> Result<T, E>) -> Option<T> {
-        self.tell(Told::Ask(self.which, verb));
-        let answer = ask();
-        self.tell(Told::Done(self.which, verb, answer.is_ok()));
-        match answer {
-            Ok(answer) => Some(answer),
+    fn remove_records<T, E: std::fmt::Display>(&mut self, removal: Removal, request: impl FnOnce() -> Result<T, E>) -> Option<T> {
+        self.send(Message::Removing(self.which, removal));
+        let result = request();
+        self.send(Message::Removed(self.which, removal, result.is_ok()));
+        match result {
+            Ok(result) => Some(result),
             Err(error) => {
                 self.halted = true;
-                self.tell(Told::Halted(self.which));
-                self.refused(&format!("{verb:?}"), error);
+                self.send(Message::Halted(self.which));
+                self.refused(&format!("{removal:?}"), error);
                 None
             }
         }
@@ -254,10 +254,10 @@ impl Writer {
         self.drain();
         let bounds = log.bounds();
         let to = bounds.start.0 + (bounds.end.0 - bounds.start.0) / TRIMMED_PART;
-        if let Some(at) = self.give_up(Verb::Trim(to), || log.trim(Offset(to)).wait())
+        if let Some(at) = self.remove_records(Removal::Trim(to), || log.trim(Offset(to)).wait())
             && at.0 != to
         {
-            self.shared.teller.broke(Promise::Right, format!("{}: a trim to {to} says {at}", self.role.topic));
+            self.shared.reporter.add_violation(Promise::Right, format!("{}: a trim to {to} says {at}", self.role.topic));
         }
     }
 
@@ -266,10 +266,10 @@ impl Writer {
         let start = log.bounds().start.0;
         let back = 1 + self.random.below_u64(ENDS_KEPT as u64 / 2) as usize;
         let Some(end) = self.ends.iter().rev().nth(back).copied().filter(|end| *end > start) else { return };
-        let truncated = self.give_up(Verb::Truncate(end), || log.truncate_to(Offset(end)).wait());
+        let truncated = self.remove_records(Removal::Truncate(end), || log.truncate_to(Offset(end)).wait());
         if let Some(truncated) = truncated.filter(|truncated| truncated.end.0 != end) {
             let seen = format!("{}: a truncation to {end} says {truncated:?}", self.role.topic);
-            self.shared.teller.broke(Promise::Right, seen);
+            self.shared.reporter.add_violation(Promise::Right, seen);
         }
         self.ends.retain(|kept| *kept <= end);
     }
@@ -281,14 +281,14 @@ impl Writer {
             Err(error) => return self.refused("statistics", error),
         };
         let [oldest, next, ..] = &info.segments[..] else { return };
-        self.give_up(Verb::Trim(next.base.0), || log.delete_segment(oldest.seq).wait());
+        self.remove_records(Removal::Trim(next.base.0), || log.delete_segment(oldest.seq).wait());
     }
 
     fn delete(&mut self) {
         self.drain();
         let Some(topic) = self.log.take().map(|log| log.id().topic.clone()) else { return };
         let shared = self.shared.clone();
-        self.give_up(Verb::Delete, || shared.store.delete_topic(&topic));
+        self.remove_records(Removal::Delete, || shared.store.delete_topic(&topic));
         self.ends.clear();
     }
 }
