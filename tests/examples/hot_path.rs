@@ -72,10 +72,10 @@ fn main() {
                 continue;
             }
             let mut batch = BatchBuilder::with_buffer(limits, queue.payload());
-            batch.push(&Record { value: Some(&value), ..Record::default() }).expect("room");
+            batch.push(&Record { value: Some(&value), ..Record::default() }).expect("capacity");
             let batch = batch.build().expect("a record");
             let log = numbers[submitted as usize % 2];
-            in_flight.push_back(queue.append(log, batch, Level::Durable, Place::Next).expect("room"));
+            in_flight.push_back(queue.append(log, batch, Level::Durable, Place::Next).expect("capacity"));
             submitted += 1;
         }
         // Drain all appends before refilling, like callers that are acknowledged together and resubmit together.

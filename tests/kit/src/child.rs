@@ -50,14 +50,14 @@ pub fn child_at(
     let as_nobody = unprivileged && rustix::process::geteuid().is_root();
     let temp_dir = tempfile::tempdir().expect("a temporary directory");
     if as_nobody {
-        for above in [root.parent().expect("a place that is ours"), temp_dir.path()] {
+        for above in [root.parent().expect("a parent directory"), temp_dir.path()] {
             std::fs::set_permissions(above, std::fs::Permissions::from_mode(0o755)).expect("set");
         }
-        chown(root, Some(NOBODY), Some(NOBODY)).expect("given away");
+        chown(root, Some(NOBODY), Some(NOBODY)).expect("chown");
         if !is_world_executable(&program) {
             // The binary is in a directory that only root can access.
             let copy = temp_dir.path().join("test");
-            std::fs::copy(&program, &copy).expect("room for a copy");
+            std::fs::copy(&program, &copy).expect("copied");
             std::fs::set_permissions(&copy, std::fs::Permissions::from_mode(0o755)).expect("set");
             program = copy;
         }
@@ -99,9 +99,9 @@ pub fn become_nobody(root: &Path) {
     if !rustix::process::geteuid().is_root() {
         return;
     }
-    let above = root.parent().expect("a place that is ours");
+    let above = root.parent().expect("a parent directory");
     std::fs::set_permissions(above, std::fs::Permissions::from_mode(0o755)).expect("set");
-    chown(root, Some(NOBODY), Some(NOBODY)).expect("given away");
+    chown(root, Some(NOBODY), Some(NOBODY)).expect("chown");
     // SAFETY: these calls change the credentials of all threads and access no memory. The group list is empty.
     let is_done =
         unsafe { libc::setgroups(0, std::ptr::null()) == 0 && libc::setgid(NOBODY) == 0 && libc::setuid(NOBODY) == 0 };
@@ -140,7 +140,7 @@ pub struct Forked(libc::pid_t);
 pub fn fork() -> Option<Forked> {
     // SAFETY: the child touches only its own copies, and exits without running exit handlers.
     let child = unsafe { libc::fork() };
-    assert!(child >= 0, "there is no room for a child");
+    assert!(child >= 0, "fork failed");
     if child == 0 {
         // SAFETY: this only sets a timer.
         unsafe { libc::alarm(60) };

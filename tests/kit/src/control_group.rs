@@ -53,7 +53,7 @@ impl Drop for ControlGroup {
 
 /// Moves the child into the cgroup that its parent passed.
 pub fn enter() {
-    let group = std::env::var_os(GROUP).expect("a child is told");
+    let group = std::env::var_os(GROUP).expect("the parent passes the cgroup");
     std::fs::write(Path::new(&group).join("cgroup.procs"), "0").expect("entered");
 }
 

@@ -85,7 +85,7 @@ impl Mounted {
         }
         let temp_dir = tempfile::tempdir().expect("a temporary directory");
         // The test may run as another user.
-        std::fs::set_permissions(temp_dir.path(), std::fs::Permissions::from_mode(0o755)).expect("ours");
+        std::fs::set_permissions(temp_dir.path(), std::fs::Permissions::from_mode(0o755)).expect("chmod");
         Ok(Mounted { temp_dir, devices: Vec::new(), mounted: false })
     }
 
@@ -139,7 +139,7 @@ impl Mounted {
     /// Unmounts and mounts again, so that later reads come from the device.
     pub fn remount(&mut self, options: &str) {
         let point = self.temp_dir.path().join("mounted");
-        assert!(unmount(&point), "nobody uses it any more");
+        assert!(unmount(&point), "the file system is still in use");
         self.mounted = false;
         run("mount", &["-o", options, &self.devices[0], &point.to_string_lossy()]).ok().expect("mounted again");
         self.mounted = true;
@@ -166,7 +166,7 @@ impl Mounted {
     fn attach(&mut self, name: &str, megabytes: u64, sector: u32) -> Result<String, Missing> {
         let image = self.temp_dir.path().join(name);
         let file = std::fs::File::create(&image).expect("made");
-        file.set_len(megabytes << 20).expect("room for a sparse file");
+        file.set_len(megabytes << 20).expect("a sparse file");
         self.attach_image(&image, sector)
     }
 

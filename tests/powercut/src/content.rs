@@ -94,7 +94,7 @@ pub fn batch(to: &Log, log: usize, number: u64) -> Batch {
     for record in 0..records(log, number) {
         let (key, value) = content(log, number, record);
         let record = Record { key: key.as_ref().map(|key| &key[..]), value: value.as_deref(), ..Record::default() };
-        builder.push(&record).expect("room in the batch");
+        builder.push(&record).expect("the record fits");
     }
     let mut host = [0; 32];
     host[..8].copy_from_slice(&number.to_le_bytes());

@@ -250,7 +250,7 @@ mod tests {
         assert!(!allowed(2, None), "the log was made");
         assert!(!allowed(4, Some(&found(0, 0..0))), "the first batch is lost");
         assert!(allowed(4, Some(&found(0, 0..1))) && allowed(4, Some(&found(0, 0..2))));
-        assert!(!allowed(4, Some(&found(0, 0..3))), "the third was not asked yet");
+        assert!(!allowed(4, Some(&found(0, 0..3))), "the third was not submitted yet");
         assert!(allowed(5, Some(&found(0, 0..3))));
         assert!(!allowed(8, Some(&found(0, 0..2))));
     }

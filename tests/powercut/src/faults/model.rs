@@ -365,11 +365,11 @@ mod tests {
         let held = Held { first: found.end, end: model.end_of(number, found.end), number };
         found.batches.push(held);
         found.end = held.end;
-        assert_eq!(model.allows(Some(&found)), Ok(()), "nobody said what became of it");
+        assert_eq!(model.allows(Some(&found)), Ok(()), "its outcome is unknown");
         model.rejected(number);
         assert!(model.allows(Some(&found)).is_err());
         found.batches[2].number += 1;
-        assert!(model.allows(Some(&found)).is_err(), "nobody appended it");
+        assert!(model.allows(Some(&found)).is_err(), "it was never appended");
     }
 
     #[test]
@@ -401,7 +401,7 @@ mod tests {
         assert!(open.may_be_cleared(end) && !open.may_be_cleared(end - 1));
         open.observed(&found);
         open.shut_down(Shutdown::Killed);
-        assert!(open.allows(Some(&cut)).is_ok(), "it may have come to light now");
+        assert!(open.allows(Some(&cut)).is_ok(), "the truncation may have taken effect");
         open.observed(&found);
         assert!(open.allows(Some(&cut)).is_err(), "it has not");
     }
@@ -422,7 +422,7 @@ mod tests {
             assert_eq!(after.allows(Some(&found)).is_ok(), old);
             after.created();
             after.shut_down(Shutdown::Killed);
-            assert_eq!(after.allows(None).is_ok(), old, "a deletion that was not answered may come to light");
+            assert_eq!(after.allows(None).is_ok(), old, "an unacknowledged deletion may take effect");
         }
         assert!(model.allows(Some(&trimmed)).is_err());
     }
@@ -436,7 +436,7 @@ mod tests {
         model.forget();
         assert_eq!(model.positions().count(), 2);
         assert!(model.allows(Some(&trimmed)).is_ok() && model.allows(Some(&without(&trimmed, 1))).is_err());
-        assert!(model.allows(Some(&found)).is_err(), "it was given up");
+        assert!(model.allows(Some(&found)).is_err(), "it was trimmed");
         model.append_as(77);
         model.appended_during_fault(77, found.end, Level::Durable);
         assert!(model.allows(Some(&trimmed)).is_err(), "that one is missing");

@@ -416,7 +416,7 @@ mod tests {
         assert_eq!(taken, Err(Errno::EXIST));
         tree.remove_directory(ROOT, name("inner")).expect("removed");
         tree.unlink(ROOT, name("moved")).expect("removed");
-        tree.write(file, 0, b"open", false).expect("who has it open goes on");
+        tree.write(file, 0, b"open", false).expect("an open file stays writable");
         tree.sync_names();
         tree.cut(Loss::All, &mut Random::salted(1, 0));
         assert_eq!(tree.node(file).err(), Some(Errno::NOENT));

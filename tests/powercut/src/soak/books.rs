@@ -362,7 +362,7 @@ mod tests {
         oracle.apply(Message::Scanning(0), now);
         oracle.apply(read, now);
         oracle.apply(Message::Scanned { log: 0, at_ms: 0, found: Some(found.clone()) }, now);
-        assert!(oracle.broken.is_empty(), "it was read while the look was under way");
+        assert!(oracle.broken.is_empty(), "it was read during the scan");
         oracle.apply(Message::Scanning(0), now);
         oracle.apply(Message::Scanned { log: 0, at_ms: 0, found: Some(found) }, now);
         assert_eq!(oracle.broken.first().map(|broken| broken.promise), Some(Promise::Kept));
@@ -398,6 +398,6 @@ mod tests {
         assert_eq!(scan(&mut oracle, end), 0);
         assert_eq!(scan(&mut oracle, end - 1), 1);
         oracle.apply(Message::Removed(4, Removal::Truncate(end), true), now);
-        assert_eq!(scan(&mut oracle, end), 2, "it was answered: nothing is there any more");
+        assert_eq!(scan(&mut oracle, end), 2, "the truncation was acknowledged");
     }
 }
