@@ -104,7 +104,7 @@ impl<'a> Run<'a> {
             for strict in [false, true] {
                 let mut cutter = Cutter::new(&work.recorded.base, &work.recorded.events, strict);
                 for planned in
-                    planned(&work, self.options.mode, cuts).iter().filter(|w| (w.mode == Mode::Strict) == strict)
+                    plan_cuts(&work, self.options.mode, cuts).iter().filter(|w| (w.mode == Mode::Strict) == strict)
                 {
                     if is_over(&self.report) {
                         break;
