@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tier_goes_on_behind_what_it_ran_in_one_piece_on_that_file_system() {
+    fn a_tier_resumes_after_its_contiguous_passing_runs_on_that_file_system() {
         let runs = [
             run("t3", "ext4", (0, 8), 0),
             run("t3", "xfs", (0, 3), 0),
@@ -191,8 +191,8 @@ mod tests {
 
     #[test]
     fn a_record_holds_what_was_added_and_the_table_has_a_sum_for_each_tier_and_file_system() {
-        let place = tempfile::tempdir().expect("a temporary directory");
-        let path = place.path().join("record");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("record");
         assert!(read(&path).is_empty());
         for file_system in ["ext4", "xfs", "ext4"] {
             let tally = Tally { crashes: 40, dropped: 1_000, faults: 0 };

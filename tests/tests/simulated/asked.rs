@@ -7,7 +7,7 @@ use strandline_tests::harness::Machine;
 use strandline_tests::harness::machine::batch_of;
 
 /// Submits a durable append of one record.
-pub fn ask(machine: &mut Machine, log: usize, serial: u64, bytes: usize) -> Pending<AppendAnswer> {
+pub fn submit_append(machine: &mut Machine, log: usize, serial: u64, bytes: usize) -> Pending<AppendAnswer> {
     let model = machine.model.clone();
     let batch = batch_of(serial, 1, bytes);
     assert!(machine.running().append((log, serial), batch, Level::Durable, &model), "room in the queue");
@@ -15,7 +15,7 @@ pub fn ask(machine: &mut Machine, log: usize, serial: u64, bytes: usize) -> Pend
 }
 
 /// Turns the machine until the append completes.
-pub fn answer(machine: &mut Machine, mut pending: Pending<AppendAnswer>) -> AppendAnswer {
+pub fn await_append(machine: &mut Machine, mut pending: Pending<AppendAnswer>) -> AppendAnswer {
     for _ in 0..100_000 {
         if let Some(answer) = pending.try_take() {
             return answer;

@@ -24,7 +24,7 @@ fn what_is_appended_is_read_back_now_and_after_a_reopen() {
 }
 
 #[test]
-fn a_read_outside_the_log_names_what_there_is_and_one_at_the_end_is_empty() {
+fn a_read_past_the_end_reports_the_bounds_and_one_at_the_end_is_empty() {
     let mut machine = Machine::new(2, small());
     machine.open().expect("an open");
     let append = Step::Append { log: 0, batches: 1, records: 3, bytes: 300 };
@@ -75,7 +75,7 @@ fn rolls_seals_and_marks_leave_files_that_the_manifest_explains_and_indexes_that
     assert!(sealed >= 3, "{sealed} sealed segments");
     checker::files_are_explained(&disk, &[]).expect("no strays");
     checker::indexes_equal_scans(&disk).expect("good indexes");
-    checker::the_tail_is_dead(&disk).expect("dead tails");
+    checker::no_batch_past_the_end(&disk).expect("dead tails");
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn a_directory_left_over_from_a_crash_is_reported_as_a_stray_and_used_by_the_seg
 /// After a timestamp more than ten minutes ahead of the clock, store times return to clock time once. A reopen must not
 /// repeat that by taking the older segment's timestamps for the newest, or the next one would follow the clock back.
 #[test]
-fn store_times_go_back_to_true_time_once_and_not_again_after_a_reopen() {
+fn store_times_return_to_clock_time_once_and_not_again_after_a_reopen() {
     let mut machine = Machine::new(6, small());
     machine.open().expect("an open");
     let append = [Step::Append { log: 0, batches: 1, records: 1, bytes: 60 }, Step::Answer];
@@ -144,29 +144,29 @@ fn the_age_at_which_segments_roll_is_changed_and_switched_off_while_the_store_is
     machine.open().expect("an open");
     let append = Step::Append { log: 0, batches: 1, records: 2, bytes: 300 };
     machine.run(&[Step::OpenLog(0), Step::Answer, append, Step::Answer]).expect("an append");
-    let head = |machine: &mut Machine| {
+    let last_segment = |machine: &mut Machine| {
         let info = machine.info(0).expect("an answer").expect("statistics");
         (info.segment_max_age_ms, info.segments.last().expect("a segment").state)
     };
-    assert_eq!(head(&mut machine), (Some(3_600_000), SegmentState::Active));
+    assert_eq!(last_segment(&mut machine), (Some(3_600_000), SegmentState::Active));
     machine.set_segment_max_age(0, None).expect("an answer").expect("off");
     machine.world.let_pass(3_600_000);
     machine.apply(Step::Idle).expect("an idle hour");
-    assert_eq!(head(&mut machine), (None, SegmentState::Active), "off is never");
+    assert_eq!(last_segment(&mut machine), (None, SegmentState::Active), "off is never");
     machine.set_segment_max_age(0, Some(minute * 600)).expect("an answer").expect("a longer age");
     let short = Some(Duration::from_millis(59_999));
     machine.set_segment_max_age(0, short).expect("an answer").expect_err("below the floor");
     // An idle turn lasts until the next timer. After an append, that is not the age timer.
     machine.run(&[append, Step::Answer]).expect("an append");
-    let asked_ns = machine.world.now().boot_ns;
+    let sent_ns = machine.world.now().boot_ns;
     machine.set_segment_max_age(0, Some(minute)).expect("an answer").expect("the floor");
-    while head(&mut machine).1 == SegmentState::Active {
+    while last_segment(&mut machine).1 == SegmentState::Active {
         machine.turn().expect("time for the roll");
     }
-    let waited_ns = machine.world.now().boot_ns - asked_ns;
+    let waited_ns = machine.world.now().boot_ns - sent_ns;
     assert!(waited_ns < 1_000_000_000, "rolled by the timer that was set for the longer age: {waited_ns} ns");
     machine.apply(Step::Idle).expect("time for the seal");
-    assert_eq!(head(&mut machine), (Some(60_000), SegmentState::Sealed));
+    assert_eq!(last_segment(&mut machine), (Some(60_000), SegmentState::Sealed));
     machine.run(&[append, Step::Answer, Step::Reopen]).expect("an open");
-    assert_eq!(head(&mut machine), (Some(3_600_000), SegmentState::Active), "nothing durable was changed");
+    assert_eq!(last_segment(&mut machine), (Some(3_600_000), SegmentState::Active), "nothing durable was changed");
 }

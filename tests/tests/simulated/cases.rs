@@ -2,12 +2,12 @@
 
 use strandline::config::Config;
 use strandline::pending::{Answer, Pending, Unanswered, pair};
-use strandline::shard::protocol::{Admitted, Class, Command, LogNumber, Operation as Asked};
+use strandline::shard::protocol::{Admitted, Class, Command, LogNumber, Operation as LogOperation};
 use strandline_disk::Verb;
 use strandline_tests::harness::{Machine, Step};
 
 /// Operations that create files.
-pub const MAKING: [Verb; 4] = [Verb::CreateDirectory, Verb::Allocate, Verb::WriteZeroes, Verb::SyncDirectory];
+pub const CREATION: [Verb; 4] = [Verb::CreateDirectory, Verb::Allocate, Verb::WriteZeroes, Verb::SyncDirectory];
 
 pub const fn append(log: usize) -> Step {
     Step::Append { log, batches: 1, records: 1, bytes: 300 }
@@ -25,7 +25,7 @@ pub fn opened(seed: u64, config: Config, logs: usize) -> Machine {
 /// Seals a log's active segment. Bypasses the model, whose check of a seal inspects the whole disk.
 pub fn seal(machine: &mut Machine, log: usize) {
     let (answer, pending) = pair();
-    assert!(machine.running().verb(log, Asked::Seal { at: None, answer }), "room");
+    assert!(machine.running().verb(log, LogOperation::Seal { at: None, answer }), "room");
     drop(answer_of(machine, pending).expect("sealed"));
 }
 
@@ -70,8 +70,8 @@ impl Operation {
         Operation { disk, line: line.to_owned() }
     }
 
-    pub fn word(&self, place: usize) -> &str {
-        self.line.split(' ').nth(place).expect("a number, a verb and a path")
+    pub fn word(&self, index: usize) -> &str {
+        self.line.split(' ').nth(index).expect("a number, a verb and a path")
     }
 
     pub fn is(&self, verb: Verb) -> bool {
@@ -89,7 +89,7 @@ impl Operation {
 }
 
 /// Clears the trace and starts recording.
-pub fn listen(machine: &Machine) {
+pub fn start_trace(machine: &Machine) {
     machine.world.keep_trace(false);
     machine.world.keep_trace(true);
 }
@@ -101,15 +101,15 @@ pub fn started(machine: &Machine) -> Vec<Operation> {
 
 /// Calls `seen` for each started operation, with the operations that were in flight at that time.
 pub fn each_start(machine: &Machine, mut seen: impl FnMut(&Operation, &[Operation])) {
-    let mut flying: Vec<Operation> = Vec::new();
+    let mut in_flight: Vec<Operation> = Vec::new();
     for line in machine.world.trace() {
         if let Some(line) = line.strip_prefix("start ") {
             let operation = Operation::of(line);
-            seen(&operation, &flying);
-            flying.push(operation);
+            seen(&operation, &in_flight);
+            in_flight.push(operation);
         } else if let Some(line) = line.strip_prefix("land  ") {
             let landed = Operation::of(line);
-            flying.retain(|one| one.word(0) != landed.word(0));
+            in_flight.retain(|one| one.word(0) != landed.word(0));
         }
     }
 }
@@ -121,7 +121,7 @@ pub fn rings(machine: &mut Machine) -> (u32, u32) {
 }
 
 /// Turns until every request has a response. Returns the number of turns.
-pub fn answered(machine: &mut Machine) -> usize {
+pub fn turns_until_done(machine: &mut Machine) -> usize {
     let mut turns = 0;
     while machine.running().asked() > 0 {
         machine.turn().expect("a turn");
@@ -134,7 +134,7 @@ pub fn answered(machine: &mut Machine) -> usize {
 /// Appends to a log, and returns how many turns that took.
 pub fn turns_of_an_append(machine: &mut Machine, log: usize) -> usize {
     machine.apply(append(log)).expect("room");
-    answered(machine)
+    turns_until_done(machine)
 }
 
 /// `config` without the journal: every batch goes straight to its segment.

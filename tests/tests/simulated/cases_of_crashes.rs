@@ -1,7 +1,7 @@
 //! Crash cases that no other test covers, by case ID: acknowledgement before durability, failed rolls and seals, the
 //! I/O of recovery, and files that reappear after a crash.
 
-use crate::cases::{Operation, append, direct, listen, opened, seal, started};
+use crate::cases::{Operation, append, direct, start_trace, opened, seal, started};
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -15,7 +15,7 @@ use strandline_tests::harness::images::check_power_failure;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::model::Model;
 use strandline_tests::harness::seeds::outcome;
-use strandline_tests::harness::{Ask, At, Checked, Machine, Step};
+use strandline_tests::harness::{LogOp, At, Checked, Machine, Step};
 
 const KILL: Step = Step::Kill { again_after: None };
 
@@ -43,7 +43,7 @@ fn append_and_cut(seed: u64, level: Level) -> (Level, bool) {
 }
 
 #[test]
-fn cr_01_what_is_answered_as_durable_outlives_a_power_cut_and_what_is_less_says_so_in_its_receipt() {
+fn cr_01_durable_appends_survive_a_power_cut_and_receipts_report_weaker_levels() {
     let mut lost = 0;
     for seed in 0..20 {
         let (reached, is_there) = append_and_cut(seed, Level::Durable);
@@ -85,14 +85,14 @@ fn roll_under(seed: u64, (verb, path): (Verb, &str), errno: Errno, times: Times)
     machine.tolerant = true;
     if path.ends_with("s0") {
         // Seal with nothing in flight, since a failed durable write, like a failed flush, fails in-flight writes too.
-        machine.run(&[Step::Verb { log: 0, ask: Ask::Seal }, Step::Answer])?;
+        machine.run(&[Step::Verb { log: 0, ask: LogOp::Seal }, Step::Answer])?;
     }
     for _ in 0..30 {
         machine.run(&[big(0), append(1), Step::Answer])?;
         let read = machine.read(0, Offset(0), 100)?;
         assert!(read.is_ok_and(|read| !read.batches.is_empty()), "{verb:?} {errno:?}: what is there can be read");
     }
-    let struck = machine.world.faults_fired();
+    let fault_count = machine.world.faults_fired();
     machine.world.clear_faults();
     // A failed flush may lose data of any file, so logs with writes in flight fail until the next open (CR-21).
     if [Verb::Sync, Verb::SyncDirectory].contains(&verb) {
@@ -107,17 +107,17 @@ fn roll_under(seed: u64, (verb, path): (Verb, &str), errno: Errno, times: Times)
     assert_eq!(machine.model.logs[0].end(), end.plus(2), "{verb:?} {errno:?} {times:?}: the log goes on by itself");
     machine.tolerant = false;
     machine.run(&[Step::Idle, KILL, big(0), Step::Answer, Step::Reopen])?;
-    Ok(struck)
+    Ok(fault_count)
 }
 
 #[test]
-fn cr_08_a_roll_or_a_seal_that_fails_leaves_the_log_readable_and_it_goes_on_by_itself() {
+fn cr_08_a_failed_roll_or_seal_leaves_the_log_readable_and_it_resumes() {
     for (number, roll) in ROLLS.into_iter().enumerate() {
         for errno in [Errno::IO, Errno::NOSPC] {
             for times in [Times::Once, Times::Forever] {
                 let run = outcome(|| {
-                    let struck = roll_under(number as u64, roll, errno, times)?;
-                    assert!(struck > 0, "it never failed");
+                    let fault_count = roll_under(number as u64, roll, errno, times)?;
+                    assert!(fault_count > 0, "it never failed");
                     Ok(())
                 });
                 run.unwrap_or_else(|text| panic!("{roll:?} {errno:?} {times:?}: {text}"));
@@ -152,8 +152,8 @@ fn cr_17_the_names_of_a_new_segment_are_durable_before_anything_in_it_is_acknowl
     // Now with recycled segments, for which nothing else syncs the root.
     let mut machine = opened(18, small(), 2);
     (0..80).try_for_each(|round| machine.run(&[big(round % 2), Step::Answer])).expect("appends");
-    machine.run(&[Step::Verb { log: 0, ask: Ask::Trim(At::Back(1)) }, Step::Answer, Step::Idle]).expect("a trim");
-    listen(&machine);
+    machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(1)) }, Step::Answer, Step::Idle]).expect("a trim");
+    start_trace(&machine);
     cut_after_each_append(&mut machine, 60);
     let used_again =
         started(&machine).iter().filter(|one| one.is(Verb::Rename) && one.path().starts_with("spare/")).count();
@@ -189,7 +189,7 @@ fn cr_18_a_log_whose_flush_fails_when_the_store_closes_is_not_left_as_clean() {
 }
 
 /// A closed store with two clean logs.
-fn at_rest(seed: u64, sabotage: Option<Sabotage>) -> Machine {
+fn clean_store(seed: u64, sabotage: Option<Sabotage>) -> Machine {
     let mut machine = opened(seed, Config { sabotage, ..small() }, 2);
     machine.run(&[append(0), append(1), Step::Idle]).and_then(|()| machine.close()).expect("a clean close");
     machine
@@ -210,7 +210,7 @@ fn each_write(machine: &mut Machine, mut seen: impl FnMut(&SimWorld) + 'static) 
 
 #[test]
 fn cr_18_a_clean_log_is_durably_dirty_before_it_is_written_and_loading_it_leaves_it_clean() {
-    let world = at_rest(19, None);
+    let world = clean_store(19, None);
     for turns in 0..60 {
         let mut machine = Machine::on(world.world.snapshot(), world.config.clone(), world.model.clone());
         machine.world.reseed(turns);
@@ -260,8 +260,8 @@ fn killed(config: Config, segments: usize) -> Machine {
         }
     }
     machine.apply(Step::Idle).expect("all are sealed");
-    let heads: Vec<Step> = (0..LOGS).map(append).chain([Step::Answer]).collect();
-    machine.run(&heads).expect("appends");
+    let appends: Vec<Step> = (0..LOGS).map(append).chain([Step::Answer]).collect();
+    machine.run(&appends).expect("appends");
     // A segment that the manifest still lists as prepared is read twice: once to adopt it, once to recover it.
     let is_announced = |machine: &Machine| {
         let disk = Disk::look(&machine.world.crash_image(0, Loss::DropAll), &machine.config).expect("a manifest");
@@ -276,7 +276,7 @@ fn killed(config: Config, segments: usize) -> Machine {
 }
 
 fn opening(machine: &mut Machine) -> Opening {
-    listen(machine);
+    start_trace(machine);
     assert!(machine.start(None).expect("it opens"));
     let of_segments = started(machine).into_iter().filter(|one| one.path().starts_with('t'));
     let count = |verb| of_segments.clone().filter(|one| one.is(verb)).count();
@@ -287,7 +287,7 @@ fn opening(machine: &mut Machine) -> Opening {
 }
 
 #[test]
-fn cr_19_opening_after_a_kill_looks_at_the_last_segment_of_each_log_whatever_is_before_it() {
+fn cr_19_opening_after_a_kill_scans_only_the_last_segment_of_each_log() {
     let few = opening(&mut killed(small(), 1));
     let many = opening(&mut killed(small(), 10));
     assert_eq!(few, many, "with one sealed segment in each log, and with ten");
@@ -303,7 +303,7 @@ fn cr_19_opening_after_a_kill_looks_at_the_last_segment_of_each_log_whatever_is_
     }
     assert_eq!(opening(&mut machine), many, "with a bad index in each log");
     machine.run(&[Step::OpenLog(0), Step::Answer]).expect("the log");
-    listen(&machine);
+    start_trace(&machine);
     assert!(machine.read(0, Offset(0), 1).expect("an answer").is_ok_and(|read| !read.batches.is_empty()));
     let mut touched = started(&machine);
     // Read-ahead opens the next segment.
@@ -316,7 +316,7 @@ fn cr_19_opening_after_a_kill_looks_at_the_last_segment_of_each_log_whatever_is_
 fn a_dirty_log_costs_one_open_and_one_read_for_each_file_that_may_hold_its_end() {
     for (config, most) in [(direct(small()), 1), (small(), 2)] {
         let mut machine = killed(config, 2);
-        listen(&machine);
+        start_trace(&machine);
         assert!(machine.start(None).expect("it opens"));
         let mut of_each = HashMap::<(String, Verb), usize>::new();
         for one in started(&machine).iter().filter(|one| one.path().contains("-r0-")) {
@@ -331,7 +331,7 @@ fn a_dirty_log_costs_one_open_and_one_read_for_each_file_that_may_hold_its_end()
 
 /// Recovers from a crash during a trim of log 0, and lets removal finish. Returns how many of the trimmed files were in
 /// the crash image.
-fn recover_and_look(image: SimWorld, model: &Model, config: &CheckedConfig, gone: &[String]) -> Checked<usize> {
+fn recover_and_check(image: SimWorld, model: &Model, config: &CheckedConfig, gone: &[String]) -> Checked<usize> {
     let back = gone.iter().filter(|path| image.read_file(path).is_some()).count();
     let mut machine = Machine::on(image, config.clone(), model.clone());
     machine.model.power_failed();
@@ -350,7 +350,7 @@ fn recover_and_look(image: SimWorld, model: &Model, config: &CheckedConfig, gone
 }
 
 #[test]
-fn cr_27_a_segment_that_was_given_up_is_not_served_again_and_goes_although_a_crash_brings_it_back() {
+fn cr_27_a_trimmed_segment_that_reappears_after_a_crash_is_removed_and_never_served() {
     let mut machine = opened(27, Config { spare_bytes_max: 0, ..small() }, 1);
     for _ in 0..3 {
         machine.run(&[append(0), Step::Answer]).expect("a segment");
@@ -364,12 +364,12 @@ fn cr_27_a_segment_that_was_given_up_is_not_served_again_and_goes_although_a_cra
         turn += 1;
         let unlinked = gone.iter().filter(|path| world.read_file(path).is_none()).count();
         for loss in [Loss::DropAll, Loss::KeepAll, Loss::Random] {
-            let back = recover_and_look(world.crash_image(turn, loss), model, &config, &gone)?;
+            let back = recover_and_check(world.crash_image(turn, loss), model, &config, &gone)?;
             counted.set(counted.get() + (back + unlinked).saturating_sub(gone.len()));
         }
         Ok(())
     }));
-    let run = outcome(|| machine.run(&[Step::Verb { log: 0, ask: Ask::Trim(At::Back(1)) }, Step::Answer, Step::Idle]));
+    let run = outcome(|| machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(1)) }, Step::Answer, Step::Idle]));
     run.unwrap_or_else(|text| panic!("{text}"));
     assert!(came_back.get() > 0, "no crash brought back what had been unlinked");
 }

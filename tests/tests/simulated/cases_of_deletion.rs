@@ -1,7 +1,7 @@
 //! Deletion cases, by case ID. They measure what removal, rolls and closing cost appends, in operations and turns.
 
 use crate::cases::{
-    MAKING, Operation, answered, append, direct, each_start, listen, opened, rings, seal, started, turns_of_an_append,
+    CREATION, Operation, turns_until_done, append, direct, each_start, start_trace, opened, rings, seal, started, turns_of_an_append,
 };
 use strandline::config::{Config, ConfigError};
 use strandline::{Level, Removal};
@@ -9,9 +9,9 @@ use strandline_disk::sim::{Fault, SimWorld, Times, What, When};
 use strandline_disk::{Errno, Verb};
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::outcome;
-use strandline_tests::harness::{Ask, At, Machine, Step};
+use strandline_tests::harness::{LogOp, At, Machine, Step};
 
-const TRIM: Step = Step::Verb { log: 0, ask: Ask::Trim(At::Back(1)) };
+const TRIM: Step = Step::Verb { log: 0, ask: LogOp::Trim(At::Back(1)) };
 
 /// Operations that free space or directory entries.
 const REMOVAL: [Verb; 4] = [Verb::Truncate, Verb::Unlink, Verb::RemoveDirectory, Verb::Rename];
@@ -33,7 +33,7 @@ fn many_of(seed: u64, config: Config, segments: usize, of_each: Step) -> Machine
         seal(&mut machine, 0);
     }
     machine.run(&[append(0), append(1), Step::Idle]).expect("a head");
-    listen(&machine);
+    start_trace(&machine);
     machine
 }
 
@@ -50,7 +50,7 @@ fn until_removed(machine: &mut Machine, files: u64, mut seen: impl FnMut(&mut Ma
 }
 
 #[test]
-fn dl_01_unlinks_go_in_batches_of_their_bound_and_share_their_syncs() {
+fn dl_01_unlinks_run_in_bounded_batches_and_share_their_syncs() {
     let over = Config { removal_batch: 129, ..config() }.check();
     assert!(matches!(over, Err(ConfigError::OutOfRange { field: "removal_batch", .. })), "{over:?}");
     let segments = 256;
@@ -61,8 +61,8 @@ fn dl_01_unlinks_go_in_batches_of_their_bound_and_share_their_syncs() {
         machine.apply(TRIM).expect("a trim");
         until_removed(&mut machine, segments as u64, |_| {});
         let mut most = 0;
-        each_start(&machine, |one, flying| {
-            let unlinks = flying.iter().chain([one]).filter(|one| one.is(Verb::Unlink)).count();
+        each_start(&machine, |one, in_flight| {
+            let unlinks = in_flight.iter().chain([one]).filter(|one| one.is(Verb::Unlink)).count();
             most = most.max(unlinks);
         });
         let root = |one: &&Operation| one.disk == remover && one.is(Verb::SyncDirectory) && one.path() == ".";
@@ -88,8 +88,8 @@ fn most_freed(machine: &mut Machine, window_ns: u64) -> (u64, u64) {
         seen.push((machine.world.now().boot_ns, first.saturating_sub(used(&machine.world))));
     });
     let mut most = 0;
-    for (place, (at, freed)) in seen.iter().enumerate() {
-        let within = seen[place..].iter().take_while(|(later, _)| later - at <= window_ns);
+    for (index, (at, freed)) in seen.iter().enumerate() {
+        let within = seen[index..].iter().take_while(|(later, _)| later - at <= window_ns);
         most = most.max(within.last().map_or(0, |(_, later)| later - freed));
     }
     (most, first - used(&machine.world))
@@ -105,7 +105,7 @@ fn large() -> Config {
 }
 
 #[test]
-fn dl_02_bytes_go_one_piece_at_a_time() {
+fn dl_02_bytes_are_freed_one_piece_at_a_time() {
     const WINDOW_NS: u64 = 100_000;
     let bound = 4 << 20; // One piece.
 
@@ -117,7 +117,7 @@ fn dl_02_bytes_go_one_piece_at_a_time() {
 }
 
 #[test]
-fn dl_02_appends_that_suffer_slow_removal_down() {
+fn dl_02_slow_appends_throttle_removal() {
     let least = 4 << 20;
     let mut machine = many_of(3, Config { removal_bytes_per_second_min: least, ..large() }, 96, FULL);
     machine.apply(TRIM).expect("a trim");
@@ -154,20 +154,20 @@ fn flush_and_delete(config: Config, turns: usize, gone: Option<Verb>) -> usize {
     for verb in [Verb::Sync, Verb::DurableWrite] {
         machine.world.inject(Fault { when: When::Verb(verb), what: What::Delay(20), times: Times::Forever });
     }
-    listen(&machine);
+    start_trace(&machine);
     machine
         .run(&[written(1), written(2), Step::Answer, flush(1), flush(2), written(1), written(2), Step::Turn(turns)])
         .expect("a flush");
     let is_flush = |one: &Operation| one.is_any(&[Verb::Sync, Verb::DurableWrite]);
     let met = machine.world.pending().iter().map(|line| Operation::of(line)).filter(is_flush).count();
-    machine.apply(Step::Verb { log: 1, ask: Ask::Delete }).expect("room");
+    machine.apply(Step::Verb { log: 1, ask: LogOp::Delete }).expect("room");
     for round in 0..60 {
         let again = [written(2), flush(2), Step::Turn(1)];
         machine.run(if round % 6 == 0 { &again } else { &again[2..] }).expect("no flush fails");
     }
     machine.run(&[append(0), append(2), Step::Answer, Step::Idle]).expect("no log is latched");
-    each_start(&machine, |one, flying| {
-        let still = flying.iter().find(|other| other.disk == shard && other.path().starts_with(here));
+    each_start(&machine, |one, in_flight| {
+        let still = in_flight.iter().find(|other| other.disk == shard && other.path().starts_with(here));
         let is_removal = one.disk == remover && one.path().starts_with(here);
         assert!(!is_removal || still.is_none(), "{turns} turns, {gone:?}: {one:?} did not wait for {still:?}");
     });
@@ -179,7 +179,7 @@ fn flush_and_delete(config: Config, turns: usize, gone: Option<Verb>) -> usize {
 }
 
 #[test]
-fn dl_05_a_flush_that_meets_a_deletion_at_any_turn_is_no_failure_of_the_disk() {
+fn dl_05_a_flush_that_races_with_a_deletion_is_not_a_disk_failure() {
     for config in [direct(config()), config()] {
         let gone = [None, Some(Verb::Unlink), Some(Verb::RemoveDirectory), Some(Verb::OpenDirectory)];
         let met: usize = (0..24).flat_map(|turns| gone.map(|gone| flush_and_delete(config.clone(), turns, gone))).sum();
@@ -189,14 +189,14 @@ fn dl_05_a_flush_that_meets_a_deletion_at_any_turn_is_no_failure_of_the_disk() {
 
 /// Truncation rewrites a segment and shrinking resizes one. Both race with operations that release the segment.
 #[test]
-fn dl_07_a_cut_a_trim_a_deletion_and_a_shrink_that_meet_at_any_turn_leave_one_of_their_outcomes() {
-    let (cut, trim) = (Ask::Truncate(At::PerMille(500)), Ask::Trim(At::PerMille(400)));
+fn dl_07_racing_truncations_trims_deletions_and_shrinks_leave_a_valid_outcome() {
+    let (cut, trim) = (LogOp::Truncate(At::PerMille(500)), LogOp::Trim(At::PerMille(400)));
     let batches = Step::Append { log: 0, batches: 4, records: 2, bytes: 3_000 };
     let fill = Step::Append { log: 0, batches: 12, records: 2, bytes: 5_500 };
     let mut rewritten = 0;
     for turns in 0..40 {
         for (first, second) in
-            [(cut, trim), (trim, cut), (Ask::Seal, cut), (Ask::Seal, Ask::Delete), (cut, Ask::Delete)]
+            [(cut, trim), (trim, cut), (LogOp::Seal, cut), (LogOp::Seal, LogOp::Delete), (cut, LogOp::Delete)]
         {
             // Use the spare pool, since a file that is still in use must not be recycled.
             let mut machine = opened(turns as u64, small(), 1);
@@ -219,7 +219,7 @@ fn dl_07_a_cut_a_trim_a_deletion_and_a_shrink_that_meet_at_any_turn_leave_one_of
 }
 
 #[test]
-fn dl_09_a_file_that_shrinks_or_goes_is_open_on_the_removers_ring_only() {
+fn dl_09_a_file_being_shrunk_or_removed_is_open_only_on_the_removers_ring() {
     for removal in [Removal::Governed, Removal::Unpaced] {
         let mut machine = many_of(9, Config { removal, ..large() }, 24, FULL);
         let (shard, remover) = rings(&mut machine);
@@ -261,9 +261,9 @@ fn dl_10_appends_beside_the_removal_of_a_thousand_segments_wait_for_none_of_it()
     let alone = (0..60).map(|number| turns_of_an_append(&mut machine, number % 2)).sum::<usize>() as f64 / 60.0;
     machine.apply(Step::Idle).expect("it rests");
 
-    listen(&machine);
+    start_trace(&machine);
     machine.apply(TRIM).expect("a trim");
-    answered(&mut machine);
+    turns_until_done(&mut machine);
     let change = started(&machine);
     let of_shard = change.iter().filter(|one| one.disk == shard).count();
     assert!(of_shard <= 8, "{of_shard} operations of the shard give up {SEGMENTS} segments: {change:?}");
@@ -272,7 +272,7 @@ fn dl_10_appends_beside_the_removal_of_a_thousand_segments_wait_for_none_of_it()
     let (mut beside, mut appends, mut turns) = (0, 0, 0);
     while machine.running().removed().waiting > 0 || machine.running().removed().files == 0 {
         for log in [0, 1] {
-            listen(&machine);
+            start_trace(&machine);
             (appends, turns) = (appends + 1, turns + turns_of_an_append(&mut machine, log));
             let all = started(&machine);
             let of_shard = all.iter().find(|one| one.disk == shard && one.is_any(&REMOVAL));
@@ -296,7 +296,7 @@ fn operations_of_a_close(segments: usize, dirty: usize) -> (u64, Vec<Operation>)
     machine.run(&[Step::Idle]).expect("all rest");
     let busy: Vec<Step> = (2..2 + dirty).map(append).chain([Step::Answer]).collect();
     machine.run(&busy).expect("appends");
-    listen(&machine);
+    start_trace(&machine);
     let before = machine.world.operations();
     machine.close().expect("a clean close");
     let all = started(&machine);
@@ -328,17 +328,17 @@ fn dl_04_dl_14_a_roll_waits_for_no_file_no_allocation_and_no_directory() {
         let mut machine = opened(14, config(), 1);
         machine.world.set_write_zeroes(write_zeroes);
         machine.run(&[Step::Reopen, append(0), Step::Idle]).expect("a head and its successor");
-        for verb in MAKING {
+        for verb in CREATION {
             machine.world.inject(Fault { when: When::Verb(verb), what: What::Delay(DELAY), times: Times::Forever });
         }
-        listen(&machine);
+        start_trace(&machine);
         let big = Step::Append { log: 0, batches: 1, records: 1, bytes: 5_500 };
         let (mut took_ns, segments) = (Vec::new(), machine.world.files().len());
         for _ in 0..60 {
-            let asked_ns = machine.world.now().boot_ns;
+            let sent_ns = machine.world.now().boot_ns;
             machine.apply(big).expect("room");
-            answered(&mut machine);
-            took_ns.push(machine.world.now().boot_ns - asked_ns);
+            turns_until_done(&mut machine);
+            took_ns.push(machine.world.now().boot_ns - sent_ns);
             // As when a log is appended to once a second.
             machine.apply(Step::Idle).expect("it rests");
         }

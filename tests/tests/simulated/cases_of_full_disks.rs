@@ -1,7 +1,7 @@
 //! Full-disk and allocation cases that no other test covers, by case ID: when space is allocated, what that costs
 //! appends, and what is freed.
 
-use crate::cases::{Operation, answered, append, listen, opened, rings, started, turns_of_an_append};
+use crate::cases::{Operation, turns_until_done, append, start_trace, opened, rings, started, turns_of_an_append};
 use std::collections::BTreeSet;
 use strandline::Preallocate;
 use strandline::config::Config;
@@ -9,7 +9,7 @@ use strandline_disk::Verb;
 use strandline_disk::sim::{Fault, SimWorld, Times, What, When};
 use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::machine::small;
-use strandline_tests::harness::{Ask, At, Machine, Step};
+use strandline_tests::harness::{LogOp, At, Machine, Step};
 
 const SEGMENT: u64 = 64 << 10;
 
@@ -21,7 +21,7 @@ const fn big(log: usize) -> Step {
 }
 
 const fn trim(log: usize) -> Step {
-    Step::Verb { log, ask: Ask::Trim(At::Back(1)) }
+    Step::Verb { log, ask: LogOp::Trim(At::Back(1)) }
 }
 
 fn used(world: &SimWorld) -> u64 {
@@ -37,20 +37,20 @@ fn opened_segments(machine: &Machine) -> Vec<(String, u64)> {
 
 /// How much an operation allocates.
 fn allocates(one: &Operation) -> Option<u64> {
-    let is_making = one.is_any(&[Verb::Allocate, Verb::WriteZeroes]);
-    is_making.then(|| one.word(4).parse().expect("a length"))
+    let is_allocation = one.is_any(&[Verb::Allocate, Verb::WriteZeroes]);
+    is_allocation.then(|| one.word(4).parse().expect("a length"))
 }
 
 #[test]
-fn df_01_no_more_than_a_segment_is_allocated_at_once_and_logs_that_share_the_last_room_are_refused_one_by_one() {
+fn df_01_allocations_are_one_segment_each_and_logs_run_out_of_space_one_by_one() {
     const LOGS: usize = 8;
-    const ROOM: u64 = 3;
+    const FREE_SEGMENTS: u64 = 3;
     for seed in 0..5 {
         let mut machine = opened(seed, Config { spare_bytes_max: 0, ..small() }, LOGS);
         machine.tolerant = true;
         // And a little for index checkpoints.
-        machine.world.set_capacity(used(&machine.world) + ROOM * SEGMENT + SEGMENT / 4);
-        listen(&machine);
+        machine.world.set_capacity(used(&machine.world) + FREE_SEGMENTS * SEGMENT + SEGMENT / 4);
+        start_trace(&machine);
         for _ in 0..24 {
             let all: Vec<Step> = (0..LOGS).map(big).chain([Step::Answer]).collect();
             machine.run(&all).expect("a full disk breaks no promise");
@@ -61,7 +61,7 @@ fn df_01_no_more_than_a_segment_is_allocated_at_once_and_logs_that_share_the_las
         let held: Vec<usize> = machine.model.logs.iter().map(|log| log.held.len()).collect();
         let with_two = held.iter().filter(|held| **held == 2 * IN_A_SEGMENT).count() as u64;
         let with_one = held.iter().filter(|held| **held == IN_A_SEGMENT).count();
-        assert_eq!((with_two, with_one), (ROOM, LOGS - ROOM as usize), "{held:?}");
+        assert_eq!((with_two, with_one), (FREE_SEGMENTS, LOGS - FREE_SEGMENTS as usize), "{held:?}");
         machine.world.set_capacity(u64::MAX);
         machine.apply(Step::Turn(20_000)).expect("turns");
         let ends: Vec<_> = machine.model.logs.iter().map(|log| log.end()).collect();
@@ -105,12 +105,12 @@ fn df_05_a_segment_is_preallocated_as_configured_and_never_zero_filled() {
 }
 
 #[test]
-fn df_08_a_file_that_is_used_again_is_written_without_a_read_or_an_allocation_and_filling_holds_no_append_up() {
+fn df_08_a_recycled_file_needs_no_read_or_allocation_and_filling_delays_no_append() {
     let mut machine = opened(8, small(), 1);
     let round = [big(0), Step::Idle];
     (0..44).try_for_each(|_| machine.run(&round)).expect("appends");
     machine.run(&[trim(0), Step::Answer, Step::Idle]).expect("a trim");
-    listen(&machine);
+    start_trace(&machine);
     let segments = opened_segments(&machine).len();
     (0..24).try_for_each(|_| machine.run(&round)).expect("appends");
     assert!(opened_segments(&machine).len() >= segments + 2, "it rolls");
@@ -132,7 +132,7 @@ fn df_08_a_file_that_is_used_again_is_written_without_a_read_or_an_allocation_an
         let fills = |line: &String| Operation::of(line).is(Verb::Write) && line.contains("t0-r0-s2");
         let filling = machine.world.pending().iter().any(fills);
         machine.apply(if filling { append(0) } else { big(0) }).expect("room");
-        let turns = answered(&mut machine);
+        let turns = turns_until_done(&mut machine);
         if filling && machine.world.pending().iter().any(fills) {
             (beside, most) = (beside + 1, most.max(turns));
         }
@@ -166,7 +166,7 @@ fn df_09_a_segment_has_its_whole_length_before_its_first_record_and_no_append_ch
 }
 
 #[test]
-fn df_11_a_burst_that_empties_the_pool_goes_on_with_plain_files_and_the_pool_is_filled_again_behind_it() {
+fn df_11_a_burst_that_empties_the_pool_uses_new_files_and_the_pool_refills_afterwards() {
     let spares =
         |machine: &Machine| machine.world.files().iter().filter(|(path, _)| path.starts_with("spare/")).count();
     let (segment_bytes, batch_bytes_max, commit_bytes_max) = (1 << 20, 60 << 10, 128 << 10);
@@ -179,14 +179,14 @@ fn df_11_a_burst_that_empties_the_pool_goes_on_with_plain_files_and_the_pool_is_
     (0..120).try_for_each(|_| machine.run(&[large, Step::Idle])).expect("appends");
     machine.run(&[trim(0), Step::Answer, Step::Idle]).expect("a trim");
     let before = spares(&machine);
-    listen(&machine);
+    start_trace(&machine);
     // Slow down file creation, so that each segment is full before its successor exists.
     let when = When::VerbOnPath(Verb::CreateDirectory, "t0-".to_owned());
     machine.world.inject(Fault { when, what: What::Delay(2_000), times: Times::Forever });
     let (mut slowest, mut empty) = (0, 0);
     for _ in 0..300 {
         machine.apply(large).expect("room");
-        slowest = slowest.max(answered(&mut machine));
+        slowest = slowest.max(turns_until_done(&mut machine));
         empty += usize::from(spares(&machine) == 0);
     }
     machine.world.clear_faults();
@@ -197,7 +197,7 @@ fn df_11_a_burst_that_empties_the_pool_goes_on_with_plain_files_and_the_pool_is_
     let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
     let unfilled = disk.segments().iter().filter(|segment| !segment.record.written).count();
     assert!(unfilled >= 8 && slowest < 80, "{unfilled} were used as they were, an append took {slowest} turns");
-    listen(&machine);
+    start_trace(&machine);
     machine.run(&[trim(0), Step::Answer, Step::Idle]).expect("a trim");
     assert!(spares(&machine) >= 10, "{} spare files", spares(&machine));
     let filled = started(&machine);
@@ -206,7 +206,7 @@ fn df_11_a_burst_that_empties_the_pool_goes_on_with_plain_files_and_the_pool_is_
 }
 
 #[test]
-fn df_12_a_log_that_never_moves_keeps_no_file_of_another_one() {
+fn df_12_an_idle_log_does_not_retain_another_logs_files() {
     let mut machine = opened(12, Config { spare_bytes_max: 0, ..small() }, 2);
     machine.run(&[append(0), Step::Answer]).expect("an append");
     (0..90).try_for_each(|_| machine.run(&[big(1), Step::Answer])).expect("appends");
@@ -221,7 +221,7 @@ fn df_12_a_log_that_never_moves_keeps_no_file_of_another_one() {
 }
 
 #[test]
-fn df_14_a_slow_allocation_holds_neither_its_own_log_up_nor_its_neighbours() {
+fn df_14_a_slow_allocation_delays_neither_its_own_log_nor_others() {
     for verb in [Verb::CreateDirectory, Verb::Open, Verb::Allocate, Verb::Sync, Verb::SyncDirectory] {
         let mut machine = opened(14, Config { spare_bytes_max: 0, ..small() }, 3);
         machine.journal = (1 << 20, 1 << 20); // Write-back does wait for a slow sync, so it must not be needed.
@@ -246,7 +246,7 @@ fn df_14_a_slow_allocation_holds_neither_its_own_log_up_nor_its_neighbours() {
 
 /// The store's view of free space can predate another log's latest allocation.
 #[test]
-fn cp_10_logs_that_roll_at_once_leave_the_room_that_a_compaction_needs() {
+fn cp_10_concurrent_rolls_leave_the_free_space_that_compaction_needs() {
     const LOGS: usize = 8;
     const HARD: u64 = 4 * SEGMENT;
     for seed in 0..5 {

@@ -1,17 +1,17 @@
 //! A log's compaction checkpoint is durable, and never covers data that was not compacted.
 
 use super::cases::answer_of;
-use super::clock::{crash_everywhere, fail_everywhere, pictures};
+use super::clock::{crash_everywhere, fail_everywhere, snapshots};
 use strandline::manifest::ManifestError;
 use strandline::pending::{Pending, pair};
 use strandline::shard::protocol::{Operation, Verdict};
 use strandline::{Cleaned, Offset, VerbError};
 use strandline_disk::sim::Loss;
 use strandline_tests::harness::machine::small;
-use strandline_tests::harness::{Ask, At, Machine, Step};
+use strandline_tests::harness::{LogOp, At, Machine, Step};
 
 const APPEND: Step = Step::Append { log: 0, batches: 3, records: 2, bytes: 3_000 };
-const SEAL: Step = Step::Verb { log: 0, ask: Ask::Seal };
+const SEAL: Step = Step::Verb { log: 0, ask: LogOp::Seal };
 
 /// A log with two sealed segments of six offsets each, and an active one.
 fn sealed(seed: u64) -> Machine {
@@ -29,14 +29,14 @@ fn up_to(to: u64) -> Cleaned {
     Cleaned { to: Offset(to), map_from: Offset(to.min(5)), tombstones_ms: 7 }
 }
 
-fn begin_keeping(machine: &mut Machine, cleaned: Cleaned) -> Pending<Verdict<()>> {
+fn begin_saving(machine: &mut Machine, cleaned: Cleaned) -> Pending<Verdict<()>> {
     let (answer, pending) = pair();
     assert!(machine.running().verb(0, Operation::KeepCleaned { cleaned, answer }), "room");
     pending
 }
 
-fn keep(machine: &mut Machine, cleaned: Cleaned) -> Verdict<()> {
-    let pending = begin_keeping(machine, cleaned);
+fn save(machine: &mut Machine, cleaned: Cleaned) -> Verdict<()> {
+    let pending = begin_saving(machine, cleaned);
     answer_of(machine, pending)
 }
 
@@ -46,15 +46,15 @@ fn kept(machine: &mut Machine) -> Option<Cleaned> {
 }
 
 #[test]
-fn how_far_a_log_was_compacted_is_the_old_or_the_new_place_after_a_crash_at_any_turn() {
+fn the_compaction_checkpoint_is_old_or_new_after_a_crash_at_any_turn() {
     let mut machine = sealed(1);
     assert_eq!(kept(&mut machine), None, "it never was");
-    keep(&mut machine, up_to(6)).expect("kept");
-    let pending = begin_keeping(&mut machine, up_to(12));
-    let (answer, pictures) = pictures(&mut machine, pending);
+    save(&mut machine, up_to(6)).expect("kept");
+    let pending = begin_saving(&mut machine, up_to(12));
+    let (answer, snapshots) = snapshots(&mut machine, pending);
     assert_eq!((answer, kept(&mut machine)), (Ok(()), Some(up_to(12))));
     let mut seen = [false; 2];
-    let images = crash_everywhere(&machine, 1, pictures, |found, answered| {
+    let images = crash_everywhere(&machine, 1, snapshots, |found, answered| {
         let kept = kept(found);
         seen[usize::from(kept == Some(up_to(12)))] = true;
         kept == Some(up_to(12)) || (!answered && kept == Some(up_to(6)))
@@ -63,9 +63,9 @@ fn how_far_a_log_was_compacted_is_the_old_or_the_new_place_after_a_crash_at_any_
 }
 
 #[test]
-fn any_operation_may_fail_while_it_is_kept_and_no_answer_lies() {
+fn saving_the_compaction_checkpoint_reports_its_outcome_under_any_fault() {
     fail_everywhere(sealed, |machine, k| {
-        let answer = keep(machine, up_to(12));
+        let answer = save(machine, up_to(12));
         machine.world.clear_faults();
         machine.crash(|world| world.power_failure(Loss::DropAll)).expect("everybody is answered");
         machine.open().expect("an open");
@@ -80,12 +80,12 @@ fn any_operation_may_fail_while_it_is_kept_and_no_answer_lies() {
 }
 
 #[test]
-fn what_is_not_sealed_is_not_clean_whoever_says_so() {
+fn the_compaction_checkpoint_is_clamped_to_sealed_segments() {
     let mut machine = sealed(2);
-    keep(&mut machine, up_to(14)).expect("kept");
+    save(&mut machine, up_to(14)).expect("kept");
     assert_eq!(kept(&mut machine), Some(up_to(12)));
     let behind = Cleaned { map_from: Offset(9), ..up_to(6) };
-    keep(&mut machine, behind).expect("kept");
+    save(&mut machine, behind).expect("kept");
     assert_eq!(
         kept(&mut machine),
         Some(Cleaned { map_from: Offset(6), ..behind }),
@@ -96,17 +96,17 @@ fn what_is_not_sealed_is_not_clean_whoever_says_so() {
 /// The pass read a segment that was then truncated. By the time it reports, other sealed records have the same offsets,
 /// and a tombstone among them would count as seen by an earlier pass.
 #[test]
-fn a_pass_that_a_truncation_overtook_says_nothing_of_what_was_appended_since() {
+fn a_pass_overtaken_by_a_truncation_does_not_mark_newer_records_as_compacted() {
     let mut machine = sealed(3);
-    keep(&mut machine, up_to(12)).expect("kept");
-    let cut = Step::Verb { log: 0, ask: Ask::Truncate(At::Back(10)) };
+    save(&mut machine, up_to(12)).expect("kept");
+    let cut = Step::Verb { log: 0, ask: LogOp::Truncate(At::Back(10)) };
     machine
         .run(&[cut, Step::Answer, APPEND, APPEND, Step::Answer, SEAL, Step::Answer, Step::Idle])
         .expect("other records");
     let cut_at = Offset(8);
     assert_eq!(kept(&mut machine), Some(up_to(12).below(cut_at)), "the truncation itself takes it back");
-    keep(&mut machine, up_to(12)).expect("kept");
+    save(&mut machine, up_to(12)).expect("kept");
     assert_eq!(kept(&mut machine), Some(up_to(12).below(cut_at)), "it was under way");
-    keep(&mut machine, up_to(12)).expect("kept");
+    save(&mut machine, up_to(12)).expect("kept");
     assert_eq!(kept(&mut machine), Some(up_to(12)), "the next pass looked at what is there now");
 }

@@ -12,7 +12,7 @@ use strandline_disk::Errno;
 use strandline_disk::sim::{Fault, Loss, SimWorld, Times, What, When};
 use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::machine::small;
-use strandline_tests::harness::{Ask, At, Machine, Step};
+use strandline_tests::harness::{LogOp, At, Machine, Step};
 
 const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
@@ -21,7 +21,7 @@ const YEAR: u64 = 365 * DAY;
 const LOSSES: [Loss; 4] = [Loss::DropAll, Loss::KeepAll, Loss::Random, Loss::Prefix];
 
 const APPEND: Step = Step::Append { log: 0, batches: 1, records: 2, bytes: 300 };
-const SEAL: Step = Step::Verb { log: 0, ask: Ask::Seal };
+const SEAL: Step = Step::Verb { log: 0, ask: LogOp::Seal };
 const FORWARD: Step = Step::Jump(YEAR as i64);
 const BACK: Step = Step::Jump(-(YEAR as i64));
 
@@ -36,8 +36,8 @@ pub(super) fn opened(seed: u64, config: Config) -> Machine {
 const AGE: u64 = 12 * HOUR;
 
 /// A store whose segments roll by age. Its log is marked clean either soon or never.
-fn rolling(seed: u64, rests: bool) -> Machine {
-    let idle_clean_after = if rests { Duration::from_millis(3) } else { Duration::from_secs(86_400) };
+fn rolling(seed: u64, goes_clean: bool) -> Machine {
+    let idle_clean_after = if goes_clean { Duration::from_millis(3) } else { Duration::from_secs(86_400) };
     opened(seed, Config { segment_max_age: Some(Duration::from_millis(AGE)), idle_clean_after, ..small() })
 }
 
@@ -55,7 +55,7 @@ fn pass(machine: &mut Machine, ms: u64) {
     machine.run(&[Step::Turn(4), Step::Idle]).expect("time goes by");
 }
 
-fn begin_keeping(machine: &mut Machine, wall_ms: u64) -> Pending<Verdict<()>> {
+fn begin_saving(machine: &mut Machine, wall_ms: u64) -> Pending<Verdict<()>> {
     send(machine, 0, |_, answer, admitted| Command::SureTime { wall_ms, answer, admitted })
 }
 
@@ -68,8 +68,8 @@ fn begin_restamping(machine: &mut Machine, seq: u32) -> Pending<Verdict<Restampe
     })
 }
 
-fn keep(machine: &mut Machine, wall_ms: u64) -> Verdict<()> {
-    let pending = begin_keeping(machine, wall_ms);
+fn save(machine: &mut Machine, wall_ms: u64) -> Verdict<()> {
+    let pending = begin_saving(machine, wall_ms);
     answer_of(machine, pending)
 }
 
@@ -101,23 +101,23 @@ fn durably(world: &SimWorld, machine: &Machine) -> (Option<u64>, Option<u64>) {
 
 /// Waits for a response. Also returns a snapshot of every turn until shortly after it, each with whether the response
 /// had arrived.
-pub(super) fn pictures<T>(machine: &mut Machine, mut pending: Pending<T>) -> (T, Vec<(SimWorld, bool)>) {
-    let (mut answer, mut behind, mut pictures) = (None, 0, Vec::new());
+pub(super) fn snapshots<T>(machine: &mut Machine, mut pending: Pending<T>) -> (T, Vec<(SimWorld, bool)>) {
+    let (mut answer, mut behind, mut snapshots) = (None, 0, Vec::new());
     machine.world.keep_moments(true);
     while behind < 5 {
-        for place in machine.running().next_round() {
+        for index in machine.running().next_round() {
             machine.world.keep_moments(true);
-            machine.running().turn_shard(place).expect("the ring works");
+            machine.running().turn_shard(index).expect("the ring works");
             answer = answer.or_else(|| pending.try_take());
             let known = answer.is_some();
-            pictures.extend(machine.world.take_moment().map(|moment| (moment, known)));
-            pictures.push((machine.world.snapshot(), known));
+            snapshots.extend(machine.world.take_moment().map(|moment| (moment, known)));
+            snapshots.push((machine.world.snapshot(), known));
         }
         behind += usize::from(answer.is_some());
-        assert!(pictures.len() < 1_000, "1,000 pictures are enough");
+        assert!(snapshots.len() < 1_000, "1,000 pictures are enough");
     }
     machine.world.keep_moments(false);
-    (answer.expect("it was given"), pictures)
+    (answer.expect("it was given"), snapshots)
 }
 
 /// Crashes each snapshot in every way, and recovers it twice. `is_right` receives the recovered machine, and whether
@@ -125,11 +125,11 @@ pub(super) fn pictures<T>(machine: &mut Machine, mut pending: Pending<T>) -> (T,
 pub(super) fn crash_everywhere(
     machine: &Machine,
     seed: u64,
-    pictures: Vec<(SimWorld, bool)>,
+    snapshots: Vec<(SimWorld, bool)>,
     mut is_right: impl FnMut(&mut Machine, bool) -> bool,
 ) -> usize {
     let mut images = 0;
-    for (turn, (world, answered)) in pictures.into_iter().enumerate() {
+    for (turn, (world, answered)) in snapshots.into_iter().enumerate() {
         let killed = world.snapshot();
         killed.kill();
         let crashed = LOSSES.map(|loss| world.crash_image(seed + turn as u64, loss));
@@ -166,22 +166,22 @@ pub(super) fn fail_everywhere(begin: impl Fn(u64) -> Machine, work: impl Fn(&mut
 }
 
 #[test]
-fn a_clock_that_jumped_a_year_rolls_nothing_until_it_is_back_and_rolls_go_on_then() {
-    for rests in [false, true] {
-        let mut machine = rolling(1, rests);
+fn a_clock_that_jumped_a_year_suspends_rolls_until_it_is_corrected() {
+    for goes_clean in [false, true] {
+        let mut machine = rolling(1, goes_clean);
         machine.run(&[FORWARD, Step::Idle]).expect("a jump");
-        assert_eq!(states(&mut machine), [SegmentState::Active], "rests: {rests}");
+        assert_eq!(states(&mut machine), [SegmentState::Active], "rests: {goes_clean}");
         // An append meanwhile starts no new segment either, and the store does not busy-loop.
         machine.run(&[APPEND, Step::Idle]).expect("an append");
         let before_ns = machine.world.now().boot_ns;
         machine.apply(Step::Turn(10)).expect("turns");
         let waited_ns = machine.world.now().boot_ns - before_ns;
         assert!(waited_ns > 60_000_000_000, "10 turns took {waited_ns} ns");
-        assert_eq!(states(&mut machine), [SegmentState::Active], "rests: {rests}");
+        assert_eq!(states(&mut machine), [SegmentState::Active], "rests: {goes_clean}");
         machine.run(&[BACK, Step::Idle]).expect("it is right again");
-        assert_eq!(states(&mut machine), [SegmentState::Active], "rests: {rests}");
+        assert_eq!(states(&mut machine), [SegmentState::Active], "rests: {goes_clean}");
         pass(&mut machine, AGE);
-        assert_eq!(states(&mut machine), [SegmentState::Sealed], "rests: {rests}");
+        assert_eq!(states(&mut machine), [SegmentState::Sealed], "rests: {goes_clean}");
         machine.run(&[APPEND, Step::Idle]).expect("an append");
         pass(&mut machine, AGE);
         assert_eq!(states(&mut machine), [SegmentState::Sealed, SegmentState::Sealed], "rolls go on");
@@ -190,14 +190,14 @@ fn a_clock_that_jumped_a_year_rolls_nothing_until_it_is_back_and_rolls_go_on_the
 
 #[test]
 fn a_clock_that_jumped_rolls_again_when_an_operator_has_confirmed_it() {
-    for rests in [false, true] {
-        let mut machine = rolling(2, rests);
+    for goes_clean in [false, true] {
+        let mut machine = rolling(2, goes_clean);
         machine.run(&[FORWARD, Step::Idle]).expect("a jump");
         assert_eq!(states(&mut machine), [SegmentState::Active]);
         let now = machine.world.now();
         machine.running().clock().confirm(now);
         machine.apply(Step::Idle).expect("time for a roll");
-        assert_eq!(states(&mut machine), [SegmentState::Sealed], "rests: {rests}");
+        assert_eq!(states(&mut machine), [SegmentState::Sealed], "rests: {goes_clean}");
     }
 }
 
@@ -212,12 +212,12 @@ fn a_clock_that_jumped_by_five_minutes_rolls_and_one_that_jumped_by_more_does_no
 }
 
 #[test]
-fn after_more_than_a_day_of_rest_nothing_rolls_for_an_hour_unless_a_later_time_is_kept() {
+fn after_more_than_a_day_of_downtime_nothing_rolls_for_an_hour_unless_a_later_time_was_saved() {
     for kept in [false, true] {
         let mut machine = rolling(4, false);
         if kept {
             let wall_ms = machine.world.now().wall_ms;
-            keep(&mut machine, wall_ms + 2 * DAY).expect("kept");
+            save(&mut machine, wall_ms + 2 * DAY).expect("kept");
         }
         machine.close().expect("a clean close");
         machine.world.jump_clock((2 * DAY + HOUR) as i64);
@@ -243,16 +243,16 @@ fn after_more_than_a_day_of_rest_nothing_rolls_for_an_hour_unless_a_later_time_i
 }
 
 #[test]
-fn the_time_that_is_kept_is_the_old_or_the_new_one_after_a_crash_at_any_turn() {
+fn the_trusted_time_is_old_or_new_after_a_crash_at_any_turn() {
     for (seed, old) in [(10, None), (11, Some(1_000)), (12, Some(u64::MAX - 1))] {
         let mut machine = opened(seed, small());
-        old.into_iter().for_each(|old| keep(&mut machine, old).expect("kept"));
+        old.into_iter().for_each(|old| save(&mut machine, old).expect("kept"));
         let new = machine.world.now().wall_ms;
-        let pending = begin_keeping(&mut machine, new);
-        let (answer, pictures) = pictures(&mut machine, pending);
+        let pending = begin_saving(&mut machine, new);
+        let (answer, snapshots) = snapshots(&mut machine, pending);
         assert_eq!((answer, machine.running().clock().sure_ms()), (Ok(()), Some(new)));
         let mut seen = [false; 2];
-        let images = crash_everywhere(&machine, seed, pictures, |found, answered| {
+        let images = crash_everywhere(&machine, seed, snapshots, |found, answered| {
             let kept = found.running().clock().sure_ms();
             seen[usize::from(kept == Some(new))] = true;
             kept == Some(new) || (!answered && kept == old)
@@ -262,11 +262,11 @@ fn the_time_that_is_kept_is_the_old_or_the_new_one_after_a_crash_at_any_turn() {
 }
 
 #[test]
-fn any_operation_may_fail_while_a_time_is_kept_and_no_answer_lies() {
+fn saving_the_trusted_time_reports_its_outcome_under_any_fault() {
     let begin = |seed| opened(seed, small());
     fail_everywhere(begin, |machine, k| {
         let new = machine.world.now().wall_ms;
-        let kept = keep(machine, new);
+        let kept = save(machine, new);
         let known = machine.running().clock().sure_ms();
         match &kept {
             Ok(()) => assert_eq!(known, Some(new), "operation {k:?}"),
@@ -288,7 +288,7 @@ fn a_seal_time_that_was_restamped_is_the_old_or_the_new_one_after_a_crash_at_any
         let old = sealed_at_ms(&mut machine);
         assert!(old > machine.world.now().wall_ms + 300 * DAY);
         let pending = begin_restamping(&mut machine, 0);
-        let (answer, pictures) = pictures(&mut machine, pending);
+        let (answer, snapshots) = snapshots(&mut machine, pending);
         let restamped = answer.expect("restamped");
         let new = restamped.sealed_at_ms;
         let now_ms = machine.world.now().wall_ms;
@@ -296,7 +296,7 @@ fn a_seal_time_that_was_restamped_is_the_old_or_the_new_one_after_a_crash_at_any
         assert_eq!(sealed_at_ms(&mut machine), new, "the inventory says so at once");
         assert_eq!(durably(&machine.world, &machine).1, Some(new), "and so does the manifest");
         let mut seen = [false; 2];
-        let images = crash_everywhere(&machine, seed, pictures, |found, answered| {
+        let images = crash_everywhere(&machine, seed, snapshots, |found, answered| {
             let stands = sealed_at_ms(found);
             seen[usize::from(stands == new)] = true;
             stands == new || (!answered && stands == old)
@@ -306,7 +306,7 @@ fn a_seal_time_that_was_restamped_is_the_old_or_the_new_one_after_a_crash_at_any
 }
 
 #[test]
-fn any_operation_may_fail_while_a_seal_time_is_restamped_and_no_answer_lies() {
+fn restamping_a_seal_reports_its_outcome_under_any_fault() {
     fail_everywhere(pinned, |machine, k| {
         let old = sealed_at_ms(machine);
         let answer = restamp(machine, 0);
@@ -326,8 +326,8 @@ fn any_operation_may_fail_while_a_seal_time_is_restamped_and_no_answer_lies() {
 
 /// An untrusted clock must not backdate a seal, or the segment would expire once the clock is corrected.
 #[test]
-fn what_a_clock_that_is_a_year_behind_seals_or_cuts_is_not_older_for_it() {
-    const CUT: Step = Step::Verb { log: 0, ask: Ask::Truncate(At::PerMille(500)) };
+fn a_clock_that_is_a_year_behind_does_not_backdate_seals_or_truncations() {
+    const CUT: Step = Step::Verb { log: 0, ask: LogOp::Truncate(At::PerMille(500)) };
     let hours: [&[Step]; 3] = [
         &[BACK, APPEND, SEAL, Step::Answer, FORWARD],
         &[BACK, Step::Reopen, APPEND, SEAL, Step::Answer, FORWARD],
@@ -337,7 +337,7 @@ fn what_a_clock_that_is_a_year_behind_seals_or_cuts_is_not_older_for_it() {
         let mut machine = opened(40, small());
         machine.run(&[APPEND, Step::Idle]).expect("something to cut");
         let before_ms = machine.world.now().wall_ms;
-        keep(&mut machine, before_ms).expect("kept");
+        save(&mut machine, before_ms).expect("kept");
         machine.run(hour).expect("a bad hour");
         machine.apply(Step::Idle).expect("it is right again");
         let (sealed_ms, now_ms) = (sealed_at_ms(&mut machine), machine.world.now().wall_ms);

@@ -16,7 +16,7 @@ use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::images::crash_at_every_turn;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
-use strandline_tests::harness::{Ask, At, Checked, Machine, Step};
+use strandline_tests::harness::{LogOp, At, Checked, Machine, Step};
 use strandline_tests::tiers::tables;
 
 const MERGE: Step = Step::Merge { log: 0, place: 0, count: 3 };
@@ -28,7 +28,7 @@ fn sealed(seed: u64, config: Config) -> Checked<Machine> {
     machine.open()?;
     machine.run(&[Step::OpenLog(0), Step::Answer])?;
     for _ in 0..5 {
-        machine.run(&[APPEND, Step::Answer, Step::Verb { log: 0, ask: Ask::Seal }, Step::Answer, Step::Idle])?;
+        machine.run(&[APPEND, Step::Answer, Step::Verb { log: 0, ask: LogOp::Seal }, Step::Answer, Step::Idle])?;
     }
     machine.run(&[APPEND, Step::Answer, Step::Idle])?;
     Ok(machine)
@@ -39,7 +39,7 @@ fn segments(machine: &Machine) -> usize {
 }
 
 #[test]
-fn segments_become_one_and_nothing_that_was_given_up_is_left() {
+fn segments_merge_and_the_released_files_are_removed() {
     let mut machine = sealed(1, small()).expect("segments");
     let before = segments(&machine);
     machine.run(&[MERGE, Step::Answer, Step::Idle]).expect("merged");
@@ -53,7 +53,7 @@ fn segments_become_one_and_nothing_that_was_given_up_is_left() {
     machine.run(&[MERGE, Step::Answer, Step::Idle]).expect("merged again");
     assert_eq!((segments(&machine), machine.running().compacted.len()), (before - 4, 2));
     let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
-    checker::nothing_that_was_given_up_is_left(&disk).expect("all of it is gone");
+    checker::released_files_are_removed(&disk).expect("all of it is gone");
     machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None }).expect("all of it is there");
 }
 
@@ -140,17 +140,17 @@ fn cp_08_every_combination_of_names_that_a_crash_leaves_has_one_outcome() {
 }
 
 #[test]
-fn dl_07_whatever_is_asked_of_the_log_meanwhile_is_done_and_nothing_else_is_lost() {
-    let asks = [
-        Ask::Truncate(At::PerMille(300)),
-        Ask::Truncate(At::Back(1)),
-        Ask::Trim(At::PerMille(350)),
-        Ask::Trim(At::Back(0)),
-        Ask::Seal,
-        Ask::Delete,
+fn dl_07_operations_during_a_merge_complete_and_lose_nothing_else() {
+    let operations = [
+        LogOp::Truncate(At::PerMille(300)),
+        LogOp::Truncate(At::Back(1)),
+        LogOp::Trim(At::PerMille(350)),
+        LogOp::Trim(At::Back(0)),
+        LogOp::Seal,
+        LogOp::Delete,
     ];
     let mut merged = 0;
-    for ask in asks {
+    for ask in operations {
         for turns in 0..60 {
             let run = outcome(|| {
                 let mut machine = sealed(3, small())?;
@@ -158,7 +158,7 @@ fn dl_07_whatever_is_asked_of_the_log_meanwhile_is_done_and_nothing_else_is_lost
                 merged += machine.running().compacted.len();
                 machine.run(&[MERGE, Step::Answer, Step::Idle])?;
                 let disk = Disk::look(&machine.world, &machine.config)?;
-                checker::nothing_that_was_given_up_is_left(&disk)?;
+                checker::released_files_are_removed(&disk)?;
                 machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })
             });
             run.unwrap_or_else(|text| panic!("{ask:?} after {turns} turns: {text}"));
@@ -169,7 +169,7 @@ fn dl_07_whatever_is_asked_of_the_log_meanwhile_is_done_and_nothing_else_is_lost
 
 /// The machine checks each response against the model.
 #[test]
-fn who_reads_what_becomes_one_gets_the_same_before_during_and_after() {
+fn reads_return_the_same_data_before_during_and_after_a_merge() {
     let (mut early, mut late) = (0, 0);
     for turns in 0..60 {
         let run = outcome(|| {
@@ -190,11 +190,11 @@ fn who_reads_what_becomes_one_gets_the_same_before_during_and_after() {
 
 /// The remover stops before the shards do. A segment that was merged just then must still be truncated.
 #[test]
-fn a_truncation_of_what_became_one_while_the_store_was_closed_is_done() {
+fn a_segment_merged_while_the_store_closes_is_still_truncated() {
     for turns in 0..80 {
         let run = outcome(|| {
             let mut machine = sealed(5, small())?;
-            let cut = Step::Verb { log: 0, ask: Ask::Truncate(At::PerMille(100)) };
+            let cut = Step::Verb { log: 0, ask: LogOp::Truncate(At::PerMille(100)) };
             machine.run(&[MERGE, Step::Turn(turns), cut, Step::Reopen, APPEND, Step::Answer])
         });
         run.unwrap_or_else(|text| panic!("after {turns} turns: {text}"));
@@ -203,19 +203,19 @@ fn a_truncation_of_what_became_one_while_the_store_was_closed_is_done() {
 
 /// A compaction filter that drops every record on its first pass, and keeps every record on the rewrite.
 #[derive(Default)]
-struct SecondThoughts {
-    walks: usize,
+struct DropThenKeep {
+    passes: usize,
 }
 
-impl Sieve for SecondThoughts {
+impl Sieve for DropThenKeep {
     fn begin(&mut self, _: &BatchHeader, _: bool) {}
 
     fn keeps(&mut self, _: &StoredRecord<'_>) -> bool {
-        self.walks > 1
+        self.passes > 1
     }
 
     fn restart(&mut self) {
-        self.walks += 1;
+        self.passes += 1;
     }
 }
 
@@ -226,12 +226,12 @@ fn a_truncation_and_a_compaction_that_want_the_same_segment_get_files_of_their_o
     for turns in 0..120 {
         let run = outcome(|| {
             let mut machine = sealed(4, small())?;
-            machine.ask_compaction(0, (0, 2), Arc::new(Mutex::new(SecondThoughts::default())), Merge::IfSomethingGoes);
-            machine.run(&[Step::Turn(turns), Step::Verb { log: 0, ask: Ask::Truncate(At::PerMille(100)) }])?;
+            machine.submit_compaction(0, (0, 2), Arc::new(Mutex::new(DropThenKeep::default())), Merge::IfSomethingGoes);
+            machine.run(&[Step::Turn(turns), Step::Verb { log: 0, ask: LogOp::Truncate(At::PerMille(100)) }])?;
             machine.run(&[Step::Answer, APPEND, Step::Answer, Step::Idle])?;
             merged += machine.running().compacted.len();
             let disk = Disk::look(&machine.world, &machine.config)?;
-            checker::nothing_that_was_given_up_is_left(&disk)?;
+            checker::released_files_are_removed(&disk)?;
             machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })
         });
         run.unwrap_or_else(|text| panic!("after {turns} turns: {text}"));
@@ -240,10 +240,10 @@ fn a_truncation_and_a_compaction_that_want_the_same_segment_get_files_of_their_o
 }
 
 #[test]
-fn what_a_truncation_left_that_found_no_room_is_in_no_compactions_way() {
+fn leftovers_of_a_truncation_that_hit_enospc_do_not_block_compaction() {
     let mut machine = sealed(5, small()).expect("segments");
     machine.tolerant = true;
-    let truncate = Step::Verb { log: 0, ask: Ask::Truncate(At::PerMille(100)) };
+    let truncate = Step::Verb { log: 0, ask: LogOp::Truncate(At::PerMille(100)) };
     machine.world.inject(Fault {
         when: When::Verb(Verb::Allocate),
         what: What::Errno(Errno::NOSPC),
@@ -254,7 +254,7 @@ fn what_a_truncation_left_that_found_no_room_is_in_no_compactions_way() {
     machine.run(&[MERGE, Step::Answer, Step::Idle]).expect("merged");
     assert_eq!(machine.running().compacted.len(), 1);
     let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
-    checker::nothing_that_was_given_up_is_left(&disk).expect("all of it is gone");
+    checker::released_files_are_removed(&disk).expect("all of it is gone");
 }
 
 /// Three sealed segments whose replacement is allocated in several steps.
@@ -264,7 +264,7 @@ fn large() -> Machine {
     machine.run(&[Step::OpenLog(0), Step::Answer]).expect("a log");
     let append = Step::Append { log: 0, batches: 45, records: 1, bytes: 5_000 };
     for _ in 0..3 {
-        let seal = Step::Verb { log: 0, ask: Ask::Seal };
+        let seal = Step::Verb { log: 0, ask: LogOp::Seal };
         machine.run(&[append, Step::Answer, seal, Step::Answer, Step::Idle]).expect("a segment");
     }
     machine.run(&[APPEND, Step::Answer, Step::Idle]).expect("an active segment");
@@ -284,7 +284,7 @@ fn a_replacement_that_cannot_grow_is_written_without_preallocation_or_discarded(
         machine.run(&[MERGE, Step::Answer, Step::Idle]).expect("a response");
         assert_eq!((machine.world.faults_fired(), machine.running().compacted.len()), (1, merges));
         let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
-        checker::nothing_that_was_given_up_is_left(&disk).expect("no leftovers");
+        checker::released_files_are_removed(&disk).expect("no leftovers");
         machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None }).expect("no loss");
     }
 }
@@ -301,5 +301,5 @@ fn a_crash_while_a_replacement_grows_loses_nothing() {
 /// Random histories of a keyed log, compacted as the sweeper does it, with crashes in the middle of passes.
 #[test]
 fn cp_06_the_newest_value_of_every_key_survives_and_a_deleted_key_stays_deleted() {
-    for_each_seed(60, |seed| tables::run(seed, tables::WHOLE).map(drop));
+    for_each_seed(60, |seed| tables::run(seed, tables::FULL).map(drop));
 }

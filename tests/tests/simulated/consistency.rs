@@ -104,8 +104,8 @@ impl Sieve for KeepOdd {
 #[test]
 fn no_cache_serves_records_that_compaction_removed() {
     for mut store in with_and_without_cache() {
-        store.machine.ask_compaction(0, (0, 1), Arc::new(Mutex::new(KeepOdd)), Merge::Always);
-        store.machine.answer_all().expect("a compaction");
+        store.machine.submit_compaction(0, (0, 1), Arc::new(Mutex::new(KeepOdd)), Merge::Always);
+        store.machine.await_responses().expect("a compaction");
         assert_eq!(store.offsets(), [1, 3, 5, 6, 7]);
     }
 }

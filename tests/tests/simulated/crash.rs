@@ -13,8 +13,8 @@ use strandline_tests::harness::edits;
 use strandline_tests::harness::images::{check_power_failure, crash_at_every_turn};
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
-use strandline_tests::harness::step::{Ask, At};
-use strandline_tests::harness::workload::{self, Twist};
+use strandline_tests::harness::step::{LogOp, At};
+use strandline_tests::harness::workload::{self, Variation};
 use strandline_tests::harness::{Checked, Machine, Step};
 
 /// Opens a store, runs `before`, then runs `script` with a crash after every turn. Returns the world before and after.
@@ -38,7 +38,7 @@ fn crash_everywhere(seed: u64, before: &[Step], script: &[Step]) -> [SimWorld; 2
 }
 
 /// The sequence number of the manifest's current region.
-fn region_in_force(world: &SimWorld) -> u64 {
+fn current_region(world: &SimWorld) -> u64 {
     let bytes = world.read_file("manifest/a").expect("the manifest");
     let headers = bytes.chunks(bytes.len() / 2).filter_map(|half| RegionHeader::decode(&half[..BLOCK]).ok());
     headers.map(|header| header.sequence).max().expect("a region in force")
@@ -48,10 +48,10 @@ const fn append(batches: usize, bytes: usize) -> Step {
     Step::Append { log: 0, batches, records: 2, bytes }
 }
 
-const MADE: [Step; 2] = [Step::OpenLog(0), Step::Idle];
+const CREATE_LOG: [Step; 2] = [Step::OpenLog(0), Step::Idle];
 
 #[test]
-fn a_crash_while_the_store_is_made_leaves_a_store_or_none() {
+fn a_crash_while_the_store_is_created_leaves_a_store_or_none() {
     let mut machine = Machine::new(1, small());
     machine.observer = Some(crash_at_every_turn(machine.config.clone(), 2, Rc::default()));
     outcome(|| machine.open()).expect("every crash image opens");
@@ -61,36 +61,36 @@ fn a_crash_while_the_store_is_made_leaves_a_store_or_none() {
 fn a_crash_at_any_turn_of_the_first_append_keeps_what_was_acknowledged() {
     crash_everywhere(
         2,
-        &MADE,
+        &CREATE_LOG,
         &[append(1, 300), Step::Answer, append(2, 3_000), Step::Turn(1), append(3, 100), Step::Idle],
     );
 }
 
 #[test]
 fn a_crash_at_any_turn_of_a_roll_and_a_seal_keeps_what_was_acknowledged() {
-    let fill: Vec<Step> = MADE.into_iter().chain([append(7, 5_500), Step::Idle]).collect();
+    let fill: Vec<Step> = CREATE_LOG.into_iter().chain([append(7, 5_500), Step::Idle]).collect();
     let roll = [append(2, 5_500), Step::Turn(2), append(3, 400), Step::Answer, append(1, 100), Step::Idle];
     crash_everywhere(3, &fill, &roll);
     // Again without a preceding mark or idle period, and with a successor that is not ready.
-    let fill: Vec<Step> = MADE.into_iter().chain([append(8, 5_500), Step::Answer]).collect();
+    let fill: Vec<Step> = CREATE_LOG.into_iter().chain([append(8, 5_500), Step::Answer]).collect();
     crash_everywhere(4, &fill, &[append(12, 5_500), Step::Answer, Step::Idle]);
 }
 
 #[test]
 fn a_crash_at_any_turn_of_the_creation_of_a_log_leaves_the_log_or_none() {
-    crash_everywhere(5, &MADE, &[Step::OpenLog(1), append(1, 200), Step::OpenLog(2), Step::Answer, Step::Idle]);
+    crash_everywhere(5, &CREATE_LOG, &[Step::OpenLog(1), append(1, 200), Step::OpenLog(2), Step::Answer, Step::Idle]);
 }
 
 #[test]
 fn a_crash_at_any_turn_of_closing_and_opening_keeps_what_was_acknowledged() {
     let before: Vec<Step> =
-        MADE.into_iter().chain([append(11, 5_500), Step::Idle, append(3, 500), Step::Answer]).collect();
+        CREATE_LOG.into_iter().chain([append(11, 5_500), Step::Idle, append(3, 500), Step::Answer]).collect();
     crash_everywhere(6, &before, &[append(2, 900), Step::Reopen, append(1, 700), Step::Answer, Step::Reopen]);
 }
 
 #[test]
 fn a_crash_at_any_turn_of_a_recovery_keeps_what_was_acknowledged() {
-    let before: Vec<Step> = MADE.into_iter().chain([append(8, 5_500), Step::Answer]).collect();
+    let before: Vec<Step> = CREATE_LOG.into_iter().chain([append(8, 5_500), Step::Answer]).collect();
     for turns in [1, 3, 6, 12] {
         let script =
             [append(4, 5_500), Step::Turn(turns), Step::Kill { again_after: None }, append(1, 99), Step::Answer];
@@ -100,25 +100,25 @@ fn a_crash_at_any_turn_of_a_recovery_keeps_what_was_acknowledged() {
 
 #[test]
 fn a_crash_at_any_turn_of_an_idle_mark_keeps_what_was_acknowledged() {
-    let before: Vec<Step> = MADE.into_iter().chain([append(1, 500), Step::Answer]).collect();
+    let before: Vec<Step> = CREATE_LOG.into_iter().chain([append(1, 500), Step::Answer]).collect();
     crash_everywhere(20, &before, &[Step::Idle, append(1, 500), Step::Answer, Step::Idle]);
 }
 
 #[test]
-fn a_crash_while_the_manifest_turns_its_page_leaves_one_page_or_the_other() {
+fn a_crash_while_the_manifest_switches_regions_leaves_one_or_the_other() {
     // Moving the clock back and forth by an hour makes every other append roll, for many edits with little data.
     let roll =
         [Step::Jump(3_600_000), append(1, 60), Step::Answer, Step::Jump(-3_600_000), append(1, 60), Step::Answer];
     let mut probe = Machine::new(21, small());
-    probe.open().and_then(|()| probe.run(&MADE)).expect("an honest history");
-    let (start, mut rolls) = (region_in_force(&probe.world), 0);
-    while region_in_force(&probe.world) == start {
+    probe.open().and_then(|()| probe.run(&CREATE_LOG)).expect("an honest history");
+    let (start, mut rolls) = (current_region(&probe.world), 0);
+    while current_region(&probe.world) == start {
         probe.run(&roll).expect("an honest history");
         rolls += 1;
     }
-    let before: Vec<Step> = MADE.into_iter().chain(roll.into_iter().cycle().take(roll.len() * (rolls - 1))).collect();
+    let before: Vec<Step> = CREATE_LOG.into_iter().chain(roll.into_iter().cycle().take(roll.len() * (rolls - 1))).collect();
     let script: Vec<Step> = roll.into_iter().chain(roll).collect();
-    let [from, to] = crash_everywhere(21, &before, &script).map(|world| region_in_force(&world));
+    let [from, to] = crash_everywhere(21, &before, &script).map(|world| current_region(&world));
     assert_eq!(to, from + 1, "the script is to turn one page");
 }
 
@@ -198,13 +198,13 @@ fn a_roll_is_found_also_when_the_manifest_knows_a_later_file_already() {
 
 #[test]
 fn random_histories_keep_every_promise() {
-    for_each_seed(80, |seed| workload::run(seed, 120, &Twist::default()));
+    for_each_seed(80, |seed| workload::run(seed, 120, &Variation::default()));
 }
 
 #[test]
 fn the_same_seed_twice_gives_the_same_trace() {
     let trace = |seed| {
-        let (mut machine, mut random) = workload::prepare(seed, &Twist::default())?;
+        let (mut machine, mut random) = workload::prepare(seed, &Variation::default())?;
         for _ in 0..100 {
             let step = workload::choose(&mut random, machine.model.logs.len());
             machine.apply(step)?;
@@ -228,13 +228,13 @@ fn a_log_that_begins_later_begins_there_after_a_crash_at_any_turn() {
         machine.model.log(0).start = begins_at;
         machine.observer = Some(crash_at_every_turn(machine.config.clone(), 1, count.clone()));
         let (id, options) = (machine.model.log(0).id.clone(), LogOptions { begins_at, ..LogOptions::default() });
-        let mut asked = machine.running().open_log_with(id, options).expect("room");
-        while asked.try_take().is_none() {
+        let mut request = machine.running().open_log_with(id, options).expect("room");
+        while request.try_take().is_none() {
             machine.apply(Step::Turn(1))?;
         }
         machine.run(&[Step::OpenLog(0), Step::Answer, append(2, 300), Step::Answer, append(3, 5_500), Step::Answer])?;
         machine.run(&[
-            Step::Verb { log: 0, ask: Ask::Truncate(At::Start) },
+            Step::Verb { log: 0, ask: LogOp::Truncate(At::Start) },
             Step::Answer,
             append(1, 90),
             Step::Reopen,

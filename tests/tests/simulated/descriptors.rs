@@ -1,7 +1,7 @@
 //! A store with more logs than file descriptors loses nothing and stays within its budget. If the OS runs out of
 //! descriptors, the store reports that, and resumes when some are available.
 
-use super::asked::{answer, ask};
+use super::asked::{await_append, submit_append};
 use crate::cases::direct;
 use std::cell::Cell;
 use std::rc::Rc;
@@ -15,7 +15,7 @@ use strandline_disk::{Disk, Errno, Verb};
 use strandline_tests::harness::images::crash_at_every_turn;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
-use strandline_tests::harness::{Ask, At, Checked, Machine, Random, Step};
+use strandline_tests::harness::{LogOp, At, Checked, Machine, Random, Step};
 
 /// More logs than the descriptor budget.
 const LOGS: usize = 24;
@@ -37,7 +37,7 @@ const fn read(log: usize) -> Step {
 }
 
 /// A store with this many logs, each with a batch.
-fn begun(seed: u64, config: Config, logs: usize) -> Checked<Machine> {
+fn store_with_logs(seed: u64, config: Config, logs: usize) -> Checked<Machine> {
     let mut machine = Machine::new(seed, config);
     machine.open()?;
     for log in 0..logs {
@@ -78,7 +78,7 @@ fn read_all(machine: &mut Machine) -> Checked {
 }
 
 #[test]
-fn sc_04_with_more_logs_than_descriptors_all_is_kept_and_no_more_is_opened_than_may_be() {
+fn sc_04_more_logs_than_descriptors_lose_nothing_and_stay_within_the_budget() {
     for_each_seed(6, |seed| {
         let mut machine = Machine::new(seed, tight());
         // Limit the OS to the store's declared budget.
@@ -94,10 +94,10 @@ fn sc_04_with_more_logs_than_descriptors_all_is_kept_and_no_more_is_opened_than_
             let other = random.below(LOGS);
             match random.below(12) {
                 0..3 => machine.apply(read(other))?,
-                3 => machine.apply(Step::Verb { log: other, ask: Ask::Stats })?,
-                4 => machine.apply(Step::Verb { log: other, ask: Ask::Verify })?,
-                5 => machine.apply(Step::Verb { log: other, ask: Ask::Truncate(At::Back(2)) })?,
-                6 => machine.apply(Step::Verb { log: other, ask: Ask::Seal })?,
+                3 => machine.apply(Step::Verb { log: other, ask: LogOp::Stats })?,
+                4 => machine.apply(Step::Verb { log: other, ask: LogOp::Verify })?,
+                5 => machine.apply(Step::Verb { log: other, ask: LogOp::Truncate(At::Back(2)) })?,
+                6 => machine.apply(Step::Verb { log: other, ask: LogOp::Seal })?,
                 7 => machine.apply(Step::Answer)?,
                 8 => machine.apply(Step::Turn(40))?,
                 _ => {}
@@ -124,7 +124,7 @@ fn quiet() -> Config {
 
 /// The segment reads that an append to the first log causes, after its file was closed.
 fn started_by_an_append(config: Config, logs: usize) -> Vec<String> {
-    let mut machine = begun(3, config, logs).expect("logs");
+    let mut machine = store_with_logs(3, config, logs).expect("logs");
     machine.apply(Step::Idle).expect("rest");
     let before = machine.model.logs[0].end();
     machine.world.keep_trace(true);
@@ -138,21 +138,21 @@ fn started_by_an_append(config: Config, logs: usize) -> Vec<String> {
 }
 
 #[test]
-fn a_head_that_was_quiet_goes_on_where_it_ended_and_its_last_block_is_all_that_is_read() {
+fn an_idle_active_segment_resumes_at_its_end_and_reads_only_its_last_block() {
     let reads = started_by_an_append(quiet(), 3);
     assert!(reads.iter().all(|line| line.contains(" at 4096..8192")) && !reads.is_empty(), "{reads:?}");
 }
 
 /// The mark is padded to the end of its block, since the file is about to be closed.
 #[test]
-fn a_head_that_made_room_for_others_goes_on_in_a_block_of_its_own_and_nothing_is_read() {
+fn an_evicted_active_segment_resumes_in_a_new_block_without_a_read() {
     let config = Config { idle_clean_after: quiet().idle_clean_after, ..tight() };
     assert_eq!(started_by_an_append(direct(config), LOGS), Vec::<String>::new());
 }
 
 #[test]
-fn rot_in_the_last_block_of_a_head_that_was_let_go_of_is_found_before_anything_is_written_over_it() {
-    let mut machine = begun(4, quiet(), 3).expect("logs");
+fn corruption_in_the_last_block_of_a_closed_file_is_found_before_it_is_overwritten() {
+    let mut machine = store_with_logs(4, quiet(), 3).expect("logs");
     machine.apply(Step::Idle).expect("rest");
     machine.world.rot("t0-r0-s0/data.0", 4096 + 40, 0x10);
     machine.tolerant = true;
@@ -163,19 +163,19 @@ fn rot_in_the_last_block_of_a_head_that_was_let_go_of_is_found_before_anything_i
 }
 
 #[test]
-fn a_crash_at_any_turn_of_letting_go_and_opening_again_keeps_what_was_acknowledged() {
+fn a_crash_at_any_turn_of_evicting_and_reopening_files_keeps_what_was_acknowledged() {
     let count = Rc::new(Cell::new(0));
     for (seed, idle_close_after) in [(1, None), (2, Some(Duration::from_millis(3)))] {
         let idle_clean_after = Duration::from_millis(if seed == 1 { 4 } else { 60_000 });
         let run = outcome(|| {
             let config = Config { idle_close_after, idle_clean_after, ..tight() };
-            let mut machine = begun(seed, config, 14)?;
+            let mut machine = store_with_logs(seed, config, 14)?;
             machine.observer = Some(crash_at_every_turn(machine.config.clone(), 1, count.clone()));
             for log in 0..14 {
                 machine.run(&[append(log, 1, 5_500), Step::Turn(2), read((log + 7) % 14)])?;
             }
             machine.run(&[Step::Answer, Step::Turn(8), append(3, 14, 5_500), append(4, 1, 90), Step::Answer])?;
-            machine.run(&[Step::Verb { log: 5, ask: Ask::Truncate(At::Back(2)) }, Step::Answer, append(5, 1, 90)])?;
+            machine.run(&[Step::Verb { log: 5, ask: LogOp::Truncate(At::Back(2)) }, Step::Answer, append(5, 1, 90)])?;
             machine.run(&[Step::Answer, Step::Reopen, append(0, 1, 90), Step::Answer])
         });
         run.unwrap_or_else(|text| panic!("seed {seed}: {text}"));
@@ -189,19 +189,19 @@ fn script() -> Vec<Step> {
     let mut script: Vec<Step> = (0..14).flat_map(|log| [append(log, 1, 5_500), Step::Turn(1)]).collect();
     script.extend((0..14).map(read));
     script.extend([Step::Answer, append(0, 14, 5_500), Step::Answer, read(0)]);
-    script.extend([Step::Verb { log: 1, ask: Ask::Verify }, Step::Verb { log: 2, ask: Ask::Truncate(At::Back(2)) }]);
+    script.extend([Step::Verb { log: 1, ask: LogOp::Verify }, Step::Verb { log: 2, ask: LogOp::Truncate(At::Back(2)) }]);
     script.extend([Step::Answer, Step::Reopen, append(2, 1, 90), append(3, 1, 90), Step::Answer]);
     script
 }
 
 #[test]
-fn any_open_may_find_no_descriptor_for_a_moment_and_nothing_notices() {
-    let mut struck = 0;
+fn a_transient_descriptor_shortage_at_any_open_is_invisible_to_callers() {
+    let mut fault_count = 0;
     for verb in [Verb::Open, Verb::OpenDirectory] {
         for errno in [Errno::MFILE, Errno::NFILE] {
             for k in 1.. {
                 let run = outcome(|| {
-                    let mut machine = begun(k, tight(), 14)?;
+                    let mut machine = store_with_logs(k, tight(), 14)?;
                     let what = What::Errno(errno);
                     machine.world.inject(Fault { when: When::KthOf(verb, k), what, times: Times::Once });
                     machine.run(&script())?;
@@ -210,27 +210,27 @@ fn any_open_may_find_no_descriptor_for_a_moment_and_nothing_notices() {
                     Ok(fired)
                 });
                 let fired = run.unwrap_or_else(|text| panic!("{verb:?} {k}, {errno:?}: {text}"));
-                struck += fired;
+                fault_count += fired;
                 if fired == 0 {
                     break;
                 }
             }
         }
     }
-    eprintln!("{struck} opens were struck");
-    assert!(struck > 80);
+    eprintln!("{fault_count} opens were struck");
+    assert!(fault_count > 80);
 }
 
 #[test]
 fn where_the_host_leaves_none_an_append_and_a_read_say_so_nothing_is_latched_and_they_go_on_when_it_does() {
-    let mut machine = begun(5, direct(tight()), LOGS).expect("logs");
+    let mut machine = store_with_logs(5, direct(tight()), LOGS).expect("logs");
     machine.tolerant = true;
     machine.world.set_descriptors(0);
-    let refused = ask(&mut machine, 0, 900_001, 300);
-    let error = answer(&mut machine, refused).expect_err("nothing can be opened");
-    let said = error.to_string();
+    let refused = submit_append(&mut machine, 0, 900_001, 300);
+    let error = await_append(&mut machine, refused).expect_err("nothing can be opened");
+    let message = error.to_string();
     assert!(matches!(&error, AppendError::TooManyOpen { budget: MOST, .. }), "{error:?}");
-    assert!(said.contains("RLIMIT_NOFILE") && said.contains("descriptors_max"), "{said}");
+    assert!(message.contains("RLIMIT_NOFILE") && message.contains("descriptors_max"), "{message}");
     let read = machine.read(1, Offset(0), 100).expect("an answer");
     assert!(matches!(&read, Err(ReadError::TooManyOpen { budget: MOST, .. })), "{read:?}");
     let (given, mut verified) = pair();
@@ -252,8 +252,8 @@ fn where_the_host_leaves_none_an_append_and_a_read_say_so_nothing_is_latched_and
 }
 
 #[test]
-fn where_nothing_can_be_let_go_of_whoever_waits_is_refused_by_name_and_the_others_go_on() {
-    let mut machine = begun(6, direct(tight()), LOGS).expect("logs");
+fn an_append_fails_with_too_many_open_if_no_file_can_be_evicted_and_its_log_does_not_fail() {
+    let mut machine = store_with_logs(6, direct(tight()), LOGS).expect("logs");
     machine.tolerant = true;
     // Logs whose write failed keep their active segments open.
     let mut failed = 0;
@@ -262,8 +262,8 @@ fn where_nothing_can_be_let_go_of_whoever_waits_is_refused_by_name_and_the_other
         let path = format!("t{failed}-r0-s0/");
         let what = What::Errno(Errno::IO);
         machine.world.inject(Fault { when: When::VerbOnPath(Verb::Write, path), what, times: Times::Once });
-        let pending = ask(&mut machine, failed, 800_000 + failed as u64, 300);
-        match answer(&mut machine, pending).expect_err("it failed") {
+        let pending = submit_append(&mut machine, failed, 800_000 + failed as u64, 300);
+        match await_append(&mut machine, pending).expect_err("it failed") {
             AppendError::Failed { .. } => failed += 1,
             error => break error,
         }
@@ -276,14 +276,14 @@ fn where_nothing_can_be_let_go_of_whoever_waits_is_refused_by_name_and_the_other
     machine.kill().expect("all were answered");
     assert!(machine.start(None).expect("an open"));
     machine.run(&[Step::OpenLog(failed), Step::Answer]).expect("it is there");
-    let pending = ask(&mut machine, failed, 900_000, 300);
-    answer(&mut machine, pending).expect("it was never latched");
+    let pending = submit_append(&mut machine, failed, 900_000, 300);
+    await_append(&mut machine, pending).expect("it was never latched");
 }
 
 #[test]
-fn whoever_waits_for_a_descriptor_while_the_machine_stands_still_is_not_refused_for_that() {
+fn a_wait_for_a_descriptor_does_not_time_out_because_the_machine_stalls() {
     for turns in 1..40 {
-        let mut machine = begun(8, tight(), LOGS).expect("logs");
+        let mut machine = store_with_logs(8, tight(), LOGS).expect("logs");
         let all: Vec<Step> = (0..LOGS).map(|log| append(log, 1, 300)).collect();
         machine.run(&all).expect("all are asked");
         machine
@@ -294,10 +294,10 @@ fn whoever_waits_for_a_descriptor_while_the_machine_stands_still_is_not_refused_
 
 /// Every log waits for a descriptor, and the only evictable files are the read handles of the same logs.
 #[test]
-fn logs_that_were_read_and_are_all_written_at_once_get_on() {
+fn concurrent_appends_to_logs_with_open_read_handles_make_progress() {
     for seed in 0..8 {
         let run = outcome(|| {
-            let mut machine = begun(seed, tight(), LOGS)?;
+            let mut machine = store_with_logs(seed, tight(), LOGS)?;
             machine.apply(Step::Reopen)?;
             (0..LOGS).try_for_each(|log| machine.apply(Step::OpenLog(log)))?;
             machine.apply(Step::Answer)?;
@@ -317,7 +317,7 @@ fn sc_04_a_log_that_is_idle_holds_one_descriptor_at_most_and_none_after_thirty_s
         let idle_close_after = Config::new("x").idle_close_after;
         assert_eq!(idle_close_after, Some(Duration::from_secs(30)));
         let config = Config { idle_close_after, idle_mark_after: Duration::from_millis(100), ..config };
-        let mut machine = begun(7, config, LOGS).expect("logs");
+        let mut machine = store_with_logs(7, config, LOGS).expect("logs");
         let own = 6;
         machine.world.let_pass(150);
         let until_ns = now_ns(&mut machine) + 1_000_000_000;
@@ -342,12 +342,12 @@ fn sc_04_a_log_that_is_idle_holds_one_descriptor_at_most_and_none_after_thirty_s
 
 /// Each mark is a durable write, so a rarely written log would otherwise pay for one per append.
 #[test]
-fn where_descriptors_are_few_a_log_rests_longer_before_it_gets_its_mark() {
+fn scarce_descriptors_delay_the_idle_mark() {
     // A budget of many descriptors per log, and one of a single descriptor per log.
-    for (most, rest_ms) in [(16 * LOGS, 100), (LOGS, 1_000)] {
+    for (most, idle_ms) in [(16 * LOGS, 100), (LOGS, 1_000)] {
         let idle_mark_after = Duration::from_millis(100);
         let config = Config { idle_mark_after, descriptors_max: Some(most), ..direct(small()) };
-        let mut machine = begun(9, config, LOGS).expect("logs");
+        let mut machine = store_with_logs(9, config, LOGS).expect("logs");
         // Reopens the files that were evicted while others were created.
         (0..LOGS).try_for_each(|log| machine.run(&[append(log, 1, 300), Step::Answer])).expect("appends");
         machine.world.let_pass(5_000);
@@ -360,17 +360,17 @@ fn where_descriptors_are_few_a_log_rests_longer_before_it_gets_its_mark() {
             marked_ns = now_ns(&mut machine);
             machine.apply(Step::Turn(1)).expect("time goes by");
         }
-        let rested_ms = (marked_ns - written_ns) / 1_000_000;
-        assert!((rest_ms..rest_ms + 20).contains(&rested_ms), "{most} descriptors: {rested_ms} ms");
+        let waited_ms = (marked_ns - written_ns) / 1_000_000;
+        assert!((idle_ms..idle_ms + 20).contains(&waited_ms), "{most} descriptors: {waited_ms} ms");
     }
 }
 
 #[test]
-fn a_log_that_is_being_roused_is_not_told_to_be_clean_however_long_that_takes() {
-    let mut machine = begun(8, tight(), LOGS).expect("logs");
+fn a_log_is_not_marked_clean_while_it_is_being_reopened() {
+    let mut machine = store_with_logs(8, tight(), LOGS).expect("logs");
     let slow = When::VerbOnPath(Verb::Open, "t0-r0-s0/".to_owned());
     machine.world.inject(Fault { when: slow, what: What::Delay(200), times: Times::Once });
-    let verify = Step::Verb { log: 0, ask: Ask::Verify };
+    let verify = Step::Verb { log: 0, ask: LogOp::Verify };
     machine.apply(verify).expect("room");
     for _ in 0..40 {
         machine.apply(Step::Turn(usize::from(machine.world.faults_fired() == 0))).expect("its file is being opened");
@@ -386,24 +386,24 @@ fn a_log_that_is_being_roused_is_not_told_to_be_clean_however_long_that_takes() 
 
 #[test]
 fn journalled_appends_need_no_descriptor_and_write_back_resumes_when_there_are_some() -> Checked {
-    let mut machine = begun(5, tight(), 0)?;
+    let mut machine = store_with_logs(5, tight(), 0)?;
     machine.journal = (1 << 20, 1 << 20);
     machine.apply(Step::Reopen)?;
     (0..LOGS).try_for_each(|log| machine.run(&[Step::OpenLog(log), Step::Answer]))?;
     (0..LOGS).try_for_each(|log| machine.apply(append(log, 1, 300)))?;
-    machine.answer_all()?;
+    machine.await_responses()?;
     assert!(machine.world.holders("t0-r0-s0/data.0").is_empty());
     machine.world.set_descriptors(0);
     machine.run(&[append(0, 1, 300), Step::Answer, Step::Read { log: 0, per_mille: 999, bytes: 1 }, Step::Answer])?;
     machine.tolerant = true;
-    machine.run(&[Step::Verb { log: 0, ask: Ask::Seal }, Step::Answer])?;
+    machine.run(&[Step::Verb { log: 0, ask: LogOp::Seal }, Step::Answer])?;
     assert!(machine.info(0)?.expect("statistics").failed.is_some(), "write-back cannot open the segment");
     machine.world.set_descriptors(usize::MAX);
     machine.tolerant = false;
     machine.run(&[
         Step::LetPass(200),
         Step::Turn(100),
-        Step::Verb { log: 0, ask: Ask::Seal },
+        Step::Verb { log: 0, ask: LogOp::Seal },
         Step::Answer,
         append(0, 1, 300),
         Step::Answer,

@@ -1,7 +1,7 @@
 //! Fails each I/O of scripted histories in every way. Nothing acknowledged is lost, every request gets a response, and
 //! nothing hangs or panics.
 
-use super::asked::{answer, ask};
+use super::asked::{await_append, submit_append};
 use std::sync::atomic::Ordering;
 use strandline::{AppendError, Offset, ReadError};
 use strandline_disk::sim::{Fault, Loss, SimWorld, Times, What, When};
@@ -9,7 +9,7 @@ use strandline_disk::{Errno, Verb};
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
 use strandline_tests::harness::{Machine, Step};
-use strandline_tests::tiers::faults::{self, Plan, Setup, Way, replays, ways};
+use strandline_tests::tiers::faults::{self, Plan, Setup, FailureMode, replays, failure_modes};
 
 const fn append(log: usize, batches: usize, bytes: usize) -> Step {
     Step::Append { log, batches, records: 2, bytes }
@@ -29,18 +29,18 @@ fn every_operation_fails(is_wanted: impl Fn(&What) -> bool) {
 }
 
 fn every_operation_fails_in(setup: Setup, is_wanted: impl Fn(&What) -> bool) {
-    let ways: Vec<Way> = ways().into_iter().filter(|way| is_wanted(&way.what)).collect();
-    assert!(!ways.is_empty());
-    let plan = Plan::new(ways, &[setup], None).expect("an honest history");
-    let (mut struck, first) = (0, u64::from(std::process::id() % 2));
+    let failure_modes: Vec<FailureMode> = failure_modes().into_iter().filter(|mode| is_wanted(&mode.what)).collect();
+    assert!(!failure_modes.is_empty());
+    let plan = Plan::new(failure_modes, &[setup], None).expect("an honest history");
+    let (mut fault_count, first) = (0, u64::from(std::process::id() % 2));
     for case in (first..plan.cases()).step_by(2) {
         let tally = std::cell::Cell::new(0);
         let run = outcome(|| plan.run(case).map(|run| tally.set(run.faults)));
         run.unwrap_or_else(|text| panic!("case {case}: {text}"));
-        struck += tally.get();
+        fault_count += tally.get();
     }
-    eprintln!("every other of {} cases from {first} on, {struck} operations were struck", plan.cases());
-    assert!(struck > 0);
+    eprintln!("every other of {} cases from {first} on, {fault_count} operations were struck", plan.cases());
+    assert!(fault_count > 0);
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn the_replay_script_reaches_write_back_checkpoints_and_replay() {
 }
 
 #[test]
-fn any_operation_may_answer_eio() {
+fn any_operation_may_return_eio() {
     every_operation_fails(|what| *what == What::Errno(Errno::IO));
 }
 
@@ -72,13 +72,13 @@ fn any_operation_may_find_its_file_too_large_or_the_disk_read_only() {
 }
 
 #[test]
-fn any_operation_may_be_interrupted_or_put_off() {
+fn any_operation_may_return_eintr_or_eagain() {
     every_operation_fails(|what| [What::Errno(Errno::INTR), What::Errno(Errno::AGAIN)].contains(what));
 }
 
 /// A flush that succeeds while another fails may have lost its data too, which the page cache then hides.
 #[test]
-fn a_flush_that_fails_beside_the_logs_is_heeded_before_theirs() {
+fn a_concurrent_failed_flush_is_handled_before_a_logs_own_flush_completes() {
     every_operation_fails_in(Setup::BufferedJournal, |what| *what == What::FailedSyncDropsDevice);
 }
 
@@ -103,7 +103,7 @@ fn any_operation_may_be_late() {
 }
 
 #[test]
-fn making_a_store_may_fail_at_any_operation() {
+fn creating_a_store_may_fail_at_any_operation() {
     for k in 1..80 {
         for what in [What::Errno(Errno::IO), What::Errno(Errno::NOSPC), What::FailedSyncDropsDirty, What::Short] {
             let mut machine = Machine::new(k, small());
@@ -116,7 +116,7 @@ fn making_a_store_may_fail_at_any_operation() {
 }
 
 #[test]
-fn cr_04_every_completion_is_checked_and_the_log_is_latched() {
+fn cr_04_every_completion_is_checked_and_a_failed_write_fails_the_log() {
     for (setup, path) in PATHS {
         for what in [What::Errno(Errno::IO), What::Errno(Errno::NOSPC)] {
             let mut machine = faults::begin(4, setup, None).expect("a start");
@@ -124,17 +124,17 @@ fn cr_04_every_completion_is_checked_and_the_log_is_latched() {
             machine.apply(Step::Idle).expect("idle");
             let path = When::VerbOnPath(Verb::Write, path.to_owned());
             machine.world.inject(Fault { when: path, what, times: Times::Once });
-            let failed = ask(&mut machine, 0, 1, 300);
-            let error = answer(&mut machine, failed).expect_err("the write failed");
+            let failed = submit_append(&mut machine, 0, 1, 300);
+            let error = await_append(&mut machine, failed).expect_err("the write failed");
             assert!(
                 matches!(&error, AppendError::Failed { latch, .. } if latch.segment.to_string() == "t0-r0-s0"),
                 "{error}"
             );
-            let later = ask(&mut machine, 0, 2, 300);
-            let error = answer(&mut machine, later).expect_err("the log is latched");
+            let later = submit_append(&mut machine, 0, 2, 300);
+            let error = await_append(&mut machine, later).expect_err("the log is latched");
             assert!(matches!(error, AppendError::Latched { .. }), "{error}");
-            let other = ask(&mut machine, 1, 3, 300);
-            answer(&mut machine, other).expect("the other log goes on");
+            let other = submit_append(&mut machine, 1, 3, 300);
+            await_append(&mut machine, other).expect("the other log goes on");
         }
     }
 }
@@ -150,8 +150,8 @@ fn cr_21_a_failed_sync_is_never_followed_by_an_acknowledgement() {
             machine.run(&[append(0, 1, 300), Step::Answer]).expect("a response");
             assert!(machine.model.logs[0].failed, "the sync failed");
             for serial in 2..5 {
-                let later = ask(&mut machine, 0, serial, 300);
-                answer(&mut machine, later).expect_err("the log is latched, though the disk would answer well");
+                let later = submit_append(&mut machine, 0, serial, 300);
+                await_append(&mut machine, later).expect_err("the log is latched, though the disk would answer well");
             }
             machine
                 .run(&[Step::Reopen, append(0, 1, 300), Step::Answer, Step::Reopen])
@@ -161,7 +161,7 @@ fn cr_21_a_failed_sync_is_never_followed_by_an_acknowledgement() {
 }
 
 #[test]
-fn a_full_disk_refuses_appends_and_goes_on_by_itself_when_there_is_room() {
+fn a_full_disk_rejects_appends_and_the_log_resumes_when_space_is_free() {
     let mut machine = begin(6).expect("a start");
     machine.run(&[append(0, 2, 5_500), Step::Idle]).expect("the next segment is prepared");
     let used: usize = machine.world.files().iter().map(|(path, _)| machine.world.allocated_blocks(path) * 4096).sum();
@@ -169,8 +169,8 @@ fn a_full_disk_refuses_appends_and_goes_on_by_itself_when_there_is_room() {
     let (mut serial, mut taken) = (0, 0);
     let refused = loop {
         serial += 1;
-        let pending = ask(&mut machine, 0, serial, 5_500);
-        match answer(&mut machine, pending) {
+        let pending = submit_append(&mut machine, 0, serial, 5_500);
+        match await_append(&mut machine, pending) {
             Ok(_) => taken += 1,
             Err(error) => break error,
         }
@@ -182,12 +182,12 @@ fn a_full_disk_refuses_appends_and_goes_on_by_itself_when_there_is_room() {
     assert!(!read.expect("a full disk can be read").batches.is_empty());
     machine.world.set_capacity(u64::MAX);
     machine.run(&[Step::Turn(10_000)]).expect("turns");
-    let pending = ask(&mut machine, 0, 1_000, 300);
-    answer(&mut machine, pending).expect("the log goes on without a restart");
+    let pending = submit_append(&mut machine, 0, 1_000, 300);
+    await_append(&mut machine, pending).expect("the log goes on without a restart");
 }
 
 #[test]
-fn a_segment_that_cannot_be_recovered_answers_an_error_and_never_the_end_of_the_log() {
+fn an_unrecoverable_segment_returns_an_error_and_never_the_end_of_the_log() {
     let mut machine = begin(7).expect("a start");
     machine.apply(Step::Idle).expect("idle");
     let end = machine.model.logs[0].end();
@@ -201,15 +201,15 @@ fn a_segment_that_cannot_be_recovered_answers_an_error_and_never_the_end_of_the_
         assert!(matches!(read, Err(ReadError::Disk { .. })), "offset {offset}: {read:?}");
     }
     assert!(machine.read(1, Offset(0), 100).expect("an answer").is_ok(), "the other log is not affected");
-    let refused = ask(&mut machine, 0, 1, 300);
-    answer(&mut machine, refused).expect_err("nothing is appended behind what cannot be read");
+    let refused = submit_append(&mut machine, 0, 1, 300);
+    await_append(&mut machine, refused).expect_err("nothing is appended behind what cannot be read");
     machine.world.clear_faults();
     machine.tolerant = true;
     machine.apply(Step::Kill { again_after: None }).expect("everything is there again");
 }
 
 #[test]
-fn many_large_reads_share_a_small_arena_and_all_are_answered() {
+fn many_large_reads_share_a_small_arena_and_all_complete() {
     let mut config = small();
     config.read_bytes_max = 1 << 20;
     let mut machine = Machine::new(8, config);
@@ -226,8 +226,8 @@ fn many_large_reads_share_a_small_arena_and_all_are_answered() {
 /// The manifest may list a file although its edit returned an error. When the next process uses that segment, its
 /// directory entry must be durable.
 #[test]
-fn cr_17_a_segment_whose_edit_failed_and_landed_keeps_its_name_through_a_power_failure() {
-    let (mut rolled, mut struck) = (0, 0);
+fn cr_17_a_segment_whose_edit_failed_but_persisted_survives_a_power_failure() {
+    let (mut rolled, mut fault_count) = (0, 0);
     for_each_seed(60, |seed| {
         let mut machine = begin(seed)?;
         machine.tolerant = true;
@@ -244,7 +244,7 @@ fn cr_17_a_segment_whose_edit_failed_and_landed_keeps_its_name_through_a_power_f
         machine.run(&[append(0, 2, 5_500), Step::Answer])?;
         machine.world.let_pass(200);
         machine.run(&[append(0, 4, 5_500), Step::Turn(seed as usize % 30)])?;
-        struck += machine.world.faults_fired();
+        fault_count += machine.world.faults_fired();
         machine.world.clear_faults();
         machine.crash(SimWorld::kill)?;
         machine.tolerant = false;
@@ -253,5 +253,5 @@ fn cr_17_a_segment_whose_edit_failed_and_landed_keeps_its_name_through_a_power_f
         rolled += machine.running().queues[0].counters.rolls.load(Ordering::Relaxed);
         machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })
     });
-    assert!(rolled > 30 && struck > 30, "{rolled} rolls behind {struck} faults");
+    assert!(rolled > 30 && fault_count > 30, "{rolled} rolls behind {fault_count} faults");
 }

@@ -1,19 +1,19 @@
 //! A segment file's allocation grows with its data.
 
-use super::asked::{answer, ask};
+use super::asked::{await_append, submit_append};
 use strandline::config::{Config, SyncMode};
 use strandline::{AppendError, LogOptions};
 use strandline_disk::sim::{Fault, Loss, Times, What, When};
 use strandline_disk::{BLOCK, Errno, Verb};
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::for_each_seed;
-use strandline_tests::harness::step::Ask;
+use strandline_tests::harness::step::LogOp;
 use strandline_tests::harness::{Checked, Machine, Step};
 
 const SEGMENT: usize = 1 << 20;
 const FIRST_ALLOCATION: usize = 128 << 10;
 const BOTH_PATHS: [SyncMode; 2] = [SyncMode::Auto, SyncMode::Dsync];
-const SEAL: Step = Step::Verb { log: 0, ask: Ask::Seal };
+const SEAL: Step = Step::Verb { log: 0, ask: LogOp::Seal };
 const POWER_FAILURE: Step = Step::PowerFailure { loss: Loss::DropAll, again_after: None };
 
 const fn append(batches: usize, bytes: usize) -> Step {
@@ -89,10 +89,10 @@ fn a_batch_that_is_larger_than_the_allocation_is_written_only_once_it_has_space(
     for before in [&[][..], &[Step::Reopen], &[small], &[small, Step::Reopen], &[small, SEAL]] {
         let mut machine = start(4, SyncMode::Auto)?;
         machine.run(before)?;
-        machine.answer_all()?;
+        machine.await_responses()?;
         fail_allocations(&machine, Errno::NOSPC);
-        let pending = ask(&mut machine, 0, 1, 190_000);
-        let error = answer(&mut machine, pending).expect_err("no space");
+        let pending = submit_append(&mut machine, 0, 1, 190_000);
+        let error = await_append(&mut machine, pending).expect_err("no space");
         assert!(matches!(error, AppendError::DiskFull { .. }), "{before:?}: {error}");
         machine.world.clear_faults();
         machine.run(&[Step::LetPass(200), append(1, 190_000), Step::Answer, POWER_FAILURE])?;
@@ -106,8 +106,8 @@ fn failed_growth_rejects_only_what_does_not_fit_and_the_log_resumes() -> Checked
         let mut machine = start(5, sync)?;
         fail_allocations(&machine, errno);
         machine.run(&[append(19, 5_500), Step::Answer])?;
-        let pending = ask(&mut machine, 0, 1, 30_000);
-        match (errno, answer(&mut machine, pending)) {
+        let pending = submit_append(&mut machine, 0, 1, 30_000);
+        match (errno, await_append(&mut machine, pending)) {
             (Errno::NOSPC, Err(AppendError::DiskFull { source, .. }))
             | (Errno::IO, Err(AppendError::Prepare { source, .. })) => {
                 assert_eq!((source.verb, source.errno), (Verb::Allocate, errno));

@@ -31,10 +31,10 @@ const fn append(log: usize, batches: usize, bytes: usize, level: Level) -> Step 
 }
 
 #[test]
-fn a_crash_at_any_turn_of_pipelined_commits_of_every_level_keeps_what_was_answered() {
-    for (place, sync) in [SyncMode::Auto, SyncMode::Dsync, SyncMode::PerFile].into_iter().enumerate() {
+fn a_crash_at_any_turn_of_pipelined_commits_of_every_level_keeps_what_was_acknowledged() {
+    for (index, sync) in [SyncMode::Auto, SyncMode::Dsync, SyncMode::PerFile].into_iter().enumerate() {
         for small_commits in [SmallCommits::Rewrite, SmallCommits::Pad] {
-            let mut machine = Machine::new(1 + place as u64, pipelined(sync, small_commits));
+            let mut machine = Machine::new(1 + index as u64, pipelined(sync, small_commits));
             let count = Rc::new(Cell::new(0));
             let run = outcome(|| {
                 machine.open()?;
@@ -77,9 +77,9 @@ fn a_log_that_is_always_busy_never_starves_its_neighbours() {
                 for _ in 0..8 {
                     machine.apply(append(hot, 1, 300, Level::Durable))?;
                     let mut turns = 0;
-                    while machine.running().appends.iter().any(|asked| asked.log == hot) {
+                    while machine.running().appends.iter().any(|request| request.log == hot) {
                         for log in 0..hot {
-                            let waiting = machine.running().appends.iter().filter(|asked| asked.log == log).count();
+                            let waiting = machine.running().appends.iter().filter(|request| request.log == log).count();
                             machine.apply(append(log, 12_usize.saturating_sub(waiting), 30_000, Level::Durable))?;
                         }
                         machine.turn()?;

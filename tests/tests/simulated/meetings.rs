@@ -12,7 +12,7 @@ use strandline::{AppendError, Level, Offset, VerbError};
 use strandline_disk::sim::{Fault, Loss, Times, What, When};
 use strandline_disk::{Errno, Verb as Kind};
 use strandline_tests::harness::machine::{batch_of, small};
-use strandline_tests::harness::{Ask, At, Machine, Step};
+use strandline_tests::harness::{LogOp, At, Machine, Step};
 
 /// Enough turns for any short operation to complete.
 const TURNS: usize = 60;
@@ -26,7 +26,7 @@ const fn written(log: usize) -> Step {
     Step::AppendAt { log, batches: 1, records: 1, bytes: 300, level: Level::Written }
 }
 
-const fn ask(ask: Ask) -> Step {
+const fn ask(ask: LogOp) -> Step {
     Step::Verb { log: 0, ask }
 }
 
@@ -34,7 +34,7 @@ fn opened(seed: u64, logs: usize) -> Machine {
     opened_with(seed, small(), logs)
 }
 
-fn send_verb<T: Unanswered>(machine: &mut Machine, verb: impl FnOnce(Answer<T>) -> Operation) -> Pending<T> {
+fn send_operation<T: Unanswered>(machine: &mut Machine, verb: impl FnOnce(Answer<T>) -> Operation) -> Pending<T> {
     send(machine, 0, |log, answer, admitted| Command::Operation { log, operation: verb(answer), admitted })
 }
 
@@ -65,16 +65,16 @@ fn has_failed(machine: &mut Machine, log: usize) -> bool {
 }
 
 #[test]
-fn a_repair_behind_a_fence_is_taken_and_only_what_it_keeps_out_is_refused() {
+fn a_fence_accepts_repairs_up_to_its_limit_and_rejects_other_appends() {
     let mut machine = opened(1, 1);
     machine.run(&[append(0), Step::Answer]).expect("an append");
-    let fence = send_verb(&mut machine, |answer| Operation::Fence { until: Some(Offset(6)), answer });
+    let fence = send_operation(&mut machine, |answer| Operation::Fence { until: Some(Offset(6)), answer });
     let repair = send_append(&mut machine, Some(2));
-    let sealed = send_verb(&mut machine, |answer| Operation::Seal { at: None, answer });
+    let sealed = send_operation(&mut machine, |answer| Operation::Seal { at: None, answer });
     let again = send_append(&mut machine, Some(4));
     let plain = send_append(&mut machine, None);
     let behind = send_append(&mut machine, Some(8));
-    let stats = send_verb(&mut machine, |answer| Operation::Stats { answer });
+    let stats = send_operation(&mut machine, |answer| Operation::Stats { answer });
     assert_eq!(answer_of(&mut machine, fence), Ok(Offset(6)));
     assert_eq!(answer_of(&mut machine, repair).map(|receipt| receipt.first), Ok(Offset(2)));
     assert_eq!(answer_of(&mut machine, sealed).map(|sealed| sealed.end), Ok(Offset(4)), "the repair before it counts");
@@ -90,12 +90,12 @@ fn a_repair_behind_a_fence_is_taken_and_only_what_it_keeps_out_is_refused() {
 }
 
 #[test]
-fn a_segment_that_is_let_go_of_while_it_is_shrunk_goes_when_that_is_done() {
+fn a_segment_unpinned_while_it_is_shrunk_is_removed_afterwards() {
     for turns in 0..TURNS {
         let mut machine = opened(2, 1);
         machine.run(&[append(0), Step::Answer]).expect("an append");
         let pin = machine.running().opened[&0].1.shared.pins.hold(Offset(0));
-        machine.run(&[ask(Ask::Trim(At::Back(0))), ask(Ask::Seal), Step::Answer]).expect("sealed");
+        machine.run(&[ask(LogOp::Trim(At::Back(0))), ask(LogOp::Seal), Step::Answer]).expect("sealed");
         machine.apply(Step::Turn(turns)).expect("turns");
         machine.running().opened[&0].1.shared.pins.let_go(pin);
         let unpinned =
@@ -108,14 +108,14 @@ fn a_segment_that_is_let_go_of_while_it_is_shrunk_goes_when_that_is_done() {
 }
 
 #[test]
-fn a_trim_that_raises_nothing_gives_up_what_an_earlier_one_had_to_leave() {
+fn a_repeated_trim_releases_what_an_earlier_one_had_to_keep() {
     let mut machine = opened(3, 1);
     machine.run(&[append(0), Step::Answer]).expect("an append");
     let pin = machine.running().opened[&0].1.shared.pins.hold(Offset(0));
-    machine.run(&[ask(Ask::Trim(At::Back(0))), ask(Ask::Seal), Step::Idle]).expect("sealed");
+    machine.run(&[ask(LogOp::Trim(At::Back(0))), ask(LogOp::Seal), Step::Idle]).expect("sealed");
     // Release the pin without notifying the shard, as happens when the queue is full.
     machine.running().opened[&0].1.shared.pins.let_go(pin);
-    machine.run(&[ask(Ask::Trim(At::Back(0))), Step::Idle]).expect("a trim");
+    machine.run(&[ask(LogOp::Trim(At::Back(0))), Step::Idle]).expect("a trim");
     assert!(!is_there(&machine, "t0-r0-s0/"), "nobody holds it");
 }
 
@@ -126,7 +126,7 @@ fn a_segment_that_cannot_be_read_to_be_shrunk_stops_no_other_log() {
         machine.run(&[append(0), Step::Answer, written(1), Step::Answer]).expect("appends");
         machine.tolerant = true;
         fail(&machine, verb, "t0-r0-s0", Times::Once); // The seal itself neither opens nor reads.
-        machine.run(&[ask(Ask::Seal), Step::Answer]).expect("sealed");
+        machine.run(&[ask(LogOp::Seal), Step::Answer]).expect("sealed");
         for _ in 0..TURNS {
             if machine.world.faults_fired() == 0 {
                 machine.turn().expect("a turn");
@@ -139,7 +139,7 @@ fn a_segment_that_cannot_be_read_to_be_shrunk_stops_no_other_log() {
 }
 
 #[test]
-fn a_directory_in_which_a_segment_is_being_made_is_not_deleted() {
+fn a_directory_in_which_a_segment_is_being_created_is_not_deleted() {
     // The first segment of a log, and a successor that is filled at the pace of its appends.
     for (name, appends) in [("t0-r0-s0", 0), ("t0-r0-s1", 1)] {
         for turns in 0..TURNS {
@@ -164,7 +164,7 @@ fn a_directory_in_which_a_segment_is_being_made_is_not_deleted() {
 }
 
 #[test]
-fn no_segment_is_made_in_a_directory_that_is_being_deleted() {
+fn no_segment_is_created_in_a_directory_that_is_being_deleted() {
     for turns in 0..TURNS {
         let mut machine = Machine::new(6, small());
         machine.open().expect("an open");
@@ -180,7 +180,7 @@ fn no_segment_is_made_in_a_directory_that_is_being_deleted() {
 }
 
 #[test]
-fn a_failed_sync_of_the_root_latches_what_is_exposed_whoever_asked_for_it() {
+fn any_failed_sync_of_the_root_fails_logs_with_unflushed_writes() {
     let mut machine = opened(7, 1);
     // Background file creation also syncs the root, so let it finish first.
     machine.run(&[append(0), Step::Idle, written(0), Step::Answer]).expect("appends");
@@ -200,7 +200,7 @@ fn a_failed_sync_of_the_root_latches_what_is_exposed_whoever_asked_for_it() {
 }
 
 #[test]
-fn a_manifest_that_fails_for_a_new_log_latches_what_is_exposed() {
+fn a_failed_manifest_write_for_a_new_log_fails_logs_with_unflushed_writes() {
     let mut machine = opened(8, 1);
     machine.run(&[append(0), Step::Idle, append(0), Step::Answer]).expect("appends");
     machine.tolerant = true;
@@ -212,7 +212,7 @@ fn a_manifest_that_fails_for_a_new_log_latches_what_is_exposed() {
 }
 
 #[test]
-fn a_cut_right_behind_a_rotten_batch_changes_nothing() {
+fn a_truncation_right_after_a_corrupt_batch_changes_nothing() {
     let mut machine = opened(9, 1);
     machine.run(&[append(0), append(0), Step::Idle]).expect("appends");
     let file = "t0-r0-s0/data.0";
@@ -221,46 +221,46 @@ fn a_cut_right_behind_a_rotten_batch_changes_nothing() {
     let used = before.iter().rposition(|byte| *byte != 0).expect("batches");
     machine.run(&[append(0), Step::Idle]).expect("an append");
     machine.world.rot(file, (used - HEADER_BYTES - 20) as u64, 4);
-    let rotten = machine.world.read_file(file);
+    let corrupted = machine.world.read_file(file);
     machine.tolerant = true;
-    let cut = send_verb(&mut machine, |answer| Operation::Truncate { end: Offset(4), answer });
+    let cut = send_operation(&mut machine, |answer| Operation::Truncate { end: Offset(4), answer });
     let cut = answer_of(&mut machine, cut);
     assert!(matches!(cut, Err(VerbError::Damaged { .. })), "{cut:?}");
-    assert!(machine.world.read_file(file) == rotten, "it stays for whoever wants to look at it");
+    assert!(machine.world.read_file(file) == corrupted, "it stays for whoever wants to look at it");
     let next = send_append(&mut machine, None);
     assert_eq!(answer_of(&mut machine, next).map(|receipt| receipt.first), Ok(Offset(6)));
 }
 
 #[test]
-fn a_verb_that_a_latched_manifest_refuses_leaves_its_log_as_it_is() {
+fn an_operation_that_a_failed_manifest_rejects_leaves_its_log_unchanged() {
     let mut machine = opened(10, 2);
     // Do not idle, since writing to a clean log needs a manifest edit first.
     machine.run(&[append(0), append(0), append(1), Step::Answer]).expect("appends");
     machine.tolerant = true;
     fail(&machine, Kind::Write, "manifest", Times::Once);
-    machine.run(&[Step::Verb { log: 1, ask: Ask::Fence(None) }, Step::Answer]).expect("an answer");
-    let cut = send_verb(&mut machine, |answer| Operation::Truncate { end: Offset(2), answer });
+    machine.run(&[Step::Verb { log: 1, ask: LogOp::Fence(None) }, Step::Answer]).expect("an answer");
+    let cut = send_operation(&mut machine, |answer| Operation::Truncate { end: Offset(2), answer });
     let cut = answer_of(&mut machine, cut);
     assert!(matches!(cut, Err(VerbError::Manifest(_))), "{cut:?}");
     let taken = send_append(&mut machine, None);
     assert_eq!(answer_of(&mut machine, taken).map(|receipt| receipt.first), Ok(Offset(4)), "nothing was changed");
-    let deleted = send_verb(&mut machine, |answer| Operation::Delete { answer });
+    let deleted = send_operation(&mut machine, |answer| Operation::Delete { answer });
     let taken = send_append(&mut machine, None);
     assert!(matches!(answer_of(&mut machine, deleted), Err(VerbError::Manifest(_))));
     assert_eq!(answer_of(&mut machine, taken).map(|receipt| receipt.first), Ok(Offset(6)), "it is still there");
 }
 
 #[test]
-fn segments_wait_to_be_shrunk_while_a_verb_is_at_work() {
+fn shrinking_waits_for_a_running_operation() {
     let mut machine = opened_with(11, Config { idle_clean_after: Duration::from_secs(3_600), ..small() }, 2);
     let sizes = |machine: &mut Machine, log| -> Vec<u64> {
         let info = machine.info(log).expect("an answer").expect("statistics");
         info.segments.iter().map(|segment| segment.file_bytes).collect()
     };
     for turns in 0..TURNS {
-        let seal = |log| Step::Verb { log, ask: Ask::Seal };
+        let seal = |log| Step::Verb { log, ask: LogOp::Seal };
         machine.run(&[append(0), append(1), Step::Answer, seal(1), seal(0), Step::Turn(turns)]).expect("appends");
-        machine.run(&[ask(Ask::Verify), Step::Idle]).expect("a verification");
+        machine.run(&[ask(LogOp::Verify), Step::Idle]).expect("a verification");
         for log in 0..2 {
             assert!(sizes(&mut machine, log).iter().all(|size| *size < 64 << 10), "{turns} turns, log {log}");
         }
@@ -268,20 +268,20 @@ fn segments_wait_to_be_shrunk_while_a_verb_is_at_work() {
 }
 
 #[test]
-fn a_segment_that_a_fence_kept_from_beginning_with_the_true_time_begins_with_the_next_append() {
+fn a_roll_back_to_clock_time_that_a_fence_blocked_happens_on_the_next_append() {
     const AHEAD_MS: i64 = 20 * 60 * 1000;
     let mut machine = opened(12, 1);
     machine.run(&[append(0), Step::Answer, Step::Jump(AHEAD_MS), append(0), Step::Answer]).expect("appends");
     machine.world.jump_clock(-AHEAD_MS);
-    let fence = send_verb(&mut machine, |answer| Operation::Fence { until: None, answer });
+    let fence = send_operation(&mut machine, |answer| Operation::Fence { until: None, answer });
     let refused = send_append(&mut machine, None);
     assert!(answer_of(&mut machine, fence).is_ok());
     assert!(matches!(answer_of(&mut machine, refused), Err(AppendError::Fenced { .. })));
-    let open = send_verb(&mut machine, |answer| Operation::Unfence { answer });
+    let open = send_operation(&mut machine, |answer| Operation::Unfence { answer });
     assert_eq!(answer_of(&mut machine, open), Ok(()));
     let taken = send_append(&mut machine, None);
     assert_eq!(answer_of(&mut machine, taken).map(|receipt| receipt.first), Ok(Offset(4)));
-    let info = send_verb(&mut machine, |answer| Operation::Stats { answer });
+    let info = send_operation(&mut machine, |answer| Operation::Stats { answer });
     let segments = answer_of(&mut machine, info).expect("statistics").segments;
     assert_eq!(segments.len(), 2, "stamps never go back within a segment: {segments:?}");
 }
@@ -297,21 +297,21 @@ fn nine_minutes_ahead_and_an_hour(seed: u64) -> Machine {
 #[test]
 fn a_batch_that_a_fence_refused_an_hour_ahead_does_not_turn_the_time_back() {
     let mut machine = nine_minutes_ahead_and_an_hour(14);
-    let fence = send_verb(&mut machine, |answer| Operation::Fence { until: None, answer });
+    let fence = send_operation(&mut machine, |answer| Operation::Fence { until: None, answer });
     let refused = send_append(&mut machine, None);
     assert!(answer_of(&mut machine, fence).is_ok());
     assert!(matches!(answer_of(&mut machine, refused), Err(AppendError::Fenced { .. })));
-    let open = send_verb(&mut machine, |answer| Operation::Unfence { answer });
+    let open = send_operation(&mut machine, |answer| Operation::Unfence { answer });
     assert_eq!(answer_of(&mut machine, open), Ok(()));
     machine.run(&[Step::Jump(-4_140_000), append(0), Step::Answer, Step::Reopen]).expect("stamps stay");
 }
 
 #[test]
-fn a_batch_that_met_a_full_disk_an_hour_ahead_does_not_turn_the_time_back() {
+fn a_batch_that_hit_enospc_an_hour_ahead_does_not_turn_the_time_back() {
     for (config, path) in [(small(), "journal/"), (direct(small()), "t0-r0-s0")] {
         let mut machine = nine_minutes_ahead_and_an_hour(15);
         machine.config = config.check().expect("valid");
-        machine.run(&[Step::Reopen, Step::Verb { log: 0, ask: Ask::Verify }, Step::Answer]).expect("the write path");
+        machine.run(&[Step::Reopen, Step::Verb { log: 0, ask: LogOp::Verify }, Step::Answer]).expect("the write path");
         machine.tolerant = true;
         let when = When::VerbOnPath(Kind::Write, path.to_owned());
         machine.world.inject(Fault { when, what: What::Errno(Errno::NOSPC), times: Times::Once });
@@ -329,9 +329,9 @@ fn a_segment_that_was_rewritten_while_a_flush_failed_does_not_take_the_place_of_
         let mut fired = 0;
         for turns in 0..TURNS {
             let mut machine = opened_with(13, config.clone(), 2);
-            machine.run(&[append(0), append(0), append(0), ask(Ask::Seal), append(1), Step::Idle]).expect("appends");
+            machine.run(&[append(0), append(0), append(0), ask(LogOp::Seal), append(1), Step::Idle]).expect("appends");
             machine.tolerant = true;
-            machine.run(&[ask(Ask::Truncate(At::Back(1))), Step::Turn(turns)]).expect("turns");
+            machine.run(&[ask(LogOp::Truncate(At::Back(1))), Step::Turn(turns)]).expect("turns");
             let when = When::VerbOnPath(Kind::Write, path.to_owned());
             machine.world.inject(Fault { when, what: What::FailedSyncDropsDevice, times: Times::Once });
             machine.run(&[append(1), Step::Answer]).expect("answers");
@@ -345,7 +345,7 @@ fn a_segment_that_was_rewritten_while_a_flush_failed_does_not_take_the_place_of_
 /// Found on a real file system, where a durable write failed while creating one log's next segment, and lost another
 /// log's unflushed data. The file is recycled, so its first write is the durable write of its header.
 #[test]
-fn a_durable_write_that_fails_in_the_making_of_a_segment_takes_along_what_other_logs_have_written() {
+fn a_failed_durable_write_to_a_new_segment_fails_other_logs_unflushed_writes() {
     let written = Step::AppendAt { log: 1, batches: 1, records: 2, bytes: 300, level: Level::Written };
     let fill = Step::Append { log: 0, batches: 1, records: 2, bytes: 5_500 };
     let used: Vec<Step> = (0..40).flat_map(|_| [fill, Step::Idle]).collect();
@@ -353,7 +353,7 @@ fn a_durable_write_that_fails_in_the_making_of_a_segment_takes_along_what_other_
     for segment in 4..8 {
         let mut machine = opened_with(16, direct(small()), 2);
         machine.run(&used).expect("appends");
-        machine.run(&[ask(Ask::Trim(At::Back(1))), Step::Idle]).expect("files for the pool");
+        machine.run(&[ask(LogOp::Trim(At::Back(1))), Step::Idle]).expect("files for the pool");
         machine.tolerant = true;
         machine.world.inject(Fault {
             when: When::VerbOnPath(Kind::DurableWrite, format!("t0-r0-s{segment}/")),

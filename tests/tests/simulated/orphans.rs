@@ -13,9 +13,9 @@ use strandline_disk::sim::{Fault, Loss, SimWorld, Times, What, When};
 use strandline_disk::{BLOCK, Disk as _, Errno, Name, Verb};
 use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::machine::small;
-use strandline_tests::harness::snapshot::give_another_name;
+use strandline_tests::harness::snapshot::hard_link_segment;
 use strandline_tests::harness::violation::ensure;
-use strandline_tests::harness::{Ask, At, Checked, Machine, Step};
+use strandline_tests::harness::{LogOp, At, Checked, Machine, Step};
 
 const NAME: &str = "t0-r0-s0";
 const FILE: &str = "t0-r0-s0/data.0";
@@ -56,7 +56,7 @@ fn orphaned(seed: u64, config: Config) -> (Machine, Orphan) {
     let append = Step::Append { log: 0, batches: 30, records: 2, bytes: 5_500 };
     machine.run(&[Step::OpenLog(0), Step::Answer, append, Step::Idle]).expect("appends");
     let bytes = machine.world.read_file(FILE).expect("there");
-    let trim = Step::Verb { log: 0, ask: Ask::Trim(At::Back(4)) };
+    let trim = Step::Verb { log: 0, ask: LogOp::Trim(At::Back(4)) };
     machine.run(&[trim, Step::Answer, Step::Idle]).expect("a trim");
     machine.world.put_file(FILE, &bytes);
     let seen = seen(&machine.world);
@@ -80,18 +80,18 @@ fn copies(machine: &Machine, orphan: &Orphan) -> [Orphan; 2] {
     })
 }
 
-fn ask<T>(
+fn submit<T>(
     machine: &mut Machine,
-    asked: impl FnOnce(Answer<OrphanAnswer<T>>) -> OrphanAsked,
+    request: impl FnOnce(Answer<OrphanAnswer<T>>) -> OrphanAsked,
 ) -> Pending<OrphanAnswer<T>> {
     let queue = machine.running().queues[0].clone();
     let (answer, pending) = pair();
     let admitted = queue.admit(Class::Control).expect("room");
-    queue.push(Command::Orphan { asked: asked(answer), admitted });
+    queue.push(Command::Orphan { asked: request(answer), admitted });
     pending
 }
 
-fn answered<T>(machine: &mut Machine, mut pending: Pending<OrphanAnswer<T>>) -> Checked<OrphanAnswer<T>> {
+fn wait_for<T>(machine: &mut Machine, mut pending: Pending<OrphanAnswer<T>>) -> Checked<OrphanAnswer<T>> {
     for _ in 0..10_000 {
         if let Some(answer) = pending.try_take() {
             return Ok(answer);
@@ -101,30 +101,30 @@ fn answered<T>(machine: &mut Machine, mut pending: Pending<OrphanAnswer<T>>) -> 
     panic!("it is never answered");
 }
 
-fn give_up(machine: &mut Machine, orphan: &Orphan) -> Checked<OrphanAnswer<GivenUp>> {
-    let each = give_all_up(machine, &[orphan])?;
+fn quarantine(machine: &mut Machine, orphan: &Orphan) -> Checked<OrphanAnswer<GivenUp>> {
+    let each = quarantine_all(machine, &[orphan])?;
     Ok(each.and_then(|mut each| each.remove(0)))
 }
 
-fn give_all_up(machine: &mut Machine, orphans: &[&Orphan]) -> Checked<OrphanAnswer<Vec<OrphanAnswer<GivenUp>>>> {
+fn quarantine_all(machine: &mut Machine, orphans: &[&Orphan]) -> Checked<OrphanAnswer<Vec<OrphanAnswer<GivenUp>>>> {
     let directories = orphans.iter().map(|orphan| (orphan.name.to_owned(), orphan.seen.clone())).collect();
-    let pending = ask(machine, |answer| OrphanAsked::GiveUp { directories, hold_until_ms: u64::MAX, answer });
-    answered(machine, pending)
+    let pending = submit(machine, |answer| OrphanAsked::GiveUp { directories, hold_until_ms: u64::MAX, answer });
+    wait_for(machine, pending)
 }
 
 fn restore(machine: &mut Machine, uid: Uid) -> Checked<OrphanAnswer<String>> {
-    let pending = ask(machine, |answer| OrphanAsked::Restore { uid, answer });
-    answered(machine, pending)
+    let pending = submit(machine, |answer| OrphanAsked::Restore { uid, answer });
+    wait_for(machine, pending)
 }
 
-fn let_go(machine: &mut Machine, uids: &[Uid]) -> Checked<OrphanAnswer<LetGo>> {
+fn purge(machine: &mut Machine, uids: &[Uid]) -> Checked<OrphanAnswer<LetGo>> {
     let uids = uids.to_vec();
-    let pending = ask(machine, |answer| OrphanAsked::LetGo { uids, now_ms: u64::MAX, answer });
-    answered(machine, pending)
+    let pending = submit(machine, |answer| OrphanAsked::LetGo { uids, now_ms: u64::MAX, answer });
+    wait_for(machine, pending)
 }
 
 /// Locates the orphan. It must not be in two locations, and the manifest must list it while it is in the trash.
-fn place_of(machine: &Machine, orphan: &Orphan) -> Checked<Option<&'static str>> {
+fn location_of(machine: &Machine, orphan: &Orphan) -> Checked<Option<&'static str>> {
     let disk = Disk::look(&machine.world, &machine.config)?;
     let (home, trash) = (format!("{}/data.0", orphan.name), format!("trash/{}/data.0", orphan.uid));
     let (at_home, in_trash) = (disk.bytes(&home), disk.bytes(&trash));
@@ -166,16 +166,16 @@ fn watch(machine: &mut Machine, orphans: &[&Orphan], may_be_gone: bool) -> Rc<Ce
             machine.open()?;
             machine.idle()?;
             for orphan in &orphans {
-                let there = place_of(&machine, orphan)?.is_some() || may_be_gone;
+                let there = location_of(&machine, orphan)?.is_some() || may_be_gone;
                 ensure(there, "an orphan whose hold is not over is never lost", || {
                     format!("{loss:?} {}", orphan.name)
                 })?;
             }
             if may_be_gone {
                 let uids: Vec<Uid> = orphans.iter().map(|orphan| orphan.uid).collect();
-                let gone = let_go(&mut machine, &uids)?;
+                let gone = purge(&mut machine, &uids)?;
                 ensure(gone.is_ok(), "what was interrupted is finished", || format!("{gone:?}"))?;
-                let left = orphans.iter().map(|orphan| place_of(&machine, orphan)).collect::<Checked<Vec<_>>>()?;
+                let left = orphans.iter().map(|orphan| location_of(&machine, orphan)).collect::<Checked<Vec<_>>>()?;
                 let disk = Disk::look(&machine.world, &machine.config)?;
                 let nothing = left.iter().all(Option::is_none) && disk.state().released.is_empty();
                 ensure(nothing, "what was let go is gone", || format!("{left:?} {:?}", disk.state().released))?;
@@ -190,72 +190,72 @@ fn watch(machine: &mut Machine, orphans: &[&Orphan], may_be_gone: bool) -> Rc<Ce
 }
 
 #[test]
-fn a_crash_at_any_turn_of_giving_up_and_taking_back_leaves_an_orphan_in_exactly_one_place() {
+fn a_crash_at_any_turn_of_quarantine_and_restore_leaves_an_orphan_in_exactly_one_place() {
     let (mut machine, orphan) = orphaned(1, small());
     let count = watch(&mut machine, &[&orphan], false);
-    let given_up = give_up(&mut machine, &orphan).unwrap_or_else(|broken| panic!("{broken}"));
-    assert_eq!(given_up, Ok(GivenUp::Held(orphan.uid)));
-    assert_eq!(place_of(&machine, &orphan).expect("one place"), Some("trash"));
+    let quarantined = quarantine(&mut machine, &orphan).unwrap_or_else(|broken| panic!("{broken}"));
+    assert_eq!(quarantined, Ok(GivenUp::Held(orphan.uid)));
+    assert_eq!(location_of(&machine, &orphan).expect("one place"), Some("trash"));
     let back = restore(&mut machine, orphan.uid).unwrap_or_else(|broken| panic!("{broken}"));
     assert_eq!(back, Ok(NAME.to_owned()));
-    assert_eq!(place_of(&machine, &orphan).expect("one place"), Some("home"));
+    assert_eq!(location_of(&machine, &orphan).expect("one place"), Some("home"));
     eprintln!("{} crash images", count.get());
     assert!(count.get() > 100);
 }
 
 #[test]
-fn a_crash_at_any_turn_of_letting_go_is_finished_by_the_next_pass() {
+fn a_purge_that_crashes_at_any_turn_is_finished_by_the_next_pass() {
     let (mut machine, orphan) = orphaned(2, small());
     // The torn file that recovery saved is deleted with the orphan.
     machine.world.put_file("t0-r0-s0/torn.1", b"set aside");
     let orphan = Orphan { seen: seen(&machine.world), ..orphan };
-    assert_eq!(give_up(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
+    assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
     let count = watch(&mut machine, &[&orphan], true);
-    let gone = let_go(&mut machine, &[orphan.uid]).unwrap_or_else(|broken| panic!("{broken}")).expect("an answer");
+    let gone = purge(&mut machine, &[orphan.uid]).unwrap_or_else(|broken| panic!("{broken}")).expect("an answer");
     assert_eq!((gone.gone, gone.kept), (vec![orphan.uid], vec![]));
-    assert_eq!(place_of(&machine, &orphan).expect("nowhere"), None);
+    assert_eq!(location_of(&machine, &orphan).expect("nowhere"), None);
     assert_eq!(restore(&mut machine, orphan.uid).expect("turns"), Err(OrphanError::NotHeld { uid: orphan.uid }));
     eprintln!("{} crash images", count.get());
     assert!(count.get() > 40);
 }
 
 #[test]
-fn a_crash_at_any_turn_leaves_each_of_several_that_go_together_in_one_place_and_a_copy_at_home() {
+fn a_crash_at_any_turn_of_a_batch_leaves_each_orphan_in_one_place_and_a_duplicate_untouched() {
     let (mut machine, orphan) = orphaned(6, small());
     let [spare, copy] = copies(&machine, &orphan);
     let count = watch(&mut machine, &[&orphan, &spare, &copy], false);
-    let each = give_all_up(&mut machine, &[&orphan, &spare, &copy]).unwrap_or_else(|broken| panic!("{broken}"));
+    let each = quarantine_all(&mut machine, &[&orphan, &spare, &copy]).unwrap_or_else(|broken| panic!("{broken}"));
     let is_copy = Err(OrphanError::Copy { name: copy.name.to_owned(), uid: copy.uid });
     assert_eq!(each, Ok(vec![Ok(GivenUp::Held(orphan.uid)), Ok(GivenUp::Held(spare.uid)), is_copy]));
     eprintln!("{} crash images", count.get());
     assert!(count.get() > 50);
     machine.observer = None;
     let count = watch(&mut machine, &[&orphan, &spare], true);
-    let gone = let_go(&mut machine, &[orphan.uid, spare.uid]).unwrap_or_else(|broken| panic!("{broken}"));
+    let gone = purge(&mut machine, &[orphan.uid, spare.uid]).unwrap_or_else(|broken| panic!("{broken}"));
     assert_eq!(gone.expect("an answer").gone.len(), 2);
-    assert_eq!(place_of(&machine, &orphan).expect("nowhere"), None);
+    assert_eq!(location_of(&machine, &orphan).expect("nowhere"), None);
     assert!(machine.world.read_file("t8-r0-s0/data.0").is_some(), "the copy stays");
     eprintln!("{} crash images", count.get());
 }
 
 #[test]
-fn an_orphan_whose_file_is_in_a_snapshot_too_is_given_up_and_goes_and_the_snapshot_keeps_it() {
+fn purging_an_orphan_leaves_a_snapshots_hard_link_intact() {
     let (mut machine, orphan) = orphaned(10, small());
-    give_another_name(&machine.world, NAME);
+    hard_link_segment(&machine.world, NAME);
     let orphan = Orphan { seen: seen(&machine.world), ..orphan };
-    assert_eq!(give_up(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
+    assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
     machine.apply(Step::Reopen).expect("an open");
-    let gone = let_go(&mut machine, &[orphan.uid]).expect("turns").expect("an answer");
+    let gone = purge(&mut machine, &[orphan.uid]).expect("turns").expect("an answer");
     assert_eq!((gone.gone, gone.kept), (vec![orphan.uid], vec![]));
     assert!(machine.world.read_file("aside/another").expect("kept") == orphan.bytes, "not a byte of it changed");
 }
 
 #[test]
-fn directories_that_go_together_share_the_syncs_and_a_commit() {
+fn directories_handled_in_one_batch_share_syncs_and_a_commit() {
     let (mut machine, orphan) = orphaned(7, small());
     let [spare, _] = copies(&machine, &orphan);
     machine.world.keep_trace(true);
-    let each = give_all_up(&mut machine, &[&orphan, &spare]).expect("turns").expect("an answer");
+    let each = quarantine_all(&mut machine, &[&orphan, &spare]).expect("turns").expect("an answer");
     assert!(each.iter().all(Result::is_ok), "{each:?}");
     let syncs = |machine: &Machine, of: &str| {
         let is_sync = |line: &&String| line.contains("start") && line.contains(&format!("SyncDirectory {of} of disk"));
@@ -263,40 +263,40 @@ fn directories_that_go_together_share_the_syncs_and_a_commit() {
     };
     let trace = machine.world.trace().join("\n");
     assert_eq!((syncs(&machine, "trash"), syncs(&machine, ".")), (1, 1), "{trace}");
-    let gone = let_go(&mut machine, &[orphan.uid, spare.uid]).expect("turns").expect("an answer");
+    let gone = purge(&mut machine, &[orphan.uid, spare.uid]).expect("turns").expect("an answer");
     assert_eq!(gone.gone.len(), 2);
     assert_eq!(syncs(&machine, "trash"), 2, "one more for both");
 }
 
 #[test]
-fn what_changes_in_the_trash_is_looked_at_again_before_it_goes() {
+fn the_trash_is_inspected_again_before_it_is_purged() {
     for (file, why) in [("data.1", "unknown ownership"), ("notes", "unexpected entry")] {
         let (mut machine, orphan) = orphaned(8, small());
-        assert_eq!(give_up(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
+        assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
         machine.run(&[Step::Jump(20)]).expect("time goes by");
         machine.world.put_file(&format!("trash/{}/{file}", orphan.uid), &[7; 5_000]);
-        let kept = let_go(&mut machine, &[orphan.uid]).expect("turns").expect("an answer").kept;
+        let kept = purge(&mut machine, &[orphan.uid]).expect("turns").expect("an answer").kept;
         assert!(matches!(&kept[..], [(uid, reason)] if *uid == orphan.uid && reason.contains(why)), "{file}: {kept:?}");
-        assert_eq!(place_of(&machine, &orphan).expect("one place"), Some("trash"), "whole");
+        assert_eq!(location_of(&machine, &orphan).expect("one place"), Some("trash"), "whole");
     }
 }
 
 #[test]
-fn a_large_file_in_the_trash_is_cut_in_steps_and_what_a_crash_interrupts_is_finished() {
+fn a_large_file_in_the_trash_is_truncated_in_steps_and_finished_after_a_crash() {
     let (mut machine, mut orphan) = orphaned(9, small());
     orphan.bytes.resize(5 << 20, 7);
     machine.world.put_file(FILE, &orphan.bytes);
     orphan.seen = seen(&machine.world);
-    assert_eq!(give_up(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
+    assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
     let uids = vec![orphan.uid];
-    drop(ask(&mut machine, |answer| OrphanAsked::LetGo { uids, now_ms: u64::MAX, answer }));
+    drop(submit(&mut machine, |answer| OrphanAsked::LetGo { uids, now_ms: u64::MAX, answer }));
     machine.turn_until_in_flight(&["Truncate", "trash", "data.0"]).expect("it is cut");
     machine.crash(|world| world.kill()).expect("a crash");
     machine.open().expect("an open");
     machine.idle().expect("the background");
-    let gone = let_go(&mut machine, &[orphan.uid]).expect("turns").expect("an answer");
+    let gone = purge(&mut machine, &[orphan.uid]).expect("turns").expect("an answer");
     assert_eq!((gone.gone, gone.kept), (vec![orphan.uid], vec![]));
-    assert_eq!(place_of(&machine, &orphan).expect("nowhere"), None);
+    assert_eq!(location_of(&machine, &orphan).expect("nowhere"), None);
 }
 
 #[test]
@@ -306,7 +306,7 @@ fn an_orphan_that_is_moved_before_the_manifest_knows_is_noticed() {
     let (mut machine, orphan) = orphaned(3, config);
     let _ = watch(&mut machine, &[&orphan], false);
     assert!(
-        give_up(&mut machine, &orphan).is_err(),
+        quarantine(&mut machine, &orphan).is_err(),
         "a crash at some turn finds it in the trash, and nobody knows why"
     );
 }
@@ -316,36 +316,36 @@ fn an_orphan_that_could_not_be_moved_is_no_segment_that_the_store_removes() {
     let (mut machine, orphan) = orphaned(15, small());
     let when = When::Verb(Verb::Rename);
     machine.world.inject(Fault { when, what: What::Errno(Errno::BUSY), times: Times::Once });
-    let failed = give_up(&mut machine, &orphan).expect("turns");
+    let failed = quarantine(&mut machine, &orphan).expect("turns");
     assert!(failed.is_err(), "{failed:?}");
-    let listed = ask(&mut machine, |answer| OrphanAsked::Listed { answer });
-    let listed = answered(&mut machine, listed).expect("turns").expect("an answer");
+    let listed = submit(&mut machine, |answer| OrphanAsked::Listed { answer });
+    let listed = wait_for(&mut machine, listed).expect("turns").expect("an answer");
     assert_eq!(listed.leaving, [], "whoever looks for orphans passes over those");
-    assert_eq!(give_up(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
+    assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
 }
 
 /// After any single fault, the orphan is intact and in one location, and a retry or the next open finishes the work.
 #[test]
-fn whichever_operation_fails_an_orphan_is_in_one_place_and_the_same_call_again_goes_on() {
-    let mut struck = 0;
+fn after_any_fault_an_orphan_is_in_one_place_and_a_retry_succeeds() {
+    let mut fault_count = 0;
     for k in 1..60 {
         for verb in ["give up", "take back", "let go"] {
             let (mut machine, orphan) = orphaned(4, small());
             if verb != "give up" {
-                assert_eq!(give_up(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
+                assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
             }
             machine.tolerant = true;
             let fault = Fault { when: When::KthOperation(k), what: What::Errno(Errno::IO), times: Times::Once };
             let fired = machine.world.faults_fired();
             machine.world.inject(fault);
             let attempt = |machine: &mut Machine| match verb {
-                "give up" => give_up(machine, &orphan).expect("turns").map(drop),
+                "give up" => quarantine(machine, &orphan).expect("turns").map(drop),
                 "take back" => restore(machine, orphan.uid).expect("turns").map(drop),
-                _ => let_go(machine, &[orphan.uid]).expect("turns").map(drop),
+                _ => purge(machine, &[orphan.uid]).expect("turns").map(drop),
             };
             let first = attempt(&mut machine);
             machine.world.clear_faults();
-            struck += usize::from(machine.world.faults_fired() > fired);
+            fault_count += usize::from(machine.world.faults_fired() > fired);
             if first.is_err() {
                 // A failed manifest rejects edits until the next open. Everything else can be retried at once.
                 let again = attempt(&mut machine);
@@ -355,22 +355,22 @@ fn whichever_operation_fails_an_orphan_is_in_one_place_and_the_same_call_again_g
             machine.tolerant = false;
             machine.open().unwrap_or_else(|broken| panic!("{verb}, operation {k}: {broken}"));
             machine.idle().expect("the background");
-            let place = place_of(&machine, &orphan).unwrap_or_else(|broken| panic!("{verb}, operation {k}: {broken}"));
-            assert!(place.is_some() || verb == "let go", "{verb}, operation {k}");
-            if place == Some("home") {
+            let location = location_of(&machine, &orphan).unwrap_or_else(|broken| panic!("{verb}, operation {k}: {broken}"));
+            assert!(location.is_some() || verb == "let go", "{verb}, operation {k}");
+            if location == Some("home") {
                 let orphan = Orphan { seen: seen(&machine.world), ..orphan.clone() };
-                assert_eq!(give_up(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)), "{verb} {k}");
+                assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)), "{verb} {k}");
             }
-            let gone = let_go(&mut machine, &[orphan.uid]).expect("turns").expect("an answer");
+            let gone = purge(&mut machine, &[orphan.uid]).expect("turns").expect("an answer");
             assert_eq!(gone.kept, [], "{verb}, operation {k}");
-            assert_eq!(place_of(&machine, &orphan).expect("nowhere"), None, "{verb}, operation {k}");
+            assert_eq!(location_of(&machine, &orphan).expect("nowhere"), None, "{verb}, operation {k}");
         }
     }
-    assert!(struck > 20, "{struck}");
+    assert!(fault_count > 20, "{fault_count}");
 }
 
 #[test]
-fn a_segment_that_is_being_made_is_no_orphan_and_none_is_made_where_one_is_being_given_up() {
+fn segment_creation_and_quarantine_of_the_same_directory_exclude_each_other() {
     for turns in 0..40 {
         let mut machine = Machine::new(5, small());
         machine.open().expect("an open");
@@ -380,10 +380,10 @@ fn a_segment_that_is_being_made_is_no_orphan_and_none_is_made_where_one_is_being
         machine.apply(Step::OpenLog(0)).expect("a log");
         machine.apply(Step::Turn(turns)).expect("turns");
         let directories = vec![(NAME.to_owned(), Sighted { evidence: Evidence::Empty, ctime_ms })];
-        let pending = ask(&mut machine, |answer| OrphanAsked::GiveUp { directories, hold_until_ms: 5, answer });
+        let pending = submit(&mut machine, |answer| OrphanAsked::GiveUp { directories, hold_until_ms: 5, answer });
         let append = Step::Append { log: 0, batches: 3, records: 2, bytes: 900 };
         machine.run(&[Step::Answer, append, Step::Answer]).unwrap_or_else(|broken| panic!("{turns} turns: {broken}"));
-        let answer = answered(&mut machine, pending).expect("turns").expect("an answer of each").remove(0);
+        let answer = wait_for(&mut machine, pending).expect("turns").expect("an answer of each").remove(0);
         let expected = matches!(answer, Ok(_) | Err(OrphanError::Known { .. } | OrphanError::Changed { .. }));
         assert!(expected, "{turns} turns: {answer:?}");
         let cut = Step::PowerFailure { loss: Loss::KeepAll, again_after: None };
@@ -403,8 +403,8 @@ fn os_15_many_orphans_are_moved_and_emptied_together() {
     };
     machine.world.keep_trace(true);
     let directories = names.iter().map(|name| (name.clone(), seen_at(&machine.world, name))).collect();
-    let asked = ask(&mut machine, |answer| OrphanAsked::GiveUp { directories, hold_until_ms: 1, answer });
-    let answers = answered(&mut machine, asked).expect("a turn").expect("no failure");
+    let request = submit(&mut machine, |answer| OrphanAsked::GiveUp { directories, hold_until_ms: 1, answer });
+    let answers = wait_for(&mut machine, request).expect("a turn").expect("no failure");
     let uid_of = |answer| match answer {
         Ok(GivenUp::Held(uid)) => uid,
         other => panic!("{other:?}"),
@@ -415,13 +415,13 @@ fn os_15_many_orphans_are_moved_and_emptied_together() {
 
     machine.world.keep_trace(false);
     machine.world.keep_trace(true);
-    let let_go = let_go(&mut machine, &uids).expect("a turn").expect("no failure");
-    assert_eq!((let_go.gone.len(), let_go.kept.len()), (COUNT, 0));
+    let purge = purge(&mut machine, &uids).expect("a turn").expect("no failure");
+    assert_eq!((purge.gone.len(), purge.kept.len()), (COUNT, 0));
     let (unlinks, syncs) = (starts(&machine, &["Unlink"]), starts(&machine, &["SyncDirectory"]));
-    let (mut flying, mut most) = (0_usize, 0);
+    let (mut in_flight, mut most) = (0_usize, 0);
     for line in machine.world.trace().iter().filter(|line| line.contains(" Unlink ")) {
-        flying = if line.starts_with("start ") { flying + 1 } else { flying - 1 };
-        most = most.max(flying);
+        in_flight = if line.starts_with("start ") { in_flight + 1 } else { in_flight - 1 };
+        most = most.max(in_flight);
     }
     assert!(unlinks >= COUNT && syncs <= COUNT / 4, "{syncs} syncs for {unlinks} unlinks");
     assert!((4..=128).contains(&most), "{most} unlinks in flight at once");
@@ -438,7 +438,7 @@ fn many_orphans(count: usize) -> (Machine, Vec<String>) {
     let names: Vec<String> = (0..count).map(|number| format!("t0-r0-s{number}")).collect();
     let file = |name: &String| format!("{name}/data.0");
     let bytes: Vec<Vec<u8>> = names.iter().map(|name| machine.world.read_file(&file(name)).expect("there")).collect();
-    let trim = Step::Verb { log: 0, ask: Ask::Trim(At::Back(1)) };
+    let trim = Step::Verb { log: 0, ask: LogOp::Trim(At::Back(1)) };
     machine.run(&[trim, Step::Answer, Step::Idle]).expect("a trim");
     names.iter().zip(&bytes).for_each(|(name, bytes)| machine.world.put_file(&file(name), bytes));
     (machine, names)

@@ -13,7 +13,7 @@ use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::images::crash_at_every_turn;
 use strandline_tests::harness::machine::{batch_of, small};
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
-use strandline_tests::harness::{Ask, At, Checked, Machine, Step};
+use strandline_tests::harness::{LogOp, At, Checked, Machine, Step};
 
 const SEGMENT: u64 = 64 << 10;
 const SOFT: u64 = 1 << 20;
@@ -36,7 +36,7 @@ fn filled(seed: u64, config: Config) -> Machine {
         machine.open()?;
         machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Idle])?;
         fill(&mut machine, 14)?;
-        machine.run(&[Step::Verb { log: 0, ask: Ask::Trim(At::Back(4)) }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(4)) }, Step::Answer, Step::Idle])?;
         fill(&mut machine, 4)
     });
     run.unwrap_or_else(|text| panic!("{text}"));
@@ -62,13 +62,13 @@ fn used(world: &SimWorld) -> u64 {
 }
 
 /// Sets the disk's capacity so that `free` bytes are left.
-fn leave(machine: &Machine, free: u64) {
+fn leave_free(machine: &Machine, free: u64) {
     machine.world.set_capacity(used(&machine.world) + free);
 }
 
 /// Makes log 1 create a segment, so that the store checks free space.
-fn look(machine: &mut Machine) -> Checked {
-    machine.run(&[Step::Verb { log: 1, ask: Ask::Seal }, Step::Answer])?;
+fn trigger_space_check(machine: &mut Machine) -> Checked {
+    machine.run(&[Step::Verb { log: 1, ask: LogOp::Seal }, Step::Answer])?;
     machine.run(&[HALF_A_SEGMENT, Step::Answer, Step::Idle])
 }
 
@@ -109,17 +109,17 @@ fn until(machine: &mut Machine, stage: Stage) {
 }
 
 #[test]
-fn df_07_under_the_soft_mark_the_pool_is_given_back_and_takes_nothing_in() {
+fn df_07_below_the_soft_threshold_the_pool_is_freed_and_accepts_no_files() {
     let mut machine = filled(1, config());
     assert!(spares(&machine.world) >= 2, "{}", spares(&machine.world));
     // So little that freeing the pool does not end the pressure.
-    leave(&machine, SOFT / 2);
+    leave_free(&machine, SOFT / 2);
     let run = outcome(|| {
-        look(&mut machine)?;
+        trigger_space_check(&mut machine)?;
         assert_eq!(machine.running().pressure().stage, Stage::Soft);
         assert_eq!(spares(&machine.world), 0);
         assert_eq!(machine.running().report.strays, [""; 0]);
-        machine.run(&[Step::Verb { log: 0, ask: Ask::Trim(At::Back(2)) }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(2)) }, Step::Answer, Step::Idle])?;
         assert_eq!((spares(&machine.world), released(&machine)), (0, 0), "what expires goes to the file system");
         fill(&mut machine, 2)
     });
@@ -128,7 +128,7 @@ fn df_07_under_the_soft_mark_the_pool_is_given_back_and_takes_nothing_in() {
     until(&mut machine, Stage::Calm);
     let run = outcome(|| {
         fill(&mut machine, 4)?;
-        machine.run(&[Step::Verb { log: 0, ask: Ask::Trim(At::Back(2)) }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(2)) }, Step::Answer, Step::Idle])?;
         assert!(spares(&machine.world) > 0, "the pool takes files in again");
         machine.apply(Step::Reopen)
     });
@@ -136,15 +136,15 @@ fn df_07_under_the_soft_mark_the_pool_is_given_back_and_takes_nothing_in() {
 }
 
 #[test]
-fn no_more_of_the_pool_is_given_back_than_makes_the_disk_calm() {
+fn only_enough_of_the_pool_is_freed_to_end_the_pressure() {
     let soft = 4 * SEGMENT;
     let config = Config { free_soft_bytes: Some(soft), free_hard_bytes: Some(2 * SEGMENT), ..config() };
     let mut machine = filled(2, config);
     let before = spares(&machine.world);
     assert!(before >= 4, "{before}");
     // The pressure ends at 1.25 times the soft threshold.
-    leave(&machine, soft - 4096);
-    look(&mut machine).unwrap_or_else(|violation| panic!("{violation:?}"));
+    leave_free(&machine, soft - 4096);
+    trigger_space_check(&mut machine).unwrap_or_else(|violation| panic!("{violation:?}"));
     assert_eq!(machine.running().pressure().stage, Stage::Calm);
     assert_eq!(spares(&machine.world), before - 3, "one became a segment's, and two made room");
 }
@@ -155,7 +155,7 @@ fn under_the_hard_mark_appends_are_refused_and_everything_else_goes_on() {
     let spare = spares(&machine.world) as u64 * SEGMENT;
     machine.world.set_capacity(used(&machine.world).saturating_sub(spare) + HARD / 2);
     let run = outcome(|| {
-        machine.run(&[Step::Verb { log: 1, ask: Ask::Seal }, Step::Answer])?;
+        machine.run(&[Step::Verb { log: 1, ask: LogOp::Seal }, Step::Answer])?;
         machine.run(&[HALF_A_SEGMENT, Step::Turn(2)])?;
         machine.apply(Step::Answer)
     });
@@ -171,9 +171,9 @@ fn under_the_hard_mark_appends_are_refused_and_everything_else_goes_on() {
     let run = outcome(|| {
         assert!(machine.read(0, Offset(u64::MAX >> 2), 100)?.is_err());
         machine.run(&[Step::Read { log: 0, per_mille: 999, bytes: 1_000 }, Step::Answer])?;
-        machine.run(&[Step::Verb { log: 0, ask: Ask::Trim(At::Back(1)) }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(1)) }, Step::Answer, Step::Idle])?;
         assert_eq!(released(&machine), 0, "its files are gone");
-        machine.run(&[Step::Verb { log: 1, ask: Ask::Delete }, Step::Answer, Step::Idle])
+        machine.run(&[Step::Verb { log: 1, ask: LogOp::Delete }, Step::Answer, Step::Idle])
     });
     run.unwrap_or_else(|text| panic!("{text}"));
     machine.world.set_capacity(u64::MAX);
@@ -196,11 +196,11 @@ fn df_02_a_store_with_no_byte_free_opens_reads_trims_deletes_and_comes_back_by_i
         assert_eq!(spares(&machine.world), 0, "the pool went first");
         // Whatever filled the disk takes the freed space too.
         machine.world.set_capacity(used(&machine.world));
-        machine.run(&[Step::Verb { log: 0, ask: Ask::Trim(At::Back(1)) }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(1)) }, Step::Answer, Step::Idle])?;
         assert_eq!(released(&machine), 0);
-        machine.run(&[Step::Verb { log: 1, ask: Ask::Delete }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Verb { log: 1, ask: LogOp::Delete }, Step::Answer, Step::Idle])?;
         assert_eq!(released(&machine), 0);
-        leave(&machine, 2 * SOFT);
+        leave_free(&machine, 2 * SOFT);
         until(&mut machine, Stage::Calm);
         fill(&mut machine, 3)?;
         machine.apply(Step::Reopen)
@@ -208,14 +208,14 @@ fn df_02_a_store_with_no_byte_free_opens_reads_trims_deletes_and_comes_back_by_i
 }
 
 #[test]
-fn removal_that_is_refused_spends_the_reserve_unlinks_in_place_and_the_reserve_is_made_again() {
+fn removal_that_hits_enospc_spends_the_reserve_unlinks_in_place_and_restores_the_reserve() {
     let mut machine = filled(5, config());
     assert_eq!(reserve(&machine.world), RESERVE);
     let rename = When::VerbOnPath(Verb::Rename, "t0-r0".to_owned());
     machine.world.inject(Fault { when: rename, what: What::Errno(Errno::NOSPC), times: Times::Forever });
     machine.world.keep_trace(true);
     let run = outcome(|| {
-        machine.run(&[Step::Verb { log: 0, ask: Ask::Trim(At::Back(1)) }, Step::Answer])?;
+        machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(1)) }, Step::Answer])?;
         machine.apply(Step::Idle)
     });
     run.unwrap_or_else(|text| panic!("{text}"));
@@ -229,7 +229,7 @@ fn removal_that_is_refused_spends_the_reserve_unlinks_in_place_and_the_reserve_i
 }
 
 #[test]
-fn a_reserve_is_made_when_there_is_room_and_removed_when_it_is_not_wanted() {
+fn the_reserve_is_created_resized_and_removed_as_configured() {
     let mut machine = filled(6, Config { reserve_bytes: 0, ..config() });
     assert_eq!(machine.world.read_file(RESERVE_FILE), None);
     let run = outcome(|| {
@@ -256,7 +256,7 @@ fn always_soft(machine: &mut Machine) {
 }
 
 #[test]
-fn a_crash_at_any_turn_of_giving_the_pool_back_keeps_what_was_acknowledged() {
+fn a_crash_at_any_turn_of_freeing_the_pool_keeps_what_was_acknowledged() {
     let count = Rc::new(Cell::new(0));
     let mut machine = filled(7, config());
     always_soft(&mut machine);
@@ -306,7 +306,7 @@ fn what_a_crash_leaves_of_the_pool_is_removed_after_the_next_open_and_never_used
 }
 
 #[test]
-fn a_store_that_rests_and_has_room_does_not_look_at_the_disk() {
+fn an_idle_store_with_enough_space_does_not_poll_the_disk() {
     let mut machine = filled(9, config());
     machine.world.keep_trace(true);
     machine.run(&[Step::Idle, Step::Turn(500)]).unwrap_or_else(|violation| panic!("{violation:?}"));
@@ -314,7 +314,7 @@ fn a_store_that_rests_and_has_room_does_not_look_at_the_disk() {
 }
 
 #[test]
-fn a_disk_that_does_not_say_how_much_room_there_is_stops_nothing() {
+fn a_failing_free_space_query_stops_nothing() {
     let mut machine = filled(10, config());
     machine.world.inject(Fault { when: When::Verb(Verb::Space), what: What::Errno(Errno::IO), times: Times::Forever });
     let run = outcome(|| {
@@ -326,7 +326,7 @@ fn a_disk_that_does_not_say_how_much_room_there_is_stops_nothing() {
 }
 
 /// A store whose last append failed on a full disk, because its files grow or the file system is copy-on-write.
-fn met_a_full_disk(seed: u64) -> Option<Machine> {
+fn hit_full_disk(seed: u64) -> Option<Machine> {
     let copies = seed.is_multiple_of(2);
     let preallocate = if copies { Preallocate::Allocated } else { Preallocate::Off };
     let mut machine = Machine::new(seed, Config { preallocate, ..small() });
@@ -334,7 +334,7 @@ fn met_a_full_disk(seed: u64) -> Option<Machine> {
     machine.open().expect("an open");
     let big = Step::Append { log: 0, batches: 3, records: 2, bytes: 4_000 };
     machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Idle, big, Step::Answer]).expect("appends");
-    leave(&machine, if copies { 2 * 4096 } else { 5 * 4096 });
+    leave_free(&machine, if copies { 2 * 4096 } else { 5 * 4096 });
     machine.tolerant = true;
     for _ in 0..200 {
         machine.run(&[big, Step::Answer]).unwrap_or_else(|violation| panic!("{violation:?}"));
@@ -359,16 +359,16 @@ fn until_it_takes_appends(machine: &mut Machine) -> Checked<Option<u64>> {
 }
 
 #[test]
-fn a_log_whose_write_met_a_full_disk_goes_on_by_itself_when_there_is_room() {
+fn a_log_whose_write_hit_enospc_resumes_when_space_is_free() {
     let mut healed = 0;
     for_each_seed(40, |seed| {
-        let Some(mut machine) = met_a_full_disk(seed) else { return Ok(()) };
+        let Some(mut machine) = hit_full_disk(seed) else { return Ok(()) };
         machine.world.set_capacity(u64::MAX);
         assert!(until_it_takes_appends(&mut machine)?.is_some(), "the log goes on without an open");
         healed += 1;
         machine.tolerant = false;
         fill(&mut machine, 3)?;
-        machine.run(&[Step::Verb { log: 0, ask: Ask::Truncate(At::Back(3)) }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Verb { log: 0, ask: LogOp::Truncate(At::Back(3)) }, Step::Answer, Step::Idle])?;
         machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })?;
         machine.run(&[Step::Append { log: 0, batches: 2, records: 2, bytes: 900 }, Step::Answer, Step::Reopen])
     });
@@ -395,8 +395,8 @@ fn a_log_with_a_prepared_segment_resumes_after_its_journal_write_found_no_space(
 
 /// Only the next open can tell what the failed flush lost, so the log must not resume as it does after ENOSPC alone.
 #[test]
-fn a_log_whose_flush_fails_behind_a_write_without_room_waits_for_the_next_open() {
-    let mut struck = 0;
+fn a_log_whose_flush_fails_after_enospc_stays_failed_until_the_next_open() {
+    let mut fault_count = 0;
     for seed in 0..50 {
         let mut machine = Machine::new(seed, direct(small()));
         machine.open().expect("an open");
@@ -412,7 +412,7 @@ fn a_log_whose_flush_fails_behind_a_write_without_room_waits_for_the_next_open()
         if machine.world.faults_fired() < 2 {
             continue;
         }
-        struck += 1;
+        fault_count += 1;
         machine.world.clear_faults();
         assert_eq!(
             until_it_takes_appends(&mut machine).expect("appends"),
@@ -420,13 +420,13 @@ fn a_log_whose_flush_fails_behind_a_write_without_room_waits_for_the_next_open()
             "seed {seed}: it trusts what it reads"
         );
     }
-    assert!(struck > 0, "the two never met");
+    assert!(fault_count > 0, "the two never met");
 }
 
 /// Otherwise, a client that checks for a failed batch and appends it again if missing could store it twice.
 #[test]
-fn an_append_in_order_does_not_follow_a_look_from_before_the_log_went_on() {
-    let mut machine = (0..40).find_map(met_a_full_disk).expect("a write that failed");
+fn a_log_that_resumes_invalidates_ordered_appends_based_on_its_earlier_state() {
+    let mut machine = (0..40).find_map(hit_full_disk).expect("a write that failed");
     machine.world.set_capacity(u64::MAX);
     let shared = machine.running().opened[&0].1.shared.clone();
     let before = shared.refusals();
@@ -435,10 +435,10 @@ fn an_append_in_order_does_not_follow_a_look_from_before_the_log_went_on() {
 }
 
 #[test]
-fn a_crash_at_any_turn_of_going_on_after_a_full_disk_keeps_what_was_acknowledged() {
+fn a_crash_at_any_turn_of_resuming_after_a_full_disk_keeps_what_was_acknowledged() {
     let (count, mut seeds) = (Rc::new(Cell::new(0)), 0);
     for seed in 0..3 {
-        let Some(mut machine) = met_a_full_disk(seed) else { continue };
+        let Some(mut machine) = hit_full_disk(seed) else { continue };
         machine.world.set_capacity(u64::MAX);
         let run = outcome(|| {
             machine.observer = Some(crash_at_every_turn(machine.config.clone(), 1, count.clone()));
@@ -457,7 +457,7 @@ fn a_crash_at_any_turn_of_going_on_after_a_full_disk_keeps_what_was_acknowledged
 }
 
 #[test]
-fn any_operation_of_going_on_after_a_full_disk_may_fail() {
+fn any_operation_may_fail_while_resuming_after_a_full_disk() {
     let whats = [
         What::Errno(Errno::IO),
         What::Errno(Errno::NOSPC),
@@ -465,11 +465,11 @@ fn any_operation_of_going_on_after_a_full_disk_may_fail() {
         What::FailedSyncDropsDevice,
         What::Short,
     ];
-    let (mut struck, mut runs) = (0, 0);
+    let (mut fault_count, mut runs) = (0, 0);
     for (number, what) in whats.iter().enumerate() {
         for k in 1..60 {
             for seed in [2 * k, 2 * k + 1] {
-                let Some(mut machine) = met_a_full_disk(seed) else { continue };
+                let Some(mut machine) = hit_full_disk(seed) else { continue };
                 machine.world.set_capacity(u64::MAX);
                 let times = if k % 3 == 0 { Times::Forever } else { Times::Once };
                 machine.world.inject(Fault { when: When::KthOperation(k), what: what.clone(), times });
@@ -478,7 +478,7 @@ fn any_operation_of_going_on_after_a_full_disk_may_fail() {
                     for _ in 0..4 {
                         machine.run(&[append, Step::Answer, Step::Turn(600)])?;
                     }
-                    struck += machine.world.faults_fired().min(1);
+                    fault_count += machine.world.faults_fired().min(1);
                     machine.world.clear_faults();
                     machine.tolerant = false;
                     let loss = [Loss::DropAll, Loss::KeepAll, Loss::Random][(k as usize + number) % 3];
@@ -490,33 +490,33 @@ fn any_operation_of_going_on_after_a_full_disk_may_fail() {
             }
         }
     }
-    assert!(struck > 100, "{struck} faults struck in {runs} runs");
+    assert!(fault_count > 100, "{fault_count} faults struck in {runs} runs");
 }
 
 #[test]
-fn cp_10_what_appends_are_kept_from_is_room_for_a_compaction_and_a_disk_without_any_costs_it_only_time() {
+fn cp_10_compaction_may_use_the_space_denied_to_appends_and_a_full_disk_only_delays_it() {
     const MERGE: Step = Step::Merge { log: 0, place: 0, count: 2 };
     let mut machine = filled(10, Config { spare_bytes_max: 0, ..config() });
-    leave(&machine, HARD / 2);
-    look(&mut machine).expect("the store looks at the disk");
+    leave_free(&machine, HARD / 2);
+    trigger_space_check(&mut machine).expect("the store looks at the disk");
     until(&mut machine, Stage::Hard);
     assert!(matches!(append(&mut machine, 1, 300), Err(AppendError::DiskAlmostFull { .. })));
     machine.tolerant = true;
     machine.run(&[Step::Answer, MERGE, Step::Answer, Step::Idle]).expect("merged");
     assert_eq!(machine.running().compacted.len(), 1);
     // With no free block, the compaction fails before it writes anything, and the store keeps working.
-    leave(&machine, 0);
+    leave_free(&machine, 0);
     machine.run(&[MERGE, Step::Answer, Step::Idle]).expect("refused");
     assert_eq!(machine.running().compacted.len(), 1);
     // Deleting whole segments needs no space, and frees some.
     let before = used(&machine.world);
-    machine.run(&[Step::Verb { log: 0, ask: Ask::Trim(At::Back(3)) }, Step::Answer, Step::Idle]).expect("trimmed");
+    machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(3)) }, Step::Answer, Step::Idle]).expect("trimmed");
     assert!(used(&machine.world) < before);
     machine.run(&[Step::Reopen, Step::Answer]).expect("a full disk opens, and nothing is lost");
 }
 
 #[test]
-fn cp_10_a_compaction_takes_no_more_room_than_what_stays() {
+fn cp_10_a_compaction_needs_only_the_space_of_the_records_that_it_keeps() {
     let mut machine = filled(11, Config { spare_bytes_max: 0, ..config() });
     machine.run(&[Step::Answer, Step::Idle]).expect("at rest");
     // There is never enough space to preallocate the size of all inputs.

@@ -5,7 +5,7 @@ use strandline_disk::Errno;
 use strandline_disk::sim::{Fault, Loss, Times, What, When};
 use strandline_tests::harness::seeds::{outcome, seeds};
 use strandline_tests::harness::{Checked, Machine, Random, Step, workload};
-use strandline_tests::tiers::histories::twist_of;
+use strandline_tests::tiers::histories::variation_of;
 
 const FAULTS: [What; 6] = [
     What::Errno(Errno::IO),
@@ -17,7 +17,7 @@ const FAULTS: [What; 6] = [
 ];
 
 fn run(seed: u64, machine: &mut Machine, random: &mut Random) -> Checked {
-    let twist = twist_of(seed);
+    let variation = variation_of(seed);
     machine.tolerant = true;
     for number in 0..200 {
         if number % 25 == 12 {
@@ -32,7 +32,7 @@ fn run(seed: u64, machine: &mut Machine, random: &mut Random) -> Checked {
         if let Step::AppendAt { level, .. } = &mut step {
             *level = Level::Written.max(*level);
         }
-        workload::apply(machine, random, &twist, step)?;
+        workload::apply(machine, random, &variation, step)?;
     }
     machine.world.clear_faults();
     machine.apply(Step::PowerFailure { loss: Loss::Random, again_after: None })?;
@@ -45,7 +45,7 @@ fn random_histories_with_one_off_faults_lose_nothing() {
     let mut fired = 0;
     // Only the fixed seeds: the model does not know every outcome that a fault allows.
     for seed in seeds(80).into_iter().take_while(|seed| *seed < 1_000_000) {
-        let (mut machine, mut random) = workload::prepare(seed, &twist_of(seed)).expect("an open store");
+        let (mut machine, mut random) = workload::prepare(seed, &variation_of(seed)).expect("an open store");
         outcome(|| run(seed, &mut machine, &mut random))
             .unwrap_or_else(|violation| panic!("STRANDLINE_SEED={seed}: {violation}"));
         fired += machine.world.faults_fired();

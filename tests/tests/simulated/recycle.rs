@@ -13,7 +13,7 @@ use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::images::crash_at_every_turn;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
-use strandline_tests::harness::step::{Ask, At};
+use strandline_tests::harness::step::{LogOp, At};
 use strandline_tests::harness::{Checked, Machine, Step};
 
 /// Appends about four segments.
@@ -29,13 +29,13 @@ fn recycled(seed: u64, config: Config) -> Machine {
     machine
 }
 
-const TRIM: Step = Step::Verb { log: 0, ask: Ask::Trim(At::Back(4)) };
-const MADE: [Step; 2] = [Step::OpenLog(0), Step::Idle];
+const TRIM: Step = Step::Verb { log: 0, ask: LogOp::Trim(At::Back(4)) };
+const CREATE_LOG: [Step; 2] = [Step::OpenLog(0), Step::Idle];
 
 fn machine(seed: u64, config: Config) -> Machine {
     let mut machine = Machine::new(seed, config);
     machine.open().expect("an open");
-    machine.run(&MADE).expect("a log");
+    machine.run(&CREATE_LOG).expect("a log");
     machine
 }
 
@@ -54,7 +54,7 @@ fn data_files(world: &SimWorld) -> usize {
 }
 
 #[test]
-fn a_segment_that_was_given_up_becomes_a_later_one() {
+fn a_released_segments_file_is_reused_for_a_later_one() {
     let mut machine = recycled(1, small());
     let before = spares(&machine.world);
     assert!(before.len() >= 3, "{before:?}");
@@ -94,7 +94,7 @@ fn the_pool_takes_no_more_than_its_limit() {
 }
 
 #[test]
-fn what_of_a_file_was_never_written_is_filled_before_it_is_used_again() {
+fn unwritten_blocks_are_filled_before_a_file_is_reused() {
     let mut config = small();
     config.preallocate = strandline::Preallocate::Allocated;
     let machine = recycled(4, config);
@@ -105,7 +105,7 @@ fn what_of_a_file_was_never_written_is_filled_before_it_is_used_again() {
 }
 
 #[test]
-fn what_is_in_the_pool_and_is_no_spare_file_is_left_alone_and_reported() {
+fn foreign_files_in_the_pool_are_left_alone_and_reported() {
     let mut machine = recycled(5, small());
     machine.close().expect("a clean close");
     let found = spares(&machine.world);
@@ -122,7 +122,7 @@ fn what_is_in_the_pool_and_is_no_spare_file_is_left_alone_and_reported() {
 }
 
 #[test]
-fn a_crash_at_any_turn_of_recycling_and_of_the_next_life_keeps_what_was_acknowledged() {
+fn a_crash_at_any_turn_of_recycling_and_reuse_keeps_what_was_acknowledged() {
     let count = Rc::new(Cell::new(0));
     let mut machine = machine(6, small());
     let run = outcome(|| {
@@ -140,11 +140,11 @@ fn a_crash_at_any_turn_of_recycling_and_of_the_next_life_keeps_what_was_acknowle
 }
 
 #[test]
-fn a_reader_of_a_file_that_is_given_up_reads_what_was_in_it_or_is_told_where_the_log_starts() {
+fn a_reader_of_a_released_file_gets_its_old_data_or_the_log_start() {
     for_each_seed(20, |seed| {
         let mut machine = Machine::new(seed, small());
         machine.open()?;
-        machine.run(&MADE)?;
+        machine.run(&CREATE_LOG)?;
         fill(&mut machine)?;
         for round in 0..6 {
             let reads = [
@@ -160,7 +160,7 @@ fn a_reader_of_a_file_that_is_given_up_reads_what_was_in_it_or_is_told_where_the
 }
 
 #[test]
-fn every_file_is_live_spare_or_on_its_way_out() {
+fn every_file_is_live_spare_or_pending_removal() {
     let mut machine = recycled(8, small());
     assert!(!spares(&machine.world).is_empty());
     fill(&mut machine).expect("appends");
@@ -240,7 +240,7 @@ fn a_directory_that_a_failed_attempt_took_from_the_pool_does_not_go_back_there()
 }
 
 #[test]
-fn a_rewritten_file_that_a_crash_met_on_its_way_into_the_pool_is_not_left_behind() {
+fn a_crash_while_a_rewritten_file_is_recycled_does_not_leak_it() {
     // Only a file that was truncated near its end is recycled. The others have too many unwritten blocks.
     let met = (20..60).filter(|back| crash_under_first_name(*back)).count();
     assert!(met > 0, "none was met");
@@ -251,7 +251,7 @@ fn a_rewritten_file_that_a_crash_met_on_its_way_into_the_pool_is_not_left_behind
 fn crash_under_first_name(back: u64) -> bool {
     let mut machine = machine(21, small());
     fill(&mut machine).expect("appends");
-    let cut = Step::Verb { log: 0, ask: Ask::Truncate(At::Back(back)) };
+    let cut = Step::Verb { log: 0, ask: LogOp::Truncate(At::Back(back)) };
     machine.run(&[cut, Step::Answer, Step::Idle]).expect("a truncation");
     let rewritten = |world: &SimWorld| world.files().iter().any(|(path, _)| path.ends_with("/data.1"));
     let first_name = |(path, _): &(String, u64)| Some(format!("{}/data.0", path.strip_suffix("/data.1")?));
@@ -277,7 +277,7 @@ fn crash_under_first_name(back: u64) -> bool {
 
 /// Any user with write access can put files in the root. The store leaves them alone, and skips that segment number.
 #[test]
-fn what_has_the_name_of_the_next_segment_and_is_none_is_left_alone_and_the_log_goes_on() {
+fn a_foreign_file_with_the_next_segments_name_is_left_alone_and_the_log_continues() {
     for spare_bytes_max in [0, small().spare_bytes_max] {
         let mut machine = recycled(11, Config { spare_bytes_max, ..small() });
         let next = 1 + last_number(&machine);
@@ -304,7 +304,7 @@ fn last_number(machine: &Machine) -> u32 {
 }
 
 #[test]
-fn what_took_the_place_of_a_spare_file_is_used_for_nothing_and_the_log_goes_on() {
+fn a_symlink_that_replaced_a_spare_file_is_not_used_and_the_log_continues() {
     let mut machine = recycled(12, small());
     for (path, _) in spares(&machine.world) {
         machine.world.remove_file(&path);

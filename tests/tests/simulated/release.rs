@@ -25,12 +25,12 @@ fn closed(seed: u64) -> Machine {
     machine
 }
 
-fn look(machine: &Machine) -> Disk {
+fn inspect(machine: &Machine) -> Disk {
     Disk::look(&machine.world, &machine.config).expect("a manifest")
 }
 
 fn first(machine: &Machine) -> SegmentFile {
-    look(machine).segments().iter().find(|segment| segment.path == FIRST).expect("the first segment").clone()
+    inspect(machine).segments().iter().find(|segment| segment.path == FIRST).expect("the first segment").clone()
 }
 
 /// Releases the first segment as retention does, by first advancing the log's start.
@@ -96,7 +96,7 @@ fn a_file_that_is_not_the_one_that_was_released_is_left_alone() {
     let other = machine.world.read_file(FIRST);
     assert!(machine.start(None).expect("an open"));
     machine.idle().expect("the background");
-    assert!(look(&machine).state().released.is_empty(), "the one that was released is gone");
+    assert!(inspect(&machine).state().released.is_empty(), "the one that was released is gone");
     assert!(machine.world.read_file(FIRST) == other, "another file's bytes stay");
     machine.close().expect("a clean close");
     open_and_idle(&mut machine).expect("an open");
@@ -104,7 +104,7 @@ fn a_file_that_is_not_the_one_that_was_released_is_left_alone() {
 }
 
 #[test]
-fn a_released_file_whose_header_rotted_is_known_by_its_batches_and_without_any_it_is_kept() {
+fn a_released_file_with_a_corrupt_header_is_identified_by_its_batches_or_else_kept() {
     let mut machine = closed(4);
     let uid = first(&machine).record.uid;
     release(&machine, 0);
@@ -121,7 +121,7 @@ fn a_released_file_whose_header_rotted_is_known_by_its_batches_and_without_any_i
 }
 
 #[test]
-fn a_directory_that_holds_what_is_not_ours_stays_with_it() {
+fn a_directory_with_foreign_files_is_kept() {
     let mut machine = closed(5);
     machine.world.put_file("t0-r0-s0/notes", b"by an operator");
     release(&machine, 0);
@@ -132,7 +132,7 @@ fn a_directory_that_holds_what_is_not_ours_stays_with_it() {
 }
 
 #[test]
-fn cr_27_a_crash_anywhere_in_a_removal_leaves_nothing_behind_that_nobody_knows() {
+fn cr_27_a_crash_anywhere_in_a_removal_leaves_no_untracked_files() {
     let released = |machine: &Machine| {
         release(machine, 0);
         machine.world.snapshot()
@@ -168,7 +168,7 @@ fn cr_27_a_crash_anywhere_in_a_removal_leaves_nothing_behind_that_nobody_knows()
 
 /// A compacted segment's old file is removed, and its directory stays with the new file.
 #[test]
-fn a_superseded_file_goes_and_the_generation_after_it_stays() {
+fn a_superseded_file_is_removed_and_the_next_generation_stays() {
     let mut machine = closed(7);
     let SegmentFile { id, record, .. } = first(&machine);
     // Generations have different UIDs. Only the header block is patched, since this test reads no batches.

@@ -12,9 +12,9 @@ use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::images::crash_at_every_turn;
 use strandline_tests::harness::machine::{batch_of, small};
 use strandline_tests::harness::seeds::outcome;
-use strandline_tests::harness::{Ask, At, Checked, Machine, Step};
+use strandline_tests::harness::{LogOp, At, Checked, Machine, Step};
 
-const TRIM: Step = Step::Verb { log: 0, ask: Ask::Trim(At::Back(2)) };
+const TRIM: Step = Step::Verb { log: 0, ask: LogOp::Trim(At::Back(2)) };
 
 /// No spare pool, and segments large enough to be removed in several steps.
 fn config() -> Config {
@@ -67,7 +67,7 @@ fn dl_03_a_file_is_shrunk_in_steps_before_it_is_unlinked() {
 }
 
 #[test]
-fn without_pacing_files_go_at_once() {
+fn without_pacing_files_are_unlinked_at_once() {
     let mut machine = filled(2, Config { removal: Removal::Unpaced, ..config() });
     trim(&mut machine).expect("a trim");
     assert_eq!(done(&machine, &["Truncate", "data.0"]), [""; 0]);
@@ -75,7 +75,7 @@ fn without_pacing_files_go_at_once() {
 }
 
 #[test]
-fn os_11_what_is_gone_already_is_done() {
+fn os_11_enoent_counts_as_removed() {
     for what in [Verb::Unlink, Verb::RemoveDirectory, Verb::OpenDirectory] {
         let mut machine = filled(3, config());
         let absent = What::Errno(Errno::NOENT);
@@ -87,7 +87,7 @@ fn os_11_what_is_gone_already_is_done() {
 }
 
 #[test]
-fn one_that_resists_is_tried_again_and_holds_up_no_other() {
+fn a_failing_removal_is_retried_and_blocks_no_other() {
     let mut machine = filled(4, config());
     let when = When::VerbOnPath(Verb::Unlink, "t0-r0-s0/data.0".to_owned());
     machine.world.inject(Fault { when, what: What::Errno(Errno::ACCESS), times: Times::Forever });
@@ -108,7 +108,7 @@ fn one_that_resists_is_tried_again_and_holds_up_no_other() {
 }
 
 #[test]
-fn a_file_with_another_name_is_only_unlinked() {
+fn a_hard_linked_file_is_only_unlinked() {
     let mut machine = filled(5, Config { spare_bytes_max: 1 << 30, ..config() });
     let when = When::VerbOnPath(Verb::Open, "t0-r0-s0/data.0".to_owned());
     machine.world.inject(Fault { when, what: What::Errno(Errno::MLINK), times: Times::Once });
@@ -162,7 +162,7 @@ fn what_closing_interrupts_is_finished_after_the_next_open() {
 /// Any failed flush may have lost the data of concurrent appends, so their logs fail. With the journal, the frame is
 /// written again instead.
 #[test]
-fn a_flush_of_the_removal_that_fails_latches_the_logs_with_something_in_flight() {
+fn a_failed_flush_of_the_remover_fails_logs_with_writes_in_flight() {
     for (config, fails) in [(direct(config()), true), (config(), false)] {
         let mut machine = filled(9, config);
         machine.tolerant = true;

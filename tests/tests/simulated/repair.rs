@@ -12,10 +12,10 @@ use strandline_disk::{BLOCK, Errno, Verb};
 use strandline_tests::harness::files::{Disk, SegmentFile};
 use strandline_tests::harness::images::crash_at_every_turn;
 use strandline_tests::harness::machine::small;
-use strandline_tests::harness::{Ask, Machine, Step};
+use strandline_tests::harness::{LogOp, Machine, Step};
 
 const APPEND: Step = Step::Append { log: 0, batches: 6, records: 2, bytes: 900 };
-const SEAL: Step = Step::Verb { log: 0, ask: Ask::Seal };
+const SEAL: Step = Step::Verb { log: 0, ask: LogOp::Seal };
 
 /// A log with three sealed segments and an active one.
 fn sealed(seed: u64) -> Machine {
@@ -29,8 +29,8 @@ fn sealed(seed: u64) -> Machine {
     machine
 }
 
-fn segment(machine: &Machine, place: usize) -> SegmentFile {
-    Disk::look(&machine.world, &machine.config).expect("a manifest").segments()[place].clone()
+fn segment(machine: &Machine, index: usize) -> SegmentFile {
+    Disk::look(&machine.world, &machine.config).expect("a manifest").segments()[index].clone()
 }
 
 fn seq(number: u32) -> Seq {
@@ -52,7 +52,7 @@ fn repaired(machine: &mut Machine, number: u32) -> Repaired {
 }
 
 #[test]
-fn cr_26_a_damaged_batch_is_passed_over_and_its_file_is_kept_as_it_was() {
+fn cr_26_a_damaged_batch_is_skipped_and_its_file_is_preserved() {
     let mut machine = sealed(1);
     let before = segment(&machine, 1);
     let held: Vec<_> = machine.model.logs[0].held.clone();
@@ -153,7 +153,7 @@ fn no_footer_is_written_into_a_segment_while_it_is_repaired() {
 }
 
 #[test]
-fn a_crash_at_any_turn_of_the_repair_of_a_segment_without_a_footer_leaves_a_log_that_goes_on() {
+fn a_crash_at_any_turn_of_repairing_a_segment_without_a_footer_leaves_a_working_log() {
     let mut machine = sealed(5);
     close_damaged(&mut machine, Errno::IO);
     machine.run(&[APPEND, Step::Answer, Step::Idle]).expect("it goes on in another");

@@ -26,13 +26,13 @@ fn closed(seed: u64) -> Machine {
     machine
 }
 
-fn look(world: &SimWorld, config: &CheckedConfig) -> Disk {
+fn inspect(world: &SimWorld, config: &CheckedConfig) -> Disk {
     Disk::look(world, config).expect("a manifest")
 }
 
 /// Marks every log that ends in a mark as clean in the manifest.
-fn let_rest(machine: &Machine) -> Checked<usize> {
-    let edits = clean(&look(&machine.world, &machine.config));
+fn mark_clean(machine: &Machine) -> Checked<usize> {
+    let edits = clean(&inspect(&machine.world, &machine.config));
     let count = edits.len();
     edit(&machine.world, &machine.config, None, |_| edits.into_iter().map(|edit| vec![edit]).collect())?;
     Ok(count)
@@ -44,9 +44,9 @@ fn live(disk: &Disk, log: &str) -> SegmentFile {
 }
 
 #[test]
-fn cr_19_a_log_that_rests_is_opened_without_a_look_at_its_files_and_holds_what_it_held() {
+fn cr_19_a_clean_log_opens_without_a_scan_and_loses_nothing() {
     let mut machine = closed(1);
-    assert_eq!(let_rest(&machine).expect("edits"), 2);
+    assert_eq!(mark_clean(&machine).expect("edits"), 2);
     let world = machine.world.snapshot();
     machine.open().expect("everything is there");
     let report = machine.running().report.clone();
@@ -57,7 +57,7 @@ fn cr_19_a_log_that_rests_is_opened_without_a_look_at_its_files_and_holds_what_i
 
     // A missing active segment is not detected until it is read.
     let mut machine = Machine::on(world, machine.config.clone(), machine.model.clone());
-    machine.world.remove_file(&live(&look(&machine.world, &machine.config), "t0-").path);
+    machine.world.remove_file(&live(&inspect(&machine.world, &machine.config), "t0-").path);
     assert!(machine.start(None).expect("an open"));
     assert_eq!(machine.running().report.damaged, [""; 0]);
 }
@@ -90,16 +90,16 @@ fn crash_within(machine: &Machine, edits: &[Edit]) {
 }
 
 #[test]
-fn a_crash_before_or_after_a_log_goes_to_rest_or_leaves_it_keeps_what_was_acknowledged() {
+fn a_crash_while_a_log_is_marked_clean_or_dirty_keeps_what_was_acknowledged() {
     let machine = closed(2);
-    crash_within(&machine, &clean(&look(&machine.world, &machine.config)));
-    let_rest(&machine).expect("edits");
+    crash_within(&machine, &clean(&inspect(&machine.world, &machine.config)));
+    mark_clean(&machine).expect("edits");
     let logs = machine.model.logs.iter().map(|log| log.id.clone());
     crash_within(&machine, &logs.map(|log| Edit::Dirty { log }).collect::<Vec<_>>());
 }
 
 #[test]
-fn random_histories_with_rests_in_between_keep_every_promise() {
+fn random_histories_with_clean_shutdowns_keep_every_promise() {
     let mut found = 0;
     for_each_seed(24, |seed| {
         let (mut machine, _) = workload::prepare(seed, &Default::default())?;
@@ -111,12 +111,12 @@ fn random_histories_with_rests_in_between_keep_every_promise() {
             }
             machine.apply(Step::Idle)?;
             machine.close()?;
-            let rests = let_rest(&machine)?;
+            let marked = mark_clean(&machine)?;
             if random.chance(1, 3) {
                 machine.world.power_failure(workload::loss(&mut random));
             }
             machine.open()?;
-            found += machine.running().report.logs_clean.min(rests);
+            found += machine.running().report.logs_clean.min(marked);
         }
         workload::finish(&mut machine)
     });
@@ -124,8 +124,8 @@ fn random_histories_with_rests_in_between_keep_every_promise() {
 }
 
 /// Reopens the idle active segment of log 0.
-fn roused(machine: &Machine) -> (Reopened, SegmentFile) {
-    let disk = look(&machine.world, &machine.config);
+fn reopened(machine: &Machine) -> (Reopened, SegmentFile) {
+    let disk = inspect(&machine.world, &machine.config);
     let segment = live(&disk, "t0-");
     let of_log = &disk.state().logs[&segment.id.log];
     let (closed, dormant) = idle_segment(&segment.id, &segment.record, of_log).expect("it rests");
@@ -138,15 +138,15 @@ fn roused(machine: &Machine) -> (Reopened, SegmentFile) {
 }
 
 #[test]
-fn a_log_that_is_roused_goes_on_exactly_where_it_ended() {
+fn a_reopened_log_resumes_exactly_at_its_end() {
     let machine = closed(3);
-    let_rest(&machine).expect("edits");
-    let clean = look(&machine.world, &machine.config).state().logs[&machine.model.logs[0].id].clean.expect("it rests");
+    mark_clean(&machine).expect("edits");
+    let clean = inspect(&machine.world, &machine.config).state().logs[&machine.model.logs[0].id].clean.expect("it rests");
     // Garbage past the end must not be taken for data after the next append.
-    let path = live(&look(&machine.world, &machine.config), "t0-").path;
+    let path = live(&inspect(&machine.world, &machine.config), "t0-").path;
     machine.world.stale(&path, clean.end_position.0 + 700, &[0x5a; 900]);
-    let (roused, _) = roused(&machine);
-    let Reopened::Active { active } = roused else { panic!("{roused:?}") };
+    let (reopened, _) = reopened(&machine);
+    let Reopened::Active { active } = reopened else { panic!("{reopened:?}") };
     assert_eq!((active.durable_end(), active.staged_end()), (clean.end_position, clean.end_position));
     assert!(active.announced && !active.is_new());
     let bytes = machine.world.read_file(&path).expect("its file");
@@ -154,10 +154,10 @@ fn a_log_that_is_roused_goes_on_exactly_where_it_ended() {
 }
 
 #[test]
-fn rot_in_a_log_that_rests_fences_it_when_it_is_roused_and_nothing_is_written_over() {
+fn corruption_in_a_clean_log_fences_it_on_reopen_and_nothing_is_overwritten() {
     let machine = closed(4);
-    let_rest(&machine).expect("edits");
-    let disk = look(&machine.world, &machine.config);
+    mark_clean(&machine).expect("edits");
+    let disk = inspect(&machine.world, &machine.config);
     let segment = live(&disk, "t0-");
     let all =
         strandline_tests::harness::checker::walk(disk.bytes(&segment.path).expect("its file"), segment.record.uid);
@@ -166,15 +166,15 @@ fn rot_in_a_log_that_rests_fences_it_when_it_is_roused_and_nothing_is_written_ov
         let machine = Machine::on(machine.world.snapshot(), machine.config.clone(), machine.model.clone());
         machine.world.rot(&segment.path, at.0 + 30, 0x10);
         let before = machine.world.read_file(&segment.path);
-        let (roused, _) = roused(&machine);
-        let Reopened::Damaged { closed, edit: fenced, sentences, .. } = roused else { panic!("{at}: {roused:?}") };
+        let (reopened, _) = reopened(&machine);
+        let Reopened::Damaged { closed, edit: fenced, sentences, .. } = reopened else { panic!("{at}: {reopened:?}") };
         let damage = &closed.loaded.as_ref().expect("it was read").damage;
         assert!(damage.iter().any(|damage| damage.position == at && damage.from == header.first), "{at}: {damage:?}");
         assert!(sentences.iter().any(|sentence| sentence.contains(&at.to_string())), "{at}: {sentences:?}");
         assert!(machine.world.read_file(&segment.path) == before, "a damaged file is kept as it is");
         machine.world.kill();
         edit(&machine.world, &machine.config, None, |_| vec![vec![fenced]]).expect("the manifest takes it");
-        let state = look(&machine.world, &machine.config);
+        let state = inspect(&machine.world, &machine.config);
         assert_eq!(state.state().logs[&segment.id.log].clean, None);
     }
 }

@@ -17,7 +17,7 @@ use strandline_tests::harness::running::{Opening, open};
 use strandline_tests::harness::{Machine, Step};
 
 /// A configuration that never marks a log as clean, so that every open scans each log.
-pub(super) fn looked_at() -> strandline::Config {
+pub(super) fn never_clean() -> strandline::Config {
     strandline::Config { sabotage: Some(strandline::config::Sabotage::NeverClean), ..small() }
 }
 
@@ -27,7 +27,7 @@ const fn append(log: usize, batches: usize, bytes: usize) -> Step {
 
 /// A closed store: log 0 with some sealed segments and an active one, log 1 with one batch.
 pub(super) fn store(seed: u64, bytes: usize) -> Machine {
-    let mut machine = Machine::new(seed, looked_at());
+    let mut machine = Machine::new(seed, never_clean());
     machine.open().expect("an open");
     machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer, append(1, 1, 300)]).expect("logs");
     let batches = 130_000 / bytes;
@@ -39,12 +39,12 @@ pub(super) fn store(seed: u64, bytes: usize) -> Machine {
     machine
 }
 
-fn look(machine: &Machine) -> Disk {
+fn inspect(machine: &Machine) -> Disk {
     Disk::look(&machine.world, &machine.config).expect("a manifest")
 }
 
 fn segment(machine: &Machine, path: &str) -> SegmentFile {
-    let disk = look(machine);
+    let disk = inspect(machine);
     disk.segments().iter().find(|segment| segment.path == path).unwrap_or_else(|| panic!("no {path}")).clone()
 }
 
@@ -103,7 +103,7 @@ pub(super) fn read_each(
 }
 
 /// Appends to both logs, reopens, and checks that log 1 is unaffected.
-pub(super) fn goes_on(machine: &mut Machine) {
+pub(super) fn check_resumes(machine: &mut Machine) {
     let end = machine.model.logs[0].end();
     machine.run(&[append(0, 2, 500), append(1, 2, 500), Step::Answer]).expect("appends go on");
     assert!(machine.model.logs[0].end() > end);
@@ -130,14 +130,14 @@ fn cr_02_one_flipped_byte_in_a_sealed_segment_hides_its_batch_and_no_other() {
             reopen(&mut machine);
             let reported = read_each(&mut machine, 0, |held| held.first == header.first, read_bytes);
             assert_eq!(reported, vec![at; header.records as usize], "batches of {bytes} bytes, byte {within}");
-            goes_on(&mut machine);
+            check_resumes(&mut machine);
             assert!(machine.world.read_file(path) == before, "a damaged file is kept as it is");
         }
     }
 }
 
 #[test]
-fn cr_03_a_hole_is_reported_and_what_stands_behind_it_is_read() {
+fn cr_03_a_hole_is_reported_and_the_data_after_it_is_readable() {
     for length in [8, 512, 4096, 9000] {
         for bytes in [300, 5_500] {
             let mut machine = store(2, bytes);
@@ -155,16 +155,16 @@ fn cr_03_a_hole_is_reported_and_what_stands_behind_it_is_read() {
             let reported = read_each(&mut machine, 0, |held| hit.contains(&held.first), 1);
             assert!(!reported.is_empty() || hit.is_empty(), "{hit:?} were zeroed");
             assert!(length < 512 || !hit.is_empty(), "the hole is to hit something");
-            goes_on(&mut machine);
+            check_resumes(&mut machine);
         }
     }
 }
 
 #[test]
-fn rot_below_the_durable_end_of_the_active_segment_fences_it_and_the_log_goes_on_in_a_new_one() {
+fn corruption_below_the_durable_end_fences_the_active_segment_and_the_log_continues_in_a_new_one() {
     for within in [0, 20, HEADER_BYTES + 3] {
-        for place in [0, 3, 6] {
-            let mut machine = Machine::new(3, looked_at());
+        for index in [0, 3, 6] {
+            let mut machine = Machine::new(3, never_clean());
             machine.open().expect("an open");
             machine
                 .run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer, append(0, 7, 700), append(1, 1, 9)])
@@ -172,7 +172,7 @@ fn rot_below_the_durable_end_of_the_active_segment_fences_it_and_the_log_goes_on
             machine.apply(Step::Idle).expect("a mark proves that all was durable");
             machine.kill().expect("a kill");
             let path = "t0-r0-s0/data.0";
-            let (at, header) = batches(&machine, path)[place];
+            let (at, header) = batches(&machine, path)[index];
             machine.world.rot(path, at.0 + within as u64, 1);
             let before = machine.world.read_file(path);
             let report = reopen(&mut machine);
@@ -183,10 +183,10 @@ fn rot_below_the_durable_end_of_the_active_segment_fences_it_and_the_log_goes_on
             let reported = read_each(&mut machine, 0, |held| held.first == header.first, 1 << 16);
             assert_eq!(reported, vec![at; header.records as usize]);
             assert!(matches!(segment(&machine, path).record.stage, Stage::Fenced { .. }));
-            goes_on(&mut machine);
+            check_resumes(&mut machine);
             let reported = read_each(&mut machine, 0, |held| held.first == header.first, 1);
             assert_eq!(reported, vec![at; header.records as usize], "the same after another open");
-            assert!(look(&machine).segments().iter().any(|segment| segment.path == "t0-r0-s1/data.0"));
+            assert!(inspect(&machine).segments().iter().any(|segment| segment.path == "t0-r0-s1/data.0"));
             assert!(machine.world.read_file(path) == before, "a damaged file is kept as it is");
         }
     }
@@ -194,8 +194,8 @@ fn rot_below_the_durable_end_of_the_active_segment_fences_it_and_the_log_goes_on
 
 /// The manifest does not record the latest timestamp of a damaged segment.
 #[test]
-fn store_times_do_not_go_backwards_behind_a_damaged_segment_that_was_opened_again() {
-    let mut machine = Machine::new(5, looked_at());
+fn store_times_do_not_go_backwards_after_a_damaged_segment_is_reopened() {
+    let mut machine = Machine::new(5, never_clean());
     machine.open().expect("an open");
     machine
         .run(&[Step::OpenLog(0), Step::Answer, Step::Jump(180_000), append(0, 7, 700), Step::Idle])
@@ -215,7 +215,7 @@ fn store_times_do_not_go_backwards_behind_a_damaged_segment_that_was_opened_agai
 
 #[test]
 fn cr_05_a_file_cut_anywhere_in_its_last_batch_ends_after_the_one_before_it() {
-    let mut machine = Machine::new(4, direct(looked_at()));
+    let mut machine = Machine::new(4, direct(never_clean()));
     machine.open().expect("an open");
     machine
         .run(&[Step::OpenLog(0), Step::Idle, append(0, 1, 200), Step::Answer, append(0, 1, 250), Step::Answer])
@@ -261,14 +261,14 @@ fn cr_06_cr_10_cr_11_an_index_that_is_damaged_cut_or_missing_is_built_again_from
         reopen(&mut machine);
         let reported = read_each(&mut machine, 0, |_| false, 1);
         assert_eq!(reported, [], "damage {number}");
-        goes_on(&mut machine);
+        check_resumes(&mut machine);
     }
 }
 
 #[test]
 fn cr_13_a_zero_tail_is_a_clean_end_a_stale_one_too_and_a_bad_header_before_good_data_is_damage() {
     let closed = || {
-        let mut machine = Machine::new(6, looked_at());
+        let mut machine = Machine::new(6, never_clean());
         machine.open().expect("an open");
         machine
             .run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer, append(0, 5, 700), append(1, 9, 700)])
@@ -296,7 +296,7 @@ fn cr_13_a_zero_tail_is_a_clean_end_a_stale_one_too_and_a_bad_header_before_good
     let report = reopen(&mut machine);
     assert!(report.damaged.is_empty() && report.torn_bytes > 0, "a stale tail: {report:?}");
     assert_eq!(read_each(&mut machine, 0, |_| false, 1 << 16), []);
-    goes_on(&mut machine);
+    check_resumes(&mut machine);
 
     let mut machine = closed();
     let (at, header) = batches(&machine, path)[1];
@@ -309,7 +309,7 @@ fn cr_13_a_zero_tail_is_a_clean_end_a_stale_one_too_and_a_bad_header_before_good
 #[test]
 fn cr_20_what_was_found_after_a_kill_is_still_there_after_a_power_cut() {
     for seed in 0..30 {
-        let mut machine = Machine::new(seed, looked_at());
+        let mut machine = Machine::new(seed, never_clean());
         machine.world.set_direct(seed % 2 == 0);
         machine.open().expect("an open");
         machine
@@ -324,7 +324,7 @@ fn cr_20_what_was_found_after_a_kill_is_still_there_after_a_power_cut() {
 
 #[test]
 fn cr_22_an_empty_segment_is_used_again_however_often_the_store_is_opened() {
-    let mut machine = Machine::new(7, looked_at());
+    let mut machine = Machine::new(7, never_clean());
     machine.open().expect("an open");
     machine.run(&[Step::OpenLog(0), Step::Idle]).expect("a log");
     let files = machine.world.files();
@@ -340,7 +340,7 @@ fn cr_26_wrong_fields_anywhere_stop_neither_the_store_nor_the_other_log() {
     for active in [false, true] {
         for field in (0..HEADER_BYTES as u64).step_by(4) {
             let mut machine = store(8, 5_500);
-            let segments: Vec<SegmentFile> = look(&machine).segments().to_vec();
+            let segments: Vec<SegmentFile> = inspect(&machine).segments().to_vec();
             let of_log = segments.iter().filter(|segment| segment.path.starts_with("t0-"));
             let live = |segment: &&SegmentFile| matches!(segment.record.stage, Stage::Live(_)) == active;
             let opened = |segment: &&SegmentFile| segment.record.opening().is_some();
@@ -349,13 +349,13 @@ fn cr_26_wrong_fields_anywhere_stop_neither_the_store_nor_the_other_log() {
             machine.world.stale(&path, at.0 + field, &[0xff; 4]);
             reopen(&mut machine);
             read_each(&mut machine, 0, |held| held.first == header.first, 1);
-            goes_on(&mut machine);
+            check_resumes(&mut machine);
         }
     }
 }
 
 #[test]
-fn a_sealed_segment_without_its_file_is_reported_and_the_rest_goes_on() {
+fn a_missing_sealed_segment_is_reported_and_the_rest_keeps_working() {
     let mut machine = store(9, 5_500);
     machine.world.remove_file("t0-r0-s0/data.0");
     reopen(&mut machine);
@@ -364,25 +364,25 @@ fn a_sealed_segment_without_its_file_is_reported_and_the_rest_goes_on() {
     let end = machine.model.logs[0].end();
     let last = machine.read(0, Offset(end.0 - 1), 100).expect("an answer").expect("the other segments");
     assert_eq!(last.next, end);
-    goes_on(&mut machine);
+    check_resumes(&mut machine);
 }
 
 #[test]
 fn a_manifest_copy_that_is_damaged_missing_or_cut_is_replaced_from_the_other() {
-    let harm: [fn(&Machine, &str); 4] = [
+    let corrupt: [fn(&Machine, &str); 4] = [
         |machine, copy| (0..2).for_each(|half| machine.world.rot(copy, half * (32 << 10) + 4096 + 50, 0xff)),
         |machine, copy| (0..2).for_each(|half| machine.world.rot(copy, half * (32 << 10) + 9, 0xff)),
         |machine, copy| machine.world.remove_file(copy),
         |machine, copy| machine.world.truncate_file(copy, 5_000),
     ];
     for copy in ["manifest/a", "manifest/b"] {
-        for (number, harm) in harm.iter().enumerate() {
+        for (number, corrupt) in corrupt.iter().enumerate() {
             let mut machine = store(10, 5_500);
-            harm(&machine, copy);
+            corrupt(&machine, copy);
             let report = reopen(&mut machine);
             assert!(!report.warnings.is_empty(), "{copy}, harm {number}: nothing was reported");
             assert_eq!(read_each(&mut machine, 0, |_| false, 1 << 16), [], "{copy}, harm {number}");
-            goes_on(&mut machine);
+            check_resumes(&mut machine);
             assert!(machine.running().report.warnings.is_empty(), "it healed: {:?}", machine.running().report);
             // The repaired copy is enough on its own.
             machine.close().expect("a clean close");

@@ -11,7 +11,7 @@ fn is_noticed(defect: &Defect, tier: Tier) {
     assert!(!rows.is_empty(), "the table has no row for {defect} in {tier:?}");
     for control in rows {
         let noticed = controls::run(&control, || unreachable!("nothing is killed here"));
-        let by = noticed.unwrap_or_else(|text| panic!("{defect} on {:?}: {text}", control.twist));
+        let by = noticed.unwrap_or_else(|text| panic!("{defect} on {:?}: {text}", control.variation));
         eprintln!("{defect}: {by}");
     }
 }
@@ -65,7 +65,7 @@ fn a_log_that_is_cut_at_the_first_bad_checksum_is_noticed() {
 }
 
 #[test]
-fn files_that_go_before_the_one_that_was_written_of_them_is_known_are_missed() {
+fn releasing_compaction_inputs_before_the_swap_is_noticed() {
     engine(Sabotage::ReleaseBeforeSwap, Tier::T1b);
 }
 
@@ -105,12 +105,12 @@ fn a_roll_before_its_segment_is_flushed_is_noticed() {
 }
 
 #[test]
-fn a_truncation_that_is_answered_before_its_edit_is_noticed() {
+fn a_truncation_acknowledged_before_its_edit_is_noticed() {
     engine(Sabotage::CutBeforeEdit, Tier::Scripts);
 }
 
 #[test]
-fn bytes_that_go_before_the_manifest_knows_that_they_were_given_up_are_noticed() {
+fn removing_bytes_before_the_manifest_records_their_release_is_noticed() {
     engine(Sabotage::ReleaseBeforeEdit, Tier::Scripts);
 }
 

@@ -1,7 +1,7 @@
 //! Scrubbing rereads a segment in the background. It reports exactly the real damage with positions, and never writes.
 
 use super::cases::{answer_of, send};
-use super::clock::{crash_everywhere, fail_everywhere, pictures};
+use super::clock::{crash_everywhere, fail_everywhere, snapshots};
 use strandline::config::Config;
 use strandline::id::{RangeNumber, SegmentId, Seq, Topic};
 use strandline::pending::{Pending, pair};
@@ -11,17 +11,17 @@ use strandline::segment::scan::{Damage, scan};
 use strandline::segment::scrub::{self, Found, Target};
 use strandline::segment::source::SegmentSource;
 use strandline::segment::stream::IoSize;
-use strandline::shard::protocol::{Command, Operation as Asked, Verdict};
+use strandline::shard::protocol::{Command, Operation, Verdict};
 use strandline::{LogId, ScrubAt, ScrubCursor, VerbError};
 use strandline_disk::sim::{Loss, drive};
 use strandline_disk::{BLOCK, DiskError, Position};
 use strandline_tests::harness::checker::walk;
 use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::machine::small;
-use strandline_tests::harness::{Ask, At, Machine, Step};
+use strandline_tests::harness::{LogOp, At, Machine, Step};
 
 const APPEND: Step = Step::Append { log: 0, batches: 3, records: 2, bytes: 3_000 };
-const SEAL: Step = Step::Verb { log: 0, ask: Ask::Seal };
+const SEAL: Step = Step::Verb { log: 0, ask: LogOp::Seal };
 
 /// A log with two sealed segments and an active one.
 fn sealed(seed: u64, config: Config) -> Machine {
@@ -38,7 +38,7 @@ fn sealed(seed: u64, config: Config) -> Machine {
 fn target(machine: &mut Machine, seq: u32) -> Verdict<Target> {
     let (answer, pending) = pair();
     let seq = Seq::new(seq).expect("small");
-    assert!(machine.running().verb(0, Asked::Target { seq, answer }), "room");
+    assert!(machine.running().verb(0, Operation::Target { seq, answer }), "room");
     answer_of(machine, pending)
 }
 
@@ -65,7 +65,7 @@ fn placed(machine: &Machine, seq: usize) -> (String, Vec<(Position, u64)>) {
 }
 
 #[test]
-fn what_is_whole_is_read_to_its_end_and_nothing_is_written() {
+fn an_intact_segment_is_read_to_its_end_and_nothing_is_written() {
     let mut machine = sealed(1, small());
     let (_, batches) = placed(&machine, 0);
     machine.world.keep_trace(true);
@@ -85,7 +85,7 @@ fn an_active_segment_is_scrubbed_whether_it_is_open_or_idle() {
     for pause in [Step::Idle, Step::Reopen] {
         let mut machine = sealed(1, small());
         machine
-            .run(&[APPEND, Step::Answer, Step::Verb { log: 0, ask: Ask::Verify }, Step::Answer])
+            .run(&[APPEND, Step::Answer, Step::Verb { log: 0, ask: LogOp::Verify }, Step::Answer])
             .expect("written back");
         machine.run(&[pause, Step::OpenLog(0), Step::Answer]).expect("a log");
         let (path, batches) = placed(&machine, 2);
@@ -99,7 +99,7 @@ fn an_active_segment_is_scrubbed_whether_it_is_open_or_idle() {
 
 /// Flips bits throughout a file. Each must be reported with its position, unless it is in unused space.
 #[test]
-fn a_flipped_bit_anywhere_is_told_with_its_place_and_the_file_stays_as_it_is() {
+fn a_flipped_bit_is_reported_with_its_position_and_the_file_is_unchanged() {
     let whole = sealed(2, small());
     let (path, batches) = placed(&whole, 0);
     let size = whole.world.read_file(&path).expect("it is there").len() as u64;
@@ -138,9 +138,9 @@ fn a_flipped_bit_anywhere_is_told_with_its_place_and_the_file_stays_as_it_is() {
 
 /// A segment that is removed, truncated or recycled during a scrub may look damaged, so the caller must recheck it.
 #[test]
-fn what_is_removed_or_cut_while_it_is_read_is_never_taken_for_damaged() {
+fn a_segment_removed_or_truncated_during_a_scrub_is_never_taken_for_damaged() {
     let mut changed = 0;
-    for ask in [Ask::Trim(At::Back(1)), Ask::Truncate(At::PerMille(200)), Ask::Seal] {
+    for ask in [LogOp::Trim(At::Back(1)), LogOp::Truncate(At::PerMille(200)), LogOp::Seal] {
         for turns in 0..40 {
             let mut machine = sealed(3, small());
             let before = target(&mut machine, 0).expect("it is sealed");
@@ -171,7 +171,7 @@ fn what_is_removed_or_cut_while_it_is_read_is_never_taken_for_damaged() {
 }
 
 #[test]
-fn any_operation_may_fail_while_a_segment_is_read_and_the_log_goes_on() {
+fn any_operation_may_fail_during_a_scrub_and_the_log_continues() {
     fail_everywhere(
         |seed| sealed(seed, small()),
         |machine, k| {
@@ -190,7 +190,7 @@ fn any_operation_may_fail_while_a_segment_is_read_and_the_log_goes_on() {
 
 /// Scrubs run one at a time, so later requests wait.
 #[test]
-fn what_is_asked_for_together_is_read_one_after_the_other() {
+fn concurrent_scrub_requests_run_one_after_the_other() {
     let mut machine = sealed(5, small());
     let targets = [0, 1, 0].map(|seq| target(&mut machine, seq).expect("it is sealed"));
     let pending = targets.map(|target| begin(&mut machine, target));
@@ -203,7 +203,7 @@ fn what_is_asked_for_together_is_read_one_after_the_other() {
 /// A shrunk segment has space only for its actual index, so its batches extend into the area that a full segment of
 /// that size would reserve for the largest index.
 #[test]
-fn a_segment_that_was_shrunk_is_whole_up_to_its_own_index() {
+fn a_shrunk_segment_is_scrubbed_up_to_its_own_index() {
     let config = Config {
         segment_bytes: 4 << 20,
         batch_bytes_max: 64 << 10,
@@ -238,10 +238,10 @@ fn a_segment_that_was_shrunk_is_whole_up_to_its_own_index() {
         assert_eq!(read.batches[0].first(), held.first);
     }
     let (answer, pending) = pair();
-    assert!(machine.running().verb(0, Asked::RebuildIndex { seq: Seq::default(), answer }), "room");
+    assert!(machine.running().verb(0, Operation::RebuildIndex { seq: Seq::default(), answer }), "room");
     answer_of(&mut machine, pending).expect("built again");
     let (answer, pending) = pair();
-    assert!(machine.running().verb(0, Asked::Verify { seq: None, answer }), "room");
+    assert!(machine.running().verb(0, Operation::Verify { seq: None, answer }), "room");
     assert_eq!(answer_of(&mut machine, pending).expect("verified").rot, []);
     assert_eq!(scrub(&mut machine, 0).expect("read").index, None);
 }
@@ -287,7 +287,7 @@ fn a_segment_is_read_no_faster_than_its_rate() {
 
 /// Corrupts byte ranges of a file. A scrub must read one piece at a time, and find the same as a full scan.
 #[test]
-fn a_damaged_segment_is_read_a_piece_at_a_time_and_told_of_as_by_a_survey() {
+fn a_piecewise_scrub_reports_the_same_damage_as_a_full_scan() {
     let mut machine = long();
     let target = target(&mut machine, 0).expect("it is sealed");
     let (path, batches) = placed(&machine, 0);
@@ -295,7 +295,7 @@ fn a_damaged_segment_is_read_a_piece_at_a_time_and_told_of_as_by_a_survey() {
     let (world, mut seen) = (machine.world.snapshot(), [0; 4]);
     let damages = proptest::collection::vec((BLOCK as u64..end, 1..80_000_usize), 0..5);
     let mut runner = proptest::test_runner::TestRunner::new(proptest::test_runner::Config::with_cases(300));
-    let told = std::cell::RefCell::new(&mut seen);
+    let counts = std::cell::RefCell::new(&mut seen);
     let result = runner.run(&(damages, 1..40_usize), |(damages, blocks)| {
         let world = world.snapshot();
         for (at, length) in damages {
@@ -316,7 +316,7 @@ fn a_damaged_segment_is_read_a_piece_at_a_time_and_told_of_as_by_a_survey() {
             Ok::<_, DiskError>((found, scan(source, &closed.expected()).await?))
         })
         .expect("a disk without faults");
-        told.borrow_mut()[found.damage.len().min(3)] += 1;
+        counts.borrow_mut()[found.damage.len().min(3)] += 1;
         // Data is not read over and over.
         proptest::prop_assert!(found.bytes <= 2 * target.size);
         proptest::prop_assert_eq!((found.batches, found.damage), (whole.batches, whole.damage));
@@ -331,21 +331,21 @@ fn cursor(begun_ms: u64, seq: u32) -> ScrubCursor {
     ScrubCursor { begun_ms, at: ScrubAt::Behind(SegmentId { log, seq: Seq::new(seq).expect("small") }) }
 }
 
-fn begin_keeping(machine: &mut Machine, cursor: ScrubCursor) -> Pending<Verdict<()>> {
+fn begin_saving(machine: &mut Machine, cursor: ScrubCursor) -> Pending<Verdict<()>> {
     send(machine, 0, |_, answer, admitted| Command::ScrubCursor { cursor, answer, admitted })
 }
 
 #[test]
-fn how_far_a_round_has_come_is_the_old_or_the_new_place_after_a_crash_at_any_turn() {
+fn the_scrub_cursor_is_old_or_new_after_a_crash_at_any_turn() {
     let (old, new) = (cursor(5, 0), cursor(6, 1));
     let mut machine = sealed(4, small());
-    let pending = begin_keeping(&mut machine, old.clone());
+    let pending = begin_saving(&mut machine, old.clone());
     answer_of(&mut machine, pending).expect("kept");
-    let pending = begin_keeping(&mut machine, new.clone());
-    let (answer, pictures) = pictures(&mut machine, pending);
+    let pending = begin_saving(&mut machine, new.clone());
+    let (answer, snapshots) = snapshots(&mut machine, pending);
     assert_eq!((answer, machine.running().scrub_cursor()), (Ok(()), Some(new.clone())));
     let mut seen = [false; 2];
-    let images = crash_everywhere(&machine, 4, pictures, |found, answered| {
+    let images = crash_everywhere(&machine, 4, snapshots, |found, answered| {
         let kept = found.running().scrub_cursor();
         seen[usize::from(kept.as_ref() == Some(&new))] = true;
         kept.as_ref() == Some(&new) || (!answered && kept.as_ref() == Some(&old))

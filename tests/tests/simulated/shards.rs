@@ -11,8 +11,8 @@ use strandline_tests::harness::images::crash_at_every_turn;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::running::shard_of;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
-use strandline_tests::harness::workload::{self, Twist};
-use strandline_tests::harness::{Ask, At, Machine, Step};
+use strandline_tests::harness::workload::{self, Variation};
+use strandline_tests::harness::{LogOp, At, Machine, Step};
 
 const LOGS: usize = 5;
 
@@ -52,10 +52,10 @@ fn a_crash_at_any_turn_of_several_shards_keeps_what_was_acknowledged() {
         let mut script = append(3, 5_500);
         script.extend([
             Step::Turn(2),
-            Step::Verb { log: 0, ask: Ask::Truncate(At::Back(3)) },
-            Step::Verb { log: 1, ask: Ask::Seal },
-            Step::Verb { log: 2, ask: Ask::Trim(At::Back(2)) },
-            Step::Verb { log: 3, ask: Ask::Delete },
+            Step::Verb { log: 0, ask: LogOp::Truncate(At::Back(3)) },
+            Step::Verb { log: 1, ask: LogOp::Seal },
+            Step::Verb { log: 2, ask: LogOp::Trim(At::Back(2)) },
+            Step::Verb { log: 3, ask: LogOp::Delete },
             Step::Answer,
             Step::OpenLog(3),
             Step::Answer,
@@ -70,7 +70,7 @@ fn a_crash_at_any_turn_of_several_shards_keeps_what_was_acknowledged() {
 #[test]
 fn the_number_of_shards_may_change_between_opens() {
     for_each_seed(40, |seed| {
-        workload::run(seed, 120, &Twist { shards: Some(1 + seed as usize % 4), ..Twist::default() })
+        workload::run(seed, 120, &Variation { shards: Some(1 + seed as usize % 4), ..Variation::default() })
     });
 }
 

@@ -7,14 +7,14 @@ use strandline::config::{Config, DESCRIPTORS_MIN};
 use strandline::id::Seq;
 use strandline::manifest::state::Stage;
 use strandline::pending::{Pending, pair};
-use strandline::shard::protocol::{Operation as Asked, Sealed, Verdict};
+use strandline::shard::protocol::{Operation, Sealed, Verdict};
 use strandline::{Level, Offset, OpenError, VerbError};
 use strandline_disk::sim::{Fault, Loss, Times, What, When};
 use strandline_disk::{Errno, Verb};
 use strandline_tests::harness::files;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::running::{Opening, open};
-use strandline_tests::harness::snapshot::give_another_name;
+use strandline_tests::harness::snapshot::hard_link_segment;
 use strandline_tests::harness::{Checked, Machine, Step};
 
 /// More logs than the descriptor budget.
@@ -29,7 +29,7 @@ const fn append(log: usize, batches: usize, bytes: usize) -> Step {
 }
 
 /// A store with this many logs, each with a batch.
-fn begun(seed: u64, config: Config, logs: usize) -> Machine {
+fn store_with_logs(seed: u64, config: Config, logs: usize) -> Machine {
     let mut machine = Machine::new(seed, config);
     let run = |machine: &mut Machine| -> Checked {
         machine.open()?;
@@ -42,7 +42,7 @@ fn begun(seed: u64, config: Config, logs: usize) -> Machine {
 }
 
 /// Fails this operation on this path with `errno`, once or from now on.
-fn strike(machine: &mut Machine, verb: Verb, path: &str, errno: Errno, times: Times) {
+fn inject_errno(machine: &mut Machine, verb: Verb, path: &str, errno: Errno, times: Times) {
     machine.world.inject(Fault { when: When::VerbOnPath(verb, path.to_owned()), what: What::Errno(errno), times });
 }
 
@@ -57,7 +57,7 @@ fn appended(machine: &mut Machine) -> usize {
     panic!("an append is never answered");
 }
 
-fn until_answered<T>(machine: &mut Machine, mut pending: Pending<T>) -> T {
+fn wait_for<T>(machine: &mut Machine, mut pending: Pending<T>) -> T {
     for _ in 0..10_000 {
         if let Some(answer) = pending.try_take() {
             return answer;
@@ -69,8 +69,8 @@ fn until_answered<T>(machine: &mut Machine, mut pending: Pending<T>) -> T {
 
 fn seal(machine: &mut Machine, log: usize) -> Verdict<Sealed> {
     let (answer, pending) = pair();
-    assert!(machine.running().verb(log, Asked::Seal { at: None, answer }), "room in the queue");
-    until_answered(machine, pending)
+    assert!(machine.running().verb(log, Operation::Seal { at: None, answer }), "room in the queue");
+    wait_for(machine, pending)
 }
 
 /// Whether the manifest lists a log's first segment as sealed.
@@ -86,7 +86,7 @@ fn an_open_that_finds_no_descriptor_for_a_log_is_refused_by_name_and_the_next_on
     // A live segment, a prepared one, and one that was found damaged.
     for (path, damaged) in [("t0-r0-s0/", false), ("t0-r0-s1/", false), ("t0-r0-s0/", true)] {
         // No log is clean yet, so the open scans each.
-        let mut machine = begun(1, if damaged { direct(small()) } else { small() }, 3); // Replay would repair it.
+        let mut machine = store_with_logs(1, if damaged { direct(small()) } else { small() }, 3); // Replay would repair it.
         machine.run(&[append(0, 6, 5_500), Step::Answer]).expect("appends");
         for _ in 0..40 {
             machine.turn().expect("a turn");
@@ -107,13 +107,13 @@ fn an_open_that_finds_no_descriptor_for_a_log_is_refused_by_name_and_the_next_on
             assert_eq!(machine.running().report.damaged.len(), 1, "{:?}", machine.running().report);
             machine.kill().expect("nothing was asked");
         }
-        strike(&mut machine, Verb::Open, path, Errno::MFILE, Times::Forever);
+        inject_errno(&mut machine, Verb::Open, path, Errno::MFILE, Times::Forever);
         let opening = open(&machine.world, &machine.config, None, || Ok(())).expect("an answer");
         let Opening::Refused(error @ OpenError::TooManyOpen { .. }) = opening else {
             panic!("{path}, damaged {damaged}: {opening:?}");
         };
-        let said = error.to_string();
-        assert!(said.contains("RLIMIT_NOFILE") && said.contains("t0-r0-s"), "{said}");
+        let message = error.to_string();
+        assert!(message.contains("RLIMIT_NOFILE") && message.contains("t0-r0-s"), "{message}");
         machine.world.clear_faults();
         machine.world.kill();
         if damaged {
@@ -128,38 +128,38 @@ fn an_open_that_finds_no_descriptor_for_a_log_is_refused_by_name_and_the_next_on
 }
 
 #[test]
-fn a_root_whose_data_cannot_be_looked_into_for_want_of_a_descriptor_is_not_taken_for_an_empty_one() {
-    let mut other = begun(2, small(), 1);
+fn a_root_that_cannot_be_inspected_for_lack_of_descriptors_is_not_taken_for_empty() {
+    let mut other = store_with_logs(2, small(), 1);
     other.close().expect("a close");
     let data = other.world.read_file("t0-r0-s0/data.0").expect("a live segment");
-    let mut machine = begun(3, small(), 0);
+    let mut machine = store_with_logs(3, small(), 0);
     machine.kill().expect("nothing was asked");
     machine.world.put_directory("t0-r0-s0");
     machine.world.put_file("t0-r0-s0/data.0", &data);
-    strike(&mut machine, Verb::OpenDirectory, "t0-r0-s0", Errno::MFILE, Times::Forever);
+    inject_errno(&mut machine, Verb::OpenDirectory, "t0-r0-s0", Errno::MFILE, Times::Forever);
     let opening = open(&machine.world, &machine.config, None, || Ok(())).expect("an answer");
     let Opening::Refused(error) = opening else { panic!("it was taken for an empty one") };
     assert!(error.to_string().contains("RLIMIT_NOFILE"), "{error}");
     machine.world.clear_faults();
-    for has_another_name in [false, true] {
+    for has_hard_link in [false, true] {
         machine.world.kill();
-        if has_another_name {
-            give_another_name(&machine.world, "t0-r0-s0");
+        if has_hard_link {
+            hard_link_segment(&machine.world, "t0-r0-s0");
         }
         let opening = open(&machine.world, &machine.config, None, || Ok(())).expect("an answer");
         let refused = matches!(opening, Opening::Refused(OpenError::UnknownData { .. }));
-        assert!(refused, "another name {has_another_name}: {opening:?}");
+        assert!(refused, "another name {has_hard_link}: {opening:?}");
     }
 }
 
 #[test]
-fn a_file_made_ahead_that_was_replaced_is_given_up_together_with_the_one_in_its_place() {
+fn a_prepared_segment_that_cannot_be_opened_is_replaced_and_removed() {
     let config = Config { idle_close_after: Some(Duration::from_secs(30)), ..small() };
-    let mut machine = begun(3, config, 2);
+    let mut machine = store_with_logs(3, config, 2);
     machine.run(&[append(0, 7, 5_000), Step::Answer]).expect("more than half of its segment: it keeps that file");
     machine.run(&[Step::LetPass(150), Step::Turn(40)]).expect("it has its mark, and lets go of the file made ahead");
     assert!(machine.world.files().iter().any(|(path, _)| path == "t0-r0-s1/data.0"));
-    strike(&mut machine, Verb::Open, "t0-r0-s1/", Errno::IO, Times::Forever);
+    inject_errno(&mut machine, Verb::Open, "t0-r0-s1/", Errno::IO, Times::Forever);
     machine.run(&[append(0, 14, 5_500), Step::Answer]).expect("it goes on in another");
     assert!(machine.world.faults_fired() > 0, "it had been let go of");
     machine.kill().expect("all were answered");
@@ -173,8 +173,8 @@ fn a_file_made_ahead_that_was_replaced_is_given_up_together_with_the_one_in_its_
 }
 
 #[test]
-fn a_read_that_began_before_its_head_was_roused_and_let_go_of_again_keeps_nothing_of_what_it_found() {
-    let mut machine = begun(4, direct(tight()), LOGS);
+fn a_read_that_outlasts_a_reopen_and_eviction_caches_nothing_stale() {
+    let mut machine = store_with_logs(4, direct(tight()), LOGS);
     let slow = When::VerbOnPath(Verb::Open, "t0-r0-s0/".to_owned());
     machine.world.inject(Fault { when: slow, what: What::Delay(600_000), times: Times::Once });
     machine.run(&[Step::Read { log: 0, per_mille: 0, bytes: 64 << 10 }, Step::Turn(1)]).expect("it is being opened");
@@ -198,9 +198,9 @@ fn a_read_that_began_before_its_head_was_roused_and_let_go_of_again_keeps_nothin
 }
 
 #[test]
-fn an_old_head_is_rolled_also_while_somebody_always_waits_for_a_descriptor() {
+fn an_old_active_segment_is_rolled_despite_constant_descriptor_contention() {
     let config = Config { segment_max_age: Some(Duration::from_secs(60)), ..tight() };
-    let mut machine = begun(5, config, LOGS);
+    let mut machine = store_with_logs(5, config, LOGS);
     machine.apply(Step::LetPass(61_000)).expect("time");
     for round in 0..400 {
         for log in [1 + round % (LOGS - 1), 1 + (round + 11) % (LOGS - 1), 1 + (round + 17) % (LOGS - 1)] {
@@ -215,11 +215,11 @@ fn an_old_head_is_rolled_also_while_somebody_always_waits_for_a_descriptor() {
 }
 
 #[test]
-fn an_old_head_that_could_not_be_opened_is_rolled_later() {
+fn an_old_active_segment_that_could_not_be_opened_is_rolled_later() {
     for config in [direct(tight()), tight()] {
         let config = Config { segment_max_age: Some(Duration::from_secs(60)), ..config };
-        let mut machine = begun(6, config, LOGS);
-        strike(&mut machine, Verb::Open, "t0-r0-s0/", Errno::IO, Times::Once);
+        let mut machine = store_with_logs(6, config, LOGS);
+        inject_errno(&mut machine, Verb::Open, "t0-r0-s0/", Errno::IO, Times::Once);
         machine.run(&[Step::LetPass(61_000), Step::Turn(400)]).expect("turns");
         assert_eq!(machine.world.faults_fired(), 1);
         machine.run(&[Step::LetPass(61_000), Step::Turn(400)]).expect("turns");
@@ -228,8 +228,8 @@ fn an_old_head_that_could_not_be_opened_is_rolled_later() {
 }
 
 #[test]
-fn an_append_does_not_stand_behind_the_marks_of_all_that_was_recovered() {
-    let mut machine = begun(7, Config { idle_mark_after: Duration::from_secs(3_600), ..small() }, LOGS);
+fn an_append_does_not_wait_for_the_marks_of_all_recovered_logs() {
+    let mut machine = store_with_logs(7, Config { idle_mark_after: Duration::from_secs(3_600), ..small() }, LOGS);
     machine.kill().expect("all were answered");
     let tight = Config { idle_mark_after: Duration::from_millis(100), ..tight() };
     machine.config = tight.check().expect("a configuration");
@@ -245,17 +245,17 @@ fn an_append_does_not_stand_behind_the_marks_of_all_that_was_recovered() {
 }
 
 #[test]
-fn a_seal_that_finds_no_room_or_no_descriptor_is_tried_again_and_takes_nothing_along() {
-    let mut machine = begun(8, direct(small()), 2);
+fn a_seal_that_hits_enospc_or_emfile_is_retried_and_fails_no_other_log() {
+    let mut machine = store_with_logs(8, direct(small()), 2);
     machine.tolerant = true;
-    strike(&mut machine, Verb::Write, "t0-r0-s0/", Errno::NOSPC, Times::Once);
+    inject_errno(&mut machine, Verb::Write, "t0-r0-s0/", Errno::NOSPC, Times::Once);
     let refused = seal(&mut machine, 0);
     assert!(matches!(&refused, Err(VerbError::Disk(source)) if source.is_full()), "{refused:?}");
     assert!(machine.world.holders("t0-r0-s0/data.0").is_empty(), "its file is not held open for that");
     // A failed open does not lose another log's unflushed writes.
     let written = Step::AppendAt { log: 1, batches: 1, records: 1, bytes: 300, level: Level::Written };
     machine.run(&[written, Step::Answer]).expect("written");
-    strike(&mut machine, Verb::Open, "t0-r0-s0/", Errno::MFILE, Times::Forever);
+    inject_errno(&mut machine, Verb::Open, "t0-r0-s0/", Errno::MFILE, Times::Forever);
     let refused = seal(&mut machine, 0);
     assert!(matches!(&refused, Err(VerbError::TooManyOpen { .. })), "{refused:?}");
     machine.tolerant = false;
@@ -270,11 +270,11 @@ fn a_seal_that_finds_no_room_or_no_descriptor_is_tried_again_and_takes_nothing_a
 }
 
 #[test]
-fn a_seal_whose_footer_failed_says_so_until_the_next_open_and_holds_no_file() {
-    let mut machine = begun(9, small(), 2);
+fn a_failed_footer_write_is_reported_until_the_next_open_and_holds_no_file() {
+    let mut machine = store_with_logs(9, small(), 2);
     machine.idle().expect("write-back");
     machine.tolerant = true;
-    strike(&mut machine, Verb::Write, "t0-r0-s0/", Errno::IO, Times::Once);
+    inject_errno(&mut machine, Verb::Write, "t0-r0-s0/", Errno::IO, Times::Once);
     let refused = seal(&mut machine, 0);
     assert!(matches!(&refused, Err(VerbError::Disk(_))), "{refused:?}");
     assert!(machine.world.holders("t0-r0-s0/data.0").is_empty(), "its file is not held open for that");
@@ -292,22 +292,22 @@ fn a_seal_whose_footer_failed_says_so_until_the_next_open_and_holds_no_file() {
 
 #[test]
 fn a_truncation_opens_all_that_it_needs_before_it_changes_anything() {
-    let mut machine = begun(11, small(), 1);
+    let mut machine = store_with_logs(11, small(), 1);
     machine.run(&[append(0, 4, 300), Step::Answer]).expect("appends");
-    strike(&mut machine, Verb::Open, "t0-r0-s0/", Errno::MFILE, Times::Forever);
+    inject_errno(&mut machine, Verb::Open, "t0-r0-s0/", Errno::MFILE, Times::Forever);
     let (answer, pending) = pair();
-    assert!(machine.running().verb(0, Asked::Truncate { end: Offset(4), answer }), "room in the queue");
-    let refused = until_answered(&mut machine, pending);
+    assert!(machine.running().verb(0, Operation::Truncate { end: Offset(4), answer }), "room in the queue");
+    let refused = wait_for(&mut machine, pending);
     assert!(matches!(&refused, Err(VerbError::TooManyOpen { .. })), "{refused:?}");
     machine.world.clear_faults();
     machine.run(&[append(0, 1, 300), Step::Answer, Step::Reopen]).expect("nothing was changed");
 }
 
 #[test]
-fn what_was_recovered_and_waits_for_its_footer_says_how_many_bytes_it_has() {
-    let mut machine = begun(12, small(), 1);
+fn a_recovered_segment_without_a_footer_reports_its_size() {
+    let mut machine = store_with_logs(12, small(), 1);
     machine.run(&[append(0, 3, 5_500), Step::Answer, Step::Reopen]).expect("appends");
-    strike(&mut machine, Verb::Write, "t0-r0-s0/", Errno::NOSPC, Times::Forever);
+    inject_errno(&mut machine, Verb::Write, "t0-r0-s0/", Errno::NOSPC, Times::Forever);
     let before = bytes(&mut machine);
     machine.tolerant = true;
     drop(seal(&mut machine, 0).expect_err("no room"));
@@ -321,17 +321,17 @@ fn what_was_recovered_and_waits_for_its_footer_says_how_many_bytes_it_has() {
 /// The size of the first log's first segment, as its shard reports it.
 fn bytes(machine: &mut Machine) -> u64 {
     let (answer, pending) = pair();
-    assert!(machine.running().verb(0, Asked::Stats { answer }), "room in the queue");
-    until_answered(machine, pending).expect("an answer").segments[0].byte_size
+    assert!(machine.running().verb(0, Operation::Stats { answer }), "room in the queue");
+    wait_for(machine, pending).expect("an answer").segments[0].byte_size
 }
 
 #[test]
-fn a_manifest_that_would_become_too_large_takes_nothing_along_that_was_written() {
-    let mut machine = begun(10, small(), 2);
+fn efbig_on_the_manifest_loses_no_unflushed_writes() {
+    let mut machine = store_with_logs(10, small(), 2);
     let written = Step::AppendAt { log: 1, batches: 1, records: 1, bytes: 300, level: Level::Written };
     machine.run(&[written, Step::Answer]).expect("written");
     machine.tolerant = true;
-    strike(&mut machine, Verb::Write, "manifest/", Errno::FBIG, Times::Forever);
+    inject_errno(&mut machine, Verb::Write, "manifest/", Errno::FBIG, Times::Forever);
     let refused = seal(&mut machine, 0);
     assert!(matches!(&refused, Err(VerbError::Manifest(_))), "{refused:?}");
     machine.tolerant = false;

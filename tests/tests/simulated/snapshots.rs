@@ -13,8 +13,8 @@ use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::images::{check_killed, crash_at_every_turn};
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::model::Model;
-use strandline_tests::harness::snapshot::{give_another_name, restored};
-use strandline_tests::harness::{Ask, At, Machine, Step};
+use strandline_tests::harness::snapshot::{hard_link_segment, restored};
+use strandline_tests::harness::{LogOp, At, Machine, Step};
 
 const APPEND: Step = Step::Append { log: 0, batches: 6, records: 2, bytes: 900 };
 
@@ -25,7 +25,7 @@ fn filled(seed: u64) -> Machine {
     machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("logs");
     for _ in 0..2 {
         machine
-            .run(&[APPEND, Step::Answer, Step::Verb { log: 0, ask: Ask::Seal }, Step::Answer, Step::Idle])
+            .run(&[APPEND, Step::Answer, Step::Verb { log: 0, ask: LogOp::Seal }, Step::Answer, Step::Idle])
             .expect("a segment");
     }
     let other = Step::Append { log: 1, batches: 2, records: 1, bytes: 300 };
@@ -62,7 +62,7 @@ fn after_restore(model: &Model) -> Model {
 }
 
 /// Checks that the snapshot holds log 0 exactly up to `end`, and all of the other log.
-fn has_only_the_beginning(machine: &Machine, end: Offset) {
+fn assert_holds_prefix(machine: &Machine, end: Offset) {
     let mut then = machine.model.clone();
     then.logs[0].waiting.clear();
     then.logs[0].held.retain(|held| held.end() <= end);
@@ -95,7 +95,7 @@ fn a_crash_at_any_turn_leaves_a_whole_snapshot_or_none_and_the_store_as_it_was()
 }
 
 #[test]
-fn nothing_that_a_snapshot_has_changes_whatever_becomes_of_the_store() {
+fn a_snapshots_files_never_change_whatever_happens_to_the_store() {
     let mut machine = filled(2);
     machine.snapshot("monday", &[0, 1]).expect("no promise is broken").expect("it is taken");
     let (before, then) = (files(&machine.world), machine.model.clone());
@@ -105,19 +105,19 @@ fn nothing_that_a_snapshot_has_changes_whatever_becomes_of_the_store() {
         Step::Answer,
         Step::Merge { log: 0, place: 0, count: 2 },
         Step::Answer,
-        verb(Ask::Truncate(At::PerMille(700))),
+        verb(LogOp::Truncate(At::PerMille(700))),
         Step::Answer,
         APPEND,
-        verb(Ask::Seal),
+        verb(LogOp::Seal),
         Step::Answer,
         Step::Idle,
-        verb(Ask::Trim(At::Back(0))),
+        verb(LogOp::Trim(At::Back(0))),
         Step::Answer,
         Step::Idle,
         Step::Reopen,
         APPEND,
         Step::Answer,
-        verb(Ask::Delete),
+        verb(LogOp::Delete),
         Step::Answer,
         Step::Idle,
     ];
@@ -133,8 +133,8 @@ fn a_snapshot_that_fails_anywhere_is_none_and_its_name_is_taken() {
         let mut machine = filled(3);
         machine
             .run(&[
-                Step::Verb { log: 0, ask: Ask::Seal },
-                Step::Verb { log: 1, ask: Ask::Seal },
+                Step::Verb { log: 0, ask: LogOp::Seal },
+                Step::Verb { log: 1, ask: LogOp::Seal },
                 Step::Answer,
                 Step::Idle,
             ])
@@ -153,13 +153,13 @@ fn a_snapshot_that_fails_anywhere_is_none_and_its_name_is_taken() {
 }
 
 #[test]
-fn a_segment_whose_footer_could_not_be_written_is_named_and_not_linked_and_its_log_goes_on() {
+fn a_segment_whose_footer_write_failed_is_reported_and_not_linked_and_its_log_continues() {
     let mut machine = filled(4);
     fail_a_write(&mut machine, "t0-r0-s2", Errno::IO);
-    let cut_short = machine.snapshot("monday", &[0, 1]).expect("no promise is broken").expect("it is taken");
-    let [(0, end, VerbError::Disk(_))] = cut_short[..] else { panic!("{cut_short:?}") };
+    let partial_logs = machine.snapshot("monday", &[0, 1]).expect("no promise is broken").expect("it is taken");
+    let [(0, end, VerbError::Disk(_))] = partial_logs[..] else { panic!("{partial_logs:?}") };
     assert!(machine.read_all(0, Offset(0)).expect("an answer").is_some(), "all of it is read as before");
-    has_only_the_beginning(&machine, end);
+    assert_holds_prefix(&machine, end);
     open_again(&mut machine);
     machine.run(&[APPEND, Step::Answer]).expect("nothing of the log is latched");
     assert_eq!(machine.snapshot("tuesday", &[0, 1]), Ok(Ok(Vec::new())), "the footer was written by the open");
@@ -167,13 +167,13 @@ fn a_segment_whose_footer_could_not_be_written_is_named_and_not_linked_and_its_l
 }
 
 #[test]
-fn a_segment_that_waits_for_its_footer_is_read_while_it_has_another_name_and_not_written() {
+fn a_hard_linked_segment_without_a_footer_is_read_but_not_written() {
     let mut machine = filled(5);
-    let seal = Step::Verb { log: 0, ask: Ask::Seal };
+    let seal = Step::Verb { log: 0, ask: LogOp::Seal };
     // The next successful seal retries this one.
     fail_a_write(&mut machine, "t0-r0-s2", Errno::NOSPC);
     machine.run(&[seal, Step::Answer]).expect("it is told");
-    give_another_name(&machine.world, "t0-r0-s2");
+    hard_link_segment(&machine.world, "t0-r0-s2");
     let before = machine.world.read_file("aside/another").expect("it is there");
     assert!(machine.read_all(0, Offset(0)).expect("an answer").is_some(), "all of it is read");
     machine.run(&[APPEND, Step::Answer, seal, Step::Answer, Step::Turn(200)]).expect("the next one is sealed");
@@ -196,7 +196,7 @@ fn a_segment_that_waits_for_its_footer_is_read_while_it_has_another_name_and_not
 fn a_segment_that_the_manifest_knows_to_be_damaged_is_in_every_snapshot() {
     let mut machine = filled(6);
     fail_a_write(&mut machine, "t0-r0-s2", Errno::IO);
-    let seal = Step::Verb { log: 0, ask: Ask::Seal };
+    let seal = Step::Verb { log: 0, ask: LogOp::Seal };
     machine.run(&[seal, Step::Answer, APPEND, Step::Answer, Step::Idle]).expect("it goes on in another");
     machine.close().expect("it closes");
     machine.tolerant = false;
@@ -217,23 +217,23 @@ fn a_segment_that_the_manifest_knows_to_be_damaged_is_in_every_snapshot() {
 }
 
 #[test]
-fn of_a_log_that_has_failed_a_snapshot_says_up_to_where_it_is_there() {
+fn a_snapshot_reports_how_much_of_a_failed_log_it_holds() {
     let mut machine = filled(7);
     fail_a_write(&mut machine, "t0-r0-s2", Errno::IO);
     machine.run(&[APPEND, Step::Answer]).expect("it is told");
-    let cut_short = machine.snapshot("monday", &[0, 1]).expect("no promise is broken").expect("it is taken");
-    let [(0, end, VerbError::Latched { .. })] = cut_short[..] else { panic!("{cut_short:?}") };
-    has_only_the_beginning(&machine, end);
+    let partial_logs = machine.snapshot("monday", &[0, 1]).expect("no promise is broken").expect("it is taken");
+    let [(0, end, VerbError::Latched { .. })] = partial_logs[..] else { panic!("{partial_logs:?}") };
+    assert_holds_prefix(&machine, end);
     open_again(&mut machine);
     assert_eq!(machine.snapshot("tuesday", &[0, 1]), Ok(Ok(Vec::new())), "nothing is missing any more");
 }
 
 #[test]
-fn of_a_log_with_a_segment_that_cannot_be_read_a_snapshot_has_what_stands_before_it() {
-    let seal = Step::Verb { log: 0, ask: Ask::Seal };
-    let (head, between) = (vec![APPEND, Step::Answer], vec![seal, Step::Answer, APPEND, seal, Step::Answer]);
+fn a_snapshot_holds_a_log_up_to_its_first_unreadable_segment() {
+    let seal = Step::Verb { log: 0, ask: LogOp::Seal };
+    let (active, between) = (vec![APPEND, Step::Answer], vec![seal, Step::Answer, APPEND, seal, Step::Answer]);
     // An idle active segment, a busy one, and a segment without a footer followed by sealed ones.
-    for steps in [Vec::new(), head, between] {
+    for steps in [Vec::new(), active, between] {
         let mut machine = filled(8);
         if steps.len() > 2 {
             fail_a_write(&mut machine, "t0-r0-s2", Errno::IO);
@@ -241,17 +241,17 @@ fn of_a_log_with_a_segment_that_cannot_be_read_a_snapshot_has_what_stands_before
         machine.run(&steps).expect("it goes on");
         machine.kill().expect("a crash");
         machine.tolerant = true;
-        give_another_name(&machine.world, "t0-r0-s2");
+        hard_link_segment(&machine.world, "t0-r0-s2");
         assert!(machine.start(None).expect("it opens"));
         machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("both logs");
-        let cut_short = machine.snapshot("monday", &[0, 1]).expect("no promise is broken").expect("it is taken");
-        let [(0, end, VerbError::Latched { .. } | VerbError::Disk(_))] = cut_short[..] else { panic!("{cut_short:?}") };
-        has_only_the_beginning(&machine, end);
+        let partial_logs = machine.snapshot("monday", &[0, 1]).expect("no promise is broken").expect("it is taken");
+        let [(0, end, VerbError::Latched { .. } | VerbError::Disk(_))] = partial_logs[..] else { panic!("{partial_logs:?}") };
+        assert_holds_prefix(&machine, end);
     }
 }
 
 #[test]
-fn what_is_far_from_full_is_shrunk_before_it_is_linked() {
+fn a_mostly_empty_segment_is_shrunk_before_it_is_linked() {
     let mut machine = filled(9);
     machine.snapshot("monday", &[0, 1]).expect("no promise is broken").expect("it is taken");
     let own = restored(&machine.world, "monday").expect("it is whole");
@@ -263,7 +263,7 @@ fn what_is_far_from_full_is_shrunk_before_it_is_linked() {
 #[test]
 fn a_store_that_closes_does_not_wait_for_a_snapshot_that_waits_to_shrink_a_segment() {
     let mut machine = filled(10);
-    let seal = |log| Step::Verb { log, ask: Ask::Seal };
+    let seal = |log| Step::Verb { log, ask: LogOp::Seal };
     // Shrinking one log's segment delays the other's.
     let when = When::VerbOnPath(Verb::Truncate, "t1-r0-s0".to_owned());
     machine.world.inject(Fault { when, what: What::Delay(500), times: Times::Once });
@@ -293,11 +293,11 @@ fn a_snapshot_does_not_wait_for_the_descriptors_that_shrinking_takes() {
 }
 
 #[test]
-fn nothing_is_linked_while_it_is_cut_in_a_log_that_has_failed_either() {
+fn no_segment_is_linked_while_it_is_shrunk_even_in_a_failed_log() {
     let mut machine = filled(12);
     let when = When::VerbOnPath(Verb::Truncate, "t0-r0-s2".to_owned());
     machine.world.inject(Fault { when, what: What::Delay(2_000), times: Times::Once });
-    machine.run(&[Step::Verb { log: 0, ask: Ask::Seal }, Step::Answer]).expect("sealed");
+    machine.run(&[Step::Verb { log: 0, ask: LogOp::Seal }, Step::Answer]).expect("sealed");
     while machine.world.faults_fired() == 0 {
         machine.turn().expect("it is cut");
     }

@@ -3,25 +3,25 @@
 use strandline_tests::harness::Random;
 use strandline_tests::harness::seeds::{for_each_seed, outcome, seeds};
 use strandline_tests::tiers::corruption::Stores;
-use strandline_tests::tiers::exhaustive::{self, Width};
-use strandline_tests::tiers::histories::{self, WHOLE};
+use strandline_tests::tiers::exhaustive::{self, Coverage};
+use strandline_tests::tiers::histories::{self, FULL};
 
 #[test]
 fn histories_of_a_thousand_operations_keep_every_promise() {
-    for_each_seed(100, |seed| histories::run(seed, WHOLE, &histories::twist_of(seed)).map(drop));
+    for_each_seed(100, |seed| histories::run(seed, FULL, &histories::variation_of(seed)).map(drop));
 }
 
 #[test]
-fn long_histories_go_the_same_way_twice() {
+fn long_histories_are_deterministic() {
     for seed in 0..6 {
-        histories::run_twice(seed, WHOLE, &histories::twist_of(seed)).expect("an honest history");
+        histories::run_twice(seed, FULL, &histories::variation_of(seed)).expect("an honest history");
     }
 }
 
 /// Samples a few crash points of a few sequences. A campaign covers all of them.
 #[test]
 fn short_sequences_keep_every_promise_in_some_crashes() {
-    let width = Width { all_subsets_of: 6, seeded_subsets: 8, one_in: 5 };
+    let coverage = Coverage { all_subsets_of: 6, seeded_subsets: 8, one_in: 5 };
     let seed = *seeds(4).last().expect("a seed");
     eprintln!("STRANDLINE_SEED={seed}");
     let mut random = Random::new(seed);
@@ -29,7 +29,7 @@ fn short_sequences_keep_every_promise_in_some_crashes() {
     for _ in 0..24 {
         let number = random.below(exhaustive::cases() as usize) as u64;
         let run = outcome(|| {
-            crashes += exhaustive::run(number, width, None)?.crashes;
+            crashes += exhaustive::run(number, coverage, None)?.crashes;
             Ok(())
         });
         run.unwrap_or_else(|text| panic!("STRANDLINE_SEED={seed}, case {number}: {text}"));
@@ -56,8 +56,8 @@ fn what_is_intact_can_be_read_whatever_is_damaged() {
     let seed = *seeds(4).last().expect("a seed");
     eprintln!("STRANDLINE_SEED={seed}, of {} cases", stores.cases());
     let mut random = Random::new(seed);
-    for place in 0..3_000 {
-        let limit = if place % 3 == 0 { stores.cases() } else { stores.cases_beside_the_manifest() };
+    for index in 0..3_000 {
+        let limit = if index % 3 == 0 { stores.cases() } else { stores.non_manifest_cases() };
         let number = random.below(limit as usize) as u64;
         outcome(|| stores.run(number).map(drop)).unwrap_or_else(|text| panic!("STRANDLINE_SEED={seed}: {text}"));
     }
@@ -66,5 +66,5 @@ fn what_is_intact_can_be_read_whatever_is_damaged() {
 /// Two compactions of one segment and a deletion: the slower one left its output in a recycled directory.
 #[test]
 fn a_stale_compaction_writes_nothing_into_a_directory_that_is_being_recycled() {
-    histories::run(11_185, WHOLE, &histories::twist_of(11_185)).expect("no violation");
+    histories::run(11_185, FULL, &histories::variation_of(11_185)).expect("no violation");
 }

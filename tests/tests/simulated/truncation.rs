@@ -11,7 +11,7 @@ use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
 use strandline_tests::harness::workload;
-use strandline_tests::harness::{Ask, At, Checked, Machine, Random, Step};
+use strandline_tests::harness::{LogOp, At, Checked, Machine, Random, Step};
 
 const fn append(batches: usize, bytes: usize) -> Step {
     Step::Append { log: 0, batches, records: 2, bytes }
@@ -113,7 +113,7 @@ fn a_recovery_that_dies_while_it_clears_what_was_dropped_is_finished_by_the_next
 /// Everything before a truncation point was durable. If it is unreadable, that is corruption and not a torn write, even
 /// though no later batch proves it any more.
 #[test]
-fn rot_right_below_a_cut_is_damage_and_no_torn_end() {
+fn corruption_right_below_a_truncation_is_damage_and_not_a_torn_write() {
     let mut machine = filled(3);
     assert!(truncate(&mut machine, 4, None, None).expect("a truncation"));
     let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
@@ -173,7 +173,7 @@ fn a_stamp_that_was_dropped_does_not_turn_the_time_back() {
         machine.open()?;
         machine.run(&[Step::OpenLog(0), Step::Answer, Step::Jump(120_000), append, Step::Answer])?;
         machine.run(&[Step::Jump(3_600_000), append, Step::Answer, Step::Jump(-3_720_000)])?;
-        machine.run(&[Step::Verb { log: 0, ask: Ask::Truncate(At::Back(2)) }, Step::Answer, append, Step::Answer])?;
+        machine.run(&[Step::Verb { log: 0, ask: LogOp::Truncate(At::Back(2)) }, Step::Answer, append, Step::Answer])?;
         machine.run(&[Step::Reopen])
     });
     run.unwrap_or_else(|text| panic!("{text}"));
@@ -181,7 +181,7 @@ fn a_stamp_that_was_dropped_does_not_turn_the_time_back() {
 }
 
 #[test]
-fn a_log_that_was_cut_at_its_start_ends_there_although_older_segments_wait_to_be_given_up() {
+fn a_log_truncated_to_its_start_ends_there_although_older_segments_await_release() {
     let mut machine = Machine::new(6, small());
     machine.open().expect("an open");
     machine.run(&[Step::OpenLog(0), Step::Answer, append(30, 5_500), Step::Idle]).expect("appends");
@@ -236,10 +236,10 @@ fn sealed_segments_of_many_logs_are_cut_at_once_with_little_memory() {
     machine.open().expect("an open");
     for log in 0..LOGS {
         let fill = Step::Append { log, batches: 60, records: 2, bytes: 50_000 };
-        let seal = Step::Verb { log, ask: Ask::Seal };
+        let seal = Step::Verb { log, ask: LogOp::Seal };
         machine.run(&[Step::OpenLog(log), Step::Answer, fill, Step::Answer, seal, Step::Answer]).expect("a segment");
     }
-    let cut = |log| Step::Verb { log, ask: Ask::Truncate(At::PerMille(900)) };
+    let cut = |log| Step::Verb { log, ask: LogOp::Truncate(At::PerMille(900)) };
     let all: Vec<Step> = (0..LOGS).map(cut).chain([Step::Answer, Step::Idle]).collect();
     machine.run(&all).expect("all are cut");
     machine.close().expect("a clean end");

@@ -1,7 +1,7 @@
 //! Blocks that return EIO until they are rewritten. Data around them stays readable, they are never treated as empty,
 //! and nothing is lost once they are readable again.
 
-use super::rot::{batches, goes_on, read_each, reopen, store};
+use super::rot::{batches, check_resumes, read_each, reopen, store};
 use strandline::format::batch::HEADER_BYTES;
 use strandline::{Offset, ReadError};
 use strandline_disk::{BLOCK, Position};
@@ -29,7 +29,7 @@ fn held_in(whole: &Machine, path: &str, block: u64) -> Vec<Offset> {
 }
 
 #[test]
-fn a_block_of_a_sealed_segment_that_cannot_be_read_hides_what_stands_in_it_and_nothing_else() {
+fn an_unreadable_block_of_a_sealed_segment_hides_only_its_own_batches() {
     for bytes in [300, 5_500] {
         let (whole, path) = (store(1, bytes), "t0-r0-s0/data.0");
         for (block, mut machine) in each_block(&whole, path) {
@@ -37,7 +37,7 @@ fn a_block_of_a_sealed_segment_that_cannot_be_read_hides_what_stands_in_it_and_n
             reopen(&mut machine);
             let reported = read_each(&mut machine, 0, |held| hidden.contains(&held.first), 9_000);
             assert_eq!(reported.is_empty(), hidden.is_empty(), "batches of {bytes} bytes, block {block}");
-            goes_on(&mut machine);
+            check_resumes(&mut machine);
         }
     }
 }
@@ -45,7 +45,7 @@ fn a_block_of_a_sealed_segment_that_cannot_be_read_hides_what_stands_in_it_and_n
 /// If an unreadable block is known to be in the middle of the active segment, the log continues in a new segment.
 /// If it may have held the log's end, appends are rejected, and nothing is lost.
 #[test]
-fn where_the_end_of_a_log_cannot_be_read_it_waits_until_it_can() {
+fn a_log_whose_end_is_unreadable_rejects_appends_until_it_is_readable() {
     let whole = store(3, 3_000);
     let path = whole.world.files().into_iter().map(|(path, _)| path).filter(|path| path.starts_with("t0-")).max();
     let path = path.expect("a head");
@@ -74,7 +74,7 @@ fn where_the_end_of_a_log_cannot_be_read_it_waits_until_it_can() {
         machine.tolerant = false;
         machine.open().expect("all that was acknowledged is there again");
         machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("both logs open");
-        goes_on(&mut machine);
+        check_resumes(&mut machine);
     }
     assert!(goes > 0 && waits > 0, "{goes} went on, {waits} waited");
 }
@@ -96,7 +96,7 @@ fn any_other_block_that_cannot_be_read_costs_nothing_or_refuses_the_open_until_i
             machine.tolerant = false;
             machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("both logs open");
             assert_eq!(read_each(&mut machine, 0, |_| false, 9_000), [], "{path}, block {block}");
-            goes_on(&mut machine);
+            check_resumes(&mut machine);
         }
     }
     println!("{refused:#?}");

@@ -9,7 +9,7 @@ use strandline_disk::sim::Loss;
 use strandline_tests::harness::images::crash_at_every_turn;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::outcome;
-use strandline_tests::harness::{Ask, At, Machine, Step};
+use strandline_tests::harness::{LogOp, At, Machine, Step};
 
 /// Runs `before`, then `script` with a crash after every turn, and ends with a power failure.
 fn crash_everywhere_with(config: Config, seed: u64, before: &[Step], script: &[Step]) {
@@ -39,12 +39,12 @@ const fn append(batches: usize, bytes: usize) -> Step {
     Step::Append { log: 0, batches, records: 2, bytes }
 }
 
-const fn ask(ask: Ask) -> Step {
+const fn ask(ask: LogOp) -> Step {
     Step::Verb { log: 0, ask }
 }
 
 const fn truncate(back: u64) -> Step {
-    ask(Ask::Truncate(At::Back(back)))
+    ask(LogOp::Truncate(At::Back(back)))
 }
 
 /// Three sealed segments and some batches in the fourth, two records each.
@@ -60,7 +60,7 @@ fn a_truncation_in_the_active_segment_is_whole_or_absent() {
 }
 
 #[test]
-fn a_truncation_right_behind_appends_drops_them_or_none() {
+fn a_truncation_right_after_appends_drops_them_or_none() {
     crash_everywhere(5, &[append(4, 900), Step::Answer], &[append(5, 700), truncate(3), Step::Answer, Step::Idle]);
 }
 
@@ -73,17 +73,17 @@ fn cr_15_cr_16_a_truncation_across_sealed_segments_leaves_the_cut_one_rewritten(
 
 #[test]
 fn a_truncation_to_the_very_start_leaves_an_empty_log() {
-    let script = [ask(Ask::Truncate(At::Start)), Step::Answer, append(2, 900), Step::Answer, Step::Idle];
+    let script = [ask(LogOp::Truncate(At::Start)), Step::Answer, append(2, 900), Step::Answer, Step::Idle];
     crash_everywhere(20, &[append(3, 900), Step::Answer], &script);
     crash_everywhere(21, &MANY, &script);
 }
 
 #[test]
 fn a_truncation_to_a_start_inside_a_batch_leaves_an_empty_log() {
-    let trimmed = [append(4, 900), Step::Answer, ask(Ask::Trim(At::Back(3))), Step::Answer];
-    let script = [ask(Ask::Truncate(At::Start)), Step::Answer, append(2, 900), Step::Answer, Step::Idle];
+    let trimmed = [append(4, 900), Step::Answer, ask(LogOp::Trim(At::Back(3))), Step::Answer];
+    let script = [ask(LogOp::Truncate(At::Start)), Step::Answer, append(2, 900), Step::Answer, Step::Idle];
     crash_everywhere(22, &trimmed, &script);
-    let trimmed = [append(30, 5_500), Step::Idle, ask(Ask::Trim(At::Back(31))), Step::Answer];
+    let trimmed = [append(30, 5_500), Step::Idle, ask(LogOp::Trim(At::Back(31))), Step::Answer];
     crash_everywhere(23, &trimmed, &script);
 }
 
@@ -97,7 +97,7 @@ fn truncations_in_a_row_with_appends_between_never_bring_anything_back() {
 }
 
 #[test]
-fn a_truncation_of_a_log_that_rests_rouses_it_first() {
+fn a_truncation_of_an_idle_log_reopens_it_first() {
     let mut config = small();
     config.idle_clean_after = Duration::from_millis(3);
     let before = [append(5, 900), Step::Idle];
@@ -109,17 +109,17 @@ fn a_truncation_of_a_log_that_rests_rouses_it_first() {
 }
 
 #[test]
-fn a_trim_that_was_answered_stays_and_its_segments_go() {
-    let script = [ask(Ask::Trim(At::PerMille(550))), Step::Answer, append(1, 100), Step::Idle];
+fn an_acknowledged_trim_persists_and_its_segments_are_removed() {
+    let script = [ask(LogOp::Trim(At::PerMille(550))), Step::Answer, append(1, 100), Step::Idle];
     crash_everywhere(30, &MANY, &script);
-    let all = [ask(Ask::Trim(At::Back(0))), Step::Answer, append(1, 100), Step::Answer, ask(Ask::Trim(At::Back(1)))];
+    let all = [ask(LogOp::Trim(At::Back(0))), Step::Answer, append(1, 100), Step::Answer, ask(LogOp::Trim(At::Back(1)))];
     crash_everywhere(31, &MANY, &all);
 }
 
 #[test]
-fn a_seal_is_answered_when_it_is_durable_and_again_the_same() {
+fn a_seal_is_acknowledged_when_durable_and_is_idempotent() {
     let script =
-        [ask(Ask::Seal), Step::Answer, ask(Ask::Seal), Step::Answer, append(1, 100), ask(Ask::Seal), Step::Idle];
+        [ask(LogOp::Seal), Step::Answer, ask(LogOp::Seal), Step::Answer, append(1, 100), ask(LogOp::Seal), Step::Idle];
     crash_everywhere(40, &[append(3, 900), Step::Answer], &script);
     crash_everywhere(41, &[], &script);
     crash_everywhere(42, &MANY, &script);
@@ -130,14 +130,14 @@ fn a_seal_at_an_offset_drops_fences_and_seals() {
     let follow = Step::Follow { log: 0, records: 1, bytes: 90, off: 0 };
     for (seed, back) in [(43, 3), (44, 0), (45, 45)] {
         let script = [
-            ask(Ask::SealAt(At::Back(back))),
+            ask(LogOp::SealAt(At::Back(back))),
             append(1, 90),
             Step::Answer,
             append(1, 90),
             follow,
             Step::Answer,
-            ask(Ask::SealAt(At::Back(0))),
-            ask(Ask::Unfence),
+            ask(LogOp::SealAt(At::Back(0))),
+            ask(LogOp::Unfence),
             Step::Answer,
             append(1, 90),
             Step::Idle,
@@ -151,7 +151,7 @@ fn a_fenced_log_takes_repairs_only_and_stays_fenced() {
     let follow = |off| Step::Follow { log: 0, records: 2, bytes: 90, off };
     let script = [
         append(2, 300),
-        ask(Ask::Fence(Some(At::Past(4)))),
+        ask(LogOp::Fence(Some(At::Past(4)))),
         append(1, 300),
         Step::Answer,
         append(1, 300),
@@ -162,7 +162,7 @@ fn a_fenced_log_takes_repairs_only_and_stays_fenced() {
         Step::Answer,
         follow(0),
         Step::Answer,
-        ask(Ask::Unfence),
+        ask(LogOp::Unfence),
         Step::Answer,
         append(1, 300),
         Step::Answer,
@@ -182,15 +182,15 @@ fn a_segment_is_deleted_only_when_it_is_the_oldest_and_sealed() {
 }
 
 #[test]
-fn a_deleted_log_stays_gone_and_one_made_again_shows_nothing_of_it() {
+fn a_deleted_log_stays_deleted_and_a_recreated_one_shows_none_of_its_data() {
     let again = [
-        ask(Ask::Delete),
+        ask(LogOp::Delete),
         Step::Answer,
         Step::OpenLog(0),
         Step::Answer,
         append(3, 900),
         Step::Answer,
-        ask(Ask::Delete),
+        ask(LogOp::Delete),
         Step::Answer,
         Step::Idle,
     ];
@@ -199,7 +199,7 @@ fn a_deleted_log_stays_gone_and_one_made_again_shows_nothing_of_it() {
     crash_everywhere(
         62,
         &[append(30, 5_500)],
-        &[ask(Ask::Delete), Step::Answer, Step::Idle, Step::OpenLog(0), Step::Idle],
+        &[ask(LogOp::Delete), Step::Answer, Step::Idle, Step::OpenLog(0), Step::Idle],
     );
 }
 

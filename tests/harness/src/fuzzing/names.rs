@@ -39,8 +39,8 @@ fn name(bytes: &[u8]) {
     if let Some(generation) = layout::data_file_generation(text) {
         assert_eq!(layout::data_file_name(generation).as_str(), text);
     }
-    if let Some(life) = layout::torn_file_life(text) {
-        assert_eq!(layout::torn_file_name(life).as_str(), text);
+    if let Some(incarnation) = layout::torn_file_life(text) {
+        assert_eq!(layout::torn_file_name(incarnation).as_str(), text);
     }
     if let Some(uid) = layout::uid_of_directory(text) {
         assert_eq!(layout::uid_directory_name(uid).as_str(), text);

@@ -35,11 +35,11 @@ fn document(fields: &Fields) {
     let json = serde_json::to_vec(&Fields::from(&policy)).expect("plain fields");
     let again: Fields = serde_json::from_slice(&json).expect("what was written");
     assert_eq!(again.policy(vocabulary(&host_fields)).as_ref(), Ok(&policy));
-    kept(policy);
+    check_stored(policy);
 }
 
 /// Checks that the edit that stores a policy survives a round trip.
-fn kept(policy: Policy) {
+fn check_stored(policy: Policy) {
     let edit = Edit::Policy(PolicyEdit::Global { policy });
     assert_eq!(frame::round_trip(&edit), [edit]);
 }

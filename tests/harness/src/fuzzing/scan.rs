@@ -14,15 +14,15 @@ type Seen = Vec<(Position, BatchHeader)>;
 pub fn check(bytes: &[u8]) {
     let (choices, file) = choices::<4>(cut(bytes));
     let pieces = choices.map(|choice| 1 + usize::from(choice) * 3);
-    walk(file, pieces);
+    check_scan(file, pieces);
     let mut signed = file.to_vec();
     sign::batches(&mut signed, UID, START, |batch| batch == usize::from(choices[0]) % 16);
-    walk(&signed, pieces);
+    check_scan(&signed, pieces);
     assert_eq!(first_nonzero(file), file.iter().position(|&byte| byte != 0));
     assert_eq!(last_nonzero(file), file.iter().rposition(|&byte| byte != 0));
 }
 
-fn walk(file: &[u8], pieces: [usize; 4]) {
+fn check_scan(file: &[u8], pieces: [usize; 4]) {
     let (seen, stop) = scanned(file, [usize::MAX; 4]);
     assert_eq!(scanned(file, pieces), (seen.clone(), stop), "a scan says the same however its bytes come in");
     let end = START.plus(file.len());

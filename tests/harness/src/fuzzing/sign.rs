@@ -8,8 +8,8 @@ use strandline_disk::{BLOCK, Position};
 
 /// Writes `field` at byte `at`, if it fits.
 pub fn put(bytes: &mut [u8], at: usize, field: &[u8]) {
-    if let Some(room) = bytes.get_mut(at..at + field.len()) {
-        room.copy_from_slice(field);
+    if let Some(target) = bytes.get_mut(at..at + field.len()) {
+        target.copy_from_slice(field);
     }
 }
 
@@ -56,14 +56,14 @@ pub fn batch_header(bytes: &mut [u8], uid: Uid, at: Position) {
 
 /// Signs every batch in `bytes`, which begin at file position `start`. A batch starts at any magic outside another
 /// batch. If `skip_payload` returns true for a batch's index, its payload checksum is left unchanged.
-pub fn batches(bytes: &mut [u8], uid: Uid, start: Position, spare: impl Fn(usize) -> bool) {
+pub fn batches(bytes: &mut [u8], uid: Uid, start: Position, skip_payload: impl Fn(usize) -> bool) {
     let (mut at, mut found) = (0, 0);
     while let Some(rest) = bytes.get_mut(at..).filter(|rest| rest.len() >= HEADER_BYTES) {
         if !rest.starts_with(b"SLB1") {
             at += 8;
             continue;
         }
-        if spare(found) {
+        if skip_payload(found) {
             batch_header(rest, uid, start.plus(at));
         } else {
             batch(rest, uid, start.plus(at));

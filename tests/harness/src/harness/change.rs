@@ -22,7 +22,7 @@ pub enum Change {
 
 /// A requested change whose outcome is not known yet.
 #[derive(Clone, Copy, Debug)]
-pub struct AskedChange {
+pub struct PendingChange {
     /// Its sequence number. Earlier requests have smaller ones.
     pub serial: u64,
     /// The change.
@@ -33,27 +33,27 @@ pub struct AskedChange {
 
 /// Lists the sets of pending changes that may have been applied before a crash, smallest first. Each is a prefix of
 /// the changes without a response, plus any subset of the failed ones.
-pub(super) fn possible(changes: &[AskedChange]) -> Vec<Vec<bool>> {
-    let mut ways: Vec<(Vec<bool>, bool)> = vec![(Vec::new(), true)];
+pub(super) fn possible(changes: &[PendingChange]) -> Vec<Vec<bool>> {
+    let mut outcomes: Vec<(Vec<bool>, bool)> = vec![(Vec::new(), true)];
     for change in changes {
         let mut next = Vec::new();
-        for (way, all) in &ways {
-            let with = |made| way.iter().copied().chain([made]).collect::<Vec<bool>>();
+        for (applied, all) in &outcomes {
+            let with = |made| applied.iter().copied().chain([made]).collect::<Vec<bool>>();
             next.push((with(false), *all && change.failed));
             if *all || change.failed {
                 next.push((with(true), *all));
             }
         }
-        ways = next;
+        outcomes = next;
     }
-    ways.sort_by_key(|(way, _)| way.iter().filter(|made| **made).count());
-    ways.into_iter().map(|(way, _)| way).collect()
+    outcomes.sort_by_key(|(applied, _)| applied.iter().filter(|made| **made).count());
+    outcomes.into_iter().map(|(applied, _)| applied).collect()
 }
 
 impl Change {
     /// Whether it can remove readable data.
     #[must_use]
-    pub fn takes_away(self) -> bool {
+    pub fn removes_data(self) -> bool {
         self.drops() || matches!(self, Change::Trim(_))
     }
 
@@ -66,14 +66,14 @@ impl Change {
 
 impl LogModel {
     /// Applies a change. Returns false if the change is invalid for this log.
-    pub fn make(&mut self, asked: &AskedChange) -> bool {
-        match asked.change {
+    pub fn make(&mut self, request: &PendingChange) -> bool {
+        match request.change {
             // A trim also runs on a log that has yet to find out which of its failed batches are on disk.
             Change::Trim(start) if self.waiting.iter().any(|sent| sent.failed) => self.hold_below(start),
             // Otherwise an operation waits until everything before it is durable.
-            _ => self.hold_before(asked.serial),
+            _ => self.hold_before(request.serial),
         }
-        match asked.change {
+        match request.change {
             Change::Truncate(end) => return self.truncate(end),
             Change::Trim(start) => return self.trim(start),
             Change::Fence(until) => self.fence = Some(until.unwrap_or_default().max(self.end())),

@@ -34,10 +34,10 @@ pub fn what_was_read_stays_readable(log: &LogModel, read: &[StoredBatch]) -> Che
 }
 
 fn is_there(log: &LogModel, read: &[StoredBatch], acknowledged: bool, promise: &'static str) -> Checked {
-    for (place, held) in log.held.iter().enumerate().filter(|(_, held)| held.acknowledged == acknowledged) {
-        let same = read.get(place).is_some_and(|found| is_same(found, held.first, &held.sent.payload));
+    for (index, held) in log.held.iter().enumerate().filter(|(_, held)| held.acknowledged == acknowledged) {
+        let same = read.get(index).is_some_and(|found| is_same(found, held.first, &held.sent.payload));
         ensure(same, promise, || {
-            let found = read.get(place).map(|found| (found.first(), found.end(), found.payload().len()));
+            let found = read.get(index).map(|found| (found.first(), found.end(), found.payload().len()));
             let wanted = (held.first, held.end(), held.sent.payload.len());
             format!("log {} has {found:?} where batch {} = {wanted:?} must be", log.id, held.sent.serial)
         })?;
@@ -56,8 +56,8 @@ fn is_same(found: &StoredBatch, first: Offset, payload: &[u8]) -> bool {
 pub fn exact_prefix_in_staged_order(log: &LogModel, read: &[StoredBatch]) -> Checked {
     const PROMISE: &str = "offsets are contiguous, batches are whole or absent, and what was dropped never returns";
     let mut next = log.end();
-    for (place, found) in read.iter().skip(log.held.len()).enumerate() {
-        let sent = log.waiting.get(place);
+    for (index, found) in read.iter().skip(log.held.len()).enumerate() {
+        let sent = log.waiting.get(index);
         let same = sent.is_some_and(|sent| is_same(found, next, &sent.payload));
         ensure(same, PROMISE, || {
             let wanted = sent.map(|sent| (sent.serial, sent.payload.len()));
@@ -90,7 +90,7 @@ pub fn bounds_are_old_or_new(log: &LogModel, read: &[StoredBatch], seen: &Seen) 
 ///
 /// # Errors
 /// If the log should not be missing.
-pub fn a_log_that_was_made_stays(log: &LogModel, may_be_deleted: bool) -> Checked {
+pub fn created_log_exists(log: &LogModel, may_be_deleted: bool) -> Checked {
     ensure(!log.made || may_be_deleted, "a log that was made stays", || {
         format!("log {} is not in the manifest", log.id)
     })
@@ -111,7 +111,7 @@ pub fn what_was_written_outlives_the_process(log: &LogModel, read: &[StoredBatch
 ///
 /// # Errors
 /// If the receipt is wrong.
-pub fn answered_in_order(log: &LogModel, serial: u64, receipt: &Receipt) -> Checked {
+pub fn acknowledged_in_order(log: &LogModel, serial: u64, receipt: &Receipt) -> Checked {
     ensure(!log.failed, "after a failed write nothing is acknowledged until the store is opened again", || {
         format!("log {}: batch {serial} was acknowledged behind a failure", log.id)
     })?;
@@ -144,8 +144,8 @@ pub fn bytes_read_past_the_end_equal_bytes_sent(log: &LogModel, offset: Offset, 
         next = next.plus(sent.records);
     }
     let start = known.partition_point(|(_, end, _)| *end <= offset);
-    for (place, found) in read.iter().enumerate() {
-        let same = known.get(start + place).is_some_and(|(first, _, payload)| is_same(found, *first, payload));
+    for (index, found) in read.iter().enumerate() {
+        let same = known.get(start + index).is_some_and(|(first, _, payload)| is_same(found, *first, payload));
         ensure(same, PROMISE, || format!("log {}: a read from {offset} gave {}", log.id, found.first()))?;
     }
     Ok(())
@@ -158,8 +158,8 @@ pub fn bytes_read_past_the_end_equal_bytes_sent(log: &LogModel, offset: Offset, 
 pub fn bytes_read_equal_bytes_appended(log: &LogModel, offset: Offset, read: &[StoredBatch]) -> Checked {
     const PROMISE: &str = "bytes read equal bytes appended";
     let start = log.held.partition_point(|held| held.end() <= offset);
-    for (place, found) in read.iter().enumerate() {
-        let held = log.held.get(start + place);
+    for (index, found) in read.iter().enumerate() {
+        let held = log.held.get(start + index);
         ensure(held.is_some_and(|held| is_same(found, held.first, &held.sent.payload)), PROMISE, || {
             format!("log {}: a read from {offset} gave {} to {}", log.id, found.first(), found.end())
         })?;
@@ -195,7 +195,7 @@ pub fn files_are_explained(disk: &Disk, strays: &[String]) -> Checked {
     for path in disk.paths() {
         let explained = disk.explains(path)
             || is_spare(disk, path)
-            || is_on_its_way(disk, path)
+            || is_being_recycled(disk, path)
             || strays.iter().any(|stray| path.starts_with(&format!("{stray}/")));
         ensure(explained, PROMISE, || format!("nothing explains {path}; strays are {strays:?}"))?;
     }
@@ -222,7 +222,7 @@ fn is_spare(disk: &Disk, path: &str) -> bool {
 
 /// Whether a file is being recycled: its header marks it as spare, and the manifest lists its segment as released.
 /// A rewritten file has been renamed back to `data.0` by then.
-fn is_on_its_way(disk: &Disk, path: &str) -> bool {
+fn is_being_recycled(disk: &Disk, path: &str) -> bool {
     let block = disk.bytes(path).filter(|_| path.ends_with("/data.0")).and_then(|bytes| bytes.get(..BLOCK));
     let header = block.and_then(|block| SegmentHeader::decode(block).ok());
     header.filter(|header| header.state == SegmentState::Spare).is_some_and(|header| {
@@ -235,7 +235,7 @@ fn is_on_its_way(disk: &Disk, path: &str) -> bool {
 ///
 /// # Errors
 /// If any is left.
-pub fn nothing_that_was_given_up_is_left(disk: &Disk) -> Checked {
+pub fn released_files_are_removed(disk: &Disk) -> Checked {
     const PROMISE: &str = "what was given up is removed in the end";
     let released = &disk.state().released;
     ensure(released.is_empty(), PROMISE, || format!("{released:?}"))?;
@@ -251,7 +251,7 @@ pub fn nothing_that_was_given_up_is_left(disk: &Disk) -> Checked {
 ///
 /// # Errors
 /// If there is such a batch.
-pub fn the_tail_is_dead(disk: &Disk) -> Checked {
+pub fn no_batch_past_the_end(disk: &Disk) -> Checked {
     for segment in disk.segments().iter().filter(|segment| segment.is_last) {
         let Some(bytes) = disk.bytes(&segment.path) else { continue };
         let start = Position(BLOCK as u64);

@@ -27,7 +27,7 @@ impl Sieve for KeepAll {
 }
 
 /// A compaction in progress.
-pub struct AskedCompaction {
+pub struct PendingCompaction {
     log: usize,
     /// The index of the first input segment, counted from the oldest.
     place: usize,
@@ -39,7 +39,7 @@ pub struct AskedCompaction {
 
 /// The request that a compaction is waiting for.
 enum Stage {
-    Looked(Pending<Verdict<LogInfo>>),
+    Stats(Pending<Verdict<LogInfo>>),
     Grouped(Pending<Verdict<Option<Group>>>),
     Written(Group, Pending<CompactAnswer>),
     Swapped(Pending<Verdict<Option<Swapped>>>),
@@ -54,34 +54,34 @@ enum Next {
 
 impl Machine {
     /// Starts compacting segments of a log into one with this filter, without waiting.
-    pub fn ask_compaction(&mut self, log: usize, (place, count): (usize, usize), sieve: SharedSieve, merge: Merge) {
-        if !self.running().knows(log) || self.model.log(log).is_going() {
+    pub fn submit_compaction(&mut self, log: usize, (place, count): (usize, usize), sieve: SharedSieve, merge: Merge) {
+        if !self.running().knows(log) || self.model.log(log).is_being_deleted() {
             return;
         }
         let (answer, pending) = pair();
         if self.running().verb(log, Operation::Stats { answer }) {
-            let stage = Stage::Looked(pending);
-            self.running().compactions.push(AskedCompaction { log, place, count, sieve, merge, stage });
+            let stage = Stage::Stats(pending);
+            self.running().compactions.push(PendingCompaction { log, place, count, sieve, merge, stage });
         }
     }
 
     /// Starts a compaction that keeps every record.
-    pub(super) fn ask_merge(&mut self, log: usize, place: usize, count: usize) {
-        self.ask_compaction(log, (place, count), Arc::new(Mutex::new(KeepAll)), Merge::Always);
+    pub(super) fn submit_merge(&mut self, log: usize, place: usize, count: usize) {
+        self.submit_compaction(log, (place, count), Arc::new(Mutex::new(KeepAll)), Merge::Always);
     }
 
     /// Advances each compaction whose last request has completed.
     pub(super) fn collect_compactions(&mut self) -> Checked {
         let Some(running) = self.running.as_mut() else { return Ok(()) };
         let mut outcome = Ok(());
-        for mut asked in std::mem::take(&mut running.compactions) {
+        for mut request in std::mem::take(&mut running.compactions) {
             loop {
-                match running.next_stage(&mut asked) {
+                match running.next_stage(&mut request) {
                     Next::Waits => {
-                        running.compactions.push(asked);
+                        running.compactions.push(request);
                         break;
                     }
-                    Next::Stage(stage) => asked.stage = stage,
+                    Next::Stage(stage) => request.stage = stage,
                     Next::Over(Ok(swapped)) => {
                         running.compacted.extend(swapped);
                         break;
@@ -101,21 +101,21 @@ impl Machine {
 }
 
 impl Running {
-    fn next_stage(&mut self, asked: &mut AskedCompaction) -> Next {
-        match &mut asked.stage {
-            Stage::Looked(pending) => match pending.try_take() {
+    fn next_stage(&mut self, request: &mut PendingCompaction) -> Next {
+        match &mut request.stage {
+            Stage::Stats(pending) => match pending.try_take() {
                 None => Next::Waits,
                 Some(Err(error)) => Next::Over(Err(error)),
                 Some(Ok(info)) => {
                     let sealed = info.segments.iter().filter(|segment| segment.state == SegmentState::Sealed);
                     let seqs: Vec<Seq> = sealed.map(|segment| segment.seq).collect();
-                    let place = asked.place % seqs.len().max(1);
-                    let seqs: Vec<Seq> = seqs.into_iter().skip(place).take(asked.count).collect();
+                    let place = request.place % seqs.len().max(1);
+                    let seqs: Vec<Seq> = seqs.into_iter().skip(place).take(request.count).collect();
                     let (answer, pending) = pair();
                     // No record is dropped, so later segments do not matter.
                     let basis = Basis { epoch: info.epoch, to: Offset(0) };
-                    let verb = Operation::Group { seqs, basis, answer };
-                    self.ask(asked.log, verb, Stage::Grouped(pending))
+                    let operation = Operation::Group { seqs, basis, answer };
+                    self.submit(request.log, operation, Stage::Grouped(pending))
                 }
             },
             Stage::Grouped(pending) => match pending.try_take() {
@@ -124,8 +124,8 @@ impl Running {
                 Some(Ok(None)) => Next::Over(Ok(None)),
                 Some(Ok(Some(group))) => {
                     let (answer, pending) = pair();
-                    let wanted = Wanted::Rewrite(group.clone(), asked.merge);
-                    let (sieve, stops) = (asked.sieve.clone(), Arc::new(AtomicBool::new(false)));
+                    let wanted = Wanted::Rewrite(group.clone(), request.merge);
+                    let (sieve, stops) = (request.sieve.clone(), Arc::new(AtomicBool::new(false)));
                     self.compactions_in().put([CompactRequest { wanted, sieve, layout: None, stops, answer }]);
                     Next::Stage(Stage::Written(group, pending))
                 }
@@ -133,24 +133,24 @@ impl Running {
             Stage::Written(group, pending) => match pending.try_take() {
                 None => Next::Waits,
                 // An input file was removed meanwhile. A retry would find that the segment has changed.
-                Some(Err(error)) if is_of_a_file(&error) => Next::Over(Ok(None)),
+                Some(Err(error)) if is_file_error(&error) => Next::Over(Ok(None)),
                 Some(Err(error)) => Next::Over(Err(error)),
                 Some(Ok(Compacted::Sifted(_) | Compacted::Stopped)) => Next::Over(Ok(None)),
                 Some(Ok(Compacted::Written(written))) => {
                     let (answer, pending) = pair();
-                    let verb = Operation::Swap { group: group.clone(), written, answer };
-                    self.ask(asked.log, verb, Stage::Swapped(pending))
+                    let operation = Operation::Swap { group: group.clone(), written, answer };
+                    self.submit(request.log, operation, Stage::Swapped(pending))
                 }
             },
             Stage::Swapped(pending) => pending.try_take().map_or(Next::Waits, Next::Over),
         }
     }
 
-    fn ask(&mut self, log: usize, verb: Operation, stage: Stage) -> Next {
-        if self.knows(log) && self.verb(log, verb) { Next::Stage(stage) } else { Next::Over(Ok(None)) }
+    fn submit(&mut self, log: usize, operation: Operation, stage: Stage) -> Next {
+        if self.knows(log) && self.verb(log, operation) { Next::Stage(stage) } else { Next::Over(Ok(None)) }
     }
 }
 
-fn is_of_a_file(error: &VerbError) -> bool {
+fn is_file_error(error: &VerbError) -> bool {
     matches!(error, VerbError::Damaged { .. } | VerbError::Disk(_) | VerbError::NoSuchSegment { .. })
 }

@@ -4,7 +4,7 @@ use super::checker;
 use super::files::Disk;
 use super::model::Seen;
 use super::model::{Model, Sent};
-use super::running::{AskedLog, AskedRead, Opening, Running, TURNS_MAX, open};
+use super::running::{PendingLog, PendingRead, Opening, Running, TURNS_MAX, open};
 use super::step::Step;
 use super::violation::{Checked, broken, ensure};
 use std::time::Duration;
@@ -128,31 +128,31 @@ impl Machine {
             eprintln!("{step:?}");
         }
         match step {
-            Step::OpenLog(log) => self.ask_log(log),
+            Step::OpenLog(log) => self.submit_open_log(log),
             Step::Append { log, batches, records, bytes } => {
-                (0..batches).try_for_each(|_| self.ask_append(log, records, bytes, Level::Durable))
+                (0..batches).try_for_each(|_| self.submit_append(log, records, bytes, Level::Durable))
             }
             Step::AppendAt { log, batches, records, bytes, level } => {
-                (0..batches).try_for_each(|_| self.ask_append(log, records, bytes, level))
+                (0..batches).try_for_each(|_| self.submit_append(log, records, bytes, level))
             }
             Step::UntilDurable { log, now } => {
                 let version = self.model.log(log).version;
-                let asked = self.running().until_durable(log, now, version);
-                self.running().durable.extend(asked);
+                let request = self.running().until_durable(log, now, version);
+                self.running().durable.extend(request);
                 Ok(())
             }
-            Step::Follow { log, records, bytes, off } => self.ask_follow(log, records, bytes, off),
-            Step::Verb { log, ask } => self.ask_verb(log, ask),
+            Step::Follow { log, records, bytes, off } => self.submit_follow(log, records, bytes, off),
+            Step::Verb { log, ask } => self.submit_operation(log, ask),
             Step::Merge { log, place, count } => {
-                self.ask_merge(log, place, count);
+                self.submit_merge(log, place, count);
                 Ok(())
             }
             Step::DeleteSegment { log, place } => self.delete_segment(log, place),
             Step::RebuildIndex { log, place } => self.rebuild_index(log, place),
-            Step::ReadPastDurable { log } => self.ask_read_past_durable(log),
-            Step::Read { log, per_mille, bytes } => self.ask_read(log, per_mille, bytes),
+            Step::ReadPastDurable { log } => self.submit_read_past_durable(log),
+            Step::Read { log, per_mille, bytes } => self.submit_read(log, per_mille, bytes),
             Step::Turn(turns) => (0..turns).try_for_each(|_| self.turn().map(drop)),
-            Step::Answer => self.answer_all(),
+            Step::Answer => self.await_responses(),
             Step::Idle => self.idle(),
             Step::Jump(delta_ms) => {
                 self.world.jump_clock(delta_ms);
@@ -167,7 +167,7 @@ impl Machine {
                 self.recover(None)
             }
             Step::Kill { again_after } => {
-                self.go_to_a_moment()?;
+                self.go_to_crash_point()?;
                 self.kill()?;
                 if let Some(turns) = again_after
                     && !self.start(Some(turns))?
@@ -178,7 +178,7 @@ impl Machine {
                 self.recover(None)
             }
             Step::PowerFailure { loss, again_after } => {
-                self.go_to_a_moment()?;
+                self.go_to_crash_point()?;
                 self.crash(|world| world.power_failure(loss))?;
                 if let Some(turns) = again_after
                     && !self.start(Some(turns))?
@@ -252,7 +252,7 @@ impl Machine {
         let strays = self.running().report.strays.clone();
         checker::files_are_explained(&disk, &strays)?;
         if !self.tolerant {
-            checker::the_tail_is_dead(&disk)?;
+            checker::no_batch_past_the_end(&disk)?;
         }
         for log in 0..self.model.logs.len() {
             let id = self.model.logs[log].id.clone();
@@ -271,8 +271,8 @@ impl Machine {
     }
 
     fn check_log(&mut self, log: usize, epoch: u64, fence: Option<Offset>) -> Checked<bool> {
-        self.ask_log(log)?;
-        self.answer_all()?;
+        self.submit_open_log(log)?;
+        self.await_responses()?;
         let Some((_, opened)) = self.running().opened.get(&log) else { return Ok(false) };
         let bounds = opened.shared.bounds();
         let Some(read) = self.read_all(log, bounds.start)? else { return Ok(false) };
@@ -330,15 +330,15 @@ impl Machine {
     /// # Errors
     /// The first broken promise.
     pub fn turn(&mut self) -> Checked {
-        for place in self.running().next_round() {
-            self.turn_shard(place)?;
+        for index in self.running().next_round() {
+            self.turn_shard(index)?;
         }
         Ok(())
     }
 
-    fn turn_shard(&mut self, place: usize) -> Checked<Turned> {
+    fn turn_shard(&mut self, index: usize) -> Checked<Turned> {
         self.world.keep_moments(self.observer.is_some());
-        let turned = self.running().turn_shard(place);
+        let turned = self.running().turn_shard(index);
         let turned = turned.or_else(|error| broken("a living ring can be turned", error.to_string()))?;
         self.collect()?;
         // This turn's responses were all sent before the snapshot was taken.
@@ -365,26 +365,26 @@ impl Machine {
         broken("what is asked for is started", format!("{parts:?} was never in flight"))
     }
 
-    fn go_to_a_moment(&mut self) -> Checked {
+    fn go_to_crash_point(&mut self) -> Checked {
         if self.running.is_some() {
-            self.world = self.turn_to_a_moment()?;
+            self.world = self.turn_to_crash_point()?;
         }
         Ok(())
     }
 
     /// Runs one more turn. Returns the last of its snapshots that has I/O in flight, if there is one.
-    fn turn_to_a_moment(&mut self) -> Checked<SimWorld> {
+    fn turn_to_crash_point(&mut self) -> Checked<SimWorld> {
         let mut moments = self.turn_with_moments()?;
         let busy = moments.iter().rposition(|moment| !moment.pending().is_empty());
-        Ok(busy.map(|place| moments.swap_remove(place)).or(moments.pop()).unwrap_or_else(|| self.world.snapshot()))
+        Ok(busy.map(|index| moments.swap_remove(index)).or(moments.pop()).unwrap_or_else(|| self.world.snapshot()))
     }
 
     /// Runs one more turn of each thread. Returns a snapshot of each, from between I/O submission and completion.
     fn turn_with_moments(&mut self) -> Checked<Vec<SimWorld>> {
         let mut moments = Vec::new();
-        for place in self.running().next_round() {
+        for index in self.running().next_round() {
             self.world.keep_moments(true);
-            let turned = self.running().turn_shard(place);
+            let turned = self.running().turn_shard(index);
             turned.or_else(|error| broken("a living ring can be turned", error.to_string()))?;
             self.collect()?;
             moments.extend(self.world.take_moment());
@@ -396,7 +396,7 @@ impl Machine {
     ///
     /// # Errors
     /// If a request never completes.
-    pub fn answer_all(&mut self) -> Checked {
+    pub fn await_responses(&mut self) -> Checked {
         for _ in 0..TURNS_MAX {
             if self.running().asked() == 0 {
                 return Ok(());
@@ -411,18 +411,18 @@ impl Machine {
     /// # Errors
     /// If a request or the background work never completes.
     pub fn idle(&mut self) -> Checked {
-        self.answer_all()?;
+        self.await_responses()?;
         let (mut quiet, mut started) = (0, self.world.operations());
         for _ in 0..TURNS_MAX {
             self.turn()?;
             // Sequential work may have no I/O in flight between two turns.
-            let goes_on = self.running().in_flight() > 0 || self.world.operations() > started;
+            let is_busy = self.running().in_flight() > 0 || self.world.operations() > started;
             // A removal that a fault blocks is retried forever.
-            let goes_on = goes_on && !(self.tolerant && self.running().only_rests());
+            let is_busy = is_busy && !(self.tolerant && self.running().only_retries_removal());
             // Free space is polled for as long as it is low.
-            let goes_on = goes_on && !self.running().only_watches();
+            let is_busy = is_busy && !self.running().only_polls_free_space();
             started = self.world.operations();
-            quiet = if goes_on { 0 } else { quiet + 1 };
+            quiet = if is_busy { 0 } else { quiet + 1 };
             if quiet > 8 {
                 return Ok(());
             }
@@ -444,8 +444,8 @@ impl Machine {
             self.turn()?;
         }
         let mut clean = true;
-        for place in (0..self.config.shards).rev() {
-            clean &= self.close_shard(place)?;
+        for index in (0..self.config.shards).rev() {
+            clean &= self.close_shard(index)?;
         }
         ensure(self.running().asked() == 0, "every command is answered", || "not all when it closed".to_owned())?;
         self.running = None;
@@ -458,9 +458,9 @@ impl Machine {
     fn close_shard(&mut self, closing: usize) -> Checked<bool> {
         let mut answer = self.running().close(closing);
         for _ in 0..TURNS_MAX {
-            for place in self.running().next_round() {
-                let turned = self.turn_shard(place)?;
-                if place != closing || turned != Turned::Closed {
+            for index in self.running().next_round() {
+                let turned = self.turn_shard(index)?;
+                if index != closing || turned != Turned::Closed {
                     continue;
                 }
                 let answer = answer.try_take();
@@ -468,7 +468,7 @@ impl Machine {
                 ensure(clean || (self.tolerant && answer.is_some()), "closing finishes what was asked for", || {
                     format!("{answer:?}")
                 })?;
-                self.running().shards[place] = None;
+                self.running().shards[index] = None;
                 return Ok(clean);
             }
         }
@@ -495,11 +495,11 @@ impl Machine {
         drop(shards);
         queues.iter().for_each(|queue| queue.abandon());
         let open = [appends.len(), reads.len(), opening.len(), durable.len(), verbs.len()];
-        let gone = appends.into_iter().filter_map(|mut asked| asked.answer.try_take()).count()
-            + reads.into_iter().filter_map(|mut asked| asked.answer.try_take()).count()
-            + opening.into_iter().filter_map(|mut asked| asked.answer.try_take()).count()
-            + durable.into_iter().filter_map(|mut asked| asked.answer.try_take()).count()
-            + verbs.into_iter().filter_map(|asked| asked.answer.take_any()).count();
+        let gone = appends.into_iter().filter_map(|mut request| request.answer.try_take()).count()
+            + reads.into_iter().filter_map(|mut request| request.answer.try_take()).count()
+            + opening.into_iter().filter_map(|mut request| request.answer.try_take()).count()
+            + durable.into_iter().filter_map(|mut request| request.answer.try_take()).count()
+            + verbs.into_iter().filter_map(|request| request.answer.take_any()).count();
         let outstanding: Vec<(usize, usize)> = queues.iter().map(|queue| queue.outstanding()).collect();
         let answered = gone == open.iter().sum::<usize>() && outstanding.iter().all(|left| *left == (0, 0));
         ensure(answered, "every command is answered, also by a shard that dies", || {
@@ -511,34 +511,34 @@ impl Machine {
         if self.running.is_some() { self.crash(how) } else { Ok(()) }
     }
 
-    fn ask_log(&mut self, log: usize) -> Checked {
-        if self.model.log(log).is_going() {
+    fn submit_open_log(&mut self, log: usize) -> Checked {
+        if self.model.log(log).is_being_deleted() {
             return Ok(());
         }
         let id = self.model.log(log).id.clone();
         if let Some(answer) = self.running().open_log(id) {
             self.model.log(log).gone = false;
-            self.running().opening.push(AskedLog { log, answer });
+            self.running().opening.push(PendingLog { log, answer });
         }
         Ok(())
     }
 
-    fn ask_append(&mut self, log: usize, records: usize, bytes: usize, level: Level) -> Checked {
-        self.hand_over(log, records, bytes, (level, None));
+    fn submit_append(&mut self, log: usize, records: usize, bytes: usize, level: Level) -> Checked {
+        self.submit_batch(log, records, bytes, (level, None));
         Ok(())
     }
 
     /// Submits a batch with a preassigned offset, as a follower would. The offset is the log's end plus `off`.
-    fn ask_follow(&mut self, log: usize, records: usize, bytes: usize, off: i64) -> Checked {
+    fn submit_follow(&mut self, log: usize, records: usize, bytes: usize, off: i64) -> Checked {
         let end = self.model.log(log).sent_end();
         let expected = Offset(end.0.saturating_add_signed(off));
-        self.hand_over(log, records, bytes, (Level::Durable, Some(expected)));
+        self.submit_batch(log, records, bytes, (Level::Durable, Some(expected)));
         Ok(())
     }
 
-    fn hand_over(&mut self, log: usize, records: usize, bytes: usize, (level, expected): (Level, Option<Offset>)) {
+    fn submit_batch(&mut self, log: usize, records: usize, bytes: usize, (level, expected): (Level, Option<Offset>)) {
         let (running, model) = (self.running.as_mut().expect("the store is open"), &mut self.model);
-        if !running.knows(log) || model.log(log).is_going() {
+        if !running.knows(log) || model.log(log).is_being_deleted() {
             return;
         }
         // A fence or truncation silently drops batches that were only accepted.
@@ -553,25 +553,25 @@ impl Machine {
         }
     }
 
-    fn ask_read(&mut self, log: usize, per_mille: u64, bytes: usize) -> Checked {
+    fn submit_read(&mut self, log: usize, per_mille: u64, bytes: usize) -> Checked {
         if !self.running().knows(log) {
             return Ok(());
         }
         let (start, end, version) = self.model.log(log).readable();
         let offset = Offset(start.0 + end.since(start) * per_mille / 1000);
         if let Some(answer) = self.running().read(log, offset, bytes, false) {
-            self.running().reads.push(AskedRead { log, offset, end, past_durable: false, version, answer });
+            self.running().reads.push(PendingRead { log, offset, end, past_durable: false, version, answer });
         }
         Ok(())
     }
 
-    fn ask_read_past_durable(&mut self, log: usize) -> Checked {
+    fn submit_read_past_durable(&mut self, log: usize) -> Checked {
         if !self.running().knows(log) {
             return Ok(());
         }
         let (_, offset, version) = self.model.log(log).readable();
         if let Some(answer) = self.running().read(log, offset, 8_000, true) {
-            self.running().reads.push(AskedRead { log, offset, end: offset, past_durable: true, version, answer });
+            self.running().reads.push(PendingRead { log, offset, end: offset, past_durable: true, version, answer });
         }
         Ok(())
     }

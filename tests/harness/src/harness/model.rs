@@ -1,6 +1,6 @@
 //! A deliberately simple model of what the store must hold.
 
-use super::change::{AskedChange, Change, possible};
+use super::change::{PendingChange, Change, possible};
 use super::checker;
 use super::violation::{Checked, Violation};
 use std::collections::VecDeque;
@@ -71,7 +71,7 @@ pub struct LogModel {
     /// It was durably deleted, and has not been requested again.
     pub gone: bool,
     /// Requested changes whose outcome is not known yet, in order.
-    pub changes: Vec<AskedChange>,
+    pub changes: Vec<PendingChange>,
     /// Incremented whenever readable data is removed, or its removal is requested.
     pub version: u64,
 }
@@ -104,16 +104,16 @@ impl LogModel {
 
     /// Whether a request to delete it is outstanding.
     #[must_use]
-    pub fn is_going(&self) -> bool {
-        self.changes.iter().any(|asked| asked.change == Change::Delete && !asked.failed)
+    pub fn is_being_deleted(&self) -> bool {
+        self.changes.iter().any(|request| request.change == Change::Delete && !request.failed)
     }
 
     /// Records that the log still exists, so neither a pending deletion nor any later change was applied.
     pub fn was_not_deleted(&mut self) {
-        let is_deletion = |asked: &AskedChange| asked.change == Change::Delete;
-        let first = self.changes.iter().position(|asked| is_deletion(asked) && !asked.failed);
+        let is_deletion = |request: &PendingChange| request.change == Change::Delete;
+        let first = self.changes.iter().position(|request| is_deletion(request) && !request.failed);
         self.changes.truncate(first.unwrap_or(self.changes.len()));
-        self.changes.retain(|asked| !is_deletion(asked));
+        self.changes.retain(|request| !is_deletion(request));
     }
 
     /// Its start, end and version.
@@ -156,8 +156,8 @@ impl LogModel {
     /// The offset of a waiting batch, assuming that no earlier one is dropped.
     #[must_use]
     pub fn offset_of(&self, serial: u64) -> Option<Offset> {
-        let place = self.waiting.iter().position(|sent| sent.serial == serial)?;
-        Some(self.waiting.iter().take(place).fold(self.end(), |end, sent| end.plus(sent.records)))
+        let index = self.waiting.iter().position(|sent| sent.serial == serial)?;
+        Some(self.waiting.iter().take(index).fold(self.end(), |end, sent| end.plus(sent.records)))
     }
 
     /// Drops failed batches before `serial`, newest first, until the rest end at `end`, where the log resumed.
@@ -178,8 +178,8 @@ impl LogModel {
     }
 
     fn forget_accepted_before(&mut self, serial: u64) -> bool {
-        let place = self.waiting.iter().position(|sent| sent.serial == serial).unwrap_or_default();
-        let accepted = self.waiting.iter().take(place).rposition(|sent| sent.answered == Some(Level::Accepted));
+        let index = self.waiting.iter().position(|sent| sent.serial == serial).unwrap_or_default();
+        let accepted = self.waiting.iter().take(index).rposition(|sent| sent.answered == Some(Level::Accepted));
         accepted.and_then(|accepted| self.waiting.remove(accepted)).is_some()
     }
 
@@ -200,8 +200,8 @@ impl LogModel {
     }
 
     fn take_waiting(&mut self, serial: u64) -> Option<Sent> {
-        let place = self.waiting.iter().position(|sent| sent.serial == serial)?;
-        self.waiting.remove(place)
+        let index = self.waiting.iter().position(|sent| sent.serial == serial)?;
+        self.waiting.remove(index)
     }
 }
 
@@ -255,7 +255,7 @@ impl Model {
                 && (log.forget_failed_before(serial) || log.forget_accepted_before(serial))
             {}
         }
-        checker::answered_in_order(log, serial, receipt)?;
+        checker::acknowledged_in_order(log, serial, receipt)?;
         if receipt.level == Level::Durable {
             log.hold_through(receipt.end, receipt.store_time_ms);
         } else if let Some(sent) = log.waiting.iter_mut().find(|sent| sent.serial == serial) {
@@ -356,7 +356,7 @@ impl Model {
     pub fn missing(&mut self, log: usize) -> Checked {
         let log = self.log(log);
         let deleted = possible(&log.changes).iter().map(|made| log.with_changes(made)).find(|log| log.gone);
-        checker::a_log_that_was_made_stays(log, deleted.is_some())?;
+        checker::created_log_exists(log, deleted.is_some())?;
         if let Some(deleted) = deleted {
             *log = deleted;
         }

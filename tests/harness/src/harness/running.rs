@@ -1,6 +1,6 @@
 //! A simulated store process, with its open shards and outstanding requests.
 
-use super::compact::AskedCompaction;
+use super::compact::PendingCompaction;
 use super::model::Model;
 use super::violation::{Checked, broken};
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ pub const TURNS_MAX: usize = 200_000;
 
 /// An outstanding append.
 #[derive(Debug)]
-pub struct AskedAppend {
+pub struct PendingAppend {
     /// Its log in the model.
     pub log: usize,
     /// Its batch's serial number.
@@ -56,7 +56,7 @@ pub struct AskedAppend {
 
 /// An outstanding read.
 #[derive(Debug)]
-pub struct AskedRead {
+pub struct PendingRead {
     /// Its log in the model.
     pub log: usize,
     /// The offset to read from.
@@ -73,7 +73,7 @@ pub struct AskedRead {
 
 /// A wait for durability.
 #[derive(Debug)]
-pub struct AskedDurable {
+pub struct PendingDurable {
     /// Its log in the model.
     pub log: usize,
     /// One past the last offset that is waited for.
@@ -86,7 +86,7 @@ pub struct AskedDurable {
 
 /// A log that is being opened.
 #[derive(Debug)]
-pub struct AskedLog {
+pub struct PendingLog {
     /// Its number in the model.
     pub log: usize,
     /// The pending response.
@@ -95,7 +95,7 @@ pub struct AskedLog {
 
 /// An outstanding operation other than an append or a read.
 #[derive(Debug)]
-pub struct AskedVerb {
+pub struct PendingOperation {
     /// Its log in the model.
     pub log: usize,
     /// Its sequence number. Earlier requests have smaller ones.
@@ -103,12 +103,12 @@ pub struct AskedVerb {
     /// How many changes it makes to the model.
     pub changes: usize,
     /// The pending response.
-    pub answer: VerbAnswer,
+    pub answer: OperationResponse,
 }
 
 /// The pending response to an operation, by kind of operation.
 #[derive(Debug)]
-pub enum VerbAnswer {
+pub enum OperationResponse {
     /// A truncation.
     Truncate(Pending<Verdict<Truncated>>),
     /// A trim.
@@ -144,23 +144,23 @@ pub struct Running {
     /// The open logs and their shards, by number in the model.
     pub opened: BTreeMap<usize, (usize, OpenedLog)>,
     /// Outstanding appends, in submission order.
-    pub appends: Vec<AskedAppend>,
+    pub appends: Vec<PendingAppend>,
     /// Outstanding reads.
-    pub reads: Vec<AskedRead>,
+    pub reads: Vec<PendingRead>,
     /// Logs that are being opened.
-    pub opening: Vec<AskedLog>,
+    pub opening: Vec<PendingLog>,
     /// Waits for durability.
-    pub durable: Vec<AskedDurable>,
+    pub durable: Vec<PendingDurable>,
     /// Other outstanding operations, in submission order.
-    pub verbs: Vec<AskedVerb>,
+    pub verbs: Vec<PendingOperation>,
     /// Compactions in progress.
-    pub compactions: Vec<AskedCompaction>,
+    pub compactions: Vec<PendingCompaction>,
     /// The results of completed compactions.
     pub compacted: Vec<Swapped>,
     /// The last receipt of each log.
     pub receipts: BTreeMap<usize, Receipt>,
     /// The background task that removes files, until it ends.
-    remover: Option<Removing>,
+    remover: Option<RemoverTask>,
     /// What the shards share.
     siblings: Arc<Siblings>,
     /// Tells the shards about the flushes of the remover, while it runs.
@@ -192,12 +192,12 @@ pub fn shard_of(log: &LogId, shards: usize) -> usize {
     crc32c(log.topic.as_bytes()).wrapping_add(log.range.get()) as usize % shards.max(1)
 }
 
-type Removing = Pin<Box<dyn Future<Output = Result<(), strandline::error::ManifestError>>>>;
+type RemoverTask = Pin<Box<dyn Future<Output = Result<(), strandline::error::ManifestError>>>>;
 
 type Work<T> = Pin<Box<dyn Future<Output = Result<T, OpenError>>>>;
 
 /// A shard during startup.
-enum Part {
+enum ShardState {
     Opens(Work<(Shard<SimDisk>, OpenReport)>),
     Open(Box<Shard<SimDisk>>),
 }
@@ -220,7 +220,7 @@ pub fn open(
         let (disk, config) = (disks[0].clone(), config.clone());
         Some(Box::pin(async move { shard::open_manifest(&disk, &config).await }))
     };
-    let (mut parts, mut remover, mut report): (Vec<Part>, _, _) = (Vec::new(), None, OpenReport::default());
+    let (mut parts, mut remover, mut report): (Vec<ShardState>, _, _) = (Vec::new(), None, OpenReport::default());
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     let mut quiet = 0;
     for turn in 0..TURNS_MAX {
@@ -238,22 +238,22 @@ pub fn open(
                 }
             }
         }
-        for place in shuffled(&mut order, parts.len()) {
-            let Part::Opens(work) = &mut parts[place] else { continue };
+        for index in shuffled(&mut order, parts.len()) {
+            let ShardState::Opens(work) = &mut parts[index] else { continue };
             match work.as_mut().poll(&mut context) {
                 std::task::Poll::Pending => {}
                 std::task::Poll::Ready(Err(error)) => return Ok(Opening::Refused(error)),
                 std::task::Poll::Ready(Ok((shard, part))) => {
                     report.absorb(part);
-                    parts[place] = Part::Open(Box::new(shard));
+                    parts[index] = ShardState::Open(Box::new(shard));
                 }
             }
         }
-        let still = |part: &Part| matches!(part, Part::Opens(_));
+        let still = |part: &ShardState| matches!(part, ShardState::Opens(_));
         if reading.is_none() && !parts.iter().any(still) {
             let open = |part| match part {
-                Part::Open(shard) => Some(*shard),
-                Part::Opens(_) => None,
+                ShardState::Open(shard) => Some(*shard),
+                ShardState::Opens(_) => None,
             };
             let shards = parts.into_iter().map(open).collect();
             let remover = remover.expect("the manifest was read");
@@ -266,10 +266,10 @@ pub fn open(
         if quiet > 4 * disks.len() {
             return broken("opening never hangs", "it waits and nothing is in flight");
         }
-        for place in shuffled(&mut order, disks.len()) {
-            match parts.get_mut(place) {
-                Some(Part::Open(shard)) => drop(shard.turn().expect("a living disk can be turned")),
-                _ => disks[place].turn(Wait::Event).expect("a living disk can be turned"),
+        for index in shuffled(&mut order, disks.len()) {
+            match parts.get_mut(index) {
+                Some(ShardState::Open(shard)) => drop(shard.turn().expect("a living disk can be turned")),
+                _ => disks[index].turn(Wait::Event).expect("a living disk can be turned"),
             }
             seen()?;
         }
@@ -278,7 +278,7 @@ pub fn open(
 }
 
 /// Creates the remover task, with its own disk handle.
-fn removing(opened: &Opened<SimDisk>, disk: &SimDisk, config: &CheckedConfig) -> Removing {
+fn removing(opened: &Opened<SimDisk>, disk: &SimDisk, config: &CheckedConfig) -> RemoverTask {
     let (siblings, exchange) = (opened.siblings.clone(), opened.siblings.removal.clone());
     let alarm = Box::new(move |error: &DiskError| siblings.note_failed_flush(error));
     let manifest = (opened.store, opened.manifest.edits());
@@ -286,7 +286,7 @@ fn removing(opened: &Opened<SimDisk>, disk: &SimDisk, config: &CheckedConfig) ->
 }
 
 /// Distributes the logs over the shards and starts opening each, as a real store's threads do.
-fn spread(opened: Opened<SimDisk>, disks: &[SimDisk], queues: &[Arc<Queue>], config: &CheckedConfig) -> Vec<Part> {
+fn spread(opened: Opened<SimDisk>, disks: &[SimDisk], queues: &[Arc<Queue>], config: &CheckedConfig) -> Vec<ShardState> {
     let Opened { manifest, store, life, logs, siblings, .. } = opened;
     let edits = manifest.edits();
     let mut shares: Vec<Vec<_>> = (0..disks.len()).map(|_| Vec::new()).collect();
@@ -297,24 +297,24 @@ fn spread(opened: Opened<SimDisk>, disks: &[SimDisk], queues: &[Arc<Queue>], con
     let parts = shares.into_iter().zip(disks).zip(queues).map(|((logs, disk), queue)| {
         let (edits, siblings, manifest) = (edits.clone(), siblings.clone(), manifest.take());
         let share = Share { store, life, edits, manifest, siblings, logs };
-        Part::Opens(Box::pin(shard::open_logs(disk.clone(), config.clone(), queue.clone(), share)))
+        ShardState::Opens(Box::pin(shard::open_logs(disk.clone(), config.clone(), queue.clone(), share)))
     });
     parts.collect()
 }
 
 fn shuffled(random: &mut Random, count: usize) -> Vec<usize> {
-    let mut places: Vec<usize> = (0..count).collect();
-    for place in (1..count).rev() {
-        places.swap(place, random.below(place + 1));
+    let mut indexes: Vec<usize> = (0..count).collect();
+    for index in (1..count).rev() {
+        indexes.swap(index, random.below(index + 1));
     }
-    places
+    indexes
 }
 
 impl Running {
     fn new(
         (disks, queues): (Vec<SimDisk>, Vec<Arc<Queue>>),
         shards: Vec<Option<Shard<SimDisk>>>,
-        (remover, siblings): (Removing, Arc<Siblings>),
+        (remover, siblings): (RemoverTask, Arc<Siblings>),
         report: OpenReport,
         order: Random,
     ) -> Running {
@@ -352,8 +352,8 @@ impl Running {
     ///
     /// # Errors
     /// If its ring fails.
-    pub fn turn_shard(&mut self, place: usize) -> Result<Turned, DiskError> {
-        match self.shards.get_mut(place) {
+    pub fn turn_shard(&mut self, index: usize) -> Result<Turned, DiskError> {
+        match self.shards.get_mut(index) {
             Some(Some(shard)) => shard.turn().inspect(|_| shard.check_invariants()),
             Some(None) => Ok(Turned::Closed),
             None => self.turn_remover(),
@@ -385,7 +385,7 @@ impl Running {
 
     /// Whether the shards are idle, and the remover is only waiting to retry failed removals.
     #[must_use]
-    pub fn only_rests(&self) -> bool {
+    pub fn only_retries_removal(&self) -> bool {
         let removed = self.removed();
         let shards = self.disks.iter().take(self.shards.len());
         removed.resting > 0 && removed.waiting == removed.resting && shards.map(Disk::in_flight).sum::<usize>() == 0
@@ -393,7 +393,7 @@ impl Running {
 
     /// Whether the only activity is the remover's polling of free space.
     #[must_use]
-    pub fn only_watches(&self) -> bool {
+    pub fn only_polls_free_space(&self) -> bool {
         let short = self.pressure().stage > Stage::Calm;
         let shards = self.disks.iter().take(self.shards.len());
         let idle = shards.map(Disk::in_flight).sum::<usize>() == 0 && self.disks[self.shards.len()].in_flight() <= 1;
@@ -468,14 +468,14 @@ impl Running {
         self.opened.contains_key(&log)
     }
 
-    fn way_to(&self, log: usize) -> (Arc<Queue>, LogNumber) {
+    fn route_to(&self, log: usize) -> (Arc<Queue>, LogNumber) {
         let (shard, opened) = &self.opened[&log];
         (self.queues[*shard].clone(), opened.number)
     }
 
     /// Submits a batch. Returns false if the queue is full or closed.
-    pub fn append(&mut self, asked: (usize, u64), batch: Batch, level: Level, model: &Model) -> bool {
-        self.append_at(asked, batch, (level, None), model)
+    pub fn append(&mut self, request: (usize, u64), batch: Batch, level: Level, model: &Model) -> bool {
+        self.append_at(request, batch, (level, None), model)
     }
 
     /// As `append`, optionally with a preassigned first offset.
@@ -486,7 +486,7 @@ impl Running {
         (level, expected): (Level, Option<Offset>),
         model: &Model,
     ) -> bool {
-        let (queue, number) = self.way_to(log);
+        let (queue, number) = self.route_to(log);
         if queue.is_closed() {
             return false;
         }
@@ -494,15 +494,15 @@ impl Running {
             return false;
         };
         let of_log = model.logs.get(log);
-        let asked_for = of_log.is_some_and(|log| !log.changes.is_empty());
+        let has_changes = of_log.is_some_and(|log| !log.changes.is_empty());
         let fenced = of_log.is_some_and(|log| log.fence.is_some());
-        self.appends.push(AskedAppend {
+        self.appends.push(PendingAppend {
             log,
             serial,
             expected,
-            may_be_refused: asked_for || fenced,
+            may_be_refused: has_changes || fenced,
             after_failed: of_log.and_then(|log| log.waiting.iter().rfind(|sent| sent.failed)).map(|sent| sent.serial),
-            must_be_refused: fenced && !asked_for && expected.is_none(),
+            must_be_refused: fenced && !has_changes && expected.is_none(),
             answer: pending,
         });
         true
@@ -512,8 +512,8 @@ impl Running {
     ///
     /// # Panics
     /// When the queue is full.
-    pub fn append_apart(&mut self, log: usize, batch: Batch) -> Pending<AppendAnswer> {
-        let (queue, log) = self.way_to(log);
+    pub fn append_untracked(&mut self, log: usize, batch: Batch) -> Pending<AppendAnswer> {
+        let (queue, log) = self.route_to(log);
         queue.append(log, batch, Level::Durable, Place::Next).expect("room in the queue")
     }
 
@@ -525,7 +525,7 @@ impl Running {
         bytes: usize,
         past_durable: bool,
     ) -> Option<strandline::Reading> {
-        let (queue, number) = self.way_to(log);
+        let (queue, number) = self.route_to(log);
         let admitted = queue.admit(Class::Read).ok()?;
         let (answer, pending) = pair();
         queue.push(Command::Read { log: number, offset, bytes, past_durable, answer, admitted });
@@ -533,16 +533,16 @@ impl Running {
     }
 
     /// Waits for the last receipt of a log to become durable; `None` when there is none, or the queue is full.
-    pub fn until_durable(&mut self, log: usize, now: bool, version: u64) -> Option<AskedDurable> {
+    pub fn until_durable(&mut self, log: usize, now: bool, version: u64) -> Option<PendingDurable> {
         let receipt = *self.receipts.get(&log)?;
         if !self.knows(log) {
             return None;
         }
-        let (queue, number) = self.way_to(log);
+        let (queue, number) = self.route_to(log);
         let admitted = queue.admit(Class::Wait).ok()?;
         let (answer, pending) = pair();
         queue.push(Command::UntilDurable { log: number, receipt, now, answer, admitted });
-        Some(AskedDurable { log, end: receipt.end, version, answer: pending })
+        Some(PendingDurable { log, end: receipt.end, version, answer: pending })
     }
 
     /// Requests a log. Returns `None` if the queue is full.
@@ -569,10 +569,10 @@ impl Running {
     }
 
     /// Submits an operation. Returns false if the queue is full.
-    pub fn verb(&mut self, log: usize, verb: Operation) -> bool {
-        let (queue, number) = self.way_to(log);
+    pub fn verb(&mut self, log: usize, operation: Operation) -> bool {
+        let (queue, number) = self.route_to(log);
         let Ok(admitted) = queue.admit(Class::Control) else { return false };
-        queue.push(Command::Operation { log: number, operation: verb, admitted });
+        queue.push(Command::Operation { log: number, operation, admitted });
         true
     }
 
@@ -582,9 +582,9 @@ impl Running {
     }
 
     /// Asks one shard to close.
-    pub fn close(&mut self, place: usize) -> Pending<Result<(), CloseError>> {
+    pub fn close(&mut self, index: usize) -> Pending<Result<(), CloseError>> {
         let (answer, pending) = pair();
-        self.queues[place].push(Command::Close { answer });
+        self.queues[index].push(Command::Close { answer });
         pending
     }
 }

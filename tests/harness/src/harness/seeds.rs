@@ -17,8 +17,8 @@ pub fn seeds(count: u64) -> Vec<u64> {
     if let Some(seed) = number("STRANDLINE_SEED") {
         return vec![seed];
     }
-    let asked = number("STRANDLINE_SEEDS");
-    let (fixed, fresh) = (asked.unwrap_or(count), asked.unwrap_or(count / 4));
+    let configured = number("STRANDLINE_SEEDS");
+    let (fixed, fresh) = (configured.unwrap_or(count), configured.unwrap_or(count / 4));
     let start = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_nanos() as u64);
     let start = start / 1_000 % 1_000_000_000_000;
     eprintln!("seeds 0..{fixed} and {start}..{}", start + fresh);

@@ -12,47 +12,47 @@ use strandline_disk::sim::{SimWorld, drive};
 use strandline_disk::{Disk as _, Name, transfer};
 
 /// A log that a snapshot holds only a prefix of, with the first missing offset and the cause.
-pub type CutShort = (usize, Offset, VerbError);
+pub type PartialLog = (usize, Offset, VerbError);
 
 impl Machine {
     /// Takes a snapshot of these logs. Returns those that it holds only a prefix of.
     ///
     /// # Errors
     /// The promise that was broken meanwhile.
-    pub fn snapshot(&mut self, name: &str, logs: &[usize]) -> Checked<Result<Vec<CutShort>, SnapshotError>> {
+    pub fn snapshot(&mut self, name: &str, logs: &[usize]) -> Checked<Result<Vec<PartialLog>, SnapshotError>> {
         let name = Name::new(name).expect("a plain name");
-        let begun = self.ask_snapshot(|answer| SnapshotAsked::Begin { name: name.clone(), answer })?;
+        let begun = self.snapshot_request(|answer| SnapshotAsked::Begin { name: name.clone(), answer })?;
         if let Err(error) = begun {
             return Ok(Err(error));
         }
-        let (mut records, mut cut_short) = (BTreeMap::new(), Vec::new());
+        let (mut records, mut partial_logs) = (BTreeMap::new(), Vec::new());
         for log in logs {
-            let sealed: Verdict<Sealed> = self.ask_of_log(*log, |answer| Operation::Seal { at: None, answer })?;
+            let sealed: Verdict<Sealed> = self.log_request(*log, |answer| Operation::Seal { at: None, answer })?;
             let linked: Verdict<Linked> =
-                self.ask_of_log(*log, |answer| Operation::Link { snapshot: name.clone(), answer })?;
+                self.log_request(*log, |answer| Operation::Link { snapshot: name.clone(), answer })?;
             match linked {
                 Ok(linked) => {
-                    cut_short.extend(linked.lacks(sealed).map(|why| (*log, linked.end, why)));
+                    partial_logs.extend(linked.lacks(sealed).map(|why| (*log, linked.end, why)));
                     records.insert(self.model.logs[*log].id.clone(), linked.record);
                 }
                 Err(error) => return Ok(Err(SnapshotError::Verb(error))),
             }
         }
-        let ended = self.ask_snapshot(|answer| SnapshotAsked::End { name: name.clone(), logs: records, answer })?;
-        Ok(ended.map(|()| cut_short))
+        let ended = self.snapshot_request(|answer| SnapshotAsked::End { name: name.clone(), logs: records, answer })?;
+        Ok(ended.map(|()| partial_logs))
     }
 
-    fn ask_snapshot(&mut self, asked: impl FnOnce(Answer<SnapshotAnswer>) -> SnapshotAsked) -> Checked<SnapshotAnswer> {
+    fn snapshot_request(&mut self, request: impl FnOnce(Answer<SnapshotAnswer>) -> SnapshotAsked) -> Checked<SnapshotAnswer> {
         let (answer, pending) = pair();
         let queue = self.running().queues[0].clone();
         let admitted = queue.admit(Class::Control).unwrap_or_else(|_| panic!("nothing else is asked"));
-        queue.push(Command::Snapshot { asked: asked(answer), admitted });
+        queue.push(Command::Snapshot { asked: request(answer), admitted });
         self.until(pending)
     }
 
-    fn ask_of_log<T: Unanswered>(&mut self, log: usize, verb: impl FnOnce(Answer<T>) -> Operation) -> Checked<T> {
+    fn log_request<T: Unanswered>(&mut self, log: usize, operation: impl FnOnce(Answer<T>) -> Operation) -> Checked<T> {
         let (answer, pending) = pair();
-        assert!(self.running().verb(log, verb(answer)), "nothing else is asked");
+        assert!(self.running().verb(log, operation(answer)), "nothing else is asked");
         self.until(pending)
     }
 
@@ -85,7 +85,7 @@ pub fn restored(world: &SimWorld, name: &str) -> Option<SimWorld> {
 ///
 /// # Panics
 /// If the file is missing, or this was called before.
-pub fn give_another_name(world: &SimWorld, segment: &str) {
+pub fn hard_link_segment(world: &SimWorld, segment: &str) {
     let disk = world.open();
     let (root, name) = (disk.root(), |text: &str| Name::new(text).expect("a plain name"));
     let linked = drive(&disk, async {

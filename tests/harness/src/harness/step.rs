@@ -18,7 +18,7 @@ pub enum At {
 
 /// An operation other than an append or a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ask {
+pub enum LogOp {
     /// Drops everything at or past an offset.
     Truncate(At),
     /// Deletes everything before an offset.
@@ -84,7 +84,7 @@ pub enum Step {
         /// The log.
         log: usize,
         /// The operation.
-        ask: Ask,
+        ask: LogOp,
     },
     /// Deletes a segment, and waits. This succeeds only for the oldest segment, once it is sealed.
     DeleteSegment {

@@ -1,11 +1,11 @@
 //! Submits operations other than appends and reads, and checks their responses against the model.
 
-use super::change::{AskedChange, Change};
+use super::change::{PendingChange, Change};
 use super::files::Disk;
 use super::machine::Machine;
 use super::model::Model;
-use super::running::{AskedVerb, Running, VerbAnswer};
-use super::step::{Ask, At};
+use super::running::{PendingOperation, Running, OperationResponse};
+use super::step::{LogOp, At};
 use super::violation::{Checked, broken, ensure};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -20,9 +20,9 @@ use strandline_disk::BLOCK;
 
 impl Machine {
     /// Submits an operation.
-    pub(super) fn ask_verb(&mut self, log: usize, ask: Ask) -> Checked {
+    pub(super) fn submit_operation(&mut self, log: usize, ask: LogOp) -> Checked {
         let (running, model) = (self.running.as_mut().expect("the store is open"), &mut self.model);
-        if !running.knows(log) || model.log(log).is_going() {
+        if !running.knows(log) || model.log(log).is_being_deleted() {
             return Ok(());
         }
         let (start, end) = (model.log(log).start, model.log(log).sent_end());
@@ -32,31 +32,31 @@ impl Machine {
             At::Past(past) => end.plus(past),
             At::Start => start,
         };
-        let (verb, answer, changes) = verb_of(ask, offset);
+        let (operation, answer, changes) = operation_of(ask, offset);
         self.serial += 1;
         let serial = self.serial;
-        if running.verb(log, verb) {
+        if running.verb(log, operation) {
             let of_log = model.log(log);
-            of_log.version += u64::from(changes.iter().any(|change| change.takes_away()));
-            of_log.changes.extend(changes.iter().map(|change| AskedChange { serial, change: *change, failed: false }));
-            running.verbs.push(AskedVerb { log, serial, changes: changes.len(), answer });
+            of_log.version += u64::from(changes.iter().any(|change| change.removes_data()));
+            of_log.changes.extend(changes.iter().map(|change| PendingChange { serial, change: *change, failed: false }));
+            running.verbs.push(PendingOperation { log, serial, changes: changes.len(), answer });
         }
         Ok(())
     }
 
     /// Processes completed operations, in submission order for each log.
-    pub(super) fn collect_verbs(&mut self) -> Checked {
+    pub(super) fn collect_operations(&mut self) -> Checked {
         let Some(running) = self.running.as_mut() else { return Ok(()) };
-        let mut asked = std::mem::take(&mut running.verbs);
+        let mut request = std::mem::take(&mut running.verbs);
         let (mut outcome, mut waits) = (Ok(()), Vec::new());
-        asked.retain_mut(|asked| {
-            if outcome.is_err() || waits.contains(&asked.log) {
+        request.retain_mut(|request| {
+            if outcome.is_err() || waits.contains(&request.log) {
                 return true;
             }
-            match self.take_verb(asked) {
+            match self.take_response(request) {
                 Ok(true) => false,
                 Ok(false) => {
-                    waits.push(asked.log);
+                    waits.push(request.log);
                     true
                 }
                 Err(violation) => {
@@ -66,20 +66,20 @@ impl Machine {
             }
         });
         if let Some(running) = self.running.as_mut() {
-            running.verbs = asked;
+            running.verbs = request;
         }
         outcome
     }
 
     /// Processes an operation's response. Returns false if it has not arrived.
-    fn take_verb(&mut self, asked: &mut AskedVerb) -> Checked<bool> {
-        let (log, serial) = (asked.log, asked.serial);
-        match &mut asked.answer {
-            VerbAnswer::Truncate(pending) => {
+    fn take_response(&mut self, request: &mut PendingOperation) -> Checked<bool> {
+        let (log, serial) = (request.log, request.serial);
+        match &mut request.answer {
+            OperationResponse::Truncate(pending) => {
                 let Some(answer) = pending.try_take() else { return Ok(false) };
                 self.settle_failed((log, serial), &answer, |cut| Some(cut.end.plus(cut.dropped)));
                 let before = self.model.log(log).clone();
-                let Some(cut) = self.take_verdict(asked, answer)? else { return Ok(true) };
+                let Some(cut) = self.take_verdict(request, answer)? else { return Ok(true) };
                 let after = &self.model.logs[log];
                 let dropped = before_end(&before, serial).since(after.end());
                 let right = (cut.end, cut.dropped, cut.epoch.0) == (after.end(), dropped, after.epoch);
@@ -88,54 +88,54 @@ impl Machine {
                 })?;
                 self.forget_receipt(log, dropped > 0);
             }
-            VerbAnswer::Trim(pending) => {
+            OperationResponse::Trim(pending) => {
                 let Some(answer) = pending.try_take() else { return Ok(false) };
-                let Some(start) = self.take_verdict(asked, answer)? else { return Ok(true) };
+                let Some(start) = self.take_verdict(request, answer)? else { return Ok(true) };
                 let wanted = self.model.logs[log].start;
                 ensure(start == wanted, "a trim says where the log starts", || format!("{start} and not {wanted}"))?;
             }
-            VerbAnswer::Seal(pending) => {
+            OperationResponse::Seal(pending) => {
                 let Some(answer) = pending.try_take() else { return Ok(false) };
                 self.settle_failed((log, serial), &answer, |sealed| Some(sealed.end.plus(sealed.dropped)));
                 let before = self.model.log(log).clone();
-                let Some(sealed) = self.take_verdict(asked, answer)? else { return Ok(true) };
+                let Some(sealed) = self.take_verdict(request, answer)? else { return Ok(true) };
                 self.forget_receipt(log, sealed.dropped > 0);
                 // Appends after a plain seal go to the next segment, and may be acknowledged before the seal.
                 let sent_before = before_end(&before, serial);
-                let end = if asked.changes == 0 { sent_before } else { self.model.logs[log].end() };
+                let end = if request.changes == 0 { sent_before } else { self.model.logs[log].end() };
                 self.check_sealed(&sealed, end, sent_before.since(end))?;
             }
-            VerbAnswer::Fence(pending) => {
+            OperationResponse::Fence(pending) => {
                 let Some(answer) = pending.try_take() else { return Ok(false) };
                 self.settle_failed((log, serial), &answer, |_| None);
-                let Some(until) = self.take_verdict(asked, answer)? else { return Ok(true) };
+                let Some(until) = self.take_verdict(request, answer)? else { return Ok(true) };
                 let wanted = self.model.logs[log].fence;
                 ensure(Some(until) == wanted, "a fence says how far repairs go", || {
                     format!("{until} and not {wanted:?}")
                 })?;
             }
-            VerbAnswer::Delete(pending) => {
+            OperationResponse::Delete(pending) => {
                 let Some(answer) = pending.try_take() else { return Ok(false) };
-                let answered = self.take_verdict(asked, answer)?;
+                let answered = self.take_verdict(request, answer)?;
                 let running = self.running();
                 running.receipts.remove(&log);
                 if answered.is_some() {
                     running.opened.remove(&log);
                 }
             }
-            VerbAnswer::Unfence(pending) | VerbAnswer::DeleteSegment(pending) | VerbAnswer::RebuildIndex(pending) => {
+            OperationResponse::Unfence(pending) | OperationResponse::DeleteSegment(pending) | OperationResponse::RebuildIndex(pending) => {
                 let Some(answer) = pending.try_take() else { return Ok(false) };
                 self.settle_failed((log, serial), &answer, |_| None);
-                self.take_verdict(asked, answer)?;
+                self.take_verdict(request, answer)?;
             }
-            VerbAnswer::Stats(pending) => {
+            OperationResponse::Stats(pending) => {
                 let Some(answer) = pending.try_take() else { return Ok(false) };
-                let Some(info) = self.take_verdict(asked, answer)? else { return Ok(true) };
+                let Some(info) = self.take_verdict(request, answer)? else { return Ok(true) };
                 check_info(&self.model, log, &info, self.tolerant)?;
             }
-            VerbAnswer::Verify(pending) => {
+            OperationResponse::Verify(pending) => {
                 let Some(answer) = pending.try_take() else { return Ok(false) };
-                let Some(verified) = self.take_verdict(asked, answer)? else { return Ok(true) };
+                let Some(verified) = self.take_verdict(request, answer)? else { return Ok(true) };
                 ensure(verified.rot.is_empty(), "what verifies is found to verify", || format!("{:?}", verified.rot))?;
             }
         }
@@ -143,19 +143,19 @@ impl Machine {
     }
 
     /// Applies an operation's result to the model. Returns `None` if it was rightly rejected, or hit a fault.
-    fn take_verdict<T>(&mut self, asked: &AskedVerb, verdict: Verdict<T>) -> Checked<Option<T>> {
-        let shown = self.running().opened.get(&asked.log).map(|(_, opened)| opened.shared.bounds().end);
-        let (tolerant, log) = (self.tolerant, self.model.log(asked.log));
-        let wanted: Vec<AskedChange> =
-            log.changes.iter().copied().filter(|change| change.serial == asked.serial).collect();
+    fn take_verdict<T>(&mut self, request: &PendingOperation, verdict: Verdict<T>) -> Checked<Option<T>> {
+        let shown = self.running().opened.get(&request.log).map(|(_, opened)| opened.shared.bounds().end);
+        let (tolerant, log) = (self.tolerant, self.model.log(request.log));
+        let wanted: Vec<PendingChange> =
+            log.changes.iter().copied().filter(|change| change.serial == request.serial).collect();
         let mut after = log.clone();
-        after.changes.retain(|change| change.serial != asked.serial);
+        after.changes.retain(|change| change.serial != request.serial);
         let can_be_made = wanted.iter().all(|change| after.make(change));
         match verdict {
             Ok(answer) => {
                 // A failed log also reports statistics, without its failed batches.
                 if wanted.is_empty() && !tolerant {
-                    after.hold_before(asked.serial);
+                    after.hold_before(request.serial);
                 }
                 ensure(can_be_made, "an offset that is not in the log is refused", || {
                     format!("log {}: {wanted:?} of {} to {}", log.id, log.start, log.end())
@@ -188,14 +188,14 @@ impl Machine {
                 if half || matches!(&error, VerbError::Disk(_) | VerbError::Manifest(ManifestError::Disk(_))) {
                     let until = after.fence.unwrap_or_default();
                     // The change may be durable despite the error.
-                    for change in log.changes.iter_mut().filter(|change| change.serial == asked.serial) {
+                    for change in log.changes.iter_mut().filter(|change| change.serial == request.serial) {
                         change.failed = true;
                         if let Change::Fence(_) = change.change {
                             change.change = Change::FencedUntil(until);
                         }
                     }
                 } else {
-                    log.changes.retain(|change| change.serial != asked.serial);
+                    log.changes.retain(|change| change.serial != request.serial);
                 }
                 Ok(None)
             }
@@ -232,7 +232,7 @@ impl Machine {
         let disk = Disk::look(&self.world, &self.config)?;
         let Some(found) = disk.segments().iter().find(|found| found.id == *segment) else {
             // A later operation may have completed in the same turn.
-            let asked = self.model.logs.iter().any(|log| log.id == segment.log && !log.changes.is_empty());
+            let has_changes = self.model.logs.iter().any(|log| log.id == segment.log && !log.changes.is_empty());
             let start = disk.state().logs.get(&segment.log).map_or(sealed.end, |log| log.start);
             // So may a compaction that merged it into another segment.
             let is_merged = !self.running().compactions.is_empty()
@@ -241,7 +241,7 @@ impl Machine {
                     let covers = opening.base < sealed.end && sealed.end <= closing.end;
                     other.id.log == segment.log && other.record.generation.0 > 0 && covers
                 });
-            return ensure(asked || is_merged || start >= sealed.end, PROMISE, || {
+            return ensure(has_changes || is_merged || start >= sealed.end, PROMISE, || {
                 format!("{segment} is not in the manifest")
             });
         };
@@ -263,7 +263,7 @@ impl Machine {
     /// # Errors
     /// If the request never completes, or another response contradicts the model.
     pub fn info(&mut self, log: usize) -> Checked<Option<LogInfo>> {
-        self.answer_all()?;
+        self.await_responses()?;
         if !self.running().knows(log) {
             return Ok(None);
         }
@@ -310,10 +310,10 @@ impl Machine {
         // Segments that a trim has emptied may be released before then.
         let is_next = info.segments.iter().all(|other| other.seq >= segment.seq || other.end <= info.bounds.start);
         let changes = if is_next { vec![Change::Trim(segment.end)] } else { Vec::new() };
-        let asked = VerbAnswer::DeleteSegment(pending);
+        let request = OperationResponse::DeleteSegment(pending);
         // Pass the expected end, as retention does after choosing a segment.
-        let verb = Operation::DeleteSegment { seq: segment.seq, end: Some(segment.end), answer };
-        let Some(answer) = self.ask_and_wait(log, verb, changes, asked)? else { return Ok(()) };
+        let operation = Operation::DeleteSegment { seq: segment.seq, end: Some(segment.end), answer };
+        let Some(answer) = self.submit_and_wait(log, operation, changes, request)? else { return Ok(()) };
         let right = match &answer {
             Ok(()) => is_next || segment.end <= self.model.logs[log].start,
             // The segment may have been merged or truncated before the operation ran.
@@ -332,9 +332,9 @@ impl Machine {
         let Some(info) = self.info(log)? else { return Ok(()) };
         let Some(segment) = info.segments.get(place % info.segments.len().max(1)).cloned() else { return Ok(()) };
         let (answer, pending) = pair();
-        let asked = VerbAnswer::RebuildIndex(pending);
-        let verb = Operation::RebuildIndex { seq: segment.seq, answer };
-        let Some(answer) = self.ask_and_wait(log, verb, Vec::new(), asked)? else { return Ok(()) };
+        let request = OperationResponse::RebuildIndex(pending);
+        let operation = Operation::RebuildIndex { seq: segment.seq, answer };
+        let Some(answer) = self.submit_and_wait(log, operation, Vec::new(), request)? else { return Ok(()) };
         let right = match &answer {
             Ok(()) => true, // It may have been sealed by age meanwhile.
             Err(VerbError::NotSealed { .. }) => segment.state != SegmentState::Sealed,
@@ -353,15 +353,15 @@ impl Machine {
     /// The promise that was broken meanwhile.
     pub fn repair(&mut self, log: usize, seq: Seq) -> Checked<Option<Verdict<Repaired>>> {
         let ((answer, pending), (done, waiting)) = (pair(), pair());
-        let told = Arc::new(Mutex::new(None));
-        let tell = told.clone();
+        let result = Arc::new(Mutex::new(None));
+        let result_slot = result.clone();
         pending.on_ready(move |verdict: Verdict<Repaired>| {
             let ended = verdict.as_ref().map(drop).map_err(Clone::clone);
-            *tell.lock().expect("nobody panicked with it") = Some(verdict);
+            *result_slot.lock().expect("nobody panicked with it") = Some(verdict);
             done.give(ended);
         });
-        let asked = VerbAnswer::RebuildIndex(waiting);
-        self.ask_and_wait(
+        let request = OperationResponse::RebuildIndex(waiting);
+        self.submit_and_wait(
             log,
             Operation::Repair {
                 seq,
@@ -370,29 +370,29 @@ impl Machine {
                 answer,
             },
             Vec::new(),
-            asked,
+            request,
         )?;
-        Ok(told.lock().expect("nobody panicked with it").take())
+        Ok(result.lock().expect("nobody panicked with it").take())
     }
 
     /// Submits an operation and turns until it completes. Returns `None` if the queue was full.
-    fn ask_and_wait(
+    fn submit_and_wait(
         &mut self,
         log: usize,
-        verb: Operation,
+        operation: Operation,
         changes: Vec<Change>,
-        mut asked: VerbAnswer,
+        mut request: OperationResponse,
     ) -> Checked<Option<Verdict<()>>> {
-        if !self.running().verb(log, verb) {
+        if !self.running().verb(log, operation) {
             return Ok(None);
         }
         self.serial += 1;
         let serial = self.serial;
         let of_log = self.model.log(log);
         of_log.version += u64::from(!changes.is_empty());
-        of_log.changes.extend(changes.iter().map(|change| AskedChange { serial, change: *change, failed: false }));
+        of_log.changes.extend(changes.iter().map(|change| PendingChange { serial, change: *change, failed: false }));
         for _ in 0..super::running::TURNS_MAX {
-            let (VerbAnswer::DeleteSegment(pending) | VerbAnswer::RebuildIndex(pending)) = &mut asked else {
+            let (OperationResponse::DeleteSegment(pending) | OperationResponse::RebuildIndex(pending)) = &mut request else {
                 return Ok(None);
             };
             let Some(answer) = pending.try_take() else {
@@ -404,8 +404,8 @@ impl Machine {
             if refused {
                 self.model.log(log).changes.retain(|change| change.serial != serial);
             } else {
-                let asked = AskedVerb { log, serial, changes: changes.len(), answer: asked };
-                self.take_verdict(&asked, answer.clone())?;
+                let request = PendingOperation { log, serial, changes: changes.len(), answer: request };
+                self.take_verdict(&request, answer.clone())?;
             }
             return Ok(Some(answer));
         }
@@ -413,20 +413,20 @@ impl Machine {
     }
 }
 
-impl VerbAnswer {
+impl OperationResponse {
     /// Discards the response. Returns `None` if it has not arrived.
     #[must_use]
     pub fn take_any(self) -> Option<()> {
         match self {
-            VerbAnswer::Truncate(mut pending) => pending.try_take().map(drop),
-            VerbAnswer::Trim(mut pending) | VerbAnswer::Fence(mut pending) => pending.try_take().map(drop),
-            VerbAnswer::Seal(mut pending) => pending.try_take().map(drop),
-            VerbAnswer::Stats(mut pending) => pending.try_take().map(drop),
-            VerbAnswer::Verify(mut pending) => pending.try_take().map(drop),
-            VerbAnswer::Unfence(mut pending)
-            | VerbAnswer::Delete(mut pending)
-            | VerbAnswer::DeleteSegment(mut pending)
-            | VerbAnswer::RebuildIndex(mut pending) => pending.try_take().map(drop),
+            OperationResponse::Truncate(mut pending) => pending.try_take().map(drop),
+            OperationResponse::Trim(mut pending) | OperationResponse::Fence(mut pending) => pending.try_take().map(drop),
+            OperationResponse::Seal(mut pending) => pending.try_take().map(drop),
+            OperationResponse::Stats(mut pending) => pending.try_take().map(drop),
+            OperationResponse::Verify(mut pending) => pending.try_take().map(drop),
+            OperationResponse::Unfence(mut pending)
+            | OperationResponse::Delete(mut pending)
+            | OperationResponse::DeleteSegment(mut pending)
+            | OperationResponse::RebuildIndex(mut pending) => pending.try_take().map(drop),
         }
     }
 }
@@ -440,44 +440,44 @@ fn before_end(log: &super::model::LogModel, serial: u64) -> Offset {
 }
 
 /// Builds the shard operation, its pending response, and its changes to the model.
-fn verb_of(ask: Ask, offset: impl Fn(At) -> Offset) -> (Operation, VerbAnswer, Vec<Change>) {
+fn operation_of(ask: LogOp, offset: impl Fn(At) -> Offset) -> (Operation, OperationResponse, Vec<Change>) {
     match ask {
-        Ask::Truncate(at) => {
+        LogOp::Truncate(at) => {
             let (end, (answer, pending)) = (offset(at), pair());
-            (Operation::Truncate { end, answer }, VerbAnswer::Truncate(pending), vec![Change::Truncate(end)])
+            (Operation::Truncate { end, answer }, OperationResponse::Truncate(pending), vec![Change::Truncate(end)])
         }
-        Ask::Trim(at) => {
+        LogOp::Trim(at) => {
             let (start, (answer, pending)) = (offset(at), pair());
-            (Operation::Trim { start, answer }, VerbAnswer::Trim(pending), vec![Change::Trim(start)])
+            (Operation::Trim { start, answer }, OperationResponse::Trim(pending), vec![Change::Trim(start)])
         }
-        Ask::Seal => {
+        LogOp::Seal => {
             let (answer, pending) = pair();
-            (Operation::Seal { at: None, answer }, VerbAnswer::Seal(pending), Vec::new())
+            (Operation::Seal { at: None, answer }, OperationResponse::Seal(pending), Vec::new())
         }
-        Ask::SealAt(at) => {
+        LogOp::SealAt(at) => {
             let (end, (answer, pending)) = (offset(at), pair());
             let changes = vec![Change::Truncate(end), Change::Fence(None)];
-            (Operation::Seal { at: Some(end), answer }, VerbAnswer::Seal(pending), changes)
+            (Operation::Seal { at: Some(end), answer }, OperationResponse::Seal(pending), changes)
         }
-        Ask::Fence(at) => {
+        LogOp::Fence(at) => {
             let (until, (answer, pending)) = (at.map(offset), pair());
-            (Operation::Fence { until, answer }, VerbAnswer::Fence(pending), vec![Change::Fence(until)])
+            (Operation::Fence { until, answer }, OperationResponse::Fence(pending), vec![Change::Fence(until)])
         }
-        Ask::Unfence => {
+        LogOp::Unfence => {
             let (answer, pending) = pair();
-            (Operation::Unfence { answer }, VerbAnswer::Unfence(pending), vec![Change::Unfence])
+            (Operation::Unfence { answer }, OperationResponse::Unfence(pending), vec![Change::Unfence])
         }
-        Ask::Delete => {
+        LogOp::Delete => {
             let (answer, pending) = pair();
-            (Operation::Delete { answer }, VerbAnswer::Delete(pending), vec![Change::Delete])
+            (Operation::Delete { answer }, OperationResponse::Delete(pending), vec![Change::Delete])
         }
-        Ask::Stats => {
+        LogOp::Stats => {
             let (answer, pending) = pair();
-            (Operation::Stats { answer }, VerbAnswer::Stats(pending), Vec::new())
+            (Operation::Stats { answer }, OperationResponse::Stats(pending), Vec::new())
         }
-        Ask::Verify => {
+        LogOp::Verify => {
             let (answer, pending) = pair();
-            (Operation::Verify { seq: None, answer }, VerbAnswer::Verify(pending), Vec::new())
+            (Operation::Verify { seq: None, answer }, OperationResponse::Verify(pending), Vec::new())
         }
     }
 }
@@ -486,9 +486,9 @@ fn verb_of(ask: Ask, offset: impl Fn(At) -> Offset) -> (Operation, VerbAnswer, V
 fn check_info(model: &Model, log: usize, info: &LogInfo, tolerant: bool) -> Checked {
     const PROMISE: &str = "statistics say what the log holds";
     let log = &model.logs[log];
-    let said = (info.bounds.start, info.bounds.end, info.epoch.0, info.fence);
+    let reported = (info.bounds.start, info.bounds.end, info.epoch.0, info.fence);
     let wanted = (log.start, log.end(), log.epoch, log.fence);
-    ensure(tolerant || said == wanted, PROMISE, || format!("log {}: {said:?} and not {wanted:?}", log.id))?;
+    ensure(tolerant || reported == wanted, PROMISE, || format!("log {}: {reported:?} and not {wanted:?}", log.id))?;
     ensure(tolerant || info.failed.is_none(), PROMISE, || format!("{:?}", info.failed))?;
     let mut next: Option<(Seq, Offset)> = None;
     for segment in info.segments.iter().filter(|segment| segment.end > info.bounds.start) {
@@ -498,13 +498,13 @@ fn check_info(model: &Model, log: usize, info: &LogInfo, tolerant: bool) -> Chec
         next = Some((segment.seq, segment.end));
     }
     let end = next.map_or(info.bounds.start, |(_, end)| end);
-    ensure(end == info.bounds.end, PROMISE, || format!("log {}: {:?} for {said:?}", log.id, info.segments))
+    ensure(end == info.bounds.end, PROMISE, || format!("log {}: {:?} for {reported:?}", log.id, info.segments))
 }
 
 impl Running {
     /// Whether this log has an outstanding operation.
     #[must_use]
-    pub fn waits_for_a_verb(&self, log: usize) -> bool {
-        self.verbs.iter().any(|asked| asked.log == log)
+    pub fn has_pending_operation(&self, log: usize) -> bool {
+        self.verbs.iter().any(|request| request.log == log)
     }
 }

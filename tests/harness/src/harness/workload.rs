@@ -3,7 +3,7 @@
 use super::checker;
 use super::files::Disk;
 use super::machine::{Machine, small};
-use super::step::{Ask, At, Step};
+use super::step::{LogOp, At, Step};
 use super::violation::Checked;
 use std::time::Duration;
 use strandline::config::{
@@ -18,7 +18,7 @@ const LARGE_BATCH_BYTES: usize = 40 << 10;
 
 /// Injected defects and other variations of a random history.
 #[derive(Clone, Debug, Default)]
-pub struct Twist {
+pub struct Variation {
     /// A defect of the engine.
     pub sabotage: Option<Sabotage>,
     /// A defect of the disk, active from the first open.
@@ -29,7 +29,7 @@ pub struct Twist {
     pub shards: Option<usize>,
 }
 
-impl Twist {
+impl Variation {
     /// `config` with this twist's engine defects.
     pub(crate) fn apply(&self, config: Config) -> CheckedConfig {
         Options::new(Config { sabotage: self.sabotage, ..config })
@@ -64,18 +64,18 @@ pub fn config_of(random: &mut Random) -> Config {
 ///
 /// # Errors
 /// The first broken promise.
-pub fn run(seed: u64, steps: usize, twist: &Twist) -> Checked {
-    let (mut machine, mut random) = prepare(seed, twist)?;
+pub fn run(seed: u64, steps: usize, variation: &Variation) -> Checked {
+    let (mut machine, mut random) = prepare(seed, variation)?;
     let mut merges = merges_of(seed);
     for _ in 0..steps {
         if let Some(merge) = merge(&mut merges, machine.model.logs.len()) {
             machine.apply(merge)?;
         }
         let step = choose(&mut random, machine.model.logs.len());
-        if twist.shards.is_some() && random.chance(1, 12) {
-            reopen_with_other_shards(&mut machine, &mut random, twist)?;
+        if variation.shards.is_some() && random.chance(1, 12) {
+            reopen_with_other_shards(&mut machine, &mut random, variation)?;
         }
-        apply(&mut machine, &mut random, twist, step)?;
+        apply(&mut machine, &mut random, variation, step)?;
     }
     finish(&mut machine)
 }
@@ -85,10 +85,10 @@ pub fn run(seed: u64, steps: usize, twist: &Twist) -> Checked {
 ///
 /// # Errors
 /// The first violation.
-pub fn apply(machine: &mut Machine, random: &mut Random, twist: &Twist, mut step: Step) -> Checked {
+pub fn apply(machine: &mut Machine, random: &mut Random, variation: &Variation, mut step: Step) -> Checked {
     match &mut step {
-        Step::Kill { .. } | Step::PowerFailure { .. } if twist.shards.is_some() => {
-            change_shards(machine, random, twist)
+        Step::Kill { .. } | Step::PowerFailure { .. } if variation.shards.is_some() => {
+            change_shards(machine, random, variation)
         }
         Step::AppendAt { batches, bytes, .. }
             if machine.config.batch_bytes_max as usize >= LARGE_BATCH_BYTES && random.chance(1, 24) =>
@@ -105,44 +105,44 @@ pub fn apply(machine: &mut Machine, random: &mut Random, twist: &Twist, mut step
 ///
 /// # Errors
 /// The first violation.
-pub fn reopen_with_other_shards(machine: &mut Machine, random: &mut Random, twist: &Twist) -> Checked {
+pub fn reopen_with_other_shards(machine: &mut Machine, random: &mut Random, variation: &Variation) -> Checked {
     machine.close()?;
-    change_shards(machine, random, twist);
+    change_shards(machine, random, variation);
     machine.open()
 }
 
 /// Takes effect at the next open.
-fn change_shards(machine: &mut Machine, random: &mut Random, twist: &Twist) {
+fn change_shards(machine: &mut Machine, random: &mut Random, variation: &Variation) {
     let (config, shards) = ((*machine.config).clone(), 1 + random.below(4));
     let descriptors_max = config.descriptors_max.map(|all| all / config.shards * shards);
-    machine.config = twist.apply(Config { shards, descriptors_max, ..config });
+    machine.config = variation.apply(Config { shards, descriptors_max, ..config });
 }
 
 /// The machine of a seed, with an open store of one log.
 ///
 /// # Errors
 /// The first broken promise.
-pub fn prepare(seed: u64, twist: &Twist) -> Checked<(Machine, Random)> {
+pub fn prepare(seed: u64, variation: &Variation) -> Checked<(Machine, Random)> {
     let mut random = Random::new(seed);
     let mut config = config_of(&mut random);
-    config.shards = twist.shards.unwrap_or(1);
+    config.shards = variation.shards.unwrap_or(1);
     // A separate generator, so that these choices do not change the history of existing seeds.
-    let mut apart = Random::new(seed ^ 0xf11e5);
-    config.descriptors_max = apart.pick(&[None, Some(DESCRIPTORS_MIN), Some(14)]).map(|each| each * config.shards);
-    config.idle_close_after = apart.pick(&[None, Some(2), Some(20), Some(30_000)]).map(Duration::from_millis);
-    if apart.chance(3, 4) {
+    let mut extra = Random::new(seed ^ 0xf11e5);
+    config.descriptors_max = extra.pick(&[None, Some(DESCRIPTORS_MIN), Some(14)]).map(|each| each * config.shards);
+    config.idle_close_after = extra.pick(&[None, Some(2), Some(20), Some(30_000)]).map(Duration::from_millis);
+    if extra.chance(3, 4) {
         (config.sync, config.preallocate) = (SyncMode::Auto, Preallocate::Allocated); // With the journal.
     }
-    if apart.chance(1, 6) {
+    if extra.chance(1, 6) {
         config.segment_bytes = 256 << 10; // Larger than the first allocation.
         (config.batch_bytes_max, config.commit_bytes_max) = (LARGE_BATCH_BYTES as u32, 64 << 10);
     }
     let mut machine = Machine::new(seed, config.clone());
-    machine.config = twist.apply(config);
-    machine.journal = (apart.pick(&[64 << 10, 128 << 10, 256 << 10, 0]), apart.pick(&[16 << 10, 48 << 10, 1 << 20]));
-    machine.routes = (apart.pick(&[None, Some(1)]), apart.pick(&[None, None, Some(2), Some(7)]));
+    machine.config = variation.apply(config);
+    machine.journal = (extra.pick(&[64 << 10, 128 << 10, 256 << 10, 0]), extra.pick(&[16 << 10, 48 << 10, 1 << 20]));
+    machine.routes = (extra.pick(&[None, Some(1)]), extra.pick(&[None, None, Some(2), Some(7)]));
     machine.world.set_direct(!random.chance(1, 4));
-    if let Some(lie) = &twist.lie {
+    if let Some(lie) = &variation.lie {
         machine.world.sabotage(lie.clone());
     }
     machine.open()?;
@@ -158,7 +158,7 @@ pub fn finish(machine: &mut Machine) -> Checked {
     machine.run(&[Step::Idle, Step::Reopen, Step::Idle])?;
     let disk = Disk::look(&machine.world, &machine.config)?;
     checker::indexes_equal_scans(&disk)?;
-    checker::nothing_that_was_given_up_is_left(&disk)?;
+    checker::released_files_are_removed(&disk)?;
     machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })
 }
 
@@ -195,7 +195,7 @@ pub fn choose(random: &mut Random, logs: usize) -> Step {
             let off = random.pick(&[0, 0, 0, -1, 1, 40]);
             Step::Follow { log, records: 1 + random.below(4), bytes: random.pick(&[60, 300, 3_000]), off }
         }
-        36..44 => verb(random, log),
+        36..44 => log_operation(random, log),
         44..68 => Step::Turn(1 + random.below(12)),
         68..70 => Step::UntilDurable { log, now: random.chance(1, 2) },
         70 => Step::ReadPastDurable { log },
@@ -218,7 +218,7 @@ pub fn choose(random: &mut Random, logs: usize) -> Step {
 
 /// A random operation other than an append or a read. Those that remove a lot of data are rarer.
 #[must_use]
-pub fn verb(random: &mut Random, log: usize) -> Step {
+pub fn log_operation(random: &mut Random, log: usize) -> Step {
     let at = match random.below(6) {
         0 => At::Back(random.below(8) as u64),
         1 => At::Start,
@@ -227,19 +227,19 @@ pub fn verb(random: &mut Random, log: usize) -> Step {
     };
     let late = At::PerMille(700 + random.below(301) as u64);
     let ask = match random.below(24) {
-        0..3 => Ask::Truncate(late),
-        3 => Ask::Truncate(at),
-        4..7 => Ask::Trim(At::PerMille(random.below(400) as u64)),
-        7 => Ask::Trim(at),
-        8..11 => Ask::Seal,
-        11 => Ask::SealAt(late),
-        12 => Ask::Fence((random.chance(1, 2)).then_some(At::Past(random.below(9) as u64))),
-        13..16 => Ask::Unfence,
-        16..18 => Ask::Stats,
-        18..20 => Ask::Verify,
+        0..3 => LogOp::Truncate(late),
+        3 => LogOp::Truncate(at),
+        4..7 => LogOp::Trim(At::PerMille(random.below(400) as u64)),
+        7 => LogOp::Trim(at),
+        8..11 => LogOp::Seal,
+        11 => LogOp::SealAt(late),
+        12 => LogOp::Fence((random.chance(1, 2)).then_some(At::Past(random.below(9) as u64))),
+        13..16 => LogOp::Unfence,
+        16..18 => LogOp::Stats,
+        18..20 => LogOp::Verify,
         20..22 => return Step::DeleteSegment { log, place: random.pick(&[0, 0, 1, 7]) },
         22 => return Step::RebuildIndex { log, place: random.below(4) },
-        _ => Ask::Delete,
+        _ => LogOp::Delete,
     };
     Step::Verb { log, ask }
 }

@@ -1,15 +1,15 @@
 //! Negative controls, which inject deliberate defects to show that each test tier can detect a failure.
 
-use super::corruption::{Left, Stores};
-use super::exhaustive::{self, Operation, Width};
-use super::faults::{Plan, Setup, Way};
+use super::corruption::{Shutdown, Stores};
+use super::exhaustive::{self, Operation, Coverage};
+use super::faults::{Plan, Setup, FailureMode};
 use super::histories::{self, Size};
 use super::kills::{self, Kills};
 use super::promise::Promise;
 use super::scripts::{self, Script};
 use crate::harness::seeds::{NO_OVERLAP, outcome};
 use crate::harness::violation::Checked;
-use crate::harness::workload::Twist;
+use crate::harness::workload::Variation;
 use std::fmt;
 use std::process::Command;
 use strandline::config::{self, Sabotage};
@@ -101,7 +101,7 @@ pub struct Control {
     /// The defect.
     pub defect: Defect,
     /// The variation that injects it.
-    pub twist: Twist,
+    pub variation: Variation,
     /// The test that must detect it.
     pub by: By,
     /// The test must report one of these promises as broken.
@@ -133,18 +133,18 @@ impl Control {
 }
 
 fn engine(sabotage: Sabotage, by: By, noticed_as: &'static [&'static str]) -> Control {
-    let twist = Twist { sabotage: Some(sabotage), ..Twist::default() };
-    Control { defect: Defect::Engine(sabotage), twist, by, noticed_as }
+    let variation = Variation { sabotage: Some(sabotage), ..Variation::default() };
+    Control { defect: Defect::Engine(sabotage), variation, by, noticed_as }
 }
 
 fn disk(lie: Lie, by: By, noticed_as: &'static [&'static str]) -> Control {
-    Control { defect: Defect::Disk(lie.clone()), twist: Twist { lie: Some(lie), ..Twist::default() }, by, noticed_as }
+    Control { defect: Defect::Disk(lie.clone()), variation: Variation { lie: Some(lie), ..Variation::default() }, by, noticed_as }
 }
 
 fn journal(defect: config::Defect, by: By, noticed_as: &'static [&'static str]) -> Control {
     Control {
         defect: Defect::Journal(defect),
-        twist: Twist { defect: Some(defect), ..Twist::default() },
+        variation: Variation { defect: Some(defect), ..Variation::default() },
         by,
         noticed_as,
     }
@@ -223,7 +223,7 @@ fn engine_and_disk_rows() -> Vec<Control> {
         engine(Sabotage::KeepDeadTail, By::Script(scripts::two_bursts), DROPPED),
         engine(Sabotage::RollBeforeFlush, By::Script(scripts::rolls_behind_written_appends), READABLE),
         engine(Sabotage::CutBeforeEdit, By::Script(scripts::truncation), CHANGES),
-        engine(Sabotage::WriteBeforeDirty, By::Script(scripts::rest_and_wake), READABLE),
+        engine(Sabotage::WriteBeforeDirty, By::Script(scripts::idle_then_append), READABLE),
         engine(Sabotage::ReleaseBeforeEdit, By::Script(scripts::release), &[NO_OVERLAP]),
         engine(
             Sabotage::AnswerPolicyBeforeEdit,
@@ -245,7 +245,7 @@ fn engine_and_disk_rows() -> Vec<Control> {
 /// How many seeds may be tried to detect a defect.
 const SEEDS: u64 = 1_000;
 const HISTORY: Size = Size { operations: 200, crashes: 10 };
-const SEQUENCE: Width = Width { all_subsets_of: 8, seeded_subsets: 64, one_in: 1 };
+const SEQUENCE: Coverage = Coverage { all_subsets_of: 8, seeded_subsets: 64, one_in: 1 };
 
 /// Runs a control. The defect must be detected, and the same run without it must pass. `kill_child` is the command that
 /// runs [`super::kills::child`]. Returns a description of how the defect was detected.
@@ -253,43 +253,43 @@ const SEQUENCE: Width = Width { all_subsets_of: 8, seeded_subsets: 64, one_in: 1
 /// # Errors
 /// If the defect was not detected, or the run without it failed.
 pub fn run(control: &Control, kill_child: fn() -> Command) -> Result<String, String> {
-    let Twist { sabotage, .. } = control.twist;
-    let honest = Twist { sabotage: None, lie: None, defect: None, ..control.twist.clone() };
+    let Variation { sabotage, .. } = control.variation;
+    let baseline = Variation { sabotage: None, lie: None, defect: None, ..control.variation.clone() };
     match control.by {
-        By::Histories => notice(control, 0..SEEDS, |seed, is_honest| {
-            let twist = if is_honest { &honest } else { &control.twist };
-            histories::run(seed, HISTORY, twist).map(drop)
+        By::Histories => notice(control, 0..SEEDS, |seed, is_baseline| {
+            let variation = if is_baseline { &baseline } else { &control.variation };
+            histories::run(seed, HISTORY, variation).map(drop)
         }),
-        By::Script(script) => notice(control, 1..61, |seed, is_honest| {
-            let twist = if is_honest { &honest } else { &control.twist };
-            scripts::run(seed, &script(), twist)
+        By::Script(script) => notice(control, 1..61, |seed, is_baseline| {
+            let variation = if is_baseline { &baseline } else { &control.variation };
+            scripts::run(seed, &script(), variation)
         }),
         By::Sequence(sequence) => {
             let numbers = (0..exhaustive::cases()).filter(|number| exhaustive::case(*number).sequence == sequence);
-            notice(control, numbers, |number, is_honest| {
-                exhaustive::run(number, SEQUENCE, sabotage.filter(|_| !is_honest)).map(drop)
+            notice(control, numbers, |number, is_baseline| {
+                exhaustive::run(number, SEQUENCE, sabotage.filter(|_| !is_baseline)).map(drop)
             })
         }
         By::Kills => {
             let mut kills = Kills::new(1, move || Kills::with_a_defect(kill_child()));
             // Kill timing is not reproducible, so the tier's normal test serves as the baseline.
-            notice(control, 0..100, |_, is_honest| if is_honest { Ok(()) } else { kills.cycle().map(drop) })
+            notice(control, 0..100, |_, is_baseline| if is_baseline { Ok(()) } else { kills.cycle().map(drop) })
         }
         By::Fault => {
-            let ways = vec![Way { what: What::Errno(Errno::IO), times: Times::Once }];
-            let [one, other] = [sabotage, None].map(|sabotage| Plan::new(ways.clone(), &[Setup::Dsync], sabotage));
+            let failure_modes = vec![FailureMode { what: What::Errno(Errno::IO), times: Times::Once }];
+            let [one, other] = [sabotage, None].map(|sabotage| Plan::new(failure_modes.clone(), &[Setup::Dsync], sabotage));
             let (one, other) = (one.map_err(|error| error.to_string())?, other.map_err(|error| error.to_string())?);
-            let plan = |is_honest| if is_honest { &other } else { &one };
-            notice(control, 0..one.cases(), |case, is_honest| plan(is_honest).run(case).map(drop))
+            let plan = |is_baseline| if is_baseline { &other } else { &one };
+            notice(control, 0..one.cases(), |case, is_baseline| plan(is_baseline).run(case).map(drop))
         }
         By::Damage => {
             let [one, other] = [sabotage, None].map(Stores::new);
             let (one, other) = (one.map_err(|error| error.to_string())?, other.map_err(|error| error.to_string())?);
-            let stores = |is_honest| if is_honest { &other } else { &one };
-            let cases = (0..one.cases_beside_the_manifest())
+            let stores = |is_baseline| if is_baseline { &other } else { &one };
+            let cases = (0..one.non_manifest_cases())
                 .step_by(211)
-                .filter(|case| one.case(*case).left == Left::KilledBusy);
-            notice(control, cases, |case, is_honest| stores(is_honest).run(case).map(drop))
+                .filter(|case| one.case(*case).left == Shutdown::KilledBusy);
+            notice(control, cases, |case, is_baseline| stores(is_baseline).run(case).map(drop))
         }
         By::PowerCuts { .. } | By::FaultsBelow { .. } => Ok("strandline-powercut controls".to_owned()),
         By::Test(file, name) => Ok(format!("the test {name} of {file}")),
@@ -352,8 +352,8 @@ pub fn missing() -> Vec<String> {
 }
 
 /// The variant names of an enum in a source file.
-fn variants(source: &str, head: &str) -> Vec<String> {
-    let body = source.split_once(head).and_then(|(_, rest)| rest.split_once("\n}")).map_or("", |(body, _)| body);
+fn variants(source: &str, declaration: &str) -> Vec<String> {
+    let body = source.split_once(declaration).and_then(|(_, rest)| rest.split_once("\n}")).map_or("", |(body, _)| body);
     let lines = body.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//"));
     let names = lines.map(|line| line.chars().take_while(|letter| letter.is_alphanumeric()).collect::<String>());
     names.filter(|name| !name.is_empty()).collect()

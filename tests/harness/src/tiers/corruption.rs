@@ -7,7 +7,7 @@ use super::tally::Tally;
 use crate::harness::files::{Disk, SegmentFile};
 use crate::harness::machine::{Machine, small};
 use crate::harness::model::{Held, Model};
-use crate::harness::step::{Ask, At, Step};
+use crate::harness::step::{LogOp, At, Step};
 use crate::harness::violation::{Checked, broken, ensure};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -24,7 +24,7 @@ const EVERY_LENGTH_UP_TO: u64 = 32 << 10;
 
 /// How the store was shut down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Left {
+pub enum Shutdown {
     /// Closed cleanly, so the manifest records where each log ends.
     Closed,
     /// Killed while idle, so each log ends in a mark that proves all earlier data durable.
@@ -35,7 +35,7 @@ pub enum Left {
     Journalled,
 }
 
-const LEFT: [Left; 4] = [Left::Closed, Left::KilledAtRest, Left::KilledBusy, Left::Journalled];
+const SHUTDOWNS: [Shutdown; 4] = [Shutdown::Closed, Shutdown::KilledAtRest, Shutdown::KilledBusy, Shutdown::Journalled];
 
 /// What happens to a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub enum Damage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Case {
     /// How the store was shut down.
-    pub left: Left,
+    pub left: Shutdown,
     /// Which file is damaged.
     pub path: String,
     /// The damage.
@@ -99,8 +99,8 @@ impl Framed {
 }
 
 /// A store before it is damaged.
-struct Whole {
-    left: Left,
+struct Intact {
+    left: Shutdown,
     world: SimWorld,
     model: Model,
     disk: Disk,
@@ -109,7 +109,7 @@ struct Whole {
     framed: Vec<Framed>,
 }
 
-impl Whole {
+impl Intact {
     fn live(&self) -> impl Iterator<Item = &SegmentFile> {
         self.disk.segments().iter().filter(|segment| segment.record.opening().is_some())
     }
@@ -117,8 +117,8 @@ impl Whole {
 
 impl Case {
     /// A copy of a store with this damage.
-    fn damaged(&self, whole: &Whole) -> SimWorld {
-        let world = whole.world.snapshot();
+    fn damaged(&self, intact: &Intact) -> SimWorld {
+        let world = intact.world.snapshot();
         match self.damage {
             Damage::Flip(bit) => world.rot(&self.path, bit / 8, 1 << (bit % 8)),
             Damage::Cut(length) => world.truncate_file(&self.path, length),
@@ -126,12 +126,12 @@ impl Case {
         world
     }
 
-    fn is_of_journal(&self) -> bool {
+    fn damages_journal(&self) -> bool {
         self.path.starts_with("journal/")
     }
 
     /// Whether the file has only one copy. A store with an unreadable identity must fail to open, and stay unchanged.
-    fn is_of_one_copy(&self) -> bool {
+    fn has_one_copy(&self) -> bool {
         [layout::FORMAT_FILE, layout::ID_FILE].contains(&&*self.path)
     }
 }
@@ -139,13 +139,13 @@ impl Case {
 /// The source stores. Each case damages a copy of one.
 pub struct Stores {
     sabotage: Option<Sabotage>,
-    whole: Vec<Whole>,
+    intact: Vec<Intact>,
     files: Vec<Target>,
 }
 
 /// The files of a damaged store, for writing to a real directory.
 #[derive(Debug)]
-pub struct Laid {
+pub struct DamagedStore {
     /// What is damaged.
     pub case: Case,
     /// The configuration that it was created with.
@@ -179,9 +179,9 @@ const fn append(log: usize, batches: usize) -> Step {
     Step::Append { log, batches, records: 2, bytes: 500 }
 }
 
-fn config(left: Left, sabotage: Option<Sabotage>) -> Config {
+fn config(left: Shutdown, sabotage: Option<Sabotage>) -> Config {
     // Without preallocation, files hold little but written data.
-    let preallocate = if left == Left::Journalled { Preallocate::Allocated } else { Preallocate::Off };
+    let preallocate = if left == Shutdown::Journalled { Preallocate::Allocated } else { Preallocate::Off };
     Config { preallocate, batch_bytes_max: 2 << 10, sabotage, ..small() }
 }
 
@@ -191,8 +191,8 @@ impl Stores {
     /// # Errors
     /// If building one breaks a promise.
     pub fn new(sabotage: Option<Sabotage>) -> Checked<Stores> {
-        let whole = LEFT.iter().map(|left| whole(*left)).collect::<Checked<Vec<_>>>()?;
-        Ok(Stores { sabotage, files: targets(&whole), whole })
+        let intact = SHUTDOWNS.iter().map(|left| intact(*left)).collect::<Checked<Vec<_>>>()?;
+        Ok(Stores { sabotage, files: targets(&intact), intact })
     }
 
     /// How many cases there are.
@@ -203,15 +203,15 @@ impl Stores {
 
     /// How many cases do not damage the manifest. They come first.
     #[must_use]
-    pub fn cases_beside_the_manifest(&self) -> u64 {
+    pub fn non_manifest_cases(&self) -> u64 {
         self.files.iter().filter(|file| !file.is_manifest()).map(Target::cases).sum()
     }
 
-    fn find(&self, mut number: u64) -> (&Whole, Case) {
+    fn find(&self, mut number: u64) -> (&Intact, Case) {
         for file in &self.files {
             if number < file.cases() {
-                let whole = &self.whole[file.store];
-                return (whole, Case { left: whole.left, path: file.path.clone(), damage: file.damage(number) });
+                let intact = &self.intact[file.store];
+                return (intact, Case { left: intact.left, path: file.path.clone(), damage: file.damage(number) });
             }
             number -= file.cases();
         }
@@ -232,13 +232,13 @@ impl Stores {
     /// # Panics
     /// When there is none.
     #[must_use]
-    pub fn laid(&self, number: u64) -> Laid {
-        let (whole, case) = self.find(number);
-        let world = case.damaged(whole);
-        let live = whole.live().map(|segment| segment.path.split('/').next().unwrap_or_default().to_owned());
-        Laid {
-            may_be_refused: case.is_of_one_copy(),
-            config: config(whole.left, None),
+    pub fn image(&self, number: u64) -> DamagedStore {
+        let (intact, case) = self.find(number);
+        let world = case.damaged(intact);
+        let live = intact.live().map(|segment| segment.path.split('/').next().unwrap_or_default().to_owned());
+        DamagedStore {
+            may_be_refused: case.has_one_copy(),
+            config: config(intact.left, None),
             directories: vec![
                 layout::MANIFEST_DIRECTORY,
                 layout::SPARE_DIRECTORY,
@@ -247,7 +247,7 @@ impl Stores {
             ],
             files: contents(&world),
             live: live.collect(),
-            changed_ms: whole.world.now().wall_ms,
+            changed_ms: intact.world.now().wall_ms,
             case,
         }
     }
@@ -257,8 +257,8 @@ impl Stores {
     /// # Errors
     /// The first broken promise, with the case.
     pub fn run(&self, number: u64) -> Checked<Tally> {
-        let (whole, case) = self.find(number);
-        Attempt { whole, case: &case, config: config(whole.left, self.sabotage) }.run().map_err(|violation| {
+        let (intact, case) = self.find(number);
+        Attempt { intact, case: &case, config: config(intact.left, self.sabotage) }.run().map_err(|violation| {
             let seen = format!("{} (case {number}: {case:?})", violation.seen);
             crate::harness::Violation { seen, ..violation }
         })?;
@@ -268,17 +268,17 @@ impl Stores {
 
 /// Builds a store with a sealed segment, an active one, and a second log. In the cleanly closed store, the sealed
 /// segment is the result of a merge.
-fn whole(left: Left) -> Checked<Whole> {
+fn intact(left: Shutdown) -> Checked<Intact> {
     // Build it without the injected defect.
     let mut machine = Machine::new(7, config(left, None));
     machine.open()?;
-    if left == Left::Journalled {
+    if left == Shutdown::Journalled {
         return journalled(machine);
     }
-    let seal = Step::Verb { log: 0, ask: Ask::Seal };
+    let seal = Step::Verb { log: 0, ask: LogOp::Seal };
     machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer, append(0, 3), append(1, 1), Step::Answer])?;
     machine.run(&[seal, Step::Answer, Step::Idle])?;
-    if left == Left::Closed {
+    if left == Shutdown::Closed {
         let merge = Step::Merge { log: 0, place: 0, count: 2 };
         machine.run(&[append(0, 2), Step::Answer, seal, Step::Answer, Step::Idle, merge, Step::Answer, Step::Idle])?;
         ensure(machine.running().compacted.len() == 1, "two segments become one", String::new)?;
@@ -287,9 +287,9 @@ fn whole(left: Left) -> Checked<Whole> {
         machine.run(&[append(0, 1), append(1, 1), Step::Answer])?;
     }
     match left {
-        Left::Closed => machine.run(&[Step::Idle]).and_then(|()| machine.close())?,
-        Left::KilledAtRest => machine.run(&[Step::Idle]).and_then(|()| machine.kill())?,
-        Left::KilledBusy | Left::Journalled => machine.kill()?,
+        Shutdown::Closed => machine.run(&[Step::Idle]).and_then(|()| machine.close())?,
+        Shutdown::KilledAtRest => machine.run(&[Step::Idle]).and_then(|()| machine.kill())?,
+        Shutdown::KilledBusy | Shutdown::Journalled => machine.kill()?,
     }
     machine.world.land_strays();
     let disk = Disk::look(&machine.world, &machine.config)?;
@@ -298,13 +298,13 @@ fn whole(left: Left) -> Checked<Whole> {
         (segment.path.clone(), found.into_iter().map(|(at, header)| Placed { at, header }).collect())
     });
     let placed = placed.collect();
-    Ok(Whole { left, world: machine.world, model: machine.model, disk, placed, framed: Vec::new() })
+    Ok(Intact { left, world: machine.world, model: machine.model, disk, placed, framed: Vec::new() })
 }
 
 /// Two logs that share four frames. No batch counts as placed, since replay must repair any damage to the segments.
-fn journalled(mut machine: Machine) -> Checked<Whole> {
+fn journalled(mut machine: Machine) -> Checked<Intact> {
     let round = [append(0, 1), append(1, 1), Step::Answer];
-    let write_back = [Step::Verb { log: 0, ask: Ask::Verify }, Step::Answer];
+    let write_back = [Step::Verb { log: 0, ask: LogOp::Verify }, Step::Answer];
     machine.run(
         &[&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer][..], &round, &round, &write_back, &round, &round]
             .concat(),
@@ -314,8 +314,8 @@ fn journalled(mut machine: Machine) -> Checked<Whole> {
     let disk = Disk::look(&machine.world, &machine.config)?;
     let framed = framed(&disk, &machine.model).unwrap_or_default();
     ensure(framed.len() == machine.model.held(), "each batch has a journal entry", || framed.len().to_string())?;
-    Ok(Whole {
-        left: Left::Journalled,
+    Ok(Intact {
+        left: Shutdown::Journalled,
         world: machine.world,
         model: machine.model,
         disk,
@@ -346,18 +346,18 @@ fn framed(disk: &Disk, model: &Model) -> Option<Vec<Framed>> {
 }
 
 /// The files to damage. The manifest's come last, and from one store only, since they hardly differ between stores.
-fn targets(whole: &[Whole]) -> Vec<Target> {
-    let of_store = |(store, whole): (usize, &Whole)| {
+fn targets(intact: &[Intact]) -> Vec<Target> {
+    let of_store = |(store, intact): (usize, &Intact)| {
         // Preallocated space that was never written is left out.
         let used = |path: &str| {
-            let bytes = whole.disk.bytes(path).filter(|_| whole.left == Left::Journalled)?;
+            let bytes = intact.disk.bytes(path).filter(|_| intact.left == Shutdown::Journalled)?;
             Some(bytes.iter().rposition(|byte| *byte != 0)? as u64 + 1)
         };
-        let files = whole.world.files().into_iter();
+        let files = intact.world.files().into_iter();
         files.map(|(path, length)| Target { store, length: used(&path).unwrap_or(length), path }).collect::<Vec<_>>()
     };
-    let mut files: Vec<Target> = whole.iter().enumerate().flat_map(of_store).collect();
-    files.retain(|file| !file.is_manifest() || whole[file.store].left == Left::KilledAtRest);
+    let mut files: Vec<Target> = intact.iter().enumerate().flat_map(of_store).collect();
+    files.retain(|file| !file.is_manifest() || intact[file.store].left == Shutdown::KilledAtRest);
     files.sort_by_key(Target::is_manifest);
     files
 }
@@ -384,19 +384,19 @@ impl Target {
 
 /// One damaged copy.
 struct Attempt<'a> {
-    whole: &'a Whole,
+    intact: &'a Intact,
     case: &'a Case,
     config: Config,
 }
 
 impl Attempt<'_> {
     fn run(&self) -> Checked {
-        let world = self.case.damaged(self.whole);
+        let world = self.case.damaged(self.intact);
         let damaged = world.read_file(&self.case.path).unwrap_or_default();
         let mut machine =
-            Machine::on(world, self.config.clone().check().expect("a valid configuration"), self.whole.model.clone());
+            Machine::on(world, self.config.clone().check().expect("a valid configuration"), self.intact.model.clone());
         // A store with an unreadable identity must fail to open, and stay unchanged.
-        machine.tolerant = self.case.is_of_one_copy();
+        machine.tolerant = self.case.has_one_copy();
         let before = machine.tolerant.then(|| contents(&machine.world));
         if !machine.start(None)? {
             let same = before.is_some_and(|before| contents(&machine.world) == before);
@@ -408,9 +408,9 @@ impl Attempt<'_> {
         for log in 0..machine.model.logs.len() {
             self.read_each(&mut machine, log)?;
         }
-        let is_cut = self.case.is_of_journal() && matches!(self.case.damage, Damage::Cut(_));
+        let is_cut = self.case.damages_journal() && matches!(self.case.damage, Damage::Cut(_));
         ensure(is_reported || !is_cut, "a truncated journal is reported", String::new)?;
-        self.go_on(&mut machine)?;
+        self.resume(&mut machine)?;
         for log in 0..machine.model.logs.len() {
             self.read_each(&mut machine, log)?;
         }
@@ -439,7 +439,7 @@ impl Attempt<'_> {
                 Err(ReadError::Corrupt { position, from, to, .. }) if touched => {
                     let named = from <= held.first
                         && held.first < to
-                        && (self.case.is_of_journal() || self.may_be_named(position));
+                        && (self.case.damages_journal() || self.may_be_reported(position));
                     ensure(named, "what is damaged is reported with its place", || {
                         format!("log {log}, {}: {from} to {to} at {position}", held.first)
                     })?;
@@ -465,18 +465,18 @@ impl Attempt<'_> {
 
     /// The batch's journal entry, if the journal is what is damaged.
     fn framed(&self, log: usize, held: &Held) -> Option<&Framed> {
-        self.whole
+        self.intact
             .framed
             .iter()
-            .find(|framed| self.case.is_of_journal() && (framed.log, framed.end) == (log, held.end()))
+            .find(|framed| self.case.damages_journal() && (framed.log, framed.end) == (log, held.end()))
     }
 
     fn placed(&self) -> &[Placed] {
-        self.whole.placed.get(&self.case.path).map_or(&[], Vec::as_slice)
+        self.intact.placed.get(&self.case.path).map_or(&[], Vec::as_slice)
     }
 
     /// Whether an error may report this position, which must be that of a damaged batch.
-    fn may_be_named(&self, position: Position) -> bool {
+    fn may_be_reported(&self, position: Position) -> bool {
         self.placed().iter().any(|placed| placed.at == position && placed.is_touched(self.case.damage))
     }
 
@@ -485,9 +485,9 @@ impl Attempt<'_> {
         if let Some(framed) = self.framed(log, held) {
             return !framed.in_last_frame && matches!(self.case.damage, Damage::Flip(_));
         }
-        let segments = self.whole.disk.segments();
+        let segments = self.intact.disk.segments();
         let record = segments.iter().find(|segment| segment.path == self.case.path).map(|segment| segment.record);
-        if self.whole.left == Left::Closed || !matches!(record.map(|record| record.stage), Some(Stage::Live(_))) {
+        if self.intact.left == Shutdown::Closed || !matches!(record.map(|record| record.stage), Some(Stage::Live(_))) {
             return true;
         }
         let left = self.placed().iter().filter(|placed| !placed.is_touched(self.case.damage));
@@ -496,8 +496,8 @@ impl Attempt<'_> {
     }
 
     /// Gives removal a chance to run: appends, trims to the current start, idles, and reopens.
-    fn go_on(&self, machine: &mut Machine) -> Checked {
-        let trim = |log| Step::Verb { log, ask: Ask::Trim(At::Start) };
+    fn resume(&self, machine: &mut Machine) -> Checked {
+        let trim = |log| Step::Verb { log, ask: LogOp::Trim(At::Start) };
         machine.run(&[append(0, 1), append(1, 1), Step::Answer, trim(0), trim(1), Step::Answer, Step::Idle])?;
         machine.close()?;
         ensure(machine.start(None)?, "the store opens again", || "it was refused".to_owned())?;
@@ -506,7 +506,7 @@ impl Attempt<'_> {
 
     fn nothing_is_removed(&self, machine: &Machine) -> Checked {
         let after = Disk::look(&machine.world, &machine.config)?;
-        for segment in self.whole.live() {
+        for segment in self.intact.live() {
             let known = after.segments().iter().any(|known| known.id == segment.id && known.path == segment.path);
             ensure(known && after.bytes(&segment.path).is_some(), "no live segment goes because of damage", || {
                 segment.path.clone()
@@ -517,7 +517,7 @@ impl Attempt<'_> {
 
     /// Checks that a file with a damaged, provably durable batch is preserved byte for byte.
     fn what_is_damaged_is_kept(&self, machine: &Machine, damaged: &[u8]) -> Checked {
-        let held = self.whole.model.logs.iter().enumerate();
+        let held = self.intact.model.logs.iter().enumerate();
         let mut held = held.flat_map(|(log, of_log)| of_log.held.iter().map(move |held| (log, held)));
         if !held.any(|(log, held)| self.is_touched(machine, log, held) && self.is_proven(log, held)) {
             return Ok(());

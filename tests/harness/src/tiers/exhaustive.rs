@@ -4,7 +4,7 @@
 use super::tally::Tally;
 use crate::harness::machine::{Machine, Observer, small};
 use crate::harness::model::Model;
-use crate::harness::step::{Ask, At, Step};
+use crate::harness::step::{LogOp, At, Step};
 use crate::harness::violation::{Checked, Violation};
 use std::cell::Cell;
 use std::collections::HashSet;
@@ -54,7 +54,7 @@ pub const LENGTH_MAX: u32 = 3;
 
 /// How thoroughly crash points are explored.
 #[derive(Clone, Copy, Debug)]
-pub struct Width {
+pub struct Coverage {
     /// With up to this many unflushed changes, every subset is tried.
     pub all_subsets_of: usize,
     /// With more, this many random subsets are tried, plus every prefix, single loss and single survivor.
@@ -64,7 +64,7 @@ pub struct Width {
 }
 
 /// The coverage of a full campaign.
-pub const WHOLE: Width = Width { all_subsets_of: 8, seeded_subsets: 256, one_in: 1 };
+pub const FULL: Coverage = Coverage { all_subsets_of: 8, seeded_subsets: 256, one_in: 1 };
 
 /// A case.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,8 +94,8 @@ pub fn case(number: u64) -> Case {
         rest -= (ALL.len() as u64).pow(length);
         length += 1;
     }
-    let place = |digit: u32| (rest / (ALL.len() as u64).pow(length - 1 - digit)) as usize % ALL.len();
-    Case { sequence: (0..length).map(|digit| ALL[place(digit)]).collect(), preallocate: KINDS[kind] }
+    let index = |digit: u32| (rest / (ALL.len() as u64).pow(length - 1 - digit)) as usize % ALL.len();
+    Case { sequence: (0..length).map(|digit| ALL[index(digit)]).collect(), preallocate: KINDS[kind] }
 }
 
 fn config(preallocate: Preallocate, sabotage: Option<Sabotage>) -> Config {
@@ -108,9 +108,9 @@ fn step_of(operation: Operation) -> Step {
         Operation::Append => append(Level::Written),
         Operation::Commit => append(Level::Durable),
         Operation::Sync => Step::UntilDurable { log: 0, now: true },
-        Operation::Roll => Step::Verb { log: 0, ask: Ask::Seal },
+        Operation::Roll => Step::Verb { log: 0, ask: LogOp::Seal },
         Operation::Release => Step::DeleteSegment { log: 0, place: 0 },
-        Operation::Trim => Step::Verb { log: 0, ask: Ask::Trim(At::PerMille(500)) },
+        Operation::Trim => Step::Verb { log: 0, ask: LogOp::Trim(At::PerMille(500)) },
         Operation::Reopen => Step::Reopen,
         Operation::Compact => Step::Merge { log: 0, place: 0, count: 2 },
     }
@@ -130,7 +130,7 @@ fn begin(config: Config) -> Checked<Machine> {
 ///
 /// # Errors
 /// The first broken promise, with the crash that broke it.
-pub fn run(number: u64, width: Width, sabotage: Option<Sabotage>) -> Checked<Tally> {
+pub fn run(number: u64, coverage: Coverage, sabotage: Option<Sabotage>) -> Checked<Tally> {
     let Case { sequence, preallocate } = case(number);
     let mut machine = begin(config(preallocate, sabotage))?;
     let (last, before) = sequence.split_last().expect("a sequence has an operation");
@@ -138,7 +138,7 @@ pub fn run(number: u64, width: Width, sabotage: Option<Sabotage>) -> Checked<Tal
         machine.run(&[step_of(*operation), Step::Answer])?;
     }
     let tally = Rc::new(Cell::new(Tally::default()));
-    machine.observer = Some(crash_in_every_way(machine.config.clone(), width, number, tally.clone()));
+    machine.observer = Some(crash_in_every_way(machine.config.clone(), coverage, number, tally.clone()));
     machine.run(&[step_of(*last), Step::Answer, Step::Idle]).map_err(|violation| {
         let seen = format!("{} (in {sequence:?}, {preallocate:?})", violation.seen);
         Violation { seen, ..violation }
@@ -147,7 +147,7 @@ pub fn run(number: u64, width: Width, sabotage: Option<Sabotage>) -> Checked<Tal
 }
 
 /// An observer that crashes copies of the world at every distinct crash point.
-fn crash_in_every_way(config: CheckedConfig, width: Width, number: u64, tally: Rc<Cell<Tally>>) -> Observer {
+fn crash_in_every_way(config: CheckedConfig, coverage: Coverage, number: u64, tally: Rc<Cell<Tally>>) -> Observer {
     let mut seen = HashSet::new();
     let mut moments = 0;
     Box::new(move |world, model| {
@@ -155,7 +155,7 @@ fn crash_in_every_way(config: CheckedConfig, width: Width, number: u64, tally: R
             return Ok(());
         }
         moments += 1;
-        if !(number + moments).is_multiple_of(width.one_in) {
+        if !(number + moments).is_multiple_of(coverage.one_in) {
             return Ok(());
         }
         let crash = |seed, loss: Option<Loss>| {
@@ -167,13 +167,13 @@ fn crash_in_every_way(config: CheckedConfig, width: Width, number: u64, tally: R
         };
         (0..4).try_for_each(|seed| crash(seed, None))?;
         let loose = world.loose_changes();
-        if loose <= width.all_subsets_of {
+        if loose <= coverage.all_subsets_of {
             return (0..1_u64 << loose).try_for_each(|subset| crash(subset, Some(Loss::Subset(subset))));
         }
         (0..=loose).try_for_each(|kept| crash(1, Some(Loss::First(kept))))?;
         (0..loose).try_for_each(|only| crash(2, Some(Loss::Only(only))))?;
         (0..loose).try_for_each(|lost| crash(3, Some(Loss::AllBut(lost))))?;
-        (0..width.seeded_subsets).try_for_each(|seed| crash(seed, Some(Loss::Random)))
+        (0..coverage.seeded_subsets).try_for_each(|seed| crash(seed, Some(Loss::Random)))
     })
 }
 

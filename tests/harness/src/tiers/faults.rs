@@ -2,7 +2,7 @@
 
 use super::tally::Tally;
 use crate::harness::machine::{Machine, small};
-use crate::harness::step::{Ask, At, Step};
+use crate::harness::step::{LogOp, At, Step};
 use crate::harness::violation::{Checked, Violation};
 use strandline::config::{Config, Sabotage, SyncMode};
 use strandline_disk::Errno;
@@ -10,7 +10,7 @@ use strandline_disk::sim::{Fault, Loss, Times, What, When};
 
 /// How an operation fails, and how often.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Way {
+pub struct FailureMode {
     /// The fault.
     pub what: What,
     /// Whether it fires once or from then on.
@@ -19,7 +19,7 @@ pub struct Way {
 
 /// All failure modes.
 #[must_use]
-pub fn ways() -> Vec<Way> {
+pub fn failure_modes() -> Vec<FailureMode> {
     let errnos =
         [Errno::IO, Errno::NOSPC, Errno::DQUOT, Errno::FBIG, Errno::ROFS, Errno::AGAIN, Errno::INTR, Errno::CANCELED];
     let twice = errnos.map(What::Errno).into_iter().chain([
@@ -28,9 +28,9 @@ pub fn ways() -> Vec<Way> {
         What::FailedSyncDropsDirty,
         What::FailedSyncDropsDevice,
     ]);
-    let each = |what: What| [Times::Once, Times::Forever].map(|times| Way { what: what.clone(), times });
+    let each = |what: What| [Times::Once, Times::Forever].map(|times| FailureMode { what: what.clone(), times });
     // A permanent delay would never finish.
-    twice.flat_map(each).chain([Way { what: What::Delay(200), times: Times::Once }]).collect()
+    twice.flat_map(each).chain([FailureMode { what: What::Delay(200), times: Times::Once }]).collect()
 }
 
 /// The store's write path.
@@ -89,37 +89,37 @@ pub fn appends() -> Vec<Step> {
 
 /// A script with truncations, trims, fences and other operations.
 #[must_use]
-pub fn verbs() -> Vec<Step> {
+pub fn log_operations() -> Vec<Step> {
     let ask = |log, ask| Step::Verb { log, ask };
     vec![
         append(0, 9, 5_500),
-        ask(0, Ask::Stats),
+        ask(0, LogOp::Stats),
         append(0, 12, 5_500),
-        ask(0, Ask::Truncate(At::Back(30))),
+        ask(0, LogOp::Truncate(At::Back(30))),
         Step::Answer,
         append(0, 2, 300),
-        ask(0, Ask::Truncate(At::Back(3))),
+        ask(0, LogOp::Truncate(At::Back(3))),
         append(1, 2, 700),
-        ask(1, Ask::Fence(Some(At::Past(2)))),
+        ask(1, LogOp::Fence(Some(At::Past(2)))),
         Step::Follow { log: 1, records: 2, bytes: 90, off: 0 },
         Step::Answer,
-        ask(0, Ask::Trim(At::PerMille(400))),
-        ask(0, Ask::Seal),
-        ask(1, Ask::Unfence),
-        ask(1, Ask::SealAt(At::Back(1))),
+        ask(0, LogOp::Trim(At::PerMille(400))),
+        ask(0, LogOp::Seal),
+        ask(1, LogOp::Unfence),
+        ask(1, LogOp::SealAt(At::Back(1))),
         Step::Answer,
-        ask(0, Ask::Verify),
+        ask(0, LogOp::Verify),
         Step::DeleteSegment { log: 0, place: 0 },
         Step::RebuildIndex { log: 0, place: 0 },
         append(0, 1, 90),
-        ask(1, Ask::Delete),
+        ask(1, LogOp::Delete),
         Step::Answer,
         Step::OpenLog(1),
         Step::Answer,
         append(1, 2, 400),
         Step::Idle,
         Step::Reopen,
-        ask(0, Ask::Truncate(At::Back(1))),
+        ask(0, LogOp::Truncate(At::Back(1))),
         Step::Answer,
         append(0, 1, 300),
         Step::Idle,
@@ -129,7 +129,7 @@ pub fn verbs() -> Vec<Step> {
 /// A script that merges segments.
 #[must_use]
 pub fn merges() -> Vec<Step> {
-    let (seal, merge) = (Step::Verb { log: 0, ask: Ask::Seal }, |count| Step::Merge { log: 0, place: 0, count });
+    let (seal, merge) = (Step::Verb { log: 0, ask: LogOp::Seal }, |count| Step::Merge { log: 0, place: 0, count });
     vec![
         seal,
         append(0, 3, 900),
@@ -143,7 +143,7 @@ pub fn merges() -> Vec<Step> {
         append(0, 1, 300),
         Step::Answer,
         merge(2),
-        Step::Verb { log: 0, ask: Ask::Trim(At::PerMille(700)) },
+        Step::Verb { log: 0, ask: LogOp::Trim(At::PerMille(700)) },
         Step::Answer,
         // Not `Idle`, since a seal that cannot open its file is retried forever.
         Step::Turn(200),
@@ -184,7 +184,7 @@ pub fn begin(seed: u64, setup: Setup, sabotage: Option<Sabotage>) -> Checked<Mac
 pub struct Plan {
     /// Each script in each setup, with its I/O count in a fault-free run plus a margin.
     scripts: Vec<(Setup, Vec<Step>, u64)>,
-    ways: Vec<Way>,
+    failure_modes: Vec<FailureMode>,
     sabotage: Option<Sabotage>,
 }
 
@@ -193,22 +193,22 @@ impl Plan {
     ///
     /// # Errors
     /// If a fault-free run breaks a promise.
-    pub fn new(ways: Vec<Way>, setups: &[Setup], sabotage: Option<Sabotage>) -> Checked<Plan> {
+    pub fn new(failure_modes: Vec<FailureMode>, setups: &[Setup], sabotage: Option<Sabotage>) -> Checked<Plan> {
         let each =
-            setups.iter().flat_map(|setup| [appends(), verbs(), merges(), replays()].map(|script| (*setup, script)));
+            setups.iter().flat_map(|setup| [appends(), log_operations(), merges(), replays()].map(|script| (*setup, script)));
         let scripts = each.map(|(setup, script)| {
             let mut machine = begin(1, setup, None)?;
             let start = machine.world.operations();
             machine.run(&script)?;
             Ok((setup, script, machine.world.operations() - start + 5))
         });
-        Ok(Plan { scripts: scripts.collect::<Checked<Vec<_>>>()?, ways, sabotage })
+        Ok(Plan { scripts: scripts.collect::<Checked<Vec<_>>>()?, failure_modes, sabotage })
     }
 
     /// The number of cases.
     #[must_use]
     pub fn cases(&self) -> u64 {
-        self.scripts.iter().map(|(_, _, operations)| operations * self.ways.len() as u64).sum()
+        self.scripts.iter().map(|(_, _, operations)| operations * self.failure_modes.len() as u64).sum()
     }
 
     /// Runs a case.
@@ -220,12 +220,12 @@ impl Plan {
     /// When there is no such case.
     pub fn run(&self, number: u64) -> Checked<Tally> {
         let mut rest = number;
-        for (place, (setup, script, operations)) in self.scripts.iter().enumerate() {
-            let cases = operations * self.ways.len() as u64;
+        for (index, (setup, script, operations)) in self.scripts.iter().enumerate() {
+            let cases = operations * self.failure_modes.len() as u64;
             if rest < cases {
-                let (way, k) = (&self.ways[(rest / operations) as usize], rest % operations + 1);
-                return with_fault_at((*setup, script), k, way, self.sabotage).map_err(|violation| {
-                    let seen = format!("{} ({setup:?}, script {place}, operation {k}, {way:?})", violation.seen);
+                let (mode, k) = (&self.failure_modes[(rest / operations) as usize], rest % operations + 1);
+                return with_fault_at((*setup, script), k, mode, self.sabotage).map_err(|violation| {
+                    let seen = format!("{} ({setup:?}, script {index}, operation {k}, {mode:?})", violation.seen);
                     Violation { seen, ..violation }
                 });
             }
@@ -236,17 +236,17 @@ impl Plan {
 }
 
 /// Runs the script with a fault at the k-th I/O, then clears the fault and checks that every log recovers and resumes.
-fn with_fault_at((setup, script): (Setup, &[Step]), k: u64, way: &Way, sabotage: Option<Sabotage>) -> Checked<Tally> {
+fn with_fault_at((setup, script): (Setup, &[Step]), k: u64, mode: &FailureMode, sabotage: Option<Sabotage>) -> Checked<Tally> {
     let mut machine = begin(k, setup, sabotage)?;
     machine.tolerant = true;
-    machine.world.inject(Fault { when: When::KthOperation(k), what: way.what.clone(), times: way.times });
+    machine.world.inject(Fault { when: When::KthOperation(k), what: mode.what.clone(), times: mode.times });
     machine.run(script)?;
     let faults = machine.world.faults_fired();
     machine.world.clear_faults();
     machine.tolerant = false;
     let loss = [Loss::DropAll, Loss::KeepAll, Loss::Random][(k % 3) as usize];
     machine.apply(Step::PowerFailure { loss, again_after: None })?;
-    let unfence = |log| Step::Verb { log, ask: Ask::Unfence };
+    let unfence = |log| Step::Verb { log, ask: LogOp::Unfence };
     machine.run(&[Step::OpenLog(1), Step::Answer, unfence(0), unfence(1), Step::Answer])?;
     machine.run(&[append(0, 2, 900), append(1, 1, 900), Step::Answer, Step::Reopen, Step::Idle])?;
     Ok(Tally { crashes: 1, dropped: machine.world.lost_changes(), faults })

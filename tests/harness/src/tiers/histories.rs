@@ -3,7 +3,7 @@
 use super::tally::Tally;
 use crate::harness::step::Step;
 use crate::harness::violation::Checked;
-use crate::harness::workload::{self, Twist};
+use crate::harness::workload::{self, Variation};
 use strandline_testkit::Random;
 
 /// How long a history is.
@@ -16,7 +16,7 @@ pub struct Size {
 }
 
 /// A history of 1,000 operations and 5 crashes.
-pub const WHOLE: Size = Size { operations: 1_000, crashes: 5 };
+pub const FULL: Size = Size { operations: 1_000, crashes: 5 };
 
 /// The result of a history, comparable between runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,33 +29,33 @@ pub struct History {
 
 /// One seed in four has a changing shard count.
 #[must_use]
-pub fn twist_of(seed: u64) -> Twist {
+pub fn variation_of(seed: u64) -> Variation {
     let mut random = Random::new(seed ^ 0x7413_57ed);
     let shards = random.chance(1, 4).then(|| 1 + random.below(4));
-    Twist { shards, ..Twist::default() }
+    Variation { shards, ..Variation::default() }
 }
 
 /// Runs the history of a seed.
 ///
 /// # Errors
 /// The first broken promise.
-pub fn run(seed: u64, size: Size, twist: &Twist) -> Checked<History> {
-    let (mut machine, mut random) = workload::prepare(seed, twist)?;
+pub fn run(seed: u64, size: Size, variation: &Variation) -> Checked<History> {
+    let (mut machine, mut random) = workload::prepare(seed, variation)?;
     let (mut tally, mut merges) = (Tally::default(), workload::merges_of(seed));
     let among = size.crashes.saturating_sub(1);
     let stride = size.operations / among.max(1);
     let crashes: Vec<usize> = (0..among).map(|crash| crash * stride + random.below(stride)).collect();
-    for place in 0..size.operations {
-        if twist.shards.is_some() && random.chance(1, 60) {
-            workload::reopen_with_other_shards(&mut machine, &mut random, twist)?;
+    for index in 0..size.operations {
+        if variation.shards.is_some() && random.chance(1, 60) {
+            workload::reopen_with_other_shards(&mut machine, &mut random, variation)?;
         }
         if let Some(merge) = workload::merge(&mut merges, machine.model.logs.len()) {
             machine.apply(merge)?;
         }
-        let wanted = crashes.contains(&place);
+        let wanted = crashes.contains(&index);
         let logs = machine.model.logs.len();
         let step = std::iter::repeat_with(|| workload::choose(&mut random, logs)).find(|step| is_crash(step) == wanted);
-        workload::apply(&mut machine, &mut random, twist, step.expect("choices have no end"))?;
+        workload::apply(&mut machine, &mut random, variation, step.expect("choices have no end"))?;
         tally.crashes += u64::from(wanted);
     }
     workload::finish(&mut machine)?;
@@ -71,8 +71,8 @@ fn is_crash(step: &Step) -> bool {
 ///
 /// # Errors
 /// If a promise is broken, or the two runs differ.
-pub fn run_twice(seed: u64, size: Size, twist: &Twist) -> Checked<History> {
-    let (one, two) = (run(seed, size, twist)?, run(seed, size, twist)?);
+pub fn run_twice(seed: u64, size: Size, variation: &Variation) -> Checked<History> {
+    let (one, two) = (run(seed, size, variation)?, run(seed, size, variation)?);
     crate::harness::violation::ensure(one == two, "the same seed twice gives the same trace", || {
         format!("{one:?} and {two:?}")
     })?;

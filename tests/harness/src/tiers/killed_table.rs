@@ -51,8 +51,8 @@ pub(super) fn log(store: &Store) -> Log {
 }
 
 /// A batch with value `number` of this incarnation. It is about a kilobyte, so that segments fill.
-pub(super) fn batch(log: &Log, life: u64, number: u64) -> Batch {
-    let value = [&(life << 40 | number).to_be_bytes()[..], &[7; 1_000]].concat();
+pub(super) fn batch(log: &Log, incarnation: u64, number: u64) -> Batch {
+    let value = [&(incarnation << 40 | number).to_be_bytes()[..], &[7; 1_000]].concat();
     let mut batch = log.batch();
     let key = (number % KEYS).to_be_bytes();
     batch.push(&Record { key: Some(&key), value: Some(&value), ..Record::default() }).expect("room");
@@ -67,9 +67,9 @@ impl KnownTable {
     /// Records an acknowledgement line from the child, which holds the incarnation and the number.
     pub(super) fn note(&mut self, line: &str) -> Option<()> {
         let mut numbers = line.trim_end().split(' ').skip(1).map(str::parse::<u64>);
-        let (life, number) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
+        let (incarnation, number) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
         let newest = self.0.entry(number % KEYS).or_default();
-        *newest = (*newest).max(life << 40 | number);
+        *newest = (*newest).max(incarnation << 40 | number);
         Some(())
     }
 

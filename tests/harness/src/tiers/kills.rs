@@ -21,13 +21,13 @@ use tempfile::TempDir;
 
 /// Environment variables that give the child the store's path, its incarnation, and whether to inject a defect.
 const ROOT: &str = "STRANDLINE_KILL_ROOT";
-const LIFE: &str = "STRANDLINE_KILL_LIFE";
+const INCARNATION: &str = "STRANDLINE_KILL_LIFE";
 const DEFECT: &str = "STRANDLINE_KILL_DEFECT";
 const LOGS: [&str; 2] = ["left", "right"];
 /// How many appends of each log the child keeps outstanding.
 const OUTSTANDING: usize = 8;
 /// The logs are checked from their start once in this many cycles.
-const WHOLE_EVERY: u64 = 25;
+const FULL_CHECK_EVERY: u64 = 25;
 /// A new directory is started after this many cycles.
 const CYCLES_MAX: u64 = 300;
 /// One child in this many runs until it has compacted its table. On a slow host, no other would get that far.
@@ -40,20 +40,20 @@ fn config(root: &Path) -> Config {
 }
 
 /// Batch `number` of an incarnation: one to three records of varying length, derived from the arguments.
-fn batch(log: &Log, which: usize, life: u64, number: u64) -> Batch {
+fn batch(log: &Log, which: usize, incarnation: u64, number: u64) -> Batch {
     let mut builder = log.batch();
     for record in 0..number % 3 + 1 {
-        builder.push(&Record { value: Some(&value(which, life, number, record)), ..Record::default() }).expect("room");
+        builder.push(&Record { value: Some(&value(which, incarnation, number, record)), ..Record::default() }).expect("room");
     }
     let mut host = [0; 32];
-    host[..8].copy_from_slice(&life.to_le_bytes());
+    host[..8].copy_from_slice(&incarnation.to_le_bytes());
     host[8..16].copy_from_slice(&number.to_le_bytes());
     builder.set_host_bytes(host);
     builder.build().expect("records")
 }
 
-fn value(which: usize, life: u64, number: u64, record: u64) -> Vec<u8> {
-    let seed = life << 40 | number << 8 | record << 4 | which as u64;
+fn value(which: usize, incarnation: u64, number: u64, record: u64) -> Vec<u8> {
+    let seed = incarnation << 40 | number << 8 | record << 4 | which as u64;
     bytes_of(seed, (seed.wrapping_mul(0x9e37_79b9) >> 7) as usize % 700)
 }
 
@@ -66,16 +66,16 @@ const PREFIX: &str = "what a life left is an unbroken prefix of what it appended
 fn verify(which: usize, batch: &StoredBatch) -> Checked<(u64, u64)> {
     let host = batch.host_bytes();
     let number_at = |at: usize| u64::from_le_bytes(host[at..at + 8].try_into().expect("8 bytes"));
-    let (life, number) = (number_at(0), number_at(8));
+    let (incarnation, number) = (number_at(0), number_at(8));
     let count = u64::from(batch.record_count());
     ensure(count == number % 3 + 1, RIGHT, || format!("{count} records in batch {number}"))?;
     for (record, stored) in batch.records().enumerate() {
         let at = batch.first().plus(record as u64);
         let stored = stored.or_else(|error| broken(RIGHT, format!("{at}: {error}")))?;
-        let same = stored.value == Some(&value(which, life, number, record as u64)[..]);
+        let same = stored.value == Some(&value(which, incarnation, number, record as u64)[..]);
         ensure(same && stored.offset == at, RIGHT, || format!("record {record} of batch {number} at {at}"))?;
     }
-    Ok((life, number))
+    Ok((incarnation, number))
 }
 
 /// The child's entry point. Appends until it is killed, or returns at once if no store path is set.
@@ -88,19 +88,19 @@ pub fn child() {
     let store = Arc::new(open(Config { sabotage, ..config(Path::new(&root)) }));
     let (logs, table) = (LOGS.map(|name| log_of(&store, name)), killed_table::log(&store));
     killed_table::compact(&store);
-    let life = std::env::var(LIFE).ok().and_then(|text| text.parse().ok()).expect("a number");
+    let incarnation = std::env::var(INCARNATION).ok().and_then(|text| text.parse().ok()).expect("a number");
     let mut waiting = std::collections::VecDeque::new();
     let mut out = std::io::stderr();
     for number in 0_u64.. {
         for (which, log) in logs.iter().enumerate() {
-            waiting.push_back((which, number, log.append(batch(log, which, life, number)).expect("room")));
+            waiting.push_back((which, number, log.append(batch(log, which, incarnation, number)).expect("room")));
         }
-        table.append(killed_table::batch(&table, life, number)).expect("room").wait().expect("an append");
-        out.write_all(format!("tab {life} {number}\n").as_bytes()).expect("the parent listens");
+        table.append(killed_table::batch(&table, incarnation, number)).expect("room").wait().expect("an append");
+        out.write_all(format!("tab {incarnation} {number}\n").as_bytes()).expect("the parent listens");
         while waiting.len() >= 2 * OUTSTANDING {
             let Some((which, number, pending)) = waiting.pop_front() else { break };
             let receipt = pending.wait().expect("an append");
-            let line = format!("ack {which} {} {} {life} {number}\n", receipt.first, receipt.end);
+            let line = format!("ack {which} {} {} {incarnation} {number}\n", receipt.first, receipt.end);
             out.write_all(line.as_bytes()).expect("the parent listens");
         }
     }
@@ -109,26 +109,26 @@ pub fn child() {
 /// A child that is killed and waited for, however the test ends.
 struct Victim {
     child: ChildGuard,
-    told: Option<BufReader<ChildStderr>>,
+    output: Option<BufReader<ChildStderr>>,
 }
 
 impl Victim {
-    fn start(mut command: Command, root: &Path, life: u64) -> Victim {
-        command.env(ROOT, root).env(LIFE, life.to_string()).stdout(Stdio::null()).stderr(Stdio::piped());
+    fn start(mut command: Command, root: &Path, incarnation: u64) -> Victim {
+        command.env(ROOT, root).env(INCARNATION, incarnation.to_string()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut child = ChildGuard::spawn(&mut command).expect("a child");
-        let told = child.stderr.take().map(BufReader::new);
-        Victim { child, told }
+        let output = child.stderr.take().map(BufReader::new);
+        Victim { child, output }
     }
 
     /// Kills it at a random moment after its first acknowledgement, and after its first compaction if that comes
     /// within `patience`. Sometimes stops it first. Returns its output.
     fn kill(mut self, random: &mut Random, patience: Duration) -> Vec<String> {
-        let mut told = self.told.take().expect("taken once");
+        let mut output = self.output.take().expect("taken once");
         let mut lines = Vec::new();
         let (started, mut has_acknowledged, mut has_compacted) = (Instant::now(), false, false);
         while !has_acknowledged || (!has_compacted && started.elapsed() < patience) {
             let mut line = String::new();
-            if told.read_line(&mut line).expect("a line") == 0 {
+            if output.read_line(&mut line).expect("a line") == 0 {
                 break;
             }
             has_acknowledged |= line.starts_with("ack ");
@@ -137,7 +137,7 @@ impl Victim {
         }
         // Its pipe must not fill up while it is to be busy.
         let rest = std::thread::spawn(move || {
-            let lines = told.lines().map_while(Result::ok).map(|line| line + "\n");
+            let lines = output.lines().map_while(Result::ok).map(|line| line + "\n");
             lines.collect::<Vec<_>>()
         });
         std::thread::sleep(Duration::from_micros(random.below_u64(60_000)));
@@ -170,8 +170,8 @@ impl Known {
     fn note(&mut self, line: &str) -> Option<()> {
         let mut numbers = line.trim_end().split(' ').skip(2).map(str::parse::<u64>);
         let mut next = || numbers.next()?.ok();
-        let (first, end, life, number) = (next()?, next()?, next()?, next()?);
-        self.acknowledged.insert(first, (end, life, number));
+        let (first, end, incarnation, number) = (next()?, next()?, next()?, next()?);
+        self.acknowledged.insert(first, (end, incarnation, number));
         Some(())
     }
 
@@ -187,14 +187,14 @@ impl Known {
             let follows = batch.first().0 == end;
             ensure(follows, "offsets are contiguous", || format!("{} stands where {end} was due", batch.first()))?;
             end = batch.end().0;
-            let (life, number) = verify(which, batch)?;
-            let is_next = match last.filter(|(before, _)| *before == life) {
+            let (incarnation, number) = verify(which, batch)?;
+            let is_next = match last.filter(|(before, _)| *before == incarnation) {
                 Some((_, before)) => number == before + 1,
                 None => last.is_none() || number == 0,
             };
-            ensure(is_next, PREFIX, || format!("batch {number} of life {life} stands behind {last:?}"))?;
-            last = Some((life, number));
-            found.push((batch.first().0, (end, life, number)));
+            ensure(is_next, PREFIX, || format!("batch {number} of life {incarnation} stands behind {last:?}"))?;
+            last = Some((incarnation, number));
+            found.push((batch.first().0, (end, incarnation, number)));
             bytes += batch.payload().len() as u64;
         }
         let acknowledged = self.acknowledged.range(from..).map(|(first, batch)| (*first, *batch));
@@ -208,7 +208,7 @@ impl Known {
 }
 
 /// Opens the store, checks both logs, and appends a batch to each.
-fn check(root: &Path, known: &mut [Known; 2], whole: bool, life: u64) -> Checked<(Store, u64)> {
+fn check(root: &Path, known: &mut [Known; 2], whole: bool, incarnation: u64) -> Checked<(Store, u64)> {
     let opened = Store::open(config(root));
     let store = opened.or_else(|error| broken("the store opens after a kill", error.to_string()))?;
     let report = store.report();
@@ -218,10 +218,10 @@ fn check(root: &Path, known: &mut [Known; 2], whole: bool, life: u64) -> Checked
         let log = log_of(&store, LOGS[which]);
         let from = if whole { 0 } else { known.checked };
         bytes += known.check(which, &log, from)?;
-        let receipt = log.append(batch(&log, which, life, 0)).expect("room").wait().expect("an append");
+        let receipt = log.append(batch(&log, which, incarnation, 0)).expect("room").wait().expect("an append");
         let (first, end) = (receipt.first.0, known.end);
         ensure(first == end, "appends go on where the log ends", || format!("at {first}, and it ended at {end}"))?;
-        known.acknowledged.insert(receipt.first.0, (receipt.end.0, life, 0));
+        known.acknowledged.insert(receipt.first.0, (receipt.end.0, incarnation, 0));
         known.end = receipt.end.0;
     }
     Ok((store, bytes))
@@ -248,7 +248,7 @@ pub struct Sums {
 pub struct Kills {
     child: Box<dyn Fn() -> Command>,
     random: Random,
-    place: TempDir,
+    dir: TempDir,
     known: [Known; 2],
     table: KnownTable,
     /// Cycles in this directory.
@@ -258,7 +258,7 @@ pub struct Kills {
 
 impl std::fmt::Debug for Kills {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Kills({}, {:?})", self.place.path().display(), self.sums)
+        write!(f, "Kills({}, {:?})", self.dir.path().display(), self.sums)
     }
 }
 
@@ -270,7 +270,7 @@ impl Kills {
         Kills {
             child,
             random,
-            place: place(),
+            dir: place(),
             known: Default::default(),
             table: KnownTable::default(),
             cycle: 0,
@@ -301,12 +301,12 @@ impl Kills {
     pub fn cycle(&mut self) -> Checked<Tally> {
         if self.cycle == CYCLES_MAX {
             self.look_at_all()?;
-            (self.place, self.known, self.cycle) = (place(), Default::default(), 0);
+            (self.dir, self.known, self.cycle) = (place(), Default::default(), 0);
             self.table = KnownTable::default();
         }
-        let life = 2 * self.cycle;
+        let incarnation = 2 * self.cycle;
         let patience = if (self.cycle + 1).is_multiple_of(COMPACTS_EVERY) { COMPACTS_WITHIN } else { Duration::ZERO };
-        for line in Victim::start((self.child)(), self.place.path(), life).kill(&mut self.random, patience) {
+        for line in Victim::start((self.child)(), self.dir.path(), incarnation).kill(&mut self.random, patience) {
             if line.starts_with("tab ") && line.ends_with('\n') {
                 self.table.note(&line).expect("two numbers");
                 continue;
@@ -323,7 +323,7 @@ impl Kills {
         }
         self.cycle += 1;
         let (store, read) =
-            check(self.place.path(), &mut self.known, self.cycle.is_multiple_of(WHOLE_EVERY), life + 1)?;
+            check(self.dir.path(), &mut self.known, self.cycle.is_multiple_of(FULL_CHECK_EVERY), incarnation + 1)?;
         self.sums.compacted = self.table.check(&store)?.max(self.sums.compacted);
         let torn = store.report().torn_bytes;
         self.sums.cycles += 1;
@@ -348,8 +348,8 @@ impl Kills {
     /// When the store does not close.
     pub fn look_at_all(&mut self) -> Checked {
         if self.cycle > 0 {
-            let life = 2 * self.cycle + 1;
-            let (store, read) = check(self.place.path(), &mut self.known, true, life)?;
+            let incarnation = 2 * self.cycle + 1;
+            let (store, read) = check(self.dir.path(), &mut self.known, true, incarnation)?;
             self.sums.bytes += read;
             self.cycle += 1;
             store.close().expect("a clean close");
@@ -365,8 +365,8 @@ mod tests {
     /// A negative control for the check itself.
     #[test]
     fn a_lost_or_changed_acknowledgement_is_noticed() {
-        let place = place();
-        let store = open(config(place.path()));
+        let dir = place();
+        let store = open(config(dir.path()));
         let log = log_of(&store, LOGS[0]);
         let mut known = Known::default();
         for number in 0..20 {

@@ -2,9 +2,9 @@
 
 use crate::harness::images::crash_at_every_turn;
 use crate::harness::machine::{Machine, small};
-use crate::harness::step::{Ask, At, Step};
+use crate::harness::step::{LogOp, At, Step};
 use crate::harness::violation::Checked;
-use crate::harness::workload::Twist;
+use crate::harness::workload::Variation;
 use std::rc::Rc;
 use std::time::Duration;
 use strandline::Level;
@@ -27,14 +27,14 @@ pub struct Script {
     pub slow: Option<When>,
 }
 
-/// Runs a script with the defects of `twist`.
+/// Runs a script with the defects of `variation`.
 ///
 /// # Errors
 /// The first broken promise.
-pub fn run(seed: u64, script: &Script, twist: &Twist) -> Checked {
+pub fn run(seed: u64, script: &Script, variation: &Variation) -> Checked {
     let mut machine = Machine::new(seed, script.config.clone());
-    machine.config = twist.apply(script.config.clone());
-    if let Some(lie) = &twist.lie {
+    machine.config = variation.apply(script.config.clone());
+    if let Some(lie) = &variation.lie {
         machine.world.sabotage(lie.clone());
     }
     if script.slow.is_some() {
@@ -100,7 +100,7 @@ pub fn journal_laps() -> Script {
 #[must_use]
 pub fn overwritten_truncation() -> Script {
     let (cut, sync) =
-        (Step::Verb { log: 0, ask: Ask::Truncate(At::Back(4)) }, Step::UntilDurable { log: 0, now: true });
+        (Step::Verb { log: 0, ask: LogOp::Truncate(At::Back(4)) }, Step::UntilDurable { log: 0, now: true });
     of(&[append(3, 2, 900), cut, written(3_000), sync, POWER_FAILURE].map(|step| [step, Step::Answer]).concat(), &[])
 }
 
@@ -115,7 +115,7 @@ pub fn rolls_behind_written_appends() -> Script {
 /// Truncates the whole log, so that no clearing of bytes outlasts the manifest edit.
 #[must_use]
 pub fn truncation() -> Script {
-    let cut = Step::Verb { log: 0, ask: Ask::Truncate(At::Start) };
+    let cut = Step::Verb { log: 0, ask: LogOp::Truncate(At::Start) };
     let append = append(5, 2, 900);
     Script { slow: manifest_writes(), ..of(&[append, Step::Answer], &[cut, Step::Answer, append, Step::Answer]) }
 }
@@ -123,13 +123,13 @@ pub fn truncation() -> Script {
 /// A trim that releases full segments, which are recycled.
 #[must_use]
 pub fn release() -> Script {
-    let trim = Step::Verb { log: 0, ask: Ask::Trim(At::Back(4)) };
+    let trim = Step::Verb { log: 0, ask: LogOp::Trim(At::Back(4)) };
     of(&[append(2, 2, 5_500), Step::Idle].repeat(12), &[trim, Step::Answer, Step::Idle])
 }
 
 /// A log that goes idle and is then appended to.
 #[must_use]
-pub fn rest_and_wake() -> Script {
+pub fn idle_then_append() -> Script {
     let append = append(2, 2, 900);
     let config = Config { idle_clean_after: Duration::from_millis(3), ..small() };
     Script { config, slow: manifest_writes(), ..of(&[append, Step::Idle], &[append, Step::Answer]) }

@@ -1,7 +1,7 @@
 //! Runs the sweeper over the damaged stores of [`super::corruption`]. The sweeper needs a real store, so the files are
 //! written to a directory. Neither retention nor an orphan sweep in delete mode may remove a live segment.
 
-use super::corruption::{Laid, Stores};
+use super::corruption::{DamagedStore, Stores};
 use super::tally::Tally;
 use crate::harness::violation::{Checked, broken, ensure};
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ use tempfile::TempDir;
 pub const KEPT: &str = "no live segment is swept because of damage";
 
 /// A skipped pass removes nothing, so it proves nothing.
-const MADE: &str = "the sweeper makes its passes over a damaged store";
+const PASSES_RUN: &str = "the sweeper makes its passes over a damaged store";
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
@@ -87,38 +87,38 @@ impl Sweeps {
     /// # Panics
     /// If a directory or file cannot be created.
     pub fn run(&self, number: u64) -> Checked<Tally> {
-        let laid = self.stores.laid(number.wrapping_mul(STRIDE) % self.cases());
-        self.sweep(&laid).map_err(|violation| {
-            let seen = format!("{} ({:?})", violation.seen, laid.case);
+        let image = self.stores.image(number.wrapping_mul(STRIDE) % self.cases());
+        self.sweep(&image).map_err(|violation| {
+            let seen = format!("{} ({:?})", violation.seen, image.case);
             crate::harness::Violation { seen, ..violation }
         })?;
         Ok(Tally { faults: 1, ..Tally::default() })
     }
 
-    fn sweep(&self, laid: &Laid) -> Checked {
-        let place = place();
-        lay_out(place.path(), laid);
+    fn sweep(&self, image: &DamagedStore) -> Checked {
+        let dir = temp_dir();
+        write_files(dir.path(), image);
         let config =
-            Config { root: place.path().to_owned(), lock_wait: Duration::from_secs(10), ..laid.config.clone() };
+            Config { root: dir.path().to_owned(), lock_wait: Duration::from_secs(10), ..image.config.clone() };
         let store = match Store::open(config) {
             Ok(store) => store,
-            Err(_) if laid.may_be_refused => return Ok(()),
+            Err(_) if image.may_be_refused => return Ok(()),
             Err(error) => return broken("a damaged store opens", error.to_string()),
         };
-        let expired = self.retain(&store, laid.changed_ms)?;
+        let expired = self.retain(&store, image.changed_ms)?;
         if self.when == When::BroughtBack {
-            bring_back(&store, place.path(), laid);
+            restore_expired(&store, dir.path(), image);
         } else {
             ensure(expired.is_empty(), KEPT, || format!("retention takes {expired:?}"))?;
         }
-        let given_up = look_for_orphans(&store, laid)?;
-        let live: Vec<&String> = given_up.iter().filter(|name| laid.live.contains(name)).collect();
+        let given_up = sweep_orphans(&store, image)?;
+        let live: Vec<&String> = given_up.iter().filter(|name| image.live.contains(name)).collect();
         ensure(live.is_empty(), KEPT, || format!("{live:?} are given up as orphans"))?;
         let listed = store.listed_segments().or_else(|error| broken(KEPT, error.to_string()))?;
         let listed = listed.segments.iter().map(|(segment, _)| layout::directory_name(segment).as_str().to_owned());
         let listed: BTreeSet<String> = listed.collect();
-        for directory in &laid.live {
-            let there = place.path().join(directory).is_dir();
+        for directory in &image.live {
+            let there = dir.path().join(directory).is_dir();
             ensure(there && listed.contains(directory), KEPT, || format!("{directory} is gone"))?;
         }
         store.close().or_else(|error| broken("a damaged store closes", error.to_string()))
@@ -127,11 +127,11 @@ impl Sweeps {
     /// Runs retention passes on the store's simulated clock. Returns the expired segments.
     fn retain(&self, store: &Store, changed_ms: u64) -> Checked<Vec<String>> {
         let policy = Policy { max_age_ms: Bound::Is(AGE_MAX_MS), max_bytes: Bound::Is(1 << 30), ..Policy::default() };
-        let told = |error: String| broken("a damaged store takes policies", error);
-        store.policies().define("an-hour", &policy, "test").map(drop).or_else(|error| told(error.to_string()))?;
+        let policy_error = |error: String| broken("a damaged store takes policies", error);
+        store.policies().define("an-hour", &policy, "test").map(drop).or_else(|error| policy_error(error.to_string()))?;
         for name in ["t0", "t1"] {
             let topic = Topic::new(name).expect("a plain name");
-            store.policies().bind(&topic, "an-hour", "test").map(drop).or_else(|error| told(error.to_string()))?;
+            store.policies().bind(&topic, "an-hour", "test").map(drop).or_else(|error| policy_error(error.to_string()))?;
         }
         let at = |ms| Reading { wall_ms: changed_ms + ms, boot_ms: HOUR_MS + ms };
         let mut sweep = Sweep::new(ClockGuard::open(at(0), None));
@@ -139,7 +139,7 @@ impl Sweeps {
         for _ in 0..PASSES {
             let later_ms = if self.when == When::NothingIsDue { 20 * MINUTE_MS } else { 2 * AGE_MAX_MS };
             let report = sweep.pass(store, at(later_ms), &Limits::default());
-            let report = report.or_else(|skip| broken(MADE, format!("retention: {skip}")))?;
+            let report = report.or_else(|skip| broken(PASSES_RUN, format!("retention: {skip}")))?;
             expired.extend(report.expired.iter().map(|expired| format!("{expired:?}")));
         }
         Ok(expired)
@@ -147,7 +147,7 @@ impl Sweeps {
 }
 
 /// Runs orphan passes on the host's clock, with every safeguard off. Returns the directories that they released.
-fn look_for_orphans(store: &Store, laid: &Laid) -> Checked<Vec<String>> {
+fn sweep_orphans(store: &Store, image: &DamagedStore) -> Checked<Vec<String>> {
     let now = clock::read();
     let at = |ms| Reading { wall_ms: now.wall_ms + ms, boot_ms: now.boot_ms + ms };
     let review = ReviewLimits { mode: Mode::Delete, sightings: 1, mass_confirmed: true, ..ReviewLimits::default() };
@@ -159,8 +159,8 @@ fn look_for_orphans(store: &Store, laid: &Laid) -> Checked<Vec<String>> {
         let report = match report {
             Ok(report) => report,
             // With a damaged manifest copy, the segment list counts as incomplete, so the pass is skipped.
-            Err(OrphanSkip::Skipped(Skipped::AuthorityPartial)) if laid.case.path.starts_with("manifest/") => continue,
-            Err(skip) => return broken(MADE, format!("orphans: {skip}")),
+            Err(OrphanSkip::Skipped(Skipped::AuthorityPartial)) if image.case.path.starts_with("manifest/") => continue,
+            Err(skip) => return broken(PASSES_RUN, format!("orphans: {skip}")),
         };
         given_up.extend(report.given_up.iter().map(|ready| ready.candidate.name.to_string()));
     }
@@ -168,28 +168,28 @@ fn look_for_orphans(store: &Store, laid: &Laid) -> Checked<Vec<String>> {
 }
 
 /// Waits until the expired segments are removed, and then restores their files.
-fn bring_back(store: &Store, root: &Path, laid: &Laid) {
+fn restore_expired(store: &Store, root: &Path, image: &DamagedStore) {
     let leaves = || store.listed_segments().is_ok_and(|listed| listed.leaving.is_empty());
     let is_gone = |directory: &String| !root.join(directory).exists();
-    crate::real::eventually("what was expired is gone", || leaves() && laid.live.iter().any(is_gone));
-    let gone: Vec<&String> = laid.live.iter().filter(|directory| is_gone(directory)).collect();
-    for (path, bytes) in laid.files.iter().filter(|(path, _)| gone.iter().any(|name| path.starts_with(name.as_str()))) {
+    crate::real::eventually("what was expired is gone", || leaves() && image.live.iter().any(is_gone));
+    let gone: Vec<&String> = image.live.iter().filter(|directory| is_gone(directory)).collect();
+    for (path, bytes) in image.files.iter().filter(|(path, _)| gone.iter().any(|name| path.starts_with(name.as_str()))) {
         let path = root.join(path);
         std::fs::create_dir_all(path.parent().expect("below the root")).expect("made");
         std::fs::write(path, bytes).expect("written");
     }
 }
 
-fn place() -> TempDir {
+fn temp_dir() -> TempDir {
     let in_memory = tempfile::tempdir_in("/dev/shm");
     in_memory.or_else(|_| tempfile::tempdir()).expect("a temporary directory")
 }
 
-fn lay_out(root: &Path, laid: &Laid) {
-    for directory in &laid.directories {
+fn write_files(root: &Path, image: &DamagedStore) {
+    for directory in &image.directories {
         std::fs::create_dir_all(root.join(directory)).expect("made");
     }
-    for (path, bytes) in &laid.files {
+    for (path, bytes) in &image.files {
         let path = root.join(path);
         std::fs::create_dir_all(path.parent().expect("below the root")).expect("made");
         std::fs::write(path, bytes).expect("written");

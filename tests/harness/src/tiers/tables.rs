@@ -22,7 +22,7 @@ use strandline_testkit::Random;
 use strandline_testkit::oracle::{CompactionError, KeyedRecord, check_compaction};
 
 /// How many steps a history has.
-pub const WHOLE: usize = 40;
+pub const FULL: usize = 40;
 
 /// How long tombstones stay, in milliseconds.
 const DELETE_RETENTION_MS: u64 = 1_000;
@@ -34,7 +34,7 @@ struct Keyed {
     appended: Vec<KeyedRecord<Vec<u8>, Vec<u8>>>,
     tally: Tally,
     /// The machine crashes after this many turns of a pass.
-    dies_in: Option<usize>,
+    crashes_in: Option<usize>,
     broken: Option<Violation>,
 }
 
@@ -49,7 +49,7 @@ pub fn run(seed: u64, steps: usize) -> Checked<Tally> {
     let mut machine = Machine::new(seed, config);
     machine.start(None)?;
     let mut keyed =
-        Keyed { machine, random, appended: Vec::new(), tally: Tally::default(), dies_in: None, broken: None };
+        Keyed { machine, random, appended: Vec::new(), tally: Tally::default(), crashes_in: None, broken: None };
     keyed.open_log()?;
     for _ in 0..steps {
         keyed.step()?;
@@ -63,13 +63,13 @@ impl Keyed {
     fn step(&mut self) -> Checked {
         match self.random.below(20) {
             0..10 => self.append(),
-            10..13 => self.ask(|answer| Operation::Seal { at: None, answer }).map(drop),
+            10..13 => self.request(|answer| Operation::Seal { at: None, answer }).map(drop),
             13 => {
                 self.machine.world.let_pass(self.random.below(2_000) as u64);
                 Ok(())
             }
             14..18 => {
-                self.dies_in = self.random.chance(1, 3).then(|| self.random.below(120));
+                self.crashes_in = self.random.chance(1, 3).then(|| self.random.below(120));
                 self.compact()
             }
             18 => self.crash(),
@@ -91,7 +91,7 @@ impl Keyed {
         }
         let codec = self.random.pick(&[Codec::None, Codec::Lz4, Codec::Zstd]);
         let batch: Batch = builder.build_compressed(codec).expect("at least one record");
-        let pending = self.machine.running().append_apart(0, batch);
+        let pending = self.machine.running().append_untracked(0, batch);
         let receipt = self.wait(pending)?.or_else(|error| broken("an append succeeds", error.to_string()))?;
         for ((key, value), offset) in records.into_iter().zip(receipt.first.0..) {
             self.appended.push(KeyedRecord { offset, key: Some(key), value });
@@ -101,7 +101,7 @@ impl Keyed {
 
     /// Runs one compaction pass as the sweeper would, with a random key map size.
     fn compact(&mut self) -> Checked {
-        let info: LogInfo = self.ask(|answer| Operation::Stats { answer })?;
+        let info: LogInfo = self.request(|answer| Operation::Stats { answer })?;
         let sealed = info.segments.iter().filter(|segment| segment.state == SegmentState::Sealed);
         let segments: Vec<Segment> = sealed.map(Segment::from).collect();
         let to = segments.last().map(|last| last.end).unwrap_or_default();
@@ -126,10 +126,10 @@ impl Keyed {
         }
         match outcome.ended {
             Ended::Through(cleaned) => {
-                self.ask(|answer| Operation::KeepCleaned { cleaned, answer })?;
+                self.request(|answer| Operation::KeepCleaned { cleaned, answer })?;
                 self.check()
             }
-            _ if self.dies_in == Some(0) => self.crash(),
+            _ if self.crashes_in == Some(0) => self.crash(),
             Ended::Changed if task.segments.is_empty() => Ok(()),
             ended => broken("a pass goes through unless something comes between", format!("{ended:?}")),
         }
@@ -137,7 +137,7 @@ impl Keyed {
 
     /// Cuts the power or kills the process, and checks that the log is unchanged.
     fn crash(&mut self) -> Checked {
-        self.dies_in = None;
+        self.crashes_in = None;
         let loss = loss(&mut self.random);
         let by_power = self.random.chance(2, 3);
         self.machine.crash(|world| if by_power { world.power_failure(loss) } else { world.kill() })?;
@@ -169,12 +169,12 @@ impl Keyed {
 
     fn open_log(&mut self) -> Checked {
         self.machine.apply(crate::harness::Step::OpenLog(0))?;
-        self.machine.answer_all()
+        self.machine.await_responses()
     }
 
-    fn ask<T>(&mut self, verb: impl FnOnce(strandline::pending::Answer<Verdict<T>>) -> Operation) -> Checked<T> {
+    fn request<T>(&mut self, operation: impl FnOnce(strandline::pending::Answer<Verdict<T>>) -> Operation) -> Checked<T> {
         let (answer, pending) = pair();
-        ensure(self.machine.running().verb(0, verb(answer)), "there is room in the queue", String::new)?;
+        ensure(self.machine.running().verb(0, operation(answer)), "there is room in the queue", String::new)?;
         self.wait(pending)?.or_else(|error| broken("a verb succeeds", error.to_string()))
     }
 
@@ -202,7 +202,7 @@ impl SimGround<'_> {
             if let Some(answer) = pending.try_take() {
                 return Ok(answer);
             }
-            match &mut self.keyed.dies_in {
+            match &mut self.keyed.crashes_in {
                 Some(0) => return Err(VerbError::Closed),
                 Some(turns) => *turns -= 1,
                 None => {}
@@ -215,9 +215,9 @@ impl SimGround<'_> {
         Err(VerbError::Closed)
     }
 
-    fn ask<T>(&mut self, verb: impl FnOnce(strandline::pending::Answer<Verdict<T>>) -> Operation) -> Verdict<T> {
+    fn request<T>(&mut self, operation: impl FnOnce(strandline::pending::Answer<Verdict<T>>) -> Operation) -> Verdict<T> {
         let (answer, pending) = pair();
-        self.keyed.machine.running().verb(0, verb(answer));
+        self.keyed.machine.running().verb(0, operation(answer));
         self.wait(pending)?
     }
 
@@ -238,7 +238,7 @@ impl SimGround<'_> {
 impl Ground for SimGround<'_> {
     fn sift(&mut self, segment: Seq, from: Offset, sieve: &SharedSieve) -> Result<Option<Sifted>, VerbError> {
         let (seqs, basis) = (vec![segment], self.basis);
-        let Some(group) = self.ask(|answer| Operation::Group { seqs, basis, answer })? else { return Ok(None) };
+        let Some(group) = self.request(|answer| Operation::Group { seqs, basis, answer })? else { return Ok(None) };
         match self.compact(Wanted::Sift(group.inputs, from), sieve)? {
             Compacted::Sifted(sifted) => Ok(Some(sifted)),
             _ => Ok(None),
@@ -247,7 +247,7 @@ impl Ground for SimGround<'_> {
 
     fn rewrite(&mut self, segments: &[Seq], sieve: &SharedSieve, merge: Merge) -> Result<Rewritten, VerbError> {
         let (seqs, basis) = (segments.to_vec(), self.basis);
-        let group = self.ask(|answer| Operation::Group { seqs, basis, answer })?;
+        let group = self.request(|answer| Operation::Group { seqs, basis, answer })?;
         let Some(group) = group else { return Ok(Rewritten::Changed) };
         let written = match self.compact(Wanted::Rewrite(group.clone(), merge), sieve)? {
             Compacted::Written(written) => written,
@@ -255,7 +255,7 @@ impl Ground for SimGround<'_> {
             Compacted::Stopped => return Ok(Rewritten::Stopped),
         };
         let (sifted, segment) = (written.sifted, group.inputs[0].segment.clone());
-        let swapped = self.ask(|answer| Operation::Swap { group, written, answer })?;
+        let swapped = self.request(|answer| Operation::Swap { group, written, answer })?;
         let Some(swapped) = swapped else { return Ok(Rewritten::Changed) };
         let last = strandline::id::SegmentId { seq: swapped.last, ..segment.clone() };
         let (bytes_before, bytes_after) = (swapped.bytes_before, swapped.bytes_after);
@@ -263,6 +263,6 @@ impl Ground for SimGround<'_> {
     }
 
     fn start(&mut self) -> Option<Offset> {
-        self.ask(|answer| Operation::Stats { answer }).ok().map(|info: LogInfo| info.bounds.start)
+        self.request(|answer| Operation::Stats { answer }).ok().map(|info: LogInfo| info.bounds.start)
     }
 }

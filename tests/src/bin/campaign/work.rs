@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use strandline_tests::harness::Checked;
 use strandline_tests::harness::seeds::outcome;
 use strandline_tests::tiers::corruption::Stores;
-use strandline_tests::tiers::faults::{Plan, SETUPS, ways};
+use strandline_tests::tiers::faults::{Plan, SETUPS, failure_modes};
 use strandline_tests::tiers::kills::Kills;
 use strandline_tests::tiers::sweeps::Sweeps;
 use strandline_tests::tiers::{Tally, exhaustive, histories, tables};
@@ -55,7 +55,7 @@ impl Tier {
         match self {
             Tier::T1 | Tier::T2 | Tier::Tables => None,
             Tier::T1b => Some(exhaustive::cases()),
-            Tier::T5 => Some(Plan::new(ways(), &SETUPS, None).expect("an honest history").cases()),
+            Tier::T5 => Some(Plan::new(failure_modes(), &SETUPS, None).expect("an honest history").cases()),
             Tier::T6Sweep => Some(Sweeps::new().expect("an honest history").cases()),
             Tier::T6 => Some(Stores::new(None).expect("an honest history").cases()),
         }
@@ -65,19 +65,19 @@ impl Tier {
     fn worker(self, seed: u64) -> Case {
         match self {
             Tier::T1 => Box::new(|seed| {
-                let twist = histories::twist_of(seed);
+                let variation = histories::variation_of(seed);
                 let twice = seed % TWICE_ONE_IN == 0;
                 let run = if twice { histories::run_twice } else { histories::run };
-                run(seed, histories::WHOLE, &twist).map(|history| history.tally)
+                run(seed, histories::FULL, &variation).map(|history| history.tally)
             }),
-            Tier::T1b => Box::new(|number| exhaustive::run(number, exhaustive::WHOLE, None)),
-            Tier::Tables => Box::new(|seed| tables::run(seed, tables::WHOLE)),
+            Tier::T1b => Box::new(|number| exhaustive::run(number, exhaustive::FULL, None)),
+            Tier::Tables => Box::new(|seed| tables::run(seed, tables::FULL)),
             Tier::T2 => {
                 let mut kills = Kills::new(seed, super::kill_child);
                 Box::new(move |_| kills.cycle())
             }
             Tier::T5 => {
-                let plan = Plan::new(ways(), &SETUPS, None).expect("an honest history");
+                let plan = Plan::new(failure_modes(), &SETUPS, None).expect("an honest history");
                 Box::new(move |number| plan.run(number))
             }
             Tier::T6Sweep => {
