@@ -10,8 +10,8 @@ use strandline_tests::harness::machine::batch_of;
 pub fn submit_append(machine: &mut Machine, log: usize, serial: u64, bytes: usize) -> Pending<AppendAnswer> {
     let model = machine.model.clone();
     let batch = batch_of(serial, 1, bytes);
-    assert!(machine.running().append((log, serial), batch, Level::Durable, &model), "room in the queue");
-    machine.running().appends.pop().expect("the append that was just asked").answer
+    assert!(machine.running().append((log, serial), batch, Level::Durable, &model), "the queue is full");
+    machine.running().appends.pop().expect("the append just submitted").answer
 }
 
 /// Turns the machine until the append completes.
@@ -22,5 +22,5 @@ pub fn await_append(machine: &mut Machine, mut pending: Pending<AppendAnswer>) -
         }
         machine.turn().expect("a turn");
     }
-    panic!("an append is never answered");
+    panic!("an append never completes");
 }

@@ -29,11 +29,11 @@ fn a_read_past_the_end_reports_the_bounds_and_one_at_the_end_is_empty() {
     machine.open().expect("an open");
     let append = Step::Append { log: 0, batches: 1, records: 3, bytes: 300 };
     machine.run(&[Step::OpenLog(0), Step::Answer, append, Step::Answer]).expect("an append");
-    let at_end = machine.read(0, Offset(3), 100).expect("an answer").expect("the end is no error");
+    let at_end = machine.read(0, Offset(3), 100).expect("a response").expect("the end is no error");
     assert!(at_end.batches.is_empty());
-    let past = machine.read(0, Offset(4), 100).expect("an answer");
+    let past = machine.read(0, Offset(4), 100).expect("a response");
     assert!(matches!(past, Err(ReadError::OutOfRange { earliest: Offset(0), end: Offset(3), .. })), "{past:?}");
-    let middle = machine.read(0, Offset(2), 1).expect("an answer").expect("the batch that holds it");
+    let middle = machine.read(0, Offset(2), 1).expect("a response").expect("the batch that holds it");
     assert_eq!((middle.batches[0].first(), middle.next), (Offset(0), Offset(3)));
 }
 
@@ -124,7 +124,7 @@ fn a_segment_that_is_old_enough_is_rolled_though_nothing_is_appended_and_the_nex
     let append = Step::Append { log: 0, batches: 1, records: 2, bytes: 300 };
     machine.run(&[Step::OpenLog(0), Step::Answer, append, Step::Answer]).expect("an append");
     let states = |machine: &mut Machine| -> Vec<SegmentState> {
-        let info = machine.info(0).expect("an answer").expect("statistics");
+        let info = machine.info(0).expect("a response").expect("statistics");
         info.segments.iter().map(|segment| segment.state).collect()
     };
     assert_eq!(states(&mut machine), [SegmentState::Active]);
@@ -145,21 +145,21 @@ fn the_age_at_which_segments_roll_is_changed_and_switched_off_while_the_store_is
     let append = Step::Append { log: 0, batches: 1, records: 2, bytes: 300 };
     machine.run(&[Step::OpenLog(0), Step::Answer, append, Step::Answer]).expect("an append");
     let last_segment = |machine: &mut Machine| {
-        let info = machine.info(0).expect("an answer").expect("statistics");
+        let info = machine.info(0).expect("a response").expect("statistics");
         (info.segment_max_age_ms, info.segments.last().expect("a segment").state)
     };
     assert_eq!(last_segment(&mut machine), (Some(3_600_000), SegmentState::Active));
-    machine.set_segment_max_age(0, None).expect("an answer").expect("off");
+    machine.set_segment_max_age(0, None).expect("a response").expect("off");
     machine.world.let_pass(3_600_000);
     machine.apply(Step::Idle).expect("an idle hour");
     assert_eq!(last_segment(&mut machine), (None, SegmentState::Active), "off is never");
-    machine.set_segment_max_age(0, Some(minute * 600)).expect("an answer").expect("a longer age");
+    machine.set_segment_max_age(0, Some(minute * 600)).expect("a response").expect("a longer age");
     let short = Some(Duration::from_millis(59_999));
-    machine.set_segment_max_age(0, short).expect("an answer").expect_err("below the floor");
+    machine.set_segment_max_age(0, short).expect("a response").expect_err("below the minimum");
     // An idle turn lasts until the next timer. After an append, that is not the age timer.
     machine.run(&[append, Step::Answer]).expect("an append");
     let sent_ns = machine.world.now().boot_ns;
-    machine.set_segment_max_age(0, Some(minute)).expect("an answer").expect("the floor");
+    machine.set_segment_max_age(0, Some(minute)).expect("a response").expect("the minimum");
     while last_segment(&mut machine).1 == SegmentState::Active {
         machine.turn().expect("time for the roll");
     }

@@ -25,7 +25,7 @@ pub fn opened(seed: u64, config: Config, logs: usize) -> Machine {
 /// Seals a log's active segment. Bypasses the model, whose check of a seal inspects the whole disk.
 pub fn seal(machine: &mut Machine, log: usize) {
     let (answer, pending) = pair();
-    assert!(machine.running().verb(log, LogOperation::Seal { at: None, answer }), "room");
+    assert!(machine.running().verb(log, LogOperation::Seal { at: None, answer }), "the queue is full");
     drop(answer_of(machine, pending).expect("sealed"));
 }
 
@@ -37,7 +37,7 @@ pub fn answer_of<T>(machine: &mut Machine, mut pending: Pending<T>) -> T {
         }
         machine.turn().expect("a turn");
     }
-    panic!("never answered")
+    panic!("no response")
 }
 
 /// Sends a command to a log's shard, or to the first shard if the log is not open. Bypasses the model.
@@ -49,7 +49,7 @@ pub fn send<T: Unanswered>(
     let running = machine.running();
     let (shard, number) = running.opened.get(&log).map_or((0, LogNumber(0)), |(shard, log)| (*shard, log.number));
     let (answer, pending) = pair();
-    let admitted = running.queues[shard].admit(Class::Control).expect("room");
+    let admitted = running.queues[shard].admit(Class::Control).expect("queue capacity");
     running.queues[shard].push(command(number, answer, admitted));
     pending
 }
@@ -126,14 +126,14 @@ pub fn turns_until_done(machine: &mut Machine) -> usize {
     while machine.running().asked() > 0 {
         machine.turn().expect("a turn");
         turns += 1;
-        assert!(turns < 10_000, "it is never answered");
+        assert!(turns < 10_000, "no response");
     }
     turns
 }
 
 /// Appends to a log, and returns how many turns that took.
 pub fn turns_of_an_append(machine: &mut Machine, log: usize) -> usize {
-    machine.apply(append(log)).expect("room");
+    machine.apply(append(log)).expect("queue capacity");
     turns_until_done(machine)
 }
 

@@ -33,8 +33,8 @@ fn state_on(world: &SimWorld, config: &CheckedConfig) -> Disk {
 fn append_and_cut(seed: u64, level: Level) -> (Level, bool) {
     let mut machine = opened(seed, small(), 1);
     machine.run(&[append(0), Step::Idle]).expect("an append before it");
-    machine.run(&[Step::AppendAt { log: 0, batches: 1, records: 1, bytes: 300, level }]).expect("room");
-    machine.apply(Step::Answer).expect("an answer");
+    machine.run(&[Step::AppendAt { log: 0, batches: 1, records: 1, bytes: 300, level }]).expect("queue capacity");
+    machine.apply(Step::Answer).expect("a response");
     let reached = machine.running().receipts[&0].level;
     machine.crash(|world| world.power_failure(Loss::DropAll)).expect("a crash");
     machine.model.power_failed();
@@ -178,7 +178,7 @@ fn cr_18_a_log_whose_flush_fails_when_the_store_closes_is_not_left_as_clean() {
     for level in [Level::Written, Level::Durable] {
         let mut machine = opened(18, small(), 2);
         machine.run(&[append(0), append(1), Step::Idle]).expect("appends");
-        machine.run(&[Step::AppendAt { log: 0, batches: 1, records: 1, bytes: 300, level }]).expect("room");
+        machine.run(&[Step::AppendAt { log: 0, batches: 1, records: 1, bytes: 300, level }]).expect("queue capacity");
         machine.apply(Step::Answer).expect("an append");
         let clean = clean_after_a_failed_close(&mut machine);
         assert_eq!(clean, [false, true], "{level:?}");
@@ -304,7 +304,7 @@ fn cr_19_opening_after_a_kill_scans_only_the_last_segment_of_each_log() {
     assert_eq!(opening(&mut machine), many, "with a bad index in each log");
     machine.run(&[Step::OpenLog(0), Step::Answer]).expect("the log");
     start_trace(&machine);
-    assert!(machine.read(0, Offset(0), 1).expect("an answer").is_ok_and(|read| !read.batches.is_empty()));
+    assert!(machine.read(0, Offset(0), 1).expect("a response").is_ok_and(|read| !read.batches.is_empty()));
     let mut touched = started(&machine);
     // Read-ahead opens the next segment.
     touched.retain(|one| one.is_any(&[Verb::Open, Verb::Read]) && one.path() != "t0-r0-s1/data.0");
@@ -345,7 +345,7 @@ fn recover_and_check(image: SimWorld, model: &Model, config: &CheckedConfig, gon
         assert!(left.is_empty() && disk.state().released.is_empty(), "{left:?} stay for ever");
         machine.apply(Step::Reopen)?;
     }
-    assert_eq!(machine.running().report.strays, [""; 0], "nobody knows them");
+    assert_eq!(machine.running().report.strays, [""; 0], "untracked directories");
     Ok(back)
 }
 
@@ -356,7 +356,7 @@ fn cr_27_a_trimmed_segment_that_reappears_after_a_crash_is_removed_and_never_ser
         machine.run(&[append(0), Step::Answer]).expect("a segment");
         seal(&mut machine, 0);
     }
-    machine.run(&[append(0), Step::Idle]).expect("a head");
+    machine.run(&[append(0), Step::Idle]).expect("an active segment");
     let gone: Vec<String> = (0..3).map(|segment| format!("t0-r0-s{segment}/data.0")).collect();
     let (config, came_back) = (machine.config.clone(), Rc::new(Cell::new(0)));
     let (counted, mut turn) = (came_back.clone(), 0);

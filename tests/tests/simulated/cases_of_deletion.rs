@@ -32,7 +32,7 @@ fn many_of(seed: u64, config: Config, segments: usize, of_each: Step) -> Machine
         machine.run(&[of_each, Step::Answer]).expect("a segment");
         seal(&mut machine, 0);
     }
-    machine.run(&[append(0), append(1), Step::Idle]).expect("a head");
+    machine.run(&[append(0), append(1), Step::Idle]).expect("an active segment");
     start_trace(&machine);
     machine
 }
@@ -160,12 +160,12 @@ fn flush_and_delete(config: Config, turns: usize, gone: Option<Verb>) -> usize {
         .expect("a flush");
     let is_flush = |one: &Operation| one.is_any(&[Verb::Sync, Verb::DurableWrite]);
     let met = machine.world.pending().iter().map(|line| Operation::of(line)).filter(is_flush).count();
-    machine.apply(Step::Verb { log: 1, ask: LogOp::Delete }).expect("room");
+    machine.apply(Step::Verb { log: 1, ask: LogOp::Delete }).expect("queue capacity");
     for round in 0..60 {
         let again = [written(2), flush(2), Step::Turn(1)];
         machine.run(if round % 6 == 0 { &again } else { &again[2..] }).expect("no flush fails");
     }
-    machine.run(&[append(0), append(2), Step::Answer, Step::Idle]).expect("no log is latched");
+    machine.run(&[append(0), append(2), Step::Answer, Step::Idle]).expect("no log has failed");
     each_start(&machine, |one, in_flight| {
         let still = in_flight.iter().find(|other| other.disk == shard && other.path().starts_with(here));
         let is_removal = one.disk == remover && one.path().starts_with(here);
@@ -236,7 +236,7 @@ fn dl_09_a_file_being_shrunk_or_removed_is_open_only_on_the_removers_ring() {
         let (mut seen, mut beside) = (0, 0);
         until_removed(&mut machine, 24, |machine| {
             // Keep the shard busy, or it would sleep until the read completes.
-            machine.apply(append(1)).expect("room");
+            machine.apply(append(1)).expect("queue capacity");
             let pending: Vec<Operation> = machine.world.pending().iter().map(|line| Operation::of(line)).collect();
             let is_read = pending.iter().any(|one| one.disk == shard && one.is(Verb::Read));
             for one in pending.iter().filter(|one| one.is_any(&REMOVAL)) {
@@ -259,7 +259,7 @@ fn dl_10_appends_beside_the_removal_of_a_thousand_segments_wait_for_none_of_it()
     let (shard, remover) = rings(&mut machine);
     // The simulated disk randomizes each append's latency, so compare averages.
     let alone = (0..60).map(|number| turns_of_an_append(&mut machine, number % 2)).sum::<usize>() as f64 / 60.0;
-    machine.apply(Step::Idle).expect("it rests");
+    machine.apply(Step::Idle).expect("idle");
 
     start_trace(&machine);
     machine.apply(TRIM).expect("a trim");
@@ -293,7 +293,7 @@ fn operations_of_a_close(segments: usize, dirty: usize) -> (u64, Vec<Operation>)
     let mut machine = many(11, config(), segments);
     let logs: Vec<Step> = (2..8).map(Step::OpenLog).chain([Step::Answer]).chain((2..8).map(append)).collect();
     machine.run(&logs).expect("logs");
-    machine.run(&[Step::Idle]).expect("all rest");
+    machine.run(&[Step::Idle]).expect("idle");
     let busy: Vec<Step> = (2..2 + dirty).map(append).chain([Step::Answer]).collect();
     machine.run(&busy).expect("appends");
     start_trace(&machine);
@@ -315,7 +315,7 @@ fn dl_11_closing_costs_something_for_a_busy_log_and_nothing_for_a_sealed_segment
     let (many, all) = operations_of_a_close(800, 1);
     assert!(many <= few, "{all:?}");
     let touched = all.iter().filter(|one| one.path().starts_with("t0-")).count();
-    assert_eq!(touched, 0, "a log that rests is not touched: {all:?}");
+    assert_eq!(touched, 0, "an idle log is not touched: {all:?}");
     let (busy, _) = operations_of_a_close(10, 5);
     assert!(busy > few && busy <= 5 * few, "{busy} for five busy logs, {few} for one");
 }
@@ -327,7 +327,7 @@ fn dl_04_dl_14_a_roll_waits_for_no_file_no_allocation_and_no_directory() {
     for write_zeroes in [false, true] {
         let mut machine = opened(14, config(), 1);
         machine.world.set_write_zeroes(write_zeroes);
-        machine.run(&[Step::Reopen, append(0), Step::Idle]).expect("a head and its successor");
+        machine.run(&[Step::Reopen, append(0), Step::Idle]).expect("an active segment and its successor");
         for verb in CREATION {
             machine.world.inject(Fault { when: When::Verb(verb), what: What::Delay(DELAY), times: Times::Forever });
         }
@@ -336,11 +336,11 @@ fn dl_04_dl_14_a_roll_waits_for_no_file_no_allocation_and_no_directory() {
         let (mut took_ns, segments) = (Vec::new(), machine.world.files().len());
         for _ in 0..60 {
             let sent_ns = machine.world.now().boot_ns;
-            machine.apply(big).expect("room");
+            machine.apply(big).expect("queue capacity");
             turns_until_done(&mut machine);
             took_ns.push(machine.world.now().boot_ns - sent_ns);
             // As when a log is appended to once a second.
-            machine.apply(Step::Idle).expect("it rests");
+            machine.apply(Step::Idle).expect("idle");
         }
         let rolls = machine.world.files().len() - segments;
         let made = started(&machine).iter().filter(|one| one.is(Verb::CreateDirectory)).count();

@@ -66,7 +66,7 @@ fn df_01_allocations_are_one_segment_each_and_logs_run_out_of_space_one_by_one()
         machine.apply(Step::Turn(20_000)).expect("turns");
         let ends: Vec<_> = machine.model.logs.iter().map(|log| log.end()).collect();
         let all: Vec<Step> = (0..LOGS).map(big).chain([Step::Answer]).collect();
-        machine.run(&all).expect("room again");
+        machine.run(&all).expect("free space again");
         for (log, end) in machine.model.logs.iter().zip(ends) {
             assert_eq!(log.end(), end.plus(1), "{}: none is latched", log.id);
         }
@@ -87,7 +87,7 @@ fn written_under(preallocate: Preallocate, write_zeroes: bool) -> (bool, usize, 
         let segments = opened_segments(&machine);
         anchored &= segments.iter().all(|(path, size)| machine.world.is_anchored(path, 0, *size as usize));
     }
-    let (path, _) = opened_segments(&machine).pop().expect("a head");
+    let (path, _) = opened_segments(&machine).pop().expect("an active segment");
     let length = machine.world.files().into_iter().find(|(other, _)| *other == path).expect("its file").1;
     (anchored, machine.world.allocated_blocks(&path), length)
 }
@@ -124,14 +124,14 @@ fn df_08_a_recycled_file_needs_no_read_or_allocation_and_filling_delays_no_appen
     // Appends continue while a new file is being filled.
     let mut machine = opened(9, Config { spare_bytes_max: 0, ..small() }, 1);
     let alone = (0..5).map(|_| turns_of_an_append(&mut machine, 0)).max().expect("some");
-    machine.apply(Step::Idle).expect("it rests");
+    machine.apply(Step::Idle).expect("idle");
     let slow = When::VerbOnPath(Verb::Write, "t0-r0-s2".to_owned());
     machine.world.inject(Fault { when: slow, what: What::Delay(3_000), times: Times::Once });
     let (mut beside, mut most) = (0, 0);
     for _ in 0..60 {
         let fills = |line: &String| Operation::of(line).is(Verb::Write) && line.contains("t0-r0-s2");
         let filling = machine.world.pending().iter().any(fills);
-        machine.apply(if filling { append(0) } else { big(0) }).expect("room");
+        machine.apply(if filling { append(0) } else { big(0) }).expect("queue capacity");
         let turns = turns_until_done(&mut machine);
         if filling && machine.world.pending().iter().any(fills) {
             (beside, most) = (beside + 1, most.max(turns));
@@ -149,7 +149,7 @@ fn df_09_a_segment_has_its_whole_length_before_its_first_record_and_no_append_ch
             machine.run(&[Step::Reopen, Step::OpenLog(0), Step::Idle]).expect("a log");
             let mut seen = BTreeSet::new();
             for _ in 0..30 {
-                machine.apply(big(0)).expect("room");
+                machine.apply(big(0)).expect("queue capacity");
                 while machine.running().asked() > 0 {
                     machine.turn().expect("a turn");
                     let lengths = machine.world.files();
@@ -185,7 +185,7 @@ fn df_11_a_burst_that_empties_the_pool_uses_new_files_and_the_pool_refills_after
     machine.world.inject(Fault { when, what: What::Delay(2_000), times: Times::Forever });
     let (mut slowest, mut empty) = (0, 0);
     for _ in 0..300 {
-        machine.apply(large).expect("room");
+        machine.apply(large).expect("queue capacity");
         slowest = slowest.max(turns_until_done(&mut machine));
         empty += usize::from(spares(&machine) == 0);
     }
@@ -230,7 +230,7 @@ fn df_14_a_slow_allocation_delays_neither_its_own_log_nor_others() {
         }
         machine.apply(Step::Reopen).expect("a larger journal");
         let alone = (0..30).map(|number| turns_of_an_append(&mut machine, 1 + number % 2)).max().expect("some");
-        machine.apply(Step::Idle).expect("it rests");
+        machine.apply(Step::Idle).expect("idle");
         let when = When::VerbOnPath(verb, "t0-r0-s1".to_owned());
         machine.world.inject(Fault { when, what: What::Delay(5_000), times: Times::Once });
         machine.run(&[big(0), Step::Answer].repeat(6)).expect("half a segment");
@@ -260,7 +260,7 @@ fn cp_10_concurrent_rolls_leave_the_free_space_that_compaction_needs() {
             let all: Vec<Step> = (0..LOGS).map(big).chain([Step::Answer]).collect();
             machine.run(&all).expect("a full disk breaks no promise");
         }
-        machine.run(&[Step::Answer, Step::Idle]).expect("at rest");
+        machine.run(&[Step::Answer, Step::Idle]).expect("idle");
         let free = capacity - used(&machine.world);
         assert!(free >= HARD - SEGMENT, "seed {seed}: {free} bytes are left");
     }

@@ -21,7 +21,7 @@ fn sealed(seed: u64) -> Machine {
     for _ in 0..2 {
         machine.run(&[APPEND, Step::Answer, SEAL, Step::Answer, Step::Idle]).expect("a segment");
     }
-    machine.run(&[APPEND, Step::Answer, Step::Idle]).expect("a head");
+    machine.run(&[APPEND, Step::Answer, Step::Idle]).expect("an active segment");
     machine
 }
 
@@ -31,7 +31,7 @@ fn up_to(to: u64) -> Cleaned {
 
 fn begin_saving(machine: &mut Machine, cleaned: Cleaned) -> Pending<Verdict<()>> {
     let (answer, pending) = pair();
-    assert!(machine.running().verb(0, Operation::KeepCleaned { cleaned, answer }), "room");
+    assert!(machine.running().verb(0, Operation::KeepCleaned { cleaned, answer }), "the queue is full");
     pending
 }
 
@@ -42,7 +42,7 @@ fn save(machine: &mut Machine, cleaned: Cleaned) -> Verdict<()> {
 
 fn kept(machine: &mut Machine) -> Option<Cleaned> {
     machine.run(&[Step::OpenLog(0), Step::Answer]).expect("the log");
-    machine.info(0).expect("an answer").expect("statistics").cleaned
+    machine.info(0).expect("a response").expect("statistics").cleaned
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn saving_the_compaction_checkpoint_reports_its_outcome_under_any_fault() {
     fail_everywhere(sealed, |machine, k| {
         let answer = save(machine, up_to(12));
         machine.world.clear_faults();
-        machine.crash(|world| world.power_failure(Loss::DropAll)).expect("everybody is answered");
+        machine.crash(|world| world.power_failure(Loss::DropAll)).expect("every request has a response");
         machine.open().expect("an open");
         match (answer, kept(machine)) {
             (Ok(()), found) => assert_eq!(found, Some(up_to(12)), "operation {k:?}"),

@@ -42,7 +42,7 @@ fn rolling(seed: u64, goes_clean: bool) -> Machine {
 }
 
 fn info(machine: &mut Machine) -> LogInfo {
-    machine.info(0).expect("an answer").expect("statistics")
+    machine.info(0).expect("a response").expect("statistics")
 }
 
 fn states(machine: &mut Machine) -> Vec<SegmentState> {
@@ -81,7 +81,7 @@ fn restamp(machine: &mut Machine, seq: u32) -> Verdict<Restamped> {
 /// Segment 0 was sealed while the clock was a year ahead, and segment 1 is active.
 fn pinned(seed: u64) -> Machine {
     let mut machine = opened(seed, small());
-    machine.run(&[FORWARD, SEAL, Step::Answer, BACK, APPEND, Step::Idle]).expect("a bad hour");
+    machine.run(&[FORWARD, SEAL, Step::Answer, BACK, APPEND, Step::Idle]).expect("a wrong clock");
     machine
 }
 
@@ -138,7 +138,7 @@ pub(super) fn crash_everywhere(
             for _ in 0..2 {
                 found.open().expect("it opens, and holds what it did");
                 assert!(is_right(&mut found, answered), "seed {seed}, turn {turn}, way {which}, answered: {answered}");
-                found.crash(|world| world.power_failure(Loss::DropAll)).expect("everybody is answered");
+                found.crash(|world| world.power_failure(Loss::DropAll)).expect("every request has a response");
             }
             images += 1;
         }
@@ -274,7 +274,7 @@ fn saving_the_trusted_time_reports_its_outcome_under_any_fault() {
             Err(error) => panic!("operation {k:?}: {error}"),
         }
         machine.world.clear_faults();
-        machine.crash(|world| world.power_failure(Loss::DropAll)).expect("everybody is answered");
+        machine.crash(|world| world.power_failure(Loss::DropAll)).expect("every request has a response");
         machine.open().expect("an open");
         let found = machine.running().clock().sure_ms();
         assert!(found == Some(new) || (kept.is_err() && found.is_none()), "operation {k:?}: {found:?}");
@@ -314,7 +314,7 @@ fn restamping_a_seal_reports_its_outcome_under_any_fault() {
             panic!("operation {k:?}: {answer:?}");
         }
         machine.world.clear_faults();
-        machine.crash(|world| world.power_failure(Loss::DropAll)).expect("everybody is answered");
+        machine.crash(|world| world.power_failure(Loss::DropAll)).expect("every request has a response");
         machine.open().expect("an open");
         let found = sealed_at_ms(machine);
         match answer {
@@ -338,7 +338,7 @@ fn a_clock_that_is_a_year_behind_does_not_backdate_seals_or_truncations() {
         machine.run(&[APPEND, Step::Idle]).expect("something to cut");
         let before_ms = machine.world.now().wall_ms;
         save(&mut machine, before_ms).expect("kept");
-        machine.run(hour).expect("a bad hour");
+        machine.run(hour).expect("a wrong clock");
         machine.apply(Step::Idle).expect("it is right again");
         let (sealed_ms, now_ms) = (sealed_at_ms(&mut machine), machine.world.now().wall_ms);
         assert!((before_ms..=now_ms).contains(&sealed_ms), "{hour:?}: {before_ms} {sealed_ms} {now_ms}");

@@ -48,7 +48,7 @@ fn segments_merge_and_the_released_files_are_removed() {
     assert!(swapped[0].bytes_after <= swapped[0].bytes_before, "{swapped:?}");
     assert_eq!(segments(&machine), before - 2);
     // This signals to an older release that offsets may have gaps.
-    assert_eq!(machine.info(0).expect("an answer").expect("statistics").cleaned, Some(Cleaned::default()));
+    assert_eq!(machine.info(0).expect("a response").expect("statistics").cleaned, Some(Cleaned::default()));
     // A merged segment can be merged again.
     machine.run(&[MERGE, Step::Answer, Step::Idle]).expect("merged again");
     assert_eq!((segments(&machine), machine.running().compacted.len()), (before - 4, 2));
@@ -164,7 +164,7 @@ fn dl_07_operations_during_a_merge_complete_and_lose_nothing_else() {
             run.unwrap_or_else(|text| panic!("{ask:?} after {turns} turns: {text}"));
         }
     }
-    assert!((20..350).contains(&merged), "{merged} were swapped before the verb: it tells nothing");
+    assert!((20..350).contains(&merged), "{merged} were swapped before the verb: the test proves nothing");
 }
 
 /// The machine checks each response against the model.
@@ -185,7 +185,7 @@ fn reads_return_the_same_data_before_during_and_after_a_merge() {
         });
         run.unwrap_or_else(|text| panic!("{turns} turns: {text}"));
     }
-    assert!(early > 10 && late > 10, "{early} read before the swap, {late} behind it: it tells nothing");
+    assert!(early > 10 && late > 10, "{early} read before the swap, {late} behind it: the test proves nothing");
 }
 
 /// The remover stops before the shards do. A segment that was merged just then must still be truncated.
@@ -236,7 +236,7 @@ fn a_truncation_and_a_compaction_that_want_the_same_segment_get_files_of_their_o
         });
         run.unwrap_or_else(|text| panic!("after {turns} turns: {text}"));
     }
-    assert!((1..120).contains(&merged), "{merged} were swapped before the truncation: it tells nothing");
+    assert!((1..120).contains(&merged), "{merged} were swapped before the truncation: the test proves nothing");
 }
 
 #[test]

@@ -110,10 +110,10 @@ fn a_crash_while_the_manifest_switches_regions_leaves_one_or_the_other() {
     let roll =
         [Step::Jump(3_600_000), append(1, 60), Step::Answer, Step::Jump(-3_600_000), append(1, 60), Step::Answer];
     let mut probe = Machine::new(21, small());
-    probe.open().and_then(|()| probe.run(&CREATE_LOG)).expect("an honest history");
+    probe.open().and_then(|()| probe.run(&CREATE_LOG)).expect("a fault-free run");
     let (start, mut rolls) = (current_region(&probe.world), 0);
     while current_region(&probe.world) == start {
-        probe.run(&roll).expect("an honest history");
+        probe.run(&roll).expect("a fault-free run");
         rolls += 1;
     }
     let before: Vec<Step> = CREATE_LOG.into_iter().chain(roll.into_iter().cycle().take(roll.len() * (rolls - 1))).collect();
@@ -128,7 +128,7 @@ fn a_crash_while_the_manifest_switches_regions_leaves_one_or_the_other() {
 fn a_roll_may_be_torn_at_any_sector() {
     let mut machine = Machine::new(30, small());
     let before = [Step::OpenLog(0), Step::Idle, append(8, 5_500), Step::Idle, append(1, 2_000), Step::Answer];
-    machine.open().and_then(|()| machine.run(&before)).expect("an honest history");
+    machine.open().and_then(|()| machine.run(&before)).expect("a fault-free run");
     let (config, mut turn) = (machine.config.clone(), 0);
     machine.observer = Some(Box::new(move |world, model| {
         turn += 1;
@@ -213,9 +213,9 @@ fn the_same_seed_twice_gives_the_same_trace() {
     };
     for seed in 0..20 {
         let (one, two): (Result<u64, strandline_tests::harness::Violation>, _) = (trace(seed), trace(seed));
-        assert_eq!(one.expect("an honest history"), two.expect("an honest history"), "seed {seed}");
+        assert_eq!(one.expect("a fault-free run"), two.expect("a fault-free run"), "seed {seed}");
     }
-    assert_ne!(trace(1).expect("an honest history"), trace(2).expect("an honest history"));
+    assert_ne!(trace(1).expect("a fault-free run"), trace(2).expect("a fault-free run"));
 }
 
 /// A follower of a trimmed log starts at the leader's start offset.
@@ -228,7 +228,7 @@ fn a_log_that_begins_later_begins_there_after_a_crash_at_any_turn() {
         machine.model.log(0).start = begins_at;
         machine.observer = Some(crash_at_every_turn(machine.config.clone(), 1, count.clone()));
         let (id, options) = (machine.model.log(0).id.clone(), LogOptions { begins_at, ..LogOptions::default() });
-        let mut request = machine.running().open_log_with(id, options).expect("room");
+        let mut request = machine.running().open_log_with(id, options).expect("queue capacity");
         while request.try_take().is_none() {
             machine.apply(Step::Turn(1))?;
         }

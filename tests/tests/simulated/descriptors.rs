@@ -125,7 +125,7 @@ fn quiet() -> Config {
 /// The segment reads that an append to the first log causes, after its file was closed.
 fn started_by_an_append(config: Config, logs: usize) -> Vec<String> {
     let mut machine = store_with_logs(3, config, logs).expect("logs");
-    machine.apply(Step::Idle).expect("rest");
+    machine.apply(Step::Idle).expect("idle");
     let before = machine.model.logs[0].end();
     machine.world.keep_trace(true);
     machine.run(&[append(0, 1, 300), Step::Answer]).expect("an append");
@@ -153,12 +153,12 @@ fn an_evicted_active_segment_resumes_in_a_new_block_without_a_read() {
 #[test]
 fn corruption_in_the_last_block_of_a_closed_file_is_found_before_it_is_overwritten() {
     let mut machine = store_with_logs(4, quiet(), 3).expect("logs");
-    machine.apply(Step::Idle).expect("rest");
+    machine.apply(Step::Idle).expect("idle");
     machine.world.rot("t0-r0-s0/data.0", 4096 + 40, 0x10);
     machine.tolerant = true;
     machine.run(&[append(0, 1, 300), Step::Answer]).expect("it goes on in another segment");
     assert!(machine.world.files().iter().any(|(path, _)| path.starts_with("t0-r0-s") && path != "t0-r0-s0/data.0"));
-    let read = machine.read(0, Offset(0), 100).expect("an answer");
+    let read = machine.read(0, Offset(0), 100).expect("a response");
     assert!(matches!(&read, Err(ReadError::Corrupt { from: Offset(0), .. })), "{read:?}");
 }
 
@@ -231,12 +231,12 @@ fn where_the_host_leaves_none_an_append_and_a_read_say_so_nothing_is_latched_and
     let message = error.to_string();
     assert!(matches!(&error, AppendError::TooManyOpen { budget: MOST, .. }), "{error:?}");
     assert!(message.contains("RLIMIT_NOFILE") && message.contains("descriptors_max"), "{message}");
-    let read = machine.read(1, Offset(0), 100).expect("an answer");
+    let read = machine.read(1, Offset(0), 100).expect("a response");
     assert!(matches!(&read, Err(ReadError::TooManyOpen { budget: MOST, .. })), "{read:?}");
     let (given, mut verified) = pair();
     assert!(machine.running().verb(2, strandline::shard::protocol::Operation::Verify { seq: None, answer: given }));
     machine.apply(Step::Turn(400)).expect("turns");
-    let verified = verified.try_take().expect("an answer");
+    let verified = verified.try_take().expect("a response");
     assert!(matches!(&verified, Err(VerbError::TooManyOpen { .. })), "{verified:?}");
     assert!(shortages(&mut machine) > 0);
     // The store closed some files, and can continue with about as many as it now holds.
@@ -273,11 +273,11 @@ fn an_append_fails_with_too_many_open_if_no_file_can_be_evicted_and_its_log_does
     machine.world.clear_faults();
     assert_eq!(shortages(&mut machine), 0, "the host was not asked for more");
     // The rejected log has not failed. It was rejected only because no file could be evicted.
-    machine.kill().expect("all were answered");
+    machine.kill().expect("every request has a response");
     assert!(machine.start(None).expect("an open"));
     machine.run(&[Step::OpenLog(failed), Step::Answer]).expect("it is there");
     let pending = submit_append(&mut machine, failed, 900_000, 300);
-    await_append(&mut machine, pending).expect("it was never latched");
+    await_append(&mut machine, pending).expect("the log never failed");
 }
 
 #[test]
@@ -285,7 +285,7 @@ fn a_wait_for_a_descriptor_does_not_time_out_because_the_machine_stalls() {
     for turns in 1..40 {
         let mut machine = store_with_logs(8, tight(), LOGS).expect("logs");
         let all: Vec<Step> = (0..LOGS).map(|log| append(log, 1, 300)).collect();
-        machine.run(&all).expect("all are asked");
+        machine.run(&all).expect("all are submitted");
         machine
             .run(&[Step::Turn(turns), Step::LetPass(3_600_000), Step::Answer])
             .unwrap_or_else(|violation| panic!("after {turns} turns: {violation}"));
@@ -351,7 +351,7 @@ fn scarce_descriptors_delay_the_idle_mark() {
         // Reopens the files that were evicted while others were created.
         (0..LOGS).try_for_each(|log| machine.run(&[append(log, 1, 300), Step::Answer])).expect("appends");
         machine.world.let_pass(5_000);
-        machine.apply(Step::Turn(40)).expect("all rest");
+        machine.apply(Step::Turn(40)).expect("idle");
         let written_ns = now_ns(&mut machine);
         machine.run(&[append(0, 1, 300), Step::Answer]).expect("an append");
         let (mut marked_ns, written) = (written_ns, commits(&mut machine));
@@ -371,11 +371,11 @@ fn a_log_is_not_marked_clean_while_it_is_being_reopened() {
     let slow = When::VerbOnPath(Verb::Open, "t0-r0-s0/".to_owned());
     machine.world.inject(Fault { when: slow, what: What::Delay(200), times: Times::Once });
     let verify = Step::Verb { log: 0, ask: LogOp::Verify };
-    machine.apply(verify).expect("room");
+    machine.apply(verify).expect("queue capacity");
     for _ in 0..40 {
         machine.apply(Step::Turn(usize::from(machine.world.faults_fired() == 0))).expect("its file is being opened");
     }
-    assert_eq!(machine.world.faults_fired(), 1, "it had been let go of");
+    assert_eq!(machine.world.faults_fired(), 1, "the file had been evicted");
     // Meanwhile, the log has been idle long enough to be marked clean.
     machine.world.let_pass(2 * machine.config.idle_clean_after.as_millis() as u64);
     machine.run(&[Step::Answer, append(0, 1, 300), Step::Answer]).expect("an append");

@@ -31,7 +31,7 @@ fn every_operation_fails(is_wanted: impl Fn(&What) -> bool) {
 fn every_operation_fails_in(setup: Setup, is_wanted: impl Fn(&What) -> bool) {
     let failure_modes: Vec<FailureMode> = failure_modes().into_iter().filter(|mode| is_wanted(&mode.what)).collect();
     assert!(!failure_modes.is_empty());
-    let plan = Plan::new(failure_modes, &[setup], None).expect("an honest history");
+    let plan = Plan::new(failure_modes, &[setup], None).expect("a fault-free run");
     let (mut fault_count, first) = (0, u64::from(std::process::id() % 2));
     for case in (first..plan.cases()).step_by(2) {
         let tally = std::cell::Cell::new(0);
@@ -178,7 +178,7 @@ fn a_full_disk_rejects_appends_and_the_log_resumes_when_space_is_free() {
     };
     assert!(matches!(refused, AppendError::DiskFull { .. }), "{refused}");
     assert!(taken >= 10, "what is preallocated can be filled: {taken}");
-    let read = machine.read(0, Offset(0), 100).expect("an answer");
+    let read = machine.read(0, Offset(0), 100).expect("a response");
     assert!(!read.expect("a full disk can be read").batches.is_empty());
     machine.world.set_capacity(u64::MAX);
     machine.run(&[Step::Turn(10_000)]).expect("turns");
@@ -197,10 +197,10 @@ fn an_unrecoverable_segment_returns_an_error_and_never_the_end_of_the_log() {
     assert!(machine.start(None).expect("the store opens"));
     machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("both logs open");
     for offset in [0, 1, end.0 - 1] {
-        let read = machine.read(0, Offset(offset), 100).expect("an answer");
+        let read = machine.read(0, Offset(offset), 100).expect("a response");
         assert!(matches!(read, Err(ReadError::Disk { .. })), "offset {offset}: {read:?}");
     }
-    assert!(machine.read(1, Offset(0), 100).expect("an answer").is_ok(), "the other log is not affected");
+    assert!(machine.read(1, Offset(0), 100).expect("a response").is_ok(), "the other log is not affected");
     let refused = submit_append(&mut machine, 0, 1, 300);
     await_append(&mut machine, refused).expect_err("nothing is appended behind what cannot be read");
     machine.world.clear_faults();
@@ -219,8 +219,8 @@ fn many_large_reads_share_a_small_arena_and_all_complete() {
     machine.run(&[Step::OpenLog(0), Step::Answer, append(0, 60, 5_500), Step::Answer]).expect("appends");
     let reads: Vec<Step> =
         (0..64).map(|number| Step::Read { log: 0, per_mille: number * 15, bytes: 1 << 20 }).collect();
-    machine.run(&reads).expect("room in the queue");
-    machine.run(&[append(0, 10, 5_500), Step::Answer]).expect("all are answered");
+    machine.run(&reads).expect("queue capacity");
+    machine.run(&[append(0, 10, 5_500), Step::Answer]).expect("all requests complete");
 }
 
 /// The manifest may list a file although its edit returned an error. When the next process uses that segment, its

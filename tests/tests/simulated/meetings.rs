@@ -43,7 +43,7 @@ fn send_append(machine: &mut Machine, expected: Option<u64>) -> Pending<AppendAn
     let (level, place) = (Level::Durable, expected.map_or(Place::Next, |at| Place::At(Offset(at))));
     let running = machine.running();
     let (shard, log) = &running.opened[&0];
-    running.queues[*shard].append(log.number, batch, level, place).expect("room")
+    running.queues[*shard].append(log.number, batch, level, place).expect("queue capacity")
 }
 
 fn delete_directory(machine: &mut Machine, name: &str) -> Pending<Verdict<()>> {
@@ -61,7 +61,7 @@ fn is_there(machine: &Machine, directory: &str) -> bool {
 }
 
 fn has_failed(machine: &mut Machine, log: usize) -> bool {
-    machine.info(log).expect("an answer").expect("statistics").failed.is_some()
+    machine.info(log).expect("a response").expect("statistics").failed.is_some()
 }
 
 #[test]
@@ -101,8 +101,8 @@ fn a_segment_unpinned_while_it_is_shrunk_is_removed_afterwards() {
         let unpinned =
             send(&mut machine, 0, |log, _: Answer<Verdict<()>>, admitted| Command::Unpinned { log, admitted });
         drop(unpinned);
-        machine.run(&[Step::Idle, append(0), Step::Answer, Step::Idle]).expect("it goes on");
-        assert!(!is_there(&machine, "t0-r0-s0/"), "{turns} turns: nobody holds it");
+        machine.run(&[Step::Idle, append(0), Step::Answer, Step::Idle]).expect("the log continues");
+        assert!(!is_there(&machine, "t0-r0-s0/"), "{turns} turns: the segment is not pinned");
         machine.apply(Step::Reopen).expect("an open");
     }
 }
@@ -116,7 +116,7 @@ fn a_repeated_trim_releases_what_an_earlier_one_had_to_keep() {
     // Release the pin without notifying the shard, as happens when the queue is full.
     machine.running().opened[&0].1.shared.pins.let_go(pin);
     machine.run(&[ask(LogOp::Trim(At::Back(0))), Step::Idle]).expect("a trim");
-    assert!(!is_there(&machine, "t0-r0-s0/"), "nobody holds it");
+    assert!(!is_there(&machine, "t0-r0-s0/"), "the segment is not pinned");
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn a_directory_in_which_a_segment_is_being_created_is_not_deleted() {
             }
             machine.apply(Step::Turn(turns)).expect("turns");
             let deleted = delete_directory(&mut machine, name);
-            machine.apply(Step::Answer).expect("answers");
+            machine.apply(Step::Answer).expect("responses");
             let appended = Step::Append { log: 0, batches: 30, records: 2, bytes: 5_500 };
             let run = machine.run(&[appended, Step::Answer]);
             run.unwrap_or_else(|text| panic!("{name} after {turns} turns: {text}"));
@@ -206,7 +206,7 @@ fn a_failed_manifest_write_for_a_new_log_fails_logs_with_unflushed_writes() {
     machine.tolerant = true;
     fail(&machine, Kind::Write, "manifest", Times::Once);
     // Submit both together, or the idle clock would jump ahead to the append's flush.
-    machine.run(&[written(0), Step::OpenLog(1), Step::Answer]).expect("an answer");
+    machine.run(&[written(0), Step::OpenLog(1), Step::Answer]).expect("a response");
     assert_eq!(machine.world.faults_fired(), 1);
     assert!(has_failed(&mut machine, 0), "what it had written may be gone");
 }
@@ -226,7 +226,7 @@ fn a_truncation_right_after_a_corrupt_batch_changes_nothing() {
     let cut = send_operation(&mut machine, |answer| Operation::Truncate { end: Offset(4), answer });
     let cut = answer_of(&mut machine, cut);
     assert!(matches!(cut, Err(VerbError::Damaged { .. })), "{cut:?}");
-    assert!(machine.world.read_file(file) == corrupted, "it stays for whoever wants to look at it");
+    assert!(machine.world.read_file(file) == corrupted, "the damaged file is preserved");
     let next = send_append(&mut machine, None);
     assert_eq!(answer_of(&mut machine, next).map(|receipt| receipt.first), Ok(Offset(6)));
 }
@@ -238,7 +238,7 @@ fn an_operation_that_a_failed_manifest_rejects_leaves_its_log_unchanged() {
     machine.run(&[append(0), append(0), append(1), Step::Answer]).expect("appends");
     machine.tolerant = true;
     fail(&machine, Kind::Write, "manifest", Times::Once);
-    machine.run(&[Step::Verb { log: 1, ask: LogOp::Fence(None) }, Step::Answer]).expect("an answer");
+    machine.run(&[Step::Verb { log: 1, ask: LogOp::Fence(None) }, Step::Answer]).expect("a response");
     let cut = send_operation(&mut machine, |answer| Operation::Truncate { end: Offset(2), answer });
     let cut = answer_of(&mut machine, cut);
     assert!(matches!(cut, Err(VerbError::Manifest(_))), "{cut:?}");
@@ -254,7 +254,7 @@ fn an_operation_that_a_failed_manifest_rejects_leaves_its_log_unchanged() {
 fn shrinking_waits_for_a_running_operation() {
     let mut machine = opened_with(11, Config { idle_clean_after: Duration::from_secs(3_600), ..small() }, 2);
     let sizes = |machine: &mut Machine, log| -> Vec<u64> {
-        let info = machine.info(log).expect("an answer").expect("statistics");
+        let info = machine.info(log).expect("a response").expect("statistics");
         info.segments.iter().map(|segment| segment.file_bytes).collect()
     };
     for turns in 0..TURNS {
@@ -334,7 +334,7 @@ fn a_segment_that_was_rewritten_while_a_flush_failed_does_not_take_the_place_of_
             machine.run(&[ask(LogOp::Truncate(At::Back(1))), Step::Turn(turns)]).expect("turns");
             let when = When::VerbOnPath(Kind::Write, path.to_owned());
             machine.world.inject(Fault { when, what: What::FailedSyncDropsDevice, times: Times::Once });
-            machine.run(&[append(1), Step::Answer]).expect("answers");
+            machine.run(&[append(1), Step::Answer]).expect("responses");
             fired += machine.world.faults_fired();
             cut_power_without_faults(&mut machine).unwrap_or_else(|text| panic!("after {turns} turns: {text}"));
         }
@@ -363,7 +363,7 @@ fn a_failed_durable_write_to_a_new_segment_fails_other_logs_unflushed_writes() {
         for _ in 0..60 {
             machine.run(&[fill, written, Step::Turn(1)]).expect("appends");
         }
-        machine.run(&[append(1), Step::Answer]).expect("answers");
+        machine.run(&[append(1), Step::Answer]).expect("responses");
         fired += machine.world.faults_fired();
         cut_power_without_faults(&mut machine).unwrap_or_else(|text| panic!("segment {segment}: {text}"));
     }

@@ -86,7 +86,7 @@ fn submit<T>(
 ) -> Pending<OrphanAnswer<T>> {
     let queue = machine.running().queues[0].clone();
     let (answer, pending) = pair();
-    let admitted = queue.admit(Class::Control).expect("room");
+    let admitted = queue.admit(Class::Control).expect("queue capacity");
     queue.push(Command::Orphan { asked: request(answer), admitted });
     pending
 }
@@ -98,7 +98,7 @@ fn wait_for<T>(machine: &mut Machine, mut pending: Pending<OrphanAnswer<T>>) -> 
         }
         machine.turn()?;
     }
-    panic!("it is never answered");
+    panic!("no response");
 }
 
 fn quarantine(machine: &mut Machine, orphan: &Orphan) -> Checked<OrphanAnswer<GivenUp>> {
@@ -211,7 +211,7 @@ fn a_purge_that_crashes_at_any_turn_is_finished_by_the_next_pass() {
     let orphan = Orphan { seen: seen(&machine.world), ..orphan };
     assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
     let count = watch(&mut machine, &[&orphan], true);
-    let gone = purge(&mut machine, &[orphan.uid]).unwrap_or_else(|broken| panic!("{broken}")).expect("an answer");
+    let gone = purge(&mut machine, &[orphan.uid]).unwrap_or_else(|broken| panic!("{broken}")).expect("a response");
     assert_eq!((gone.gone, gone.kept), (vec![orphan.uid], vec![]));
     assert_eq!(location_of(&machine, &orphan).expect("nowhere"), None);
     assert_eq!(restore(&mut machine, orphan.uid).expect("turns"), Err(OrphanError::NotHeld { uid: orphan.uid }));
@@ -232,7 +232,7 @@ fn a_crash_at_any_turn_of_a_batch_leaves_each_orphan_in_one_place_and_a_duplicat
     machine.observer = None;
     let count = watch(&mut machine, &[&orphan, &spare], true);
     let gone = purge(&mut machine, &[orphan.uid, spare.uid]).unwrap_or_else(|broken| panic!("{broken}"));
-    assert_eq!(gone.expect("an answer").gone.len(), 2);
+    assert_eq!(gone.expect("a response").gone.len(), 2);
     assert_eq!(location_of(&machine, &orphan).expect("nowhere"), None);
     assert!(machine.world.read_file("t8-r0-s0/data.0").is_some(), "the copy stays");
     eprintln!("{} crash images", count.get());
@@ -245,7 +245,7 @@ fn purging_an_orphan_leaves_a_snapshots_hard_link_intact() {
     let orphan = Orphan { seen: seen(&machine.world), ..orphan };
     assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
     machine.apply(Step::Reopen).expect("an open");
-    let gone = purge(&mut machine, &[orphan.uid]).expect("turns").expect("an answer");
+    let gone = purge(&mut machine, &[orphan.uid]).expect("turns").expect("a response");
     assert_eq!((gone.gone, gone.kept), (vec![orphan.uid], vec![]));
     assert!(machine.world.read_file("aside/another").expect("kept") == orphan.bytes, "not a byte of it changed");
 }
@@ -255,7 +255,7 @@ fn directories_handled_in_one_batch_share_syncs_and_a_commit() {
     let (mut machine, orphan) = orphaned(7, small());
     let [spare, _] = copies(&machine, &orphan);
     machine.world.keep_trace(true);
-    let each = quarantine_all(&mut machine, &[&orphan, &spare]).expect("turns").expect("an answer");
+    let each = quarantine_all(&mut machine, &[&orphan, &spare]).expect("turns").expect("a response");
     assert!(each.iter().all(Result::is_ok), "{each:?}");
     let syncs = |machine: &Machine, of: &str| {
         let is_sync = |line: &&String| line.contains("start") && line.contains(&format!("SyncDirectory {of} of disk"));
@@ -263,7 +263,7 @@ fn directories_handled_in_one_batch_share_syncs_and_a_commit() {
     };
     let trace = machine.world.trace().join("\n");
     assert_eq!((syncs(&machine, "trash"), syncs(&machine, ".")), (1, 1), "{trace}");
-    let gone = purge(&mut machine, &[orphan.uid, spare.uid]).expect("turns").expect("an answer");
+    let gone = purge(&mut machine, &[orphan.uid, spare.uid]).expect("turns").expect("a response");
     assert_eq!(gone.gone.len(), 2);
     assert_eq!(syncs(&machine, "trash"), 2, "one more for both");
 }
@@ -275,7 +275,7 @@ fn the_trash_is_inspected_again_before_it_is_purged() {
         assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
         machine.run(&[Step::Jump(20)]).expect("time goes by");
         machine.world.put_file(&format!("trash/{}/{file}", orphan.uid), &[7; 5_000]);
-        let kept = purge(&mut machine, &[orphan.uid]).expect("turns").expect("an answer").kept;
+        let kept = purge(&mut machine, &[orphan.uid]).expect("turns").expect("a response").kept;
         assert!(matches!(&kept[..], [(uid, reason)] if *uid == orphan.uid && reason.contains(why)), "{file}: {kept:?}");
         assert_eq!(location_of(&machine, &orphan).expect("one place"), Some("trash"), "whole");
     }
@@ -294,7 +294,7 @@ fn a_large_file_in_the_trash_is_truncated_in_steps_and_finished_after_a_crash() 
     machine.crash(|world| world.kill()).expect("a crash");
     machine.open().expect("an open");
     machine.idle().expect("the background");
-    let gone = purge(&mut machine, &[orphan.uid]).expect("turns").expect("an answer");
+    let gone = purge(&mut machine, &[orphan.uid]).expect("turns").expect("a response");
     assert_eq!((gone.gone, gone.kept), (vec![orphan.uid], vec![]));
     assert_eq!(location_of(&machine, &orphan).expect("nowhere"), None);
 }
@@ -319,8 +319,8 @@ fn an_orphan_that_could_not_be_moved_is_no_segment_that_the_store_removes() {
     let failed = quarantine(&mut machine, &orphan).expect("turns");
     assert!(failed.is_err(), "{failed:?}");
     let listed = submit(&mut machine, |answer| OrphanAsked::Listed { answer });
-    let listed = wait_for(&mut machine, listed).expect("turns").expect("an answer");
-    assert_eq!(listed.leaving, [], "whoever looks for orphans passes over those");
+    let listed = wait_for(&mut machine, listed).expect("turns").expect("a response");
+    assert_eq!(listed.leaving, [], "an orphan sweep would skip it");
     assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
 }
 
@@ -361,7 +361,7 @@ fn after_any_fault_an_orphan_is_in_one_place_and_a_retry_succeeds() {
                 let orphan = Orphan { seen: seen(&machine.world), ..orphan.clone() };
                 assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)), "{verb} {k}");
             }
-            let gone = purge(&mut machine, &[orphan.uid]).expect("turns").expect("an answer");
+            let gone = purge(&mut machine, &[orphan.uid]).expect("turns").expect("a response");
             assert_eq!(gone.kept, [], "{verb}, operation {k}");
             assert_eq!(location_of(&machine, &orphan).expect("nowhere"), None, "{verb}, operation {k}");
         }

@@ -88,7 +88,7 @@ fn released(machine: &Machine) -> usize {
 fn append(machine: &mut Machine, serial: u64, bytes: usize) -> AppendAnswer {
     let queue = machine.running().queues[0].clone();
     let (log, batch) = (machine.running().opened[&0].1.number, batch_of(1 << 40 | serial, 1, bytes));
-    let mut pending = queue.append(log, batch, Level::Durable, Place::Next).expect("room");
+    let mut pending = queue.append(log, batch, Level::Durable, Place::Next).expect("queue capacity");
     loop {
         machine.turn().expect("a turn");
         if let Some(answer) = pending.try_take() {
@@ -382,7 +382,7 @@ fn a_log_with_a_prepared_segment_resumes_after_its_journal_write_found_no_space(
     let append = Step::Append { log: 0, batches: 7, records: 1, bytes: 5_000 };
     machine.run(&[Step::OpenLog(0), Step::Idle, append, Step::Idle]).expect("appends");
     let next = machine.world.files().iter().any(|(path, _)| path.starts_with("t0-r0-s1/"));
-    assert!(next, "the next segment is not begun: it tells nothing");
+    assert!(next, "the next segment is not begun: the test proves nothing");
     let when = When::VerbOnPath(Verb::Write, "journal/".to_owned());
     machine.world.inject(Fault { when, what: What::Errno(Errno::NOSPC), times: Times::Once });
     machine.tolerant = true;
@@ -430,7 +430,7 @@ fn a_log_that_resumes_invalidates_ordered_appends_based_on_its_earlier_state() {
     machine.world.set_capacity(u64::MAX);
     let shared = machine.running().opened[&0].1.shared.clone();
     let before = shared.refusals();
-    let refused = until_it_takes_appends(&mut machine).expect("appends").expect("it goes on");
+    let refused = until_it_takes_appends(&mut machine).expect("appends").expect("the log continues");
     assert_eq!(shared.refusals(), before + refused + 1, "one for each append, and one for the log that went on");
 }
 
@@ -518,7 +518,7 @@ fn cp_10_compaction_may_use_the_space_denied_to_appends_and_a_full_disk_only_del
 #[test]
 fn cp_10_a_compaction_needs_only_the_space_of_the_records_that_it_keeps() {
     let mut machine = filled(11, Config { spare_bytes_max: 0, ..config() });
-    machine.run(&[Step::Answer, Step::Idle]).expect("at rest");
+    machine.run(&[Step::Answer, Step::Idle]).expect("idle");
     // There is never enough space to preallocate the size of all inputs.
     machine.world.inject(Fault {
         when: When::Verb(Verb::Allocate),

@@ -168,7 +168,7 @@ fn every_file_is_live_spare_or_pending_removal() {
     let listed = disk.segments().len();
     assert_eq!(data_files(&machine.world), listed + spares(&machine.world).len(), "no file is lost");
     assert!(disk.state().released.is_empty());
-    assert!(machine.read(0, Offset(0), 100).expect("an answer").is_err());
+    assert!(machine.read(0, Offset(0), 100).expect("a response").is_err());
 }
 
 #[test]
@@ -286,7 +286,7 @@ fn a_foreign_file_with_the_next_segments_name_is_left_alone_and_the_log_continue
         machine.world.put_file(&name(next + 1), b"by an operator");
         machine.world.put_directory(&name(next + 2));
         machine.world.put_symlink(&format!("{}/data.0", name(next + 2)));
-        fill(&mut machine).expect("it goes on");
+        fill(&mut machine).expect("the log continues");
         assert!(last_number(&machine) > next + 3);
         assert_eq!(machine.world.read_file(&name(next + 1)).as_deref(), Some(&b"by an operator"[..]));
         let start = machine.model.logs[0].readable().0;
@@ -310,6 +310,6 @@ fn a_symlink_that_replaced_a_spare_file_is_not_used_and_the_log_continues() {
         machine.world.remove_file(&path);
         machine.world.put_symlink(&path);
     }
-    fill(&mut machine).expect("it goes on");
+    fill(&mut machine).expect("the log continues");
     machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None }).expect("nothing was lost");
 }

@@ -68,7 +68,7 @@ fn a_released_segment_is_removed_after_the_open_and_forgotten_then() {
     let gone = |path: &String| path.starts_with("t0-r0-s0/");
     assert_eq!(paths(&machine), before.into_iter().filter(|path| !gone(path)).collect::<Vec<_>>());
     machine.run(&[Step::OpenLog(0), Step::Answer]).expect("the log");
-    let read = machine.read(0, Offset(0), 100).expect("an answer");
+    let read = machine.read(0, Offset(0), 100).expect("a response");
     assert!(matches!(read, Err(strandline::ReadError::OutOfRange { earliest, .. }) if earliest.0 > 0), "{read:?}");
     machine.close().expect("a clean close");
     assert_eq!(open_and_idle(&mut machine).expect("an open"), []);

@@ -32,7 +32,7 @@ fn filled(seed: u64, config: Config) -> Machine {
     let mut machine = Machine::new(seed, config);
     let append = Step::Append { log: 0, batches: 10, records: 1, bytes: 50_000 };
     let run = machine.open().and_then(|()| machine.run(&[Step::OpenLog(0), Step::Idle]));
-    run.and_then(|()| (0..6).try_for_each(|_| machine.run(&[append, Step::Idle]))).expect("an honest history");
+    run.and_then(|()| (0..6).try_for_each(|_| machine.run(&[append, Step::Idle]))).expect("a fault-free run");
     machine
 }
 
@@ -179,7 +179,7 @@ fn a_failed_flush_of_the_remover_fails_logs_with_writes_in_flight() {
         run.unwrap_or_else(|text| panic!("{text}"));
         let queue = machine.running().queues[0].clone();
         let (log, batch) = (machine.running().opened[&0].1.number, batch_of(1 << 40, 1, 100));
-        let mut pending = queue.append(log, batch, Level::Durable, Place::Next).expect("room");
+        let mut pending = queue.append(log, batch, Level::Durable, Place::Next).expect("queue capacity");
         let answer = loop {
             machine.turn().expect("a turn");
             if let Some(answer) = pending.try_take() {

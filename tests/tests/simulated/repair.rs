@@ -25,7 +25,7 @@ fn sealed(seed: u64) -> Machine {
     for _ in 0..3 {
         machine.run(&[APPEND, Step::Answer, SEAL, Step::Answer, Step::Idle]).expect("a segment");
     }
-    machine.run(&[APPEND, Step::Answer, Step::Idle]).expect("a head");
+    machine.run(&[APPEND, Step::Answer, Step::Idle]).expect("an active segment");
     machine
 }
 
@@ -42,13 +42,13 @@ fn close_damaged(machine: &mut Machine, errno: Errno) {
     let when = When::VerbOnPath(Verb::Write, "t0-r0-s3".to_owned());
     machine.world.inject(Fault { when, what: What::Errno(errno), times: Times::Once });
     machine.tolerant = true;
-    machine.run(&[SEAL, Step::Answer]).expect("it is told");
+    machine.run(&[SEAL, Step::Answer]).expect("an error response");
     machine.world.rot("t0-r0-s3/data.0", 20, 1);
 }
 
 fn repaired(machine: &mut Machine, number: u32) -> Repaired {
     let repaired = machine.repair(0, seq(number)).expect("no promise is broken");
-    repaired.expect("there is room").expect("it is repaired")
+    repaired.expect("queue capacity").expect("it is repaired")
 }
 
 #[test]
@@ -66,11 +66,11 @@ fn cr_26_a_damaged_batch_is_skipped_and_its_file_is_preserved() {
     let known = Disk::look(&machine.world, &machine.config).expect("it can be read");
     assert_eq!(known.state().logs[&machine.model.logs[0].id].cleaned, Some(Cleaned::default()));
     let aside = found.aside.expect("it is kept");
-    machine.run(&[Step::Idle]).expect("files that were given up go");
+    machine.run(&[Step::Idle]).expect("removal of released files");
     assert!(machine.world.read_file(&aside).expect("kept") == damaged, "not a byte of it changed");
     assert!(machine.world.read_file(&before.path).is_none(), "its old name is free");
     for held in &held {
-        let read = machine.read(0, held.first, 1).expect("an answer").expect("nothing is damaged any more");
+        let read = machine.read(0, held.first, 1).expect("a response").expect("nothing is damaged any more");
         let wanted = if held.first == lost.first { lost.end() } else { held.first };
         assert_eq!(read.batches[0].first(), wanted);
     }
@@ -112,10 +112,10 @@ fn a_repair_that_fails_at_any_operation_leaves_the_segment_readable() {
         machine.world.rot(&before.path, footer + 20, 1);
         machine.world.inject(Fault { when: When::Verb(verb), what: What::Errno(Errno::NOSPC), times: Times::Once });
         machine.tolerant = true;
-        let failed = machine.repair(0, seq(1)).expect("no promise is broken").expect("there is room");
+        let failed = machine.repair(0, seq(1)).expect("no promise is broken").expect("queue capacity");
         assert!(failed.is_err(), "{verb:?}: {failed:?}");
         machine.tolerant = false;
-        let read = machine.read_all(0, Offset(0)).expect("an answer").expect("no faults any more");
+        let read = machine.read_all(0, Offset(0)).expect("a response").expect("no faults any more");
         strandline_tests::harness::checker::acknowledged_is_readable(&machine.model.logs[0], &read).expect("all of it");
         assert!(repaired(&mut machine, 1).aside.is_some(), "{verb:?}: it can be done again");
     }
@@ -148,7 +148,7 @@ fn no_footer_is_written_into_a_segment_while_it_is_repaired() {
     assert!(matches!(segment(&machine, 4).record.stage, Stage::Sealed { .. }), "the next one was sealed");
     assert!(pending.try_take().is_none(), "it is at work still");
     machine.apply(Step::Idle).expect("it ends");
-    let aside = pending.try_take().expect("an answer").expect("it is repaired").aside.expect("it is kept");
+    let aside = pending.try_take().expect("a response").expect("it is repaired").aside.expect("it is kept");
     assert!(machine.world.read_file(&aside).expect("kept") == damaged, "not a byte of it changed");
 }
 
@@ -156,7 +156,7 @@ fn no_footer_is_written_into_a_segment_while_it_is_repaired() {
 fn a_crash_at_any_turn_of_repairing_a_segment_without_a_footer_leaves_a_working_log() {
     let mut machine = sealed(5);
     close_damaged(&mut machine, Errno::IO);
-    machine.run(&[APPEND, Step::Answer, Step::Idle]).expect("it goes on in another");
+    machine.run(&[APPEND, Step::Answer, Step::Idle]).expect("the log continues in a new segment");
     let count = Rc::new(Cell::new(0));
     machine.observer = Some(crash_at_every_turn(machine.config.clone(), 1, count.clone()));
     let found = repaired(&mut machine, 3);
@@ -171,12 +171,12 @@ fn a_repair_that_fails_when_the_damaged_file_is_kept_leaves_a_segment_that_can_b
     close_damaged(&mut machine, Errno::NOSPC);
     let when = When::VerbOnPath(Verb::SyncDirectory, "aside/t0-r0-s3".to_owned());
     machine.world.inject(Fault { when, what: What::Errno(Errno::NOSPC), times: Times::Once });
-    let failed = machine.repair(0, seq(3)).expect("no promise is broken").expect("there is room");
+    let failed = machine.repair(0, seq(3)).expect("no promise is broken").expect("queue capacity");
     assert!(failed.is_err(), "{failed:?}");
     // This would retry the seal that hit ENOSPC, but the damaged file must not be written any more.
     machine.run(&[APPEND, SEAL, Step::Answer, Step::Idle]).expect("the next one is sealed");
     assert!(matches!(segment(&machine, 3).record.stage, Stage::Fenced { .. }));
-    assert!(machine.read_all(0, Offset(0)).expect("an answer").is_some(), "all of it is read");
+    assert!(machine.read_all(0, Offset(0)).expect("a response").is_some(), "all of it is read");
     assert!(repaired(&mut machine, 3).aside.is_some(), "it can be done again");
 }
 

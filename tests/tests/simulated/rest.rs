@@ -128,7 +128,7 @@ fn reopened(machine: &Machine) -> (Reopened, SegmentFile) {
     let disk = inspect(&machine.world, &machine.config);
     let segment = live(&disk, "t0-");
     let of_log = &disk.state().logs[&segment.id.log];
-    let (closed, dormant) = idle_segment(&segment.id, &segment.record, of_log).expect("it rests");
+    let (closed, dormant) = idle_segment(&segment.id, &segment.record, of_log).expect("idle");
     let on = machine.world.open();
     (
         drive(&on, reopen_segment(&on, (&closed, &dormant), 1_024, Some(disk.state().life)))
@@ -141,7 +141,7 @@ fn reopened(machine: &Machine) -> (Reopened, SegmentFile) {
 fn a_reopened_log_resumes_exactly_at_its_end() {
     let machine = closed(3);
     mark_clean(&machine).expect("edits");
-    let clean = inspect(&machine.world, &machine.config).state().logs[&machine.model.logs[0].id].clean.expect("it rests");
+    let clean = inspect(&machine.world, &machine.config).state().logs[&machine.model.logs[0].id].clean.expect("idle");
     // Garbage past the end must not be taken for data after the next append.
     let path = live(&inspect(&machine.world, &machine.config), "t0-").path;
     machine.world.stale(&path, clean.end_position.0 + 700, &[0x5a; 900]);

@@ -57,7 +57,7 @@ pub(super) fn batches(machine: &Machine, path: &str) -> Vec<(Position, BatchHead
 
 /// Opens the store and both logs, which must succeed despite any corruption.
 pub(super) fn reopen(machine: &mut Machine) -> OpenReport {
-    assert!(machine.start(None).expect("the store opens whatever rots"));
+    assert!(machine.start(None).expect("the store opens despite corruption"));
     machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("both logs open");
     machine.running().report.clone()
 }
@@ -73,7 +73,7 @@ pub(super) fn read_each(
     let mut reported = Vec::new();
     for held in machine.model.logs[log].held.clone() {
         for offset in held.first.0..held.end().0 {
-            let read = machine.read(log, Offset(offset), bytes).expect("an answer");
+            let read = machine.read(log, Offset(offset), bytes).expect("a response");
             match read {
                 Ok(read) => {
                     assert!(!damaged(&held), "{held:?} is damaged and was read");
@@ -109,7 +109,7 @@ pub(super) fn check_resumes(machine: &mut Machine) {
     assert!(machine.model.logs[0].end() > end);
     machine.close().expect("a clean close");
     reopen(machine);
-    let read = machine.read(0, end, 1 << 16).expect("an answer").expect("what was appended after the damage");
+    let read = machine.read(0, end, 1 << 16).expect("a response").expect("what was appended after the damage");
     checker::bytes_read_equal_bytes_appended(&machine.model.logs[0], end, &read.batches).expect("equal bytes");
     assert_eq!(read.next, machine.model.logs[0].end());
     let read = machine.read_all(1, Offset(0)).expect("log 1 is intact").expect("no faults");
@@ -359,10 +359,10 @@ fn a_missing_sealed_segment_is_reported_and_the_rest_keeps_working() {
     let mut machine = store(9, 5_500);
     machine.world.remove_file("t0-r0-s0/data.0");
     reopen(&mut machine);
-    let read = machine.read(0, Offset(0), 100).expect("an answer");
+    let read = machine.read(0, Offset(0), 100).expect("a response");
     assert!(matches!(&read, Err(ReadError::Disk { segment, .. }) if segment.to_string() == "t0-r0-s0"), "{read:?}");
     let end = machine.model.logs[0].end();
-    let last = machine.read(0, Offset(end.0 - 1), 100).expect("an answer").expect("the other segments");
+    let last = machine.read(0, Offset(end.0 - 1), 100).expect("a response").expect("the other segments");
     assert_eq!(last.next, end);
     check_resumes(&mut machine);
 }
@@ -389,7 +389,7 @@ fn a_manifest_copy_that_is_damaged_missing_or_cut_is_replaced_from_the_other() {
             let other = if copy == "manifest/a" { "manifest/b" } else { "manifest/a" };
             machine.world.remove_file(other);
             reopen(&mut machine);
-            assert_eq!(machine.read(0, Offset(0), 1).expect("an answer").expect("the first batch").batches.len(), 1);
+            assert_eq!(machine.read(0, Offset(0), 1).expect("a response").expect("the first batch").batches.len(), 1);
         }
     }
 }
@@ -405,7 +405,7 @@ fn both_manifest_copies_damaged_at_one_place_are_a_typed_refusal_and_nothing_is_
         (0..2).for_each(|half| machine.world.rot(copy, half * (32 << 10) + 4096 + 40, 0xff));
     }
     let before: Vec<_> = machine.world.files().into_iter().map(|(path, _)| machine.world.read_file(&path)).collect();
-    match open(&machine.world, &machine.config, None, || Ok(())).expect("an answer") {
+    match open(&machine.world, &machine.config, None, || Ok(())).expect("a response") {
         Opening::Refused(OpenError::ManifestDamaged { position }) => assert_eq!(position, Position(4096)),
         other => panic!("{other:?}"),
     }
@@ -433,7 +433,7 @@ fn a_manifest_that_lost_both_headers_of_its_newest_page_is_refused_and_the_page_
         machine.world.rot(copy, page + 33, 0xff);
     }
     let before: Vec<_> = machine.world.files().into_iter().map(|(path, _)| machine.world.read_file(&path)).collect();
-    match open(&machine.world, &machine.config, None, || Ok(())).expect("an answer") {
+    match open(&machine.world, &machine.config, None, || Ok(())).expect("a response") {
         Opening::Refused(OpenError::ManifestHeadersDamaged { sequence }) => assert!(sequence > 2, "{sequence}"),
         other => panic!("{other:?}"),
     }

@@ -31,14 +31,14 @@ fn sealed(seed: u64, config: Config) -> Machine {
     for _ in 0..2 {
         machine.run(&[APPEND, Step::Answer, SEAL, Step::Answer, Step::Idle]).expect("a segment");
     }
-    machine.run(&[APPEND, Step::Answer, Step::Idle]).expect("a head");
+    machine.run(&[APPEND, Step::Answer, Step::Idle]).expect("an active segment");
     machine
 }
 
 fn target(machine: &mut Machine, seq: u32) -> Verdict<Target> {
     let (answer, pending) = pair();
     let seq = Seq::new(seq).expect("small");
-    assert!(machine.running().verb(0, Operation::Target { seq, answer }), "room");
+    assert!(machine.running().verb(0, Operation::Target { seq, answer }), "the queue is full");
     answer_of(machine, pending)
 }
 
@@ -222,7 +222,7 @@ fn a_shrunk_segment_is_scrubbed_up_to_its_own_index() {
     let (path, batches) = placed(&machine, 0);
     let size = machine.world.read_file(&path).expect("it is there").len() as u64;
     let data_end = batches.last().map_or(0, |(at, length)| at.0 + length);
-    assert!(size < 2 << 20 && data_end > batch_limit(size).0, "{size} bytes, data to {data_end}: it tells nothing");
+    assert!(size < 2 << 20 && data_end > batch_limit(size).0, "{size} bytes, data to {data_end}: the test proves nothing");
     let found = scrub(&mut machine, 0).expect("read");
     assert_eq!((found.batches, found.damage, found.index), (batches.len() as u64, vec![], None));
     // With only the footer damaged, all data is readable and the footer can be rebuilt.
@@ -234,14 +234,14 @@ fn a_shrunk_segment_is_scrubbed_up_to_its_own_index() {
     let found = scrub(&mut machine, 0).expect("read");
     assert!(found.damage.is_empty() && found.index.is_some(), "{found:?}");
     for held in machine.model.logs[0].held.clone() {
-        let read = machine.read(0, held.first, 1).expect("an answer").expect("it is intact");
+        let read = machine.read(0, held.first, 1).expect("a response").expect("it is intact");
         assert_eq!(read.batches[0].first(), held.first);
     }
     let (answer, pending) = pair();
-    assert!(machine.running().verb(0, Operation::RebuildIndex { seq: Seq::default(), answer }), "room");
+    assert!(machine.running().verb(0, Operation::RebuildIndex { seq: Seq::default(), answer }), "the queue is full");
     answer_of(&mut machine, pending).expect("built again");
     let (answer, pending) = pair();
-    assert!(machine.running().verb(0, Operation::Verify { seq: None, answer }), "room");
+    assert!(machine.running().verb(0, Operation::Verify { seq: None, answer }), "the queue is full");
     assert_eq!(answer_of(&mut machine, pending).expect("verified").rot, []);
     assert_eq!(scrub(&mut machine, 0).expect("read").index, None);
 }
@@ -270,7 +270,7 @@ fn long_with(scrub_bytes_per_second: u64) -> Machine {
 fn a_segment_is_read_no_faster_than_its_rate() {
     for rate in [256 << 10, 1 << 20] {
         let mut machine = long_with(rate);
-        machine.apply(Step::Idle).expect("rest");
+        machine.apply(Step::Idle).expect("idle");
         // On an idle store, the pieces grow to their largest during a first scrub.
         machine.world.let_pass(1_000);
         scrub(&mut machine, 0).expect("read");

@@ -115,8 +115,8 @@ fn a_failed_journal_flush_fails_the_logs_of_other_shards_that_have_unflushed_wri
     machine.run(&[written(other), Step::Answer]).expect("a written append");
     let when = When::VerbOnPath(Verb::Write, "journal/".to_owned());
     machine.world.inject(Fault { when, what: What::FailedSyncDropsDevice, times: Times::Once });
-    machine.run(&[Step::Append { log: one, batches: 1, records: 1, bytes: 300 }, Step::Answer]).expect("an answer");
-    machine.run(&[Step::UntilDurable { log: other, now: true }, Step::Answer]).expect("an answer");
-    let info = machine.info(other).expect("an answer").expect("statistics");
+    machine.run(&[Step::Append { log: one, batches: 1, records: 1, bytes: 300 }, Step::Answer]).expect("a response");
+    machine.run(&[Step::UntilDurable { log: other, now: true }, Step::Answer]).expect("a response");
+    let info = machine.info(other).expect("a response").expect("statistics");
     assert!(info.failed.is_some(), "what it had exposed is gone, and it goes on: {info:?}");
 }

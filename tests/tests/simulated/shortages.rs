@@ -54,7 +54,7 @@ fn appended(machine: &mut Machine) -> usize {
         }
         machine.turn().expect("a turn");
     }
-    panic!("an append is never answered");
+    panic!("an append never completes");
 }
 
 fn wait_for<T>(machine: &mut Machine, mut pending: Pending<T>) -> T {
@@ -64,12 +64,12 @@ fn wait_for<T>(machine: &mut Machine, mut pending: Pending<T>) -> T {
         }
         machine.turn().expect("a turn");
     }
-    panic!("it is never answered");
+    panic!("no response");
 }
 
 fn seal(machine: &mut Machine, log: usize) -> Verdict<Sealed> {
     let (answer, pending) = pair();
-    assert!(machine.running().verb(log, Operation::Seal { at: None, answer }), "room in the queue");
+    assert!(machine.running().verb(log, Operation::Seal { at: None, answer }), "the queue is full");
     wait_for(machine, pending)
 }
 
@@ -100,15 +100,15 @@ fn an_open_that_finds_no_descriptor_for_a_log_is_refused_by_name_and_the_next_on
                 break;
             }
         }
-        machine.kill().expect("all were answered");
+        machine.kill().expect("every request has a response");
         if damaged {
             machine.world.rot("t0-r0-s0/data.0", 4_096 + 40, 0x10);
             assert!(machine.start(None).expect("an open"));
             assert_eq!(machine.running().report.damaged.len(), 1, "{:?}", machine.running().report);
-            machine.kill().expect("nothing was asked");
+            machine.kill().expect("no outstanding request");
         }
         inject_errno(&mut machine, Verb::Open, path, Errno::MFILE, Times::Forever);
-        let opening = open(&machine.world, &machine.config, None, || Ok(())).expect("an answer");
+        let opening = open(&machine.world, &machine.config, None, || Ok(())).expect("a response");
         let Opening::Refused(error @ OpenError::TooManyOpen { .. }) = opening else {
             panic!("{path}, damaged {damaged}: {opening:?}");
         };
@@ -123,7 +123,7 @@ fn an_open_that_finds_no_descriptor_for_a_log_is_refused_by_name_and_the_next_on
         } else {
             machine.open().expect("all is there");
         }
-        machine.run(&[append(0, 1, 300), Step::Answer]).expect("it goes on");
+        machine.run(&[append(0, 1, 300), Step::Answer]).expect("the log continues");
     }
 }
 
@@ -133,11 +133,11 @@ fn a_root_that_cannot_be_inspected_for_lack_of_descriptors_is_not_taken_for_empt
     other.close().expect("a close");
     let data = other.world.read_file("t0-r0-s0/data.0").expect("a live segment");
     let mut machine = store_with_logs(3, small(), 0);
-    machine.kill().expect("nothing was asked");
+    machine.kill().expect("no outstanding request");
     machine.world.put_directory("t0-r0-s0");
     machine.world.put_file("t0-r0-s0/data.0", &data);
     inject_errno(&mut machine, Verb::OpenDirectory, "t0-r0-s0", Errno::MFILE, Times::Forever);
-    let opening = open(&machine.world, &machine.config, None, || Ok(())).expect("an answer");
+    let opening = open(&machine.world, &machine.config, None, || Ok(())).expect("a response");
     let Opening::Refused(error) = opening else { panic!("it was taken for an empty one") };
     assert!(error.to_string().contains("RLIMIT_NOFILE"), "{error}");
     machine.world.clear_faults();
@@ -146,7 +146,7 @@ fn a_root_that_cannot_be_inspected_for_lack_of_descriptors_is_not_taken_for_empt
         if has_hard_link {
             hard_link_segment(&machine.world, "t0-r0-s0");
         }
-        let opening = open(&machine.world, &machine.config, None, || Ok(())).expect("an answer");
+        let opening = open(&machine.world, &machine.config, None, || Ok(())).expect("a response");
         let refused = matches!(opening, Opening::Refused(OpenError::UnknownData { .. }));
         assert!(refused, "another name {has_hard_link}: {opening:?}");
     }
@@ -160,12 +160,12 @@ fn a_prepared_segment_that_cannot_be_opened_is_replaced_and_removed() {
     machine.run(&[Step::LetPass(150), Step::Turn(40)]).expect("it has its mark, and lets go of the file made ahead");
     assert!(machine.world.files().iter().any(|(path, _)| path == "t0-r0-s1/data.0"));
     inject_errno(&mut machine, Verb::Open, "t0-r0-s1/", Errno::IO, Times::Forever);
-    machine.run(&[append(0, 14, 5_500), Step::Answer]).expect("it goes on in another");
-    assert!(machine.world.faults_fired() > 0, "it had been let go of");
-    machine.kill().expect("all were answered");
+    machine.run(&[append(0, 14, 5_500), Step::Answer]).expect("the log continues in a new segment");
+    assert!(machine.world.faults_fired() > 0, "the file had been evicted");
+    machine.kill().expect("every request has a response");
     // The file still cannot be opened, but nothing needs it.
     machine.open().expect("all is there");
-    machine.run(&[append(0, 1, 300), Step::Answer]).expect("it goes on");
+    machine.run(&[append(0, 1, 300), Step::Answer]).expect("the log continues");
     machine.world.clear_faults();
     machine.run(&[Step::LetPass(60_000), Step::Turn(200)]).expect("removal");
     assert!(!machine.world.files().iter().any(|(path, _)| path == "t0-r0-s1/data.0"), "it goes");
@@ -183,7 +183,7 @@ fn a_read_that_outlasts_a_reopen_and_eviction_caches_nothing_stale() {
             machine.turn().expect("a turn");
         }
     }
-    assert_eq!(machine.world.faults_fired(), 1, "it had been let go of");
+    assert_eq!(machine.world.faults_fired(), 1, "the file had been evicted");
     machine.apply(append(0, 1, 5_500)).expect("an append");
     appended(&mut machine);
     for log in (1..LOGS).chain(1..LOGS) {
@@ -191,7 +191,7 @@ fn a_read_that_outlasts_a_reopen_and_eviction_caches_nothing_stale() {
         appended(&mut machine);
     }
     assert_eq!(machine.running().reads.len(), 1, "it is still under way");
-    machine.apply(Step::Answer).expect("it is answered");
+    machine.apply(Step::Answer).expect("a response");
     let (start, end, _) = machine.model.log(0).readable();
     let read = machine.read_all(0, start).expect("all of it").expect("nothing failed");
     assert_eq!(read.last().map(|batch| batch.end()), Some(end));
@@ -230,7 +230,7 @@ fn an_old_active_segment_that_could_not_be_opened_is_rolled_later() {
 #[test]
 fn an_append_does_not_wait_for_the_marks_of_all_recovered_logs() {
     let mut machine = store_with_logs(7, Config { idle_mark_after: Duration::from_secs(3_600), ..small() }, LOGS);
-    machine.kill().expect("all were answered");
+    machine.kill().expect("every request has a response");
     let tight = Config { idle_mark_after: Duration::from_millis(100), ..tight() };
     machine.config = tight.check().expect("a configuration");
     assert!(machine.start(None).expect("an open"));
@@ -259,7 +259,7 @@ fn a_seal_that_hits_enospc_or_emfile_is_retried_and_fails_no_other_log() {
     let refused = seal(&mut machine, 0);
     assert!(matches!(&refused, Err(VerbError::TooManyOpen { .. })), "{refused:?}");
     machine.tolerant = false;
-    machine.run(&[Step::UntilDurable { log: 1, now: true }, Step::Answer]).expect("it is latched by nothing");
+    machine.run(&[Step::UntilDurable { log: 1, now: true }, Step::Answer]).expect("the log has not failed");
     machine.run(&[append(1, 1, 300), Step::Answer]).expect("it takes more");
     machine.world.clear_faults();
     assert!(!is_sealed(&machine, 0));
@@ -283,7 +283,7 @@ fn a_failed_footer_write_is_reported_until_the_next_open_and_holds_no_file() {
     assert_eq!(again, refused, "a flush that failed is not tried again");
     let touched = machine.world.trace().iter().any(|line| line.starts_with("start ") && line.contains("t0-r0-s0/"));
     assert!(!touched, "{:?}", machine.world.trace());
-    machine.kill().expect("all were answered");
+    machine.kill().expect("every request has a response");
     machine.tolerant = false;
     machine.open().expect("all is there");
     seal(&mut machine, 0).expect("it is sealed");
@@ -296,7 +296,7 @@ fn a_truncation_opens_all_that_it_needs_before_it_changes_anything() {
     machine.run(&[append(0, 4, 300), Step::Answer]).expect("appends");
     inject_errno(&mut machine, Verb::Open, "t0-r0-s0/", Errno::MFILE, Times::Forever);
     let (answer, pending) = pair();
-    assert!(machine.running().verb(0, Operation::Truncate { end: Offset(4), answer }), "room in the queue");
+    assert!(machine.running().verb(0, Operation::Truncate { end: Offset(4), answer }), "the queue is full");
     let refused = wait_for(&mut machine, pending);
     assert!(matches!(&refused, Err(VerbError::TooManyOpen { .. })), "{refused:?}");
     machine.world.clear_faults();
@@ -310,9 +310,9 @@ fn a_recovered_segment_without_a_footer_reports_its_size() {
     inject_errno(&mut machine, Verb::Write, "t0-r0-s0/", Errno::NOSPC, Times::Forever);
     let before = bytes(&mut machine);
     machine.tolerant = true;
-    drop(seal(&mut machine, 0).expect_err("no room"));
+    drop(seal(&mut machine, 0).expect_err("no space"));
     machine.run(&[append(0, 1, 300), Step::Answer]).expect("it goes on in the next one");
-    machine.kill().expect("all were answered");
+    machine.kill().expect("every request has a response");
     assert!(machine.start(None).expect("an open"));
     machine.run(&[Step::OpenLog(0), Step::Answer]).expect("it is there");
     assert_eq!(bytes(&mut machine), before);
@@ -321,8 +321,8 @@ fn a_recovered_segment_without_a_footer_reports_its_size() {
 /// The size of the first log's first segment, as its shard reports it.
 fn bytes(machine: &mut Machine) -> u64 {
     let (answer, pending) = pair();
-    assert!(machine.running().verb(0, Operation::Stats { answer }), "room in the queue");
-    wait_for(machine, pending).expect("an answer").segments[0].byte_size
+    assert!(machine.running().verb(0, Operation::Stats { answer }), "the queue is full");
+    wait_for(machine, pending).expect("a response").segments[0].byte_size
 }
 
 #[test]
@@ -335,6 +335,6 @@ fn efbig_on_the_manifest_loses_no_unflushed_writes() {
     let refused = seal(&mut machine, 0);
     assert!(matches!(&refused, Err(VerbError::Manifest(_))), "{refused:?}");
     machine.tolerant = false;
-    machine.run(&[Step::UntilDurable { log: 1, now: true }, Step::Answer]).expect("it is latched by nothing");
+    machine.run(&[Step::UntilDurable { log: 1, now: true }, Step::Answer]).expect("the log has not failed");
     machine.run(&[append(1, 1, 300), Step::Answer]).expect("it takes more");
 }

@@ -29,7 +29,7 @@ fn filled(seed: u64) -> Machine {
             .expect("a segment");
     }
     let other = Step::Append { log: 1, batches: 2, records: 1, bytes: 300 };
-    machine.run(&[APPEND, other, Step::Answer, Step::Idle]).expect("heads");
+    machine.run(&[APPEND, other, Step::Answer, Step::Idle]).expect("active segments");
     machine
 }
 
@@ -158,12 +158,12 @@ fn a_segment_whose_footer_write_failed_is_reported_and_not_linked_and_its_log_co
     fail_a_write(&mut machine, "t0-r0-s2", Errno::IO);
     let partial_logs = machine.snapshot("monday", &[0, 1]).expect("no promise is broken").expect("it is taken");
     let [(0, end, VerbError::Disk(_))] = partial_logs[..] else { panic!("{partial_logs:?}") };
-    assert!(machine.read_all(0, Offset(0)).expect("an answer").is_some(), "all of it is read as before");
+    assert!(machine.read_all(0, Offset(0)).expect("a response").is_some(), "all of it is read as before");
     assert_holds_prefix(&machine, end);
     open_again(&mut machine);
-    machine.run(&[APPEND, Step::Answer]).expect("nothing of the log is latched");
+    machine.run(&[APPEND, Step::Answer]).expect("the log has not failed");
     assert_eq!(machine.snapshot("tuesday", &[0, 1]), Ok(Ok(Vec::new())), "the footer was written by the open");
-    machine.run(&[Step::Idle, Step::Reopen]).expect("it goes on");
+    machine.run(&[Step::Idle, Step::Reopen]).expect("the log continues");
 }
 
 #[test]
@@ -172,16 +172,16 @@ fn a_hard_linked_segment_without_a_footer_is_read_but_not_written() {
     let seal = Step::Verb { log: 0, ask: LogOp::Seal };
     // The next successful seal retries this one.
     fail_a_write(&mut machine, "t0-r0-s2", Errno::NOSPC);
-    machine.run(&[seal, Step::Answer]).expect("it is told");
+    machine.run(&[seal, Step::Answer]).expect("an error response");
     hard_link_segment(&machine.world, "t0-r0-s2");
     let before = machine.world.read_file("aside/another").expect("it is there");
-    assert!(machine.read_all(0, Offset(0)).expect("an answer").is_some(), "all of it is read");
+    assert!(machine.read_all(0, Offset(0)).expect("a response").is_some(), "all of it is read");
     machine.run(&[APPEND, Step::Answer, seal, Step::Answer, Step::Turn(200)]).expect("the next one is sealed");
     assert!(
         machine.world.read_file("aside/another").expect("it is there") == before,
-        "whoever has it has it as it was"
+        "the hard link is unchanged"
     );
-    assert!(machine.read_all(0, Offset(0)).expect("an answer").is_some(), "it is read all the same");
+    assert!(machine.read_all(0, Offset(0)).expect("a response").is_some(), "it is read all the same");
     machine.world.remove_file("aside/another");
     machine.run(&[Step::LetPass(20_000), Step::Idle]).expect("it is tried again");
     let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
@@ -197,7 +197,7 @@ fn a_segment_that_the_manifest_knows_to_be_damaged_is_in_every_snapshot() {
     let mut machine = filled(6);
     fail_a_write(&mut machine, "t0-r0-s2", Errno::IO);
     let seal = Step::Verb { log: 0, ask: LogOp::Seal };
-    machine.run(&[seal, Step::Answer, APPEND, Step::Answer, Step::Idle]).expect("it goes on in another");
+    machine.run(&[seal, Step::Answer, APPEND, Step::Answer, Step::Idle]).expect("the log continues in a new segment");
     machine.close().expect("it closes");
     machine.tolerant = false;
     machine.world.rot("t0-r0-s2/data.0", BLOCK as u64 + 140, 1);
@@ -213,14 +213,14 @@ fn a_segment_that_the_manifest_knows_to_be_damaged_is_in_every_snapshot() {
     }
     machine.close().expect("a clean close");
     assert!(machine.start(None).expect("it opens"));
-    machine.run(&[Step::OpenLog(0), Step::Answer, APPEND, Step::Answer]).expect("its log is not latched");
+    machine.run(&[Step::OpenLog(0), Step::Answer, APPEND, Step::Answer]).expect("the log has not failed");
 }
 
 #[test]
 fn a_snapshot_reports_how_much_of_a_failed_log_it_holds() {
     let mut machine = filled(7);
     fail_a_write(&mut machine, "t0-r0-s2", Errno::IO);
-    machine.run(&[APPEND, Step::Answer]).expect("it is told");
+    machine.run(&[APPEND, Step::Answer]).expect("an error response");
     let partial_logs = machine.snapshot("monday", &[0, 1]).expect("no promise is broken").expect("it is taken");
     let [(0, end, VerbError::Latched { .. })] = partial_logs[..] else { panic!("{partial_logs:?}") };
     assert_holds_prefix(&machine, end);
@@ -238,7 +238,7 @@ fn a_snapshot_holds_a_log_up_to_its_first_unreadable_segment() {
         if steps.len() > 2 {
             fail_a_write(&mut machine, "t0-r0-s2", Errno::IO);
         }
-        machine.run(&steps).expect("it goes on");
+        machine.run(&steps).expect("the log continues");
         machine.kill().expect("a crash");
         machine.tolerant = true;
         hard_link_segment(&machine.world, "t0-r0-s2");
@@ -274,11 +274,11 @@ fn a_store_that_closes_does_not_wait_for_a_snapshot_that_waits_to_shrink_a_segme
     machine.run(&[seal(0), Step::Answer]).expect("sealed");
     let (answer, mut pending) = pair::<Verdict<Linked>>();
     let snapshot = Name::new("monday").expect("a plain name");
-    assert!(machine.running().verb(0, Operation::Link { snapshot, answer }), "there is room");
+    assert!(machine.running().verb(0, Operation::Link { snapshot, answer }), "the queue is full");
     machine.turn().expect("a turn");
     assert!(pending.try_take().is_none(), "it waits");
     machine.close().expect("it closes");
-    let answered = pending.try_take().expect("an answer");
+    let answered = pending.try_take().expect("a response");
     assert!(matches!(answered, Err(VerbError::Disk(_))), "nobody had begun that snapshot: {answered:?}");
 }
 
@@ -288,7 +288,7 @@ fn a_snapshot_does_not_wait_for_the_descriptors_that_shrinking_takes() {
     let when = When::VerbOnPath(Verb::Open, "t0-r0-s2".to_owned());
     machine.world.inject(Fault { when, what: What::Errno(Errno::MFILE), times: Times::Forever });
     machine.tolerant = true;
-    let taken = machine.snapshot("monday", &[0]).expect("it is answered");
+    let taken = machine.snapshot("monday", &[0]).expect("a response");
     assert!(matches!(taken, Err(SnapshotError::Verb(VerbError::TooManyOpen { .. }))), "{taken:?}");
 }
 
@@ -302,8 +302,8 @@ fn no_segment_is_linked_while_it_is_shrunk_even_in_a_failed_log() {
         machine.turn().expect("it is cut");
     }
     fail_a_write(&mut machine, "journal/", Errno::IO);
-    machine.run(&[APPEND, Step::Answer]).expect("it is told");
-    assert!(machine.info(0).expect("an answer").expect("statistics").failed.is_some(), "the log has failed");
+    machine.run(&[APPEND, Step::Answer]).expect("an error response");
+    assert!(machine.info(0).expect("a response").expect("statistics").failed.is_some(), "the log has failed");
     assert_eq!(machine.snapshot("monday", &[0]), Ok(Ok(Vec::new())), "all that was acknowledged is there");
     let before = files(&machine.world);
     machine.apply(Step::Idle).expect("the background");

@@ -14,7 +14,7 @@ fn histories_of_a_thousand_operations_keep_every_promise() {
 #[test]
 fn long_histories_are_deterministic() {
     for seed in 0..6 {
-        histories::run_twice(seed, FULL, &histories::variation_of(seed)).expect("an honest history");
+        histories::run_twice(seed, FULL, &histories::variation_of(seed)).expect("a fault-free run");
     }
 }
 
@@ -52,7 +52,7 @@ fn every_sequence_has_a_number() {
 /// Samples bit flips and truncations of every file, including the manifest.
 #[test]
 fn what_is_intact_can_be_read_whatever_is_damaged() {
-    let stores = Stores::new(None).expect("an honest history");
+    let stores = Stores::new(None).expect("a fault-free run");
     let seed = *seeds(4).last().expect("a seed");
     eprintln!("STRANDLINE_SEED={seed}, of {} cases", stores.cases());
     let mut random = Random::new(seed);

@@ -156,7 +156,7 @@ fn random_appends_truncations_and_crashes_keep_every_promise() {
             }
             machine.open()?;
             let damaged = machine.running().report.damaged.clone();
-            assert_eq!(damaged, [""; 0], "nothing rotted");
+            assert_eq!(damaged, [""; 0], "nothing is corrupt");
         }
         machine.run(&[append(2, 900), Step::Idle, Step::Reopen])
     });
@@ -202,9 +202,9 @@ fn a_log_truncated_to_its_start_ends_there_although_older_segments_await_release
     edit(&machine.world, &machine.config, None, group).expect("edits");
     for first in [end, end.plus(2)] {
         assert!(machine.start(None).expect("an open"));
-        let pending = machine.running().open_log(id.clone()).expect("room");
+        let pending = machine.running().open_log(id.clone()).expect("queue capacity");
         machine.apply(Step::Turn(60)).expect("turns");
-        let opened = { pending }.try_take().expect("an answer").expect("the log");
+        let opened = { pending }.try_take().expect("a response").expect("the log");
         let bounds = opened.shared.bounds();
         assert_eq!((bounds.start, bounds.end), (end, first));
         machine.running().opened.insert(0, (0, opened));
@@ -214,7 +214,7 @@ fn a_log_truncated_to_its_start_ends_there_although_older_segments_await_release
         assert!(machine.running().append((0, 900 + first.0), batch, strandline::Level::Durable, &model));
         let mut answer = machine.running().appends.pop().expect("the append").answer;
         machine.apply(Step::Turn(60)).expect("turns");
-        assert_eq!(answer.try_take().expect("an answer").expect("an append").first, first);
+        assert_eq!(answer.try_take().expect("a response").expect("an append").first, first);
         machine.crash(|world| world.kill()).expect("it dies");
     }
 }

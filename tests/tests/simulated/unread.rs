@@ -48,7 +48,7 @@ fn an_unreadable_block_of_a_sealed_segment_hides_only_its_own_batches() {
 fn a_log_whose_end_is_unreadable_rejects_appends_until_it_is_readable() {
     let whole = store(3, 3_000);
     let path = whole.world.files().into_iter().map(|(path, _)| path).filter(|path| path.starts_with("t0-")).max();
-    let path = path.expect("a head");
+    let path = path.expect("an active segment");
     let (mut goes, mut waits) = (0, 0);
     for (block, mut machine) in each_block(&whole, &path) {
         let hidden = held_in(&whole, &path, block);
@@ -56,11 +56,11 @@ fn a_log_whose_end_is_unreadable_rejects_appends_until_it_is_readable() {
         assert!(machine.start(None).expect("the store opens"), "block {block}");
         machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("both logs open");
         let end = machine.model.logs[0].end();
-        machine.run(&[Step::Append { log: 0, batches: 1, records: 1, bytes: 50 }, Step::Answer]).expect("an answer");
+        machine.run(&[Step::Append { log: 0, batches: 1, records: 1, bytes: 50 }, Step::Answer]).expect("a response");
         if machine.model.logs[0].end() > end {
             goes += 1;
             for held in machine.model.logs[0].held.clone() {
-                match machine.read(0, held.first, 1).expect("an answer") {
+                match machine.read(0, held.first, 1).expect("a response") {
                     Ok(read) => assert_eq!(read.batches[0].payload(), &*held.sent.payload, "block {block}"),
                     Err(ReadError::Corrupt { .. }) => assert!(hidden.contains(&held.first), "block {block}: {held:?}"),
                     Err(error) => panic!("block {block}: {error}"),
@@ -88,10 +88,10 @@ fn any_other_block_that_cannot_be_read_costs_nothing_or_refuses_the_open_until_i
     for path in others() {
         for (block, mut machine) in each_block(&whole, &path) {
             machine.tolerant = true;
-            if !machine.start(None).expect("an answer") {
+            if !machine.start(None).expect("a response") {
                 refused.push(format!("{path}, block {block}"));
                 machine.world.unspoil(&path);
-                assert!(machine.start(None).expect("an answer"), "{path}, block {block}: it opens when it can be read");
+                assert!(machine.start(None).expect("a response"), "{path}, block {block}: it opens when it can be read");
             }
             machine.tolerant = false;
             machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("both logs open");

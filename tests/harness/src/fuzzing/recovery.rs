@@ -58,7 +58,7 @@ fn disk_of(content: &[u8]) -> (SimDisk, File) {
 fn check_scan(content: &[u8], expected: &Expected) {
     let (disk, file) = disk_of(content);
     let before = disk.world().operations();
-    let scanned = drive(&disk, scan(SegmentSource::new(&disk, &file), expected)).expect("the disk answers");
+    let scanned = drive(&disk, scan(SegmentSource::new(&disk, &file), expected)).expect("no I/O error");
     let reads = disk.world().operations() - before;
     check_bounds(&scanned, content.len() as u64, expected);
     // The forward scan, its windows and the search past the end each read the file at most a few times.
@@ -84,9 +84,9 @@ fn scrub(disk: &SimDisk, file: &File, expected: &Expected, scanned: &Scanned) {
         unsealed: None,
     };
     let closed = target.clone().closed();
-    let whole = drive(disk, scan(SegmentSource::new(disk, file), &closed.expected())).expect("the disk answers");
+    let whole = drive(disk, scan(SegmentSource::new(disk, file), &closed.expected())).expect("no I/O error");
     let found = drive(disk, scrub::scrub(disk, target, async |_| Some(IoSize::single(3 * BLOCK))));
-    let found = found.expect("the disk answers").expect("not stopped");
+    let found = found.expect("no I/O error").expect("not stopped");
     // The scan leaves the header block to its caller. Messages may differ for a file that ends within a block.
     let locations = |damage: &[Damage]| {
         let behind = damage.iter().filter(|damage| damage.position >= DATA_START);

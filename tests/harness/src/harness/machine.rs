@@ -315,7 +315,7 @@ impl Machine {
     /// # Panics
     /// When the queue is full.
     pub fn read(&mut self, log: usize, offset: Offset, bytes: usize) -> Checked<ReadAnswer> {
-        let mut answer = self.running().read(log, offset, bytes, false).expect("room in the queue");
+        let mut answer = self.running().read(log, offset, bytes, false).expect("queue capacity");
         for _ in 0..TURNS_MAX {
             if let Some(read) = answer.try_take() {
                 return Ok(read);

@@ -514,7 +514,7 @@ impl Running {
     /// When the queue is full.
     pub fn append_untracked(&mut self, log: usize, batch: Batch) -> Pending<AppendAnswer> {
         let (queue, log) = self.route_to(log);
-        queue.append(log, batch, Level::Durable, Place::Next).expect("room in the queue")
+        queue.append(log, batch, Level::Durable, Place::Next).expect("queue capacity")
     }
 
     /// Submits a read. Returns `None` if the queue is full.

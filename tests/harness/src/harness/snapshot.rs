@@ -45,14 +45,14 @@ impl Machine {
     fn snapshot_request(&mut self, request: impl FnOnce(Answer<SnapshotAnswer>) -> SnapshotAsked) -> Checked<SnapshotAnswer> {
         let (answer, pending) = pair();
         let queue = self.running().queues[0].clone();
-        let admitted = queue.admit(Class::Control).unwrap_or_else(|_| panic!("nothing else is asked"));
+        let admitted = queue.admit(Class::Control).unwrap_or_else(|_| panic!("the queue is full"));
         queue.push(Command::Snapshot { asked: request(answer), admitted });
         self.until(pending)
     }
 
     fn log_request<T: Unanswered>(&mut self, log: usize, operation: impl FnOnce(Answer<T>) -> Operation) -> Checked<T> {
         let (answer, pending) = pair();
-        assert!(self.running().verb(log, operation(answer)), "nothing else is asked");
+        assert!(self.running().verb(log, operation(answer)), "the queue is full");
         self.until(pending)
     }
 

@@ -289,7 +289,7 @@ impl Machine {
     /// When the queue is full.
     pub fn set_segment_max_age(&mut self, log: usize, age: Option<Duration>) -> Checked<Verdict<()>> {
         let id = self.model.logs[log].id.clone();
-        let mut pending = self.running().segment_max_age(&id, age).expect("room in the queue");
+        let mut pending = self.running().segment_max_age(&id, age).expect("queue capacity");
         for _ in 0..super::running::TURNS_MAX {
             match pending.try_take() {
                 Some(answer) => return Ok(answer),
@@ -357,7 +357,7 @@ impl Machine {
         let result_slot = result.clone();
         pending.on_ready(move |verdict: Verdict<Repaired>| {
             let ended = verdict.as_ref().map(drop).map_err(Clone::clone);
-            *result_slot.lock().expect("nobody panicked with it") = Some(verdict);
+            *result_slot.lock().expect("an unpoisoned lock") = Some(verdict);
             done.give(ended);
         });
         let request = OperationResponse::RebuildIndex(waiting);
@@ -372,7 +372,7 @@ impl Machine {
             Vec::new(),
             request,
         )?;
-        Ok(result.lock().expect("nobody panicked with it").take())
+        Ok(result.lock().expect("an unpoisoned lock").take())
     }
 
     /// Submits an operation and turns until it completes. Returns `None` if the queue was full.

@@ -55,7 +55,7 @@ pub(super) fn batch(log: &Log, incarnation: u64, number: u64) -> Batch {
     let value = [&(incarnation << 40 | number).to_be_bytes()[..], &[7; 1_000]].concat();
     let mut batch = log.batch();
     let key = (number % KEYS).to_be_bytes();
-    batch.push(&Record { key: Some(&key), value: Some(&value), ..Record::default() }).expect("room");
+    batch.push(&Record { key: Some(&key), value: Some(&value), ..Record::default() }).expect("queue capacity");
     batch.build().expect("a record")
 }
 

@@ -55,9 +55,9 @@ impl Tier {
         match self {
             Tier::T1 | Tier::T2 | Tier::Tables => None,
             Tier::T1b => Some(exhaustive::cases()),
-            Tier::T5 => Some(Plan::new(failure_modes(), &SETUPS, None).expect("an honest history").cases()),
-            Tier::T6Sweep => Some(Sweeps::new().expect("an honest history").cases()),
-            Tier::T6 => Some(Stores::new(None).expect("an honest history").cases()),
+            Tier::T5 => Some(Plan::new(failure_modes(), &SETUPS, None).expect("a fault-free run").cases()),
+            Tier::T6Sweep => Some(Sweeps::new().expect("a fault-free run").cases()),
+            Tier::T6 => Some(Stores::new(None).expect("a fault-free run").cases()),
         }
     }
 
@@ -77,15 +77,15 @@ impl Tier {
                 Box::new(move |_| kills.cycle())
             }
             Tier::T5 => {
-                let plan = Plan::new(failure_modes(), &SETUPS, None).expect("an honest history");
+                let plan = Plan::new(failure_modes(), &SETUPS, None).expect("a fault-free run");
                 Box::new(move |number| plan.run(number))
             }
             Tier::T6Sweep => {
-                let sweeps = Sweeps::new().expect("an honest history");
+                let sweeps = Sweeps::new().expect("a fault-free run");
                 Box::new(move |number| sweeps.run(number))
             }
             Tier::T6 => {
-                let stores = Stores::new(None).expect("an honest history");
+                let stores = Stores::new(None).expect("a fault-free run");
                 Box::new(move |number| stores.run(number))
             }
         }
@@ -120,7 +120,7 @@ pub fn run(tier: Tier, cases: Range<u64>, threads: usize, limit: Option<Duration
             }
             let mut tally = Tally::default();
             let text = outcome(|| run(number).map(|done| tally = done)).err().map(|violation| violation.to_string());
-            let mut ended = ended.lock().expect("no thread panics with it");
+            let mut ended = ended.lock().expect("an unpoisoned lock");
             ended.runs += 1;
             ended.to = ended.to.max(number + 1);
             ended.tally += tally;
@@ -139,7 +139,7 @@ pub fn run(tier: Tier, cases: Range<u64>, threads: usize, limit: Option<Duration
             scope.spawn(move || work(thread));
         }
     });
-    let mut ended = ended.into_inner().expect("no thread panics with it");
+    let mut ended = ended.into_inner().expect("an unpoisoned lock");
     ended.seconds = started.elapsed().as_secs_f64();
     ended.to = ended.to.max(cases.start);
     ended
