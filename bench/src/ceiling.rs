@@ -267,7 +267,8 @@ mod tests {
     #[test]
     fn a_baseline_writes_for_its_time_and_counts_one_call_per_write() {
         let directory = tempfile::tempdir().expect("a directory");
-        let mut baseline = AppendBaseline::create(&directory.path().join("file"), 8 << 20, 1 << 10).expect("a baseline");
+        let mut baseline =
+            AppendBaseline::create(&directory.path().join("file"), 8 << 20, 1 << 10).expect("a baseline");
         let window = baseline.window(Duration::from_millis(20), &Interrupt::default()).expect("writes");
         assert!(window.records > 0);
         assert_eq!(window.bytes, window.records << 10);
@@ -278,7 +279,8 @@ mod tests {
     #[test]
     fn a_baseline_counts_every_record_of_a_write() {
         let directory = tempfile::tempdir().expect("a directory");
-        let mut baseline = AppendBaseline::create(&directory.path().join("file"), 8 << 20, 1 << 10).expect("a baseline");
+        let mut baseline =
+            AppendBaseline::create(&directory.path().join("file"), 8 << 20, 1 << 10).expect("a baseline");
         baseline.reshape(Payload { bytes: 51_200.0, records: 50.0 }, 2).expect("a shape");
         assert_eq!(baseline.shape, Shape { block: 52 << 10, depth: 2 });
         let window = baseline.window(Duration::from_millis(20), &Interrupt::default()).expect("writes");
@@ -289,7 +291,8 @@ mod tests {
     #[test]
     fn a_new_file_is_never_overwritten() {
         let directory = tempfile::tempdir().expect("a directory");
-        let mut baseline = AppendBaseline::create(&directory.path().join("old"), 1 << 20, 64 << 10).expect("a baseline");
+        let mut baseline =
+            AppendBaseline::create(&directory.path().join("old"), 1 << 20, 64 << 10).expect("a baseline");
         baseline.use_new_file(directory.path().join("new"), 256 << 10).expect("a file");
         let window = baseline.window(Duration::from_secs(10), &Interrupt::default()).expect("writes");
         assert_eq!(window.bytes, 256 << 10);

@@ -76,7 +76,11 @@ impl Schedule<'_> {
         Ok(dropped)
     }
 
-    fn reap_completions<A: Completion>(&self, in_flight: &mut VecDeque<(Instant, A)>, window: &mut Window) -> Result<()> {
+    fn reap_completions<A: Completion>(
+        &self,
+        in_flight: &mut VecDeque<(Instant, A)>,
+        window: &mut Window,
+    ) -> Result<()> {
         while let Some((due, oldest)) = in_flight.front_mut() {
             if !oldest.is_complete()? {
                 break;

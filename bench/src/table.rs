@@ -52,7 +52,9 @@ pub fn summary(report: &Report) -> String {
     );
     for rows in report.results.chunk_by(|one, other| one.scenario == other.scenario) {
         let targeted: Vec<&Row> = rows.iter().filter(|row| row.target.is_some()).collect();
-        let Some(shown) = targeted.iter().min_by_key(|row| (row.met != Some(false), !row.inconclusive)) else { continue };
+        let Some(shown) = targeted.iter().min_by_key(|row| (row.met != Some(false), !row.inconclusive)) else {
+            continue;
+        };
         let met = format!("{}/{}", targeted.iter().filter(|row| row.met == Some(true)).count(), targeted.len());
         let [metric, value, _, ratio, _, target, verdict] = cells(shown);
         let whole = report.whole_p99(shown).map(|text| format!(" {text}")).unwrap_or_default();

@@ -64,7 +64,11 @@ impl Turnover {
         self.scan()?;
         self.scan_below(&self.root.clone())?;
         let (files, directories) = (self.files, self.directories);
-        Ok(Changes { files_created: files.created(), files_removed: files.removed(), directories_removed: directories.removed() })
+        Ok(Changes {
+            files_created: files.created(),
+            files_removed: files.removed(),
+            directories_removed: directories.removed(),
+        })
     }
 
     fn scan_below(&mut self, parent: &Path) -> Result<()> {

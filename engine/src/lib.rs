@@ -80,10 +80,10 @@ pub use shard::protocol::{
     SegmentInfo, SegmentState, Sighted, Truncated, Verified,
 };
 pub use store::{
-    Appending, Applied, PendingOperation, Audited, AuditedRefusal, BudgetStatus, Compacting, Counters, AuditEvent, Follower, Inventory,
-    ListedSegments, Log, MemoryBounds, MultiAppend, Pin, PolicyAdmin, ReadOptions, Reading, ReclaimStatus,
-    ReplicaPosition, ReplicaUpdate, RootEntry, Rotated, Rows, Seeking, ShardDriver, ShardStarter, Snapshot, Store,
-    Subscription, Table, WaitingOrphan, WriteStatus,
+    Appending, Applied, AuditEvent, Audited, AuditedRefusal, BudgetStatus, Compacting, Counters, Follower, Inventory,
+    ListedSegments, Log, MemoryBounds, MultiAppend, PendingOperation, Pin, PolicyAdmin, ReadOptions, Reading,
+    ReclaimStatus, ReplicaPosition, ReplicaUpdate, RootEntry, Rotated, Rows, Seeking, ShardDriver, ShardStarter,
+    Snapshot, Store, Subscription, Table, WaitingOrphan, WriteStatus,
 };
 #[doc(hidden)]
 pub use store::{EncodedUpdates, LogWatch, Stamp};

@@ -1,7 +1,7 @@
 //! Explains the retention status of a live store, from the same inputs as a pass.
 
 use crate::compaction::backoff::SharedBackoff;
-use crate::decide::{self, KeptLog, LogExplained, Now, Reading, WriteRate, Schedule, SegmentExplained};
+use crate::decide::{self, KeptLog, LogExplained, Now, Reading, Schedule, SegmentExplained, WriteRate};
 use crate::inputs::clock::SharedClock;
 use crate::inputs::pins::PinBoard;
 use crate::retention::pass::{Limits, Skip, Sweep};

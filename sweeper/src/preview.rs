@@ -3,7 +3,7 @@
 use crate::compaction::context::PassContext;
 use crate::compaction::pass::CompactLimits;
 use crate::compaction::report::LogCompacted;
-use crate::decide::{self, Caps, Fate, KeptLog, Planned, CleanablePrefix, Roll, SegmentExplained, Turn};
+use crate::decide::{self, Caps, CleanablePrefix, Fate, KeptLog, Planned, Roll, SegmentExplained, Turn};
 use crate::inputs::clock::{self, SharedClock};
 use crate::inputs::logs::Skip;
 use crate::inputs::pins::PinBoard;

@@ -194,7 +194,8 @@ fn check(label: &str, root: &std::path::Path, sync: SyncMode) -> Option<[Cost; 3
     // Comparing the two queue depths separates the cost per commit from the cost per record.
     let per_commit = (serial.of_shard + after.of_shard) as f64 / (serial.commits + after.commits) as f64;
     // A commit of several batches may also need a new page, which is two allocations.
-    let per_record = (pipelined.of_shard as f64 - (per_commit + 2.0) * pipelined.commits as f64) / pipelined.records as f64;
+    let per_record =
+        (pipelined.of_shard as f64 - (per_commit + 2.0) * pipelined.commits as f64) / pipelined.records as f64;
     println!("{label}: {per_commit:.2} allocations per commit and {per_record:.4} per record on the shard's thread");
     let (one, many) = (serial.enters_per_commit(), pipelined.enters_per_commit());
     println!("{label}: {one:.2} system calls per commit with 1 outstanding, {many:.2} with 64");

@@ -421,7 +421,8 @@ async fn serve(
     }
 
     let application = Arc::new(admin::BrokerAdmin::new(broker.clone(), tokio::runtime::Handle::current()));
-    let server = AdminServer::start(desk.clone().with_application(application), listeners.http.zip(Some(access.clone())))?;
+    let server =
+        AdminServer::start(desk.clone().with_application(application), listeners.http.zip(Some(access.clone())))?;
     let (tokens, current) = watch::channel(Arc::new(access));
     let admin_task = tokio::task::spawn_local(admin::serve_reloading(desk.clone(), current, listeners.admin_listener));
     // Not fatal, since stdout may be on the full disk where the broker has to free space.

@@ -73,7 +73,11 @@ impl Partition {
 }
 
 /// Calls `take` for each idempotent batch from `from` on, and returns the offset at which the scan ended.
-pub(crate) fn scan_idempotent_batches(log: &Log, from: Offset, take: impl Fn(BatchId, Offset)) -> Result<Offset, ReadError> {
+pub(crate) fn scan_idempotent_batches(
+    log: &Log,
+    from: Offset,
+    take: impl Fn(BatchId, Offset),
+) -> Result<Offset, ReadError> {
     let (mut from, end) = (from.max(log.earliest()), log.latest());
     while from < end {
         let read = match log.read(from, READ_BYTES).wait() {

@@ -45,7 +45,9 @@ fn restore_on(drive: &Drive, partitions: &[Arc<Partition>]) -> Result<(), NodeEr
         let snapshot = snapshot.filter(|_| !is_outdated);
         let from = snapshot.as_ref().map_or(log.earliest(), |snapshot| Offset(snapshot.until));
         let has_producers = snapshot.as_ref().is_some_and(|snapshot| !snapshot.producers.is_empty());
-        snapshot.into_iter().for_each(|snapshot| partition.sequencer().producers.load_snapshot(from, snapshot.producers));
+        snapshot
+            .into_iter()
+            .for_each(|snapshot| partition.sequencer().producers.load_snapshot(from, snapshot.producers));
         let replay = |batch, at| {
             log.eviction().hold_from(at);
             partition.sequencer().producers.replay(batch, at);

@@ -148,7 +148,12 @@ pub(crate) fn is_unset(name: &str, change: &Change) -> bool {
 }
 
 /// Applies one config change to a policy's fields. APPEND and SUBTRACT start from `current_cleanup`.
-pub(crate) fn changed(fields: Fields, name: &str, change: &Change, current_cleanup: &str) -> Result<Fields, SettingError> {
+pub(crate) fn changed(
+    fields: Fields,
+    name: &str,
+    change: &Change,
+    current_cleanup: &str,
+) -> Result<Fields, SettingError> {
     let Some((_, field, kind)) = SETTINGS.iter().find(|(kafka, ..)| *kafka == name) else {
         return match change {
             // MirrorMaker deletes every config that its source does not set, including those of newer releases.
@@ -251,7 +256,12 @@ pub(crate) struct ConfigEntry {
 }
 
 /// Describes all configs of a topic. `segment_bytes` is the store's default segment size.
-pub(crate) fn describe(settings: &TopicSettings, backstop_ms: Option<u64>, segment_bytes: u64, store: &Store) -> Vec<ConfigEntry> {
+pub(crate) fn describe(
+    settings: &TopicSettings,
+    backstop_ms: Option<u64>,
+    segment_bytes: u64,
+    store: &Store,
+) -> Vec<ConfigEntry> {
     // Kafka's `segment.ms` is the configured value, without the roll that `retention.ms` adds.
     let (stored, effective, config) = (&settings.policy, &settings.configured(backstop_ms), store.config());
     SETTINGS

@@ -82,7 +82,9 @@ impl Topics {
         for topic in node.changed_between(&old.catalog, &next.catalog) {
             let Some(name) = topic.as_readable() else { continue };
             match next.catalog.get(&topic) {
-                Some(entry) => next.topics.insert_mut(name.to_owned(), ServedTopic::new(node, entry, old.topics.get(name))),
+                Some(entry) => {
+                    next.topics.insert_mut(name.to_owned(), ServedTopic::new(node, entry, old.topics.get(name)))
+                }
                 None => _ = next.topics.remove_mut(name),
             }
         }

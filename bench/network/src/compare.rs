@@ -38,7 +38,8 @@ pub fn run(run @ &Run { options, programs, scratch, .. }: &Run<'_>, runtime: &Ru
 /// fail this check.
 fn count_syncs(kinds: &[Kind], programs: &Programs, scratch: &Path) -> Result<Vec<(Kind, Syncs)>> {
     const RECORDS: u64 = 200;
-    if kinds.contains(&Kind::Jetstream) && syncs::check(Kind::JetstreamUnsynced, programs, scratch, RECORDS)?.is_durable()
+    if kinds.contains(&Kind::Jetstream)
+        && syncs::check(Kind::JetstreamUnsynced, programs, scratch, RECORDS)?.is_durable()
     {
         bail!("the durability check is unreliable: JetStream passed with syncing disabled");
     }

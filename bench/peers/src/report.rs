@@ -53,7 +53,8 @@ impl Report {
     ) -> Report {
         let excluded = Report::excluded(syncs.as_deref());
         let grouped = Kind::NaiveGrouped.name();
-        let verdicts = [judge(&rows, &excluded, |engine| engine != grouped), judge_partitions(&rows, &excluded)].concat();
+        let verdicts =
+            [judge(&rows, &excluded, |engine| engine != grouped), judge_partitions(&rows, &excluded)].concat();
         let against_grouped = judge(&rows, &excluded, |engine| engine == grouped);
         Report { host, command, window_s, rounds, syncs, rows, skipped: Vec::new(), verdicts, against_grouped }
     }
@@ -64,7 +65,8 @@ impl Report {
         let heading = format!("{}\nCommit {}; {}.\n", host.machine.summary(), host.commit, host.versions());
         let method = format!("Medians of {rounds} rounds of {window_s} s. `{command}`\n");
         let skipped = self.skipped.iter().map(|skipped| format!("\n{skipped}\n")).collect();
-        [heading, method, skipped, self.table(), self.targets_table(), self.peer_wins(), self.durability_table()].concat()
+        [heading, method, skipped, self.table(), self.targets_table(), self.peer_wins(), self.durability_table()]
+            .concat()
     }
 
     /// A bar chart of each workload, as SVG.

@@ -62,7 +62,8 @@ pub fn run(
     scratch: &Path,
     interrupt: &Interrupt,
 ) -> Result<Vec<Row>> {
-    let temp_dir = tempfile::Builder::new().prefix("workload-").tempdir_in(scratch).context("cannot create a directory")?;
+    let temp_dir =
+        tempfile::Builder::new().prefix("workload-").tempdir_in(scratch).context("cannot create a directory")?;
     let contestants = kinds.iter().map(|kind| {
         interrupt.check()?;
         eprintln!("{}: opening {}", workload.name, kind.name());

@@ -73,8 +73,9 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     retention.follows_max_bytes = true;
     let subject = Subject::open_many(Options::new(context.config(config(&root))).default_retention(retention), logs)?;
     subject.keep_bytes("bench", limit)?;
-    let fill =
-        |log: &LogHandle, bytes: u64| log.fill(&noise(FILL_RECORD_BYTES as usize), bytes / FILL_RECORD_BYTES, interrupt);
+    let fill = |log: &LogHandle, bytes: u64| {
+        log.fill(&noise(FILL_RECORD_BYTES as usize), bytes / FILL_RECORD_BYTES, interrupt)
+    };
     let history = subject.logs_of("history", 1, subject.segment_bytes())?.remove(0);
     // Several times the block cache, so that the reader stays cold.
     fill(&history, if is_smoke { 4 } else { 16 } * subject.segment_bytes())?;

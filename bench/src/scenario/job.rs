@@ -88,8 +88,7 @@ impl Scenario {
             ExpireMany => one(expire_many::CASE, expire_many::run),
             SteadyState => each(&steady_state::CASES, steady_state::run),
             Orphans => {
-                let cases =
-                    [one(orphans::CASE, orphans::run), one(orphans::CASE_UNDER_LOAD, orphans::run_under_load)];
+                let cases = [one(orphans::CASE, orphans::run), one(orphans::CASE_UNDER_LOAD, orphans::run_under_load)];
                 cases.into_iter().flatten().collect()
             }
             Fallback => each(&fallback::CASES, fallback::run),

@@ -41,8 +41,7 @@ fn measure(context: &Context<'_>, removal: Removal, segments: &mut Rounds, orpha
     expired.seal().wait()?;
     super::orphans::make_orphans(&root, directories)?;
 
-    let load =
-        Workload { logs: subject.logs(), value: noise(1 << 10), batch_records: 1, interrupt: context.interrupt };
+    let load = Workload { logs: subject.logs(), value: noise(1 << 10), batch_records: 1, interrupt: context.interrupt };
     let shortest = Duration::from_secs(u64::from(context.plan.scale != Scale::Smoke));
     let time = context.plan.window().max(shortest);
     load.run(RECORDS_PER_SECOND, 0, time / 4)?;

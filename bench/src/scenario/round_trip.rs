@@ -30,8 +30,9 @@ pub fn follow(schedule: Schedule<'_>, window: &mut Window) -> Result<u64> {
     let (queue, over) = (ArrayQueue::<Arc<Slot>>::new(BACKLOG_MAX), AtomicBool::new(false));
     // Slots are reused, as in the store, so that nothing is allocated during the measurement.
     let requester = std::thread::current();
-    let slots: Vec<_> =
-        (0..=BACKLOG_MAX).map(|_| Arc::new(Slot { response: ArrayQueue::new(1), requester: requester.clone() })).collect();
+    let slots: Vec<_> = (0..=BACKLOG_MAX)
+        .map(|_| Arc::new(Slot { response: ArrayQueue::new(1), requester: requester.clone() }))
+        .collect();
     let mut unused = slots.iter().cycle().cloned();
     std::thread::scope(|scope| {
         let worker = scope.spawn(|| respond(&queue, &over));

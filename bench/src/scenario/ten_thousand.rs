@@ -195,7 +195,11 @@ fn append_to_each(logs: &[LogHandle], value: &[u8]) -> Result<()> {
 }
 
 /// Runs one operation per log, with [`DEPTH`] in flight.
-fn for_each_log<P>(logs: &[LogHandle], submit: impl Fn(&LogHandle) -> Result<P>, wait: impl Fn(P) -> Result<()>) -> Result<()> {
+fn for_each_log<P>(
+    logs: &[LogHandle],
+    submit: impl Fn(&LogHandle) -> Result<P>,
+    wait: impl Fn(P) -> Result<()>,
+) -> Result<()> {
     let mut in_flight = VecDeque::with_capacity(DEPTH);
     for log in logs {
         if in_flight.len() == DEPTH {

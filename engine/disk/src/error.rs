@@ -172,7 +172,8 @@ impl DiskError {
     /// Whether this is a transient read or write error that [`crate::transfer`] retries.
     #[must_use]
     pub fn is_tried_again(&self) -> bool {
-        matches!(self.verb, OperationKind::Read | OperationKind::Write | OperationKind::DurableWrite) && self.is_passing()
+        matches!(self.verb, OperationKind::Read | OperationKind::Write | OperationKind::DurableWrite)
+            && self.is_passing()
     }
 
     /// Whether an open failed with `EMFILE` or `ENFILE`. It had no effect and can be retried.

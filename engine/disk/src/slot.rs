@@ -70,8 +70,10 @@ impl Slots {
     pub fn begin(&self, operation: Operation) -> (Token, InFlight) {
         let mut table = self.0.borrow_mut();
         table.in_flight += 1;
-        let is_flush =
-            matches!(operation.verb(), OperationKind::DurableWrite | OperationKind::Sync | OperationKind::Barrier | OperationKind::SyncDirectory);
+        let is_flush = matches!(
+            operation.verb(),
+            OperationKind::DurableWrite | OperationKind::Sync | OperationKind::Barrier | OperationKind::SyncDirectory
+        );
         let state = State::Running { operation, waker: None, awaited: true };
         let index = match table.free.pop() {
             Some(index) => {

@@ -255,7 +255,9 @@ pub async fn open_or_create_directory<D: Disk>(
 
 /// Creates a directory.
 pub async fn create_directory<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
-    retry_transient(disk, || Operation::CreateDirectory { directory: directory.clone(), name: name.clone() }).await.map(drop)
+    retry_transient(disk, || Operation::CreateDirectory { directory: directory.clone(), name: name.clone() })
+        .await
+        .map(drop)
 }
 
 /// Renames within `directory`, replacing any file at the destination.

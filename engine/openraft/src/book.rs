@@ -3,7 +3,7 @@
 
 use crate::note::{Note, RecordContents};
 use crate::sizes::Sizes;
-use crate::state::{Run, GroupState};
+use crate::state::{GroupState, Run};
 use openraft::NodeId;
 use std::collections::BTreeMap;
 use strandline::Offset;
@@ -265,7 +265,8 @@ mod tests {
         }
         let span_min = group_index.thresholds.span_min;
         assert_eq!((group_index.holds_back_records(), group_index.next.0), (Some(7), span_min + SPAN_TIMES + 1));
-        let summary = |group_index: &GroupIndex<u64>, group| RecordContents::Note(group_index.state_of(group).summary(None));
+        let summary =
+            |group_index: &GroupIndex<u64>, group| RecordContents::Note(group_index.state_of(group).summary(None));
         group_index.apply(7, RecordContents::Entry(id(1, 0)));
         group_index.apply(7, summary(&group_index, 7));
         assert_eq!((group_index.holds_back_records(), group_index.start()), (Some(8), Offset(1)));

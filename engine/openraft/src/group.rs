@@ -171,7 +171,8 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for Group<C> {
 
     async fn get_log_state(&mut self) -> StorageResult<C, LogState<C>> {
         self.shared.forget_unstored().await.map_err(read_error)?;
-        let known = self.shared.inner().group_index.with_state(self.number, |state| (state.purged.clone(), state.last()));
+        let known =
+            self.shared.inner().group_index.with_state(self.number, |state| (state.purged.clone(), state.last()));
         let (last_purged_log_id, last_log_id) = known.unwrap_or_default();
         Ok(LogState { last_purged_log_id, last_log_id })
     }
@@ -211,7 +212,8 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for Group<C> {
             let value: Encoded = encoded(&entry)?.into();
             Ok((entry.get_log_id().clone(), value))
         };
-        let prepared = self.shared.prepare_entries(self.number, entries.into_iter().map(written)).map_err(write_error)?;
+        let prepared =
+            self.shared.prepare_entries(self.number, entries.into_iter().map(written)).map_err(write_error)?;
         let (mut prepared, mut callback) = (prepared.into_iter().peekable(), Some(callback));
         while let Some(next) = prepared.next() {
             // Once the last batch is durable, all are.

@@ -5,7 +5,7 @@ use crate::book::{GroupIndex, TrimThresholds};
 use crate::note::{Note, RecordContents};
 use crate::outbox::{Callback, Outbox, REOPENING_MAX, REOPENING_POLL, Write};
 use crate::retention::{LogPin, TrimMarker, check_not_restored, check_start, records_lost};
-use crate::state::{Run, GroupState};
+use crate::state::{GroupState, Run};
 use openraft::async_runtime::AsyncOneshotSendExt;
 use openraft::storage::LogFlushed;
 use openraft::{AsyncRuntime, LogId, NodeId, RaftTypeConfig};
@@ -172,7 +172,11 @@ impl<C: RaftTypeConfig> SharedLog<C> {
         let mut batch = self.log.batch();
         let record = Record { key: Some(&group.to_be_bytes()), value: Some(&encoded(&note)?), ..Record::default() };
         batch.push(&record).map_err(other)?;
-        Ok(PreparedBatch { batch: batch.build().map_err(other)?, contents: vec![RecordContents::Note(note)], entries: Vec::new() })
+        Ok(PreparedBatch {
+            batch: batch.build().map_err(other)?,
+            contents: vec![RecordContents::Note(note)],
+            entries: Vec::new(),
+        })
     }
 
     /// Checks that an entry fits in a batch with the longest possible key.
@@ -303,7 +307,8 @@ impl<C: RaftTypeConfig> SharedLog<C> {
     pub(crate) async fn note(&self, group: u64, note: Note<C::NodeId>) -> io::Result<()> {
         let prepared = self.prepare_note(group, note)?;
         let (sender, receiver) = C::AsyncRuntime::oneshot();
-        self.write(group, prepared, Level::Durable, |_| true, Some(Box::new(|result| drop(sender.send(result))))).await?;
+        self.write(group, prepared, Level::Durable, |_| true, Some(Box::new(|result| drop(sender.send(result)))))
+            .await?;
         receiver.await.map_err(|error| other(error.to_string()))?
     }
 
@@ -329,7 +334,8 @@ impl<C: RaftTypeConfig> SharedLog<C> {
             self.forget_unstored().await?;
             let (runs, pending) = {
                 let inner = self.inner();
-                let runs = inner.group_index.with_state(group, |state| state.runs_between(from, to)).unwrap_or_default();
+                let runs =
+                    inner.group_index.with_state(group, |state| state.runs_between(from, to)).unwrap_or_default();
                 let pending = self.outbox.entries(&runs);
                 (runs, pending)
             };
@@ -383,8 +389,8 @@ impl<C: RaftTypeConfig> SharedLog<C> {
     pub(crate) fn schedule_trim(self: &Arc<Self>) {
         {
             let mut inner = self.inner();
-            let is_due =
-                inner.group_index.next.since(inner.end_at_last_trim) >= inner.group_index.thresholds.every || inner.group_index.has_released_enough();
+            let is_due = inner.group_index.next.since(inner.end_at_last_trim) >= inner.group_index.thresholds.every
+                || inner.group_index.has_released_enough();
             if inner.is_trimming || !(is_due || self.log.earliest() > inner.expected_start) {
                 return;
             }
@@ -415,7 +421,9 @@ impl<C: RaftTypeConfig> SharedLog<C> {
             // Votes that something else has trimmed are still in memory, and rewriting the group restores them.
             let trimmed = self.inner().group_index.group_before(self.log.earliest());
             let by_count = trimmed.or_else(|| self.inner().group_index.holds_back_records());
-            let Some(group) = by_count.or_else(|| self.inner().group_index.holds_back_bytes(needed_bytes)) else { break };
+            let Some(group) = by_count.or_else(|| self.inner().group_index.holds_back_bytes(needed_bytes)) else {
+                break;
+            };
             if let Err(error) = self.rewrite_group(group).await {
                 tracing::warn!(log = %self.log.id(), group, %error, "cannot rewrite a Raft group");
                 break;
@@ -446,8 +454,9 @@ impl<C: RaftTypeConfig> SharedLog<C> {
             for prepared in self.prepare_stored(group, &entries).await? {
                 let Some((first, end)) = prepared.indexes() else { continue };
                 let runs = was.runs_between(first, end);
-                let is_there =
-                    |group_index: &GroupIndex<C::NodeId>| group_index.with_state(group, |now| now.runs_between(first, end) == runs).unwrap_or(false);
+                let is_there = |group_index: &GroupIndex<C::NodeId>| {
+                    group_index.with_state(group, |now| now.runs_between(first, end) == runs).unwrap_or(false)
+                };
                 self.write_entries(group, prepared, is_there, None).await?;
             }
         }

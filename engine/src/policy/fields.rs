@@ -637,7 +637,10 @@ mod tests {
         let (field, other) = ("min_compaction_lag_ms", "max_compaction_lag_ms");
         assert_eq!(refused, FieldError::Crossed { field, value: 8, other, other_value: 7 });
         let output = refused.to_string();
-        assert!(output.contains("min_compaction_lag_ms = 8") && output.contains("max_compaction_lag_ms = 7"), "{output}");
+        assert!(
+            output.contains("min_compaction_lag_ms = 8") && output.contains("max_compaction_lag_ms = 7"),
+            "{output}"
+        );
     }
 
     #[test]

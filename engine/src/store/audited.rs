@@ -133,9 +133,9 @@ impl Store {
             let (actor, directories, reason) = (audit::text(actor), names.to_vec(), reason.clone());
             let record =
                 Box::new(AuditRecord { event, actor, directories, reason, outcome: "done", ..AuditRecord::default() });
-            let written: Result<Pending<PolicyAnswer>, _> = queue
-                .room(Class::Control)
-                .map(|permit| request(queue, permit, |answer, admitted| Command::Note(Noted { record, answer, admitted })));
+            let written: Result<Pending<PolicyAnswer>, _> = queue.room(Class::Control).map(|permit| {
+                request(queue, permit, |answer, admitted| Command::Note(Noted { record, answer, admitted }))
+            });
             if !written.is_ok_and(|written| written.wait().is_ok_and(|changed| changed.unaudited.is_none())) {
                 tracing::warn!(event, ?names, "cannot write the audit log");
             }
@@ -187,7 +187,8 @@ impl Store {
             request(queue, permit, |answer, admitted| Command::Note(Noted { record, answer, admitted }));
         // Without a response, it is unknown whether the record was written.
         let no_response = |_| Some(DiskError::new(Verb::Write, "the audit log", Errno::CANCELED));
-        let written = crate::pending::block_on(self.unless_offline(written)).unwrap_or(Err(crate::PolicyError::ShardGone));
+        let written =
+            crate::pending::block_on(self.unless_offline(written)).unwrap_or(Err(crate::PolicyError::ShardGone));
         let unaudited = written.map_or_else(no_response, |changed| changed.unaudited);
         result.map(|done| Audited { done, unaudited })
     }

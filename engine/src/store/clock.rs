@@ -1,6 +1,6 @@
 //! Reads and confirms the store's clock, persists a trusted time, and corrects seal times.
 
-use super::audited::{Audited, AuditEvent};
+use super::audited::{AuditEvent, Audited};
 use super::log::Log;
 use super::store::Store;
 use crate::error::VerbError;
@@ -40,8 +40,12 @@ impl Store {
             return Ok(());
         }
         let queue = self.manifest_queue();
-        request(queue, queue.room(Class::Maintenance)?, |answer, admitted| Command::SureTime { wall_ms, answer, admitted })
-            .wait()
+        request(queue, queue.room(Class::Maintenance)?, |answer, admitted| Command::SureTime {
+            wall_ms,
+            answer,
+            admitted,
+        })
+        .wait()
     }
 
     /// Durably resets a seal time that is over 10 minutes in the future to now, so that a past clock error does not

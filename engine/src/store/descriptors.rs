@@ -52,7 +52,9 @@ fn share(limit: Option<u64>, wanted: Option<usize>, shards: usize) -> Result<usi
     let left = limit.saturating_sub(host).saturating_sub(fixed);
     if left < min {
         // The smallest sufficient limit must also cover the application's quarter.
-        let least = (fixed + min).saturating_add(APPLICATION_MIN).max(((fixed + min) * APPLICATION_DIVISOR).div_ceil(APPLICATION_DIVISOR - 1));
+        let least = (fixed + min)
+            .saturating_add(APPLICATION_MIN)
+            .max(((fixed + min) * APPLICATION_DIVISOR).div_ceil(APPLICATION_DIVISOR - 1));
         return Err(OpenError::TooFewDescriptors { limit, least });
     }
     // Further shards leave half of the limit to the application.

@@ -57,7 +57,9 @@ pub(super) fn within_memory(
         return Err(OpenError::MemoryLimit { needed_bytes, limit_bytes });
     }
     let (quarter, eighth) = (limit_bytes / 4, limit_bytes / 8);
-    let capped = |wanted: usize, share: u64| wanted.min(usize::try_from(share / GRANULARITY * GRANULARITY).unwrap_or(usize::MAX));
+    let capped = |wanted: usize, share: u64| {
+        wanted.min(usize::try_from(share / GRANULARITY * GRANULARITY).unwrap_or(usize::MAX))
+    };
     let arena = capped(config.arena_bytes, (quarter - removing) / shards).max(config.arena_bytes_min());
     let tail = capped(config.tail_cache_bytes, eighth / shards);
     let outstanding = capped(config.outstanding_bytes_max, eighth / shards).max(config.batch_bytes_max as usize);
@@ -128,14 +130,20 @@ mod tests {
                 assert!((shards * config.outstanding_bytes_max) as u64 <= limit / 8);
                 assert!((shards * config.write_back_bytes()) as u64 <= limit / 16);
                 let warning = warning.expect("the write-back buffer shrinks at each of these limits");
-                assert!(warning.contains(&format!("write_back_bytes is {} instead", config.write_back_bytes())), "{warning}");
+                assert!(
+                    warning.contains(&format!("write_back_bytes is {} instead", config.write_back_bytes())),
+                    "{warning}"
+                );
                 assert_eq!(warning.matches("instead of").count() > 1, *config != wanted, "{warning}");
                 (*config).clone().check().expect("what is left can work");
             }
         }
         let (_, warning) = within_memory(checked(Config::new("store")), Some(64 << 20)).expect("enough");
         let warning = warning.expect("a warning");
-        assert!(warning.contains("is 67108864 bytes: arena_bytes is 12582912 instead of 33554432, tail_cache"), "{warning}");
+        assert!(
+            warning.contains("is 67108864 bytes: arena_bytes is 12582912 instead of 33554432, tail_cache"),
+            "{warning}"
+        );
     }
 
     #[test]

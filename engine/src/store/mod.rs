@@ -42,7 +42,7 @@ mod verbs;
 mod wait;
 mod writes;
 
-pub use audited::{Audited, AuditEvent, Refusal as AuditedRefusal};
+pub use audited::{AuditEvent, Audited, Refusal as AuditedRefusal};
 pub use budget::BudgetStatus;
 pub use compacting::Compacting;
 pub use driver::{ShardDriver, ShardStarter};

@@ -151,7 +151,8 @@ impl Store {
                 results.extend(waiting.pop_front().into_iter().flat_map(results_of));
             }
             let count = directories.len();
-            let pending = self.start_orphan_request(|answer| OrphanAsked::GiveUp { directories, hold_until_ms, answer });
+            let pending =
+                self.start_orphan_request(|answer| OrphanAsked::GiveUp { directories, hold_until_ms, answer });
             waiting.push_back((count, pending));
         }
         results.extend(waiting.into_iter().flat_map(results_of));

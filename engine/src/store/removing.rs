@@ -59,8 +59,9 @@ impl Removing {
         let (ready_tx, ready_rx) = mpsc::sync_channel(1);
         let name = if job == Job::Compute { "strandline-rewrite" } else { "strandline-remove" };
         let thread = std::thread::Builder::new().name(name.to_owned());
-        let thread =
-            thread.spawn(move || run_with_restarts(&work, job, &ready_tx)).map_err(|error| OpenError::Thread(error.to_string()))?;
+        let thread = thread
+            .spawn(move || run_with_restarts(&work, job, &ready_tx))
+            .map_err(|error| OpenError::Thread(error.to_string()))?;
         // Dropping this on an error path joins the thread.
         let mut removing = Removing { siblings, backend: configured, thread: Some(thread) };
         match ready_rx.recv() {

@@ -1,6 +1,6 @@
 //! Repairs a corrupt segment by rebuilding it from its valid batches. The original file is kept.
 
-use super::audited::{Audited, AuditEvent};
+use super::audited::{AuditEvent, Audited};
 use super::store::Store;
 use crate::error::VerbError;
 use crate::format::object::Objects;
@@ -31,7 +31,8 @@ impl Store {
         actor: &str,
     ) -> Result<Audited<Repaired>, VerbError> {
         let aside = |done: Option<&Repaired>| done.and_then(|repaired| repaired.aside.clone());
-        let event = |done: Option<&Repaired>| AuditEvent::SegmentRepaired { segment: segment.clone(), aside: aside(done) };
+        let event =
+            |done: Option<&Repaired>| AuditEvent::SegmentRepaired { segment: segment.clone(), aside: aside(done) };
         self.audited(actor, || self.repair(segment, published), event)
     }
 

@@ -1,6 +1,6 @@
 //! Leader epochs, the high watermark, and copying a log to a replica.
 
-use super::{Appending, PendingOperation, Log, ReadOptions, ReplicaPosition, ReplicaUpdate};
+use super::{Appending, Log, PendingOperation, ReadOptions, ReplicaPosition, ReplicaUpdate};
 use crate::batch::Batch;
 use crate::error::{Overloaded, ReadError, ReplicationError};
 use crate::format::batch::BatchHeader;

@@ -28,7 +28,11 @@ impl Store {
     ///
     /// # Errors
     /// As [`Store::scrub`].
-    pub fn scrub_while(&self, segment: &SegmentId, keep_going: impl Fn() -> bool) -> Result<Option<Scrubbed>, VerbError> {
+    pub fn scrub_while(
+        &self,
+        segment: &SegmentId,
+        keep_going: impl Fn() -> bool,
+    ) -> Result<Option<Scrubbed>, VerbError> {
         let target = self.target(segment)?;
         let (answer, pending) = pair();
         self.siblings().removal.scrubs.put([ScrubRequest { target: target.clone(), answer }]);

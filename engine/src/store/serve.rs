@@ -81,7 +81,8 @@ pub(super) fn start(start: Start, mut assign: Assign<'_>) -> Result<Started, Ope
     for number in 1..start.config.shards {
         let (share_tx, share_rx) = mpsc::sync_channel::<SendableShare>(1);
         let start = start.clone();
-        waiting.push(spawn(&mut assign, number, move |ready_tx| open_other_shard(&start, number, &share_rx, ready_tx))?);
+        waiting
+            .push(spawn(&mut assign, number, move |ready_tx| open_other_shard(&start, number, &share_rx, ready_tx))?);
         others.push(share_tx);
     }
     waiting.insert(0, spawn(&mut assign, 0, move |ready_tx| open_first_shard(&start, others, ready_tx))?);
@@ -144,7 +145,10 @@ fn spawn(
             tracing::error!(panic, "a shard thread panicked; its requests have failed and the store must be reopened");
         }
     });
-    Ok((ready_rx, ShardThread { exited, own: Some(thread.map_err(|error| OpenError::Thread(error.to_string()))?).into() }))
+    Ok((
+        ready_rx,
+        ShardThread { exited, own: Some(thread.map_err(|error| OpenError::Thread(error.to_string()))?).into() },
+    ))
 }
 
 fn fail(ready_tx: &ReadySender, error: OpenError) -> Option<Running> {
@@ -216,7 +220,11 @@ pub(super) fn stop(served: &[Served]) -> Vec<Result<(), crate::error::CloseError
 }
 
 /// Opens the shard that owns the manifest.
-fn open_first_shard(start: &Start, others: Vec<mpsc::SyncSender<SendableShare>>, ready_tx: &ReadySender) -> Option<Running> {
+fn open_first_shard(
+    start: &Start,
+    others: Vec<mpsc::SyncSender<SendableShare>>,
+    ready_tx: &ReadySender,
+) -> Option<Running> {
     let disk = open_disk(start, ready_tx)?;
     let config = &start.config;
     let closes = attach(&start.queues[0], &disk);
@@ -248,7 +256,12 @@ fn attach(queue: &Arc<Queue>, disk: &RealDisk) -> CloseOnDrop {
 }
 
 /// Opens any other shard.
-fn open_other_shard(start: &Start, number: usize, share_rx: &mpsc::Receiver<SendableShare>, ready_tx: &ReadySender) -> Option<Running> {
+fn open_other_shard(
+    start: &Start,
+    number: usize,
+    share_rx: &mpsc::Receiver<SendableShare>,
+    ready_tx: &ReadySender,
+) -> Option<Running> {
     let disk = open_disk(start, ready_tx)?;
     let closes = attach(&start.queues[number], &disk);
     let Ok(SendableShare { store, life, edits, siblings, logs }) = share_rx.recv() else {
@@ -288,7 +301,8 @@ fn recover(
     let running = Running { shard, _closes: closes, disk: disk.clone() };
     let (capabilities, backend, disk) = ((*disk.capabilities()).clone(), disk.backend(), disk.counters());
     report.fallback.clone_from(&capabilities.fallback);
-    ready_tx.send(Ok(Ready { queue, capabilities, report, disk, backend, store, edits, siblings }))
+    ready_tx
+        .send(Ok(Ready { queue, capabilities, report, disk, backend, store, edits, siblings }))
         .is_ok()
         .then_some(running)
 }

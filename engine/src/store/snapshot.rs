@@ -1,6 +1,6 @@
 //! Takes snapshots, which hard-link each log's segments as of one point in time.
 
-use super::audited::{Audited, AuditEvent};
+use super::audited::{AuditEvent, Audited};
 use super::store::Store;
 use crate::error::{SnapshotError, VerbError};
 use crate::id::{LogId, Offset};

@@ -7,7 +7,10 @@ use std::time::Duration;
 const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Waits for the result, or returns `None` once `keep_going` returns false.
-pub(super) fn wait_while<T: Unanswered + Send + 'static>(pending: Pending<T>, keep_going: impl Fn() -> bool) -> Option<T> {
+pub(super) fn wait_while<T: Unanswered + Send + 'static>(
+    pending: Pending<T>,
+    keep_going: impl Fn() -> bool,
+) -> Option<T> {
     let (sender, receiver) = mpsc::channel();
     pending.on_ready(move |result| drop(sender.send(result)));
     loop {

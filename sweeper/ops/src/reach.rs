@@ -118,7 +118,9 @@ impl StoreHandle {
     pub(crate) fn perform<T: DeserializeOwned>(&self, operation: Operation) -> Result<T, OpsError> {
         let response = match (self, operation) {
             (StoreHandle::Local(service), operation) => crate::desk::json(&service.perform(operation, &actor("cli"))?),
-            (StoreHandle::Socket(client), Operation::Request(request)) => client.call(&format!("POST {ASK_ROUTE}"), &request),
+            (StoreHandle::Socket(client), Operation::Request(request)) => {
+                client.call(&format!("POST {ASK_ROUTE}"), &request)
+            }
             (StoreHandle::Socket(client), operation) => client.call(&format!("POST {OPERATION_ROUTE}"), &operation),
         };
         match response {

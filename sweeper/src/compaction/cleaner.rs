@@ -4,7 +4,7 @@
 //! a tombstone is never removed before the values it deletes. An interrupted compaction keeps its progress.
 
 use super::filters::{MapFilter, RetainFilter};
-use crate::decide::{Prediction, Group, GroupLimits, KeyMap, Mapping, Segment, State, Survivors, Terms, first_group};
+use crate::decide::{Group, GroupLimits, KeyMap, Mapping, Prediction, Segment, State, Survivors, Terms, first_group};
 use crate::runtime::stopping::Stopping;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;

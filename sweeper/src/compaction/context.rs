@@ -2,7 +2,7 @@
 
 use super::cleaner::{Ended, Outcome, Task, clean_keeping};
 use super::storage::LogStorage;
-use crate::decide::{self, Effective, GROUP_SEGMENTS_MAX, GroupLimits, KeptLog, Now, CleanablePrefix, Reading, Terms};
+use crate::decide::{self, CleanablePrefix, Effective, GROUP_SEGMENTS_MAX, GroupLimits, KeptLog, Now, Reading, Terms};
 use crate::inputs::authority;
 use crate::inputs::logs::Source;
 use crate::inputs::pins::{PIN_BYTES_MAX, PinBoard};

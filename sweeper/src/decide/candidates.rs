@@ -124,7 +124,12 @@ enum Class {
 ///
 /// # Errors
 /// The [`Hold`] if the clock is untrusted.
-pub fn candidates(entries: &[Entry], now: &Now, context: &ScanContext<'_>, attempts: &Attempts) -> Result<Candidates, Hold> {
+pub fn candidates(
+    entries: &[Entry],
+    now: &Now,
+    context: &ScanContext<'_>,
+    attempts: &Attempts,
+) -> Result<Candidates, Hold> {
     if let Some(hold) = now.held {
         return Err(hold);
     }

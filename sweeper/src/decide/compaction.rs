@@ -2,7 +2,7 @@
 
 use super::clock::Now;
 use super::effective::{Effective, Setting};
-use super::reach::{StopReason, CleanablePrefix};
+use super::reach::{CleanablePrefix, StopReason};
 use super::respite::{BACKOFF_MS, LogBackoff, LogBackoffs};
 use super::segment::KeptLog;
 use std::cmp::Reverse;
@@ -195,7 +195,12 @@ fn choose_by(logs: &[KeptLog], judge: impl Fn(&KeptLog) -> Result<(Due, Cleanabl
 ///
 /// # Errors
 /// The reason if it is not due.
-pub fn judge(log: &KeptLog, now: &Now, boot_ms: u64, backoff: Option<&LogBackoff>) -> Result<(Due, CleanablePrefix), NotDue> {
+pub fn judge(
+    log: &KeptLog,
+    now: &Now,
+    boot_ms: u64,
+    backoff: Option<&LogBackoff>,
+) -> Result<(Due, CleanablePrefix), NotDue> {
     if let Some(LogBackoff::Failed { failures, at_ms, until_ms }) = backoff {
         // Retry sooner on a full disk. Space may have been freed since the failure, and appends are blocked meanwhile.
         let until_ms = if log.needs_room { at_ms.saturating_add(BACKOFF_MS).min(*until_ms) } else { *until_ms };

@@ -7,7 +7,7 @@ use super::fate::{Fate, fates_under};
 use super::respite::LogBackoff;
 use super::roll::{Roll, roll_age_ms, rolls_at};
 use super::segment::{KeptLog, Segment, State};
-use super::warning::{WriteRate, Warning, warnings};
+use super::warning::{Warning, WriteRate, warnings};
 use std::fmt;
 use strandline::LogId;
 use strandline::cooperate::yield_every;

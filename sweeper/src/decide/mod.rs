@@ -38,7 +38,9 @@ mod tiering;
 mod warning;
 
 pub use attempts::Attempts;
-pub use authority::{Aborted, LookupResponses, AuthorityError, Explained, LookupRequest, Standing, Unexplained, explain};
+pub use authority::{
+    Aborted, AuthorityError, Explained, LookupRequest, LookupResponses, Standing, Unexplained, explain,
+};
 pub use candidates::{AGE_MIN_MS, Authority, Candidate, Candidates, Reported, ScanContext, TRACKED_MAX, candidates};
 pub use clock::{CLOCK_TOLERANCE_MS, ClockGuard, Hold, Now, RESTART_GAP_MS, RESTART_GRACE_MS, Reading};
 pub use compaction::{Choice, Chosen, Due, NotDue, Share, choose, judge};
@@ -58,7 +60,7 @@ pub use mapping::Mapping;
 pub use mode::{Mode, ModeError};
 pub(crate) use plan::plan_under;
 pub use plan::{Caps, Held, HeldBy, Plan, Planned, Turn, plan};
-pub use reach::{StopReason, CleanablePrefix};
+pub use reach::{CleanablePrefix, StopReason};
 pub use respite::{Gain, LogBackoff, LogBackoffs};
 pub use review::{
     Brake, HeldOrphan, READY_MAX, Ready, Review, ReviewLimits, SHARE_READY_MIN, Sighting, Sightings, WhyHeld, review,
@@ -73,7 +75,7 @@ pub use strandline::Cleanup;
 pub use survivors::{BatchSpan, Survivors, Terms, Verdict};
 pub(crate) use tiering::{Leftover, LeftoverSightings, TieredLog, TieredSegment};
 pub(crate) use warning::SEGMENTS_A_DAY_MAX;
-pub use warning::{WriteRate, Warning, warnings};
+pub use warning::{Warning, WriteRate, warnings};
 
 // Names from earlier releases.
 pub use authority::{LookupRequest as Inquiry, LookupResponses as Answers};

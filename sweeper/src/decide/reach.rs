@@ -49,7 +49,9 @@ pub enum StopReason {
 impl fmt::Display for StopReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            StopReason::NotSealed(state) => write!(f, "the next segment is {state}, and only sealed ones are compacted"),
+            StopReason::NotSealed(state) => {
+                write!(f, "the next segment is {state}, and only sealed ones are compacted")
+            }
             StopReason::Young { age_ms, min_compaction_lag_ms } => write!(
                 f,
                 "the next segment was sealed {age_ms} ms ago, less than min_compaction_lag_ms {min_compaction_lag_ms}"
@@ -73,7 +75,8 @@ impl CleanablePrefix {
         let sealed: Vec<&Segment> = sealed.collect();
         let pin = widest_pin(&log.pins, &sealed);
         let pinned_from = pin.as_ref().map_or(usize::MAX, |pin| pin.start);
-        let mut reach = CleanablePrefix { segments: Vec::new(), clean_bytes: 0, dirty_bytes: 0, dirty_since_ms: None, bar: None };
+        let mut reach =
+            CleanablePrefix { segments: Vec::new(), clean_bytes: 0, dirty_bytes: 0, dirty_since_ms: None, bar: None };
         for (at, segment) in log.segments.iter().enumerate() {
             let is_dirty = segment.end > log.cleaned.to;
             let held_from = log.held_from.filter(|from| *from < segment.end);
@@ -130,7 +133,9 @@ fn young(segment: &Segment, min_compaction_lag_ms: u64, now: &Now) -> Option<Sto
     let Some(sealed_at_ms) = segment.known_sealed_at_ms() else { return Some(StopReason::SealTimeUnknown) };
     match (now.held, now.age_ms(sealed_at_ms)) {
         (Some(hold), _) => Some(StopReason::ClockHeld(hold)),
-        (None, Some(age_ms)) if age_ms < min_compaction_lag_ms => Some(StopReason::Young { age_ms, min_compaction_lag_ms }),
+        (None, Some(age_ms)) if age_ms < min_compaction_lag_ms => {
+            Some(StopReason::Young { age_ms, min_compaction_lag_ms })
+        }
         (None, _) => None,
     }
 }

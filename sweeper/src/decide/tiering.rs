@@ -66,8 +66,7 @@ impl TieredLog {
             }
             local_bytes = local_bytes.saturating_add(segment.bytes);
             let is_large = local_max_bytes.is_some_and(|max| max == 0 || local_bytes > max);
-            let is_old =
-                local_max_age_ms.is_some_and(|max| max == 0 || now.age_ms(segment.sealed_at_ms) > Some(max));
+            let is_old = local_max_age_ms.is_some_and(|max| max == 0 || now.age_ms(segment.sealed_at_ms) > Some(max));
             if segment.location == Location::Both && segment.is_cataloged && (is_large || is_old || is_short_of_space) {
                 due.push(index);
             }

@@ -1,6 +1,6 @@
 //! Checks orphan candidates against the manifest or the application's registry.
 
-use crate::decide::{self, LookupResponses, Authority, Explained, LookupRequest, LiveSet, Ready, Skipped};
+use crate::decide::{self, Authority, Explained, LiveSet, LookupRequest, LookupResponses, Ready, Skipped};
 use crate::inputs::authority::RegistryClient;
 use std::collections::{HashMap, HashSet};
 use strandline::ListedSegments;
@@ -50,7 +50,11 @@ impl LiveSegments {
     }
 
     /// Looks up and classifies all candidates.
-    pub(crate) fn explain(&self, registry: &RegistryClient<'_>, found: &decide::Candidates) -> Result<Explained, Skipped> {
+    pub(crate) fn explain(
+        &self,
+        registry: &RegistryClient<'_>,
+        found: &decide::Candidates,
+    ) -> Result<Explained, Skipped> {
         let request = LookupRequest::new(found);
         let mut responses = LookupResponses::default();
         let standing = |id: &SegmentId| match self.segments.contains(id) {

@@ -7,7 +7,7 @@ use super::report::{OrphanCounts, OrphanFailure, OrphanReport};
 use super::scan::{self, Scan};
 use super::trash::TrashCleaner;
 use crate::decide::{
-    self, Attempts, Mode, Now, Reading, Ready, ReviewLimits, Sightings, Skipped, ScanContext, WhyHeld, review_paced,
+    self, Attempts, Mode, Now, Reading, Ready, ReviewLimits, ScanContext, Sightings, Skipped, WhyHeld, review_paced,
 };
 use crate::inputs::authority::{RegistryClient, lookup};
 use crate::inputs::clock::SharedClock;
@@ -251,7 +251,8 @@ impl OrphanSweep {
         let directories = unlisted.iter().map(|one| (named(one), scan::sighted(&one.candidate)));
         let results = store.give_up_directories(directories.take_while(|_| should_continue()), hold_until_ms);
         let of_segments = listed.iter().take_while(|_| should_continue());
-        let of_segments = of_segments.map(|one| quarantine_segment(store, one, list, hold_until_ms)).collect::<Vec<_>>();
+        let of_segments =
+            of_segments.map(|one| quarantine_segment(store, one, list, hold_until_ms)).collect::<Vec<_>>();
         for (one, result) in unlisted.into_iter().zip(results).chain(listed.into_iter().zip(of_segments)) {
             match result {
                 Ok(GivenUp::Held(_) | GivenUp::Absent) => report.given_up.push(one),

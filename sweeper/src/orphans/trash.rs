@@ -43,7 +43,8 @@ impl TrashCleaner {
             }
             !stopping.is_asked()
         };
-        let (deletions, ended) = store.remove_held_orphans_while(now_ms, |uid| self.is_due(uid, boot_ms), should_continue);
+        let (deletions, ended) =
+            store.remove_held_orphans_while(now_ms, |uid| self.is_due(uid, boot_ms), should_continue);
         let tried_ms = boot_ms.saturating_add(began.elapsed().as_millis() as u64);
         self.note(&deletions, tried_ms);
         if ended.is_ok() && !stopping.is_asked() {

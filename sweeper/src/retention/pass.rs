@@ -3,7 +3,7 @@
 //! The store durably records each expiry before it deletes any data.
 
 use super::deferred::{Deferred, is_capped};
-use super::report::{SegmentOperation, Failure, Report, RetentionCounts, RollTimer};
+use super::report::{Failure, Report, RetentionCounts, RollTimer, SegmentOperation};
 use super::shorten;
 use crate::decide::{self, Caps, Planned, Reading, State, Turn};
 use crate::inputs::approval::Approval;
@@ -203,7 +203,11 @@ impl Sweep {
         let deadline = Instant::now() + limits.deadline;
         let due: Vec<SegmentId> = expire.iter().map(|planned| planned.segment.clone()).collect();
         let approval = Approval::request(store, &due, deadline);
-        let expire = approved_prefix(expire, |segment| approval.check(segment), |segment, error| report.note_kept(segment, error));
+        let expire = approved_prefix(
+            expire,
+            |segment| approval.check(segment),
+            |segment, error| report.note_kept(segment, error),
+        );
         if limits.dry_run {
             expire.into_iter().for_each(|planned| report.note_expired(planned));
             report.rolled.extend(roll.into_iter().map(|(segment, _)| segment));
@@ -212,14 +216,19 @@ impl Sweep {
         }
         self.turn = plan.turn;
         let deregistration = approval.deregister(store, &expire, deadline);
-        let expire =
-            approved_prefix(expire, |segment| deregistration.check(segment), |segment, error| report.note_kept(segment, error));
+        let expire = approved_prefix(
+            expire,
+            |segment| deregistration.check(segment),
+            |segment, error| report.note_kept(segment, error),
+        );
         self.expire(store, expire, &mut report);
         shorten::apply(store, &cuts, deadline);
         for (segment, _) in roll {
             match roll_one(store, &segment) {
                 Ok(()) => report.rolled.push(segment),
-                Err(error) => report.failures.push(Failure { segment, doing: SegmentOperation::Roll, error: error.into() }),
+                Err(error) => {
+                    report.failures.push(Failure { segment, doing: SegmentOperation::Roll, error: error.into() })
+                }
             }
         }
         set_timers(store, timers, &mut report);
@@ -485,10 +494,7 @@ mod tests {
                 expected
             );
         }
-        assert!(
-            !Sweep::is_due_again(&Report { budget_spent: true, ..report }),
-            "failures are not retried immediately"
-        );
+        assert!(!Sweep::is_due_again(&Report { budget_spent: true, ..report }), "failures are not retried immediately");
         assert!(store.find(&gone.topic, gone.range).expect("a response").is_none(), "no log was recreated");
     }
 

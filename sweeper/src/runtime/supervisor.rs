@@ -46,7 +46,8 @@ fn supervise(workers: &[Box<dyn Supervised>], wakeup: &Wakeup, mut poll: impl Fn
         let now = Instant::now();
         let next = workers.iter().filter_map(|worker| worker.supervise(now)).min();
         poll();
-        let at_most = next.map_or(POLL_INTERVAL, |next| next.saturating_duration_since(Instant::now()).min(POLL_INTERVAL));
+        let at_most =
+            next.map_or(POLL_INTERVAL, |next| next.saturating_duration_since(Instant::now()).min(POLL_INTERVAL));
         if !wakeup.wait(at_most) {
             break;
         }

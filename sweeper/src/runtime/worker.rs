@@ -383,7 +383,8 @@ impl<P: Pass> WorkerShared<P> {
         let resumes = !std::mem::take(&mut state.nudged) && again;
         state.hinted &= resumes;
         if !state.stop {
-            (state.health.under_way_since_ms, state.last_progress_at) = (Some(clock::read().wall_ms), Some(Instant::now()));
+            (state.health.under_way_since_ms, state.last_progress_at) =
+                (Some(clock::read().wall_ms), Some(Instant::now()));
         }
         (!state.stop).then_some(resumes)
     }

@@ -5,7 +5,7 @@
 
 use super::common::{DAY, NOW, bounds, kept};
 use super::histories::seeds;
-use super::keyed::{KeyedBatch, KeyedLog, TestRecord, bytes_of, active_segment};
+use super::keyed::{KeyedBatch, KeyedLog, TestRecord, active_segment, bytes_of};
 use std::collections::BTreeMap;
 use strandline::format::batch::BatchHeader;
 use strandline::{Cleaned, Offset};

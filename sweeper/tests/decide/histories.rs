@@ -133,11 +133,7 @@ impl History {
         let by_size = !undefined && effective.max_bytes.value.is_some_and(|max| max == 0 || bytes > max);
         let (reading, stamp) = (self.world.reading(), one.segment.sealed_at_ms);
         let by_age = now.held.is_none()
-            && effective
-                .max_age_ms
-                .value
-                .zip(stamp)
-                .is_some_and(|(max, at)| reading.wall_ms.saturating_sub(at) > max);
+            && effective.max_age_ms.value.zip(stamp).is_some_and(|(max, at)| reading.wall_ms.saturating_sub(at) > max);
         ensure!(by_size || by_age, "{planned} was not due");
 
         let is_clock_right = self.world.wrong_ms.unsigned_abs() <= CLOCK_TOLERANCE_MS && one.is_stamp_right;
@@ -178,7 +174,8 @@ impl History {
     ) -> Result<Explained, Skipped> {
         let authority = if self.is_host { Authority::Host } else { Authority::Own { known: listed } };
         let (live_uids, tracked_max) = (HashMap::new(), self.tracked_max);
-        let context = ScanContext { store: STORE, live_uids: &live_uids, authority, age_min_ms: AGE_MIN_MS, tracked_max };
+        let context =
+            ScanContext { store: STORE, live_uids: &live_uids, authority, age_min_ms: AGE_MIN_MS, tracked_max };
         let candidates = candidates(entries, now, &context, &self.attempts)?;
         check_authority(set, candidates.directories)?;
         let request = LookupRequest::new(&candidates);

@@ -107,7 +107,8 @@ fn filter_batch(batch: &KeyedBatch, filter: &mut dyn Sieve, sifted: &mut Sifted)
         encode(&mut payload, (input.offset - batch.header.first.0) as u32, &record);
     }
     let BatchHeader { first, end, .. } = batch.header;
-    let records = || Records::new(&payload, first, end, batch.records.len() as u32).map(|record| record.expect("whole"));
+    let records =
+        || Records::new(&payload, first, end, batch.records.len() as u32).map(|record| record.expect("whole"));
     // Some records may be announced before their batch turns out to be opaque.
     records().skip(usize::from(batch.is_opaque)).for_each(|record| filter.expect(&record));
     filter.begin(&batch.header, batch.is_opaque);

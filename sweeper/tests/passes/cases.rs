@@ -152,5 +152,9 @@ fn rt_22_a_pin_is_reported_with_its_bytes_and_respects_its_limit() {
     let report = sweep.pass(&store, clock::read(), &limits).expect("a pass");
     assert_eq!((report.expired.len(), report.held_counts().pinned), (sealed.len() - 2, 2), "{report}");
     assert!(pins.let_go(&log_id("slow"), &holder));
-    assert_eq!(pass(&mut sweep, &store, clock::read()).expired.len(), 2, "pinned segments expire once the pin is released");
+    assert_eq!(
+        pass(&mut sweep, &store, clock::read()).expired.len(),
+        2,
+        "pinned segments expire once the pin is released"
+    );
 }

@@ -86,7 +86,9 @@ impl Host for Registry {
         state.forget_requests.push(segments.to_vec());
         match state.forget_mode {
             ForgetMode::Normal | ForgetMode::LeavesOneOut => {}
-            ForgetMode::Fails => return response.give(Err(ForgetFailed { reason: "its log has no leader".to_owned() })),
+            ForgetMode::Fails => {
+                return response.give(Err(ForgetFailed { reason: "its log has no leader".to_owned() }));
+            }
             ForgetMode::Late => return state.pending_forgets.push(response),
             ForgetMode::Unimplemented => return response.give(Ok(None)),
         }
@@ -365,7 +367,11 @@ fn the_host_forgets_what_expires_before_the_store_does_and_what_it_keeps_stays()
     host.state().forget_requests.clear();
     let report = retained(&limits);
     assert_eq!((failed(&report), start("here"), start("mine")), (vec![], 2, 2), "{report}");
-    assert!(host.state().forget_requests.iter().flatten().all(|id| id.log == log_id("mine")), "{:?}", host.state().forget_requests);
+    assert!(
+        host.state().forget_requests.iter().flatten().all(|id| id.log == log_id("mine")),
+        "{:?}",
+        host.state().forget_requests
+    );
 }
 
 #[test]

@@ -14,7 +14,11 @@ fn open(root: &std::path::Path) -> Store {
 }
 
 fn keep_a_week(store: &Store, name: &str) {
-    set_policy(store, name, Policy::default().with_max_age(Duration::from_millis(7 * DAY)).with_rules(RetentionRules::Kafka));
+    set_policy(
+        store,
+        name,
+        Policy::default().with_max_age(Duration::from_millis(7 * DAY)).with_rules(RetentionRules::Kafka),
+    );
 }
 
 /// Appends one batch of records with these ages in days. `None` has no timestamp.

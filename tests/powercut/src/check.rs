@@ -6,7 +6,7 @@ use crate::consumer;
 use crate::content::{self, AFTER_RECOVERY, ALL, is_table};
 use crate::features::Feature;
 use crate::history::{LogContents, LogState, after_recovery};
-use crate::job::{SecondCut, CheckResult, Job, CheckProgress, Task};
+use crate::job::{CheckProgress, CheckResult, Job, SecondCut, Task};
 use crate::table;
 use crate::work::open;
 use std::collections::BTreeSet;
@@ -18,7 +18,9 @@ const READ_BYTES: usize = 256 << 10;
 
 /// Runs the job's check. Violations are part of the result; an error means that the check could not run.
 pub fn check(job: &Job) -> Result<CheckResult, String> {
-    let Task::Check { allowed_states, position, again } = &job.task else { return Err("this job is no check".to_owned()) };
+    let Task::Check { allowed_states, position, again } = &job.task else {
+        return Err("this job is no check".to_owned());
+    };
     let clock = Clock::open(&job.clock).map_err(|error| format!("the clock: {error}"))?;
     let expected = Expected { allowed_states, again: again.as_ref(), clock };
     let mut checked = CheckResult::default();
@@ -172,7 +174,9 @@ pub fn read_all(log: &Log, which: usize) -> Result<Read, ReadFailure> {
         next = match read.batches.last() {
             Some(last) => last.end(),
             None if is_table(which) && read.next > next => read.next,
-            None => return Err(ReadFailure::Wrong(format!("nothing is read at {next}, before the end {}", bounds.end))),
+            None => {
+                return Err(ReadFailure::Wrong(format!("nothing is read at {next}, before the end {}", bounds.end)));
+            }
         };
         for batch in &read.batches {
             let held = content::recognize(which, batch).map_err(ReadFailure::Wrong)?;

@@ -150,7 +150,9 @@ pub fn check(job: &Job, store: &Arc<Store>, position: u64) -> Fallible<()> {
     let minimum = lower_bound_at(&lower_bounds.group, position);
     let committed_serial = check_group(&node)?;
     if committed_serial < minimum {
-        return Err(format!("the commit at record {minimum} was acknowledged, and the group is at {committed_serial}").into());
+        return Err(
+            format!("the commit at record {minimum} was acknowledged, and the group is at {committed_serial}").into()
+        );
     }
     if let Some(entry) = node.topic(&stream())? {
         if entry.partitions.len() != 2 {

@@ -10,10 +10,7 @@ use strandline_testkit::Random;
 #[derive(Clone, Debug)]
 pub enum Event {
     /// A write was issued.
-    Write {
-        offset: u64,
-        bytes: Arc<[u8]>,
-    },
+    Write { offset: u64, bytes: Arc<[u8]> },
     /// The write with this event index is about to complete.
     Done(usize),
     /// A flush was issued.

@@ -6,10 +6,7 @@ use std::io;
 pub enum RunError {
     /// A program is not installed, or cannot be run.
     #[error("{program}: {source}: install it, and run this as root")]
-    Program {
-        program: &'static str,
-        source: io::Error,
-    },
+    Program { program: &'static str, source: io::Error },
     /// A program failed.
     #[error("{program} {arguments}: {stderr}")]
     Failed {

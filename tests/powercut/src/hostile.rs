@@ -2,7 +2,7 @@
 //! command selects a fault by writing its name and a newline to the FIFO at `STRANDLINE_HOSTILE_ORDERS`.
 
 use crate::error::{RunError, system};
-use crate::faults::fault::{Fault, Kind, Repeat, FailureMode};
+use crate::faults::fault::{FailureMode, Fault, Kind, Repeat};
 use crate::faults::served::FaultServer;
 use crate::faults::tree::Tree;
 use crate::fuse;

@@ -3,7 +3,7 @@
 use crate::cut::Mode;
 use crate::mounted::FileSystem;
 use crate::shape::{Defect, Io, Sync};
-use crate::verb::{Span, OPERATIONS, Operation};
+use crate::verb::{OPERATIONS, Operation, Span};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -172,7 +172,8 @@ impl Report {
 
     /// Counts the operations that a cut at `position` interrupts.
     pub fn met(&mut self, spans: &[Span], position: u64) {
-        let met: BTreeSet<Operation> = spans.iter().filter(|span| span.is_cut_at(position)).map(|span| span.operation).collect();
+        let met: BTreeSet<Operation> =
+            spans.iter().filter(|span| span.is_cut_at(position)).map(|span| span.operation).collect();
         for operation in met {
             self.verbs.entry(operation).or_default().cut += 1;
         }

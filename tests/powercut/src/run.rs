@@ -3,19 +3,19 @@
 use crate::child::{self, ChildSpec, Outcome};
 use crate::clock::Clock;
 use crate::content::ALL;
-use crate::cut::{Cutter, Event, CutResult, MODES, Mode};
+use crate::cut::{CutResult, Cutter, Event, MODES, Mode};
 use crate::disk::{Disk, Recorded};
 use crate::error::{RunError, system};
 use crate::fuse;
 use crate::history::allowed_states;
 use crate::image::Image;
-use crate::job::{SecondCut, CheckResult, Job, Task, WorkResult, save, format_violations};
+use crate::job::{CheckResult, Job, SecondCut, Task, WorkResult, format_violations, save};
 use crate::mounted::{Device, FileSystem};
 use crate::options::Options;
 use crate::report::{Counts, Report};
 use crate::server::{DiskServer, lock};
 use crate::shape::{Io, Shape, Sync};
-use crate::verb::{Span, OPERATIONS, Operation};
+use crate::verb::{OPERATIONS, Operation, Span};
 use serde::Deserialize;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -73,7 +73,8 @@ impl<'a> Run<'a> {
         for name in ["disks", "mounted"] {
             std::fs::create_dir(temp_dir.path().join(name)).map_err(system("a directory to mount at"))?;
         }
-        let server = DiskServer::start(&temp_dir.path().join("disks")).map_err(system("mounting FUSE: this needs root"))?;
+        let server =
+            DiskServer::start(&temp_dir.path().join("disks")).map_err(system("mounting FUSE: this needs root"))?;
         let mut report = Report::new(options.fs, options.seed.unwrap_or(1), options.sabotage);
         if matches!(options.sync, Some(Sync::Dsync | Sync::File)) {
             report.verbs.remove(&Operation::Checkpoint); // These use no journal.
@@ -183,7 +184,13 @@ impl<'a> Run<'a> {
     }
 
     /// Cuts the power again during a recovery.
-    fn cut_again(&mut self, work: &Work, planned: PlannedCut, recovery: &Recovery, checked: CheckResult) -> Result<(), RunError> {
+    fn cut_again(
+        &mut self,
+        work: &Work,
+        planned: PlannedCut,
+        recovery: &Recovery,
+        checked: CheckResult,
+    ) -> Result<(), RunError> {
         let mut random = Random::salted(work.shape.seed, planned.number + 2_000);
         let (before, first) = (&recovery.recorded, recovery.repair_events);
         let position = first + random.below_u64(before.events.len() as u64 + 1 - first);
@@ -197,7 +204,13 @@ impl<'a> Run<'a> {
         self.note(work, planned, &left, &checked)
     }
 
-    fn note(&mut self, work: &Work, planned: PlannedCut, left: &CutResult, checked: &CheckResult) -> Result<(), RunError> {
+    fn note(
+        &mut self,
+        work: &Work,
+        planned: PlannedCut,
+        left: &CutResult,
+        checked: &CheckResult,
+    ) -> Result<(), RunError> {
         let CutResult { image, dropped, torn } = left;
         let (dropped, torn) = (*dropped, *torn);
         let mut counts = Counts { cuts: 1, dropped, torn, ..Counts::default() };
@@ -238,8 +251,9 @@ impl<'a> Run<'a> {
         file: &Path,
         again: Option<SecondCut>,
     ) -> Result<(CheckResult, u64), RunError> {
-        let violated =
-            |promise, seen: String| (CheckResult { violations: vec![Broken::new(promise, seen)], ..CheckResult::default() }, 0);
+        let violated = |promise, seen: String| {
+            (CheckResult { violations: vec![Broken::new(promise, seen)], ..CheckResult::default() }, 0)
+        };
         let device = Device::attach(file)?;
         let mounted = match device.mount(self.options.fs, &self.path("mounted")) {
             Ok(mounted) => mounted,
@@ -253,11 +267,14 @@ impl<'a> Run<'a> {
             }
             FileSystem::Ext4 | FileSystem::Xfs | FileSystem::Btrfs => 0,
         };
-        let allowed_states = (0..ALL).map(|log| allowed_states(&work.worked.steps, log, planned.position as u64)).collect();
+        let allowed_states =
+            (0..ALL).map(|log| allowed_states(&work.worked.steps, log, planned.position as u64)).collect();
         // Inject the defect into the check only if it is a recovery defect.
         let defect = work.shape.defect.filter(|defect| defect.affects_recovery());
-        let job =
-            self.job(Shape { defect, ..work.shape }, Task::Check { allowed_states, position: planned.position as u64, again });
+        let job = self.job(
+            Shape { defect, ..work.shape },
+            Task::Check { allowed_states, position: planned.position as u64, again },
+        );
         let outcome = self.send::<Result<CheckResult, String>>(&job)?;
         drop(mounted);
         match outcome {
@@ -268,7 +285,13 @@ impl<'a> Run<'a> {
     }
 
     /// Reports a violation, and saves its image and history if `--keep` is given.
-    fn violated(&mut self, work: &Work, planned: PlannedCut, image: &Image, checked: &CheckResult) -> Result<(), RunError> {
+    fn violated(
+        &mut self,
+        work: &Work,
+        planned: PlannedCut,
+        image: &Image,
+        checked: &CheckResult,
+    ) -> Result<(), RunError> {
         let PlannedCut { number, position, mode } = planned;
         let (seed, shape, what) = (work.shape.seed, work.shape, format_violations(&checked.violations));
         let text = format!("seed {seed}, cut {number} before event {position}, {mode:?}, {shape:?}:\n  {what}");

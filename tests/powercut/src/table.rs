@@ -1,14 +1,16 @@
 //! Checks a compacted log after a power cut.
 
 use crate::content::{self, KeyUpdate};
-use crate::history::{LogContents, Held, LogState, lost, wrong};
+use crate::history::{Held, LogContents, LogState, lost, wrong};
 use strandline_testkit::oracle::{CompactionError, KeyedRecord, check_compaction, first_unmatched};
 use strandline_tests::tiers::promise::Broken;
 
 /// Checks that a table matches an allowed state: batches keep their offsets and order, each key has its latest value,
 /// and no deleted key has reappeared. `left` holds the sorted offsets of the records that were read.
 pub fn allows(state: &LogState, which: usize, found: Option<&LogContents>, left: &[u64]) -> Result<(), Broken> {
-    let (LogState::Present { start, batches, min_end }, Some(found)) = (state, found) else { return state.allows(found) };
+    let (LogState::Present { start, batches, min_end }, Some(found)) = (state, found) else {
+        return state.allows(found);
+    };
     found.reaches(*start, *min_end)?;
     let there: Vec<Held> =
         batches.iter().filter(|held| held.end > found.start && held.end <= found.end).copied().collect();
@@ -86,6 +88,9 @@ mod tests {
         turned.batches.reverse();
         assert!(allows(&state, TABLE, Some(&turned), &left).is_err());
         assert!(allows(&state, TABLE, Some(&LogContents { end: found.end - 1, ..found.clone() }), &left).is_err());
-        assert!(allows(&state, TABLE, None, &left).is_err() && allows(&LogState::Absent, TABLE, Some(&found), &left).is_err());
+        assert!(
+            allows(&state, TABLE, None, &left).is_err()
+                && allows(&LogState::Absent, TABLE, Some(&found), &left).is_err()
+        );
     }
 }

@@ -1,6 +1,6 @@
 //! Detects the store's background operations by polling its counters and file headers.
 
-use crate::verb::{Span, Operation};
+use crate::verb::{Operation, Span};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -35,7 +35,8 @@ impl Watch {
         let copy = std::fs::read_dir(root.join(MANIFEST_DIRECTORY))?.next().ok_or_else(none)??;
         let manifest = File::open(copy.path())?;
         let starts = [0, manifest.metadata()?.len() / 2];
-        let last = [(Operation::Roll, 0), (Operation::Recycle, 0), (Operation::Snapshot, 0), (Operation::Checkpoint, 0)];
+        let last =
+            [(Operation::Roll, 0), (Operation::Recycle, 0), (Operation::Snapshot, 0), (Operation::Checkpoint, 0)];
         let mut journals = Vec::new();
         for entry in std::fs::read_dir(root.join(JOURNAL_DIRECTORY)).into_iter().flatten() {
             let file = File::open(entry?.path())?;

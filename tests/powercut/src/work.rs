@@ -7,11 +7,11 @@ use crate::compactor::{self, Compactor};
 use crate::consumer::Consumer;
 use crate::content::{self, ALL, is_table};
 use crate::features::Feature;
-use crate::history::{Held, Step, Request};
+use crate::history::{Held, Request, Step};
 use crate::job::{Job, Task, WorkResult};
 use crate::server::lock;
 use crate::shape::{HOST_FIELDS, Io, Shape, Sync};
-use crate::verb::{Span, OPERATIONS, Operation};
+use crate::verb::{OPERATIONS, Operation, Span};
 use crate::watch::Watch;
 use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -135,7 +135,8 @@ fn tier(shared: &Workload, mut random: Random) -> Result<(), String> {
     while !shared.is_over()? {
         if shared.shape.has(Feature::Bucket) {
             let limit = random.pick(&[None, Some(0), Some(64 << 10)]);
-            shared.span_if(Operation::Tier, || shared.archive.pass(&shared.store, limit).map_err(context("tiering")))?;
+            shared
+                .span_if(Operation::Tier, || shared.archive.pass(&shared.store, limit).map_err(context("tiering")))?;
         }
         std::thread::sleep(PASS_INTERVAL);
     }
@@ -163,7 +164,8 @@ fn copy(shared: &Workload, mut random: Random) -> Result<(), String> {
         }
         let leader = store.find(&content::topic(0), RangeNumber::default()).map_err(context("the leader"))?;
         if let Some(leader) = leader.filter(|_| shared.shape.has(Feature::Replica)) {
-            let replica = store.log(&content::replica_topic(), RangeNumber::default()).map_err(context("the replica"))?;
+            let replica =
+                store.log(&content::replica_topic(), RangeNumber::default()).map_err(context("the replica"))?;
             // The leader may be deleted meanwhile, and is truncated without a new epoch.
             let Ok(update) = block_on(leader.fetch_for_replica(replica.replica_position(), 32 << 10)) else { continue };
             match block_on(replica.replicate(&update)) {

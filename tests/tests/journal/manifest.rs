@@ -218,7 +218,10 @@ fn a_store_that_outgrew_its_manifest_can_be_viewed_and_snapshotted() {
         assert!(world.read_file(COPIES[0]).is_some_and(|copy| copy.len() as u64 > INITIAL_BYTES));
         let root = export(&world);
         let overview = View::open(root.path()).and_then(|view| view.read()).expect("a manifest");
-        assert_eq!((overview.logs.iter().flat_map(|log| &log.segments).count(), overview.damage.len()), (logs.len(), 0));
+        assert_eq!(
+            (overview.logs.iter().flat_map(|log| &log.segments).count(), overview.damage.len()),
+            (logs.len(), 0)
+        );
         sim.reopen(world).check().expect("nothing is lost");
     }
 }

@@ -129,7 +129,8 @@ fn deleting_a_topic_removes_its_binding() {
 
 #[test]
 fn policies_beyond_the_limit_or_the_manifests_capacity_are_rejected() {
-    let mut fixture = PolicyFixture::open(SimWorld::new(4), Config { manifest_bytes: 1 << 20, ..small() }).expect("an open store");
+    let mut fixture =
+        PolicyFixture::open(SimWorld::new(4), Config { manifest_bytes: 1 << 20, ..small() }).expect("an open store");
     let mut responses: Vec<_> = Vec::new();
     for n in 0..=strandline::policy::POLICIES_MAX {
         responses.push(fixture.apply(define(&format!("p{n}"), age(1))).map(drop));

@@ -205,7 +205,10 @@ fn t4_acknowledged_writes_reach_the_device_with_fua_or_a_following_flush() {
     for number in 0..BATCHES {
         let mark = format!("batch-{number}");
         let at = entries.iter().position(|entry| entry.mark.as_deref() == Some(&mark)).expect("each mark is there");
-        assert!(is_durable(&entries[from..at], &value(number)), "batch {number} was acknowledged before it was durable");
+        assert!(
+            is_durable(&entries[from..at], &value(number)),
+            "batch {number} was acknowledged before it was durable"
+        );
         (marks, from) = (marks + 1, at);
     }
     let count = |what: fn(&Entry) -> bool| entries.iter().filter(|entry| what(entry)).count();

@@ -103,10 +103,7 @@ fn appends_on_the_driving_thread_are_durable_when_its_driver_is_dropped() {
 #[test]
 fn a_shard_that_is_never_started_fails_the_open() {
     let dir = place();
-    assert!(matches!(
-        Store::open_driven(small(&dir.path().join("store")).into(), drop),
-        Err(OpenError::ShardGone(_))
-    ));
+    assert!(matches!(Store::open_driven(small(&dir.path().join("store")).into(), drop), Err(OpenError::ShardGone(_))));
 }
 
 #[test]

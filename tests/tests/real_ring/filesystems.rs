@@ -35,7 +35,8 @@ fn lifecycle_on(image: &Mounted, kind: &str) -> Found {
         std::fs::create_dir(&root).expect("made");
     }
     chown(image.at(""), Some(NOBODY), Some(NOBODY)).expect("chown");
-    let status = child_at("filesystems::child_that_runs_the_lifecycle", &root, true, |child| child).expect("it was run");
+    let status =
+        child_at("filesystems::child_that_runs_the_lifecycle", &root, true, |child| child).expect("it was run");
     assert!(status.success(), "the child failed: {status}");
     let found = std::fs::read(root.with_file_name(FOUND)).expect("the child saved its report");
     let found: Found = serde_json::from_slice(&found).expect("a report");

@@ -109,8 +109,7 @@ fn directories(root: &Path, start: &str) -> usize {
 /// Runs both as an unprivileged user, who cannot use reserved blocks, and as root.
 #[test]
 fn df_02_a_store_on_a_full_disk_opens_reads_trims_deletes_and_recovers() {
-    let test =
-        "full_disk::df_02_a_store_on_a_full_disk_opens_reads_trims_deletes_and_recovers";
+    let test = "full_disk::df_02_a_store_on_a_full_disk_opens_reads_trims_deletes_and_recovers";
     for kind in [EXT4_WITH_A_RESERVE, XFS] {
         if let Some(root) = unprivileged_on(test, || image(kind)) {
             return fill_and_free(&root);

@@ -73,7 +73,9 @@ pub fn run_lifecycle(config: Config) -> Capabilities {
 
 fn lifecycle(config: &Config) -> Capabilities {
     let most = u64::from(config.batch_bytes_max) - 100;
-    let fresh = |incarnation: u64| (0..24).map(move |number| bytes_of(incarnation * 100 + number, (number * 7_919 % most) as usize));
+    let fresh = |incarnation: u64| {
+        (0..24).map(move |number| bytes_of(incarnation * 100 + number, (number * 7_919 % most) as usize))
+    };
     let mut wanted: Vec<Vec<u8>> = Vec::new();
     let mut found = Capabilities::default();
     for incarnation in 0..3 {
@@ -81,7 +83,12 @@ fn lifecycle(config: &Config) -> Capabilities {
         found = store.capabilities().clone();
         let log = log_of(&store, "life");
         assert_eq!(store.report().damaged.len(), 0, "{:?}", store.report());
-        assert!(values(&log) == wanted, "incarnation {incarnation}: {} of {} records", values(&log).len(), wanted.len());
+        assert!(
+            values(&log) == wanted,
+            "incarnation {incarnation}: {} of {} records",
+            values(&log).len(),
+            wanted.len()
+        );
         append(&log_of(&store, "other"), b"v");
         for value in fresh(incarnation) {
             append(&log, &value);

@@ -1,7 +1,7 @@
 //! An exhausted quota (EDQUOT) and a full btrfs, and recovery once there is space again.
 //! The quota is a btrfs qgroup, which needs no kernel feature beyond btrfs itself.
 
-use crate::lives::{attempt, with_timeout, directories, unprivileged_on, within};
+use crate::lives::{attempt, directories, unprivileged_on, with_timeout, within};
 use rustix::io::Errno;
 use std::fs::File;
 use std::io::Write;
@@ -128,8 +128,7 @@ fn take_all(path: &PathBuf) {
 }
 
 #[test]
-fn df_02_a_full_nodatacow_btrfs_rejects_appends_serves_reads_trims_and_recovers()
- {
+fn df_02_a_full_nodatacow_btrfs_rejects_appends_serves_reads_trims_and_recovers() {
     let Some(image) = Mounted::new(160, &["mkfs.btrfs", "-q", "-f"], &[], "nodatacow") else { return };
     with_timeout(move || {
         let root = image.root();

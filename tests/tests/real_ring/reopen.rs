@@ -36,8 +36,9 @@ fn handles_followers_and_receipts_outlive_a_reopening() {
     let [deleted, logs @ ..] =
         ["z", "y", "c", "b", "a"].map(|name| store.log(&topic(name), RangeNumber::default()).expect("a log"));
     store.delete_topic(&topic("z")).expect("deleted");
-    let receipts =
-        logs.each_ref().map(|log| log.append_with(batch(log), Level::Written).expect("capacity").wait().expect("written"));
+    let receipts = logs
+        .each_ref()
+        .map(|log| log.append_with(batch(log), Level::Written).expect("capacity").wait().expect("written"));
     let refusals = logs[0].refusals();
     store.release();
 

@@ -1,7 +1,7 @@
 //! Crash cases that no other test covers, by case ID: acknowledgement before durability, failed rolls and seals, the
 //! I/O of recovery, and files that reappear after a crash.
 
-use crate::cases::{Operation, append, direct, start_trace, opened, seal, started};
+use crate::cases::{Operation, append, direct, opened, seal, start_trace, started};
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -15,7 +15,7 @@ use strandline_tests::harness::images::check_power_failure;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::model::Model;
 use strandline_tests::harness::seeds::outcome;
-use strandline_tests::harness::{LogOp, At, Checked, Machine, Step};
+use strandline_tests::harness::{At, Checked, LogOp, Machine, Step};
 
 const KILL: Step = Step::Kill { again_after: None };
 
@@ -369,7 +369,8 @@ fn cr_27_a_trimmed_segment_that_reappears_after_a_crash_is_removed_and_never_ser
         }
         Ok(())
     }));
-    let run = outcome(|| machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(1)) }, Step::Answer, Step::Idle]));
+    let run =
+        outcome(|| machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(1)) }, Step::Answer, Step::Idle]));
     run.unwrap_or_else(|text| panic!("{text}"));
     assert!(came_back.get() > 0, "no crash brought back what had been unlinked");
 }

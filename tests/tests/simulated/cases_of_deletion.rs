@@ -1,7 +1,8 @@
 //! Deletion cases, by case ID. They measure what removal, rolls and closing cost appends, in operations and turns.
 
 use crate::cases::{
-    CREATION, Operation, turns_until_done, append, direct, each_start, start_trace, opened, rings, seal, started, turns_of_an_append,
+    CREATION, Operation, append, direct, each_start, opened, rings, seal, start_trace, started, turns_of_an_append,
+    turns_until_done,
 };
 use strandline::config::{Config, ConfigError};
 use strandline::{Level, Removal};
@@ -9,7 +10,7 @@ use strandline_disk::sim::{Fault, SimWorld, Times, What, When};
 use strandline_disk::{Errno, Verb};
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::outcome;
-use strandline_tests::harness::{LogOp, At, Machine, Step};
+use strandline_tests::harness::{At, LogOp, Machine, Step};
 
 const TRIM: Step = Step::Verb { log: 0, ask: LogOp::Trim(At::Back(1)) };
 

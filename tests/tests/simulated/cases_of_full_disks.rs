@@ -1,7 +1,7 @@
 //! Full-disk and allocation cases that no other test covers, by case ID: when space is allocated, what that costs
 //! appends, and what is freed.
 
-use crate::cases::{Operation, turns_until_done, append, start_trace, opened, rings, started, turns_of_an_append};
+use crate::cases::{Operation, append, opened, rings, start_trace, started, turns_of_an_append, turns_until_done};
 use std::collections::BTreeSet;
 use strandline::Preallocate;
 use strandline::config::Config;
@@ -9,7 +9,7 @@ use strandline_disk::Verb;
 use strandline_disk::sim::{Fault, SimWorld, Times, What, When};
 use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::machine::small;
-use strandline_tests::harness::{LogOp, At, Machine, Step};
+use strandline_tests::harness::{At, LogOp, Machine, Step};
 
 const SEGMENT: u64 = 64 << 10;
 

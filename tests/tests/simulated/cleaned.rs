@@ -8,7 +8,7 @@ use strandline::shard::protocol::{Operation, Verdict};
 use strandline::{Cleaned, Offset, VerbError};
 use strandline_disk::sim::Loss;
 use strandline_tests::harness::machine::small;
-use strandline_tests::harness::{LogOp, At, Machine, Step};
+use strandline_tests::harness::{At, LogOp, Machine, Step};
 
 const APPEND: Step = Step::Append { log: 0, batches: 3, records: 2, bytes: 3_000 };
 const SEAL: Step = Step::Verb { log: 0, ask: LogOp::Seal };

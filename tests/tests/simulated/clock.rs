@@ -12,7 +12,7 @@ use strandline_disk::Errno;
 use strandline_disk::sim::{Fault, Loss, SimWorld, Times, What, When};
 use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::machine::small;
-use strandline_tests::harness::{LogOp, At, Machine, Step};
+use strandline_tests::harness::{At, LogOp, Machine, Step};
 
 const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;

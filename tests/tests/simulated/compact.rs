@@ -16,7 +16,7 @@ use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::images::crash_at_every_turn;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
-use strandline_tests::harness::{LogOp, At, Checked, Machine, Step};
+use strandline_tests::harness::{At, Checked, LogOp, Machine, Step};
 use strandline_tests::tiers::tables;
 
 const MERGE: Step = Step::Merge { log: 0, place: 0, count: 3 };

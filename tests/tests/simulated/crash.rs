@@ -13,7 +13,7 @@ use strandline_tests::harness::edits;
 use strandline_tests::harness::images::{check_power_failure, crash_at_every_turn};
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
-use strandline_tests::harness::step::{LogOp, At};
+use strandline_tests::harness::step::{At, LogOp};
 use strandline_tests::harness::workload::{self, Variation};
 use strandline_tests::harness::{Checked, Machine, Step};
 
@@ -116,7 +116,8 @@ fn a_crash_while_the_manifest_switches_regions_leaves_one_or_the_other() {
         probe.run(&roll).expect("a fault-free run");
         rolls += 1;
     }
-    let before: Vec<Step> = CREATE_LOG.into_iter().chain(roll.into_iter().cycle().take(roll.len() * (rolls - 1))).collect();
+    let before: Vec<Step> =
+        CREATE_LOG.into_iter().chain(roll.into_iter().cycle().take(roll.len() * (rolls - 1))).collect();
     let script: Vec<Step> = roll.into_iter().chain(roll).collect();
     let [from, to] = crash_everywhere(21, &before, &script).map(|world| current_region(&world));
     assert_eq!(to, from + 1, "the script is to turn one page");

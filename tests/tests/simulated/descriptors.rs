@@ -15,7 +15,7 @@ use strandline_disk::{Disk, Errno, Verb};
 use strandline_tests::harness::images::crash_at_every_turn;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
-use strandline_tests::harness::{LogOp, At, Checked, Machine, Random, Step};
+use strandline_tests::harness::{At, Checked, LogOp, Machine, Random, Step};
 
 /// More logs than the descriptor budget.
 const LOGS: usize = 24;
@@ -189,7 +189,8 @@ fn script() -> Vec<Step> {
     let mut script: Vec<Step> = (0..14).flat_map(|log| [append(log, 1, 5_500), Step::Turn(1)]).collect();
     script.extend((0..14).map(read));
     script.extend([Step::Answer, append(0, 14, 5_500), Step::Answer, read(0)]);
-    script.extend([Step::Verb { log: 1, ask: LogOp::Verify }, Step::Verb { log: 2, ask: LogOp::Truncate(At::Back(2)) }]);
+    script
+        .extend([Step::Verb { log: 1, ask: LogOp::Verify }, Step::Verb { log: 2, ask: LogOp::Truncate(At::Back(2)) }]);
     script.extend([Step::Answer, Step::Reopen, append(2, 1, 90), append(3, 1, 90), Step::Answer]);
     script
 }

@@ -9,7 +9,7 @@ use strandline_disk::{Errno, Verb};
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
 use strandline_tests::harness::{Machine, Step};
-use strandline_tests::tiers::faults::{self, Plan, Setup, FailureMode, replays, failure_modes};
+use strandline_tests::tiers::faults::{self, FailureMode, Plan, Setup, failure_modes, replays};
 
 const fn append(log: usize, batches: usize, bytes: usize) -> Step {
     Step::Append { log, batches, records: 2, bytes }

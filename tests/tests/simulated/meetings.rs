@@ -12,7 +12,7 @@ use strandline::{AppendError, Level, Offset, VerbError};
 use strandline_disk::sim::{Fault, Loss, Times, What, When};
 use strandline_disk::{Errno, Verb as Kind};
 use strandline_tests::harness::machine::{batch_of, small};
-use strandline_tests::harness::{LogOp, At, Machine, Step};
+use strandline_tests::harness::{At, LogOp, Machine, Step};
 
 /// Enough turns for any short operation to complete.
 const TURNS: usize = 60;

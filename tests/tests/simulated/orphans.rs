@@ -15,7 +15,7 @@ use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::snapshot::hard_link_segment;
 use strandline_tests::harness::violation::ensure;
-use strandline_tests::harness::{LogOp, At, Checked, Machine, Step};
+use strandline_tests::harness::{At, Checked, LogOp, Machine, Step};
 
 const NAME: &str = "t0-r0-s0";
 const FILE: &str = "t0-r0-s0/data.0";
@@ -355,11 +355,16 @@ fn after_any_fault_an_orphan_is_in_one_place_and_a_retry_succeeds() {
             machine.tolerant = false;
             machine.open().unwrap_or_else(|broken| panic!("{verb}, operation {k}: {broken}"));
             machine.idle().expect("the background");
-            let location = location_of(&machine, &orphan).unwrap_or_else(|broken| panic!("{verb}, operation {k}: {broken}"));
+            let location =
+                location_of(&machine, &orphan).unwrap_or_else(|broken| panic!("{verb}, operation {k}: {broken}"));
             assert!(location.is_some() || verb == "let go", "{verb}, operation {k}");
             if location == Some("home") {
                 let orphan = Orphan { seen: seen(&machine.world), ..orphan.clone() };
-                assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)), "{verb} {k}");
+                assert_eq!(
+                    quarantine(&mut machine, &orphan).expect("turns"),
+                    Ok(GivenUp::Held(orphan.uid)),
+                    "{verb} {k}"
+                );
             }
             let gone = purge(&mut machine, &[orphan.uid]).expect("turns").expect("a response");
             assert_eq!(gone.kept, [], "{verb}, operation {k}");

@@ -13,7 +13,7 @@ use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::images::crash_at_every_turn;
 use strandline_tests::harness::machine::{batch_of, small};
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
-use strandline_tests::harness::{LogOp, At, Checked, Machine, Step};
+use strandline_tests::harness::{At, Checked, LogOp, Machine, Step};
 
 const SEGMENT: u64 = 64 << 10;
 const SOFT: u64 = 1 << 20;

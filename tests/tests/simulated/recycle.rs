@@ -13,7 +13,7 @@ use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::images::crash_at_every_turn;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
-use strandline_tests::harness::step::{LogOp, At};
+use strandline_tests::harness::step::{At, LogOp};
 use strandline_tests::harness::{Checked, Machine, Step};
 
 /// Appends about four segments.

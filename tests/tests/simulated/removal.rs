@@ -12,7 +12,7 @@ use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::images::crash_at_every_turn;
 use strandline_tests::harness::machine::{batch_of, small};
 use strandline_tests::harness::seeds::outcome;
-use strandline_tests::harness::{LogOp, At, Checked, Machine, Step};
+use strandline_tests::harness::{At, Checked, LogOp, Machine, Step};
 
 const TRIM: Step = Step::Verb { log: 0, ask: LogOp::Trim(At::Back(2)) };
 

@@ -18,7 +18,7 @@ use strandline_disk::{BLOCK, DiskError, Position};
 use strandline_tests::harness::checker::walk;
 use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::machine::small;
-use strandline_tests::harness::{LogOp, At, Machine, Step};
+use strandline_tests::harness::{At, LogOp, Machine, Step};
 
 const APPEND: Step = Step::Append { log: 0, batches: 3, records: 2, bytes: 3_000 };
 const SEAL: Step = Step::Verb { log: 0, ask: LogOp::Seal };
@@ -222,7 +222,10 @@ fn a_shrunk_segment_is_scrubbed_up_to_its_own_index() {
     let (path, batches) = placed(&machine, 0);
     let size = machine.world.read_file(&path).expect("it is there").len() as u64;
     let data_end = batches.last().map_or(0, |(at, length)| at.0 + length);
-    assert!(size < 2 << 20 && data_end > batch_limit(size).0, "{size} bytes, data to {data_end}: the test proves nothing");
+    assert!(
+        size < 2 << 20 && data_end > batch_limit(size).0,
+        "{size} bytes, data to {data_end}: the test proves nothing"
+    );
     let found = scrub(&mut machine, 0).expect("read");
     assert_eq!((found.batches, found.damage, found.index), (batches.len() as u64, vec![], None));
     // With only the footer damaged, all data is readable and the footer can be rebuilt.

@@ -12,7 +12,7 @@ use strandline_tests::harness::machine::small;
 use strandline_tests::harness::running::shard_of;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
 use strandline_tests::harness::workload::{self, Variation};
-use strandline_tests::harness::{LogOp, At, Machine, Step};
+use strandline_tests::harness::{At, LogOp, Machine, Step};
 
 const LOGS: usize = 5;
 

@@ -14,7 +14,7 @@ use strandline_tests::harness::images::{check_killed, crash_at_every_turn};
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::model::Model;
 use strandline_tests::harness::snapshot::{hard_link_segment, restored};
-use strandline_tests::harness::{LogOp, At, Machine, Step};
+use strandline_tests::harness::{At, LogOp, Machine, Step};
 
 const APPEND: Step = Step::Append { log: 0, batches: 6, records: 2, bytes: 900 };
 
@@ -177,10 +177,7 @@ fn a_hard_linked_segment_without_a_footer_is_read_but_not_written() {
     let before = machine.world.read_file("aside/another").expect("it is there");
     assert!(machine.read_all(0, Offset(0)).expect("a response").is_some(), "all of it is read");
     machine.run(&[APPEND, Step::Answer, seal, Step::Answer, Step::Turn(200)]).expect("the next one is sealed");
-    assert!(
-        machine.world.read_file("aside/another").expect("it is there") == before,
-        "the hard link is unchanged"
-    );
+    assert!(machine.world.read_file("aside/another").expect("it is there") == before, "the hard link is unchanged");
     assert!(machine.read_all(0, Offset(0)).expect("a response").is_some(), "it is read all the same");
     machine.world.remove_file("aside/another");
     machine.run(&[Step::LetPass(20_000), Step::Idle]).expect("it is tried again");
@@ -245,7 +242,9 @@ fn a_snapshot_holds_a_log_up_to_its_first_unreadable_segment() {
         assert!(machine.start(None).expect("it opens"));
         machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("both logs");
         let partial_logs = machine.snapshot("monday", &[0, 1]).expect("no promise is broken").expect("it is taken");
-        let [(0, end, VerbError::Latched { .. } | VerbError::Disk(_))] = partial_logs[..] else { panic!("{partial_logs:?}") };
+        let [(0, end, VerbError::Latched { .. } | VerbError::Disk(_))] = partial_logs[..] else {
+            panic!("{partial_logs:?}")
+        };
         assert_holds_prefix(&machine, end);
     }
 }

@@ -11,7 +11,7 @@ use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
 use strandline_tests::harness::workload;
-use strandline_tests::harness::{LogOp, At, Checked, Machine, Random, Step};
+use strandline_tests::harness::{At, Checked, LogOp, Machine, Random, Step};
 
 const fn append(batches: usize, bytes: usize) -> Step {
     Step::Append { log: 0, batches, records: 2, bytes }

@@ -91,7 +91,10 @@ fn any_other_block_that_cannot_be_read_costs_nothing_or_refuses_the_open_until_i
             if !machine.start(None).expect("a response") {
                 refused.push(format!("{path}, block {block}"));
                 machine.world.unspoil(&path);
-                assert!(machine.start(None).expect("a response"), "{path}, block {block}: it opens when it can be read");
+                assert!(
+                    machine.start(None).expect("a response"),
+                    "{path}, block {block}: it opens when it can be read"
+                );
             }
             machine.tolerant = false;
             machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("both logs open");

@@ -9,7 +9,7 @@ use strandline_disk::sim::Loss;
 use strandline_tests::harness::images::crash_at_every_turn;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::outcome;
-use strandline_tests::harness::{LogOp, At, Machine, Step};
+use strandline_tests::harness::{At, LogOp, Machine, Step};
 
 /// Runs `before`, then `script` with a crash after every turn, and ends with a power failure.
 fn crash_everywhere_with(config: Config, seed: u64, before: &[Step], script: &[Step]) {
@@ -112,7 +112,8 @@ fn a_truncation_of_an_idle_log_reopens_it_first() {
 fn an_acknowledged_trim_persists_and_its_segments_are_removed() {
     let script = [ask(LogOp::Trim(At::PerMille(550))), Step::Answer, append(1, 100), Step::Idle];
     crash_everywhere(30, &MANY, &script);
-    let all = [ask(LogOp::Trim(At::Back(0))), Step::Answer, append(1, 100), Step::Answer, ask(LogOp::Trim(At::Back(1)))];
+    let all =
+        [ask(LogOp::Trim(At::Back(0))), Step::Answer, append(1, 100), Step::Answer, ask(LogOp::Trim(At::Back(1)))];
     crash_everywhere(31, &MANY, &all);
 }
 

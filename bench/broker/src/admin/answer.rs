@@ -67,7 +67,8 @@ fn list(out: &mut Writer, response: Value) -> Result<(), OpsError> {
 fn get(desk: &Desk, out: &mut Writer, response: Value) -> Result<(), OpsError> {
     let described: TopicPolicy = serde_json::from_value(response).map_err(|error| bad(&error))?;
     let definitions = &desk.node().policies()?.definitions;
-    let definition = described.policy.as_deref().and_then(|name| definitions.get(name)).filter(|_| !described.undefined);
+    let definition =
+        described.policy.as_deref().and_then(|name| definitions.get(name)).filter(|_| !described.undefined);
     let resolution = match &described.policy {
         None => 0,
         Some(_) if described.undefined => 2,

@@ -61,7 +61,11 @@ pub async fn serve_reloading(desk: Desk, access: watch::Receiver<Arc<Access>>, e
     }
 }
 
-async fn run_session(desk: &Desk, tokens: &watch::Receiver<Arc<Access>>, transport: &Transport) -> Result<(), CloseReason> {
+async fn run_session(
+    desk: &Desk,
+    tokens: &watch::Receiver<Arc<Access>>,
+    transport: &Transport,
+) -> Result<(), CloseReason> {
     let access = &tokens.borrow().clone();
     transport.handshake(tokio::time::Instant::now() + LOGIN_TIMEOUT).await?;
     let (mut buffer, mut holder) = (BytesMut::new(), None);

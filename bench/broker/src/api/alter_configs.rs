@@ -40,7 +40,8 @@ pub(super) async fn handle(broker: &Arc<Broker>, request: AlterConfigsRequest, a
         let (kind, name) = (resource.resource_type, resource.resource_name);
         ResourceChanges { kind, name, changes: Ok(changes.collect()), replaces_all: true }
     });
-    AlterConfigsResponse::default().with_responses(alter(broker, requested.collect(), request.validate_only, actor).await)
+    AlterConfigsResponse::default()
+        .with_responses(alter(broker, requested.collect(), request.validate_only, actor).await)
 }
 
 /// Changes individual configs.
@@ -75,7 +76,12 @@ pub(super) async fn handle_incremental(
     IncrementalAlterConfigsResponse::default().with_responses(responses.collect())
 }
 
-async fn alter(broker: &Arc<Broker>, requested: Vec<ResourceChanges>, validate_only: bool, actor: &str) -> Vec<Altered> {
+async fn alter(
+    broker: &Arc<Broker>,
+    requested: Vec<ResourceChanges>,
+    validate_only: bool,
+    actor: &str,
+) -> Vec<Altered> {
     let actor = actor.to_owned();
     let altered = broker.run_serialized(move |broker| {
         let repeated = duplicates(requested.iter().map(|requested| (requested.kind, requested.name.clone())));
@@ -160,8 +166,12 @@ fn alter_global(broker: &Broker, requested: &ResourceChanges, validate_only: boo
             .map_err(|error| (ResponseError::InvalidConfig, error.to_string()))?;
         fields = inert_configs::changed(&fields, config, None);
     }
-    if validate_only { policies.check(&fields).map_err(Into::into) } else { broker.node.set_global_policy(fields, actor) }
-        .map_err(errors::of_node)
+    if validate_only {
+        policies.check(&fields).map_err(Into::into)
+    } else {
+        broker.node.set_global_policy(fields, actor)
+    }
+    .map_err(errors::of_node)
 }
 
 /// Applies config changes to the fields of a topic's own policy, and validates the result. Unless `validate_only` is

@@ -59,7 +59,8 @@ fn create(
         (&*config.name, change)
     });
     let own = own_policy(&topic);
-    let fields = alter_configs::apply_changes(broker, changes, (Fields::new(), "delete"), (&own, actor), validate_only)?;
+    let fields =
+        alter_configs::apply_changes(broker, changes, (Fields::new(), "delete"), (&own, actor), validate_only)?;
     let created = (count, configs(broker, &topic, &fields));
     let partitions = count.max(0).unsigned_abs();
     let result = match validate_only {
@@ -97,7 +98,8 @@ fn check(broker: &Broker, requested: &CreatableTopic) -> Result<(Topic, i32), Re
         count => count,
     };
     if !matches!(requested.replication_factor, -1 | 1) {
-        let text = format!("invalid replication factor {}: a single broker supports only 1", requested.replication_factor);
+        let text =
+            format!("invalid replication factor {}: a single broker supports only 1", requested.replication_factor);
         return refused(ResponseError::InvalidReplicationFactor, text);
     }
     if !requested.assignments.is_empty() && (requested.num_partitions, requested.replication_factor) != (-1, -1) {

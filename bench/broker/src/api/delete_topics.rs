@@ -40,7 +40,8 @@ fn delete(broker: &Broker, (count, requested): (usize, DeleteTopicState), actor:
         }
         Some(name) => name.to_string(),
         // The listing may predate a deletion and a new topic of that name.
-        None => match broker.topics.refresh(&broker.node).ok().and_then(|()| broker.topics.name_of(requested.topic_id)) {
+        None => match broker.topics.refresh(&broker.node).ok().and_then(|()| broker.topics.name_of(requested.topic_id))
+        {
             Some(name) => name,
             None => return refused(ResponseError::UnknownTopicId, "no topic has this ID"),
         },

@@ -3,7 +3,7 @@
 use super::deduplicate;
 use crate::broker::{Broker, NODE};
 use crate::inert_configs::Kind;
-use crate::settings::{self, Source, ConfigEntry};
+use crate::settings::{self, ConfigEntry, Source};
 use crate::{errors, limits::Limits};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
@@ -54,8 +54,12 @@ fn describe_resource(broker: &Broker, resource: &DescribeConfigsResource, with_s
             let unknown = || (ResponseError::UnknownTopicOrPartition, format!("topic {name} does not exist"));
             let served = broker.topics.get(name).ok_or_else(unknown)?;
             let own = broker.node.settings(&served.entry.settings.policy.topic).map_err(errors::of_node)?;
-            let entries =
-                settings::describe(&own, broker.options.backstop_max_age_ms, broker.options.segment_bytes, broker.store());
+            let entries = settings::describe(
+                &own,
+                broker.options.backstop_max_age_ms,
+                broker.options.segment_bytes,
+                broker.store(),
+            );
             Ok(entries.into_iter().map(|setting| config(setting, with_synonyms)).collect())
         }
         BROKER => {
@@ -78,8 +82,9 @@ pub(super) fn check_broker(name: &str) -> Result<(), errors::Refused> {
 /// The values that apply to a topic without a policy, under their broker config names.
 fn global_values(broker: &Broker) -> impl Iterator<Item = ConfigEntry> {
     let global = broker.node.settings_with(&strandline::Topic::new("any").expect("a short name"), Default::default());
-    let renamed =
-        settings::describe(&global, None, broker.options.segment_bytes, broker.store()).into_iter().filter_map(|entry| {
+    let renamed = settings::describe(&global, None, broker.options.segment_bytes, broker.store())
+        .into_iter()
+        .filter_map(|entry| {
             let (name, _) = settings::BROKER_SETTINGS.into_iter().find(|(_, config)| *config == entry.name)?;
             Some(ConfigEntry { name, ..entry })
         });

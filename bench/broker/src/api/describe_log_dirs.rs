@@ -46,7 +46,8 @@ fn describe_topics(inventory: &Inventory, request: &DescribeLogDirsRequest) -> V
             None => None,
             Some(topics) => Some(&topics.iter().find(|topic| &**topic.topic == name)?.partitions),
         };
-        let is_requested = |log: &&LogInfo| requested.is_none_or(|requested| requested.contains(&(log.id.range.get() as i32)));
+        let is_requested =
+            |log: &&LogInfo| requested.is_none_or(|requested| requested.contains(&(log.id.range.get() as i32)));
         let partitions = logs.iter().filter(is_requested).map(partition).collect();
         Some(
             DescribeLogDirsTopic::default()

@@ -57,7 +57,8 @@ async fn open(broker: &Arc<Broker>) -> Result<(), (ResponseError, String)> {
     if broker.node.has_offsets() && broker.topics.get(OFFSETS_TOPIC).is_some() {
         return Ok(());
     }
-    let created = broker.run_serialized(|broker| broker.node.prepare_offsets().map_err(|error| error.to_string())).await;
+    let created =
+        broker.run_serialized(|broker| broker.node.prepare_offsets().map_err(|error| error.to_string())).await;
     created.unwrap_or_else(|| Err("the broker is shutting down".to_owned())).map_err(|error| {
         tracing::error!(error, "cannot open the consumer offsets topic");
         (ResponseError::CoordinatorNotAvailable, format!("cannot open the consumer offsets topic: {error}"))

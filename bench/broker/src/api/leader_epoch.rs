@@ -11,7 +11,12 @@ pub(super) async fn handle(broker: &Broker, request: OffsetForLeaderEpochRequest
         for requested in topic.partitions {
             let result = EpochEndOffset::default().with_partition(requested.partition);
             partitions.push(
-                match super::partition_at_epoch(broker, &topic.topic, requested.partition, requested.current_leader_epoch) {
+                match super::partition_at_epoch(
+                    broker,
+                    &topic.topic,
+                    requested.partition,
+                    requested.current_leader_epoch,
+                ) {
                     Ok(_) if requested.leader_epoch < 0 => result,
                     // A higher epoch comes with an offset from another cluster. An error would reset the consumer.
                     Ok(log) => {

@@ -15,7 +15,8 @@ pub(super) fn handle(broker: &Broker, request: &ListGroupsRequest) -> ListGroups
     for name in broker.node.groups() {
         groups.insert(name, (Phase::Empty.name(), "consumer".to_owned()));
     }
-    let live = broker.groups.map_groups(|name, group| (name.clone(), (group.phase.name(), group.protocol_type.clone())));
+    let live =
+        broker.groups.map_groups(|name, group| (name.clone(), (group.phase.name(), group.protocol_type.clone())));
     groups.extend(live);
     let is_in = |filter: &[StrBytes], value: &str| {
         filter.is_empty() || filter.iter().any(|requested| requested.eq_ignore_ascii_case(value))

@@ -43,14 +43,19 @@ pub(super) async fn handle(broker: &Arc<Broker>, request: ListOffsetsRequest, ve
     let deadline = broker.store().config().bucket().map(|_| Instant::now() + REMOTE_WAIT);
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
-        let repeated = super::alter_configs::duplicates(topic.partitions.iter().map(|requested| requested.partition_index));
+        let repeated =
+            super::alter_configs::duplicates(topic.partitions.iter().map(|requested| requested.partition_index));
         let look_up = async |requested: &ListOffsetsPartition| {
-            let log =
-                match super::partition_at_epoch(broker, &topic.name, requested.partition_index, requested.current_leader_epoch) {
-                    _ if repeated.contains(&requested.partition_index) => Err(ResponseError::InvalidRequest),
-                    _ if requested.timestamp < lowest => Err(ResponseError::UnsupportedVersion),
-                    log => log,
-                }?;
+            let log = match super::partition_at_epoch(
+                broker,
+                &topic.name,
+                requested.partition_index,
+                requested.current_leader_epoch,
+            ) {
+                _ if repeated.contains(&requested.partition_index) => Err(ResponseError::InvalidRequest),
+                _ if requested.timestamp < lowest => Err(ResponseError::UnsupportedVersion),
+                log => log,
+            }?;
             let finding = log.unless_offline(find(broker, &log, requested.timestamp));
             let found = match deadline.filter(|_| requested.timestamp >= 0 || requested.timestamp == MAX_TIMESTAMP) {
                 Some(end) => timeout_at(end.max(Instant::now() + LOOKUP_WAIT_MIN), finding).await.ok().flatten(),
@@ -71,8 +76,11 @@ pub(super) async fn handle(broker: &Arc<Broker>, request: ListOffsetsRequest, ve
                 }
             }
         };
-        let partitions =
-            stream::iter(&topic.partitions).map(|requested| respond(requested)).buffered(LOOKUPS_AT_ONCE).collect().await;
+        let partitions = stream::iter(&topic.partitions)
+            .map(|requested| respond(requested))
+            .buffered(LOOKUPS_AT_ONCE)
+            .collect()
+            .await;
         topics.push(ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions));
     }
     ListOffsetsResponse::default().with_topics(topics)

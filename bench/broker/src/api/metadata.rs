@@ -28,7 +28,8 @@ pub(super) async fn handle(
         .with_port(advertised.port.into());
     let mut topics = Vec::new();
     match request.topics.filter(|topics| version > 0 || !topics.is_empty()) {
-        None => topics.extend(broker.topics.listing().topics.iter().map(|(name, partitions)| describe_topic(name, partitions))),
+        None => topics
+            .extend(broker.topics.listing().topics.iter().map(|(name, partitions)| describe_topic(name, partitions))),
         Some(requested) => {
             let may_create = broker.options.makes_topics && (version < 4 || request.allow_auto_topic_creation);
             for topic in deduplicate(requested, |topic| (topic.name.clone(), topic.topic_id)) {

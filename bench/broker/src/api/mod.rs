@@ -226,7 +226,12 @@ fn operations(is_requested: bool, allowed: i32) -> i32 {
 }
 
 /// Looks up a partition and checks the request's leader epoch. An epoch of -1 skips the check.
-fn partition_at_epoch(broker: &Broker, topic: &str, partition: i32, epoch: i32) -> Result<strandline::Log, ResponseError> {
+fn partition_at_epoch(
+    broker: &Broker,
+    topic: &str,
+    partition: i32,
+    epoch: i32,
+) -> Result<strandline::Log, ResponseError> {
     let log = broker.topics.log(topic, partition).ok_or(ResponseError::UnknownTopicOrPartition)?;
     let current = kafka_epoch(log.leader_epoch());
     match epoch {

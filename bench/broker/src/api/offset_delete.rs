@@ -17,7 +17,9 @@ pub(super) async fn handle(broker: &Broker, request: OffsetDeleteRequest) -> Off
         let is_subscribed = broker.groups.inspect(group, |group| {
             group.is_some_and(|group| group.members.values().any(|member| member.subscribes_to(&topic.name)))
         });
-        let logs = Vec::from_iter(topic.partitions.iter().map(|partition| broker.topics.log(&topic.name, partition.partition_index)));
+        let logs = Vec::from_iter(
+            topic.partitions.iter().map(|partition| broker.topics.log(&topic.name, partition.partition_index)),
+        );
         let changes = Vec::from_iter(logs.iter().flatten().map(|log| (log.clone(), None)));
         let error = if is_subscribed {
             Some(ResponseError::GroupSubscribedToTopic)

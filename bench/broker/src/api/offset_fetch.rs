@@ -20,7 +20,8 @@ type Lookup = Result<Option<Committed>, ResponseError>;
 pub(super) fn handle(broker: &Broker, request: OffsetFetchRequest, version: i16) -> OffsetFetchResponse {
     let error = if broker.node.has_offsets() { 0 } else { ResponseError::NotCoordinator.code() };
     if version < 8 {
-        let requested = request.topics.map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)));
+        let requested =
+            request.topics.map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)));
         let topics = find(broker, &request.group_id, requested).into_iter().map(|(name, partitions)| {
             OffsetFetchResponseTopic::default()
                 .with_name(topic_name(name))
@@ -29,7 +30,8 @@ pub(super) fn handle(broker: &Broker, request: OffsetFetchRequest, version: i16)
         return OffsetFetchResponse::default().with_error_code(error).with_topics(topics.collect());
     }
     let groups = deduplicate(request.groups, |group| group.group_id.clone()).into_iter().map(|group| {
-        let requested = group.topics.map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)));
+        let requested =
+            group.topics.map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)));
         let topics = find(broker, &group.group_id, requested).into_iter().map(|(name, partitions)| {
             let partitions = partitions.into_iter().map(|entry| to_v8(partition_response(entry, error)));
             OffsetFetchResponseTopics::default().with_name(topic_name(name)).with_partitions(partitions.collect())
@@ -69,8 +71,9 @@ fn find(broker: &Broker, group: &str, requested: Option<impl Iterator<Item = (To
 
 fn partition_response((partition, committed): (i32, Lookup), error: i16) -> OffsetFetchResponsePartition {
     let error = committed.as_ref().err().filter(|_| error == 0).map_or(error, ResponseError::code);
-    let (offset, epoch, metadata) =
-        committed.unwrap_or(None).map_or((-1, -1, String::new()), |entry| (entry.offset, entry.leader_epoch, entry.metadata));
+    let (offset, epoch, metadata) = committed
+        .unwrap_or(None)
+        .map_or((-1, -1, String::new()), |entry| (entry.offset, entry.leader_epoch, entry.metadata));
     OffsetFetchResponsePartition::default()
         .with_partition_index(partition)
         .with_committed_offset(offset)

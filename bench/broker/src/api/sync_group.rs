@@ -29,7 +29,8 @@ pub(super) async fn handle(broker: &Arc<Broker>, request: SyncGroupRequest, fram
     }
     let assignments = request.assignments.iter();
     // Copy, since a slice would keep the whole request buffer alive.
-    let assignments = assignments.map(|entry| (entry.member_id.to_string(), Bytes::copy_from_slice(&entry.assignment))).collect();
+    let assignments =
+        assignments.map(|entry| (entry.member_id.to_string(), Bytes::copy_from_slice(&entry.assignment))).collect();
     let mut synced = match broker.groups.sync(&request.group_id, identity, assignments) {
         Ok(receiver) => receiver.await.unwrap_or(Err(ResponseError::CoordinatorNotAvailable)),
         Err(error) => Err(error),

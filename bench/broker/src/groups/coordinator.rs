@@ -2,7 +2,7 @@
 
 use super::expiry::Expiry;
 use super::group::{Group, Phase};
-use super::member::{MemberIdentity, JoinRequest, JoinResult, SyncResult};
+use super::member::{JoinRequest, JoinResult, MemberIdentity, SyncResult};
 use super::saved::{self, Saved};
 use crate::errors;
 use crate::limits::{self, GroupLimits};
@@ -196,7 +196,8 @@ impl Groups {
         let id = format!("{}-{:x}-{number:x}", request.client, clock::read().wall_ms);
         let known = request.id.clone();
         let more = request.bytes();
-        self.with(name, more, |group, now| group.join(request, (id, requires_rejoin), now)).map_err(|error| (error, known))?
+        self.with(name, more, |group, now| group.join(request, (id, requires_rejoin), now))
+            .map_err(|error| (error, known))?
     }
 
     pub(crate) fn sync(

@@ -6,7 +6,7 @@
 //!                      ^-------------- a member joins, leaves or times out ---------------------'
 //! ```
 
-use super::member::{MemberIdentity, JoinRequest, JoinResult, Member, SyncResult, ready, topics_of};
+use super::member::{JoinRequest, JoinResult, Member, MemberIdentity, SyncResult, ready, topics_of};
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use std::collections::BTreeMap;
@@ -110,7 +110,8 @@ impl Group {
     /// Adds a member of a saved, stable group. Its session starts now.
     pub(super) fn restore_member(&mut self, request: JoinRequest, assignment: Bytes, now: Instant) {
         self.phase = Phase::Stable;
-        self.members.insert(request.id.clone(), Member { assignment, restored: Some(now), ..Member::new(request, now) });
+        self.members
+            .insert(request.id.clone(), Member { assignment, restored: Some(now), ..Member::new(request, now) });
     }
 
     /// Whether a restarted static member has the same protocols and topics as before.
@@ -275,7 +276,8 @@ impl Group {
         let others = || self.members.iter().filter(|(id, _)| **id != request.id).map(|(_, member)| member);
         let all_support = |name: &str| others().all(|member| member.supports(name));
         others().next().is_none()
-            || self.protocol_type == request.protocol_type && request.protocols.iter().any(|(name, _)| all_support(name))
+            || self.protocol_type == request.protocol_type
+                && request.protocols.iter().any(|(name, _)| all_support(name))
     }
 
     fn instance(&self, instance: Option<&str>) -> Option<String> {
@@ -425,7 +427,11 @@ mod tests {
     fn a_restored_static_member_fences_others_only_after_a_request() {
         let now = Instant::now();
         let mut group = Group::default();
-        group.restore_member(JoinRequest { instance: Some("i".to_owned()), ..request("a", &["range"]) }, Bytes::new(), now);
+        group.restore_member(
+            JoinRequest { instance: Some("i".to_owned()), ..request("a", &["range"]) },
+            Bytes::new(),
+            now,
+        );
         assert_eq!(group.heartbeat(("b", Some("i"), 0), now + SECOND), Err(ResponseError::UnknownMemberId));
         assert_eq!(group.heartbeat(("a", Some("i"), 0), now + SECOND), Ok(()));
         assert_eq!(group.heartbeat(("b", Some("i"), 0), now + SECOND), Err(ResponseError::FencedInstanceId));
@@ -504,7 +510,10 @@ mod tests {
         assert_eq!(group.heartbeat(("b", None, 1), now), Err(ResponseError::RebalanceInProgress));
         assert_eq!(group.may_commit(("b", None, 1), now), Ok(()), "what was done before counts");
         let (first, second) = (join(&mut group, "a", now), join(&mut group, "b", now));
-        assert_eq!([first, second, third].map(|receiver| received(receiver).map(|joined| joined.generation)), [Ok(2); 3]);
+        assert_eq!(
+            [first, second, third].map(|receiver| received(receiver).map(|joined| joined.generation)),
+            [Ok(2); 3]
+        );
         assert_eq!(group.may_commit(("b", None, 2), now), Err(ResponseError::RebalanceInProgress));
         assert_eq!(group.heartbeat(("b", None, 1), now), Err(ResponseError::IllegalGeneration));
 
@@ -527,7 +536,8 @@ mod tests {
         let now = Instant::now();
         let mut group = Group::default();
         let static_member = |id: &str| JoinRequest { instance: Some("one".to_owned()), ..request(id, &["range"]) };
-        let first = group.join(static_member(""), ("x".to_owned(), true), now).expect("a static member need not rejoin");
+        let first =
+            group.join(static_member(""), ("x".to_owned(), true), now).expect("a static member need not rejoin");
         let second = group.join(static_member(""), ("y".to_owned(), true), now).expect("it is the same");
         assert_eq!(received(first), Err(ResponseError::FencedInstanceId));
         group.tick(now + SECOND);
@@ -573,7 +583,8 @@ mod tests {
     fn a_common_protocol_is_chosen_and_a_member_without_one_is_rejected() {
         let now = Instant::now();
         let mut group = Group::default();
-        let mut join = |protocols: &[&str], name: &str| group.join(request("", protocols), (name.to_owned(), false), now);
+        let mut join =
+            |protocols: &[&str], name: &str| group.join(request("", protocols), (name.to_owned(), false), now);
         let first = join(&["range", "sticky"], "a").expect("the first");
         let second = join(&["robin", "sticky"], "b").expect("it shares one");
         let refused = join(&["range", "robin"], "c").map(drop);

@@ -87,13 +87,24 @@ pub(crate) struct Member {
 
 impl Member {
     pub(super) fn new(request: JoinRequest, now: Instant) -> Member {
-        Member { request, assignment: Bytes::new(), last_seen: now, restored: None, pending_join: None, pending_sync: None }
+        Member {
+            request,
+            assignment: Bytes::new(),
+            last_seen: now,
+            restored: None,
+            pending_join: None,
+            pending_sync: None,
+        }
     }
 
     /// The error for a request with this member's instance ID but another member ID. Fencing is fatal for a client, so
     /// a restored member, which may be the outdated one, fences others only after it has sent a request.
     pub(super) fn fencing_error(&self) -> ResponseError {
-        if self.restored == Some(self.last_seen) { ResponseError::UnknownMemberId } else { ResponseError::FencedInstanceId }
+        if self.restored == Some(self.last_seen) {
+            ResponseError::UnknownMemberId
+        } else {
+            ResponseError::FencedInstanceId
+        }
     }
 
     /// Whether it has a pending JoinGroup on a connection that is still open.

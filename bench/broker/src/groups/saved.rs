@@ -103,7 +103,9 @@ pub(super) fn encode(group: Option<&Group>, at_ms: u64) -> Vec<u8> {
         for text in [&request.id, request.instance.as_deref().unwrap_or_default(), &request.client, &request.host] {
             put(&mut out, text);
         }
-        [request.session_timeout, request.rebalance_timeout].into_iter().for_each(|timeout| out.put_u64(timeout.as_millis() as u64));
+        [request.session_timeout, request.rebalance_timeout]
+            .into_iter()
+            .for_each(|timeout| out.put_u64(timeout.as_millis() as u64));
         put(&mut out, &member.assignment);
         out.put_u32(request.protocols.len() as u32);
         for (name, metadata) in &request.protocols {
@@ -167,7 +169,8 @@ mod tests {
     fn a_group_is_loaded_whole_or_not_at_all() {
         let mut group = Group::default();
         let protocols = vec![("range".to_owned(), Bytes::from(vec![7; 2 * PART_BYTES]))];
-        let request = JoinRequest { id: "a".to_owned(), instance: Some(String::new()), protocols, ..JoinRequest::default() };
+        let request =
+            JoinRequest { id: "a".to_owned(), instance: Some(String::new()), protocols, ..JoinRequest::default() };
         group.restore_member(request.clone(), "all".into(), Instant::now());
         let parts = |at_ms| BTreeMap::from_iter(split(&encode(Some(&group), at_ms)).enumerate());
         let loaded = joined(&parts(1)).and_then(|state| decode(&state)?.group).expect("a group");

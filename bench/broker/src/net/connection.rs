@@ -5,7 +5,7 @@ use super::greeting::authenticate;
 use super::line::Transport;
 use super::sending;
 use super::socket::CloseReason;
-use crate::api::{self, Response, PendingRequest};
+use crate::api::{self, PendingRequest, Response};
 use crate::broker::{Advertised, Broker};
 use crate::frame::Frame;
 use crate::limits::{self, Limits, SMALL_BYTES};
@@ -134,7 +134,9 @@ async fn read(
         }
         let mut held = held.filter(|_| keeps_memory);
         for waiting in accepted {
-            let Ok(part) = allowance.clone().acquire_many_owned(waiting.bytes.min(allowance_bytes) as u32).await else { return Ok(()) };
+            let Ok(part) = allowance.clone().acquire_many_owned(waiting.bytes.min(allowance_bytes) as u32).await else {
+                return Ok(());
+            };
             let Ok(()) = queue.send((waiting, part, held.take())).await else { return Ok(()) };
         }
     }
@@ -247,7 +249,8 @@ fn buffered_produce(buffer: &mut BytesMut, limits: &Limits) -> Option<Result<Fra
     let length = u32::from_be_bytes([a, b, c, d]) as usize;
     crate::shape::of(ApiKey::Produce, version.into())?;
     let is_ready = length + 4 <= buffer.len() && length <= limits.frame_bytes_max;
-    is_ready.then(|| Frame::read(buffer.split_to(length + 4).split_off(4).freeze()).map_err(|_| CloseReason::Unreadable))
+    is_ready
+        .then(|| Frame::read(buffer.split_to(length + 4).split_off(4).freeze()).map_err(|_| CloseReason::Unreadable))
 }
 
 /// Sends responses in request order. Queued requests are still executed after the client has disconnected.

@@ -90,7 +90,11 @@ impl Transport {
     }
 
     /// Writes until `until` at most, and returns the bytes accepted. TLS may buffer some until [`Transport::drain`].
-    pub(crate) async fn write_until(&self, mut slices: &mut [IoSlice<'_>], until: Instant) -> Result<usize, CloseReason> {
+    pub(crate) async fn write_until(
+        &self,
+        mut slices: &mut [IoSlice<'_>],
+        until: Instant,
+    ) -> Result<usize, CloseReason> {
         let Some(tls) = &self.tls else { return socket::write_until(&self.stream, slices, until).await };
         let mut sent = 0;
         IoSlice::advance_slices(&mut slices, 0);
@@ -167,7 +171,11 @@ impl Write for NonBlocking<'_> {
 }
 
 /// Feeds ciphertext to rustls, and moves the plaintext into `buffer` if one is given.
-fn feed_tls(tls: &mut ServerConnection, mut ciphertext: &[u8], mut buffer: Option<&mut BytesMut>) -> Result<(), CloseReason> {
+fn feed_tls(
+    tls: &mut ServerConnection,
+    mut ciphertext: &[u8],
+    mut buffer: Option<&mut BytesMut>,
+) -> Result<(), CloseReason> {
     while !ciphertext.is_empty() {
         if tls.read_tls(&mut ciphertext)? == 0 {
             // Data after the client's `close_notify` is ignored.

@@ -54,7 +54,11 @@ pub async fn serve(broker: Arc<Broker>, listener: Listener, stop: impl Future<Ou
 }
 
 /// Like [`serve`], on several listeners. Each advertises its own address to its clients.
-pub async fn serve_listeners(broker: Arc<Broker>, listeners: Vec<(Listener, Advertised)>, stop: impl Future<Output = ()>) {
+pub async fn serve_listeners(
+    broker: Arc<Broker>,
+    listeners: Vec<(Listener, Advertised)>,
+    stop: impl Future<Output = ()>,
+) {
     let listen = |(Listener { listener, tls }, advertised)| {
         Some((socket::listen(listener)?, Endpoint { tls, advertised: Arc::new(advertised) }))
     };

@@ -319,7 +319,9 @@ impl Producers {
             *state = match (end, *state) {
                 (AppendResult::Stored(offset), _) | (_, BatchState::Stored(offset)) => BatchState::Stored(offset),
                 // The log may resume only now, and still recover the first attempt.
-                (_, BatchState::Resubmitted(from)) | (AppendResult::Failed, BatchState::InFlight(from)) => BatchState::InDoubt(from),
+                (_, BatchState::Resubmitted(from)) | (AppendResult::Failed, BatchState::InFlight(from)) => {
+                    BatchState::InDoubt(from)
+                }
                 _ => BatchState::Refused,
             };
         }
@@ -333,7 +335,8 @@ impl Producers {
     /// Records a batch that is found in the log at startup.
     pub(crate) fn replay(&mut self, batch: BatchId, at: Offset) {
         let Some(known) = self.producer(batch) else { return };
-        let is_known = known.batches.back().is_some_and(|(_, state)| matches!(state, BatchState::Stored(last) if *last >= at));
+        let is_known =
+            known.batches.back().is_some_and(|(_, state)| matches!(state, BatchState::Stored(last) if *last >= at));
         if !is_known {
             known.remember(batch.sequence, batch.records, BatchState::Stored(at));
             known.evict_old_batches();

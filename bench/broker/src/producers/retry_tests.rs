@@ -48,7 +48,8 @@ impl Model {
     fn send(&mut self) {
         let sequence = self.sent.max(self.acknowledged);
         self.sent = sequence + 1;
-        let mut verdict = self.producers.check_sequence((Offset(self.log.len() as u64), self.refusals), batch(sequence, 1));
+        let mut verdict =
+            self.producers.check_sequence((Offset(self.log.len() as u64), self.refusals), batch(sequence, 1));
         if verdict == Verdict::InDoubt {
             self.log.iter().zip(0..).for_each(|(stored, at)| self.producers.find(batch(*stored, 1), Offset(at)));
             verdict = self.producers.after_search(self.refusals, batch(sequence, 1));

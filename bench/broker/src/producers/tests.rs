@@ -35,8 +35,9 @@ fn a_refused_batch_can_be_retried_and_earlier_ones_stay_tracked() {
 #[test]
 fn more_than_five_rejected_batches_can_all_be_retried() {
     let mut producers = Producers::default();
-    let check =
-        |producers: &mut Producers, sequence, records| producers.check_sequence((Offset(0), 0), batch(sequence, records));
+    let check = |producers: &mut Producers, sequence, records| {
+        producers.check_sequence((Offset(0), 0), batch(sequence, records))
+    };
     (0..8).for_each(|sequence| assert_eq!(check(&mut producers, sequence, 1), Verdict::Append(0)));
     producers.end(batch(0, 1), AppendResult::Refused);
     assert_eq!(check(&mut producers, 0, 2), Verdict::TooEarly, "it overlaps a batch in flight");
@@ -57,8 +58,9 @@ fn a_refused_first_batch_can_be_retried() {
 #[test]
 fn the_refusal_count_advances_only_when_no_batch_is_in_flight() {
     let mut producers = Producers::default();
-    let check =
-        |producers: &mut Producers, refusals, sequence| producers.check_sequence((Offset(0), refusals), batch(sequence, 1));
+    let check = |producers: &mut Producers, refusals, sequence| {
+        producers.check_sequence((Offset(0), refusals), batch(sequence, 1))
+    };
     assert_eq!([check(&mut producers, 7, 0), check(&mut producers, 7, 1)], [Verdict::Append(7), Verdict::Append(7)]);
     assert_eq!(check(&mut producers, 8, 2), Verdict::Append(7), "the first may have been refused");
     producers.end(batch(0, 1), AppendResult::Refused);
@@ -78,9 +80,11 @@ fn the_refusal_count_advances_only_when_no_batch_is_in_flight() {
 #[test]
 fn later_batches_wait_while_the_log_is_searched_for_a_failed_one() {
     let mut producers = Producers::default();
-    let check =
-        |producers: &mut Producers, refusals, sequence| producers.check_sequence((Offset(4), refusals), batch(sequence, 1));
-    let after_search = |producers: &mut Producers, refusals, sequence| producers.after_search(refusals, batch(sequence, 1));
+    let check = |producers: &mut Producers, refusals, sequence| {
+        producers.check_sequence((Offset(4), refusals), batch(sequence, 1))
+    };
+    let after_search =
+        |producers: &mut Producers, refusals, sequence| producers.after_search(refusals, batch(sequence, 1));
     (0..3).for_each(|sequence| assert_eq!(check(&mut producers, 7, sequence), Verdict::Append(7)));
     for (sequence, end) in [(0, AppendResult::Failed), (1, AppendResult::Failed), (2, AppendResult::Refused)] {
         producers.end(batch(sequence, 1), end);
@@ -97,15 +101,25 @@ fn later_batches_wait_while_the_log_is_searched_for_a_failed_one() {
     producers.find(BatchId { records: 2, ..batch(0, 1) }, Offset(5));
     producers.searched_up_to(Offset(6));
     assert_eq!([after_search(&mut producers, 9, 0), check(&mut producers, 9, 0)], [Verdict::Stored(Offset(5)); 2]);
-    assert_eq!(producers.changed_state(Offset(9)).expect("known").0, Offset(6), "the searched part is not scanned again");
-    assert_eq!([check(&mut producers, 9, 1), after_search(&mut producers, 9, 1)], [Verdict::InDoubt, Verdict::Append(9)]);
+    assert_eq!(
+        producers.changed_state(Offset(9)).expect("known").0,
+        Offset(6),
+        "the searched part is not scanned again"
+    );
+    assert_eq!(
+        [check(&mut producers, 9, 1), after_search(&mut producers, 9, 1)],
+        [Verdict::InDoubt, Verdict::Append(9)]
+    );
     assert_eq!(
         [check(&mut producers, 9, 1), after_search(&mut producers, 9, 1), check(&mut producers, 9, 2)],
         [Verdict::InFlight, Verdict::InFlight, Verdict::TooEarly]
     );
     // The log had not resumed yet.
     producers.end(batch(1, 1), AppendResult::Refused);
-    assert_eq!([check(&mut producers, 10, 1), after_search(&mut producers, 10, 1)], [Verdict::InDoubt, Verdict::Append(10)]);
+    assert_eq!(
+        [check(&mut producers, 10, 1), after_search(&mut producers, 10, 1)],
+        [Verdict::InDoubt, Verdict::Append(10)]
+    );
     producers.end(batch(1, 1), AppendResult::Stored(Offset(6)));
     assert_eq!(producers.search_start(), None);
     assert_eq!(

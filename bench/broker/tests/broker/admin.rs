@@ -306,8 +306,11 @@ fn a_client_comes_to_the_end_of_a_log_that_ends_with_a_gap() {
         produce(&mut broker.client(), "t", keyed("k", None));
     }
     // Remove every record, as when the last tombstones expire.
-    let log =
-        broker.store.find(&Topic::new("t").expect("a valid name"), RangeNumber::default()).expect("found").expect("there");
+    let log = broker
+        .store
+        .find(&Topic::new("t").expect("a valid name"), RangeNumber::default())
+        .expect("found")
+        .expect("there");
     log.seal().wait().expect("sealed");
     let (compacting, info) = broker.store.compacting(log.id()).expect("a log");
     let seqs: Vec<_> = info.segments.iter().filter(|one| one.sealed_at_ms.is_some()).map(|one| one.seq).collect();

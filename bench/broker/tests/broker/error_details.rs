@@ -67,6 +67,9 @@ fn errors_have_a_message_where_the_response_has_a_field_for_one() {
         client.ask(0, &ListPartitionReassignmentsRequest::default()).expect("a response").error_message,
         "not support",
     );
-    assert_mentions(client.ask(0, &ConsumerGroupHeartbeatRequest::default()).expect("a response").error_message, "not support");
+    assert_mentions(
+        client.ask(0, &ConsumerGroupHeartbeatRequest::default()).expect("a response").error_message,
+        "not support",
+    );
     assert_mentions(client.ask(2, &SaslAuthenticateRequest::default()).expect("a response").error_message, "no users");
 }

@@ -256,7 +256,8 @@ fn internal_topics_are_read_only() {
     assert_eq!(commit(client, 8, ("", -1), 5), 0);
     let topic = "__consumer_offsets";
     let metadata = client.ask(9, &MetadataRequest::default().with_topics(None)).expect("a response");
-    let internal: Vec<_> = metadata.topics.iter().filter(|of| of.is_internal).filter_map(|of| of.name.as_ref()).collect();
+    let internal: Vec<_> =
+        metadata.topics.iter().filter(|of| of.is_internal).filter_map(|of| of.name.as_ref()).collect();
     assert_eq!(internal, [&name(topic)]);
     assert_eq!(fetch(client, topic, 0).high_watermark, 1);
     assert_eq!(produce(client, topic, batch(&["v"])).error_code, ResponseError::InvalidTopicException.code());

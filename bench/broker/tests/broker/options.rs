@@ -26,7 +26,11 @@ fn a_wildcard_listener_needs_an_advertised_address() {
     let dir = tempfile::tempdir().expect("a directory");
     let refused = broker(dir.path(), &["--listen", "0.0.0.0:0"]).output().expect("run");
     let stderr = String::from_utf8_lossy(&refused.stderr);
-    assert!(refused.status.code() == Some(1) && stderr.contains("--advertise HOST:PORT"), "{}: {stderr}", refused.status);
+    assert!(
+        refused.status.code() == Some(1) && stderr.contains("--advertise HOST:PORT"),
+        "{}: {stderr}",
+        refused.status
+    );
 
     let options = ["--insecure", "--listen", "0.0.0.0:0", "--advertise", "tide.example:1234"];
     let mut running = broker(dir.path(), &options).stdout(Stdio::piped()).spawn().expect("run");
@@ -81,7 +85,10 @@ fn a_remote_listener_needs_authentication_and_tls() {
         String::from_utf8_lossy(&refused.stderr).into_owned()
     };
     let stderr = refused(&["--listen", "0.0.0.0:0", "--advertise", "a:1"]);
-    assert!(stderr.contains("--listen 0.0.0.0:0 accepts remote connections: add --users and --certificate"), "{stderr}");
+    assert!(
+        stderr.contains("--listen 0.0.0.0:0 accepts remote connections: add --users and --certificate"),
+        "{stderr}"
+    );
     let stderr = refused(&["--listen", "127.0.0.1:0", "--admin-listen", "0.0.0.0:0"]);
     assert!(stderr.contains("--admin-listen 0.0.0.0:0 accepts remote connections: add --certificate"), "{stderr}");
 }

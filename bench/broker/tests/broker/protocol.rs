@@ -400,7 +400,8 @@ fn every_supported_version_gets_a_response() {
     }
     for version in versions(ApiKey::CreateTopics) {
         let wanted = CreatableTopic::default().with_name(name("t")).with_num_partitions(1).with_replication_factor(1);
-        let response = client.ask(version, &CreateTopicsRequest::default().with_topics(vec![wanted])).expect("a response");
+        let response =
+            client.ask(version, &CreateTopicsRequest::default().with_topics(vec![wanted])).expect("a response");
         assert_eq!(response.topics[0].error_code, ResponseError::TopicAlreadyExists.code(), "CreateTopics {version}");
     }
     for version in versions(ApiKey::InitProducerId) {
@@ -420,7 +421,8 @@ fn unsupported_requests_get_an_error_response() {
     let broker = start(dir.path());
     let client = &mut broker.client();
     let unsupported = ResponseError::UnsupportedVersion.code();
-    let response = client.ask(3, &EndTxnRequest::default().with_transactional_id(text("pay").into())).expect("a response");
+    let response =
+        client.ask(3, &EndTxnRequest::default().with_transactional_id(text("pay").into())).expect("a response");
     assert_eq!(response.error_code, unsupported);
     // For an unknown API or version, the response holds only the error code.
     for (key, version) in [(999_i16, 0_i16), (3, 99)] {

@@ -155,7 +155,8 @@ fn a_certificate_and_a_key_that_do_not_fit_are_named() {
     assert!(unfit.contains("certificate.pem with") && unfit.contains("key.pem"), "{unfit}");
     let none = load(&one.key, &one.key).map(|_| ()).map_err(message).expect_err("no certificate");
     assert!(none.contains("expected a PEM certificate chain"), "{none}");
-    let exposed = load(&one.certificate, &one.certificate).map(|_| ()).map_err(message).expect_err("others may read it");
+    let exposed =
+        load(&one.certificate, &one.certificate).map(|_| ()).map_err(message).expect_err("others may read it");
     assert!(exposed.contains("chmod 600"), "{exposed}");
 }
 

@@ -123,7 +123,8 @@ impl BareRing {
                 Err(Errno::OPNOTSUPP) => {} // The writes allocate it.
                 allocated => allocated.map_err(at(file, OperationKind::Allocate))?,
             }
-            let addresses = (0..length).step_by(piece as usize).map(|position| BlockAddress { file: file as u32, position });
+            let addresses =
+                (0..length).step_by(piece as usize).map(|position| BlockAddress { file: file as u32, position });
             fill.run(Kind::Write { durable: false }, Wake::First, addresses, |_| {})?;
         }
         // Without it, the first durable write would pay for everything that was written here.
@@ -284,7 +285,8 @@ impl BareRing {
             match &mut self.queue {
                 Queue::Ring(ring) => {
                     tally.enters += 1;
-                    ring.wait(awaited).map_err(|errno| DiskError::new(OperationKind::Turn, self.path.as_str(), errno))?;
+                    ring.wait(awaited)
+                        .map_err(|errno| DiskError::new(OperationKind::Turn, self.path.as_str(), errno))?;
                 }
                 Queue::Threads(threads) => threads.wait(awaited),
             }

@@ -165,9 +165,9 @@ impl Base {
             self.file_size.refresh();
         }
         let result = result.map_err(|errno| {
-            let about = self
-                .slots
-                .with(token, |operation| (operation.verb(), operation.path(), self.file_size.translate_errno(operation, errno)));
+            let about = self.slots.with(token, |operation| {
+                (operation.verb(), operation.path(), self.file_size.translate_errno(operation, errno))
+            });
             let (verb, path, errno) = about.unwrap_or_else(|| (OperationKind::Turn, self.root.path().clone(), errno));
             let lacks_inodes = || {
                 rustix::fs::fstatvfs(self.lock.directory()).is_ok_and(|found| found.f_files > 0 && found.f_favail == 0)

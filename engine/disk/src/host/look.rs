@@ -55,7 +55,9 @@ impl RootReader {
     /// # Errors
     /// Any I/O error.
     pub fn stat(&self, path: &[&OsStr]) -> Result<Stat, DiskError> {
-        let Some((name, above)) = path.split_last() else { return Err(failed(OperationKind::Stat, path, Errno::INVAL)) };
+        let Some((name, above)) = path.split_last() else {
+            return Err(failed(OperationKind::Stat, path, Errno::INVAL));
+        };
         let result = self.open(above).and_then(|directory| match &directory {
             Some(directory) => stat(directory.as_fd(), *name),
             None => stat(self.0.directory(), *name),

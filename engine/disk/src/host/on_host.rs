@@ -69,7 +69,8 @@ impl<T: OnHost> Disk for T {
         let base = self.base();
         // Futures see their outcomes only after this turn, so no flush appears complete before the syncfs.
         if base.needs_syncfs && base.slots.take_flushed() {
-            rustix::fs::syncfs(base.lock.directory()).map_err(|errno| DiskError::new(OperationKind::Sync, ".", errno))?;
+            rustix::fs::syncfs(base.lock.directory())
+                .map_err(|errno| DiskError::new(OperationKind::Sync, ".", errno))?;
         }
         Ok(())
     }

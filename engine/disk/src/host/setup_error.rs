@@ -236,12 +236,19 @@ mod tests {
             let disabled = Evidence { disabled: Some(value), ..modern.clone() };
             assert_eq!(classify(Errno::PERM, &disabled), SetupError::BlockedBySysctl { value });
             let privileged = Evidence { privileged: true, ..disabled };
-            assert_eq!(policy(classify(Errno::PERM, &privileged)), value == 1, "1 does not apply to a privileged process");
+            assert_eq!(
+                policy(classify(Errno::PERM, &privileged)),
+                value == 1,
+                "1 does not apply to a privileged process"
+            );
         }
         let too_old = |error: SetupError| matches!(error, SetupError::KernelTooOld { .. });
         assert!(too_old(classify(Errno::NOSYS, &of_release("4.19.0"))));
         assert!(too_old(classify(Errno::NOSYS, &Evidence { filtered: true, ..of_release("5.10.0-8-amd64") })));
-        assert!(too_old(classify(Errno::NOSYS, &of_release("6.1.0"))), "built without io_uring, since there is no filter");
+        assert!(
+            too_old(classify(Errno::NOSYS, &of_release("6.1.0"))),
+            "built without io_uring, since there is no filter"
+        );
         assert!(policy(classify(Errno::NOSYS, &Evidence { filtered: true, ..of_release("5.15.0") })));
         assert!(matches!(classify(Errno::MFILE, &modern), SetupError::Disk(_)));
     }

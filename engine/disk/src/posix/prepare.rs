@@ -19,7 +19,11 @@ pub(super) enum Prepared {
 }
 
 /// Resolves an operation's handles and buffer.
-pub(super) fn prepare(operation: &mut Operation, descriptors: &HandleTable<SharedFd>, direct: bool) -> Result<Prepared, Errno> {
+pub(super) fn prepare(
+    operation: &mut Operation,
+    descriptors: &HandleTable<SharedFd>,
+    direct: bool,
+) -> Result<Prepared, Errno> {
     let of_file = |file: &File| descriptors.get(file.number()).cloned().ok_or(Errno::BADF);
     let of = |directory: &Directory| descriptors.get(directory.number()).cloned().ok_or(Errno::BADF);
     Ok(Prepared::Call(match operation {

@@ -3,7 +3,7 @@
 //! No `RefCell` here is borrowed while an operation is finished, since that wakes futures and drops handles.
 
 use super::answers::{Completion, CompletionQueue};
-use super::call::{Call, SharedFd, Reply};
+use super::call::{Call, Reply, SharedFd};
 use super::crew::ThreadPool;
 use super::prepare::{Prepared, prepare};
 use super::sleeps::Sleeps;

@@ -208,8 +208,11 @@ impl Block {
     /// Models a failed sync, which loses the unsynced bytes. With `buffered`, they stay in the page cache as a clean
     /// page, so no later sync writes them.
     pub(super) fn drop_dirty(&mut self, buffered: bool) {
-        let dirty =
-            self.versions.iter().filter(|version| !version.is_truncation()).fold(0, |mask, version| mask | version.mask);
+        let dirty = self
+            .versions
+            .iter()
+            .filter(|version| !version.is_truncation())
+            .fold(0, |mask, version| mask | version.mask);
         if dirty == 0 {
             return;
         }
@@ -256,14 +259,15 @@ impl Block {
     pub(super) fn finish_power_failure(&mut self, keep_allocation: bool) {
         let allocated = keep_allocation && self.extent == Extent::Unwritten;
         // Skip truncations within the block, which do not change its extent.
-        let extent = match self.versions.iter().rev().find(|version| !version.is_truncation() || version.content.is_none()) {
-            Some(version) if !version.is_truncation() => Extent::Written,
-            Some(version) if version.mask != ALL => self.durable_extent,
-            Some(_) if allocated => Extent::Unwritten,
-            Some(_) => Extent::Unallocated,
-            None if allocated && self.durable_extent == Extent::Unallocated => Extent::Unwritten,
-            None => self.durable_extent,
-        };
+        let extent =
+            match self.versions.iter().rev().find(|version| !version.is_truncation() || version.content.is_none()) {
+                Some(version) if !version.is_truncation() => Extent::Written,
+                Some(version) if version.mask != ALL => self.durable_extent,
+                Some(_) if allocated => Extent::Unwritten,
+                Some(_) => Extent::Unallocated,
+                None if allocated && self.durable_extent == Extent::Unallocated => Extent::Unwritten,
+                None => self.durable_extent,
+            };
         self.extent = extent;
         self.extent_sequence = 0;
         self.persist(u64::MAX);

@@ -47,9 +47,10 @@ impl Target {
     /// Whether both are sectors of the same block.
     fn is_in_same_block(self, other: Target) -> bool {
         match (self, other) {
-            (Target::File(file, Change::Sector { block, .. }), Target::File(other, Change::Sector { block: other_block, .. })) => {
-                file == other && block == other_block
-            }
+            (
+                Target::File(file, Change::Sector { block, .. }),
+                Target::File(other, Change::Sector { block: other_block, .. }),
+            ) => file == other && block == other_block,
             _ => false,
         }
     }
@@ -97,7 +98,8 @@ impl World {
         keep_earlier_lengths(&unsynced, &mut kept);
         let count = kept.iter().filter(|kept| **kept).count();
         let bits = kept.iter().fold(0u64, |bits, kept| bits.rotate_left(1) ^ u64::from(*kept));
-        self.trace.record(&[unsynced.len() as u64, bits], || format!("power failure: kept {count} of {}", unsynced.len()));
+        self.trace
+            .record(&[unsynced.len() as u64, bits], || format!("power failure: kept {count} of {}", unsynced.len()));
         self.lost += (unsynced.len() - count) as u64;
         self.lose(&unsynced, &kept);
         self.finish_power_failure(loss);
@@ -118,7 +120,9 @@ impl World {
         pending_ops.iter_mut().for_each(|op| self.apply_unsynced(op));
         let mut unsynced = Vec::new();
         for (inode, file) in &self.files {
-            file.each_unsynced(|sequence, change| unsynced.push(UnsyncedChange { sequence, target: Target::File(*inode, change) }));
+            file.each_unsynced(|sequence, change| {
+                unsynced.push(UnsyncedChange { sequence, target: Target::File(*inode, change) })
+            });
         }
         let names = self.names.unsynced().enumerate();
         unsynced.extend(names.map(|(index, sequence)| UnsyncedChange { sequence, target: Target::Name(index) }));
@@ -129,7 +133,9 @@ impl World {
     fn lose(&mut self, unsynced: &[UnsyncedChange], kept: &[bool]) {
         let mut names = vec![false; self.names.unsynced().count()];
         let mut rest = kept.iter();
-        for group in unsynced.chunk_by(|one, other| one.sequence == other.sequence && one.target.is_in_same_block(other.target)) {
+        for group in
+            unsynced.chunk_by(|one, other| one.sequence == other.sequence && one.target.is_in_same_block(other.target))
+        {
             let lost = group.iter().zip(&mut rest).filter(|(_, kept)| !**kept).map(|(change, _)| change.target);
             let mask = lost.fold(0u8, |mask, target| mask | target.bit());
             match group[0].target {

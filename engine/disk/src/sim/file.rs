@@ -237,7 +237,8 @@ impl File {
     /// Visits every unsynced change with its sequence number.
     pub(super) fn each_unsynced(&self, mut visit: impl FnMut(u64, Change)) {
         for block in &self.unsynced {
-            self.blocks[*block].each_unsynced(|sequence, sector| visit(sequence, Change::Sector { block: *block, sector }));
+            self.blocks[*block]
+                .each_unsynced(|sequence, sector| visit(sequence, Change::Sector { block: *block, sector }));
         }
         self.lengths.iter().for_each(|(sequence, _)| visit(*sequence, Change::Length));
     }

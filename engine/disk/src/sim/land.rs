@@ -204,8 +204,11 @@ impl World {
             }
             _ => {}
         }
-        let moved =
-            if fault == Some(FaultEffect::Short) { short_length(write.bytes.len(), write.direct) } else { write.bytes.len() };
+        let moved = if fault == Some(FaultEffect::Short) {
+            short_length(write.bytes.len(), write.direct)
+        } else {
+            write.bytes.len()
+        };
         let moved = self.bytes_that_fit(write, moved)?;
         let sequence = self.tick();
         let file = self.file(write.file);

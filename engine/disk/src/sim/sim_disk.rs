@@ -50,7 +50,14 @@ struct Inner {
 }
 
 impl SimDisk {
-    pub(super) fn new(world: SimWorld, disk: u32, incarnation: u32, root: u32, random: Random, options: &Options) -> SimDisk {
+    pub(super) fn new(
+        world: SimWorld,
+        disk: u32,
+        incarnation: u32,
+        root: u32,
+        random: Random,
+        options: &Options,
+    ) -> SimDisk {
         let handles = Handles::default();
         let root = Directory::new(root, ".".into(), &handles);
         let pool = pool_of(options.pool_bytes);
@@ -196,7 +203,9 @@ impl Disk for SimDisk {
         }
         let mut world = self.0.world.0.borrow_mut();
         world.operations += 1;
-        if let Some(FaultEffect::Errno(errno)) = world.faults.fire(OperationKind::Stat, false, &directory.path_of(name.as_str())) {
+        if let Some(FaultEffect::Errno(errno)) =
+            world.faults.fire(OperationKind::Stat, false, &directory.path_of(name.as_str()))
+        {
             return Err(refuse(errno));
         }
         let inode = inode_of(&world, self.0.disk, directory.number(), directory.path());

@@ -4,7 +4,7 @@
 //! handles.
 
 use super::descriptors::Descriptors;
-use super::operation::{self, Reply, CANCEL, DOORBELL, EntryContext, Prepared, Sleeps};
+use super::operation::{self, CANCEL, DOORBELL, EntryContext, Prepared, Reply, Sleeps};
 use super::ring::{Completion, Ring};
 use crate::buffer::Pool;
 use crate::capabilities::Capabilities;
@@ -188,7 +188,9 @@ impl UringState {
         let result = reply.and_then(|reply| match reply {
             Reply::Done => Ok(Success::Done),
             Reply::Moved(bytes) => Ok(Success::Moved(bytes)),
-            Reply::File(descriptor, access, how) => self.register_file(descriptor, (access, how), read_only).map(create_handle),
+            Reply::File(descriptor, access, how) => {
+                self.register_file(descriptor, (access, how), read_only).map(create_handle)
+            }
             Reply::Directory(descriptor) => {
                 check_ownership(&rustix::fs::fstat(&descriptor)?)?;
                 let number = self.descriptors.borrow_mut().insert_plain(descriptor);

@@ -1,12 +1,12 @@
 //! Barriers on real files, and their capability report on real file systems.
 
-use crate::support::{filled, create_file, on_ring, open_at, options, temp_dir, run};
+use crate::support::{create_file, filled, on_ring, open_at, options, run, temp_dir};
 use rustix::io::Errno;
 use std::fs;
 use strandline_disk::capabilities::{Capabilities, Journal};
 use strandline_disk::host::{Backend, DirectMode, DiskOptions};
 use strandline_disk::real::RealDisk;
-use strandline_disk::{BLOCK, Disk, DiskError, File, Position, OperationKind, transfer};
+use strandline_disk::{BLOCK, Disk, DiskError, File, OperationKind, Position, transfer};
 use strandline_testkit::mounted::Mounted;
 use strandline_testkit::seccomp;
 

@@ -1,6 +1,6 @@
 //! Operations whose futures are dropped, or that are in flight when their disk is dropped.
 
-use crate::support::{descriptors_below, filled, create_file, name, on_ring, open_at, options, temp_dir, ready, run};
+use crate::support::{create_file, descriptors_below, filled, name, on_ring, open_at, options, ready, run, temp_dir};
 use rustix::io::Errno;
 use std::collections::VecDeque;
 use std::fs;
@@ -191,7 +191,8 @@ fn leaves_alone(backend: Backend) {
     disk.turn(Wait::No).expect("a turn");
     let Some(child) = fork() else {
         // On the POSIX backend, a turn reports the fork.
-        let refused = is_on_ring || disk.turn(Wait::Event).expect_err("a forked child has no workers").errno == Errno::CHILD;
+        let refused =
+            is_on_ring || disk.turn(Wait::Event).expect_err("a forked child has no workers").errno == Errno::CHILD;
         std::mem::forget(write);
         drop((file, disk));
         end_fork(refused)

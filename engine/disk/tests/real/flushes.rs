@@ -1,6 +1,6 @@
 //! The workarounds for ext4 without a journal.
 
-use crate::support::{filled, create_file, name, open_at, options, run};
+use crate::support::{create_file, filled, name, open_at, options, run};
 use std::process::Command;
 use std::task::{Context, Waker};
 use strandline_disk::real::RealDisk;

@@ -1,6 +1,6 @@
 //! Writes that are still in flight on a throttled device after their process was killed.
 
-use crate::support::{filled, create_file, on_ring, open_at, open_file, options, run};
+use crate::support::{create_file, filled, on_ring, open_at, open_file, options, run};
 use rustix::process::{Signal, getpid, kill_process};
 use std::os::unix::process::ExitStatusExt;
 use std::time::{Duration, Instant};

@@ -1,6 +1,6 @@
 //! Behaviour under resource limits and seccomp filters. Each case runs in its own process, since limits are global.
 
-use crate::support::{filled, create_file, open_at, open_file, options, run};
+use crate::support::{create_file, filled, open_at, open_file, options, run};
 use crate::transfers::round_trip;
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use strandline_disk::host::{BACKEND_VARIABLE, Backend, DiskOptions, SetupError};
 use strandline_disk::real::RealDisk;
-use strandline_disk::{BLOCK, Disk, DiskError, Position, OperationKind, transfer};
+use strandline_disk::{BLOCK, Disk, DiskError, OperationKind, Position, transfer};
 use strandline_testkit::child::{child_with, ignore_file_size_signal};
 use strandline_testkit::{has_io_uring, seccomp, skipped};
 
@@ -290,7 +290,10 @@ fn exceeding_the_file_size_limit_fails_without_a_signal_until_it_is_raised() {
         };
         // A preallocation rereads the limit, so later writes see it.
         refused(OperationKind::Allocate, run(&disk, transfer::allocate(&disk, &short, 8 * block + 1)));
-        refused(OperationKind::WriteZeroes, run(&disk, transfer::write_zeroes(&disk, &short, Position(7 * block), 2 * block)));
+        refused(
+            OperationKind::WriteZeroes,
+            run(&disk, transfer::write_zeroes(&disk, &short, Position(7 * block), 2 * block)),
+        );
         let write = |file, at, durable| {
             run(&disk, transfer::write(&disk, file, filled(&disk, BLOCK, 1), Position(at), durable)).1
         };

@@ -1,6 +1,6 @@
 //! Many operations of all kinds at once.
 
-use crate::support::{create_file, name, on_ring, open_at, options, temp_dir, run};
+use crate::support::{create_file, name, on_ring, open_at, options, run, temp_dir};
 use std::fs;
 use std::time::Duration;
 use strandline_disk::host::DiskOptions;

@@ -1,12 +1,12 @@
 //! Directory operations, and the checks on opened files.
 
-use crate::support::{descriptors_below, filled, create_file, name, open_at, open_file, options, temp_dir, run};
+use crate::support::{create_file, descriptors_below, filled, name, open_at, open_file, options, run, temp_dir};
 use rustix::io::Errno;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::time::Duration;
-use strandline_disk::host::{Backend, DiskOptions, LOCK_NAME, RootReader, RootLock};
+use strandline_disk::host::{Backend, DiskOptions, LOCK_NAME, RootLock, RootReader};
 use strandline_disk::real::RealDisk;
 use strandline_disk::{Access, BLOCK, Disk, EntryKind, OpenFile, Operation, Position, Wait, transfer};
 use strandline_testkit::child::NOBODY;

@@ -1,6 +1,6 @@
 //! How long turns and sleeps last, and what ends them.
 
-use crate::support::{filled, create_file, on_ring, open_at, options, temp_dir, ready, run};
+use crate::support::{create_file, filled, on_ring, open_at, options, ready, run, temp_dir};
 use std::time::{Duration, Instant};
 use strandline_disk::{BLOCK, Disk, Operation, Position, Wait, transfer};
 

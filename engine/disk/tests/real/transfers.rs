@@ -1,6 +1,6 @@
 //! Reads and writes, and the kernel workers that they need.
 
-use crate::support::{filled, create_file, name, on_ring, open_at, open_file, options, temp_dir, run};
+use crate::support::{create_file, filled, name, on_ring, open_at, open_file, options, run, temp_dir};
 use futures_util::future::join_all;
 use rustix::io::Errno;
 use std::fs;

@@ -2,7 +2,7 @@
 
 use crate::support::*;
 use std::collections::BTreeSet;
-use strandline_disk::sim::{Fault, Lie, Loss, SimDisk, SimWorld, Times, FaultEffect, FaultTrigger, drive};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Lie, Loss, SimDisk, SimWorld, Times, drive};
 use strandline_disk::{Access, BLOCK, Disk, DiskError, File, OpenFile, Operation, OperationKind, transfer};
 
 /// A world with durable files `f` and `g`, of two blocks of `o` each.

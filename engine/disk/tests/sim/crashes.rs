@@ -145,8 +145,9 @@ fn any_subset_of_the_unsynced_changes_can_be_kept() {
     assert_eq!(image(Loss::First(3)), *b"nnnooooo");
     assert_eq!(image(Loss::Only(3)), *b"ooonoooo");
     assert_eq!(image(Loss::AllBut(3)), *b"nnnonnnn");
-    let prefixes: BTreeSet<Vec<u8>> =
-        (0..200).map(|seed| sectors(&world.crash_image(seed, Loss::Prefix).read_file("f").expect("it exists"))).collect();
+    let prefixes: BTreeSet<Vec<u8>> = (0..200)
+        .map(|seed| sectors(&world.crash_image(seed, Loss::Prefix).read_file("f").expect("it exists")))
+        .collect();
     assert_eq!(prefixes.len(), 9);
 }
 

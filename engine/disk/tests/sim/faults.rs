@@ -3,8 +3,10 @@
 use crate::support::*;
 use rustix::io::Errno;
 use std::collections::BTreeSet;
-use strandline_disk::sim::{Fault, Loss, SimDisk, SimWorld, Times, FaultEffect, FaultTrigger, drive};
-use strandline_disk::{Access, BLOCK, Disk, File, OpenFile, Operation, Position, Success, OperationKind, Wait, transfer};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimDisk, SimWorld, Times, drive};
+use strandline_disk::{
+    Access, BLOCK, Disk, File, OpenFile, Operation, OperationKind, Position, Success, Wait, transfer,
+};
 
 fn once(when: FaultTrigger, what: FaultEffect) -> Fault {
     Fault { when, what, times: Times::Once }
@@ -52,7 +54,11 @@ fn a_fault_matches_by_path_and_operation_kind() {
     let other = open(&disk, &disk.root(), "other", OpenFile::Existing, Access::Auto);
     let file = open_f(&disk);
     let what = FaultEffect::Errno(Errno::NOSPC);
-    world.inject(Fault { when: FaultTrigger::VerbOnPath(OperationKind::Write, "oth".into()), what, times: Times::Forever });
+    world.inject(Fault {
+        when: FaultTrigger::VerbOnPath(OperationKind::Write, "oth".into()),
+        what,
+        times: Times::Forever,
+    });
     assert_eq!(write_result(&disk, &file, BLOCK), Ok(BLOCK));
     sync(&disk, &other);
     assert_eq!(write_result(&disk, &other, BLOCK), Err(Errno::NOSPC));
@@ -100,11 +106,7 @@ fn a_failed_sync_drops_what_was_dirty_and_the_next_one_succeeds() {
         let direct = open_f(&disk);
         assert_eq!(read(&disk, &direct, 0, 2 * BLOCK), [b'o'; 2 * BLOCK], "a direct read shows the medium");
         world.kill();
-        assert_eq!(
-            world.read_file("f").expect("it exists")[..BLOCK],
-            [b'n'; BLOCK],
-            "the cache outlives the process"
-        );
+        assert_eq!(world.read_file("f").expect("it exists")[..BLOCK], [b'n'; BLOCK], "the cache outlives the process");
         let image = world.crash_image(1, Loss::KeepAll);
         assert_eq!(image.read_file("f").expect("it exists"), [b'o'; 2 * BLOCK]);
         world.drop_caches();

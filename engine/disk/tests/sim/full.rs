@@ -2,8 +2,8 @@
 
 use crate::support::*;
 use rustix::io::Errno;
-use strandline_disk::sim::{Fault, Times, FaultEffect, FaultTrigger, drive};
-use strandline_disk::{Access, BLOCK, Disk, OpenFile, Position, Space, Success, OperationKind, transfer};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Times, drive};
+use strandline_disk::{Access, BLOCK, Disk, OpenFile, OperationKind, Position, Space, Success, transfer};
 
 #[test]
 fn a_full_disk_refuses_new_blocks_and_serves_old_ones() {

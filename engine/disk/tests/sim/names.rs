@@ -3,7 +3,7 @@
 use crate::support::*;
 use rustix::io::Errno;
 use std::collections::BTreeSet;
-use strandline_disk::sim::{Fault, Loss, SimDisk, SimWorld, Times, FaultEffect, FaultTrigger, drive};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimDisk, SimWorld, Times, drive};
 use strandline_disk::{Access, BLOCK, Disk, Entry, EntryKind, OpenFile, Operation, OperationKind, transfer};
 
 fn names(world: &SimWorld) -> Vec<String> {
@@ -112,7 +112,11 @@ fn a_file_with_two_names_is_opened_only_to_be_read() {
     }
     unlink(&disk, &root, "g");
     assert!(!open_f(&disk).is_read_only(), "it has one link again");
-    world.inject(Fault { when: FaultTrigger::Verb(OperationKind::Link), what: FaultEffect::Errno(Errno::NOSPC), times: Times::Once });
+    world.inject(Fault {
+        when: FaultTrigger::Verb(OperationKind::Link),
+        what: FaultEffect::Errno(Errno::NOSPC),
+        times: Times::Once,
+    });
     assert_eq!(link("h").expect_err("no space for the entry").errno, Errno::NOSPC);
     assert_eq!(names(&world), ["f", "taken"]);
 }
@@ -214,9 +218,8 @@ fn wrong_names_get_the_errno_of_linux() {
     let disk = world.open();
     let root = disk.root();
     let run = |operation| drive(&disk, disk.start(operation)).result.map(drop).map_err(|error| error.errno);
-    let open = |text: &str, how| {
-        run(Operation::Open { directory: root.clone(), name: name(text), how, access: Access::Auto })
-    };
+    let open =
+        |text: &str, how| run(Operation::Open { directory: root.clone(), name: name(text), how, access: Access::Auto });
     assert_eq!(open("g", OpenFile::New), Err(Errno::EXIST));
     assert_eq!(open("x", OpenFile::Existing), Err(Errno::NOENT));
     assert_eq!(open("d", OpenFile::Existing), Err(Errno::ISDIR));

@@ -6,8 +6,8 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Waker};
 use std::time::Duration;
-use strandline_disk::sim::{Driven, Fault, Loss, Times, FaultEffect, FaultTrigger, drive, drive_steps};
-use strandline_disk::{BLOCK, Disk, InFlight, Operation, Position, OperationKind, Wait, transfer};
+use strandline_disk::sim::{Driven, Fault, FaultEffect, FaultTrigger, Loss, Times, drive, drive_steps};
+use strandline_disk::{BLOCK, Disk, InFlight, Operation, OperationKind, Position, Wait, transfer};
 
 /// Starts five writes and returns their completion order and the trace.
 fn order(seed: u64) -> (Vec<usize>, u64, Vec<String>) {
@@ -135,7 +135,11 @@ fn a_write_in_flight_shows_nothing_of_a_new_length_or_extent_before_it_completes
         let disk = world.open();
         let file = open_f(&disk);
         drive(&disk, transfer::allocate(&disk, &file, BLOCK as u64)).expect("free space");
-        world.inject(Fault { when: FaultTrigger::Verb(OperationKind::Write), what: FaultEffect::Delay(100), times: Times::Once });
+        world.inject(Fault {
+            when: FaultTrigger::Verb(OperationKind::Write),
+            what: FaultEffect::Delay(100),
+            times: Times::Once,
+        });
         let writing = disk.start(write_operation(&disk, &file, b'n', 0, 2 * BLOCK));
         assert_eq!(read(&disk, &file, 0, 2 * BLOCK), [0; BLOCK]);
         drive(&disk, writing).result.expect("it is written");

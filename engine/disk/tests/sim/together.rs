@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use rustix::io::Errno;
-use strandline_disk::sim::{Fault, Loss, SimWorld, Times, FaultEffect, FaultTrigger, drive};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimWorld, Times, drive};
 use strandline_disk::together::DirectorySyncer;
 use strandline_disk::{Access, Disk, Name, OpenFile, OperationKind, transfer};
 
@@ -50,7 +50,11 @@ fn a_failed_sync_is_reported_to_all_its_waiters() {
     for seed in 0..50 {
         let world = SimWorld::new(seed);
         let what = FaultEffect::Errno(Errno::IO);
-        world.inject(Fault { when: FaultTrigger::Verb(OperationKind::SyncDirectory), what: what.clone(), times: Times::Forever });
+        world.inject(Fault {
+            when: FaultTrigger::Verb(OperationKind::SyncDirectory),
+            what: what.clone(),
+            times: Times::Forever,
+        });
         assert_eq!(make(&world, 8), vec![Err(Errno::IO); 8], "seed {seed}");
         let world = SimWorld::new(seed);
         world.inject(Fault { when: FaultTrigger::KthOf(OperationKind::SyncDirectory, 1), what, times: Times::Once });

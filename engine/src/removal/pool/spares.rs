@@ -65,7 +65,8 @@ impl Spares {
         let mut state = PoolState::default();
         for (Spare { size, uid }, age) in found {
             state.bytes = state.bytes.saturating_add(size);
-            state.files
+            state
+                .files
                 .entry(size)
                 .or_default()
                 .push_back((now_ns + max_age.saturating_sub(age).as_nanos() as u64, uid));

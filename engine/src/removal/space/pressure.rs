@@ -158,11 +158,7 @@ mod tests {
             Marks { soft: 16 * MIB, hard: 8 * MIB },
             "segments as large as the disk"
         );
-        assert_eq!(
-            by_disk(0, 64 * MIB),
-            Marks { soft: 0, hard: 0 },
-            "a disk of unknown size has no watermarks"
-        );
+        assert_eq!(by_disk(0, 64 * MIB), Marks { soft: 0, hard: 0 }, "a disk of unknown size has no watermarks");
     }
 
     #[test]

@@ -17,9 +17,9 @@ use crate::scheduler::Class;
 use crate::scheduler::backlog::Work;
 use crate::segment::closed::Loaded;
 use crate::segment::compact::{Filtered, filter_batch};
-use crate::segment::filter::{Merge, SharedFilter, CompactionFilter, Sifted};
+use crate::segment::filter::{CompactionFilter, Merge, SharedFilter, Sifted};
 use crate::segment::group::Group;
-use crate::segment::pacer::{Pace, JobPacer};
+use crate::segment::pacer::{JobPacer, Pace};
 use crate::segment::reader::SegmentReader;
 use crate::segment::scrub::Target;
 use crate::segment::source::SegmentSource;
@@ -143,7 +143,12 @@ impl<D: Disk> Compactor<D> {
         }
     }
 
-    async fn work(&mut self, wanted: Wanted, sieve: &SharedFilter, stops: &Arc<AtomicBool>) -> Result<Compacted, Interrupted> {
+    async fn work(
+        &mut self,
+        wanted: Wanted,
+        sieve: &SharedFilter,
+        stops: &Arc<AtomicBool>,
+    ) -> Result<Compacted, Interrupted> {
         lock(sieve).restart();
         match wanted {
             Wanted::Sift(targets, from) => {

@@ -18,7 +18,7 @@ use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
 use crate::shard::protocol::{Admitted, Command, OrphanAnswer, SnapshotAnswer, Verdict};
 use policies::{PolicyQueue, PolicyTask};
-use quarantine::{Claimed, PendingMove, PerDirectory, Inspected, QuarantineAnswer, awaiting_removal};
+use quarantine::{Claimed, Inspected, PendingMove, PerDirectory, QuarantineAnswer, awaiting_removal};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use strandline_disk::Disk;
@@ -28,8 +28,16 @@ pub enum CatalogCompletion {
     Saved(Option<Progress>, Verdict<()>, Answer<Verdict<()>>, Admitted),
     StrayDeleted(Verdict<()>, Answer<Verdict<()>>),
     Snapshot(SnapshotAnswer, Answer<SnapshotAnswer>),
-    Inspected { directories: PerDirectory<Option<Inspected>>, hold_until_ms: u64, answer: QuarantineAnswer },
-    Quarantined { directories: PerDirectory<Option<PendingMove>>, moved: PerDirectory<Option<u64>>, answer: QuarantineAnswer },
+    Inspected {
+        directories: PerDirectory<Option<Inspected>>,
+        hold_until_ms: u64,
+        answer: QuarantineAnswer,
+    },
+    Quarantined {
+        directories: PerDirectory<Option<PendingMove>>,
+        moved: PerDirectory<Option<u64>>,
+        answer: QuarantineAnswer,
+    },
     Restored(Claimed, OrphanAnswer<()>, Answer<OrphanAnswer<String>>),
 }
 

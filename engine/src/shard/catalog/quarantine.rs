@@ -21,7 +21,7 @@ use crate::shard::context::Context;
 use crate::shard::context::Env;
 use crate::shard::context::siblings::Claim;
 use crate::shard::core::Core;
-use crate::shard::protocol::{QuarantineOutcome, OrphanAnswer, Sighted};
+use crate::shard::protocol::{OrphanAnswer, QuarantineOutcome, Sighted};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use std::collections::{HashMap, HashSet};
@@ -130,7 +130,8 @@ impl<D: Disk> Catalog<D> {
             check_orphan(state, &inspected)?;
             reserve_move(cx, state, inspected, hold_until_ms).map(Some)
         });
-        let (directories, moves_first): (PerDirectory<_>, _) = (directories.collect(), sabotaged!(cx.config, MoveBeforeEdit));
+        let (directories, moves_first): (PerDirectory<_>, _) =
+            (directories.collect(), sabotaged!(cx.config, MoveBeforeEdit));
         let durable = if moves_first { Vec::new() } else { submit_edits(&env.edits, &directories) };
         cx.spawn(&self.mailbox, async move {
             let durable = join_all(durable).await;
@@ -190,7 +191,9 @@ pub fn finish<D: Disk>(
         let (siblings, FileRelease { uid, record, .. }) = (&core.cx.siblings, outgoing.release.clone());
         drop(outgoing);
         match moved {
-            Ok(Some(ctime_ms)) => _ = siblings.held.put(uid, Some(CachedInspection { contents: inspected.contents, ctime_ms })),
+            Ok(Some(ctime_ms)) => {
+                _ = siblings.held.put(uid, Some(CachedInspection { contents: inspected.contents, ctime_ms }))
+            }
             Ok(None) => {}
             // Its name stays reserved until the next attempt or the next open.
             Err(_) => siblings.removal.pending.note(std::iter::once((uid, &record))),
@@ -297,7 +300,11 @@ async fn inspect<D: Disk>(
 }
 
 /// Looks for the directories' uids among all listed segments, in steps.
-async fn find_live_files<D: Disk>(env: &Env<D>, listed: &ListedFiles, directories: &mut PerDirectory<Option<Inspected>>) {
+async fn find_live_files<D: Disk>(
+    env: &Env<D>,
+    listed: &ListedFiles,
+    directories: &mut PerDirectory<Option<Inspected>>,
+) {
     let uids: HashSet<&Uid> =
         directories.iter().flatten().flatten().flat_map(|inspected| &inspected.contents.uids).collect();
     let mut live = HashMap::new();

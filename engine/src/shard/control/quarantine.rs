@@ -14,7 +14,7 @@ use crate::removal::reclaim::release::FileRelease;
 use crate::removal::reclaim::trash;
 use crate::segment::closed::Closed;
 use crate::shard::context::siblings::Claim;
-use crate::shard::protocol::{QuarantineOutcome, OrphanAnswer, Verdict};
+use crate::shard::protocol::{OrphanAnswer, QuarantineOutcome, Verdict};
 use strandline_disk::Disk;
 
 pub struct Quarantine {
@@ -39,7 +39,13 @@ impl Quarantine {
 }
 
 impl<D: Disk> Runner<'_, D> {
-    pub fn quarantine(&mut self, seq: Seq, uid: Uid, hold_until_ms: u64, answer: Answer<OrphanAnswer<QuarantineOutcome>>) {
+    pub fn quarantine(
+        &mut self,
+        seq: Seq,
+        uid: Uid,
+        hold_until_ms: u64,
+        answer: Answer<OrphanAnswer<QuarantineOutcome>>,
+    ) {
         let (closed, claim) = match self.claim_oldest(seq, uid) {
             Ok(Some(found)) => found,
             other => return answer.give(other.map(|_| QuarantineOutcome::Absent)),

@@ -285,7 +285,8 @@ impl<D: Disk> Truncation<D> {
         env.register(&closed.id)
             .await
             .map_err(|Refusal { reason }| VerbError::Host { segment: closed.id.clone(), reason })?;
-        let (successor, file, directory) = Successor::begin(&env.disk, &env.edits, &env.siblings.removal, &closed).await?;
+        let (successor, file, directory) =
+            Successor::begin(&env.disk, &env.edits, &env.siblings.removal, &closed).await?;
         let (uid, generation, sealed_at_ms) = (successor.uid, successor.generation, self.sealed_at_ms);
         // The size of an evicted segment leaves space only for a sparse index.
         let dense = seal::fitting_size(loaded.data_end, loaded.data_end.0 as usize / BLOCK);

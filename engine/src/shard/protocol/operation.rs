@@ -1,6 +1,6 @@
 //! Control operations on a log, and their results.
 
-use super::catalog::{QuarantineOutcome, OrphanAnswer};
+use super::catalog::{OrphanAnswer, QuarantineOutcome};
 use crate::error::ReplicationError;
 use crate::error::{Latch, VerbError};
 use crate::id::{Cleaned, Epoch, Generation, LogId, Offset, SegmentId, Seq, Uid};

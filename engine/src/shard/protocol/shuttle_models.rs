@@ -65,7 +65,8 @@ fn call(shared: &Arc<ModelState>, caller: usize) -> usize {
             1 => responses += check_response(shuttle::future::block_on(pending), offset),
             _ => {
                 let sum = shared.clone();
-                pending.on_ready(move |answer| _ = sum.called.fetch_add(check_response(answer, offset), Ordering::SeqCst));
+                pending
+                    .on_ready(move |answer| _ = sum.called.fetch_add(check_response(answer, offset), Ordering::SeqCst));
             }
         }
     }

@@ -3,7 +3,7 @@
 //! A reader is sequential if it starts where a recent read of that log ended, however many other logs it read between.
 
 use super::fetch::{SegmentVersion, file_key};
-use super::{ShardReader, ReaderCompletion, remote};
+use super::{ReaderCompletion, ShardReader, remote};
 use crate::format::segment::DATA_START;
 use crate::id::Offset;
 use crate::log::locate::{ReadStart, locate};
@@ -167,7 +167,12 @@ impl ShardReader {
                     if closed.evicted.is_some() {
                         let from =
                             self.history.position(number, offset, file_key(log, closed.uid)).unwrap_or(DATA_START);
-                        return remote::read_ahead(log.segments.closed().range(closed_index..), from, bytes, cx.now().boot_ns);
+                        return remote::read_ahead(
+                            log.segments.closed().range(closed_index..),
+                            from,
+                            bytes,
+                            cx.now().boot_ns,
+                        );
                     }
                     let Some(loaded) = &closed.loaded else {
                         if !cx.descriptors.are_scarce() && self.opening.insert(number) {

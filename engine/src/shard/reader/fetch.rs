@@ -3,7 +3,7 @@
 use super::ahead::limits;
 use super::spilled::SpilledRead;
 use super::window::Plan;
-use super::{ShardReader, ReaderCompletion, Retry, remote};
+use super::{ReaderCompletion, Retry, ShardReader, remote};
 use crate::error::ReadError;
 use crate::id::{Epoch, Offset, Seq, Uid};
 use crate::log::Log;

@@ -3,7 +3,7 @@
 use super::fetch::{ReadRange, SegmentVersion, cannot_open, file_key, has_left, plan_active, read_closed};
 use super::spilled::SpilledRead;
 use super::window::Plan;
-use super::{ShardReader, ReaderCompletion, Retry, remote};
+use super::{ReaderCompletion, Retry, ShardReader, remote};
 use crate::batch::StoredBatch;
 use crate::encryption::Decryptor;
 use crate::error::ReadError;

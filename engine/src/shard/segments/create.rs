@@ -81,7 +81,11 @@ impl<D: Disk> Creator<D> {
     }
 
     /// Creates a segment and releases `replaced`.
-    async fn create_segment(&self, mut segment: SegmentId, replaced: Option<Unopened>) -> Result<PreparedFile, PrepareError> {
+    async fn create_segment(
+        &self,
+        mut segment: SegmentId,
+        replaced: Option<Unopened>,
+    ) -> Result<PreparedFile, PrepareError> {
         // A failed manifest may still have recorded the previous attempt's file, so that file must not be replaced.
         if let Some(error) = self.env.edits.refusal() {
             return Err(PrepareError::Manifest(error));

@@ -135,7 +135,10 @@ mod tests {
         assert_eq!(for_limits(&limits(Some(4_096), Some(512 << 20))), []);
         let tight = Limits { file_bytes: Some(5), ..limits(Some(1_024), Some(1 << 20)) };
         let messages = for_limits(&tight).iter().map(ToString::to_string).collect::<String>();
-        assert!(messages.contains("1024 files") && messages.contains("4096 or more") && messages.contains("MemoryMax="), "{messages}");
+        assert!(
+            messages.contains("1024 files") && messages.contains("4096 or more") && messages.contains("MemoryMax="),
+            "{messages}"
+        );
         assert!(messages.contains("limit is 5 bytes"), "{messages}");
     }
 }

@@ -99,7 +99,9 @@ impl Backup {
         let root = cli.root()?;
         check_store(root)?;
         let run = self.begin(cli, vec![root])?;
-        let taken = run.take(StoreHandle::open(cli), |handle, name| handle.request::<SnapshotTaken>(AdminRequest::TakeSnapshot { name }));
+        let taken = run.take(StoreHandle::open(cli), |handle, name| {
+            handle.request::<SnapshotTaken>(AdminRequest::TakeSnapshot { name })
+        });
         let report = run.finish(taken.and_then(|taken| run.copy(cli, &run.source(root)?, "", &taken)))?;
         let remote = crate::metadata::read(&report.path).ok().as_ref().and_then(RequiredSegments::of);
         print(cli, &WithRemote { report: &report, remote })?;
@@ -111,7 +113,8 @@ impl Backup {
         let cli = &at_present_drive(cli);
         let Some(drives) = scope::drives(cli)? else { return self.run(cli) };
         let run = self.begin(cli, drives.iter().filter_map(|drive| drive.require().ok()).collect())?;
-        let taken = run.take(StoreHandle::open_any_drive(cli), |handle, name| handle.perform(Operation::SnapshotNode { name }));
+        let taken =
+            run.take(StoreHandle::open_any_drive(cli), |handle, name| handle.perform(Operation::SnapshotNode { name }));
         let report = run.finish(taken.and_then(|taken| run.copy_all(cli, &drives, taken)))?;
         print(cli, &report)?;
         Ok(if report.is_complete { Exit::Well } else { Exit::Found })
@@ -214,7 +217,12 @@ impl Run<'_> {
         removed.map(|()| report)
     }
 
-    fn copy_all(&self, cli: &Cli, drives: &[DriveRoot], taken: Vec<OnDrive<SnapshotTaken>>) -> Result<BackupReport, OpsError> {
+    fn copy_all(
+        &self,
+        cli: &Cli,
+        drives: &[DriveRoot],
+        taken: Vec<OnDrive<SnapshotTaken>>,
+    ) -> Result<BackupReport, OpsError> {
         let failed = |error| self.options.failed(error);
         let partial = self.destination.partial();
         let mut all = BackupReport { is_complete: true, ..BackupReport::default() };
@@ -280,6 +288,15 @@ impl Run<'_> {
         strandline_sweeper::last_run::LastRun::copy(cli.root()?, &path);
         let Copier { copied_bytes, shared_bytes, .. } = copier;
         let segments = *segments;
-        Ok(BackupReport { path, is_complete, segments, copied_bytes, shared_bytes, problems, corrupt, pruned: Vec::new() })
+        Ok(BackupReport {
+            path,
+            is_complete,
+            segments,
+            copied_bytes,
+            shared_bytes,
+            problems,
+            corrupt,
+            pruned: Vec::new(),
+        })
     }
 }

@@ -192,7 +192,8 @@ fn allocated(path: &Path, depth: u32, counted: &mut HashSet<u64>) -> io::Result<
 
 impl fmt::Display for Usage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let row = |name: &str, space: &Space| [bytes(space.logical_bytes), bytes(space.allocated_bytes), name.to_owned()];
+        let row =
+            |name: &str, space: &Space| [bytes(space.logical_bytes), bytes(space.allocated_bytes), name.to_owned()];
         let topics = self.topics.iter().map(|(topic, space)| row(&format!("topic {topic}"), space));
         let rest = [("spare", &self.spare), ("trash", &self.trash), ("manifest", &self.manifest)];
         let journal = Space { allocated_bytes: self.journal_bytes, ..Space::default() };

@@ -24,8 +24,8 @@ pub(super) fn run(dump: &Dump, root: &Path, view: &View, output: &mut Output) ->
     while output.left > 0 {
         let request =
             ReadRecords { topic: dump.what.clone(), range: dump.range, next: next.clone(), from, forms: dump.forms };
-        let live =
-            Client::find(root).and_then(|client| StoreHandle::Socket(client).perform(Operation::ReadRecords(request)).ok());
+        let live = Client::find(root)
+            .and_then(|client| StoreHandle::Socket(client).perform(Operation::ReadRecords(request)).ok());
         let pause = if let Some(RecordsRead { batches, topic_id, next: reached }) = live {
             if topic_id.is_some()
                 && std::mem::replace(&mut followed, topic_id.clone()).is_some_and(|old| Some(old) != topic_id)

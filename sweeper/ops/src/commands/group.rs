@@ -64,7 +64,8 @@ impl GroupCommand {
                 super::topic::perform(cli, Operation::DeleteGroup { group: name(&group)? }).map(drop)
             }
             GroupCommand::Reset { group, topic, range, to, dry_run, yes } => {
-                let (handle, reset) = (StoreHandle::Socket(client), Reset { group: name(&group)?, topic, range, to, dry_run });
+                let (handle, reset) =
+                    (StoreHandle::Socket(client), Reset { group: name(&group)?, topic, range, to, dry_run });
                 let send = |dry_run| {
                     handle.perform::<OffsetsReset>(Operation::ResetOffsets(Reset { dry_run, ..reset.clone() }))
                 };

@@ -133,17 +133,19 @@ pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
             };
             topic::perform(&Cli::from_arg_matches(matches).map_err(usage)?, binding)
         }
-        Some((name, ..)) if ExtraCommand::has_subcommand(name) => match ExtraCommand::from_arg_matches(matches).map_err(usage)? {
-            ExtraCommand::Backup(backup) if all_drives => backup.run_on_all(cli),
-            ExtraCommand::Backup(backup) => per_drive(&|cli| backup.run(cli)),
-            ExtraCommand::Drive(drive) => drive.run(cli),
-            ExtraCommand::DebugBundle(bundle) => bundle.run(cli),
-            ExtraCommand::Topic(topic) => topic.run(cli),
-            ExtraCommand::Seal(seal) => seal.run(cli),
-            ExtraCommand::Group(group) => group.run(cli),
-            ExtraCommand::Key(key) => key.run(cli),
-            ExtraCommand::MoveBucket => per_drive(&bucket::move_bucket),
-        },
+        Some((name, ..)) if ExtraCommand::has_subcommand(name) => {
+            match ExtraCommand::from_arg_matches(matches).map_err(usage)? {
+                ExtraCommand::Backup(backup) if all_drives => backup.run_on_all(cli),
+                ExtraCommand::Backup(backup) => per_drive(&|cli| backup.run(cli)),
+                ExtraCommand::Drive(drive) => drive.run(cli),
+                ExtraCommand::DebugBundle(bundle) => bundle.run(cli),
+                ExtraCommand::Topic(topic) => topic.run(cli),
+                ExtraCommand::Seal(seal) => seal.run(cli),
+                ExtraCommand::Group(group) => group.run(cli),
+                ExtraCommand::Key(key) => key.run(cli),
+                ExtraCommand::MoveBucket => per_drive(&bucket::move_bucket),
+            }
+        }
         _ => match &Cli::from_arg_matches(matches).map_err(usage)? {
             Cli { command: Command::Snapshot(snapshot::SnapshotCommand::Take { name }), .. } if all_drives => {
                 snapshot::take_all(cli, name)
@@ -191,7 +193,10 @@ fn run_at_root(cli: &Cli) -> Result<Exit, OpsError> {
 /// Sends one request to the store and prints the response.
 fn run_request<T: Serialize + DeserializeOwned + Display>(cli: &Cli, request: AdminRequest) -> Result<T, OpsError> {
     let handle = StoreHandle::open(cli)?;
-    let frees = matches!(request, AdminRequest::Sweep { dry_run: false } | AdminRequest::Compact { dry_run: false } | AdminRequest::Trim { .. });
+    let frees = matches!(
+        request,
+        AdminRequest::Sweep { dry_run: false } | AdminRequest::Compact { dry_run: false } | AdminRequest::Trim { .. }
+    );
     let response = handle.request(request)?;
     // Print before closing: the response is valid even if closing fails.
     print(cli, &response)?;

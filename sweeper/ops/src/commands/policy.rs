@@ -122,13 +122,17 @@ impl PolicyCommand {
                 confirm_clearing(cli, &args, None)?;
                 run_request::<Done>(cli, AdminRequest::SetGlobal { fields: fields(&args)? }).map(drop)
             }
-            PolicyCommand::Delete { name, force } => run_request::<Done>(cli, AdminRequest::DeletePolicy { name, force }).map(drop),
+            PolicyCommand::Delete { name, force } => {
+                run_request::<Done>(cli, AdminRequest::DeletePolicy { name, force }).map(drop)
+            }
             PolicyCommand::List => print(cli, &list(cli)?),
             PolicyCommand::Get { topic } => get(cli, topic).map(|()| super::expiring::note_hold(cli)),
             PolicyCommand::Preview { topic, policy } => {
                 run_request::<PolicyPreview>(cli, AdminRequest::PreviewPolicy { topic, policy }).map(drop)
             }
-            PolicyCommand::Bind { topic, policy } => run_request::<Done>(cli, AdminRequest::BindPolicy { topic, policy }).map(drop),
+            PolicyCommand::Bind { topic, policy } => {
+                run_request::<Done>(cli, AdminRequest::BindPolicy { topic, policy }).map(drop)
+            }
             PolicyCommand::Unbind { topic } => run_request::<Done>(cli, AdminRequest::UnbindPolicy { topic }).map(drop),
         }?;
         Ok(Exit::Well)
@@ -163,7 +167,9 @@ fn list(cli: &Cli) -> Result<Policies, OpsError> {
     let root = cli.root()?;
     match Client::find(root) {
         Some(client) => StoreHandle::Socket(client).request(AdminRequest::Policies {}),
-        None if super::scope::layout(cli).is_some() => StoreHandle::open_any_drive(cli)?.request(AdminRequest::Policies {}),
+        None if super::scope::layout(cli).is_some() => {
+            StoreHandle::open_any_drive(cli)?.request(AdminRequest::Policies {})
+        }
         None => Ok(desk::policies_to_wire(&View::open(root)?.read()?.state.policies)),
     }
 }

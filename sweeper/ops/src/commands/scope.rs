@@ -26,7 +26,8 @@ impl DriveRoot {
 
 /// The drives of the node at `--root`, or `None` if that is a store of its own.
 pub(super) fn drives(cli: &Cli) -> Result<Option<Vec<DriveRoot>>, OpsError> {
-    let root = |(number, path, is_present): (usize, &Path, bool)| DriveRoot { number, path: path.to_owned(), is_present };
+    let root =
+        |(number, path, is_present): (usize, &Path, bool)| DriveRoot { number, path: path.to_owned(), is_present };
     Ok(Discovery::of(cli.root()?)?.map(|found| found.drives().map(root).collect()))
 }
 

@@ -75,7 +75,10 @@ impl SnapshotCommand {
                 let path = cli.root()?.join(&snapshot.path);
                 let picture = strandline::view::View::open(&path).and_then(|view| view.read());
                 let taken = Taken { snapshot, keys: key_usage::problems(cli, &path, &[]).unwrap_or_default() };
-                print(cli, &WithRemote { report: &taken, remote: picture.ok().as_ref().and_then(RequiredSegments::of) })?;
+                print(
+                    cli,
+                    &WithRemote { report: &taken, remote: picture.ok().as_ref().and_then(RequiredSegments::of) },
+                )?;
                 handle.close()?;
                 Ok(if taken.snapshot.is_complete() && taken.keys.is_empty() { Exit::Well } else { Exit::Found })
             }

@@ -1,6 +1,6 @@
 //! Data for the dashboard's topic and group pages.
 
-use crate::desk::{ConsumerLag, AdminService, Group, GroupMember, no_such_group};
+use crate::desk::{AdminService, ConsumerLag, Group, GroupMember, no_such_group};
 use crate::error::OpsError;
 use crate::wire;
 use serde::Serialize;

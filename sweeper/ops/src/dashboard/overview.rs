@@ -169,7 +169,12 @@ fn unavailable(code: &str, error: &dyn std::error::Error) -> OpsError {
 }
 
 /// Summarizes the topics, largest first, since those matter most when a disk is full.
-fn topics(service: &AdminService, logs: &[(LogInfo, LogExplained)], policies: &Policies, now_ms: u64) -> Vec<TopicSummary> {
+fn topics(
+    service: &AdminService,
+    logs: &[(LogInfo, LogExplained)],
+    policies: &Policies,
+    now_ms: u64,
+) -> Vec<TopicSummary> {
     let mut topics = BTreeMap::<Topic, TopicSummary>::new();
     for (info, explained) in logs {
         let topic = topic_of(&mut topics, info, policies);
@@ -188,7 +193,11 @@ fn topics(service: &AdminService, logs: &[(LogInfo, LogExplained)], policies: &P
 }
 
 /// Adds a log to its topic's summary and returns the summary.
-fn topic_of<'a>(topics: &'a mut BTreeMap<Topic, TopicSummary>, info: &LogInfo, policies: &Policies) -> &'a mut TopicSummary {
+fn topic_of<'a>(
+    topics: &'a mut BTreeMap<Topic, TopicSummary>,
+    info: &LogInfo,
+    policies: &Policies,
+) -> &'a mut TopicSummary {
     let topic = &info.id.topic;
     let summary = topics.entry(topic.clone()).or_insert_with(|| {
         let bound = policies.bindings.get(topic);

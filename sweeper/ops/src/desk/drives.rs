@@ -103,7 +103,10 @@ impl AdminService {
         let drives = self.node.all_drives();
         let own =
             drives.iter().find(|drive| self.is_pinned_to_drive && std::sync::Arc::ptr_eq(drive.store(), &self.store));
-        AdminService { is_pinned_to_drive: self.is_pinned_to_drive, ..self.on(&own.cloned().unwrap_or_else(|| self.node.lead())) }
+        AdminService {
+            is_pinned_to_drive: self.is_pinned_to_drive,
+            ..self.on(&own.cloned().unwrap_or_else(|| self.node.lead()))
+        }
     }
 
     /// Executes a request on each drive in turn.

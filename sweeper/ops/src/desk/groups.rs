@@ -1,6 +1,6 @@
 //! Lists consumer groups and resets their offsets.
 
-use super::{ConsumerLag, AdminService, topic};
+use super::{AdminService, ConsumerLag, topic};
 use crate::error::{Exit, OpsError};
 use crate::topic_text::show;
 use crate::wire::Done;

@@ -22,7 +22,8 @@ impl AdminService {
 
     pub(super) fn log(&self, topic: &str, range: u32) -> Result<strandline::Log, OpsError> {
         let id = AdminService::log_id(topic, range)?;
-        strandline::pending::block_on(self.node().find(&id.topic, id.range))?.ok_or_else(|| AdminService::no_such_log(&id))
+        strandline::pending::block_on(self.node().find(&id.topic, id.range))?
+            .ok_or_else(|| AdminService::no_such_log(&id))
     }
 
     pub(super) fn trim(&self, topic: &str, range: u32, before: u64, actor: &str) -> Result<Done, OpsError> {

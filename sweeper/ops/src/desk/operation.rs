@@ -107,7 +107,15 @@ impl Operation {
     }
 
     pub(crate) fn covers_one_drive(&self) -> bool {
-        matches!(self, Operation::Request(AdminRequest::Sweep { .. } | AdminRequest::Compact { .. } | AdminRequest::Orphans {} | AdminRequest::Capabilities {}))
+        matches!(
+            self,
+            Operation::Request(
+                AdminRequest::Sweep { .. }
+                    | AdminRequest::Compact { .. }
+                    | AdminRequest::Orphans {}
+                    | AdminRequest::Capabilities {}
+            )
+        )
     }
 
     /// The minimum role.

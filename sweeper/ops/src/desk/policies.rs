@@ -168,7 +168,8 @@ pub(crate) fn of_topic(
     let stored = TopicPolicy { global: defaults.under(&all.global), ..all.get(topic) };
     let effective = in_force(all, topic, (defaults, segment_max_age_ms), backstop);
     let mut fields = fields(&effective);
-    let configured = [stored.global.max_age_ms != all.global.max_age_ms, stored.global.max_bytes != all.global.max_bytes];
+    let configured =
+        [stored.global.max_age_ms != all.global.max_age_ms, stored.global.max_bytes != all.global.max_bytes];
     for (field, _) in
         fields.iter_mut().zip(configured).filter(|(field, is_configured)| *is_configured && field.origin == "global")
     {

@@ -2,7 +2,7 @@
 
 use super::AdminService;
 use crate::error::{Exit, OpsError};
-use crate::settings::{BAD_REMOTE, Reloaded, Settings, ChangedSetting};
+use crate::settings::{BAD_REMOTE, ChangedSetting, Reloaded, Settings};
 use std::sync::{MutexGuard, PoisonError};
 use strandline::{Audited, Deed};
 

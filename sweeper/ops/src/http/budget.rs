@@ -53,7 +53,8 @@ mod tests {
     fn the_bucket_drains_and_refills_up_to_its_burst() {
         let mut bucket = TokenBucket::full(Budget { per_second: 2.0, burst: 3.0 });
         let start = Instant::now();
-        let taken = |bucket: &mut TokenBucket, at: Duration| (0..10).filter(|_| bucket.take(start + at).is_ok()).count();
+        let taken =
+            |bucket: &mut TokenBucket, at: Duration| (0..10).filter(|_| bucket.take(start + at).is_ok()).count();
         assert_eq!(taken(&mut bucket, Duration::ZERO), 3);
         assert_eq!(bucket.take(start), Err(Duration::from_millis(500)));
         assert_eq!(taken(&mut bucket, Duration::from_secs(1)), 2);

@@ -59,7 +59,10 @@ impl HttpApi {
         let pulse = Arc::new(service.node().pulse(every, move || application.as_ref()?.bytes_out())?);
         let (overview, scrape) = (Overview::new(pulse.clone()), Scrape::new(pulse));
         let permits = Arc::new(Semaphore::new(CONCURRENT_MAX));
-        Ok(HttpApi(Arc::new(ApiState { access: Arc::new(Tokens::new(access)), permits, overview, scrape }), Arc::new(service)))
+        Ok(HttpApi(
+            Arc::new(ApiState { access: Arc::new(Tokens::new(access)), permits, overview, scrape }),
+            Arc::new(service),
+        ))
     }
 
     /// The service for the socket of one drive.
@@ -100,8 +103,12 @@ impl HttpApi {
         caller.check(operation.needs())?;
         let changes = operation.needs() > Role::Reader && !matches!(operation, Operation::ReadRecords(_));
         let perform = move |service: &AdminService| {
-            let drive = Some(service.node().home()).filter(|drive| operation.covers_one_drive() && drive.goes_offline());
-            (drive.map(Drive::number), service.perform(operation, &caller.actor).and_then(|done| crate::desk::json(&done)))
+            let drive =
+                Some(service.node().home()).filter(|drive| operation.covers_one_drive() && drive.goes_offline());
+            (
+                drive.map(Drive::number),
+                service.perform(operation, &caller.actor).and_then(|done| crate::desk::json(&done)),
+            )
         };
         let (drive, result) = self.run_blocking(perform).await?;
         if changes {
@@ -131,10 +138,14 @@ impl HttpApi {
 
     /// Runs `work` on a blocking thread, within the concurrency limit. Once started, it runs to completion even if the
     /// client disconnects.
-    async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce(&AdminService) -> T + Send + 'static) -> Result<T, HttpError> {
+    async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&AdminService) -> T + Send + 'static,
+    ) -> Result<T, HttpError> {
         let busy = || {
-            let message =
-                format!("{CONCURRENT_MAX} requests are in progress and none finished within {PERMIT_TIMEOUT:?}: retry later");
+            let message = format!(
+                "{CONCURRENT_MAX} requests are in progress and none finished within {PERMIT_TIMEOUT:?}: retry later"
+            );
             HttpError::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message).retry_after(PERMIT_TIMEOUT)
         };
         let permit = tokio::time::timeout(PERMIT_TIMEOUT, self.0.permits.clone().acquire_owned()).await;

@@ -2,7 +2,9 @@
 
 use super::guard::Caller;
 use super::office::HttpApi;
-use super::parts::{TrimParams, PolicyParam, DryRun, NoParams, Force, PathName, Params, PartitionParam, json_body, query};
+use super::parts::{
+    DryRun, Force, NoParams, Params, PartitionParam, PathName, PolicyParam, TrimParams, json_body, query,
+};
 use super::refusal::{HttpError, json, typed};
 use crate::ask::{AdminRequest, Role};
 use crate::dashboard::details;
@@ -64,12 +66,17 @@ impl Session {
 pub(super) fn all() -> Router<HttpApi> {
     let read = |request: AdminRequest| get(|session: Session| session.execute(request));
     let change = |request: AdminRequest| |session: Session, _: Params<NoParams>| session.execute(request);
-    let change_named =
-        |build: fn(String) -> AdminRequest| move |session: Session, PathName(name), _: Params<NoParams>| session.execute(build(name));
-    let pass = |build: fn(bool) -> AdminRequest| move |session: Session, Params(DryRun { dry_run })| session.execute(build(dry_run));
+    let change_named = |build: fn(String) -> AdminRequest| {
+        move |session: Session, PathName(name), _: Params<NoParams>| session.execute(build(name))
+    };
+    let pass = |build: fn(bool) -> AdminRequest| {
+        move |session: Session, Params(DryRun { dry_run })| session.execute(build(dry_run))
+    };
     let read_each = |request: AdminRequest| get(|session: Session| session.perform(Operation::OnEachDrive(request)));
     let pass_each = |build: fn(bool) -> AdminRequest| {
-        post(move |session: Session, Params(DryRun { dry_run })| session.perform(Operation::OnEachDrive(build(dry_run))))
+        post(move |session: Session, Params(DryRun { dry_run })| {
+            session.perform(Operation::OnEachDrive(build(dry_run)))
+        })
     };
     Router::new()
         .route("/drives", get(drives))
@@ -102,13 +109,18 @@ pub(super) fn all() -> Router<HttpApi> {
             get(async |session: Session| session.0.call(|service| Ok(service.running_settings().shown())).await),
         )
         .route("/consumers", get(async |session: Session| session.0.call(|service| Ok(service.consumers())).await))
-        .route("/groups", get(async |session: Session| session.0.call(|service| Ok(service.groups(&service.consumers()))).await))
+        .route(
+            "/groups",
+            get(async |session: Session| session.0.call(|service| Ok(service.groups(&service.consumers()))).await),
+        )
         .route("/groups/reset", post(reset_offsets))
         .route("/orphans", read(AdminRequest::Orphans {}))
         .route(
             "/orphans/confirm",
-            get(async |session: Session| session.0.call(|service| Ok(service.on_unconfirmed_drive().unconfirmed_orphans())).await)
-                .post(confirm_orphans),
+            get(async |session: Session| {
+                session.0.call(|service| Ok(service.on_unconfirmed_drive().unconfirmed_orphans())).await
+            })
+            .post(confirm_orphans),
         )
         .route("/orphans/{uid}", delete(change_named(|uid| AdminRequest::DropOrphan { uid })))
         .route("/orphans/{uid}/restore", post(change_named(|uid| AdminRequest::RestoreOrphan { uid })))
@@ -145,7 +157,11 @@ async fn delete_topic(session: Session, PathName(topic): PathName, _: Params<NoP
     session.perform(Operation::DeleteTopic { topic }).await
 }
 
-async fn seal(session: Session, PathName(topic): PathName, Params(PartitionParam { range }): Params<PartitionParam>) -> ApiResult {
+async fn seal(
+    session: Session,
+    PathName(topic): PathName,
+    Params(PartitionParam { range }): Params<PartitionParam>,
+) -> ApiResult {
     session.perform(Operation::seal(topic, range)).await
 }
 
@@ -235,7 +251,11 @@ async fn explain(session: Session, PathName(topic): PathName, uri: Uri) -> ApiRe
     session.execute(AdminRequest::Explain { topic, range: range.unwrap_or(0) }).await
 }
 
-async fn trim(session: Session, PathName(topic): PathName, Params(TrimParams { range, before }): Params<TrimParams>) -> ApiResult {
+async fn trim(
+    session: Session,
+    PathName(topic): PathName,
+    Params(TrimParams { range, before }): Params<TrimParams>,
+) -> ApiResult {
     session.execute(AdminRequest::Trim { topic, range, before }).await
 }
 
@@ -274,7 +294,11 @@ async fn set_global(session: Session, request: Request) -> ApiResult {
     session.execute(AdminRequest::SetGlobal { fields }).await
 }
 
-async fn delete_policy(session: Session, PathName(name): PathName, Params(Force { force }): Params<Force>) -> ApiResult {
+async fn delete_policy(
+    session: Session,
+    PathName(name): PathName,
+    Params(Force { force }): Params<Force>,
+) -> ApiResult {
     session.execute(AdminRequest::DeletePolicy { name, force }).await
 }
 

@@ -1,8 +1,8 @@
 //! Renders metrics in Prometheus text format. It uses its own recorder, so the application's is unaffected.
 
 use super::ResponseCache;
-use crate::desk::ConsumerLag;
 use crate::desk::AdminService;
+use crate::desk::ConsumerLag;
 use crate::topic_text::read_bytes;
 use axum::body::Bytes;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
@@ -51,9 +51,10 @@ impl Scrape {
             let mut publisher = self.publisher.lock().unwrap_or_else(PoisonError::into_inner);
             metrics::with_local_recorder(&self.recorder, || {
                 service.node().publish_drives(&mut publisher);
-                let lags = service.consumers().into_iter().map(|ConsumerLag { group, topic, partition, lag, .. }| {
-                    (group, read_bytes(&topic).unwrap_or_default(), partition, lag)
-                });
+                let lags =
+                    service.consumers().into_iter().map(|ConsumerLag { group, topic, partition, lag, .. }| {
+                        (group, read_bytes(&topic).unwrap_or_default(), partition, lag)
+                    });
                 publish_consumer_lag(lags.collect());
                 service.node().publish_metrics();
             });

@@ -4,8 +4,8 @@ use super::Settings;
 use super::knob::Knob;
 use super::value::AgeOrOff;
 use super::value::{
-    Optional, Bytes, BytesOrAuto, BytesOrOff, Count, CountOrAuto, File, Millis, MillisOrOff, Names, Paths, Switch, Text,
-    Time, TimeOrOff, Url, Keyword,
+    Bytes, BytesOrAuto, BytesOrOff, Count, CountOrAuto, File, Keyword, Millis, MillisOrOff, Names, Optional, Paths,
+    Switch, Text, Time, TimeOrOff, Url,
 };
 
 /// Defines a setting from its name, value syntax, field path in `Settings` and description.

@@ -12,9 +12,9 @@ mod value;
 
 pub use knob::Knob;
 pub use knobs::KNOBS;
-pub(crate) use reload::SettingRow;
 /// The former name of [`ChangedSetting`].
 pub use reload::ChangedSetting as Turned;
+pub(crate) use reload::SettingRow;
 pub use reload::{ChangedSetting, Reloaded};
 pub(crate) use remote::BAD_REMOTE;
 
@@ -156,7 +156,9 @@ impl Settings {
         let mut variables: Vec<(String, OsString)> = environment
             .into_iter()
             .filter_map(|(name, text)| Some((name.into_string().ok()?, text)))
-            .filter(|(name, text)| name.starts_with(PREFIX) && !CLI_VARIABLES.contains(&name.as_str()) && !text.is_empty())
+            .filter(|(name, text)| {
+                name.starts_with(PREFIX) && !CLI_VARIABLES.contains(&name.as_str()) && !text.is_empty()
+            })
             .collect();
         variables.sort();
         for (variable, text) in variables {

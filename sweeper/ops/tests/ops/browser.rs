@@ -120,7 +120,8 @@ impl Browser {
     /// Waits until a script evaluates to a truthy value.
     pub fn wait_for(&mut self, script: &str) {
         let begun = Instant::now();
-        while self.evaluate(&format!("(() => {{ try {{ return Boolean({script}) }} catch {{ return false }} }})()")) != true
+        while self.evaluate(&format!("(() => {{ try {{ return Boolean({script}) }} catch {{ return false }} }})()"))
+            != true
         {
             let text = if begun.elapsed() > WAIT { self.evaluate("document.body.innerText") } else { Value::Null };
             assert!(begun.elapsed() < WAIT, "the page never satisfied {script}; it shows {text}");

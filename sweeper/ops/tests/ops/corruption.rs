@@ -1,6 +1,6 @@
 //! Commands that read or copy stored data name any damage and exit with 1.
 
-use crate::common::{StoreDir, CliOutput, cli};
+use crate::common::{CliOutput, StoreDir, cli};
 use crate::server::TestServer;
 use std::fs;
 use std::path::{Path, PathBuf};

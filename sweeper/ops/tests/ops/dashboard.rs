@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use strandline::{Evidence, Fields, PolicyName, Record, Sighted, Store, Topic};
 use strandline_ops::ask::Role;
-use strandline_ops::desk::{Application, ConsumerLag, AdminService, GroupMember};
+use strandline_ops::desk::{AdminService, Application, ConsumerLag, GroupMember};
 use strandline_ops::error::OpsError;
 use strandline_ops::http::{Access, Budget, HttpApi, Token};
 use strandline_sweeper::schedule::Schedule;
@@ -59,7 +59,8 @@ fn name(number: usize) -> String {
 /// Quarantines an empty directory that is named like a segment.
 fn orphan(store: &Store, root: &std::path::Path) {
     std::fs::create_dir(root.join("ghost-r0-s7")).expect("a directory");
-    let entry = store.survey_root().expect("a listing").into_iter().find(|entry| entry.name == "ghost-r0-s7").expect("it");
+    let entry =
+        store.survey_root().expect("a listing").into_iter().find(|entry| entry.name == "ghost-r0-s7").expect("it");
     let seen = Sighted { evidence: Evidence::Empty, ctime_ms: entry.ctime_ms };
     let until_ms = store.now().wall_ms + 20 * 3_600_000;
     store.give_up_directory("ghost-r0-s7", seen, until_ms).expect("quarantined");
@@ -115,9 +116,14 @@ fn a_thousand_topics_are_shown_without_browser_errors() {
     browser.wait_for("document.querySelectorAll('#topics tbody tr').length === 20");
     browser.evaluate("document.querySelectorAll('#topics .pager button')[1].click()");
     browser.wait_for("/21 to 40 of 1.?001/.test(document.querySelector('#topics .pager').innerText)");
-    browser.evaluate("document.querySelector('#filter').value = 'onerror'; document.querySelector('#filter').oninput()");
+    browser
+        .evaluate("document.querySelector('#filter').value = 'onerror'; document.querySelector('#filter').oninput()");
     browser.wait_for("document.querySelector('#topics .pager').innerText.includes('1 to 20 of 143')");
-    assert_eq!(browser.evaluate("document.querySelectorAll('#topics img').length"), 0, "a name is text, whatever it says");
+    assert_eq!(
+        browser.evaluate("document.querySelectorAll('#topics img').length"),
+        0,
+        "a name is text, whatever it says"
+    );
     assert_eq!(browser.errors, Vec::<String>::new());
 }
 
@@ -183,8 +189,7 @@ fn an_orphan_is_restored_and_a_policy_changed_by_hand() {
             .policy(strandline::policy::Vocabulary { host_fields: &[], level: 2 })
             .expect("a policy")
     );
-    let expected =
-        |error: &String| error.contains("400 (Bad Request)") || error.contains("401 (Unauthorized)");
+    let expected = |error: &String| error.contains("400 (Bad Request)") || error.contains("401 (Unauthorized)");
     assert!(browser.errors.iter().all(expected), "{:?}", browser.errors);
 }
 
@@ -236,8 +241,8 @@ fn throughput_partitions_and_the_total_lag_of_a_group_are_shown() {
         .with_application(broker.clone());
     let token = Token::random().expect("a token");
     let access = Access::parse(&token.line("ann", Role::Reader), Budget::default()).expect("access");
-    let address =
-        server.also(HttpApi::open_with_pulse(service, access, Duration::from_millis(200)).expect("an HTTP API").router());
+    let address = server
+        .also(HttpApi::open_with_pulse(service, access, Duration::from_millis(200)).expect("an HTTP API").router());
     let since = Instant::now();
     // Stop loading once a sample has seen it.
     let rate = loop {
@@ -308,6 +313,9 @@ fn an_administrator_reads_records_by_offset_or_time_as_text() {
     browser.evaluate("document.querySelector('#records button').click()");
     browser.wait_for(&starts_at(27));
     browser.screenshot("topic");
-    assert_eq!(browser.evaluate("document.querySelector('#records pre').innerText"), "<img src=x onerror=alert(1)>\\x1b");
+    assert_eq!(
+        browser.evaluate("document.querySelector('#records pre').innerText"),
+        "<img src=x onerror=alert(1)>\\x1b"
+    );
     assert_eq!(browser.errors, Vec::<String>::new());
 }

@@ -1,7 +1,7 @@
 //! Encryption on real files, through the API and the CLI.
 #![cfg(feature = "remote")]
 
-use crate::common::{StoreDir, CliOutput, assert_output, fill, log, run};
+use crate::common::{CliOutput, StoreDir, assert_output, fill, log, run};
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -455,7 +455,11 @@ fn a_key_that_is_pasted_as_the_key_file_is_not_echoed() {
     for value in [key.clone(), format!("\"{key}\"")] {
         fs::write(&config, format!("encryption.key_file = {value}")).expect("a write");
         let output = run(&["--config", config.to_str().expect("text"), "config", "show"], &[]);
-        assert!(output.code == 2 && !output.err.contains(&key) && output.err.contains("looks like a key"), "{}", output.err);
+        assert!(
+            output.code == 2 && !output.err.contains(&key) && output.err.contains("looks like a key"),
+            "{}",
+            output.err
+        );
     }
 }
 

@@ -200,8 +200,7 @@ fn a_topic_key_that_is_lost_while_in_use_is_named_and_can_be_put_back() {
     std::fs::remove_file(key.path()).expect("removed");
     assert!(is_named());
     dir.json(&["snapshot", "take", "keys"]);
-    std::fs::copy(dir.root().join("snapshots/keys/strandline.keys").join(key.file_name()), key.path())
-        .expect("copied");
+    std::fs::copy(dir.root().join("snapshots/keys/strandline.keys").join(key.file_name()), key.path()).expect("copied");
     assert!(!is_named());
     drop(store);
     assert!(open().log("t", 0).expect("a log").records(0).next().is_some_and(|record| record.is_ok()));

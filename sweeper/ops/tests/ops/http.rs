@@ -1,6 +1,6 @@
 //! Responses and rejections of the HTTP routes, over real connections to a real store.
 
-use crate::server::{HttpResponse, TestServer, http_request, get, log_of};
+use crate::server::{HttpResponse, TestServer, get, http_request, log_of};
 use std::time::{Duration, Instant};
 use strandline::Record;
 use strandline_ops::ask::Role;
@@ -82,7 +82,8 @@ fn no_spelling_of_a_path_leads_out_of_the_routes() {
         "/ask",
     ] {
         for method in ["GET", "DELETE", "POST"] {
-            let HttpResponse { status, body, .. } = http_request(server.address, method, path, &server.administrator, b"");
+            let HttpResponse { status, body, .. } =
+                http_request(server.address, method, path, &server.administrator, b"");
             assert!((400..500).contains(&status), "{method} {path}: {status} {body}");
             assert!(!body.contains("root:") && body.contains("\"message\""), "{method} {path}: {body}");
         }
@@ -97,10 +98,12 @@ fn a_token_that_has_spent_its_budget_waits_and_another_does_not() {
     let [spender, other] = [(); 2].map(|()| Token::random().expect("random bytes"));
     let lines = [spender.line("ann", Role::Reader), other.line("bo", Role::Administrator)].join("\n");
     server.api.take_tokens(Access::parse(&lines, Budget { per_second: 1.0, burst: 5.0 }).expect("two tokens"));
-    let responses: Vec<HttpResponse> = (0..10).map(|_| get(server.address, "/nothing-that-is-there", spender.reveal())).collect();
+    let responses: Vec<HttpResponse> =
+        (0..10).map(|_| get(server.address, "/nothing-that-is-there", spender.reveal())).collect();
     assert!(responses.iter().all(|response| response.status == 404), "what is not there costs nothing");
     let responses: Vec<HttpResponse> = (0..30).map(|_| get(server.address, "/overview", spender.reveal())).collect();
-    let refused = responses.iter().find(|response| response.status == 429).expect("30 at once are more than the budget");
+    let refused =
+        responses.iter().find(|response| response.status == 429).expect("30 at once are more than the budget");
     assert!(refused.head.contains("retry-after: 1"), "{}", refused.head);
     assert_eq!(get(server.address, "/overview", other.reveal()).status, 200);
     std::thread::sleep(Duration::from_millis(1_100));
@@ -115,7 +118,8 @@ fn ten_thousand_concurrent_requests_all_get_responses_and_appends_continue() {
     let statuses: Vec<u16> = std::thread::scope(|scope| {
         let clients: Vec<_> = (0..threads)
             .map(|thread| {
-                let (address, token) = (server.address, if thread % 2 == 0 { &server.reader } else { &server.administrator });
+                let (address, token) =
+                    (server.address, if thread % 2 == 0 { &server.reader } else { &server.administrator });
                 scope.spawn(move || crate::server::many(address, "/overview", token, each))
             })
             .collect();
@@ -133,7 +137,8 @@ fn silent_connections_do_not_block_other_clients() {
     let _exclusive = crate::server::load_test();
     let server = TestServer::new();
     // More than `CONNECTIONS_MAX`.
-    let silent: Vec<_> = (0..300).map(|_| std::net::TcpStream::connect(server.address).expect("a connection")).collect();
+    let silent: Vec<_> =
+        (0..300).map(|_| std::net::TcpStream::connect(server.address).expect("a connection")).collect();
     let since = Instant::now();
     for _ in 0..3 {
         assert_eq!(get(server.address, "/overview", &server.reader).status, 200);

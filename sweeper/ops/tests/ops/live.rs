@@ -1,7 +1,7 @@
 //! What an operator sees of a running store, and the settings that they type.
 
 use crate::common::{StoreDir, cli, run};
-use crate::server::{TestServer, append, http_request, get};
+use crate::server::{TestServer, append, get, http_request};
 use strandline_sweeper::decide::Mode;
 use strandline_sweeper::schedule::Schedule;
 

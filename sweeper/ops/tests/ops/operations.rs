@@ -100,7 +100,8 @@ fn assert_audited(case: &Case, root: &Path, actor: &str, act: impl FnOnce()) {
 
 #[test]
 fn every_request_has_a_case_and_only_reads_are_unaudited() {
-    let unknown = serde_json::from_str::<AdminRequest>(r#"{"ask":"?"}"#).expect_err("there is no such request").to_string();
+    let unknown =
+        serde_json::from_str::<AdminRequest>(r#"{"ask":"?"}"#).expect_err("there is no such request").to_string();
     let names = |text: &str| text.split('`').skip(1).step_by(2).map(str::to_owned).collect::<BTreeSet<String>>();
     let mut known = names(&unknown);
     assert!(known.remove("?") && known.len() > 15, "{unknown}");
@@ -125,9 +126,7 @@ fn every_command_has_a_case() {
     let mut left = BTreeSet::new();
     leaves(&Cli::command(), "", &mut left);
     left.retain(|command| !OTHER_COMMANDS.contains(&command.as_str()));
-    left.retain(|command| {
-        !CASES.iter().any(|case| format!("{} ", case.command).starts_with(&format!("{command} ")))
-    });
+    left.retain(|command| !CASES.iter().any(|case| format!("{} ", case.command).starts_with(&format!("{command} "))));
     assert_eq!(left, BTreeSet::new());
 }
 
@@ -167,7 +166,8 @@ fn a_change_over_http_is_audited_with_the_tokens_name() {
     for case in &CASES {
         let (method, path) = case.route.split_once(' ').expect("a method and a path");
         assert_audited(case, server.root.path(), "bo", || {
-            let response = crate::server::http_request(server.address, method, path, &server.administrator, case.body.as_bytes());
+            let response =
+                crate::server::http_request(server.address, method, path, &server.administrator, case.body.as_bytes());
             assert!([200, 400, 404, 409].contains(&response.status), "{}: {response:?}", case.route);
         });
     }
@@ -179,7 +179,8 @@ fn a_change_over_the_socket_is_audited_with_the_actor_header() {
     for case in &CASES {
         assert_audited(case, server.root.path(), "cli@here", || {
             let socket = UnixStream::connect(server.root.path().join("strandline.sock")).expect("a connection");
-            let response = request_over(socket, "POST", "/ask", "strandline-actor: cli@here\r\n", case.request.as_bytes());
+            let response =
+                request_over(socket, "POST", "/ask", "strandline-actor: cli@here\r\n", case.request.as_bytes());
             assert!([200, 400, 404, 409].contains(&response.status), "{}: {response:?}", case.request);
         });
     }

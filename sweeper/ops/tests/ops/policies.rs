@@ -1,6 +1,6 @@
 //! The policy routes as docs/reference/http.md specifies them, and the admin socket.
 
-use crate::server::{HttpResponse, TestServer, http_request, get, request_over};
+use crate::server::{HttpResponse, TestServer, get, http_request, request_over};
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
@@ -18,7 +18,8 @@ fn a_policy_is_defined_bound_read_back_and_deleted() {
     let server = TestServer::new();
     let delete = |path: &str| http_request(server.address, "DELETE", path, &server.administrator, b"");
     assert_eq!(
-        put(&server, "/policies/short", r#"{"fields": {"retention.max_age_ms": 0, "retention.max_bytes": null}}"#).status,
+        put(&server, "/policies/short", r#"{"fields": {"retention.max_age_ms": 0, "retention.max_bytes": null}}"#)
+            .status,
         200
     );
     assert_eq!(put(&server, "/topics/orders/policy", r#"{"policy": "short"}"#).status, 200);

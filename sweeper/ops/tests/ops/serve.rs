@@ -41,7 +41,8 @@ fn serve_listens_on_the_printed_addresses_and_closes_the_store_on_sigterm() {
     let mut line = String::new();
     BufReader::new(served.0.stdout.take().expect("a pipe")).read_line(&mut line).expect("a line");
     let addresses: Value = serde_json::from_str(&line).expect("JSON");
-    let address = addresses["http"].as_str().and_then(|http| http.strip_prefix("http://")?.strip_suffix('/')?.parse().ok());
+    let address =
+        addresses["http"].as_str().and_then(|http| http.strip_prefix("http://")?.strip_suffix('/')?.parse().ok());
     let (address, token) = (address.expect("an address"), addresses["token"].as_str().expect("a token"));
     assert!(get(address, "/topics", token).body.contains("orders"));
     assert_eq!(get(address, "/topics", "another").status, 401);
@@ -82,7 +83,8 @@ fn a_changed_configuration_applies_as_far_as_it_can_and_a_bad_one_changes_nothin
     let mut line = || -> Value { serde_json::from_str(&stdout.next().expect("a line").expect("text")).expect("JSON") };
     assert!(line()["http"].is_string());
     let id = served.0.id().to_string();
-    let send_signal = |signal: &str| assert!(Command::new("kill").args([signal, &id]).status().expect("kill").success());
+    let send_signal =
+        |signal: &str| assert!(Command::new("kill").args([signal, &id]).status().expect("kill").success());
     write("shards = 2\n[retention]\ninterval = \"30s\"\n");
     send_signal("-HUP");
     let reloaded = line();
@@ -90,12 +92,15 @@ fn a_changed_configuration_applies_as_far_as_it_can_and_a_bad_one_changes_nothin
     assert_eq!(reloaded["after_a_restart"], serde_json::json!([{ "name": "shards", "from": "1", "to": "2" }]));
     write("shards = 2\n[retention]\nintervall = \"5s\"\n");
     send_signal("-HUP");
-    let refused =
-        stderr.by_ref().map_while(Result::ok).find(|line| !line.contains("POSIX backend")).expect("a line");
+    let refused = stderr.by_ref().map_while(Result::ok).find(|line| !line.contains("POSIX backend")).expect("a line");
     assert!(refused.contains("unknown_key") && refused.contains("did you mean `retention.interval`?"), "{refused}");
     write("shards = 1\n[retention]\ninterval = \"30s\"\n");
     send_signal("-HUP");
-    assert_eq!(line(), serde_json::json!({ "applied": [], "after_a_restart": [] }), "the file matches the running settings");
+    assert_eq!(
+        line(),
+        serde_json::json!({ "applied": [], "after_a_restart": [] }),
+        "the file matches the running settings"
+    );
     send_signal("-TERM");
     assert!(served.0.wait().expect("an end").success());
     let lines = crate::common::audit(&root);

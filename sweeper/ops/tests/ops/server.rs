@@ -172,7 +172,13 @@ pub fn http_request(address: SocketAddr, method: &str, path: &str, token: &str, 
 }
 
 /// Sends one request over any stream.
-pub fn request_over(mut stream: impl Read + Write, method: &str, path: &str, headers: &str, body: &[u8]) -> HttpResponse {
+pub fn request_over(
+    mut stream: impl Read + Write,
+    method: &str,
+    path: &str,
+    headers: &str,
+    body: &[u8],
+) -> HttpResponse {
     let length = body.len();
     let head = format!(
         "{method} {path} HTTP/1.1\r\nhost: here\r\nconnection: close\r\n{headers}content-length: {length}\r\n\r\n"

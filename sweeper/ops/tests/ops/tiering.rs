@@ -1,7 +1,7 @@
 //! Tiered storage through the CLI, with a directory as the bucket.
 #![cfg(feature = "remote")]
 
-use crate::common::{StoreDir, CliOutput, assert_output, fill, log, run, strandline};
+use crate::common::{CliOutput, StoreDir, assert_output, fill, log, run, strandline};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::Arc;
@@ -60,7 +60,8 @@ impl Tiered {
     fn records(&self, root: &Path) -> usize {
         let output = self.run(root, &["--json", "dump", "t"]);
         assert_eq!(output.code, 0, "{}{}", output.out, output.err);
-        output.out
+        output
+            .out
             .lines()
             .map(|line| serde_json::from_str::<Value>(line).expect("JSON")["records"].as_array().map_or(0, Vec::len))
             .sum()
@@ -145,7 +146,8 @@ fn compaction_is_refused_with_tiering_and_downloads_a_formerly_tiered_topic() {
 
 #[test]
 fn without_keys_nothing_is_contacted_and_secrets_stay_hidden() {
-    for (url, expected) in [("s3://bucket/a", "no credentials"), ("s3://key:hunter2@bucket", "must not hold credentials")]
+    for (url, expected) in
+        [("s3://bucket/a", "no credentials"), ("s3://key:hunter2@bucket", "must not hold credentials")]
     {
         let variables = [("STRANDLINE_REMOTE_URL", url), ("STRANDLINE_REMOTE_ENDPOINT", "http://127.0.0.1:1")];
         let output = strandline().env_clear().envs(variables).args(["config", "show"]).output().expect("an exit");

@@ -1,7 +1,7 @@
 //! `topic`, `seal` and `dump --follow`, on running and stopped stores.
 
 use crate::common::{StoreDir, audit, cli, fill, log, strandline};
-use crate::server::{TestServer, append, http_request, get, topic};
+use crate::server::{TestServer, append, get, http_request, topic};
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -49,14 +49,21 @@ fn http_changes_topics_for_administrators_only() {
     for (method, path) in
         [("PUT", "/topics/new?partitions=2"), ("POST", "/topics/new/seal?range=1"), ("DELETE", "/topics/new")]
     {
-        let statuses =
-            [&server.reader, &server.administrator].map(|token| http_request(server.address, method, path, token, b"").status);
+        let statuses = [&server.reader, &server.administrator]
+            .map(|token| http_request(server.address, method, path, token, b"").status);
         assert_eq!(statuses, [403, 200], "{method} {path}");
         assert_eq!(audit(server.root.path()).pop().expect("a record")["actor"], "bo");
     }
     assert_eq!(http_request(server.address, "PUT", "/topics/orders", &server.administrator, b"").status, 409);
-    assert_eq!(http_request(server.address, "DELETE", "/topics/orders?dry_run=true", &server.administrator, b"").status, 400);
-    assert_eq!(http_request(server.address, "POST", "/operation", &server.administrator, b"{}").status, 404, "no records over TCP");
+    assert_eq!(
+        http_request(server.address, "DELETE", "/topics/orders?dry_run=true", &server.administrator, b"").status,
+        400
+    );
+    assert_eq!(
+        http_request(server.address, "POST", "/operation", &server.administrator, b"{}").status,
+        404,
+        "no records over TCP"
+    );
     server.assert_intact();
 }
 

@@ -94,9 +94,12 @@ fn a_clock_hold_after_two_days_of_downtime_is_a_warning_and_not_a_failure() {
         std::thread::sleep(Duration::from_millis(5));
     }
     assert_eq!(get(server.address, "/health", "").status, 200);
-    assert!(get(server.address, "/metrics", &server.reader).body.contains("strandline_worker_well{worker=\"orphans\"} 1"));
+    assert!(
+        get(server.address, "/metrics", &server.reader).body.contains("strandline_worker_well{worker=\"orphans\"} 1")
+    );
     let names_the_hold = || {
-        let [warnings, overview] = ["/warnings", "/overview"].map(|path| get(server.address, path, &server.reader).body);
+        let [warnings, overview] =
+            ["/warnings", "/overview"].map(|path| get(server.address, path, &server.reader).body);
         [warnings, overview, cli(server.root.path(), &["doctor"]).out]
             .map(|text| text.contains("strandline clock confirm"))
     };
@@ -142,7 +145,8 @@ fn orphans_found_in_report_mode_are_warnings() {
 #[test]
 fn rejected_appends_are_a_warning_even_if_the_disk_is_too_full_to_measure() {
     let Some(disk) = Mounted::new(64, &["mkfs.ext4", "-q", "-m0"], &[], "rw") else { return };
-    let mut server = TestServer::at(tempfile::tempdir_in(disk.at("")).expect("a directory"), |_| {}, Schedule::default());
+    let mut server =
+        TestServer::at(tempfile::tempdir_in(disk.at("")).expect("a directory"), |_| {}, Schedule::default());
     assert!(!cli(server.root.path(), &["doctor"]).out.contains("Appends are rejected"));
     let mut other = std::fs::File::create(disk.at("other")).expect("created");
     let since = Instant::now();

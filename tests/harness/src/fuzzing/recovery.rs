@@ -26,15 +26,18 @@ pub fn check(bytes: &[u8]) {
 
 /// Derives the manifest's metadata. Each field is either plausible for a file of this length, or arbitrary.
 fn expected(metadata: [u8; 16], length: usize) -> Expected {
-    let number =
-        |at: usize| u64::from_le_bytes([0, 1, 2, 3, 4, 5, 6, 7].map(|byte| metadata.get(at + byte).copied().unwrap_or(0)));
+    let number = |at: usize| {
+        u64::from_le_bytes([0, 1, 2, 3, 4, 5, 6, 7].map(|byte| metadata.get(at + byte).copied().unwrap_or(0)))
+    };
     let blocks = length.div_ceil(BLOCK) as u64;
     let small = |byte: u8| u64::from(byte >> 2);
     let is = |byte: usize, bit: u8| metadata[byte] & 1 << bit != 0;
-    let size = if is(0, 0) { (blocks + 2 + small(metadata[1])) * BLOCK as u64 } else { number(1) << (metadata[1] % 40) };
+    let size =
+        if is(0, 0) { (blocks + 2 + small(metadata[1])) * BLOCK as u64 } else { number(1) << (metadata[1] % 40) };
     let look_ahead = if is(0, 1) { small(metadata[2]) * BLOCK as u64 } else { number(2) };
     let base = Offset(if is(0, 2) { small(metadata[3]) } else { number(3) });
-    let end = is(0, 3).then(|| Offset(if is(0, 4) { base.0.saturating_add(u64::from(metadata[4])) } else { number(4) }));
+    let end =
+        is(0, 3).then(|| Offset(if is(0, 4) { base.0.saturating_add(u64::from(metadata[4])) } else { number(4) }));
     let cut = is(0, 5).then(|| Cut { end: base.plus(u64::from(metadata[5])), epoch: Epoch(small(metadata[6])) });
     Expected { uid: UID, base, end, size, look_ahead, cut }
 }

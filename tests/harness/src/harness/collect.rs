@@ -89,7 +89,8 @@ impl Machine {
             Some(Err(error)) => {
                 // A truncation may fail the wait before its own response, which waits for a durable fence and footer.
                 let log = model.log(request.log);
-                let was_removed = log.version != request.version || log.changes.iter().any(|request| request.change.drops());
+                let was_removed =
+                    log.version != request.version || log.changes.iter().any(|request| request.change.drops());
                 let fits = ensure(tolerant || was_removed, "what was answered becomes durable", || error.to_string());
                 outcome = std::mem::replace(&mut outcome, Ok(())).and(fits);
                 false
@@ -183,7 +184,9 @@ fn take_read(model: &mut Model, request: &PendingRead, answer: &ReadAnswer, tole
         Err(ReadError::Disk { .. } | ReadError::TooManyOpen { .. }) if tolerant => Ok(()),
         // A failure may have rolled back the data.
         Err(ReadError::OutOfRange { .. }) if tolerant && request.past_durable => Ok(()),
-        Err(ReadError::Corrupt { from, .. }) if model.may_lose_written && request.past_durable && *from >= request.end => {
+        Err(ReadError::Corrupt { from, .. })
+            if model.may_lose_written && request.past_durable && *from >= request.end =>
+        {
             Ok(())
         }
         Err(error) => broken("bytes read equal bytes appended", error.to_string()),

@@ -4,7 +4,7 @@ use super::checker;
 use super::files::Disk;
 use super::model::Seen;
 use super::model::{Model, Sent};
-use super::running::{PendingLog, PendingRead, Opening, Running, TURNS_MAX, open};
+use super::running::{Opening, PendingLog, PendingRead, Running, TURNS_MAX, open};
 use super::step::Step;
 use super::violation::{Checked, broken, ensure};
 use std::time::Duration;

@@ -19,6 +19,6 @@ pub mod workload;
 
 pub use machine::Machine;
 pub use model::Model;
-pub use step::{LogOp, At, Step};
+pub use step::{At, LogOp, Step};
 pub use strandline_testkit::Random;
 pub use violation::{Checked, Violation};

@@ -1,6 +1,6 @@
 //! A deliberately simple model of what the store must hold.
 
-use super::change::{PendingChange, Change, possible};
+use super::change::{Change, PendingChange, possible};
 use super::checker;
 use super::violation::{Checked, Violation};
 use std::collections::VecDeque;

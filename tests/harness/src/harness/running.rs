@@ -286,7 +286,12 @@ fn removing(opened: &Opened<SimDisk>, disk: &SimDisk, config: &CheckedConfig) ->
 }
 
 /// Distributes the logs over the shards and starts opening each, as a real store's threads do.
-fn spread(opened: Opened<SimDisk>, disks: &[SimDisk], queues: &[Arc<Queue>], config: &CheckedConfig) -> Vec<ShardState> {
+fn spread(
+    opened: Opened<SimDisk>,
+    disks: &[SimDisk],
+    queues: &[Arc<Queue>],
+    config: &CheckedConfig,
+) -> Vec<ShardState> {
     let Opened { manifest, store, life, logs, siblings, .. } = opened;
     let edits = manifest.edits();
     let mut shares: Vec<Vec<_>> = (0..disks.len()).map(|_| Vec::new()).collect();

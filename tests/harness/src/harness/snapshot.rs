@@ -42,7 +42,10 @@ impl Machine {
         Ok(ended.map(|()| partial_logs))
     }
 
-    fn snapshot_request(&mut self, request: impl FnOnce(Answer<SnapshotAnswer>) -> SnapshotAsked) -> Checked<SnapshotAnswer> {
+    fn snapshot_request(
+        &mut self,
+        request: impl FnOnce(Answer<SnapshotAnswer>) -> SnapshotAsked,
+    ) -> Checked<SnapshotAnswer> {
         let (answer, pending) = pair();
         let queue = self.running().queues[0].clone();
         let admitted = queue.admit(Class::Control).unwrap_or_else(|_| panic!("the queue is full"));

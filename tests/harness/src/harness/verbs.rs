@@ -1,11 +1,11 @@
 //! Submits operations other than appends and reads, and checks their responses against the model.
 
-use super::change::{PendingChange, Change};
+use super::change::{Change, PendingChange};
 use super::files::Disk;
 use super::machine::Machine;
 use super::model::Model;
-use super::running::{PendingOperation, Running, OperationResponse};
-use super::step::{LogOp, At};
+use super::running::{OperationResponse, PendingOperation, Running};
+use super::step::{At, LogOp};
 use super::violation::{Checked, broken, ensure};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -38,7 +38,11 @@ impl Machine {
         if running.verb(log, operation) {
             let of_log = model.log(log);
             of_log.version += u64::from(changes.iter().any(|change| change.removes_data()));
-            of_log.changes.extend(changes.iter().map(|change| PendingChange { serial, change: *change, failed: false }));
+            of_log.changes.extend(changes.iter().map(|change| PendingChange {
+                serial,
+                change: *change,
+                failed: false,
+            }));
             running.verbs.push(PendingOperation { log, serial, changes: changes.len(), answer });
         }
         Ok(())
@@ -123,7 +127,9 @@ impl Machine {
                     running.opened.remove(&log);
                 }
             }
-            OperationResponse::Unfence(pending) | OperationResponse::DeleteSegment(pending) | OperationResponse::RebuildIndex(pending) => {
+            OperationResponse::Unfence(pending)
+            | OperationResponse::DeleteSegment(pending)
+            | OperationResponse::RebuildIndex(pending) => {
                 let Some(answer) = pending.try_take() else { return Ok(false) };
                 self.settle_failed((log, serial), &answer, |_| None);
                 self.take_verdict(request, answer)?;
@@ -392,7 +398,8 @@ impl Machine {
         of_log.version += u64::from(!changes.is_empty());
         of_log.changes.extend(changes.iter().map(|change| PendingChange { serial, change: *change, failed: false }));
         for _ in 0..super::running::TURNS_MAX {
-            let (OperationResponse::DeleteSegment(pending) | OperationResponse::RebuildIndex(pending)) = &mut request else {
+            let (OperationResponse::DeleteSegment(pending) | OperationResponse::RebuildIndex(pending)) = &mut request
+            else {
                 return Ok(None);
             };
             let Some(answer) = pending.try_take() else {
@@ -419,7 +426,9 @@ impl OperationResponse {
     pub fn take_any(self) -> Option<()> {
         match self {
             OperationResponse::Truncate(mut pending) => pending.try_take().map(drop),
-            OperationResponse::Trim(mut pending) | OperationResponse::Fence(mut pending) => pending.try_take().map(drop),
+            OperationResponse::Trim(mut pending) | OperationResponse::Fence(mut pending) => {
+                pending.try_take().map(drop)
+            }
             OperationResponse::Seal(mut pending) => pending.try_take().map(drop),
             OperationResponse::Stats(mut pending) => pending.try_take().map(drop),
             OperationResponse::Verify(mut pending) => pending.try_take().map(drop),

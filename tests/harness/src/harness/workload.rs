@@ -3,7 +3,7 @@
 use super::checker;
 use super::files::Disk;
 use super::machine::{Machine, small};
-use super::step::{LogOp, At, Step};
+use super::step::{At, LogOp, Step};
 use super::violation::Checked;
 use std::time::Duration;
 use strandline::config::{

@@ -1,8 +1,8 @@
 //! Negative controls, which inject deliberate defects to show that each test tier can detect a failure.
 
 use super::corruption::{Shutdown, Stores};
-use super::exhaustive::{self, Operation, Coverage};
-use super::faults::{Plan, Setup, FailureMode};
+use super::exhaustive::{self, Coverage, Operation};
+use super::faults::{FailureMode, Plan, Setup};
 use super::histories::{self, Size};
 use super::kills::{self, Kills};
 use super::promise::Promise;
@@ -138,7 +138,12 @@ fn engine(sabotage: Sabotage, by: By, noticed_as: &'static [&'static str]) -> Co
 }
 
 fn disk(lie: Lie, by: By, noticed_as: &'static [&'static str]) -> Control {
-    Control { defect: Defect::Disk(lie.clone()), variation: Variation { lie: Some(lie), ..Variation::default() }, by, noticed_as }
+    Control {
+        defect: Defect::Disk(lie.clone()),
+        variation: Variation { lie: Some(lie), ..Variation::default() },
+        by,
+        noticed_as,
+    }
 }
 
 fn journal(defect: config::Defect, by: By, noticed_as: &'static [&'static str]) -> Control {
@@ -277,7 +282,8 @@ pub fn run(control: &Control, kill_child: fn() -> Command) -> Result<String, Str
         }
         By::Fault => {
             let failure_modes = vec![FailureMode { what: What::Errno(Errno::IO), times: Times::Once }];
-            let [one, other] = [sabotage, None].map(|sabotage| Plan::new(failure_modes.clone(), &[Setup::Dsync], sabotage));
+            let [one, other] =
+                [sabotage, None].map(|sabotage| Plan::new(failure_modes.clone(), &[Setup::Dsync], sabotage));
             let (one, other) = (one.map_err(|error| error.to_string())?, other.map_err(|error| error.to_string())?);
             let plan = |is_baseline| if is_baseline { &other } else { &one };
             notice(control, 0..one.cases(), |case, is_baseline| plan(is_baseline).run(case).map(drop))
@@ -286,9 +292,8 @@ pub fn run(control: &Control, kill_child: fn() -> Command) -> Result<String, Str
             let [one, other] = [sabotage, None].map(Stores::new);
             let (one, other) = (one.map_err(|error| error.to_string())?, other.map_err(|error| error.to_string())?);
             let stores = |is_baseline| if is_baseline { &other } else { &one };
-            let cases = (0..one.non_manifest_cases())
-                .step_by(211)
-                .filter(|case| one.case(*case).left == Shutdown::KilledBusy);
+            let cases =
+                (0..one.non_manifest_cases()).step_by(211).filter(|case| one.case(*case).left == Shutdown::KilledBusy);
             notice(control, cases, |case, is_baseline| stores(is_baseline).run(case).map(drop))
         }
         By::PowerCuts { .. } | By::FaultsBelow { .. } => Ok("strandline-powercut controls".to_owned()),

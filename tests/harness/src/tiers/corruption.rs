@@ -7,7 +7,7 @@ use super::tally::Tally;
 use crate::harness::files::{Disk, SegmentFile};
 use crate::harness::machine::{Machine, small};
 use crate::harness::model::{Held, Model};
-use crate::harness::step::{LogOp, At, Step};
+use crate::harness::step::{At, LogOp, Step};
 use crate::harness::violation::{Checked, broken, ensure};
 use std::collections::BTreeMap;
 use std::ops::Range;

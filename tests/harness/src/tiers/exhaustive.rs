@@ -4,7 +4,7 @@
 use super::tally::Tally;
 use crate::harness::machine::{Machine, Observer, small};
 use crate::harness::model::Model;
-use crate::harness::step::{LogOp, At, Step};
+use crate::harness::step::{At, LogOp, Step};
 use crate::harness::violation::{Checked, Violation};
 use std::cell::Cell;
 use std::collections::HashSet;

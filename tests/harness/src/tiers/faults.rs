@@ -2,7 +2,7 @@
 
 use super::tally::Tally;
 use crate::harness::machine::{Machine, small};
-use crate::harness::step::{LogOp, At, Step};
+use crate::harness::step::{At, LogOp, Step};
 use crate::harness::violation::{Checked, Violation};
 use strandline::config::{Config, Sabotage, SyncMode};
 use strandline_disk::Errno;
@@ -194,8 +194,9 @@ impl Plan {
     /// # Errors
     /// If a fault-free run breaks a promise.
     pub fn new(failure_modes: Vec<FailureMode>, setups: &[Setup], sabotage: Option<Sabotage>) -> Checked<Plan> {
-        let each =
-            setups.iter().flat_map(|setup| [appends(), log_operations(), merges(), replays()].map(|script| (*setup, script)));
+        let each = setups
+            .iter()
+            .flat_map(|setup| [appends(), log_operations(), merges(), replays()].map(|script| (*setup, script)));
         let scripts = each.map(|(setup, script)| {
             let mut machine = begin(1, setup, None)?;
             let start = machine.world.operations();
@@ -236,7 +237,12 @@ impl Plan {
 }
 
 /// Runs the script with a fault at the k-th I/O, then clears the fault and checks that every log recovers and resumes.
-fn with_fault_at((setup, script): (Setup, &[Step]), k: u64, mode: &FailureMode, sabotage: Option<Sabotage>) -> Checked<Tally> {
+fn with_fault_at(
+    (setup, script): (Setup, &[Step]),
+    k: u64,
+    mode: &FailureMode,
+    sabotage: Option<Sabotage>,
+) -> Checked<Tally> {
     let mut machine = begin(k, setup, sabotage)?;
     machine.tolerant = true;
     machine.world.inject(Fault { when: When::KthOperation(k), what: mode.what.clone(), times: mode.times });

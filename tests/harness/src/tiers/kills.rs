@@ -43,7 +43,9 @@ fn config(root: &Path) -> Config {
 fn batch(log: &Log, which: usize, incarnation: u64, number: u64) -> Batch {
     let mut builder = log.batch();
     for record in 0..number % 3 + 1 {
-        builder.push(&Record { value: Some(&value(which, incarnation, number, record)), ..Record::default() }).expect("queue capacity");
+        builder
+            .push(&Record { value: Some(&value(which, incarnation, number, record)), ..Record::default() })
+            .expect("queue capacity");
     }
     let mut host = [0; 32];
     host[..8].copy_from_slice(&incarnation.to_le_bytes());
@@ -93,9 +95,17 @@ pub fn child() {
     let mut out = std::io::stderr();
     for number in 0_u64.. {
         for (which, log) in logs.iter().enumerate() {
-            waiting.push_back((which, number, log.append(batch(log, which, incarnation, number)).expect("queue capacity")));
+            waiting.push_back((
+                which,
+                number,
+                log.append(batch(log, which, incarnation, number)).expect("queue capacity"),
+            ));
         }
-        table.append(killed_table::batch(&table, incarnation, number)).expect("queue capacity").wait().expect("an append");
+        table
+            .append(killed_table::batch(&table, incarnation, number))
+            .expect("queue capacity")
+            .wait()
+            .expect("an append");
         out.write_all(format!("tab {incarnation} {number}\n").as_bytes()).expect("the parent listens");
         while waiting.len() >= 2 * OUTSTANDING {
             let Some((which, number, pending)) = waiting.pop_front() else { break };
@@ -218,7 +228,8 @@ fn check(root: &Path, known: &mut [Known; 2], whole: bool, incarnation: u64) -> 
         let log = log_of(&store, LOGS[which]);
         let from = if whole { 0 } else { known.checked };
         bytes += known.check(which, &log, from)?;
-        let receipt = log.append(batch(&log, which, incarnation, 0)).expect("queue capacity").wait().expect("an append");
+        let receipt =
+            log.append(batch(&log, which, incarnation, 0)).expect("queue capacity").wait().expect("an append");
         let (first, end) = (receipt.first.0, known.end);
         ensure(first == end, "appends go on where the log ends", || format!("at {first}, and it ended at {end}"))?;
         known.acknowledged.insert(receipt.first.0, (receipt.end.0, incarnation, 0));

@@ -2,7 +2,7 @@
 
 use crate::harness::images::crash_at_every_turn;
 use crate::harness::machine::{Machine, small};
-use crate::harness::step::{LogOp, At, Step};
+use crate::harness::step::{At, LogOp, Step};
 use crate::harness::violation::Checked;
 use crate::harness::workload::Variation;
 use std::rc::Rc;

@@ -98,8 +98,7 @@ impl Sweeps {
     fn sweep(&self, image: &DamagedStore) -> Checked {
         let dir = temp_dir();
         write_files(dir.path(), image);
-        let config =
-            Config { root: dir.path().to_owned(), lock_wait: Duration::from_secs(10), ..image.config.clone() };
+        let config = Config { root: dir.path().to_owned(), lock_wait: Duration::from_secs(10), ..image.config.clone() };
         let store = match Store::open(config) {
             Ok(store) => store,
             Err(_) if image.may_be_refused => return Ok(()),
@@ -128,10 +127,18 @@ impl Sweeps {
     fn retain(&self, store: &Store, changed_ms: u64) -> Checked<Vec<String>> {
         let policy = Policy { max_age_ms: Bound::Is(AGE_MAX_MS), max_bytes: Bound::Is(1 << 30), ..Policy::default() };
         let policy_error = |error: String| broken("a damaged store takes policies", error);
-        store.policies().define("an-hour", &policy, "test").map(drop).or_else(|error| policy_error(error.to_string()))?;
+        store
+            .policies()
+            .define("an-hour", &policy, "test")
+            .map(drop)
+            .or_else(|error| policy_error(error.to_string()))?;
         for name in ["t0", "t1"] {
             let topic = Topic::new(name).expect("a plain name");
-            store.policies().bind(&topic, "an-hour", "test").map(drop).or_else(|error| policy_error(error.to_string()))?;
+            store
+                .policies()
+                .bind(&topic, "an-hour", "test")
+                .map(drop)
+                .or_else(|error| policy_error(error.to_string()))?;
         }
         let at = |ms| Reading { wall_ms: changed_ms + ms, boot_ms: HOUR_MS + ms };
         let mut sweep = Sweep::new(ClockGuard::open(at(0), None));
@@ -173,7 +180,8 @@ fn restore_expired(store: &Store, root: &Path, image: &DamagedStore) {
     let is_gone = |directory: &String| !root.join(directory).exists();
     crate::real::eventually("what was expired is gone", || leaves() && image.live.iter().any(is_gone));
     let gone: Vec<&String> = image.live.iter().filter(|directory| is_gone(directory)).collect();
-    for (path, bytes) in image.files.iter().filter(|(path, _)| gone.iter().any(|name| path.starts_with(name.as_str()))) {
+    for (path, bytes) in image.files.iter().filter(|(path, _)| gone.iter().any(|name| path.starts_with(name.as_str())))
+    {
         let path = root.join(path);
         std::fs::create_dir_all(path.parent().expect("below the root")).expect("made");
         std::fs::write(path, bytes).expect("written");

@@ -172,7 +172,10 @@ impl Keyed {
         self.machine.await_responses()
     }
 
-    fn request<T>(&mut self, operation: impl FnOnce(strandline::pending::Answer<Verdict<T>>) -> Operation) -> Checked<T> {
+    fn request<T>(
+        &mut self,
+        operation: impl FnOnce(strandline::pending::Answer<Verdict<T>>) -> Operation,
+    ) -> Checked<T> {
         let (answer, pending) = pair();
         ensure(self.machine.running().verb(0, operation(answer)), "there is room in the queue", String::new)?;
         self.wait(pending)?.or_else(|error| broken("a verb succeeds", error.to_string()))
@@ -215,7 +218,10 @@ impl SimGround<'_> {
         Err(VerbError::Closed)
     }
 
-    fn request<T>(&mut self, operation: impl FnOnce(strandline::pending::Answer<Verdict<T>>) -> Operation) -> Verdict<T> {
+    fn request<T>(
+        &mut self,
+        operation: impl FnOnce(strandline::pending::Answer<Verdict<T>>) -> Operation,
+    ) -> Verdict<T> {
         let (answer, pending) = pair();
         self.keyed.machine.running().verb(0, operation(answer));
         self.wait(pending)?

@@ -121,5 +121,9 @@ impl Broker {
 pub fn cli(options: &Options, drive: &Drive, words: &[&str]) -> Outcome {
     let output = command(options, "strandline").arg("--root").arg(drive.root()).args(words).output()?;
     let printed = [output.stdout, output.stderr].concat();
-    if output.status.success() { Ok(()) } else { Err(format!("{words:?}: {}", String::from_utf8_lossy(&printed)).into()) }
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(format!("{words:?}: {}", String::from_utf8_lossy(&printed)).into())
+    }
 }

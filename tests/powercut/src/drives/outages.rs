@@ -140,7 +140,8 @@ impl Outage<'_> {
         }
         wait_for("storage errors", LIMIT, || self.progress(true).iter().all(|own| own.last_error == STORAGE_ERROR))?;
         let code = if fault == Fault::Full { "drive_full" } else { "drive_offline" };
-        let is_reported = || Some(broker.health()).is_some_and(|health| health.contains(code) && health.contains(" 200 "));
+        let is_reported =
+            || Some(broker.health()).is_some_and(|health| health.contains(code) && health.contains(" 200 "));
         wait_for(code, LIMIT, is_reported).map_err(|_| broker.health())?;
         let client = &mut clients::connect(broker.address)?;
         let least = self.progress(true)[0].committed;

@@ -83,10 +83,17 @@ impl Kind {
         };
         let more: &[FailureMode] = match self {
             Kind::Read => &[FailureMode::Short],
-            Kind::Write => &[FailureMode::Late, FailureMode::Torn(Errno::IO), FailureMode::Torn(Errno::NOSPC), FailureMode::Short],
-            Kind::DurableWrite => {
-                &[FailureMode::Late, FailureMode::Torn(Errno::IO), FailureMode::Torn(Errno::NOSPC), FailureMode::Short, FailureMode::DropsFile, FailureMode::DropsAll]
+            Kind::Write => {
+                &[FailureMode::Late, FailureMode::Torn(Errno::IO), FailureMode::Torn(Errno::NOSPC), FailureMode::Short]
             }
+            Kind::DurableWrite => &[
+                FailureMode::Late,
+                FailureMode::Torn(Errno::IO),
+                FailureMode::Torn(Errno::NOSPC),
+                FailureMode::Short,
+                FailureMode::DropsFile,
+                FailureMode::DropsAll,
+            ],
             Kind::Sync => &[FailureMode::DropsFile, FailureMode::DropsAll],
             // A rename that succeeds but reports failure would leave the kernel's dentry cache stale.
             Kind::Rename => &[],
@@ -149,7 +156,9 @@ impl Fault {
     pub fn is_harmless(&self) -> bool {
         match self.failure {
             FailureMode::Delay => true,
-            FailureMode::Short | FailureMode::Errno(Errno::INTR | Errno::AGAIN) => self.kind.is_transfer() && self.times == Repeat::Once,
+            FailureMode::Short | FailureMode::Errno(Errno::INTR | Errno::AGAIN) => {
+                self.kind.is_transfer() && self.times == Repeat::Once
+            }
             _ => false,
         }
     }

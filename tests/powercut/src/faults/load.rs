@@ -1,6 +1,6 @@
 //! The script that runs with a fault armed. It continues after errors.
 
-use super::job::{JobResult, Job};
+use super::job::{Job, JobResult};
 use super::model::{Model, Shutdown};
 use super::plan::End;
 use super::session::Session;

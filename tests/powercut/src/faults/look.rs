@@ -1,6 +1,6 @@
 //! Opens a store after the fault has ended and checks it against the models. Any error is now a violation.
 
-use super::job::{JobResult, Job};
+use super::job::{Job, JobResult};
 use super::model::{Model, Shutdown};
 use super::session::Session;
 use crate::check::{misplaced, read};

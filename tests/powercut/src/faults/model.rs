@@ -1,7 +1,7 @@
 //! Models what a log must, may and must not contain after calls that succeeded, failed or never returned.
 
 use crate::content;
-use crate::history::{LogContents, Held, lost, wrong};
+use crate::history::{Held, LogContents, lost, wrong};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use strandline::Level;
@@ -117,14 +117,22 @@ impl Model {
 
     /// Records an acknowledgement during a fault, when earlier batches that were not durable may still be lost.
     pub fn appended_during_fault(&mut self, number: u64, first: u64, level: Level) {
-        let state = if level == Level::Durable { BatchState::Durable(first) } else { BatchState::Volatile(first, level == Level::Written) };
+        let state = if level == Level::Durable {
+            BatchState::Durable(first)
+        } else {
+            BatchState::Volatile(first, level == Level::Written)
+        };
         self.batches.insert(number, state);
         self.exists = if level == Level::Durable { Existence::Yes } else { self.exists };
     }
 
     /// Records an acknowledgement. A durable batch makes all earlier batches durable.
     pub fn appended(&mut self, number: u64, first: u64, level: Level) {
-        let state = if level == Level::Durable { BatchState::Durable(first) } else { BatchState::Volatile(first, level == Level::Written) };
+        let state = if level == Level::Durable {
+            BatchState::Durable(first)
+        } else {
+            BatchState::Volatile(first, level == Level::Written)
+        };
         self.batches.insert(number, state);
         if level == Level::Durable {
             self.exists = Existence::Yes;
@@ -155,7 +163,10 @@ impl Model {
             self.cut = Some(self.cut.map_or(end, |cut| cut.min(end)));
         }
         self.settle(|state| match state {
-            BatchState::Durable(first) | BatchState::Volatile(first, _) | BatchState::InPageCache(first) | BatchState::Maybe(Some(first))
+            BatchState::Durable(first)
+            | BatchState::Volatile(first, _)
+            | BatchState::InPageCache(first)
+            | BatchState::Maybe(Some(first))
                 if first >= end =>
             {
                 if acknowledged {
@@ -177,7 +188,9 @@ impl Model {
         } else {
             (self.exists, self.start, self.cut) = (Existence::Maybe, (0, self.start.1), Some(0));
             self.settle(|state| match state {
-                BatchState::Durable(first) | BatchState::Volatile(first, _) | BatchState::InPageCache(first) => BatchState::Maybe(Some(first)),
+                BatchState::Durable(first) | BatchState::Volatile(first, _) | BatchState::InPageCache(first) => {
+                    BatchState::Maybe(Some(first))
+                }
                 state => state,
             });
         }
@@ -187,8 +200,12 @@ impl Model {
     pub fn shut_down(&mut self, how: Shutdown) {
         self.cut = None;
         self.settle(|state| match (state, how) {
-            (BatchState::Volatile(first, _) | BatchState::InPageCache(first), Shutdown::Closed) => BatchState::Durable(first),
-            (BatchState::Volatile(first, true) | BatchState::InPageCache(first), Shutdown::Killed) => BatchState::InPageCache(first),
+            (BatchState::Volatile(first, _) | BatchState::InPageCache(first), Shutdown::Closed) => {
+                BatchState::Durable(first)
+            }
+            (BatchState::Volatile(first, true) | BatchState::InPageCache(first), Shutdown::Killed) => {
+                BatchState::InPageCache(first)
+            }
             (BatchState::Volatile(first, _) | BatchState::InPageCache(first), _) => BatchState::Maybe(Some(first)),
             (state, _) => state,
         });
@@ -206,9 +223,10 @@ impl Model {
     /// The number, first offset and end of each batch that may be present at a known offset, in order.
     pub fn positions(&self) -> impl DoubleEndedIterator<Item = (u64, u64, u64)> + '_ {
         self.batches.iter().filter_map(|(number, state)| match state {
-            BatchState::Durable(first) | BatchState::Volatile(first, _) | BatchState::InPageCache(first) | BatchState::Maybe(Some(first)) => {
-                Some((*number, *first, self.end_of(*number, *first)))
-            }
+            BatchState::Durable(first)
+            | BatchState::Volatile(first, _)
+            | BatchState::InPageCache(first)
+            | BatchState::Maybe(Some(first)) => Some((*number, *first, self.end_of(*number, *first))),
             BatchState::Maybe(None) | BatchState::Absent => None,
         })
     }
@@ -217,9 +235,10 @@ impl Model {
     pub fn forget(&mut self) {
         let (log, start) = (self.log, self.start.0);
         self.batches.retain(|number, state| match state {
-            BatchState::Durable(first) | BatchState::Volatile(first, _) | BatchState::InPageCache(first) | BatchState::Maybe(Some(first)) => {
-                *first + content::records(log, *number) > start
-            }
+            BatchState::Durable(first)
+            | BatchState::Volatile(first, _)
+            | BatchState::InPageCache(first)
+            | BatchState::Maybe(Some(first)) => *first + content::records(log, *number) > start,
             BatchState::Maybe(None) => true,
             BatchState::Absent => false,
         });
@@ -256,7 +275,9 @@ impl Model {
         match (self.exists, found) {
             (Existence::Yes, None) => lost("it is not there".to_owned()),
             (_, None) => Ok(()),
-            (Existence::No, Some(found)) => wrong(format!("it was deleted, and is there: {}..{}", found.start, found.end)),
+            (Existence::No, Some(found)) => {
+                wrong(format!("it was deleted, and is there: {}..{}", found.start, found.end))
+            }
             (_, Some(found)) => self.allows_found(found),
         }
     }
@@ -282,13 +303,18 @@ impl Model {
         let mut before: Option<&Held> = None;
         for held in &found.batches {
             match self.batches.get(&held.number) {
-                Some(BatchState::Durable(first) | BatchState::Volatile(first, _) | BatchState::InPageCache(first) | BatchState::Maybe(Some(first)))
-                    if *first != held.first =>
-                {
+                Some(
+                    BatchState::Durable(first)
+                    | BatchState::Volatile(first, _)
+                    | BatchState::InPageCache(first)
+                    | BatchState::Maybe(Some(first)),
+                ) if *first != held.first => {
                     return wrong(format!("{held:?} was answered at {first}"));
                 }
                 None => return wrong(format!("{held:?} was never appended")),
-                Some(BatchState::Absent) => return wrong(format!("{held:?} was refused, truncated or deleted, and is there")),
+                Some(BatchState::Absent) => {
+                    return wrong(format!("{held:?} was refused, truncated or deleted, and is there"));
+                }
                 Some(_) => {}
             }
             match before {

@@ -1,7 +1,7 @@
 //! Derives the cases from a seed. Each combination of operation and failure mode runs once, in shuffled order, before
 //! any is repeated.
 
-use super::fault::{Counts, Fault, KINDS, Kind, Repeat, FailureMode};
+use super::fault::{Counts, FailureMode, Fault, KINDS, Kind, Repeat};
 use serde::{Deserialize, Serialize};
 use strandline_testkit::Random;
 
@@ -56,7 +56,8 @@ impl Plan {
         let (index, round) = (number as usize % self.failure_modes.len(), number / self.failure_modes.len() as u64);
         let (kind, failure, times) = self.failure_modes[index];
         let mut random = Random::salted(self.seed, 1_000 + index as u64);
-        let configs: Vec<usize> = (0..self.counts.len()).filter(|config| self.counts[*config][kind.index()] > 0).collect();
+        let configs: Vec<usize> =
+            (0..self.counts.len()).filter(|config| self.counts[*config][kind.index()] > 0).collect();
         let config = configs[(random.below_u64(configs.len() as u64) + round) as usize % configs.len()];
         let count = self.counts[config][kind.index()];
         let k = 1 + (random.below_u64(count) + round / configs.len() as u64) % count;

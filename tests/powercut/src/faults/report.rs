@@ -149,7 +149,7 @@ impl fmt::Display for Report {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fault::{Fault, Repeat, FailureMode};
+    use super::super::fault::{FailureMode, Fault, Repeat};
     use super::*;
 
     fn of(fired: u64, violations: u64) -> Report {

@@ -1,7 +1,7 @@
 //! Runs each case on a fresh in-memory copy of a store.
 
-use super::fault::{Counts, Fault, Fired, KINDS, Repeat, FailureMode};
-use super::job::{JobResult, Job, Task};
+use super::fault::{Counts, FailureMode, Fault, Fired, KINDS, Repeat};
+use super::job::{Job, JobResult, Task};
 use super::model::Model;
 use super::options::Options;
 use super::plan::{Case, End, Plan};
@@ -121,7 +121,9 @@ impl<'a> Run<'a> {
         let (tree, counts, fired) = self.server.stop_serving();
         let result = match outcome? {
             Outcome::Finished(result) => result,
-            Outcome::Died(why) => JobResult { violations: vec![Broken::new(Promise::Lives, why)], ..JobResult::default() },
+            Outcome::Died(why) => {
+                JobResult { violations: vec![Broken::new(Promise::Lives, why)], ..JobResult::default() }
+            }
         };
         Ok(JobOutput { result, tree, counts, fired })
     }
@@ -150,9 +152,11 @@ impl<'a> Run<'a> {
 
     fn case(&mut self, case: &Case, base: &Base) -> Result<(), RunError> {
         let Case { fault, end, number, .. } = *case;
-        let (once, drops) = (fault.times == Repeat::Once, matches!(fault.failure, FailureMode::DropsFile | FailureMode::DropsAll));
+        let (once, drops) =
+            (fault.times == Repeat::Once, matches!(fault.failure, FailureMode::DropsFile | FailureMode::DropsAll));
         let task = Task::Load { models: base.models.clone(), once, drops, end };
-        let JobOutput { mut result, mut tree, fired, .. } = self.send(base.shape, base.tree.clone(), Some(fault), task)?;
+        let JobOutput { mut result, mut tree, fired, .. } =
+            self.send(base.shape, base.tree.clone(), Some(fault), task)?;
         judge(&fault, &fired, &mut result);
         let mut random = Random::salted(self.seed(), 3_000 + number);
         match end {
@@ -236,7 +240,10 @@ mod tests {
     fn harmless_faults_stay_hidden_and_only_manifest_faults_affect_idle_logs() {
         let refused = || JobResult { refused: 1, ..JobResult::default() };
         assert!(judged(FailureMode::Torn(Errno::IO), "/store/a", refused()));
-        assert!(!judged(FailureMode::Delay, "/store/a", refused()) && judged(FailureMode::Delay, "/store/a", JobResult::default()));
+        assert!(
+            !judged(FailureMode::Delay, "/store/a", refused())
+                && judged(FailureMode::Delay, "/store/a", JobResult::default())
+        );
         let quiet = || JobResult { quiet: Some(String::new()), ..JobResult::default() };
         assert!(
             judged(FailureMode::Torn(Errno::IO), "/store/manifest/a", quiet())

@@ -1,7 +1,7 @@
 //! Serves an in-memory tree through FUSE and injects faults. The tree can be replaced at any time, after which handles
 //! into the old one return ESTALE.
 
-use super::fault::{Counts, DELAY, Fault, Faults, Fired, Kind, FailureMode};
+use super::fault::{Counts, DELAY, FailureMode, Fault, Faults, Fired, Kind};
 use super::tree::{FsResult, Node, ROOT, Tree};
 use crate::clock::{Clock, Time};
 use crate::fuse::Fuse;
@@ -55,8 +55,13 @@ struct FsState {
 impl FaultServer {
     /// Mounts at `point`. Fails without FUSE or permission to mount.
     pub fn start(point: &Path) -> io::Result<FaultServer> {
-        let shared =
-            FsState { tree: Tree::default(), lookups: BTreeMap::new(), faults: Faults::default(), generation: 0, clock: None };
+        let shared = FsState {
+            tree: Tree::default(),
+            lookups: BTreeMap::new(),
+            faults: Faults::default(),
+            generation: 0,
+            clock: None,
+        };
         let shared = Arc::new(Mutex::new(shared));
         let fuse = Fuse::start(FaultFs(shared.clone()), point)?;
         Ok(FaultServer { shared, _fuse: fuse })
@@ -218,7 +223,11 @@ impl FaultFs {
         let mut shared = lock(&self.0);
         let number = shared.node_of(ino).map_err(errno)?;
         let failure = shared.inject(kind, (number, None));
-        let written = if matches!(failure, Some(FailureMode::Short | FailureMode::Torn(_))) { half(data.len()) } else { data.len() };
+        let written = if matches!(failure, Some(FailureMode::Short | FailureMode::Torn(_))) {
+            half(data.len())
+        } else {
+            data.len()
+        };
         let write = |tree: &mut Tree, durable| tree.write(number, offset, &data[..written], durable);
         match failure {
             Some(FailureMode::Errno(error)) => Err(error),

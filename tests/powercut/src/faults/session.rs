@@ -1,6 +1,6 @@
 //! Wraps a store and its logs, and updates each log's model with the result of every call.
 
-use super::job::{JobResult, Job};
+use super::job::{Job, JobResult};
 use super::model::{Model, Shutdown};
 use crate::check::{self, ReadFailure};
 use crate::clock::Clock;
@@ -194,7 +194,8 @@ impl<'a> Session<'a> {
         let read = check::read(&log, LONG + which);
         let wrong = matches!(
             read,
-            Err(ReadFailure::Wrong(_) | ReadFailure::Refused(_, ReadError::Corrupt { .. } | ReadError::OutOfRange { .. }))
+            Err(ReadFailure::Wrong(_)
+                | ReadFailure::Refused(_, ReadError::Corrupt { .. } | ReadError::OutOfRange { .. }))
         );
         if let (true, Err(error)) = (wrong, &read) {
             self.violated(error.broken().of(format_args!("log {which}")));
@@ -225,7 +226,10 @@ impl<'a> Session<'a> {
             let merged = compacting.rewrite_while(&sealed, &filter, Merge::Always, || true, |_| true);
             let merged = self.record_call("a merge", merged);
             if merged.is_some_and(|merged| !matches!(merged, Rewritten::Done { .. })) && self.times_fired() == 0 {
-                self.add_violation(Promise::GoesOn, format!("nothing has failed so far, and yet {sealed:?} do not become one"));
+                self.add_violation(
+                    Promise::GoesOn,
+                    format!("nothing has failed so far, and yet {sealed:?} do not become one"),
+                );
             }
         }
         self.store = Some(store);

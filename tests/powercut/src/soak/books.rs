@@ -1,7 +1,7 @@
 //! Tracks what the logs must contain, from the messages of the store's process. The state lives in the parent, so it
 //! survives that process. Does no I/O, and takes the time as an argument.
 
-use super::role::{AGES_KEPT_MS, BYTES_KEPT, Retention, ROLES};
+use super::role::{AGES_KEPT_MS, BYTES_KEPT, ROLES, Retention};
 use super::told::{Counted, Message, Removal};
 use crate::faults::model::{Model, Shutdown};
 use crate::history::LogContents;
@@ -234,7 +234,9 @@ impl Oracle {
             Message::Opened(damaged) => {
                 (self.open, self.closed) = (true, false);
                 (self.openings, self.opened) = (self.openings + 1, now);
-                damaged.into_iter().for_each(|what| self.add_violation(Promise::Readable, format!("opening says: {what}")));
+                damaged
+                    .into_iter()
+                    .for_each(|what| self.add_violation(Promise::Readable, format!("opening says: {what}")));
             }
             Message::Scanned { log, at_ms, found } => match self.logs[log].scan(at_ms, found.as_ref()) {
                 Ok(checked) => self.checked += checked,
@@ -261,7 +263,9 @@ impl Oracle {
             Message::Damaged(log, from, error) if self.logs[log].may_be_cleared(from) => {
                 self.refused(ROLES[log].topic, &error, now);
             }
-            Message::Damaged(log, _, error) => self.add_violation(Promise::Readable, format!("log {}: {error}", ROLES[log].topic)),
+            Message::Damaged(log, _, error) => {
+                self.add_violation(Promise::Readable, format!("log {}: {error}", ROLES[log].topic))
+            }
             Message::Refused(doing, error) => self.refused(&doing, &error, now),
             Message::Violation(broken) => self.broken.push(broken),
             Message::Counted(counted) => self.counted = counted,

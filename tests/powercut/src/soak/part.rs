@@ -1,12 +1,12 @@
 //! One part of a soak run: a series of processes that load a store on one kind of storage while faults are injected.
 
-use super::books::{Oracle, ErrorWindow};
+use super::books::{ErrorWindow, Oracle};
 use super::course::PartResult;
 use super::ground::Backend;
 use super::leak::Leak;
 use super::life::StoreProcess;
 use super::options::Options;
-use super::plan::{End, Event, DISK_FULL, Plan};
+use super::plan::{DISK_FULL, End, Event, Plan};
 use super::sample::Sample;
 use super::told::{Command, Job};
 use crate::error::RunError;
@@ -184,7 +184,16 @@ impl Part {
             let oracle = self.oracle();
             (oracle.openings, since(oracle.opened))
         };
-        self.result.samples.push(Sample { at_s, age_s, life: self.processes_started, opening, open_s, bytes, files, ..sample });
+        self.result.samples.push(Sample {
+            at_s,
+            age_s,
+            life: self.processes_started,
+            opening,
+            open_s,
+            bytes,
+            files,
+            ..sample
+        });
     }
 
     /// Keeps sampling for `time`.

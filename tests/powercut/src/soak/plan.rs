@@ -1,6 +1,6 @@
 //! Derives the faults, their timing and the process lifetimes from a seed.
 
-use crate::faults::fault::{Fault, KINDS, Kind, Repeat, FailureMode};
+use crate::faults::fault::{FailureMode, Fault, KINDS, Kind, Repeat};
 use crate::faults::tree::Loss;
 use rustix::io::Errno;
 use std::fmt;
@@ -124,14 +124,19 @@ impl Plan {
             let k = 1 + self.random.below_u64(if times == Repeat::Once { 20 } else { 3 });
             let fault = Fault { kind, k, failure, times };
             if fault.is_harmless() == harmless {
-                return if harmless { Event::Harmless(fault) } else { Event::Disruptive(fault, self.between(100, 800)) };
+                return if harmless {
+                    Event::Harmless(fault)
+                } else {
+                    Event::Disruptive(fault, self.between(100, 800))
+                };
             }
         }
     }
 }
 
 /// Fails every allocation with ENOSPC.
-pub const DISK_FULL: Fault = Fault { kind: Kind::Allocate, k: 1, failure: FailureMode::Errno(Errno::NOSPC), times: Repeat::Forever };
+pub const DISK_FULL: Fault =
+    Fault { kind: Kind::Allocate, k: 1, failure: FailureMode::Errno(Errno::NOSPC), times: Repeat::Forever };
 
 #[cfg(test)]
 mod tests {

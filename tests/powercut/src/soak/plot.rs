@@ -119,7 +119,8 @@ mod tests {
             ends: vec![60.0, 120.0],
             ..PartResult::default()
         };
-        let result = RunResult { courses: vec![part("ext4"), part("fuse")], commit: "<&".to_owned(), ..RunResult::default() };
+        let result =
+            RunResult { courses: vec![part("ext4"), part("fuse")], commit: "<&".to_owned(), ..RunResult::default() };
         let image = draw(&result);
         assert!(image.starts_with("<svg xmlns") && image.contains("prefers-color-scheme: dark"));
         assert!(image.contains("2 min on ext4, then 2 min on fuse") && image.contains("&lt;&amp;"));

@@ -1,6 +1,6 @@
 //! Tailing and catch-up readers, which run concurrently with appends and retention.
 
-use super::role::{Retention, ROLES};
+use super::role::{ROLES, Retention};
 use super::told::Message;
 use super::workload::LoadContext;
 use crate::content;

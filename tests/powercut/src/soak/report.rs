@@ -184,8 +184,12 @@ mod tests {
             }
         };
         let broken = if broken { vec![Broken::new(Promise::Kept, "x")] } else { Vec::new() };
-        let part =
-            PartResult { samples: (0..330).map(sample).collect(), broken, on: "ext4".to_owned(), ..PartResult::default() };
+        let part = PartResult {
+            samples: (0..330).map(sample).collect(),
+            broken,
+            on: "ext4".to_owned(),
+            ..PartResult::default()
+        };
         Report::new(RunResult { courses: vec![part], ..RunResult::default() })
     }
 

@@ -128,7 +128,8 @@ impl Slope {
         slopes.sort_by(f64::total_cmp);
         let per_s = median(&slopes);
         let count = bins.len() as f64;
-        let spread = (count * (count - 1.0) * (2.0 * count + 5.0) / 18.0).sqrt() * variance_inflation(&bins, per_s).sqrt();
+        let spread =
+            (count * (count - 1.0) * (2.0 * count + 5.0) / 18.0).sqrt() * variance_inflation(&bins, per_s).sqrt();
         let rank = |side: f64| {
             let rank = (slopes.len() as f64 + side * QUANTILE * spread) / 2.0;
             slopes[(rank.round().max(0.0) as usize).min(slopes.len() - 1)]

@@ -42,7 +42,8 @@ pub fn run(shared: &Arc<LoadContext>) {
 }
 
 fn work(shared: &LoadContext) -> Result<(), String> {
-    let definition = Policy { cleanup: Some(Cleanup::Compact), min_cleanable_dirty_ratio: Bound::Is(0), ..Policy::default() };
+    let definition =
+        Policy { cleanup: Some(Cleanup::Compact), min_cleanable_dirty_ratio: Bound::Is(0), ..Policy::default() };
     shared.store.policies().define(POLICY, &definition, "soak").map_err(context("a policy"))?;
     let mut pair = find(shared)?;
     pair.catch_up(shared)?;

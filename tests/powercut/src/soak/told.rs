@@ -75,10 +75,7 @@ pub enum Message {
         level: AckLevel,
     },
     /// A batch was rejected without effect.
-    Rejected {
-        log: usize,
-        number: u64,
-    },
+    Rejected { log: usize, number: u64 },
     /// A truncation, trim or deletion is about to be requested.
     Removing(usize, Removal),
     /// That request returned. The flag is whether it succeeded.

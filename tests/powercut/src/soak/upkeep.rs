@@ -1,7 +1,7 @@
 //! Administrative load beside the appends: statistics, policy changes, scrubbing, verification, pins and orphans.
 
 use super::reader::permanent_logs;
-use super::role::{AGES_KEPT_MS, BYTES_KEPT, Retention, ROLES, policy};
+use super::role::{AGES_KEPT_MS, BYTES_KEPT, ROLES, Retention, policy};
 use super::teller::now_ms;
 use super::workload::LoadContext;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
 //! The soak's workload, run in a child process: opens the store, loads it, and closes or reopens it on request.
 
 use super::reader;
-use super::role::{Retention, ROLES, policy};
+use super::role::{ROLES, Retention, policy};
 use super::tables;
 use super::teller::Reporter;
 use super::told::{Command, Counted, Job, Message};
@@ -107,7 +107,8 @@ pub fn run(file: &Path) -> Result<(), RunError> {
         reporter.send(&Message::Opened(store.report().damaged.clone()));
         let (scans, over) = (AtomicU64::new(0), AtomicBool::new(false));
         let opening = job.process_number << 12 | opening;
-        let shared = Arc::new(LoadContext { job: job.clone(), store, reporter: reporter.clone(), scans, over, opening });
+        let shared =
+            Arc::new(LoadContext { job: job.clone(), store, reporter: reporter.clone(), scans, over, opening });
         let again = serve(shared, &commands, &mut before)?;
         if !again {
             break;

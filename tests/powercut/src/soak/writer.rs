@@ -1,7 +1,7 @@
 //! The writer thread of one log. Apart from retention, only this thread modifies the log, so a scan with no appends in
 //! flight sees its complete contents.
 
-use super::role::{Retention, ROLES, Role, policy};
+use super::role::{ROLES, Retention, Role, policy};
 use super::teller::now_ms;
 use super::told::{Message, Removal};
 use super::workload::LoadContext;
@@ -88,7 +88,9 @@ impl SoakWriter {
     fn step(&mut self, log: &Log) {
         let bounds = log.bounds();
         match (self.role.retention, self.random.below_u64(100)) {
-            (Retention::Manual | Retention::Transient, _) if bounds.end.0 - bounds.start.0 > RECORDS_MAX => self.trim(log),
+            (Retention::Manual | Retention::Transient, _) if bounds.end.0 - bounds.start.0 > RECORDS_MAX => {
+                self.trim(log)
+            }
             (_, 0..=1) => self.seal(log),
             (Retention::Manual, 2..=4) => self.trim(log),
             (Retention::Manual, 5..=7) => self.truncate(log),
@@ -229,7 +231,11 @@ impl SoakWriter {
 
     /// Runs an operation that removes records. No appends may be in flight. A failed operation may still take effect,
     /// so it halts this writer.
-    fn remove_records<T, E: std::fmt::Display>(&mut self, removal: Removal, request: impl FnOnce() -> Result<T, E>) -> Option<T> {
+    fn remove_records<T, E: std::fmt::Display>(
+        &mut self,
+        removal: Removal,
+        request: impl FnOnce() -> Result<T, E>,
+    ) -> Option<T> {
         self.send(Message::Removing(self.which, removal));
         let result = request();
         self.send(Message::Removed(self.which, removal, result.is_ok()));
@@ -257,7 +263,9 @@ impl SoakWriter {
         if let Some(at) = self.remove_records(Removal::Trim(to), || log.trim(Offset(to)).wait())
             && at.0 != to
         {
-            self.shared.reporter.add_violation(Promise::Right, format!("{}: a trim to {to} says {at}", self.role.topic));
+            self.shared
+                .reporter
+                .add_violation(Promise::Right, format!("{}: a trim to {to} says {at}", self.role.topic));
         }
     }
 

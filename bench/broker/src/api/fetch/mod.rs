@@ -14,7 +14,7 @@ use crate::memory::{self, Reservation};
 use crate::shape::Malformed;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
-use read::{Fetched, Part, FetchReader};
+use read::{FetchReader, Fetched, Part};
 use session::Session;
 use std::cell::{Cell, RefCell};
 use std::collections::HashSet;

@@ -5,7 +5,7 @@ mod record_errors;
 mod submit;
 mod validate;
 
-use super::{Response, PendingRequest};
+use super::{PendingRequest, Response};
 use crate::broker::Broker;
 use crate::errors::Refused;
 use crate::frame::Frame;

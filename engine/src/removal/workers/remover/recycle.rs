@@ -90,7 +90,8 @@ impl<D: Disk> Remover<D> {
             match release::examine(&self.disk, self.store, release).await? {
                 Inspection::Owned(owned) if owned.is_recyclable(&self.disk, blocks)? => {
                     let spare =
-                        recycle::mark_spare(&self.disk, self.store, &release.record.segment, &owned.file, blocks).await?;
+                        recycle::mark_spare(&self.disk, self.store, &release.record.segment, &owned.file, blocks)
+                            .await?;
                     recycle::move_in(&self.disk, pool, spare, &owned).await.map(|()| Some(spare))
                 }
                 _ => Ok(None),
