@@ -44,12 +44,10 @@ const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 /// What reads and uploads get even if they follow no appends.
 pub const READ_RATE_MIN: u64 = 32 * MIB;
-/// A smaller read delays a commit no more than a piece would, and its caller may be latency-sensitive.
+/// A smaller read delays a commit no more than a piece would.
 pub(crate) const LARGE_READ_BYTES: usize = 128 << 10;
-/// Many such reads are a scan all the same. From this size on, they go unpaced only up to a rate, with short bursts.
-const MEDIUM_READ_BYTES: usize = 32 << 10;
-const MEDIUM_READ_RATE: u64 = 64 * MIB;
-const MEDIUM_READ_BURST_NS: u64 = 16_000_000;
+/// A scan with reads of this size still raises the median latency of appends tenfold, unless it is paced.
+const PACED_READ_BYTES: usize = 32 << 10;
 
 /// About half of what one connection to S3 carries.
 const UPLOAD_RATE_PER_PART: u64 = 40 * MIB;
@@ -105,8 +103,6 @@ pub struct Scheduler {
     pub gaps: Gaps,
     busy_until_ns: AtomicU64,
     bursty_until_ns: AtomicU64,
-    /// When the unpaced medium reads so far are paid for.
-    medium_reads_paid_ns: AtomicU64,
     /// A copy of [`Timeline::quiet_from_ns`] that needs no lock.
     quiet_from_ns: AtomicU64,
     upload_parts_max: usize,
@@ -307,15 +303,9 @@ impl Scheduler {
         self.had_commit_within(if is_bursty { IDLE_NS } else { READS_IDLE_NS }, now_ns)
     }
 
-    /// Counts a read that is about to start. Returns whether it has to take turns with commits.
-    pub(crate) fn charge_read(&self, bytes: usize, now_ns: u64) -> bool {
-        let pay = |paid_ns: u64| {
-            let paid_ns = paid_ns.max(now_ns) + need::duration_ns(bytes as u64, MEDIUM_READ_RATE);
-            (paid_ns <= now_ns + MEDIUM_READ_BURST_NS).then_some(paid_ns)
-        };
-        bytes >= MEDIUM_READ_BYTES
-            && self.paces_reads(now_ns)
-            && (bytes >= LARGE_READ_BYTES || self.medium_reads_paid_ns.fetch_update(Relaxed, Relaxed, pay).is_err())
+    /// Whether a read of this size has to take turns with commits now.
+    pub(crate) fn paces_read_of(&self, bytes: usize, now_ns: u64) -> bool {
+        bytes >= PACED_READ_BYTES && self.paces_reads(now_ns)
     }
 
     /// Records a large read that took no turn, so that the delay of appends behind it does not pass for usual.

@@ -167,12 +167,9 @@ fn a_piece_that_wakes_late_for_its_gap_does_not_wait_for_another() {
 }
 
 #[test]
-fn medium_reads_are_paced_only_in_bulk() {
-    for (kib, expected) in [(16, [99; 3]), (64, [16, 4, 16]), (128, [0; 3])] {
-        let (scheduler, _) = busy(&Config::new("store"));
-        let unpaced = |at_ms| (0..99).filter(|_| !scheduler.charge_read(kib << 10, at_ms * MS)).count();
-        assert_eq!([0, 4, 900].map(unpaced), expected);
-    }
+fn small_reads_are_not_paced() {
+    let (scheduler, _) = busy(&Config::new("store"));
+    assert_eq!([16, 32, 128].map(|kib| scheduler.paces_read_of(kib << 10, 0)), [false, true, true]);
 }
 
 #[test]

@@ -452,7 +452,7 @@ async fn read_paced<D: Disk>(
     at: Position,
 ) -> ReadAround {
     let mut done = 0;
-    while done > 0 || scheduler.charge_read(buffer.len(), disk.now().boot_ns) {
+    while done > 0 || scheduler.paces_read_of(buffer.len(), disk.now().boot_ns) {
         let (left, piece) = (buffer.len() - done, scheduler.read_bytes(need.get(), disk.now().boot_ns));
         let length = (left / left.div_ceil(piece as usize)).next_multiple_of(BLOCK);
         let _permit = scheduler.admit_read(disk, length as u64, Reader { need, gaps }).await;
