@@ -115,12 +115,12 @@ async fn assign_roles(on_leader: &[Log], on_replica: &[Log]) -> Result<()> {
 
 /// Returns the writes per second.
 async fn measure(case: Case, tasks: u64, time: Duration) -> Result<f64> {
-    let place = tempfile::tempdir()?;
-    let (store, logs, all) = open(&place.path().join("leader"), case.has_idle)?;
+    let directory = tempfile::tempdir()?;
+    let (store, logs, all) = open(&directory.path().join("leader"), case.has_idle)?;
     let mut stores = vec![store.clone()];
     let mut running = tokio::task::JoinSet::new();
     if case.load == Load::Replicated {
-        let (replica, _, copies) = open(&place.path().join("replica"), case.has_idle)?;
+        let (replica, _, copies) = open(&directory.path().join("replica"), case.has_idle)?;
         assign_roles(&all, &copies).await?;
         running.spawn_local(replicate(store.clone(), replica.clone()));
         stores.push(replica);
@@ -167,12 +167,15 @@ fn summary(mut values: Vec<f64>, decimals: usize) -> String {
 fn main() -> std::result::Result<(), Box<dyn std::error::Error>> {
     let arguments = Vec::from_iter(std::env::args().skip(1).filter(|argument| argument != "--bench"));
     let number = |index: usize, default: u64| arguments.get(index).map_or(Ok(default), |text| text.parse());
-    let (tasks, time, rounds) = (number(1, 256)?, Duration::from_secs(number(2, 4)?), number(3, 3)?.max(1));
+    let task_counts = if arguments.len() > 1 { vec![number(1, 0)?] } else { vec![256, 1_024] };
+    let (time, rounds) = (Duration::from_secs(number(2, 4)?), number(3, 3)?.max(1));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
-    for (name, cases) in [("atomic", ATOMIC), ("replicated", REPLICATED)] {
+    let groups = [("atomic", ATOMIC), ("replicated", REPLICATED)];
+    for (tasks, (name, cases)) in task_counts.into_iter().flat_map(|tasks| groups.map(|group| (tasks, group))) {
         if arguments.first().is_some_and(|only| only != name && only != "all") {
             continue;
         }
+        println!("{tasks} writes in flight");
         let round = |_| {
             cases
                 .iter()

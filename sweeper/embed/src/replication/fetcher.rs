@@ -158,7 +158,9 @@ impl Replication {
             let result = unless_offline(&member.partition.log, member.apply(node, header.leader, step, updates)).await;
             (slot, member, result)
         };
-        let steps = Vec::from_iter(steps.into_iter().map(apply));
+        let steps = steps.into_iter().filter(|(_, member, step)| !member.try_apply_now(header.leader, step));
+        // Boxed, since they are large and would be moved several times.
+        let steps = Vec::from_iter(steps.map(|step| Box::pin(apply(step))));
         let results: Vec<_> = stream::iter(steps).buffer_unordered(CONCURRENCY).collect().await;
         let mut fetchers = lock(&self.fetchers);
         // A new request may have replaced the session, and its slots.
@@ -211,6 +213,22 @@ enum Next {
 }
 
 impl Member {
+    fn follows(&self, leader: u64) -> bool {
+        lock(&self.partition.state).following.is_some_and(|now| (now.leader, now.epoch) == (leader, self.epoch))
+    }
+
+    /// Applies a step that only advances the high watermark, unless it would have to wait.
+    fn try_apply_now(&self, leader: u64, step: &Step) -> bool {
+        let Step::Watermark(Some(offset)) = *step else { return false };
+        let Some(_changing) = self.partition.changing.try_lock() else { return false };
+        let log = &self.partition.log;
+        let is_plain = self.follows(leader) && log.high_watermark().is_some() && log.reservation() == Reservation::None;
+        if is_plain {
+            log.advance_high_watermark(Offset(offset));
+        }
+        is_plain
+    }
+
     async fn apply(&self, node: &Node, leader: u64, step: Step, updates: &EncodedUpdates) -> Result<Next> {
         let _changing = self.partition.changing.lock().await;
         let log = &self.partition.log;
@@ -218,7 +236,7 @@ impl Member {
         if !log.is_open() {
             return Err(Error::NotFound { topic: id.topic.to_string(), partition: id.range.get() });
         }
-        if lock(&self.partition.state).following.is_none_or(|now| (now.leader, now.epoch) != (leader, epoch)) {
+        if !self.follows(leader) {
             return Ok(Next::Wait);
         }
         // A part from when it was the leader must not land in the new leader's epoch.

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline::pending::block_on;
-use strandline::{Offset, StoredRole, VerbError};
+use strandline::{Offset, OperationError, StoredRole};
 
 /// A partition's part in replication, with its epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,7 +119,7 @@ impl Log {
 
 /// Fails if the log's drive goes offline first.
 pub(super) async fn unless_offline<T>(log: &strandline::Log, work: impl Future<Output = Result<T>>) -> Result<T> {
-    log.unless_offline(work).await.unwrap_or(Err(VerbError::ShardGone.into()))
+    log.unless_offline(work).await.unwrap_or(Err(OperationError::ShardGone.into()))
 }
 
 impl Partition {

@@ -58,10 +58,12 @@ impl Replication {
         let mut response = Outgoing { fields, bytes: Vec::new(), max_bytes };
         if let Some(mut session) = self.take_session(header) {
             response.fields.has_session = true;
-            response.bytes.reserve(session.last_bytes + session.last_bytes / 4);
+            response.bytes.reserve(session.recent_bytes + session.recent_bytes / 4);
             session.receive(self, request, &mut response);
+            // The writers that were just confirmed go first, so that the leader commits while the replica does.
+            yield_now().await;
             self.timers.within(max_wait, poll_fn(|context| session.poll_fill(node, &mut response, context))).await;
-            session.last_bytes = response.bytes.len();
+            session.recent_bytes = response.bytes.len().max(session.recent_bytes / 4 * 3);
             session.sequence += 1;
             let mut sessions = lock(&self.sessions);
             if let Some(latest) = sessions.get_mut(&header.replica).filter(|latest| latest.id == header.session) {
@@ -84,6 +86,18 @@ impl Replication {
             None => None,
         }
     }
+}
+
+async fn yield_now() {
+    let mut has_yielded = false;
+    poll_fn(|context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await
 }
 
 struct Outgoing {
@@ -135,11 +149,14 @@ struct Member {
     waker: Waker,
 }
 
+/// The consumer offsets come with the log's count of commits.
+type UpdateWithOffsets = (ReplicaUpdate, Option<(u64, Vec<GroupOffset>)>);
+
 /// An update that was read for a slot.
 struct Fetched {
     slot: Slot,
     share: usize,
-    result: Result<(ReplicaUpdate, Option<(u64, Vec<GroupOffset>)>)>,
+    result: Result<UpdateWithOffsets>,
 }
 
 #[derive(Default)]
@@ -153,7 +170,8 @@ pub(super) struct Session {
     /// They outlast a request, so that a slow drive or bucket holds up no other partition.
     reads: FuturesUnordered<BoxFuture<'static, Fetched>>,
     reading_bytes: usize,
-    last_bytes: usize,
+    /// A decaying maximum of the responses' sizes.
+    recent_bytes: usize,
 }
 
 impl Session {
@@ -324,7 +342,7 @@ async fn read(
     is_verified: bool,
     bytes: usize,
     offsets: Option<strandline_sweeper::node::Result<(Drive, u64)>>,
-) -> Result<(ReplicaUpdate, Option<(u64, Vec<GroupOffset>)>)> {
+) -> Result<UpdateWithOffsets> {
     let log = &term.log;
     // The end of a log whose drive is offline may be outdated.
     if !log.is_available() {
