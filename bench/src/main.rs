@@ -12,6 +12,7 @@ mod options;
 mod output;
 mod overview;
 mod paced;
+mod picture;
 mod probe;
 mod progress;
 mod reference;
@@ -76,7 +77,7 @@ fn list() -> String {
 fn run(options: &Options) -> Result<ExitCode> {
     process::raise_descriptor_limit();
     ensure!(options.json.as_ref() != Some(&options.html), "--json and --html name the same file");
-    options.json.iter().chain([&options.html]).try_for_each(|file| workdir::check_report(file))?;
+    options.json.iter().chain(&options.svg).chain([&options.html]).try_for_each(|file| workdir::check_report(file))?;
     workdir::leftovers(options.dir.as_deref(), DIRECTORY_PREFIX).iter().for_each(|path| {
         print_line(format_args!("warning: {} belongs to another run; if that was killed, remove it", path.display()));
     });
@@ -104,8 +105,9 @@ fn run(options: &Options) -> Result<ExitCode> {
     let mut report = Report { limits: limits::met(), ..Report::new(host, host::commit(false), results, &targets) };
     report.load_test = options.p99.and_then(|_| report.as_load_test());
     let written = output::write_reports(options, &report.to_json()?, &html::page(&report));
+    let drawn = options.svg.iter().try_for_each(|file| workdir::write_report(file, &picture::removal(&report)));
     print(&report, options, announced_limits);
-    written.and(removed)?;
+    written.and(drawn).and(removed)?;
     print_line(options.html.display());
     Ok(verdict(&report, options.enforce))
 }

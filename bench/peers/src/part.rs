@@ -4,9 +4,10 @@
 //! directory from the environment, and CPU time is counted per process. The child opens the engine, reports that it is
 //! ready, and runs one window for each line on stdin until end of file.
 
+use crate::engine::service::RETAINED_BYTES;
 use crate::engine::{Kind, Setting};
 use crate::producing::produce;
-use crate::workload::Layout;
+use crate::workload::{Layout, Mode};
 use anyhow::{Context as _, Result};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use serde::{Deserialize, Serialize};
@@ -83,6 +84,9 @@ fn serve(part: &Part) -> Result<()> {
         Work::Windows { time, bytes_min, bytes_max } => {
             let (value, written_before) = (noise(part.record_bytes), process::disk_written_bytes());
             let (mut payload_bytes, mut rounds_mib) = (0, Vec::new());
+            // With retention, every window finds the engine reusing its files.
+            let turns_over = matches!(part.setting.mode, Mode::Service(_)) && !part.setting.small;
+            let turnover_bytes = if turns_over { 2 * RETAINED_BYTES as u64 } else { 0 };
             respond(())?;
             for line in std::io::stdin().lock().lines() {
                 let producers: Producers = match part.setting.layout {
@@ -91,7 +95,8 @@ fn serve(part: &Part) -> Result<()> {
                 };
                 let until = |time| Until::new(time, bytes_max, &interrupt);
                 let (mut warm_up, mut window) = (Window::without_series(), Window::without_series());
-                produce(&*engine, producers, &value, until(time / WARM_PART), &mut warm_up)?;
+                let warm_bytes = turnover_bytes.saturating_sub(payload_bytes);
+                produce(&*engine, producers, &value, until(time / WARM_PART).at_least(warm_bytes), &mut warm_up)?;
                 produce(&*engine, producers, &value, until(time).at_least(bytes_min), &mut window)?;
                 payload_bytes += warm_up.bytes + window.bytes;
                 rounds_mib.push(mib(window.bytes));

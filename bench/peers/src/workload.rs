@@ -31,6 +31,8 @@ pub enum Mode {
     Written,
     /// Durable batches of this many records from async tasks, with a consumer per log and size retention.
     Service(usize),
+    /// The same, on engines that keep everything.
+    Growing(usize),
 }
 
 impl Workload {
@@ -46,12 +48,14 @@ impl Workload {
 type AppendRow = (usize, usize, usize, Mode, [Option<(f64, f64)>; 2]);
 
 /// The `service` cases, then the cases that show the cost of the append path.
-const APPEND_ROWS: [AppendRow; 15] = [
+const APPEND_ROWS: [AppendRow; 17] = [
     (100, 64, 1_024, Mode::Service(1), [None; 2]),
     (100, 64, 1_024, Mode::Service(16), [None; 2]),
     (16, 16, 1_024, Mode::Service(128), [None; 2]),
     (1_000, 256, 256, Mode::Service(1), [None; 2]),
     (10_000, 256, 1_024, Mode::Service(1), [None; 2]),
+    (100, 64, 1_024, Mode::Growing(1), [None; 2]),
+    (10_000, 256, 1_024, Mode::Growing(1), [None; 2]),
     (100, 1_024, 128, Mode::Each, [None, Some((0.8, 1.5))]),
     (100, 1_024, 128, Mode::Multi, [None, Some((1.2, 1.5))]),
     (100, 1_024, 1_024, Mode::Each, [None, Some((1.8, 0.7))]),
@@ -120,6 +124,7 @@ pub static WORKLOADS: LazyLock<Vec<Workload>> = LazyLock::new(|| {
             Mode::Multi => shape + ", multi-log calls",
             Mode::Written => shape + ", written",
             Mode::Service(records) => format!("service, {logs} logs, batches of {records} x {record_bytes} B"),
+            Mode::Growing(records) => format!("service, growing, {logs} logs, batches of {records} x {record_bytes} B"),
         };
         all.push(Workload { record_bytes, mode, targets, ..workload(&name, 0, 1, None, Layout::Partitions(case)) });
     }

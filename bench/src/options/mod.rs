@@ -63,6 +63,9 @@ pub struct Options {
     /// Also write the report as JSON
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
+    /// Also write the results of the removal scenario as an SVG chart
+    #[arg(long, value_name = "FILE")]
+    pub svg: Option<PathBuf>,
     /// Path of the HTML report
     #[arg(long, value_name = "FILE", default_value = "target/strandline-bench/report.html")]
     pub html: PathBuf,

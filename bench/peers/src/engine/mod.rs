@@ -11,7 +11,7 @@ mod okaywal;
 mod ours;
 mod partitions;
 mod raft;
-mod service;
+pub mod service;
 mod walrus;
 
 use crate::workload::{Layout, Mode};
@@ -140,8 +140,11 @@ impl Kind {
     /// Opens the engine in an empty directory, and prepares spare files if it recycles them.
     pub fn open(self, directory: &Path, setting: Setting, interrupt: &Interrupt) -> Result<Box<dyn Engine>> {
         let backend = if self.has_ring() { strandline::Backend::Uring } else { strandline::Backend::Posix };
-        if let (Layout::Partitions(case), Mode::Service(records)) = (setting.layout, setting.mode) {
-            return service::open(self, directory, case, records, backend);
+        if let (Layout::Partitions(case), Mode::Service(records) | Mode::Growing(records)) =
+            (setting.layout, setting.mode)
+        {
+            let retains = matches!(setting.mode, Mode::Service(_));
+            return service::open(self, directory, case, records, retains, backend);
         }
         Ok(match self {
             Kind::Strandline | Kind::StrandlinePosix => match setting.layout {

@@ -97,7 +97,7 @@ impl Engine for Strandline {
 
     fn outstanding(&self, depth: usize, value: &[u8], until: Until<'_>, window: &mut Window) -> Result<()> {
         let level = match self.mode {
-            Mode::Each | Mode::Service(_) => Level::Durable,
+            Mode::Each | Mode::Service(_) | Mode::Growing(_) => Level::Durable,
             Mode::Written => Level::Written,
             Mode::Multi => return self.multi_log_calls(depth, value, until, window),
         };

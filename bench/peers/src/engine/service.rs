@@ -15,7 +15,7 @@ use strandline_embed::{Log, Policy, Record, Strandline};
 use strandline_measure::{Until, Window, partitions::Case};
 use tokio::sync::{oneshot, watch};
 
-const RETAINED_BYTES: usize = 1_000 << 20;
+pub const RETAINED_BYTES: usize = 1_000 << 20;
 const INDEX_BYTES: usize = 8;
 
 /// The log number, an entry with space for its index, and the channel that receives the index.
@@ -32,21 +32,31 @@ struct Service {
     records: usize,
 }
 
-pub fn open(kind: Kind, directory: &Path, case: Case, records: usize, backend: Backend) -> Result<Box<dyn Engine>> {
-    let limit = (RETAINED_BYTES / case.logs) as u64;
+pub fn open(
+    kind: Kind,
+    directory: &Path,
+    case: Case,
+    records: usize,
+    retains: bool,
+    backend: Backend,
+) -> Result<Box<dyn Engine>> {
+    let limit = if retains { (RETAINED_BYTES / case.logs) as u64 } else { 1 << 40 };
     let logs = if kind.is_ours() {
         let builder = Strandline::builder(directory.join("store")).retention_bytes(limit);
         let store = builder.configure(move |config| config.backend = backend).open()?;
         Logs::Strandline { logs: store.create_topic("events", case.logs as u32, &Policy::default())?, _store: store }
     } else {
         // It purges and recycles files only above this size. With prefilled ones, it starts in that steady state.
-        let config = Config { purge_threshold: ReadableSize::gb(3), prefill_for_recycle: true, ..Config::default() };
+        let purge_threshold = ReadableSize::gb(if retains { 3 } else { 1_024 });
+        let config = Config { purge_threshold, prefill_for_recycle: retains, ..Config::default() };
         let raft = Arc::new(Raft::with_config(directory, config, case.logs, true)?);
         let (requests, queue) = mpsc::channel();
         let [writer, purger] = [raft.clone(), raft.clone()];
         let kept = limit / (records * case.record_bytes) as u64;
         std::thread::spawn(move || group_commit(&writer, &queue, case.logs).expect("cannot write"));
-        std::thread::spawn(move || retain(&purger, kept).expect("cannot purge"));
+        if retains {
+            std::thread::spawn(move || retain(&purger, kept).expect("cannot purge"));
+        }
         Logs::Raft { raft, requests, last: (0..case.logs).map(|_| watch::Sender::new(0)).collect() }
     };
     Ok(Box::new(Service { logs, case, records }))
