@@ -364,7 +364,7 @@ mod tests {
     use super::*;
     use crate::policy::FieldValue;
     use strandline_disk::Errno;
-    use strandline_disk::sim::{Fault, Loss, SimDisk, SimWorld, Times, What, When, drive};
+    use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimDisk, SimWorld, Times, drive};
 
     const BYTES: u64 = 64 << 10;
 
@@ -424,8 +424,8 @@ mod tests {
         let mut log = AuditLog::default();
         note(&disk, &mut log, record("first")).expect("made");
         world.inject(Fault {
-            when: When::Verb(strandline_disk::Verb::Allocate),
-            what: What::Errno(Errno::NOSPC),
+            when: FaultTrigger::Verb(strandline_disk::OperationKind::Allocate),
+            what: FaultEffect::Errno(Errno::NOSPC),
             times: Times::Forever,
         });
         for number in 0..1_000 {
@@ -443,7 +443,11 @@ mod tests {
             drop(disk);
             let disk = world.open();
             let mut log = AuditLog::default();
-            world.inject(Fault { when: When::KthOperation(k), what: What::Errno(Errno::IO), times: Times::Once });
+            world.inject(Fault {
+                when: FaultTrigger::KthOperation(k),
+                what: FaultEffect::Errno(Errno::IO),
+                times: Times::Once,
+            });
             let written: Vec<bool> =
                 ["b", "c", "d"].into_iter().map(|actor| note(&disk, &mut log, record(actor)).is_ok()).collect();
             world.clear_faults();

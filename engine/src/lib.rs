@@ -50,8 +50,8 @@ pub use batch::{
 };
 pub use config::{Config, DirectIo, LogOptions, Options, Preallocate, Removal, SmallCommits, SyncMode, WriteRoute};
 pub use error::{
-    AppendError, CloseError, Latch, LogError, OpenError, OrphanError, Overloaded, PolicyError, ReadError,
-    ReplicationError, SnapshotError, VerbError,
+    AppendError, CloseError, Latch, LogError, OpenError, OperationError, OrphanError, Overloaded, PolicyError,
+    ReadError, ReplicationError, SnapshotError,
 };
 pub use format::codec::unpack_up_to;
 pub use format::manifest::{ScrubAt, ScrubCursor};
@@ -69,15 +69,15 @@ pub use removal::space::pressure::{Marks, Pressure, Stage};
 pub use removal::workers::progress::Removed;
 pub use removal::workers::scrubber::ScrubCounters;
 pub use scheduler::latencies::Seen as CommitTimes;
-pub use segment::filter::{Merge, Rewritten, SharedSieve, Sieve, Sifted};
+pub use segment::filter::{CompactionFilter, Merge, Rewritten, SharedFilter, Sifted};
 pub use segment::time::Time;
 pub use shard::OpenReport;
 pub use shard::clock::{
     CLOCK_TOLERANCE_MS, ClockAnchor, ClockReading, Hold, RESTART_GAP_MS, RESTART_GRACE_MS, StoreClock,
 };
 pub use shard::protocol::{
-    Changed, GivenUp, LetGo, LogInfo, PolicyChange, ReadAnswer, Repaired, Restamped, Rot, Scrubbed, Sealed,
-    SegmentInfo, SegmentState, Sighted, Truncated, Verified,
+    Changed, LogInfo, ObservedDirectory, PolicyChange, PurgeReport, QuarantineOutcome, ReadAnswer, Repaired, Restamped,
+    Rot, Scrubbed, Sealed, SegmentInfo, SegmentState, Truncated, Verified,
 };
 pub use store::{
     Appending, Applied, AuditEvent, Audited, AuditedRefusal, BudgetStatus, Compacting, Counters, Follower, Inventory,
@@ -97,4 +97,7 @@ pub use strandline_disk::{Capabilities, DiskError, EntryKind, HostClock, Limits,
 pub use {log::access::Reservation, role::StoredRole};
 
 // The names under which these types were first released.
+pub use error::VerbError;
+pub use segment::filter::{CompactionFilter as Sieve, SharedFilter as SharedSieve};
+pub use shard::protocol::{ObservedDirectory as Sighted, PurgeReport as LetGo, QuarantineOutcome as GivenUp};
 pub use store::{AuditEvent as Deed, PendingOperation as Asked, PolicyAdmin as PolicyDesk};

@@ -20,7 +20,7 @@ mod pool;
 #[doc(hidden)]
 pub use pool::Pool;
 
-pub(crate) use bell::Bells;
+pub(crate) use bell::WaitQueues;
 use blocking::BlockingCall;
 pub(crate) use blocking::is_blocking;
 pub(crate) use poller::Poller;

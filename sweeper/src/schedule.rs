@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use strandline::id::SegmentId;
 use strandline::policy::PolicyName;
-use strandline::{LogId, LogInfo, Restamped, Store, Topic, VerbError};
+use strandline::{LogId, LogInfo, OperationError, Restamped, Store, Topic};
 
 /// The interval and settings of each worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -294,7 +294,7 @@ impl Sweeper {
     ///
     /// # Errors
     /// As [`Store::restamp_seal`].
-    pub fn restamp_seal(&self, segment: &SegmentId, actor: &str) -> Result<Restamped, VerbError> {
+    pub fn restamp_seal(&self, segment: &SegmentId, actor: &str) -> Result<Restamped, OperationError> {
         let restamped = self.store.restamp_seal(segment, actor)?;
         self.retention.nudge();
         Ok(restamped)

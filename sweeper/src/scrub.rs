@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use strandline::id::SegmentId;
-use strandline::{Rot, ScrubAt, ScrubCursor, Scrubbed, SegmentState, Store, VerbError};
+use strandline::{OperationError, Rot, ScrubAt, ScrubCursor, Scrubbed, SegmentState, Store};
 
 /// The name from earlier releases.
 pub use self::RoundRequest as RoundAsked;
@@ -41,10 +41,10 @@ impl Default for ScrubLimits {
 pub enum ScrubSkip {
     /// The logs could not be listed.
     #[error("cannot list logs: {0}; scrubbing is paused")]
-    Inventory(VerbError),
+    Inventory(OperationError),
     /// The scrub position could not be saved.
     #[error("cannot save scrub progress: {0}; scrubbing is paused")]
-    Cursor(VerbError),
+    Cursor(OperationError),
 }
 
 impl ScrubSkip {
@@ -80,7 +80,7 @@ pub struct ScrubReport {
     /// Segments whose index was rebuilt.
     pub rebuilt: Vec<SegmentId>,
     /// Failed reads and index rebuilds.
-    pub failures: Vec<(SegmentId, VerbError)>,
+    pub failures: Vec<(SegmentId, OperationError)>,
     /// The round is complete.
     pub ended: bool,
     /// The pass was cancelled. The next one resumes the round.
@@ -248,7 +248,7 @@ impl ScrubSweep {
         let mut tries = 0;
         let scrubbed = loop {
             match store.scrub_while(segment, should_continue) {
-                Err(VerbError::Overloaded { .. }) if tries < TRIES_MAX && !self.stopping.is_asked() => {
+                Err(OperationError::Overloaded { .. }) if tries < TRIES_MAX && !self.stopping.is_asked() => {
                     tries += 1;
                     std::thread::sleep(PAUSE);
                 }
@@ -258,13 +258,17 @@ impl ScrubSweep {
         match scrubbed {
             Ok(None) if self.stopping.is_asked() => return false,
             Ok(None)
-            | Err(VerbError::NoSuchLog { .. } | VerbError::NoSuchSegment { .. } | VerbError::NotSealed { .. }) => {
+            | Err(
+                OperationError::NoSuchLog { .. }
+                | OperationError::NoSuchSegment { .. }
+                | OperationError::NotSealed { .. },
+            ) => {
                 report.changed += 1;
             }
             Ok(Some(scrubbed)) => note(store, segment, scrubbed, report),
             Err(error) => {
                 tracing::warn!(%segment, %error, "cannot scrub segment");
-                let is_disk_error = matches!(error, VerbError::Disk(_) | VerbError::TooManyOpen { .. });
+                let is_disk_error = matches!(error, OperationError::Disk(_) | OperationError::TooManyOpen { .. });
                 report.failures.push((segment.clone(), error));
                 return is_disk_error;
             }
@@ -292,10 +296,10 @@ fn note(store: &Store, segment: &SegmentId, scrubbed: Scrubbed, report: &mut Scr
     report.rot.extend(rot);
 }
 
-fn rebuild(store: &Store, segment: &SegmentId) -> Result<(), VerbError> {
+fn rebuild(store: &Store, segment: &SegmentId) -> Result<(), OperationError> {
     match store.find(&segment.log.topic, segment.log.range)? {
         Some(log) => log.rebuild_index(segment.seq).wait(),
-        None => Err(VerbError::NoSuchLog { log: segment.log.clone() }),
+        None => Err(OperationError::NoSuchLog { log: segment.log.clone() }),
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use strandline::SyncMode;
 use strandline::batch::{BatchBuilder, BatchLimits, Record};
 
-use strandline::shard::protocol::Place;
+use strandline::shard::protocol::AppendPosition;
 use strandline::{Config, Level};
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::{Machine, Step};
@@ -75,7 +75,7 @@ fn main() {
             batch.push(&Record { value: Some(&value), ..Record::default() }).expect("capacity");
             let batch = batch.build().expect("a record");
             let log = numbers[submitted as usize % 2];
-            in_flight.push_back(queue.append(log, batch, Level::Durable, Place::Next).expect("capacity"));
+            in_flight.push_back(queue.append(log, batch, Level::Durable, AppendPosition::Next).expect("capacity"));
             submitted += 1;
         }
         // Drain all appends before refilling, like callers that are acknowledged together and resubmit together.

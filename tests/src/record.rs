@@ -64,7 +64,7 @@ pub const SIMULATED: &str = "simulated";
 
 /// The file system of the temporary directory.
 #[must_use]
-pub fn of_temporary_files() -> String {
+pub fn temp_file_system() -> String {
     strandline_measure::Host::probe(&std::env::temp_dir()).mount.filesystem
 }
 

@@ -2,7 +2,7 @@
 
 use crate::limits;
 use kafka_protocol::ResponseError;
-use strandline::{AppendError, LogError, PolicyError, ReadError, VerbError};
+use strandline::{AppendError, LogError, OperationError, PolicyError, ReadError};
 use strandline_sweeper::node::{NodeError, Reason};
 
 pub(crate) fn of_append(error: &AppendError) -> ResponseError {
@@ -89,11 +89,11 @@ pub(crate) fn of_commit(error: NodeError) -> ResponseError {
     }
 }
 
-pub(crate) fn of_operation(error: &VerbError) -> ResponseError {
+pub(crate) fn of_operation(error: &OperationError) -> ResponseError {
     match error {
-        VerbError::OutOfRange { .. } => ResponseError::OffsetOutOfRange,
-        VerbError::NoSuchLog { .. } => ResponseError::UnknownTopicOrPartition,
-        VerbError::Overloaded { .. } => ResponseError::RequestTimedOut,
+        OperationError::OutOfRange { .. } => ResponseError::OffsetOutOfRange,
+        OperationError::NoSuchLog { .. } => ResponseError::UnknownTopicOrPartition,
+        OperationError::Overloaded { .. } => ResponseError::RequestTimedOut,
         _ => ResponseError::KafkaStorageError,
     }
 }

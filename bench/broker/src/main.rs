@@ -18,7 +18,7 @@ use strandline_broker::runtime::LocalRuntime;
 use strandline_broker::users::Users;
 use strandline_broker::{admin, secrets};
 use strandline_ops::ask::Role;
-use strandline_ops::desk::Desk;
+use strandline_ops::desk::AdminService;
 use strandline_ops::error::OpsError;
 use strandline_ops::http::AdminServer;
 use strandline_ops::http::{Access, Budget, Token};
@@ -328,7 +328,7 @@ fn run(options: &Options) -> Outcome<()> {
         broker = broker.with_network_threads(threads.into());
     }
     let node = broker.node().clone();
-    let desk = Desk::for_node(&node).with_settings(settings);
+    let desk = AdminService::for_node(&node).with_settings(settings);
     let options = options.clone();
     let serving = async move { serve(&options, Arc::new(broker), desk, (access, token), listeners, hangup).await };
     // As a task, it is not polled at every wake-up of a connection.
@@ -402,7 +402,7 @@ fn skewed_clock(file: PathBuf) -> strandline::HostClock {
 async fn serve(
     options: &Options,
     broker: Arc<Broker>,
-    desk: Desk,
+    desk: AdminService,
     (access, token): (Access, Token),
     listeners: Listeners,
     mut hangup: tokio::signal::unix::Signal,
@@ -447,7 +447,7 @@ async fn serve(
 }
 
 /// Applies the users and settings, and returns the tokens. A file that is rejected leaves its old values in force.
-fn reload(options: &Options, desk: &Desk, broker: &Broker) -> Option<Access> {
+fn reload(options: &Options, desk: &AdminService, broker: &Broker) -> Option<Access> {
     let report = |error: &dyn Error| tracing::error!("not reloaded: {error}");
     match options.users() {
         Ok(users) => users.into_iter().for_each(|users| broker.set_users(users)),

@@ -7,8 +7,8 @@ use std::time::Instant;
 use strandline::format::batch::BatchHeader;
 use strandline::policy::{Bound, Policy};
 use strandline::{
-    Cleanup, LogId, LogOptions, Merge, RangeNumber, Record, Rewritten, SegmentState, SharedSieve, Sieve, StoredRecord,
-    Topic,
+    Cleanup, CompactionFilter, LogId, LogOptions, Merge, RangeNumber, Record, Rewritten, SegmentState, SharedFilter,
+    StoredRecord, Topic,
 };
 use strandline_measure::{Interrupt, noise};
 use strandline_sweeper::clock;
@@ -33,7 +33,7 @@ pub struct CompactionIo {
 /// A compaction filter that keeps every record.
 struct KeepAll;
 
-impl Sieve for KeepAll {
+impl CompactionFilter for KeepAll {
     fn begin(&mut self, _: &BatchHeader, _: bool) {}
 
     fn keeps(&mut self, _: &StoredRecord<'_>) -> bool {
@@ -79,7 +79,7 @@ impl Subject {
     pub fn copy_segments(&self, topic: &str, until: Option<Instant>) -> Result<u64> {
         let (log, mut copied) = (log_of(topic)?, 0);
         let in_time = || until.is_none_or(|until| Instant::now() < until);
-        let filter: SharedSieve = Arc::new(Mutex::new(KeepAll));
+        let filter: SharedFilter = Arc::new(Mutex::new(KeepAll));
         loop {
             let (compacting, info) = self.store.compacting(&log).context("cannot compact")?;
             for segment in info.segments.iter().filter(|segment| segment.state == SegmentState::Sealed) {

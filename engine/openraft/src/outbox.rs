@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 use strandline::pending::block_on;
-use strandline::{AppendError, Appending, Batch, Level, Log, LogInfo, Offset, Record, VerbError};
+use strandline::{AppendError, Appending, Batch, Level, Log, LogInfo, Offset, OperationError, Record};
 
 /// How long reads and writes wait for a store that is being reopened, and how often they try.
 pub(crate) const REOPENING_MAX: Duration = Duration::from_secs(60);
@@ -215,10 +215,10 @@ impl<N: NodeId> Outbox<N> {
         loop {
             std::thread::sleep(REOPENING_POLL);
             let info = self.log.is_available().then(|| block_on(self.log.unless_offline(self.log.stats())));
-            let cause = match info.flatten().unwrap_or(Err(VerbError::ShardGone)) {
+            let cause = match info.flatten().unwrap_or(Err(OperationError::ShardGone)) {
                 Ok(LogInfo { failed: None, bounds, .. }) => return Ok(bounds.end),
                 Ok(LogInfo { failed: Some(latch), .. }) => other(latch.source),
-                Err(error @ (VerbError::ShardGone | VerbError::Overloaded { .. })) => other(error),
+                Err(error @ (OperationError::ShardGone | OperationError::Overloaded { .. })) => other(error),
                 Err(error) => return Err(other(error)),
             };
             if Instant::now() >= deadline || !self.log.is_supervised() {

@@ -7,7 +7,7 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use strandline::pending::unblock;
-use strandline::{Bound, Cleanup, Log, LogInfo, Offset, Pin, Policy, PolicyChange, Store, Topic, VerbError};
+use strandline::{Bound, Cleanup, Log, LogInfo, Offset, OperationError, Pin, Policy, PolicyChange, Store, Topic};
 
 /// The policy's name, and the actor in the audit log.
 const POLICY: &str = "openraft";
@@ -71,9 +71,9 @@ impl LogPin {
             let start = self.log.earliest();
             match self.log.pin(start) {
                 Ok(pin) => break Some(pin),
-                Err(VerbError::Overloaded { .. }) => std::thread::sleep(Duration::from_millis(1)),
-                Err(VerbError::OutOfRange { .. }) if self.log.earliest() > start => {}
-                Err(VerbError::Closed) => break None,
+                Err(OperationError::Overloaded { .. }) => std::thread::sleep(Duration::from_millis(1)),
+                Err(OperationError::OutOfRange { .. }) if self.log.earliest() > start => {}
+                Err(OperationError::Closed) => break None,
                 Err(error) => {
                     tracing::warn!(log = %self.log.id(), %error, "cannot pin the Raft log; only its policy protects it");
                     break None;

@@ -15,7 +15,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use strandline::batch::BatchError;
-use strandline::{Batch, Level, Log, Offset, ReadAnswer, ReadError, Record, StoredRecord, VerbError};
+use strandline::{Batch, Level, Log, Offset, OperationError, ReadAnswer, ReadError, Record, StoredRecord};
 
 /// The pause before retrying a request to an overloaded store.
 const OVERLOAD_BACKOFF: Duration = Duration::from_millis(1);
@@ -436,7 +436,7 @@ impl<C: RaftTypeConfig> SharedLog<C> {
         self.inner().group_index.sizes.trim(start);
         loop {
             match self.log.trim(start).await {
-                Err(VerbError::Overloaded { .. }) => C::AsyncRuntime::sleep(OVERLOAD_BACKOFF).await,
+                Err(OperationError::Overloaded { .. }) => C::AsyncRuntime::sleep(OVERLOAD_BACKOFF).await,
                 Err(error) => return Err(other(error)),
                 Ok(_) => return self.pin.as_ref().map_or(Ok(()), LogPin::advance),
             }

@@ -28,7 +28,7 @@ pub use key_file::{parse as parse_key_file, redact_keys};
 pub(crate) use keyring::{Keyring, StoredKey};
 
 use crate::format::key::KEY_BYTES;
-use strandline_disk::{DiskError, Errno, Verb};
+use strandline_disk::{DiskError, Errno, OperationKind};
 use zeroize::Zeroizing;
 
 /// Supplies a store's master keys, for example from a KMS.
@@ -90,6 +90,6 @@ impl KeyError {
 
     /// The store's error types cannot grow, so they carry it in this form. See [`DiskError::is_about_key`].
     pub(crate) fn into_disk_error(self) -> DiskError {
-        DiskError::new(Verb::Open, self.0, Errno::NOKEY)
+        DiskError::new(OperationKind::Open, self.0, Errno::NOKEY)
     }
 }

@@ -1,6 +1,6 @@
 //! Errors from quarantining and restoring orphans.
 
-use super::VerbError;
+use super::OperationError;
 use crate::id::{SegmentId, Uid};
 use crate::pending::Unanswered;
 use strandline_disk::DiskError;
@@ -73,7 +73,7 @@ pub enum OrphanError {
     },
     /// A general operation error.
     #[error(transparent)]
-    Verb(#[from] VerbError),
+    Verb(#[from] OperationError),
 }
 
 impl OrphanError {
@@ -97,6 +97,6 @@ impl From<DiskError> for OrphanError {
 
 impl<T> Unanswered for Result<T, OrphanError> {
     fn unanswered() -> Self {
-        Err(OrphanError::Verb(VerbError::ShardGone))
+        Err(OrphanError::Verb(OperationError::ShardGone))
     }
 }

@@ -1,6 +1,6 @@
 //! Errors of replication.
 
-use super::{AppendError, ReadError, VerbError};
+use super::{AppendError, OperationError, ReadError};
 use crate::id::Offset;
 
 /// An error copying a log, or changing its leader epoch or high watermark.
@@ -43,11 +43,11 @@ pub enum ReplicationError {
     Append(#[from] AppendError),
     /// Another operation failed.
     #[error(transparent)]
-    Operation(#[from] VerbError),
+    Operation(#[from] OperationError),
 }
 
 impl<T> crate::pending::Unanswered for Result<T, ReplicationError> {
     fn unanswered() -> Self {
-        Err(VerbError::ShardGone.into())
+        Err(OperationError::ShardGone.into())
     }
 }

@@ -1,6 +1,6 @@
 //! Errors from taking snapshots.
 
-use super::VerbError;
+use super::OperationError;
 use crate::pending::Unanswered;
 use strandline_disk::DiskError;
 
@@ -23,7 +23,7 @@ pub enum SnapshotError {
     },
     /// A general operation error.
     #[error(transparent)]
-    Verb(#[from] VerbError),
+    Verb(#[from] OperationError),
 }
 
 impl SnapshotError {
@@ -46,6 +46,6 @@ impl From<DiskError> for SnapshotError {
 
 impl<T> Unanswered for Result<T, SnapshotError> {
     fn unanswered() -> Self {
-        Err(SnapshotError::Verb(VerbError::ShardGone))
+        Err(SnapshotError::Verb(OperationError::ShardGone))
     }
 }

@@ -7,7 +7,7 @@ use strandline_disk::{DiskError, Position};
 
 /// An error from an administrative or replication operation on a log or segment.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum VerbError {
+pub enum OperationError {
     /// The log does not exist.
     #[error("there is no log {log}")]
     NoSuchLog {
@@ -122,7 +122,7 @@ pub enum VerbError {
         /// The application's reason.
         reason: String,
     },
-    /// A [`Sieve`](crate::Sieve) or a [`BatchLayout`](crate::BatchLayout) panicked.
+    /// A [`CompactionFilter`](crate::CompactionFilter) or a [`BatchLayout`](crate::BatchLayout) panicked.
     #[error(
         "the compaction filter or batch layout panicked in segment {segment} at offset {offset} (see stderr); nothing was changed"
     )]
@@ -192,49 +192,49 @@ pub enum VerbError {
     ShardGone,
 }
 
-impl From<DiskError> for VerbError {
-    fn from(source: DiskError) -> VerbError {
+impl From<DiskError> for OperationError {
+    fn from(source: DiskError) -> OperationError {
         match source.is_out_of_descriptors() {
-            true => VerbError::TooManyOpen { source },
-            false => VerbError::Disk(source),
+            true => OperationError::TooManyOpen { source },
+            false => OperationError::Disk(source),
         }
     }
 }
 
-impl VerbError {
+impl OperationError {
     /// The stable error code used in the audit log.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
-            VerbError::NoSuchLog { .. } => "no_such_log",
-            VerbError::NoSuchSegment { .. } => "no_such_segment",
-            VerbError::OutOfRange { .. } => "out_of_range",
-            VerbError::NotOldest { .. } => "not_oldest",
-            VerbError::SegmentChanged { .. } => "segment_changed",
-            VerbError::NotSealed { .. } => "not_sealed",
-            VerbError::SealTimeNotAhead { .. } => "seal_time_not_ahead",
-            VerbError::ClockHeld { .. } => "clock_held",
-            VerbError::NotFinalized { .. } => "not_finalized",
-            VerbError::Damaged { .. } => "damaged",
-            VerbError::Known { .. } => "known",
-            VerbError::Foreign { .. } => "foreign",
-            VerbError::Host { .. } => "host",
-            VerbError::SievePanicked { .. } => "sieve_panicked",
-            VerbError::Latched { .. } => "latched",
-            VerbError::PinTooLarge { .. } => "pin_too_large",
-            VerbError::SegmentMaxAgeTooShort { .. } => "segment_max_age_too_short",
-            VerbError::TooManyOpen { .. } => "too_many_open",
-            VerbError::Disk(_) => "disk",
-            VerbError::Manifest(_) => "manifest",
-            VerbError::Overloaded { .. } => "overloaded",
-            VerbError::Closed => "closed",
-            VerbError::ShardGone => "shard_gone",
+            OperationError::NoSuchLog { .. } => "no_such_log",
+            OperationError::NoSuchSegment { .. } => "no_such_segment",
+            OperationError::OutOfRange { .. } => "out_of_range",
+            OperationError::NotOldest { .. } => "not_oldest",
+            OperationError::SegmentChanged { .. } => "segment_changed",
+            OperationError::NotSealed { .. } => "not_sealed",
+            OperationError::SealTimeNotAhead { .. } => "seal_time_not_ahead",
+            OperationError::ClockHeld { .. } => "clock_held",
+            OperationError::NotFinalized { .. } => "not_finalized",
+            OperationError::Damaged { .. } => "damaged",
+            OperationError::Known { .. } => "known",
+            OperationError::Foreign { .. } => "foreign",
+            OperationError::Host { .. } => "host",
+            OperationError::SievePanicked { .. } => "sieve_panicked",
+            OperationError::Latched { .. } => "latched",
+            OperationError::PinTooLarge { .. } => "pin_too_large",
+            OperationError::SegmentMaxAgeTooShort { .. } => "segment_max_age_too_short",
+            OperationError::TooManyOpen { .. } => "too_many_open",
+            OperationError::Disk(_) => "disk",
+            OperationError::Manifest(_) => "manifest",
+            OperationError::Overloaded { .. } => "overloaded",
+            OperationError::Closed => "closed",
+            OperationError::ShardGone => "shard_gone",
         }
     }
 }
 
-impl<T> Unanswered for Result<T, VerbError> {
+impl<T> Unanswered for Result<T, OperationError> {
     fn unanswered() -> Self {
-        Err(VerbError::ShardGone)
+        Err(OperationError::ShardGone)
     }
 }

@@ -7,7 +7,8 @@ use crate::layout;
 use crate::segment::source::SegmentSource;
 use crate::segment::stream::ByteStream;
 use strandline_disk::{
-    Access, BLOCK, Buffer, Directory, Disk, DiskError, Errno, File, Name, OpenFile, Position, Verb, files, transfer,
+    Access, BLOCK, Buffer, Directory, Disk, DiskError, Errno, File, Name, OpenFile, OperationKind, Position, files,
+    transfer,
 };
 
 /// A ring's tail advances in steps of this fraction (1/n) of it.
@@ -182,7 +183,7 @@ pub async fn start<D: Disk>(
     }
     let (least, most) = size_range(disk, config, 0)?;
     if most < least {
-        return Err(DiskError::new(Verb::Allocate, layout::JOURNAL_DIRECTORY, Errno::NOSPC));
+        return Err(DiskError::new(OperationKind::Allocate, layout::JOURNAL_DIRECTORY, Errno::NOSPC));
     }
     create_ring(disk, Kind::Ring, header_for(initial_bytes(config, most))).await
 }
@@ -217,7 +218,7 @@ pub async fn create_spill<D: Disk>(
         .min(disk.space()?.free / FREE_FRACTION / config.shards as u64)
         .min(disk.capabilities().limits.file_bytes.unwrap_or(u64::MAX));
     if bytes < (2 * buffer).max(crate::config::JOURNAL_BYTES_MIN) {
-        return Err(DiskError::new(Verb::Allocate, layout::JOURNAL_DIRECTORY, Errno::NOSPC));
+        return Err(DiskError::new(OperationKind::Allocate, layout::JOURNAL_DIRECTORY, Errno::NOSPC));
     }
     create_ring(disk, Kind::Rescue, header(disk, config, owner, bytes)).await
 }
@@ -253,9 +254,9 @@ fn initial_bytes(config: &CheckedConfig, most: u64) -> u64 {
 async fn create_ring<D: Disk>(disk: &D, kind: Kind, header: JournalHeader) -> Result<JournalFile, DiskError> {
     let allocate = async |file: &File| files::reserve(disk, file, header.file_bytes()).await.map(|()| header);
     let name = create(disk, kind, allocate).await?;
-    let opened = open(disk, header.store, &name, OpenFile::Existing)
-        .await
-        .and_then(|opened| opened.ok_or_else(|| DiskError::new(Verb::Read, layout::JOURNAL_DIRECTORY, Errno::IO)));
+    let opened = open(disk, header.store, &name, OpenFile::Existing).await.and_then(|opened| {
+        opened.ok_or_else(|| DiskError::new(OperationKind::Read, layout::JOURNAL_DIRECTORY, Errno::IO))
+    });
     if opened.is_err() {
         remove(disk, &name).await;
     }

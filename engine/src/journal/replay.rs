@@ -3,7 +3,7 @@
 use super::extents;
 use super::file::{self, JournalFile, Kind};
 use super::patch::{self, Patch, Target};
-use super::scan::Scanner;
+use super::scan::FrameScanner;
 use crate::config::{CheckedConfig, sabotaged};
 use crate::format::journal::Entry;
 use crate::id::{Offset, StoreId, Uid};
@@ -12,7 +12,7 @@ use crate::segment::checkpoint::Saved;
 use crate::segment::source::{SegmentSource, open_file};
 use futures_util::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
-use strandline_disk::{Disk, DiskError, Name, OpenFile, Position, Verb, transfer};
+use strandline_disk::{Disk, DiskError, Name, OpenFile, OperationKind, Position, transfer};
 
 /// Segments that are written concurrently.
 const CONCURRENCY: usize = 16;
@@ -80,7 +80,7 @@ pub async fn replay<D: Disk>(
                     ));
                     true
                 }
-                Err(error) if error.verb == Verb::Read => {
+                Err(error) if error.verb == OperationKind::Read => {
                     outcome.fail_all(&targets, &error);
                     true
                 }
@@ -112,7 +112,7 @@ struct Pass<'a, D> {
 impl<D: Disk> Pass<'_, D> {
     async fn run(&mut self, journal: &JournalFile) -> Result<(), DiskError> {
         let (mut scanner, JournalFile { file, header }) =
-            (Scanner::new(self.disk, journal, journal.header.capacity), journal);
+            (FrameScanner::new(self.disk, journal, journal.header.capacity), journal);
         let (mut patches, mut buffered, mut affected) = (BTreeMap::<Uid, Patch>::new(), 0, BTreeSet::new());
         // The entries that are not applied yet, and whether their batches were left in the file.
         let (mut pending, mut defers) = (BTreeMap::<Uid, Vec<_>>::new(), false);

@@ -3,12 +3,12 @@
 
 use super::file::{self, Kind};
 use super::rescue::RescueWriter;
-use super::scan::Scanner;
+use super::scan::FrameScanner;
 use crate::id::{LogId, StoreId, Uid};
 use crate::manifest::state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use strandline_disk::{Disk, DiskError, Errno, Name, OpenFile, Verb};
+use strandline_disk::{Disk, DiskError, Errno, Name, OpenFile, OperationKind};
 
 #[derive(Debug, Default)]
 pub struct Retained(Mutex<Files>);
@@ -71,7 +71,7 @@ impl Retained {
         if let Some(journal) = journal {
             let mut copied = 0;
             let copy = async |file: &_| {
-                let mut scanner = Scanner::new(disk, &journal, journal.header.capacity);
+                let mut scanner = FrameScanner::new(disk, &journal, journal.header.capacity);
                 let mut writer = RescueWriter::new(disk, file, journal.header);
                 while let Some(scanned) = scanner.next().await? {
                     for (entry, data) in scanned.frame.entries().filter(|(entry, _)| needed.contains(&entry.uid)) {
@@ -88,7 +88,7 @@ impl Retained {
             let found = intact_entries(disk, store, &reduced).await;
             if found != Ok(copied) {
                 file::remove(disk, &reduced).await;
-                return found.and(Err(DiskError::new(Verb::Read, reduced.as_str(), Errno::IO)));
+                return found.and(Err(DiskError::new(OperationKind::Read, reduced.as_str(), Errno::IO)));
             }
             self.lock().names.push((reduced, Some(needed.len())));
         }
@@ -100,7 +100,7 @@ impl Retained {
 
 async fn intact_entries<D: Disk>(disk: &D, store: StoreId, name: &Name) -> Result<usize, DiskError> {
     let Some(journal) = file::open(disk, store, name, OpenFile::ToRead).await? else { return Ok(0) };
-    let (mut scanner, mut count) = (Scanner::new(disk, &journal, journal.header.capacity), 0);
+    let (mut scanner, mut count) = (FrameScanner::new(disk, &journal, journal.header.capacity), 0);
     while let Some(scanned) = scanner.next().await? {
         count += scanned.frame.entries().filter(|(entry, data)| entry.verifies(data, journal.header.life)).count();
     }

@@ -9,7 +9,7 @@ use crate::segment::source::SegmentSource;
 use crate::segment::stream::ByteStream;
 use strandline_disk::{BLOCK, Disk, DiskError, Position};
 
-pub struct Scanner<'a, D> {
+pub struct FrameScanner<'a, D> {
     stream: ByteStream<D>,
     journal: &'a JournalFile,
     next: u64,
@@ -26,14 +26,14 @@ pub struct Scanner<'a, D> {
     pub unreadable_end: Option<DiskError>,
 }
 
-pub struct Scanned<'a> {
+pub struct ScannedFrame<'a> {
     pub position: Position,
     pub frame: Frame<'a>,
     /// Whether all its batches verify.
     pub is_intact: bool,
 }
 
-impl<'a> Scanned<'a> {
+impl<'a> ScannedFrame<'a> {
     /// Each entry with its unverified batches, and their position in the file.
     pub fn entries(&self) -> impl Iterator<Item = (Position, Entry, &'a [u8])> + use<'a> {
         self.frame.entries().scan(self.position.plus(FRAME_HEADER_BYTES), |at, (entry, data)| {
@@ -42,9 +42,9 @@ impl<'a> Scanned<'a> {
     }
 }
 
-impl<'a, D: Disk> Scanner<'a, D> {
+impl<'a, D: Disk> FrameScanner<'a, D> {
     pub fn new(disk: &'a D, journal: &'a JournalFile, search_bytes: u64) -> Self {
-        Scanner {
+        FrameScanner {
             stream: ByteStream::new(SegmentSource::new(disk, &journal.file), Position(journal.header.file_bytes())),
             journal,
             next: journal.header.tail,
@@ -57,7 +57,7 @@ impl<'a, D: Disk> Scanner<'a, D> {
         }
     }
 
-    pub async fn next(&mut self) -> Result<Option<Scanned<'_>>, DiskError> {
+    pub async fn next(&mut self) -> Result<Option<ScannedFrame<'_>>, DiskError> {
         let header = self.journal.header;
         while !header.closed && self.next < header.tail + header.capacity {
             let (lsn, position) = (self.next, header.position(self.next));
@@ -87,7 +87,7 @@ impl<'a, D: Disk> Scanner<'a, D> {
                 // The search for proof has replaced the copy.
                 let frame =
                     if is_intact { Frame::decode(&self.frame, header.salt, lsn) } else { self.frame_at(lsn).await? };
-                return Ok(frame.map(|frame| Scanned { position, frame, is_intact }));
+                return Ok(frame.map(|frame| ScannedFrame { position, frame, is_intact }));
             }
         }
         Ok(None)

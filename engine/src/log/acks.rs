@@ -4,7 +4,7 @@
 use super::{Level, Receipt};
 use crate::error::AppendError;
 use crate::id::Offset;
-use crate::pending::{Bells, Pending, Poller, Slots};
+use crate::pending::{Pending, Poller, Slots, WaitQueues};
 use crate::sync::{AtomicU64, Mutex};
 use std::collections::VecDeque;
 use std::ops::DerefMut;
@@ -29,12 +29,12 @@ pub struct Waiters {
     pub(crate) poller: Poller,
     /// Callers that wait for the same commit share a bell, and one system call wakes them all.
     pub(crate) commits: std::sync::atomic::AtomicUsize,
-    bells: Bells,
+    bells: WaitQueues,
 }
 
 impl Default for Waiters {
     fn default() -> Waiters {
-        Waiters { poller: Poller::default(), commits: 0.into(), bells: Bells::new(BELLS) }
+        Waiters { poller: Poller::default(), commits: 0.into(), bells: WaitQueues::new(BELLS) }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The reads and appends that have failed for a lasting reason, for health reports.
 
-use super::Shared;
+use super::SharedLog;
 use crate::error::{AppendError, ReadError};
 use crate::id::{LogId, Offset, SegmentId};
 use crate::pending::Observer;
@@ -13,7 +13,7 @@ const READS_MAX: usize = 256;
 
 #[derive(Debug)]
 struct FailedAppend {
-    log: Arc<Shared>,
+    log: Arc<SharedLog>,
     end: Offset,
     error: AppendError,
 }
@@ -23,9 +23,9 @@ struct FailedAppend {
 pub struct Faults {
     reads: Mutex<BTreeMap<SegmentId, (Offset, ReadError)>>,
     appends: Mutex<BTreeMap<LogId, FailedAppend>>,
-    logs: Mutex<BTreeMap<LogId, (Weak<Shared>, DiskError)>>,
+    logs: Mutex<BTreeMap<LogId, (Weak<SharedLog>, DiskError)>>,
     /// Replicas that were accepted without comparing their contents, and up to which offset.
-    unverified: Mutex<BTreeMap<LogId, (Weak<Shared>, Offset)>>,
+    unverified: Mutex<BTreeMap<LogId, (Weak<SharedLog>, Offset)>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -40,7 +40,7 @@ impl Faults {
     }
     /// Remembers the error, unless it is the caller's fault or disk pressure already reports it.
     #[cold]
-    pub fn note_append(&self, log: &Arc<Shared>, error: &AppendError) {
+    pub fn note_append(&self, log: &Arc<SharedLog>, error: &AppendError) {
         use AppendError::*;
         if matches!(
             error,
@@ -67,7 +67,7 @@ impl Faults {
 
     /// Records why a log rejects appends, or that it has recovered.
     #[cold]
-    pub fn set_failure(&self, log: &Arc<Shared>, cause: Option<&DiskError>) {
+    pub fn set_failure(&self, log: &Arc<SharedLog>, cause: Option<&DiskError>) {
         match cause {
             Some(cause) => lock(&self.logs).insert(log.id.clone(), (Arc::downgrade(log), cause.clone())),
             None => lock(&self.logs).remove(&log.id),
@@ -81,7 +81,7 @@ impl Faults {
         logs.iter().map(|(id, (_, cause))| (id.clone(), cause.clone())).collect()
     }
 
-    pub fn note_unverified(&self, log: &Arc<Shared>, end: Offset) {
+    pub fn note_unverified(&self, log: &Arc<SharedLog>, end: Offset) {
         lock(&self.unverified).insert(log.id.clone(), (Arc::downgrade(log), end));
     }
 

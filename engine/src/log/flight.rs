@@ -25,7 +25,7 @@ pub enum Level {
 
 /// The constraint on an append's position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Place {
+pub enum AppendPosition {
     /// After the previous append.
     #[default]
     Next,
@@ -45,11 +45,13 @@ pub enum Place {
     Reserved(Offset),
 }
 
-impl Place {
+impl AppendPosition {
     /// The offset that another replica or an atomic write has assigned.
     pub(crate) fn offset(self) -> Option<Offset> {
         match self {
-            Place::At(offset) | Place::AtBehind(offset, _) | Place::Reserved(offset) => Some(offset),
+            AppendPosition::At(offset) | AppendPosition::AtBehind(offset, _) | AppendPosition::Reserved(offset) => {
+                Some(offset)
+            }
             _ => None,
         }
     }

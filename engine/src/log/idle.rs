@@ -99,7 +99,7 @@ impl<A> Log<A> {
 mod tests {
     use super::*;
     use crate::id::{Generation, LogId, Offset, RangeNumber, SegmentId, Seq, Topic, Uid};
-    use strandline_disk::{DiskError, Errno, Position, Verb};
+    use strandline_disk::{DiskError, Errno, OperationKind, Position};
 
     #[test]
     fn a_closed_file_is_reopened_for_its_mark_unless_the_log_has_failed_or_is_reopening() {
@@ -121,7 +121,7 @@ mod tests {
         log.segments.set_reopening(true);
         assert!(!log.needs_reopen_for_mark());
         log.segments.set_reopening(false);
-        log.health.fail_unreadable(&id, DiskError::new(Verb::Sync, "x", Errno::IO));
+        log.health.fail_unreadable(&id, DiskError::new(OperationKind::Sync, "x", Errno::IO));
         assert!(!log.needs_reopen_for_mark(), "its timer would never end");
         log.health.resume();
         log.appends.set_marked_end(Offset(3));

@@ -29,10 +29,10 @@ pub mod tail_cache;
 pub mod unstamped;
 pub mod waiters;
 
-pub use flight::{Flight, Level, Place, Queued, Receipt, Staged, Waiting};
+pub use flight::{AppendPosition, Flight, Level, Queued, Receipt, Staged, Waiting};
 pub use meta::Meta;
 pub use pipeline::STAMP_AHEAD_MAX_MS;
 pub use segments::{Growth, IdleSegment, SegmentList};
-pub use shared::Shared;
+pub use shared::SharedLog;
 pub use state::Log;
 pub use successor::{Successor, Unprepared};

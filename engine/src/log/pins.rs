@@ -25,7 +25,7 @@ impl Pins {
     }
 
     /// Releases a pin.
-    pub fn let_go(&self, number: u64) {
+    pub fn release(&self, number: u64) {
         self.lock().from.remove(&number);
     }
 

@@ -22,7 +22,7 @@ pub struct Bounds {
 /// Written by the shard and read by any thread. What a commit writes comes first, then what each read needs.
 #[derive(Debug)]
 #[repr(C)]
-pub struct Shared {
+pub struct SharedLog {
     start: AtomicU64,
     durable_end: AtomicU64,
     written_end: AtomicU64,
@@ -49,10 +49,10 @@ pub struct Shared {
     pub(crate) key: std::sync::OnceLock<std::sync::Arc<crate::encryption::Key>>,
 }
 
-impl Shared {
+impl SharedLog {
     #[must_use]
-    pub fn new(id: LogId) -> Shared {
-        Shared {
+    pub fn new(id: LogId) -> SharedLog {
+        SharedLog {
             id,
             start: AtomicU64::new(0),
             durable_end: AtomicU64::new(0),
@@ -77,12 +77,12 @@ impl Shared {
 
     #[inline]
     pub fn prefetch_for_commit(&self) {
-        prefetch_for_write(self, std::mem::offset_of!(Shared, cuts));
+        prefetch_for_write(self, std::mem::offset_of!(SharedLog, cuts));
     }
 
     #[inline]
     pub fn prefetch_for_read(&self) {
-        prefetch_for_write(self, std::mem::offset_of!(Shared, replica) + size_of::<u64>());
+        prefetch_for_write(self, std::mem::offset_of!(SharedLog, replica) + size_of::<u64>());
     }
 
     /// Publishes new bounds. Wake the followers afterwards.
@@ -113,7 +113,7 @@ impl Shared {
         self.cuts.load(Ordering::Acquire)
     }
 
-    /// The lowest offset that the log was truncated to since [`Shared::cuts`] returned `seen`.
+    /// The lowest offset that the log was truncated to since [`SharedLog::cuts`] returned `seen`.
     #[must_use]
     pub fn lowest_cut_since(&self, seen: u64) -> Option<Offset> {
         let offsets = self.cut_offsets.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -157,7 +157,7 @@ impl Shared {
     }
 
     /// Whether a recovered log of this name is the same log.
-    pub fn is_continued_by(&self, recovered: &Shared) -> bool {
+    pub fn is_continued_by(&self, recovered: &SharedLog) -> bool {
         self.is_open() && self.lineage.origin().is_none_or(|old| old.incarnation == recovered.lineage.incarnation())
     }
 

@@ -8,9 +8,9 @@ use super::meta::Meta;
 use super::pipeline::Pipeline;
 use super::segments::SegmentList;
 use super::successor::NextSegment;
-use super::{Flight, Queued, Shared};
+use super::{Flight, Queued, SharedLog};
 use crate::config::{CheckedConfig, LogOptions, grade};
-use crate::error::{AppendError, VerbError};
+use crate::error::{AppendError, OperationError};
 use crate::id::{Cut, LogId, Offset, SegmentId, Seq};
 use crate::segment::closed::Closed;
 use std::cell::Cell;
@@ -35,14 +35,14 @@ pub struct Log<A> {
     /// Whether all its pages are listed in the tail cache. Until a log is first read, its backlog is enough.
     pub is_cached: Cell<bool>,
     /// What other threads see.
-    pub shared: Arc<Shared>,
+    pub shared: Arc<SharedLog>,
 }
 
 impl<A> Log<A> {
     /// A log without segments.
     pub fn new(id: LogId, meta: Meta, next_seq: Option<Seq>) -> Log<A> {
         let (options, segments, backlog, health, gate, is_cached) = Default::default();
-        let (shared, next) = (Arc::new(Shared::new(id.clone())), NextSegment::new(next_seq));
+        let (shared, next) = (Arc::new(SharedLog::new(id.clone())), NextSegment::new(next_seq));
         let mut log = Log {
             id,
             options,
@@ -83,20 +83,22 @@ impl<A> Log<A> {
     }
 
     /// The sealed segment `seq`, or why there is none.
-    pub fn sealed_segment(&self, seq: Seq) -> Result<&Closed, VerbError> {
+    pub fn sealed_segment(&self, seq: Seq) -> Result<&Closed, OperationError> {
         match self.segments.get(seq) {
             Some(closed) if closed.sealed => Ok(closed),
-            None if !self.segments.is_active(seq) => Err(VerbError::NoSuchSegment { segment: self.segment_id(seq) }),
-            _ => Err(VerbError::NotSealed { segment: self.segment_id(seq) }),
+            None if !self.segments.is_active(seq) => {
+                Err(OperationError::NoSuchSegment { segment: self.segment_id(seq) })
+            }
+            _ => Err(OperationError::NotSealed { segment: self.segment_id(seq) }),
         }
     }
 
     /// Like [`Log::sealed_segment`], for a change to its file.
-    pub fn local_segment(&self, seq: Seq) -> Result<&Closed, VerbError> {
+    pub fn local_segment(&self, seq: Seq) -> Result<&Closed, OperationError> {
         match self.sealed_segment(seq)? {
             closed @ Closed { evicted: None, .. } => Ok(closed),
             Closed { id, .. } => {
-                Err(VerbError::Host { segment: id.clone(), reason: "it is only in the bucket".to_owned() })
+                Err(OperationError::Host { segment: id.clone(), reason: "it is only in the bucket".to_owned() })
             }
         }
     }
@@ -237,7 +239,7 @@ impl<A> Log<A> {
     }
 
     /// Moves a recovered log into the shared state that callers still hold from before the store was reopened.
-    pub fn continue_from(&mut self, shared: Arc<Shared>) {
+    pub fn continue_from(&mut self, shared: Arc<SharedLog>) {
         let recovered = std::mem::replace(&mut self.shared, shared);
         let shared = &*self.shared;
         let end = self.appends.durable_end();

@@ -272,7 +272,7 @@ mod tests {
     use super::*;
     use crate::format::key::{KeyId, WrappedKey};
     use std::cell::Cell;
-    use strandline_disk::Verb;
+    use strandline_disk::OperationKind;
     use strandline_disk::sim::{SimWorld, drive};
 
     /// Reports a failed flush after this many checks.
@@ -285,7 +285,7 @@ mod tests {
 
         async fn failure_since(&self, _: u64) -> Option<DiskError> {
             let left = self.0.replace(self.0.get().saturating_sub(1));
-            (left == 0).then(|| DiskError::new(Verb::DurableWrite, "other", Errno::IO))
+            (left == 0).then(|| DiskError::new(OperationKind::DurableWrite, "other", Errno::IO))
         }
     }
 

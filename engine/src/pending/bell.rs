@@ -8,24 +8,24 @@ use std::sync::Arc;
 use std::task::{Wake, Waker};
 
 /// A shared futex. A woken thread checks whether its own result is ready, and otherwise sleeps again.
-pub(super) struct Bell(EventCount);
+pub(super) struct WaitQueue(EventCount);
 
-impl Wake for Bell {
+impl Wake for WaitQueue {
     fn wake(self: Arc<Self>) {
         self.0.notify_all();
     }
 }
 
 /// A shard's futexes. Logs share them if there are more logs than futexes.
-pub(crate) struct Bells(Box<[(Arc<Bell>, Waker)]>);
+pub(crate) struct WaitQueues(Box<[(Arc<WaitQueue>, Waker)]>);
 
-impl Bells {
-    pub(crate) fn new(count: usize) -> Bells {
+impl WaitQueues {
+    pub(crate) fn new(count: usize) -> WaitQueues {
         let pair = |_| {
-            let bell = Arc::new(Bell(EventCount::new()));
+            let bell = Arc::new(WaitQueue(EventCount::new()));
             (bell.clone(), Waker::from(bell))
         };
-        Bells((0..count).map(pair).collect())
+        WaitQueues((0..count).map(pair).collect())
     }
 
     /// Sleeps until `poll` returns a value. `poll` must register the waker before it checks.

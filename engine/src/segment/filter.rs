@@ -36,9 +36,6 @@ pub trait CompactionFilter: Send + 'static {
 /// A filter shared between its owner and the store.
 pub type SharedFilter = Arc<Mutex<dyn CompactionFilter>>;
 
-// The names that earlier releases exported.
-pub use self::{CompactionFilter as Sieve, SharedFilter as SharedSieve};
-
 /// Statistics of a compaction scan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sifted {

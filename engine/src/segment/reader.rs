@@ -26,10 +26,12 @@ impl From<DiskError> for SegmentError {
 }
 
 impl SegmentError {
-    pub(crate) fn in_segment(self, segment: &crate::id::SegmentId) -> crate::error::VerbError {
+    pub(crate) fn in_segment(self, segment: &crate::id::SegmentId) -> crate::error::OperationError {
         match self {
             SegmentError::Disk(source) => source.into(),
-            SegmentError::Corrupt(position) => crate::error::VerbError::Damaged { segment: segment.clone(), position },
+            SegmentError::Corrupt(position) => {
+                crate::error::OperationError::Damaged { segment: segment.clone(), position }
+            }
         }
     }
 }

@@ -16,7 +16,7 @@ use futures_util::future::{BoxFuture, Either, Shared, ready, select};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use strandline_disk::{BLOCK, DiskError, Errno, Position, Verb};
+use strandline_disk::{BLOCK, DiskError, Errno, OperationKind, Position};
 
 /// No chunk crosses a multiple of this, which divides the size of a part.
 pub const CHUNK_BYTES: usize = 2 << 20;
@@ -182,7 +182,7 @@ impl RemoteCache {
     pub async fn confirm_missing(&self, error: DiskError) -> Result<(), DiskError> {
         let Some(bucket) = self.bucket.as_ref().ok().filter(|_| is_missing(&error)) else { return Err(error) };
         let unconfirmed =
-            |why| DiskError::new(Verb::Read, format!("{OWNER_KEY} ({why}: check remote.url)"), Errno::REMOTE);
+            |why| DiskError::new(OperationKind::Read, format!("{OWNER_KEY} ({why}: check remote.url)"), Errno::REMOTE);
         bucket.get(OWNER_KEY, None).await.map(drop).map_err(unconfirmed)
     }
 
@@ -220,7 +220,7 @@ impl RemoteCache {
                 RemoteErrorKind::NotFound => Errno::NODATA,
                 _ => Errno::REMOTE,
             };
-            let error = DiskError::new(Verb::Read, format!("{key} ({message})"), errno);
+            let error = DiskError::new(OperationKind::Read, format!("{key} ({message})"), errno);
             if let Some(chunks) = chunks.upgrade().filter(|_| errno == Errno::AGAIN) {
                 let outages = &mut lock(&chunks).outages;
                 *outages = (outages.0 + 1, Some(error.clone()));

@@ -9,7 +9,9 @@ use crate::layout;
 use futures_util::FutureExt;
 use std::ops::Range;
 use std::sync::Arc;
-use strandline_disk::{Access, BLOCK, Buffer, Disk, DiskError, Errno, File, OpenFile, Position, Verb, transfer};
+use strandline_disk::{
+    Access, BLOCK, Buffer, Disk, DiskError, Errno, File, OpenFile, OperationKind, Position, transfer,
+};
 
 /// Opens a segment's file. A file with another hard link opens only with [`OpenFile::ToRead`].
 pub async fn open_file<D: Disk>(
@@ -32,7 +34,7 @@ pub(crate) async fn open_to_truncate<D: Disk>(
     let file = open_file(disk, segment, generation, OpenFile::Existing).await?;
     match SegmentSource::new(disk, &file).read_header().await? {
         Ok(header) if header.uid == uid => Ok(file),
-        _ => Err(DiskError::new(Verb::Open, file.path().clone(), Errno::STALE)),
+        _ => Err(DiskError::new(OperationKind::Open, file.path().clone(), Errno::STALE)),
     }
 }
 
@@ -176,7 +178,11 @@ impl<D: Disk> SegmentSource<D> {
         if range.start.plus(bytes.len()) == range.end {
             Ok(bytes)
         } else {
-            Err(DiskError::new(Verb::Read, self.file.local().map_or("".into(), |file| file.path().clone()), Errno::IO))
+            Err(DiskError::new(
+                OperationKind::Read,
+                self.file.local().map_or("".into(), |file| file.path().clone()),
+                Errno::IO,
+            ))
         }
     }
 

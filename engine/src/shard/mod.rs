@@ -20,13 +20,13 @@ mod writer;
 pub(crate) use catalog::policies::policy_of;
 pub use catalog::policies::topic_text;
 pub use context::clock;
+pub use context::common::CommonState;
 pub use context::flushes::FlushReporter;
-pub use context::lasting::Lasting;
-pub use context::siblings::Siblings;
+pub use context::reopen_state::ReopenState;
 pub use context::suspects::Suspects;
 pub use context::woken::Woken;
 pub use event_loop::open::{Share, open, open_logs};
-pub use event_loop::{Shard, Turned};
+pub use event_loop::{Shard, ShardState};
 
 pub use recovery::log::idle_segment;
 pub use recovery::reopen::{Reopened, reopen_segment};

@@ -3,15 +3,15 @@
 use super::clock::request;
 use super::store::Store;
 use crate::audit::{self, AuditRecord};
-use crate::error::{ManifestError, OrphanError, SnapshotError, VerbError};
+use crate::error::{ManifestError, OperationError, OrphanError, SnapshotError};
 use crate::id::{LogId, Offset, SegmentId, Uid};
 use crate::layout;
 use crate::pending::Pending;
-use crate::shard::protocol::{Class, Command, Noted, PolicyAnswer};
+use crate::shard::protocol::{AuditRequest, Class, Command, PolicyAnswer};
 use crate::shard::topic_text;
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use strandline_disk::{DiskError, Errno, Verb};
+use strandline_disk::{DiskError, Errno, OperationKind};
 
 /// An administrative action recorded in the audit log. Each variant names its audit event.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,20 +86,23 @@ pub struct Audited<T> {
 }
 
 /// An error that can be recorded in the audit log.
-pub trait Refusal: From<VerbError> + Display {
+pub trait Refusal: From<OperationError> + Display {
     /// The stable error code.
     fn code(&self) -> &str;
     /// Whether the action may have taken effect despite the error.
     fn is_unknown(&self) -> bool;
 }
 
-impl Refusal for VerbError {
+impl Refusal for OperationError {
     fn code(&self) -> &str {
-        VerbError::code(self)
+        OperationError::code(self)
     }
 
     fn is_unknown(&self) -> bool {
-        matches!(self, VerbError::Manifest(ManifestError::Disk(_) | ManifestError::Gone) | VerbError::ShardGone)
+        matches!(
+            self,
+            OperationError::Manifest(ManifestError::Disk(_) | ManifestError::Gone) | OperationError::ShardGone
+        )
     }
 }
 
@@ -134,7 +137,7 @@ impl Store {
             let record =
                 Box::new(AuditRecord { event, actor, directories, reason, outcome: "done", ..AuditRecord::default() });
             let written: Result<Pending<PolicyAnswer>, _> = queue.room(Class::Control).map(|permit| {
-                request(queue, permit, |answer, admitted| Command::Note(Noted { record, answer, admitted }))
+                request(queue, permit, |answer, admitted| Command::Note(AuditRequest { record, answer, admitted }))
             });
             if !written.is_ok_and(|written| written.wait().is_ok_and(|changed| changed.unaudited.is_none())) {
                 tracing::warn!(event, ?names, "cannot write the audit log");
@@ -184,9 +187,9 @@ impl Store {
         };
         let record = Box::new(describe(result.as_ref().ok(), base));
         let written: Pending<PolicyAnswer> =
-            request(queue, permit, |answer, admitted| Command::Note(Noted { record, answer, admitted }));
+            request(queue, permit, |answer, admitted| Command::Note(AuditRequest { record, answer, admitted }));
         // Without a response, it is unknown whether the record was written.
-        let no_response = |_| Some(DiskError::new(Verb::Write, "the audit log", Errno::CANCELED));
+        let no_response = |_| Some(DiskError::new(OperationKind::Write, "the audit log", Errno::CANCELED));
         let written =
             crate::pending::block_on(self.unless_offline(written)).unwrap_or(Err(crate::PolicyError::ShardGone));
         let unaudited = written.map_or_else(no_response, |changed| changed.unaudited);

@@ -3,12 +3,12 @@
 use super::audited::{AuditEvent, Audited};
 use super::log::Log;
 use super::store::Store;
-use crate::error::VerbError;
+use crate::error::OperationError;
 use crate::id::SegmentId;
 use crate::pending::{Answer, Pending, Unanswered, pair};
 use crate::policy::DEFINITION_LEVEL;
 use crate::shard::clock::StoreClock;
-use crate::shard::protocol::{Admitted, Class, Command, Operation, Queue, Restamped, Verdict};
+use crate::shard::protocol::{Admitted, Class, Command, Operation, OperationResult, Queue, Restamped};
 use strandline_disk::Now;
 
 impl Store {
@@ -21,7 +21,7 @@ impl Store {
     /// The state used to detect wall clock jumps since the store was opened.
     #[must_use]
     pub fn clock(&self) -> &StoreClock {
-        &self.lasting.clock
+        &self.reopen_state.clock
     }
 
     /// Confirms that the wall clock is correct, which resumes age-based segment rolling. If a sweeper is running,
@@ -34,8 +34,8 @@ impl Store {
     /// until the store's upgrade is finalized, because older releases cannot read the value.
     ///
     /// # Errors
-    /// [`VerbError::Manifest`], [`VerbError::Overloaded`], [`VerbError::Closed`], [`VerbError::ShardGone`].
-    pub fn keep_sure_time(&self, wall_ms: u64) -> Result<(), VerbError> {
+    /// [`OperationError::Manifest`], [`OperationError::Overloaded`], [`OperationError::Closed`], [`OperationError::ShardGone`].
+    pub fn keep_sure_time(&self, wall_ms: u64) -> Result<(), OperationError> {
         if !self.is_finalized_at(DEFINITION_LEVEL) {
             return Ok(());
         }
@@ -52,9 +52,9 @@ impl Store {
     /// block expiry. The attempt is audited under `actor`, even if rejected.
     ///
     /// # Errors
-    /// [`VerbError::NoSuchLog`], [`VerbError::NoSuchSegment`], [`VerbError::NotSealed`], [`VerbError::ClockHeld`],
-    /// [`VerbError::SealTimeNotAhead`], [`VerbError::NotFinalized`]. After a manifest error, either time may apply.
-    pub fn restamp_seal(&self, segment: &SegmentId, actor: &str) -> Result<Restamped, VerbError> {
+    /// [`OperationError::NoSuchLog`], [`OperationError::NoSuchSegment`], [`OperationError::NotSealed`], [`OperationError::ClockHeld`],
+    /// [`OperationError::SealTimeNotAhead`], [`OperationError::NotFinalized`]. After a manifest error, either time may apply.
+    pub fn restamp_seal(&self, segment: &SegmentId, actor: &str) -> Result<Restamped, OperationError> {
         let event = |done: Option<&Restamped>| AuditEvent::SealRestamped {
             segment: segment.clone(),
             sealed_at_ms: done.map(|done| (done.before_ms, done.sealed_at_ms)),
@@ -63,16 +63,16 @@ impl Store {
         Ok(Restamped { unaudited, ..done })
     }
 
-    fn restamp(&self, segment: &SegmentId) -> Verdict<Restamped> {
+    fn restamp(&self, segment: &SegmentId) -> OperationResult<Restamped> {
         if !self.is_finalized_at(DEFINITION_LEVEL) {
-            return Err(VerbError::NotFinalized { log: segment.log.clone(), what: "a corrected seal time" });
+            return Err(OperationError::NotFinalized { log: segment.log.clone(), what: "a corrected seal time" });
         }
         self.log_of(segment)?.request(|answer| Operation::RestampSeal { seq: segment.seq, answer }).wait()
     }
 
-    pub(super) fn log_of(&self, segment: &SegmentId) -> Verdict<Log> {
+    pub(super) fn log_of(&self, segment: &SegmentId) -> OperationResult<Log> {
         let log = self.find(&segment.log.topic, segment.log.range)?;
-        log.ok_or_else(|| VerbError::NoSuchLog { log: segment.log.clone() })
+        log.ok_or_else(|| OperationError::NoSuchLog { log: segment.log.clone() })
     }
 
     /// Whether the upgrade is finalized at field level `level` or higher. Releases below that level can then no longer

@@ -4,15 +4,15 @@
 use super::log::Log;
 use super::store::Store;
 use super::wait::wait_while;
-use crate::error::VerbError;
+use crate::error::OperationError;
 use crate::host::Refusal;
 use crate::id::{Cleaned, LogId, Offset, SegmentId, Seq};
 use crate::pending::pair;
 use crate::policy::COMPACTION_LEVEL;
-use crate::removal::workers::compactor::{CompactRequest, Compacted, Wanted, Written};
-use crate::segment::filter::{Merge, Rewritten, SharedSieve, Sifted};
+use crate::removal::workers::compactor::{CompactRequest, Compacted, CompactionTask, Written};
+use crate::segment::filter::{Merge, Rewritten, SharedFilter, Sifted};
 use crate::segment::group::{Basis, Group, INPUTS_MAX};
-use crate::shard::protocol::{LogInfo, Operation, Verdict};
+use crate::shard::protocol::{LogInfo, Operation, OperationResult};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -28,12 +28,12 @@ impl Store {
     /// Starts compacting a log. Also returns the log's current state.
     ///
     /// # Errors
-    /// [`VerbError::NoSuchLog`]; [`VerbError::NotFinalized`] while an older release can still open the store.
-    pub fn compacting(&self, log: &LogId) -> Result<(Compacting<'_>, LogInfo), VerbError> {
+    /// [`OperationError::NoSuchLog`]; [`OperationError::NotFinalized`] while an older release can still open the store.
+    pub fn compacting(&self, log: &LogId) -> Result<(Compacting<'_>, LogInfo), OperationError> {
         if !self.is_finalized_at(COMPACTION_LEVEL) {
-            return Err(VerbError::NotFinalized { log: log.clone(), what: "compacted segments" });
+            return Err(OperationError::NotFinalized { log: log.clone(), what: "compacted segments" });
         }
-        let found = self.find(&log.topic, log.range)?.ok_or_else(|| VerbError::NoSuchLog { log: log.clone() })?;
+        let found = self.find(&log.topic, log.range)?.ok_or_else(|| OperationError::NoSuchLog { log: log.clone() })?;
         let info: LogInfo = found.request(|answer| Operation::Stats { answer }).wait()?;
         let basis = Basis { epoch: info.epoch, to: info.bounds.end };
         Ok((Compacting { store: self, log: found, basis }, info))
@@ -49,26 +49,26 @@ impl Compacting<'_> {
         self
     }
 
-    /// Feeds the batches of adjacent sealed segments to `sieve`, starting at `from`, while `keep_going` returns true.
+    /// Feeds the batches of adjacent sealed segments to `filter`, starting at `from`, while `keep_going` returns true.
     /// Read-only and rate-limited. Returns `None` if cancelled, or if the segments were deleted, pinned or truncated.
     ///
     /// # Errors
-    /// [`VerbError::Damaged`] if a segment is corrupt, or a disk error.
+    /// [`OperationError::Damaged`] if a segment is corrupt, or a disk error.
     pub fn sift_while(
         &self,
         segments: &[Seq],
         from: Offset,
-        sieve: &SharedSieve,
+        filter: &SharedFilter,
         keep_going: impl Fn() -> bool,
-    ) -> Result<Option<Sifted>, VerbError> {
+    ) -> Result<Option<Sifted>, OperationError> {
         let Some(group) = self.group(segments)? else { return Ok(None) };
-        match self.compact(&group, Wanted::Sift(group.inputs.clone(), from), sieve, &keep_going)? {
+        match self.compact(&group, CompactionTask::Sift(group.inputs.clone(), from), filter, &keep_going)? {
             Some(Compacted::Sifted(sifted)) => Ok(Some(sifted)),
             _ => Ok(None),
         }
     }
 
-    /// Replaces up to 64 adjacent sealed segments with one that holds the records `sieve` keeps. The result is the next
+    /// Replaces up to 64 adjacent sealed segments with one that holds the records `filter` keeps. The result is the next
     /// generation of the first segment, with the seal time of the last. Offsets and readers are unaffected.
     ///
     /// With a [`Host`](crate::Host), the first segment is re-registered before anything is written. Just before the
@@ -76,15 +76,15 @@ impl Compacting<'_> {
     /// happen, they are re-registered too.
     ///
     /// # Errors
-    /// As [`Compacting::sift_while`], or [`VerbError::Host`] if registration is rejected. The segments are unchanged.
+    /// As [`Compacting::sift_while`], or [`OperationError::Host`] if registration is rejected. The segments are unchanged.
     pub fn rewrite_while(
         &self,
         segments: &[Seq],
-        sieve: &SharedSieve,
+        filter: &SharedFilter,
         merge: Merge,
         keep_going: impl Fn() -> bool,
         before_swap: impl FnOnce(&[SegmentId]) -> bool,
-    ) -> Result<Rewritten, VerbError> {
+    ) -> Result<Rewritten, OperationError> {
         let Some(group) = self.group(segments.get(..INPUTS_MAX).unwrap_or(segments))? else {
             return Ok(Rewritten::Changed);
         };
@@ -92,7 +92,7 @@ impl Compacting<'_> {
         if !self.register(first, &keep_going)? {
             return Ok(Rewritten::Stopped);
         }
-        let written = match self.compact(&group, Wanted::Rewrite(group.clone(), merge), sieve, &keep_going)? {
+        let written = match self.compact(&group, CompactionTask::Rewrite(group.clone(), merge), filter, &keep_going)? {
             Some(Compacted::Written(written)) => written,
             Some(Compacted::Sifted(sifted)) => return Ok(Rewritten::Unchanged(sifted)),
             Some(Compacted::Stopped) => return Ok(Rewritten::Stopped),
@@ -116,15 +116,15 @@ impl Compacting<'_> {
     /// any truncation since compaction began.
     ///
     /// # Errors
-    /// [`VerbError::Manifest`].
-    pub fn keep_cleaned(&self, cleaned: Cleaned) -> Result<(), VerbError> {
+    /// [`OperationError::Manifest`].
+    pub fn keep_cleaned(&self, cleaned: Cleaned) -> Result<(), OperationError> {
         self.log.request(|answer| Operation::KeepCleaned { cleaned, answer }).wait()
     }
 
-    fn swap(&self, group: Group, written: Box<Written>) -> Result<Rewritten, VerbError> {
+    fn swap(&self, group: Group, written: Box<Written>) -> Result<Rewritten, OperationError> {
         let (sifted, first) = (written.sifted, group.first().cloned());
         // The shard rejects the file if a flush failed while it was written, so wait for the flushes in flight.
-        self.store.siblings().flushes.wait_blocking();
+        self.store.common().flushes.wait_blocking();
         let swapped = self.log.request(|answer| Operation::Swap { group, written, answer }).wait()?;
         let (Some(swapped), Some(segment)) = (swapped, first) else { return Ok(Rewritten::Changed) };
         let last = SegmentId { seq: swapped.last, ..segment.clone() };
@@ -132,7 +132,7 @@ impl Compacting<'_> {
         Ok(Rewritten::Done { sifted, segment, last, bytes_before, bytes_after })
     }
 
-    fn group(&self, segments: &[Seq]) -> Verdict<Option<Group>> {
+    fn group(&self, segments: &[Seq]) -> OperationResult<Option<Group>> {
         let (seqs, basis) = (segments.to_vec(), self.basis);
         self.log.request(|answer| Operation::Group { seqs, basis, answer }).wait()
     }
@@ -142,23 +142,23 @@ impl Compacting<'_> {
     fn compact(
         &self,
         group: &Group,
-        wanted: Wanted,
-        sieve: &SharedSieve,
+        wanted: CompactionTask,
+        filter: &SharedFilter,
         keep_going: &impl Fn() -> bool,
-    ) -> Verdict<Option<Compacted>> {
+    ) -> OperationResult<Option<Compacted>> {
         if !keep_going() {
             return Ok(Some(Compacted::Stopped)); // A small segment would finish before the first cancellation check.
         }
-        let (stops, sieve) = (Arc::new(AtomicBool::new(false)), sieve.clone());
+        let (stops, filter) = (Arc::new(AtomicBool::new(false)), filter.clone());
         let (layout, (answer, pending)) = (self.store.config().layout.clone(), pair());
-        let compaction = CompactRequest { wanted, sieve, layout, stops: stops.clone(), answer };
-        self.store.siblings().removal.compactions.put([compaction]);
+        let compaction = CompactRequest { wanted, filter, layout, stops: stops.clone(), answer };
+        self.store.common().services.compactions.put([compaction]);
         // Wait even after cancellation, so that the filter is no longer in use when this returns.
         let result = wait_while(pending, || {
             stops.fetch_or(!keep_going(), Ordering::Relaxed);
             true
         });
-        match result.unwrap_or(Err(VerbError::Closed)) {
+        match result.unwrap_or(Err(OperationError::Closed)) {
             Ok(compacted) => Ok(Some(compacted)),
             Err(error) => {
                 let seqs: Vec<Seq> = group.inputs.iter().map(|input| input.segment.seq).collect();
@@ -173,13 +173,13 @@ impl Compacting<'_> {
 
     /// Registers the surviving segment with the application again. Retention may have unlisted it, which would make the
     /// new file an orphan. Returns false if cancelled.
-    fn register(&self, segment: &SegmentId, keep_going: &impl Fn() -> bool) -> Verdict<bool> {
+    fn register(&self, segment: &SegmentId, keep_going: &impl Fn() -> bool) -> OperationResult<bool> {
         let Some(host) = &self.store.config().host else { return Ok(true) };
         let (answer, pending) = pair();
         host.0.register(segment, answer);
         match wait_while(pending, keep_going) {
             Some(Ok(())) => Ok(true),
-            Some(Err(Refusal { reason })) => Err(VerbError::Host { segment: segment.clone(), reason }),
+            Some(Err(Refusal { reason })) => Err(OperationError::Host { segment: segment.clone(), reason }),
             None => Ok(false),
         }
     }

@@ -1,7 +1,7 @@
 //! Runs a shard on a thread of the application, so that its appends need no thread hop.
 
 use crate::shard::protocol::Queue;
-use crate::shard::{Shard, Turned, Woken};
+use crate::shard::{Shard, ShardState, Woken};
 use std::cell::RefCell;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, OnceLock};
@@ -117,7 +117,7 @@ impl ShardDriver {
                 return Some(output);
             }
             self.running.as_ref()?;
-            self.step(|running| Ok((running.shard.turn()? == Turned::Open).then_some(())));
+            self.step(|running| Ok((running.shard.turn()? == ShardState::Open).then_some(())));
         }
     }
 
@@ -133,7 +133,7 @@ impl ShardDriver {
         self.step(|Running { shard, disk, .. }| {
             disk.doorbell().awake();
             disk.turn(Wait::No)?;
-            (shard.advance() == Turned::Open).then(|| shard.submit()).transpose()
+            (shard.advance() == ShardState::Open).then(|| shard.submit()).transpose()
         })
         .inspect(|_| Woken::set_away(true))
     }

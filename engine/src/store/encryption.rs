@@ -4,14 +4,14 @@ use super::{Audited, Log, Store};
 use crate::audit::AuditRecord;
 use crate::batch::{Batch, StoredBatch};
 use crate::encryption::{KeyError, KeyId, Keyring};
-use crate::error::{AppendError, Overloaded, VerbError};
+use crate::error::{AppendError, OperationError, Overloaded};
 use crate::format::batch::{ENCRYPTED, PAYLOAD_BYTES_MAX};
 use crate::format::key::{OVERHEAD_BYTES, WrappedKey};
 use crate::id::Topic;
-use crate::log::Place;
+use crate::log::AppendPosition;
 use crate::pending::{Pending, pair};
 use crate::policy::FORMAT_4_LEVEL;
-use crate::shard::protocol::{Class, Command, KeyChange, Queue, Verdict};
+use crate::shard::protocol::{Class, Command, KeyChange, OperationResult, Queue};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub struct Rotated {
 }
 
 /// Bypasses admission control. Each caller waits for the response, which bounds the number of these requests.
-pub(super) fn change_keys(queue: &Queue, change: KeyChange) -> Pending<Verdict<u64>> {
+pub(super) fn change_keys(queue: &Queue, change: KeyChange) -> Pending<OperationResult<u64>> {
     let (answer, pending) = pair();
     queue.push(Command::Keys { change, answer, admitted: None });
     pending
@@ -52,9 +52,9 @@ impl Log {
 
     /// Checks a batch and encrypts it if need be. A replica's copies stay as they are.
     #[inline]
-    pub(super) fn prepare(&self, batch: &mut Batch, place: Place) -> Option<AppendError> {
+    pub(super) fn prepare(&self, batch: &mut Batch, place: AppendPosition) -> Option<AppendError> {
         self.check(batch, place).or_else(|| match self.keyring() {
-            Some(_) if matches!(place, Place::AtBehind(..)) => self.exceeds_format(batch.payload().len()),
+            Some(_) if matches!(place, AppendPosition::AtBehind(..)) => self.exceeds_format(batch.payload().len()),
             Some(keyring) => self.encrypt(keyring, batch).err(),
             None => None,
         })
@@ -124,7 +124,7 @@ impl Log {
     }
 
     /// On a replica: makes a leader's keys durable, before their batches.
-    pub(super) async fn import_keys(&self, keys: &[WrappedKey], batches: &[StoredBatch]) -> Verdict<()> {
+    pub(super) async fn import_keys(&self, keys: &[WrappedKey], batches: &[StoredBatch]) -> OperationResult<()> {
         let known = self
             .keyring()
             .filter(|_| !keys.is_empty())
@@ -146,7 +146,7 @@ impl Log {
     /// Deletes the log, and the keys of its topic if it was the last. Once the deletion has started, both happen even
     /// if the future is dropped. `first` is the queue of the first shard.
     #[doc(hidden)]
-    pub async fn delete_with_keys(&self, first: &Arc<Queue>) -> Verdict<()> {
+    pub async fn delete_with_keys(&self, first: &Arc<Queue>) -> OperationResult<()> {
         let (topic, first) = (self.id().topic.clone(), first.clone());
         let delete = || self.request(|answer| crate::shard::protocol::Operation::Delete { answer });
         let Some(keyring) = self.keyring() else { return delete().await };
@@ -180,13 +180,13 @@ impl Store {
     ///
     /// # Errors
     /// There is no provider, its keys are wrong, or a file could not be written.
-    pub fn rotate_keys(&self, actor: &str) -> Result<Audited<Rotated>, VerbError> {
+    pub fn rotate_keys(&self, actor: &str) -> Result<Audited<Rotated>, OperationError> {
         let rotate = || {
             let provider = self
                 .config()
                 .key_provider()
                 .ok_or(KeyError::new("the store has no master key: set encryption.key_file"));
-            let master = provider.and_then(|provider| self.lasting.keyring.set_masters(provider.master_keys()?));
+            let master = provider.and_then(|provider| self.reopen_state.keyring.set_masters(provider.master_keys()?));
             let master = master.map_err(KeyError::into_disk_error)?;
             Ok(Rotated { master, keys: change_keys(self.manifest_queue(), KeyChange::Rewrap).wait()? })
         };
@@ -199,7 +199,7 @@ impl Store {
     /// Whether the store has topic keys that it cannot use, for lack of their master key.
     #[must_use]
     pub fn lacks_master_key(&self) -> bool {
-        self.lasting.keyring.lacks_master()
+        self.reopen_state.keyring.lacks_master()
     }
 
     /// Why the next open would fail for its master keys, if the provider can be polled.
@@ -209,7 +209,7 @@ impl Store {
         let provider = self.config().key_provider().filter(|provider| provider.may_be_polled())?;
         match provider.master_keys() {
             Ok(masters) => {
-                let missing = self.lasting.keyring.master_missing_from(&masters)?;
+                let missing = self.reopen_state.keyring.master_missing_from(&masters)?;
                 Some(KeyError::new(format!("master key {missing} is in use, but no longer in the key file")))
             }
             Err(error) => Some(error),
@@ -220,7 +220,7 @@ impl Store {
     #[doc(hidden)]
     #[must_use]
     pub fn topics_without_key_file(&self) -> Vec<crate::Topic> {
-        let keyring = &self.lasting.keyring;
+        let keyring = &self.reopen_state.keyring;
         let directory = self.config().root.join(crate::layout::KEYS_DIRECTORY);
         let is_lost = |stored: &crate::encryption::StoredKey| {
             let file = directory.join(crate::manifest::key_files::name_of(stored).as_str()).metadata();
@@ -239,12 +239,12 @@ impl Store {
     /// logged.
     #[must_use]
     pub fn take_linked_key_files(&self) -> Vec<String> {
-        self.lasting.keyring.take_unreached()
+        self.reopen_state.keyring.take_unreached()
     }
 
     /// For a retry after the topic's logs are gone.
-    pub(super) async fn destroy_keys(&self, topic: &Topic) -> Verdict<()> {
-        if self.lasting.keyring.of_topic(topic).is_empty() {
+    pub(super) async fn destroy_keys(&self, topic: &Topic) -> OperationResult<()> {
+        if self.reopen_state.keyring.of_topic(topic).is_empty() {
             return Ok(());
         }
         let (answer, pending) = pair();

@@ -3,7 +3,7 @@
 use super::log::{Log, ReadOptions};
 use crate::error::ReadError;
 use crate::id::Offset;
-use crate::log::Shared;
+use crate::log::SharedLog;
 use crate::log::footprint::Footprint;
 use crate::log::waiters::{Waiter, WaiterKey};
 use crate::pending::{block_on, block_until};
@@ -287,7 +287,7 @@ impl Follower {
 
 /// Removes its follower's waker, which an idle log would otherwise keep.
 #[derive(Debug)]
-struct Registration(Option<(Arc<Shared>, WaiterKey)>);
+struct Registration(Option<(Arc<SharedLog>, WaiterKey)>);
 
 impl Clone for Registration {
     fn clone(&self) -> Registration {

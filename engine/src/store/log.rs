@@ -10,7 +10,7 @@ use crate::encryption::Decryptor;
 use crate::error::{AppendError, Overloaded, ReadError};
 use crate::id::{LogId, Offset};
 use crate::log::shared::Bounds;
-use crate::log::{Level, Place, Receipt, Shared};
+use crate::log::{AppendPosition, Level, Receipt, SharedLog};
 use crate::pending::{Answer, Observer, Pending, Unfinished, pair};
 use crate::segment::time::Time;
 use crate::shard::protocol::{
@@ -48,7 +48,7 @@ pub struct Log {
     read_bytes_max: usize,
     pub(super) pin_bytes_max: u64,
     pub(super) queue: Arc<Queue>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<SharedLog>,
     pub(super) key_rule: Arc<KeyRule>,
 }
 
@@ -141,7 +141,7 @@ impl Log {
     /// # Errors
     /// As [`Log::append`].
     pub fn append_with(&self, batch: Batch, level: Level) -> Result<Appending, Overloaded> {
-        self.submit_append(batch, level, Place::Next)
+        self.submit_append(batch, level, AppendPosition::Next)
     }
 
     /// The token for [`Log::append_in_order`]: a count of rejections and full-disk recoveries since the store opened.
@@ -180,7 +180,7 @@ impl Log {
     /// # Errors
     /// As [`Log::append`]. Resolves to [`AppendError::Overtaking`] if `refusals` is stale.
     pub fn append_in_order(&self, batch: Batch, level: Level, refusals: u64) -> Result<Appending, Overloaded> {
-        self.submit_append(batch, level, Place::Behind(refusals))
+        self.submit_append(batch, level, AppendPosition::Behind(refusals))
     }
 
     /// Appends a replicated batch at exactly `expected`, which must be the end of this log. A fenced log accepts it up
@@ -214,11 +214,16 @@ impl Log {
     /// Like [`Log::follow`], but acknowledges at `level`.
     #[doc(hidden)]
     pub fn follow_with(&self, expected: Offset, batch: Batch, level: Level) -> Result<Appending, Overloaded> {
-        self.submit_append(batch, level, Place::At(expected))
+        self.submit_append(batch, level, AppendPosition::At(expected))
     }
 
     #[inline]
-    pub(super) fn submit_append(&self, mut batch: Batch, level: Level, place: Place) -> Result<Appending, Overloaded> {
+    pub(super) fn submit_append(
+        &self,
+        mut batch: Batch,
+        level: Level,
+        place: AppendPosition,
+    ) -> Result<Appending, Overloaded> {
         match self.prepare(&mut batch, place) {
             Some(error) => Ok(failed_append(error)),
             None => self.queue.append(self.number, batch, level, place).map_err(|overloaded| self.returned(overloaded)),
@@ -227,7 +232,7 @@ impl Log {
 
     /// The checks that can reject a batch before it reaches the shard.
     #[inline]
-    pub(super) fn check(&self, batch: &Batch, place: Place) -> Option<AppendError> {
+    pub(super) fn check(&self, batch: &Batch, place: AppendPosition) -> Option<AppendError> {
         self.too_large(batch).or_else(|| {
             let needs_keys = batch.flags().has_keyless && place.offset().is_none();
             let cleanup = needs_keys.then(|| self.key_rule.compaction(&self.id.topic))??;
@@ -240,7 +245,7 @@ impl Log {
     /// # Errors
     /// [`AppendError`].
     pub async fn append_when_room(&self, batch: Batch) -> Result<Receipt, AppendError> {
-        self.outcome(self.submit_when_room(batch, Place::Next).await).await
+        self.outcome(self.submit_when_room(batch, AppendPosition::Next).await).await
     }
 
     /// Like [`Log::append_when_room`], but only if the batch gets the offset `expected`: optimistic concurrency
@@ -249,19 +254,19 @@ impl Log {
     /// # Errors
     /// [`AppendError::OutOfSync`] with the log's end, which includes appends in flight, or another [`AppendError`].
     pub async fn append_at(&self, expected: Offset, batch: Batch) -> Result<Receipt, AppendError> {
-        self.outcome(self.submit_when_room(batch, Place::Expected(expected)).await).await
+        self.outcome(self.submit_when_room(batch, AppendPosition::Expected(expected)).await).await
     }
 
     /// Starts an append with the conditions of both [`Log::append_at`] and [`Log::append_in_order`].
     #[doc(hidden)]
     pub fn submit_at(&self, expected: Offset, refusals: u64, batch: Batch) -> Result<Appending, Overloaded> {
-        self.submit_append(batch, Level::Durable, Place::ExpectedBehind(expected, refusals))
+        self.submit_append(batch, Level::Durable, AppendPosition::ExpectedBehind(expected, refusals))
     }
 
     /// Resolves when the log's shard next releases capacity for appends. After [`Overloaded`], call this, try once
     /// more, and only then await it.
     pub fn capacity_released(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.queue.listen_for_room()
+        self.queue.listen_for_capacity()
     }
 
     /// An empty buffer for the payload of a [`ForeignBatch`](crate::ForeignBatch), pooled if one is available.
@@ -286,7 +291,7 @@ impl Log {
         self.shared.is_open()
     }
 
-    pub(super) async fn submit_when_room(&self, mut batch: Batch, place: Place) -> Appending {
+    pub(super) async fn submit_when_room(&self, mut batch: Batch, place: AppendPosition) -> Appending {
         if let Some(error) = self.prepare(&mut batch, place) {
             return failed_append(error);
         }
@@ -300,7 +305,7 @@ impl Log {
             // missed.
             match listener.take() {
                 Some(listener) => listener.await,
-                None => listener = Some(self.queue.listen_for_room()),
+                None => listener = Some(self.queue.listen_for_capacity()),
             }
         }
     }
@@ -310,7 +315,7 @@ impl Log {
     /// # Errors
     /// [`AppendError`].
     pub fn append_blocking(&self, batch: Batch) -> Result<Receipt, AppendError> {
-        let appending = crate::pending::block_on(self.submit_when_room(batch, Place::Next));
+        let appending = crate::pending::block_on(self.submit_when_room(batch, AppendPosition::Next));
         if self.queue.may_hang() { crate::pending::block_on(self.outcome(appending)) } else { appending.wait() }
     }
 
@@ -389,7 +394,7 @@ impl Log {
     async fn read_as(&self, offset: Offset, options: ReadOptions, finish: fn(RawAnswer) -> ReadAnswer) -> ReadAnswer {
         match self.start_read(offset, options, None, finish).await {
             Err(ReadError::Overloaded { .. }) => {
-                let admitted = self.queue.admit_when_room(Class::Read).await.ok_or(ReadError::Closed)?;
+                let admitted = self.queue.wait_for_admission(Class::Read).await.ok_or(ReadError::Closed)?;
                 self.start_read(offset, options, Some(admitted), finish).await
             }
             read => read,
@@ -490,7 +495,7 @@ impl Log {
         Follower::new(self.clone(), from)
     }
 
-    pub(super) fn shared(&self) -> &Shared {
+    pub(super) fn shared(&self) -> &SharedLog {
         &self.shared
     }
 

@@ -3,7 +3,7 @@
 use super::{Appending, Log};
 use crate::batch::Batch;
 use crate::error::Overloaded;
-use crate::log::{Level, Place};
+use crate::log::{AppendPosition, Level};
 use crate::shard::protocol::failed_append;
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use std::sync::Arc;
 struct Request<'a> {
     log: &'a Log,
     level: Level,
-    place: Place,
+    place: AppendPosition,
     /// `None` once it is submitted or rejected.
     batch: Option<Batch>,
     result: Option<Result<Appending, Overloaded>>,
@@ -58,21 +58,21 @@ impl<'a> MultiAppend<'a> {
     /// Adds a batch, as [`Log::append_with`] would append it.
     #[inline]
     pub fn push(&mut self, log: &'a Log, batch: Batch, level: Level) {
-        self.add(log, batch, level, Place::Next);
+        self.add(log, batch, level, AppendPosition::Next);
     }
 
     /// Adds a batch, as [`Log::append_in_order`] would append it.
     pub fn push_in_order(&mut self, log: &'a Log, batch: Batch, level: Level, refusals: u64) {
-        self.add(log, batch, level, Place::Behind(refusals));
+        self.add(log, batch, level, AppendPosition::Behind(refusals));
     }
 
     /// Adds a batch, as [`Log::append_in_epoch`] would append it.
     pub fn push_in_epoch(&mut self, log: &'a Log, batch: Batch, level: Level, epoch: u64) {
-        self.add(log, batch, level, Place::Epoch(epoch));
+        self.add(log, batch, level, AppendPosition::Epoch(epoch));
     }
 
     #[inline]
-    fn add(&mut self, log: &'a Log, mut batch: Batch, level: Level, place: Place) {
+    fn add(&mut self, log: &'a Log, mut batch: Batch, level: Level, place: AppendPosition) {
         let result = log.prepare(&mut batch, place).map(|error| Ok(failed_append(error)));
         self.0.push(Request { log, level, place, batch: result.is_none().then_some(batch), result });
     }

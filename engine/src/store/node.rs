@@ -3,7 +3,7 @@
 use super::{Log, Store};
 use crate::audit::{self, AuditRecord};
 use crate::config::LogOptions;
-use crate::error::{AppendError, LogError, ReadError, VerbError};
+use crate::error::{AppendError, LogError, OperationError, ReadError};
 use crate::format::entry::Entry;
 use crate::format::manifest::{Edit, PolicyEdit};
 use crate::id::{Epoch, LogId, Offset, SegmentId, Topic};
@@ -48,12 +48,12 @@ impl Store {
     pub fn override_policies(&self, policies: Option<Arc<Policies>>) {
         if self.node.unstored_policies.load_full() != policies {
             self.node.unstored_policies.store(policies);
-            self.lasting.policies.note_recovery();
+            self.reopen_state.policies.note_recovery();
         }
     }
 
     /// Durably marks every log as [rewound](Log::was_rewound). The store must be closed before it is used.
-    pub fn mark_rewound(&self, is_affected: impl Fn(&LogId) -> bool) -> Result<(), VerbError> {
+    pub fn mark_rewound(&self, is_affected: impl Fn(&LogId) -> bool) -> Result<(), OperationError> {
         let (_, state) = self.tiers().state().wait()?;
         let logs = state.logs.into_iter().filter(|(id, log)| log.epoch == Epoch(0) && is_affected(id));
         let edits = logs.map(|(id, log)| Edit::StartOffset { log: id, start: log.start, epoch: Epoch(1) });
@@ -62,7 +62,7 @@ impl Store {
             .try_for_each(|some| self.commit(some.to_vec()))
     }
 
-    pub(super) fn commit(&self, entries: Vec<Entry>) -> Result<(), VerbError> {
+    pub(super) fn commit(&self, entries: Vec<Entry>) -> Result<(), OperationError> {
         let commit = |answer, admitted| Command::Commit { entries, answer, admitted };
         self.manifest_queue().request(Class::Control, commit).wait()
     }
@@ -73,18 +73,18 @@ impl Store {
     }
 
     /// Durably applies all edits or none, without validating or auditing them.
-    pub fn edit_policies(&self, edits: impl IntoIterator<Item = PolicyEdit>) -> Result<(), VerbError> {
+    pub fn edit_policies(&self, edits: impl IntoIterator<Item = PolicyEdit>) -> Result<(), OperationError> {
         self.commit(edits.into_iter().map(|edit| Entry::Edit(Edit::Policy(edit))).collect())
     }
 
     /// Rises whenever a log is created or deleted.
     pub fn log_changes(&self) -> u64 {
-        self.lasting.log_changes.count()
+        self.reopen_state.log_changes.count()
     }
 
     /// The topics whose logs have changed, and those whose policies have.
     pub fn topic_changes(&self) -> [&crate::manifest::changes::TopicChanges; 2] {
-        let logs = &self.lasting.log_changes;
+        let logs = &self.reopen_state.log_changes;
         [logs, self.published_policies().map_or(logs, |policies| policies.topics())]
     }
 
@@ -100,7 +100,7 @@ impl Store {
 
     /// Includes the logs that are being created.
     pub fn log_count(&self) -> usize {
-        self.siblings().log_count()
+        self.common().log_count()
     }
 
     pub fn owns(&self, log: &Log) -> bool {
@@ -129,7 +129,7 @@ impl Store {
 
     /// The latest times of each segment of `logs`. Record timestamps are unknown until the segment's footer has been
     /// read, as a search by time does.
-    pub fn newest_timestamps(&self, logs: Arc<[LogId]>) -> Result<BTreeMap<SegmentId, Latest>, VerbError> {
+    pub fn newest_timestamps(&self, logs: Arc<[LogId]>) -> Result<BTreeMap<SegmentId, Latest>, OperationError> {
         let mut all = BTreeMap::new();
         for queue in self.queues() {
             let command = |answer, admitted| Command::Timestamps { logs: logs.clone(), answer, admitted };
@@ -155,7 +155,7 @@ impl Store {
         }
     }
 
-    fn finish_deletion(&self, topic: &Topic, at_ms: u64) -> Result<(), VerbError> {
+    fn finish_deletion(&self, topic: &Topic, at_ms: u64) -> Result<(), OperationError> {
         for range in self.topics()?.remove(topic).unwrap_or_default() {
             if let Some(log) = self.find(topic, range)?
                 && log

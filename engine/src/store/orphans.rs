@@ -2,21 +2,22 @@
 //! quarantines, restores and deletes orphans.
 
 use super::store::Store;
-use crate::error::{OrphanError, VerbError};
+use crate::error::{OperationError, OrphanError};
 use crate::host::{Host, HostForgotten, HostStandings};
 use crate::id::{SegmentId, StoreId, Uid};
 use crate::layout;
 use crate::pending::{Answer, Pending, Unanswered, pair};
 use crate::removal::reclaim::evidence::{self, Evidence};
 use crate::shard::protocol::{
-    Class, Command, GivenUp, HeldRecord, LetGo, Operation, OrphanAnswer, OrphanAsked, Sighted,
+    Class, Command, HeldRecord, ObservedDirectory, Operation, OrphanAnswer, OrphanRequest, PurgeReport,
+    QuarantineOutcome,
 };
 use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
 use std::sync::mpsc;
 use std::time::Duration;
 use strandline_disk::cooperate::yield_every;
-use strandline_disk::host::Look;
+use strandline_disk::host::RootReader;
 use strandline_disk::{DiskError, EntryKind, Name, Stat};
 
 /// Directories quarantined per request, and requests in flight. Concurrent requests share commits and syncs.
@@ -101,7 +102,7 @@ impl Store {
     /// # Errors
     /// [`OrphanError::Verb`].
     pub fn listed_segments(&self) -> Result<ListedSegments, OrphanError> {
-        let listed = self.orphan_request(|answer| OrphanAsked::Listed { answer })?;
+        let listed = self.orphan_request(|answer| OrphanRequest::Listed { answer })?;
         let segments = listed
             .segments
             .iter()
@@ -122,18 +123,23 @@ impl Store {
     ///
     /// # Errors
     /// [`OrphanError`]. The directory is left in place.
-    pub fn give_up_directory(&self, name: &str, seen: Sighted, hold_until_ms: u64) -> Result<GivenUp, OrphanError> {
+    pub fn give_up_directory(
+        &self,
+        name: &str,
+        seen: ObservedDirectory,
+        hold_until_ms: u64,
+    ) -> Result<QuarantineOutcome, OrphanError> {
         let directories = vec![(name.to_owned(), seen)];
-        let each = self.orphan_request(|answer| OrphanAsked::GiveUp { directories, hold_until_ms, answer })?;
-        each.into_iter().next().unwrap_or(Err(VerbError::Closed.into()))
+        let each = self.orphan_request(|answer| OrphanRequest::Quarantine { directories, hold_until_ms, answer })?;
+        each.into_iter().next().unwrap_or(Err(OperationError::Closed.into()))
     }
 
     /// The batch form of [`Store::give_up_directory`], sharing manifest commits and syncs. Results are in input order.
     pub fn give_up_directories(
         &self,
-        directories: impl IntoIterator<Item = (String, Sighted)>,
+        directories: impl IntoIterator<Item = (String, ObservedDirectory)>,
         hold_until_ms: u64,
-    ) -> Vec<Result<GivenUp, OrphanError>> {
+    ) -> Vec<Result<QuarantineOutcome, OrphanError>> {
         let (mut directories, mut waiting, mut results) = (directories.into_iter(), VecDeque::new(), Vec::new());
         let results_of = |(count, pending): (usize, OrphanAnswer<Pending<_>>)| {
             // If the whole request failed, each of its directories gets the error.
@@ -152,7 +158,7 @@ impl Store {
             }
             let count = directories.len();
             let pending =
-                self.start_orphan_request(|answer| OrphanAsked::GiveUp { directories, hold_until_ms, answer });
+                self.start_orphan_request(|answer| OrphanRequest::Quarantine { directories, hold_until_ms, answer });
             waiting.push_back((count, pending));
         }
         results.extend(waiting.into_iter().flat_map(results_of));
@@ -164,15 +170,20 @@ impl Store {
     ///
     /// # Errors
     /// [`OrphanError`]. The segment is left in place.
-    pub fn give_up_segment(&self, segment: &SegmentId, uid: Uid, hold_until_ms: u64) -> Result<GivenUp, OrphanError> {
-        let Some(log) = self.find(&segment.log.topic, segment.log.range)? else { return Ok(GivenUp::Absent) };
+    pub fn give_up_segment(
+        &self,
+        segment: &SegmentId,
+        uid: Uid,
+        hold_until_ms: u64,
+    ) -> Result<QuarantineOutcome, OrphanError> {
+        let Some(log) = self.find(&segment.log.topic, segment.log.range)? else { return Ok(QuarantineOutcome::Absent) };
         let request = || {
             let (answer, pending) = pair();
-            log.submit_operation(Operation::GiveUp { seq: segment.seq, uid, hold_until_ms, answer });
+            log.submit_operation(Operation::Quarantine { seq: segment.seq, uid, hold_until_ms, answer });
             pending.wait()
         };
         match request() {
-            Err(OrphanError::Verb(VerbError::NotSealed { .. })) => {
+            Err(OrphanError::Verb(OperationError::NotSealed { .. })) => {
                 log.fence(None).wait()?;
                 log.seal().wait()?;
                 request()
@@ -186,7 +197,7 @@ impl Store {
     /// # Errors
     /// [`OrphanError::Verb`].
     pub fn held_orphans(&self) -> Result<Vec<WaitingOrphan>, OrphanError> {
-        let held = self.orphan_request(|answer| OrphanAsked::Held { answer })?;
+        let held = self.orphan_request(|answer| OrphanRequest::Held { answer })?;
         let look = self.look()?;
         Ok(held.into_iter().map(|record| waiting(&look, record)).collect())
     }
@@ -197,7 +208,7 @@ impl Store {
     /// # Errors
     /// [`OrphanError::NotHeld`], [`OrphanError::Taken`], [`OrphanError::Verb`].
     pub fn restore_orphan(&self, uid: Uid) -> Result<String, OrphanError> {
-        self.orphan_request(|answer| OrphanAsked::Restore { uid, answer })
+        self.orphan_request(|answer| OrphanRequest::Restore { uid, answer })
     }
 
     /// Permanently deletes orphans whose quarantine has ended by `now_ms` (Unix time), and waits for the rate-limited
@@ -205,7 +216,7 @@ impl Store {
     ///
     /// # Errors
     /// [`OrphanError::Verb`].
-    pub fn remove_held_orphans(&self, now_ms: u64) -> Result<LetGo, OrphanError> {
+    pub fn remove_held_orphans(&self, now_ms: u64) -> Result<PurgeReport, OrphanError> {
         let (deleted, outcome) = self.remove_held_orphans_while(now_ms, |_| true, || true);
         outcome.map(|()| deleted)
     }
@@ -218,8 +229,8 @@ impl Store {
         now_ms: u64,
         may_delete: impl Fn(Uid) -> bool,
         keep_going: impl Fn() -> bool,
-    ) -> (LetGo, Result<(), OrphanError>) {
-        let mut deleted = LetGo::default();
+    ) -> (PurgeReport, Result<(), OrphanError>) {
+        let mut deleted = PurgeReport::default();
         let outcome = self.delete_orphans_while(now_ms, may_delete, keep_going, &mut deleted);
         (deleted, outcome)
     }
@@ -229,9 +240,9 @@ impl Store {
         now_ms: u64,
         may_delete: impl Fn(Uid) -> bool,
         keep_going: impl Fn() -> bool,
-        deleted: &mut LetGo,
+        deleted: &mut PurgeReport,
     ) -> Result<(), OrphanError> {
-        let mut due = self.orphan_request(|answer| OrphanAsked::Held { answer })?;
+        let mut due = self.orphan_request(|answer| OrphanRequest::Held { answer })?;
         due.retain(|record| record.until_ms <= now_ms && may_delete(record.uid));
         // Consecutive segments tend to be adjacent on disk, so freeing them together needs fewer discards.
         due.sort_by(|one, other| one.segment.cmp(&other.segment));
@@ -244,7 +255,7 @@ impl Store {
                 && let Some(part) = parts.next()
             {
                 let uids = part.iter().map(|record| record.uid).collect();
-                match self.start_orphan_request(|answer| OrphanAsked::LetGo { uids, now_ms, answer }) {
+                match self.start_orphan_request(|answer| OrphanRequest::Purge { uids, now_ms, answer }) {
                     Ok(pending) => {
                         let (sender, receiver) = mpsc::channel();
                         pending.on_ready(move |result| drop(sender.send(result)));
@@ -256,12 +267,12 @@ impl Store {
             let Some(first) = waiting.front() else { break };
             let result = match first.recv_timeout(CANCEL_CHECK_INTERVAL) {
                 Err(mpsc::RecvTimeoutError::Timeout) => continue,
-                Err(mpsc::RecvTimeoutError::Disconnected) => Err(VerbError::Closed.into()),
+                Err(mpsc::RecvTimeoutError::Disconnected) => Err(OperationError::Closed.into()),
                 Ok(result) => result,
             };
             waiting.pop_front();
             match result {
-                Ok(LetGo { gone, kept }) => {
+                Ok(PurgeReport { gone, kept }) => {
                     deleted.gone.extend(gone);
                     deleted.kept.extend(kept);
                 }
@@ -294,13 +305,13 @@ impl Store {
         Some(pending)
     }
 
-    fn orphan_request<T>(&self, build: impl FnOnce(Answer<OrphanAnswer<T>>) -> OrphanAsked) -> OrphanAnswer<T> {
+    fn orphan_request<T>(&self, build: impl FnOnce(Answer<OrphanAnswer<T>>) -> OrphanRequest) -> OrphanAnswer<T> {
         self.start_orphan_request(build)?.wait()
     }
 
     fn start_orphan_request<T>(
         &self,
-        build: impl FnOnce(Answer<OrphanAnswer<T>>) -> OrphanAsked,
+        build: impl FnOnce(Answer<OrphanAnswer<T>>) -> OrphanRequest,
     ) -> Result<Pending<OrphanAnswer<T>>, OrphanError> {
         let queue = self.manifest_queue();
         let admitted = queue.room(Class::Maintenance)?;
@@ -310,7 +321,7 @@ impl Store {
     }
 }
 
-fn waiting(look: &Look, HeldRecord { uid, segment, until_ms }: HeldRecord) -> WaitingOrphan {
+fn waiting(look: &RootReader, HeldRecord { uid, segment, until_ms }: HeldRecord) -> WaitingOrphan {
     let directory = layout::uid_directory_name(uid);
     let path = [OsStr::new(layout::TRASH_DIRECTORY), OsStr::new(directory.as_str())];
     let bytes = look.list(&path).and_then(|files| {

@@ -8,7 +8,7 @@ use crate::pending::{Pending, pair};
 use crate::policy::DefaultRetention;
 use crate::policy::{Fields, Gate, Policies, TopicPolicy};
 use crate::shard::policy_of;
-use crate::shard::protocol::{Changed, Class, Command, PolicyAnswer, PolicyAsked, PolicyChange, Refused};
+use crate::shard::protocol::{Changed, Class, Command, PolicyAnswer, PolicyChange, PolicyRequest, Refused};
 use std::sync::Arc;
 
 /// Reads, validates and changes a store's policies. Every change, accepted or rejected, is audited under its `actor`: a
@@ -107,7 +107,7 @@ impl PolicyAdmin<'_> {
         let (answer, pending) = pair::<Result<Changed, PolicyError>>();
         let (queue, actor) = (self.store.manifest_queue(), actor.to_owned());
         match queue.admit(Class::Control) {
-            Ok(admitted) => queue.push(Command::Policy(PolicyAsked { change, actor, answer, admitted })),
+            Ok(admitted) => queue.push(Command::Policy(PolicyRequest { change, actor, answer, admitted })),
             Err(Refused::Closed) => answer.give(Err(PolicyError::Closed)),
             Err(Refused::Overloaded(outstanding)) => {
                 answer.give(Err(PolicyError::Overloaded { outstanding, limit: queue.limit() }));
@@ -155,28 +155,28 @@ impl PolicyAdmin<'_> {
     /// The retention from the configuration.
     #[must_use]
     pub fn default_retention(&self) -> DefaultRetention {
-        *self.store.lasting.enforcement.defaults()
+        *self.store.reopen_state.enforcement.defaults()
     }
 
     /// Replaces the default retention from the next pass until the store is closed.
     pub fn set_default_retention(&self, retention: DefaultRetention) {
-        *self.store.lasting.enforcement.defaults() = retention;
+        *self.store.reopen_state.enforcement.defaults() = retention;
     }
 
     /// Whether a policy expires or compacts data and no sweeper has run. The store logs a warning about that once.
     #[must_use]
     pub fn are_unenforced(&self) -> bool {
-        self.store.lasting.enforcement.is_missing(&self.stored())
+        self.store.reopen_state.enforcement.is_missing(&self.stored())
     }
 
     /// How many seals have left a log over its size limit, with [`DefaultRetention::follows_max_bytes`].
     #[must_use]
     pub fn size_overruns(&self) -> u64 {
-        self.store.lasting.enforcement.overruns.load(std::sync::atomic::Ordering::Relaxed)
+        self.store.reopen_state.enforcement.overruns.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// Declares that something enforces the policies. The sweeper calls this.
     pub fn note_enforced(&self) {
-        self.store.lasting.enforcement.is_enforced.store(true, std::sync::atomic::Ordering::Relaxed);
+        self.store.reopen_state.enforcement.is_enforced.store(true, std::sync::atomic::Ordering::Relaxed);
     }
 }

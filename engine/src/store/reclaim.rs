@@ -25,7 +25,7 @@ impl Store {
     /// What is deleted but not yet freed, and whether appends are slowed for it.
     #[must_use]
     pub fn reclaim_status(&self) -> ReclaimStatus {
-        let progress = &self.siblings().removal.progress;
+        let progress = &self.common().services.progress;
         let now_ns = self.now().boot_ns;
         ReclaimStatus {
             pending_bytes: progress.pending_bytes(),
@@ -40,6 +40,6 @@ impl Store {
     #[doc(hidden)]
     #[must_use]
     pub fn scheduler(&self) -> &Scheduler {
-        &self.lasting.scheduler
+        &self.reopen_state.scheduler
     }
 }

@@ -8,7 +8,7 @@ use crate::manifest::{Edits, ManifestError};
 use crate::removal::workers::remover::Remover;
 use crate::removal::workers::settings::Settings;
 use crate::removal::workers::upkeep::{compute, upkeep};
-use crate::shard::Siblings;
+use crate::shard::CommonState;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
@@ -38,7 +38,7 @@ pub(super) enum Job {
 
 #[derive(Debug)]
 pub(super) struct Removing {
-    siblings: Arc<Siblings>,
+    common: Arc<CommonState>,
     backend: Backend,
     thread: Option<JoinHandle<()>>,
 }
@@ -49,13 +49,13 @@ pub(super) struct Work {
     pub(super) lock: Arc<RootLock>,
     pub(super) store: StoreId,
     pub(super) edits: Edits,
-    pub(super) siblings: Arc<Siblings>,
+    pub(super) common: Arc<CommonState>,
 }
 
 impl Removing {
     /// Starts the thread and waits until its disk is open.
     pub(super) fn start(work: Work, job: Job) -> Result<Removing, OpenError> {
-        let (siblings, configured) = (work.siblings.clone(), work.config.backend);
+        let (common, configured) = (work.common.clone(), work.config.backend);
         let (ready_tx, ready_rx) = mpsc::sync_channel(1);
         let name = if job == Job::Compute { "strandline-rewrite" } else { "strandline-remove" };
         let thread = std::thread::Builder::new().name(name.to_owned());
@@ -63,7 +63,7 @@ impl Removing {
             .spawn(move || run_with_restarts(&work, job, &ready_tx))
             .map_err(|error| OpenError::Thread(error.to_string()))?;
         // Dropping this on an error path joins the thread.
-        let mut removing = Removing { siblings, backend: configured, thread: Some(thread) };
+        let mut removing = Removing { common, backend: configured, thread: Some(thread) };
         match ready_rx.recv() {
             Ok(Ok(backend)) => {
                 removing.backend = backend;
@@ -82,7 +82,7 @@ impl Removing {
 impl Drop for Removing {
     /// Stops after the current step. Remaining files are removed after the next open.
     fn drop(&mut self) {
-        self.siblings.removal.close();
+        self.common.services.close();
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
@@ -93,7 +93,7 @@ type ReadySender = mpsc::SyncSender<Result<Backend, OpenError>>;
 
 fn run_with_restarts(work: &Work, job: Job, ready_tx: &ReadySender) {
     let mut first = Some(ready_tx);
-    while !work.siblings.removal.inbox.is_closed() {
+    while !work.common.services.inbox.is_closed() {
         match catch_unwind(AssertUnwindSafe(|| run(work, job, &mut first))) {
             Ok(Ok(Ok(()))) => return,
             Ok(Ok(Err(error))) => {
@@ -114,17 +114,17 @@ fn run_with_restarts(work: &Work, job: Job, ready_tx: &ReadySender) {
 
 /// Runs until the store closes. Signals `first` once the disk is open.
 fn run(work: &Work, job: Job, first: &mut Option<&ReadySender>) -> Result<Result<(), ManifestError>, OpenError> {
-    let Work { config, lock, store, edits, siblings } = work;
+    let Work { config, lock, store, edits, common } = work;
     let disk = RealDisk::open_locked(lock.clone(), &options(config));
     let disk = disk.map_err(|error| OpenError::Setup(Arc::new(error)))?;
     if let Some(ready_tx) = first.take() {
         let _ = ready_tx.send(Ok(disk.backend()));
     }
     let alarm = {
-        let siblings = siblings.clone();
-        Box::new(move |error: &DiskError| siblings.note_failed_flush(error))
+        let common = common.clone();
+        Box::new(move |error: &DiskError| common.note_failed_flush(error))
     };
-    let exchange = siblings.removal.clone();
+    let exchange = common.services.clone();
     let work = async {
         let settings = Settings::of(config);
         match job {
@@ -135,12 +135,12 @@ fn run(work: &Work, job: Job, first: &mut Option<&ReadySender>) -> Result<Result
         Ok(())
     };
     let flushes =
-        if job == Job::Compute { siblings.flushes.join_as_rewriter() } else { siblings.flushes.join_as_remover() };
+        if job == Job::Compute { common.flushes.join_as_rewriter() } else { common.flushes.join_as_remover() };
     let report_flushes = || {
-        disk.take_failed_flush().inspect(|error| siblings.note_failed_flush(error));
+        disk.take_failed_flush().inspect(|error| common.note_failed_flush(error));
         flushes.report(&disk);
     };
-    drive_with(&disk, work, report_flushes, || siblings.removal.wake_ns().filter(|_| job != Job::Compute))
+    drive_with(&disk, work, report_flushes, || common.services.wake_ns().filter(|_| job != Job::Compute))
         .map_err(OpenError::Disk)
 }
 

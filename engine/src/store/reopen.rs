@@ -34,7 +34,7 @@ impl Store {
     /// A store that waits for its first [`Store::reopen`], with handles for the logs that it should have. No I/O.
     pub fn unopened(options: crate::Options, id: StoreId, logs: &[LogId]) -> Result<(Store, Vec<Log>), OpenError> {
         let store = Store::new(options)?;
-        store.lasting.id.get_or_init(|| id);
+        store.reopen_state.id.get_or_init(|| id);
         store.supervise();
         let logs = logs.iter().map(|log| store.handle(log.clone(), expect(store.queue_of(log), log))).collect();
         Ok((store, logs))
@@ -48,7 +48,7 @@ impl Store {
     }
 
     pub fn id(&self) -> StoreId {
-        *self.lasting.id.get().expect("it is known before a store is handed out")
+        *self.reopen_state.id.get().expect("it is known before a store is handed out")
     }
 
     /// Keeps handles valid when a shard dies. False if the application runs the shards, which cannot be restarted.
@@ -84,7 +84,7 @@ impl Store {
         if let Some(ManifestError::Latched(error)) = self.session().as_ref().and_then(|open| open.edits.refusal()) {
             return Some(error.to_string());
         }
-        let (_, flush) = self.siblings().failures.since(0)?;
+        let (_, flush) = self.common().failures.since(0)?;
         flush.is_of_device().then(|| flush.to_string())
     }
 
@@ -96,7 +96,7 @@ impl Store {
     /// Like [`Store::suspend`], but appends in flight fail at once. They may still be stored.
     pub fn suspend_hung(&self) {
         self.suspend();
-        self.queues().for_each(|queue| queue.give_up_appends());
+        self.queues().for_each(|queue| queue.fail_overdue_appends());
     }
 
     /// Suspends the store, completes what is queued, and releases its directory.
@@ -125,8 +125,8 @@ impl Store {
             return Err(another_store(self.id(), found));
         }
         self.start(None)?;
-        self.lasting.log_changes.note(None);
-        self.lasting.policies.note_recovery();
+        self.reopen_state.log_changes.note(None);
+        self.reopen_state.policies.note_recovery();
         Ok(())
     }
 
@@ -196,7 +196,7 @@ impl Log {
     #[must_use]
     pub fn offline_info(&self) -> crate::LogInfo {
         let segment = crate::id::SegmentId { log: self.id().clone(), seq: Default::default() };
-        let source = DiskError::new(strandline_disk::Verb::Open, "its drive", Errno::NODEV);
+        let source = DiskError::new(strandline_disk::OperationKind::Open, "its drive", Errno::NODEV);
         crate::LogInfo {
             id: self.id().clone(),
             bounds: self.bounds(),

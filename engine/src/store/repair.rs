@@ -2,12 +2,12 @@
 
 use super::audited::{AuditEvent, Audited};
 use super::store::Store;
-use crate::error::VerbError;
+use crate::error::OperationError;
 use crate::format::object::Objects;
 use crate::id::SegmentId;
 use crate::policy::COMPACTION_LEVEL;
 use crate::segment::salvage::Predecessors;
-use crate::shard::protocol::{Loss, Operation, Repaired, Verdict};
+use crate::shard::protocol::{Loss, Operation, OperationResult, Repaired};
 
 impl Store {
     /// Verifies a segment and, if it is corrupt, rebuilds it from its valid batches, sealing it first if it is active.
@@ -16,9 +16,9 @@ impl Store {
     /// reachable. Audited under `actor`.
     ///
     /// # Errors
-    /// [`VerbError::NoSuchLog`], [`VerbError::NoSuchSegment`], [`VerbError::NotFinalized`], [`VerbError::Latched`],
-    /// [`VerbError::Host`], or a disk or manifest error. The segment is either unchanged or fully repaired.
-    pub fn repair_segment(&self, segment: &SegmentId, actor: &str) -> Result<Audited<Repaired>, VerbError> {
+    /// [`OperationError::NoSuchLog`], [`OperationError::NoSuchSegment`], [`OperationError::NotFinalized`], [`OperationError::Latched`],
+    /// [`OperationError::Host`], or a disk or manifest error. The segment is either unchanged or fully repaired.
+    pub fn repair_segment(&self, segment: &SegmentId, actor: &str) -> Result<Audited<Repaired>, OperationError> {
         self.repair_segment_from(segment, None, actor)
     }
 
@@ -29,7 +29,7 @@ impl Store {
         segment: &SegmentId,
         published: Option<Objects>,
         actor: &str,
-    ) -> Result<Audited<Repaired>, VerbError> {
+    ) -> Result<Audited<Repaired>, OperationError> {
         let aside = |done: Option<&Repaired>| done.and_then(|repaired| repaired.aside.clone());
         let event =
             |done: Option<&Repaired>| AuditEvent::SegmentRepaired { segment: segment.clone(), aside: aside(done) };
@@ -37,7 +37,7 @@ impl Store {
     }
 
     /// The objects pending deletion that may hold the records of a rewritten segment that is not uploaded yet.
-    fn predecessors(&self, segment: &SegmentId) -> Verdict<Vec<Objects>> {
+    fn predecessors(&self, segment: &SegmentId) -> OperationResult<Vec<Objects>> {
         if !self.tiers().is_used() || self.policies().stored().cleanup(&segment.log.topic).compacts() {
             return Ok(Vec::new());
         }
@@ -49,9 +49,9 @@ impl Store {
         Ok(all)
     }
 
-    fn repair(&self, segment: &SegmentId, published: Option<Objects>) -> Verdict<Repaired> {
+    fn repair(&self, segment: &SegmentId, published: Option<Objects>) -> OperationResult<Repaired> {
         if !self.is_finalized_at(COMPACTION_LEVEL) {
-            return Err(VerbError::NotFinalized { log: segment.log.clone(), what: "repaired segments" });
+            return Err(OperationError::NotFinalized { log: segment.log.clone(), what: "repaired segments" });
         }
         let (log, seq) = (self.log_of(segment)?, segment.seq);
         let predecessors = Box::new(Predecessors { published, candidates: self.predecessors(segment)? });
@@ -65,7 +65,7 @@ impl Store {
             .wait()
         };
         match request() {
-            Err(VerbError::NotSealed { .. }) => {
+            Err(OperationError::NotSealed { .. }) => {
                 // Sealing a corrupt segment may fail, but it stops taking appends either way.
                 if !log.verify(Some(seq)).wait().is_ok_and(|verified| verified.rot.is_empty()) {
                     let _ = log.seal().wait();

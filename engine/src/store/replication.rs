@@ -5,7 +5,7 @@ use crate::batch::Batch;
 use crate::error::{Overloaded, ReadError, ReplicationError};
 use crate::format::batch::BatchHeader;
 use crate::id::Offset;
-use crate::log::{Level, Place};
+use crate::log::{AppendPosition, Level};
 use crate::pending::{Pending, pair};
 use crate::shard::protocol::{Operation, ReplicaChange, Truncated};
 
@@ -16,7 +16,7 @@ impl Log {
     /// As [`Log::append`]. Resolves to [`AppendError::Fenced`](crate::AppendError::Fenced) if the log has seen a later
     /// epoch, and to [`AppendError::Host`](crate::AppendError::Host) if the epoch cannot be recorded.
     pub fn append_in_epoch(&self, batch: Batch, level: Level, epoch: u64) -> Result<Appending, Overloaded> {
-        self.submit_append(batch, level, Place::Epoch(epoch))
+        self.submit_append(batch, level, AppendPosition::Epoch(epoch))
     }
 
     /// Durably starts a leader epoch without an append. Resolves to the log's end. If it fails, so do queued appends.
@@ -221,7 +221,7 @@ impl Log {
         }
         let mut appends = Vec::with_capacity(copies.len());
         for (first, copy) in copies {
-            appends.push(log.submit_when_room(copy, Place::AtBehind(first, refusals)).await);
+            appends.push(log.submit_when_room(copy, AppendPosition::AtBehind(first, refusals)).await);
         }
         for append in appends {
             append.await?;

@@ -6,7 +6,7 @@ use crate::error::AppendError;
 use crate::format::batch::{BatchHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX};
 use crate::id::{Offset, Uid};
 use crate::log::access::{ChangeNumber, Reservation};
-use crate::log::{Level, Place};
+use crate::log::{AppendPosition, Level};
 use crate::pending::pair;
 use crate::shard::protocol::{Command, Queue, Reserved};
 use std::sync::Arc;
@@ -83,7 +83,7 @@ impl Log {
 
     /// Checks a batch and encrypts it if need be, for [`Log::append_reserved`].
     pub fn prepare_reserved(&self, mut batch: Batch) -> Result<Batch, AppendError> {
-        self.prepare(&mut batch, Place::Next).map_or(Ok(batch), Err)
+        self.prepare(&mut batch, AppendPosition::Next).map_or(Ok(batch), Err)
     }
 
     /// Durably appends batches as they are, each at exactly its offset. They ignore the limits of the queue, which the
@@ -96,7 +96,8 @@ impl Log {
             first.queue.submit(|submission| {
                 for index in indexes {
                     let (log, offset, batch) = batches[index].take().expect("each is in one group");
-                    appends[index] = submission.append(log.number, batch, Level::Durable, Place::Reserved(offset)).ok();
+                    appends[index] =
+                        submission.append(log.number, batch, Level::Durable, AppendPosition::Reserved(offset)).ok();
                 }
             });
         }

@@ -3,7 +3,7 @@
 use super::Log;
 use crate::error::AppendError;
 use crate::id::Offset;
-use crate::log::Shared;
+use crate::log::SharedLog;
 use crate::log::waiters::{Waiter, WaiterKey};
 use crate::role::StoredRole;
 use std::sync::Arc;
@@ -57,7 +57,7 @@ impl Log {
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct LogWatch {
-    shared: Arc<Shared>,
+    shared: Arc<SharedLog>,
     key: Option<WaiterKey>,
 }
 

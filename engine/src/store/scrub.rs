@@ -3,7 +3,7 @@
 use super::clock::request;
 use super::store::Store;
 use super::wait::wait_while;
-use crate::error::VerbError;
+use crate::error::OperationError;
 use crate::format::manifest::ScrubCursor;
 use crate::id::SegmentId;
 use crate::pending::pair;
@@ -19,8 +19,8 @@ impl Store {
     /// Returns `None` if the segment was deleted or changed meanwhile.
     ///
     /// # Errors
-    /// [`VerbError::NoSuchLog`], [`VerbError::NoSuchSegment`], or a disk error.
-    pub fn scrub(&self, segment: &SegmentId) -> Result<Option<Scrubbed>, VerbError> {
+    /// [`OperationError::NoSuchLog`], [`OperationError::NoSuchSegment`], or a disk error.
+    pub fn scrub(&self, segment: &SegmentId) -> Result<Option<Scrubbed>, OperationError> {
         self.scrub_while(segment, || true)
     }
 
@@ -32,47 +32,47 @@ impl Store {
         &self,
         segment: &SegmentId,
         keep_going: impl Fn() -> bool,
-    ) -> Result<Option<Scrubbed>, VerbError> {
+    ) -> Result<Option<Scrubbed>, OperationError> {
         let target = self.target(segment)?;
         let (answer, pending) = pair();
-        self.siblings().removal.scrubs.put([ScrubRequest { target: target.clone(), answer }]);
+        self.common().services.scrubs.put([ScrubRequest { target: target.clone(), answer }]);
         let Some(found) = wait_while(pending, keep_going) else { return Ok(None) };
         // Removed, cut, shrunk or written anew meanwhile: nothing was learnt of what it is now, and nothing is wrong.
         match self.target(segment) {
             Ok(now) if target.is_unchanged_in(&now) => {}
-            Ok(_) | Err(VerbError::NoSuchLog { .. } | VerbError::NoSuchSegment { .. }) => return Ok(None),
+            Ok(_) | Err(OperationError::NoSuchLog { .. } | OperationError::NoSuchSegment { .. }) => return Ok(None),
             Err(error) => return Err(error),
         }
         if self.config().bucket().is_some() {
             let is_intact = found.as_ref().is_ok_and(|found| found.damage.is_empty());
-            let siblings = self.siblings();
-            if is_intact { &siblings.unscrubbed_objects } else { &siblings.damaged_files }.add(segment);
+            let common = self.common();
+            if is_intact { &common.unscrubbed_objects } else { &common.damaged_files }.add(segment);
         }
-        let found = found.inspect_err(|_| self.siblings().removal.scrubbed.note_failure())?;
-        self.siblings().removal.scrubbed.note(&found);
+        let found = found.inspect_err(|_| self.common().services.scrubbed.note_failure())?;
+        self.common().services.scrubbed.note(&found);
         let Found { bytes, batches, damage, index } = found;
         let rot = damage.into_iter().map(|damage| Rot::of(segment, damage)).collect();
         Ok(Some(Scrubbed { bytes, batches, rot, index }))
     }
 
-    fn target(&self, segment: &SegmentId) -> Result<Target, VerbError> {
+    fn target(&self, segment: &SegmentId) -> Result<Target, OperationError> {
         self.log_of(segment)?.request(|answer| Operation::Target { seq: segment.seq, answer }).wait()
     }
 
     /// The progress of the latest scrub round, if any.
     #[must_use]
     pub fn scrub_cursor(&self) -> Option<ScrubCursor> {
-        self.siblings().scrub.cursor()
+        self.common().scrub.cursor()
     }
 
     /// Persists scrub progress so that the round resumes after a restart. Kept only in memory until the store's upgrade
     /// is finalized, because older releases cannot read it.
     ///
     /// # Errors
-    /// [`VerbError::Manifest`], [`VerbError::Overloaded`], [`VerbError::Closed`], [`VerbError::ShardGone`].
-    pub fn keep_scrub_cursor(&self, cursor: ScrubCursor) -> Result<(), VerbError> {
+    /// [`OperationError::Manifest`], [`OperationError::Overloaded`], [`OperationError::Closed`], [`OperationError::ShardGone`].
+    pub fn keep_scrub_cursor(&self, cursor: ScrubCursor) -> Result<(), OperationError> {
         if !self.is_finalized_at(DEFINITION_LEVEL) {
-            self.siblings().scrub.note(cursor);
+            self.common().scrub.note(cursor);
             return Ok(());
         }
         let queue = self.manifest_queue();

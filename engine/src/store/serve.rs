@@ -10,7 +10,7 @@ use crate::id::{LogId, StoreId};
 use crate::manifest::Edits;
 use crate::shard::protocol::Queue;
 use crate::shard::protocol::shard_of;
-use crate::shard::{self, Lasting, OpenReport, Opened, Share, Siblings, Woken};
+use crate::shard::{self, CommonState, OpenReport, Opened, ReopenState, Share, Woken};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::OnceLock;
 use std::sync::{Arc, mpsc};
@@ -40,7 +40,7 @@ struct Ready {
     backend: Backend,
     store: StoreId,
     edits: Edits,
-    siblings: Arc<Siblings>,
+    common: Arc<CommonState>,
 }
 
 type ReadySender = mpsc::SyncSender<Result<Ready, OpenError>>;
@@ -52,7 +52,7 @@ pub(super) struct Start {
     pub config: CheckedConfig,
     pub lock: Arc<RootLock>,
     pub queues: Arc<[Arc<Queue>]>,
-    pub lasting: Lasting,
+    pub reopen_state: ReopenState,
     pub jobs: &'static [Job],
 }
 
@@ -69,7 +69,7 @@ pub(super) struct Started {
     pub(super) shards: Vec<Served>,
     pub(super) capabilities: Capabilities,
     pub(super) report: OpenReport,
-    pub(super) siblings: Arc<Siblings>,
+    pub(super) common: Arc<CommonState>,
     pub(super) session: Session,
 }
 
@@ -77,7 +77,7 @@ pub(super) struct Started {
 pub(super) fn start(start: Start, mut assign: Assign<'_>) -> Result<Started, OpenError> {
     let mut waiting = Vec::new();
     let mut others = Vec::new();
-    let common = start.clone();
+    let first = start.clone();
     for number in 1..start.config.shards {
         let (share_tx, share_rx) = mpsc::sync_channel::<SendableShare>(1);
         let start = start.clone();
@@ -86,7 +86,7 @@ pub(super) fn start(start: Start, mut assign: Assign<'_>) -> Result<Started, Ope
         others.push(share_tx);
     }
     waiting.insert(0, spawn(&mut assign, 0, move |ready_tx| open_first_shard(&start, others, ready_tx))?);
-    gather(common, waiting)
+    gather(first, waiting)
 }
 
 /// A `Share` without the manifest, which can be sent to another thread.
@@ -94,7 +94,7 @@ struct SendableShare {
     store: StoreId,
     life: crate::id::Life,
     edits: Edits,
-    siblings: Arc<Siblings>,
+    common: Arc<CommonState>,
     logs: Vec<(LogId, crate::manifest::state::LogRecord)>,
 }
 
@@ -163,9 +163,9 @@ fn gather(Start { config, lock, jobs, .. }: Start, waiting: Vec<OpeningShard>) -
         match ready_rx.recv() {
             Ok(Ok(ready)) => {
                 report.absorb(ready.report);
-                let Ready { queue, disk, backend, capabilities, store, edits, siblings, .. } = ready;
+                let Ready { queue, disk, backend, capabilities, store, edits, common, .. } = ready;
                 let (config, lock) = (config.clone(), lock.clone());
-                first.get_or_insert((capabilities, Work { config, lock, store, edits, siblings }));
+                first.get_or_insert((capabilities, Work { config, lock, store, edits, common }));
                 served.push(Served { queue, disk, backend, thread });
             }
             Ok(Err(error)) => {
@@ -183,14 +183,12 @@ fn gather(Start { config, lock, jobs, .. }: Start, waiting: Vec<OpeningShard>) -
     let started = match (failed, first) {
         (None, Some((capabilities, work))) => {
             let threads = jobs.iter().map(|job| Removing::start(work.clone(), *job)).collect::<Result<_, _>>();
-            threads.map(|background| (capabilities, work.siblings, Session { background, edits: work.edits, lock }))
+            threads.map(|background| (capabilities, work.common, Session { background, edits: work.edits, lock }))
         }
         (failed, _) => Err(failed.unwrap_or_else(|| OpenError::ShardGone("there is no shard".to_owned()))),
     };
     match started {
-        Ok((capabilities, siblings, session)) => {
-            Ok(Started { shards: served, capabilities, report, siblings, session })
-        }
+        Ok((capabilities, common, session)) => Ok(Started { shards: served, capabilities, report, common, session }),
         Err(error) => {
             stop(&served);
             Err(error)
@@ -228,25 +226,25 @@ fn open_first_shard(
     let disk = open_disk(start, ready_tx)?;
     let config = &start.config;
     let closes = attach(&start.queues[0], &disk);
-    let opened = match drive(&disk, shard::reopen_manifest(&disk, config, &start.lasting)) {
+    let opened = match drive(&disk, shard::reopen_manifest(&disk, config, &start.reopen_state)) {
         Ok(Ok(opened)) => opened,
         Ok(Err(error)) => return fail(ready_tx, error),
         Err(error) => return fail(ready_tx, OpenError::Disk(error)),
     };
-    let Opened { manifest, store, life, logs, released, siblings, report } = opened;
+    let Opened { manifest, store, life, logs, released, common, report } = opened;
     let edits = manifest.edits();
     let mut shares: Vec<Vec<_>> = (0..config.shards).map(|_| Vec::new()).collect();
     for log in logs {
         shares[shard_of(&log.0, config.shards)].push(log);
     }
     for (share_tx, logs) in others.iter().zip(shares.drain(1..)) {
-        let (edits, siblings) = (edits.clone(), siblings.clone());
+        let (edits, common) = (edits.clone(), common.clone());
         // A failed shard reports its own error.
-        let _ = share_tx.send(SendableShare { store, life, edits, siblings, logs });
+        let _ = share_tx.send(SendableShare { store, life, edits, common, logs });
     }
     let logs = shares.pop().unwrap_or_default();
-    let share = Share { store, life, edits, manifest: Some(manifest), siblings, logs };
-    share.siblings.give(released);
+    let share = Share { store, life, edits, manifest: Some(manifest), common, logs };
+    share.common.give(released);
     recover(&disk, config, closes, share, report, ready_tx)
 }
 
@@ -264,11 +262,11 @@ fn open_other_shard(
 ) -> Option<Running> {
     let disk = open_disk(start, ready_tx)?;
     let closes = attach(&start.queues[number], &disk);
-    let Ok(SendableShare { store, life, edits, siblings, logs }) = share_rx.recv() else {
+    let Ok(SendableShare { store, life, edits, common, logs }) = share_rx.recv() else {
         let gone = OpenError::ShardGone("the shard that owns the manifest did not open".to_owned());
         return fail(ready_tx, gone);
     };
-    let share: Part = Share { store, life, edits, manifest: None, siblings, logs };
+    let share: Part = Share { store, life, edits, manifest: None, common, logs };
     recover(&disk, &start.config, closes, share, OpenReport::default(), ready_tx)
 }
 
@@ -281,7 +279,7 @@ fn recover(
     ready_tx: &ReadySender,
 ) -> Option<Running> {
     let queue = closes.0.clone();
-    let (store, edits, siblings) = (share.store, share.edits.clone(), share.siblings.clone());
+    let (store, edits, common) = (share.store, share.edits.clone(), share.common.clone());
     let (mut shard, part) = match drive(disk, shard::open_logs(disk.clone(), config.clone(), queue.clone(), share)) {
         Ok(Ok(opened)) => opened,
         Ok(Err(error)) => return fail(ready_tx, error),
@@ -302,7 +300,7 @@ fn recover(
     let (capabilities, backend, disk) = ((*disk.capabilities()).clone(), disk.backend(), disk.counters());
     report.fallback.clone_from(&capabilities.fallback);
     ready_tx
-        .send(Ok(Ready { queue, capabilities, report, disk, backend, store, edits, siblings }))
+        .send(Ok(Ready { queue, capabilities, report, disk, backend, store, edits, common }))
         .is_ok()
         .then_some(running)
 }

@@ -2,12 +2,14 @@
 
 use super::audited::{AuditEvent, Audited};
 use super::store::Store;
-use crate::error::{SnapshotError, VerbError};
+use crate::error::{OperationError, SnapshotError};
 use crate::id::{LogId, Offset};
 use crate::layout;
 use crate::manifest::state::{LogRecord, Stage};
 use crate::pending::{Answer, Pending, pair};
-use crate::shard::protocol::{Class, Command, Linked, Operation, Sealed, SnapshotAnswer, SnapshotAsked, Verdict};
+use crate::shard::protocol::{
+    Class, Command, Linked, Operation, OperationResult, Sealed, SnapshotAnswer, SnapshotRequest,
+};
 use std::collections::BTreeMap;
 use strandline_disk::Name;
 
@@ -18,7 +20,7 @@ const NAME_BYTES_MAX: usize = 64;
 const AT_ONCE: usize = 16;
 
 /// A log, with the results of sealing its active segment and of linking its closed segments.
-type LinkedLog = (LogId, Verdict<Sealed>, Verdict<Linked>);
+type LinkedLog = (LogId, OperationResult<Sealed>, OperationResult<Linked>);
 
 /// The result of [`Store::snapshot`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,9 +34,9 @@ pub struct Snapshot {
     /// Total segment bytes, excluding header blocks, preallocation and padding.
     pub logical_bytes: u64,
     /// Omitted logs, with the reason.
-    pub left_out: Vec<(LogId, VerbError)>,
+    pub left_out: Vec<(LogId, OperationError)>,
     /// Partly included logs, with the offset at which the copy ends and the reason.
-    pub cut_short: Vec<(LogId, Offset, VerbError)>,
+    pub cut_short: Vec<(LogId, Offset, OperationError)>,
 }
 
 impl Store {
@@ -54,7 +56,7 @@ impl Store {
 
     fn take_snapshot(&self, text: &str) -> Result<Snapshot, SnapshotError> {
         let name = name_of(text)?;
-        self.snapshot_request(|answer| SnapshotAsked::Begin { name: name.clone(), answer })?;
+        self.snapshot_request(|answer| SnapshotRequest::Begin { name: name.clone(), answer })?;
         let path = format!("{}/{text}", layout::SNAPSHOTS_DIRECTORY);
         let (mut snapshot, mut logs) = (Snapshot { path, ..Snapshot::default() }, BTreeMap::new());
         let all: Vec<LogId> = self.inventory()?.into_values().flatten().map(|log| log.id).collect();
@@ -66,23 +68,23 @@ impl Store {
                         snapshot.cut_short.extend(linked.lacks(sealed).map(|why| (log.clone(), linked.end, why)));
                         logs.insert(log, linked.record);
                     }
-                    Err(VerbError::NoSuchLog { .. }) => {} // It was deleted meanwhile.
-                    Err(error @ (VerbError::Closed | VerbError::ShardGone)) => return Err(error.into()),
+                    Err(OperationError::NoSuchLog { .. }) => {} // It was deleted meanwhile.
+                    Err(error @ (OperationError::Closed | OperationError::ShardGone)) => return Err(error.into()),
                     Err(error) => snapshot.left_out.push((log, error)),
                 }
             }
         }
-        self.snapshot_request(|answer| SnapshotAsked::End { name, logs, answer })?;
+        self.snapshot_request(|answer| SnapshotRequest::End { name, logs, answer })?;
         Ok(snapshot)
     }
 
     /// Seals each log's active segment and then links its closed segments.
-    fn link(&self, logs: &[LogId], name: &Name) -> Verdict<Vec<LinkedLog>> {
+    fn link(&self, logs: &[LogId], name: &Name) -> OperationResult<Vec<LinkedLog>> {
         let seal = |log: &LogId| self.log_request(log, |answer| Operation::Seal { at: None, answer });
-        let sealing = logs.iter().map(seal).collect::<Verdict<Vec<_>>>()?;
-        let sealed: Vec<Verdict<Sealed>> = sealing.into_iter().map(Pending::wait).collect();
+        let sealing = logs.iter().map(seal).collect::<OperationResult<Vec<_>>>()?;
+        let sealed: Vec<OperationResult<Sealed>> = sealing.into_iter().map(Pending::wait).collect();
         let link = |log: &LogId| self.log_request(log, |answer| Operation::Link { snapshot: name.clone(), answer });
-        let linking = logs.iter().map(link).collect::<Verdict<Vec<_>>>()?;
+        let linking = logs.iter().map(link).collect::<OperationResult<Vec<_>>>()?;
         let each = logs.iter().cloned().zip(sealed).zip(linking);
         Ok(each.map(|((log, sealed), linked)| (log, sealed, linked.wait())).collect())
     }
@@ -91,15 +93,15 @@ impl Store {
     fn log_request<T>(
         &self,
         log: &LogId,
-        operation: impl FnOnce(Answer<Verdict<T>>) -> Operation,
-    ) -> Verdict<Pending<Verdict<T>>> {
+        operation: impl FnOnce(Answer<OperationResult<T>>) -> Operation,
+    ) -> OperationResult<Pending<OperationResult<T>>> {
         let queue = self.queue_of(log);
         let (admitted, (answer, pending)) = (queue.room(Class::Control)?, pair());
         queue.push(Command::OfLog { log: log.clone(), operation: operation(answer), admitted });
         Ok(pending)
     }
 
-    fn snapshot_request(&self, build: impl FnOnce(Answer<SnapshotAnswer>) -> SnapshotAsked) -> SnapshotAnswer {
+    fn snapshot_request(&self, build: impl FnOnce(Answer<SnapshotAnswer>) -> SnapshotRequest) -> SnapshotAnswer {
         let queue = self.manifest_queue();
         let (admitted, (answer, pending)) = (queue.room(Class::Control)?, pair());
         queue.push(Command::Snapshot { asked: build(answer), admitted });

@@ -20,12 +20,12 @@ use crate::removal::workers::scrubber::ScrubCounters;
 use crate::scheduler::latencies::Seen as CommitTimes;
 use crate::shard::protocol::shard_of;
 use crate::shard::protocol::{Class, Command, Queue, Refused};
-use crate::shard::{Lasting, OpenReport, Siblings};
+use crate::shard::{CommonState, OpenReport, ReopenState};
 use arc_swap::ArcSwap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
-use strandline_disk::host::{Backend, Look, RootLock, check_file_size, memory_limit};
-use strandline_disk::{Capabilities, DiskError, Doorbell, Errno, Verb};
+use strandline_disk::host::{Backend, RootLock, RootReader, check_file_size, memory_limit};
+use strandline_disk::{Capabilities, DiskError, Doorbell, Errno, OperationKind};
 
 /// Below these limits, one background thread does the work of two.
 const TWO_THREADS_MEMORY_MIN: u64 = 256 << 20;
@@ -36,10 +36,10 @@ const TWO_THREADS_FILES_MIN: u64 = 256;
 pub struct Store {
     config: CheckedConfig,
     pub(super) queues: Arc<[Arc<Queue>]>,
-    pub(super) lasting: Lasting,
+    pub(super) reopen_state: ReopenState,
     /// Each open replaces these three.
     pub(super) shards: ArcSwap<Vec<Served>>,
-    siblings: ArcSwap<Siblings>,
+    common: ArcSwap<CommonState>,
     session: Mutex<Option<Session>>,
     /// What the first open has found.
     found: OnceLock<(Capabilities, OpenReport)>,
@@ -188,18 +188,18 @@ impl Store {
         }
         let DescriptorBudget { config, limit, warning } = descriptors::budget(&config)?;
         tracing::info!("store uses {}", MemoryBounds::of(&config));
-        let lasting = Lasting::new(&config);
-        *lasting.enforcement.defaults() = config.default_retention();
-        let siblings = Siblings::new(Default::default(), &lasting);
-        siblings.removal.close();
+        let reopen_state = ReopenState::new(&config);
+        *reopen_state.enforcement.defaults() = config.default_retention();
+        let common = CommonState::new(Default::default(), &reopen_state);
+        common.services.close();
         let queues = (0..config.shards).map(|_| Queue::new(&config, Doorbell::silent()));
         Ok(Store {
             queues: queues.inspect(|queue| queue.suspend()).collect(),
-            key_rules: KeyRules::new(Some(lasting.policies.clone()), config.host.is_some()),
+            key_rules: KeyRules::new(Some(reopen_state.policies.clone()), config.host.is_some()),
             config,
-            lasting,
+            reopen_state,
             shards: ArcSwap::default(),
-            siblings: ArcSwap::from_pointee(siblings),
+            common: ArcSwap::from_pointee(common),
             session: Mutex::default(),
             found: OnceLock::new(),
             warnings: [less_memory, warning],
@@ -221,8 +221,8 @@ impl Store {
         let is_tight = self.memory_limit.is_some_and(|limit| limit < TWO_THREADS_MEMORY_MIN)
             || self.open_files_limit.is_some_and(|limit| limit / (config.drives() as u64) < TWO_THREADS_FILES_MIN);
         let jobs: &[Job] = if is_tight { &[Job::Both] } else { &[Job::Remove, Job::Compute] };
-        let start = Start { config, lock, queues: self.queues.clone(), lasting: self.lasting.clone(), jobs };
-        let Started { shards, mut capabilities, mut report, siblings, session } = serve::start(start, assign)?;
+        let start = Start { config, lock, queues: self.queues.clone(), reopen_state: self.reopen_state.clone(), jobs };
+        let Started { shards, mut capabilities, mut report, common, session } = serve::start(start, assign)?;
         let [less_memory, fewer_descriptors] = self.warnings.clone();
         capabilities.warnings.extend(less_memory);
         report.warnings.extend(fewer_descriptors);
@@ -232,7 +232,7 @@ impl Store {
             report.damaged.iter().for_each(|damage| tracing::error!("{damage}: run `strandline verify`"));
         }
         self.shards.store(Arc::new(shards));
-        self.siblings.store(siblings);
+        self.common.store(common);
         *self.session() = Some(session);
         self.queues().for_each(|queue| queue.begin_preparing());
         self.finish_deletions();
@@ -326,7 +326,7 @@ impl Store {
     #[doc(hidden)]
     pub async fn open_claimed(&self, id: LogId, options: LogOptions) -> Result<Log, LogError> {
         let (mut answer, pending) = pair();
-        let keyring = &self.lasting.keyring;
+        let keyring = &self.reopen_state.keyring;
         if keyring.is_active() {
             answer = keyring.topics.open(&id.topic).await.until(answer);
         }
@@ -356,7 +356,7 @@ impl Store {
     }
 
     pub(super) fn published_policies(&self) -> Option<&PublishedPolicies> {
-        Some(&self.lasting.policies)
+        Some(&self.reopen_state.policies)
     }
 
     pub(super) fn key_rules(&self) -> &KeyRules {
@@ -370,8 +370,8 @@ impl Store {
     }
 
     /// The state that all shards share.
-    pub(super) fn siblings(&self) -> Arc<Siblings> {
-        self.siblings.load_full()
+    pub(super) fn common(&self) -> Arc<CommonState> {
+        self.common.load_full()
     }
 
     pub(super) fn host(&self) -> Option<&SharedHost> {
@@ -379,9 +379,9 @@ impl Store {
     }
 
     /// A read-only handle on the root directory that bypasses the shards.
-    pub(super) fn look(&self) -> Result<Look, DiskError> {
-        let look = self.session().as_ref().map(|session| Look::new(session.lock.clone()));
-        look.ok_or_else(|| DiskError::new(Verb::Setup, self.config.root.to_string_lossy(), Errno::NODEV))
+    pub(super) fn look(&self) -> Result<RootReader, DiskError> {
+        let look = self.session().as_ref().map(|session| RootReader::new(session.lock.clone()));
+        look.ok_or_else(|| DiskError::new(OperationKind::Setup, self.config.root.to_string_lossy(), Errno::NODEV))
     }
 
     pub(super) fn queue_of(&self, log: &LogId) -> &Arc<Queue> {
@@ -410,25 +410,25 @@ impl Store {
     /// low, and after each [`Store::inventory`].
     #[must_use]
     pub fn pressure(&self) -> Pressure {
-        self.siblings().removal.gauge.read()
+        self.common().services.gauge.read()
     }
 
     /// Commit latencies since the store was opened. Use [`CommitTimes::since`] for an interval.
     #[must_use]
     pub fn commit_times(&self) -> CommitTimes {
-        self.siblings().removal.scheduler.latencies.seen()
+        self.common().services.scheduler.latencies.seen()
     }
 
     /// The current counters, summed over all shards.
     #[must_use]
     pub fn counters(&self) -> Counters {
         let mut sum = Counters::default();
-        let removal = &self.siblings().removal;
-        (sum.spared, sum.reused) = removal.spares.turnover();
-        let (files, bytes) = removal.spares.count();
+        let services = &self.common().services;
+        (sum.spared, sum.reused) = services.spares.turnover();
+        let (files, bytes) = services.spares.count();
         (sum.spare_files, sum.spare_bytes) = (files as u64, bytes);
-        sum.removal = removal.removed();
-        sum.scrub = removal.scrubbed.counters();
+        sum.removal = services.removed();
+        sum.scrub = services.scrubbed.counters();
         let shards = self.shards.load();
         let removing = self.session().as_ref().and_then(|session| session.background.first().map(Removing::backend));
         let backends = shards.iter().map(|shard| shard.backend).chain(removing);
@@ -466,9 +466,9 @@ impl Store {
     /// Returns the call that stops the threads, if they run. Unless the store is suspended, it closes the handles too.
     pub(super) fn end_session(&self) -> Option<impl FnOnce() -> Result<(), CloseError> + use<>> {
         let Session { background, lock, .. } = self.session().take()?;
-        let siblings = self.siblings();
-        siblings.has_ended.store(true, Ordering::SeqCst);
-        siblings.remote.close();
+        let common = self.common();
+        common.has_ended.store(true, Ordering::SeqCst);
+        common.remote.close();
         let shards = self.shards.load_full();
         Some(move || {
             // First, so that the manifest records their last steps.
@@ -487,7 +487,8 @@ impl Store {
             std::mem::forget((session, self.shards.load_full(), self.queues.clone()));
             return Err(CloseError::ShardGone);
         }
-        let stop_threads = self.end_session().inspect(|_| self.lasting.enforcement.warn(&self.policies().stored()));
+        let stop_threads =
+            self.end_session().inspect(|_| self.reopen_state.enforcement.warn(&self.policies().stored()));
         let is_on_shard_thread = stop_threads.is_some() && self.is_on_shard_thread();
         let queues = std::mem::take(&mut self.queues);
         let stop = move || {

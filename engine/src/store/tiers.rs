@@ -6,7 +6,7 @@ use super::store::Store;
 use crate::batch::ReadMemory;
 use crate::config::CheckedConfig;
 use crate::encryption::{KeyError, KeyId, Keyring, StoredKey};
-use crate::error::{OpenError, ReadError, VerbError};
+use crate::error::{OpenError, OperationError, ReadError};
 use crate::format::entry::Entry;
 use crate::format::object::Objects;
 use crate::format::remote_entry::RemoteEntry;
@@ -21,10 +21,10 @@ use crate::pending::{Answer, Pending, pair};
 use crate::removal::workers::exporter::ExportRequest;
 use crate::segment::export::Export;
 use crate::segment::salvage::Predecessors;
-use crate::shard::Siblings;
+use crate::shard::CommonState;
 use crate::shard::Suspects;
 use crate::shard::protocol::{
-    Class, Command, KeyChange, Loss, OpenedLog, Operation, Queue, Repaired, Sealed, Uploaded, Verdict, shard_of,
+    Class, Command, KeyChange, Loss, OpenedLog, Operation, OperationResult, Queue, Repaired, Sealed, Uploaded, shard_of,
 };
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -37,14 +37,14 @@ use strandline_disk::real::RealDisk;
 #[derive(Clone, Debug)]
 pub struct Tiers {
     queues: Vec<Arc<Queue>>,
-    siblings: Arc<Siblings>,
+    common: Arc<CommonState>,
 }
 
 impl Store {
     #[doc(hidden)]
     #[must_use]
     pub fn tiers(&self) -> Tiers {
-        Tiers::new(self.queues().cloned().collect(), self.siblings())
+        Tiers::new(self.queues().cloned().collect(), self.common())
     }
 }
 
@@ -59,47 +59,47 @@ impl super::Log {
 impl Tiers {
     /// For simulations.
     #[must_use]
-    pub fn new(queues: Vec<Arc<Queue>>, siblings: Arc<Siblings>) -> Tiers {
-        Tiers { queues, siblings }
+    pub fn new(queues: Vec<Arc<Queue>>, common: Arc<CommonState>) -> Tiers {
+        Tiers { queues, common }
     }
 
     /// For reporting the upload backlog.
     #[must_use]
     pub fn scheduler(&self) -> &crate::scheduler::Scheduler {
-        &self.siblings.removal.scheduler
+        &self.common.services.scheduler
     }
 
     /// Changes whenever the state may have.
     #[must_use]
     pub fn changes(&self) -> u64 {
-        self.siblings.manifest_commits.load(Ordering::Relaxed)
+        self.common.manifest_commits.load(Ordering::Relaxed)
     }
 
     /// Whether a manifest copy was damaged at open, so that the state may lack something.
     #[must_use]
     pub fn is_degraded(&self) -> bool {
-        self.siblings.degraded
+        self.common.degraded
     }
 
     /// The manifest's durable state.
-    pub fn state(&self) -> Pending<Verdict<(StoreId, State)>> {
+    pub fn state(&self) -> Pending<OperationResult<(StoreId, State)>> {
         self.state_of(None)
     }
 
     /// With a log, only that log, the policies and the claim on the bucket. Copying everything can stall a shard.
-    pub fn state_of(&self, only: Option<LogId>) -> Pending<Verdict<(StoreId, State)>> {
+    pub fn state_of(&self, only: Option<LogId>) -> Pending<OperationResult<(StoreId, State)>> {
         self.queues[0].request(Class::Maintenance, |answer, admitted| Command::State { only, answer, admitted })
     }
 
     /// Whether the store has a bucket, or has had one.
     #[must_use]
     pub fn is_used(&self) -> bool {
-        !self.siblings.remote.url().is_empty()
+        !self.common.remote.url().is_empty()
     }
 
     /// Commits entries atomically. Evictions must go through [`Tiers::evict`].
-    pub fn commit(&self, entries: impl IntoIterator<Item = RemoteEntry>) -> Pending<Verdict<()>> {
-        if self.siblings.has_ended.load(Ordering::SeqCst) {
+    pub fn commit(&self, entries: impl IntoIterator<Item = RemoteEntry>) -> Pending<OperationResult<()>> {
+        if self.common.has_ended.load(Ordering::SeqCst) {
             return pair().1;
         }
         let entries = Vec::from_iter(entries.into_iter().map(Entry::Remote));
@@ -134,19 +134,19 @@ impl Tiers {
     }
 
     /// Reads and verifies the next part.
-    pub fn read_part(&self, export: Export) -> Pending<Verdict<(Export, Bytes)>> {
+    pub fn read_part(&self, export: Export) -> Pending<OperationResult<(Export, Bytes)>> {
         let (answer, pending) = pair();
-        self.siblings.removal.exports.put([ExportRequest(export, answer)]);
+        self.common.services.exports.put([ExportRequest(export, answer)]);
         pending
     }
 
     /// Releases the local files of uploaded segments, and returns how many.
-    pub fn evict(&self, log: &LogId, segments: Vec<Uploaded>) -> Pending<Verdict<usize>> {
+    pub fn evict(&self, log: &LogId, segments: Vec<Uploaded>) -> Pending<OperationResult<usize>> {
         self.run(log, |answer| Operation::Evict { segments, answer })
     }
 
     /// Seals the active segment.
-    pub fn seal(&self, log: &LogId) -> Pending<Verdict<Sealed>> {
+    pub fn seal(&self, log: &LogId) -> Pending<OperationResult<Sealed>> {
         self.run(log, |answer| Operation::Seal { at: None, answer })
     }
 
@@ -154,7 +154,7 @@ impl Tiers {
     ///
     /// # Errors
     /// The store is overloaded or closed.
-    pub async fn high_watermark(&self, log: &LogId) -> Verdict<Option<Offset>> {
+    pub async fn high_watermark(&self, log: &LogId) -> OperationResult<Option<Offset>> {
         Ok(self.find(log).await?.and_then(|opened| opened.shared.replica.high_watermark()))
     }
 
@@ -162,36 +162,36 @@ impl Tiers {
     ///
     /// # Errors
     /// The store is overloaded or closed.
-    pub async fn evictable_end(&self, log: &LogId, wanted: Offset) -> Verdict<Offset> {
+    pub async fn evictable_end(&self, log: &LogId, wanted: Offset) -> OperationResult<Offset> {
         // The application may need an append to end its hold.
-        let holds_apply = self.siblings.removal.gauge.stage() != crate::Stage::Hard;
+        let holds_apply = self.common.services.gauge.stage() != crate::Stage::Hard;
         let opened = self.find(log).await?.filter(|_| holds_apply);
         let end = opened.map_or(wanted, |opened| opened.shared.eviction.held_from());
-        self.siblings.awaits_hold.fetch_or(end < wanted, Ordering::Relaxed);
+        self.common.awaits_hold.fetch_or(end < wanted, Ordering::Relaxed);
         Ok(end)
     }
 
     /// Whether a hold has delayed an eviction since the last call.
     #[must_use]
     pub fn take_awaits_hold(&self) -> bool {
-        self.siblings.awaits_hold.swap(false, Ordering::Relaxed)
+        self.common.awaits_hold.swap(false, Ordering::Relaxed)
     }
 
     /// Segments whose file a read or a scrub found damaged.
     #[must_use]
     pub fn damaged_files(&self) -> &Suspects {
-        &self.siblings.damaged_files
+        &self.common.damaged_files
     }
 
     /// Segments of which a scrub has checked only the file.
     #[must_use]
     pub fn unscrubbed_objects(&self) -> &Suspects {
-        &self.siblings.unscrubbed_objects
+        &self.common.unscrubbed_objects
     }
 
     /// Rebuilds a damaged file with the help of its copy, or else of the `published` one that it replaces, if that
     /// loses no record.
-    pub fn heal(&self, segment: &SegmentId, published: Option<Objects>) -> Pending<Verdict<Repaired>> {
+    pub fn heal(&self, segment: &SegmentId, published: Option<Objects>) -> Pending<OperationResult<Repaired>> {
         let predecessors = Box::new(Predecessors { published, candidates: Vec::new() });
         self.run(&segment.log, |answer| Operation::Repair {
             seq: segment.seq,
@@ -205,8 +205,8 @@ impl Tiers {
     ///
     /// # Errors
     /// A key cannot be stored, or a topic was deleted meanwhile.
-    pub async fn restore_keys(&self, catalog: &State) -> Verdict<Vec<Topic>> {
-        let destructions = self.siblings.removal.keyring.destructions();
+    pub async fn restore_keys(&self, catalog: &State) -> OperationResult<Vec<Topic>> {
+        let destructions = self.common.services.keyring.destructions();
         let (_, state) = self.state().await?;
         let present = BTreeSet::from_iter(state.keys.iter().map(|key| (&key.topic, key.wrapped.id)));
         let mut restored = Vec::new();
@@ -224,12 +224,12 @@ impl Tiers {
     }
 
     /// Reads a log up to the first batch that has this key.
-    async fn may_use_key(&self, id: &LogId, key: KeyId) -> Verdict<bool> {
+    async fn may_use_key(&self, id: &LogId, key: KeyId) -> OperationResult<bool> {
         let Some(OpenedLog { number: log, shared }) = self.find(id).await? else { return Ok(false) };
         let Bounds { start: mut offset, end, .. } = shared.bounds();
         let queue = self.queue_of(id);
         while offset < end {
-            let admitted = queue.admit_when_room(Class::Read).await.ok_or(VerbError::Closed)?;
+            let admitted = queue.wait_for_admission(Class::Read).await.ok_or(OperationError::Closed)?;
             let (answer, pending) = pair();
             queue.push(Command::Read { log, offset, bytes: 1 << 20, past_durable: false, answer, admitted });
             offset = match pending.await {
@@ -251,7 +251,7 @@ impl Tiers {
         Ok(false)
     }
 
-    fn find(&self, log: &LogId) -> Pending<Verdict<Option<OpenedLog>>> {
+    fn find(&self, log: &LogId) -> Pending<OperationResult<Option<OpenedLog>>> {
         let command = |answer, admitted| Command::FindLog { log: log.clone(), answer, admitted };
         self.queue_of(log).request(Class::Maintenance, command)
     }
@@ -260,8 +260,12 @@ impl Tiers {
         &self.queues[shard_of(log, self.queues.len())]
     }
 
-    fn run<T>(&self, log: &LogId, operation: impl FnOnce(Answer<Verdict<T>>) -> Operation) -> Pending<Verdict<T>> {
-        if self.siblings.has_ended.load(Ordering::SeqCst) {
+    fn run<T>(
+        &self,
+        log: &LogId,
+        operation: impl FnOnce(Answer<OperationResult<T>>) -> Operation,
+    ) -> Pending<OperationResult<T>> {
+        if self.common.has_ended.load(Ordering::SeqCst) {
             return pair().1;
         }
         let command = |answer, admitted| Command::OfLog { log: log.clone(), operation: operation(answer), admitted };

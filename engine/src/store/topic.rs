@@ -3,7 +3,7 @@
 use super::log::Log;
 use super::store::Store;
 use super::verbs::PendingOperation;
-use crate::error::{LogError, VerbError};
+use crate::error::{LogError, OperationError};
 use crate::id::{LogId, RangeNumber, SegmentId, Topic};
 use crate::pending::{Answer, block_on};
 
@@ -49,8 +49,8 @@ impl Store {
     /// Lists all logs and their segments from memory, without disk I/O.
     ///
     /// # Errors
-    /// [`VerbError`].
-    pub fn inventory(&self) -> Result<Inventory, VerbError> {
+    /// [`OperationError`].
+    pub fn inventory(&self) -> Result<Inventory, OperationError> {
         block_on(self.inventory_async())
     }
 
@@ -58,15 +58,15 @@ impl Store {
     ///
     /// # Errors
     /// As [`Store::inventory`].
-    pub async fn inventory_async(&self) -> Result<Inventory, VerbError> {
+    pub async fn inventory_async(&self) -> Result<Inventory, OperationError> {
         // Sweeps and metrics scrapes call this, so even an idle store notices when other programs fill the disk.
-        self.siblings().removal.note_use(false);
+        self.common().services.note_use(false);
         self.collect_inventory(|answer, admitted| Command::Inventory { answer, admitted }).await
     }
 
     /// Like [`Store::inventory`], for those of `logs` that exist.
     #[doc(hidden)]
-    pub fn inventory_of(&self, logs: Arc<[LogId]>) -> Result<Inventory, VerbError> {
+    pub fn inventory_of(&self, logs: Arc<[LogId]>) -> Result<Inventory, OperationError> {
         block_on(self.collect_inventory(|answer, admitted| Command::InventoryOf {
             logs: logs.clone(),
             answer,
@@ -76,8 +76,8 @@ impl Store {
 
     async fn collect_inventory(
         &self,
-        command: impl Fn(Answer<Result<Vec<LogInfo>, VerbError>>, Admitted) -> Command,
-    ) -> Result<Inventory, VerbError> {
+        command: impl Fn(Answer<Result<Vec<LogInfo>, OperationError>>, Admitted) -> Command,
+    ) -> Result<Inventory, OperationError> {
         let mut inventory = Inventory::new();
         let requests: Vec<_> = self.queues().map(|queue| queue.request(Class::Maintenance, &command)).collect();
         for pending in requests {
@@ -92,8 +92,8 @@ impl Store {
     /// The topics, with the partitions of each.
     ///
     /// # Errors
-    /// [`VerbError`].
-    pub fn topics(&self) -> Result<BTreeMap<Topic, Vec<RangeNumber>>, VerbError> {
+    /// [`OperationError`].
+    pub fn topics(&self) -> Result<BTreeMap<Topic, Vec<RangeNumber>>, OperationError> {
         block_on(self.topics_async())
     }
 
@@ -101,17 +101,17 @@ impl Store {
     ///
     /// # Errors
     /// As [`Store::topics`].
-    pub async fn topics_async(&self) -> Result<BTreeMap<Topic, Vec<RangeNumber>>, VerbError> {
+    pub async fn topics_async(&self) -> Result<BTreeMap<Topic, Vec<RangeNumber>>, OperationError> {
         self.list(None).await
     }
 
     /// The partitions of one topic. The cost does not depend on the number of topics.
     #[doc(hidden)]
-    pub async fn ranges(&self, topic: &Topic) -> Result<Vec<RangeNumber>, VerbError> {
+    pub async fn ranges(&self, topic: &Topic) -> Result<Vec<RangeNumber>, OperationError> {
         Ok(self.list(Some(topic)).await?.remove(topic).unwrap_or_default())
     }
 
-    async fn list(&self, only: Option<&Topic>) -> Result<BTreeMap<Topic, Vec<RangeNumber>>, VerbError> {
+    async fn list(&self, only: Option<&Topic>) -> Result<BTreeMap<Topic, Vec<RangeNumber>>, OperationError> {
         let mut topics = BTreeMap::<Topic, Vec<RangeNumber>>::new();
         for queue in self.queues() {
             for LogId { topic, range } in queue
@@ -132,8 +132,8 @@ impl Store {
     /// Durably deletes a log and its records, if it exists. Open handles to it then return errors.
     ///
     /// # Errors
-    /// [`VerbError`].
-    pub fn delete_log(&self, topic: &Topic, range: RangeNumber) -> Result<(), VerbError> {
+    /// [`OperationError`].
+    pub fn delete_log(&self, topic: &Topic, range: RangeNumber) -> Result<(), OperationError> {
         block_on(self.delete_log_async(topic, range))
     }
 
@@ -141,7 +141,7 @@ impl Store {
     ///
     /// # Errors
     /// As [`Store::delete_log`].
-    pub async fn delete_log_async(&self, topic: &Topic, range: RangeNumber) -> Result<(), VerbError> {
+    pub async fn delete_log_async(&self, topic: &Topic, range: RangeNumber) -> Result<(), OperationError> {
         match self.find_async(topic, range).await? {
             Some(log) => log.delete_with_keys(self.manifest_queue()).await,
             None => Ok(()),
@@ -152,8 +152,8 @@ impl Store {
     /// opening one of its logs waits until that is done.
     ///
     /// # Errors
-    /// [`VerbError`]. Partitions already deleted stay deleted, so the call can be retried.
-    pub fn delete_topic(&self, topic: &Topic) -> Result<(), VerbError> {
+    /// [`OperationError`]. Partitions already deleted stay deleted, so the call can be retried.
+    pub fn delete_topic(&self, topic: &Topic) -> Result<(), OperationError> {
         block_on(self.delete_topic_async(topic))
     }
 
@@ -161,8 +161,8 @@ impl Store {
     ///
     /// # Errors
     /// As [`Store::delete_topic`].
-    pub async fn delete_topic_async(&self, topic: &Topic) -> Result<(), VerbError> {
-        let _deleting = self.lasting.keyring.topics.delete(topic).await;
+    pub async fn delete_topic_async(&self, topic: &Topic) -> Result<(), OperationError> {
+        let _deleting = self.reopen_state.keyring.topics.delete(topic).await;
         let ranges = self.ranges(topic).await?;
         // The first marks the topic's keys. The others share manifest commits, and leave capacity for other callers.
         let (first, rest) = ranges.split_at(ranges.len().min(1));
@@ -176,8 +176,8 @@ impl Store {
     /// Durably deletes a segment, if it exists. It must be the oldest in its log.
     ///
     /// # Errors
-    /// [`VerbError`].
-    pub fn delete_segment(&self, segment: &SegmentId) -> Result<(), VerbError> {
+    /// [`OperationError`].
+    pub fn delete_segment(&self, segment: &SegmentId) -> Result<(), OperationError> {
         match self.find(&segment.log.topic, segment.log.range)? {
             Some(log) => log.delete_segment(segment.seq).wait(),
             None => Ok(()),
@@ -187,8 +187,8 @@ impl Store {
     /// Deletes a directory under the root that is named like a segment but belongs to no known segment.
     ///
     /// # Errors
-    /// [`VerbError::Known`], [`VerbError::Foreign`], or a disk error.
-    pub fn delete_directory(&self, name: &str) -> Result<(), VerbError> {
+    /// [`OperationError::Known`], [`OperationError::Foreign`], or a disk error.
+    pub fn delete_directory(&self, name: &str) -> Result<(), OperationError> {
         self.manifest_queue()
             .request(Class::Control, |answer, admitted| Command::DeleteDirectory {
                 name: name.to_owned(),
@@ -201,39 +201,39 @@ impl Store {
     /// Returns whether each log is fenced (false if it does not exist).
     ///
     /// # Errors
-    /// [`VerbError`].
-    pub fn fenced(&self, logs: &[LogId]) -> Result<Vec<bool>, VerbError> {
+    /// [`OperationError`].
+    pub fn fenced(&self, logs: &[LogId]) -> Result<Vec<bool>, OperationError> {
         self.each(logs, |log| log.fence.is_some())
     }
 
     /// Returns whether each log has failed and rejects appends (false if it does not exist).
     ///
     /// # Errors
-    /// [`VerbError`].
-    pub fn failed(&self, logs: &[LogId]) -> Result<Vec<bool>, VerbError> {
+    /// [`OperationError`].
+    pub fn failed(&self, logs: &[LogId]) -> Result<Vec<bool>, OperationError> {
         self.each(logs, |log| log.failed.is_some())
     }
 
     /// The size of a segment's batches according to in-memory metadata, or `None` if it does not exist.
     ///
     /// # Errors
-    /// [`VerbError`].
-    pub fn stored_bytes(&self, segment: &SegmentId) -> Result<Option<u64>, VerbError> {
+    /// [`OperationError`].
+    pub fn stored_bytes(&self, segment: &SegmentId) -> Result<Option<u64>, OperationError> {
         let logs = self.inventory()?.remove(&segment.log.topic).unwrap_or_default();
         let log = logs.into_iter().find(|log| log.id == segment.log);
         let of = log.and_then(|log| log.segments.into_iter().find(|of| of.seq == segment.seq));
         Ok(of.map(|of| of.byte_size))
     }
 
-    fn each(&self, logs: &[LogId], is: impl Fn(&LogInfo) -> bool) -> Result<Vec<bool>, VerbError> {
+    fn each(&self, logs: &[LogId], is: impl Fn(&LogInfo) -> bool) -> Result<Vec<bool>, OperationError> {
         let inventory = self.inventory()?;
         let find = |id: &LogId| inventory.get(&id.topic)?.iter().find(|log| log.id == *id);
         Ok(logs.iter().map(|id| find(id).is_some_and(&is)).collect())
     }
 
     /// Sets a log's segment roll age (at least 60 s; `None` disables it) until the store closes. Each sweep resets it
-    /// from the topic's policy. Does not wait for other operations on the log. Fails with [`VerbError::NoSuchLog`] or
-    /// [`VerbError::SegmentMaxAgeTooShort`].
+    /// from the topic's policy. Does not wait for other operations on the log. Fails with [`OperationError::NoSuchLog`] or
+    /// [`OperationError::SegmentMaxAgeTooShort`].
     pub fn set_segment_max_age(&self, log: &LogId, age: Option<Duration>) -> PendingOperation<()> {
         self.queue_of(log).request(Class::Maintenance, |answer, admitted| Command::SegmentMaxAge {
             log: log.clone(),
@@ -252,8 +252,8 @@ impl Store {
     /// Opens a log only if it already exists.
     ///
     /// # Errors
-    /// [`VerbError`].
-    pub fn find(&self, topic: &Topic, range: RangeNumber) -> Result<Option<Log>, VerbError> {
+    /// [`OperationError`].
+    pub fn find(&self, topic: &Topic, range: RangeNumber) -> Result<Option<Log>, OperationError> {
         block_on(self.find_async(topic, range))
     }
 
@@ -261,14 +261,14 @@ impl Store {
     ///
     /// # Errors
     /// As [`Store::find`].
-    pub async fn find_async(&self, topic: &Topic, range: RangeNumber) -> Result<Option<Log>, VerbError> {
+    pub async fn find_async(&self, topic: &Topic, range: RangeNumber) -> Result<Option<Log>, OperationError> {
         let Some(log) = self.find_for_reading(topic, range).await? else { return Ok(None) };
         Ok(Some(log.with_key().await))
     }
 
     /// Like [`Store::find_async`], but creates no topic key.
     #[doc(hidden)]
-    pub async fn find_for_reading(&self, topic: &Topic, range: RangeNumber) -> Result<Option<Log>, VerbError> {
+    pub async fn find_for_reading(&self, topic: &Topic, range: RangeNumber) -> Result<Option<Log>, OperationError> {
         let id = LogId { topic: topic.clone(), range };
         let found = self.queue_of(&id).request(Class::Maintenance, |answer, admitted| Command::FindLog {
             log: id.clone(),

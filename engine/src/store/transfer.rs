@@ -12,7 +12,7 @@ use crate::layout::{data_file_name, directory_name};
 use crate::manifest::state::{SegmentRecord, Stage, State};
 use crate::pending::block_on;
 use crate::remote::Condition;
-use crate::shard::protocol::{KeyChange, Operation, Verdict};
+use crate::shard::protocol::{KeyChange, Operation, OperationResult};
 use std::error::Error;
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::{DirBuilderExt, FileExt};
@@ -42,7 +42,8 @@ impl Store {
         let mut moved = State { life: own.life.max(from.life), ..State::default() };
         for id in logs {
             moved.logs.insert(id.clone(), from.logs.remove(id).ok_or(format!("the source has no log {id}"))?);
-            let keys = Vec::from_iter(source.lasting.keyring.of_topic(&id.topic).iter().map(|key| key.record.wrapped));
+            let keys =
+                Vec::from_iter(source.reopen_state.keyring.of_topic(&id.topic).iter().map(|key| key.record.wrapped));
             if !keys.is_empty() {
                 change_keys(self.manifest_queue(), KeyChange::Import(id.topic.clone(), keys)).wait()?;
             }
@@ -152,7 +153,7 @@ fn for_import(entry: Entry, term: u16) -> Option<Entry> {
 impl Log {
     /// Deletes a log that lives on in another store. Its topic's keys stay, since snapshots may need them.
     #[doc(hidden)]
-    pub fn delete_copy(&self) -> Verdict<()> {
+    pub fn delete_copy(&self) -> OperationResult<()> {
         self.request(|answer| Operation::Delete { answer }).wait()
     }
 }

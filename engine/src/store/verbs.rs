@@ -1,14 +1,14 @@
 //! A log's administrative operations, which replicas, operators and retention use.
 
 use super::log::Log;
-use crate::error::VerbError;
+use crate::error::OperationError;
 use crate::id::{Offset, Seq};
 use crate::pending::block_on;
 use crate::pending::{Answer, Pending, pair};
-use crate::shard::protocol::{Class, Command, LogInfo, Operation, Sealed, Truncated, Verdict, Verified};
+use crate::shard::protocol::{Class, Command, LogInfo, Operation, OperationResult, Sealed, Truncated, Verified};
 
 /// A pending administrative operation.
-pub type PendingOperation<T> = Pending<Verdict<T>>;
+pub type PendingOperation<T> = Pending<OperationResult<T>>;
 
 impl Log {
     /// Durably fences the log, rejecting queued and future appends. [`Log::follow`] may still repair it up to `until`
@@ -73,7 +73,7 @@ impl Log {
 
     /// Like [`Log::delete_segment`], but keeps the segment if compaction has since extended it beyond `end`.
     ///
-    /// A pinned segment is refused with [`VerbError::Host`], unless it and the later closed segments exceed
+    /// A pinned segment is refused with [`OperationError::Host`], unless it and the later closed segments exceed
     /// `pin_bytes_max`. It then expires and the pin moves past it.
     pub fn expire_segment(&self, seq: Seq, end: Offset) -> PendingOperation<()> {
         self.request(|answer| Operation::DeleteSegment { seq, end: Some(end), answer })
@@ -88,8 +88,8 @@ impl Log {
     /// Makes all earlier appends durable, unless the log has failed, and returns the durable end.
     ///
     /// # Errors
-    /// [`VerbError`].
-    pub async fn flush(&self) -> Result<Offset, VerbError> {
+    /// [`OperationError`].
+    pub async fn flush(&self) -> Result<Offset, OperationError> {
         // Every operation waits for earlier appends to be durable, and this one has no other effect.
         self.segment_bytes().await.map(|_| self.latest())
     }
@@ -140,8 +140,8 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// [`VerbError::PinTooLarge`] above `pin_bytes_max`, [`VerbError::OutOfRange`], or an error from [`Log::stats`].
-    pub fn pin(&self, from: Offset) -> Result<Pin, VerbError> {
+    /// [`OperationError::PinTooLarge`] above `pin_bytes_max`, [`OperationError::OutOfRange`], or an error from [`Log::stats`].
+    pub fn pin(&self, from: Offset) -> Result<Pin, OperationError> {
         block_on(self.pin_async(from))
     }
 
@@ -149,24 +149,27 @@ impl Log {
     ///
     /// # Errors
     /// As [`Log::pin`].
-    pub async fn pin_async(&self, from: Offset) -> Result<Pin, VerbError> {
+    pub async fn pin_async(&self, from: Offset) -> Result<Pin, OperationError> {
         // Register first: an expiry that misses the pin finishes before `stats`, which then shows the new start.
         let pin = Pin { number: self.shared.pins.hold(from), log: self.clone() };
         let info = self.stats().await?;
         let held = info.segments.iter().filter(|segment| segment.end > from);
         let (bytes, limit) = (held.map(|segment| segment.file_bytes).sum::<u64>(), self.pin_bytes_max);
         if bytes > limit {
-            return Err(VerbError::PinTooLarge { offset: from, bytes, limit });
+            return Err(OperationError::PinTooLarge { offset: from, bytes, limit });
         }
         let bounds = info.bounds;
         if from < bounds.start || from > bounds.end {
             let (log, requested) = (self.id().clone(), from);
-            return Err(VerbError::OutOfRange { log, requested, start: bounds.start, end: bounds.end });
+            return Err(OperationError::OutOfRange { log, requested, start: bounds.start, end: bounds.end });
         }
         Ok(pin)
     }
 
-    pub(super) fn request<T>(&self, operation: impl FnOnce(Answer<Verdict<T>>) -> Operation) -> PendingOperation<T> {
+    pub(super) fn request<T>(
+        &self,
+        operation: impl FnOnce(Answer<OperationResult<T>>) -> Operation,
+    ) -> PendingOperation<T> {
         let (answer, pending) = pair();
         self.submit_operation(operation(answer));
         pending
@@ -191,7 +194,7 @@ pub struct Pin {
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        self.log.shared.pins.let_go(self.number);
+        self.log.shared.pins.release(self.number);
         // The pinned segments may be deleted now. If the queue is full or closed, the next trim does that.
         if let Ok(admitted) = self.log.queue.admit(Class::Maintenance) {
             self.log.queue.push(Command::Unpinned { log: self.log.number, admitted });

@@ -38,13 +38,13 @@ impl Store {
     /// The route that appends take, and the bytes that were written for them.
     #[must_use]
     pub fn write_status(&self) -> WriteStatus {
-        let siblings = self.siblings();
+        let common = self.common();
         let shards = self.shards.load();
         let counters = || shards.iter().map(|shard| &shard.queue.counters);
         let written = |destination| counters().map(|counters| counters.writes.bytes(destination)).sum();
         WriteStatus {
-            route: siblings.routing.route(),
-            request_cost_bytes: siblings.routing.request_cost().map(|bytes| bytes as u64),
+            route: common.routing.route(),
+            request_cost_bytes: common.routing.request_cost().map(|bytes| bytes as u64),
             appended_bytes: counters().map(|counters| counters.bytes.load(Ordering::Relaxed)).sum(),
             journal_bytes: written(Destination::Journal),
             direct_bytes: written(Destination::Direct),

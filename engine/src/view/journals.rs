@@ -4,12 +4,12 @@ use crate::format::journal::Entry;
 use crate::id::{Cut, StoreId, Uid};
 use crate::journal::file::{self, JournalFile, Kind};
 use crate::journal::patch::{Patch, Target};
-use crate::journal::scan::{Scanned, Scanner};
+use crate::journal::scan::{FrameScanner, ScannedFrame};
 use crate::segment::source::SegmentSource;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use strandline_disk::reader::ReadDisk;
-use strandline_disk::{DiskError, Name, OpenFile, Position, Verb};
+use strandline_disk::{DiskError, Name, OpenFile, OperationKind, Position};
 
 /// Less than the whole ring that replay searches, because every [`super::View::read`] pays for it.
 const SEARCH_BYTES: u64 = 16 << 20;
@@ -43,7 +43,7 @@ impl JournalIndex {
                     Ok(Some(journal)) => damage.extend(index.scan(disk, &name, journal).await?),
                     Ok(None) => damage.push(format!("both headers of journal/{name} are invalid")),
                     Err(error) if error.is_absent() => {}
-                    Err(error) if error.verb == Verb::Read => damage.push(error.to_string()),
+                    Err(error) if error.verb == OperationKind::Read => damage.push(error.to_string()),
                     Err(error) => return Err(error),
                 }
             }
@@ -68,7 +68,7 @@ impl JournalIndex {
     ) -> Result<Option<String>, DiskError> {
         let first = journal.header;
         loop {
-            let mut scanner = Scanner::new(disk, &journal, SEARCH_BYTES);
+            let mut scanner = FrameScanner::new(disk, &journal, SEARCH_BYTES);
             while let Some(scanned) = scanner.next().await? {
                 self.add(&scanned);
             }
@@ -91,7 +91,7 @@ impl JournalIndex {
         }
     }
 
-    fn add(&mut self, scanned: &Scanned<'_>) {
+    fn add(&mut self, scanned: &ScannedFrame<'_>) {
         for (at, entry, _) in scanned.entries() {
             match self.targets.get(&entry.uid).is_some_and(|target| target.accepts(&entry)) {
                 false => {}

@@ -3,7 +3,7 @@
 use crate::{Error, Result, Strandline};
 use std::path::PathBuf;
 use strandline::policy::DefaultRetention;
-use strandline_ops::desk::Desk;
+use strandline_ops::desk::AdminService;
 use strandline_ops::error::OpsError;
 use strandline_ops::http::AdminServer;
 use strandline_ops::settings::{Reloaded, Settings};
@@ -40,7 +40,7 @@ impl Sources {
 #[derive(Debug)]
 pub(crate) struct Admin {
     pub _server: Option<AdminServer>,
-    pub desk: Desk,
+    pub desk: AdminService,
     pub sources: Sources,
 }
 

@@ -17,7 +17,7 @@ use strandline::policy::DefaultRetention;
 use strandline::{Config, OpenError, Options};
 #[cfg(feature = "ops")]
 use strandline_ops::{
-    desk::Desk,
+    desk::AdminService,
     http::{Access, AdminServer},
     settings::Settings,
 };
@@ -212,7 +212,7 @@ impl Plan {
             let (OpsSettings { mut sources, has_socket, http }, settings) = self.ops;
             sources.fixed_retention =
                 Some(node.store().policies().default_retention()).filter(|applied| *applied != settings.retention());
-            let desk = Desk::for_node(&node).with_settings(settings);
+            let desk = AdminService::for_node(&node).with_settings(settings);
             Admin { _server: has_socket.then(|| AdminServer::start(desk.clone(), http)).transpose()?, desk, sources }
         };
         Ok(Services {

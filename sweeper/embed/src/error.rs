@@ -1,7 +1,7 @@
 //! One error type for all calls.
 
 use strandline::error::ManifestError;
-use strandline::{AppendError, LogError, PolicyError, ReadError, ReplicationError, StoredRole, VerbError};
+use strandline::{AppendError, LogError, OperationError, PolicyError, ReadError, ReplicationError, StoredRole};
 use strandline_sweeper::node::NodeError;
 
 /// A result with [`Error`].
@@ -56,7 +56,7 @@ pub enum Error {
     Policy(#[from] PolicyError),
     /// Listing, trimming or deleting failed.
     #[error(transparent)]
-    Operation(#[from] VerbError),
+    Operation(#[from] OperationError),
     /// The store did not close cleanly. Acknowledged records are safe.
     #[error(transparent)]
     Close(#[from] strandline::CloseError),
@@ -137,7 +137,7 @@ impl Error {
                 | Error::Append(AppendError::Closed)
                 | Error::Read(ReadError::Closed)
                 | Error::Policy(PolicyError::Closed)
-                | Error::Operation(VerbError::Closed)
+                | Error::Operation(OperationError::Closed)
         )
     }
 
@@ -150,7 +150,7 @@ impl Error {
                 | Error::Append(AppendError::Overloaded { .. })
                 | Error::Read(ReadError::Overloaded { .. })
                 | Error::Policy(PolicyError::Overloaded { .. })
-                | Error::Operation(VerbError::Overloaded { .. })
+                | Error::Operation(OperationError::Overloaded { .. })
         )
     }
 
@@ -163,19 +163,19 @@ impl Error {
         match self {
             Error::Read(error) => error.is_retryable() || error.is_device_error(),
             Error::Append(AppendError::Failed { latch, .. } | AppendError::Latched { latch, .. })
-            | Error::Operation(VerbError::Latched { latch, .. }) => is_device(&latch.source),
+            | Error::Operation(OperationError::Latched { latch, .. }) => is_device(&latch.source),
             Error::Append(AppendError::Prepare { source, .. } | AppendError::Rouse { source, .. })
             | Error::Log(LogError::Manifest(source))
-            | Error::Operation(VerbError::Disk(source))
+            | Error::Operation(OperationError::Disk(source))
             | Error::Policy(PolicyError::Manifest(ManifestError::Disk(source) | ManifestError::Latched(source)))
-            | Error::Operation(VerbError::Manifest(ManifestError::Disk(source) | ManifestError::Latched(source))) => {
-                is_device(source)
-            }
+            | Error::Operation(OperationError::Manifest(
+                ManifestError::Disk(source) | ManifestError::Latched(source),
+            )) => is_device(source),
             Error::DriveOffline(_)
             | Error::Append(AppendError::ShardGone)
             | Error::Log(LogError::ShardGone)
             | Error::Policy(PolicyError::ShardGone)
-            | Error::Operation(VerbError::ShardGone) => true,
+            | Error::Operation(OperationError::ShardGone) => true,
             other => other.is_overloaded(),
         }
     }
@@ -183,6 +183,6 @@ impl Error {
     /// Whether an offset is outside [`Log::offsets`](crate::Log::offsets), as when retention overtakes a consumer.
     #[must_use]
     pub fn is_out_of_range(&self) -> bool {
-        matches!(self, Error::Read(ReadError::OutOfRange { .. }) | Error::Operation(VerbError::OutOfRange { .. }))
+        matches!(self, Error::Read(ReadError::OutOfRange { .. }) | Error::Operation(OperationError::OutOfRange { .. }))
     }
 }

@@ -5,7 +5,7 @@ use crate::{Batch, Follow, Records, Result, Strandline};
 use std::ops::Range;
 use std::time::{SystemTime, UNIX_EPOCH};
 use strandline::pending::block_on;
-use strandline::{AppendError, Appending, BatchError, Offset, Overloaded, ReadError, Record, Time, VerbError};
+use strandline::{AppendError, Appending, BatchError, Offset, OperationError, Overloaded, ReadError, Record, Time};
 
 /// One partition of a topic. Cheap to clone. Concurrent appends share their disk writes.
 #[derive(Clone, Debug)]
@@ -154,7 +154,7 @@ impl Log {
             store.node()?.check_trim_to(&self.inner, Offset(before))?;
         }
         let trimmed = self.inner.unless_offline(self.inner.trim(Offset(before))).await;
-        Ok(trimmed.unwrap_or(Err(VerbError::ShardGone))?.0)
+        Ok(trimmed.unwrap_or(Err(OperationError::ShardGone))?.0)
     }
 
     /// The engine's log, for weaker acknowledgement levels.

@@ -3,7 +3,7 @@
 use crate::wire::Refusal;
 use std::process::ExitCode;
 use strandline::policy::FieldError;
-use strandline::{AuditedRefusal, LogError, OpenError, OrphanError, PolicyError, SnapshotError, VerbError};
+use strandline::{AuditedRefusal, LogError, OpenError, OperationError, OrphanError, PolicyError, SnapshotError};
 use strandline_sweeper::node::NodeError;
 use strandline_sweeper::pass::Skip;
 
@@ -101,9 +101,9 @@ impl From<PolicyError> for OpsError {
     }
 }
 
-impl From<VerbError> for OpsError {
-    fn from(error: VerbError) -> OpsError {
-        if let VerbError::Disk(source) = &error
+impl From<OperationError> for OpsError {
+    fn from(error: OperationError) -> OpsError {
+        if let OperationError::Disk(source) = &error
             && source.is_about_key()
         {
             return OpsError::new(Exit::Usage, BAD_KEY, source.to_string());

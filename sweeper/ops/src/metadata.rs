@@ -7,14 +7,14 @@ use strandline::OpenError;
 use strandline::format::manifest::{FRAMES_START, FramePlace, RegionHeader, decode_frame};
 use strandline::id::StoreId;
 use strandline::layout::{FORMAT_FILE, JOURNAL_DIRECTORY, MANIFEST_DIRECTORY};
-use strandline::view::{Picture, View, ViewError};
+use strandline::view::{StoreListing, View, ViewError};
 use strandline_disk::{BLOCK, Errno, Position};
 
 /// Reads the manifest. Unlike [`View::read`], also reports damage that reading tolerates.
-pub(crate) fn read(root: &Path) -> Result<Picture, ViewError> {
+pub(crate) fn read(root: &Path) -> Result<StoreListing, ViewError> {
     let view = View::open(root)?;
-    let mut picture = view.read()?;
-    picture.damage.extend(view.keys()?.damage);
+    let mut listing = view.read()?;
+    listing.damage.extend(view.keys()?.damage);
     let names = ["a", "b"].map(|copy| format!("{MANIFEST_DIRECTORY}/{copy}"));
     let lengths = names.each_ref().map(|name| fs::metadata(root.join(name)).map(|file| file.len()).ok());
     // An interrupted growth can leave one copy longer than its header says.
@@ -27,16 +27,16 @@ pub(crate) fn read(root: &Path) -> Result<Picture, ViewError> {
         let mut problem = None;
         if is_snapshot {
             let bytes = fs::read(root.join(name)).unwrap_or_default();
-            let (is_complete, damage) = check_snapshot_copy(&bytes, picture.store);
+            let (is_complete, damage) = check_snapshot_copy(&bytes, listing.store);
             has_complete_copy |= is_complete;
             problem = damage.map(|position| format!("is damaged at byte {position}"));
         }
         if length < expected {
             problem = Some(if length.is_some() { "is truncated" } else { "is missing" }.to_owned());
         }
-        picture.damage.extend(problem.map(|problem| format!("{name} {problem}")));
+        listing.damage.extend(problem.map(|problem| format!("{name} {problem}")));
     }
-    if has_complete_copy { Ok(picture) } else { Err(OpenError::ManifestLost.into()) }
+    if has_complete_copy { Ok(listing) } else { Err(OpenError::ManifestLost.into()) }
 }
 
 /// The length of a manifest copy according to its first header. A snapshot has none there.

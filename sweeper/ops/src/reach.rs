@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use strandline::layout::{FORMAT_FILE, ID_FILE};
-use strandline::{Audited, Config, Deed, OpenError, Store, VerbError};
+use strandline::{AuditEvent, Audited, Config, OpenError, OperationError, Store};
 use strandline_disk::DiskError;
 use strandline_sweeper::last_run::LastRun;
 use strandline_sweeper::node::{Discovery, Node, NodeError, TopicLimits};
@@ -138,8 +138,8 @@ impl StoreHandle {
         if let Err(error) = service.node().rewind_offsets() {
             eprintln!("warning: consumer offsets are not restored yet: {}", crate::text::escaped(&error.to_string()));
         }
-        let deed = |_: Option<&()>| Deed::StoreRestored { from: from.to_string_lossy().into_owned() };
-        let Audited { unaudited, .. } = service.store.audited(&actor("cli"), || Ok::<(), VerbError>(()), deed)?;
+        let event = |_: Option<&()>| AuditEvent::StoreRestored { from: from.to_string_lossy().into_owned() };
+        let Audited { unaudited, .. } = service.store.audited(&actor("cli"), || Ok::<(), OperationError>(()), event)?;
         let failed = |error: DiskError| {
             let message = format!("the store was restored, but its audit log cannot be written: {error}");
             OpsError::new(Exit::Failed, "unaudited", message)

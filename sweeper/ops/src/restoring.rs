@@ -77,7 +77,7 @@ fn restore_with(from: &Path, to: &Path, sync: Sync<'_>) -> Result<Restored, OpsE
         );
         return Err(OpsError::new(Exit::Refused, "no_snapshot", message));
     }
-    let picture = metadata::read(from).map_err(|error| {
+    let listing = metadata::read(from).map_err(|error| {
         if !metadata::is_damage(&error) {
             return error.into();
         }
@@ -86,12 +86,12 @@ fn restore_with(from: &Path, to: &Path, sync: Sync<'_>) -> Result<Restored, OpsE
     make_root(to)?;
     // Sync the root's own directory entry, or a crash could lose everything below it.
     sync(parent(to)).map_err(failed)?;
-    let segments = picture.logs.iter().map(|log| log.segments.len()).sum::<usize>();
+    let segments = listing.logs.iter().map(|log| log.segments.len()).sum::<usize>();
     let padding = Name::new(PADDING_PREFIX).map_err(|error| failed(io::Error::other(error)))?;
     pregrow_directory(to, &padding, 2 * segments).map_err(failed)?;
     let mut restored =
-        Restored { root: to.to_owned(), segments: 0, bytes: 0, damage: Vec::new(), manifest: picture.damage };
-    let listed = picture.logs.iter().flat_map(|log| &log.segments);
+        Restored { root: to.to_owned(), segments: 0, bytes: 0, damage: Vec::new(), manifest: listing.damage };
+    let listed = listing.logs.iter().flat_map(|log| &log.segments);
     for segment in listed.filter(|segment| segment.location != strandline::remote::Location::Remote) {
         let (directory, file) = (directory_name(&segment.id), data_file_name(segment.generation));
         let target = to.join(directory.as_str());

@@ -8,7 +8,7 @@ use crate::reach::StoreHandle;
 use crate::topic_text::show;
 use crate::wire;
 use strandline::layout::directory_name;
-use strandline::view::{ListedLog, ListedSegment, Picture, View, ViewError};
+use strandline::view::{ListedLog, ListedSegment, StoreListing, View, ViewError};
 use strandline_disk::DiskError;
 use strandline_sweeper::last_run::LastRun;
 use strandline_sweeper::node::is_unfinished;
@@ -32,19 +32,19 @@ pub(crate) fn per_segment<T>(result: Result<T, ViewError>) -> Result<Result<T, D
     }
 }
 
-/// Lists the topics in `picture`. Reads an active segment if the manifest does not record its end.
+/// Lists the topics in `listing`. Reads an active segment if the manifest does not record its end.
 ///
 /// # Errors
 /// The scan failed for a reason that is not specific to one segment.
-pub fn topics(view: &View, picture: &Picture) -> Result<wire::Topics, OpsError> {
+pub fn topics(view: &View, listing: &StoreListing) -> Result<wire::Topics, OpsError> {
     let mut topics: Vec<wire::Topic> = Vec::new();
-    for log in picture.logs.iter().filter(|log| !is_unfinished(&picture.state.policies, &log.id.topic)) {
+    for log in listing.logs.iter().filter(|log| !is_unfinished(&listing.state.policies, &log.id.topic)) {
         let topic = show(&log.id.topic);
         let range = log_of(view, log)?;
         match topics.last_mut().filter(|last| last.topic == topic) {
             Some(last) => last.ranges.push(range),
             None => {
-                let policy = picture.state.policies.bindings.get(&log.id.topic).map(ToString::to_string);
+                let policy = listing.state.policies.bindings.get(&log.id.topic).map(ToString::to_string);
                 topics.push(wire::Topic { topic, policy, ranges: vec![range] });
             }
         }
@@ -88,13 +88,13 @@ fn segment_of(segment: &ListedSegment) -> wire::Segment {
     }
 }
 
-/// The state of tiered storage: from the process that serves the store, or else from `picture`.
+/// The state of tiered storage: from the process that serves the store, or else from `listing`.
 pub(crate) fn tiers(
     cli: &Cli,
-    picture: Option<&Picture>,
+    listing: Option<&StoreListing>,
     topic: Option<&str>,
 ) -> Result<Option<wire::Tiers>, OpsError> {
-    if picture.is_some_and(|picture| picture.state.remote.claim.is_none()) && Client::find(cli.root()?).is_none() {
+    if listing.is_some_and(|listing| listing.state.remote.claim.is_none()) && Client::find(cli.root()?).is_none() {
         return Ok(None);
     }
     // An older server does not know the request, and has no bucket.
@@ -102,7 +102,7 @@ pub(crate) fn tiers(
     if let Some(tiers) = Client::find(cli.root()?).and_then(query) {
         return Ok(tiers);
     }
-    let Some(Picture { state, .. }) = picture.filter(|picture| picture.state.remote.claim.is_some()) else {
+    let Some(StoreListing { state, .. }) = listing.filter(|listing| listing.state.remote.claim.is_some()) else {
         return Ok(None);
     };
     let defaults = LastRun::read(cli.root()?).map(|last| last.retention).unwrap_or_default();

@@ -9,7 +9,7 @@ use std::error::Error;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Mutex, MutexGuard};
 use strandline::pending::block_on;
-use strandline::{AppendError, Appending, Batch, Log, Offset, RangeNumber, ReadError, Store, VerbError};
+use strandline::{AppendError, Appending, Batch, Log, Offset, OperationError, RangeNumber, ReadError, Store};
 
 /// A record is stored in chunks, each a batch of its own. Its key has these flags.
 const FIRST_CHUNK: u8 = 1;
@@ -190,7 +190,7 @@ impl IntentLog {
         // Only a successful append shows where the log ends.
         kept.extend((kept.is_empty() && state.is_end_uncertain).then(|| record::begin(0, false, &[])));
         self.append(&kept)?.wait().map_err(|failure| failure.error)?;
-        block_on(log.unless_offline(log.trim(start))).unwrap_or(Err(VerbError::ShardGone))?;
+        block_on(log.unless_offline(log.trim(start))).unwrap_or(Err(OperationError::ShardGone))?;
         state.is_end_uncertain = false;
         state.needs_trim = false;
         state.abandoned.clear();
@@ -221,7 +221,7 @@ impl Storing {
 }
 
 /// Opens the logs of a record, and keeps the parts that they lack.
-pub(super) fn resolve(record: Record, store: &Store) -> Result<Unfinished, strandline::VerbError> {
+pub(super) fn resolve(record: Record, store: &Store) -> Result<Unfinished, strandline::OperationError> {
     let mut round = Unfinished { is_committed: record.is_committed, peers: record.peers, parts: Vec::new() };
     let mut logs = BTreeMap::new();
     for StoredPart { log, history, first, batch } in record.parts {
@@ -237,7 +237,7 @@ pub(super) fn resolve(record: Record, store: &Store) -> Result<Unfinished, stran
 /// Calls `found` with each record that has all its chunks.
 fn read_records(
     log: &Log,
-    mut found: impl FnMut(Record) -> Result<(), VerbError>,
+    mut found: impl FnMut(Record) -> Result<(), OperationError>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     let mut next = log.earliest();
     let mut partial: Option<Vec<u8>> = None;

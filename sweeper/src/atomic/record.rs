@@ -53,7 +53,7 @@ pub(super) fn decode(mut bytes: &[u8]) -> Option<Record> {
         Record { id, is_committed: is_committed != 0, peers: peers.collect::<Option<_>>()?, parts: Vec::new() };
     while !bytes.is_empty() {
         let length = u32::from_le_bytes(take(bytes)?) as usize;
-        let topic = Topic::new(bytes.split_off(..length)?.to_vec()).ok()?;
+        let topic = Topic::new(bytes.split_off(..length)?).ok()?;
         let range = RangeNumber::new(u32::from_le_bytes(take(bytes)?))?;
         let history = [take(bytes)?, take(bytes)?].map(u64::from_le_bytes);
         let (first, batch) = Batch::decode_from(bytes)?;

@@ -9,7 +9,7 @@ use crate::runtime::stopping::Stopping;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use strandline::id::Seq;
-use strandline::{Cleaned, Merge, Offset, Rewritten, SharedSieve, Sifted, VerbError};
+use strandline::{Cleaned, Merge, Offset, OperationError, Rewritten, SharedFilter, Sifted};
 
 pub use super::filters::Tally;
 
@@ -23,13 +23,13 @@ pub trait CleanerStorage {
     ///
     /// # Errors
     /// Fails on corruption or if the store is unavailable.
-    fn sift(&mut self, segment: Seq, from: Offset, filter: &SharedSieve) -> Result<Option<Sifted>, VerbError>;
+    fn sift(&mut self, segment: Seq, from: Offset, filter: &SharedFilter) -> Result<Option<Sifted>, OperationError>;
 
     /// Replaces `segments` with one segment of the records that the filter keeps.
     ///
     /// # Errors
     /// As [`CleanerStorage::sift`].
-    fn rewrite(&mut self, segments: &[Seq], filter: &SharedSieve, merge: Merge) -> Result<Rewritten, VerbError>;
+    fn rewrite(&mut self, segments: &[Seq], filter: &SharedFilter, merge: Merge) -> Result<Rewritten, OperationError>;
 
     /// The log's start offset, or `None` if the log is no longer available.
     fn start(&mut self) -> Option<Offset>;
@@ -67,7 +67,7 @@ pub enum Ended {
     /// Panicked.
     Panicked,
     /// Failed with an error.
-    Failed(VerbError),
+    Failed(OperationError),
 }
 
 /// The result of compacting one log.
@@ -146,7 +146,7 @@ impl<G: CleanerStorage> Cleaner<'_, G> {
     fn scan_keys(&mut self, mapping: Mapping) -> Result<(Mapping, Offset), Ended> {
         let from = mapping.from();
         let filter = Arc::new(Mutex::new(MapFilter { mapping, progress: self.stopping.clone() }));
-        let (shared, mut end): (SharedSieve, Offset) = (filter.clone(), from);
+        let (shared, mut end): (SharedFilter, Offset) = (filter.clone(), from);
         for segment in self.task.segments.iter().filter(|segment| segment.end > from) {
             lock(&filter).mapping.begin_segment(segment.base);
             let is_damaged = self.outcome.damaged.contains(&segment.seq)
@@ -157,7 +157,7 @@ impl<G: CleanerStorage> Cleaner<'_, G> {
                     }
                     Ok(None) if self.stopping.is_asked() => return Err(Ended::Stopped),
                     Ok(None) => break,
-                    Err(VerbError::Damaged { .. }) => true,
+                    Err(OperationError::Damaged { .. }) => true,
                     Err(error) => return Err(Ended::Failed(error)),
                 };
             if is_damaged {
@@ -220,7 +220,7 @@ impl<G: CleanerStorage> Cleaner<'_, G> {
             None if !group.merges => Merge::IfSomethingGoes,
             _ => Merge::Always,
         };
-        let shared: SharedSieve = filter.clone();
+        let shared: SharedFilter = filter.clone();
         lock(filter).survivors.note_time(self.task.terms.now.ms + self.begun.elapsed().as_millis() as u64);
         let rewritten = self.storage.rewrite(&seqs, &shared, merge);
         let tally = lock(filter).take_tally();
@@ -240,12 +240,12 @@ impl<G: CleanerStorage> Cleaner<'_, G> {
             }
             Ok(Rewritten::Stopped) => return Err(Ended::Stopped),
             Ok(Rewritten::Changed) => return self.skip_expired(left),
-            Err(VerbError::Damaged { segment, .. }) if seqs.contains(&segment.seq) => {
+            Err(OperationError::Damaged { segment, .. }) if seqs.contains(&segment.seq) => {
                 outcome.note_damage(segment.seq);
                 return Ok(());
             }
             // Single segments need less space, and each frees some for the next.
-            Err(VerbError::Disk(source)) if source.is_full() && seqs.len() > 1 => {
+            Err(OperationError::Disk(source)) if source.is_full() && seqs.len() > 1 => {
                 self.groups.segments_max = 1;
                 return Ok(());
             }
@@ -265,8 +265,8 @@ impl<G: CleanerStorage> Cleaner<'_, G> {
 }
 
 /// The outcome for a log that could not be opened.
-impl From<VerbError> for Outcome {
-    fn from(error: VerbError) -> Outcome {
+impl From<OperationError> for Outcome {
+    fn from(error: OperationError) -> Outcome {
         Outcome { ended: Ended::Failed(error), ..Outcome::default() }
     }
 }

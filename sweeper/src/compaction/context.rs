@@ -10,7 +10,7 @@ use crate::runtime::stopping::Stopping;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::{Duration, Instant};
 use strandline::policy::RetentionRules;
-use strandline::{Store, VerbError};
+use strandline::{OperationError, Store};
 
 /// Settings of a compaction pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,9 +83,9 @@ impl<'a> PassContext<'a> {
         &self,
         kept: &KeptLog,
         reach: impl FnOnce(&KeptLog) -> Option<CleanablePrefix>,
-    ) -> Result<Option<(Outcome, u64)>, VerbError> {
+    ) -> Result<Option<(Outcome, u64)>, OperationError> {
         let (compacting, info) = match self.store.compacting(&kept.id) {
-            Err(VerbError::NoSuchLog { .. }) => return Ok(None),
+            Err(OperationError::NoSuchLog { .. }) => return Ok(None),
             other => other?,
         };
         // Include pins set since the pass started.

@@ -3,7 +3,7 @@
 use crate::decide::{BatchSpan, Mapping, Survivors, Verdict};
 use crate::runtime::stopping::Stopping;
 use strandline::format::batch::BatchHeader;
-use strandline::{Offset, Sieve, StoredRecord};
+use strandline::{CompactionFilter, Offset, StoredRecord};
 
 /// Record counts of a compaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub(crate) struct MapFilter {
     pub(crate) progress: Stopping,
 }
 
-impl Sieve for MapFilter {
+impl CompactionFilter for MapFilter {
     fn expect(&mut self, record: &StoredRecord<'_>) {
         self.mapping.announce(record.key, record.offset);
     }
@@ -100,7 +100,7 @@ impl RetainFilter {
     }
 }
 
-impl Sieve for RetainFilter {
+impl CompactionFilter for RetainFilter {
     fn restart(&mut self) {
         self.tally = Tally::default();
     }

@@ -7,7 +7,7 @@ use crate::inputs::reply::Refused;
 use crate::runtime::stopping::Stopping;
 use std::time::{Duration, Instant};
 use strandline::id::{SegmentId, Seq};
-use strandline::{Compacting, LogId, Merge, Offset, Rewritten, SharedSieve, Sifted, Store, VerbError};
+use strandline::{Compacting, LogId, Merge, Offset, OperationError, Rewritten, SharedFilter, Sifted, Store};
 
 pub(crate) struct LogStorage<'a> {
     pub(crate) store: &'a Store,
@@ -22,14 +22,14 @@ pub(crate) struct LogStorage<'a> {
 
 impl LogStorage<'_> {
     /// The registry must report each segment as known, or as unknown after an interrupted merge.
-    fn check_registry(&self, segments: &[Seq], timeout: Duration) -> Result<(), VerbError> {
+    fn check_registry(&self, segments: &[Seq], timeout: Duration) -> Result<(), OperationError> {
         let ids: Vec<SegmentId> = segments.iter().map(|seq| SegmentId { log: self.log.clone(), seq: *seq }).collect();
         let approval = Approval::request(self.store, &ids, Instant::now() + timeout);
         check_all(&ids, |segment| approval.check(segment))
     }
 
     /// Deregisters the merged segments. The merge is abandoned unless all succeed.
-    fn deregister(&self, merged: &[SegmentId]) -> Result<(), VerbError> {
+    fn deregister(&self, merged: &[SegmentId]) -> Result<(), OperationError> {
         let Some(timeout) = self.registry_timeout else { return Ok(()) };
         let deregistration = Deregistration::of(self.store, merged.to_vec(), Instant::now() + timeout);
         check_all(merged, |segment| deregistration.check(segment))
@@ -37,18 +37,18 @@ impl LogStorage<'_> {
 }
 
 /// Turns the first refusal into an error.
-fn check_all(segments: &[SegmentId], check: impl Fn(&SegmentId) -> Result<(), Refused>) -> Result<(), VerbError> {
+fn check_all(segments: &[SegmentId], check: impl Fn(&SegmentId) -> Result<(), Refused>) -> Result<(), OperationError> {
     segments.iter().try_for_each(|segment| {
-        check(segment).map_err(|refused| VerbError::Host { segment: segment.clone(), reason: refused.to_string() })
+        check(segment).map_err(|refused| OperationError::Host { segment: segment.clone(), reason: refused.to_string() })
     })
 }
 
 impl CleanerStorage for LogStorage<'_> {
-    fn sift(&mut self, segment: Seq, from: Offset, filter: &SharedSieve) -> Result<Option<Sifted>, VerbError> {
+    fn sift(&mut self, segment: Seq, from: Offset, filter: &SharedFilter) -> Result<Option<Sifted>, OperationError> {
         self.compacting.sift_while(&[segment], from, filter, || !self.stopping.is_asked())
     }
 
-    fn rewrite(&mut self, segments: &[Seq], filter: &SharedSieve, merge: Merge) -> Result<Rewritten, VerbError> {
+    fn rewrite(&mut self, segments: &[Seq], filter: &SharedFilter, merge: Merge) -> Result<Rewritten, OperationError> {
         let should_continue = || !self.stopping.is_asked();
         if !self.dry {
             self.registry_timeout.map_or(Ok(()), |timeout| self.check_registry(segments, timeout))?;

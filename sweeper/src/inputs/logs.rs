@@ -8,7 +8,7 @@ use std::sync::Arc;
 use strandline::cooperate::yield_every;
 use strandline::id::SegmentId;
 use strandline::policy::RetentionRules;
-use strandline::{Inventory, LogId, LogInfo, Policies, PolicyError, PolicyName, Stage, Store, Topic, VerbError};
+use strandline::{Inventory, LogId, LogInfo, OperationError, Policies, PolicyError, PolicyName, Stage, Store, Topic};
 
 /// The holder that reports name for the engine's pins.
 const ENGINE_PIN: &str = "Log::pin";
@@ -24,7 +24,7 @@ pub enum Skip {
     Policies(#[from] PolicyError),
     /// The logs could not be listed.
     #[error("cannot list logs: {0}; retention and compaction are paused")]
-    Inventory(#[from] VerbError),
+    Inventory(#[from] OperationError),
 }
 
 impl Skip {

@@ -2,14 +2,14 @@
 
 use crate::decide::{AuthorityError, Standing};
 use std::fmt;
-use strandline::{Forgotten, VerbError};
+use strandline::{Forgotten, OperationError};
 
 /// Why a segment was not expired or rolled.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// The store returned an error.
     #[error(transparent)]
-    Store(#[from] VerbError),
+    Store(#[from] OperationError),
     /// The segment's status in the application's registry forbids deletion.
     #[error("the application reports the segment as {0}; it is kept until reported as known or unknown")]
     Standing(Standing),
@@ -45,8 +45,10 @@ impl Reply {
             Err(refused) => refused,
         };
         match refused {
-            Refused::Store(VerbError::NoSuchLog { .. } | VerbError::NoSuchSegment { .. }) => Reply::NoSuchSegment,
-            Refused::Store(VerbError::NotSealed { .. }) => Reply::SegmentActive,
+            Refused::Store(OperationError::NoSuchLog { .. } | OperationError::NoSuchSegment { .. }) => {
+                Reply::NoSuchSegment
+            }
+            Refused::Store(OperationError::NotSealed { .. }) => Reply::SegmentActive,
             Refused::Standing(Standing::Migrating) | Refused::Kept(Forgotten::Migrating) => Reply::Migrating,
             Refused::Kept(Forgotten::SegmentActive) => Reply::SegmentActive,
             Refused::Store(_) | Refused::Standing(_) | Refused::Kept(_) | Refused::Silent(_) => Reply::Other,
@@ -90,14 +92,14 @@ mod tests {
         let segment = SegmentId { log: log.clone(), seq: Seq::default() };
         let requested = Offset(0);
         let cases = [
-            (VerbError::NoSuchSegment { segment: segment.clone() }, Reply::NoSuchSegment),
-            (VerbError::NoSuchLog { log: log.clone() }, Reply::NoSuchSegment),
-            (VerbError::NotSealed { segment: segment.clone() }, Reply::SegmentActive),
-            (VerbError::NotOldest { segment: segment.clone(), oldest: segment }, Reply::Other),
-            (VerbError::OutOfRange { log, requested, start: requested, end: requested }, Reply::Other),
-            (VerbError::Overloaded { outstanding: 1, limit: 1 }, Reply::Other),
-            (VerbError::Closed, Reply::Other),
-            (VerbError::ShardGone, Reply::Other),
+            (OperationError::NoSuchSegment { segment: segment.clone() }, Reply::NoSuchSegment),
+            (OperationError::NoSuchLog { log: log.clone() }, Reply::NoSuchSegment),
+            (OperationError::NotSealed { segment: segment.clone() }, Reply::SegmentActive),
+            (OperationError::NotOldest { segment: segment.clone(), oldest: segment }, Reply::Other),
+            (OperationError::OutOfRange { log, requested, start: requested, end: requested }, Reply::Other),
+            (OperationError::Overloaded { outstanding: 1, limit: 1 }, Reply::Other),
+            (OperationError::Closed, Reply::Other),
+            (OperationError::ShardGone, Reply::Other),
         ];
         let cases = cases.map(|(error, reply)| (Refused::Store(error), reply));
         let silent = Refused::Silent(AuthorityError { reason: "timed out".to_owned() });

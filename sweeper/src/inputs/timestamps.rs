@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use strandline::id::SegmentId;
 use strandline::pending::block_until;
 use strandline::segment::time::Latest;
-use strandline::{Log, LogId, ReadError, Store, Time, VerbError};
+use strandline::{Log, LogId, OperationError, ReadError, Store, Time};
 
 /// The timeout for reads, which may go to a bucket. A later pass reads the rest.
 const READ_WAIT: Duration = Duration::from_secs(2);
@@ -37,7 +37,7 @@ pub(crate) fn apply<'a>(
     store: &Store,
     pass_ms: u64,
     logs: impl IntoIterator<Item = &'a mut KeptLog>,
-) -> Result<(), VerbError> {
+) -> Result<(), OperationError> {
     let mut logs = Vec::from_iter(logs);
     if logs.is_empty() {
         return Ok(());

@@ -1,7 +1,7 @@
 //! The errors of a node.
 
 use strandline::{
-    AppendError, AuditedRefusal, BatchError, CloseError, LogError, OpenError, PolicyError, ReadError, VerbError,
+    AppendError, AuditedRefusal, BatchError, CloseError, LogError, OpenError, OperationError, PolicyError, ReadError,
 };
 
 /// A result with [`NodeError`].
@@ -25,7 +25,7 @@ pub enum NodeError {
     Log(#[from] LogError),
     /// Listing, trimming or deleting failed.
     #[error(transparent)]
-    Operation(#[from] VerbError),
+    Operation(#[from] OperationError),
     /// A policy was rejected.
     #[error(transparent)]
     Policy(#[from] PolicyError),

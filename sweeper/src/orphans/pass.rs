@@ -15,7 +15,7 @@ use crate::runtime::stopping::Stopping;
 use crate::runtime::worker::Pass;
 use std::time::{Duration, Instant};
 use strandline::cooperate::drop_gradually;
-use strandline::{DiskError, GivenUp, LetGo, OrphanError, Removed, Store};
+use strandline::{DiskError, OrphanError, PurgeReport, QuarantineOutcome, Removed, Store};
 
 /// Settings of an orphan pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -204,7 +204,7 @@ impl OrphanSweep {
             failures: Vec::new(),
             left_out: found.left_out + review.left_out,
             brake: review.brake,
-            let_go: LetGo::default(),
+            let_go: PurgeReport::default(),
             trash_failed: None,
             resting: 0,
             removal: Removed::default(),
@@ -255,7 +255,7 @@ impl OrphanSweep {
             of_segments.map(|one| quarantine_segment(store, one, list, hold_until_ms)).collect::<Vec<_>>();
         for (one, result) in unlisted.into_iter().zip(results).chain(listed.into_iter().zip(of_segments)) {
             match result {
-                Ok(GivenUp::Held(_) | GivenUp::Absent) => report.given_up.push(one),
+                Ok(QuarantineOutcome::Held(_) | QuarantineOutcome::Absent) => report.given_up.push(one),
                 Err(error) => {
                     let name = one.candidate.name;
                     self.attempts.failed(&name);
@@ -282,9 +282,9 @@ fn quarantine_segment(
     ready: &Ready,
     list: &LiveSegments,
     hold_until_ms: u64,
-) -> Result<GivenUp, OrphanError> {
+) -> Result<QuarantineOutcome, OrphanError> {
     // A segment without a listed file is already being deleted.
-    let Some(segment) = list.has(ready) else { return Ok(GivenUp::Absent) };
+    let Some(segment) = list.has(ready) else { return Ok(QuarantineOutcome::Absent) };
     let uid = list.uids.iter().find(|(_, listed)| *listed == segment).map(|(uid, _)| *uid);
-    uid.map_or(Ok(GivenUp::Absent), |uid| store.give_up_segment(segment, uid, hold_until_ms))
+    uid.map_or(Ok(QuarantineOutcome::Absent), |uid| store.give_up_segment(segment, uid, hold_until_ms))
 }

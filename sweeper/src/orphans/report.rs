@@ -5,7 +5,7 @@ use crate::decide::{self, Brake, Candidate, DirectoryName, HeldOrphan, Mode, Rea
 use std::collections::BTreeMap;
 use std::fmt;
 use strandline::id::SegmentId;
-use strandline::{LetGo, OrphanError, Removed};
+use strandline::{OrphanError, PurgeReport, Removed};
 
 /// A directory that could not be quarantined. It is retried after the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub struct OrphanReport {
     /// The removal cap deferred directories to a later interval.
     pub budget_spent: bool,
     /// The results of deleting orphans whose hold time had passed.
-    pub let_go: LetGo,
+    pub let_go: PurgeReport,
     /// The error that interrupted emptying the trash. The next pass retries.
     pub trash_failed: Option<OrphanError>,
     /// Orphans in the trash awaiting a retry after a failed deletion.

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use strandline::cooperate::yield_every;
 use strandline::id::SegmentId;
 use strandline::layout::candidate_ids;
-use strandline::{EntryKind, RootEntry, Sighted, Store};
+use strandline::{EntryKind, ObservedDirectory, RootEntry, Store};
 
 pub(crate) struct Scan<'a> {
     pub(crate) store: &'a Store,
@@ -46,6 +46,6 @@ fn inspect(scanner: &Scan<'_>, RootEntry { name, kind, ctime_ms }: RootEntry) ->
 }
 
 /// The state that the store checks again before it quarantines a directory.
-pub(crate) fn sighted(candidate: &Candidate) -> Sighted {
-    Sighted { evidence: candidate.evidence.clone(), ctime_ms: candidate.ctime_ms }
+pub(crate) fn sighted(candidate: &Candidate) -> ObservedDirectory {
+    ObservedDirectory { evidence: candidate.evidence.clone(), ctime_ms: candidate.ctime_ms }
 }

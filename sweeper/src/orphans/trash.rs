@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::collections::HashMap;
 use std::time::Instant;
 use strandline::id::Uid;
-use strandline::{LetGo, OrphanError, Removed, Store};
+use strandline::{OrphanError, PurgeReport, Removed, Store};
 
 /// Measured on the boot clock.
 const BACKOFF_MS: u64 = 5 * 60_000;
@@ -22,7 +22,7 @@ struct Retry {
 }
 
 pub(crate) struct Emptied {
-    pub(crate) deletions: LetGo,
+    pub(crate) deletions: PurgeReport,
     /// Entries awaiting a retry.
     pub(crate) awaiting_retry: usize,
     pub(crate) ended: Result<(), OrphanError>,
@@ -58,7 +58,7 @@ impl TrashCleaner {
         self.0.get(&uid).is_none_or(|retry| retry.until_ms <= boot_ms)
     }
 
-    fn note(&mut self, deletions: &LetGo, tried_ms: u64) {
+    fn note(&mut self, deletions: &PurgeReport, tried_ms: u64) {
         for uid in &deletions.gone {
             self.0.remove(uid);
         }
@@ -83,7 +83,7 @@ mod tests {
     #[test]
     fn each_failure_doubles_the_backoff_up_to_a_limit_and_success_resets_it() {
         let (mut cleaner, uid) = (TrashCleaner::default(), Uid(7));
-        let failed = LetGo { gone: Vec::new(), kept: vec![(uid, "it is busy".to_owned())] };
+        let failed = PurgeReport { gone: Vec::new(), kept: vec![(uid, "it is busy".to_owned())] };
         let mut now_ms = 1_000;
         for backoff_ms in [BACKOFF_MS, 2 * BACKOFF_MS, 4 * BACKOFF_MS, 8 * BACKOFF_MS] {
             assert!(cleaner.is_due(uid, now_ms));
@@ -94,9 +94,9 @@ mod tests {
         }
         (0..100).for_each(|_| cleaner.note(&failed, now_ms));
         assert!(cleaner.is_due(uid, now_ms + BACKOFF_MAX_MS) && !cleaner.is_due(uid, now_ms + BACKOFF_MAX_MS - 1));
-        cleaner.note(&LetGo::default(), now_ms + BACKOFF_MAX_MS);
+        cleaner.note(&PurgeReport::default(), now_ms + BACKOFF_MAX_MS);
         assert_eq!(cleaner.0[&uid].failures, 104, "one that was not tried has failed as often as before");
-        cleaner.note(&LetGo { gone: vec![uid], kept: Vec::new() }, now_ms);
+        cleaner.note(&PurgeReport { gone: vec![uid], kept: Vec::new() }, now_ms);
         assert!(cleaner.is_due(uid, now_ms) && cleaner.0.is_empty());
     }
 }

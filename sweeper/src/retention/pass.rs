@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use strandline::id::SegmentId;
 use strandline::pending::block_on;
 use strandline::scheduler::backlog::Work;
-use strandline::{Log, LogId, Store, VerbError};
+use strandline::{Log, LogId, OperationError, Store};
 
 /// How long a pass waits for seals that the store retries on a full disk.
 const SEAL_RETRY_WAIT: Duration = Duration::from_secs(5);
@@ -388,10 +388,10 @@ fn seal_for_space(source: &Source<'_>, segments: &[SegmentId]) -> Result<(Snapsh
 }
 
 /// Seals the active segment, without recreating a deleted log.
-fn roll_one(store: &Store, segment: &SegmentId) -> Result<(), VerbError> {
+fn roll_one(store: &Store, segment: &SegmentId) -> Result<(), OperationError> {
     match store.find(&segment.log.topic, segment.log.range)? {
         Some(log) => log.seal().wait().map(drop),
-        None => Err(VerbError::NoSuchLog { log: segment.log.clone() }),
+        None => Err(OperationError::NoSuchLog { log: segment.log.clone() }),
     }
 }
 
@@ -410,7 +410,7 @@ fn set_timers(store: &Store, timers: Vec<RollTimer>, report: &mut Report) {
         let age = timer.segment_max_age_ms.map(Duration::from_millis);
         match store.set_segment_max_age(&timer.log, age).wait() {
             Ok(()) => report.timers.push(timer),
-            Err(VerbError::NoSuchLog { .. }) => {}
+            Err(OperationError::NoSuchLog { .. }) => {}
             Err(error) => report.timers_failed.push((timer.log, error)),
         }
     }
@@ -505,7 +505,7 @@ mod tests {
         drop(store.log(&log.topic, log.range).expect("a log"));
         store.delete_topic(&log.topic).expect("deleted");
         let rolled = roll_one(&store, &SegmentId { log: log.clone(), seq: Seq::default() });
-        assert_eq!(rolled, Err(VerbError::NoSuchLog { log: log.clone() }));
+        assert_eq!(rolled, Err(OperationError::NoSuchLog { log: log.clone() }));
         let mut report = Report::new(Now::trusted(1), &Plan::default());
         set_timers(&store, vec![RollTimer { log, segment_max_age_ms: None }], &mut report);
         assert!(report.timers.is_empty() && report.timers_failed.is_empty(), "{report}");

@@ -6,7 +6,7 @@ use crate::inputs::reply::{Refused, Reply};
 use std::collections::BTreeMap;
 use std::fmt;
 use strandline::id::SegmentId;
-use strandline::{LogId, Removed, Topic, VerbError};
+use strandline::{LogId, OperationError, Removed, Topic};
 
 /// The name from earlier releases.
 pub use self::SegmentOperation as Doing;
@@ -114,7 +114,7 @@ pub struct Report {
     /// Logs whose roll age was updated.
     pub timers: Vec<RollTimer>,
     /// Logs whose roll age could not be updated. The next pass retries.
-    pub timers_failed: Vec<(LogId, VerbError)>,
+    pub timers_failed: Vec<(LogId, OperationError)>,
     /// Failed expiries and rolls.
     pub failures: Vec<Failure>,
     /// Topics bound to an undefined policy.

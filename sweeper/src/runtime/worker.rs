@@ -422,7 +422,7 @@ mod tests {
     use super::*;
     use crate::retention::pass::{Skip, Sweep};
     use std::sync::atomic::{AtomicU64, Ordering};
-    use strandline::VerbError;
+    use strandline::OperationError;
     use tracing::span::{Attributes, Id, Record};
     use tracing::{Event, Metadata, Subscriber};
 
@@ -458,18 +458,18 @@ mod tests {
         let skip = |error| Some(Err(Skip::Inventory(error)));
         tracing::subscriber::with_default(EventCounter(logged.clone()), || {
             for passed in 1..=10 {
-                let error = VerbError::Overloaded { outstanding: passed, limit: 1 };
+                let error = OperationError::Overloaded { outstanding: passed, limit: 1 };
                 state.note_pass(skip(error), Duration::ZERO);
             }
             assert_eq!(logged.load(Ordering::SeqCst), 1);
             let policies = Skip::Policies(strandline::PolicyError::Closed);
             state.note_pass(Some(Err(policies)), Duration::ZERO);
-            state.note_pass(skip(VerbError::Closed), Duration::ZERO);
+            state.note_pass(skip(OperationError::Closed), Duration::ZERO);
             assert_eq!(logged.load(Ordering::SeqCst), 2, "another cause, and the first one again");
             let report =
                 crate::retention::report::Report::new(crate::decide::Now::trusted(1), &crate::decide::Plan::default());
             state.note_pass(Some(Ok(report)), Duration::ZERO);
-            state.note_pass(skip(VerbError::Closed), Duration::ZERO);
+            state.note_pass(skip(OperationError::Closed), Duration::ZERO);
             assert_eq!(logged.load(Ordering::SeqCst), 3);
         });
         let skipped: Vec<_> = state.metrics.skipped.into_iter().collect();

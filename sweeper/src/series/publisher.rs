@@ -44,7 +44,7 @@ impl Publisher {
     pub(crate) fn publish_all<'a>(
         &mut self,
         stores: impl Iterator<Item = (&'a Store, Option<&'a Sweeper>)>,
-        inventory: Result<Inventory, strandline::VerbError>,
+        inventory: Result<Inventory, strandline::OperationError>,
     ) {
         if !self.described {
             SERIES.iter().for_each(s::Series::describe);

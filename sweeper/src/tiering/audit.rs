@@ -9,18 +9,18 @@ use strandline::id::{SegmentId, StoreId};
 use strandline::manifest::state::{SegmentRecord, State};
 use strandline::pending::block_on;
 use strandline::remote::{Bucket, RemoteError};
-use strandline::view::{ListedKey, Picture};
+use strandline::view::{ListedKey, StoreListing};
 use strandline::{Store, Topic};
 
 /// Checks without writing that a bucket can be reached and, given a store's manifest, that it is that store's.
 ///
 /// # Errors
 /// The bucket is unavailable, or the store does not own the prefix.
-pub fn check(bucket: &dyn Bucket, manifest: Option<&Picture>) -> Result<(), RemoteError> {
+pub fn check(bucket: &dyn Bucket, manifest: Option<&StoreListing>) -> Result<(), RemoteError> {
     block_on(async {
         bucket.list(CATALOG_DIRECTORY).try_next().await?;
-        let Some(picture) = manifest else { return Ok(()) };
-        Owner::verify(bucket, picture.store, &picture.state).await.map(drop)
+        let Some(listing) = manifest else { return Ok(()) };
+        Owner::verify(bucket, listing.store, &listing.state).await.map(drop)
     })
 }
 
@@ -53,11 +53,11 @@ async fn read_catalog(bucket: &dyn Bucket, store: StoreId) -> Result<Option<(Sta
 /// A request failed.
 pub fn check_catalog(
     bucket: &dyn Bucket,
-    picture: &Picture,
+    listing: &StoreListing,
     keys: &[ListedKey],
 ) -> Result<CatalogProblems, RemoteError> {
-    let Some((catalog, damaged)) = block_on(read_catalog(bucket, picture.store))? else {
-        let has_uploads = picture.state.records().any(|(_, record)| record.tier.location.is_uploaded());
+    let Some((catalog, damaged)) = block_on(read_catalog(bucket, listing.store))? else {
+        let has_uploads = listing.state.records().any(|(_, record)| record.tier.location.is_uploaded());
         return Ok(CatalogProblems {
             damaged: Vec::from_iter(has_uploads.then(|| OWNER_KEY.to_owned())),
             lost_keys: Vec::new(),
@@ -65,7 +65,7 @@ pub fn check_catalog(
     };
     let absent = catalog.keys.iter().filter(|listed| keys.iter().all(|key| key.id != listed.wrapped.id));
     let lost_keys =
-        absent.map(|key| key.topic.clone()).filter(|topic| picture.state.continues(&catalog, topic)).collect();
+        absent.map(|key| key.topic.clone()).filter(|topic| listing.state.continues(&catalog, topic)).collect();
     Ok(CatalogProblems { damaged, lost_keys })
 }
 

@@ -7,7 +7,7 @@ use super::report::TierReport;
 use super::upload::{Uploader, upload_again};
 use futures_util::{StreamExt, stream};
 use std::collections::BTreeMap;
-use strandline::VerbError;
+use strandline::OperationError;
 use strandline::id::{SegmentId, Uid};
 use strandline::manifest::state::{SegmentRecord, State};
 use strandline::remote::RemoteErrorKind;
@@ -37,7 +37,7 @@ impl Evictor {
         catalog: &State,
         uploader: &Uploader,
         report: &mut TierReport,
-    ) -> Result<Vec<Due<'a>>, VerbError> {
+    ) -> Result<Vec<Due<'a>>, OperationError> {
         let mut due = Vec::new();
         for ListedLog { id, log, segments, .. } in input.logs(state, catalog) {
             let indexes = log.evictions(&input.now, input.is_short_of_space);
@@ -103,7 +103,7 @@ impl Evictor {
         while let Some(result) = evictions.next().await {
             match result {
                 Ok(count) => report.evicted += count as u64,
-                Err(VerbError::NoSuchLog { .. }) => {}
+                Err(OperationError::NoSuchLog { .. }) => {}
                 Err(error) => report.fail(error),
             }
         }

@@ -5,7 +5,7 @@ use super::objects;
 use super::report::TierReport;
 use super::upload::upload_again;
 use std::collections::BTreeMap;
-use strandline::VerbError;
+use strandline::OperationError;
 use strandline::format::object::Objects;
 use strandline::id::SegmentId;
 use strandline::manifest::state::State;
@@ -33,8 +33,8 @@ impl Healer {
             match input.tiers.heal(&segment, predecessor(&segment, state, catalog)).await {
                 Ok(healed) if healed.rot.is_empty() => {}
                 Ok(_) => tracing::warn!(%segment, "rebuilt a corrupt segment from its copy in the bucket"),
-                Err(error @ VerbError::Damaged { .. }) => report.fail(error),
-                Err(error @ (VerbError::Disk(_) | VerbError::Overloaded { .. })) => {
+                Err(error @ OperationError::Damaged { .. }) => report.fail(error),
+                Err(error @ (OperationError::Disk(_) | OperationError::Overloaded { .. })) => {
                     self.waiting.insert(segment, boot_ms + RETRY_MS);
                     report.fail(error);
                 }

@@ -15,7 +15,7 @@ use crate::decide::{LeftoverSightings, Mode};
 use crate::inputs::clock::SharedClock;
 use crate::runtime::stopping::Stopping;
 use futures_util::{StreamExt, stream};
-use strandline::VerbError;
+use strandline::OperationError;
 use strandline::format::remote_entry::RemoteEntry;
 use strandline::id::StoreId;
 use strandline::manifest::state::State;
@@ -141,7 +141,7 @@ impl TierSweep {
         Ok(())
     }
 
-    async fn read_state(&mut self, input: PassInput<'_>) -> Result<(StoreId, State), VerbError> {
+    async fn read_state(&mut self, input: PassInput<'_>) -> Result<(StoreId, State), OperationError> {
         let (store, state) = input.tiers.state().await?;
         self.uploader.retain(&state, (input.boot_ms)());
         let next = TierStatus::of(&state, input.policies, input.defaults);

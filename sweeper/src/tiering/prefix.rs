@@ -6,11 +6,11 @@ use futures_util::{StreamExt, TryStreamExt};
 use strandline::format::object::{OWNER_KEY, SEGMENTS_DIRECTORY, parse_key};
 use strandline::format::remote_entry::Claim;
 use strandline::remote::{Bucket, RemoteError};
-use strandline::{LogId, Store, VerbError};
+use strandline::{LogId, OperationError, Store};
 
 const KEYS_PER_REQUEST: usize = 1_000;
 
-pub(crate) async fn claim_of(store: &Store) -> Result<Option<Claim>, VerbError> {
+pub(crate) async fn claim_of(store: &Store) -> Result<Option<Claim>, OperationError> {
     let any = LogId { topic: crate::internal::topic(crate::internal::OFFSETS_TOPIC), range: Default::default() };
     Ok(store.tiers().state_of(Some(any)).await?.1.remote.claim)
 }

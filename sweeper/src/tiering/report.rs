@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use strandline::remote::RemoteError;
-use strandline::{OpenError, PolicyError, Topic, VerbError};
+use strandline::{OpenError, OperationError, PolicyError, Topic};
 
 /// An error of tiered storage.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -14,7 +14,7 @@ pub enum TierError {
     Remote(#[from] RemoteError),
     /// The store could not read a segment or record a step.
     #[error(transparent)]
-    Store(#[from] VerbError),
+    Store(#[from] OperationError),
     /// The policies could not be read.
     #[error(transparent)]
     Policies(#[from] PolicyError),

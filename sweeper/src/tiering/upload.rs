@@ -16,7 +16,7 @@ use strandline::manifest::state::{SegmentRecord, State};
 use strandline::remote::{Condition, Location};
 use strandline::scheduler::backlog::Work;
 use strandline::segment::export::Export;
-use strandline::{Tiers, VerbError};
+use strandline::{OperationError, Tiers};
 
 /// A part that takes longer than this halves the upload window.
 const SLOW_PART_MS: u64 = 5_000;
@@ -50,7 +50,7 @@ struct Upload {
     /// The segment's objects and the entry that marks it as uploaded. Set once the whole segment was read.
     read: Option<(Objects, RemoteEntry)>,
     /// Why it could not be read, and when to try again.
-    unreadable: Option<(VerbError, u64)>,
+    unreadable: Option<(OperationError, u64)>,
     /// The sequence number of its latest failure, which moves its log to the back of the queue.
     failure: u64,
 }
@@ -81,7 +81,7 @@ impl Uploader {
         self.completed_ms.contains_key(uid)
     }
 
-    pub fn read_error(&self) -> Option<VerbError> {
+    pub fn read_error(&self) -> Option<OperationError> {
         self.uploads.values().find_map(|upload| upload.unreadable.clone()).map(|(error, _)| error)
     }
 
@@ -102,7 +102,7 @@ impl Uploader {
         state: &State,
         catalog: &State,
         report: &mut TierReport,
-    ) -> Result<Vec<(SegmentId, Uid)>, VerbError> {
+    ) -> Result<Vec<(SegmentId, Uid)>, OperationError> {
         let boot_ms = (input.boot_ms)();
         let limit = input.limits.segments_per_pass;
         self.uploads
@@ -155,7 +155,7 @@ impl Uploader {
         term: u16,
         catalog: &State,
         report: &mut TierReport,
-    ) -> Result<(), VerbError> {
+    ) -> Result<(), OperationError> {
         input.tiers.commit(wanted.iter().map(|(segment, uid)| started(segment, *uid, term))).await?;
         // Reread the state. Only segments that still existed at the commit get their objects deleted on removal.
         let (store, state) = input.tiers.state().await?;
@@ -277,7 +277,7 @@ pub(super) async fn upload_again(
     report.note(restart(input.tiers, segments).await);
 }
 
-pub(super) async fn restart(tiers: &Tiers, segments: &[(SegmentId, &SegmentRecord)]) -> Result<(), VerbError> {
+pub(super) async fn restart(tiers: &Tiers, segments: &[(SegmentId, &SegmentRecord)]) -> Result<(), OperationError> {
     for some in segments.chunks(ENTRIES_MAX) {
         tiers.commit(some.iter().map(|(segment, record)| started(segment, record.uid, record.tier.term))).await?;
     }

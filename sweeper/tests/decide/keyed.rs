@@ -4,8 +4,8 @@ use super::common::{log_id, seq};
 use strandline::format::batch::BatchHeader;
 use strandline::format::record::{Record, Records, encode};
 use strandline::id::{SegmentId, Seq};
-use strandline::{Merge, Offset, Rewritten, SharedSieve, Sieve, Sifted, VerbError};
-use strandline_disk::{DiskError, Errno, Position, Verb};
+use strandline::{CompactionFilter, Merge, Offset, OperationError, Rewritten, SharedFilter, Sifted};
+use strandline_disk::{DiskError, Errno, OperationKind, Position};
 use strandline_sweeper::cleaning::CleanerStorage;
 use strandline_sweeper::decide::{Segment, State};
 use strandline_sweeper::stopping::Stopping;
@@ -93,7 +93,7 @@ impl KeyedLog {
 }
 
 /// Filters a batch. Returns its remaining records with their tombstone horizon, or `None` if none remain.
-fn filter_batch(batch: &KeyedBatch, filter: &mut dyn Sieve, sifted: &mut Sifted) -> Option<KeyedBatch> {
+fn filter_batch(batch: &KeyedBatch, filter: &mut dyn CompactionFilter, sifted: &mut Sifted) -> Option<KeyedBatch> {
     sifted.batches += 1;
     sifted.bytes += 100;
     let mut payload = Vec::new();
@@ -128,7 +128,10 @@ fn filter_batch(batch: &KeyedBatch, filter: &mut dyn Sieve, sifted: &mut Sifted)
 }
 
 /// Filters segments, and returns the remaining batches.
-fn filter_segments(segments: &[KeyedSegment], filter: &mut dyn Sieve) -> Result<(Sifted, Vec<KeyedBatch>), VerbError> {
+fn filter_segments(
+    segments: &[KeyedSegment],
+    filter: &mut dyn CompactionFilter,
+) -> Result<(Sifted, Vec<KeyedBatch>), OperationError> {
     filter.restart();
     let (mut sifted, mut left) = (Sifted::default(), Vec::new());
     for segment in segments {
@@ -140,13 +143,13 @@ fn filter_segments(segments: &[KeyedSegment], filter: &mut dyn Sieve) -> Result<
     Ok((sifted, left))
 }
 
-fn damaged(segment: &KeyedSegment) -> VerbError {
+fn damaged(segment: &KeyedSegment) -> OperationError {
     let segment = SegmentId { log: log_id("t", 0), seq: segment.segment.seq };
-    VerbError::Damaged { segment, position: Position(4_096) }
+    OperationError::Damaged { segment, position: Position(4_096) }
 }
 
 impl CleanerStorage for KeyedLog {
-    fn sift(&mut self, segment: Seq, from: Offset, filter: &SharedSieve) -> Result<Option<Sifted>, VerbError> {
+    fn sift(&mut self, segment: Seq, from: Offset, filter: &SharedFilter) -> Result<Option<Sifted>, OperationError> {
         let true = self.step() else { return Ok(None) };
         let Some(at) = self.position(&[segment]) else { return Ok(None) };
         let (segment, mut filter) = (&self.segments[at], filter.lock().expect("whole"));
@@ -163,11 +166,11 @@ impl CleanerStorage for KeyedLog {
         if segment.is_damaged { Err(damaged(segment)) } else { Ok(Some(sifted)) }
     }
 
-    fn rewrite(&mut self, segments: &[Seq], filter: &SharedSieve, merge: Merge) -> Result<Rewritten, VerbError> {
+    fn rewrite(&mut self, segments: &[Seq], filter: &SharedFilter, merge: Merge) -> Result<Rewritten, OperationError> {
         let true = self.step() else { return Ok(Rewritten::Stopped) };
         let Some(at) = self.position(segments) else { return Ok(Rewritten::Changed) };
         if self.is_full && segments.len() > 1 {
-            return Err(DiskError::new(Verb::Allocate, "data.1", Errno::NOSPC).into());
+            return Err(DiskError::new(OperationKind::Allocate, "data.1", Errno::NOSPC).into());
         }
         let mut filter = filter.lock().expect("whole");
         // Scan once to detect changes and again to write. The store may then merge fewer segments than requested.

@@ -8,7 +8,8 @@ use std::time::Duration;
 use strandline::format::batch::BatchHeader;
 use strandline::policy::{Bound, Policy, PolicyName};
 use strandline::{
-    Cleanup, Config, Merge, Offset, Record, Rewritten, SegmentState, SharedSieve, Sieve, Store, StoredRecord, VerbError,
+    Cleanup, CompactionFilter, Config, Merge, Offset, OperationError, Record, Rewritten, SegmentState, SharedFilter,
+    Store, StoredRecord,
 };
 use strandline_sweeper::cleaning::Ended;
 use strandline_sweeper::clock;
@@ -98,7 +99,7 @@ fn open(root: &tempfile::TempDir) -> Store {
 /// A compaction filter that keeps every record.
 struct KeepAll;
 
-impl Sieve for KeepAll {
+impl CompactionFilter for KeepAll {
     fn begin(&mut self, _: &BatchHeader, _: bool) {}
 
     fn keeps(&mut self, _: &StoredRecord<'_>) -> bool {
@@ -108,7 +109,7 @@ impl Sieve for KeepAll {
 
 struct Panics;
 
-impl Sieve for Panics {
+impl CompactionFilter for Panics {
     fn begin(&mut self, _: &BatchHeader, _: bool) {}
 
     fn keeps(&mut self, _: &StoredRecord<'_>) -> bool {
@@ -199,7 +200,7 @@ fn pinned_records_supersede_nothing_even_if_pinned_during_the_pass() {
     // Pin the log after the compaction has selected all its segments.
     let (compacting, info) = store.compacting(&log_id("t")).expect("a log");
     let seqs: Vec<_> = info.segments.iter().filter(|one| one.sealed_at_ms.is_some()).map(|one| one.seq).collect();
-    let filter: SharedSieve = Arc::new(Mutex::new(KeepAll));
+    let filter: SharedFilter = Arc::new(Mutex::new(KeepAll));
     let rewrite = || compacting.rewrite_while(&seqs[..1], &filter, Merge::Always, || true, |_| true).expect("no error");
     let pin = log(&store, "t").pin(info.bounds.end.plus(0)).expect("pinned");
     assert!(matches!(rewrite(), Rewritten::Done { .. }), "the pin is after all segments");
@@ -215,9 +216,9 @@ fn a_sieve_that_panics_changes_nothing_and_removal_goes_on() {
     rounds(&store, "t", 4, 5);
     let (compacting, info) = store.compacting(&log_id("t")).expect("a log");
     let seqs: Vec<_> = info.segments.iter().take(2).map(|one| one.seq).collect();
-    let rewrite = |filter: SharedSieve| compacting.rewrite_while(&seqs, &filter, Merge::Always, || true, |_| true);
+    let rewrite = |filter: SharedFilter| compacting.rewrite_while(&seqs, &filter, Merge::Always, || true, |_| true);
     let panicked = rewrite(Arc::new(Mutex::new(Panics)));
-    assert!(matches!(panicked, Err(VerbError::SievePanicked { offset: Offset(0), .. })), "{panicked:?}");
+    assert!(matches!(panicked, Err(OperationError::SievePanicked { offset: Offset(0), .. })), "{panicked:?}");
     assert!(matches!(rewrite(Arc::new(Mutex::new(KeepAll))), Ok(Rewritten::Done { .. })));
     assert_eq!(records(&store, "t", 0), 20);
 }
@@ -498,7 +499,7 @@ fn cp_03_a_log_with_more_keys_than_the_map_fits_is_compacted_incrementally() {
 /// A compaction filter that blocks until it is signalled, and keeps every record.
 struct Blocks(std::sync::mpsc::Receiver<()>);
 
-impl Sieve for Blocks {
+impl CompactionFilter for Blocks {
     fn begin(&mut self, _: &BatchHeader, _: bool) {
         // Dropping the sender also unblocks it.
         let _ = self.0.recv();
@@ -515,7 +516,7 @@ fn cp_09_appends_reads_and_trims_continue_while_a_compaction_is_blocked() {
     let store = open(&root);
     rounds(&store, "t", 100, 1);
     let (unblock, waits) = std::sync::mpsc::channel();
-    let filter: SharedSieve = Arc::new(Mutex::new(Blocks(waits)));
+    let filter: SharedFilter = Arc::new(Mutex::new(Blocks(waits)));
     let seqs: Vec<_> = info(&store, "t").segments.iter().skip(90).take(3).map(|segment| segment.seq).collect();
     std::thread::scope(|scope| {
         let held_up = scope.spawn(|| {

@@ -11,8 +11,8 @@ use strandline::host::Host;
 use strandline::id::{SegmentId, Seq};
 use strandline::pending::Answer;
 use strandline::{
-    Cleanup, Config, ForgetFailed, Forgotten, GivenUp, HostForgotten, HostStandings, Log, LogId, LookupFailed,
-    OrphanError, Record, Refusal, SharedHost, Standing, Store, VerbError,
+    Cleanup, Config, ForgetFailed, Forgotten, HostForgotten, HostStandings, Log, LogId, LookupFailed, OperationError,
+    OrphanError, QuarantineOutcome, Record, Refusal, SharedHost, Standing, Store,
 };
 use strandline_sweeper::cleaning::Ended;
 use strandline_sweeper::clock;
@@ -259,15 +259,15 @@ fn a_segment_that_somebody_holds_or_that_is_not_the_oldest_stays() {
     let uid = |seq| listed.segments.iter().find(|(segment, _)| *segment == id("mine", seq)).expect("listed").1;
     let quarantine = |seq, uid| store.give_up_segment(&id("mine", seq), uid, 5);
     let refused = quarantine(1, uid(1)).expect_err("there is an older one");
-    assert_eq!(refused, OrphanError::Verb(VerbError::NotOldest { segment: id("mine", 1), oldest: id("mine", 0) }));
+    assert_eq!(refused, OrphanError::Verb(OperationError::NotOldest { segment: id("mine", 1), oldest: id("mine", 0) }));
     assert!(matches!(quarantine(0, uid(1)), Err(OrphanError::Changed { .. })));
     let pin = log.pin(strandline::Offset(0)).expect("a pin");
     assert_eq!(quarantine(0, uid(0)), Err(OrphanError::Pinned { segment: id("mine", 0) }));
     drop(pin);
     let shrinks = |response: &Result<_, OrphanError>| matches!(response, Err(OrphanError::Changed { .. }));
     let given_up = std::iter::repeat_with(|| quarantine(0, uid(0))).find(|response| !shrinks(response));
-    assert_eq!(given_up, Some(Ok(GivenUp::Held(uid(0)))));
-    assert_eq!(quarantine(0, uid(0)), Ok(GivenUp::Absent));
+    assert_eq!(given_up, Some(Ok(QuarantineOutcome::Held(uid(0)))));
+    assert_eq!(quarantine(0, uid(0)), Ok(QuarantineOutcome::Absent));
     assert_eq!(append(&log), Ok(()));
 }
 

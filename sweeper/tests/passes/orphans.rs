@@ -6,7 +6,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use strandline::id::{SegmentId, Seq, Uid};
-use strandline::{Config, Evidence, GivenUp, Log, LogId, OpenError, OrphanError, RangeNumber, Record, Sighted, Store};
+use strandline::{
+    Config, Evidence, Log, LogId, ObservedDirectory, OpenError, OrphanError, QuarantineOutcome, RangeNumber, Record,
+    Store,
+};
 use strandline_sweeper::clock;
 use strandline_sweeper::decide::{Brake, ClockGuard, Mode, Reading, Reported, ReviewLimits, Skipped, WhyHeld};
 use strandline_sweeper::orphans::{OrphanLimits, OrphanReport, OrphanSkip, OrphanSweep};
@@ -212,13 +215,13 @@ fn os_02_what_was_seen_is_compared_with_what_is_there_when_it_goes() {
         let entries = store.survey_root().expect("listed");
         entries.into_iter().find(|entry| entry.name == name).expect("there").ctime_ms
     };
-    let seen = Sighted { evidence: evidence.clone(), ctime_ms: entry(&orphan) };
-    let refuse = |name: &str, seen: Sighted| store.give_up_directory(name, seen, 1).expect_err("refused");
-    let later = Sighted { ctime_ms: seen.ctime_ms + 1, ..seen.clone() };
+    let seen = ObservedDirectory { evidence: evidence.clone(), ctime_ms: entry(&orphan) };
+    let refuse = |name: &str, seen: ObservedDirectory| store.give_up_directory(name, seen, 1).expect_err("refused");
+    let later = ObservedDirectory { ctime_ms: seen.ctime_ms + 1, ..seen.clone() };
     assert!(matches!(refuse(&orphan, later), OrphanError::Changed { .. }));
-    let empty = Sighted { evidence: Evidence::Empty, ..seen.clone() };
+    let empty = ObservedDirectory { evidence: Evidence::Empty, ..seen.clone() };
     assert!(matches!(refuse(&orphan, empty), OrphanError::Changed { .. }));
-    let live = Sighted { evidence, ctime_ms: entry("kept-r0-s0") };
+    let live = ObservedDirectory { evidence, ctime_ms: entry("kept-r0-s0") };
     let known = OrphanError::Known { name: "kept-r0-s0".to_owned(), segment: id("kept", 0) };
     assert_eq!(refuse("kept-r0-s0", live), known);
     assert!(matches!(refuse("trash", seen.clone()), OrphanError::Foreign { .. }));
@@ -226,10 +229,10 @@ fn os_02_what_was_seen_is_compared_with_what_is_there_when_it_goes() {
     // Copy a live segment to an unknown name.
     copy(&fixture.path("kept-r0-s0"), &fixture.path("kept-r7-s0"));
     let copied = store.evidence_in("kept-r7-s0".as_ref()).expect("there");
-    let copied = Sighted { evidence: copied, ctime_ms: entry("kept-r7-s0") };
+    let copied = ObservedDirectory { evidence: copied, ctime_ms: entry("kept-r7-s0") };
     assert!(matches!(refuse("kept-r7-s0", copied), OrphanError::Foreign { .. }));
     assert_eq!(fixture.trash(), [""; 0]);
-    assert!(matches!(store.give_up_directory(&orphan, seen, 1), Ok(GivenUp::Held(_))));
+    assert!(matches!(store.give_up_directory(&orphan, seen, 1), Ok(QuarantineOutcome::Held(_))));
 }
 
 #[test]
@@ -378,8 +381,8 @@ fn os_10_crash_leftovers_are_removed_and_other_entries_are_kept() {
 #[test]
 fn os_11_quarantining_an_absent_directory_is_not_an_error() {
     let fixture = OrphanFixture::new();
-    let seen = Sighted { evidence: Evidence::Empty, ctime_ms: 1 };
-    assert_eq!(fixture.store().give_up_directory("gone-r0-s0", seen, 1), Ok(GivenUp::Absent));
+    let seen = ObservedDirectory { evidence: Evidence::Empty, ctime_ms: 1 };
+    assert_eq!(fixture.store().give_up_directory("gone-r0-s0", seen, 1), Ok(QuarantineOutcome::Absent));
     assert_eq!(fixture.store().held_orphans(), Ok(vec![]));
 }
 
@@ -432,7 +435,7 @@ fn an_older_file_beside_one_that_is_in_use_keeps_its_directory() {
     fs::copy(fixture.path("kept-r0-s0/data.0"), &mine).expect("copied");
     let entries = store.survey_root().expect("listed");
     let ctime_ms = entries.into_iter().find(|entry| entry.name == *orphan).expect("there").ctime_ms;
-    let seen = Sighted { evidence: store.evidence_in(orphan.as_ref()).expect("there"), ctime_ms };
+    let seen = ObservedDirectory { evidence: store.evidence_in(orphan.as_ref()).expect("there"), ctime_ms };
     let error = store.give_up_directory(&orphan, seen, 1).expect_err("it holds a live file");
     assert!(matches!(&error, OrphanError::LiveUid { segment, .. } if *segment == id("kept", 0)), "{error}");
     fixture.pass();
@@ -532,10 +535,10 @@ fn a_second_directory_of_a_uid_that_waits_is_a_copy_and_stays() {
     let seen = |name: &str| {
         let entries = store.survey_root().expect("listed");
         let ctime_ms = entries.into_iter().find(|entry| entry.name == name).expect("there").ctime_ms;
-        Sighted { evidence: store.evidence_in(name.as_ref()).expect("there"), ctime_ms }
+        ObservedDirectory { evidence: store.evidence_in(name.as_ref()).expect("there"), ctime_ms }
     };
     let held = store.give_up_directory(&orphan, seen(&orphan), 5).expect("quarantined");
-    let GivenUp::Held(uid) = held else { panic!("{held:?}") };
+    let QuarantineOutcome::Held(uid) = held else { panic!("{held:?}") };
     fs::rename(fixture.root.path().join("copy"), fixture.path(&orphan)).expect("moved");
     let copy = OrphanError::Copy { name: orphan.clone(), uid };
     assert_eq!(store.give_up_directory(&orphan, seen(&orphan), 5), Err(copy));

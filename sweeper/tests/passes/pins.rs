@@ -3,7 +3,7 @@
 use super::common::*;
 use std::sync::Barrier;
 use strandline::policy::{Bound, Policy, PolicyName};
-use strandline::{Config, Log, Offset, Store, VerbError};
+use strandline::{Config, Log, Offset, OperationError, Store};
 use strandline_sweeper::clock::{self, SharedClock};
 use strandline_sweeper::compact::CompactLimits;
 use strandline_sweeper::decide::{Fate, Schedule};
@@ -120,7 +120,7 @@ fn a_pin_that_races_a_pass_either_fails_or_holds() {
         });
         match pin {
             Ok(_pin) => assert!(is_readable(&log, from), "round {round}"),
-            Err(error) => assert!(matches!(error, VerbError::OutOfRange { .. }), "{error}"),
+            Err(error) => assert!(matches!(error, OperationError::OutOfRange { .. }), "{error}"),
         }
     }
 }

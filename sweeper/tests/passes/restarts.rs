@@ -9,7 +9,7 @@ use strandline::id::{SegmentId, Seq};
 use strandline::manifest::page::Page;
 use strandline::manifest::state::State;
 use strandline::policy::{Bound, Policy};
-use strandline::{Config, Gate, Offset, Store, VerbError};
+use strandline::{Config, Gate, Offset, OperationError, Store};
 use strandline_disk::{BLOCK, HostClock};
 use strandline_sweeper::decide::Hold;
 use strandline_sweeper::pass::Limits;
@@ -189,7 +189,7 @@ fn data_with_a_future_seal_time_expires_after_restamping() {
     assert_eq!(report.stamps_ahead.len(), 1, "{report}");
     clock.set_ahead(6 * MINUTE as i64);
     let held = sweeper.restamp_seal(&segment("t", 0), "ops").expect_err("the clock is held");
-    assert!(matches!(held, VerbError::ClockHeld { .. }), "{held}");
+    assert!(matches!(held, OperationError::ClockHeld { .. }), "{held}");
     clock.set_ahead(0);
     let restamped = sweeper.restamp_seal(&segment("t", 0), "ops").expect("restamped");
     assert!(restamped.unaudited.is_none() && restamped.sealed_at_ms.abs_diff(store.now().wall_ms) < MINUTE);
@@ -198,7 +198,7 @@ fn data_with_a_future_seal_time_expires_after_restamping() {
     store.policies().define("t", aged(0), "test").expect("defined");
     until("it is gone", || segments(&store, "t") == 1);
     let gone = sweeper.restamp_seal(&segment("t", 0), "ops").expect_err("it is gone");
-    assert!(matches!(gone, VerbError::NoSuchSegment { .. }), "{gone}");
+    assert!(matches!(gone, OperationError::NoSuchSegment { .. }), "{gone}");
     let lines: Vec<String> = (0..4)
         .flat_map(|number| std::fs::read_to_string(root.path().join(format!("store/audit/{number}.jsonl"))))
         .flat_map(|text| text.lines().map(str::to_owned).collect::<Vec<_>>())
@@ -240,7 +240,7 @@ fn a_store_of_an_older_release_keeps_no_time_and_restamps_nothing_until_its_upgr
     store.keep_sure_time(5).expect("nothing to do");
     assert_eq!(store.clock().sure_ms(), None);
     let refused = store.restamp_seal(&segment("t", 0), "ops").expect_err("an older release could not read it");
-    assert!(matches!(refused, VerbError::NotFinalized { .. }), "{refused}");
+    assert!(matches!(refused, OperationError::NotFinalized { .. }), "{refused}");
     store.policies().finalize(Gate::Definitions, "ops").expect("finished");
     store.keep_sure_time(5).expect("kept");
     assert_eq!(store.clock().sure_ms(), Some(5));

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline::id::{SegmentId, Seq};
-use strandline::{ScrubAt, Store, VerbError};
+use strandline::{OperationError, ScrubAt, Store};
 use strandline_sweeper::clock;
 use strandline_sweeper::decide::Reading;
 use strandline_sweeper::pass::Limits;
@@ -66,7 +66,7 @@ fn a_round_reports_corruption_rebuilds_indexes_and_removes_nothing() {
     assert_eq!((again.rot, again.rebuilt), (report.rot, vec![]));
     assert_eq!(["a", "b"].iter().map(|name| segments(&store, name)).sum::<usize>(), all);
     let refused = store.scrub(&segment("nobody", 0));
-    assert!(matches!(refused, Err(VerbError::NoSuchLog { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(OperationError::NoSuchLog { .. })), "{refused:?}");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline::{Evidence, LetGo, Removal, RootEntry, Sighted};
+use strandline::{Evidence, ObservedDirectory, PurgeReport, Removal, RootEntry};
 use strandline_sweeper::clock;
 use strandline_sweeper::decide::{ClockGuard, Mode, ReviewLimits};
 use strandline_sweeper::orphans::{OrphanLimits, OrphanSweep};
@@ -52,7 +52,7 @@ fn a_stop_takes_effect_between_batches_and_submitted_work_completes() {
     let entries = store.survey_root().expect("listed").into_iter();
     let many = entries.filter(|entry| entry.name.to_string_lossy().starts_with("many-"));
     let directories = many.map(|RootEntry { name, ctime_ms, .. }| {
-        (name.into_string().expect("text"), Sighted { evidence: Evidence::Empty, ctime_ms })
+        (name.into_string().expect("text"), ObservedDirectory { evidence: Evidence::Empty, ctime_ms })
     });
     // There is exactly one result per submitted directory.
     let results = store.give_up_directories(directories.take(2_900), 1);
@@ -66,7 +66,7 @@ fn a_stop_takes_effect_between_batches_and_submitted_work_completes() {
     assert_eq!(let_go.kept, []);
     wait_until(|| fixture.trash().is_empty());
     wait_until(|| store.held_orphans().expect("a response").is_empty());
-    assert_eq!(store.remove_held_orphans_while(u64::MAX, |_| true, || false), (LetGo::default(), Ok(())));
+    assert_eq!(store.remove_held_orphans_while(u64::MAX, |_| true, || false), (PurgeReport::default(), Ok(())));
     fixture.reopen();
     fixture.still_works();
 }

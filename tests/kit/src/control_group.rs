@@ -31,7 +31,7 @@ impl ControlGroup {
     }
 
     /// Passes the cgroup to a child, and undoes CI's malloc settings, under which freed memory is never returned.
-    pub fn told_to<'child>(&self, child: &'child mut Command) -> &'child mut Command {
+    pub fn pass_to<'child>(&self, child: &'child mut Command) -> &'child mut Command {
         child.env_remove("MALLOC_TRIM_THRESHOLD_").env_remove("MALLOC_MMAP_THRESHOLD_");
         child.env(GROUP, self.0.as_deref().expect("it is the parent that starts children"))
     }

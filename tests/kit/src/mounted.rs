@@ -132,7 +132,7 @@ impl Mounted {
     }
 
     /// Runs a program that modifies the file system. Reports a skip and returns false if it is not installed.
-    pub fn changed_by(&self, program: &str, arguments: &[&str]) -> bool {
+    pub fn run_tool(&self, program: &str, arguments: &[&str]) -> bool {
         run(program, arguments).map_err(|Missing(why)| skipped(why)).is_ok()
     }
 

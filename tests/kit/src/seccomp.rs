@@ -46,7 +46,7 @@ fn refusal(number: u32, errno: i32) -> [libc::sock_filter; 4] {
 }
 
 /// Kills this process if any of its threads maps a file.
-pub fn die_of_mapping_a_file() {
+pub fn kill_on_file_mmap() {
     // The offset in `seccomp_data` of the low half of the fifth argument, the descriptor, which starts at 16 + 4 * 8.
     let descriptor = if cfg!(target_endian = "little") { 48 } else { 52 };
     let program = [

@@ -2,7 +2,7 @@
 
 use crate::content::{self, LOGS};
 use strandline::policy::{Bound, Policy};
-use strandline::{Cleanup, Store, VerbError};
+use strandline::{Cleanup, OperationError, Store};
 use strandline_sweeper::cleaning::Ended;
 use strandline_sweeper::clock;
 use strandline_sweeper::compact::{CompactLimits, CompactSweep};
@@ -42,7 +42,7 @@ impl Compactor {
         let report = self.sweep.pass(store, clock::read(), &limits);
         let report = report.map_err(|skip| format!("a pass of compaction: {skip}"))?;
         // A log may be deleted during its compaction.
-        let is_gone = |ended: &Ended| matches!(ended, Ended::Failed(VerbError::NoSuchLog { .. }));
+        let is_gone = |ended: &Ended| matches!(ended, Ended::Failed(OperationError::NoSuchLog { .. }));
         match report.logs.iter().find(|log| log.has_failed() && !is_gone(&log.outcome.ended)) {
             Some(failed) => Err(failed.to_string()),
             None => Ok(report.logs.iter().any(|log| log.outcome.bytes_before > 0)),

@@ -6,15 +6,15 @@ use strandline::batch::BatchLimits;
 use strandline::config::Sabotage;
 use strandline::pending::{Pending, Unanswered, pair};
 use strandline::shard::protocol::{
-    AppendAnswer, Class, Command, LogNumber, OpenedLog, Place, Queue, ReadAnswer, verified,
+    AppendAnswer, AppendPosition, Class, Command, LogNumber, OpenedLog, Queue, ReadAnswer, verified,
 };
 use strandline::shard::{self, Shard};
 use strandline::{
     AppendError, BatchBuilder, CloseError, Config, Level, LogError, LogId, Offset, OpenError, RangeNumber, ReadError,
     Record, Store, Topic,
 };
-use strandline_disk::sim::{Fault, SimDisk, SimWorld, Times, What, When};
-use strandline_disk::{Disk, Errno, Verb};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, SimDisk, SimWorld, Times};
+use strandline_disk::{Disk, Errno, OperationKind};
 use strandline_tests::real::small;
 
 /// A shard on a disk of its own.
@@ -38,8 +38,8 @@ impl Machine {
         Ok(Machine { world, shard, queue })
     }
 
-    pub(super) fn fail(&self, when: When, errno: Errno, times: Times) {
-        self.world.inject(Fault { when, what: What::Errno(errno), times });
+    pub(super) fn fail(&self, when: FaultTrigger, errno: Errno, times: Times) {
+        self.world.inject(Fault { when, what: FaultEffect::Errno(errno), times });
     }
 
     pub(super) fn turn_until<T>(&mut self, mut pending: Pending<T>) -> T {
@@ -81,10 +81,10 @@ impl Machine {
     }
 
     pub(super) fn append_at(&mut self, log: LogNumber, level: Level) -> AppendAnswer {
-        self.append_of(1, log, level, Place::Next)
+        self.append_of(1, log, level, AppendPosition::Next)
     }
 
-    fn append_of(&mut self, bytes: usize, log: LogNumber, level: Level, place: Place) -> AppendAnswer {
+    fn append_of(&mut self, bytes: usize, log: LogNumber, level: Level, place: AppendPosition) -> AppendAnswer {
         let mut builder = BatchBuilder::new(BatchLimits { records_max: 10, bytes_max: 32 << 10 });
         builder.push(&Record { value: Some(&vec![b'v'; bytes]), ..Record::default() }).expect("fits");
         let batch = builder.build().expect("a record");
@@ -105,12 +105,12 @@ impl Machine {
     }
 }
 
-pub(super) fn on_commit() -> When {
-    When::VerbOnPath(Verb::Write, "journal/".to_owned())
+pub(super) fn on_commit() -> FaultTrigger {
+    FaultTrigger::VerbOnPath(OperationKind::Write, "journal/".to_owned())
 }
 
-pub(super) fn on_data(verb: Verb) -> When {
-    When::VerbOnPath(verb, "data.".to_owned())
+pub(super) fn on_data(verb: OperationKind) -> FaultTrigger {
+    FaultTrigger::VerbOnPath(verb, "data.".to_owned())
 }
 
 #[test]
@@ -123,7 +123,10 @@ fn a_failed_write_fails_only_its_log_and_close_reports_it() {
     let failed = machine.append(log).expect_err("its write failed");
     assert!(matches!(&failed, AppendError::Failed { latch, .. } if latch.source.errno == Errno::IO), "{failed}");
     let latched = machine.append(log).expect_err("the log has failed");
-    assert!(matches!(&latched, AppendError::Latched { latch, .. } if latch.source.verb.is_a(Verb::Write)), "{latched}");
+    assert!(
+        matches!(&latched, AppendError::Latched { latch, .. } if latch.source.verb.is_a(OperationKind::Write)),
+        "{latched}"
+    );
     machine.append(other).expect("the other log goes on");
     assert_eq!(machine.read(log).expect("what was acknowledged stays readable").next, Offset(1));
     let unclean = machine.close().expect_err("a log could not be closed");
@@ -136,28 +139,28 @@ fn a_failed_write_fails_only_its_log_and_close_reports_it() {
 fn a_small_append_does_not_overtake_a_large_one_that_ran_out_of_space() {
     let mut machine = Machine::new();
     let OpenedLog { number: log, shared } = machine.opened("full").expect("a log");
-    machine.fail(When::Verb(Verb::Allocate), Errno::NOSPC, Times::Forever);
+    machine.fail(FaultTrigger::Verb(OperationKind::Allocate), Errno::NOSPC, Times::Forever);
     let mut append = |bytes, place| machine.append_of(bytes, log, Level::Durable, place);
-    while append(20 << 10, Place::Next).is_ok() {}
-    let before = Place::Behind(shared.refusals());
+    while append(20 << 10, AppendPosition::Next).is_ok() {}
+    let before = AppendPosition::Behind(shared.refusals());
     let large = append(20 << 10, before).expect_err("full");
     assert!(matches!(large, AppendError::DiskFull { .. }), "{large}");
     for _ in 0..2 {
         let small = append(1, before).expect_err("it would overtake the large one");
         assert!(matches!(small, AppendError::Overtaking { .. }), "{small}");
     }
-    append(1, Place::Behind(shared.refusals())).expect("it fits and overtakes nothing");
+    append(1, AppendPosition::Behind(shared.refusals())).expect("it fits and overtakes nothing");
 }
 
 #[test]
 fn a_failed_segment_preparation_reports_its_cause_and_is_retried() {
     let mut machine = Machine::new();
-    machine.fail(When::Verb(Verb::Allocate), Errno::NOSPC, Times::Once);
+    machine.fail(FaultTrigger::Verb(OperationKind::Allocate), Errno::NOSPC, Times::Once);
     let log = machine.log("full").expect("a log");
     let full = machine.append(log).expect_err("full");
     assert!(matches!(&full, AppendError::DiskFull { source, .. } if source.is_full()), "{full}");
     machine.world.jump_clock(0);
-    machine.fail(When::Verb(Verb::Allocate), Errno::IO, Times::Once);
+    machine.fail(FaultTrigger::Verb(OperationKind::Allocate), Errno::IO, Times::Once);
     let log = machine.log("broken").expect("a log");
     let broken = machine.append(log).expect_err("the disk failed");
     assert!(matches!(&broken, AppendError::Prepare { source, .. } if source.errno == Errno::IO), "{broken}");
@@ -168,7 +171,7 @@ fn a_failed_segment_preparation_reports_its_cause_and_is_retried() {
 #[test]
 fn an_accepted_append_that_cannot_be_written_is_reported_as_lost() {
     let mut machine = Machine::new();
-    machine.fail(When::Verb(Verb::Allocate), Errno::NOSPC, Times::Once);
+    machine.fail(FaultTrigger::Verb(OperationKind::Allocate), Errno::NOSPC, Times::Once);
     let log = machine.log("full").expect("a log");
     let receipt = machine.append_at(log, Level::Accepted).expect("it is in memory");
     assert_eq!((receipt.first, receipt.level), (Offset(0), Level::Accepted));
@@ -195,13 +198,13 @@ fn a_failed_read_reports_a_disk_error_and_harms_nothing() {
     let mut machine = Machine::open(machine.world).expect("an open store");
     let log = machine.log("a").expect("the log");
     machine.append(log).expect("an append");
-    machine.fail(on_data(Verb::Read), Errno::IO, Times::Once);
+    machine.fail(on_data(OperationKind::Read), Errno::IO, Times::Once);
     machine.read(log).expect("it is read again, in blocks");
     machine.close().expect("a clean close"); // Closing empties the block cache.
     let mut machine = Machine::open(machine.world).expect("an open store");
     let log = machine.log("a").expect("the log");
     machine.append(log).expect("an append");
-    machine.fail(on_data(Verb::Read), Errno::IO, Times::Forever);
+    machine.fail(on_data(OperationKind::Read), Errno::IO, Times::Forever);
     let failed = machine.read(log).expect_err("its reads fail");
     assert!(matches!(&failed, ReadError::Disk { source, .. } if source.errno == Errno::IO), "{failed}");
     machine.world.clear_faults();
@@ -212,7 +215,7 @@ fn a_failed_read_reports_a_disk_error_and_harms_nothing() {
 #[test]
 fn a_manifest_write_error_fails_log_creation() {
     let mut machine = Machine::new();
-    machine.fail(When::VerbOnPath(Verb::Write, "manifest".to_owned()), Errno::IO, Times::Once);
+    machine.fail(FaultTrigger::VerbOnPath(OperationKind::Write, "manifest".to_owned()), Errno::IO, Times::Once);
     let failed = machine.log("a").expect_err("its edit is not durable");
     assert!(matches!(&failed, LogError::Manifest(source) if source.errno == Errno::IO), "{failed}");
     assert_eq!(machine.log("b").expect_err("until the store is opened again"), failed);
@@ -221,7 +224,11 @@ fn a_manifest_write_error_fails_log_creation() {
 #[test]
 fn a_disk_error_during_open_is_reported() {
     let world = SimWorld::new(1);
-    world.inject(Fault { when: When::Verb(Verb::Write), what: What::Errno(Errno::ROFS), times: Times::Forever });
+    world.inject(Fault {
+        when: FaultTrigger::Verb(OperationKind::Write),
+        what: FaultEffect::Errno(Errno::ROFS),
+        times: Times::Forever,
+    });
     let refused = Machine::open(world).err().expect("nothing can be written");
     assert!(matches!(&refused, OpenError::Disk(error) if error.errno == Errno::ROFS), "{refused}");
 }

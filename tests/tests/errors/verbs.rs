@@ -5,8 +5,8 @@ use std::time::Duration;
 use strandline::id::{SegmentId, Seq};
 use strandline::pending::Answer;
 use strandline::{
-    AppendError, Config, DirectIo, Host, Log, LogError, LogId, LogOptions, Offset, RangeNumber, ReadError, Refusal,
-    SharedHost, SnapshotError, Store, SyncMode, VerbError,
+    AppendError, Config, DirectIo, Host, Log, LogError, LogId, LogOptions, Offset, OperationError, RangeNumber,
+    ReadError, Refusal, SharedHost, SnapshotError, Store, SyncMode,
 };
 use strandline_tests::real::{append, bytes_of, log_of, one, open, place, small, topic};
 
@@ -36,7 +36,7 @@ fn every_operation_rejects_an_offset_outside_the_log() {
     let dir = place();
     let store = open(small(dir.path()));
     let log = three_segments(&store, "range");
-    let out_of_range = |requested, start, end| VerbError::OutOfRange {
+    let out_of_range = |requested, start, end| OperationError::OutOfRange {
         log: log.id().clone(),
         requested: Offset(requested),
         start: Offset(start),
@@ -56,22 +56,22 @@ fn only_the_oldest_sealed_segment_is_deleted_and_one_that_is_gone_is_no_error() 
     let log = three_segments(&store, "oldest");
     let (first, second, third) = (segment(&log, 0), segment(&log, 1), segment(&log, 2));
     let refused = store.delete_segment(&second).expect_err("the first one is older");
-    assert_eq!(refused, VerbError::NotOldest { segment: second.clone(), oldest: first.clone() });
+    assert_eq!(refused, OperationError::NotOldest { segment: second.clone(), oldest: first.clone() });
     assert_eq!(
         store.delete_segment(&third).expect_err("it is active"),
-        VerbError::NotSealed { segment: third.clone() }
+        OperationError::NotSealed { segment: third.clone() }
     );
     // The caller's end offset for the segment is stale.
-    let changed = VerbError::SegmentChanged { segment: first.clone(), end: Offset(2), believed: Offset(1) };
+    let changed = OperationError::SegmentChanged { segment: first.clone(), end: Offset(2), believed: Offset(1) };
     assert_eq!(log.expire_segment(first.seq, Offset(1)).wait(), Err(changed));
     for _ in 0..2 {
         store.delete_segment(&first).expect("the oldest, or gone");
     }
     assert_eq!(log.bounds().start, Offset(2));
-    let nothing = VerbError::NoSuchSegment { segment: segment(&log, 9) };
+    let nothing = OperationError::NoSuchSegment { segment: segment(&log, 9) };
     assert_eq!(log.verify(Some(seq(9))).wait(), Err(nothing.clone()));
     assert_eq!(log.rebuild_index(seq(9)).wait(), Err(nothing));
-    assert_eq!(log.rebuild_index(seq(2)).wait(), Err(VerbError::NotSealed { segment: third }));
+    assert_eq!(log.rebuild_index(seq(2)).wait(), Err(OperationError::NotSealed { segment: third }));
     log.rebuild_index(seq(1)).wait().expect("a sealed segment");
 }
 
@@ -86,7 +86,7 @@ fn handles_of_a_deleted_log_report_the_deletion() {
     let refused = log.append(one(&log, b"v")).expect("capacity").wait();
     assert_eq!(refused, Err(AppendError::Deleted { log: id.clone() }));
     assert_eq!(log.read(Offset(0), 1).wait().expect_err("gone"), ReadError::Deleted { log: id.clone() });
-    assert_eq!(log.stats().wait(), Err(VerbError::NoSuchLog { log: id }));
+    assert_eq!(log.stats().wait(), Err(OperationError::NoSuchLog { log: id }));
     let again = log_of(&store, "gone");
     assert_eq!(append(&again, b"new").first, Offset(0));
     assert_eq!(again.bounds().end, Offset(1));
@@ -99,9 +99,9 @@ fn a_directory_with_a_live_segment_or_foreign_files_is_not_deleted() {
     let log = log_of(&store, "d");
     append(&log, b"v");
     let known = store.delete_directory("d-r0-s0").expect_err("a live segment");
-    assert_eq!(known, VerbError::Known { name: "d-r0-s0".to_owned(), segment: segment(&log, 0) });
+    assert_eq!(known, OperationError::Known { name: "d-r0-s0".to_owned(), segment: segment(&log, 0) });
     for name in ["manifest", "lost+found", "..", "d-r0-s00"] {
-        assert!(matches!(store.delete_directory(name), Err(VerbError::Foreign { .. })), "{name}");
+        assert!(matches!(store.delete_directory(name), Err(OperationError::Foreign { .. })), "{name}");
     }
     let stray = dir.path().join("d-r7-s1");
     std::fs::create_dir(&stray).expect("a directory");
@@ -152,7 +152,7 @@ fn a_pin_is_limited_in_size_and_keeps_its_segments_until_dropped() {
     let sizes = || log.stats().wait().expect("statistics").segments.iter().map(|of| of.file_bytes).collect::<Vec<_>>();
     strandline_tests::real::eventually("sealed segments shrink", || sizes() == [16 << 10, 16 << 10, 128 << 10]);
     let refused = log.pin(Offset(0)).expect_err("three segments");
-    assert_eq!(refused, VerbError::PinTooLarge { offset: Offset(0), bytes: 160 << 10, limit: 145 << 10 });
+    assert_eq!(refused, OperationError::PinTooLarge { offset: Offset(0), bytes: 160 << 10, limit: 145 << 10 });
     let pin = log.pin(Offset(2)).expect("two segments");
     log.trim(Offset(6)).wait().expect("trimmed");
     let exists = |number: u32| dir.path().join(format!("pin-r0-s{number}")).exists();
@@ -169,9 +169,9 @@ fn a_closed_or_overloaded_store_rejects_operations() {
     let log = log_of(&store, "busy");
     let refusal =
         (0..100_000).find_map(|_| [(); 2].map(|()| log.stats()).into_iter().find_map(|stats| stats.wait().err()));
-    assert_eq!(refusal, Some(VerbError::Overloaded { outstanding: 1, limit: 1 }));
+    assert_eq!(refusal, Some(OperationError::Overloaded { outstanding: 1, limit: 1 }));
     drop(store);
-    assert_eq!(log.stats().wait(), Err(VerbError::Closed));
+    assert_eq!(log.stats().wait(), Err(OperationError::Closed));
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn a_segment_age_under_a_minute_or_for_a_missing_log_is_rejected() {
     let store = open(small(dir.path()));
     let log = log_of(&store, "rolled");
     let set_age = |age_ms: u64| store.set_segment_max_age(log.id(), Some(Duration::from_millis(age_ms))).wait();
-    let too_short = VerbError::SegmentMaxAgeTooShort { log: log.id().clone(), age_ms: 59_999, floor_ms: 60_000 };
+    let too_short = OperationError::SegmentMaxAgeTooShort { log: log.id().clone(), age_ms: 59_999, floor_ms: 60_000 };
     assert_eq!(set_age(59_999), Err(too_short));
     let before = log.stats().wait().expect("statistics").segment_max_age_ms;
     assert_eq!(before, store.segment_max_age_ms(), "nothing was changed");
@@ -203,7 +203,7 @@ fn a_segment_age_under_a_minute_or_for_a_missing_log_is_rejected() {
     assert_eq!(store.set_segment_max_age(log.id(), None).wait(), Ok(()));
     assert_eq!(log.stats().wait().expect("statistics").segment_max_age_ms, None);
     let nowhere = LogId { topic: topic("nowhere"), range: RangeNumber::default() };
-    assert_eq!(store.set_segment_max_age(&nowhere, None).wait(), Err(VerbError::NoSuchLog { log: nowhere }));
+    assert_eq!(store.set_segment_max_age(&nowhere, None).wait(), Err(OperationError::NoSuchLog { log: nowhere }));
     assert_eq!(store.topics().expect("an open store").len(), 1, "no log was made by it");
 }
 
@@ -260,7 +260,7 @@ fn a_sealed_segment_that_the_host_has_dropped_is_not_rewritten() {
     host.0.store(true, std::sync::atomic::Ordering::Relaxed);
     let refused = log.truncate_to(Offset(1)).wait();
     let reason = "segment cut-r0-s0 was given up".to_owned();
-    assert_eq!(refused, Err(VerbError::Host { segment: segment(&log, 0), reason }));
+    assert_eq!(refused, Err(OperationError::Host { segment: segment(&log, 0), reason }));
     assert_eq!(append(&log, b"v").first, Offset(6), "nothing was changed");
     host.0.store(false, std::sync::atomic::Ordering::Relaxed);
     assert_eq!(log.truncate_to(Offset(1)).wait().map(|cut| cut.end), Ok(Offset(1)));
@@ -286,7 +286,7 @@ fn a_pin_that_races_with_a_trim_is_rejected_or_holds() {
                 std::thread::sleep(std::time::Duration::from_millis(10));
                 assert!(dir.path().join(format!("race-r0-s{number}")).exists(), "offset {number} is held");
             }
-            Err(error) => assert!(matches!(error, VerbError::OutOfRange { .. }), "{error}"),
+            Err(error) => assert!(matches!(error, OperationError::OutOfRange { .. }), "{error}"),
         }
     }
 }

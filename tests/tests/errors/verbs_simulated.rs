@@ -4,17 +4,17 @@ use super::simulated::{Machine, on_commit, on_data};
 use strandline::batch::{Batch, BatchLimits};
 use strandline::id::Seq;
 use strandline::pending::pair;
-use strandline::shard::protocol::{Class, Command, LogNumber, Operation, Place, Verdict};
-use strandline::{AppendError, BatchBuilder, Offset, Record, VerbError};
-use strandline_disk::sim::{Fault, Times, What, When};
-use strandline_disk::{Errno, Verb as DiskVerb};
+use strandline::shard::protocol::{AppendPosition, Class, Command, LogNumber, Operation, OperationResult};
+use strandline::{AppendError, BatchBuilder, Offset, OperationError, Record};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Times};
+use strandline_disk::{Errno, OperationKind as DiskVerb};
 
 impl Machine {
     fn operation<T>(
         &mut self,
         log: LogNumber,
-        build: impl FnOnce(strandline::pending::Answer<Verdict<T>>) -> Operation,
-    ) -> Verdict<T> {
+        build: impl FnOnce(strandline::pending::Answer<OperationResult<T>>) -> Operation,
+    ) -> OperationResult<T> {
         self.request(|answer, queue| Command::Operation {
             log,
             operation: build(answer),
@@ -38,7 +38,8 @@ fn an_append_is_rejected_during_a_truncation_and_accepted_after_it() {
     let admitted = machine.queue.admit(Class::Control).expect("capacity");
     let operation = Operation::Truncate { end: Offset(0), answer };
     machine.queue.push(Command::Operation { log, operation, admitted });
-    let refused = machine.queue.append(log, batch(), strandline::Level::Durable, Place::Next).expect("capacity");
+    let refused =
+        machine.queue.append(log, batch(), strandline::Level::Durable, AppendPosition::Next).expect("capacity");
     let refused = machine.turn_until(refused);
     assert!(matches!(refused, Err(AppendError::Truncating { .. })), "{refused:?}");
     let truncated = machine.turn_until(truncated).expect("truncated");
@@ -54,7 +55,7 @@ fn a_failed_log_rejects_every_change_but_deletion() {
     machine.fail(on_commit(), Errno::IO, Times::Once);
     machine.append(log).expect_err("its write failed");
     let refused = machine.operation(log, |answer| Operation::Seal { at: None, answer });
-    assert!(matches!(refused, Err(VerbError::Latched { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(OperationError::Latched { .. })), "{refused:?}");
     let info = machine.operation(log, |answer| Operation::Stats { answer }).expect("stats still work");
     assert!(info.failed.is_some());
     machine.operation(log, |answer| Operation::Delete { answer }).expect("it can be deleted");
@@ -75,7 +76,7 @@ fn a_log_that_ran_out_of_space_can_be_trimmed_and_resumes() {
         let failed = machine.append(log).expect_err("no space");
         assert!(matches!(failed, AppendError::Failed { .. }), "{failed}");
         let refused = machine.operation(log, |answer| Operation::Seal { at: None, answer });
-        assert!(matches!(refused, Err(VerbError::Latched { .. })), "{errno}: {refused:?}");
+        assert!(matches!(refused, Err(OperationError::Latched { .. })), "{errno}: {refused:?}");
         let trimmed = machine.operation(log, |answer| Operation::Trim { start: Offset(1), answer });
         assert_eq!(trimmed, Ok(Offset(1)), "{errno}");
         let info = machine.operation(log, |answer| Operation::Stats { answer }).expect("stats still work");
@@ -95,12 +96,12 @@ fn operations_report_disk_errors_and_a_corrupt_segment_is_not_reindexed() {
     (0..2_000).for_each(|_| assert!(machine.shard.turn().is_ok())); // Lets the sealed segment shrink.
     machine.fail(on_data(DiskVerb::Read), Errno::IO, Times::Forever);
     let failed = machine.operation(log, |answer| Operation::Verify { seq: None, answer });
-    assert!(matches!(&failed, Err(VerbError::Disk(source)) if source.errno == Errno::IO), "{failed:?}");
+    assert!(matches!(&failed, Err(OperationError::Disk(source)) if source.errno == Errno::IO), "{failed:?}");
     machine.world.clear_faults();
     let seq = Seq::new(0).expect("small");
     machine.world.rot("a-r0-s0/data.0", 4096 + 140, 8);
     let damaged = machine.operation(log, |answer| Operation::RebuildIndex { seq, answer });
-    assert!(matches!(damaged, Err(VerbError::Damaged { .. })), "{damaged:?}");
+    assert!(matches!(damaged, Err(OperationError::Damaged { .. })), "{damaged:?}");
     let verified = machine.operation(log, |answer| Operation::Verify { seq: Some(seq), answer }).expect("it was read");
     assert_eq!((verified.segments, verified.rot.len()), (1, 1));
 }
@@ -111,12 +112,12 @@ fn a_manifest_write_error_fails_the_operation() {
     let log = machine.log("a").expect("a log");
     machine.append(log).expect("an append");
     machine.world.inject(Fault {
-        when: When::VerbOnPath(DiskVerb::Write, "manifest".to_owned()),
-        what: What::Errno(Errno::IO),
+        when: FaultTrigger::VerbOnPath(DiskVerb::Write, "manifest".to_owned()),
+        what: FaultEffect::Errno(Errno::IO),
         times: Times::Forever,
     });
     let refused = machine.operation(log, |answer| Operation::Fence { until: None, answer });
-    assert!(matches!(refused, Err(VerbError::Manifest(_))), "{refused:?}");
+    assert!(matches!(refused, Err(OperationError::Manifest(_))), "{refused:?}");
 }
 
 #[test]
@@ -127,7 +128,7 @@ fn a_failed_reopen_of_an_idle_log_is_reported_and_retried_by_the_next_append() {
     machine.close().expect("a clean close");
     let mut machine = Machine::open(machine.world).expect("an open store");
     let log = machine.log("a").expect("the log");
-    machine.fail(When::VerbOnPath(DiskVerb::Open, "data.".to_owned()), Errno::IO, Times::Once);
+    machine.fail(FaultTrigger::VerbOnPath(DiskVerb::Open, "data.".to_owned()), Errno::IO, Times::Once);
     let refused = machine.append(log);
     assert!(matches!(&refused, Err(AppendError::Rouse { source, .. }) if source.errno == Errno::IO), "{refused:?}");
     assert_eq!(machine.append(log).map(|receipt| receipt.first), Ok(Offset(1)));
@@ -137,10 +138,10 @@ fn a_failed_reopen_of_an_idle_log_is_reported_and_retried_by_the_next_append() {
 fn a_dead_shard_fails_pending_operations() {
     let mut machine = Machine::new();
     let log = machine.log("a").expect("a log");
-    let (answer, waiting) = pair::<Verdict<_>>();
+    let (answer, waiting) = pair::<OperationResult<_>>();
     let admitted = machine.queue.admit(Class::Control).expect("capacity");
     machine.queue.push(Command::Operation { log, operation: Operation::Stats { answer }, admitted });
     drop(machine.shard);
     machine.queue.abandon();
-    assert_eq!(waiting.wait(), Err(VerbError::ShardGone));
+    assert_eq!(waiting.wait(), Err(OperationError::ShardGone));
 }

@@ -3,8 +3,8 @@
 use crate::fixture::*;
 use strandline::format::journal::FRAME_HEADER_BYTES;
 use strandline::{AppendError, Offset, ReadError};
-use strandline_disk::sim::{Times, What};
-use strandline_disk::{BLOCK, Verb};
+use strandline_disk::sim::{FaultEffect, Times};
+use strandline_disk::{BLOCK, OperationKind};
 
 /// Five frames for three logs, of which the third has no batch of log 2. Returns that frame's position.
 fn five_frames() -> (Sim, u64) {
@@ -110,7 +110,7 @@ fn logs_reject_appends_while_their_journal_is_unreadable() {
 #[test]
 fn a_missing_segment_is_damage_even_before_the_manifest_lists_it_as_live() {
     let mut sim = Sim::write_through(roomy(config()), 1);
-    inject(&sim.world, Verb::Write, "manifest/", What::Delay(1_000), Times::Forever);
+    inject(&sim.world, OperationKind::Write, "manifest/", FaultEffect::Delay(1_000), Times::Forever);
     sim.commit(&[0], 1);
     sim.reopen(sim.power_cut()).check().expect("the segment is adopted");
     let damage = sim.reopen(without(sim.power_cut(), SEGMENT)).damage();

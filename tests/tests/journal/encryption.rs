@@ -8,8 +8,8 @@ use strandline::format::key::{KeyRecord, Trailer};
 use strandline::format::segment::SegmentHeader;
 use strandline::shard::protocol::{Command, KeyChange};
 use strandline::{AppendError, Options};
-use strandline_disk::sim::{SimWorld, Times, What};
-use strandline_disk::{BLOCK, Errno, Verb};
+use strandline_disk::sim::{FaultEffect, SimWorld, Times};
+use strandline_disk::{BLOCK, Errno, OperationKind};
 use strandline_tests::harness::checker::walk;
 
 const KEYS: &str = "strandline.keys/";
@@ -112,7 +112,7 @@ fn after_a_crash_a_topic_is_readable_or_its_key_is_gone() {
 fn a_cancelled_deletion_on_a_full_disk_still_destroys_the_key() {
     let mut sim = Sim::new(with(&[1]), 1);
     sim.commit(&[0], 1);
-    inject(&sim.world, Verb::DurableWrite, KEYS, What::Errno(Errno::NOSPC), Times::Forever);
+    inject(&sim.world, OperationKind::DurableWrite, KEYS, FaultEffect::Errno(Errno::NOSPC), Times::Forever);
     let (log, first) = (sim.logs[0].clone(), sim.machine.running().queues[0].clone());
     let mut deletion = Box::pin(log.delete_with_keys(&first));
     let before = sim.world.read_file("manifest/a");
@@ -136,9 +136,13 @@ fn a_key_outlives_a_manifest_that_merely_lacks_its_topic() {
 
 #[test]
 fn appends_wait_for_a_key_that_cannot_be_stored_and_never_fall_back_to_plaintext() {
-    for (verb, errno) in [(Verb::DurableWrite, Errno::NOSPC), (Verb::Rename, Errno::IO), (Verb::Open, Errno::MFILE)] {
+    for (verb, errno) in [
+        (OperationKind::DurableWrite, Errno::NOSPC),
+        (OperationKind::Rename, Errno::IO),
+        (OperationKind::Open, Errno::MFILE),
+    ] {
         let mut sim = Sim::new(with(&[1]), 0);
-        inject(&sim.world, verb, KEYS, What::Errno(errno), Times::Forever);
+        inject(&sim.world, verb, KEYS, FaultEffect::Errno(errno), Times::Forever);
         sim.create();
         assert!(
             matches!(sim.append(0, 100), Err(AppendError::Prepare { source, .. }) if source.is_about_key()),
@@ -156,7 +160,7 @@ fn a_failed_rewrap_is_reported_and_can_be_repeated() {
     let mut sim = Sim::new(with(&[1]), 1);
     sim.commit(&[0], 1);
     let world = sim.killed();
-    inject(&world, Verb::DurableWrite, KEYS, What::Errno(Errno::NOSPC), Times::Once);
+    inject(&world, OperationKind::DurableWrite, KEYS, FaultEffect::Errno(Errno::NOSPC), Times::Once);
     let mut sim = Sim::open(world, with(&[2, 1]), sim.histories.clone());
     assert!(sim.machine.running().report.warnings.iter().any(|warning| warning.contains("incomplete")));
     let (answer, rewrapped) = strandline::pending::pair();
@@ -222,7 +226,7 @@ fn a_rotation_replaces_a_hard_linked_key_file_and_survives_a_crash_at_any_step()
     drop(disk);
     world.kill();
     let old = world.read_file(&path);
-    inject(&world, Verb::DurableWrite, KEYS, What::Errno(Errno::NOSPC), Times::Once);
+    inject(&world, OperationKind::DurableWrite, KEYS, FaultEffect::Errno(Errno::NOSPC), Times::Once);
     let mut sim = Sim::open(world, with(&[2, 1]), sim.histories.clone());
     sim.moments = Some(Vec::new());
     let (answer, rewrapped) = strandline::pending::pair();

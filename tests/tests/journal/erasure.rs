@@ -3,8 +3,8 @@
 use crate::fixture::*;
 use std::time::Duration;
 use strandline::{Offset, Options, Record};
-use strandline_disk::sim::{SimWorld, Times, What};
-use strandline_disk::{Errno, Verb};
+use strandline_disk::sim::{FaultEffect, SimWorld, Times};
+use strandline_disk::{Errno, OperationKind};
 
 const SECONDS: u64 = 40;
 const SECRET: u8 = 0x5e;
@@ -121,9 +121,11 @@ fn a_crash_at_any_turn_of_an_erasure_loses_nothing() {
 
 #[test]
 fn a_failed_rewrite_or_unlink_is_retried() {
-    for (verb, path) in [(Verb::Open, "data.1"), (Verb::Write, "data.1"), (Verb::Unlink, SEGMENT)] {
+    for (verb, path) in
+        [(OperationKind::Open, "data.1"), (OperationKind::Write, "data.1"), (OperationKind::Unlink, SEGMENT)]
+    {
         let mut sim = trimmed(erasing(roomy(config())), 5, 5);
-        inject(&sim.world, verb, path, What::Errno(Errno::IO), Times::Once);
+        inject(&sim.world, verb, path, FaultEffect::Errno(Errno::IO), Times::Once);
         assert_erased_in_time(&mut sim);
         assert_eq!(sim.world.faults_fired(), 1);
         assert_kept(&mut sim);
@@ -148,7 +150,7 @@ fn a_journal_kept_for_a_missing_segment_holds_only_that_segments_batches() {
     let (mut sim, needed) = with_a_missing_segment(erasing(roomy(config())));
     let batches = journalled(&sim.world, needed);
     assert!(!batches.is_empty());
-    inject(&sim.world, Verb::Write, "journal/new.", What::Errno(Errno::NOSPC), Times::Once);
+    inject(&sim.world, OperationKind::Write, "journal/new.", FaultEffect::Errno(Errno::NOSPC), Times::Once);
     sim.delete(0);
     (0..8).for_each(|_| sim.pass(SECONDS / 8));
     assert_eq!((holders(&sim.world), holders(&sim.power_cut())), (vec![], vec![]));

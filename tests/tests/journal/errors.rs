@@ -2,18 +2,18 @@
 
 use crate::fixture::*;
 use strandline::AppendError;
-use strandline_disk::sim::{Times, What};
-use strandline_disk::{Errno, Verb};
+use strandline_disk::sim::{FaultEffect, Times};
+use strandline_disk::{Errno, OperationKind};
 
 /// For a write-back of one piece, which is a durable write.
-pub const WRITE_BACK_FAULTS: [What; 3] =
-    [What::Errno(Errno::IO), What::FailedSyncDropsDirty, What::FailedSyncDropsDevice];
+pub const WRITE_BACK_FAULTS: [FaultEffect; 3] =
+    [FaultEffect::Errno(Errno::IO), FaultEffect::FailedSyncDropsDirty, FaultEffect::FailedSyncDropsDevice];
 /// For plain writes and their sync.
-pub const SEGMENT_FAULTS: [(Verb, What); 4] = [
-    (Verb::Write, What::Errno(Errno::IO)),
-    (Verb::Sync, What::Errno(Errno::NOSPC)),
-    (Verb::Sync, What::FailedSyncDropsDirty),
-    (Verb::Sync, What::FailedSyncDropsDevice),
+pub const SEGMENT_FAULTS: [(OperationKind, FaultEffect); 4] = [
+    (OperationKind::Write, FaultEffect::Errno(Errno::IO)),
+    (OperationKind::Sync, FaultEffect::Errno(Errno::NOSPC)),
+    (OperationKind::Sync, FaultEffect::FailedSyncDropsDirty),
+    (OperationKind::Sync, FaultEffect::FailedSyncDropsDevice),
 ];
 
 /// Two logs with three records each, all only in the journal.
@@ -27,7 +27,7 @@ fn journalled_logs() -> Sim {
 }
 
 /// The same after the write-back of log 0 has failed and the ring was reused.
-fn rescued(verb: Verb, what: What) -> Sim {
+fn rescued(verb: OperationKind, what: FaultEffect) -> Sim {
     let mut sim = journalled_logs();
     inject(&sim.world, verb, SEGMENT, what, Times::Once);
     sim.pass(31);
@@ -50,7 +50,7 @@ fn resume(sim: &mut Sim, log: usize) {
 #[test]
 fn a_failed_write_back_is_rescued_and_never_synced_again() {
     for what in WRITE_BACK_FAULTS {
-        let mut sim = rescued(Verb::DurableWrite, what);
+        let mut sim = rescued(OperationKind::DurableWrite, what);
         assert!(matches!(sim.append(0, 900), Err(AppendError::Latched { .. })));
         sim.write_back(0);
         sim.pass(60);
@@ -80,14 +80,14 @@ fn a_failed_write_back_of_several_pieces_is_rescued_and_never_synced_again() {
         sim.write_back(0);
         sim.pass(60);
         sim.assert_durable();
-        assert_eq!(traced(&sim.world, &["start", "Sync", SEGMENT]), usize::from(verb == Verb::Sync));
+        assert_eq!(traced(&sim.world, &["start", "Sync", SEGMENT]), usize::from(verb == OperationKind::Sync));
     }
 }
 
 #[test]
 fn a_crash_at_any_turn_of_a_rescue_loses_nothing() {
     let mut sim = journalled_logs();
-    inject(&sim.world, Verb::DurableWrite, SEGMENT, What::FailedSyncDropsDevice, Times::Once);
+    inject(&sim.world, OperationKind::DurableWrite, SEGMENT, FaultEffect::FailedSyncDropsDevice, Times::Once);
     sim.moments = Some(Vec::new());
     sim.pass(31);
     assert!(paths(&sim.world, RESCUE).len() == 1 && header(&sim.world).tail > 0);
@@ -97,8 +97,8 @@ fn a_crash_at_any_turn_of_a_rescue_loses_nothing() {
 #[test]
 fn other_logs_bypass_the_journal_until_a_rescue_succeeds() {
     let mut sim = journalled_logs();
-    inject(&sim.world, Verb::DurableWrite, SEGMENT, What::FailedSyncDropsDirty, Times::Once);
-    inject(&sim.world, Verb::Write, "journal/new.", What::Errno(Errno::NOSPC), Times::Forever);
+    inject(&sim.world, OperationKind::DurableWrite, SEGMENT, FaultEffect::FailedSyncDropsDirty, Times::Once);
+    inject(&sim.world, OperationKind::Write, "journal/new.", FaultEffect::Errno(Errno::NOSPC), Times::Forever);
     sim.pass(31);
     sim.commit(&[1], 30);
     assert_eq!((header(&sim.world).tail, in_segments(&sim.world, 1)), (0, 33));
@@ -113,7 +113,7 @@ fn other_logs_bypass_the_journal_until_a_rescue_succeeds() {
 
 #[test]
 fn a_log_resumes_after_its_write_back_ran_out_of_space() {
-    let mut sim = rescued(Verb::Write, What::Errno(Errno::NOSPC));
+    let mut sim = rescued(OperationKind::Write, FaultEffect::Errno(Errno::NOSPC));
     resume(&mut sim, 0);
     assert!(paths(&sim.world, RESCUE).is_empty());
     sim.assert_durable();
@@ -122,8 +122,8 @@ fn a_log_resumes_after_its_write_back_ran_out_of_space() {
 #[test]
 fn deleting_a_rescued_log_waits_for_a_retried_write_back_and_removes_the_rescue_file() {
     for errno in [Errno::IO, Errno::NOSPC] {
-        let mut sim = rescued(Verb::Write, What::Errno(errno));
-        inject(&sim.world, Verb::Write, SEGMENT, What::Delay(500), Times::Once);
+        let mut sim = rescued(OperationKind::Write, FaultEffect::Errno(errno));
+        inject(&sim.world, OperationKind::Write, SEGMENT, FaultEffect::Delay(500), Times::Once);
         let _starts_a_retry = sim.send(0, 900);
         sim.delete(0);
         let pending = sim.world.pending();
@@ -141,7 +141,7 @@ fn a_log_resumes_after_a_direct_write_with_its_backlog_ran_out_of_space() {
     // The write ends before or after the backlog's position within a block.
     for bytes in (BYPASS_BYTES..).step_by(700).take(6) {
         let mut sim = journalled_logs();
-        inject(&sim.world, Verb::DurableWrite, SEGMENT, What::Errno(Errno::NOSPC), Times::Once);
+        inject(&sim.world, OperationKind::DurableWrite, SEGMENT, FaultEffect::Errno(Errno::NOSPC), Times::Once);
         sim.append(0, bytes).expect_err("no space");
         assert_eq!(in_segments(&sim.world, 0), 0);
         resume(&mut sim, 0);
@@ -152,7 +152,7 @@ fn a_log_resumes_after_a_direct_write_with_its_backlog_ran_out_of_space() {
 #[test]
 fn the_journal_is_used_again_after_it_ran_out_of_space() {
     let mut sim = journalled_logs();
-    inject(&sim.world, Verb::Write, RING, What::Errno(Errno::NOSPC), Times::Forever);
+    inject(&sim.world, OperationKind::Write, RING, FaultEffect::Errno(Errno::NOSPC), Times::Forever);
     sim.moments = Some(Vec::new());
     let error = sim.append(0, 900).expect_err("no space");
     assert!(matches!(&error, AppendError::Failed { latch, .. } if latch.source.is_full()), "{error}");
@@ -168,9 +168,9 @@ fn the_journal_is_used_again_after_it_ran_out_of_space() {
 
 #[test]
 fn after_an_io_error_in_the_journal_appends_go_straight_to_their_segments() {
-    for what in [What::Errno(Errno::IO), What::FailedSyncDropsDirty, What::FailedSyncDropsDevice] {
+    for what in [FaultEffect::Errno(Errno::IO), FaultEffect::FailedSyncDropsDirty, FaultEffect::FailedSyncDropsDevice] {
         let mut sim = journalled_logs();
-        inject(&sim.world, Verb::Write, RING, what, Times::Once);
+        inject(&sim.world, OperationKind::Write, RING, what, Times::Once);
         assert!(matches!(sim.append(0, 900), Err(AppendError::Failed { .. })));
         sim.pass(2);
         sim.commit(&[1], 20);
@@ -185,7 +185,7 @@ fn a_failed_checkpoint_frees_no_space_in_the_ring() {
     for errno in [Errno::IO, Errno::NOSPC] {
         let mut sim = journalled_logs();
         sim.write_back(0);
-        inject(&sim.world, Verb::Write, RING, What::Errno(errno), Times::Once);
+        inject(&sim.world, OperationKind::Write, RING, FaultEffect::Errno(errno), Times::Once);
         sim.write_back(1);
         sim.pass(0);
         assert_eq!(traced(&sim.world, &[RING, " at 0..", ": Err"]), 1);
@@ -197,7 +197,7 @@ fn a_failed_checkpoint_frees_no_space_in_the_ring() {
 #[test]
 fn a_store_without_space_for_a_journal_works_and_gets_one_later() {
     let world = world();
-    inject(&world, Verb::Allocate, "journal/", What::Errno(Errno::NOSPC), Times::Forever);
+    inject(&world, OperationKind::Allocate, "journal/", FaultEffect::Errno(Errno::NOSPC), Times::Forever);
     let mut sim = Sim::open(world, tight(config()), vec![History::default(); 2]);
     sim.commit(&[0, 1], 3);
     assert_eq!((paths(&sim.world, "journal/").len(), in_segments(&sim.world, 0)), (0, 3));
@@ -212,7 +212,10 @@ fn a_store_without_space_for_a_journal_works_and_gets_one_later() {
 #[test]
 fn an_error_during_replay_fails_one_log_and_keeps_the_journal() {
     let sim = journalled_logs();
-    let others = [(Verb::Write, What::Errno(Errno::NOSPC)), (Verb::Open, What::Errno(Errno::ACCESS))];
+    let others = [
+        (OperationKind::Write, FaultEffect::Errno(Errno::NOSPC)),
+        (OperationKind::Open, FaultEffect::Errno(Errno::ACCESS)),
+    ];
     for (verb, what) in SEGMENT_FAULTS.into_iter().chain(others) {
         let world = sim.power_cut();
         inject(&world, verb, SEGMENT, what, Times::Once);

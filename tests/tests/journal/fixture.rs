@@ -7,8 +7,8 @@ use strandline::format::segment::SegmentHeader;
 use strandline::id::Uid;
 use strandline::shard::protocol::Operation;
 use strandline::{AppendError, Appending, Batch, Config, Log, Offset, Options, ReadError, Record, StoredBatch};
-use strandline_disk::sim::{Fault, Loss, SimWorld, Times, What, When};
-use strandline_disk::{BLOCK, Verb, transfer};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimWorld, Times};
+use strandline_disk::{BLOCK, OperationKind, transfer};
 use strandline_tests::harness::checker::walk;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::{Machine, Model, Step};
@@ -332,8 +332,8 @@ pub fn serials(batches: &[StoredBatch]) -> Vec<i64> {
     records.map(|record| record.expect("a record").timestamp_ms.expect("a timestamp")).collect()
 }
 
-pub fn inject(world: &SimWorld, verb: Verb, path: &str, what: What, times: Times) {
-    world.inject(Fault { when: When::VerbOnPath(verb, path.into()), what, times });
+pub fn inject(world: &SimWorld, verb: OperationKind, path: &str, what: FaultEffect, times: Times) {
+    world.inject(Fault { when: FaultTrigger::VerbOnPath(verb, path.into()), what, times });
 }
 
 /// The number of trace lines that contain all of `parts`.

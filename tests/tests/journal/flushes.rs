@@ -3,8 +3,8 @@
 use crate::fixture::*;
 use strandline::config::Defect;
 use strandline::{Config, SmallCommits, SyncMode};
-use strandline_disk::Verb;
-use strandline_disk::sim::{Times, What};
+use strandline_disk::OperationKind;
+use strandline_disk::sim::{FaultEffect, Times};
 
 /// Two shards, which the test turns one at a time. Log 0 is on `ours`.
 struct Rings {
@@ -37,8 +37,8 @@ impl Rings {
     /// Fails a flush of the other shard, and runs ours before the other has seen that.
     fn fail_other_flush(&mut self) {
         let path = format!("t{}-r0-s0/", self.other_log);
-        for verb in [Verb::Sync, Verb::DurableWrite] {
-            inject(&self.sim.world, verb, &path, What::FailedSyncDropsDevice, Times::Once);
+        for verb in [OperationKind::Sync, OperationKind::DurableWrite] {
+            inject(&self.sim.world, verb, &path, FaultEffect::FailedSyncDropsDevice, Times::Once);
         }
         let _failing = self.sim.send(self.other_log, 16_300);
         self.turn_until_traced(1 - self.ours, &["land", &path, ": Err"]);
@@ -100,8 +100,8 @@ fn commits_and_manifest_edits_wait_for_an_overlapping_flush_of_their_own_ring() 
             sim.write_back(1);
             sim.write_back(2);
             sim.pass(0);
-            for verb in [Verb::Sync, Verb::DurableWrite] {
-                inject(&sim.world, verb, "t1-r0-s0/", What::Delay(2_000), Times::Once);
+            for verb in [OperationKind::Sync, OperationKind::DurableWrite] {
+                inject(&sim.world, verb, "t1-r0-s0/", FaultEffect::Delay(2_000), Times::Once);
             }
             let slow = sim.send(1, BYPASS_BYTES);
             sim.until("the slow flush has begun", |sim| sim.world.faults_fired() > 0);
@@ -120,7 +120,7 @@ fn pipelined_writes_share_flushes_only_on_a_drive_with_a_volatile_cache() {
         sim.append(0, BYPASS_BYTES).expect("an append");
         sim.world.keep_trace(true);
         sim.moments = Some(Vec::new());
-        inject(&sim.world, Verb::DurableWrite, SEGMENT, What::Delay(5), Times::Once);
+        inject(&sim.world, OperationKind::DurableWrite, SEGMENT, FaultEffect::Delay(5), Times::Once);
         let mut appends = Vec::new();
         for _ in 0..6 {
             appends.push(sim.send(0, BYPASS_BYTES));

@@ -2,8 +2,8 @@
 
 use crate::fixture::*;
 use strandline::Offset;
-use strandline_disk::sim::{SimWorld, Times, What};
-use strandline_disk::{Errno, Verb};
+use strandline_disk::sim::{FaultEffect, SimWorld, Times};
+use strandline_disk::{Errno, OperationKind};
 
 /// A store whose log 0 has three durable batches, then a torn one, then a whole one that was never acknowledged.
 fn with_a_torn_tail() -> (Sim, SimWorld) {
@@ -20,9 +20,11 @@ fn with_a_torn_tail() -> (Sim, SimWorld) {
 
 #[test]
 fn a_torn_tail_that_cannot_be_saved_or_cleared_leaves_the_log_readable_and_deletable() {
-    for (verb, path) in [(Verb::Open, "torn."), (Verb::Write, "torn."), (Verb::Write, SEGMENT)] {
+    for (verb, path) in
+        [(OperationKind::Open, "torn."), (OperationKind::Write, "torn."), (OperationKind::Write, SEGMENT)]
+    {
         let (sim, world) = with_a_torn_tail();
-        inject(&world, verb, path, What::Errno(Errno::NOSPC), Times::Forever);
+        inject(&world, verb, path, FaultEffect::Errno(Errno::NOSPC), Times::Forever);
         let mut sim = sim.reopen(world);
         assert!(sim.world.faults_fired() > 0);
         assert_eq!((sim.check(), sim.logs[0].latest()), (Ok(()), Offset(3)), "{path}");
@@ -47,7 +49,7 @@ fn a_sparse_file_is_allocated_before_a_batch_is_journalled() {
     world.truncate_file(SEGMENT, config().segment_bytes);
     let mut sim = sim.reopen(world);
     sim.commit(&[0, 1], 1);
-    inject(&sim.world, Verb::Allocate, SEGMENT, What::Errno(Errno::NOSPC), Times::Forever);
+    inject(&sim.world, OperationKind::Allocate, SEGMENT, FaultEffect::Errno(Errno::NOSPC), Times::Forever);
     assert!((0..20).any(|_| sim.append(0, 10_000).is_err()), "batches were acknowledged into a hole");
     sim.assert_durable();
 }
@@ -60,7 +62,7 @@ fn erasure_deletes_a_torn_tail_that_was_saved_before_it_was_on() {
     let world = sim.killed();
     assert_eq!(saved(&world), 1);
 
-    inject(&world, Verb::Unlink, "torn.", What::Errno(Errno::IO), Times::Once);
+    inject(&world, OperationKind::Unlink, "torn.", FaultEffect::Errno(Errno::IO), Times::Once);
     let options = sim.options().erase_within(std::time::Duration::from_secs(4));
     let mut sim = Sim::open(world, options, sim.histories.clone());
     (0..4).for_each(|_| sim.pass(1));
@@ -74,7 +76,7 @@ fn a_trim_overtakes_an_append_that_waits_for_a_segment() {
     let sweeper: std::sync::Arc<strandline::scheduler::sweeps::Listener> = std::sync::Arc::new(|_| {});
     sim.machine.running().scheduler().sweeps.listen(&sweeper);
     sim.commit(&[0], 3);
-    inject(&sim.world, Verb::Allocate, "t0-r0-s", What::Errno(Errno::NOSPC), Times::Forever);
+    inject(&sim.world, OperationKind::Allocate, "t0-r0-s", FaultEffect::Errno(Errno::NOSPC), Times::Forever);
     let mut appends = Vec::from_iter((0..30).map(|_| sim.send(0, 10_000).1));
     assert_eq!(sim.wait(sim.logs[0].trim(Offset(2))), Ok(Offset(2)));
     assert!(poll(&mut appends[29]).is_none(), "the last append is still waiting");
@@ -88,7 +90,7 @@ fn a_footer_that_does_not_fit_does_not_fail_a_close() {
     sim.commit(&[0], 3);
     sim.write_back(0);
     sim.pass(1);
-    inject(&sim.world, Verb::Write, SEGMENT, What::Errno(Errno::NOSPC), Times::Forever);
+    inject(&sim.world, OperationKind::Write, SEGMENT, FaultEffect::Errno(Errno::NOSPC), Times::Forever);
     sim.wait(sim.logs[0].seal()).expect_err("no space for the footer");
     sim.machine.close().expect("a clean close");
     sim.reopen(sim.power_cut()).check().expect("all records");

@@ -2,8 +2,8 @@
 
 use crate::fixture::*;
 use strandline::{Config, Level, Options};
-use strandline_disk::sim::{Times, What};
-use strandline_disk::{Errno, Verb};
+use strandline_disk::sim::{FaultEffect, Times};
+use strandline_disk::{Errno, OperationKind};
 
 /// The journal grows from 64 KiB to 512 KiB for each busy log.
 fn growing() -> Sim {
@@ -66,9 +66,9 @@ fn frames_that_await_a_sync_are_durable_in_the_journal_that_has_them() {
 
 #[test]
 fn without_space_for_a_larger_journal_the_small_one_goes_on() {
-    for verb in [Verb::Open, Verb::Allocate, Verb::Write] {
+    for verb in [OperationKind::Open, OperationKind::Allocate, OperationKind::Write] {
         let mut sim = growing();
-        inject(&sim.world, verb, "journal/new.", What::Errno(Errno::NOSPC), Times::Forever);
+        inject(&sim.world, verb, "journal/new.", FaultEffect::Errno(Errno::NOSPC), Times::Forever);
         sim.commit(&[0, 1], 60);
         assert_eq!((sizes_kib(&sim), sim.world.faults_fired()), (vec![64], 1), "{verb:?}");
         sim.assert_durable();

@@ -2,8 +2,8 @@
 
 use crate::fixture::*;
 use strandline::{AppendError, Appending, Level, Offset, ReadOptions};
-use strandline_disk::sim::{Times, What};
-use strandline_disk::{Errno, Verb};
+use strandline_disk::sim::{FaultEffect, Times};
+use strandline_disk::{Errno, OperationKind};
 
 /// A store with two busy logs, so that appends go through the journal.
 fn busy() -> Sim {
@@ -21,7 +21,7 @@ fn send_at(sim: &mut Sim, log: usize, level: Level) -> Appending {
 fn a_written_append_does_not_wait_for_the_sync_and_survives_a_kill() {
     let mut sim = busy();
     sim.pass(0);
-    inject(&sim.world, Verb::Sync, RING, What::Delay(50), Times::Once);
+    inject(&sim.world, OperationKind::Sync, RING, FaultEffect::Delay(50), Times::Once);
     let append = send_at(&mut sim, 0, Level::Written);
     let receipt = sim.wait(append).expect("written");
     let bounds = sim.logs[0].bounds();
@@ -51,16 +51,16 @@ fn a_durable_append_behind_plain_frames_survives_a_crash_at_any_turn() {
 
 #[test]
 fn a_failed_flush_fails_the_logs_of_frames_that_it_may_have_dropped() {
-    for (verb, path) in [(Verb::Sync, RING), (Verb::DurableWrite, "manifest")] {
+    for (verb, path) in [(OperationKind::Sync, RING), (OperationKind::DurableWrite, "manifest")] {
         let mut sim = busy();
-        inject(&sim.world, verb, path, What::Errno(Errno::IO), Times::Once);
+        inject(&sim.world, verb, path, FaultEffect::Errno(Errno::IO), Times::Once);
         let append = send_at(&mut sim, 0, Level::Written);
-        let _edit = (verb != Verb::Sync).then(|| sim.logs[1].fence(None));
+        let _edit = (verb != OperationKind::Sync).then(|| sim.logs[1].fence(None));
         let receipt = sim.wait(append).expect("written");
         let durable = sim.wait(sim.logs[0].until_durable(&receipt, true));
         assert!(matches!(durable, Err(AppendError::Failed { .. })), "{path}: {durable:?}");
         assert_eq!((sim.world.faults_fired(), sim.logs[0].latest()), (1, Offset(2)));
-        if verb == Verb::Sync {
+        if verb == OperationKind::Sync {
             sim.append(1, 900).expect("the other log continues");
         }
         sim.reopen(sim.power_cut()).check().expect("nothing durable is lost");

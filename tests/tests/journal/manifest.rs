@@ -11,8 +11,8 @@ use strandline::policy::{JOURNAL_LEVEL, Levels};
 use strandline::view::View;
 use strandline::{LogId, RangeNumber, layout};
 use strandline_disk::DiskError;
-use strandline_disk::sim::{Fault, Loss, SimDisk, SimWorld, Times, What, When, drive};
-use strandline_disk::{Access, BLOCK, Disk, Errno, Name, OpenFile, Verb, Wait, transfer};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimDisk, SimWorld, Times, drive};
+use strandline_disk::{Access, BLOCK, Disk, Errno, Name, OpenFile, OperationKind, Wait, transfer};
 use strandline_tests::harness::edits::create_store;
 use strandline_tests::harness::snapshot::restored;
 use strandline_tests::real::topic;
@@ -38,7 +38,7 @@ impl FlushWatch for Watch {
     }
 
     async fn failure_since(&self, seen: u64) -> Option<DiskError> {
-        (self.failures() > seen).then(|| DiskError::new(Verb::Sync, "other", Errno::IO))
+        (self.failures() > seen).then(|| DiskError::new(OperationKind::Sync, "other", Errno::IO))
     }
 }
 
@@ -132,12 +132,21 @@ fn a_crash_at_any_turn_of_two_growths_loses_nothing() {
 #[test]
 fn an_error_in_any_operation_of_a_growth_loses_nothing() {
     let before = about_to_grow();
-    for what in [What::Errno(Errno::IO), What::Errno(Errno::NOSPC), What::Short, What::FailedSyncDropsDevice] {
+    for what in [
+        FaultEffect::Errno(Errno::IO),
+        FaultEffect::Errno(Errno::NOSPC),
+        FaultEffect::Short,
+        FaultEffect::FailedSyncDropsDevice,
+    ] {
         let mut fired = 0;
         for index in 1.. {
             let mut driver = Driver::open(before.snapshot());
             let operations = driver.world.operations();
-            driver.world.inject(Fault { when: When::KthOperation(index), what: what.clone(), times: Times::Once });
+            driver.world.inject(Fault {
+                when: FaultTrigger::KthOperation(index),
+                what: what.clone(),
+                times: Times::Once,
+            });
             let result = driver.add_logs(&mut |_| {});
             if driver.world.operations() < operations + index {
                 assert!(result.is_ok() && driver.manifest.bytes() > INITIAL_BYTES && fired > 5);
@@ -158,7 +167,7 @@ fn a_failed_flush_of_another_file_at_any_turn_of_a_growth_loses_nothing() {
         let (other, name) = (driver.world.open(), Name::new("other").expect("a name"));
         let file =
             drive(&other, transfer::open(&other, &other.root(), &name, OpenFile::New, Access::Auto)).expect("a file");
-        inject(&driver.world, Verb::Sync, "other", What::FailedSyncDropsDevice, Times::Once);
+        inject(&driver.world, OperationKind::Sync, "other", FaultEffect::FailedSyncDropsDevice, Times::Once);
         let grown = driver.add_logs(&mut |_| {
             if turns.next() == Some(failing_turn) {
                 drive(&other, transfer::sync(&other, &file)).expect_err("the flush fails");

@@ -3,8 +3,8 @@
 use crate::fixture::*;
 use strandline::config::Defect;
 use strandline::{Config, SyncMode};
-use strandline_disk::Verb;
-use strandline_disk::sim::{Lie, Times, What};
+use strandline_disk::OperationKind;
+use strandline_disk::sim::{FaultEffect, Lie, Times};
 use strandline_tests::harness::{Machine, Model};
 
 #[test]
@@ -97,7 +97,7 @@ fn overtaken_write_back(defect: Option<Defect>) -> Sim {
     let mut sim = Sim::write_through(tight(config()).defect(defect), 3);
     sim.commit(&[0], 1);
     sim.commit(&[1, 2], 4);
-    inject(&sim.world, Verb::Write, SEGMENT, What::Delay(400), Times::Once);
+    inject(&sim.world, OperationKind::Write, SEGMENT, FaultEffect::Delay(400), Times::Once);
     sim.moments = Some(Vec::new());
     sim.commit(&[1, 2], 22);
     sim
@@ -128,7 +128,7 @@ fn a_crash_at_any_turn_of_replay_loses_nothing() {
     let (crashed, mut partly_replayed) = (sim.power_cut(), 0);
     for turns in 0.. {
         let mut machine = Machine::on(crashed.snapshot(), sim.machine.config.clone(), Model::default());
-        inject(&machine.world, Verb::Write, SEGMENT, What::Delay(20), Times::Once);
+        inject(&machine.world, OperationKind::Write, SEGMENT, FaultEffect::Delay(20), Times::Once);
         let has_opened = machine.start(Some(turns)).expect("no error");
         let restored: usize = (0..3).map(|log| in_segments(&machine.world, log)).sum();
         partly_replayed += usize::from((1..15).contains(&restored));
@@ -182,9 +182,9 @@ fn an_append_that_races_with_a_close_is_durable_once_acknowledged() {
     sim.commit(&[0, 1], 2);
     sim.world.keep_trace(true);
     let _closing = sim.machine.running().close(0);
-    inject(&sim.world, Verb::Write, RING, What::Delay(20), Times::Forever);
+    inject(&sim.world, OperationKind::Write, RING, FaultEffect::Delay(20), Times::Forever);
     sim.until("the header is being written", |sim| traced(&sim.world, &["Write", RING, " at 0.."]) > 0);
-    inject(&sim.world, Verb::Write, SEGMENT, What::Delay(200), Times::Once);
+    inject(&sim.world, OperationKind::Write, SEGMENT, FaultEffect::Delay(200), Times::Once);
     sim.commit(&[0], 1);
     sim.until("the journal is closed", |sim| header(&sim.world).closed);
     sim.reopen(sim.power_cut()).check().expect("nothing is lost");

@@ -6,15 +6,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use strandline::format::batch::BatchHeader;
 use strandline::pending::pair;
-use strandline::removal::workers::compactor::{CompactRequest, Compacted, Wanted};
+use strandline::removal::workers::compactor::{CompactRequest, Compacted, CompactionTask};
 use strandline::segment::group::Basis;
 use strandline::shard::protocol::Operation;
 use strandline::{
-    AppendError, Appending, Config, Level, Log, Merge, Offset, ReadOptions, Record, ReplicaPosition, ReplicaUpdate,
-    ReplicationError, Sieve, StoredRecord,
+    AppendError, Appending, CompactionFilter, Config, Level, Log, Merge, Offset, ReadOptions, Record, ReplicaPosition,
+    ReplicaUpdate, ReplicationError, StoredRecord,
 };
-use strandline_disk::sim::{Times, What};
-use strandline_disk::{Errno, Verb};
+use strandline_disk::sim::{FaultEffect, Times};
+use strandline_disk::{Errno, OperationKind};
 use strandline_testkit::Random;
 
 /// Compaction removes the records whose serial is not a multiple of this.
@@ -22,7 +22,7 @@ const KEPT: i64 = 4;
 
 struct Thin;
 
-impl Sieve for Thin {
+impl CompactionFilter for Thin {
     fn begin(&mut self, _: &BatchHeader, _: bool) {}
 
     fn keeps(&mut self, record: &StoredRecord<'_>) -> bool {
@@ -73,10 +73,10 @@ pub fn compact(sim: &mut Sim) {
         let ((answer, group), basis) = (pair(), Basis { epoch: info.epoch, to: segment.end });
         assert!(sim.machine.running().verb(0, Operation::Group { seqs: vec![segment.seq], basis, answer }));
         let Some(group) = sim.wait(group).expect("a response") else { continue };
-        let ((answer, result), wanted) = (pair(), Wanted::Rewrite(group.clone(), Merge::IfSomethingGoes));
-        sim.machine.running().compactions_in().put([CompactRequest {
+        let ((answer, result), wanted) = (pair(), CompactionTask::Rewrite(group.clone(), Merge::IfSomethingGoes));
+        sim.machine.running().compaction_queue().put([CompactRequest {
             wanted,
-            sieve: Arc::new(Mutex::new(Thin)),
+            filter: Arc::new(Mutex::new(Thin)),
             layout: None,
             stops: Arc::default(),
             answer,
@@ -161,7 +161,7 @@ fn epochs_and_the_high_watermark_are_lowered_to_the_end_of_a_log_that_lost_recor
 #[test]
 fn no_record_is_stored_under_an_epoch_that_could_not_be_recorded() {
     let mut sim = three_epochs();
-    inject(&sim.world, Verb::Write, "manifest", What::Errno(Errno::IO), Times::Forever);
+    inject(&sim.world, OperationKind::Write, "manifest", FaultEffect::Errno(Errno::IO), Times::Forever);
     for append in [send(&sim, 6, 0..1), send(&sim, 6, 1..2)] {
         assert!(sim.wait(append).is_err());
     }

@@ -2,8 +2,8 @@
 
 use crate::fixture::*;
 use strandline::{Config, Offset, Options, ReadError, Time};
-use strandline_disk::sim::{SimWorld, Times, What};
-use strandline_disk::{Errno, Verb};
+use strandline_disk::sim::{FaultEffect, SimWorld, Times};
+use strandline_disk::{Errno, OperationKind};
 
 const CHECKPOINTS: &str = "manifest/index.";
 const BATCHES: usize = 1_000;
@@ -112,9 +112,11 @@ fn a_damaged_or_unreadable_checkpoint_only_costs_a_scan() {
 
 #[test]
 fn a_checkpoint_that_cannot_be_written_affects_no_append() {
-    for (verb, errno) in [(Verb::Open, Errno::NOSPC), (Verb::Write, Errno::NOSPC), (Verb::Write, Errno::IO)] {
+    for (verb, errno) in
+        [(OperationKind::Open, Errno::NOSPC), (OperationKind::Write, Errno::NOSPC), (OperationKind::Write, Errno::IO)]
+    {
         let mut sim = Sim::new(options(), 1);
-        inject(&sim.world, verb, CHECKPOINTS, What::Errno(errno), Times::Forever);
+        inject(&sim.world, verb, CHECKPOINTS, FaultEffect::Errno(errno), Times::Forever);
         sim.commit(&[0; 10], 40);
         let (sim, world) = closed(sim);
         sim.reopen(world).assert_durable();

@@ -4,8 +4,8 @@ use crate::fixture::*;
 use std::time::Duration;
 use strandline::config::Defect;
 use strandline::{AppendError, Config, Level, Offset, Options, Store, SyncMode, WriteRoute};
-use strandline_disk::sim::{Times, What};
-use strandline_disk::{Errno, Verb};
+use strandline_disk::sim::{FaultEffect, Times};
+use strandline_disk::{Errno, OperationKind};
 use strandline_tests::real::{append, log_of, place, small};
 
 const LOGS: [usize; 4] = [0, 1, 2, 3];
@@ -121,7 +121,7 @@ fn accepted_appends_gather_beyond_the_queue_and_give_its_slots_back() {
 #[test]
 fn a_failed_write_of_gathered_appends_is_reported_and_spares_other_logs() {
     let mut sim = gathering(direct(config()));
-    inject(&sim.world, Verb::DurableWrite, SEGMENT, What::Errno(Errno::IO), Times::Once);
+    inject(&sim.world, OperationKind::DurableWrite, SEGMENT, FaultEffect::Errno(Errno::IO), Times::Once);
     accept(&mut sim, 0, 10);
     let failed = sim.append(0, 900);
     assert!(matches!(failed, Err(AppendError::Failed { .. })), "{failed:?}");
@@ -219,7 +219,7 @@ fn a_crash_at_any_turn_loses_no_batch_that_was_written_in_place() {
 #[test]
 fn a_failed_write_in_place_fails_the_log_and_loses_nothing() {
     let mut sim = after_a_large_batch(1 << 20);
-    inject(&sim.world, Verb::DurableWrite, SEGMENT, What::Errno(Errno::IO), Times::Once);
+    inject(&sim.world, OperationKind::DurableWrite, SEGMENT, FaultEffect::Errno(Errno::IO), Times::Once);
     let failed = sim.append(0, LARGE_BYTES);
     assert!(matches!(failed, Err(AppendError::Failed { .. })), "{failed:?}");
     assert_eq!(sim.logs[0].latest(), Offset(1));

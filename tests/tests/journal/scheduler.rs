@@ -4,8 +4,8 @@ use crate::fixture::*;
 use strandline::scheduler::Class;
 use strandline::scheduler::backlog::Work;
 use strandline::{AppendError, Config, Level, Offset, Stage};
-use strandline_disk::sim::{SimWorld, Times, What};
-use strandline_disk::{Disk, Errno, Verb};
+use strandline_disk::sim::{FaultEffect, SimWorld, Times};
+use strandline_disk::{Disk, Errno, OperationKind};
 
 /// A store without caches, whose first log has most of a MiB on the disk.
 fn uncached() -> Sim {
@@ -65,7 +65,7 @@ fn beside_commits_few_segments_are_opened_at_once_and_failures_block_none() {
             sim.commit(&[1], 1);
         }
         sim.world.keep_trace(true);
-        inject(&sim.world, Verb::Open, SEGMENT, What::Errno(Errno::IO), Times::Once);
+        inject(&sim.world, OperationKind::Open, SEGMENT, FaultEffect::Errno(Errno::IO), Times::Once);
         let reads = Vec::from_iter((0..40).map(|_| sim.logs[0].read(Offset(0), 1)));
         sim.until("the first read of the index", |sim| traced(&sim.world, &["Read", SEGMENT]) > 0);
         let opened = traced(&sim.world, &["start", "Open", SEGMENT]) - 1;
@@ -84,8 +84,8 @@ fn a_cold_read_is_split_only_beside_commits_and_survives_a_failed_piece() {
         traced(&sim.world, &["Read", SEGMENT]) - before
     };
     let busy = reads(&mut sim);
-    for what in [What::Short, What::Errno(Errno::IO)] {
-        inject(&sim.world, Verb::Read, SEGMENT, what, Times::Once);
+    for what in [FaultEffect::Short, FaultEffect::Errno(Errno::IO)] {
+        inject(&sim.world, OperationKind::Read, SEGMENT, what, Times::Once);
         reads(&mut sim);
     }
     (0..2).for_each(|_| sim.pass(1));

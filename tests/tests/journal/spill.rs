@@ -9,8 +9,8 @@ use strandline::config::Defect;
 use strandline::format::journal::JournalHeader;
 use strandline::view::View;
 use strandline::{AppendError, Config, Offset, Options, ReadError, Store};
-use strandline_disk::sim::{SimWorld, Times, What};
-use strandline_disk::{Errno, Verb};
+use strandline_disk::sim::{FaultEffect, SimWorld, Times};
+use strandline_disk::{Errno, OperationKind};
 use strandline_tests::harness::snapshot::restored;
 use strandline_tests::real::{append, log_of, place, small};
 
@@ -126,7 +126,7 @@ fn the_last_block_of_a_spilled_log_is_read_back_and_an_error_there_loses_nothing
             sim.commit(&LOGS, 1);
         }
         if fails {
-            inject(&sim.world, Verb::Read, SEGMENT, What::Errno(Errno::IO), Times::Forever);
+            inject(&sim.world, OperationKind::Read, SEGMENT, FaultEffect::Errno(Errno::IO), Times::Forever);
         }
         let reads = traced(&sim.world, &["start", "Read", SEGMENT]);
         (0..2).for_each(|_| sim.pass(31));
@@ -140,7 +140,7 @@ fn the_last_block_of_a_spilled_log_is_read_back_and_an_error_there_loses_nothing
 #[test]
 fn a_read_that_write_back_overtakes_is_repeated() {
     let mut sim = spilled();
-    inject(&sim.world, Verb::Read, RESCUE, What::Delay(5_000), Times::Once);
+    inject(&sim.world, OperationKind::Read, RESCUE, FaultEffect::Delay(5_000), Times::Once);
     let read = sim.logs[0].read(Offset(0), 1);
     while laps(&sim.world) < 2 {
         sim.commit(&LOGS, 1);
@@ -180,10 +180,10 @@ fn an_idle_or_closed_store_drains_the_file_and_removes_it() {
 
 #[test]
 fn after_a_failed_spill_backlogs_go_to_their_segments() {
-    for what in [What::Errno(Errno::IO), What::Errno(Errno::NOSPC), What::FailedSyncDropsDirty] {
+    for what in [FaultEffect::Errno(Errno::IO), FaultEffect::Errno(Errno::NOSPC), FaultEffect::FailedSyncDropsDirty] {
         let mut sim = spilled();
         let path = spill_file(&sim.world);
-        inject(&sim.world, Verb::Write, RESCUE, what, Times::Once);
+        inject(&sim.world, OperationKind::Write, RESCUE, what, Times::Once);
         sim.moments = Some(Vec::new());
         sim.commit(&LOGS, 5);
         sim.pass(0);
@@ -198,7 +198,7 @@ fn without_space_for_the_file_or_with_erasure_nothing_is_spilled() {
     for erases in [false, true] {
         let mut sim =
             Sim::new(if erases { options().erase_within(Duration::from_secs(600)) } else { options() }, LOGS.len());
-        inject(&sim.world, Verb::Allocate, "journal/new.", What::Errno(Errno::NOSPC), Times::Forever);
+        inject(&sim.world, OperationKind::Allocate, "journal/new.", FaultEffect::Errno(Errno::NOSPC), Times::Forever);
         sim.commit(&LOGS, 12);
         assert_eq!((paths(&sim.world, "journal/").len(), sim.world.faults_fired() > 0), (1, !erases));
         sim.assert_durable();
@@ -209,7 +209,7 @@ fn without_space_for_the_file_or_with_erasure_nothing_is_spilled() {
 fn a_failed_write_back_keeps_its_spilled_records_while_other_logs_go_on() {
     for what in WRITE_BACK_FAULTS {
         let mut sim = spilled();
-        inject(&sim.world, Verb::DurableWrite, SEGMENT, what, Times::Once);
+        inject(&sim.world, OperationKind::DurableWrite, SEGMENT, what, Times::Once);
         sim.write_back(0);
         assert!(matches!(sim.append(0, 900), Err(AppendError::Latched { .. })));
         sim.commit(&LOGS[1..], 90); // More than the spill file holds.
@@ -223,7 +223,7 @@ fn a_failed_write_back_keeps_its_spilled_records_while_other_logs_go_on() {
 #[test]
 fn an_unreadable_spill_file_fails_the_log_and_is_kept() {
     let mut sim = spilled();
-    inject(&sim.world, Verb::Read, RESCUE, What::Errno(Errno::IO), Times::Forever);
+    inject(&sim.world, OperationKind::Read, RESCUE, FaultEffect::Errno(Errno::IO), Times::Forever);
     assert!(matches!(sim.read(0, Offset(0), 1), Err(ReadError::Disk { .. })));
     sim.write_back(0);
     assert!(matches!(sim.append(0, 900), Err(AppendError::Latched { .. })));
@@ -304,8 +304,8 @@ fn a_deletion_drops_a_backlog_without_writing_it_back() {
 #[test]
 fn a_deletion_that_fails_keeps_the_backlog() {
     let mut sim = spilled();
-    for verb in [Verb::Write, Verb::DurableWrite] {
-        inject(&sim.world, verb, "manifest", What::Errno(Errno::IO), Times::Forever);
+    for verb in [OperationKind::Write, OperationKind::DurableWrite] {
+        inject(&sim.world, verb, "manifest", FaultEffect::Errno(Errno::IO), Times::Forever);
     }
     let (answer, deleted) = strandline::pending::pair();
     assert!(sim.machine.running().verb(0, strandline::shard::protocol::Operation::Delete { answer }));

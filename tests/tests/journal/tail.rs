@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Wake, Waker};
 use strandline::{Config, Offset, ReadError, Subscription};
-use strandline_disk::sim::{Times, What};
-use strandline_disk::{Disk, Verb, transfer};
+use strandline_disk::sim::{FaultEffect, Times};
+use strandline_disk::{Disk, OperationKind, transfer};
 
 /// Each log has one record, which was read.
 fn read_once(logs: usize) -> Sim {
@@ -69,8 +69,8 @@ fn held_batches_of_direct_writes_outlive_their_eviction() {
 #[test]
 fn the_batches_of_a_failed_write_are_never_read() {
     let mut sim = read_once(2);
-    let full = What::Errno(strandline_disk::Errno::NOSPC);
-    inject(&sim.world, Verb::DurableWrite, RING, full, Times::Once);
+    let full = FaultEffect::Errno(strandline_disk::Errno::NOSPC);
+    inject(&sim.world, OperationKind::DurableWrite, RING, full, Times::Once);
     let failed = [sim.send(0, 900), sim.send(0, 900)];
     assert!(failed.map(|append| sim.finish(append)).iter().all(Result::is_err));
     assert!(sim.wait(sim.logs[0].read(Offset(1), 1)).expect("the end").batches.is_empty());
@@ -180,8 +180,8 @@ fn appends_do_not_wait_for_the_manifest_commit_of_an_expiry() {
     sim.wait(sim.logs[0].seal()).expect("a seal");
     sim.commit(&[0], 1);
     sim.pass(0);
-    for verb in [Verb::Write, Verb::DurableWrite] {
-        inject(&sim.world, verb, "manifest/", What::Delay(300), Times::Forever);
+    for verb in [OperationKind::Write, OperationKind::DurableWrite] {
+        inject(&sim.world, verb, "manifest/", FaultEffect::Delay(300), Times::Forever);
     }
     let mut expiry = sim.logs[0].expire_segment(Default::default(), Offset(1));
     let (_, mut append) = sim.send(0, 900);
@@ -205,7 +205,13 @@ fn a_full_segment_is_sealed_with_one_write_that_may_fail_or_be_torn() {
     sim.write_back(0);
     sim.pass(1);
     sim.moments = Some(Vec::new());
-    inject(&sim.world, Verb::DurableWrite, SEGMENT, What::Errno(strandline_disk::Errno::NOSPC), Times::Once);
+    inject(
+        &sim.world,
+        OperationKind::DurableWrite,
+        SEGMENT,
+        FaultEffect::Errno(strandline_disk::Errno::NOSPC),
+        Times::Once,
+    );
     sim.wait(sim.logs[0].seal()).expect_err("a full disk");
     sim.world.keep_trace(true);
     sim.wait(sim.logs[0].seal()).expect("a seal");

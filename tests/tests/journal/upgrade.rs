@@ -3,7 +3,7 @@
 use crate::fixture::*;
 use crate::manifest::store_at;
 use strandline::policy::JOURNAL_LEVEL;
-use strandline::shard::protocol::{Class, Command, PolicyAsked};
+use strandline::shard::protocol::{Class, Command, PolicyRequest};
 use strandline::{Config, Gate, PolicyChange};
 use strandline_tests::harness::files;
 
@@ -36,7 +36,7 @@ fn a_crash_at_any_turn_of_an_upgrade_under_load_loses_nothing() {
         let (queue, (answer, finalized)) = (sim.machine.running().queues[0].clone(), strandline::pending::pair());
         let (change, admitted) =
             (PolicyChange::Finalize { gate: Gate::Definitions }, queue.admit(Class::Control).expect("admitted"));
-        queue.push(Command::Policy(PolicyAsked { change, actor: "test".into(), answer, admitted }));
+        queue.push(Command::Policy(PolicyRequest { change, actor: "test".into(), answer, admitted }));
         let is_journalled = (0..100).any(|_| {
             sim.commit(&[0, 1], 1);
             (0..2).all(|log| in_segments(&sim.world, log) < sim.histories[log].acknowledged)
@@ -64,7 +64,7 @@ fn kafkas_rules_wait_for_format_4_unless_the_store_has_them() {
     let change = |sim: &mut Sim, change| {
         let (queue, (answer, changed)) = (sim.machine.running().queues[0].clone(), strandline::pending::pair());
         let admitted = queue.admit(Class::Control).expect("admitted");
-        queue.push(Command::Policy(PolicyAsked { change, actor: "test".into(), answer, admitted }));
+        queue.push(Command::Policy(PolicyRequest { change, actor: "test".into(), answer, admitted }));
         sim.wait(changed).map(drop).map_err(|error| error.code())
     };
     let define = || PolicyChange::Define { name: "p".into(), fields: policy.clone().into() };

@@ -3,10 +3,10 @@
 use crate::fixture::*;
 use std::ops::ControlFlow;
 use std::path::Path;
-use strandline::view::{Stretch, View};
+use strandline::view::{SegmentItem, View};
 use strandline::{Config, Offset, Store, StoredBatch};
-use strandline_disk::Verb;
-use strandline_disk::sim::{SimWorld, Times, What};
+use strandline_disk::OperationKind;
+use strandline_disk::sim::{FaultEffect, SimWorld, Times};
 use strandline_tests::harness::files::export_to;
 use strandline_tests::real::{append, log_of, place, small};
 use tempfile::TempDir;
@@ -26,7 +26,7 @@ pub fn dump(root: &Path) -> Vec<Vec<StoredBatch>> {
     for (log, batches) in overview.logs.iter().zip(&mut logs) {
         for segment in &log.segments {
             let each = |stretch| {
-                let Stretch::Batch(batch) = stretch else { panic!("{stretch:?}") };
+                let SegmentItem::Batch(batch) = stretch else { panic!("{stretch:?}") };
                 batches.push(batch);
                 ControlFlow::Continue(())
             };
@@ -48,7 +48,7 @@ fn a_view_of_a_killed_store_shows_what_replay_would_restore_and_changes_nothing(
     sim.wait(sim.logs[2].seal()).expect("a seal");
     sim.commit(&[0, 1, 2], 2);
     // The manifest never learns that the segment of log 3 is live.
-    inject(&sim.world, Verb::Write, "manifest/", What::Delay(1_000), Times::Forever);
+    inject(&sim.world, OperationKind::Write, "manifest/", FaultEffect::Delay(1_000), Times::Forever);
     let _unacknowledged = sim.send(3, 900);
     let file = uid(&sim.world, "t3-r0-s0/data.0");
     sim.until("its frame is written", |sim| !journalled(&sim.world, file).is_empty());

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use strandline::config::Sabotage;
 use strandline::policy::FieldValue;
 use strandline::{Fields, Gate, Level, Policies, PolicyChange, PolicyError};
-use strandline_disk::sim::{Loss, SimWorld, Times, When};
-use strandline_disk::{Errno, Verb};
+use strandline_disk::sim::{FaultTrigger, Loss, SimWorld, Times};
+use strandline_disk::{Errno, OperationKind};
 
 const LOSSES: [Loss; 4] = [Loss::DropAll, Loss::KeepAll, Loss::Random, Loss::Prefix];
 
@@ -99,7 +99,7 @@ fn an_answer_before_the_manifest_knows_is_noticed() {
 fn with_fault_at(k: u64, errno: Errno, times: Times) {
     let mut fixture = populated(k, None);
     let mut known = fixture.read();
-    fixture.fail(When::KthOperation(k), errno, times);
+    fixture.fail(FaultTrigger::KthOperation(k), errno, times);
     for change in changes() {
         match fixture.apply(change.clone()) {
             Ok(_) => known = fixture.read(),
@@ -143,7 +143,7 @@ fn policy_responses_are_correct_whichever_disk_operation_fails() {
 #[test]
 fn a_change_succeeds_and_reports_a_failed_audit_write() {
     let mut fixture = populated(3, None);
-    fixture.fail(When::VerbOnPath(Verb::Write, "audit".to_owned()), Errno::NOSPC, Times::Once);
+    fixture.fail(FaultTrigger::VerbOnPath(OperationKind::Write, "audit".to_owned()), Errno::NOSPC, Times::Once);
     let changed = fixture.apply(define("new", age(5))).expect("the change itself is done");
     assert_eq!(changed.unaudited.map(|error| error.errno), Some(Errno::NOSPC));
     fixture.apply_ok(define("next", age(6)));
@@ -158,7 +158,7 @@ fn an_io_error_during_a_change_also_fails_unflushed_appends() {
     for (seed, file) in [(7, "manifest"), (8, "audit")] {
         let mut fixture = populated(seed, None);
         let log = fixture.log("t", 0).expect("a log");
-        fixture.fail(When::VerbOnPath(Verb::Write, file.to_owned()), Errno::IO, Times::Once);
+        fixture.fail(FaultTrigger::VerbOnPath(OperationKind::Write, file.to_owned()), Errno::IO, Times::Once);
         // Do not wait here: in an idle turn the simulated clock would advance to the log's own flush.
         let written = fixture.begin_append(log, Level::Written);
         match fixture.apply(define("new", age(5))) {
@@ -174,7 +174,7 @@ fn an_io_error_during_a_change_also_fails_unflushed_appends() {
 #[test]
 fn a_full_disk_blocks_neither_a_change_nor_its_audit_line() {
     let mut fixture = populated(4, None);
-    fixture.fail(When::Verb(Verb::Allocate), Errno::NOSPC, Times::Forever);
+    fixture.fail(FaultTrigger::Verb(OperationKind::Allocate), Errno::NOSPC, Times::Forever);
     for n in 0..600 {
         fixture.apply_ok(define("short", age(n)));
     }

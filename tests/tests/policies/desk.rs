@@ -12,14 +12,14 @@ use strandline::manifest::state::State;
 use strandline::pending::{Answer, Pending, Unanswered, pair};
 use strandline::policy::{FieldValue, Levels};
 use strandline::shard::protocol::{
-    AppendAnswer, Class, Command, LogNumber, Operation, Place, PolicyAnswer, PolicyAsked, Queue,
+    AppendAnswer, AppendPosition, Class, Command, LogNumber, Operation, PolicyAnswer, PolicyRequest, Queue,
 };
 use strandline::shard::{self, Shard};
 use strandline::{
-    AppendError, BatchBuilder, Fields, Level, LogId, LogOptions, OpenError, Policies, PolicyChange, PolicyError,
-    RangeNumber, Receipt, Record, Topic, VerbError,
+    AppendError, BatchBuilder, Fields, Level, LogId, LogOptions, OpenError, OperationError, Policies, PolicyChange,
+    PolicyError, RangeNumber, Receipt, Record, Topic,
 };
-use strandline_disk::sim::{Fault, SimDisk, SimWorld, Times, What, When, drive};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, SimDisk, SimWorld, Times, drive};
 use strandline_disk::{BLOCK, Disk, Errno};
 use strandline_tests::harness::machine;
 
@@ -124,7 +124,7 @@ impl PolicyFixture {
     pub fn begin(&self, change: PolicyChange) -> Pending<PolicyAnswer> {
         let (answer, pending) = pair();
         let admitted = self.queue.admit(Class::Control).expect("capacity");
-        self.queue.push(Command::Policy(PolicyAsked { change, actor: "tester".to_owned(), answer, admitted }));
+        self.queue.push(Command::Policy(PolicyRequest { change, actor: "tester".to_owned(), answer, admitted }));
         pending
     }
 
@@ -156,8 +156,8 @@ impl PolicyFixture {
         panic!("100,000 turns brought no response")
     }
 
-    pub fn fail(&self, when: When, errno: Errno, times: Times) {
-        self.world.inject(Fault { when, what: What::Errno(errno), times });
+    pub fn fail(&self, when: FaultTrigger, errno: Errno, times: Times) {
+        self.world.inject(Fault { when, what: FaultEffect::Errno(errno), times });
     }
 
     fn command<T: Unanswered>(&mut self, command: impl FnOnce(Answer<T>, &Arc<Queue>) -> Command) -> T {
@@ -179,7 +179,7 @@ impl PolicyFixture {
     pub fn begin_append(&self, log: LogNumber, level: Level) -> Pending<AppendAnswer> {
         let mut builder = BatchBuilder::new(BatchLimits { records_max: 10, bytes_max: 1_000 });
         builder.push(&Record { value: Some(b"v"), ..Record::default() }).expect("fits");
-        self.queue.append(log, builder.build().expect("a record"), level, Place::Next).expect("capacity")
+        self.queue.append(log, builder.build().expect("a record"), level, AppendPosition::Next).expect("capacity")
     }
 
     pub fn until_durable(&mut self, log: LogNumber, receipt: Receipt) -> Result<(), AppendError> {
@@ -189,7 +189,7 @@ impl PolicyFixture {
         })
     }
 
-    pub fn delete_log(&mut self, log: LogNumber) -> Result<(), VerbError> {
+    pub fn delete_log(&mut self, log: LogNumber) -> Result<(), OperationError> {
         self.command(|answer, queue| {
             let admitted = queue.admit(Class::Control).expect("capacity");
             Command::Operation { log, operation: Operation::Delete { answer }, admitted }

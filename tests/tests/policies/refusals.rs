@@ -11,8 +11,8 @@ use strandline::{
     BindingsUnavailable, Cleanup, Config, Fields, Gate, Host, HostBindings, PolicyChange, PolicyError, Refusal,
     SharedHost,
 };
-use strandline_disk::sim::{Loss, SimWorld, Times, When};
-use strandline_disk::{Errno, Verb};
+use strandline_disk::sim::{FaultTrigger, Loss, SimWorld, Times};
+use strandline_disk::{Errno, OperationKind};
 
 fn name(text: &str) -> PolicyName {
     PolicyName::new(text).expect("a name")
@@ -141,7 +141,11 @@ fn policies_beyond_the_limit_or_the_manifests_capacity_are_rejected() {
     fixture.apply_ok(define("p0", age(2)));
 
     let mut fixture = PolicyFixture::new(5);
-    fixture.fail(When::VerbOnPath(Verb::Allocate, "manifest/".to_owned()), Errno::NOSPC, Times::Forever); // No growth.
+    fixture.fail(
+        FaultTrigger::VerbOnPath(OperationKind::Allocate, "manifest/".to_owned()),
+        Errno::NOSPC,
+        Times::Forever,
+    ); // No growth.
     let large = |n: usize| define(&format!("{n:0200}"), age(1).with("spread_by", FieldValue::Text("x".repeat(255))));
     let full = (0..1_000).find_map(|n| fixture.apply(large(n)).err()).expect("64 KiB hold fewer");
     assert!(matches!(full, PolicyError::Manifest(strandline::manifest::ManifestError::Full { .. })), "{full}");
@@ -154,7 +158,7 @@ fn policies_beyond_the_limit_or_the_manifests_capacity_are_rejected() {
 #[test]
 fn a_manifest_that_cannot_be_written_changes_no_policy() {
     let mut fixture = PolicyFixture::new(6);
-    fixture.fail(When::VerbOnPath(Verb::Write, "manifest".to_owned()), Errno::IO, Times::Once);
+    fixture.fail(FaultTrigger::VerbOnPath(OperationKind::Write, "manifest".to_owned()), Errno::IO, Times::Once);
     let first = fixture.refused(define("short", age(1)));
     assert!(matches!(first, PolicyError::Manifest(_)), "{first}");
     let latched = fixture.refused(define("short", age(1)));

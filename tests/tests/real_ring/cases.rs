@@ -130,7 +130,7 @@ fn child_that_maps_no_file() {
     let (Some(root), Some(maps)) = (std::env::var_os(ROOT), std::env::var_os(MAPS)) else { return };
     let store = open(Config { tail_cache_bytes: 0, ..small(&PathBuf::from(root)) });
     let log = log_of(&store, "mapped");
-    seccomp::die_of_mapping_a_file();
+    seccomp::kill_on_file_mmap();
     let other = log_of(&store, "other");
     append(&other, b"v");
     // Covers rolls, seals, reads of active and sealed segments, truncation within a segment, and removal.

@@ -4,7 +4,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
-use strandline::{AppendError, Config, Log, OpenError, ShardDriver, Store, VerbError};
+use strandline::{AppendError, Config, Log, OpenError, OperationError, ShardDriver, Store};
 use strandline_tests::real::{append, log_of, one, open, place, small, topic, values};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -84,7 +84,7 @@ fn a_store_dropped_or_closed_in_a_callback_closes_in_the_background() {
 fn appends_on_the_driving_thread_are_durable_when_its_driver_is_dropped() {
     let (dir, (assign, assigned)) = (place(), mpsc::channel::<strandline::ShardStarter>());
     let (config, (give, given)) =
-        (small(&dir.path().join("store")), strandline::pending::pair::<Result<Log, VerbError>>());
+        (small(&dir.path().join("store")), strandline::pending::pair::<Result<Log, OperationError>>());
     let thread = std::thread::spawn(move || {
         assigned.recv().ok()?.start()?.block_on(async {
             let log = given.await.expect("a log");
@@ -110,7 +110,7 @@ fn a_shard_that_is_never_started_fails_the_open() {
 fn a_store_dropped_on_its_driving_thread_closes() {
     let (dir, (assign, assigned)) = (place(), mpsc::channel::<strandline::ShardStarter>());
     let (config, (give, given)) =
-        (small(&dir.path().join("store")), strandline::pending::pair::<Result<Store, VerbError>>());
+        (small(&dir.path().join("store")), strandline::pending::pair::<Result<Store, OperationError>>());
     let thread = std::thread::spawn(move || {
         let mut driver = assigned.recv().expect("assigned").start().expect("starts");
         drop(driver.block_on(given));

@@ -153,7 +153,7 @@ fn od_05_where_btrfs_copies_on_write_the_report_says_that_direct_writes_are_not_
         let Some(image) = Mounted::new(256, &BTRFS, &[], options) else { return };
         if attribute {
             std::fs::create_dir(image.root()).expect("made");
-            assert!(image.changed_by("chattr", &["+C", &image.root().to_string_lossy()]));
+            assert!(image.run_tool("chattr", &["+C", &image.root().to_string_lossy()]));
         }
         let found = lifecycle_on(&image, "btrfs");
         assert!(found.direct.effective || copies, "{:?}", found.direct);

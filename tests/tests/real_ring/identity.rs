@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use strandline::view::View;
-use strandline::{Config, Log, Offset, Store, VerbError};
+use strandline::{Config, Log, Offset, OperationError, Store};
 use strandline_tests::real::{append, eventually, log_of, open, place, small, topic, values};
 
 fn wait_for_removal(store: &Store) {
@@ -81,6 +81,6 @@ fn a_live_segment_in_a_renamed_directory_is_not_deleted_as_a_stray() {
     fs::rename(root.join("t-r0-s0"), root.join("u-r0-s0")).expect("renamed");
 
     let refused = store.delete_directory("u-r0-s0");
-    assert!(matches!(refused, Err(VerbError::Foreign { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(OperationError::Foreign { .. })), "{refused:?}");
     assert!(root.join("u-r0-s0/data.0").exists());
 }

@@ -102,6 +102,6 @@ fn journal_larger_than_the_memory_limit_is_replayed() {
     let dir = place();
     append_and_exit(dir.path(), &[(LOGS, "100")]);
     let test = "journal::child_replays_in_a_control_group";
-    let status = child_at(test, dir.path(), false, |child| group.told_to(child).env(LOGS, "100"));
+    let status = child_at(test, dir.path(), false, |child| group.pass_to(child).env(LOGS, "100"));
     assert!(status.expect("the child ran").success(), "{status:?}");
 }

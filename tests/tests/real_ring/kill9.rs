@@ -33,7 +33,7 @@ fn acknowledged_records_survive_every_kill() {
         for _ in 0..cycles.div_ceil(DIRECTORIES) {
             kills.cycle()?;
         }
-        kills.look_at_all()?;
+        kills.check_all()?;
         Ok(kills.sums())
     };
     std::thread::scope(|scope| {

@@ -188,7 +188,7 @@ fn a_memory_limit_below_what_the_configuration_needs_refuses_the_open() {
     let test = "limits::a_memory_limit_below_what_the_configuration_needs_refuses_the_open";
     let limit_bytes = 40 << 20;
     let Some(group) = ControlGroup::for_child(Limit::Memory(limit_bytes)) else { return };
-    let Some(root) = child_with(test, false, |child| group.told_to(child)) else { return };
+    let Some(root) = child_with(test, false, |child| group.pass_to(child)) else { return };
     control_group::enter();
     become_nobody(&root);
     let refused = Store::open(small(&root)).expect_err("too little");
@@ -204,7 +204,7 @@ fn at_a_memory_limit_that_was_accepted_a_store_under_load_is_not_killed() {
     let test = "limits::at_a_memory_limit_that_was_accepted_a_store_under_load_is_not_killed";
     for (limit_bytes, direct) in [(48 << 20, DirectIo::Auto), (64 << 20, DirectIo::Off)] {
         let Some(group) = ControlGroup::for_child(Limit::Memory(limit_bytes)) else { return };
-        let child = child_with(test, false, |child| group.told_to(child).env(DIRECT, format!("{direct:?}")));
+        let child = child_with(test, false, |child| group.pass_to(child).env(DIRECT, format!("{direct:?}")));
         let Some(root) = child else { continue };
         control_group::enter();
         become_nobody(&root);
@@ -219,7 +219,7 @@ fn at_a_memory_limit_that_was_accepted_a_store_under_load_is_not_killed() {
 fn with_one_malloc_arena_a_memory_limit_holds_for_many_producer_threads() {
     let test = "limits::with_one_malloc_arena_a_memory_limit_holds_for_many_producer_threads";
     let Some(group) = ControlGroup::for_child(Limit::Memory(48 << 20)) else { return };
-    let Some(root) = child_with(test, false, |child| group.told_to(child).env("MALLOC_ARENA_MAX", "1")) else { return };
+    let Some(root) = child_with(test, false, |child| group.pass_to(child).env("MALLOC_ARENA_MAX", "1")) else { return };
     control_group::enter();
     with_timeout(move || {
         let store = open(low_memory_config(&root));
@@ -335,7 +335,7 @@ fn a_killed_store_is_recovered_and_read_with_the_minimum_memory() {
     let Some(left) = left else { return };
     assert!(left.success(), "{left}");
     let test = "limits::child_that_recovers_in_little_memory";
-    let status = child_at(test, &root, false, |child| group.told_to(child)).expect("as before");
+    let status = child_at(test, &root, false, |child| group.pass_to(child)).expect("as before");
     assert!(status.success(), "{status}");
 }
 

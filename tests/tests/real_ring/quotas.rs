@@ -18,9 +18,9 @@ fn config(root: &Path) -> Config {
 fn with_quota(megabytes: u64, options: &str) -> Option<Mounted> {
     let image = Mounted::new(512, &["mkfs.btrfs", "-q", "-f"], &[], options)?;
     let (top, root) = (path(&image.at("")), path(&image.root()));
-    let limited = image.changed_by("btrfs", &["quota", "enable", &top])
-        && image.changed_by("btrfs", &["-q", "subvolume", "create", &root])
-        && image.changed_by("btrfs", &["qgroup", "limit", &format!("{megabytes}M"), &root]);
+    let limited = image.run_tool("btrfs", &["quota", "enable", &top])
+        && image.run_tool("btrfs", &["-q", "subvolume", "create", &root])
+        && image.run_tool("btrfs", &["qgroup", "limit", &format!("{megabytes}M"), &root]);
     limited.then_some(image)
 }
 
@@ -106,7 +106,7 @@ fn an_exhausted_quota_blocks_no_open_and_lifting_it_needs_no_restart() {
         let (end, refused) = fill(&log, log.latest().0);
         println!("again: {end} records, then {refused}");
         assert_eq!(errno_of(&refused), Some(Errno::DQUOT), "{refused}");
-        assert!(image.changed_by("btrfs", &["qgroup", "limit", "none", &path(&root)]));
+        assert!(image.run_tool("btrfs", &["qgroup", "limit", "none", &path(&root)]));
         assert!(within(20, || attempt(&log, b"there is room").is_ok()), "{:?}", attempt(&log, b"?"));
         assert_holds(&log, kept);
         store.close().expect("a clean close");
@@ -194,7 +194,7 @@ fn a_full_copy_on_write_file_system_rejects_writes_and_loses_nothing() {
                 Err(other) => panic!("{other}"),
             }
             if quota {
-                assert!(image.changed_by("btrfs", &["qgroup", "limit", "none", &path(&root)]));
+                assert!(image.run_tool("btrfs", &["qgroup", "limit", "none", &path(&root)]));
             } else {
                 std::fs::remove_file(image.at("ballast")).expect("removed");
             }

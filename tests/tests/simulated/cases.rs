@@ -3,11 +3,12 @@
 use strandline::config::Config;
 use strandline::pending::{Answer, Pending, Unanswered, pair};
 use strandline::shard::protocol::{Admitted, Class, Command, LogNumber, Operation as LogOperation};
-use strandline_disk::Verb;
+use strandline_disk::OperationKind;
 use strandline_tests::harness::{Machine, Step};
 
 /// Operations that create files.
-pub const CREATION: [Verb; 4] = [Verb::CreateDirectory, Verb::Allocate, Verb::WriteZeroes, Verb::SyncDirectory];
+pub const CREATION: [OperationKind; 4] =
+    [OperationKind::CreateDirectory, OperationKind::Allocate, OperationKind::WriteZeroes, OperationKind::SyncDirectory];
 
 pub const fn append(log: usize) -> Step {
     Step::Append { log, batches: 1, records: 1, bytes: 300 }
@@ -74,11 +75,11 @@ impl Operation {
         self.line.split(' ').nth(index).expect("a number, a verb and a path")
     }
 
-    pub fn is(&self, verb: Verb) -> bool {
-        self.word(1) == format!("{verb:?}") || (verb == Verb::Write && self.word(1) == "DurableWrite")
+    pub fn is(&self, verb: OperationKind) -> bool {
+        self.word(1) == format!("{verb:?}") || (verb == OperationKind::Write && self.word(1) == "DurableWrite")
     }
 
-    pub fn is_any(&self, verbs: &[Verb]) -> bool {
+    pub fn is_any(&self, verbs: &[OperationKind]) -> bool {
         verbs.iter().any(|verb| self.is(*verb))
     }
 

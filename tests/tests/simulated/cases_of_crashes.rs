@@ -8,8 +8,8 @@ use std::rc::Rc;
 use strandline::config::{CheckedConfig, Config, Sabotage};
 use strandline::format::segment::SegmentFooter;
 use strandline::{Level, Offset};
-use strandline_disk::sim::{Fault, Loss, SimWorld, Times, What, When};
-use strandline_disk::{BLOCK, Errno, Verb};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimWorld, Times};
+use strandline_disk::{BLOCK, Errno, OperationKind};
 use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::images::check_power_failure;
 use strandline_tests::harness::machine::small;
@@ -61,19 +61,19 @@ fn cr_01_durable_appends_survive_a_power_cut_and_receipts_report_weaker_levels()
 }
 
 /// The operations to fail during a roll, with their paths.
-const ROLLS: [(Verb, &str); 8] = [
-    (Verb::CreateDirectory, "t0-r0-s1"),
-    (Verb::OpenDirectory, "t0-r0-s1"),
-    (Verb::Open, "t0-r0-s1"),
-    (Verb::Allocate, "t0-r0-s1"),
-    (Verb::Write, "t0-r0-s1"),
-    (Verb::Sync, "t0-r0-s1"),
-    (Verb::SyncDirectory, "t0-r0-s1"),
-    (Verb::Write, "t0-r0-s0"),
+const ROLLS: [(OperationKind, &str); 8] = [
+    (OperationKind::CreateDirectory, "t0-r0-s1"),
+    (OperationKind::OpenDirectory, "t0-r0-s1"),
+    (OperationKind::Open, "t0-r0-s1"),
+    (OperationKind::Allocate, "t0-r0-s1"),
+    (OperationKind::Write, "t0-r0-s1"),
+    (OperationKind::Sync, "t0-r0-s1"),
+    (OperationKind::SyncDirectory, "t0-r0-s1"),
+    (OperationKind::Write, "t0-r0-s0"),
 ];
 
 /// Fills a log while an operation that a roll or seal needs fails. Returns how often the fault fired.
-fn roll_under(seed: u64, (verb, path): (Verb, &str), errno: Errno, times: Times) -> Checked<u64> {
+fn roll_under(seed: u64, (verb, path): (OperationKind, &str), errno: Errno, times: Times) -> Checked<u64> {
     let mut machine = opened(seed, Config { spare_bytes_max: 0, ..small() }, 2);
     machine.apply(Step::Reopen)?;
     if path.ends_with("s0") {
@@ -81,7 +81,11 @@ fn roll_under(seed: u64, (verb, path): (Verb, &str), errno: Errno, times: Times)
         (0..9).try_for_each(|_| machine.run(&[big(0), Step::Answer]))?;
         machine.apply(Step::Idle)?;
     }
-    machine.world.inject(Fault { when: When::VerbOnPath(verb, path.to_owned()), what: What::Errno(errno), times });
+    machine.world.inject(Fault {
+        when: FaultTrigger::VerbOnPath(verb, path.to_owned()),
+        what: FaultEffect::Errno(errno),
+        times,
+    });
     machine.tolerant = true;
     if path.ends_with("s0") {
         // Seal with nothing in flight, since a failed durable write, like a failed flush, fails in-flight writes too.
@@ -95,7 +99,7 @@ fn roll_under(seed: u64, (verb, path): (Verb, &str), errno: Errno, times: Times)
     let fault_count = machine.world.faults_fired();
     machine.world.clear_faults();
     // A failed flush may lose data of any file, so logs with writes in flight fail until the next open (CR-21).
-    if [Verb::Sync, Verb::SyncDirectory].contains(&verb) {
+    if [OperationKind::Sync, OperationKind::SyncDirectory].contains(&verb) {
         machine.apply(KILL)?;
     } else {
         assert_eq!(machine.model.logs[1].held.len(), 30, "{verb:?} {errno:?}: the other log does not notice");
@@ -155,15 +159,17 @@ fn cr_17_the_names_of_a_new_segment_are_durable_before_anything_in_it_is_acknowl
     machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(1)) }, Step::Answer, Step::Idle]).expect("a trim");
     start_trace(&machine);
     cut_after_each_append(&mut machine, 60);
-    let used_again =
-        started(&machine).iter().filter(|one| one.is(Verb::Rename) && one.path().starts_with("spare/")).count();
+    let used_again = started(&machine)
+        .iter()
+        .filter(|one| one.is(OperationKind::Rename) && one.path().starts_with("spare/"))
+        .count();
     assert!(used_again >= 3, "{used_again}");
 }
 
 /// Closes a store while flushes of log 0 fail. Returns which logs the manifest marks as clean.
 fn clean_after_a_failed_close(machine: &mut Machine) -> Vec<bool> {
     machine.tolerant = true;
-    let (when, what) = (When::PathContains("t0-r0-s0".to_owned()), What::FailedSyncDropsDirty);
+    let (when, what) = (FaultTrigger::PathContains("t0-r0-s0".to_owned()), FaultEffect::FailedSyncDropsDirty);
     machine.world.inject(Fault { when, what, times: Times::Forever });
     machine.close().expect("it ends");
     assert!(machine.world.faults_fired() > 0, "no flush of it failed");
@@ -199,7 +205,7 @@ fn clean_store(seed: u64, sabotage: Option<Sabotage>) -> Machine {
 fn each_write(machine: &mut Machine, mut seen: impl FnMut(&SimWorld) + 'static) {
     machine.observer = Some(Box::new(move |world: &SimWorld, _: &Model| {
         let is_write = |one: &Operation| {
-            one.is(Verb::Write) && (one.path() == "t0-r0-s0/data.0" || one.path().starts_with("journal/"))
+            one.is(OperationKind::Write) && (one.path() == "t0-r0-s0/data.0" || one.path().starts_with("journal/"))
         };
         if world.pending().iter().any(|line| is_write(&Operation::of(line))) {
             seen(&world.crash_image(0, Loss::DropAll));
@@ -228,7 +234,8 @@ fn cr_18_a_clean_log_is_durably_dirty_before_it_is_written_and_loading_it_leaves
             counted.set(counted.get() + 1);
         });
         // Delay the manifest, so that a data write that did not wait for it would complete first.
-        let (when, what) = (When::VerbOnPath(Verb::Write, "manifest/".to_owned()), What::Delay(100));
+        let (when, what) =
+            (FaultTrigger::VerbOnPath(OperationKind::Write, "manifest/".to_owned()), FaultEffect::Delay(100));
         machine.world.inject(Fault { when, what, times: Times::Forever });
         machine.run(&[append(0), Step::Answer, append(0), Step::Answer]).expect("appends");
         machine.observer = None;
@@ -280,7 +287,7 @@ fn opening(machine: &mut Machine) -> Opening {
     assert!(machine.start(None).expect("it opens"));
     let of_segments = started(machine).into_iter().filter(|one| one.path().starts_with('t'));
     let count = |verb| of_segments.clone().filter(|one| one.is(verb)).count();
-    let (opens, reads) = (count(Verb::Open), count(Verb::Read));
+    let (opens, reads) = (count(OperationKind::Open), count(OperationKind::Read));
     let report = &machine.running().report;
     assert!(report.damaged.is_empty() && !report.took.is_zero(), "{report:?}");
     Opening { opens, reads, scanned: report.scanned_bytes, recovered: report.logs_recovered }
@@ -307,7 +314,7 @@ fn cr_19_opening_after_a_kill_scans_only_the_last_segment_of_each_log() {
     assert!(machine.read(0, Offset(0), 1).expect("a response").is_ok_and(|read| !read.batches.is_empty()));
     let mut touched = started(&machine);
     // Read-ahead opens the next segment.
-    touched.retain(|one| one.is_any(&[Verb::Open, Verb::Read]) && one.path() != "t0-r0-s1/data.0");
+    touched.retain(|one| one.is_any(&[OperationKind::Open, OperationKind::Read]) && one.path() != "t0-r0-s1/data.0");
     assert!(touched.iter().all(|one| one.path() == "t0-r0-s0/data.0"), "{touched:?}");
 }
 
@@ -318,14 +325,20 @@ fn a_dirty_log_costs_one_open_and_one_read_for_each_file_that_may_hold_its_end()
         let mut machine = killed(config, 2);
         start_trace(&machine);
         assert!(machine.start(None).expect("it opens"));
-        let mut of_each = HashMap::<(String, Verb), usize>::new();
+        let mut of_each = HashMap::<(String, OperationKind), usize>::new();
         for one in started(&machine).iter().filter(|one| one.path().contains("-r0-")) {
-            for verb in [Verb::Open, Verb::Read, Verb::OpenDirectory].into_iter().filter(|verb| one.is(*verb)) {
+            for verb in [OperationKind::Open, OperationKind::Read, OperationKind::OpenDirectory]
+                .into_iter()
+                .filter(|verb| one.is(*verb))
+            {
                 *of_each.entry((one.path().to_owned(), verb)).or_default() += 1;
             }
         }
         assert!(of_each.len() >= 2 * LOGS, "{of_each:?}");
-        assert!(of_each.iter().all(|((_, verb), times)| *verb != Verb::OpenDirectory && *times <= most), "{of_each:?}");
+        assert!(
+            of_each.iter().all(|((_, verb), times)| *verb != OperationKind::OpenDirectory && *times <= most),
+            "{of_each:?}"
+        );
     }
 }
 

@@ -6,8 +6,8 @@ use crate::cases::{
 };
 use strandline::config::{Config, ConfigError};
 use strandline::{Level, Removal};
-use strandline_disk::sim::{Fault, SimWorld, Times, What, When};
-use strandline_disk::{Errno, Verb};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, SimWorld, Times};
+use strandline_disk::{Errno, OperationKind};
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::outcome;
 use strandline_tests::harness::{At, LogOp, Machine, Step};
@@ -15,7 +15,8 @@ use strandline_tests::harness::{At, LogOp, Machine, Step};
 const TRIM: Step = Step::Verb { log: 0, ask: LogOp::Trim(At::Back(1)) };
 
 /// Operations that free space or directory entries.
-const REMOVAL: [Verb; 4] = [Verb::Truncate, Verb::Unlink, Verb::RemoveDirectory, Verb::Rename];
+const REMOVAL: [OperationKind; 4] =
+    [OperationKind::Truncate, OperationKind::Unlink, OperationKind::RemoveDirectory, OperationKind::Rename];
 
 /// No spare pool, and a manifest large enough for a thousand segments.
 fn config() -> Config {
@@ -63,10 +64,10 @@ fn dl_01_unlinks_run_in_bounded_batches_and_share_their_syncs() {
         until_removed(&mut machine, segments as u64, |_| {});
         let mut most = 0;
         each_start(&machine, |one, in_flight| {
-            let unlinks = in_flight.iter().chain([one]).filter(|one| one.is(Verb::Unlink)).count();
+            let unlinks = in_flight.iter().chain([one]).filter(|one| one.is(OperationKind::Unlink)).count();
             most = most.max(unlinks);
         });
-        let root = |one: &&Operation| one.disk == remover && one.is(Verb::SyncDirectory) && one.path() == ".";
+        let root = |one: &&Operation| one.disk == remover && one.is(OperationKind::SyncDirectory) && one.path() == ".";
         let syncs = started(&machine).iter().filter(root).count();
         assert_eq!(most, removal_batch, "in flight at once");
         let batches = segments.div_ceil(removal_batch);
@@ -124,8 +125,8 @@ fn dl_02_slow_appends_throttle_removal() {
     machine.apply(TRIM).expect("a trim");
     until_removed(&mut machine, 1, |_| {});
     let before = machine.running().removed().rate;
-    let when = When::VerbOnPath(Verb::Write, "journal/".to_owned());
-    machine.world.inject(Fault { when, what: What::Delay(40), times: Times::Forever });
+    let when = FaultTrigger::VerbOnPath(OperationKind::Write, "journal/".to_owned());
+    machine.world.inject(Fault { when, what: FaultEffect::Delay(40), times: Times::Forever });
     let mut rates = vec![before];
     for _ in 0..4_000 {
         turns_of_an_append(&mut machine, 1);
@@ -140,7 +141,7 @@ fn dl_02_slow_appends_throttle_removal() {
 }
 
 /// Flushes one log repeatedly, while another is flushed and deleted.
-fn flush_and_delete(config: Config, turns: usize, gone: Option<Verb>) -> usize {
+fn flush_and_delete(config: Config, turns: usize, gone: Option<OperationKind>) -> usize {
     let written = |log| Step::AppendAt { log, batches: 1, records: 1, bytes: 300, level: Level::Written };
     let flush = |log| Step::UntilDurable { log, now: true };
     let mut machine = Machine::new(100 + turns as u64, config);
@@ -149,17 +150,21 @@ fn flush_and_delete(config: Config, turns: usize, gone: Option<Verb>) -> usize {
     let (shard, remover) = rings(&mut machine);
     let here = "t1-r0-s0";
     if let Some(verb) = gone {
-        let when = When::VerbOnPath(verb, here.to_owned());
-        machine.world.inject(Fault { when, what: What::Errno(Errno::NOENT), times: Times::Forever });
+        let when = FaultTrigger::VerbOnPath(verb, here.to_owned());
+        machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::NOENT), times: Times::Forever });
     }
-    for verb in [Verb::Sync, Verb::DurableWrite] {
-        machine.world.inject(Fault { when: When::Verb(verb), what: What::Delay(20), times: Times::Forever });
+    for verb in [OperationKind::Sync, OperationKind::DurableWrite] {
+        machine.world.inject(Fault {
+            when: FaultTrigger::Verb(verb),
+            what: FaultEffect::Delay(20),
+            times: Times::Forever,
+        });
     }
     start_trace(&machine);
     machine
         .run(&[written(1), written(2), Step::Answer, flush(1), flush(2), written(1), written(2), Step::Turn(turns)])
         .expect("a flush");
-    let is_flush = |one: &Operation| one.is_any(&[Verb::Sync, Verb::DurableWrite]);
+    let is_flush = |one: &Operation| one.is_any(&[OperationKind::Sync, OperationKind::DurableWrite]);
     let met = machine.world.pending().iter().map(|line| Operation::of(line)).filter(is_flush).count();
     machine.apply(Step::Verb { log: 1, ask: LogOp::Delete }).expect("queue capacity");
     for round in 0..60 {
@@ -182,7 +187,12 @@ fn flush_and_delete(config: Config, turns: usize, gone: Option<Verb>) -> usize {
 #[test]
 fn dl_05_a_flush_that_races_with_a_deletion_is_not_a_disk_failure() {
     for config in [direct(config()), config()] {
-        let gone = [None, Some(Verb::Unlink), Some(Verb::RemoveDirectory), Some(Verb::OpenDirectory)];
+        let gone = [
+            None,
+            Some(OperationKind::Unlink),
+            Some(OperationKind::RemoveDirectory),
+            Some(OperationKind::OpenDirectory),
+        ];
         let met: usize = (0..24).flat_map(|turns| gone.map(|gone| flush_and_delete(config.clone(), turns, gone))).sum();
         assert!(met >= 8, "only {met} deletions met a flush");
     }
@@ -229,9 +239,17 @@ fn dl_09_a_file_being_shrunk_or_removed_is_open_only_on_the_removers_ring() {
         machine.run(&[read(0), read(300), read(700), Step::Answer]).expect("reads");
         for verb in REMOVAL {
             // Long enough to be seen between two turns.
-            machine.world.inject(Fault { when: When::Verb(verb), what: What::Delay(2), times: Times::Forever });
+            machine.world.inject(Fault {
+                when: FaultTrigger::Verb(verb),
+                what: FaultEffect::Delay(2),
+                times: Times::Forever,
+            });
         }
-        let slow = Fault { when: When::Verb(Verb::Read), what: What::Delay(5_000), times: Times::Once };
+        let slow = Fault {
+            when: FaultTrigger::Verb(OperationKind::Read),
+            what: FaultEffect::Delay(5_000),
+            times: Times::Once,
+        };
         machine.world.inject(slow);
         machine.run(&[read(10), TRIM]).expect("a trim beside a read");
         let (mut seen, mut beside) = (0, 0);
@@ -239,7 +257,7 @@ fn dl_09_a_file_being_shrunk_or_removed_is_open_only_on_the_removers_ring() {
             // Keep the shard busy, or it would sleep until the read completes.
             machine.apply(append(1)).expect("queue capacity");
             let pending: Vec<Operation> = machine.world.pending().iter().map(|line| Operation::of(line)).collect();
-            let is_read = pending.iter().any(|one| one.disk == shard && one.is(Verb::Read));
+            let is_read = pending.iter().any(|one| one.disk == shard && one.is(OperationKind::Read));
             for one in pending.iter().filter(|one| one.is_any(&REMOVAL)) {
                 assert_eq!(one.disk, remover, "{one:?}");
                 // The last close of an unlinked file frees its blocks, which must not happen on the shard's thread.
@@ -304,7 +322,9 @@ fn operations_of_a_close(segments: usize, dirty: usize) -> (u64, Vec<Operation>)
     // Whether a journal checkpoint is due depends on the position in the ring.
     let checkpoints = all
         .iter()
-        .filter(|one| one.path().starts_with("journal/") && one.is(Verb::Write) && one.word(4).starts_with("0.."))
+        .filter(|one| {
+            one.path().starts_with("journal/") && one.is(OperationKind::Write) && one.word(4).starts_with("0..")
+        })
         .count();
     (machine.world.operations() - before - checkpoints as u64, all)
 }
@@ -330,7 +350,11 @@ fn dl_04_dl_14_a_roll_waits_for_no_file_no_allocation_and_no_directory() {
         machine.world.set_write_zeroes(write_zeroes);
         machine.run(&[Step::Reopen, append(0), Step::Idle]).expect("an active segment and its successor");
         for verb in CREATION {
-            machine.world.inject(Fault { when: When::Verb(verb), what: What::Delay(DELAY), times: Times::Forever });
+            machine.world.inject(Fault {
+                when: FaultTrigger::Verb(verb),
+                what: FaultEffect::Delay(DELAY),
+                times: Times::Forever,
+            });
         }
         start_trace(&machine);
         let big = Step::Append { log: 0, batches: 1, records: 1, bytes: 5_500 };
@@ -344,7 +368,7 @@ fn dl_04_dl_14_a_roll_waits_for_no_file_no_allocation_and_no_directory() {
             machine.apply(Step::Idle).expect("idle");
         }
         let rolls = machine.world.files().len() - segments;
-        let made = started(&machine).iter().filter(|one| one.is(Verb::CreateDirectory)).count();
+        let made = started(&machine).iter().filter(|one| one.is(OperationKind::CreateDirectory)).count();
         let longest = *took_ns.iter().max().expect("some");
         assert!(rolls >= 4 && made >= 4, "{rolls} rolls, {made} directories");
         assert!(longest < 5_000_000, "an append took {longest} ns: {took_ns:?}");

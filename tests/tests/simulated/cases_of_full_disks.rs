@@ -5,8 +5,8 @@ use crate::cases::{Operation, append, opened, rings, start_trace, started, turns
 use std::collections::BTreeSet;
 use strandline::Preallocate;
 use strandline::config::Config;
-use strandline_disk::Verb;
-use strandline_disk::sim::{Fault, SimWorld, Times, What, When};
+use strandline_disk::OperationKind;
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, SimWorld, Times};
 use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::{At, LogOp, Machine, Step};
@@ -37,7 +37,7 @@ fn opened_segments(machine: &Machine) -> Vec<(String, u64)> {
 
 /// How much an operation allocates.
 fn allocates(one: &Operation) -> Option<u64> {
-    let is_allocation = one.is_any(&[Verb::Allocate, Verb::WriteZeroes]);
+    let is_allocation = one.is_any(&[OperationKind::Allocate, OperationKind::WriteZeroes]);
     is_allocation.then(|| one.word(4).parse().expect("a length"))
 }
 
@@ -117,19 +117,21 @@ fn df_08_a_recycled_file_needs_no_read_or_allocation_and_filling_delays_no_appen
     let (shard, _) = rings(&mut machine);
     // A recycled file's header block is read once, to check that it matches the file's name.
     let of_shard = started(&machine).into_iter().filter(|one| one.disk == shard && one.path().ends_with("/data.0"));
-    let bad = of_shard.clone().find(|one| allocates(one).is_some() || one.is(Verb::Read) && one.word(4) != "0..4096");
+    let bad = of_shard
+        .clone()
+        .find(|one| allocates(one).is_some() || one.is(OperationKind::Read) && one.word(4) != "0..4096");
     assert!(bad.is_none(), "{bad:?}");
-    assert!(of_shard.clone().any(|one| one.is(Verb::Write)), "it was written");
+    assert!(of_shard.clone().any(|one| one.is(OperationKind::Write)), "it was written");
 
     // Appends continue while a new file is being filled.
     let mut machine = opened(9, Config { spare_bytes_max: 0, ..small() }, 1);
     let alone = (0..5).map(|_| turns_of_an_append(&mut machine, 0)).max().expect("some");
     machine.apply(Step::Idle).expect("idle");
-    let slow = When::VerbOnPath(Verb::Write, "t0-r0-s2".to_owned());
-    machine.world.inject(Fault { when: slow, what: What::Delay(3_000), times: Times::Once });
+    let slow = FaultTrigger::VerbOnPath(OperationKind::Write, "t0-r0-s2".to_owned());
+    machine.world.inject(Fault { when: slow, what: FaultEffect::Delay(3_000), times: Times::Once });
     let (mut beside, mut most) = (0, 0);
     for _ in 0..60 {
-        let fills = |line: &String| Operation::of(line).is(Verb::Write) && line.contains("t0-r0-s2");
+        let fills = |line: &String| Operation::of(line).is(OperationKind::Write) && line.contains("t0-r0-s2");
         let filling = machine.world.pending().iter().any(fills);
         machine.apply(if filling { append(0) } else { big(0) }).expect("queue capacity");
         let turns = turns_until_done(&mut machine);
@@ -181,8 +183,8 @@ fn df_11_a_burst_that_empties_the_pool_uses_new_files_and_the_pool_refills_after
     let before = spares(&machine);
     start_trace(&machine);
     // Slow down file creation, so that each segment is full before its successor exists.
-    let when = When::VerbOnPath(Verb::CreateDirectory, "t0-".to_owned());
-    machine.world.inject(Fault { when, what: What::Delay(2_000), times: Times::Forever });
+    let when = FaultTrigger::VerbOnPath(OperationKind::CreateDirectory, "t0-".to_owned());
+    machine.world.inject(Fault { when, what: FaultEffect::Delay(2_000), times: Times::Forever });
     let (mut slowest, mut empty) = (0, 0);
     for _ in 0..300 {
         machine.apply(large).expect("queue capacity");
@@ -191,7 +193,8 @@ fn df_11_a_burst_that_empties_the_pool_uses_new_files_and_the_pool_refills_after
     }
     machine.world.clear_faults();
     let (shard, remover) = rings(&mut machine);
-    let plain = started(&machine).iter().filter(|one| one.disk == shard && one.is(Verb::CreateDirectory)).count();
+    let plain =
+        started(&machine).iter().filter(|one| one.disk == shard && one.is(OperationKind::CreateDirectory)).count();
     assert!(before >= 4 && empty > 100 && plain >= 8, "{before} spare files, {empty} appends without, {plain} made");
     // An append that needs a new file waits for its creation, syncs and manifest edit, but not for it to be filled.
     let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
@@ -201,7 +204,7 @@ fn df_11_a_burst_that_empties_the_pool_uses_new_files_and_the_pool_refills_after
     machine.run(&[trim(0), Step::Answer, Step::Idle]).expect("a trim");
     assert!(spares(&machine) >= 10, "{} spare files", spares(&machine));
     let filled = started(&machine);
-    let mut filled = filled.iter().filter(|one| one.is(Verb::Rename));
+    let mut filled = filled.iter().filter(|one| one.is(OperationKind::Rename));
     assert!(filled.all(|one| one.disk == remover), "the pool is filled off the shard's ring");
 }
 
@@ -222,17 +225,23 @@ fn df_12_an_idle_log_does_not_retain_another_logs_files() {
 
 #[test]
 fn df_14_a_slow_allocation_delays_neither_its_own_log_nor_others() {
-    for verb in [Verb::CreateDirectory, Verb::Open, Verb::Allocate, Verb::Sync, Verb::SyncDirectory] {
+    for verb in [
+        OperationKind::CreateDirectory,
+        OperationKind::Open,
+        OperationKind::Allocate,
+        OperationKind::Sync,
+        OperationKind::SyncDirectory,
+    ] {
         let mut machine = opened(14, Config { spare_bytes_max: 0, ..small() }, 3);
         machine.journal = (1 << 20, 1 << 20); // Write-back does wait for a slow sync, so it must not be needed.
-        if matches!(verb, Verb::Sync | Verb::SyncDirectory) {
+        if matches!(verb, OperationKind::Sync | OperationKind::SyncDirectory) {
             machine.world.report_write_through(); // With a volatile cache, commits wait for every flush.
         }
         machine.apply(Step::Reopen).expect("a larger journal");
         let alone = (0..30).map(|number| turns_of_an_append(&mut machine, 1 + number % 2)).max().expect("some");
         machine.apply(Step::Idle).expect("idle");
-        let when = When::VerbOnPath(verb, "t0-r0-s1".to_owned());
-        machine.world.inject(Fault { when, what: What::Delay(5_000), times: Times::Once });
+        let when = FaultTrigger::VerbOnPath(verb, "t0-r0-s1".to_owned());
+        machine.world.inject(Fault { when, what: FaultEffect::Delay(5_000), times: Times::Once });
         machine.run(&[big(0), Step::Answer].repeat(6)).expect("half a segment");
         let (mut beside, mut most) = (0, 0);
         for number in 0..60 {

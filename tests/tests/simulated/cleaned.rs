@@ -4,8 +4,8 @@ use super::cases::answer_of;
 use super::clock::{crash_everywhere, fail_everywhere, snapshots};
 use strandline::manifest::ManifestError;
 use strandline::pending::{Pending, pair};
-use strandline::shard::protocol::{Operation, Verdict};
-use strandline::{Cleaned, Offset, VerbError};
+use strandline::shard::protocol::{Operation, OperationResult};
+use strandline::{Cleaned, Offset, OperationError};
 use strandline_disk::sim::Loss;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::{At, LogOp, Machine, Step};
@@ -29,13 +29,13 @@ fn up_to(to: u64) -> Cleaned {
     Cleaned { to: Offset(to), map_from: Offset(to.min(5)), tombstones_ms: 7 }
 }
 
-fn begin_saving(machine: &mut Machine, cleaned: Cleaned) -> Pending<Verdict<()>> {
+fn begin_saving(machine: &mut Machine, cleaned: Cleaned) -> Pending<OperationResult<()>> {
     let (answer, pending) = pair();
     assert!(machine.running().verb(0, Operation::KeepCleaned { cleaned, answer }), "the queue is full");
     pending
 }
 
-fn save(machine: &mut Machine, cleaned: Cleaned) -> Verdict<()> {
+fn save(machine: &mut Machine, cleaned: Cleaned) -> OperationResult<()> {
     let pending = begin_saving(machine, cleaned);
     answer_of(machine, pending)
 }
@@ -71,7 +71,7 @@ fn saving_the_compaction_checkpoint_reports_its_outcome_under_any_fault() {
         machine.open().expect("an open");
         match (answer, kept(machine)) {
             (Ok(()), found) => assert_eq!(found, Some(up_to(12)), "operation {k:?}"),
-            (Err(VerbError::Manifest(ManifestError::Disk(_))), found) => {
+            (Err(OperationError::Manifest(ManifestError::Disk(_))), found) => {
                 assert!(found.is_none_or(|found| found == up_to(12)), "operation {k:?}: {found:?}");
             }
             (Err(error), _) => panic!("operation {k:?}: {error}"),

@@ -6,10 +6,10 @@ use strandline::config::Config;
 use strandline::id::Seq;
 use strandline::manifest::ManifestError;
 use strandline::pending::Pending;
-use strandline::shard::protocol::{Command, Operation, Verdict};
-use strandline::{LogInfo, Restamped, SegmentState, VerbError};
+use strandline::shard::protocol::{Command, Operation, OperationResult};
+use strandline::{LogInfo, OperationError, Restamped, SegmentState};
 use strandline_disk::Errno;
-use strandline_disk::sim::{Fault, Loss, SimWorld, Times, What, When};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimWorld, Times};
 use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::{At, LogOp, Machine, Step};
@@ -55,11 +55,11 @@ fn pass(machine: &mut Machine, ms: u64) {
     machine.run(&[Step::Turn(4), Step::Idle]).expect("time goes by");
 }
 
-fn begin_saving(machine: &mut Machine, wall_ms: u64) -> Pending<Verdict<()>> {
+fn begin_saving(machine: &mut Machine, wall_ms: u64) -> Pending<OperationResult<()>> {
     send(machine, 0, |_, answer, admitted| Command::SureTime { wall_ms, answer, admitted })
 }
 
-fn begin_restamping(machine: &mut Machine, seq: u32) -> Pending<Verdict<Restamped>> {
+fn begin_restamping(machine: &mut Machine, seq: u32) -> Pending<OperationResult<Restamped>> {
     let seq = Seq::new(seq).expect("small");
     send(machine, 0, |log, answer, admitted| Command::Operation {
         log,
@@ -68,12 +68,12 @@ fn begin_restamping(machine: &mut Machine, seq: u32) -> Pending<Verdict<Restampe
     })
 }
 
-fn save(machine: &mut Machine, wall_ms: u64) -> Verdict<()> {
+fn save(machine: &mut Machine, wall_ms: u64) -> OperationResult<()> {
     let pending = begin_saving(machine, wall_ms);
     answer_of(machine, pending)
 }
 
-fn restamp(machine: &mut Machine, seq: u32) -> Verdict<Restamped> {
+fn restamp(machine: &mut Machine, seq: u32) -> OperationResult<Restamped> {
     let pending = begin_restamping(machine, seq);
     answer_of(machine, pending)
 }
@@ -158,7 +158,11 @@ pub(super) fn fail_everywhere(begin: impl Fn(u64) -> Machine, work: impl Fn(&mut
             for times in [Times::Once, Times::Forever] {
                 let mut machine = begin(k);
                 machine.tolerant = true;
-                machine.world.inject(Fault { when: When::KthOperation(k), what: What::Errno(errno), times });
+                machine.world.inject(Fault {
+                    when: FaultTrigger::KthOperation(k),
+                    what: FaultEffect::Errno(errno),
+                    times,
+                });
                 work(&mut machine, Some(k));
             }
         }
@@ -270,7 +274,7 @@ fn saving_the_trusted_time_reports_its_outcome_under_any_fault() {
         let known = machine.running().clock().sure_ms();
         match &kept {
             Ok(()) => assert_eq!(known, Some(new), "operation {k:?}"),
-            Err(VerbError::Manifest(ManifestError::Disk(_))) => assert_eq!(known, None, "operation {k:?}"),
+            Err(OperationError::Manifest(ManifestError::Disk(_))) => assert_eq!(known, None, "operation {k:?}"),
             Err(error) => panic!("operation {k:?}: {error}"),
         }
         machine.world.clear_faults();
@@ -310,7 +314,7 @@ fn restamping_a_seal_reports_its_outcome_under_any_fault() {
     fail_everywhere(pinned, |machine, k| {
         let old = sealed_at_ms(machine);
         let answer = restamp(machine, 0);
-        if !matches!(&answer, Ok(_) | Err(VerbError::Manifest(ManifestError::Disk(_)))) {
+        if !matches!(&answer, Ok(_) | Err(OperationError::Manifest(ManifestError::Disk(_)))) {
             panic!("operation {k:?}: {answer:?}");
         }
         machine.world.clear_faults();
@@ -352,13 +356,13 @@ fn what_cannot_be_restamped_is_refused_with_its_seal_time_and_what_to_do() {
     let mut machine = pinned(30);
     let old = sealed_at_ms(&mut machine);
     let refused = restamp(&mut machine, 1);
-    assert!(matches!(refused, Err(VerbError::NotSealed { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(OperationError::NotSealed { .. })), "{refused:?}");
     let refused = restamp(&mut machine, 7);
-    assert!(matches!(refused, Err(VerbError::NoSuchSegment { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(OperationError::NoSuchSegment { .. })), "{refused:?}");
     // Restamping is rejected while the clock is untrusted.
     machine.apply(Step::Jump(6 * MINUTE as i64)).expect("a jump");
     let held = restamp(&mut machine, 0).expect_err("the clock is held");
-    assert!(matches!(held, VerbError::ClockHeld { .. }), "{held:?}");
+    assert!(matches!(held, OperationError::ClockHeld { .. }), "{held:?}");
     machine.apply(Step::Jump(-6 * MINUTE as i64)).expect("it is back");
     for words in ["t0", &old.to_string(), "confirm"] {
         assert!(held.to_string().contains(words), "{held}");
@@ -366,7 +370,7 @@ fn what_cannot_be_restamped_is_refused_with_its_seal_time_and_what_to_do() {
     assert_eq!(sealed_at_ms(&mut machine), old, "nothing was changed");
     let new = restamp(&mut machine, 0).expect("restamped").sealed_at_ms;
     let again = restamp(&mut machine, 0).expect_err("it is true now");
-    assert!(matches!(again, VerbError::SealTimeNotAhead { .. }), "{again:?}");
+    assert!(matches!(again, OperationError::SealTimeNotAhead { .. }), "{again:?}");
     for words in ["t0", &new.to_string(), "nothing to restamp"] {
         assert!(again.to_string().contains(words), "{again}");
     }

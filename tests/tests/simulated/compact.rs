@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex};
 use strandline::config::Config;
 use strandline::format::batch::BatchHeader;
 use strandline::id::Cleaned;
-use strandline::{Merge, Sieve, StoredRecord};
+use strandline::{CompactionFilter, Merge, StoredRecord};
 use strandline_disk::sim::Loss;
-use strandline_disk::sim::{Fault, Times, What, When};
-use strandline_disk::{Errno, Verb};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Times};
+use strandline_disk::{Errno, OperationKind};
 use strandline_tests::harness::checker;
 use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::images::crash_at_every_turn;
@@ -207,7 +207,7 @@ struct DropThenKeep {
     passes: usize,
 }
 
-impl Sieve for DropThenKeep {
+impl CompactionFilter for DropThenKeep {
     fn begin(&mut self, _: &BatchHeader, _: bool) {}
 
     fn keeps(&mut self, _: &StoredRecord<'_>) -> bool {
@@ -245,8 +245,8 @@ fn leftovers_of_a_truncation_that_hit_enospc_do_not_block_compaction() {
     machine.tolerant = true;
     let truncate = Step::Verb { log: 0, ask: LogOp::Truncate(At::PerMille(100)) };
     machine.world.inject(Fault {
-        when: When::Verb(Verb::Allocate),
-        what: What::Errno(Errno::NOSPC),
+        when: FaultTrigger::Verb(OperationKind::Allocate),
+        what: FaultEffect::Errno(Errno::NOSPC),
         times: Times::Once,
     });
     machine.run(&[truncate, Step::Answer]).expect("refused");
@@ -277,8 +277,8 @@ fn a_replacement_that_cannot_grow_is_written_without_preallocation_or_discarded(
         let mut machine = large();
         machine.tolerant = merges == 0;
         machine.world.inject(Fault {
-            when: When::KthOf(Verb::Allocate, 2),
-            what: What::Errno(errno),
+            when: FaultTrigger::KthOf(OperationKind::Allocate, 2),
+            what: FaultEffect::Errno(errno),
             times: Times::Once,
         });
         machine.run(&[MERGE, Step::Answer, Step::Idle]).expect("a response");

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use strandline::format::batch::BatchHeader;
 use strandline::id::Seq;
-use strandline::{Config, Log, Merge, Offset, ReadError, Record, Sieve, StoredRecord, Time};
-use strandline_disk::sim::{Fault, Times, What, When};
-use strandline_disk::{BLOCK, Verb};
+use strandline::{CompactionFilter, Config, Log, Merge, Offset, ReadError, Record, StoredRecord, Time};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Times};
+use strandline_disk::{BLOCK, OperationKind};
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::{Machine, Step};
 
@@ -72,8 +72,8 @@ impl Fixture {
     }
 
     /// Injects a fault into operations on the first segment.
-    pub fn inject(&mut self, verb: Verb, what: What, times: Times) {
-        self.machine.world.inject(Fault { when: When::VerbOnPath(verb, "t0-r0-s0/".into()), what, times });
+    pub fn inject(&mut self, verb: OperationKind, what: FaultEffect, times: Times) {
+        self.machine.world.inject(Fault { when: FaultTrigger::VerbOnPath(verb, "t0-r0-s0/".into()), what, times });
     }
 }
 
@@ -93,7 +93,7 @@ fn with_and_without_cache() -> [Fixture; 2] {
 
 struct KeepOdd;
 
-impl Sieve for KeepOdd {
+impl CompactionFilter for KeepOdd {
     fn begin(&mut self, _: &BatchHeader, _: bool) {}
 
     fn keeps(&mut self, record: &StoredRecord<'_>) -> bool {
@@ -182,7 +182,7 @@ fn a_time_lookup_overtaken_by_a_truncation_or_trim_stays_within_the_new_bounds()
     for (truncates, time) in [(true, 8), (true, 99), (false, 2)] {
         let mut store = Fixture::new(direct(small()));
         store.fill(0..10);
-        store.inject(Verb::Read, What::Delay(2_000), Times::Once);
+        store.inject(OperationKind::Read, FaultEffect::Delay(2_000), Times::Once);
         let lookup = store.log.offset_at(Time::Client(time));
         store.machine.turn().expect("the lookup starts");
         match truncates {

@@ -9,9 +9,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use strandline::config::{Config, DESCRIPTORS_MIN, DESCRIPTORS_OF_ITS_OWN};
 use strandline::pending::pair;
-use strandline::{AppendError, Offset, ReadError, VerbError};
-use strandline_disk::sim::{Fault, Loss, Times, What, When};
-use strandline_disk::{Disk, Errno, Verb};
+use strandline::{AppendError, Offset, OperationError, ReadError};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, Times};
+use strandline_disk::{Disk, Errno, OperationKind};
 use strandline_tests::harness::images::crash_at_every_turn;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
@@ -198,13 +198,13 @@ fn script() -> Vec<Step> {
 #[test]
 fn a_transient_descriptor_shortage_at_any_open_is_invisible_to_callers() {
     let mut fault_count = 0;
-    for verb in [Verb::Open, Verb::OpenDirectory] {
+    for verb in [OperationKind::Open, OperationKind::OpenDirectory] {
         for errno in [Errno::MFILE, Errno::NFILE] {
             for k in 1.. {
                 let run = outcome(|| {
                     let mut machine = store_with_logs(k, tight(), 14)?;
-                    let what = What::Errno(errno);
-                    machine.world.inject(Fault { when: When::KthOf(verb, k), what, times: Times::Once });
+                    let what = FaultEffect::Errno(errno);
+                    machine.world.inject(Fault { when: FaultTrigger::KthOf(verb, k), what, times: Times::Once });
                     machine.run(&script())?;
                     let fired = machine.world.faults_fired();
                     machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })?;
@@ -238,7 +238,7 @@ fn where_the_host_leaves_none_an_append_and_a_read_say_so_nothing_is_latched_and
     assert!(machine.running().verb(2, strandline::shard::protocol::Operation::Verify { seq: None, answer: given }));
     machine.apply(Step::Turn(400)).expect("turns");
     let verified = verified.try_take().expect("a response");
-    assert!(matches!(&verified, Err(VerbError::TooManyOpen { .. })), "{verified:?}");
+    assert!(matches!(&verified, Err(OperationError::TooManyOpen { .. })), "{verified:?}");
     assert!(shortages(&mut machine) > 0);
     // The store closed some files, and can continue with about as many as it now holds.
     let left = machine.world.descriptors();
@@ -261,8 +261,12 @@ fn an_append_fails_with_too_many_open_if_no_file_can_be_evicted_and_its_log_does
     let refused = loop {
         assert!(failed < LOGS - 1, "it never ran out");
         let path = format!("t{failed}-r0-s0/");
-        let what = What::Errno(Errno::IO);
-        machine.world.inject(Fault { when: When::VerbOnPath(Verb::Write, path), what, times: Times::Once });
+        let what = FaultEffect::Errno(Errno::IO);
+        machine.world.inject(Fault {
+            when: FaultTrigger::VerbOnPath(OperationKind::Write, path),
+            what,
+            times: Times::Once,
+        });
         let pending = submit_append(&mut machine, failed, 800_000 + failed as u64, 300);
         match await_append(&mut machine, pending).expect_err("it failed") {
             AppendError::Failed { .. } => failed += 1,
@@ -369,8 +373,8 @@ fn scarce_descriptors_delay_the_idle_mark() {
 #[test]
 fn a_log_is_not_marked_clean_while_it_is_being_reopened() {
     let mut machine = store_with_logs(8, tight(), LOGS).expect("logs");
-    let slow = When::VerbOnPath(Verb::Open, "t0-r0-s0/".to_owned());
-    machine.world.inject(Fault { when: slow, what: What::Delay(200), times: Times::Once });
+    let slow = FaultTrigger::VerbOnPath(OperationKind::Open, "t0-r0-s0/".to_owned());
+    machine.world.inject(Fault { when: slow, what: FaultEffect::Delay(200), times: Times::Once });
     let verify = Step::Verb { log: 0, ask: LogOp::Verify };
     machine.apply(verify).expect("queue capacity");
     for _ in 0..40 {

@@ -4,8 +4,8 @@
 use super::asked::{await_append, submit_append};
 use std::sync::atomic::Ordering;
 use strandline::{AppendError, Offset, ReadError};
-use strandline_disk::sim::{Fault, Loss, SimWorld, Times, What, When};
-use strandline_disk::{Errno, Verb};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimWorld, Times};
+use strandline_disk::{Errno, OperationKind};
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
 use strandline_tests::harness::{Machine, Step};
@@ -24,11 +24,11 @@ fn begin(seed: u64) -> strandline_tests::harness::Checked<Machine> {
 
 /// Fails every other I/O of each script in the selected ways, once and permanently. The process ID picks the half.
 /// A campaign covers all of them, and the other setups.
-fn every_operation_fails(is_wanted: impl Fn(&What) -> bool) {
+fn every_operation_fails(is_wanted: impl Fn(&FaultEffect) -> bool) {
     every_operation_fails_in(Setup::Chosen, is_wanted);
 }
 
-fn every_operation_fails_in(setup: Setup, is_wanted: impl Fn(&What) -> bool) {
+fn every_operation_fails_in(setup: Setup, is_wanted: impl Fn(&FaultEffect) -> bool) {
     let failure_modes: Vec<FailureMode> = failure_modes().into_iter().filter(|mode| is_wanted(&mode.what)).collect();
     assert!(!failure_modes.is_empty());
     let plan = Plan::new(failure_modes, &[setup], None).expect("a fault-free run");
@@ -58,57 +58,64 @@ fn the_replay_script_reaches_write_back_checkpoints_and_replay() {
 
 #[test]
 fn any_operation_may_return_eio() {
-    every_operation_fails(|what| *what == What::Errno(Errno::IO));
+    every_operation_fails(|what| *what == FaultEffect::Errno(Errno::IO));
 }
 
 #[test]
 fn any_operation_may_find_the_disk_full_or_the_quota_used_up() {
-    every_operation_fails(|what| [What::Errno(Errno::NOSPC), What::Errno(Errno::DQUOT)].contains(what));
+    every_operation_fails(|what| [FaultEffect::Errno(Errno::NOSPC), FaultEffect::Errno(Errno::DQUOT)].contains(what));
 }
 
 #[test]
 fn any_operation_may_find_its_file_too_large_or_the_disk_read_only() {
-    every_operation_fails(|what| [What::Errno(Errno::FBIG), What::Errno(Errno::ROFS)].contains(what));
+    every_operation_fails(|what| [FaultEffect::Errno(Errno::FBIG), FaultEffect::Errno(Errno::ROFS)].contains(what));
 }
 
 #[test]
 fn any_operation_may_return_eintr_or_eagain() {
-    every_operation_fails(|what| [What::Errno(Errno::INTR), What::Errno(Errno::AGAIN)].contains(what));
+    every_operation_fails(|what| [FaultEffect::Errno(Errno::INTR), FaultEffect::Errno(Errno::AGAIN)].contains(what));
 }
 
 /// A flush that succeeds while another fails may have lost its data too, which the page cache then hides.
 #[test]
 fn a_concurrent_failed_flush_is_handled_before_a_logs_own_flush_completes() {
-    every_operation_fails_in(Setup::BufferedJournal, |what| *what == What::FailedSyncDropsDevice);
+    every_operation_fails_in(Setup::BufferedJournal, |what| *what == FaultEffect::FailedSyncDropsDevice);
 }
 
 #[test]
 fn any_operation_may_be_cancelled() {
-    every_operation_fails(|what| *what == What::Errno(Errno::CANCELED));
+    every_operation_fails(|what| *what == FaultEffect::Errno(Errno::CANCELED));
 }
 
 #[test]
 fn any_transfer_may_be_short() {
-    every_operation_fails(|what| [What::Short, What::Nothing].contains(what));
+    every_operation_fails(|what| [FaultEffect::Short, FaultEffect::Nothing].contains(what));
 }
 
 #[test]
 fn any_sync_may_fail_and_drop_what_was_dirty() {
-    every_operation_fails(|what| [What::FailedSyncDropsDirty, What::FailedSyncDropsDevice].contains(what));
+    every_operation_fails(|what| {
+        [FaultEffect::FailedSyncDropsDirty, FaultEffect::FailedSyncDropsDevice].contains(what)
+    });
 }
 
 #[test]
 fn any_operation_may_be_late() {
-    every_operation_fails(|what| matches!(what, What::Delay(_)));
+    every_operation_fails(|what| matches!(what, FaultEffect::Delay(_)));
 }
 
 #[test]
 fn creating_a_store_may_fail_at_any_operation() {
     for k in 1..80 {
-        for what in [What::Errno(Errno::IO), What::Errno(Errno::NOSPC), What::FailedSyncDropsDirty, What::Short] {
+        for what in [
+            FaultEffect::Errno(Errno::IO),
+            FaultEffect::Errno(Errno::NOSPC),
+            FaultEffect::FailedSyncDropsDirty,
+            FaultEffect::Short,
+        ] {
             let mut machine = Machine::new(k, small());
             machine.tolerant = true;
-            machine.world.inject(Fault { when: When::KthOperation(k), what: what.clone(), times: Times::Once });
+            machine.world.inject(Fault { when: FaultTrigger::KthOperation(k), what: what.clone(), times: Times::Once });
             let run = outcome(|| machine.run(&[Step::PowerFailure { loss: Loss::Random, again_after: None }]));
             run.unwrap_or_else(|text| panic!("operation {k}, {what:?}: {text}"));
         }
@@ -118,11 +125,11 @@ fn creating_a_store_may_fail_at_any_operation() {
 #[test]
 fn cr_04_every_completion_is_checked_and_a_failed_write_fails_the_log() {
     for (setup, path) in PATHS {
-        for what in [What::Errno(Errno::IO), What::Errno(Errno::NOSPC)] {
+        for what in [FaultEffect::Errno(Errno::IO), FaultEffect::Errno(Errno::NOSPC)] {
             let mut machine = faults::begin(4, setup, None).expect("a start");
             // A failed durable write also fails logs with unflushed writes, so the other log must have none.
             machine.apply(Step::Idle).expect("idle");
-            let path = When::VerbOnPath(Verb::Write, path.to_owned());
+            let path = FaultTrigger::VerbOnPath(OperationKind::Write, path.to_owned());
             machine.world.inject(Fault { when: path, what, times: Times::Once });
             let failed = submit_append(&mut machine, 0, 1, 300);
             let error = await_append(&mut machine, failed).expect_err("the write failed");
@@ -142,9 +149,9 @@ fn cr_04_every_completion_is_checked_and_a_failed_write_fails_the_log() {
 #[test]
 fn cr_21_a_failed_sync_is_never_followed_by_an_acknowledgement() {
     for (setup, path) in PATHS {
-        for what in [What::FailedSyncDropsDirty, What::FailedSyncDropsDevice] {
+        for what in [FaultEffect::FailedSyncDropsDirty, FaultEffect::FailedSyncDropsDevice] {
             let mut machine = faults::begin(5, setup, None).expect("a start");
-            let path = When::VerbOnPath(Verb::Write, path.to_owned());
+            let path = FaultTrigger::VerbOnPath(OperationKind::Write, path.to_owned());
             machine.world.inject(Fault { when: path, what, times: Times::Once });
             machine.tolerant = true;
             machine.run(&[append(0, 1, 300), Step::Answer]).expect("a response");
@@ -192,8 +199,8 @@ fn an_unrecoverable_segment_returns_an_error_and_never_the_end_of_the_log() {
     machine.apply(Step::Idle).expect("idle");
     let end = machine.model.logs[0].end();
     machine.kill().expect("a kill");
-    let path = When::VerbOnPath(Verb::Read, "t0-r0-s0/".to_owned());
-    machine.world.inject(Fault { when: path, what: What::Errno(Errno::IO), times: Times::Forever });
+    let path = FaultTrigger::VerbOnPath(OperationKind::Read, "t0-r0-s0/".to_owned());
+    machine.world.inject(Fault { when: path, what: FaultEffect::Errno(Errno::IO), times: Times::Forever });
     assert!(machine.start(None).expect("the store opens"));
     machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("both logs open");
     for offset in [0, 1, end.0 - 1] {
@@ -238,8 +245,8 @@ fn cr_17_a_segment_whose_edit_failed_but_persisted_survives_a_power_failure() {
             machine.turn()?;
         }
         // One copy gets the edit, and the other hits ENOSPC.
-        let write = When::VerbOnPath(Verb::DurableWrite, "manifest/b".to_owned());
-        machine.world.inject(Fault { when: write, what: What::Errno(Errno::NOSPC), times: Times::Forever });
+        let write = FaultTrigger::VerbOnPath(OperationKind::DurableWrite, "manifest/b".to_owned());
+        machine.world.inject(Fault { when: write, what: FaultEffect::Errno(Errno::NOSPC), times: Times::Forever });
         // Fill the active segment, so that creating its successor is retried, and kill the process during that.
         machine.run(&[append(0, 2, 5_500), Step::Answer])?;
         machine.world.let_pass(200);

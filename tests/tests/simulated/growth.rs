@@ -3,8 +3,8 @@
 use super::asked::{await_append, submit_append};
 use strandline::config::{Config, SyncMode};
 use strandline::{AppendError, LogOptions};
-use strandline_disk::sim::{Fault, Loss, Times, What, When};
-use strandline_disk::{BLOCK, Errno, Verb};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, Times};
+use strandline_disk::{BLOCK, Errno, OperationKind};
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::for_each_seed;
 use strandline_tests::harness::step::LogOp;
@@ -37,7 +37,11 @@ fn newest(machine: &mut Machine) -> Checked<(String, usize)> {
 }
 
 fn fail_allocations(machine: &Machine, errno: Errno) {
-    machine.world.inject(Fault { when: When::Verb(Verb::Allocate), what: What::Errno(errno), times: Times::Forever });
+    machine.world.inject(Fault {
+        when: FaultTrigger::Verb(OperationKind::Allocate),
+        what: FaultEffect::Errno(errno),
+        times: Times::Forever,
+    });
 }
 
 #[test]
@@ -110,7 +114,7 @@ fn failed_growth_rejects_only_what_does_not_fit_and_the_log_resumes() -> Checked
         match (errno, await_append(&mut machine, pending)) {
             (Errno::NOSPC, Err(AppendError::DiskFull { source, .. }))
             | (Errno::IO, Err(AppendError::Prepare { source, .. })) => {
-                assert_eq!((source.verb, source.errno), (Verb::Allocate, errno));
+                assert_eq!((source.verb, source.errno), (OperationKind::Allocate, errno));
             }
             other => panic!("{sync:?}: {other:?}"),
         }

@@ -7,10 +7,10 @@ use strandline::batch::Batch;
 use strandline::config::Config;
 use strandline::format::batch::HEADER_BYTES;
 use strandline::pending::{Answer, Pending, Unanswered};
-use strandline::shard::protocol::{AppendAnswer, Command, Operation, Place, Verdict};
-use strandline::{AppendError, Level, Offset, VerbError};
-use strandline_disk::sim::{Fault, Loss, Times, What, When};
-use strandline_disk::{Errno, Verb as Kind};
+use strandline::shard::protocol::{AppendAnswer, AppendPosition, Command, Operation, OperationResult};
+use strandline::{AppendError, Level, Offset, OperationError};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, Times};
+use strandline_disk::{Errno, OperationKind as Kind};
 use strandline_tests::harness::machine::{batch_of, small};
 use strandline_tests::harness::{At, LogOp, Machine, Step};
 
@@ -40,20 +40,20 @@ fn send_operation<T: Unanswered>(machine: &mut Machine, verb: impl FnOnce(Answer
 
 fn send_append(machine: &mut Machine, expected: Option<u64>) -> Pending<AppendAnswer> {
     let batch: Batch = batch_of(77, 2, 100);
-    let (level, place) = (Level::Durable, expected.map_or(Place::Next, |at| Place::At(Offset(at))));
+    let (level, place) = (Level::Durable, expected.map_or(AppendPosition::Next, |at| AppendPosition::At(Offset(at))));
     let running = machine.running();
     let (shard, log) = &running.opened[&0];
     running.queues[*shard].append(log.number, batch, level, place).expect("queue capacity")
 }
 
-fn delete_directory(machine: &mut Machine, name: &str) -> Pending<Verdict<()>> {
+fn delete_directory(machine: &mut Machine, name: &str) -> Pending<OperationResult<()>> {
     let name = name.to_owned();
     send(machine, usize::MAX, |_, answer, admitted| Command::DeleteDirectory { name, answer, admitted })
 }
 
 fn fail(machine: &Machine, verb: Kind, path: &str, times: Times) {
-    let when = When::VerbOnPath(verb, path.to_owned());
-    machine.world.inject(Fault { when, what: What::Errno(Errno::IO), times });
+    let when = FaultTrigger::VerbOnPath(verb, path.to_owned());
+    machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::IO), times });
 }
 
 fn is_there(machine: &Machine, directory: &str) -> bool {
@@ -97,9 +97,9 @@ fn a_segment_unpinned_while_it_is_shrunk_is_removed_afterwards() {
         let pin = machine.running().opened[&0].1.shared.pins.hold(Offset(0));
         machine.run(&[ask(LogOp::Trim(At::Back(0))), ask(LogOp::Seal), Step::Answer]).expect("sealed");
         machine.apply(Step::Turn(turns)).expect("turns");
-        machine.running().opened[&0].1.shared.pins.let_go(pin);
+        machine.running().opened[&0].1.shared.pins.release(pin);
         let unpinned =
-            send(&mut machine, 0, |log, _: Answer<Verdict<()>>, admitted| Command::Unpinned { log, admitted });
+            send(&mut machine, 0, |log, _: Answer<OperationResult<()>>, admitted| Command::Unpinned { log, admitted });
         drop(unpinned);
         machine.run(&[Step::Idle, append(0), Step::Answer, Step::Idle]).expect("the log continues");
         assert!(!is_there(&machine, "t0-r0-s0/"), "{turns} turns: the segment is not pinned");
@@ -114,7 +114,7 @@ fn a_repeated_trim_releases_what_an_earlier_one_had_to_keep() {
     let pin = machine.running().opened[&0].1.shared.pins.hold(Offset(0));
     machine.run(&[ask(LogOp::Trim(At::Back(0))), ask(LogOp::Seal), Step::Idle]).expect("sealed");
     // Release the pin without notifying the shard, as happens when the queue is full.
-    machine.running().opened[&0].1.shared.pins.let_go(pin);
+    machine.running().opened[&0].1.shared.pins.release(pin);
     machine.run(&[ask(LogOp::Trim(At::Back(0))), Step::Idle]).expect("a trim");
     assert!(!is_there(&machine, "t0-r0-s0/"), "the segment is not pinned");
 }
@@ -156,7 +156,7 @@ fn a_directory_in_which_a_segment_is_being_created_is_not_deleted() {
             let run = machine.run(&[appended, Step::Answer]);
             run.unwrap_or_else(|text| panic!("{name} after {turns} turns: {text}"));
             let deleted = answer_of(&mut machine, deleted);
-            assert!(matches!(deleted, Ok(()) | Err(VerbError::Known { .. })), "{deleted:?}");
+            assert!(matches!(deleted, Ok(()) | Err(OperationError::Known { .. })), "{deleted:?}");
             let cut = Step::PowerFailure { loss: Loss::KeepAll, again_after: None };
             machine.apply(cut).unwrap_or_else(|text| panic!("{name} after {turns} turns: {deleted:?}: {text}"));
         }
@@ -195,7 +195,7 @@ fn any_failed_sync_of_the_root_fails_logs_with_unflushed_writes() {
         // Always keep some data unflushed.
         machine.run(&[written(0), Step::Turn(1)]).expect("an append");
     };
-    assert!(matches!(deleted, Err(VerbError::Disk(_))), "{deleted:?}");
+    assert!(matches!(deleted, Err(OperationError::Disk(_))), "{deleted:?}");
     assert!(has_failed(&mut machine, 0), "what it had written may be gone");
 }
 
@@ -225,7 +225,7 @@ fn a_truncation_right_after_a_corrupt_batch_changes_nothing() {
     machine.tolerant = true;
     let cut = send_operation(&mut machine, |answer| Operation::Truncate { end: Offset(4), answer });
     let cut = answer_of(&mut machine, cut);
-    assert!(matches!(cut, Err(VerbError::Damaged { .. })), "{cut:?}");
+    assert!(matches!(cut, Err(OperationError::Damaged { .. })), "{cut:?}");
     assert!(machine.world.read_file(file) == corrupted, "the damaged file is preserved");
     let next = send_append(&mut machine, None);
     assert_eq!(answer_of(&mut machine, next).map(|receipt| receipt.first), Ok(Offset(6)));
@@ -241,12 +241,12 @@ fn an_operation_that_a_failed_manifest_rejects_leaves_its_log_unchanged() {
     machine.run(&[Step::Verb { log: 1, ask: LogOp::Fence(None) }, Step::Answer]).expect("a response");
     let cut = send_operation(&mut machine, |answer| Operation::Truncate { end: Offset(2), answer });
     let cut = answer_of(&mut machine, cut);
-    assert!(matches!(cut, Err(VerbError::Manifest(_))), "{cut:?}");
+    assert!(matches!(cut, Err(OperationError::Manifest(_))), "{cut:?}");
     let taken = send_append(&mut machine, None);
     assert_eq!(answer_of(&mut machine, taken).map(|receipt| receipt.first), Ok(Offset(4)), "nothing was changed");
     let deleted = send_operation(&mut machine, |answer| Operation::Delete { answer });
     let taken = send_append(&mut machine, None);
-    assert!(matches!(answer_of(&mut machine, deleted), Err(VerbError::Manifest(_))));
+    assert!(matches!(answer_of(&mut machine, deleted), Err(OperationError::Manifest(_))));
     assert_eq!(answer_of(&mut machine, taken).map(|receipt| receipt.first), Ok(Offset(6)), "it is still there");
 }
 
@@ -313,8 +313,8 @@ fn a_batch_that_hit_enospc_an_hour_ahead_does_not_turn_the_time_back() {
         machine.config = config.check().expect("valid");
         machine.run(&[Step::Reopen, Step::Verb { log: 0, ask: LogOp::Verify }, Step::Answer]).expect("the write path");
         machine.tolerant = true;
-        let when = When::VerbOnPath(Kind::Write, path.to_owned());
-        machine.world.inject(Fault { when, what: What::Errno(Errno::NOSPC), times: Times::Once });
+        let when = FaultTrigger::VerbOnPath(Kind::Write, path.to_owned());
+        machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::NOSPC), times: Times::Once });
         machine.run(&[append(0), Step::Answer, Step::Jump(-4_140_000), Step::Turn(600)]).expect("a refusal");
         assert_eq!(machine.world.faults_fired(), 1);
         machine.run(&[append(0), Step::Answer, Step::Turn(600), append(0), Step::Answer]).expect("the log goes on");
@@ -332,8 +332,8 @@ fn a_segment_that_was_rewritten_while_a_flush_failed_does_not_take_the_place_of_
             machine.run(&[append(0), append(0), append(0), ask(LogOp::Seal), append(1), Step::Idle]).expect("appends");
             machine.tolerant = true;
             machine.run(&[ask(LogOp::Truncate(At::Back(1))), Step::Turn(turns)]).expect("turns");
-            let when = When::VerbOnPath(Kind::Write, path.to_owned());
-            machine.world.inject(Fault { when, what: What::FailedSyncDropsDevice, times: Times::Once });
+            let when = FaultTrigger::VerbOnPath(Kind::Write, path.to_owned());
+            machine.world.inject(Fault { when, what: FaultEffect::FailedSyncDropsDevice, times: Times::Once });
             machine.run(&[append(1), Step::Answer]).expect("responses");
             fired += machine.world.faults_fired();
             cut_power_without_faults(&mut machine).unwrap_or_else(|text| panic!("after {turns} turns: {text}"));
@@ -356,8 +356,8 @@ fn a_failed_durable_write_to_a_new_segment_fails_other_logs_unflushed_writes() {
         machine.run(&[ask(LogOp::Trim(At::Back(1))), Step::Idle]).expect("files for the pool");
         machine.tolerant = true;
         machine.world.inject(Fault {
-            when: When::VerbOnPath(Kind::DurableWrite, format!("t0-r0-s{segment}/")),
-            what: What::FailedSyncDropsDevice,
+            when: FaultTrigger::VerbOnPath(Kind::DurableWrite, format!("t0-r0-s{segment}/")),
+            what: FaultEffect::FailedSyncDropsDevice,
             times: Times::Once,
         });
         for _ in 0..60 {

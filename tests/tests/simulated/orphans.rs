@@ -7,10 +7,10 @@ use strandline::config::{Config, Sabotage};
 use strandline::format::segment::{SegmentHeader, SegmentState};
 use strandline::id::Uid;
 use strandline::pending::{Answer, Pending, pair};
-use strandline::shard::protocol::{Class, Command, OrphanAnswer, OrphanAsked};
-use strandline::{Evidence, FileHeader, GivenUp, LetGo, OrphanError, Sighted};
-use strandline_disk::sim::{Fault, Loss, SimWorld, Times, What, When};
-use strandline_disk::{BLOCK, Disk as _, Errno, Name, Verb};
+use strandline::shard::protocol::{Class, Command, OrphanAnswer, OrphanRequest};
+use strandline::{Evidence, FileHeader, ObservedDirectory, OrphanError, PurgeReport, QuarantineOutcome};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimWorld, Times};
+use strandline_disk::{BLOCK, Disk as _, Errno, Name, OperationKind};
 use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::snapshot::hard_link_segment;
@@ -30,20 +30,20 @@ struct Orphan {
     name: &'static str,
     bytes: Vec<u8>,
     uid: Uid,
-    seen: Sighted,
+    seen: ObservedDirectory,
 }
 
-fn seen(world: &SimWorld) -> Sighted {
+fn seen(world: &SimWorld) -> ObservedDirectory {
     seen_at(world, NAME)
 }
 
-fn seen_at(world: &SimWorld, name: &str) -> Sighted {
+fn seen_at(world: &SimWorld, name: &str) -> ObservedDirectory {
     let disk = world.open();
     let ctime_ms = disk.stat(&disk.root(), &Name::new(name).expect("plain")).expect("there").ctime_ms;
     let bytes = world.read_file(&format!("{name}/data.0")).expect("there");
     let SegmentHeader { store, uid, segment, generation, opened_at_ms, .. } =
         SegmentHeader::decode(&bytes[..BLOCK]).expect("a good header");
-    Sighted {
+    ObservedDirectory {
         evidence: Evidence::Live { header: FileHeader { store, uid, segment, generation }, opened_at_ms },
         ctime_ms,
     }
@@ -76,13 +76,13 @@ fn copies(machine: &Machine, orphan: &Orphan) -> [Orphan; 2] {
         let ctime_ms = disk.stat(&disk.root(), &Name::new(name).expect("plain")).expect("there").ctime_ms;
         let SegmentHeader { store, segment, generation, .. } = header.clone();
         let evidence = Evidence::Spare(FileHeader { store, uid, segment, generation });
-        Orphan { name, bytes: bytes.clone(), uid, seen: Sighted { evidence, ctime_ms } }
+        Orphan { name, bytes: bytes.clone(), uid, seen: ObservedDirectory { evidence, ctime_ms } }
     })
 }
 
 fn submit<T>(
     machine: &mut Machine,
-    request: impl FnOnce(Answer<OrphanAnswer<T>>) -> OrphanAsked,
+    request: impl FnOnce(Answer<OrphanAnswer<T>>) -> OrphanRequest,
 ) -> Pending<OrphanAnswer<T>> {
     let queue = machine.running().queues[0].clone();
     let (answer, pending) = pair();
@@ -101,25 +101,28 @@ fn wait_for<T>(machine: &mut Machine, mut pending: Pending<OrphanAnswer<T>>) -> 
     panic!("no response");
 }
 
-fn quarantine(machine: &mut Machine, orphan: &Orphan) -> Checked<OrphanAnswer<GivenUp>> {
+fn quarantine(machine: &mut Machine, orphan: &Orphan) -> Checked<OrphanAnswer<QuarantineOutcome>> {
     let each = quarantine_all(machine, &[orphan])?;
     Ok(each.and_then(|mut each| each.remove(0)))
 }
 
-fn quarantine_all(machine: &mut Machine, orphans: &[&Orphan]) -> Checked<OrphanAnswer<Vec<OrphanAnswer<GivenUp>>>> {
+fn quarantine_all(
+    machine: &mut Machine,
+    orphans: &[&Orphan],
+) -> Checked<OrphanAnswer<Vec<OrphanAnswer<QuarantineOutcome>>>> {
     let directories = orphans.iter().map(|orphan| (orphan.name.to_owned(), orphan.seen.clone())).collect();
-    let pending = submit(machine, |answer| OrphanAsked::GiveUp { directories, hold_until_ms: u64::MAX, answer });
+    let pending = submit(machine, |answer| OrphanRequest::Quarantine { directories, hold_until_ms: u64::MAX, answer });
     wait_for(machine, pending)
 }
 
 fn restore(machine: &mut Machine, uid: Uid) -> Checked<OrphanAnswer<String>> {
-    let pending = submit(machine, |answer| OrphanAsked::Restore { uid, answer });
+    let pending = submit(machine, |answer| OrphanRequest::Restore { uid, answer });
     wait_for(machine, pending)
 }
 
-fn purge(machine: &mut Machine, uids: &[Uid]) -> Checked<OrphanAnswer<LetGo>> {
+fn purge(machine: &mut Machine, uids: &[Uid]) -> Checked<OrphanAnswer<PurgeReport>> {
     let uids = uids.to_vec();
-    let pending = submit(machine, |answer| OrphanAsked::LetGo { uids, now_ms: u64::MAX, answer });
+    let pending = submit(machine, |answer| OrphanRequest::Purge { uids, now_ms: u64::MAX, answer });
     wait_for(machine, pending)
 }
 
@@ -194,7 +197,7 @@ fn a_crash_at_any_turn_of_quarantine_and_restore_leaves_an_orphan_in_exactly_one
     let (mut machine, orphan) = orphaned(1, small());
     let count = watch(&mut machine, &[&orphan], false);
     let quarantined = quarantine(&mut machine, &orphan).unwrap_or_else(|broken| panic!("{broken}"));
-    assert_eq!(quarantined, Ok(GivenUp::Held(orphan.uid)));
+    assert_eq!(quarantined, Ok(QuarantineOutcome::Held(orphan.uid)));
     assert_eq!(location_of(&machine, &orphan).expect("one place"), Some("trash"));
     let back = restore(&mut machine, orphan.uid).unwrap_or_else(|broken| panic!("{broken}"));
     assert_eq!(back, Ok(NAME.to_owned()));
@@ -209,7 +212,7 @@ fn a_purge_that_crashes_at_any_turn_is_finished_by_the_next_pass() {
     // The torn file that recovery saved is deleted with the orphan.
     machine.world.put_file("t0-r0-s0/torn.1", b"set aside");
     let orphan = Orphan { seen: seen(&machine.world), ..orphan };
-    assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
+    assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(QuarantineOutcome::Held(orphan.uid)));
     let count = watch(&mut machine, &[&orphan], true);
     let gone = purge(&mut machine, &[orphan.uid]).unwrap_or_else(|broken| panic!("{broken}")).expect("a response");
     assert_eq!((gone.gone, gone.kept), (vec![orphan.uid], vec![]));
@@ -226,7 +229,10 @@ fn a_crash_at_any_turn_of_a_batch_leaves_each_orphan_in_one_place_and_a_duplicat
     let count = watch(&mut machine, &[&orphan, &spare, &copy], false);
     let each = quarantine_all(&mut machine, &[&orphan, &spare, &copy]).unwrap_or_else(|broken| panic!("{broken}"));
     let is_copy = Err(OrphanError::Copy { name: copy.name.to_owned(), uid: copy.uid });
-    assert_eq!(each, Ok(vec![Ok(GivenUp::Held(orphan.uid)), Ok(GivenUp::Held(spare.uid)), is_copy]));
+    assert_eq!(
+        each,
+        Ok(vec![Ok(QuarantineOutcome::Held(orphan.uid)), Ok(QuarantineOutcome::Held(spare.uid)), is_copy])
+    );
     eprintln!("{} crash images", count.get());
     assert!(count.get() > 50);
     machine.observer = None;
@@ -243,7 +249,7 @@ fn purging_an_orphan_leaves_a_snapshots_hard_link_intact() {
     let (mut machine, orphan) = orphaned(10, small());
     hard_link_segment(&machine.world, NAME);
     let orphan = Orphan { seen: seen(&machine.world), ..orphan };
-    assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
+    assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(QuarantineOutcome::Held(orphan.uid)));
     machine.apply(Step::Reopen).expect("an open");
     let gone = purge(&mut machine, &[orphan.uid]).expect("turns").expect("a response");
     assert_eq!((gone.gone, gone.kept), (vec![orphan.uid], vec![]));
@@ -272,7 +278,7 @@ fn directories_handled_in_one_batch_share_syncs_and_a_commit() {
 fn the_trash_is_inspected_again_before_it_is_purged() {
     for (file, why) in [("data.1", "unknown ownership"), ("notes", "unexpected entry")] {
         let (mut machine, orphan) = orphaned(8, small());
-        assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
+        assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(QuarantineOutcome::Held(orphan.uid)));
         machine.run(&[Step::Jump(20)]).expect("time goes by");
         machine.world.put_file(&format!("trash/{}/{file}", orphan.uid), &[7; 5_000]);
         let kept = purge(&mut machine, &[orphan.uid]).expect("turns").expect("a response").kept;
@@ -287,9 +293,9 @@ fn a_large_file_in_the_trash_is_truncated_in_steps_and_finished_after_a_crash() 
     orphan.bytes.resize(5 << 20, 7);
     machine.world.put_file(FILE, &orphan.bytes);
     orphan.seen = seen(&machine.world);
-    assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
+    assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(QuarantineOutcome::Held(orphan.uid)));
     let uids = vec![orphan.uid];
-    drop(submit(&mut machine, |answer| OrphanAsked::LetGo { uids, now_ms: u64::MAX, answer }));
+    drop(submit(&mut machine, |answer| OrphanRequest::Purge { uids, now_ms: u64::MAX, answer }));
     machine.turn_until_in_flight(&["Truncate", "trash", "data.0"]).expect("it is cut");
     machine.crash(|world| world.kill()).expect("a crash");
     machine.open().expect("an open");
@@ -314,14 +320,14 @@ fn an_orphan_that_is_moved_before_the_manifest_knows_is_noticed() {
 #[test]
 fn an_orphan_that_could_not_be_moved_is_no_segment_that_the_store_removes() {
     let (mut machine, orphan) = orphaned(15, small());
-    let when = When::Verb(Verb::Rename);
-    machine.world.inject(Fault { when, what: What::Errno(Errno::BUSY), times: Times::Once });
+    let when = FaultTrigger::Verb(OperationKind::Rename);
+    machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::BUSY), times: Times::Once });
     let failed = quarantine(&mut machine, &orphan).expect("turns");
     assert!(failed.is_err(), "{failed:?}");
-    let listed = submit(&mut machine, |answer| OrphanAsked::Listed { answer });
+    let listed = submit(&mut machine, |answer| OrphanRequest::Listed { answer });
     let listed = wait_for(&mut machine, listed).expect("turns").expect("a response");
     assert_eq!(listed.leaving, [], "an orphan sweep would skip it");
-    assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
+    assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(QuarantineOutcome::Held(orphan.uid)));
 }
 
 /// After any single fault, the orphan is intact and in one location, and a retry or the next open finishes the work.
@@ -332,10 +338,11 @@ fn after_any_fault_an_orphan_is_in_one_place_and_a_retry_succeeds() {
         for verb in ["give up", "take back", "let go"] {
             let (mut machine, orphan) = orphaned(4, small());
             if verb != "give up" {
-                assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
+                assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(QuarantineOutcome::Held(orphan.uid)));
             }
             machine.tolerant = true;
-            let fault = Fault { when: When::KthOperation(k), what: What::Errno(Errno::IO), times: Times::Once };
+            let fault =
+                Fault { when: FaultTrigger::KthOperation(k), what: FaultEffect::Errno(Errno::IO), times: Times::Once };
             let fired = machine.world.faults_fired();
             machine.world.inject(fault);
             let attempt = |machine: &mut Machine| match verb {
@@ -362,7 +369,7 @@ fn after_any_fault_an_orphan_is_in_one_place_and_a_retry_succeeds() {
                 let orphan = Orphan { seen: seen(&machine.world), ..orphan.clone() };
                 assert_eq!(
                     quarantine(&mut machine, &orphan).expect("turns"),
-                    Ok(GivenUp::Held(orphan.uid)),
+                    Ok(QuarantineOutcome::Held(orphan.uid)),
                     "{verb} {k}"
                 );
             }
@@ -384,8 +391,9 @@ fn segment_creation_and_quarantine_of_the_same_directory_exclude_each_other() {
         let ctime_ms = disk.stat(&disk.root(), &Name::new(NAME).expect("plain")).expect("there").ctime_ms;
         machine.apply(Step::OpenLog(0)).expect("a log");
         machine.apply(Step::Turn(turns)).expect("turns");
-        let directories = vec![(NAME.to_owned(), Sighted { evidence: Evidence::Empty, ctime_ms })];
-        let pending = submit(&mut machine, |answer| OrphanAsked::GiveUp { directories, hold_until_ms: 5, answer });
+        let directories = vec![(NAME.to_owned(), ObservedDirectory { evidence: Evidence::Empty, ctime_ms })];
+        let pending =
+            submit(&mut machine, |answer| OrphanRequest::Quarantine { directories, hold_until_ms: 5, answer });
         let append = Step::Append { log: 0, batches: 3, records: 2, bytes: 900 };
         machine.run(&[Step::Answer, append, Step::Answer]).unwrap_or_else(|broken| panic!("{turns} turns: {broken}"));
         let answer = wait_for(&mut machine, pending).expect("turns").expect("an answer of each").remove(0);
@@ -408,10 +416,10 @@ fn os_15_many_orphans_are_moved_and_emptied_together() {
     };
     machine.world.keep_trace(true);
     let directories = names.iter().map(|name| (name.clone(), seen_at(&machine.world, name))).collect();
-    let request = submit(&mut machine, |answer| OrphanAsked::GiveUp { directories, hold_until_ms: 1, answer });
+    let request = submit(&mut machine, |answer| OrphanRequest::Quarantine { directories, hold_until_ms: 1, answer });
     let answers = wait_for(&mut machine, request).expect("a turn").expect("no failure");
     let uid_of = |answer| match answer {
-        Ok(GivenUp::Held(uid)) => uid,
+        Ok(QuarantineOutcome::Held(uid)) => uid,
         other => panic!("{other:?}"),
     };
     let uids: Vec<Uid> = answers.into_iter().map(uid_of).collect();

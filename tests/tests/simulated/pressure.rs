@@ -5,10 +5,10 @@ use std::cell::Cell;
 use std::rc::Rc;
 use strandline::config::Config;
 use strandline::format::segment::{SegmentHeader, SegmentState};
-use strandline::shard::protocol::{AppendAnswer, Place};
+use strandline::shard::protocol::{AppendAnswer, AppendPosition};
 use strandline::{AppendError, Level, Offset, Preallocate, Stage};
-use strandline_disk::sim::{Fault, Loss, SimWorld, Times, What, When};
-use strandline_disk::{Errno, Verb};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimWorld, Times};
+use strandline_disk::{Errno, OperationKind};
 use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::images::crash_at_every_turn;
 use strandline_tests::harness::machine::{batch_of, small};
@@ -88,7 +88,7 @@ fn released(machine: &Machine) -> usize {
 fn append(machine: &mut Machine, serial: u64, bytes: usize) -> AppendAnswer {
     let queue = machine.running().queues[0].clone();
     let (log, batch) = (machine.running().opened[&0].1.number, batch_of(1 << 40 | serial, 1, bytes));
-    let mut pending = queue.append(log, batch, Level::Durable, Place::Next).expect("queue capacity");
+    let mut pending = queue.append(log, batch, Level::Durable, AppendPosition::Next).expect("queue capacity");
     loop {
         machine.turn().expect("a turn");
         if let Some(answer) = pending.try_take() {
@@ -211,8 +211,8 @@ fn df_02_a_store_with_no_byte_free_opens_reads_trims_deletes_and_comes_back_by_i
 fn removal_that_hits_enospc_spends_the_reserve_unlinks_in_place_and_restores_the_reserve() {
     let mut machine = filled(5, config());
     assert_eq!(reserve(&machine.world), RESERVE);
-    let rename = When::VerbOnPath(Verb::Rename, "t0-r0".to_owned());
-    machine.world.inject(Fault { when: rename, what: What::Errno(Errno::NOSPC), times: Times::Forever });
+    let rename = FaultTrigger::VerbOnPath(OperationKind::Rename, "t0-r0".to_owned());
+    machine.world.inject(Fault { when: rename, what: FaultEffect::Errno(Errno::NOSPC), times: Times::Forever });
     machine.world.keep_trace(true);
     let run = outcome(|| {
         machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(1)) }, Step::Answer])?;
@@ -316,7 +316,11 @@ fn an_idle_store_with_enough_space_does_not_poll_the_disk() {
 #[test]
 fn a_failing_free_space_query_stops_nothing() {
     let mut machine = filled(10, config());
-    machine.world.inject(Fault { when: When::Verb(Verb::Space), what: What::Errno(Errno::IO), times: Times::Forever });
+    machine.world.inject(Fault {
+        when: FaultTrigger::Verb(OperationKind::Space),
+        what: FaultEffect::Errno(Errno::IO),
+        times: Times::Forever,
+    });
     let run = outcome(|| {
         fill(&mut machine, 4)?;
         machine.apply(Step::Reopen)?;
@@ -383,8 +387,8 @@ fn a_log_with_a_prepared_segment_resumes_after_its_journal_write_found_no_space(
     machine.run(&[Step::OpenLog(0), Step::Idle, append, Step::Idle]).expect("appends");
     let next = machine.world.files().iter().any(|(path, _)| path.starts_with("t0-r0-s1/"));
     assert!(next, "the next segment is not begun: the test proves nothing");
-    let when = When::VerbOnPath(Verb::Write, "journal/".to_owned());
-    machine.world.inject(Fault { when, what: What::Errno(Errno::NOSPC), times: Times::Once });
+    let when = FaultTrigger::VerbOnPath(OperationKind::Write, "journal/".to_owned());
+    machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::NOSPC), times: Times::Once });
     machine.tolerant = true;
     machine.run(&[append, Step::Answer]).expect("refused");
     assert!(machine.model.logs[0].waiting.iter().any(|sent| sent.failed), "no write failed");
@@ -403,9 +407,11 @@ fn a_log_whose_flush_fails_after_enospc_stays_failed_until_the_next_open() {
         let append = Step::Append { log: 0, batches: 2, records: 1, bytes: 700 };
         let written = Step::AppendAt { log: 0, batches: 1, records: 1, bytes: 300, level: Level::Written };
         machine.run(&[Step::OpenLog(0), append, Step::Answer, Step::Idle, written, Step::Answer]).expect("appends");
-        for (verb, path, errno) in [(Verb::Write, "t0-r0-s0/", Errno::NOSPC), (Verb::Sync, "", Errno::IO)] {
-            let when = When::VerbOnPath(verb, path.to_owned());
-            machine.world.inject(Fault { when, what: What::Errno(errno), times: Times::Once });
+        for (verb, path, errno) in
+            [(OperationKind::Write, "t0-r0-s0/", Errno::NOSPC), (OperationKind::Sync, "", Errno::IO)]
+        {
+            let when = FaultTrigger::VerbOnPath(verb, path.to_owned());
+            machine.world.inject(Fault { when, what: FaultEffect::Errno(errno), times: Times::Once });
         }
         machine.tolerant = true;
         machine.run(&[Step::UntilDurable { log: 0, now: true }, append, Step::Answer, Step::Idle]).expect("refused");
@@ -459,11 +465,11 @@ fn a_crash_at_any_turn_of_resuming_after_a_full_disk_keeps_what_was_acknowledged
 #[test]
 fn any_operation_may_fail_while_resuming_after_a_full_disk() {
     let whats = [
-        What::Errno(Errno::IO),
-        What::Errno(Errno::NOSPC),
-        What::FailedSyncDropsDirty,
-        What::FailedSyncDropsDevice,
-        What::Short,
+        FaultEffect::Errno(Errno::IO),
+        FaultEffect::Errno(Errno::NOSPC),
+        FaultEffect::FailedSyncDropsDirty,
+        FaultEffect::FailedSyncDropsDevice,
+        FaultEffect::Short,
     ];
     let (mut fault_count, mut runs) = (0, 0);
     for (number, what) in whats.iter().enumerate() {
@@ -472,7 +478,7 @@ fn any_operation_may_fail_while_resuming_after_a_full_disk() {
                 let Some(mut machine) = hit_full_disk(seed) else { continue };
                 machine.world.set_capacity(u64::MAX);
                 let times = if k % 3 == 0 { Times::Forever } else { Times::Once };
-                machine.world.inject(Fault { when: When::KthOperation(k), what: what.clone(), times });
+                machine.world.inject(Fault { when: FaultTrigger::KthOperation(k), what: what.clone(), times });
                 let run = outcome(|| {
                     let append = Step::Append { log: 0, batches: 2, records: 1, bytes: 700 };
                     for _ in 0..4 {
@@ -521,8 +527,8 @@ fn cp_10_a_compaction_needs_only_the_space_of_the_records_that_it_keeps() {
     machine.run(&[Step::Answer, Step::Idle]).expect("idle");
     // There is never enough space to preallocate the size of all inputs.
     machine.world.inject(Fault {
-        when: When::Verb(Verb::Allocate),
-        what: What::Errno(Errno::NOSPC),
+        when: FaultTrigger::Verb(OperationKind::Allocate),
+        what: FaultEffect::Errno(Errno::NOSPC),
         times: Times::Forever,
     });
     machine.run(&[Step::Merge { log: 0, place: 0, count: 2 }, Step::Answer, Step::Idle]).expect("merged");

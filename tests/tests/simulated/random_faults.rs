@@ -2,18 +2,18 @@
 
 use strandline::Level;
 use strandline_disk::Errno;
-use strandline_disk::sim::{Fault, Loss, Times, What, When};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, Times};
 use strandline_tests::harness::seeds::{outcome, seeds};
 use strandline_tests::harness::{Checked, Machine, Random, Step, workload};
 use strandline_tests::tiers::histories::variation_of;
 
-const FAULTS: [What; 6] = [
-    What::Errno(Errno::IO),
-    What::Errno(Errno::NOSPC),
-    What::Errno(Errno::NOSPC),
-    What::Errno(Errno::MFILE),
-    What::FailedSyncDropsDirty,
-    What::FailedSyncDropsDevice,
+const FAULTS: [FaultEffect; 6] = [
+    FaultEffect::Errno(Errno::IO),
+    FaultEffect::Errno(Errno::NOSPC),
+    FaultEffect::Errno(Errno::NOSPC),
+    FaultEffect::Errno(Errno::MFILE),
+    FaultEffect::FailedSyncDropsDirty,
+    FaultEffect::FailedSyncDropsDevice,
 ];
 
 fn run(seed: u64, machine: &mut Machine, random: &mut Random) -> Checked {
@@ -22,8 +22,8 @@ fn run(seed: u64, machine: &mut Machine, random: &mut Random) -> Checked {
     for number in 0..200 {
         if number % 25 == 12 {
             let (when, what) =
-                (When::KthOperation(1 + random.below_u64(30)), FAULTS[random.below(FAULTS.len())].clone());
-            machine.model.may_lose_written |= !matches!(what, What::Errno(_));
+                (FaultTrigger::KthOperation(1 + random.below_u64(30)), FAULTS[random.below(FAULTS.len())].clone());
+            machine.model.may_lose_written |= !matches!(what, FaultEffect::Errno(_));
             machine.world.inject(Fault { when, what, times: Times::Once });
         }
         machine.run(workload::merge(random, machine.model.logs.len()).as_slice())?;

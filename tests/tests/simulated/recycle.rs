@@ -7,8 +7,8 @@ use std::rc::Rc;
 use strandline::Offset;
 use strandline::config::Config;
 use strandline::format::segment::{SegmentHeader, SegmentState};
-use strandline_disk::sim::{Fault, Loss, SimWorld, Times, What, When};
-use strandline_disk::{Errno, Verb};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimWorld, Times};
+use strandline_disk::{Errno, OperationKind};
 use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::images::crash_at_every_turn;
 use strandline_tests::harness::machine::small;
@@ -224,12 +224,12 @@ fn use_spares(machine: &mut Machine) -> Checked {
 #[test]
 fn a_directory_that_a_failed_attempt_took_from_the_pool_does_not_go_back_there() {
     let mut fired = 0;
-    for verb in [Verb::OpenDirectory, Verb::Open, Verb::Read, Verb::DurableWrite] {
+    for verb in [OperationKind::OpenDirectory, OperationKind::Open, OperationKind::Read, OperationKind::DurableWrite] {
         for segment in 3..9 {
             let mut machine = recycled(18, Config { spare_bytes_max: 64 << 10, ..small() });
             machine.tolerant = true;
-            let when = When::VerbOnPath(verb, format!("t0-r0-s{segment}"));
-            machine.world.inject(Fault { when, what: What::Errno(Errno::NOSPC), times: Times::Once });
+            let when = FaultTrigger::VerbOnPath(verb, format!("t0-r0-s{segment}"));
+            machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::NOSPC), times: Times::Once });
             fill(&mut machine).expect("appends");
             fired += machine.world.faults_fired();
             cut_power_without_faults(&mut machine)

@@ -4,10 +4,10 @@ use crate::cases::direct;
 use std::cell::Cell;
 use std::rc::Rc;
 use strandline::config::Config;
-use strandline::shard::protocol::Place;
+use strandline::shard::protocol::AppendPosition;
 use strandline::{AppendError, Level, Removal};
-use strandline_disk::sim::{Fault, Times, What, When};
-use strandline_disk::{Errno, Verb};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Times};
+use strandline_disk::{Errno, OperationKind};
 use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::images::crash_at_every_turn;
 use strandline_tests::harness::machine::{batch_of, small};
@@ -76,10 +76,10 @@ fn without_pacing_files_are_unlinked_at_once() {
 
 #[test]
 fn os_11_enoent_counts_as_removed() {
-    for what in [Verb::Unlink, Verb::RemoveDirectory, Verb::OpenDirectory] {
+    for what in [OperationKind::Unlink, OperationKind::RemoveDirectory, OperationKind::OpenDirectory] {
         let mut machine = filled(3, config());
-        let absent = What::Errno(Errno::NOENT);
-        let when = When::VerbOnPath(what, "t0-r0-s0".to_owned());
+        let absent = FaultEffect::Errno(Errno::NOENT);
+        let when = FaultTrigger::VerbOnPath(what, "t0-r0-s0".to_owned());
         machine.world.inject(Fault { when, what: absent, times: Times::Once });
         trim(&mut machine).expect("a trim");
         assert_eq!(released(&machine), 0, "{what:?}");
@@ -89,8 +89,8 @@ fn os_11_enoent_counts_as_removed() {
 #[test]
 fn a_failing_removal_is_retried_and_blocks_no_other() {
     let mut machine = filled(4, config());
-    let when = When::VerbOnPath(Verb::Unlink, "t0-r0-s0/data.0".to_owned());
-    machine.world.inject(Fault { when, what: What::Errno(Errno::ACCESS), times: Times::Forever });
+    let when = FaultTrigger::VerbOnPath(OperationKind::Unlink, "t0-r0-s0/data.0".to_owned());
+    machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::ACCESS), times: Times::Forever });
     machine.world.keep_trace(true);
     machine.run(&[TRIM, Step::Answer]).expect("a trim");
     // The unlink is retried forever, so the disk never becomes idle.
@@ -110,8 +110,8 @@ fn a_failing_removal_is_retried_and_blocks_no_other() {
 #[test]
 fn a_hard_linked_file_is_only_unlinked() {
     let mut machine = filled(5, Config { spare_bytes_max: 1 << 30, ..config() });
-    let when = When::VerbOnPath(Verb::Open, "t0-r0-s0/data.0".to_owned());
-    machine.world.inject(Fault { when, what: What::Errno(Errno::MLINK), times: Times::Once });
+    let when = FaultTrigger::VerbOnPath(OperationKind::Open, "t0-r0-s0/data.0".to_owned());
+    machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::MLINK), times: Times::Once });
     trim(&mut machine).expect("a trim");
     for verb in ["Truncate", "Write", "Rename"] {
         assert_eq!(done(&machine, &[verb, "t0-r0-s0/data.0"]), [""; 0]);
@@ -166,8 +166,8 @@ fn a_failed_flush_of_the_remover_fails_logs_with_writes_in_flight() {
     for (config, fails) in [(direct(config()), true), (config(), false)] {
         let mut machine = filled(9, config);
         machine.tolerant = true;
-        let when = When::KthOf(Verb::SyncDirectory, 1);
-        machine.world.inject(Fault { when, what: What::Errno(Errno::IO), times: Times::Once });
+        let when = FaultTrigger::KthOf(OperationKind::SyncDirectory, 1);
+        machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::IO), times: Times::Once });
         let append = Step::Append { log: 0, batches: 1, records: 1, bytes: 100 };
         let run = outcome(|| {
             machine.apply(TRIM)?;
@@ -179,7 +179,7 @@ fn a_failed_flush_of_the_remover_fails_logs_with_writes_in_flight() {
         run.unwrap_or_else(|text| panic!("{text}"));
         let queue = machine.running().queues[0].clone();
         let (log, batch) = (machine.running().opened[&0].1.number, batch_of(1 << 40, 1, 100));
-        let mut pending = queue.append(log, batch, Level::Durable, Place::Next).expect("queue capacity");
+        let mut pending = queue.append(log, batch, Level::Durable, AppendPosition::Next).expect("queue capacity");
         let answer = loop {
             machine.turn().expect("a turn");
             if let Some(answer) = pending.try_take() {

@@ -5,10 +5,10 @@ use std::rc::Rc;
 use strandline::id::{Cleaned, Seq};
 use strandline::manifest::state::Stage;
 use strandline::pending::pair;
-use strandline::shard::protocol::{Operation, Verdict};
+use strandline::shard::protocol::{Operation, OperationResult};
 use strandline::{Offset, Repaired};
-use strandline_disk::sim::{Fault, Loss, Times, What, When};
-use strandline_disk::{BLOCK, Errno, Verb};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, Times};
+use strandline_disk::{BLOCK, Errno, OperationKind};
 use strandline_tests::harness::files::{Disk, SegmentFile};
 use strandline_tests::harness::images::crash_at_every_turn;
 use strandline_tests::harness::machine::small;
@@ -39,8 +39,8 @@ fn seq(number: u32) -> Seq {
 
 /// Fails the footer write of the newest segment of `sealed`, and corrupts its header block. No record is lost.
 fn close_damaged(machine: &mut Machine, errno: Errno) {
-    let when = When::VerbOnPath(Verb::Write, "t0-r0-s3".to_owned());
-    machine.world.inject(Fault { when, what: What::Errno(errno), times: Times::Once });
+    let when = FaultTrigger::VerbOnPath(OperationKind::Write, "t0-r0-s3".to_owned());
+    machine.world.inject(Fault { when, what: FaultEffect::Errno(errno), times: Times::Once });
     machine.tolerant = true;
     machine.run(&[SEAL, Step::Answer]).expect("an error response");
     machine.world.rot("t0-r0-s3/data.0", 20, 1);
@@ -105,12 +105,22 @@ fn a_crash_at_any_turn_of_a_repair_leaves_every_record_and_the_damaged_file() {
 
 #[test]
 fn a_repair_that_fails_at_any_operation_leaves_the_segment_readable() {
-    for verb in [Verb::Open, Verb::Allocate, Verb::Link, Verb::CreateDirectory, Verb::Truncate] {
+    for verb in [
+        OperationKind::Open,
+        OperationKind::Allocate,
+        OperationKind::Link,
+        OperationKind::CreateDirectory,
+        OperationKind::Truncate,
+    ] {
         let mut machine = sealed(3);
         let before = segment(&machine, 1);
         let footer = machine.world.read_file(&before.path).expect("the file").len() as u64 - BLOCK as u64;
         machine.world.rot(&before.path, footer + 20, 1);
-        machine.world.inject(Fault { when: When::Verb(verb), what: What::Errno(Errno::NOSPC), times: Times::Once });
+        machine.world.inject(Fault {
+            when: FaultTrigger::Verb(verb),
+            what: FaultEffect::Errno(Errno::NOSPC),
+            times: Times::Once,
+        });
         machine.tolerant = true;
         let failed = machine.repair(0, seq(1)).expect("no promise is broken").expect("queue capacity");
         assert!(failed.is_err(), "{verb:?}: {failed:?}");
@@ -127,9 +137,9 @@ fn no_footer_is_written_into_a_segment_while_it_is_repaired() {
     close_damaged(&mut machine, Errno::NOSPC);
     let damaged = machine.world.read_file("t0-r0-s3/data.0").expect("the file");
     // Delay the repair until other segments are sealed, which retries the seal that hit ENOSPC.
-    let when = When::VerbOnPath(Verb::Allocate, "t0-r0-s3".to_owned());
-    machine.world.inject(Fault { when, what: What::Delay(5_000), times: Times::Once });
-    let (answer, mut pending) = pair::<Verdict<Repaired>>();
+    let when = FaultTrigger::VerbOnPath(OperationKind::Allocate, "t0-r0-s3".to_owned());
+    machine.world.inject(Fault { when, what: FaultEffect::Delay(5_000), times: Times::Once });
+    let (answer, mut pending) = pair::<OperationResult<Repaired>>();
     assert!(
         machine.running().verb(
             0,
@@ -169,8 +179,8 @@ fn a_crash_at_any_turn_of_repairing_a_segment_without_a_footer_leaves_a_working_
 fn a_repair_that_fails_when_the_damaged_file_is_kept_leaves_a_segment_that_can_be_read_and_repaired() {
     let mut machine = sealed(6);
     close_damaged(&mut machine, Errno::NOSPC);
-    let when = When::VerbOnPath(Verb::SyncDirectory, "aside/t0-r0-s3".to_owned());
-    machine.world.inject(Fault { when, what: What::Errno(Errno::NOSPC), times: Times::Once });
+    let when = FaultTrigger::VerbOnPath(OperationKind::SyncDirectory, "aside/t0-r0-s3".to_owned());
+    machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::NOSPC), times: Times::Once });
     let failed = machine.repair(0, seq(3)).expect("no promise is broken").expect("queue capacity");
     assert!(failed.is_err(), "{failed:?}");
     // This would retry the seal that hit ENOSPC, but the damaged file must not be written any more.

@@ -167,10 +167,10 @@ fn corruption_in_a_clean_log_fences_it_on_reopen_and_nothing_is_overwritten() {
         machine.world.rot(&segment.path, at.0 + 30, 0x10);
         let before = machine.world.read_file(&segment.path);
         let (reopened, _) = reopened(&machine);
-        let Reopened::Damaged { closed, edit: fenced, sentences, .. } = reopened else { panic!("{at}: {reopened:?}") };
+        let Reopened::Damaged { closed, edit: fenced, messages, .. } = reopened else { panic!("{at}: {reopened:?}") };
         let damage = &closed.loaded.as_ref().expect("it was read").damage;
         assert!(damage.iter().any(|damage| damage.position == at && damage.from == header.first), "{at}: {damage:?}");
-        assert!(sentences.iter().any(|sentence| sentence.contains(&at.to_string())), "{at}: {sentences:?}");
+        assert!(messages.iter().any(|sentence| sentence.contains(&at.to_string())), "{at}: {messages:?}");
         assert!(machine.world.read_file(&segment.path) == before, "a damaged file is kept as it is");
         machine.world.kill();
         edit(&machine.world, &machine.config, None, |_| vec![vec![fenced]]).expect("the manifest takes it");

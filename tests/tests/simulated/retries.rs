@@ -5,8 +5,8 @@ use strandline::id::Seq;
 use strandline::pending::pair;
 use strandline::shard::protocol::Command;
 use strandline::{AppendError, Offset, OpenError, SegmentState};
-use strandline_disk::sim::{Fault, Loss, Times, What, When};
-use strandline_disk::{Errno, Verb};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, Times};
+use strandline_disk::{Errno, OperationKind};
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::running::{Opening, open};
 use strandline_tests::harness::{Machine, Step};
@@ -27,7 +27,7 @@ fn unsealed(times: Times) -> Fixture {
     let mut store = Fixture::new(small());
     store.fill(0..6);
     store.machine.idle().expect("a mark");
-    store.inject(Verb::Write, What::Errno(Errno::NOSPC), times);
+    store.inject(OperationKind::Write, FaultEffect::Errno(Errno::NOSPC), times);
     store.wait(store.log.seal()).expect_err("the disk is full");
     store
 }
@@ -70,7 +70,7 @@ fn a_durable_truncation_takes_effect_even_if_clearing_fails() {
         let mut store = Fixture::new(small());
         store.fill(0..10);
         store.machine.idle().expect("a mark");
-        store.inject(Verb::DurableWrite, What::Errno(errno), Times::Once);
+        store.inject(OperationKind::DurableWrite, FaultEffect::Errno(errno), Times::Once);
         store.wait(store.log.truncate_to(Offset(3))).expect_err("clearing fails");
         assert_eq!(store.offsets(), [0, 1, 2], "{errno}");
         let retried = store.wait(store.log.truncate_to(Offset(3)));
@@ -85,19 +85,22 @@ fn a_durable_truncation_takes_effect_even_if_clearing_fails() {
 
 #[test]
 fn a_failed_reopen_of_an_idle_log_is_retried_unless_a_flush_failed() {
-    for (verb, errno) in
-        [(Verb::Open, Errno::IO), (Verb::Read, Errno::NOMEM), (Verb::Write, Errno::NOSPC), (Verb::Write, Errno::IO)]
-    {
+    for (verb, errno) in [
+        (OperationKind::Open, Errno::IO),
+        (OperationKind::Read, Errno::NOMEM),
+        (OperationKind::Write, Errno::NOSPC),
+        (OperationKind::Write, Errno::IO),
+    ] {
         let mut store = Fixture::new(small());
         store.fill(0..2);
         let mut store = reopened(store);
         // Garbage past the end makes the reopen write.
         store.machine.world.rot("t0-r0-s0/data.0", 8_000, 1);
-        store.inject(verb, What::Errno(errno), Times::Forever);
+        store.inject(verb, FaultEffect::Errno(errno), Times::Forever);
         let failed = store.append(&[2]);
         assert!(matches!(failed, Err(AppendError::Rouse { .. } | AppendError::Latched { .. })), "{verb:?}: {failed:?}");
         store.machine.world.clear_faults();
-        assert_eq!(store.append(&[2]).is_err(), (verb, errno) == (Verb::Write, Errno::IO), "{verb:?} {errno}");
+        assert_eq!(store.append(&[2]).is_err(), (verb, errno) == (OperationKind::Write, Errno::IO), "{verb:?} {errno}");
     }
 }
 
@@ -110,8 +113,8 @@ fn a_manifest_checkpoint_that_only_the_page_cache_has_is_made_durable_before_the
         let append = Step::Append { log: 0, batches: 2, records: 2, bytes: 300 };
         machine.run(&[Step::OpenLog(0), Step::Answer, append, Step::Answer]).expect("appends");
         machine.close().expect("a close");
-        let when = When::VerbOnPath(Verb::DurableWrite, "manifest/".into());
-        machine.world.inject(Fault { when, what: What::FailedSyncDropsDirty, times: Times::Forever });
+        let when = FaultTrigger::VerbOnPath(OperationKind::DurableWrite, "manifest/".into());
+        machine.world.inject(Fault { when, what: FaultEffect::FailedSyncDropsDirty, times: Times::Forever });
         machine.start(None).expect_err("the headers of the checkpoint are not flushed");
         machine.world.clear_faults();
         machine.world.kill();

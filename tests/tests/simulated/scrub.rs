@@ -11,8 +11,8 @@ use strandline::segment::scan::{Damage, scan};
 use strandline::segment::scrub::{self, Found, Target};
 use strandline::segment::source::SegmentSource;
 use strandline::segment::stream::IoSize;
-use strandline::shard::protocol::{Command, Operation, Verdict};
-use strandline::{LogId, ScrubAt, ScrubCursor, VerbError};
+use strandline::shard::protocol::{Command, Operation, OperationResult};
+use strandline::{LogId, OperationError, ScrubAt, ScrubCursor};
 use strandline_disk::sim::{Loss, drive};
 use strandline_disk::{BLOCK, DiskError, Position};
 use strandline_tests::harness::checker::walk;
@@ -35,7 +35,7 @@ fn sealed(seed: u64, config: Config) -> Machine {
     machine
 }
 
-fn target(machine: &mut Machine, seq: u32) -> Verdict<Target> {
+fn target(machine: &mut Machine, seq: u32) -> OperationResult<Target> {
     let (answer, pending) = pair();
     let seq = Seq::new(seq).expect("small");
     assert!(machine.running().verb(0, Operation::Target { seq, answer }), "the queue is full");
@@ -77,7 +77,7 @@ fn an_intact_segment_is_read_to_its_end_and_nothing_is_written() {
     assert!(starts.iter().all(|line| reads(line)), "{starts:#?}");
     assert_eq!((found.batches, found.damage, found.index), (batches.len() as u64, vec![], None));
     assert!(found.bytes > 3 * 3_000, "{} bytes", found.bytes);
-    assert!(matches!(target(&mut machine, 9), Err(VerbError::NoSuchSegment { .. })));
+    assert!(matches!(target(&mut machine, 9), Err(OperationError::NoSuchSegment { .. })));
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn a_segment_removed_or_truncated_during_a_scrub_is_never_taken_for_damaged() {
                 let found = found.expect("read");
                 assert_eq!((found.damage, found.index), (vec![], None), "{ask:?} after {turns} turns");
             } else {
-                let gone = matches!(now, Ok(_) | Err(VerbError::NoSuchSegment { .. }));
+                let gone = matches!(now, Ok(_) | Err(OperationError::NoSuchSegment { .. }));
                 assert!(gone, "{ask:?} after {turns} turns: {now:?}");
             }
         }
@@ -334,7 +334,7 @@ fn cursor(begun_ms: u64, seq: u32) -> ScrubCursor {
     ScrubCursor { begun_ms, at: ScrubAt::Behind(SegmentId { log, seq: Seq::new(seq).expect("small") }) }
 }
 
-fn begin_saving(machine: &mut Machine, cursor: ScrubCursor) -> Pending<Verdict<()>> {
+fn begin_saving(machine: &mut Machine, cursor: ScrubCursor) -> Pending<OperationResult<()>> {
     send(machine, 0, |_, answer, admitted| Command::ScrubCursor { cursor, answer, admitted })
 }
 

@@ -5,8 +5,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use strandline::Level;
 use strandline::config::Config;
-use strandline_disk::Verb;
-use strandline_disk::sim::{Fault, Loss, Times, What, When};
+use strandline_disk::OperationKind;
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, Times};
 use strandline_tests::harness::images::crash_at_every_turn;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::running::shard_of;
@@ -84,8 +84,8 @@ fn a_failed_journal_flush_loses_nothing_that_any_shard_acknowledged() {
             machine.run(&each(Step::OpenLog))?;
             machine.apply(Step::Idle)?;
             machine.tolerant = true;
-            let (when, times) = (When::VerbOnPath(Verb::Write, "journal/".to_owned()), Times::Once);
-            machine.world.inject(Fault { when, what: What::FailedSyncDropsDevice, times });
+            let (when, times) = (FaultTrigger::VerbOnPath(OperationKind::Write, "journal/".to_owned()), Times::Once);
+            machine.world.inject(Fault { when, what: FaultEffect::FailedSyncDropsDevice, times });
             for _ in 0..4 {
                 machine.run(&append(2, 900))?;
                 machine.apply(Step::Turn(1 + seed as usize % 4))?;
@@ -113,8 +113,8 @@ fn a_failed_journal_flush_fails_the_logs_of_other_shards_that_have_unflushed_wri
     let written = |log| Step::AppendAt { log, batches: 1, records: 1, bytes: 300, level: Level::Written };
     // Leave data in the other shard that stays unflushed until its interval ends.
     machine.run(&[written(other), Step::Answer]).expect("a written append");
-    let when = When::VerbOnPath(Verb::Write, "journal/".to_owned());
-    machine.world.inject(Fault { when, what: What::FailedSyncDropsDevice, times: Times::Once });
+    let when = FaultTrigger::VerbOnPath(OperationKind::Write, "journal/".to_owned());
+    machine.world.inject(Fault { when, what: FaultEffect::FailedSyncDropsDevice, times: Times::Once });
     machine.run(&[Step::Append { log: one, batches: 1, records: 1, bytes: 300 }, Step::Answer]).expect("a response");
     machine.run(&[Step::UntilDurable { log: other, now: true }, Step::Answer]).expect("a response");
     let info = machine.info(other).expect("a response").expect("statistics");

@@ -7,10 +7,10 @@ use strandline::config::{Config, DESCRIPTORS_MIN};
 use strandline::id::Seq;
 use strandline::manifest::state::Stage;
 use strandline::pending::{Pending, pair};
-use strandline::shard::protocol::{Operation, Sealed, Verdict};
-use strandline::{Level, Offset, OpenError, VerbError};
-use strandline_disk::sim::{Fault, Loss, Times, What, When};
-use strandline_disk::{Errno, Verb};
+use strandline::shard::protocol::{Operation, OperationResult, Sealed};
+use strandline::{Level, Offset, OpenError, OperationError};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, Times};
+use strandline_disk::{Errno, OperationKind};
 use strandline_tests::harness::files;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::running::{Opening, open};
@@ -42,8 +42,12 @@ fn store_with_logs(seed: u64, config: Config, logs: usize) -> Machine {
 }
 
 /// Fails this operation on this path with `errno`, once or from now on.
-fn inject_errno(machine: &mut Machine, verb: Verb, path: &str, errno: Errno, times: Times) {
-    machine.world.inject(Fault { when: When::VerbOnPath(verb, path.to_owned()), what: What::Errno(errno), times });
+fn inject_errno(machine: &mut Machine, verb: OperationKind, path: &str, errno: Errno, times: Times) {
+    machine.world.inject(Fault {
+        when: FaultTrigger::VerbOnPath(verb, path.to_owned()),
+        what: FaultEffect::Errno(errno),
+        times,
+    });
 }
 
 /// Turns until all appends have completed, ignoring other requests.
@@ -67,7 +71,7 @@ fn wait_for<T>(machine: &mut Machine, mut pending: Pending<T>) -> T {
     panic!("no response");
 }
 
-fn seal(machine: &mut Machine, log: usize) -> Verdict<Sealed> {
+fn seal(machine: &mut Machine, log: usize) -> OperationResult<Sealed> {
     let (answer, pending) = pair();
     assert!(machine.running().verb(log, Operation::Seal { at: None, answer }), "the queue is full");
     wait_for(machine, pending)
@@ -107,7 +111,7 @@ fn an_open_that_finds_no_descriptor_for_a_log_is_refused_by_name_and_the_next_on
             assert_eq!(machine.running().report.damaged.len(), 1, "{:?}", machine.running().report);
             machine.kill().expect("no outstanding request");
         }
-        inject_errno(&mut machine, Verb::Open, path, Errno::MFILE, Times::Forever);
+        inject_errno(&mut machine, OperationKind::Open, path, Errno::MFILE, Times::Forever);
         let opening = open(&machine.world, &machine.config, None, || Ok(())).expect("a response");
         let Opening::Refused(error @ OpenError::TooManyOpen { .. }) = opening else {
             panic!("{path}, damaged {damaged}: {opening:?}");
@@ -136,7 +140,7 @@ fn a_root_that_cannot_be_inspected_for_lack_of_descriptors_is_not_taken_for_empt
     machine.kill().expect("no outstanding request");
     machine.world.put_directory("t0-r0-s0");
     machine.world.put_file("t0-r0-s0/data.0", &data);
-    inject_errno(&mut machine, Verb::OpenDirectory, "t0-r0-s0", Errno::MFILE, Times::Forever);
+    inject_errno(&mut machine, OperationKind::OpenDirectory, "t0-r0-s0", Errno::MFILE, Times::Forever);
     let opening = open(&machine.world, &machine.config, None, || Ok(())).expect("a response");
     let Opening::Refused(error) = opening else { panic!("it was taken for an empty one") };
     assert!(error.to_string().contains("RLIMIT_NOFILE"), "{error}");
@@ -159,7 +163,7 @@ fn a_prepared_segment_that_cannot_be_opened_is_replaced_and_removed() {
     machine.run(&[append(0, 7, 5_000), Step::Answer]).expect("more than half of its segment: it keeps that file");
     machine.run(&[Step::LetPass(150), Step::Turn(40)]).expect("it has its mark, and lets go of the file made ahead");
     assert!(machine.world.files().iter().any(|(path, _)| path == "t0-r0-s1/data.0"));
-    inject_errno(&mut machine, Verb::Open, "t0-r0-s1/", Errno::IO, Times::Forever);
+    inject_errno(&mut machine, OperationKind::Open, "t0-r0-s1/", Errno::IO, Times::Forever);
     machine.run(&[append(0, 14, 5_500), Step::Answer]).expect("the log continues in a new segment");
     assert!(machine.world.faults_fired() > 0, "the file had been evicted");
     machine.kill().expect("every request has a response");
@@ -175,8 +179,8 @@ fn a_prepared_segment_that_cannot_be_opened_is_replaced_and_removed() {
 #[test]
 fn a_read_that_outlasts_a_reopen_and_eviction_caches_nothing_stale() {
     let mut machine = store_with_logs(4, direct(tight()), LOGS);
-    let slow = When::VerbOnPath(Verb::Open, "t0-r0-s0/".to_owned());
-    machine.world.inject(Fault { when: slow, what: What::Delay(600_000), times: Times::Once });
+    let slow = FaultTrigger::VerbOnPath(OperationKind::Open, "t0-r0-s0/".to_owned());
+    machine.world.inject(Fault { when: slow, what: FaultEffect::Delay(600_000), times: Times::Once });
     machine.run(&[Step::Read { log: 0, per_mille: 0, bytes: 64 << 10 }, Step::Turn(1)]).expect("it is being opened");
     for _ in 0..20 {
         if machine.world.faults_fired() == 0 {
@@ -219,7 +223,7 @@ fn an_old_active_segment_that_could_not_be_opened_is_rolled_later() {
     for config in [direct(tight()), tight()] {
         let config = Config { segment_max_age: Some(Duration::from_secs(60)), ..config };
         let mut machine = store_with_logs(6, config, LOGS);
-        inject_errno(&mut machine, Verb::Open, "t0-r0-s0/", Errno::IO, Times::Once);
+        inject_errno(&mut machine, OperationKind::Open, "t0-r0-s0/", Errno::IO, Times::Once);
         machine.run(&[Step::LetPass(61_000), Step::Turn(400)]).expect("turns");
         assert_eq!(machine.world.faults_fired(), 1);
         machine.run(&[Step::LetPass(61_000), Step::Turn(400)]).expect("turns");
@@ -248,16 +252,16 @@ fn an_append_does_not_wait_for_the_marks_of_all_recovered_logs() {
 fn a_seal_that_hits_enospc_or_emfile_is_retried_and_fails_no_other_log() {
     let mut machine = store_with_logs(8, direct(small()), 2);
     machine.tolerant = true;
-    inject_errno(&mut machine, Verb::Write, "t0-r0-s0/", Errno::NOSPC, Times::Once);
+    inject_errno(&mut machine, OperationKind::Write, "t0-r0-s0/", Errno::NOSPC, Times::Once);
     let refused = seal(&mut machine, 0);
-    assert!(matches!(&refused, Err(VerbError::Disk(source)) if source.is_full()), "{refused:?}");
+    assert!(matches!(&refused, Err(OperationError::Disk(source)) if source.is_full()), "{refused:?}");
     assert!(machine.world.holders("t0-r0-s0/data.0").is_empty(), "its file is not held open for that");
     // A failed open does not lose another log's unflushed writes.
     let written = Step::AppendAt { log: 1, batches: 1, records: 1, bytes: 300, level: Level::Written };
     machine.run(&[written, Step::Answer]).expect("written");
-    inject_errno(&mut machine, Verb::Open, "t0-r0-s0/", Errno::MFILE, Times::Forever);
+    inject_errno(&mut machine, OperationKind::Open, "t0-r0-s0/", Errno::MFILE, Times::Forever);
     let refused = seal(&mut machine, 0);
-    assert!(matches!(&refused, Err(VerbError::TooManyOpen { .. })), "{refused:?}");
+    assert!(matches!(&refused, Err(OperationError::TooManyOpen { .. })), "{refused:?}");
     machine.tolerant = false;
     machine.run(&[Step::UntilDurable { log: 1, now: true }, Step::Answer]).expect("the log has not failed");
     machine.run(&[append(1, 1, 300), Step::Answer]).expect("it takes more");
@@ -274,9 +278,9 @@ fn a_failed_footer_write_is_reported_until_the_next_open_and_holds_no_file() {
     let mut machine = store_with_logs(9, small(), 2);
     machine.idle().expect("write-back");
     machine.tolerant = true;
-    inject_errno(&mut machine, Verb::Write, "t0-r0-s0/", Errno::IO, Times::Once);
+    inject_errno(&mut machine, OperationKind::Write, "t0-r0-s0/", Errno::IO, Times::Once);
     let refused = seal(&mut machine, 0);
-    assert!(matches!(&refused, Err(VerbError::Disk(_))), "{refused:?}");
+    assert!(matches!(&refused, Err(OperationError::Disk(_))), "{refused:?}");
     assert!(machine.world.holders("t0-r0-s0/data.0").is_empty(), "its file is not held open for that");
     machine.world.keep_trace(true);
     let again = seal(&mut machine, 0);
@@ -294,11 +298,11 @@ fn a_failed_footer_write_is_reported_until_the_next_open_and_holds_no_file() {
 fn a_truncation_opens_all_that_it_needs_before_it_changes_anything() {
     let mut machine = store_with_logs(11, small(), 1);
     machine.run(&[append(0, 4, 300), Step::Answer]).expect("appends");
-    inject_errno(&mut machine, Verb::Open, "t0-r0-s0/", Errno::MFILE, Times::Forever);
+    inject_errno(&mut machine, OperationKind::Open, "t0-r0-s0/", Errno::MFILE, Times::Forever);
     let (answer, pending) = pair();
     assert!(machine.running().verb(0, Operation::Truncate { end: Offset(4), answer }), "the queue is full");
     let refused = wait_for(&mut machine, pending);
-    assert!(matches!(&refused, Err(VerbError::TooManyOpen { .. })), "{refused:?}");
+    assert!(matches!(&refused, Err(OperationError::TooManyOpen { .. })), "{refused:?}");
     machine.world.clear_faults();
     machine.run(&[append(0, 1, 300), Step::Answer, Step::Reopen]).expect("nothing was changed");
 }
@@ -307,7 +311,7 @@ fn a_truncation_opens_all_that_it_needs_before_it_changes_anything() {
 fn a_recovered_segment_without_a_footer_reports_its_size() {
     let mut machine = store_with_logs(12, small(), 1);
     machine.run(&[append(0, 3, 5_500), Step::Answer, Step::Reopen]).expect("appends");
-    inject_errno(&mut machine, Verb::Write, "t0-r0-s0/", Errno::NOSPC, Times::Forever);
+    inject_errno(&mut machine, OperationKind::Write, "t0-r0-s0/", Errno::NOSPC, Times::Forever);
     let before = bytes(&mut machine);
     machine.tolerant = true;
     drop(seal(&mut machine, 0).expect_err("no space"));
@@ -331,9 +335,9 @@ fn efbig_on_the_manifest_loses_no_unflushed_writes() {
     let written = Step::AppendAt { log: 1, batches: 1, records: 1, bytes: 300, level: Level::Written };
     machine.run(&[written, Step::Answer]).expect("written");
     machine.tolerant = true;
-    inject_errno(&mut machine, Verb::Write, "manifest/", Errno::FBIG, Times::Forever);
+    inject_errno(&mut machine, OperationKind::Write, "manifest/", Errno::FBIG, Times::Forever);
     let refused = seal(&mut machine, 0);
-    assert!(matches!(&refused, Err(VerbError::Manifest(_))), "{refused:?}");
+    assert!(matches!(&refused, Err(OperationError::Manifest(_))), "{refused:?}");
     machine.tolerant = false;
     machine.run(&[Step::UntilDurable { log: 1, now: true }, Step::Answer]).expect("the log has not failed");
     machine.run(&[append(1, 1, 300), Step::Answer]).expect("it takes more");

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use strandline::manifest::state::Stage;
 use strandline::pending::pair;
-use strandline::shard::protocol::{Linked, Operation, Verdict};
-use strandline::{Offset, SnapshotError, VerbError};
-use strandline_disk::sim::{Fault, Loss, SimWorld, Times, What, When};
-use strandline_disk::{BLOCK, Errno, Name, Verb};
+use strandline::shard::protocol::{Linked, Operation, OperationResult};
+use strandline::{Offset, OperationError, SnapshotError};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimWorld, Times};
+use strandline_disk::{BLOCK, Errno, Name, OperationKind};
 use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::images::{check_killed, crash_at_every_turn};
 use strandline_tests::harness::machine::small;
@@ -41,8 +41,8 @@ fn files(world: &SimWorld) -> BTreeMap<String, Vec<u8>> {
 
 /// The next write to a file of this segment fails.
 fn fail_a_write(machine: &mut Machine, segment: &str, errno: Errno) {
-    let when = When::VerbOnPath(Verb::Write, segment.to_owned());
-    machine.world.inject(Fault { when, what: What::Errno(errno), times: Times::Once });
+    let when = FaultTrigger::VerbOnPath(OperationKind::Write, segment.to_owned());
+    machine.world.inject(Fault { when, what: FaultEffect::Errno(errno), times: Times::Once });
     machine.tolerant = true;
 }
 
@@ -129,7 +129,7 @@ fn a_snapshots_files_never_change_whatever_happens_to_the_store() {
 
 #[test]
 fn a_snapshot_that_fails_anywhere_is_none_and_its_name_is_taken() {
-    for verb in [Verb::Link, Verb::CreateDirectory, Verb::Rename, Verb::Allocate] {
+    for verb in [OperationKind::Link, OperationKind::CreateDirectory, OperationKind::Rename, OperationKind::Allocate] {
         let mut machine = filled(3);
         machine
             .run(&[
@@ -139,7 +139,11 @@ fn a_snapshot_that_fails_anywhere_is_none_and_its_name_is_taken() {
                 Step::Idle,
             ])
             .expect("sealed");
-        machine.world.inject(Fault { when: When::Verb(verb), what: What::Errno(Errno::NOSPC), times: Times::Forever });
+        machine.world.inject(Fault {
+            when: FaultTrigger::Verb(verb),
+            what: FaultEffect::Errno(Errno::NOSPC),
+            times: Times::Forever,
+        });
         machine.tolerant = true;
         let failed = machine.snapshot("monday", &[0, 1]).expect("no promise is broken");
         assert!(matches!(failed, Err(SnapshotError::Verb(_))), "{verb:?}: {failed:?}");
@@ -157,7 +161,7 @@ fn a_segment_whose_footer_write_failed_is_reported_and_not_linked_and_its_log_co
     let mut machine = filled(4);
     fail_a_write(&mut machine, "t0-r0-s2", Errno::IO);
     let partial_logs = machine.snapshot("monday", &[0, 1]).expect("no promise is broken").expect("it is taken");
-    let [(0, end, VerbError::Disk(_))] = partial_logs[..] else { panic!("{partial_logs:?}") };
+    let [(0, end, OperationError::Disk(_))] = partial_logs[..] else { panic!("{partial_logs:?}") };
     assert!(machine.read_all(0, Offset(0)).expect("a response").is_some(), "all of it is read as before");
     assert_holds_prefix(&machine, end);
     open_again(&mut machine);
@@ -219,7 +223,7 @@ fn a_snapshot_reports_how_much_of_a_failed_log_it_holds() {
     fail_a_write(&mut machine, "t0-r0-s2", Errno::IO);
     machine.run(&[APPEND, Step::Answer]).expect("an error response");
     let partial_logs = machine.snapshot("monday", &[0, 1]).expect("no promise is broken").expect("it is taken");
-    let [(0, end, VerbError::Latched { .. })] = partial_logs[..] else { panic!("{partial_logs:?}") };
+    let [(0, end, OperationError::Latched { .. })] = partial_logs[..] else { panic!("{partial_logs:?}") };
     assert_holds_prefix(&machine, end);
     open_again(&mut machine);
     assert_eq!(machine.snapshot("tuesday", &[0, 1]), Ok(Ok(Vec::new())), "nothing is missing any more");
@@ -242,7 +246,7 @@ fn a_snapshot_holds_a_log_up_to_its_first_unreadable_segment() {
         assert!(machine.start(None).expect("it opens"));
         machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("both logs");
         let partial_logs = machine.snapshot("monday", &[0, 1]).expect("no promise is broken").expect("it is taken");
-        let [(0, end, VerbError::Latched { .. } | VerbError::Disk(_))] = partial_logs[..] else {
+        let [(0, end, OperationError::Latched { .. } | OperationError::Disk(_))] = partial_logs[..] else {
             panic!("{partial_logs:?}")
         };
         assert_holds_prefix(&machine, end);
@@ -264,38 +268,38 @@ fn a_store_that_closes_does_not_wait_for_a_snapshot_that_waits_to_shrink_a_segme
     let mut machine = filled(10);
     let seal = |log| Step::Verb { log, ask: LogOp::Seal };
     // Shrinking one log's segment delays the other's.
-    let when = When::VerbOnPath(Verb::Truncate, "t1-r0-s0".to_owned());
-    machine.world.inject(Fault { when, what: What::Delay(500), times: Times::Once });
+    let when = FaultTrigger::VerbOnPath(OperationKind::Truncate, "t1-r0-s0".to_owned());
+    machine.world.inject(Fault { when, what: FaultEffect::Delay(500), times: Times::Once });
     machine.run(&[seal(1), Step::Answer]).expect("sealed");
     while machine.world.faults_fired() == 0 {
         machine.turn().expect("it is cut");
     }
     machine.run(&[seal(0), Step::Answer]).expect("sealed");
-    let (answer, mut pending) = pair::<Verdict<Linked>>();
+    let (answer, mut pending) = pair::<OperationResult<Linked>>();
     let snapshot = Name::new("monday").expect("a plain name");
     assert!(machine.running().verb(0, Operation::Link { snapshot, answer }), "the queue is full");
     machine.turn().expect("a turn");
     assert!(pending.try_take().is_none(), "it waits");
     machine.close().expect("it closes");
     let answered = pending.try_take().expect("a response");
-    assert!(matches!(answered, Err(VerbError::Disk(_))), "nobody had begun that snapshot: {answered:?}");
+    assert!(matches!(answered, Err(OperationError::Disk(_))), "nobody had begun that snapshot: {answered:?}");
 }
 
 #[test]
 fn a_snapshot_does_not_wait_for_the_descriptors_that_shrinking_takes() {
     let mut machine = filled(11);
-    let when = When::VerbOnPath(Verb::Open, "t0-r0-s2".to_owned());
-    machine.world.inject(Fault { when, what: What::Errno(Errno::MFILE), times: Times::Forever });
+    let when = FaultTrigger::VerbOnPath(OperationKind::Open, "t0-r0-s2".to_owned());
+    machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::MFILE), times: Times::Forever });
     machine.tolerant = true;
     let taken = machine.snapshot("monday", &[0]).expect("a response");
-    assert!(matches!(taken, Err(SnapshotError::Verb(VerbError::TooManyOpen { .. }))), "{taken:?}");
+    assert!(matches!(taken, Err(SnapshotError::Verb(OperationError::TooManyOpen { .. }))), "{taken:?}");
 }
 
 #[test]
 fn no_segment_is_linked_while_it_is_shrunk_even_in_a_failed_log() {
     let mut machine = filled(12);
-    let when = When::VerbOnPath(Verb::Truncate, "t0-r0-s2".to_owned());
-    machine.world.inject(Fault { when, what: What::Delay(2_000), times: Times::Once });
+    let when = FaultTrigger::VerbOnPath(OperationKind::Truncate, "t0-r0-s2".to_owned());
+    machine.world.inject(Fault { when, what: FaultEffect::Delay(2_000), times: Times::Once });
     machine.run(&[Step::Verb { log: 0, ask: LogOp::Seal }, Step::Answer]).expect("sealed");
     while machine.world.faults_fired() == 0 {
         machine.turn().expect("it is cut");

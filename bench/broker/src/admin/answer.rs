@@ -3,8 +3,8 @@
 use super::wire::{BadFrame, Reader, Writer};
 use serde_json::Value;
 use strandline::policy::FieldValue;
-use strandline_ops::ask::Ask;
-use strandline_ops::desk::Desk;
+use strandline_ops::ask::AdminRequest;
+use strandline_ops::desk::AdminService;
 use strandline_ops::error::{Exit, OpsError};
 use strandline_ops::wire::{Applied, Policies, TopicPolicy};
 
@@ -23,17 +23,17 @@ fn bad(error: &impl ToString) -> OpsError {
 ///
 /// # Errors
 /// [`BadFrame`].
-pub fn decode_request(key: u16, body: &[u8]) -> Result<Ask, BadFrame> {
+pub fn decode_request(key: u16, body: &[u8]) -> Result<AdminRequest, BadFrame> {
     let mut body = Reader(body);
     let request = match key {
-        DEFINE => Ask::DefinePolicy { name: body.text()?, fields: body.fields()? },
-        DELETE => Ask::DeletePolicy { name: body.text()?, force: body.u8()? != 0 },
-        LIST => Ask::Policies {},
+        DEFINE => AdminRequest::DefinePolicy { name: body.text()?, fields: body.fields()? },
+        DELETE => AdminRequest::DeletePolicy { name: body.text()?, force: body.u8()? != 0 },
+        LIST => AdminRequest::Policies {},
         BIND => match (body.text()?, body.optional()?) {
-            (topic, Some(policy)) => Ask::BindPolicy { topic, policy },
-            (topic, None) => Ask::UnbindPolicy { topic },
+            (topic, Some(policy)) => AdminRequest::BindPolicy { topic, policy },
+            (topic, None) => AdminRequest::UnbindPolicy { topic },
         },
-        GET => Ask::TopicPolicy { topic: body.text()? },
+        GET => AdminRequest::TopicPolicy { topic: body.text()? },
         _ => return Err(BadFrame),
     };
     body.end()?;
@@ -41,7 +41,7 @@ pub fn decode_request(key: u16, body: &[u8]) -> Result<Ask, BadFrame> {
 }
 
 /// Executes a request and returns the body of its response. Blocks.
-pub(super) fn handle(desk: &Desk, key: u16, body: &[u8], actor: &str) -> Result<Writer, OpsError> {
+pub(super) fn handle(desk: &AdminService, key: u16, body: &[u8], actor: &str) -> Result<Writer, OpsError> {
     let response = desk.answer(decode_request(key, body).map_err(|error| bad(&error))?, actor)?;
     let mut out = Writer::default();
     match key {
@@ -64,7 +64,7 @@ fn list(out: &mut Writer, response: Value) -> Result<(), OpsError> {
     Ok(())
 }
 
-fn get(desk: &Desk, out: &mut Writer, response: Value) -> Result<(), OpsError> {
+fn get(desk: &AdminService, out: &mut Writer, response: Value) -> Result<(), OpsError> {
     let described: TopicPolicy = serde_json::from_value(response).map_err(|error| bad(&error))?;
     let definitions = &desk.node().policies()?.definitions;
     let definition =

@@ -9,7 +9,7 @@ use bytes::BytesMut;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use strandline_ops::ask::Role;
-use strandline_ops::desk::Desk;
+use strandline_ops::desk::AdminService;
 use strandline_ops::error::{Exit, OpsError};
 use strandline_ops::http::{Access, Holder};
 use tokio::sync::Semaphore;
@@ -32,12 +32,12 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 const FRAME_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves admin connections until the future is dropped. Requires a tokio `LocalSet`, such as that of `tokio-uring`.
-pub async fn serve(desk: Desk, access: Access, endpoint: Listener) {
+pub async fn serve(desk: AdminService, access: Access, endpoint: Listener) {
     serve_reloading(desk, watch::channel(Arc::new(access)).1, endpoint).await;
 }
 
 /// Like [`serve`], with tokens that can be replaced. That ends the open sessions.
-pub async fn serve_reloading(desk: Desk, access: watch::Receiver<Arc<Access>>, endpoint: Listener) {
+pub async fn serve_reloading(desk: AdminService, access: watch::Receiver<Arc<Access>>, endpoint: Listener) {
     let Some(listener) = crate::net::socket::listen(endpoint.listener) else { return };
     let permits = Arc::new(Semaphore::new(SESSIONS_MAX));
     loop {
@@ -62,7 +62,7 @@ pub async fn serve_reloading(desk: Desk, access: watch::Receiver<Arc<Access>>, e
 }
 
 async fn run_session(
-    desk: &Desk,
+    desk: &AdminService,
     tokens: &watch::Receiver<Arc<Access>>,
     transport: &Transport,
 ) -> Result<(), CloseReason> {
@@ -124,7 +124,7 @@ fn login(access: &Access, mut body: Reader<'_>) -> Result<Holder, OpsError> {
     }
 }
 
-async fn execute(desk: &Desk, holder: Option<&Holder>, key: u16, body: &[u8]) -> Result<Writer, OpsError> {
+async fn execute(desk: &AdminService, holder: Option<&Holder>, key: u16, body: &[u8]) -> Result<Writer, OpsError> {
     let Some(holder) = holder else {
         return Err(OpsError::new(
             Exit::Refused,

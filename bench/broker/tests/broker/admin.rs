@@ -15,7 +15,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use strandline::policy::FieldValue;
-use strandline::{Bound, Fields, Merge, Policy, RangeNumber, Rewritten, SharedSieve, Sieve, StoredRecord, Topic};
+use strandline::{
+    Bound, CompactionFilter, Fields, Merge, Policy, RangeNumber, Rewritten, SharedFilter, StoredRecord, Topic,
+};
 use strandline_broker::client::Client;
 use strandline_broker::record::{BatchHeader, own};
 use strandline_sweeper::schedule::{Schedule, Sweeper};
@@ -288,7 +290,7 @@ fn a_compacted_topic_needs_keys_and_keeps_the_newest_of_each() {
 /// Keeps nothing.
 struct Nothing;
 
-impl Sieve for Nothing {
+impl CompactionFilter for Nothing {
     fn begin(&mut self, _: &strandline::format::batch::BatchHeader, _: bool) {}
 
     fn keeps(&mut self, _: &StoredRecord<'_>) -> bool {
@@ -314,8 +316,8 @@ fn a_client_comes_to_the_end_of_a_log_that_ends_with_a_gap() {
     log.seal().wait().expect("sealed");
     let (compacting, info) = broker.store.compacting(log.id()).expect("a log");
     let seqs: Vec<_> = info.segments.iter().filter(|one| one.sealed_at_ms.is_some()).map(|one| one.seq).collect();
-    let sieve: SharedSieve = Arc::new(Mutex::new(Nothing));
-    let rewritten = compacting.rewrite_while(&seqs, &sieve, Merge::Always, || true, |_| true).expect("rewritten");
+    let filter: SharedFilter = Arc::new(Mutex::new(Nothing));
+    let rewritten = compacting.rewrite_while(&seqs, &filter, Merge::Always, || true, |_| true).expect("rewritten");
     assert!(matches!(rewritten, Rewritten::Done { .. }), "{rewritten:?}");
     drop((compacting, log));
     drop(broker);

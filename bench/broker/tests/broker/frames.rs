@@ -11,7 +11,7 @@ use strandline_broker::admin::wire::{Reader, Writer};
 use strandline_broker::net::Listener;
 use strandline_broker::runtime::LocalRuntime;
 use strandline_ops::ask::Role;
-use strandline_ops::desk::Desk;
+use strandline_ops::desk::AdminService;
 use strandline_ops::http::{Access, Budget, Token};
 use strandline_sweeper::schedule::Schedule;
 use tempfile::TempDir;
@@ -39,7 +39,7 @@ fn open_with(budget: Budget, tls: Option<Arc<rustls::ServerConfig>>) -> AdminPor
     let access = Access::parse(&lines, budget).expect("tokens");
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");
-    let desk = Desk::new(store.clone(), None, Schedule::default());
+    let desk = AdminService::new(store.clone(), None, Schedule::default());
     // The thread is detached, and ends with the process.
     std::thread::spawn(move || {
         LocalRuntime::new().expect("a runtime").block_on(admin::serve(desk, access, Listener { listener, tls }))

@@ -50,7 +50,7 @@ fn the_lock_outlives_the_slow_writes_of_a_process_that_was_killed() {
     let is_on_ring = on_ring(&disk);
     drop((file, disk));
     let Some(group) = ControlGroup::for_child(Limit::Writes(image.device(), BYTES_PER_SECOND)) else { return };
-    let ended = child_at("killed::child_with_a_slow_write", &root, false, |child| group.told_to(child));
+    let ended = child_at("killed::child_with_a_slow_write", &root, false, |child| group.pass_to(child));
     let (status, killed) = (ended.expect("root may do all of it"), Instant::now());
     assert_eq!(status.signal(), Some(libc::SIGKILL), "{status}");
     // A ring is torn down after its process exits, whereas a thread blocked in a write delays the exit.

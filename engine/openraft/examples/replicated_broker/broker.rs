@@ -119,7 +119,7 @@ impl Broker {
                             .into(),
                     );
                 }
-                ok(self.raft.client_write(Command::CreateTopic { name, partitions }).await?.data)
+                self.raft.client_write(Command::CreateTopic { name, partitions }).await.map(|_| ok(()))?
             }
             Request::Produce(partition, value) => {
                 let log = self.log(&partition).await?;
@@ -135,7 +135,7 @@ impl Broker {
                 self.contacts.get(&replica).ok_or("no such member")?.send_replace(Instant::now());
                 ok(self.store.serve_fetch_async(&request, 1 << 20, Duration::from_millis(100)).await?)
             }
-            Request::Propose(command) => ok(self.raft.client_write(command).await?.data),
+            Request::Propose(command) => self.raft.client_write(command).await.map(|_| ok(()))?,
             Request::AppendEntries(request) => ok(self.raft.append_entries(request).await?),
             Request::Vote(request) => ok(self.raft.vote(request).await?),
             Request::InstallSnapshot(request) => ok(self.raft.install_snapshot(request).await?),

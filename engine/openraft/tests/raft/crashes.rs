@@ -12,8 +12,8 @@ use strandline::pending::pair;
 use strandline::shard::protocol::{Class, Command, Queue};
 use strandline::shard::{self, Shard};
 use strandline::{Config, Log, LogOptions, RangeNumber, Topic};
-use strandline_disk::sim::{Fault, Loss, SimDisk, SimWorld, Times, What, When, drive};
-use strandline_disk::{Disk, Errno, Verb};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimDisk, SimWorld, Times, drive};
+use strandline_disk::{Disk, Errno, OperationKind};
 use strandline_openraft::{Group, Groups, TrimThresholds};
 
 /// Low thresholds, so that a short script triggers trims.
@@ -205,8 +205,8 @@ fn cut_power(after: usize, loss: Loss, faults: FaultPlan) -> Result<usize, Strin
         let mut is_done = false;
         if let Some(turns) = faults.full_after {
             is_done = incarnation.drive(&mut work, turns).await.is_some();
-            let what = What::Errno(Errno::NOSPC);
-            world.inject(Fault { when: When::Verb(Verb::Allocate), what, times: Times::Forever });
+            let what = FaultEffect::Errno(Errno::NOSPC);
+            world.inject(Fault { when: FaultTrigger::Verb(OperationKind::Allocate), what, times: Times::Forever });
         }
         if !is_done {
             let _ = incarnation.drive(&mut work, after).await;
@@ -269,13 +269,17 @@ fn a_store_that_skips_flushes_is_detected() {
 #[test]
 fn after_a_failed_append_only_stored_state_is_reported() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
-    for (verb, errno) in [(Verb::Allocate, Errno::NOSPC), (Verb::Write, Errno::IO)] {
+    for (verb, errno) in [(OperationKind::Allocate, Errno::NOSPC), (OperationKind::Write, Errno::IO)] {
         let world = SimWorld::new(1);
         let incarnation = Incarnation::begin(&world, None);
         let work = async {
             let mut group = incarnation.groups().await.group(0);
             run_step(&mut group, &Step::Append(0..2), 1).await.expect("stored");
-            world.inject(Fault { when: When::Verb(verb), what: What::Errno(errno), times: Times::Forever });
+            world.inject(Fault {
+                when: FaultTrigger::Verb(verb),
+                what: FaultEffect::Errno(errno),
+                times: Times::Forever,
+            });
             let mut end = 2;
             while run_step(&mut group, &Step::Append(end..end + 8), 1).await.is_ok() {
                 end += 8;

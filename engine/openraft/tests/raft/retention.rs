@@ -206,7 +206,7 @@ async fn append_note(log: &Log, note: &[u8]) {
 fn opening_groups_does_not_block_the_thread_that_drives_the_shard() {
     let directory = tempfile::tempdir().expect("a directory");
     let ((assign, assigned), (finish, finished)) = (mpsc::channel::<ShardStarter>(), mpsc::channel());
-    let (give, given) = strandline::pending::pair::<Result<Arc<Store>, strandline::VerbError>>();
+    let (give, given) = strandline::pending::pair::<Result<Arc<Store>, strandline::OperationError>>();
     std::thread::spawn(move || {
         assigned.recv().ok()?.start()?.block_on(async {
             let store = given.await.expect("a store");

@@ -1,11 +1,11 @@
 //! Shared directory syncs. Tasks of a shard that wait for the same directory share one `fsync`.
 
-use strandline_disk::together::Together;
+use strandline_disk::together::DirectorySyncer;
 
 /// The shared syncs of the store's root, the spare pool and the trash.
 #[derive(Clone, Debug, Default)]
 pub struct Syncs {
-    pub root: Together,
-    pub pool: Together,
-    pub trash: Together,
+    pub root: DirectorySyncer,
+    pub pool: DirectorySyncer,
+    pub trash: DirectorySyncer,
 }

@@ -38,17 +38,17 @@ pub enum Stage {
 
 /// The configured watermarks. One that is unset is derived from the size of the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MarksWanted {
+pub struct WatermarkConfig {
     soft: Option<u64>,
     hard: Option<u64>,
     segment_bytes: u64,
 }
 
-impl MarksWanted {
+impl WatermarkConfig {
     #[must_use]
-    pub fn of(config: &CheckedConfig) -> MarksWanted {
+    pub fn of(config: &CheckedConfig) -> WatermarkConfig {
         let (soft, hard) = (config.free_soft_bytes, config.free_hard_bytes);
-        MarksWanted { soft, hard, segment_bytes: grade(config.segment_bytes) }
+        WatermarkConfig { soft, hard, segment_bytes: grade(config.segment_bytes) }
     }
 
     /// Whether both watermarks are disabled.
@@ -144,7 +144,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn by_disk(total: u64, segment_bytes: u64) -> Marks {
-        MarksWanted { soft: None, hard: None, segment_bytes }.marks(total)
+        WatermarkConfig { soft: None, hard: None, segment_bytes }.marks(total)
     }
 
     #[test]
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_default_watermark_adjusts_to_a_configured_one() {
-        let marks = |soft, hard| MarksWanted { soft, hard, segment_bytes: 64 * MIB }.marks(100 * GIB);
+        let marks = |soft, hard| WatermarkConfig { soft, hard, segment_bytes: 64 * MIB }.marks(100 * GIB);
         assert_eq!(marks(Some(0), Some(0)), Marks { soft: 0, hard: 0 });
         assert_eq!(marks(Some(MIB), None), Marks { soft: MIB, hard: MIB });
         assert_eq!(marks(None, Some(10 * GIB)), Marks { soft: 10 * GIB, hard: 10 * GIB });

@@ -1,11 +1,11 @@
 //! Reads sealed segments for a compaction filter, and writes what it keeps of a group into one new file. It changes no
 //! log.
 
-use super::exchange::Exchange;
+use super::exchange::StoreServices;
 use super::inbox::Inbox;
 use super::successor::Successor;
 use crate::encryption::{Decryptor, NotDecrypted};
-use crate::error::VerbError;
+use crate::error::OperationError;
 use crate::format::batch::BatchHeader;
 use crate::format::segment::{SegmentFooter, SegmentHeader, SegmentState};
 use crate::host::SharedLayout;
@@ -31,7 +31,7 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
-use strandline_disk::{BLOCK, Directory, Disk, DiskError, Errno, File, Verb, files, transfer};
+use strandline_disk::{BLOCK, Directory, Disk, DiskError, Errno, File, OperationKind, files, transfer};
 
 /// The interval between attempts to allocate on a full disk.
 const ALLOCATE_RETRY_NS: u64 = 50_000_000;
@@ -44,7 +44,7 @@ const GROWTH_STEPS: u64 = 16;
 
 /// A compaction task on sealed segments.
 #[derive(Debug)]
-pub enum Wanted {
+pub enum CompactionTask {
     /// Passes their batches from this offset on to the filter, and writes nothing.
     Sift(Vec<Target>, Offset),
     /// Writes the records that the filter keeps into one file.
@@ -55,8 +55,8 @@ pub enum Wanted {
 
 /// A request to the compactor.
 pub struct CompactRequest {
-    pub wanted: Wanted,
-    pub sieve: SharedFilter,
+    pub wanted: CompactionTask,
+    pub filter: SharedFilter,
     /// The format of the application's own batches, if it provides one.
     pub layout: Option<SharedLayout>,
     /// Set to cancel the request.
@@ -81,7 +81,7 @@ pub enum Compacted {
     Stopped,
 }
 
-pub type CompactAnswer = Result<Compacted, VerbError>;
+pub type CompactAnswer = Result<Compacted, OperationError>;
 
 /// The file that is to replace a group.
 #[derive(Debug)]
@@ -100,7 +100,7 @@ pub struct Written {
 /// Why a task ended early.
 enum Interrupted {
     Stopped,
-    Failed(VerbError),
+    Failed(OperationError),
 }
 
 impl From<DiskError> for Interrupted {
@@ -114,12 +114,12 @@ pub(super) struct Compactor<D: Disk> {
     disk: D,
     store: StoreId,
     edits: Edits,
-    exchange: Arc<Exchange>,
+    exchange: Arc<StoreServices>,
     layout: Option<SharedLayout>,
 }
 
 impl<D: Disk> Compactor<D> {
-    pub(super) fn new(disk: D, (store, edits): (StoreId, Edits), exchange: Arc<Exchange>) -> Compactor<D> {
+    pub(super) fn new(disk: D, (store, edits): (StoreId, Edits), exchange: Arc<StoreServices>) -> Compactor<D> {
         Compactor { disk, store, edits, exchange, layout: None }
     }
 
@@ -131,10 +131,10 @@ impl<D: Disk> Compactor<D> {
                 return;
             }
             while let Some(request) = inbox.take() {
-                let CompactRequest { wanted, sieve, layout, stops, answer } = request;
+                let CompactRequest { wanted, filter, layout, stops, answer } = request;
                 self.layout = layout;
 
-                answer.give(match self.work(wanted, &sieve, &stops).await {
+                answer.give(match self.work(wanted, &filter, &stops).await {
                     Ok(done) => Ok(done),
                     Err(Interrupted::Stopped) => Ok(Compacted::Stopped),
                     Err(Interrupted::Failed(error)) => Err(error),
@@ -145,32 +145,32 @@ impl<D: Disk> Compactor<D> {
 
     async fn work(
         &mut self,
-        wanted: Wanted,
-        sieve: &SharedFilter,
+        wanted: CompactionTask,
+        filter: &SharedFilter,
         stops: &Arc<AtomicBool>,
     ) -> Result<Compacted, Interrupted> {
-        lock(sieve).restart();
+        lock(filter).restart();
         match wanted {
-            Wanted::Sift(targets, from) => {
-                let pass = Pass { from, ..Pass::new(sieve, stops) };
+            CompactionTask::Sift(targets, from) => {
+                let pass = Pass { from, ..Pass::new(filter, stops) };
                 Ok(Compacted::Sifted(self.scan(&targets, pass).await?.0))
             }
-            Wanted::Rewrite(group, Merge::Always) => self.rewrite(&group, Pass::new(sieve, stops)).await,
-            Wanted::Erase(group, start) => {
-                let pass = || Pass { erase_below: Some(start), ..Pass::new(sieve, stops) };
+            CompactionTask::Rewrite(group, Merge::Always) => self.rewrite(&group, Pass::new(filter, stops)).await,
+            CompactionTask::Erase(group, start) => {
+                let pass = || Pass { erase_below: Some(start), ..Pass::new(filter, stops) };
                 match self.scan(&group.inputs, Pass { stops_at_change: true, ..pass() }).await? {
                     (_, true) => self.rewrite(&group, pass()).await,
                     (sifted, false) => Ok(Compacted::Sifted(sifted)),
                 }
             }
-            Wanted::Rewrite(group, Merge::IfSomethingGoes) => {
-                let pass = Pass { stops_at_change: true, ..Pass::new(sieve, stops) };
+            CompactionTask::Rewrite(group, Merge::IfSomethingGoes) => {
+                let pass = Pass { stops_at_change: true, ..Pass::new(filter, stops) };
                 let (sifted, changes) = self.scan(&group.inputs, pass).await?;
                 if !changes {
                     return Ok(Compacted::Sifted(sifted));
                 }
-                lock(sieve).restart();
-                self.rewrite(&group, Pass::new(sieve, stops)).await
+                lock(filter).restart();
+                self.rewrite(&group, Pass::new(filter, stops)).await
             }
         }
     }
@@ -192,7 +192,7 @@ impl<D: Disk> Compactor<D> {
         match loaded.damage.first() {
             Some(damage) => {
                 let (segment, position) = (target.segment.clone(), damage.position);
-                Err(Interrupted::Failed(VerbError::Damaged { segment, position }))
+                Err(Interrupted::Failed(OperationError::Damaged { segment, position }))
             }
             None => Ok(loaded),
         }
@@ -225,7 +225,7 @@ impl<D: Disk> Compactor<D> {
                 let opened = opened.transpose().map_err(|why| match why {
                     NotDecrypted::NoKey(error) => error.into_disk_error().into(),
                     NotDecrypted::Forged => {
-                        Interrupted::Failed(VerbError::Damaged { segment: target.segment.clone(), position })
+                        Interrupted::Failed(OperationError::Damaged { segment: target.segment.clone(), position })
                     }
                 })?;
                 // A panic in the application's code must not kill the background thread.
@@ -234,10 +234,10 @@ impl<D: Disk> Compactor<D> {
                     Some(_) => Filtered::Whole(header),
                     None => match opened {
                         Some((decrypted, key)) => {
-                            filter_batch(&mut *lock(pass.sieve), &decrypted, &plain, layout, sifted)
+                            filter_batch(&mut *lock(pass.filter), &decrypted, &plain, layout, sifted)
                                 .encrypted(&header, key)
                         }
-                        None => filter_batch(&mut *lock(pass.sieve), &header, payload, layout, sifted),
+                        None => filter_batch(&mut *lock(pass.filter), &header, payload, layout, sifted),
                     },
                 }));
                 let filtered = filtered.map_err(|_| panicked(&target.segment, header.first))?;
@@ -245,7 +245,7 @@ impl<D: Disk> Compactor<D> {
                     Some(output) => write(output, &header, payload, filtered).await?,
                     None if pass.stops_at_change && filtered != Filtered::Whole(header) => return Ok(true),
                     None if pass.erase_below.is_some() => return Ok(false),
-                    None if !pass.stops_at_change && lock(pass.sieve).is_full() => {
+                    None if !pass.stops_at_change && lock(pass.filter).is_full() => {
                         pass.sifted.ended_at = Some(header.end);
                         return Ok(true);
                     }
@@ -268,7 +268,7 @@ impl<D: Disk> Compactor<D> {
         let downloads = pass.erase_below.is_none() && group.inputs.iter().any(|input| input.evicted.is_some());
         if downloads && self.exchange.gauge.stage() != Stage::Calm {
             let path = format!("a local copy of evicted segment {}", first.segment);
-            return Err(DiskError::new(Verb::Allocate, path, Errno::NOSPC).into());
+            return Err(DiskError::new(OperationKind::Allocate, path, Errno::NOSPC).into());
         }
         // Concurrent rewrites of the same segments get separate files. The later swap finds that its inputs changed.
         let begun = Successor::begin(&self.disk, &self.edits, &self.exchange, &first.clone().closed()).await;
@@ -389,7 +389,7 @@ impl<D: Disk> Compactor<D> {
 
 /// The state of one pass over segments.
 struct Pass<'a> {
-    sieve: &'a SharedFilter,
+    filter: &'a SharedFilter,
     stops: &'a Arc<AtomicBool>,
     sifted: Sifted,
     /// Batches that end at or below this offset are skipped.
@@ -401,8 +401,8 @@ struct Pass<'a> {
 }
 
 impl<'a> Pass<'a> {
-    fn new(sieve: &'a SharedFilter, stops: &'a Arc<AtomicBool>) -> Pass<'a> {
-        Pass { sieve, stops, sifted: Sifted::default(), from: Offset(0), stops_at_change: false, erase_below: None }
+    fn new(filter: &'a SharedFilter, stops: &'a Arc<AtomicBool>) -> Pass<'a> {
+        Pass { filter, stops, sifted: Sifted::default(), from: Offset(0), stops_at_change: false, erase_below: None }
     }
 }
 
@@ -422,9 +422,9 @@ async fn write<D: Disk>(
 }
 
 fn panicked(segment: &SegmentId, offset: Offset) -> Interrupted {
-    Interrupted::Failed(VerbError::SievePanicked { segment: segment.clone(), offset })
+    Interrupted::Failed(OperationError::SievePanicked { segment: segment.clone(), offset })
 }
 
-fn lock(sieve: &SharedFilter) -> MutexGuard<'_, dyn CompactionFilter> {
-    sieve.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(filter: &SharedFilter) -> MutexGuard<'_, dyn CompactionFilter> {
+    filter.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -16,7 +16,7 @@ const SETTLE_NS: u64 = 1_000_000_000;
 
 /// Work queues, the spare pool, the free space gauge, the I/O scheduler and the keyring.
 #[derive(Debug, Default)]
-pub struct Exchange {
+pub struct StoreServices {
     /// Files to remove.
     pub inbox: Inbox<Outgoing>,
     /// Segments to scrub.
@@ -40,10 +40,15 @@ pub struct Exchange {
     pub scrubbed: ScrubTotals,
 }
 
-impl Exchange {
+impl StoreServices {
     #[must_use]
-    pub fn new(spares: Spares, scheduler: Arc<Scheduler>) -> Exchange {
-        Exchange { spares, progress: Arc::new(Progress::new(scheduler.clone())), scheduler, ..Exchange::default() }
+    pub fn new(spares: Spares, scheduler: Arc<Scheduler>) -> StoreServices {
+        StoreServices {
+            spares,
+            progress: Arc::new(Progress::new(scheduler.clone())),
+            scheduler,
+            ..StoreServices::default()
+        }
     }
 
     #[must_use]

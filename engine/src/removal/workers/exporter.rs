@@ -1,7 +1,7 @@
 //! Reads the parts of uploads, within the latency budget.
 
-use super::exchange::Exchange;
-use crate::error::VerbError;
+use super::exchange::StoreServices;
+use crate::error::OperationError;
 use crate::pending::Answer;
 use crate::removal::space::pressure;
 use crate::scheduler::backlog::Work;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use strandline_disk::Disk;
 
 /// A request for an export's next part. The response returns the export too.
-pub struct ExportRequest(pub Export, pub Answer<Result<(Export, Bytes), VerbError>>);
+pub struct ExportRequest(pub Export, pub Answer<Result<(Export, Bytes), OperationError>>);
 
 impl std::fmt::Debug for ExportRequest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -22,8 +22,8 @@ impl std::fmt::Debug for ExportRequest {
 }
 
 /// Serves requests until the store closes.
-pub(super) async fn run<D: Disk>(disk: D, exchange: Arc<Exchange>) {
-    let Exchange { exports, scheduler, gauge, .. } = &*exchange;
+pub(super) async fn run<D: Disk>(disk: D, exchange: Arc<StoreServices>) {
+    let StoreServices { exports, scheduler, gauge, .. } = &*exchange;
     while !exports.is_closed() {
         std::future::poll_fn(|context| exports.poll_ready(context)).await;
         while let Some(ExportRequest(mut export, answer)) = exports.take() {

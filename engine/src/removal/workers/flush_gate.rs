@@ -87,15 +87,15 @@ mod tests {
     use super::*;
     use futures_util::future::{join, select};
     use std::time::Duration;
-    use strandline_disk::sim::{Fault, SimWorld, Times, What, When, drive};
-    use strandline_disk::{Verb, transfer};
+    use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, SimWorld, Times, drive};
+    use strandline_disk::{OperationKind, transfer};
 
     #[test]
     fn nothing_is_computed_during_a_flush_and_endless_flushes_starve_nothing() {
         let world = SimWorld::new(1);
         let disk = world.open();
-        let when = When::VerbOnPath(Verb::SyncDirectory, String::new());
-        world.inject(Fault { when, what: What::Delay(7), times: Times::Forever });
+        let when = FaultTrigger::VerbOnPath(OperationKind::SyncDirectory, String::new());
+        world.inject(Fault { when, what: FaultEffect::Delay(7), times: Times::Forever });
         let scheduler = Arc::new(Scheduler::default());
         scheduler.note_commit(&mut Default::default(), 0, u64::MAX / 2); // Busy throughout.
         let (gate, flushes) = (FlushGate::new(disk.clone(), scheduler), Cell::new(0));

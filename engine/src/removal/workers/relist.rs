@@ -3,7 +3,7 @@
 //! Segments are removed from the application's list before they are merged into another. After a crash in between, only
 //! the store lists them, and the next sweep would treat them as orphans.
 
-use super::exchange::Exchange;
+use super::exchange::StoreServices;
 use crate::format::manifest::ReleaseReason;
 use crate::host::SharedHost;
 use crate::id::SegmentId;
@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// Takes the outputs of unfinished rewrites out of `released`. Each is removed once the application has re-registered
 /// its possible inputs. If the application refuses, the file stays, and the next open tries again.
-pub fn relist(host: &SharedHost, exchange: &Arc<Exchange>, state: &State, released: &mut Vec<FileRelease>) {
+pub fn relist(host: &SharedHost, exchange: &Arc<StoreServices>, state: &State, released: &mut Vec<FileRelease>) {
     let mut kept = Vec::new();
     released.retain(|release| {
         let inputs = unregistered_segments(state, release);
@@ -45,7 +45,7 @@ fn unregistered_segments(state: &State, release: &FileRelease) -> Vec<SegmentId>
     inputs.map(|(seq, _)| SegmentId { seq: *seq, ..segment.clone() }).collect()
 }
 
-fn reregister(host: &SharedHost, exchange: &Arc<Exchange>, release: FileRelease, segments: &[SegmentId]) {
+fn reregister(host: &SharedHost, exchange: &Arc<StoreServices>, release: FileRelease, segments: &[SegmentId]) {
     let (left, release) = (Arc::new(AtomicUsize::new(segments.len())), Arc::new(Mutex::new(Some(release))));
     for segment in segments {
         let (answer, pending) = pair();

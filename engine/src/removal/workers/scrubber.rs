@@ -1,7 +1,7 @@
 //! Verifies segments on request, a piece at a time. It writes nothing.
 
-use super::exchange::Exchange;
-use crate::error::VerbError;
+use super::exchange::StoreServices;
+use crate::error::OperationError;
 use crate::pending::Answer;
 use crate::scheduler::Class;
 use crate::segment::scrub::{Found, Target};
@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use strandline_disk::{Disk, DiskError};
 
-pub type ScrubAnswer = Result<Found, VerbError>;
+pub type ScrubAnswer = Result<Found, OperationError>;
 
 /// A request to verify a segment.
 pub struct ScrubRequest {
@@ -78,18 +78,18 @@ impl ScrubTotals {
 }
 
 /// Serves requests until the store closes.
-pub(super) async fn run<D: Disk>(disk: D, exchange: Arc<Exchange>) {
+pub(super) async fn run<D: Disk>(disk: D, exchange: Arc<StoreServices>) {
     while !exchange.scrubs.is_closed() {
         std::future::poll_fn(|context| exchange.scrubs.poll_ready(context)).await;
         while let Some(ScrubRequest { target, answer }) = exchange.scrubs.take() {
             let Some(result) = scrub(&disk, &exchange, target).await.transpose() else { return };
-            answer.give(result.map_err(VerbError::from));
+            answer.give(result.map_err(OperationError::from));
         }
     }
 }
 
 /// `None` if the store closed meanwhile.
-async fn scrub<D: Disk>(disk: &D, exchange: &Exchange, target: Target) -> Result<Option<Found>, DiskError> {
+async fn scrub<D: Disk>(disk: &D, exchange: &StoreServices, target: Target) -> Result<Option<Found>, DiskError> {
     let (mut left, is_closed) = (target.size, || exchange.scrubs.is_closed());
     let (mut permit, mut counted) = (None, 0);
     let found = crate::segment::scrub::scrub(disk, target, async |bytes| {

@@ -1,7 +1,7 @@
 //! The removal thread's settings, derived from the configuration.
 
 use crate::config::{CheckedConfig, Removal};
-use crate::removal::space::pressure::MarksWanted;
+use crate::removal::space::pressure::WatermarkConfig;
 
 /// How files are removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub struct Settings {
     pub rate_min: u64,
     /// See [`crate::Options::erase_within`].
     pub erase_step: Option<std::time::Duration>,
-    pub marks: MarksWanted,
+    pub marks: WatermarkConfig,
     pub reserve_bytes: u64,
 }
 
@@ -29,7 +29,7 @@ impl Settings {
             batch: config.removal_batch.min(affordable),
             rate_min: config.removal_bytes_per_second_min,
             erase_step: config.erase_step(),
-            marks: MarksWanted::of(config),
+            marks: WatermarkConfig::of(config),
             reserve_bytes: config.reserve_bytes,
         }
     }

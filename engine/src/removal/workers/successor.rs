@@ -1,8 +1,8 @@
 //! Creates the file into which a segment is rewritten. It has a unique generation, and is durably released before it is
 //! created, so that after any failure it is removed unless the segment has switched to it.
 
-use super::exchange::Exchange;
-use crate::error::VerbError;
+use super::exchange::StoreServices;
+use crate::error::OperationError;
 use crate::format::manifest::{Edit, ReleaseReason};
 use crate::id::{Generation, Uid};
 use crate::layout;
@@ -10,7 +10,7 @@ use crate::manifest::Edits;
 use crate::removal::reclaim::pending::Outgoing;
 use crate::segment::closed::Closed;
 use std::sync::Arc;
-use strandline_disk::{Access, Directory, Disk, DiskError, Errno, File, Name, OpenFile, Verb, transfer};
+use strandline_disk::{Access, Directory, Disk, DiskError, Errno, File, Name, OpenFile, OperationKind, transfer};
 
 const REMOVAL_WAIT_NS: u64 = 30_000_000_000;
 
@@ -20,24 +20,24 @@ pub struct Successor {
     pub uid: Uid,
     pub generation: Generation,
     outgoing: Option<Outgoing>,
-    exchange: Arc<Exchange>,
+    exchange: Arc<StoreServices>,
 }
 
 impl Successor {
     /// False if the store was reopened since, which removes the file.
-    pub(crate) fn belongs_to(&self, exchange: &Arc<Exchange>) -> bool {
+    pub(crate) fn belongs_to(&self, exchange: &Arc<StoreServices>) -> bool {
         Arc::ptr_eq(&self.exchange, exchange)
     }
     /// Creates an empty file for the segment's next generation, and returns it with its directory.
     ///
     /// # Errors
-    /// [`VerbError::NoSuchSegment`] if the current file is pending removal, or a disk or manifest error.
+    /// [`OperationError::NoSuchSegment`] if the current file is pending removal, or a disk or manifest error.
     pub async fn begin<D: Disk>(
         disk: &D,
         edits: &Edits,
-        exchange: &Arc<Exchange>,
+        exchange: &Arc<StoreServices>,
         old: &Closed,
-    ) -> Result<(Successor, File, Directory), VerbError> {
+    ) -> Result<(Successor, File, Directory), OperationError> {
         if !old.is_in_bucket() {
             return Successor::create(disk, edits, exchange, old).await;
         }
@@ -46,7 +46,7 @@ impl Successor {
         while disk.now().boot_ns < until_ns && !exchange.inbox.is_closed() {
             if !exchange.pending.has(&old.id, old.uid) {
                 let created = Successor::create(disk, edits, exchange, old).await;
-                if !matches!(&created, Err(VerbError::Disk(error)) if error.is_absent()) {
+                if !matches!(&created, Err(OperationError::Disk(error)) if error.is_absent()) {
                     // The directory must be durable before the manifest lists the file, whoever created it.
                     transfer::sync_directory(disk, &disk.root()).await?;
                     return created;
@@ -55,22 +55,22 @@ impl Successor {
             transfer::sleep(disk, std::time::Duration::from_millis(10)).await?;
         }
         let reason = "its evicted file is still being removed; try again".to_owned();
-        Err(VerbError::Host { segment: old.id.clone(), reason })
+        Err(OperationError::Host { segment: old.id.clone(), reason })
     }
 
     async fn create<D: Disk>(
         disk: &D,
         edits: &Edits,
-        exchange: &Arc<Exchange>,
+        exchange: &Arc<StoreServices>,
         old: &Closed,
-    ) -> Result<(Successor, File, Directory), VerbError> {
+    ) -> Result<(Successor, File, Directory), OperationError> {
         let Closed { id: ref segment, uid: uid_now, generation: generation_now, .. } = *old;
         let outgoing = Outgoing::next(segment, (Uid(disk.random()), generation_now), &exchange.pending);
         let (uid, generation) = (outgoing.release.uid, outgoing.release.record.generation);
         // Recycling moves the whole directory of a file that is alone in it. The reservation above prevents that from
         // now on, and any file that passed the check earlier is pending removal, which is detected here.
         if exchange.pending.has(segment, uid_now) || exchange.pending.has_replacement(segment, generation_now) {
-            return Err(VerbError::NoSuchSegment { segment: segment.clone() });
+            return Err(OperationError::NoSuchSegment { segment: segment.clone() });
         }
         let directory_name = layout::directory_name(segment);
         let existing = match transfer::open_directory(disk, &disk.root(), &directory_name).await {
@@ -124,7 +124,7 @@ impl Drop for Successor {
 
 /// Keeps the name reserved if another file has it, so that the next attempt uses a different generation.
 fn name_conflict(outgoing: Outgoing, found: Result<(), DiskError>, name: &Name) -> DiskError {
-    let error = found.err().unwrap_or_else(|| DiskError::new(Verb::Open, name.as_str(), Errno::EXIST));
+    let error = found.err().unwrap_or_else(|| DiskError::new(OperationKind::Open, name.as_str(), Errno::EXIST));
     if [Errno::EXIST, Errno::MLINK].contains(&error.errno) {
         outgoing.keep_name_reserved();
     }

@@ -1,7 +1,7 @@
 //! The background work of a store: removal, and the CPU-bound rewriting and verifying of segments.
 
 use super::compactor::Compactor;
-use super::exchange::Exchange;
+use super::exchange::StoreServices;
 use super::flush_gate::FlushGate;
 use super::remover::{Alarm, Remover};
 use super::settings::Settings;
@@ -19,7 +19,7 @@ use strandline_disk::Disk;
 pub async fn upkeep<D: Disk>(
     disk: D,
     (store, edits): (StoreId, Edits),
-    exchange: Arc<Exchange>,
+    exchange: Arc<StoreServices>,
     settings: Settings,
     alarm: Alarm,
 ) -> Result<(), ManifestError> {
@@ -30,7 +30,7 @@ pub async fn upkeep<D: Disk>(
 }
 
 /// Compacts, erases, scrubs and verifies uploads, while a [`Remover`] runs on another thread.
-pub(crate) async fn compute<D: Disk>(disk: &D, store: StoreId, edits: &Edits, exchange: &Arc<Exchange>) {
+pub(crate) async fn compute<D: Disk>(disk: &D, store: StoreId, edits: &Edits, exchange: &Arc<StoreServices>) {
     compute_behind(&FlushGate::new(disk.clone(), exchange.scheduler.clone()), disk, store, edits, exchange).await;
 }
 
@@ -39,7 +39,7 @@ async fn compute_behind<D: Disk>(
     disk: &D,
     store: StoreId,
     edits: &Edits,
-    exchange: &Arc<Exchange>,
+    exchange: &Arc<StoreServices>,
 ) {
     let [compactor, eraser] = [&exchange.compactions, &exchange.erasures]
         .map(|inbox| gate.computing(Compactor::new(disk.clone(), (store, edits.clone()), exchange.clone()).run(inbox)));

@@ -8,7 +8,7 @@ use crate::manifest::key_files::KeyFiles;
 use crate::pending::Answer;
 use crate::policy::FORMAT_3_LEVEL;
 use crate::shard::context::{Context, Env};
-use crate::shard::protocol::{Admitted, KeyChange, Verdict};
+use crate::shard::protocol::{Admitted, KeyChange, OperationResult};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,9 +20,9 @@ async fn with_files<D: Disk, T>(
     env: &Rc<Env<D>>,
     change: impl AsyncFnOnce(&Files<'_, D>, &Keyring) -> Result<T, DiskError>,
 ) -> Result<T, DiskError> {
-    let keyring = &env.siblings.removal.keyring;
+    let keyring = &env.common.services.keyring;
     let _lock = keyring.files.lock().await;
-    if env.siblings.policies.as_ref().is_some_and(|policies| policies.read().levels.fields < FORMAT_3_LEVEL) {
+    if env.common.policies.as_ref().is_some_and(|policies| policies.read().levels.fields < FORMAT_3_LEVEL) {
         return Err(KeyError::new("encryption needs format 3: run `strandline upgrade --finalize`").into_disk_error());
     }
     let _permit = env.descriptors.reserve(5).await?;
@@ -33,13 +33,18 @@ async fn with_files<D: Disk, T>(
         .err()
         .filter(|error| error.is_failed_flush())
         .into_iter()
-        .for_each(|error| env.siblings.note_failed_flush(error));
+        .for_each(|error| env.common.note_failed_flush(error));
     // The catalog in the bucket has the keys too.
-    env.siblings.manifest_commits.fetch_add(1, Ordering::Relaxed);
+    env.common.manifest_commits.fetch_add(1, Ordering::Relaxed);
     result
 }
 
-pub fn start<D: Disk>(cx: &Context<D>, change: KeyChange, answer: Answer<Verdict<u64>>, admitted: Option<Admitted>) {
+pub fn start<D: Disk>(
+    cx: &Context<D>,
+    change: KeyChange,
+    answer: Answer<OperationResult<u64>>,
+    admitted: Option<Admitted>,
+) {
     let env = cx.env();
     cx.spawn_detached(async move {
         let changed = apply(&env, change).await;
@@ -48,7 +53,7 @@ pub fn start<D: Disk>(cx: &Context<D>, change: KeyChange, answer: Answer<Verdict
     });
 }
 
-async fn apply<D: Disk>(env: &Rc<Env<D>>, change: KeyChange) -> Verdict<u64> {
+async fn apply<D: Disk>(env: &Rc<Env<D>>, change: KeyChange) -> OperationResult<u64> {
     let changed = with_files(env, async |files, keyring| match change {
         KeyChange::Create(topic) => {
             let Some(master) = keyring.master().filter(|_| keyring.lacks_key(&topic)) else { return Ok(0) };
@@ -136,7 +141,7 @@ pub(super) async fn copy<D: Disk>(
     snapshot: &Directory,
     has_topic: impl Fn(&Topic) -> bool,
 ) -> Result<(), DiskError> {
-    if env.siblings.removal.keyring.all().is_empty() {
+    if env.common.services.keyring.all().is_empty() {
         return Ok(());
     }
     with_files(env, async |_, keyring| {
@@ -150,10 +155,10 @@ pub(super) async fn copy<D: Disk>(
 }
 
 impl<D: Disk> Catalog<D> {
-    pub(super) fn destroy_keys(&self, cx: &Context<D>, topic: &Topic, answer: Answer<Verdict<()>>) {
+    pub(super) fn destroy_keys(&self, cx: &Context<D>, topic: &Topic, answer: Answer<OperationResult<()>>) {
         // In one step with the check, so that a log that is created later cannot pick them up.
         let keys =
-            if self.manifest.state().has_topic(topic) { Vec::new() } else { cx.siblings.removal.keyring.remove(topic) };
+            if self.manifest.state().has_topic(topic) { Vec::new() } else { cx.common.services.keyring.remove(topic) };
         if keys.is_empty() {
             return answer.give(Ok(()));
         }
@@ -169,7 +174,7 @@ impl<D: Disk> Catalog<D> {
             if result.is_err() {
                 // For a retry. Without its secret, nothing new is encrypted with it.
                 keys.into_iter().for_each(|stored| {
-                    env.siblings.removal.keyring.insert(StoredKey {
+                    env.common.services.keyring.insert(StoredKey {
                         key: None,
                         record: KeyRecord { is_own: false, ..stored.record },
                         ..stored

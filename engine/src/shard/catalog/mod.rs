@@ -7,7 +7,7 @@ mod quarantine;
 pub mod snapshot;
 mod stray;
 
-use crate::error::VerbError;
+use crate::error::OperationError;
 use crate::format::manifest::{Edit, ScrubCursor};
 use crate::id::SegmentId;
 use crate::manifest::state::State;
@@ -16,7 +16,7 @@ use crate::pending::Answer;
 use crate::policy::JOURNAL_LEVEL;
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
-use crate::shard::protocol::{Admitted, Command, OrphanAnswer, SnapshotAnswer, Verdict};
+use crate::shard::protocol::{Admitted, Command, OperationResult, OrphanAnswer, SnapshotAnswer};
 use policies::{PolicyQueue, PolicyTask};
 use quarantine::{Claimed, Inspected, PendingMove, PerDirectory, QuarantineAnswer, awaiting_removal};
 use std::rc::Rc;
@@ -25,8 +25,8 @@ use strandline_disk::Disk;
 
 pub enum CatalogCompletion {
     Committed(ManifestCommit),
-    Saved(Option<Progress>, Verdict<()>, Answer<Verdict<()>>, Admitted),
-    StrayDeleted(Verdict<()>, Answer<Verdict<()>>),
+    Saved(Option<Progress>, OperationResult<()>, Answer<OperationResult<()>>, Admitted),
+    StrayDeleted(OperationResult<()>, Answer<OperationResult<()>>),
     Snapshot(SnapshotAnswer, Answer<SnapshotAnswer>),
     Inspected {
         directories: PerDirectory<Option<Inspected>>,
@@ -82,7 +82,7 @@ impl<D: Disk> Catalog<D> {
             Command::Checkpoint { answer, admitted } => {
                 let done = self.manifest.request_checkpoint();
                 cx.spawn_detached(async move {
-                    admitted.answer(answer, done.await.map_or(Err(VerbError::Closed), |done| Ok(done?)))
+                    admitted.answer(answer, done.await.map_or(Err(OperationError::Closed), |done| Ok(done?)))
                 });
             }
             Command::State { only, answer, admitted } => {
@@ -90,7 +90,7 @@ impl<D: Disk> Catalog<D> {
                 let state = match only {
                     Some(log) => all.of_log(&log),
                     None => {
-                        let keys = cx.siblings.removal.keyring.all().into_iter().map(|stored| stored.record);
+                        let keys = cx.common.services.keyring.all().into_iter().map(|stored| stored.record);
                         State { keys: keys.filter(|record| all.has_topic(&record.topic)).collect(), ..all.clone() }
                     }
                 };
@@ -100,7 +100,7 @@ impl<D: Disk> Catalog<D> {
             Command::Commit { entries, answer, admitted } => {
                 let durable = cx.edits.submit_entries(entries);
                 cx.spawn(&self.mailbox, async move {
-                    CatalogCompletion::Saved(None, durable.await.map_err(VerbError::from), answer, admitted)
+                    CatalogCompletion::Saved(None, durable.await.map_err(OperationError::from), answer, admitted)
                 });
             }
             Command::DeleteDirectory { name, answer, admitted } => {
@@ -128,20 +128,20 @@ impl<D: Disk> Catalog<D> {
     }
 
     /// Resolves once the manifest's present state is durable.
-    fn durable(&self, cx: &Context<D>) -> impl Future<Output = Verdict<()>> + use<D> {
+    fn durable(&self, cx: &Context<D>) -> impl Future<Output = OperationResult<()>> + use<D> {
         // An edit that changes nothing follows those being written.
         let barrier = self.manifest.is_committing().then_some(Edit::Opened { life: self.manifest.state().life });
         let (edits, durable) = (cx.edits.clone(), cx.edits.submit(Vec::from_iter(barrier)));
         async move { durable.await.err().or(edits.refusal()).map_or(Ok(()), |error| Err(error.into())) }
     }
 
-    fn save(&self, cx: &Context<D>, progress: Progress, answer: Answer<Verdict<()>>, admitted: Admitted) {
+    fn save(&self, cx: &Context<D>, progress: Progress, answer: Answer<OperationResult<()>>, admitted: Admitted) {
         let durable = cx.edits.submit(vec![match &progress {
             Progress::Clock(wall_ms) => Edit::ClockSure { wall_ms: *wall_ms },
             Progress::Scrub(cursor) => Edit::Scrubbed(cursor.clone()),
         }]);
         cx.spawn(&self.mailbox, async move {
-            CatalogCompletion::Saved(Some(progress), durable.await.map_err(VerbError::from), answer, admitted)
+            CatalogCompletion::Saved(Some(progress), durable.await.map_err(OperationError::from), answer, admitted)
         });
     }
 
@@ -153,18 +153,18 @@ impl<D: Disk> Catalog<D> {
         match completion {
             CatalogCompletion::Committed(commit) => {
                 self.manifest.settle(commit);
-                core.cx.siblings.manifest_commits.fetch_add(1, Ordering::Relaxed);
+                core.cx.common.manifest_commits.fetch_add(1, Ordering::Relaxed);
                 // Only once the upgrade is durable: an older release would ignore the journal.
-                core.cx.siblings.enforcement.check(&self.manifest.policies().read(), core.cx.now().boot_ns);
+                core.cx.common.enforcement.check(&self.manifest.policies().read(), core.cx.now().boot_ns);
                 if self.manifest.policies().read().levels.fields >= JOURNAL_LEVEL {
-                    core.cx.siblings.is_format_2.store(true, Ordering::Relaxed);
+                    core.cx.common.is_format_2.store(true, Ordering::Relaxed);
                 }
             }
             CatalogCompletion::Saved(progress, result, answer, admitted) => {
                 match (&result, progress) {
                     (Err(error), _) => core.observe(error),
-                    (Ok(()), Some(Progress::Clock(wall_ms))) => core.cx.siblings.clock.note_sure(wall_ms),
-                    (Ok(()), Some(Progress::Scrub(cursor))) => core.cx.siblings.scrub.note(cursor),
+                    (Ok(()), Some(Progress::Clock(wall_ms))) => core.cx.common.clock.note_sure(wall_ms),
+                    (Ok(()), Some(Progress::Scrub(cursor))) => core.cx.common.scrub.note(cursor),
                     (Ok(()), None) => {}
                 }
                 admitted.answer(answer, result);

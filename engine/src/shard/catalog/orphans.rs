@@ -14,27 +14,27 @@ use crate::removal::reclaim::release::FileRelease;
 use crate::removal::reclaim::trash;
 use crate::removal::reclaim::trash::{Orphan, Removed};
 use crate::shard::context::Context;
-use crate::shard::protocol::{HeldRecord, LetGo, Listed, OrphanAnswer, OrphanAsked};
+use crate::shard::protocol::{HeldRecord, Listed, OrphanAnswer, OrphanRequest, PurgeReport};
 use std::sync::Arc;
 use strandline_disk::{Disk, Errno, Name};
 
 impl<D: Disk> Catalog<D> {
-    pub(super) fn handle_orphans(&self, cx: &Context<D>, request: OrphanAsked) {
+    pub(super) fn handle_orphans(&self, cx: &Context<D>, request: OrphanRequest) {
         match request {
-            OrphanAsked::Listed { answer } => answer.give(Ok(self.list_segments(cx))),
-            OrphanAsked::Held { answer } => answer.give(Ok(held_records(self.manifest.state()))),
-            OrphanAsked::GiveUp { directories, hold_until_ms, answer } => {
+            OrphanRequest::Listed { answer } => answer.give(Ok(self.list_segments(cx))),
+            OrphanRequest::Held { answer } => answer.give(Ok(held_records(self.manifest.state()))),
+            OrphanRequest::Quarantine { directories, hold_until_ms, answer } => {
                 self.quarantine(cx, directories, hold_until_ms.max(1), answer)
             }
-            OrphanAsked::Restore { uid, answer } => self.restore(cx, uid, answer),
-            OrphanAsked::LetGo { uids, now_ms, answer } => self.purge(cx, uids, now_ms, answer),
+            OrphanRequest::Restore { uid, answer } => self.restore(cx, uid, answer),
+            OrphanRequest::Purge { uids, now_ms, answer } => self.purge(cx, uids, now_ms, answer),
         }
     }
 
     fn list_segments(&self, cx: &Context<D>) -> Listed {
         let state = self.manifest.state();
-        let (making, leaving) = (cx.siblings.claimed(), awaiting_removal(state).cloned().collect());
-        Listed { store: cx.store, whole: !cx.siblings.degraded, segments: ListedFiles::of(state), making, leaving }
+        let (making, leaving) = (cx.common.claimed(), awaiting_removal(state).cloned().collect());
+        Listed { store: cx.store, whole: !cx.common.degraded, segments: ListedFiles::of(state), making, leaving }
     }
 
     fn quarantined(&self, uid: Uid) -> Option<&ReleasedRecord> {
@@ -42,7 +42,7 @@ impl<D: Disk> Catalog<D> {
     }
 
     fn restore(&self, cx: &Context<D>, uid: Uid, answer: Answer<OrphanAnswer<String>>) {
-        let Some(record) = self.quarantined(uid).filter(|_| cx.siblings.held.has(uid)) else {
+        let Some(record) = self.quarantined(uid).filter(|_| cx.common.held.has(uid)) else {
             return answer.give(Err(OrphanError::NotHeld { uid }));
         };
         let (name, env) = (layout::directory_name(&record.segment), cx.env());
@@ -50,38 +50,38 @@ impl<D: Disk> Catalog<D> {
         let Ok(claimed) = claim_directory(cx, name.as_str(), |id| self.occupies_directory(id)) else {
             return answer.give(Err(taken));
         };
-        cx.siblings.held.take(uid);
+        cx.common.held.take(uid);
         cx.spawn(&self.mailbox, async move {
             let mut result = move_back(&env.disk, &env.syncs, (uid, &name), taken).await;
             if result.is_ok() {
                 // Forgotten only once it is durably back in place.
                 result = env.edits.submit(vec![Edit::Gone { uid }]).await.map_err(OrphanError::from);
             } else if trash::holds(&env.disk, uid).await.unwrap_or(false) {
-                env.siblings.held.put(uid, None); // If this cannot be seen now, the next open checks.
+                env.common.held.put(uid, None); // If this cannot be seen now, the next open checks.
             }
             CatalogCompletion::Restored(claimed, result, answer)
         });
     }
 
     /// Permanently removes those of `uids` whose hold is over. The manifest lists each until it is gone.
-    fn purge(&self, cx: &Context<D>, uids: Vec<Uid>, now_ms: u64, answer: Answer<OrphanAnswer<LetGo>>) {
-        let (live, siblings) = (Arc::new(ListedFiles::of(self.manifest.state())), cx.siblings.clone());
+    fn purge(&self, cx: &Context<D>, uids: Vec<Uid>, now_ms: u64, answer: Answer<OrphanAnswer<PurgeReport>>) {
+        let (live, common) = (Arc::new(ListedFiles::of(self.manifest.state())), cx.common.clone());
         let due = uids.into_iter().filter_map(|uid| {
             let record = self.quarantined(uid).filter(|record| record.hold_until_ms <= now_ms)?.clone();
             // Once taken, it cannot be restored.
-            let (orphan, outcome) = Orphan::new(live.clone(), siblings.held.take(uid)?);
+            let (orphan, outcome) = Orphan::new(live.clone(), common.held.take(uid)?);
             Some((
-                Outgoing::from_trash(FileRelease::new(uid, record), orphan, &siblings.removal.pending),
+                Outgoing::from_trash(FileRelease::new(uid, record), orphan, &common.services.pending),
                 (uid, outcome),
             ))
         });
         let (outgoing, outcomes): (Vec<_>, Vec<_>) = due.unzip();
         if outcomes.is_empty() {
-            return answer.give(Ok(LetGo::default()));
+            return answer.give(Ok(PurgeReport::default()));
         }
-        siblings.removal.inbox.put(outgoing);
+        common.services.inbox.put(outgoing);
         cx.spawn_detached(async move {
-            let mut purged = LetGo::default();
+            let mut purged = PurgeReport::default();
             for (uid, outcome) in outcomes {
                 match outcome.await {
                     Ok(Removed::Gone) => purged.gone.push(uid),
@@ -90,7 +90,7 @@ impl<D: Disk> Catalog<D> {
                 }
             }
             for (uid, _) in &purged.kept {
-                siblings.held.put(*uid, None); // The attempt may have changed its contents.
+                common.held.put(*uid, None); // The attempt may have changed its contents.
             }
             answer.give(Ok(purged));
         });

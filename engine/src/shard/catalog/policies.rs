@@ -15,7 +15,7 @@ use crate::policy::{
     PolicyName, RULES_FIELD, Vocabulary,
 };
 use crate::shard::context::{Context, Env};
-use crate::shard::protocol::{Changed, Class, Command, Noted, PolicyAsked, PolicyChange};
+use crate::shard::protocol::{AuditRequest, Changed, Class, Command, PolicyChange, PolicyRequest};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -23,8 +23,8 @@ use strandline_disk::{Disk, DiskError};
 
 /// Work that writes to the audit log.
 pub enum PolicyTask {
-    Change(PolicyAsked),
-    Note(Noted),
+    Change(PolicyRequest),
+    Note(AuditRequest),
 }
 
 /// Serializes policy changes.
@@ -65,9 +65,9 @@ struct PolicyWorker<D> {
 impl<D: Disk> PolicyWorker<D> {
     async fn work(&self) {
         while let Some(task) = self.waiting.next() {
-            let PolicyAsked { change, actor, answer, admitted } = match task {
+            let PolicyRequest { change, actor, answer, admitted } = match task {
                 PolicyTask::Change(request) => request,
-                PolicyTask::Note(Noted { record, answer, admitted }) => {
+                PolicyTask::Note(AuditRequest { record, answer, admitted }) => {
                     let unaudited = self.note(*record).await;
                     admitted.answer(answer, Ok(Changed { unaudited }));
                     continue;
@@ -189,15 +189,15 @@ impl<D: Disk> PolicyWorker<D> {
             _ => None,
         };
         let cleanup = own.or(before.global.cleanup).unwrap_or_default();
-        if !cleanup.compacts() || self.env.siblings.remote.url().is_empty() {
+        if !cleanup.compacts() || self.env.common.remote.url().is_empty() {
             return Ok(());
         }
-        let admitted = self.env.queue.admit_when_room(Class::Maintenance).await.ok_or(PolicyError::Closed)?;
+        let admitted = self.env.queue.wait_for_admission(Class::Maintenance).await.ok_or(PolicyError::Closed)?;
         let (answer, state) = pair();
         self.env.queue.push(Command::State { only: None, answer, admitted });
         // Submitting the edit reports what is wrong with the manifest, or with the edit.
         let Ok((_, state)) = state.await else { return Ok(()) };
-        let pressure = self.env.siblings.removal.gauge.read();
+        let pressure = self.env.common.services.gauge.read();
         let free = self.env.disk.space().map_or(pressure.free, |space| space.free);
         Ok(state.check_evicted(edit, free.saturating_sub(pressure.marks.soft))?)
     }
@@ -218,7 +218,7 @@ impl<D: Disk> PolicyWorker<D> {
 
     /// A failed flush may lose any unflushed data on the device. Every shard checks this before acknowledging.
     fn notify_shards(&self, source: &DiskError) {
-        self.env.siblings.failures.note(source, u64::MAX);
+        self.env.common.failures.note(source, u64::MAX);
     }
 
     /// Writes an audit record. A failure is reported but does not undo the change.
@@ -230,7 +230,7 @@ impl<D: Disk> PolicyWorker<D> {
         log.replace(audit);
         let error = result.err()?;
         if error.is_failed_flush() {
-            self.env.siblings.note_failed_flush(&error);
+            self.env.common.note_failed_flush(&error);
         }
         tracing::error!(%error, "cannot write the audit log; will retry with the next record");
         Some(error)

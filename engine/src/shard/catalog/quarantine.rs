@@ -3,7 +3,7 @@
 
 use super::{Catalog, CatalogCompletion};
 use crate::config::sabotaged;
-use crate::error::{OrphanError, VerbError};
+use crate::error::{OperationError, OrphanError};
 use crate::format::manifest::{Edit, ReleaseReason};
 use crate::id::{SegmentId, StoreId, Uid};
 use crate::layout;
@@ -19,9 +19,9 @@ use crate::removal::reclaim::trash::CachedInspection;
 use crate::scheduler::{Class, Permit};
 use crate::shard::context::Context;
 use crate::shard::context::Env;
-use crate::shard::context::siblings::Claim;
+use crate::shard::context::common::Claim;
 use crate::shard::core::Core;
-use crate::shard::protocol::{OrphanAnswer, QuarantineOutcome, Sighted};
+use crate::shard::protocol::{ObservedDirectory, OrphanAnswer, QuarantineOutcome};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use std::collections::{HashMap, HashSet};
@@ -81,7 +81,7 @@ pub fn claim_directory<D>(cx: &Context<D>, name: &str, occupies: impl Fn(&Segmen
         return Err(foreign("its name is not a segment name"));
     }
     let known = |segment: SegmentId| OrphanError::Known { name: name.to_owned(), segment };
-    let claim = cx.siblings.claim(candidates.clone()).map_err(known)?;
+    let claim = cx.common.claim(candidates.clone()).map_err(known)?;
     match candidates.iter().find(|id| occupies(id)) {
         Some(segment) => Err(known(segment.clone())),
         None => Ok(Claimed { name: plain, candidates, _claim: claim }),
@@ -92,7 +92,7 @@ impl<D: Disk> Catalog<D> {
     pub(super) fn quarantine(
         &self,
         cx: &Context<D>,
-        directories: Vec<(String, Sighted)>,
+        directories: Vec<(String, ObservedDirectory)>,
         hold_until_ms: u64,
         answer: QuarantineAnswer,
     ) {
@@ -146,7 +146,7 @@ impl<D: Disk> Catalog<D> {
 
 /// Waits for the scheduler, unless the store is closing.
 async fn admit<D: Disk>(env: &Env<D>, bytes: u64) -> Permit<D> {
-    env.siblings.removal.scheduler.admit(&env.disk, Class::Orphans, bytes, || env.queue.is_closed()).await
+    env.common.services.scheduler.admit(&env.disk, Class::Orphans, bytes, || env.queue.is_closed()).await
 }
 
 /// Reserves a directory's uid in the trash, unless a copy is already there or being moved there.
@@ -159,8 +159,8 @@ fn reserve_move<D: Disk>(
     let (claimed, header) = (&inspected.claimed, inspected.contents.evidence.header());
     let uid = header.map_or_else(|| Uid(cx.disk.random()), |header| header.uid);
     let segment = header.map(|header| &header.segment).filter(|segment| claimed.candidates.contains(segment));
-    let segment = segment.or(claimed.candidates.first()).ok_or(VerbError::Closed)?.clone();
-    if cx.siblings.held.has(uid) || !cx.siblings.arriving.put(uid, None) {
+    let segment = segment.or(claimed.candidates.first()).ok_or(OperationError::Closed)?.clone();
+    if cx.common.held.has(uid) || !cx.common.arriving.put(uid, None) {
         return Err(OrphanError::Copy { name: claimed.name.as_str().to_owned(), uid });
     }
     let (generation, reason) = (header.map(|header| header.generation).unwrap_or_default(), ReleaseReason::Orphan);
@@ -173,7 +173,7 @@ fn reserve_move<D: Disk>(
         hold_until_ms,
     });
     // Keeps new segments from taking this name until the directory has moved.
-    let outgoing = Outgoing::new(FileRelease::new(uid, record), &cx.siblings.removal.pending);
+    let outgoing = Outgoing::new(FileRelease::new(uid, record), &cx.common.services.pending);
     Ok(PendingMove { inspected, outgoing, edit })
 }
 
@@ -186,19 +186,19 @@ pub fn finish<D: Disk>(
     let mut moved = moved.into_iter();
     let outcomes = directories.into_iter().map(|moving| {
         let Some(PendingMove { inspected, outgoing, .. }) = moving? else { return Ok(QuarantineOutcome::Absent) };
-        let moved = moved.next().unwrap_or(Err(VerbError::Closed.into()));
+        let moved = moved.next().unwrap_or(Err(OperationError::Closed.into()));
         core.observe(&moved);
-        let (siblings, FileRelease { uid, record, .. }) = (&core.cx.siblings, outgoing.release.clone());
+        let (common, FileRelease { uid, record, .. }) = (&core.cx.common, outgoing.release.clone());
         drop(outgoing);
         match moved {
             Ok(Some(ctime_ms)) => {
-                _ = siblings.held.put(uid, Some(CachedInspection { contents: inspected.contents, ctime_ms }))
+                _ = common.held.put(uid, Some(CachedInspection { contents: inspected.contents, ctime_ms }))
             }
             Ok(None) => {}
             // Its name stays reserved until the next attempt or the next open.
-            Err(_) => siblings.removal.pending.note(std::iter::once((uid, &record))),
+            Err(_) => common.services.pending.note(std::iter::once((uid, &record))),
         }
-        siblings.arriving.take(uid);
+        common.arriving.take(uid);
         Ok(moved?.map_or(QuarantineOutcome::Absent, |_| QuarantineOutcome::Held(uid)))
     });
     outcomes.collect()
@@ -230,7 +230,7 @@ async fn move_all<D: Disk>(
     let mut results = PerDirectory::new();
     for (moving, durable) in recorded {
         let moved = match durable {
-            Err(error) => Err(VerbError::from(error).into()),
+            Err(error) => Err(OperationError::from(error).into()),
             Ok(()) => moved.next().unwrap_or(Ok(None)).map_err(OrphanError::from),
         };
         let gone =
@@ -239,7 +239,7 @@ async fn move_all<D: Disk>(
             Some(gone) => gone.await,
             None => Ok(()),
         };
-        results.push(forgotten.map_err(|error| VerbError::from(error).into()).and(moved));
+        results.push(forgotten.map_err(|error| OperationError::from(error).into()).and(moved));
     }
     results
 }
@@ -253,7 +253,7 @@ pub fn awaiting_removal(state: &State) -> impl Iterator<Item = &SegmentId> {
 async fn inspect<D: Disk>(
     disk: &D,
     name: &Name,
-    seen: &Sighted,
+    seen: &ObservedDirectory,
     store: StoreId,
 ) -> Result<Option<Contents>, OrphanError> {
     let text = || name.as_str().to_owned();

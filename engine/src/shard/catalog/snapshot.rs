@@ -9,20 +9,20 @@ use crate::manifest::identity;
 use crate::manifest::remote::RemoteState;
 use crate::manifest::state::State;
 use crate::shard::context::Context;
-use crate::shard::protocol::{SnapshotAnswer, SnapshotAsked};
+use crate::shard::protocol::{SnapshotAnswer, SnapshotRequest};
 use strandline_disk::{Directory, Disk, DiskError, Errno, Name, transfer};
 
 impl<D: Disk> Catalog<D> {
-    pub(super) fn handle_snapshot(&self, cx: &Context<D>, request: SnapshotAsked) {
+    pub(super) fn handle_snapshot(&self, cx: &Context<D>, request: SnapshotRequest) {
         let (env, state, bytes) = (cx.env(), self.manifest.state(), self.manifest.bytes());
         match request {
-            SnapshotAsked::Begin { name, answer } => {
+            SnapshotRequest::Begin { name, answer } => {
                 cx.spawn(
                     &self.mailbox,
                     async move { CatalogCompletion::Snapshot(begin(&env.disk, &name).await, answer) },
                 )
             }
-            SnapshotAsked::End { name, logs, answer } => {
+            SnapshotRequest::End { name, logs, answer } => {
                 let (life, policies, clock_sure_ms) = (state.life, state.policies.clone(), state.clock_sure_ms);
 
                 // A restored snapshot must not pass for the bucket's owner.

@@ -2,24 +2,26 @@
 
 use super::quarantine::claim_directory;
 use super::{Catalog, CatalogCompletion};
-use crate::error::{OrphanError, VerbError};
+use crate::error::{OperationError, OrphanError};
 use crate::layout;
 use crate::manifest::state::ListedFiles;
 use crate::pending::Answer;
 use crate::removal::reclaim::evidence;
 use crate::shard::context::Context;
-use crate::shard::protocol::Verdict;
+use crate::shard::protocol::OperationResult;
 use strandline_disk::files;
 use strandline_disk::{Access, Disk, EntryKind, Name, transfer};
 
 impl<D: Disk> Catalog<D> {
-    pub(super) fn delete_stray(&self, cx: &Context<D>, name: String, answer: Answer<Verdict<()>>) {
+    pub(super) fn delete_stray(&self, cx: &Context<D>, name: String, answer: Answer<OperationResult<()>>) {
         let claimed = match claim_directory(cx, &name, |id| self.occupies_directory(id)) {
             Ok(claimed) => claimed,
-            Err(OrphanError::Known { name, segment }) => return answer.give(Err(VerbError::Known { name, segment })),
+            Err(OrphanError::Known { name, segment }) => {
+                return answer.give(Err(OperationError::Known { name, segment }));
+            }
             Err(_) => {
                 return answer
-                    .give(Err(VerbError::Foreign { name, reason: "its name is not a segment name".to_owned() }));
+                    .give(Err(OperationError::Foreign { name, reason: "its name is not a segment name".to_owned() }));
             }
         };
         let disk = cx.disk.clone();
@@ -32,7 +34,7 @@ impl<D: Disk> Catalog<D> {
     }
 }
 
-async fn remove<D: Disk>(disk: &D, plain: &Name, name: &str, listed: &ListedFiles) -> Verdict<()> {
+async fn remove<D: Disk>(disk: &D, plain: &Name, name: &str, listed: &ListedFiles) -> OperationResult<()> {
     let root = disk.root();
     let directory = match transfer::open_directory(disk, &root, plain).await {
         Err(error) if error.is_absent() => return Ok(()), // Already gone.
@@ -46,11 +48,11 @@ async fn remove<D: Disk>(disk: &D, plain: &Name, name: &str, listed: &ListedFile
     };
     if let Some(other) = entries.iter().find(|entry| !ours(entry)) {
         let reason = format!("it contains unexpected entry {:?}", other.name);
-        return Err(VerbError::Foreign { name: name.to_owned(), reason });
+        return Err(OperationError::Foreign { name: name.to_owned(), reason });
     }
     if evidence::read(disk, &directory, Access::Auto).await?.uids.iter().any(|uid| listed.contains(uid)) {
         let reason = "it contains a file that the manifest lists under another name".to_owned();
-        return Err(VerbError::Foreign { name: name.to_owned(), reason });
+        return Err(OperationError::Foreign { name: name.to_owned(), reason });
     }
     for entry in &entries {
         let file = entry.name.to_str().and_then(|name| Name::new(name).ok());

@@ -4,7 +4,7 @@ use crate::error::{AppendError, ReadError};
 use futures_channel::oneshot;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use strandline_disk::{DiskError, Errno, Handles, Verb};
+use strandline_disk::{DiskError, Errno, Handles, OperationKind};
 
 pub struct Descriptors {
     handles: Handles,
@@ -37,7 +37,7 @@ impl Descriptors {
         if self.shortfall().is_some() || !self.try_reserve(count) {
             let (grant, granted) = oneshot::channel();
             self.waiting.borrow_mut().push_back((count, grant));
-            granted.await.map_err(|_| DiskError::new(Verb::Open, "a segment", Errno::MFILE))?;
+            granted.await.map_err(|_| DiskError::new(OperationKind::Open, "a segment", Errno::MFILE))?;
         }
         Ok(Permit { reserved: &self.reserved, count })
     }

@@ -1,17 +1,17 @@
 //! What every component uses: the disk, configuration, manifest edits, time, timers and the task set.
 
 pub mod clock;
+pub mod common;
 pub mod descriptors;
 pub mod flushes;
-pub mod lasting;
 pub(crate) mod read_limits;
-pub mod siblings;
+pub mod reopen_state;
 pub mod suspects;
 pub mod timers;
 pub mod woken;
 
 use crate::config::{CheckedConfig, sabotaged};
-use crate::error::VerbError;
+use crate::error::OperationError;
 use crate::host::Refusal;
 use crate::id::{Life, SegmentId, StoreId};
 use crate::log::acks::Ledger;
@@ -22,11 +22,11 @@ use crate::segment::cache::BlockCache;
 use crate::segment::index::SegmentIndex;
 use crate::semaphore::Permit;
 use crate::shard::protocol::{LogNumber, Queue};
+use common::CommonState;
 use descriptors::Descriptors;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use read_limits::{ReadKind, ReadLimits};
-use siblings::Siblings;
 use std::cell::{Cell, RefCell, RefMut};
 use std::future::Future;
 use std::pin::Pin;
@@ -46,7 +46,7 @@ pub struct Env<D> {
     pub store: StoreId,
     pub life: Life,
     pub edits: Edits,
-    pub siblings: Arc<Siblings>,
+    pub common: Arc<CommonState>,
     pub syncs: Syncs,
     pub descriptors: Descriptors,
     pub flushes: flushes::FlushReporter,
@@ -62,7 +62,7 @@ impl<D> Env<D> {
     where
         D: Disk,
     {
-        let must_wait = is_limited && self.siblings.removal.scheduler.paces_reads(self.disk.now().boot_ns);
+        let must_wait = is_limited && self.common.services.scheduler.paces_reads(self.disk.now().boot_ns);
         if must_wait { Some(self.read_limits.acquire(kind).await) } else { None }
     }
     pub fn new_index(&self) -> SegmentIndex {
@@ -79,8 +79,8 @@ impl<D> Env<D> {
 
     /// Fails if any flush failed since the failure count was `seen`. Such a flush may have dropped writes to any
     /// file, and a later sync would still succeed.
-    pub fn check_flushes_since(&self, seen: u64) -> Result<(), VerbError> {
-        self.siblings.failures.since(seen).map_or(Ok(()), |(_, source)| Err(VerbError::Disk(source)))
+    pub fn check_flushes_since(&self, seen: u64) -> Result<(), OperationError> {
+        self.common.failures.since(seen).map_or(Ok(()), |(_, source)| Err(OperationError::Disk(source)))
     }
 }
 
@@ -100,7 +100,7 @@ impl<D: Disk> Env<D> {
     /// As [`Env::check_flushes_since`], once the flushes now in flight are reported, on any kind of drive.
     pub async fn confirm_flushes_since(&self, seen: u64) -> Result<(), DiskError> {
         self.flushes.wait().await;
-        self.siblings.failures.since(seen).map_or(Ok(()), |(_, source)| Err(source))
+        self.common.failures.since(seen).map_or(Ok(()), |(_, source)| Err(source))
     }
 
     /// Writes durably, and again if another flush failed meanwhile.
@@ -111,12 +111,12 @@ impl<D: Disk> Env<D> {
 
 impl<D: Disk> FlushWatch for Rc<Env<D>> {
     fn failures(&self) -> u64 {
-        self.siblings.failures.count()
+        self.common.failures.count()
     }
 
     async fn failure_since(&self, seen: u64) -> Option<DiskError> {
         self.await_other_flushes().await;
-        self.siblings.failures.since(seen).map(|(_, source)| source)
+        self.common.failures.since(seen).map(|(_, source)| source)
     }
 }
 
@@ -183,7 +183,7 @@ impl<D> Drop for Context<D> {
 
 impl<D: Disk> Context<D> {
     pub fn new(env: Env<D>) -> Context<D> {
-        env.queue.keyring.get_or_init(|| env.siblings.removal.keyring.clone());
+        env.queue.keyring.get_or_init(|| env.common.services.keyring.clone());
         let (now, woken) = (env.disk.now(), Woken::new(true, env.disk.doorbell()));
         let (tasks, timers, waker) = (FuturesUnordered::new(), Timers::default(), Waker::from(woken.clone()));
         Context { ledger: RefCell::default(), tasks, env: Rc::new(env), now, timers, woken, waker, closing: false }
@@ -208,7 +208,7 @@ impl<D: Disk> Context<D> {
 
     /// The time to record for a seal. If the clock is in doubt it errs late, so that nothing expires early.
     pub fn seal_time_ms(&self) -> u64 {
-        self.siblings.clock.latest_ms(self.now)
+        self.common.clock.latest_ms(self.now)
     }
 
     pub fn is_closing(&self) -> bool {

@@ -32,7 +32,7 @@ pub struct Swap {
 impl<D: Disk> Runner<'_, D> {
     /// Describes `seqs` if they are adjacent, sealed and unpinned, and `basis` still holds.
     pub fn group(&mut self, seqs: &[Seq], basis: Basis) -> Option<Group> {
-        let (failures, log) = (self.core.cx.siblings.failures.count(), self.log_mut());
+        let (failures, log) = (self.core.cx.common.failures.count(), self.log_mut());
         let inputs = log.segments.closed().range(log.segments.index_of(*seqs.first()?)?..);
         let (inputs, start) = (inputs.take(seqs.len()).collect::<Vec<_>>(), log.meta.start());
         let (first, last) = (inputs.first()?, inputs.last()?);
@@ -63,7 +63,7 @@ impl<D: Disk> Runner<'_, D> {
             self.group(&seqs, group.basis).is_some_and(|now| now.inputs.iter().zip(&group.inputs).all(is_same));
         self.log_mut().segments.set_compacting(Vec::new());
         let (log, env) = (self.log(), self.core.cx.env());
-        if !written.successor.belongs_to(&env.siblings.removal) {
+        if !written.successor.belongs_to(&env.common.services) {
             return answer.give(Ok(None));
         }
         if let Err(error) = env.check_flushes_since(group.failures) {
@@ -75,7 +75,7 @@ impl<D: Disk> Runner<'_, D> {
         edits.extend(first_gap(&log.id, log.meta.cleaned()));
         edits.extend(old.iter().map(|old| Edit::released(&old.id, old.uid, old.generation, ReleaseReason::Superseded)));
         self.segments.cancel_shrinks(self.number, |seq| seqs.contains(&seq));
-        env.siblings.removal.scheduler.note_overhead(next.size);
+        env.common.services.scheduler.note_overhead(next.size);
         let releases_early = sabotaged!(env.config, ReleaseBeforeSwap);
         if releases_early {
             remove_files(

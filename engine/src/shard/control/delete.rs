@@ -2,9 +2,9 @@
 
 use super::edit::Change;
 use super::runner::{Reply, Runner};
-use crate::error::{AppendError, VerbError};
+use crate::error::{AppendError, OperationError};
 use crate::id::{Offset, Seq};
-use crate::shard::protocol::Verdict;
+use crate::shard::protocol::OperationResult;
 use crate::shard::segments::release::{ReleasedFile, remove_files};
 use strandline_disk::Disk;
 
@@ -13,7 +13,7 @@ impl<D: Disk> Runner<'_, D> {
         let log = self.log();
         let (start, end) = (log.meta.start(), log.appends.durable_end());
         if requested > end {
-            answer.give(Err(VerbError::OutOfRange { log: log.id.clone(), requested, start, end }));
+            answer.give(Err(OperationError::OutOfRange { log: log.id.clone(), requested, start, end }));
         } else if requested > start {
             self.edit(Change::Trim(requested, answer));
         } else {
@@ -39,10 +39,10 @@ impl<D: Disk> Runner<'_, D> {
         match self.check_deletion(seq, expected_end) {
             Ok(end) => {
                 let (trimmed, pending) = crate::pending::pair();
-                pending.on_ready(move |result: Verdict<Offset>| answer.give(result.map(drop)));
+                pending.on_ready(move |result: OperationResult<Offset>| answer.give(result.map(drop)));
                 self.trim(end, trimmed);
             }
-            Err(VerbError::NoSuchSegment { .. }) => answer.give(Ok(())),
+            Err(OperationError::NoSuchSegment { .. }) => answer.give(Ok(())),
             Err(error) => {
                 if self.log().segments.get(seq).is_some_and(|closed| !closed.sealed) {
                     self.segments.retry(self.core, self.number);
@@ -53,16 +53,19 @@ impl<D: Disk> Runner<'_, D> {
     }
 
     /// Returns the segment's end if it may be deleted. Advances pins that hold more than `pin_bytes_max`.
-    fn check_deletion(&self, seq: Seq, expected_end: Option<Offset>) -> Verdict<Offset> {
+    fn check_deletion(&self, seq: Seq, expected_end: Option<Offset>) -> OperationResult<Offset> {
         let log = self.log();
         let (segment, start, end) = (log.segment_id(seq), log.meta.start(), log.sealed_segment(seq)?.end);
         if let Some(believed) = expected_end.filter(|expected| *expected != end) {
-            return Err(VerbError::SegmentChanged { segment, end, believed });
+            return Err(OperationError::SegmentChanged { segment, end, believed });
         }
         if let Some(watermark) =
             log.shared.replica.high_watermark().filter(|watermark| expected_end.is_some() && *watermark < end)
         {
-            return Err(VerbError::Host { segment, reason: format!("the high watermark is at offset {watermark}") });
+            return Err(OperationError::Host {
+                segment,
+                reason: format!("the high watermark is at offset {watermark}"),
+            });
         }
         // Only expiry respects pins. `Log::pin` registers before its own operation reads the bounds, so a pin that is
         // missed here sees the new start and fails.
@@ -71,14 +74,14 @@ impl<D: Disk> Runner<'_, D> {
         let keeps_trimmed = pin.is_some() || (end > start && self.segments.shrinking(self.number).is_some());
         let live = || log.segments.closed().iter().skip_while(|older| keeps_trimmed && older.end <= start);
         if let Some(oldest) = live().next().filter(|oldest| oldest.id.seq != seq) {
-            return Err(VerbError::NotOldest { segment, oldest: oldest.id.clone() });
+            return Err(OperationError::NotOldest { segment, oldest: oldest.id.clone() });
         }
         if let Some(from) = pin {
             if live()
                 .try_fold(self.core.cx.config.pin_bytes_max, |left, closed| left.checked_sub(closed.logical_bytes))
                 .is_some()
             {
-                return Err(VerbError::Host { segment, reason: format!("the log is pinned from offset {from}") });
+                return Err(OperationError::Host { segment, reason: format!("the log is pinned from offset {from}") });
             }
             tracing::warn!(%segment, %from, "pin exceeds pin_bytes_max; expiring its oldest segment");
             log.shared.pins.advance_to(end);
@@ -96,12 +99,12 @@ impl<D: Disk> Runner<'_, D> {
         let id = log.id.clone();
         log.delete();
         self.invalidate_caches(None);
-        self.core.cx.siblings.release_log_slot(&id.topic);
-        self.core.cx.siblings.removal.retained.forget_log(&id);
+        self.core.cx.common.release_log_slot(&id.topic);
+        self.core.cx.common.services.retained.forget_log(&id);
         remove_files(self.core, number, files);
         self.core.reject_queued(number, &AppendError::Deleted { log: id.clone() });
         while let Some(operation) = self.control.dequeue(&mut self.core.logs, number) {
-            operation.refuse(VerbError::NoSuchLog { log: id.clone() });
+            operation.refuse(OperationError::NoSuchLog { log: id.clone() });
         }
         self.core.logs.remove(number);
     }

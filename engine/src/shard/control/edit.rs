@@ -2,7 +2,7 @@
 
 use super::quarantine::Quarantine;
 use super::runner::{Blocks, Outcome, Reply, Runner};
-use crate::error::{AppendError, VerbError};
+use crate::error::{AppendError, OperationError};
 use crate::format::manifest::Edit;
 use crate::id::{Cleaned, Offset, SegmentId, Seq};
 use crate::log::STAMP_AHEAD_MAX_MS;
@@ -48,7 +48,7 @@ impl<D: Disk> Runner<'_, D> {
             if matches!(change, Change::Cleaned(..)) { Blocks::Operations } else { Blocks::AppendsAndOperations };
         let base = self.log().announced_segment().map(|active| active.base);
         let trims_closed = matches!(change, Change::Trim(start, _) if Some(start) <= base);
-        self.spawn(blocks, async move { Outcome::Edited(change, durable.await.map_err(VerbError::from)) });
+        self.spawn(blocks, async move { Outcome::Edited(change, durable.await.map_err(OperationError::from)) });
         if trims_closed {
             self.log_mut().gate.admit_appends();
         }
@@ -97,7 +97,7 @@ impl<D: Disk> Runner<'_, D> {
         }
     }
 
-    pub fn abort(&mut self, change: Change, error: VerbError) {
+    pub fn abort(&mut self, change: Change, error: OperationError) {
         self.core.observe(&error);
         match change {
             Change::Fence(_, answer) => answer.give(Err(error)),
@@ -115,7 +115,7 @@ impl<D: Disk> Runner<'_, D> {
             Change::Delete(answer) => {
                 self.log_mut().meta.is_being_deleted = false;
                 // The deletion may be durable all the same, so nothing more may be acknowledged.
-                if let VerbError::Manifest(ManifestError::Disk(source)) = &error {
+                if let OperationError::Manifest(ManifestError::Disk(source)) = &error {
                     self.core.fail_log(self.number, source);
                 }
                 answer.give(Err(error));
@@ -140,11 +140,11 @@ impl<D: Disk> Runner<'_, D> {
             Err(error) => return answer.give(Err(error)),
         };
         let now_ms = self.core.cx.now().wall_ms;
-        if !self.core.cx.siblings.clock.believes(self.core.cx.now()) {
-            return answer.give(Err(VerbError::ClockHeld { segment, sealed_at_ms, now_ms }));
+        if !self.core.cx.common.clock.believes(self.core.cx.now()) {
+            return answer.give(Err(OperationError::ClockHeld { segment, sealed_at_ms, now_ms }));
         }
         if sealed_at_ms <= now_ms.saturating_add(STAMP_AHEAD_MAX_MS) {
-            return answer.give(Err(VerbError::SealTimeNotAhead { segment, sealed_at_ms, now_ms }));
+            return answer.give(Err(OperationError::SealTimeNotAhead { segment, sealed_at_ms, now_ms }));
         }
         self.edit(Change::Restamp(
             seq,

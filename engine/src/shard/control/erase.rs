@@ -4,23 +4,23 @@
 use super::Control;
 use super::runner::Reply;
 use crate::batch::StoredRecord;
-use crate::error::VerbError;
+use crate::error::OperationError;
 use crate::format::batch::BatchHeader;
 use crate::id::{Offset, SegmentId};
 use crate::pending::pair;
-use crate::removal::workers::compactor::{CompactRequest, Compacted, Wanted};
+use crate::removal::workers::compactor::{CompactRequest, Compacted, CompactionTask};
 use crate::segment::filter::CompactionFilter;
 use crate::segment::group::Basis;
 use crate::shard::context::Env;
 use crate::shard::core::Core;
-use crate::shard::protocol::{Class, Command, LogNumber, Operation, Verdict};
+use crate::shard::protocol::{Class, Command, LogNumber, Operation, OperationResult};
 use crate::shard::segments::Segments;
 use crate::shard::segments::release::schedule_erasure;
 use std::sync::{Arc, Mutex};
 use strandline_disk::Disk;
 
 /// A log, and the offset below which it is now erased.
-pub type Erased = (LogNumber, Verdict<Offset>);
+pub type Erased = (LogNumber, OperationResult<Offset>);
 
 struct KeepAll;
 
@@ -65,8 +65,8 @@ impl Control {
             Ok(below) if below >= core.logs[number].meta.start() => return,
             Ok(_) => {}
             Err(error) => {
-                if let VerbError::Damaged { segment, .. } = &error {
-                    core.cx.siblings.damaged_files.add(segment);
+                if let OperationError::Damaged { segment, .. } = &error {
+                    core.cx.common.damaged_files.add(segment);
                 }
                 tracing::warn!(log = %core.logs[number].id, %error, "cannot erase trimmed records")
             }
@@ -75,7 +75,11 @@ impl Control {
     }
 }
 
-async fn request<D, T>(env: &Env<D>, log: LogNumber, operation: impl FnOnce(Reply<T>) -> Operation) -> Verdict<T> {
+async fn request<D, T>(
+    env: &Env<D>,
+    log: LogNumber,
+    operation: impl FnOnce(Reply<T>) -> Operation,
+) -> OperationResult<T> {
     let (answer, response) = pair();
     env.queue.push(Command::Operation {
         log,
@@ -91,7 +95,7 @@ async fn rewrite<D: Disk>(
     log: LogNumber,
     (segment, is_active): (SegmentId, bool),
     basis: Basis,
-) -> Verdict<Offset> {
+) -> OperationResult<Offset> {
     if is_active {
         request(env, log, |answer| Operation::Seal { at: None, answer }).await?;
     }
@@ -99,15 +103,15 @@ async fn rewrite<D: Disk>(
     else {
         return Ok(Offset(0));
     };
-    let ((answer, response), sieve) = (pair(), Arc::new(Mutex::new(KeepAll)));
+    let ((answer, response), filter) = (pair(), Arc::new(Mutex::new(KeepAll)));
     // It is read and written.
-    env.siblings.removal.scheduler.note_erasure(2 * group.bytes, env.disk.now().boot_ns);
-    let wanted = Wanted::Erase(group.clone(), basis.to);
-    env.siblings.removal.erasures.put([CompactRequest { wanted, sieve, layout: None, stops: Arc::default(), answer }]);
+    env.common.services.scheduler.note_erasure(2 * group.bytes, env.disk.now().boot_ns);
+    let wanted = CompactionTask::Erase(group.clone(), basis.to);
+    env.common.services.erasures.put([CompactRequest { wanted, filter, layout: None, stops: Arc::default(), answer }]);
     let written = match response.await? {
         Compacted::Written(written) => written,
         Compacted::Sifted(_) => return Ok(basis.to),
-        Compacted::Stopped => return Err(VerbError::Closed),
+        Compacted::Stopped => return Err(OperationError::Closed),
     };
     // The swap rejects the file if a flush failed while it was written, so all of those must be known.
     env.flushes.wait().await;

@@ -1,7 +1,7 @@
 //! Releases the local files of uploaded segments. Reads move to the bucket only once that is durable.
 
 use super::runner::{Blocks, Outcome, Reply, Runner};
-use crate::error::VerbError;
+use crate::error::OperationError;
 use crate::format::entry::Entry;
 use crate::format::remote_entry::{RemoteEntry, Tier};
 use crate::id::LogId;
@@ -9,7 +9,7 @@ use crate::remote::Location;
 use crate::segment::closed::Closed;
 use crate::segment::remote::Evicted;
 use crate::shard::core::Core;
-use crate::shard::protocol::{Uploaded, Verdict};
+use crate::shard::protocol::{OperationResult, Uploaded};
 use crate::shard::segments::release::{ReleasedFile, remove_files};
 use strandline_disk::Disk;
 
@@ -20,7 +20,7 @@ pub fn note_upload<D: Disk>(core: &mut Core<D>, log: &LogId, Uploaded { seq, uid
         && closed.uid == uid
         && closed.evicted.is_none()
     {
-        closed.uploaded = Some(Evicted { cache: core.cx.siblings.remote.clone(), term: tier.term });
+        closed.uploaded = Some(Evicted { cache: core.cx.common.remote.clone(), term: tier.term });
     }
 }
 
@@ -40,13 +40,13 @@ impl<D: Disk> Runner<'_, D> {
         let durable = self.core.cx.edits.submit_entries(entries.collect());
         self.segments.cancel_shrinks(self.number, |seq| segments.iter().any(|segment| segment.seq == seq));
         self.spawn(Blocks::Operations, async move {
-            Outcome::Evicted(durable.await.map(|()| segments).map_err(VerbError::from), answer)
+            Outcome::Evicted(durable.await.map(|()| segments).map_err(OperationError::from), answer)
         });
     }
 
-    pub fn complete_eviction(&mut self, result: Verdict<Vec<Uploaded>>, answer: Reply<usize>) {
+    pub fn complete_eviction(&mut self, result: OperationResult<Vec<Uploaded>>, answer: Reply<usize>) {
         self.core.observe(&result);
-        let (cache, mut files) = (self.core.cx.siblings.remote.clone(), Vec::new());
+        let (cache, mut files) = (self.core.cx.common.remote.clone(), Vec::new());
         for Uploaded { seq, tier, .. } in result.iter().flatten() {
             let Some(closed) = self.log_mut().segments.get_mut(*seq) else { continue };
             files.push(ReleasedFile::from(&*closed));

@@ -2,7 +2,7 @@
 
 use super::runner::{Blocks, Outcome, Reply, Runner};
 use crate::config::CheckedConfig;
-use crate::error::VerbError;
+use crate::error::OperationError;
 use crate::format::segment::DATA_START;
 use crate::id::Seq;
 use crate::log::Log;
@@ -15,7 +15,7 @@ use crate::segment::seal;
 use crate::segment::source::{SegmentSource, open_file};
 use crate::segment::unopened::Unopened;
 use crate::shard::context::descriptors::Descriptors;
-use crate::shard::protocol::{Admitted, LogInfo, Rot, SegmentInfo, SegmentState, Verdict, Verified};
+use crate::shard::protocol::{Admitted, LogInfo, OperationResult, Rot, SegmentInfo, SegmentState, Verified};
 use strandline_disk::{Disk, OpenFile};
 
 pub fn log_info(log: &Log<Admitted>, config: &CheckedConfig) -> LogInfo {
@@ -80,12 +80,12 @@ pub fn state_of(log: &Log<Admitted>, closed: &Closed) -> SegmentState {
 }
 
 /// A segment's file. The scrubber asks again after reading it, in case it was removed or replaced.
-pub fn scrub_target(log: &Log<Admitted>, seq: Seq) -> Verdict<Target> {
+pub fn scrub_target(log: &Log<Admitted>, seq: Seq) -> OperationResult<Target> {
     if log.meta.is_deleted() {
-        return Err(VerbError::NoSuchLog { log: log.id.clone() });
+        return Err(OperationError::NoSuchLog { log: log.id.clone() });
     }
     let closed = log.segments.get(seq).cloned().or_else(|| stored_part(log).filter(|active| active.id.seq == seq));
-    let closed = closed.ok_or_else(|| VerbError::NoSuchSegment { segment: log.segment_id(seq) })?;
+    let closed = closed.ok_or_else(|| OperationError::NoSuchSegment { segment: log.segment_id(seq) })?;
     Ok(Target { unsealed: (!closed.sealed).then(|| log.meta.epoch()), ..Target::from(&closed) })
 }
 
@@ -104,7 +104,7 @@ impl<D: Disk> Runner<'_, D> {
         let targets: Vec<_> =
             segments.filter(|closed| seq.map_or(closed.evicted.is_none(), |seq| seq == closed.id.seq)).collect();
         if let Some(seq) = seq.filter(|_| targets.is_empty()) {
-            return answer.give(Err(VerbError::NoSuchSegment { segment: log.segment_id(seq) }));
+            return answer.give(Err(OperationError::NoSuchSegment { segment: log.segment_id(seq) }));
         }
         self.spawn(Blocks::AppendsAndOperations, async move {
             Outcome::Verified(verify_all(&env.disk, &env.descriptors, targets).await, answer)
@@ -122,7 +122,7 @@ impl<D: Disk> Runner<'_, D> {
     }
 }
 
-async fn verify_all<D: Disk>(disk: &D, descriptors: &Descriptors, targets: Vec<Closed>) -> Verdict<Verified> {
+async fn verify_all<D: Disk>(disk: &D, descriptors: &Descriptors, targets: Vec<Closed>) -> OperationResult<Verified> {
     let mut verified = Verified::default();
     for closed in targets {
         let _permit = descriptors.reserve(2).await?;
@@ -136,12 +136,12 @@ async fn verify_all<D: Disk>(disk: &D, descriptors: &Descriptors, targets: Vec<C
     Ok(verified)
 }
 
-async fn write_index<D: Disk>(disk: &D, descriptors: &Descriptors, closed: &Closed) -> Verdict<()> {
+async fn write_index<D: Disk>(disk: &D, descriptors: &Descriptors, closed: &Closed) -> OperationResult<()> {
     let _permit = descriptors.reserve(2).await?;
     let file = open_file(disk, &closed.id, closed.generation, OpenFile::Existing).await?;
     let found = closed.scan(SegmentSource::new(disk, &file)).await?;
     if let Some(damage) = found.damage.first() {
-        return Err(VerbError::Damaged { segment: closed.id.clone(), position: damage.position });
+        return Err(OperationError::Damaged { segment: closed.id.clone(), position: damage.position });
     }
     let footer = closed.footer(&found, closed.sealed_at_ms);
     Ok(seal::write(disk, (&file, closed.size), &found.index, footer, true).await?)

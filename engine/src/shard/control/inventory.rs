@@ -61,7 +61,7 @@ impl Inventories {
     pub fn step<D: Disk>(&mut self, Core { cx, logs, .. }: &Core<D>, at_once: bool) {
         let (now_ns, mut budget) = (cx.now().boot_ns, STEP_SEGMENTS);
         let Some(request) = self.requests.front_mut().filter(|_| at_once || self.due_ns <= now_ns) else { return };
-        self.due_ns = if cx.siblings.removal.scheduler.is_busy(now_ns) { now_ns + PAUSE_NS } else { now_ns };
+        self.due_ns = if cx.common.services.scheduler.is_busy(now_ns) { now_ns + PAUSE_NS } else { now_ns };
         while budget > 0 && request.next < logs.numbers().len() {
             let (number, log) = (LogNumber(request.next), &logs[LogNumber(request.next)]);
             request.next += 1;

@@ -2,7 +2,7 @@
 
 use super::edit::Change;
 use super::runner::{Blocks, Outcome, Runner};
-use crate::error::{OrphanError, VerbError};
+use crate::error::{OperationError, OrphanError};
 use crate::format::manifest::{Edit, ReleaseReason};
 use crate::id::{Offset, Seq, Uid};
 use crate::layout;
@@ -13,8 +13,8 @@ use crate::removal::reclaim::pending::Outgoing;
 use crate::removal::reclaim::release::FileRelease;
 use crate::removal::reclaim::trash;
 use crate::segment::closed::Closed;
-use crate::shard::context::siblings::Claim;
-use crate::shard::protocol::{OrphanAnswer, QuarantineOutcome, Verdict};
+use crate::shard::context::common::Claim;
+use crate::shard::protocol::{OperationResult, OrphanAnswer, QuarantineOutcome};
 use strandline_disk::Disk;
 
 pub struct Quarantine {
@@ -33,7 +33,7 @@ impl Quarantine {
         vec![trim, Edit::Released { segment, uid, generation, reason, hold_until_ms }]
     }
 
-    pub fn refuse(self, error: VerbError) {
+    pub fn refuse(self, error: OperationError) {
         self.answer.give(Err(error.into()));
     }
 }
@@ -52,7 +52,7 @@ impl<D: Disk> Runner<'_, D> {
         };
         let (segment, generation) = (closed.id.clone(), closed.generation);
         let record = ReleasedRecord { segment, generation, reason: ReleaseReason::Orphan, hold_until_ms };
-        let outgoing = Outgoing::new(FileRelease::new(uid, record), &self.core.cx.siblings.removal.pending);
+        let outgoing = Outgoing::new(FileRelease::new(uid, record), &self.core.cx.common.services.pending);
         self.edit(Change::Quarantine(Box::new(Quarantine { outgoing, end: closed.end, claim, answer })));
     }
 
@@ -61,7 +61,7 @@ impl<D: Disk> Runner<'_, D> {
         let log = self.log();
         let (segment, name) = (log.segment_id(seq), log.segment_id(seq).to_string());
         let closed = match log.local_segment(seq) {
-            Err(VerbError::NoSuchSegment { .. }) => {
+            Err(OperationError::NoSuchSegment { .. }) => {
                 let newest = log.segments.active().map(|active| &active.id).or(log
                     .segments
                     .closed()
@@ -76,7 +76,7 @@ impl<D: Disk> Runner<'_, D> {
             return Err(OrphanError::Changed { name, reason: "its file was replaced".to_owned() });
         }
         if let Some(oldest) = log.segments.closed().front().filter(|oldest| oldest.id.seq != seq) {
-            return Err(VerbError::NotOldest { segment, oldest: oldest.id.clone() }.into());
+            return Err(OperationError::NotOldest { segment, oldest: oldest.id.clone() }.into());
         }
         if log.is_pinned_below(closed.end) {
             return Err(OrphanError::Pinned { segment });
@@ -84,8 +84,7 @@ impl<D: Disk> Runner<'_, D> {
         if self.segments.shrinking(self.number) == Some(seq) {
             return Err(OrphanError::Changed { name, reason: "its file is being shrunk".to_owned() });
         }
-        let claim =
-            self.core.cx.siblings.claim(vec![segment]).map_err(|segment| OrphanError::Known { name, segment })?;
+        let claim = self.core.cx.common.claim(vec![segment]).map_err(|segment| OrphanError::Known { name, segment })?;
         Ok(Some((closed, claim)))
     }
 
@@ -99,18 +98,22 @@ impl<D: Disk> Runner<'_, D> {
         let moved =
             async move { trash::move_in(&env.disk, &trash::open(&env.disk).await?, &env.syncs, (&name, uid)).await };
         self.spawn(Blocks::Nothing, async move {
-            Outcome::Quarantined(quarantine, moved.await.map(drop).map_err(VerbError::from))
+            Outcome::Quarantined(quarantine, moved.await.map(drop).map_err(OperationError::from))
         });
     }
 
-    pub fn complete_quarantine(&mut self, Quarantine { outgoing, claim, answer, .. }: Quarantine, result: Verdict<()>) {
+    pub fn complete_quarantine(
+        &mut self,
+        Quarantine { outgoing, claim, answer, .. }: Quarantine,
+        result: OperationResult<()>,
+    ) {
         self.core.observe(&result);
-        let (siblings, FileRelease { uid, record, .. }) = (&self.core.cx.siblings, outgoing.release.clone());
+        let (common, FileRelease { uid, record, .. }) = (&self.core.cx.common, outgoing.release.clone());
         drop(outgoing);
         match result {
-            Ok(()) => _ = siblings.held.put(uid, None),
+            Ok(()) => _ = common.held.put(uid, None),
             // Its name stays reserved, and the next open moves it.
-            Err(_) => siblings.removal.pending.note(std::iter::once((uid, &record))),
+            Err(_) => common.services.pending.note(std::iter::once((uid, &record))),
         }
         drop(claim);
         answer.give(result.map(|()| QuarantineOutcome::Held(uid)).map_err(OrphanError::from));

@@ -4,7 +4,7 @@
 
 use super::compact::{first_gap, replaced};
 use super::runner::{Blocks, Outcome, Reply, Runner};
-use crate::error::VerbError;
+use crate::error::OperationError;
 use crate::format::manifest::{Edit, ReleaseReason};
 use crate::format::segment::{SegmentFooter, SegmentHeader, SegmentState};
 use crate::host::Refusal;
@@ -17,7 +17,7 @@ use crate::segment::salvage::{Diagnosis, Predecessors, find_predecessor};
 use crate::segment::time::Latest;
 use crate::segment::writer::SegmentWriter;
 use crate::shard::context::Env;
-use crate::shard::protocol::{Loss, Repaired, Rot, Verdict};
+use crate::shard::protocol::{Loss, OperationResult, Repaired, Rot};
 use crate::shard::segments::release::{ReleasedFile, remove_files};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -32,7 +32,7 @@ struct Rebuilt {
 pub struct RepairDone {
     old: Closed,
     fenced: bool,
-    result: Verdict<Option<Rebuilt>>,
+    result: OperationResult<Option<Rebuilt>>,
     answer: Reply<Repaired>,
 }
 
@@ -40,11 +40,11 @@ impl<D: Disk> Runner<'_, D> {
     pub fn repair(&mut self, seq: Seq, loss: Loss, predecessors: Predecessors, answer: Reply<Repaired>) {
         let (log, cx) = (self.log(), &self.core.cx);
         if log.segments.is_active(seq) || log.segments.is_idle(seq) {
-            return answer.give(Err(VerbError::NotSealed { segment: log.segment_id(seq) }));
+            return answer.give(Err(OperationError::NotSealed { segment: log.segment_id(seq) }));
         }
         let Some(old) = log.segments.get(seq).filter(|closed| closed.end > log.meta.start()).map(Closed::unopened)
         else {
-            return answer.give(Err(VerbError::NoSuchSegment { segment: log.segment_id(seq) }));
+            return answer.give(Err(OperationError::NoSuchSegment { segment: log.segment_id(seq) }));
         };
         // Corruption in transit looks the same, and a repair would permanently delete those records.
         if let Some(Err(error)) = old.evicted.as_ref().map(|_| log.local_segment(seq)) {
@@ -105,7 +105,7 @@ struct RepairTask<D> {
 
 impl<D: Disk> RepairTask<D> {
     /// `None` if the segment is intact.
-    async fn run(&self, closed: &Closed) -> Verdict<Option<Rebuilt>> {
+    async fn run(&self, closed: &Closed) -> OperationResult<Option<Rebuilt>> {
         // The old file, the new one, and the directories of both links.
         let _permit = self.env.descriptors.reserve(5).await?;
         let mut found = Diagnosis::of(&self.env.disk, closed).await?;
@@ -116,15 +116,15 @@ impl<D: Disk> RepairTask<D> {
         self.env
             .register(&closed.id)
             .await
-            .map_err(|Refusal { reason }| VerbError::Host { segment: closed.id.clone(), reason })?;
+            .map_err(|Refusal { reason }| OperationError::Host { segment: closed.id.clone(), reason })?;
         let (successor, file, directory) =
-            Successor::begin(&self.env.disk, &self.env.edits, &self.env.siblings.removal, closed).await?;
-        let failures = self.env.siblings.failures.count();
+            Successor::begin(&self.env.disk, &self.env.edits, &self.env.common.services, closed).await?;
+        let failures = self.env.common.failures.count();
         let (next, footer) = self.write(closed, &mut found, (&successor, file)).await?;
         // A file that cannot be opened may yet be intact.
         let may_lose = self.loss == Loss::Accepted && found.has_file();
         if let Some(lost) = found.damage.iter().find(|damage| damage.from < damage.to && !may_lose) {
-            return Err(VerbError::Damaged { segment: closed.id.clone(), position: lost.position });
+            return Err(OperationError::Damaged { segment: closed.id.clone(), position: lost.position });
         }
         // The directory entry must be durable before the manifest refers to the file.
         transfer::sync_directory(&self.env.disk, &directory).await?;
@@ -145,7 +145,7 @@ impl<D: Disk> RepairTask<D> {
 
     /// Records an unsealed segment as damaged. Otherwise the next open would try to write to the now hard-linked file
     /// and fail the log.
-    async fn fence(&self, closed: &Closed, found: &Diagnosis) -> Verdict<()> {
+    async fn fence(&self, closed: &Closed, found: &Diagnosis) -> OperationResult<()> {
         if !closed.sealed && !closed.fenced {
             let (segment, end_position) = (closed.id.clone(), found.data_end());
             self.env.edits.submit(vec![Edit::Fenced { segment, end: closed.end, end_position }]).await?;
@@ -159,7 +159,7 @@ impl<D: Disk> RepairTask<D> {
         closed: &Closed,
         found: &mut Diagnosis,
         (successor, file): (&Successor, File),
-    ) -> Verdict<(Closed, SegmentFooter)> {
+    ) -> OperationResult<(Closed, SegmentFooter)> {
         let Successor { uid, generation, .. } = *successor;
         let bytes = found.data_end().0 + found.data_end().0 / 64 + 4 * BLOCK as u64;
         files::allocate(&self.env.disk, &file, bytes.next_multiple_of(BLOCK as u64)).await?;
@@ -177,8 +177,7 @@ impl<D: Disk> RepairTask<D> {
         };
         let sealed_at_ms = if closed.sealed { closed.sealed_at_ms } else { self.now_ms };
         let mut writer = SegmentWriter::new(self.env.disk.clone(), file, uid, closed.base);
-        let predecessor =
-            find_predecessor(&self.env.disk, &self.env.siblings.remote, closed, &self.predecessors).await?;
+        let predecessor = find_predecessor(&self.env.disk, &self.env.common.remote, closed, &self.predecessors).await?;
         found
             .salvage(&self.env.disk, closed, predecessor.or(closed.remote_copy()), self.start, &mut writer)
             .await

@@ -2,12 +2,12 @@
 
 use super::runner::{Blocks, Outcome, Runner};
 use super::{Control, Parts};
-use crate::error::{AppendError, ReplicationError, VerbError};
+use crate::error::{AppendError, OperationError, ReplicationError};
 use crate::format::entry::Entry;
 use crate::id::Offset;
 use crate::pending::{Answer, pair};
 use crate::shard::core::Core;
-use crate::shard::protocol::{Class, LogNumber, Operation, ReplicaChange, Verdict};
+use crate::shard::protocol::{Class, LogNumber, Operation, OperationResult, ReplicaChange};
 use std::sync::atomic::Ordering;
 use strandline_disk::Disk;
 
@@ -29,7 +29,7 @@ impl Control {
 
         if epoch > current {
             let admitted = queue.room(Class::Control).map_err(|error| match error {
-                VerbError::Overloaded { outstanding, limit } => AppendError::Overloaded { outstanding, limit },
+                OperationError::Overloaded { outstanding, limit } => AppendError::Overloaded { outstanding, limit },
                 _ => AppendError::Closed,
             })?;
             self.enqueue(
@@ -49,7 +49,7 @@ impl<D: Disk> Runner<'_, D> {
         let (log, end, current) =
             (self.log().id.clone(), self.log().appends.staged_end(), self.log().shared.replica.epoch());
         let entry = match change {
-            _ if !self.core.cx.siblings.is_format_2.load(Ordering::Relaxed) => {
+            _ if !self.core.cx.common.is_format_2.load(Ordering::Relaxed) => {
                 return self.refuse_replica(ReplicationError::NeedsUpgrade, answer);
             }
             ReplicaChange::Copy(_, expected) if expected != end => {
@@ -68,11 +68,11 @@ impl<D: Disk> Runner<'_, D> {
         };
         let durable = self.core.cx.edits.submit_entries(vec![entry.clone()]);
         self.spawn(Blocks::AppendsAndOperations, async move {
-            Outcome::Replica(durable.await.map(|()| entry).map_err(VerbError::from), answer)
+            Outcome::Replica(durable.await.map(|()| entry).map_err(OperationError::from), answer)
         });
     }
 
-    pub fn complete_replica(&mut self, result: Verdict<Entry>, answer: ReplicaReply) {
+    pub fn complete_replica(&mut self, result: OperationResult<Entry>, answer: ReplicaReply) {
         let log = self.log_mut();
         match result {
             Ok(Entry::LeaderEpoch { epoch, start, .. }) => {

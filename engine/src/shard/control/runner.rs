@@ -7,20 +7,20 @@ use super::quarantine::Quarantine;
 use super::repair::RepairDone;
 use super::truncate::{AfterTruncation, TruncationDone};
 use super::{Control, Parts};
-use crate::error::VerbError;
+use crate::error::OperationError;
 use crate::format::entry::Entry;
 use crate::id::{Offset, Seq};
 use crate::log::Log;
 use crate::manifest::ManifestError;
 use crate::pending::Answer;
 use crate::shard::core::Core;
-use crate::shard::protocol::{Admitted, Linked, LogNumber, Operation, Uploaded, Verdict, Verified};
+use crate::shard::protocol::{Admitted, Linked, LogNumber, Operation, OperationResult, Uploaded, Verified};
 use crate::shard::reader::ShardReader;
 use crate::shard::segments::Segments;
 use std::future::Future;
 use strandline_disk::Disk;
 
-pub type Reply<T> = Answer<Verdict<T>>;
+pub type Reply<T> = Answer<OperationResult<T>>;
 
 /// What an operation's task holds up.
 #[derive(Clone, Copy, PartialEq)]
@@ -32,16 +32,16 @@ pub enum Blocks {
 
 #[expect(clippy::large_enum_variant, reason = "always boxed")]
 pub enum Outcome {
-    Edited(Change, Verdict<()>),
+    Edited(Change, OperationResult<()>),
     Truncated(TruncationDone),
-    Replica(Verdict<Entry>, super::replica::ReplicaReply),
-    Verified(Verdict<Verified>, Reply<Verified>),
-    Reindexed(Seq, Verdict<()>, Reply<()>),
+    Replica(OperationResult<Entry>, super::replica::ReplicaReply),
+    Verified(OperationResult<Verified>, Reply<Verified>),
+    Reindexed(Seq, OperationResult<()>, Reply<()>),
     Swapped(Swap, Result<(), ManifestError>),
     Repaired(RepairDone),
-    Linked(Verdict<Linked>, Reply<Linked>),
-    Quarantined(Quarantine, Verdict<()>),
-    Evicted(Verdict<Vec<Uploaded>>, Reply<usize>),
+    Linked(OperationResult<Linked>, Reply<Linked>),
+    Quarantined(Quarantine, OperationResult<()>),
+    Evicted(OperationResult<Vec<Uploaded>>, Reply<usize>),
 }
 
 pub struct ControlCompletion {
@@ -100,12 +100,12 @@ impl<'a, D: Disk> Runner<'a, D> {
         if log.meta.is_deleted() {
             return match operation {
                 Operation::Delete { answer } => answer.give(Ok(())),
-                operation => operation.refuse(VerbError::NoSuchLog { log: log.id.clone() }),
+                operation => operation.refuse(OperationError::NoSuchLog { log: log.id.clone() }),
             };
         }
         let is_allowed = operation.runs_on_failed_log() || (log.health.is_resumable() && operation.frees_space());
         if let Some(latch) = log.health.failure().filter(|_| !is_allowed) {
-            return operation.refuse(VerbError::Latched { log: log.id.clone(), latch: Box::new(latch.clone()) });
+            return operation.refuse(OperationError::Latched { log: log.id.clone(), latch: Box::new(latch.clone()) });
         }
         match operation {
             // Batches accepted after the fence are not staged, and do not count.
@@ -121,7 +121,7 @@ impl<'a, D: Disk> Runner<'a, D> {
             Operation::Trim { start, answer } => self.trim(start, answer),
             Operation::Shorten { start, answer } => self.shorten(start, answer),
             Operation::DeleteSegment { seq, end, answer } => self.delete_segment(seq, end, answer),
-            Operation::GiveUp { seq, uid, hold_until_ms, answer } => {
+            Operation::Quarantine { seq, uid, hold_until_ms, answer } => {
                 self.quarantine(seq, uid, hold_until_ms.max(1), answer)
             }
             Operation::RestampSeal { seq, answer } => self.restamp(seq, answer),

@@ -1,7 +1,7 @@
 //! Hard-links a log's closed segments into a snapshot. From then on those files are only read and unlinked.
 
 use super::runner::{Blocks, Outcome, Reply, Runner};
-use crate::error::VerbError;
+use crate::error::OperationError;
 use crate::format::remote_entry::Tier;
 use crate::format::segment::DATA_START;
 use crate::id::{Offset, Seq};
@@ -13,7 +13,7 @@ use crate::remote::Location;
 use crate::segment::closed::Closed;
 use crate::shard::catalog::snapshot::open_snapshot;
 use crate::shard::context::descriptors::Descriptors;
-use crate::shard::protocol::{Linked, Verdict};
+use crate::shard::protocol::{Linked, OperationResult};
 use std::ops::Range;
 use strandline_disk::{Directory, Disk, DiskError, Name, transfer};
 
@@ -48,7 +48,7 @@ impl<D: Disk> Runner<'_, D> {
                 Linked {
                     record,
                     end,
-                    stopped_by: unreadable.map(VerbError::from).or(stopped_by),
+                    stopped_by: unreadable.map(OperationError::from).or(stopped_by),
                     has_more: end < written_end,
                 }
             });
@@ -57,7 +57,7 @@ impl<D: Disk> Runner<'_, D> {
     }
 
     /// The longest contiguous run of oldest segments that can be linked, and what ended it early.
-    fn linkable(&self) -> (Vec<Closed>, Option<VerbError>) {
+    fn linkable(&self) -> (Vec<Closed>, Option<OperationError>) {
         let (log, mut run) = (self.log(), Vec::<Closed>::new());
         for closed in log
             .segments
@@ -71,7 +71,7 @@ impl<D: Disk> Runner<'_, D> {
             // Its footer is still to be written.
             if !closed.sealed && !closed.fenced {
                 let error = self.segments.seal_error(self.number, &closed.id);
-                return (run, error.or(Some(VerbError::NotSealed { segment: closed.id.clone() })));
+                return (run, error.or(Some(OperationError::NotSealed { segment: closed.id.clone() })));
             }
             run.push(closed.unopened());
         }
@@ -79,7 +79,7 @@ impl<D: Disk> Runner<'_, D> {
             run,
             log.health
                 .unreadable()
-                .map(|latch| VerbError::Latched { log: log.id.clone(), latch: Box::new(latch.clone()) }),
+                .map(|latch| OperationError::Latched { log: log.id.clone(), latch: Box::new(latch.clone()) }),
         )
     }
 }
@@ -94,7 +94,12 @@ struct Run {
 }
 
 /// Links the oldest run of readable segments. A log cannot have a hole.
-async fn link_all<D: Disk>(disk: &D, descriptors: &Descriptors, snapshot: &Name, closed: &[Closed]) -> Verdict<Run> {
+async fn link_all<D: Disk>(
+    disk: &D,
+    descriptors: &Descriptors,
+    snapshot: &Name,
+    closed: &[Closed],
+) -> OperationResult<Run> {
     // The snapshot directory and its parent, both segment directories, and the file.
     let _permit = descriptors.reserve(5).await?;
     let snapshot_dir = open_snapshot(disk, snapshot).await?;

@@ -6,7 +6,7 @@ use super::edit::Change;
 use super::runner::{Blocks, Outcome, Reply, Runner};
 use crate::config::OFFSET_MAX;
 use crate::config::sabotaged;
-use crate::error::VerbError;
+use crate::error::OperationError;
 use crate::format::entry::Entry;
 use crate::format::manifest::{Edit, ReleaseReason};
 use crate::format::segment::{DATA_START, SegmentFooter, SegmentHeader, SegmentState};
@@ -26,7 +26,7 @@ use crate::segment::{rewrite, seal, torn};
 use crate::shard::context::Env;
 use crate::shard::failures;
 use crate::shard::failures::as_disk_error;
-use crate::shard::protocol::{Admitted, Sealed, Truncated, Verdict};
+use crate::shard::protocol::{Admitted, OperationResult, Sealed, Truncated};
 use crate::shard::segments::idle::schedule_mark;
 use crate::shard::segments::release::{ReleasedFile, remove_files};
 use std::rc::Rc;
@@ -55,7 +55,7 @@ enum Remainder {
 }
 
 pub struct TruncationDone {
-    result: Verdict<(Cut, Remainder)>,
+    result: OperationResult<(Cut, Remainder)>,
     released: Vec<ReleasedFile>,
     submitted: bool,
     then: AfterTruncation,
@@ -66,7 +66,7 @@ impl<D: Disk> Runner<'_, D> {
         let log = self.log();
         let (id, start, end, epoch) = (log.id.clone(), log.meta.start(), log.appends.end(), log.meta.epoch());
         if requested < start {
-            return self.proceed(then, Err(VerbError::OutOfRange { log: id, requested, start, end }));
+            return self.proceed(then, Err(OperationError::OutOfRange { log: id, requested, start, end }));
         }
         if requested >= end {
             return self.proceed(then, Ok(Truncated { end, dropped: 0, epoch }));
@@ -95,7 +95,7 @@ impl<D: Disk> Runner<'_, D> {
     pub fn reset(&mut self, start: Offset, answer: Reply<Truncated>) {
         let (log, id) = (self.log(), || self.log().id.clone());
         if start > OFFSET_MAX {
-            return answer.give(Err(VerbError::OutOfRange {
+            return answer.give(Err(OperationError::OutOfRange {
                 log: id(),
                 requested: start,
                 start: Offset(0),
@@ -114,12 +114,12 @@ impl<D: Disk> Runner<'_, D> {
             (self.core.cx.edits.submit_entries(edits.chain(cleared).collect()), AfterTruncation::Respond(answer));
         self.log_mut().gate.set_truncating(true);
         self.spawn(Blocks::AppendsAndOperations, async move {
-            let result = durable.await.map(|()| (cut, Remainder::Reset)).map_err(VerbError::from);
+            let result = durable.await.map(|()| (cut, Remainder::Reset)).map_err(OperationError::from);
             Outcome::Truncated(TruncationDone { result, released, submitted: true, then })
         });
     }
 
-    fn proceed(&mut self, then: AfterTruncation, result: Verdict<Truncated>) {
+    fn proceed(&mut self, then: AfterTruncation, result: OperationResult<Truncated>) {
         match (then, result) {
             (AfterTruncation::Respond(answer), result) => answer.give(result),
             (AfterTruncation::Seal(answer), Ok(truncated)) => self.edit(Change::FenceAndSeal(truncated, answer)),
@@ -138,7 +138,12 @@ impl<D: Disk> Runner<'_, D> {
         self.proceed(then, result);
     }
 
-    fn apply_truncation(&mut self, cut: Cut, remainder: Remainder, released: Vec<ReleasedFile>) -> Verdict<Truncated> {
+    fn apply_truncation(
+        &mut self,
+        cut: Cut,
+        remainder: Remainder,
+        released: Vec<ReleasedFile>,
+    ) -> OperationResult<Truncated> {
         let (log, mut cleared) = (self.log_mut(), Ok(()));
         let dropped =
             log.appends.end().since(if matches!(remainder, Remainder::Reset) { log.meta.start() } else { cut.end });
@@ -165,14 +170,14 @@ impl<D: Disk> Runner<'_, D> {
             self.core.observe(&source);
             self.log_mut().health.set_uncleared(cut);
             failures::fail_log(&self.core.cx, &mut self.core.logs, self.number, &source, !source.is_failed_flush());
-            return Err(VerbError::Disk(source));
+            return Err(OperationError::Disk(source));
         }
         Ok(Truncated { end: cut.end, dropped, epoch: cut.epoch })
     }
 
     /// Fails the log if an edit may be durable despite `error`. Only the next open can tell.
-    pub fn fail_if_uncertain(&mut self, error: &VerbError) {
-        if let VerbError::Manifest(error @ (ManifestError::Disk(_) | ManifestError::Gone)) = error {
+    pub fn fail_if_uncertain(&mut self, error: &OperationError) {
+        if let OperationError::Manifest(error @ (ManifestError::Disk(_) | ManifestError::Gone)) = error {
             let source = as_disk_error(error);
             tracing::error!(log = %self.log().id, %source, "outcome of a manifest change is unknown until the store is reopened");
             self.core.fail_log(self.number, &source);
@@ -219,7 +224,7 @@ struct Truncation<D> {
 }
 
 impl<D: Disk> Truncation<D> {
-    async fn run(&mut self, end: Offset, straddling: Option<Straddling>) -> Verdict<(Offset, Remainder)> {
+    async fn run(&mut self, end: Offset, straddling: Option<Straddling>) -> OperationResult<(Offset, Remainder)> {
         let env = self.env.clone();
         let _permit = env.descriptors.reserve(4).await?;
         let (file, base, opened_at_ms, span) = match straddling {
@@ -246,7 +251,7 @@ impl<D: Disk> Truncation<D> {
     }
 
     /// Truncates between segments. A batch that spans the log's start is dropped whole, leaving the log empty.
-    async fn drop_whole(&mut self, end: Offset, also: Option<ReleasedFile>) -> Verdict<(Offset, Remainder)> {
+    async fn drop_whole(&mut self, end: Offset, also: Option<ReleasedFile>) -> OperationResult<(Offset, Remainder)> {
         self.released.extend(also);
         let end = end.max(self.start);
         self.commit(end, Vec::new()).await?;
@@ -269,9 +274,9 @@ impl<D: Disk> Truncation<D> {
     }
 
     /// Rewrites a sealed segment up to `end` as a new generation.
-    async fn cut_closed(&mut self, closed: Closed, end: Offset) -> Verdict<(Offset, Remainder)> {
+    async fn cut_closed(&mut self, closed: Closed, end: Offset) -> OperationResult<(Offset, Remainder)> {
         if !closed.sealed {
-            return Err(VerbError::Damaged { segment: closed.id, position: Position(0) });
+            return Err(OperationError::Damaged { segment: closed.id, position: Position(0) });
         }
         let (env, old) = (self.env.clone(), ReleasedFile::truncated(&closed));
         let loaded = closed.load(&env.disk).await?;
@@ -284,9 +289,9 @@ impl<D: Disk> Truncation<D> {
         // Retention may have removed it from the application's list.
         env.register(&closed.id)
             .await
-            .map_err(|Refusal { reason }| VerbError::Host { segment: closed.id.clone(), reason })?;
+            .map_err(|Refusal { reason }| OperationError::Host { segment: closed.id.clone(), reason })?;
         let (successor, file, directory) =
-            Successor::begin(&env.disk, &env.edits, &env.siblings.removal, &closed).await?;
+            Successor::begin(&env.disk, &env.edits, &env.common.services, &closed).await?;
         let (uid, generation, sealed_at_ms) = (successor.uid, successor.generation, self.sealed_at_ms);
         // The size of an evicted segment leaves space only for a sparse index.
         let dense = seal::fitting_size(loaded.data_end, loaded.data_end.0 as usize / BLOCK);
@@ -302,7 +307,7 @@ impl<D: Disk> Truncation<D> {
             uploaded: None,
             ..closed.unopened()
         };
-        let failures = env.siblings.failures.count();
+        let failures = env.common.failures.count();
         let footer = self.rewrite((&closed, &loaded), (&file, &next)).await?;
         // The file's name must be durable before the manifest refers to it.
         transfer::sync_directory(&env.disk, &directory).await?;
@@ -326,14 +331,14 @@ impl<D: Disk> Truncation<D> {
         span: (Position, Position),
         (end, splits_gaps): (Offset, bool),
         segment: &crate::id::SegmentId,
-    ) -> Verdict<Offset> {
+    ) -> OperationResult<Offset> {
         let reader = SegmentReader::new(SegmentSource::new(&self.env.disk, file), uid, span.0..span.1);
         rewrite::truncation_point(reader, end, splits_gaps).await.map_err(|error| error.in_segment(segment))
     }
 
     /// Scans the active segment for the cut. Cutting directly after corruption is refused, since the next append would
     /// overwrite the corrupt bytes.
-    async fn scan_cut(&self, file: &PreparedFile, base: Offset, end: Offset) -> Verdict<Scanned> {
+    async fn scan_cut(&self, file: &PreparedFile, base: Offset, end: Offset) -> OperationResult<Scanned> {
         // The cut gives the end. Passing it as `end` would hide dropped data far beyond it.
         let expected = Expected {
             uid: file.uid,
@@ -346,7 +351,7 @@ impl<D: Disk> Truncation<D> {
         let found =
             Scanner::new(SegmentSource::new(&self.env.disk, &file.file), &expected, self.env.new_index()).run().await?;
         match found.damage.iter().find(|damage| damage.to >= end) {
-            Some(damage) => Err(VerbError::Damaged { segment: file.id.clone(), position: damage.position }),
+            Some(damage) => Err(OperationError::Damaged { segment: file.id.clone(), position: damage.position }),
             None => Ok(found),
         }
     }
@@ -356,7 +361,7 @@ impl<D: Disk> Truncation<D> {
         &self,
         (closed, loaded): (&Closed, &Loaded),
         (to, next): (&File, &Closed),
-    ) -> Verdict<SegmentFooter> {
+    ) -> OperationResult<SegmentFooter> {
         files::allocate(&self.env.disk, to, next.size).await?;
         let header = SegmentHeader {
             uid: next.uid,

@@ -13,7 +13,7 @@ use crate::shard::control::inventory::{list_some, timestamps};
 use crate::shard::control::replica::checkpoint_watermarks;
 use crate::shard::core::Core;
 use crate::shard::file_cache;
-use crate::shard::protocol::{Command, OpenedLog, Operation, Verdict};
+use crate::shard::protocol::{Command, OpenedLog, Operation, OperationResult};
 
 use crate::shard::segments::checkpoint::limit_indexes;
 use crate::shard::segments::roll::{apply_options, set_max_age};
@@ -76,7 +76,7 @@ impl<D: Disk> Shard<D> {
         let core = &mut *parts.core;
         match command {
             Command::Append { log, batch, level, place, ticket } => {
-                if let crate::log::Place::Epoch(epoch) = place
+                if let crate::log::AppendPosition::Epoch(epoch) = place
                     && let Err(error) = control.claim_epoch(parts, log, epoch)
                 {
                     return self.core.cx.ledger().reject(Some(ticket), batch.payload().len(), &error);
@@ -231,7 +231,7 @@ impl<D: Disk> Shard<D> {
     }
 }
 
-fn respond_after<D: Disk>(core: &Core<D>, duration: Duration, answer: Answer<Verdict<()>>) {
+fn respond_after<D: Disk>(core: &Core<D>, duration: Duration, answer: Answer<OperationResult<()>>) {
     let env = core.cx.env();
     core.cx.spawn_detached(async move { answer.give(sleep(&env.disk, duration).await.map_err(Into::into)) });
 }

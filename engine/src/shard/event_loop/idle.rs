@@ -79,7 +79,7 @@ impl<D: Disk> Shard<D> {
     /// After a slow commit the next one is due soon, and background I/O would slow that too.
     fn announce_gap(&mut self, is_busy: bool) {
         if self.writer.take_promptness() && !is_busy && !self.has_commands() {
-            self.core.cx.siblings.removal.scheduler.gaps.begin(self.core.cx.now().boot_ns);
+            self.core.cx.common.services.scheduler.gaps.begin(self.core.cx.now().boot_ns);
         }
     }
 

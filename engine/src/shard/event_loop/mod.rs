@@ -26,7 +26,7 @@ use strandline_disk::{Disk, DiskError};
 
 /// The state of a shard after a turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turned {
+pub enum ShardState {
     /// It needs further turns.
     Open,
     /// It has shut down.
@@ -58,9 +58,9 @@ impl<D: Disk> Shard<D> {
     ///
     /// # Errors
     /// The ring failed. Drop the shard, which responds to every waiting caller.
-    pub fn turn(&mut self) -> Result<Turned, DiskError> {
+    pub fn turn(&mut self) -> Result<ShardState, DiskError> {
         match self.advance() {
-            Turned::Open => self.wait().map(|()| Turned::Open),
+            ShardState::Open => self.wait().map(|()| ShardState::Open),
             closed => Ok(closed),
         }
     }
@@ -73,7 +73,7 @@ impl<D: Disk> Shard<D> {
     }
 
     /// A turn without its wait.
-    pub(crate) fn advance(&mut self) -> Turned {
+    pub(crate) fn advance(&mut self) -> ShardState {
         self.core.cx.tick();
         // First, because a successful flush reaped in the same turn may have lost its data to the failed one.
         if let Some(source) = self.core.cx.disk.take_failed_flush() {
@@ -99,21 +99,21 @@ impl<D: Disk> Shard<D> {
                 self.idle.resumes_gathering = true;
                 self.core.cx.woken().set();
                 self.core.cx.flushes.report(&self.core.cx.disk);
-                return Turned::Open;
+                return ShardState::Open;
             }
             if !progress {
                 break;
             }
         }
         if self.core.cx.is_closing() && self.try_close() {
-            return Turned::Closed;
+            return ShardState::Closed;
         }
         self.run_background(self.core.cx.disk.pending_flushes().end > flushes);
         self.writer.end_turn(&self.core);
         self.reap_logs();
         self.core.cx.publish();
         self.core.cx.flushes.report(&self.core.cx.disk);
-        Turned::Open
+        ShardState::Open
     }
 
     /// Gives each scheduled log its turn.

@@ -11,9 +11,9 @@ use crate::removal::pool::syncs::Syncs;
 use crate::segment::cache::BlockCache;
 use crate::segment::index;
 use crate::shard::catalog::Catalog;
+use crate::shard::context::common::CommonState;
 use crate::shard::context::descriptors::Descriptors;
 use crate::shard::context::read_limits::ReadLimits;
-use crate::shard::context::siblings::Siblings;
 use crate::shard::context::{Context, Env};
 use crate::shard::control::Control;
 use crate::shard::control::clamp_replicas;
@@ -39,7 +39,7 @@ pub struct Share<D> {
     pub edits: Edits,
     /// Present only for the shard that owns the manifest and commits the others' edits.
     pub manifest: Option<Manifest<D>>,
-    pub siblings: Arc<Siblings>,
+    pub common: Arc<CommonState>,
     pub logs: Vec<(LogId, LogRecord)>,
 }
 
@@ -52,10 +52,10 @@ pub async fn open<D: Disk>(
     config: CheckedConfig,
     queue: Arc<Queue>,
 ) -> Result<(Shard<D>, OpenReport), OpenError> {
-    let Opened { manifest, store, life, logs, released, siblings, mut report } = open_manifest(&disk, &config).await?;
-    let share = Share { store, life, edits: manifest.edits(), manifest: Some(manifest), siblings, logs };
+    let Opened { manifest, store, life, logs, released, common, mut report } = open_manifest(&disk, &config).await?;
+    let share = Share { store, life, edits: manifest.edits(), manifest: Some(manifest), common, logs };
     let (shard, part) = open_logs(disk, config, queue, share).await?;
-    shard.core.cx.siblings.give(released);
+    shard.core.cx.common.give(released);
     report.took += part.took;
     report.absorb(part);
     Ok((shard, report))
@@ -72,18 +72,18 @@ pub async fn open_logs<D: Disk>(
     share: Share<D>,
 ) -> Result<(Shard<D>, OpenReport), OpenError> {
     let started_ns = disk.now().boot_ns;
-    let Share { store, life, edits, mut manifest, siblings, logs: records } = share;
+    let Share { store, life, edits, mut manifest, common, logs: records } = share;
     if let Some(manifest) = &manifest {
         // Reserves the names of files awaiting removal, before any shard creates a file.
-        let released = manifest.state().released.iter().filter(|(uid, _)| !siblings.held.has(**uid));
-        siblings.removal.pending.note(released.map(|(uid, record)| (*uid, record)));
+        let released = manifest.state().released.iter().filter(|(uid, _)| !common.held.has(**uid));
+        common.services.pending.note(released.map(|(uid, record)| (*uid, record)));
     }
     let entries_max = index::entries_max(records.len());
-    let recovery = Recovery { disk: &disk, config: &config, life, store, siblings: &siblings, entries_max };
+    let recovery = Recovery { disk: &disk, config: &config, life, store, common: &common, entries_max };
     let recovered = with_manifest_commits(manifest.as_mut(), recover_all(&recovery, &edits, records)).await?;
-    siblings.add_recovered_logs(recovered.len());
+    common.add_recovered_logs(recovered.len());
     let mut report = OpenReport { took: took(&disk, started_ns), ..OpenReport::default() };
-    let cx = context(disk, config, queue, (store, life, edits, siblings), entries_max);
+    let cx = context(disk, config, queue, (store, life, edits, common), entries_max);
     let (reader, mut writer, mut segments) = (ShardReader::default(), Writer::new(&cx.config), Segments::default());
     let mut core = Core { logs: LogTable::new(), failures: Failures::default(), files: FileCache::default(), cx };
     let mut to_seal = Vec::new();
@@ -133,12 +133,12 @@ fn context<D: Disk>(
     disk: D,
     config: CheckedConfig,
     queue: Arc<Queue>,
-    (store, life, edits, siblings): (StoreId, Life, Edits, Arc<Siblings>),
+    (store, life, edits, common): (StoreId, Life, Edits, Arc<CommonState>),
     entries_max: usize,
 ) -> Context<D> {
     let (syncs, descriptors) = (Syncs::default(), Descriptors::new(disk.handles(), config.descriptors_of_a_shard()));
-    let (flushes, index_entries_max) = (siblings.flushes.join_as_shard(), entries_max.into());
-    let cache = BlockCache::new(config.block_cache_bytes() / config.shards, siblings.removal.scheduler.clone());
+    let (flushes, index_entries_max) = (common.flushes.join_as_shard(), entries_max.into());
+    let cache = BlockCache::new(config.block_cache_bytes() / config.shards, common.services.scheduler.clone());
     let read_limits = ReadLimits::new(descriptors.budget());
     Context::new(Env {
         disk,
@@ -147,7 +147,7 @@ fn context<D: Disk>(
         store,
         life,
         edits,
-        siblings,
+        common,
         syncs,
         descriptors,
         flushes,

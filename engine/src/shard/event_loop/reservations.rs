@@ -2,8 +2,8 @@
 //! yet, so the write can still be abandoned.
 
 use super::Shard;
-use crate::error::{AppendError, VerbError};
-use crate::log::Place;
+use crate::error::{AppendError, OperationError};
+use crate::log::AppendPosition;
 use crate::log::access::{ChangeNumber, Reservation};
 use crate::pending::pair;
 use crate::shard::protocol::{Class, Command, LogNumber, Operation, Reserved};
@@ -19,7 +19,7 @@ impl<D: Disk> Shard<D> {
     #[inline(never)]
     pub(super) fn apply_reservation(&mut self, command: Command) -> Option<Command> {
         let number = match command {
-            Command::Append { place: Place::Reserved(_), .. } => return Some(command),
+            Command::Append { place: AppendPosition::Reserved(_), .. } => return Some(command),
             Command::Append { log, .. } | Command::Operation { log, .. } => log,
             _ => return Some(command),
         };
@@ -37,7 +37,7 @@ impl<D: Disk> Shard<D> {
                 shared.note_refusal();
                 self.core.cx.ledger().reject(Some(ticket), batch.payload().len(), &AppendError::ShardGone);
             }
-            (_, Command::Operation { operation, .. }) => operation.refuse(VerbError::ShardGone),
+            (_, Command::Operation { operation, .. }) => operation.refuse(OperationError::ShardGone),
             _ => unreachable!("only appends and operations get here"),
         }
         None

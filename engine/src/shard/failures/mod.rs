@@ -3,12 +3,12 @@
 //! A failed flush may have dropped any write that the device had not made durable, so it fails every log with such
 //! writes, in all shards. Running out of space drops nothing. Journal frames and write-back are written again instead.
 
-use crate::error::{AppendError, Latch, OrphanError, SnapshotError, VerbError};
+use crate::error::{AppendError, Latch, OperationError, OrphanError, SnapshotError};
 use crate::manifest::ManifestError;
 use crate::shard::context::Context;
 use crate::shard::log_table::LogTable;
 use crate::shard::protocol::LogNumber;
-use strandline_disk::{DiskError, Errno, Position, Verb};
+use strandline_disk::{DiskError, Errno, OperationKind, Position};
 
 /// An error or result that may stand for a failed flush.
 pub trait FlushOutcome {
@@ -28,11 +28,11 @@ impl FlushOutcome for ManifestError {
     }
 }
 
-impl FlushOutcome for VerbError {
+impl FlushOutcome for OperationError {
     fn failed_flush(&self) -> Option<&DiskError> {
         match self {
-            VerbError::Manifest(error) => error.failed_flush(),
-            VerbError::Disk(error) => error.failed_flush(),
+            OperationError::Manifest(error) => error.failed_flush(),
+            OperationError::Disk(error) => error.failed_flush(),
             _ => None,
         }
     }
@@ -66,14 +66,14 @@ impl Failures {
     /// Acts on a failed flush of this shard, and tells the others.
     pub fn flush_failed<D>(&mut self, cx: &Context<D>, logs: &mut LogTable, source: &DiskError) {
         if !source.is_without_room() {
-            self.seen = cx.siblings.failures.note(source, self.seen);
+            self.seen = cx.common.failures.note(source, self.seen);
             fail_unsettled(cx, logs, source);
         }
     }
 
     /// Acts on flushes that failed on other threads.
     pub fn catch_up<D>(&mut self, cx: &Context<D>, logs: &mut LogTable) {
-        if let Some((seen, source)) = cx.siblings.failures.since(self.seen) {
+        if let Some((seen, source)) = cx.common.failures.since(self.seen) {
             self.seen = seen;
             fail_unsettled(cx, logs, &source);
         }
@@ -127,7 +127,7 @@ pub fn fail_appends<D>(cx: &Context<D>, logs: &mut LogTable, number: LogNumber) 
 pub fn as_disk_error(error: &ManifestError) -> DiskError {
     match error {
         ManifestError::Disk(source) | ManifestError::Latched(source) => source.clone(),
-        ManifestError::Full { .. } => DiskError::new(Verb::Write, "manifest", Errno::NOSPC),
-        ManifestError::Gone => DiskError::new(Verb::Write, "manifest", Errno::CANCELED),
+        ManifestError::Full { .. } => DiskError::new(OperationKind::Write, "manifest", Errno::NOSPC),
+        ManifestError::Gone => DiskError::new(OperationKind::Write, "manifest", Errno::CANCELED),
     }
 }

@@ -3,12 +3,12 @@
 mod handover;
 
 use crate::config::LogOptions;
-use crate::error::{AppendError, LogError, VerbError};
+use crate::error::{AppendError, LogError, OperationError};
 use crate::format::entry::Entry;
 use crate::format::manifest::Edit;
 use crate::id::{Epoch, LogId, Offset, RangeNumber, Seq, Topic};
 use crate::log::lineage::Origin;
-use crate::log::{Log, Meta, Shared};
+use crate::log::{Log, Meta, SharedLog};
 use crate::manifest::ManifestError;
 use crate::pending::Answer;
 use crate::policy::FORMAT_4_LEVEL;
@@ -45,7 +45,7 @@ pub struct LogTable {
     /// Consecutive creations, and the time of the last.
     streak: (u32, u64),
     /// Deleted logs, with the state that callers' handles keep alive.
-    deleted: VecDeque<(LogNumber, Weak<Shared>)>,
+    deleted: VecDeque<(LogNumber, Weak<SharedLog>)>,
     ready: VecDeque<LogNumber>,
     mailbox: Mailbox<Created>,
 }
@@ -96,8 +96,8 @@ impl LogTable {
         from.map(|(id, _)| id).take_while(|id| id.topic == topic).cloned().collect()
     }
 
-    pub fn find(&self, id: &LogId) -> Result<LogNumber, VerbError> {
-        self.numbers.get(id).copied().ok_or_else(|| VerbError::NoSuchLog { log: id.clone() })
+    pub fn find(&self, id: &LogId) -> Result<LogNumber, OperationError> {
+        self.numbers.get(id).copied().ok_or_else(|| OperationError::NoSuchLog { log: id.clone() })
     }
 
     pub fn insert(&mut self, log: Box<Log<Admitted>>) -> LogNumber {
@@ -155,13 +155,13 @@ impl LogTable {
             return Some(number);
         } else if let Some((_, waiting)) = self.creating.get_mut(&id) {
             waiting.push(answer);
-        } else if cx.siblings.reserve_log_slot(cx.config.logs_max) {
+        } else if cx.common.reserve_log_slot(cx.config.logs_max) {
             self.creating.insert(id.clone(), (options, vec![answer]));
             let mut edits = vec![Edit::LogCreated { log: id.clone() }];
             if options.begins_at > Offset(0) {
                 edits.push(Edit::StartOffset { log: id.clone(), start: options.begins_at, epoch: Epoch(0) });
             }
-            let level = cx.siblings.policies.as_ref().map_or(0, |policies| policies.read().levels.fields);
+            let level = cx.common.policies.as_ref().map_or(0, |policies| policies.read().levels.fields);
             let incarnation = (level >= FORMAT_4_LEVEL).then(|| NonZeroU64::MIN | cx.disk.random() as u64);
             let last = incarnation.map(|incarnation| Entry::Incarnation { log: id.clone(), id: incarnation });
             // Must be durable first: the edit of the log's first segment refers to it.
@@ -184,14 +184,14 @@ impl LogTable {
                 let options = self.creating.get(&id).map(|(options, _)| *options).unwrap_or_default();
                 let log = Log::new(id, Meta::new(options.begins_at, Epoch(0), None, None), Seq::new(0));
                 log.shared.lineage.begin(Origin { store: cx.store, life: cx.life, incarnation }, Epoch(0));
-                cx.siblings.log_changes.note(Some(&log.id.topic));
+                cx.common.log_changes.note(Some(&log.id.topic));
                 return Some(self.insert(Box::new(Log { options, ..log })));
             }
             Err(ManifestError::Disk(source) | ManifestError::Latched(source)) => LogError::Manifest(source),
             Err(ManifestError::Full { needed, room }) => LogError::ManifestFull { needed, room },
             Err(ManifestError::Gone) => LogError::ShardGone,
         };
-        cx.siblings.release_log_slot(&id.topic);
+        cx.common.release_log_slot(&id.topic);
         self.respond(&id, &Err(error));
         None
     }
@@ -221,7 +221,7 @@ impl LogTable {
     pub fn remove(&mut self, number: LogNumber) {
         let log = &mut self[number];
         // From here on only callers' handles hold the old shared state.
-        let shared = std::mem::replace(&mut log.shared, Arc::new(Shared::new(log.id.clone())));
+        let shared = std::mem::replace(&mut log.shared, Arc::new(SharedLog::new(log.id.clone())));
         log.shared.close();
         self.numbers.remove(&shared.id);
         self.deleted.push_back((number, Arc::downgrade(&shared)));

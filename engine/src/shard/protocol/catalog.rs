@@ -16,7 +16,7 @@ pub type OrphanAnswer<T> = Result<T, OrphanError>;
 
 /// The observed state of a directory. It is quarantined only if it still matches.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sighted {
+pub struct ObservedDirectory {
     /// Its contents.
     pub evidence: Evidence,
     /// Its ctime in Unix milliseconds.
@@ -31,9 +31,6 @@ pub enum QuarantineOutcome {
     /// The directory no longer exists.
     Absent,
 }
-
-// The name that earlier releases exported.
-pub use self::QuarantineOutcome as GivenUp;
 
 /// The source of [`crate::ListedSegments`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,20 +52,20 @@ pub struct HeldRecord {
 
 /// The result of deleting orphans whose quarantine has ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LetGo {
+pub struct PurgeReport {
     /// The orphans deleted.
     pub gone: Vec<Uid>,
     /// The orphans kept for a later attempt, with the reason.
     pub kept: Vec<(Uid, String)>,
 }
 
-pub enum OrphanAsked {
+pub enum OrphanRequest {
     Listed {
         answer: Answer<OrphanAnswer<Listed>>,
     },
     /// Quarantines directories.
-    GiveUp {
-        directories: Vec<(String, Sighted)>,
+    Quarantine {
+        directories: Vec<(String, ObservedDirectory)>,
         hold_until_ms: u64,
         answer: Answer<OrphanAnswer<Vec<OrphanAnswer<QuarantineOutcome>>>>,
     },
@@ -82,11 +79,11 @@ pub enum OrphanAsked {
         answer: Answer<OrphanAnswer<String>>,
     },
     /// Deletes those whose quarantine has ended.
-    LetGo {
+    Purge {
         uids: Vec<Uid>,
         /// The caller must have checked that the clock is trusted.
         now_ms: u64,
-        answer: Answer<OrphanAnswer<LetGo>>,
+        answer: Answer<OrphanAnswer<PurgeReport>>,
     },
 }
 
@@ -96,7 +93,7 @@ impl From<ManifestError> for OrphanError {
     }
 }
 
-/// A change for [`PolicyDesk::change`](crate::PolicyDesk::change).
+/// A change for [`PolicyAdmin::change`](crate::PolicyAdmin::change).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PolicyChange {
     /// Define a policy, fully replacing any of the same name.
@@ -147,7 +144,7 @@ pub struct Changed {
 /// The result of a policy change.
 pub type PolicyAnswer = Result<Changed, PolicyError>;
 
-pub struct PolicyAsked {
+pub struct PolicyRequest {
     pub change: PolicyChange,
     /// The requester, for the audit log.
     pub actor: String,
@@ -156,7 +153,7 @@ pub struct PolicyAsked {
 }
 
 /// A request to write an audit record.
-pub struct Noted {
+pub struct AuditRequest {
     /// The shard fills in the time.
     pub record: Box<AuditRecord>,
     pub answer: Answer<PolicyAnswer>,
@@ -166,7 +163,7 @@ pub struct Noted {
 pub type SnapshotAnswer = Result<(), SnapshotError>;
 
 /// A snapshot step, sent to the shard that owns the manifest.
-pub enum SnapshotAsked {
+pub enum SnapshotRequest {
     /// Creates the snapshot directory, which must not exist.
     Begin { name: Name, answer: Answer<SnapshotAnswer> },
     /// Writes the snapshot's manifest and then its marker.

@@ -1,7 +1,7 @@
 //! The commands that a shard accepts.
 
-use super::catalog::{Noted, OrphanAsked, PolicyAsked, SnapshotAsked};
-use super::operation::{LogInfo, Operation, Verdict};
+use super::catalog::{AuditRequest, OrphanRequest, PolicyRequest, SnapshotRequest};
+use super::operation::{LogInfo, Operation, OperationResult};
 use super::queue::Admitted;
 use super::read::{RawAnswer, SeekAnswer};
 use crate::batch::Batch;
@@ -12,7 +12,7 @@ use crate::format::manifest::ScrubCursor;
 use crate::id::{LogId, Offset, SegmentId, StoreId};
 use crate::log::access::{ChangeNumber, Reservation};
 use crate::log::acks::Ticket;
-use crate::log::{Level, Place, Receipt, Shared};
+use crate::log::{AppendPosition, Level, Receipt, SharedLog};
 use crate::manifest::state::State;
 use crate::pending::{Answer, Pending};
 use crate::segment::time::Time;
@@ -32,7 +32,7 @@ pub type DurableAnswer = Result<(), AppendError>;
 #[derive(Clone, Debug)]
 pub struct OpenedLog {
     pub number: LogNumber,
-    pub shared: Arc<Shared>,
+    pub shared: Arc<SharedLog>,
 }
 
 /// Orphan, policy, time, scrub, snapshot and audit commands go to the shard that owns the manifest.
@@ -45,13 +45,13 @@ pub enum Command {
     /// A timer for callers, which need no async runtime.
     Sleep {
         duration: std::time::Duration,
-        answer: Answer<Verdict<()>>,
+        answer: Answer<OperationResult<()>>,
     },
     Append {
         log: LogNumber,
         batch: Batch,
         level: Level,
-        place: Place,
+        place: AppendPosition,
         ticket: Ticket,
     },
     Read {
@@ -78,91 +78,91 @@ pub enum Command {
     Reserve {
         logs: Vec<(LogNumber, Reservation)>,
         change: ChangeNumber,
-        answer: Answer<Verdict<Vec<Reserved>>>,
+        answer: Answer<OperationResult<Vec<Reserved>>>,
     },
     /// Sets the roll age immediately, without waiting for earlier operations.
     SegmentMaxAge {
         log: LogId,
         age: Option<Duration>,
-        answer: Answer<Verdict<()>>,
+        answer: Answer<OperationResult<()>>,
         admitted: Admitted,
     },
     Inventory {
-        answer: Answer<Verdict<Vec<LogInfo>>>,
+        answer: Answer<OperationResult<Vec<LogInfo>>>,
         admitted: Admitted,
     },
     /// Lists those of `logs` that this shard has.
     InventoryOf {
         logs: Arc<[LogId]>,
-        answer: Answer<Verdict<Vec<LogInfo>>>,
+        answer: Answer<OperationResult<Vec<LogInfo>>>,
         admitted: Admitted,
     },
     /// The largest record timestamps that are known without I/O.
     Timestamps {
         logs: Arc<[LogId]>,
-        answer: Answer<Verdict<Timestamps>>,
+        answer: Answer<OperationResult<Timestamps>>,
         admitted: Admitted,
     },
     ListLogs {
         topic: Option<crate::id::Topic>,
-        answer: Answer<Verdict<Vec<LogId>>>,
+        answer: Answer<OperationResult<Vec<LogId>>>,
         admitted: Admitted,
     },
     /// Opens a log only if it exists.
     FindLog {
         log: LogId,
-        answer: Answer<Verdict<Option<OpenedLog>>>,
+        answer: Answer<OperationResult<Option<OpenedLog>>>,
         admitted: Admitted,
     },
     /// Checkpoints the manifest.
     Checkpoint {
-        answer: Answer<Verdict<()>>,
+        answer: Answer<OperationResult<()>>,
         admitted: Admitted,
     },
     /// Copies the manifest's state, and responds once all of that is durable.
     State {
         /// Copies only this log, the policies and the claim on the bucket.
         only: Option<LogId>,
-        answer: Answer<Verdict<(StoreId, State)>>,
+        answer: Answer<OperationResult<(StoreId, State)>>,
         admitted: Admitted,
     },
     /// Changes key files, and responds with how many. Any shard serves it.
     Keys {
         change: KeyChange,
-        answer: Answer<Verdict<u64>>,
+        answer: Answer<OperationResult<u64>>,
         admitted: Option<Admitted>,
     },
     /// Destroys the keys of a topic if it has no logs. It follows a deletion, so it needs no admission.
     DestroyKeys {
         topic: crate::id::Topic,
-        answer: Answer<Verdict<()>>,
+        answer: Answer<OperationResult<()>>,
     },
     /// Commits entries that no shard has to know of.
     Commit {
         entries: Vec<Entry>,
-        answer: Answer<Verdict<()>>,
+        answer: Answer<OperationResult<()>>,
         admitted: Admitted,
     },
     /// Deletes a directory that belongs to no known segment.
     DeleteDirectory {
         name: String,
-        answer: Answer<Verdict<()>>,
+        answer: Answer<OperationResult<()>>,
         admitted: Admitted,
     },
     Orphan {
-        asked: OrphanAsked,
+        asked: OrphanRequest,
         admitted: Admitted,
     },
-    Policy(PolicyAsked),
+    Policy(PolicyRequest),
     /// Persists a trusted wall time.
     SureTime {
         wall_ms: u64,
-        answer: Answer<Verdict<()>>,
+        answer: Answer<OperationResult<()>>,
         admitted: Admitted,
     },
     ScrubCursor {
         cursor: ScrubCursor,
-        answer: Answer<Verdict<()>>,
+        answer: Answer<OperationResult<()>>,
         admitted: Admitted,
     },
     /// Runs an operation on an existing log, by name.
@@ -172,10 +172,10 @@ pub enum Command {
         admitted: Admitted,
     },
     Snapshot {
-        asked: SnapshotAsked,
+        asked: SnapshotRequest,
         admitted: Admitted,
     },
-    Note(Noted),
+    Note(AuditRequest),
     Unpinned {
         log: LogNumber,
         admitted: Admitted,
@@ -206,7 +206,7 @@ pub enum Reserved {
     /// It would reject an append.
     Refused(AppendError),
     /// Earlier appends or operations are running. Retry once this resolves.
-    Draining(Pending<Verdict<u64>>),
+    Draining(Pending<OperationResult<u64>>),
 }
 
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 use super::command::LogNumber;
 use crate::config::LogOptions;
 use crate::id::LogId;
-use crate::log::Shared;
+use crate::log::SharedLog;
 use crate::log::pipeline::Losses;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub struct Survivor {
     pub number: LogNumber,
-    pub shared: Arc<Shared>,
+    pub shared: Arc<SharedLog>,
     pub options: LogOptions,
     pub losses: Losses,
 }
@@ -33,7 +33,7 @@ impl Handover {
             self.numbers += 1;
             Survivor {
                 number: LogNumber(self.numbers - 1),
-                shared: Arc::new(Shared::new(id.clone())),
+                shared: Arc::new(SharedLog::new(id.clone())),
                 options: LogOptions::default(),
                 losses: Losses::default(),
             }

@@ -2,9 +2,9 @@
 
 use super::model_support::{append, serve_all, take};
 use super::{Admitted, Class, Command, Queue, Refused};
-use super::{LogInfo, Verdict};
+use super::{LogInfo, OperationResult};
 use crate::config::Config;
-use crate::error::{AppendError, VerbError};
+use crate::error::{AppendError, OperationError};
 use crate::log::acks::Ledger;
 use crate::pending::{Pending, pair};
 use loom::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +12,7 @@ use loom::thread;
 use std::sync::Arc;
 use strandline_disk::Doorbell;
 
-type Response = Verdict<Vec<LogInfo>>;
+type Response = OperationResult<Vec<LogInfo>>;
 
 fn queue(outstanding_max: usize) -> Arc<Queue> {
     let config = Config { outstanding_max, ..Config::new("nowhere") }.check().expect("a configuration that works");
@@ -67,7 +67,7 @@ fn loom_a_command_that_races_with_shard_exit_gets_a_response() {
         let ending = queue.clone();
         let shard = thread::spawn(move || ending.abandon());
         let pending = request(&queue, queue.admit(Class::Control).expect("capacity"));
-        assert!(matches!(pending.wait(), Err(VerbError::ShardGone)));
+        assert!(matches!(pending.wait(), Err(OperationError::ShardGone)));
         shard.join().expect("the shard");
         assert_eq!(queue.outstanding(), (0, 0));
     });
@@ -107,7 +107,7 @@ fn loom_a_command_is_either_served_or_fails_with_shard_gone() {
             serving.abandon();
         });
         let pending = request(&queue, queue.admit(Class::Control).expect("capacity"));
-        assert!(matches!(pending.wait(), Ok(_) | Err(VerbError::ShardGone)));
+        assert!(matches!(pending.wait(), Ok(_) | Err(OperationError::ShardGone)));
         shard.join().expect("the shard");
         assert_eq!(queue.outstanding(), (0, 0));
     });
@@ -132,8 +132,8 @@ fn loom_nothing_is_admitted_after_an_observed_close() {
     });
 }
 
-fn admit_when_room(queue: &Arc<Queue>) -> Option<Admitted> {
-    loom::future::block_on(queue.admit_when_room(Class::Control))
+fn wait_for_admission(queue: &Arc<Queue>) -> Option<Admitted> {
+    loom::future::block_on(queue.wait_for_admission(Class::Control))
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn loom_a_waiter_is_admitted_when_capacity_is_released() {
         let queue = queue(1);
         let held = queue.admit(Class::Control).expect("capacity");
         let waiting = queue.clone();
-        let waiter = thread::spawn(move || assert!(admit_when_room(&waiting).is_some()));
+        let waiter = thread::spawn(move || assert!(wait_for_admission(&waiting).is_some()));
         drop(held);
         waiter.join().expect("the waiter");
     });
@@ -154,7 +154,7 @@ fn loom_a_close_wakes_a_waiter() {
         let queue = queue(1);
         let held = queue.admit(Class::Control).expect("capacity");
         let waiting = queue.clone();
-        let waiter = thread::spawn(move || assert!(admit_when_room(&waiting).is_none()));
+        let waiter = thread::spawn(move || assert!(wait_for_admission(&waiting).is_none()));
         queue.close();
         waiter.join().expect("the waiter");
         drop(held);
@@ -168,7 +168,7 @@ fn loom_each_release_wakes_a_different_waiter() {
         let held = queue.admit(Class::Control).expect("capacity");
         let waiters = [(); 2].map(|()| {
             let waiting = queue.clone();
-            thread::spawn(move || assert!(admit_when_room(&waiting).is_some()))
+            thread::spawn(move || assert!(wait_for_admission(&waiting).is_some()))
         });
         drop(held);
         for waiter in waiters {

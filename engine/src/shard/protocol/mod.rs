@@ -13,7 +13,7 @@ mod read;
 #[cfg(all(test, shuttle))]
 mod shuttle_models;
 
-pub use crate::log::Place;
+pub use crate::log::AppendPosition;
 pub use catalog::*;
 pub use command::*;
 pub use operation::*;

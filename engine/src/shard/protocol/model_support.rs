@@ -5,7 +5,7 @@ use crate::batch::{BatchBuilder, BatchLimits, Record};
 use crate::error::Overloaded;
 use crate::id::Offset;
 use crate::log::acks::Ledger;
-use crate::log::{Level, Place, Receipt};
+use crate::log::{AppendPosition, Level, Receipt};
 use crate::pending::Pending;
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 pub fn append(queue: &Queue, offset: u64) -> Result<Pending<AppendAnswer>, Overloaded> {
     let mut batch = BatchBuilder::new(BatchLimits { records_max: 1, bytes_max: 100 });
     batch.push(&Record::default()).expect("fits");
-    queue.append(LogNumber(offset as usize), batch.build().expect("a batch"), Level::Durable, Place::Next)
+    queue.append(LogNumber(offset as usize), batch.build().expect("a batch"), Level::Durable, AppendPosition::Next)
 }
 
 pub fn take(queue: &Queue, ledger: &mut Ledger) -> VecDeque<Command> {

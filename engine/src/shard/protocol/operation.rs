@@ -2,7 +2,7 @@
 
 use super::catalog::{OrphanAnswer, QuarantineOutcome};
 use crate::error::ReplicationError;
-use crate::error::{Latch, VerbError};
+use crate::error::{Latch, OperationError};
 use crate::id::{Cleaned, Epoch, Generation, LogId, Offset, SegmentId, Seq, Uid};
 use crate::log::shared::Bounds;
 use crate::manifest::state::LogRecord;
@@ -15,7 +15,7 @@ use serde::Serialize;
 use strandline_disk::{DiskError, Name, Position};
 
 /// The result of an administrative operation.
-pub type Verdict<T> = Result<T, VerbError>;
+pub type OperationResult<T> = Result<T, OperationError>;
 
 /// The result of sealing a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub struct Linked {
     pub record: LogRecord,
     pub end: Offset,
     /// The error that excluded later segments.
-    pub stopped_by: Option<VerbError>,
+    pub stopped_by: Option<OperationError>,
     /// Whether the active segment has further records.
     pub has_more: bool,
 }
@@ -55,7 +55,7 @@ pub struct Linked {
 impl Linked {
     /// Why records that predate the snapshot are missing, if any are.
     #[must_use]
-    pub fn lacks(&self, sealed: Verdict<Sealed>) -> Option<VerbError> {
+    pub fn lacks(&self, sealed: OperationResult<Sealed>) -> Option<OperationError> {
         self.stopped_by.clone().or_else(|| sealed.err().filter(|_| self.has_more))
     }
 }
@@ -232,22 +232,22 @@ pub struct Uploaded {
 pub enum Operation {
     Fence {
         until: Option<Offset>,
-        answer: Answer<Verdict<Offset>>,
+        answer: Answer<OperationResult<Offset>>,
     },
     Unfence {
-        answer: Answer<Verdict<()>>,
+        answer: Answer<OperationResult<()>>,
     },
     Seal {
         at: Option<Offset>,
-        answer: Answer<Verdict<Sealed>>,
+        answer: Answer<OperationResult<Sealed>>,
     },
     Truncate {
         end: Offset,
-        answer: Answer<Verdict<Truncated>>,
+        answer: Answer<OperationResult<Truncated>>,
     },
     Reset {
         start: Offset,
-        answer: Answer<Verdict<Truncated>>,
+        answer: Answer<OperationResult<Truncated>>,
     },
     Replica {
         change: ReplicaChange,
@@ -255,21 +255,21 @@ pub enum Operation {
     },
     Trim {
         start: Offset,
-        answer: Answer<Verdict<Offset>>,
+        answer: Answer<OperationResult<Offset>>,
     },
     /// A trim that respects pins, after which the oldest segment is rewritten without its trimmed batches.
     Shorten {
         start: Offset,
-        answer: Answer<Verdict<Offset>>,
+        answer: Answer<OperationResult<Offset>>,
     },
     DeleteSegment {
         seq: Seq,
         /// If set, the segment is kept unless it still ends here.
         end: Option<Offset>,
-        answer: Answer<Verdict<()>>,
+        answer: Answer<OperationResult<()>>,
     },
     /// Quarantines the oldest segment.
-    GiveUp {
+    Quarantine {
         seq: Seq,
         uid: Uid,
         hold_until_ms: u64,
@@ -277,70 +277,70 @@ pub enum Operation {
     },
     RestampSeal {
         seq: Seq,
-        answer: Answer<Verdict<Restamped>>,
+        answer: Answer<OperationResult<Restamped>>,
     },
     /// Persists the compaction checkpoint.
     KeepCleaned {
         cleaned: Cleaned,
-        answer: Answer<Verdict<()>>,
+        answer: Answer<OperationResult<()>>,
     },
     Delete {
-        answer: Answer<Verdict<()>>,
+        answer: Answer<OperationResult<()>>,
     },
     Stats {
-        answer: Answer<Verdict<LogInfo>>,
+        answer: Answer<OperationResult<LogInfo>>,
     },
     SegmentBytes {
-        answer: Answer<Verdict<u64>>,
+        answer: Answer<OperationResult<u64>>,
     },
     Verify {
         seq: Option<Seq>,
-        answer: Answer<Verdict<Verified>>,
+        answer: Answer<OperationResult<Verified>>,
     },
     /// Identifies a sealed segment's file for scrubbing.
     Target {
         seq: Seq,
-        answer: Answer<Verdict<Target>>,
+        answer: Answer<OperationResult<Target>>,
     },
     /// Identifies adjacent sealed segments' files for compaction.
     Group {
         seqs: Vec<Seq>,
         basis: Basis,
         /// `None` if a segment is missing or pinned, or the basis is stale.
-        answer: Answer<Verdict<Option<Group>>>,
+        answer: Answer<OperationResult<Option<Group>>>,
     },
     /// Replaces a group with its compacted file.
     Swap {
         group: Group,
         written: Box<Written>,
         /// `None` if the group has changed.
-        answer: Answer<Verdict<Option<Swapped>>>,
+        answer: Answer<OperationResult<Option<Swapped>>>,
     },
     Repair {
         seq: Seq,
         loss: Loss,
         predecessors: Box<crate::segment::salvage::Predecessors>,
-        answer: Answer<Verdict<Repaired>>,
+        answer: Answer<OperationResult<Repaired>>,
     },
     /// Hard-links the closed segments into a snapshot.
     Link {
         snapshot: Name,
-        answer: Answer<Verdict<Linked>>,
+        answer: Answer<OperationResult<Linked>>,
     },
     /// Releases local files, and responds with their number.
     Evict {
         segments: Vec<Uploaded>,
-        answer: Answer<Verdict<usize>>,
+        answer: Answer<OperationResult<usize>>,
     },
     RebuildIndex {
         seq: Seq,
-        answer: Answer<Verdict<()>>,
+        answer: Answer<OperationResult<()>>,
     },
 }
 
 impl Operation {
     /// Responds with `error`.
-    pub fn refuse(self, error: VerbError) {
+    pub fn refuse(self, error: OperationError) {
         match self {
             Operation::Fence { answer, .. } | Operation::Trim { answer, .. } | Operation::Shorten { answer, .. } => {
                 answer.give(Err(error))
@@ -350,7 +350,7 @@ impl Operation {
             | Operation::KeepCleaned { answer, .. }
             | Operation::Delete { answer }
             | Operation::RebuildIndex { answer, .. } => answer.give(Err(error)),
-            Operation::GiveUp { answer, .. } => answer.give(Err(error.into())),
+            Operation::Quarantine { answer, .. } => answer.give(Err(error.into())),
             Operation::RestampSeal { answer, .. } => answer.give(Err(error)),
             Operation::Seal { answer, .. } => answer.give(Err(error)),
             Operation::Replica { answer, .. } => answer.give(Err(error.into())),
@@ -373,7 +373,7 @@ impl Operation {
         match self {
             Operation::DeleteSegment { .. }
             | Operation::Shorten { .. }
-            | Operation::GiveUp { .. }
+            | Operation::Quarantine { .. }
             | Operation::RestampSeal { .. }
             | Operation::KeepCleaned { .. }
             | Operation::Group { .. }
@@ -409,7 +409,7 @@ impl Operation {
             self,
             Operation::Trim { .. }
                 | Operation::DeleteSegment { .. }
-                | Operation::GiveUp { .. }
+                | Operation::Quarantine { .. }
                 | Operation::KeepCleaned { .. }
                 | Operation::Evict { .. }
         )

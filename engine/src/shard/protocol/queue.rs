@@ -7,10 +7,10 @@ mod suspension;
 use super::command::{AppendAnswer, Command, LogNumber};
 use crate::batch::Batch;
 use crate::config::CheckedConfig;
-use crate::error::{AppendError, Overloaded, VerbError};
+use crate::error::{AppendError, OperationError, Overloaded};
 use crate::log::acks::{Issuer, Ledger, Waiters};
 use crate::log::payloads::{PayloadPool, TAKEN_BYTES};
-use crate::log::{Level, Place};
+use crate::log::{AppendPosition, Level};
 use crate::pending::{Answer, Pending, Unanswered, pair};
 use crate::sync::{self, AtomicBool, Mutex};
 use event_listener::{Event, EventListener, IntoNotification};
@@ -188,7 +188,7 @@ impl Submission<'_> {
         log: LogNumber,
         batch: Batch,
         level: Level,
-        place: Place,
+        place: AppendPosition,
     ) -> Result<Pending<AppendAnswer>, Overloaded> {
         let (Queue { limit, bytes_limit, .. }, inbox) = (self.queue, &mut *self.inbox);
         if self.queue.is_closed() {
@@ -200,7 +200,7 @@ impl Submission<'_> {
         let bytes = inbox.bytes + batch.payload().len();
         self.is_full |=
             inbox.appends >= *limit || (bytes > *bytes_limit && inbox.bytes + batch.plaintext_bytes() > *bytes_limit);
-        if self.is_full && !matches!(place, Place::Reserved(_)) {
+        if self.is_full && !matches!(place, AppendPosition::Reserved(_)) {
             return Err(Overloaded {
                 batch,
                 outstanding: inbox.appends,
@@ -292,7 +292,7 @@ impl Queue {
         log: LogNumber,
         batch: Batch,
         level: Level,
-        place: Place,
+        place: AppendPosition,
     ) -> Result<Pending<AppendAnswer>, Overloaded> {
         self.submit(|submission| submission.append(log, batch, level, place))
     }
@@ -304,7 +304,7 @@ impl Queue {
 
     /// Listens for released append capacity.
     #[must_use]
-    pub fn listen_for_room(&self) -> EventListener {
+    pub fn listen_for_capacity(&self) -> EventListener {
         self.appends_released.listen()
     }
 
@@ -345,7 +345,7 @@ impl Queue {
     }
 
     /// Waits for capacity for one request. `None` if the store is closed.
-    pub async fn admit_when_room(self: &Arc<Queue>, class: Class) -> Option<Admitted> {
+    pub async fn wait_for_admission(self: &Arc<Queue>, class: Class) -> Option<Admitted> {
         loop {
             let released = self.capacities.0[class as usize].released.listen(); // First, so that no release is missed.
             match self.admit(class) {
@@ -358,11 +358,11 @@ impl Queue {
     /// Like [`Queue::admit`], with the errors of an operation.
     ///
     /// # Errors
-    /// [`VerbError::Closed`], [`VerbError::Overloaded`].
-    pub fn room(self: &Arc<Queue>, class: Class) -> Result<Admitted, VerbError> {
+    /// [`OperationError::Closed`], [`OperationError::Overloaded`].
+    pub fn room(self: &Arc<Queue>, class: Class) -> Result<Admitted, OperationError> {
         self.admit(class).map_err(|refused| match refused {
-            Refused::Closed => VerbError::Closed,
-            Refused::Overloaded(outstanding) => VerbError::Overloaded { outstanding, limit: self.limit },
+            Refused::Closed => OperationError::Closed,
+            Refused::Overloaded(outstanding) => OperationError::Overloaded { outstanding, limit: self.limit },
         })
     }
 
@@ -370,8 +370,8 @@ impl Queue {
     pub fn request<T>(
         self: &Arc<Queue>,
         class: Class,
-        command: impl FnOnce(Answer<Result<T, VerbError>>, Admitted) -> Command,
-    ) -> Pending<Result<T, VerbError>> {
+        command: impl FnOnce(Answer<Result<T, OperationError>>, Admitted) -> Command,
+    ) -> Pending<Result<T, OperationError>> {
         let (answer, pending) = pair();
         match self.room(class) {
             Ok(admitted) => self.push(command(answer, admitted)),

@@ -4,7 +4,7 @@ use crate::batch::StoredBatch;
 use crate::encryption::{Decryptor, NotDecrypted};
 use crate::error::ReadError;
 use crate::id::{Offset, SegmentId, Seq};
-use crate::log::Shared;
+use crate::log::SharedLog;
 use crate::segment::cache::Extent;
 use std::sync::Arc;
 use strandline_disk::cooperate::{yield_if_due, yielding};
@@ -58,7 +58,7 @@ pub struct Unverified {
     /// Whether commits were running, to which verification should leave the CPU.
     is_paced: bool,
     /// Only in a store that has keys.
-    keys: Option<Box<(Decryptor, Arc<Shared>)>>,
+    keys: Option<Box<(Decryptor, Arc<SharedLog>)>>,
 }
 
 pub type RawAnswer = Result<Unverified, ReadError>;
@@ -102,7 +102,7 @@ impl Unverified {
     }
 
     #[must_use]
-    pub(crate) fn with_keys(self, keys: Decryptor, log: Arc<Shared>) -> Unverified {
+    pub(crate) fn with_keys(self, keys: Decryptor, log: Arc<SharedLog>) -> Unverified {
         Unverified { keys: Some(Box::new((keys, log))), ..self }
     }
 

@@ -3,7 +3,7 @@
 use super::model_support::{append, serve_all};
 use super::{AppendAnswer, Class, Command, Queue};
 use crate::config::Config;
-use crate::error::{AppendError, VerbError};
+use crate::error::{AppendError, OperationError};
 use crate::log::acks::Ledger;
 use crate::pending::{Pending, pair};
 use crate::sync;
@@ -45,7 +45,7 @@ fn schedules(model: impl Fn() + Send + Sync + 'static) {
 /// Like `Log::append_when_room`: listen, try, then sleep.
 async fn append_when_room(queue: &Queue, offset: u64) -> Pending<AppendAnswer> {
     loop {
-        let released = queue.listen_for_room();
+        let released = queue.listen_for_capacity();
         match append(queue, offset) {
             Ok(pending) => return pending,
             Err(_) => released.await,
@@ -70,10 +70,10 @@ fn call(shared: &Arc<ModelState>, caller: usize) -> usize {
             }
         }
     }
-    if let Some(admitted) = shuttle::future::block_on(shared.queue.admit_when_room(Class::Control)) {
+    if let Some(admitted) = shuttle::future::block_on(shared.queue.wait_for_admission(Class::Control)) {
         let (answer, pending) = pair();
         shared.queue.push(Command::Inventory { answer, admitted });
-        assert!(matches!(pending.wait(), Ok(_) | Err(VerbError::ShardGone)));
+        assert!(matches!(pending.wait(), Ok(_) | Err(OperationError::ShardGone)));
         responses += 1;
     }
     shared.left.fetch_sub(1, Ordering::SeqCst);

@@ -126,7 +126,7 @@ pub fn limits<D>(core: &Core<D>, number: LogNumber, offset: Offset) -> (u64, u64
         }
         _ => (
             core.cx.cache.read_ahead_bytes() as u64,
-            core.cx.siblings.removal.scheduler.read_ahead_bytes().max(AHEAD_BYTES_MAX),
+            core.cx.common.services.scheduler.read_ahead_bytes().max(AHEAD_BYTES_MAX),
         ),
     }
 }

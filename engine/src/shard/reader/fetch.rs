@@ -293,7 +293,7 @@ pub(super) async fn read_closed<D: Disk>(
         Err(ReadError::Disk { source, .. }) if !is_missing(&source) => Err(cannot_open(closed, source)),
         downloaded if remote::is_damaged(&downloaded) => local,
         downloaded => {
-            env.siblings.damaged_files.add(&closed.id);
+            env.common.damaged_files.add(&closed.id);
             downloaded
         }
     };

@@ -69,7 +69,7 @@ struct Discovered {
 struct Target {
     time: Time,
     from: Offset,
-    keys: (Decryptor, std::sync::Arc<crate::log::Shared>),
+    keys: (Decryptor, std::sync::Arc<crate::log::SharedLog>),
 }
 
 impl ShardReader {
@@ -100,7 +100,7 @@ impl ShardReader {
         let target = Target {
             time,
             from,
-            keys: (Decryptor::new(&env.siblings.removal.keyring, &log.id.topic), log.shared.clone()),
+            keys: (Decryptor::new(&env.common.services.keyring, &log.id.topic), log.shared.clone()),
         };
         let location = locate_time(log, time, from, seek.until);
         let Some((answer, admitted)) = remote::admit(log, &location, (seek.answer, seek.admitted)) else { return };
@@ -247,7 +247,7 @@ async fn search_copies<D: Disk>(
     let segment = copy.id.clone();
     let searched = Box::pin(search_closed(env, (copy, key), target, &mut Discovered::default(), admitted)).await?;
     if matches!(&local, Err(ReadError::Corrupt { .. })) || (local.is_ok() && !is_valid) {
-        env.siblings.damaged_files.add(&segment);
+        env.common.damaged_files.add(&segment);
     }
     Ok(searched)
 }

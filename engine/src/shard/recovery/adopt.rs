@@ -38,7 +38,7 @@ impl<D: Disk> Recovery<'_, D> {
     ) -> Result<Option<(Seq, SegmentRecord)>, DiskError> {
         let id = SegmentId { log: recovered.log.id.clone(), seq };
         let candidate = Candidate { id: id.clone(), record: &record, epoch: recovered.log.meta.epoch() };
-        let lost_end = self.siblings.replayed().durable_ends.get(&record.uid).copied();
+        let lost_end = self.common.replayed().durable_ends.get(&record.uid).copied();
         match self.scan_prepared(&candidate, is_last && lost_end.is_none() && self.suits(&record)).await {
             Ok(PreparedScan::Live(opening)) => {
                 recovered.edits.push(Edit::Live {
@@ -60,7 +60,7 @@ impl<D: Disk> Recovery<'_, D> {
             Err(error) => forget(recovered, &id, &record, error)?,
         }
         if !recovered.log.health.is_failed() {
-            self.siblings.removal.retained.forget_segment(record.uid);
+            self.common.services.retained.forget_segment(record.uid);
         }
         Ok(None)
     }

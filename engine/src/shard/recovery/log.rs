@@ -24,7 +24,7 @@ use crate::segment::source::SegmentSource;
 use crate::segment::time::Latest;
 use crate::segment::torn;
 use crate::segment::unopened::Unopened;
-use crate::shard::context::siblings::Siblings;
+use crate::shard::context::common::CommonState;
 use crate::shard::protocol::Admitted;
 use std::rc::Rc;
 use strandline_disk::{Disk, DiskError, Position};
@@ -45,7 +45,7 @@ pub struct Recovery<'a, D> {
     pub config: &'a CheckedConfig,
     pub life: Life,
     pub store: StoreId,
-    pub siblings: &'a Siblings,
+    pub common: &'a CommonState,
     /// The limit for each index.
     pub entries_max: usize,
 }
@@ -115,18 +115,18 @@ impl<D: Disk> Recovery<'_, D> {
 
     /// Fails if the journal has batches that could not be written to this segment.
     pub(super) fn check_replayed(&self, record: &SegmentRecord) -> Result<(), DiskError> {
-        self.siblings.replayed().failed.remove(&record.uid).map_or(Ok(()), Err)
+        self.common.replayed().failed.remove(&record.uid).map_or(Ok(()), Err)
     }
 
     /// A durable end from the journal bounds a scan just as a truncation does: anything missing below it is damage.
     fn known_end(&self, record: &SegmentRecord, of_log: &LogRecord) -> Option<Cut> {
         let durable =
-            self.siblings.replayed().durable_ends.remove(&record.uid).map(|end| Cut { end, epoch: of_log.epoch });
+            self.common.replayed().durable_ends.remove(&record.uid).map(|end| Cut { end, epoch: of_log.epoch });
         of_log.cut.into_iter().chain(durable).max_by_key(|cut| cut.end)
     }
 
     fn saved_index(&self, record: &SegmentRecord) -> Option<(SegmentIndex, Option<Position>)> {
-        let mut saved = self.siblings.replayed().indexes.remove(&record.uid)?;
+        let mut saved = self.common.replayed().indexes.remove(&record.uid)?;
         saved.index.set_entries_max(self.entries_max);
         Some((saved.index, saved.end))
     }
@@ -221,7 +221,7 @@ impl<D: Disk> Recovery<'_, D> {
 
     fn note_tier(&self, log: &Log<Admitted>, closed: &mut Closed, record: &SegmentRecord) {
         let Some(objects) = record.objects() else { return };
-        let copy = Evicted { cache: self.siblings.remote.clone(), term: objects.term };
+        let copy = Evicted { cache: self.common.remote.clone(), term: objects.term };
         if record.is_remote() {
             closed.evict(copy, record.tier.client_time_max_ms);
             log.shared.eviction.note_evicted(closed.end);

@@ -28,7 +28,7 @@ pub enum Reopened {
         /// Fences the segment and clears the log's clean state.
         edit: Edit,
         /// Messages for the operator.
-        sentences: Vec<String>,
+        messages: Vec<String>,
     },
 }
 
@@ -73,7 +73,7 @@ pub async fn reopen_segment<D: Disk>(
         let closed = Closed { fenced: true, loaded, known: None, ..closed.clone() };
         let mut report = OpenReport::default();
         let edit = fenced(&closed, idle.end_position, &mut report);
-        return Ok(Reopened::Damaged { closed: Box::new(closed), edit, sentences: report.damaged });
+        return Ok(Reopened::Damaged { closed: Box::new(closed), edit, messages: report.damaged });
     }
     // Nothing should follow the end. Clear anything that does, so that it is never mistaken for data.
     torn::discard(disk, &prepared, &found, life).await?;

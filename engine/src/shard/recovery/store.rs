@@ -17,17 +17,17 @@ use crate::removal::reclaim::evidence::Evidence;
 use crate::removal::reclaim::release;
 use crate::removal::reclaim::release::FileRelease;
 use crate::removal::reclaim::trash;
-use crate::removal::space::pressure::{MarksWanted, Stage};
+use crate::removal::space::pressure::{Stage, WatermarkConfig};
 use crate::removal::space::reserve;
-use crate::removal::workers::exchange::Exchange;
+use crate::removal::workers::exchange::StoreServices;
 use crate::removal::workers::relist;
 use crate::segment::checkpoint::{self, Saved};
 use crate::segment::index;
 use crate::segment::remote::RemoteCache;
 use crate::shard::context::clock::StoreClock;
+use crate::shard::context::common::CommonState;
 use crate::shard::context::flushes::Flushes;
-use crate::shard::context::lasting::Lasting;
-use crate::shard::context::siblings::Siblings;
+use crate::shard::context::reopen_state::ReopenState;
 use crate::{layout, manifest};
 use futures_util::stream;
 use futures_util::stream::{StreamExt, TryStreamExt};
@@ -56,7 +56,7 @@ pub struct Opened<D> {
     pub logs: Vec<(LogId, LogRecord)>,
     /// Released files that can be removed now.
     pub released: Vec<FileRelease>,
-    pub siblings: Arc<Siblings>,
+    pub common: Arc<CommonState>,
     pub report: OpenReport,
 }
 
@@ -65,7 +65,7 @@ pub struct Opened<D> {
 /// # Errors
 /// [`OpenError`].
 pub async fn open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<Opened<D>, OpenError> {
-    reopen_manifest(disk, config, &Lasting::new(config)).await
+    reopen_manifest(disk, config, &ReopenState::new(config)).await
 }
 
 /// Like [`open_manifest`], for a store that may have been open in this process.
@@ -75,14 +75,14 @@ pub async fn open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
 pub async fn reopen_manifest<D: Disk>(
     disk: &D,
     config: &CheckedConfig,
-    lasting: &Lasting,
+    reopen_state: &ReopenState,
 ) -> Result<Opened<D>, OpenError> {
     assert!(!sabotaged!(config, PanicOnOpen), "a deliberate panic");
-    match try_open_manifest(disk, config, lasting).await {
+    match try_open_manifest(disk, config, reopen_state).await {
         // Even an overwrite needs space if the file system copies on write.
         Err(OpenError::Disk(error)) if error.is_full() && reserve::release(disk).await == Ok(true) => {
             tracing::warn!(%error, "opening ran out of disk space; released the reserve");
-            try_open_manifest(disk, config, lasting).await
+            try_open_manifest(disk, config, reopen_state).await
         }
         opened => opened,
     }
@@ -91,19 +91,19 @@ pub async fn reopen_manifest<D: Disk>(
 async fn try_open_manifest<D: Disk>(
     disk: &D,
     config: &CheckedConfig,
-    lasting: &Lasting,
+    reopen_state: &ReopenState,
 ) -> Result<Opened<D>, OpenError> {
     // Anchor the clock first, since loading may take long.
     let opened_at = disk.now();
     let started_ns = opened_at.boot_ns;
-    let masters = super::keys::masters(config, &lasting.keyring)?;
-    let store = manifest::identity::identify_as(disk, config, &lasting.id).await?;
-    let key_files = super::keys::load(disk, masters, &lasting.keyring).await?;
+    let masters = super::keys::masters(config, &reopen_state.keyring)?;
+    let store = manifest::identity::identify_as(disk, config, &reopen_state.id).await?;
+    let key_files = super::keys::load(disk, masters, &reopen_state.keyring).await?;
     let name = Name::new(layout::MANIFEST_DIRECTORY).expect("a plain name");
     let directory = transfer::open_directory(disk, &disk.root(), &name).await?;
     let loaded = manifest::load::load(disk, &directory, store).await?;
     let mut manifest = loaded.manifest;
-    lasting.clock.adopt(&StoreClock::open(opened_at, manifest.state()));
+    reopen_state.clock.adopt(&StoreClock::open(opened_at, manifest.state()));
     let life = Life(manifest.state().life.0 + 1);
     let (mut strays, known) = strays(disk, &manifest)?;
     if known == 0 && !config.adopt_unknown {
@@ -116,15 +116,15 @@ async fn try_open_manifest<D: Disk>(
     strays.extend(trash.foreign);
     let spares = Spares::new(config.spare_bytes_max, config.spare_max_age(), pooled.spares, disk.now().boot_ns)
         .with_half_removed(pooled.half_removed);
-    manifest.set_scheduler(lasting.scheduler.clone());
-    manifest.publish_to(lasting.policies.clone());
-    let mut siblings = Siblings::new(spares, lasting).with_trash(trash.held, degraded);
-    siblings.flushes = Flushes::new(config.shards);
+    manifest.set_scheduler(reopen_state.scheduler.clone());
+    manifest.publish_to(reopen_state.policies.clone());
+    let mut common = CommonState::new(spares, reopen_state).with_trash(trash.held, degraded);
+    common.flushes = Flushes::new(config.shards);
     let url = manifest.state().remote.claim.as_ref().map_or("", |claim| &claim.url);
-    siblings.remote = Arc::new(RemoteCache::new(config.bucket().cloned(), url));
-    siblings.is_format_2 = (manifest.state().policies.levels.fields >= JOURNAL_LEVEL).into();
-    let siblings = Arc::new(siblings.with_scrub(manifest.state().scrub.clone()));
-    measure_free_space(disk, config, &siblings);
+    common.remote = Arc::new(RemoteCache::new(config.bucket().cloned(), url));
+    common.is_format_2 = (manifest.state().policies.levels.fields >= JOURNAL_LEVEL).into();
+    let common = Arc::new(common.with_scrub(manifest.state().scrub.clone()));
+    measure_free_space(disk, config, &common);
 
     // Durable before any write, so that no two incarnations share a number.
     let gone = trash.gone.into_iter().chain(replaced_files(manifest.state())).map(|uid| Edit::Gone { uid });
@@ -133,11 +133,11 @@ async fn try_open_manifest<D: Disk>(
     // After the commit above, so that what decides which entries apply is durable.
     let mut replayed =
         replay(disk, config, store, manifest.state()).await.map_err(|source| open_error(disk, config, source))?;
-    replayed
-        .warnings
-        .extend(super::keys::recover(disk, config, (&lasting.keyring, key_files), (store, manifest.state())).await?);
+    replayed.warnings.extend(
+        super::keys::recover(disk, config, (&reopen_state.keyring, key_files), (store, manifest.state())).await?,
+    );
     replayed.indexes = load_indexes(disk, config, manifest.state()).await;
-    let released = removable(disk, config, &siblings, manifest.state());
+    let released = removable(disk, config, &common, manifest.state());
     let logs = manifest.state().logs.iter().map(|(id, record)| (id.clone(), record.clone())).collect();
     let took = took(disk, started_ns);
     let warnings = loaded
@@ -149,13 +149,9 @@ async fn try_open_manifest<D: Disk>(
         .collect();
     let report =
         OpenReport { warnings, strays, took, damaged: std::mem::take(&mut replayed.damage), ..OpenReport::default() };
-    siblings.removal.retained.set(
-        std::mem::take(&mut replayed.kept),
-        replayed.failed.keys().copied(),
-        manifest.state(),
-    );
-    *siblings.replayed() = replayed;
-    Ok(Opened { manifest, store, life, logs, released, siblings, report })
+    common.services.retained.set(std::mem::take(&mut replayed.kept), replayed.failed.keys().copied(), manifest.state());
+    *common.replayed() = replayed;
+    Ok(Opened { manifest, store, life, logs, released, common, report })
 }
 
 /// The released files whose names belong to listed files by now.
@@ -165,12 +161,17 @@ fn replaced_files(state: &state::State) -> impl Iterator<Item = Uid> {
 }
 
 /// The released files that can be removed now.
-fn removable<D: Disk>(disk: &D, config: &CheckedConfig, siblings: &Siblings, state: &state::State) -> Vec<FileRelease> {
+fn removable<D: Disk>(
+    disk: &D,
+    config: &CheckedConfig,
+    common: &CommonState,
+    state: &state::State,
+) -> Vec<FileRelease> {
     let mut released = release::due(state, disk.now().wall_ms);
     // Only a sweep, which checks the clock, deletes quarantined orphans.
     released.retain(|file| !trash::is_held(&file.record));
     if let Some(host) = &config.host {
-        relist::relist(host, &siblings.removal, state, &mut released);
+        relist::relist(host, &common.services, state, &mut released);
     }
     released
 }
@@ -184,12 +185,12 @@ async fn load_indexes<D: Disk>(disk: &D, config: &CheckedConfig, state: &state::
 }
 
 /// Runs before any request, so that a full disk rejects even the first append.
-fn measure_free_space<D: Disk>(disk: &D, config: &CheckedConfig, siblings: &Siblings) {
-    let wanted = MarksWanted::of(config);
+fn measure_free_space<D: Disk>(disk: &D, config: &CheckedConfig, common: &CommonState) {
+    let wanted = WatermarkConfig::of(config);
     if wanted.is_off() {
         return;
     }
-    let Exchange { gauge, spares, .. } = &*siblings.removal;
+    let StoreServices { gauge, spares, .. } = &*common.services;
     match disk.space() {
         Ok(space) => {
             let found = gauge.read().after(space, wanted.marks(space.total), false);
@@ -231,7 +232,7 @@ pub async fn recover_all<D: Disk>(
         if let Some(durable) = durable {
             durable.await.map_err(refused)?;
         }
-        recovery.siblings.give(std::mem::take(&mut log.released));
+        recovery.common.give(std::mem::take(&mut log.released));
         done.push(log);
     }
     Ok(done)

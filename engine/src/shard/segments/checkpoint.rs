@@ -96,12 +96,12 @@ impl Checkpoints {
         let (env, name, is_paced) = (cx.env(), (shard_of(&log.id, cx.config.shards), self.slot), !cx.is_closing());
         cx.spawn(&self.mailbox, async move {
             if env.disk.space()?.free
-                < env.siblings.removal.gauge.read().marks.soft + 2 * records.len() as u64 + BYTES_MIN
+                < env.common.services.gauge.read().marks.soft + 2 * records.len() as u64 + BYTES_MIN
             {
                 return Ok(()); // Records need the space more.
             }
             let _permit = env.descriptors.reserve(2).await?;
-            checkpoint::write(&env.disk, is_paced.then_some(&env.siblings.removal.scheduler), name, records).await
+            checkpoint::write(&env.disk, is_paced.then_some(&env.common.services.scheduler), name, records).await
         });
     }
 }

@@ -22,7 +22,7 @@ use crate::shard::context::Env;
 use futures_util::future::join;
 use std::rc::Rc;
 use strandline_disk::{
-    Access, BLOCK, Directory, Disk, DiskError, Errno, File, OpenFile, Position, Verb, files, transfer,
+    Access, BLOCK, Directory, Disk, DiskError, Errno, File, OpenFile, OperationKind, Position, files, transfer,
 };
 
 /// Any log may take a spare file up to this size. Larger ones go to logs that will fill them.
@@ -92,8 +92,8 @@ impl<D: Disk> Creator<D> {
         }
         // The claim stops the directory being treated as an orphan before the manifest lists it.
         let ((header, file, written), _claim) = loop {
-            let claim = self.env.siblings.claim(vec![segment.clone()]);
-            let created = match (&claim, self.env.siblings.removal.pending.newest(&segment)) {
+            let claim = self.env.common.claim(vec![segment.clone()]);
+            let created = match (&claim, self.env.common.services.pending.newest(&segment)) {
                 (Ok(_), None) => self.create_file(&segment).await?,
                 _ => None, // A stray or a deleted log's directory is being removed under this name.
             };
@@ -132,12 +132,12 @@ impl<D: Disk> Creator<D> {
         // The segment's directory and file, and the pool's.
         let permit = self.env.descriptors.reserve(4).await?;
         // Sample free space even when reusing a spare, since other programs may fill the disk.
-        self.env.siblings.removal.note_use(false);
+        self.env.common.services.note_use(false);
         if self.size <= self.expected.max(SMALL_SPARE_BYTES)
             && let Some(file) = reuse::reuse(
                 &self.env.disk,
                 &self.env.config,
-                &self.env.siblings.removal.spares,
+                &self.env.common.services.spares,
                 &self.env.syncs,
                 &header,
             )
@@ -145,10 +145,15 @@ impl<D: Disk> Creator<D> {
         {
             return Ok(Some((header, file, true)));
         }
-        let removal = &self.env.siblings.removal;
-        if removal.gauge.stage() == Stage::Hard {
+        let services = &self.env.common.services;
+        if services.gauge.stage() == Stage::Hard {
             // Leave the remaining space for work that frees some.
-            return Err(DiskError::new(Verb::Allocate, layout::directory_name(segment).as_str(), Errno::NOSPC).into());
+            return Err(DiskError::new(
+                OperationKind::Allocate,
+                layout::directory_name(segment).as_str(),
+                Errno::NOSPC,
+            )
+            .into());
         }
         let Some(directory) = self.create_directory(segment).await? else { return Ok(None) };
         let file = self.allocate(segment, &directory).await?;
@@ -178,7 +183,7 @@ impl<D: Disk> Creator<D> {
         let error = match files::create(disk, directory, &name, allocation).await {
             Ok(file) if self.has_taken_too_much() => {
                 files::discard(disk, directory, &name, &file).await?;
-                DiskError::new(Verb::Allocate, name.as_str(), Errno::NOSPC)
+                DiskError::new(OperationKind::Allocate, name.as_str(), Errno::NOSPC)
             }
             Err(error) if error.is_full() => error,
             created => return created,
@@ -192,7 +197,7 @@ impl<D: Disk> Creator<D> {
     /// Whether free space was below the hard threshold before this allocation. The cached sample is up to a second old,
     /// and many rolls since could use up the space that compaction needs.
     fn has_taken_too_much(&self) -> bool {
-        let hard = self.env.siblings.removal.gauge.read().marks.hard;
+        let hard = self.env.common.services.gauge.read().marks.hard;
         hard > 0 && self.env.disk.space().is_ok_and(|space| space.free.saturating_add(self.allocation) < hard)
     }
 

@@ -17,7 +17,7 @@ use crate::segment::unopened::Unopened;
 use crate::shard::core::Core;
 use crate::shard::file_cache;
 use crate::shard::protocol::LogNumber;
-use strandline_disk::{BLOCK, Disk, DiskError, Errno, Verb, files};
+use strandline_disk::{BLOCK, Disk, DiskError, Errno, OperationKind, files};
 
 const SHARE_BYTES_MIN: u64 = 32 << 10;
 const RELEASE_INTERVAL_NS: u64 = 1_000_000_000;
@@ -75,12 +75,13 @@ impl Segments {
         let file = file_cache::open_active(&env, active);
         segments.set_growth(Growth::Running);
         let grow = async move {
-            let (file, removal) = (file.await?, &env.siblings.removal);
-            removal.note_use(false);
+            let (file, services) = (file.await?, &env.common.services);
+            services.note_use(false);
             // The gauge is up to a second old, and many files can grow in that time.
-            let (free, hard) = (env.disk.space().map_or(u64::MAX, |space| space.free), removal.gauge.read().marks.hard);
+            let (free, hard) =
+                (env.disk.space().map_or(u64::MAX, |space| space.free), services.gauge.read().marks.hard);
             if free < hard {
-                return Err(DiskError::new(Verb::Allocate, file.path().clone(), Errno::NOSPC));
+                return Err(DiskError::new(OperationKind::Allocate, file.path().clone(), Errno::NOSPC));
             }
             let wanted = (end + step.min(share_of(free - hard, logs))) / BLOCK as u64 * BLOCK as u64;
             let bytes = wanted.max(least_for(end)).max(allocated + BLOCK as u64).min(size);
@@ -92,7 +93,7 @@ impl Segments {
     /// Frees what logs have allocated far ahead of their data, if the disk is short of space.
     pub fn release_unused<D: Disk>(&mut self, core: &mut Core<D>) {
         let now_ns = core.cx.now().boot_ns;
-        if core.cx.siblings.removal.gauge.stage() == Stage::Calm
+        if core.cx.common.services.gauge.stage() == Stage::Calm
             || now_ns < self.release_after_ns
             || core.cx.is_closing()
         {
@@ -128,7 +129,7 @@ impl Segments {
                 if let Err(error) = release.await {
                     tracing::warn!(segment = %file.id, %error, "cannot free unused allocation");
                 }
-                env.siblings.removal.note_use(true);
+                env.common.services.note_use(true);
                 SegmentCompletion::Grown(file.uid, Ok(bytes))
             });
         }
@@ -147,7 +148,7 @@ impl Segments {
             (_, Ok(bytes)) => segments.set_allocated(uid, bytes),
             (Some(active), Err(error)) => {
                 tracing::warn!(segment = %active.id, %error, "cannot allocate more of the active segment");
-                core.cx.siblings.removal.note_use(error.is_full());
+                core.cx.common.services.note_use(error.is_full());
                 segments.set_growth(Growth::Failed(Box::new(error), core.cx.now().boot_ns));
             }
             (None, Err(_)) => {}

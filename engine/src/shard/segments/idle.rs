@@ -126,9 +126,9 @@ impl Segments {
                 active.index.set_entries_max(core.cx.index_entries_max.get());
                 segments.activate(*active);
             }
-            Some(Reopened::Damaged { closed, edit, sentences }) => {
+            Some(Reopened::Damaged { closed, edit, messages }) => {
                 segments.replace(*closed);
-                sentences.iter().for_each(|sentence| tracing::error!("{sentence}"));
+                messages.iter().for_each(|sentence| tracing::error!("{sentence}"));
                 self.record(core, number, edit);
             }
             None => {}

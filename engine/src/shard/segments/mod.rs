@@ -11,7 +11,7 @@ mod seal;
 mod shrink;
 mod size_limit;
 
-use crate::error::VerbError;
+use crate::error::OperationError;
 use crate::format::manifest::Edit;
 use crate::id::{Seq, Uid};
 use crate::manifest::ManifestError;
@@ -22,7 +22,7 @@ use crate::shard::core::Core;
 use crate::shard::failures::as_disk_error;
 use crate::shard::file_cache;
 use crate::shard::log_table::LogTable;
-use crate::shard::protocol::{LogNumber, Sealed, Verdict};
+use crate::shard::protocol::{LogNumber, OperationResult, Sealed};
 use crate::shard::recovery::reopen::Reopened;
 use create::PrepareError;
 use idle::{ReopenError, schedule_clean, schedule_mark};
@@ -49,7 +49,7 @@ pub enum SegmentCompletion {
     Reopened(Result<Option<Reopened>, ReopenError>),
     Sealed(Seq, Result<SealedAs, SealError>),
     /// The footer was moved and the manifest has the new size. The file is still to be truncated.
-    Shrunk(Shrink, Verdict<(File, u64)>),
+    Shrunk(Shrink, OperationResult<(File, u64)>),
     Truncated(Result<(), DiskError>),
     Released(Vec<ReleasedFile>, Result<(), ManifestError>),
     /// The manifest has released a prepared file.
@@ -57,7 +57,7 @@ pub enum SegmentCompletion {
 }
 
 /// A caller waiting for a seal, with the number of offsets truncated before it.
-type SealWaiter = (u64, Answer<Verdict<Sealed>>);
+type SealWaiter = (u64, Answer<OperationResult<Sealed>>);
 
 #[derive(Default)]
 pub struct Segments {
@@ -119,7 +119,7 @@ impl Segments {
             SegmentCompletion::Reopened(Err(error)) => return Some(idle::fail_reopen(core, number, error)),
             SegmentCompletion::Sealed(seq, result) => self.complete_seal(core, number, seq, result),
             SegmentCompletion::Shrunk(shrink, result) => self.complete_shrink(core, shrink, result),
-            SegmentCompletion::Truncated(result) => self.finish_shrink(core, result.map_err(VerbError::Disk)),
+            SegmentCompletion::Truncated(result) => self.finish_shrink(core, result.map_err(OperationError::Disk)),
             SegmentCompletion::Released(files, result) => self.complete_release(core, number, files, result),
             SegmentCompletion::Discarded(file) => release::remove_files(core, number, [file]),
         }

@@ -74,7 +74,7 @@ impl Segments {
             }
             Err(PrepareError::Disk(source)) => {
                 if source.is_full() {
-                    core.cx.siblings.removal.note_use(true);
+                    core.cx.common.services.note_use(true);
                 }
                 core.observe(&source);
                 Some(Unprepared::Disk(source))

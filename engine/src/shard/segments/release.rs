@@ -159,8 +159,8 @@ impl Segments {
         }
         // From now on, appends that lack space wait for these files.
         core.cx
-            .siblings
-            .removal
+            .common
+            .services
             .scheduler
             .backlog(Work::Removal, |backlog| backlog.note_progress(core.cx.now().boot_ns));
         self.release(core, number, files, edits);
@@ -243,11 +243,11 @@ pub fn remove_files<D: Disk>(core: &Core<D>, number: LogNumber, files: impl Into
         |ReleasedFile { seq, uid, generation, blocks, bytes, file, .. }| {
             let (segment, blocks) = (log.segment_id(seq), blocks.filter(|_| !log.segments.is_compacting(uid)));
             let record = ReleasedRecord { segment, generation, reason: ReleaseReason::Expired, hold_until_ms: 0 };
-            (Outgoing::new(FileRelease { uid, record, blocks, bytes }, &env.siblings.removal.pending), file)
+            (Outgoing::new(FileRelease { uid, record, blocks, bytes }, &env.common.services.pending), file)
         },
     );
     let outgoing = outgoing.collect();
-    core.cx.spawn_detached(async move { remove_when_unread(&env.disk, &env.siblings.removal.inbox, outgoing).await });
+    core.cx.spawn_detached(async move { remove_when_unread(&env.disk, &env.common.services.inbox, outgoing).await });
 }
 
 /// Queues each file for removal once its in-flight reads finish, so that none sees it shrunk or recycled. No new reads

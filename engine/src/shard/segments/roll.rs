@@ -2,7 +2,7 @@
 
 use super::{RETRY_NS, Segments, size_limit};
 use crate::config::sabotaged;
-use crate::error::{AppendError, VerbError};
+use crate::error::{AppendError, OperationError};
 use crate::format::batch::total_length;
 use crate::format::manifest::Edit;
 use crate::format::segment::{DATA_START, SegmentHeader, SegmentState};
@@ -15,7 +15,7 @@ use crate::segment::closed::{Closed, Loaded};
 use crate::shard::context::Context;
 use crate::shard::context::timers::Timer;
 use crate::shard::core::Core;
-use crate::shard::protocol::{Admitted, LogNumber, Verdict};
+use crate::shard::protocol::{Admitted, LogNumber, OperationResult};
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -186,11 +186,11 @@ pub(super) fn rejection<D>(cx: &Context<D>, log: LogId, source: DiskError) -> No
 }
 
 /// Overrides a log's roll age until the store is closed. `None` turns age rolls off.
-pub fn set_max_age<D: Disk>(core: &mut Core<D>, log: &LogId, age: Option<Duration>) -> Verdict<()> {
+pub fn set_max_age<D: Disk>(core: &mut Core<D>, log: &LogId, age: Option<Duration>) -> OperationResult<()> {
     let number = core.logs.find(log)?;
     if let Some(age) = age.filter(|age| age.as_millis() < SEGMENT_MAX_AGE_MS_MIN.into()) {
         let (log, age_ms, floor_ms) = (log.clone(), age.as_millis() as u64, SEGMENT_MAX_AGE_MS_MIN);
-        return Err(VerbError::SegmentMaxAgeTooShort { log, age_ms, floor_ms });
+        return Err(OperationError::SegmentMaxAgeTooShort { log, age_ms, floor_ms });
     }
     core.logs[number].options.segment_max_age = Some(age);
     reschedule_age_check(core, number);
@@ -218,7 +218,7 @@ pub fn schedule_age_check<D: Disk>(core: &mut Core<D>, number: LogNumber) {
     let (Some(age), Some(at_ms)) = (roll_age(cx, log), opened_at_ms(log)) else { return };
     let left = age.saturating_sub(Duration::from_millis(cx.now().wall_ms.saturating_sub(at_ms)));
     let soonest =
-        if cx.siblings.clock.believes(cx.now()) && !log.health.is_failed() { AGE_CHECK_MIN } else { AGE_CHECK_MAX };
+        if cx.common.clock.believes(cx.now()) && !log.health.is_failed() { AGE_CHECK_MIN } else { AGE_CHECK_MAX };
     cx.set_timer(number, Timer::Age, left.clamp(soonest, AGE_CHECK_MAX));
 }
 
@@ -232,13 +232,11 @@ fn is_old<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, opened_at_ms: u64) -> b
     let age_ms = u128::from(cx.now().wall_ms.saturating_sub(opened_at_ms));
     let has_reached = |max: Option<Duration>| max.is_some_and(|max| age_ms >= max.as_millis());
     // The first test keeps the policy lookup off the append path.
-    has_reached(log.segment_max_age(&cx.config))
-        && has_reached(roll_age(cx, log))
-        && cx.siblings.clock.believes(cx.now())
+    has_reached(log.segment_max_age(&cx.config)) && has_reached(roll_age(cx, log)) && cx.common.clock.believes(cx.now())
 }
 
 fn roll_age<D: Disk>(cx: &Context<D>, log: &Log<Admitted>) -> Option<Duration> {
-    let policies = || cx.siblings.policies.as_ref().map(|policies| policies.read()).unwrap_or_default();
+    let policies = || cx.common.policies.as_ref().map(|policies| policies.read()).unwrap_or_default();
     let initial = || policies().initial_roll_age(&log.id.topic, cx.config.segment_max_age?);
     log.options.segment_max_age.unwrap_or_else(initial)
 }

@@ -5,7 +5,7 @@
 
 use super::shrink::Shrink;
 use super::{BACKGROUND_RETRY, SegmentCompletion, Segments};
-use crate::error::VerbError;
+use crate::error::OperationError;
 use crate::id::{SegmentId, Seq};
 use crate::layout;
 use crate::manifest::ManifestError;
@@ -18,9 +18,9 @@ use crate::shard::context::timers::Timer;
 use crate::shard::core::Core;
 use crate::shard::failures::as_disk_error;
 use crate::shard::file_cache;
-use crate::shard::protocol::{LogNumber, Sealed, Verdict};
+use crate::shard::protocol::{LogNumber, OperationResult, Sealed};
 use std::collections::BTreeSet;
-use strandline_disk::{Disk, DiskError, Errno, OpenFile, Position, Verb};
+use strandline_disk::{Disk, DiskError, Errno, OpenFile, OperationKind, Position};
 
 pub enum SealError {
     Read(DiskError),
@@ -38,10 +38,10 @@ impl SealError {
         }
     }
 
-    fn to_response(&self, segment: &SegmentId) -> VerbError {
+    fn to_response(&self, segment: &SegmentId) -> OperationError {
         match self {
             SealError::Read(source) | SealError::Write(source) => source.clone().into(),
-            SealError::Corrupt(position) => VerbError::Damaged { segment: segment.clone(), position: *position },
+            SealError::Corrupt(position) => OperationError::Damaged { segment: segment.clone(), position: *position },
             SealError::Manifest(error) => error.clone().into(),
         }
     }
@@ -49,7 +49,9 @@ impl SealError {
     pub(super) fn to_disk_error(&self, segment: &SegmentId) -> DiskError {
         match self {
             SealError::Read(source) | SealError::Write(source) => source.clone(),
-            SealError::Corrupt(_) => DiskError::new(Verb::Read, layout::directory_name(segment).as_str(), Errno::IO),
+            SealError::Corrupt(_) => {
+                DiskError::new(OperationKind::Read, layout::directory_name(segment).as_str(), Errno::IO)
+            }
             SealError::Manifest(error) => as_disk_error(error),
         }
     }
@@ -70,7 +72,7 @@ impl Segments {
         core: &mut Core<D>,
         number: LogNumber,
         dropped: u64,
-        answer: Answer<Verdict<Sealed>>,
+        answer: Answer<OperationResult<Sealed>>,
     ) {
         let log = &core.logs[number];
         let seq = match (log.segments.active(), log.segments.closed().back()) {
@@ -152,7 +154,7 @@ impl Segments {
     }
 
     /// Why a segment's last seal failed.
-    pub fn seal_error(&self, number: LogNumber, segment: &SegmentId) -> Option<VerbError> {
+    pub fn seal_error(&self, number: LogNumber, segment: &SegmentId) -> Option<OperationError> {
         self.failed_seals.get(&(number, segment.seq)).map(|error| error.to_response(segment))
     }
 

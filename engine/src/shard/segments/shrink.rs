@@ -1,7 +1,7 @@
 //! Frees the unused space of segments that were sealed far from full, one at a time.
 
 use super::{BACKGROUND_RETRY, SegmentCompletion, Segments};
-use crate::error::VerbError;
+use crate::error::OperationError;
 use crate::format::manifest::Edit;
 use crate::id::Seq;
 use crate::segment::closed::Closed;
@@ -10,7 +10,7 @@ use crate::segment::{index, seal};
 use crate::shard::context::Env;
 use crate::shard::context::timers::Timer;
 use crate::shard::core::Core;
-use crate::shard::protocol::{LogNumber, Verdict};
+use crate::shard::protocol::{LogNumber, OperationResult};
 use strandline_disk::{Disk, File, files};
 
 #[derive(Clone, Copy)]
@@ -57,7 +57,7 @@ impl Segments {
         &mut self,
         core: &mut Core<D>,
         shrink: Shrink,
-        result: Verdict<(File, u64)>,
+        result: OperationResult<(File, u64)>,
     ) {
         let Shrink { number, seq, size } = shrink;
         match result {
@@ -71,7 +71,7 @@ impl Segments {
                 });
             }
             // Not retried if an operation would have to wait for it.
-            Err(error @ VerbError::TooManyOpen { .. }) if !core.logs[number].gate.has_waiting() => {
+            Err(error @ OperationError::TooManyOpen { .. }) if !core.logs[number].gate.has_waiting() => {
                 tracing::warn!(%error, "cannot shrink segment; will retry");
                 self.shrink_queue.push_back(shrink);
                 self.stop_shrinking(core);
@@ -81,7 +81,7 @@ impl Segments {
         }
     }
 
-    pub(super) fn finish_shrink<D: Disk>(&mut self, core: &mut Core<D>, result: Verdict<()>) {
+    pub(super) fn finish_shrink<D: Disk>(&mut self, core: &mut Core<D>, result: OperationResult<()>) {
         core.observe(&result.inspect_err(|error| tracing::warn!(%error, "cannot shrink segment")));
         self.stop_shrinking(core);
         self.shrink_next(core);
@@ -96,7 +96,7 @@ impl Segments {
 }
 
 /// Makes the segment valid at `size`. Returns its file and its allocated size.
-async fn move_footer<D: Disk>(env: &Env<D>, closed: &Closed, size: u64) -> Verdict<(File, u64)> {
+async fn move_footer<D: Disk>(env: &Env<D>, closed: &Closed, size: u64) -> OperationResult<(File, u64)> {
     let permit = env.descriptors.reserve(2).await?;
     let file = open_to_truncate(&env.disk, &closed.id, closed.generation, closed.uid).await?;
     drop(permit);

@@ -20,15 +20,15 @@ const LOOKUP_BYTES: u64 = 256 << 10;
 
 /// The log's `max_bytes`, if the application has enabled `follows_max_bytes`.
 fn max_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<u64> {
-    let defaults = *cx.siblings.enforcement.defaults();
-    cx.siblings.policies.as_ref().filter(|_| defaults.follows_max_bytes)?.read().max_bytes(&log.id.topic, defaults)
+    let defaults = *cx.common.enforcement.defaults();
+    cx.common.policies.as_ref().filter(|_| defaults.follows_max_bytes)?.read().max_bytes(&log.id.topic, defaults)
 }
 
 /// The same for its local size limit.
 fn local_max_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<u64> {
-    let defaults = *cx.siblings.enforcement.defaults();
+    let defaults = *cx.common.enforcement.defaults();
     let policies =
-        cx.siblings.policies.as_ref().filter(|_| defaults.follows_max_bytes && cx.config.bucket().is_some())?;
+        cx.common.policies.as_ref().filter(|_| defaults.follows_max_bytes && cx.config.bucket().is_some())?;
     Some(policies.read().tiering(&log.id.topic, defaults)).filter(|tiering| tiering.is_enabled)?.local_max_bytes
 }
 
@@ -50,7 +50,7 @@ fn roll_bytes<D>(cx: &Context<D>, log: &Log<Admitted>, length: usize) -> u64 {
 
 /// The segment size, if `follows_max_bytes` applies it to the active segment too.
 fn size_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> u64 {
-    if cx.siblings.enforcement.defaults().follows_max_bytes { log.next_segment_bytes(&cx.config) } else { u64::MAX }
+    if cx.common.enforcement.defaults().follows_max_bytes { log.next_segment_bytes(&cx.config) } else { u64::MAX }
 }
 
 /// The log's segment size, or twice that if only encryption keeps its next batch from fitting.
@@ -83,7 +83,7 @@ pub fn next_segment_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> u64 {
 /// Whether the active segment must roll before it takes `length` more bytes. Updates its roll size.
 #[inline]
 pub fn is_reached<D>(cx: &Context<D>, log: &mut Log<Admitted>, length: usize) -> bool {
-    let changes = cx.siblings.policies.as_ref().map_or(0, |policies| policies.changes());
+    let changes = cx.common.policies.as_ref().map_or(0, |policies| policies.changes());
     let Some(active) = log.segments.active() else { return false };
     let end = active.staged_end().plus(length);
     if end <= active.next_size_check && active.policy_changes == changes {
@@ -117,17 +117,17 @@ pub fn note_seal<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, sealed_bytes: u6
     let closed = log.segments.closed().iter().map(|closed| closed.logical_bytes);
     let bytes = closed.chain(log.segments.active().map(|active| active.logical_bytes()));
     if max_bytes(cx, log).is_some_and(|most| bytes.sum::<u64>() > most) {
-        cx.siblings.enforcement.overruns.fetch_add(1, Ordering::Relaxed);
+        cx.common.enforcement.overruns.fetch_add(1, Ordering::Relaxed);
     }
-    let policies = cx.siblings.policies.as_ref();
+    let policies = cx.common.policies.as_ref();
     let is_compacted = policies.is_some_and(|policies| policies.read().cleanup(&log.id.topic).compacts());
-    cx.siblings.removal.scheduler.note_seal(sealed_bytes, NAME_BYTES, is_compacted, cx.now().boot_ns);
-    let defaults = *cx.siblings.enforcement.defaults();
+    cx.common.services.scheduler.note_seal(sealed_bytes, NAME_BYTES, is_compacted, cx.now().boot_ns);
+    let defaults = *cx.common.enforcement.defaults();
     let tiering = policies.map(|policies| policies.read().tiering(&log.id.topic, defaults));
     if tiering
         .is_some_and(|tiering| tiering.is_enabled && tiering.local_max_bytes.or(tiering.local_max_age_ms).is_some())
     {
-        cx.siblings.removal.scheduler.note_awaited_upload(sealed_bytes, cx.now().boot_ns);
+        cx.common.services.scheduler.note_awaited_upload(sealed_bytes, cx.now().boot_ns);
     }
-    cx.siblings.removal.scheduler.note_overhead(file_bytes.saturating_sub(sealed_bytes.max(NAME_BYTES)));
+    cx.common.services.scheduler.note_overhead(file_bytes.saturating_sub(sealed_bytes.max(NAME_BYTES)));
 }

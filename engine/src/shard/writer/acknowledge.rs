@@ -63,7 +63,7 @@ impl Acknowledged {
 impl Writer {
     /// A commit `is_whole` if it includes both its write and its flush.
     fn note_commit<D: Disk>(&mut self, core: &Core<D>, started_ns: u64, is_whole: bool) {
-        core.cx.siblings.removal.scheduler.note_commit(&mut self.observer, started_ns, core.cx.now().boot_ns);
+        core.cx.common.services.scheduler.note_commit(&mut self.observer, started_ns, core.cx.now().boot_ns);
         if let Some(ns) = core.cx.now().boot_ns.checked_sub(started_ns).filter(|_| is_whole) {
             self.meter.traffic.note_commit(ns);
             self.gatherer.note_commit(ns);
@@ -127,7 +127,7 @@ impl Writer {
         if let (Err(source), Some(active)) = (result, log.segments.active()) {
             tracing::error!(segment = %active.id, position = %at, error = %source, "write failed; the log rejects appends");
             if source.is_full() {
-                core.cx.siblings.removal.note_use(true);
+                core.cx.common.services.note_use(true);
             }
             log.health.fail(
                 Latch { segment: active.id.clone(), position: at, source: source.clone() },

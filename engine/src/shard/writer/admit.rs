@@ -7,7 +7,7 @@ use crate::error::AppendError;
 use crate::format::batch::HEADER_BYTES;
 use crate::log::acks::Ticket;
 use crate::log::payloads::PREFETCH_BYTES;
-use crate::log::{Level, Log, Place, Queued, Waiting};
+use crate::log::{AppendPosition, Level, Log, Queued, Waiting};
 use crate::removal::space::pressure::Stage;
 use crate::scheduler::observer::Arrival;
 use crate::shard::context::Context;
@@ -23,14 +23,14 @@ impl Writer {
         core: &mut Core<D>,
         number: LogNumber,
         batch: Batch,
-        (level, place): (Level, Place),
+        (level, place): (Level, AppendPosition),
         ticket: Ticket,
     ) {
         if core.logs[number].health.is_resumable() {
             self.try_resume(core, number);
         }
         let (log, now) = (&mut core.logs[number], core.cx.now());
-        let awaits_space = core.cx.siblings.removal.gauge.stage() == Stage::Hard;
+        let awaits_space = core.cx.common.services.gauge.stage() == Stage::Hard;
         if let Some(error) = rejection(&core.cx, log, place, batch.span, awaits_space) {
             if !matches!(error, AppendError::Overtaking { .. }) {
                 log.shared.note_refusal();
@@ -97,14 +97,14 @@ fn prefetch_for_staging(log: &Log<Admitted>, payload: &[u8]) {
 
 /// Why the log would reject an ordinary append now.
 pub fn refusal<D: Disk>(cx: &Context<D>, log: &Log<Admitted>) -> Option<AppendError> {
-    rejection(cx, log, Place::Next, 1, cx.siblings.removal.gauge.stage() == Stage::Hard)
+    rejection(cx, log, AppendPosition::Next, 1, cx.common.services.gauge.stage() == Stage::Hard)
 }
 
 #[inline]
 fn rejection<D: Disk>(
     cx: &Context<D>,
     log: &Log<Admitted>,
-    place: Place,
+    place: AppendPosition,
     records: u32,
     lacks_space: bool,
 ) -> Option<AppendError> {
@@ -120,18 +120,19 @@ fn rejection<D: Disk>(
         _ if log.gate.has_truncation() => AppendError::Truncating { log: id() },
         (_, Some(until)) if !passes_fence(until) => AppendError::Fenced { log: id(), until },
         (
-            Place::At(expected)
-            | Place::Reserved(expected)
-            | Place::Expected(expected)
-            | Place::AtBehind(expected, _)
-            | Place::ExpectedBehind(expected, _),
+            AppendPosition::At(expected)
+            | AppendPosition::Reserved(expected)
+            | AppendPosition::Expected(expected)
+            | AppendPosition::AtBehind(expected, _)
+            | AppendPosition::ExpectedBehind(expected, _),
             _,
         ) if expected != end => AppendError::OutOfSync { log: id(), expected, end },
-        (Place::Behind(refusals) | Place::AtBehind(_, refusals) | Place::ExpectedBehind(_, refusals), _)
-            if refusals != log.shared.refusals() =>
-        {
-            AppendError::Overtaking { log: id() }
-        }
+        (
+            AppendPosition::Behind(refusals)
+            | AppendPosition::AtBehind(_, refusals)
+            | AppendPosition::ExpectedBehind(_, refusals),
+            _,
+        ) if refusals != log.shared.refusals() => AppendError::Overtaking { log: id() },
         _ if lacks_space && !throttle::expects_space(cx) => throttle::almost_full(cx, log),
         _ => return None,
     })

@@ -59,7 +59,7 @@ impl Meter {
             segment_waits: segment_waits - last.segment_waits,
             ..std::mem::take(&mut self.traffic)
         };
-        let shard = *self.shard.get_or_insert_with(|| cx.siblings.routing.join());
-        cx.siblings.routing.report(shard, &traffic, cx.config.write_route(), now_ns)
+        let shard = *self.shard.get_or_insert_with(|| cx.common.routing.join());
+        cx.common.routing.report(shard, &traffic, cx.config.write_route(), now_ns)
     }
 }

@@ -133,7 +133,7 @@ impl Writer {
 
     /// Records how long the commands that were just taken have waited in the queue.
     pub fn note_arrival<D: Disk>(&mut self, cx: &Context<D>, waited_ns: u64) {
-        self.arrival = cx.siblings.removal.scheduler.arrival(cx.now().boot_ns.saturating_sub(waited_ns));
+        self.arrival = cx.common.services.scheduler.arrival(cx.now().boot_ns.saturating_sub(waited_ns));
     }
 
     /// Precedes the appends of each turn.

@@ -39,7 +39,7 @@ impl Writer {
         let is_busy =
             log.gate.is_exclusive() || log.gate.has_background_tasks() || log.appends.has_io() || core.cx.is_closing();
         let Some(active) =
-            log.segments.active().filter(|_| !is_busy && env.siblings.removal.gauge.stage() < Stage::Hard)
+            log.segments.active().filter(|_| !is_busy && env.common.services.gauge.stage() < Stage::Hard)
         else {
             return;
         };

@@ -30,7 +30,7 @@ impl Throttle {
         if self.unreported < REPORT_BYTES && !self.is_limited {
             return now_ns;
         }
-        let start_ns = cx.siblings.removal.scheduler.admit_appends(std::mem::take(&mut self.unreported) as u64, now_ns);
+        let start_ns = cx.common.services.scheduler.admit_appends(std::mem::take(&mut self.unreported) as u64, now_ns);
         self.is_limited = start_ns.is_some();
         start_ns.unwrap_or(now_ns)
     }
@@ -42,7 +42,7 @@ pub fn holds<D: Disk>(core: &mut Core<D>, number: LogNumber) -> bool {
     let log = &core.logs[number];
     let Some(first) = log.appends.queued().front() else { return false };
     let now_ns = core.cx.now().boot_ns;
-    if first.awaits_space && core.cx.siblings.removal.gauge.stage() == Stage::Hard {
+    if first.awaits_space && core.cx.common.services.gauge.stage() == Stage::Hard {
         let error = almost_full(&core.cx, log);
         wait_for_space(core, number, &error);
         return true;
@@ -50,7 +50,7 @@ pub fn holds<D: Disk>(core: &mut Core<D>, number: LogNumber) -> bool {
     if first.start_ns <= now_ns || core.cx.is_closing() {
         return false;
     }
-    let Some(limit) = core.cx.siblings.removal.scheduler.append_limit(now_ns) else { return false };
+    let Some(limit) = core.cx.common.services.scheduler.append_limit(now_ns) else { return false };
     let delay = Duration::from_nanos(first.start_ns - now_ns);
     // An operation behind it may be the very work that has to catch up. Such appends run ahead, by a full queue at most.
     if log.gate.has_waiting() && delay.as_secs_f64() * (limit as f64) < core.cx.config.outstanding_bytes_max as f64 {
@@ -71,20 +71,20 @@ pub fn wait_for_space<D: Disk>(core: &mut Core<D>, number: LogNumber, error: &Ap
 
 /// Whether space is about to be freed. Asks for a retention pass if one could free some.
 pub fn expects_space<D: Disk>(cx: &Context<D>) -> bool {
-    let removal = &cx.siblings.removal;
+    let services = &cx.common.services;
     let now_ns = cx.now().boot_ns;
-    if cx.is_closing() || removal.inbox.is_closed() {
+    if cx.is_closing() || services.inbox.is_closed() {
         return false;
     }
-    removal.scheduler.sweeps.request_space(now_ns)
-        || removal.is_freeing_space(Work::Expiry, now_ns)
-        || removal.is_freeing_space(Work::Upload, now_ns)
-        || removal.spares.count_to_remove() > 0
-        || removal.is_freeing_space(Work::Removal, now_ns)
-        || removal.release_spares()
+    services.scheduler.sweeps.request_space(now_ns)
+        || services.is_freeing_space(Work::Expiry, now_ns)
+        || services.is_freeing_space(Work::Upload, now_ns)
+        || services.spares.count_to_remove() > 0
+        || services.is_freeing_space(Work::Removal, now_ns)
+        || services.release_spares()
 }
 
 pub fn almost_full<D>(cx: &Context<D>, log: &Log<Admitted>) -> AppendError {
-    let Pressure { free, marks, .. } = cx.siblings.removal.gauge.read();
+    let Pressure { free, marks, .. } = cx.common.services.gauge.read();
     AppendError::DiskAlmostFull { log: log.id.clone(), free, mark: marks.hard }
 }

@@ -43,7 +43,7 @@ struct ListedBackup {
 /// The store or node that a backup is of, and whether it is a node.
 fn origin(backup: &Path) -> Option<(u128, bool)> {
     match crate::metadata::read(backup) {
-        Ok(picture) => Some((picture.store.0, false)),
+        Ok(listing) => Some((listing.store.0, false)),
         Err(_) if backup.join(SNAPSHOT_FILE).exists() => None,
         Err(_) => Some((SavedLayout::read(backup).ok()??.0.first_store()?, true)),
     }
@@ -77,11 +77,11 @@ impl Destination {
     pub fn find_corrupt(&self, part: &str, segments: &BTreeSet<String>) -> io::Result<Vec<PathBuf>> {
         let mut by_inode = BTreeMap::new();
         let mut is_corrupt = |root: &PathBuf| {
-            let Ok((view, picture)) = View::open(root).and_then(|view| view.read().map(|picture| (view, picture)))
+            let Ok((view, listing)) = View::open(root).and_then(|view| view.read().map(|listing| (view, listing)))
             else {
                 return true;
             };
-            let all = picture.logs.iter().flat_map(|log| &log.segments);
+            let all = listing.logs.iter().flat_map(|log| &log.segments);
             all.filter(|segment| segments.contains(directory_name(&segment.id).as_str())).any(|segment| {
                 let Ok(file) = SegmentFile::path(root, segment).metadata() else { return true };
                 let verify = || {

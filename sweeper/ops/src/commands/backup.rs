@@ -168,7 +168,7 @@ impl Backup {
 /// The soft free-space watermark of a store on a file system of this size.
 fn soft_mark(cli: &Cli, total_bytes: u64) -> Result<u64, OpsError> {
     let config = cli.settings()?.options().check().map_err(strandline::OpenError::from)?;
-    let marks = strandline::removal::space::pressure::MarksWanted::of(&config).marks(total_bytes);
+    let marks = strandline::removal::space::pressure::WatermarkConfig::of(&config).marks(total_bytes);
     Ok(marks.soft.max(marks.hard).max(config.segment_bytes.min(total_bytes / 16)))
 }
 

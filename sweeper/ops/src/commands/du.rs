@@ -23,7 +23,7 @@ use strandline::layout::{
     data_file_name, directory_name,
 };
 use strandline::removal::reclaim::release::is_name_reused;
-use strandline::view::{Picture, View};
+use strandline::view::{StoreListing, View};
 
 /// Arguments of `du`.
 #[derive(Clone, Copy, Debug, Args)]
@@ -73,14 +73,14 @@ impl Du {
         let root = cli.root()?;
         let bucket = cli.settings().ok().and_then(|settings| settings.bucket().cloned());
         let view = bucket.into_iter().fold(View::open(root)?, View::with_bucket);
-        let picture = view.read()?;
-        let mut usage = Usage { keys: key_usage::measure(root, &view, &picture)?, ..usage(root, &view, &picture)? };
+        let listing = view.read()?;
+        let mut usage = Usage { keys: key_usage::measure(root, &view, &listing)?, ..usage(root, &view, &listing)? };
         if usage.pending_removal_bytes > 0 {
             usage.pending_removal_age_ms = pending_age_ms(root);
         }
         print(
             cli,
-            &crate::wire::WithRemote { report: &usage, remote: crate::seen::tiers(cli, Some(&picture), None)? },
+            &crate::wire::WithRemote { report: &usage, remote: crate::seen::tiers(cli, Some(&listing), None)? },
         )?;
         Ok(if usage.unreadable.is_empty() { Exit::Well } else { Exit::Found })
     }
@@ -97,9 +97,9 @@ fn pending_age_ms(root: &Path) -> Option<u64> {
 }
 
 /// The released files in each directory.
-fn released_files(picture: &Picture) -> BTreeMap<String, Vec<String>> {
+fn released_files(listing: &StoreListing) -> BTreeMap<String, Vec<String>> {
     let mut files = BTreeMap::<_, Vec<_>>::new();
-    for record in picture.state.released.values().filter(|record| !is_name_reused(&picture.state, record)) {
+    for record in listing.state.released.values().filter(|record| !is_name_reused(&listing.state, record)) {
         files
             .entry(directory_name(&record.segment).to_string())
             .or_default()
@@ -108,9 +108,9 @@ fn released_files(picture: &Picture) -> BTreeMap<String, Vec<String>> {
     files
 }
 
-fn usage(root: &Path, view: &View, picture: &Picture) -> Result<Usage, OpsError> {
+fn usage(root: &Path, view: &View, listing: &StoreListing) -> Result<Usage, OpsError> {
     let (mut usage, mut topic_of) = (Usage::default(), BTreeMap::new());
-    for log in &picture.logs {
+    for log in &listing.logs {
         let topic = show(&log.id.topic);
         let space = usage.topics.entry(topic.clone()).or_default();
         for segment in &log.segments {
@@ -123,8 +123,8 @@ fn usage(root: &Path, view: &View, picture: &Picture) -> Result<Usage, OpsError>
             }
         }
     }
-    // Preallocated segments already have their final names, but `picture.logs` omits them because they are empty.
-    for (id, log) in &picture.state.logs {
+    // Preallocated segments already have their final names, but `listing.logs` omits them because they are empty.
+    for (id, log) in &listing.state.logs {
         for seq in log.segments.keys() {
             let segment = strandline::id::SegmentId { log: id.clone(), seq: *seq };
             topic_of.entry(directory_name(&segment).to_string()).or_insert_with(|| show(&id.topic));
@@ -139,7 +139,7 @@ fn usage(root: &Path, view: &View, picture: &Picture) -> Result<Usage, OpsError>
     // Visit these last, so that a hard-linked file counts towards the topic that uses it.
     entries.sort_by_key(|entry| [SNAPSHOTS_DIRECTORY, ASIDE_DIRECTORY].iter().any(|name| entry.file_name() == *name));
     let mut counted = HashSet::new();
-    let released = released_files(picture);
+    let released = released_files(listing);
     for entry in entries {
         let allocated_bytes = allocated(&entry.path(), DEPTH, &mut counted).map_err(failed)?;
         let name = entry.file_name().to_string_lossy().into_owned();

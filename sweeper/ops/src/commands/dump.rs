@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 use strandline::Offset;
 use strandline::layout::directory_name;
 use strandline::segment::scan::Damage;
-use strandline::view::{ListedLog, ListedSegment, Stretch, View, ViewError};
+use strandline::view::{ListedLog, ListedSegment, SegmentItem, View, ViewError};
 
 /// Arguments of `dump`.
 #[derive(Clone, Debug, Args)]
@@ -92,11 +92,11 @@ impl Dump {
             let name = directory_name(&segment.id).to_string();
             let read = view.batches(segment, Offset(from), |stretch| {
                 printed = match stretch {
-                    Stretch::Batch(batch) => {
+                    SegmentItem::Batch(batch) => {
                         reached = batch.end();
                         output.batch(self.forms.batch(&name, &batch, from))
                     }
-                    Stretch::Damage(from, to) => {
+                    SegmentItem::Damage(from, to) => {
                         reported = to.0;
                         output.problem(&json!({ "segment": name, "damaged_from": from.0, "damaged_to": to.0 }))
                     }

@@ -37,8 +37,8 @@ pub(super) struct Expiring {
 
 /// Prints a note if retention is on hold, because a hold hides the limits that will apply after it.
 pub(super) fn note_hold(cli: &crate::cli::Cli) {
-    let picture = cli.root().ok().and_then(|root| crate::metadata::read(root).ok());
-    if picture.is_some_and(|picture| picture.state.policies.definitions.contains_key(RETENTION_HOLD)) {
+    let listing = cli.root().ok().and_then(|root| crate::metadata::read(root).ok());
+    if listing.is_some_and(|listing| listing.state.policies.definitions.contains_key(RETENTION_HOLD)) {
         eprintln!(
             "note: retention is on hold. `strandline policy list` shows the limits that apply once the hold ends."
         );

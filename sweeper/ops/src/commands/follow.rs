@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Duration;
-use strandline::view::{ListedLog, Stretch, View};
+use strandline::view::{ListedLog, SegmentItem, View};
 
 const SOCKET_INTERVAL: Duration = Duration::from_millis(200);
 /// Longer, because each poll reads the manifest, the journal and the active segments.
@@ -73,7 +73,7 @@ fn end(view: &View, log: &ListedLog) -> Result<u64, OpsError> {
     let Some(last) = log.segments.last() else { return Ok(log.start.0) };
     let mut end = last.end.unwrap_or(last.base);
     view.batches(last, end, |stretch| {
-        if let Stretch::Batch(batch) = stretch {
+        if let SegmentItem::Batch(batch) = stretch {
             end = batch.end();
         }
         ControlFlow::Continue(())

@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use strandline::encryption::KeyId;
 use strandline::layout::KEYS_DIRECTORY;
-use strandline::view::{ListedKey, ListedKeys, ListedLog, ListedSegment, Picture, Stretch, View, ViewError};
+use strandline::view::{ListedKey, ListedKeys, ListedLog, ListedSegment, SegmentItem, StoreListing, View, ViewError};
 use strandline::{Offset, Topic};
 
 const PLAINTEXT: &str = "plaintext";
@@ -36,8 +36,8 @@ pub(super) struct KeyUsage {
 }
 
 /// Empty if the store has never had keys.
-pub(super) fn measure(root: &Path, view: &View, picture: &Picture) -> Result<Vec<KeyUsage>, ViewError> {
-    Ok(if has_keys(root) { measure_logs(view, &picture.logs, &view.keys()?.keys) } else { Vec::new() })
+pub(super) fn measure(root: &Path, view: &View, listing: &StoreListing) -> Result<Vec<KeyUsage>, ViewError> {
+    Ok(if has_keys(root) { measure_logs(view, &listing.logs, &view.keys()?.keys) } else { Vec::new() })
 }
 
 /// Describes damaged key files, and the keys without a file that `topics` need, or all topics if there are none.
@@ -95,7 +95,7 @@ fn measure_logs(view: &View, logs: &[ListedLog], keys: &[ListedKey]) -> Vec<KeyU
 /// Calls `each` with the class and size of every batch from offset `from` on, until it returns false.
 fn for_each_batch(view: &View, segment: &ListedSegment, from: Offset, mut each: impl FnMut(Class, u64) -> bool) {
     let _unknown = view.batches(segment, from, |stretch| match stretch {
-        Stretch::Batch(batch)
+        SegmentItem::Batch(batch)
             if !each(batch.key().map_or(Class::Plaintext, Class::Key), batch.header().total_length() as u64) =>
         {
             ControlFlow::Break(())

@@ -62,12 +62,12 @@ pub(super) fn verify_segments(
     jobs: Option<usize>,
     bucket: Option<&Arc<dyn Bucket>>,
 ) -> Result<ScanReport, OpsError> {
-    let picture = crate::metadata::read(root)?;
+    let listing = crate::metadata::read(root)?;
     let topics: Vec<String> = topics.iter().map(|name| crate::desk::canonical(name)).collect();
-    if let Some(name) = topics.iter().find(|name| !picture.logs.iter().any(|log| show(&log.id.topic) == **name)) {
+    if let Some(name) = topics.iter().find(|name| !listing.logs.iter().any(|log| show(&log.id.topic) == **name)) {
         return Err(no_such_topic(name));
     }
-    let logs = picture.logs.into_iter();
+    let logs = listing.logs.into_iter();
     let logs = logs.filter(|log| topics.is_empty() || topics.contains(&show(&log.id.topic)));
     let (segments, skipped): (Vec<_>, Vec<_>) =
         logs.flat_map(|log| log.segments).partition(|segment| bucket.is_some() || segment.location != Location::Remote);
@@ -76,7 +76,7 @@ pub(super) fn verify_segments(
     bar.finish_and_clear();
     found.damage.sort_by(|one, other| (&one.segment, one.position).cmp(&(&other.segment, other.position)));
     let keys = key_usage::problems(cli, root, &topics)?;
-    let others = picture.damage.into_iter().filter(|line| !keys.contains(line));
+    let others = listing.damage.into_iter().filter(|line| !keys.contains(line));
     let (journal, manifest) = others.partition(|line| crate::metadata::is_about_journal(line));
     let bucket =
         bucket.map(|bucket| super::bucket::problems(&**bucket, root, &topics)).transpose()?.unwrap_or_default();

@@ -24,7 +24,7 @@ pub struct Ls {
 impl Ls {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
         let root = cli.root()?;
-        let mut picture = None;
+        let mut listing = None;
         let node = super::scope::layout(cli).map(|_| crate::reach::StoreHandle::open_any_drive(cli)).transpose()?;
         let mut all: Topics = match Client::find(root) {
             // Only the server knows which logs have failed.
@@ -32,13 +32,13 @@ impl Ls {
             None if let Some(handle) = &node => handle.request(AdminRequest::Topics {})?,
             None => {
                 let view = View::open(root)?;
-                seen::topics(&view, picture.insert(view.read()?))?
+                seen::topics(&view, listing.insert(view.read()?))?
             }
         };
         let topic = self.topic.as_deref().map(crate::desk::canonical);
         let tiers = match node {
             Some(handle) => handle.perform(crate::desk::Operation::Tiers { topic: Some(topic.unwrap_or_default()) })?,
-            None => seen::tiers(cli, picture.as_ref(), topic.as_deref())?,
+            None => seen::tiers(cli, listing.as_ref(), topic.as_deref())?,
         };
         let remote = tiers.as_ref();
         let Some(name) = &self.topic else {

@@ -179,9 +179,9 @@ fn get(cli: &Cli, text: String) -> Result<(), OpsError> {
     if Client::find(root).is_some() || super::scope::layout(cli).is_some() {
         return run_request::<TopicPolicy>(cli, AdminRequest::TopicPolicy { topic: text }).map(drop);
     }
-    let (topic, settings, picture) = (desk::topic(&text)?, offline_settings(cli)?, View::open(root)?.read()?);
-    let policies = &picture.state.policies;
-    if !policies.bindings.contains_key(&topic) && !picture.logs.iter().any(|log| log.id.topic == topic) {
+    let (topic, settings, listing) = (desk::topic(&text)?, offline_settings(cli)?, View::open(root)?.read()?);
+    let policies = &listing.state.policies;
+    if !policies.bindings.contains_key(&topic) && !listing.logs.iter().any(|log| log.id.topic == topic) {
         return Err(desk::no_such_topic(&text));
     }
     let rolled_ms = settings.config.segment_max_age.map(|age| age.as_millis() as u64);

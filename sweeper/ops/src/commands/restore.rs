@@ -17,7 +17,7 @@ use std::sync::Arc;
 use strandline::Offset;
 use strandline::layout::{SNAPSHOTS_DIRECTORY, directory_name};
 use strandline::remote::{Bucket, Location};
-use strandline::view::{Stretch, View};
+use strandline::view::{SegmentItem, View};
 use strandline_sweeper::last_run::LastRun;
 use strandline_sweeper::tiering::{self, RestoreMode, TierError};
 
@@ -87,7 +87,7 @@ impl From<TierError> for OpsError {
 /// The snapshot of one of several drives continues below the node's URL, whichever drive `--root` is.
 fn with_own_prefix(settings: Settings, snapshot: &Path) -> Result<Settings, OpsError> {
     let Some(base) = settings.remote_url().map(|url| url.trim_end_matches('/').to_owned()) else { return Ok(settings) };
-    let claim = crate::metadata::read(snapshot).ok().and_then(|picture| picture.state.remote.claim);
+    let claim = crate::metadata::read(snapshot).ok().and_then(|listing| listing.state.remote.claim);
     let own = claim.map(|claim| claim.url).filter(|url| url.starts_with(&format!("{base}/drives/")));
     settings.with("remote.url", &own.unwrap_or(base))
 }
@@ -152,18 +152,18 @@ impl Part<'_> {
         let report = if is_url { self.restore_catalog(&settings)? } else { self.restore_snapshot(cli, &from)? };
         complete(&settings)?;
         let expiring = self.open_once(cli, &settings, &from)?;
-        let picture = View::open(self.to)?.read()?;
-        let report = Restored { segments: picture.logs.iter().map(|log| log.segments.len() as u64).sum(), ..report };
-        let remote = RequiredSegments::of(&picture);
+        let listing = View::open(self.to)?.read()?;
+        let report = Restored { segments: listing.logs.iter().map(|log| log.segments.len() as u64).sum(), ..report };
+        let remote = RequiredSegments::of(&listing);
         let bucket = settings.bucket().filter(|_| remote.is_some());
         let mut not_restored =
-            bucket.map(|bucket| super::bucket::missing(&**bucket, &picture.state)).unwrap_or_default();
+            bucket.map(|bucket| super::bucket::missing(&**bucket, &listing.state)).unwrap_or_default();
         let is_whole =
             report.damage.is_empty() && report.manifest.is_empty() && not_restored.is_empty() && !expiring.lacks_hold();
         if is_url {
-            not_restored.extend(super::bucket::omitted(&picture.state, settings.retention()));
+            not_restored.extend(super::bucket::omitted(&listing.state, settings.retention()));
         }
-        let hint = picture.state.remote.claim.and_then(|claim| match claim.is_read_only {
+        let hint = listing.state.remote.claim.and_then(|claim| match claim.is_read_only {
             true => Some("The store only reads the bucket. To replace a lost store, restore with --take-over."),
             false => is_url.then_some(
                 "Logs continue after their last uploaded record. Later offsets of the lost store will be used again.",
@@ -223,7 +223,7 @@ fn check_trailing_markers(root: &Path, damage: &mut Vec<Damage>) -> Result<(), O
             continue;
         }
         view.batches(segment, Offset(end), |stretch| {
-            if let Stretch::Damage(from, to) = stretch {
+            if let SegmentItem::Damage(from, to) = stretch {
                 damage.push(Damage {
                     segment: name.clone(),
                     kind: DamageKind::Stretch,

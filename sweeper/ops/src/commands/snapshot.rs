@@ -73,11 +73,11 @@ impl SnapshotCommand {
                 let snapshot: SnapshotTaken = handle.request(AdminRequest::TakeSnapshot { name: name.clone() })?;
                 // A client of the admin socket may have no access to the files.
                 let path = cli.root()?.join(&snapshot.path);
-                let picture = strandline::view::View::open(&path).and_then(|view| view.read());
+                let listing = strandline::view::View::open(&path).and_then(|view| view.read());
                 let taken = Taken { snapshot, keys: key_usage::problems(cli, &path, &[]).unwrap_or_default() };
                 print(
                     cli,
-                    &WithRemote { report: &taken, remote: picture.ok().as_ref().and_then(RequiredSegments::of) },
+                    &WithRemote { report: &taken, remote: listing.ok().as_ref().and_then(RequiredSegments::of) },
                 )?;
                 handle.close()?;
                 Ok(if taken.snapshot.is_complete() && taken.keys.is_empty() { Exit::Well } else { Exit::Found })
@@ -134,16 +134,16 @@ fn list(all: &Path) -> Result<SnapshotList, OpsError> {
 fn inspect(directory: &Path) -> io::Result<ListedSnapshot> {
     let marker = fs::metadata(directory.join(SNAPSHOT_FILE)).and_then(|marker| marker.modified()).ok();
     let taken_at_ms = marker.and_then(|at| at.duration_since(UNIX_EPOCH).ok()).map(|at| at.as_millis() as u64);
-    let picture = crate::metadata::read(directory);
-    let damage = match &picture {
-        Ok(picture) => picture.damage.clone(),
+    let listing = crate::metadata::read(directory);
+    let damage = match &listing {
+        Ok(listing) => listing.damage.clone(),
         Err(error) => marker.iter().map(|_| error.to_string()).collect(),
     };
-    let segments = || picture.iter().flat_map(|picture| &picture.logs).flat_map(|log| &log.segments);
+    let segments = || listing.iter().flat_map(|listing| &listing.logs).flat_map(|log| &log.segments);
     Ok(ListedSnapshot {
         name: directory.file_name().unwrap_or_default().to_string_lossy().into_owned(),
-        is_whole: picture.is_ok(),
-        remote: picture.as_ref().ok().and_then(RequiredSegments::of),
+        is_whole: listing.is_ok(),
+        remote: listing.as_ref().ok().and_then(RequiredSegments::of),
         damage,
         taken_at_ms,
         segments: segments().count() as u64,

@@ -6,7 +6,7 @@ use crate::text::instant;
 use crate::wire::{Done, Repaired, SnapshotTaken};
 use strandline::id::{RangeNumber, SegmentId};
 use strandline::layout::candidate_ids;
-use strandline::{Audited, Deed, Gate, LogId, Offset, PolicyChange};
+use strandline::{AuditEvent, Audited, Gate, LogId, Offset, PolicyChange};
 
 impl AdminService {
     /// Parses a topic name and a partition number.
@@ -70,7 +70,7 @@ impl AdminService {
             Ok(drive.store().keep_sure_time(now_ms)?)
         };
         let confirm = || self.node().on_each_drive(confirm_one).into_iter().collect::<Result<(), _>>();
-        let Audited { unaudited, .. } = self.store.audited(actor, confirm, |_| Deed::ClockConfirmed)?;
+        let Audited { unaudited, .. } = self.store.audited(actor, confirm, |_| AuditEvent::ClockConfirmed)?;
         Ok(done(format!("clock confirmed at {}: age-based expiry resumes", instant(now_ms)), unaudited))
     }
 

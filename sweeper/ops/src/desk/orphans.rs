@@ -4,7 +4,7 @@ use super::{AdminService, done};
 use crate::error::{Exit, OpsError};
 use crate::wire::{Done, Orphan, Orphans};
 use strandline::id::Uid;
-use strandline::{Audited, Deed, OrphanError};
+use strandline::{AuditEvent, Audited, OrphanError};
 
 impl AdminService {
     pub(super) fn orphans(&self) -> Result<Orphans, OpsError> {
@@ -21,7 +21,8 @@ impl AdminService {
     pub(super) fn restore_orphan(&self, text: &str, actor: &str) -> Result<Done, OpsError> {
         let uid = uid(text)?;
         let restore = || self.store.restore_orphan(uid);
-        let Audited { done: name, unaudited } = self.store.audited(actor, restore, |_| Deed::OrphanRestored { uid })?;
+        let Audited { done: name, unaudited } =
+            self.store.audited(actor, restore, |_| AuditEvent::OrphanRestored { uid })?;
         let message = format!("restored {name}; later orphan sweeps will flag it again if it is still unreferenced");
         Ok(done(message, unaudited))
     }
@@ -29,7 +30,7 @@ impl AdminService {
     pub(super) fn drop_orphan(&self, text: &str, actor: &str) -> Result<Done, OpsError> {
         let uid = uid(text)?;
         let Audited { done: kept, unaudited } =
-            self.store.audited(actor, || self.delete_orphan(uid), |_| Deed::OrphanDropped { uid })?;
+            self.store.audited(actor, || self.delete_orphan(uid), |_| AuditEvent::OrphanDropped { uid })?;
         match kept {
             None => Ok(done(format!("orphan {uid} permanently deleted"), unaudited)),
             Some(why) => {

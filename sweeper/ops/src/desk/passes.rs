@@ -13,7 +13,7 @@ use strandline::id::SegmentId;
 use strandline::layout::directory_name;
 use strandline::policy::PolicyName;
 use strandline::policy::RetentionRules;
-use strandline::{Audited, Deed, LogInfo, PolicyError};
+use strandline::{AuditEvent, Audited, LogInfo, PolicyError};
 use strandline_sweeper::cleaning::Ended;
 use strandline_sweeper::clock::{SharedClock, read_of};
 use strandline_sweeper::compact::{CompactLimits, CompactReport, CompactSweep, LogCompacted};
@@ -41,8 +41,8 @@ impl AdminService {
             let Expired { segments, bytes } = report.expired_in_all();
             (segments, bytes)
         };
-        let deed = |report: Option<&Report>| Deed::StoreSwept { expired: report.map(expired) };
-        let Audited { done, unaudited } = self.run_pass(dry_run, actor, pass, deed)?;
+        let event = |report: Option<&Report>| AuditEvent::StoreSwept { expired: report.map(expired) };
+        let Audited { done, unaudited } = self.run_pass(dry_run, actor, pass, event)?;
         Ok(Swept { unaudited: unaudited.map(|error| error.to_string()), ..swept(&done) })
     }
 
@@ -56,8 +56,8 @@ impl AdminService {
             let through = report.logs.iter().filter(|log| matches!(log.outcome.ended, Ended::Through(_)));
             through.fold((0, 0), |(logs, bytes): (u64, u64), log| (logs + 1, bytes.saturating_add(log.freed_bytes())))
         };
-        let deed = |report: Option<&CompactReport>| Deed::StoreCompacted { compacted: report.map(freed) };
-        let Audited { done: report, unaudited } = self.run_pass(dry_run, actor, pass, deed)?;
+        let event = |report: Option<&CompactReport>| AuditEvent::StoreCompacted { compacted: report.map(freed) };
+        let Audited { done: report, unaudited } = self.run_pass(dry_run, actor, pass, event)?;
         let left = report.left.iter().map(|(log, why)| Left {
             topic: show(&log.topic),
             range: log.range.get(),
@@ -130,7 +130,7 @@ impl AdminService {
         dry_run: bool,
         actor: &str,
         pass: impl FnOnce() -> Result<T, OpsError>,
-        deed: impl FnOnce(Option<&T>) -> Deed,
+        event: impl FnOnce(Option<&T>) -> AuditEvent,
     ) -> Result<Audited<T>, OpsError> {
         if dry_run {
             return Ok(Audited { done: pass()?, unaudited: None });
@@ -141,7 +141,7 @@ impl AdminService {
             let message = "the drive is offline, or its policies may be outdated: see `strandline drive list`";
             return Err(OpsError::new(crate::error::Exit::Failed, "drive_offline", message));
         }
-        self.store.audited(actor, pass, deed)
+        self.store.audited(actor, pass, event)
     }
 
     pub(super) fn explain(&self, topic: &str, range: u32) -> Result<Explained, OpsError> {

@@ -4,7 +4,7 @@ use super::AdminService;
 use crate::error::{Exit, OpsError};
 use crate::settings::{BAD_REMOTE, ChangedSetting, Reloaded, Settings};
 use std::sync::{MutexGuard, PoisonError};
-use strandline::{Audited, Deed};
+use strandline::{AuditEvent, Audited};
 
 impl AdminService {
     /// Records the settings that the store was opened with, for `config show` and [`AdminService::reload`].
@@ -45,10 +45,10 @@ impl AdminService {
             Ok::<_, OpsError>(changes)
         };
         let entry = |change: &ChangedSetting| (change.name.to_owned(), change.to.clone());
-        let deed = |reloaded: Option<&Reloaded>| Deed::ConfigurationReloaded {
+        let event = |reloaded: Option<&Reloaded>| AuditEvent::ConfigurationReloaded {
             settings: reloaded.iter().flat_map(|reloaded| &reloaded.applied).map(entry).collect(),
         };
-        let Audited { done, unaudited } = self.serving().store.audited(&crate::desk::actor("sighup"), apply, deed)?;
+        let Audited { done, unaudited } = self.serving().store.audited(&crate::desk::actor("sighup"), apply, event)?;
         if let Some(error) = unaudited {
             tracing::warn!(%error, "cannot record the configuration reload in the audit log");
         }

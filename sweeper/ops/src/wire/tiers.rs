@@ -9,7 +9,7 @@ use strandline::id::SegmentId;
 use strandline::layout::directory_name;
 use strandline::manifest::state::State;
 use strandline::remote::Location;
-use strandline::view::Picture;
+use strandline::view::StoreListing;
 use strandline_sweeper::tiering::{TierStatus, TierUsage};
 
 /// The state of tiered storage.
@@ -115,11 +115,11 @@ pub(crate) struct RequiredSegments {
 }
 
 impl RequiredSegments {
-    pub fn of(picture: &Picture) -> Option<RequiredSegments> {
-        let all = picture.logs.iter().flat_map(|log| &log.segments);
+    pub fn of(listing: &StoreListing) -> Option<RequiredSegments> {
+        let all = listing.logs.iter().flat_map(|log| &log.segments);
         let remote = all.filter(|segment| segment.location == Location::Remote);
         let needed = RequiredSegments {
-            url: picture.state.remote.claim.as_ref()?.url.clone(),
+            url: listing.state.remote.claim.as_ref()?.url.clone(),
             segments: remote.clone().count() as u64,
             logical_bytes: remote.filter_map(|segment| segment.logical_bytes).sum(),
         };

@@ -250,10 +250,10 @@ fn write_forever(roots: &str) -> ! {
     let transfers = Transfers::open(&builder.open().expect("opened")).expect("created");
     let stored = transfers.check(&Acknowledged::default()).expect("whole");
     std::thread::scope(|scope| {
-        for writer in 0..WRITERS {
+        for (writer, last) in stored.into_iter().enumerate() {
             let transfers = &transfers;
             scope.spawn(move || {
-                for number in stored[writer] + 1.. {
+                for number in last + 1.. {
                     transfers.write(writer, number).expect("written");
                     println!("acknowledged {writer} {number}");
                 }

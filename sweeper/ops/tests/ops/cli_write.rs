@@ -155,7 +155,7 @@ fn quarantine(dir: &StoreDir, name: &str) {
     let store = dir.open();
     let seen = store.survey_root().expect("listed").into_iter().find(|entry| entry.name == name).expect("there");
     let evidence = store.evidence_in(&seen.name).expect("there");
-    let sighted = strandline::Sighted { ctime_ms: seen.ctime_ms, evidence };
+    let sighted = strandline::ObservedDirectory { ctime_ms: seen.ctime_ms, evidence };
     store.give_up_directory(name, sighted, store.now().wall_ms + 3_600_000).expect("quarantined");
     store.close().expect("closed");
 }

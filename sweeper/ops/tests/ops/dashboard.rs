@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use strandline::{Evidence, Fields, PolicyName, Record, Sighted, Store, Topic};
+use strandline::{Evidence, Fields, ObservedDirectory, PolicyName, Record, Store, Topic};
 use strandline_ops::ask::Role;
 use strandline_ops::desk::{AdminService, Application, ConsumerLag, GroupMember};
 use strandline_ops::error::OpsError;
@@ -61,7 +61,7 @@ fn orphan(store: &Store, root: &std::path::Path) {
     std::fs::create_dir(root.join("ghost-r0-s7")).expect("a directory");
     let entry =
         store.survey_root().expect("a listing").into_iter().find(|entry| entry.name == "ghost-r0-s7").expect("it");
-    let seen = Sighted { evidence: Evidence::Empty, ctime_ms: entry.ctime_ms };
+    let seen = ObservedDirectory { evidence: Evidence::Empty, ctime_ms: entry.ctime_ms };
     let until_ms = store.now().wall_ms + 20 * 3_600_000;
     store.give_up_directory("ghost-r0-s7", seen, until_ms).expect("quarantined");
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use strandline::format::batch::{BatchHeader, HEADER_BYTES};
 use strandline::format::segment::SegmentHeader;
 use strandline::pending::block_on;
-use strandline::view::{Stretch, View};
+use strandline::view::{SegmentItem, View};
 use strandline::{Codec, Header, Log, Offset, ReadError, Record, ReplicaUpdate, Store, Time, Topic};
 use strandline_ops::settings::Settings;
 use strandline_sweeper::clock::{SharedClock, read_of};
@@ -285,7 +285,7 @@ fn rotation_and_deletion_reach_snapshots_and_two_restores_share_no_nonce() {
         let (view, mut trailers) = (View::open(&root).expect("a view"), Vec::new());
         let logs = view.read().expect("a manifest").logs;
         let collect = |stretch| {
-            let Stretch::Batch(batch) = stretch else { panic!("damage") };
+            let SegmentItem::Batch(batch) = stretch else { panic!("damage") };
             trailers.extend(strandline::format::key::Trailer::split(batch.payload()).map(|(_, trailer)| trailer));
             std::ops::ControlFlow::Continue(())
         };

@@ -342,6 +342,9 @@ struct Cluster {
     acknowledged: BTreeMap<u64, usize>,
 }
 
+/// Records, rows and consumer offsets.
+type Contents = (Vec<String>, BTreeMap<Vec<u8>, Vec<u8>>, Vec<(String, u32, u64)>);
+
 impl Cluster {
     fn logs(&self, node: usize) -> [Log; 2] {
         [topic(&self.nodes[node], 1).remove(0), self.nodes[node].table("table").expect("opened").log()]
@@ -404,7 +407,7 @@ impl Cluster {
         });
     }
 
-    fn contents(&self, node: usize) -> (Vec<String>, BTreeMap<Vec<u8>, Vec<u8>>, Vec<(String, u32, u64)>) {
+    fn contents(&self, node: usize) -> Contents {
         let rows = self.nodes[node].table("table").and_then(|table| table.rows()).expect("read");
         (values(&self.logs(node)[0]), rows, offsets(&self.nodes[node]))
     }

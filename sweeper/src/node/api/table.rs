@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use strandline::pending::{Pending, pair};
 use strandline::{
-    AppendError, Batch, Cleanup, Log, Offset, ReadOptions, Receipt, Rows, Stamp, StoredRecord, Topic, VerbError,
+    AppendError, Batch, Cleanup, Log, Offset, OperationError, ReadOptions, Receipt, Rows, Stamp, StoredRecord, Topic,
 };
 
 /// A table that is only written to reads its log after so many writes.
@@ -189,7 +189,7 @@ impl Table {
                 Err(AppendError::OutOfSync { .. } | AppendError::Overtaking { .. })
                     if log.high_watermark().is_none() =>
                 {
-                    _ = log.unless_offline(log.flush()).await.unwrap_or(Err(VerbError::ShardGone))?
+                    _ = log.unless_offline(log.flush()).await.unwrap_or(Err(OperationError::ShardGone))?
                 }
                 result => return Ok(result.map(|_| true)?),
             }

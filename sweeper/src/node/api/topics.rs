@@ -13,7 +13,7 @@ use std::sync::Arc;
 use strandline::audit::AuditRecord;
 use strandline::pending::block_on;
 use strandline::{
-    Audited, Inventory, Log, LogError, LogId, LogInfo, Offset, RangeNumber, StoredRole, Topic, VerbError,
+    Audited, Inventory, Log, LogError, LogId, LogInfo, Offset, OperationError, RangeNumber, StoredRole, Topic,
 };
 
 /// Limits on new topics, besides the store's `logs_max`.
@@ -77,7 +77,7 @@ impl Node {
 
     /// The segments of the partitions that [`Node::topics`] lists.
     #[doc(hidden)]
-    pub fn inventory(&self) -> std::result::Result<Inventory, VerbError> {
+    pub fn inventory(&self) -> std::result::Result<Inventory, OperationError> {
         self.controller.inventory()
     }
 
@@ -286,7 +286,7 @@ impl Node {
         let topic = &log.id().topic;
         let trim = || {
             self.check_trim_to(log, before)?;
-            Ok(block_on(log.unless_offline(log.trim(before))).unwrap_or(Err(VerbError::ShardGone))?)
+            Ok(block_on(log.unless_offline(log.trim(before))).unwrap_or(Err(OperationError::ShardGone))?)
         };
         self.lead().store().audited_as(actor, trim, |_, base| AuditRecord {
             is_routine,

@@ -115,7 +115,7 @@ impl Controller {
     fn with_store<T>(
         &self,
         record: &DriveRecord,
-        call: impl FnOnce(&Store) -> std::result::Result<T, strandline::VerbError>,
+        call: impl FnOnce(&Store) -> std::result::Result<T, strandline::OperationError>,
     ) -> Result<T> {
         let options = self.options_for(record, self.drives().len() + 1)?;
         let store = Store::open_with(options.configure(|config| config.lock_wait = Default::default()))?;
@@ -164,8 +164,8 @@ fn refusal(path: &Path, why: &str) -> NodeError {
 }
 
 pub(super) fn read_state(path: &Path) -> Result<State> {
-    let picture = strandline::view::View::open(path).and_then(|view| view.read());
-    Ok(picture.map_err(|error| refusal(path, &error.to_string()))?.state)
+    let listing = strandline::view::View::open(path).and_then(|view| view.read());
+    Ok(listing.map_err(|error| refusal(path, &error.to_string()))?.state)
 }
 
 fn record_of(store: u128, path: &Path, state: &State, is_first: bool) -> Result<DriveRecord> {

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline::id::StoreId;
 use strandline::pending::block_on;
-use strandline::{Inventory, Log, LogId, LogInfo, Policies, PolicyName, RangeNumber, Topic, VerbError};
+use strandline::{Inventory, Log, LogId, LogInfo, OperationError, Policies, PolicyName, RangeNumber, Topic};
 
 impl Controller {
     /// That of the node's first store.
@@ -132,7 +132,7 @@ impl Controller {
     }
 
     /// The segments of all partitions. Those of a drive that cannot list them show as failed.
-    pub fn inventory(&self) -> std::result::Result<Inventory, VerbError> {
+    pub fn inventory(&self) -> std::result::Result<Inventory, OperationError> {
         self.only().map_or_else(|| Ok(self.merged_inventory(None)), Drive::inventory)
     }
 

@@ -72,7 +72,7 @@ fn form(options: Options, mut all: Vec<Directory>) -> Result<Opened> {
     }
     all.iter().try_for_each(|found| check_complete(&found.path))?;
     let has_logs = |found: &&Directory| {
-        View::open(&found.path).and_then(|view| view.read()).is_ok_and(|picture| !picture.logs.is_empty())
+        View::open(&found.path).and_then(|view| view.read()).is_ok_and(|listing| !listing.logs.is_empty())
     };
     if let Some(empty) =
         all.iter().find(|found| found.store.is_none()).filter(|_| all.iter().filter(has_logs).count() > 1)

@@ -17,8 +17,8 @@ use std::sync::Arc;
 use strandline::pending::block_on;
 use strandline::policy::RETENTION_HOLD;
 use strandline::remote::{Bucket, RemoteErrorKind};
-use strandline::{Audited, DiskError, Snapshot, SnapshotError, VerbError};
-use strandline_disk::Verb;
+use strandline::{Audited, DiskError, OperationError, Snapshot, SnapshotError};
+use strandline_disk::OperationKind;
 
 #[doc(hidden)]
 #[derive(Clone, Debug)]
@@ -127,12 +127,12 @@ impl Session<'_> {
         // The logs are copied one by one, and each atomic write must be in all of them or none.
         let _paused = self.atomic.pause(&self.own);
         let layout = self.only().is_none().then(|| files::encode(&self.layout()).map(|all| Arc::<str>::from(all.text)));
-        let Ok(layout) = layout.transpose() else { return vec![Err(VerbError::ShardGone.into())] };
+        let Ok(layout) = layout.transpose() else { return vec![Err(OperationError::ShardGone.into())] };
         let (name, actor) = (name.to_owned(), actor.to_owned());
         let take = move |drive: &Drive| {
             if drive.intents().has_missing_parts() {
                 let subject = "a snapshot before an atomic write is complete (see `strandline doctor`)";
-                return Ok(Err(DiskError::new(Verb::Open, subject, rustix::io::Errno::BUSY).into()));
+                return Ok(Err(DiskError::new(OperationKind::Open, subject, rustix::io::Errno::BUSY).into()));
             }
             let _exclusive = drive.exclusive();
             let taken = drive.store.snapshot(&name, &actor);
@@ -147,7 +147,7 @@ impl Session<'_> {
         };
         let failed = |error| {
             tracing::warn!(%error, "cannot take a drive's snapshot");
-            Err(VerbError::ShardGone.into())
+            Err(OperationError::ShardGone.into())
         };
         results.into_iter().map(|result| result.unwrap_or_else(failed)).collect()
     }

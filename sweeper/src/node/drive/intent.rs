@@ -10,7 +10,7 @@ use siphasher::sip128::SipHasher24;
 use std::ops::Bound::{Excluded, Included};
 use strandline::format::manifest::PolicyEdit;
 use strandline::policy::{BINDING_LEVEL, HOST_VALUE_BYTES_MAX};
-use strandline::{Bound, Policies, Policy, PolicyName, RangeNumber, Store, Topic, VerbError};
+use strandline::{Bound, OperationError, Policies, Policy, PolicyName, RangeNumber, Store, Topic};
 
 const DELETED: &str = strandline::policy::DELETION_MARKER;
 
@@ -71,17 +71,17 @@ impl Intent {
         (intent.name(&topic) == *name).then_some((topic, intent))
     }
 
-    pub fn record(&self, store: &Store, topic: &Topic) -> Result<(), VerbError> {
+    pub fn record(&self, store: &Store, topic: &Topic) -> Result<(), OperationError> {
         let name = self.name(topic);
         self.edit(store, topic, (*self == Intent::Delete).then(|| PolicyEdit::Bound { topic: topic.clone(), name }))
     }
 
-    pub fn clear(&self, store: &Store, topic: &Topic) -> Result<(), VerbError> {
+    pub fn clear(&self, store: &Store, topic: &Topic) -> Result<(), OperationError> {
         self.edit(store, topic, Some(PolicyEdit::Deleted { name: self.name(topic) }))
     }
 
     /// Defining the marker first makes `then` valid in any state.
-    fn edit(&self, store: &Store, topic: &Topic, then: Option<PolicyEdit>) -> Result<(), VerbError> {
+    fn edit(&self, store: &Store, topic: &Topic, then: Option<PolicyEdit>) -> Result<(), OperationError> {
         if store.policies().stored().levels.bindings < BINDING_LEVEL {
             return Ok(());
         }

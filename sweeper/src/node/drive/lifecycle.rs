@@ -13,7 +13,7 @@ use std::sync::{Condvar, Mutex, MutexGuard};
 use strandline::error::ManifestError;
 use strandline::format::manifest::PolicyEdit;
 use strandline::pending::block_on;
-use strandline::{Fields, Log, LogError, LogId, LogOptions, Offset, PolicyError, RangeNumber, Topic, VerbError};
+use strandline::{Fields, Log, LogError, LogId, LogOptions, Offset, OperationError, PolicyError, RangeNumber, Topic};
 
 #[derive(Debug, Default)]
 pub(super) struct Lifecycle {
@@ -226,7 +226,7 @@ impl Exclusive<'_> {
     fn mark_deleted(&self, topic: &Topic) -> Result<()> {
         match Intent::Delete.record(&self.store, topic) {
             // Deleting is what makes space in a full manifest.
-            Err(error @ VerbError::Manifest(ManifestError::Full { .. })) => {
+            Err(error @ OperationError::Manifest(ManifestError::Full { .. })) => {
                 tracing::warn!(%error, %topic, "a crash would interrupt this deletion");
                 Ok(())
             }

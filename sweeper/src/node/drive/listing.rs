@@ -8,13 +8,13 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline::pending::block_on;
-use strandline::{Inventory, Log, LogId, Policies, RangeNumber, Topic, VerbError};
+use strandline::{Inventory, Log, LogId, OperationError, Policies, RangeNumber, Topic};
 
 pub(in crate::node) type Topics = BTreeMap<Topic, Vec<RangeNumber>>;
 
 impl Drive {
     /// The segments of its partitions.
-    pub fn inventory(&self) -> std::result::Result<Inventory, VerbError> {
+    pub fn inventory(&self) -> std::result::Result<Inventory, OperationError> {
         let before = self.store.policies().stored();
         Ok(self.only_whole(&before, self.store.inventory()?, |log| log.id.range))
     }

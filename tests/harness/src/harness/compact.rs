@@ -9,16 +9,16 @@ use std::sync::{Arc, Mutex};
 use strandline::format::batch::BatchHeader;
 use strandline::id::{Offset, Seq};
 use strandline::pending::{Pending, pair};
-use strandline::removal::workers::compactor::{CompactAnswer, CompactRequest, Compacted, Wanted};
+use strandline::removal::workers::compactor::{CompactAnswer, CompactRequest, Compacted, CompactionTask};
 use strandline::segment::group::{Basis, Group};
-use strandline::shard::protocol::{Operation, Swapped, Verdict};
-use strandline::{LogInfo, Merge, SegmentState, SharedSieve, Sieve, StoredRecord, VerbError};
+use strandline::shard::protocol::{Operation, OperationResult, Swapped};
+use strandline::{CompactionFilter, LogInfo, Merge, OperationError, SegmentState, SharedFilter, StoredRecord};
 
 /// A compaction filter that keeps every record.
 #[derive(Debug)]
 pub struct KeepAll;
 
-impl Sieve for KeepAll {
+impl CompactionFilter for KeepAll {
     fn begin(&mut self, _: &BatchHeader, _: bool) {}
 
     fn keeps(&mut self, _: &StoredRecord<'_>) -> bool {
@@ -32,36 +32,42 @@ pub struct PendingCompaction {
     /// The index of the first input segment, counted from the oldest.
     place: usize,
     count: usize,
-    sieve: SharedSieve,
+    filter: SharedFilter,
     merge: Merge,
     stage: Stage,
 }
 
 /// The request that a compaction is waiting for.
 enum Stage {
-    Stats(Pending<Verdict<LogInfo>>),
-    Grouped(Pending<Verdict<Option<Group>>>),
+    Stats(Pending<OperationResult<LogInfo>>),
+    Grouped(Pending<OperationResult<Option<Group>>>),
     Written(Group, Pending<CompactAnswer>),
-    Swapped(Pending<Verdict<Option<Swapped>>>),
+    Swapped(Pending<OperationResult<Option<Swapped>>>),
 }
 
 /// The result of polling a stage.
 enum Next {
     Waits,
     Stage(Stage),
-    Over(Result<Option<Swapped>, VerbError>),
+    Over(Result<Option<Swapped>, OperationError>),
 }
 
 impl Machine {
     /// Starts compacting segments of a log into one with this filter, without waiting.
-    pub fn submit_compaction(&mut self, log: usize, (place, count): (usize, usize), sieve: SharedSieve, merge: Merge) {
+    pub fn submit_compaction(
+        &mut self,
+        log: usize,
+        (place, count): (usize, usize),
+        filter: SharedFilter,
+        merge: Merge,
+    ) {
         if !self.running().knows(log) || self.model.log(log).is_being_deleted() {
             return;
         }
         let (answer, pending) = pair();
         if self.running().verb(log, Operation::Stats { answer }) {
             let stage = Stage::Stats(pending);
-            self.running().compactions.push(PendingCompaction { log, place, count, sieve, merge, stage });
+            self.running().compactions.push(PendingCompaction { log, place, count, filter, merge, stage });
         }
     }
 
@@ -87,7 +93,9 @@ impl Machine {
                         break;
                     }
                     // The log was deleted, or the store is closing.
-                    Next::Over(Err(VerbError::NoSuchLog { .. } | VerbError::Closed | VerbError::ShardGone)) => break,
+                    Next::Over(Err(
+                        OperationError::NoSuchLog { .. } | OperationError::Closed | OperationError::ShardGone,
+                    )) => break,
                     Next::Over(Err(_)) if self.tolerant => break,
                     Next::Over(Err(error)) => {
                         outcome = broken("segments become one unless something failed", error.to_string());
@@ -124,9 +132,9 @@ impl Running {
                 Some(Ok(None)) => Next::Over(Ok(None)),
                 Some(Ok(Some(group))) => {
                     let (answer, pending) = pair();
-                    let wanted = Wanted::Rewrite(group.clone(), request.merge);
-                    let (sieve, stops) = (request.sieve.clone(), Arc::new(AtomicBool::new(false)));
-                    self.compactions_in().put([CompactRequest { wanted, sieve, layout: None, stops, answer }]);
+                    let wanted = CompactionTask::Rewrite(group.clone(), request.merge);
+                    let (filter, stops) = (request.filter.clone(), Arc::new(AtomicBool::new(false)));
+                    self.compaction_queue().put([CompactRequest { wanted, filter, layout: None, stops, answer }]);
                     Next::Stage(Stage::Written(group, pending))
                 }
             },
@@ -151,6 +159,6 @@ impl Running {
     }
 }
 
-fn is_file_error(error: &VerbError) -> bool {
-    matches!(error, VerbError::Damaged { .. } | VerbError::Disk(_) | VerbError::NoSuchSegment { .. })
+fn is_file_error(error: &OperationError) -> bool {
+    matches!(error, OperationError::Damaged { .. } | OperationError::Disk(_) | OperationError::NoSuchSegment { .. })
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use strandline::Options;
 use strandline::batch::{Batch, BatchBuilder, BatchLimits, Record, StoredBatch};
 use strandline::config::{CheckedConfig, Config};
-use strandline::shard::Turned;
+use strandline::shard::ShardState;
 use strandline::{Level, Offset, ReadAnswer, ReadError};
 use strandline_disk::sim::SimWorld;
 use strandline_testkit::Random;
@@ -336,7 +336,7 @@ impl Machine {
         Ok(())
     }
 
-    fn turn_shard(&mut self, index: usize) -> Checked<Turned> {
+    fn turn_shard(&mut self, index: usize) -> Checked<ShardState> {
         self.world.keep_moments(self.observer.is_some());
         let turned = self.running().turn_shard(index);
         let turned = turned.or_else(|error| broken("a living ring can be turned", error.to_string()))?;
@@ -438,7 +438,7 @@ impl Machine {
         self.running().close_queues();
         self.running().close_removal();
         for _ in 0..TURNS_MAX {
-            if self.turn_shard(self.config.shards)? == Turned::Closed {
+            if self.turn_shard(self.config.shards)? == ShardState::Closed {
                 break;
             }
             self.turn()?;
@@ -460,7 +460,7 @@ impl Machine {
         for _ in 0..TURNS_MAX {
             for index in self.running().next_round() {
                 let turned = self.turn_shard(index)?;
-                if index != closing || turned != Turned::Closed {
+                if index != closing || turned != ShardState::Closed {
                     continue;
                 }
                 let answer = answer.try_take();

@@ -21,10 +21,10 @@ use strandline::removal::workers::settings::Settings;
 use strandline::removal::workers::upkeep::upkeep;
 use strandline::shard::clock::StoreClock;
 use strandline::shard::protocol::{
-    AppendAnswer, Class, Command, DurableAnswer, LogAnswer, LogNumber, OpenedLog, Operation, Place, Queue, Swapped,
-    Verdict,
+    AppendAnswer, AppendPosition, Class, Command, DurableAnswer, LogAnswer, LogNumber, OpenedLog, Operation,
+    OperationResult, Queue, Swapped,
 };
-use strandline::shard::{self, Opened, Shard, Share, Siblings, Turned};
+use strandline::shard::{self, CommonState, Opened, Shard, ShardState, Share};
 use strandline::{
     CloseError, Level, LogId, LogInfo, Offset, OpenError, OpenReport, Receipt, ScrubCursor, Sealed, Truncated, Verified,
 };
@@ -110,25 +110,25 @@ pub struct PendingOperation {
 #[derive(Debug)]
 pub enum OperationResponse {
     /// A truncation.
-    Truncate(Pending<Verdict<Truncated>>),
+    Truncate(Pending<OperationResult<Truncated>>),
     /// A trim.
-    Trim(Pending<Verdict<Offset>>),
+    Trim(Pending<OperationResult<Offset>>),
     /// A seal, optionally at an offset.
-    Seal(Pending<Verdict<Sealed>>),
+    Seal(Pending<OperationResult<Sealed>>),
     /// A fence.
-    Fence(Pending<Verdict<Offset>>),
+    Fence(Pending<OperationResult<Offset>>),
     /// The removal of a fence.
-    Unfence(Pending<Verdict<()>>),
+    Unfence(Pending<OperationResult<()>>),
     /// The deletion of a log.
-    Delete(Pending<Verdict<()>>),
+    Delete(Pending<OperationResult<()>>),
     /// The deletion of a segment.
-    DeleteSegment(Pending<Verdict<()>>),
+    DeleteSegment(Pending<OperationResult<()>>),
     /// A request for statistics.
-    Stats(Pending<Verdict<LogInfo>>),
+    Stats(Pending<OperationResult<LogInfo>>),
     /// A verification.
-    Verify(Pending<Verdict<Verified>>),
+    Verify(Pending<OperationResult<Verified>>),
     /// An index rebuild.
-    RebuildIndex(Pending<Verdict<()>>),
+    RebuildIndex(Pending<OperationResult<()>>),
 }
 
 /// The shards of a store in their process.
@@ -162,7 +162,7 @@ pub struct Running {
     /// The background task that removes files, until it ends.
     remover: Option<RemoverTask>,
     /// What the shards share.
-    siblings: Arc<Siblings>,
+    common: Arc<CommonState>,
     /// Tells the shards about the flushes of the remover, while it runs.
     flushes: Option<shard::FlushReporter>,
     /// Chooses the order of the shards' turns.
@@ -197,7 +197,7 @@ type RemoverTask = Pin<Box<dyn Future<Output = Result<(), strandline::error::Man
 type Work<T> = Pin<Box<dyn Future<Output = Result<T, OpenError>>>>;
 
 /// A shard during startup.
-enum ShardState {
+enum ShardSlot {
     Opens(Work<(Shard<SimDisk>, OpenReport)>),
     Open(Box<Shard<SimDisk>>),
 }
@@ -220,7 +220,7 @@ pub fn open(
         let (disk, config) = (disks[0].clone(), config.clone());
         Some(Box::pin(async move { shard::open_manifest(&disk, &config).await }))
     };
-    let (mut parts, mut remover, mut report): (Vec<ShardState>, _, _) = (Vec::new(), None, OpenReport::default());
+    let (mut parts, mut remover, mut report): (Vec<ShardSlot>, _, _) = (Vec::new(), None, OpenReport::default());
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     let mut quiet = 0;
     for turn in 0..TURNS_MAX {
@@ -230,30 +230,30 @@ pub fn open(
                 std::task::Poll::Ready(Err(error)) => return Ok(Opening::Refused(error)),
                 std::task::Poll::Ready(Ok(opened)) => {
                     reading = None;
-                    let siblings = opened.siblings.clone();
-                    siblings.give(opened.released.clone());
-                    remover = Some((removing(&opened, &disks[config.shards], config), siblings));
+                    let common = opened.common.clone();
+                    common.give(opened.released.clone());
+                    remover = Some((removing(&opened, &disks[config.shards], config), common));
                     report.absorb(opened.report.clone());
                     parts = spread(opened, &disks[..config.shards], &queues, config);
                 }
             }
         }
         for index in shuffled(&mut order, parts.len()) {
-            let ShardState::Opens(work) = &mut parts[index] else { continue };
+            let ShardSlot::Opens(work) = &mut parts[index] else { continue };
             match work.as_mut().poll(&mut context) {
                 std::task::Poll::Pending => {}
                 std::task::Poll::Ready(Err(error)) => return Ok(Opening::Refused(error)),
                 std::task::Poll::Ready(Ok((shard, part))) => {
                     report.absorb(part);
-                    parts[index] = ShardState::Open(Box::new(shard));
+                    parts[index] = ShardSlot::Open(Box::new(shard));
                 }
             }
         }
-        let still = |part: &ShardState| matches!(part, ShardState::Opens(_));
+        let still = |part: &ShardSlot| matches!(part, ShardSlot::Opens(_));
         if reading.is_none() && !parts.iter().any(still) {
             let open = |part| match part {
-                ShardState::Open(shard) => Some(*shard),
-                ShardState::Opens(_) => None,
+                ShardSlot::Open(shard) => Some(*shard),
+                ShardSlot::Opens(_) => None,
             };
             let shards = parts.into_iter().map(open).collect();
             let remover = remover.expect("the manifest was read");
@@ -268,7 +268,7 @@ pub fn open(
         }
         for index in shuffled(&mut order, disks.len()) {
             match parts.get_mut(index) {
-                Some(ShardState::Open(shard)) => drop(shard.turn().expect("a living disk can be turned")),
+                Some(ShardSlot::Open(shard)) => drop(shard.turn().expect("a living disk can be turned")),
                 _ => disks[index].turn(Wait::Event).expect("a living disk can be turned"),
             }
             seen()?;
@@ -279,20 +279,15 @@ pub fn open(
 
 /// Creates the remover task, with its own disk handle.
 fn removing(opened: &Opened<SimDisk>, disk: &SimDisk, config: &CheckedConfig) -> RemoverTask {
-    let (siblings, exchange) = (opened.siblings.clone(), opened.siblings.removal.clone());
-    let alarm = Box::new(move |error: &DiskError| siblings.note_failed_flush(error));
+    let (common, exchange) = (opened.common.clone(), opened.common.services.clone());
+    let alarm = Box::new(move |error: &DiskError| common.note_failed_flush(error));
     let manifest = (opened.store, opened.manifest.edits());
     Box::pin(upkeep(disk.clone(), manifest, exchange, Settings::of(config), alarm))
 }
 
 /// Distributes the logs over the shards and starts opening each, as a real store's threads do.
-fn spread(
-    opened: Opened<SimDisk>,
-    disks: &[SimDisk],
-    queues: &[Arc<Queue>],
-    config: &CheckedConfig,
-) -> Vec<ShardState> {
-    let Opened { manifest, store, life, logs, siblings, .. } = opened;
+fn spread(opened: Opened<SimDisk>, disks: &[SimDisk], queues: &[Arc<Queue>], config: &CheckedConfig) -> Vec<ShardSlot> {
+    let Opened { manifest, store, life, logs, common, .. } = opened;
     let edits = manifest.edits();
     let mut shares: Vec<Vec<_>> = (0..disks.len()).map(|_| Vec::new()).collect();
     for log in logs {
@@ -300,9 +295,9 @@ fn spread(
     }
     let mut manifest = Some(manifest);
     let parts = shares.into_iter().zip(disks).zip(queues).map(|((logs, disk), queue)| {
-        let (edits, siblings, manifest) = (edits.clone(), siblings.clone(), manifest.take());
-        let share = Share { store, life, edits, manifest, siblings, logs };
-        ShardState::Opens(Box::pin(shard::open_logs(disk.clone(), config.clone(), queue.clone(), share)))
+        let (edits, common, manifest) = (edits.clone(), common.clone(), manifest.take());
+        let share = Share { store, life, edits, manifest, common, logs };
+        ShardSlot::Opens(Box::pin(shard::open_logs(disk.clone(), config.clone(), queue.clone(), share)))
     });
     parts.collect()
 }
@@ -319,7 +314,7 @@ impl Running {
     fn new(
         (disks, queues): (Vec<SimDisk>, Vec<Arc<Queue>>),
         shards: Vec<Option<Shard<SimDisk>>>,
-        (remover, siblings): (RemoverTask, Arc<Siblings>),
+        (remover, common): (RemoverTask, Arc<CommonState>),
         report: OpenReport,
         order: Random,
     ) -> Running {
@@ -342,8 +337,8 @@ impl Running {
             compacted,
             receipts,
             remover,
-            flushes: Some(siblings.flushes.join_as_remover()),
-            siblings,
+            flushes: Some(common.flushes.join_as_remover()),
+            common,
             order,
         }
     }
@@ -357,35 +352,35 @@ impl Running {
     ///
     /// # Errors
     /// If its ring fails.
-    pub fn turn_shard(&mut self, index: usize) -> Result<Turned, DiskError> {
+    pub fn turn_shard(&mut self, index: usize) -> Result<ShardState, DiskError> {
         match self.shards.get_mut(index) {
             Some(Some(shard)) => shard.turn().inspect(|_| shard.check_invariants()),
-            Some(None) => Ok(Turned::Closed),
+            Some(None) => Ok(ShardState::Closed),
             None => self.turn_remover(),
         }
     }
 
-    fn turn_remover(&mut self) -> Result<Turned, DiskError> {
-        let Some(remover) = self.remover.as_mut() else { return Ok(Turned::Closed) };
+    fn turn_remover(&mut self) -> Result<ShardState, DiskError> {
+        let Some(remover) = self.remover.as_mut() else { return Ok(ShardState::Closed) };
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         if remover.as_mut().poll(&mut context).is_ready() {
             (self.remover, self.flushes) = (None, None);
-            return Ok(Turned::Closed);
+            return Ok(ShardState::Closed);
         }
         let disk = &self.disks[self.shards.len()];
         self.flushes.iter().for_each(|flushes| flushes.report(disk));
         // With nothing in flight, it must not block. The shards advance the clock.
         disk.turn(if disk.in_flight() == 0 { Wait::No } else { Wait::Event })?;
         if let Some(error) = disk.take_failed_flush() {
-            self.siblings.note_failed_flush(&error);
+            self.common.note_failed_flush(&error);
         }
         self.flushes.iter().for_each(|flushes| flushes.report(disk));
-        Ok(Turned::Open)
+        Ok(ShardState::Open)
     }
 
     /// Signals the remover to stop.
     pub fn close_removal(&self) {
-        self.siblings.removal.close();
+        self.common.services.close();
     }
 
     /// Whether the shards are idle, and the remover is only waiting to retry failed removals.
@@ -408,49 +403,49 @@ impl Running {
     /// What a tiering pass drives.
     #[must_use]
     pub fn tiers(&self) -> strandline::Tiers {
-        strandline::Tiers::new(self.queues.clone(), self.siblings.clone())
+        strandline::Tiers::new(self.queues.clone(), self.common.clone())
     }
 
     /// Paces background work and appends.
     #[must_use]
     pub fn scheduler(&self) -> &Arc<strandline::scheduler::Scheduler> {
-        &self.siblings.removal.scheduler
+        &self.common.services.scheduler
     }
 
     /// The remover's progress and backlog.
     #[must_use]
     pub fn removed(&self) -> Removed {
-        self.siblings.removal.removed()
+        self.common.services.removed()
     }
 
     /// The queue of scrub requests.
     #[must_use]
     pub fn scrubs(&self) -> &Inbox<ScrubRequest> {
-        &self.siblings.removal.scrubs
+        &self.common.services.scrubs
     }
 
     /// The queue of compaction requests.
     #[must_use]
-    pub fn compactions_in(&self) -> &Inbox<CompactRequest> {
-        &self.siblings.removal.compactions
+    pub fn compaction_queue(&self) -> &Inbox<CompactRequest> {
+        &self.common.services.compactions
     }
 
     /// The position of the latest scrub pass.
     #[must_use]
     pub fn scrub_cursor(&self) -> Option<ScrubCursor> {
-        self.siblings.scrub.cursor()
+        self.common.scrub.cursor()
     }
 
     /// Tracks whether the wall clock is trusted.
     #[must_use]
     pub fn clock(&self) -> &StoreClock {
-        &self.siblings.clock
+        &self.common.clock
     }
 
     /// The store's current view of disk space pressure.
     #[must_use]
     pub fn pressure(&self) -> Pressure {
-        self.siblings.removal.gauge.read()
+        self.common.services.gauge.read()
     }
 
     /// Operations in flight on all disks.
@@ -495,7 +490,8 @@ impl Running {
         if queue.is_closed() {
             return false;
         }
-        let Ok(pending) = queue.append(number, batch, level, expected.map_or(Place::Next, Place::At)) else {
+        let Ok(pending) = queue.append(number, batch, level, expected.map_or(AppendPosition::Next, AppendPosition::At))
+        else {
             return false;
         };
         let of_log = model.logs.get(log);
@@ -519,7 +515,7 @@ impl Running {
     /// When the queue is full.
     pub fn append_untracked(&mut self, log: usize, batch: Batch) -> Pending<AppendAnswer> {
         let (queue, log) = self.route_to(log);
-        queue.append(log, batch, Level::Durable, Place::Next).expect("queue capacity")
+        queue.append(log, batch, Level::Durable, AppendPosition::Next).expect("queue capacity")
     }
 
     /// Submits a read. Returns `None` if the queue is full.
@@ -565,7 +561,7 @@ impl Running {
     }
 
     /// Requests a new age at which a log's segments are rolled.
-    pub fn segment_max_age(&mut self, id: &LogId, age: Option<Duration>) -> Option<Pending<Verdict<()>>> {
+    pub fn segment_max_age(&mut self, id: &LogId, age: Option<Duration>) -> Option<Pending<OperationResult<()>>> {
         let queue = &self.queues[shard_of(id, self.queues.len())];
         let admitted = queue.admit(Class::Control).ok()?;
         let (answer, pending) = pair();

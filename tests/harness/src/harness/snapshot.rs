@@ -6,13 +6,15 @@ use super::violation::{Checked, broken};
 use std::collections::BTreeMap;
 use strandline::layout::{FORMAT_FILE, SNAPSHOT_FILE, SNAPSHOTS_DIRECTORY};
 use strandline::pending::{Answer, Pending, Unanswered, pair};
-use strandline::shard::protocol::{Class, Command, Linked, Operation, SnapshotAnswer, SnapshotAsked, Verdict};
-use strandline::{Offset, Sealed, SnapshotError, VerbError};
+use strandline::shard::protocol::{
+    Class, Command, Linked, Operation, OperationResult, SnapshotAnswer, SnapshotRequest,
+};
+use strandline::{Offset, OperationError, Sealed, SnapshotError};
 use strandline_disk::sim::{SimWorld, drive};
 use strandline_disk::{Disk as _, Name, transfer};
 
 /// A log that a snapshot holds only a prefix of, with the first missing offset and the cause.
-pub type PartialLog = (usize, Offset, VerbError);
+pub type PartialLog = (usize, Offset, OperationError);
 
 impl Machine {
     /// Takes a snapshot of these logs. Returns those that it holds only a prefix of.
@@ -21,14 +23,15 @@ impl Machine {
     /// The promise that was broken meanwhile.
     pub fn snapshot(&mut self, name: &str, logs: &[usize]) -> Checked<Result<Vec<PartialLog>, SnapshotError>> {
         let name = Name::new(name).expect("a plain name");
-        let begun = self.snapshot_request(|answer| SnapshotAsked::Begin { name: name.clone(), answer })?;
+        let begun = self.snapshot_request(|answer| SnapshotRequest::Begin { name: name.clone(), answer })?;
         if let Err(error) = begun {
             return Ok(Err(error));
         }
         let (mut records, mut partial_logs) = (BTreeMap::new(), Vec::new());
         for log in logs {
-            let sealed: Verdict<Sealed> = self.log_request(*log, |answer| Operation::Seal { at: None, answer })?;
-            let linked: Verdict<Linked> =
+            let sealed: OperationResult<Sealed> =
+                self.log_request(*log, |answer| Operation::Seal { at: None, answer })?;
+            let linked: OperationResult<Linked> =
                 self.log_request(*log, |answer| Operation::Link { snapshot: name.clone(), answer })?;
             match linked {
                 Ok(linked) => {
@@ -38,13 +41,14 @@ impl Machine {
                 Err(error) => return Ok(Err(SnapshotError::Verb(error))),
             }
         }
-        let ended = self.snapshot_request(|answer| SnapshotAsked::End { name: name.clone(), logs: records, answer })?;
+        let ended =
+            self.snapshot_request(|answer| SnapshotRequest::End { name: name.clone(), logs: records, answer })?;
         Ok(ended.map(|()| partial_logs))
     }
 
     fn snapshot_request(
         &mut self,
-        request: impl FnOnce(Answer<SnapshotAnswer>) -> SnapshotAsked,
+        request: impl FnOnce(Answer<SnapshotAnswer>) -> SnapshotRequest,
     ) -> Checked<SnapshotAnswer> {
         let (answer, pending) = pair();
         let queue = self.running().queues[0].clone();

@@ -14,8 +14,8 @@ use strandline::id::Seq;
 use strandline::manifest::ManifestError;
 use strandline::manifest::state::Stage;
 use strandline::pending::pair;
-use strandline::shard::protocol::{Operation, Verdict};
-use strandline::{LogInfo, Offset, Repaired, Sealed, SegmentState, VerbError};
+use strandline::shard::protocol::{Operation, OperationResult};
+use strandline::{LogInfo, Offset, OperationError, Repaired, Sealed, SegmentState};
 use strandline_disk::BLOCK;
 
 impl Machine {
@@ -149,7 +149,7 @@ impl Machine {
     }
 
     /// Applies an operation's result to the model. Returns `None` if it was rightly rejected, or hit a fault.
-    fn take_verdict<T>(&mut self, request: &PendingOperation, verdict: Verdict<T>) -> Checked<Option<T>> {
+    fn take_verdict<T>(&mut self, request: &PendingOperation, verdict: OperationResult<T>) -> Checked<Option<T>> {
         let shown = self.running().opened.get(&request.log).map(|(_, opened)| opened.shared.bounds().end);
         let (tolerant, log) = (self.tolerant, self.model.log(request.log));
         let wanted: Vec<PendingChange> =
@@ -173,25 +173,27 @@ impl Machine {
                 if std::env::var_os("STRANDLINE_STEPS").is_some() {
                     eprintln!("{wanted:?}: {error}");
                 }
-                let out_of_range = matches!(error, VerbError::OutOfRange { .. }) && !can_be_made;
-                let gone = matches!(error, VerbError::NoSuchLog { .. }) && log.gone;
+                let out_of_range = matches!(error, OperationError::OutOfRange { .. }) && !can_be_made;
+                let gone = matches!(error, OperationError::NoSuchLog { .. }) && log.gone;
                 ensure(tolerant || out_of_range || gone, "a verb fails only when something failed", || {
                     format!("log {}: {wanted:?}: {error}", log.id)
                 })?;
                 // Of two changes, the first may have been applied before the second failed.
-                let half = wanted.len() > 1 && matches!(&error, VerbError::Manifest(_) | VerbError::Damaged { .. });
+                let half =
+                    wanted.len() > 1 && matches!(&error, OperationError::Manifest(_) | OperationError::Damaged { .. });
                 // A truncation that fails while it clears the dropped bytes has taken effect.
                 let has_shrunk = shown == Some(after.end())
                     && after.epoch > log.epoch
                     && !log.waiting.iter().any(|sent| sent.failed);
                 if let Some(cut) = wanted.first()
                     && has_shrunk
-                    && (half || matches!(error, VerbError::Disk(_)))
+                    && (half || matches!(error, OperationError::Disk(_)))
                 {
                     log.make(cut);
                     log.changes.retain(|other| (other.serial, other.change) != (cut.serial, cut.change));
                 }
-                if half || matches!(&error, VerbError::Disk(_) | VerbError::Manifest(ManifestError::Disk(_))) {
+                if half || matches!(&error, OperationError::Disk(_) | OperationError::Manifest(ManifestError::Disk(_)))
+                {
                     let until = after.fence.unwrap_or_default();
                     // The change may be durable despite the error.
                     for change in log.changes.iter_mut().filter(|change| change.serial == request.serial) {
@@ -213,7 +215,7 @@ impl Machine {
     fn settle_failed<T>(
         &mut self,
         (log, serial): (usize, u64),
-        verdict: &Verdict<T>,
+        verdict: &OperationResult<T>,
         end: impl FnOnce(&T) -> Option<Offset>,
     ) {
         let Ok(answer) = verdict else { return };
@@ -273,7 +275,7 @@ impl Machine {
         if !self.running().knows(log) {
             return Ok(None);
         }
-        let (answer, mut pending) = pair::<Verdict<LogInfo>>();
+        let (answer, mut pending) = pair::<OperationResult<LogInfo>>();
         if !self.running().verb(log, Operation::Stats { answer }) {
             return Ok(None);
         }
@@ -293,7 +295,7 @@ impl Machine {
     ///
     /// # Panics
     /// When the queue is full.
-    pub fn set_segment_max_age(&mut self, log: usize, age: Option<Duration>) -> Checked<Verdict<()>> {
+    pub fn set_segment_max_age(&mut self, log: usize, age: Option<Duration>) -> Checked<OperationResult<()>> {
         let id = self.model.logs[log].id.clone();
         let mut pending = self.running().segment_max_age(&id, age).expect("queue capacity");
         for _ in 0..super::running::TURNS_MAX {
@@ -323,9 +325,9 @@ impl Machine {
         let right = match &answer {
             Ok(()) => is_next || segment.end <= self.model.logs[log].start,
             // The segment may have been merged or truncated before the operation ran.
-            Err(VerbError::SegmentChanged { end, .. }) => *end != segment.end,
-            Err(VerbError::NotSealed { .. }) => !may,
-            Err(VerbError::NotOldest { .. }) => !oldest,
+            Err(OperationError::SegmentChanged { end, .. }) => *end != segment.end,
+            Err(OperationError::NotSealed { .. }) => !may,
+            Err(OperationError::NotOldest { .. }) => !oldest,
             Err(_) => self.tolerant,
         };
         ensure(right, "only the oldest segment can be deleted, and only a sealed one", || {
@@ -343,9 +345,9 @@ impl Machine {
         let Some(answer) = self.submit_and_wait(log, operation, Vec::new(), request)? else { return Ok(()) };
         let right = match &answer {
             Ok(()) => true, // It may have been sealed by age meanwhile.
-            Err(VerbError::NotSealed { .. }) => segment.state != SegmentState::Sealed,
+            Err(OperationError::NotSealed { .. }) => segment.state != SegmentState::Sealed,
             // A segment before the log's start is removed once it has no readers.
-            Err(VerbError::NoSuchSegment { .. }) => {
+            Err(OperationError::NoSuchSegment { .. }) => {
                 segment.state != SegmentState::Sealed || segment.end <= info.bounds.start
             }
             Err(_) => self.tolerant,
@@ -357,11 +359,11 @@ impl Machine {
     ///
     /// # Errors
     /// The promise that was broken meanwhile.
-    pub fn repair(&mut self, log: usize, seq: Seq) -> Checked<Option<Verdict<Repaired>>> {
+    pub fn repair(&mut self, log: usize, seq: Seq) -> Checked<Option<OperationResult<Repaired>>> {
         let ((answer, pending), (done, waiting)) = (pair(), pair());
         let result = Arc::new(Mutex::new(None));
         let result_slot = result.clone();
-        pending.on_ready(move |verdict: Verdict<Repaired>| {
+        pending.on_ready(move |verdict: OperationResult<Repaired>| {
             let ended = verdict.as_ref().map(drop).map_err(Clone::clone);
             *result_slot.lock().expect("an unpoisoned lock") = Some(verdict);
             done.give(ended);
@@ -388,7 +390,7 @@ impl Machine {
         operation: Operation,
         changes: Vec<Change>,
         mut request: OperationResponse,
-    ) -> Checked<Option<Verdict<()>>> {
+    ) -> Checked<Option<OperationResult<()>>> {
         if !self.running().verb(log, operation) {
             return Ok(None);
         }
@@ -406,8 +408,8 @@ impl Machine {
                 self.turn()?;
                 continue;
             };
-            let refused = matches!(answer, Err(VerbError::NotSealed { .. } | VerbError::NotOldest { .. }));
-            let refused = refused || matches!(answer, Err(VerbError::NoSuchSegment { .. }));
+            let refused = matches!(answer, Err(OperationError::NotSealed { .. } | OperationError::NotOldest { .. }));
+            let refused = refused || matches!(answer, Err(OperationError::NoSuchSegment { .. }));
             if refused {
                 self.model.log(log).changes.retain(|change| change.serial != serial);
             } else {

@@ -14,7 +14,7 @@ use std::fmt;
 use std::process::Command;
 use strandline::config::{self, Sabotage};
 use strandline_disk::Errno;
-use strandline_disk::sim::{Lie, Times, What};
+use strandline_disk::sim::{FaultEffect, Lie, Times};
 
 /// A test tier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -281,7 +281,7 @@ pub fn run(control: &Control, kill_child: fn() -> Command) -> Result<String, Str
             notice(control, 0..100, |_, is_baseline| if is_baseline { Ok(()) } else { kills.cycle().map(drop) })
         }
         By::Fault => {
-            let failure_modes = vec![FailureMode { what: What::Errno(Errno::IO), times: Times::Once }];
+            let failure_modes = vec![FailureMode { what: FaultEffect::Errno(Errno::IO), times: Times::Once }];
             let [one, other] =
                 [sabotage, None].map(|sabotage| Plan::new(failure_modes.clone(), &[Setup::Dsync], sabotage));
             let (one, other) = (one.map_err(|error| error.to_string())?, other.map_err(|error| error.to_string())?);

@@ -6,13 +6,13 @@ use crate::harness::step::{At, LogOp, Step};
 use crate::harness::violation::{Checked, Violation};
 use strandline::config::{Config, Sabotage, SyncMode};
 use strandline_disk::Errno;
-use strandline_disk::sim::{Fault, Loss, Times, What, When};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, Times};
 
 /// How an operation fails, and how often.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailureMode {
     /// The fault.
-    pub what: What,
+    pub what: FaultEffect,
     /// Whether it fires once or from then on.
     pub times: Times,
 }
@@ -22,15 +22,15 @@ pub struct FailureMode {
 pub fn failure_modes() -> Vec<FailureMode> {
     let errnos =
         [Errno::IO, Errno::NOSPC, Errno::DQUOT, Errno::FBIG, Errno::ROFS, Errno::AGAIN, Errno::INTR, Errno::CANCELED];
-    let twice = errnos.map(What::Errno).into_iter().chain([
-        What::Short,
-        What::Nothing,
-        What::FailedSyncDropsDirty,
-        What::FailedSyncDropsDevice,
+    let twice = errnos.map(FaultEffect::Errno).into_iter().chain([
+        FaultEffect::Short,
+        FaultEffect::Nothing,
+        FaultEffect::FailedSyncDropsDirty,
+        FaultEffect::FailedSyncDropsDevice,
     ]);
-    let each = |what: What| [Times::Once, Times::Forever].map(|times| FailureMode { what: what.clone(), times });
+    let each = |what: FaultEffect| [Times::Once, Times::Forever].map(|times| FailureMode { what: what.clone(), times });
     // A permanent delay would never finish.
-    twice.flat_map(each).chain([FailureMode { what: What::Delay(200), times: Times::Once }]).collect()
+    twice.flat_map(each).chain([FailureMode { what: FaultEffect::Delay(200), times: Times::Once }]).collect()
 }
 
 /// The store's write path.
@@ -245,7 +245,7 @@ fn with_fault_at(
 ) -> Checked<Tally> {
     let mut machine = begin(k, setup, sabotage)?;
     machine.tolerant = true;
-    machine.world.inject(Fault { when: When::KthOperation(k), what: mode.what.clone(), times: mode.times });
+    machine.world.inject(Fault { when: FaultTrigger::KthOperation(k), what: mode.what.clone(), times: mode.times });
     machine.run(script)?;
     let faults = machine.world.faults_fired();
     machine.world.clear_faults();

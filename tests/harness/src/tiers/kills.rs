@@ -311,7 +311,7 @@ impl Kills {
     /// On an OS error, or if the child's output is malformed.
     pub fn cycle(&mut self) -> Checked<Tally> {
         if self.cycle == CYCLES_MAX {
-            self.look_at_all()?;
+            self.check_all()?;
             (self.dir, self.known, self.cycle) = (place(), Default::default(), 0);
             self.table = KnownTable::default();
         }
@@ -357,7 +357,7 @@ impl Kills {
     ///
     /// # Panics
     /// When the store does not close.
-    pub fn look_at_all(&mut self) -> Checked {
+    pub fn check_all(&mut self) -> Checked {
         if self.cycle > 0 {
             let incarnation = 2 * self.cycle + 1;
             let (store, read) = check(self.dir.path(), &mut self.known, true, incarnation)?;

@@ -9,8 +9,8 @@ use std::rc::Rc;
 use std::time::Duration;
 use strandline::Level;
 use strandline::config::{Config, SyncMode};
-use strandline_disk::Verb;
-use strandline_disk::sim::{Fault, Loss, Times, What, When};
+use strandline_disk::OperationKind;
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, Times};
 
 /// A script.
 #[derive(Clone, Debug)]
@@ -24,7 +24,7 @@ pub struct Script {
     /// How many images of each randomized kind are taken per turn.
     pub images: u64,
     /// Operations that complete late during `steps`, so that the window opens under every schedule.
-    pub slow: Option<When>,
+    pub slow: Option<FaultTrigger>,
 }
 
 /// Runs a script with the defects of `variation`.
@@ -43,7 +43,7 @@ pub fn run(seed: u64, script: &Script, variation: &Variation) -> Checked {
     machine.open()?;
     machine.run(&script.before)?;
     if let Some(when) = script.slow.clone() {
-        machine.world.inject(Fault { when, what: What::Delay(300), times: Times::Forever });
+        machine.world.inject(Fault { when, what: FaultEffect::Delay(300), times: Times::Forever });
     }
     let mut crash = crash_at_every_turn(machine.config.clone(), script.images, Rc::default());
     machine.observer = Some(Box::new(move |moment, model| {
@@ -64,8 +64,8 @@ fn direct() -> Config {
     Config { sync: SyncMode::Dsync, ..small() }
 }
 
-fn manifest_writes() -> Option<When> {
-    Some(When::VerbOnPath(Verb::Write, "manifest/".to_owned()))
+fn manifest_writes() -> Option<FaultTrigger> {
+    Some(FaultTrigger::VerbOnPath(OperationKind::Write, "manifest/".to_owned()))
 }
 
 const fn written(bytes: usize) -> Step {
@@ -108,7 +108,7 @@ pub fn overwritten_truncation() -> Script {
 #[must_use]
 pub fn rolls_behind_written_appends() -> Script {
     let steps = [written(100), Step::Answer, append(1, 2, 5_500), Step::Answer].repeat(3);
-    let slow = Some(When::VerbOnPath(Verb::Sync, "t0-r0-s0/".to_owned()));
+    let slow = Some(FaultTrigger::VerbOnPath(OperationKind::Sync, "t0-r0-s0/".to_owned()));
     Script { config: direct(), slow, ..of(&[append(7, 2, 5_500), Step::Idle], &steps) }
 }
 

@@ -10,10 +10,10 @@ use std::sync::atomic::AtomicBool;
 use strandline::batch::{Batch, BatchBuilder, BatchLimits, Codec, Record};
 use strandline::id::{Offset, Seq};
 use strandline::pending::{Pending, pair};
-use strandline::removal::workers::compactor::{CompactRequest, Compacted, Wanted};
+use strandline::removal::workers::compactor::{CompactRequest, Compacted, CompactionTask};
 use strandline::segment::group::Basis;
-use strandline::shard::protocol::{Operation, Verdict};
-use strandline::{LogInfo, Merge, Rewritten, SegmentState, SharedSieve, Sifted, VerbError};
+use strandline::shard::protocol::{Operation, OperationResult};
+use strandline::{LogInfo, Merge, OperationError, Rewritten, SegmentState, SharedFilter, Sifted};
 use strandline_disk::Disk;
 use strandline_sweeper::cleaning::{Ended, Ground, Task, clean};
 use strandline_sweeper::decide::{GROUP_SEGMENTS_MAX, GroupLimits, Now, Segment, Terms};
@@ -174,7 +174,7 @@ impl Keyed {
 
     fn request<T>(
         &mut self,
-        operation: impl FnOnce(strandline::pending::Answer<Verdict<T>>) -> Operation,
+        operation: impl FnOnce(strandline::pending::Answer<OperationResult<T>>) -> Operation,
     ) -> Checked<T> {
         let (answer, pending) = pair();
         ensure(self.machine.running().verb(0, operation(answer)), "there is room in the queue", String::new)?;
@@ -200,39 +200,39 @@ struct SimGround<'a> {
 
 impl SimGround<'_> {
     /// Turns until the response arrives, or the machine is due to crash.
-    fn wait<T>(&mut self, mut pending: Pending<T>) -> Result<T, VerbError> {
+    fn wait<T>(&mut self, mut pending: Pending<T>) -> Result<T, OperationError> {
         for _ in 0..crate::harness::running::TURNS_MAX {
             if let Some(answer) = pending.try_take() {
                 return Ok(answer);
             }
             match &mut self.keyed.crashes_in {
-                Some(0) => return Err(VerbError::Closed),
+                Some(0) => return Err(OperationError::Closed),
                 Some(turns) => *turns -= 1,
                 None => {}
             }
             if let Err(violation) = self.keyed.machine.turn() {
                 self.keyed.broken = Some(violation);
-                return Err(VerbError::Closed);
+                return Err(OperationError::Closed);
             }
         }
-        Err(VerbError::Closed)
+        Err(OperationError::Closed)
     }
 
     fn request<T>(
         &mut self,
-        operation: impl FnOnce(strandline::pending::Answer<Verdict<T>>) -> Operation,
-    ) -> Verdict<T> {
+        operation: impl FnOnce(strandline::pending::Answer<OperationResult<T>>) -> Operation,
+    ) -> OperationResult<T> {
         let (answer, pending) = pair();
         self.keyed.machine.running().verb(0, operation(answer));
         self.wait(pending)?
     }
 
-    fn compact(&mut self, wanted: Wanted, sieve: &SharedSieve) -> Verdict<Compacted> {
+    fn compact(&mut self, wanted: CompactionTask, filter: &SharedFilter) -> OperationResult<Compacted> {
         let (answer, pending) = pair();
-        let (sieve, stops) = (sieve.clone(), Arc::new(AtomicBool::new(false)));
-        self.keyed.machine.running().compactions_in().put([CompactRequest {
+        let (filter, stops) = (filter.clone(), Arc::new(AtomicBool::new(false)));
+        self.keyed.machine.running().compaction_queue().put([CompactRequest {
             wanted,
-            sieve,
+            filter,
             layout: None,
             stops,
             answer,
@@ -242,20 +242,20 @@ impl SimGround<'_> {
 }
 
 impl Ground for SimGround<'_> {
-    fn sift(&mut self, segment: Seq, from: Offset, sieve: &SharedSieve) -> Result<Option<Sifted>, VerbError> {
+    fn sift(&mut self, segment: Seq, from: Offset, filter: &SharedFilter) -> Result<Option<Sifted>, OperationError> {
         let (seqs, basis) = (vec![segment], self.basis);
         let Some(group) = self.request(|answer| Operation::Group { seqs, basis, answer })? else { return Ok(None) };
-        match self.compact(Wanted::Sift(group.inputs, from), sieve)? {
+        match self.compact(CompactionTask::Sift(group.inputs, from), filter)? {
             Compacted::Sifted(sifted) => Ok(Some(sifted)),
             _ => Ok(None),
         }
     }
 
-    fn rewrite(&mut self, segments: &[Seq], sieve: &SharedSieve, merge: Merge) -> Result<Rewritten, VerbError> {
+    fn rewrite(&mut self, segments: &[Seq], filter: &SharedFilter, merge: Merge) -> Result<Rewritten, OperationError> {
         let (seqs, basis) = (segments.to_vec(), self.basis);
         let group = self.request(|answer| Operation::Group { seqs, basis, answer })?;
         let Some(group) = group else { return Ok(Rewritten::Changed) };
-        let written = match self.compact(Wanted::Rewrite(group.clone(), merge), sieve)? {
+        let written = match self.compact(CompactionTask::Rewrite(group.clone(), merge), filter)? {
             Compacted::Written(written) => written,
             Compacted::Sifted(sifted) => return Ok(Rewritten::Unchanged(sifted)),
             Compacted::Stopped => return Ok(Rewritten::Stopped),

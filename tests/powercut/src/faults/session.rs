@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use strandline::id::Seq;
 use strandline::{
     AppendError, Appending, Config, Level, Log, LogId, Merge, Offset, RangeNumber, ReadError, Rewritten, SegmentInfo,
-    SegmentState, SharedSieve, Store,
+    SegmentState, SharedFilter, Store,
 };
 use strandline_tests::harness::compact::KeepAll;
 use strandline_tests::tiers::promise::{Broken, Promise};
@@ -222,7 +222,7 @@ impl<'a> Session<'a> {
         if let Some((compacting, info)) = self.record_call("beginning to compact", store.compacting(&log)) {
             let is_sealed = |segment: &&SegmentInfo| segment.state == SegmentState::Sealed;
             let sealed: Vec<Seq> = info.segments.iter().filter(is_sealed).map(|segment| segment.seq).collect();
-            let filter: SharedSieve = Arc::new(Mutex::new(KeepAll));
+            let filter: SharedFilter = Arc::new(Mutex::new(KeepAll));
             let merged = compacting.rewrite_while(&sealed, &filter, Merge::Always, || true, |_| true);
             let merged = self.record_call("a merge", merged);
             if merged.is_some_and(|merged| !matches!(merged, Rewritten::Done { .. })) && self.times_fired() == 0 {

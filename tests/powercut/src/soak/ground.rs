@@ -8,7 +8,7 @@ use crate::faults::tree::{Loss, Tree};
 use crate::fuse;
 use std::path::{Path, PathBuf};
 use strandline_testkit::Random;
-use strandline_tests::record::of_temporary_files;
+use strandline_tests::record::temp_file_system;
 use tempfile::TempDir;
 
 /// The field order is the drop order: the server must unmount before its directory is removed.
@@ -41,7 +41,7 @@ impl Backend {
 
     /// The file system's name in the `--record` file.
     pub fn name(&self) -> String {
-        if self.injects_faults() { "fuse".to_owned() } else { of_temporary_files() }
+        if self.injects_faults() { "fuse".to_owned() } else { temp_file_system() }
     }
 
     /// The directory for the test's own files.

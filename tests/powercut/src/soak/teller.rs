@@ -6,7 +6,7 @@ use std::io::Write;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
-use strandline::VerbError;
+use strandline::OperationError;
 use strandline_tests::tiers::promise::{Broken, Promise};
 
 #[derive(Debug, Default)]
@@ -46,15 +46,15 @@ impl Reporter {
     }
 
     /// Reports a failed operation, unless its target was concurrently removed.
-    pub fn report_unless_removed<T>(&self, doing: &str, result: Result<T, VerbError>) -> Option<T> {
+    pub fn report_unless_removed<T>(&self, doing: &str, result: Result<T, OperationError>) -> Option<T> {
         match result {
             Ok(result) => Some(result),
             Err(
-                VerbError::NoSuchLog { .. }
-                | VerbError::NoSuchSegment { .. }
-                | VerbError::NotOldest { .. }
-                | VerbError::NotSealed { .. }
-                | VerbError::OutOfRange { .. },
+                OperationError::NoSuchLog { .. }
+                | OperationError::NoSuchSegment { .. }
+                | OperationError::NotOldest { .. }
+                | OperationError::NotSealed { .. }
+                | OperationError::OutOfRange { .. },
             ) => None,
             Err(error) => {
                 self.refused(doing, error);

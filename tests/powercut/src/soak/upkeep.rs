@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use strandline::policy::{Bound, Policy};
-use strandline::{Level, Log, RangeNumber, Record, SegmentState, Time, Topic, VerbError};
+use strandline::{Level, Log, OperationError, RangeNumber, Record, SegmentState, Time, Topic};
 use strandline_sweeper::schedule::Sweeper;
 use strandline_testkit::Random;
 use strandline_tests::tiers::promise::Promise;
@@ -190,8 +190,8 @@ impl AdminLoad {
         std::fs::rename(&aside, &directory).map_err(|error| error.to_string())
     }
 
-    fn is_known(&self, topic: &Topic, directory: &Path) -> Result<bool, VerbError> {
-        let listed = self.shared.store.listed_segments().map_err(|_| VerbError::ShardGone)?;
+    fn is_known(&self, topic: &Topic, directory: &Path) -> Result<bool, OperationError> {
+        let listed = self.shared.store.listed_segments().map_err(|_| OperationError::ShardGone)?;
         let is_of = |id: &strandline::id::SegmentId| id.log.topic == *topic;
         Ok(directory.exists() || listed.leaving.iter().any(is_of))
     }

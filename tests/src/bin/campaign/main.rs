@@ -100,7 +100,7 @@ fn main() -> ExitCode {
 fn run(tier: Tier, size: &Size) -> ExitCode {
     let mut runs = size.record.as_deref().map(record::read).unwrap_or_default();
     let on = match tier {
-        Tier::T2 => record::of_temporary_files(),
+        Tier::T2 => record::temp_file_system(),
         Tier::T6Sweep => "tmpfs".to_owned(),
         _ => record::SIMULATED.to_owned(),
     };

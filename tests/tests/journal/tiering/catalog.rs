@@ -82,7 +82,7 @@ fn a_server_that_ignores_conditions_gets_no_segment() {
 
 #[test]
 fn compaction_is_refused_for_more_evicted_data_than_the_disk_can_take() {
-    use strandline::shard::protocol::{Class, Command, PolicyAsked};
+    use strandline::shard::protocol::{Class, Command, PolicyRequest};
     let mut store = Tiered::filled(1, 8);
     store.settle();
     let mut compact = |free: u64| {
@@ -93,7 +93,7 @@ fn compaction_is_refused_for_more_evicted_data_than_the_disk_can_take() {
         let queue = store.sim.machine.running().queues[0].clone();
         let admitted = queue.admit(Class::Control).unwrap_or_else(|_| panic!("an idle store"));
         let (answer, changed) = strandline::pending::pair();
-        queue.push(Command::Policy(PolicyAsked { change, actor: "test".into(), answer, admitted }));
+        queue.push(Command::Policy(PolicyRequest { change, actor: "test".into(), answer, admitted }));
         store.sim.wait(changed)
     };
     assert!(compact(64 << 10).is_err_and(|error| error.to_string().contains("would download")));

@@ -2,8 +2,8 @@
 
 use super::*;
 use strandline::Time;
-use strandline_disk::sim::{Times, What};
-use strandline_disk::{Errno, Verb};
+use strandline_disk::sim::{FaultEffect, Times};
+use strandline_disk::{Errno, OperationKind};
 
 /// Inside the first and the last of a segment's three batches.
 const FIRST: usize = 4096 + 500;
@@ -65,7 +65,7 @@ fn a_repair_survives_an_outage_a_full_disk_and_a_crash_at_any_step() {
     store.bucket.fail(("GET", Failure::Rejected(strandline::remote::RemoteErrorKind::NotFound)));
     store.repair(0, Seq::default()).expect_err("the prefix may be the wrong one");
     store.bucket.fail(None);
-    inject(&store.sim.world, Verb::Allocate, "t0-r0-s0/", What::Errno(Errno::NOSPC), Times::Once);
+    inject(&store.sim.world, OperationKind::Allocate, "t0-r0-s0/", FaultEffect::Errno(Errno::NOSPC), Times::Once);
     store.repair(0, Seq::default()).expect_err("a full disk");
     store.sim.moments = Some(Vec::new());
     store.repair(0, Seq::default()).expect("a repair");

@@ -2,8 +2,8 @@
 
 use super::*;
 use strandline::remote::RemoteErrorKind;
-use strandline_disk::sim::{Times, What};
-use strandline_disk::{Errno, Verb};
+use strandline_disk::sim::{FaultEffect, Times};
+use strandline_disk::{Errno, OperationKind};
 use strandline_sweeper::tiering::TierError;
 
 const OUTAGE: (&str, Failure) = ("", Failure::Refused);
@@ -99,7 +99,7 @@ fn a_local_file_stays_until_its_eviction_is_durable() {
     store.defaults.tiering.local_max_bytes = None;
     store.settle();
     store.defaults.tiering.local_max_bytes = Some(0);
-    inject(&store.sim.world, Verb::Write, "manifest/", What::Errno(Errno::IO), Times::Forever);
+    inject(&store.sim.world, OperationKind::Write, "manifest/", FaultEffect::Errno(Errno::IO), Times::Forever);
     assert!(store.pass().error.is_some());
     store.sim.pass(5);
     assert!(store.sim.world.read_file(SEGMENT).is_some());

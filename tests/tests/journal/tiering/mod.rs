@@ -19,7 +19,7 @@ use strandline::manifest::state::State;
 use strandline::policy::DefaultRetention;
 use strandline::remote::Location;
 use strandline::shard::protocol::Operation;
-use strandline::{Offset, Options, Repaired, VerbError, layout};
+use strandline::{Offset, OperationError, Options, Repaired, layout};
 use strandline_disk::sim::SimWorld;
 use strandline_disk::{Disk, Wait};
 use strandline_sweeper::decide::{ClockGuard, Now};
@@ -131,7 +131,7 @@ impl Tiered {
         self.sim.wait(self.sim.logs[log].trim(Offset(start))).expect("a trim");
     }
 
-    pub fn repair(&mut self, log: usize, seq: Seq) -> Result<Repaired, VerbError> {
+    pub fn repair(&mut self, log: usize, seq: Seq) -> Result<Repaired, OperationError> {
         let (answer, repaired) = strandline::pending::pair();
         assert!(self.sim.machine.running().verb(
             log,

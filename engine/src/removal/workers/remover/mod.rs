@@ -15,7 +15,7 @@ mod monitor;
 mod recycle;
 mod unlink;
 
-use super::exchange::Exchange;
+use super::exchange::StoreServices;
 use super::inbox::Inbox;
 use super::progress::Tracked;
 use super::settings::Settings;
@@ -76,7 +76,7 @@ pub struct Remover<D: Disk> {
     disk: D,
     store: StoreId,
     edits: Edits,
-    exchange: Arc<Exchange>,
+    exchange: Arc<StoreServices>,
     settings: Settings,
     alarm: Alarm,
     monitor: SpaceMonitor<D>,
@@ -93,7 +93,7 @@ impl<D: Disk> Remover<D> {
         disk: D,
         store: StoreId,
         edits: Edits,
-        exchange: Arc<Exchange>,
+        exchange: Arc<StoreServices>,
         settings: Settings,
         alarm: Alarm,
     ) -> Self {

@@ -1,8 +1,8 @@
 //! Samples free space and keeps the reserve. An idle store with enough space is not sampled.
 
-use crate::removal::space::pressure::{MarksWanted, Stage};
+use crate::removal::space::pressure::{Stage, WatermarkConfig};
 use crate::removal::space::reserve::Reserve;
-use crate::removal::workers::exchange::Exchange;
+use crate::removal::workers::exchange::StoreServices;
 use crate::scheduler::backlog::Work;
 use std::cell::Cell;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ const SHORT_INTERVAL_NS: u64 = 50_000_000;
 
 pub(super) struct SpaceMonitor<D> {
     disk: D,
-    exchange: Arc<Exchange>,
-    marks: MarksWanted,
+    exchange: Arc<StoreServices>,
+    marks: WatermarkConfig,
     maintained_ns: Cell<Option<u64>>,
     needs_reserve: Cell<bool>,
     lacks_reserve: Cell<bool>,
@@ -23,7 +23,7 @@ pub(super) struct SpaceMonitor<D> {
 }
 
 impl<D: Disk> SpaceMonitor<D> {
-    pub fn new(disk: D, exchange: Arc<Exchange>, marks: MarksWanted) -> SpaceMonitor<D> {
+    pub fn new(disk: D, exchange: Arc<StoreServices>, marks: WatermarkConfig) -> SpaceMonitor<D> {
         SpaceMonitor {
             disk,
             exchange,

@@ -4,7 +4,7 @@ use super::{Finished, Job, NAME_BYTES, Remover, ToCommit};
 use crate::removal::pool::recycle;
 use crate::removal::pool::spares::Spare;
 use crate::removal::reclaim::release::{self, Inspection};
-use crate::removal::workers::exchange::Exchange;
+use crate::removal::workers::exchange::StoreServices;
 use crate::scheduler::Class;
 use crate::scheduler::backlog::Work;
 use crate::scheduler::need::duration_ns;
@@ -47,7 +47,7 @@ impl<D: Disk> Remover<D> {
     /// Recycling frees no space, so hurrying gains nothing until a spare is used, or files that the pool cannot take
     /// queue up behind.
     async fn wait_until_needed(&self, size: u64) {
-        let Exchange { spares, scheduler, .. } = &*self.exchange;
+        let StoreServices { spares, scheduler, .. } = &*self.exchange;
         let reused = spares.turnover().1;
         let is_needed = || {
             let backlog = scheduler.backlog(Work::Removal, |backlog| *backlog);

@@ -60,7 +60,7 @@ impl Queue {
     }
 
     /// Fails the appends that a hung shard holds. Only a new shard may resume the queue afterwards.
-    pub fn give_up_appends(&self) {
+    pub fn fail_overdue_appends(&self) {
         let blocks = self.inbox().tickets.blocks();
         blocks.iter().for_each(|block| block.mark_overdue());
     }

@@ -23,7 +23,7 @@ fn batch(bytes: usize) -> Batch {
 }
 
 fn append(queue: &Queue, bytes: usize) -> Result<Pending<AppendAnswer>, Overloaded> {
-    queue.append(LogNumber(0), batch(bytes), Level::Durable, Place::Next)
+    queue.append(LogNumber(0), batch(bytes), Level::Durable, AppendPosition::Next)
 }
 
 /// Acknowledges every queued append with `offset`, or rejects it.
@@ -48,11 +48,11 @@ fn serve(queue: &Queue, ledger: &mut Ledger, offset: Option<u64>) {
 fn a_release_wakes_a_waiter_and_a_rejection_does_not() {
     let (queue, mut ledger) = (limited(1), Ledger::default());
     let _held = append(&queue, 1).expect("capacity");
-    let released = queue.listen_for_room();
+    let released = queue.listen_for_capacity();
     assert_eq!(append(&queue, 1).expect_err("full").outstanding, 1);
     assert!(released.wait_timeout(Duration::from_millis(1)).is_none());
 
-    let released = queue.listen_for_room();
+    let released = queue.listen_for_capacity();
     serve(&queue, &mut ledger, Some(0));
     assert!(released.wait_timeout(Duration::from_secs(60)).is_some());
     assert_eq!(queue.outstanding(), (0, 0));
@@ -63,7 +63,7 @@ fn a_small_append_does_not_overtake_a_refused_one_of_its_submission() {
     let queue = queue(Config { outstanding_bytes_max: 1 << 20, ..Config::new("nowhere") });
     let admitted = queue.submit(|submission| {
         [600 << 10, 600 << 10, 1]
-            .map(|bytes| submission.append(LogNumber(0), batch(bytes), Level::Durable, Place::Next).is_ok())
+            .map(|bytes| submission.append(LogNumber(0), batch(bytes), Level::Durable, AppendPosition::Next).is_ok())
     });
     assert_eq!(admitted, [true, false, false]);
     assert!(append(&queue, 1).is_ok());

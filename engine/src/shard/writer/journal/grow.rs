@@ -56,12 +56,12 @@ impl Journal {
             && self.failure.is_none()
             && cx.config.grows_journal()
             && !cx.is_closing()
-            && cx.siblings.removal.gauge.stage() == Stage::Calm;
+            && cx.common.services.gauge.stage() == Stage::Calm;
         if is_due {
             growth.retry_at_ns = now_ns + WINDOW_NS;
             let env = cx.env();
             self.spawn(cx, mailbox, async move {
-                let (_permit, seen) = (env.descriptors.reserve(2).await, env.siblings.failures.count());
+                let (_permit, seen) = (env.descriptors.reserve(2).await, env.common.failures.count());
                 let created = file::successor(&env.disk, &env.config, header, (head, wanted)).await;
                 // A failed flush may have dropped its header.
                 JournalCompletion::Grown(env.confirm_flushes_since(seen).await.and(created))

@@ -67,19 +67,19 @@ impl Journal {
         cx: &Context<D>,
         is_serving: bool,
     ) -> Option<impl Future<Output = JournalCompletion> + use<D>> {
-        if !cx.config.wants_journal() || !cx.siblings.is_format_2.load(Ordering::Relaxed) {
+        if !cx.config.wants_journal() || !cx.common.is_format_2.load(Ordering::Relaxed) {
             return None;
         }
-        let (env, replayed) = (cx.env(), cx.siblings.replayed().reusable.pop());
-        let has_space = replayed.is_some() || cx.siblings.removal.gauge.stage() == Stage::Calm;
+        let (env, replayed) = (cx.env(), cx.common.replayed().reusable.pop());
+        let has_space = replayed.is_some() || cx.common.services.gauge.stage() == Stage::Calm;
         has_space.then_some(async move {
             let _permit = if is_serving { env.descriptors.reserve(2).await.ok() } else { None };
-            let seen = env.siblings.failures.count();
+            let seen = env.common.failures.count();
             let mut started = file::start(&env.disk, &env.config, (env.store, env.life), replayed).await;
             if is_serving {
                 env.flushes.wait().await;
             }
-            if let (Ok(_), Some((_, source))) = (&started, env.siblings.failures.since(seen)) {
+            if let (Ok(_), Some((_, source))) = (&started, env.common.failures.since(seen)) {
                 started = Err(source);
             }
             JournalCompletion::Started(started)
@@ -119,7 +119,7 @@ impl Journal {
         let erase_ns = self.plan_erasure(cx, &header);
         let erase_below = self.maintenance.erasure.filter(|_| erase_ns <= now_ns).map(|(lsn, _)| lsn);
         // A failed flush may have dropped the last header.
-        let failures = cx.siblings.failures.count();
+        let failures = cx.common.failures.count();
         let is_doubtful = std::mem::replace(&mut self.maintenance.seen_failures, failures) != failures;
         let has_commits = self.maintenance.checkpointed_commit_ns != last_commit_ns;
         if is_doubtful

@@ -240,7 +240,7 @@ impl Journal {
             (cx.env(), header.position(self.head), self.head + length as u64, self.open.members.len());
         let members = std::mem::replace(&mut self.open.members, Vec::with_capacity(count));
         let is_plain = self.open.level.take().is_some_and(|level| level < Level::Durable);
-        let (plain, started_ns) = (is_plain.then(|| cx.siblings.failures.count()), cx.now().boot_ns);
+        let (plain, started_ns) = (is_plain.then(|| cx.common.failures.count()), cx.now().boot_ns);
         self.in_flight.push_back(SubmittedFrame { members, started_ns, end, plain, is_written: false, result: None });
         self.writing += 1;
         self.outstanding -= self.outstanding / 8;

@@ -9,7 +9,7 @@ use crate::shard::failures;
 use crate::shard::protocol::LogNumber;
 use crate::shard::writer::WriterCompletion;
 use crate::shard::writer::journal::Journal;
-use strandline_disk::{Disk, DiskError, Name, Verb};
+use strandline_disk::{Disk, DiskError, Name, OperationKind};
 
 const RESCUE_RETRY_NS: u64 = 1_000_000_000;
 /// How many failed logs one turn of the shard looks at.
@@ -47,8 +47,9 @@ impl WriteBack {
         self.spill.set_aside(log, number);
         if !log.health.is_failed() || log.health.is_resumable() {
             tracing::error!(log = %log.id, %error, "write-back failed; the log rejects appends but has lost nothing");
-            let is_transient = !error.is_failed_flush() && (error.is_without_room() || error.verb == Verb::Open);
-            core.cx.siblings.removal.note_use(error.is_full());
+            let is_transient =
+                !error.is_failed_flush() && (error.is_without_room() || error.verb == OperationKind::Open);
+            core.cx.common.services.note_use(error.is_full());
             failures::fail_log(&core.cx, &mut core.logs, number, error, is_transient);
             core.observe(error);
         }

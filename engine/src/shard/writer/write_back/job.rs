@@ -27,7 +27,7 @@ async fn yield_to_commit<D: Disk>(env: &Env<D>, ticket: &Ticket, image: &Image) 
 
 /// Returns false if the flush of another file failed meanwhile, which may have dropped these writes.
 pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticket: &Ticket) -> Result<bool, DiskError> {
-    let (disk, seen) = (&env.disk, env.siblings.failures.count());
+    let (disk, seen) = (&env.disk, env.common.failures.count());
     let (mut at, end) = (image.span.start, image.span.end.block_ceiling(BLOCK));
     // After the sync, the journal's tail may pass these batches.
     let mut needs_sync = !sabotaged!(env.config, TailBeforeSync);
@@ -62,7 +62,7 @@ pub async fn spill<D: Disk>(
     members: &[Member],
     ticket: &Ticket,
 ) -> Result<(JournalHeader, usize), DiskError> {
-    let (disk, seen) = (&env.disk, env.siblings.failures.count());
+    let (disk, seen) = (&env.disk, env.common.failures.count());
     if let Some(tail) = tail {
         header.tail = tail;
         // Durable before the freed space is reused, or replay would start at an overwritten frame.
@@ -103,7 +103,7 @@ pub async fn load_spilled<D: Disk>(disk: &D, requests: Vec<(Spilled, oneshot::Se
 
 /// Copies a backlog into a journal file of its own, which the next open replays.
 pub async fn rescue<D: Disk>(env: &Env<D>, journal: JournalHeader, image: &Image) -> Result<Name, DiskError> {
-    let (disk, seen) = (&env.disk, env.siblings.failures.count());
+    let (disk, seen) = (&env.disk, env.common.failures.count());
     let _permit = env.descriptors.reserve(2).await?;
     let name = file::create(disk, Kind::Rescue, async |file| {
         let mut writer = RescueWriter::new(disk, file, journal);

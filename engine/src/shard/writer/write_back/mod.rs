@@ -238,7 +238,7 @@ impl WriteBack {
         last_commit_ns: u64,
     ) -> u64 {
         // A failed flush may have dropped a frame that this thread already considered durable.
-        let failures = core.cx.siblings.failures.count();
+        let failures = core.cx.common.failures.count();
         if std::mem::replace(&mut self.seen_failures, failures) != failures || journal.failure().is_some() {
             self.request_all(journal);
         }

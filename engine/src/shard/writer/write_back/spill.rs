@@ -88,7 +88,7 @@ impl Spill {
 
     /// Whether the file is to be drained and removed.
     pub fn is_unwanted<D: Disk>(&self, cx: &Context<D>) -> bool {
-        self.has_failed || cx.is_closing() || cx.siblings.removal.gauge.stage() != Stage::Calm
+        self.has_failed || cx.is_closing() || cx.common.services.gauge.stage() != Stage::Calm
     }
 
     /// Forgets a log's spilled batches, before they leave its backlog.
@@ -171,7 +171,7 @@ impl WriteBack {
             let env = cx.env();
             spill.spawn(cx, mailbox, async move {
                 let create = async {
-                    let (_permit, seen) = (env.descriptors.reserve(2).await?, env.siblings.failures.count());
+                    let (_permit, seen) = (env.descriptors.reserve(2).await?, env.common.failures.count());
                     let ring = file::create_spill(&env.disk, &env.config, (env.store, env.life), logs).await?;
                     // A failed flush may have dropped its header.
                     let Err(error) = env.confirm_flushes_since(seen).await else { return Ok(ring) };

@@ -16,7 +16,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use strandline::Capabilities;
-use strandline::view::{Picture, View};
+use strandline::view::{StoreListing, View};
 use strandline_disk::Disk;
 use strandline_disk::host::DiskOptions;
 use strandline_disk::real::RealDisk;
@@ -77,12 +77,12 @@ impl Doctor {
         let mut advice = flushes.map(|flushes| advice::for_flushes(&capabilities, &flushes)).unwrap_or_default();
         advice.extend(advice::for_host(&capabilities));
         let (free_bytes, total_bytes) = (space.f_bavail * space.f_frsize, space.f_blocks * space.f_frsize);
-        let picture = View::open(root).and_then(|view| view.read()).ok();
-        warnings.extend(check_bucket(cli, picture.as_ref()));
+        let listing = View::open(root).and_then(|view| view.read()).ok();
+        warnings.extend(check_bucket(cli, listing.as_ref()));
         let mut keys = key_usage::problems(cli, root, &[]).unwrap_or_default();
         keys.retain(|problem| !warnings.iter().any(|warning| warning.contains(problem)));
         warnings.extend(keys);
-        let remote = crate::seen::tiers(cli, picture.as_ref(), None)?;
+        let remote = crate::seen::tiers(cli, listing.as_ref(), None)?;
         let report = DoctorReport { seen_by, capabilities, free_bytes, total_bytes, flushes, advice, warnings, remote };
         print(cli, &report)?;
         Ok(if report.advice.is_empty() && report.warnings.is_empty() { Exit::Well } else { Exit::Found })
@@ -90,9 +90,9 @@ impl Doctor {
 }
 
 /// Tries the configured bucket with this command's credentials. It writes nothing.
-fn check_bucket(cli: &Cli, picture: Option<&Picture>) -> Option<String> {
+fn check_bucket(cli: &Cli, listing: Option<&StoreListing>) -> Option<String> {
     let problem = match cli.settings() {
-        Ok(settings) => strandline_sweeper::tiering::check(&**settings.bucket()?, picture).err()?.message,
+        Ok(settings) => strandline_sweeper::tiering::check(&**settings.bucket()?, listing).err()?.message,
         Err(error) => (error.code == crate::settings::BAD_REMOTE).then_some(error.message)?,
     };
     Some(format!("cannot use the bucket: {problem}"))

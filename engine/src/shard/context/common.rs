@@ -2,7 +2,7 @@
 
 use super::clock::StoreClock;
 use super::flushes::Flushes;
-use super::lasting::Lasting;
+use super::reopen_state::ReopenState;
 use crate::format::manifest::ScrubCursor;
 use crate::id::{SegmentId, Uid};
 use crate::journal::replay::Replayed;
@@ -10,14 +10,14 @@ use crate::removal::pool::spares::Spares;
 use crate::removal::reclaim::pending::Outgoing;
 use crate::removal::reclaim::release::FileRelease;
 use crate::removal::reclaim::trash::CachedInspection;
-use crate::removal::workers::exchange::Exchange;
+use crate::removal::workers::exchange::StoreServices;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use strandline_disk::DiskError;
 
 #[derive(Debug, Default)]
-pub struct Siblings {
+pub struct CommonState {
     pub(crate) enforcement: Arc<crate::policy::Enforcement>,
     pub(crate) policies: Option<crate::manifest::PublishedPolicies>,
     pub failures: Failures,
@@ -28,7 +28,7 @@ pub struct Siblings {
     /// Whether the manifest durably records format 2.
     pub(crate) is_format_2: AtomicBool,
     /// State shared with the background threads, including the I/O scheduler and the keyring.
-    pub removal: Arc<Exchange>,
+    pub services: Arc<StoreServices>,
     claimed: Mutex<BTreeSet<SegmentId>>,
     /// Quarantined orphans, excluding those being moved in or out.
     pub held: OrphanSet,
@@ -78,13 +78,13 @@ impl OrphanSet {
 /// The exclusive right to create or delete these segments' directories.
 #[derive(Debug)]
 pub struct Claim {
-    siblings: Arc<Siblings>,
+    common: Arc<CommonState>,
     segments: Vec<SegmentId>,
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        let mut claimed = self.siblings.claimed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut claimed = self.common.claimed.lock().unwrap_or_else(PoisonError::into_inner);
         // Claims never overlap.
         for segment in &self.segments {
             claimed.remove(segment);
@@ -92,31 +92,31 @@ impl Drop for Claim {
     }
 }
 
-impl Siblings {
+impl CommonState {
     #[must_use]
-    pub(crate) fn new(spares: Spares, lasting: &Lasting) -> Siblings {
-        let Lasting { clock, scheduler, keyring, policies, enforcement, log_changes, .. } = lasting.clone();
-        let mut removal = Exchange::new(spares, scheduler);
-        removal.keyring = keyring;
-        Siblings {
-            removal: Arc::new(removal),
+    pub(crate) fn new(spares: Spares, reopen_state: &ReopenState) -> CommonState {
+        let ReopenState { clock, scheduler, keyring, policies, enforcement, log_changes, .. } = reopen_state.clone();
+        let mut services = StoreServices::new(spares, scheduler);
+        services.keyring = keyring;
+        CommonState {
+            services: Arc::new(services),
             clock,
             policies: Some(policies),
             enforcement,
             log_changes,
-            ..Siblings::default()
+            ..CommonState::default()
         }
     }
 
     #[must_use]
-    pub fn with_trash(self, held: BTreeSet<Uid>, degraded: bool) -> Siblings {
+    pub fn with_trash(self, held: BTreeSet<Uid>, degraded: bool) -> CommonState {
         let held = held.into_iter().map(|uid| (uid, None)).collect();
-        Siblings { held: OrphanSet(Mutex::new(held)), degraded, ..self }
+        CommonState { held: OrphanSet(Mutex::new(held)), degraded, ..self }
     }
 
     #[must_use]
-    pub fn with_scrub(self, cursor: Option<ScrubCursor>) -> Siblings {
-        Siblings { scrub: ScrubRound::open(cursor), ..self }
+    pub fn with_scrub(self, cursor: Option<ScrubCursor>) -> CommonState {
+        CommonState { scrub: ScrubRound::open(cursor), ..self }
     }
 
     pub(crate) fn replayed(&self) -> MutexGuard<'_, Replayed> {
@@ -125,18 +125,18 @@ impl Siblings {
 
     /// Claims directories, since one being created looks orphaned until the manifest lists it. Fails with the segment
     /// that is already claimed.
-    pub fn claim(self: &Arc<Siblings>, segments: Vec<SegmentId>) -> Result<Claim, SegmentId> {
+    pub fn claim(self: &Arc<CommonState>, segments: Vec<SegmentId>) -> Result<Claim, SegmentId> {
         let mut claimed = self.claimed.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(taken) = segments.iter().find(|segment| claimed.contains(segment)) {
             return Err(taken.clone());
         }
         claimed.extend(segments.iter().cloned());
-        Ok(Claim { siblings: self.clone(), segments })
+        Ok(Claim { common: self.clone(), segments })
     }
 
     /// Queues released files that have no readers for removal.
     pub fn give(&self, released: Vec<FileRelease>) {
-        self.removal.inbox.put(released.into_iter().map(|file| Outgoing::new(file, &self.removal.pending)));
+        self.services.inbox.put(released.into_iter().map(|file| Outgoing::new(file, &self.services.pending)));
     }
 
     /// Records a failed flush outside the shards. Each shard checks this before acknowledging.

@@ -11,7 +11,7 @@ use crate::scheduler::Scheduler;
 use std::sync::{Arc, OnceLock};
 
 #[derive(Clone, Debug, Default)]
-pub struct Lasting {
+pub struct ReopenState {
     /// Once this is set, no other store is opened, and none is created.
     pub(crate) id: Arc<OnceLock<StoreId>>,
     pub(crate) clock: Arc<StoreClock>,
@@ -22,9 +22,9 @@ pub struct Lasting {
     pub(crate) log_changes: Arc<TopicChanges>,
 }
 
-impl Lasting {
+impl ReopenState {
     #[must_use]
-    pub fn new(config: &CheckedConfig) -> Lasting {
-        Lasting { scheduler: Arc::new(Scheduler::new(config)), ..Lasting::default() }
+    pub fn new(config: &CheckedConfig) -> ReopenState {
+        ReopenState { scheduler: Arc::new(Scheduler::new(config)), ..ReopenState::default() }
     }
 }
