@@ -2,7 +2,7 @@
 //! `bench/targets.toml`. The JSON report, and the fields that feed it, call a baseline a `ceiling`.
 #![forbid(unsafe_code)]
 
-mod ceiling;
+mod raw_baseline;
 mod events;
 mod html;
 mod limits;
@@ -12,7 +12,7 @@ mod options;
 mod output;
 mod overview;
 mod paced;
-mod picture;
+mod removal_chart;
 mod probe;
 mod progress;
 mod reference;
@@ -105,7 +105,7 @@ fn run(options: &Options) -> Result<ExitCode> {
     let mut report = Report { limits: limits::met(), ..Report::new(host, host::commit(false), results, &targets) };
     report.load_test = options.p99.and_then(|_| report.as_load_test());
     let written = output::write_reports(options, &report.to_json()?, &html::page(&report));
-    let drawn = options.svg.iter().try_for_each(|file| workdir::write_report(file, &picture::removal(&report)));
+    let drawn = options.svg.iter().try_for_each(|file| workdir::write_report(file, &removal_chart::removal(&report)));
     print(&report, options, announced_limits);
     written.and(drawn).and(removed)?;
     print_line(options.html.display());

@@ -4,7 +4,7 @@
 //! commits everything that has arrived with one direct, synchronous write to a prewritten file. Unlike the store, it
 //! has no index, segments, retention or recovery.
 
-use crate::ceiling::AppendBaseline;
+use crate::raw_baseline::AppendBaseline;
 use anyhow::{Context, Result, ensure};
 use std::fs::File;
 use std::os::unix::fs::FileExt;

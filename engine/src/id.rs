@@ -292,7 +292,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_topic_is_taken_at_its_limit_and_refused_one_past_it() {
+    fn a_topic_is_accepted_at_its_limit_and_rejected_one_past_it() {
         assert!(Topic::new("x".repeat(231)).is_ok());
         let refused = Topic::new("x".repeat(232)).expect_err("one past the limit");
         assert_eq!(refused, TopicError::Readable { bytes: 232, limit: 231 });

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Instant;
 
-mod bell;
+mod wait_queues;
 mod blocking;
 #[cfg(all(test, loom))]
 mod loom_models;
@@ -20,7 +20,7 @@ mod pool;
 #[doc(hidden)]
 pub use pool::Pool;
 
-pub(crate) use bell::WaitQueues;
+pub(crate) use wait_queues::WaitQueues;
 use blocking::BlockingCall;
 pub(crate) use blocking::is_blocking;
 pub(crate) use poller::Poller;

@@ -50,7 +50,7 @@ pub struct Host {
 impl Host {
     /// Probes the host. The test files are on `file_system`.
     #[must_use]
-    pub fn look(file_system: impl Into<String>) -> Host {
+    pub fn probe(file_system: impl Into<String>) -> Host {
         Host {
             kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
             file_system: file_system.into(),
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     fn run(tier: &str, file_system: &str, cases: (u64, u64), violations: u64) -> Run {
-        Run { violations, ..Run::ended(tier, cases, Host::look(file_system)) }
+        Run { violations, ..Run::ended(tier, cases, Host::probe(file_system)) }
     }
 
     #[test]

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use strandline::layout::candidate_ids;
 use strandline::{Config, Counters, Log, Record, Store, SyncMode};
 use strandline_testkit::skipped;
-use strandline_tests::real::{append, eventually, log_of, open, place, small};
+use strandline_tests::real::{append, eventually, log_of, open, temp_dir, small};
 
 /// Wraps [`System`] to count allocations, in total and per thread, and the bytes in use.
 struct Counting;
@@ -222,8 +222,8 @@ fn check(label: &str, root: &std::path::Path, sync: SyncMode) -> Option<[Cost; 3
 #[test]
 fn df_10_ur_10_an_append_allocates_nothing_makes_two_system_calls_a_commit_and_wakes_no_kernel_worker() {
     let _guard = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-    check("journal", place().path(), SyncMode::Auto);
-    check("drive", place().path(), SyncMode::Dsync);
+    check("journal", temp_dir().path(), SyncMode::Auto);
+    check("drive", temp_dir().path(), SyncMode::Dsync);
     // On tmpfs a write completes at once, so only the two calls per commit remain.
     let memory = tempfile::tempdir_in("/dev/shm").expect("a tmpfs at /dev/shm");
     for cost in check("memory", memory.path(), SyncMode::Dsync).into_iter().flatten() {

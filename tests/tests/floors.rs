@@ -36,7 +36,7 @@ const OPS: [&[&str]; 5] = [
     &["desk"],
     &["dashboard", "http"],
     &["startup"],
-    &["cli", "client", "commands", "print", "reach", "seen", "serve"],
+    &["cli", "client", "commands", "offline_inventory", "print", "serve", "store_handle"],
 ];
 
 type Names = &'static [&'static str];

@@ -328,9 +328,9 @@ fn run(options: &Options) -> Outcome<()> {
         broker = broker.with_network_threads(threads.into());
     }
     let node = broker.node().clone();
-    let desk = AdminService::for_node(&node).with_settings(settings);
+    let service = AdminService::for_node(&node).with_settings(settings);
     let options = options.clone();
-    let serving = async move { serve(&options, Arc::new(broker), desk, (access, token), listeners, hangup).await };
+    let serving = async move { serve(&options, Arc::new(broker), service, (access, token), listeners, hangup).await };
     // As a task, it is not polled at every wake-up of a connection.
     runtime.block_on(async { tokio::task::spawn_local(serving).await })??;
     drop(runtime);
@@ -402,7 +402,7 @@ fn skewed_clock(file: PathBuf) -> strandline::HostClock {
 async fn serve(
     options: &Options,
     broker: Arc<Broker>,
-    desk: AdminService,
+    service: AdminService,
     (access, token): (Access, Token),
     listeners: Listeners,
     mut hangup: tokio::signal::unix::Signal,
@@ -422,17 +422,17 @@ async fn serve(
 
     let application = Arc::new(admin::BrokerAdmin::new(broker.clone(), tokio::runtime::Handle::current()));
     let server =
-        AdminServer::start(desk.clone().with_application(application), listeners.http.zip(Some(access.clone())))?;
+        AdminServer::start(service.clone().with_application(application), listeners.http.zip(Some(access.clone())))?;
     let (tokens, current) = watch::channel(Arc::new(access));
-    let admin_task = tokio::task::spawn_local(admin::serve_reloading(desk.clone(), current, listeners.admin_listener));
+    let admin_task = tokio::task::spawn_local(admin::serve_reloading(service.clone(), current, listeners.admin_listener));
     // Not fatal, since stdout may be on the full disk where the broker has to free space.
     if let Err(error) = print_text(&addresses) {
         tracing::warn!("{error}");
     }
     let reload = async {
         while hangup.recv().await.is_some() {
-            let (options, desk, broker) = (options.clone(), desk.clone(), broker.clone());
-            if let Ok(Some(access)) = tokio::task::spawn_blocking(move || reload(&options, &desk, &broker)).await {
+            let (options, service, broker) = (options.clone(), service.clone(), broker.clone());
+            if let Ok(Some(access)) = tokio::task::spawn_blocking(move || reload(&options, &service, &broker)).await {
                 server.set_tokens(access.clone());
                 tokens.send_replace(Arc::new(access));
             }
@@ -447,13 +447,13 @@ async fn serve(
 }
 
 /// Applies the users and settings, and returns the tokens. A file that is rejected leaves its old values in force.
-fn reload(options: &Options, desk: &AdminService, broker: &Broker) -> Option<Access> {
+fn reload(options: &Options, service: &AdminService, broker: &Broker) -> Option<Access> {
     let report = |error: &dyn Error| tracing::error!("not reloaded: {error}");
     match options.users() {
         Ok(users) => users.into_iter().for_each(|users| broker.set_users(users)),
         Err(error) => report(&*error),
     }
-    if let Err(error) = desk.reload(|| options.settings()).and_then(|changes| print_text(&changes.to_string())) {
+    if let Err(error) = service.reload(|| options.settings()).and_then(|changes| print_text(&changes.to_string())) {
         report(&error);
     }
     startup::read_tokens(options.tokens.as_ref()?).inspect_err(|error| report(error)).ok()

@@ -27,7 +27,7 @@ const CODECS: [(&str, Codec); 5] = [
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ProduceRules {
-    /// `None` keeps the producer's.
+    /// `None` keeps the producer's codec.
     pub codec: Option<Codec>,
     pub append_time_ms: Option<i64>,
     /// `None` leaves it to the store's limit.

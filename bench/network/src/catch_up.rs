@@ -28,8 +28,8 @@ const NEW: &str = "new";
 pub fn run(&Run { options, programs, runner, scratch, .. }: &Run<'_>, rate: u64, old_mib: u64) -> Result<()> {
     let server = Server::start(Kind::Strandline, programs, &scratch.join("catch-up"))?;
     let mut client = Client::connect(server.address)?;
-    kafka::make_topic(&mut client, OLD, 1, None)?;
-    kafka::make_topic(&mut client, NEW, 1, None)?;
+    kafka::create_topic(&mut client, OLD, 1, None)?;
+    kafka::create_topic(&mut client, NEW, 1, None)?;
     let end = fill(&mut client, old_mib << 20)?;
     let (load, time) = (Load::watch(), Duration::from_secs(options.seconds));
     let rounds =

@@ -25,7 +25,7 @@ pub fn run(&Run { options, programs, runner, scratch, .. }: &Run<'_>, rate: u64)
     let topic = |partitions: usize| format!("of-{partitions}");
     let mut consumers = Vec::new();
     for partitions in PARTITIONS {
-        kafka::make_topic(&mut client, &topic(partitions), partitions, None)?;
+        kafka::create_topic(&mut client, &topic(partitions), partitions, None)?;
         consumers.push(Consumer::connect(server.address, &topic(partitions), partitions)?);
     }
     let (load, time) = (Load::watch(), Duration::from_secs(options.seconds));

@@ -58,7 +58,7 @@ impl Producer {
         });
         let mut client = Client::over(connected?);
         for workload in workloads {
-            kafka::make_topic(&mut client, &topic_of(*workload), 1, Some(RETENTION_BYTES))?;
+            kafka::create_topic(&mut client, &topic_of(*workload), 1, Some(RETENTION_BYTES))?;
         }
         Ok(Producer(client))
     }

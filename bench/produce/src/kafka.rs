@@ -29,7 +29,7 @@ pub fn name(topic: &str) -> TopicName {
 }
 
 /// Creates a topic, optionally with `retention.bytes`.
-pub fn make_topic<S: Read + Write>(
+pub fn create_topic<S: Read + Write>(
     client: &mut Client<S>,
     topic: &str,
     partitions: usize,

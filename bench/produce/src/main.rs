@@ -67,7 +67,7 @@ fn measure(program: &Path, store: &Path, partitions: usize, bytes: u64, interrup
     let (mut broker, address) = strandline_produce::start_broker(&mut Command::new(program), store)?;
     let mut sender = Client::connect(address)?;
     let mut receiver = Client::over(sender.stream.try_clone()?);
-    kafka::make_topic(&mut sender, TOPIC, partitions, None)?;
+    kafka::create_topic(&mut sender, TOPIC, partitions, None)?;
     let (topic, batch) = (kafka::name(TOPIC), kafka::batch([noise(RECORD_BYTES).into()])?);
     let requests: Vec<_> = (0..partitions).map(|partition| kafka::produce(&topic, partition, batch.clone())).collect();
     for request in &requests {

@@ -2,7 +2,7 @@
 
 mod report;
 
-use crate::ceiling::{APPEND_FILE_BYTES, AppendBaseline};
+use crate::raw_baseline::{APPEND_FILE_BYTES, AppendBaseline};
 use crate::limits;
 use crate::options::Options;
 use crate::options::load_test::LoadTest;

@@ -6,7 +6,7 @@
 
 use super::produce::{keep_in_flight, side_by_side};
 use super::{Context, Plan};
-use crate::ceiling::{AppendBaseline, Payload};
+use crate::raw_baseline::{AppendBaseline, Payload};
 use crate::metrics::Figures;
 use crate::reference;
 use crate::rounds::Outcome;

@@ -4,7 +4,7 @@
 //! writes run before and after. A size limit on each log bounds the disk space, however fast the drive is.
 
 use super::{Context, Scale};
-use crate::ceiling::Payload;
+use crate::raw_baseline::Payload;
 use crate::metrics::{Figures, Metric};
 use crate::rounds::Outcome;
 use crate::subject::{Options, Subject, config};

@@ -5,7 +5,7 @@
 //! half.
 
 use super::Context;
-use crate::ceiling::CopyBaseline;
+use crate::raw_baseline::CopyBaseline;
 use crate::metrics::{Figures, Metric};
 use crate::rounds::Outcome;
 use crate::subject::{Subject, config};

@@ -5,7 +5,7 @@
 //! deferred writes count and the creation of the store and its logs does not.
 
 use super::{Context, Scale};
-use crate::ceiling::{AppendBaseline, Payload};
+use crate::raw_baseline::{AppendBaseline, Payload};
 use crate::metrics::{Figures, Metric};
 use crate::rounds::Outcome;
 use crate::subject::{Appending, LogHandle, Subject, config};

@@ -6,7 +6,7 @@
 
 use super::Context;
 use super::part::{Part, report};
-use crate::ceiling::ReadBaseline;
+use crate::raw_baseline::ReadBaseline;
 use crate::metrics::{Figures, Metric};
 use crate::rounds::Outcome;
 use crate::subject::{Subject, config};

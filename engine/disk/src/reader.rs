@@ -9,7 +9,7 @@ use crate::doorbell::Doorbell;
 use crate::error::{DiskError, OperationKind};
 use crate::handle::{Directory, File, Handles};
 use crate::host::beneath::open_beneath;
-use crate::host::{look, ways};
+use crate::host::{inspect, file_rules};
 use crate::host_clock::HostClock;
 use crate::name::Name;
 use crate::slot::{InFlight, Slots, Token};
@@ -112,7 +112,7 @@ impl ReadDisk {
         match operation {
             Operation::Read { file, buffer, span, position } => {
                 let file = self.descriptor(file.number())?;
-                let part = ways::part(buffer, span, *position)?;
+                let part = file_rules::part(buffer, span, *position)?;
                 let read = rustix::io::pread(&*file, &mut *part, position.0)?;
                 Ok(Success::Moved(self.apply_overlay(&path, *position, part, read)))
             }
@@ -129,7 +129,7 @@ impl ReadDisk {
             }
             Operation::OpenDirectory { directory, name } => {
                 let directory = self.descriptor(directory.number())?;
-                let opened = beneath(&directory, name, ways::DIRECTORY)?;
+                let opened = beneath(&directory, name, file_rules::DIRECTORY)?;
                 Ok(Success::Directory(Directory::new(self.insert(opened), path, &self.0.handles)))
             }
             Operation::Sleep { duration } => {
@@ -143,7 +143,7 @@ impl ReadDisk {
     /// Opens a file for direct I/O if a test read succeeds, so that reads return what is on the drive.
     fn open_file(&self, directory: &OwnedFd, name: &Name, access: Access) -> Result<(OwnedFd, bool), Errno> {
         // Do not block on a pipe or a device.
-        let flags = |direct| ways::file_to_read(direct) | OFlags::NONBLOCK | OFlags::NOCTTY;
+        let flags = |direct| file_rules::file_to_read(direct) | OFlags::NONBLOCK | OFlags::NOCTTY;
         if access == Access::Auto
             && let Ok(file) = beneath(directory, name, flags(true))
             && let Some(mut block) = self.0.pool.take(BLOCK)
@@ -185,12 +185,12 @@ impl Disk for ReadDisk {
     }
 
     fn list(&self, directory: &Directory) -> Result<Vec<Entry>, DiskError> {
-        let listed = self.descriptor(directory.number()).and_then(|directory| look::list(directory.as_fd()));
+        let listed = self.descriptor(directory.number()).and_then(|directory| inspect::list(directory.as_fd()));
         listed.map_err(|errno| DiskError::new(OperationKind::List, directory.path().clone(), errno))
     }
 
     fn stat(&self, directory: &Directory, name: &Name) -> Result<Stat, DiskError> {
-        let result = self.descriptor(directory.number()).and_then(|within| look::stat(within.as_fd(), name.as_c_str()));
+        let result = self.descriptor(directory.number()).and_then(|within| inspect::stat(within.as_fd(), name.as_c_str()));
         result.map_err(|errno| DiskError::new(OperationKind::Stat, directory.path_of(name.as_str()), errno))
     }
 

@@ -1,7 +1,7 @@
 //! openraft's log storage for one Raft group. Entries and votes are appended to one log in order, so a crash leaves a
 //! prefix that includes everything acknowledged.
 
-use crate::book::TrimThresholds;
+use crate::group_index::TrimThresholds;
 use crate::note::Note;
 use crate::retention::{self, LogPin};
 use crate::shared::{Encoded, READ_BYTES, SharedLog, decoded, encoded, other};

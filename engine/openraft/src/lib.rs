@@ -6,7 +6,7 @@
 
 #![forbid(unsafe_code)]
 
-mod book;
+mod group_index;
 mod group;
 mod note;
 mod outbox;
@@ -17,6 +17,6 @@ mod snapshots;
 mod state;
 
 #[doc(hidden)]
-pub use book::{TrimThresholds, TrimThresholds as Tidiness};
+pub use group_index::{TrimThresholds, TrimThresholds as Tidiness};
 pub use group::{Group, Groups};
 pub use snapshots::{SnapshotError, Snapshots};

@@ -1,7 +1,7 @@
 //! Reads, writes and trims the log that the groups share. An entry's key is its group number and log ID, and a note's
 //! key is only the group number.
 
-use crate::book::{GroupIndex, TrimThresholds};
+use crate::group_index::{GroupIndex, TrimThresholds};
 use crate::note::{Note, RecordContents};
 use crate::outbox::{Callback, Outbox, REOPENING_MAX, REOPENING_POLL, Write};
 use crate::retention::{LogPin, TrimMarker, check_not_restored, check_start, records_lost};

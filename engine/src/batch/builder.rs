@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timestamp_that_stands_for_none_is_refused() {
+    fn the_sentinel_timestamp_is_rejected() {
         let mut builder = BatchBuilder::new(LIMITS);
         let record = Record { timestamp_ms: Some(i64::MIN), ..valued(b"v") };
         assert_eq!(builder.push(&record), Err(BatchError::Timestamp));
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn codecs_of_others_are_refused() {
+    fn foreign_codecs_are_rejected() {
         for codec in [Codec::Gzip, Codec::Snappy] {
             let mut builder = BatchBuilder::new(LIMITS);
             builder.push(&valued(b"v")).expect("fits");

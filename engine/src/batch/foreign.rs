@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_cannot_be_is_refused_and_says_why() {
+    fn an_invalid_batch_is_rejected_with_a_reason() {
         assert_eq!(refused(|batch| batch.records = 0), Some(BatchError::Empty));
         assert_eq!(refused(|batch| batch.records = 4), Some(BatchError::TooManyRecords { limit: 3 }));
         assert_eq!(refused(|batch| batch.payload.clear()), Some(BatchError::NoPayload));

@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_payload_is_handed_out_as_it_came_and_no_records_are_read_out_of_it() {
+    fn a_foreign_payload_is_returned_unchanged_and_is_not_decoded() {
         for codec in [Codec::None, Codec::Lz4, Codec::Zstd, Codec::Gzip, Codec::Snappy] {
             let payload = builder(&[&[7; 500]]).build_compressed(Codec::Zstd).expect("a record").into_payload();
             let foreign = ForeignBatch { payload: payload.clone(), codec, records: 3, ..ForeignBatch::default() };
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_that_lies_is_an_answer_and_no_records() {
+    fn a_wrong_length_yields_an_error_and_no_records() {
         let batch = builder(&[&[7; 500]]).build_compressed(Codec::Lz4).expect("a record");
         for uncompressed_bytes in [0, 527, 529] {
             let lying = BatchHeader { uncompressed_bytes, ..batch.header(Offset(0)) };

@@ -4,7 +4,7 @@ mod manifest;
 mod orphan;
 mod policy;
 mod snapshot;
-mod verb;
+mod operation;
 
 mod replication;
 
@@ -13,7 +13,7 @@ pub use orphan::OrphanError;
 pub use policy::PolicyError;
 pub use replication::ReplicationError;
 pub use snapshot::SnapshotError;
-pub use verb::{OperationError, OperationError as VerbError};
+pub use operation::{OperationError, OperationError as VerbError};
 
 use crate::batch::Batch;
 use crate::id::{LogId, Offset, SegmentId, StoreId};

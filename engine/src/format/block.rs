@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_block_a_block_of_another_kind_and_one_of_another_level_are_told_apart() {
+    fn empty_blocks_wrong_types_and_wrong_versions_have_distinct_errors() {
         assert_eq!(StoreFormat::decode(&[0; 4096]), Err(BlockError::Empty));
         assert_eq!(StoreIdentity::decode(&format().encode()), Err(BlockError::Magic));
         let mut block = format().encode();
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_release_text_is_taken_at_its_limit() {
+    fn a_release_text_is_accepted_at_its_limit() {
         let longest = StoreFormat { store: STORE, release: "x".repeat(RELEASE_BYTES_MAX) };
         assert_eq!(StoreFormat::decode(&longest.encode()), Ok(longest));
     }

@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn unpacking_stops_at_the_largest_payload_there_may_be() {
+    fn decompression_stops_at_the_maximum_payload_size() {
         let largest = vec![0; PAYLOAD_BYTES_MAX as usize];
         for codec in OURS {
             let packed = packed(codec, &largest);

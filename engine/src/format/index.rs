@@ -84,8 +84,8 @@ impl Index {
     /// Adds the next batch, creating an entry if it is the first in its interval.
     pub fn note(&mut self, position: Position, header: &BatchHeader) {
         self.client_time_max_ms = self.client_time_max_ms.max(header.client_time_max_ms);
-        let stretch = position.0 / STRETCH_BYTES;
-        if self.entries.last().is_some_and(|last| last.position.0 / STRETCH_BYTES >= stretch) {
+        let interval = position.0 / STRETCH_BYTES;
+        if self.entries.last().is_some_and(|last| last.position.0 / STRETCH_BYTES >= interval) {
             return;
         }
         self.entries.push(IndexEntry {
@@ -336,8 +336,8 @@ mod tests {
             assert_eq!(reserve, (entries_max(size) * 32).next_multiple_of(4096) + 4096, "{blocks} blocks");
             // The most batches possible: back-to-back marks up to the reserved space.
             let data_end = size.saturating_sub(reserve);
-            let stretches = (4096..data_end).step_by(4096).count() as u64;
-            assert!(stretches <= entries_max(size));
+            let intervals = (4096..data_end).step_by(4096).count() as u64;
+            assert!(intervals <= entries_max(size));
         }
         assert_eq!((entries_max(0), entries_max(3 * 4096)), (0, 1));
         assert_eq!(reserve_bytes(64 << 20), 129 * 4096);
@@ -363,8 +363,8 @@ mod tests {
             let index = noted(&batches);
             let mut expected = Vec::new();
             for (number, (position, header)) in batches.iter().enumerate() {
-                let stretch = position.0 / 4096;
-                if number == 0 || batches[number - 1].0.0 / 4096 != stretch {
+                let interval = position.0 / 4096;
+                if number == 0 || batches[number - 1].0.0 / 4096 != interval {
                     let client_time_max_ms = batches[..=number].iter().filter_map(|(_, header)| header.client_time_max_ms).max();
                     let (first_offset, store_time_ms) = (header.first, header.store_time_ms);
                     expected.push(IndexEntry { position: *position, first_offset, store_time_ms, client_time_max_ms });

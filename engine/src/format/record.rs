@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_that_is_cut_short_or_goes_on_is_an_error_at_every_byte() {
+    fn a_truncated_or_overlong_payload_is_an_error_at_every_byte() {
         let payload = [example_by_the_table(), {
             let mut second = example_by_the_table();
             put(&mut second, 4, [9]);
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_that_never_may_be_are_refused_by_name() {
+    fn unsupported_fields_are_rejected_by_name() {
         let damages = [
             ("length", 0, 0),
             ("length", 0, 3),

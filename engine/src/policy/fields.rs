@@ -539,7 +539,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_is_refused_with_the_field_and_the_value() {
+    fn a_non_numeric_value_is_rejected_with_the_field_and_the_value() {
         for value in [r#""10GB""#, r#""600_000""#, "-1", "1.5", "true", "[1]", r#"{"a": 1}"#, r#""""#] {
             let refused = parse(&format!(r#"{{"retention.max_bytes": {value}}}"#)).expect_err(value);
             assert!(matches!(refused, FieldError::NotANumber { .. }), "{value}: {refused}");
@@ -550,7 +550,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_refused_with_the_field_and_the_value() {
+    fn a_non_text_value_is_rejected_with_the_field_and_the_value() {
         for value in ["1", r#""""#, "false", "[]"] {
             let refused = parse(&format!(r#"{{"spread_by": {value}}}"#)).expect_err(value);
             assert!(matches!(refused, FieldError::NotAText { .. }), "{value}: {refused}");
@@ -562,7 +562,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_that_nobody_knows_or_that_stands_twice_is_refused_by_name() {
+    fn an_unknown_or_duplicate_field_is_rejected_by_name() {
         let refused = parse(r#"{"retention.max_age": 1}"#).expect_err("a name that is almost right");
         assert!(matches!(&refused, FieldError::Unknown { field, .. } if field == "retention.max_age"), "{refused}");
         assert!(refused.to_string().contains("retention.max_age_ms"), "{refused}");
@@ -573,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn the_roll_age_is_taken_at_its_floor_and_refused_below_it() {
+    fn the_roll_age_is_accepted_at_its_minimum_and_rejected_below_it() {
         let age = |ms: u64| parse(&format!(r#"{{"retention.segment_max_age_ms": {ms}}}"#));
         assert_eq!(age(60_000).expect("the minimum").segment_max_age_ms, Bound::Is(60_000));
         let refused = age(59_999).expect_err("below it");
@@ -583,7 +583,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_is_cleaned_in_one_of_three_ways_and_any_other_is_refused_with_the_choices() {
+    fn an_unknown_cleanup_policy_is_rejected_with_the_three_choices() {
         for cleanup in Cleanup::ALL {
             let found = parse(&format!(r#"{{"cleanup": "{cleanup}"}}"#)).map(|policy| policy.cleanup);
             assert_eq!(found, Ok(Some(cleanup)));
@@ -601,7 +601,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_comes_as_a_text_or_a_number_and_goes_out_in_one_form() {
+    fn a_ratio_is_parsed_from_text_or_a_number_and_normalized() {
         for (value, shown) in [
             ("0.5", r#""0.5""#),
             (r#""0.500""#, r#""0.5""#),
@@ -628,7 +628,7 @@ mod tests {
     }
 
     #[test]
-    fn a_least_lag_above_the_greatest_is_refused_with_both_fields() {
+    fn a_minimum_lag_above_the_maximum_is_rejected_with_both_fields() {
         let lags = |min: &str, max: &str| {
             parse(&format!(r#"{{"max_compaction_lag_ms": {max}, "min_compaction_lag_ms": {min}}}"#))
         };
@@ -644,7 +644,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_of_a_later_level_is_refused_until_the_upgrade_is_finished() {
+    fn a_field_of_a_later_format_version_is_rejected_until_the_upgrade_is_finished() {
         for (field, needed) in OWN {
             let refused = parse_at(needed - 1, &format!(r#"{{"{field}": null}}"#)).expect_err(field);
             assert!(matches!(refused, FieldError::Unsupported { .. }), "{refused}");

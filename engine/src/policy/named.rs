@@ -213,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_taken_at_its_limit_and_refused_when_it_is_empty_too_long_or_unprintable() {
+    fn a_name_is_accepted_at_its_limit_and_rejected_if_empty_too_long_or_unprintable() {
         assert_eq!(PolicyName::new(&"x".repeat(255)).expect("the longest").as_str().len(), 255);
         assert!(PolicyName::new("topic:a b/é").is_ok());
         assert_eq!(PolicyName::new(""), Err(PolicyNameError::Empty));

@@ -25,7 +25,7 @@ const STALL_SHARE: f64 = 0.04;
 /// A window with fewer appends moves the surplus less.
 const FULL_WINDOW_APPENDS: f64 = 8.0;
 /// Only an append ends a window, so sparse appends stretch it. It counts as at most this many.
-const STRETCH_MAX: u64 = 10;
+const ELAPSED_WINDOWS_MAX: u64 = 10;
 /// The logarithm of the surplus rises by this in a window without added delay, which is sevenfold in a second.
 const RISE: f64 = 0.04;
 /// It falls by at most this.
@@ -194,14 +194,14 @@ impl Budget {
             if follows_break {
                 self.quiet_means_ns.clear();
             }
-            let stretch = ((now_ns - window.start_ns) / WINDOW_NS).min(STRETCH_MAX);
+            let elapsed_windows = ((now_ns - window.start_ns) / WINDOW_NS).min(ELAPSED_WINDOWS_MAX);
             if has_work && all.appends > 0 && self.usual_ns > 0 {
-                self.adjust_surplus(all, window.has_waited, stretch);
+                self.adjust_surplus(all, window.has_waited, elapsed_windows);
             }
             self.attribute(all, window.work_ns, now_ns);
             // Sparse appends may never meet a pause, so the first estimate takes any that met only paced work.
             let takes_any =
-                stretch > 1 && window.has_waited && !follows_break && self.quiet_means_ns.len() < USUAL_WINDOWS;
+                elapsed_windows > 1 && window.has_waited && !follows_break && self.quiet_means_ns.len() < USUAL_WINDOWS;
             self.learn(if takes_any { all } else { window.latency.quiet });
             self.recent_ns = all.total_ns.checked_div(all.appends).unwrap_or(0);
         }
@@ -216,7 +216,7 @@ impl Budget {
     }
 
     /// Integrates the unused part of each allowance, so that on average it is just used.
-    fn adjust_surplus(&mut self, all: Tally, may_rise: bool, stretch: u64) {
+    fn adjust_surplus(&mut self, all: Tally, may_rise: bool, elapsed_windows: u64) {
         let appends = all.appends as f64;
         let used = [
             // Late appends count towards the tail alone.
@@ -230,14 +230,14 @@ impl Budget {
         for (limit, used) in self.surplus_limits.iter_mut().zip(used) {
             let step = (RISE * (1.0 - used) * weight).clamp(-FALL, if may_rise { 2.0 * RISE } else { 0.0 });
             // A pause of the host also makes appends late. What it took is given back sooner.
-            let step = if step > 0.0 && *limit < expected { (4.0 * stretch as f64 * step).min(FALL) } else { step };
+            let step = if step > 0.0 && *limit < expected { (4.0 * elapsed_windows as f64 * step).min(FALL) } else { step };
             *limit = (*limit * step.exp()).clamp(SURPLUS_MIN, SURPLUS_MAX);
         }
         // The limit that does not bind stays near enough to take over quickly.
         let ceiling = 2.0 * self.surplus();
         self.surplus_limits = self.surplus_limits.map(|limit| limit.min(ceiling));
         // Among sparse appends, each late one matters, so nothing is given back.
-        if stretch > 1 && all.late > 0 {
+        if elapsed_windows > 1 && all.late > 0 {
             self.mean_surplus *= (self.surplus() / before).min(1.0);
         }
         self.mean_surplus += (self.surplus() - self.mean_surplus) * weight / 128.0;

@@ -30,7 +30,7 @@ impl Pacer {
         }
     }
 
-    /// Holds paced I/O back, or lets it go. Returns whether any was let go.
+    /// Holds or releases paced I/O. Returns whether any was released.
     pub fn hold(&self, is_holding: bool) -> bool {
         self.is_holding.set(is_holding);
         !is_holding && self.held.borrow_mut().drain(..).map(Waker::wake).count() > 0

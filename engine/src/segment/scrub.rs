@@ -62,9 +62,12 @@ impl From<&Closed> for Target {
     }
 }
 
+/// The former name of [`ScrubResult`].
+pub use ScrubResult as Found;
+
 /// The result of verifying a segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct ScrubResult {
     /// Bytes that were read.
     pub bytes: u64,
     /// The number of valid batches.
@@ -80,7 +83,7 @@ pub async fn scrub<D: Disk>(
     disk: &D,
     target: Target,
     mut pace: impl AsyncFnMut(u64) -> Option<IoSize>,
-) -> Result<Option<Found>, DiskError> {
+) -> Result<Option<ScrubResult>, DiskError> {
     let (closed, mut reported) = (target.closed(), 0);
     let source = closed.source(disk).await?;
     let mut scanner =
@@ -99,14 +102,14 @@ pub async fn scrub<D: Disk>(
         Ok(_) => scanner.finish().await.map(|scanned| (scanned.batches, scanned.damage))?,
         Err(error) if error.errno == Errno::IO => {
             let (batches, damage) = scanner.abort(&error);
-            return Ok(Some(Found { bytes, batches, damage, index: None }));
+            return Ok(Some(ScrubResult { bytes, batches, damage, index: None }));
         }
         Err(error) => return Err(error),
     };
     // A new segment's header is written with its first batch.
     let is_written = closed.sealed || closed.end > closed.base;
     let (header, index) = if is_written { check_metadata(&source, &closed).await? } else { (None, None) };
-    Ok(Some(Found { bytes, batches, damage: header.into_iter().chain(damage).collect(), index }))
+    Ok(Some(ScrubResult { bytes, batches, damage: header.into_iter().chain(damage).collect(), index }))
 }
 
 /// What is wrong with the header block, and with a sealed segment's index or footer. Neither affects a record.

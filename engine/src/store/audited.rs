@@ -136,7 +136,7 @@ impl Store {
             let (actor, directories, reason) = (audit::text(actor), names.to_vec(), reason.clone());
             let record =
                 Box::new(AuditRecord { event, actor, directories, reason, outcome: "done", ..AuditRecord::default() });
-            let written: Result<Pending<PolicyAnswer>, _> = queue.room(Class::Control).map(|permit| {
+            let written: Result<Pending<PolicyAnswer>, _> = queue.try_admit(Class::Control).map(|permit| {
                 request(queue, permit, |answer, admitted| Command::Note(AuditRequest { record, answer, admitted }))
             });
             if !written.is_ok_and(|written| written.wait().is_ok_and(|changed| changed.unaudited.is_none())) {
@@ -170,7 +170,7 @@ impl Store {
         describe: impl FnOnce(Option<&T>, AuditRecord) -> AuditRecord,
     ) -> Result<Audited<T>, E> {
         let queue = self.manifest_queue();
-        let permit = queue.room(Class::Control)?;
+        let permit = queue.try_admit(Class::Control)?;
         let result = act();
         let outcome = match &result {
             Ok(_) => "done",

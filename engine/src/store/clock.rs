@@ -40,7 +40,7 @@ impl Store {
             return Ok(());
         }
         let queue = self.manifest_queue();
-        request(queue, queue.room(Class::Maintenance)?, |answer, admitted| Command::SureTime {
+        request(queue, queue.try_admit(Class::Maintenance)?, |answer, admitted| Command::SureTime {
             wall_ms,
             answer,
             admitted,

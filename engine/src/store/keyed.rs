@@ -24,26 +24,26 @@ pub(super) struct KeyRules {
     policies: Option<PublishedPolicies>,
     keeper: ArcSwap<BindingOwner>,
     /// How often the application was queried.
-    asked: AtomicU64,
+    host_queries: AtomicU64,
 }
 
 impl KeyRules {
     pub(super) fn new(policies: Option<PublishedPolicies>, has_host: bool) -> Arc<KeyRules> {
         let keeper = if has_host { BindingOwner::Unknown } else { BindingOwner::Store };
-        Arc::new(KeyRules { policies, keeper: ArcSwap::from_pointee(keeper), asked: AtomicU64::new(0) })
+        Arc::new(KeyRules { policies, keeper: ArcSwap::from_pointee(keeper), host_queries: AtomicU64::new(0) })
     }
 
     /// Records the application's bindings, or `None` if it leaves them to the store.
     pub(super) fn note_host(&self, from_host: Option<Arc<Policies>>) {
         self.keeper.store(Arc::new(from_host.map_or(BindingOwner::Store, BindingOwner::Host)));
         // Incremented after the change, so a thread that sees the new count also sees the change.
-        self.asked.fetch_add(1, Ordering::Release);
+        self.host_queries.fetch_add(1, Ordering::Release);
     }
 
     /// Counts the changes that may affect a topic's cleanup policy.
     fn changes(&self) -> u64 {
         let policies = self.policies.as_ref().map(PublishedPolicies::changes).unwrap_or_default();
-        policies + self.asked.load(Ordering::Acquire)
+        policies + self.host_queries.load(Ordering::Acquire)
     }
 
     fn cleanup(&self, topic: &Topic) -> Cleanup {

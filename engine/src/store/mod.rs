@@ -38,7 +38,7 @@ mod tiers;
 mod topic;
 mod transfer;
 mod unstamped;
-mod verbs;
+mod operations;
 mod wait;
 mod writes;
 
@@ -64,5 +64,5 @@ pub use subscription::Subscription;
 pub use table::{Applied, Rows, Table};
 pub use tiers::{Tiers, check_master_keys, create_from_state};
 pub use topic::Inventory;
-pub use verbs::{PendingOperation, Pin};
+pub use operations::{PendingOperation, Pin};
 pub use writes::WriteStatus;

@@ -81,16 +81,16 @@ impl Store {
     /// Any file system error.
     pub fn survey_root(&self) -> Result<Vec<RootEntry>, DiskError> {
         let entry = |(name, Stat { kind, ctime_ms, .. })| RootEntry { name, kind, ctime_ms };
-        Ok(self.look()?.entries()?.into_iter().map(entry).collect())
+        Ok(self.root_reader()?.entries()?.into_iter().map(entry).collect())
     }
 
     /// Identifies a directory under the root from up to 16 file headers, read on the calling thread. Returns `None` if
     /// it does not exist. Symlinks and mount points are not followed and yield [`Evidence::Unread`].
     #[must_use]
     pub fn evidence_in(&self, name: &OsStr) -> Option<Evidence> {
-        let Ok(look) = self.look() else { return Some(Evidence::Unread) };
-        let first_block = |file: &Name| look.first_block(&[name, OsStr::new(file.as_str())]).ok();
-        match look.list(&[name]) {
+        let Ok(root_reader) = self.root_reader() else { return Some(Evidence::Unread) };
+        let first_block = |file: &Name| root_reader.first_block(&[name, OsStr::new(file.as_str())]).ok();
+        match root_reader.list(&[name]) {
             Ok(entries) => Some(evidence::judge(entries, first_block).evidence),
             Err(error) if error.is_absent() => None,
             Err(_) => Some(Evidence::Unread),
@@ -198,8 +198,8 @@ impl Store {
     /// [`OrphanError::Verb`].
     pub fn held_orphans(&self) -> Result<Vec<WaitingOrphan>, OrphanError> {
         let held = self.orphan_request(|answer| OrphanRequest::Held { answer })?;
-        let look = self.look()?;
-        Ok(held.into_iter().map(|record| waiting(&look, record)).collect())
+        let root_reader = self.root_reader()?;
+        Ok(held.into_iter().map(|record| waiting(&root_reader, record)).collect())
     }
 
     /// Durably moves a quarantined orphan back and returns its directory name. It is still an orphan, so a later sweep
@@ -314,23 +314,23 @@ impl Store {
         build: impl FnOnce(Answer<OrphanAnswer<T>>) -> OrphanRequest,
     ) -> Result<Pending<OrphanAnswer<T>>, OrphanError> {
         let queue = self.manifest_queue();
-        let admitted = queue.room(Class::Maintenance)?;
+        let admitted = queue.try_admit(Class::Maintenance)?;
         let (answer, pending) = pair();
-        queue.push(Command::Orphan { asked: build(answer), admitted });
+        queue.push(Command::Orphan { request: build(answer), admitted });
         Ok(pending)
     }
 }
 
-fn waiting(look: &RootReader, HeldRecord { uid, segment, until_ms }: HeldRecord) -> WaitingOrphan {
+fn waiting(root_reader: &RootReader, HeldRecord { uid, segment, until_ms }: HeldRecord) -> WaitingOrphan {
     let directory = layout::uid_directory_name(uid);
     let path = [OsStr::new(layout::TRASH_DIRECTORY), OsStr::new(directory.as_str())];
-    let bytes = look.list(&path).and_then(|files| {
+    let bytes = root_reader.list(&path).and_then(|files| {
         files
             .iter()
-            .map(|file| look.stat(&[path[0], path[1], &file.name]).map(|stat| stat.bytes))
+            .map(|file| root_reader.stat(&[path[0], path[1], &file.name]).map(|stat| stat.bytes))
             .sum::<Result<u64, _>>()
     });
-    let since_ms = look.stat(&path).map_or(0, |stat| stat.ctime_ms);
+    let since_ms = root_reader.stat(&path).map_or(0, |stat| stat.ctime_ms);
     let name = layout::directory_name(&segment).as_str().to_owned();
     WaitingOrphan { uid, name, bytes: bytes.ok(), since_ms, until_ms }
 }

@@ -9,7 +9,7 @@ use crate::id::SegmentId;
 use crate::pending::pair;
 use crate::policy::DEFINITION_LEVEL;
 use crate::removal::workers::scrubber::ScrubRequest;
-use crate::segment::scrub::{Found, Target};
+use crate::segment::scrub::{ScrubResult, Target};
 use crate::shard::protocol::{Class, Command, Operation, Rot, Scrubbed};
 
 impl Store {
@@ -50,7 +50,7 @@ impl Store {
         }
         let found = found.inspect_err(|_| self.common().services.scrubbed.note_failure())?;
         self.common().services.scrubbed.note(&found);
-        let Found { bytes, batches, damage, index } = found;
+        let ScrubResult { bytes, batches, damage, index } = found;
         let rot = damage.into_iter().map(|damage| Rot::of(segment, damage)).collect();
         Ok(Some(Scrubbed { bytes, batches, rot, index }))
     }
@@ -76,7 +76,7 @@ impl Store {
             return Ok(());
         }
         let queue = self.manifest_queue();
-        request(queue, queue.room(Class::Maintenance)?, |answer, admitted| Command::ScrubCursor {
+        request(queue, queue.try_admit(Class::Maintenance)?, |answer, admitted| Command::ScrubCursor {
             cursor,
             answer,
             admitted,

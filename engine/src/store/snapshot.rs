@@ -96,15 +96,15 @@ impl Store {
         operation: impl FnOnce(Answer<OperationResult<T>>) -> Operation,
     ) -> OperationResult<Pending<OperationResult<T>>> {
         let queue = self.queue_of(log);
-        let (admitted, (answer, pending)) = (queue.room(Class::Control)?, pair());
+        let (admitted, (answer, pending)) = (queue.try_admit(Class::Control)?, pair());
         queue.push(Command::OfLog { log: log.clone(), operation: operation(answer), admitted });
         Ok(pending)
     }
 
     fn snapshot_request(&self, build: impl FnOnce(Answer<SnapshotAnswer>) -> SnapshotRequest) -> SnapshotAnswer {
         let queue = self.manifest_queue();
-        let (admitted, (answer, pending)) = (queue.room(Class::Control)?, pair());
-        queue.push(Command::Snapshot { asked: build(answer), admitted });
+        let (admitted, (answer, pending)) = (queue.try_admit(Class::Control)?, pair());
+        queue.push(Command::Snapshot { request: build(answer), admitted });
         pending.wait()
     }
 }

@@ -379,9 +379,9 @@ impl Store {
     }
 
     /// A read-only handle on the root directory that bypasses the shards.
-    pub(super) fn look(&self) -> Result<RootReader, DiskError> {
-        let look = self.session().as_ref().map(|session| RootReader::new(session.lock.clone()));
-        look.ok_or_else(|| DiskError::new(OperationKind::Setup, self.config.root.to_string_lossy(), Errno::NODEV))
+    pub(super) fn root_reader(&self) -> Result<RootReader, DiskError> {
+        let root_reader = self.session().as_ref().map(|session| RootReader::new(session.lock.clone()));
+        root_reader.ok_or_else(|| DiskError::new(OperationKind::Setup, self.config.root.to_string_lossy(), Errno::NODEV))
     }
 
     pub(super) fn queue_of(&self, log: &LogId) -> &Arc<Queue> {
@@ -448,7 +448,7 @@ impl Store {
             sum.lost += get(&shard.lost);
             sum.descriptors += get(&shard.descriptors);
             sum.descriptors_max += self.config.descriptors_of_a_shard() as u64;
-            sum.heads_let_go += get(&shard.heads_let_go);
+            sum.heads_let_go += get(&shard.idle_logs_closed);
             sum.descriptors_refused += get(&shard.descriptors_refused);
             sum.enters += disk.enters();
             sum.submitted += disk.submitted();

@@ -2,7 +2,7 @@
 
 use super::log::Log;
 use super::store::Store;
-use super::verbs::PendingOperation;
+use super::operations::PendingOperation;
 use crate::error::{LogError, OperationError};
 use crate::id::{LogId, RangeNumber, SegmentId, Topic};
 use crate::pending::{Answer, block_on};

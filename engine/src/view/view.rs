@@ -13,7 +13,7 @@ use crate::manifest::{identity, load};
 use crate::remote::Bucket;
 use crate::segment::remote::RemoteCache;
 use crate::segment::scan::{Expected, Scanned, scan};
-use crate::segment::scrub::{Found, check_metadata, scrub};
+use crate::segment::scrub::{ScrubResult, check_metadata, scrub};
 use crate::segment::source::{Backing, SegmentSource, open_file};
 use crate::segment::stream::IoSize;
 use crate::shard::protocol::SegmentState;
@@ -247,7 +247,7 @@ impl View {
     ///
     /// # Errors
     /// [`ViewError`].
-    pub fn verify(&self, segment: &ListedSegment, mut read: impl FnMut(u64)) -> Result<Option<Found>, ViewError> {
+    pub fn verify(&self, segment: &ListedSegment, mut read: impl FnMut(u64)) -> Result<Option<ScrubResult>, ViewError> {
         let (mut segment, mut attempts) = (segment.clone(), 1);
         loop {
             let found = self.run(self.verify_once(&segment, &mut read));
@@ -265,7 +265,7 @@ impl View {
         }
     }
 
-    async fn verify_once(&self, segment: &ListedSegment, read: &mut impl FnMut(u64)) -> Result<Found, DiskError> {
+    async fn verify_once(&self, segment: &ListedSegment, read: &mut impl FnMut(u64)) -> Result<ScrubResult, DiskError> {
         if segment.state != SegmentState::Sealed {
             let (file, Scanned { batches, end, damage, .. }) = self.scan_unsealed(segment).await?;
             let (header, _) =
@@ -273,7 +273,7 @@ impl View {
 
             let damage = header.into_iter().chain(damage).collect();
             read(end.0);
-            return Ok(Found { bytes: end.0, batches, damage, index: None });
+            return Ok(ScrubResult { bytes: end.0, batches, damage, index: None });
         }
         self.disk.set_overlay("", Vec::new());
         let mut counted = 0;

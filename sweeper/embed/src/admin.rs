@@ -40,7 +40,7 @@ impl Sources {
 #[derive(Debug)]
 pub(crate) struct Admin {
     pub _server: Option<AdminServer>,
-    pub desk: AdminService,
+    pub service: AdminService,
     pub sources: Sources,
 }
 
@@ -49,8 +49,8 @@ impl Strandline {
     /// retention and the sweeper's settings. The result also lists changes that need a restart. After an error, nothing
     /// has changed.
     pub fn reload(&self) -> Result<Reloaded> {
-        let Admin { desk, sources, .. } = &self.services()?.admin;
-        desk.reload(|| sources.load()).map_err(|error| Error::Invalid(error.message))
+        let Admin { service, sources, .. } = &self.services()?.admin;
+        service.reload(|| sources.load()).map_err(|error| Error::Invalid(error.message))
     }
 
     /// The non-blocking form of [`Strandline::reload`].

@@ -212,8 +212,8 @@ impl Plan {
             let (OpsSettings { mut sources, has_socket, http }, settings) = self.ops;
             sources.fixed_retention =
                 Some(node.store().policies().default_retention()).filter(|applied| *applied != settings.retention());
-            let desk = AdminService::for_node(&node).with_settings(settings);
-            Admin { _server: has_socket.then(|| AdminServer::start(desk.clone(), http)).transpose()?, desk, sources }
+            let service = AdminService::for_node(&node).with_settings(settings);
+            Admin { _server: has_socket.then(|| AdminServer::start(service.clone(), http)).transpose()?, service, sources }
         };
         Ok(Services {
             #[cfg(feature = "ops")]

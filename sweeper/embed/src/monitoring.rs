@@ -61,7 +61,7 @@ impl Strandline {
     pub fn metrics(&self) -> Result<String> {
         let services = self.services()?;
         with_exporter(&services.exporters.scrape, &services.node, strandline_ops::http::Scrape::new, |scrape| {
-            String::from_utf8_lossy(&scrape.read(&services.admin.desk)).into_owned()
+            String::from_utf8_lossy(&scrape.read(&services.admin.service)).into_owned()
         })
     }
 

@@ -1,7 +1,7 @@
 //! The admin service, which validates and executes requests from every interface.
 
 mod application;
-mod brake;
+mod orphan_breaker;
 mod consumers;
 mod drives;
 mod groups;
@@ -18,7 +18,7 @@ mod topics;
 mod warnings;
 
 pub use application::{Application, GroupMember};
-pub(crate) use brake::UnconfirmedOrphans;
+pub(crate) use orphan_breaker::UnconfirmedOrphans;
 pub use consumers::ConsumerLag;
 pub(crate) use drives::{DriveChange, OnDrive};
 pub(crate) use groups::{Group, OffsetsReset, Reset, no_such_group};

@@ -81,7 +81,7 @@ impl Serve {
         let http = TcpListener::bind(self.listen).map_err(|error| {
             failed("listen", format!("--listen {}: {error}; choose another address or port", self.listen))
         })?;
-        let node = Node::open_drives(crate::reach::with_kafka_layout(&settings), settings.drives())?;
+        let node = Node::open_drives(crate::store_handle::with_kafka_layout(&settings), settings.drives())?;
         let (address, no_thread) =
             (http.local_addr().unwrap_or(self.listen), |error: std::io::Error| failed("thread", error.to_string()));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().map_err(no_thread)?;

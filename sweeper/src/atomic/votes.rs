@@ -23,7 +23,7 @@ pub(super) enum Outcome {
     Abandon,
 }
 
-/// `None` while that depends on a drive that is away.
+/// Returns `None` while the outcome depends on an offline drive.
 #[must_use]
 pub(super) fn decide(votes: &[Vote]) -> Option<Outcome> {
     let any = |vote| votes.contains(&vote);

@@ -2,8 +2,8 @@
 
 use super::clock::Now;
 use super::effective::{Effective, Setting};
-use super::reach::{CleanablePrefix, StopReason};
-use super::respite::{BACKOFF_MS, LogBackoff, LogBackoffs};
+use super::cleanable::{CleanablePrefix, StopReason};
+use super::backoff::{BACKOFF_MS, LogBackoff, LogBackoffs};
 use super::segment::KeptLog;
 use std::cmp::Reverse;
 use std::fmt;

@@ -3,8 +3,8 @@
 use super::clock::Now;
 use super::compaction::{Due, NotDue, judge};
 use super::effective::Effective;
-use super::fate::{Fate, fates_under};
-use super::respite::LogBackoff;
+use super::segment_decision::{Fate, fates_under};
+use super::backoff::LogBackoff;
 use super::roll::{Roll, roll_age_ms, rolls_at};
 use super::segment::{KeptLog, Segment, State};
 use super::warning::{Warning, WriteRate, warnings};

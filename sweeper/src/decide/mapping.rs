@@ -2,7 +2,7 @@
 
 use super::announced::PrefetchQueue;
 use super::key_map::{KeyMap, MapIsFull};
-use super::seen::SegmentScans;
+use super::key_scan::SegmentScans;
 use super::survivors::{Survivors, Terms};
 use strandline::{Cleaned, Offset};
 

@@ -2,7 +2,7 @@
 
 use super::clock::{Hold, Now};
 use super::expired::Reasons;
-use super::fate::{Fate, fates_under};
+use super::segment_decision::{Fate, fates_under};
 use super::roll::{Roll, StampAhead, roll_age_ms, rolls_at, stamp_ahead};
 use super::segment::{KeptLog, Segment, State};
 use std::fmt;

@@ -7,7 +7,7 @@
 use super::announced::PrefetchQueue;
 use super::clock::Now;
 use super::key_map::KeyMap;
-use super::seen::{Prediction, SegmentScans};
+use super::key_scan::{Prediction, SegmentScans};
 use strandline::{Cleaned, Offset};
 
 /// The time inputs of a compaction.

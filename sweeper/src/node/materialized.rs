@@ -28,7 +28,7 @@ type Step = WeakShared<BoxFuture<'static, Result<(), ReadError>>>;
 pub(super) struct Materialized<R> {
     pub log: Log,
     pub view: Mutex<View<R>>,
-    /// The read that is running. Any of its waiters drives it, so a suspended one holds up nobody.
+    /// The read that is running. Any of its waiters drives it, so a suspended one blocks no other.
     step: Mutex<Option<Step>>,
 }
 

@@ -13,6 +13,6 @@ pub fn publish_consumer_lag(mut lags: Vec<(String, Vec<u8>, u32, u64)>) {
     LAG.describe();
     lags.sort_by_key(|(.., lag)| Reverse(*lag));
     for (group, topic, partition, lag) in lags.into_iter().take(SERIES_MAX) {
-        LAG.is(lag, &[&label(group.as_bytes()), &label(&topic), &partition.to_string()]);
+        LAG.set(lag, &[&label(group.as_bytes()), &label(&topic), &partition.to_string()]);
     }
 }

@@ -63,9 +63,9 @@ impl Publisher {
     fn publish_store(&mut self, store: &Store, sweeper: Option<&Sweeper>) {
         let counters = store.counters();
         appends(&counters, &self.pulse);
-        s::MEMORY_MAX.is(store.memory_bounds().total(), &[]);
-        s::BUFFERED.is(u64::from(!store.capabilities().direct.effective), &[]);
-        s::READS_FAILING.is(store.failed_reads().len() as u64, &[]);
+        s::MEMORY_MAX.set(store.memory_bounds().total(), &[]);
+        s::BUFFERED.set(u64::from(!store.capabilities().direct.effective), &[]);
+        s::READS_FAILING.set(store.failed_reads().len() as u64, &[]);
         files(&counters);
         reclaiming(&store.reclaim_status());
         writes(&store.write_status());
@@ -74,7 +74,7 @@ impl Publisher {
         if let Some(at_ms) =
             store.is_available().then(|| crate::inputs::backups::last_ms(&store.config().root)).flatten()
         {
-            s::BACKUP_AGE.is(store.now().wall_ms.saturating_sub(at_ms) / 1_000, &[]);
+            s::BACKUP_AGE.set(store.now().wall_ms.saturating_sub(at_ms) / 1_000, &[]);
         }
         if let Some(sweeper) = sweeper {
             self.workers.entry(store.id().0).or_default().publish(sweeper, &self.labels, store.now().wall_ms);
@@ -83,10 +83,10 @@ impl Publisher {
 
     fn topics(&mut self, inventory: &Inventory) {
         let logs = || inventory.values().flatten();
-        s::TOPICS.is(inventory.len() as u64, &[]);
-        s::LOGS.is(logs().count() as u64, &[]);
-        s::LOGS_FAILED.is(logs().filter(|log| log.failed.is_some()).count() as u64, &[]);
-        s::SEGMENTS.is(logs().map(|log| log.segments.len() as u64).sum(), &[]);
+        s::TOPICS.set(inventory.len() as u64, &[]);
+        s::LOGS.set(logs().count() as u64, &[]);
+        s::LOGS_FAILED.set(logs().filter(|log| log.failed.is_some()).count() as u64, &[]);
+        s::SEGMENTS.set(logs().map(|log| log.segments.len() as u64).sum(), &[]);
         let mut pause = yield_every(2048);
         let mut sizes = |logs: &Vec<LogInfo>| {
             logs.iter().fold([0, 0], |[bytes, file_bytes], log| {
@@ -99,8 +99,8 @@ impl Publisher {
         self.labels.retain(|topic| inventory.contains_key(topic));
         self.labels.assign(sized.iter().map(|(topic, _)| *topic));
         for (topic, [bytes, file_bytes]) in self.labels.sums(sized) {
-            s::TOPIC_BYTES.is(bytes, &[topic]);
-            s::TOPIC_FILES.is(file_bytes, &[topic]);
+            s::TOPIC_BYTES.set(bytes, &[topic]);
+            s::TOPIC_FILES.set(file_bytes, &[topic]);
         }
     }
 }
@@ -128,31 +128,31 @@ fn appends(counters: &Counters, pulse: &Pulse) {
         (s::HEADS_LET_GO, counters.heads_let_go),
         (s::DESCRIPTORS_REFUSED, counters.descriptors_refused),
     ] {
-        series.is(value, &[]);
+        series.set(value, &[]);
     }
 }
 
 fn writes(status: &strandline::WriteStatus) {
-    s::WRITTEN.is(status.journal_bytes, &["journal"]);
-    s::WRITTEN.is(status.direct_bytes, &["direct"]);
-    s::WRITTEN.is(status.write_back_bytes, &["write_back"]);
-    s::WRITTEN.is(status.spill_bytes, &["spill"]);
+    s::WRITTEN.set(status.journal_bytes, &["journal"]);
+    s::WRITTEN.set(status.direct_bytes, &["direct"]);
+    s::WRITTEN.set(status.write_back_bytes, &["write_back"]);
+    s::WRITTEN.set(status.spill_bytes, &["spill"]);
     for route in [WriteRoute::Journal, WriteRoute::Direct, WriteRoute::Spill] {
-        s::WRITE_ROUTE.is(u64::from(status.route == route), &[route.name()]);
+        s::WRITE_ROUTE.set(u64::from(status.route == route), &[route.name()]);
     }
 }
 
 fn reclaiming(status: &strandline::ReclaimStatus) {
-    s::PENDING_BYTES.is(status.pending_bytes, &[]);
+    s::PENDING_BYTES.set(status.pending_bytes, &[]);
     s::PENDING_AGE.set_f64(status.pending_age_ms as f64 / 1e3, &[]);
-    s::APPEND_LIMIT.is(status.append_limit.unwrap_or(0), &[]);
-    s::APPEND_DELAY.is(status.append_delay_ms / 1_000, &[]);
+    s::APPEND_LIMIT.set(status.append_limit.unwrap_or(0), &[]);
+    s::APPEND_DELAY.set(status.append_delay_ms / 1_000, &[]);
 }
 
 fn budget(status: &strandline::BudgetStatus) {
     s::USUAL_LATENCY.set_f64(status.usual_latency_us as f64 / 1e6, &[]);
     s::SURPLUS.set_f64(status.surplus, &[]);
-    status.exceeded_seconds.iter().for_each(|(work, seconds)| s::BUDGET_EXCEEDED.is(*seconds, &[work]));
+    status.exceeded_seconds.iter().for_each(|(work, seconds)| s::BUDGET_EXCEEDED.set(*seconds, &[work]));
 }
 
 fn files(counters: &Counters) {
@@ -172,14 +172,14 @@ fn files(counters: &Counters) {
         (s::SCRUBBED, counters.scrub.bytes),
         (s::DAMAGED, counters.scrub.damaged),
     ] {
-        series.is(value, &[]);
+        series.set(value, &[]);
     }
 }
 
 fn disk_space(pressure: &Pressure) {
-    s::FREE.is(pressure.free, &[]);
-    s::SIZE.is(pressure.total, &[]);
-    s::FREE_SOFT.is(pressure.marks.soft, &[]);
-    s::FREE_HARD.is(pressure.marks.hard, &[]);
-    s::STAGE.is(pressure.stage as u64, &[]);
+    s::FREE.set(pressure.free, &[]);
+    s::SIZE.set(pressure.total, &[]);
+    s::FREE_SOFT.set(pressure.marks.soft, &[]);
+    s::FREE_HARD.set(pressure.marks.hard, &[]);
+    s::STAGE.set(pressure.stage as u64, &[]);
 }

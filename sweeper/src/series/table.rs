@@ -48,7 +48,7 @@ impl Series {
     }
 
     /// Sets a counter or gauge. `labels` has one value per label name.
-    pub(crate) fn is(&self, value: u64, labels: &[&str]) {
+    pub(crate) fn set(&self, value: u64, labels: &[&str]) {
         self.set_f64(value as f64, labels);
     }
 

@@ -90,7 +90,7 @@ mod tests {
     fn a_counter_keeps_rising_when_a_store_is_reopened_or_retired() {
         let mut totals = Totals::default();
         let mut round = |values: &[u64]| {
-            (0..).zip(values).for_each(|(store, value)| totals.add(store, || s::DAMAGED.is(*value, &[])));
+            (0..).zip(values).for_each(|(store, value)| totals.add(store, || s::DAMAGED.set(*value, &[])));
             std::mem::take(&mut totals.round).into_values().map(|(_, value)| value as u64).sum::<u64>()
         };
         assert_eq!([&[5, 3][..], &[0, 3], &[1, 3], &[1], &[2]].map(&mut round), [8, 8, 9, 9, 10]);

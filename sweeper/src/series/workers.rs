@@ -33,26 +33,26 @@ impl Workers {
                 (s::REMOTE_LEFTOVERS, status.leftovers),
                 (s::REMOTE_FAILING, status.error.is_some().into()),
             ] {
-                series.is(value, &[]);
+                series.set(value, &[]);
             }
         }
         if let Some(worker) = sweeper.orphans() {
             let counts = self.worker(worker);
-            s::GIVEN_UP.is(counts.given_up, &[]);
-            s::ORPHANS_REMOVED.is(counts.removed, &[]);
-            s::ORPHANS_FAILED.is(counts.failed, &[]);
-            counts.left.iter().for_each(|(reason, count)| s::ORPHANS.is(*count as u64, &[reason]));
+            s::GIVEN_UP.set(counts.given_up, &[]);
+            s::ORPHANS_REMOVED.set(counts.removed, &[]);
+            s::ORPHANS_FAILED.set(counts.failed, &[]);
+            counts.left.iter().for_each(|(reason, count)| s::ORPHANS.set(*count as u64, &[reason]));
         }
         if let Some(worker) = sweeper.compaction() {
             let counts = self.worker(worker);
-            s::COMPACTED.is(counts.logs, &[]);
-            s::COMPACT_READ.is(counts.read_bytes, &[]);
-            s::COMPACT_FREED.is(counts.freed_bytes, &[]);
-            s::COMPACT_FAILED.is(counts.failed_logs as u64, &[]);
+            s::COMPACTED.set(counts.logs, &[]);
+            s::COMPACT_READ.set(counts.read_bytes, &[]);
+            s::COMPACT_FREED.set(counts.freed_bytes, &[]);
+            s::COMPACT_FAILED.set(counts.failed_logs as u64, &[]);
         }
         if let Some(worker) = sweeper.scrub() {
             let counts = self.worker(worker);
-            s::SCRUB_NEXT.is(counts.next_round_ms / 1_000, &[]);
+            s::SCRUB_NEXT.set(counts.next_round_ms / 1_000, &[]);
         }
     }
 
@@ -60,19 +60,19 @@ impl Workers {
         let counts = self.worker(sweeper.retention());
         let expired = counts.expired.iter().map(|(topic, expired)| (topic, [expired.segments, expired.bytes]));
         for (topic, &[segments, bytes]) in self.expired.update(labels, expired) {
-            s::EXPIRED.is(segments, &[topic]);
-            s::EXPIRED_BYTES.is(bytes, &[topic]);
+            s::EXPIRED.set(segments, &[topic]);
+            s::EXPIRED_BYTES.set(bytes, &[topic]);
         }
         let unresolved = counts.unresolved.iter().map(|(topic, passes)| (topic, [*passes, 0]));
         for (topic, &[passes, _]) in self.unresolved.update(labels, unresolved) {
-            s::UNRESOLVED_PASSES.is(passes, &[topic]);
+            s::UNRESOLVED_PASSES.set(passes, &[topic]);
         }
-        counts.failures.iter().for_each(|(reply, count)| s::EXPIRY_FAILED.is(*count, &[&reply.to_string()]));
-        s::ROLLED_BY_AGE.is(counts.rolled, &[]);
-        s::BACKLOG.is(counts.backlog_bytes.try_into().unwrap_or(u64::MAX), &[]);
+        counts.failures.iter().for_each(|(reply, count)| s::EXPIRY_FAILED.set(*count, &[&reply.to_string()]));
+        s::ROLLED_BY_AGE.set(counts.rolled, &[]);
+        s::BACKLOG.set(counts.backlog_bytes.try_into().unwrap_or(u64::MAX), &[]);
         let last = sweeper.retention().health().last_report;
-        s::UNRESOLVED.is(last.as_ref().map_or(0, |report| report.unresolved.len() as u64), &[]);
-        s::CLOCK_HELD.is(last.is_some_and(|report| report.clock_held.is_some()).into(), &[]);
+        s::UNRESOLVED.set(last.as_ref().map_or(0, |report| report.unresolved.len() as u64), &[]);
+        s::CLOCK_HELD.set(last.is_some_and(|report| report.clock_held.is_some()).into(), &[]);
     }
 
     /// Publishes the metrics common to all workers, and returns the job-specific counters.
@@ -83,10 +83,10 @@ impl Workers {
             s::PASS.record(seconds, &[P::NAME]);
         }
         *published = metrics.durations;
-        s::PASS_DONE.is(health.last_done_at_ms.unwrap_or_default() / 1_000, &[P::NAME]);
-        s::WELL.is(worker.is_well().into(), &[P::NAME]);
-        s::PANICKED.is(metrics.panicked, &[P::NAME]);
-        metrics.skipped.iter().for_each(|(cause, count)| s::SKIPPED.is(*count, &[P::NAME, cause]));
+        s::PASS_DONE.set(health.last_done_at_ms.unwrap_or_default() / 1_000, &[P::NAME]);
+        s::WELL.set(worker.is_well().into(), &[P::NAME]);
+        s::PANICKED.set(metrics.panicked, &[P::NAME]);
+        metrics.skipped.iter().for_each(|(cause, count)| s::SKIPPED.set(*count, &[P::NAME, cause]));
         metrics.counts
     }
 }

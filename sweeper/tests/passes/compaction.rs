@@ -210,7 +210,7 @@ fn pinned_records_supersede_nothing_even_if_pinned_during_the_pass() {
 }
 
 #[test]
-fn a_sieve_that_panics_changes_nothing_and_removal_goes_on() {
+fn a_panicking_compaction_filter_changes_nothing_and_removal_continues() {
     let root = tempfile::tempdir().expect("a directory");
     let store = open(&root);
     rounds(&store, "t", 4, 5);

@@ -204,7 +204,7 @@ fn an_unregistered_segment_is_quarantined_and_an_active_one_is_fenced_first() {
 }
 
 #[test]
-fn a_host_that_fails_is_late_or_leaves_one_out_stops_the_pass() {
+fn a_failed_late_or_incomplete_host_response_stops_the_pass() {
     let (root, host) = (tempfile::tempdir().expect("a directory"), Arc::<Registry>::default());
     let store = open(root.path(), &host);
     fill(&store, "kept");
@@ -250,7 +250,7 @@ fn a_registry_that_knows_no_segment_is_treated_as_lost() {
 }
 
 #[test]
-fn a_segment_that_somebody_holds_or_that_is_not_the_oldest_stays() {
+fn a_segment_that_is_pinned_or_not_the_oldest_is_kept() {
     let (root, host) = (tempfile::tempdir().expect("a directory"), Arc::<Registry>::default());
     let store = open(root.path(), &host);
     fill(&store, "mine");
@@ -317,7 +317,7 @@ fn expiry_needs_the_registrys_approval_and_spares_migrating_segments() {
 
 /// Segments are durably deregistered first. After a crash between the two steps, a later pass completes the expiry.
 #[test]
-fn the_host_forgets_what_expires_before_the_store_does_and_what_it_keeps_stays() {
+fn the_host_deregisters_expired_segments_first_and_those_it_keeps_are_retained() {
     let (root, host) = (tempfile::tempdir().expect("a directory"), Arc::<Registry>::default());
     let store = open(root.path(), &host);
     for name in ["here", "mine"] {

@@ -206,7 +206,7 @@ fn os_02_a_segment_being_created_is_not_an_orphan() {
 }
 
 #[test]
-fn os_02_what_was_seen_is_compared_with_what_is_there_when_it_goes() {
+fn os_02_an_orphan_is_compared_with_its_scan_before_removal() {
     let fixture = OrphanFixture::new();
     let store = fixture.store();
     let orphan = fixture.orphan("gone");
@@ -255,7 +255,7 @@ fn os_04_data_without_a_valid_header_is_reported_and_never_removed() {
 }
 
 #[test]
-fn os_05_an_orphan_waits_in_the_trash_can_be_taken_back_and_goes_when_its_hold_is_over() {
+fn os_05_a_quarantined_orphan_can_be_restored_and_is_deleted_when_its_hold_expires() {
     let mut fixture = OrphanFixture::new();
     let orphan = fixture.orphan("gone");
     let bytes = fs::read(fixture.path(&orphan).join("data.0")).expect("read");
@@ -527,7 +527,7 @@ fn a_clock_that_jumped_ends_no_hold_and_ages_no_orphan() {
 }
 
 #[test]
-fn a_second_directory_of_a_uid_that_waits_is_a_copy_and_stays() {
+fn a_second_directory_with_a_quarantined_uid_is_a_copy_and_is_kept() {
     let fixture = OrphanFixture::new();
     let store = fixture.store();
     let orphan = fixture.orphan("gone");

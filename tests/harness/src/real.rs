@@ -16,7 +16,7 @@ use strandline_testkit::Random;
 use tempfile::TempDir;
 
 /// A temporary directory that is removed even if the test fails.
-pub fn place() -> TempDir {
+pub fn temp_dir() -> TempDir {
     tempfile::tempdir().expect("a temporary directory")
 }
 

@@ -2,7 +2,7 @@
 
 use crate::history::{LogState, Step};
 use crate::shape::{Io, Shape, Sync};
-use crate::verb::{Operation, Span};
+use crate::operation::{Operation, Span};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};

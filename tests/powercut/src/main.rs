@@ -32,7 +32,7 @@ mod server;
 mod shape;
 mod soak;
 mod table;
-mod verb;
+mod operation;
 mod watch;
 mod work;
 

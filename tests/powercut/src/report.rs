@@ -3,7 +3,7 @@
 use crate::cut::Mode;
 use crate::mounted::FileSystem;
 use crate::shape::{Defect, Io, Sync};
-use crate::verb::{OPERATIONS, Operation, Span};
+use crate::operation::{OPERATIONS, Operation, Span};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -108,7 +108,7 @@ impl Counts {
 
 impl Report {
     pub fn new(file_system: FileSystem, seed: u64, sabotage: Option<Defect>) -> Report {
-        let Host { kernel, commit, .. } = Host::look(file_system.name());
+        let Host { kernel, commit, .. } = Host::probe(file_system.name());
         Report {
             file_system,
             seed,

@@ -15,7 +15,7 @@ use crate::options::Options;
 use crate::report::{Counts, Report};
 use crate::server::{DiskServer, lock};
 use crate::shape::{Io, Shape, Sync};
-use crate::verb::{OPERATIONS, Operation, Span};
+use crate::operation::{OPERATIONS, Operation, Span};
 use serde::Deserialize;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

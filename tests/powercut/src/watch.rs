@@ -1,6 +1,6 @@
 //! Detects the store's background operations by polling its counters and file headers.
 
-use crate::verb::{Operation, Span};
+use crate::operation::{Operation, Span};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;

@@ -11,7 +11,7 @@ use crate::history::{Held, Request, Step};
 use crate::job::{Job, Task, WorkResult};
 use crate::server::lock;
 use crate::shape::{HOST_FIELDS, Io, Shape, Sync};
-use crate::verb::{OPERATIONS, Operation, Span};
+use crate::operation::{OPERATIONS, Operation, Span};
 use crate::watch::Watch;
 use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, Ordering};

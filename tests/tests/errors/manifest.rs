@@ -8,7 +8,7 @@ use strandline::format::manifest::{Edit, FramePlace, RegionHeader, encode_frame}
 use strandline::id::{Epoch, Generation, NUMBER_MAX, SegmentId, Seq, Uid};
 use strandline::{AppendError, Config, LogId, Offset, OpenError, RangeNumber, Receipt, Store};
 use strandline_disk::Position;
-use strandline_tests::real::{append, log_of, one, open, place, small, topic};
+use strandline_tests::real::{append, log_of, one, open, temp_dir, small, topic};
 
 const MANIFEST_BYTES: u64 = 64 << 10;
 
@@ -42,7 +42,7 @@ fn store_with(root: &Path, edits: &[Edit]) {
 
 #[test]
 fn a_manifest_that_contradicts_itself_is_refused() {
-    let dir = place();
+    let dir = temp_dir();
     let created = Edit::LogCreated { log: log("twice") };
     store_with(dir.path(), &[created.clone(), created]);
     let refused = Store::open(config(dir.path())).expect_err("a log is created once");
@@ -51,7 +51,7 @@ fn a_manifest_that_contradicts_itself_is_refused() {
 
 #[test]
 fn a_manifest_that_its_files_cannot_hold_is_refused_with_the_bytes_that_it_needs() {
-    let dir = place();
+    let dir = temp_dir();
     let edits: Vec<_> = (0..100).map(|number| Edit::LogCreated { log: log(&format!("{number:0231}")) }).collect();
     store_with(dir.path(), &edits);
     let refused = Store::open(config(dir.path())).expect_err("twice as large as a snapshot");
@@ -68,7 +68,7 @@ fn refusal(store: &Store, name: &str) -> Result<Receipt, AppendError> {
 
 #[test]
 fn exhausted_offsets_or_segment_numbers_affect_only_that_log() {
-    let dir = place();
+    let dir = temp_dir();
     let (full, last) = (1 << 62, SegmentId { log: log("numbers"), seq: Seq::new(NUMBER_MAX).expect("the last") });
     let edits = [
         Edit::LogCreated { log: log("offsets") },

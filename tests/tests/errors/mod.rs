@@ -5,5 +5,5 @@ mod config;
 mod manifest;
 mod simulated;
 mod table;
-mod verbs;
-mod verbs_simulated;
+mod operations;
+mod operations_simulated;

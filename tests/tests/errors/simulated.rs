@@ -251,7 +251,7 @@ fn a_dead_shard_fails_pending_log_opens() {
 
 #[test]
 fn a_panic_while_opening_is_an_error_of_opening() {
-    let dir = strandline_tests::real::place();
+    let dir = strandline_tests::real::temp_dir();
     let refused =
         Store::open(Config { sabotage: Some(Sabotage::PanicOnOpen), ..small(dir.path()) }).expect_err("it panicked");
     assert!(matches!(&refused, OpenError::ShardGone(text) if text.contains("a deliberate panic")), "{refused}");

@@ -8,7 +8,7 @@ use strandline::{Config, Offset, Options, Policy, Store};
 use strandline_remote::Remote;
 use strandline_sweeper::clock::{SharedClock, read_of};
 use strandline_sweeper::tiering::{RestoreMode, TierLimits, TierSweep, restore};
-use strandline_tests::real::{append, log_of, place, small, values};
+use strandline_tests::real::{append, log_of, temp_dir, small, values};
 
 /// Ten records each are remote, in both places, sealed, and in the journal.
 const RECORDS: u64 = 40;
@@ -36,7 +36,7 @@ fn pass(store: &Store) {
 #[test]
 fn stores_and_buckets_of_format_3_open_whole_and_accept_appends() {
     for is_encrypted in [false, true] {
-        let dir = place();
+        let dir = temp_dir();
         tar(&["-xzf"], &archive(is_encrypted), dir.path());
         restore(options(dir.path(), "restored", is_encrypted), RestoreMode::ReadOnly).expect("a restore");
         for (name, count) in [("restored", 20), ("store", RECORDS), ("store", RECORDS + 1)] {
@@ -58,7 +58,7 @@ fn stores_and_buckets_of_format_3_open_whole_and_accept_appends() {
 #[ignore = "writes into the source tree"]
 fn write_golden_stores() {
     for is_encrypted in [false, true].into_iter().filter(|is_encrypted| !archive(*is_encrypted).exists()) {
-        let dir = place();
+        let dir = temp_dir();
         std::fs::create_dir(dir.path().join("bucket")).expect("a directory");
         let store = Store::open_with(options(dir.path(), "store", is_encrypted)).expect("a store");
         store.policies().set_global(Policy::default().with_local_max_bytes(3_000), "golden").expect("a policy");

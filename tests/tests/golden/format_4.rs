@@ -6,7 +6,7 @@ use std::sync::Arc;
 use strandline::encryption::{KeyError, KeyProvider, MasterKey};
 use strandline::policy::{FORMAT_4_LEVEL, RetentionRules};
 use strandline::{Config, Options, Policy, Store};
-use strandline_tests::real::{append, log_of, place, small, values};
+use strandline_tests::real::{append, log_of, temp_dir, small, values};
 
 const ARCHIVE: &str = "golden/store-4-rules.tar.gz";
 
@@ -26,7 +26,7 @@ fn open(dir: &Path, masters: &'static [u8]) -> Store {
 
 #[test]
 fn a_store_of_format_4_opens_whole() {
-    let dir = place();
+    let dir = temp_dir();
     tar(&["-xzf"], Path::new(ARCHIVE), dir.path());
     let store = open(dir.path(), &[2]);
     let policies = store.policies().stored();
@@ -40,7 +40,7 @@ fn write_golden_store() {
     if Path::new(ARCHIVE).exists() {
         return;
     }
-    let dir = place();
+    let dir = temp_dir();
     append(&log_of(&open(dir.path(), &[1]), "events"), b"before");
     let store = open(dir.path(), &[2, 1]);
     store.policies().set_global(Policy::default().with_rules(RetentionRules::Kafka), "golden").expect("a policy");

@@ -17,7 +17,7 @@ use strandline_sweeper::clock;
 use strandline_sweeper::compact::{CompactLimits, CompactSweep};
 use strandline_sweeper::decide::ClockGuard;
 use strandline_testkit::child::{child_at, root_of_child};
-use strandline_tests::real::{append, log_of, one, open, place, read_from, small, topic};
+use strandline_tests::real::{append, log_of, one, open, temp_dir, read_from, small, topic};
 
 const CLOSED: &str = "golden/store-1-closed.tar.gz";
 const KILLED: &str = "golden/store-1-killed.tar.gz";
@@ -105,7 +105,7 @@ fn check_log(log: &Log, start: u64, offsets: Range<u64>) {
 }
 
 fn check(archive: &str) {
-    let root = place();
+    let root = temp_dir();
     tar(&["-xzf"], Path::new(archive), root.path());
     let mut store = open(config(root.path()));
     let report = store.report();
@@ -167,7 +167,7 @@ fn a_closed_store_of_format_2_opens_whole_and_accepts_appends() {
 #[test]
 fn a_killed_store_of_format_2_gets_its_records_back_from_the_journal() {
     check(KILLED_2);
-    let root = place();
+    let root = temp_dir();
     tar(&["-xzf"], Path::new(KILLED_2), root.path());
     std::fs::remove_dir_all(root.path().join("journal")).expect("a journal");
     assert_eq!(log_of(&open(config(root.path())), "busy").latest().0, LOGS[0].2.end);
@@ -243,7 +243,7 @@ fn write_stores([closed, killed]: [&str; 2], die: fn(&Store), after_kill: fn(&Pa
         return die(&populate(&root));
     }
     for archive in [closed, killed].into_iter().filter(|archive| !Path::new(archive).exists()) {
-        let root = place();
+        let root = temp_dir();
         if archive == closed {
             populate(root.path()).close().expect("closed");
         } else {

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use strandline::{Bound, Config, Gate, Log, Offset, Policy, PolicyName, Store};
-use strandline_tests::real::{append, log_of, open, place, small, topic, values, values_from};
+use strandline_tests::real::{append, log_of, open, temp_dir, small, topic, values, values_from};
 
 /// The records of the log `events`. The first 20 were trimmed, and the next 40 are in a sealed segment.
 const RECORDS: u64 = 100;
@@ -76,7 +76,7 @@ fn check(root: &Path) {
 
 #[test]
 fn a_crashed_store_of_format_1_opens_whole_and_accepts_appends() {
-    let dir = place();
+    let dir = temp_dir();
     tar(&["-xzf"], &packed(), dir.path());
     check(dir.path());
 }
@@ -87,7 +87,7 @@ fn write_golden_store() {
     if packed().exists() {
         return; // The archive represents deployed stores.
     }
-    let dir = place();
+    let dir = temp_dir();
     let store = make(dir.path());
     tar(&["--sparse", "--owner=0", "--group=0", "--sort=name", "-czf"], &packed(), dir.path());
     store.close().expect("closed");

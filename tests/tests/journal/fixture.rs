@@ -90,7 +90,7 @@ impl Sim {
     fn open_log(&mut self, log: usize) -> Log {
         self.machine.apply(Step::OpenLog(log)).expect("a request");
         let moments = self.moments.take(); // Collecting them leaves the machine's requests unanswered.
-        self.until("the log opens", |sim| sim.machine.running().asked() == 0);
+        self.until("the log opens", |sim| sim.machine.running().outstanding() == 0);
         self.moments = moments;
         let (shard, opened) = self.machine.running().opened[&log].clone();
         let queue = self.machine.running().queues[shard].clone();
@@ -242,7 +242,7 @@ impl Sim {
 
     pub fn delete(&mut self, log: usize) {
         let (answer, deleted) = strandline::pending::pair();
-        assert!(self.machine.running().verb(log, Operation::Delete { answer }));
+        assert!(self.machine.running().try_submit(log, Operation::Delete { answer }));
         self.wait(deleted).expect("a deletion");
         self.histories[log] = History::default();
     }

@@ -5,7 +5,7 @@ use strandline::config::ConfigError;
 use strandline::{AppendError, Config, Options, Store, SyncMode};
 use strandline_disk::OperationKind;
 use strandline_disk::sim::{FaultEffect, Times};
-use strandline_tests::real::place;
+use strandline_tests::real::temp_dir;
 
 #[test]
 fn a_commit_of_many_logs_is_one_disk_operation() {
@@ -139,7 +139,7 @@ fn on_a_full_disk_the_store_rejects_appends_and_still_opens_reads_and_deletes() 
 
 #[test]
 fn invalid_sizes_are_rejected_before_anything_is_created() {
-    let directory = place();
+    let directory = temp_dir();
     let root = directory.path().join("store");
     let journal = |bytes| Options::new(Config::new(&root)).journal_bytes(bytes);
     let buffer = |bytes| Options::new(Config::new(&root)).write_back_bytes(bytes);

@@ -71,7 +71,7 @@ pub fn compact(sim: &mut Sim) {
     let info = sim.wait(log(sim).stats()).expect("stats");
     for segment in info.segments {
         let ((answer, group), basis) = (pair(), Basis { epoch: info.epoch, to: segment.end });
-        assert!(sim.machine.running().verb(0, Operation::Group { seqs: vec![segment.seq], basis, answer }));
+        assert!(sim.machine.running().try_submit(0, Operation::Group { seqs: vec![segment.seq], basis, answer }));
         let Some(group) = sim.wait(group).expect("a response") else { continue };
         let ((answer, result), wanted) = (pair(), CompactionTask::Rewrite(group.clone(), Merge::IfSomethingGoes));
         sim.machine.running().compaction_queue().put([CompactRequest {
@@ -83,7 +83,7 @@ pub fn compact(sim: &mut Sim) {
         }]);
         let Compacted::Written(written) = sim.wait(result).expect("compacted") else { continue };
         let (answer, swapped) = pair();
-        assert!(sim.machine.running().verb(0, Operation::Swap { group, written, answer }));
+        assert!(sim.machine.running().try_submit(0, Operation::Swap { group, written, answer }));
         sim.wait(swapped).expect("swapped");
     }
 }

@@ -6,7 +6,7 @@ use strandline::config::Defect;
 use strandline::{AppendError, Config, Level, Offset, Options, Store, SyncMode, WriteRoute};
 use strandline_disk::sim::{FaultEffect, Times};
 use strandline_disk::{Errno, OperationKind};
-use strandline_tests::real::{append, log_of, place, small};
+use strandline_tests::real::{append, log_of, temp_dir, small};
 
 const LOGS: [usize; 4] = [0, 1, 2, 3];
 const LARGE_BYTES: usize = 140_000;
@@ -229,7 +229,7 @@ fn a_failed_write_in_place_fails_the_log_and_loses_nothing() {
 #[test]
 fn the_status_counts_what_a_prescribed_route_writes() {
     for (route, expected) in [(WriteRoute::Journal, 2.0..2.4), (WriteRoute::Direct, 1.0..1.4)] {
-        let root = place();
+        let root = temp_dir();
         let config = Config { segment_bytes: 4 << 20, idle_mark_after: Duration::from_secs(60), ..small(root.path()) };
         let store =
             Store::open_with(Options::new(config).journal_bytes(256 << 10).write_route(route)).expect("a store");

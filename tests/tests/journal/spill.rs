@@ -12,7 +12,7 @@ use strandline::{AppendError, Config, Offset, Options, ReadError, Store};
 use strandline_disk::sim::{FaultEffect, SimWorld, Times};
 use strandline_disk::{Errno, OperationKind};
 use strandline_tests::harness::snapshot::restored;
-use strandline_tests::real::{append, log_of, place, small};
+use strandline_tests::real::{append, log_of, temp_dir, small};
 
 const LOGS: [usize; 8] = [0, 1, 2, 3, 4, 5, 6, 7];
 
@@ -273,7 +273,7 @@ fn a_view_shows_spilled_records() {
 
 #[test]
 fn a_view_follows_records_that_were_spilled_after_it_read_the_journal() {
-    let root = place();
+    let root = temp_dir();
     let store =
         Store::open_with(tight(small(root.path())).write_back_bytes(64 << 10).spill_from(Some(1))).expect("a store");
     let (logs, view) = (["t0", "t1"].map(|name| log_of(&store, name)), View::open(root.path()).expect("a store"));
@@ -308,7 +308,7 @@ fn a_deletion_that_fails_keeps_the_backlog() {
         inject(&sim.world, verb, "manifest", FaultEffect::Errno(Errno::IO), Times::Forever);
     }
     let (answer, deleted) = strandline::pending::pair();
-    assert!(sim.machine.running().verb(0, strandline::shard::protocol::Operation::Delete { answer }));
+    assert!(sim.machine.running().try_submit(0, strandline::shard::protocol::Operation::Delete { answer }));
     sim.wait(deleted).expect_err("the manifest cannot be written");
     (0..2).for_each(|_| sim.pass(31));
     sim.assert_durable();

@@ -50,7 +50,7 @@ fn a_crash_at_any_turn_of_an_upgrade_under_load_loses_nothing() {
         let mut worlds = sim.moments.iter().flatten().map(|(world, _)| world);
         let first = worlds.find(|world| !paths(world, "journal/").is_empty()).expect("a journal");
         for (crash, world) in crashes(first, 1) {
-            let disk = files::Disk::look(&world, &sim.machine.config).expect("a manifest");
+            let disk = files::Disk::inspect(&world, &sim.machine.config).expect("a manifest");
             assert!(disk.state().policies.levels.fields >= JOURNAL_LEVEL, "{crash:?}");
         }
     }

@@ -8,11 +8,11 @@ use strandline::{Config, Offset, Store, StoredBatch};
 use strandline_disk::OperationKind;
 use strandline_disk::sim::{FaultEffect, SimWorld, Times};
 use strandline_tests::harness::files::export_to;
-use strandline_tests::real::{append, log_of, place, small};
+use strandline_tests::real::{append, log_of, temp_dir, small};
 use tempfile::TempDir;
 
 pub fn export(world: &SimWorld) -> TempDir {
-    let root = place();
+    let root = temp_dir();
     export_to(world, root.path());
     root
 }
@@ -25,8 +25,8 @@ pub fn dump(root: &Path) -> Vec<Vec<StoredBatch>> {
     let mut logs = vec![Vec::new(); overview.logs.len()];
     for (log, batches) in overview.logs.iter().zip(&mut logs) {
         for segment in &log.segments {
-            let each = |stretch| {
-                let SegmentItem::Batch(batch) = stretch else { panic!("{stretch:?}") };
+            let each = |item| {
+                let SegmentItem::Batch(batch) = item else { panic!("{item:?}") };
                 batches.push(batch);
                 ControlFlow::Continue(())
             };
@@ -64,7 +64,7 @@ fn a_view_of_a_killed_store_shows_what_replay_would_restore_and_changes_nothing(
 
 #[test]
 fn a_view_of_a_live_store_shows_every_acknowledged_record() {
-    let root = place();
+    let root = temp_dir();
     let store = Store::open_with(tight(small(root.path()))).expect("a store");
     let logs = ["t0", "t1"].map(|name| log_of(&store, name));
     for count in 1..=20 {
@@ -97,7 +97,7 @@ fn a_view_reports_a_damaged_journal() {
 
 #[test]
 fn a_view_misses_nothing_while_a_writer_laps_the_ring() {
-    let root = place();
+    let root = temp_dir();
     let store = Store::open_with(tight(small(root.path()))).expect("a store");
     let (log, view) = (log_of(&store, "t0"), View::open(root.path()).expect("a store"));
     append(&log, b"record");

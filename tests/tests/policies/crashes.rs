@@ -1,6 +1,6 @@
 //! Policy changes under crashes and I/O errors. Acknowledged changes survive, and the others are atomic.
 
-use super::desk::{PolicyFixture, age, bind, define, delete, small, topic, unbind};
+use super::fixture::{PolicyFixture, age, bind, define, delete, small, topic, unbind};
 use std::sync::Arc;
 use strandline::config::Sabotage;
 use strandline::policy::FieldValue;
@@ -88,7 +88,7 @@ fn rt_13_acknowledged_changes_survive_a_crash_at_any_turn() {
 }
 
 #[test]
-fn an_answer_before_the_manifest_knows_is_noticed() {
+fn an_acknowledgement_before_the_manifest_write_is_detected() {
     let sabotage = Some(Sabotage::AnswerPolicyBeforeEdit);
     // Use a new definition, so that the defect does not show in the response itself.
     let broken = crash_everywhere(1, &define("new", age(1)), sabotage);
@@ -188,7 +188,7 @@ fn a_finalized_upgrade_survives_a_crash_and_enables_policies() {
     let mut fixture = fixture.reopen_after(|world| {
         world.kill();
         world.land_strays();
-        super::desk::make_old(world);
+        super::fixture::make_old(world);
     });
     fixture.apply_ok(PolicyChange::Finalize { gate: Gate::Bindings });
     let mut fixture = fixture.reopen_after(|world| world.power_failure(Loss::DropAll));

@@ -10,7 +10,7 @@ use strandline::{
     AppendError, Batch, Cleanup, Config, ForeignBatch, Host, HostBindings, Log, Policy, Record, Refusal, SharedHost,
     Topic,
 };
-use strandline_tests::real::{log_of, open, place, small, topic};
+use strandline_tests::real::{log_of, open, temp_dir, small, topic};
 
 fn batch(log: &Log, keys: &[Option<&[u8]>]) -> Batch {
     let mut builder = log.batch();
@@ -33,7 +33,7 @@ const MIXED: &[Option<&[u8]>] = &[Some(b"k"), None];
 
 #[test]
 fn a_compacted_topic_rejects_records_without_a_key_and_explains_why() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let (log, other) = (log_of(&store, "clicks"), log_of(&store, "other"));
     let policies = store.policies();
@@ -81,7 +81,7 @@ impl Host for BindingsHost {
 /// Appends never query the host. Every pass does, and only passes compact.
 #[test]
 fn key_checks_use_the_hosts_last_reported_bindings_and_start_with_the_first() {
-    let dir = place();
+    let dir = temp_dir();
     let bindings_host = Arc::new(BindingsHost::default());
     *bindings_host.0.lock().expect("no panic") = Some(BTreeMap::new());
     let store = open(Config { host: Some(SharedHost(bindings_host.clone())), ..small(dir.path()) });

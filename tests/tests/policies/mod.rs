@@ -1,7 +1,7 @@
 //! Acknowledged policy changes survive crashes and disk errors, rejected ones change nothing, and both are audited.
 
 mod crashes;
-mod desk;
+mod fixture;
 mod keys;
 mod random;
 mod refusals;

@@ -1,6 +1,6 @@
 //! Random policy changes and crashes. Every response and the resulting state must match a reference model.
 
-use super::desk::{PolicyFixture, age, bind, define, delete, topic, unbind};
+use super::fixture::{PolicyFixture, age, bind, define, delete, topic, unbind};
 use std::collections::BTreeMap;
 use strandline::{Bound, Policies, PolicyChange};
 use strandline_disk::sim::{Loss, SimWorld};

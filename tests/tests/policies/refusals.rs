@@ -1,6 +1,6 @@
 //! A rejected policy change gives its reason, changes nothing, and is audited.
 
-use super::desk::{PolicyFixture, age, bind, define, delete, make_of_levels, make_old, small, topic, unbind};
+use super::fixture::{PolicyFixture, age, bind, define, delete, make_of_levels, make_old, small, topic, unbind};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use strandline::config::Sabotage;
 use strandline::policy::FieldError;
 use strandline::{Bound, Config, Fields, Gate, Offset, Policy, PolicyChange, PolicyError, SharedFieldRule};
-use strandline_tests::real::{append, log_of, open, place, small, topic};
+use strandline_tests::real::{append, log_of, open, temp_dir, small, topic};
 
 fn fields(json: &str) -> Fields {
     serde_json::from_str(json).expect("a map")
@@ -13,7 +13,7 @@ fn fields(json: &str) -> Fields {
 /// A pass reads the policies once. A limit that is lowered during a pass applies from the very next one.
 #[test]
 fn rt_12_a_lowered_retention_is_what_the_next_pass_reads() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     append(&log_of(&store, "clicks"), b"one");
     let policies = store.policies();
@@ -30,7 +30,7 @@ fn rt_12_a_lowered_retention_is_what_the_next_pass_reads() {
 /// A topic's retention comes from its one policy, with the global values as the fallback. The API returns both.
 #[test]
 fn rt_14_a_topic_has_one_policy_and_falls_back_to_the_global_values() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     log_of(&store, "clicks");
     let (policies, clicks) = (store.policies(), topic("clicks"));
@@ -54,7 +54,7 @@ fn rt_14_a_topic_has_one_policy_and_falls_back_to_the_global_values() {
 
 #[test]
 fn a_host_validates_the_values_of_its_fields() {
-    let dir = place();
+    let dir = temp_dir();
     let rule = |field: &str, value: &str| match (field, value) {
         ("spread_by", "rack") => Ok(()),
         _ => Err("give rack".to_owned()),
@@ -73,7 +73,7 @@ fn a_host_validates_the_values_of_its_fields() {
 
 #[test]
 fn every_policy_operation_works_with_several_shards() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(Config { shards: 2, ..small(dir.path()) });
     let names = ["a", "b", "c", "d"].map(topic);
     names.iter().for_each(|topic| drop(store.create_topic(topic, 3).expect("a topic")));
@@ -97,7 +97,7 @@ fn every_policy_operation_works_with_several_shards() {
 
 #[test]
 fn an_overloaded_or_closed_store_rejects_changes() {
-    let busy = place();
+    let busy = temp_dir();
     let store = open(Config { outstanding_max: 1, ..small(busy.path()) });
     let change = || PolicyChange::Define { name: "short".to_owned(), fields: Fields::new() };
     let pending: Vec<_> = (0..50).map(|_| store.policies().change(change(), "ops")).collect();
@@ -105,7 +105,7 @@ fn an_overloaded_or_closed_store_rejects_changes() {
     let refused = responses.iter().filter(|response| matches!(response, Err(PolicyError::Overloaded { limit: 1, .. })));
     assert!(refused.count() > 0 && responses.iter().any(Result::is_ok), "{responses:?}");
 
-    let other = place();
+    let other = temp_dir();
     let store = open(Config { sabotage: Some(Sabotage::PanicOnRead), ..small(other.path()) });
     let log = log_of(&store, "t");
     drop(log.read(Offset(0), 1).wait());

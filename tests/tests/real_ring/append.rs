@@ -2,7 +2,7 @@
 
 use strandline::batch::BatchLimits;
 use strandline::{AppendError, BatchBuilder, BatchError, Config, Header, Offset, Record, StoredRecord};
-use strandline_tests::real::{append, batch_of, bytes_of, log_of, one, open, place, read_from, small, values};
+use strandline_tests::real::{append, batch_of, bytes_of, log_of, one, open, temp_dir, read_from, small, values};
 
 const KEYS: [Option<&[u8]>; 3] = [None, Some(b""), Some(b"key\0\xff")];
 const VALUES: [Option<&[u8]>; 3] = [None, Some(b""), Some(b"value")];
@@ -38,7 +38,7 @@ fn assert_same(stored: &StoredRecord<'_>, wanted: &Record<'_>, offset: u64) {
 
 #[test]
 fn every_shape_of_record_comes_back_as_it_was_appended() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = log_of(&store, "shapes");
     let shapes = every_shape();
@@ -68,7 +68,7 @@ fn every_shape_of_record_comes_back_as_it_was_appended() {
 
 #[test]
 fn a_batch_at_each_limit_is_accepted_and_one_past_it_is_rejected() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(Config { batch_records_max: 100, ..small(dir.path()) });
     let log = log_of(&store, "limits");
     let mut builder = log.batch();
@@ -113,7 +113,7 @@ fn largest_batch(config: &Config) -> u32 {
 
 #[test]
 fn the_largest_batch_of_the_smallest_segment_fits_and_each_takes_a_segment_of_its_own() {
-    let dir = place();
+    let dir = temp_dir();
     let config = Config { segment_bytes: 64 << 10, commit_bytes_max: 64 << 10, ..small(dir.path()) };
     let largest = largest_batch(&config);
     assert!(largest > 32 << 10, "{largest}");
@@ -133,7 +133,7 @@ fn the_largest_batch_of_the_smallest_segment_fits_and_each_takes_a_segment_of_it
 
 #[test]
 fn appends_of_one_thread_keep_their_order_in_each_log() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let logs = [log_of(&store, "a"), log_of(&store, "b")];
     let mut waiting = Vec::new();
@@ -163,7 +163,7 @@ fn appends_of_one_thread_keep_their_order_in_each_log() {
 
 #[test]
 fn appends_of_many_threads_lose_nothing_and_keep_each_threads_order() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = log_of(&store, "shared");
     std::thread::scope(|scope| {
@@ -188,7 +188,7 @@ fn appends_of_many_threads_lose_nothing_and_keep_each_threads_order() {
 
 #[test]
 fn counters_reflect_an_append() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = log_of(&store, "counted");
     let before = store.counters();

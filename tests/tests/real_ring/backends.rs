@@ -1,14 +1,14 @@
 //! The io_uring and POSIX backends, and the fallback when io_uring is unavailable. Tests that block system calls run in
 //! a child process, since seccomp filters cannot be removed.
 
-use crate::heard;
-use crate::lives::within;
+use crate::warning_count;
+use crate::lifecycle::within;
 use std::path::{Path, PathBuf};
 use strandline::{Backend, Config, Offset, OpenError, Store};
 use strandline_disk::host::{BACKEND_VARIABLE, SetupError};
 use strandline_testkit::child::{child_at, root_of_child};
 use strandline_testkit::{has_io_uring, seccomp};
-use strandline_tests::real::{append, log_of, one, open, place, small, values};
+use strandline_tests::real::{append, log_of, one, open, temp_dir, small, values};
 
 const SETUP: u32 = 425;
 const ENTER: u32 = 426;
@@ -32,10 +32,10 @@ fn with(root: &Path, backend: Backend) -> Config {
 
 #[test]
 fn ur_02_without_a_ring_a_store_falls_back_reports_it_and_warns_once() {
-    let dir = place();
+    let dir = temp_dir();
     let test = "ur_02_without_a_ring_a_store_falls_back_reports_it_and_warns_once";
     let Some(root) = child_root(test, dir.path(), None) else { return };
-    heard::count("falling back to the POSIX backend");
+    warning_count::count("falling back to the POSIX backend");
     seccomp::refuse(SETUP, libc::EPERM);
     let store = open(Config { shards: 3, ..small(&root) });
     let capabilities = store.capabilities();
@@ -49,7 +49,7 @@ fn ur_02_without_a_ring_a_store_falls_back_reports_it_and_warns_once() {
         append(&log_of(&store, topic), b"v");
     }
     store.close().expect("a clean close");
-    assert_eq!(heard::counted(), 1, "one warning for all four");
+    assert_eq!(warning_count::counted(), 1, "one warning for all four");
     let store = open(Config { shards: 2, ..small(&root) });
     for topic in ["a", "b", "c", "d"] {
         assert_eq!(values(&log_of(&store, topic)), [b"v"]);
@@ -59,7 +59,7 @@ fn ur_02_without_a_ring_a_store_falls_back_reports_it_and_warns_once() {
 /// Seccomp filters return EPERM or ENOSYS for calls newer than they are. The POSIX backend and readers must fall back.
 #[test]
 fn ur_02_the_posix_backend_needs_neither_openat2_nor_getrandom() {
-    let dir = place();
+    let dir = temp_dir();
     let test = "ur_02_the_posix_backend_needs_neither_openat2_nor_getrandom";
     let Some(root) = child_root(test, dir.path(), Some("posix")) else { return };
     seccomp::refuse_everywhere(libc::SYS_openat2 as u32, libc::EPERM);
@@ -78,7 +78,7 @@ fn ur_02_a_store_that_requires_a_ring_is_refused_without_one_and_leaves_no_lock(
     if !has_io_uring() {
         return;
     }
-    let dir = place();
+    let dir = temp_dir();
     let test = "ur_02_a_store_that_requires_a_ring_is_refused_without_one_and_leaves_no_lock";
     let Some(root) = child_root(test, dir.path(), None) else { return };
     drop(open(with(&root, Backend::Uring)));
@@ -93,7 +93,7 @@ fn ur_02_a_store_that_requires_a_ring_is_refused_without_one_and_leaves_no_lock(
 
 #[test]
 fn ur_13_the_environment_overrules_the_configuration_of_a_store() {
-    let dir = place();
+    let dir = temp_dir();
     let test = "ur_13_the_environment_overrules_the_configuration_of_a_store";
     let Some(root) = child_root(test, dir.path(), Some("posix")) else { return };
     for backend in [Backend::Uring, Backend::Auto] {
@@ -104,7 +104,7 @@ fn ur_13_the_environment_overrules_the_configuration_of_a_store() {
 
 #[test]
 fn ur_13_a_backend_that_the_environment_misspells_refuses_the_store() {
-    let dir = place();
+    let dir = temp_dir();
     let test = "ur_13_a_backend_that_the_environment_misspells_refuses_the_store";
     let Some(root) = child_root(test, dir.path(), Some("syscalls")) else { return };
     let refused = Store::open(small(&root)).expect_err("an unknown backend");
@@ -117,7 +117,7 @@ fn ur_14_a_store_may_change_its_backend_between_opens() {
     if !has_io_uring() {
         return;
     }
-    let dir = place();
+    let dir = temp_dir();
     let test = "ur_14_a_store_may_change_its_backend_between_opens";
     let Some(root) = child_root(test, dir.path(), None) else { return };
     let backends = [Backend::Uring, Backend::Posix, Backend::Posix, Backend::Uring, Backend::Auto];
@@ -144,7 +144,7 @@ fn ur_12_ur_14_a_revoked_ring_fails_its_store_and_the_posix_backend_reopens_it()
     if !has_io_uring() {
         return;
     }
-    let dir = place();
+    let dir = temp_dir();
     let test = "ur_12_ur_14_a_revoked_ring_fails_its_store_and_the_posix_backend_reopens_it";
     if let Some(root) = child_root(test, dir.path(), None) {
         let store = open(with(&root, Backend::Uring));

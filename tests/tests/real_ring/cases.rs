@@ -12,7 +12,7 @@ use strandline_disk::host::SetupError;
 use strandline_testkit::process::ChildGuard;
 use strandline_testkit::seccomp;
 use strandline_testkit::skipped;
-use strandline_tests::real::{append, bytes_of, log_of, one, open, place, small, values};
+use strandline_tests::real::{append, bytes_of, log_of, one, open, temp_dir, small, values};
 use tempfile::TempDir;
 
 /// Environment variables that pass the store's root and the mode to a child.
@@ -28,7 +28,7 @@ fn child(test: &str, root: &Path) -> Command {
 
 #[test]
 fn cr_01_an_append_is_durable_by_default() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = log_of(&store, "levels");
     for level in [Level::Accepted, Level::Written, Level::Durable] {
@@ -61,7 +61,7 @@ fn mounted(root: &Path) -> (String, Vec<String>) {
 fn test_dirs() -> Vec<TempDir> {
     let in_memory = tempfile::tempdir_in("/dev/shm");
     let in_memory = in_memory.map_err(|error| skipped(format_args!("/dev/shm: {error}"))).ok();
-    [Some(place()), in_memory].into_iter().flatten().collect()
+    [Some(temp_dir()), in_memory].into_iter().flatten().collect()
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn is_held(opened: &Result<Store, OpenError>) -> bool {
 
 #[test]
 fn cr_29_a_store_is_locked_while_its_process_runs_and_opens_once_that_is_killed() {
-    let dir = place();
+    let dir = temp_dir();
     let (mut acknowledged, mut still_held) = (0, 0);
     for _ in 0..8 {
         let mut command = child("cases::child_that_holds_the_lock", dir.path());
@@ -152,7 +152,7 @@ fn child_that_maps_no_file() {
 #[test]
 fn dl_09_df_03_sc_02_an_open_store_never_maps_a_file_not_even_for_a_moment() {
     for (maps, signal) in [("no", None), ("yes", Some(libc::SIGSYS))] {
-        let dir = place();
+        let dir = temp_dir();
         let status = child("cases::child_that_maps_no_file", dir.path()).env(MAPS, maps).status().expect("a child");
         assert_eq!((status.signal(), status.success()), (signal, signal.is_none()), "{maps}: {status}");
     }

@@ -8,7 +8,7 @@ use strandline::format::scan::{FoundBatch, find_batches};
 use strandline::format::segment::SegmentState;
 use strandline::{Config, Log, Offset, OpenError, ReadError, Store};
 use strandline_disk::Position;
-use strandline_tests::real::{append, bytes_of, log_of, open, place, read_from, small, values};
+use strandline_tests::real::{append, bytes_of, log_of, open, temp_dir, read_from, small, values};
 
 /// A configuration that never marks logs as clean, so that every open scans them all.
 fn always_scanned(root: &std::path::Path) -> Config {
@@ -71,7 +71,7 @@ fn assert_only_lost(log: &Log, end: u64, length: usize, lost: std::ops::Range<u6
 #[test]
 fn corruption_in_a_sealed_segment_costs_only_the_affected_batch() {
     for (length, in_header) in [(300, false), (300, true), (20_000, false), (20_000, true)] {
-        let dir = place();
+        let dir = temp_dir();
         let config = always_scanned(dir.path());
         filled(&config, 400_000 / (length as u64 + 200), length);
         let in_first = batches(dir.path(), 0);
@@ -89,7 +89,7 @@ fn corruption_in_a_sealed_segment_costs_only_the_affected_batch() {
 #[test]
 fn a_damaged_footer_or_index_costs_nothing() {
     for which in 0..3 {
-        let dir = place();
+        let dir = temp_dir();
         let config = always_scanned(dir.path());
         filled(&config, 300, 900);
         let file = data_file(dir.path(), 0);
@@ -110,7 +110,7 @@ fn a_damaged_footer_or_index_costs_nothing() {
 
 #[test]
 fn a_lost_data_file_of_a_sealed_segment_takes_no_other_down() {
-    let dir = place();
+    let dir = temp_dir();
     let config = always_scanned(dir.path());
     filled(&config, 300, 900);
     let lost = batches(dir.path(), 0);
@@ -132,7 +132,7 @@ fn active_segment(root: &Path) -> usize {
 
 #[test]
 fn corruption_below_the_active_segments_durable_end_is_kept_reported_and_never_overwritten() {
-    let dir = place();
+    let dir = temp_dir();
     let config = always_scanned(dir.path());
     filled(&config, 60, 500);
     let found = batches(dir.path(), 0);
@@ -155,7 +155,7 @@ fn corruption_below_the_active_segments_durable_end_is_kept_reported_and_never_o
 
 #[test]
 fn a_torn_tail_is_cleared_and_reported() {
-    let dir = place();
+    let dir = temp_dir();
     let config = always_scanned(dir.path());
     filled(&config, 20, 500);
     let (header, bytes) = load(&segments(dir.path())[0]);
@@ -175,7 +175,7 @@ fn a_torn_tail_is_cleared_and_reported() {
 
 #[test]
 fn a_last_batch_that_was_torn_is_gone_and_its_offset_is_used_again() {
-    let dir = place();
+    let dir = temp_dir();
     // Simulate a crash during the last write: erase the mark that proves the batch was durable.
     let config = always_scanned(dir.path());
     filled(&config, 20, 500);
@@ -198,7 +198,7 @@ fn a_last_batch_that_was_torn_is_gone_and_its_offset_is_used_again() {
 
 #[test]
 fn a_corrupt_header_block_costs_nothing_and_is_reported() {
-    let dir = place();
+    let dir = temp_dir();
     let config = always_scanned(dir.path());
     filled(&config, 20, 500);
     flip(&data_file(dir.path(), active_segment(dir.path())), 40, 4);
@@ -209,7 +209,7 @@ fn a_corrupt_header_block_costs_nothing_and_is_reported() {
 
 #[test]
 fn a_stray_directory_is_reported_and_left_alone() {
-    let dir = place();
+    let dir = temp_dir();
     let config = always_scanned(dir.path());
     filled(&config, 2, 10);
     fs::create_dir(dir.path().join("rot-r0-s77")).expect("made");
@@ -223,7 +223,7 @@ fn a_stray_directory_is_reported_and_left_alone() {
 fn either_copy_of_the_manifest_is_enough() {
     for copy in ["manifest/a", "manifest/b"] {
         for how in 0..3 {
-            let dir = place();
+            let dir = temp_dir();
             let config = always_scanned(dir.path());
             filled(&config, 300, 900);
             let file = dir.path().join(copy);
@@ -245,7 +245,7 @@ fn either_copy_of_the_manifest_is_enough() {
 
 /// Damages a valid store and returns the error from opening it.
 fn refusal(damage: impl FnOnce(&Path)) -> OpenError {
-    let dir = place();
+    let dir = temp_dir();
     let config = always_scanned(dir.path());
     filled(&config, 300, 900);
     damage(dir.path());
@@ -259,7 +259,7 @@ fn a_lost_identity_or_manifest_fails_the_open_with_a_specific_error() {
         let refused = identity(file);
         assert!(matches!(&refused, OpenError::Identity { file: named, .. } if *named == file), "{refused}");
     }
-    let other = place();
+    let other = temp_dir();
     drop(open(small(other.path())));
     let refused = refusal(|root| {
         fs::copy(other.path().join("strandline.id"), root.join("strandline.id")).expect("copied");
@@ -282,7 +282,7 @@ fn a_lost_identity_or_manifest_fails_the_open_with_a_specific_error() {
 #[test]
 fn a_copy_recreated_under_a_larger_setting_never_rolls_the_manifest_back() {
     for lost in ["manifest/a", "manifest/b"] {
-        let dir = place();
+        let dir = temp_dir();
         filled(&always_scanned(dir.path()), 20, 1_000);
         let larger = Config { manifest_bytes: 256 << 10, ..always_scanned(dir.path()) };
         fs::remove_file(dir.path().join(lost)).expect("a copy");
@@ -302,7 +302,7 @@ fn a_copy_recreated_under_a_larger_setting_never_rolls_the_manifest_back() {
 
 #[test]
 fn a_file_that_shrinks_while_it_is_open_is_an_error_and_no_endless_read() {
-    let dir = place();
+    let dir = temp_dir();
     let config = always_scanned(dir.path());
     let store = open(config.clone());
     let log = log_of(&store, "rot");

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 use strandline::{AppendError, Config, Log, OpenError, OperationError, ShardDriver, Store};
-use strandline_tests::real::{append, log_of, one, open, place, small, topic, values};
+use strandline_tests::real::{append, log_of, one, open, temp_dir, small, topic, values};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -18,7 +18,7 @@ fn poll_until_closed(mut driver: ShardDriver) {
 
 #[test]
 fn polled_shards_serve_other_threads_and_end_with_the_store() {
-    let dir = place();
+    let dir = temp_dir();
     let config = Config { shards: 2, ..small(&dir.path().join("store")) };
     std::thread::scope(|scope| {
         let store =
@@ -35,7 +35,7 @@ fn polled_shards_serve_other_threads_and_end_with_the_store() {
 /// Some kernels do not wake a thread that polls the ring's own descriptor; `.ci/vm` runs this on one.
 #[test]
 fn a_request_from_another_thread_makes_an_idle_shard_readable() {
-    let dir = place();
+    let dir = temp_dir();
     let missed = AtomicUsize::new(0);
     let drive = |mut driver: ShardDriver| {
         let Ok(readiness) = driver.readiness() else { return driver.run() };
@@ -63,7 +63,7 @@ fn a_request_from_another_thread_makes_an_idle_shard_readable() {
 #[test]
 fn a_store_dropped_or_closed_in_a_callback_closes_in_the_background() {
     for closes in [false, true] {
-        let dir = place();
+        let dir = temp_dir();
         let config = Config { linger: Duration::from_millis(200), ..small(dir.path()) };
         let (store, (done, finished)) = (open(config.clone()), mpsc::channel());
         let log = log_of(&store, "t");
@@ -82,7 +82,7 @@ fn a_store_dropped_or_closed_in_a_callback_closes_in_the_background() {
 
 #[test]
 fn appends_on_the_driving_thread_are_durable_when_its_driver_is_dropped() {
-    let (dir, (assign, assigned)) = (place(), mpsc::channel::<strandline::ShardStarter>());
+    let (dir, (assign, assigned)) = (temp_dir(), mpsc::channel::<strandline::ShardStarter>());
     let (config, (give, given)) =
         (small(&dir.path().join("store")), strandline::pending::pair::<Result<Log, OperationError>>());
     let thread = std::thread::spawn(move || {
@@ -102,13 +102,13 @@ fn appends_on_the_driving_thread_are_durable_when_its_driver_is_dropped() {
 
 #[test]
 fn a_shard_that_is_never_started_fails_the_open() {
-    let dir = place();
+    let dir = temp_dir();
     assert!(matches!(Store::open_driven(small(&dir.path().join("store")).into(), drop), Err(OpenError::ShardGone(_))));
 }
 
 #[test]
 fn a_store_dropped_on_its_driving_thread_closes() {
-    let (dir, (assign, assigned)) = (place(), mpsc::channel::<strandline::ShardStarter>());
+    let (dir, (assign, assigned)) = (temp_dir(), mpsc::channel::<strandline::ShardStarter>());
     let (config, (give, given)) =
         (small(&dir.path().join("store")), strandline::pending::pair::<Result<Store, OperationError>>());
     let thread = std::thread::spawn(move || {

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 use strandline::{Options, Store};
-use strandline_tests::real::{append, eventually, log_of, open, place, small, topic, values};
+use strandline_tests::real::{append, eventually, log_of, open, temp_dir, small, topic, values};
 
 const SECRET: &str = "card 4111-1111-1111-1111 ";
 
@@ -21,7 +21,7 @@ fn fill(store: &Store) {
 
 #[test]
 fn a_deleted_topic_and_the_original_of_its_repaired_segment_leave_every_file() {
-    let dir = place();
+    let dir = temp_dir();
     let root = dir.path().join("store");
     // Once erasure is on, it can outrun a search of the journal.
     let store = open(small(&root));

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use strandline::{Config, OpenError, Store};
 use strandline_testkit::mounted::{EXT4_NO_JOURNAL, Mounted, assert_has_room};
-use strandline_tests::real::{bytes_of, log_of, one, open, place, small};
+use strandline_tests::real::{bytes_of, log_of, one, open, temp_dir, small};
 
 /// The block that holds a file's extents, unless its inode does.
 fn extent_block(mounted: &Mounted, file: &Path) -> Option<String> {
@@ -37,7 +37,7 @@ fn extents_do_not_move_once_a_file_has_live_data() {
 #[test]
 fn a_copied_manifest_is_pinned_when_it_grows() {
     let Some(mounted) = Mounted::new(256, &EXT4_NO_JOURNAL, &[], "defaults") else { return };
-    let (original, root) = (place(), mounted.root());
+    let (original, root) = (temp_dir(), mounted.root());
     let config = |root| Config { manifest_bytes: 64 << 10, ..small(root) };
     open(config(original.path())).close().expect("closed");
     assert!(Command::new("cp").arg("-rT").args([original.path(), &root]).status().expect("cp runs").success());

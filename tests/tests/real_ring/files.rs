@@ -6,7 +6,7 @@ use strandline::format::index::{INDEX_ENTRY_BYTES, Index};
 use strandline::format::scan::{Fed, Scan, StopReason};
 use strandline::format::segment::{DATA_START, SegmentFooter, SegmentHeader, SegmentState};
 use strandline::{Config, Offset, layout};
-use strandline_tests::real::{append, bytes_of, log_of, open, place, small, values};
+use strandline_tests::real::{append, bytes_of, log_of, open, temp_dir, small, values};
 
 const BLOCK: usize = 4096;
 
@@ -61,7 +61,7 @@ fn check_sealed(segment: &Path, base: Offset) -> (Offset, u64) {
 
 #[test]
 fn every_rolled_segment_is_sealed_with_header_index_and_footer_on_disk() {
-    let dir = place();
+    let dir = temp_dir();
     let config = Config { segment_bytes: 64 << 10, batch_bytes_max: 16 << 10, ..small(dir.path()) };
     let store = open(config.clone());
     let log = log_of(&store, "rolls");
@@ -90,7 +90,7 @@ fn every_rolled_segment_is_sealed_with_header_index_and_footer_on_disk() {
 /// Logs share buffers, and a batch is padded.
 #[test]
 fn no_byte_of_one_topic_leaks_into_the_files_of_another() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let (secret, other) = (log_of(&store, "secret"), log_of(&store, "other"));
     for length in 0..200 {
@@ -110,7 +110,7 @@ fn no_byte_of_one_topic_leaks_into_the_files_of_another() {
 
 #[test]
 fn files_are_accessible_only_to_their_owner() {
-    let dir = place();
+    let dir = temp_dir();
     let root = dir.path().join("store");
     let store = open(small(&root));
     append(&log_of(&store, "private"), b"v");
@@ -128,7 +128,7 @@ fn files_are_accessible_only_to_their_owner() {
 
 #[test]
 fn dl_09_no_file_of_a_store_is_mapped_into_memory() {
-    let dir = place();
+    let dir = temp_dir();
     let root = dir.path().canonicalize().expect("there");
     let store = open(small(&root));
     let log = log_of(&store, "mapped");

@@ -1,7 +1,7 @@
 //! The store's lifecycle and its direct I/O report on various file systems and sector sizes.
 
-use crate::heard;
-use crate::lives::run_lifecycle;
+use crate::warning_count;
+use crate::lifecycle::run_lifecycle;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use serde::Deserialize;
@@ -127,11 +127,11 @@ fn od_01_buffered_io_is_reported_and_causes_one_warning() {
         let status = child_at(test, &memory.root(), false, |command| command).expect("it was run");
         return assert!(status.success(), "the child failed: {status:?}");
     };
-    heard::count("files are opened buffered");
+    warning_count::count("files are opened buffered");
     let store = open(Config { shards: 2, ..small(&root) });
     assert!(!store.capabilities().direct.effective);
     store.close().expect("a clean close");
-    assert_eq!(heard::counted(), 1);
+    assert_eq!(warning_count::counted(), 1);
 }
 
 #[test]

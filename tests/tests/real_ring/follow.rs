@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 use strandline::{Config, Level, Log, Offset, ReadError, Store, StoredBatch};
-use strandline_tests::real::{append, batch_of, block_on, bytes_of, log_of, open, place, small};
+use strandline_tests::real::{append, batch_of, block_on, bytes_of, log_of, open, temp_dir, small};
 use tempfile::TempDir;
 
 /// A store with a tail cache, and a log with `records` records.
 fn with_tail(records: u64) -> (TempDir, Store, Log) {
-    let dir = place();
+    let dir = temp_dir();
     let store = strandline::Store::open_with(
         strandline::Options::new(Config { tail_cache_bytes: 4 << 20, ..small(dir.path()) }).journal_bytes(4 << 20),
     )
@@ -69,7 +69,7 @@ fn several_followers_see_every_record_once_and_in_order_while_it_is_appended() {
 
 #[test]
 fn a_follower_whose_offset_left_the_cache_reads_it_from_the_disk_and_goes_on() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = log_of(&store, "followed");
     for number in 0..200 {

@@ -1,6 +1,6 @@
 //! Full disks, using real file systems on loop devices.
 
-use crate::lives::unprivileged_on;
+use crate::lifecycle::unprivileged_on;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::Write;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use strandline::{Config, DirectIo, Offset, Preallocate};
-use strandline_tests::real::{append, bytes_of, log_of, one, open, place, small, values};
+use strandline_tests::real::{append, bytes_of, log_of, one, open, temp_dir, small, values};
 
 /// Fills some segments and reads them back, across several restarts.
 fn round_trip(config: &Config) {
@@ -29,7 +29,7 @@ fn round_trip(config: &Config) {
 fn every_preallocation_and_io_mode_keeps_the_records() {
     for preallocate in [Preallocate::Written, Preallocate::Allocated, Preallocate::Off] {
         for direct in [DirectIo::Auto, DirectIo::Off] {
-            let dir = place();
+            let dir = temp_dir();
             round_trip(&Config { preallocate, direct, ..small(dir.path()) });
         }
     }
@@ -37,7 +37,7 @@ fn every_preallocation_and_io_mode_keeps_the_records() {
 
 #[test]
 fn a_store_may_change_between_direct_and_buffered() {
-    let dir = place();
+    let dir = temp_dir();
     for direct in [DirectIo::Auto, DirectIo::Off, DirectIo::Auto, DirectIo::Off] {
         let store = open(Config { direct, ..small(dir.path()) });
         append(&log_of(&store, "both"), b"v");
@@ -61,7 +61,7 @@ fn tmpfs_uses_buffered_io_and_reports_why() {
 
 #[test]
 fn the_capability_report_describes_the_backend_and_direct_io() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let capabilities = store.capabilities();
     assert_eq!(capabilities.ring.arena_bytes, 1 << 20);

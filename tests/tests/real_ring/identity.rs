@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use strandline::view::View;
 use strandline::{Config, Log, Offset, OperationError, Store};
-use strandline_tests::real::{append, eventually, log_of, open, place, small, topic, values};
+use strandline_tests::real::{append, eventually, log_of, open, temp_dir, small, topic, values};
 
 fn wait_for_removal(store: &Store) {
     let view = View::open(&store.config().root).expect("a view");
@@ -20,7 +20,7 @@ fn sealed_log(store: &Store, name: &str) -> Log {
 
 #[test]
 fn a_file_that_recovery_released_does_not_take_its_recreated_topic_along() {
-    let dir = place();
+    let dir = temp_dir();
     let config = Config::new(dir.path().join("store"));
     drop(log_of(&open(config.clone()), "t"));
 
@@ -39,7 +39,7 @@ fn a_file_that_recovery_released_does_not_take_its_recreated_topic_along() {
 
 #[test]
 fn another_linked_file_under_a_released_name_stays() {
-    let dir = place();
+    let dir = temp_dir();
     let root = dir.path().join("store");
     let store = open(small(&root));
     sealed_log(&store, "old");
@@ -58,7 +58,7 @@ fn another_linked_file_under_a_released_name_stays() {
 
 #[test]
 fn a_new_segment_does_not_replace_records_behind_a_corrupt_header() {
-    let dir = place();
+    let dir = temp_dir();
     let root = dir.path().join("store");
     let store = open(small(&root));
     sealed_log(&store, "source");
@@ -74,7 +74,7 @@ fn a_new_segment_does_not_replace_records_behind_a_corrupt_header() {
 
 #[test]
 fn a_live_segment_in_a_renamed_directory_is_not_deleted_as_a_stray() {
-    let dir = place();
+    let dir = temp_dir();
     let root = dir.path().join("store");
     let store = open(small(&root));
     sealed_log(&store, "t");

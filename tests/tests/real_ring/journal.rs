@@ -5,7 +5,7 @@ use strandline::{Config, Log, Options, Store};
 use strandline_disk::host::BACKEND_VARIABLE;
 use strandline_testkit::child::{child_at, root_of_child};
 use strandline_testkit::control_group::{self, ControlGroup, Limit};
-use strandline_tests::real::{append, bytes_of, log_of, one, open, place, values};
+use strandline_tests::real::{append, bytes_of, log_of, one, open, temp_dir, values};
 
 /// Tells the children how many logs to use.
 const LOGS: &str = "STRANDLINE_TEST_LOGS";
@@ -87,7 +87,7 @@ fn either_backend_replays_the_journal_of_either() {
         if writer != reader && !strandline_testkit::has_io_uring() {
             return;
         }
-        let dir = place();
+        let dir = temp_dir();
         append_and_exit(dir.path(), &[(LOGS, "3"), (BACKEND_VARIABLE, writer)]);
         let status = child_at("journal::child_replays", dir.path(), false, |child| {
             child.env(LOGS, "3").env(BACKEND_VARIABLE, reader)
@@ -99,7 +99,7 @@ fn either_backend_replays_the_journal_of_either() {
 #[test]
 fn journal_larger_than_the_memory_limit_is_replayed() {
     let Some(group) = ControlGroup::for_child(Limit::Memory(48 << 20)) else { return };
-    let dir = place();
+    let dir = temp_dir();
     append_and_exit(dir.path(), &[(LOGS, "100")]);
     let test = "journal::child_replays_in_a_control_group";
     let status = child_at(test, dir.path(), false, |child| group.pass_to(child).env(LOGS, "100"));

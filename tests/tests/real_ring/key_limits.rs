@@ -4,7 +4,7 @@ use std::sync::Arc;
 use strandline::batch::BatchLimits;
 use strandline::encryption::MasterKey;
 use strandline::{Batch, Config, ForeignBatch, Offset, Options, Store};
-use strandline_tests::real::{block_on, log_of, place, read_from, small};
+use strandline_tests::real::{block_on, log_of, temp_dir, read_from, small};
 
 fn check(config: &Config) {
     let bytes = config.batch_bytes_max;
@@ -29,7 +29,7 @@ fn check(config: &Config) {
 #[test]
 fn a_batch_of_batch_bytes_max_is_accepted_with_a_key() {
     for (segment_bytes, commit_bytes_max) in [(64 << 10, 128 << 10), (1 << 20, 32 << 10)] {
-        let dir = place();
+        let dir = temp_dir();
         let with = |bytes: u32| Config {
             segment_bytes,
             commit_bytes_max,
@@ -44,7 +44,7 @@ fn a_batch_of_batch_bytes_max_is_accepted_with_a_key() {
 #[test]
 #[ignore = "needs 1 GiB of memory"]
 fn so_is_the_largest_batch_of_the_format() {
-    let dir = place();
+    let dir = temp_dir();
     let config = Config::new(dir.path());
     check(&Config {
         batch_bytes_max: 64 << 20,

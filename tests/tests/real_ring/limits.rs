@@ -1,6 +1,6 @@
 //! Process limits on file size and cgroup memory. Each test runs in its own process.
 
-use crate::lives::{attempt, with_timeout, within};
+use crate::lifecycle::{attempt, with_timeout, within};
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use std::os::unix::process::ExitStatusExt;
@@ -11,7 +11,7 @@ use strandline::{
 use strandline_disk::host::SetupError;
 use strandline_testkit::child::{become_nobody, child_at, child_with, ignore_file_size_signal, root_of_child};
 use strandline_testkit::control_group::{self, ControlGroup, Limit};
-use strandline_tests::real::{append, bytes_of, log_of, open, place, read_from, small, topic, values};
+use strandline_tests::real::{append, bytes_of, log_of, open, temp_dir, read_from, small, topic, values};
 
 /// Sets the soft `RLIMIT_FSIZE`, which can be raised again.
 fn limit_files(bytes: Option<u64>) {
@@ -145,7 +145,7 @@ fn child_that_dies_of_the_limit() {
 
 #[test]
 fn a_process_killed_by_sigxfsz_keeps_its_acknowledged_records() {
-    let dir = place();
+    let dir = temp_dir();
     let root = dir.path().join("store");
     std::fs::create_dir(&root).expect("made");
     let Some(status) = child_at("limits::child_that_dies_of_the_limit", &root, false, |child| child) else { return };
@@ -328,7 +328,7 @@ fn child_that_recovers_in_little_memory() {
 #[test]
 fn a_killed_store_is_recovered_and_read_with_the_minimum_memory() {
     let Some(group) = ControlGroup::for_child(Limit::Memory(48 << 20)) else { return };
-    let dir = place();
+    let dir = temp_dir();
     let root = dir.path().join("store");
     std::fs::create_dir(&root).expect("made");
     let left = child_at("limits::child_that_exits_while_writing", &root, true, |child| child);

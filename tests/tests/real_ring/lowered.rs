@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use strandline::{AppendError, Config, Log, LogOptions, Offset, RangeNumber, ReplicationError};
-use strandline_tests::real::{append, batch_of, block_on, bytes_of, log_of, open, place, small, topic, values};
+use strandline_tests::real::{append, batch_of, block_on, bytes_of, log_of, open, temp_dir, small, topic, values};
 
 fn roomy(root: &Path) -> Config {
     Config { segment_bytes: 4 << 20, tail_cache_bytes: 0, ..Config::new(root) }
@@ -18,7 +18,7 @@ fn catch_up(leader: &Log, replica: &Log) -> Result<(), ReplicationError> {
 
 #[test]
 fn stored_logs_and_batches_can_be_read_verified_cut_and_continued() {
-    let dir = place();
+    let dir = temp_dir();
     let (store, stored) = (open(roomy(dir.path())), Vec::from_iter((0..4).map(|seed| bytes_of(seed, 900 << 10))));
     for name in ["a", "b", "c"] {
         stored.iter().for_each(|value| _ = append(&log_of(&store, name), value));
@@ -38,7 +38,7 @@ fn stored_logs_and_batches_can_be_read_verified_cut_and_continued() {
 
 #[test]
 fn a_replica_copies_batches_that_it_would_not_accept_as_new() {
-    let (here, there) = (place(), place());
+    let (here, there) = (temp_dir(), temp_dir());
     let lowered = Config { batch_bytes_max: 1 << 10, batch_records_max: 1, ..roomy(there.path()) };
     let (leader_store, store) = (open(roomy(here.path())), open(lowered.clone()));
     let (leader, large) = (log_of(&leader_store, "t"), bytes_of(1, 900 << 10));

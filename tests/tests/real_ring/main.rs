@@ -1,7 +1,7 @@
 //! The public API on real files in temporary directories, as any user. The tests use io_uring, or the POSIX backend
 //! with `STRANDLINE_BACKEND=posix`.
 
-mod answers;
+mod waiting;
 mod append;
 mod backends;
 mod cases;
@@ -16,15 +16,15 @@ mod files;
 mod filesystems;
 mod follow;
 mod full_disk;
-mod heard;
+mod warning_count;
 mod hosts;
 mod identity;
 mod journal;
 mod key_limits;
 mod kill9;
-mod lent;
+mod borrowed_reads;
 mod limits;
-mod lives;
+mod lifecycle;
 mod lowered;
 mod multi;
 mod open;
@@ -33,7 +33,7 @@ mod quotas;
 mod read;
 mod read_only;
 mod reopen;
-mod room;
+mod backpressure;
 mod space;
 mod sweeps;
 mod table;

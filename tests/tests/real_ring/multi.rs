@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 use strandline::{AppendError, Config, Level, MultiAppend, Offset};
-use strandline_tests::real::{log_of, one, open, place, small, topic, values};
+use strandline_tests::real::{log_of, one, open, temp_dir, small, topic, values};
 
 #[test]
 fn each_batch_gets_its_own_result_in_order_on_any_shard() {
-    let dir = place();
+    let dir = temp_dir();
     let config = Config { shards: 2, ..small(dir.path()) };
     let store = open(config.clone());
     let (logs, fenced) = (store.create_topic(&topic("t"), 5).expect("created"), log_of(&store, "fenced"));
@@ -30,7 +30,7 @@ fn each_batch_gets_its_own_result_in_order_on_any_shard() {
 
 #[test]
 fn resubmitting_what_found_no_capacity_keeps_the_order_and_dropped_results_cancel_nothing() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(Config { outstanding_max: 7, ..small(dir.path()) });
     let log = log_of(&store, "t");
     let (mut batches, mut calls) = (Vec::from_iter((0..100).map(|number| one(&log, &[number]))), 0);

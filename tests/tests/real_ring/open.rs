@@ -10,11 +10,11 @@ use strandline_disk::host::SetupError;
 use strandline_disk::sim::SimWorld;
 use strandline_tests::harness::edits::create_store;
 use strandline_tests::harness::files::export_to;
-use strandline_tests::real::{append, bytes_of, log_of, one, open, place, small, values};
+use strandline_tests::real::{append, bytes_of, log_of, one, open, temp_dir, small, values};
 
 #[test]
 fn a_closed_or_dropped_store_reopens_with_all_records_and_accepts_appends() {
-    let dir = place();
+    let dir = temp_dir();
     let mut wanted = Vec::new();
     for incarnation in 0..8_u64 {
         let store = open(small(dir.path()));
@@ -34,7 +34,7 @@ fn a_closed_or_dropped_store_reopens_with_all_records_and_accepts_appends() {
 
 #[test]
 fn a_drop_completes_pending_appends() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = log_of(&store, "dropped");
     let waiting: Vec<_> =
@@ -47,7 +47,7 @@ fn a_drop_completes_pending_appends() {
 
 #[test]
 fn logs_of_any_name_live_side_by_side() {
-    let dir = place();
+    let dir = temp_dir();
     let longest = "x".repeat(231);
     let names: [&[u8]; 7] = [b"plain", b"a/b", b"..", b"", b"\xc3\xa9", b"plain-r0-s0", longest.as_bytes()];
     for incarnation in 0..2 {
@@ -67,7 +67,7 @@ fn logs_of_any_name_live_side_by_side() {
 
 #[test]
 fn opening_a_log_repeatedly_returns_the_same_log() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(Config { logs_max: 1, ..small(dir.path()) });
     std::thread::scope(|scope| {
         for _ in 0..4 {
@@ -81,7 +81,7 @@ fn opening_a_log_repeatedly_returns_the_same_log() {
 
 #[test]
 fn a_second_opener_is_refused_and_admitted_after_the_first_has_closed() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     append(&log_of(&store, "mine"), b"v");
     let wait = Duration::from_millis(60);
@@ -97,7 +97,7 @@ fn a_second_opener_is_refused_and_admitted_after_the_first_has_closed() {
 
 #[test]
 fn a_directory_with_other_things_in_it_is_refused_and_left_alone() {
-    let dir = place();
+    let dir = temp_dir();
     fs::write(dir.path().join("precious"), "data").expect("written");
     let refused = Store::open(small(dir.path())).expect_err("not a store");
     let OpenError::NotAStore { root, entry } = refused else { panic!("{refused}") };
@@ -109,7 +109,7 @@ fn a_directory_with_other_things_in_it_is_refused_and_left_alone() {
 
 #[test]
 fn an_invalid_configuration_is_rejected_before_anything_is_created() {
-    let dir = place();
+    let dir = temp_dir();
     let root = dir.path().join("store");
     let refused = Store::open(Config { segment_bytes: 1, ..small(&root) }).expect_err("too small");
     assert!(matches!(refused, OpenError::Config(ConfigError::OutOfRange { field: "segment_bytes", .. })), "{refused}");
@@ -118,7 +118,7 @@ fn an_invalid_configuration_is_rejected_before_anything_is_created() {
 
 #[test]
 fn settings_may_change_between_opens() {
-    let dir = place();
+    let dir = temp_dir();
     let mut wanted = Vec::new();
     let sizes: [(u64, u32); 5] = [(64, 16), (512, 200), (64, 16), (1024, 400), (128, 32)];
     for (incarnation, (segment_kib, batch_kib)) in sizes.into_iter().enumerate() {
@@ -147,7 +147,7 @@ fn settings_may_change_between_opens() {
 
 #[test]
 fn a_full_manifest_is_reported() {
-    let dir = place();
+    let dir = temp_dir();
     let config = Config { manifest_bytes: 64 << 10, ..small(dir.path()) };
     // Only at format 1 can the manifest not grow.
     let world = SimWorld::new(1);

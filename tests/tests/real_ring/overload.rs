@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 use strandline::{AppendError, Config, Level, Offset, PolicyChange};
-use strandline_tests::real::{append, log_of, one, open, place, small, topic};
+use strandline_tests::real::{append, log_of, one, open, temp_dir, small, topic};
 
 #[test]
 fn everything_else_works_while_the_append_queue_is_full() {
-    let dir = place();
+    let dir = temp_dir();
     let config = Config { outstanding_max: 2, ..small(dir.path()) };
     let store = open(config.clone());
     let other = log_of(&store, "other");
@@ -38,7 +38,7 @@ fn everything_else_works_while_the_append_queue_is_full() {
 
 #[test]
 fn followers_wait_for_read_capacity() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(Config { outstanding_max: 1, ..small(dir.path()) });
     let log = log_of(&store, "t");
     (0..200).for_each(|_| _ = append(&log, b"v"));

@@ -1,7 +1,7 @@
 //! An exhausted quota (EDQUOT) and a full btrfs, and recovery once there is space again.
 //! The quota is a btrfs qgroup, which needs no kernel feature beyond btrfs itself.
 
-use crate::lives::{attempt, directories, unprivileged_on, with_timeout, within};
+use crate::lifecycle::{attempt, directories, unprivileged_on, with_timeout, within};
 use rustix::io::Errno;
 use std::fs::File;
 use std::io::Write;

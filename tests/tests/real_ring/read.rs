@@ -1,7 +1,7 @@
 //! Reads from every offset, in every size, and beyond both ends of a log.
 
 use strandline::{Config, Log, Offset, ReadError, Store, Time};
-use strandline_tests::real::{append, batch_of, bytes_of, log_of, open, place, small};
+use strandline_tests::real::{append, batch_of, bytes_of, log_of, open, temp_dir, small};
 
 /// Appends batches of 1 to 5 records of varied sizes over several segments. Returns each batch's offset range.
 fn filled(store: &Store, name: &str) -> (Log, Vec<(u64, u64)>) {
@@ -36,7 +36,7 @@ fn check_every_offset(log: &Log, spans: &[(u64, u64)]) {
 
 #[test]
 fn a_read_starts_with_the_batch_that_holds_the_offset() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let (log, spans) = filled(&store, "offsets");
     assert!(store.counters().rolls > 2, "{:?}", store.counters());
@@ -48,7 +48,7 @@ fn a_read_starts_with_the_batch_that_holds_the_offset() {
 
 #[test]
 fn an_offset_outside_the_log_is_rejected_with_the_valid_range() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = log_of(&store, "bounds");
     assert!(log.read(Offset(0), 1).wait().expect("empty").batches.is_empty());
@@ -62,7 +62,7 @@ fn an_offset_outside_the_log_is_rejected_with_the_valid_range() {
 
 #[test]
 fn trimmed_offsets_are_rejected_with_the_log_start_even_after_read_ahead() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let (log, spans) = filled(&store, "trimmed");
     let end = spans.last().expect("batches").1;
@@ -87,7 +87,7 @@ fn trimmed_offsets_are_rejected_with_the_log_start_even_after_read_ahead() {
 
 #[test]
 fn a_read_gives_at_most_what_the_store_allows() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(Config { read_bytes_max: 1, ..small(dir.path()) });
     let (log, _) = filled(&store, "capped");
     assert_eq!(log.read(Offset(0), usize::MAX).wait().expect("readable").batches.len(), 1);
@@ -95,7 +95,7 @@ fn a_read_gives_at_most_what_the_store_allows() {
 
 #[test]
 fn many_reads_at_once_beside_appends_all_see_whole_batches() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let (log, spans) = filled(&store, "busy");
     let end = spans.last().expect("batches").1;
@@ -124,7 +124,7 @@ fn many_reads_at_once_beside_appends_all_see_whole_batches() {
 
 #[test]
 fn reading_many_segments_keeps_only_some_of_them_open() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = log_of(&store, "many");
     let mut end = Offset(0);

@@ -1,6 +1,6 @@
 //! A file system that is read-only, from the start or from some moment on.
 
-use crate::lives::{attempt, with_timeout};
+use crate::lifecycle::{attempt, with_timeout};
 use rustix::io::Errno;
 use std::os::unix::fs::chown;
 use std::path::PathBuf;

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use strandline::{Log, Offset, ReadError, Record};
-use strandline_tests::real::{block_on, log_of, open, place, small};
+use strandline_tests::real::{block_on, log_of, open, temp_dir, small};
 
 type Rows = HashMap<Vec<u8>, Vec<u8>>;
 
@@ -20,7 +20,7 @@ fn row(key: &str, value: &str) -> (Vec<u8>, Vec<u8>) {
 
 #[test]
 fn a_table_catches_up_follows_and_restarts_after_a_trim_past_its_position() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = log_of(&store, "table");
     [("a", "1"), ("b", "1"), ("a", "2")].iter().for_each(|(key, value)| put(&log, key, Some(value)));

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use std::collections::BTreeSet;
 use strandline::batch::BatchLimits;
 use strandline::{Batch, ForeignBatch, Log, Offset, ReadError, Record, Store, StoredBatch, Time};
-use strandline_tests::real::{append, log_of, open, place, read_from, small};
+use strandline_tests::real::{append, log_of, open, temp_dir, read_from, small};
 
 /// A batch's client timestamps, its record size, and whether it is a foreign batch.
 type Shape = (Vec<Option<i64>>, usize, bool);
@@ -77,7 +77,7 @@ proptest! {
 
     #[test]
     fn a_time_lookup_finds_the_first_offset_at_or_after_the_time(shapes in shapes()) {
-        let dir = place();
+        let dir = temp_dir();
         let store = open(small(dir.path()));
         check(&filled(&store, &shapes));
         store.close().expect("a clean close");
@@ -88,7 +88,7 @@ proptest! {
 
 #[test]
 fn segments_that_end_before_the_time_are_not_read() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = log_of(&store, "time");
     while store.counters().rolls < 10 {
@@ -110,7 +110,7 @@ fn segments_that_end_before_the_time_are_not_read() {
 
 #[test]
 fn a_time_in_an_empty_log_is_its_end_and_in_a_closed_store_an_error() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = log_of(&store, "empty");
     assert_eq!((log.earliest(), log.latest()), (Offset(0), Offset(0)));

@@ -8,7 +8,7 @@ use strandline_tests::real;
 
 #[test]
 fn appends_start_retention_and_compaction_between_scheduled_passes() {
-    let dir = real::place();
+    let dir = real::temp_dir();
     let store = Arc::new(real::open(Config { segment_bytes: 2 << 20, ..Config::new(dir.path().join("store")) }));
     let policies = [
         ("aged", Policy::default().with_max_age(Duration::ZERO)),

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use strandline::{Config, Offset, Policy};
 use strandline_testkit::mounted::Mounted;
-use strandline_tests::real::{append, bytes_of, eventually, log_of, open, place, small, values};
+use strandline_tests::real::{append, bytes_of, eventually, log_of, open, temp_dir, small, values};
 
 #[test]
 fn ext3_works_with_one_warning() {
@@ -26,7 +26,7 @@ fn ext3_works_with_one_warning() {
 
 #[test]
 fn a_size_that_a_reopen_cannot_apply_gets_a_warning() {
-    let dir = place();
+    let dir = temp_dir();
     let config = small(&dir.path().join("store"));
     open(config.clone()).policies().define("week", Policy::default(), "test").expect("defined");
     for (changed, expected) in [

@@ -70,7 +70,7 @@ fn rolls_seals_and_marks_leave_files_that_the_manifest_explains_and_indexes_that
         .run(&[Step::OpenLog(0), Step::Answer, append, Step::Answer, Step::Idle, append, Step::Idle])
         .expect("rolls");
     machine.run(&[Step::Reopen, Step::Idle]).expect("a reopen");
-    let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
+    let disk = Disk::inspect(&machine.world, &machine.config).expect("a manifest");
     let sealed = disk.segments().iter().filter(|segment| matches!(segment.record.stage, Stage::Sealed { .. })).count();
     assert!(sealed >= 3, "{sealed} sealed segments");
     checker::files_are_explained(&disk, &[]).expect("no strays");
@@ -111,7 +111,7 @@ fn store_times_return_to_clock_time_once_and_not_again_after_a_reopen() {
     machine.run(&append).and_then(|()| machine.apply(Step::Reopen)).expect("a stamp of true time");
     machine.run(&[Step::Idle, Step::Jump(-60_000)]).expect("the clock goes back a little");
     machine.run(&append).and_then(|()| machine.apply(Step::Reopen)).expect("stamps never go backwards");
-    let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
+    let disk = Disk::inspect(&machine.world, &machine.config).expect("a manifest");
     let opened = disk.segments().iter().filter(|segment| segment.record.opening().is_some()).count();
     assert_eq!(opened, 2, "one roll is enough");
 }

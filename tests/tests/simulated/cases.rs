@@ -26,7 +26,7 @@ pub fn opened(seed: u64, config: Config, logs: usize) -> Machine {
 /// Seals a log's active segment. Bypasses the model, whose check of a seal inspects the whole disk.
 pub fn seal(machine: &mut Machine, log: usize) {
     let (answer, pending) = pair();
-    assert!(machine.running().verb(log, LogOperation::Seal { at: None, answer }), "the queue is full");
+    assert!(machine.running().try_submit(log, LogOperation::Seal { at: None, answer }), "the queue is full");
     drop(answer_of(machine, pending).expect("sealed"));
 }
 
@@ -124,7 +124,7 @@ pub fn rings(machine: &mut Machine) -> (u32, u32) {
 /// Turns until every request has a response. Returns the number of turns.
 pub fn turns_until_done(machine: &mut Machine) -> usize {
     let mut turns = 0;
-    while machine.running().asked() > 0 {
+    while machine.running().outstanding() > 0 {
         machine.turn().expect("a turn");
         turns += 1;
         assert!(turns < 10_000, "no response");

@@ -25,7 +25,7 @@ const fn big(log: usize) -> Step {
 }
 
 fn state_on(world: &SimWorld, config: &CheckedConfig) -> Disk {
-    Disk::look(world, config).expect("a manifest")
+    Disk::inspect(world, config).expect("a manifest")
 }
 
 /// Appends at a level and cuts the power right after the response. Returns the receipt's level, and whether the batch
@@ -89,7 +89,7 @@ fn roll_under(seed: u64, (verb, path): (OperationKind, &str), errno: Errno, time
     machine.tolerant = true;
     if path.ends_with("s0") {
         // Seal with nothing in flight, since a failed durable write, like a failed flush, fails in-flight writes too.
-        machine.run(&[Step::Verb { log: 0, ask: LogOp::Seal }, Step::Answer])?;
+        machine.run(&[Step::Operation { log: 0, op: LogOp::Seal }, Step::Answer])?;
     }
     for _ in 0..30 {
         machine.run(&[big(0), append(1), Step::Answer])?;
@@ -156,7 +156,7 @@ fn cr_17_the_names_of_a_new_segment_are_durable_before_anything_in_it_is_acknowl
     // Now with recycled segments, for which nothing else syncs the root.
     let mut machine = opened(18, small(), 2);
     (0..80).try_for_each(|round| machine.run(&[big(round % 2), Step::Answer])).expect("appends");
-    machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(1)) }, Step::Answer, Step::Idle]).expect("a trim");
+    machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(1)) }, Step::Answer, Step::Idle]).expect("a trim");
     start_trace(&machine);
     cut_after_each_append(&mut machine, 60);
     let used_again = started(&machine)
@@ -271,7 +271,7 @@ fn killed(config: Config, segments: usize) -> Machine {
     machine.run(&appends).expect("appends");
     // A segment that the manifest still lists as prepared is read twice: once to adopt it, once to recover it.
     let is_announced = |machine: &Machine| {
-        let disk = Disk::look(&machine.world.crash_image(0, Loss::DropAll), &machine.config).expect("a manifest");
+        let disk = Disk::inspect(&machine.world.crash_image(0, Loss::DropAll), &machine.config).expect("a manifest");
         disk.segments().iter().filter(|segment| segment.record.opening().is_some()).count() == LOGS * (segments + 1)
     };
     while !is_announced(&machine) {
@@ -353,7 +353,7 @@ fn recover_and_check(image: SimWorld, model: &Model, config: &CheckedConfig, gon
     let start = machine.model.logs[0].start;
     machine.apply(Step::Idle)?;
     if start > Offset(0) {
-        let disk = Disk::look(&machine.world, config)?;
+        let disk = Disk::inspect(&machine.world, config)?;
         let left: Vec<&str> = disk.paths().filter(|path| gone.iter().any(|gone| gone == path)).collect();
         assert!(left.is_empty() && disk.state().released.is_empty(), "{left:?} stay for ever");
         machine.apply(Step::Reopen)?;
@@ -383,7 +383,7 @@ fn cr_27_a_trimmed_segment_that_reappears_after_a_crash_is_removed_and_never_ser
         Ok(())
     }));
     let run =
-        outcome(|| machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(1)) }, Step::Answer, Step::Idle]));
+        outcome(|| machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(1)) }, Step::Answer, Step::Idle]));
     run.unwrap_or_else(|text| panic!("{text}"));
     assert!(came_back.get() > 0, "no crash brought back what had been unlinked");
 }

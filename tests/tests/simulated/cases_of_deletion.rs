@@ -12,7 +12,7 @@ use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::outcome;
 use strandline_tests::harness::{At, LogOp, Machine, Step};
 
-const TRIM: Step = Step::Verb { log: 0, ask: LogOp::Trim(At::Back(1)) };
+const TRIM: Step = Step::Operation { log: 0, op: LogOp::Trim(At::Back(1)) };
 
 /// Operations that free space or directory entries.
 const REMOVAL: [OperationKind; 4] =
@@ -166,7 +166,7 @@ fn flush_and_delete(config: Config, turns: usize, gone: Option<OperationKind>) -
         .expect("a flush");
     let is_flush = |one: &Operation| one.is_any(&[OperationKind::Sync, OperationKind::DurableWrite]);
     let met = machine.world.pending().iter().map(|line| Operation::of(line)).filter(is_flush).count();
-    machine.apply(Step::Verb { log: 1, ask: LogOp::Delete }).expect("queue capacity");
+    machine.apply(Step::Operation { log: 1, op: LogOp::Delete }).expect("queue capacity");
     for round in 0..60 {
         let again = [written(2), flush(2), Step::Turn(1)];
         machine.run(if round % 6 == 0 { &again } else { &again[2..] }).expect("no flush fails");
@@ -216,8 +216,8 @@ fn dl_07_racing_truncations_trims_deletions_and_shrinks_leave_a_valid_outcome() 
                     machine.run(&[batches, Step::Answer])?;
                     seal(&mut machine, 0);
                 }
-                let ask = |ask| Step::Verb { log: 0, ask };
-                machine.run(&[batches, Step::Answer, ask(first), Step::Turn(turns), ask(second), append(0)])?;
+                let op_step = |op| Step::Operation { log: 0, op };
+                machine.run(&[batches, Step::Answer, op_step(first), Step::Turn(turns), op_step(second), append(0)])?;
                 machine.run(&[Step::Answer, Step::Idle])?;
                 rewritten += machine.world.files().iter().filter(|(path, _)| path.ends_with("/data.1")).count();
                 machine.run(&[Step::OpenLog(0), Step::Answer, fill, Step::Idle, fill, Step::Idle, Step::Reopen])

@@ -21,7 +21,7 @@ const fn big(log: usize) -> Step {
 }
 
 const fn trim(log: usize) -> Step {
-    Step::Verb { log, ask: LogOp::Trim(At::Back(1)) }
+    Step::Operation { log, op: LogOp::Trim(At::Back(1)) }
 }
 
 fn used(world: &SimWorld) -> u64 {
@@ -30,7 +30,7 @@ fn used(world: &SimWorld) -> u64 {
 
 /// The paths and sizes of the files of segments that have been opened.
 fn opened_segments(machine: &Machine) -> Vec<(String, u64)> {
-    let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
+    let disk = Disk::inspect(&machine.world, &machine.config).expect("a manifest");
     let opened = disk.segments().iter().filter(|segment| segment.record.opening().is_some());
     opened.map(|segment| (segment.path.clone(), segment.record.size)).collect()
 }
@@ -152,7 +152,7 @@ fn df_09_a_segment_has_its_whole_length_before_its_first_record_and_no_append_ch
             let mut seen = BTreeSet::new();
             for _ in 0..30 {
                 machine.apply(big(0)).expect("queue capacity");
-                while machine.running().asked() > 0 {
+                while machine.running().outstanding() > 0 {
                     machine.turn().expect("a turn");
                     let lengths = machine.world.files();
                     for (path, _) in opened_segments(&machine) {
@@ -197,7 +197,7 @@ fn df_11_a_burst_that_empties_the_pool_uses_new_files_and_the_pool_refills_after
         started(&machine).iter().filter(|one| one.disk == shard && one.is(OperationKind::CreateDirectory)).count();
     assert!(before >= 4 && empty > 100 && plain >= 8, "{before} spare files, {empty} appends without, {plain} made");
     // An append that needs a new file waits for its creation, syncs and manifest edit, but not for it to be filled.
-    let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
+    let disk = Disk::inspect(&machine.world, &machine.config).expect("a manifest");
     let unfilled = disk.segments().iter().filter(|segment| !segment.record.written).count();
     assert!(unfilled >= 8 && slowest < 80, "{unfilled} were used as they were, an append took {slowest} turns");
     start_trace(&machine);

@@ -11,7 +11,7 @@ use strandline_tests::harness::machine::small;
 use strandline_tests::harness::{At, LogOp, Machine, Step};
 
 const APPEND: Step = Step::Append { log: 0, batches: 3, records: 2, bytes: 3_000 };
-const SEAL: Step = Step::Verb { log: 0, ask: LogOp::Seal };
+const SEAL: Step = Step::Operation { log: 0, op: LogOp::Seal };
 
 /// A log with two sealed segments of six offsets each, and an active one.
 fn sealed(seed: u64) -> Machine {
@@ -31,7 +31,7 @@ fn up_to(to: u64) -> Cleaned {
 
 fn begin_saving(machine: &mut Machine, cleaned: Cleaned) -> Pending<OperationResult<()>> {
     let (answer, pending) = pair();
-    assert!(machine.running().verb(0, Operation::KeepCleaned { cleaned, answer }), "the queue is full");
+    assert!(machine.running().try_submit(0, Operation::KeepCleaned { cleaned, answer }), "the queue is full");
     pending
 }
 
@@ -99,7 +99,7 @@ fn the_compaction_checkpoint_is_clamped_to_sealed_segments() {
 fn a_pass_overtaken_by_a_truncation_does_not_mark_newer_records_as_compacted() {
     let mut machine = sealed(3);
     save(&mut machine, up_to(12)).expect("kept");
-    let cut = Step::Verb { log: 0, ask: LogOp::Truncate(At::Back(10)) };
+    let cut = Step::Operation { log: 0, op: LogOp::Truncate(At::Back(10)) };
     machine
         .run(&[cut, Step::Answer, APPEND, APPEND, Step::Answer, SEAL, Step::Answer, Step::Idle])
         .expect("other records");

@@ -21,7 +21,7 @@ const YEAR: u64 = 365 * DAY;
 const LOSSES: [Loss; 4] = [Loss::DropAll, Loss::KeepAll, Loss::Random, Loss::Prefix];
 
 const APPEND: Step = Step::Append { log: 0, batches: 1, records: 2, bytes: 300 };
-const SEAL: Step = Step::Verb { log: 0, ask: LogOp::Seal };
+const SEAL: Step = Step::Operation { log: 0, op: LogOp::Seal };
 const FORWARD: Step = Step::Jump(YEAR as i64);
 const BACK: Step = Step::Jump(-(YEAR as i64));
 
@@ -91,7 +91,7 @@ fn sealed_at_ms(machine: &mut Machine) -> u64 {
 
 /// The trusted time and the first segment's seal time, as stored in the manifest.
 fn durably(world: &SimWorld, machine: &Machine) -> (Option<u64>, Option<u64>) {
-    let disk = Disk::look(world, &machine.config).expect("a manifest");
+    let disk = Disk::inspect(world, &machine.config).expect("a manifest");
     let sealed = disk.segments().first().and_then(|segment| match segment.record.stage {
         strandline::manifest::state::Stage::Sealed { closing, .. } => Some(closing.sealed_at_ms),
         _ => None,
@@ -331,7 +331,7 @@ fn restamping_a_seal_reports_its_outcome_under_any_fault() {
 /// An untrusted clock must not backdate a seal, or the segment would expire once the clock is corrected.
 #[test]
 fn a_clock_that_is_a_year_behind_does_not_backdate_seals_or_truncations() {
-    const CUT: Step = Step::Verb { log: 0, ask: LogOp::Truncate(At::PerMille(500)) };
+    const CUT: Step = Step::Operation { log: 0, op: LogOp::Truncate(At::PerMille(500)) };
     let hours: [&[Step]; 3] = [
         &[BACK, APPEND, SEAL, Step::Answer, FORWARD],
         &[BACK, Step::Reopen, APPEND, SEAL, Step::Answer, FORWARD],
@@ -352,7 +352,7 @@ fn a_clock_that_is_a_year_behind_does_not_backdate_seals_or_truncations() {
 }
 
 #[test]
-fn what_cannot_be_restamped_is_refused_with_its_seal_time_and_what_to_do() {
+fn an_invalid_restamp_is_rejected_with_the_seal_time_and_advice() {
     let mut machine = pinned(30);
     let old = sealed_at_ms(&mut machine);
     let refused = restamp(&mut machine, 1);

@@ -28,14 +28,14 @@ fn sealed(seed: u64, config: Config) -> Checked<Machine> {
     machine.open()?;
     machine.run(&[Step::OpenLog(0), Step::Answer])?;
     for _ in 0..5 {
-        machine.run(&[APPEND, Step::Answer, Step::Verb { log: 0, ask: LogOp::Seal }, Step::Answer, Step::Idle])?;
+        machine.run(&[APPEND, Step::Answer, Step::Operation { log: 0, op: LogOp::Seal }, Step::Answer, Step::Idle])?;
     }
     machine.run(&[APPEND, Step::Answer, Step::Idle])?;
     Ok(machine)
 }
 
 fn segments(machine: &Machine) -> usize {
-    Disk::look(&machine.world, &machine.config).expect("a manifest").segments().len()
+    Disk::inspect(&machine.world, &machine.config).expect("a manifest").segments().len()
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn segments_merge_and_the_released_files_are_removed() {
     // A merged segment can be merged again.
     machine.run(&[MERGE, Step::Answer, Step::Idle]).expect("merged again");
     assert_eq!((segments(&machine), machine.running().compacted.len()), (before - 4, 2));
-    let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
+    let disk = Disk::inspect(&machine.world, &machine.config).expect("a manifest");
     checker::released_files_are_removed(&disk).expect("all of it is gone");
     machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None }).expect("all of it is there");
 }
@@ -98,7 +98,7 @@ fn cp_08_every_combination_of_names_that_a_crash_leaves_has_one_outcome() {
                 turn += 1;
                 for loss in [Loss::DropAll, Loss::KeepAll, Loss::Random] {
                     let image = world.crash_image(seed << 32 | turn, loss);
-                    let known = Disk::look(&image, &config)?
+                    let known = Disk::inspect(&image, &config)?
                         .segments()
                         .iter()
                         .map(|segment| segment.path.clone())
@@ -150,18 +150,18 @@ fn dl_07_operations_during_a_merge_complete_and_lose_nothing_else() {
         LogOp::Delete,
     ];
     let mut merged = 0;
-    for ask in operations {
+    for op in operations {
         for turns in 0..60 {
             let run = outcome(|| {
                 let mut machine = sealed(3, small())?;
-                machine.run(&[MERGE, Step::Turn(turns), Step::Verb { log: 0, ask }, APPEND, Step::Answer])?;
+                machine.run(&[MERGE, Step::Turn(turns), Step::Operation { log: 0, op }, APPEND, Step::Answer])?;
                 merged += machine.running().compacted.len();
                 machine.run(&[MERGE, Step::Answer, Step::Idle])?;
-                let disk = Disk::look(&machine.world, &machine.config)?;
+                let disk = Disk::inspect(&machine.world, &machine.config)?;
                 checker::released_files_are_removed(&disk)?;
                 machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })
             });
-            run.unwrap_or_else(|text| panic!("{ask:?} after {turns} turns: {text}"));
+            run.unwrap_or_else(|text| panic!("{op:?} after {turns} turns: {text}"));
         }
     }
     assert!((20..350).contains(&merged), "{merged} were swapped before the verb: the test proves nothing");
@@ -194,7 +194,7 @@ fn a_segment_merged_while_the_store_closes_is_still_truncated() {
     for turns in 0..80 {
         let run = outcome(|| {
             let mut machine = sealed(5, small())?;
-            let cut = Step::Verb { log: 0, ask: LogOp::Truncate(At::PerMille(100)) };
+            let cut = Step::Operation { log: 0, op: LogOp::Truncate(At::PerMille(100)) };
             machine.run(&[MERGE, Step::Turn(turns), cut, Step::Reopen, APPEND, Step::Answer])
         });
         run.unwrap_or_else(|text| panic!("after {turns} turns: {text}"));
@@ -227,10 +227,10 @@ fn a_truncation_and_a_compaction_that_want_the_same_segment_get_files_of_their_o
         let run = outcome(|| {
             let mut machine = sealed(4, small())?;
             machine.submit_compaction(0, (0, 2), Arc::new(Mutex::new(DropThenKeep::default())), Merge::IfSomethingGoes);
-            machine.run(&[Step::Turn(turns), Step::Verb { log: 0, ask: LogOp::Truncate(At::PerMille(100)) }])?;
+            machine.run(&[Step::Turn(turns), Step::Operation { log: 0, op: LogOp::Truncate(At::PerMille(100)) }])?;
             machine.run(&[Step::Answer, APPEND, Step::Answer, Step::Idle])?;
             merged += machine.running().compacted.len();
-            let disk = Disk::look(&machine.world, &machine.config)?;
+            let disk = Disk::inspect(&machine.world, &machine.config)?;
             checker::released_files_are_removed(&disk)?;
             machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })
         });
@@ -243,7 +243,7 @@ fn a_truncation_and_a_compaction_that_want_the_same_segment_get_files_of_their_o
 fn leftovers_of_a_truncation_that_hit_enospc_do_not_block_compaction() {
     let mut machine = sealed(5, small()).expect("segments");
     machine.tolerant = true;
-    let truncate = Step::Verb { log: 0, ask: LogOp::Truncate(At::PerMille(100)) };
+    let truncate = Step::Operation { log: 0, op: LogOp::Truncate(At::PerMille(100)) };
     machine.world.inject(Fault {
         when: FaultTrigger::Verb(OperationKind::Allocate),
         what: FaultEffect::Errno(Errno::NOSPC),
@@ -253,7 +253,7 @@ fn leftovers_of_a_truncation_that_hit_enospc_do_not_block_compaction() {
     machine.tolerant = false;
     machine.run(&[MERGE, Step::Answer, Step::Idle]).expect("merged");
     assert_eq!(machine.running().compacted.len(), 1);
-    let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
+    let disk = Disk::inspect(&machine.world, &machine.config).expect("a manifest");
     checker::released_files_are_removed(&disk).expect("all of it is gone");
 }
 
@@ -264,7 +264,7 @@ fn large() -> Machine {
     machine.run(&[Step::OpenLog(0), Step::Answer]).expect("a log");
     let append = Step::Append { log: 0, batches: 45, records: 1, bytes: 5_000 };
     for _ in 0..3 {
-        let seal = Step::Verb { log: 0, ask: LogOp::Seal };
+        let seal = Step::Operation { log: 0, op: LogOp::Seal };
         machine.run(&[append, Step::Answer, seal, Step::Answer, Step::Idle]).expect("a segment");
     }
     machine.run(&[APPEND, Step::Answer, Step::Idle]).expect("an active segment");
@@ -283,7 +283,7 @@ fn a_replacement_that_cannot_grow_is_written_without_preallocation_or_discarded(
         });
         machine.run(&[MERGE, Step::Answer, Step::Idle]).expect("a response");
         assert_eq!((machine.world.faults_fired(), machine.running().compacted.len()), (1, merges));
-        let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
+        let disk = Disk::inspect(&machine.world, &machine.config).expect("a manifest");
         checker::released_files_are_removed(&disk).expect("no leftovers");
         machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None }).expect("no loss");
     }

@@ -235,7 +235,7 @@ fn a_log_that_begins_later_begins_there_after_a_crash_at_any_turn() {
         }
         machine.run(&[Step::OpenLog(0), Step::Answer, append(2, 300), Step::Answer, append(3, 5_500), Step::Answer])?;
         machine.run(&[
-            Step::Verb { log: 0, ask: LogOp::Truncate(At::Start) },
+            Step::Operation { log: 0, op: LogOp::Truncate(At::Start) },
             Step::Answer,
             append(1, 90),
             Step::Reopen,

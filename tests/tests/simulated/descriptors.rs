@@ -1,7 +1,7 @@
 //! A store with more logs than file descriptors loses nothing and stays within its budget. If the OS runs out of
 //! descriptors, the store reports that, and resumes when some are available.
 
-use super::asked::{await_append, submit_append};
+use super::single_append::{await_append, submit_append};
 use crate::cases::direct;
 use std::cell::Cell;
 use std::rc::Rc;
@@ -94,10 +94,10 @@ fn sc_04_more_logs_than_descriptors_lose_nothing_and_stay_within_the_budget() {
             let other = random.below(LOGS);
             match random.below(12) {
                 0..3 => machine.apply(read(other))?,
-                3 => machine.apply(Step::Verb { log: other, ask: LogOp::Stats })?,
-                4 => machine.apply(Step::Verb { log: other, ask: LogOp::Verify })?,
-                5 => machine.apply(Step::Verb { log: other, ask: LogOp::Truncate(At::Back(2)) })?,
-                6 => machine.apply(Step::Verb { log: other, ask: LogOp::Seal })?,
+                3 => machine.apply(Step::Operation { log: other, op: LogOp::Stats })?,
+                4 => machine.apply(Step::Operation { log: other, op: LogOp::Verify })?,
+                5 => machine.apply(Step::Operation { log: other, op: LogOp::Truncate(At::Back(2)) })?,
+                6 => machine.apply(Step::Operation { log: other, op: LogOp::Seal })?,
                 7 => machine.apply(Step::Answer)?,
                 8 => machine.apply(Step::Turn(40))?,
                 _ => {}
@@ -175,7 +175,7 @@ fn a_crash_at_any_turn_of_evicting_and_reopening_files_keeps_what_was_acknowledg
                 machine.run(&[append(log, 1, 5_500), Step::Turn(2), read((log + 7) % 14)])?;
             }
             machine.run(&[Step::Answer, Step::Turn(8), append(3, 14, 5_500), append(4, 1, 90), Step::Answer])?;
-            machine.run(&[Step::Verb { log: 5, ask: LogOp::Truncate(At::Back(2)) }, Step::Answer, append(5, 1, 90)])?;
+            machine.run(&[Step::Operation { log: 5, op: LogOp::Truncate(At::Back(2)) }, Step::Answer, append(5, 1, 90)])?;
             machine.run(&[Step::Answer, Step::Reopen, append(0, 1, 90), Step::Answer])
         });
         run.unwrap_or_else(|text| panic!("seed {seed}: {text}"));
@@ -190,7 +190,7 @@ fn script() -> Vec<Step> {
     script.extend((0..14).map(read));
     script.extend([Step::Answer, append(0, 14, 5_500), Step::Answer, read(0)]);
     script
-        .extend([Step::Verb { log: 1, ask: LogOp::Verify }, Step::Verb { log: 2, ask: LogOp::Truncate(At::Back(2)) }]);
+        .extend([Step::Operation { log: 1, op: LogOp::Verify }, Step::Operation { log: 2, op: LogOp::Truncate(At::Back(2)) }]);
     script.extend([Step::Answer, Step::Reopen, append(2, 1, 90), append(3, 1, 90), Step::Answer]);
     script
 }
@@ -223,7 +223,7 @@ fn a_transient_descriptor_shortage_at_any_open_is_invisible_to_callers() {
 }
 
 #[test]
-fn where_the_host_leaves_none_an_append_and_a_read_say_so_nothing_is_latched_and_they_go_on_when_it_does() {
+fn appends_and_reads_report_descriptor_exhaustion_and_recover_without_failing_the_log() {
     let mut machine = store_with_logs(5, direct(tight()), LOGS).expect("logs");
     machine.tolerant = true;
     machine.world.set_descriptors(0);
@@ -235,7 +235,7 @@ fn where_the_host_leaves_none_an_append_and_a_read_say_so_nothing_is_latched_and
     let read = machine.read(1, Offset(0), 100).expect("a response");
     assert!(matches!(&read, Err(ReadError::TooManyOpen { budget: MOST, .. })), "{read:?}");
     let (given, mut verified) = pair();
-    assert!(machine.running().verb(2, strandline::shard::protocol::Operation::Verify { seq: None, answer: given }));
+    assert!(machine.running().try_submit(2, strandline::shard::protocol::Operation::Verify { seq: None, answer: given }));
     machine.apply(Step::Turn(400)).expect("turns");
     let verified = verified.try_take().expect("a response");
     assert!(matches!(&verified, Err(OperationError::TooManyOpen { .. })), "{verified:?}");
@@ -375,7 +375,7 @@ fn a_log_is_not_marked_clean_while_it_is_being_reopened() {
     let mut machine = store_with_logs(8, tight(), LOGS).expect("logs");
     let slow = FaultTrigger::VerbOnPath(OperationKind::Open, "t0-r0-s0/".to_owned());
     machine.world.inject(Fault { when: slow, what: FaultEffect::Delay(200), times: Times::Once });
-    let verify = Step::Verb { log: 0, ask: LogOp::Verify };
+    let verify = Step::Operation { log: 0, op: LogOp::Verify };
     machine.apply(verify).expect("queue capacity");
     for _ in 0..40 {
         machine.apply(Step::Turn(usize::from(machine.world.faults_fired() == 0))).expect("its file is being opened");
@@ -401,14 +401,14 @@ fn journalled_appends_need_no_descriptor_and_write_back_resumes_when_there_are_s
     machine.world.set_descriptors(0);
     machine.run(&[append(0, 1, 300), Step::Answer, Step::Read { log: 0, per_mille: 999, bytes: 1 }, Step::Answer])?;
     machine.tolerant = true;
-    machine.run(&[Step::Verb { log: 0, ask: LogOp::Seal }, Step::Answer])?;
+    machine.run(&[Step::Operation { log: 0, op: LogOp::Seal }, Step::Answer])?;
     assert!(machine.info(0)?.expect("statistics").failed.is_some(), "write-back cannot open the segment");
     machine.world.set_descriptors(usize::MAX);
     machine.tolerant = false;
     machine.run(&[
         Step::LetPass(200),
         Step::Turn(100),
-        Step::Verb { log: 0, ask: LogOp::Seal },
+        Step::Operation { log: 0, op: LogOp::Seal },
         Step::Answer,
         append(0, 1, 300),
         Step::Answer,

@@ -1,7 +1,7 @@
 //! Fails each I/O of scripted histories in every way. Nothing acknowledged is lost, every request gets a response, and
 //! nothing hangs or panics.
 
-use super::asked::{await_append, submit_append};
+use super::single_append::{await_append, submit_append};
 use std::sync::atomic::Ordering;
 use strandline::{AppendError, Offset, ReadError};
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimWorld, Times};

@@ -1,6 +1,6 @@
 //! A segment file's allocation grows with its data.
 
-use super::asked::{await_append, submit_append};
+use super::single_append::{await_append, submit_append};
 use strandline::config::{Config, SyncMode};
 use strandline::{AppendError, LogOptions};
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, Times};
@@ -13,7 +13,7 @@ use strandline_tests::harness::{Checked, Machine, Step};
 const SEGMENT: usize = 1 << 20;
 const FIRST_ALLOCATION: usize = 128 << 10;
 const BOTH_PATHS: [SyncMode; 2] = [SyncMode::Auto, SyncMode::Dsync];
-const SEAL: Step = Step::Verb { log: 0, ask: LogOp::Seal };
+const SEAL: Step = Step::Operation { log: 0, op: LogOp::Seal };
 const POWER_FAILURE: Step = Step::PowerFailure { loss: Loss::DropAll, again_after: None };
 
 const fn append(batches: usize, bytes: usize) -> Step {

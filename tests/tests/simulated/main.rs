@@ -1,6 +1,6 @@
 //! Tests of the store on the simulated disk, in normal operation and under seeded crashes and faults.
 
-mod asked;
+mod single_append;
 mod behaviour;
 mod cases;
 mod cases_of_crashes;
@@ -15,7 +15,7 @@ mod descriptors;
 mod faults;
 mod growth;
 mod levels;
-mod meetings;
+mod races;
 mod orphans;
 mod pressure;
 mod random_faults;
@@ -23,9 +23,9 @@ mod recycle;
 mod release;
 mod removal;
 mod repair;
-mod rest;
+mod clean_logs;
 mod retries;
-mod rot;
+mod corruption;
 mod sabotage;
 mod scrub;
 mod shards;
@@ -33,5 +33,5 @@ mod shortages;
 mod snapshots;
 mod tiers;
 mod truncation;
-mod unread;
-mod verbs;
+mod unreadable;
+mod operations;

@@ -56,7 +56,7 @@ fn orphaned(seed: u64, config: Config) -> (Machine, Orphan) {
     let append = Step::Append { log: 0, batches: 30, records: 2, bytes: 5_500 };
     machine.run(&[Step::OpenLog(0), Step::Answer, append, Step::Idle]).expect("appends");
     let bytes = machine.world.read_file(FILE).expect("there");
-    let trim = Step::Verb { log: 0, ask: LogOp::Trim(At::Back(4)) };
+    let trim = Step::Operation { log: 0, op: LogOp::Trim(At::Back(4)) };
     machine.run(&[trim, Step::Answer, Step::Idle]).expect("a trim");
     machine.world.put_file(FILE, &bytes);
     let seen = seen(&machine.world);
@@ -87,7 +87,7 @@ fn submit<T>(
     let queue = machine.running().queues[0].clone();
     let (answer, pending) = pair();
     let admitted = queue.admit(Class::Control).expect("queue capacity");
-    queue.push(Command::Orphan { asked: request(answer), admitted });
+    queue.push(Command::Orphan { request: request(answer), admitted });
     pending
 }
 
@@ -128,7 +128,7 @@ fn purge(machine: &mut Machine, uids: &[Uid]) -> Checked<OrphanAnswer<PurgeRepor
 
 /// Locates the orphan. It must not be in two locations, and the manifest must list it while it is in the trash.
 fn location_of(machine: &Machine, orphan: &Orphan) -> Checked<Option<&'static str>> {
-    let disk = Disk::look(&machine.world, &machine.config)?;
+    let disk = Disk::inspect(&machine.world, &machine.config)?;
     let (home, trash) = (format!("{}/data.0", orphan.name), format!("trash/{}/data.0", orphan.uid));
     let (at_home, in_trash) = (disk.bytes(&home), disk.bytes(&trash));
     let known = disk.state().released.contains_key(&orphan.uid);
@@ -179,7 +179,7 @@ fn watch(machine: &mut Machine, orphans: &[&Orphan], may_be_gone: bool) -> Rc<Ce
                 let gone = purge(&mut machine, &uids)?;
                 ensure(gone.is_ok(), "what was interrupted is finished", || format!("{gone:?}"))?;
                 let left = orphans.iter().map(|orphan| location_of(&machine, orphan)).collect::<Checked<Vec<_>>>()?;
-                let disk = Disk::look(&machine.world, &machine.config)?;
+                let disk = Disk::inspect(&machine.world, &machine.config)?;
                 let nothing = left.iter().all(Option::is_none) && disk.state().released.is_empty();
                 ensure(nothing, "what was let go is gone", || format!("{left:?} {:?}", disk.state().released))?;
             }
@@ -451,7 +451,7 @@ fn many_orphans(count: usize) -> (Machine, Vec<String>) {
     let names: Vec<String> = (0..count).map(|number| format!("t0-r0-s{number}")).collect();
     let file = |name: &String| format!("{name}/data.0");
     let bytes: Vec<Vec<u8>> = names.iter().map(|name| machine.world.read_file(&file(name)).expect("there")).collect();
-    let trim = Step::Verb { log: 0, ask: LogOp::Trim(At::Back(1)) };
+    let trim = Step::Operation { log: 0, op: LogOp::Trim(At::Back(1)) };
     machine.run(&[trim, Step::Answer, Step::Idle]).expect("a trim");
     names.iter().zip(&bytes).for_each(|(name, bytes)| machine.world.put_file(&file(name), bytes));
     (machine, names)

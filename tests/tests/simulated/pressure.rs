@@ -36,7 +36,7 @@ fn filled(seed: u64, config: Config) -> Machine {
         machine.open()?;
         machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Idle])?;
         fill(&mut machine, 14)?;
-        machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(4)) }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(4)) }, Step::Answer, Step::Idle])?;
         fill(&mut machine, 4)
     });
     run.unwrap_or_else(|text| panic!("{text}"));
@@ -68,7 +68,7 @@ fn leave_free(machine: &Machine, free: u64) {
 
 /// Makes log 1 create a segment, so that the store checks free space.
 fn trigger_space_check(machine: &mut Machine) -> Checked {
-    machine.run(&[Step::Verb { log: 1, ask: LogOp::Seal }, Step::Answer])?;
+    machine.run(&[Step::Operation { log: 1, op: LogOp::Seal }, Step::Answer])?;
     machine.run(&[HALF_A_SEGMENT, Step::Answer, Step::Idle])
 }
 
@@ -81,7 +81,7 @@ fn reserve(world: &SimWorld) -> u64 {
 }
 
 fn released(machine: &Machine) -> usize {
-    Disk::look(&machine.world, &machine.config).expect("a manifest").state().released.len()
+    Disk::inspect(&machine.world, &machine.config).expect("a manifest").state().released.len()
 }
 
 /// Appends without the model, and returns the response.
@@ -119,7 +119,7 @@ fn df_07_below_the_soft_threshold_the_pool_is_freed_and_accepts_no_files() {
         assert_eq!(machine.running().pressure().stage, Stage::Soft);
         assert_eq!(spares(&machine.world), 0);
         assert_eq!(machine.running().report.strays, [""; 0]);
-        machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(2)) }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(2)) }, Step::Answer, Step::Idle])?;
         assert_eq!((spares(&machine.world), released(&machine)), (0, 0), "what expires goes to the file system");
         fill(&mut machine, 2)
     });
@@ -128,7 +128,7 @@ fn df_07_below_the_soft_threshold_the_pool_is_freed_and_accepts_no_files() {
     until(&mut machine, Stage::Calm);
     let run = outcome(|| {
         fill(&mut machine, 4)?;
-        machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(2)) }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(2)) }, Step::Answer, Step::Idle])?;
         assert!(spares(&machine.world) > 0, "the pool takes files in again");
         machine.apply(Step::Reopen)
     });
@@ -150,12 +150,12 @@ fn only_enough_of_the_pool_is_freed_to_end_the_pressure() {
 }
 
 #[test]
-fn under_the_hard_mark_appends_are_refused_and_everything_else_goes_on() {
+fn below_the_hard_watermark_only_appends_are_rejected() {
     let mut machine = filled(3, config());
     let spare = spares(&machine.world) as u64 * SEGMENT;
     machine.world.set_capacity(used(&machine.world).saturating_sub(spare) + HARD / 2);
     let run = outcome(|| {
-        machine.run(&[Step::Verb { log: 1, ask: LogOp::Seal }, Step::Answer])?;
+        machine.run(&[Step::Operation { log: 1, op: LogOp::Seal }, Step::Answer])?;
         machine.run(&[HALF_A_SEGMENT, Step::Turn(2)])?;
         machine.apply(Step::Answer)
     });
@@ -171,9 +171,9 @@ fn under_the_hard_mark_appends_are_refused_and_everything_else_goes_on() {
     let run = outcome(|| {
         assert!(machine.read(0, Offset(u64::MAX >> 2), 100)?.is_err());
         machine.run(&[Step::Read { log: 0, per_mille: 999, bytes: 1_000 }, Step::Answer])?;
-        machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(1)) }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(1)) }, Step::Answer, Step::Idle])?;
         assert_eq!(released(&machine), 0, "its files are gone");
-        machine.run(&[Step::Verb { log: 1, ask: LogOp::Delete }, Step::Answer, Step::Idle])
+        machine.run(&[Step::Operation { log: 1, op: LogOp::Delete }, Step::Answer, Step::Idle])
     });
     run.unwrap_or_else(|text| panic!("{text}"));
     machine.world.set_capacity(u64::MAX);
@@ -196,9 +196,9 @@ fn df_02_a_store_with_no_byte_free_opens_reads_trims_deletes_and_comes_back_by_i
         assert_eq!(spares(&machine.world), 0, "the pool went first");
         // Whatever filled the disk takes the freed space too.
         machine.world.set_capacity(used(&machine.world));
-        machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(1)) }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(1)) }, Step::Answer, Step::Idle])?;
         assert_eq!(released(&machine), 0);
-        machine.run(&[Step::Verb { log: 1, ask: LogOp::Delete }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Operation { log: 1, op: LogOp::Delete }, Step::Answer, Step::Idle])?;
         assert_eq!(released(&machine), 0);
         leave_free(&machine, 2 * SOFT);
         until(&mut machine, Stage::Calm);
@@ -215,7 +215,7 @@ fn removal_that_hits_enospc_spends_the_reserve_unlinks_in_place_and_restores_the
     machine.world.inject(Fault { when: rename, what: FaultEffect::Errno(Errno::NOSPC), times: Times::Forever });
     machine.world.keep_trace(true);
     let run = outcome(|| {
-        machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(1)) }, Step::Answer])?;
+        machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(1)) }, Step::Answer])?;
         machine.apply(Step::Idle)
     });
     run.unwrap_or_else(|text| panic!("{text}"));
@@ -372,7 +372,7 @@ fn a_log_whose_write_hit_enospc_resumes_when_space_is_free() {
         healed += 1;
         machine.tolerant = false;
         fill(&mut machine, 3)?;
-        machine.run(&[Step::Verb { log: 0, ask: LogOp::Truncate(At::Back(3)) }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Operation { log: 0, op: LogOp::Truncate(At::Back(3)) }, Step::Answer, Step::Idle])?;
         machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })?;
         machine.run(&[Step::Append { log: 0, batches: 2, records: 2, bytes: 900 }, Step::Answer, Step::Reopen])
     });
@@ -516,7 +516,7 @@ fn cp_10_compaction_may_use_the_space_denied_to_appends_and_a_full_disk_only_del
     assert_eq!(machine.running().compacted.len(), 1);
     // Deleting whole segments needs no space, and frees some.
     let before = used(&machine.world);
-    machine.run(&[Step::Verb { log: 0, ask: LogOp::Trim(At::Back(3)) }, Step::Answer, Step::Idle]).expect("trimmed");
+    machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(3)) }, Step::Answer, Step::Idle]).expect("trimmed");
     assert!(used(&machine.world) < before);
     machine.run(&[Step::Reopen, Step::Answer]).expect("a full disk opens, and nothing is lost");
 }

@@ -29,7 +29,7 @@ fn recycled(seed: u64, config: Config) -> Machine {
     machine
 }
 
-const TRIM: Step = Step::Verb { log: 0, ask: LogOp::Trim(At::Back(4)) };
+const TRIM: Step = Step::Operation { log: 0, op: LogOp::Trim(At::Back(4)) };
 const CREATE_LOG: [Step; 2] = [Step::OpenLog(0), Step::Idle];
 
 fn machine(seed: u64, config: Config) -> Machine {
@@ -164,7 +164,7 @@ fn every_file_is_live_spare_or_pending_removal() {
     let mut machine = recycled(8, small());
     assert!(!spares(&machine.world).is_empty());
     fill(&mut machine).expect("appends");
-    let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
+    let disk = Disk::inspect(&machine.world, &machine.config).expect("a manifest");
     let listed = disk.segments().len();
     assert_eq!(data_files(&machine.world), listed + spares(&machine.world).len(), "no file is lost");
     assert!(disk.state().released.is_empty());
@@ -251,7 +251,7 @@ fn a_crash_while_a_rewritten_file_is_recycled_does_not_leak_it() {
 fn crash_under_first_name(back: u64) -> bool {
     let mut machine = machine(21, small());
     fill(&mut machine).expect("appends");
-    let cut = Step::Verb { log: 0, ask: LogOp::Truncate(At::Back(back)) };
+    let cut = Step::Operation { log: 0, op: LogOp::Truncate(At::Back(back)) };
     machine.run(&[cut, Step::Answer, Step::Idle]).expect("a truncation");
     let rewritten = |world: &SimWorld| world.files().iter().any(|(path, _)| path.ends_with("/data.1"));
     let first_name = |(path, _): &(String, u64)| Some(format!("{}/data.0", path.strip_suffix("/data.1")?));

@@ -26,7 +26,7 @@ fn closed(seed: u64) -> Machine {
 }
 
 fn inspect(machine: &Machine) -> Disk {
-    Disk::look(&machine.world, &machine.config).expect("a manifest")
+    Disk::inspect(&machine.world, &machine.config).expect("a manifest")
 }
 
 fn first(machine: &Machine) -> SegmentFile {
@@ -50,7 +50,7 @@ fn release(machine: &Machine, hold_until_ms: u64) {
 fn open_and_idle(machine: &mut Machine) -> Checked<Vec<Uid>> {
     assert!(machine.start(None)?);
     machine.idle()?;
-    let disk = Disk::look(&machine.world, &machine.config)?;
+    let disk = Disk::inspect(&machine.world, &machine.config)?;
     let strays = machine.running().report.strays.clone();
     checker::files_are_explained(&disk, &strays)?;
     Ok(disk.state().released.keys().copied().collect())

@@ -14,7 +14,7 @@ use strandline_tests::harness::machine::{batch_of, small};
 use strandline_tests::harness::seeds::outcome;
 use strandline_tests::harness::{At, Checked, LogOp, Machine, Step};
 
-const TRIM: Step = Step::Verb { log: 0, ask: LogOp::Trim(At::Back(2)) };
+const TRIM: Step = Step::Operation { log: 0, op: LogOp::Trim(At::Back(2)) };
 
 /// No spare pool, and segments large enough to be removed in several steps.
 fn config() -> Config {
@@ -48,7 +48,7 @@ fn done(machine: &Machine, parts: &[&str]) -> Vec<String> {
 }
 
 fn released(machine: &Machine) -> usize {
-    Disk::look(&machine.world, &machine.config).expect("a manifest").state().released.len()
+    Disk::inspect(&machine.world, &machine.config).expect("a manifest").state().released.len()
 }
 
 fn exists(machine: &Machine, path: &str) -> bool {

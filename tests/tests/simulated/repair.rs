@@ -15,7 +15,7 @@ use strandline_tests::harness::machine::small;
 use strandline_tests::harness::{LogOp, Machine, Step};
 
 const APPEND: Step = Step::Append { log: 0, batches: 6, records: 2, bytes: 900 };
-const SEAL: Step = Step::Verb { log: 0, ask: LogOp::Seal };
+const SEAL: Step = Step::Operation { log: 0, op: LogOp::Seal };
 
 /// A log with three sealed segments and an active one.
 fn sealed(seed: u64) -> Machine {
@@ -30,7 +30,7 @@ fn sealed(seed: u64) -> Machine {
 }
 
 fn segment(machine: &Machine, index: usize) -> SegmentFile {
-    Disk::look(&machine.world, &machine.config).expect("a manifest").segments()[index].clone()
+    Disk::inspect(&machine.world, &machine.config).expect("a manifest").segments()[index].clone()
 }
 
 fn seq(number: u32) -> Seq {
@@ -63,7 +63,7 @@ fn cr_26_a_damaged_batch_is_skipped_and_its_file_is_preserved() {
     let found = repaired(&mut machine, 1);
     assert_eq!((found.rot.len(), found.rot[0].from, found.rot[0].to), (1, lost.first, lost.end()));
     // A release that does not support offset gaps rejects this edit.
-    let known = Disk::look(&machine.world, &machine.config).expect("it can be read");
+    let known = Disk::inspect(&machine.world, &machine.config).expect("it can be read");
     assert_eq!(known.state().logs[&machine.model.logs[0].id].cleaned, Some(Cleaned::default()));
     let aside = found.aside.expect("it is kept");
     machine.run(&[Step::Idle]).expect("removal of released files");
@@ -141,7 +141,7 @@ fn no_footer_is_written_into_a_segment_while_it_is_repaired() {
     machine.world.inject(Fault { when, what: FaultEffect::Delay(5_000), times: Times::Once });
     let (answer, mut pending) = pair::<OperationResult<Repaired>>();
     assert!(
-        machine.running().verb(
+        machine.running().try_submit(
             0,
             Operation::Repair {
                 seq: seq(3),

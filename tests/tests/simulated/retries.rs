@@ -40,7 +40,7 @@ fn a_seal_that_hit_enospc_does_not_block_retention_even_if_the_disk_stays_full()
         let (queue, (answer, inventory)) = (store.machine.running().queues[0].clone(), pair());
         queue.push(Command::Inventory {
             answer,
-            admitted: queue.room(strandline::shard::protocol::Class::Maintenance).expect("admitted"),
+            admitted: queue.try_admit(strandline::shard::protocol::Class::Maintenance).expect("admitted"),
         });
         store.wait(inventory).expect("an inventory");
         assert_eq!(store.wait(store.log.stats()).expect("stats").segments[0].state, SegmentState::Sealed);

@@ -8,7 +8,7 @@ use strandline::pending::{Pending, pair};
 use strandline::removal::workers::scrubber::{ScrubAnswer, ScrubRequest};
 use strandline::segment::active::batch_limit;
 use strandline::segment::scan::{Damage, scan};
-use strandline::segment::scrub::{self, Found, Target};
+use strandline::segment::scrub::{self, ScrubResult, Target};
 use strandline::segment::source::SegmentSource;
 use strandline::segment::stream::IoSize;
 use strandline::shard::protocol::{Command, Operation, OperationResult};
@@ -21,7 +21,7 @@ use strandline_tests::harness::machine::small;
 use strandline_tests::harness::{At, LogOp, Machine, Step};
 
 const APPEND: Step = Step::Append { log: 0, batches: 3, records: 2, bytes: 3_000 };
-const SEAL: Step = Step::Verb { log: 0, ask: LogOp::Seal };
+const SEAL: Step = Step::Operation { log: 0, op: LogOp::Seal };
 
 /// A log with two sealed segments and an active one.
 fn sealed(seed: u64, config: Config) -> Machine {
@@ -38,7 +38,7 @@ fn sealed(seed: u64, config: Config) -> Machine {
 fn target(machine: &mut Machine, seq: u32) -> OperationResult<Target> {
     let (answer, pending) = pair();
     let seq = Seq::new(seq).expect("small");
-    assert!(machine.running().verb(0, Operation::Target { seq, answer }), "the queue is full");
+    assert!(machine.running().try_submit(0, Operation::Target { seq, answer }), "the queue is full");
     answer_of(machine, pending)
 }
 
@@ -56,7 +56,7 @@ fn scrub(machine: &mut Machine, seq: u32) -> ScrubAnswer {
 
 /// A segment's path, and the position and length of each of its batches.
 fn placed(machine: &Machine, seq: usize) -> (String, Vec<(Position, u64)>) {
-    let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
+    let disk = Disk::inspect(&machine.world, &machine.config).expect("a manifest");
     let segment = &disk.segments()[seq];
     let found = walk(disk.bytes(&segment.path).expect("its file"), segment.record.uid);
     let content =
@@ -85,7 +85,7 @@ fn an_active_segment_is_scrubbed_whether_it_is_open_or_idle() {
     for pause in [Step::Idle, Step::Reopen] {
         let mut machine = sealed(1, small());
         machine
-            .run(&[APPEND, Step::Answer, Step::Verb { log: 0, ask: LogOp::Verify }, Step::Answer])
+            .run(&[APPEND, Step::Answer, Step::Operation { log: 0, op: LogOp::Verify }, Step::Answer])
             .expect("written back");
         machine.run(&[pause, Step::OpenLog(0), Step::Answer]).expect("a log");
         let (path, batches) = placed(&machine, 2);
@@ -113,7 +113,7 @@ fn a_flipped_bit_is_reported_with_its_position_and_the_file_is_unchanged() {
         machine.start(None).expect("it opens");
         machine.run(&[Step::OpenLog(0), Step::Answer]).expect("a log");
         let before = machine.world.read_file(&path);
-        let Found { damage, index, .. } = scrub(&mut machine, 0).expect("read");
+        let ScrubResult { damage, index, .. } = scrub(&mut machine, 0).expect("read");
         assert_eq!(machine.world.read_file(&path), before, "byte {byte}");
         let hit = batches.iter().find(|(at, length)| (at.0..at.0 + length).contains(&byte));
         match (hit, &damage[..]) {
@@ -140,7 +140,7 @@ fn a_flipped_bit_is_reported_with_its_position_and_the_file_is_unchanged() {
 #[test]
 fn a_segment_removed_or_truncated_during_a_scrub_is_never_taken_for_damaged() {
     let mut changed = 0;
-    for ask in [LogOp::Trim(At::Back(1)), LogOp::Truncate(At::PerMille(200)), LogOp::Seal] {
+    for op in [LogOp::Trim(At::Back(1)), LogOp::Truncate(At::PerMille(200)), LogOp::Seal] {
         for turns in 0..40 {
             let mut machine = sealed(3, small());
             let before = target(&mut machine, 0).expect("it is sealed");
@@ -149,7 +149,7 @@ fn a_segment_removed_or_truncated_during_a_scrub_is_never_taken_for_damaged() {
                 machine.turn().expect("a turn");
             }
             let early = pending.try_take();
-            machine.run(&[Step::Verb { log: 0, ask }, Step::Answer]).expect("done");
+            machine.run(&[Step::Operation { log: 0, op }, Step::Answer]).expect("done");
             // New segments reuse the released files.
             for _ in 0..3 {
                 machine.run(&[APPEND, Step::Answer, SEAL, Step::Answer]).expect("a segment");
@@ -160,10 +160,10 @@ fn a_segment_removed_or_truncated_during_a_scrub_is_never_taken_for_damaged() {
             changed += usize::from(!is_same);
             if is_same {
                 let found = found.expect("read");
-                assert_eq!((found.damage, found.index), (vec![], None), "{ask:?} after {turns} turns");
+                assert_eq!((found.damage, found.index), (vec![], None), "{op:?} after {turns} turns");
             } else {
                 let gone = matches!(now, Ok(_) | Err(OperationError::NoSuchSegment { .. }));
-                assert!(gone, "{ask:?} after {turns} turns: {now:?}");
+                assert!(gone, "{op:?} after {turns} turns: {now:?}");
             }
         }
     }
@@ -241,10 +241,10 @@ fn a_shrunk_segment_is_scrubbed_up_to_its_own_index() {
         assert_eq!(read.batches[0].first(), held.first);
     }
     let (answer, pending) = pair();
-    assert!(machine.running().verb(0, Operation::RebuildIndex { seq: Seq::default(), answer }), "the queue is full");
+    assert!(machine.running().try_submit(0, Operation::RebuildIndex { seq: Seq::default(), answer }), "the queue is full");
     answer_of(&mut machine, pending).expect("built again");
     let (answer, pending) = pair();
-    assert!(machine.running().verb(0, Operation::Verify { seq: None, answer }), "the queue is full");
+    assert!(machine.running().try_submit(0, Operation::Verify { seq: None, answer }), "the queue is full");
     assert_eq!(answer_of(&mut machine, pending).expect("verified").rot, []);
     assert_eq!(scrub(&mut machine, 0).expect("read").index, None);
 }

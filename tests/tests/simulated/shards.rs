@@ -52,10 +52,10 @@ fn a_crash_at_any_turn_of_several_shards_keeps_what_was_acknowledged() {
         let mut script = append(3, 5_500);
         script.extend([
             Step::Turn(2),
-            Step::Verb { log: 0, ask: LogOp::Truncate(At::Back(3)) },
-            Step::Verb { log: 1, ask: LogOp::Seal },
-            Step::Verb { log: 2, ask: LogOp::Trim(At::Back(2)) },
-            Step::Verb { log: 3, ask: LogOp::Delete },
+            Step::Operation { log: 0, op: LogOp::Truncate(At::Back(3)) },
+            Step::Operation { log: 1, op: LogOp::Seal },
+            Step::Operation { log: 2, op: LogOp::Trim(At::Back(2)) },
+            Step::Operation { log: 3, op: LogOp::Delete },
             Step::Answer,
             Step::OpenLog(3),
             Step::Answer,

@@ -73,13 +73,13 @@ fn wait_for<T>(machine: &mut Machine, mut pending: Pending<T>) -> T {
 
 fn seal(machine: &mut Machine, log: usize) -> OperationResult<Sealed> {
     let (answer, pending) = pair();
-    assert!(machine.running().verb(log, Operation::Seal { at: None, answer }), "the queue is full");
+    assert!(machine.running().try_submit(log, Operation::Seal { at: None, answer }), "the queue is full");
     wait_for(machine, pending)
 }
 
 /// Whether the manifest lists a log's first segment as sealed.
 fn is_sealed(machine: &Machine, log: usize) -> bool {
-    let disk = files::Disk::look(&machine.world, &machine.config).expect("a manifest");
+    let disk = files::Disk::inspect(&machine.world, &machine.config).expect("a manifest");
     let record = &disk.state().logs[&machine.model.logs[log].id];
     let first = record.segments.get(&Seq::new(0).expect("small"));
     first.is_some_and(|segment| matches!(segment.stage, Stage::Sealed { .. }))
@@ -94,7 +94,7 @@ fn an_open_that_finds_no_descriptor_for_a_log_is_refused_by_name_and_the_next_on
         machine.run(&[append(0, 6, 5_500), Step::Answer]).expect("appends");
         for _ in 0..40 {
             machine.turn().expect("a turn");
-            if files::Disk::look(&machine.world, &machine.config)
+            if files::Disk::inspect(&machine.world, &machine.config)
                 .expect("a manifest")
                 .state()
                 .logs
@@ -300,7 +300,7 @@ fn a_truncation_opens_all_that_it_needs_before_it_changes_anything() {
     machine.run(&[append(0, 4, 300), Step::Answer]).expect("appends");
     inject_errno(&mut machine, OperationKind::Open, "t0-r0-s0/", Errno::MFILE, Times::Forever);
     let (answer, pending) = pair();
-    assert!(machine.running().verb(0, Operation::Truncate { end: Offset(4), answer }), "the queue is full");
+    assert!(machine.running().try_submit(0, Operation::Truncate { end: Offset(4), answer }), "the queue is full");
     let refused = wait_for(&mut machine, pending);
     assert!(matches!(&refused, Err(OperationError::TooManyOpen { .. })), "{refused:?}");
     machine.world.clear_faults();
@@ -325,7 +325,7 @@ fn a_recovered_segment_without_a_footer_reports_its_size() {
 /// The size of the first log's first segment, as its shard reports it.
 fn bytes(machine: &mut Machine) -> u64 {
     let (answer, pending) = pair();
-    assert!(machine.running().verb(0, Operation::Stats { answer }), "the queue is full");
+    assert!(machine.running().try_submit(0, Operation::Stats { answer }), "the queue is full");
     wait_for(machine, pending).expect("a response").segments[0].byte_size
 }
 

@@ -25,7 +25,7 @@ fn filled(seed: u64) -> Machine {
     machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("logs");
     for _ in 0..2 {
         machine
-            .run(&[APPEND, Step::Answer, Step::Verb { log: 0, ask: LogOp::Seal }, Step::Answer, Step::Idle])
+            .run(&[APPEND, Step::Answer, Step::Operation { log: 0, op: LogOp::Seal }, Step::Answer, Step::Idle])
             .expect("a segment");
     }
     let other = Step::Append { log: 1, batches: 2, records: 1, bytes: 300 };
@@ -99,7 +99,7 @@ fn a_snapshots_files_never_change_whatever_happens_to_the_store() {
     let mut machine = filled(2);
     machine.snapshot("monday", &[0, 1]).expect("no promise is broken").expect("it is taken");
     let (before, then) = (files(&machine.world), machine.model.clone());
-    let verb = |ask| Step::Verb { log: 0, ask };
+    let verb = |op| Step::Operation { log: 0, op };
     let changes = [
         APPEND,
         Step::Answer,
@@ -128,13 +128,13 @@ fn a_snapshots_files_never_change_whatever_happens_to_the_store() {
 }
 
 #[test]
-fn a_snapshot_that_fails_anywhere_is_none_and_its_name_is_taken() {
+fn a_snapshot_that_fails_at_any_step_is_invalid_and_its_name_stays_in_use() {
     for verb in [OperationKind::Link, OperationKind::CreateDirectory, OperationKind::Rename, OperationKind::Allocate] {
         let mut machine = filled(3);
         machine
             .run(&[
-                Step::Verb { log: 0, ask: LogOp::Seal },
-                Step::Verb { log: 1, ask: LogOp::Seal },
+                Step::Operation { log: 0, op: LogOp::Seal },
+                Step::Operation { log: 1, op: LogOp::Seal },
                 Step::Answer,
                 Step::Idle,
             ])
@@ -173,7 +173,7 @@ fn a_segment_whose_footer_write_failed_is_reported_and_not_linked_and_its_log_co
 #[test]
 fn a_hard_linked_segment_without_a_footer_is_read_but_not_written() {
     let mut machine = filled(5);
-    let seal = Step::Verb { log: 0, ask: LogOp::Seal };
+    let seal = Step::Operation { log: 0, op: LogOp::Seal };
     // The next successful seal retries this one.
     fail_a_write(&mut machine, "t0-r0-s2", Errno::NOSPC);
     machine.run(&[seal, Step::Answer]).expect("an error response");
@@ -185,7 +185,7 @@ fn a_hard_linked_segment_without_a_footer_is_read_but_not_written() {
     assert!(machine.read_all(0, Offset(0)).expect("a response").is_some(), "it is read all the same");
     machine.world.remove_file("aside/another");
     machine.run(&[Step::LetPass(20_000), Step::Idle]).expect("it is tried again");
-    let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
+    let disk = Disk::inspect(&machine.world, &machine.config).expect("a manifest");
     assert!(
         disk.segments().iter().any(|segment| {
             segment.path == "t0-r0-s2/data.0" && matches!(segment.record.stage, Stage::Sealed { .. })
@@ -197,7 +197,7 @@ fn a_hard_linked_segment_without_a_footer_is_read_but_not_written() {
 fn a_segment_that_the_manifest_knows_to_be_damaged_is_in_every_snapshot() {
     let mut machine = filled(6);
     fail_a_write(&mut machine, "t0-r0-s2", Errno::IO);
-    let seal = Step::Verb { log: 0, ask: LogOp::Seal };
+    let seal = Step::Operation { log: 0, op: LogOp::Seal };
     machine.run(&[seal, Step::Answer, APPEND, Step::Answer, Step::Idle]).expect("the log continues in a new segment");
     machine.close().expect("it closes");
     machine.tolerant = false;
@@ -207,7 +207,7 @@ fn a_segment_that_the_manifest_knows_to_be_damaged_is_in_every_snapshot() {
     for name in ["monday", "tuesday"] {
         assert_eq!(machine.snapshot(name, &[0, 1]), Ok(Ok(Vec::new())), "{name}: nothing is missing");
         let own = restored(&machine.world, name).expect("it is whole");
-        let disk = Disk::look(&own, &machine.config).expect("a manifest");
+        let disk = Disk::inspect(&own, &machine.config).expect("a manifest");
         let stages: Vec<bool> =
             disk.segments().iter().map(|segment| matches!(segment.record.stage, Stage::Fenced { .. })).collect();
         assert_eq!(stages[..4], [false, false, true, false], "{name}");
@@ -231,7 +231,7 @@ fn a_snapshot_reports_how_much_of_a_failed_log_it_holds() {
 
 #[test]
 fn a_snapshot_holds_a_log_up_to_its_first_unreadable_segment() {
-    let seal = Step::Verb { log: 0, ask: LogOp::Seal };
+    let seal = Step::Operation { log: 0, op: LogOp::Seal };
     let (active, between) = (vec![APPEND, Step::Answer], vec![seal, Step::Answer, APPEND, seal, Step::Answer]);
     // An idle active segment, a busy one, and a segment without a footer followed by sealed ones.
     for steps in [Vec::new(), active, between] {
@@ -266,7 +266,7 @@ fn a_mostly_empty_segment_is_shrunk_before_it_is_linked() {
 #[test]
 fn a_store_that_closes_does_not_wait_for_a_snapshot_that_waits_to_shrink_a_segment() {
     let mut machine = filled(10);
-    let seal = |log| Step::Verb { log, ask: LogOp::Seal };
+    let seal = |log| Step::Operation { log, op: LogOp::Seal };
     // Shrinking one log's segment delays the other's.
     let when = FaultTrigger::VerbOnPath(OperationKind::Truncate, "t1-r0-s0".to_owned());
     machine.world.inject(Fault { when, what: FaultEffect::Delay(500), times: Times::Once });
@@ -277,7 +277,7 @@ fn a_store_that_closes_does_not_wait_for_a_snapshot_that_waits_to_shrink_a_segme
     machine.run(&[seal(0), Step::Answer]).expect("sealed");
     let (answer, mut pending) = pair::<OperationResult<Linked>>();
     let snapshot = Name::new("monday").expect("a plain name");
-    assert!(machine.running().verb(0, Operation::Link { snapshot, answer }), "the queue is full");
+    assert!(machine.running().try_submit(0, Operation::Link { snapshot, answer }), "the queue is full");
     machine.turn().expect("a turn");
     assert!(pending.try_take().is_none(), "it waits");
     machine.close().expect("it closes");
@@ -300,7 +300,7 @@ fn no_segment_is_linked_while_it_is_shrunk_even_in_a_failed_log() {
     let mut machine = filled(12);
     let when = FaultTrigger::VerbOnPath(OperationKind::Truncate, "t0-r0-s2".to_owned());
     machine.world.inject(Fault { when, what: FaultEffect::Delay(2_000), times: Times::Once });
-    machine.run(&[Step::Verb { log: 0, ask: LogOp::Seal }, Step::Answer]).expect("sealed");
+    machine.run(&[Step::Operation { log: 0, op: LogOp::Seal }, Step::Answer]).expect("sealed");
     while machine.world.faults_fired() == 0 {
         machine.turn().expect("it is cut");
     }

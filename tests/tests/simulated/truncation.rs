@@ -39,7 +39,7 @@ fn truncation(state: &State, log: &LogId, end: Offset) -> Vec<Edit> {
 /// Updates the model if the truncation reached the manifest.
 fn truncate(machine: &mut Machine, pick: usize, turns: Option<usize>, loss: Option<Loss>) -> Checked<bool> {
     let id = machine.model.logs[0].id.clone();
-    let disk = Disk::look(&machine.world, &machine.config)?;
+    let disk = Disk::inspect(&machine.world, &machine.config)?;
     let before = disk.state().logs[&id].epoch;
     let mut opened = disk.state().logs[&id].segments.values().filter(|segment| segment.opening().is_some());
     let Some((last, opening)) = opened.next_back().and_then(|last| Some((last, last.opening()?))) else {
@@ -57,7 +57,7 @@ fn truncate(machine: &mut Machine, pick: usize, turns: Option<usize>, loss: Opti
         None => machine.world.kill(),
     }
     machine.world.land_strays();
-    let after = Disk::look(&machine.world, &machine.config)?.state().logs[&id].epoch;
+    let after = Disk::inspect(&machine.world, &machine.config)?.state().logs[&id].epoch;
     if after > before {
         let log = &mut machine.model.logs[0];
         log.held.truncate(kept);
@@ -116,7 +116,7 @@ fn a_recovery_that_dies_while_it_clears_what_was_dropped_is_finished_by_the_next
 fn corruption_right_below_a_truncation_is_damage_and_not_a_torn_write() {
     let mut machine = filled(3);
     assert!(truncate(&mut machine, 4, None, None).expect("a truncation"));
-    let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
+    let disk = Disk::inspect(&machine.world, &machine.config).expect("a manifest");
     let segment = &disk.segments()[0];
     let batches = checker::walk(disk.bytes(&segment.path).expect("its file"), segment.record.uid);
     machine.world.rot(&segment.path, batches[3].0.0 + 40, 1);
@@ -173,7 +173,7 @@ fn a_stamp_that_was_dropped_does_not_turn_the_time_back() {
         machine.open()?;
         machine.run(&[Step::OpenLog(0), Step::Answer, Step::Jump(120_000), append, Step::Answer])?;
         machine.run(&[Step::Jump(3_600_000), append, Step::Answer, Step::Jump(-3_720_000)])?;
-        machine.run(&[Step::Verb { log: 0, ask: LogOp::Truncate(At::Back(2)) }, Step::Answer, append, Step::Answer])?;
+        machine.run(&[Step::Operation { log: 0, op: LogOp::Truncate(At::Back(2)) }, Step::Answer, append, Step::Answer])?;
         machine.run(&[Step::Reopen])
     });
     run.unwrap_or_else(|text| panic!("{text}"));
@@ -236,10 +236,10 @@ fn sealed_segments_of_many_logs_are_cut_at_once_with_little_memory() {
     machine.open().expect("an open");
     for log in 0..LOGS {
         let fill = Step::Append { log, batches: 60, records: 2, bytes: 50_000 };
-        let seal = Step::Verb { log, ask: LogOp::Seal };
+        let seal = Step::Operation { log, op: LogOp::Seal };
         machine.run(&[Step::OpenLog(log), Step::Answer, fill, Step::Answer, seal, Step::Answer]).expect("a segment");
     }
-    let cut = |log| Step::Verb { log, ask: LogOp::Truncate(At::PerMille(900)) };
+    let cut = |log| Step::Operation { log, op: LogOp::Truncate(At::PerMille(900)) };
     let all: Vec<Step> = (0..LOGS).map(cut).chain([Step::Answer, Step::Idle]).collect();
     machine.run(&all).expect("all are cut");
     machine.close().expect("a clean end");

@@ -41,12 +41,12 @@ pub fn decode_request(key: u16, body: &[u8]) -> Result<AdminRequest, BadFrame> {
 }
 
 /// Executes a request and returns the body of its response. Blocks.
-pub(super) fn handle(desk: &AdminService, key: u16, body: &[u8], actor: &str) -> Result<Writer, OpsError> {
-    let response = desk.answer(decode_request(key, body).map_err(|error| bad(&error))?, actor)?;
+pub(super) fn handle(service: &AdminService, key: u16, body: &[u8], actor: &str) -> Result<Writer, OpsError> {
+    let response = service.answer(decode_request(key, body).map_err(|error| bad(&error))?, actor)?;
     let mut out = Writer::default();
     match key {
         LIST => list(&mut out, response)?,
-        GET => get(desk, &mut out, response)?,
+        GET => get(service, &mut out, response)?,
         _ => {}
     }
     Ok(out)
@@ -64,9 +64,9 @@ fn list(out: &mut Writer, response: Value) -> Result<(), OpsError> {
     Ok(())
 }
 
-fn get(desk: &AdminService, out: &mut Writer, response: Value) -> Result<(), OpsError> {
+fn get(service: &AdminService, out: &mut Writer, response: Value) -> Result<(), OpsError> {
     let described: TopicPolicy = serde_json::from_value(response).map_err(|error| bad(&error))?;
-    let definitions = &desk.node().policies()?.definitions;
+    let definitions = &service.node().policies()?.definitions;
     let definition =
         described.policy.as_deref().and_then(|name| definitions.get(name)).filter(|_| !described.undefined);
     let resolution = match &described.policy {

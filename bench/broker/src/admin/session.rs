@@ -32,23 +32,23 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 const FRAME_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves admin connections until the future is dropped. Requires a tokio `LocalSet`, such as that of `tokio-uring`.
-pub async fn serve(desk: AdminService, access: Access, endpoint: Listener) {
-    serve_reloading(desk, watch::channel(Arc::new(access)).1, endpoint).await;
+pub async fn serve(service: AdminService, access: Access, endpoint: Listener) {
+    serve_reloading(service, watch::channel(Arc::new(access)).1, endpoint).await;
 }
 
 /// Like [`serve`], with tokens that can be replaced. That ends the open sessions.
-pub async fn serve_reloading(desk: AdminService, access: watch::Receiver<Arc<Access>>, endpoint: Listener) {
+pub async fn serve_reloading(service: AdminService, access: watch::Receiver<Arc<Access>>, endpoint: Listener) {
     let Some(listener) = crate::net::socket::listen(endpoint.listener) else { return };
     let permits = Arc::new(Semaphore::new(SESSIONS_MAX));
     loop {
         let Ok(permit) = permits.clone().acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, peer)) => {
-                let (desk, access, tls) = (desk.clone(), access.clone(), endpoint.tls.clone());
+                let (service, access, tls) = (service.clone(), access.clone(), endpoint.tls.clone());
                 tokio::task::spawn_local(async move {
                     let _permit = permit;
                     let Ok(transport) = Transport::new(stream, tls.as_ref()) else { return };
-                    let end = run_session(&desk, &access, &transport).await;
+                    let end = run_session(&service, &access, &transport).await;
                     tracing::debug!(%peer, ?end, "admin session closed");
                     transport.close().await;
                 });
@@ -62,7 +62,7 @@ pub async fn serve_reloading(desk: AdminService, access: watch::Receiver<Arc<Acc
 }
 
 async fn run_session(
-    desk: &AdminService,
+    service: &AdminService,
     tokens: &watch::Receiver<Arc<Access>>,
     transport: &Transport,
 ) -> Result<(), CloseReason> {
@@ -82,7 +82,7 @@ async fn run_session(
                 holder = Some(found);
                 Writer::default()
             }),
-            key => execute(desk, holder.as_ref(), key, reader.0).await,
+            key => execute(service, holder.as_ref(), key, reader.0).await,
         };
         let should_close = holder.is_none();
         transport.send(encode_response(correlation, result), tokio::time::Instant::now() + FRAME_TIMEOUT).await?;
@@ -124,7 +124,7 @@ fn login(access: &Access, mut body: Reader<'_>) -> Result<Holder, OpsError> {
     }
 }
 
-async fn execute(desk: &AdminService, holder: Option<&Holder>, key: u16, body: &[u8]) -> Result<Writer, OpsError> {
+async fn execute(service: &AdminService, holder: Option<&Holder>, key: u16, body: &[u8]) -> Result<Writer, OpsError> {
     let Some(holder) = holder else {
         return Err(OpsError::new(
             Exit::Refused,
@@ -136,8 +136,8 @@ async fn execute(desk: &AdminService, holder: Option<&Holder>, key: u16, body: &
         let message = format!("too many requests: retry in {} ms", wait.as_millis() + 1);
         return Err(OpsError::new(Exit::Refused, "too_many_requests", message));
     }
-    let (desk, body, actor) = (desk.clone(), body.to_vec(), holder.name.clone());
-    let result = tokio::task::spawn_blocking(move || handle(&desk, key, &body, &actor)).await;
+    let (service, body, actor) = (service.clone(), body.to_vec(), holder.name.clone());
+    let result = tokio::task::spawn_blocking(move || handle(&service, key, &body, &actor)).await;
     result.unwrap_or_else(|_| Err(OpsError::new(Exit::Failed, "broke_down", "internal error; see the broker log")))
 }
 

@@ -1,7 +1,7 @@
 //! Reads a connection's requests and sends the responses in order. An idle connection holds no buffer, large messages
 //! reserve shared memory, and pending requests are limited. A stalled client is disconnected.
 
-use super::greeting::authenticate;
+use super::authentication::authenticate;
 use super::line::Transport;
 use super::sending;
 use super::socket::CloseReason;

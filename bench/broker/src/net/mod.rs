@@ -1,7 +1,7 @@
 //! The Kafka listener and its connections.
 
 mod connection;
-mod greeting;
+mod authentication;
 pub(crate) mod line;
 mod sending;
 mod server;

@@ -39,10 +39,10 @@ fn open_with(budget: Budget, tls: Option<Arc<rustls::ServerConfig>>) -> AdminPor
     let access = Access::parse(&lines, budget).expect("tokens");
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");
-    let desk = AdminService::new(store.clone(), None, Schedule::default());
+    let service = AdminService::new(store.clone(), None, Schedule::default());
     // The thread is detached, and ends with the process.
     std::thread::spawn(move || {
-        LocalRuntime::new().expect("a runtime").block_on(admin::serve(desk, access, Listener { listener, tls }))
+        LocalRuntime::new().expect("a runtime").block_on(admin::serve(service, access, Listener { listener, tls }))
     });
     AdminPort { address, store, administrator, reader, _dir: dir }
 }

@@ -22,7 +22,7 @@ use strandline_testkit::memory::largest_request;
 use strandline_testkit::mutation::mutated;
 
 /// The number of mutated inputs to try.
-const CHANGES: u64 = 2_000;
+const MUTATIONS: u64 = 2_000;
 
 /// The largest allowed allocation. It fits the largest decompressed batch in a buffer that grows by doubling.
 const BYTES_MAX: usize = 130 << 20;
@@ -56,7 +56,7 @@ fn mutations_of_saved_frames_pass_the_fuzz_target() {
     let seed = std::process::id().into();
     eprintln!("seed {seed}");
     let (mut random, inputs) = (Random::new(seed), saved());
-    for change in 0..CHANGES {
+    for change in 0..MUTATIONS {
         let (input, other) = (random.below(inputs.len()), random.below(inputs.len()));
         check_bounded(&mutated(&mut random, &inputs[input].1, &inputs[other].1), &format!("change {change}"));
     }
@@ -67,10 +67,10 @@ fn mutations_of_saved_frames_pass_the_fuzz_target() {
 #[ignore = "writes into the source: run it by name when a request is added"]
 fn seeds_are_written_into_the_corpus() {
     std::fs::create_dir_all(corpus()).expect("the corpus");
-    of_clients();
-    of_groups();
+    save_client_requests();
+    save_group_requests();
     batches();
-    of_administrators();
+    save_admin_requests();
 }
 
 fn save(name: &str, frame: &[u8]) {
@@ -90,7 +90,7 @@ fn save_request<R: Request>(name: &str, version: i16, request: &R) {
     save(name, &frame);
 }
 
-fn of_clients() {
+fn save_client_requests() {
     use crate::{admin, common};
     save_request("versions", 4, &ApiVersionsRequest::default());
     let topics = vec![MetadataRequestTopic::default().with_name(Some(common::name("tide")))];
@@ -115,7 +115,7 @@ fn of_clients() {
     save_request("password", 2, &SaslAuthenticateRequest::default().with_auth_bytes(plain));
 }
 
-fn of_groups() {
+fn save_group_requests() {
     use crate::{common, groups};
     let group = || groups::group("g");
     save_request("coordinator", 4, &FindCoordinatorRequest::default().with_coordinator_keys(vec![common::text("g")]));
@@ -152,7 +152,7 @@ fn batches() {
     }
 }
 
-fn of_administrators() {
+fn save_admin_requests() {
     let frame = |key: u8, write: &dyn Fn(&mut Writer)| {
         let mut writer = Writer(vec![0, key, 0, 0, 0, 9]);
         write(&mut writer);

@@ -1,7 +1,7 @@
 //! Integration tests of the reference broker. `crowd.rs` is a separate binary.
 
 mod admin;
-mod answers;
+mod responses;
 mod certificate;
 mod common;
 mod data_path;
@@ -16,7 +16,7 @@ mod isolation;
 mod kcat;
 mod lifecycle;
 mod listeners;
-mod no_room;
+mod out_of_space;
 mod operating;
 mod options;
 mod producers;

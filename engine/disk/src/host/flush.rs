@@ -1,6 +1,6 @@
 //! The cases in which the usual way to make a write durable is not enough.
 
-use super::look;
+use super::inspect;
 use super::root::LOCK_NAME;
 use crate::capabilities::{Drive, Filesystem, Journal};
 use rustix::fd::BorrowedFd;
@@ -36,7 +36,7 @@ pub(super) fn fsync_skips_flush(kernel: &str, filesystem: &Filesystem, drive: &D
 
 /// Makes existing contents of the root durable: a store that was just copied may be in the page cache only.
 pub(super) fn sync_existing(root: BorrowedFd<'_>) {
-    let is_new = look::list(root).is_ok_and(|entries| entries.iter().all(|entry| entry.name == LOCK_NAME));
+    let is_new = inspect::list(root).is_ok_and(|entries| entries.iter().all(|entry| entry.name == LOCK_NAME));
     // The error may belong to any file of the file system. The store's files report theirs when they are synced.
     if !is_new && let Err(error) = rustix::fs::syncfs(root) {
         tracing::warn!(%error, "cannot sync the store's file system");

@@ -2,7 +2,7 @@
 
 use super::base::Base;
 use super::directory::pregrow;
-use super::{extents, look};
+use super::{extents, inspect};
 use crate::Position;
 use crate::buffer::Pool;
 use crate::capabilities::Capabilities;
@@ -112,13 +112,13 @@ impl<T: OnHost> Disk for T {
     }
 
     fn list(&self, directory: &Directory) -> Result<Vec<Entry>, DiskError> {
-        let list = if self.base().is_root(directory) { look::list } else { look::list_own };
+        let list = if self.base().is_root(directory) { inspect::list } else { inspect::list_own };
         self.with_descriptor(directory.number(), list)
             .map_err(|errno| DiskError::new(OperationKind::List, directory.path().clone(), errno))
     }
 
     fn stat(&self, directory: &Directory, name: &Name) -> Result<Stat, DiskError> {
-        self.with_descriptor(directory.number(), |directory| look::stat(directory, name.as_c_str()))
+        self.with_descriptor(directory.number(), |directory| inspect::stat(directory, name.as_c_str()))
             .map_err(|errno| DiskError::new(OperationKind::Stat, directory.path_of(name.as_str()), errno))
     }
 

@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn ur_02_ur_04_a_refusal_names_who_refuses() {
+    fn ur_02_ur_04_a_refusal_names_its_cause() {
         let modern = Evidence { disabled: Some(0), ..of_release("6.18.5") };
         let policy = |error: SetupError| matches!(error, SetupError::BlockedByPolicy { call: "io_uring_setup", .. });
         for errno in [Errno::PERM, Errno::ACCESS, Errno::NOSYS] {

@@ -5,7 +5,7 @@ use super::loan::Loan;
 use crate::disk::OpenFile;
 use crate::host::beneath::open_beneath;
 use crate::host::flush::DURABLE_WRITE;
-use crate::host::ways;
+use crate::host::file_rules;
 use crate::name::Name;
 use rustix::fd::OwnedFd;
 use rustix::fs::{AtFlags, FallocateFlags, Mode};
@@ -120,12 +120,12 @@ impl Call {
             Call::Truncate { file, length } => done(rustix::fs::ftruncate(&file, length)),
             Call::Open { directory, name, how, direct } => open(&directory, &name, how, direct),
             Call::OpenDirectory { directory, name } => {
-                let opened = open_beneath(&directory, name.as_c_str(), ways::DIRECTORY, Mode::empty())?;
-                ways::check_ownership(&rustix::fs::fstat(&opened)?)?;
+                let opened = open_beneath(&directory, name.as_c_str(), file_rules::DIRECTORY, Mode::empty())?;
+                file_rules::check_ownership(&rustix::fs::fstat(&opened)?)?;
                 Ok(Reply::Directory(opened))
             }
             Call::CreateDirectory { directory, name } => {
-                let mode = Mode::from_raw_mode(ways::DIRECTORY_MODE);
+                let mode = Mode::from_raw_mode(file_rules::DIRECTORY_MODE);
                 done(rustix::fs::mkdirat(&directory, name.as_c_str(), mode))
             }
             Call::Rename { from, from_name, to, to_name } => {
@@ -146,14 +146,14 @@ fn done(result: Result<(), Errno>) -> Result<Reply, Errno> {
 }
 
 fn open(directory: &OwnedFd, name: &Name, how: OpenFile, direct: bool) -> Result<Reply, Errno> {
-    let mode = if how == OpenFile::New { ways::FILE_MODE } else { 0 };
+    let mode = if how == OpenFile::New { file_rules::FILE_MODE } else { 0 };
     let (file, read_only) =
-        match open_beneath(directory, name.as_c_str(), ways::file(how, direct), Mode::from_raw_mode(mode)) {
+        match open_beneath(directory, name.as_c_str(), file_rules::file(how, direct), Mode::from_raw_mode(mode)) {
             Err(Errno::ROFS) if how == OpenFile::Existing => {
-                (open_beneath(directory, name.as_c_str(), ways::file_to_read(direct), Mode::empty())?, true)
+                (open_beneath(directory, name.as_c_str(), file_rules::file_to_read(direct), Mode::empty())?, true)
             }
             opened => (opened?, how == OpenFile::ToRead),
         };
-    let stat = ways::check_file(&file, how)?;
+    let stat = file_rules::check_file(&file, how)?;
     Ok(Reply::File(file, stat.st_size as u64, read_only))
 }

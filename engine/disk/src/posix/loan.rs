@@ -1,7 +1,7 @@
 //! Lends part of a buffer to a worker thread for the duration of one read or write.
 
 use crate::buffer::Buffer;
-use crate::host::ways;
+use crate::host::file_rules;
 use crate::position::Position;
 use rustix::io::Errno;
 use std::ops::Range;
@@ -23,13 +23,13 @@ unsafe impl Send for Loan {}
 impl Loan {
     /// Validates a read and lends its bytes. The caller keeps `buffer` in its slot, untouched, while the loan lives.
     pub(super) fn of(buffer: &mut Buffer, span: &Range<usize>, position: Position) -> Result<Loan, Errno> {
-        let bytes = ways::part(buffer, span, position)?;
+        let bytes = file_rules::part(buffer, span, position)?;
         Ok(Loan { start: NonNull::from(&mut *bytes).cast(), length: bytes.len(), is_writable: true })
     }
 
     /// As [`Loan::of`], for bytes that are only read. Others may read them meanwhile.
     pub(super) fn of_source(buffer: &Buffer, span: &Range<usize>, position: Position) -> Result<Loan, Errno> {
-        let bytes = ways::source(buffer, span, position)?;
+        let bytes = file_rules::source(buffer, span, position)?;
         Ok(Loan { start: NonNull::from(bytes).cast(), length: bytes.len(), is_writable: false })
     }
 

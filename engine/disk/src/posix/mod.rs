@@ -7,9 +7,9 @@
 //!
 //! A forked child has no workers. There a turn fails, and dropping the inherited disk does nothing.
 
-mod answers;
+mod completion_queue;
 mod call;
-mod crew;
+mod thread_pool;
 mod drain;
 mod loan;
 mod posix_disk;

@@ -2,9 +2,9 @@
 //!
 //! No `RefCell` here is borrowed while an operation is finished, since that wakes futures and drops handles.
 
-use super::answers::{Completion, CompletionQueue};
+use super::completion_queue::{Completion, CompletionQueue};
 use super::call::{Call, Reply, SharedFd};
-use super::crew::ThreadPool;
+use super::thread_pool::ThreadPool;
 use super::prepare::{Prepared, prepare};
 use super::sleeps::Sleeps;
 use crate::buffer::Pool;

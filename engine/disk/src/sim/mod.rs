@@ -22,7 +22,7 @@ mod fault;
 mod file;
 mod flight;
 mod inspect;
-mod land;
+mod apply;
 mod lie;
 mod names;
 mod random;

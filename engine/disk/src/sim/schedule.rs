@@ -2,7 +2,7 @@
 
 use super::effect::Effect;
 use super::flight::PendingOp;
-use super::land::Reply;
+use super::apply::Reply;
 use super::trace::digest;
 use super::world::World;
 use crate::disk::Wait;

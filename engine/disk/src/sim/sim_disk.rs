@@ -3,7 +3,7 @@
 use super::SimWorld;
 use super::effect::{Effect, EntryName, Write};
 use super::fault::FaultEffect;
-use super::land::Reply;
+use super::apply::Reply;
 use super::names::Inode;
 use super::random::Random;
 use super::schedule::Completion;

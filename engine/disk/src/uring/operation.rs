@@ -7,7 +7,7 @@ use crate::handle::{Directory, File};
 use crate::host::beneath::BENEATH;
 use crate::host::direct::WRITE_ZEROES;
 use crate::host::flush::DURABLE_WRITE;
-use crate::host::ways::{self, DIRECTORY_MODE, FILE_MODE};
+use crate::host::file_rules::{self, DIRECTORY_MODE, FILE_MODE};
 use crate::name::Name;
 use crate::position::Position;
 use crate::slot::Token;
@@ -69,12 +69,12 @@ fn entry(operation: &mut Operation, token: Token, context: EntryContext<'_>) -> 
     let at = context.descriptors;
     Ok(match operation {
         Operation::Write { file, buffer, span, position, durable } => {
-            let part = transfer(ways::source(buffer, span, *position)?.into(), *position, context.arena);
+            let part = transfer(file_rules::source(buffer, span, *position)?.into(), *position, context.arena);
             let flags = if *durable { DURABLE_WRITE.bits() as i32 } else { 0 };
             on_file(at, file, |fd| part.write(fd, flags))?
         }
         Operation::Read { file, buffer, span, position } => {
-            let part = transfer(ways::part(buffer, span, *position)?.into(), *position, context.arena);
+            let part = transfer(file_rules::part(buffer, span, *position)?.into(), *position, context.arena);
             let flags = if buffer.is_offloaded() { Flags::ASYNC } else { Flags::empty() };
             on_file(at, file, |fd| part.read(fd))?.flags(flags)
         }
@@ -180,13 +180,13 @@ impl Part {
     }
 }
 
-static OPEN_EXISTING: OpenHow = how(ways::file(OpenFile::Existing, false), 0);
-static OPEN_EXISTING_DIRECT: OpenHow = how(ways::file(OpenFile::Existing, true), 0);
-static OPEN_TO_READ: OpenHow = how(ways::file(OpenFile::ToRead, false), 0);
-static OPEN_TO_READ_DIRECT: OpenHow = how(ways::file(OpenFile::ToRead, true), 0);
-static OPEN_NEW: OpenHow = how(ways::file(OpenFile::New, false), FILE_MODE);
-static OPEN_NEW_DIRECT: OpenHow = how(ways::file(OpenFile::New, true), FILE_MODE);
-static OPEN_DIRECTORY: OpenHow = how(ways::DIRECTORY, 0);
+static OPEN_EXISTING: OpenHow = how(file_rules::file(OpenFile::Existing, false), 0);
+static OPEN_EXISTING_DIRECT: OpenHow = how(file_rules::file(OpenFile::Existing, true), 0);
+static OPEN_TO_READ: OpenHow = how(file_rules::file(OpenFile::ToRead, false), 0);
+static OPEN_TO_READ_DIRECT: OpenHow = how(file_rules::file(OpenFile::ToRead, true), 0);
+static OPEN_NEW: OpenHow = how(file_rules::file(OpenFile::New, false), FILE_MODE);
+static OPEN_NEW_DIRECT: OpenHow = how(file_rules::file(OpenFile::New, true), FILE_MODE);
+static OPEN_DIRECTORY: OpenHow = how(file_rules::DIRECTORY, 0);
 
 const fn how(flags: OFlags, mode: u32) -> OpenHow {
     OpenHow::new().flags(flags.bits() as u64).mode(mode as u64).resolve(BENEATH.bits())

@@ -11,7 +11,7 @@ use crate::capabilities::Capabilities;
 use crate::disk::{Access, OpenFile, Operation, Success, Wait};
 use crate::error::DiskError;
 use crate::host::beneath::open_beneath;
-use crate::host::ways::{check_file, check_ownership, file_to_read};
+use crate::host::file_rules::{check_file, check_ownership, file_to_read};
 use crate::host::{Base, Opened, RootLock};
 use crate::host_clock::HostClock;
 use crate::slot::Token;

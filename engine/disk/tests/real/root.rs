@@ -41,7 +41,7 @@ fn ur_05_no_ring_polls_for_completions_so_that_each_opens_files_by_itself() {
 }
 
 #[test]
-fn a_second_opener_is_refused_and_let_in_after_the_first_has_gone() {
+fn a_second_opener_is_rejected_until_the_first_is_dropped() {
     let dir = temp_dir();
     let disk = open_at(dir.path(), &options());
     let wait = Duration::from_millis(120);

@@ -120,7 +120,7 @@ fn a_failed_barrier_drops_what_its_fault_says_and_the_next_one_succeeds() {
 
 #[test]
 fn a_lie_about_syncs_is_a_lie_about_barriers() {
-    let left_under = |lie: Option<Lie>| {
+    let contents_after_crash = |lie: Option<Lie>| {
         let (world, disk, file, other) = two_files(1);
         lie.into_iter().for_each(|lie| world.sabotage(lie));
         write(&disk, &file, b'n', 0, BLOCK, false);
@@ -128,10 +128,10 @@ fn a_lie_about_syncs_is_a_lie_about_barriers() {
         barrier(&disk, &file).expect("flushed");
         (left(&world, "f")[0], left(&world, "g")[0])
     };
-    assert_eq!(left_under(None), (b'n', b'n'));
-    assert_eq!(left_under(Some(Lie::SkipSync)), (b'o', b'o'));
-    assert_eq!(left_under(Some(Lie::SkipBarrier)), (b'o', b'o'));
-    assert_eq!(left_under(Some(Lie::SkipSyncOf("g".into()))), (b'n', b'o'));
-    assert_eq!(left_under(Some(Lie::SkipSyncOf("f".into()))), (b'o', b'o'));
-    assert_eq!(left_under(Some(Lie::SkipDirectorySync)), (b'n', b'n'));
+    assert_eq!(contents_after_crash(None), (b'n', b'n'));
+    assert_eq!(contents_after_crash(Some(Lie::SkipSync)), (b'o', b'o'));
+    assert_eq!(contents_after_crash(Some(Lie::SkipBarrier)), (b'o', b'o'));
+    assert_eq!(contents_after_crash(Some(Lie::SkipSyncOf("g".into()))), (b'n', b'o'));
+    assert_eq!(contents_after_crash(Some(Lie::SkipSyncOf("f".into()))), (b'o', b'o'));
+    assert_eq!(contents_after_crash(Some(Lie::SkipDirectorySync)), (b'n', b'n'));
 }

@@ -7,7 +7,7 @@ mod damage;
 mod durability;
 mod faults;
 mod full;
-mod lies;
+mod sabotage;
 mod model;
 mod names;
 mod schedule;

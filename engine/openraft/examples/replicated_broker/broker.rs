@@ -142,7 +142,7 @@ impl Broker {
         }
     }
 
-    /// A partition without a role would take writes that nobody copies.
+    /// A partition without a role would take writes that are never replicated.
     async fn log(&self, (topic, partition): &PartitionId) -> Result<Log> {
         Ok(Some(self.store.existing_log_async(topic, *partition).await?)
             .filter(|log| log.role().is_some())

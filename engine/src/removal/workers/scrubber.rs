@@ -4,7 +4,7 @@ use super::exchange::StoreServices;
 use crate::error::OperationError;
 use crate::pending::Answer;
 use crate::scheduler::Class;
-use crate::segment::scrub::{Found, Target};
+use crate::segment::scrub::{ScrubResult, Target};
 use crate::segment::stream::IoSize;
 use std::fmt;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use strandline_disk::{Disk, DiskError};
 
-pub type ScrubAnswer = Result<Found, OperationError>;
+pub type ScrubAnswer = Result<ScrubResult, OperationError>;
 
 /// A request to verify a segment.
 pub struct ScrubRequest {
@@ -70,7 +70,7 @@ impl ScrubTotals {
     }
 
     /// Counts a completed scrub of a segment that has not changed meanwhile.
-    pub fn note(&self, found: &Found) {
+    pub fn note(&self, found: &ScrubResult) {
         self.segments.fetch_add(1, Ordering::Relaxed);
         self.damaged.fetch_add(u64::from(!found.damage.is_empty()), Ordering::Relaxed);
         self.indexes.fetch_add(u64::from(found.index.is_some()), Ordering::Relaxed);
@@ -89,7 +89,7 @@ pub(super) async fn run<D: Disk>(disk: D, exchange: Arc<StoreServices>) {
 }
 
 /// `None` if the store closed meanwhile.
-async fn scrub<D: Disk>(disk: &D, exchange: &StoreServices, target: Target) -> Result<Option<Found>, DiskError> {
+async fn scrub<D: Disk>(disk: &D, exchange: &StoreServices, target: Target) -> Result<Option<ScrubResult>, DiskError> {
     let (mut left, is_closed) = (target.size, || exchange.scrubs.is_closed());
     let (mut permit, mut counted) = (None, 0);
     let found = crate::segment::scrub::scrub(disk, target, async |bytes| {

@@ -47,7 +47,7 @@ impl Successor {
             if !exchange.pending.has(&old.id, old.uid) {
                 let created = Successor::create(disk, edits, exchange, old).await;
                 if !matches!(&created, Err(OperationError::Disk(error)) if error.is_absent()) {
-                    // The directory must be durable before the manifest lists the file, whoever created it.
+                    // The directory must be durable before the manifest lists the file, even if it already existed.
                     transfer::sync_directory(disk, &disk.root()).await?;
                     return created;
                 }

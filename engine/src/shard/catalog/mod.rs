@@ -107,13 +107,13 @@ impl<D: Disk> Catalog<D> {
                 drop(admitted);
                 self.delete_stray(cx, name, answer);
             }
-            Command::Orphan { asked, admitted } => {
+            Command::Orphan { request, admitted } => {
                 drop(admitted);
-                self.handle_orphans(cx, asked);
+                self.handle_orphans(cx, request);
             }
-            Command::Snapshot { asked, admitted } => {
+            Command::Snapshot { request, admitted } => {
                 drop(admitted);
-                self.handle_snapshot(cx, asked);
+                self.handle_snapshot(cx, request);
             }
             Command::ScrubCursor { cursor, answer, admitted } => {
                 self.save(cx, Progress::Scrub(cursor), answer, admitted)

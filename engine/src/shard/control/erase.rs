@@ -83,7 +83,7 @@ async fn request<D, T>(
     let (answer, response) = pair();
     env.queue.push(Command::Operation {
         log,
-        admitted: env.queue.room(Class::Maintenance)?,
+        admitted: env.queue.try_admit(Class::Maintenance)?,
         operation: operation(answer),
     });
     response.await

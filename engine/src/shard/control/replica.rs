@@ -28,7 +28,7 @@ impl Control {
         }
 
         if epoch > current {
-            let admitted = queue.room(Class::Control).map_err(|error| match error {
+            let admitted = queue.try_admit(Class::Control).map_err(|error| match error {
                 OperationError::Overloaded { outstanding, limit } => AppendError::Overloaded { outstanding, limit },
                 _ => AppendError::Closed,
             })?;

@@ -174,7 +174,7 @@ impl FileCache {
                 } else {
                     log.drop_active_file()
                 }
-                cx.queue.counters.heads_let_go.fetch_add(1, Ordering::Relaxed);
+                cx.queue.counters.idle_logs_closed.fetch_add(1, Ordering::Relaxed);
                 freed += 1;
             }
         }

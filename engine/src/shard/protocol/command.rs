@@ -150,7 +150,7 @@ pub enum Command {
         admitted: Admitted,
     },
     Orphan {
-        asked: OrphanRequest,
+        request: OrphanRequest,
         admitted: Admitted,
     },
     Policy(PolicyRequest),
@@ -172,7 +172,7 @@ pub enum Command {
         admitted: Admitted,
     },
     Snapshot {
-        asked: SnapshotRequest,
+        request: SnapshotRequest,
         admitted: Admitted,
     },
     Note(AuditRequest),

@@ -36,7 +36,7 @@ pub struct ShardCounters {
     pub reads: AtomicU64,
     pub lost: AtomicU64,
     pub descriptors: AtomicU64,
-    pub heads_let_go: AtomicU64,
+    pub idle_logs_closed: AtomicU64,
     pub descriptors_refused: AtomicU64,
     pub(crate) writes: crate::route::WriteCounters,
 }
@@ -359,7 +359,7 @@ impl Queue {
     ///
     /// # Errors
     /// [`OperationError::Closed`], [`OperationError::Overloaded`].
-    pub fn room(self: &Arc<Queue>, class: Class) -> Result<Admitted, OperationError> {
+    pub fn try_admit(self: &Arc<Queue>, class: Class) -> Result<Admitted, OperationError> {
         self.admit(class).map_err(|refused| match refused {
             Refused::Closed => OperationError::Closed,
             Refused::Overloaded(outstanding) => OperationError::Overloaded { outstanding, limit: self.limit },
@@ -373,7 +373,7 @@ impl Queue {
         command: impl FnOnce(Answer<Result<T, OperationError>>, Admitted) -> Command,
     ) -> Pending<Result<T, OperationError>> {
         let (answer, pending) = pair();
-        match self.room(class) {
+        match self.try_admit(class) {
             Ok(admitted) => self.push(command(answer, admitted)),
             Err(refused) => answer.give(Err(refused)),
         }

@@ -23,7 +23,7 @@ pub(super) struct Audit {
 
 impl Audit {
     pub(super) fn run(&self, root: &Path, as_json: bool) -> Result<Exit, OpsError> {
-        crate::reach::check_store(root)?;
+        crate::store_handle::check_store(root)?;
         let mut routine = Vec::new();
         let (mut records, mut exit) = (Vec::new(), Exit::Well);
         for name in FILES.iter().chain(&ROUTINE_FILES) {

@@ -1,7 +1,7 @@
 //! `backup`: takes a snapshot, copies it to a new directory, verifies the copy and deletes the snapshot.
 
 use super::key_usage;
-use super::look::{ScanReport, verify_segments};
+use super::verify_segments::{ScanReport, verify_segments};
 use super::scope::{self, DriveRoot};
 use crate::ask::AdminRequest;
 use crate::backups::{Copier, Destination, Source, part_name, remove, snapshots};
@@ -9,7 +9,7 @@ use crate::cli::Cli;
 use crate::desk::{OnDrive, Operation};
 use crate::error::{Exit, OpsError};
 use crate::print::print;
-use crate::reach::{StoreHandle, at_present_drive, check_store};
+use crate::store_handle::{StoreHandle, at_present_drive, check_store};
 use crate::restoring::sync;
 use crate::text::{bytes, count, read_bytes};
 use crate::wire::{DamageKind, RequiredSegments, SnapshotTaken, WithRemote};

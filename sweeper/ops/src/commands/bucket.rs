@@ -4,7 +4,7 @@ use super::restore::bucket_of;
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
-use crate::reach::StoreHandle;
+use crate::store_handle::StoreHandle;
 use crate::text::{count, escaped};
 use crate::topic_text::show;
 use crate::wire::Done;

@@ -21,7 +21,7 @@ pub(super) struct Confirm {
 
 impl Confirm {
     pub(super) fn run(&self, root: &Path, as_json: bool) -> Result<Exit, OpsError> {
-        crate::reach::check_store(root)?;
+        crate::store_handle::check_store(root)?;
         let refused = |code, message: &str| OpsError::new(Exit::Refused, code, message);
         let client = Client::find(root).ok_or_else(|| {
             refused("not_running", "only a running sweeper holds orphans: start the broker or `strandline serve`")

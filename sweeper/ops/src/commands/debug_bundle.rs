@@ -4,7 +4,7 @@ use crate::ask::AdminRequest;
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
-use crate::reach::{StoreHandle, check_store, offline_settings};
+use crate::store_handle::{StoreHandle, check_store, offline_settings};
 use crate::wire::Done;
 use clap::Args;
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ fn section(result: Result<Value, OpsError>) -> Value {
 fn collect(cli: &Cli) -> Value {
     let listing = || {
         let view = View::open(cli.root()?)?;
-        Ok(json!(crate::seen::topics(&view, &view.read()?)?))
+        Ok(json!(crate::offline_inventory::topics(&view, &view.read()?)?))
     };
     let handle = StoreHandle::open(cli);
     let request = |request| handle.as_ref().map_err(OpsError::clone)?.request(request);

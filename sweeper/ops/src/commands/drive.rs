@@ -4,7 +4,7 @@ use crate::cli::Cli;
 use crate::desk::{DriveChange, Operation};
 use crate::error::{Exit, OpsError};
 use crate::print::{print, print_json, print_text, titled};
-use crate::reach::StoreHandle;
+use crate::store_handle::StoreHandle;
 use crate::text::{bytes, escaped};
 use crate::wire::Done;
 use strandline_sweeper::node::DriveInfo;

@@ -67,7 +67,7 @@ impl Output {
 
 impl Dump {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
-        let view = crate::seen::view_of_records(cli)?;
+        let view = crate::offline_inventory::view_of_records(cli)?;
         let mut output = Output { as_json: cli.json, left: self.limit.unwrap_or(u64::MAX), exit: Exit::Well };
         if self.follow {
             super::follow::run(self, cli.root()?, &view, &mut output)?;
@@ -90,8 +90,8 @@ impl Dump {
         for segment in segments.iter().filter(|segment| segment.end.is_none_or(|end| end.0 > from)) {
             let (mut printed, mut reached, mut reported) = (Ok(()), segment.base, 0);
             let name = directory_name(&segment.id).to_string();
-            let read = view.batches(segment, Offset(from), |stretch| {
-                printed = match stretch {
+            let read = view.batches(segment, Offset(from), |item| {
+                printed = match item {
                     SegmentItem::Batch(batch) => {
                         reached = batch.end();
                         output.batch(self.forms.batch(&name, &batch, from))

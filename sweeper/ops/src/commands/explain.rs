@@ -5,7 +5,7 @@ use crate::cli::Cli;
 use crate::desk::segment;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
-use crate::reach::StoreHandle;
+use crate::store_handle::StoreHandle;
 use crate::topic_text::show;
 use crate::wire::{Explained, Topics};
 use clap::Args;

@@ -4,7 +4,7 @@ use super::dump::{Dump, Output};
 use crate::client::Client;
 use crate::desk::{Operation, ReadRecords, RecordsRead, no_such_topic};
 use crate::error::OpsError;
-use crate::reach::StoreHandle;
+use crate::store_handle::StoreHandle;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -72,8 +72,8 @@ fn logs(dump: &Dump, view: &View) -> Result<Vec<ListedLog>, OpsError> {
 fn end(view: &View, log: &ListedLog) -> Result<u64, OpsError> {
     let Some(last) = log.segments.last() else { return Ok(log.start.0) };
     let mut end = last.end.unwrap_or(last.base);
-    view.batches(last, end, |stretch| {
-        if let SegmentItem::Batch(batch) = stretch {
+    view.batches(last, end, |item| {
+        if let SegmentItem::Batch(batch) = item {
             end = batch.end();
         }
         ControlFlow::Continue(())

@@ -6,7 +6,7 @@ use crate::client::Client;
 use crate::desk::{ConsumerLag, Group, OffsetsReset, Operation, Reset, no_such_group};
 use crate::error::{Exit, OpsError};
 use crate::print::{print_json, print_text, titled};
-use crate::reach::{StoreHandle, check_store};
+use crate::store_handle::{StoreHandle, check_store};
 use crate::topic_text::{read_bytes, show_bytes};
 use clap::Subcommand;
 use serde::Serialize;

@@ -4,7 +4,7 @@ use crate::cli::Cli;
 use crate::desk::Operation;
 use crate::error::{BAD_KEY, Exit, OpsError};
 use crate::print::print;
-use crate::reach::StoreHandle;
+use crate::store_handle::StoreHandle;
 use crate::wire::Done;
 use clap::Subcommand;
 use std::path::PathBuf;

@@ -3,7 +3,7 @@
 
 use crate::cli::Cli;
 use crate::print::titled;
-use crate::seen::has_keys;
+use crate::offline_inventory::has_keys;
 use crate::text::bytes;
 use crate::topic_text::show;
 use serde::Serialize;
@@ -94,7 +94,7 @@ fn measure_logs(view: &View, logs: &[ListedLog], keys: &[ListedKey]) -> Vec<KeyU
 
 /// Calls `each` with the class and size of every batch from offset `from` on, until it returns false.
 fn for_each_batch(view: &View, segment: &ListedSegment, from: Offset, mut each: impl FnMut(Class, u64) -> bool) {
-    let _unknown = view.batches(segment, from, |stretch| match stretch {
+    let _unknown = view.batches(segment, from, |item| match item {
         SegmentItem::Batch(batch)
             if !each(batch.key().map_or(Class::Plaintext, Class::Key), batch.header().total_length() as u64) =>
         {

@@ -6,7 +6,7 @@ use crate::client::Client;
 use crate::desk::no_such_topic;
 use crate::error::{Exit, OpsError};
 use crate::print::{print, table};
-use crate::seen;
+use crate::offline_inventory;
 use crate::text::{bytes, count, instant};
 use crate::wire::{Segment, Tiers, Topic, Topics, WithRemote};
 use clap::Args;
@@ -25,20 +25,20 @@ impl Ls {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
         let root = cli.root()?;
         let mut listing = None;
-        let node = super::scope::layout(cli).map(|_| crate::reach::StoreHandle::open_any_drive(cli)).transpose()?;
+        let node = super::scope::layout(cli).map(|_| crate::store_handle::StoreHandle::open_any_drive(cli)).transpose()?;
         let mut all: Topics = match Client::find(root) {
             // Only the server knows which logs have failed.
-            Some(client) => crate::reach::StoreHandle::Socket(client).request(AdminRequest::Topics {})?,
+            Some(client) => crate::store_handle::StoreHandle::Socket(client).request(AdminRequest::Topics {})?,
             None if let Some(handle) = &node => handle.request(AdminRequest::Topics {})?,
             None => {
                 let view = View::open(root)?;
-                seen::topics(&view, listing.insert(view.read()?))?
+                offline_inventory::topics(&view, listing.insert(view.read()?))?
             }
         };
         let topic = self.topic.as_deref().map(crate::desk::canonical);
         let tiers = match node {
             Some(handle) => handle.perform(crate::desk::Operation::Tiers { topic: Some(topic.unwrap_or_default()) })?,
-            None => seen::tiers(cli, listing.as_ref(), topic.as_deref())?,
+            None => offline_inventory::tiers(cli, listing.as_ref(), topic.as_deref())?,
         };
         let remote = tiers.as_ref();
         let Some(name) = &self.topic else {

@@ -7,7 +7,7 @@ use crate::client::Client;
 use crate::desk;
 use crate::error::{Exit, OpsError};
 use crate::print::{print, print_json, print_text};
-use crate::reach::{StoreHandle, offline_settings};
+use crate::store_handle::{StoreHandle, offline_settings};
 use crate::text::{read_bytes, read_duration};
 use crate::wire::{Done, Policies, PolicyPreview, TopicPolicy, field_text};
 use clap::{Args, Subcommand};

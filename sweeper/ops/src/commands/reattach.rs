@@ -3,7 +3,7 @@
 use crate::error::{Exit, OpsError};
 use crate::print::{print_json, print_text};
 use crate::text::{count, escaped};
-use crate::{reach, restoring};
+use crate::{store_handle, restoring};
 use clap::Args;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::Serialize;
@@ -76,7 +76,7 @@ impl ReattachReport {
 /// Takes the store lock, unless the file that holds it is lost too.
 fn lock(root: &Path) -> Result<Option<Arc<RootLock>>, OpsError> {
     let lock = root.join(ID_FILE).exists().then(|| RootLock::acquire(root, Duration::ZERO)).transpose();
-    lock.map_err(|error| reach::open_error(root, OpenError::Setup(error.into()), ": stop it first"))
+    lock.map_err(|error| store_handle::open_error(root, OpenError::Setup(error.into()), ": stop it first"))
 }
 
 /// Moves the format marker last, so that a root that lost it does not open until everything else is durable.

@@ -1,7 +1,7 @@
 //! `repair`: rebuilds corrupt segments and keeps the original files in `aside/`.
 
 use super::key_usage;
-use super::look::{ScanReport, verify_segments};
+use super::verify_segments::{ScanReport, verify_segments};
 use super::repair_from::{self, Copies};
 use crate::ask::AdminRequest;
 use crate::cli::Cli;
@@ -9,7 +9,7 @@ use crate::desk::Operation;
 use crate::error::{Exit, OpsError};
 use crate::metadata::is_about_journal;
 use crate::print::print;
-use crate::reach::StoreHandle;
+use crate::store_handle::StoreHandle;
 use crate::text::count;
 use crate::wire::{Damage, DamageKind, Refusal, Repaired};
 use clap::Args;

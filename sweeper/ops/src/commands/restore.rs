@@ -1,12 +1,12 @@
 //! `restore`: creates a store from a snapshot or a bucket.
 
 use super::expiring::Expiring;
-use super::look::{ScanReport, verify_segments};
+use super::verify_segments::{ScanReport, verify_segments};
 use super::restore_node::NodeSource;
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
-use crate::reach::{StoreHandle, sized_for, with_last_run};
+use crate::store_handle::{StoreHandle, sized_for, with_last_run};
 use crate::restoring::{Restored, restore};
 use crate::settings::{BAD_REMOTE, Settings};
 use crate::wire::{Damage, DamageKind, RequiredSegments, WithRemote};
@@ -222,8 +222,8 @@ fn check_trailing_markers(root: &Path, damage: &mut Vec<Damage>) -> Result<(), O
         if segment.location == Location::Remote || damage.iter().any(|known| known.segment == name) {
             continue;
         }
-        view.batches(segment, Offset(end), |stretch| {
-            if let SegmentItem::Damage(from, to) = stretch {
+        view.batches(segment, Offset(end), |item| {
+            if let SegmentItem::Damage(from, to) = item {
                 damage.push(Damage {
                     segment: name.clone(),
                     kind: DamageKind::Stretch,

@@ -6,7 +6,7 @@ use crate::cli::Cli;
 use crate::desk::{OnDrive, actor};
 use crate::error::{Exit, OpsError};
 use crate::print::{print, print_json, print_text};
-use crate::reach::{StoreHandle, at_present_drive, sized_for};
+use crate::store_handle::{StoreHandle, at_present_drive, sized_for};
 use crate::restoring::{is_unused, make_root, restore, sync};
 use crate::settings::Settings;
 use crate::text::{count, escaped};

@@ -92,7 +92,7 @@ pub(super) fn dispatch(cli: &Cli, run: fn(&Cli) -> Result<Exit, OpsError>) -> Re
 
 /// Runs a command with `--all-drives`. Its JSON has the same form for any number of drives.
 pub(super) fn on_all(cli: &Cli, run: impl Fn(&Cli) -> Result<Exit, OpsError>) -> Result<Exit, OpsError> {
-    let cli = &crate::reach::at_present_drive(cli);
+    let cli = &crate::store_handle::at_present_drive(cli);
     let only = DriveRoot { number: 0, path: cli.root()?.to_owned(), is_present: true };
     on_each(cli, &drives(cli)?.unwrap_or(vec![only]), run)
 }

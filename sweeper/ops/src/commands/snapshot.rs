@@ -6,7 +6,7 @@ use crate::cli::Cli;
 use crate::desk::{OnDrive, Operation};
 use crate::error::{Exit, OpsError, exit_of};
 use crate::print::{print, print_json, print_text, titled};
-use crate::reach::{StoreHandle, check_store};
+use crate::store_handle::{StoreHandle, check_store};
 use crate::text::{bytes, escaped, escaped_lines, instant};
 use crate::wire::{RequiredSegments, SnapshotTaken, WithRemote};
 use clap::Subcommand;

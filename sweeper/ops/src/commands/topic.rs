@@ -6,7 +6,7 @@ use crate::cli::Cli;
 use crate::desk::{self, Operation};
 use crate::error::{Exit, OpsError};
 use crate::print::print;
-use crate::reach::StoreHandle;
+use crate::store_handle::StoreHandle;
 use crate::text::{any_count, bytes, count};
 use crate::topic_text::show;
 use crate::wire::{Done, Topics};
@@ -100,7 +100,7 @@ fn describe_loss(cli: &Cli, name: &str) -> Result<String, OpsError> {
     let topic = topics.iter().find(|topic| topic.topic == shown).ok_or_else(|| desk::no_such_topic(name))?;
     let (partitions, size) = (count(topic.ranges.len() as u64, "partition"), bytes(topic.logical_bytes()));
     let key =
-        if crate::seen::has_keys(cli.root()?) { " Its key is destroyed, in the store's snapshots too." } else { "" };
+        if crate::offline_inventory::has_keys(cli.root()?) { " Its key is destroyed, in the store's snapshots too." } else { "" };
     let more = if topic.ranges.iter().any(|range| range.failed.is_some()) {
         ", and whatever its failed or offline partitions hold"
     } else {

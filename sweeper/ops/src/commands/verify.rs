@@ -1,6 +1,6 @@
 //! `verify`: checks segments, journals and the manifest for corruption.
 
-use super::look::{ScanReport, verify_segments};
+use super::verify_segments::{ScanReport, verify_segments};
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::print;

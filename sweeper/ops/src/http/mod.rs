@@ -30,7 +30,7 @@ mod budget;
 mod fresh;
 mod guard;
 pub mod listen;
-mod office;
+mod api;
 mod parts;
 mod refusal;
 mod routes;
@@ -42,9 +42,9 @@ pub use access::{Access, AccessError, Holder, Token};
 pub use budget::Budget;
 pub(crate) use fresh::ResponseCache;
 pub use guard::Caller;
-pub use office::HttpApi;
+pub use api::HttpApi;
 /// The former name of [`HttpApi`].
-pub use office::HttpApi as Office;
+pub use api::HttpApi as Office;
 pub(crate) use refusal::typed;
 #[doc(hidden)]
 pub use scrape::Scrape;

@@ -284,8 +284,8 @@ fn rotation_and_deletion_reach_snapshots_and_two_restores_share_no_nonce() {
         drop(engine);
         let (view, mut trailers) = (View::open(&root).expect("a view"), Vec::new());
         let logs = view.read().expect("a manifest").logs;
-        let collect = |stretch| {
-            let SegmentItem::Batch(batch) = stretch else { panic!("damage") };
+        let collect = |item| {
+            let SegmentItem::Batch(batch) = item else { panic!("damage") };
             trailers.extend(strandline::format::key::Trailer::split(batch.payload()).map(|(_, trailer)| trailer));
             std::ops::ControlFlow::Continue(())
         };

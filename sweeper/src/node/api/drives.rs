@@ -222,7 +222,7 @@ impl Node {
                 (series::DRIVE_APPENDED, drive.appended_bytes),
                 (series::DRIVE_RECOVERIES, drive.recoveries),
             ] {
-                series.is(value, &[&drive.number.to_string()]);
+                series.set(value, &[&drive.number.to_string()]);
             }
         }
     }

@@ -21,7 +21,7 @@ impl Node {
         self.controller.problems(Drive::failures)
     }
 
-    /// Everything that an operator must act on, the most urgent first. Each stays listed until it is cured.
+    /// Everything that an operator must act on, the most urgent first. Each stays listed until it is resolved.
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
         self.merge_problems(|_| None)

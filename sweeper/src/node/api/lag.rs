@@ -128,9 +128,9 @@ impl Node {
     #[doc(hidden)]
     pub fn publish_metrics(&self) {
         self.count_all_expired();
-        series::EXPIRED_UNREAD.is(lock(&self.common.expired).total, &[]);
-        series::GROUPS.is(self.groups().len() as u64, &[]);
-        series::GROUPS_MAX.is(self.groups_max() as u64, &[]);
+        series::EXPIRED_UNREAD.set(lock(&self.common.expired).total, &[]);
+        series::GROUPS.set(self.groups().len() as u64, &[]);
+        series::GROUPS_MAX.set(self.groups_max() as u64, &[]);
     }
 
     pub(super) fn consumer_warnings(&self) -> Vec<String> {

@@ -18,11 +18,11 @@ const EDITS_PER_COMMIT: usize = 16;
 
 pub(super) struct Task {
     pub layout: Arc<Layout>,
-    /// If not, the drive is only listed.
+    /// If false, the drive's logs are only listed.
     pub is_confirmed: bool,
     pub is_reopened: bool,
     pub workers: Option<Sweeping>,
-    /// The policies in which it may be behind. `None` stands for all.
+    /// The policies that may be out of date on the drive. `None` means all.
     pub behind: Option<BTreeSet<Key>>,
     /// Its logs when they were last listed.
     pub logs: Arc<Catalog>,
@@ -30,9 +30,9 @@ pub(super) struct Task {
     pub wanted: Vec<(LogId, LogOptions)>,
 }
 
-/// A store just after a task.
+/// A store's change counters and policies just after a task.
 #[derive(Debug)]
-pub(super) struct Followed {
+pub(super) struct StoreVersions {
     pub opens: u64,
     pub log_changes: u64,
     pub policies: Arc<Policies>,
@@ -41,7 +41,7 @@ pub(super) struct Followed {
 pub(super) struct Outcome {
     pub logs: Arc<Catalog>,
     pub changed: BTreeSet<Topic>,
-    pub followed: Followed,
+    pub followed: StoreVersions,
     /// After a reopening: its term in the bucket, and the device of its file system.
     pub opened: Option<(u16, Option<u64>)>,
     /// The steps that are complete.
@@ -72,7 +72,7 @@ impl Task {
         let logs = drive.catalog()?;
         let changed = self.logs.changes_to(&logs, drive.changed_since(&self.logs));
         let stored = self.is_confirmed.then(|| self.store_policies(drive, &logs, &changed));
-        let followed = Followed { opens, log_changes, policies: store.policies().stored() };
+        let followed = StoreVersions { opens, log_changes, policies: store.policies().stored() };
         let tidied = self.is_confirmed.then(|| self.delete_unused_duplicates(drive, &logs, &changed));
         drop(exclusive);
         // Even after an error, since a step may be waiting for the space that passes free.

@@ -1,6 +1,6 @@
 //! Commits the layout, and has the drives follow it.
 
-use super::follow::{Followed, Outcome, Task};
+use super::follow::{StoreVersions, Outcome, Task};
 use super::{Controller, discovery, files, no_majority};
 use crate::layout::policies::{self, Key};
 use crate::layout::{self, Change, Layout, Name};
@@ -35,7 +35,7 @@ pub(super) struct Progress {
     pub tail: Option<files::Tail>,
     /// Whether its copy was compared with the layout. Until then it may be the later one.
     pub is_read: bool,
-    pub followed: Option<Followed>,
+    pub followed: Option<StoreVersions>,
     /// The policies in which it may be behind. `None` stands for all.
     pub behind: Option<BTreeSet<Key>>,
     /// The topics in which it may have logs to adopt.
@@ -278,7 +278,7 @@ impl Session<'_> {
     }
 
     /// What a drive has followed, unless it was reopened since.
-    pub(super) fn followed(&self, drive: &Drive) -> Option<&Followed> {
+    pub(super) fn followed(&self, drive: &Drive) -> Option<&StoreVersions> {
         self.state.drives.get(&drive.number)?.followed.as_ref().filter(|followed| followed.opens == drive.opens().0)
     }
 

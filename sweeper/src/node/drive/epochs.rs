@@ -10,11 +10,11 @@ use strandline::{Log, LogInfo};
 
 /// An epoch is the seconds since 2020, because a restored log has forgotten the epochs that clients have seen.
 const ORIGIN_MS: u64 = 1_577_836_800_000;
-/// A lower one is the application's.
+/// Lower epochs belong to the application.
 const OWN_EPOCH_MIN: u64 = 1 << 27;
 
 impl Drive {
-    /// Does that for every log that was ever rewound. Another epoch without a loss does no harm.
+    /// Begins an epoch in every log that was ever rewound. An extra epoch is harmless if nothing was lost.
     pub(in crate::node) fn begin_epochs(&self) -> Result<()> {
         if !self.rolls_like_kafka() {
             return Ok(());

@@ -165,11 +165,11 @@ impl Drive {
         format!("Consumers of {} are stuck at offset {offset}: {error}. {advice}.", name(&segment.log))
     }
 
-    /// Repeats the failed reads that are listed, and forgets those that are cured.
+    /// Repeats the failed reads that are listed, and forgets those that are resolved.
     pub(super) fn probe_reads(&self) {
         let mut probes = lock(&self.state.probes.0);
         let deadline = Instant::now() + PROBE_WAIT;
-        let is_uncured = |(segment, (offset, _)): &(SegmentId, (Offset, ReadError))| {
+        let is_unresolved = |(segment, (offset, _)): &(SegmentId, (Offset, ReadError))| {
             let found = self.store.find_for_reading(&segment.log.topic, segment.log.range);
             let Ok(log) = strandline::pending::block_on(found) else { return true };
             if let Some(log) = log {
@@ -185,7 +185,7 @@ impl Drive {
             self.store.forget_failed_read(segment);
             false
         };
-        self.store.failed_reads().into_iter().filter(is_uncured).take(NAMES_MAX).for_each(drop);
+        self.store.failed_reads().into_iter().filter(is_unresolved).take(NAMES_MAX).for_each(drop);
     }
 }
 

@@ -70,7 +70,7 @@ impl Work {
     fn tick(&mut self, drive: &Drive, tick: u64) {
         if tick.is_multiple_of(RETRY_TICKS) {
             drive.probe_reads();
-            drive.forget_cured_damage();
+            drive.forget_resolved_damage();
             drive.check_host();
             if lock(&drive.state.lifecycle.error).is_some()
                 || drive.has_void_offsets()

@@ -27,7 +27,7 @@ pub(super) struct Files {
     /// The topics whose keys are only in memory.
     pub keyless: Mutex<Vec<Topic>>,
     /// The findings of recovery whose segments were repaired or deleted since.
-    cured: Mutex<BTreeSet<String>>,
+    resolved: Mutex<BTreeSet<String>>,
 }
 
 fn is_absent(file: &Path) -> bool {
@@ -35,7 +35,7 @@ fn is_absent(file: &Path) -> bool {
 }
 
 impl Drive {
-    /// Reads from each segment whose file is suspect, so that it is listed with the failed reads until it is cured.
+    /// Reads from each segment whose file is suspect, so that it is listed with the failed reads until it is resolved.
     pub(in crate::node) fn check_files(&self, logs: &[&LogInfo]) {
         let unlinked = lock(&self.state.files.unlinked).clone();
         for (id, _) in unlinked.iter().filter(|(id, file)| !self.has_lost(id, file)) {
@@ -47,7 +47,7 @@ impl Drive {
         self.check_keys(logs);
         let keyless = self.store.topics_without_key_file();
         *lock(&self.state.files.keyless) = keyless;
-        self.forget_cured_damage();
+        self.forget_resolved_damage();
         let deadline = Instant::now() + CHECK_TIME;
         let mut next = lock(&self.state.files.next);
         for _ in logs.iter().take_while(|_| Instant::now() < deadline) {
@@ -78,11 +78,11 @@ impl Drive {
 
     /// The damage that recovery has found, and that is still there.
     pub(super) fn damage(&self) -> Vec<&String> {
-        let cured = lock(&self.state.files.cured);
-        self.store.report().damaged.iter().filter(|finding| !cured.contains(*finding)).collect()
+        let resolved = lock(&self.state.files.resolved);
+        self.store.report().damaged.iter().filter(|finding| !resolved.contains(*finding)).collect()
     }
 
-    pub(super) fn forget_cured_damage(&self) {
+    pub(super) fn forget_resolved_damage(&self) {
         let mut findings = self.damage();
         findings.retain(|finding| finding.starts_with("segment "));
         let Some(Ok(inventory)) = (!findings.is_empty()).then(|| self.store.inventory()) else { return };
@@ -93,7 +93,7 @@ impl Drive {
                 findings.retain(|finding| !finding.starts_with(&subject));
             }
         }
-        lock(&self.state.files.cured).extend(findings.into_iter().cloned());
+        lock(&self.state.files.resolved).extend(findings.into_iter().cloned());
     }
 
     /// Whether the file of one of its local segments is gone.

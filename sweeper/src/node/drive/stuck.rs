@@ -6,7 +6,7 @@ use strandline::LogInfo;
 /// Holds that are shorter than this are ordinary.
 const GRACE_MS: u64 = 3_600_000;
 
-/// Why the log's oldest segment stays, if waiting will not cure that.
+/// Why the log's oldest segment stays, if waiting will not help.
 pub(super) fn cause(info: &LogInfo, log: &LogExplained, now_ms: u64) -> Option<String> {
     let oldest = log.segments.iter().find(|segment| !matches!(segment.fate, Fate::Expire(_)))?;
     let seq = oldest.segment.seq;

@@ -18,13 +18,13 @@ const STALL: Duration = Duration::from_secs(1);
 /// It is hung if neither the probe nor anything else completes in this time.
 const HANG: Duration = Duration::from_secs(3);
 const BACKOFF_MAX: Duration = Duration::from_secs(4);
-/// A failure that so many reopenings have not cured is in one file. Further ones would only disturb the other logs.
+/// A failure that so many reopenings have not resolved is in one file. Further ones would only disturb the other logs.
 const QUICK_REOPENINGS: u32 = 16;
 const SLOW_BACKOFF: Duration = Duration::from_secs(300);
 /// The backoff starts over after this long without a failure.
 const STABLE: Duration = Duration::from_secs(10);
 
-/// Decides whether a drive may serve. A drive that has one goes offline as a whole, so that nobody waits for it.
+/// Decides whether a drive may serve. A drive that has one goes offline as a whole, so that no request waits for it.
 pub(in crate::node) trait Supervisor: std::fmt::Debug + Send + Sync {
     /// Checks the directory, more thoroughly if the store is about to be opened.
     fn check(&self, drive: &Drive, is_opening: bool) -> io::Result<()>;
@@ -174,7 +174,7 @@ impl Watch {
         }
     }
 
-    /// Why single logs have failed, once the next attempt to cure them is due. Until then the others stay in service.
+    /// Why single logs have failed, once the next attempt to recover them is due. Until then the others stay in service.
     fn log_failure(&mut self) -> Option<String> {
         let mut failed = self.drive.store.failed_logs();
         // Logs resume by themselves once there is space, and reopening brings no file back.

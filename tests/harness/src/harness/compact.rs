@@ -65,7 +65,7 @@ impl Machine {
             return;
         }
         let (answer, pending) = pair();
-        if self.running().verb(log, Operation::Stats { answer }) {
+        if self.running().try_submit(log, Operation::Stats { answer }) {
             let stage = Stage::Stats(pending);
             self.running().compactions.push(PendingCompaction { log, place, count, filter, merge, stage });
         }
@@ -155,7 +155,7 @@ impl Running {
     }
 
     fn submit(&mut self, log: usize, operation: Operation, stage: Stage) -> Next {
-        if self.knows(log) && self.verb(log, operation) { Next::Stage(stage) } else { Next::Over(Ok(None)) }
+        if self.knows(log) && self.try_submit(log, operation) { Next::Stage(stage) } else { Next::Over(Ok(None)) }
     }
 }
 

@@ -39,7 +39,7 @@ impl Disk {
     ///
     /// # Errors
     /// When the manifest cannot be read.
-    pub fn look(world: &SimWorld, config: &CheckedConfig) -> Checked<Disk> {
+    pub fn inspect(world: &SimWorld, config: &CheckedConfig) -> Checked<Disk> {
         let copy = world.snapshot();
         copy.clear_faults();
         let state = state_of(&copy, config)?;

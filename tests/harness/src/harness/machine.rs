@@ -142,7 +142,7 @@ impl Machine {
                 Ok(())
             }
             Step::Follow { log, records, bytes, off } => self.submit_follow(log, records, bytes, off),
-            Step::Verb { log, ask } => self.submit_operation(log, ask),
+            Step::Operation { log, op } => self.submit_operation(log, op),
             Step::Merge { log, place, count } => {
                 self.submit_merge(log, place, count);
                 Ok(())
@@ -248,7 +248,7 @@ impl Machine {
 
     /// Checks the files and every log after an open. Returns false if a fault prevented a read.
     fn check_recovered(&mut self) -> Checked<bool> {
-        let disk = Disk::look(&self.world, &self.config)?;
+        let disk = Disk::inspect(&self.world, &self.config)?;
         let strays = self.running().report.strays.clone();
         checker::files_are_explained(&disk, &strays)?;
         if !self.tolerant {
@@ -398,7 +398,7 @@ impl Machine {
     /// If a request never completes.
     pub fn await_responses(&mut self) -> Checked {
         for _ in 0..TURNS_MAX {
-            if self.running().asked() == 0 {
+            if self.running().outstanding() == 0 {
                 return Ok(());
             }
             self.turn()?;
@@ -447,7 +447,7 @@ impl Machine {
         for index in (0..self.config.shards).rev() {
             clean &= self.close_shard(index)?;
         }
-        ensure(self.running().asked() == 0, "every command is answered", || "not all when it closed".to_owned())?;
+        ensure(self.running().outstanding() == 0, "every command is answered", || "not all when it closed".to_owned())?;
         self.running = None;
         if clean {
             self.model.closed();

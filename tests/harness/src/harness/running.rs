@@ -171,7 +171,7 @@ pub struct Running {
 
 impl std::fmt::Debug for Running {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Running({:?}, {} asked, verbs {:?})", self.disks, self.asked(), self.verbs)
+        write!(f, "Running({:?}, {} outstanding, operations {:?})", self.disks, self.outstanding(), self.verbs)
     }
 }
 
@@ -457,7 +457,7 @@ impl Running {
 
     /// The number of outstanding requests.
     #[must_use]
-    pub fn asked(&self) -> usize {
+    pub fn outstanding(&self) -> usize {
         let others = self.durable.len() + self.verbs.len() + self.compactions.len();
         self.appends.len() + self.reads.len() + self.opening.len() + others
     }
@@ -570,7 +570,7 @@ impl Running {
     }
 
     /// Submits an operation. Returns false if the queue is full.
-    pub fn verb(&mut self, log: usize, operation: Operation) -> bool {
+    pub fn try_submit(&mut self, log: usize, operation: Operation) -> bool {
         let (queue, number) = self.route_to(log);
         let Ok(admitted) = queue.admit(Class::Control) else { return false };
         queue.push(Command::Operation { log: number, operation, admitted });

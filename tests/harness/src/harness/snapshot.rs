@@ -53,13 +53,13 @@ impl Machine {
         let (answer, pending) = pair();
         let queue = self.running().queues[0].clone();
         let admitted = queue.admit(Class::Control).unwrap_or_else(|_| panic!("the queue is full"));
-        queue.push(Command::Snapshot { asked: request(answer), admitted });
+        queue.push(Command::Snapshot { request: request(answer), admitted });
         self.until(pending)
     }
 
     fn log_request<T: Unanswered>(&mut self, log: usize, operation: impl FnOnce(Answer<T>) -> Operation) -> Checked<T> {
         let (answer, pending) = pair();
-        assert!(self.running().verb(log, operation(answer)), "the queue is full");
+        assert!(self.running().try_submit(log, operation(answer)), "the queue is full");
         self.until(pending)
     }
 

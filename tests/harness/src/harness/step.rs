@@ -80,11 +80,11 @@ pub enum Step {
         off: i64,
     },
     /// Submits an operation, without waiting.
-    Verb {
+    Operation {
         /// The log.
         log: usize,
         /// The operation.
-        ask: LogOp,
+        op: LogOp,
     },
     /// Deletes a segment, and waits. This succeeds only for the oldest segment, once it is sealed.
     DeleteSegment {

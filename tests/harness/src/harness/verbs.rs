@@ -35,7 +35,7 @@ impl Machine {
         let (operation, answer, changes) = operation_of(ask, offset);
         self.serial += 1;
         let serial = self.serial;
-        if running.verb(log, operation) {
+        if running.try_submit(log, operation) {
             let of_log = model.log(log);
             of_log.version += u64::from(changes.iter().any(|change| change.removes_data()));
             of_log.changes.extend(changes.iter().map(|change| PendingChange {
@@ -237,7 +237,7 @@ impl Machine {
         let same = sealed.end == end && sealed.dropped == dropped;
         ensure(same, PROMISE, || format!("{sealed:?}, and the log ended at {end}, {dropped} dropped"))?;
         let Some(segment) = &sealed.segment else { return Ok(()) };
-        let disk = Disk::look(&self.world, &self.config)?;
+        let disk = Disk::inspect(&self.world, &self.config)?;
         let Some(found) = disk.segments().iter().find(|found| found.id == *segment) else {
             // A later operation may have completed in the same turn.
             let has_changes = self.model.logs.iter().any(|log| log.id == segment.log && !log.changes.is_empty());
@@ -276,7 +276,7 @@ impl Machine {
             return Ok(None);
         }
         let (answer, mut pending) = pair::<OperationResult<LogInfo>>();
-        if !self.running().verb(log, Operation::Stats { answer }) {
+        if !self.running().try_submit(log, Operation::Stats { answer }) {
             return Ok(None);
         }
         for _ in 0..super::running::TURNS_MAX {
@@ -391,7 +391,7 @@ impl Machine {
         changes: Vec<Change>,
         mut request: OperationResponse,
     ) -> Checked<Option<OperationResult<()>>> {
-        if !self.running().verb(log, operation) {
+        if !self.running().try_submit(log, operation) {
             return Ok(None);
         }
         self.serial += 1;

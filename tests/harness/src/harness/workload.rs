@@ -156,7 +156,7 @@ pub fn prepare(seed: u64, variation: &Variation) -> Checked<(Machine, Random)> {
 /// The first broken promise.
 pub fn finish(machine: &mut Machine) -> Checked {
     machine.run(&[Step::Idle, Step::Reopen, Step::Idle])?;
-    let disk = Disk::look(&machine.world, &machine.config)?;
+    let disk = Disk::inspect(&machine.world, &machine.config)?;
     checker::indexes_equal_scans(&disk)?;
     checker::released_files_are_removed(&disk)?;
     machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })
@@ -226,7 +226,7 @@ pub fn log_operation(random: &mut Random, log: usize) -> Step {
         _ => At::PerMille(random.below(1001) as u64),
     };
     let late = At::PerMille(700 + random.below(301) as u64);
-    let ask = match random.below(24) {
+    let op = match random.below(24) {
         0..3 => LogOp::Truncate(late),
         3 => LogOp::Truncate(at),
         4..7 => LogOp::Trim(At::PerMille(random.below(400) as u64)),
@@ -241,7 +241,7 @@ pub fn log_operation(random: &mut Random, log: usize) -> Step {
         22 => return Step::RebuildIndex { log, place: random.below(4) },
         _ => LogOp::Delete,
     };
-    Step::Verb { log, ask }
+    Step::Operation { log, op }
 }
 
 /// A random kind of data loss for a power failure.

@@ -232,7 +232,7 @@ fn engine_and_disk_rows() -> Vec<Control> {
         engine(Sabotage::ReleaseBeforeEdit, By::Script(scripts::release), &[NO_OVERLAP]),
         engine(
             Sabotage::AnswerPolicyBeforeEdit,
-            By::Test("policies/crashes.rs", "an_answer_before_the_manifest_knows_is_noticed"),
+            By::Test("policies/crashes.rs", "an_acknowledgement_before_the_manifest_write_is_detected"),
             &[],
         ),
         engine(

@@ -275,7 +275,7 @@ fn intact(left: Shutdown) -> Checked<Intact> {
     if left == Shutdown::Journalled {
         return journalled(machine);
     }
-    let seal = Step::Verb { log: 0, ask: LogOp::Seal };
+    let seal = Step::Operation { log: 0, op: LogOp::Seal };
     machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer, append(0, 3), append(1, 1), Step::Answer])?;
     machine.run(&[seal, Step::Answer, Step::Idle])?;
     if left == Shutdown::Closed {
@@ -292,7 +292,7 @@ fn intact(left: Shutdown) -> Checked<Intact> {
         Shutdown::KilledBusy | Shutdown::Journalled => machine.kill()?,
     }
     machine.world.land_strays();
-    let disk = Disk::look(&machine.world, &machine.config)?;
+    let disk = Disk::inspect(&machine.world, &machine.config)?;
     let placed = disk.segments().iter().map(|segment| {
         let found = crate::harness::checker::walk(disk.bytes(&segment.path).unwrap_or_default(), segment.record.uid);
         (segment.path.clone(), found.into_iter().map(|(at, header)| Placed { at, header }).collect())
@@ -304,14 +304,14 @@ fn intact(left: Shutdown) -> Checked<Intact> {
 /// Two logs that share four frames. No batch counts as placed, since replay must repair any damage to the segments.
 fn journalled(mut machine: Machine) -> Checked<Intact> {
     let round = [append(0, 1), append(1, 1), Step::Answer];
-    let write_back = [Step::Verb { log: 0, ask: LogOp::Verify }, Step::Answer];
+    let write_back = [Step::Operation { log: 0, op: LogOp::Verify }, Step::Answer];
     machine.run(
         &[&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer][..], &round, &round, &write_back, &round, &round]
             .concat(),
     )?;
     machine.kill()?;
     machine.world.land_strays();
-    let disk = Disk::look(&machine.world, &machine.config)?;
+    let disk = Disk::inspect(&machine.world, &machine.config)?;
     let framed = framed(&disk, &machine.model).unwrap_or_default();
     ensure(framed.len() == machine.model.held(), "each batch has a journal entry", || framed.len().to_string())?;
     Ok(Intact {
@@ -497,7 +497,7 @@ impl Attempt<'_> {
 
     /// Gives removal a chance to run: appends, trims to the current start, idles, and reopens.
     fn resume(&self, machine: &mut Machine) -> Checked {
-        let trim = |log| Step::Verb { log, ask: LogOp::Trim(At::Start) };
+        let trim = |log| Step::Operation { log, op: LogOp::Trim(At::Start) };
         machine.run(&[append(0, 1), append(1, 1), Step::Answer, trim(0), trim(1), Step::Answer, Step::Idle])?;
         machine.close()?;
         ensure(machine.start(None)?, "the store opens again", || "it was refused".to_owned())?;
@@ -505,7 +505,7 @@ impl Attempt<'_> {
     }
 
     fn nothing_is_removed(&self, machine: &Machine) -> Checked {
-        let after = Disk::look(&machine.world, &machine.config)?;
+        let after = Disk::inspect(&machine.world, &machine.config)?;
         for segment in self.intact.live() {
             let known = after.segments().iter().any(|known| known.id == segment.id && known.path == segment.path);
             ensure(known && after.bytes(&segment.path).is_some(), "no live segment goes because of damage", || {

@@ -108,9 +108,9 @@ fn step_of(operation: Operation) -> Step {
         Operation::Append => append(Level::Written),
         Operation::Commit => append(Level::Durable),
         Operation::Sync => Step::UntilDurable { log: 0, now: true },
-        Operation::Roll => Step::Verb { log: 0, ask: LogOp::Seal },
+        Operation::Roll => Step::Operation { log: 0, op: LogOp::Seal },
         Operation::Release => Step::DeleteSegment { log: 0, place: 0 },
-        Operation::Trim => Step::Verb { log: 0, ask: LogOp::Trim(At::PerMille(500)) },
+        Operation::Trim => Step::Operation { log: 0, op: LogOp::Trim(At::PerMille(500)) },
         Operation::Reopen => Step::Reopen,
         Operation::Compact => Step::Merge { log: 0, place: 0, count: 2 },
     }

@@ -90,36 +90,36 @@ pub fn appends() -> Vec<Step> {
 /// A script with truncations, trims, fences and other operations.
 #[must_use]
 pub fn log_operations() -> Vec<Step> {
-    let ask = |log, ask| Step::Verb { log, ask };
+    let op_step = |log, op| Step::Operation { log, op };
     vec![
         append(0, 9, 5_500),
-        ask(0, LogOp::Stats),
+        op_step(0, LogOp::Stats),
         append(0, 12, 5_500),
-        ask(0, LogOp::Truncate(At::Back(30))),
+        op_step(0, LogOp::Truncate(At::Back(30))),
         Step::Answer,
         append(0, 2, 300),
-        ask(0, LogOp::Truncate(At::Back(3))),
+        op_step(0, LogOp::Truncate(At::Back(3))),
         append(1, 2, 700),
-        ask(1, LogOp::Fence(Some(At::Past(2)))),
+        op_step(1, LogOp::Fence(Some(At::Past(2)))),
         Step::Follow { log: 1, records: 2, bytes: 90, off: 0 },
         Step::Answer,
-        ask(0, LogOp::Trim(At::PerMille(400))),
-        ask(0, LogOp::Seal),
-        ask(1, LogOp::Unfence),
-        ask(1, LogOp::SealAt(At::Back(1))),
+        op_step(0, LogOp::Trim(At::PerMille(400))),
+        op_step(0, LogOp::Seal),
+        op_step(1, LogOp::Unfence),
+        op_step(1, LogOp::SealAt(At::Back(1))),
         Step::Answer,
-        ask(0, LogOp::Verify),
+        op_step(0, LogOp::Verify),
         Step::DeleteSegment { log: 0, place: 0 },
         Step::RebuildIndex { log: 0, place: 0 },
         append(0, 1, 90),
-        ask(1, LogOp::Delete),
+        op_step(1, LogOp::Delete),
         Step::Answer,
         Step::OpenLog(1),
         Step::Answer,
         append(1, 2, 400),
         Step::Idle,
         Step::Reopen,
-        ask(0, LogOp::Truncate(At::Back(1))),
+        op_step(0, LogOp::Truncate(At::Back(1))),
         Step::Answer,
         append(0, 1, 300),
         Step::Idle,
@@ -129,7 +129,7 @@ pub fn log_operations() -> Vec<Step> {
 /// A script that merges segments.
 #[must_use]
 pub fn merges() -> Vec<Step> {
-    let (seal, merge) = (Step::Verb { log: 0, ask: LogOp::Seal }, |count| Step::Merge { log: 0, place: 0, count });
+    let (seal, merge) = (Step::Operation { log: 0, op: LogOp::Seal }, |count| Step::Merge { log: 0, place: 0, count });
     vec![
         seal,
         append(0, 3, 900),
@@ -143,7 +143,7 @@ pub fn merges() -> Vec<Step> {
         append(0, 1, 300),
         Step::Answer,
         merge(2),
-        Step::Verb { log: 0, ask: LogOp::Trim(At::PerMille(700)) },
+        Step::Operation { log: 0, op: LogOp::Trim(At::PerMille(700)) },
         Step::Answer,
         // Not `Idle`, since a seal that cannot open its file is retried forever.
         Step::Turn(200),
@@ -252,7 +252,7 @@ fn with_fault_at(
     machine.tolerant = false;
     let loss = [Loss::DropAll, Loss::KeepAll, Loss::Random][(k % 3) as usize];
     machine.apply(Step::PowerFailure { loss, again_after: None })?;
-    let unfence = |log| Step::Verb { log, ask: LogOp::Unfence };
+    let unfence = |log| Step::Operation { log, op: LogOp::Unfence };
     machine.run(&[Step::OpenLog(1), Step::Answer, unfence(0), unfence(1), Step::Answer])?;
     machine.run(&[append(0, 2, 900), append(1, 1, 900), Step::Answer, Step::Reopen, Step::Idle])?;
     Ok(Tally { crashes: 1, dropped: machine.world.lost_changes(), faults })

@@ -4,7 +4,7 @@
 use super::killed_table::{self, KnownTable};
 use super::tally::Tally;
 use crate::harness::violation::{Checked, broken, ensure};
-use crate::real::{self, bytes_of, log_of, open, place};
+use crate::real::{self, bytes_of, log_of, open, temp_dir};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -281,7 +281,7 @@ impl Kills {
         Kills {
             child,
             random,
-            dir: place(),
+            dir: temp_dir(),
             known: Default::default(),
             table: KnownTable::default(),
             cycle: 0,
@@ -312,7 +312,7 @@ impl Kills {
     pub fn cycle(&mut self) -> Checked<Tally> {
         if self.cycle == CYCLES_MAX {
             self.check_all()?;
-            (self.dir, self.known, self.cycle) = (place(), Default::default(), 0);
+            (self.dir, self.known, self.cycle) = (temp_dir(), Default::default(), 0);
             self.table = KnownTable::default();
         }
         let incarnation = 2 * self.cycle;
@@ -376,7 +376,7 @@ mod tests {
     /// A negative control for the check itself.
     #[test]
     fn a_lost_or_changed_acknowledgement_is_noticed() {
-        let dir = place();
+        let dir = temp_dir();
         let store = open(config(dir.path()));
         let log = log_of(&store, LOGS[0]);
         let mut known = Known::default();

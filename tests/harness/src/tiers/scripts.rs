@@ -100,7 +100,7 @@ pub fn journal_laps() -> Script {
 #[must_use]
 pub fn overwritten_truncation() -> Script {
     let (cut, sync) =
-        (Step::Verb { log: 0, ask: LogOp::Truncate(At::Back(4)) }, Step::UntilDurable { log: 0, now: true });
+        (Step::Operation { log: 0, op: LogOp::Truncate(At::Back(4)) }, Step::UntilDurable { log: 0, now: true });
     of(&[append(3, 2, 900), cut, written(3_000), sync, POWER_FAILURE].map(|step| [step, Step::Answer]).concat(), &[])
 }
 
@@ -115,7 +115,7 @@ pub fn rolls_behind_written_appends() -> Script {
 /// Truncates the whole log, so that no clearing of bytes outlasts the manifest edit.
 #[must_use]
 pub fn truncation() -> Script {
-    let cut = Step::Verb { log: 0, ask: LogOp::Truncate(At::Start) };
+    let cut = Step::Operation { log: 0, op: LogOp::Truncate(At::Start) };
     let append = append(5, 2, 900);
     Script { slow: manifest_writes(), ..of(&[append, Step::Answer], &[cut, Step::Answer, append, Step::Answer]) }
 }
@@ -123,7 +123,7 @@ pub fn truncation() -> Script {
 /// A trim that releases full segments, which are recycled.
 #[must_use]
 pub fn release() -> Script {
-    let trim = Step::Verb { log: 0, ask: LogOp::Trim(At::Back(4)) };
+    let trim = Step::Operation { log: 0, op: LogOp::Trim(At::Back(4)) };
     of(&[append(2, 2, 5_500), Step::Idle].repeat(12), &[trim, Step::Answer, Step::Idle])
 }
 

@@ -177,7 +177,7 @@ impl Keyed {
         operation: impl FnOnce(strandline::pending::Answer<OperationResult<T>>) -> Operation,
     ) -> Checked<T> {
         let (answer, pending) = pair();
-        ensure(self.machine.running().verb(0, operation(answer)), "there is room in the queue", String::new)?;
+        ensure(self.machine.running().try_submit(0, operation(answer)), "there is room in the queue", String::new)?;
         self.wait(pending)?.or_else(|error| broken("a verb succeeds", error.to_string()))
     }
 
@@ -223,7 +223,7 @@ impl SimGround<'_> {
         operation: impl FnOnce(strandline::pending::Answer<OperationResult<T>>) -> Operation,
     ) -> OperationResult<T> {
         let (answer, pending) = pair();
-        self.keyed.machine.running().verb(0, operation(answer));
+        self.keyed.machine.running().try_submit(0, operation(answer));
         self.wait(pending)?
     }
 

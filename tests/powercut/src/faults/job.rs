@@ -2,7 +2,7 @@
 
 use super::model::Model;
 use super::plan::End;
-use super::{load, look};
+use super::{load, inspect};
 use crate::error::{RunError, system};
 use crate::job::{load, save};
 use crate::server::lock;
@@ -66,7 +66,7 @@ pub fn run_job(file: &Path) -> Result<(), RunError> {
     let mut result = match &job.task {
         Task::Make => load::make(&job),
         Task::Load { models, once, drops, end } => load::load(&job, models, (*once, *drops), *end),
-        Task::Check { models, closes } => look::check_all(&job, models, *closes),
+        Task::Check { models, closes } => inspect::check_all(&job, models, *closes),
     };
     result.violations.extend(lock(&PANICS).iter().map(|panic| Broken::new(Promise::Lives, panic.clone())));
     save(&job.result_path, &result).map_err(system("saving an answer"))

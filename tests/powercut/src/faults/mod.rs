@@ -5,7 +5,7 @@
 pub mod fault;
 mod job;
 mod load;
-mod look;
+mod inspect;
 pub mod model;
 mod options;
 mod plan;

@@ -68,7 +68,7 @@ impl Sums {
 
 impl Report {
     pub fn new(seed: u64, sabotage: Option<Defect>) -> Report {
-        let Host { kernel, commit, .. } = Host::look(FILE_SYSTEM);
+        let Host { kernel, commit, .. } = Host::probe(FILE_SYSTEM);
         let (kinds, total) = (BTreeMap::new(), Sums::default());
         let (violations, broken, unfired) = (Vec::new(), BTreeSet::new(), Vec::new());
         Report { seed, sabotage, kernel, commit, took_ms: 0, total, kinds, violations, broken, unfired }

@@ -3,11 +3,11 @@
 //! acknowledged data must survive. A run has two parts: one on disk, and one on an in-memory FUSE file system that can
 //! inject faults.
 
-mod books;
-mod course;
-mod ground;
+mod ledger;
+mod results;
+mod backend;
 mod leak;
-mod life;
+mod store_process;
 mod options;
 mod part;
 mod plan;
@@ -18,9 +18,9 @@ mod role;
 mod sample;
 mod slope;
 mod tables;
-mod teller;
-mod told;
-mod upkeep;
+mod reporter;
+mod protocol;
+mod admin_load;
 mod workload;
 mod writer;
 
@@ -29,8 +29,8 @@ pub use options::Options;
 use crate::error::{RunError, system};
 use crate::job::{load, save};
 use crate::{keep_record, next_seed, report_verdict};
-use course::RunResult;
-use ground::Backend;
+use results::RunResult;
+use backend::Backend;
 use options::On;
 use part::Part;
 use report::Report;
@@ -82,7 +82,7 @@ fn run_parts(options: &Options) -> Result<RunResult, RunError> {
             break;
         }
     }
-    let Run { date, kernel, commit, .. } = Run::ended(report::TIER, (seed, seed + 1), Host::look("fuse"));
+    let Run { date, kernel, commit, .. } = Run::ended(report::TIER, (seed, seed + 1), Host::probe("fuse"));
     Ok(RunResult { kernel, commit, date, ..result })
 }
 

@@ -1,14 +1,14 @@
 //! One part of a soak run: a series of processes that load a store on one kind of storage while faults are injected.
 
-use super::books::{ErrorWindow, Oracle};
-use super::course::PartResult;
-use super::ground::Backend;
+use super::ledger::{ErrorWindow, Oracle};
+use super::results::PartResult;
+use super::backend::Backend;
 use super::leak::Leak;
-use super::life::StoreProcess;
+use super::store_process::StoreProcess;
 use super::options::Options;
 use super::plan::{DISK_FULL, End, Event, Plan};
 use super::sample::Sample;
-use super::told::{Command, Job};
+use super::protocol::{Command, Job};
 use crate::error::RunError;
 use crate::faults::model::Shutdown;
 use crate::server::lock;

@@ -1,6 +1,6 @@
 //! Plots memory, descriptor and disk use over a run, as an SVG for light and dark backgrounds.
 
-use super::course::RunResult;
+use super::results::RunResult;
 use super::sample::Sample;
 use super::slope::{Measure, bins};
 use maud::Markup;
@@ -56,7 +56,7 @@ fn chart(result: &RunResult, caption: &str, curves: &[Curve]) -> Markup {
 }
 
 /// Each part with its start time.
-fn begun(result: &RunResult) -> impl Iterator<Item = (f64, &super::course::PartResult)> {
+fn begun(result: &RunResult) -> impl Iterator<Item = (f64, &super::results::PartResult)> {
     result.courses.iter().scan(0.0, |begun, part| {
         let this = *begun;
         *begun += part.took_s;
@@ -96,7 +96,7 @@ fn broken_at_gaps(parts: &[Vec<(f64, f64)>]) -> impl Iterator<Item = Option<(f64
 
 #[cfg(test)]
 mod tests {
-    use super::super::course::PartResult;
+    use super::super::results::PartResult;
     use super::*;
 
     #[test]

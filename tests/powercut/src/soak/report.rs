@@ -1,6 +1,6 @@
 //! The results of a soak run: a table, entries for the `--record` file, and a verdict.
 
-use super::course::{PartResult, RunResult};
+use super::results::{PartResult, RunResult};
 use super::leak::Leak;
 use super::slope::{Evaluation, MEASURES, Measure, Window, judge};
 use std::collections::BTreeSet;

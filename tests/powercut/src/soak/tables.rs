@@ -1,7 +1,7 @@
 //! Appends the same records to an uncompacted log (the ledger) and a compacted one (the table). After any fault, both
 //! must replay to the same state.
 
-use super::told::Message;
+use super::protocol::Message;
 use super::workload::LoadContext;
 use crate::check::{self, Read};
 use crate::content::{self, LOGS};

@@ -3,9 +3,9 @@
 use super::reader;
 use super::role::{ROLES, Retention, policy};
 use super::tables;
-use super::teller::Reporter;
-use super::told::{Command, Counted, Job, Message};
-use super::upkeep::AdminLoad;
+use super::reporter::Reporter;
+use super::protocol::{Command, Counted, Job, Message};
+use super::admin_load::AdminLoad;
 use super::writer::SoakWriter;
 use crate::error::{RunError, system};
 use crate::job::load;

@@ -2,8 +2,8 @@
 //! flight sees its complete contents.
 
 use super::role::{ROLES, Retention, Role, policy};
-use super::teller::now_ms;
-use super::told::{Message, Removal};
+use super::reporter::now_ms;
+use super::protocol::{Message, Removal};
 use super::workload::LoadContext;
 use crate::check::{self, ReadFailure};
 use crate::content;

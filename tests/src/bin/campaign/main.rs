@@ -113,7 +113,7 @@ fn run(tier: Tier, size: &Size) -> ExitCode {
     let threads = size.threads.or_else(|| std::thread::available_parallelism().ok().map(Into::into)).unwrap_or(1);
     let limit = size.minutes.map(|minutes| Duration::from_secs_f64(minutes * 60.0));
     eprintln!("{}: from {from}, {threads} threads", tier.name());
-    let host = Host::look(on); // Read the commit now, since HEAD may move during the run.
+    let host = Host::probe(on); // Read the commit now, since HEAD may move during the run.
     let ended = work::run(tier, from..from + count, threads, limit);
     for (number, text) in &ended.violations {
         println!("{} {number}: {text}", tier.name());

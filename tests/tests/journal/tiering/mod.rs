@@ -133,7 +133,7 @@ impl Tiered {
 
     pub fn repair(&mut self, log: usize, seq: Seq) -> Result<Repaired, OperationError> {
         let (answer, repaired) = strandline::pending::pair();
-        assert!(self.sim.machine.running().verb(
+        assert!(self.sim.machine.running().try_submit(
             log,
             Operation::Repair {
                 seq,

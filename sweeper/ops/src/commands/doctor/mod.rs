@@ -8,7 +8,7 @@ use crate::cli::Cli;
 use crate::client::Client;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
-use crate::reach::{StoreHandle, check_store};
+use crate::store_handle::{StoreHandle, check_store};
 use clap::Args;
 use serde::Serialize;
 use std::fmt;
@@ -82,7 +82,7 @@ impl Doctor {
         let mut keys = key_usage::problems(cli, root, &[]).unwrap_or_default();
         keys.retain(|problem| !warnings.iter().any(|warning| warning.contains(problem)));
         warnings.extend(keys);
-        let remote = crate::seen::tiers(cli, listing.as_ref(), None)?;
+        let remote = crate::offline_inventory::tiers(cli, listing.as_ref(), None)?;
         let report = DoctorReport { seen_by, capabilities, free_bytes, total_bytes, flushes, advice, warnings, remote };
         print(cli, &report)?;
         Ok(if report.advice.is_empty() && report.warnings.is_empty() { Exit::Well } else { Exit::Found })

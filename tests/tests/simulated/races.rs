@@ -26,8 +26,8 @@ const fn written(log: usize) -> Step {
     Step::AppendAt { log, batches: 1, records: 1, bytes: 300, level: Level::Written }
 }
 
-const fn ask(ask: LogOp) -> Step {
-    Step::Verb { log: 0, ask }
+const fn op_step(op: LogOp) -> Step {
+    Step::Operation { log: 0, op }
 }
 
 fn opened(seed: u64, logs: usize) -> Machine {
@@ -95,7 +95,7 @@ fn a_segment_unpinned_while_it_is_shrunk_is_removed_afterwards() {
         let mut machine = opened(2, 1);
         machine.run(&[append(0), Step::Answer]).expect("an append");
         let pin = machine.running().opened[&0].1.shared.pins.hold(Offset(0));
-        machine.run(&[ask(LogOp::Trim(At::Back(0))), ask(LogOp::Seal), Step::Answer]).expect("sealed");
+        machine.run(&[op_step(LogOp::Trim(At::Back(0))), op_step(LogOp::Seal), Step::Answer]).expect("sealed");
         machine.apply(Step::Turn(turns)).expect("turns");
         machine.running().opened[&0].1.shared.pins.release(pin);
         let unpinned =
@@ -112,10 +112,10 @@ fn a_repeated_trim_releases_what_an_earlier_one_had_to_keep() {
     let mut machine = opened(3, 1);
     machine.run(&[append(0), Step::Answer]).expect("an append");
     let pin = machine.running().opened[&0].1.shared.pins.hold(Offset(0));
-    machine.run(&[ask(LogOp::Trim(At::Back(0))), ask(LogOp::Seal), Step::Idle]).expect("sealed");
+    machine.run(&[op_step(LogOp::Trim(At::Back(0))), op_step(LogOp::Seal), Step::Idle]).expect("sealed");
     // Release the pin without notifying the shard, as happens when the queue is full.
     machine.running().opened[&0].1.shared.pins.release(pin);
-    machine.run(&[ask(LogOp::Trim(At::Back(0))), Step::Idle]).expect("a trim");
+    machine.run(&[op_step(LogOp::Trim(At::Back(0))), Step::Idle]).expect("a trim");
     assert!(!is_there(&machine, "t0-r0-s0/"), "the segment is not pinned");
 }
 
@@ -126,7 +126,7 @@ fn a_segment_that_cannot_be_read_to_be_shrunk_stops_no_other_log() {
         machine.run(&[append(0), Step::Answer, written(1), Step::Answer]).expect("appends");
         machine.tolerant = true;
         fail(&machine, verb, "t0-r0-s0", Times::Once); // The seal itself neither opens nor reads.
-        machine.run(&[ask(LogOp::Seal), Step::Answer]).expect("sealed");
+        machine.run(&[op_step(LogOp::Seal), Step::Answer]).expect("sealed");
         for _ in 0..TURNS {
             if machine.world.faults_fired() == 0 {
                 machine.turn().expect("a turn");
@@ -238,7 +238,7 @@ fn an_operation_that_a_failed_manifest_rejects_leaves_its_log_unchanged() {
     machine.run(&[append(0), append(0), append(1), Step::Answer]).expect("appends");
     machine.tolerant = true;
     fail(&machine, Kind::Write, "manifest", Times::Once);
-    machine.run(&[Step::Verb { log: 1, ask: LogOp::Fence(None) }, Step::Answer]).expect("a response");
+    machine.run(&[Step::Operation { log: 1, op: LogOp::Fence(None) }, Step::Answer]).expect("a response");
     let cut = send_operation(&mut machine, |answer| Operation::Truncate { end: Offset(2), answer });
     let cut = answer_of(&mut machine, cut);
     assert!(matches!(cut, Err(OperationError::Manifest(_))), "{cut:?}");
@@ -258,9 +258,9 @@ fn shrinking_waits_for_a_running_operation() {
         info.segments.iter().map(|segment| segment.file_bytes).collect()
     };
     for turns in 0..TURNS {
-        let seal = |log| Step::Verb { log, ask: LogOp::Seal };
+        let seal = |log| Step::Operation { log, op: LogOp::Seal };
         machine.run(&[append(0), append(1), Step::Answer, seal(1), seal(0), Step::Turn(turns)]).expect("appends");
-        machine.run(&[ask(LogOp::Verify), Step::Idle]).expect("a verification");
+        machine.run(&[op_step(LogOp::Verify), Step::Idle]).expect("a verification");
         for log in 0..2 {
             assert!(sizes(&mut machine, log).iter().all(|size| *size < 64 << 10), "{turns} turns, log {log}");
         }
@@ -311,7 +311,7 @@ fn a_batch_that_hit_enospc_an_hour_ahead_does_not_turn_the_time_back() {
     for (config, path) in [(small(), "journal/"), (direct(small()), "t0-r0-s0")] {
         let mut machine = nine_minutes_ahead_and_an_hour(15);
         machine.config = config.check().expect("valid");
-        machine.run(&[Step::Reopen, Step::Verb { log: 0, ask: LogOp::Verify }, Step::Answer]).expect("the write path");
+        machine.run(&[Step::Reopen, Step::Operation { log: 0, op: LogOp::Verify }, Step::Answer]).expect("the write path");
         machine.tolerant = true;
         let when = FaultTrigger::VerbOnPath(Kind::Write, path.to_owned());
         machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::NOSPC), times: Times::Once });
@@ -329,9 +329,9 @@ fn a_segment_that_was_rewritten_while_a_flush_failed_does_not_take_the_place_of_
         let mut fired = 0;
         for turns in 0..TURNS {
             let mut machine = opened_with(13, config.clone(), 2);
-            machine.run(&[append(0), append(0), append(0), ask(LogOp::Seal), append(1), Step::Idle]).expect("appends");
+            machine.run(&[append(0), append(0), append(0), op_step(LogOp::Seal), append(1), Step::Idle]).expect("appends");
             machine.tolerant = true;
-            machine.run(&[ask(LogOp::Truncate(At::Back(1))), Step::Turn(turns)]).expect("turns");
+            machine.run(&[op_step(LogOp::Truncate(At::Back(1))), Step::Turn(turns)]).expect("turns");
             let when = FaultTrigger::VerbOnPath(Kind::Write, path.to_owned());
             machine.world.inject(Fault { when, what: FaultEffect::FailedSyncDropsDevice, times: Times::Once });
             machine.run(&[append(1), Step::Answer]).expect("responses");
@@ -353,7 +353,7 @@ fn a_failed_durable_write_to_a_new_segment_fails_other_logs_unflushed_writes() {
     for segment in 4..8 {
         let mut machine = opened_with(16, direct(small()), 2);
         machine.run(&used).expect("appends");
-        machine.run(&[ask(LogOp::Trim(At::Back(1))), Step::Idle]).expect("files for the pool");
+        machine.run(&[op_step(LogOp::Trim(At::Back(1))), Step::Idle]).expect("files for the pool");
         machine.tolerant = true;
         machine.world.inject(Fault {
             when: FaultTrigger::VerbOnPath(Kind::DurableWrite, format!("t0-r0-s{segment}/")),

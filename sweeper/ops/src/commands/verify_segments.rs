@@ -4,7 +4,7 @@ use super::key_usage;
 use crate::cli::Cli;
 use crate::desk::no_such_topic;
 use crate::error::{Exit, OpsError};
-use crate::seen::per_segment;
+use crate::offline_inventory::per_segment;
 use crate::topic_text::show;
 use crate::wire::{Damage, DamageKind};
 use indicatif::{ProgressBar, ProgressStyle};

@@ -1,7 +1,7 @@
 //! Backpressure from the limits on outstanding requests, and the blocking and async ways to wait for capacity.
 
 use strandline::{AppendError, Config, Level, LogError, Offset, Overloaded, RangeNumber, ReadError, Receipt, Topic};
-use strandline_tests::real::{append, batch_of, block_on, bytes_of, log_of, one, open, place, small, values};
+use strandline_tests::real::{append, batch_of, block_on, bytes_of, log_of, one, open, temp_dir, small, values};
 
 /// Appends until the store is overloaded. Returns the admitted appends and the error.
 fn overload(
@@ -20,7 +20,7 @@ fn overload(
 
 #[test]
 fn too_many_appends_are_refused_at_once_and_the_batch_comes_back() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(Config { outstanding_max: 3, ..small(dir.path()) });
     let log = log_of(&store, "few");
     let (taken, refused) = overload(&log, b"refused");
@@ -36,7 +36,7 @@ fn too_many_appends_are_refused_at_once_and_the_batch_comes_back() {
 
 #[test]
 fn too_many_bytes_are_refused_at_once_and_the_batch_comes_back() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(Config { outstanding_bytes_max: 32 << 10, ..small(dir.path()) });
     let log = log_of(&store, "bytes");
     let value = bytes_of(1, 20 << 10);
@@ -53,7 +53,7 @@ fn too_many_bytes_are_refused_at_once_and_the_batch_comes_back() {
 
 #[test]
 fn a_wait_for_durability_is_refused_when_too_much_is_outstanding() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(Config { outstanding_max: 2, ..small(dir.path()) });
     let log = log_of(&store, "waits");
     let written = log.append_with(one(&log, b"v"), Level::Written).expect("capacity").wait().expect("an append");
@@ -71,7 +71,7 @@ fn a_wait_for_durability_is_refused_when_too_much_is_outstanding() {
 
 #[test]
 fn capacity_is_released_before_the_response() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(Config { outstanding_max: 1, ..small(dir.path()) });
     let log = log_of(&store, "one");
     for number in 0..500 {
@@ -85,7 +85,7 @@ fn capacity_is_released_before_the_response() {
 
 #[test]
 fn reads_and_new_logs_have_limits_of_their_own() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(Config { outstanding_max: 1, ..small(dir.path()) });
     let log = log_of(&store, "one");
     append(&log, b"v");
@@ -102,7 +102,7 @@ fn reads_and_new_logs_have_limits_of_their_own() {
 
 #[test]
 fn all_appends_that_wait_for_capacity_get_it() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(Config { outstanding_max: 2, outstanding_bytes_max: 32 << 10, ..small(dir.path()) });
     let log = log_of(&store, "waits");
     std::thread::scope(|scope| {
@@ -126,7 +126,7 @@ fn all_appends_that_wait_for_capacity_get_it() {
 
 #[test]
 fn freed_capacity_wakes_enough_waiters_to_fill_it() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(Config { outstanding_max: 16, ..small(dir.path()) });
     let log = log_of(&store, "crowd");
     std::thread::scope(|scope| {
@@ -146,7 +146,7 @@ fn freed_capacity_wakes_enough_waiters_to_fill_it() {
 
 #[test]
 fn closing_ends_waits_for_capacity() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(Config { outstanding_max: 1, ..small(dir.path()) });
     let log = log_of(&store, "closing");
     std::thread::scope(|scope| {

@@ -8,7 +8,7 @@ use strandline::{
     AppendError, Config, DirectIo, Host, Log, LogError, LogId, LogOptions, Offset, OperationError, RangeNumber,
     ReadError, Refusal, SharedHost, SnapshotError, Store, SyncMode,
 };
-use strandline_tests::real::{append, bytes_of, log_of, one, open, place, small, topic};
+use strandline_tests::real::{append, bytes_of, log_of, one, open, temp_dir, small, topic};
 
 fn seq(number: u32) -> Seq {
     Seq::new(number).expect("small")
@@ -33,7 +33,7 @@ fn three_segments(store: &Store, name: &str) -> Log {
 
 #[test]
 fn every_operation_rejects_an_offset_outside_the_log() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = three_segments(&store, "range");
     let out_of_range = |requested, start, end| OperationError::OutOfRange {
@@ -51,7 +51,7 @@ fn every_operation_rejects_an_offset_outside_the_log() {
 
 #[test]
 fn only_the_oldest_sealed_segment_is_deleted_and_one_that_is_gone_is_no_error() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = three_segments(&store, "oldest");
     let (first, second, third) = (segment(&log, 0), segment(&log, 1), segment(&log, 2));
@@ -77,7 +77,7 @@ fn only_the_oldest_sealed_segment_is_deleted_and_one_that_is_gone_is_no_error() 
 
 #[test]
 fn handles_of_a_deleted_log_report_the_deletion() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = three_segments(&store, "gone");
     store.delete_log(&topic("gone"), RangeNumber::default()).expect("deleted");
@@ -94,7 +94,7 @@ fn handles_of_a_deleted_log_report_the_deletion() {
 
 #[test]
 fn a_directory_with_a_live_segment_or_foreign_files_is_not_deleted() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = log_of(&store, "d");
     append(&log, b"v");
@@ -118,7 +118,7 @@ fn a_directory_with_a_live_segment_or_foreign_files_is_not_deleted() {
 
 #[test]
 fn a_fenced_log_accepts_only_copies_at_its_end_and_up_to_the_fence() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = log_of(&store, "fence");
     append(&log, b"one");
@@ -142,7 +142,7 @@ fn a_fenced_log_accepts_only_copies_at_its_end_and_up_to_the_fence() {
 
 #[test]
 fn a_pin_is_limited_in_size_and_keeps_its_segments_until_dropped() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(Config { pin_bytes_max: 145 << 10, ..small(dir.path()) });
     // Segment files start at full size, however little they hold.
     let whole = LogOptions { segment_bytes: Some(128 << 10), ..LogOptions::default() };
@@ -164,7 +164,7 @@ fn a_pin_is_limited_in_size_and_keeps_its_segments_until_dropped() {
 
 #[test]
 fn a_closed_or_overloaded_store_rejects_operations() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(Config { outstanding_max: 1, ..small(dir.path()) });
     let log = log_of(&store, "busy");
     let refusal =
@@ -176,7 +176,7 @@ fn a_closed_or_overloaded_store_rejects_operations() {
 
 #[test]
 fn options_that_cannot_work_are_refused_and_name_the_field() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let options = LogOptions { segment_bytes: Some(1), ..LogOptions::default() };
     let refused = store.log_with(&topic("o"), RangeNumber::default(), options).expect_err("too small");
@@ -188,7 +188,7 @@ fn options_that_cannot_work_are_refused_and_name_the_field() {
 
 #[test]
 fn a_segment_age_under_a_minute_or_for_a_missing_log_is_rejected() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = log_of(&store, "rolled");
     let set_age = |age_ms: u64| store.set_segment_max_age(log.id(), Some(Duration::from_millis(age_ms))).wait();
@@ -209,7 +209,7 @@ fn a_segment_age_under_a_minute_or_for_a_missing_log_is_rejected() {
 
 #[test]
 fn the_barrier_setting_is_accepted_even_without_direct_io() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(Config { sync: SyncMode::Barrier, direct: DirectIo::Off, ..small(dir.path()) });
     let log = log_of(&store, "a");
     append(&log, b"v");
@@ -231,7 +231,7 @@ impl Host for RejectingHost {
 
 #[test]
 fn a_segment_that_the_host_rejects_is_not_created() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(Config { host: Some(SharedHost(Arc::new(RejectingHost))), ..small(dir.path()) });
     let log = log_of(&store, "unwanted");
     let refused = log.append(one(&log, b"v")).expect("capacity").wait().expect_err("the host says no");
@@ -253,7 +253,7 @@ impl Host for RevokingHost {
 
 #[test]
 fn a_sealed_segment_that_the_host_has_dropped_is_not_rewritten() {
-    let dir = place();
+    let dir = temp_dir();
     let host = Arc::new(RevokingHost(false.into()));
     let store = open(Config { host: Some(SharedHost(host.clone())), ..small(dir.path()) });
     let log = three_segments(&store, "cut");
@@ -268,7 +268,7 @@ fn a_sealed_segment_that_the_host_has_dropped_is_not_rewritten() {
 
 #[test]
 fn a_pin_that_races_with_a_trim_is_rejected_or_holds() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = log_of(&store, "race");
     for _ in 0..12 {
@@ -293,7 +293,7 @@ fn a_pin_that_races_with_a_trim_is_rejected_or_holds() {
 
 #[test]
 fn a_snapshot_name_must_be_valid_and_unique() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     append(&log_of(&store, "t"), b"one");
     let refused = |name: &str| store.snapshot(name, "test").map(drop);

@@ -3,11 +3,11 @@
 use std::sync::mpsc;
 use strandline::config::Sabotage;
 use strandline::{AppendError, CloseError, Config, LogError, Offset, RangeNumber, ReadError, Topic};
-use strandline_tests::real::{append, block_on, eventually, log_of, one, open, place, small, values};
+use strandline_tests::real::{append, block_on, eventually, log_of, one, open, temp_dir, small, values};
 
 #[test]
 fn a_result_can_be_waited_for_polled_awaited_or_passed_to_a_callback() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = log_of(&store, "answers");
     let append = |value: &[u8]| log.append(one(&log, value)).expect("capacity");
@@ -35,7 +35,7 @@ fn a_result_can_be_waited_for_polled_awaited_or_passed_to_a_callback() {
 
 #[test]
 fn an_append_completes_even_if_its_result_is_dropped() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = log_of(&store, "dropped");
     for number in 0..100_u8 {
@@ -47,7 +47,7 @@ fn an_append_completes_even_if_its_result_is_dropped() {
 
 #[test]
 fn a_callback_may_append_and_read() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = log_of(&store, "chained");
     let (sender, receiver) = mpsc::channel();
@@ -64,7 +64,7 @@ fn a_callback_may_append_and_read() {
 
 #[test]
 fn a_panicking_callback_does_not_harm_the_store() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(small(dir.path()));
     let log = log_of(&store, "host");
     // If the result comes first, the callback runs on this thread.
@@ -80,7 +80,7 @@ fn a_panicking_callback_does_not_harm_the_store() {
 
 #[test]
 fn a_panic_on_the_shards_thread_fails_every_waiter() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(Config { sabotage: Some(Sabotage::PanicOnRead), ..small(dir.path()) });
     let log = log_of(&store, "panics");
     let acknowledged = append(&log, b"before");

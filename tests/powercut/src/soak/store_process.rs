@@ -1,7 +1,7 @@
 //! The parent's handle to the store's process.
 
-use super::books::Oracle;
-use super::told::{Command, Job, Message};
+use super::ledger::Oracle;
+use super::protocol::{Command, Job, Message};
 use crate::child::{StderrFile, job_command};
 use crate::error::{RunError, system};
 use crate::server::lock;

@@ -5,7 +5,7 @@ use strandline_disk::sim::{Lie, Loss, SimWorld, drive};
 use strandline_disk::{Access, BLOCK, Disk, OpenFile, Wait};
 
 /// The contents of `f` after a successful write and sync under `lie`, followed by a power failure.
-fn left_under(lie: Option<Lie>, durable: bool) -> Option<Vec<u8>> {
+fn contents_after_crash(lie: Option<Lie>, durable: bool) -> Option<Vec<u8>> {
     let world = SimWorld::new(1);
     lie.into_iter().for_each(|lie| world.sabotage(lie));
     let disk = world.open();
@@ -22,16 +22,16 @@ fn left_under(lie: Option<Lie>, durable: bool) -> Option<Vec<u8>> {
 #[test]
 fn a_skipped_sync_loses_acknowledged_data() {
     for durable in [false, true] {
-        assert_eq!(left_under(None, durable), Some(vec![b'n'; BLOCK]));
-        assert_eq!(left_under(Some(Lie::SkipSync), durable), Some(Vec::new()));
-        assert_eq!(left_under(Some(Lie::SkipSyncOf("f".into())), durable), Some(Vec::new()));
-        assert_eq!(left_under(Some(Lie::SkipSyncOf("g".into())), durable), Some(vec![b'n'; BLOCK]));
+        assert_eq!(contents_after_crash(None, durable), Some(vec![b'n'; BLOCK]));
+        assert_eq!(contents_after_crash(Some(Lie::SkipSync), durable), Some(Vec::new()));
+        assert_eq!(contents_after_crash(Some(Lie::SkipSyncOf("f".into())), durable), Some(Vec::new()));
+        assert_eq!(contents_after_crash(Some(Lie::SkipSyncOf("g".into())), durable), Some(vec![b'n'; BLOCK]));
     }
 }
 
 #[test]
 fn a_skipped_directory_sync_loses_the_name() {
-    assert_eq!(left_under(Some(Lie::SkipDirectorySync), true), None);
+    assert_eq!(contents_after_crash(Some(Lie::SkipDirectorySync), true), None);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Finds the part of a log that can be compacted.
 
 use super::clock::{Hold, Now};
-use super::fate::widest_pin;
+use super::segment_decision::widest_pin;
 use super::segment::{KeptLog, Segment, State};
 use std::fmt;
 use strandline::Offset;

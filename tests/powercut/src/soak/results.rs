@@ -1,7 +1,7 @@
 //! Soak results, as plain data that can be saved and evaluated again.
 
 use super::sample::Sample;
-use super::told::Counted;
+use super::protocol::Counted;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use strandline_tests::tiers::promise::Broken;

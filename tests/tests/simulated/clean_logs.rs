@@ -27,7 +27,7 @@ fn closed(seed: u64) -> Machine {
 }
 
 fn inspect(world: &SimWorld, config: &CheckedConfig) -> Disk {
-    Disk::look(world, config).expect("a manifest")
+    Disk::inspect(world, config).expect("a manifest")
 }
 
 /// Marks every log that ends in a mark as clean in the manifest.

@@ -2,7 +2,7 @@
 
 use super::reader::permanent_logs;
 use super::role::{AGES_KEPT_MS, BYTES_KEPT, ROLES, Retention, policy};
-use super::teller::now_ms;
+use super::reporter::now_ms;
 use super::workload::LoadContext;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -99,7 +99,7 @@ impl AdminLoad {
                     .report_unless_removed("verifying", log.verify(None).wait())
                     .and_then(|verified| verified.rot.into_iter().next())
                 {
-                    reporter.send(&super::told::Message::Damaged(
+                    reporter.send(&super::protocol::Message::Damaged(
                         self.role_index(log),
                         rot.from.0,
                         format!("verifying: {rot:?}"),

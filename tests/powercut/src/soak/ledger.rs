@@ -2,7 +2,7 @@
 //! survives that process. Does no I/O, and takes the time as an argument.
 
 use super::role::{AGES_KEPT_MS, BYTES_KEPT, ROLES, Retention};
-use super::told::{Counted, Message, Removal};
+use super::protocol::{Counted, Message, Removal};
 use crate::faults::model::{Model, Shutdown};
 use crate::history::LogContents;
 use std::collections::BTreeMap;
@@ -284,7 +284,7 @@ impl Oracle {
 
 #[cfg(test)]
 mod tests {
-    use super::super::told::AckLevel;
+    use super::super::protocol::AckLevel;
     use super::*;
     use crate::content;
     use crate::history::Held;

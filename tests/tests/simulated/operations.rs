@@ -39,12 +39,12 @@ const fn append(batches: usize, bytes: usize) -> Step {
     Step::Append { log: 0, batches, records: 2, bytes }
 }
 
-const fn ask(ask: LogOp) -> Step {
-    Step::Verb { log: 0, ask }
+const fn op_step(op: LogOp) -> Step {
+    Step::Operation { log: 0, op }
 }
 
 const fn truncate(back: u64) -> Step {
-    ask(LogOp::Truncate(At::Back(back)))
+    op_step(LogOp::Truncate(At::Back(back)))
 }
 
 /// Three sealed segments and some batches in the fourth, two records each.
@@ -73,17 +73,17 @@ fn cr_15_cr_16_a_truncation_across_sealed_segments_leaves_the_cut_one_rewritten(
 
 #[test]
 fn a_truncation_to_the_very_start_leaves_an_empty_log() {
-    let script = [ask(LogOp::Truncate(At::Start)), Step::Answer, append(2, 900), Step::Answer, Step::Idle];
+    let script = [op_step(LogOp::Truncate(At::Start)), Step::Answer, append(2, 900), Step::Answer, Step::Idle];
     crash_everywhere(20, &[append(3, 900), Step::Answer], &script);
     crash_everywhere(21, &MANY, &script);
 }
 
 #[test]
 fn a_truncation_to_a_start_inside_a_batch_leaves_an_empty_log() {
-    let trimmed = [append(4, 900), Step::Answer, ask(LogOp::Trim(At::Back(3))), Step::Answer];
-    let script = [ask(LogOp::Truncate(At::Start)), Step::Answer, append(2, 900), Step::Answer, Step::Idle];
+    let trimmed = [append(4, 900), Step::Answer, op_step(LogOp::Trim(At::Back(3))), Step::Answer];
+    let script = [op_step(LogOp::Truncate(At::Start)), Step::Answer, append(2, 900), Step::Answer, Step::Idle];
     crash_everywhere(22, &trimmed, &script);
-    let trimmed = [append(30, 5_500), Step::Idle, ask(LogOp::Trim(At::Back(31))), Step::Answer];
+    let trimmed = [append(30, 5_500), Step::Idle, op_step(LogOp::Trim(At::Back(31))), Step::Answer];
     crash_everywhere(23, &trimmed, &script);
 }
 
@@ -110,17 +110,17 @@ fn a_truncation_of_an_idle_log_reopens_it_first() {
 
 #[test]
 fn an_acknowledged_trim_persists_and_its_segments_are_removed() {
-    let script = [ask(LogOp::Trim(At::PerMille(550))), Step::Answer, append(1, 100), Step::Idle];
+    let script = [op_step(LogOp::Trim(At::PerMille(550))), Step::Answer, append(1, 100), Step::Idle];
     crash_everywhere(30, &MANY, &script);
     let all =
-        [ask(LogOp::Trim(At::Back(0))), Step::Answer, append(1, 100), Step::Answer, ask(LogOp::Trim(At::Back(1)))];
+        [op_step(LogOp::Trim(At::Back(0))), Step::Answer, append(1, 100), Step::Answer, op_step(LogOp::Trim(At::Back(1)))];
     crash_everywhere(31, &MANY, &all);
 }
 
 #[test]
 fn a_seal_is_acknowledged_when_durable_and_is_idempotent() {
     let script =
-        [ask(LogOp::Seal), Step::Answer, ask(LogOp::Seal), Step::Answer, append(1, 100), ask(LogOp::Seal), Step::Idle];
+        [op_step(LogOp::Seal), Step::Answer, op_step(LogOp::Seal), Step::Answer, append(1, 100), op_step(LogOp::Seal), Step::Idle];
     crash_everywhere(40, &[append(3, 900), Step::Answer], &script);
     crash_everywhere(41, &[], &script);
     crash_everywhere(42, &MANY, &script);
@@ -131,14 +131,14 @@ fn a_seal_at_an_offset_drops_fences_and_seals() {
     let follow = Step::Follow { log: 0, records: 1, bytes: 90, off: 0 };
     for (seed, back) in [(43, 3), (44, 0), (45, 45)] {
         let script = [
-            ask(LogOp::SealAt(At::Back(back))),
+            op_step(LogOp::SealAt(At::Back(back))),
             append(1, 90),
             Step::Answer,
             append(1, 90),
             follow,
             Step::Answer,
-            ask(LogOp::SealAt(At::Back(0))),
-            ask(LogOp::Unfence),
+            op_step(LogOp::SealAt(At::Back(0))),
+            op_step(LogOp::Unfence),
             Step::Answer,
             append(1, 90),
             Step::Idle,
@@ -152,7 +152,7 @@ fn a_fenced_log_takes_repairs_only_and_stays_fenced() {
     let follow = |off| Step::Follow { log: 0, records: 2, bytes: 90, off };
     let script = [
         append(2, 300),
-        ask(LogOp::Fence(Some(At::Past(4)))),
+        op_step(LogOp::Fence(Some(At::Past(4)))),
         append(1, 300),
         Step::Answer,
         append(1, 300),
@@ -163,7 +163,7 @@ fn a_fenced_log_takes_repairs_only_and_stays_fenced() {
         Step::Answer,
         follow(0),
         Step::Answer,
-        ask(LogOp::Unfence),
+        op_step(LogOp::Unfence),
         Step::Answer,
         append(1, 300),
         Step::Answer,
@@ -185,13 +185,13 @@ fn a_segment_is_deleted_only_when_it_is_the_oldest_and_sealed() {
 #[test]
 fn a_deleted_log_stays_deleted_and_a_recreated_one_shows_none_of_its_data() {
     let again = [
-        ask(LogOp::Delete),
+        op_step(LogOp::Delete),
         Step::Answer,
         Step::OpenLog(0),
         Step::Answer,
         append(3, 900),
         Step::Answer,
-        ask(LogOp::Delete),
+        op_step(LogOp::Delete),
         Step::Answer,
         Step::Idle,
     ];
@@ -200,7 +200,7 @@ fn a_deleted_log_stays_deleted_and_a_recreated_one_shows_none_of_its_data() {
     crash_everywhere(
         62,
         &[append(30, 5_500)],
-        &[ask(LogOp::Delete), Step::Answer, Step::Idle, Step::OpenLog(0), Step::Idle],
+        &[op_step(LogOp::Delete), Step::Answer, Step::Idle, Step::OpenLog(0), Step::Idle],
     );
 }
 

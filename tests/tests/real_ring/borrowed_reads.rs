@@ -3,7 +3,7 @@
 
 use std::path::Path;
 use strandline::{Config, Level, Log, Offset, ReadOptions, Record, Store, StoredBatch};
-use strandline_tests::real::{append, bytes_of, log_of, open, place, read_from, small, values};
+use strandline_tests::real::{append, bytes_of, log_of, open, temp_dir, read_from, small, values};
 
 const LENGTH: usize = 8_000;
 
@@ -32,7 +32,7 @@ fn assert_as_appended(batches: &[StoredBatch]) {
 
 #[test]
 fn a_reader_that_holds_more_than_the_arena_blocks_nothing() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(lending(dir.path()));
     let log = filled(&store, 400);
     let held = read_from(&log, Offset(0)).expect("readable");
@@ -54,7 +54,7 @@ fn a_reader_that_holds_more_than_the_arena_blocks_nothing() {
 
 #[test]
 fn read_results_may_be_dropped_on_any_thread_during_other_reads() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(lending(dir.path()));
     let log = filled(&store, 300);
     std::thread::scope(|scope| {
@@ -76,7 +76,7 @@ fn read_results_may_be_dropped_on_any_thread_during_other_reads() {
 
 #[test]
 fn a_detached_batch_is_the_same_batch() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(lending(dir.path()));
     let log = filled(&store, 40);
     let held = read_from(&log, Offset(0)).expect("readable");
@@ -93,7 +93,7 @@ fn a_detached_batch_is_the_same_batch() {
 
 #[test]
 fn a_sequential_reader_gets_every_batch_once_at_any_read_size() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(lending(dir.path()));
     let log = log_of(&store, "sizes");
     let mut lengths = Vec::new();
@@ -123,7 +123,7 @@ fn a_sequential_reader_gets_every_batch_once_at_any_read_size() {
 #[test]
 fn a_read_gives_what_fits_its_limit_and_not_one_byte_more() {
     for tail_cache_bytes in [0, 4 << 20] {
-        let dir = place();
+        let dir = temp_dir();
         let store = open(Config { tail_cache_bytes, ..lending(dir.path()) });
         let log = filled(&store, 10);
         let one = read_from(&log, Offset(0)).expect("readable")[0].payload().len();
@@ -136,7 +136,7 @@ fn a_read_gives_what_fits_its_limit_and_not_one_byte_more() {
 
 #[test]
 fn a_scan_of_old_records_evicts_nothing_of_the_tail() {
-    let dir = place();
+    let dir = temp_dir();
     let store = open(Config { tail_cache_bytes: 1 << 20, ..lending(dir.path()) });
     let log = filled(&store, 400);
     let tail_is_cached = || {
@@ -158,7 +158,7 @@ fn a_scan_of_old_records_evicts_nothing_of_the_tail() {
 
 #[test]
 fn written_records_that_are_not_yet_durable_are_readable_on_request() {
-    let dir = place();
+    let dir = temp_dir();
     let never = std::time::Duration::from_secs(50);
     let store = open(Config { flush_interval: never, ..lending(dir.path()) });
     let log = filled(&store, 1);

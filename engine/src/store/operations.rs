@@ -177,7 +177,7 @@ impl Log {
 
     /// Queues an operation, or completes it with an error if the queue is full or closed.
     pub(super) fn submit_operation(&self, operation: Operation) {
-        match self.queue.room(operation.class()) {
+        match self.queue.try_admit(operation.class()) {
             Ok(admitted) => self.queue.push(Command::Operation { log: self.number, operation, admitted }),
             Err(refused) => operation.refuse(refused),
         }

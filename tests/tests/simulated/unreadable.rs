@@ -1,7 +1,7 @@
 //! Blocks that return EIO until they are rewritten. Data around them stays readable, they are never treated as empty,
 //! and nothing is lost once they are readable again.
 
-use super::rot::{batches, check_resumes, read_each, reopen, store};
+use super::corruption::{batches, check_resumes, read_each, reopen, store};
 use strandline::format::batch::HEADER_BYTES;
 use strandline::{Offset, ReadError};
 use strandline_disk::{BLOCK, Position};
@@ -19,7 +19,7 @@ fn each_block(whole: &Machine, path: &str) -> impl Iterator<Item = (u64, Machine
 }
 
 /// The first offsets of the batches that overlap a block.
-fn held_in(whole: &Machine, path: &str, block: u64) -> Vec<Offset> {
+fn offsets_in_block(whole: &Machine, path: &str, block: u64) -> Vec<Offset> {
     let (from, to) = (block * BLOCK as u64, (block + 1) * BLOCK as u64);
     let all = batches(whole, path).into_iter();
     let end = |at: Position, payload: u32| at.0 + HEADER_BYTES as u64 + u64::from(payload);
@@ -33,7 +33,7 @@ fn an_unreadable_block_of_a_sealed_segment_hides_only_its_own_batches() {
     for bytes in [300, 5_500] {
         let (whole, path) = (store(1, bytes), "t0-r0-s0/data.0");
         for (block, mut machine) in each_block(&whole, path) {
-            let hidden = held_in(&whole, path, block);
+            let hidden = offsets_in_block(&whole, path, block);
             reopen(&mut machine);
             let reported = read_each(&mut machine, 0, |held| hidden.contains(&held.first), 9_000);
             assert_eq!(reported.is_empty(), hidden.is_empty(), "batches of {bytes} bytes, block {block}");
@@ -51,7 +51,7 @@ fn a_log_whose_end_is_unreadable_rejects_appends_until_it_is_readable() {
     let path = path.expect("an active segment");
     let (mut goes, mut waits) = (0, 0);
     for (block, mut machine) in each_block(&whole, &path) {
-        let hidden = held_in(&whole, &path, block);
+        let hidden = offsets_in_block(&whole, &path, block);
         machine.tolerant = true;
         assert!(machine.start(None).expect("the store opens"), "block {block}");
         machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("both logs open");
@@ -81,7 +81,7 @@ fn a_log_whose_end_is_unreadable_rejects_appends_until_it_is_readable() {
 
 /// Every other file either has two copies, or makes the open fail without changing anything.
 #[test]
-fn any_other_block_that_cannot_be_read_costs_nothing_or_refuses_the_open_until_it_can() {
+fn any_other_unreadable_block_is_harmless_or_fails_the_open_until_it_is_readable() {
     let whole = store(2, 3_000);
     let others = || whole.world.files().into_iter().map(|(path, _)| path).filter(|path| !path.starts_with('t'));
     let mut refused = Vec::new();

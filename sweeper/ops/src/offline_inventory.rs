@@ -4,7 +4,7 @@ use crate::cli::Cli;
 use crate::client::Client;
 use crate::desk::{Operation, state};
 use crate::error::{BAD_KEY, Exit, OpsError};
-use crate::reach::StoreHandle;
+use crate::store_handle::StoreHandle;
 use crate::topic_text::show;
 use crate::wire;
 use strandline::layout::directory_name;

@@ -10,7 +10,7 @@ use strandline_sweeper::schedule::{Schedule, Sweeper};
 use strandline_sweeper::series::Pulse;
 use strandline_testkit::child::{NOBODY, child_at, end_fork, fork, root_of_child};
 use strandline_testkit::mounted::Mounted;
-use strandline_tests::real::{append, bytes_of, log_of, one, open, place, read_from, small, topic, values};
+use strandline_tests::real::{append, bytes_of, log_of, one, open, temp_dir, read_from, small, topic, values};
 
 /// A store that takes longer than this is considered hung.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -118,7 +118,7 @@ fn lifecycle(config: &Config) -> Capabilities {
 /// A forked child lacks the store's threads. Dropping the store there must be silent and leave the parent's unaffected.
 #[test]
 fn a_forked_child_can_drop_the_store() {
-    let dir = place();
+    let dir = temp_dir();
     let store = Arc::new(open(small(dir.path())));
     let log = log_of(&store, "kept");
     append(&log, b"before");

@@ -1,6 +1,6 @@
 //! A thread pool that executes calls in FIFO order.
 
-use super::answers::CompletionQueue;
+use super::completion_queue::CompletionQueue;
 use super::call::Call;
 use crate::error::{DiskError, OperationKind};
 use crate::slot::Token;

@@ -1,6 +1,6 @@
 //! Sends messages to the parent from any thread, one per line. A message that was sent survives a kill.
 
-use super::told::{Counted, Message};
+use super::protocol::{Counted, Message};
 use crate::server::lock;
 use std::io::Write;
 use std::sync::Mutex;

@@ -5,7 +5,7 @@
 
 use super::beneath::open_beneath;
 use super::root::RootLock;
-use super::ways::check_file;
+use super::file_rules::check_file;
 use crate::buffer::BLOCK;
 use crate::cooperate::yield_every;
 use crate::disk::{Entry, EntryKind, OpenFile, Stat};

@@ -40,7 +40,7 @@ pub(super) fn store(seed: u64, bytes: usize) -> Machine {
 }
 
 fn inspect(machine: &Machine) -> Disk {
-    Disk::look(&machine.world, &machine.config).expect("a manifest")
+    Disk::inspect(&machine.world, &machine.config).expect("a manifest")
 }
 
 fn segment(machine: &Machine, path: &str) -> SegmentFile {
