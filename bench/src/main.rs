@@ -2,7 +2,6 @@
 //! `bench/targets.toml`. The JSON report, and the fields that feed it, call a baseline a `ceiling`.
 #![forbid(unsafe_code)]
 
-mod raw_baseline;
 mod events;
 mod html;
 mod limits;
@@ -12,10 +11,11 @@ mod options;
 mod output;
 mod overview;
 mod paced;
-mod removal_chart;
 mod probe;
 mod progress;
+mod raw_baseline;
 mod reference;
+mod removal_chart;
 mod report;
 mod resources;
 mod rounds;

@@ -10,20 +10,20 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Instant;
 
-mod wait_queues;
 mod blocking;
 #[cfg(all(test, loom))]
 mod loom_models;
 mod poller;
 mod pool;
+mod wait_queues;
 
 #[doc(hidden)]
 pub use pool::Pool;
 
-pub(crate) use wait_queues::WaitQueues;
 use blocking::BlockingCall;
 pub(crate) use blocking::is_blocking;
 pub(crate) use poller::Poller;
+pub(crate) use wait_queues::WaitQueues;
 
 /// The fallback result for an [`Answer`] dropped without a value.
 pub trait Unanswered {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use strandline::layout::candidate_ids;
 use strandline::{Config, Counters, Log, Record, Store, SyncMode};
 use strandline_testkit::skipped;
-use strandline_tests::real::{append, eventually, log_of, open, temp_dir, small};
+use strandline_tests::real::{append, eventually, log_of, open, small, temp_dir};
 
 /// Wraps [`System`] to count allocations, in total and per thread, and the bytes in use.
 struct Counting;

@@ -424,7 +424,8 @@ async fn serve(
     let server =
         AdminServer::start(service.clone().with_application(application), listeners.http.zip(Some(access.clone())))?;
     let (tokens, current) = watch::channel(Arc::new(access));
-    let admin_task = tokio::task::spawn_local(admin::serve_reloading(service.clone(), current, listeners.admin_listener));
+    let admin_task =
+        tokio::task::spawn_local(admin::serve_reloading(service.clone(), current, listeners.admin_listener));
     // Not fatal, since stdout may be on the full disk where the broker has to free space.
     if let Err(error) = print_text(&addresses) {
         tracing::warn!("{error}");

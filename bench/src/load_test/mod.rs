@@ -2,13 +2,13 @@
 
 mod report;
 
-use crate::raw_baseline::{APPEND_FILE_BYTES, AppendBaseline};
 use crate::limits;
 use crate::options::Options;
 use crate::options::load_test::LoadTest;
 use crate::output::{print_line, write_reports};
 use crate::paced::Schedule;
 use crate::probe::probe;
+use crate::raw_baseline::{APPEND_FILE_BYTES, AppendBaseline};
 use crate::resources::Needs;
 use crate::search::{Point, Variant, bisect};
 use crate::subject::Subject;

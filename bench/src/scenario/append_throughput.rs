@@ -6,8 +6,8 @@
 
 use super::produce::{keep_in_flight, side_by_side};
 use super::{Context, Plan};
-use crate::raw_baseline::{AppendBaseline, Payload};
 use crate::metrics::Figures;
+use crate::raw_baseline::{AppendBaseline, Payload};
 use crate::reference;
 use crate::rounds::Outcome;
 use crate::subject::{Config, Retention, Subject, config};

@@ -4,8 +4,8 @@
 //! writes run before and after. A size limit on each log bounds the disk space, however fast the drive is.
 
 use super::{Context, Scale};
-use crate::raw_baseline::Payload;
 use crate::metrics::{Figures, Metric};
+use crate::raw_baseline::Payload;
 use crate::rounds::Outcome;
 use crate::subject::{Options, Subject, config};
 use crate::workload::Workload;

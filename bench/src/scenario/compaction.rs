@@ -5,8 +5,8 @@
 //! half.
 
 use super::Context;
-use crate::raw_baseline::CopyBaseline;
 use crate::metrics::{Figures, Metric};
+use crate::raw_baseline::CopyBaseline;
 use crate::rounds::Outcome;
 use crate::subject::{Subject, config};
 use anyhow::Result;

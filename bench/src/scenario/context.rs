@@ -1,8 +1,8 @@
 //! The context of a scenario, which provides its directory, rounds and stores.
 
 use super::{Plan, RemovalPlan, Scale, Scenario};
-use crate::raw_baseline::{APPEND_FILE_BYTES, AppendBaseline};
 use crate::events::Event;
+use crate::raw_baseline::{APPEND_FILE_BYTES, AppendBaseline};
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Config, Subject, config};
 use anyhow::{Context as _, Result};

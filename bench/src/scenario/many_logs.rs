@@ -4,8 +4,8 @@
 //! 4 KiB to each of as many files at once. Raw I/O is the same without any sync.
 
 use super::{Context, Scale};
-use crate::raw_baseline::ManyFilesBaseline;
 use crate::metrics::{self, Figures, Metric};
+use crate::raw_baseline::ManyFilesBaseline;
 use crate::rounds::Outcome;
 use crate::subject::{Appending, Subject, many_logs_config};
 use anyhow::Result;

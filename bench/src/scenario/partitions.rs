@@ -5,8 +5,8 @@
 //! deferred writes count and the creation of the store and its logs does not.
 
 use super::{Context, Scale};
-use crate::raw_baseline::{AppendBaseline, Payload};
 use crate::metrics::{Figures, Metric};
+use crate::raw_baseline::{AppendBaseline, Payload};
 use crate::rounds::Outcome;
 use crate::subject::{Appending, LogHandle, Subject, config};
 use anyhow::Result;

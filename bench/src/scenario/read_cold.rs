@@ -4,8 +4,8 @@
 //! with the same read size and one read in flight per reader. Raw I/O is the same without checksums.
 
 use super::Context;
-use crate::raw_baseline::ReadBaseline;
 use crate::metrics::{Figures, Metric};
+use crate::raw_baseline::ReadBaseline;
 use crate::rounds::Outcome;
 use crate::subject::{Subject, config};
 use anyhow::Result;

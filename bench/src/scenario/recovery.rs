@@ -6,8 +6,8 @@
 
 use super::Context;
 use super::part::{Part, report};
-use crate::raw_baseline::ReadBaseline;
 use crate::metrics::{Figures, Metric};
+use crate::raw_baseline::ReadBaseline;
 use crate::rounds::Outcome;
 use crate::subject::{Subject, config};
 use anyhow::{Context as _, Result};

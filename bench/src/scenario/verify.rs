@@ -4,8 +4,8 @@
 //! checksums as many bytes, with as many 1 MiB reads in flight. Raw I/O is the same without checksums.
 
 use super::{Context, Scale};
-use crate::raw_baseline::ReadBaseline;
 use crate::metrics::Figures;
+use crate::raw_baseline::ReadBaseline;
 use crate::rounds::Outcome;
 use crate::subject::{Subject, config, verify, with_segments_of};
 use anyhow::Result;

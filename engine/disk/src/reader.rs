@@ -9,7 +9,7 @@ use crate::doorbell::Doorbell;
 use crate::error::{DiskError, OperationKind};
 use crate::handle::{Directory, File, Handles};
 use crate::host::beneath::open_beneath;
-use crate::host::{inspect, file_rules};
+use crate::host::{file_rules, inspect};
 use crate::host_clock::HostClock;
 use crate::name::Name;
 use crate::slot::{InFlight, Slots, Token};
@@ -190,7 +190,8 @@ impl Disk for ReadDisk {
     }
 
     fn stat(&self, directory: &Directory, name: &Name) -> Result<Stat, DiskError> {
-        let result = self.descriptor(directory.number()).and_then(|within| inspect::stat(within.as_fd(), name.as_c_str()));
+        let result =
+            self.descriptor(directory.number()).and_then(|within| inspect::stat(within.as_fd(), name.as_c_str()));
         result.map_err(|errno| DiskError::new(OperationKind::Stat, directory.path_of(name.as_str()), errno))
     }
 

@@ -6,8 +6,8 @@
 
 #![forbid(unsafe_code)]
 
-mod group_index;
 mod group;
+mod group_index;
 mod note;
 mod outbox;
 mod retention;
@@ -16,7 +16,7 @@ mod sizes;
 mod snapshots;
 mod state;
 
+pub use group::{Group, Groups};
 #[doc(hidden)]
 pub use group_index::{TrimThresholds, TrimThresholds as Tidiness};
-pub use group::{Group, Groups};
 pub use snapshots::{SnapshotError, Snapshots};

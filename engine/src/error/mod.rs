@@ -1,19 +1,19 @@
 //! Error types, one per kind of operation. Messages name the cause and, where possible, the fix.
 
 mod manifest;
+mod operation;
 mod orphan;
 mod policy;
 mod snapshot;
-mod operation;
 
 mod replication;
 
 pub use manifest::ManifestError;
+pub use operation::{OperationError, OperationError as VerbError};
 pub use orphan::OrphanError;
 pub use policy::PolicyError;
 pub use replication::ReplicationError;
 pub use snapshot::SnapshotError;
-pub use operation::{OperationError, OperationError as VerbError};
 
 use crate::batch::Batch;
 use crate::id::{LogId, Offset, SegmentId, StoreId};

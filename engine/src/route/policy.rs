@@ -73,7 +73,7 @@ impl Rates {
     }
 
     /// The progress that the drive could keep up.
-    fn reopen_state(&self) -> f64 {
+    fn sustainable_progress(&self) -> f64 {
         self.progress * if self.spills() { SPILL_LASTING_SHARE } else { 1.0 }
     }
 
@@ -198,9 +198,9 @@ impl Policy {
             self.request_cost = Some(((lost / second.writes) as usize).min(REQUEST_COST_MAX));
         }
         if first.spills() {
-            self.spill_below = if first.reopen_state() > second.progress { SPILL_BELOW_BYTES } else { 0 };
+            self.spill_below = if first.sustainable_progress() > second.progress { SPILL_BELOW_BYTES } else { 0 };
         }
-        let is_clear = differ_clearly(first.reopen_state(), second.progress);
+        let is_clear = differ_clearly(first.sustainable_progress(), second.progress);
         let shortest_ns = if is_clear { PAUSE_MAX_NS / 2 } else { 0 };
         self.pause_ns = (self.pause_ns * PAUSE_GROWTH).clamp(shortest_ns, PAUSE_MAX_NS);
         self.since_trials_ns = 0;
@@ -251,7 +251,7 @@ pub(super) fn decide(mut policy: Policy, window: &Traffic, elapsed_ns: u64) -> P
         Phase::FewRequests(..) if creates_files => policy.abort_trials(),
         Phase::FewRequests(trial, before) => match trial.add(rates, window.backlog_growth > drift_max) {
             trial if trial.is_complete(before.max(policy.best_rate)) => {
-                policy.journal_rate = trial.rates.reopen_state().max(before);
+                policy.journal_rate = trial.rates.sustainable_progress().max(before);
                 Phase::FewBytes(Trial::default(), trial.rates)
             }
             trial => Phase::FewRequests(trial, before),

@@ -230,7 +230,8 @@ impl Budget {
         for (limit, used) in self.surplus_limits.iter_mut().zip(used) {
             let step = (RISE * (1.0 - used) * weight).clamp(-FALL, if may_rise { 2.0 * RISE } else { 0.0 });
             // A pause of the host also makes appends late. What it took is given back sooner.
-            let step = if step > 0.0 && *limit < expected { (4.0 * elapsed_windows as f64 * step).min(FALL) } else { step };
+            let step =
+                if step > 0.0 && *limit < expected { (4.0 * elapsed_windows as f64 * step).min(FALL) } else { step };
             *limit = (*limit * step.exp()).clamp(SURPLUS_MIN, SURPLUS_MAX);
         }
         // The limit that does not bind stays near enough to take over quickly.

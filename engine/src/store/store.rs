@@ -381,7 +381,8 @@ impl Store {
     /// A read-only handle on the root directory that bypasses the shards.
     pub(super) fn root_reader(&self) -> Result<RootReader, DiskError> {
         let root_reader = self.session().as_ref().map(|session| RootReader::new(session.lock.clone()));
-        root_reader.ok_or_else(|| DiskError::new(OperationKind::Setup, self.config.root.to_string_lossy(), Errno::NODEV))
+        root_reader
+            .ok_or_else(|| DiskError::new(OperationKind::Setup, self.config.root.to_string_lossy(), Errno::NODEV))
     }
 
     pub(super) fn queue_of(&self, log: &LogId) -> &Arc<Queue> {

@@ -1,8 +1,8 @@
 //! Creates, lists and deletes topics. A topic exists while it has a partition.
 
 use super::log::Log;
-use super::store::Store;
 use super::operations::PendingOperation;
+use super::store::Store;
 use crate::error::{LogError, OperationError};
 use crate::id::{LogId, RangeNumber, SegmentId, Topic};
 use crate::pending::{Answer, block_on};

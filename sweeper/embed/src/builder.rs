@@ -213,7 +213,11 @@ impl Plan {
             sources.fixed_retention =
                 Some(node.store().policies().default_retention()).filter(|applied| *applied != settings.retention());
             let service = AdminService::for_node(&node).with_settings(settings);
-            Admin { _server: has_socket.then(|| AdminServer::start(service.clone(), http)).transpose()?, service, sources }
+            Admin {
+                _server: has_socket.then(|| AdminServer::start(service.clone(), http)).transpose()?,
+                service,
+                sources,
+            }
         };
         Ok(Services {
             #[cfg(feature = "ops")]

@@ -1,13 +1,13 @@
 //! The admin service, which validates and executes requests from every interface.
 
 mod application;
-mod orphan_breaker;
 mod consumers;
 mod drives;
 mod groups;
 mod inventory;
 mod log;
 mod operation;
+mod orphan_breaker;
 mod orphans;
 mod passes;
 mod policies;
@@ -18,13 +18,13 @@ mod topics;
 mod warnings;
 
 pub use application::{Application, GroupMember};
-pub(crate) use orphan_breaker::UnconfirmedOrphans;
 pub use consumers::ConsumerLag;
 pub(crate) use drives::{DriveChange, OnDrive};
 pub(crate) use groups::{Group, OffsetsReset, Reset, no_such_group};
 pub(crate) use inventory::state;
 pub(crate) use log::segment;
 pub(crate) use operation::{OPERATION_ROUTE, Operation};
+pub(crate) use orphan_breaker::UnconfirmedOrphans;
 pub(crate) use policies::{of_topic, policies_to_wire};
 pub(crate) use records::{Browse, ReadRecords, RecordsRead};
 

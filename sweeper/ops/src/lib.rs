@@ -19,14 +19,14 @@ pub mod http;
 #[cfg(doctest)]
 mod manual;
 mod metadata;
+mod offline_inventory;
 pub mod print;
-mod store_handle;
 mod render;
 mod restoring;
-mod offline_inventory;
 pub mod serve;
 pub mod settings;
 pub mod startup;
+mod store_handle;
 pub mod text;
 pub mod wire;
 

@@ -1,8 +1,8 @@
 //! Finds the part of a log that can be compacted.
 
 use super::clock::{Hold, Now};
-use super::segment_decision::widest_pin;
 use super::segment::{KeptLog, Segment, State};
+use super::segment_decision::widest_pin;
 use std::fmt;
 use strandline::Offset;
 

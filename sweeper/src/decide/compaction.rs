@@ -1,9 +1,9 @@
 //! Selects the logs to compact.
 
+use super::backoff::{BACKOFF_MS, LogBackoff, LogBackoffs};
+use super::cleanable::{CleanablePrefix, StopReason};
 use super::clock::Now;
 use super::effective::{Effective, Setting};
-use super::cleanable::{CleanablePrefix, StopReason};
-use super::backoff::{BACKOFF_MS, LogBackoff, LogBackoffs};
 use super::segment::KeptLog;
 use std::cmp::Reverse;
 use std::fmt;

@@ -1,12 +1,12 @@
 //! Explains why a segment is kept and when it will expire, using the same rules as a pass.
 
+use super::backoff::LogBackoff;
 use super::clock::Now;
 use super::compaction::{Due, NotDue, judge};
 use super::effective::Effective;
-use super::segment_decision::{Fate, fates_under};
-use super::backoff::LogBackoff;
 use super::roll::{Roll, roll_age_ms, rolls_at};
 use super::segment::{KeptLog, Segment, State};
+use super::segment_decision::{Fate, fates_under};
 use super::warning::{Warning, WriteRate, warnings};
 use std::fmt;
 use strandline::LogId;

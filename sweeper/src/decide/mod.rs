@@ -13,26 +13,26 @@
 mod announced;
 mod attempts;
 mod authority;
+mod backoff;
 mod candidates;
+mod cleanable;
 mod clock;
 mod compaction;
 mod effective;
 mod entry;
 mod expired;
-mod segment_decision;
 mod grouping;
 mod guard;
 mod key_map;
+mod key_scan;
 mod lifetime;
 mod mapping;
 mod mode;
 mod plan;
-mod cleanable;
-mod backoff;
 mod review;
 mod roll;
-mod key_scan;
 mod segment;
+mod segment_decision;
 mod survivors;
 mod tiering;
 mod warning;
@@ -41,16 +41,18 @@ pub use attempts::Attempts;
 pub use authority::{
     Aborted, AuthorityError, Explained, LookupRequest, LookupResponses, Standing, Unexplained, explain,
 };
+pub use backoff::{Gain, LogBackoff, LogBackoffs};
 pub use candidates::{AGE_MIN_MS, Authority, Candidate, Candidates, Reported, ScanContext, TRACKED_MAX, candidates};
+pub use cleanable::{CleanablePrefix, StopReason};
 pub use clock::{CLOCK_TOLERANCE_MS, ClockGuard, Hold, Now, RESTART_GAP_MS, RESTART_GRACE_MS, Reading};
 pub use compaction::{Choice, Chosen, Due, NotDue, Share, choose, judge};
 pub use effective::{Effective, Global, Origin, Policies, Resolution, Setting, effective, unresolved_policies};
 pub use entry::{DirectoryName, Entry, Evidence, Header, Kind, is_segment_directory};
 pub use expired::{AgeReason, Expiry, Reasons, SizeReason, expired};
-pub use segment_decision::{Fate, Stay, fates};
 pub use grouping::{GROUP_SEGMENTS_MAX, Group, GroupLimits, first_group};
 pub use guard::{LiveSet, Skipped, check_authority};
 pub use key_map::{HashedKey, KeyMap, MapIsFull};
+pub use key_scan::Prediction;
 pub(crate) use lifetime::explain_under;
 pub use lifetime::{
     LogExplained, Schedule, SegmentExplained, Window, explain_compaction, explain_log, explain_segment,
@@ -60,8 +62,6 @@ pub use mapping::Mapping;
 pub use mode::{Mode, ModeError};
 pub(crate) use plan::plan_under;
 pub use plan::{Caps, Held, HeldBy, Plan, Planned, Turn, plan};
-pub use cleanable::{CleanablePrefix, StopReason};
-pub use backoff::{Gain, LogBackoff, LogBackoffs};
 pub use review::{
     Brake, HeldOrphan, READY_MAX, Ready, Review, ReviewLimits, SHARE_READY_MIN, Sighting, Sightings, WhyHeld, review,
 };
@@ -69,8 +69,8 @@ pub(crate) use review::{Pace, review_paced};
 pub use roll::{
     Roll, SEGMENT_MAX_AGE_FLOOR_MS, STAMP_AHEAD_MAX_MS, StampAhead, roll_timer_ms, rolls_by_age, stamp_ahead,
 };
-pub use key_scan::Prediction;
 pub use segment::{KeptLog, Pin, Segment, State};
+pub use segment_decision::{Fate, Stay, fates};
 pub use strandline::Cleanup;
 pub use survivors::{BatchSpan, Survivors, Terms, Verdict};
 pub(crate) use tiering::{Leftover, LeftoverSightings, TieredLog, TieredSegment};
@@ -79,8 +79,8 @@ pub use warning::{Warning, WriteRate, warnings};
 
 // Names from earlier releases.
 pub use authority::{LookupRequest as Inquiry, LookupResponses as Answers};
+pub use backoff::{LogBackoff as Respite, LogBackoffs as Respites};
 pub use candidates::ScanContext as Survey;
 pub use cleanable::{CleanablePrefix as Reach, StopReason as Bar};
-pub use backoff::{LogBackoff as Respite, LogBackoffs as Respites};
 pub use key_scan::Prediction as Foreseen;
 pub use warning::WriteRate as Rhythm;

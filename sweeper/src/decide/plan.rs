@@ -2,9 +2,9 @@
 
 use super::clock::{Hold, Now};
 use super::expired::Reasons;
-use super::segment_decision::{Fate, fates_under};
 use super::roll::{Roll, StampAhead, roll_age_ms, rolls_at, stamp_ahead};
 use super::segment::{KeptLog, Segment, State};
+use super::segment_decision::{Fate, fates_under};
 use std::fmt;
 use strandline::cooperate::yield_every;
 use strandline::id::{SegmentId, Seq};

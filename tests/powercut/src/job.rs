@@ -1,8 +1,8 @@
 //! Jobs and their results. Workloads and checks run in child processes, so that a hang or crash does not end the run.
 
 use crate::history::{LogState, Step};
-use crate::shape::{Io, Shape, Sync};
 use crate::operation::{Operation, Span};
+use crate::shape::{Io, Shape, Sync};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};

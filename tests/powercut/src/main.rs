@@ -25,6 +25,7 @@ mod hostile;
 mod image;
 mod job;
 mod mounted;
+mod operation;
 mod options;
 mod report;
 mod run;
@@ -32,7 +33,6 @@ mod server;
 mod shape;
 mod soak;
 mod table;
-mod operation;
 mod watch;
 mod work;
 

@@ -2,8 +2,8 @@
 
 use crate::cut::Mode;
 use crate::mounted::FileSystem;
-use crate::shape::{Defect, Io, Sync};
 use crate::operation::{OPERATIONS, Operation, Span};
+use crate::shape::{Defect, Io, Sync};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

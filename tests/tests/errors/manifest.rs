@@ -8,7 +8,7 @@ use strandline::format::manifest::{Edit, FramePlace, RegionHeader, encode_frame}
 use strandline::id::{Epoch, Generation, NUMBER_MAX, SegmentId, Seq, Uid};
 use strandline::{AppendError, Config, LogId, Offset, OpenError, RangeNumber, Receipt, Store};
 use strandline_disk::Position;
-use strandline_tests::real::{append, log_of, one, open, temp_dir, small, topic};
+use strandline_tests::real::{append, log_of, one, open, small, temp_dir, topic};
 
 const MANIFEST_BYTES: u64 = 64 << 10;
 

@@ -3,7 +3,7 @@
 
 mod config;
 mod manifest;
-mod simulated;
-mod table;
 mod operations;
 mod operations_simulated;
+mod simulated;
+mod table;

@@ -8,7 +8,7 @@ use strandline::{
     AppendError, Config, DirectIo, Host, Log, LogError, LogId, LogOptions, Offset, OperationError, RangeNumber,
     ReadError, Refusal, SharedHost, SnapshotError, Store, SyncMode,
 };
-use strandline_tests::real::{append, bytes_of, log_of, one, open, temp_dir, small, topic};
+use strandline_tests::real::{append, bytes_of, log_of, one, open, small, temp_dir, topic};
 
 fn seq(number: u32) -> Seq {
     Seq::new(number).expect("small")

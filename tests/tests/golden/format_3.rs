@@ -8,7 +8,7 @@ use strandline::{Config, Offset, Options, Policy, Store};
 use strandline_remote::Remote;
 use strandline_sweeper::clock::{SharedClock, read_of};
 use strandline_sweeper::tiering::{RestoreMode, TierLimits, TierSweep, restore};
-use strandline_tests::real::{append, log_of, temp_dir, small, values};
+use strandline_tests::real::{append, log_of, small, temp_dir, values};
 
 /// Ten records each are remote, in both places, sealed, and in the journal.
 const RECORDS: u64 = 40;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use strandline::encryption::{KeyError, KeyProvider, MasterKey};
 use strandline::policy::{FORMAT_4_LEVEL, RetentionRules};
 use strandline::{Config, Options, Policy, Store};
-use strandline_tests::real::{append, log_of, temp_dir, small, values};
+use strandline_tests::real::{append, log_of, small, temp_dir, values};
 
 const ARCHIVE: &str = "golden/store-4-rules.tar.gz";
 

@@ -17,7 +17,7 @@ use strandline_sweeper::clock;
 use strandline_sweeper::compact::{CompactLimits, CompactSweep};
 use strandline_sweeper::decide::ClockGuard;
 use strandline_testkit::child::{child_at, root_of_child};
-use strandline_tests::real::{append, log_of, one, open, temp_dir, read_from, small, topic};
+use strandline_tests::real::{append, log_of, one, open, read_from, small, temp_dir, topic};
 
 const CLOSED: &str = "golden/store-1-closed.tar.gz";
 const KILLED: &str = "golden/store-1-killed.tar.gz";

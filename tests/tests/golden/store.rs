@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use strandline::{Bound, Config, Gate, Log, Offset, Policy, PolicyName, Store};
-use strandline_tests::real::{append, log_of, open, temp_dir, small, topic, values, values_from};
+use strandline_tests::real::{append, log_of, open, small, temp_dir, topic, values, values_from};
 
 /// The records of the log `events`. The first 20 were trimmed, and the next 40 are in a sealed segment.
 const RECORDS: u64 = 100;

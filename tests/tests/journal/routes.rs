@@ -6,7 +6,7 @@ use strandline::config::Defect;
 use strandline::{AppendError, Config, Level, Offset, Options, Store, SyncMode, WriteRoute};
 use strandline_disk::sim::{FaultEffect, Times};
 use strandline_disk::{Errno, OperationKind};
-use strandline_tests::real::{append, log_of, temp_dir, small};
+use strandline_tests::real::{append, log_of, small, temp_dir};
 
 const LOGS: [usize; 4] = [0, 1, 2, 3];
 const LARGE_BYTES: usize = 140_000;

@@ -12,7 +12,7 @@ use strandline::{AppendError, Config, Offset, Options, ReadError, Store};
 use strandline_disk::sim::{FaultEffect, SimWorld, Times};
 use strandline_disk::{Errno, OperationKind};
 use strandline_tests::harness::snapshot::restored;
-use strandline_tests::real::{append, log_of, temp_dir, small};
+use strandline_tests::real::{append, log_of, small, temp_dir};
 
 const LOGS: [usize; 8] = [0, 1, 2, 3, 4, 5, 6, 7];
 

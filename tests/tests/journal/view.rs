@@ -8,7 +8,7 @@ use strandline::{Config, Offset, Store, StoredBatch};
 use strandline_disk::OperationKind;
 use strandline_disk::sim::{FaultEffect, SimWorld, Times};
 use strandline_tests::harness::files::export_to;
-use strandline_tests::real::{append, log_of, temp_dir, small};
+use strandline_tests::real::{append, log_of, small, temp_dir};
 use tempfile::TempDir;
 
 pub fn export(world: &SimWorld) -> TempDir {

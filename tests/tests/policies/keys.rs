@@ -10,7 +10,7 @@ use strandline::{
     AppendError, Batch, Cleanup, Config, ForeignBatch, Host, HostBindings, Log, Policy, Record, Refusal, SharedHost,
     Topic,
 };
-use strandline_tests::real::{log_of, open, temp_dir, small, topic};
+use strandline_tests::real::{log_of, open, small, temp_dir, topic};
 
 fn batch(log: &Log, keys: &[Option<&[u8]>]) -> Batch {
     let mut builder = log.batch();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use strandline::config::Sabotage;
 use strandline::policy::FieldError;
 use strandline::{Bound, Config, Fields, Gate, Offset, Policy, PolicyChange, PolicyError, SharedFieldRule};
-use strandline_tests::real::{append, log_of, open, temp_dir, small, topic};
+use strandline_tests::real::{append, log_of, open, small, temp_dir, topic};
 
 fn fields(json: &str) -> Fields {
     serde_json::from_str(json).expect("a map")

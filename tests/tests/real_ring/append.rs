@@ -2,7 +2,7 @@
 
 use strandline::batch::BatchLimits;
 use strandline::{AppendError, BatchBuilder, BatchError, Config, Header, Offset, Record, StoredRecord};
-use strandline_tests::real::{append, batch_of, bytes_of, log_of, one, open, temp_dir, read_from, small, values};
+use strandline_tests::real::{append, batch_of, bytes_of, log_of, one, open, read_from, small, temp_dir, values};
 
 const KEYS: [Option<&[u8]>; 3] = [None, Some(b""), Some(b"key\0\xff")];
 const VALUES: [Option<&[u8]>; 3] = [None, Some(b""), Some(b"value")];

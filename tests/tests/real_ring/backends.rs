@@ -1,14 +1,14 @@
 //! The io_uring and POSIX backends, and the fallback when io_uring is unavailable. Tests that block system calls run in
 //! a child process, since seccomp filters cannot be removed.
 
-use crate::warning_count;
 use crate::lifecycle::within;
+use crate::warning_count;
 use std::path::{Path, PathBuf};
 use strandline::{Backend, Config, Offset, OpenError, Store};
 use strandline_disk::host::{BACKEND_VARIABLE, SetupError};
 use strandline_testkit::child::{child_at, root_of_child};
 use strandline_testkit::{has_io_uring, seccomp};
-use strandline_tests::real::{append, log_of, one, open, temp_dir, small, values};
+use strandline_tests::real::{append, log_of, one, open, small, temp_dir, values};
 
 const SETUP: u32 = 425;
 const ENTER: u32 = 426;

@@ -1,7 +1,7 @@
 //! Backpressure from the limits on outstanding requests, and the blocking and async ways to wait for capacity.
 
 use strandline::{AppendError, Config, Level, LogError, Offset, Overloaded, RangeNumber, ReadError, Receipt, Topic};
-use strandline_tests::real::{append, batch_of, block_on, bytes_of, log_of, one, open, temp_dir, small, values};
+use strandline_tests::real::{append, batch_of, block_on, bytes_of, log_of, one, open, small, temp_dir, values};
 
 /// Appends until the store is overloaded. Returns the admitted appends and the error.
 fn overload(

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 use strandline::{Config, Level, Log, Offset, ReadOptions, Record, Store, StoredBatch};
-use strandline_tests::real::{append, bytes_of, log_of, open, temp_dir, read_from, small, values};
+use strandline_tests::real::{append, bytes_of, log_of, open, read_from, small, temp_dir, values};
 
 const LENGTH: usize = 8_000;
 

@@ -12,7 +12,7 @@ use strandline_disk::host::SetupError;
 use strandline_testkit::process::ChildGuard;
 use strandline_testkit::seccomp;
 use strandline_testkit::skipped;
-use strandline_tests::real::{append, bytes_of, log_of, one, open, temp_dir, small, values};
+use strandline_tests::real::{append, bytes_of, log_of, one, open, small, temp_dir, values};
 use tempfile::TempDir;
 
 /// Environment variables that pass the store's root and the mode to a child.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use strandline::{Config, Log, Store};
 use strandline_testkit::child::{child_at, root_of_child};
 use strandline_testkit::mounted::{EXT4_NO_JOURNAL, Mounted};
-use strandline_tests::real::{bytes_of, eventually, log_of, one, open, temp_dir, small, topic, values};
+use strandline_tests::real::{bytes_of, eventually, log_of, one, open, small, temp_dir, topic, values};
 
 /// Shell commands that copy the store `$1` to `$2`.
 const SPARSE: &str = r#"cp -a --sparse=always "$1" "$2""#;

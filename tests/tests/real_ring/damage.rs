@@ -8,7 +8,7 @@ use strandline::format::scan::{FoundBatch, find_batches};
 use strandline::format::segment::SegmentState;
 use strandline::{Config, Log, Offset, OpenError, ReadError, Store};
 use strandline_disk::Position;
-use strandline_tests::real::{append, bytes_of, log_of, open, temp_dir, read_from, small, values};
+use strandline_tests::real::{append, bytes_of, log_of, open, read_from, small, temp_dir, values};
 
 /// A configuration that never marks logs as clean, so that every open scans them all.
 fn always_scanned(root: &std::path::Path) -> Config {

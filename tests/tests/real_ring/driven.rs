@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 use strandline::{AppendError, Config, Log, OpenError, OperationError, ShardDriver, Store};
-use strandline_tests::real::{append, log_of, one, open, temp_dir, small, topic, values};
+use strandline_tests::real::{append, log_of, one, open, small, temp_dir, topic, values};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

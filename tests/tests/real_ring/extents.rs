@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use strandline::{Config, OpenError, Store};
 use strandline_testkit::mounted::{EXT4_NO_JOURNAL, Mounted, assert_has_room};
-use strandline_tests::real::{bytes_of, log_of, one, open, temp_dir, small};
+use strandline_tests::real::{bytes_of, log_of, one, open, small, temp_dir};
 
 /// The block that holds a file's extents, unless its inode does.
 fn extent_block(mounted: &Mounted, file: &Path) -> Option<String> {

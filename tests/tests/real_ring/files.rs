@@ -6,7 +6,7 @@ use strandline::format::index::{INDEX_ENTRY_BYTES, Index};
 use strandline::format::scan::{Fed, Scan, StopReason};
 use strandline::format::segment::{DATA_START, SegmentFooter, SegmentHeader, SegmentState};
 use strandline::{Config, Offset, layout};
-use strandline_tests::real::{append, bytes_of, log_of, open, temp_dir, small, values};
+use strandline_tests::real::{append, bytes_of, log_of, open, small, temp_dir, values};
 
 const BLOCK: usize = 4096;
 

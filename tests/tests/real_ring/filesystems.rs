@@ -1,7 +1,7 @@
 //! The store's lifecycle and its direct I/O report on various file systems and sector sizes.
 
-use crate::warning_count;
 use crate::lifecycle::run_lifecycle;
+use crate::warning_count;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use serde::Deserialize;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 use strandline::{Config, Level, Log, Offset, ReadError, Store, StoredBatch};
-use strandline_tests::real::{append, batch_of, block_on, bytes_of, log_of, open, temp_dir, small};
+use strandline_tests::real::{append, batch_of, block_on, bytes_of, log_of, open, small, temp_dir};
 use tempfile::TempDir;
 
 /// A store with a tail cache, and a log with `records` records.

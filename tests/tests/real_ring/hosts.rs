@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use strandline::{Config, DirectIo, Offset, Preallocate};
-use strandline_tests::real::{append, bytes_of, log_of, one, open, temp_dir, small, values};
+use strandline_tests::real::{append, bytes_of, log_of, one, open, small, temp_dir, values};
 
 /// Fills some segments and reads them back, across several restarts.
 fn round_trip(config: &Config) {

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use strandline::view::View;
 use strandline::{Config, Log, Offset, OperationError, Store};
-use strandline_tests::real::{append, eventually, log_of, open, temp_dir, small, topic, values};
+use strandline_tests::real::{append, eventually, log_of, open, small, temp_dir, topic, values};
 
 fn wait_for_removal(store: &Store) {
     let view = View::open(&store.config().root).expect("a view");

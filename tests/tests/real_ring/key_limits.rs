@@ -4,7 +4,7 @@ use std::sync::Arc;
 use strandline::batch::BatchLimits;
 use strandline::encryption::MasterKey;
 use strandline::{Batch, Config, ForeignBatch, Offset, Options, Store};
-use strandline_tests::real::{block_on, log_of, temp_dir, read_from, small};
+use strandline_tests::real::{block_on, log_of, read_from, small, temp_dir};
 
 fn check(config: &Config) {
     let bytes = config.batch_bytes_max;

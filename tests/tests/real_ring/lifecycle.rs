@@ -10,7 +10,7 @@ use strandline_sweeper::schedule::{Schedule, Sweeper};
 use strandline_sweeper::series::Pulse;
 use strandline_testkit::child::{NOBODY, child_at, end_fork, fork, root_of_child};
 use strandline_testkit::mounted::Mounted;
-use strandline_tests::real::{append, bytes_of, log_of, one, open, temp_dir, read_from, small, topic, values};
+use strandline_tests::real::{append, bytes_of, log_of, one, open, read_from, small, temp_dir, topic, values};
 
 /// A store that takes longer than this is considered hung.
 const TIMEOUT: Duration = Duration::from_secs(120);

@@ -11,7 +11,7 @@ use strandline::{
 use strandline_disk::host::SetupError;
 use strandline_testkit::child::{become_nobody, child_at, child_with, ignore_file_size_signal, root_of_child};
 use strandline_testkit::control_group::{self, ControlGroup, Limit};
-use strandline_tests::real::{append, bytes_of, log_of, open, temp_dir, read_from, small, topic, values};
+use strandline_tests::real::{append, bytes_of, log_of, open, read_from, small, temp_dir, topic, values};
 
 /// Sets the soft `RLIMIT_FSIZE`, which can be raised again.
 fn limit_files(bytes: Option<u64>) {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use strandline::{AppendError, Config, Log, LogOptions, Offset, RangeNumber, ReplicationError};
-use strandline_tests::real::{append, batch_of, block_on, bytes_of, log_of, open, temp_dir, small, topic, values};
+use strandline_tests::real::{append, batch_of, block_on, bytes_of, log_of, open, small, temp_dir, topic, values};
 
 fn roomy(root: &Path) -> Config {
     Config { segment_bytes: 4 << 20, tail_cache_bytes: 0, ..Config::new(root) }

@@ -1,9 +1,10 @@
 //! The public API on real files in temporary directories, as any user. The tests use io_uring, or the POSIX backend
 //! with `STRANDLINE_BACKEND=posix`.
 
-mod waiting;
 mod append;
 mod backends;
+mod backpressure;
+mod borrowed_reads;
 mod cases;
 mod copied;
 mod damage;
@@ -16,15 +17,13 @@ mod files;
 mod filesystems;
 mod follow;
 mod full_disk;
-mod warning_count;
 mod hosts;
 mod identity;
 mod journal;
 mod key_limits;
 mod kill9;
-mod borrowed_reads;
-mod limits;
 mod lifecycle;
+mod limits;
 mod lowered;
 mod multi;
 mod open;
@@ -33,10 +32,11 @@ mod quotas;
 mod read;
 mod read_only;
 mod reopen;
-mod backpressure;
 mod space;
 mod sweeps;
 mod table;
 mod time;
 mod triggers;
 mod unsupported;
+mod waiting;
+mod warning_count;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 use strandline::{AppendError, Config, Level, MultiAppend, Offset};
-use strandline_tests::real::{log_of, one, open, temp_dir, small, topic, values};
+use strandline_tests::real::{log_of, one, open, small, temp_dir, topic, values};
 
 #[test]
 fn each_batch_gets_its_own_result_in_order_on_any_shard() {

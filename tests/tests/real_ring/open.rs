@@ -10,7 +10,7 @@ use strandline_disk::host::SetupError;
 use strandline_disk::sim::SimWorld;
 use strandline_tests::harness::edits::create_store;
 use strandline_tests::harness::files::export_to;
-use strandline_tests::real::{append, bytes_of, log_of, one, open, temp_dir, small, values};
+use strandline_tests::real::{append, bytes_of, log_of, one, open, small, temp_dir, values};
 
 #[test]
 fn a_closed_or_dropped_store_reopens_with_all_records_and_accepts_appends() {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 use strandline::{AppendError, Config, Level, Offset, PolicyChange};
-use strandline_tests::real::{append, log_of, one, open, temp_dir, small, topic};
+use strandline_tests::real::{append, log_of, one, open, small, temp_dir, topic};
 
 #[test]
 fn everything_else_works_while_the_append_queue_is_full() {

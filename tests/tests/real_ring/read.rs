@@ -1,7 +1,7 @@
 //! Reads from every offset, in every size, and beyond both ends of a log.
 
 use strandline::{Config, Log, Offset, ReadError, Store, Time};
-use strandline_tests::real::{append, batch_of, bytes_of, log_of, open, temp_dir, small};
+use strandline_tests::real::{append, batch_of, bytes_of, log_of, open, small, temp_dir};
 
 /// Appends batches of 1 to 5 records of varied sizes over several segments. Returns each batch's offset range.
 fn filled(store: &Store, name: &str) -> (Log, Vec<(u64, u64)>) {

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use strandline::{Log, Offset, ReadError, Record};
-use strandline_tests::real::{block_on, log_of, open, temp_dir, small};
+use strandline_tests::real::{block_on, log_of, open, small, temp_dir};
 
 type Rows = HashMap<Vec<u8>, Vec<u8>>;
 

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use std::collections::BTreeSet;
 use strandline::batch::BatchLimits;
 use strandline::{Batch, ForeignBatch, Log, Offset, ReadError, Record, Store, StoredBatch, Time};
-use strandline_tests::real::{append, log_of, open, temp_dir, read_from, small};
+use strandline_tests::real::{append, log_of, open, read_from, small, temp_dir};
 
 /// A batch's client timestamps, its record size, and whether it is a foreign batch.
 type Shape = (Vec<Option<i64>>, usize, bool);

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use strandline::{Config, Offset, Policy};
 use strandline_testkit::mounted::Mounted;
-use strandline_tests::real::{append, bytes_of, eventually, log_of, open, temp_dir, small, values};
+use strandline_tests::real::{append, bytes_of, eventually, log_of, open, small, temp_dir, values};
 
 #[test]
 fn ext3_works_with_one_warning() {

@@ -3,7 +3,7 @@
 use std::sync::mpsc;
 use strandline::config::Sabotage;
 use strandline::{AppendError, CloseError, Config, LogError, Offset, RangeNumber, ReadError, Topic};
-use strandline_tests::real::{append, block_on, eventually, log_of, one, open, temp_dir, small, values};
+use strandline_tests::real::{append, block_on, eventually, log_of, one, open, small, temp_dir, values};
 
 #[test]
 fn a_result_can_be_waited_for_polled_awaited_or_passed_to_a_callback() {

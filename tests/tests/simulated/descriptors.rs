@@ -175,7 +175,11 @@ fn a_crash_at_any_turn_of_evicting_and_reopening_files_keeps_what_was_acknowledg
                 machine.run(&[append(log, 1, 5_500), Step::Turn(2), read((log + 7) % 14)])?;
             }
             machine.run(&[Step::Answer, Step::Turn(8), append(3, 14, 5_500), append(4, 1, 90), Step::Answer])?;
-            machine.run(&[Step::Operation { log: 5, op: LogOp::Truncate(At::Back(2)) }, Step::Answer, append(5, 1, 90)])?;
+            machine.run(&[
+                Step::Operation { log: 5, op: LogOp::Truncate(At::Back(2)) },
+                Step::Answer,
+                append(5, 1, 90),
+            ])?;
             machine.run(&[Step::Answer, Step::Reopen, append(0, 1, 90), Step::Answer])
         });
         run.unwrap_or_else(|text| panic!("seed {seed}: {text}"));
@@ -189,8 +193,10 @@ fn script() -> Vec<Step> {
     let mut script: Vec<Step> = (0..14).flat_map(|log| [append(log, 1, 5_500), Step::Turn(1)]).collect();
     script.extend((0..14).map(read));
     script.extend([Step::Answer, append(0, 14, 5_500), Step::Answer, read(0)]);
-    script
-        .extend([Step::Operation { log: 1, op: LogOp::Verify }, Step::Operation { log: 2, op: LogOp::Truncate(At::Back(2)) }]);
+    script.extend([
+        Step::Operation { log: 1, op: LogOp::Verify },
+        Step::Operation { log: 2, op: LogOp::Truncate(At::Back(2)) },
+    ]);
     script.extend([Step::Answer, Step::Reopen, append(2, 1, 90), append(3, 1, 90), Step::Answer]);
     script
 }
@@ -235,7 +241,9 @@ fn appends_and_reads_report_descriptor_exhaustion_and_recover_without_failing_th
     let read = machine.read(1, Offset(0), 100).expect("a response");
     assert!(matches!(&read, Err(ReadError::TooManyOpen { budget: MOST, .. })), "{read:?}");
     let (given, mut verified) = pair();
-    assert!(machine.running().try_submit(2, strandline::shard::protocol::Operation::Verify { seq: None, answer: given }));
+    assert!(
+        machine.running().try_submit(2, strandline::shard::protocol::Operation::Verify { seq: None, answer: given })
+    );
     machine.apply(Step::Turn(400)).expect("turns");
     let verified = verified.try_take().expect("a response");
     assert!(matches!(&verified, Err(OperationError::TooManyOpen { .. })), "{verified:?}");

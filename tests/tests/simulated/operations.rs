@@ -112,15 +112,27 @@ fn a_truncation_of_an_idle_log_reopens_it_first() {
 fn an_acknowledged_trim_persists_and_its_segments_are_removed() {
     let script = [op_step(LogOp::Trim(At::PerMille(550))), Step::Answer, append(1, 100), Step::Idle];
     crash_everywhere(30, &MANY, &script);
-    let all =
-        [op_step(LogOp::Trim(At::Back(0))), Step::Answer, append(1, 100), Step::Answer, op_step(LogOp::Trim(At::Back(1)))];
+    let all = [
+        op_step(LogOp::Trim(At::Back(0))),
+        Step::Answer,
+        append(1, 100),
+        Step::Answer,
+        op_step(LogOp::Trim(At::Back(1))),
+    ];
     crash_everywhere(31, &MANY, &all);
 }
 
 #[test]
 fn a_seal_is_acknowledged_when_durable_and_is_idempotent() {
-    let script =
-        [op_step(LogOp::Seal), Step::Answer, op_step(LogOp::Seal), Step::Answer, append(1, 100), op_step(LogOp::Seal), Step::Idle];
+    let script = [
+        op_step(LogOp::Seal),
+        Step::Answer,
+        op_step(LogOp::Seal),
+        Step::Answer,
+        append(1, 100),
+        op_step(LogOp::Seal),
+        Step::Idle,
+    ];
     crash_everywhere(40, &[append(3, 900), Step::Answer], &script);
     crash_everywhere(41, &[], &script);
     crash_everywhere(42, &MANY, &script);

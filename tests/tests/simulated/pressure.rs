@@ -516,7 +516,9 @@ fn cp_10_compaction_may_use_the_space_denied_to_appends_and_a_full_disk_only_del
     assert_eq!(machine.running().compacted.len(), 1);
     // Deleting whole segments needs no space, and frees some.
     let before = used(&machine.world);
-    machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(3)) }, Step::Answer, Step::Idle]).expect("trimmed");
+    machine
+        .run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(3)) }, Step::Answer, Step::Idle])
+        .expect("trimmed");
     assert!(used(&machine.world) < before);
     machine.run(&[Step::Reopen, Step::Answer]).expect("a full disk opens, and nothing is lost");
 }

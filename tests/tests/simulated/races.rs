@@ -311,7 +311,9 @@ fn a_batch_that_hit_enospc_an_hour_ahead_does_not_turn_the_time_back() {
     for (config, path) in [(small(), "journal/"), (direct(small()), "t0-r0-s0")] {
         let mut machine = nine_minutes_ahead_and_an_hour(15);
         machine.config = config.check().expect("valid");
-        machine.run(&[Step::Reopen, Step::Operation { log: 0, op: LogOp::Verify }, Step::Answer]).expect("the write path");
+        machine
+            .run(&[Step::Reopen, Step::Operation { log: 0, op: LogOp::Verify }, Step::Answer])
+            .expect("the write path");
         machine.tolerant = true;
         let when = FaultTrigger::VerbOnPath(Kind::Write, path.to_owned());
         machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::NOSPC), times: Times::Once });
@@ -329,7 +331,9 @@ fn a_segment_that_was_rewritten_while_a_flush_failed_does_not_take_the_place_of_
         let mut fired = 0;
         for turns in 0..TURNS {
             let mut machine = opened_with(13, config.clone(), 2);
-            machine.run(&[append(0), append(0), append(0), op_step(LogOp::Seal), append(1), Step::Idle]).expect("appends");
+            machine
+                .run(&[append(0), append(0), append(0), op_step(LogOp::Seal), append(1), Step::Idle])
+                .expect("appends");
             machine.tolerant = true;
             machine.run(&[op_step(LogOp::Truncate(At::Back(1))), Step::Turn(turns)]).expect("turns");
             let when = FaultTrigger::VerbOnPath(Kind::Write, path.to_owned());

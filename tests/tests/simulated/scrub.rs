@@ -241,7 +241,10 @@ fn a_shrunk_segment_is_scrubbed_up_to_its_own_index() {
         assert_eq!(read.batches[0].first(), held.first);
     }
     let (answer, pending) = pair();
-    assert!(machine.running().try_submit(0, Operation::RebuildIndex { seq: Seq::default(), answer }), "the queue is full");
+    assert!(
+        machine.running().try_submit(0, Operation::RebuildIndex { seq: Seq::default(), answer }),
+        "the queue is full"
+    );
     answer_of(&mut machine, pending).expect("built again");
     let (answer, pending) = pair();
     assert!(machine.running().try_submit(0, Operation::Verify { seq: None, answer }), "the queue is full");

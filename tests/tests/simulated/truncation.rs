@@ -173,7 +173,12 @@ fn a_stamp_that_was_dropped_does_not_turn_the_time_back() {
         machine.open()?;
         machine.run(&[Step::OpenLog(0), Step::Answer, Step::Jump(120_000), append, Step::Answer])?;
         machine.run(&[Step::Jump(3_600_000), append, Step::Answer, Step::Jump(-3_720_000)])?;
-        machine.run(&[Step::Operation { log: 0, op: LogOp::Truncate(At::Back(2)) }, Step::Answer, append, Step::Answer])?;
+        machine.run(&[
+            Step::Operation { log: 0, op: LogOp::Truncate(At::Back(2)) },
+            Step::Answer,
+            append,
+            Step::Answer,
+        ])?;
         machine.run(&[Step::Reopen])
     });
     run.unwrap_or_else(|text| panic!("{text}"));

@@ -1,7 +1,7 @@
 //! The Kafka listener and its connections.
 
-mod connection;
 mod authentication;
+mod connection;
 pub(crate) mod line;
 mod sending;
 mod server;

@@ -1,7 +1,6 @@
 //! Integration tests of the reference broker. `crowd.rs` is a separate binary.
 
 mod admin;
-mod responses;
 mod certificate;
 mod common;
 mod data_path;
@@ -16,11 +15,12 @@ mod isolation;
 mod kcat;
 mod lifecycle;
 mod listeners;
-mod out_of_space;
 mod operating;
 mod options;
+mod out_of_space;
 mod producers;
 mod protocol;
+mod responses;
 mod security;
 mod sequences;
 mod tiering;

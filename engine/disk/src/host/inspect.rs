@@ -4,8 +4,8 @@
 //! directories does not stall a shard.
 
 use super::beneath::open_beneath;
-use super::root::RootLock;
 use super::file_rules::check_file;
+use super::root::RootLock;
 use crate::buffer::BLOCK;
 use crate::cooperate::yield_every;
 use crate::disk::{Entry, EntryKind, OpenFile, Stat};

@@ -4,8 +4,8 @@
 use super::loan::Loan;
 use crate::disk::OpenFile;
 use crate::host::beneath::open_beneath;
-use crate::host::flush::DURABLE_WRITE;
 use crate::host::file_rules;
+use crate::host::flush::DURABLE_WRITE;
 use crate::name::Name;
 use rustix::fd::OwnedFd;
 use rustix::fs::{AtFlags, FallocateFlags, Mode};

@@ -7,15 +7,15 @@
 //!
 //! A forked child has no workers. There a turn fails, and dropping the inherited disk does nothing.
 
-mod completion_queue;
 mod call;
-mod thread_pool;
+mod completion_queue;
 mod drain;
 mod loan;
 mod posix_disk;
 mod prepare;
 mod shared;
 mod sleeps;
+mod thread_pool;
 mod wait;
 
 pub(crate) use posix_disk::PosixDisk;

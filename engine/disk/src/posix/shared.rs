@@ -2,11 +2,11 @@
 //!
 //! No `RefCell` here is borrowed while an operation is finished, since that wakes futures and drops handles.
 
-use super::completion_queue::{Completion, CompletionQueue};
 use super::call::{Call, Reply, SharedFd};
-use super::thread_pool::ThreadPool;
+use super::completion_queue::{Completion, CompletionQueue};
 use super::prepare::{Prepared, prepare};
 use super::sleeps::Sleeps;
+use super::thread_pool::ThreadPool;
 use crate::buffer::Pool;
 use crate::capabilities::Capabilities;
 use crate::disk::{Access, Operation, Success, Wait};

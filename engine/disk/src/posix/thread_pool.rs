@@ -1,7 +1,7 @@
 //! A thread pool that executes calls in FIFO order.
 
-use super::completion_queue::CompletionQueue;
 use super::call::Call;
+use super::completion_queue::CompletionQueue;
 use crate::error::{DiskError, OperationKind};
 use crate::slot::Token;
 use rustix::io::Errno;

@@ -12,6 +12,7 @@
 //!   directories needs both synced. Different entries are unordered.
 //! - A power failure keeps an arbitrary subset of everything else, sector by sector.
 
+mod apply;
 mod block;
 mod clock;
 mod crash;
@@ -22,7 +23,6 @@ mod fault;
 mod file;
 mod flight;
 mod inspect;
-mod apply;
 mod lie;
 mod names;
 mod random;

@@ -1,8 +1,8 @@
 //! Starts operations and chooses which of them complete in each turn. The `land` module applies them.
 
+use super::apply::Reply;
 use super::effect::Effect;
 use super::flight::PendingOp;
-use super::apply::Reply;
 use super::trace::digest;
 use super::world::World;
 use crate::disk::Wait;

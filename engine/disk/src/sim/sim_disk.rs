@@ -1,9 +1,9 @@
 //! The simulated [`Disk`], which models one ring of a process. It owns slots, buffers and handles, but no file data.
 
 use super::SimWorld;
+use super::apply::Reply;
 use super::effect::{Effect, EntryName, Write};
 use super::fault::FaultEffect;
-use super::apply::Reply;
 use super::names::Inode;
 use super::random::Random;
 use super::schedule::Completion;

@@ -1,16 +1,16 @@
 //! `backup`: takes a snapshot, copies it to a new directory, verifies the copy and deletes the snapshot.
 
 use super::key_usage;
-use super::verify_segments::{ScanReport, verify_segments};
 use super::scope::{self, DriveRoot};
+use super::verify_segments::{ScanReport, verify_segments};
 use crate::ask::AdminRequest;
 use crate::backups::{Copier, Destination, Source, part_name, remove, snapshots};
 use crate::cli::Cli;
 use crate::desk::{OnDrive, Operation};
 use crate::error::{Exit, OpsError};
 use crate::print::print;
-use crate::store_handle::{StoreHandle, at_present_drive, check_store};
 use crate::restoring::sync;
+use crate::store_handle::{StoreHandle, at_present_drive, check_store};
 use crate::text::{bytes, count, read_bytes};
 use crate::wire::{DamageKind, RequiredSegments, SnapshotTaken, WithRemote};
 use clap::Args;

@@ -5,9 +5,9 @@ use crate::cli::Cli;
 use crate::client::Client;
 use crate::desk::Operation;
 use crate::error::{Exit, OpsError};
+use crate::offline_inventory::per_segment;
 use crate::print::{print, titled};
 use crate::store_handle::StoreHandle;
-use crate::offline_inventory::per_segment;
 use crate::text::{bytes, duration};
 use crate::topic_text::show;
 use clap::Args;
@@ -80,7 +80,10 @@ impl Du {
         }
         print(
             cli,
-            &crate::wire::WithRemote { report: &usage, remote: crate::offline_inventory::tiers(cli, Some(&listing), None)? },
+            &crate::wire::WithRemote {
+                report: &usage,
+                remote: crate::offline_inventory::tiers(cli, Some(&listing), None)?,
+            },
         )?;
         Ok(if usage.unreadable.is_empty() { Exit::Well } else { Exit::Found })
     }

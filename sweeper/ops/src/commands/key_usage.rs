@@ -2,8 +2,8 @@
 //! few batches of each log.
 
 use crate::cli::Cli;
-use crate::print::titled;
 use crate::offline_inventory::has_keys;
+use crate::print::titled;
 use crate::text::bytes;
 use crate::topic_text::show;
 use serde::Serialize;

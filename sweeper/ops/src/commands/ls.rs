@@ -5,8 +5,8 @@ use crate::cli::Cli;
 use crate::client::Client;
 use crate::desk::no_such_topic;
 use crate::error::{Exit, OpsError};
-use crate::print::{print, table};
 use crate::offline_inventory;
+use crate::print::{print, table};
 use crate::text::{bytes, count, instant};
 use crate::wire::{Segment, Tiers, Topic, Topics, WithRemote};
 use clap::Args;
@@ -25,7 +25,8 @@ impl Ls {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
         let root = cli.root()?;
         let mut listing = None;
-        let node = super::scope::layout(cli).map(|_| crate::store_handle::StoreHandle::open_any_drive(cli)).transpose()?;
+        let node =
+            super::scope::layout(cli).map(|_| crate::store_handle::StoreHandle::open_any_drive(cli)).transpose()?;
         let mut all: Topics = match Client::find(root) {
             // Only the server knows which logs have failed.
             Some(client) => crate::store_handle::StoreHandle::Socket(client).request(AdminRequest::Topics {})?,

@@ -18,7 +18,6 @@ mod follow;
 mod group;
 mod key;
 mod key_usage;
-mod verify_segments;
 pub mod ls;
 pub mod man;
 pub mod orphans;
@@ -37,6 +36,7 @@ mod topic;
 pub mod trim;
 pub mod upgrade;
 pub mod verify;
+mod verify_segments;
 
 use crate::ask::AdminRequest;
 use crate::cli::{Cli, Command};

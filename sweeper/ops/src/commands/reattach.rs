@@ -3,7 +3,7 @@
 use crate::error::{Exit, OpsError};
 use crate::print::{print_json, print_text};
 use crate::text::{count, escaped};
-use crate::{store_handle, restoring};
+use crate::{restoring, store_handle};
 use clap::Args;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::Serialize;

@@ -1,8 +1,8 @@
 //! `repair`: rebuilds corrupt segments and keeps the original files in `aside/`.
 
 use super::key_usage;
-use super::verify_segments::{ScanReport, verify_segments};
 use super::repair_from::{self, Copies};
+use super::verify_segments::{ScanReport, verify_segments};
 use crate::ask::AdminRequest;
 use crate::cli::Cli;
 use crate::desk::Operation;

@@ -1,14 +1,14 @@
 //! `restore`: creates a store from a snapshot or a bucket.
 
 use super::expiring::Expiring;
-use super::verify_segments::{ScanReport, verify_segments};
 use super::restore_node::NodeSource;
+use super::verify_segments::{ScanReport, verify_segments};
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
-use crate::store_handle::{StoreHandle, sized_for, with_last_run};
 use crate::restoring::{Restored, restore};
 use crate::settings::{BAD_REMOTE, Settings};
+use crate::store_handle::{StoreHandle, sized_for, with_last_run};
 use crate::wire::{Damage, DamageKind, RequiredSegments, WithRemote};
 use clap::Args;
 use std::ops::ControlFlow;

@@ -99,8 +99,11 @@ fn describe_loss(cli: &Cli, name: &str) -> Result<String, OpsError> {
     handle.close()?;
     let topic = topics.iter().find(|topic| topic.topic == shown).ok_or_else(|| desk::no_such_topic(name))?;
     let (partitions, size) = (count(topic.ranges.len() as u64, "partition"), bytes(topic.logical_bytes()));
-    let key =
-        if crate::offline_inventory::has_keys(cli.root()?) { " Its key is destroyed, in the store's snapshots too." } else { "" };
+    let key = if crate::offline_inventory::has_keys(cli.root()?) {
+        " Its key is destroyed, in the store's snapshots too."
+    } else {
+        ""
+    };
     let more = if topic.ranges.iter().any(|range| range.failed.is_some()) {
         ", and whatever its failed or offline partitions hold"
     } else {

@@ -25,12 +25,12 @@
 //! ```
 
 mod access;
+mod api;
 mod body;
 mod budget;
 mod fresh;
 mod guard;
 pub mod listen;
-mod api;
 mod parts;
 mod refusal;
 mod routes;
@@ -39,12 +39,12 @@ mod server;
 mod socket;
 
 pub use access::{Access, AccessError, Holder, Token};
-pub use budget::Budget;
-pub(crate) use fresh::ResponseCache;
-pub use guard::Caller;
 pub use api::HttpApi;
 /// The former name of [`HttpApi`].
 pub use api::HttpApi as Office;
+pub use budget::Budget;
+pub(crate) use fresh::ResponseCache;
+pub use guard::Caller;
 pub(crate) use refusal::typed;
 #[doc(hidden)]
 pub use scrape::Scrape;

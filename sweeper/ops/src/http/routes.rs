@@ -1,7 +1,7 @@
 //! Maps HTTP routes to admin requests.
 
-use super::guard::Caller;
 use super::api::HttpApi;
+use super::guard::Caller;
 use super::parts::{
     DryRun, Force, NoParams, Params, PartitionParam, PathName, PolicyParam, TrimParams, json_body, query,
 };

@@ -1,6 +1,6 @@
 //! Commits the layout, and has the drives follow it.
 
-use super::follow::{StoreVersions, Outcome, Task};
+use super::follow::{Outcome, StoreVersions, Task};
 use super::{Controller, discovery, files, no_majority};
 use crate::layout::policies::{self, Key};
 use crate::layout::{self, Change, Layout, Name};

@@ -2,7 +2,7 @@
 
 use super::model::Model;
 use super::plan::End;
-use super::{load, inspect};
+use super::{inspect, load};
 use crate::error::{RunError, system};
 use crate::job::{load, save};
 use crate::server::lock;

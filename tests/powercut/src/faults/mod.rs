@@ -3,9 +3,9 @@
 //! store, and all acknowledged data must be present.
 
 pub mod fault;
+mod inspect;
 mod job;
 mod load;
-mod inspect;
 pub mod model;
 mod options;
 mod plan;

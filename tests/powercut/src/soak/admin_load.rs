@@ -1,8 +1,8 @@
 //! Administrative load beside the appends: statistics, policy changes, scrubbing, verification, pins and orphans.
 
 use super::reader::permanent_logs;
-use super::role::{AGES_KEPT_MS, BYTES_KEPT, ROLES, Retention, policy};
 use super::reporter::now_ms;
+use super::role::{AGES_KEPT_MS, BYTES_KEPT, ROLES, Retention, policy};
 use super::workload::LoadContext;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Tracks what the logs must contain, from the messages of the store's process. The state lives in the parent, so it
 //! survives that process. Does no I/O, and takes the time as an argument.
 
-use super::role::{AGES_KEPT_MS, BYTES_KEPT, ROLES, Retention};
 use super::protocol::{Counted, Message, Removal};
+use super::role::{AGES_KEPT_MS, BYTES_KEPT, ROLES, Retention};
 use crate::faults::model::{Model, Shutdown};
 use crate::history::LogContents;
 use std::collections::BTreeMap;

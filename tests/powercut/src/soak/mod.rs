@@ -3,24 +3,24 @@
 //! acknowledged data must survive. A run has two parts: one on disk, and one on an in-memory FUSE file system that can
 //! inject faults.
 
-mod ledger;
-mod results;
+mod admin_load;
 mod backend;
 mod leak;
-mod store_process;
+mod ledger;
 mod options;
 mod part;
 mod plan;
 mod plot;
+mod protocol;
 mod reader;
 mod report;
+mod reporter;
+mod results;
 mod role;
 mod sample;
 mod slope;
+mod store_process;
 mod tables;
-mod reporter;
-mod protocol;
-mod admin_load;
 mod workload;
 mod writer;
 
@@ -29,11 +29,11 @@ pub use options::Options;
 use crate::error::{RunError, system};
 use crate::job::{load, save};
 use crate::{keep_record, next_seed, report_verdict};
-use results::RunResult;
 use backend::Backend;
 use options::On;
 use part::Part;
 use report::Report;
+use results::RunResult;
 use std::path::Path;
 use std::time::Duration;
 use strandline_measure::Interrupt;

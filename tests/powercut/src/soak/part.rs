@@ -1,14 +1,14 @@
 //! One part of a soak run: a series of processes that load a store on one kind of storage while faults are injected.
 
-use super::ledger::{ErrorWindow, Oracle};
-use super::results::PartResult;
 use super::backend::Backend;
 use super::leak::Leak;
-use super::store_process::StoreProcess;
+use super::ledger::{ErrorWindow, Oracle};
 use super::options::Options;
 use super::plan::{DISK_FULL, End, Event, Plan};
-use super::sample::Sample;
 use super::protocol::{Command, Job};
+use super::results::PartResult;
+use super::sample::Sample;
+use super::store_process::StoreProcess;
 use crate::error::RunError;
 use crate::faults::model::Shutdown;
 use crate::server::lock;

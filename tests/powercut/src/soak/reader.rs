@@ -1,7 +1,7 @@
 //! Tailing and catch-up readers, which run concurrently with appends and retention.
 
-use super::role::{ROLES, Retention};
 use super::protocol::Message;
+use super::role::{ROLES, Retention};
 use super::workload::LoadContext;
 use crate::content;
 use std::sync::Arc;

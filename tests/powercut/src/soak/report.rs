@@ -1,7 +1,7 @@
 //! The results of a soak run: a table, entries for the `--record` file, and a verdict.
 
-use super::results::{PartResult, RunResult};
 use super::leak::Leak;
+use super::results::{PartResult, RunResult};
 use super::slope::{Evaluation, MEASURES, Measure, Window, judge};
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,7 +1,7 @@
 //! Soak results, as plain data that can be saved and evaluated again.
 
-use super::sample::Sample;
 use super::protocol::Counted;
+use super::sample::Sample;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use strandline_tests::tiers::promise::Broken;

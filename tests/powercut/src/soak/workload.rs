@@ -1,11 +1,11 @@
 //! The soak's workload, run in a child process: opens the store, loads it, and closes or reopens it on request.
 
+use super::admin_load::AdminLoad;
+use super::protocol::{Command, Counted, Job, Message};
 use super::reader;
+use super::reporter::Reporter;
 use super::role::{ROLES, Retention, policy};
 use super::tables;
-use super::reporter::Reporter;
-use super::protocol::{Command, Counted, Job, Message};
-use super::admin_load::AdminLoad;
 use super::writer::SoakWriter;
 use crate::error::{RunError, system};
 use crate::job::load;

@@ -1,9 +1,9 @@
 //! The writer thread of one log. Apart from retention, only this thread modifies the log, so a scan with no appends in
 //! flight sees its complete contents.
 
-use super::role::{ROLES, Retention, Role, policy};
-use super::reporter::now_ms;
 use super::protocol::{Message, Removal};
+use super::reporter::now_ms;
+use super::role::{ROLES, Retention, Role, policy};
 use super::workload::LoadContext;
 use crate::check::{self, ReadFailure};
 use crate::content;
