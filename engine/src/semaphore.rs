@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 pub(crate) struct Semaphore {
     free: Cell<usize>,
-    /// Each is sent the permit itself, so one that is cancelled passes it on.
+    /// A waiter receives the permit itself, so if it is cancelled, dropping the permit passes it on.
     waiters: RefCell<VecDeque<oneshot::Sender<Permit>>>,
 }
 

@@ -9,11 +9,11 @@ pub struct Appends {
     window_start_ns: u64,
     window_bytes: u64,
     rate: u64,
-    /// Over some seconds, so that a limit which follows it does not feed on itself.
+    /// The rate averaged over a few seconds, so that a limit derived from it causes no feedback loop.
     pub sustained_rate: u64,
     /// When the limit lets the next append start.
     next_ns: u64,
-    /// The total by which it has put `next_ns` off.
+    /// The total time for which the limit has delayed appends.
     delayed_ns: u64,
 }
 
@@ -41,7 +41,7 @@ impl Appends {
         start_ns.max(now_ns)
     }
 
-    /// Bytes per second lately.
+    /// The recent append rate in bytes per second.
     pub fn rate(&self, now_ns: u64) -> u64 {
         if now_ns > self.window_start_ns + 10 * WINDOW_NS { 0 } else { self.rate }
     }

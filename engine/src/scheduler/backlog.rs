@@ -1,4 +1,5 @@
-//! Decides how fast background work must run, and appends may, from how its backlog develops. No clock and no I/O.
+//! Derives the rate of background work, and the limit on appends, from the growth of that work's backlog. No clock and
+//! no I/O.
 //!
 //! The size of a backlog says little: a deleted topic is large and harmless. What counts is the part that built up
 //! while appends outran the work.
@@ -8,7 +9,7 @@ const MIB: u64 = 1 << 20;
 const GROWTH_TOLERATED: u64 = 64 * MIB;
 /// Appends slow down from this lag of expiry and removal, and are slowest at twice as much.
 const RECLAIM_LAG: u64 = 256 * MIB;
-/// If that is more, the lag may be the appends of half a second, up to this part of the free space.
+/// Fast appends raise that threshold to half a second's worth, but at most to this fraction (1/n) of the free space.
 const RECLAIM_FREE_FRACTION: u64 = 32;
 /// Scales the curve of the append limit: halfway along it, the limit is half of this.
 const LIMIT_SCALE: f64 = (1_024 * MIB) as f64;
@@ -183,9 +184,9 @@ mod tests {
         work: Work,
         offered: u64,
         capacity: u64,
-        /// Each segment that is appended makes one of work.
+        /// The segment size. Each appended segment adds this many bytes of work.
         segment: u64,
-        /// Arrives at once, after a second.
+        /// Bytes of work that arrive all at once, after the first second.
         one_off: u64,
     }
 

@@ -1,4 +1,5 @@
-//! Compares append latency with the budget, and derives the surplus from that. No clock and no I/O.
+//! Compares append latency with the budget, and derives the surplus: how much I/O background work may do beyond the
+//! rate that it needs. No clock and no I/O.
 
 use super::observer::{Latency, Limits, Tally};
 use super::{CLASSES, Class};
@@ -9,8 +10,8 @@ const WINDOW_NS: u64 = 20_000_000;
 const PERIOD_NS: u64 = 1_000_000_000;
 /// The usual latency is the median of this many windows' means.
 const USUAL_WINDOWS: usize = 7;
-/// Up to this, the budget counts in proportion to the usual latency. On a fast drive, the time itself would multiply
-/// the p99.
+/// Up to this, the budget counts in proportion to the usual latency. On a fast drive, allowing the absolute time would
+/// multiply the p99.
 const PROPORTIONAL_BUDGET_NS: u64 = 1_000_000;
 /// Smaller delays than this are lost in the noise of thread scheduling.
 const USUAL_NS_MIN: u64 = 220_000;
@@ -35,7 +36,7 @@ const SURPLUS_MIN: f64 = 1.0 / 128.0;
 const SURPLUS_FIRST: f64 = 1.0 / 64.0;
 /// At first, the surplus rises quickly towards this.
 const SURPLUS_EXPECTED: f64 = 0.5;
-/// After this long without work or without appends, what was learnt about them is out of date.
+/// After this long without work or without appends, the measurements are out of date.
 const STALE_NS: u64 = 1_000_000_000;
 /// A class that has work is active at least this often.
 const ACTIVE_NS: u64 = 200_000_000;
@@ -65,15 +66,15 @@ struct Period {
 #[derive(Debug)]
 pub struct Budget {
     budget_ns: u64,
-    /// Of appends that met no background work.
+    /// The mean latency in each recent window, of the appends that met no background work.
     quiet_means_ns: VecDeque<u64>,
     usual_ns: u64,
     usual_late_share: f64,
     /// The mean latency of all appends in the last window.
     recent_ns: u64,
-    /// What the typical latency allows, and what the tail does.
+    /// The surplus that the typical latency allows, and the surplus that the tail latency allows.
     surplus_limits: [f64; 2],
-    /// Over the last few seconds of work.
+    /// The mean over the last few seconds of work.
     mean_surplus: f64,
     /// When each class last requested or finished a paced piece.
     active_ns: [u64; CLASSES],
@@ -115,7 +116,7 @@ impl Budget {
         self.usual_ns.max(usual_ns_min) * self.budget_ns.min(PROPORTIONAL_BUDGET_NS) / PROPORTIONAL_BUDGET_NS
     }
 
-    /// The rest of the budget.
+    /// The part of the budget above `PROPORTIONAL_BUDGET_NS`.
     fn extra_ns(&self) -> u64 {
         self.budget_ns.saturating_sub(PROPORTIONAL_BUDGET_NS)
     }
@@ -131,7 +132,8 @@ impl Budget {
         (self.proportional_ns(TYPICAL_NS_MIN) / 3 + self.extra_ns() / 16).max(1)
     }
 
-    /// The share of late appends for which background work is not blamed. It is measured on few, and varies.
+    /// The share of late appends for which background work is not blamed. It includes a margin, since the sample is
+    /// small.
     fn blameless_share(&self) -> f64 {
         self.usual_late_share + (self.usual_late_share / 2.0).min(NOISE_MARGIN_MAX)
     }
@@ -141,15 +143,15 @@ impl Budget {
         (self.proportional_ns(TYPICAL_NS_MIN) * 3 / 4).max(self.usual_ns) + self.extra_ns() / 4
     }
 
-    /// How long after a piece appends may still feel it.
-    pub fn settle_ns(&self) -> u64 {
+    /// How long a piece may still delay appends after it has ended.
+    pub fn aftereffect_ns(&self) -> u64 {
         (4 * self.usual_ns).clamp(2_000_000, 8_000_000)
     }
 
     /// The first time from `at_ns` on that is in no pause.
     pub fn after_pause(&self, at_ns: u64) -> u64 {
         // On a drive that has just become slower, the last piece could outlast a pause that suits the usual latency.
-        let pause_ns = (3 * self.settle_ns()).max((2 * self.recent_ns).min(PAUSE_NS_MAX));
+        let pause_ns = (3 * self.aftereffect_ns()).max((2 * self.recent_ns).min(PAUSE_NS_MAX));
         at_ns.max(at_ns - at_ns % PAUSE_INTERVAL_NS + pause_ns)
     }
 
@@ -163,8 +165,8 @@ impl Budget {
         self.exceeded_by.filter(|_| now_ns < self.period.start_ns + 2 * PERIOD_NS)
     }
 
-    /// A new job does not inherit the surplus that earlier work has earned, unless that work is still using it. Scrubbing
-    /// does not count, since it runs for hours at a rate that tests nothing.
+    /// A new job does not inherit the surplus that earlier work has earned, unless that work is still using it.
+    /// Scrubbing does not count, since it runs for hours at a rate too low to show that the surplus is safe.
     pub fn note_activity(&mut self, class: Class, now_ns: u64) {
         let is_new = now_ns > self.active_ns[class as usize] + STALE_NS;
         let is_in_use = |other| other != Class::Scrub && now_ns <= self.active_ns[other as usize] + ACTIVE_NS;
@@ -178,7 +180,7 @@ impl Budget {
         self.window.work_ns[class as usize] += took_ns;
     }
 
-    /// A piece could have used more surplus.
+    /// Records that a piece had to wait, and so could have used more surplus.
     pub fn note_wait(&mut self) {
         self.window.has_waited = true;
     }
@@ -229,15 +231,15 @@ impl Budget {
         let expected = self.mean_surplus * 0.75;
         for (limit, used) in self.surplus_limits.iter_mut().zip(used) {
             let step = (RISE * (1.0 - used) * weight).clamp(-FALL, if may_rise { 2.0 * RISE } else { 0.0 });
-            // A pause of the host also makes appends late. What it took is given back sooner.
+            // A pause of the host also makes appends late. The surplus lost to it recovers faster.
             let step =
                 if step > 0.0 && *limit < expected { (4.0 * elapsed_windows as f64 * step).min(FALL) } else { step };
             *limit = (*limit * step.exp()).clamp(SURPLUS_MIN, SURPLUS_MAX);
         }
         // The limit that does not bind stays near enough to take over quickly.
-        let ceiling = 2.0 * self.surplus();
-        self.surplus_limits = self.surplus_limits.map(|limit| limit.min(ceiling));
-        // Among sparse appends, each late one matters, so nothing is given back.
+        let limit_max = 2.0 * self.surplus();
+        self.surplus_limits = self.surplus_limits.map(|limit| limit.min(limit_max));
+        // Among sparse appends, each late one matters, so there is no fast recovery.
         if elapsed_windows > 1 && all.late > 0 {
             self.mean_surplus *= (self.surplus() / before).min(1.0);
         }
@@ -258,7 +260,7 @@ impl Budget {
         // A single late append says little, however few there were.
         let tolerated = (appends as f64 * (self.blameless_share() + LATE_SHARE_MAX)).max(1.5);
         let worst = Class::ALL.into_iter().max_by(|one, other| late[*one as usize].total_cmp(&late[*other as usize]));
-        // If appends stopped in the middle of the period, it is over and no news.
+        // If appends stopped in the middle of the period, its result is out of date.
         let is_current = now_ns < start_ns + 2 * PERIOD_NS;
         self.exceeded_by = worst.filter(|_| is_current && late.iter().sum::<f64>() > tolerated);
         if let Some(class) = self.exceeded_by {
@@ -322,8 +324,8 @@ mod tests {
         assert_eq!(budget.surplus(), 1.0 / 64.0);
     }
 
-    /// The surplus after `count` appends, five a second and none quiet, that are late above the `harmless` surplus. Also
-    /// returns how many were.
+    /// Simulates `count` appends, five a second, all beside background work. They are late while the surplus exceeds
+    /// `harmless`. Returns the final surplus and the number of late appends.
     fn trickle(count: u64, harmless: f64) -> (f64, u64) {
         let mut budget = Budget::new(1_000_000);
         let mut late_count = 0;

@@ -1,4 +1,4 @@
-//! Lets background pieces start just as a commit ends. The disk and a core are then idle until the producers come back.
+//! Starts pieces of background I/O in a gap: the idle window from the end of a commit until its producers append again.
 
 use futures_channel::oneshot;
 use futures_util::future::{Either, select};

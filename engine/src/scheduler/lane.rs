@@ -8,7 +8,7 @@ const PIECE_ALIGNMENT: u64 = 64 << 10;
 const CATCH_UPS_PER_SECOND: u64 = 64;
 /// Its pieces grow to an eighth of the deficit, up to this.
 const CATCH_UP_PIECE_MAX: u64 = 64 << 20;
-/// Enough to make up for a pause.
+/// How much unused rate a class may save up: enough to make up for a pause.
 const SAVINGS_NS: u64 = 40_000_000;
 /// How much lost time a job under the default cap may make up.
 const SOFT_CAP_ARREARS_NS: u64 = 1_000_000_000;
@@ -17,7 +17,7 @@ const DELAY_WINDOW_NS: u64 = 50_000_000;
 /// Rates are in bytes per second.
 #[derive(Debug, Default)]
 pub struct Lane {
-    /// The rate that it gets whatever appends suffer; `None` if it is not paced.
+    /// The rate that it gets even if that delays appends; `None` if it is not paced.
     pub rate_min: Option<u64>,
     rate_max: Option<u64>,
     /// Whether `rate_max` applies only without a deficit.
@@ -25,7 +25,8 @@ pub struct Lane {
     /// See [`Backlog::deficit`](super::backlog::Backlog::deficit).
     deficit: u64,
     pub(super) need: Need,
-    /// What the need has saved up is spent at twice its rate, not at once.
+    /// The earliest time at which the next piece falls due. Saved-up rate is spent at twice the needed rate, not at
+    /// once.
     pub(super) next_due_ns: u64,
     piece_limits: (u64, u64),
     piece_bytes: u64,
@@ -35,10 +36,11 @@ pub struct Lane {
     pub(super) idle_pieces: u32,
     pub(super) running: u32,
     pub(super) starts: u64,
-    /// The next free slot in the surplus, and the earliest start in any slot.
+    /// The next free start time that the surplus allows.
     pub(super) free_ns: u64,
-    pub(super) rested_ns: u64,
-    /// When the last of the pieces that are due and wait for others tries again.
+    /// No piece starts on the surplus before this time, which keeps a distance from the previous start.
+    pub(super) next_start_ns: u64,
+    /// The latest retry time among the pieces that are due but wait for running ones to end.
     pub(super) last_retry_ns: u64,
     capped_until_ns: u64,
     /// When its last piece ended.
@@ -67,7 +69,8 @@ impl Lane {
         self.rate_min.unwrap_or(u64::MAX).saturating_add(self.deficit.saturating_mul(CATCH_UPS_PER_SECOND))
     }
 
-    /// Work that is `owed_bytes` behind its need takes larger pieces, or it might never reach that one at a time.
+    /// Work that is `owed_bytes` behind its need takes larger pieces, or it might never catch up with one piece at a
+    /// time.
     pub fn piece_bytes(&self, is_busy: bool, owed_bytes: u64) -> u64 {
         let aligned = |bytes| bytes - bytes % PIECE_ALIGNMENT;
         let paced = aligned(self.piece_bytes.max(owed_bytes / 4));

@@ -2,11 +2,11 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Classes within a power of two: a percentile is right to an eighth.
+/// Buckets (classes) per power of two, so a percentile is accurate to an eighth.
 const PARTS: usize = 8;
 /// Powers of two below this are one class: 2^10 ns is about 1 us.
 const LOW: u32 = 10;
-/// From 2^36 ns (69 s) on all is one class.
+/// All latencies from 2^36 ns (69 s) on share one class.
 const HIGH: u32 = 36;
 const CLASSES: usize = (HIGH - LOW) as usize * PARTS;
 
@@ -21,7 +21,7 @@ impl Default for Latencies {
 }
 
 impl Latencies {
-    /// A commit took so many nanoseconds.
+    /// Records the latency of one commit.
     pub fn note(&self, ns: u64) {
         self.0[class_of(ns)].fetch_add(1, Ordering::Relaxed);
     }
@@ -32,7 +32,7 @@ impl Latencies {
         self.0.iter().map(|class| class.load(Ordering::Relaxed)).sum()
     }
 
-    /// What was counted so far.
+    /// A snapshot of the counts.
     #[must_use]
     pub fn seen(&self) -> Seen {
         Seen(std::array::from_fn(|class| self.0[class].load(Ordering::Relaxed)))
@@ -118,7 +118,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_99th_of_a_hundred_is_given_and_not_the_worst() {
+    fn p99_of_a_hundred_commits_ignores_the_slowest() {
         let latencies = Latencies::default();
         (0..98).for_each(|_| latencies.note(100_000));
         latencies.note(900_000);
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_is_that_of_the_quicker_half() {
+    fn the_median_of_an_even_split_is_the_lower_value() {
         let latencies = Latencies::default();
         (0..50).for_each(|_| latencies.note(100_000));
         (0..50).for_each(|_| latencies.note(900_000));
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_took_longer_are_counted_and_those_of_the_same_class_are_not() {
+    fn over_per_mille_counts_only_slower_buckets() {
         let latencies = Latencies::default();
         (0..950).for_each(|_| latencies.note(100_000));
         (0..50).for_each(|_| latencies.note(3_000_000));
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_between_two_looks_is_their_difference() {
+    fn since_returns_the_commits_between_two_snapshots() {
         let latencies = Latencies::default();
         latencies.note(5_000_000);
         let before = latencies.seen();

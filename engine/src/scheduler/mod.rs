@@ -1,8 +1,9 @@
 //! Shares the disk between a store's commits and its background I/O.
 //!
-//! While commits are running, background I/O goes in small pieces, by one rule: each class gets the rate that it
-//! `need`s to keep up, and beyond that only the surplus that the latency `budget` allows. If a `backlog` grows even so,
-//! `appends` are delayed. Each commit earns write-back a piece instead. Without commits, only the configured caps apply.
+//! While commits are running, background I/O is split into small requests, called pieces, under one rule: each class
+//! gets the rate that it `need`s to keep up, and beyond that only the surplus that the latency `budget` allows. If a
+//! `backlog` grows even so, `appends` are delayed. Write-back is paced separately, at one piece per commit. Without
+//! commits, only the configured rate limits apply.
 
 mod appends;
 pub mod backlog;
@@ -35,14 +36,14 @@ use timeline::Timeline;
 
 /// Background I/O runs at full speed from this long after the last commit.
 const IDLE_NS: u64 = 250_000_000;
-/// Reads have a caller waiting, so they do sooner, unless commits have come in bursts within the last second.
+/// The same delay for reads, shorter because a caller waits. It does not apply within a second of bursty commits.
 const READS_IDLE_NS: u64 = 30_000_000;
 const BURST_MEMORY_NS: u64 = 1_000_000_000;
 /// How often a waiting piece checks whether it has become urgent.
 const POLL_NS: u64 = 20_000_000;
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
-/// What reads and uploads get even if they follow no appends.
+/// The rate in bytes per second that reads and uploads get even if their logs are not growing.
 pub const READ_RATE_MIN: u64 = 32 * MIB;
 /// A smaller read delays a commit no more than a piece would.
 pub(crate) const LARGE_READ_BYTES: usize = 128 << 10;
@@ -55,7 +56,7 @@ const UPLOAD_RATE_PER_PART: u64 = 40 * MIB;
 /// A kind of background I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    /// Recycling and erasure too.
+    /// Includes recycling and erasure.
     Removal,
     Orphans,
     Compaction,
@@ -86,11 +87,11 @@ impl Class {
     }
 }
 
-/// Who reads.
+/// What the scheduler needs to know about a reader.
 #[derive(Clone, Copy)]
 pub struct Reader<'a> {
     pub need: &'a Cell<Need>,
-    /// Of its shard.
+    /// The idle windows between the commits of its shard.
     pub gaps: &'a Gaps,
 }
 
@@ -99,7 +100,7 @@ pub struct Reader<'a> {
 pub struct Scheduler {
     pub latencies: Latencies,
     pub sweeps: sweeps::Sweeps,
-    /// For all pieces but a shard's reads.
+    /// The idle windows between commits, for all pieces except a shard's reads.
     pub gaps: Gaps,
     busy_until_ns: AtomicU64,
     bursty_until_ns: AtomicU64,
@@ -198,7 +199,7 @@ impl Scheduler {
         self.state().erasure.add(bytes, now_ns);
     }
 
-    /// Whether that takes more than the rate which removal always gets.
+    /// Whether meeting `erase_within` needs more than removal's guaranteed rate.
     pub(crate) fn is_erasure_urgent(&self, now_ns: u64) -> bool {
         let mut state = self.state();
         Some(state.erasure.rate(now_ns)) > state.timeline.lane(Class::Removal).rate_min
@@ -308,7 +309,7 @@ impl Scheduler {
         bytes >= PACED_READ_BYTES && self.paces_reads(now_ns)
     }
 
-    /// Records a large read that took no turn, so that the delay of appends behind it does not pass for usual.
+    /// Records a large unpaced read, so that the appends that it delayed do not count towards the usual latency.
     pub(crate) fn note_unpaced_read(&self, time: Range<u64>) {
         let timeline = &mut self.state().timeline;
         timeline.note_unpaced(Class::ColdRead, time);
@@ -347,7 +348,7 @@ impl Scheduler {
         let timeline = &mut self.state().timeline;
         let [segments, orphans] = [Class::Removal, Class::Orphans].map(|class| {
             let lane = timeline.lane(class);
-            (lane.rested_ns, lane.rate, lane.delayed_windows)
+            (lane.next_start_ns, lane.rate, lane.delayed_windows)
         });
         (segments.max(orphans).1, segments.2 + orphans.2)
     }
@@ -408,7 +409,8 @@ impl Scheduler {
         Permit { scheduler: self.clone(), disk: disk.clone(), class, bytes, started_ns: now_ns, is_paced }
     }
 
-    /// Sleeps until a gap in `time` if one is likely, and otherwise until its start. Returns the time afterwards.
+    /// Sleeps until a gap between commits in `time` if one is likely, and otherwise until its start. Returns the time
+    /// afterwards.
     async fn sleep_into(
         &self,
         disk: &impl Disk,
@@ -443,7 +445,7 @@ impl Scheduler {
     }
 }
 
-/// Returns the time afterwards.
+/// Sleeps until `due_ns` or until `ends_early`. Returns the time afterwards.
 async fn sleep_until(disk: &impl Disk, mut now_ns: u64, due_ns: u64, ends_early: impl Fn(u64) -> bool) -> u64 {
     loop {
         let pause = Duration::from_nanos(due_ns.saturating_sub(now_ns).min(POLL_NS));

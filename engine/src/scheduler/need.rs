@@ -19,7 +19,7 @@ pub struct Need {
     /// In bytes per second.
     rate: u64,
     savings_ns: u64,
-    /// When the bytes done so far are paid for.
+    /// The time by which this rate would have covered the bytes done so far.
     paid_ns: u64,
 }
 
@@ -74,7 +74,7 @@ pub struct Deadline {
 }
 
 impl Deadline {
-    /// Without a time, it needs no rate.
+    /// With `None` there is no deadline, and the rate is 0.
     pub(super) fn new(within_ns: Option<u64>) -> Deadline {
         Deadline { within_ns: within_ns.map(|ns| ns.max(1)), ..Deadline::default() }
     }
@@ -108,7 +108,7 @@ pub struct AppendRate {
 impl AppendRate {
     #[must_use]
     pub fn new(total: u64, now_ns: u64) -> AppendRate {
-        // One append in the first microseconds is no rate yet.
+        // Starts with some elapsed time, so that one early append does not look like a huge rate.
         AppendRate { total, sampled_ns: now_ns, recent_bytes: 0.0, recent_ns: RATE_MEMORY_NS / 64.0 }
     }
 

@@ -3,8 +3,8 @@
 /// How often a shard reports.
 const REPORT_INTERVAL_NS: u64 = 5_000_000;
 
-/// When an append was submitted, and whether background work was at rest then. Judging that at arrival keeps slow
-/// appends from being blamed on work only because they last long enough to meet some.
+/// When an append was submitted, and whether background work was idle then. Judging that at arrival keeps slow appends
+/// from being blamed on work only because they last long enough to meet some.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Arrival(u64);
 
@@ -20,9 +20,9 @@ impl Arrival {
 pub struct Limits {
     /// A slower append is late.
     pub late_ns: u64,
-    /// A slower append counts as this in `Tally::capped_ns`, which so behaves like a median.
+    /// A slower append counts as this in `Tally::capped_ns`, which therefore behaves like a median.
     pub cap_ns: u64,
-    /// A slower append has used up too much of the gap after its commit.
+    /// A slower append has used up too much of the idle window after its commit.
     pub prompt_ns: u64,
 }
 
@@ -37,7 +37,7 @@ pub struct Tally {
     pub appends: u64,
     pub late: u64,
     pub total_ns: u64,
-    /// Of the appends that were not late.
+    /// The sum of the capped latencies of the appends that were not late.
     pub capped_ns: u64,
 }
 
@@ -66,7 +66,7 @@ pub struct Observer {
     limits: Limits,
     latency: Latency,
     report_ns: u64,
-    /// The highest latency since [`Observer::take_promptness`].
+    /// The highest latency since [`Observer::take_acks_were_prompt`].
     slowest_ns: Option<u64>,
 }
 
@@ -88,11 +88,11 @@ impl Observer {
     }
 
     /// Whether appends were acknowledged since the last call, and all in about the usual time.
-    pub fn take_promptness(&mut self) -> bool {
+    pub fn take_acks_were_prompt(&mut self) -> bool {
         self.slowest_ns.take().is_some_and(|slowest_ns| slowest_ns <= self.limits.prompt_ns)
     }
 
-    /// Passes on what was noted, if that is due.
+    /// Passes the recorded latencies to `to` if a report is due, and adopts the limits that it returns.
     #[inline]
     pub fn report(&mut self, now_ns: u64, to: impl FnOnce(Latency) -> Limits) {
         if now_ns >= self.report_ns {

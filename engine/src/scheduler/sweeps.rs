@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 /// The sealed bytes that are worth a pass.
 const PASS_BYTES: u64 = 32 << 20;
-/// A retention pass shows for this long that nothing more can expire, unless a segment is sealed.
+/// For this long after a retention pass, nothing more is assumed to expire, unless a segment is sealed.
 const CURRENT_NS: u64 = 1_000_000_000;
 /// How long appends wait for a pass.
 const TIMEOUT_NS: u64 = 5_000_000_000;

@@ -1,4 +1,4 @@
-//! Waiting for a turn, on a simulated clock.
+//! Tests of when background I/O may start, on a simulated clock.
 
 use super::*;
 use crate::config::Config;
@@ -15,7 +15,8 @@ fn busy(config: &Config) -> (Arc<Scheduler>, SimDisk) {
     (scheduler, SimWorld::new(1).open())
 }
 
-/// Runs 200 pieces of compaction while `gap_count` gaps occur. Returns how many started in one, and the time taken.
+/// Runs 200 pieces of compaction while `gap_count` gaps between commits occur. Returns how many started in one, and the
+/// time taken.
 fn compact(cap: u64, gap_count: u64) -> (usize, u64) {
     let (scheduler, disk) = busy(&Config { compaction_bytes_per_second: Some(cap), ..Config::new("store") });
     let started_ns = disk.now().boot_ns;
@@ -81,7 +82,7 @@ fn with_a_high_surplus_only_work_near_its_cap_waits_for_gaps() {
 }
 
 #[test]
-fn only_a_running_job_under_the_default_cap_makes_up_a_second() {
+fn only_a_running_job_under_the_default_cap_recovers_a_second_of_lost_time() {
     for (is_soft, idle_ms, expected) in [(true, 0, 101), (true, 50, 1), (false, 0, 1)] {
         let mut lane = Lane::new(0..=0, Some(MIB), Some(100 * MIB)).with_soft_cap(is_soft);
         let now_ns = 9_000 * MS;
@@ -97,7 +98,7 @@ fn only_a_commit_of_the_usual_speed_leaves_a_gap() {
     let mut commit = |latencies_ms: &[u64]| {
         latencies_ms.iter().for_each(|ms| _ = observer.note(Arrival::new((99 - ms) * MS, true), 99 * MS));
         scheduler.note_commit(&mut observer, 98 * MS, 99 * MS);
-        observer.take_promptness()
+        observer.take_acks_were_prompt()
     };
     assert_eq!([commit(&[4]), commit(&[]), commit(&[7, 4]), commit(&[5])], [true, false, false, true]);
 }

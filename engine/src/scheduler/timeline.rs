@@ -7,7 +7,7 @@ use super::need::{Need, bytes_per_second, duration_ns};
 use super::{CLASSES, Class, gap};
 use std::ops::Range;
 
-/// A stalled piece must not stop its class for much longer again.
+/// Limits the pause after a piece, so that one stalled piece does not stop its class for long.
 const SPACING_NS_MAX: u64 = 100_000_000;
 /// Many readers can be due at once, and must not fill the device's queue.
 const DUE_RUNNING_MAX: u32 = 16;
@@ -22,7 +22,7 @@ pub struct Ticket {
     /// How long after it is due it can start without falling behind.
     slack_ns: u64,
     slot_ns: u64,
-    /// Of its class, when it last took a slot.
+    /// How many pieces of its class had started when it last took a slot.
     seen_starts: Option<u64>,
     /// Whether it is due, and waits only for other pieces to end.
     is_queued: bool,
@@ -39,7 +39,7 @@ impl Ticket {
 pub struct Timeline {
     pub budget: Budget,
     lanes: [Lane; CLASSES],
-    settled_ns: u64,
+    quiet_at_ns: u64,
 }
 
 impl Default for Timeline {
@@ -52,7 +52,7 @@ impl Default for Timeline {
 impl Timeline {
     /// `lanes` are in the order of [`Class`].
     pub fn new(budget_ns: u64, lanes: [Lane; CLASSES]) -> Timeline {
-        Timeline { budget: Budget::new(budget_ns), lanes, settled_ns: 0 }
+        Timeline { budget: Budget::new(budget_ns), lanes, quiet_at_ns: 0 }
     }
 
     pub fn lane(&mut self, class: Class) -> &mut Lane {
@@ -79,7 +79,7 @@ impl Timeline {
     fn reserve(&mut self, ticket: &mut Ticket, from_ns: u64, now_ns: u64) {
         let spacing_ns = self.spacing_ns(self.lanes[ticket.class as usize].piece_ns);
         let lane = &mut self.lanes[ticket.class as usize];
-        ticket.slot_ns = self.budget.after_pause(from_ns.max(lane.free_ns).max(lane.rested_ns));
+        ticket.slot_ns = self.budget.after_pause(from_ns.max(lane.free_ns).max(lane.next_start_ns));
         let shared_due_ns = self.budget.after_pause(lane.need.due_ns(now_ns).max(lane.next_due_ns).max(now_ns));
         // A piece that has a slot does not also fall due by its class's need, or a stall would release all at once.
         // That need is left for callers that have none of their own.
@@ -103,7 +103,7 @@ impl Timeline {
         }
     }
 
-    /// The time within which a piece can wait for a gap without costing its class rate. Empty if it cannot.
+    /// The time within which a piece can wait for a gap between commits without slowing its class. Empty if it cannot.
     pub fn start_time(&self, ticket: &Ticket, now_ns: u64) -> Range<u64> {
         let from_ns = ticket.wake_ns().max(now_ns);
         let rests_anyway = self.budget.surplus() < 1.0 || self.lanes[ticket.class as usize].is_near_cap(now_ns);
@@ -128,7 +128,7 @@ impl Timeline {
         }
         // After a stall, or a drop of the surplus, the slots that were reserved are too close together.
         let is_full = f64::from(lane.running) >= surplus;
-        if !is_full && now_ns >= lane.rested_ns {
+        if !is_full && now_ns >= lane.next_start_ns {
             return true;
         }
         let from_ns = now_ns + if is_full { lane.piece_ns.max(RETRY_NS_MIN) } else { 0 };
@@ -138,11 +138,11 @@ impl Timeline {
     }
 
     pub fn start(&mut self, class: Class, now_ns: u64) {
-        let rested_ns = now_ns + self.spacing_ns(self.lanes[class as usize].piece_ns) / 2;
+        let next_start_ns = now_ns + self.spacing_ns(self.lanes[class as usize].piece_ns) / 2;
         let lane = self.lane(class);
         lane.running += 1;
         lane.starts += 1;
-        lane.rested_ns = lane.rested_ns.max(rested_ns);
+        lane.next_start_ns = lane.next_start_ns.max(next_start_ns);
     }
 
     /// Records a piece that ran during `time`.
@@ -151,7 +151,7 @@ impl Timeline {
         let spacing_ns = if is_paced { self.spacing_ns(took_ns) } else { 0 };
         let target_ns = self.budget.piece_ns();
         self.budget.note_work(class, took_ns);
-        self.settled_ns = time.end + self.budget.settle_ns();
+        self.quiet_at_ns = time.end + self.budget.aftereffect_ns();
         let lane = self.lane(class);
         lane.running -= 1;
         lane.finished_ns = time.end;
@@ -164,16 +164,16 @@ impl Timeline {
         }
     }
 
-    /// Records I/O that was no piece. More of it is probably in flight, and takes as long.
+    /// Records I/O that bypassed the scheduler. More of it is probably in flight, and takes as long.
     pub fn note_unpaced(&mut self, class: Class, time: Range<u64>) {
         let took_ns = time.end.saturating_sub(time.start);
         self.budget.note_work(class, took_ns);
-        self.settled_ns = self.settled_ns.max(time.end + took_ns.min(SPACING_NS_MAX) + self.budget.settle_ns());
+        self.quiet_at_ns = self.quiet_at_ns.max(time.end + took_ns.min(SPACING_NS_MAX) + self.budget.aftereffect_ns());
     }
 
     /// Appends that arrive from then on feel no background work, until the next piece starts.
     pub fn quiet_from_ns(&self) -> u64 {
-        if self.lanes.iter().any(|lane| lane.running > 0) { u64::MAX } else { self.settled_ns }
+        if self.lanes.iter().any(|lane| lane.running > 0) { u64::MAX } else { self.quiet_at_ns }
     }
 }
 

@@ -30,7 +30,7 @@ impl Pacer {
         }
     }
 
-    /// Holds or releases paced I/O. Returns whether any was released.
+    /// Pauses paced I/O for a commit, or resumes it. Returns whether any was resumed.
     pub fn hold(&self, is_holding: bool) -> bool {
         self.is_holding.set(is_holding);
         !is_holding && self.held.borrow_mut().drain(..).map(Waker::wake).count() > 0

@@ -10,7 +10,7 @@ use crate::format::segment::{DATA_START, SegmentHeader};
 use crate::id::{Generation, Offset, SegmentId, Uid};
 use strandline_disk::{BLOCK, File, Pool, Position};
 
-/// An open file that the manifest lists and that can take records.
+/// A preallocated segment file that is open, listed in the manifest and ready for records.
 #[derive(Clone, Debug)]
 pub struct PreparedFile {
     pub id: SegmentId,
@@ -34,7 +34,7 @@ pub struct Active {
     pub file: Option<File>,
     pub base: Offset,
     pub opened_at_ms: u64,
-    /// Of all staged batches, including those past the durable end.
+    /// The index of all staged batches, including those past the durable end.
     pub index: SegmentIndex,
     pub size: u64,
     pub look_ahead: u64,
@@ -43,19 +43,20 @@ pub struct Active {
     written: Position,
     durable: Position,
     staged: Position,
-    /// Batches end here at the latest, leaving space for a mark, the largest index and the footer.
+    /// Batches end here at the latest, leaving space for a durable marker, the largest index and the footer.
     limit: Position,
     allocated: u64,
     /// The unused allocation right after it last changed.
     last_step: u64,
-    /// The size at which it rolls for its retention limit, and where that limit is looked up again.
+    /// The size at which it rolls because of its retention limit.
     pub roll_bytes: u64,
+    /// The position at which that limit is looked up again.
     pub next_size_check: Position,
     /// The count of policy changes at the last lookup.
     pub policy_changes: u64,
     /// The header block, until the first write takes it.
     header: Option<Box<SegmentHeader>>,
-    /// Whether the edit that records it as live has been submitted.
+    /// Whether the manifest edit that records it as live has been submitted.
     pub announced: bool,
     pub prewritten: bool,
 }
@@ -139,7 +140,7 @@ impl Active {
         self.staged.plus(length) <= self.limit
     }
 
-    /// Whether `length` more bytes fit the allocated part of the file, with space for a mark and the index.
+    /// Whether `length` more bytes fit the allocated part of the file, with space for a durable marker and the index.
     #[must_use]
     pub fn is_allocated(&self, length: usize) -> bool {
         self.staged.plus(length) <= batch_limit(self.allocated)
@@ -180,7 +181,7 @@ impl Active {
         self.staged == self.staged.block_floor(BLOCK)
     }
 
-    /// The length of a mark that pads `length` more bytes to a block boundary; 0 if none is needed or fits.
+    /// The length of a durable marker that pads `length` more bytes to a block boundary; 0 if none is needed or fits.
     #[must_use]
     pub fn pad_bytes(&self, length: usize) -> usize {
         let end = self.staged.plus(length);
@@ -239,7 +240,7 @@ impl Active {
         length
     }
 
-    /// Encodes a mark that fills `buffer`.
+    /// Encodes a durable marker that fills `buffer`.
     pub fn encode_mark(&mut self, header: &BatchHeader, buffer: &mut [u8]) {
         let (header_bytes, filling) = buffer.split_at_mut(HEADER_BYTES);
         filling.fill(0);

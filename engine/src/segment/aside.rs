@@ -38,7 +38,7 @@ pub(crate) async fn erase<D: Disk>(disk: &D, seen: &[Uid]) -> Result<Vec<Uid>, D
         for uid in disk.list(&directory)?.iter().filter_map(|entry| layout::uid_of_directory(entry.name.to_str()?)) {
             if seen.contains(&uid) {
                 files::remove(disk, &directory, &layout::uid_directory_name(uid)).await?;
-                // Or a power failure could bring the file back.
+                // Otherwise a power failure could bring the file back.
                 transfer::sync_directory(disk, &directory).await?;
             } else {
                 others.push(uid);

@@ -275,8 +275,8 @@ impl BlockCache {
         self.capacity / 4
     }
 
-    /// A buffer for a read that the cache has no memory for. A paced read holds it for long, so these get only half of
-    /// the arena and leave the rest to commits.
+    /// A buffer for a read that the cache has no memory for. A paced read keeps its buffer for long, so such reads get
+    /// only half of the arena and leave the rest to commits.
     async fn borrow_from_arena(&self, disk: &impl Disk, length: usize) -> Buffer {
         let _permit = self.arena_poller.acquire().await;
         loop {
@@ -332,7 +332,7 @@ impl CachedFile {
         let keys = Vec::from_iter(before.take_while(|(_, entry)| entry.end > span.start).map(|(key, _)| *key));
         for key in keys.into_iter().rev() {
             let Some(mut entry) = entries.remove(key) else { continue };
-            // Only marks may follow the last batch of a file.
+            // Only durable markers may follow the last batch of a file.
             let is_done = entry.end <= span.end.plus(if entry.is_last { 2 * BLOCK } else { 0 });
             entry.uses += u32::from(is_done && entry.uses < READERS_MAX);
             if is_done && entry.memory >= SHARED_BYTES_MIN {

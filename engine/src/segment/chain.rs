@@ -27,7 +27,7 @@ impl Chain {
     pub fn new(expected: &Expected) -> Chain {
         Chain {
             limit: expected.end,
-            // A segment that began after the cut holds nothing that was truncated.
+            // A segment that began after the truncation has nothing that was truncated.
             cut: expected.cut.filter(|cut| expected.base <= cut.end),
             position: DATA_START,
             next: expected.base,

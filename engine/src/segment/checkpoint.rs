@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_disk::{Access, Directory, Disk, DiskError, Name, OpenFile, Position, transfer};
 
-/// Less than this is scanned with one small read anyway.
+/// Smaller segments get no checkpoint, since one small read scans them.
 const SEGMENT_BYTES_MIN: u64 = 16 << 10;
 const PIECE_BYTES: usize = 128 << 10;
 

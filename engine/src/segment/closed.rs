@@ -1,4 +1,5 @@
-//! A segment that takes no appends. It is opened and indexed when it is first read.
+//! A closed segment: one that takes no appends, whether or not its file is open. The file is opened and indexed when it
+//! is first read.
 #![cfg_attr(not(test), deny(clippy::arithmetic_side_effects))]
 
 use super::active::Active;
@@ -44,7 +45,7 @@ pub struct Closed {
     pub known: Option<Rc<Known>>,
     /// Set once it has no local file. `size` is then that of its objects.
     pub evicted: Option<Evicted>,
-    /// Set while it has a local file of which an upload has started.
+    /// Where its copy in the bucket is. Set from the start of its upload until the local file is evicted.
     pub uploaded: Option<Evicted>,
 }
 
@@ -58,7 +59,7 @@ pub struct Known {
     pub tail_checksum: Option<u32>,
 }
 
-/// An open segment.
+/// A segment's open file and its index.
 #[derive(Debug)]
 pub struct Loaded {
     pub file: Backing,
@@ -259,7 +260,7 @@ impl Closed {
         (self.logical_bytes > 0).then(|| Position(self.logical_bytes).plus(BLOCK))
     }
 
-    /// Its end is known, so neither a torn tail nor a truncation matters.
+    /// What a scan should expect. The end is known, so neither a torn tail nor a truncation matters.
     #[must_use]
     pub fn expected(&self) -> Expected {
         let Closed { uid, base, end, size, .. } = *self;

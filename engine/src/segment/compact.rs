@@ -212,7 +212,7 @@ mod tests {
 
     const LIMITS: BatchLimits = BatchLimits { records_max: 1_000, bytes_max: 1_000_000 };
 
-    /// Keeps the records at the marked indexes, and sets a tombstone horizon.
+    /// Keeps the records whose entry in `kept` is true, and sets a tombstone horizon.
     struct KeepIndexes {
         kept: Vec<bool>,
         next: usize,

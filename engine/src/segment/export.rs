@@ -82,7 +82,7 @@ impl Export {
             }
             let (header, payload) = match reader.next().await {
                 Ok(Some((header, payload))) if header.first == self.next => (header, payload),
-                // Only marks follow the last record.
+                // Only durable markers follow the last record.
                 Err(SegmentError::Corrupt(_)) if self.next == self.offsets.end => break,
                 Err(error) => return Err(error),
                 Ok(_) => return Err(SegmentError::Corrupt(self.at)),

@@ -5,7 +5,7 @@ use crate::format::record::StoredRecord;
 use crate::id::{Offset, SegmentId};
 use std::sync::{Arc, Mutex};
 
-/// A compaction filter. It sees batches in offset order, excluding marks, and decides which records to keep.
+/// A compaction filter. It sees batches in offset order, excluding durable markers, and decides which records to keep.
 ///
 /// Segments may be scanned twice: once to check whether anything is removed, and again to write the result. Decisions
 /// must not depend on an earlier scan.

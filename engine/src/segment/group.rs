@@ -21,11 +21,11 @@ pub struct Group {
     /// Their logical bytes.
     pub bytes: u64,
     pub basis: Basis,
-    /// Of the first input.
+    /// When the first input was opened.
     pub opened_at_ms: u64,
-    /// Of the last input.
+    /// When the last input was sealed.
     pub sealed_at_ms: u64,
-    /// The store's count of failed flushes. After another, the output may be incomplete.
+    /// The store's count of failed flushes. If it has risen since, the output may be incomplete.
     pub failures: u64,
 }
 

@@ -22,9 +22,9 @@ pub struct SegmentIndex {
     index: Index,
     /// The entry that the last batch would have.
     last: Option<IndexEntry>,
-    /// A batch from here on gets an entry.
+    /// The first batch at or after this position gets an entry.
     next_entry: Position,
-    /// A power of two.
+    /// The distance between entries in bytes, a power of two.
     interval: u64,
     entries_max: usize,
     /// Whether a rebuilt index could have more entries.

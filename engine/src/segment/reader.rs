@@ -108,7 +108,7 @@ impl<D: Disk> SegmentReader<D> {
         Ok(shared.map(|(bytes, payload)| StoredBatch::kept(self.at, header, bytes, payload)))
     }
 
-    /// The header of the next batch or mark, or `None` at the end.
+    /// The header of the next batch or durable marker, or `None` at the end.
     pub async fn peek(&mut self) -> Result<Option<BatchHeader>, SegmentError> {
         if self.at >= self.end {
             return Ok(None);
@@ -116,7 +116,7 @@ impl<D: Disk> SegmentReader<D> {
         self.header().await?.map(Some).map_err(|_| SegmentError::Corrupt(self.at))
     }
 
-    /// The next batch or mark with its verified payload, or `None` at the end.
+    /// The next batch or durable marker with its verified payload, or `None` at the end.
     pub async fn next(&mut self) -> Result<Option<(BatchHeader, &[u8])>, SegmentError> {
         let Some(header) = self.peek().await? else { return Ok(None) };
         let (at, span) = (self.at, self.payload_span(&header));
@@ -164,7 +164,7 @@ impl<D: Disk> SegmentReader<D> {
         Ok(None)
     }
 
-    /// Moves to the next batch or mark before `limit` whose payload verifies too.
+    /// Moves to the next batch or durable marker before `limit` whose payload verifies too.
     pub async fn find_batch(&mut self, limit: Position) -> Result<Option<BatchHeader>, DiskError> {
         while let Some(header) = self.find_header(limit).await? {
             self.nonzero_end = self.nonzero_end.max(self.payload_span(&header).end.min(self.stream.end()));

@@ -22,7 +22,7 @@ use strandline_disk::{BLOCK, DiskError, Errno, OperationKind, Position};
 pub const CHUNK_BYTES: usize = 2 << 20;
 const CHUNK_BYTES_MIN: usize = 32 << 10;
 const CACHE_BYTES: usize = 48 << 20;
-/// For all readers together.
+/// The read-ahead limit for all readers together.
 pub const AHEAD_BYTES: usize = 40 << 20;
 /// Fetches that run at once. Each holds two chunks, or those of one large batch. A small one counts half.
 const READERS_MAX: usize = 8;
@@ -231,10 +231,11 @@ impl RemoteCache {
     }
 }
 
-/// Marks a segment as evicted, and says how to reach it.
+/// How to reach a segment's copy in the bucket. Also used for an uploaded segment that is not evicted yet.
 #[derive(Clone, Debug)]
 pub struct Evicted {
     pub cache: Arc<RemoteCache>,
+    /// The owner epoch of the bucket prefix under which it was uploaded.
     pub term: u16,
 }
 
@@ -301,7 +302,7 @@ impl RemoteFile {
         let uid = self.objects.uid;
         let index_at = self.objects.index_at();
         let start = if end > index_at { index_at } else { Position(0) };
-        // Marks may follow the last batch.
+        // Durable markers may follow the last batch.
         let is_last = end.plus(2 * BLOCK) >= index_at;
         for (_, chunk) in lock(&self.cache.chunks).map.range_mut((uid, start)..(uid, end)) {
             chunk.is_ahead &= chunk.end > end && !is_last;

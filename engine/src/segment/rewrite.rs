@@ -6,8 +6,8 @@ use crate::format::segment::{SegmentFooter, SegmentHeader};
 use crate::id::Offset;
 use strandline_disk::{Disk, File};
 
-/// Where a truncation at `offset` cuts: at the start of the batch that holds it, since batches are atomic. A gap is cut
-/// at `offset` itself if `splits_gaps`. The reader starts at or before that batch.
+/// Where a truncation at `offset` cuts: at the start of the batch that holds it, since batches are atomic. An offset
+/// gap is cut at `offset` itself if `splits_gaps`. The reader starts at or before that batch.
 pub async fn truncation_point<D: Disk>(
     mut reader: SegmentReader<D>,
     offset: Offset,

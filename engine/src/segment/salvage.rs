@@ -90,7 +90,7 @@ impl Diagnosis {
             let Some(damage) = damage else { break };
             start = damage.until;
             if let Some(copy) = copy.as_ref().filter(|_| damage.from < damage.to) {
-                // A predecessor has its batches elsewhere, and may have some that were erased since.
+                // An earlier generation has its batches at other positions, and may have some that were erased since.
                 let span = if copy.uid == closed.uid {
                     damage.position..damage.until
                 } else {

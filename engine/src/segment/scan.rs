@@ -60,7 +60,7 @@ pub struct Torn {
 #[derive(Debug)]
 pub struct Scanned {
     pub index: SegmentIndex,
-    /// The valid batches from `start` on, without marks.
+    /// The valid batches from `start` on, without durable markers.
     pub batches: u64,
     /// Where the scan began. Everything before that is durable.
     pub start: Position,
@@ -284,7 +284,7 @@ impl<D: Disk> Scanner<D> {
         (self.chain.batches, self.damage)
     }
 
-    /// Follows the last [`Scanner::step`]. Fails if an unreadable block may hide the true end.
+    /// Call this after the last [`Scanner::step`]. Fails if an unreadable block may hide the true end.
     pub async fn finish(mut self) -> Result<Scanned, DiskError> {
         let mut torn = None;
         if let Some(Rollback { chain, last, damage, valid }) = self.unproven.pop_front() {

@@ -121,7 +121,8 @@ impl<D: Disk> SegmentSource<D> {
         }
     }
 
-    /// Like `start_read` past the cache, if the arena has a spare buffer. Read-ahead must not starve commits.
+    /// Like `start_read`, but bypasses the cache, and starts only if the arena has a spare buffer. Read-ahead must not
+    /// starve commits.
     pub(super) fn start_read_ahead(&self, wanted: Range<Position>, limit: Position) -> Option<(Position, ExtentRead)> {
         if let Backing::Remote(file) = &self.file {
             file.prefetch(

@@ -38,7 +38,7 @@ pub async fn discard<D: Disk>(
     clear(disk, &segment.file, found).await.map(|()| saved)
 }
 
-/// Copies valid batches past the end to a file named after `life`, and returns that name.
+/// Copies valid batches past the end to a file named after the store's incarnation `life`, and returns that name.
 pub async fn save<D: Disk>(
     disk: &D,
     directory: &Directory,
@@ -105,7 +105,7 @@ async fn erase_saved_in<D: Disk>(disk: &D, store: StoreId, segment: &Name) -> Re
     for name in &saved {
         files::remove(disk, &directory, name).await?;
     }
-    // Or a power failure could bring them back.
+    // Otherwise a power failure could bring them back.
     transfer::sync_directory(disk, &directory).await
 }
 

@@ -79,7 +79,7 @@ impl<D: Disk> SegmentWriter<D> {
         first_store_time_ms == 0 || first_store_time_ms >= self.index.store_times_ms().1
     }
 
-    /// Leaves a batch out. A gap will cover its offsets.
+    /// Leaves a batch out. An offset gap will cover its offsets.
     pub fn skip(&mut self, batch: &BatchHeader) {
         self.newest = *batch;
     }

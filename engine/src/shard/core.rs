@@ -1,4 +1,4 @@
-//! The four lowest components, lent together to the ones above them.
+//! The shard's four lowest components, bundled so that the components above can borrow them together.
 
 use crate::error::AppendError;
 use crate::shard::context::{Context, Mailbox};
@@ -19,7 +19,7 @@ pub struct Core<D> {
 
 impl<D: Disk> Core<D> {
     /// Fails the affected logs if `outcome` is a failed flush. Call it before responding with that outcome.
-    pub fn observe(&mut self, outcome: &impl FlushOutcome) {
+    pub fn fail_on_flush_error(&mut self, outcome: &impl FlushOutcome) {
         if let Some(source) = outcome.failed_flush() {
             self.flush_failed(source);
         }

@@ -57,7 +57,7 @@ fn share(limit: Option<u64>, wanted: Option<usize>, shards: usize) -> Result<usi
             .max(((fixed + min) * APPLICATION_DIVISOR).div_ceil(APPLICATION_DIVISOR - 1));
         return Err(OpenError::TooFewDescriptors { limit, least });
     }
-    // Further shards leave half of the limit to the application.
+    // By default, extra shards raise the budget to at most half of the limit.
     let most = wanted.map_or((limit / 2).clamp(DEFAULT_MAX.max(min), DEFAULT_MAX * shards), |wanted| wanted as u64);
     Ok(usize::try_from(left.min(most)).unwrap_or(usize::MAX))
 }
@@ -74,7 +74,7 @@ mod tests {
         assert_eq!(share(None, None, 1).ok(), Some(4_096));
         assert_eq!(share(None, Some(9_000), 1).ok(), Some(9_000));
         assert_eq!(share(Some(1_024), Some(64), 2).ok(), Some(64));
-        assert_eq!(share(Some(128), Some(9_000), 1).ok(), Some(58), "what was asked for is not there");
+        assert_eq!(share(Some(128), Some(9_000), 1).ok(), Some(58), "the limit allows fewer than configured");
     }
 
     #[test]

@@ -242,7 +242,7 @@ impl Store {
         self.reopen_state.keyring.take_unreached()
     }
 
-    /// For a retry after the topic's logs are gone.
+    /// Destroys a topic's keys, when its deletion is retried after its logs are gone.
     pub(super) async fn destroy_keys(&self, topic: &Topic) -> OperationResult<()> {
         if self.reopen_state.keyring.of_topic(topic).is_empty() {
             return Ok(());

@@ -1,5 +1,5 @@
 //! Detects a replica that has other records than its leader at the same offsets and in the same epoch. Epochs cannot
-//! show that: it follows when the leader's log is recreated, restored or truncated without a new epoch.
+//! show that: it happens when the leader's log is recreated, restored or truncated without a new epoch.
 
 use super::{Log, ReadOptions};
 use crate::batch::StoredBatch;

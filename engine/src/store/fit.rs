@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_file_is_known_by_the_field_that_decides_about_it() {
+    fn largest_file_names_the_setting_that_determines_it() {
         let of = |config: Config| largest_file(&checked(config));
         assert_eq!(of(Config::new("store")), ("segment_bytes", 64 << 20));
         assert_eq!(of(Config { segment_bytes: 5 << 20, ..Config::new("store") }), ("segment_bytes", 8 << 20));

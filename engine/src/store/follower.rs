@@ -227,7 +227,7 @@ impl Follower {
         let is_at_end = (end == self.position && shared.is_end_known())
             || (self.exhausted_at == Some(end) && self.high_watermark().is_some());
         let has_nothing = is_at_end && shared.cuts() == self.cuts && shared.bounds().start <= self.position;
-        // Resuming the queue wakes its followers.
+        // Resuming the queue wakes its tailing readers.
         (has_nothing || (self.log.queue.is_suspended() && !self.log.queue.is_closed())) && shared.is_open()
     }
 

@@ -1,4 +1,4 @@
-//! The rule, simulated on three kinds of drive with the default settings.
+//! The scheduling rule, simulated on three kinds of drive with the default settings.
 
 use super::*;
 use crate::config::Config;
@@ -69,12 +69,12 @@ struct Store {
 struct Outcome {
     p50_ns: u64,
     p99_ns: u64,
-    /// Of each worker.
+    /// One rate per worker.
     mib_per_second: Vec<u64>,
 }
 
 impl Store {
-    /// Also returns how appends fare alone.
+    /// Also returns the append latency without background work.
     fn new(drive: Drive, budget_ns: u64) -> (Store, Outcome) {
         let config = Config::new("store").check().expect("the defaults");
         let timeline = Timeline::new(budget_ns, Class::ALL.map(|class| lane_for(class, &config)));
@@ -154,7 +154,7 @@ impl Store {
     }
 
     /// Measures once the surplus has had time to adapt.
-    fn settle(&mut self, workers: &mut [Worker]) -> Outcome {
+    fn run_steady(&mut self, workers: &mut [Worker]) -> Outcome {
         self.run(workers, 3);
         self.run(workers, 3)
     }
@@ -178,7 +178,7 @@ impl Outcome {
 fn a_scan_takes_what_the_budget_allows_on_each_drive() {
     for (drive, mib_min) in [(NVME, 1_500), (VOLUME, 60), (STALLING, 250)] {
         let (mut store, alone) = Store::new(drive, MS);
-        let beside = store.settle(&mut workers(Class::ColdRead, 16));
+        let beside = store.run_steady(&mut workers(Class::ColdRead, 16));
         assert!(beside.keeps_budget(&alone) && beside.total() >= mib_min, "{alone:?} {beside:?}");
         assert_eq!(store.exceeded_by(), None);
     }
@@ -188,7 +188,7 @@ fn a_scan_takes_what_the_budget_allows_on_each_drive() {
 fn all_classes_together_keep_the_budget_and_none_starves() {
     let (mut store, alone) = Store::new(NVME, MS);
     let mut all = [workers(Class::ColdRead, 32), Class::ALL.map(|class| workers(class, 1)).concat()].concat();
-    let beside = store.settle(&mut all);
+    let beside = store.run_steady(&mut all);
     assert!(beside.keeps_budget(&alone), "{alone:?} {beside:?}");
     assert!(beside.mib_per_second[32..].iter().all(|mib| *mib >= 8), "{beside:?}");
 }
@@ -197,14 +197,14 @@ fn all_classes_together_keep_the_budget_and_none_starves() {
 fn a_stall_releases_no_burst() {
     let (mut store, _) = Store::new(STALLING, MS);
     let mut scan = workers(Class::ColdRead, 16);
-    store.settle(&mut scan);
+    store.run_steady(&mut scan);
     store.now_ns += 150 * MS;
     store.run(&mut scan, 1);
     assert!(store.running_max <= 4, "{}", store.running_max);
 }
 
 #[test]
-fn a_piece_that_never_ends_does_not_cost_its_class_the_need() {
+fn a_hung_piece_does_not_cost_its_class_the_guaranteed_rate() {
     let (mut store, _) = Store::new(NVME, MS);
     store.timeline.start(Class::Removal, store.now_ns);
     assert!(store.run(&mut workers(Class::Removal, 1), 1).total() >= 28);
@@ -212,7 +212,7 @@ fn a_piece_that_never_ends_does_not_cost_its_class_the_need() {
 
 #[test]
 fn a_larger_budget_buys_rate() {
-    let rate = |budget_ns| Store::new(STALLING, budget_ns).0.settle(&mut workers(Class::Removal, 1)).total();
+    let rate = |budget_ns| Store::new(STALLING, budget_ns).0.run_steady(&mut workers(Class::Removal, 1)).total();
     assert!(rate(20 * MS) > 4 * rate(MS));
 }
 
@@ -220,7 +220,7 @@ fn a_larger_budget_buys_rate() {
 fn stalling_discards_get_only_their_need_and_are_blamed() {
     for class in [Class::Removal, Class::Orphans] {
         let (mut store, _) = Store::new(STALLING, MS);
-        let beside = store.settle(&mut [workers(class, 1), workers(Class::Scrub, 1)].concat());
+        let beside = store.run_steady(&mut [workers(class, 1), workers(Class::Scrub, 1)].concat());
         assert!((30..=36).contains(&beside.mib_per_second[0]), "{beside:?}");
         assert_eq!(store.exceeded_by(), Some(class));
         // Appends stop, and only the next one reports their latency.
@@ -235,7 +235,7 @@ fn stalling_discards_get_only_their_need_and_are_blamed() {
 fn consumers_get_twice_their_logs_rate_beyond_the_budget_and_a_scan_takes_none_of_it() {
     let (mut store, alone) = Store::new(VOLUME, MS);
     let beside =
-        store.settle(&mut [consumers(1, 40 * MIB), consumers(4, 10 * MIB), workers(Class::ColdRead, 8)].concat());
+        store.run_steady(&mut [consumers(1, 40 * MIB), consumers(4, 10 * MIB), workers(Class::ColdRead, 8)].concat());
     let (busy, others) = (beside.mib_per_second[0], &beside.mib_per_second[1..5]);
     assert!((76..=84).contains(&busy) && others.iter().all(|mib| (19..=24).contains(mib)), "{beside:?}");
     assert!(beside.mib_per_second[5..].iter().sum::<u64>() <= READ_RATE_MIN / MIB, "{beside:?}");
@@ -245,7 +245,7 @@ fn consumers_get_twice_their_logs_rate_beyond_the_budget_and_a_scan_takes_none_o
 #[test]
 fn many_consumers_that_are_due_together_leave_most_of_the_queue_free() {
     let (mut store, _) = Store::new(NVME, MS);
-    let beside = store.settle(&mut consumers(100, 10 * MIB));
+    let beside = store.run_steady(&mut consumers(100, 10 * MIB));
     assert!(beside.mib_per_second.iter().all(|mib| *mib >= 19), "{beside:?}");
     assert!(store.running_max <= DUE_RUNNING_MAX, "{}", store.running_max);
 }
@@ -254,13 +254,13 @@ fn many_consumers_that_are_due_together_leave_most_of_the_queue_free() {
 fn the_usual_latency_follows_the_drive_while_work_never_ends() {
     let (mut store, _) = Store::new(VOLUME, MS);
     let mut scan = workers(Class::ColdRead, 16);
-    store.settle(&mut scan);
+    store.run_steady(&mut scan);
     store.drive = STALLING;
-    let (beside, alone) = (store.settle(&mut scan), Store::new(STALLING, MS).1);
+    let (beside, alone) = (store.run_steady(&mut scan), Store::new(STALLING, MS).1);
     assert!(beside.keeps_budget(&alone), "{alone:?} {beside:?}");
     // A drive that has become slower by itself is no fault of the scan.
     store.drive = Drive { latency_ns: 5 * MS, ..STALLING };
-    assert!(store.settle(&mut scan).total() >= 100 && store.exceeded_by().is_none());
+    assert!(store.run_steady(&mut scan).total() >= 100 && store.exceeded_by().is_none());
 }
 
 #[test]

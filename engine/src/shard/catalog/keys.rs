@@ -101,7 +101,7 @@ async fn restore<D: Disk>(
     if keyring.of_topic(&record.topic).iter().any(|stored| stored.record.wrapped.id == record.wrapped.id) {
         return Ok(());
     }
-    // As an own key whose master key is gone, it would keep the store from opening.
+    // Not stored as the store's own key: one whose master key is gone would keep the store from opening.
     let record = KeyRecord { is_own: false, ..record };
     let number = files.number_in_snapshots(&record).await?.unwrap_or(u128::from_le_bytes(random()));
     let file = files.create(number, &record).await?;
@@ -172,7 +172,7 @@ impl<D: Disk> Catalog<D> {
             };
             let result = async { Ok(deleted.await.map(|()| with_files(&env, destroy))?.await?) }.await;
             if result.is_err() {
-                // For a retry. Without its secret, nothing new is encrypted with it.
+                // Keep the keys for a retry, but without their secrets, so that they encrypt nothing new.
                 keys.into_iter().for_each(|stored| {
                     env.common.services.keyring.insert(StoredKey {
                         key: None,

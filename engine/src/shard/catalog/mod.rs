@@ -129,7 +129,7 @@ impl<D: Disk> Catalog<D> {
 
     /// Resolves once the manifest's present state is durable.
     fn durable(&self, cx: &Context<D>) -> impl Future<Output = OperationResult<()>> + use<D> {
-        // An edit that changes nothing follows those being written.
+        // A no-op edit is the barrier: it commits after those being written.
         let barrier = self.manifest.is_committing().then_some(Edit::Opened { life: self.manifest.state().life });
         let (edits, durable) = (cx.edits.clone(), cx.edits.submit(Vec::from_iter(barrier)));
         async move { durable.await.err().or(edits.refusal()).map_or(Ok(()), |error| Err(error.into())) }
@@ -162,7 +162,7 @@ impl<D: Disk> Catalog<D> {
             }
             CatalogCompletion::Saved(progress, result, answer, admitted) => {
                 match (&result, progress) {
-                    (Err(error), _) => core.observe(error),
+                    (Err(error), _) => core.fail_on_flush_error(error),
                     (Ok(()), Some(Progress::Clock(wall_ms))) => core.cx.common.clock.note_sure(wall_ms),
                     (Ok(()), Some(Progress::Scrub(cursor))) => core.cx.common.scrub.note(cursor),
                     (Ok(()), None) => {}
@@ -170,11 +170,11 @@ impl<D: Disk> Catalog<D> {
                 admitted.answer(answer, result);
             }
             CatalogCompletion::StrayDeleted(result, answer) => {
-                core.observe(&result);
+                core.fail_on_flush_error(&result);
                 answer.give(result);
             }
             CatalogCompletion::Snapshot(result, answer) => {
-                core.observe(&result);
+                core.fail_on_flush_error(&result);
                 answer.give(result);
             }
             CatalogCompletion::Inspected { directories, hold_until_ms, answer } => {
@@ -184,7 +184,7 @@ impl<D: Disk> Catalog<D> {
                 answer.give(Ok(quarantine::finish(core, directories, moved)))
             }
             CatalogCompletion::Restored(claimed, result, answer) => {
-                core.observe(&result);
+                core.fail_on_flush_error(&result);
                 answer.give(result.map(move |()| claimed.into_name()));
             }
         }

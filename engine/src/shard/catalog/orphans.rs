@@ -63,7 +63,7 @@ impl<D: Disk> Catalog<D> {
         });
     }
 
-    /// Permanently removes those of `uids` whose hold is over. The manifest lists each until it is gone.
+    /// Permanently removes those of `uids` whose quarantine has ended. The manifest lists each until it is gone.
     fn purge(&self, cx: &Context<D>, uids: Vec<Uid>, now_ms: u64, answer: Answer<OrphanAnswer<PurgeReport>>) {
         let (live, common) = (Arc::new(ListedFiles::of(self.manifest.state())), cx.common.clone());
         let due = uids.into_iter().filter_map(|uid| {

@@ -93,7 +93,7 @@ impl<D: Disk> PolicyWorker<D> {
             PolicyChange::Delete { name, forced } => self.delete(&now, name, *forced).await?,
             PolicyChange::Bind { topic, name } => return self.bind(&now, topic, name).await,
             PolicyChange::Unbind { topic } => {
-                self.keeps_bindings(topic).await?;
+                self.check_owns_bindings(topic).await?;
                 if !now.bindings.contains_key(topic) {
                     return Ok(()); // Already unbound.
                 }
@@ -154,7 +154,7 @@ impl<D: Disk> PolicyWorker<D> {
     async fn bind(&self, now: &Policies, topic: &Topic, name: &str) -> Result<(), PolicyError> {
         let name = PolicyName::new(name)?;
         require_level("binding a topic to a policy", BINDING_LEVEL, now.levels.bindings)?;
-        self.keeps_bindings(topic).await?;
+        self.check_owns_bindings(topic).await?;
         if !now.definitions.contains_key(&name) {
             return Err(PolicyError::NoSuchPolicy { name });
         }
@@ -166,7 +166,8 @@ impl<D: Disk> PolicyWorker<D> {
         }
     }
 
-    async fn keeps_bindings(&self, topic: &Topic) -> Result<(), PolicyError> {
+    /// Fails if the application manages the bindings instead of the store.
+    async fn check_owns_bindings(&self, topic: &Topic) -> Result<(), PolicyError> {
         match self.host_bindings().await? {
             Some(_) => Err(PolicyError::HostKeepsBindings { topic: topic.clone() }),
             None => Ok(()),
@@ -181,7 +182,7 @@ impl<D: Disk> PolicyWorker<D> {
     }
 
     /// Refuses to start compacting more evicted data than the disk has space for, since that rewrites it locally.
-    async fn check_evicted(&self, edit: &PolicyEdit) -> Result<(), PolicyError> {
+    async fn check_space_to_compact(&self, edit: &PolicyEdit) -> Result<(), PolicyError> {
         let before = self.policies.read();
         let own = match edit {
             PolicyEdit::Defined { policy, .. } | PolicyEdit::Global { policy } => policy.cleanup,
@@ -203,7 +204,7 @@ impl<D: Disk> PolicyWorker<D> {
     }
 
     async fn submit(&self, edit: PolicyEdit) -> Result<(), PolicyError> {
-        self.check_evicted(&edit).await?;
+        self.check_space_to_compact(&edit).await?;
         let durable = self.env.edits.submit(vec![Edit::Policy(edit)]);
         if sabotaged!(self.env.config, AnswerPolicyBeforeEdit) {
             return Ok(());

@@ -31,9 +31,9 @@ use strandline_disk::{Access, Disk, EntryKind, Errno, Name, transfer};
 /// Directories inspected concurrently. Each may need two descriptors.
 const INSPECTED_AT_ONCE: usize = 16;
 
-/// Segments compared with them in one step.
+/// How many listed segments are compared with the directories' uids in one step.
 const STEP_SEGMENTS: usize = 2_048;
-/// What the scheduler charges for that, and for inspecting or moving one directory.
+/// What the scheduler charges for one such step, and for inspecting or moving one directory.
 const STEP_BYTES: u64 = 16 << 10;
 const DIRECTORY_BYTES: u64 = 128 << 10;
 
@@ -187,7 +187,7 @@ pub fn finish<D: Disk>(
     let outcomes = directories.into_iter().map(|moving| {
         let Some(PendingMove { inspected, outgoing, .. }) = moving? else { return Ok(QuarantineOutcome::Absent) };
         let moved = moved.next().unwrap_or(Err(OperationError::Closed.into()));
-        core.observe(&moved);
+        core.fail_on_flush_error(&moved);
         let (common, FileRelease { uid, record, .. }) = (&core.cx.common, outgoing.release.clone());
         drop(outgoing);
         match moved {

@@ -219,12 +219,12 @@ mod tests {
     fn latest_ms_is_the_wall_time_or_an_upper_bound_during_a_hold() {
         let (day, later) = (86_400_000, |wall_ms| at(wall_ms, 50_000 + 1_000));
         let clock = opened(None);
-        assert_eq!(clock.latest_ms(later(WALL_MS + 1_400)), WALL_MS + 1_400, "a little off is believed");
+        assert_eq!(clock.latest_ms(later(WALL_MS + 1_400)), WALL_MS + 1_400, "a small drift is trusted");
         assert_eq!(clock.latest_ms(later(WALL_MS - 200)), WALL_MS - 200);
-        assert_eq!(clock.latest_ms(later(WALL_MS - day)), WALL_MS + 1_000, "what the boot clock says");
+        assert_eq!(clock.latest_ms(later(WALL_MS - day)), WALL_MS + 1_000, "the projected time");
         assert_eq!(clock.latest_ms(later(WALL_MS + day)), WALL_MS + day);
         let behind = opened(Some(WALL_MS + 2 * day));
-        assert_eq!(behind.latest_ms(later(WALL_MS + 1_000)), WALL_MS + 2 * day + 1_000, "what was known, and since");
+        assert_eq!(behind.latest_ms(later(WALL_MS + 1_000)), WALL_MS + 2 * day + 1_000, "last known plus elapsed");
         assert_eq!(opened(Some(WALL_MS - 2 * day)).latest_ms(later(WALL_MS + 1_000)), WALL_MS + 1_000);
         behind.confirm(later(WALL_MS + 1_000));
         assert_eq!(behind.latest_ms(later(WALL_MS + 1_000)), WALL_MS + 1_000);

@@ -1,4 +1,4 @@
-//! State shared by all shards. They share a device, so a failed flush affects all, and a root directory.
+//! State shared by all shards. They share a root directory and a device, so a failed flush affects all of them.
 
 use super::clock::StoreClock;
 use super::flushes::Flushes;
@@ -42,7 +42,7 @@ pub struct CommonState {
     /// Segments whose file is damaged, and those whose objects are due for a scrub.
     pub damaged_files: super::suspects::Suspects,
     pub unscrubbed_objects: super::suspects::Suspects,
-    /// A log's hold has delayed an eviction.
+    /// Whether an eviction was delayed by the application's hold on a log.
     pub awaits_hold: AtomicBool,
     pub manifest_commits: AtomicU64,
     /// The topics of created and deleted logs.

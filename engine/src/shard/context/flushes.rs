@@ -73,7 +73,7 @@ pub struct FlushReporter {
 }
 
 impl FlushReporter {
-    /// Call this before each turn of the disk, and after it once its failed flush has been passed on.
+    /// Call this before each turn of the disk, and again afterwards, once any failed flush has been recorded.
     pub fn report(&self, disk: &impl Disk) {
         let (pending, own) = (disk.pending_flushes(), &self.threads[self.own]);
         if own.started.load(SeqCst) != self.base + pending.end {

@@ -9,15 +9,15 @@ const LOOKUPS_MAX: usize = 8;
 /// Enough to use all spare bandwidth. More would only make each read finish later.
 const SURPLUS_READS_MAX: usize = 32;
 
-/// Each has its own queue.
+/// Each kind of read has its own queue.
 #[derive(Clone, Copy)]
 pub(crate) enum ReadKind {
     /// Loading a sealed segment's index. The other kinds take this permit while they hold theirs.
     Load,
     Lookup,
-    /// A large read that has to open its segment, by a reader that follows appends.
+    /// A large read that has to open its segment, by a reader that has to keep up with a growing log.
     Needed,
-    /// The same, by any other reader.
+    /// The same, by any other reader. It gets only spare bandwidth.
     Surplus,
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
-    /// Write an idle log's durability mark.
+    /// Write an idle log's durable marker.
     Mark,
     /// Flush after `flush_interval`.
     Flush,
@@ -21,7 +21,7 @@ pub enum Timer {
     Retry,
     /// Erase trimmed batches that share a segment with live ones.
     Erase,
-    /// Stage appends that back-pressure has held.
+    /// Stage appends that back-pressure has delayed.
     Throttle,
 }
 

@@ -98,7 +98,7 @@ impl<D: Disk> Runner<'_, D> {
         }
         if let Err(error) = result {
             tracing::warn!(segment = %next.id, %error, "cannot commit a compacted segment");
-            self.core.observe(&error);
+            self.core.fail_on_flush_error(&error);
             return answer.give(Err(error.into()));
         }
         let swapped = Swapped {
@@ -129,8 +129,8 @@ impl<D: Disk> Runner<'_, D> {
 
 /// Limits reported compaction progress to what can be true: sealed segments, below any truncation since the last report.
 ///
-/// Example: a pass compacts up to 100 while the log is truncated to 50 and grows back to 120. Taking 100 at its word
-/// would let a new tombstone at 70 be removed before the value at 60.
+/// Example: a pass compacts up to 100 while the log is truncated to 50 and grows back to 120. Accepting 100 would let a
+/// new tombstone at 70 be removed before the value at 60.
 pub fn clamp_progress(log: &Log<Admitted>, cleaned: Cleaned) -> Cleaned {
     let is_done = |closed: &&Closed| matches!(state_of(log, closed), SegmentState::Sealed | SegmentState::Damaged);
     let sealed = log.segments.closed().iter().take_while(is_done).filter(|closed| closed.sealed);

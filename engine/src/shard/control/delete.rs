@@ -52,7 +52,7 @@ impl<D: Disk> Runner<'_, D> {
         }
     }
 
-    /// Returns the segment's end if it may be deleted. Advances pins that hold more than `pin_bytes_max`.
+    /// Returns the segment's end if it may be deleted. Advances pins that retain more than `pin_bytes_max`.
     fn check_deletion(&self, seq: Seq, expected_end: Option<Offset>) -> OperationResult<Offset> {
         let log = self.log();
         let (segment, start, end) = (log.segment_id(seq), log.meta.start(), log.sealed_segment(seq)?.end);

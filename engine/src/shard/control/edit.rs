@@ -98,7 +98,7 @@ impl<D: Disk> Runner<'_, D> {
     }
 
     pub fn abort(&mut self, change: Change, error: OperationError) {
-        self.core.observe(&error);
+        self.core.fail_on_flush_error(&error);
         match change {
             Change::Fence(_, answer) => answer.give(Err(error)),
             Change::Trim(_, answer) | Change::Shorten(_, answer) => {
@@ -133,7 +133,8 @@ impl<D: Disk> Runner<'_, D> {
         self.core.logs.reject_queued(&self.core.cx, self.number, kept, &error);
     }
 
-    /// Replaces a seal time that is far ahead of a trusted clock. The footer is not rewritten: the manifest counts.
+    /// Replaces a seal time that is far ahead of a trusted clock. The footer is not rewritten: the manifest's value
+    /// takes precedence.
     pub fn restamp(&mut self, seq: Seq, answer: Reply<Restamped>) {
         let (segment, sealed_at_ms) = match self.log().sealed_segment(seq) {
             Ok(closed) => (closed.id.clone(), closed.sealed_at_ms),

@@ -45,7 +45,7 @@ impl<D: Disk> Runner<'_, D> {
     }
 
     pub fn complete_eviction(&mut self, result: OperationResult<Vec<Uploaded>>, answer: Reply<usize>) {
-        self.core.observe(&result);
+        self.core.fail_on_flush_error(&result);
         let (cache, mut files) = (self.core.cx.common.remote.clone(), Vec::new());
         for Uploaded { seq, tier, .. } in result.iter().flatten() {
             let Some(closed) = self.log_mut().segments.get_mut(*seq) else { continue };

@@ -11,7 +11,7 @@ use strandline_disk::Disk;
 
 /// A step lists about this many segments. A log counts as four more.
 const STEP_SEGMENTS: usize = 2_048;
-/// The time between steps that no commit prompts.
+/// The time between steps, unless a commit triggers the next one sooner.
 const PAUSE_NS: u64 = 1_000_000;
 
 /// Lists those of `logs` that this shard has, at once.

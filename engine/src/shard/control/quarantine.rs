@@ -107,7 +107,7 @@ impl<D: Disk> Runner<'_, D> {
         Quarantine { outgoing, claim, answer, .. }: Quarantine,
         result: OperationResult<()>,
     ) {
-        self.core.observe(&result);
+        self.core.fail_on_flush_error(&result);
         let (common, FileRelease { uid, record, .. }) = (&self.core.cx.common, outgoing.release.clone());
         drop(outgoing);
         match result {

@@ -77,7 +77,7 @@ impl<D: Disk> Runner<'_, D> {
         if let Some(closed) = self.log_mut().segments.get_mut(old.id.seq) {
             closed.fenced |= fenced;
         }
-        self.core.observe(&result);
+        self.core.fail_on_flush_error(&result);
         let Rebuilt { next, found: Diagnosis { damage, index, .. }, aside } = match result {
             Ok(Some(rebuilt)) => rebuilt,
             other => return answer.give(other.map(|_| Repaired { rot: Vec::new(), index: None, aside: None })),
@@ -135,11 +135,11 @@ impl<D: Disk> RepairTask<D> {
         self.env.check_flushes_since(failures)?;
         let mut edits = replacement_edits(closed, &next, &footer);
         edits.extend(self.first_gap.clone());
-        let taken = self.env.edits.submit(edits).await;
-        if !matches!(taken, Err(ManifestError::Full { .. })) {
+        let committed = self.env.edits.submit(edits).await;
+        if !matches!(committed, Err(ManifestError::Full { .. })) {
             successor.keep(); // The edit may be durable despite the error; the next open decides.
         }
-        taken?;
+        committed?;
         Ok(Some(Rebuilt { next, found, aside }))
     }
 

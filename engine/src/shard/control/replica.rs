@@ -85,7 +85,7 @@ impl<D: Disk> Runner<'_, D> {
             }
             Ok(_) => {}
             Err(error) => {
-                self.core.observe(&error);
+                self.core.fail_on_flush_error(&error);
                 self.fail_if_uncertain(&error);
                 return self.refuse_replica(error.into(), answer);
             }

@@ -156,7 +156,7 @@ impl<'a, D: Disk> Runner<'a, D> {
             Outcome::Truncated(done) => self.complete_truncation(done),
             Outcome::Verified(result, answer) => answer.give(result),
             Outcome::Reindexed(seq, result, answer) => {
-                self.core.observe(&result);
+                self.core.fail_on_flush_error(&result);
                 if let (Ok(()), Some(closed)) = (&result, self.log_mut().segments.get_mut(seq)) {
                     closed.loaded = None;
                 }
@@ -167,7 +167,7 @@ impl<'a, D: Disk> Runner<'a, D> {
             Outcome::Repaired(done) => self.complete_repair(done),
             Outcome::Linked(result, answer) => {
                 self.log_mut().gate.set_linking(false);
-                self.core.observe(&result);
+                self.core.fail_on_flush_error(&result);
                 answer.give(result);
             }
             Outcome::Quarantined(quarantine, result) => self.complete_quarantine(quarantine, result),

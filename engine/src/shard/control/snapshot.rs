@@ -89,7 +89,7 @@ impl<D: Disk> Runner<'_, D> {
 struct Run {
     segments: SegmentMap,
     offsets: Option<Range<Offset>>,
-    /// Why others were not.
+    /// Why the other segments were not linked.
     unreadable: Option<DiskError>,
 }
 

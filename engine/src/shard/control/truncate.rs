@@ -47,9 +47,9 @@ enum Straddling {
 /// What is left of that segment.
 enum Remainder {
     None,
-    /// Nothing, and the log starts at the cut.
+    /// Nothing is left, and the log starts at the truncation point.
     Reset,
-    /// With the result of clearing the dropped bytes.
+    /// The shortened active segment, with the result of clearing the dropped bytes.
     Active(Active, Result<(), DiskError>),
     Rewritten(Closed),
 }
@@ -129,12 +129,12 @@ impl<D: Disk> Runner<'_, D> {
 
     pub fn complete_truncation(&mut self, TruncationDone { result, released, submitted, then }: TruncationDone) {
         self.log_mut().gate.set_truncating(false);
-        self.core.observe(&result);
+        self.core.fail_on_flush_error(&result);
         if let (Err(error), true) = (&result, submitted) {
             self.fail_if_uncertain(error);
         }
         let result = result.and_then(|(cut, remainder)| self.apply_truncation(cut, remainder, released));
-        self.reader.retry_parked(self.core);
+        self.reader.retry_deferred(self.core);
         self.proceed(then, result);
     }
 
@@ -167,7 +167,7 @@ impl<D: Disk> Runner<'_, D> {
         schedule_mark(self.core, self.number);
         if let Err(source) = cleared {
             tracing::error!(log = %self.log().id, %source, "cannot clear truncated records; the log rejects appends");
-            self.core.observe(&source);
+            self.core.fail_on_flush_error(&source);
             self.log_mut().health.set_uncleared(cut);
             failures::fail_log(&self.core.cx, &mut self.core.logs, self.number, &source, !source.is_failed_flush());
             return Err(OperationError::Disk(source));
@@ -232,7 +232,7 @@ impl<D: Disk> Truncation<D> {
             Some(Straddling::Closed(closed)) => return self.cut_closed(closed, end).await,
             Some(Straddling::Active { file, base, opened_at_ms, span }) => (file, base, opened_at_ms, span),
         };
-        // Unlike a rewrite, a cut in place cannot keep part of a gap.
+        // Unlike a rewrite, a cut in place cannot keep part of an offset gap.
         let end = self.boundary(&file.file, file.uid, span, (end, false), &file.id).await?;
         if end == base || end < self.start {
             return self

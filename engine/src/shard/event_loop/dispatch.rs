@@ -207,13 +207,13 @@ impl<D: Disk> Shard<D> {
                 control.reopen_failed(&mut core.logs, number, source);
             }
         } else if let Some(result) = segments.checkpoint_completion() {
-            core.observe(&result);
+            core.fail_on_flush_error(&result);
         } else if let Some(done) = control.completion() {
             control.complete(Parts { core, segments, writer, reader }, done);
         } else if let Some(done) = control.erasure_completion() {
             control.complete_erasure(core, done);
         } else if let Some(created) = core.logs.completion() {
-            core.observe(&created.1);
+            core.fail_on_flush_error(&created.1);
             if let Some(number) = core.logs.complete(&core.cx, created) {
                 limit_indexes(core);
                 // Segments share syncs only if they are created together, as they are by the first appends.

@@ -20,7 +20,7 @@ const COPY_BOUND_BYTES: usize = 512;
 #[derive(Clone, Copy, Default)]
 pub struct Gathering {
     pause_ns: u64,
-    /// How long a lone appender may poll for its acknowledgement.
+    /// How long a lone appender (one whose append is alone in its commit) may poll for its acknowledgement.
     lone_poll: Duration,
     /// When a lone append was acknowledged, until the next command arrives.
     lone_since_ns: Option<u64>,
@@ -54,7 +54,7 @@ impl<D: Disk> Shard<D> {
         if acknowledged.appends == 0 {
             return;
         }
-        // With more appends than one, a polling caller would take the core that their I/O needs.
+        // With several appends, a polling caller would take the core that their I/O needs.
         let (is_lone, Gathering { pause_ns, lone_poll, lone_returns, .. }) =
             (acknowledged.appends == 1, self.gathering);
         self.core.cx.queue.waiters.poller.set_limit(if is_lone { lone_poll } else { Duration::ZERO });
@@ -80,7 +80,8 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Receives as many commands as were acknowledged or a frame's worth, until they pause. Returns how many.
+    /// Receives commands until there are as many as were acknowledged, they fill a frame, or they stop arriving.
+    /// Returns how many it received.
     fn wait_for_callers(&mut self, acknowledged: &Acknowledged, mut now_ns: u64, limit_ns: u64) -> usize {
         let (pause_ns, expected, mut received) = (self.gathering.pause_ns, acknowledged.appends, 0);
         let mut until_ns = limit_ns.min(now_ns + FIRST_CALLER_PAUSES * pause_ns);

@@ -20,9 +20,10 @@ pub struct IdlePolicy {
     /// A recent append needed a prompt turn, and the next probably will too.
     stay_responsive: bool,
     background_deferred: bool,
-    followers_deferred: bool,
+    readers_deferred: bool,
     spin_ns: u64,
-    pub(super) resumes_gathering: bool,
+    /// The last turn ended early to submit background I/O, before it waited for the acknowledged callers.
+    pub(super) turn_ended_early: bool,
     /// Set when an application that shares this thread has work.
     host: Option<Arc<Woken>>,
 }
@@ -78,19 +79,19 @@ impl<D: Disk> Shard<D> {
     /// Wakes background work if a commit has ended and none follows. The callers were woken first, and have their cores.
     /// After a slow commit the next one is due soon, and background I/O would slow that too.
     fn announce_gap(&mut self, is_busy: bool) {
-        if self.writer.take_promptness() && !is_busy && !self.has_commands() {
+        if self.writer.take_acks_were_prompt() && !is_busy && !self.has_commands() {
             self.core.cx.common.services.scheduler.gaps.begin(self.core.cx.now().boot_ns);
         }
     }
 
     /// Submits I/O and waits for a completion, a caller or a timer.
     pub(super) fn wait(&mut self) -> Result<(), DiskError> {
-        if self.is_woken() || !self.commands.is_empty() || !self.writer.followers.is_empty() {
+        if self.is_woken() || !self.commands.is_empty() || !self.writer.tailing_readers.is_empty() {
             let submitted = self.core.cx.disk.turn(Wait::No);
-            // Followers are woken after the next commit is submitted, but wait for one turn at most.
-            self.idle.followers_deferred = self.idle.resumes_gathering && !self.idle.followers_deferred;
-            if !self.idle.followers_deferred {
-                self.writer.followers.wake();
+            // Tailing readers are woken after the next commit is submitted, but wait for one turn at most.
+            self.idle.readers_deferred = self.idle.turn_ended_early && !self.idle.readers_deferred;
+            if !self.idle.readers_deferred {
+                self.writer.tailing_readers.wake();
             }
             return submitted;
         }
@@ -124,7 +125,7 @@ impl<D: Disk> Shard<D> {
         let (deadline, disk) = (self.deadline_ns(self.is_busy()), &self.core.cx.disk);
         let in_flight = disk.in_flight();
         disk.turn(Wait::No)?;
-        self.writer.followers.wake();
+        self.writer.tailing_readers.wake();
         self.announce_gap(self.is_busy());
         let disk = &self.core.cx.disk;
         disk.doorbell().about_to_sleep();

@@ -77,12 +77,12 @@ impl<D: Disk> Shard<D> {
         self.core.cx.tick();
         // First, because a successful flush reaped in the same turn may have lost its data to the failed one.
         if let Some(source) = self.core.cx.disk.take_failed_flush() {
-            self.core.observe(&source);
+            self.core.fail_on_flush_error(&source);
         }
         self.core.cx.flushes.report(&self.core.cx.disk);
         let flushes = self.core.cx.disk.pending_flushes().end;
         self.writer.begin_turn(&self.core.cx);
-        if !std::mem::take(&mut self.idle.resumes_gathering) && self.receive() > 0 {
+        if !std::mem::take(&mut self.idle.turn_ended_early) && self.receive() > 0 {
             self.gathering.note_commands(self.core.cx.now().boot_ns);
         }
         self.fire_timers();
@@ -95,8 +95,8 @@ impl<D: Disk> Shard<D> {
             progress |= self.evict_files();
             progress |= self.run_tasks();
             // The disk is idle while producers come back, so write-back is submitted first.
-            if self.writer.take_released() {
-                self.idle.resumes_gathering = true;
+            if self.writer.take_io_unblocked() {
+                self.idle.turn_ended_early = true;
                 self.core.cx.woken().set();
                 self.core.cx.flushes.report(&self.core.cx.disk);
                 return ShardState::Open;
@@ -163,7 +163,8 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Advances the shutdown: every log is flushed, marked and recorded as clean. Returns whether it is complete.
+    /// Advances the shutdown: every log is flushed, gets a durable marker and is recorded as clean. Returns whether it
+    /// is complete.
     fn try_close(&mut self) -> bool {
         let core = &mut self.core;
         let is_drained = self.writer.drain(core)
@@ -184,7 +185,7 @@ impl<D: Disk> Shard<D> {
             return false;
         }
         let has_lost = core.cx.queue.counters.lost.load(Ordering::Relaxed) > 0;
-        // Such a log only lacks its mark, or still has its torn tail.
+        // Such a log only lacks its durable marker, or still has its torn tail.
         let only_lacks_space = |log: &Log<_>| {
             let is_full = log.health.failure().is_some_and(|latch| latch.source.is_full());
             is_full && log.health.is_resumable() && !log.has_unflushed() && log.backlog.is_empty() && !has_lost

@@ -25,7 +25,7 @@ use crate::shard::protocol::Queue;
 use crate::shard::reader::ShardReader;
 use crate::shard::recovery::log::{Recovered, Recovery};
 use crate::shard::recovery::report::OpenReport;
-use crate::shard::recovery::store::{Opened, open_manifest, recover_all, took, with_manifest_commits};
+use crate::shard::recovery::store::{Opened, elapsed, open_manifest, recover_all, with_manifest_commits};
 use crate::shard::segments::Segments;
 use crate::shard::writer::Writer;
 use std::sync::Arc;
@@ -82,7 +82,7 @@ pub async fn open_logs<D: Disk>(
     let recovery = Recovery { disk: &disk, config: &config, life, store, common: &common, entries_max };
     let recovered = with_manifest_commits(manifest.as_mut(), recover_all(&recovery, &edits, records)).await?;
     common.add_recovered_logs(recovered.len());
-    let mut report = OpenReport { took: took(&disk, started_ns), ..OpenReport::default() };
+    let mut report = OpenReport { took: elapsed(&disk, started_ns), ..OpenReport::default() };
     let cx = context(disk, config, queue, (store, life, edits, common), entries_max);
     let (reader, mut writer, mut segments) = (ShardReader::default(), Writer::new(&cx.config), Segments::default());
     let mut core = Core { logs: LogTable::new(), failures: Failures::default(), files: FileCache::default(), cx };

@@ -23,7 +23,7 @@ impl FlushOutcome for DiskError {
 
 impl FlushOutcome for ManifestError {
     fn failed_flush(&self) -> Option<&DiskError> {
-        // What a failed manifest rejects later never reached the disk.
+        // Edits that an already failed manifest rejects never reached the disk.
         if let ManifestError::Disk(source) = self { Some(source) } else { None }
     }
 }
@@ -63,11 +63,11 @@ pub struct Failures {
 }
 
 impl Failures {
-    /// Acts on a failed flush of this shard, and tells the others.
+    /// Acts on a failed flush of this shard, and reports it to the other shards.
     pub fn flush_failed<D>(&mut self, cx: &Context<D>, logs: &mut LogTable, source: &DiskError) {
         if !source.is_without_room() {
             self.seen = cx.common.failures.note(source, self.seen);
-            fail_unsettled(cx, logs, source);
+            fail_logs_with_direct_writes(cx, logs, source);
         }
     }
 
@@ -75,12 +75,12 @@ impl Failures {
     pub fn catch_up<D>(&mut self, cx: &Context<D>, logs: &mut LogTable) {
         if let Some((seen, source)) = cx.common.failures.since(self.seen) {
             self.seen = seen;
-            fail_unsettled(cx, logs, &source);
+            fail_logs_with_direct_writes(cx, logs, &source);
         }
     }
 }
 
-fn fail_unsettled<D>(cx: &Context<D>, logs: &mut LogTable, source: &DiskError) {
+fn fail_logs_with_direct_writes<D>(cx: &Context<D>, logs: &mut LogTable, source: &DiskError) {
     for number in logs.numbers() {
         if logs[number].has_direct_writes() {
             fail_unflushed(cx, logs, number, source);

@@ -1,7 +1,8 @@
 //! Decides which files stay open. Nothing on disk depends on it: only files whose contents are durable are closed.
 //!
-//! Eviction takes unread closed segments first, then prepared files, then the active segments of idle logs, each in
-//! LRU order. A log that does not use the journal needs a mark first; the cache returns a [`MarkPlan`] for that.
+//! Eviction first closes rolled segments without readers, then preallocated next segments, then the active segments of
+//! idle logs, each in LRU order. A log that does not use the journal needs a durable marker first; the cache returns a
+//! [`MarkPlan`] for that.
 
 use crate::config::DESCRIPTORS_MIN;
 use crate::id::Seq;
@@ -23,15 +24,16 @@ use strandline_disk::{Disk, DiskError, File, OpenFile};
 
 /// How long requests wait for descriptors without progress before they fail, in ns.
 const STALL_NS: u64 = 2_000_000_000;
-/// The most that one check counts towards that, in case the process was suspended.
+/// The most that one check adds to the waiting time, in case the process was suspended.
 const CHECK_NS: u64 = STALL_NS / 8;
-/// The most closed segments that stay open. Below that it is two per log: the one being read, and the next.
+/// The most rolled segments whose files stay open. With few logs the limit is about two per log: the segment being
+/// read, and the next.
 const LOADED_MAX: usize = 2_048;
 
 /// Logs with the time of their last commit, oldest first. An entry is stale if that time has changed.
 type Candidates = VecDeque<(u64, LogNumber)>;
 
-/// Asks for marks on the first `count` of `logs` that can take one.
+/// Asks for durable markers on the first `count` of `logs` that can take one.
 pub struct MarkPlan {
     pub logs: Vec<LogNumber>,
     pub count: usize,
@@ -45,14 +47,14 @@ struct Stall {
 
 #[derive(Default)]
 pub struct FileCache {
-    /// Closed segments that may be open for reads.
+    /// Rolled segments whose files may be open for reads.
     loaded: BTreeSet<(LogNumber, Seq)>,
     /// Logs that may have an active or next segment open.
     open_logs: BTreeSet<LogNumber>,
     prepared_candidates: Candidates,
     active_candidates: Candidates,
     marks_wanted: usize,
-    /// Logs marked under the last plan.
+    /// Logs that got a durable marker under the last plan.
     marked: Vec<LogNumber>,
     stall: Option<Stall>,
     seen_shortages: u64,
@@ -67,7 +69,7 @@ impl FileCache {
         }
     }
 
-    /// Notes that a closed segment was opened for reads.
+    /// Notes that a rolled segment's file was opened for reads.
     pub fn note_loaded(&mut self, logs: &mut LogTable, number: LogNumber, seq: Seq) {
         let most = (2 * logs.len().next_power_of_two().max(SHARES_MIN / 2)).min(LOADED_MAX);
         if self.loaded.insert((number, seq)) && self.loaded.len() > most {
@@ -145,7 +147,8 @@ impl FileCache {
         }
     }
 
-    /// Tries to close `needed` files, and up to `batch` of the last kind that it gets to. Returns how many it closed.
+    /// Closes up to `batch` files in eviction order, but moves on to the next kind of file only while fewer than
+    /// `needed` are closed. Returns how many it closed.
     fn evict<D>(&mut self, cx: &Context<D>, logs: &mut LogTable, needed: usize, batch: usize) -> usize {
         let mut freed = self.evict_loaded(logs, batch);
         for rescan in [false, true] {
@@ -210,7 +213,8 @@ impl FileCache {
             .retain(|(number, seq)| logs[*number].segments.get(*seq).is_some_and(|closed| closed.loaded.is_some()));
     }
 
-    /// The logs to mark now so that the next eviction need not wait. There is one plan at a time.
+    /// The logs that should get a durable marker now, so that the next eviction need not wait. There is one plan at a
+    /// time.
     #[inline]
     pub fn take_mark_plan(&mut self, logs: &LogTable) -> Option<MarkPlan> {
         let count = Some(std::mem::take(&mut self.marks_wanted)).filter(|count| *count > 0)?;
@@ -260,7 +264,7 @@ pub fn close_unused<D: Disk>(cx: &mut Context<D>, log: &mut Log<Admitted>, numbe
     is_unused
 }
 
-/// Opens a closed segment and its index, within the descriptor budget.
+/// Opens a rolled segment's file and loads its index, within the descriptor budget.
 pub async fn load<D: Disk>(env: &Env<D>, closed: &Closed) -> Result<Rc<Loaded>, DiskError> {
     if let Some(loaded) = &closed.loaded {
         return Ok(loaded.clone());

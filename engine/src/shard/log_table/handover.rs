@@ -22,7 +22,7 @@ impl LogTable {
         queue.suspend();
     }
 
-    /// Adds the recovered logs, and returns their numbers. Those that callers know keep theirs.
+    /// Adds the recovered logs, and returns their numbers. Logs that callers have handles to keep their old numbers.
     pub fn take_over(&mut self, queue: &Queue, logs: impl Iterator<Item = Box<Log<Admitted>>>) -> Vec<LogNumber> {
         // A copy, since this shard may yet fail to start.
         let mut survivors: BTreeMap<_, _> = queue.handover().logs.clone();

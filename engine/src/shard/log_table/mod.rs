@@ -24,7 +24,7 @@ use strandline_disk::Disk;
 const REAPED_PER_TURN: usize = 4;
 /// More creations than this in a row, each within `BURST_GAP_NS` of the last, are a burst.
 const BURST_LOGS: u32 = 16;
-/// So are more concurrent creations than this.
+/// With more concurrent creations than this, they count towards a burst too.
 const BULK_LOGS: usize = 64;
 const BURST_GAP_NS: u64 = 20_000_000;
 

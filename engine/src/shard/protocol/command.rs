@@ -74,7 +74,7 @@ pub enum Command {
         operation: Operation,
         admitted: Admitted,
     },
-    /// Its caller waits for it, which bounds such requests.
+    /// Changes logs' reservations for an atomic write. It needs no admission, since its caller waits for it.
     Reserve {
         logs: Vec<(LogNumber, Reservation)>,
         change: ChangeNumber,
@@ -217,7 +217,7 @@ pub enum KeyChange {
     Import(crate::id::Topic, Vec<crate::format::key::WrappedKey>),
     /// Stores a key whose file was lost, unless the store's count of destroyed keys has changed from this one.
     Restore(Box<crate::format::key::KeyRecord>, u64),
-    /// Precedes the deletion of one of the topic's logs.
+    /// Flags the topic's keys before one of its logs is deleted, so that recovery can finish destroying them.
     Mark(crate::id::Topic),
     /// Wraps all keys with the current master key.
     Rewrap,

@@ -99,7 +99,7 @@ pub struct Queue {
     pub(crate) faults: Arc<crate::log::faults::Faults>,
     /// Whether a log of this shard has copied from a leader.
     pub(crate) has_replicas: std::sync::atomic::AtomicBool,
-    /// Whether one was ever reserved for an atomic write.
+    /// Whether a log of this shard was ever reserved for an atomic write.
     pub(crate) has_reservations: std::sync::atomic::AtomicBool,
 }
 
@@ -338,7 +338,7 @@ impl Queue {
         }
     }
 
-    /// For a request that others wait for, which may have taken all capacity.
+    /// Admits a request regardless of the limit. The requests that wait for it may have taken all capacity.
     pub(crate) fn admit_beyond_limit(self: &Arc<Queue>, class: Class) -> Admitted {
         self.capacities.0[class as usize].outstanding.fetch_add(1, Ordering::AcqRel);
         Admitted { queue: self.clone(), class }

@@ -27,7 +27,7 @@ struct ModelState {
 }
 
 fn shared() -> Arc<ModelState> {
-    let config = Config { outstanding_max: LIMIT, ..Config::new("nowhere") }.check().expect("it works");
+    let config = Config { outstanding_max: LIMIT, ..Config::new("nowhere") }.check().expect("a valid configuration");
 
     let (queue, left) = (Queue::new(&config, Doorbell::silent()), AtomicUsize::new(CALLERS));
     Arc::new(ModelState { queue, left, called: AtomicUsize::new(0) })
@@ -115,7 +115,7 @@ fn run(dies_after: Option<usize>) -> (usize, usize) {
         .collect();
     let served = serve(&shared, dies_after);
     let responses: usize = callers.into_iter().map(|caller| caller.join().expect("a caller")).sum();
-    assert_eq!(shared.queue.outstanding(), (0, 0), "every share came back");
+    assert_eq!(shared.queue.outstanding(), (0, 0), "all capacity was released");
     (responses + shared.called.load(Ordering::SeqCst), served)
 }
 
@@ -141,8 +141,8 @@ fn shuttle_a_push_without_the_shard_exit_check_is_detected() {
             run(Some(thread_rng().gen_range(0..CALLERS * COMMANDS)));
         });
     };
-    let noticed = std::panic::catch_unwind(broken).expect_err("it is noticed");
+    let noticed = std::panic::catch_unwind(broken).expect_err("the defect is detected");
     let message = noticed.downcast_ref::<String>().map(String::as_str).or(noticed.downcast_ref::<&str>().copied());
-    let message = message.expect("a sentence");
-    assert!(message.contains("deadlock") || message.contains("every share came back"), "{message}");
+    let message = message.expect("a panic message");
+    assert!(message.contains("deadlock") || message.contains("all capacity was released"), "{message}");
 }

@@ -22,7 +22,7 @@ use strandline_disk::{Disk, Position};
 
 /// The number of recent reads that are remembered.
 const HISTORY: usize = 4_096;
-/// For all logs of one reader together.
+/// The read-ahead limit for all logs of one reader together.
 const AHEAD_BYTES_MAX: u64 = 4 << 20;
 
 /// Where a read ended.

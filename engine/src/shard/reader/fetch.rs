@@ -96,7 +96,7 @@ pub struct ReadDone {
     file: Option<FileKey>,
     /// The log's epoch when the read started.
     epoch: Epoch,
-    /// And where its backlog began.
+    /// Where the log's backlog began when the read started.
     backlog: Option<(Position, Offset)>,
     /// The closed segment that was read, and its file if this read opened it.
     segment: Option<(SegmentVersion, Option<Rc<Loaded>>)>,
@@ -136,7 +136,7 @@ impl ShardReader {
             Ok(ReadStart::Active(active)) => {
                 let end = if range.past_durable { log.appends.written_end() } else { log.appends.durable_end() };
                 if let Some(batches) = log.backlog.read(range.offset..end, range.bytes) {
-                    let next = batches.last().map_or(end, |last| last.end()); // Without batches the rest is a gap.
+                    let next = batches.last().map_or(end, |last| last.end()); // No batches means an offset gap.
                     let result = Ok(Unverified::good(batches, range.offset).up_to(next));
                     return self.begin_task(cx, number, std::future::ready(done(caller, None, None, result)));
                 }
@@ -197,7 +197,7 @@ impl ShardReader {
         let replaced = segment.map_or(has_rolled, |(version, loaded)| {
             version.keep_open(core, number, loaded);
             let closed = version.resolve(&mut core.logs[number]);
-            // A segment that was read to its end is closed before those that other readers are still in.
+            // Age a fully read segment, so that its file is closed before those that still have readers.
             let finished = closed
                 .as_ref()
                 .filter(|closed| result.as_ref().is_ok_and(|read| closed.sealed && read.next() >= closed.end));
@@ -216,7 +216,7 @@ impl ShardReader {
             && (range.offset < log.meta.start()
                 || log.meta.is_deleted()
                 || replaced
-                || has_left(log, backlog, range.offset));
+                || was_written_back(log, backlog, range.offset));
         if truncated || removed {
             return self.retry(core, number, Retry::Read(range, caller));
         }
@@ -240,7 +240,7 @@ impl ShardReader {
 }
 
 /// Whether `offset` was in a backlog with this start, which has been written back since.
-pub fn has_left(log: &Log<Admitted>, start: Option<(Position, Offset)>, offset: Offset) -> bool {
+pub fn was_written_back(log: &Log<Admitted>, start: Option<(Position, Offset)>, offset: Offset) -> bool {
     start.is_some_and(|(_, first)| first <= offset) && log.backlog.start() != start
 }
 
@@ -267,7 +267,8 @@ pub fn plan_active<D: Disk>(
     }
 }
 
-/// Reads a closed segment, and returns it if this opened or scanned it. If its file is damaged, the bucket's copy is read.
+/// Reads a rolled segment. Also returns its file and index if this read opened or scanned it. If its file is damaged,
+/// the bucket's copy is read.
 pub(super) async fn read_closed<D: Disk>(
     env: &Env<D>,
     (closed, cached): (&Closed, &CachedFile),
@@ -289,7 +290,7 @@ pub(super) async fn read_closed<D: Disk>(
         read_copy(env, (&copy, cached), None, range).await.1
     };
     let result = match Box::pin(download).await {
-        // Not as corruption, which a consumer may skip.
+        // Not reported as corruption, which a consumer may skip.
         Err(ReadError::Disk { source, .. }) if !is_missing(&source) => Err(cannot_open(closed, source)),
         downloaded if remote::is_damaged(&downloaded) => local,
         downloaded => {

@@ -35,7 +35,7 @@ enum Retry {
 #[derive(Default)]
 pub struct ShardReader {
     /// Retries that wait for a truncation to end.
-    parked: Vec<(LogNumber, Retry)>,
+    deferred: Vec<(LogNumber, Retry)>,
     history: History,
     /// Logs whose next segment is being opened for read-ahead.
     opening: BTreeSet<LogNumber>,
@@ -70,15 +70,15 @@ impl ShardReader {
     /// Repeats a request, after the log's truncation if one is running.
     fn retry<D: Disk>(&mut self, core: &Core<D>, number: LogNumber, retry: Retry) {
         match retry {
-            _ if core.logs[number].gate.is_truncating() => self.parked.push((number, retry)),
+            _ if core.logs[number].gate.is_truncating() => self.deferred.push((number, retry)),
             Retry::Read(range, caller) => self.fetch(core, number, range, caller),
             Retry::Seek(time, from, answer, admitted) => self.seek(core, number, time, from, answer, admitted),
         }
     }
 
     /// Repeats the requests whose truncation has ended.
-    pub fn retry_parked<D: Disk>(&mut self, core: &Core<D>) {
-        std::mem::take(&mut self.parked).into_iter().for_each(|(number, retry)| self.retry(core, number, retry));
+    pub fn retry_deferred<D: Disk>(&mut self, core: &Core<D>) {
+        std::mem::take(&mut self.deferred).into_iter().for_each(|(number, retry)| self.retry(core, number, retry));
     }
 
     fn begin_task<D: Disk>(

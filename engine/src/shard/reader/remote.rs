@@ -40,7 +40,8 @@ pub async fn turn(closed: &Closed, bytes: usize) -> Result<Option<FetchPermit<'_
     evicted.cache.turn(bytes).await.map(Some).map_err(|source| cannot_open(closed, source))
 }
 
-/// Whether a read failed because of its copy. A later batch that is corrupt only shortens the response.
+/// Whether a read failed because the file or object that it used is missing or corrupt. A later batch that is corrupt
+/// only shortens the response.
 pub fn is_damaged(read: &RawAnswer) -> bool {
     match read {
         Ok(read) => read.batches().first().is_some_and(|first| !first.verifies()),

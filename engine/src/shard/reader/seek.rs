@@ -1,6 +1,6 @@
 //! Finds the first offset at or after a time, skipping segments known to end before it.
 
-use super::fetch::{ReadRange, SegmentVersion, cannot_open, file_key, has_left, plan_active, read_closed};
+use super::fetch::{ReadRange, SegmentVersion, cannot_open, file_key, was_written_back, plan_active, read_closed};
 use super::spilled::SpilledRead;
 use super::window::Plan;
 use super::{ReaderCompletion, Retry, ShardReader, remote};
@@ -43,7 +43,7 @@ struct Seek {
 pub struct SeekDone {
     seek: Seek,
     discovered: Option<(SegmentVersion, Discovered)>,
-    /// The start of the spilled backlog that was searched.
+    /// Where the backlog began, if its part in the spill file was searched.
     spilled: Option<(Position, Offset)>,
     /// The active segment's file, if that was searched.
     active: Option<Uid>,
@@ -185,7 +185,7 @@ impl ShardReader {
         match result {
             // A file that was being removed may have looked empty.
             Ok(SearchOutcome::Past(_)) if replaced => self.search_next(core, seek),
-            Err(_) if replaced || has_left(log, spilled, seek.until) => self.search_next(core, seek),
+            Err(_) if replaced || was_written_back(log, spilled, seek.until) => self.search_next(core, seek),
             Err(error) => seek.admitted.answer(seek.answer, Err(core.cx.descriptors.explain_read(error))),
             Ok(SearchOutcome::Found(matched)) => seek.admitted.answer(seek.answer, Ok(matched)),
             Ok(SearchOutcome::Past(from)) => self.search_next(core, Seek { from, ..seek }),

@@ -1,5 +1,5 @@
-//! Reads batches from the spill file. Write-back may free their space meanwhile, so a failed read is repeated if they
-//! have left it.
+//! Reads batches from the spill file, where small backlogs wait for write-back. Write-back may free their space
+//! meanwhile, so a failed read is repeated if they have been written back since.
 
 use crate::batch::ReadBytes;
 use crate::batch::StoredBatch;

@@ -1,5 +1,5 @@
-//! Recovers prepared segments. A roll's write precedes its manifest edit, so a segment listed as prepared may already
-//! be live, or hold a torn first write.
+//! Recovers prepared (preallocated) segments. A roll's write precedes its manifest edit, so a segment listed as
+//! prepared may already be live, or hold a torn first write.
 
 use super::log::{Recovered, Recovery, release, unopened};
 use crate::format::batch::BatchHeader;

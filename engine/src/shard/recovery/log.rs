@@ -178,7 +178,7 @@ impl<D: Disk> Recovery<'_, D> {
                 let message = format!("segment {id} was previously found damaged; it is left unchanged");
                 recovered.report.damaged.push(message);
                 if next.is_none() {
-                    self.note_stamps_of_fenced(log, &mut closed).await?;
+                    self.load_damaged_timestamps(log, &mut closed).await?;
                 }
                 log.segments.push(closed);
             }
@@ -231,7 +231,7 @@ impl<D: Disk> Recovery<'_, D> {
     }
 
     /// Reads a damaged segment's latest timestamps, which the manifest lacks and the next append may need.
-    async fn note_stamps_of_fenced(&self, log: &mut Log<Admitted>, closed: &mut Closed) -> Result<(), DiskError> {
+    async fn load_damaged_timestamps(&self, log: &mut Log<Admitted>, closed: &mut Closed) -> Result<(), DiskError> {
         match closed.load(self.disk).await {
             Ok(loaded) => {
                 log.appends.restore_store_time(loaded.index.store_times_ms().1);

@@ -63,7 +63,7 @@ pub async fn reopen_segment<D: Disk>(
         found = scan(closed.look_ahead).await?;
     }
     if found.damage.is_empty() && found.end < idle.end_position {
-        // The records are intact but the final mark is not. Those bytes were durable, so do not overwrite them.
+        // Only the final durable marker is corrupt. Those bytes were durable, so do not overwrite them.
         let reason = "the mark at the end of the segment is invalid".to_owned();
         let (position, until) = (found.end, idle.end_position);
         found.damage.push(Damage { position, until, from: closed.end, to: closed.end, reason });

@@ -43,7 +43,8 @@ use strandline_disk::{Access, Disk, DiskError, EntryKind, Name, transfer};
 /// Logs recovered concurrently per shard, to overlap I/O with verification.
 const RECOVERED_AT_ONCE: usize = 16;
 
-/// Directory and file of a segment and of its successor, a torn-tail file, and a segment awaiting its seal.
+/// Descriptors per recovery: the directory and file of a segment and of its successor, a torn-tail file, and a segment
+/// awaiting its seal.
 const DESCRIPTORS_OF_A_RECOVERY: usize = 6;
 
 /// A store whose manifest is loaded and whose new incarnation is durable.
@@ -139,7 +140,7 @@ async fn try_open_manifest<D: Disk>(
     replayed.indexes = load_indexes(disk, config, manifest.state()).await;
     let released = removable(disk, config, &common, manifest.state());
     let logs = manifest.state().logs.iter().map(|(id, record)| (id.clone(), record.clone())).collect();
-    let took = took(disk, started_ns);
+    let took = elapsed(disk, started_ns);
     let warnings = loaded
         .damage
         .into_iter()
@@ -154,7 +155,7 @@ async fn try_open_manifest<D: Disk>(
     Ok(Opened { manifest, store, life, logs, released, common, report })
 }
 
-/// The released files whose names belong to listed files by now.
+/// The released files whose names have since been reused by files in the manifest.
 fn replaced_files(state: &state::State) -> impl Iterator<Item = Uid> {
     let in_place = state.released.iter().filter(|(_, record)| !trash::is_held(record));
     in_place.filter(|(_, record)| release::is_name_reused(state, record)).map(|(uid, _)| *uid)
@@ -201,7 +202,7 @@ fn measure_free_space<D: Disk>(disk: &D, config: &CheckedConfig, common: &Common
     }
 }
 
-pub fn took<D: Disk>(disk: &D, started_ns: u64) -> Duration {
+pub fn elapsed<D: Disk>(disk: &D, started_ns: u64) -> Duration {
     Duration::from_nanos(disk.now().boot_ns.saturating_sub(started_ns))
 }
 

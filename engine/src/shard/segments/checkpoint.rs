@@ -11,23 +11,23 @@ use crate::shard::protocol::{Admitted, LogNumber, shard_of};
 use std::rc::Rc;
 use strandline_disk::{BLOCK, Disk, DiskError};
 
-/// A checkpoint is due after appends of this many write-back buffers, and of this many times its own size.
+/// A checkpoint is due once the appended bytes reach both this many write-back buffers and this many checkpoint sizes.
 const BUFFERS_APART: u64 = 2;
 const SIZES_APART: u64 = 128;
 /// A running store saves one index entry per this many bytes.
 const INTERVAL_BYTES: u64 = 256 << 10;
-/// So that collecting them delays no commit.
+/// Indexes collected per turn, few enough to delay no commit.
 const LOGS_PER_TURN: usize = 16;
 
 #[derive(Default)]
 pub struct Checkpoints {
-    /// The writer's byte count at the start of the last one.
+    /// The writer's byte count at the start of the last checkpoint.
     appended: u64,
     /// What a restart would have to scan beyond the appends since then.
     scanned: u64,
     size: u64,
     slot: bool,
-    /// Whether the last one left entries out.
+    /// Whether the last checkpoint left entries out.
     was_sparse: bool,
     state: State,
     mailbox: Mailbox<Result<(), DiskError>>,
@@ -108,7 +108,7 @@ impl Checkpoints {
 
 fn encode(records: &mut Vec<u8>, log: &Log<Admitted>, interval: u64) {
     if log.health.is_failed() || log.gate.is_truncating() {
-        return; // The epoch on disk may be another.
+        return; // The epoch on disk may differ.
     }
     let (epoch, idle) = (log.meta.epoch(), log.segments.idle_entry());
     if let Some(active) = log.segments.active() {

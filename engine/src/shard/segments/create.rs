@@ -54,8 +54,8 @@ pub struct Creator<D> {
 }
 
 impl<D: Disk> Creator<D> {
-    /// Reopens the prepared file, or creates `next`. A prepared file that fails to open is released together with its
-    /// replacement's edit, because recovery could not tell that it is empty.
+    /// Reopens the preallocated (prepared) file, or creates `next`. A prepared file that fails to open is released
+    /// together with its replacement's edit, because recovery could not tell that it is empty.
     pub async fn open_or_create(
         &self,
         ahead: Option<Unopened>,
@@ -181,7 +181,7 @@ impl<D: Disk> Creator<D> {
         let name = layout::data_file_name(Generation(0));
         let allocation = if self.env.config.preallocate == Preallocate::Off { 0 } else { self.allocation };
         let error = match files::create(disk, directory, &name, allocation).await {
-            Ok(file) if self.has_taken_too_much() => {
+            Ok(file) if self.was_below_hard_limit() => {
                 files::discard(disk, directory, &name, &file).await?;
                 DiskError::new(OperationKind::Allocate, name.as_str(), Errno::NOSPC)
             }
@@ -196,7 +196,7 @@ impl<D: Disk> Creator<D> {
 
     /// Whether free space was below the hard threshold before this allocation. The cached sample is up to a second old,
     /// and many rolls since could use up the space that compaction needs.
-    fn has_taken_too_much(&self) -> bool {
+    fn was_below_hard_limit(&self) -> bool {
         let hard = self.env.common.services.gauge.read().marks.hard;
         hard > 0 && self.env.disk.space().is_ok_and(|space| space.free.saturating_add(self.allocation) < hard)
     }

@@ -69,7 +69,7 @@ impl Segments {
         let Some(active) = segments.active() else { return };
         let (uid, size, allocated, end) =
             (active.uid, active.size, active.allocated(), active.staged_end().plus(length).0);
-        // A sparse copy can hold more than it has allocated, and a mark may follow.
+        // A sparse copy can hold more than it has allocated, and a durable marker may follow.
         let kept = allocated.max(active.staged_end().block_ceiling(BLOCK).plus(BLOCK).0).min(size);
         let from = allocated.min(active.staged_end().block_floor(BLOCK).0);
         let file = file_cache::open_active(&env, active);
@@ -155,7 +155,7 @@ impl Segments {
         }
         core.logs.schedule(number);
         if core.logs[number].segments.idle().is_some() {
-            // A mark or an age roll may have tried to reopen the segment meanwhile.
+            // A durable marker or an age roll may have tried to reopen the segment meanwhile.
             schedule_mark(core, number);
             schedule_age_check(core, number);
         }
@@ -168,7 +168,7 @@ fn least_for(end: u64) -> u64 {
     (end + 2 * reserve_bytes(end) + BLOCK as u64).next_multiple_of(BLOCK as u64)
 }
 
-/// What one of `logs` may allocate of the `available` bytes, so that the disk fills with data and not with reservations.
+/// One log's share of the `available` bytes, so that the disk fills with data and not with reservations.
 fn share_of(available: u64, logs: u64) -> u64 {
     (available / (2 * logs.max(1))).max(SHARE_BYTES_MIN)
 }

@@ -1,4 +1,4 @@
-//! Times the marks of idle logs, records such logs as clean, and reopens them before their next write.
+//! Schedules the durable markers of idle logs, records such logs as clean, and reopens them before their next write.
 
 use super::roll::AGE_CHECK_MAX;
 use super::{SegmentCompletion, Segments};
@@ -18,13 +18,14 @@ use crate::shard::recovery::reopen::{Reopened, reopen_segment};
 use std::time::Duration;
 use strandline_disk::{Disk, DiskError};
 
-/// Mark deadlines are rounded up to this fraction (1/n) of the delay, so that logs share a flush.
+/// Marker deadlines are rounded up to this fraction (1/n) of the delay, so that logs share a flush.
 const MARK_ROUNDING: u64 = 128;
-/// Marks wait this many times longer when descriptors are scarce, because eviction then writes them in batches.
+/// Durable markers wait this many times longer when descriptors are scarce, because eviction then writes them in
+/// batches.
 const MARK_DELAY_WHEN_SCARCE: u64 = 10;
-/// The delay after a mark found no buffer, in ns.
+/// The delay after a durable marker found no buffer, in ns.
 const MARK_RETRY_NS: u64 = 1_000_000;
-/// The least delay after a reopen for a mark was put off.
+/// The minimum delay before a postponed reopen for a durable marker is tried again.
 const MARK_DEFERRAL: Duration = Duration::from_millis(10);
 
 pub enum ReopenError {
@@ -32,7 +33,8 @@ pub enum ReopenError {
     Disk(DiskError),
 }
 
-/// Sets the mark timer. It is set once per idle period, not per commit, since each timer ends a sleep.
+/// Sets the timer for the log's durable marker. It is set once per idle period, not per commit, since each timer ends a
+/// sleep.
 pub fn schedule_mark<D: Disk>(core: &mut Core<D>, number: LogNumber) {
     core.files.note_open(&core.logs, number);
     let (cx, log) = (&mut core.cx, &core.logs[number]);
@@ -74,7 +76,7 @@ impl Segments {
         }
     }
 
-    /// Reopens a log for its mark: a few at a time, and never ahead of tasks that wait for descriptors.
+    /// Reopens a log for its durable marker: a few at a time, and never ahead of tasks that wait for descriptors.
     pub fn reopen_for_mark<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
         self.reopening_for_mark.retain(|other| core.logs[*other].segments.is_reopening());
         let (cx, reopening) = (&mut core.cx, self.reopening_for_mark.len());
@@ -145,20 +147,20 @@ pub(super) fn fail_reopen<D: Disk>(core: &mut Core<D>, number: LogNumber, error:
     core.logs[number].segments.set_reopening(false);
     let source = match error {
         ReopenError::Disk(source) => {
-            core.observe(&source);
+            core.fail_on_flush_error(&source);
             if source.is_failed_flush() && !source.is_without_room() {
                 core.fail_log(number, &source);
             }
             source
         }
         ReopenError::Manifest(error) => {
-            core.observe(&error);
+            core.fail_on_flush_error(&error);
             as_disk_error(&error)
         }
     };
     let log = &core.logs[number];
     tracing::warn!(log = %log.id, error = %source, "cannot reopen idle log");
-    // The reopen may have been for an age roll or a mark.
+    // The reopen may have been for an age roll or a durable marker.
     if log.segment_max_age(&core.cx.config).is_some() && !log.health.is_failed() {
         core.cx.set_timer(number, Timer::Age, AGE_CHECK_MAX);
     }

@@ -65,7 +65,7 @@ pub struct Segments {
     failed_seals: BTreeMap<(LogNumber, Seq), SealError>,
     shrink_queue: VecDeque<Shrink>,
     shrinking: Option<Shrink>,
-    /// Logs that are being reopened only to write a mark.
+    /// Logs that are being reopened only to write a durable marker.
     reopening_for_mark: Vec<LogNumber>,
     failed_edits: Vec<DiskError>,
     /// The earliest time for freeing unused allocation again.
@@ -75,7 +75,7 @@ pub struct Segments {
 }
 
 impl Segments {
-    /// Takes on a recovered log.
+    /// Starts the timers and background work of a recovered log.
     pub fn adopt<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
         core.logs[number].appends.touch(core.cx.now().boot_ns);
         schedule_mark(core, number);
@@ -113,7 +113,7 @@ impl Segments {
                 // Recovery finds the segment by its header, so appends continue until the next roll.
                 tracing::warn!(log = %core.logs[number].id, %error, "cannot record a segment's state in the manifest");
                 self.failed_edits.push(as_disk_error(&error));
-                core.observe(&error);
+                core.fail_on_flush_error(&error);
             }
             SegmentCompletion::Reopened(Ok(reopened)) => self.complete_reopen(core, number, reopened),
             SegmentCompletion::Reopened(Err(error)) => return Some(idle::fail_reopen(core, number, error)),

@@ -1,4 +1,4 @@
-//! Decides when a log's next segment is prepared, so that a roll does not wait for it.
+//! Decides when a log's next segment is prepared (created and preallocated), so that a roll does not wait for it.
 
 use super::create::{Creator, PrepareError};
 use super::release::{ReleasedFile, remove_files};
@@ -34,7 +34,7 @@ impl Segments {
         }
     }
 
-    /// Starts creating the next segment, or reopening the parked one.
+    /// Starts creating the next segment, or reopens it if it exists and its file was closed (parked).
     pub fn prepare<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
         let (logs, size) = (core.logs.len(), size_limit::next_segment_bytes(&core.cx, &core.logs[number]));
         let log = &mut core.logs[number];
@@ -76,11 +76,11 @@ impl Segments {
                 if source.is_full() {
                     core.cx.common.services.note_use(true);
                 }
-                core.observe(&source);
+                core.fail_on_flush_error(&source);
                 Some(Unprepared::Disk(source))
             }
             Err(PrepareError::Manifest(error)) => {
-                core.observe(&error);
+                core.fail_on_flush_error(&error);
                 Some(Unprepared::Disk(as_disk_error(&error)))
             }
             Err(PrepareError::Host(refusal)) => Some(Unprepared::Host(refusal)),

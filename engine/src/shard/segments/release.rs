@@ -117,7 +117,7 @@ impl ReleasedFile {
         ReleasedFile { seq, uid, generation, blocks: None, bytes: None, file: None, is_evicted: false }
     }
 
-    /// The same for a closed segment, which may be evicted.
+    /// Like `unrecyclable`, for a rolled segment, which may be evicted.
     pub fn truncated(closed: &Closed) -> ReleasedFile {
         let file = ReleasedFile::unrecyclable(closed.id.seq, closed.uid, closed.generation);
         ReleasedFile { is_evicted: closed.evicted.is_some(), ..file }
@@ -167,7 +167,7 @@ impl Segments {
         core.logs[number].gate.admit_appends();
     }
 
-    /// Releases the parked next segment of an idle log whose active segment is mostly empty.
+    /// Releases an idle log's preallocated next segment, if that is not open and the active one is mostly empty.
     pub fn release_parked<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
         let Log { segments, next, gate, .. } = &mut core.logs[number];
         let usage = segments.active().map(|active| (active.staged_end(), active.size));
@@ -184,7 +184,7 @@ impl Segments {
         }
     }
 
-    /// Releases a log's parked next segment, without blocking its appends.
+    /// Releases a log's preallocated next segment if that is not open, without blocking the log's appends.
     pub(super) fn discard_parked<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
         let Some(parked) = core.logs[number].next.release_parked() else { return };
         let durable = core.cx.edits.submit(vec![release_unused(&parked)]);
@@ -211,7 +211,7 @@ impl Segments {
     ) {
         core.logs[number].gate.set_exclusive(false);
         let has_more = result.is_ok() && files.len() == RELEASED_AT_ONCE;
-        core.observe(&result);
+        core.fail_on_flush_error(&result);
         match result {
             Ok(()) => {
                 core.logs[number].segments.remove(files.iter().map(|file| (file.seq, file.uid)));

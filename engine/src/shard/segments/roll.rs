@@ -1,4 +1,4 @@
-//! Replaces a full or old active segment by the prepared one. A roll does no I/O.
+//! Replaces a full or old active segment by the preallocated (prepared) next one. A roll does no I/O.
 
 use super::{RETRY_NS, Segments, size_limit};
 use crate::config::sabotaged;
@@ -60,7 +60,7 @@ impl Segments {
         if !log.backlog.is_empty() {
             return Err(NoSpace::NeedsWriteBack);
         }
-        // Nothing in the next segment may become durable before all of this one, or a crash would leave a gap.
+        // Nothing in the next segment may become durable before all of this one, or a crash would leave a hole.
         if !log.is_settled() && !sabotaged!(cx.config, RollBeforeFlush) {
             return Err(NoSpace::NeedsFlush);
         }

@@ -1,4 +1,4 @@
-//! Writes a closed segment's index and footer in the background, then records it as sealed.
+//! Writes a rolled segment's index and footer in the background, then records it as sealed.
 //!
 //! The data is durable and readable without them. Failures to open the file and ENOSPC are retried. A failed flush is
 //! not: the next open of the store seals that segment.
@@ -140,7 +140,7 @@ impl Segments {
                 closed.loaded.take_if(|loaded| loaded.damage.is_empty());
                 match &error {
                     SealError::Write(source) => core.flush_failed(source),
-                    SealError::Manifest(error) => core.observe(error),
+                    SealError::Manifest(error) => core.fail_on_flush_error(error),
                     // Retention retries after ENOSPC.
                     SealError::Read(source) if !source.is_without_room() => {
                         core.cx.set_timer(number, Timer::Retry, BACKGROUND_RETRY)
@@ -168,7 +168,7 @@ impl Segments {
         logs.into_iter().for_each(|number| self.retry_seals(core, number, true));
     }
 
-    /// With `for_retention`, the log's oldest segment does without its footer if the disk is still full.
+    /// With `for_retention`, the log's oldest segment is sealed without a footer if the disk is still full.
     pub fn retry_seals<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, for_retention: bool) {
         let log = &core.logs[number];
         self.failed_seals.retain(|(other, seq), _| *other != number || log.segments.get(*seq).is_some());

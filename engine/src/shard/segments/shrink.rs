@@ -82,7 +82,7 @@ impl Segments {
     }
 
     pub(super) fn finish_shrink<D: Disk>(&mut self, core: &mut Core<D>, result: OperationResult<()>) {
-        core.observe(&result.inspect_err(|error| tracing::warn!(%error, "cannot shrink segment")));
+        core.fail_on_flush_error(&result.inspect_err(|error| tracing::warn!(%error, "cannot shrink segment")));
         self.stop_shrinking(core);
         self.shrink_next(core);
     }

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use strandline_disk::Disk;
 
 const FILE_BYTES_MIN: u64 = 64 << 10;
-/// The least roll size where a smaller one would retain no more.
+/// The minimum roll size in the cases where smaller segments would not retain more data.
 const ROLL_BYTES_MIN: u64 = 256 << 10;
 /// How often a growing segment looks up the default limits, whose changes are not counted.
 const LOOKUP_BYTES: u64 = 256 << 10;
@@ -34,7 +34,7 @@ fn local_max_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<u64> {
 
 /// The position at which a log's limits roll a segment, if its next batch has `length` bytes.
 ///
-/// Retention leaves more than the limit less one segment, so segments of up to half of it keep the other half.
+/// Retention can undershoot the limit by one segment. Segments of at most half the limit keep at least half of it.
 fn roll_bytes<D>(cx: &Context<D>, log: &Log<Admitted>, length: usize) -> u64 {
     let half = |limit: u64, least: u64| 1_u64 << (limit / 2).max(least).ilog2();
     let retained = max_bytes(cx, log).map(|limit| match length as u64 > limit {

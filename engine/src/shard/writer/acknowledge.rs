@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use strandline_disk::prefetch::prefetch;
 use strandline_disk::{BLOCK, Disk};
 
-/// So many logs of a large frame are acknowledged first, so that their callers wake up while the others are handled.
+/// This many logs of a large frame are acknowledged first, so that their callers wake up while the others are handled.
 const FIRST_ACKNOWLEDGED: usize = 24;
 
 /// Adds to a counter that only this thread writes.
@@ -68,7 +68,7 @@ impl Writer {
             self.meter.traffic.note_commit(ns);
             self.gatherer.note_commit(ns);
         }
-        self.released |= core.cx.cache.gaps.begin(core.cx.now().boot_ns);
+        self.io_unblocked |= core.cx.cache.gaps.begin(core.cx.now().boot_ns);
     }
 
     pub(super) fn complete_write<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, done: WriteDone) {
@@ -87,7 +87,7 @@ impl Writer {
     pub(super) fn complete_frames<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments) {
         while let Some((frame, result)) = self.journal.pop_completed() {
             let started_ns = frame.started_ns;
-            core.observe(&result);
+            core.fail_on_flush_error(&result);
             if !frame.members.is_empty() {
                 self.note_commit(core, started_ns, true);
             }
@@ -111,7 +111,7 @@ impl Writer {
                     log.appends.take_written(*end).for_each(|staged| {
                         self.acknowledged.respond(&core.cx, &mut self.observer, &staged, Level::Written)
                     });
-                    self.followers.publish(log);
+                    self.tailing_readers.publish(log);
                 }
             }
         }
@@ -196,7 +196,7 @@ impl Writer {
     /// Publishes a log's new ends, and resumes whatever waited for it to advance.
     fn resume_waiters<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, number: LogNumber) {
         let log = &mut core.logs[number];
-        self.followers.publish(log); // Before the ledger is published, so that a producer can read what was acknowledged.
+        self.tailing_readers.publish(log); // Before the ledger, so that a producer can read what was acknowledged.
         self.journal.note_durable(number, core.cx.now().boot_ns);
         log.notify_waiters();
         if !log.has_unflushed() {

@@ -59,7 +59,7 @@ impl Writer {
         self.admitted_bytes += HEADER_BYTES + batch.payload().len();
         prefetch_for_staging(log, batch.payload());
         let start_ns = self.throttle.admit(&core.cx, HEADER_BYTES + batch.payload().len(), now.boot_ns);
-        // The time that back-pressure takes is not that of background I/O.
+        // A delay from back-pressure must not be blamed on background I/O.
         let arrival = if start_ns > now.boot_ns { Arrival::new(start_ns, false) } else { self.arrival };
         log.appends.enqueue(Queued { batch, receipt, arrival, start_ns, awaits_space, after_ms, repairs, ticket });
         core.logs.schedule(number);
@@ -84,7 +84,7 @@ impl Writer {
     }
 }
 
-/// The caller's core wrote the payload, and its destination in the backlog has long left the CPU cache.
+/// Prefetches the payload, which another core wrote, and its destination in the backlog, which has left the CPU cache.
 #[inline]
 fn prefetch_for_staging(log: &Log<Admitted>, payload: &[u8]) {
     let (bytes, queued) = (payload.len().min(PREFETCH_BYTES), log.appends.queued().len());

@@ -14,8 +14,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use strandline_disk::{BLOCK, Buffer, Disk, DiskError, File, Position, transfer};
 
-/// Logs that wait for their turn get one while fewer writes are in flight, in at most this fraction (1/n) of the arena.
+/// A log that waits for its turn may write only while fewer writes than this are in flight.
 const WRITES_MAX: usize = 64;
+/// The writes in flight must also use less than this fraction (1/n) of the arena.
 const ARENA_FRACTION: usize = 4;
 
 pub struct Write {

@@ -24,7 +24,7 @@ const PAD_FROM_BYTES: usize = 16 * BLOCK;
 /// While bandwidth is short, any write is padded if that wastes at most this fraction (1/n). The next one then rewrites
 /// no block, which in a new file would be a request of its own.
 const PAD_FRACTION: usize = 8;
-/// An `Accepted` batch that has waited for this fraction (1/n) of the flush interval gets no new one after its write.
+/// An `Accepted` batch that has waited for this fraction (1/n) of the flush interval is flushed with its write.
 const GATHERED_FRACTION: u32 = 10;
 /// From this size on, the batches of a direct write are cached in their producers' buffers instead of a copy.
 const ADOPT_FROM_BYTES: usize = 16 << 10;
@@ -34,7 +34,7 @@ const CACHE_UNREAD_FROM_BYTES: usize = 192 << 10;
 const WAKE_FROM_BYTES: usize = 4 << 10;
 
 impl Writer {
-    /// Adds the log's queued batches to the open frame and to its backlog, or a mark if it has none.
+    /// Adds the log's queued batches to the open frame and to its backlog, or a durable marker if it has none.
     pub(super) fn encode_entry<D: Disk>(&mut self, cx: &Context<D>, log: &mut Log<Admitted>, number: LogNumber) {
         let (offset, epoch, active) = (log.appends.staged_end(), log.meta.epoch(), active_of(&mut log.segments));
         let (uid, start) = (active.uid, Cursor { lsn: self.journal.open_lsn(), position: active.staged_end(), offset });
@@ -74,8 +74,8 @@ impl Writer {
         }
     }
 
-    /// Writes the log's backlog and queued batches to its segment, or a mark if none are queued. `None` if the log
-    /// has to be staged again: no buffer was free, or its next write can start beside this one.
+    /// Writes the log's backlog and queued batches to its segment, or a durable marker if none are queued. `None` if
+    /// the log has to be staged again: no buffer was free, or its next write can start beside this one.
     pub(super) fn encode_direct<D: Disk>(
         &mut self,
         cx: &Context<D>,
@@ -95,7 +95,7 @@ impl Writer {
         let is_cached = is_worth_caching && count > 0 && cx.config.tail_cache_bytes > 0;
         // The backlog is dropped when this write completes, so it has to be durable by then.
         let must_flush = carried.is_some() || self.has_gathered(cx, log, number);
-        // Writes of one batch each are as deep a pipeline only if all can start now.
+        // One write per batch keeps the pipeline just as deep only if all of them can start now.
         if prefix == 0
             && count <= cx.config.commit_depth.saturating_sub(log.appends.flights().len())
             && let Some(layout) = in_place_layout(log, active)
@@ -158,13 +158,13 @@ impl Writer {
             || log.appends.queued().front().is_some_and(has_waited)
     }
 
-    /// The length of the mark that ends a direct write with `length` bytes of batches.
+    /// The length of the durable marker that ends a direct write with `length` bytes of batches.
     fn mark_bytes<D>(&self, cx: &Context<D>, active: &Active, number: LogNumber, length: usize) -> usize {
-        // Among other logs, it is unlikely to fill a second write meanwhile.
+        // A log that shares the shard is unlikely to fill a second write meanwhile.
         let pad_from = if self.is_alone(number) { PAD_FROM_BYTES } else { PIPELINE_BYTES };
         let pads = cx.config.small_commits == SmallCommits::Pad || (cx.config.commit_depth > 1 && length >= pad_from);
         match length {
-            // If the file is likely to be evicted, the mark fills its block so that reopening has nothing to read.
+            // If the file is likely to be evicted, the marker fills its block so that reopening has nothing to read.
             0 if cx.descriptors.are_scarce() => HEADER_BYTES + active.pad_bytes(HEADER_BYTES),
             0 => HEADER_BYTES,
             _ if pads => active.pad_bytes(length),
@@ -289,7 +289,7 @@ fn flight_of(log: &mut Log<Admitted>, staged: Vec<Staged>) -> Flight {
     }
 }
 
-/// Ends a write with a mark that fills `buffer`.
+/// Ends a write with a durable marker that fills `buffer`.
 fn encode_mark<D>(cx: &Context<D>, log: &mut Log<Admitted>, buffer: &mut [u8], flight: &mut Flight) {
     let (first, durable_to, store_time_ms) = (flight.end_offset, flight.durable_to, log.appends.last_store_time_ms());
     let (epoch, life, active) = (log.meta.epoch(), cx.life, active_of(&mut log.segments));

@@ -14,14 +14,14 @@ use std::collections::BTreeSet;
 const WAITING_SHARE: f64 = 2.0 / 3.0;
 /// This fraction (1/n) of the queue stays free of waiting appends, so that it does not fill while the drive is idle.
 const SPARE_SLOTS_FRACTION: usize = 4;
-/// An append whose caller waits too is kept for at most so many times the mean duration of a commit, and at most so long.
+/// An append whose caller is waiting is delayed by at most this many mean commit durations, and at most `WAIT_MAX_NS`.
 const WAIT_COMMITS: u64 = 6;
 const WAIT_MAX_NS: u64 = 50_000_000;
 /// The share of `flush_interval` for which an `Accepted` append waits. The rest is for its write.
 const ACCEPTED_WAIT_SHARE: f64 = 0.9;
 /// The queue takes the `Accepted` appends of this share of `flush_interval`. The oldest waits about twice the mean.
 const ACCEPTED_QUEUE_SHARE: f64 = 0.55;
-/// That makes it at most this many times `outstanding_max`.
+/// The queue grows to at most this many times `outstanding_max`.
 const QUEUE_FACTOR_MAX: usize = 4;
 
 /// A shard's load in one window.

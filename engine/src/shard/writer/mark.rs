@@ -1,4 +1,5 @@
-//! Marks: empty batches that record an idle log's durable end, so that recovery can tell corruption from a torn write.
+//! Durable markers (`mark` in names): empty batches that record an idle log's durable end, so that recovery can tell
+//! corruption from a torn write.
 
 use super::Writer;
 use crate::format::batch::HEADER_BYTES;
@@ -10,11 +11,11 @@ use crate::shard::segments::Segments;
 use crate::shard::segments::idle::{schedule_clean, schedule_mark};
 use strandline_disk::Disk;
 
-/// Marks wait this many times longer while bandwidth is short.
+/// Durable markers wait this many times longer while bandwidth is short.
 const DELAY_WHILE_GATHERING: u32 = 20;
 
 impl Writer {
-    /// Stages a mark if the log has been idle for long enough.
+    /// Stages a durable marker if the log has been idle for long enough.
     pub fn check_mark<D: Disk>(&mut self, core: &mut Core<D>, segments: &mut Segments, number: LogNumber) {
         let log = &core.logs[number];
         if log.needs_reopen_for_mark() && log.is_quiet() {
@@ -41,7 +42,7 @@ impl Writer {
         }
     }
 
-    /// Marks logs so that the file cache can evict them. Returns those that were marked.
+    /// Writes durable markers so that the file cache can close these logs' files. Returns the logs that got one.
     pub fn mark_for_eviction<D: Disk>(
         &mut self,
         core: &mut Core<D>,
@@ -54,7 +55,7 @@ impl Writer {
         marked
     }
 
-    /// `None` if the mark has to wait, or the segment was never written.
+    /// `None` if the durable marker has to wait, or the segment was never written.
     pub(super) fn stage_mark<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) -> Option<()> {
         let log = &core.logs[number];
         log.segments.active().filter(|active| !active.is_new())?;
@@ -69,9 +70,9 @@ impl Writer {
             return self.encode_direct(&core.cx, &mut core.logs[number], number);
         }
         if log.backlog.is_empty() {
-            // It is on the direct path from here on, or the file would be evicted again before the mark.
+            // It is on the direct path from here on, or the file would be evicted again before the durable marker.
             core.logs[number].backlog = Default::default();
-            core.logs[number].close_active_file(); // The mark timer reopens it.
+            core.logs[number].close_active_file(); // The marker timer reopens it.
         }
         None
     }

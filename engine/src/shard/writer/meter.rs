@@ -28,7 +28,7 @@ struct Totals {
 }
 
 impl Meter {
-    /// Ends a turn, after which appends are outstanding or not.
+    /// Records at the end of a turn whether appends are outstanding.
     #[inline]
     pub fn note_busy(&mut self, is_busy: bool, now_ns: u64) {
         let since_ns = std::mem::replace(&mut self.busy_since_ns, is_busy.then_some(now_ns));

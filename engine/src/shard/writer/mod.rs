@@ -5,7 +5,6 @@ mod acknowledge;
 mod admit;
 mod direct;
 mod encode;
-mod followers;
 mod gather;
 mod journal;
 mod mark;
@@ -13,6 +12,7 @@ mod meter;
 mod resume;
 mod route;
 mod stage;
+mod tailing_readers;
 mod throttle;
 mod write_back;
 
@@ -58,7 +58,7 @@ pub struct Demand {
 
 #[derive(Default)]
 pub struct Writer {
-    pub followers: followers::Followers,
+    pub tailing_readers: tailing_readers::TailingReaders,
     throttle: throttle::Throttle,
     meter: meter::Meter,
     gatherer: gather::Gatherer,
@@ -70,17 +70,18 @@ pub struct Writer {
     /// When background work is due without any other event.
     deadline_ns: u64,
     demand: Demand,
-    released: bool,
+    /// Whether the end of a commit has unblocked write-back or a read.
+    io_unblocked: bool,
     /// The encoded length of the batches admitted since the last round of staging.
     admitted_bytes: usize,
-    /// And of all before that.
+    /// The encoded length of all batches before those.
     appended_bytes: u64,
-    /// Whether that round left many logs waiting.
+    /// Whether the last round of staging left many logs waiting.
     is_backed_up: bool,
     #[cfg(feature = "simulation")]
     admitted: u64,
     acknowledged: Acknowledged,
-    /// Of the commands that are being dispatched.
+    /// When the commands that are being dispatched arrived.
     arrival: Arrival,
     observer: Observer,
     // Reused, so that a commit does not allocate.
@@ -171,14 +172,14 @@ impl Writer {
         }
     }
 
-    /// Whether the end of a commit has let write-back or a read go on, since the last call.
-    pub fn take_released(&mut self) -> bool {
-        std::mem::take(&mut self.released)
+    /// Whether the end of a commit has unblocked write-back or a read since the last call.
+    pub fn take_io_unblocked(&mut self) -> bool {
+        std::mem::take(&mut self.io_unblocked)
     }
 
-    /// See [`Observer::take_promptness`].
-    pub fn take_promptness(&mut self) -> bool {
-        self.observer.take_promptness()
+    /// See [`Observer::take_acks_were_prompt`].
+    pub fn take_acks_were_prompt(&mut self) -> bool {
+        self.observer.take_acks_were_prompt()
     }
 
     /// Starts write-back and journal maintenance. Called last in a turn, so that commits reach the disk first.
@@ -291,7 +292,7 @@ impl Writer {
                 self.journal.complete(core, done);
                 self.complete_frames(core, segments);
                 self.journal.sync(&core.cx, &self.mailbox);
-                self.released |= self.write_back.hold(false);
+                self.io_unblocked |= self.write_back.hold(false);
             }
             WriterCompletion::WrittenBack(number, done) => {
                 self.write_back.complete(core, number, done);
@@ -306,7 +307,8 @@ impl Writer {
         }
     }
 
-    /// Flushes, marks and writes back every log for shutdown. Returns whether nothing is left to write.
+    /// For shutdown: flushes every log, and writes its durable marker and its backlog. Returns whether nothing is left
+    /// to write.
     pub fn drain<D: Disk>(&mut self, core: &mut Core<D>) -> bool {
         if self.write_back.is_busy() {
             return false;

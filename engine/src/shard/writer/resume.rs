@@ -102,7 +102,7 @@ pub fn complete<D: Disk>(
             if error.is_failed_flush() && !error.is_without_room() {
                 log.health.make_permanent();
             }
-            return core.observe(&error);
+            return core.fail_on_flush_error(&error);
         }
     };
     tracing::info!(log = %log.id, %end, "appends resumed");

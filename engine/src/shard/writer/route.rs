@@ -5,11 +5,11 @@ use crate::log::{Level, Log};
 use crate::route::{Candidate, Plan};
 use crate::shard::protocol::{Admitted, LogNumber};
 
-/// A log is the only one after this many writes in a row.
+/// A log counts as the shard's sole writer after this many writes in a row.
 const SOLE_WRITES: u32 = 32;
 /// The backlog that a direct write of any size may take along.
 const CARRY_BYTES: usize = 64 << 10;
-/// Every this many writes that a backlog has kept from bypassing the journal, the backlog is written back.
+/// A backlog can force a direct write into the journal. Once in this many such detours, it is written back instead.
 const DETOURS_MAX: u32 = 8;
 
 #[derive(Clone, Copy, PartialEq)]

@@ -1,4 +1,4 @@
-//! Back-pressure: holds appends in their log's queue while reclaiming is behind, or is about to make space for them.
+//! Back-pressure: delays appends in their log's queue while space reclamation lags, or is about to free space for them.
 
 use crate::error::AppendError;
 use crate::log::Log;
@@ -13,7 +13,7 @@ use strandline_disk::Disk;
 
 /// Without a limit, appends are reported to the scheduler in steps of this size.
 const REPORT_BYTES: usize = 256 << 10;
-/// How often a held log checks whether it still has to wait.
+/// How often a throttled log checks whether it still has to wait.
 const POLL: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
@@ -38,7 +38,7 @@ impl Throttle {
 
 /// Whether the log's next append cannot be staged now. It is then either rejected or tried again by a timer.
 #[inline]
-pub fn holds<D: Disk>(core: &mut Core<D>, number: LogNumber) -> bool {
+pub fn must_wait<D: Disk>(core: &mut Core<D>, number: LogNumber) -> bool {
     let log = &core.logs[number];
     let Some(first) = log.appends.queued().front() else { return false };
     let now_ns = core.cx.now().boot_ns;

@@ -65,7 +65,7 @@ impl Queue {
         blocks.iter().for_each(|block| block.mark_overdue());
     }
 
-    /// Takes all requests but appends, until the queue is resumed or suspended again.
+    /// Accepts all requests except appends, until the queue is resumed or suspended again.
     pub fn begin_preparing(&self) {
         self.fill(|_| self.suspension.is_preparing.store(true, SeqCst));
     }
@@ -87,7 +87,7 @@ impl Queue {
         inbox.is_gone = false;
     }
 
-    /// Takes requests again, unless the new shard has died already.
+    /// Accepts requests again, unless the new shard has died already.
     pub fn resume(&self) {
         let mut handover = self.handover();
         if !handover.is_adopted {

@@ -19,7 +19,7 @@ pub struct Growth {
     window: (u64, u64),
     /// No attempt is made before this time.
     pub retry_at_ns: u64,
-    /// It takes over once no frame is in flight.
+    /// The larger ring. It takes over once no frame is in flight.
     pub next: Option<JournalFile>,
     pub previous: Option<JournalFile>,
     /// The LSN at which the current ring began.

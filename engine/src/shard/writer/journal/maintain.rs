@@ -1,5 +1,5 @@
-//! The journal's background work: starting it, advancing its tail, writing through a new ring,
-//! and zeroing old frames for `erase_within`.
+//! The journal's background work: starting it, advancing its tail, zero-filling a new ring, and zeroing old frames for
+//! `erase_within`.
 
 use super::{Backlogs, Journal, JournalCompletion, WriterCompletion};
 use crate::format::journal::{ENTRY_BYTES, JournalHeader};
@@ -15,7 +15,7 @@ use strandline_disk::{BLOCK, Disk, DiskError, Errno, File, Position, transfer};
 const RETRY_NS: u64 = 1_000_000_000;
 const FILL_IDLE_NS: u64 = 20_000_000;
 const FILL_PIECE_BYTES: u64 = 256 << 10;
-/// Large enough that fewer than one in a hundred lone appends meet a piece.
+/// The bytes zeroed at once between commits. Large enough to delay fewer than 1% of unbatched appends.
 const BUSY_FILL_BYTES: u64 = 512 << 10;
 /// Filling pays after this many small frames in a row.
 const SMALL_FRAMES_MIN: u32 = 16;
@@ -29,7 +29,7 @@ pub struct Maintenance {
     /// The ring is zero from the head up to this LSN.
     filled: u64,
     is_filling: bool,
-    /// The latest frames that were all small.
+    /// How many of the latest frames in a row were small.
     small_frames: u32,
     wants_fill: bool,
     fill_failed: bool,
@@ -176,7 +176,8 @@ impl Journal {
         [ends_ns, fill_ns].into_iter().filter(|due_ns| *due_ns > now_ns).min().unwrap_or(u64::MAX)
     }
 
-    /// Returns when erasure is due. Frames get one step in which a later lap may overwrite them for free.
+    /// Returns when erasure is due. Frames are left for one erase step, in which a later lap may overwrite them for
+    /// free.
     fn plan_erasure<D: Disk>(&mut self, cx: &Context<D>, header: &JournalHeader) -> u64 {
         let (Some(step), Maintenance { erasure, erased_for, filled, .. }) =
             (cx.config.erase_step(), &mut self.maintenance)
@@ -331,7 +332,7 @@ impl Journal {
             } else {
                 core.cx.now().boot_ns + RETRY_NS
             };
-            core.observe(&error);
+            core.fail_on_flush_error(&error);
         }
     }
 }

@@ -22,7 +22,7 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 use strandline_disk::{Buffer, Disk, DiskError, Position, transfer};
 
-/// Up to this size, a frame gains more from blocks that were written before than writing them costs.
+/// For frames up to this size, zero-filling the ring ahead of them saves more than it costs.
 const SMALL_FRAME_BYTES: usize = 16 << 10;
 const FRAMES_IN_FLIGHT_MAX: usize = 4;
 /// Callers, encoding and the disk each need a frame's worth to work on.
@@ -32,9 +32,9 @@ const EXTRA_ENDS: usize = 100;
 
 pub enum JournalCompletion {
     Started(Result<JournalFile, DiskError>),
-    /// Of the frame that ends at this LSN.
+    /// The write of the frame that ends at this LSN.
     Written(u64, Result<(), DiskError>),
-    /// Of the plain frames up to this LSN.
+    /// The sync of the plain (not durably written) frames up to this LSN.
     Synced(u64, Result<(), DiskError>),
     Checkpointed(Result<JournalHeader, DiskError>),
     /// With the larger file, if one was created.
@@ -46,7 +46,7 @@ pub enum JournalCompletion {
 /// The backlogs that need the journal.
 #[derive(Clone, Copy)]
 pub struct Backlogs {
-    /// The oldest frame of any.
+    /// The oldest frame that any of them needs.
     pub oldest: Option<u64>,
     pub count: usize,
 }
@@ -301,7 +301,7 @@ impl Journal {
 
     /// Starts a sync of the plain frames that are written, unless one is running. They share it, and nothing else waits.
     pub fn sync<D: Disk>(&mut self, cx: &Context<D>, mailbox: &Mailbox<WriterCompletion>) {
-        // Only a plain frame is still the oldest when it is written.
+        // A durably written frame has completed already, so a written frame at the front is a plain one.
         let Some(seen) = self
             .in_flight
             .front()

@@ -14,7 +14,7 @@ use strandline_disk::{Disk, DiskError, Name, OperationKind};
 const RESCUE_RETRY_NS: u64 = 1_000_000_000;
 /// How many failed logs one turn of the shard looks at.
 const SCAN_STEP: usize = 64;
-/// The pause after a scan of more than that, for each log.
+/// The pause per failed log after a scan that took several turns.
 const PAUSE_NS_PER_LOG: u64 = 1_000;
 
 /// A pass over the failed logs.
@@ -29,7 +29,7 @@ pub struct Scan {
 
 /// The backlog of a failed log. It stays in memory for reads.
 pub enum Stranded {
-    /// It holds the journal's tail. The first commit from this time on triggers another rescue.
+    /// It keeps the journal's tail from advancing. The first commit from this time on triggers another rescue.
     InJournal(u64),
     Rescued(Name),
 }
@@ -51,7 +51,7 @@ impl WriteBack {
                 !error.is_failed_flush() && (error.is_without_room() || error.verb == OperationKind::Open);
             core.cx.common.services.note_use(error.is_full());
             failures::fail_log(&core.cx, &mut core.logs, number, error, is_transient);
-            core.observe(error);
+            core.fail_on_flush_error(error);
         }
     }
 
@@ -68,7 +68,7 @@ impl WriteBack {
         key @ (_, number): Key,
         result: Result<Name, DiskError>,
     ) {
-        core.observe(&result);
+        core.fail_on_flush_error(&result);
         let stranded = match result {
             Ok(name) => {
                 self.held.remove(&key);

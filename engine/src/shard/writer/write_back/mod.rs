@@ -1,4 +1,4 @@
-//! Writes each log's backlog to its segment.
+//! Writes each log's backlog (the batches that are in the journal but not yet in the segment) to its segment.
 //!
 //! A backlog stays in memory or in the spill file until its segment is synced, so a failure loses nothing and needs no second sync.
 
@@ -33,7 +33,7 @@ use std::rc::Rc;
 
 use strandline_disk::{BLOCK, Disk, DiskError, File, Name};
 
-/// A backlog of this size is written regardless.
+/// A backlog of this size is written without waiting for its age or for memory pressure.
 const LARGE_BYTES: usize = 2 << 20;
 /// Before a roll, which waits for the backlog, that size falls to this.
 const BEFORE_ROLL_BYTES: usize = 128 << 10;
@@ -63,7 +63,7 @@ pub struct WriteBack {
     scan: Scan,
     /// Logs whose appends or operations wait for their write-back.
     awaited: BTreeSet<LogNumber>,
-    /// They are served in turns from this one, so that none starves.
+    /// The awaited logs are served round-robin from this log number, so that none starves.
     next_awaited: usize,
     large: VecDeque<LogNumber>,
     /// For this many more bytes of appends, some log is about to roll.
@@ -117,7 +117,8 @@ impl WriteBack {
         config.write_back_bytes_for(self.waiting.len() + self.held.len())
     }
 
-    /// Whether failed logs hold the journal's tail or much of the buffer, so that waiting for space could last forever.
+    /// Whether failed logs block the journal's tail or use much of the buffer, so that waiting for space could last
+    /// forever.
     pub fn is_stalled(&self) -> bool {
         self.is_stalled
     }
@@ -163,7 +164,7 @@ impl WriteBack {
             if !log.backlog.is_empty() && self.waiting.remove(&spilled).is_none() && self.held.remove(&spilled) {
                 self.held.insert(key);
             } else {
-                // A mark means that the log is idle, so there is nothing to wait for, unless it can be spilled.
+                // A durable marker means that the log is idle, so its backlog is due, unless it can be spilled.
                 let is_due = is_mark && !self.spill.has_file();
                 self.waiting.insert(key, if is_due { 0 } else { cx.now().boot_ns });
             }

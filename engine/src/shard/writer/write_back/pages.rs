@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// The approximate memory of one log, which counts against the budget down to a quarter of it.
 const LOG_BYTES: usize = 4 << 10;
 
-/// It does not own the page, so deleting a log frees its pages at once.
+/// A page in the tail cache. This entry does not own the page, so deleting a log frees its pages at once.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Cached {
     closed_at: u64,
@@ -30,7 +30,7 @@ pub struct Pages {
     cached: BinaryHeap<Reverse<Cached>>,
     cached_bytes: usize,
     budget: usize,
-    /// Of logs without readers. The image that was written may still hold them.
+    /// Pages of logs without readers. The image that was written may still hold them.
     unlisted: Vec<Page>,
 }
 
@@ -39,14 +39,14 @@ impl Pages {
         Pages { pool: PagePool::new(config.page_pool_bytes()), budget: config.tail_cache_bytes, ..Pages::default() }
     }
 
-    /// Lists a page that no backlog holds for the readers of its log.
+    /// Adds a page that is in no backlog to its log's tail cache.
     pub fn cache<A>(&mut self, log: &Log<A>, number: LogNumber, page: Page) {
         self.pool.clock += page.bytes.as_slice().len() as u64;
         log.shared.tail.push(page.clone());
         self.retire(number, true, page);
     }
 
-    /// Takes a page that only the readers of a log may need, if it `is_cached`.
+    /// Takes over a page that write-back no longer needs. It is kept for the log's readers if it `is_cached`.
     pub fn retire(&mut self, number: LogNumber, is_cached: bool, page: Page) {
         if !is_cached {
             return self.unlisted.push(page);

@@ -13,10 +13,10 @@ use strandline_disk::Disk;
 
 /// Write-back starts at this usage of the buffer or the journal, and speeds up from there.
 const USAGE_LOW: f64 = 0.6;
-/// Spilling takes larger steps from this usage on.
+/// Backlogs move to the spill file in larger frames from this usage on.
 const USAGE_BEHIND: f64 = 0.8;
 const USAGE_HIGH: f64 = 0.95;
-/// Spilled batches wait this many times as long as those in memory.
+/// Batches in the spill file wait this many times as long as those in memory.
 const SPILL_AGES: u64 = 20;
 /// Write-back outruns appends by at least this factor, and by more while a backlog must shrink before its roll.
 const PACE_MIN: f64 = 1.125;

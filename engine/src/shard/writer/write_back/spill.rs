@@ -51,7 +51,8 @@ pub struct Spill {
     head: u64,
     /// The logs with spilled batches, by their oldest frame, and the time when that was written.
     pub logs: BTreeMap<Key, u64>,
-    /// The same for failed logs. They only hold the tail, and are kept apart so that no turn has to pass over them.
+    /// The same for failed logs. They only keep the tail from advancing, and are kept apart so that no turn has to pass
+    /// over them.
     pub failed_logs: BTreeSet<Key>,
     /// The log to examine next.
     cursor: usize,
@@ -129,7 +130,7 @@ impl Spill {
     }
 
     /// Whether the ring has space, and the log's backlog is small enough.
-    fn takes(&self, log: &Log<Admitted>) -> bool {
+    fn accepts(&self, log: &Log<Admitted>) -> bool {
         let (bytes, extents) =
             (log.backlog.resident_bytes(), log.backlog.spilled().map_or(0, |spilled| spilled.extents.len()));
         let fits = |JournalFile { header, .. }: &JournalFile| {
@@ -164,7 +165,7 @@ impl WriteBack {
         number: LogNumber,
     ) -> bool {
         let (is_awaited, cx, spill, logs) = (self.is_awaited(number), &core.cx, &mut self.spill, core.logs.len());
-        if self.waiting.len() < cx.config.spill_from() || is_awaited || !spill.takes(&core.logs[number]) {
+        if self.waiting.len() < cx.config.spill_from() || is_awaited || !spill.accepts(&core.logs[number]) {
             return false;
         }
         if spill.ring.is_none() && !spill.is_running && cx.now().boot_ns >= spill.retry_at_ns {
@@ -200,7 +201,7 @@ impl WriteBack {
             let number = LogNumber(self.spill.cursor % count);
             let log = &mut core.logs[number];
             if log.backlog.lsn().is_some_and(|lsn| lsn < completed && self.waiting.contains_key(&(lsn, number)))
-                && self.spill.takes(log)
+                && self.spill.accepts(log)
                 && !log.has_direct_writes()
                 && !self.is_awaited(number)
             {
@@ -245,7 +246,7 @@ impl WriteBack {
         if let Err(error) = result {
             tracing::warn!(%error, "cannot spill; small backlogs go straight to their segments");
             self.spill.retry_at_ns = core.cx.now().boot_ns + RETRY_NS;
-            core.observe(&error);
+            core.fail_on_flush_error(&error);
         }
     }
 

@@ -1,14 +1,14 @@
-//! Wakes the followers of committed logs once the shard has nothing more urgent to do, so that they run while the next
-//! commit is on the disk and not ahead of its producers.
+//! Wakes the tailing readers of committed logs once the shard has nothing more urgent to do, so that they run while the
+//! next commit is on the disk and not ahead of its producers.
 
 use crate::log::Log;
 use crate::log::waiters::WakeList;
 
 #[derive(Default)]
-pub struct Followers(WakeList);
+pub struct TailingReaders(WakeList);
 
-impl Followers {
-    /// Publishes a log's bounds now, and keeps its followers to be woken.
+impl TailingReaders {
+    /// Publishes a log's bounds now, and queues its tailing readers to be woken.
     #[inline]
     pub fn publish<A>(&mut self, log: &Log<A>) {
         log.store_bounds();
@@ -24,7 +24,7 @@ impl Followers {
     }
 }
 
-impl Drop for Followers {
+impl Drop for TailingReaders {
     fn drop(&mut self) {
         self.wake();
     }
