@@ -99,7 +99,7 @@ pub fn is_inconclusive(paused_percent: f64) -> bool {
 /// Values by metric.
 pub type Figures = BTreeMap<Metric, f64>;
 
-/// The metrics that apply to a window.
+/// The metrics that apply to a window, which is one timed measurement of the store or of its baseline.
 pub fn figures(window: &Window) -> Figures {
     let (records, commits, cpu) = (window.records as f64, window.commits as f64, window.cpu_seconds());
     let has_latency = !window.latency().is_empty();
@@ -126,12 +126,12 @@ pub fn figures(window: &Window) -> Figures {
 }
 
 impl Metric {
-    /// Whether it omits appends that were left out for a pause.
+    /// Whether this metric omits the appends that overlapped a pause of the whole machine.
     pub fn omits_paused(self) -> bool {
         matches!(self, Metric::P50 | Metric::P99 | Metric::P999 | Metric::Max)
     }
 
-    /// The median of the rounds, or the largest for a worst case.
+    /// The median over the rounds, or their maximum for a worst-case metric.
     pub fn combine(self, rounds: impl Iterator<Item = f64>) -> Option<f64> {
         use Metric::*;
         match self {
@@ -174,9 +174,9 @@ pub struct Measurement {
     pub metric: Metric,
     /// The store's value.
     pub value: f64,
-    /// The baseline's value in the same run, if it has this metric.
+    /// The baseline's value in the same run, if it has this metric. Reports call the baseline `ceiling`.
     pub ceiling: Option<f64>,
-    /// The value for raw I/O, in cases where the baseline does more than that.
+    /// The value for raw I/O, in cases where the baseline does more than raw I/O.
     pub raw: Option<f64>,
 }
 
@@ -186,7 +186,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_name_means_one_metric_both_ways() {
+    fn metric_names_round_trip() {
         for metric in Metric::ALL {
             assert_eq!(Metric::try_from(metric.name().to_owned()), Ok(metric));
         }
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn rounds_become_their_median_and_a_worst_case_stays_the_worst() {
+    fn rounds_combine_by_median_and_worst_cases_by_maximum() {
         let of = |metric: Metric, rounds: &[f64]| metric.combine(rounds.iter().copied());
         assert_eq!(of(Metric::P99, &[9.0, 1.0, 5.0]), Some(5.0));
         assert_eq!(of(Metric::P99, &[9.0, 1.0, 5.0, 6.0]), Some(5.5));

@@ -14,7 +14,7 @@ pub fn error(error: &anyhow::Error) {
     let _ = writeln!(std::io::stderr(), "strandline-bench: {}", describe(error));
 }
 
-/// Tries both files, even if one fails.
+/// Writes the JSON and HTML reports. A failure of one does not skip the other.
 pub fn write_reports(options: &Options, json: &str, html: &str) -> Result<()> {
     let json = options.json.iter().try_for_each(|file| workdir::write_report(file, json));
     json.and(workdir::write_report(&options.html, html))

@@ -7,26 +7,26 @@ use strandline_measure::table::{figure, thousands};
 
 pub const TITLE: &str = "What this disk sustains";
 
-/// A label and its statement, for each question that this run has measured.
+/// The label and text of each overview line for which this run has measurements.
 pub fn lines(report: &Report) -> Vec<(&'static str, String)> {
     let lines = [
         ("Sustained", sustained(report)),
         ("Host pauses", pauses(report)),
         ("Limited by", limit(report)),
-        ("That rate alone", steady(report)),
+        ("That rate alone", without_background_work(report)),
         ("Short burst", peak(report)),
-        ("1 KiB batches", share(report, bandwidth::CASES[0].0)),
-        ("16 KiB batches", share(report, bandwidth::CASES[1].0)),
+        ("1 KiB batches", bandwidth_share(report, bandwidth::CASES[0].0)),
+        ("16 KiB batches", bandwidth_share(report, bandwidth::CASES[1].0)),
         ("Removing segments", removal(report, &removal::CASES[..2], Metric::RemovedMibPerSecond, "MiB/s")),
         ("Removing orphans", removal(report, &removal::CASES[2..], Metric::DirectoriesPerSecond, "directories/s")),
-        ("One append at a time", lone(report)),
+        ("One append at a time", single_append(report)),
         ("Large records", rate(report, "append-throughput", "256 KiB", "durable 256 KiB appends")),
         ("Cold reads", rate(report, "read-cold", "4 readers", "verified reads by 4 readers")),
     ];
     lines.into_iter().filter_map(|(label, text)| Some((label, text?))).collect()
 }
 
-fn day(report: &Report, metric: Metric) -> Option<&Row> {
+fn broker_day_row(report: &Report, metric: Metric) -> Option<&Row> {
     report.row("broker-day", "100 logs", metric)
 }
 
@@ -35,20 +35,23 @@ fn ms(us: f64) -> String {
 }
 
 fn peak(report: &Report) -> Option<String> {
-    let (rate, p99) = (thousands(day(report, Metric::PeakRate)?.value), ms(day(report, Metric::PeakP99)?.value));
+    let (rate, p99) = (
+        thousands(broker_day_row(report, Metric::PeakRate)?.value),
+        ms(broker_day_row(report, Metric::PeakP99)?.value),
+    );
     Some(format!("{rate} records/s at p99 {p99} (64 in flight, no consumers or retention)"))
 }
 
-fn steady(report: &Report) -> Option<String> {
-    let rate = thousands(day(report, Metric::Offered)?.value);
-    let p99 = ms(day(report, Metric::P99All)?.ceiling?);
-    let dropped = dropped(day(report, Metric::Unserved)?.ceiling?);
-    let paused = paused(day(report, Metric::Paused)?.ceiling?);
+fn without_background_work(report: &Report) -> Option<String> {
+    let rate = thousands(broker_day_row(report, Metric::Offered)?.value);
+    let p99 = ms(broker_day_row(report, Metric::P99All)?.ceiling?);
+    let dropped = dropped(broker_day_row(report, Metric::Unserved)?.ceiling?);
+    let paused = paused(broker_day_row(report, Metric::Paused)?.ceiling?);
     Some(format!("{rate} records/s at p99 {p99}{dropped} (no consumers or retention{paused})"))
 }
 
 fn sustained(report: &Report) -> Option<String> {
-    let value = |metric| Some(day(report, metric)?.value);
+    let value = |metric| Some(broker_day_row(report, metric)?.value);
     let rate = thousands(value(Metric::Offered)?);
     let dropped = dropped(value(Metric::Unserved)?);
     let measured = format!("{rate} records/s at p99 {}", ms(value(Metric::P99All)?));
@@ -82,10 +85,10 @@ fn sustained(report: &Report) -> Option<String> {
 }
 
 fn pauses(report: &Report) -> Option<String> {
-    let percent = day(report, Metric::Paused)?.value;
+    let percent = broker_day_row(report, Metric::Paused)?.value;
     let mut text = format!("{}% of those appends met a pause of the whole machine", figure(percent));
     if percent > 0.0 && !is_inconclusive(percent) {
-        text += &format!("; the p99 without them, {}, is judged", ms(day(report, Metric::P99)?.value));
+        text += &format!("; the p99 without them, {}, is judged", ms(broker_day_row(report, Metric::P99)?.value));
     }
     let trials = report.charts.iter().filter_map(|chart| chart.load.as_ref()).flat_map(|curve| &curve.points);
     match trials.clone().filter(|trial| trial.inconclusive).count() {
@@ -94,13 +97,13 @@ fn pauses(report: &Report) -> Option<String> {
     }
 }
 
-/// The remark on a p99 for which `percent` of the appends met a pause.
+/// The remark on a p99 for which `percent` of the appends overlapped a pause of the whole machine.
 fn paused(percent: f64) -> String {
     let verdict = if is_inconclusive(percent) { ", INCONCLUSIVE" } else { "" };
     if percent > 0.0 { format!("; {}% met a pause{verdict}", figure(percent)) } else { String::new() }
 }
 
-fn share(report: &Report, case: &str) -> Option<String> {
+fn bandwidth_share(report: &Report, case: &str) -> Option<String> {
     let row = |metric| report.row("bandwidth", case, metric);
     let percent = row(Metric::BandwidthShare)?.value;
     let rates = row(Metric::MibPerSecond)?;
@@ -113,7 +116,7 @@ fn share(report: &Report, case: &str) -> Option<String> {
     ))
 }
 
-/// `cases` are the governed and the naive one.
+/// Compares append latency during removal. `cases` names the throttled ("governed") case, then the unthrottled one.
 fn removal(report: &Report, cases: &[&str], rate: Metric, unit: &str) -> Option<String> {
     let row = |case, metric| report.row("removal", case, metric);
     let side = |case| {
@@ -129,7 +132,7 @@ fn removal(report: &Report, cases: &[&str], rate: Metric, unit: &str) -> Option<
 /// The resource that was nearest to saturation. Group commit always keeps a flush in flight, so flushes are the limit
 /// if nothing else is.
 fn limit(report: &Report) -> Option<String> {
-    let value = |metric| Some(day(report, metric)?.value);
+    let value = |metric| Some(broker_day_row(report, metric)?.value);
     let (shard, throttled) = (value(Metric::ShardCpu)?, value(Metric::Throttled)?);
     let cpu = value(Metric::CpuPercent)? / report.host.cores.max(1) as f64;
     let large = report.row("append-throughput", "256 KiB", Metric::MibPerSecond)?;
@@ -149,7 +152,7 @@ fn dropped(percent: f64) -> String {
     if percent > 0.0 { format!(", {}% rejected", figure(percent.max(0.01))) } else { String::new() }
 }
 
-fn lone(report: &Report) -> Option<String> {
+fn single_append(report: &Report) -> Option<String> {
     let [p50, p99] = [Metric::P50, Metric::P99].map(|metric| report.row("append-latency", "1 KiB", metric));
     Some(format!("p50 {}, p99 {} (durable, 1 KiB)", ms(p50?.value), ms(p99?.value)))
 }
@@ -230,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn it_states_the_rate_its_p99_and_whether_that_holds() {
+    fn the_overview_states_the_rate_its_p99_and_whether_the_target_is_met() {
         let [(_, busy), _, (_, steady), (_, peak)] = &day_with(2_500.0, 0.0, None)[..] else { panic!("four lines") };
         assert!(peak.starts_with("200,000 records/s at p99 0.90 ms"), "{peak}");
         assert!(steady.starts_with("100,000 records/s at p99 1.00 ms ("), "{steady}");

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 use strandline_measure::{Interrupt, Window};
 
-/// The limit on outstanding operations. It is above a default store's, so that the store is the one to reject.
+/// The limit on outstanding operations. It exceeds the store's default limit, so that the store rejects first.
 pub const BACKLOG_MAX: usize = 8_192;
 
 /// The typical overshoot of a sleep. The loop stays awake for an operation that is due sooner.

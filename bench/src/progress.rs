@@ -2,14 +2,14 @@
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// The progress of the run, in windows.
+/// The progress of the run, with one step per case and round.
 #[derive(Debug)]
 pub struct Progress(ProgressBar);
 
 impl Progress {
-    /// Creates a bar with `windows` steps.
-    pub fn over(windows: u64) -> Progress {
-        let bar = ProgressBar::new(windows);
+    /// Creates a bar of the given length.
+    pub fn over(steps: u64) -> Progress {
+        let bar = ProgressBar::new(steps);
         let style = ProgressStyle::with_template("{bar:30} {percent:>3} %  {elapsed} of about {duration}  {wide_msg}");
         bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
         Progress(bar)
@@ -21,7 +21,7 @@ impl Progress {
         self.0.tick();
     }
 
-    /// Advances by one window.
+    /// Advances by one step.
     pub fn step(&self) {
         self.0.inc(1);
     }

@@ -1,4 +1,4 @@
-//! Raw I/O baselines, which use a bare ring on their own files and run between the store's windows.
+//! Raw I/O baselines, which use a bare ring on their own files and run between the measurements of the store.
 //!
 //! A machine's performance varies from second to second, so only alternating measurements are comparable.
 
@@ -24,7 +24,8 @@ const COPY_SHAPE: Shape = Shape { block: 1 << 20, depth: 2 };
 /// The size of each file in the many-files baseline. It is small because there are many, and writes wrap around.
 const ROUND_FILE_BYTES: u64 = 256 << 10;
 
-fn noted(ring: BareRing) -> BareRing {
+/// Records for the report which limits of the host affected this ring.
+fn with_limits_recorded(ring: BareRing) -> BareRing {
     crate::limits::note_baseline(&ring);
     ring
 }
@@ -53,7 +54,7 @@ impl AppendBaseline {
     /// Prewrites a file of `length` bytes. Writes start with one in flight and one record each, padded to whole blocks.
     pub fn create(path: &Path, length: u64, record_bytes: usize) -> Result<AppendBaseline, DiskError> {
         let shape = Shape { block: record_bytes.next_multiple_of(BLOCK), depth: 1 };
-        let ring = noted(BareRing::create(path, length, shape)?);
+        let ring = with_limits_recorded(BareRing::create(path, length, shape)?);
         let payload = Payload { bytes: record_bytes as f64, records: 1.0 };
         Ok(AppendBaseline { ring, path: path.to_owned(), length, shape, payload, next: 0, wraps: true })
     }
@@ -63,7 +64,7 @@ impl AppendBaseline {
         let bytes = (payload.bytes.max(1.0).ceil() as usize).next_multiple_of(BLOCK);
         let shape = Shape { block: bytes.min(APPEND_BLOCK_BYTES_MAX), depth };
         if shape != self.shape {
-            self.ring = noted(BareRing::reopen(&self.path, shape)?);
+            self.ring = with_limits_recorded(BareRing::reopen(&self.path, shape)?);
         }
         (self.shape, self.payload, self.next) = (shape, payload, 0);
         Ok(())
@@ -72,7 +73,7 @@ impl AppendBaseline {
     /// Switches to a new fallocated file. It is written only once, so a window ends when it is full.
     pub fn use_new_file(&mut self, path: PathBuf, length: u64) -> Result<()> {
         workdir::allocate(&path, length)?;
-        self.ring = noted(BareRing::reopen(&path, self.shape)?);
+        self.ring = with_limits_recorded(BareRing::reopen(&path, self.shape)?);
         (self.path, self.length, self.next, self.wraps) = (path, length, 0, false);
         Ok(())
     }
@@ -84,7 +85,8 @@ impl AppendBaseline {
         Ok((open(OFlags::DIRECT).or_else(|_| open(OFlags::empty()))?.into(), self.length))
     }
 
-    /// Runs group commit on a schedule. Each durable write takes all due records, and latency counts from the due time.
+    /// Runs group commit on a schedule. Each durable write includes all due records, and latency counts from the due
+    /// time.
     pub fn open_loop(&self, schedule: Schedule<'_>) -> Result<Window> {
         self.open_loop_in(Window::new(), schedule)
     }
@@ -145,11 +147,15 @@ impl ManyFilesBaseline {
     /// Creates and prewrites the files in `directory`.
     pub fn create(directory: &Path, files: usize) -> Result<ManyFilesBaseline, DiskError> {
         let paths: Vec<PathBuf> = (0..files).map(|file| directory.join(format!("ceiling-{file}"))).collect();
-        let ring = noted(BareRing::create_many(&paths, ROUND_FILE_BYTES, Shape { block: BLOCK, depth: files })?);
+        let ring = with_limits_recorded(BareRing::create_many(
+            &paths,
+            ROUND_FILE_BYTES,
+            Shape { block: BLOCK, depth: files },
+        )?);
         Ok(ManyFilesBaseline { ring, files: files as u64, next: 0 })
     }
 
-    /// Runs rounds for `time`. If `durable`, each write is synced individually; otherwise none is.
+    /// Writes to all files repeatedly for `time`. If `durable`, each write is synced individually; otherwise none is.
     pub fn window(&mut self, time: Duration, durable: bool, interrupt: &Interrupt) -> Result<Window, DiskError> {
         let mut window = Window::new();
         window.timed(|window| {
@@ -187,7 +193,7 @@ impl ReadBaseline {
 
     /// Opens an existing file. `record_bytes` is the size that counts as one record.
     pub fn open(path: &Path, shape: Shape, record_bytes: u64) -> Result<ReadBaseline, DiskError> {
-        Ok(ReadBaseline { ring: noted(BareRing::open(path, shape)?), shape, record_bytes })
+        Ok(ReadBaseline { ring: with_limits_recorded(BareRing::open(path, shape)?), shape, record_bytes })
     }
 
     /// Reads a block at each of `positions` and adds them to `window`.
@@ -232,7 +238,7 @@ impl CopyBaseline {
     pub fn create(directory: &Path, length: u64) -> Result<CopyBaseline, DiskError> {
         let from = directory.join("ceiling-from");
         drop(BareRing::create(&from, length, COPY_SHAPE)?);
-        let to = noted(BareRing::create(&directory.join("ceiling-to"), length, COPY_SHAPE)?);
+        let to = with_limits_recorded(BareRing::create(&directory.join("ceiling-to"), length, COPY_SHAPE)?);
         Ok(CopyBaseline { from, to, length })
     }
 

@@ -1,4 +1,4 @@
-//! The baseline for appends: the simplest log that has the store's duties.
+//! The baseline for appends: the simplest log that checksums records and makes them durable.
 //!
 //! A producer copies and checksums each record, hands it to a writer thread and is woken when it is durable. The writer
 //! commits everything that has arrived with one direct, synchronous write to a prewritten file. Unlike the store, it

@@ -1,11 +1,11 @@
-//! The chart of `--svg`: append p99 alone, and beside governed and naive removal.
+//! The chart of `--svg`: append p99 without removal, and during throttled ("governed") and unthrottled removal.
 
 use crate::metrics::Metric;
 use crate::report::Report;
 use crate::scenario::removal::CASES;
 use strandline_measure::table::figure;
 
-/// Has no chart for cases that were not measured.
+/// Renders the SVG image, omitting the cases that were not measured.
 pub fn removal(report: &Report) -> String {
     let chart = |caption, cases: &[&str]| {
         let [governed, naive] = [cases[0], cases[1]].map(|case| report.row("removal", case, Metric::P99All));

@@ -27,14 +27,14 @@ pub struct Row {
     pub ceiling: Option<f64>,
     /// The store's value divided by the baseline's.
     pub ratio: Option<f64>,
-    /// The value for raw I/O, in cases where the baseline does more than that.
+    /// The value for raw I/O, in cases where the baseline does more than raw I/O.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub raw: Option<f64>,
     /// The target, if there is one.
     pub target: Option<Target>,
     /// Whether it was met; absent without a target or a verdict.
     pub met: Option<bool>,
-    /// It has a target but no verdict, because too many appends of the store or its baseline met a pause.
+    /// The row has a target but no verdict, because too many appends overlapped a pause of the whole machine.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub inconclusive: bool,
 }
@@ -69,7 +69,7 @@ pub struct Results {
 }
 
 impl Results {
-    /// Fails finished cases that did not measure what they have a target for.
+    /// Marks a finished case as failed if it did not measure a metric that has a target.
     pub fn check(&mut self, targets: &Targets) {
         for Outcome { chart, measurements } in &self.outcomes {
             let name = format!("{}, {}", chart.scenario, chart.case);
@@ -92,7 +92,7 @@ pub struct Report {
     pub commit: String,
     /// One row per case and metric.
     pub results: Vec<Row>,
-    /// The limits of the host that the run met.
+    /// The limits of the host that affected the run.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub limits: Vec<Limit>,
     /// Cases that this host cannot run.
@@ -124,7 +124,7 @@ impl Report {
         Report { host, commit, results, limits: Vec::new(), skipped, failed, interrupted, load_test: None, charts }
     }
 
-    /// The result of `broker-day` in the form of a load test's.
+    /// Converts the result of `broker-day` to a load test summary.
     pub fn as_load_test(&self) -> Option<Summary> {
         let rate = self.results.iter().find(|row| row.metric == Metric::WithinTarget).map(|row| row.value);
         let chart = self.charts.iter().find(|chart| chart.load.is_some())?;
@@ -137,7 +137,7 @@ impl Report {
         self.results.iter().find(|row| (row.scenario, row.case.as_str(), row.metric) == (scenario, case, metric))
     }
 
-    /// For a p99 that can omit appends, the figure over all of them, to be shown beside it.
+    /// For a p99 row, which can omit appends, a remark that gives the p99 over all appends.
     pub fn whole_p99(&self, row: &Row) -> Option<String> {
         let all = self.row(row.scenario, &row.case, Metric::P99All).filter(|_| row.metric == Metric::P99)?;
         let ratio = all.ratio.map(|ratio| format!(", {ratio:.2} x")).unwrap_or_default();
@@ -159,7 +159,7 @@ impl Report {
         self.skipped.iter().map(ToString::to_string).chain(failed).chain(cut_short).chain(partial).collect()
     }
 
-    /// The rows of each case together.
+    /// The rows, grouped by case.
     pub fn cases(&self) -> impl Iterator<Item = &[Row]> {
         self.results.chunk_by(|a, b| (a.scenario, &a.case) == (b.scenario, &b.case))
     }
@@ -174,7 +174,7 @@ impl Report {
         self.results.iter().filter(|row| row.met == Some(false))
     }
 
-    /// Rows whose target was neither met nor missed.
+    /// Rows that have a target but no verdict, because of pauses of the whole machine.
     pub fn inconclusive(&self) -> impl Iterator<Item = &Row> {
         self.results.iter().filter(|row| row.inconclusive)
     }

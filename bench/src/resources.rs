@@ -8,7 +8,8 @@ use strandline_measure::host::proc_number;
 use strandline_measure::table::thousands;
 use strandline_measure::workdir;
 
-/// Measured peaks, with a margin. What a case appends for a fixed time is extra: see `Plan::round_bytes_max`.
+/// A case's measured peak usage, plus a margin. It excludes data whose size depends on the drive's speed, which
+/// `Plan::round_bytes_max` limits.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Needs {
     pub disk_mib: u64,
@@ -18,7 +19,7 @@ pub struct Needs {
 }
 
 impl Needs {
-    /// Opening a store without logs.
+    /// The needs of opening a store without logs.
     pub const PROBE: Needs = Needs { disk_mib: 96, memory_mib: 32, open_files: 64, io_uring: false };
 
     pub const fn mib(disk_mib: u64, memory_mib: u64) -> Needs {
@@ -32,7 +33,7 @@ pub struct Resources {
     disk_mib: u64,
     memory_mib: u64,
     open_files: u64,
-    /// Files count as memory.
+    /// On tmpfs, files count against memory too.
     is_tmpfs: bool,
     pub has_io_uring: bool,
 }
@@ -70,7 +71,7 @@ impl Resources {
         }
     }
 
-    /// The space that is left beyond `needs`.
+    /// The free space that remains after subtracting `needs`.
     pub fn spare_bytes(&self, needs: Needs) -> u64 {
         let memory_mib = if self.is_tmpfs { self.memory_mib.saturating_sub(needs.memory_mib) } else { u64::MAX };
         self.disk_mib.min(memory_mib).saturating_sub(needs.disk_mib) << 20

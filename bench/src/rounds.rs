@@ -30,7 +30,7 @@ pub struct Rounds {
     raw: Side,
 }
 
-/// All rounds of one side.
+/// All rounds of one side: the store, the baseline or raw I/O.
 #[derive(Debug, Default)]
 struct Side {
     figures: Vec<Figures>,
@@ -39,7 +39,7 @@ struct Side {
 }
 
 impl Rounds {
-    /// Adds one round of both sides.
+    /// Adds the store's and the baseline's measurements for one round.
     pub fn pair(&mut self, store: &Window, baseline: &Window) {
         self.store(store, Figures::new());
         self.baseline(baseline, Figures::new());

@@ -1,4 +1,4 @@
-//! The search for the highest rate that holds a p99 target.
+//! The search for the highest rate that meets a p99 target.
 
 use crate::metrics::is_inconclusive;
 use crate::workload::Trial;
@@ -26,13 +26,13 @@ pub enum Failure {
 pub struct Point {
     pub rate: f64,
     pub p50_ms: f64,
-    /// Without the appends that were rejected, or left out for a pause of the whole machine.
+    /// The p99 without the appends that were rejected or that overlapped a pause of the whole machine.
     pub p99_ms: f64,
     pub p99_all_ms: f64,
     pub unserved_percent: f64,
     /// `None` if pauses were not watched.
     pub paused_percent: Option<f64>,
-    /// Too many appends met a pause. `failure` then steers the search, but is no verdict.
+    /// Too many appends overlapped a pause. `failure` then still guides the search, but is not reported as a result.
     pub inconclusive: bool,
     pub failure: Option<Failure>,
 }
@@ -40,7 +40,7 @@ pub struct Point {
 impl Point {
     pub fn new(rate: f64, trial: &Trial, target: Duration, time: Duration) -> Point {
         let [p50_ms, p99_ms] = [0.5, 0.99].map(|quantile| trial.window.quantile_us(quantile) / 1e3);
-        // An unserved batch is slower than any other.
+        // A rejected batch counts as slower than any other.
         let quantile = 0.99 / (1.0 - trial.unserved_percent / 100.0);
         let failures = [
             (quantile > 1.0, Failure::StoreBehind),
@@ -61,7 +61,7 @@ impl Point {
         }
     }
 
-    /// Whether the trial shows that its rate holds the target.
+    /// Whether the trial shows that its rate meets the target.
     pub fn holds(&self) -> bool {
         self.failure.is_none() && !self.inconclusive
     }
@@ -100,7 +100,7 @@ pub struct LoadCurve {
 pub struct Variant {
     pub name: String,
     pub passed: bool,
-    /// It neither passed nor failed, because too many appends of the deciding trial met a pause.
+    /// It neither passed nor failed, because too many appends of the deciding trial overlapped a pause of the machine.
     pub inconclusive: bool,
     /// The trial at `--rate`.
     pub at_rate: Option<Point>,
@@ -112,7 +112,7 @@ pub struct Variant {
     pub error: Option<String>,
 }
 
-/// The load test's JSON fields, for a run that only `--p99` selected.
+/// The load test's JSON fields, for a run with `--p99` but no workload flags.
 #[derive(Debug, Serialize)]
 pub struct Summary {
     workload: &'static str,
@@ -138,7 +138,8 @@ impl Summary {
     }
 }
 
-/// Bisects `rates` for the highest that holds, starting from the result at a given rate.
+/// Bisects `rates` for the highest one at which `holds` is true. `given` is a rate that was already tried, and its
+/// result.
 pub fn bisect(
     given: Option<(f64, bool)>,
     rates: std::ops::Range<f64>,

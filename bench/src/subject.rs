@@ -176,7 +176,7 @@ impl Subject {
             }
             std::thread::sleep(Duration::from_millis(1));
         }
-        // A log gets a large spare only after it has filled a new file.
+        // A log gets a large recycled file only after it has filled a new file.
         let (value, reused) = (noise(VALUE_BYTES as usize), self.store.counters().reused);
         for _ in 0..self.segment_bytes / VALUE_BYTES {
             interrupt.check()?;
@@ -320,7 +320,7 @@ impl LogHandle {
 }
 
 impl Appending {
-    /// Whether it is acknowledged. If not, `waker` is woken then.
+    /// Whether the append is acknowledged. If not, `waker` is woken once it is.
     pub fn poll(&mut self, waker: &std::task::Waker) -> Result<bool> {
         let polled = std::pin::Pin::new(&mut self.0).poll(&mut std::task::Context::from_waker(waker));
         Ok(polled.map(|result| result.context("cannot append"))?.is_ready())

@@ -1,5 +1,5 @@
 //! Runs each job in a child process and collects its results round by round. An error, a panic or the OOM killer then
-//! costs one job, and a signal stops the run at once.
+//! fails only one job, and a signal stops the run at once.
 
 use crate::events::Event;
 use crate::limits;
@@ -88,7 +88,7 @@ impl Supervisor<'_> {
             _ if self.interrupt.sleep(INTERRUPT_POLL).is_err() => Some(Stop::Interrupted),
             Some(Event::CannotRun(reason)) => Some(Stop::CannotRun(reason)),
             Some(Event::Failed(reason)) => Some(Stop::Failed(reason)),
-            _ => Some(death(status)),
+            _ => Some(classify_exit(status)),
         })
     }
 
@@ -105,9 +105,9 @@ impl Supervisor<'_> {
                 Ok(Event::Limits(met)) => met.into_iter().for_each(limits::note),
                 Ok(Event::Round(outcome)) => {
                     progress.step();
-                    keep(outcomes, outcome);
+                    upsert_outcome(outcomes, outcome);
                 }
-                Ok(Event::Partial(outcome)) => keep(outcomes, outcome),
+                Ok(Event::Partial(outcome)) => upsert_outcome(outcomes, outcome),
                 Ok(last) => return Some(last),
                 Err(RecvTimeoutError::Timeout) if !self.interrupt.is_set() => {}
                 Err(_) => return None,
@@ -116,7 +116,7 @@ impl Supervisor<'_> {
     }
 }
 
-fn keep(outcomes: &mut Vec<Outcome>, latest: Outcome) {
+fn upsert_outcome(outcomes: &mut Vec<Outcome>, latest: Outcome) {
     match outcomes.iter_mut().find(|known| known.chart.case == latest.chart.case) {
         Some(known) => *known = latest,
         None => outcomes.push(latest),
@@ -124,7 +124,7 @@ fn keep(outcomes: &mut Vec<Outcome>, latest: Outcome) {
 }
 
 /// Classifies the exit of a process that sent no final event.
-fn death(status: ExitStatus) -> Stop {
+fn classify_exit(status: ExitStatus) -> Stop {
     match status.signal().and_then(Signal::from_named_raw) {
         Some(Signal::XFSZ) => Stop::CannotRun("a file exceeds the size limit; raise `ulimit -f`".to_owned()),
         Some(Signal::KILL) => Stop::Failed("its process was killed, perhaps for lack of memory".to_owned()),

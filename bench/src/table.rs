@@ -83,7 +83,7 @@ fn cells(row: &Row) -> [String; 7] {
         None if row.inconclusive => "INCONCLUSIVE",
         None => "",
     };
-    // A narrow miss gets more digits, so that it does not read as the bound itself.
+    // A narrow miss gets more digits, so that rounding does not make it look like a pass.
     let (value, printed) = (figure(row.value), |text: &str| text.replace(',', "").parse::<f64>().ok());
     let reads_as_met =
         row.target.zip(printed(&value)).is_some_and(|(target, value)| target.met(value, printed(&ratio)));
@@ -130,7 +130,7 @@ append-latency, 1 KiB
     }
 
     #[test]
-    fn the_summary_shows_the_whole_p99_beside_the_judged_one() {
+    fn the_summary_also_shows_the_p99_over_all_appends() {
         for (paused, count, verdict) in [(2.0, "2/2", "met"), (36.0, "1/2", "INCONCLUSIVE")] {
             let text = summary(&crate::report::tests::paused_day(2_500.0, paused, 0.0));
             let end = format!("2.50 x  <= 3 x {verdict} (all appends: 48,000 us, 12.00 x)\n");

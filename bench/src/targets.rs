@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_figure_that_cannot_be_compared_meets_nothing() {
+    fn nan_or_a_missing_ratio_meets_no_target() {
         assert!(!Target::RatioMax(1.3).met(1.0, None));
         assert!(!Target::RatioMin(0.85).met(1.0, Some(f64::NAN)));
         assert!(!Target::ValueMax(2.0).met(f64::NAN, None));

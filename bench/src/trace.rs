@@ -1,4 +1,4 @@
-//! The chart data of a case, which is each side's latency percentiles and time series.
+//! The chart data of a case, which is the latency percentiles and time series of the store and its baseline.
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
@@ -16,12 +16,12 @@ pub struct Point {
     pub us: f64,
 }
 
-/// The chart data of one side of a case.
+/// The chart data of either the store or its baseline.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Trace {
     /// Latencies by percentile, as far as the sample size allows, ending with the maximum. Empty without latencies.
     pub curve: Vec<Point>,
-    /// The slices of each round.
+    /// The time series of each round.
     pub rounds: Vec<Vec<Slice>>,
 }
 

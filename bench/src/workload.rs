@@ -28,10 +28,10 @@ pub struct Trial {
     pub consumer_lag: Duration,
 }
 
-/// Lets another thread follow a run.
+/// State that lets another thread observe a run's progress.
 #[derive(Default)]
 pub struct Watch {
-    /// Appends that meet one of these are left out of the latencies.
+    /// Pauses of the whole machine. Appends that overlap one are left out of the latencies.
     pub pauses: Option<Pauses>,
     /// Records that the consumers have passed, in total, and how many of those had expired unread.
     pub consumed: AtomicU64,
@@ -85,8 +85,8 @@ impl Workload<'_> {
         self.run_watched(rate, consumers, time, &Watch::default())
     }
 
-    /// Like [`Workload::run`] without consumers, leaving out appends that meet a pause of the whole machine.
-    pub fn run_unpaused(&self, rate: f64, time: Duration) -> Result<Trial> {
+    /// Like [`Workload::run`] without consumers, leaving out appends that overlap a pause of the whole machine.
+    pub fn run_excluding_pauses(&self, rate: f64, time: Duration) -> Result<Trial> {
         Pauses::watch(|pauses| {
             self.run_watched(rate, 0, time, &Watch { pauses: Some(pauses.clone()), ..Watch::default() })
         })

@@ -115,7 +115,7 @@ fn the_share_of_the_bandwidth_is_in_the_summary_the_page_and_the_json() {
 }
 
 #[test]
-fn a_case_that_does_not_fit_is_announced_before_the_run_and_fails_only_enforcement() {
+fn a_case_without_space_is_reported_up_front_and_fails_only_with_enforce() {
     let arguments = "--smoke --scenario partitions --scenario idle --min-payload-mib 4000000000";
     for (flag, code) in [("", 0), (" --enforce", 1)] {
         let ended = Run::start(&format!("{arguments}{flag}")).wait();

@@ -29,7 +29,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         log.append_blocking(batch.build()?)?;
     }
     std::thread::sleep(std::time::Duration::from_millis(100));
-    store.close()?; // Wakes the follower.
+    store.close()?; // Wakes the tailing reader.
     reader.join().map_err(|_| "the reader panicked")?;
     std::fs::remove_dir_all(&directory)?;
     Ok(())

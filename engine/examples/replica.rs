@@ -13,6 +13,7 @@ fn append(log: &Log, value: &str) -> Outcome<()> {
 
 /// Copies the batches that the follower lacks, preserving batch boundaries.
 fn copy(leader: &Log, follower: &Log) -> Outcome<()> {
+    // `Log::follower` returns a tailing reader.
     let mut batches = leader.follower(follower.latest());
     while follower.latest() < leader.latest() {
         for batch in batches.next_blocking(64 << 10, None)?.batches {

@@ -8,9 +8,9 @@ use strandline::{Bound, Policy};
 use strandline_ops::settings::Settings;
 use strandline_ops::text::count_within;
 
-/// The most that a record adds to its value in a batch.
+/// An upper bound on the framing bytes of one record in a batch.
 const RECORD_OVERHEAD_BYTES: u64 = 32;
-/// Fewer batches have no p99.
+/// The minimum number of batches per trial for a meaningful p99.
 pub const BATCHES_MIN: f64 = 100.0;
 
 #[derive(Debug, clap::Args)]

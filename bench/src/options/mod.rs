@@ -123,7 +123,7 @@ impl Options {
         }
     }
 
-    /// Whether the terminal gets the tables that the HTML report always has.
+    /// Whether to print the detailed tables too. The HTML report always has them.
     pub fn shows_details(&self) -> bool {
         self.details || self.full || !self.scenarios.is_empty()
     }
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn no_argument_means_the_core_set() {
+    fn no_argument_selects_the_default_scenarios() {
         let options = parsed("bench").expect("no argument");
         assert!(options.scenarios().into_iter().all(Scenario::is_core) && !options.scenarios().is_empty());
         let plan = Plan {
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_alone_applies_to_broker_day_and_with_a_workload_to_that() {
+    fn p99_selects_broker_day_unless_a_workload_is_given() {
         let alone = Options::of(["bench", "--dir", "x", "--p99", "5ms"]);
         assert_eq!((alone.scenarios(), alone.plan().p99), (vec![Scenario::BrokerDay], Duration::from_millis(5)));
         assert!(alone.load_test.is_none());
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn scenarios_are_named_and_repeated() {
+    fn the_scenario_flag_is_repeatable() {
         let options =
             parsed("bench --scenario recovery --scenario append-latency --smoke --rounds 2").expect("options");
         assert_eq!(options.scenarios(), [Scenario::AppendLatency, Scenario::Recovery]);

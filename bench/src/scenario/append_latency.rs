@@ -1,8 +1,8 @@
 //! The `append-latency` scenario has one producer and one record per batch, each durable before the next.
 //!
 //! The store is warm and has a short retention. Latency counts from before the record is pushed into a builder
-//! until its receipt. The baseline is the [reference log](crate::reference), and raw I/O is one durable io_uring write
-//! of the same size in whole blocks. The last case compares the POSIX backend with a store on io_uring.
+//! until it is acknowledged. The baseline is the [reference log](crate::reference), and raw I/O is one durable io_uring
+//! write of the same size in whole blocks. The last case compares the POSIX backend with a store on io_uring.
 
 use super::Context;
 use super::produce::keep_in_flight;
@@ -48,7 +48,7 @@ fn compare_backends(context: &Context<'_>, name: &str, record_bytes: usize) -> R
     let (ring, posix) = (opened(Backend::Uring)?, opened(Backend::Posix)?);
     let outcome = context.rounds(name, |rounds| {
         let without = append_for(context, &posix, &value, window)?;
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         let with = append_for(context, &ring, &value, window)?;
         rounds.pair(&without, &with);
         Ok(())
@@ -62,7 +62,8 @@ pub fn run(context: &Context<'_>, name: &str, (record_bytes, mode): (usize, Mode
         return compare_backends(context, name, record_bytes);
     }
     let directory = context.new_directory()?;
-    // The baseline first: it registers all of its buffer or none, while the store adapts to the locked memory left.
+    // Create the baseline first: it registers its whole buffer or nothing, while the store adapts to the locked memory
+    // that is left.
     let mut raw = context.append_baseline(&directory, record_bytes)?;
     let (subject, driven) = match mode == Mode::Driven {
         true => DrivenShard::open(context.config(config(&directory.join("store"))))
@@ -80,7 +81,7 @@ pub fn run(context: &Context<'_>, name: &str, (record_bytes, mode): (usize, Mode
     raw.window(window / 10, context.interrupt)?;
     let outcome = context.rounds(name, |rounds| {
         let store = append(window)?;
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         let until = Until::new(window, u64::MAX, context.interrupt);
         let baseline = match mode == Mode::Driven {
             true => reference::append_inline(&raw, &value, until)?,

@@ -4,7 +4,7 @@
 //! many blocking ones. The baseline is the [reference log](crate::reference) with the same producers. Raw I/O is a bare
 //! ring whose writes are as large as the store's mean commit of the same round.
 
-use super::produce::{keep_in_flight, side_by_side};
+use super::produce::{append_on_threads, keep_in_flight};
 use super::{Context, Plan};
 use crate::metrics::Figures;
 use crate::raw_baseline::{AppendBaseline, Payload};
@@ -58,7 +58,7 @@ fn compare(context: &Context<'_>, name: &str, case: &Case, store: Subject, mut r
     let outcome = context.rounds(name, |rounds| {
         let store = append(context, &store, case, time)?;
         raw.reshape(per_commit(&store, case.record_bytes), case.raw_depth)?;
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         let until = Until::new(time, bytes_max(context.plan), context.interrupt);
         rounds.pair(&store, &reference::append(&raw, case.producers, &noise(case.record_bytes), until)?);
         rounds.raw(&raw.window(time / 2, context.interrupt)?, Figures::new());
@@ -76,7 +76,7 @@ pub fn append(context: &Context<'_>, subject: &Subject, case: &Case, time: Durat
     let grown = |end| retention.grown_to(end);
     subject.timed(&mut window, |window| match case.producers {
         Producers::Outstanding(count) => keep_in_flight(subject.logs(), &value, count, until, window, grown),
-        Producers::Threads(count) => side_by_side(subject.log(), &value, count, until, window, grown),
+        Producers::Threads(count) => append_on_threads(subject.log(), &value, count, until, window, grown),
     })?;
     Ok(window)
 }
@@ -88,7 +88,7 @@ pub fn per_commit(window: &Window, record_bytes: usize) -> Payload {
     Payload { bytes: records * record_bytes as f64, records }
 }
 
-/// The payload limit of a window, since not every scenario deletes data.
+/// The payload limit of one measurement. It bounds disk use, since not every scenario deletes data.
 pub fn bytes_max(plan: Plan) -> u64 {
     let of_case: u64 = plan.scale.pick(256 << 20, 10 << 30, 16 << 30);
     plan.round_bytes_max(of_case / u64::from(plan.rounds))

@@ -1,7 +1,8 @@
 //! Measures the share of the drive's sequential durable write bandwidth that becomes payload under a deep queue.
 //!
-//! The store chooses its write route while it is saturated, so each window follows its warm-up without a break. Raw
-//! writes run before and after. A size limit on each log bounds the disk space, however fast the drive is.
+//! The store chooses between journalled and direct segment writes while it is saturated, so each measurement follows
+//! its warm-up without a break. Raw writes run before and after. A size limit on each log bounds the disk space,
+//! however fast the drive is.
 
 use super::{Context, Scale};
 use crate::metrics::{Figures, Metric};
@@ -27,7 +28,7 @@ pub const CASES: [(&str, Case); 2] = [
 ];
 
 const RECORD_BYTES: usize = 1 << 10;
-/// The store measures the drive for about two seconds before it settles on a route.
+/// The store measures the drive for about two seconds before it chooses how to write.
 const WARM_UP: Duration = Duration::from_secs(3);
 /// Long enough that the writes still buffered at either end matter little.
 const WINDOW_MIN: Duration = Duration::from_secs(3);
@@ -52,7 +53,7 @@ pub fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outcome> {
 
     let time = if is_smoke { context.plan.window() } else { context.plan.window().max(WINDOW_MIN) };
     let warm_up = if is_smoke { time } else { WARM_UP };
-    // The backlog that retention tolerates is larger than the space of a smoke run.
+    // Retention may lag by more data than a smoke run has space for, so limit the payload there.
     let bytes_max = if is_smoke { 16 << 20 } else { u64::MAX };
     let saturate = |time| load.saturate_until(case.in_flight, Until::new(time, bytes_max, interrupt));
     let outcome = context.rounds(name, |rounds| {
@@ -62,7 +63,7 @@ pub fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outcome> {
         let mut window = saturate(time)?;
         let written = process::disk_written_bytes() - written_before;
         window.records *= u64::from(case.batch_records);
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         let after = raw.window(time / 4, interrupt)?;
 
         let drive = mib(before.bytes + after.bytes) / (before.seconds() + after.seconds());

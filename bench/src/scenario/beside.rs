@@ -54,7 +54,7 @@ fn append(context: &Context<'_>, subject: &Subject, window: &mut Window, wanted:
     Ok(())
 }
 
-/// Rounds of the producer alone as the baseline, and then beside `job`. Each begins with `prepare`.
+/// In each round, calls `prepare`, measures the producer alone as the baseline, and then again while `job` runs.
 pub fn compare(
     context: &Context<'_>,
     name: &str,
@@ -65,9 +65,9 @@ pub fn compare(
     let outcome = context.rounds(name, |rounds| {
         prepare(&subject)?;
         append_alone(context, &subject, Duration::ZERO)?; // Warms up.
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         rounds.baseline(&append_alone(context, &subject, context.plan.window())?, Figures::new());
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         append_beside(context, &subject, || job(&subject)).map(|(window, figures)| rounds.store(&window, figures))
     })?;
     subject.close().map(|()| outcome)

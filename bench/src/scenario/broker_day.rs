@@ -2,7 +2,8 @@
 //! broker's other work is running.
 //!
 //! The logs are at their size limit, under a sweeper with default settings. Short trials bisect the rates below the
-//! peak. The result then has to hold until the data has turned over three times, and steps down if it does not.
+//! peak. A long trial then confirms the rate until the retained data has been replaced three times. If it fails, the
+//! rate is lowered.
 //!
 //! Inconclusive trials steer the search like any other, so that a noisy host does not prolong it. If the last trial is
 //! inconclusive, so is the result.
@@ -31,11 +32,11 @@ const FILL_RECORD_BYTES: u64 = 64 << 10;
 const CONSUMERS: usize = 2;
 const ORPHANS: u64 = 16;
 const TURNOVERS_MIN: u32 = 3;
-/// Long trials that fail are each followed by one at the next of these shares of their rate. Most fail narrowly.
-const STEPS: [f64; 3] = [0.9, 0.8, 0.7];
+/// After each failed long trial, the rate is multiplied by the next of these factors. Most trials fail narrowly.
+const RATE_REDUCTIONS: [f64; 3] = [0.9, 0.8, 0.7];
 const LONG_TRIAL_TIME_MAX: Duration = Duration::from_secs(30);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
-const WALK_STEP: Duration = Duration::from_micros(50);
+const SCAN_SLICE: Duration = Duration::from_micros(50);
 
 struct Day<'a> {
     context: &'a Context<'a>,
@@ -51,7 +52,7 @@ struct Day<'a> {
 
 struct Sample {
     seconds: f64,
-    /// In records, per consumer.
+    /// The mean consumer lag, in records.
     lag: f64,
     disk_bytes: u64,
 }
@@ -86,7 +87,7 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     let load = Workload { logs: subject.logs(), value: noise(RECORD_BYTES), batch_records: 1, interrupt };
     let time = context.plan.window().max(Duration::from_secs(if is_smoke { 0 } else { 3 }));
     load.peak(64, time / 3)?; // Fills the journal and the write-back buffer.
-    context.settle()?;
+    context.wait_for_quiet_disk()?;
     let peak = load.saturate(64, time)?.stats();
     let sweeper = subject.sweeper(Schedule::default())?;
     subject.logs().iter().try_for_each(|log| fill(log, limit))?;
@@ -96,8 +97,8 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     (context.send)(Event::Partial(day.outcome(&Rounds::default())));
     let Measured { point, trial, figures, samples } = day.search(time)?;
     drop(sweeper);
-    context.settle()?;
-    let alone = day.load.run_unpaused(point.rate, time)?;
+    context.wait_for_quiet_disk()?;
+    let alone = day.load.run_excluding_pauses(point.rate, time)?;
 
     let mut rounds = Rounds::default();
     rounds.store(&trial.window, figures);
@@ -127,7 +128,7 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
 /// Writes the same records to one file, without a store.
 fn raw_disk(context: &Context<'_>, rate: f64, time: Duration) -> Result<Window> {
     let disk = context.append_baseline(&context.new_directory()?, strandline_disk::BLOCK)?;
-    context.settle()?;
+    context.wait_for_quiet_disk()?;
     let count = (rate * time.as_secs_f64()).ceil() as u64;
     let schedule = paced::Schedule { rate, count, bytes: RECORD_BYTES, interrupt: context.interrupt };
     Pauses::watch(|pauses| {
@@ -137,7 +138,7 @@ fn raw_disk(context: &Context<'_>, rate: f64, time: Duration) -> Result<Window> 
     })
 }
 
-/// If no rate held the target: the highest that kept up with a p99 near the best that any had.
+/// The fallback if no rate met the target: the highest sustained rate whose p99 is at most twice the best one.
 fn highest_near_best(points: &[Point]) -> Option<f64> {
     let kept_up = || points.iter().filter(|point| point.failure == Some(Failure::Slow));
     let best_ms = kept_up().map(|point| point.p99_ms).reduce(f64::min)?;
@@ -158,14 +159,14 @@ impl Day<'_> {
     /// The first long trial without a failure, or else the last.
     fn search(&mut self, time: Duration) -> Result<Measured> {
         let peak = self.peak.records_per_second;
-        // Warms the consumers and retention up. The first step replaces its point.
+        // Warms up the consumers and retention. The bisection starts at the same rate and replaces this result.
         self.trial((peak / 2.0).round().max(1.0), time)?;
         let holds = |rate: f64| Ok(self.trial(rate.max(1.0), time)?.point.failure.is_none());
         let found = bisect(None, 0.0..peak, confirm_early_failures(holds))?;
         let mut rate = found.or_else(|| highest_near_best(&self.points)).unwrap_or(self.points[0].rate);
         let turnovers = self.context.plan.rounds.max(TURNOVERS_MIN);
         let records = u64::from(turnovers) * self.retained_bytes / RECORD_BYTES as u64;
-        for step in STEPS {
+        for step in RATE_REDUCTIONS {
             let measured = self.long_trial(rate, records)?;
             match measured.point.failure {
                 None => return Ok(measured),
@@ -186,7 +187,7 @@ impl Day<'_> {
         self.context.status(&format!("{CASE}: trying {rate:.0} records/s"));
         super::orphans::make_orphans(self.root, ORPHANS)?;
         self.subject.wait_for_removal(self.context.interrupt)?;
-        self.context.settle()?;
+        self.context.wait_for_quiet_disk()?;
         let measured = Pauses::watch(|pauses| {
             self.measure(rate, time, &Watch { pauses: Some(pauses.clone()), ..Watch::default() })
         })?;
@@ -280,16 +281,16 @@ impl Day<'_> {
     }
 }
 
-/// The space of the logs' segments and the spare files. In one go, the walk would hold a core for several milliseconds
-/// and so decide the p99 that is being measured.
+/// The disk space of the logs' segments and the spare files. The scan sleeps often, or it would occupy a core for
+/// several milliseconds and dominate the measured p99.
 fn disk_bytes(root: &Path) -> Result<u64> {
     let directories = std::fs::read_dir(root)?
         .flatten()
         .filter(|entry| entry.file_name().to_str().is_some_and(|name| name.starts_with("bench-") || name == "spare"));
     let mut rested = Instant::now();
     let mut rest = || {
-        if rested.elapsed() > WALK_STEP {
-            std::thread::sleep(4 * WALK_STEP);
+        if rested.elapsed() > SCAN_SLICE {
+            std::thread::sleep(4 * SCAN_SLICE);
             rested = Instant::now();
         }
     };
@@ -312,7 +313,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_a_rate_that_holds_the_answer_is_the_highest_near_the_best_p99() {
+    fn the_fallback_is_the_highest_rate_near_the_best_p99() {
         let point = |rate, p99_ms, failure| Point { rate, p99_ms, failure: Some(failure), ..Point::default() };
         let behind = point(8_000.0, 11.0, Failure::StoreBehind);
         let slow = [(1_000.0, 20.0), (2_000.0, 35.0), (4_000.0, 90.0)].map(|(rate, ms)| point(rate, ms, Failure::Slow));

@@ -27,7 +27,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
         let mut window = Window::new();
         subject.timed(&mut window, |window| subject.copy_segments("copied", None).map(|bytes| window.bytes = bytes))?;
         copy.store(&window, Figures::new());
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         copy.baseline(&baseline.window()?, Figures::new());
         Ok(())
     })?;
@@ -36,7 +36,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
         round += 1;
         let topic = format!("half-{round}");
         subject.fill_keyed((&topic, None), bytes, 2, context.interrupt)?;
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         let (mut window, mut figures) = (Window::new(), Figures::new());
         subject.timed(&mut window, |window| {
             let moved = subject.compact(&topic)?;

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use strandline_measure::{Interrupt, runner::Runner};
 
-/// The pause before each window, longer than `idle_mark_after`.
-const SETTLE: Duration = Duration::from_millis(150);
+/// The pause before each measurement. It exceeds `idle_mark_after`, so idle logs have written their durable markers.
+const QUIET_PAUSE: Duration = Duration::from_millis(150);
 const SMOKE_FILE_BYTES: u64 = 8 << 20;
 
 pub struct Context<'a> {
@@ -53,7 +53,7 @@ impl Context<'_> {
         let name = self.scenario.name();
         Runner::new(self.scenario.rounds(self.plan), Duration::ZERO, self.interrupt).run(1, |_| {
             self.status(&cases.join("; "));
-            self.settle()?;
+            self.wait_for_quiet_disk()?;
             round(&mut measured)?;
             self.interrupt.check()?; // The round may have been cut short.
             outcomes = Vec::from_iter(measured.iter().zip(cases).map(|(rounds, case)| rounds.outcome(name, case)));
@@ -82,12 +82,12 @@ impl Context<'_> {
         Subject::open(self.config(config(&directory.join("store"))))
     }
 
-    /// Waits until background writes, such as a new journal's fill, cannot slow down the next window.
-    pub fn settle(&self) -> Result<()> {
+    /// Waits until background writes, such as a new journal's fill, cannot slow down the next measurement.
+    pub fn wait_for_quiet_disk(&self) -> Result<()> {
         if self.plan.scale == Scale::Smoke {
-            return self.interrupt.sleep(SETTLE / 8);
+            return self.interrupt.sleep(QUIET_PAUSE / 8);
         }
-        self.interrupt.sleep(SETTLE)?;
+        self.interrupt.sleep(QUIET_PAUSE)?;
         strandline_measure::partitions::wait_for_writes(self.interrupt)
     }
 }

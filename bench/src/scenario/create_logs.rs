@@ -12,7 +12,7 @@ use std::time::Instant;
 use strandline_measure::partitions::allocated_bytes;
 use strandline_measure::{Window, noise, workdir};
 
-/// Each with its number of threads. `Store::log` blocks, so one thread creates one log at a time. Without threads, one
+/// Each case with its number of threads. `Store::log` blocks, so a thread creates one log at a time. With `None`, one
 /// `create_topic` call creates them all, and nothing is appended.
 pub const CASES: [(&str, Option<usize>); 3] =
     [("1000 logs", Some(1)), ("1000 logs, 16 threads", Some(16)), ("10000 logs, one call", None)];
@@ -23,7 +23,7 @@ pub fn run(context: &Context<'_>, name: &str, threads: Option<usize>) -> Result<
         rounds.store(&Window::new(), round()?);
         let record = noise(if threads.is_some() { 1 << 10 } else { 0 });
         let directory = context.new_directory()?;
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         let create_ms = plain_logs(&directory, logs(context, threads.is_none()), &record, threads.is_some())?;
         rounds.baseline(&Window::new(), Figures::from([(Metric::Create, create_ms)]));
         Ok(())
@@ -61,7 +61,7 @@ fn measure(context: &Context<'_>, threads: usize) -> Result<Figures> {
         let appends = created.iter().map(|log| log.start(&value)).collect::<Result<Vec<_>>>()?;
         appends.into_iter().try_for_each(|append| append.wait().map(drop))
     };
-    context.settle()?;
+    context.wait_for_quiet_disk()?;
     let (empty_bytes, started) = (allocated_bytes(&directory), Instant::now());
     std::thread::scope(|scope| {
         let workers: Vec<_> = (0..threads).map(|thread| scope.spawn(move || create(thread))).collect();
@@ -76,7 +76,7 @@ fn measure(context: &Context<'_>, threads: usize) -> Result<Figures> {
 fn measure_bulk(context: &Context<'_>) -> Result<Figures> {
     let directory = context.new_directory()?;
     let subject = Subject::open_many(config(&directory.join("store")), 0)?;
-    context.settle()?;
+    context.wait_for_quiet_disk()?;
     let started = Instant::now();
     subject.create_topic(logs(context, true) as u32)?;
     let create_ms = started.elapsed().as_secs_f64() * 1e3;

@@ -1,7 +1,7 @@
 //! In the `expire-many` scenario, thousands of small segments in many logs expire at once.
 //!
-//! Retention passes run back to back with their default caps, while one producer appends to a separate log. The
-//! baseline is the same producer in the same round, with nothing to expire. The target is two sweeper intervals.
+//! Retention passes run back to back with their default per-pass limits, while one producer appends to a separate log.
+//! The baseline is the same producer in the same round, with nothing to expire. The target is two sweeper intervals.
 
 use super::beside;
 use super::{Context, Scale};

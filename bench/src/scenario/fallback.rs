@@ -1,7 +1,8 @@
 //! The `fallback` scenario runs one durable append at a time, on small segments without recycled files.
 //!
-//! New segments are fallocated. The two `preallocate` values are synonyms; both cases stay for scripts. The baseline is
-//! the same producer in the same round, in a store with enough prewritten spare files for the whole window.
+//! New segments are fallocated. The two `preallocate` values are synonyms; both cases remain because external scripts
+//! read them. The baseline is the same producer in the same round, in a store with enough prewritten spare files for
+//! the whole window.
 
 use super::beside::append_alone;
 use super::{Context, Scale};
@@ -43,7 +44,7 @@ fn window_of(context: &Context<'_>, case: Option<Preallocate>) -> Result<Window>
     }
     // Warm up, to fault in the buffers.
     append_alone(context, &subject, Duration::ZERO)?;
-    context.settle()?;
+    context.wait_for_quiet_disk()?;
     let window = append_alone(context, &subject, time)?;
     subject.close()?;
     Ok(window)

@@ -21,10 +21,10 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     // Use each log once, so that it has state that could cause background work.
     subject.logs().iter().try_for_each(|log| log.append(&value).map(drop))?;
     let outcome = context.rounds(CASE, |rounds| {
-        // Wait until the idle marks are written and the next segments are prepared.
-        context.settle()?;
+        // Wait until the idle logs have written their durable markers and preallocated their next segments.
+        context.wait_for_quiet_disk()?;
         let mut window = Window::new();
-        // Without a baseline, the store gets both halves of the time.
+        // Without a baseline, the store also gets the baseline's share of the time.
         window.timed(|_| context.interrupt.sleep(context.plan.window() * 2))?;
         let resident = mib(process::resident_bytes());
         rounds.store(

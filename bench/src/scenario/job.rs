@@ -30,6 +30,7 @@ impl Job {
     }
 }
 
+/// One job that measures several cases together.
 fn joint<const N: usize>(
     cases: [&'static str; N],
     run: impl Fn(&Context<'_>) -> Result<Vec<Outcome>> + 'static,
@@ -37,10 +38,12 @@ fn joint<const N: usize>(
     vec![(cases.into(), Box::new(run))]
 }
 
+/// One job with a single case.
 fn one(name: &'static str, run: impl Fn(&Context<'_>) -> Result<Outcome> + 'static) -> Definition {
     joint([name], move |context| Ok(vec![run(context)?]))
 }
 
+/// A separate job for each case.
 fn each<T: Copy + 'static>(
     cases: &[(&'static str, T)],
     run: fn(&Context<'_>, &str, T) -> Result<Outcome>,
@@ -49,7 +52,7 @@ fn each<T: Copy + 'static>(
 }
 
 impl Scenario {
-    /// Its cases; with `core`, those of the default run.
+    /// The names of its cases. With `core`, only those of the default run.
     pub fn cases(self, core: bool) -> Vec<&'static str> {
         self.definition(core).into_iter().flat_map(|(cases, _)| cases).collect()
     }

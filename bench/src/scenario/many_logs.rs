@@ -24,14 +24,14 @@ pub fn run(context: &Context<'_>, name: &str, logs: usize) -> Result<Outcome> {
     let mut baseline = ManyFilesBaseline::create(&directory, logs)?;
     let subject = Subject::open_many(many_logs_config(&directory.join("store"), logs), logs)?;
     let value = noise(VALUE_BYTES);
-    // Three sides share the time of two, so that a case takes no longer than another's.
+    // The store, the baseline and raw I/O share the time planned for two measurements, so the case takes no longer.
     let window = context.plan.window() * 2 / 3;
     append_rounds(context, &subject, &value, window / 10)?;
     let outcome = context.rounds(name, |rounds| {
         let store = append_rounds(context, &subject, &value, window)?;
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         let bare = baseline.window(window, false, context.interrupt)?;
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         let per_file = baseline.window(window, true, context.interrupt)?;
         rounds.store(&store, per_write(&store));
         rounds.baseline(&per_file, per_write(&per_file));
@@ -64,7 +64,7 @@ fn append_rounds(context: &Context<'_>, subject: &Subject, value: &[u8], time: D
     Ok(window)
 }
 
-/// Wall time per write, under both of its names.
+/// Wall time per write, under both of its metric names.
 fn per_write(window: &Window) -> Figures {
     let us = metrics::figures(window).get(&Metric::RecordsPerSecond).map_or(f64::NAN, |rate| 1e6 / rate);
     Figures::from([(Metric::UsPerWrite, us), (Metric::PerFileUsPerWrite, us)])

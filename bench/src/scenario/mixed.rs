@@ -42,7 +42,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let mut end = append(context, &subject, window / 10, |_| {})?.1;
     let outcomes = context.joint_rounds(CASES, |outcomes| {
         let (alone, alone_end) = append(context, &subject, window, |_| {})?;
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         let (with_readers, with_end) =
             append_beside_readers(context, &subject, window, end.max(alone_end), cold_records)?;
         end = with_end;
@@ -59,7 +59,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
 fn append(context: &Context<'_>, subject: &Subject, time: Duration, durable: impl Fn(u64)) -> Result<(Window, u64)> {
     let Producers::Outstanding(in_flight) = BUSY.producers else { unreachable!("one thread appends") };
     let (value, mut window, mut last) = (noise(BUSY.record_bytes), Window::new(), 0);
-    // Two windows per round append, so each gets half of the limit.
+    // Each round appends twice, with and without readers, so each measurement gets half of the limit.
     let until = Until::new(time, bytes_max(context.plan) / 2, context.interrupt);
     subject.timed(&mut window, |window| {
         keep_in_flight(&subject.logs()[..1], &value, in_flight, until, window, |end| {

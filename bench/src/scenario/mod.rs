@@ -117,7 +117,7 @@ scenarios! {
     Verify "verify" "Verification of all segments of a closed, uncached store" "io_uring reads with checksums",
 }
 
-/// The needs of each job allow for rounds of this size.
+/// The payload per round that is always allowed. The disk space in `needs` includes it.
 const ROUND_BYTES_MIN: u64 = 16 << 20;
 
 /// The size of a run.
@@ -153,9 +153,9 @@ pub struct Plan {
     pub directories: Option<u64>,
     /// Minimum payload per round of `partitions`.
     pub payload_bytes_min: u64,
-    /// The target of `broker-day`.
+    /// The p99 latency target of `broker-day`.
     pub p99: Duration,
-    /// Free disk space beyond what the job needs in any case.
+    /// Free disk space beyond the job's fixed needs.
     pub spare_bytes: u64,
 }
 
@@ -180,7 +180,7 @@ impl Plan {
         wanted.min((self.spare_bytes / (3 * (u64::from(self.rounds) + 1))).max(ROUND_BYTES_MIN))
     }
 
-    /// The length of one side's window in a round.
+    /// How long the store, or the baseline, is measured in each round.
     fn window(&self) -> Duration {
         self.time / (2 * self.rounds)
     }

@@ -11,7 +11,8 @@ use crate::subject::{Level, Retention};
 use anyhow::Result;
 use strandline_measure::{Window, noise};
 
-/// The acknowledgement level, and the rate as a share of the peak just before, or else [`FIXED_RATE`].
+/// The acknowledgement level, and the rate as a share of the peak rate measured just before. `None` means
+/// [`FIXED_RATE`].
 type Case = (Level, Option<f64>);
 
 pub const SHARES: [(&str, Case); 2] =
@@ -40,13 +41,13 @@ pub fn run(context: &Context<'_>, name: &str, (level, share): Case) -> Result<Ou
             retention.submitted();
             subject.log().try_start(&value, level)
         };
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         let (mut window, mut dropped) = (Window::new(), 0);
         subject.timed(&mut window, |window| schedule().follow(window, submit).map(|count| dropped = count))?;
         let unserved = 100.0 * dropped as f64 / count as f64;
         let figures = [(Metric::Offered, rate), (Metric::Unserved, unserved), (Metric::P99All, window.p99_all_us())];
         rounds.store(&window, Figures::from(figures));
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         let mut baseline = Window::new();
         match level {
             Level::Accepted => _ = round_trip::follow(schedule(), &mut baseline)?,

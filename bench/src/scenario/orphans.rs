@@ -1,6 +1,6 @@
 //! The `orphans` scenario removes 10,000 directories that belong to no log, with one to three files each.
 //!
-//! The store runs the orphan sweep without its caps, hold period or removal pacing. The baseline calls
+//! The store runs the orphan sweep without its per-pass limits, quarantine period or removal pacing. The baseline calls
 //! `std::fs::remove_dir_all` on as many directories, or runs one `rm -rf` for the metric that starts with `rm`. Only
 //! the store syncs. Under load, removal is paced while a producer appends, and the baseline is the producer alone in
 //! the same round.
@@ -79,7 +79,7 @@ fn directories(plan: Plan) -> u64 {
 /// Creates the directories, removes them with `empty`, and returns the directories removed per second.
 fn per_second(context: &Context<'_>, root: &Path, count: u64, empty: impl FnOnce() -> Result<()>) -> Result<f64> {
     make_orphans(root, count)?;
-    context.settle()?;
+    context.wait_for_quiet_disk()?;
     let started = Instant::now();
     empty()?;
     Ok(count as f64 / started.elapsed().as_secs_f64())

@@ -21,14 +21,23 @@ use strandline_measure::{Interrupt, describe};
 pub enum Part {
     /// The scenario's job with this index, in a directory.
     Job(Scenario, usize, Plan, PathBuf),
+    /// `recovery`: writes this many bytes to one unsealed segment.
     RecoveryWriter(PathBuf, u64),
+    /// `recovery`: times opening that store.
     RecoveryOpener(PathBuf, u64),
+    /// `ten-thousand`: creates the logs and their segments.
     ManyFiller(StoreSpec),
+    /// `ten-thousand`: times a clean open, appends and a close.
     ManyUser(StoreSpec),
+    /// `ten-thousand`: appends to some logs, so that they need recovery after the kill.
     ManySoiler(StoreSpec),
+    /// `ten-thousand`: times opening the killed store.
     ManyOpener(StoreSpec),
+    /// `replay`: fills the journal.
     ReplayWriter(KilledStore),
+    /// `replay`: times opening that store.
     ReplayOpener(KilledStore),
+    /// `segments`: times opening a store with many sealed segments.
     SegmentsOpener(PathBuf),
 }
 

@@ -43,7 +43,7 @@ pub fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outcome> {
         if case.record_bytes >= BULK_RECORD_BYTES {
             raw.use_new_file(directory.join(format!("new-{payload_bytes}")), window.bytes.next_multiple_of(4 << 20))?;
         }
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         let baseline = match &smaller {
             Some(smaller) => smaller.append(until)?,
             None => raw.window(time, interrupt)?,

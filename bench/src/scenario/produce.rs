@@ -20,7 +20,7 @@ pub fn keep_in_flight(
 }
 
 /// Runs threads with one append in flight each. `durable` receives the end offsets that the first thread sees.
-pub fn side_by_side(
+pub fn append_on_threads(
     log: &LogHandle,
     value: &[u8],
     threads: usize,
@@ -43,7 +43,7 @@ mod tests {
     use strandline_measure::Interrupt;
 
     #[test]
-    fn a_loop_ends_with_its_time_or_its_bytes_and_everything_is_durable() {
+    fn producers_stop_at_the_time_or_byte_limit_with_all_appends_durable() {
         let directory = tempfile::tempdir().expect("a directory");
         let subject = Subject::open(config(&directory.path().join("store"))).expect("a store");
         let interrupt = Interrupt::default();
@@ -56,7 +56,7 @@ mod tests {
         done.expect("appended");
         assert_eq!((window.records, window.bytes, ends), (10, 10 << 10, (1..=10).collect()));
         let until = Until::new(Duration::from_millis(10), u64::MAX, &interrupt);
-        side_by_side(subject.log(), &[7; 1 << 10], 3, until, &mut window, |_| {}).expect("appended");
+        append_on_threads(subject.log(), &[7; 1 << 10], 3, until, &mut window, |_| {}).expect("appended");
         assert!(window.records >= 13);
         assert_eq!(subject.log().read(window.records - 1, 1).expect("the last record").next, window.records);
         subject.close().expect("closed");

@@ -23,7 +23,7 @@ pub fn run(context: &Context<'_>, name: &str, count: usize) -> Result<Outcome> {
     let mut groups = subject.raft_groups(count)?;
     let value = noise(ENTRY_BYTES);
     let entry: String = value.iter().map(|byte| char::from(b' ' + byte % 95)).collect();
-    // Takes the groups' log past its first file, which is not a recycled one.
+    // Fill the first segment of the groups' log, so that the measurement writes to recycled files.
     let (large, mut filled) = (entry.repeat(64_usize.div_ceil(count)), Window::without_series());
     while filled.bytes < subject.segment_bytes() {
         context.interrupt.check()?;
@@ -35,7 +35,7 @@ pub fn run(context: &Context<'_>, name: &str, count: usize) -> Result<Outcome> {
     let outcome = context.rounds(name, |rounds| {
         let (mut grouped, mut plain) = (Window::new(), Window::new());
         subject.timed(&mut grouped, |grouped| groups.append(&entry, window, grouped))?;
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         let until = Until::new(window, bytes_max(context.plan), context.interrupt);
         let mut retention = Retention::new(&subject, ENTRY_BYTES);
         let grown = |end| retention.grown_to(end);

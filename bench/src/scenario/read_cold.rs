@@ -20,7 +20,8 @@ pub const CASES: [(&str, u64); 2] = [("1 reader", 1), ("4 readers", 4)];
 const RECORD_BYTES: u64 = 16 << 10;
 const READ_BYTES: u64 = 1 << 20;
 
-/// The sides alternate this often in a round. Each turn ends with read-ahead that the store has to discard.
+/// The store and the baseline alternate this often in a round. Each turn ends with read-ahead that the store has to
+/// discard.
 const TURNS: u64 = 2;
 
 pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
@@ -41,7 +42,7 @@ fn run_case(context: &Context<'_>, &(name, readers): &(&str, u64), directory: &P
         // Reopened, since its block cache would serve a later round.
         let subject = context.open(directory)?;
         workdir::drop_cached(directory)?;
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         let (mut store, mut bare, mut raw) = (Window::new(), Window::new(), Window::new());
         let read_before = process::disk_read_bytes();
         for turn in 0..TURNS {

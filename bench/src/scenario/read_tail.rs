@@ -1,8 +1,8 @@
 //! The `read-tail` scenario reads each record at the end of a growing log as soon as it is durable.
 //!
 //! It times each read. A read starts after the append is acknowledged, so it always finds its record. The kernel's
-//! count of disk reads should stay at zero. The baseline is a `pread` of as many bytes from the page cache at the same
-//! moments, which is how a log without a cache of its own serves its tail.
+//! count of disk reads should stay at zero. The baseline is a `pread` of as many bytes from the page cache on the same
+//! schedule, which is how a log without a cache of its own serves its tail.
 
 use super::Context;
 use crate::metrics::{Figures, Metric};

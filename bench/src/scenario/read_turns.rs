@@ -1,6 +1,7 @@
 //! In `read-turns`, one reader goes round-robin over 200 uncached logs, as a consumer of many partitions does.
 //!
-//! The baseline is the same reads of the same store, one log after another. The store is reopened before each side.
+//! The baseline is the same reads of the same store, one log after another. The store is reopened before each
+//! measurement.
 
 use super::Context;
 use crate::metrics::{Figures, Metric};
@@ -40,7 +41,7 @@ fn open(context: &Context<'_>, directory: &Path, logs: usize) -> Result<Subject>
 fn read_cold(context: &Context<'_>, directory: &Path, logs: usize, at_once: usize) -> Result<(Window, Figures)> {
     workdir::drop_cached(directory)?;
     let subject = open(context, directory, logs)?;
-    context.settle()?;
+    context.wait_for_quiet_disk()?;
     let (mut window, read_before) = (Window::new(), process::disk_read_bytes());
     window.timed(|window| subject.logs().chunks(at_once).try_for_each(|logs| read_in_turns(context, window, logs)))?;
     let read = process::disk_read_bytes() - read_before;

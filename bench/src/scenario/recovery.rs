@@ -29,13 +29,13 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
         let (file, mut verified, mut raw) = (unsealed_file(&root, bytes)?, Window::new(), Window::new());
         let (mut ring, blocks) = (ReadBaseline::open(&file, READ, RECORD_BYTES)?, (0..bytes).step_by(READ.block));
         workdir::drop_cached(&root)?;
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         ring.verify(&mut verified, blocks.clone())?;
         workdir::drop_cached(&root)?;
         ring.read_raw(&mut raw, blocks)?;
         remove_index_checkpoints(&root)?;
         workdir::drop_cached(&root)?;
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         // One open per round gives no latency distribution, so the windows are empty.
         rounds.store(&Window::new(), Part::RecoveryOpener(root.clone(), bytes).run_in_child()?);
         rounds.baseline(&Window::new(), scan_figures(&verified));

@@ -1,4 +1,5 @@
-//! Measures append latency while expired segments or orphan directories are removed, governed or as fast as possible.
+//! Measures append latency while expired segments or orphan directories are removed, throttled ("governed") or at full
+//! speed.
 //!
 //! The appends follow a schedule, so a stall counts against every append that it keeps waiting. Each window is equally
 //! long, whether the removal ends within it or not. The baseline is the same schedule alone, in the same store.
@@ -45,17 +46,17 @@ fn measure(context: &Context<'_>, removal: Removal, segments: &mut Rounds, orpha
     let shortest = Duration::from_secs(u64::from(context.plan.scale != Scale::Smoke));
     let time = context.plan.window().max(shortest);
     load.run(RECORDS_PER_SECOND, 0, time / 4)?;
-    context.settle()?;
-    let alone = load.run_unpaused(RECORDS_PER_SECOND, time)?;
+    context.wait_for_quiet_disk()?;
+    let alone = load.run_excluding_pauses(RECORDS_PER_SECOND, time)?;
     let beside = |rounds: &mut Rounds, metric, amount: f64, work: &(dyn Fn() -> Result<()> + Sync)| {
-        context.settle()?;
-        let (trial, took) = std::thread::scope(|scope| {
+        context.wait_for_quiet_disk()?;
+        let (trial, elapsed) = std::thread::scope(|scope| {
             let started = Instant::now();
             let worker = scope.spawn(move || work().map(|()| started.elapsed()));
-            (load.run_unpaused(RECORDS_PER_SECOND, time), worker.join().expect("the work panicked"))
+            (load.run_excluding_pauses(RECORDS_PER_SECOND, time), worker.join().expect("the work panicked"))
         });
         let window = trial?.window.without_cpu();
-        let figures = [(metric, amount / took?.as_secs_f64()), (Metric::LeftOut, window.left_out_percent())];
+        let figures = [(metric, amount / elapsed?.as_secs_f64()), (Metric::LeftOut, window.left_out_percent())];
         rounds.store(&window, Figures::from(figures));
         rounds.baseline(&alone.window, Figures::new());
         anyhow::Ok(())

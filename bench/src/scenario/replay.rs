@@ -47,10 +47,10 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
         let store = KilledStore { root: directory.join("store"), logs, replayed_bytes: bytes };
         Part::ReplayWriter(store.clone()).run_in_child()?;
         workdir::drop_cached(&directory)?;
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         rounds.store(&Window::new(), Part::ReplayOpener(store).run_in_child()?);
         let (directory, content) = (context.new_directory()?, noise(bytes / logs));
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         let open_ms = super::create_logs::plain_logs(&directory, logs, &content, true)?;
         rounds.baseline(&Window::new(), Figures::from([(Metric::Open, open_ms)]));
         Ok(())

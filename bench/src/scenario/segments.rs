@@ -44,7 +44,7 @@ pub fn run(context: &Context<'_>, (segments, [open, cases @ ..]): (u32, [&str; 6
     for (case, job) in cases.into_iter().zip(JOBS) {
         let outcome = context.rounds(case, |rounds| {
             rounds.baseline(&append_alone(context, &empty, context.plan.window())?, Figures::new());
-            context.settle()?;
+            context.wait_for_quiet_disk()?;
             let (window, job_ms) = append_beside(context, &full, || repeat(context, || job(&full)))?;
             rounds.store(&window, Figures::from([(Metric::Job, job_ms)]));
             Ok(())

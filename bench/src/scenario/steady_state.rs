@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use strandline_measure::{Until, Window, noise};
 
-/// Each case, and whether it has a pool of spare files.
+/// Each case, and whether its store has a pool of spare files.
 pub const CASES: [(&str, bool); 2] = [("pool", true), ("no pool", false)];
 
 const SEGMENT_BYTES: u64 = 4 << 20;
@@ -43,7 +43,7 @@ pub fn run(context: &Context<'_>, name: &str, has_pool: bool) -> Result<Outcome>
         let until = Until::new(window, bytes_max(context.plan), context.interrupt);
         let (store, figures) = turn_over(context, &subject, &root, until)?;
         baseline.reshape(per_commit(&store, RECORD_BYTES), 1)?;
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         rounds.store(&store, figures);
         rounds.baseline(&baseline.window(window, context.interrupt)?, Figures::new());
         Ok(())
@@ -70,7 +70,7 @@ fn open(context: &Context<'_>, has_pool: bool, root: &Path) -> Result<Subject> {
 /// Appends while another thread runs retention passes and scans the files.
 fn turn_over(context: &Context<'_>, subject: &Subject, root: &Path, until: Until<'_>) -> Result<(Window, Figures)> {
     let (value, mut window, over) = (noise(RECORD_BYTES), Window::new(), AtomicBool::new(false));
-    context.settle()?;
+    context.wait_for_quiet_disk()?;
     let mut turnover = Turnover::begin(root)?;
     let mut expired = 0;
     subject.timed(&mut window, |window| {
@@ -91,7 +91,7 @@ fn turn_over(context: &Context<'_>, subject: &Subject, root: &Path, until: Until
         })
     })?;
     // Wait for the removal of the last expired segments.
-    context.settle()?;
+    context.wait_for_quiet_disk()?;
     // The count includes the sweeper's `io_uring_enter` calls.
     window.enters = 0;
     Ok((window.without_cpu(), per_thousand(turnover.end()?, expired)))
@@ -130,7 +130,8 @@ mod tests {
         };
         let [pool, no_pool] = CASES.map(figures);
         assert!(pool.values().all(|figure| *figure == 0.0), "{pool:?}");
-        // The last expired segments may remain. Removal first samples the appends, which outlasts 20 segments.
+        // The last expired segments may remain. Removal first samples the append latency, which takes longer than
+        // writing 20 segments.
         assert!((100.0..1_500.0).contains(&no_pool[&Metric::Unlinks]), "{no_pool:?}");
     }
 

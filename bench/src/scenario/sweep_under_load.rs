@@ -27,7 +27,7 @@ enum Strategy {
     Idle,
     /// Removal at full speed, with this many files per batch or else the default.
     Unpaced(Option<usize>),
-    /// Removal with default settings.
+    /// Removal with default settings, which throttle it to protect append latency.
     Governed,
 }
 
@@ -76,7 +76,7 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<(Window, Figures)> {
     }
     // Warm up: create the first segment and fault in the buffers.
     append_alone(context, &subject, Duration::ZERO)?;
-    context.settle()?;
+    context.wait_for_quiet_disk()?;
     let (window, figures) = match victim {
         None => (append_alone(context, &subject, context.plan.window())?, Figures::new()),
         Some(victim) => {

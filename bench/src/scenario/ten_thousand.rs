@@ -19,7 +19,7 @@ use strandline_measure::{Interrupt, Skew, Until, Window, mib, noise, process, wo
 pub struct Case {
     pub name: &'static str,
     pub logs: usize,
-    /// How many logs are dirty when the process is killed.
+    /// How many logs are dirty (appended to since the store was opened) when the process is killed.
     dirty: usize,
     /// Whether to reuse the previous case's store.
     reuses_store: bool,
@@ -128,9 +128,9 @@ impl StoreSpec {
     fn open(&self) -> Result<(Subject, Vec<LogHandle>, Duration)> {
         let started = Instant::now();
         let subject = Subject::open_many(self.config(), 0)?;
-        let took = started.elapsed();
+        let elapsed = started.elapsed();
         let logs = subject.logs_of("bench", self.logs, SEGMENT_BYTES)?;
-        Ok((subject, logs, took))
+        Ok((subject, logs, elapsed))
     }
 }
 
@@ -158,7 +158,7 @@ pub fn exercise(spec: &StoreSpec) -> Result<()> {
     let per_log = touching.elapsed() / logs.len().max(1) as u32;
     let mut window = Window::new();
     window.timed(|window| append_to_any(window, &logs, &value, Duration::from_millis(spec.window_ms)))?;
-    // Wait until the idle marks are written and the logs have become idle.
+    // Wait until the logs have written their durable markers and become idle.
     std::thread::sleep(Duration::from_millis(500));
     let mut figures = metrics::figures(&window);
     figures.insert(Metric::OpenClean, opened.as_secs_f64() * 1e3);
@@ -184,10 +184,10 @@ pub fn make_dirty(spec: &StoreSpec) -> Result<()> {
 pub fn reopen(spec: &StoreSpec) -> Result<()> {
     let started = Instant::now();
     let (_subject, logs, _) = spec.open()?;
-    let took = started.elapsed();
+    let elapsed = started.elapsed();
     // What was acknowledged before the kill must be there, or the time means nothing.
     logs[spec.dirty - 1].read(spec.segments as u64, VALUE_BYTES)?;
-    report(&Figures::from([(Metric::Open, took.as_secs_f64() * 1e3)]))
+    report(&Figures::from([(Metric::Open, elapsed.as_secs_f64() * 1e3)]))
 }
 
 fn append_to_each(logs: &[LogHandle], value: &[u8]) -> Result<()> {

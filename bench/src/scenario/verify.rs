@@ -32,10 +32,10 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     let mut baseline = ReadBaseline::create(&directory.join("ceiling"), bytes, shape, RECORD_BYTES)?;
     context.rounds(CASE, |rounds| {
         workdir::drop_cached(&directory)?;
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         let (mut store, mut bare, mut raw) = (Window::new(), Window::new(), Window::new());
         verify(&root, JOBS, &mut store)?;
-        context.settle()?;
+        context.wait_for_quiet_disk()?;
         baseline.verify(&mut bare, (0..bytes).step_by(shape.block))?;
         rounds.pair(&store, &bare);
         workdir::drop_cached(&directory)?;

@@ -46,8 +46,8 @@ fn log_of(topic: &str) -> Result<LogId> {
 }
 
 impl Subject {
-    /// Writes `bytes` of records to a topic, with each key `versions` times, and seals the log. Without a segment size,
-    /// the store's applies.
+    /// Writes `bytes` of records to a topic, with each key `versions` times, and seals the log. The segment size
+    /// defaults to the store's.
     pub fn fill_keyed(
         &self,
         (topic, segment_bytes): (&str, Option<u64>),
@@ -94,7 +94,7 @@ impl Subject {
         }
     }
 
-    /// Makes every pass compact a topic.
+    /// Binds a topic to a policy under which every sweeper pass compacts it.
     pub fn bind_compaction(&self, topic: &str) -> Result<()> {
         let log = log_of(topic)?;
         let policy =

@@ -19,7 +19,7 @@ pub struct Expiry<'a> {
 pub struct PassResult {
     /// Segments that expired.
     pub expired: u64,
-    /// Whether the pass hit its caps, so that another is due immediately.
+    /// Whether the pass hit its per-pass limits, so that another is due immediately.
     pub has_more: bool,
 }
 
@@ -45,7 +45,7 @@ impl Expiry<'_> {
         Expiry { subject, sweep: Sweep::new(ClockGuard::open(clock::read(), None)) }
     }
 
-    /// Runs one pass with the default caps.
+    /// Runs one pass with the default per-pass limits.
     pub fn pass(&mut self) -> Result<PassResult> {
         let pass = self.sweep.pass(&self.subject.store, clock::read(), &Limits::default());
         let report = pass.context("cannot run a retention pass")?;

@@ -31,7 +31,8 @@ pub struct RaftGroups {
 /// One group's results in a window.
 struct GroupResult {
     end: u64,
-    took: Vec<(Instant, Duration)>,
+    /// The completion time and latency of each append.
+    latencies: Vec<(Instant, Duration)>,
 }
 
 impl Subject {
@@ -56,9 +57,9 @@ impl RaftGroups {
         let working: Vec<_> = self.ends.iter().enumerate().map(start).collect();
         for (end, task) in self.ends.iter_mut().zip(working) {
             let done = self.runtime.block_on(task).context("cannot append")?.context("cannot append")?;
-            done.took.iter().for_each(|(ended, took)| window.took_until(*ended, *took));
-            window.records += done.took.len() as u64;
-            window.bytes += (done.took.len() * value.len()) as u64;
+            done.latencies.iter().for_each(|(ended, latency)| window.took_until(*ended, *latency));
+            window.records += done.latencies.len() as u64;
+            window.bytes += (done.latencies.len() * value.len()) as u64;
             *end = done.end;
         }
         Ok(())
@@ -75,17 +76,17 @@ async fn append_until(
     value: String,
     until: Instant,
 ) -> Result<GroupResult, openraft::StorageError<u64>> {
-    let (mut took, mut now) = (Vec::new(), Instant::now());
+    let (mut latencies, mut now) = (Vec::new(), Instant::now());
     while now < until {
         let entry = Entry { log_id: id(end), payload: EntryPayload::Normal(value.clone()) };
         group.blocking_append([entry]).await?;
         let started = std::mem::replace(&mut now, Instant::now());
-        took.push((now, now - started));
+        latencies.push((now, now - started));
         end += 1;
         if end.is_multiple_of(PURGED_EVERY) {
             group.purge(id(end - KEPT)).await?;
             now = Instant::now();
         }
     }
-    Ok(GroupResult { end, took })
+    Ok(GroupResult { end, latencies })
 }

@@ -53,7 +53,7 @@ pub fn generate(root: &Path, segments: u32) -> Result<()> {
         }
         state.logs.insert(id, log);
     }
-    // The size that it would have grown to.
+    // The size that the manifest would have grown to in a real store.
     let bytes = (2 * page::bytes_at_most(state.reserved_bytes()) / 7 * 8)
         .next_power_of_two()
         .max(Config::new(root).manifest_bytes);

@@ -7,12 +7,13 @@ use strandline_sweeper::clock;
 use strandline_sweeper::decide::{ClockGuard, Mode, ReviewLimits};
 use strandline_sweeper::orphans::{OrphanLimits, OrphanSweep};
 
-/// The hold period. It keeps the pass that quarantines the orphans from also removing them, and is never waited out.
+/// How long orphans stay in quarantine. It only keeps the pass from removing them itself; the benchmark never waits for
+/// it.
 const HOLD_MS: u64 = 3_600_000;
 
 impl Subject {
-    /// Quarantines `directories` orphans in one pass, on first sight and whatever their age, then removes them without
-    /// waiting for the hold period. Returns the time of the removal alone.
+    /// Quarantines `directories` orphans in one pass, without a confirming scan and whatever their age, then removes
+    /// them at once. Returns the time of the removal alone.
     pub fn remove_orphans(&self, directories: u64) -> Result<Duration> {
         let limits = OrphanLimits {
             review: ReviewLimits {

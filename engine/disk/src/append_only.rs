@@ -88,7 +88,7 @@ impl<M> Appender<M> {
         self.shared.length.store(self.length, Ordering::Release);
     }
 
-    /// Prefetches the memory for `bytes` that will follow `skipped` others.
+    /// Prefetches `bytes` bytes for writing, starting `skipped` bytes past the current end.
     #[inline]
     pub fn prefetch(&self, skipped: usize, bytes: usize) {
         prefetch_for_write(&raw const self.shared.length, 1);

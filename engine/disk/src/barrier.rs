@@ -1,4 +1,5 @@
-//! Decides from the capability report whether one barrier can safely replace per-file syncs.
+//! Decides from the capability report whether one barrier can safely replace per-file syncs. A barrier is an fdatasync
+//! of one file whose drive cache flush also makes direct overwrites of other files durable.
 
 use crate::capabilities::{Barrier, Direct, Drive, Filesystem, Journal};
 
@@ -6,7 +7,7 @@ use crate::capabilities::{Barrier, Direct, Drive, Filesystem, Journal};
 /// per-file syncs are only slower.
 #[must_use]
 pub fn decide(filesystem: &Filesystem, drive: &Drive, direct: &Direct) -> Barrier {
-    match refusal(filesystem, direct) {
+    match why_unsafe(filesystem, direct) {
         Some(reason) => Barrier { allowed: false, reason },
         None => {
             let drive = drive.name.as_deref().unwrap_or("the drive");
@@ -16,21 +17,21 @@ pub fn decide(filesystem: &Filesystem, drive: &Drive, direct: &Direct) -> Barrie
     }
 }
 
-/// The first condition that fails.
-fn refusal(filesystem: &Filesystem, direct: &Direct) -> Option<String> {
+/// Why barriers are unsafe here, if they are.
+fn why_unsafe(filesystem: &Filesystem, direct: &Direct) -> Option<String> {
     if !direct.effective {
         let why = &direct.reason;
         return Some(format!("Writes wait in the page cache until their own file is synced ({why})."));
     }
     match filesystem.kind.as_str() {
-        "ext4" => refusal_of_ext4(filesystem),
-        "xfs" => refusal_of_xfs(filesystem),
+        "ext4" => why_unsafe_on_ext4(filesystem),
+        "xfs" => why_unsafe_on_xfs(filesystem),
         "" => Some("The file system is not known.".into()),
         kind => Some(format!("Barriers are not verified on {kind}.")),
     }
 }
 
-fn refusal_of_ext4(filesystem: &Filesystem) -> Option<String> {
+fn why_unsafe_on_ext4(filesystem: &Filesystem) -> Option<String> {
     if is_without_barriers(filesystem) {
         return Some("ext4 is mounted without barriers: no sync flushes the drive.".into());
     }
@@ -59,7 +60,7 @@ fn refusal_of_ext4(filesystem: &Filesystem) -> Option<String> {
     }
 }
 
-fn refusal_of_xfs(filesystem: &Filesystem) -> Option<String> {
+fn why_unsafe_on_xfs(filesystem: &Filesystem) -> Option<String> {
     if is_without_barriers(filesystem) {
         return Some("xfs is mounted without barriers: no sync flushes the drive.".into());
     }

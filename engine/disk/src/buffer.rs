@@ -38,7 +38,8 @@ struct Free {
     bytes: usize,
     /// The start of the last allocation, if nothing was freed or allocated since.
     last_taken: Option<usize>,
-    /// That allocation once freed, and not yet in `pieces`. Merging and splitting would only yield it again.
+    /// The last allocation, if it was freed right away. It stays out of `pieces`, since merging it and splitting again
+    /// for the next request of its size would yield the same piece.
     unmerged: Option<Piece>,
 }
 
@@ -90,7 +91,7 @@ impl Pool {
     /// Allocates `length` bytes without zeroing them, or returns `None` if the arena has no space.
     #[must_use]
     pub fn take(&self, length: usize) -> Option<Buffer> {
-        self.take_returned();
+        self.reclaim_returned();
         let class = class_of(length);
         let mut free = self.0.free.borrow_mut();
         let (from, start) = if let Some(piece) = free.unmerged.take_if(|piece| piece.class == class) {
@@ -108,7 +109,7 @@ impl Pool {
     /// cannot starve short-lived allocations of up to half the arena.
     #[must_use]
     pub fn take_upper(&self, length: usize) -> Option<Buffer> {
-        self.take_returned();
+        self.reclaim_returned();
         let (class, half) = (class_of(length), self.0.length / 2);
         let mut free = self.0.free.borrow_mut();
         free.merge_deferred();
@@ -129,7 +130,7 @@ impl Pool {
         Some(self.split_piece(&mut free, from, start, class, length))
     }
 
-    /// A buffer that writes `range` of other memory instead of a copy. Direct I/O needs that to be block-aligned.
+    /// Wraps `range` of memory outside the arena, to write it without copying. Direct I/O needs it block-aligned.
     /// Changing or sharing the buffer panics.
     #[doc(hidden)]
     #[must_use]
@@ -139,7 +140,7 @@ impl Pool {
         Buffer { pool: self.clone(), start, length: end - start, class: 0, shared: true, is_offloaded: false, wrapped }
     }
 
-    /// Cuts a piece of class `from` down to one of `class`.
+    /// Splits a free piece of size class `from`, allocates its first part of size class `class` and frees the rest.
     fn split_piece(&self, free: &mut Free, from: usize, start: usize, class: usize, length: usize) -> Buffer {
         for split in (class..from).rev() {
             free.pieces[split].insert(start + (BLOCK << split));
@@ -165,28 +166,28 @@ impl Pool {
     /// The number of unallocated bytes.
     #[must_use]
     pub fn free_bytes(&self) -> usize {
-        self.take_returned();
+        self.reclaim_returned();
         self.0.free.borrow().bytes
     }
 
     /// The total capacity held by [`SharedBuffer`]s.
     #[must_use]
     pub fn lent_bytes(&self) -> usize {
-        self.take_returned();
+        self.reclaim_returned();
         self.0.lent.get()
     }
 
     /// Reclaims the memory of dropped shared buffers. Costs one comparison if there are none.
     #[inline]
-    fn take_returned(&self) {
+    fn reclaim_returned(&self) {
         if self.0.lent.get() > 0 {
-            self.take_all_returned();
+            self.reclaim_all_returned();
         }
     }
 
     /// Out of line, to keep the append path fast when no buffer is shared.
     #[cold]
-    fn take_all_returned(&self) {
+    fn reclaim_all_returned(&self) {
         self.0.memory.returns().take_all(|piece| {
             self.0.lent.set(self.0.lent.get() - piece.bytes());
             self.free_piece(piece.start, piece.class);
@@ -406,17 +407,17 @@ mod tests {
         fn no_two_buffers_share_a_byte(sizes in proptest::collection::vec((1usize..40_000, any::<bool>()), 1..60)) {
             let pool = Pool::new(64 * BLOCK).expect("a small map");
             let mut held: Vec<(u8, Buffer)> = Vec::new();
-            for (mark, (size, drop_one)) in sizes.into_iter().enumerate() {
+            for (fill_byte, (size, drop_one)) in sizes.into_iter().enumerate() {
                 if drop_one && !held.is_empty() {
-                    held.swap_remove(mark % held.len());
+                    held.swap_remove(fill_byte % held.len());
                 }
                 if let Some(mut buffer) = pool.take(size) {
-                    buffer.fill(mark as u8);
-                    held.push((mark as u8, buffer));
+                    buffer.fill(fill_byte as u8);
+                    held.push((fill_byte as u8, buffer));
                 }
             }
-            for (mark, buffer) in &held {
-                prop_assert!(buffer.iter().all(|byte| byte == mark));
+            for (fill_byte, buffer) in &held {
+                prop_assert!(buffer.iter().all(|byte| byte == fill_byte));
                 prop_assert_eq!(buffer.as_ptr() as usize % BLOCK, 0);
             }
             held.clear();

@@ -25,7 +25,7 @@ pub fn yielding<T>(is_enabled: bool, work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Yields the CPU if this thread has had its turn. Call it every few microseconds of work.
+/// Yields the CPU if this thread has run long enough since its last yield. Call it every few microseconds of work.
 pub fn yield_if_due() {
     if !IS_YIELDING.get() {
         return;
@@ -38,7 +38,8 @@ pub fn yield_if_due() {
     }
 }
 
-/// A long yield earns a long turn, so that busy threads on the same core cannot starve this one.
+/// How long to run before the next yield. It grows with the last yield's duration, so that busy threads on the same
+/// core cannot starve this one.
 fn turn_after(yielded: Duration) -> Duration {
     if yielded < LONG_YIELD { TURN.max(yielded / 2) } else { yielded.min(100 * LONG_YIELD) * 8 }
 }
@@ -57,7 +58,7 @@ pub fn write_in_steps(to: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
     if !needs_steps(bytes.len()) {
         return to.write_all(bytes);
     }
-    // Without the flush, it would collect the steps and compress them at once.
+    // Without the flush, the compressor would collect the steps and compress them at once.
     bytes.chunks(STEP_BYTES).inspect(check_every(1)).try_for_each(|step| to.write_all(step).and_then(|()| to.flush()))
 }
 

@@ -321,7 +321,8 @@ pub trait Disk: Clone + 'static {
     /// a failed flush may have lost data that a successful flush in the same turn appears to cover.
     fn take_failed_flush(&self) -> Option<DiskError>;
 
-    /// Numbers syncs and durable writes from 0, and returns the range from the oldest in flight to the next to start.
+    /// The range from the oldest flush in flight to the next one to start. Flushes (syncs and durable writes) are
+    /// numbered from 0 in start order.
     fn pending_flushes(&self) -> Range<u64> {
         0..0
     }

@@ -11,11 +11,11 @@ use std::time::Duration;
 const SHRINK_STEP_BYTES: u64 = 2 << 20;
 const SHRINK_PAUSE: Duration = Duration::from_millis(2);
 
-fn is_unordered(disk: &impl Disk) -> bool {
+fn is_ext4_without_journal(disk: &impl Disk) -> bool {
     disk.capabilities().filesystem.is_ext4_without_journal()
 }
 
-fn unless_unsupported(result: Result<(), DiskError>) -> Result<(), DiskError> {
+fn ignore_unsupported(result: Result<(), DiskError>) -> Result<(), DiskError> {
     result.or_else(|error| if error.errno == Errno::OPNOTSUPP { Ok(()) } else { Err(error) })
 }
 
@@ -23,7 +23,7 @@ fn unless_unsupported(result: Result<(), DiskError>) -> Result<(), DiskError> {
 pub async fn create<D: Disk>(disk: &D, directory: &Directory, name: &Name, length: u64) -> Result<File, DiskError> {
     let file = transfer::open(disk, directory, name, OpenFile::New, Access::Auto).await?;
     if length > 0
-        && let Err(error) = unless_unsupported(reserve(disk, &file, length).await)
+        && let Err(error) = ignore_unsupported(reserve(disk, &file, length).await)
     {
         // ext4 keeps what it had allocated before it ran out of space.
         discard(disk, directory, name, &file).await?;
@@ -32,28 +32,28 @@ pub async fn create<D: Disk>(disk: &D, directory: &Directory, name: &Name, lengt
     Ok(file)
 }
 
-/// Allocates a file that is written in place later. Sync it before that. Fails without `fallocate`.
+/// Allocates a file that is written in place later. Sync it before the first write. Fails without `fallocate`.
 pub async fn reserve<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), DiskError> {
     disk.pin_extent_tree(file)?;
     transfer::allocate(disk, file, length).await
 }
 
-/// Allocates a file that is complete before anything relies on it. Does nothing without `fallocate`.
+/// Allocates a file that will be fully written before anything relies on it. Does nothing without `fallocate`.
 pub async fn allocate<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), DiskError> {
-    unless_unsupported(transfer::allocate(disk, file, length).await)
+    ignore_unsupported(transfer::allocate(disk, file, length).await)
 }
 
 /// Extends the allocation of a file from [`create`] that holds live data.
 pub async fn grow<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), DiskError> {
     allocate(disk, file, length).await?;
     // The new size is durable before any write past the old one.
-    if is_unordered(disk) { transfer::sync(disk, file).await } else { Ok(()) }
+    if is_ext4_without_journal(disk) { transfer::sync(disk, file).await } else { Ok(()) }
 }
 
 /// Like [`grow`], but on a full disk frees the partial allocation past `kept` bytes, where [`release`] can.
 pub async fn grow_or_undo<D: Disk>(disk: &D, file: &File, kept: u64, length: u64) -> Result<(), DiskError> {
     let grown = grow(disk, file, length).await;
-    if grown.as_ref().is_err_and(DiskError::is_full) && !is_unordered(disk) {
+    if grown.as_ref().is_err_and(DiskError::is_full) && !is_ext4_without_journal(disk) {
         transfer::truncate(disk, file, kept.max(file.length())).await?;
     }
     grown
@@ -61,13 +61,13 @@ pub async fn grow_or_undo<D: Disk>(disk: &D, file: &File, kept: u64, length: u64
 
 /// Like [`grow`], for a file that may have been copied or truncated since it was created. Always syncs it.
 pub async fn grow_durably<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), DiskError> {
-    unless_unsupported(reserve(disk, file, length).await)?;
+    ignore_unsupported(reserve(disk, file, length).await)?;
     transfer::sync(disk, file).await
 }
 
 /// Truncates a file that holds live data from `from` bytes to `length`, in steps.
 pub async fn shrink<D: Disk>(disk: &D, file: &File, mut from: u64, length: u64) -> Result<(), DiskError> {
-    if is_unordered(disk) {
+    if is_ext4_without_journal(disk) {
         disk.split_extent(file, Position(length))?;
         // No extent spans the new end by the time the new size can be written.
         transfer::sync(disk, file).await?;
@@ -83,12 +83,16 @@ pub async fn shrink<D: Disk>(disk: &D, file: &File, mut from: u64, length: u64) 
 /// Frees the allocation from `length` on, of a file that is still written in place. Does nothing on ext4 without a
 /// journal, where that would undo what [`create`] prepared.
 pub async fn release<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), DiskError> {
-    if is_unordered(disk) || file.length() <= length { Ok(()) } else { transfer::truncate(disk, file, length).await }
+    if is_ext4_without_journal(disk) || file.length() <= length {
+        Ok(())
+    } else {
+        transfer::truncate(disk, file, length).await
+    }
 }
 
 /// Removes a file. Other hard links keep their data.
 pub async fn remove<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
-    let file = hold(disk, directory, name).await?;
+    let file = open_before_unlink(disk, directory, name).await?;
     transfer::unlink(disk, directory, name).await?;
     let mut removal = Removal::default();
     removal.keep(disk, file).await?;
@@ -97,7 +101,11 @@ pub async fn remove<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Re
 
 /// Frees the blocks of a file from [`create`] that was never used. An empty file may remain.
 pub async fn discard<D: Disk>(disk: &D, directory: &Directory, name: &Name, file: &File) -> Result<(), DiskError> {
-    if is_unordered(disk) { remove(disk, directory, name).await } else { transfer::truncate(disk, file, 0).await }
+    if is_ext4_without_journal(disk) {
+        remove(disk, directory, name).await
+    } else {
+        transfer::truncate(disk, file, 0).await
+    }
 }
 
 /// Removes several files of a directory that the caller then syncs or removes.
@@ -111,7 +119,7 @@ pub struct Removal {
 impl Removal {
     /// Unlinks a file.
     pub async fn unlink<D: Disk>(&mut self, disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
-        let file = hold(disk, directory, name).await?;
+        let file = open_before_unlink(disk, directory, name).await?;
         transfer::unlink_unsynced(disk, directory, name).await?;
         self.keep(disk, file).await
     }
@@ -136,13 +144,13 @@ impl Removal {
 }
 
 /// Opens a file that is about to be unlinked, if the file system needs its inode synced.
-async fn hold<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<Option<File>, DiskError> {
-    if !is_unordered(disk) {
+async fn open_before_unlink<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<Option<File>, DiskError> {
+    if !is_ext4_without_journal(disk) {
         return Ok(None);
     }
     match open_unshared(disk, directory, name).await {
         Err(error) if error.is_out_of_descriptors() => Err(error),
-        opened => Ok(opened.ok().flatten()), // It can be unlinked even so.
+        opened => Ok(opened.ok().flatten()), // Unlinking works without a handle.
     }
 }
 

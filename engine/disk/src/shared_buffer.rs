@@ -90,7 +90,11 @@ mod tests {
         assert_eq!((pool.lent_bytes(), pool.free_bytes()), (4 * BLOCK, 12 * BLOCK));
         assert!(pool.take(16 * BLOCK).is_none());
         std::thread::spawn(move || drop(shared)).join().expect("no panic");
-        assert_eq!(pool.take(16 * BLOCK).expect("all of it").len(), 16 * BLOCK, "a take finds it by itself");
+        assert_eq!(
+            pool.take(16 * BLOCK).expect("all of it").len(),
+            16 * BLOCK,
+            "allocating reclaims the dropped buffer"
+        );
         assert_eq!((pool.lent_bytes(), pool.free_bytes()), (0, 16 * BLOCK));
     }
 
@@ -128,13 +132,13 @@ mod tests {
             let pool = Pool::new(64 * BLOCK).expect("a small map");
             let mut owned: Vec<(u8, Buffer)> = Vec::new();
             let mut shared: Vec<(u8, SharedBuffer)> = Vec::new();
-            for (mark, step) in steps.into_iter().enumerate() {
-                let mark = mark as u8;
+            for (fill_byte, step) in steps.into_iter().enumerate() {
+                let fill_byte = fill_byte as u8;
                 match step {
-                    Step::Take(size) => owned.extend(filled(&pool, size, mark).map(|buffer| (mark, buffer))),
+                    Step::Take(size) => owned.extend(filled(&pool, size, fill_byte).map(|buffer| (fill_byte, buffer))),
                     Step::Share(which) if !owned.is_empty() => {
-                        let (mark, buffer) = owned.swap_remove(which % owned.len());
-                        shared.push((mark, buffer.share()));
+                        let (fill_byte, buffer) = owned.swap_remove(which % owned.len());
+                        shared.push((fill_byte, buffer.share()));
                     }
                     Step::Drop(which) if !owned.is_empty() => drop(owned.swap_remove(which % owned.len())),
                     Step::DropShared(which) if !shared.is_empty() => drop(shared.swap_remove(which % shared.len())),
@@ -146,8 +150,8 @@ mod tests {
                     _ => {}
                 }
             }
-            prop_assert!(owned.iter().all(|(mark, buffer)| buffer.iter().all(|byte| byte == mark)));
-            prop_assert!(shared.iter().all(|(mark, buffer)| buffer.iter().all(|byte| byte == mark)));
+            prop_assert!(owned.iter().all(|(fill_byte, buffer)| buffer.iter().all(|byte| byte == fill_byte)));
+            prop_assert!(shared.iter().all(|(fill_byte, buffer)| buffer.iter().all(|byte| byte == fill_byte)));
             owned.clear();
             shared.clear();
             prop_assert_eq!((pool.lent_bytes(), pool.free_bytes()), (0, 64 * BLOCK));
@@ -166,10 +170,10 @@ mod tests {
                 .map(|_| {
                     let (sender, receiver) = mpsc::channel::<(u8, SharedBuffer)>();
                     scope.spawn(move || {
-                        for (mark, buffer) in receiver {
-                            assert!(buffer.iter().all(|byte| *byte == mark));
+                        for (fill_byte, buffer) in receiver {
+                            assert!(buffer.iter().all(|byte| *byte == fill_byte));
                             std::thread::yield_now();
-                            assert!(buffer.iter().all(|byte| *byte == mark));
+                            assert!(buffer.iter().all(|byte| *byte == fill_byte));
                         }
                     });
                     sender
@@ -177,15 +181,15 @@ mod tests {
                 .collect();
             let mut kept = Vec::new();
             for round in 0..ROUNDS {
-                let (mark, length) = (round as u8, 1 + round * 977 % (4 * BLOCK));
-                let Some(buffer) = filled(&pool, length, mark) else {
+                let (fill_byte, length) = (round as u8, 1 + round * 977 % (4 * BLOCK));
+                let Some(buffer) = filled(&pool, length, fill_byte) else {
                     std::thread::yield_now();
                     continue;
                 };
                 match round % 5 {
                     0 if kept.len() < 8 => kept.push(buffer),
                     0 => kept.clear(),
-                    _ => readers[round % READERS].send((mark, buffer.share())).expect("it reads"),
+                    _ => readers[round % READERS].send((fill_byte, buffer.share())).expect("it reads"),
                 }
                 assert!(pool.lent_bytes() + pool.free_bytes() <= 64 * BLOCK);
             }

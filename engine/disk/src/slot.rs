@@ -1,10 +1,9 @@
 //! The table of in-flight operations and their futures, used by every backend.
 //!
 //! Invariants cited by this crate's unsafe code:
-//! 1. **Owned until seen.** A slot owns its operation's buffer, handles and names until [`Slots::finish`], even if the
-//!    future was dropped.
-//! 2. **Never a pointer.** The kernel receives a [`Token`], an index and a generation. A duplicate completion, or one
-//!    from a forked child, has a stale generation and is ignored.
+//! 1. **Owned until completion.** A slot owns its operation's buffer, handles and names until [`Slots::finish`], even
+//! if the    future was dropped. 2. **Never a pointer.** The kernel receives a [`Token`], an index and a generation. A
+//! duplicate completion, or one    from a forked child, has a stale generation and is ignored.
 
 use crate::disk::{Operation, Outcome, Success};
 use crate::error::{DiskError, OperationKind};
@@ -214,7 +213,7 @@ impl Drop for InFlight {
         let mut table = self.slots.0.borrow_mut();
         let slot = &mut table.slots[self.token.index as usize];
         if slot.generation != self.token.generation {
-            return; // Taken already.
+            return; // The outcome was already taken.
         }
         match &mut slot.state {
             State::Running { awaited, waker, .. } => {

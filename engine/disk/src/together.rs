@@ -18,7 +18,7 @@ pub use self::DirectorySyncer as Together;
 
 #[derive(Debug, Default)]
 struct SyncState {
-    /// Held by the caller that syncs for all.
+    /// Held by the caller that runs the sync for all waiting callers.
     leader: Mutex<()>,
     /// The callers that the next sync serves.
     waiting: RefCell<Vec<oneshot::Sender<Result<(), DiskError>>>>,
@@ -30,13 +30,14 @@ impl DirectorySyncer {
     /// # Errors
     /// A failed sync is reported to all its waiters and is not retried.
     pub async fn sync<D: Disk>(&self, disk: &D, directory: &Directory) -> Result<(), DiskError> {
-        // A caller leads only the sync that it needs, or a steady stream of others would keep it forever.
+        // A caller runs at most one sync for the others. Otherwise a steady stream of them could keep it from
+        // returning.
         let _leader = loop {
             let (sender, response) = oneshot::channel();
             self.0.waiting.borrow_mut().push(sender);
             match select(response, self.0.leader.lock()).await {
                 Either::Left((Ok(result), _)) => return result,
-                Either::Left((Err(oneshot::Canceled), _)) => {} // Its leader was dropped.
+                Either::Left((Err(oneshot::Canceled), _)) => {} // The caller that ran the sync was dropped.
                 Either::Right((leader, _)) => break leader,
             }
         };

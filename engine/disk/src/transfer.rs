@@ -323,7 +323,7 @@ pub async fn remove_directory<D: Disk>(disk: &D, directory: &Directory, name: &N
     removed.map(drop)
 }
 
-/// [`Disk::pregrow_directory`], then a sync, before a new file can reuse the padding's inode.
+/// [`Disk::pregrow_directory`], then a sync, before a new file can reuse the temporary file's inode.
 pub async fn pregrow_directory<D: Disk>(disk: &D, directory: &Directory, prefix: &Name) -> Result<(), DiskError> {
     if !disk.capabilities().filesystem.is_ext4_without_journal() {
         return Ok(());

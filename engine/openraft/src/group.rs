@@ -170,7 +170,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for Group<C> {
     type LogReader = Group<C>;
 
     async fn get_log_state(&mut self) -> StorageResult<C, LogState<C>> {
-        self.shared.forget_unstored().await.map_err(read_error)?;
+        self.shared.reload_after_failure().await.map_err(read_error)?;
         let known =
             self.shared.inner().group_index.with_state(self.number, |state| (state.purged.clone(), state.last()));
         let (last_purged_log_id, last_log_id) = known.unwrap_or_default();
@@ -186,7 +186,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for Group<C> {
     }
 
     async fn read_vote(&mut self) -> StorageResult<C, Option<Vote<C::NodeId>>> {
-        self.shared.forget_unstored().await.map_err(read_error)?;
+        self.shared.reload_after_failure().await.map_err(read_error)?;
         Ok(self.shared.inner().group_index.with_state(self.number, |state| state.vote.clone()).flatten())
     }
 
@@ -199,7 +199,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for Group<C> {
     }
 
     async fn read_committed(&mut self) -> StorageResult<C, Option<LogId<C::NodeId>>> {
-        self.shared.forget_unstored().await.map_err(read_error)?;
+        self.shared.reload_after_failure().await.map_err(read_error)?;
         Ok(self.shared.inner().group_index.with_state(self.number, |state| state.committed.clone()).flatten())
     }
 

@@ -14,7 +14,8 @@ const SPAN_TIMES: u64 = 4;
 /// The log is trimmed after this many bytes of entries were purged, truncated or deleted.
 const RELEASED_BYTES_MAX: u64 = 16 << 20;
 
-/// An idle group may hold back this many unneeded bytes, plus [`SPAN_TIMES`] the needed ones, before it is rewritten.
+/// An idle group is rewritten once it keeps more than this many bytes, plus [`SPAN_TIMES`] times the live bytes, from
+/// being trimmed.
 const SPAN_BYTES_MIN: u64 = 64 << 20;
 
 /// The thresholds for trimming the shared log.
@@ -111,14 +112,14 @@ impl<N: NodeId> GroupIndex<N> {
         self.groups.values().flat_map(|state| state.runs_between(0, u64::MAX)).map(|run| self.bytes_of(&run)).sum()
     }
 
-    /// Like [`GroupIndex::holds_back_records`], by bytes.
-    pub(crate) fn holds_back_bytes(&self, needed_bytes: u64) -> Option<u64> {
+    /// Like [`GroupIndex::group_to_rewrite_by_count`], by bytes.
+    pub(crate) fn group_to_rewrite_by_bytes(&self, needed_bytes: u64) -> Option<u64> {
         let (number, oldest) = self.groups.iter().min_by_key(|(_, state)| state.start())?;
         (self.sizes.between(oldest.start(), self.next) > SPAN_BYTES_MIN + SPAN_TIMES * needed_bytes).then_some(*number)
     }
 
     /// The group to rewrite because its oldest record keeps too many obsolete records from being trimmed.
-    pub(crate) fn holds_back_records(&self) -> Option<u64> {
+    pub(crate) fn group_to_rewrite_by_count(&self) -> Option<u64> {
         let (number, oldest) = self.groups.iter().min_by_key(|(_, state)| state.start())?;
         let needed = self.groups.values().map(GroupState::count).sum::<u64>();
         let span = self.next.since(oldest.start());
@@ -260,17 +261,17 @@ mod tests {
     fn an_idle_group_is_rewritten_once_it_holds_back_too_many_records() {
         let mut group_index = GroupIndex::new(Offset(0), TrimThresholds::default());
         group_index.apply(7, RecordContents::Entry(id(1, 0)));
-        while group_index.holds_back_records().is_none() {
+        while group_index.group_to_rewrite_by_count().is_none() {
             group_index.apply(8, RecordContents::Note(Note::Vote(Vote::new(group_index.next.0, 1))));
         }
         let span_min = group_index.thresholds.span_min;
-        assert_eq!((group_index.holds_back_records(), group_index.next.0), (Some(7), span_min + SPAN_TIMES + 1));
+        assert_eq!((group_index.group_to_rewrite_by_count(), group_index.next.0), (Some(7), span_min + SPAN_TIMES + 1));
         let summary =
             |group_index: &GroupIndex<u64>, group| RecordContents::Note(group_index.state_of(group).summary(None));
         group_index.apply(7, RecordContents::Entry(id(1, 0)));
         group_index.apply(7, summary(&group_index, 7));
-        assert_eq!((group_index.holds_back_records(), group_index.start()), (Some(8), Offset(1)));
+        assert_eq!((group_index.group_to_rewrite_by_count(), group_index.start()), (Some(8), Offset(1)));
         group_index.apply(8, summary(&group_index, 8));
-        assert_eq!((group_index.holds_back_records(), group_index.start().0), (None, span_min + SPAN_TIMES + 1));
+        assert_eq!((group_index.group_to_rewrite_by_count(), group_index.start().0), (None, span_min + SPAN_TIMES + 1));
     }
 }

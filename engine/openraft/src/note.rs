@@ -24,7 +24,8 @@ pub(crate) enum Note<N: NodeId> {
     },
     /// The group was deleted.
     Deleted,
-    /// Precedes a trim: once it is durable, so is everything before it. Its key holds a `TrimMarker`.
+    /// A trim marker, written before each trim. Once it is durable, so is everything before it. Its key holds a
+    /// `TrimMarker`.
     Witness,
 }
 

@@ -22,11 +22,11 @@ pub(crate) const REOPENING_POLL: Duration = Duration::from_millis(10);
 
 pub(crate) type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// One batch.
+/// A submitted batch, kept until it is durable so that it can be written again.
 pub(crate) struct Write<N: NodeId> {
     pub first: Offset,
     pub group: u64,
-    /// One for each record.
+    /// The decoded contents of each record.
     pub contents: Vec<RecordContents<N>>,
     /// The values of its records, unless it is a note.
     pub entries: Vec<Encoded>,
@@ -99,7 +99,7 @@ impl<N: NodeId> Outbox<N> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Submits a batch, or returns it if that has to be tried again. True if [`Outbox::poll`] has to follow.
+    /// Submits a batch, or returns it for a retry. `Ok(true)` means that the caller must call [`Outbox::poll`].
     pub(crate) fn submit(
         &self,
         (first, level): (Offset, Level),
@@ -173,7 +173,7 @@ impl<N: NodeId> Outbox<N> {
             && match error {
                 AppendError::ShardGone => true,
                 AppendError::Failed { latch, .. } | AppendError::Latched { latch, .. } => latch.source.is_of_device(),
-                // A note that was only accepted can be lost.
+                // A reopen can lose a note that was acknowledged at `Level::Accepted`.
                 AppendError::OutOfSync { expected, end, .. } => end < expected,
                 _ => false,
             }
@@ -194,7 +194,7 @@ impl<N: NodeId> Outbox<N> {
 
     fn recover(self: Arc<Self>, deadline: Instant) {
         let mut appends = VecDeque::new();
-        let result = self.final_end(deadline).and_then(|end| self.write_again(end, &mut appends));
+        let result = self.wait_for_reopen(deadline).and_then(|end| self.write_again(end, &mut appends));
         self.has_failed.fetch_or(result.is_err(), Ordering::Release);
         let mut state = self.state();
         if result.is_ok() {
@@ -211,7 +211,7 @@ impl<N: NodeId> Outbox<N> {
     }
 
     /// Waits until the log works again, and returns its durable end.
-    fn final_end(&self, deadline: Instant) -> io::Result<Offset> {
+    fn wait_for_reopen(&self, deadline: Instant) -> io::Result<Offset> {
         loop {
             std::thread::sleep(REOPENING_POLL);
             let info = self.log.is_available().then(|| block_on(self.log.unless_offline(self.log.stats())));

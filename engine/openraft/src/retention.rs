@@ -99,7 +99,8 @@ impl TrimMarker {
     }
 }
 
-/// Fails if the log starts later than its last marker allows or, without a marker, later than it did when created.
+/// Detects trims made outside openraft. Fails if the log starts past its last trim marker or, without a marker, past
+/// its original start.
 pub(crate) fn check_start(log: &LogInfo, marker: Option<TrimMarker>, begins_at: Offset) -> io::Result<()> {
     let start = log.bounds.start;
     let is_untrimmed = log.segments.first().is_some_and(|first| first.seq.get() == 0 && first.base == start);
@@ -118,7 +119,7 @@ pub(crate) fn records_lost(log: &strandline::LogId, before: Offset) -> io::Error
     ))
 }
 
-/// Makes a topic with a policy of its own known to tiered storage as a Raft log.
+/// Identifies the topic to tiered storage as a Raft log, if it is not bound to the `openraft` policy.
 pub(crate) async fn mark_as_raft(store: &Store, topic: &Topic) {
     if store.config().bucket().is_none() || store.policies().stored().is_raft(topic) {
         return;

@@ -1,5 +1,5 @@
-//! Reads, writes and trims the log that the groups share. An entry's key is its group number and log ID, and a note's
-//! key is only the group number.
+//! Reads, writes and trims the log that the groups share. An entry's key is its group number and log ID. The key of a
+//! note (a metadata record, such as a vote) is only the group number.
 
 use crate::group_index::{GroupIndex, TrimThresholds};
 use crate::note::{Note, RecordContents};
@@ -36,7 +36,7 @@ pub(crate) type Encoded = Arc<[u8]>;
 #[derive(Debug)]
 pub(crate) struct SharedLog<C: RaftTypeConfig> {
     log: Log,
-    /// The same log, which also takes entries that were stored under a higher batch limit.
+    /// A handle to the same log that ignores the batch limits, for rewriting entries stored under a higher limit.
     stored: Log,
     pin: Option<Arc<LogPin>>,
     /// Never locked across a wait.
@@ -153,7 +153,7 @@ impl<C: RaftTypeConfig> SharedLog<C> {
     }
 
     /// After a failed append, drops records that were submitted but not stored. Call it before reporting any state.
-    pub(crate) async fn forget_unstored(&self) -> io::Result<()> {
+    pub(crate) async fn reload_after_failure(&self) -> io::Result<()> {
         if !self.outbox.has_failed() || self.inner().is_reloaded {
             return Ok(());
         }
@@ -194,7 +194,8 @@ impl<C: RaftTypeConfig> SharedLog<C> {
         Self::prepare_for(&self.log, group, entries)
     }
 
-    /// Batches stored entries again. If one exceeds the current limit, each gets a batch of its own.
+    /// Packs already stored entries into new batches, for a rewrite. If one exceeds the current limit, each gets a
+    /// batch of its own.
     async fn prepare_stored(
         &self,
         group: u64,
@@ -258,7 +259,7 @@ impl<C: RaftTypeConfig> SharedLog<C> {
         loop {
             {
                 let mut inner = self.inner();
-                // What follows may depend on what was lost, as a commit does on its entries.
+                // Later records may depend on the lost ones, as a commit index depends on its entries.
                 if self.outbox.has_failed() {
                     let log = self.log.id();
                     return Err(other(format!(
@@ -331,7 +332,7 @@ impl<C: RaftTypeConfig> SharedLog<C> {
         max_bytes: usize,
     ) -> io::Result<Vec<(LogId<C::NodeId>, Encoded)>> {
         'again: loop {
-            self.forget_unstored().await?;
+            self.reload_after_failure().await?;
             let (runs, pending) = {
                 let inner = self.inner();
                 let runs =
@@ -418,10 +419,11 @@ impl<C: RaftTypeConfig> SharedLog<C> {
         let group_count = self.inner().group_index.groups().len();
         let needed_bytes = self.inner().group_index.needed_bytes();
         for _ in 0..group_count {
-            // Votes that something else has trimmed are still in memory, and rewriting the group restores them.
+            // Votes that were trimmed outside openraft are still in memory, and rewriting the group restores them.
             let trimmed = self.inner().group_index.group_before(self.log.earliest());
-            let by_count = trimmed.or_else(|| self.inner().group_index.holds_back_records());
-            let Some(group) = by_count.or_else(|| self.inner().group_index.holds_back_bytes(needed_bytes)) else {
+            let by_count = trimmed.or_else(|| self.inner().group_index.group_to_rewrite_by_count());
+            let Some(group) = by_count.or_else(|| self.inner().group_index.group_to_rewrite_by_bytes(needed_bytes))
+            else {
                 break;
             };
             if let Err(error) = self.rewrite_group(group).await {

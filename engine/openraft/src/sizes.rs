@@ -3,22 +3,22 @@
 use std::collections::VecDeque;
 use strandline::Offset;
 
-/// The least distance between two marks, and so the error of one estimate.
-const MARK_BYTES: u64 = 64 << 10;
+/// The minimum number of bytes between two samples, and so the error of one estimate.
+const SAMPLE_BYTES: u64 = 64 << 10;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sizes {
     total: u64,
-    /// Offsets with the bytes before them, in ascending order.
-    marks: VecDeque<(Offset, u64)>,
+    /// Sampled offsets, each with the total bytes before it, in ascending order.
+    samples: VecDeque<(Offset, u64)>,
 }
 
 impl Sizes {
     /// Counts the record at `offset`, which is the newest.
     pub(crate) fn add(&mut self, offset: Offset, bytes: usize) {
         self.total += bytes as u64;
-        if self.total - self.marks.back().map_or(0, |(_, before)| *before) >= MARK_BYTES {
-            self.marks.push_back((offset.plus(1), self.total));
+        if self.total - self.samples.back().map_or(0, |(_, before)| *before) >= SAMPLE_BYTES {
+            self.samples.push_back((offset.plus(1), self.total));
         }
     }
 
@@ -26,16 +26,16 @@ impl Sizes {
         self.before(to) - self.before(from)
     }
 
-    /// Drops the marks that no offset from `start` on needs.
+    /// Drops the samples that are not needed for offsets from `start` on.
     pub(crate) fn trim(&mut self, start: Offset) {
-        self.marks.drain(..self.marks_through(start).saturating_sub(1));
+        self.samples.drain(..self.samples_through(start).saturating_sub(1));
     }
 
     fn before(&self, offset: Offset) -> u64 {
-        self.marks_through(offset).checked_sub(1).map_or(0, |last| self.marks[last].1)
+        self.samples_through(offset).checked_sub(1).map_or(0, |last| self.samples[last].1)
     }
 
-    fn marks_through(&self, offset: Offset) -> usize {
-        self.marks.partition_point(|(at, _)| *at <= offset)
+    fn samples_through(&self, offset: Offset) -> usize {
+        self.samples.partition_point(|(at, _)| *at <= offset)
     }
 }

@@ -88,15 +88,15 @@ impl<N: NodeId> GroupState<N> {
 
     /// openraft appends without gaps. An existing entry is replaced, since it was rewritten to allow a trim.
     fn append(&mut self, offset: Offset, LogId { leader_id: leader, index }: LogId<N>) {
-        let is_behind_all = self.runs.back().is_none_or(|last| last.end() <= index);
-        let known = self.span.take().filter(|_| is_behind_all);
+        let is_at_end = self.runs.back().is_none_or(|last| last.end() <= index);
+        let known = self.span.take().filter(|_| is_at_end);
         self.span.set(known.map(|Span { start, count }| Span { start: start.min(offset), count: count + 1 }));
-        let mut at = if is_behind_all { self.runs.len() } else { self.runs.partition_point(|run| run.end() <= index) };
+        let mut at = if is_at_end { self.runs.len() } else { self.runs.partition_point(|run| run.end() <= index) };
         if self.runs.get(at).is_some_and(|run| run.index <= index)
             && let Some(run) = self.runs.remove(at)
         {
-            if let Some(behind) = run.part(index + 1, run.end()) {
-                self.runs.insert(at, behind);
+            if let Some(after) = run.part(index + 1, run.end()) {
+                self.runs.insert(at, after);
             }
             if let Some(before) = run.part(run.index, index) {
                 self.runs.insert(at, before);
@@ -116,6 +116,7 @@ impl<N: NodeId> GroupState<N> {
         Note::Summary { purged, vote: self.vote.clone(), committed: self.committed.clone() }
     }
 
+    /// Drops the entries whose indexes are outside `from..to`.
     fn keep(&mut self, from: u64, to: u64) {
         self.span.take();
         while self.runs.pop_front_if(|run| run.end() <= from).is_some() {}

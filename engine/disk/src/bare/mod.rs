@@ -127,7 +127,7 @@ impl BareRing {
                 (0..length).step_by(piece as usize).map(|position| BlockAddress { file: file as u32, position });
             fill.run(Kind::Write { durable: false }, Wake::First, addresses, |_| {})?;
         }
-        // Without it, the first durable write would pay for everything that was written here.
+        // Without this sync, the first durable write would pay for everything that was written here.
         for (file, written) in fill.files.iter().enumerate() {
             rustix::fs::fsync(written).map_err(at(file, OperationKind::Sync))?;
         }

@@ -40,7 +40,7 @@ impl Ring {
     /// The transfer's memory must lie in the ring's buffer, and stay unused until its completion is taken.
     pub(super) unsafe fn start(&mut self, transfer: &Transfer) {
         let entry = self.entry(transfer).user_data(transfer.slot as u64);
-        // SAFETY: the caller's promise.
+        // SAFETY: guaranteed by the caller.
         unsafe { self.io.submission().push(&entry) }.expect("the ring holds an entry per slot");
     }
 

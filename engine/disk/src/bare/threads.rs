@@ -71,7 +71,7 @@ impl Drop for Threads {
 }
 
 fn perform(files: &[OwnedFd], transfer: &Transfer) -> Completion {
-    // SAFETY: the promise made to `Threads::start`.
+    // SAFETY: guaranteed by the caller of `Threads::start`.
     let memory = unsafe { std::slice::from_raw_parts_mut(transfer.memory, transfer.length) };
     let file = &files[transfer.file as usize];
     let moved = rustix::io::retry_on_intr(|| match transfer.kind {

@@ -50,7 +50,7 @@ pub struct Base {
     pub(crate) counters: Arc<DiskCounters>,
     pub(crate) clock: HostClock,
     file_size: FileSize,
-    /// A flush is complete only after a syncfs.
+    /// Whether each flush must be followed by a syncfs, because fsync may not flush the drive on this host.
     pub(super) needs_syncfs: bool,
     /// The backend's fatal error. Once it is set, no operation completes.
     pub(crate) failed: Cell<Option<Errno>>,

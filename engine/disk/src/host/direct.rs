@@ -30,7 +30,7 @@ const RAMFS_MAGIC: u32 = 0x8584_58f6;
 pub(super) struct ProbeResults {
     pub direct: Direct,
     pub fallocate: Vec<String>,
-    /// Unlike an empty list of modes, this is never due to a full disk.
+    /// The file system does not support fallocate. An empty `fallocate` list could also mean a full disk.
     pub lacks_fallocate: bool,
     pub reflink: Option<bool>,
     /// Whether the file has the NOCOW flag; `None` if the file system does not report flags.
@@ -114,7 +114,7 @@ impl From<&Direct> for Reported {
     }
 }
 
-/// A report that direct I/O is not used.
+/// Builds the capability entry for buffered I/O, with the reason why direct I/O is not used.
 pub(super) fn buffered(reported: Reported, reason: String) -> Direct {
     let Reported { writes, reads } = reported;
     Direct { effective: false, alignment: BLOCK as u32, reported: writes, reported_reads: reads, reason }

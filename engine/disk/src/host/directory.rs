@@ -10,9 +10,10 @@ use rustix::fs::{AtFlags, Mode, OFlags, linkat, openat, unlinkat};
 use rustix::io::Errno;
 use std::path::Path;
 
-/// This many names of the greatest length leave 1.5 MiB of blocks, which hold about 15,000 names of 25 bytes.
+/// Creating and removing this many names of maximum length leaves 1.5 MiB of blocks, which hold about 15,000 names of
+/// 25 bytes.
 const NAMES: usize = 4_096;
-/// The entries that [`NAMES`] is meant for, with a margin for uneven hashes.
+/// The number of entries that fit after growing by [`NAMES`] names, with a margin for uneven hashes.
 const ENTRIES: usize = 10_000;
 /// Below ext4's limit of hard links to one file.
 const NAMES_MAX: usize = 15 * NAMES;

@@ -11,8 +11,9 @@ const START: u64 = 1 << 38;
 /// More than any block size, so that the extents do not merge.
 const GAP: u64 = 1 << 20;
 
-/// With the fifth extent, all move from the inode to a new block. If only the inode then survives a power cut, e2fsck
-/// empties the file. Single blocks past the end make them move with the file's first block, and never back.
+/// Moves the extent tree out of the inode before the file holds data. An inode holds four extents, and a fifth moves
+/// them all to a new block. If only the inode then survives a power cut, e2fsck empties the file. Four single blocks
+/// past the end trigger that move at the file's first allocation, and keep the extents from moving back.
 pub(super) fn pin_tree(file: BorrowedFd<'_>) -> Result<(), Errno> {
     (0..EXTENTS_IN_INODE).try_for_each(|index| allocate(file, FallocateFlags::empty(), START + index * GAP, 1))
 }

@@ -60,7 +60,7 @@ fn is_zoned_xfs(described: &Path, device: Option<String>) -> Option<bool> {
     described.is_dir().then(|| described.join("zoned").exists())
 }
 
-/// Also false if the upper directory is inaccessible, as in a container.
+/// Whether an overlay's upper directory is on ext4 with fast commits. False if it is inaccessible, as in a container.
 fn upper_has_fast_commit(overlay: &Mount, root: BorrowedFd<'_>) -> bool {
     let path = overlay.options.iter().find_map(|option| option.strip_prefix("upperdir="));
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -73,7 +73,7 @@ fn upper_has_fast_commit(overlay: &Mount, root: BorrowedFd<'_>) -> bool {
     filesystem.fast_commit == Some(true)
 }
 
-/// Syncs an unnamed file twice. If fast commits are enabled, the second sync is one, and ext4 counts it.
+/// Syncs an unnamed file twice. If fast commits are enabled, the second sync is a fast commit, and ext4 counts it.
 fn provoke_fast_commit(root: BorrowedFd<'_>) -> rustix::io::Result<()> {
     let file = rustix::fs::openat(root, ".", OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR)?;
     (0..2).try_for_each(|_| rustix::io::write(&file, &[0]).and_then(|_| rustix::fs::fsync(&file)))
@@ -132,8 +132,8 @@ fn is_whole_list(options: &str) -> bool {
     options.lines().any(|option| option == "barrier" || option == "nobarrier")
 }
 
-/// Only some kernels list fast commits, as `fc_debug_force`. If they are not listed, `otherwise` decides. There are
-/// none without a journal.
+/// Whether ext4 has fast commits enabled, which requires a journal. Only some kernels list them among the options, as
+/// `fc_debug_force`. If they are not listed, `otherwise` decides.
 fn fast_commit(options: &str, otherwise: impl FnOnce() -> Option<bool>) -> Option<bool> {
     if !is_whole_list(options) {
         return None;
@@ -151,7 +151,7 @@ fn has_fast_commits(info: &str) -> bool {
     info.lines().find_map(count).is_some_and(|commits| commits > 0)
 }
 
-/// Needs read access to the device, as root or the group `disk` has.
+/// Reads the `fast_commit` bit from the superblock. Needs read access to the device, as root or the group `disk` has.
 fn fast_commit_of_superblock((major, minor): Device) -> Option<bool> {
     use std::os::unix::fs::FileExt;
     let by_number = format!("/dev/block/{major}:{minor}");

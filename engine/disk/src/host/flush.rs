@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kernels_that_skip_the_sync_of_a_data_sync_write_get_a_full_one() {
+    fn kernels_with_the_rwf_dsync_bug_use_rwf_sync() {
         for kernel in ["6.15.0", "6.15-rc1", "6.15.11-arch1-1", "6.16-amd64", "6.16.3+deb13-amd64", "6.17.0-rc2"] {
             assert_eq!(durable_write_flags(kernel), ReadWriteFlags::DSYNC | ReadWriteFlags::SYNC, "{kernel}");
         }

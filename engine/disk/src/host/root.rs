@@ -87,7 +87,7 @@ impl Drop for RootLock {
     fn drop(&mut self) {
         // A forked child must not release the lock that its parent still needs.
         if !self.is_forked() {
-            // Explicit, since the ring's file table is torn down some milliseconds after its close.
+            // Unlock explicitly, since the ring's file table is torn down some milliseconds after its close.
             let _ = rustix::fs::flock(&self.lock, FlockOperation::Unlock);
         }
     }

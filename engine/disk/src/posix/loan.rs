@@ -15,9 +15,10 @@ pub(super) struct Loan {
     is_writable: bool,
 }
 
-// SAFETY: the bytes belong to an operation's buffer, which its slot keeps until `finish` (invariant 1). That runs after
-// the completion is taken, which is queued after the loan is dropped. Until then nothing else accesses the bytes
-// (invariant 3), so they have one user at a time. The mutexes of the call and completion queues order the accesses.
+// SAFETY: the bytes belong to an operation's buffer, which its slot keeps until `finish` (invariant 1). The loan is
+// dropped before the completion is queued, and `finish` runs only after that. Until then nothing else accesses the
+// bytes (invariant 3), so they have one user at a time. The mutexes of the call and completion queues order the
+// accesses.
 unsafe impl Send for Loan {}
 
 impl Loan {

@@ -144,6 +144,7 @@ impl World {
         }
     }
 
+    /// Updates the ctime of the changed inodes, and reports success.
     fn touched(&mut self, changed: &[Inode]) -> Result<Reply, Errno> {
         changed.iter().for_each(|inode| self.touch(*inode));
         Ok(Reply::Done)
@@ -343,7 +344,7 @@ impl World {
     fn apply_partially(&mut self, write: &Write, applied: &mut Vec<u8>) {
         let sequence = self.tick();
         let random = &mut self.random;
-        let file = Rc::make_mut(self.files.get_mut(&write.file).expect("a file in use stays"));
+        let file = Rc::make_mut(self.files.get_mut(&write.file).expect("a file exists while it has I/O in flight"));
         let what = (write.position, &*write.bytes, !write.direct);
         file.write_sectors(sequence, what, applied, |_, _| random.chance(1, 2));
     }
@@ -357,7 +358,7 @@ impl World {
         }
         self.sequence += 1;
         let random = &mut self.random;
-        let file = Rc::make_mut(self.files.get_mut(&file).expect("a file in use stays"));
+        let file = Rc::make_mut(self.files.get_mut(&file).expect("a file exists while it has I/O in flight"));
         for (write, applied) in writes {
             let what = (write.position, &*write.bytes, !write.direct);
             file.write_sectors(self.sequence, what, applied, |_, _| random.chance(1, 2));

@@ -44,7 +44,7 @@ struct Version {
 enum Cause {
     /// An ordinary write.
     Written,
-    /// A direct overwrite of an anchored block, which a barrier makes durable.
+    /// A direct overwrite of a block that was already synced (see `Block::anchored`). A barrier makes it durable.
     Overwritten,
     /// A truncation, which persists exactly when the new length does.
     Truncated,

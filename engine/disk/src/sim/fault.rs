@@ -1,4 +1,4 @@
-//! Selects the operations that injected faults affect. The `land` module applies their effects.
+//! Selects the operations that injected faults affect. The `apply` module applies their effects.
 
 use crate::error::OperationKind;
 use rustix::io::Errno;

@@ -64,6 +64,7 @@ impl PendingOps {
         self.0.values_mut().filter(|op| op.disk == disk).for_each(|op| op.token = None);
     }
 
+    /// The numbers of the operations that may still take effect but have no slot to complete.
     pub(super) fn strays(&self) -> Vec<u64> {
         self.iter().filter(|op| op.token.is_none()).map(|op| op.number).collect()
     }

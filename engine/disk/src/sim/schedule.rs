@@ -1,4 +1,4 @@
-//! Starts operations and chooses which of them complete in each turn. The `land` module applies them.
+//! Starts operations and chooses which of them complete in each turn. The `apply` module applies them.
 
 use super::apply::Reply;
 use super::effect::Effect;
@@ -65,7 +65,8 @@ impl World {
         reply
     }
 
-    /// Runs one turn of a disk: advances time, may apply strays, and completes some of the disk's operations.
+    /// Runs one turn of a disk: advances time, may apply abandoned operations, and completes some of the disk's
+    /// operations.
     ///
     /// With [`Wait::Event`] and nothing in flight it returns at once, since nothing could end the wait.
     pub(super) fn turn(&mut self, disk: u32, wait: Wait) -> Vec<Completion> {
@@ -114,7 +115,7 @@ impl World {
         chosen
     }
 
-    /// Applies all strays, or each with a probability of 1/8.
+    /// Applies the strays (operations that no process waits for): all of them, or each with a probability of 1/8.
     pub(super) fn apply_strays(&mut self, all: bool) {
         let mut strays = self.pending_ops.strays();
         self.shuffle(&mut strays);

@@ -67,6 +67,7 @@ pub(super) struct World {
     pub(super) incarnation: u32,
     /// Whether each turn starts by saving a snapshot of the machine.
     pub(super) keep_moments: bool,
+    /// The snapshot saved by the latest turn.
     pub(super) moment: Option<SimWorld>,
     started: u64,
     disks: u32,
@@ -297,13 +298,13 @@ impl World {
         }
     }
 
-    /// The number of the next change.
+    /// Assigns the sequence number of the next change.
     pub(super) fn tick(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence
     }
 
-    /// The number of the next operation.
+    /// Assigns the number of the next operation.
     pub(super) fn next_op_number(&mut self) -> u64 {
         self.started += 1;
         self.started
@@ -337,7 +338,7 @@ impl World {
     }
 
     pub(super) fn file(&mut self, inode: Inode) -> &mut File {
-        Rc::make_mut(self.files.get_mut(&inode).expect("what is open, named or in flight keeps its file"))
+        Rc::make_mut(self.files.get_mut(&inode).expect("a file exists while it is open, linked or has I/O in flight"))
     }
 
     /// Bytes that may still be allocated. A file without a name counts while it is open, as on Linux.

@@ -28,7 +28,7 @@ pub(super) struct Completion {
     pub more: bool,
 }
 
-/// What an application's event loop waits for.
+/// The epoll descriptor that an application's event loop polls, and the eventfd that signals completions to it.
 struct Readiness {
     epoll: OwnedFd,
     completions: OwnedFd,
@@ -105,7 +105,7 @@ impl Ring {
         self.readiness.insert(Readiness { epoll, completions }).epoll.try_clone()
     }
 
-    /// Clears the readiness, unless work is left. The kernel signals deferred work only when there was none before.
+    /// Clears the readiness, unless work is left. The kernel does not signal again while deferred work is pending.
     pub(super) fn reset_readiness(&mut self, doorbell: Option<BorrowedFd<'_>>) {
         let Some(Readiness { completions, .. }) = &self.readiness else { return };
         doorbell.into_iter().chain([completions.as_fd()]).for_each(|event| _ = rustix::io::read(event, &mut [0; 8]));
@@ -138,7 +138,7 @@ impl Ring {
         self.io.submitter().register_files_update(slot, &[raw]).map(drop).map_err(|error| errno(&error))
     }
 
-    /// Queues an entry; while the queue is full, what it holds is submitted first.
+    /// Queues an entry; if the submission queue is full, it is submitted first.
     ///
     /// # Safety
     /// All memory that `entry` points to stays valid, and is not touched otherwise, until its last completion was seen.

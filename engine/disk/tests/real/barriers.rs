@@ -1,6 +1,6 @@
 //! Barriers on real files, and their capability report on real file systems.
 
-use crate::support::{create_file, filled, on_ring, open_at, options, run, temp_dir};
+use crate::support::{create_file, filled, open_at, options, run, temp_dir, uses_io_uring};
 use rustix::io::Errno;
 use std::fs;
 use strandline_disk::capabilities::{Capabilities, Journal};
@@ -65,13 +65,13 @@ fn the_posix_backend_uses_the_right_sync_calls() {
             let dir = temp_dir();
             filter(errno);
             let disk = open_at(dir.path(), &DiskOptions { backend: Backend::Posix, ..options() });
-            if on_ring(&disk) {
+            if uses_io_uring(&disk) {
                 return; // The environment overrules the options.
             }
             let file = create_file(&disk, &disk.root(), "x").expect("created");
             let write =
                 |durable| run(&disk, transfer::write(&disk, &file, filled(&disk, BLOCK, 1), Position(0), durable));
-            write(false).1.expect("what is not durable needs nothing of it");
+            write(false).1.expect("a plain write makes no sync call");
             let refused = |result: Result<(), DiskError>| result.is_err_and(|error| error.errno == REFUSED);
             assert_eq!(refused(write(true).1), durable);
             assert_eq!(refused(run(&disk, transfer::sync(&disk, &file))), sync);
@@ -91,7 +91,7 @@ fn the_posix_backend_uses_the_right_sync_calls() {
 }
 
 /// Mounts a new file system and checks the capability report of a disk on it. Drops the disk before unmounting.
-fn on(megabytes: u64, mkfs: &[&str], tune: &[&str], mount: &str, check: impl FnOnce(&Capabilities)) {
+fn with_mounted(megabytes: u64, mkfs: &[&str], tune: &[&str], mount: &str, check: impl FnOnce(&Capabilities)) {
     if let Some(mounted) = Mounted::new(megabytes, mkfs, tune, mount) {
         check(&open_at(&mounted.root(), &options()).capabilities());
     }
@@ -108,28 +108,28 @@ fn refused(named: &'static str) -> impl FnOnce(&Capabilities) {
 fn ext4_barrier_support_follows_its_options() {
     let ext4 = ["mkfs.ext4", "-q", "-F"];
     let with = |more: &'static [&'static str]| [&ext4[..], more].concat();
-    on(32, &with(&["-O", "^has_journal"]), &[], "rw", |report| {
+    with_mounted(32, &with(&["-O", "^has_journal"]), &[], "rw", |report| {
         assert_eq!(report.filesystem.journal, Some(Journal::Absent));
         assert_eq!(report.filesystem.fast_commit, Some(false));
         assert!(report.barrier.allowed, "{:?}", report.barrier);
     });
-    on(32, &ext4, &[], "rw", |report| {
+    with_mounted(32, &ext4, &[], "rw", |report| {
         assert_eq!(report.filesystem.journal, Some(Journal::Internal { mode: "ordered".into() }));
         assert!(report.barrier.allowed, "{:?}", report.barrier);
     });
-    on(32, &ext4, &[], "nobarrier", refused("without barriers"));
-    on(32, &ext4, &["tune2fs", "-o", "nobarrier"], "rw", refused("without barriers"));
-    on(32, &ext4, &[], "data=writeback", refused("`writeback`"));
-    on(32, &ext4, &[], "data=journal", refused("page cache"));
-    on(32, &with(&["-O", "fast_commit"]), &[], "rw", refused("`fast_commit`"));
-    on(32, &with(&["-b", "4096", "-J", "device=JOURNAL"]), &[], "rw", refused("another device"));
+    with_mounted(32, &ext4, &[], "nobarrier", refused("without barriers"));
+    with_mounted(32, &ext4, &["tune2fs", "-o", "nobarrier"], "rw", refused("without barriers"));
+    with_mounted(32, &ext4, &[], "data=writeback", refused("`writeback`"));
+    with_mounted(32, &ext4, &[], "data=journal", refused("page cache"));
+    with_mounted(32, &with(&["-O", "fast_commit"]), &[], "rw", refused("`fast_commit`"));
+    with_mounted(32, &with(&["-b", "4096", "-J", "device=JOURNAL"]), &[], "rw", refused("another device"));
 }
 
 #[test]
 fn xfs_allows_a_barrier_exactly_without_reflink() {
-    on(320, &["mkfs.xfs", "-q", "-m", "reflink=0"], &[], "rw", |report| {
+    with_mounted(320, &["mkfs.xfs", "-q", "-m", "reflink=0"], &[], "rw", |report| {
         assert_eq!((report.filesystem.reflink, report.filesystem.zoned), (Some(false), Some(false)));
         assert!(report.barrier.allowed, "{:?}", report.barrier);
     });
-    on(320, &["mkfs.xfs", "-q", "-m", "reflink=1"], &[], "rw", refused("reflink on"));
+    with_mounted(320, &["mkfs.xfs", "-q", "-m", "reflink=1"], &[], "rw", refused("reflink on"));
 }

@@ -1,6 +1,8 @@
 //! Operations whose futures are dropped, or that are in flight when their disk is dropped.
 
-use crate::support::{create_file, descriptors_below, filled, name, on_ring, open_at, options, ready, run, temp_dir};
+use crate::support::{
+    create_file, descriptors_below, filled, name, open_at, options, ready, run, temp_dir, uses_io_uring,
+};
 use rustix::io::Errno;
 use std::collections::VecDeque;
 use std::fs;
@@ -176,14 +178,14 @@ fn a_ring_never_writes_to_shared_buffers() {
 #[test]
 fn a_forked_child_leaves_its_parents_disk_alone() {
     for backend in [Backend::Posix, Backend::Auto] {
-        leaves_alone(backend);
+        check_forked_child(backend);
     }
 }
 
-fn leaves_alone(backend: Backend) {
+fn check_forked_child(backend: Backend) {
     let dir = temp_dir();
     let disk = open_at(dir.path(), &DiskOptions { backend, ..options() });
-    let is_on_ring = on_ring(&disk);
+    let is_io_uring = uses_io_uring(&disk);
     let file = create_file(&disk, &disk.root(), "x").expect("created");
     let buffer = filled(&disk, PIECE, 9);
     let write = Operation::Write { file: file.clone(), buffer, span: 0..PIECE, position: Position(0), durable: true };
@@ -192,12 +194,12 @@ fn leaves_alone(backend: Backend) {
     let Some(child) = fork() else {
         // On the POSIX backend, a turn reports the fork.
         let refused =
-            is_on_ring || disk.turn(Wait::Event).expect_err("a forked child has no workers").errno == Errno::CHILD;
+            is_io_uring || disk.turn(Wait::Event).expect_err("a forked child has no workers").errno == Errno::CHILD;
         std::mem::forget(write);
         drop((file, disk));
         end_fork(refused)
     };
-    assert!(child.is_well(), "the child saw something else");
+    assert!(child.is_well(), "a check failed in the child");
     let outcome = run(&disk, &mut write);
     assert!(matches!(outcome.result, Ok(Success::Moved(PIECE))), "{:?}", outcome.result);
     let locked = RealDisk::open(dir.path(), &options()).expect_err("the parent keeps the lock");

@@ -304,7 +304,7 @@ fn exceeding_the_file_size_limit_fails_without_a_signal_until_it_is_raised() {
         write(&short, 7 * block, true).expect("at the limit");
         let (_, read) = run(&disk, transfer::read(&disk, &long, filled(&disk, BLOCK, 0), Position(31 * block)));
         assert_eq!(read.expect("what is past the limit can be read"), BLOCK);
-        run(&disk, transfer::truncate(&disk, &long, 16 * block)).expect("and cut off, down to more than the limit");
+        run(&disk, transfer::truncate(&disk, &long, 16 * block)).expect("shrinking works even above the limit");
         limit_files(u64::from(u32::MAX));
         write(&long, 31 * block, true).expect("raised");
         run(&disk, transfer::allocate(&disk, &short, 9 * block)).expect("raised");

@@ -1,6 +1,6 @@
 //! Many operations of all kinds at once.
 
-use crate::support::{create_file, name, on_ring, open_at, options, run, temp_dir};
+use crate::support::{create_file, name, open_at, options, run, temp_dir, uses_io_uring};
 use std::fs;
 use std::time::Duration;
 use strandline_disk::host::DiskOptions;
@@ -103,7 +103,7 @@ fn ten_thousand_mixed_operations_each_complete_once() {
     assert_eq!(disk.in_flight(), 0);
     let counters = disk.counters();
     // The ring's poll on the doorbell is still pending.
-    assert_eq!(counters.submitted(), counters.completed() + u64::from(on_ring(&disk)));
+    assert_eq!(counters.submitted(), counters.completed() + u64::from(uses_io_uring(&disk)));
     for (index, blocks) in load.model.iter().enumerate() {
         let bytes = fs::read(dir.path().join(format!("f{index}"))).expect("it exists");
         for (block, piece) in bytes.chunks(BLOCK).enumerate() {

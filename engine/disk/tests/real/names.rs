@@ -64,7 +64,7 @@ fn a_world_writable_file_is_rejected() {
     let error = open_file(&disk, &disk.root(), "open").expect_err("refused");
     assert!(error.errno == Errno::PERM && error.remedy().contains("chmod o-w"), "{error}");
     fs::set_permissions(&path, fs::Permissions::from_mode(0o664)).expect("set");
-    open_file(&disk, &disk.root(), "open").expect("a copy may have been made so");
+    open_file(&disk, &disk.root(), "open").expect("a group-writable file is accepted");
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn another_mount_is_not_entered() {
 }
 
 #[test]
-fn names_and_directories_follow_their_operations() {
+fn file_and_directory_operations_take_effect() {
     let dir = temp_dir();
     let disk = open_at(dir.path(), &options());
     let root = disk.root();

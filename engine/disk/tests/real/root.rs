@@ -1,6 +1,6 @@
 //! The lock, the safety checks and the capability report of a root.
 
-use crate::support::{on_ring, open_at, options, temp_dir};
+use crate::support::{open_at, options, temp_dir, uses_io_uring};
 use crate::transfers::round_trip;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -13,17 +13,17 @@ use strandline_testkit::child::{NOBODY, end_fork, fork};
 use strandline_testkit::is_root;
 
 #[test]
-fn the_report_says_what_was_obtained() {
+fn the_capability_report_matches_the_backend() {
     let dir = temp_dir();
     let disk = open_at(dir.path(), &options());
     let capabilities = disk.capabilities();
-    let is_fallback = !on_ring(&disk) && Backend::Auto.unless_overruled() == Ok(Backend::Auto);
+    let is_fallback = !uses_io_uring(&disk) && Backend::Auto.unless_overruled() == Ok(Backend::Auto);
     assert_eq!((&capabilities.backend, capabilities.fallback.is_some()), (&disk.backend().to_string(), is_fallback));
     assert!(!capabilities.kernel.is_empty() && !capabilities.filesystem.kind.is_empty());
     assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), 1, "only the lock is left by the probe");
     let ring = &capabilities.ring;
     assert_eq!(ring.arena_bytes, disk.pool().largest() as u64);
-    if !on_ring(&disk) {
+    if !uses_io_uring(&disk) {
         assert!(ring.flags.is_empty() && !ring.buffers_registered && !ring.files_registered, "{ring:?}");
         return;
     }

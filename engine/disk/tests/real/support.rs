@@ -36,7 +36,7 @@ pub fn name(text: &str) -> Name {
 }
 
 /// Whether the disk uses io_uring. Checks that need it, such as those of kernel workers, are skipped otherwise.
-pub fn on_ring(disk: &RealDisk) -> bool {
+pub fn uses_io_uring(disk: &RealDisk) -> bool {
     disk.backend() == Backend::Uring
 }
 

@@ -1,6 +1,6 @@
 //! How long turns and sleeps last, and what ends them.
 
-use crate::support::{create_file, filled, on_ring, open_at, options, ready, run, temp_dir};
+use crate::support::{create_file, filled, open_at, options, ready, run, temp_dir, uses_io_uring};
 use std::time::{Duration, Instant};
 use strandline_disk::{BLOCK, Disk, Operation, Position, Wait, transfer};
 
@@ -91,7 +91,7 @@ fn a_turn_makes_one_system_call_or_none() {
         let (_, result) = run(&disk, transfer::write(&disk, &file, filled(&disk, BLOCK, 1), Position(0), true));
         result.expect("written");
         let calls = disk.counters().enters() - before;
-        match on_ring(&disk) {
+        match uses_io_uring(&disk) {
             true => assert_eq!(calls, 1, "one call submits, waits and completes"),
             false => assert!(calls <= 3, "{calls} calls wake a thread, wait, and clear what woke it"),
         }

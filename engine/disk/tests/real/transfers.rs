@@ -1,6 +1,6 @@
 //! Reads and writes, and the kernel workers that they need.
 
-use crate::support::{create_file, filled, name, on_ring, open_at, open_file, options, run, temp_dir};
+use crate::support::{create_file, filled, name, open_at, open_file, options, run, temp_dir, uses_io_uring};
 use futures_util::future::join_all;
 use rustix::io::Errno;
 use std::fs;
@@ -72,7 +72,7 @@ fn a_wrong_transfer_is_an_error_and_gives_its_buffer_back() {
 }
 
 #[test]
-fn memory_of_another_pool_is_moved_too() {
+fn a_buffer_from_another_pool_can_be_written() {
     let dir = temp_dir();
     let disk = open_at(dir.path(), &options());
     let file = create_file(&disk, &disk.root(), "x").expect("created");
@@ -88,7 +88,7 @@ fn memory_of_another_pool_is_moved_too() {
 fn durable_writes_into_written_extents_start_no_kernel_worker() {
     let dir = temp_dir();
     let disk = open_at(dir.path(), &options());
-    if !on_ring(&disk) {
+    if !uses_io_uring(&disk) {
         return without_ring();
     }
     let lock = disk.lock();
@@ -100,10 +100,10 @@ fn durable_writes_into_written_extents_start_no_kernel_worker() {
     let measure = move || {
         let disk = RealDisk::open_locked(lock, &options()).expect("a disk");
         let file = open_file(&disk, &disk.root(), "x").expect("opened");
-        if !file.is_direct() || !on_ring(&disk) {
+        if !file.is_direct() || !uses_io_uring(&disk) {
             return skipped("this tests io_uring with direct I/O, and the disk did not get both");
         }
-        assert_eq!(kernel_workers(), 0, "opening a known file needs none");
+        assert_eq!(kernel_workers(), 0, "opening a cached file needs no worker");
         for round in 0..64_u64 {
             let start = |part: u64| {
                 let position = Position((round * 4 + part) % 64 * BLOCK as u64);
@@ -116,7 +116,7 @@ fn durable_writes_into_written_extents_start_no_kernel_worker() {
         }
         assert_eq!(kernel_workers(), 0);
         run(&disk, transfer::sync(&disk, &file)).expect("synced");
-        assert!(kernel_workers() > 0, "a sync needs one, so they are seen");
+        assert!(kernel_workers() > 0, "a sync starts a worker, which shows that workers are detected");
     };
     let named = std::thread::Builder::new().name(std::thread::current().name().unwrap_or_default().to_owned());
     named.spawn(measure).expect("a thread").join().expect("no panic");
@@ -126,7 +126,7 @@ fn durable_writes_into_written_extents_start_no_kernel_worker() {
 fn dl_01_ur_06_unlinks_start_no_more_kernel_workers_than_their_ring_was_given() {
     let dir = temp_dir();
     let disk = open_at(dir.path(), &options());
-    if !on_ring(&disk) {
+    if !uses_io_uring(&disk) {
         return without_ring();
     }
     let mut most = Vec::new();

@@ -1,4 +1,4 @@
-//! What a barrier makes durable in files other than its own, and each thing that it does not.
+//! What a barrier makes durable in files other than its own, and what it does not cover.
 
 use crate::support::*;
 use std::collections::BTreeSet;
@@ -23,7 +23,7 @@ fn barrier(disk: &SimDisk, file: &File) -> Result<(), DiskError> {
 }
 
 /// The first byte of each of a file's first two blocks after a worst-case power failure.
-fn left(world: &SimWorld, path: &str) -> Vec<u8> {
+fn after_power_failure(world: &SimWorld, path: &str) -> Vec<u8> {
     let bytes = world.crash_image(1, Loss::DropAll).read_file(path).expect("its name is durable");
     bytes.chunks(BLOCK).take(2).map(|block| *sectors(block).first().expect("not empty")).collect()
 }
@@ -49,7 +49,7 @@ fn a_write_into_an_unwritten_extent_is_not_covered() {
     sync_directory(&disk, &disk.root());
     write(&disk, &fresh, b'n', 0, BLOCK, false);
     barrier(&disk, &file).expect("flushed");
-    assert_eq!(left(&world, "fresh"), [0, 0]);
+    assert_eq!(after_power_failure(&world, "fresh"), [0, 0]);
 }
 
 #[test]
@@ -57,13 +57,13 @@ fn a_buffered_overwrite_is_not_covered() {
     let (world, disk, file, _) = two_files(1);
     write(&disk, &open_g(&disk, Access::Buffered), b'n', 0, BLOCK, false);
     barrier(&disk, &file).expect("flushed");
-    assert_eq!(left(&world, "g"), *b"oo");
+    assert_eq!(after_power_failure(&world, "g"), *b"oo");
     world.set_direct(false);
     let cached = world.open();
     assert!(!cached.capabilities().barrier.allowed);
     write(&cached, &open_g(&cached, Access::Auto), b'n', 0, BLOCK, false);
     barrier(&cached, &open_f(&cached)).expect("flushed");
-    assert_eq!(left(&world, "g"), *b"oo");
+    assert_eq!(after_power_failure(&world, "g"), *b"oo");
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn a_file_with_a_pending_change_of_length_or_allocation_is_not_covered() {
     drive(&disk, transfer::allocate(&disk, &other, 4 * BLOCK as u64)).expect("free space");
     write(&disk, &other, b'n', 0, BLOCK, false);
     barrier(&disk, &file).expect("flushed");
-    assert_eq!(left(&world, "g")[0], b'o');
+    assert_eq!(after_power_failure(&world, "g")[0], b'o');
 }
 
 #[test]
@@ -84,12 +84,12 @@ fn a_write_that_had_not_completed_when_the_barrier_started_is_not_covered() {
         let flush = disk.start(Operation::Barrier { file: file.clone() });
         drive(&disk, late).result.expect("it is written");
         drive(&disk, flush).result.expect("flushed");
-        assert_eq!(left(&world, "g"), *b"1o", "seed {seed}");
+        assert_eq!(after_power_failure(&world, "g"), *b"1o", "seed {seed}");
     }
 }
 
 #[test]
-fn a_file_system_whose_syncs_cover_one_file_says_so_and_does_so() {
+fn without_barrier_support_only_the_synced_file_is_covered() {
     let (world, disk, ..) = two_files(1);
     assert!(disk.capabilities().barrier.allowed);
     world.set_barrier_works(false);
@@ -100,11 +100,11 @@ fn a_file_system_whose_syncs_cover_one_file_says_so_and_does_so() {
     write(&disk, &file, b'n', 0, BLOCK, false);
     write(&disk, &open_g(&disk, Access::Auto), b'n', 0, BLOCK, false);
     barrier(&disk, &file).expect("flushed");
-    assert_eq!([left(&world, "f"), left(&world, "g")], [b"no", b"oo"]);
+    assert_eq!([after_power_failure(&world, "f"), after_power_failure(&world, "g")], [b"no", b"oo"]);
 }
 
 #[test]
-fn a_failed_barrier_drops_what_its_fault_says_and_the_next_one_succeeds() {
+fn a_failed_barrier_drops_unsynced_data_and_the_next_one_succeeds() {
     let mut found = BTreeSet::new();
     for what in [FaultEffect::FailedSyncDropsDirty, FaultEffect::FailedSyncDropsDevice] {
         let (world, disk, file, other) = two_files(1);
@@ -115,18 +115,22 @@ fn a_failed_barrier_drops_what_its_fault_says_and_the_next_one_succeeds() {
         barrier(&disk, &file).expect("flushed");
         found.insert((read(&disk, &file, 0, 1)[0], read(&disk, &other, 0, 1)[0]));
     }
-    assert_eq!(found, BTreeSet::from([(b'o', b'n'), (b'o', b'o')]), "of its own file, and of the device");
+    assert_eq!(
+        found,
+        BTreeSet::from([(b'o', b'n'), (b'o', b'o')]),
+        "one fault affects only its file, the other all files"
+    );
 }
 
 #[test]
-fn a_lie_about_syncs_is_a_lie_about_barriers() {
+fn sabotaged_syncs_also_affect_barriers() {
     let contents_after_crash = |lie: Option<Lie>| {
         let (world, disk, file, other) = two_files(1);
         lie.into_iter().for_each(|lie| world.sabotage(lie));
         write(&disk, &file, b'n', 0, BLOCK, false);
         write(&disk, &other, b'n', 0, BLOCK, false);
         barrier(&disk, &file).expect("flushed");
-        (left(&world, "f")[0], left(&world, "g")[0])
+        (after_power_failure(&world, "f")[0], after_power_failure(&world, "g")[0])
     };
     assert_eq!(contents_after_crash(None), (b'n', b'n'));
     assert_eq!(contents_after_crash(Some(Lie::SkipSync)), (b'o', b'o'));

@@ -46,7 +46,7 @@ fn a_write_in_flight_at_a_kill_takes_effect_then_or_later_or_never() {
 }
 
 #[test]
-fn strays_can_be_waited_for_as_the_lock_does() {
+fn operations_of_a_killed_process_can_be_drained() {
     for seed in 0..50 {
         let world = world_with(seed, &[b'o'; BLOCK]);
         let disk = world.open();
@@ -194,7 +194,7 @@ fn bytes_past_a_lost_length_do_not_show_when_the_file_grows_again() {
 }
 
 #[test]
-fn the_time_since_boot_begins_again_and_the_wall_clock_goes_on() {
+fn a_power_failure_resets_the_boot_clock_but_not_the_wall_clock() {
     let world = world_with(1, b"");
     let disk = world.open();
     drive(&disk, transfer::sleep(&disk, Duration::from_secs(1_000))).expect("it sleeps");

@@ -5,7 +5,7 @@ use strandline_disk::sim::{Loss, SimWorld};
 use strandline_disk::{Access, BLOCK, Disk, OpenFile};
 
 /// Checks the bytes of `f` now and after each kind of power failure.
-fn found(world: &SimWorld, expected: &[u8]) {
+fn assert_survives_crashes(world: &SimWorld, expected: &[u8]) {
     assert_eq!(world.read_file("f").as_deref(), Some(expected));
     for (seed, loss) in LOSSES.into_iter().enumerate() {
         assert_eq!(world.crash_image(seed as u64, loss).read_file("f").as_deref(), Some(expected), "{loss:?}");
@@ -18,7 +18,7 @@ fn corruption_flips_the_given_bits() {
     world.rot("f", 5_000, 0x81);
     let mut expected = [0x0f; 2 * BLOCK];
     expected[5_000] = 0x8e;
-    found(&world, &expected);
+    assert_survives_crashes(&world, &expected);
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn stale_and_zeroed_ranges_survive_crashes() {
     let mut expected = [b'o'; 3 * BLOCK];
     expected[4_000..4_200].fill(b's');
     expected[8_000..9_000].fill(0);
-    found(&world, &expected);
+    assert_survives_crashes(&world, &expected);
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn files_can_be_cut_copied_and_removed() {
     let world = world_with(1, &[b'o'; 2 * BLOCK]);
     world.copy_file("f", "d/e/copy");
     world.truncate_file("f", 100);
-    found(&world, &[b'o'; 100]);
+    assert_survives_crashes(&world, &[b'o'; 100]);
     assert_eq!(world.durable_file("d/e/copy").expect("it exists"), [b'o'; 2 * BLOCK]);
     world.remove_file("f");
     world.power_failure(Loss::Random);

@@ -111,7 +111,7 @@ fn a_sync_of_one_file_makes_no_other_durable() {
 }
 
 #[test]
-fn a_durable_write_carries_its_own_blocks_and_length_and_nothing_else() {
+fn a_durable_write_persists_only_its_own_blocks_and_length() {
     let world = world_with(1, b"");
     let disk = world.open();
     let file = open_f(&disk);
@@ -123,7 +123,7 @@ fn a_durable_write_carries_its_own_blocks_and_length_and_nothing_else() {
 }
 
 #[test]
-fn a_durable_write_does_not_carry_a_length_that_came_while_it_was_in_flight() {
+fn a_durable_write_does_not_persist_a_concurrent_length_change() {
     for seed in 0..40 {
         let world = world_with(seed, b"");
         let disk = world.open();
@@ -157,6 +157,7 @@ fn a_preallocation_and_its_conversion_are_durable_only_after_a_sync() {
     assert_eq!(found, BTreeSet::from([0, b'n']));
 }
 
+/// A block is anchored once it was written and synced, so that a barrier covers later overwrites of it.
 #[test]
 fn a_block_is_anchored_by_a_sync_of_its_own_file_until_it_is_cut_off() {
     let world = world_with(1, b"");

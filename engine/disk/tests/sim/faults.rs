@@ -102,7 +102,7 @@ fn a_failed_sync_drops_what_was_dirty_and_the_next_one_succeeds() {
             assert!(drive(&disk, transfer::sync(&disk, &file)).is_err());
         }
         sync(&disk, &file);
-        assert_eq!(read(&disk, &file, 0, BLOCK), [b'n'; BLOCK], "the cache shows what the medium has not");
+        assert_eq!(read(&disk, &file, 0, BLOCK), [b'n'; BLOCK], "the page cache still shows the dropped data");
         let direct = open_f(&disk);
         assert_eq!(read(&disk, &direct, 0, 2 * BLOCK), [b'o'; 2 * BLOCK], "a direct read shows the medium");
         world.kill();
@@ -140,7 +140,7 @@ fn rewriting_a_page_that_a_failed_sync_dropped_writes_all_of_it() {
 }
 
 #[test]
-fn a_failed_flush_can_cost_every_file_of_the_device() {
+fn a_failed_flush_can_drop_unsynced_data_of_every_file() {
     let world = world_with(1, &[b'o'; BLOCK]);
     world.put_file("g", &[b'o'; BLOCK]);
     let disk = world.open();
@@ -154,7 +154,7 @@ fn a_failed_flush_can_cost_every_file_of_the_device() {
 }
 
 #[test]
-fn a_short_transfer_moves_a_strict_part_that_its_alignment_allows() {
+fn a_short_transfer_moves_an_aligned_part() {
     for (access, length, unit) in
         [(Access::Auto, 5 * BLOCK, BLOCK), (Access::Buffered, 5 * 512, 512), (Access::Buffered, 300, 1)]
     {

@@ -6,7 +6,7 @@ use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Times, drive};
 use strandline_disk::{Access, BLOCK, Disk, OpenFile, OperationKind, Position, Space, Success, transfer};
 
 #[test]
-fn a_full_disk_refuses_new_blocks_and_serves_old_ones() {
+fn a_full_disk_rejects_allocations_but_allows_overwrites() {
     let world = world_with(1, &[b'o'; 2 * BLOCK]);
     world.set_capacity(4 * BLOCK as u64);
     let disk = world.open();
@@ -38,7 +38,7 @@ fn free_space_is_reported_and_the_query_can_fail() {
 }
 
 #[test]
-fn a_write_takes_what_fits() {
+fn a_write_that_fills_the_disk_is_short() {
     let world = world_with(1, b"");
     world.set_capacity(2 * BLOCK as u64);
     let disk = world.open();

@@ -1,4 +1,4 @@
-//! Without crash and fault the simulated disk is a plain file system: it agrees with one byte vector per file.
+//! Without crashes or faults, the simulated disk is a plain file system: it agrees with one byte vector per file.
 
 use crate::support::*;
 use proptest::prelude::*;
@@ -146,7 +146,7 @@ proptest! {
         for (path, bytes) in &model {
             prop_assert_eq!(&world.read_file(path).expect("it exists"), bytes);
         }
-        // All synced, nothing may be lost, whatever a power failure chooses.
+        // Once everything is synced, no power failure may lose data.
         for path in model.keys() {
             let handle = open(&disk, &disk.root(), path, OpenFile::Existing, Access::Auto);
             sync(&disk, &handle);

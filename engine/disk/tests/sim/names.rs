@@ -76,7 +76,7 @@ fn a_rename_is_found_under_exactly_one_name() {
 }
 
 #[test]
-fn a_second_name_is_there_or_not_and_the_first_always_is() {
+fn a_crash_may_lose_a_hard_link_but_not_the_original_name() {
     let link = |disk: &SimDisk| {
         let directory = create_directory(disk, "d");
         sync_directory(disk, &disk.root());
@@ -165,7 +165,7 @@ fn an_unlinked_file_may_come_back_until_its_directory_is_synced() {
 }
 
 #[test]
-fn names_are_kept_and_lost_in_no_order() {
+fn unsynced_entries_survive_independently() {
     let make = |disk: &SimDisk| {
         for file in ["a", "b"] {
             open(disk, &disk.root(), file, OpenFile::New, Access::Auto);
@@ -175,7 +175,7 @@ fn names_are_kept_and_lost_in_no_order() {
 }
 
 #[test]
-fn what_was_moved_twice_is_never_found_twice() {
+fn a_directory_renamed_twice_survives_under_one_name() {
     let move_twice = |disk: &SimDisk| {
         rename(disk, (&disk.root(), "a"), (&disk.root(), "b"));
         rename(disk, (&disk.root(), "b"), (&disk.root(), "c"));
@@ -210,7 +210,7 @@ fn a_sync_of_a_directory_covers_only_what_had_completed_when_it_started() {
 }
 
 #[test]
-fn wrong_names_get_the_errno_of_linux() {
+fn invalid_operations_fail_with_the_same_errno_as_on_linux() {
     let world = SimWorld::new(1);
     world.put_file("d/f", b"");
     world.put_file("g", b"");
@@ -270,7 +270,7 @@ fn an_open_file_outlives_its_name() {
 }
 
 #[test]
-fn a_stat_tells_links_from_directories_and_when_one_of_those_changed() {
+fn stat_reports_the_entry_kind_and_a_directorys_ctime() {
     let world = SimWorld::new(1);
     world.put_file("d/f", &[1; 700]);
     world.put_symlink("link");

@@ -44,7 +44,7 @@ fn the_same_seed_gives_the_same_trace_and_another_seed_another_order() {
 }
 
 #[test]
-fn the_trace_tells_other_bytes_apart() {
+fn the_trace_hash_depends_on_the_written_bytes() {
     let hash = |byte| {
         let world = world_with(1, &[b'o'; BLOCK]);
         let disk = world.open();

@@ -11,7 +11,7 @@ fn name(number: usize) -> Name {
 }
 
 /// Creates files concurrently, and requests a sync of the root for each.
-fn make(world: &SimWorld, count: usize) -> Vec<Result<(), Errno>> {
+fn create_and_sync(world: &SimWorld, count: usize) -> Vec<Result<(), Errno>> {
     let disk = world.open();
     let syncer = DirectorySyncer::default();
     let work = Box::pin(async {
@@ -36,7 +36,7 @@ fn concurrent_callers_share_syncs_and_each_is_covered() {
     for seed in 0..50 {
         let world = SimWorld::new(seed);
         world.keep_trace(true);
-        assert!(make(&world, 40).iter().all(Result::is_ok), "seed {seed}");
+        assert!(create_and_sync(&world, 40).iter().all(Result::is_ok), "seed {seed}");
         let shared = syncs(&world);
         assert!(shared < 40, "seed {seed}: {shared} syncs for 40");
         world.power_failure(Loss::DropAll);
@@ -55,10 +55,10 @@ fn a_failed_sync_is_reported_to_all_its_waiters() {
             what: what.clone(),
             times: Times::Forever,
         });
-        assert_eq!(make(&world, 8), vec![Err(Errno::IO); 8], "seed {seed}");
+        assert_eq!(create_and_sync(&world, 8), vec![Err(Errno::IO); 8], "seed {seed}");
         let world = SimWorld::new(seed);
         world.inject(Fault { when: FaultTrigger::KthOf(OperationKind::SyncDirectory, 1), what, times: Times::Once });
-        let results = make(&world, 8);
+        let results = create_and_sync(&world, 8);
         assert!(results.contains(&Err(Errno::IO)), "seed {seed}: {results:?}");
     }
 }

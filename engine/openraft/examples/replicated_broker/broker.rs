@@ -17,7 +17,7 @@ pub type Contents = (Vec<String>, BTreeMap<String, u64>);
 
 pub struct Broker {
     pub id: u64,
-    /// Tells this process from earlier ones of the member.
+    /// Distinguishes this process from the member's earlier incarnations.
     pub process: u128,
     pub addresses: Addresses,
     pub metadata: watch::Receiver<Metadata>,
@@ -63,7 +63,7 @@ pub async fn run(id: u64, directory: PathBuf, addresses: Addresses) -> Result<()
 }
 
 impl Broker {
-    /// Creates the topics that Raft has, and starts a task for each partition.
+    /// Creates the topics listed in the Raft metadata, and starts a task for each partition.
     async fn open_topics(self: Arc<Self>) -> Result<()> {
         let (mut metadata, mut opened) = (self.metadata.clone(), BTreeSet::new());
         loop {
@@ -142,7 +142,7 @@ impl Broker {
         }
     }
 
-    /// A partition without a role would take writes that are never replicated.
+    /// Fails until the partition is a leader or a replica, since earlier writes would never be replicated.
     async fn log(&self, (topic, partition): &PartitionId) -> Result<Log> {
         Ok(Some(self.store.existing_log_async(topic, *partition).await?)
             .filter(|log| log.role().is_some())

@@ -25,7 +25,7 @@ impl Drop for Member {
     }
 }
 
-/// Repeats a request until a member takes it. A record whose response was lost is then stored twice.
+/// Repeats a request until a member accepts it. A record whose response was lost is then stored twice.
 async fn send<T: serde::de::DeserializeOwned>(members: &Addresses, request: &Request) -> T {
     loop {
         match call_any(members, request).await {

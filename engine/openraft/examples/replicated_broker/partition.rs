@@ -1,4 +1,4 @@
-//! Gives one partition the role that the metadata names, and proposes changes when a member falls silent or catches up.
+//! Makes a partition leader or replica as the metadata says, and proposes changes when a member fails or catches up.
 
 use crate::Result;
 use crate::broker::Broker;
@@ -12,7 +12,7 @@ use strandline_embed::Log;
 pub const TICK: Duration = Duration::from_millis(30);
 /// A member without a fetch for this long counts as failed.
 const SILENCE: Duration = Duration::from_millis(500);
-/// A replica joins the in-sync set once it is at most so many offsets behind.
+/// A replica joins the in-sync set once it is at most this many offsets behind.
 const JOIN_LAG: u64 = 100;
 
 pub async fn follow_assignments(broker: Arc<Broker>, log: Log) {
@@ -47,7 +47,7 @@ async fn step(
     if *process != broker.process {
         return Ok(Some(elect_self));
     }
-    // Writes wait for every replica that Raft has in the set, or may have by now.
+    // Writes wait for every replica that is in the in-sync set, or whose addition may already be committed.
     let lag = log.replica_lag().unwrap_or_default();
     joining.extend(
         lag.iter().filter(|(id, lag)| **lag <= JOIN_LAG && is_alive(id) && !in_sync.contains(id)).map(|(id, _)| id),

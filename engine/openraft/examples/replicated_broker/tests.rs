@@ -16,10 +16,10 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// Has a child's arguments.
+/// The environment variable that passes a member's arguments to its process.
 const MEMBER: &str = "STRANDLINE_TEST_MEMBER";
 const PARTITIONS: u32 = 3;
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_MAX: Duration = Duration::from_secs(90);
 /// The clusters mostly wait, so several run at once.
 const CLUSTERS: usize = 4;
 
@@ -42,7 +42,7 @@ async fn forward(listener: TcpListener, to: SocketAddr, link: (u64, u64), cuts: 
 /// The value at each acknowledged offset in the order of the requests, and the acknowledged offset of each group.
 type Acknowledged = (Vec<(u64, String)>, BTreeMap<String, u64>);
 
-/// Each commit is of a new group, so that no later one hides its loss.
+/// Each offset commit uses a new consumer group, so that a later commit cannot hide its loss.
 async fn produce(
     members: Addresses,
     partition: u32,
@@ -117,7 +117,7 @@ async fn run_seed(seed: u64) -> usize {
     };
     let mut processes = BTreeMap::from_iter((1..=3).map(|id| (id, start(id))));
     let creation = Request::CreateTopic { name: "t".to_owned(), partitions: PARTITIONS };
-    timeout(PATIENCE, send::<()>(&members, &creation)).await.unwrap_or_else(|_| panic!("seed {seed}: no topic"));
+    timeout(WAIT_MAX, send::<()>(&members, &creation)).await.unwrap_or_else(|_| panic!("seed {seed}: no topic"));
     let is_over = Arc::new(AtomicBool::new(false));
     let progress = watch::Sender::new(0);
     let producers = Vec::from_iter(
@@ -128,7 +128,7 @@ async fn run_seed(seed: u64) -> usize {
         let wanted = *progress.borrow() + 10 + random.below_u64(40);
         let mut progress = progress.subscribe();
         assert!(
-            timeout(PATIENCE, progress.wait_for(|count| *count >= wanted)).await.is_ok(),
+            timeout(WAIT_MAX, progress.wait_for(|count| *count >= wanted)).await.is_ok(),
             "seed {seed}: no progress"
         );
         let (id, outage) = (1 + random.below_u64(3), Duration::from_millis(random.below_u64(1_300)));
@@ -147,13 +147,13 @@ async fn run_seed(seed: u64) -> usize {
     is_over.store(true, SeqCst);
     let mut count = 0;
     for (partition, producer) in (0..).zip(producers) {
-        let ended = timeout(PATIENCE, producer)
+        let ended = timeout(WAIT_MAX, producer)
             .await
             .unwrap_or_else(|_| panic!("seed {seed}: partition {partition} takes no write"));
         let acknowledged = ended.expect("no panic");
         let started = std::time::Instant::now();
         while let Err(error) = check(&members, partition, &acknowledged).await {
-            assert!(started.elapsed() < PATIENCE, "seed {seed}, partition {partition}: {error}");
+            assert!(started.elapsed() < WAIT_MAX, "seed {seed}, partition {partition}: {error}");
             sleep(Duration::from_millis(50)).await;
         }
         count += acknowledged.0.len();

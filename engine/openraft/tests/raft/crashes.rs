@@ -263,7 +263,7 @@ fn acknowledged_state_survives_a_disk_that_fills_at_any_turn() {
 fn a_store_that_skips_flushes_is_detected() {
     let faults = FaultPlan { sabotage: Some(Sabotage::SkipFlush), ..FaultPlan::default() };
     let found = (0..2_000).step_by(7).find_map(|after| cut_power(after, Loss::DropAll, faults).err());
-    assert!(found.is_some(), "a power cut takes what was never flushed");
+    assert!(found.is_some(), "a power cut must lose unflushed data");
 }
 
 #[test]

@@ -48,7 +48,7 @@ fn a_panicking_call_fails_and_its_worker_continues() {
 fn dropping_a_pool_completes_its_queued_calls() {
     static DONE: AtomicUsize = AtomicUsize::new(0);
     let completions = Arc::new(CompletionQueue::new().expect("an eventfd"));
-    let workers = ThreadPool::start("goes", 2, &completions).expect("threads");
+    let workers = ThreadPool::start("dropped", 2, &completions).expect("threads");
     let slow = || {
         std::thread::sleep(Duration::from_millis(2));
         DONE.fetch_add(1, Ordering::Relaxed);

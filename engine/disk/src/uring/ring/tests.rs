@@ -29,7 +29,7 @@ fn lock_file(dir: &tempfile::TempDir) -> OwnedFd {
 
 fn push(ring: &mut Ring, entry: squeue::Entry) {
     // SAFETY: the entries of these tests point to no memory, or to statics.
-    unsafe { ring.push(&entry) }.expect("taken");
+    unsafe { ring.push(&entry) }.expect("the entry is queued");
 }
 
 /// Takes `count` completions, sorted by `user_data`, and checks that there are no more.
