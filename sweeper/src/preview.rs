@@ -13,7 +13,7 @@ use crate::runtime::stopping::Stopping;
 use strandline::policy::PolicyName;
 use strandline::{Store, Topic};
 
-/// What retention and compaction would remove, ignoring caps.
+/// What retention and compaction would remove, ignoring the per-pass limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Preview {
     /// The segments that would expire, oldest first within a log.

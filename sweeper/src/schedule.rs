@@ -282,7 +282,7 @@ impl Sweeper {
     }
 
     /// Exempts directories from the orphan circuit breaker. Pass some or all of a report's
-    /// [`braked`](crate::orphans::OrphanReport::braked). The removal cap still applies, and a directory that has
+    /// [`braked`](crate::orphans::OrphanReport::braked). The removal limit still applies, and a directory that has
     /// changed since the report is not confirmed.
     pub fn confirm_orphans<'a>(&self, seen: impl IntoIterator<Item = &'a Candidate>) {
         self.confirmed.add(seen);
@@ -300,7 +300,7 @@ impl Sweeper {
         Ok(restamped)
     }
 
-    /// The pin board that the workers respect.
+    /// The named pins that the workers respect.
     #[must_use]
     pub fn pins(&self) -> &PinBoard {
         &self.pins

@@ -1,4 +1,5 @@
-//! A drive's log of the rounds that may be unfinished, and what they block.
+//! A drive's intent log, which records the rounds of atomic writes that may be unfinished, and the logs that they
+//! block.
 
 use super::record::{self, Record, RoundId, StoredPart};
 use super::votes::Vote;
@@ -73,7 +74,7 @@ impl State {
         }
     }
 
-    /// The logs that must take no other append.
+    /// The logs that must reject all other appends.
     pub fn reserved(&self) -> impl Iterator<Item = &Log> {
         self.unfinished.values().flat_map(|round| &round.parts).map(|part| &part.log).chain(&self.abandoned)
     }
@@ -83,7 +84,7 @@ impl State {
     }
 }
 
-/// It lasts as long as the handles of its store's logs.
+/// One drive's intent log and unfinished rounds. It lives as long as the handles of its store's logs.
 #[derive(Default)]
 pub struct IntentLog {
     is_loaded: AtomicBool,
@@ -104,12 +105,12 @@ impl IntentLog {
         lock(&self.log).as_ref().is_some_and(Log::is_open)
     }
 
-    /// Takes the log of a topic that was just created.
+    /// Sets the underlying log, once its topic exists.
     pub fn set_log(&self, log: &Log) {
         *lock(&self.log) = Some(log.for_stored_records());
     }
 
-    /// Why some of the drive's logs reject appends, or a round has to be kept. Does not block.
+    /// Why some of the drive's logs reject appends, or why a round is still unfinished. Does not block.
     pub fn problem(&self) -> Option<String> {
         lock(&self.problem).clone()
     }
@@ -123,13 +124,13 @@ impl IntentLog {
         *lock(&self.problem) = problem;
     }
 
-    /// `None` until it is loaded.
+    /// Locks the state. Returns `None` before [`IntentLog::load`] has succeeded.
     pub(super) fn state(&self) -> Option<MutexGuard<'_, State>> {
         self.is_loaded.load(SeqCst).then(|| lock(&self.state))
     }
 
     /// Finds the unfinished rounds and blocks their logs, unless that was done. Call it before the store takes appends.
-    /// Returns whether there is anything to settle.
+    /// Returns whether there is anything to complete, abandon or trim.
     pub fn load(&self, store: &Store) -> Result<bool, Box<dyn Error + Send + Sync>> {
         if self.is_loaded.load(SeqCst) {
             return Ok(false);
@@ -206,7 +207,7 @@ pub(super) struct Storing {
 
 pub(super) struct NotStored {
     pub error: AppendError,
-    /// Whether they may be in the log even so.
+    /// Whether the records may be in the log despite the error.
     pub is_uncertain: bool,
 }
 
@@ -220,7 +221,7 @@ impl Storing {
     }
 }
 
-/// Opens the logs of a record, and keeps the parts that they lack.
+/// Opens the logs of a record, and keeps the parts that are not yet appended to them.
 pub(super) fn resolve(record: Record, store: &Store) -> Result<Unfinished, strandline::OperationError> {
     let mut round = Unfinished { is_committed: record.is_committed, peers: record.peers, parts: Vec::new() };
     let mut logs = BTreeMap::new();
@@ -242,7 +243,7 @@ fn read_records(
     let mut next = log.earliest();
     let mut partial: Option<Vec<u8>> = None;
     loop {
-        // The read at the end fails if recovery could not find that.
+        // Also read at the end of the log: that read fails if recovery could not find the end.
         let read = match log.read(next, 1 << 20).wait() {
             Err(error @ ReadError::Corrupt { to, .. }) if to > next => {
                 tracing::error!(%error, "the record of an atomic write is corrupt, so that write may be incomplete");

@@ -20,7 +20,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use strandline::{AppendError, Batch, Log, Offset, Store};
 
-/// A round takes writes until it has this much payload.
+/// Writes are added to a round until it has this much payload.
 const ROUND_BYTES: usize = 4 << 20;
 /// How often unfinished rounds are retried, and finished ones are trimmed.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -35,9 +35,9 @@ pub type WriteResult = Result<Vec<Range<u64>>, WriteError>;
 pub enum WriteError {
     /// Nothing was written, and nothing will be.
     Refused(AppendError),
-    /// The same, by the caller's check.
+    /// The caller's check failed, so nothing was written.
     Check(CheckError),
-    /// All of it or none takes effect later.
+    /// The outcome is unknown. Recovery later applies all of the write or none of it.
     InDoubt(AppendError),
 }
 
@@ -47,7 +47,8 @@ pub struct Write {
     /// From [`Log::prepare_reserved`].
     pub parts: Vec<(usize, Batch)>,
     pub expected_ends: Vec<(usize, Offset)>,
-    /// The keys that `check` reads, and those that the parts change. A round never has a read behind a change.
+    /// The keys that `check` reads, and those that the parts change. A write that reads a key which its round has
+    /// already changed waits for the next round.
     pub read_keys: Vec<(usize, Vec<u8>)>,
     pub changed_keys: Vec<(usize, Vec<u8>)>,
     /// Runs while the logs are reserved. It must not wait for an append or an operation of theirs.
@@ -71,14 +72,14 @@ pub trait Drives: Send + 'static {
     /// Whether a drive that is not listed will never return.
     fn is_retired(&self, number: usize) -> bool;
 
-    /// Follows the appends to a drive, before their callers get a response.
+    /// Called after parts were appended on a drive, before their callers get a response.
     fn note_applied(&self, number: usize);
 }
 
 #[derive(Default)]
 struct Inbox {
     writes: VecDeque<Write>,
-    /// Whether a drive may have something to settle.
+    /// Whether a drive may have rounds to complete, abandon or trim.
     is_unsettled: bool,
     is_waiting: bool,
     is_closed: bool,
@@ -92,11 +93,11 @@ struct Shared {
     running: Mutex<()>,
 }
 
-/// Starts its thread with the first work.
+/// Runs a node's atomic writes on one thread, which starts on first use.
 #[derive(Default)]
 pub struct Coordinator {
     shared: Arc<Shared>,
-    /// With the ID of the process, since a forked child has no such thread.
+    /// Stored with the process ID, since a forked child has no such thread.
     thread: Mutex<Option<(JoinHandle<()>, u32)>>,
 }
 
@@ -112,20 +113,21 @@ impl Coordinator {
         self.wake(drives, Some(write))
     }
 
-    /// Has the thread look at a drive that was just [loaded](IntentLog::load).
-    pub fn settle_soon(&self, drives: impl Drives) -> std::io::Result<()> {
+    /// Wakes the thread to recover the unfinished rounds of a drive that was just [loaded](IntentLog::load).
+    pub fn recover_soon(&self, drives: impl Drives) -> std::io::Result<()> {
         self.wake(drives, None)
     }
 
-    /// Settles what it can now, and leaves the rest to the thread.
+    /// Completes or abandons the interrupted rounds that can be decided now, and leaves the rest to the thread.
     pub fn recover(&self, drives: impl Drives) -> std::io::Result<()> {
         let running = lock(&self.shared.running);
         let is_settled = settle::settle(&drives);
         drop(running);
-        if is_settled { Ok(()) } else { self.settle_soon(drives) }
+        if is_settled { Ok(()) } else { self.recover_soon(drives) }
     }
 
-    /// Waits for the running round, and settles what it can. No other starts until the guard is dropped.
+    /// Waits for the running round, and recovers the interrupted ones that can be decided. No round starts until the
+    /// guard is dropped.
     pub fn pause(&self, drives: &impl Drives) -> MutexGuard<'_, ()> {
         let running = lock(&self.shared.running);
         settle::settle(drives);
@@ -198,7 +200,7 @@ impl Shared {
         settle::settle(drives);
     }
 
-    /// Waits for the writes of the next round, which are none if it is time to settle. `None` once closed.
+    /// Waits for the writes of the next round. The list is empty if only recovery is due. Returns `None` once closed.
     fn next_writes(&self, settle_at: Instant) -> Option<Vec<Write>> {
         let mut inbox = lock(&self.inbox);
         while inbox.writes.is_empty() && !inbox.is_closed && !(inbox.is_unsettled && Instant::now() >= settle_at) {

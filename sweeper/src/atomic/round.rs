@@ -10,11 +10,11 @@ use strandline::{AppendError, Log, Offset, Reservation};
 /// A log of the round.
 struct Target {
     log: Log,
-    /// The index of its drive, or why it takes no write.
+    /// The index of its drive, or why it rejects writes.
     drive: Result<usize, AppendError>,
     is_reserved: bool,
     history: [u64; 2],
-    /// After the writes that were admitted so far.
+    /// The log's end offset, including the writes admitted so far.
     end: Offset,
 }
 
@@ -29,7 +29,7 @@ struct Round<'a> {
     id: RoundId,
     drives: &'a [Participant],
     targets: Vec<Target>,
-    /// By [`Log::handle_id`].
+    /// Indexes into `targets`, by [`Log::handle_id`].
     indexes: HashMap<usize, usize>,
     changed_keys: HashSet<(usize, Vec<u8>)>,
     admitted: Vec<Admitted>,
@@ -90,7 +90,8 @@ impl Round<'_> {
         if let Some(error) = own.iter().find_map(|target| self.targets[*target].drive.clone().err()) {
             return (write.done)(Err(WriteError::Refused(error)));
         }
-        // A condition fails only on what is stored, and an empty write waits for all earlier ones.
+        // A condition may fail only against stored data, so postpone a write that depends on an earlier one of this
+        // round. An empty write waits for all earlier ones.
         let is_overtaken = |(log, expected): &(usize, Offset)| {
             let Target { log, end, .. } = &self.targets[own[*log]];
             end != expected && *end != log.latest()
@@ -169,7 +170,8 @@ impl Round<'_> {
             records.iter().for_each(|(drive, record)| self.keep_unfinished(*drive, record));
         }
         records.keys().for_each(|drive| all.note_applied(self.drives[*drive].number));
-        // A caller that gets an error must find its logs blocked. The others need not wait for the shards.
+        // A caller that gets an error must find its logs blocked. On success, callers need not wait for the shards to
+        // release the logs.
         if !is_complete {
             self.release();
         }
@@ -197,7 +199,7 @@ impl Round<'_> {
         self.drives[drive].intents.state().expect("its logs were reserved").unfinished.insert(self.id, round);
     }
 
-    /// Takes the round back. The writes that do not need a failed drive get another one.
+    /// Rolls the round back. Writes that need no failed drive are retried in a later round.
     fn abandon(&mut self, records: &BTreeMap<usize, Vec<u8>>, failures: &BTreeMap<usize, NotStored>) {
         let written =
             BTreeSet::from_iter(self.admitted.iter().flat_map(|admitted| &admitted.places).map(|(target, _)| *target));

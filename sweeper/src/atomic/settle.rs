@@ -49,7 +49,7 @@ pub(super) fn settle(drives: &impl Drives) -> bool {
     is_settled
 }
 
-/// Notes in `causes` why it stays unfinished on a drive.
+/// Completes or abandons one round. If it stays unfinished on a drive, the reason is added to `causes`.
 fn settle_round(id: RoundId, loaded: &mut Loaded<'_>, drives: &impl Drives, causes: &mut BTreeMap<usize, String>) {
     let mut members = BTreeSet::new();
     for (number, (drive, state)) in loaded.iter_mut() {

@@ -1,7 +1,8 @@
 //! Decides an interrupted round from the state of its drives. No I/O.
 //!
-//! It rests on three rules. No part is appended before every drive has its record. A drive keeps the record of a committed
-//! round until all drives have their parts. And it frees the logs of an abandoned round only after it has trimmed the record.
+//! The decision relies on three invariants. No part is appended before every drive has its record. A drive keeps the
+//! record of a committed round until all drives have their parts. And it frees the logs of an abandoned round only
+//! after it has trimmed the record.
 
 /// What one drive knows of a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -78,7 +78,7 @@ impl<'a> PassContext<'a> {
         self.limits.dry_run
     }
 
-    /// Re-reads a log and compacts the part that `reach` selects, if any. Also returns its dirty bytes.
+    /// Re-reads a log and compacts the prefix that `reach` selects, if any. Also returns its dirty bytes.
     pub(crate) fn compact(
         &self,
         kept: &KeptLog,
@@ -98,7 +98,7 @@ impl<'a> PassContext<'a> {
             crate::inputs::timestamps::apply(self.store, self.now().0.ms, [&mut dated])?;
         }
         let Some(mut reach) = reach(&dated) else { return Ok(None) };
-        // Merging goes by the real seal times.
+        // Merging uses the real seal times, not the record timestamps in `dated`.
         reach.segments = log.segments[..reach.segments.len()].to_vec();
         let compacting = compacting.up_to(reach.end());
         let (dirty_bytes, dry) = (reach.dirty_bytes, self.limits.dry_run);

@@ -62,13 +62,13 @@ pub struct CompactSweep {
 }
 
 impl CompactSweep {
-    /// Creates a sweep with an empty pin board. Pass the store's clock guard, [`SharedClock::of`].
+    /// Creates a sweep without named pins. Pass the store's clock guard, [`SharedClock::of`].
     pub fn new(clock: impl Into<SharedClock>) -> CompactSweep {
         let (pins, backoff, stopping) = (PinBoard::default(), SharedBackoff::default(), Stopping::default());
         CompactSweep { clock: clock.into(), pins, backoff, changes: 0, was_disk_full: false, stopping }
     }
 
-    /// Sets the pin board to respect.
+    /// Sets the named pins to respect.
     #[must_use]
     pub fn with_pins(self, pins: PinBoard) -> CompactSweep {
         CompactSweep { pins, ..self }

@@ -14,7 +14,7 @@ pub struct AuthorityError {
     pub reason: String,
 }
 
-/// Why an orphan pass was aborted. Sightings are unchanged.
+/// Why an orphan pass was aborted. It does not count as a sighting of any suspected orphan.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Aborted {
     /// A lookup failed.
@@ -75,8 +75,8 @@ impl LookupResponses {
     }
 }
 
-/// Candidates that the authority reported as unknown. Only [`explain`] creates this, so a directory cannot be removed
-/// without a lookup.
+/// Candidates that neither the manifest nor the registry, whichever is the source of truth, knows. Only [`explain`]
+/// creates this, so a directory cannot be removed without a lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unexplained {
     pub(super) candidates: Vec<Candidate>,

@@ -97,9 +97,9 @@ pub struct Candidates {
     pub reported: Vec<(DirectoryName, Reported)>,
     /// Directories with a valid segment name.
     pub directories: usize,
-    /// Those listed in the manifest, with [`Authority::Own`].
+    /// Directories listed in the manifest, with [`Authority::Own`].
     pub known: usize,
-    /// Those below the minimum age.
+    /// Directories below the minimum age.
     pub young: usize,
 }
 

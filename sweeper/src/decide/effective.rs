@@ -54,7 +54,7 @@ pub enum Resolution {
     None,
     /// The name is defined.
     Resolved,
-    /// The name is undefined. Only the backstop can expire the topic's data.
+    /// The name is undefined. Only the fallback age limit, `backstop_max_age_ms`, can expire the topic's data.
     Unresolved,
 }
 
@@ -65,7 +65,7 @@ pub enum Origin {
     Policy,
     /// The store-wide default.
     Global,
-    /// The backstop for topics with an undefined policy, off by default.
+    /// The fallback age limit for topics with an undefined policy, off by default.
     UnresolvedBackstop,
 }
 

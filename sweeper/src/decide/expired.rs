@@ -1,4 +1,4 @@
-//! Applies the age and size limits. `fate` decides which of the results can be deleted.
+//! Applies the age and size limits. `segment_decision` decides which of the results can be deleted.
 
 use super::clock::Now;
 use super::effective::{Effective, Origin, Setting};

@@ -3,7 +3,7 @@
 use super::authority::Aborted;
 use super::clock::Hold;
 
-/// The state of the authority's segment list.
+/// The state of the list of live segments, from the manifest or the application's registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LiveSet {
     /// Whether it was loaded completely and verified.
@@ -12,7 +12,7 @@ pub struct LiveSet {
     pub segments: u64,
 }
 
-/// Why an orphan pass was skipped. Sightings are unchanged.
+/// Why an orphan pass was skipped. It does not count as a sighting of any suspected orphan.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Skipped {
     /// The sweep is off.

@@ -34,7 +34,7 @@ impl Default for Schedule {
 pub struct Window {
     /// The earliest time, or `None` if no rule currently expires it.
     pub earliest_ms: Option<u64>,
-    /// The latest time, barring caps and failures, or `None` if there is no deadline.
+    /// The latest time, barring per-pass limits and failures, or `None` if there is no deadline.
     pub latest_ms: Option<u64>,
 }
 
@@ -125,7 +125,8 @@ impl fmt::Display for LogExplained {
 
 /// Maximum record lifetime, or `None` if expiry or rolling by age is off.
 ///
-/// Includes two sweep intervals, for the roll and the expiry. Pins, caps and an untrusted clock can extend it.
+/// Includes two sweep intervals, for the roll and the expiry. Pins, per-pass limits and an untrusted clock can extend
+/// it.
 #[must_use]
 pub fn record_lives_at_most_ms(effective: &Effective, schedule: &Schedule) -> Option<u64> {
     let (roll, age) = (roll_age_ms(effective)?, effective.max_age_ms.value?);

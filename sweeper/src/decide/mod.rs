@@ -1,7 +1,7 @@
 //! The sweeper's rules as pure functions: the caller passes in the time, and nothing does I/O.
 //!
-//! Retention resolves a policy with [`effective()`], decides each segment with [`fates`] and applies caps with
-//! [`plan()`]. [`explain_log`] describes the same decisions.
+//! Retention resolves a policy with [`effective()`], decides each segment with [`fates`] and applies the per-pass
+//! limits with [`plan()`]. [`explain_log`] describes the same decisions.
 //!
 //! The orphan sweep runs [`candidates()`], [`explain`], [`check_authority`] and [`review()`] in that order.
 //!

@@ -1,4 +1,4 @@
-//! Plans a retention pass, sharing its caps fairly between logs.
+//! Plans a retention pass, sharing its per-pass limits ([`Caps`]) fairly between logs.
 
 use super::clock::{Hold, Now};
 use super::expired::Reasons;
@@ -84,9 +84,9 @@ pub enum HeldBy {
         /// The pin's limit.
         bytes_max: u64,
     },
-    /// Deferred to the next pass by the per-log cap.
+    /// Deferred to the next pass by the per-log limit.
     LogCap(usize),
-    /// Deferred to the next pass by the per-pass cap.
+    /// Deferred to the next pass by the per-pass limit.
     PassCap(usize),
 }
 
@@ -116,15 +116,15 @@ pub struct Plan {
     pub stamps_ahead: Vec<(SegmentId, StampAhead)>,
     /// Why the clock is untrusted, if it is.
     pub clock_held: Option<Hold>,
-    /// A cap deferred work, so the next pass should run immediately.
+    /// The per-pass limits deferred work, so the next pass should run immediately.
     pub budget_spent: bool,
-    /// Logical bytes deferred by caps.
+    /// Logical bytes deferred by the per-pass limits.
     pub backlog_bytes: u128,
     /// The round-robin position for the next pass.
     pub turn: Turn,
 }
 
-/// One log's due segments, before caps.
+/// One log's due segments, before the per-pass limits.
 struct Queue<'a> {
     log: &'a KeptLog,
     due: Vec<(&'a Segment, Reasons)>,
@@ -169,7 +169,8 @@ pub(crate) fn plan_under(
     plan
 }
 
-/// Returns a log's due segments before caps. Adds its held segments, rolls and future seal times to `plan`.
+/// Returns a log's due segments before the per-pass limits. Adds its blocked and pinned segments, rolls and future seal
+/// times to `plan`.
 fn judge<'a>(rules: RetentionRules, log: &'a KeptLog, now: &Now, plan: &mut Plan) -> Vec<(&'a Segment, Reasons)> {
     let id = |segment: &Segment| SegmentId { log: log.id.clone(), seq: segment.seq };
     let mut due = Vec::new();

@@ -1,4 +1,5 @@
-//! Orphan sweep, step 3: applies the sighting threshold, the circuit breaker and the removal cap.
+//! Orphan sweep, step 3: applies the sighting threshold, the circuit breaker and the removal limit. A sighting is a
+//! pass that finds a directory orphaned.
 
 use super::attempts::Attempts;
 use super::authority::Unexplained;
@@ -88,7 +89,8 @@ impl Sightings {
     }
 }
 
-/// The time base of the guards. With the default, every review counts as a new interval.
+/// The time and interval by which sightings and removals are rate-limited. With the default, every review counts as a
+/// new interval.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Pace {
     pub(crate) boot_ms: u64,
@@ -203,7 +205,7 @@ pub enum WhyHeld {
     Braked(Brake),
     /// The sweep only reports.
     ReportOnly,
-    /// The removal cap was reached.
+    /// The removal limit was reached.
     PassCap(usize),
 }
 
@@ -280,7 +282,7 @@ pub(crate) fn review_paced(
     review
 }
 
-/// Checks the circuit breaker. `ready` is counted before the removal cap, which would otherwise hide a mass removal.
+/// Checks the circuit breaker. `ready` is counted before the removal limit, which would otherwise hide a mass removal.
 pub(super) fn brake(ready: usize, directories: usize) -> Option<Brake> {
     if ready > READY_MAX {
         return Some(Brake::Count { ready });

@@ -12,7 +12,7 @@ use strandline::policy::RetentionRules;
 /// The retention decision for a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It expires, subject to the pass's caps.
+    /// It expires, subject to the per-pass limits.
     Expire(Reasons),
     /// It is due, but an older segment is kept and a log cannot have holes.
     HeldBehind {
@@ -43,7 +43,7 @@ pub enum Stay {
     NotSealed(State),
     /// The cleanup policy is `compact`.
     CompactOnly,
-    /// The topic's policy is undefined and no backstop is set.
+    /// The topic's policy is undefined and no fallback age limit (`backstop_max_age_ms`) is set.
     Unresolved,
     /// The age and size limits are both off.
     RulesOff,
@@ -82,7 +82,7 @@ impl fmt::Display for Stay {
     }
 }
 
-/// The decision for each segment of a log, oldest first, before caps.
+/// The decision for each segment of a log, oldest first, before the per-pass limits.
 #[must_use]
 pub fn fates<'a>(log: &'a KeptLog, now: &Now) -> Vec<(&'a Segment, Fate)> {
     fates_under(RetentionRules::default(), log, now)

@@ -141,15 +141,15 @@ impl Survivors {
     fn has_expired(&self, batch: &BatchSpan) -> bool {
         let Terms { now, delete_retention_ms: Some(retention_ms) } = self.terms else { return false };
         let is_over = now.age_ms(batch.horizon_ms).is_some_and(|age_ms| age_ms > retention_ms);
-        batch.horizon_ms != 0 && is_over && !self.is_above_gap(batch)
+        batch.horizon_ms != 0 && is_over && !self.is_after_skipped(batch)
     }
 
     /// Whether this pass leaves no older record of any key in the batch.
     fn is_clean_below(&self, batch: &BatchSpan) -> bool {
-        batch.end <= self.end && !self.is_above_gap(batch)
+        batch.end <= self.end && !self.is_after_skipped(batch)
     }
 
-    fn is_above_gap(&self, batch: &BatchSpan) -> bool {
+    fn is_after_skipped(&self, batch: &BatchSpan) -> bool {
         self.skipped_from.is_some_and(|from| batch.end > from)
     }
 }

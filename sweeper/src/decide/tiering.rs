@@ -20,7 +20,8 @@ pub(crate) struct TieredSegment {
     pub is_cataloged: bool,
 }
 
-/// The seal age of a copied log's active segment grows by this step per sealed segment, within the bounds below.
+/// In a compacted log that is uploaded, the age at which the active segment is sealed grows by this step per sealed
+/// segment, within the bounds below.
 const COPY_AGE_STEP_MS: u64 = 1_000;
 const COPY_AGE_MIN_MS: u64 = 10_000;
 const COPY_AGE_MAX_MS: u64 = 600_000;
@@ -32,8 +33,8 @@ pub(crate) struct TieredLog {
     /// When the active segment received its first record.
     pub active_since_ms: Option<u64>,
     pub tiering: Tiering,
-    /// It is compacted, or its policy is undefined.
-    pub never_uploads: bool,
+    /// The topic is compacted or its policy is undefined, so rewritten segments are not uploaded while tiering is off.
+    pub skips_rewrites: bool,
     /// It is compacted, and uploaded without being evicted.
     pub is_copied: bool,
 }
@@ -49,7 +50,7 @@ impl TieredLog {
             self.segments
                 .iter()
                 .rposition(is_needed)
-                .filter(|_| !self.never_uploads)
+                .filter(|_| !self.skips_rewrites)
                 .map_or(0, |last| last.saturating_add(1))
         };
         let wanted = self.segments.iter().take(count).enumerate();
@@ -99,7 +100,7 @@ pub(crate) struct Leftover {
     pub modified_ms: u64,
 }
 
-/// Consecutive sightings of leftovers, by name.
+/// How many consecutive listings of the bucket have found each leftover, by name.
 #[derive(Debug, Default)]
 pub(crate) struct LeftoverSightings(BTreeMap<String, Sighting>);
 
@@ -130,7 +131,7 @@ impl LeftoverSightings {
             self.0.insert(name, Sighting { count, first_boot_ms, leftover });
         }
         let is_seen = |seen: &&Sighting| seen.count >= limits.sightings;
-        // Count before applying the hold time and the cap, which would hide a mass deletion.
+        // Count before applying the hold time and the removal limit, which would hide a mass deletion.
         match brake(self.0.values().filter(is_seen).count(), total).filter(|_| !limits.mass_confirmed) {
             _ if limits.mode != Mode::Delete => Ok(Vec::new()),
             Some(brake) => Err(brake),
@@ -162,7 +163,7 @@ mod tests {
         };
         let (segments, mut tiering) = ((0..).zip(locations).map(segment).collect(), Tiering::default());
         change(&mut tiering);
-        TieredLog { segments, active_since_ms: Some(5_000), tiering, never_uploads: false, is_copied: false }
+        TieredLog { segments, active_since_ms: Some(5_000), tiering, skips_rewrites: false, is_copied: false }
     }
 
     #[test]

@@ -7,7 +7,8 @@ use std::fmt;
 
 /// A log that creates more segments per day causes a warning.
 pub(crate) const SEGMENTS_A_DAY_MAX: u64 = 100;
-/// The minimum appends per segment, and the maximum ratio of retention to roll age that counts as short retention.
+/// A segment should get at least this many appends before it rolls, unless retention is at most this many times the
+/// roll age.
 const MARGIN_FACTOR: u64 = 10;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 

@@ -19,7 +19,7 @@ pub fn last_ms(root: &Path) -> Option<u64> {
     std::str::from_utf8(&bytes[..length]).ok()?.parse().ok()
 }
 
-/// Records that time.
+/// Records the time that [`last_ms`] returns.
 ///
 /// # Errors
 /// The file system has no extended attributes, or no space.
@@ -27,7 +27,7 @@ pub fn record(root: &Path, time_ms: u64) -> io::Result<()> {
     Ok(setxattr(root, ATTRIBUTE, time_ms.to_string().as_bytes(), XattrFlags::empty())?)
 }
 
-/// Shows that a backup is running, until the file is closed.
+/// Takes a shared lock that shows that a backup is running, until the returned file is closed.
 ///
 /// # Errors
 /// The store's directory cannot be read.

@@ -10,7 +10,7 @@ use strandline::id::SegmentId;
 use strandline::policy::RetentionRules;
 use strandline::{Inventory, LogId, LogInfo, OperationError, Policies, PolicyError, PolicyName, Stage, Store, Topic};
 
-/// The holder that reports name for the engine's pins.
+/// The holder name under which reports show the engine's pins.
 const ENGINE_PIN: &str = "Log::pin";
 
 /// Batches that exceed a tiny limit share segments of up to this size.
@@ -48,7 +48,7 @@ pub(crate) struct Snapshot {
     pub(crate) rules: TopicRules,
 }
 
-/// The topics under Kafka's rules.
+/// The topics under Kafka's retention rules.
 #[derive(Debug)]
 pub(crate) struct TopicRules(BTreeSet<Topic>);
 
@@ -115,7 +115,7 @@ impl Snapshot {
 pub(crate) struct Source<'a> {
     pub(crate) store: &'a Store,
     pub(crate) pins: &'a PinBoard,
-    /// Limits the pins on the board. The engine's pins have the store's limit.
+    /// The byte limit of the named pins in `pins`. The engine's pins have the store's limit.
     pub(crate) pin_bytes_max: u64,
     pub(crate) backstop_max_age_ms: Option<u64>,
     /// The time of a pass that deletes, or 0 for a report.

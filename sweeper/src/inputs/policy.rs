@@ -46,7 +46,7 @@ pub fn in_force(
     effective.with_default_roll(defaults)
 }
 
-/// The roll age in the Kafka broker's field `segment.ms`, unless the native field was set to something else since.
+/// The roll age in the Kafka broker's field `segment.ms`, unless `segment_max_age_ms` was changed since.
 #[must_use]
 pub fn short_roll(own: Option<&Policy>, global: &Policy) -> Option<Setting> {
     const FIELD: &str = "segment.ms";

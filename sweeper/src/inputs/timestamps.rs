@@ -1,5 +1,5 @@
-//! Dates segments by their newest record, for logs under Kafka's rules. A record counts from its timestamp, or from its
-//! store time if it has none.
+//! Dates segments by their newest record, for logs under Kafka's retention rules. A record ages from its timestamp or,
+//! if it has none, from its store time (when it was appended).
 
 use crate::decide::{KeptLog, Segment, State};
 use futures_util::{StreamExt, stream};
@@ -89,8 +89,8 @@ fn run<T>(jobs: Vec<impl Future<Output = T>>, mut take: impl FnMut(T)) {
     block_until(results.count(), Some(Instant::now() + READ_WAIT));
 }
 
-/// Dates the segments from their indexes. If a record without a timestamp could change a segment's outcome, assumes
-/// that its last record has none, and returns the segment for a search.
+/// Dates the segments from their indexes. If a record without a timestamp could change whether a segment is due, this
+/// assumes that its last record has none, and returns the segment so that its records are searched.
 fn date(log: &mut KeptLog, known: &Known, times_ms: &Range<u64>) -> Vec<AmbiguousDate> {
     let effective = log.effective;
     let limits_ms = [

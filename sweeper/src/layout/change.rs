@@ -1,4 +1,4 @@
-//! One change to the layout, as it is stored.
+//! One change to the drive layout, as it is stored.
 
 use super::{DriveRecord, TopicRecord, is_default};
 use crate::topic_text;
@@ -16,7 +16,7 @@ pub struct Change {
     pub version: u64,
     pub reserved_term: u64,
     pub drives: Vec<DriveRecord>,
-    /// `None` deletes one.
+    /// `None` deletes the topic.
     pub topics: BTreeMap<Name, Option<TopicRecord>>,
     #[serde(with = "super::policies")]
     pub policies: Vec<PolicyEdit>,

@@ -1,7 +1,8 @@
-//! The layout of a node with several drives, and the rules for changing it. No I/O.
+//! The drive layout, which assigns a node's partitions to its drives, and the rules for changing it. No I/O.
 //!
 //! It records the drives, the drive of each partition, and the policies. Every drive holds a numbered copy. The rules
-//! return [changes](Change), which the node stores on its drives and then [concludes](Layout::conclude).
+//! return [changes](Change), which the node stores on its drives and then [applies if a majority has
+//! them](Layout::conclude).
 
 mod change;
 mod placement;
@@ -23,12 +24,13 @@ use strandline::{LogId, Policies, RangeNumber, Topic};
 /// The most deleted partitions that are remembered.
 const TOMBSTONES_MAX: usize = 1 << 16;
 
-/// A term and a version. The copy with the highest is the latest.
+/// The `(term, version)` of a copy of the layout. The copy with the highest is the latest.
 pub type Number = (u64, u64);
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Layout {
-    /// Rises with each start that reaches a majority. A copy of term 0 is from a join that was not completed.
+    /// An epoch, as in Raft. It rises with each start of the node that reaches a majority of drives. A copy of term 0
+    /// is from a join that was not completed.
     pub term: u64,
     pub version: u64,
     /// The highest term that a start has reserved, so that no two use the same.
@@ -39,7 +41,7 @@ pub struct Layout {
     pub transition: Option<usize>,
     pub topics: BTreeMap<Topic, TopicRecord>,
     pub policies: Arc<Policies>,
-    /// Identify the logs of deleted and discarded partitions, oldest first.
+    /// Hashes that identify the logs of deleted and discarded partitions, oldest first.
     tombstones: VecDeque<u64>,
     sorted_tombstones: BTreeSet<u64>,
     /// The number of partitions on each drive.
@@ -52,15 +54,16 @@ pub struct DriveRecord {
     pub store: u128,
     /// Where it was last seen.
     pub path: PathBuf,
-    /// Below the node's URL in the bucket.
+    /// Its key prefix in the bucket, relative to the node's URL.
     pub prefix: String,
     pub is_cordoned: bool,
     pub is_retired: bool,
     pub pending: Pending,
-    /// The latest copy that it is known to have stored. A directory with an earlier one was rolled back.
+    /// The latest layout version that the drive is known to have stored. A directory with an earlier one was rolled
+    /// back.
     #[serde(default, skip_serializing_if = "is_default")]
     pub seen: Number,
-    /// Its term as the owner of its prefix.
+    /// The owner epoch of its bucket prefix, which each takeover raises.
     #[serde(default, skip_serializing_if = "is_default")]
     pub bucket_term: u16,
 }
@@ -95,9 +98,10 @@ impl Pending {
 #[serde(deny_unknown_fields)]
 pub struct TopicRecord {
     pub id: u128,
-    /// The drive of each.
+    /// The drive number of each partition.
     pub partitions: BTreeMap<u32, usize>,
-    /// Tell each from an earlier log of its name, which a restore may bring back.
+    /// Each partition's incarnation, which distinguishes it from an earlier log of the same name that a restore may
+    /// bring back.
     pub incarnations: BTreeMap<u32, u64>,
 }
 
@@ -153,7 +157,7 @@ impl Layout {
         self.counts.get(drive).copied().unwrap_or(0)
     }
 
-    /// Whether a partition waits for its drive to create it. Until then it takes no records.
+    /// Whether a partition waits for its drive to create it. Until then it rejects appends.
     pub fn is_pending(&self, log: &LogId) -> bool {
         self.drive_of(log).is_some_and(|drive| self.drives[drive].pending.new.contains(&Partition(log.clone())))
     }
@@ -183,7 +187,7 @@ impl Layout {
         }
     }
 
-    /// A change that changes nothing yet.
+    /// An empty change, for the caller to fill in.
     pub fn propose(&self) -> Change {
         Change {
             term: self.term,
@@ -195,7 +199,7 @@ impl Layout {
         }
     }
 
-    /// The changes that build this layout from nothing. The first has only what format 4 knows.
+    /// The changes that build this layout from nothing. The first has only the fields that exist in format 4.
     pub fn checkpoint(&self) -> [Change; 2] {
         let plain = |drive: &DriveRecord| DriveRecord { seen: Number::default(), bucket_term: 0, ..drive.clone() };
         let base = Change {
@@ -208,7 +212,8 @@ impl Layout {
         [base, Change { tombstones: self.tombstones.iter().copied().collect(), ..self.propose() }]
     }
 
-    /// Whether a release of format 4 would be right to ignore a change.
+    /// Whether a change leaves everything that format 4 stores as it is, so that a release of that format can ignore
+    /// it.
     pub fn is_same_in_format_4(&self, change: &Change) -> bool {
         let is_same = |(old, new): (&DriveRecord, &DriveRecord)| {
             *old == DriveRecord { seen: old.seen, bucket_term: old.bucket_term, ..new.clone() }

@@ -1,4 +1,5 @@
-//! Chooses the drive for a partition: each topic, and all together, are spread in proportion to free space.
+//! Chooses the drive for a partition: the partitions of each topic, and of the whole node, are spread in proportion to
+//! free space.
 
 use super::{Change, Layout};
 use std::cmp::Reverse;
@@ -9,7 +10,7 @@ use strandline::Topic;
 pub struct Candidate {
     pub drive: usize,
     pub free_bytes: u64,
-    /// The part of that which partitions can take.
+    /// The free space that partitions may use.
     pub usable_bytes: u64,
 }
 
@@ -22,7 +23,8 @@ pub struct Placement<'a> {
 }
 
 impl<'a> Placement<'a> {
-    /// For the drives as `change` has them. One with pending deletions is left out, since it might delete what it gets.
+    /// Uses the drive states in `change`. A drive with pending deletions is left out, since it might delete a new
+    /// partition.
     pub fn new(layout: &'a Layout, change: &Change, mut candidates: Vec<Candidate>) -> Placement<'a> {
         candidates.retain(|candidate| {
             let record = &change.drives[candidate.drive];
@@ -32,7 +34,7 @@ impl<'a> Placement<'a> {
         Placement { layout, candidates, totals, by_topic: BTreeMap::new() }
     }
 
-    /// The drive for one more partition, which brings `bytes` along.
+    /// Chooses the drive for one more partition, which already holds `bytes` of data.
     pub fn next(&mut self, topic: &Topic, bytes: u64) -> Option<usize> {
         let Placement { layout, candidates, totals, by_topic } = self;
         let counts = by_topic.entry(topic.clone()).or_insert_with(|| {
@@ -40,7 +42,7 @@ impl<'a> Placement<'a> {
             candidates.iter().map(|own| placed().filter(|drive| **drive == own.drive).count() as u128).collect()
         });
         let most = candidates.iter().map(|candidate| candidate.free_bytes).max()?;
-        // Drives with about the same free space get the same.
+        // Drives with about the same free space get the same weight.
         let weight =
             |own: &Candidate| u128::from(if own.free_bytes > most / 5 * 4 { most } else { own.free_bytes }) + 1;
         let weights: u128 = candidates.iter().map(weight).sum();
@@ -64,7 +66,7 @@ mod tests {
     use super::*;
     use crate::layout::DriveRecord;
 
-    /// Each drive has so many free MiB and so many partitions.
+    /// Each entry of `drives` is a drive's free MiB and its partition count.
     fn spread(drives: [(u64, usize); 3], topics: usize, partitions: usize) -> [usize; 3] {
         let counts = drives.map(|(_, count)| count).to_vec();
         let layout = Layout { drives: vec![DriveRecord::default(); 3], counts, ..Layout::default() };

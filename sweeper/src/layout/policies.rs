@@ -1,4 +1,5 @@
-//! The policies that all drives share: everything but markers and the policies of internal topics.
+//! The policies that all drives share: everything but the markers of topic creations and deletions, and the policies of
+//! internal topics.
 
 use crate::internal::{has_internal_name, is_marker};
 use serde::de::Error;
@@ -9,7 +10,7 @@ use strandline::format::manifest::PolicyEdit;
 use strandline::policy::{FORMAT_4_LEVEL, Levels};
 use strandline::{Policies, PolicyName, Topic};
 
-/// Those that every one of several drives has.
+/// The format levels that every drive of a multi-drive node has at least.
 pub const LEVELS: Levels = Levels { fields: FORMAT_4_LEVEL, ..Levels::CURRENT };
 
 /// What an edit changes.
@@ -29,7 +30,7 @@ impl Key {
         }
     }
 
-    /// The edit that makes `old` agree with `new` in this.
+    /// The edit that makes `old` agree with `new` for this key.
     fn edit(self, old: &Policies, new: &Policies) -> Option<PolicyEdit> {
         Some(match self {
             Key::Definition(name) => match new.definitions.get(&name) {
@@ -72,7 +73,7 @@ pub fn difference(old: &Policies, new: &Policies) -> Vec<PolicyEdit> {
     difference_in(keys, old, new)
 }
 
-/// The same, if they differ at most in `keys`.
+/// Like [`difference`], for policies that differ at most in `keys`.
 pub fn difference_in(keys: BTreeSet<Key>, old: &Policies, new: &Policies) -> Vec<PolicyEdit> {
     let mut edits = Vec::from_iter(keys.into_iter().filter_map(|key| key.edit(old, new)).filter(is_shared));
     edits.sort_by_key(|edit| matches!(edit, PolicyEdit::Deleted { .. }));

@@ -1,4 +1,5 @@
-//! Which copy counts: committing, confirming and forcing a layout, and changing its drives.
+//! The majority rules of the drive layout: choosing the latest copy, committing, confirming and forcing a layout, and
+//! adding or retiring drives.
 
 use super::{Change, DriveRecord, Layout, Number};
 use std::collections::BTreeSet;
@@ -8,14 +9,14 @@ use strandline::{Bound, Policy, PolicyName};
 
 /// A forced layout skips more terms than the absent drives can have used.
 const FORCED_TERMS: u64 = 1 << 32;
-/// The compaction lag of a forced layout's hold.
+/// The minimum compaction lag with which a forced layout suspends compaction.
 const CENTURY_MS: u64 = 100 * 365 * 86_400_000;
 
-/// A store's ID, and the copy in its directory.
+/// A store's ID, and the copy of the layout in its directory.
 pub type StoredCopy<'a> = (u128, &'a Layout);
 
-/// The latest of a node's copies. A drive that does not know of its retirement may have gone on alone, so its copy comes last.
-/// One that was rolled back does not count.
+/// The latest of a node's copies. A drive that does not know of its retirement may have kept committing alone, so its
+/// copy ranks last. The copy of a drive that was rolled back is ignored.
 pub fn latest<'a>(copies: &[StoredCopy<'a>]) -> Option<&'a Layout> {
     let is_rolled_back = |(store, own): &StoredCopy<'_>| {
         copies
@@ -49,7 +50,7 @@ impl Layout {
         self.drives.get(drive).is_some_and(|record| copy < record.seen)
     }
 
-    /// Readies a change to be stored as the next version.
+    /// Numbers a change as the next version.
     pub fn number_next(&self, change: &mut Change) {
         change.version = self.version + 1;
         change.drives.iter_mut().zip(&self.drives).for_each(|(new, old)| new.seen = old.seen);
@@ -72,8 +73,8 @@ impl Layout {
         is_committed
     }
 
-    /// The changes that start a term, so that no copy of a failed commit can win later. `None` unless the `read` drives
-    /// are a majority. This must be the [`latest`] of their `copies`.
+    /// The changes that start a term, so that no copy of a failed commit can win later. Returns `None` unless the
+    /// `read` drives are a majority. `self` must be the [`latest`] of their `copies`.
     pub fn confirm(&self, read: &[usize], copies: &[StoredCopy<'_>]) -> Option<Vec<Change>> {
         let reserved = copies.iter().map(|(_, copy)| copy.reserved_term).fold(self.reserved_term, u64::max);
         let term = reserved.max(self.term) + 1;
@@ -82,13 +83,13 @@ impl Layout {
         self.is_majority(read).then(|| vec![reservation, start])
     }
 
-    /// The changes that add or retire a drive. `last` is the one that does.
+    /// The changes that add or retire a drive. The first starts the transition, and `last` makes the change.
     pub fn change_members(&self, drive: usize, last: Change) -> [Change; 2] {
         assert_eq!(self.transition, None, "one drive joins or retires at a time");
         [Change { transition: Some(drive), ..self.propose() }, last]
     }
 
-    /// The next change that takes back a failed commit or an interrupted [`Layout::change_members`], if one is left. A
+    /// The next change that rolls back a failed commit or an interrupted [`Layout::change_members`], if one is left. A
     /// transition ends only once both of its majorities have superseded the failed commit.
     pub fn repair(&self) -> Option<Change> {
         match self.drives.iter().any(|drive| drive.seen == self.number()) {
@@ -97,8 +98,8 @@ impl Layout {
         }
     }
 
-    /// Lets a change do without a majority. Unless this layout `is_confirmed`, it may be outdated, so its deletions are
-    /// dropped and retention and compaction are held.
+    /// Lets a change commit without a majority. Unless this layout `is_confirmed`, it may be outdated, so its deletions
+    /// are dropped and retention and compaction are suspended.
     pub fn force(&self, mut change: Change, is_confirmed: bool) -> Change {
         if !is_confirmed {
             change.drives.iter_mut().for_each(|drive| drive.pending.clear_deletions());

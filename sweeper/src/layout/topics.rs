@@ -5,16 +5,16 @@ use siphasher::sip::SipHasher24;
 use strandline::format::manifest::PolicyEdit;
 use strandline::{LogId, Policies, Topic};
 
-/// What a log on a drive is to the node.
+/// How a log that was found on a drive relates to the drive layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// The partition of its name.
+    /// It is the partition that the layout lists under its name.
     Current,
-    /// It becomes that once it is adopted.
+    /// The layout does not list it yet. It becomes current once it is adopted.
     Unknown,
     /// Its partition was deleted or discarded.
     Deleted,
-    /// Another log is the partition of its name.
+    /// The layout lists a different log under its name.
     Duplicate,
 }
 
@@ -34,20 +34,21 @@ impl Layout {
         }
     }
 
-    /// `id` is that of the topic, if it is new.
+    /// The topic's record in `change`, for editing. A new topic gets `id`.
     fn record<'a>(&self, change: &'a mut Change, topic: &Topic, id: u128) -> &'a mut TopicRecord {
         let record = change.topics.entry(Name(topic.clone())).or_insert_with(|| self.topics.get(topic).cloned());
         record.get_or_insert(TopicRecord { id, ..TopicRecord::default() })
     }
 
-    /// Has a drive create a partition without records, which discards any that it had. `id` is that of a new topic.
+    /// Assigns a partition to `drive`, which creates it empty. Any earlier records are discarded. A new topic gets
+    /// `id`.
     pub fn place_empty(&self, change: &mut Change, log: LogId, drive: usize, id: u128) {
         change.tombstones.extend(self.incarnation_of(&log).map(|old| tombstone(&log, old)));
         self.record(change, &log.topic, id).partitions.insert(log.range.get(), drive);
         change.drives[drive].pending.new.insert(Partition(log));
     }
 
-    /// Makes the copy of a partition on `target` the one that counts, and has its drive so far delete the original.
+    /// Makes the copy of a partition on `target` the current one, and has the previous drive delete the original.
     pub fn move_partition(&self, change: &mut Change, log: &LogId, target: usize) {
         let record = self.record(change, &log.topic, 0);
         let source = record.partitions.insert(log.range.get(), target).expect("it is a partition");
@@ -75,8 +76,8 @@ impl Layout {
         change
     }
 
-    /// Records a drive's log if it is [unknown](Role::Unknown). A new topic gets this `id`, and brings its policy along
-    /// from the drive's `stored` ones.
+    /// Records a drive's log if it is [unknown](Role::Unknown). A new topic gets this `id`, and its policy is copied
+    /// from the drive's `stored` policies.
     pub fn adopt(&self, change: &mut Change, drive: usize, log: &LogId, incarnation: u64, id: u128, stored: &Policies) {
         if self.role(drive, log, incarnation) != Role::Unknown {
             return;

@@ -37,7 +37,7 @@ impl TopicId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TopicState {
-    /// Nothing.
+    /// No change is in progress.
     Ready,
     /// It is getting more partitions, which are not listed yet.
     Growing,
@@ -48,7 +48,7 @@ pub enum TopicState {
 pub struct TopicSettings {
     /// Its own and the global values, as they are stored.
     pub policy: TopicPolicy,
-    /// What the passes enforce, apart from the backstop for an undefined policy.
+    /// What the passes enforce, apart from the fallback age limit for an undefined policy.
     pub effective: Effective,
     defaults: Defaults,
 }
@@ -104,7 +104,7 @@ pub struct TopicEntry {
 /// An immutable snapshot of all topics. An entry that has not changed is shared with the previous snapshot.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
-    /// Its source's counts of changes, before it was built.
+    /// The change counters of its drive or view, read before it was built.
     pub(super) version: Option<[u64; 2]>,
     pub(super) defaults: Defaults,
     topics: RedBlackTreeMapSync<Topic, Arc<TopicEntry>>,

@@ -18,7 +18,7 @@ pub(super) struct View<R> {
     /// The log's history when the rows were read. `None` before they are loaded.
     stamp: Option<Stamp>,
     start: Offset,
-    /// The highest readable end that it has seen.
+    /// The highest readable end that has been seen.
     end: Offset,
 }
 
@@ -111,7 +111,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
         }
     }
 
-    /// False if compaction has left a gap, which may have held a tombstone.
+    /// Applies the records. Returns false if compaction has left a gap in the offsets, which may have held a tombstone.
     fn apply(&self, read: &ReadBatches, stamp: Stamp) -> bool {
         let mut view = lock(&self.view);
         view.stamp = Some(stamp);

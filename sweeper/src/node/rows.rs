@@ -4,7 +4,7 @@ use super::error::{NodeError, Result};
 use std::collections::BTreeMap;
 use strandline::{AppendError, Batch, Cleanup, Log, Policy, Record};
 
-/// Fits the smallest segment.
+/// A batch of this size fits the smallest segment.
 const BATCH_BYTES: usize = 16 << 10;
 
 /// A key with its new value, or with `None` to delete it.

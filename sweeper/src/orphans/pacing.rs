@@ -1,4 +1,4 @@
-//! Tracks orphan removals in a sliding window, so that extra passes cannot exceed the cap.
+//! Tracks orphan removals in a sliding window, so that extra passes cannot exceed the removal limit.
 
 use crate::decide::{Pace, Reading};
 use std::time::Duration;
@@ -17,7 +17,7 @@ impl RemovalWindow {
         self.interval_ms = interval.as_millis().try_into().unwrap_or(u64::MAX);
     }
 
-    /// Fills the window from the trash on first use, so that a restart does not reset the cap.
+    /// Fills the window from the trash on first use, so that a restart does not reset the removal limit.
     pub(crate) fn restore(&mut self, store: &Store, at: Reading) -> Result<(), OrphanError> {
         if !self.restored && self.interval_ms > 0 {
             let ages = store.held_orphans()?.into_iter().map(|orphan| at.wall_ms.saturating_sub(orphan.since_ms));

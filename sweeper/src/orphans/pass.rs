@@ -44,7 +44,7 @@ impl Default for OrphanLimits {
     }
 }
 
-/// Why an orphan pass was skipped. Sightings are unchanged.
+/// Why an orphan pass was skipped. It does not count as a sighting of any suspected orphan.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OrphanSkip {
     /// A precondition failed.
@@ -110,7 +110,7 @@ impl Pass for OrphanSweep {
     }
 }
 
-/// Runs orphan passes over one store and keeps their sightings in memory.
+/// Runs orphan passes over one store and counts in memory how many have found each directory orphaned (its sightings).
 ///
 /// In any interval, a directory gains at most one sighting and at most `removals_per_pass` directories are quarantined.
 /// The worker sets the interval. If you run passes yourself, call [`Pass::set_interval`]; otherwise each pass counts as

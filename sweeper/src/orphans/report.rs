@@ -43,7 +43,7 @@ pub struct OrphanReport {
     pub left_out: usize,
     /// Why the circuit breaker tripped, if it did.
     pub brake: Option<Brake>,
-    /// The removal cap deferred directories to a later interval.
+    /// The removal limit deferred directories to a later interval.
     pub budget_spent: bool,
     /// The results of deleting orphans whose hold time had passed.
     pub let_go: PurgeReport,

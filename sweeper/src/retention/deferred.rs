@@ -1,5 +1,6 @@
-//! Work that the caps deferred to later passes. Those passes read only the next logs in line, because listing thousands
-//! of logs for every few expiries would limit the rate of retention. They still decide from current state.
+//! Work that the per-pass limits deferred to later passes. Those passes read only the next logs in line, because
+//! listing thousands of logs for every few expiries would limit the rate of retention. They still decide from current
+//! state.
 
 use super::report::Report;
 use crate::decide::{Held, HeldBy, StampAhead};
@@ -33,7 +34,8 @@ impl Deferred {
         logs
     }
 
-    /// Merges the remaining findings into a report of the logs that were taken. Those logs go to the back of the queue.
+    /// Merges the remaining findings into the report on the logs from `take_logs`. Those logs go to the back of the
+    /// queue.
     pub fn add_to(self, report: &mut Report) {
         for held in self.held.iter().filter(|held| is_capped(held)) {
             report.budget_spent = true;

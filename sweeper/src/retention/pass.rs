@@ -27,10 +27,10 @@ const SEAL_RETRY_WAIT: Duration = Duration::from_secs(5);
 /// The logs whose segments expire concurrently, and so share manifest commits.
 const LOGS_AT_ONCE: usize = 256;
 
-/// While caps defer work, all logs are listed at least this often.
+/// While the per-pass limits defer work, all logs are listed at least this often.
 const LISTING_INTERVAL: Duration = Duration::from_secs(1);
 /// Appends trigger the next listing only after this multiple of the last one's duration.
-const LISTING_PAUSES: u32 = 8;
+const LISTING_PAUSE_FACTOR: u32 = 8;
 
 /// Settings of a retention pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,7 +108,7 @@ struct Listing {
 
 impl Listing {
     fn pause(self) -> Duration {
-        (self.took * LISTING_PAUSES).min(LISTING_INTERVAL).saturating_sub(self.finished.elapsed())
+        (self.took * LISTING_PAUSE_FACTOR).min(LISTING_INTERVAL).saturating_sub(self.finished.elapsed())
     }
 
     /// Back-pressure counts only listed segments, so a seal outdates the listing as soon as its pause ends.
@@ -119,7 +119,7 @@ impl Listing {
 }
 
 impl Sweep {
-    /// Creates a sweep with an empty pin board. Pass the store's clock guard, [`SharedClock::of`].
+    /// Creates a sweep without named pins. Pass the store's clock guard, [`SharedClock::of`].
     pub fn new(clock: impl Into<SharedClock>) -> Sweep {
         Sweep {
             clock: clock.into(),
@@ -131,7 +131,7 @@ impl Sweep {
         }
     }
 
-    /// Sets the pin board to respect, in addition to [`Log::pin`].
+    /// Sets the named pins to respect, in addition to [`Log::pin`].
     #[must_use]
     pub fn with_pins(self, pins: PinBoard) -> Sweep {
         Sweep { pins, ..self }
@@ -251,7 +251,7 @@ fn failing_logs(report: &Report) -> BTreeSet<LogId> {
     report.failures.iter().map(|failure| failure.segment.log.clone()).collect()
 }
 
-/// Bytes that the caps deferred to the next pass, excluding failing logs.
+/// Bytes that the per-pass limits deferred to the next pass, excluding failing logs.
 fn deferred_bytes(report: &Report, failing: &BTreeSet<LogId>) -> u64 {
     let capped = report.held.iter().filter(|held| is_capped(held));
     capped.filter(|held| !failing.contains(&held.segment.log)).map(|held| held.byte_size).sum()
@@ -291,7 +291,7 @@ impl Pass for Sweep {
         !report.dry_run && !report.expired.is_empty()
     }
 
-    /// True if a cap deferred work, unless all of it is in logs that failed.
+    /// True if the per-pass limits deferred work, unless all of it is in logs that failed.
     fn is_due_again(report: &Report) -> bool {
         let can_continue = report.failures.is_empty() || deferred_bytes(report, &failing_logs(report)) > 0;
         report.budget_spent && Sweep::found_work(report) && can_continue

@@ -76,7 +76,7 @@ pub struct HeldCounts {
     pub behind: u64,
     /// Pinned.
     pub pinned: u64,
-    /// Deferred by a cap.
+    /// Deferred by the per-pass limits.
     pub capped: u64,
 }
 
@@ -123,9 +123,9 @@ pub struct Report {
     pub stamps_ahead: Vec<(SegmentId, StampAhead)>,
     /// Why the clock was untrusted, if it was.
     pub clock_held: Option<Hold>,
-    /// A cap deferred work to the next pass.
+    /// The per-pass limits deferred work to the next pass.
     pub budget_spent: bool,
-    /// Logical bytes deferred by caps.
+    /// Logical bytes deferred by the per-pass limits.
     pub backlog_bytes: u128,
     /// The store's file deletion statistics.
     pub removal: Removed,
@@ -271,7 +271,7 @@ pub struct RetentionCounts {
     pub unresolved: BTreeMap<Topic, u64>,
     /// Active segments sealed because of their age.
     pub rolled: u64,
-    /// Logical bytes deferred by the last pass's caps (a gauge).
+    /// Logical bytes deferred by the last pass's limits (a gauge).
     pub backlog_bytes: u128,
 }
 

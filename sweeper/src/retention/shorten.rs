@@ -1,5 +1,5 @@
 //! Shortens a segment that was written under a higher size limit, where expiring it whole would leave less than half of
-//! the new one. Only for stores whose segments follow their limits.
+//! the new limit. Applies only to stores with `follows_max_bytes`, which size segments by their topic's limit.
 
 use crate::decide::{KeptLog, Segment, State};
 use crate::inputs::approval::Approval;
@@ -58,7 +58,7 @@ async fn choose_in(store: &Store, kept: &mut KeptLog, info: &LogInfo) -> Option<
         return None;
     }
     let log = store.find_async(&kept.id.topic, kept.id.range).await.ok()??;
-    // Batches under a quarter of the limit then leave at least half of it.
+    // Aim for three quarters of the limit. If batches are under a quarter of it, at least half of it remains.
     let start = tail_start(&log, &segment, limit - limit / 4 - newer).await;
     let is_same = |now: &strandline::SegmentInfo| now.seq == segment.seq && now.byte_size == segment.byte_size;
     let start = match start {

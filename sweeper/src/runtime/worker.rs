@@ -23,8 +23,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 const INTERVALS_OVERDUE: u32 = 10;
 const OVERDUE_MIN: Duration = Duration::from_secs(300);
 
-/// The pause before a hinted pass doubles with each pass that finds no work, up to this many times. Such passes then
-/// take at most about 3% of the time.
+/// The pause before a pass that appends trigger doubles with each pass that finds no work, up to this many times. Such
+/// passes then take at most about 3% of the time.
 const IDLE_PASSES_MAX: u32 = 5;
 
 /// A job that a [`Worker`] runs.
@@ -144,7 +144,7 @@ struct WorkerShared<P: Pass> {
     every: Mutex<Every<P::Limits>>,
     wakeup: Arc<Wakeup>,
     stopping: Stopping,
-    /// Outlives the thread, so a restart resets no guard.
+    /// Outlives the thread, so a restart does not reset the job's safety limits.
     pass: Mutex<P>,
     state: Mutex<WorkerState<P>>,
     changed: Condvar,
@@ -372,7 +372,8 @@ impl<P: Pass> WorkerShared<P> {
         }
     }
 
-    /// Starts a pass and consumes pending nudges. Returns whether it only resumes the last, or `None` once stopped.
+    /// Starts a pass and consumes pending requests for one. Returns whether it only resumes the last, or `None` once
+    /// stopped.
     fn begin(&self, again: bool) -> Option<bool> {
         let mut state = self.state();
         while self.store.holds_passes() && !state.stop {

@@ -33,7 +33,7 @@ pub struct CatalogProblems {
     pub lost_keys: Vec<Topic>,
 }
 
-/// The catalog and its damaged pages, if the prefix is this store's or a copy's.
+/// The catalog and its damaged pages, if the prefix belongs to this store or to a copy of it.
 async fn read_catalog(bucket: &dyn Bucket, store: StoreId) -> Result<Option<(State, Vec<String>)>, RemoteError> {
     loop {
         let Some(owner) = Owner::read(bucket).await?.filter(|owner| owner.store == store.0) else { return Ok(None) };
@@ -88,7 +88,7 @@ pub fn missing_segments<'a>(
     Ok(block_on(Listing::of(bucket, state, state))?.missing(state).collect())
 }
 
-/// Takes topic keys whose files are lost from the catalog, as a sweeper's first pass does, and returns their topics.
+/// Restores lost topic key files from the bucket's catalog, as a sweeper's first pass does, and returns their topics.
 ///
 /// # Errors
 /// The bucket is unavailable, or a key cannot be stored.

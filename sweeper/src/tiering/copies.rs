@@ -25,7 +25,7 @@ struct Round {
 pub(super) struct Copies(BTreeMap<LogId, Round>);
 
 impl Copies {
-    /// Lets the uploads of a copied log start, or returns the boot time to wait for.
+    /// Lets the uploads of a compacted log start, or returns the boot time to wait for.
     pub fn admit(&mut self, listed: &ListedLog<'_>, boot_ms: u64) -> Result<(), u64> {
         let backlog = || listed.log.backlog().map(|index| listed.segments[index].1);
         let is_new =
@@ -47,7 +47,7 @@ impl Copies {
         self.0.retain(|id, _| state.logs.contains_key(id));
     }
 
-    /// The catalog's next entry for a copied log.
+    /// The catalog's next entry for a compacted log.
     pub fn entry(&self, id: &LogId, log: &LogRecord, published: Option<&LogRecord>) -> LogRecord {
         let published = published.filter(|published| published.incarnation == log.incarnation);
         let next = log.for_catalog();

@@ -1,4 +1,4 @@
-//! Deletes objects and pages once the catalog has not referenced them for `delete_delay`.
+//! Deletes segment objects and catalog pages once the catalog has not referenced them for `delete_delay`.
 
 use super::input::{AT_ONCE, PassInput};
 use super::owner::Owner;

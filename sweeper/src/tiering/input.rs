@@ -23,7 +23,7 @@ pub struct TierLimits {
     /// How long an object stays after the catalog has dropped it, for reads and restores in progress. Default 60 s,
     /// and at most an eighth of `erase_within`.
     pub delete_delay: Duration,
-    /// The guards for leftover objects.
+    /// The safety limits for deleting leftover objects, which the manifest does not list.
     pub leftovers: OrphanLimits,
     /// The time between listings of the whole prefix, which find leftover and missing objects. Default an hour.
     pub leftover_interval: Duration,

@@ -45,9 +45,9 @@ pub(super) fn list<'a>(
         });
         let (tiered, segments) = sealed.unzip();
         let tiering = policies.tiering(&id.topic, defaults);
-        let never_uploads = policies.cleanup(&id.topic).compacts() || policies.is_undefined(&id.topic);
+        let skips_rewrites = policies.cleanup(&id.topic).compacts() || policies.is_undefined(&id.topic);
         let is_copied = policies.is_copied(&id.topic, defaults);
-        let log = TieredLog { segments: tiered, active_since_ms, tiering, never_uploads, is_copied };
+        let log = TieredLog { segments: tiered, active_since_ms, tiering, skips_rewrites, is_copied };
         ListedLog { id, record, log, segments }
     })
 }

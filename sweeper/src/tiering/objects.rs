@@ -15,7 +15,7 @@ const PIECE_BYTES: u64 = 1 << 20;
 
 /// All objects that are named like a segment's.
 pub(super) struct Listing {
-    /// The bytes found of each known segment, by uid and term.
+    /// The bytes found of each known segment, by uid and owner epoch (`term`).
     sizes: BTreeMap<(Uid, u16), u64>,
     /// The objects of unknown segments, by directory.
     pub leftovers: BTreeMap<String, Leftover>,

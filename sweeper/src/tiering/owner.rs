@@ -26,7 +26,7 @@ pub(super) struct Owner {
     #[serde(with = "hex")]
     pub token: u128,
     pub term: u16,
-    /// The keys of its pages, in order.
+    /// The keys of the catalog's pages, in order.
     pub catalog: Vec<String>,
     /// The object version that the next conditional write expects.
     #[serde(skip)]

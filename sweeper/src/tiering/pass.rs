@@ -1,6 +1,7 @@
 //! The tiering pass, which repairs, uploads, publishes the catalog, evicts and deletes.
 //!
-//! A step that fails does not stop the others. Only losing the prefix or the store ends a pass early.
+//! A step that fails does not stop the others. Only losing ownership of the bucket prefix, or access to the store, ends
+//! a pass early.
 
 use super::delete::Deleter;
 use super::evict::Evictor;
@@ -64,7 +65,7 @@ impl TierSweep {
         self.status.lock().clone()
     }
 
-    /// Dropping the future at any point is safe.
+    /// Runs one pass. Dropping the future at any point is safe.
     #[doc(hidden)]
     pub async fn run(&mut self, input: PassInput<'_>) -> TierReport {
         let mut report = TierReport::default();
@@ -284,7 +285,7 @@ impl TierSweep {
         let why = "too many leftover segments to delete safely: check them, then set orphans.mass_confirmed";
         let keys = review.map_err(|_| invalid(input.bucket, why))?;
         if !keys.is_empty() {
-            // After the listing, so that a new owner's uploads cannot be among them.
+            // Check ownership after the listing, so that a new owner's uploads cannot be among them.
             Owner::verify(input.bucket, store, state).await?;
             let count = keys.len() as u64;
             input.bucket.delete(keys).await?;

@@ -1,4 +1,4 @@
-//! Operations on a store's whole prefix. A node has one prefix per drive.
+//! Operations on a store's whole key prefix in the bucket. A node has one prefix per drive.
 
 use super::owner::{CATALOG_DIRECTORY, Owner, is_page_key};
 use super::report::TierError;
@@ -31,8 +31,8 @@ pub(crate) async fn owner_of(bucket: &dyn Bucket) -> Result<Option<u128>, Remote
     Ok(Owner::read(bucket).await?.map(|owner| owner.store))
 }
 
-/// Deletes the objects of a retired store, unless a restore has taken them over since its `term`. It is safe to cancel
-/// and retry.
+/// Deletes the objects of a retired store, unless a restore has taken them over since its owner epoch `term`. It is
+/// safe to cancel and retry.
 pub(crate) async fn erase_prefix(bucket: &dyn Bucket, store: u128, term: u16) -> Result<(), RemoteError> {
     let Some(owner) = Owner::read(bucket).await? else { return Ok(()) };
     if (owner.store, owner.term) != (store, term) {

@@ -21,8 +21,9 @@ fn batch(log: &Log) -> Batch {
     batch
 }
 
-/// A write in doubt must not be repeated blindly, so its error is not retryable.
-fn unless_unconfirmed<T>(result: Result<T>) -> Result<()> {
+/// Maps `Unconfirmed` to a retryable error, so that the test accepts it. It is not retryable itself, because the write
+/// may have taken effect.
+fn accept_unconfirmed<T>(result: Result<T>) -> Result<()> {
     match result {
         Err(Error::Unconfirmed(why)) => Err(Error::DriveOffline(why)),
         result => result.map(drop),
@@ -32,7 +33,7 @@ fn unless_unconfirmed<T>(result: Result<T>) -> Result<()> {
 type Call = (&'static str, fn(&Strandline, &Log) -> Result<()>);
 
 /// Calls on one partition. The blocking forms wrap the async ones, so they cover both.
-const OF_A_PARTITION: &[Call] = &[
+const PARTITION_CALLS: &[Call] = &[
     ("append", |_, log| log.append("v").map(drop)),
     ("append_async", |_, log| block_on(log.append_async("v")).map(drop)),
     ("append_batch", |_, log| log.append_batch(batch(log)).map(drop)),
@@ -51,9 +52,9 @@ const OF_A_PARTITION: &[Call] = &[
     ("write", |node, log| {
         let mut write = AtomicWrite::default();
         write.append(log, batch(log)).commit("atomic", log, 2);
-        unless_unconfirmed(node.write(write))
+        accept_unconfirmed(node.write(write))
     }),
-    ("append_replicated", |_, log| unless_unconfirmed(log.append_replicated(batch(log), Duration::from_secs(50)))),
+    ("append_replicated", |_, log| accept_unconfirmed(log.append_replicated(batch(log), Duration::from_secs(50)))),
     ("committed", |node, log| node.committed("group", log).map(drop)),
     ("log", |node, log| node.log("t", log.partition()).map(drop)),
     ("existing_log", |node, log| node.existing_log("t", log.partition()).map(drop)),
@@ -66,9 +67,9 @@ const OF_A_PARTITION: &[Call] = &[
     }),
 ];
 
-const OF_THE_NODE: &[Call] = &[
+const NODE_CALLS: &[Call] = &[
     ("create_topic", |node, _| node.create_topic("new", 4, &Policy::default()).map(drop)),
-    ("delete_topic", |node, _| node.delete_topic("doomed")),
+    ("delete_topic", |node, _| node.delete_topic("delete_me")),
     ("set_policy", |node, _| node.set_policy("t", &Policy::default().with_max_bytes(1 << 30))),
     ("policy", |node, _| node.policy("t").map(drop)),
     ("topics", |node, _| node.topics().map(drop)),
@@ -116,12 +117,12 @@ fn every_call_ends(fault: DriveFault) {
     let roots = drives.roots().map(|root| root.display().to_string());
     let node = host.open(&[&roots[0], &roots[1]]);
     let logs = fill(&node, "t", 2, &Policy::default());
-    fill(&node, "doomed", 2, &Policy::default());
+    fill(&node, "delete_me", 2, &Policy::default());
     let second = drives.second_partition("t") as usize;
 
     let faulty = drives.inject(fault);
-    let on_faulty = start(OF_A_PARTITION, &node, &logs[second]).chain(start(OF_THE_NODE, &node, &logs[second]));
-    for (name, result) in start(OF_A_PARTITION, &node, &logs[1 - second]) {
+    let on_faulty = start(PARTITION_CALLS, &node, &logs[second]).chain(start(NODE_CALLS, &node, &logs[second]));
+    for (name, result) in start(PARTITION_CALLS, &node, &logs[1 - second]) {
         result.unwrap_or_else(|error| panic!("{name} on the healthy drive: {error}"));
     }
     for (name, error) in on_faulty.filter_map(|(name, result)| Some((name, result.err()?))) {
@@ -148,7 +149,7 @@ fn every_call_ends_with_a_full_drive() {
 }
 
 #[test]
-fn an_offline_partition_is_not_ready_and_takes_only_its_unchanged_offset() {
+fn an_offline_partition_is_not_ready_and_accepts_only_a_commit_of_the_same_offset() {
     let host = Host::new();
     let node = host.open(ALL);
     let log = fill(&node, "t", 3, &Policy::default()).remove(2);
@@ -186,7 +187,7 @@ fn a_store_reopens_while_the_key_service_is_down() {
 }
 
 #[test]
-fn the_loop_of_the_guide_skips_nothing_when_the_log_is_truncated_and_regrows() {
+fn the_documented_consumer_loop_skips_nothing_when_the_log_is_truncated_and_regrows() {
     for truncates_at in [5, 30, 59] {
         let host = Host::new();
         let node = host.open(&["a"]);

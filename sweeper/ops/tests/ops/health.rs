@@ -37,7 +37,7 @@ fn a_log_that_fails_at_open_is_a_failure_until_it_is_deleted() {
     let dir = StoreDir::new();
     let store = dir.open();
     fill(&log(&store, "t"), 1);
-    // A copy of an open store has no clean logs.
+    // A copy of an open store looks like a crashed one, so its logs need recovery.
     let copy = dir.root().with_file_name("copy");
     assert!(std::process::Command::new("cp").arg("-a").args([&dir.root(), &copy]).status().expect("cp").success());
     std::fs::remove_file(segment_file(&copy, 0)).expect("removed");

@@ -43,7 +43,7 @@ fn a_reader_token_cannot_change_anything() {
 }
 
 #[test]
-fn a_body_that_is_too_large_is_refused_before_it_is_read_and_also_when_it_lies() {
+fn an_oversized_body_is_refused_whether_or_not_its_length_is_declared() {
     let server = TestServer::new();
     let path = "/policies/short";
     let whole = http_request(server.address, "PUT", path, &server.administrator, &vec![b' '; 100 << 10]);
@@ -94,7 +94,7 @@ fn no_spelling_of_a_path_leads_out_of_the_routes() {
 #[test]
 fn a_token_that_has_spent_its_budget_waits_and_another_does_not() {
     let server = TestServer::new();
-    // The bucket refills so slowly that the test exhausts it even on a busy machine.
+    // The rate limiter refills so slowly that the test exhausts it even on a busy machine.
     let [spender, other] = [(); 2].map(|()| Token::random().expect("random bytes"));
     let lines = [spender.line("ann", Role::Reader), other.line("bo", Role::Administrator)].join("\n");
     server.api.take_tokens(Access::parse(&lines, Budget { per_second: 1.0, burst: 5.0 }).expect("two tokens"));

@@ -37,7 +37,7 @@ fn kafka_batches_are_dumped_and_compacted() {
 }
 
 #[test]
-fn another_layout_stays_dirty_and_counts_towards_the_limit() {
+fn unreadable_batches_stay_dirty_and_count_towards_the_dump_limit() {
     let dir = store_with(|payload| payload[17] ^= 1);
     assert!(dir.json(&["dump", "t", "--limit", "1"])["records"][0]["unreadable"].is_string());
     assert_eq!(dir.json(&["compact", "--once"])["logs"][0]["superseded"], 0);

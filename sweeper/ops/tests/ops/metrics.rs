@@ -13,7 +13,7 @@ use strandline_testkit::skipped;
 
 const DASHBOARD: &str = include_str!("../../assets/grafana.json");
 const RULES: &str = include_str!("../../assets/alerts.yml");
-const KNOBS: &str = include_str!("../../../../docs/reference/settings.md");
+const SETTINGS: &str = include_str!("../../../../docs/reference/settings.md");
 const DOCUMENT: &str = include_str!("../../../../docs/reference/metrics.md");
 
 /// Series that a healthy store without backups or consumers does not publish.
@@ -87,7 +87,7 @@ fn a_scrape_has_exactly_the_defined_series() {
 #[test]
 fn dashboard_rules_and_settings_refer_only_to_defined_series() {
     serde_json::from_str::<serde_json::Value>(DASHBOARD).expect("JSON");
-    for (what, text) in [("the dashboard", DASHBOARD), ("the rules", RULES), ("docs/reference/settings.md", KNOBS)] {
+    for (what, text) in [("the dashboard", DASHBOARD), ("the rules", RULES), ("docs/reference/settings.md", SETTINGS)] {
         let named = names(text);
         let unknown: Vec<_> = named.difference(&known()).copied().collect();
         assert!(named.len() > 8 && unknown.is_empty(), "{what}: {unknown:?}");

@@ -40,7 +40,7 @@ fn offsets_are_durable_can_be_reset_and_never_outrun_a_shortened_log() {
     store.commit("g", &log(&store), 4).expect("committed");
     dir.json(&["group", "reset", "new", "--topic", "t", "--to", "2", "--yes"]);
     assert_eq!(Vec::from_iter(store.consumer_lag().expect("lag").iter().map(|lag| lag.lag)), [1, 3]);
-    // A snapshot under load has offsets that are newer than their log.
+    // Imitates a snapshot taken under load, whose committed offsets can be past the end of their log.
     log(&store).engine().truncate_to(strandline::Offset(3)).wait().expect("truncated");
     drop(store);
     for _ in 0..2 {
@@ -179,7 +179,7 @@ fn kafka_rules_keep_the_size_limit_and_count_from_record_timestamps() {
     let store = open(&dir.root());
     for topic in ["size", "age", "lag"] {
         let log = store.log(topic, 0).expect("a log");
-        // The last segment has no timestamps, so its seal counts.
+        // The last segment has no timestamps, so it ages from its seal time.
         for timestamp_ms in [Some(1_000), Some(2_000), Some(3_000), None] {
             log.append_record(&Record {
                 key: Some(b"k"),

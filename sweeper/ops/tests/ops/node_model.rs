@@ -146,7 +146,7 @@ impl Model {
 
 /// Two nodes take turns as leader. The replica copies some logs at random, and is promoted without catching up.
 #[test]
-fn both_hold_on_replicas_and_across_changes_of_the_leader() {
+fn a_group_skips_nothing_and_a_table_equals_its_log_across_leader_changes() {
     const LOGS: [&str; 3] = ["a", "table", "__consumer_offsets"];
     for seed in seeds() {
         let mut random = Random::new(seed);

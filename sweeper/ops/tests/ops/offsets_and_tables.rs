@@ -136,7 +136,7 @@ fn offsets_cannot_be_trimmed_and_any_group_can_be_deleted() {
 }
 
 #[test]
-fn a_binding_ends_compaction_only_on_request() {
+fn binding_a_policy_that_ends_compaction_needs_force() {
     let dir = StoreDir::new();
     let store = open(&dir);
     store.table("table").expect("a table");
@@ -191,7 +191,7 @@ fn the_catalog_follows_every_change_and_a_topic_keeps_its_id_until_it_is_recreat
 }
 
 #[test]
-fn a_late_commit_moves_back_to_the_lowest_truncation_since_the_last() {
+fn a_commit_past_the_end_moves_back_to_the_lowest_truncation_since_the_previous_commit() {
     let dir = StoreDir::new();
     let store = open(&dir);
     append(&store, 10);

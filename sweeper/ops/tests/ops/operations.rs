@@ -263,7 +263,7 @@ fn no_offline_command_without_a_configuration_resizes_a_file() {
         store.close().expect("closed");
         let mut before = sizes(&dir.root());
         before.entry("audit".to_owned()).or_insert(vec![16 << 10; 4]); // The minimum, which can grow later.
-        // The first of these is the first to write the audit log.
+        // The extra snapshot creates the audit log if there is none, so that every comparison includes it.
         for command in ["snapshot take first"].into_iter().chain(CASES.iter().map(|case| case.command)) {
             let output = dir.run(&command.split(' ').collect::<Vec<_>>());
             assert!(exits(command).contains(&output.code), "{command}: {}{}", output.out, output.err);

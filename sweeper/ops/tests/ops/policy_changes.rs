@@ -33,7 +33,7 @@ fn global_show_changes_nothing() {
 }
 
 #[test]
-fn bare_forms_ask_on_a_terminal() {
+fn commands_without_fields_ask_on_a_terminal_before_clearing_values() {
     let dir = configured();
     for (command, flag, consent) in [("policy global", "", "y\n"), ("policy define table", " --yes", "n\n")] {
         let before = dir.json(&["policy", "list"]);

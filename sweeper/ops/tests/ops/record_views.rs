@@ -8,7 +8,7 @@ use strandline_embed::Policy;
 use strandline_sweeper::schedule::Schedule;
 
 #[test]
-fn dump_rounds_no_number_and_reverses_no_text() {
+fn dump_keeps_long_numbers_exact_and_escapes_bidirectional_overrides() {
     let host = Host::new();
     let node = host.open(&["a"]);
     let log = node.log("t", 0).expect("created");
@@ -63,9 +63,9 @@ fn the_newest_page_of_a_compacted_topic_is_full() {
 fn a_deleted_topic_leaves_the_metrics() {
     let host = Host::new();
     let node = host.open(&["a"]);
-    let has_series = || node.metrics().expect("open").contains("topic=\"doomed\"");
-    node.log("doomed", 0).expect("created");
+    let has_series = || node.metrics().expect("open").contains("topic=\"clicks\"");
+    node.log("clicks", 0).expect("created");
     assert!(has_series());
-    node.delete_topic("doomed").expect("deleted");
+    node.delete_topic("clicks").expect("deleted");
     until(|| !has_series());
 }

@@ -87,7 +87,7 @@ fn an_unreadable_segment_is_reported_and_does_not_stop_other_repairs() {
 }
 
 #[test]
-fn a_store_in_use_is_planned_for_and_not_touched() {
+fn a_store_in_use_allows_a_repair_plan_but_no_repair() {
     let dir = StoreDir::filled("clicks", 2);
     damage(&file_of(&dir, "clicks-r0-s0"), 4096 + 130);
     let store = dir.open();

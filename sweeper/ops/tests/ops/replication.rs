@@ -1,4 +1,4 @@
-//! Roles, the exchange and `acks=all`, between nodes in one process. A node's ID is its index.
+//! Leader and replica roles, replica fetches and `acks=all`, between nodes in one process. A node's ID is its index.
 
 use crate::atomic::{batch, seeds};
 use crate::host::{ALL, Host, values};
@@ -31,7 +31,7 @@ fn poll<F: Future>(future: Pin<&mut F>) -> Option<F::Output> {
     block_until(future, Some(Instant::now()))
 }
 
-/// Runs exchanges between two nodes until `work` is done, and a few more.
+/// Runs replica fetches between two nodes until `work` is done, and then two more.
 fn replicating<T>(nodes: &[Strandline], leader: usize, work: impl Future<Output = Result<T>>) -> T {
     let mut work = pin!(work);
     let step = || assert_eq!(format!("{:?}", exchange(nodes, leader, 1 - leader)), "[]");
@@ -182,7 +182,7 @@ fn a_replica_that_lost_its_disk_is_not_confirmed_and_cannot_erase_the_others_as_
 }
 
 #[test]
-fn operators_change_no_replica_and_nothing_waits_for_the_replicas_of_a_deleted_topic() {
+fn the_cli_cannot_change_a_replica_and_deleting_a_topic_fails_its_waiting_appends() {
     let hosts = [Host::new(), Host::new()];
     let nodes = hosts.each_ref().map(|host| host.open(&["a"]));
     let logs = nodes.each_ref().map(|node| topic(node, 1));
@@ -202,7 +202,7 @@ fn operators_change_no_replica_and_nothing_waits_for_the_replicas_of_a_deleted_t
 }
 
 #[test]
-fn an_exchange_keeps_its_limit_is_fair_and_names_only_what_has_changed() {
+fn a_replica_fetch_respects_its_size_limit_is_fair_and_lists_only_changed_partitions() {
     let hosts = [Host::new(), Host::new()];
     let nodes = hosts.each_ref().map(|host| host.open(&["a"]));
     let logs = nodes.each_ref().map(|node| topic(node, 40));

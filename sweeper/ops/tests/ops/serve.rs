@@ -112,7 +112,7 @@ fn a_changed_configuration_applies_as_far_as_it_can_and_a_bad_one_changes_nothin
 }
 
 #[test]
-fn a_new_token_is_shown_apart_from_its_line() {
+fn a_new_token_goes_to_stderr_and_its_token_file_line_to_stdout() {
     let made = strandline().args(["serve", "--new-token", "ann", "--reader"]).output().expect("a process");
     let [line, shown] = [made.stdout, made.stderr].map(|text| String::from_utf8(text).expect("text"));
     assert!(made.status.success() && line.starts_with("ann reader ") && line.lines().count() == 1, "{line}");

@@ -37,7 +37,7 @@ pub struct HttpResponse {
     pub body: String,
 }
 
-/// Keeps load tests apart: each needs hundreds of the process's file descriptors.
+/// Runs load tests one at a time: each needs hundreds of the process's file descriptors.
 pub fn load_test() -> MutexGuard<'static, ()> {
     static LOCK: Mutex<()> = Mutex::new(());
     LOCK.lock().unwrap_or_else(PoisonError::into_inner)

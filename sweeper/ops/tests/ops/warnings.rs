@@ -52,7 +52,7 @@ fn file_systems_that_lose_synced_writes_are_reported_at_open_and_by_doctor() {
 fn fast_commit_is_detected_without_access_to_the_device() {
     let Some(fast) = Mounted::new(128, &FAST_COMMIT, &[], "rw") else { return };
     chown(fast.at(""), Some(NOBODY), Some(NOBODY)).expect("changed");
-    // The build directory may be closed to other users.
+    // The build directory may be unreadable for other users.
     let program = std::fs::File::open(strandline().get_program()).expect("the CLI");
     let mut doctor = std::process::Command::new("/proc/self/fd/0");
     let output = doctor.stdin(program).uid(NOBODY).gid(NOBODY).arg("--root").arg(fast.root()).arg("doctor").output();

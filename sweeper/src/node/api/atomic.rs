@@ -41,7 +41,7 @@ impl Node {
         }
     }
 
-    /// Queues a write. The first on a drive creates its intent log.
+    /// Queues a write. The first write on a drive creates that drive's intent log.
     pub async fn write_atomically(&self, write: Write) -> Result<()> {
         let mut checked: Vec<Drive> = Vec::new();
         for log in &write.logs {

@@ -15,9 +15,9 @@ use strandline::{Audited, LogId, Rotated, Snapshot, SnapshotError, Stage, Store}
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum DriveStatus {
-    /// It does.
+    /// It serves reads and appends.
     Online,
-    /// It does, and gets no new ones.
+    /// It serves its partitions, but gets no new ones.
     Cordoned,
     /// It serves reads, and rejects appends.
     Full,
@@ -33,7 +33,7 @@ pub struct DriveInfo {
     pub number: usize,
     /// Its data directory.
     pub path: PathBuf,
-    /// Whether it serves.
+    /// Whether it serves its partitions.
     pub status: DriveStatus,
     /// Why it is offline.
     pub cause: Option<String>,
@@ -43,7 +43,7 @@ pub struct DriveInfo {
     pub missing_partitions: usize,
     /// The size of its file system at the last measurement, or 0.
     pub total_bytes: u64,
-    /// The free part of that.
+    /// The free space of its file system at that measurement.
     pub free_bytes: u64,
     /// Payload appended since the node was opened.
     pub appended_bytes: u64,
@@ -84,7 +84,7 @@ impl Node {
         }
     }
 
-    /// Adds a drive, and returns its number. The node's store so far becomes drive 0, and nothing is copied.
+    /// Adds a drive, and returns its number. The node's existing store becomes drive 0, and nothing is copied.
     ///
     /// The directory is new or empty, or holds an offline drive of this node that was restored, rolled back or moved
     /// there. Handles of such a drive's partitions have to be opened again.
@@ -145,12 +145,12 @@ impl Node {
 
 #[doc(hidden)]
 impl Node {
-    /// Online or not, in the order of [`Node::drives`].
+    /// All drives, online or not, in the order of [`Node::drives`].
     pub fn all_drives(&self) -> Arc<[Drive]> {
         self.controller.drives()
     }
 
-    /// It stays the same when drives are added, retired or restored.
+    /// The node's ID, which stays the same when drives are added, retired or restored.
     pub fn id(&self) -> strandline::id::StoreId {
         self.controller.id()
     }

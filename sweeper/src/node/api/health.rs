@@ -11,7 +11,7 @@ use std::time::Duration;
 use strandline::LogInfo;
 
 const TICK: Duration = Duration::from_secs(1);
-/// The problems that need a listing of all segments are logged every so many ticks.
+/// The problems that need a listing of all segments are logged once per this many ticks.
 const LISTING_TICKS: u64 = 300;
 
 impl Node {
@@ -27,7 +27,7 @@ impl Node {
         self.merge_problems(|_| None)
     }
 
-    /// The same, for a caller that has explained the logs and counted the quarantined orphans of one drive already.
+    /// Like [`Node::problems`], reusing the explained logs and the count of quarantined orphans of the `known` drive.
     #[doc(hidden)]
     #[must_use]
     pub fn problems_of(
@@ -50,7 +50,7 @@ impl Node {
         all.0
     }
 
-    /// Starts the thread that logs problems and looks after the bucket.
+    /// Starts the thread that logs problems and uploads the drive layout and erases retired drives in the bucket.
     pub(super) fn monitor(self) -> std::io::Result<Ticker> {
         Ticker::start("strandline-node", TICK, move |ticks| {
             // The codes of the problems that have been logged and persist.

@@ -1,4 +1,4 @@
-//! How far consumer groups are behind, and what they have lost by it.
+//! How far consumer groups are behind, and which records expired before they read them.
 
 use super::{GroupOffset, Node};
 use crate::count::count;
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use strandline::{Log, LogId, Topic};
 
-/// How long a loss stays a problem after its group has moved on.
+/// How long expired, unread offsets are still reported after their group has moved past them.
 const WARNING_TIME: Duration = Duration::from_secs(3_600);
 
 /// The offsets that were deleted before a group had committed them.
@@ -17,7 +17,7 @@ const WARNING_TIME: Duration = Duration::from_secs(3_600);
 pub(super) struct Expired {
     total: u64,
     recent: BTreeMap<(String, LogId), Loss>,
-    /// The partitions without a commit, each at its start when it was last listed.
+    /// The partitions in which a group has not committed, each with its starting offset at the last listing.
     uncommitted: Vec<GroupOffset>,
     /// Where a group has begun to read a partition in which it has not committed, if that is known.
     starts: BTreeMap<(String, LogId), GroupOffset>,
@@ -35,7 +35,7 @@ struct Loss {
 }
 
 impl Node {
-    /// Counts what was deleted from a group's `offset` on, once.
+    /// Counts the offsets from a group's `offset` on that were deleted. Each is counted only once.
     pub(super) fn count_expired(&self, group: &str, log: &Log, offset: i64) {
         let start = log.earliest().0;
         let Some(offset) = u64::try_from(offset).ok().filter(|offset| *offset < start) else { return };
@@ -79,9 +79,9 @@ impl Node {
         lock(&self.common.expired).starts.insert((group.to_owned(), log.id().clone()), start);
     }
 
-    /// The partitions with records in which a group has not committed, of the topics that it reads. Each is where the group
-    /// has begun or else at the start of its log, and what it has lost since the last call is counted. `offsets` are from
-    /// [`Node::group_offsets`].
+    /// For the topics that each group reads, the non-empty partitions in which it has not committed. The offset is
+    /// where the group began, or else the log's start. Also counts the records that expired unread since the last call.
+    /// `offsets` are from [`Node::group_offsets`].
     #[doc(hidden)]
     pub fn uncommitted(&self, offsets: &[GroupOffset]) -> Vec<GroupOffset> {
         let has = |sorted: &[GroupOffset], group: &String, log: &Log| {
@@ -124,7 +124,7 @@ impl Node {
         series::publish_consumer_lag(offsets.iter().map(row).collect());
     }
 
-    /// Sends the node's other metrics to it.
+    /// Sends the node's other metrics to the current recorder.
     #[doc(hidden)]
     pub fn publish_metrics(&self) {
         self.count_all_expired();

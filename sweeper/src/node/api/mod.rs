@@ -143,7 +143,7 @@ impl Node {
         Arc::strong_count(&self.controller) > 1
     }
 
-    /// Settles interrupted changes to topics and loads the consumer offsets. What fails becomes a
+    /// Completes or undoes interrupted changes to topics and loads the consumer offsets. What fails becomes a
     /// [problem](Node::problems), and the background work retries it.
     pub fn recover(&self) {
         self.controller.recover();
@@ -170,7 +170,7 @@ impl Node {
         self.common.pool.run(call)
     }
 
-    /// The same for a call of the application.
+    /// Like [`Node::unblock`], on a separate pool for the application's own code.
     #[doc(hidden)]
     pub fn unblock_application<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
         &self,

@@ -43,13 +43,13 @@ impl Node {
         self.controller.drives().iter().any(Drive::has_offsets)
     }
 
-    /// Whether those of one partition are known, which depends on its drive. Does not block.
+    /// Whether the committed offsets of one partition are loaded, which depends on its drive. Does not block.
     #[must_use]
     pub fn has_offsets_of(&self, log: &LogId) -> bool {
         self.controller.drive_of(log).map_or(true, |drive| drive.has_offsets())
     }
 
-    /// Loads the committed offsets unless they are known, and takes in those that were replicated since.
+    /// Loads the committed offsets unless they are known, and applies those that were replicated since.
     pub fn require_offsets(&self) -> Result<()> {
         self.try_each(Drive::require_offsets)
     }
@@ -124,7 +124,7 @@ impl Node {
     }
 
     /// Durably deletes all committed offsets of a group, except in the partitions that another node leads. It fails if
-    /// those are all.
+    /// another node leads all of them.
     pub async fn delete_group(&self, group: &str) -> Result<()> {
         let drives = self.controller.drives();
         if let Some(drive) = drives.iter().find(|drive| drive.goes_offline() && !drive.store.is_available()) {
@@ -218,8 +218,8 @@ impl Node {
         self.on_each_drive(Drive::rewind_offsets).into_iter().collect()
     }
 
-    /// Loads the saved states, and returns a lookup. They must be derivable from the records: if they are corrupt or their
-    /// key is lost, they are discarded.
+    /// Loads the saved partition states, and returns a lookup. They must be derivable from the records: if they are
+    /// corrupt or their key is lost, they are discarded.
     pub fn partition_states(&self) -> Result<impl FnMut(&LogId) -> Option<Vec<u8>> + use<>> {
         let states = self.on_each_drive(|drive| Ok((drive.number, drive.partition_states()?)));
         let mut states = states.into_iter().collect::<Result<BTreeMap<_, _>>>()?;

@@ -29,7 +29,7 @@ impl Node {
         Ok(TopicSettings::resolve(&*self.policies()?, topic, self.home.defaults()))
     }
 
-    /// Like [`Node::settings`], by the store's own bindings. Does not block.
+    /// Like [`Node::settings`], using the store's own bindings. Does not block.
     #[must_use]
     pub fn stored_settings(&self, topic: &Topic) -> TopicSettings {
         TopicSettings::resolve(&self.stored_policies(), topic, self.home.defaults())

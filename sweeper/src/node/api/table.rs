@@ -14,10 +14,10 @@ use strandline::{
     AppendError, Batch, Cleanup, Log, Offset, OperationError, ReadOptions, Receipt, Rows, Stamp, StoredRecord, Topic,
 };
 
-/// A table that is only written to reads its log after so many writes.
+/// A table that is only written to reads its log after this many writes.
 const UNAPPLIED_MAX: usize = 4_096;
 
-/// The rows of a table, and the writes that they lack so far.
+/// The rows of a table, and the writes that are not yet applied to them.
 #[derive(Debug, Default)]
 pub(super) struct TableRows {
     values: RawRows,
@@ -29,9 +29,9 @@ pub(super) struct TableRows {
 struct Write {
     number: u64,
     key: Vec<u8>,
-    /// Its end, once it is stored.
+    /// Its end offset, once it is stored.
     end: Option<Offset>,
-    /// Of the log, when it was submitted.
+    /// The log's count of rejected appends when this write was submitted.
     refusals: u64,
     stamp: Stamp,
 }
@@ -175,7 +175,7 @@ impl Table {
                     expected: log.latest(),
                     end: log.bounds().written_end,
                 }),
-                // Another try follows the start of listening, or a release could be missed.
+                // Subscribe to released capacity, and try once more before waiting, or a release could be missed.
                 Attempt::Overloaded => {
                     match released.take() {
                         Some(released) => released.await,
@@ -196,7 +196,7 @@ impl Table {
         }
     }
 
-    /// A conditional write goes behind the table's own writes of other keys. Any other record makes it fail.
+    /// A conditional write may follow the table's own pending writes of other keys. Any other new record fails it.
     fn attempt(&self, key: &[u8], expected: Option<Option<&[u8]>>, batch: Batch) -> Attempt {
         static NUMBERS: AtomicU64 = AtomicU64::new(0);
         let mut view = lock(&self.0.view);
@@ -204,7 +204,7 @@ impl Table {
         let log = &self.0.log;
         let (refusals, stamp) = (log.refusals(), log.stamp());
         if expected.is_some() {
-            // These were read without being recognized, or will never be.
+            // Drop the writes that were read without being matched, or were truncated away.
             let is_gone =
                 |write: &Write| write.end.is_some_and(|end| end <= position || log.is_cut_below(end, &write.stamp));
             view.rows.unapplied.retain(|write| !is_gone(write));

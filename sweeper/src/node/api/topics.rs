@@ -130,7 +130,7 @@ impl Node {
         self.check_policy(topic, policy)
     }
 
-    /// Makes the checks of [`Node::add_partitions`], and returns the partitions so far.
+    /// Makes the checks of [`Node::add_partitions`], and returns the existing partitions.
     pub fn check_growth(&self, topic: &Topic, partitions: u32) -> Result<Vec<RangeNumber>> {
         let existing = Some(self.controller.partitions(topic)?).filter(|existing| !existing.is_empty());
         let existing = existing.ok_or_else(|| no_such_topic(topic))?;
@@ -243,7 +243,7 @@ impl Node {
         Ok(())
     }
 
-    /// The same for one log. A replica's copy of the offsets has no policy until it is first read. Does not block.
+    /// Refuses to trim a protected log. A replica's offsets log has no policy until first read. Does not block.
     #[doc(hidden)]
     pub fn check_trim(&self, log: &Log) -> Result<()> {
         if log.is_replica() && log.id().topic.as_bytes() == OFFSETS_TOPIC.as_bytes() {
@@ -252,7 +252,7 @@ impl Node {
         self.check_unprotected(&log.id().topic)
     }
 
-    /// Also refuses to trim a replica, or a leader's records that its replicas lack. Does not block.
+    /// Like [`Node::check_trim`], but also refuses a replica, and records that replicas lack. Does not block.
     #[doc(hidden)]
     pub fn check_trim_to(&self, log: &Log, before: Offset) -> Result<()> {
         match (log.fence_limit().and_then(StoredRole::from_fence), log.high_watermark()) {

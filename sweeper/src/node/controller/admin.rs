@@ -100,7 +100,7 @@ impl Controller {
         path.to_str().ok_or_else(|| refusal(&path, "its name is not UTF-8"))?;
         create_directories(&path)?;
         let record = DriveRecord { path: path.clone(), ..DriveRecord::default() };
-        // A rollback must find the new drive in the others' format.
+        // Create the new drive in the others' format, so that an older release can still open it.
         if store.is_none()
             && self.online().iter().any(|drive| drive.store.policies().stored().levels != Levels::CURRENT)
         {
@@ -237,7 +237,7 @@ impl Session<'_> {
         drive.call(|_| Ok(()))
     }
 
-    /// Takes a drive back that was restored, rolled back or moved.
+    /// Readmits a drive that was restored, rolled back or moved.
     fn readmit(&mut self, number: usize, found: &Directory) -> Result<()> {
         let path = &found.path;
         let mut change = self.layout().propose();
@@ -262,7 +262,7 @@ impl Session<'_> {
         if state.logs.iter().any(|(id, log)| log.epoch.0 == 0 && !has_internal_name(&id.topic)) {
             self.with_store(&record, |store| store.mark_rewound(|id| !has_internal_name(&id.topic)))?;
         }
-        // A restore may have put retention on hold. The layout needs that first, or following it would end the hold.
+        // A restore may have put retention on hold. The layout needs that first, or applying it would end the hold.
         if !self.stored_policies().definitions.contains_key(RETENTION_HOLD) {
             change.policies.extend(policies::definition(&state.policies, RETENTION_HOLD));
         }

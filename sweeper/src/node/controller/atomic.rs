@@ -45,6 +45,6 @@ impl Controller {
     /// Blocks the logs of a drive's unfinished writes, before it takes appends.
     pub(super) fn load_atomic_writes(&self, drive: &Drive) -> std::io::Result<()> {
         let has_work = drive.intents().load(&drive.store).map_err(std::io::Error::other)?;
-        if has_work { self.atomic.settle_soon(self.own.clone()) } else { Ok(()) }
+        if has_work { self.atomic.recover_soon(self.own.clone()) } else { Ok(()) }
     }
 }

@@ -1,4 +1,4 @@
-//! The node's bucket: a prefix for each drive, so that it restores alone, and a copy of the layout.
+//! The node's bucket: a prefix for each drive, so that it can be restored alone, and a copy of the drive layout.
 
 use super::{Controller, SavedLayout, files};
 use crate::node::drive::Drive;
@@ -18,7 +18,7 @@ const WAIT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(super) struct Uploads {
-    /// Counts the commits that a restore has to know.
+    /// Counts the layout commits that matter to a restore, and so need an upload.
     pub revision: AtomicU64,
     uploaded: AtomicU64,
     /// The retired drives whose objects are gone.
@@ -26,7 +26,7 @@ pub(super) struct Uploads {
 }
 
 impl Controller {
-    /// `None` while another node may be the bucket's owner.
+    /// The node's bucket, or `None` while another node may be the bucket's owner.
     async fn own_bucket(&self) -> Option<Arc<dyn Bucket>> {
         let bucket = lock(&self.options).clone()?.check().ok()?.bucket().cloned()?;
         let mut owned = Vec::new();
@@ -86,7 +86,7 @@ impl Controller {
 #[derive(Debug)]
 struct Prefixed {
     inner: Arc<dyn Bucket>,
-    /// With its slash.
+    /// Includes the trailing slash.
     prefix: String,
     url: String,
 }

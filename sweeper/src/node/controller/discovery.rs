@@ -48,7 +48,7 @@ impl Directory {
     }
 }
 
-/// Without symbolic links, as far as it exists.
+/// Makes a path absolute, and resolves symbolic links in the part of it that exists.
 pub(super) fn resolve(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or(path.to_owned());
     let below_parent = || Some(resolve(path.parent()?).join(path.file_name()?));
@@ -70,10 +70,10 @@ pub(super) fn read_all(paths: &[PathBuf]) -> Vec<Directory> {
     all
 }
 
-/// The drives of a node with several, as their directories show them.
+/// The drives of a multi-drive node, as found in their directories.
 #[derive(Debug)]
 pub struct Discovery {
-    /// The latest copy, with the paths at which its drives were found.
+    /// The latest copy of the drive layout, with the paths at which its drives were found.
     pub layout: Layout,
     pub(super) directories: Vec<Directory>,
 }
@@ -103,7 +103,7 @@ impl Discovery {
         bucket::below(bucket, copy.find(store).map_or("", |number| &copy.drives[number].prefix))
     }
 
-    /// Gives the directories back if none has a layout.
+    /// Returns the directories as the inner error if none has a drive layout.
     pub(super) fn from_directories(mut all: Vec<Directory>) -> Result<std::result::Result<Discovery, Vec<Directory>>> {
         let given = all.len();
         loop {
@@ -167,7 +167,7 @@ fn relocate(layout: &mut Layout, all: &[Directory]) {
     }
 }
 
-/// The latest copy. The first `given` directories must not contradict each other.
+/// The latest copy of the drive layout. The first `given` directories must not contradict each other.
 fn latest(all: &[Directory], given: usize) -> Result<Option<&Layout>> {
     let node = |directory: &Directory| directory.copy.as_ref().map(Layout::first_store);
     for (index, one) in all[..given].iter().enumerate() {

@@ -1,5 +1,5 @@
-//! Moves a drive's partitions to the others. The layout always names one whole copy of each, and marks the other as
-//! stale, so any start cleans up after an interruption.
+//! Moves a drive's partitions to the others. The drive layout always names one complete copy of each, and marks the
+//! other as stale, so any start cleans up after an interruption.
 
 use super::Session;
 use crate::count::count;
@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use strandline::pending::block_on;
 use strandline::{Log, LogId};
 
-/// About so much moves in one step, which is what an interruption repeats.
+/// The approximate bytes moved per step. After an interruption, only the current step is repeated.
 const STEP_BYTES: u64 = 16 << 30;
 
 impl Session<'_> {

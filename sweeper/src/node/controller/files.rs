@@ -1,4 +1,4 @@
-//! A drive's copy of the layout: a checkpoint, and the changes that were appended to it.
+//! A drive's copy of the drive layout: a checkpoint, and the changes that were appended to it.
 
 use crate::layout::{Change, Layout, Number};
 use siphasher::sip::SipHasher24;
@@ -7,13 +7,13 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-/// They are overwritten in place, one after the other, so that a full drive still takes changes.
+/// Two copies. They are overwritten in place, one after the other, so that a full drive still accepts changes.
 const FILES: [&str; 2] = ["strandline.drives.0", "strandline.drives.1"];
 const SPARE_BYTES_MIN: usize = 64 << 10;
 /// A space, a checksum and a newline.
 const ENDING_BYTES: usize = 18;
 
-/// Where the files end.
+/// The append position in the layout files, with the last version and checksum.
 #[derive(Clone, Debug)]
 pub struct Tail {
     pub number: Number,
@@ -35,7 +35,7 @@ fn checksum(previous: &str, json: &[u8]) -> String {
 
 pub fn encode(layout: &Layout) -> io::Result<Checkpoint> {
     let [base, rest] = layout.checkpoint().map(|change| serde_json::to_string(&change));
-    // The space says that the checkpoint is incomplete without the next line.
+    // The trailing space means that the checkpoint is incomplete without the next line.
     let (base, rest) = (base? + " ", rest?);
     let first = checksum("", base.as_bytes());
     let checksum = checksum(&first, rest.as_bytes());
@@ -80,7 +80,7 @@ pub fn exists(root: &Path) -> io::Result<bool> {
     Ok(root.join(FILES[0]).try_exists()? || root.join(FILES[1]).try_exists()?)
 }
 
-/// A drive's copy, if it is one of several.
+/// Reads a drive's copy of the layout. Returns `None` unless the drive belongs to a multi-drive node.
 pub fn read(root: &Path) -> io::Result<Option<Layout>> {
     let copies = [read_file(&root.join(FILES[0]))?, read_file(&root.join(FILES[1]))?];
     if copies.iter().all(Option::is_none) && FILES.iter().all(|name| root.join(name).exists()) {
@@ -115,7 +115,7 @@ impl Tail {
 }
 
 impl Checkpoint {
-    /// Durably replaces a drive's copy, unless that is from before `seen`. The later file stays intact meanwhile.
+    /// Durably replaces a drive's copy, unless it is older than `seen`. The newer file stays intact meanwhile.
     pub fn write(&self, root: &Path, tail: Option<Tail>, seen: Number) -> io::Result<Tail> {
         let mut paths = FILES.map(|name| root.join(name));
         if tail.is_none_or(|tail| tail.open(root).is_err()) {

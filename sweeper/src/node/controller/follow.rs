@@ -1,4 +1,4 @@
-//! Brings one drive's store in line with the layout, on that drive's thread. Every step can be repeated.
+//! Applies the drive layout to one drive's store, on that drive's thread. Every step can be repeated.
 
 use super::Sweeping;
 use crate::layout::policies::{self, Key};
@@ -42,7 +42,7 @@ pub(super) struct Outcome {
     pub logs: Arc<Catalog>,
     pub changed: BTreeSet<Topic>,
     pub followed: StoreVersions,
-    /// After a reopening: its term in the bucket, and the device of its file system.
+    /// After a reopening: the owner epoch of its bucket prefix, and the device of its file system.
     pub opened: Option<(u16, Option<u64>)>,
     /// The steps that are complete.
     pub has_deleted: bool,
@@ -139,7 +139,7 @@ impl Task {
         Ok(())
     }
 
-    /// A topic that the layout does not know keeps its policy. What the manifest cannot take is enforced from memory.
+    /// A topic that the layout does not know keeps its policy. What cannot be stored is enforced from memory.
     fn store_policies(&self, drive: &Drive, logs: &Catalog, changed: &BTreeSet<Topic>) -> Result<()> {
         let wanted = &self.layout.policies;
         let stored = drive.store.policies().stored();

@@ -1,4 +1,4 @@
-//! Lists topics and opens partitions, from the only drive or from the view.
+//! Lists topics and opens partitions, from a node's only drive or else from the published view of its drives.
 
 use super::Controller;
 use super::topics::Wanted;
@@ -14,13 +14,13 @@ use strandline::pending::block_on;
 use strandline::{Inventory, Log, LogId, LogInfo, OperationError, Policies, PolicyName, RangeNumber, Topic};
 
 impl Controller {
-    /// That of the node's first store.
+    /// The ID of the node's first store.
     pub fn id(&self) -> StoreId {
         self.only()
             .map_or_else(|| StoreId(lock(&self.layout).first_store().unwrap_or_default()), |drive| drive.store.id())
     }
 
-    /// That of the current catalog.
+    /// The version of the current catalog.
     pub fn version(&self) -> [u64; 2] {
         self.only().map_or_else(|| self.view().catalog.version.unwrap_or_default(), Drive::version)
     }
@@ -29,7 +29,7 @@ impl Controller {
         self.only().map_or_else(|| Ok(self.view().catalog.clone()), Drive::catalog)
     }
 
-    /// `None` if any topic may have changed.
+    /// The topics that have changed since `catalog`, or `None` if any may have.
     pub fn changed_since(&self, catalog: &Catalog) -> Option<BTreeSet<Topic>> {
         match self.only() {
             Some(drive) => drive.changed_since(catalog),
@@ -66,7 +66,7 @@ impl Controller {
         self.only().map_or_else(|| lock(&self.layout).count_on(drive.number), |drive| drive.store.log_count())
     }
 
-    /// Whether a drive's log is the partition of its name.
+    /// Whether a drive's log is the current one for its partition, rather than a stale copy.
     pub fn serves(&self, log: &Log) -> bool {
         self.only().is_some() || self.view().catalog.log(log.id()).is_some_and(|listed| listed.is_same(log))
     }
@@ -75,7 +75,7 @@ impl Controller {
         self.only().map_or_else(|| lock(&self.layout).policies.clone(), |drive| drive.store.policies().stored())
     }
 
-    /// With the application's bindings, if it manages them.
+    /// All policies, with the application's bindings, if it manages them.
     pub fn policies(&self) -> Result<Arc<Policies>> {
         self.only().map_or_else(|| Ok(self.stored_policies()), |drive| Ok(drive.store.policies().list()?))
     }
@@ -92,7 +92,7 @@ impl Controller {
         }
     }
 
-    /// While its topic is being changed, this waits for the outcome.
+    /// Opens a partition if it exists. While its topic is being changed, this waits for the outcome.
     pub async fn find(&self, id: LogId) -> Result<Option<Log>> {
         let Some(drive) = self.only() else { return self.view().open(&id) };
         let found = drive.store.find_async(&id.topic, id.range).await?;
@@ -118,7 +118,7 @@ impl Controller {
         }
     }
 
-    /// Creates a partition together with the others that are wanted by then.
+    /// Creates a partition together with the others that were requested by then.
     pub(super) fn create_soon(&self, wanted: Wanted) -> impl Future<Output = Result<Log>> + Send + use<> {
         lock(&self.wanted).push(wanted.clone());
         let controller = self.shared();

@@ -27,7 +27,7 @@ use strandline::policy::DefaultRetention;
 use strandline::{LogError, LogId, LogOptions, OpenError, Options, Store};
 
 const SYNC_INTERVAL: Duration = Duration::from_millis(250);
-/// The drives note each other's progress every so many intervals.
+/// The drives record each other's layout versions once per this many intervals.
 const HEARTBEAT_TICKS: u64 = 4;
 /// How long closing waits for a drive that works, and for one that is offline.
 const CLOSE_WAIT: Duration = Duration::from_secs(60);
@@ -40,7 +40,7 @@ pub(in crate::node) struct Owner {
     controller: Arc<Controller>,
 }
 
-/// What a store holds of its node.
+/// The node's state that is kept in a store.
 #[derive(Default)]
 struct Attachment {
     state: Arc<DriveState>,
@@ -48,7 +48,7 @@ struct Attachment {
     owner: Mutex<Weak<Owner>>,
 }
 
-/// The node of a store, which is a new one unless it has a handle. Does not block.
+/// Returns the node of a store, or a new one if no handle of it exists. Does not block.
 pub(in crate::node) fn attach(store: Arc<Store>) -> (Arc<Owner>, Drive) {
     let attachment: Arc<Attachment> = store.node_state();
     let drive = Drive::new(0, store, attachment.state.clone());
@@ -93,7 +93,7 @@ impl Drop for Owner {
         self.atomic.close();
         let thread = lock(&self.thread).take();
         if thread.map(drop).is_some() && !self.drives().iter().any(|drive| drive.store.is_forked()) {
-            // The second records that the drives have stored the first.
+            // The second heartbeat records that the drives have stored the first.
             (0..2).for_each(|_| self.session().heartbeat());
         }
         let drives = std::mem::take(&mut *lock(&self.drives)).to_vec();
@@ -104,7 +104,7 @@ impl Drop for Owner {
     }
 }
 
-/// Works on the drives side by side, and leaves a hung one behind.
+/// Runs `close` on the drives concurrently, and stops waiting for one that hangs.
 fn close_each(drives: Vec<Drive>, close: fn(Drive)) {
     let started = Instant::now();
     let mut closing = Vec::new();
@@ -119,7 +119,7 @@ fn close_each(drives: Vec<Drive>, close: fn(Drive)) {
     for (deadline, sweeper, closed) in closing {
         if block_until(closed, Some(deadline)).is_none() {
             tracing::warn!("a drive does not respond, and was not closed");
-            // Or its last handle would wait for it.
+            // Leak the sweeper, or dropping its last handle would wait for the hung drive.
             std::mem::forget(sweeper.and_then(|sweeper| sweeper.upgrade()));
         }
     }
@@ -147,7 +147,7 @@ impl Supervisor for Weak<Controller> {
         }
     }
 
-    /// The handles of a deleted topic must take no append.
+    /// The handles of a deleted topic must accept no append.
     fn resume(&self, drive: &Drive) -> io::Result<()> {
         let Some(controller) = self.upgrade() else { return Ok(()) };
         controller.load_atomic_writes(drive)?;
@@ -211,7 +211,7 @@ impl Controller {
         Ok(remote.into_iter().fold(options, |options, remote| options.remote(bucket::below(remote, &record.prefix))))
     }
 
-    /// Has the drives follow the layout from now on.
+    /// Switches to multi-drive mode, and starts the thread that applies the drive layout to the drives.
     pub(super) fn activate(&self) -> Result<()> {
         self.has_layout.store(true, SeqCst);
         let controller = self.shared();

@@ -2,8 +2,8 @@
 //! node has.
 //!
 //! One drive records its topics itself, so that a bare `Store` can use it too. With several, a change is committed to
-//! the [layout](crate::layout) on a majority of them, and each [follows](follow) it when it can. Readers then use a
-//! published [view], and so never wait for a drive.
+//! the [drive layout](crate::layout) on a majority of them, and each [applies](follow) it when it can. Readers then use
+//! a published [view], and so never wait for a drive.
 
 mod admin;
 mod atomic;
@@ -51,12 +51,12 @@ pub(super) struct Controller {
     owner: Weak<Owner>,
     /// What the node's handles share.
     pub attached: Arc<OnceLock<Arc<dyn Any + Send + Sync>>>,
-    /// Those that are not retired, by number.
+    /// The drives that are not retired, by number.
     drives: Mutex<Arc<[Drive]>>,
     /// The drive of a node that was opened without a layout.
     first: Option<Drive>,
     has_layout: AtomicBool,
-    /// For every drive, apart from its directory and prefix.
+    /// The store options of every drive, apart from its directory and prefix.
     options: Mutex<Option<Options>>,
     /// Set while the node is started.
     workers: Mutex<Option<Sweeping>>,
@@ -105,7 +105,7 @@ impl Controller {
         self.drive(number.ok_or_else(|| no_such_topic(&log.topic))?)
     }
 
-    /// Do not keep it during a commit, which would then have to copy it.
+    /// The current drive layout. Do not hold it during a commit, which would then have to copy it.
     fn layout(&self) -> Arc<Layout> {
         lock(&self.layout).clone()
     }

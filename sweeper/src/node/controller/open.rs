@@ -112,9 +112,9 @@ fn open_drives(options: Options, found: &Discovery) -> Result<Opened> {
     let mut session = owner.session();
     session.install(found.layout.clone())?;
     let drives = owner.drives();
-    // The first attempt at each drive decides.
+    // Wait for the first attempt to open each drive. After a timeout, keep waiting only while none is online.
     while wait_for_open(&drives) && owner.online().is_empty() {}
-    // These are no faults of a drive.
+    // A held lock, or a failure of all drives, is not the fault of a single drive, so the open fails.
     let is_fatal = |error: &OpenError| error.is_lock_held() || owner.online().is_empty();
     if let Some(error) = drives.iter().filter_map(Drive::take_open_error).find(is_fatal) {
         return Err(error.into());
@@ -127,7 +127,7 @@ fn open_drives(options: Options, found: &Discovery) -> Result<Opened> {
     Ok((owner, home))
 }
 
-/// Waits until each has opened or failed. Returns whether the time was up first.
+/// Waits until each drive has opened or failed. Returns true on a timeout.
 pub(super) fn wait_for_open(drives: &[Drive]) -> bool {
     let started = Instant::now();
     drives.iter().any(|drive| {

@@ -1,4 +1,4 @@
-//! The problems of all drives, and those of the layout.
+//! The problems of all drives, and those of the drive layout.
 
 use super::view::Anomaly;
 use super::{Controller, SavedLayout};
@@ -19,7 +19,7 @@ pub(super) struct Health {
 
 #[derive(Debug, Default)]
 pub(super) struct DriveHealth {
-    /// Why it could not follow the layout.
+    /// Why it could not apply the drive layout.
     pub error: Option<String>,
     pub device: Option<u64>,
 }
@@ -110,7 +110,7 @@ impl Controller {
         lock(&self.layout).drives.get(drive.number).is_some_and(|record| record.is_cordoned)
     }
 
-    /// Looks whether the only drive is a restored part of a node.
+    /// Checks whether the only drive was restored from a multi-drive node, and notes which partitions it lacks.
     pub fn check_saved_layout(&self) {
         let Some(drive) = self.only() else { return };
         let root = &drive.store.config().root;
@@ -136,7 +136,7 @@ impl Controller {
         })
     }
 
-    /// Refuses to create such partitions.
+    /// Refuses to create partitions that belong to a drive which was not restored.
     pub(super) fn check_not_elsewhere(&self, mut logs: impl Iterator<Item = LogId>) -> Result<()> {
         let missing = logs.find(|log| self.is_elsewhere(log)).and_then(|log| Some((name(&log), self.lacking()?)));
         missing.map_or(Ok(()), |(log, why)| Err(Reason::DriveOffline.because(format!("cannot create {log}: {why}"))))

@@ -1,4 +1,4 @@
-//! The copy of the layout in each snapshot, backup and bucket, by which restored drives become a node again.
+//! The copy of the drive layout in each snapshot, backup and bucket, by which restored drives become a node again.
 
 use super::discovery::read_all;
 use super::{Session, admin, files};
@@ -52,7 +52,7 @@ impl SavedLayout {
         block_on(bucket.list("drives").next()).is_some_and(|object| object.is_ok())
     }
 
-    /// Durably.
+    /// Durably writes the layout into `directory`.
     pub fn write(&self, directory: &Path) -> io::Result<()> {
         write_text(directory, &files::encode(&self.0)?.text)
     }
@@ -76,7 +76,7 @@ impl SavedLayout {
         let mut change = layout.propose();
         let mut present = Vec::new();
         for drive in change.drives.iter_mut().filter(|drive| !drive.is_retired) {
-            // A drive may have been copied after it had done them, and may have new logs of those names.
+            // The drive may have been copied after its pending deletions ran, and have new logs of those names.
             drive.pending.clear_deletions();
             match found.iter().find(|found| found.store == Some(drive.store)) {
                 Some(found) => {
@@ -116,7 +116,7 @@ fn write_text(directory: &Path, text: &str) -> io::Result<()> {
 }
 
 impl Session<'_> {
-    /// Takes a snapshot of each of `drives` side by side, while no topic changes.
+    /// Takes a snapshot of each of `drives` concurrently, while no topic changes.
     pub fn snapshot(
         &mut self,
         drives: &[Drive],

@@ -1,4 +1,4 @@
-//! Commits the layout, and has the drives follow it.
+//! Commits changes to the drive layout, and applies them on each drive.
 
 use super::follow::{Outcome, StoreVersions, Task};
 use super::{Controller, discovery, files, no_majority};
@@ -27,7 +27,7 @@ pub(super) struct State {
     records: [u64; 2],
 }
 
-/// How far a drive has followed the layout.
+/// How far a drive has applied the layout.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     /// Its logs when they were last listed.
@@ -36,7 +36,7 @@ pub(super) struct Progress {
     /// Whether its copy was compared with the layout. Until then it may be the later one.
     pub is_read: bool,
     pub followed: Option<StoreVersions>,
-    /// The policies in which it may be behind. `None` stands for all.
+    /// The policies that may be outdated on it. `None` stands for all.
     pub behind: Option<BTreeSet<Key>>,
     /// The topics in which it may have logs to adopt.
     pub unadopted: BTreeSet<Topic>,
@@ -45,7 +45,7 @@ pub(super) struct Progress {
 /// The logs to create on each drive, before the layout has them.
 pub(super) type Creations = BTreeMap<usize, Vec<(LogId, LogOptions)>>;
 
-/// A node on which no other change runs.
+/// Exclusive access to a node, for one change.
 pub(in crate::node) struct Session<'a> {
     /// The only drive, during a change to one of its topics.
     pub(super) local: Option<Exclusive<'a>>,
@@ -81,7 +81,7 @@ impl Controller {
         Ok(Session { local: self.only().map(|drive| drive.begin_change(topic)).transpose()?, ..session })
     }
 
-    /// Settles interrupted changes, and loads the consumer offsets.
+    /// Completes or undoes interrupted changes, and loads the consumer offsets.
     pub fn recover(&self) {
         self.recover_atomic_writes();
         self.session().sync();
@@ -95,7 +95,7 @@ impl Session<'_> {
         self.state.drives.get_mut(&drive.number).expect("every listed drive has one")
     }
 
-    /// Readies the layout for a change.
+    /// Syncs the drives and returns an empty change to fill in. Fails without a majority.
     pub(super) fn begin(&mut self) -> Result<Change> {
         self.sync();
         let change = self.layout().propose();
@@ -183,8 +183,8 @@ impl Session<'_> {
         }
     }
 
-    /// Commits a change without content if a drive's copy is behind, or twice after appends. The others then know that
-    /// a copy of a drive from before those is outdated.
+    /// Commits an empty change if a drive's copy is behind, and at the two heartbeats after any append. The other
+    /// drives can then detect a drive that was rolled back to before those appends.
     pub(super) fn heartbeat(&mut self) {
         let records = self.drives().iter().map(|drive| drive.store.counters().records).sum();
         let [earlier, last] = self.state.records;
@@ -201,7 +201,7 @@ impl Session<'_> {
         _ = self.sync_with(Creations::new());
     }
 
-    /// Returns the error of a drive that had `creations`.
+    /// Like `sync`, and also creates logs. Returns the error of a drive that had `creations`.
     pub(super) fn sync_with(&mut self, mut creations: Creations) -> Result<()> {
         if self.only().is_some() {
             return Ok(());
@@ -213,13 +213,13 @@ impl Session<'_> {
             tracing::warn!(%error, "a change to one drive's policies is taken back");
         }
         let result = self.follow(&mut creations);
-        // The other drives follow what these have found.
+        // A second round applies on the other drives what the first has committed.
         _ = self.follow(&mut creations);
         self.publish();
         result
     }
 
-    /// Takes the latest copy of a majority, and starts a term.
+    /// Adopts the latest layout that a majority of drives holds, and starts a new term (epoch) of it.
     fn confirm(&mut self) -> Result<()> {
         if !self.is_confirmed() {
             let online = self.online();
@@ -262,7 +262,7 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Takes a layout that was read, with each of its drives.
+    /// Switches to a layout that was read from disk, adding and removing drives to match.
     pub(super) fn install(&mut self, layout: Layout) -> Result<()> {
         for drive in self.drives().iter() {
             if !layout.active().any(|(number, record)| (number, record.store) == (drive.number, drive.store.id().0)) {
@@ -277,12 +277,12 @@ impl Session<'_> {
         missing.into_iter().try_for_each(|(number, record)| self.expect_drive(number, record).map(drop))
     }
 
-    /// What a drive has followed, unless it was reopened since.
+    /// A drive's versions when it last applied the layout, unless it was reopened since.
     pub(super) fn followed(&self, drive: &Drive) -> Option<&StoreVersions> {
         self.state.drives.get(&drive.number)?.followed.as_ref().filter(|followed| followed.opens == drive.opens().0)
     }
 
-    /// Commits the edits that were made to one store's policies since it followed the layout.
+    /// Commits the edits that were made to one store's policies since it last applied the layout.
     pub(super) fn collect_policy_edits(&mut self) -> Result<()> {
         let mut edits = Vec::new();
         for drive in self.online() {
@@ -319,7 +319,7 @@ impl Session<'_> {
             || (self.is_confirmed() && has_work())
     }
 
-    /// Has the drives that are due apply the layout side by side, and commits what they have done and found.
+    /// Has the drives that are due apply the layout concurrently, and commits what they have done and found.
     fn follow(&mut self, creations: &mut Creations) -> Result<()> {
         let mut tasks = Vec::new();
         for drive in self.online() {

@@ -1,4 +1,4 @@
-//! Changes to topics and policies, on the only drive or through the layout.
+//! Changes to topics and policies, on the only drive or through the drive layout.
 
 use super::sync::Creations;
 use super::{Session, no_majority};
@@ -57,7 +57,7 @@ impl Session<'_> {
             change.policies.push(PolicyEdit::Bound { topic: topic.clone(), name });
         }
         if !existing.is_empty()
-            && let Some((_, refusal)) = self.check_evicted(&change.policies)?
+            && let Some((_, refusal)) = self.find_too_full(&change.policies)?
         {
             return Err(PolicyError::from(refusal).into());
         }
@@ -90,7 +90,7 @@ impl Session<'_> {
         self.create_logs(vec![own])
     }
 
-    /// Each stands alone, so the drives create them first, and one commit adopts them.
+    /// The logs are independent, so the drives create them first, and one commit adopts them.
     fn create_logs(&mut self, mut all: Vec<Wanted>) -> Result<()> {
         let mut ids = BTreeSet::new();
         all.retain(|wanted| self.layout().drive_of(&wanted.id).is_none() && ids.insert(wanted.id.clone()));
@@ -139,7 +139,7 @@ impl Session<'_> {
         failed.unwrap_or(Reason::BadDrive.because("no drive can take the partition: all are cordoned or too full"))
     }
 
-    /// Places partitions that start empty. `id` is that of their topic, if it is new.
+    /// Places partitions that start empty. If their topic is new, it gets `id`.
     pub(super) fn place_empty(&self, change: &mut Change, logs: Vec<LogId>, id: u128) -> Result<()> {
         let layout = self.layout();
         let mut placement = self.placement(&layout, change);
@@ -173,7 +173,7 @@ impl Session<'_> {
         self.commit(change).map(|()| self.sync())
     }
 
-    /// Destroys the keys that an earlier attempt to delete a topic may have left. A layout remembers to do that.
+    /// Destroys the keys that an earlier attempt to delete a topic may have left. A drive layout retries by itself.
     pub fn delete_remains(&self, topic: &Topic) -> Result<()> {
         Ok(self.local.as_ref().map_or(Ok(()), |drive| drive.store.delete_topic(topic))?)
     }
@@ -209,7 +209,7 @@ impl Session<'_> {
         }
         let ready = drives.iter().find(|drive| drive.failure().is_none() && self.followed(drive).is_some());
         let drive = ready.ok_or_else(|| drives.first().map_or_else(no_majority, Drive::offline))?;
-        // Nothing expires by a change that may yet be taken back.
+        // Suspend passes, so that nothing expires under a change that may yet be rolled back.
         drive.store.hold_passes(true);
         let result = block_on(drive.change(make)).and_then(|changed| {
             self.collect_policy_edits()?;
@@ -221,7 +221,7 @@ impl Session<'_> {
         result
     }
 
-    /// The drives that can judge a change: those of its topic, or one that has to refuse it.
+    /// The drives that can validate a change: those of its topic, or one that has to refuse it.
     fn drives_for(&self, change: &PolicyChange) -> Result<Vec<Drive>> {
         let layout = self.layout();
         let named = |name: &str| PolicyName::new(name).ok();
@@ -243,7 +243,7 @@ impl Session<'_> {
             }
             _ => (None, None),
         };
-        if let Some((refusing, _)) = self.check_evicted(edit.as_slice())? {
+        if let Some((refusing, _)) = self.find_too_full(edit.as_slice())? {
             return Ok(vec![refusing]);
         }
         let record = topic.and_then(|topic| layout.topics.get(topic));
@@ -258,7 +258,7 @@ impl Session<'_> {
     }
 
     /// Finds a drive that lacks the space to compact its evicted data after `edits`. All that hold some must be online.
-    fn check_evicted(&self, edits: &[PolicyEdit]) -> Result<Option<(Drive, FieldError)>> {
+    fn find_too_full(&self, edits: &[PolicyEdit]) -> Result<Option<(Drive, FieldError)>> {
         let drives = self.drives();
         let Some((last, earlier)) = edits.split_last().filter(|_| drives[0].store.config().bucket().is_some()) else {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! What readers see of the layout and of the drives' logs.
+//! What readers see of the drive layout and of the drives' logs.
 
 use super::{Controller, Session};
 use crate::internal::has_internal_name;
@@ -14,7 +14,7 @@ use strandline::{Log, LogId, Topic};
 #[derive(Clone, Debug, Default)]
 pub(super) struct View {
     pub catalog: Arc<Catalog>,
-    /// The second part of its catalogs' versions. It is above those of the node's first store.
+    /// The second part of its catalogs' versions. It exceeds all versions from when the node had one drive.
     pub base: u64,
     /// Every drive has its own internal topics. The catalog shows those of this drive.
     pub internal: BTreeMap<Topic, usize>,
@@ -28,7 +28,7 @@ pub(super) enum Anomaly {
     Waiting,
     /// The drive lacks the partition.
     Missing,
-    /// Another log is the partition of this name.
+    /// The layout lists a different log under this name.
     Duplicate,
     /// The log is that of a deleted topic.
     Deleted,
@@ -39,7 +39,7 @@ impl View {
         View { base, ..View::default() }
     }
 
-    /// A partition, for a caller that keeps the handle. That of a waiting one would never work.
+    /// Returns a partition's handle. Fails if the partition is waiting, since that handle would never work.
     pub fn open(&self, id: &LogId) -> Result<Option<Log>> {
         if self
             .anomalies
@@ -96,7 +96,7 @@ impl Session<'_> {
         *lock(&self.view) = Arc::new(View { catalog: Arc::new(catalog), ..next });
     }
 
-    /// Also shows its policy among the layout's, where it is never stored.
+    /// The entry of an internal topic. Also adds its policy to the layout's policies, in memory only.
     fn internal_entry(&self, view: &mut View, topic: &Topic, defaults: Defaults) -> Option<TopicEntry> {
         let found = self.state.drives.iter().find_map(|(number, own)| Some((*number, own.logs.get(topic)?)));
         let stored = found.and_then(|(number, _)| self.drive(number).ok()).map(|drive| drive.store.policies().stored());

@@ -101,7 +101,7 @@ fn upload_last(drive: &Drive) -> Result<()> {
     Ok(())
 }
 
-/// The state of the last copy.
+/// The state of the last full copy of the offsets.
 #[derive(Default)]
 pub(super) struct Backup {
     written: Option<Instant>,

@@ -16,7 +16,7 @@ use strandline::{AppendError, Offset, Pressure, ReadError, Reading, Stage, Store
 /// A segment takes a directory and a file.
 const SEGMENT_INODES: u64 = 2;
 
-/// How long repeated reads are waited for. Slower ones count the next time.
+/// How long repeated reads are waited for. Slower ones are evaluated by the next probe.
 const PROBE_WAIT: Duration = Duration::from_millis(200);
 
 /// Failed reads that are being repeated.
@@ -196,7 +196,7 @@ fn lacks_inodes(store: &Store) -> bool {
 fn add_space(all: &mut Problems, store: &Store, appends: &[AppendError], lacked_inodes: bool) {
     let Pressure { stage, free, marks, .. } = store.pressure();
     let is_refused = stage != Stage::Calm || appends.iter().any(|error| matches!(error, AppendError::DiskFull { .. }));
-    // Only a reason to suspect it lets this ask the file system, which could block.
+    // Query the file system only if a lack of inodes is suspected, because the call could block.
     if (is_refused || lacked_inodes) && lacks_inodes(store) {
         let message = "New segments cannot be created because the file system has no free inodes (`df -i`). Delete other files, \
              tighten retention or raise the segment size.";

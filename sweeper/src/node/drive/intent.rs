@@ -1,4 +1,4 @@
-//! Records a topic's creation or deletion before it starts, so that the next open can settle it.
+//! Records a topic's creation or deletion before it starts, so that the next open can complete or undo it.
 //!
 //! An intent is a marker policy. It needs no free space and no new format, and goes into snapshots and the bucket's
 //! catalog with the logs. A topic that is being deleted is bound to its marker. That binding ends with its last log, so a
@@ -25,7 +25,7 @@ pub(super) struct Creation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Intent {
     Create(Creation),
-    /// It outlasts the logs, and voids the topic's offsets and state until their tombstones are written.
+    /// It outlives the logs, and invalidates the topic's offsets and state until their tombstones are written.
     Delete,
 }
 
@@ -106,12 +106,12 @@ pub(super) fn was_deleted(policies: &Policies, topic: &Topic) -> bool {
     policies.definitions.contains_key(&marker(DELETED, topic))
 }
 
-/// When that was.
+/// When a topic of this name was deleted, in Unix ms.
 pub(super) fn deleted_at_ms(policies: &Policies, topic: &Topic) -> Option<u64> {
     policies.definitions.get(&marker(DELETED, topic))?.host.get("at_ms")?.as_ref()?.parse().ok()
 }
 
-/// Whether a partition is in the catalog, if it exists.
+/// Returns a filter that rejects the partitions of an unfinished creation or deletion.
 pub(super) fn is_whole(policies: &Policies, topic: &Topic) -> impl Fn(&RangeNumber) -> bool + use<> {
     let existing = creation(policies, topic).map_or(u32::MAX, |creation| creation.existing);
     let end = if is_deleting(policies, topic) { 0 } else { existing };

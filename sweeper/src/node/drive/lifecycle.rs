@@ -27,7 +27,7 @@ pub(super) struct Lifecycle {
     has_begun_epochs: AtomicBool,
 }
 
-/// A drive on which no other change runs.
+/// Exclusive access to a drive, for one change.
 pub(in crate::node) struct Exclusive<'a> {
     drive: &'a Drive,
     _guard: MutexGuard<'a, ()>,
@@ -97,7 +97,7 @@ impl Drive {
         Exclusive { drive: self, _guard: lock(&self.state.lifecycle.exclusive) }
     }
 
-    /// Starts a change to a topic, after settling the previous one.
+    /// Starts a change to a topic, after completing or undoing an interrupted one.
     pub(in crate::node) fn begin_change(&self, topic: &Topic) -> Result<Exclusive<'_>> {
         let drive = self.exclusive();
         *lock(&self.state.lifecycle.changing) = Some(topic.clone());
@@ -112,7 +112,7 @@ impl Drive {
         intent::is_deleting(&policies, topic) || intent::creation(&policies, topic).is_some()
     }
 
-    /// Settles interrupted changes to topics and loads the consumer offsets. What fails becomes a problem.
+    /// Completes or undoes interrupted topic changes, and loads the consumer offsets. Failures become problems.
     pub(in crate::node) fn recover(&self) {
         let drive = self.exclusive();
         let policies = self.store.policies().stored();
@@ -152,7 +152,7 @@ impl Exclusive<'_> {
         let name = policy.name(topic);
         let creation =
             Creation { partitions, existing: existing.last().map_or(0, |last| last.get() + 1), policy: name };
-        // A topic of this name may have been deleted past the node. The background work retries a failure.
+        // A topic of this name may have been deleted directly in the store. Background work retries a failure.
         let _ = self.purge_offsets();
         let intent = Intent::Create(creation.clone());
         intent.record(&self.store, topic)?;
@@ -184,7 +184,7 @@ impl Exclusive<'_> {
         self.open_sized(topic, (0..creation.partitions).filter_map(RangeNumber::new))
     }
 
-    /// Deletes the partitions that a creation has added, unless they were written to past the node.
+    /// Deletes the partitions that a creation has added, unless they were written to directly through the store.
     fn undo(&self, topic: &Topic, existing: &[RangeNumber], creation: &Creation, actor: &str) -> Result<()> {
         for log in self.logs(topic)?.iter().rev().filter(|log| existing.binary_search(&log.id().range).is_err()) {
             if is_unused(log)? {
@@ -218,7 +218,7 @@ impl Exclusive<'_> {
         self.remove(topic, actor).map(|()| self.try_purge(topic))
     }
 
-    /// A whole deletion, apart from what it would append.
+    /// Deletes a topic, but appends no tombstones for its offsets and state.
     pub fn delete_logs(&self, topic: &Topic, actor: &str) -> Result<()> {
         self.mark_deleted(topic).and_then(|()| self.remove(topic, actor))
     }
@@ -240,7 +240,7 @@ impl Exclusive<'_> {
         }
     }
 
-    /// Removes a topic on the node's own account, and audits that.
+    /// Removes a topic with the node as the actor, and audits that.
     pub fn discard(&self, topic: &Topic) -> Result<()> {
         let remove = || self.remove(topic, ACTOR);
         self.store.audited_as(ACTOR, remove, |_, base| audit_event("topic_deleted", topic, base)).map(drop)
@@ -279,7 +279,7 @@ impl Exclusive<'_> {
         Ok(())
     }
 
-    /// Completes a deletion. Takes a creation back, unless the topic existed before or has records.
+    /// Completes an interrupted deletion. Undoes an interrupted creation, unless the topic existed or has records.
     pub fn settle(&self, topic: &Topic) -> Result<()> {
         let policies = self.store.policies().stored();
         if intent::is_deleting(&policies, topic) {
@@ -294,7 +294,7 @@ impl Exclusive<'_> {
             self.undo(topic, &[], &creation, ACTOR)?;
         } else {
             creation.policy.take_if(|name| !policies.definitions.contains_key(name.as_str()));
-            // An intent that cannot be met, as under a lower limit, must not lock the topic's records away.
+            // A creation that cannot complete, as under a lower limit, must not keep the topic's records hidden.
             match self.complete(topic, &creation, ACTOR) {
                 Err(NodeError::Log(error @ (LogError::TooManyLogs { .. } | LogError::ManifestFull { .. }))) => {
                     tracing::warn!(%error, %topic, "cannot add all partitions")

@@ -16,18 +16,18 @@ impl Drive {
     /// The segments of its partitions.
     pub fn inventory(&self) -> std::result::Result<Inventory, OperationError> {
         let before = self.store.policies().stored();
-        Ok(self.only_whole(&before, self.store.inventory()?, |log| log.id.range))
+        Ok(self.only_complete(&before, self.store.inventory()?, |log| log.id.range))
     }
 
     pub(in crate::node) fn inventory_of(&self, topic: &Topic) -> Result<Inventory> {
         let before = self.store.policies().stored();
         let ids = block_on(self.store.ranges(topic))?.into_iter().map(|range| LogId { topic: topic.clone(), range });
-        Ok(self.only_whole(&before, self.store.inventory_of(ids.collect())?, |log| log.id.range))
+        Ok(self.only_complete(&before, self.store.inventory_of(ids.collect())?, |log| log.id.range))
     }
 
     pub(in crate::node) async fn topics(&self) -> Result<Topics> {
         let before = self.store.policies().stored();
-        Ok(self.only_whole(&before, self.store.topics_async().await?, |partition| *partition))
+        Ok(self.only_complete(&before, self.store.topics_async().await?, |partition| *partition))
     }
 
     pub(in crate::node) async fn partitions(&self, topic: &Topic) -> Result<Vec<RangeNumber>> {
@@ -40,7 +40,7 @@ impl Drive {
     }
 
     /// Filters a listing during which a change may have started or ended.
-    fn only_whole<T>(
+    fn only_complete<T>(
         &self,
         before: &Policies,
         mut topics: BTreeMap<Topic, Vec<T>>,
@@ -76,7 +76,7 @@ impl Drive {
         self.store.topic_changes().map(|changes| changes.count())
     }
 
-    /// `None` if any topic may have changed.
+    /// The topics that have changed since `catalog`, or `None` if any may have.
     pub(in crate::node) fn changed_since(&self, catalog: &Catalog) -> Option<BTreeSet<Topic>> {
         let [logs, policies] = self.store.topic_changes();
         let [seen_logs, seen_policies] = catalog.version?;
@@ -114,7 +114,7 @@ impl Drive {
         Ok(self.entries(listed, &Catalog::default())?.pop().and_then(|(_, entry)| entry).map(Arc::new))
     }
 
-    /// A topic without a partition gets none. The handles of `old` are reused.
+    /// Builds catalog entries. A topic without partitions gets `None`. The handles of `old` are reused.
     fn entries(&self, listed: Topics, old: &Catalog) -> Result<Vec<(Topic, Option<TopicEntry>)>> {
         let ids = listed
             .iter()

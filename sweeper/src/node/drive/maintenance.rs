@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_secs(1);
-/// Recovery and failed reads are retried every so many ticks.
+/// Recovery and failed reads are retried once per this many ticks.
 const RETRY_TICKS: u64 = 5;
 
 /// Dropping them stops them, in this order.

@@ -10,7 +10,7 @@ use strandline::id::SegmentId;
 use strandline::pending::{block_on, block_until};
 use strandline::{LogInfo, Offset, ReadOptions, SegmentInfo, SegmentState, Topic, layout};
 
-/// How long one check goes on with sealed segments. The next continues from there.
+/// The time that one check may spend on sealed segments. The next continues from there.
 const CHECK_TIME: Duration = Duration::from_millis(250);
 
 /// How long the read of a suspect segment is waited for.

@@ -35,10 +35,10 @@ use strandline::pending::{Pool, block_on};
 use strandline::policy::FORMAT_3_LEVEL;
 use strandline::{Store, Topic};
 
-/// A thread that waits 20 ms for the next change.
+/// A single thread for changes, which exits after 20 ms without one.
 pub(super) type ChangeThread = Pool<1, 20>;
 
-/// Clones share it.
+/// A handle to one drive of a node. Clones share its state.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Drive {
@@ -52,7 +52,7 @@ pub struct Drive {
 pub(super) struct DriveState {
     sweeper: Mutex<Weak<Sweeper>>,
     workers: Mutex<maintenance::Workers>,
-    /// The latest one. It is locked while the next is built.
+    /// The latest catalog. It is locked while the next is built.
     catalog: Mutex<Arc<Catalog>>,
     lifecycle: lifecycle::Lifecycle,
     offsets: offsets::Offsets,
@@ -62,7 +62,7 @@ pub(super) struct DriveState {
     files: missing::Files,
     /// Why the master keys would not open the store, when they were last read.
     key_error: Mutex<Option<String>>,
-    /// At the last check.
+    /// Whether the file system had no free inodes at the last check.
     lacked_inodes: Mutex<bool>,
     /// Why the last backup of the offsets failed.
     backup_error: Mutex<Option<String>>,
@@ -121,7 +121,7 @@ impl Drive {
         if self.goes_offline() { block_on(self.run_on(&self.state.calls, call)) } else { call(self) }
     }
 
-    /// The same, after all earlier changes.
+    /// Like [`Drive::call`], but async, and runs after all earlier changes.
     pub(super) async fn change<T: Send + 'static>(
         &self,
         call: impl FnOnce(&Drive) -> Result<T> + Send + 'static,

@@ -27,7 +27,7 @@ impl Drive {
         all.0
     }
 
-    /// The same, for a caller that has explained the logs and counted the quarantined orphans already.
+    /// Like `problems`, for a caller that has explained the logs and counted the quarantined orphans already.
     pub(in crate::node) fn problems_of(
         &self,
         schedule: &Schedule,

@@ -15,10 +15,10 @@ use strandline::pending::block_on;
 use strandline::policy::{DefaultRetention, SEGMENT_MAX_AGE_MS_MIN};
 use strandline::{Config, Log, LogId, LogOptions, Policy, RangeNumber, Topic};
 
-/// Topics with times below this cannot wait for the sweeper's interval.
+/// Topics with a roll age or retention time below this cannot wait for the sweeper's interval.
 const SHORT_MS: u64 = 2 * SEGMENT_MAX_AGE_MS_MIN;
 
-/// How segments follow their topic's limits. Without one, they roll only as configured.
+/// How segments follow their topic's limits. If it is not applied, they roll only as configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Rolling {
@@ -55,7 +55,7 @@ impl Rolling {
 #[derive(Default)]
 pub(in crate::node) struct Followed {
     catalog: Arc<Catalog>,
-    /// The logs of the topics with short times.
+    /// The logs of the topics with a roll age or retention time below `SHORT_MS`.
     pub short: BTreeMap<Topic, Vec<LogId>>,
 }
 
@@ -79,7 +79,7 @@ impl Drive {
         })
     }
 
-    /// Applies the segment size of each topic that has changed, and notes whether it has short times.
+    /// Applies the segment size of each topic that has changed, and notes whether it needs early rolls.
     pub(in crate::node) fn follow_policies(&self, followed: &mut Followed) -> Result<()> {
         if !self.rolls_like_kafka() || Arc::ptr_eq(&followed.catalog, &self.catalog()?) {
             return Ok(());

@@ -3,7 +3,7 @@
 use crate::decide::{Fate, LogExplained, State, Stay};
 use strandline::LogInfo;
 
-/// Holds that are shorter than this are ordinary.
+/// Data that is overdue by less than this is not reported.
 const GRACE_MS: u64 = 3_600_000;
 
 /// Why the log's oldest segment stays, if waiting will not help.

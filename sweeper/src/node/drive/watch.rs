@@ -18,13 +18,13 @@ const STALL: Duration = Duration::from_secs(1);
 /// It is hung if neither the probe nor anything else completes in this time.
 const HANG: Duration = Duration::from_secs(3);
 const BACKOFF_MAX: Duration = Duration::from_secs(4);
-/// A failure that so many reopenings have not resolved is in one file. Further ones would only disturb the other logs.
+/// A failure that survives this many reopenings is in one file, and quick retries would only disturb the other logs.
 const QUICK_REOPENINGS: u32 = 16;
 const SLOW_BACKOFF: Duration = Duration::from_secs(300);
 /// The backoff starts over after this long without a failure.
 const STABLE: Duration = Duration::from_secs(10);
 
-/// Decides whether a drive may serve. A drive that has one goes offline as a whole, so that no request waits for it.
+/// Decides whether a drive may serve. A supervised drive goes offline as a whole, so that no request waits for it.
 pub(in crate::node) trait Supervisor: std::fmt::Debug + Send + Sync {
     /// Checks the directory, more thoroughly if the store is about to be opened.
     fn check(&self, drive: &Drive, is_opening: bool) -> io::Result<()>;
@@ -154,7 +154,7 @@ struct Watch {
     checked_at: Instant,
     attempt_at: Instant,
     attempts: u32,
-    /// The successful ones in a row for which no probe has shown a cause.
+    /// Consecutive successful reopenings for which no probe has found a fault of the drive.
     reopenings: u32,
     failed_logs: usize,
 }
@@ -249,7 +249,7 @@ impl Watch {
 
     fn recover(&mut self) {
         let Drive { state, store, .. } = self.drive.clone();
-        // A lone drive serves reads for as long as it can. Once released, it can be unmounted.
+        // A node's only drive serves reads for as long as it can. Once released, it can be unmounted.
         if self.drive.goes_offline() || self.probe(false).is_err_and(|error| !is_shortage(&error)) {
             store.release();
         }
@@ -298,7 +298,7 @@ fn is_shortage(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
 }
 
-/// A full drive passes: its store opens, and frees space.
+/// Probes the drive with a synced write. A full drive counts as working, since its store can open and free space.
 fn check_writes(root: &Path) -> io::Result<()> {
     let path = root.join(strandline::layout::PROBE_FILE);
     let _ = std::fs::remove_file(&path);

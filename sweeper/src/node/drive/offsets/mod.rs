@@ -27,7 +27,7 @@ use strandline::{Appending, Log, LogId, Offset, Reservation};
 /// Where a commit comes from.
 #[derive(Clone, Copy, PartialEq)]
 pub(in crate::node) enum Author {
-    /// A partition with a role takes it only as the leader.
+    /// A consumer. A replicated partition accepts its commit only as the leader.
     Consumer,
     /// The partition's leader or its previous drive.
     Copy,
@@ -53,7 +53,7 @@ struct State {
     unwritten: Vec<Row>,
     /// The store's count of log changes and the count of logs with rows, when all of those were last looked up.
     resolved: Option<(u64, usize)>,
-    /// The rows before this that another store had committed were made this store's own.
+    /// Below this offset, the rows that were copied from another store have been rewritten as this store's own.
     adopted: Offset,
     /// Whether this process has prepared a commit, and so leads unless it has copied rows since.
     has_led: bool,
@@ -61,7 +61,7 @@ struct State {
     cuts: u64,
     /// Commits wait while corrections are computed, which must not overwrite them.
     is_correcting: bool,
-    /// The groups and partitions with a change that has failed or was cancelled, and may be stored even so.
+    /// The groups and partitions with a change that has failed or was cancelled, but may have been stored.
     in_doubt: HashSet<(String, LogId)>,
 }
 
@@ -96,7 +96,7 @@ fn check_final(offsets: &Log) -> Result<()> {
     Ok(())
 }
 
-/// Has the logs that replicate their offsets note a commit once it is durable, even if its caller is cancelled.
+/// Notifies the replicated logs among `changes` once the commit is durable, even if its caller is cancelled.
 fn note_commits(appending: Appending, changes: &[(Log, Option<Committed>)]) -> Appending {
     let logs = Vec::from_iter(changes.iter().map(|(log, _)| log).filter(|log| log.fence_limit().is_some()).cloned());
     if logs.is_empty() {
@@ -145,7 +145,7 @@ impl Drive {
         if self.store.has_replicas() { self.follow_offsets() } else { Ok(()) }
     }
 
-    /// Takes in the rows that were appended past the node.
+    /// Applies the rows that were appended directly to the offsets' log, as by replication.
     pub(super) fn follow_offsets(&self) -> Result<()> {
         let Some(table) = self.offsets_table().filter(|table| table.log.is_open()) else {
             let is_empty = |log: Log| log.latest() == Offset(0);
@@ -359,7 +359,7 @@ impl Drive {
         })
     }
 
-    /// The groups that have committed offsets in logs that are `served`.
+    /// The groups that have committed offsets in logs that pass `is_served`.
     pub(in crate::node) fn groups(&self, is_served: impl Fn(&Log) -> bool) -> Vec<String> {
         let state = lock(&self.state.offsets.state);
         let counts = |(id, row): (&LogId, &Committed)| {

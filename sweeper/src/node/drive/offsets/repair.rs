@@ -1,4 +1,4 @@
-//! Loads the offsets, and keeps them true after truncations, restores, deletions and changes of the leader.
+//! Loads the offsets, and keeps them correct after truncations, restores, deletions and changes of the leader.
 
 use super::State;
 use super::rows::{Committed, Groups, encode, holds_offsets};
@@ -75,7 +75,7 @@ fn correct_by_stamps(state: &mut State) -> Result<()> {
 }
 
 impl Drive {
-    /// Writes the offsets that truncations have moved back. A replica of them cannot tell that from their stamps.
+    /// Writes the offsets that truncations have moved back. A replica cannot derive that from the rows' stamps.
     pub(in crate::node) fn store_truncations(&self) -> Result<()> {
         let state = || lock(&self.state.offsets.state);
         let cuts = state().logs.values().flatten().filter(|log| !log.is_replica()).map(Log::cuts).sum();
@@ -148,11 +148,11 @@ impl Exclusive<'_> {
             log => log.filter(|log| self.store.policies().stored().is_internal(&log.id().topic) || holds_offsets(log)),
         };
         if let Some(log) = log {
-            // A correction of the rows so far would later overwrite those of that write.
+            // Wait for any unfinished atomic write, or a correction of the current rows would overwrite its rows.
             super::check_final(&log)?;
             self.import_backup(&log)?;
             let table = block_on(Materialized::<Groups>::load(log))?;
-            // Or retention would expire the rows of quiet groups.
+            // A replicated copy needs the compacting policy too, or retention would expire the rows of idle groups.
             if lock(&table.view).rows.ends_with_copy(&table.log)
                 && let Err(error) = self.internal_log(OFFSETS_TOPIC)
             {

@@ -14,7 +14,7 @@ pub struct Committed {
     /// Kafka's leader epoch, or -1.
     #[serde(default = "no_epoch")]
     pub leader_epoch: i32,
-    /// The consumer's own note.
+    /// The consumer's own metadata string.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub metadata: String,
     pub(super) at_ms: u64,
@@ -24,7 +24,7 @@ pub struct Committed {
     /// The log had not made the offset durable, so a crash may have lost records below it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) volatile: bool,
-    /// Releases before format 4 wrote none.
+    /// The log's history at the commit, to detect later truncations. Releases before format 4 wrote none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) stamp: Option<Stamp>,
 }
@@ -34,7 +34,7 @@ fn no_epoch() -> i32 {
 }
 
 impl Committed {
-    /// A position without epoch or note.
+    /// A position without leader epoch or metadata.
     #[must_use]
     pub fn new(offset: i64) -> Committed {
         Committed {
