@@ -32,7 +32,7 @@ pub struct Run {
     pub commit: String,
     /// How long it took.
     pub seconds: f64,
-    /// Cases that broke a promise.
+    /// Cases that violated an invariant.
     pub violations: u64,
 }
 

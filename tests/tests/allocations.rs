@@ -232,7 +232,7 @@ fn df_10_ur_10_an_append_allocates_nothing_makes_two_system_calls_a_commit_and_w
 }
 
 /// The allocated bytes, once that figure is stable.
-fn settled_bytes() -> u64 {
+fn stable_bytes() -> u64 {
     let mut before = BYTES.load(Ordering::Relaxed);
     eventually("nothing is allocated any more", || {
         std::thread::sleep(Duration::from_millis(30));
@@ -242,9 +242,11 @@ fn settled_bytes() -> u64 {
     before
 }
 
-/// The number of idle logs, followed by the memory limits per log in bytes.
+/// The number of idle logs in the test.
 const IDLE_LOGS: usize = 2_000;
+/// The memory limit for a log that was written.
 const IDLE_BYTES_MAX: u64 = 9 << 10;
+/// The limit for a log that was only opened.
 const OPENED_BYTES_MAX: u64 = 4 << 10;
 /// The limit for a log that was written and has since closed its file.
 const CLOSED_BYTES_MAX: u64 = 4 << 10;
@@ -261,22 +263,22 @@ fn df_13_sc_03_an_idle_log_takes_a_few_kibibytes_of_memory() {
         outstanding_max: 64, // Write-back fills the payload pool, which does not grow with the logs.
         ..small(memory.path())
     };
-    let per_log = |before: u64| settled_bytes().saturating_sub(before) / IDLE_LOGS as u64;
+    let per_log = |before: u64| stable_bytes().saturating_sub(before) / IDLE_LOGS as u64;
     let started = Instant::now();
     let store = open(config.clone());
     append(&log_of(&store, "first"), b"v");
-    let before = settled_bytes();
+    let before = stable_bytes();
     for number in 0..IDLE_LOGS {
         append(&log_of(&store, format!("log {number}")), &[7; 1_000]);
     }
     let written = per_log(before);
     store.close().expect("a clean close");
-    let before = settled_bytes();
+    let before = stable_bytes();
     let store = open(config.clone());
     let opened = per_log(before);
     assert_eq!(store.report().logs_clean, IDLE_LOGS + 1);
     store.close().expect("a clean close");
-    let before = settled_bytes();
+    let before = stable_bytes();
     let store = open(Config { idle_close_after: Some(Duration::from_millis(300)), ..config });
     for number in 0..IDLE_LOGS {
         append(&log_of(&store, format!("log {number}")), &[7; 1_000]);
@@ -306,7 +308,7 @@ fn a_store_stays_within_its_reported_memory_bounds() {
         outstanding_max: 256,
         ..small(memory.path())
     };
-    let before = settled_bytes();
+    let before = stable_bytes();
     let store = open(config);
     let bounds = store.memory_bounds();
     let logs: Vec<Log> = (0..16).map(|number| log_of(&store, format!("log {number}"))).collect();
@@ -351,7 +353,7 @@ fn logs_that_repeatedly_go_idle_leak_no_memory() {
         batch_bytes_max: 16 << 10,
         manifest_bytes: 4 << 20,
         idle_mark_after: Duration::from_millis(1),
-        sync: SyncMode::Dsync, // A journalled log gets its mark only after write-back.
+        sync: SyncMode::Dsync, // With a journal, the durable marker is written only after write-back.
         tail_cache_bytes: 0,
         ..small(memory.path())
     };
@@ -365,13 +367,13 @@ fn logs_that_repeatedly_go_idle_leak_no_memory() {
     };
     // Until each log has filled a block, its copy of the last block still grows.
     (0..IDLE_CYCLES).for_each(|_| go_idle());
-    let (before, commits) = (settled_bytes(), store.counters().commits);
+    let (before, commits) = (stable_bytes(), store.counters().commits);
     (0..IDLE_CYCLES).for_each(|_| go_idle());
-    let (left, appends) = (settled_bytes().saturating_sub(before), (IDLE_CYCLES * IDLING_LOGS) as u64);
-    let marks = store.counters().commits - commits - appends;
-    println!("{left} bytes behind {marks} marks");
-    assert!(marks > appends / 2, "{marks} marks: too few to show anything");
-    assert!(left <= IDLE_CYCLES_BYTES_MAX, "{left} bytes behind {marks} marks");
+    let (left, appends) = (stable_bytes().saturating_sub(before), (IDLE_CYCLES * IDLING_LOGS) as u64);
+    let markers = store.counters().commits - commits - appends;
+    println!("{left} bytes after {markers} durable markers");
+    assert!(markers > appends / 2, "{markers} markers: too few to show anything");
+    assert!(left <= IDLE_CYCLES_BYTES_MAX, "{left} bytes after {markers} durable markers");
     store.close().expect("a clean close");
 }
 
@@ -407,7 +409,7 @@ fn a_log_that_was_deleted_leaves_little_more_than_its_number_behind() {
         let entries = || std::fs::read_dir(memory.path()).expect("a directory").flatten();
         let is_segment = |entry: std::fs::DirEntry| !candidate_ids(entry.file_name().as_encoded_bytes()).is_empty();
         eventually("the files of all are removed", || !entries().any(is_segment));
-        settled_bytes()
+        stable_bytes()
     };
     (0..100).for_each(create_and_delete);
     let before = bytes();

@@ -327,7 +327,7 @@ fn only_the_controller_depends_on_the_number_of_drives() {
 }
 
 #[test]
-fn the_rules_of_the_layout_are_pure() {
+fn the_drive_layout_rules_are_pure() {
     for source in sources("sweeper/src/layout") {
         let code = source.code().replace("std::sync::Arc", "");
         assert_eq!(NOT_FOR_DECISIONS.iter().find(|word| code.contains(**word)), None, "{}", source.path);

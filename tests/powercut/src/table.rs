@@ -5,22 +5,22 @@ use crate::history::{Held, LogContents, LogState, lost, wrong};
 use strandline_testkit::oracle::{CompactionError, KeyedRecord, check_compaction, first_unmatched};
 use strandline_tests::tiers::promise::Broken;
 
-/// Checks that a table matches an allowed state: batches keep their offsets and order, each key has its latest value,
+/// Checks a compacted log against an allowed state: batches keep their offsets and order, each key has its last value,
 /// and no deleted key has reappeared. `left` holds the sorted offsets of the records that were read.
 pub fn allows(state: &LogState, which: usize, found: Option<&LogContents>, left: &[u64]) -> Result<(), Broken> {
     let (LogState::Present { start, batches, min_end }, Some(found)) = (state, found) else {
         return state.allows(found);
     };
     found.reaches(*start, *min_end)?;
-    let there: Vec<Held> =
+    let in_range: Vec<Held> =
         batches.iter().filter(|held| held.end > found.start && held.end <= found.end).copied().collect();
-    if there.last().map_or(found.start, |last| last.end) != found.end {
+    if in_range.last().map_or(found.start, |last| last.end) != found.end {
         return wrong(format!("it ends at {}, where no batch that was appended does", found.end));
     }
-    if let Some(held) = first_unmatched(&found.batches, &there) {
+    if let Some(held) = first_unmatched(&found.batches, &in_range) {
         return wrong(format!("{held:?} was never appended there, was truncated, or is out of order"));
     }
-    let appended = records(which, found.start, &there);
+    let appended = records(which, found.start, &in_range);
     let remaining: Vec<_> =
         appended.iter().copied().filter(|record| left.binary_search(&record.offset).is_ok()).collect();
     check_compaction(&appended, &remaining).or_else(|error| match error {
@@ -84,9 +84,9 @@ mod tests {
         let mut other = found.clone();
         other.batches[0].number += 100;
         assert!(allows(&state, TABLE, Some(&other), &left).is_err());
-        let mut turned = found.clone();
-        turned.batches.reverse();
-        assert!(allows(&state, TABLE, Some(&turned), &left).is_err());
+        let mut reversed = found.clone();
+        reversed.batches.reverse();
+        assert!(allows(&state, TABLE, Some(&reversed), &left).is_err());
         assert!(allows(&state, TABLE, Some(&LogContents { end: found.end - 1, ..found.clone() }), &left).is_err());
         assert!(
             allows(&state, TABLE, None, &left).is_err()

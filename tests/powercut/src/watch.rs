@@ -18,7 +18,7 @@ pub struct Watch {
     /// One copy of the manifest, and where its two regions start.
     manifest: File,
     starts: [u64; 2],
-    first_page: u64,
+    first_sequence: u64,
     /// Each journal, with its header as last seen.
     journals: Vec<(File, JournalHeader)>,
     checkpoints: u64,
@@ -44,13 +44,13 @@ impl Watch {
             journals.push((file, JournalHeader::default()));
         }
         let mut watch =
-            Watch { manifest, starts, first_page: 0, journals, checkpoints: 0, last, since: 0, spans: Vec::new() };
-        watch.first_page = watch.page();
+            Watch { manifest, starts, first_sequence: 0, journals, checkpoints: 0, last, since: 0, spans: Vec::new() };
+        watch.first_sequence = watch.region_sequence();
         Ok(watch)
     }
 
     /// The sequence number of the manifest's current region.
-    fn page(&self) -> u64 {
+    fn region_sequence(&self) -> u64 {
         let header = |start: u64| {
             let mut bytes = [0; BLOCK_BYTES];
             self.manifest.read_exact_at(&mut bytes, start).ok()?;
@@ -81,11 +81,11 @@ impl Watch {
 
     /// Polls once. `before` and `after` are the disk's event counts before and after `counters` was read.
     pub fn poll(&mut self, before: u64, counters: &Counters, after: u64) {
-        let pages = self.page().saturating_sub(self.first_page);
+        let snapshots = self.region_sequence().saturating_sub(self.first_sequence);
         let now = [
             (Operation::Roll, counters.rolls),
             (Operation::Recycle, counters.reused),
-            (Operation::Snapshot, pages),
+            (Operation::Snapshot, snapshots),
             (Operation::Checkpoint, self.count_checkpoints()),
         ];
         for ((operation, was), (_, is)) in self.last.into_iter().zip(now) {

@@ -42,7 +42,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The interval between background passes.
 const PASS_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The threads after those of the logs and of compaction.
+/// The numbers of the remaining threads. One thread per log and the compaction thread come first.
 const TIERING: usize = ALL + 1;
 const COPYING: usize = ALL + 2;
 const CONSUMING: usize = ALL + 3;
@@ -117,7 +117,7 @@ pub fn work(job: &Job) -> Result<WorkResult, String> {
     }
     let steps = shared.steps.into_inner().map_err(context("the steps"))?;
     let laps = watch.laps();
-    let (spans, done) = done(shared.spans.into_inner().map_err(context("the spans"))?, watch);
+    let (spans, done) = merge_spans(shared.spans.into_inner().map_err(context("the spans"))?, watch);
     Ok(WorkResult { steps, spans, done, barriers: counters.barriers, laps, in_force })
 }
 
@@ -181,7 +181,7 @@ fn copy(shared: &Workload, mut random: Random) -> Result<(), String> {
 }
 
 /// Merges the spans of requested and background operations, and counts each operation.
-fn done(mut spans: Vec<Span>, watch: Watch) -> (Vec<Span>, Vec<(Operation, u64)>) {
+fn merge_spans(mut spans: Vec<Span>, watch: Watch) -> (Vec<Span>, Vec<(Operation, u64)>) {
     let (counted, watched) = watch.end();
     let count_spans = |operation: Operation| spans.iter().filter(|span| span.operation == operation).count() as u64;
     let done = OPERATIONS.map(|operation| {
@@ -351,7 +351,7 @@ impl Writer {
         self.drain()
     }
 
-    /// The only busy log of a shard alternates between the journal and direct writes.
+    /// Appends while the other writers wait. A shard's only busy log alternates between journalled and direct writes.
     fn append_alone(&mut self) -> Result<(), String> {
         let shared = self.shared.clone();
         let _solo = lock(&shared.solo);
@@ -421,11 +421,11 @@ impl Writer {
         if new_start.0 != start {
             return Err(format!("a trim to {start} says that the log starts at {new_start}"));
         }
-        self.starts_at(start);
+        self.advance_start(start);
         Ok(())
     }
 
-    fn starts_at(&mut self, start: u64) {
+    fn advance_start(&mut self, start: u64) {
         self.start = start;
         self.batches.retain(|held| held.end > start);
     }
@@ -457,7 +457,7 @@ impl Writer {
         let delete = || self.log.delete_segment(oldest.seq).wait().map_err(context("the deletion of a segment"));
         self.shared.span(Operation::Release, delete)?;
         self.shared.end(step)?;
-        self.starts_at(start);
+        self.advance_start(start);
         self.durable = self.end;
         Ok(())
     }

@@ -51,7 +51,9 @@ fn each_field_is_accepted_at_its_limits_and_rejected_past_them() {
 
 #[test]
 fn sizes_that_must_be_whole_blocks_are_refused_between_them() {
-    let manifest = Config { manifest_bytes: (1 << 20) + 4096, ..Config::new("x") }.check().expect_err("half a pair");
+    let manifest = Config { manifest_bytes: (1 << 20) + 4096, ..Config::new("x") }
+        .check()
+        .expect_err("not a multiple of two blocks");
     assert_eq!(manifest, ConfigError::NotAMultiple { field: "manifest_bytes", value: (1 << 20) + 4096, unit: 8192 });
 }
 

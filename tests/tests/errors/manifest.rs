@@ -61,7 +61,7 @@ fn a_manifest_that_its_files_cannot_hold_is_refused_with_the_bytes_that_it_needs
     );
 }
 
-fn refusal(store: &Store, name: &str) -> Result<Receipt, AppendError> {
+fn try_append(store: &Store, name: &str) -> Result<Receipt, AppendError> {
     let log = log_of(store, name);
     log.append(one(&log, b"v")).expect("capacity").wait()
 }
@@ -85,10 +85,10 @@ fn exhausted_offsets_or_segment_numbers_affect_only_that_log() {
     ];
     store_with(dir.path(), &edits);
     let store = open(config(dir.path()));
-    assert_eq!(refusal(&store, "offsets").expect("the last offset").end, Offset(full + 1));
+    assert_eq!(try_append(&store, "offsets").expect("the last offset").end, Offset(full + 1));
     let offsets = AppendError::Exhausted { log: log("offsets"), what: "offsets" };
-    assert_eq!(refusal(&store, "offsets"), Err(offsets));
+    assert_eq!(try_append(&store, "offsets"), Err(offsets));
     let numbers = AppendError::Exhausted { log: log("numbers"), what: "segment numbers" };
-    assert_eq!(refusal(&store, "numbers"), Err(numbers));
+    assert_eq!(try_append(&store, "numbers"), Err(numbers));
     assert_eq!(append(&log_of(&store, "other"), b"v").first, Offset(0));
 }

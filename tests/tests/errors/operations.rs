@@ -44,7 +44,7 @@ fn every_operation_rejects_an_offset_outside_the_log() {
     };
     assert_eq!(log.trim(Offset(7)).wait(), Err(out_of_range(7, 0, 6)));
     assert_eq!(log.trim(Offset(2)).wait(), Ok(Offset(2)));
-    assert_eq!(log.trim(Offset(1)).wait(), Ok(Offset(2)), "it starts there already");
+    assert_eq!(log.trim(Offset(1)).wait(), Ok(Offset(2)), "the start is already past it");
     assert_eq!(log.truncate_to(Offset(1)).wait(), Err(out_of_range(1, 2, 6)));
     assert_eq!(log.pin(Offset(9)).expect_err("past the end"), out_of_range(9, 2, 6));
 }
@@ -234,7 +234,7 @@ fn a_segment_that_the_host_rejects_is_not_created() {
     let dir = temp_dir();
     let store = open(Config { host: Some(SharedHost(Arc::new(RejectingHost))), ..small(dir.path()) });
     let log = log_of(&store, "unwanted");
-    let refused = log.append(one(&log, b"v")).expect("capacity").wait().expect_err("the host says no");
+    let refused = log.append(one(&log, b"v")).expect("capacity").wait().expect_err("the host rejects it");
     assert!(matches!(&refused, AppendError::Host { reason, .. } if reason == "no such topic"), "{refused}");
     assert!(!dir.path().join("unwanted-r0-s0").join("data.0").exists());
     append(&log_of(&store, "wanted"), b"v");

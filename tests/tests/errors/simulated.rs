@@ -118,7 +118,7 @@ fn a_failed_write_fails_only_its_log_and_close_reports_it() {
     let mut machine = Machine::new();
     let (log, other) = (machine.log("a").expect("a log"), machine.log("b").expect("a log"));
     machine.append(log).expect("an append");
-    // The next write to the journal may be one that fills it.
+    // Fail every write, since the next one may only be zero-filling the journal.
     machine.fail(on_commit(), Errno::IO, Times::Forever);
     let failed = machine.append(log).expect_err("its write failed");
     assert!(matches!(&failed, AppendError::Failed { latch, .. } if latch.source.errno == Errno::IO), "{failed}");
@@ -133,8 +133,8 @@ fn a_failed_write_fails_only_its_log_and_close_reports_it() {
     assert!(matches!(&unclean, CloseError::Unclean { logs: 1, first } if first.errno == Errno::IO), "{unclean}");
 }
 
-/// A pipelining producer treats an acknowledgement as covering all earlier batches. Overtaking once lost acknowledged
-/// records of Kafka clients.
+/// A pipelining producer treats an acknowledgement as covering all earlier batches. A small append that overtook a
+/// rejected one used to make Kafka clients lose records.
 #[test]
 fn a_small_append_does_not_overtake_a_large_one_that_ran_out_of_space() {
     let mut machine = Machine::new();
@@ -165,7 +165,7 @@ fn a_failed_segment_preparation_reports_its_cause_and_is_retried() {
     let broken = machine.append(log).expect_err("the disk failed");
     assert!(matches!(&broken, AppendError::Prepare { source, .. } if source.errno == Errno::IO), "{broken}");
     let again = (0..100_000).find_map(|_| machine.append(log).ok());
-    assert_eq!(again.map(|receipt| receipt.first), Some(Offset(0)), "it goes on by itself");
+    assert_eq!(again.map(|receipt| receipt.first), Some(Offset(0)), "appends resume");
 }
 
 #[test]
@@ -181,12 +181,12 @@ fn an_accepted_append_that_cannot_be_written_is_reported_as_lost() {
     });
     assert!(matches!(lost, Err(AppendError::Lost { first: Offset(0), .. })), "{lost:?}");
     let again = (0..100_000).find_map(|_| machine.append(log).ok());
-    assert_eq!(again.map(|receipt| receipt.first), Some(Offset(0)), "its offset is given again");
+    assert_eq!(again.map(|receipt| receipt.first), Some(Offset(0)), "its offset is reused");
     let lost = machine.request(|answer, queue| {
         let admitted = queue.admit(Class::Control).expect("capacity");
         Command::UntilDurable { log, receipt, now: true, answer, admitted }
     });
-    assert!(matches!(lost, Err(AppendError::Lost { .. })), "another append's offset makes it no less lost: {lost:?}");
+    assert!(matches!(lost, Err(AppendError::Lost { .. })), "it stays lost after its offset is reused: {lost:?}");
 }
 
 #[test]

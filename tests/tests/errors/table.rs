@@ -138,11 +138,7 @@ const REACHED: &[(&str, &str, &str)] = &[
         REAL_DESCRIPTORS,
         "sc_04_too_low_a_limit_is_rejected_and_the_reported_minimum_works",
     ),
-    (
-        "OpenError::TooManyOpen",
-        SHORTAGES,
-        "an_open_that_finds_no_descriptor_for_a_log_is_refused_by_name_and_the_next_one_has_all",
-    ),
+    ("OpenError::TooManyOpen", SHORTAGES, "an_open_without_descriptors_fails_with_the_segment_name_and_loses_nothing"),
     (
         "AppendError::TooManyOpen",
         DESCRIPTORS,

@@ -48,7 +48,7 @@ fn the_audit_log_continues_after_the_largest_sequence_number() {
 }
 
 /// Overlapping frame candidates, each with its own length to checksum, made the scan quadratic. Topic names can produce
-/// such bytes, and the remains of an older page are scanned after a newer one, so this is not corruption.
+/// such bytes, and the remains of an older manifest page are scanned after a newer one, so this is not corruption.
 #[test]
 fn scanning_a_manifest_region_is_not_quadratic() {
     let mut region = vec![0; BLOCK];

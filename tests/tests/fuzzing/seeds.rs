@@ -119,7 +119,7 @@ fn file(batches: u64) -> Vec<u8> {
     bytes
 }
 
-/// Four frames with a batch and a durable end each. Their checksums are wrong until the target signs them.
+/// Four frames with a batch and a durable end each. Their checksums are wrong until the fuzz target recomputes them.
 fn journal() {
     let seeds = [
         ("whole", 0, [255, 255]),

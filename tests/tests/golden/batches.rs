@@ -37,8 +37,8 @@ pub fn all() -> Vec<Golden> {
         native("batch-zstd", Codec::Zstd),
         foreign("batch-foreign-gzip", Codec::Gzip, Some(5000)),
         foreign("batch-foreign-none", Codec::None, None),
-        marked("mark", mark),
-        marked("mark-padded", mark.padded(AT, 512)),
+        durable_marker("mark", mark),
+        durable_marker("mark-padded", mark.padded(AT, 512)),
     ]
 }
 
@@ -137,7 +137,7 @@ fn foreign(name: &'static str, codec: Codec, uncompressed_bytes: Option<u32>) ->
     golden(name, read, |it| whole(&it.header, b"laid out by the host"), decode)
 }
 
-fn marked(name: &'static str, mark: BatchHeader) -> Golden {
+fn durable_marker(name: &'static str, mark: BatchHeader) -> Golden {
     let zeros = vec![0; mark.payload_bytes as usize];
     golden(name, Read { header: mark, records: Ok(Vec::new()) }, move |it| whole(&it.header, &zeros), decode)
 }
@@ -165,7 +165,7 @@ fn decode(bytes: &[u8]) -> Read {
             headers: record.headers().map(|header| (header.name.to_vec(), owned(header.value))).collect(),
         })
     });
-    // A padding mark has a payload but no records.
+    // A padded durable marker has a payload but no records.
     let records = if header.is_mark() { Ok(Vec::new()) } else { records.collect() };
     Read { header, records }
 }

@@ -10,7 +10,7 @@ use strandline_sweeper::clock::{SharedClock, read_of};
 use strandline_sweeper::tiering::{RestoreMode, TierLimits, TierSweep, restore};
 use strandline_tests::real::{append, log_of, small, temp_dir, values};
 
-/// Ten records each are remote, in both places, sealed, and in the journal.
+/// Ten records each are only in the bucket, in the bucket and on disk, in a local sealed segment, and in the journal.
 const RECORDS: u64 = 40;
 
 fn archive(is_encrypted: bool) -> PathBuf {
@@ -28,7 +28,7 @@ fn events(count: u64) -> Vec<Vec<u8>> {
     (0..count).map(|number| format!("event {number}").into_bytes()).collect()
 }
 
-fn pass(store: &Store) {
+fn tiering_pass(store: &Store) {
     let report = TierSweep::new(SharedClock::of(store)).pass(store, read_of(store), &TierLimits::default());
     assert!(report.as_ref().is_ok_and(|report| report.error.is_none()), "{report:?}");
 }
@@ -46,7 +46,7 @@ fn stores_and_buckets_of_format_3_open_whole_and_accept_appends() {
             assert_eq!(store.policies().stored().global, Policy::default().with_local_max_bytes(3_000));
             if name == "store" {
                 append(&log, &events(count + 1)[count as usize]);
-                pass(&store);
+                tiering_pass(&store);
             }
         }
         let keyless = Store::open_with(options(dir.path(), "store", false)).expect("a store");
@@ -66,7 +66,7 @@ fn write_golden_stores() {
         for (index, values) in events(RECORDS).chunks(10).enumerate() {
             values.iter().for_each(|value| _ = append(&log, value));
             (index < 3).then(|| log.seal().wait().expect("a seal"));
-            (index < 2).then(|| pass(&store));
+            (index < 2).then(|| tiering_pass(&store));
         }
         assert!(log.stats().wait().expect("stats").segments[0].is_remote());
         tar(&["--sparse", "--owner=0", "--group=0", "--sort=name", "-czf"], &archive(is_encrypted), dir.path());

@@ -22,7 +22,7 @@ use strandline_tests::real::{append, log_of, one, open, read_from, small, temp_d
 const CLOSED: &str = "golden/store-1-closed.tar.gz";
 const KILLED: &str = "golden/store-1-killed.tar.gz";
 const CLOSED_2: &str = "golden/store-2-closed.tar.gz";
-/// Its ring has wrapped, and the last [`JOURNALLED`] records of `busy` are nowhere else.
+/// Its journal has wrapped, and the last [`JOURNALLED`] records of `busy` are nowhere else.
 const KILLED_2: &str = "golden/store-2-killed.tar.gz";
 const JOURNALLED: u64 = 6;
 
@@ -237,7 +237,7 @@ fn tear_last_write(root: &Path) {
     std::fs::write(path.trim(), bytes).expect("written");
 }
 
-/// Writes the archives that are missing. For the second, the current test runs again in a child that calls `die`.
+/// Writes the archives that are missing. For `killed`, the current test runs again in a child that calls `die`.
 fn write_stores([closed, killed]: [&str; 2], die: fn(&Store), after_kill: fn(&Path)) {
     if let Some(root) = root_of_child() {
         return die(&populate(&root));

@@ -5,7 +5,7 @@ use strandline::{Config, Offset, Options};
 use strandline_testkit::Random;
 
 fn options(cache_bytes: usize) -> Options {
-    tight(Config { segment_bytes: 128 << 10, ..config() }).block_cache_bytes(cache_bytes)
+    small_journal(Config { segment_bytes: 128 << 10, ..config() }).block_cache_bytes(cache_bytes)
 }
 
 fn segment_reads(sim: &Sim) -> usize {
@@ -25,7 +25,7 @@ fn responses(seed: u64, cache_bytes: usize) -> (Vec<Vec<i64>>, usize) {
             3 if random.below_u64(4) == 0 => sim.recreate(0),
             4..=10 => (0..12).for_each(|_| sim.append(0, 1 + random.below_u64(5_000) as usize).expect("an append")),
             _ => {
-                sim.write_back(0); // The backlog would answer differently from a segment, with or without the cache.
+                sim.write_back(0); // Reads from the write-back buffer are split differently from segment reads.
                 let (mut next, bytes) = (Offset(offset), 1 + random.below_u64(40_000) as usize);
                 while next.0 < end {
                     let read = sim.wait(sim.logs[0].read(next, bytes)).expect("a read");

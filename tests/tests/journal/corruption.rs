@@ -1,4 +1,4 @@
-//! Damage to a journal or to a segment's tail is repaired or reported, never passed over.
+//! Damage to a journal or to a segment's tail is repaired or reported, never ignored.
 
 use crate::fixture::*;
 use strandline::format::journal::FRAME_HEADER_BYTES;
@@ -6,13 +6,13 @@ use strandline::{AppendError, Offset, ReadError};
 use strandline_disk::sim::{FaultEffect, Times};
 use strandline_disk::{BLOCK, OperationKind};
 
-/// Five frames for three logs, of which the third has no batch of log 2. Returns that frame's position.
+/// Five frames for three logs. Returns the position of the third frame, which has no batch of log 2.
 fn five_frames() -> (Sim, u64) {
-    let mut sim = Sim::new(roomy(config()), 3);
+    let mut sim = Sim::new(large_journal(config()), 3);
     sim.commit(&[0, 1, 2], 2);
     sim.commit(&[0, 1], 1);
     sim.commit(&[0, 2], 2);
-    sim.pass(0);
+    sim.advance_secs(0);
     let frames = frames(&sim.world);
     assert_eq!((frames.len(), in_segments(&sim.world, 0)), (5, 0));
     (sim, frames[2].0)
@@ -44,10 +44,10 @@ fn a_corrupt_frame_is_reported_with_its_logs_and_the_rest_is_recovered() {
 }
 
 #[test]
-fn a_long_run_of_lost_frames_does_not_pass_for_the_end() {
-    let mut sim = Sim::new(roomy(config()).journal_bytes(1 << 20), 8);
+fn a_long_run_of_lost_frames_is_not_mistaken_for_the_end() {
+    let mut sim = Sim::new(large_journal(config()).journal_bytes(1 << 20), 8);
     (0..80).for_each(|frame| sim.commit(&[frame % 8], 1));
-    sim.pass(0);
+    sim.advance_secs(0);
     let (world, frames) = (sim.killed(), frames(&sim.world));
     world.zero(&ring(&world), frames[8].0..frames[76].0);
     let damage = sim.reopen(world).damage();
@@ -59,7 +59,7 @@ fn an_invalid_last_frame_counts_as_torn_only_until_the_store_has_been_idle() {
     let (mut sim, _) = five_frames();
     let last = frames(&sim.world)[4].0;
     for (idle_seconds, end) in [(0, 4), (1, 5)] {
-        sim.pass(idle_seconds);
+        sim.advance_secs(idle_seconds);
         let world = sim.killed();
         world.zero(&ring(&world), last + 512..last + 1024);
         let mut next = sim.reopen(world);
@@ -109,7 +109,7 @@ fn logs_reject_appends_while_their_journal_is_unreadable() {
 
 #[test]
 fn a_missing_segment_is_damage_even_before_the_manifest_lists_it_as_live() {
-    let mut sim = Sim::write_through(roomy(config()), 1);
+    let mut sim = Sim::write_through(large_journal(config()), 1);
     inject(&sim.world, OperationKind::Write, "manifest/", FaultEffect::Delay(1_000), Times::Forever);
     sim.commit(&[0], 1);
     sim.reopen(sim.power_cut()).check().expect("the segment is adopted");
@@ -121,7 +121,7 @@ fn a_missing_segment_is_damage_even_before_the_manifest_lists_it_as_live() {
 fn reopen_with_zeroed_tail(mut sim: Sim) -> Sim {
     for _ in 0..4 {
         sim.world.let_pass(250);
-        sim.pass(0);
+        sim.advance_secs(0);
     }
     let from = sim.read(0, Offset(5), 1).expect("a read")[0].position().0;
     let world = sim.killed();
@@ -134,7 +134,7 @@ fn reopen_with_zeroed_tail(mut sim: Sim) -> Sim {
 #[test]
 fn a_zeroed_tail_is_restored_while_the_journal_has_its_batches() {
     for written_back in [0, 10] {
-        let mut sim = Sim::new(roomy(config()), 1);
+        let mut sim = Sim::new(large_journal(config()), 1);
         sim.commit(&[0], written_back);
         sim.write_back(0);
         sim.commit(&[0], 10 - written_back);
@@ -146,11 +146,11 @@ fn a_zeroed_tail_is_restored_while_the_journal_has_its_batches() {
 #[test]
 fn a_zeroed_tail_is_reported_once_the_journal_lacks_its_batches() {
     for (bytes, laps, restarts) in [(900, 1, 0), (900, 2, 0), (900, 0, 1), (BYPASS_BYTES, 0, 0), (BYPASS_BYTES, 2, 0)] {
-        let mut sim = Sim::new(tight(config()), 2);
+        let mut sim = Sim::new(small_journal(config()), 2);
         (0..10).for_each(|_| sim.append(0, bytes).expect("an append"));
         for _ in 0..laps {
-            sim.pass(1);
-            sim.lap(1);
+            sim.advance_secs(1);
+            sim.wrap_journal(1);
         }
         for _ in 0..restarts {
             sim = sim.reopen(sim.killed());
@@ -166,14 +166,14 @@ fn a_zeroed_tail_is_reported_once_the_journal_lacks_its_batches() {
 
 #[test]
 fn durable_ends_outlast_checkpoints_of_an_idle_store() {
-    let mut sim = Sim::new(tight(config()), 3);
+    let mut sim = Sim::new(small_journal(config()), 3);
     (0..10).for_each(|_| sim.append(0, BYPASS_BYTES).expect("an append"));
-    sim.pass(1);
+    sim.advance_secs(1);
     sim.commit(&[1], 2);
     sim.commit(&[2], 2);
     for log in [1, 2] {
         sim.wait(sim.logs[log].seal()).expect("a seal");
-        sim.pass(1);
+        sim.advance_secs(1);
     }
     assert!(header(&sim.world).tail > 0);
     let damage = reopen_with_zeroed_tail(sim).damage();

@@ -4,7 +4,7 @@ use crate::fixture::*;
 use strandline::Config;
 
 fn store() -> Sim {
-    Sim::new(roomy(Config { shards: 1, logs_max: 300, ..config() }), 0)
+    Sim::new(large_journal(Config { shards: 1, logs_max: 300, ..config() }), 0)
 }
 
 /// Creates a log, and returns whether it has a durable first segment.
@@ -18,7 +18,7 @@ fn only_a_burst_of_new_logs_gets_no_segments() {
     let mut sim = store();
     let prepared = Vec::from_iter((0..20).map(|_| has_segment(&mut sim)));
     assert_eq!(prepared, Vec::from_iter((0..20).map(|log| log < 16)));
-    sim.pass(1);
+    sim.advance_secs(1);
     assert!(has_segment(&mut sim));
 }
 
@@ -26,13 +26,13 @@ fn only_a_burst_of_new_logs_gets_no_segments() {
 fn a_log_from_a_burst_can_be_written_or_deleted_at_once() {
     let mut sim = store();
     (0..20).for_each(|_| sim.create());
-    sim.moments = Some(Vec::new());
+    sim.crash_points = Some(Vec::new());
     sim.commit(&[18, 19], 2);
-    sim.check_moments().expect("nothing acknowledged is lost");
-    sim.moments = None;
+    sim.check_crash_points().expect("nothing acknowledged is lost");
+    sim.crash_points = None;
     (0..20).for_each(|_| sim.create());
     sim.delete(39);
-    sim.pass(5);
+    sim.advance_secs(5);
     assert_eq!(paths(&sim.world, "t39-"), [""; 0]);
 }
 

@@ -1,6 +1,7 @@
-//! Copies of encrypted logs: divergence is noticed under any key, and a stored key never moves backwards.
+//! Replicas of encrypted logs: divergence is detected under any key, and a topic key never reverts to an older
+//! master key.
 
-use crate::encryption::with;
+use crate::encryption::with_masters;
 use crate::fixture::*;
 use strandline::{Offset, Record, ReplicaUpdate, ReplicationError};
 use strandline_testkit::Random;
@@ -12,8 +13,8 @@ fn copy(leader: &mut Sim, replica: &mut Sim) -> Result<(), ReplicationError> {
     replica.wait(replica.logs[0].clone().replicate(&update))
 }
 
-fn holding(masters: &'static [u8], values: &[[u8; 8]]) -> Sim {
-    let mut sim = Sim::new(if masters.is_empty() { roomy(config()) } else { with(masters) }, 1);
+fn store_with(masters: &'static [u8], values: &[[u8; 8]]) -> Sim {
+    let mut sim = Sim::new(if masters.is_empty() { large_journal(config()) } else { with_masters(masters) }, 1);
     for (offset, value) in (0..).zip(values) {
         let mut batch = sim.logs[0].batch();
         batch.push(&Record { value: Some(value), ..Record::default() }).expect("fits");
@@ -30,9 +31,9 @@ fn a_replica_diverges_exactly_if_a_record_differs() {
     for (of_leader, of_replica) in masters {
         for changed in [None, Some(0), Some(2)] {
             let mut values = [(); 3].map(|()| random.bits().to_le_bytes());
-            let mut leader = holding(of_leader, &values);
+            let mut leader = store_with(of_leader, &values);
             changed.into_iter().for_each(|index| values[index][0] ^= 1);
-            let mut replica = holding(of_replica, &values);
+            let mut replica = store_with(of_replica, &values);
             for _ in 0..2 {
                 leader.commit(&[0], 1);
                 match (changed, copy(&mut leader, &mut replica)) {
@@ -45,19 +46,20 @@ fn a_replica_diverges_exactly_if_a_record_differs() {
 }
 
 #[test]
-fn a_replica_keeps_the_newest_wrapping_that_it_has_seen() {
+fn a_replica_keeps_its_topic_key_wrapped_by_the_newest_master_key() {
     let rotations: [&[u8]; 3] = [&[1], &[2, 1], &[3, 2, 1]];
-    let mut first = Sim::new(with(&[1]), 1);
+    let mut first = Sim::new(with_masters(&[1]), 1);
     first.commit(&[0], 6);
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
-        let mut replica = Sim::new(roomy(config()), 1);
+        let mut replica = Sim::new(large_journal(config()), 1);
         let mut newest = 0;
         for rotation in order {
-            let mut peer = Sim::open(first.killed(), with(rotations[rotation]), first.histories.clone());
+            let mut peer = Sim::open(first.killed(), with_masters(rotations[rotation]), first.histories.clone());
             replica.wait(replica.logs[0].reset(Offset(0))).expect("reset");
             copy(&mut peer, &mut replica).expect("copied");
             newest = rotation.max(newest);
-            let mut opened = Sim::open(replica.power_cut(), with(&rotations[newest][..1]), first.histories.clone());
+            let mut opened =
+                Sim::open(replica.power_cut(), with_masters(&rotations[newest][..1]), first.histories.clone());
             opened.check().unwrap_or_else(|error| panic!("{order:?}: {error}"));
         }
     }

@@ -23,8 +23,8 @@ impl KeyProvider for Masters {
     }
 }
 
-pub fn with(masters: &'static [u8]) -> Options {
-    roomy(config()).encryption(Arc::new(Masters(masters)))
+pub fn with_masters(masters: &'static [u8]) -> Options {
+    large_journal(config()).encryption(Arc::new(Masters(masters)))
 }
 
 /// Every valid copy of a key.
@@ -49,32 +49,34 @@ fn copy_keys(world: &SimWorld) {
 
 #[test]
 fn a_key_is_durable_before_its_first_batch() {
-    let mut sim = Sim::new(with(&[1]), 0);
-    sim.moments = Some(Vec::new());
+    let mut sim = Sim::new(with_masters(&[1]), 0);
+    sim.crash_points = Some(Vec::new());
     sim.create();
     sim.commit(&[0], 2);
-    sim.check_moments().expect("nothing is lost");
+    sim.check_crash_points().expect("nothing is lost");
     assert_eq!(keys(&sim.power_cut()).len(), 2);
 }
 
 #[test]
 fn a_rotation_survives_a_crash_at_any_step_and_a_damaged_copy() {
-    let mut sim = Sim::new(with(&[1]), 2);
+    let mut sim = Sim::new(with_masters(&[1]), 2);
     sim.commit(&[0, 1], 1);
     let world = sim.killed();
     copy_keys(&world);
     paths(&world, KEYS).iter().zip([0, BLOCK as u64]).for_each(|(path, at)| world.rot(path, at + 40, 1));
     let (mut steps, new) = (0, MasterKey::new([2; 32]).id());
     for turns in 1.. {
-        let config = with(&[2, 1]).check().expect("valid options");
+        let config = with_masters(&[2, 1]).check().expect("valid options");
         let mut machine = strandline_tests::harness::Machine::on(world.snapshot(), config, Default::default());
         let is_open = machine.start(Some(turns)).expect("an open");
         let rotated = keys(&machine.world).iter().filter(|record| record.wrapped.master() == new).count();
         steps += usize::from((1..8).contains(&rotated));
         for (_, world) in crashes(&machine.world, turns as u64) {
-            let again = Sim::open(world, with(&[2, 1]), sim.histories.clone());
+            let again = Sim::open(world, with_masters(&[2, 1]), sim.histories.clone());
             assert_eq!(Vec::from_iter(keys(&again.power_cut()).iter().map(|record| record.wrapped.master())), [new; 8]);
-            Sim::open(again.power_cut(), with(&[2]), sim.histories.clone()).check().expect("the new key is enough");
+            Sim::open(again.power_cut(), with_masters(&[2]), sim.histories.clone())
+                .check()
+                .expect("the new key is enough");
         }
         if is_open {
             break;
@@ -85,21 +87,21 @@ fn a_rotation_survives_a_crash_at_any_step_and_a_damaged_copy() {
 
 #[test]
 fn after_a_crash_a_topic_is_readable_or_its_key_is_gone() {
-    let mut sim = Sim::new(with(&[1]), 2);
+    let mut sim = Sim::new(with_masters(&[1]), 2);
     sim.commit(&[0, 1], 2);
     copy_keys(&sim.world);
-    sim.moments = Some(Vec::new());
+    sim.crash_points = Some(Vec::new());
     let (log, first) = (sim.logs[1].clone(), sim.machine.running().queues[0].clone());
     sim.wait(log.delete_with_keys(&first)).expect("a deletion");
     assert_eq!(keys(&sim.power_cut()).len(), 4);
     let mut outcomes = BTreeMap::new();
-    for (seed, (moment, _)) in (0..).zip(sim.moments.take().expect("moments")) {
-        for (_, world) in crashes(&moment, seed) {
-            let mut crashed = Sim::open(world, with(&[1]), sim.histories[..1].to_vec());
+    for (seed, (point, _)) in (0..).zip(sim.crash_points.take().expect("crash points")) {
+        for (_, world) in crashes(&point, seed) {
+            let mut crashed = Sim::open(world, with_masters(&[1]), sim.histories[..1].to_vec());
             let state = crashed.machine.running().tiers().state();
             let is_there = crashed.wait(state).expect("the state").1.logs.len() == 2;
-            assert_eq!(keys(&crashed.power_cut()).len(), if is_there { 8 } else { 4 }, "moment {seed}");
-            Sim::open(crashed.killed(), with(&[1]), sim.histories[..1 + usize::from(is_there)].to_vec())
+            assert_eq!(keys(&crashed.power_cut()).len(), if is_there { 8 } else { 4 }, "crash point {seed}");
+            Sim::open(crashed.killed(), with_masters(&[1]), sim.histories[..1 + usize::from(is_there)].to_vec())
                 .check()
                 .expect("readable");
             *outcomes.entry(is_there).or_insert(0) += 1;
@@ -110,7 +112,7 @@ fn after_a_crash_a_topic_is_readable_or_its_key_is_gone() {
 
 #[test]
 fn a_cancelled_deletion_on_a_full_disk_still_destroys_the_key() {
-    let mut sim = Sim::new(with(&[1]), 1);
+    let mut sim = Sim::new(with_masters(&[1]), 1);
     sim.commit(&[0], 1);
     inject(&sim.world, OperationKind::DurableWrite, KEYS, FaultEffect::Errno(Errno::NOSPC), Times::Forever);
     let (log, first) = (sim.logs[0].clone(), sim.machine.running().queues[0].clone());
@@ -118,20 +120,20 @@ fn a_cancelled_deletion_on_a_full_disk_still_destroys_the_key() {
     let before = sim.world.read_file("manifest/a");
     sim.until("the log is deleted", |sim| sim.world.read_file("manifest/a") != before || poll(&mut deletion).is_some());
     drop(deletion);
-    sim.pass(1);
+    sim.advance_secs(1);
     assert!(keys(&sim.power_cut()).is_empty() && sim.world.faults_fired() > 0);
 }
 
 #[test]
 fn a_key_outlives_a_manifest_that_merely_lacks_its_topic() {
-    let mut sim = Sim::new(with(&[1]), 1);
+    let mut sim = Sim::new(with_masters(&[1]), 1);
     let old = sim.killed();
     sim.create();
     paths(&sim.world, KEYS)
         .iter()
         .filter(|path| old.read_file(path).is_none())
         .for_each(|path| old.put_file(path, &sim.world.read_file(path).expect("a key")));
-    assert_eq!(keys(&Sim::open(old, with(&[1]), Vec::new()).power_cut()).len(), 4);
+    assert_eq!(keys(&Sim::open(old, with_masters(&[1]), Vec::new()).power_cut()).len(), 4);
 }
 
 #[test]
@@ -141,7 +143,7 @@ fn appends_wait_for_a_key_that_cannot_be_stored_and_never_fall_back_to_plaintext
         (OperationKind::Rename, Errno::IO),
         (OperationKind::Open, Errno::MFILE),
     ] {
-        let mut sim = Sim::new(with(&[1]), 0);
+        let mut sim = Sim::new(with_masters(&[1]), 0);
         inject(&sim.world, verb, KEYS, FaultEffect::Errno(errno), Times::Forever);
         sim.create();
         assert!(
@@ -157,21 +159,21 @@ fn appends_wait_for_a_key_that_cannot_be_stored_and_never_fall_back_to_plaintext
 
 #[test]
 fn a_failed_rewrap_is_reported_and_can_be_repeated() {
-    let mut sim = Sim::new(with(&[1]), 1);
+    let mut sim = Sim::new(with_masters(&[1]), 1);
     sim.commit(&[0], 1);
     let world = sim.killed();
     inject(&world, OperationKind::DurableWrite, KEYS, FaultEffect::Errno(Errno::NOSPC), Times::Once);
-    let mut sim = Sim::open(world, with(&[2, 1]), sim.histories.clone());
+    let mut sim = Sim::open(world, with_masters(&[2, 1]), sim.histories.clone());
     assert!(sim.machine.running().report.warnings.iter().any(|warning| warning.contains("incomplete")));
     let (answer, rewrapped) = strandline::pending::pair();
     sim.machine.running().queues[0].push(Command::Keys { change: KeyChange::Rewrap, answer, admitted: None });
     assert_eq!(sim.wait(rewrapped), Ok(1));
-    Sim::open(sim.power_cut(), with(&[2]), sim.histories.clone()).check().expect("the new key is enough");
+    Sim::open(sim.power_cut(), with_masters(&[2]), sim.histories.clone()).check().expect("the new key is enough");
 }
 
 #[test]
 fn no_nonce_repeats_across_truncations_crashes_and_copies_of_a_store() {
-    let (mut seen, mut sim) = (BTreeMap::new(), Sim::new(with(&[1]), 1));
+    let (mut seen, mut sim) = (BTreeMap::new(), Sim::new(with_masters(&[1]), 1));
     let mut append_and_collect = |sim: &mut Sim| {
         sim.commit(&[0], 5);
         sim.write_back(0);
@@ -210,7 +212,7 @@ fn no_nonce_repeats_across_truncations_crashes_and_copies_of_a_store() {
 #[test]
 fn a_rotation_replaces_a_hard_linked_key_file_and_survives_a_crash_at_any_step() {
     use strandline_disk::{Disk, Name, sim::drive, transfer};
-    let mut sim = Sim::new(with(&[1]), 1);
+    let mut sim = Sim::new(with_masters(&[1]), 1);
     sim.commit(&[0], 1);
     let world = sim.killed();
     let path = paths(&world, KEYS).remove(0);
@@ -227,23 +229,23 @@ fn a_rotation_replaces_a_hard_linked_key_file_and_survives_a_crash_at_any_step()
     world.kill();
     let old = world.read_file(&path);
     inject(&world, OperationKind::DurableWrite, KEYS, FaultEffect::Errno(Errno::NOSPC), Times::Once);
-    let mut sim = Sim::open(world, with(&[2, 1]), sim.histories.clone());
-    sim.moments = Some(Vec::new());
+    let mut sim = Sim::open(world, with_masters(&[2, 1]), sim.histories.clone());
+    sim.crash_points = Some(Vec::new());
     let (answer, rewrapped) = strandline::pending::pair();
     sim.machine.running().queues[0].push(Command::Keys { change: KeyChange::Rewrap, answer, admitted: None });
     assert_eq!(sim.wait(rewrapped), Ok(1));
-    sim.check_moments().expect("a key at every step");
+    sim.check_crash_points().expect("a key at every step");
     assert!(sim.world.read_file("backup") == old);
-    Sim::open(sim.power_cut(), with(&[2]), sim.histories.clone()).check().expect("the new key is enough");
+    Sim::open(sim.power_cut(), with_masters(&[2]), sim.histories.clone()).check().expect("the new key is enough");
 }
 
 #[test]
 fn a_read_overtaken_by_its_topics_deletion_reports_it() {
-    let mut sim = Sim::new(with(&[1]), 1);
+    let mut sim = Sim::new(with_masters(&[1]), 1);
     sim.commit(&[0], 2);
     let log = sim.logs[0].clone();
     let read = log.read(strandline::Offset(0), 1 << 10);
-    sim.pass(0); // The batches are read, and decrypted only when the result is taken.
+    sim.advance_secs(0); // The batches are read, and decrypted only when the result is taken.
     let first = sim.machine.running().queues[0].clone();
     sim.wait(log.delete_with_keys(&first)).expect("a deletion");
     let result = sim.wait(read);

@@ -26,7 +26,7 @@ fn append_secrets(sim: &mut Sim, count: usize) {
     }
 }
 
-fn holders(world: &SimWorld) -> Vec<String> {
+fn files_with_secret(world: &SimWorld) -> Vec<String> {
     let holds =
         |path: &String| world.read_file(path).is_some_and(|bytes| bytes.chunks(32).any(|chunk| chunk == [SECRET; 32]));
     paths(world, "").into_iter().filter(holds).collect()
@@ -34,30 +34,30 @@ fn holders(world: &SimWorld) -> Vec<String> {
 
 #[track_caller]
 fn assert_erased_in_time(sim: &mut Sim) {
-    (0..8).for_each(|_| sim.pass(SECONDS / 8));
-    assert_eq!((holders(&sim.world), holders(&sim.power_cut())), (vec![], vec![]));
+    (0..8).for_each(|_| sim.advance_secs(SECONDS / 8));
+    assert_eq!((files_with_secret(&sim.world), files_with_secret(&sim.power_cut())), (vec![], vec![]));
     sim.reopen(sim.power_cut()).check_log(1).expect("the other log is whole");
 }
 
 #[test]
-fn without_the_setting_the_journal_keeps_them_and_the_pool_does_for_five_minutes() {
-    let mut sim = Sim::new(roomy(config()), 2);
+fn without_erasure_deleted_records_stay_in_the_journal_and_for_five_minutes_in_spare_files() {
+    let mut sim = Sim::new(large_journal(config()), 2);
     append_secrets(&mut sim, 80);
     sim.delete(0);
-    sim.pass(0);
-    sim.pass(200);
-    assert!(holders(&sim.world).iter().any(|path| path.starts_with("spare/")));
+    sim.advance_secs(0);
+    sim.advance_secs(200);
+    assert!(files_with_secret(&sim.world).iter().any(|path| path.starts_with("spare/")));
     // A restart does not reset the age.
     for mut sim in [Sim::open(sim.killed(), sim.options(), Vec::new()), sim] {
-        sim.pass(101);
-        assert_eq!(holders(&sim.world), [ring(&sim.world)]);
+        sim.advance_secs(101);
+        assert_eq!(files_with_secret(&sim.world), [ring(&sim.world)]);
     }
 }
 
 #[test]
-fn a_deleted_log_is_erased_wherever_the_ring_stands() {
+fn a_deleted_log_is_erased_at_any_journal_position() {
     for (count, later_commits) in (5..17).chain([80]).flat_map(|count| [(count, 0), (count, 30)]) {
-        let mut sim = Sim::new(erasing(tight(config())), 3);
+        let mut sim = Sim::new(erasing(small_journal(config())), 3);
         append_secrets(&mut sim, count);
         sim.delete(0);
         sim.commit(&[1, 2, 1, 2, 1, 2], later_commits);
@@ -68,7 +68,7 @@ fn a_deleted_log_is_erased_wherever_the_ring_stands() {
 #[test]
 fn truncated_records_are_erased() {
     for count in [5, 80] {
-        let mut sim = Sim::new(erasing(roomy(config())), 2);
+        let mut sim = Sim::new(erasing(large_journal(config())), 2);
         sim.commit(&[0, 1], 3);
         append_secrets(&mut sim, count);
         sim.truncate(0, 3);
@@ -94,7 +94,7 @@ fn assert_kept(sim: &mut Sim) {
 #[test]
 fn trimmed_records_are_erased_from_active_and_sealed_segments_and_after_a_restart() {
     for (secrets, kept) in [(5, 0), (5, 5), (70, 230)] {
-        let sim = trimmed(erasing(roomy(config())), secrets, kept);
+        let sim = trimmed(erasing(large_journal(config())), secrets, kept);
         for mut sim in [sim.reopen(sim.power_cut()), sim] {
             assert_erased_in_time(&mut sim);
             assert_kept(&mut sim);
@@ -104,16 +104,16 @@ fn trimmed_records_are_erased_from_active_and_sealed_segments_and_after_a_restar
 
 #[test]
 fn a_crash_at_any_turn_of_an_erasure_loses_nothing() {
-    let mut sim = trimmed(erasing(tight(config())), 4, 2);
-    sim.moments = Some(Vec::new());
+    let mut sim = trimmed(erasing(small_journal(config())), 4, 2);
+    sim.crash_points = Some(Vec::new());
     for _ in 0..3 {
         sim.world.let_pass(SECONDS * 250);
         sim.commit(&[1], 6);
-        sim.pass(0);
+        sim.advance_secs(0);
     }
-    assert_eq!(holders(&sim.world), [""; 0]);
-    for (seed, (moment, histories)) in (0..).zip(sim.moments.take().expect("moments")) {
-        crashes(&moment, seed)
+    assert_eq!(files_with_secret(&sim.world), [""; 0]);
+    for (seed, (point, histories)) in (0..).zip(sim.crash_points.take().expect("crash points")) {
+        crashes(&point, seed)
             .into_iter()
             .for_each(|(_, world)| assert_kept(&mut Sim::open(world, sim.options(), histories.clone())));
     }
@@ -124,7 +124,7 @@ fn a_failed_rewrite_or_unlink_is_retried() {
     for (verb, path) in
         [(OperationKind::Open, "data.1"), (OperationKind::Write, "data.1"), (OperationKind::Unlink, SEGMENT)]
     {
-        let mut sim = trimmed(erasing(roomy(config())), 5, 5);
+        let mut sim = trimmed(erasing(large_journal(config())), 5, 5);
         inject(&sim.world, verb, path, FaultEffect::Errno(Errno::IO), Times::Once);
         assert_erased_in_time(&mut sim);
         assert_eq!(sim.world.faults_fired(), 1);
@@ -137,7 +137,7 @@ fn with_a_missing_segment(options: Options) -> (Sim, strandline::id::Uid) {
     let mut sim = Sim::new(options, 3);
     sim.commit(&[0, 1, 2], 1);
     append_secrets(&mut sim, 5);
-    sim.pass(0);
+    sim.advance_secs(0);
     let world = sim.killed();
     let segment = uid(&world, "t1-r0-s0/data.0");
     let mut sim = sim.reopen(without(world, "t1-r0-s0/data.0"));
@@ -147,23 +147,23 @@ fn with_a_missing_segment(options: Options) -> (Sim, strandline::id::Uid) {
 
 #[test]
 fn a_journal_kept_for_a_missing_segment_holds_only_that_segments_batches() {
-    let (mut sim, needed) = with_a_missing_segment(erasing(roomy(config())));
+    let (mut sim, needed) = with_a_missing_segment(erasing(large_journal(config())));
     let batches = journalled(&sim.world, needed);
     assert!(!batches.is_empty());
     inject(&sim.world, OperationKind::Write, "journal/new.", FaultEffect::Errno(Errno::NOSPC), Times::Once);
     sim.delete(0);
-    (0..8).for_each(|_| sim.pass(SECONDS / 8));
-    assert_eq!((holders(&sim.world), holders(&sim.power_cut())), (vec![], vec![]));
+    (0..8).for_each(|_| sim.advance_secs(SECONDS / 8));
+    assert_eq!((files_with_secret(&sim.world), files_with_secret(&sim.power_cut())), (vec![], vec![]));
     assert_eq!(journalled(&sim.power_cut(), needed), batches);
 
     [1, 2].into_iter().for_each(|log| sim.delete(log));
-    (0..8).for_each(|_| sim.pass(SECONDS / 8));
+    (0..8).for_each(|_| sim.advance_secs(SECONDS / 8));
     assert_eq!(paths(&sim.power_cut(), "journal/"), [ring(&sim.world)]);
 }
 
 #[test]
 fn a_shortened_segment_keeps_its_tail_across_a_crash_at_any_moment() {
-    let mut sim = Sim::new(roomy(config()), 1);
+    let mut sim = Sim::new(large_journal(config()), 1);
     (0..10).for_each(|_| sim.append(0, 15_000).expect("an append"));
     sim.wait(sim.logs[0].seal()).expect("sealed");
     let log = sim.logs[0].clone();
@@ -171,11 +171,11 @@ fn a_shortened_segment_keeps_its_tail_across_a_crash_at_any_moment() {
     assert_eq!(sim.wait(log.shorten(Offset(8))), Ok(Offset(0)));
     drop(pin);
 
-    sim.moments = Some(Vec::new());
+    sim.crash_points = Some(Vec::new());
     assert_eq!(sim.wait(log.shorten(Offset(8))), Ok(Offset(8)));
     sim.until("the old file is gone", |sim| sim.world.read_file(SEGMENT).is_none());
-    for (turn, (moment, _)) in sim.moments.take().expect("moments").iter().enumerate() {
-        for (crash, world) in crashes(moment, turn as u64) {
+    for (turn, (point, _)) in sim.crash_points.take().expect("crash points").iter().enumerate() {
+        for (crash, world) in crashes(point, turn as u64) {
             let mut sim = sim.reopen(world);
             assert_eq!(sim.wait(sim.logs[0].shorten(Offset(8))), Ok(Offset(8)));
             sim.until("the old file is gone", |sim| sim.world.read_file(SEGMENT).is_none());

@@ -5,10 +5,10 @@ use strandline::AppendError;
 use strandline_disk::sim::{FaultEffect, Times};
 use strandline_disk::{Errno, OperationKind};
 
-/// For a write-back of one piece, which is a durable write.
+/// Faults for a small write-back, which is a single durable write.
 pub const WRITE_BACK_FAULTS: [FaultEffect; 3] =
     [FaultEffect::Errno(Errno::IO), FaultEffect::FailedSyncDropsDirty, FaultEffect::FailedSyncDropsDevice];
-/// For plain writes and their sync.
+/// Faults for a larger write-back, which is plain writes and a sync.
 pub const SEGMENT_FAULTS: [(OperationKind, FaultEffect); 4] = [
     (OperationKind::Write, FaultEffect::Errno(Errno::IO)),
     (OperationKind::Sync, FaultEffect::Errno(Errno::NOSPC)),
@@ -18,30 +18,30 @@ pub const SEGMENT_FAULTS: [(OperationKind, FaultEffect); 4] = [
 
 /// Two logs with three records each, all only in the journal.
 fn journalled_logs() -> Sim {
-    let mut sim = Sim::new(tight(config()), 2);
+    let mut sim = Sim::new(small_journal(config()), 2);
     sim.commit(&[0, 1], 3);
-    sim.pass(0);
+    sim.advance_secs(0);
     assert_eq!(in_segments(&sim.world, 0), 0);
     sim.world.keep_trace(true);
     sim
 }
 
-/// The same after the write-back of log 0 has failed and the ring was reused.
+/// Like `journalled_logs`, after a failed write-back moved log 0's batches to a rescue file and the journal wrapped.
 fn rescued(verb: OperationKind, what: FaultEffect) -> Sim {
     let mut sim = journalled_logs();
     inject(&sim.world, verb, SEGMENT, what, Times::Once);
-    sim.pass(31);
+    sim.advance_secs(31);
     assert_eq!((sim.world.faults_fired(), paths(&sim.world, RESCUE).len()), (1, 1));
-    sim.lap(1);
+    sim.wrap_journal(1);
     sim
 }
 
-/// A rejected append makes the log try to resume.
+/// Resumes a failed log. The first append may be rejected, but triggers the retry.
 fn resume(sim: &mut Sim, log: usize) {
-    sim.pass(2);
+    sim.advance_secs(2);
     let result = sim.append(log, 900);
     assert!(matches!(result, Ok(()) | Err(AppendError::Latched { .. })), "{result:?}");
-    sim.pass(2);
+    sim.advance_secs(2);
     sim.check_log(log).expect("nothing is lost");
     sim.histories[log].sent.truncate(sim.logs[log].latest().0 as usize);
     sim.commit(&[log], 1);
@@ -53,7 +53,7 @@ fn a_failed_write_back_is_rescued_and_never_synced_again() {
         let mut sim = rescued(OperationKind::DurableWrite, what);
         assert!(matches!(sim.append(0, 900), Err(AppendError::Latched { .. })));
         sim.write_back(0);
-        sim.pass(60);
+        sim.advance_secs(60);
         sim.assert_durable();
         sim.machine.tolerant = true;
         sim.machine.close().expect("the close ends");
@@ -70,15 +70,15 @@ fn a_failed_write_back_is_rescued_and_never_synced_again() {
 #[test]
 fn a_failed_write_back_of_several_pieces_is_rescued_and_never_synced_again() {
     for (verb, what) in SEGMENT_FAULTS {
-        let mut sim = Sim::new(roomy(config()), 2);
+        let mut sim = Sim::new(large_journal(config()), 2);
         sim.commit(&[0, 1], 40);
         sim.world.keep_trace(true);
         inject(&sim.world, verb, SEGMENT, what, Times::Once);
-        sim.pass(31);
+        sim.advance_secs(31);
         assert_eq!((sim.world.faults_fired(), paths(&sim.world, RESCUE).len()), (1, 1));
         assert!(matches!(sim.append(0, 900), Err(AppendError::Latched { .. })));
         sim.write_back(0);
-        sim.pass(60);
+        sim.advance_secs(60);
         sim.assert_durable();
         assert_eq!(traced(&sim.world, &["start", "Sync", SEGMENT]), usize::from(verb == OperationKind::Sync));
     }
@@ -88,10 +88,10 @@ fn a_failed_write_back_of_several_pieces_is_rescued_and_never_synced_again() {
 fn a_crash_at_any_turn_of_a_rescue_loses_nothing() {
     let mut sim = journalled_logs();
     inject(&sim.world, OperationKind::DurableWrite, SEGMENT, FaultEffect::FailedSyncDropsDevice, Times::Once);
-    sim.moments = Some(Vec::new());
-    sim.pass(31);
+    sim.crash_points = Some(Vec::new());
+    sim.advance_secs(31);
     assert!(paths(&sim.world, RESCUE).len() == 1 && header(&sim.world).tail > 0);
-    sim.check_moments().expect("nothing is lost");
+    sim.check_crash_points().expect("nothing is lost");
 }
 
 #[test]
@@ -99,15 +99,15 @@ fn other_logs_bypass_the_journal_until_a_rescue_succeeds() {
     let mut sim = journalled_logs();
     inject(&sim.world, OperationKind::DurableWrite, SEGMENT, FaultEffect::FailedSyncDropsDirty, Times::Once);
     inject(&sim.world, OperationKind::Write, "journal/new.", FaultEffect::Errno(Errno::NOSPC), Times::Forever);
-    sim.pass(31);
+    sim.advance_secs(31);
     sim.commit(&[1], 30);
     assert_eq!((header(&sim.world).tail, in_segments(&sim.world, 1)), (0, 33));
     sim.assert_durable();
     sim.world.clear_faults();
-    sim.pass(2);
+    sim.advance_secs(2);
     sim.commit(&[1], 1);
-    sim.pass(0);
-    sim.lap(1);
+    sim.advance_secs(0);
+    sim.wrap_journal(1);
     sim.assert_durable();
 }
 
@@ -129,7 +129,7 @@ fn deleting_a_rescued_log_waits_for_a_retried_write_back_and_removes_the_rescue_
         let pending = sim.world.pending();
         assert!(!pending.iter().any(|line| line.contains("Write") && line.contains(SEGMENT)), "{pending:?}");
         assert_eq!(sim.world.faults_fired() == 2, errno == Errno::NOSPC);
-        sim.pass(1);
+        sim.advance_secs(1);
         assert!(paths(&sim.world, RESCUE).is_empty());
         sim.recreate(0);
         sim.assert_durable();
@@ -138,7 +138,7 @@ fn deleting_a_rescued_log_waits_for_a_retried_write_back_and_removes_the_rescue_
 
 #[test]
 fn a_log_resumes_after_a_direct_write_with_its_backlog_ran_out_of_space() {
-    // The write ends before or after the backlog's position within a block.
+    // Vary the size, so that the write ends both before and after the backlog's offset within a block.
     for bytes in (BYPASS_BYTES..).step_by(700).take(6) {
         let mut sim = journalled_logs();
         inject(&sim.world, OperationKind::DurableWrite, SEGMENT, FaultEffect::Errno(Errno::NOSPC), Times::Once);
@@ -153,16 +153,16 @@ fn a_log_resumes_after_a_direct_write_with_its_backlog_ran_out_of_space() {
 fn the_journal_is_used_again_after_it_ran_out_of_space() {
     let mut sim = journalled_logs();
     inject(&sim.world, OperationKind::Write, RING, FaultEffect::Errno(Errno::NOSPC), Times::Forever);
-    sim.moments = Some(Vec::new());
+    sim.crash_points = Some(Vec::new());
     let error = sim.append(0, 900).expect_err("no space");
     assert!(matches!(&error, AppendError::Failed { latch, .. } if latch.source.is_full()), "{error}");
     sim.commit(&[1], 2);
     assert_eq!(in_segments(&sim.world, 1), 5);
     sim.world.clear_faults();
     resume(&mut sim, 0);
-    sim.check_moments().expect("nothing is lost");
-    sim.moments = None;
-    sim.lap(0);
+    sim.check_crash_points().expect("nothing is lost");
+    sim.crash_points = None;
+    sim.wrap_journal(0);
     sim.assert_durable();
 }
 
@@ -172,11 +172,11 @@ fn after_an_io_error_in_the_journal_appends_go_straight_to_their_segments() {
         let mut sim = journalled_logs();
         inject(&sim.world, OperationKind::Write, RING, what, Times::Once);
         assert!(matches!(sim.append(0, 900), Err(AppendError::Failed { .. })));
-        sim.pass(2);
+        sim.advance_secs(2);
         sim.commit(&[1], 20);
         assert_eq!((in_segments(&sim.world, 1), traced(&sim.world, &["start", RING])), (23, 1));
         sim.assert_durable();
-        sim.reopen(sim.power_cut()).lap(0);
+        sim.reopen(sim.power_cut()).wrap_journal(0);
     }
 }
 
@@ -187,7 +187,7 @@ fn a_failed_checkpoint_frees_no_space_in_the_ring() {
         sim.write_back(0);
         inject(&sim.world, OperationKind::Write, RING, FaultEffect::Errno(errno), Times::Once);
         sim.write_back(1);
-        sim.pass(0);
+        sim.advance_secs(0);
         assert_eq!(traced(&sim.world, &[RING, " at 0..", ": Err"]), 1);
         sim.commit(&[0, 1], 20);
         sim.assert_durable();
@@ -198,14 +198,14 @@ fn a_failed_checkpoint_frees_no_space_in_the_ring() {
 fn a_store_without_space_for_a_journal_works_and_gets_one_later() {
     let world = world();
     inject(&world, OperationKind::Allocate, "journal/", FaultEffect::Errno(Errno::NOSPC), Times::Forever);
-    let mut sim = Sim::open(world, tight(config()), vec![History::default(); 2]);
+    let mut sim = Sim::open(world, small_journal(config()), vec![History::default(); 2]);
     sim.commit(&[0, 1], 3);
     assert_eq!((paths(&sim.world, "journal/").len(), in_segments(&sim.world, 0)), (0, 3));
     sim.world.clear_faults();
-    sim.pass(2);
+    sim.advance_secs(2);
     sim.commit(&[0, 1], 1);
-    sim.pass(0);
-    sim.lap(0);
+    sim.advance_secs(0);
+    sim.wrap_journal(0);
     sim.assert_durable();
 }
 

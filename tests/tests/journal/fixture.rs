@@ -13,12 +13,13 @@ use strandline_tests::harness::checker::walk;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::{Machine, Model, Step};
 
+/// The path prefix of journal files, each of which is a ring buffer.
 pub const RING: &str = "journal/ring.";
-/// Spill files have this name too.
+/// A rescue file keeps the batches whose write-back failed. Spill files share this prefix.
 pub const RESCUE: &str = "journal/rescue.";
 /// The first segment of log 0.
 pub const SEGMENT: &str = "t0-r0-s0/data.0";
-/// A record of this size does not fit a frame of a [`tight`] journal.
+/// A record of this size does not fit a frame of a [`small_journal`], so it is written directly.
 pub const BYPASS_BYTES: usize = 10_000;
 
 pub fn config() -> Config {
@@ -32,14 +33,14 @@ pub fn config() -> Config {
     }
 }
 
-/// Nothing is written back for lack of space.
-pub fn roomy(config: Config) -> Options {
+/// A journal and a write-back buffer so large that lack of space forces no write-back.
+pub fn large_journal(config: Config) -> Options {
     Options::new(config).journal_bytes(1 << 20).write_back_bytes(4 << 20)
 }
 
-/// The ring holds a dozen small commits.
-pub fn tight(config: Config) -> Options {
-    roomy(config).journal_bytes(64 << 10)
+/// A journal that holds only a dozen small commits.
+pub fn small_journal(config: Config) -> Options {
+    large_journal(config).journal_bytes(64 << 10)
 }
 
 pub fn world() -> SimWorld {
@@ -60,8 +61,8 @@ pub struct Sim {
     pub world: SimWorld,
     pub logs: Vec<Log>,
     pub histories: Vec<History>,
-    /// If set, collects the state at every turn with new I/O.
-    pub moments: Option<Vec<(SimWorld, Vec<History>)>>,
+    /// If set, collects a copy of the disk and the histories at every turn that starts I/O.
+    pub crash_points: Option<Vec<(SimWorld, Vec<History>)>>,
     serial: i64,
 }
 
@@ -70,7 +71,7 @@ impl Sim {
         Sim::open(world(), options, vec![History::default(); logs])
     }
 
-    /// On such a drive, commits overtake a slow flush.
+    /// A store on a drive without a volatile write cache, where commits need not wait for a slow flush.
     pub fn write_through(options: Options, logs: usize) -> Sim {
         let world = world();
         world.report_write_through();
@@ -82,16 +83,17 @@ impl Sim {
         machine.journal = (0, machine.config.write_back_bytes());
         assert!(machine.start(None).expect("the store opens"));
         let serial = histories.iter().flat_map(|history| &history.sent).max().map_or(0, |last| last + 1000);
-        let mut sim = Sim { machine, world, logs: Vec::new(), histories, moments: None, serial };
+        let mut sim = Sim { machine, world, logs: Vec::new(), histories, crash_points: None, serial };
         sim.logs = (0..sim.histories.len()).map(|log| sim.open_log(log)).collect();
         sim
     }
 
     fn open_log(&mut self, log: usize) -> Log {
         self.machine.apply(Step::OpenLog(log)).expect("a request");
-        let moments = self.moments.take(); // Collecting them leaves the machine's requests unanswered.
+        // While crash points are collected, turns do not complete the machine's requests.
+        let crash_points = self.crash_points.take();
         self.until("the log opens", |sim| sim.machine.running().outstanding() == 0);
-        self.moments = moments;
+        self.crash_points = crash_points;
         let (shard, opened) = self.machine.running().opened[&log].clone();
         let queue = self.machine.running().queues[shard].clone();
         self.wait(Log::simulated(opened.shared.id.clone(), opened, &self.machine.config, queue).simulated_with_key())
@@ -133,16 +135,16 @@ impl Sim {
 
     pub fn turn(&mut self) {
         let progress = |world: &SimWorld| (world.operations(), world.changes());
-        if self.moments.is_none() {
+        if self.crash_points.is_none() {
             (0..self.machine.config.shards).for_each(|shard| self.limit_sleep(shard));
             return self.machine.turn().expect("a turn");
         }
         for shard in self.machine.running().next_round() {
             self.world.keep_moments(true);
             self.turn_shard(shard);
-            if let (Some(moments), Some(moment)) = (&mut self.moments, self.world.take_moment()) {
-                moments.pop_if(|(last, _)| progress(last) == progress(&moment));
-                moments.push((moment, self.histories.clone()));
+            if let (Some(crash_points), Some(point)) = (&mut self.crash_points, self.world.take_moment()) {
+                crash_points.pop_if(|(last, _)| progress(last) == progress(&point));
+                crash_points.push((point, self.histories.clone()));
             }
         }
     }
@@ -169,7 +171,7 @@ impl Sim {
     }
 
     /// Advances the clock and runs the background work that is then due.
-    pub fn pass(&mut self, seconds: u64) {
+    pub fn advance_secs(&mut self, seconds: u64) {
         self.world.let_pass(seconds * 1000);
         (0..150).for_each(|_| self.turn());
     }
@@ -221,8 +223,8 @@ impl Sim {
         }
     }
 
-    /// Appends to `log` until every frame now in the ring is overwritten.
-    pub fn lap(&mut self, log: usize) {
+    /// Appends to `log` until every frame now in the journal is overwritten.
+    pub fn wrap_journal(&mut self, log: usize) {
         let JournalHeader { tail, capacity, .. } = header(&self.world);
         self.commit(&[log], 4 * capacity as usize / BLOCK);
         assert!(header(&self.world).tail >= tail + 2 * capacity, "the journal is not being reused");
@@ -292,11 +294,15 @@ impl Sim {
         self.reopen(self.power_cut()).check().expect("after a power failure");
     }
 
-    /// Checks a kill and two power failures at each of the collected moments.
-    pub fn check_moments(&self) -> Result<(), String> {
-        let moments = self.moments.as_ref().filter(|moments| moments.len() >= 10).expect("moments were collected");
-        for (turn, (moment, histories)) in moments.iter().enumerate() {
-            for (crash, world) in crashes(moment, turn as u64) {
+    /// Checks a kill and two power failures at each collected crash point.
+    pub fn check_crash_points(&self) -> Result<(), String> {
+        let crash_points = self
+            .crash_points
+            .as_ref()
+            .filter(|crash_points| crash_points.len() >= 10)
+            .expect("crash points were collected");
+        for (turn, (point, histories)) in crash_points.iter().enumerate() {
+            for (crash, world) in crashes(point, turn as u64) {
                 let checked = Sim::open(world, self.options(), histories.clone()).check();
                 checked.map_err(|error| format!("{crash:?} at turn {turn}: {error}"))?;
             }
@@ -327,6 +333,7 @@ pub fn crashes(world: &SimWorld, seed: u64) -> [(Option<Loss>, SimWorld); 3] {
     })
 }
 
+/// The timestamps of the records, which serve as their serial numbers.
 pub fn serials(batches: &[StoredBatch]) -> Vec<i64> {
     let records = batches.iter().flat_map(StoredBatch::records);
     records.map(|record| record.expect("a record").timestamp_ms.expect("a timestamp")).collect()
@@ -345,12 +352,13 @@ pub fn paths(world: &SimWorld, prefix: &str) -> Vec<String> {
     world.files().into_iter().map(|(path, _)| path).filter(|path| path.starts_with(prefix)).collect()
 }
 
+/// Removes the files whose paths start with `prefix`.
 pub fn without(world: SimWorld, prefix: &str) -> SimWorld {
     paths(&world, prefix).iter().for_each(|path| world.remove_file(path));
     world
 }
 
-/// The path of the only ring.
+/// The path of the only journal file.
 pub fn ring(world: &SimWorld) -> String {
     let [path] = <[String; 1]>::try_from(paths(world, RING)).expect("one ring");
     path

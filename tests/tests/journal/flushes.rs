@@ -6,24 +6,24 @@ use strandline::{Config, SmallCommits, SyncMode};
 use strandline_disk::OperationKind;
 use strandline_disk::sim::{FaultEffect, Times};
 
-/// Two shards, which the test turns one at a time. Log 0 is on `ours`.
-struct Rings {
+/// Two shards, each with its own I/O ring, which the test turns one at a time. Log 0 is on shard `ours`.
+struct TwoShards {
     sim: Sim,
     ours: usize,
     other_log: usize,
 }
 
-impl Rings {
-    fn new(sync: SyncMode, defect: Option<Defect>) -> Rings {
-        let options = tight(Config { shards: 2, sync, ..config() }).journal_bytes(120 << 10);
+impl TwoShards {
+    fn new(sync: SyncMode, defect: Option<Defect>) -> TwoShards {
+        let options = small_journal(Config { shards: 2, sync, ..config() }).journal_bytes(120 << 10);
         let mut sim = Sim::new(options.defect(defect), 4);
         let opened = &sim.machine.running().opened;
         let ours = opened[&0].0;
         let other_log = (1..4).find(|log| opened[log].0 != ours).expect("a log on the other shard");
         sim.commit(&[0, other_log], 3);
-        sim.pass(0);
+        sim.advance_secs(0);
         sim.world.keep_trace(true);
-        Rings { sim, ours, other_log }
+        TwoShards { sim, ours, other_log }
     }
 
     fn turn_until_traced(&mut self, shard: usize, parts: &[&str]) {
@@ -49,11 +49,11 @@ impl Rings {
 #[test]
 fn a_direct_write_that_another_ring_dropped_is_not_acknowledged() {
     for defect in [None, Some(Defect::IgnoreOtherFlushes)] {
-        let mut rings = Rings::new(SyncMode::PerFile, defect);
-        let append = rings.sim.send(0, 900);
-        rings.turn_until_traced(rings.ours, &["land", "Write", SEGMENT]);
-        rings.fail_other_flush();
-        let sim = &mut rings.sim;
+        let mut shards = TwoShards::new(SyncMode::PerFile, defect);
+        let append = shards.sim.send(0, 900);
+        shards.turn_until_traced(shards.ours, &["land", "Write", SEGMENT]);
+        shards.fail_other_flush();
+        let sim = &mut shards.sim;
         assert_eq!((traced(&sim.world, &["Sync", SEGMENT, ": Ok"]), in_segments(&sim.world, 0)), (1, 3));
         assert_eq!(sim.finish(append).is_ok(), defect.is_some());
         assert_eq!(sim.reopen(sim.power_cut()).check().is_err(), defect.is_some());
@@ -64,10 +64,10 @@ fn a_direct_write_that_another_ring_dropped_is_not_acknowledged() {
 #[test]
 fn a_frame_that_overlaps_a_failed_flush_is_written_again_before_its_acknowledgement() {
     for (defect, early_end, writes) in [(None, 3, 2), (Some(Defect::IgnoreOtherFlushes), 4, 1)] {
-        let mut rings = Rings::new(SyncMode::Auto, defect);
-        let append = rings.sim.send(0, 900);
-        rings.fail_other_flush();
-        let sim = &mut rings.sim;
+        let mut shards = TwoShards::new(SyncMode::Auto, defect);
+        let append = shards.sim.send(0, 900);
+        shards.fail_other_flush();
+        let sim = &mut shards.sim;
         assert_eq!(sim.logs[0].latest().0, early_end);
         sim.finish(append).expect("an append");
         let trace = sim.world.trace();
@@ -79,13 +79,13 @@ fn a_frame_that_overlaps_a_failed_flush_is_written_again_before_its_acknowledgem
 
 #[test]
 fn a_write_back_that_another_ring_dropped_is_repeated() {
-    let mut rings = Rings::new(SyncMode::Auto, None);
-    // The simulator cannot drop a durable write, so the backlog has to take two pieces.
-    (0..4).for_each(|_| rings.sim.append(0, 7_400).expect("an append"));
-    let sealed = rings.sim.logs[0].seal();
-    rings.turn_until_traced(rings.ours, &["land", "Write", SEGMENT, " at 32768.."]);
-    rings.fail_other_flush();
-    let sim = &mut rings.sim;
+    let mut shards = TwoShards::new(SyncMode::Auto, None);
+    // The simulator cannot drop a durable write, so make the write-back large enough for two plain writes.
+    (0..4).for_each(|_| shards.sim.append(0, 7_400).expect("an append"));
+    let sealed = shards.sim.logs[0].seal();
+    shards.turn_until_traced(shards.ours, &["land", "Write", SEGMENT, " at 32768.."]);
+    shards.fail_other_flush();
+    let sim = &mut shards.sim;
     assert_eq!((traced(&sim.world, &["Sync", SEGMENT, ": Ok"]), in_segments(&sim.world, 0)), (1, 0));
     sim.wait(sealed).expect("a seal");
     sim.assert_durable();
@@ -95,18 +95,18 @@ fn a_write_back_that_another_ring_dropped_is_repeated() {
 fn commits_and_manifest_edits_wait_for_an_overlapping_flush_of_their_own_ring() {
     for sync in [SyncMode::Auto, SyncMode::Dsync, SyncMode::PerFile] {
         for defect in [None, Some(Defect::IgnoreOtherFlushes)] {
-            let mut sim = Sim::new(tight(Config { shards: 1, sync, ..config() }).defect(defect), 3);
+            let mut sim = Sim::new(small_journal(Config { shards: 1, sync, ..config() }).defect(defect), 3);
             sim.commit(&[0, 1, 2], 3);
             sim.write_back(1);
             sim.write_back(2);
-            sim.pass(0);
+            sim.advance_secs(0);
             for verb in [OperationKind::Sync, OperationKind::DurableWrite] {
                 inject(&sim.world, verb, "t1-r0-s0/", FaultEffect::Delay(2_000), Times::Once);
             }
             let slow = sim.send(1, BYPASS_BYTES);
             sim.until("the slow flush has begun", |sim| sim.world.faults_fired() > 0);
             let (append, mut trim) = (sim.send(0, 900), sim.logs[2].trim(strandline::Offset(1)));
-            sim.pass(0);
+            sim.advance_secs(0);
             assert_eq!([sim.logs[0].latest().0 == 4, poll(&mut trim).is_some()], [defect.is_some(); 2], "{sync:?}");
             sim.finish(slow).and_then(|()| sim.finish(append)).expect("both appends");
         }
@@ -115,11 +115,11 @@ fn commits_and_manifest_edits_wait_for_an_overlapping_flush_of_their_own_ring() 
 
 #[test]
 fn pipelined_writes_share_flushes_only_on_a_drive_with_a_volatile_cache() {
-    let options = || tight(Config { shards: 1, commit_depth: 4, small_commits: SmallCommits::Pad, ..config() });
+    let options = || small_journal(Config { shards: 1, commit_depth: 4, small_commits: SmallCommits::Pad, ..config() });
     for (mut sim, shares) in [(Sim::new(options(), 1), true), (Sim::write_through(options(), 1), false)] {
         sim.append(0, BYPASS_BYTES).expect("an append");
         sim.world.keep_trace(true);
-        sim.moments = Some(Vec::new());
+        sim.crash_points = Some(Vec::new());
         inject(&sim.world, OperationKind::DurableWrite, SEGMENT, FaultEffect::Delay(5), Times::Once);
         let mut appends = Vec::new();
         for _ in 0..6 {
@@ -128,7 +128,7 @@ fn pipelined_writes_share_flushes_only_on_a_drive_with_a_volatile_cache() {
         }
         appends.into_iter().for_each(|append| sim.finish(append).expect("an append"));
         assert_eq!(traced(&sim.world, &["Sync", SEGMENT]) > 0, shares);
-        sim.pass(1);
-        sim.check_moments().expect("nothing acknowledged is lost");
+        sim.advance_secs(1);
+        sim.check_crash_points().expect("nothing acknowledged is lost");
     }
 }

@@ -9,7 +9,7 @@ use strandline_disk::{Errno, OperationKind};
 fn with_a_torn_tail() -> (Sim, SimWorld) {
     let mut sim = Sim::new(strandline::Config { sync: strandline::config::SyncMode::Dsync, ..config() }.into(), 1);
     sim.commit(&[0], 3);
-    sim.pass(0);
+    sim.advance_secs(0);
     let histories = sim.histories.clone();
     [sim.send(0, 5_000), sim.send(0, 5_000)].into_iter().for_each(|append| sim.finish(append).expect("an append"));
     let (world, torn) = (sim.killed(), sim.read(0, Offset(3), 1).expect("a read")[0].position().0);
@@ -43,7 +43,7 @@ fn a_torn_tail_that_cannot_be_saved_or_cleared_leaves_the_log_readable_and_delet
 
 #[test]
 fn a_sparse_file_is_allocated_before_a_batch_is_journalled() {
-    let mut sim = Sim::new(roomy(config()), 2);
+    let mut sim = Sim::new(large_journal(config()), 2);
     sim.commit(&[0, 1], 1);
     let world = sim.killed();
     world.truncate_file(SEGMENT, config().segment_bytes);
@@ -65,14 +65,14 @@ fn erasure_deletes_a_torn_tail_that_was_saved_before_it_was_on() {
     inject(&world, OperationKind::Unlink, "torn.", FaultEffect::Errno(Errno::IO), Times::Once);
     let options = sim.options().erase_within(std::time::Duration::from_secs(4));
     let mut sim = Sim::open(world, options, sim.histories.clone());
-    (0..4).for_each(|_| sim.pass(1));
+    (0..4).for_each(|_| sim.advance_secs(1));
     assert_eq!((sim.world.faults_fired(), saved(&sim.power_cut())), (1, 0));
     sim.assert_durable();
 }
 
 #[test]
 fn a_trim_overtakes_an_append_that_waits_for_a_segment() {
-    let mut sim = Sim::new(roomy(config()), 1);
+    let mut sim = Sim::new(large_journal(config()), 1);
     let sweeper: std::sync::Arc<strandline::scheduler::sweeps::Listener> = std::sync::Arc::new(|_| {});
     sim.machine.running().scheduler().sweeps.listen(&sweeper);
     sim.commit(&[0], 3);
@@ -86,10 +86,10 @@ fn a_trim_overtakes_an_append_that_waits_for_a_segment() {
 
 #[test]
 fn a_footer_that_does_not_fit_does_not_fail_a_close() {
-    let mut sim = Sim::new(roomy(config()), 1);
+    let mut sim = Sim::new(large_journal(config()), 1);
     sim.commit(&[0], 3);
     sim.write_back(0);
-    sim.pass(1);
+    sim.advance_secs(1);
     inject(&sim.world, OperationKind::Write, SEGMENT, FaultEffect::Errno(Errno::NOSPC), Times::Forever);
     sim.wait(sim.logs[0].seal()).expect_err("no space for the footer");
     sim.machine.close().expect("a clean close");
@@ -111,7 +111,7 @@ fn large_segments_grow_until_the_disk_is_at_its_threshold() {
             ..config()
         };
         let logs = 1 + random.below(3);
-        let mut sim = Sim::open(world, tight(config), vec![History::default(); logs]);
+        let mut sim = Sim::open(world, small_journal(config), vec![History::default(); logs]);
         while sim.append(random.below(logs), random.pick(&[7_000, 15_000])).is_ok() {}
         assert!(sim.world.free_bytes() < hard + hard / 4, "{} bytes are free", sim.world.free_bytes());
         sim.assert_durable();

@@ -20,21 +20,21 @@ fn sizes_kib(sim: &Sim) -> Vec<u64> {
 }
 
 #[test]
-fn a_quiet_store_keeps_its_small_journal_and_a_busy_one_gets_one_for_its_logs() {
+fn the_journal_stays_small_in_a_quiet_store_and_grows_with_the_number_of_busy_logs() {
     let mut sim = Sim::new(Options::new(Config { segment_bytes: 8 << 20, ..config() }).write_back_bytes(1 << 20), 2);
     for _ in 0..40 {
         sim.commit(&[0, 1], 1);
-        sim.pass(11);
+        sim.advance_secs(11);
     }
     assert_eq!(sizes_kib(&sim), [128]);
     sim.commit(&[0, 1], 30);
-    sim.pass(31);
+    sim.advance_secs(31);
     assert_eq!(sizes_kib(&sim), [1_024]);
     (2..8).for_each(|_| sim.create());
     sim.commit(&Vec::from_iter(0..8), 40);
-    sim.pass(31);
+    sim.advance_secs(31);
     assert_eq!(sizes_kib(&sim), [4_096]);
-    sim.lap(0);
+    sim.wrap_journal(0);
     sim.assert_durable();
     assert_eq!(sizes_kib(&sim.reopen(sim.killed())), [4_096]);
 }
@@ -42,12 +42,12 @@ fn a_quiet_store_keeps_its_small_journal_and_a_busy_one_gets_one_for_its_logs() 
 #[test]
 fn a_crash_at_any_step_of_the_replacement_loses_nothing() {
     let mut sim = growing();
-    sim.moments = Some(Vec::new());
+    sim.crash_points = Some(Vec::new());
     sim.commit(&[0, 1], 25);
     assert_eq!(sizes_kib(&sim), [1_024]);
     let has_both = |(world, _): &(_, _)| paths(world, RING).len() == 2;
-    assert!(sim.moments.iter().flatten().any(has_both));
-    sim.check_moments().expect("every crash");
+    assert!(sim.crash_points.iter().flatten().any(has_both));
+    sim.check_crash_points().expect("every crash");
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn without_space_for_a_larger_journal_the_small_one_goes_on() {
         assert_eq!((sizes_kib(&sim), sim.world.faults_fired()), (vec![64], 1), "{verb:?}");
         sim.assert_durable();
         sim.world.clear_faults();
-        sim.pass(11);
+        sim.advance_secs(11);
         sim.commit(&[0, 1], 30);
         assert_eq!(sizes_kib(&sim), [1_024], "{verb:?}");
     }

@@ -1,4 +1,4 @@
-//! Frames of weak appends: acknowledged after a plain write, and made durable by a shared sync.
+//! Journalled appends below `Level::Durable`: acknowledged before their sync, and made durable by a shared one.
 
 use crate::fixture::*;
 use strandline::{AppendError, Appending, Level, Offset, ReadOptions};
@@ -7,7 +7,7 @@ use strandline_disk::{Errno, OperationKind};
 
 /// A store with two busy logs, so that appends go through the journal.
 fn busy() -> Sim {
-    let mut sim = Sim::new(roomy(config()), 2);
+    let mut sim = Sim::new(large_journal(config()), 2);
     sim.commit(&[0, 1], 2);
     sim
 }
@@ -20,7 +20,7 @@ fn send_at(sim: &mut Sim, log: usize, level: Level) -> Appending {
 #[test]
 fn a_written_append_does_not_wait_for_the_sync_and_survives_a_kill() {
     let mut sim = busy();
-    sim.pass(0);
+    sim.advance_secs(0);
     inject(&sim.world, OperationKind::Sync, RING, FaultEffect::Delay(50), Times::Once);
     let append = send_at(&mut sim, 0, Level::Written);
     let receipt = sim.wait(append).expect("written");
@@ -39,14 +39,14 @@ fn a_written_append_does_not_wait_for_the_sync_and_survives_a_kill() {
 #[test]
 fn a_durable_append_behind_plain_frames_survives_a_crash_at_any_turn() {
     let mut sim = busy();
-    sim.moments = Some(Vec::new());
+    sim.crash_points = Some(Vec::new());
     for round in 0..6 {
         let weak = send_at(&mut sim, 0, [Level::Written, Level::Accepted][round % 2]);
         sim.wait(weak).expect("acknowledged");
         sim.append(round / 3, 900).expect("durable");
     }
-    sim.pass(0);
-    sim.check_moments().expect("nothing durable is lost");
+    sim.advance_secs(0);
+    sim.check_crash_points().expect("nothing durable is lost");
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn a_failed_flush_fails_the_logs_of_frames_that_it_may_have_dropped() {
 #[test]
 fn a_new_journal_is_filled_ahead_of_small_commits_that_never_pause() {
     let segment_bytes = 1 << 20;
-    let mut sim = Sim::new(roomy(strandline::Config { segment_bytes, ..config() }).journal_bytes(4 << 20), 2);
+    let mut sim = Sim::new(large_journal(strandline::Config { segment_bytes, ..config() }).journal_bytes(4 << 20), 2);
     sim.commit(&[0, 1], 160);
     sim.reopen(sim.power_cut()).check().expect("the zeros replaced no frame");
     sim.machine.close().expect("closed");

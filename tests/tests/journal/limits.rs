@@ -11,9 +11,9 @@ use strandline_tests::real::temp_dir;
 fn a_commit_of_many_logs_is_one_disk_operation() {
     let logs: Vec<_> = (0..20).collect();
     for (sync, operations) in [(SyncMode::Auto, 1), (SyncMode::Dsync, 20)] {
-        let mut sim = Sim::new(roomy(Config { sync, ..config() }), logs.len());
+        let mut sim = Sim::new(large_journal(Config { sync, ..config() }), logs.len());
         sim.commit(&logs, 1);
-        sim.pass(1);
+        sim.advance_secs(1);
         let before = sim.world.operations();
         sim.commit(&logs, 5);
         assert_eq!(sim.world.operations() - before, 5 * operations, "{sync:?}");
@@ -33,7 +33,7 @@ fn frames_grow_with_the_bytes_in_flight() {
         outstanding_bytes_max: 4 << 20,
         ..config()
     };
-    let mut sim = Sim::open(world, roomy(config).journal_bytes(8 << 20), vec![History::default(); logs.len()]);
+    let mut sim = Sim::open(world, large_journal(config).journal_bytes(8 << 20), vec![History::default(); logs.len()]);
     sim.commit(&logs, 1);
     let before = frames(&sim.world).len();
     for append in Vec::from_iter((0..96).map(|count| sim.send(count % logs.len(), 12_000))) {
@@ -45,20 +45,20 @@ fn frames_grow_with_the_bytes_in_flight() {
 
 #[test]
 fn an_idle_log_is_written_back_by_age() {
-    let mut sim = Sim::new(roomy(config()), 1);
+    let mut sim = Sim::new(large_journal(config()), 1);
     sim.commit(&[0], 3);
-    sim.pass(1);
+    sim.advance_secs(1);
     assert_eq!(in_segments(&sim.world, 0), 0);
-    sim.pass(60);
+    sim.advance_secs(60);
     sim.reopen(without(sim.power_cut(), RING)).check().expect("the segment has everything");
 }
 
 #[test]
 fn an_idle_log_does_not_pin_the_journal() {
-    let mut sim = Sim::new(tight(config()), 2);
+    let mut sim = Sim::new(small_journal(config()), 2);
     sim.commit(&[0], 1);
     assert_eq!(in_segments(&sim.world, 0), 0);
-    sim.lap(1);
+    sim.wrap_journal(1);
     assert_eq!(in_segments(&sim.world, 0), 1);
     sim.assert_durable();
 }
@@ -76,7 +76,7 @@ fn acknowledged_without_write_back(options: Options) -> u64 {
             (0..4).for_each(|_| sim.turn());
         }
     }
-    sim.pass(0);
+    sim.advance_secs(0);
     let acknowledged = sim.logs.iter().map(|log| log.latest().0).sum();
     sim.check().expect("reads go on");
     sim.world.clear_faults();
@@ -87,8 +87,8 @@ fn acknowledged_without_write_back(options: Options) -> u64 {
 
 #[test]
 fn a_full_journal_or_write_back_buffer_makes_appends_wait() {
-    assert_eq!(acknowledged_without_write_back(roomy(config())), 200);
-    for options in [tight(config()), roomy(config()).write_back_bytes(64 << 10)] {
+    assert_eq!(acknowledged_without_write_back(large_journal(config())), 200);
+    for options in [small_journal(config()), large_journal(config()).write_back_bytes(64 << 10)] {
         let acknowledged = acknowledged_without_write_back(options);
         assert!((10..=66).contains(&acknowledged), "{acknowledged} kB within a limit of 64 KiB");
     }
@@ -96,7 +96,7 @@ fn a_full_journal_or_write_back_buffer_makes_appends_wait() {
 
 #[test]
 fn replay_streams_a_large_journal_within_the_write_back_budget() {
-    let mut sim = Sim::new(roomy(Config { segment_bytes: 1 << 20, ..config() }).journal_bytes(4 << 20), 8);
+    let mut sim = Sim::new(large_journal(Config { segment_bytes: 1 << 20, ..config() }).journal_bytes(4 << 20), 8);
     (0..96).for_each(|index| sim.append(index % 8, 15_000).expect("an append"));
     assert_eq!(in_segments(&sim.world, 0), 0);
     // What is written between two reads of the journal was in memory at once.
@@ -118,7 +118,7 @@ fn replay_streams_a_large_journal_within_the_write_back_budget() {
 
 #[test]
 fn on_a_full_disk_the_store_rejects_appends_and_still_opens_reads_and_deletes() {
-    let mut sim = Sim::new(roomy(config()), 2);
+    let mut sim = Sim::new(large_journal(config()), 2);
     sim.commit(&[0, 1], 2);
     sim.world.set_capacity(1 << 30);
     sim.world.set_capacity((1 << 30) - sim.world.free_bytes());
@@ -130,7 +130,7 @@ fn on_a_full_disk_the_store_rejects_appends_and_still_opens_reads_and_deletes() 
         next.check().expect("space for write-back was reserved");
         assert_eq!(next.world.free_bytes(), 0);
         next.delete(0);
-        next.pass(2);
+        next.advance_secs(2);
         assert!(next.world.free_bytes() > 0);
         next.commit(&[1], 1);
         next.check_log(1).expect("the other log is whole");
@@ -154,6 +154,6 @@ fn invalid_sizes_are_rejected_before_anything_is_created() {
         let checked = journal(journal_bytes).write_back_bytes(buffer_bytes).check().expect("within the limits");
         assert_eq!((checked.journal_bytes(), checked.write_back_bytes()), (Some(journal_bytes), buffer_bytes));
     }
-    let checked = roomy(Config { shards: 0, ..config() }).check();
+    let checked = large_journal(Config { shards: 0, ..config() }).check();
     assert!(matches!(checked, Err(ConfigError::OutOfRange { field: "shards", .. })), "{checked:?}");
 }

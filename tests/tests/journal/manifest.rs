@@ -22,14 +22,14 @@ const INITIAL_BYTES: u64 = 64 << 10;
 const COPIES: [&str; 2] = ["manifest/a", "manifest/b"];
 const LOGS_PER_COMMIT: usize = 2;
 
-/// An empty store at this field level.
+/// An empty store at this policy field level, which determines its format.
 pub fn store_at(fields: u32) -> SimWorld {
     let world = world();
     create_store(&world, STORE, fields, INITIAL_BYTES);
     world
 }
 
-/// Takes every injected fault for a failed flush.
+/// Treats every injected fault as a failed flush.
 struct Watch(SimWorld);
 
 impl FlushWatch for Watch {
@@ -96,7 +96,7 @@ impl Driver {
     }
 }
 
-/// Checks that a crash left `logs`, perhaps with one more commit, and that each copy alone is then up to date.
+/// Checks that a crash left `logs` logs, or one commit's worth more, and that either manifest copy alone has them.
 fn check_recovery(world: SimWorld, logs: usize) {
     let mut driver = Driver::open(world);
     assert_eq!(driver.damage, [""; 0]);
@@ -220,7 +220,7 @@ fn a_format_1_manifest_grows_only_after_the_upgrade() {
 #[test]
 fn a_store_that_outgrew_its_manifest_can_be_viewed_and_snapshotted() {
     let logs: Vec<_> = (0..12).collect();
-    let mut sim = Sim::open(about_to_grow(), tight(config()), vec![History::default(); logs.len()]);
+    let mut sim = Sim::open(about_to_grow(), small_journal(config()), vec![History::default(); logs.len()]);
     sim.commit(&logs, 2);
     assert!(sim.machine.snapshot("backup", &logs).expect("turns").expect("a snapshot").is_empty());
     for world in [sim.power_cut(), restored(&sim.world, "backup").expect("a snapshot")] {

@@ -24,7 +24,8 @@ pub fn check_reads_and_lookups(sim: &mut Sim, log: usize) {
 fn reads_and_lookups_cross_from_the_segment_into_the_backlog() {
     for (logs, tail_cache_bytes, descriptors_max) in [(2, 0, None), (2, 8_000, None), (20, 0, Some(DESCRIPTORS_MIN))] {
         for written_back in [0, 1, 13] {
-            let options = roomy(Config { tail_cache_bytes, descriptors_max, ..config() }).journal_bytes(2 << 20);
+            let options =
+                large_journal(Config { tail_cache_bytes, descriptors_max, ..config() }).journal_bytes(2 << 20);
             let mut sim = Sim::new(options, logs);
             for count in 1..=20 {
                 sim.world.let_pass(2);
@@ -32,7 +33,7 @@ fn reads_and_lookups_cross_from_the_segment_into_the_backlog() {
                 sim.commit(&Vec::from_iter(0..logs), 1);
                 if count == written_back {
                     (0..logs).for_each(|log| sim.write_back(log));
-                    sim.pass(1); // The backlog starts with a mark.
+                    sim.advance_secs(1); // The next write-back then starts with a durable marker.
                 }
             }
             let closed = (0..logs).find(|log| sim.world.holders(&format!("t{log}-r0-s0/data.0")).is_empty());
@@ -48,7 +49,7 @@ fn reads_and_lookups_cross_from_the_segment_into_the_backlog() {
 
 #[test]
 fn a_snapshot_has_the_records_that_were_only_in_the_journal() {
-    let mut live = Sim::new(roomy(config()), 2);
+    let mut live = Sim::new(large_journal(config()), 2);
     live.commit(&[0, 1], 5);
     assert_eq!(in_segments(&live.world, 0), 0);
     for mut sim in [live.reopen(live.killed()), live] {

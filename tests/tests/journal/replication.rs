@@ -20,9 +20,9 @@ use strandline_testkit::Random;
 /// Compaction removes the records whose serial is not a multiple of this.
 const KEPT: i64 = 4;
 
-struct Thin;
+struct KeepMultiples;
 
-impl CompactionFilter for Thin {
+impl CompactionFilter for KeepMultiples {
     fn begin(&mut self, _: &BatchHeader, _: bool) {}
 
     fn keeps(&mut self, record: &StoredRecord<'_>) -> bool {
@@ -31,7 +31,7 @@ impl CompactionFilter for Thin {
 }
 
 fn node() -> Sim {
-    Sim::new(tight(config()), 2)
+    Sim::new(small_journal(config()), 2)
 }
 
 fn log(sim: &Sim) -> Log {
@@ -76,7 +76,7 @@ pub fn compact(sim: &mut Sim) {
         let ((answer, result), wanted) = (pair(), CompactionTask::Rewrite(group.clone(), Merge::IfSomethingGoes));
         sim.machine.running().compaction_queue().put([CompactRequest {
             wanted,
-            filter: Arc::new(Mutex::new(Thin)),
+            filter: Arc::new(Mutex::new(KeepMultiples)),
             layout: None,
             stops: Arc::default(),
             answer,
@@ -169,7 +169,7 @@ fn no_record_is_stored_under_an_epoch_that_could_not_be_recorded() {
 }
 
 #[test]
-fn followers_wait_at_the_high_watermark_which_survives_a_restart() {
+fn tailing_readers_wait_at_the_high_watermark_which_survives_a_restart() {
     let mut sim = three_epochs();
     sim.wait(log(&sim).set_high_watermark(Some(Offset(5)))).expect("set");
     assert_eq!((records(&mut sim, false).len(), records(&mut sim, true).len()), (4, 20));
@@ -199,11 +199,11 @@ fn a_copy_of_a_compacted_and_trimmed_log_resumes_after_a_crash_at_any_turn() {
         compact(&mut leader);
         leader.wait(log(&leader).trim(Offset(start))).expect("trimmed");
         replica.wait(send(&replica, 2, stale)).expect("records that the leader never had");
-        replica.moments = Some(Vec::new());
+        replica.crash_points = Some(Vec::new());
         catch_up(&mut leader, &mut replica);
-        let (expected, moments) = (records(&mut leader, true), replica.moments.take().expect("moments"));
+        let (expected, crash_points) = (records(&mut leader, true), replica.crash_points.take().expect("crash points"));
         assert_eq!(records(&mut replica, true), expected);
-        for (_, world) in moments.iter().zip(0..).flat_map(|((moment, _), seed)| crashes(moment, seed)) {
+        for (_, world) in crash_points.iter().zip(0..).flat_map(|((point, _), seed)| crashes(point, seed)) {
             let mut replica = replica.reopen(world);
             let is_stale = Vec::from_iter(records(&mut replica, true).into_values().map(|serial| serial >= 90));
             assert!(is_stale.windows(2).all(|pair| pair[0] == pair[1]), "copies follow stale records: {is_stale:?}");
@@ -264,8 +264,8 @@ fn a_deposed_or_deleted_leader_cannot_truncate_a_replica() {
 }
 
 /// A node with one batch for each serial.
-fn holding(epoch: u64, serials: &[i64]) -> Sim {
-    let mut sim = Sim::new(tight(Config { linger: Duration::from_millis(2), ..config() }), 2);
+fn node_with(epoch: u64, serials: &[i64]) -> Sim {
+    let mut sim = Sim::new(small_journal(Config { linger: Duration::from_millis(2), ..config() }), 2);
     extend(&mut sim, epoch, serials);
     sim
 }
@@ -274,7 +274,7 @@ fn extend(sim: &mut Sim, epoch: u64, serials: &[i64]) {
     serials.iter().for_each(|serial| _ = sim.wait(send(sim, epoch, *serial..serial + 1)).expect("an append"));
 }
 
-fn held(sim: &mut Sim) -> Vec<i64> {
+fn stored_serials(sim: &mut Sim) -> Vec<i64> {
     records(sim, true).into_values().collect()
 }
 
@@ -294,7 +294,7 @@ fn follow(leader: &mut Sim, replica: &mut Sim) -> Result<(), ReplicationError> {
 
 #[test]
 fn the_latest_epoch_survives_a_truncation_and_keeps_fencing() {
-    let (mut leader, mut replica) = (holding(1, &[1, 2]), node());
+    let (mut leader, mut replica) = (node_with(1, &[1, 2]), node());
     catch_up(&mut leader, &mut replica);
     leader.wait(log(&leader).begin_epoch(2)).expect("a new epoch");
     leader.wait(log(&leader).truncate_to(Offset(1))).expect("truncated");
@@ -303,14 +303,14 @@ fn the_latest_epoch_survives_a_truncation_and_keeps_fencing() {
         leader.append(0, 100).expect("a plain append");
         let mut replica = replica.reopen(replica.killed());
         catch_up(&mut leader, &mut replica);
-        assert_eq!((held(&mut replica), log(&replica).leader_epoch()), (held(&mut leader), 2));
+        assert_eq!((stored_serials(&mut replica), log(&replica).leader_epoch()), (stored_serials(&mut leader), 2));
     }
 }
 
 #[test]
 fn a_cancelled_update_leaves_nothing_under_the_next_leaders_records() {
     for (turns, next) in (0..12).flat_map(|turns| [(turns, &[7, 8][..]), (turns, &[])]) {
-        let (mut old, mut new, mut replica) = (holding(1, &[1, 2]), holding(1, &[1]), holding(1, &[1]));
+        let (mut old, mut new, mut replica) = (node_with(1, &[1, 2]), node_with(1, &[1]), node_with(1, &[1]));
         new.wait(log(&new).begin_epoch(2)).expect("a new epoch");
         extend(&mut new, 2, next);
         let (update, handle) = (fetch(&mut old, &log(&replica), 600), log(&replica));
@@ -318,8 +318,8 @@ fn a_cancelled_update_leaves_nothing_under_the_next_leaders_records() {
         (0..=turns).take_while(|_| poll(&mut applying).is_none()).skip(1).for_each(|_| replica.turn());
         drop(applying);
         follow(&mut new, &mut replica).expect("caught up");
-        replica.pass(1);
-        assert_eq!(held(&mut replica), held(&mut new), "after {turns} turns");
+        replica.advance_secs(1);
+        assert_eq!(stored_serials(&mut replica), stored_serials(&mut new), "after {turns} turns");
     }
 }
 
@@ -328,7 +328,7 @@ fn a_leader_with_other_records_in_the_same_epoch_is_refused() {
     for (epoch, serials) in [0, 1].into_iter().flat_map(|epoch| [&[7][..], &[7, 8], &[7, 2, 9]].map(|new| (epoch, new)))
     {
         for is_recreated in [true, false] {
-            let (mut leader, mut replica) = (holding(epoch, &[1, 2]), node());
+            let (mut leader, mut replica) = (node_with(epoch, &[1, 2]), node());
             catch_up(&mut leader, &mut replica);
             if is_recreated {
                 leader.delete(0);
@@ -339,10 +339,10 @@ fn a_leader_with_other_records_in_the_same_epoch_is_refused() {
             extend(&mut leader, epoch, serials);
             let refusal = follow(&mut leader, &mut replica).expect_err("the histories differ");
             assert!(refusal.to_string().contains("reset the replica"), "{refusal}");
-            assert!([1, 2].starts_with(&held(&mut replica)));
+            assert!([1, 2].starts_with(&stored_serials(&mut replica)));
             replica.wait(log(&replica).reset(Offset(0))).expect("reset");
             catch_up(&mut leader, &mut replica);
-            assert_eq!(held(&mut replica), serials);
+            assert_eq!(stored_serials(&mut replica), serials);
         }
     }
 }
@@ -352,10 +352,10 @@ struct Cluster {
     nodes: [Sim; 3],
     leader: usize,
     epoch: u64,
-    /// The serial and epoch of each record in the history that each node holds, removed records included.
+    /// Per node, the serial and epoch of each record in its history, including removed records.
     histories: [Vec<(i64, u64)>; 3],
     /// The history of each epoch's leader.
-    led: BTreeMap<u64, Vec<(i64, u64)>>,
+    leader_histories: BTreeMap<u64, Vec<(i64, u64)>>,
     committed: Vec<(i64, u64)>,
     serial: i64,
     divergences: usize,
@@ -367,14 +367,14 @@ impl Cluster {
         leader.until("there is capacity", |sim| sim.machine.running().queues[0].outstanding().0 < 4);
         leader.wait(send_at(leader, level, self.epoch, serials.clone())).expect("an append");
         self.serial = serials.end;
-        self.led.entry(self.epoch).or_default().extend(serials.map(|serial| (serial, self.epoch)));
+        self.leader_histories.entry(self.epoch).or_default().extend(serials.map(|serial| (serial, self.epoch)));
     }
 
     fn copy(&mut self, to: usize, random: &mut Random) {
         let Ok([leader, replica]) = self.nodes.get_disjoint_mut([self.leader, to]) else { return };
         let load = random.one_in(4).then(|| [overload(leader), overload(replica)]);
         let update = fetch(leader, &log(replica), random.pick(&[1, 4 << 10]));
-        let history = &self.led[&self.epoch];
+        let history = &self.leader_histories[&self.epoch];
         if let Some(end) =
             update.matched().filter(|end| *end > log(leader).earliest() && history[end.0 as usize - 1].1 == self.epoch)
         {
@@ -404,17 +404,18 @@ impl Cluster {
         self.divergences += usize::from(update.matched().is_none());
     }
 
-    /// Completes what a node has in flight, and finds its history: that of the leader who wrote its last offset.
-    fn settle(&mut self, node: usize) {
+    /// Completes what a node has in flight, and finds its history: that of the leader that wrote its last record.
+    fn flush_and_find_history(&mut self, node: usize) {
         let sim = &mut self.nodes[node];
         sim.wait(log(sim).flush()).expect("flushed");
         let ReplicaPosition { end, last_epoch } = log(sim).replica_position();
-        self.histories[node] = last_epoch.map_or(&self.committed, |epoch| &self.led[&epoch])[..end.0 as usize].to_vec();
+        self.histories[node] =
+            last_epoch.map_or(&self.committed, |epoch| &self.leader_histories[&epoch])[..end.0 as usize].to_vec();
     }
 
     fn elect(&mut self, absent: usize, random: &mut Random) {
         let voters = (0..3).filter(|node| *node != absent);
-        voters.clone().for_each(|node| self.settle(node));
+        voters.clone().for_each(|node| self.flush_and_find_history(node));
         let progress = |node: &usize| (self.histories[*node].last().map(|last| last.1), self.histories[*node].len());
         self.leader = voters.max_by_key(progress).expect("a voter");
         self.epoch += 1;
@@ -426,12 +427,12 @@ impl Cluster {
             history.truncate(end.0 as usize);
             assert_eq!(log(leader).leader_epoch(), self.epoch);
         }
-        self.led.insert(self.epoch, history.clone());
+        self.leader_histories.insert(self.epoch, history.clone());
     }
 
     /// A node holds its history, less what retention and compaction may remove, and serves only committed records.
     fn check(&mut self, node: usize) {
-        self.settle(node);
+        self.flush_and_find_history(node);
         let (sim, history) = (&mut self.nodes[node], &self.histories[node]);
         let (found, start) = (records(sim, true), log(sim).earliest().0 as usize);
         assert!(start <= self.committed.len() && log(sim).latest().0 as usize == history.len());
@@ -460,7 +461,7 @@ impl Cluster {
                 if node == self.leader {
                     // It may have lost appends that were not durable.
                     let end = log(sim).latest().0 as usize;
-                    self.led.get_mut(&self.epoch).expect("a history").truncate(end);
+                    self.leader_histories.get_mut(&self.epoch).expect("a history").truncate(end);
                 }
             }
             8 => compact(sim),
@@ -476,7 +477,7 @@ impl Cluster {
             }
             _ => self.copy(node, random),
         }
-        // Otherwise a cancelled update or a weak append is still in flight at the next step.
+        // Otherwise a cancelled update or a non-durable append is still in flight at the next step.
         if random.one_in(2) {
             self.check(node);
         }
@@ -500,27 +501,29 @@ fn three_replicas_agree_on_committed_records() {
     let (mut divergences, mut committed) = (0, 0);
     for seed in 0..std::env::var("STRANDLINE_REPLICA_SEEDS").map_or(30, |seeds| seeds.parse().expect("a number")) {
         println!("seed {seed}");
-        let (mut random, mut nodes) =
-            (Random::new(seed), [(); 3].map(|()| Sim::new(tight(Config { outstanding_max: 8, ..config() }), 2)));
+        let (mut random, mut nodes) = (
+            Random::new(seed),
+            [(); 3].map(|()| Sim::new(small_journal(Config { outstanding_max: 8, ..config() }), 2)),
+        );
         nodes.iter_mut().for_each(|sim| _ = sim.wait(log(sim).set_high_watermark(Some(Offset(0)))).expect("set"));
         let mut cluster = Cluster {
             nodes,
             leader: 0,
             epoch: 1,
             histories: Default::default(),
-            led: [(1, Vec::new())].into(),
+            leader_histories: [(1, Vec::new())].into(),
             committed: Vec::new(),
             serial: 0,
             divergences: 0,
         };
         (0..250).for_each(|_| cluster.step(&mut random));
-        (0..3).for_each(|node| cluster.settle(node));
+        (0..3).for_each(|node| cluster.flush_and_find_history(node));
         for node in 0..3 {
             if let Ok([leader, replica]) = cluster.nodes.get_disjoint_mut([cluster.leader, node]) {
                 catch_up(leader, replica);
             }
             cluster.check(node);
-            assert_eq!(cluster.histories[node], cluster.led[&cluster.epoch]);
+            assert_eq!(cluster.histories[node], cluster.leader_histories[&cluster.epoch]);
         }
         (divergences, committed) = (divergences + cluster.divergences, committed + cluster.committed.len());
     }

@@ -10,7 +10,7 @@ const BATCHES: usize = 1_000;
 
 /// A checkpoint is due after every 128 KiB.
 fn options() -> Options {
-    roomy(Config { segment_bytes: 4 << 20, ..config() }).write_back_bytes(64 << 10)
+    large_journal(Config { segment_bytes: 4 << 20, ..config() }).write_back_bytes(64 << 10)
 }
 
 /// Two logs of about 1 MiB.
@@ -33,7 +33,7 @@ fn scanned(sim: &mut Sim) -> u64 {
     sim.machine.running().report.scanned_bytes
 }
 
-/// The reads of log 0's segment for one append and one read of the last batch.
+/// Counts the disk reads of log 0's segment for a reopen, one read of the last batch and one append.
 fn reads_until_ready(sim: &Sim, world: SimWorld) -> usize {
     world.keep_trace(true);
     let mut sim = sim.reopen(world);
@@ -74,13 +74,13 @@ fn a_crash_scans_what_followed_the_last_checkpoint() {
 fn a_crash_at_any_step_of_a_checkpoint_loses_nothing() {
     let mut sim = Sim::new(options().write_back_bytes(16 << 10), 1);
     sim.commit(&[0; 8], 3);
-    sim.moments = Some(Vec::new());
+    sim.crash_points = Some(Vec::new());
     for _ in 0..12 {
-        sim.world.let_pass(1); // A checkpoint waits for a gap between commits.
+        sim.world.let_pass(1); // A checkpoint waits for an idle window between commits.
         sim.commit(&[0; 8], 1);
     }
     assert_eq!(paths(&sim.world, CHECKPOINTS).len(), 2);
-    sim.check_moments().expect("every crash");
+    sim.check_crash_points().expect("every crash");
 }
 
 #[test]

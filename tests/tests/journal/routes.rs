@@ -1,4 +1,5 @@
-//! Appends that are written once: gathered while bandwidth is short, or from their producer's buffer.
+//! Appends that bypass the journal: small ones are gathered into one direct write while disk bandwidth is scarce, and
+//! large ones are written from the producer's buffer.
 
 use crate::fixture::*;
 use std::time::Duration;
@@ -12,11 +13,11 @@ const LOGS: [usize; 4] = [0, 1, 2, 3];
 const LARGE_BYTES: usize = 140_000;
 
 fn direct(config: Config) -> Options {
-    roomy(Config { flush_interval: Duration::from_millis(100), flush_bytes: 64 << 10, ..config })
+    large_journal(Config { flush_interval: Duration::from_millis(100), flush_bytes: 64 << 10, ..config })
         .write_route(WriteRoute::Direct)
 }
 
-/// Its callers have lately had 84 KB in flight, so that less than that waits for its turn.
+/// A store that recently had 84 KB of appends in flight, so it holds back smaller amounts to gather more.
 fn gathering(options: Options) -> Sim {
     let mut sim = Sim::new(options, LOGS.len());
     for append in Vec::from_iter((0..12).map(|number| sim.send(number % LOGS.len(), 7_000))) {
@@ -44,7 +45,7 @@ fn accepted_appends_become_durable_in_one_write_within_the_flush_interval() {
     accept(&mut sim, 0, 10);
     assert_eq!((writes(&sim), sim.logs[0].latest()), (0, Offset(3)));
     sim.world.let_pass(90);
-    sim.pass(0);
+    sim.advance_secs(0);
     assert_eq!((writes(&sim), sim.logs[0].latest()), (1, Offset(13)));
     assert_eq!(traced(&sim.world, &["start", "Sync", SEGMENT]), 0);
     assert_eq!(journalled(&sim.world, uid(&sim.world, SEGMENT)), [0_u64; 0]);
@@ -58,7 +59,7 @@ fn a_gathered_write_that_needs_a_sync_gets_no_second_flush_interval() {
     accept(&mut sim, 0, 10);
     assert_eq!(sim.logs[0].latest(), Offset(3));
     sim.world.let_pass(90);
-    sim.pass(0);
+    sim.advance_secs(0);
     assert_eq!(sim.logs[0].latest(), Offset(13));
 }
 
@@ -101,14 +102,14 @@ fn accepted_appends_gather_beyond_the_queue_and_give_its_slots_back() {
     accept(&mut sim, 0, SLOTS / 2);
     sim.append(0, 900).expect("durable");
     sim.world.let_pass(200);
-    sim.pass(0);
+    sim.advance_secs(0);
     let before = writes(&sim);
     accept(&mut sim, 0, 2 * SLOTS);
     assert_eq!(writes(&sim), before);
     // Far fewer bytes than callers had outstanding before, but they would fill the queue.
     accept(&mut sim, 0, 2 * SLOTS + 1);
     assert!(writes(&sim) > before);
-    sim.pass(10);
+    sim.advance_secs(10);
 
     let appends = Vec::from_iter((0..SLOTS).map(|_| sim.send(0, 900)));
     let batch = sim.batch(0, 900);
@@ -131,27 +132,27 @@ fn a_failed_write_of_gathered_appends_is_reported_and_spares_other_logs() {
 }
 
 #[test]
-fn a_log_can_be_deleted_while_it_waits_for_its_turn() {
+fn a_log_can_be_deleted_while_it_gathers_appends() {
     let mut sim = gathering(direct(config()));
     accept(&mut sim, 3, 10);
     sim.delete(3);
     sim.recreate(3);
-    sim.pass(1);
+    sim.advance_secs(1);
     sim.commit(&LOGS, 2);
     sim.assert_durable();
 }
 
 fn crash_while_routes_change(defect: Option<Defect>) -> Result<(), String> {
-    let options = tight(config()).write_back_bytes(16 << 10).spill_from(Some(1)).change_route_every(Some(5));
+    let options = small_journal(config()).write_back_bytes(16 << 10).spill_from(Some(1)).change_route_every(Some(5));
     let mut sim = Sim::new(options.defect(defect), LOGS.len());
-    sim.moments = Some(Vec::new());
+    sim.crash_points = Some(Vec::new());
     for round in 0..14 {
         accept(&mut sim, round % LOGS.len(), 1);
         for append in LOGS.map(|log| sim.send(log, [900, 3_000, 6_500][(round + log) % 3])) {
             sim.finish(append).expect("an append");
         }
     }
-    sim.check_moments()
+    sim.check_crash_points()
 }
 
 #[test]
@@ -163,7 +164,7 @@ fn a_crash_at_any_turn_loses_nothing_while_routes_change() {
 
 #[test]
 fn a_small_write_back_is_one_durable_write() {
-    let mut sim = Sim::new(roomy(config()), 2);
+    let mut sim = Sim::new(large_journal(config()), 2);
     sim.commit(&[0, 1], 3);
     sim.world.keep_trace(true);
     sim.write_back(0);
@@ -184,7 +185,7 @@ fn after_a_large_batch(tail_cache_bytes: usize) -> Sim {
         tail_cache_bytes,
         ..config()
     };
-    let mut sim = Sim::new(roomy(config), 1);
+    let mut sim = Sim::new(large_journal(config), 1);
     sim.append(0, LARGE_BYTES).expect("durable");
     sim
 }
@@ -206,14 +207,14 @@ fn a_large_batch_is_written_without_a_buffer_of_the_shard() {
 #[test]
 fn a_crash_at_any_turn_loses_no_batch_that_was_written_in_place() {
     let mut sim = after_a_large_batch(0);
-    sim.moments = Some(Vec::new());
+    sim.crash_points = Some(Vec::new());
     for sizes in [[LARGE_BYTES, LARGE_BYTES + 3], [900, LARGE_BYTES], [LARGE_BYTES, 900]] {
         for append in sizes.map(|bytes| sim.send(0, bytes)) {
             sim.finish(append).expect("durable");
         }
     }
-    sim.pass(1);
-    sim.check_moments().expect("nothing is lost");
+    sim.advance_secs(1);
+    sim.check_crash_points().expect("nothing is lost");
 }
 
 #[test]

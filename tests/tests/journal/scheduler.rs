@@ -1,4 +1,4 @@
-//! Cold reads go in pieces while commits run, and whole otherwise. Appends wait for reclaiming that lags.
+//! Cold reads are split into pieces only while commits run. Appends are throttled when space reclamation falls behind.
 
 use crate::fixture::*;
 use strandline::scheduler::Class;
@@ -18,7 +18,7 @@ fn uncached() -> Sim {
     };
     let world = SimWorld::new(1);
     world.set_pool_bytes(config.arena_bytes);
-    let mut sim = Sim::open(world, roomy(config).block_cache_bytes(0), vec![History::default(); 2]);
+    let mut sim = Sim::open(world, large_journal(config).block_cache_bytes(0), vec![History::default(); 2]);
     (0..60).for_each(|_| sim.append(0, 15_000).expect("an append"));
     sim.write_back(0);
     sim
@@ -36,7 +36,7 @@ fn waiting_reads_leave_half_of_the_arena_to_commits() {
     }
 }
 
-/// The same, with that log's segment sealed and not open.
+/// Like `uncached`, with that log's segment sealed and not open.
 fn unopened() -> Sim {
     let mut sim = uncached();
     sim.wait(sim.logs[0].seal()).expect("a seal");
@@ -58,7 +58,7 @@ fn queued_reads_hold_no_file_let_small_ones_pass_and_are_skipped_once_dropped() 
 }
 
 #[test]
-fn beside_commits_few_segments_are_opened_at_once_and_failures_block_none() {
+fn segment_opens_are_limited_while_commits_run_and_a_failed_open_blocks_no_other() {
     for (is_busy, expected) in [(true, 1..=16), (false, 17..=40)] {
         let mut sim = unopened();
         if is_busy {
@@ -88,7 +88,7 @@ fn a_cold_read_is_split_only_beside_commits_and_survives_a_failed_piece() {
         inject(&sim.world, OperationKind::Read, SEGMENT, what, Times::Once);
         reads(&mut sim);
     }
-    (0..2).for_each(|_| sim.pass(1));
+    (0..2).for_each(|_| sim.advance_secs(1));
     let idle = reads(&mut sim);
     assert!(idle > 0 && busy >= 3 * idle && sim.world.faults_fired() == 2, "{busy} and {idle}");
 }
@@ -98,8 +98,8 @@ fn now_ns(sim: &mut Sim) -> u64 {
 }
 
 #[test]
-fn the_end_of_a_commit_starts_a_piece_on_another_thread() {
-    let mut sim = Sim::new(roomy(config()), 1);
+fn the_end_of_a_commit_admits_background_io_of_another_thread() {
+    let mut sim = Sim::new(large_journal(config()), 1);
     sim.commit(&[0], 3);
     let scheduler = sim.machine.running().scheduler().clone();
     // This disk is never turned, so none of its timers fires.
@@ -108,7 +108,7 @@ fn the_end_of_a_commit_starts_a_piece_on_another_thread() {
     let mut piece = Box::pin(scheduler.admit(&disk, Class::Compaction, 1 << 20, || false));
     assert!(poll(&mut piece).is_none());
     sim.commit(&[0], 1);
-    sim.pass(0);
+    sim.advance_secs(0);
     assert!(poll(&mut piece).is_some());
 }
 
@@ -123,13 +123,13 @@ fn fall_behind(sim: &mut Sim) {
 }
 
 #[test]
-fn held_appends_keep_their_order_and_hold_up_neither_reads_nor_a_close() {
+fn throttled_appends_keep_their_order_and_block_neither_reads_nor_a_close() {
     for closes in [false, true] {
-        let mut sim = Sim::new(roomy(config()), 2);
+        let mut sim = Sim::new(large_journal(config()), 2);
         fall_behind(&mut sim);
         let mut appends = Vec::from_iter((0..60).map(|index| sim.send(index % 2, 15_000)));
         drop(appends.remove(40)); // A cancelled append keeps its place.
-        (0..4).for_each(|_| sim.pass(0));
+        (0..4).for_each(|_| sim.advance_secs(0));
         assert!(sim.logs.iter().all(|log| log.latest() < Offset(30)), "nothing was held");
         sim.assert_durable();
         if closes {
@@ -145,7 +145,7 @@ fn held_appends_keep_their_order_and_hold_up_neither_reads_nor_a_close() {
 #[test]
 fn an_append_to_a_full_disk_waits_only_while_space_is_being_freed() {
     let config = Config { free_hard_bytes: Some(1 << 30), ..config() };
-    let mut sim = Sim::new(roomy(config), 1);
+    let mut sim = Sim::new(large_journal(config), 1);
     sim.commit(&[0], 1);
     let sealed = sim.wait(sim.logs[0].seal()).expect("sealed");
     sim.commit(&[0], 1);
@@ -161,7 +161,7 @@ fn an_append_to_a_full_disk_waits_only_while_space_is_being_freed() {
     let expiry = sim.logs[0].expire_segment(sealed.segment.expect("a segment").seq, sealed.end);
     sim.wait(expiry).expect("it overtakes the append");
     assert!(poll(&mut append).is_none());
-    sim.pass(20);
+    sim.advance_secs(20);
     assert!(matches!(sim.wait(append), Err(AppendError::DiskAlmostFull { .. })));
 }
 
@@ -186,7 +186,7 @@ fn unused_space_in_segments_counts_towards_the_lag_of_reclaiming() {
             Config { batch_bytes_max: 96 << 10, commit_bytes_max: 128 << 10, arena_bytes: 16 << 20, ..config() };
         let world = SimWorld::new(1);
         world.set_pool_bytes(config.arena_bytes);
-        let mut sim = Sim::open(world, roomy(config), vec![History::default()]);
+        let mut sim = Sim::open(world, large_journal(config), vec![History::default()]);
         // Two batches fill 70 % of a segment.
         let bytes = attributed(&mut sim, work, |sim| (0..42).for_each(|_| sim.append(0, 90_000).expect("an append")));
         assert!((19..=22).contains(&(bytes / (256 << 10))), "{work:?}: {bytes}");
@@ -195,7 +195,7 @@ fn unused_space_in_segments_counts_towards_the_lag_of_reclaiming() {
 
 #[test]
 fn the_output_of_compaction_counts_towards_the_lag_of_reclaiming() {
-    let mut sim = Sim::new(roomy(config()), 1);
+    let mut sim = Sim::new(large_journal(config()), 1);
     sim.commit(&[0], 30);
     sim.wait(sim.logs[0].seal()).expect("sealed");
     let bytes = attributed(&mut sim, Work::Expiry, crate::replication::compact);

@@ -1,4 +1,5 @@
-//! Small backlogs wait in a spill file, under crashes, errors, corruption and every operation on their logs.
+//! Spilling moves small backlogs (batches that await write-back) from memory to a spill file that logs share. Tested
+//! under crashes, errors, corruption and every log operation.
 
 use crate::errors::{SEGMENT_FAULTS, WRITE_BACK_FAULTS};
 use crate::fixture::*;
@@ -18,7 +19,7 @@ const LOGS: [usize; 8] = [0, 1, 2, 3, 4, 5, 6, 7];
 
 /// The buffer holds three records of each log, and the spill file has 512 KiB.
 fn options() -> Options {
-    tight(Config { tail_cache_bytes: 0, ..config() }).write_back_bytes(32 << 10).spill_from(Some(4))
+    small_journal(Config { tail_cache_bytes: 0, ..config() }).write_back_bytes(32 << 10).spill_from(Some(4))
 }
 
 /// Logs with twelve records each, none of them in a segment.
@@ -28,7 +29,7 @@ fn spilled_with(options: Options) -> Sim {
         sim.world.let_pass(2);
         sim.commit(&LOGS, 1);
     }
-    sim.pass(0);
+    sim.advance_secs(0);
     assert_eq!(LOGS.map(|log| in_segments(&sim.world, log)), [0; 8]);
     assert!(header(&sim.world).tail > 0);
     sim.world.keep_trace(true);
@@ -44,6 +45,7 @@ fn spill_file(world: &SimWorld) -> String {
     path
 }
 
+/// How often the spill file has wrapped.
 fn laps(world: &SimWorld) -> u64 {
     let header = JournalHeader::decode(&world.read_file(&spill_file(world)).expect("a file")).expect("a header");
     header.tail / header.capacity
@@ -87,17 +89,17 @@ fn spilling_saves_most_syncs_and_neighbours_share_their_reads() {
 #[test]
 fn a_crash_at_any_turn_of_spilling_draining_or_reuse_loses_nothing() {
     let mut sim = Sim::new(options().write_back_bytes(16 << 10), LOGS.len());
-    sim.moments = Some(Vec::new());
+    sim.crash_points = Some(Vec::new());
     sim.commit(&LOGS, 4);
-    let first = sim.moments.take().expect("moments");
+    let first = sim.crash_points.take().expect("crash points");
     while laps(&sim.world) == 0 {
         sim.commit(&LOGS, 1);
     }
-    sim.moments = Some(first);
+    sim.crash_points = Some(first);
     sim.commit(&LOGS, 6);
-    sim.pass(31);
-    sim.pass(31);
-    sim.check_moments().expect("nothing is lost");
+    sim.advance_secs(31);
+    sim.advance_secs(31);
+    sim.check_crash_points().expect("nothing is lost");
 }
 
 #[test]
@@ -129,7 +131,7 @@ fn the_last_block_of_a_spilled_log_is_read_back_and_an_error_there_loses_nothing
             inject(&sim.world, OperationKind::Read, SEGMENT, FaultEffect::Errno(Errno::IO), Times::Forever);
         }
         let reads = traced(&sim.world, &["start", "Read", SEGMENT]);
-        (0..2).for_each(|_| sim.pass(31));
+        (0..2).for_each(|_| sim.advance_secs(31));
         assert!(traced(&sim.world, &["start", "Read", SEGMENT]) > reads);
         assert_eq!(in_segments(&sim.world, 0), if fails { 12 } else { 21 });
         assert_eq!(sim.append(0, 900).is_err(), fails);
@@ -145,7 +147,7 @@ fn a_read_that_write_back_overtakes_is_repeated() {
     while laps(&sim.world) < 2 {
         sim.commit(&LOGS, 1);
     }
-    sim.pass(6);
+    sim.advance_secs(6);
     assert_eq!(serials(&sim.wait(read).expect("a read").batches), sim.histories[0].sent[..1]);
 }
 
@@ -171,7 +173,7 @@ fn an_idle_or_closed_store_drains_the_file_and_removes_it() {
         if closes {
             sim.machine.close().expect("a close");
         } else {
-            (0..8).for_each(|_| sim.pass(31));
+            (0..8).for_each(|_| sim.advance_secs(31));
         }
         assert_eq!((LOGS.map(|log| in_segments(&sim.world, log)), paths(&sim.world, RESCUE).len()), ([12; 8], 0));
         sim.reopen(sim.power_cut()).check().expect("nothing is lost");
@@ -184,11 +186,11 @@ fn after_a_failed_spill_backlogs_go_to_their_segments() {
         let mut sim = spilled();
         let path = spill_file(&sim.world);
         inject(&sim.world, OperationKind::Write, RESCUE, what, Times::Once);
-        sim.moments = Some(Vec::new());
+        sim.crash_points = Some(Vec::new());
         sim.commit(&LOGS, 5);
-        sim.pass(0);
+        sim.advance_secs(0);
         assert!(sim.world.faults_fired() == 1 && !paths(&sim.world, RESCUE).contains(&path));
-        sim.check_moments().expect("nothing is lost");
+        sim.check_crash_points().expect("nothing is lost");
         sim.assert_durable();
     }
 }
@@ -274,8 +276,8 @@ fn a_view_shows_spilled_records() {
 #[test]
 fn a_view_follows_records_that_were_spilled_after_it_read_the_journal() {
     let root = temp_dir();
-    let store =
-        Store::open_with(tight(small(root.path())).write_back_bytes(64 << 10).spill_from(Some(1))).expect("a store");
+    let store = Store::open_with(small_journal(small(root.path())).write_back_bytes(64 << 10).spill_from(Some(1)))
+        .expect("a store");
     let (logs, view) = (["t0", "t1"].map(|name| log_of(&store, name)), View::open(root.path()).expect("a store"));
     let append_all = |count| (0..count).for_each(|_| logs.iter().for_each(|log| _ = append(log, b"record")));
     append_all(2);
@@ -288,12 +290,12 @@ fn a_view_follows_records_that_were_spilled_after_it_read_the_journal() {
 
 #[test]
 fn a_deletion_drops_a_backlog_without_writing_it_back() {
-    for mut sim in [spilled(), Sim::new(roomy(config()), LOGS.len())] {
+    for mut sim in [spilled(), Sim::new(large_journal(config()), LOGS.len())] {
         sim.commit(&LOGS, 2);
         sim.world.keep_trace(true);
         let written = traced(&sim.world, &["start", "Write", SEGMENT]);
         sim.delete(0);
-        (0..2).for_each(|_| sim.pass(31));
+        (0..2).for_each(|_| sim.advance_secs(31));
         assert_eq!(traced(&sim.world, &["start", "Write", SEGMENT]), written);
         assert!(paths(&sim.world, RESCUE).is_empty(), "the deleted log holds the spill file");
         sim.recreate(0);
@@ -310,6 +312,6 @@ fn a_deletion_that_fails_keeps_the_backlog() {
     let (answer, deleted) = strandline::pending::pair();
     assert!(sim.machine.running().try_submit(0, strandline::shard::protocol::Operation::Delete { answer }));
     sim.wait(deleted).expect_err("the manifest cannot be written");
-    (0..2).for_each(|_| sim.pass(31));
+    (0..2).for_each(|_| sim.advance_secs(31));
     sim.assert_durable();
 }

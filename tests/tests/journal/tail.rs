@@ -10,7 +10,8 @@ use strandline_disk::{Disk, OperationKind, transfer};
 
 /// Each log has one record, which was read.
 fn read_once(logs: usize) -> Sim {
-    let mut sim = Sim::new(roomy(Config { tail_cache_bytes: 128 << 10, ..config() }).write_back_bytes(64 << 10), logs);
+    let mut sim =
+        Sim::new(large_journal(Config { tail_cache_bytes: 128 << 10, ..config() }).write_back_bytes(64 << 10), logs);
     sim.commit(&Vec::from_iter(0..logs), 1);
     sim.check().expect("the records");
     sim
@@ -26,7 +27,7 @@ impl Wake for Wakeups {
 }
 
 #[test]
-fn recent_batches_need_no_shard_and_held_ones_neither_change_nor_stall_appends() {
+fn cached_batches_are_read_without_the_shard_and_holding_them_is_safe_and_stalls_no_append() {
     let mut sim = read_once(2);
     let mut held = Vec::new();
     for offset in 1..600 {
@@ -56,7 +57,7 @@ fn held_batches_of_direct_writes_outlive_their_eviction() {
         segment_bytes: 1 << 20,
         ..config()
     };
-    let mut sim = Sim::new(roomy(config), 1);
+    let mut sim = Sim::new(large_journal(config), 1);
     let mut held = Vec::new();
     for offset in 0..40 {
         sim.append(0, 20_000).expect("an append");
@@ -75,7 +76,7 @@ fn the_batches_of_a_failed_write_are_never_read() {
     assert!(failed.map(|append| sim.finish(append)).iter().all(Result::is_err));
     assert!(sim.wait(sim.logs[0].read(Offset(1), 1)).expect("the end").batches.is_empty());
     sim.until("appends resume", |sim| {
-        sim.pass(1);
+        sim.advance_secs(1);
         sim.append(0, 10).is_ok()
     });
     sim.commit(&[0], 3);
@@ -165,7 +166,7 @@ fn an_idle_log_keeps_one_waker_per_live_follower() {
 fn large_batches_are_written_once_if_enough_share_the_cost_of_new_extents() {
     let config = Config { batch_bytes_max: 128 << 10, commit_bytes_max: 256 << 10, segment_bytes: 1 << 20, ..config() };
     for (logs, bytes, is_direct) in [(8, 80_000, true), (8, 16_000, false), (1, 80_000, false)] {
-        let mut sim = Sim::new(roomy(config.clone()).journal_bytes(8 << 20), logs);
+        let mut sim = Sim::new(large_journal(config.clone()).journal_bytes(8 << 20), logs);
         for append in Vec::from_iter((0..logs).map(|log| sim.send(log, bytes))) {
             sim.finish(append).expect("an append");
         }
@@ -179,7 +180,7 @@ fn appends_do_not_wait_for_the_manifest_commit_of_an_expiry() {
     let mut sim = read_once(1);
     sim.wait(sim.logs[0].seal()).expect("a seal");
     sim.commit(&[0], 1);
-    sim.pass(0);
+    sim.advance_secs(0);
     for verb in [OperationKind::Write, OperationKind::DurableWrite] {
         inject(&sim.world, verb, "manifest/", FaultEffect::Delay(300), Times::Forever);
     }
@@ -200,11 +201,11 @@ fn appends_do_not_wait_for_the_manifest_commit_of_an_expiry() {
 
 #[test]
 fn a_full_segment_is_sealed_with_one_write_that_may_fail_or_be_torn() {
-    let mut sim = Sim::new(roomy(Config { segment_bytes: 128 << 10, ..config() }), 1);
+    let mut sim = Sim::new(large_journal(Config { segment_bytes: 128 << 10, ..config() }), 1);
     (0..7).for_each(|_| sim.append(0, 15_000).expect("an append"));
     sim.write_back(0);
-    sim.pass(1);
-    sim.moments = Some(Vec::new());
+    sim.advance_secs(1);
+    sim.crash_points = Some(Vec::new());
     inject(
         &sim.world,
         OperationKind::DurableWrite,
@@ -217,7 +218,7 @@ fn a_full_segment_is_sealed_with_one_write_that_may_fail_or_be_torn() {
     sim.wait(sim.logs[0].seal()).expect("a seal");
     assert_eq!(traced(&sim.world, &["start", "Write", SEGMENT]), 1);
     sim.commit(&[0], 2);
-    sim.check_moments().expect("all records");
+    sim.check_crash_points().expect("all records");
 }
 
 #[test]
@@ -229,7 +230,7 @@ fn small_direct_writes_among_other_logs_are_cached_only_once_the_log_was_read() 
         segment_bytes: 1 << 20,
         ..config()
     };
-    let mut sim = Sim::new(roomy(config).journal_bytes(8 << 20), 8);
+    let mut sim = Sim::new(large_journal(config).journal_bytes(8 << 20), 8);
     for (offset, is_cached) in [(0, false), (1, true)] {
         for append in Vec::from_iter((0..8).map(|log| sim.send(log, 80_000))) {
             sim.finish(append).expect("an append");

@@ -9,8 +9,11 @@ use strandline_tests::harness::files;
 
 fn format_1(shards: usize) -> Sim {
     let world = store_at(JOURNAL_LEVEL - 1);
-    let mut sim =
-        Sim::open(world, tight(Config { shards, audit_bytes: 64 << 10, ..config() }), vec![History::default(); 2]);
+    let mut sim = Sim::open(
+        world,
+        small_journal(Config { shards, audit_bytes: 64 << 10, ..config() }),
+        vec![History::default(); 2],
+    );
     sim.commit(&[0, 1], 3);
     sim
 }
@@ -21,7 +24,7 @@ fn a_format_1_store_works_without_a_journal() {
     for end in [3, 4] {
         assert_eq!(in_segments(&sim.power_cut(), 0), end);
         sim.assert_durable();
-        sim.pass(60);
+        sim.advance_secs(60);
         assert!(paths(&sim.world, "journal/").is_empty());
         sim = sim.reopen(sim.killed());
         sim.commit(&[0, 1], 1);
@@ -32,7 +35,7 @@ fn a_format_1_store_works_without_a_journal() {
 fn a_crash_at_any_turn_of_an_upgrade_under_load_loses_nothing() {
     for shards in [1, 2] {
         let mut sim = format_1(shards);
-        sim.moments = Some(Vec::new());
+        sim.crash_points = Some(Vec::new());
         let (queue, (answer, finalized)) = (sim.machine.running().queues[0].clone(), strandline::pending::pair());
         let (change, admitted) =
             (PolicyChange::Finalize { gate: Gate::Definitions }, queue.admit(Class::Control).expect("admitted"));
@@ -43,11 +46,11 @@ fn a_crash_at_any_turn_of_an_upgrade_under_load_loses_nothing() {
         });
         assert!(is_journalled);
         sim.wait(finalized).expect("finalized");
-        sim.check_moments().expect("nothing is lost");
+        sim.check_crash_points().expect("nothing is lost");
         sim.assert_durable();
 
         // An older release would ignore the journal, so it must be locked out before there is one.
-        let mut worlds = sim.moments.iter().flatten().map(|(world, _)| world);
+        let mut worlds = sim.crash_points.iter().flatten().map(|(world, _)| world);
         let first = worlds.find(|world| !paths(world, "journal/").is_empty()).expect("a journal");
         for (crash, world) in crashes(first, 1) {
             let disk = files::Disk::inspect(&world, &sim.machine.config).expect("a manifest");
@@ -57,7 +60,7 @@ fn a_crash_at_any_turn_of_an_upgrade_under_load_loses_nothing() {
 }
 
 #[test]
-fn kafkas_rules_wait_for_format_4_unless_the_store_has_them() {
+fn kafka_retention_rules_need_format_4_unless_the_store_already_uses_them() {
     use strandline::format::manifest::{Edit, PolicyEdit};
     use strandline::policy::{FORMAT_3_LEVEL, Policy, RetentionRules};
     let policy = Policy::default().with_rules(RetentionRules::Kafka);
@@ -68,7 +71,8 @@ fn kafkas_rules_wait_for_format_4_unless_the_store_has_them() {
         sim.wait(changed).map(drop).map_err(|error| error.code())
     };
     let define = || PolicyChange::Define { name: "p".into(), fields: policy.clone().into() };
-    let open = || Sim::open(store_at(FORMAT_3_LEVEL), tight(Config { audit_bytes: 64 << 10, ..config() }), Vec::new());
+    let open =
+        || Sim::open(store_at(FORMAT_3_LEVEL), small_journal(Config { audit_bytes: 64 << 10, ..config() }), Vec::new());
 
     let mut sim = open();
     assert_eq!(change(&mut sim, define()), Err("unsupported_policy_field"));

@@ -42,7 +42,7 @@ pub fn dump(root: &Path) -> Vec<Vec<StoredBatch>> {
 
 #[test]
 fn a_view_of_a_killed_store_shows_what_replay_would_restore_and_changes_nothing() {
-    let mut sim = Sim::new(roomy(Config { shards: 2, ..config() }), 4);
+    let mut sim = Sim::new(large_journal(Config { shards: 2, ..config() }), 4);
     sim.commit(&[0, 1, 2], 6);
     sim.truncate(1, 2);
     sim.wait(sim.logs[2].seal()).expect("a seal");
@@ -65,7 +65,7 @@ fn a_view_of_a_killed_store_shows_what_replay_would_restore_and_changes_nothing(
 #[test]
 fn a_view_of_a_live_store_shows_every_acknowledged_record() {
     let root = temp_dir();
-    let store = Store::open_with(tight(small(root.path()))).expect("a store");
+    let store = Store::open_with(small_journal(small(root.path()))).expect("a store");
     let logs = ["t0", "t1"].map(|name| log_of(&store, name));
     for count in 1..=20 {
         for log in &logs {
@@ -81,7 +81,7 @@ fn a_view_of_a_live_store_shows_every_acknowledged_record() {
 
 #[test]
 fn a_view_reports_a_damaged_journal() {
-    let mut sim = Sim::new(roomy(config()), 1);
+    let mut sim = Sim::new(large_journal(config()), 1);
     sim.commit(&[0], 5);
     let (ring, frame) = (ring(&sim.world), frames(&sim.world)[2].0);
     let [corrupt, headless, short] = [(); 3].map(|()| sim.killed());
@@ -98,7 +98,7 @@ fn a_view_reports_a_damaged_journal() {
 #[test]
 fn a_view_misses_nothing_while_a_writer_laps_the_ring() {
     let root = temp_dir();
-    let store = Store::open_with(tight(small(root.path()))).expect("a store");
+    let store = Store::open_with(small_journal(small(root.path()))).expect("a store");
     let (log, view) = (log_of(&store, "t0"), View::open(root.path()).expect("a store"));
     append(&log, b"record");
     std::thread::scope(|scope| {

@@ -70,8 +70,8 @@ fn crash_everywhere(seed: u64, change: &PolicyChange, sabotage: Option<Sabotage>
         let crashed = LOSSES.map(|loss| world.crash_image(seed + turn as u64, loss));
         for image in crashed.into_iter().chain([killed]) {
             let found = after_crash(image);
-            let holds = found == after || (!acknowledged && found == before);
-            if !holds {
+            let is_allowed = found == after || (!acknowledged && found == before);
+            if !is_allowed {
                 return Err(format!("{change:?}, turn {turn}, acknowledged: {acknowledged}: {found:?}"));
             }
         }
@@ -110,11 +110,11 @@ fn with_fault_at(k: u64, errno: Errno, times: Times) {
     }
     assert_eq!(fixture.read(), known, "operation {k}: readers see nothing that may be lost");
     let refused = fixture.apply(define("later", age(9)));
-    let latched = matches!(refused, Err(PolicyError::Manifest(_)));
+    let has_failed = matches!(refused, Err(PolicyError::Manifest(_)));
     let known = if refused.is_ok() { fixture.read() } else { known };
     let mut fixture = fixture.reopen_after(|world| world.power_failure(Loss::DropAll));
     // A failed change may or may not be stored. Every acknowledged change is.
-    if !latched {
+    if !has_failed {
         assert_eq!(fixture.read(), known, "operation {k}");
     }
     fixture.apply_ok(define("again", age(3)));

@@ -24,7 +24,7 @@ fn append(log: &Log, keys: &[Option<&[u8]>]) -> Result<(), AppendError> {
     log.append(batch(log, keys)).expect("queued").wait().map(drop)
 }
 
-fn cleaned(cleanup: Cleanup) -> Policy {
+fn with_cleanup(cleanup: Cleanup) -> Policy {
     Policy { cleanup: Some(cleanup), ..Policy::default() }
 }
 
@@ -39,13 +39,13 @@ fn a_compacted_topic_rejects_records_without_a_key_and_explains_why() {
     let policies = store.policies();
     append(&log, MIXED).expect("it is not compacted");
     for cleanup in [Cleanup::Compact, Cleanup::CompactDelete] {
-        policies.define("keyed", cleaned(cleanup), "ops").expect("defined");
+        policies.define("keyed", with_cleanup(cleanup), "ops").expect("defined");
         policies.bind(&topic("clicks"), "keyed", "ops").expect("bound");
         let refused = append(&log, MIXED).expect_err("one record has no key");
         assert_eq!(refused, AppendError::Keyless { log: log.id().clone(), cleanup });
         assert!(refused.to_string().contains("give every record a key"), "{refused}");
-        assert_eq!(append(&log, MIXED), Err(refused), "and again, by what is known now");
-        append(&log, KEYED).expect("a key that is empty is one");
+        assert_eq!(append(&log, MIXED), Err(refused), "a repeat is rejected too");
+        append(&log, KEYED).expect("an empty key counts as a key");
         append(&other, MIXED).expect("another topic");
     }
     let foreign = ForeignBatch { payload: vec![0], records: 1, has_keyless: true, ..ForeignBatch::default() };
@@ -53,11 +53,11 @@ fn a_compacted_topic_rejects_records_without_a_key_and_explains_why() {
     let refused = log.append(foreign).expect("queued").wait();
     assert!(matches!(refused, Err(AppendError::Keyless { .. })), "its host says that it has some: {refused:?}");
     let end = log.latest();
-    log.follow(end, batch(&log, MIXED)).expect("queued").wait().expect("the leader took it");
+    log.follow(end, batch(&log, MIXED)).expect("queued").wait().expect("the leader accepted it");
     policies.delete("keyed", true, "ops").expect("forced");
     append(&log, MIXED).expect("a topic whose policy is undefined is not compacted");
     policies.unbind(&topic("clicks"), "ops").expect("unbound");
-    policies.set_global(cleaned(Cleanup::Compact), "ops").expect("set");
+    policies.set_global(with_cleanup(Cleanup::Compact), "ops").expect("set");
     assert!(
         append(&log, MIXED).is_err() && append(&other, MIXED).is_err(),
         "every topic without a policy is compacted"
@@ -78,7 +78,7 @@ impl Host for BindingsHost {
     }
 }
 
-/// Appends never query the host. Every pass does, and only passes compact.
+/// Appends never query the host for bindings. Each sweeper pass does, which is enough since only passes compact.
 #[test]
 fn key_checks_use_the_hosts_last_reported_bindings_and_start_with_the_first() {
     let dir = temp_dir();
@@ -86,18 +86,18 @@ fn key_checks_use_the_hosts_last_reported_bindings_and_start_with_the_first() {
     *bindings_host.0.lock().expect("no panic") = Some(BTreeMap::new());
     let store = open(Config { host: Some(SharedHost(bindings_host.clone())), ..small(dir.path()) });
     let (log, policies) = (log_of(&store, "clicks"), store.policies());
-    policies.define("plain", cleaned(Cleanup::Delete), "ops").expect("defined");
-    policies.set_global(cleaned(Cleanup::Compact), "ops").expect("set");
+    policies.define("plain", with_cleanup(Cleanup::Delete), "ops").expect("defined");
+    policies.set_global(with_cleanup(Cleanup::Compact), "ops").expect("set");
     append(&log, MIXED).expect("the host may have bound it to another policy");
     policies.list().expect("the host responds");
-    assert!(append(&log, MIXED).is_err(), "it has not");
+    assert!(append(&log, MIXED).is_err(), "the host did not bind it");
     let plain = PolicyName::new("plain").expect("a name");
     *bindings_host.0.lock().expect("no panic") = Some(BTreeMap::from([(topic("clicks"), plain)]));
     policies.list().expect("the host responds");
-    append(&log, MIXED).expect("it has now");
+    append(&log, MIXED).expect("the host has now bound it");
     *bindings_host.0.lock().expect("no panic") = None;
     policies.list().expect("the host responds");
     assert!(append(&log, MIXED).is_err(), "it leaves the bindings to the store, where the topic has none");
-    policies.set_global(cleaned(Cleanup::Delete), "ops").expect("set");
+    policies.set_global(with_cleanup(Cleanup::Delete), "ops").expect("set");
     append(&log, MIXED).expect("as soon as that is acknowledged");
 }

@@ -36,7 +36,7 @@ fn rejected_changes_give_a_reason_change_nothing_and_are_audited() {
     assert_eq!(used, PolicyError::InUse { name: name("short"), topics: vec![topic("t")] });
     assert!(used.to_string().starts_with("policy_in_use: t "), "{used}");
     fixture.apply_ok(delete("short", true));
-    assert!(fixture.read().get(&topic("t")).undefined, "the topic holds its data");
+    assert!(fixture.read().get(&topic("t")).undefined, "the binding remains, so no data expires");
     fixture.apply_ok(unbind("t"));
     let fixture = fixture.reopen_after(|world| world.power_failure(Loss::DropAll));
     let entry = |event: &str, outcome: &str, code: Option<&str>| {

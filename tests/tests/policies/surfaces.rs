@@ -62,11 +62,11 @@ fn a_host_validates_the_values_of_its_fields() {
     let store = open(Config { field_rule: Some(SharedFieldRule(Arc::new(rule))), ..small(dir.path()) });
     let policies = store.policies();
     let (right, wrong) = (fields(r#"{"spread_by": "rack"}"#), fields(r#"{"spread_by": "moon"}"#));
-    policies.check(&right).expect("it would be taken");
+    policies.check(&right).expect("valid");
     assert!(policies.list().expect("read").definitions.is_empty(), "a check changes nothing");
-    policies.define("a", right, "ops").expect("taken");
+    policies.define("a", right, "ops").expect("defined");
     for refused in [policies.check(&wrong).map(drop), policies.define("b", wrong.clone(), "ops").map(drop)] {
-        let refused = refused.expect_err("no value of it");
+        let refused = refused.expect_err("an invalid value");
         assert!(matches!(&refused, PolicyError::Field(FieldError::Host { value, .. }) if value == "moon"), "{refused}");
     }
 }
@@ -78,7 +78,7 @@ fn every_policy_operation_works_with_several_shards() {
     let names = ["a", "b", "c", "d"].map(topic);
     names.iter().for_each(|topic| drop(store.create_topic(topic, 3).expect("a topic")));
     let policies = store.policies();
-    policies.finalize(Gate::Bindings, "ops").expect("it is at its levels");
+    policies.finalize(Gate::Bindings, "ops").expect("already finalized");
     policies.define("short", &Policy { max_bytes: Bound::Is(9), ..Policy::default() }, "ops").expect("defined");
     names.iter().for_each(|topic| drop(policies.bind(topic, "short", "ops").expect("bound")));
     let used = policies.delete("short", false, "ops").expect_err("it is bound");

@@ -8,11 +8,11 @@ fn overload(
     log: &strandline::Log,
     value: &[u8],
 ) -> (Vec<strandline::Pending<Result<strandline::Receipt, AppendError>>>, Overloaded) {
-    let mut taken = Vec::new();
+    let mut admitted = Vec::new();
     for _ in 0..100_000 {
         match log.append(one(log, value)) {
-            Ok(pending) => taken.push(pending),
-            Err(overloaded) => return (taken, overloaded),
+            Ok(pending) => admitted.push(pending),
+            Err(overloaded) => return (admitted, overloaded),
         }
     }
     panic!("100,000 appends were never more than the store could take");
@@ -23,12 +23,12 @@ fn too_many_appends_are_refused_at_once_and_the_batch_comes_back() {
     let dir = temp_dir();
     let store = open(Config { outstanding_max: 3, ..small(dir.path()) });
     let log = log_of(&store, "few");
-    let (taken, refused) = overload(&log, b"refused");
+    let (admitted, refused) = overload(&log, b"refused");
     assert_eq!((refused.limit, refused.outstanding >= 3), (3, true), "{refused}");
     assert_eq!(refused.batch, one(&log, b"refused"));
-    let count = taken.len();
-    for pending in taken {
-        pending.wait().expect("what was taken is done");
+    let count = admitted.len();
+    for pending in admitted {
+        pending.wait().expect("admitted appends complete");
     }
     let receipt = log.append(refused.batch).expect("queued").wait().expect("an append");
     assert_eq!(receipt.first, Offset(count as u64));
@@ -40,11 +40,11 @@ fn too_many_bytes_are_refused_at_once_and_the_batch_comes_back() {
     let store = open(Config { outstanding_bytes_max: 32 << 10, ..small(dir.path()) });
     let log = log_of(&store, "bytes");
     let value = bytes_of(1, 20 << 10);
-    let (taken, refused) = overload(&log, &value);
+    let (admitted, refused) = overload(&log, &value);
     assert_eq!((refused.bytes_limit, refused.bytes > 12 << 10), (32 << 10, true), "{refused}");
     assert_eq!(refused.batch, one(&log, &value));
     assert!(format!("{refused:?}").len() < 300, "an error shows no payload: {refused:?}");
-    assert!(taken.into_iter().all(|pending| pending.wait().is_ok()));
+    assert!(admitted.into_iter().all(|pending| pending.wait().is_ok()));
     assert_eq!(
         log.append(one(&log, &bytes_of(1, (32 << 10) - 29))).expect("exactly the limit").wait().map(|_| ()),
         Ok(())

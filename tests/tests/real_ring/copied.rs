@@ -37,7 +37,7 @@ struct Group {
 }
 
 const ACTIVE: Group = Group { name: "active", logs: 40, existing: 1 };
-/// Full enough to have their next segment prepared.
+/// Full enough to have their next segment preallocated.
 const PREPARED: Group = Group { name: "prepared", logs: 8, existing: 30 };
 /// Created after the copy, from the pool of spare files.
 const SPARE: Group = Group { name: "spare", logs: 8, existing: 0 };
@@ -49,7 +49,7 @@ impl Group {
 }
 
 fn config(root: &Path) -> Config {
-    // An idle mark could sync a file between the acknowledgement and the cut.
+    // Writing the durable marker of an idle log could sync a file between the acknowledgement and the power cut.
     Config { idle_mark_after: Duration::from_secs(30), ..small(root) }
 }
 

@@ -34,7 +34,7 @@ fn filled(config: &Config, records: u64, length: usize) {
     store.close().expect("a clean close");
 }
 
-/// The batches (no marks) of the segment numbered `number`.
+/// The batches of segment `number`, without durable markers.
 fn batches(root: &Path, number: usize) -> Vec<FoundBatch> {
     let (header, bytes) = load(&segments(root)[number]);
     let found = find_batches(&bytes[4096..], Position(4096), header.uid, 64 << 20);
@@ -109,7 +109,7 @@ fn a_damaged_footer_or_index_costs_nothing() {
 }
 
 #[test]
-fn a_lost_data_file_of_a_sealed_segment_takes_no_other_down() {
+fn a_lost_data_file_of_a_sealed_segment_affects_no_other_segment() {
     let dir = temp_dir();
     let config = always_scanned(dir.path());
     filled(&config, 300, 900);
@@ -159,7 +159,7 @@ fn a_torn_tail_is_cleared_and_reported() {
     let config = always_scanned(dir.path());
     filled(&config, 20, 500);
     let (header, bytes) = load(&segments(dir.path())[0]);
-    let last = *find_batches(&bytes[4096..], Position(4096), header.uid, 64 << 20).last().expect("a mark");
+    let last = *find_batches(&bytes[4096..], Position(4096), header.uid, 64 << 20).last().expect("a durable marker");
     let end = last.position.plus(last.header.total_length());
     let file = data_file(dir.path(), 0);
     flip(&file, end.0 + 100, 5_000);
@@ -176,7 +176,7 @@ fn a_torn_tail_is_cleared_and_reported() {
 #[test]
 fn a_last_batch_that_was_torn_is_gone_and_its_offset_is_used_again() {
     let dir = temp_dir();
-    // Simulate a crash during the last write: erase the mark that proves the batch was durable.
+    // Simulate a crash during the last write: erase the marker that proves the batch was durable.
     let config = always_scanned(dir.path());
     filled(&config, 20, 500);
     let (header, bytes) = load(&segments(dir.path())[0]);
@@ -244,7 +244,7 @@ fn either_copy_of_the_manifest_is_enough() {
 }
 
 /// Damages a valid store and returns the error from opening it.
-fn refusal(damage: impl FnOnce(&Path)) -> OpenError {
+fn open_error_after(damage: impl FnOnce(&Path)) -> OpenError {
     let dir = temp_dir();
     let config = always_scanned(dir.path());
     filled(&config, 300, 900);
@@ -254,28 +254,28 @@ fn refusal(damage: impl FnOnce(&Path)) -> OpenError {
 
 #[test]
 fn a_lost_identity_or_manifest_fails_the_open_with_a_specific_error() {
-    let identity = |file: &'static str| refusal(|root| flip(&root.join(file), 20, 4));
+    let identity = |file: &'static str| open_error_after(|root| flip(&root.join(file), 20, 4));
     for file in ["strandline.format", "strandline.id"] {
         let refused = identity(file);
         assert!(matches!(&refused, OpenError::Identity { file: named, .. } if *named == file), "{refused}");
     }
     let other = temp_dir();
     drop(open(small(other.path())));
-    let refused = refusal(|root| {
+    let refused = open_error_after(|root| {
         fs::copy(other.path().join("strandline.id"), root.join("strandline.id")).expect("copied");
     });
     assert!(matches!(&refused, OpenError::Identity { file: "strandline.id", .. }), "{refused}");
 
     let both =
         |root: &Path, at: u64| ["manifest/a", "manifest/b"].iter().for_each(|copy| flip(&root.join(copy), at, 4));
-    let refused = refusal(|root| {
+    let refused = open_error_after(|root| {
         for copy in ["manifest/a", "manifest/b"] {
             fs::remove_file(root.join(copy)).expect("removed");
         }
     });
     assert!(matches!(refused, OpenError::ManifestLost), "{refused}");
-    // After one open the second page is current, in the first half. Its first frame is the snapshot, and edits follow.
-    let refused = refusal(|root| both(root, 4096 + 40));
+    // After one open the manifest's first half is current. Its first frame is the snapshot, and edits follow.
+    let refused = open_error_after(|root| both(root, 4096 + 40));
     assert!(matches!(refused, OpenError::ManifestDamaged { .. }), "{refused}");
 }
 
@@ -320,7 +320,7 @@ fn a_file_that_shrinks_while_it_is_open_is_an_error_and_no_endless_read() {
             }
         }
     }
-    // Avoid the last record: the idle mark written after it also rewrites the cached part of that block.
+    // Avoid the last record: the durable marker written after it also rewrites the cached part of that block.
     let lost = log.read(Offset(10), 1).wait().expect_err("it is gone");
     assert!(lost.to_string().contains("cannot be read"), "{lost}");
     store.close().expect("a clean close");

@@ -123,7 +123,7 @@ fn sc_04_five_hundred_logs_are_written_and_read_where_128_files_may_be_open() {
 }
 
 /// Opens files until there is no descriptor left.
-fn take_the_rest() -> Vec<OwnedFd> {
+fn exhaust_descriptors() -> Vec<OwnedFd> {
     let mut taken = Vec::new();
     while let Ok(file) = std::fs::File::open("/dev/null") {
         taken.push(file.into());
@@ -146,7 +146,7 @@ fn compete_for_descriptors(root: &Path, sync: SyncMode) {
     let store = Store::open(Config { sync, ..early_write_back(root) }).expect("an open store");
     let logs = logs(&store, LOGS);
     append_to_all(&logs, 0);
-    let taken = take_the_rest();
+    let taken = exhaust_descriptors();
     // The store closes some of its own files and continues.
     append(&logs[0], &value(0, 1));
     drop(taken);
@@ -164,7 +164,7 @@ fn compete_for_descriptors(root: &Path, sync: SyncMode) {
         scope.spawn(|| {
             let mut taken = Vec::new();
             while !stop.load(Ordering::Relaxed) {
-                taken.extend(take_the_rest());
+                taken.extend(exhaust_descriptors());
                 std::thread::yield_now();
             }
         });
@@ -220,7 +220,7 @@ fn write_back_without_descriptors_fails_no_log() {
     check_all(&self::logs(&Store::open(config(&root)).expect("an open store"), 120), 2);
 }
 
-/// The failed log pins the journal, so the others must reopen their files to write their marks.
+/// The failed log pins the journal, so the others must reopen their files to write their durable markers.
 #[test]
 fn store_closes_after_a_seal_got_no_descriptor() {
     let Some(root) = child_root("store_closes_after_a_seal_got_no_descriptor") else { return };
@@ -250,7 +250,7 @@ fn sc_04_too_low_a_limit_is_rejected_and_the_reported_minimum_works() {
     assert!(error.to_string().contains("RLIMIT_NOFILE"), "{error}");
     limit(least);
     for round in 0..2 {
-        let store = Store::open(config(&root)).expect("the least will do");
+        let store = Store::open(config(&root)).expect("the reported minimum works");
         let logs = logs(&store, 20);
         append_to_all(&logs, round);
         check_all(&logs, round + 1);

@@ -35,7 +35,7 @@ fn extents_do_not_move_once_a_file_has_live_data() {
 }
 
 #[test]
-fn a_copied_manifest_is_pinned_when_it_grows() {
+fn a_copied_manifest_gets_an_extent_block_when_it_grows() {
     let Some(mounted) = Mounted::new(256, &EXT4_NO_JOURNAL, &[], "defaults") else { return };
     let (original, root) = (temp_dir(), mounted.root());
     let config = |root| Config { manifest_bytes: 64 << 10, ..small(root) };
@@ -90,7 +90,7 @@ fn a_creation_that_was_interrupted_or_ran_out_of_space_while_growing_the_root_ca
     assert_eq!(padding(&root), 0);
 }
 
-/// Only the truncation and sync keep its stale inode from claiming the extent block of a later file.
+/// Unless the old file is truncated and synced, its stale inode may claim a later file's extent block after a crash.
 #[test]
 fn a_leftover_segment_file_is_emptied_when_it_is_replaced_unless_it_has_another_link() {
     let Some(mounted) = Mounted::new(256, &EXT4_NO_JOURNAL, &[], "defaults") else { return };

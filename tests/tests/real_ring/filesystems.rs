@@ -70,7 +70,7 @@ struct FileSystem {
 }
 
 /// Whether a direct write of this length at this position succeeds.
-fn takes(path: &Path, length: usize, position: u64) -> bool {
+fn accepts_direct_write(path: &Path, length: usize, position: u64) -> bool {
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::DIRECT | OFlags::CLOEXEC;
     let file = rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR).expect("opened");
     let memory = vec![0; 4 * 16_384];
@@ -89,7 +89,10 @@ fn od_02_a_device_of_4096_byte_sectors_is_written_directly_and_512_is_never_assu
     for (kind, megabytes, mkfs) in [("ext4", 64, &EXT4[..]), ("xfs", 320, &XFS[..])] {
         let Some(image) = Mounted::on_sectors(4096, megabytes, mkfs, &[], "defaults") else { return };
         // Code that assumed 512-byte sectors would fail here.
-        assert!(!takes(&image.at("probe"), 512, 512) && takes(&image.at("probe"), 4096, 4096), "{kind}");
+        assert!(
+            !accepts_direct_write(&image.at("probe"), 512, 512) && accepts_direct_write(&image.at("probe"), 4096, 4096),
+            "{kind}"
+        );
         let direct = lifecycle_on(&image, kind).direct;
         assert!(direct.effective, "{kind}: {direct:?}");
         assert_eq!((direct.alignment, direct.reported), (4096, Some(4096)), "{kind}");
@@ -103,7 +106,10 @@ fn od_02_a_device_of_4096_byte_sectors_is_written_directly_and_512_is_never_assu
 fn od_03_od_04_an_alignment_above_a_block_falls_back_to_buffered_io_with_a_reason() {
     let mkfs = ["mkfs.xfs", "-q", "-f", "-b", "size=16384", "-s", "size=16384"];
     let Some(image) = Mounted::on_sectors(16_384, 400, &mkfs, &[], "defaults") else { return };
-    assert!(!takes(&image.at("probe"), 4096, 4096) && takes(&image.at("probe"), 16_384, 16_384));
+    assert!(
+        !accepts_direct_write(&image.at("probe"), 4096, 4096)
+            && accepts_direct_write(&image.at("probe"), 16_384, 16_384)
+    );
     let direct = lifecycle_on(&image, "xfs").direct;
     assert_eq!((direct.effective, direct.reported), (false, Some(16_384)), "{direct:?}");
     assert!(direct.reason.contains("alignment of 16384 bytes"), "{direct:?}");

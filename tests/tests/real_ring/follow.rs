@@ -1,4 +1,4 @@
-//! Followers miss no record, read recent ones from memory, and are woken when the store closes.
+//! Tailing readers (`Follower`) miss no record, read recent ones from memory, and are woken when the store closes.
 
 use std::time::{Duration, Instant};
 use strandline::{Config, Level, Log, Offset, ReadError, Store, StoredBatch};
@@ -106,7 +106,7 @@ fn a_follower_outside_the_log_gets_the_valid_range() {
 }
 
 #[test]
-fn closing_the_store_wakes_waiting_followers() {
+fn closing_the_store_wakes_tailing_readers() {
     let (_dir, store, log) = with_tail(3);
     let waiting: Vec<_> = (0..4)
         .map(|thread| {

@@ -1,4 +1,4 @@
-//! A file is removed for its uid, never for its name alone.
+//! A file is removed only if its uid matches, never by its name alone.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -19,7 +19,7 @@ fn sealed_log(store: &Store, name: &str) -> Log {
 }
 
 #[test]
-fn a_file_that_recovery_released_does_not_take_its_recreated_topic_along() {
+fn removing_a_file_that_recovery_released_leaves_the_recreated_topic_intact() {
     let dir = temp_dir();
     let config = Config::new(dir.path().join("store"));
     drop(log_of(&open(config.clone()), "t"));

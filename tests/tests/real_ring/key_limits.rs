@@ -1,4 +1,4 @@
-//! A key changes no limit: the largest batch is stored and copied under the tightest configuration that allows it.
+//! Encryption changes no limit: the largest batch is stored and replicated under the tightest valid configuration.
 
 use std::sync::Arc;
 use strandline::batch::BatchLimits;
@@ -43,7 +43,7 @@ fn a_batch_of_batch_bytes_max_is_accepted_with_a_key() {
 
 #[test]
 #[ignore = "needs 1 GiB of memory"]
-fn so_is_the_largest_batch_of_the_format() {
+fn the_largest_batch_of_the_format_is_accepted_with_a_key() {
     let dir = temp_dir();
     let config = Config::new(dir.path());
     check(&Config {

@@ -214,7 +214,7 @@ fn at_a_memory_limit_that_was_accepted_a_store_under_load_is_not_killed() {
     }
 }
 
-/// With glibc's default of a heap per thread, each producer keeps what its burst took, and the process is killed.
+/// With glibc's default of a heap per thread, each producer keeps the memory of its burst, and the process is killed.
 #[test]
 fn with_one_malloc_arena_a_memory_limit_holds_for_many_producer_threads() {
     let test = "limits::with_one_malloc_arena_a_memory_limit_holds_for_many_producer_threads";

@@ -1,10 +1,10 @@
-//! Limits that are lowered later do not strand what was stored under the old ones.
+//! Data that was stored under higher limits stays usable after they are lowered.
 
 use std::path::Path;
 use strandline::{AppendError, Config, Log, LogOptions, Offset, RangeNumber, ReplicationError};
 use strandline_tests::real::{append, batch_of, block_on, bytes_of, log_of, open, small, temp_dir, topic, values};
 
-fn roomy(root: &Path) -> Config {
+fn high_limits(root: &Path) -> Config {
     Config { segment_bytes: 4 << 20, tail_cache_bytes: 0, ..Config::new(root) }
 }
 
@@ -19,7 +19,7 @@ fn catch_up(leader: &Log, replica: &Log) -> Result<(), ReplicationError> {
 #[test]
 fn stored_logs_and_batches_can_be_read_verified_cut_and_continued() {
     let dir = temp_dir();
-    let (store, stored) = (open(roomy(dir.path())), Vec::from_iter((0..4).map(|seed| bytes_of(seed, 900 << 10))));
+    let (store, stored) = (open(high_limits(dir.path())), Vec::from_iter((0..4).map(|seed| bytes_of(seed, 900 << 10))));
     for name in ["a", "b", "c"] {
         stored.iter().for_each(|value| _ = append(&log_of(&store, name), value));
     }
@@ -39,8 +39,8 @@ fn stored_logs_and_batches_can_be_read_verified_cut_and_continued() {
 #[test]
 fn a_replica_copies_batches_that_it_would_not_accept_as_new() {
     let (here, there) = (temp_dir(), temp_dir());
-    let lowered = Config { batch_bytes_max: 1 << 10, batch_records_max: 1, ..roomy(there.path()) };
-    let (leader_store, store) = (open(roomy(here.path())), open(lowered.clone()));
+    let lowered = Config { batch_bytes_max: 1 << 10, batch_records_max: 1, ..high_limits(there.path()) };
+    let (leader_store, store) = (open(high_limits(here.path())), open(lowered.clone()));
     let (leader, large) = (log_of(&leader_store, "t"), bytes_of(1, 900 << 10));
     append(&leader, &large);
     leader.append(batch_of(&leader, &[b"x", b"y"])).expect("admitted").wait().expect("durable");

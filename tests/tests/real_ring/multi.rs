@@ -1,4 +1,4 @@
-//! One call for many logs.
+//! `MultiAppend`: appending to many logs in one call.
 
 use std::time::Duration;
 use strandline::{AppendError, Config, Level, MultiAppend, Offset};

@@ -37,7 +37,7 @@ fn everything_else_works_while_the_append_queue_is_full() {
 }
 
 #[test]
-fn followers_wait_for_read_capacity() {
+fn tailing_readers_wait_for_read_capacity() {
     let dir = temp_dir();
     let store = open(Config { outstanding_max: 1, ..small(dir.path()) });
     let log = log_of(&store, "t");

@@ -43,7 +43,7 @@ fn fill(log: &Log, from: u64) -> (u64, AppendError) {
 }
 
 /// Checks the first `count` records. Appends that failed in flight may follow them.
-fn assert_holds(log: &Log, count: u64) {
+fn assert_has_records(log: &Log, count: u64) {
     let batches = read_from(log, Offset(0)).expect("readable");
     let records = batches.iter().flat_map(|batch| batch.records()).map(|record| record.expect("a record"));
     let values: Vec<Vec<u8>> = records.map(|record| record.value.expect("a value").to_vec()).collect();
@@ -76,7 +76,7 @@ fn an_exhausted_quota_rejects_only_appends_and_freed_space_is_noticed() {
         assert!(refused.to_string().contains("free space or raise the quota"), "{refused}");
         let again = attempt(&log, &value(kept)).expect_err("it is used up");
         assert_eq!(errno_of(&again), Some(Errno::DQUOT), "{again}");
-        assert_holds(&log, kept);
+        assert_has_records(&log, kept);
         // Operations that free space still work: trimming one log and deleting another.
         let before = directories(&root, "log-");
         let pinned = read_from(&log, Offset(kept - 2)).expect("readable").len();
@@ -102,22 +102,22 @@ fn an_exhausted_quota_blocks_no_open_and_lifting_it_needs_no_restart() {
         println!("closed: {:?}", store.close());
         let store = Store::open(config(&root)).expect("a quota that is used up stops no open");
         let log = log_of(&store, "log");
-        assert_holds(&log, kept);
+        assert_has_records(&log, kept);
         let (end, refused) = fill(&log, log.latest().0);
         println!("again: {end} records, then {refused}");
         assert_eq!(errno_of(&refused), Some(Errno::DQUOT), "{refused}");
         assert!(image.run_tool("btrfs", &["qgroup", "limit", "none", &path(&root)]));
         assert!(within(20, || attempt(&log, b"there is room").is_ok()), "{:?}", attempt(&log, b"?"));
-        assert_holds(&log, kept);
+        assert_has_records(&log, kept);
         store.close().expect("a clean close");
         let store = Store::open(config(&root)).expect("a store");
-        assert_holds(&log_of(&store, "log"), kept);
+        assert_has_records(&log_of(&store, "log"), kept);
         store.close().expect("a clean close");
     });
 }
 
 /// Fills the disk, as another program might.
-fn take_all(path: &PathBuf) {
+fn fill_disk(path: &PathBuf) {
     let mut file = File::options().append(true).create(true).open(path).expect("a file");
     let mut piece = vec![1; 1 << 20];
     while !piece.is_empty() {
@@ -137,16 +137,16 @@ fn df_02_a_full_nodatacow_btrfs_rejects_appends_serves_reads_trims_and_recovers(
         for number in 0..150 {
             attempt(&log, &value(number)).expect("an append");
         }
-        take_all(&image.at("ballast"));
+        fill_disk(&image.at("ballast"));
         let (kept, refused) = fill(&log, 150);
         println!("{kept} records, then {refused}");
         assert_eq!(errno_of(&refused), Some(Errno::NOSPC), "{refused}");
-        assert_holds(&log, kept);
+        assert_has_records(&log, kept);
         drop(log);
         println!("closed: {:?}", store.close());
         let store = Store::open(config(&root)).expect("a full disk stops no open");
         let log = log_of(&store, "log");
-        assert_holds(&log, kept);
+        assert_has_records(&log, kept);
         let before = directories(&root, "log-");
         log.trim(Offset(kept - 1)).wait().expect("a trim needs no space");
         assert!(within(30, || directories(&root, "log-") < before), "files are removed");
@@ -175,18 +175,18 @@ fn a_full_copy_on_write_file_system_rejects_writes_and_loses_nothing() {
                 attempt(&log, &value(number)).expect("an append");
             }
             if !quota {
-                take_all(&image.at("ballast"));
+                fill_disk(&image.at("ballast"));
             }
             let (kept, refused) = fill(&log, 150);
             println!("{kept} records, then {refused}");
             // Some kernels, such as 6.1, occasionally report ENOSPC when a copy-on-write exceeds the quota.
             let is_expected = |errno| errno == Errno::NOSPC || quota && errno == Errno::DQUOT;
             assert!(errno_of(&refused).is_some_and(is_expected), "{refused}");
-            assert_holds(&log, kept);
+            assert_has_records(&log, kept);
             drop(log);
             println!("closed: {:?}", store.close());
             match Store::open(config(&root)) {
-                Ok(store) => assert_holds(&log_of(&store, "log"), kept),
+                Ok(store) => assert_has_records(&log_of(&store, "log"), kept),
                 Err(OpenError::Disk(source)) if is_expected(source.errno) => {
                     let message = OpenError::Disk(source).to_string();
                     assert!(message.contains("free space"), "{message}");
@@ -200,7 +200,7 @@ fn a_full_copy_on_write_file_system_rejects_writes_and_loses_nothing() {
             }
             let store = Store::open(config(&root)).expect("there is free space");
             let log = log_of(&store, "log");
-            assert_holds(&log, kept);
+            assert_has_records(&log, kept);
             assert!(within(20, || attempt(&log, b"there is room").is_ok()), "{:?}", attempt(&log, b"?"));
             store.close().expect("a clean close");
         });

@@ -36,7 +36,7 @@ fn logs_that_grow_evenly_fill_most_of_a_small_disk() {
     // XFS keeps 90 MiB of this disk for itself.
     for (mkfs, least_mib) in [(["mkfs.ext4", "-q", "-F"], 350), (["mkfs.xfs", "-q", "-f"], 315)] {
         let Some(image) = Mounted::new(512, &mkfs, &[], "defaults") else { return };
-        // A measured route would pad a share of the writes that depends on timing. The journal keeps its first size.
+        // Fix the write route and the journal's size. With automatic routing, the padding would depend on timing.
         let options = Options::new(Config::new(image.root())).write_route(WriteRoute::Journal).journal_bytes(8 << 20);
         let store = Store::open_with(options).expect("a store");
         let (logs, value) = (Vec::from_iter((0..60).map(|n| log_of(&store, format!("t{n}")))), vec![7; 64 << 10]);

@@ -8,7 +8,7 @@ const CASES: u64 = 60;
 
 #[test]
 fn no_live_segment_is_swept_whatever_is_damaged() {
-    let (sweeps, seed) = (Sweeps::new().expect("an honest history"), seed("sweeps"));
+    let (sweeps, seed) = (Sweeps::new().expect("a fault-free run"), seed("sweeps"));
     for number in (0..CASES).map(|index| seed.wrapping_add(index) % sweeps.cases()) {
         let run = outcome(|| sweeps.run(number));
         run.unwrap_or_else(|violation| panic!("strandline-campaign t6-sweep --from {number} --seeds 1: {violation}"));
@@ -19,8 +19,9 @@ fn no_live_segment_is_swept_whatever_is_damaged() {
 #[test]
 fn a_live_segment_that_is_swept_is_noticed() {
     for (sweeps, by) in [(Sweeps::too_late(), "retention takes"), (Sweeps::brought_back(), "given up as orphans")] {
-        let sweeps = sweeps.expect("an honest history");
-        let noticed = (0..3).find_map(|number| outcome(|| sweeps.run(number)).err()).expect("what is due goes");
+        let sweeps = sweeps.expect("a fault-free run");
+        let noticed =
+            (0..3).find_map(|number| outcome(|| sweeps.run(number)).err()).expect("a live segment is deleted");
         println!("{noticed}");
         assert!(noticed.promise == KEPT && noticed.seen.contains(by), "{noticed}");
     }

@@ -36,7 +36,7 @@ fn filled(store: &Store, shapes: &[Shape]) -> Log {
     let log = log_of(store, "time");
     for (number, shape) in shapes.iter().enumerate() {
         if number % 16 == 0 {
-            std::thread::sleep(std::time::Duration::from_millis(2)); // So that some stamps differ.
+            std::thread::sleep(std::time::Duration::from_millis(2)); // So that some timestamps differ.
         }
         log.append(build(&log, shape)).expect("queued").wait().expect("an append");
     }
@@ -102,10 +102,10 @@ fn segments_that_end_before_the_time_are_not_read() {
     let after_the_first = store.counters();
     assert_eq!(log.offset_at(late).wait().expect("an offset"), log.latest());
     let reads = store.counters().reads - after_the_first.reads;
-    assert!(reads <= 1, "what was learned of closed segments is kept, and {reads} were read again");
+    assert!(reads <= 1, "what was learned of sealed segments is kept, and {reads} were read again");
     let before = store.counters().reads;
     log.offset_at(Time::Store(u64::MAX)).wait().expect("an offset");
-    assert!(store.counters().reads - before <= 1, "the manifest knows when closed segments end");
+    assert!(store.counters().reads - before <= 1, "the manifest knows when sealed segments end");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Passes follow the appends, whatever their interval.
+//! Appends trigger retention and compaction passes, however long the scheduled interval is.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A file system without `fallocate`, and settings that an existing store cannot follow.
+//! A file system without `fallocate`, and settings that an existing store cannot apply.
 
 use std::os::unix::fs::MetadataExt;
 use strandline::{Config, Offset, Policy};

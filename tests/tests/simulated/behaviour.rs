@@ -62,7 +62,7 @@ fn a_segment_prepared_under_a_smaller_configuration_takes_no_batch_that_does_not
 }
 
 #[test]
-fn rolls_seals_and_marks_leave_files_that_the_manifest_explains_and_indexes_that_equal_scans() {
+fn rolls_seals_and_durable_markers_leave_no_stray_files_and_correct_indexes() {
     let mut machine = Machine::new(4, small());
     machine.open().expect("an open");
     let append = Step::Append { log: 0, batches: 40, records: 3, bytes: 3_000 };
@@ -75,7 +75,7 @@ fn rolls_seals_and_marks_leave_files_that_the_manifest_explains_and_indexes_that
     assert!(sealed >= 3, "{sealed} sealed segments");
     checker::files_are_explained(&disk, &[]).expect("no strays");
     checker::indexes_equal_scans(&disk).expect("good indexes");
-    checker::no_batch_past_the_end(&disk).expect("dead tails");
+    checker::no_batch_past_the_end(&disk).expect("no batch past the end");
 }
 
 #[test]
@@ -100,17 +100,17 @@ fn a_directory_left_over_from_a_crash_is_reported_as_a_stray_and_used_by_the_seg
 }
 
 /// After a timestamp more than ten minutes ahead of the clock, store times return to clock time once. A reopen must not
-/// repeat that by taking the older segment's timestamps for the newest, or the next one would follow the clock back.
+/// mistake the older segment's timestamps for the newest, or store times would step back a second time.
 #[test]
 fn store_times_return_to_clock_time_once_and_not_again_after_a_reopen() {
     let mut machine = Machine::new(6, small());
     machine.open().expect("an open");
     let append = [Step::Append { log: 0, batches: 1, records: 1, bytes: 60 }, Step::Answer];
     machine.run(&[Step::OpenLog(0), Step::Answer]).expect("a log");
-    machine.run(&append).and_then(|()| machine.apply(Step::Jump(-3_600_000))).expect("a stamp of the future");
-    machine.run(&append).and_then(|()| machine.apply(Step::Reopen)).expect("a stamp of true time");
+    machine.run(&append).and_then(|()| machine.apply(Step::Jump(-3_600_000))).expect("a future timestamp");
+    machine.run(&append).and_then(|()| machine.apply(Step::Reopen)).expect("a correct timestamp");
     machine.run(&[Step::Idle, Step::Jump(-60_000)]).expect("the clock goes back a little");
-    machine.run(&append).and_then(|()| machine.apply(Step::Reopen)).expect("stamps never go backwards");
+    machine.run(&append).and_then(|()| machine.apply(Step::Reopen)).expect("timestamps never go backwards");
     let disk = Disk::inspect(&machine.world, &machine.config).expect("a manifest");
     let opened = disk.segments().iter().filter(|segment| segment.record.opening().is_some()).count();
     assert_eq!(opened, 2, "one roll is enough");
@@ -135,7 +135,7 @@ fn a_segment_that_is_old_enough_is_rolled_though_nothing_is_appended_and_the_nex
     machine.apply(Step::Reopen).expect("an open");
 }
 
-/// A sweep changes the age like this to apply a policy. The timer for the longer age must not delay the shorter one.
+/// The sweeper applies a policy to the age this way. The timer for the longer age must not delay the shorter one.
 #[test]
 fn the_age_at_which_segments_roll_is_changed_and_switched_off_while_the_store_is_open() {
     let minute = Duration::from_secs(60);

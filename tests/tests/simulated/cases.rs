@@ -115,7 +115,7 @@ pub fn each_start(machine: &Machine, mut seen: impl FnMut(&Operation, &[Operatio
     }
 }
 
-/// The rings of the shard and of the remover.
+/// The I/O ring numbers of the shard and of the thread that removes files.
 pub fn rings(machine: &mut Machine) -> (u32, u32) {
     let disks = &machine.running().disks;
     (disks[0].number(), disks[1].number())

@@ -19,7 +19,7 @@ use strandline_tests::harness::{At, Checked, LogOp, Machine, Step};
 
 const KILL: Step = Step::Kill { again_after: None };
 
-/// An append of which nine fill a segment.
+/// Nine of these appends fill a segment.
 const fn big(log: usize) -> Step {
     Step::Append { log, batches: 1, records: 1, bytes: 5_500 }
 }
@@ -180,7 +180,7 @@ fn clean_after_a_failed_close(machine: &mut Machine) -> Vec<bool> {
 
 #[test]
 fn cr_18_a_log_whose_flush_fails_when_the_store_closes_is_not_left_as_clean() {
-    // A log that still needs a flush, and one that only lacks its mark.
+    // A log that still needs a flush, and one that only lacks its durable marker.
     for level in [Level::Written, Level::Durable] {
         let mut machine = opened(18, small(), 2);
         machine.run(&[append(0), append(1), Step::Idle]).expect("appends");
@@ -318,7 +318,7 @@ fn cr_19_opening_after_a_kill_scans_only_the_last_segment_of_each_log() {
     assert!(touched.iter().all(|one| one.path() == "t0-r0-s0/data.0"), "{touched:?}");
 }
 
-/// Replay adds one of each.
+/// Journal replay adds one more open and one more read.
 #[test]
 fn a_dirty_log_costs_one_open_and_one_read_for_each_file_that_may_hold_its_end() {
     for (config, most) in [(direct(small()), 1), (small(), 2)] {

@@ -24,11 +24,11 @@ fn config() -> Config {
 }
 
 /// A store whose log 0 has this many sealed segments with one append each, and an active one.
-fn many(seed: u64, config: Config, segments: usize) -> Machine {
-    many_of(seed, config, segments, append(0))
+fn with_segments(seed: u64, config: Config, segments: usize) -> Machine {
+    with_segments_of(seed, config, segments, append(0))
 }
 
-fn many_of(seed: u64, config: Config, segments: usize, of_each: Step) -> Machine {
+fn with_segments_of(seed: u64, config: Config, segments: usize, of_each: Step) -> Machine {
     let mut machine = opened(seed, config, 2);
     for _ in 0..segments {
         machine.run(&[of_each, Step::Answer]).expect("a segment");
@@ -48,7 +48,7 @@ fn until_removed(machine: &mut Machine, files: u64, mut seen: impl FnMut(&mut Ma
         seen(machine);
         machine.turn().expect("a turn");
     }
-    panic!("{files} files never go: {:?}", machine.running().removed());
+    panic!("{files} files are never removed: {:?}", machine.running().removed());
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn dl_01_unlinks_run_in_bounded_batches_and_share_their_syncs() {
     let segments = 256;
     for removal_batch in [1, 32, 128] {
         let config = Config { removal: Removal::Unpaced, removal_batch, ..config() };
-        let mut machine = many(1, config, segments);
+        let mut machine = with_segments(1, config, segments);
         let (_, remover) = rings(&mut machine);
         machine.apply(TRIM).expect("a trim");
         until_removed(&mut machine, segments as u64, |_| {});
@@ -111,17 +111,17 @@ fn dl_02_bytes_are_freed_one_piece_at_a_time() {
     const WINDOW_NS: u64 = 100_000;
     let bound = 4 << 20; // One piece.
 
-    let (most, all) = most_freed(&mut many_of(2, large(), 64, FULL), WINDOW_NS);
+    let (most, all) = most_freed(&mut with_segments_of(2, large(), 64, FULL), WINDOW_NS);
     assert!(most <= bound && all > bound, "{most} of {all} bytes in {WINDOW_NS} ns, {bound} may go");
     let unpaced = Config { removal: Removal::Unpaced, ..large() };
-    let (most, _) = most_freed(&mut many_of(2, unpaced, 64, FULL), WINDOW_NS);
+    let (most, _) = most_freed(&mut with_segments_of(2, unpaced, 64, FULL), WINDOW_NS);
     assert!(most > bound, "without the governor they go as fast as the disk: {most}");
 }
 
 #[test]
 fn dl_02_slow_appends_throttle_removal() {
     let least = 4 << 20;
-    let mut machine = many_of(3, Config { removal_bytes_per_second_min: least, ..large() }, 96, FULL);
+    let mut machine = with_segments_of(3, Config { removal_bytes_per_second_min: least, ..large() }, 96, FULL);
     machine.apply(TRIM).expect("a trim");
     until_removed(&mut machine, 1, |_| {});
     let before = machine.running().removed().rate;
@@ -140,7 +140,8 @@ fn dl_02_slow_appends_throttle_removal() {
     assert!(removed.held_back > 0 && slowest < before && slowest >= least, "{removed:?}, {slowest} of {before}");
 }
 
-/// Flushes one log repeatedly, while another is flushed and deleted.
+/// Flushes one log repeatedly, while another is flushed and deleted. Operations of kind `gone` return ENOENT.
+/// Returns 1 if a flush was in flight at the deletion, and otherwise 0.
 fn flush_and_delete(config: Config, turns: usize, gone: Option<OperationKind>) -> usize {
     let written = |log| Step::AppendAt { log, batches: 1, records: 1, bytes: 300, level: Level::Written };
     let flush = |log| Step::UntilDurable { log, now: true };
@@ -232,7 +233,7 @@ fn dl_07_racing_truncations_trims_deletions_and_shrinks_leave_a_valid_outcome() 
 #[test]
 fn dl_09_a_file_being_shrunk_or_removed_is_open_only_on_the_removers_ring() {
     for removal in [Removal::Governed, Removal::Unpaced] {
-        let mut machine = many_of(9, Config { removal, ..large() }, 24, FULL);
+        let mut machine = with_segments_of(9, Config { removal, ..large() }, 24, FULL);
         let (shard, remover) = rings(&mut machine);
         let read = |per_mille| Step::Read { log: 0, per_mille, bytes: 60_000 };
         // Readers have files open, and one read is in flight during the trim.
@@ -274,7 +275,7 @@ fn dl_09_a_file_being_shrunk_or_removed_is_open_only_on_the_removers_ring() {
 #[test]
 fn dl_10_appends_beside_the_removal_of_a_thousand_segments_wait_for_none_of_it() {
     const SEGMENTS: usize = 1_000;
-    let mut machine = many(10, config(), SEGMENTS);
+    let mut machine = with_segments(10, config(), SEGMENTS);
     let (shard, remover) = rings(&mut machine);
     // The simulated disk randomizes each append's latency, so compare averages.
     let alone = (0..60).map(|number| turns_of_an_append(&mut machine, number % 2)).sum::<usize>() as f64 / 60.0;
@@ -285,8 +286,8 @@ fn dl_10_appends_beside_the_removal_of_a_thousand_segments_wait_for_none_of_it()
     turns_until_done(&mut machine);
     let change = started(&machine);
     let of_shard = change.iter().filter(|one| one.disk == shard).count();
-    assert!(of_shard <= 8, "{of_shard} operations of the shard give up {SEGMENTS} segments: {change:?}");
-    assert!(!change.iter().any(|one| one.is_any(&REMOVAL)), "it is answered before anything goes: {change:?}");
+    assert!(of_shard <= 8, "{of_shard} operations of the shard release {SEGMENTS} segments: {change:?}");
+    assert!(!change.iter().any(|one| one.is_any(&REMOVAL)), "it is acknowledged before any removal: {change:?}");
 
     let (mut beside, mut appends, mut turns) = (0, 0, 0);
     while machine.running().removed().waiting > 0 || machine.running().removed().files == 0 {
@@ -309,7 +310,7 @@ fn dl_10_appends_beside_the_removal_of_a_thousand_segments_wait_for_none_of_it()
 
 /// The I/O of a clean close, with this many sealed segments and recently appended logs.
 fn operations_of_a_close(segments: usize, dirty: usize) -> (u64, Vec<Operation>) {
-    let mut machine = many(11, config(), segments);
+    let mut machine = with_segments(11, config(), segments);
     let logs: Vec<Step> = (2..8).map(Step::OpenLog).chain([Step::Answer]).chain((2..8).map(append)).collect();
     machine.run(&logs).expect("logs");
     machine.run(&[Step::Idle]).expect("idle");

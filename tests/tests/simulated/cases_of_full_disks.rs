@@ -48,12 +48,12 @@ fn df_01_allocations_are_one_segment_each_and_logs_run_out_of_space_one_by_one()
     for seed in 0..5 {
         let mut machine = opened(seed, Config { spare_bytes_max: 0, ..small() }, LOGS);
         machine.tolerant = true;
-        // And a little for index checkpoints.
+        // The extra quarter segment is for index checkpoints.
         machine.world.set_capacity(used(&machine.world) + FREE_SEGMENTS * SEGMENT + SEGMENT / 4);
         start_trace(&machine);
         for _ in 0..24 {
             let all: Vec<Step> = (0..LOGS).map(big).chain([Step::Answer]).collect();
-            machine.run(&all).expect("a full disk breaks no promise");
+            machine.run(&all).expect("a full disk violates no invariant");
         }
         let made: Vec<u64> = started(&machine).iter().filter_map(allocates).collect();
         assert!(!made.is_empty() && made.iter().all(|bytes| *bytes == SEGMENT), "{made:?}");
@@ -68,7 +68,7 @@ fn df_01_allocations_are_one_segment_each_and_logs_run_out_of_space_one_by_one()
         let all: Vec<Step> = (0..LOGS).map(big).chain([Step::Answer]).collect();
         machine.run(&all).expect("free space again");
         for (log, end) in machine.model.logs.iter().zip(ends) {
-            assert_eq!(log.end(), end.plus(1), "{}: none is latched", log.id);
+            assert_eq!(log.end(), end.plus(1), "{}: no log has failed", log.id);
         }
         machine.tolerant = false;
         machine.apply(Step::Reopen).expect("nothing is lost");
@@ -81,15 +81,15 @@ fn written_under(preallocate: Preallocate, write_zeroes: bool) -> (bool, usize, 
     let mut machine = opened(5, Config { preallocate, spare_bytes_max: 0, ..small() }, 0);
     machine.world.set_write_zeroes(write_zeroes);
     machine.run(&[Step::Reopen, Step::OpenLog(0), Step::Idle]).expect("a log");
-    let mut anchored = true;
+    let mut prewritten = true;
     for _ in 0..24 {
         machine.run(&[big(0), Step::Idle]).expect("an append");
         let segments = opened_segments(&machine);
-        anchored &= segments.iter().all(|(path, size)| machine.world.is_anchored(path, 0, *size as usize));
+        prewritten &= segments.iter().all(|(path, size)| machine.world.is_anchored(path, 0, *size as usize));
     }
     let (path, _) = opened_segments(&machine).pop().expect("an active segment");
     let length = machine.world.files().into_iter().find(|(other, _)| *other == path).expect("its file").1;
-    (anchored, machine.world.allocated_blocks(&path), length)
+    (prewritten, machine.world.allocated_blocks(&path), length)
 }
 
 #[test]
@@ -99,8 +99,8 @@ fn df_05_a_segment_is_preallocated_as_configured_and_never_zero_filled() {
         for preallocate in [Preallocate::Written, Preallocate::Allocated] {
             assert_eq!(written_under(preallocate, write_zeroes), (false, whole, SEGMENT), "{preallocate:?}");
         }
-        let (anchored, blocks, length) = written_under(Preallocate::Off, write_zeroes);
-        assert!(!anchored && blocks < whole && length < SEGMENT, "{write_zeroes}: {anchored}, {blocks}, {length}");
+        let (prewritten, blocks, length) = written_under(Preallocate::Off, write_zeroes);
+        assert!(!prewritten && blocks < whole && length < SEGMENT, "{write_zeroes}: {prewritten}, {blocks}, {length}");
     }
 }
 
@@ -218,7 +218,7 @@ fn df_12_an_idle_log_does_not_retain_another_logs_files() {
     assert!(files(&machine, "t1-") >= 8, "{}", files(&machine, "t1-"));
     let before = files(&machine, "t0-");
     machine.run(&[trim(1), Step::Answer, Step::Idle]).expect("a trim");
-    assert!(files(&machine, "t1-") <= 2, "its head and what comes after it");
+    assert!(files(&machine, "t1-") <= 2, "its active segment and the next one");
     assert_eq!(files(&machine, "t0-"), before);
     machine.apply(Step::Reopen).expect("the record that never moved is there");
 }
@@ -267,7 +267,7 @@ fn cp_10_concurrent_rolls_leave_the_free_space_that_compaction_needs() {
         machine.world.set_capacity(capacity);
         for _ in 0..24 {
             let all: Vec<Step> = (0..LOGS).map(big).chain([Step::Answer]).collect();
-            machine.run(&all).expect("a full disk breaks no promise");
+            machine.run(&all).expect("a full disk violates no invariant");
         }
         machine.run(&[Step::Answer, Step::Idle]).expect("idle");
         let free = capacity - used(&machine.world);

@@ -30,7 +30,7 @@ fn inspect(world: &SimWorld, config: &CheckedConfig) -> Disk {
     Disk::inspect(world, config).expect("a manifest")
 }
 
-/// Marks every log that ends in a mark as clean in the manifest.
+/// Marks every log that ends in a durable marker as clean in the manifest.
 fn mark_clean(machine: &Machine) -> Checked<usize> {
     let edits = clean(&inspect(&machine.world, &machine.config));
     let count = edits.len();
@@ -53,7 +53,7 @@ fn cr_19_a_clean_log_opens_without_a_scan_and_loses_nothing() {
     assert_eq!((report.logs, report.logs_clean, report.logs_recovered, report.scanned_bytes), (2, 2, 0, 0));
     let crash = Step::Kill { again_after: None };
     machine.run(&[append(0, 12, 5_500), append(1, 2, 100), Step::Answer, crash]).expect("they go on");
-    assert_eq!(machine.running().report.logs_recovered, 2, "they do not rest any more");
+    assert_eq!(machine.running().report.logs_recovered, 2, "they are no longer clean");
 
     // A missing active segment is not detected until it is read.
     let mut machine = Machine::on(world, machine.config.clone(), machine.model.clone());
@@ -99,7 +99,7 @@ fn a_crash_while_a_log_is_marked_clean_or_dirty_keeps_what_was_acknowledged() {
 }
 
 #[test]
-fn random_histories_with_clean_shutdowns_keep_every_promise() {
+fn random_histories_with_clean_shutdowns_keep_every_invariant() {
     let mut found = 0;
     for_each_seed(24, |seed| {
         let (mut machine, _) = workload::prepare(seed, &Default::default())?;
@@ -120,7 +120,7 @@ fn random_histories_with_clean_shutdowns_keep_every_promise() {
         }
         workload::finish(&mut machine)
     });
-    assert!(found > 24, "only {found} logs were found at rest");
+    assert!(found > 24, "only {found} logs were found clean");
 }
 
 /// Reopens the idle active segment of log 0.
@@ -150,7 +150,7 @@ fn a_reopened_log_resumes_exactly_at_its_end() {
     assert_eq!((active.durable_end(), active.staged_end()), (clean.end_position, clean.end_position));
     assert!(active.announced && !active.is_new());
     let bytes = machine.world.read_file(&path).expect("its file");
-    assert!(bytes[clean.end_position.0 as usize..].iter().all(|byte| *byte == 0), "the tail is dead");
+    assert!(bytes[clean.end_position.0 as usize..].iter().all(|byte| *byte == 0), "the tail is zeroed");
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn corruption_in_a_clean_log_fences_it_on_reopen_and_nothing_is_overwritten() {
         assert!(messages.iter().any(|sentence| sentence.contains(&at.to_string())), "{at}: {messages:?}");
         assert!(machine.world.read_file(&segment.path) == before, "a damaged file is kept as it is");
         machine.world.kill();
-        edit(&machine.world, &machine.config, None, |_| vec![vec![fenced]]).expect("the manifest takes it");
+        edit(&machine.world, &machine.config, None, |_| vec![vec![fenced]]).expect("the edit is valid");
         let state = inspect(&machine.world, &machine.config);
         assert_eq!(state.state().logs[&segment.id.log].clean, None);
     }

@@ -40,7 +40,7 @@ fn save(machine: &mut Machine, cleaned: Cleaned) -> OperationResult<()> {
     answer_of(machine, pending)
 }
 
-fn kept(machine: &mut Machine) -> Option<Cleaned> {
+fn saved_checkpoint(machine: &mut Machine) -> Option<Cleaned> {
     machine.run(&[Step::OpenLog(0), Step::Answer]).expect("the log");
     machine.info(0).expect("a response").expect("statistics").cleaned
 }
@@ -48,14 +48,14 @@ fn kept(machine: &mut Machine) -> Option<Cleaned> {
 #[test]
 fn the_compaction_checkpoint_is_old_or_new_after_a_crash_at_any_turn() {
     let mut machine = sealed(1);
-    assert_eq!(kept(&mut machine), None, "it never was");
-    save(&mut machine, up_to(6)).expect("kept");
+    assert_eq!(saved_checkpoint(&mut machine), None, "it was never compacted");
+    save(&mut machine, up_to(6)).expect("saved");
     let pending = begin_saving(&mut machine, up_to(12));
     let (answer, snapshots) = snapshots(&mut machine, pending);
-    assert_eq!((answer, kept(&mut machine)), (Ok(()), Some(up_to(12))));
+    assert_eq!((answer, saved_checkpoint(&mut machine)), (Ok(()), Some(up_to(12))));
     let mut seen = [false; 2];
     let images = crash_everywhere(&machine, 1, snapshots, |found, answered| {
-        let kept = kept(found);
+        let kept = saved_checkpoint(found);
         seen[usize::from(kept == Some(up_to(12)))] = true;
         kept == Some(up_to(12)) || (!answered && kept == Some(up_to(6)))
     });
@@ -69,7 +69,7 @@ fn saving_the_compaction_checkpoint_reports_its_outcome_under_any_fault() {
         machine.world.clear_faults();
         machine.crash(|world| world.power_failure(Loss::DropAll)).expect("every request has a response");
         machine.open().expect("an open");
-        match (answer, kept(machine)) {
+        match (answer, saved_checkpoint(machine)) {
             (Ok(()), found) => assert_eq!(found, Some(up_to(12)), "operation {k:?}"),
             (Err(OperationError::Manifest(ManifestError::Disk(_))), found) => {
                 assert!(found.is_none_or(|found| found == up_to(12)), "operation {k:?}: {found:?}");
@@ -82,12 +82,12 @@ fn saving_the_compaction_checkpoint_reports_its_outcome_under_any_fault() {
 #[test]
 fn the_compaction_checkpoint_is_clamped_to_sealed_segments() {
     let mut machine = sealed(2);
-    save(&mut machine, up_to(14)).expect("kept");
-    assert_eq!(kept(&mut machine), Some(up_to(12)));
+    save(&mut machine, up_to(14)).expect("saved");
+    assert_eq!(saved_checkpoint(&mut machine), Some(up_to(12)));
     let behind = Cleaned { map_from: Offset(9), ..up_to(6) };
-    save(&mut machine, behind).expect("kept");
+    save(&mut machine, behind).expect("saved");
     assert_eq!(
-        kept(&mut machine),
+        saved_checkpoint(&mut machine),
         Some(Cleaned { map_from: Offset(6), ..behind }),
         "no map begins past the clean part"
     );
@@ -98,15 +98,15 @@ fn the_compaction_checkpoint_is_clamped_to_sealed_segments() {
 #[test]
 fn a_pass_overtaken_by_a_truncation_does_not_mark_newer_records_as_compacted() {
     let mut machine = sealed(3);
-    save(&mut machine, up_to(12)).expect("kept");
+    save(&mut machine, up_to(12)).expect("saved");
     let cut = Step::Operation { log: 0, op: LogOp::Truncate(At::Back(10)) };
     machine
         .run(&[cut, Step::Answer, APPEND, APPEND, Step::Answer, SEAL, Step::Answer, Step::Idle])
         .expect("other records");
     let cut_at = Offset(8);
-    assert_eq!(kept(&mut machine), Some(up_to(12).below(cut_at)), "the truncation itself takes it back");
-    save(&mut machine, up_to(12)).expect("kept");
-    assert_eq!(kept(&mut machine), Some(up_to(12).below(cut_at)), "it was under way");
-    save(&mut machine, up_to(12)).expect("kept");
-    assert_eq!(kept(&mut machine), Some(up_to(12)), "the next pass looked at what is there now");
+    assert_eq!(saved_checkpoint(&mut machine), Some(up_to(12).below(cut_at)), "the truncation lowers the checkpoint");
+    save(&mut machine, up_to(12)).expect("saved");
+    assert_eq!(saved_checkpoint(&mut machine), Some(up_to(12).below(cut_at)), "this pass began before the truncation");
+    save(&mut machine, up_to(12)).expect("saved");
+    assert_eq!(saved_checkpoint(&mut machine), Some(up_to(12)), "the next pass looked at what is there now");
 }

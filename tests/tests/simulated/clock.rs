@@ -50,7 +50,7 @@ fn states(machine: &mut Machine) -> Vec<SegmentState> {
 }
 
 /// Advances both clocks, and lets the store do the work that is due.
-fn pass(machine: &mut Machine, ms: u64) {
+fn advance_ms(machine: &mut Machine, ms: u64) {
     machine.world.let_pass(ms);
     machine.run(&[Step::Turn(4), Step::Idle]).expect("time goes by");
 }
@@ -79,7 +79,7 @@ fn restamp(machine: &mut Machine, seq: u32) -> OperationResult<Restamped> {
 }
 
 /// Segment 0 was sealed while the clock was a year ahead, and segment 1 is active.
-fn pinned(seed: u64) -> Machine {
+fn sealed_in_the_future(seed: u64) -> Machine {
     let mut machine = opened(seed, small());
     machine.run(&[FORWARD, SEAL, Step::Answer, BACK, APPEND, Step::Idle]).expect("a wrong clock");
     machine
@@ -90,7 +90,7 @@ fn sealed_at_ms(machine: &mut Machine) -> u64 {
 }
 
 /// The trusted time and the first segment's seal time, as stored in the manifest.
-fn durably(world: &SimWorld, machine: &Machine) -> (Option<u64>, Option<u64>) {
+fn stored_times(world: &SimWorld, machine: &Machine) -> (Option<u64>, Option<u64>) {
     let disk = Disk::inspect(world, &machine.config).expect("a manifest");
     let sealed = disk.segments().first().and_then(|segment| match segment.record.stage {
         strandline::manifest::state::Stage::Sealed { closing, .. } => Some(closing.sealed_at_ms),
@@ -114,10 +114,10 @@ pub(super) fn snapshots<T>(machine: &mut Machine, mut pending: Pending<T>) -> (T
             snapshots.push((machine.world.snapshot(), known));
         }
         behind += usize::from(answer.is_some());
-        assert!(snapshots.len() < 1_000, "1,000 pictures are enough");
+        assert!(snapshots.len() < 1_000, "1,000 snapshots are enough");
     }
     machine.world.keep_moments(false);
-    (answer.expect("it was given"), snapshots)
+    (answer.expect("a response"), snapshots)
 }
 
 /// Crashes each snapshot in every way, and recovers it twice. `is_right` receives the recovered machine, and whether
@@ -174,20 +174,20 @@ fn a_clock_that_jumped_a_year_suspends_rolls_until_it_is_corrected() {
     for goes_clean in [false, true] {
         let mut machine = rolling(1, goes_clean);
         machine.run(&[FORWARD, Step::Idle]).expect("a jump");
-        assert_eq!(states(&mut machine), [SegmentState::Active], "rests: {goes_clean}");
+        assert_eq!(states(&mut machine), [SegmentState::Active], "marked clean: {goes_clean}");
         // An append meanwhile starts no new segment either, and the store does not busy-loop.
         machine.run(&[APPEND, Step::Idle]).expect("an append");
         let before_ns = machine.world.now().boot_ns;
         machine.apply(Step::Turn(10)).expect("turns");
         let waited_ns = machine.world.now().boot_ns - before_ns;
         assert!(waited_ns > 60_000_000_000, "10 turns took {waited_ns} ns");
-        assert_eq!(states(&mut machine), [SegmentState::Active], "rests: {goes_clean}");
+        assert_eq!(states(&mut machine), [SegmentState::Active], "marked clean: {goes_clean}");
         machine.run(&[BACK, Step::Idle]).expect("it is right again");
-        assert_eq!(states(&mut machine), [SegmentState::Active], "rests: {goes_clean}");
-        pass(&mut machine, AGE);
-        assert_eq!(states(&mut machine), [SegmentState::Sealed], "rests: {goes_clean}");
+        assert_eq!(states(&mut machine), [SegmentState::Active], "marked clean: {goes_clean}");
+        advance_ms(&mut machine, AGE);
+        assert_eq!(states(&mut machine), [SegmentState::Sealed], "marked clean: {goes_clean}");
         machine.run(&[APPEND, Step::Idle]).expect("an append");
-        pass(&mut machine, AGE);
+        advance_ms(&mut machine, AGE);
         assert_eq!(states(&mut machine), [SegmentState::Sealed, SegmentState::Sealed], "rolls go on");
     }
 }
@@ -201,7 +201,7 @@ fn a_clock_that_jumped_rolls_again_when_an_operator_has_confirmed_it() {
         let now = machine.world.now();
         machine.running().clock().confirm(now);
         machine.apply(Step::Idle).expect("time for a roll");
-        assert_eq!(states(&mut machine), [SegmentState::Sealed], "rests: {goes_clean}");
+        assert_eq!(states(&mut machine), [SegmentState::Sealed], "marked clean: {goes_clean}");
     }
 }
 
@@ -210,7 +210,7 @@ fn a_clock_that_jumped_by_five_minutes_rolls_and_one_that_jumped_by_more_does_no
     for (ahead_ms, state) in [(5 * MINUTE, SegmentState::Sealed), (5 * MINUTE + 1, SegmentState::Active)] {
         let mut machine = rolling(3, false);
         machine.apply(Step::Jump(ahead_ms as i64)).expect("a jump");
-        pass(&mut machine, AGE);
+        advance_ms(&mut machine, AGE);
         assert_eq!(states(&mut machine), [state], "{ahead_ms} ms");
     }
 }
@@ -221,7 +221,7 @@ fn after_more_than_a_day_of_downtime_nothing_rolls_for_an_hour_unless_a_later_ti
         let mut machine = rolling(4, false);
         if kept {
             let wall_ms = machine.world.now().wall_ms;
-            save(&mut machine, wall_ms + 2 * DAY).expect("kept");
+            save(&mut machine, wall_ms + 2 * DAY).expect("saved");
         }
         machine.close().expect("a clean close");
         machine.world.jump_clock((2 * DAY + HOUR) as i64);
@@ -250,7 +250,7 @@ fn after_more_than_a_day_of_downtime_nothing_rolls_for_an_hour_unless_a_later_ti
 fn the_trusted_time_is_old_or_new_after_a_crash_at_any_turn() {
     for (seed, old) in [(10, None), (11, Some(1_000)), (12, Some(u64::MAX - 1))] {
         let mut machine = opened(seed, small());
-        old.into_iter().for_each(|old| save(&mut machine, old).expect("kept"));
+        old.into_iter().for_each(|old| save(&mut machine, old).expect("saved"));
         let new = machine.world.now().wall_ms;
         let pending = begin_saving(&mut machine, new);
         let (answer, snapshots) = snapshots(&mut machine, pending);
@@ -288,7 +288,7 @@ fn saving_the_trusted_time_reports_its_outcome_under_any_fault() {
 #[test]
 fn a_seal_time_that_was_restamped_is_the_old_or_the_new_one_after_a_crash_at_any_turn() {
     for seed in [20, 21] {
-        let mut machine = pinned(seed);
+        let mut machine = sealed_in_the_future(seed);
         let old = sealed_at_ms(&mut machine);
         assert!(old > machine.world.now().wall_ms + 300 * DAY);
         let pending = begin_restamping(&mut machine, 0);
@@ -298,12 +298,12 @@ fn a_seal_time_that_was_restamped_is_the_old_or_the_new_one_after_a_crash_at_any
         let now_ms = machine.world.now().wall_ms;
         assert!(restamped.before_ms == old && (now_ms - HOUR..=now_ms).contains(&new), "{restamped:?}");
         assert_eq!(sealed_at_ms(&mut machine), new, "the inventory says so at once");
-        assert_eq!(durably(&machine.world, &machine).1, Some(new), "and so does the manifest");
+        assert_eq!(stored_times(&machine.world, &machine).1, Some(new), "and so does the manifest");
         let mut seen = [false; 2];
         let images = crash_everywhere(&machine, seed, snapshots, |found, answered| {
-            let stands = sealed_at_ms(found);
-            seen[usize::from(stands == new)] = true;
-            stands == new || (!answered && stands == old)
+            let recovered_ms = sealed_at_ms(found);
+            seen[usize::from(recovered_ms == new)] = true;
+            recovered_ms == new || (!answered && recovered_ms == old)
         });
         assert!(images > 20 && seen == [true; 2], "{images} images, {seen:?}");
     }
@@ -311,7 +311,7 @@ fn a_seal_time_that_was_restamped_is_the_old_or_the_new_one_after_a_crash_at_any
 
 #[test]
 fn restamping_a_seal_reports_its_outcome_under_any_fault() {
-    fail_everywhere(pinned, |machine, k| {
+    fail_everywhere(sealed_in_the_future, |machine, k| {
         let old = sealed_at_ms(machine);
         let answer = restamp(machine, 0);
         if !matches!(&answer, Ok(_) | Err(OperationError::Manifest(ManifestError::Disk(_)))) {
@@ -341,7 +341,7 @@ fn a_clock_that_is_a_year_behind_does_not_backdate_seals_or_truncations() {
         let mut machine = opened(40, small());
         machine.run(&[APPEND, Step::Idle]).expect("something to cut");
         let before_ms = machine.world.now().wall_ms;
-        save(&mut machine, before_ms).expect("kept");
+        save(&mut machine, before_ms).expect("saved");
         machine.run(hour).expect("a wrong clock");
         machine.apply(Step::Idle).expect("it is right again");
         let (sealed_ms, now_ms) = (sealed_at_ms(&mut machine), machine.world.now().wall_ms);
@@ -353,7 +353,7 @@ fn a_clock_that_is_a_year_behind_does_not_backdate_seals_or_truncations() {
 
 #[test]
 fn an_invalid_restamp_is_rejected_with_the_seal_time_and_advice() {
-    let mut machine = pinned(30);
+    let mut machine = sealed_in_the_future(30);
     let old = sealed_at_ms(&mut machine);
     let refused = restamp(&mut machine, 1);
     assert!(matches!(refused, Err(OperationError::NotSealed { .. })), "{refused:?}");
@@ -369,7 +369,7 @@ fn an_invalid_restamp_is_rejected_with_the_seal_time_and_advice() {
     }
     assert_eq!(sealed_at_ms(&mut machine), old, "nothing was changed");
     let new = restamp(&mut machine, 0).expect("restamped").sealed_at_ms;
-    let again = restamp(&mut machine, 0).expect_err("it is true now");
+    let again = restamp(&mut machine, 0).expect_err("the seal time is correct now");
     assert!(matches!(again, OperationError::SealTimeNotAhead { .. }), "{again:?}");
     for words in ["t0", &new.to_string(), "nothing to restamp"] {
         assert!(again.to_string().contains(words), "{again}");
@@ -379,7 +379,7 @@ fn an_invalid_restamp_is_rejected_with_the_seal_time_and_advice() {
 }
 
 #[test]
-fn ten_minutes_ahead_is_not_restamped_and_more_is() {
+fn a_seal_time_is_restamped_only_if_it_is_more_than_ten_minutes_ahead() {
     for (ahead_ms, restamped) in [(10 * MINUTE, false), (10 * MINUTE + 1, true)] {
         let mut machine = opened(31, small());
         machine.run(&[SEAL, Step::Answer, Step::Idle]).expect("a seal");

@@ -1,4 +1,4 @@
-//! Readers see what is on disk: caches, followers and time lookups track compaction, repair, truncation and trims.
+//! Reads match the disk: caches, tailing readers and time lookups track compaction, repair, truncation and trims.
 
 use crate::cases::direct;
 use std::collections::BTreeMap;

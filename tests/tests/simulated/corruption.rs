@@ -34,7 +34,7 @@ pub(super) fn store(seed: u64, bytes: usize) -> Machine {
     for _ in 0..batches.div_ceil(50) {
         machine.run(&[append(0, 50.min(batches), bytes), Step::Answer]).expect("appends");
     }
-    machine.apply(Step::Idle).expect("marks and seals");
+    machine.apply(Step::Idle).expect("durable markers and seals");
     machine.close().expect("a clean close");
     machine
 }
@@ -48,7 +48,7 @@ fn segment(machine: &Machine, path: &str) -> SegmentFile {
     disk.segments().iter().find(|segment| segment.path == path).unwrap_or_else(|| panic!("no {path}")).clone()
 }
 
-/// The batches of a file, marks left out.
+/// The batches of a file, without durable markers.
 pub(super) fn batches(machine: &Machine, path: &str) -> Vec<(Position, BatchHeader)> {
     let bytes = machine.world.read_file(path).expect("the file");
     let found = walk(&bytes, segment(machine, path).record.uid);
@@ -168,8 +168,8 @@ fn corruption_below_the_durable_end_fences_the_active_segment_and_the_log_contin
             machine.open().expect("an open");
             machine
                 .run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer, append(0, 7, 700), append(1, 1, 9)])
-                .expect("x");
-            machine.apply(Step::Idle).expect("a mark proves that all was durable");
+                .expect("appends");
+            machine.apply(Step::Idle).expect("a marker proves that all was durable");
             machine.kill().expect("a kill");
             let path = "t0-r0-s0/data.0";
             let (at, header) = batches(&machine, path)[index];
@@ -219,7 +219,7 @@ fn cr_05_a_file_cut_anywhere_in_its_last_batch_ends_after_the_one_before_it() {
     machine.open().expect("an open");
     machine
         .run(&[Step::OpenLog(0), Step::Idle, append(0, 1, 200), Step::Answer, append(0, 1, 250), Step::Answer])
-        .expect("x");
+        .expect("appends");
     machine.kill().expect("a kill");
     machine.world.land_strays();
     let path = "t0-r0-s0/data.0";
@@ -272,8 +272,8 @@ fn cr_13_a_zero_tail_is_a_clean_end_a_stale_one_too_and_a_bad_header_before_good
         machine.open().expect("an open");
         machine
             .run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer, append(0, 5, 700), append(1, 9, 700)])
-            .expect("x");
-        machine.apply(Step::Idle).expect("a mark");
+            .expect("appends");
+        machine.apply(Step::Idle).expect("a durable marker");
         machine.kill().expect("a kill");
         machine
     };
@@ -283,7 +283,7 @@ fn cr_13_a_zero_tail_is_a_clean_end_a_stale_one_too_and_a_bad_header_before_good
         walk(&bytes, segment(machine, path).record.uid)
             .last()
             .map(|(at, header)| at.plus(header.total_length()))
-            .expect("x")
+            .expect("a batch")
     };
     let mut machine = closed();
     let report = reopen(&mut machine);

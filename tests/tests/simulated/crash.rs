@@ -71,7 +71,7 @@ fn a_crash_at_any_turn_of_a_roll_and_a_seal_keeps_what_was_acknowledged() {
     let fill: Vec<Step> = CREATE_LOG.into_iter().chain([append(7, 5_500), Step::Idle]).collect();
     let roll = [append(2, 5_500), Step::Turn(2), append(3, 400), Step::Answer, append(1, 100), Step::Idle];
     crash_everywhere(3, &fill, &roll);
-    // Again without a preceding mark or idle period, and with a successor that is not ready.
+    // Again without a preceding durable marker or idle period, and with a successor that is not ready.
     let fill: Vec<Step> = CREATE_LOG.into_iter().chain([append(8, 5_500), Step::Answer]).collect();
     crash_everywhere(4, &fill, &[append(12, 5_500), Step::Answer, Step::Idle]);
 }
@@ -99,7 +99,7 @@ fn a_crash_at_any_turn_of_a_recovery_keeps_what_was_acknowledged() {
 }
 
 #[test]
-fn a_crash_at_any_turn_of_an_idle_mark_keeps_what_was_acknowledged() {
+fn a_crash_at_any_turn_of_writing_a_durable_marker_keeps_what_was_acknowledged() {
     let before: Vec<Step> = CREATE_LOG.into_iter().chain([append(1, 500), Step::Answer]).collect();
     crash_everywhere(20, &before, &[Step::Idle, append(1, 500), Step::Answer, Step::Idle]);
 }
@@ -120,7 +120,7 @@ fn a_crash_while_the_manifest_switches_regions_leaves_one_or_the_other() {
         CREATE_LOG.into_iter().chain(roll.into_iter().cycle().take(roll.len() * (rolls - 1))).collect();
     let script: Vec<Step> = roll.into_iter().chain(roll).collect();
     let [from, to] = crash_everywhere(21, &before, &script).map(|world| current_region(&world));
-    assert_eq!(to, from + 1, "the script is to turn one page");
+    assert_eq!(to, from + 1, "the script is to switch regions once");
 }
 
 /// A roll writes a header block and some batches at once, and any of its sectors may survive. This tries keeping or
@@ -187,7 +187,7 @@ fn a_roll_is_found_also_when_the_manifest_knows_a_later_file_already() {
         let edit = Edit::Prepared { segment, uid, generation, size: 64 << 10, look_ahead: 20 << 10, written: false };
         edits::edit(&machine.world, &machine.config, None, |state| {
             let record = &state.logs[&machine.model.logs[0].id].segments[&Seq::new(1).expect("small")];
-            assert_eq!(record.stage, Stage::Prepared, "the roll was not announced yet");
+            assert_eq!(record.stage, Stage::Prepared, "the roll is not in the manifest yet");
             vec![vec![edit]]
         })?;
         machine.world.kill();
@@ -198,7 +198,7 @@ fn a_roll_is_found_also_when_the_manifest_knows_a_later_file_already() {
 }
 
 #[test]
-fn random_histories_keep_every_promise() {
+fn random_histories_keep_every_invariant() {
     for_each_seed(80, |seed| workload::run(seed, 120, &Variation::default()));
 }
 
@@ -219,9 +219,9 @@ fn the_same_seed_twice_gives_the_same_trace() {
     assert_ne!(trace(1).expect("a fault-free run"), trace(2).expect("a fault-free run"));
 }
 
-/// A follower of a trimmed log starts at the leader's start offset.
+/// A replica of a trimmed log starts at the leader's start offset.
 #[test]
-fn a_log_that_begins_later_begins_there_after_a_crash_at_any_turn() {
+fn a_nonzero_start_offset_survives_a_crash_at_any_turn() {
     let (begins_at, count) = (Offset(1_000), Rc::new(Cell::new(0)));
     let run = outcome(|| {
         let mut machine = Machine::new(19, small());

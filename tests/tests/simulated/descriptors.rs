@@ -20,11 +20,11 @@ use strandline_tests::harness::{At, Checked, LogOp, Machine, Random, Step};
 /// More logs than the descriptor budget.
 const LOGS: usize = 24;
 /// A shard's descriptor budget.
-const MOST: usize = DESCRIPTORS_MIN + DESCRIPTORS_OF_ITS_OWN;
+const BUDGET: usize = DESCRIPTORS_MIN + DESCRIPTORS_OF_ITS_OWN;
 /// The remover's additional descriptors.
 const REMOVER: usize = 6;
 
-fn tight() -> Config {
+fn few_descriptors() -> Config {
     Config { descriptors_max: Some(DESCRIPTORS_MIN), ..small() }
 }
 
@@ -49,7 +49,7 @@ fn store_with_logs(seed: u64, config: Config, logs: usize) -> Checked<Machine> {
 }
 
 /// How many descriptors the first shard holds.
-fn held(machine: &mut Machine) -> usize {
+fn open_descriptors(machine: &mut Machine) -> usize {
     machine.running().disks[0].handles().open()
 }
 
@@ -58,7 +58,7 @@ fn shortages(machine: &mut Machine) -> u64 {
     machine.running().disks[0].handles().shortages()
 }
 
-/// How many log writes have completed, including marks.
+/// How many log writes have completed, including durable markers.
 fn commits(machine: &mut Machine) -> u64 {
     machine.running().queues[0].counters.commits.load(Ordering::Relaxed)
 }
@@ -80,9 +80,9 @@ fn read_all(machine: &mut Machine) -> Checked {
 #[test]
 fn sc_04_more_logs_than_descriptors_lose_nothing_and_stay_within_the_budget() {
     for_each_seed(6, |seed| {
-        let mut machine = Machine::new(seed, tight());
+        let mut machine = Machine::new(seed, few_descriptors());
         // Limit the OS to the store's declared budget.
-        machine.world.set_descriptors(MOST + REMOVER);
+        machine.world.set_descriptors(BUDGET + REMOVER);
         machine.open()?;
         let mut random = Random::new(seed);
         (0..LOGS).try_for_each(|log| machine.run(&[Step::OpenLog(log), Step::Turn(random.below(3))]))?;
@@ -102,22 +102,22 @@ fn sc_04_more_logs_than_descriptors_lose_nothing_and_stay_within_the_budget() {
                 8 => machine.apply(Step::Turn(40))?,
                 _ => {}
             }
-            assert!(held(&mut machine) <= MOST, "round {round}: {}", held(&mut machine));
+            assert!(open_descriptors(&mut machine) <= BUDGET, "round {round}: {}", open_descriptors(&mut machine));
             if round % 40 == 39 {
-                assert_eq!(shortages(&mut machine), 0, "it stays within what it may have");
+                assert_eq!(shortages(&mut machine), 0, "it stays within its budget");
                 machine.run(&[Step::Answer, [Step::Reopen, Step::Kill { again_after: None }][round % 2]])?;
             }
         }
         machine.run(&[Step::Answer, Step::Reopen])?;
         read_all(&mut machine)?;
-        assert_eq!(shortages(&mut machine), 0, "it stays within what it may have");
+        assert_eq!(shortages(&mut machine), 0, "it stays within its budget");
         assert!(machine.running().report.damaged.is_empty());
         machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })
     });
 }
 
 /// A store with enough descriptors for all its logs, which closes idle ones.
-fn quiet() -> Config {
+fn closing_idle_files() -> Config {
     let never = Duration::from_nanos(u64::MAX); // Time jumps to whatever is due next.
     Config { idle_close_after: Some(Duration::from_millis(3)), idle_clean_after: never, ..small() }
 }
@@ -131,7 +131,7 @@ fn started_by_an_append(config: Config, logs: usize) -> Vec<String> {
     machine.run(&[append(0, 1, 300), Step::Answer]).expect("an append");
     let trace: Vec<String> = machine.world.trace().into_iter().filter(|line| line.starts_with("start ")).collect();
     assert!(trace.iter().any(|line| line.contains("Open") && line.contains("t0-r0-s0/data.0")), "{trace:?}");
-    assert!(trace.iter().all(|line| !line.contains("manifest")), "the manifest hears nothing of it: {trace:?}");
+    assert!(trace.iter().all(|line| !line.contains("manifest")), "the manifest is not touched: {trace:?}");
     assert_eq!(machine.model.logs[0].end(), before.plus(2));
     read_all(&mut machine).expect("all of it");
     trace.into_iter().filter(|line| line.contains("Read") && line.contains("t0-r0-s0/data.0")).collect()
@@ -139,20 +139,20 @@ fn started_by_an_append(config: Config, logs: usize) -> Vec<String> {
 
 #[test]
 fn an_idle_active_segment_resumes_at_its_end_and_reads_only_its_last_block() {
-    let reads = started_by_an_append(quiet(), 3);
+    let reads = started_by_an_append(closing_idle_files(), 3);
     assert!(reads.iter().all(|line| line.contains(" at 4096..8192")) && !reads.is_empty(), "{reads:?}");
 }
 
-/// The mark is padded to the end of its block, since the file is about to be closed.
+/// The durable marker is padded to the end of its block, since the file is about to be closed.
 #[test]
 fn an_evicted_active_segment_resumes_in_a_new_block_without_a_read() {
-    let config = Config { idle_clean_after: quiet().idle_clean_after, ..tight() };
+    let config = Config { idle_clean_after: closing_idle_files().idle_clean_after, ..few_descriptors() };
     assert_eq!(started_by_an_append(direct(config), LOGS), Vec::<String>::new());
 }
 
 #[test]
-fn corruption_in_the_last_block_of_a_closed_file_is_found_before_it_is_overwritten() {
-    let mut machine = store_with_logs(4, quiet(), 3).expect("logs");
+fn corruption_in_the_last_block_of_an_idle_log_is_found_before_it_is_overwritten() {
+    let mut machine = store_with_logs(4, closing_idle_files(), 3).expect("logs");
     machine.apply(Step::Idle).expect("idle");
     machine.world.rot("t0-r0-s0/data.0", 4096 + 40, 0x10);
     machine.tolerant = true;
@@ -168,7 +168,7 @@ fn a_crash_at_any_turn_of_evicting_and_reopening_files_keeps_what_was_acknowledg
     for (seed, idle_close_after) in [(1, None), (2, Some(Duration::from_millis(3)))] {
         let idle_clean_after = Duration::from_millis(if seed == 1 { 4 } else { 60_000 });
         let run = outcome(|| {
-            let config = Config { idle_close_after, idle_clean_after, ..tight() };
+            let config = Config { idle_close_after, idle_clean_after, ..few_descriptors() };
             let mut machine = store_with_logs(seed, config, 14)?;
             machine.observer = Some(crash_at_every_turn(machine.config.clone(), 1, count.clone()));
             for log in 0..14 {
@@ -208,7 +208,7 @@ fn a_transient_descriptor_shortage_at_any_open_is_invisible_to_callers() {
         for errno in [Errno::MFILE, Errno::NFILE] {
             for k in 1.. {
                 let run = outcome(|| {
-                    let mut machine = store_with_logs(k, tight(), 14)?;
+                    let mut machine = store_with_logs(k, few_descriptors(), 14)?;
                     let what = FaultEffect::Errno(errno);
                     machine.world.inject(Fault { when: FaultTrigger::KthOf(verb, k), what, times: Times::Once });
                     machine.run(&script())?;
@@ -224,22 +224,22 @@ fn a_transient_descriptor_shortage_at_any_open_is_invisible_to_callers() {
             }
         }
     }
-    eprintln!("{fault_count} opens were struck");
+    eprintln!("{fault_count} opens failed");
     assert!(fault_count > 80);
 }
 
 #[test]
 fn appends_and_reads_report_descriptor_exhaustion_and_recover_without_failing_the_log() {
-    let mut machine = store_with_logs(5, direct(tight()), LOGS).expect("logs");
+    let mut machine = store_with_logs(5, direct(few_descriptors()), LOGS).expect("logs");
     machine.tolerant = true;
     machine.world.set_descriptors(0);
     let refused = submit_append(&mut machine, 0, 900_001, 300);
     let error = await_append(&mut machine, refused).expect_err("nothing can be opened");
     let message = error.to_string();
-    assert!(matches!(&error, AppendError::TooManyOpen { budget: MOST, .. }), "{error:?}");
+    assert!(matches!(&error, AppendError::TooManyOpen { budget: BUDGET, .. }), "{error:?}");
     assert!(message.contains("RLIMIT_NOFILE") && message.contains("descriptors_max"), "{message}");
     let read = machine.read(1, Offset(0), 100).expect("a response");
-    assert!(matches!(&read, Err(ReadError::TooManyOpen { budget: MOST, .. })), "{read:?}");
+    assert!(matches!(&read, Err(ReadError::TooManyOpen { budget: BUDGET, .. })), "{read:?}");
     let (given, mut verified) = pair();
     assert!(
         machine.running().try_submit(2, strandline::shard::protocol::Operation::Verify { seq: None, answer: given })
@@ -262,7 +262,7 @@ fn appends_and_reads_report_descriptor_exhaustion_and_recover_without_failing_th
 
 #[test]
 fn an_append_fails_with_too_many_open_if_no_file_can_be_evicted_and_its_log_does_not_fail() {
-    let mut machine = store_with_logs(6, direct(tight()), LOGS).expect("logs");
+    let mut machine = store_with_logs(6, direct(few_descriptors()), LOGS).expect("logs");
     machine.tolerant = true;
     // Logs whose write failed keep their active segments open.
     let mut failed = 0;
@@ -281,8 +281,11 @@ fn an_append_fails_with_too_many_open_if_no_file_can_be_evicted_and_its_log_does
             error => break error,
         }
     };
-    assert!(failed >= 4, "only {failed} heads were kept");
-    assert!(matches!(&refused, AppendError::TooManyOpen { budget: MOST, held, .. } if *held <= MOST), "{refused:?}");
+    assert!(failed >= 4, "only {failed} active segments were kept open");
+    assert!(
+        matches!(&refused, AppendError::TooManyOpen { budget: BUDGET, held, .. } if *held <= BUDGET),
+        "{refused:?}"
+    );
     machine.world.clear_faults();
     assert_eq!(shortages(&mut machine), 0, "the host was not asked for more");
     // The rejected log has not failed. It was rejected only because no file could be evicted.
@@ -296,7 +299,7 @@ fn an_append_fails_with_too_many_open_if_no_file_can_be_evicted_and_its_log_does
 #[test]
 fn a_wait_for_a_descriptor_does_not_time_out_because_the_machine_stalls() {
     for turns in 1..40 {
-        let mut machine = store_with_logs(8, tight(), LOGS).expect("logs");
+        let mut machine = store_with_logs(8, few_descriptors(), LOGS).expect("logs");
         let all: Vec<Step> = (0..LOGS).map(|log| append(log, 1, 300)).collect();
         machine.run(&all).expect("all are submitted");
         machine
@@ -310,7 +313,7 @@ fn a_wait_for_a_descriptor_does_not_time_out_because_the_machine_stalls() {
 fn concurrent_appends_to_logs_with_open_read_handles_make_progress() {
     for seed in 0..8 {
         let run = outcome(|| {
-            let mut machine = store_with_logs(seed, tight(), LOGS)?;
+            let mut machine = store_with_logs(seed, few_descriptors(), LOGS)?;
             machine.apply(Step::Reopen)?;
             (0..LOGS).try_for_each(|log| machine.apply(Step::OpenLog(log)))?;
             machine.apply(Step::Answer)?;
@@ -335,27 +338,27 @@ fn sc_04_a_log_that_is_idle_holds_one_descriptor_at_most_and_none_after_thirty_s
         machine.world.let_pass(150);
         let until_ns = now_ns(&mut machine) + 1_000_000_000;
         while now_ns(&mut machine) < until_ns {
-            machine.turn().expect("marks");
+            machine.turn().expect("durable markers");
         }
-        assert!((LOGS..=LOGS + own).contains(&held(&mut machine)), "{}", held(&mut machine));
+        assert!((LOGS..=LOGS + own).contains(&open_descriptors(&mut machine)), "{}", open_descriptors(&mut machine));
         // One log stays busy, and keeps its descriptors.
         for _ in 0..seconds {
             machine.world.let_pass(1_000);
             machine.run(&[append(0, 1, 300), Step::Answer]).expect("an append");
         }
-        assert!((1..=3 + own).contains(&held(&mut machine)), "{}", held(&mut machine));
+        assert!((1..=3 + own).contains(&open_descriptors(&mut machine)), "{}", open_descriptors(&mut machine));
         read_all(&mut machine).expect("all of it");
         machine.world.let_pass(31_000);
         machine.apply(Step::Turn(40)).expect("nothing");
         machine.world.let_pass(31_000);
         machine.apply(Step::Turn(40)).expect("nothing");
-        assert!(held(&mut machine) <= own, "{}", held(&mut machine));
+        assert!(open_descriptors(&mut machine) <= own, "{}", open_descriptors(&mut machine));
     }
 }
 
-/// Each mark is a durable write, so a rarely written log would otherwise pay for one per append.
+/// Each durable marker is a durable write, so a rarely written log would otherwise pay for one per append.
 #[test]
-fn scarce_descriptors_delay_the_idle_mark() {
+fn scarce_descriptors_delay_the_durable_marker() {
     // A budget of many descriptors per log, and one of a single descriptor per log.
     for (most, idle_ms) in [(16 * LOGS, 100), (LOGS, 1_000)] {
         let idle_mark_after = Duration::from_millis(100);
@@ -380,7 +383,7 @@ fn scarce_descriptors_delay_the_idle_mark() {
 
 #[test]
 fn a_log_is_not_marked_clean_while_it_is_being_reopened() {
-    let mut machine = store_with_logs(8, tight(), LOGS).expect("logs");
+    let mut machine = store_with_logs(8, few_descriptors(), LOGS).expect("logs");
     let slow = FaultTrigger::VerbOnPath(OperationKind::Open, "t0-r0-s0/".to_owned());
     machine.world.inject(Fault { when: slow, what: FaultEffect::Delay(200), times: Times::Once });
     let verify = Step::Operation { log: 0, op: LogOp::Verify };
@@ -399,7 +402,7 @@ fn a_log_is_not_marked_clean_while_it_is_being_reopened() {
 
 #[test]
 fn journalled_appends_need_no_descriptor_and_write_back_resumes_when_there_are_some() -> Checked {
-    let mut machine = store_with_logs(5, tight(), 0)?;
+    let mut machine = store_with_logs(5, few_descriptors(), 0)?;
     machine.journal = (1 << 20, 1 << 20);
     machine.apply(Step::Reopen)?;
     (0..LOGS).try_for_each(|log| machine.run(&[Step::OpenLog(log), Step::Answer]))?;

@@ -15,7 +15,7 @@ const fn append(log: usize, batches: usize, bytes: usize) -> Step {
     Step::Append { log, batches, records: 2, bytes }
 }
 
-/// Each write path, and the file that takes the commits of log 0.
+/// Each write path, and the file that receives the commits of log 0.
 const PATHS: [(Setup, &str); 2] = [(Setup::Chosen, "journal/"), (Setup::Dsync, "t0-r0-s0/")];
 
 fn begin(seed: u64) -> strandline_tests::harness::Checked<Machine> {
@@ -39,7 +39,7 @@ fn every_operation_fails_in(setup: Setup, is_wanted: impl Fn(&FaultEffect) -> bo
         run.unwrap_or_else(|text| panic!("case {case}: {text}"));
         fault_count += tally.get();
     }
-    eprintln!("every other of {} cases from {first} on, {fault_count} operations were struck", plan.cases());
+    eprintln!("every other of {} cases from {first} on, {fault_count} operations failed", plan.cases());
     assert!(fault_count > 0);
 }
 
@@ -138,7 +138,7 @@ fn cr_04_every_completion_is_checked_and_a_failed_write_fails_the_log() {
                 "{error}"
             );
             let later = submit_append(&mut machine, 0, 2, 300);
-            let error = await_append(&mut machine, later).expect_err("the log is latched");
+            let error = await_append(&mut machine, later).expect_err("the log has failed");
             assert!(matches!(error, AppendError::Latched { .. }), "{error}");
             let other = submit_append(&mut machine, 1, 3, 300);
             await_append(&mut machine, other).expect("the other log goes on");
@@ -158,7 +158,7 @@ fn cr_21_a_failed_sync_is_never_followed_by_an_acknowledgement() {
             assert!(machine.model.logs[0].failed, "the sync failed");
             for serial in 2..5 {
                 let later = submit_append(&mut machine, 0, serial, 300);
-                await_append(&mut machine, later).expect_err("the log is latched, though the disk would answer well");
+                await_append(&mut machine, later).expect_err("the log stays failed, though the disk works again");
             }
             machine
                 .run(&[Step::Reopen, append(0, 1, 300), Step::Answer, Step::Reopen])
@@ -181,7 +181,7 @@ fn a_full_disk_rejects_appends_and_the_log_resumes_when_space_is_free() {
             Ok(_) => taken += 1,
             Err(error) => break error,
         }
-        assert!(taken < 100, "the disk is full, and yet everything is taken");
+        assert!(taken < 100, "the disk is full, and yet everything is accepted");
     };
     assert!(matches!(refused, AppendError::DiskFull { .. }), "{refused}");
     assert!(taken >= 10, "what is preallocated can be filled: {taken}");

@@ -62,11 +62,11 @@ fn the_allocation_stays_ahead_of_the_data_and_in_proportion_across_restarts() ->
 }
 
 #[test]
-fn a_new_segment_is_allocated_by_what_the_recent_ones_held() -> Checked {
+fn a_new_segments_allocation_follows_the_size_of_recent_ones() -> Checked {
     let mut machine = start(2, SyncMode::Auto)?;
     let roll = [SEAL, Step::Idle, Step::Reopen, append(1, 900), Step::Answer];
     machine.run(&[append(100, 5_500), Step::Answer])?;
-    // The first was prepared while the segment before it still had all of the headroom.
+    // The first new segment starts small: it was preallocated while its predecessor held the log's whole allowance.
     for expected_kib in [128..132, 384..420, 384..420, 128..132] {
         machine.run(&roll)?;
         let kib = newest(&mut machine)?.1 >> 10;

@@ -132,16 +132,18 @@ fn location_of(machine: &Machine, orphan: &Orphan) -> Checked<Option<&'static st
     let (home, trash) = (format!("{}/data.0", orphan.name), format!("trash/{}/data.0", orphan.uid));
     let (at_home, in_trash) = (disk.bytes(&home), disk.bytes(&trash));
     let known = disk.state().released.contains_key(&orphan.uid);
-    let promise = "an orphan is in one place, whole, and the manifest says which";
+    let invariant = "an orphan is in one place, whole, and the manifest says which";
     if orphan.name == SPARE[1] {
-        ensure(at_home.is_some(), promise, || "the copy has gone".to_owned())?;
+        ensure(at_home.is_some(), invariant, || "the copy has gone".to_owned())?;
         return Ok(Some("home"));
     }
-    ensure(at_home.is_none() || in_trash.is_none(), promise, || "it is in two".to_owned())?;
+    ensure(at_home.is_none() || in_trash.is_none(), invariant, || "it is in two".to_owned())?;
     let whole = |bytes: &[u8]| bytes == orphan.bytes;
-    ensure(at_home.is_none_or(whole) && in_trash.is_none_or(whole), promise, || "it is not whole".to_owned())?;
-    ensure(at_home.is_none() || !known, promise, || "it is at home and released".to_owned())?;
-    ensure(in_trash.is_none() || known, promise, || "it is in the trash and nobody knows why".to_owned())?;
+    ensure(at_home.is_none_or(whole) && in_trash.is_none_or(whole), invariant, || "it is not whole".to_owned())?;
+    ensure(at_home.is_none() || !known, invariant, || "it is at home and released".to_owned())?;
+    ensure(in_trash.is_none() || known, invariant, || {
+        "it is in the trash and the manifest does not list it".to_owned()
+    })?;
     Ok(match (at_home, in_trash) {
         (Some(_), _) => Some("home"),
         (_, Some(_)) => Some("trash"),
@@ -181,7 +183,7 @@ fn watch(machine: &mut Machine, orphans: &[&Orphan], may_be_gone: bool) -> Rc<Ce
                 let left = orphans.iter().map(|orphan| location_of(&machine, orphan)).collect::<Checked<Vec<_>>>()?;
                 let disk = Disk::inspect(&machine.world, &machine.config)?;
                 let nothing = left.iter().all(Option::is_none) && disk.state().released.is_empty();
-                ensure(nothing, "what was let go is gone", || format!("{left:?} {:?}", disk.state().released))?;
+                ensure(nothing, "what was purged is gone", || format!("{left:?} {:?}", disk.state().released))?;
             }
             // The log must accept appends, without reusing the orphan's directory.
             machine.run(&[Step::Append { log: 0, batches: 2, records: 2, bytes: 900 }, Step::Answer, Step::Reopen])?;
@@ -313,12 +315,12 @@ fn an_orphan_that_is_moved_before_the_manifest_knows_is_noticed() {
     let _ = watch(&mut machine, &[&orphan], false);
     assert!(
         quarantine(&mut machine, &orphan).is_err(),
-        "a crash at some turn finds it in the trash, and nobody knows why"
+        "a crash at some turn finds it in the trash, and the manifest does not list it"
     );
 }
 
 #[test]
-fn an_orphan_that_could_not_be_moved_is_no_segment_that_the_store_removes() {
+fn an_orphan_that_could_not_be_moved_is_not_listed_as_pending_removal() {
     let (mut machine, orphan) = orphaned(15, small());
     let when = FaultTrigger::Verb(OperationKind::Rename);
     machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::BUSY), times: Times::Once });
@@ -335,9 +337,9 @@ fn an_orphan_that_could_not_be_moved_is_no_segment_that_the_store_removes() {
 fn after_any_fault_an_orphan_is_in_one_place_and_a_retry_succeeds() {
     let mut fault_count = 0;
     for k in 1..60 {
-        for verb in ["give up", "take back", "let go"] {
+        for verb in ["quarantine", "restore", "purge"] {
             let (mut machine, orphan) = orphaned(4, small());
-            if verb != "give up" {
+            if verb != "quarantine" {
                 assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(QuarantineOutcome::Held(orphan.uid)));
             }
             machine.tolerant = true;
@@ -346,8 +348,8 @@ fn after_any_fault_an_orphan_is_in_one_place_and_a_retry_succeeds() {
             let fired = machine.world.faults_fired();
             machine.world.inject(fault);
             let attempt = |machine: &mut Machine| match verb {
-                "give up" => quarantine(machine, &orphan).expect("turns").map(drop),
-                "take back" => restore(machine, orphan.uid).expect("turns").map(drop),
+                "quarantine" => quarantine(machine, &orphan).expect("turns").map(drop),
+                "restore" => restore(machine, orphan.uid).expect("turns").map(drop),
                 _ => purge(machine, &[orphan.uid]).expect("turns").map(drop),
             };
             let first = attempt(&mut machine);
@@ -364,7 +366,7 @@ fn after_any_fault_an_orphan_is_in_one_place_and_a_retry_succeeds() {
             machine.idle().expect("the background");
             let location =
                 location_of(&machine, &orphan).unwrap_or_else(|broken| panic!("{verb}, operation {k}: {broken}"));
-            assert!(location.is_some() || verb == "let go", "{verb}, operation {k}");
+            assert!(location.is_some() || verb == "purge", "{verb}, operation {k}");
             if location == Some("home") {
                 let orphan = Orphan { seen: seen(&machine.world), ..orphan.clone() };
                 assert_eq!(

@@ -146,7 +146,7 @@ fn only_enough_of_the_pool_is_freed_to_end_the_pressure() {
     leave_free(&machine, soft - 4096);
     trigger_space_check(&mut machine).unwrap_or_else(|violation| panic!("{violation:?}"));
     assert_eq!(machine.running().pressure().stage, Stage::Calm);
-    assert_eq!(spares(&machine.world), before - 3, "one became a segment's, and two made room");
+    assert_eq!(spares(&machine.world), before - 3, "one was reused for a segment, and two were deleted");
 }
 
 #[test]
@@ -350,7 +350,7 @@ fn hit_full_disk(seed: u64) -> Option<Machine> {
 }
 
 /// Appends until the log accepts one. Returns how many it rejected, or `None` if it never resumes.
-fn until_it_takes_appends(machine: &mut Machine) -> Checked<Option<u64>> {
+fn append_until_resumed(machine: &mut Machine) -> Checked<Option<u64>> {
     let append = Step::Append { log: 0, batches: 1, records: 1, bytes: 700 };
     let end = machine.running().opened[&0].1.shared.bounds().end;
     for refused in 0..60 {
@@ -368,7 +368,7 @@ fn a_log_whose_write_hit_enospc_resumes_when_space_is_free() {
     for_each_seed(40, |seed| {
         let Some(mut machine) = hit_full_disk(seed) else { return Ok(()) };
         machine.world.set_capacity(u64::MAX);
-        assert!(until_it_takes_appends(&mut machine)?.is_some(), "the log goes on without an open");
+        assert!(append_until_resumed(&mut machine)?.is_some(), "the log goes on without an open");
         healed += 1;
         machine.tolerant = false;
         fill(&mut machine, 3)?;
@@ -392,7 +392,7 @@ fn a_log_with_a_prepared_segment_resumes_after_its_journal_write_found_no_space(
     machine.tolerant = true;
     machine.run(&[append, Step::Answer]).expect("refused");
     assert!(machine.model.logs[0].waiting.iter().any(|sent| sent.failed), "no write failed");
-    assert!(until_it_takes_appends(&mut machine).expect("appends").is_some(), "the log does not go on");
+    assert!(append_until_resumed(&mut machine).expect("appends").is_some(), "the log does not go on");
     machine.tolerant = false;
     machine.run(&[append, Step::Answer, Step::Reopen]).expect("all is there");
 }
@@ -421,12 +421,12 @@ fn a_log_whose_flush_fails_after_enospc_stays_failed_until_the_next_open() {
         fault_count += 1;
         machine.world.clear_faults();
         assert_eq!(
-            until_it_takes_appends(&mut machine).expect("appends"),
+            append_until_resumed(&mut machine).expect("appends"),
             None,
-            "seed {seed}: it trusts what it reads"
+            "seed {seed}: it resumed without a reopen"
         );
     }
-    assert!(fault_count > 0, "the two never met");
+    assert!(fault_count > 0, "no seed hit both faults");
 }
 
 /// Otherwise, a client that checks for a failed batch and appends it again if missing could store it twice.
@@ -436,7 +436,7 @@ fn a_log_that_resumes_invalidates_ordered_appends_based_on_its_earlier_state() {
     machine.world.set_capacity(u64::MAX);
     let shared = machine.running().opened[&0].1.shared.clone();
     let before = shared.refusals();
-    let refused = until_it_takes_appends(&mut machine).expect("appends").expect("the log continues");
+    let refused = append_until_resumed(&mut machine).expect("appends").expect("the log continues");
     assert_eq!(shared.refusals(), before + refused + 1, "one for each append, and one for the log that went on");
 }
 

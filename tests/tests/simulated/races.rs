@@ -134,7 +134,7 @@ fn a_segment_that_cannot_be_read_to_be_shrunk_stops_no_other_log() {
         }
         assert_eq!(machine.world.faults_fired(), 1, "{verb:?}");
         machine.apply(Step::Idle).expect("the background");
-        assert!(!has_failed(&mut machine, 1), "{verb:?}: nothing of it was in danger");
+        assert!(!has_failed(&mut machine, 1), "{verb:?}: its writes were not at risk");
     }
 }
 
@@ -217,7 +217,7 @@ fn a_truncation_right_after_a_corrupt_batch_changes_nothing() {
     machine.run(&[append(0), append(0), Step::Idle]).expect("appends");
     let file = "t0-r0-s0/data.0";
     let before = machine.world.read_file(file).expect("its file");
-    // Corrupt the payload of the second batch, which so far only a mark follows.
+    // Corrupt the payload of the second batch, which so far only a durable marker follows.
     let used = before.iter().rposition(|byte| *byte != 0).expect("batches");
     machine.run(&[append(0), Step::Idle]).expect("an append");
     machine.world.rot(file, (used - HEADER_BYTES - 20) as u64, 4);
@@ -283,7 +283,7 @@ fn a_roll_back_to_clock_time_that_a_fence_blocked_happens_on_the_next_append() {
     assert_eq!(answer_of(&mut machine, taken).map(|receipt| receipt.first), Ok(Offset(4)));
     let info = send_operation(&mut machine, |answer| Operation::Stats { answer });
     let segments = answer_of(&mut machine, info).expect("statistics").segments;
-    assert_eq!(segments.len(), 2, "stamps never go back within a segment: {segments:?}");
+    assert_eq!(segments.len(), 2, "timestamps never go back within a segment: {segments:?}");
 }
 
 /// Appends a batch with the clock nine minutes ahead, then moves the clock another hour ahead.
@@ -303,7 +303,7 @@ fn a_batch_that_a_fence_refused_an_hour_ahead_does_not_turn_the_time_back() {
     assert!(matches!(answer_of(&mut machine, refused), Err(AppendError::Fenced { .. })));
     let open = send_operation(&mut machine, |answer| Operation::Unfence { answer });
     assert_eq!(answer_of(&mut machine, open), Ok(()));
-    machine.run(&[Step::Jump(-4_140_000), append(0), Step::Answer, Step::Reopen]).expect("stamps stay");
+    machine.run(&[Step::Jump(-4_140_000), append(0), Step::Answer, Step::Reopen]).expect("timestamps stay ordered");
 }
 
 #[test]
@@ -320,7 +320,7 @@ fn a_batch_that_hit_enospc_an_hour_ahead_does_not_turn_the_time_back() {
         machine.run(&[append(0), Step::Answer, Step::Jump(-4_140_000), Step::Turn(600)]).expect("a refusal");
         assert_eq!(machine.world.faults_fired(), 1);
         machine.run(&[append(0), Step::Answer, Step::Turn(600), append(0), Step::Answer]).expect("the log goes on");
-        machine.run(&[Step::Reopen]).expect("stamps stay");
+        machine.run(&[Step::Reopen]).expect("timestamps stay ordered");
         assert!(machine.model.logs[0].held.len() > 1, "{:?}", machine.model.logs[0].held.len());
     }
 }

@@ -187,7 +187,7 @@ fn what_a_crash_left_half_filled_in_the_pool_is_removed_at_the_next_open() {
     assert!(spares(&machine.world).is_empty());
 }
 
-/// A kill can leave a spare file whose name is not durable. It must become so before the file takes records.
+/// A kill can leave a spare file whose name is not durable. It must become so before the file stores records.
 #[test]
 fn a_file_that_a_kill_left_in_the_pool_stays_when_it_is_used_and_the_power_fails() {
     let used = Rc::new(Cell::new(0));
@@ -222,7 +222,7 @@ fn use_spares(machine: &mut Machine) -> Checked {
 /// One step of reusing a file fails after its directory was renamed, and the retry uses that directory. There is only
 /// one spare file, since taking another would sync the pool.
 #[test]
-fn a_directory_that_a_failed_attempt_took_from_the_pool_does_not_go_back_there() {
+fn a_spare_directory_reused_on_a_retry_does_not_return_to_the_pool_after_a_power_cut() {
     let mut fired = 0;
     for verb in [OperationKind::OpenDirectory, OperationKind::Open, OperationKind::Read, OperationKind::DurableWrite] {
         for segment in 3..9 {

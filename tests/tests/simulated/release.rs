@@ -1,4 +1,4 @@
-//! Released files are removed and no others. The next open finishes any removal that a crash interrupted.
+//! Only files that the manifest has released are removed. The next open finishes any removal that a crash interrupted.
 
 use strandline::Offset;
 use strandline::format::manifest::{Edit, ReleaseReason};
@@ -76,7 +76,7 @@ fn a_released_segment_is_removed_after_the_open_and_forgotten_then() {
 }
 
 #[test]
-fn a_released_segment_that_is_held_stays_until_then() {
+fn a_released_segment_stays_until_its_hold_expires() {
     let mut machine = closed(2);
     let uid = first(&machine).record.uid;
     release(&machine, machine.world.now().wall_ms + 3_600_000);
@@ -116,7 +116,7 @@ fn a_released_file_with_a_corrupt_header_is_identified_by_its_batches_or_else_ke
     let mut machine = Machine::on(world, machine.config.clone(), machine.model.clone());
     let length = machine.world.read_file(FIRST).expect("its file").len() as u64;
     machine.world.zero(FIRST, BLOCK as u64..length);
-    assert_eq!(open_and_idle(&mut machine).expect("an open"), [uid], "nothing says whose it is");
+    assert_eq!(open_and_idle(&mut machine).expect("an open"), [uid], "its owner is unknown");
     assert!(machine.world.read_file(FIRST).is_some());
 }
 

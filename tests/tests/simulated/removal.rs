@@ -42,7 +42,7 @@ fn trim(machine: &mut Machine) -> Checked {
 }
 
 /// The trace lines that contain all of `parts`, in order.
-fn done(machine: &Machine, parts: &[&str]) -> Vec<String> {
+fn trace_lines(machine: &Machine, parts: &[&str]) -> Vec<String> {
     let trace = machine.world.trace();
     trace.into_iter().filter(|line| parts.iter().all(|part| line.contains(part))).collect()
 }
@@ -59,9 +59,9 @@ fn exists(machine: &Machine, path: &str) -> bool {
 fn dl_03_a_file_is_shrunk_in_steps_before_it_is_unlinked() {
     let mut machine = filled(1, config());
     trim(&mut machine).expect("a trim");
-    let steps = done(&machine, &["start", "Truncate", "t0-r0-s0/data.0"]);
+    let steps = trace_lines(&machine, &["start", "Truncate", "t0-r0-s0/data.0"]);
     assert!(!steps.is_empty());
-    assert_eq!(done(&machine, &["start", "Unlink", "t0-r0-s0/data.0"]).len(), 1);
+    assert_eq!(trace_lines(&machine, &["start", "Unlink", "t0-r0-s0/data.0"]).len(), 1);
     assert!(!exists(&machine, "t0-r0-s0/data.0") && !exists(&machine, "t0-r0-s1/data.0"));
     assert_eq!(released(&machine), 0);
 }
@@ -70,7 +70,7 @@ fn dl_03_a_file_is_shrunk_in_steps_before_it_is_unlinked() {
 fn without_pacing_files_are_unlinked_at_once() {
     let mut machine = filled(2, Config { removal: Removal::Unpaced, ..config() });
     trim(&mut machine).expect("a trim");
-    assert_eq!(done(&machine, &["Truncate", "data.0"]), [""; 0]);
+    assert_eq!(trace_lines(&machine, &["Truncate", "data.0"]), [""; 0]);
     assert!(!exists(&machine, "t0-r0-s0/data.0") && !exists(&machine, "t0-r0-s1/data.0"));
 }
 
@@ -97,7 +97,7 @@ fn a_failing_removal_is_retried_and_blocks_no_other() {
     for _ in 0..300 {
         machine.turn().expect("a turn");
     }
-    let attempts = done(&machine, &["start", "Unlink", "t0-r0-s0/data.0"]).len();
+    let attempts = trace_lines(&machine, &["start", "Unlink", "t0-r0-s0/data.0"]).len();
     assert!((2..60).contains(&attempts), "{attempts}");
     assert!(exists(&machine, "t0-r0-s0/data.0") && !exists(&machine, "t0-r0-s1/data.0"));
     assert_eq!(released(&machine), 1);
@@ -114,7 +114,7 @@ fn a_hard_linked_file_is_only_unlinked() {
     machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::MLINK), times: Times::Once });
     trim(&mut machine).expect("a trim");
     for verb in ["Truncate", "Write", "Rename"] {
-        assert_eq!(done(&machine, &[verb, "t0-r0-s0/data.0"]), [""; 0]);
+        assert_eq!(trace_lines(&machine, &[verb, "t0-r0-s0/data.0"]), [""; 0]);
     }
     assert!(!exists(&machine, "t0-r0-s0/data.0"));
     assert_eq!(released(&machine), 0);

@@ -47,7 +47,7 @@ fn close_damaged(machine: &mut Machine, errno: Errno) {
 }
 
 fn repaired(machine: &mut Machine, number: u32) -> Repaired {
-    let repaired = machine.repair(0, seq(number)).expect("no promise is broken");
+    let repaired = machine.repair(0, seq(number)).expect("no violation");
     repaired.expect("queue capacity").expect("it is repaired")
 }
 
@@ -122,7 +122,7 @@ fn a_repair_that_fails_at_any_operation_leaves_the_segment_readable() {
             times: Times::Once,
         });
         machine.tolerant = true;
-        let failed = machine.repair(0, seq(1)).expect("no promise is broken").expect("queue capacity");
+        let failed = machine.repair(0, seq(1)).expect("no violation").expect("queue capacity");
         assert!(failed.is_err(), "{verb:?}: {failed:?}");
         machine.tolerant = false;
         let read = machine.read_all(0, Offset(0)).expect("a response").expect("no faults any more");
@@ -181,7 +181,7 @@ fn a_repair_that_fails_when_the_damaged_file_is_kept_leaves_a_segment_that_can_b
     close_damaged(&mut machine, Errno::NOSPC);
     let when = FaultTrigger::VerbOnPath(OperationKind::SyncDirectory, "aside/t0-r0-s3".to_owned());
     machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::NOSPC), times: Times::Once });
-    let failed = machine.repair(0, seq(3)).expect("no promise is broken").expect("queue capacity");
+    let failed = machine.repair(0, seq(3)).expect("no violation").expect("queue capacity");
     assert!(failed.is_err(), "{failed:?}");
     // This would retry the seal that hit ENOSPC, but the damaged file must not be written any more.
     machine.run(&[APPEND, SEAL, Step::Answer, Step::Idle]).expect("the next one is sealed");

@@ -1,4 +1,4 @@
-//! After a failure or a restart: transient errors do not stick, and nothing inherited is assumed to be durable.
+//! After a failure or a restart: transient errors are retried, and nothing found on disk is assumed to be durable.
 
 use super::consistency::Fixture;
 use strandline::id::Seq;
@@ -26,7 +26,7 @@ fn after_power_cut(mut store: Fixture) -> Fixture {
 fn unsealed(times: Times) -> Fixture {
     let mut store = Fixture::new(small());
     store.fill(0..6);
-    store.machine.idle().expect("a mark");
+    store.machine.idle().expect("a durable marker");
     store.inject(OperationKind::Write, FaultEffect::Errno(Errno::NOSPC), times);
     store.wait(store.log.seal()).expect_err("the disk is full");
     store
@@ -69,7 +69,7 @@ fn a_durable_truncation_takes_effect_even_if_clearing_fails() {
     for errno in [Errno::NOSPC, Errno::IO] {
         let mut store = Fixture::new(small());
         store.fill(0..10);
-        store.machine.idle().expect("a mark");
+        store.machine.idle().expect("a durable marker");
         store.inject(OperationKind::DurableWrite, FaultEffect::Errno(errno), Times::Once);
         store.wait(store.log.truncate_to(Offset(3))).expect_err("clearing fails");
         assert_eq!(store.offsets(), [0, 1, 2], "{errno}");

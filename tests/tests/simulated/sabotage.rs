@@ -55,7 +55,7 @@ fn without_a_synced_manifest_segments_are_lost_and_it_is_noticed() {
 }
 
 #[test]
-fn what_recovery_shows_and_does_not_make_durable_is_noticed() {
+fn recovery_that_exposes_unsynced_data_is_noticed() {
     engine(Sabotage::TrustPageCache, Tier::T1);
 }
 
@@ -75,7 +75,7 @@ fn a_record_before_the_manifest_edit_is_noticed() {
 }
 
 #[test]
-fn a_dead_tail_that_is_kept_is_noticed() {
+fn uncleared_data_past_the_end_of_a_log_is_noticed() {
     engine(Sabotage::KeepDeadTail, Tier::Scripts);
 }
 

@@ -55,7 +55,7 @@ fn scrub(machine: &mut Machine, seq: u32) -> ScrubAnswer {
 }
 
 /// A segment's path, and the position and length of each of its batches.
-fn placed(machine: &Machine, seq: usize) -> (String, Vec<(Position, u64)>) {
+fn batch_positions(machine: &Machine, seq: usize) -> (String, Vec<(Position, u64)>) {
     let disk = Disk::inspect(&machine.world, &machine.config).expect("a manifest");
     let segment = &disk.segments()[seq];
     let found = walk(disk.bytes(&segment.path).expect("its file"), segment.record.uid);
@@ -67,7 +67,7 @@ fn placed(machine: &Machine, seq: usize) -> (String, Vec<(Position, u64)>) {
 #[test]
 fn an_intact_segment_is_read_to_its_end_and_nothing_is_written() {
     let mut machine = sealed(1, small());
-    let (_, batches) = placed(&machine, 0);
+    let (_, batches) = batch_positions(&machine, 0);
     machine.world.keep_trace(true);
     let found = scrub(&mut machine, 0).expect("read");
     let trace = machine.world.trace();
@@ -88,7 +88,7 @@ fn an_active_segment_is_scrubbed_whether_it_is_open_or_idle() {
             .run(&[APPEND, Step::Answer, Step::Operation { log: 0, op: LogOp::Verify }, Step::Answer])
             .expect("written back");
         machine.run(&[pause, Step::OpenLog(0), Step::Answer]).expect("a log");
-        let (path, batches) = placed(&machine, 2);
+        let (path, batches) = batch_positions(&machine, 2);
         let found = scrub(&mut machine, 2).expect("read");
         assert_eq!((found.batches, found.damage, found.index), (6, vec![], None), "{pause:?}");
         machine.world.rot(&path, batches[1].0.0 + 500, 1);
@@ -101,7 +101,7 @@ fn an_active_segment_is_scrubbed_whether_it_is_open_or_idle() {
 #[test]
 fn a_flipped_bit_is_reported_with_its_position_and_the_file_is_unchanged() {
     let whole = sealed(2, small());
-    let (path, batches) = placed(&whole, 0);
+    let (path, batches) = batch_positions(&whole, 0);
     let size = whole.world.read_file(&path).expect("it is there").len() as u64;
     let (mut in_header, mut in_batches, mut in_index) = (0, 0, 0);
     for byte in (0..size).step_by(61) {
@@ -219,7 +219,7 @@ fn a_shrunk_segment_is_scrubbed_up_to_its_own_index() {
         machine.run(&[append, Step::Answer]).expect("appends");
     }
     machine.run(&[SEAL, Step::Answer, Step::Idle, APPEND, Step::Answer, Step::Idle]).expect("a seal");
-    let (path, batches) = placed(&machine, 0);
+    let (path, batches) = batch_positions(&machine, 0);
     let size = machine.world.read_file(&path).expect("it is there").len() as u64;
     let data_end = batches.last().map_or(0, |(at, length)| at.0 + length);
     assert!(
@@ -296,7 +296,7 @@ fn a_segment_is_read_no_faster_than_its_rate() {
 fn a_piecewise_scrub_reports_the_same_damage_as_a_full_scan() {
     let mut machine = long();
     let target = target(&mut machine, 0).expect("it is sealed");
-    let (path, batches) = placed(&machine, 0);
+    let (path, batches) = batch_positions(&machine, 0);
     let end = batches.last().map(|(at, length)| at.0 + length).expect("batches");
     let (world, mut seen) = (machine.world.snapshot(), [0; 4]);
     let damages = proptest::collection::vec((BLOCK as u64..end, 1..80_000_usize), 0..5);

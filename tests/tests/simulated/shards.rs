@@ -118,5 +118,5 @@ fn a_failed_journal_flush_fails_the_logs_of_other_shards_that_have_unflushed_wri
     machine.run(&[Step::Append { log: one, batches: 1, records: 1, bytes: 300 }, Step::Answer]).expect("a response");
     machine.run(&[Step::UntilDurable { log: other, now: true }, Step::Answer]).expect("a response");
     let info = machine.info(other).expect("a response").expect("statistics");
-    assert!(info.failed.is_some(), "what it had exposed is gone, and it goes on: {info:?}");
+    assert!(info.failed.is_some(), "its unflushed write may be lost, but the log has not failed: {info:?}");
 }

@@ -20,7 +20,7 @@ use strandline_tests::harness::{Checked, Machine, Step};
 /// More logs than the descriptor budget.
 const LOGS: usize = 24;
 
-fn tight() -> Config {
+fn few_descriptors() -> Config {
     Config { descriptors_max: Some(DESCRIPTORS_MIN), ..small() }
 }
 
@@ -51,7 +51,7 @@ fn inject_errno(machine: &mut Machine, verb: OperationKind, path: &str, errno: E
 }
 
 /// Turns until all appends have completed, ignoring other requests.
-fn appended(machine: &mut Machine) -> usize {
+fn finish_appends(machine: &mut Machine) -> usize {
     for turns in 0..10_000 {
         if machine.running().appends.is_empty() {
             return turns;
@@ -86,7 +86,7 @@ fn is_sealed(machine: &Machine, log: usize) -> bool {
 }
 
 #[test]
-fn an_open_that_finds_no_descriptor_for_a_log_is_refused_by_name_and_the_next_one_has_all() {
+fn an_open_without_descriptors_fails_with_the_segment_name_and_loses_nothing() {
     // A live segment, a prepared one, and one that was found damaged.
     for (path, damaged) in [("t0-r0-s0/", false), ("t0-r0-s1/", false), ("t0-r0-s0/", true)] {
         // No log is clean yet, so the open scans each.
@@ -161,7 +161,9 @@ fn a_prepared_segment_that_cannot_be_opened_is_replaced_and_removed() {
     let config = Config { idle_close_after: Some(Duration::from_secs(30)), ..small() };
     let mut machine = store_with_logs(3, config, 2);
     machine.run(&[append(0, 7, 5_000), Step::Answer]).expect("more than half of its segment: it keeps that file");
-    machine.run(&[Step::LetPass(150), Step::Turn(40)]).expect("it has its mark, and lets go of the file made ahead");
+    machine
+        .run(&[Step::LetPass(150), Step::Turn(40)])
+        .expect("it writes its durable marker, and closes its preallocated next segment");
     assert!(machine.world.files().iter().any(|(path, _)| path == "t0-r0-s1/data.0"));
     inject_errno(&mut machine, OperationKind::Open, "t0-r0-s1/", Errno::IO, Times::Forever);
     machine.run(&[append(0, 14, 5_500), Step::Answer]).expect("the log continues in a new segment");
@@ -178,7 +180,7 @@ fn a_prepared_segment_that_cannot_be_opened_is_replaced_and_removed() {
 
 #[test]
 fn a_read_that_outlasts_a_reopen_and_eviction_caches_nothing_stale() {
-    let mut machine = store_with_logs(4, direct(tight()), LOGS);
+    let mut machine = store_with_logs(4, direct(few_descriptors()), LOGS);
     let slow = FaultTrigger::VerbOnPath(OperationKind::Open, "t0-r0-s0/".to_owned());
     machine.world.inject(Fault { when: slow, what: FaultEffect::Delay(600_000), times: Times::Once });
     machine.run(&[Step::Read { log: 0, per_mille: 0, bytes: 64 << 10 }, Step::Turn(1)]).expect("it is being opened");
@@ -189,10 +191,10 @@ fn a_read_that_outlasts_a_reopen_and_eviction_caches_nothing_stale() {
     }
     assert_eq!(machine.world.faults_fired(), 1, "the file had been evicted");
     machine.apply(append(0, 1, 5_500)).expect("an append");
-    appended(&mut machine);
+    finish_appends(&mut machine);
     for log in (1..LOGS).chain(1..LOGS) {
         machine.apply(append(log, 1, 300)).expect("an append");
-        appended(&mut machine);
+        finish_appends(&mut machine);
     }
     assert_eq!(machine.running().reads.len(), 1, "it is still under way");
     machine.apply(Step::Answer).expect("a response");
@@ -203,7 +205,7 @@ fn a_read_that_outlasts_a_reopen_and_eviction_caches_nothing_stale() {
 
 #[test]
 fn an_old_active_segment_is_rolled_despite_constant_descriptor_contention() {
-    let config = Config { segment_max_age: Some(Duration::from_secs(60)), ..tight() };
+    let config = Config { segment_max_age: Some(Duration::from_secs(60)), ..few_descriptors() };
     let mut machine = store_with_logs(5, config, LOGS);
     machine.apply(Step::LetPass(61_000)).expect("time");
     for round in 0..400 {
@@ -220,7 +222,7 @@ fn an_old_active_segment_is_rolled_despite_constant_descriptor_contention() {
 
 #[test]
 fn an_old_active_segment_that_could_not_be_opened_is_rolled_later() {
-    for config in [direct(tight()), tight()] {
+    for config in [direct(few_descriptors()), few_descriptors()] {
         let config = Config { segment_max_age: Some(Duration::from_secs(60)), ..config };
         let mut machine = store_with_logs(6, config, LOGS);
         inject_errno(&mut machine, OperationKind::Open, "t0-r0-s0/", Errno::IO, Times::Once);
@@ -232,16 +234,16 @@ fn an_old_active_segment_that_could_not_be_opened_is_rolled_later() {
 }
 
 #[test]
-fn an_append_does_not_wait_for_the_marks_of_all_recovered_logs() {
+fn an_append_does_not_wait_for_the_durable_markers_of_all_recovered_logs() {
     let mut machine = store_with_logs(7, Config { idle_mark_after: Duration::from_secs(3_600), ..small() }, LOGS);
     machine.kill().expect("every request has a response");
-    let tight = Config { idle_mark_after: Duration::from_millis(100), ..tight() };
+    let tight = Config { idle_mark_after: Duration::from_millis(100), ..few_descriptors() };
     machine.config = tight.check().expect("a configuration");
     assert!(machine.start(None).expect("an open"));
     machine.run(&[Step::OpenLog(LOGS - 1), Step::Answer, Step::LetPass(100), Step::Turn(1)]).expect("a turn");
     machine.world.keep_trace(true);
     machine.apply(append(LOGS - 1, 1, 300)).expect("an append");
-    let turns = appended(&mut machine);
+    let turns = finish_appends(&mut machine);
     let opened =
         machine.world.trace().iter().filter(|line| line.starts_with("start ") && line.contains("Open")).count();
     eprintln!("{turns} turns, {opened} opens");
@@ -264,7 +266,7 @@ fn a_seal_that_hits_enospc_or_emfile_is_retried_and_fails_no_other_log() {
     assert!(matches!(&refused, Err(OperationError::TooManyOpen { .. })), "{refused:?}");
     machine.tolerant = false;
     machine.run(&[Step::UntilDurable { log: 1, now: true }, Step::Answer]).expect("the log has not failed");
-    machine.run(&[append(1, 1, 300), Step::Answer]).expect("it takes more");
+    machine.run(&[append(1, 1, 300), Step::Answer]).expect("it accepts appends");
     machine.world.clear_faults();
     assert!(!is_sealed(&machine, 0));
     machine.run(&[Step::LetPass(20_000), Step::Turn(60)]).expect("it is tried again");
@@ -340,5 +342,5 @@ fn efbig_on_the_manifest_loses_no_unflushed_writes() {
     assert!(matches!(&refused, Err(OperationError::Manifest(_))), "{refused:?}");
     machine.tolerant = false;
     machine.run(&[Step::UntilDurable { log: 1, now: true }, Step::Answer]).expect("the log has not failed");
-    machine.run(&[append(1, 1, 300), Step::Answer]).expect("it takes more");
+    machine.run(&[append(1, 1, 300), Step::Answer]).expect("it accepts appends");
 }

@@ -86,7 +86,7 @@ fn a_crash_at_any_turn_leaves_a_whole_snapshot_or_none_and_the_store_as_it_was()
         }
         check(world, model)
     }));
-    machine.snapshot("monday", &[0, 1]).expect("every image is whole").expect("it is taken");
+    machine.snapshot("monday", &[0, 1]).expect("every image is whole").expect("a snapshot");
     machine.run(&[Step::Idle]).expect("every image is whole");
     machine.observer = None;
     assert!(count.get() > 100 && whole.get() > 3, "{} images, {} with a snapshot", count.get(), whole.get());
@@ -97,7 +97,7 @@ fn a_crash_at_any_turn_leaves_a_whole_snapshot_or_none_and_the_store_as_it_was()
 #[test]
 fn a_snapshots_files_never_change_whatever_happens_to_the_store() {
     let mut machine = filled(2);
-    machine.snapshot("monday", &[0, 1]).expect("no promise is broken").expect("it is taken");
+    machine.snapshot("monday", &[0, 1]).expect("no violation").expect("a snapshot");
     let (before, then) = (files(&machine.world), machine.model.clone());
     let verb = |op| Step::Operation { log: 0, op };
     let changes = [
@@ -145,13 +145,13 @@ fn a_snapshot_that_fails_at_any_step_is_invalid_and_its_name_stays_in_use() {
             times: Times::Forever,
         });
         machine.tolerant = true;
-        let failed = machine.snapshot("monday", &[0, 1]).expect("no promise is broken");
+        let failed = machine.snapshot("monday", &[0, 1]).expect("no violation");
         assert!(matches!(failed, Err(SnapshotError::Verb(_))), "{verb:?}: {failed:?}");
         machine.world.clear_faults();
         machine.tolerant = false;
         assert!(restored(&machine.world, "monday").is_none(), "{verb:?}: a part of one is none");
-        machine.snapshot("tuesday", &[0, 1]).expect("no promise is broken").expect("another is taken");
-        let again = machine.snapshot("tuesday", &[0, 1]).expect("no promise is broken");
+        machine.snapshot("tuesday", &[0, 1]).expect("no violation").expect("another is taken");
+        let again = machine.snapshot("tuesday", &[0, 1]).expect("no violation");
         assert_eq!(again, Err(SnapshotError::Taken { name: "tuesday".to_owned() }));
     }
 }
@@ -160,7 +160,7 @@ fn a_snapshot_that_fails_at_any_step_is_invalid_and_its_name_stays_in_use() {
 fn a_segment_whose_footer_write_failed_is_reported_and_not_linked_and_its_log_continues() {
     let mut machine = filled(4);
     fail_a_write(&mut machine, "t0-r0-s2", Errno::IO);
-    let partial_logs = machine.snapshot("monday", &[0, 1]).expect("no promise is broken").expect("it is taken");
+    let partial_logs = machine.snapshot("monday", &[0, 1]).expect("no violation").expect("a snapshot");
     let [(0, end, OperationError::Disk(_))] = partial_logs[..] else { panic!("{partial_logs:?}") };
     assert!(machine.read_all(0, Offset(0)).expect("a response").is_some(), "all of it is read as before");
     assert_holds_prefix(&machine, end);
@@ -222,7 +222,7 @@ fn a_snapshot_reports_how_much_of_a_failed_log_it_holds() {
     let mut machine = filled(7);
     fail_a_write(&mut machine, "t0-r0-s2", Errno::IO);
     machine.run(&[APPEND, Step::Answer]).expect("an error response");
-    let partial_logs = machine.snapshot("monday", &[0, 1]).expect("no promise is broken").expect("it is taken");
+    let partial_logs = machine.snapshot("monday", &[0, 1]).expect("no violation").expect("a snapshot");
     let [(0, end, OperationError::Latched { .. })] = partial_logs[..] else { panic!("{partial_logs:?}") };
     assert_holds_prefix(&machine, end);
     open_again(&mut machine);
@@ -245,7 +245,7 @@ fn a_snapshot_holds_a_log_up_to_its_first_unreadable_segment() {
         hard_link_segment(&machine.world, "t0-r0-s2");
         assert!(machine.start(None).expect("it opens"));
         machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("both logs");
-        let partial_logs = machine.snapshot("monday", &[0, 1]).expect("no promise is broken").expect("it is taken");
+        let partial_logs = machine.snapshot("monday", &[0, 1]).expect("no violation").expect("a snapshot");
         let [(0, end, OperationError::Latched { .. } | OperationError::Disk(_))] = partial_logs[..] else {
             panic!("{partial_logs:?}")
         };
@@ -256,7 +256,7 @@ fn a_snapshot_holds_a_log_up_to_its_first_unreadable_segment() {
 #[test]
 fn a_mostly_empty_segment_is_shrunk_before_it_is_linked() {
     let mut machine = filled(9);
-    machine.snapshot("monday", &[0, 1]).expect("no promise is broken").expect("it is taken");
+    machine.snapshot("monday", &[0, 1]).expect("no violation").expect("a snapshot");
     let own = restored(&machine.world, "monday").expect("it is whole");
     let sizes: Vec<u64> =
         own.files().into_iter().filter(|(path, _)| path.contains("data.0")).map(|(_, size)| size).collect();

@@ -7,7 +7,7 @@ use strandline_tests::tiers::exhaustive::{self, Coverage};
 use strandline_tests::tiers::histories::{self, FULL};
 
 #[test]
-fn histories_of_a_thousand_operations_keep_every_promise() {
+fn histories_of_a_thousand_operations_keep_every_invariant() {
     for_each_seed(100, |seed| histories::run(seed, FULL, &histories::variation_of(seed)).map(drop));
 }
 
@@ -20,7 +20,7 @@ fn long_histories_are_deterministic() {
 
 /// Samples a few crash points of a few sequences. A campaign covers all of them.
 #[test]
-fn short_sequences_keep_every_promise_in_some_crashes() {
+fn short_sequences_keep_every_invariant_at_sampled_crash_points() {
     let coverage = Coverage { all_subsets_of: 6, seeded_subsets: 8, one_in: 5 };
     let seed = *seeds(4).last().expect("a seed");
     eprintln!("STRANDLINE_SEED={seed}");

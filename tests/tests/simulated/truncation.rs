@@ -1,4 +1,5 @@
-//! Recovery after a truncation clears the dropped data, never restores it or uses it as proof, and keeps earlier data.
+//! Recovery after a truncation clears the dropped data, and keeps earlier data. Dropped batches are never restored,
+//! or used as proof that earlier ones were durable.
 
 use strandline::format::manifest::{Edit, ReleaseReason};
 use strandline::id::{Epoch, SegmentId};
@@ -128,7 +129,7 @@ fn corruption_right_below_a_truncation_is_damage_and_not_a_torn_write() {
 }
 
 #[test]
-fn random_appends_truncations_and_crashes_keep_every_promise() {
+fn random_appends_truncations_and_crashes_keep_every_invariant() {
     let mut truncations = 0;
     for_each_seed(40, |seed| {
         let mut random = Random::new(seed);
@@ -163,10 +164,10 @@ fn random_appends_truncations_and_crashes_keep_every_promise() {
     assert!(truncations > 40, "{truncations} truncations");
 }
 
-/// Found by seed 100 of the histories of 1,000 operations. A truncated batch that was an hour ahead still reset the
-/// next timestamp to clock time, which was earlier than the previous batch's.
+/// Found by seed 100 of the histories of 1,000 operations. A batch stamped an hour ahead was truncated, but still
+/// reset the next timestamp to clock time, which was earlier than that of the last remaining batch.
 #[test]
-fn a_stamp_that_was_dropped_does_not_turn_the_time_back() {
+fn a_truncated_future_timestamp_does_not_make_store_times_go_backwards() {
     let append = Step::Append { log: 0, batches: 1, records: 2, bytes: 300 };
     let mut machine = Machine::new(40, small());
     let run = outcome(|| {

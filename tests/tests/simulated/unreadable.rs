@@ -103,5 +103,8 @@ fn any_other_unreadable_block_is_harmless_or_fails_the_open_until_it_is_readable
         }
     }
     println!("{refused:#?}");
-    assert!(refused.iter().all(|place| place.starts_with("strandline.")), "what has one copy only: {refused:#?}");
+    assert!(
+        refused.iter().all(|place| place.starts_with("strandline.")),
+        "only files with a single copy may fail the open: {refused:#?}"
+    );
 }

@@ -68,11 +68,11 @@ impl LoadContext {
     pub fn topic(&self, log: usize) -> Option<Topic> {
         let role = &ROLES[log];
         let topics = self.reporter.report_unless_removed("topics", self.store.topics())?;
-        let is_it = |topic: &Topic| match role.retention {
+        let is_match = |topic: &Topic| match role.retention {
             Retention::Transient => topic.to_string().starts_with(role.topic),
             _ => topic.to_string() == role.topic,
         };
-        let mut found: Vec<Topic> = topics.into_keys().filter(is_it).collect();
+        let mut found: Vec<Topic> = topics.into_keys().filter(is_match).collect();
         if found.len() > 1 {
             self.reporter.add_violation(Promise::Right, format!("deleted topics are back: {found:?}"));
         }
@@ -162,8 +162,8 @@ fn serve(shared: Arc<LoadContext>, commands: &Receiver<Command>, before: &mut Co
     let mut threads = start_threads(&shared);
     let sweeper = Sweeper::start(shared.store.clone(), schedule()).map_err(system("starting the sweeper"))?;
     let sweeper = Arc::new(sweeper);
-    let upkeep = AdminLoad::new(shared.clone(), sweeper.clone());
-    threads.push(std::thread::spawn(move || upkeep.run()));
+    let admin_load = AdminLoad::new(shared.clone(), sweeper.clone());
+    threads.push(std::thread::spawn(move || admin_load.run()));
     let again = loop {
         match commands.recv_timeout(COUNTS_EVERY) {
             Ok(Command::Scan) => drop(shared.scans.fetch_add(1, Ordering::Relaxed)),
@@ -192,7 +192,7 @@ fn serve(shared: Arc<LoadContext>, commands: &Receiver<Command>, before: &mut Co
 }
 
 fn start_threads(shared: &Arc<LoadContext>) -> Vec<JoinHandle<()>> {
-    define(shared);
+    define_policies(shared);
     let writers = (0..ROLES.len()).map(|log| {
         let shared = shared.clone();
         std::thread::spawn(move || SoakWriter::new(shared, log).run())
@@ -205,7 +205,7 @@ fn start_threads(shared: &Arc<LoadContext>) -> Vec<JoinHandle<()>> {
 }
 
 /// Defines empty policies, so that topics can be bound. The first policy change sets their limits.
-fn define(shared: &Arc<LoadContext>) {
+fn define_policies(shared: &Arc<LoadContext>) {
     let names = ROLES.iter().filter_map(|role| policy(role.retention));
     let known = shared.store.policies().list().map(|policies| policies.definitions.clone()).unwrap_or_default();
     for name in names.filter(|name| !known.keys().any(|known| known.to_string() == *name)) {

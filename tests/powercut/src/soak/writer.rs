@@ -79,7 +79,7 @@ impl SoakWriter {
             match self.log.clone() {
                 _ if self.halted => self.shared.sleep(ERROR_BACKOFF),
                 Some(log) => self.step(&log),
-                None => self.make(),
+                None => self.create_log(),
             }
         }
         self.drain();
@@ -102,10 +102,10 @@ impl SoakWriter {
             }
             (_, 11..=40) => {
                 let rest = self.random.below_u64(1 + self.role.rest.as_micros() as u64);
-                // A rejection is judged by when it is reported, so none may wait through a long rest.
+                // The checker goes by the time of a rejection's report, so collect results before a long pause.
                 let drains = self.random.one_in(2) || self.role.rest >= Duration::from_secs(1);
                 let left = if drains { 0 } else { IN_FLIGHT_MAX };
-                self.settle(left);
+                self.wait_for_acks(left);
                 self.shared.sleep(self.role.rest / 2 + Duration::from_micros(rest / 2));
             }
             _ => {
@@ -123,7 +123,7 @@ impl SoakWriter {
         self.shared.sleep(ERROR_BACKOFF);
     }
 
-    fn make(&mut self) {
+    fn create_log(&mut self) {
         let name = match self.role.retention {
             Retention::Transient => format!("{}-{}", self.role.topic, self.number),
             _ => self.role.topic.to_owned(),
@@ -150,7 +150,7 @@ impl SoakWriter {
     }
 
     fn append(&mut self, log: &Log) {
-        self.settle(IN_FLIGHT_MAX - 1);
+        self.wait_for_acks(IN_FLIGHT_MAX - 1);
         let (which, number) = (self.which, self.number);
         self.number += 1;
         let batch = content::batch(log, self.role.of, number);
@@ -167,7 +167,7 @@ impl SoakWriter {
     }
 
     /// Waits until at most `left` appends are in flight. A log acknowledges in order.
-    fn settle(&mut self, left: usize) {
+    fn wait_for_acks(&mut self, left: usize) {
         while self.in_flight.len() > left
             && let Some((number, appending)) = self.in_flight.pop_front()
         {
@@ -185,9 +185,9 @@ impl SoakWriter {
                     }
                 }
                 Err(error) => {
-                    let open =
+                    let may_be_stored =
                         matches!(error, AppendError::Failed { .. } | AppendError::Lost { .. } | AppendError::ShardGone);
-                    if !open {
+                    if !may_be_stored {
                         self.send(Message::Rejected { log, number });
                     }
                     self.ends.clear();
@@ -198,7 +198,7 @@ impl SoakWriter {
     }
 
     fn drain(&mut self) {
-        self.settle(0);
+        self.wait_for_acks(0);
     }
 
     /// Scans the whole log and reports its contents.

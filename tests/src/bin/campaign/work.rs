@@ -101,13 +101,13 @@ pub struct Ended {
     pub runs: u64,
     /// Their crash and fault counts.
     pub tally: Tally,
-    /// The cases that broke a promise, and how.
+    /// The cases that violated an invariant, and how.
     pub violations: Vec<(u64, String)>,
     /// How long it took.
     pub seconds: f64,
 }
 
-/// Runs cases in order on a pool of threads, until all are done, time runs out, or one breaks a promise.
+/// Runs cases in order on a pool of threads, until all are done, time runs out, or one violates an invariant.
 pub fn run(tier: Tier, cases: Range<u64>, threads: usize, limit: Option<Duration>) -> Ended {
     let (next, stop, started) = (AtomicU64::new(cases.start), AtomicBool::new(false), Instant::now());
     let ended = Mutex::new(Ended::default());

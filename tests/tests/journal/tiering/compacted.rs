@@ -23,7 +23,7 @@ fn restored(store: &Tiered) -> Vec<i64> {
 fn a_compacted_log_is_copied_without_eviction_and_replaced_only_whole() {
     let mut store = Tiered::filled(1, 3);
     compact_everything(&mut store);
-    store.settle();
+    store.run_until_idle();
     assert!(!store.locations().contains(&Location::Remote));
     let before = restored(&store);
     assert_eq!(before, store.sim.histories[0].sent[..9]);
@@ -40,6 +40,6 @@ fn a_compacted_log_is_copied_without_eviction_and_replaced_only_whole() {
     assert!(seen.iter().all(|copy| *copy == before || *copy == after), "{seen:?}");
     assert_eq!([&seen[0], &seen[7]], [&before, &after]);
     store.limits.segments_per_pass = 256;
-    store.settle();
+    store.run_until_idle();
     store.assert_exact_objects();
 }

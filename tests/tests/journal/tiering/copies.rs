@@ -1,11 +1,11 @@
-//! A segment with two copies survives damage to either.
+//! A segment that is both on disk and in the bucket survives damage to either copy.
 
 use super::*;
 use strandline::Time;
 use strandline_disk::sim::{FaultEffect, Times};
 use strandline_disk::{Errno, OperationKind};
 
-/// Inside the first and the last of a segment's three batches.
+/// File positions inside the first and the last of a segment's three batches.
 const FIRST: usize = 4096 + 500;
 const LAST: usize = 4096 + 2_600;
 
@@ -13,7 +13,7 @@ const LAST: usize = 4096 + 2_600;
 fn with_two_copies() -> Tiered {
     let mut store = Tiered::filled(1, 1);
     store.defaults.tiering.local_max_bytes = None;
-    store.settle();
+    store.run_until_idle();
     store
 }
 
@@ -37,7 +37,7 @@ fn reads_use_the_bucket_and_the_next_pass_heals_the_file() {
         store.bucket.fail(None);
         assert_eq!(store.sim.wait(store.sim.logs[0].offset_at(Time::Client(1))), Ok(Offset(0)));
         assert_eq!(store.read_back(0), 0..4);
-        store.settle();
+        store.run_until_idle();
         store.assert_exact_objects();
         assert_eq!(store.restorable(0), 0..3);
         store.reopen(store.sim.power_cut(), SimBucket::new(1, Default::default())).check();
@@ -67,22 +67,22 @@ fn a_repair_survives_an_outage_a_full_disk_and_a_crash_at_any_step() {
     store.bucket.fail(None);
     inject(&store.sim.world, OperationKind::Allocate, "t0-r0-s0/", FaultEffect::Errno(Errno::NOSPC), Times::Once);
     store.repair(0, Seq::default()).expect_err("a full disk");
-    store.sim.moments = Some(Vec::new());
+    store.sim.crash_points = Some(Vec::new());
     store.repair(0, Seq::default()).expect("a repair");
-    store.sim.check_moments().expect("all records");
+    store.sim.check_crash_points().expect("all records");
 }
 
 #[test]
 fn a_damaged_object_is_uploaded_again_and_never_replaces_its_file() {
     for is_missing in [false, true] {
         let mut store = with_two_copies();
-        store.sim.pass(3_601);
+        store.sim.advance_secs(3_601);
         store.corrupt_object(&store.bucket.keys("segments/")[0], LAST);
         store.bucket.lock().objects.retain(|key, _| !is_missing || !key.starts_with("segments/"));
         store.defaults.tiering.local_max_bytes = (!is_missing).then_some(0);
         assert!(store.pass().error.is_some_and(|error| error.to_string().contains("uploaded again")));
         assert!(store.sweep.status().total.backlog_bytes > 0);
-        store.settle();
+        store.run_until_idle();
         assert_eq!([store.read_back(0), store.restorable(0)], [0..4, 0..3]);
     }
 }
@@ -106,24 +106,25 @@ fn a_lookup_whose_file_is_evicted_and_cleared_under_it_is_repeated() {
 fn a_rewrite_that_is_corrupt_before_its_upload_is_healed_from_its_predecessor() {
     for in_object in [LAST, 100] {
         let mut store = Tiered::filled(1, 1);
-        store.settle();
+        store.run_until_idle();
         store.sim.truncate(0, 2);
         store.sim.world.rot("t0-r0-s0/data.1", FIRST as u64, 1);
         store.corrupt_object(&store.bucket.keys("segments/")[0], in_object);
         let mut store = store.reopen(store.sim.power_cut(), store.bucket.fork());
         assert!(store.pass().error.is_some());
-        store.settle();
+        store.run_until_idle();
         assert_eq!([store.read_back(0), store.restorable(0)], [0..2, 0..2]);
     }
 }
 
 #[test]
 fn a_repair_uses_the_parts_after_a_missing_one() {
-    let mut store = Tiered::filled_with(roomy(strandline::Config { segment_bytes: 16 << 20, ..config() }), 1, 0);
+    let mut store =
+        Tiered::filled_with(large_journal(strandline::Config { segment_bytes: 16 << 20, ..config() }), 1, 0);
     (0..600).for_each(|_| store.sim.append(0, 15_000).expect("an append"));
     store.fill(0, 1);
     store.defaults.tiering.local_max_bytes = None;
-    store.settle();
+    store.run_until_idle();
     let first_part = store.bucket.keys("segments/").remove(0);
     store.bucket.lock().objects.remove(&first_part);
     store.sim.world.truncate_file(SEGMENT, (8 << 20) - 4096);
@@ -137,12 +138,12 @@ fn a_repair_uses_the_parts_after_a_missing_one() {
 fn reads_that_fall_back_to_a_hung_bucket_leave_local_reads_their_capacity() {
     let mut store = Tiered::filled(2, 1);
     store.defaults.tiering.local_max_bytes = None;
-    store.settle();
+    store.run_until_idle();
     store.sim.world.rot(SEGMENT, FIRST as u64, 1);
     let mut store = store.reopen(store.sim.power_cut(), store.bucket.fork());
     store.bucket.fail(("GET", Failure::Hangs));
     let _hung = Vec::from_iter((0..config().outstanding_max).map(|_| store.sim.logs[0].read(Offset(0), 1)));
-    (0..10).for_each(|_| store.sim.pass(0));
+    (0..10).for_each(|_| store.sim.advance_secs(0));
     assert_eq!(store.read_back(1), 0..4);
 }
 
@@ -150,14 +151,14 @@ fn reads_that_fall_back_to_a_hung_bucket_leave_local_reads_their_capacity() {
 fn lookups_that_fall_back_to_a_hung_bucket_leave_local_lookups_their_turn() {
     let mut store = Tiered::filled(2, 1);
     store.defaults.tiering.local_max_bytes = None;
-    store.settle();
+    store.run_until_idle();
     store.sim.world.rot(SEGMENT, FIRST as u64, 1);
     let mut store = store.reopen(store.sim.power_cut(), store.bucket.fork());
     store.bucket.fail(("GET", Failure::Hangs));
     let _hung = Vec::from_iter((0..10).map(|_| store.sim.logs[0].offset_at(Time::Store(0))));
-    (0..10).for_each(|_| store.sim.pass(0));
+    (0..10).for_each(|_| store.sim.advance_secs(0));
     let mut local = store.sim.logs[1].offset_at(Time::Store(0));
-    (0..100).for_each(|_| store.sim.pass(0));
+    (0..100).for_each(|_| store.sim.advance_secs(0));
     assert_eq!(local.try_take(), Some(Ok(Offset(0))));
 }
 

@@ -8,7 +8,7 @@ fn failed_uploads_stop_neither_eviction_nor_deletion_and_a_full_bucket_is_emptie
     for rule in [("PUT segments", Failure::Refused), ("PUT", Failure::Rejected(RemoteErrorKind::Full))] {
         let mut store = Tiered::filled(1, 3);
         store.defaults.tiering.local_max_bytes = None;
-        store.settle();
+        store.run_until_idle();
         store.defaults.tiering.local_max_bytes = Some(0);
         store.fill(0, 1);
         store.trim(0, 3);
@@ -20,7 +20,7 @@ fn failed_uploads_stop_neither_eviction_nor_deletion_and_a_full_bucket_is_emptie
 }
 
 #[test]
-fn one_refused_key_holds_up_only_its_segment() {
+fn a_rejected_object_key_blocks_only_its_segment() {
     let mut store = Tiered::filled(3, 2);
     store.limits.segments_per_pass = 2;
     let first = store.state().uids().next().expect("a segment");
@@ -38,7 +38,7 @@ fn a_replica_copies_local_records_during_an_outage() {
         store.fill(0, 1);
         store.replicate(0, 1).expect("an update");
         store.sim.wait(store.sim.logs[1].seal()).expect("a seal");
-        store.settle();
+        store.run_until_idle();
         store.bucket.fail(("", failure));
         store.sim.commit(&[0], 1);
         store.replicate(0, 1).expect("an update");
@@ -48,8 +48,8 @@ fn a_replica_copies_local_records_during_an_outage() {
 
 #[test]
 fn a_truncation_does_not_wait_for_the_erasure_of_an_evicted_segment() {
-    let mut store = Tiered::filled_with(roomy(config()).erase_within(Duration::from_secs(4)), 1, 1);
-    store.settle();
+    let mut store = Tiered::filled_with(large_journal(config()).erase_within(Duration::from_secs(4)), 1, 1);
+    store.run_until_idle();
     store.trim(0, 1);
     store.sim.world.let_pass(4_000);
     store.sim.until("the rewrite starts", |sim| sim.world.read_file("t0-r0-s0/data.1").is_some());
@@ -63,14 +63,14 @@ fn many_readers_download_little_more_than_they_read() {
     let logs = 128;
     let config =
         strandline::Config { segment_bytes: 1 << 20, read_bytes_max: 256 << 10, manifest_bytes: 1 << 20, ..config() };
-    let mut store = Tiered::filled_with(roomy(config), logs, 0);
+    let mut store = Tiered::filled_with(large_journal(config), logs, 0);
     for log in 0..logs {
         for append in Vec::from_iter((0..45).map(|_| store.sim.send(log, 15_000))) {
             store.sim.finish(append).expect("an append");
         }
         store.sim.wait(store.sim.logs[log].seal()).expect("a seal");
     }
-    store.settle();
+    store.run_until_idle();
     let mut next = Offset(0);
     while next < Offset(46) {
         let reads = (0..logs).map(|log| store.sim.wait(store.sim.logs[log].read(next, 200_000)).expect("a read").next);
@@ -84,7 +84,7 @@ fn many_readers_download_little_more_than_they_read() {
 fn space_in_a_full_bucket_goes_to_the_catalog_and_then_to_the_oldest_segment() {
     let full = Failure::Rejected(RemoteErrorKind::Full);
     let mut store = Tiered::filled(1, 1);
-    store.settle();
+    store.run_until_idle();
     store.fill(0, 3);
     store.trim(0, 3);
     store.limits.segments_per_pass = 1;

@@ -3,8 +3,8 @@
 //! - A record that had an intact copy anywhere can still be read.
 //! - A restore has every record that was reported as uploaded, and not deleted since.
 //! - A snapshot has every readable record before the first unreadable one.
-//! - A replica with other records than its leader says so.
-//! - A read that a deletion overtakes succeeds or names the deletion.
+//! - A replica with other records than its leader reports divergence.
+//! - A read that a deletion overtakes succeeds or reports the deletion.
 //! - The largest batch is accepted, with or without a key.
 
 use super::*;
@@ -16,7 +16,7 @@ use strandline_tests::harness::seeds::for_each_seed;
 const LOGS: usize = 3;
 /// With replication, this log copies log 0.
 const REPLICA: usize = 2;
-/// Inside the first batch's payload, and inside its header.
+/// File positions inside the first batch's payload, and inside its header.
 const POSITIONS: [usize; 2] = [4096 + 300, 4096 + 20];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -51,9 +51,9 @@ fn options(features: &[Feature], random: &mut Random) -> Options {
         ..config()
     };
     let mut options = if features.contains(&Spilling) {
-        tight(config).write_back_bytes(16 << 10).spill_from(Some(1))
+        small_journal(config).write_back_bytes(16 << 10).spill_from(Some(1))
     } else {
-        tight(config)
+        small_journal(config)
     };
     if features.contains(&Erasure) {
         options = options.erase_within(Duration::from_secs(4));
@@ -297,7 +297,7 @@ impl Run {
         }
     }
 
-    /// Runs passes, of which the first report what they heal.
+    /// Runs passes until one reports no error. The earlier ones report the damage that they repair.
     fn recover(&mut self, local_max_bytes: Option<u64>) {
         self.store.defaults.tiering.local_max_bytes = local_max_bytes;
         let errors = Vec::from_iter((0..8).map_while(|_| self.store.pass().error));
@@ -305,7 +305,7 @@ impl Run {
         self.note_uploads();
     }
 
-    /// A whole segment with two copies: its number, file and object.
+    /// Picks an untrimmed segment that is on disk and in the bucket. Returns its number, file and object key.
     fn pick_uploaded(&mut self, log: usize) -> Option<(Seq, String, String)> {
         let state = self.store.state();
         let record = &state.logs[self.store.sim.logs[log].id()];
@@ -329,10 +329,10 @@ impl Run {
 
     fn corrupt_bucket(&mut self, log: usize) {
         // Nothing may be waiting to replace the catalog's entries, and no upload is recent.
-        self.store.sim.pass(3_700);
+        self.store.sim.advance_secs(3_700);
         self.recover(None);
         let Some((_, _, key)) = self.pick_uploaded(log) else { return };
-        self.store.sim.pass(3_700);
+        self.store.sim.advance_secs(3_700);
         let damage = self.random.below(3);
         match damage {
             0 => self.store.corrupt_object(&key, self.random.pick(&POSITIONS)),
@@ -365,10 +365,10 @@ impl Run {
         }
     }
 
-    /// With time, the bucket holds exactly the records of the logs.
+    /// Checks that the bucket eventually holds exactly the records of the logs.
     fn finish(&mut self) {
         self.check_restore();
-        // A write that arrives after its deletion is a leftover.
+        // An upload that completes after its deletion leaves an orphaned object, so enable their removal.
         let limits = &mut self.store.limits;
         limits.leftover_interval = Duration::ZERO;
         limits.leftovers.hold_ms = 0;
@@ -376,7 +376,7 @@ impl Run {
         limits.leftovers.review.mass_confirmed = true;
         (0..LOGS).for_each(|log| drop(self.store.sim.wait(self.store.sim.logs[log].seal())));
         for _ in 0..3 {
-            self.store.sim.pass(61);
+            self.store.sim.advance_secs(61);
             self.recover(Some(0));
         }
         (0..8).for_each(|_| self.recover(Some(0)));

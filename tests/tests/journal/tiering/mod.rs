@@ -39,7 +39,7 @@ pub struct Tiered {
 }
 
 impl Tiered {
-    /// Every uploaded segment is evicted, and deletions have no delay.
+    /// Opens a store that evicts every uploaded segment from disk, and deletes objects without delay.
     pub fn open(world: SimWorld, options: Options, bucket: SimBucket, histories: Vec<History>) -> Tiered {
         let (mut defaults, mut limits) = (DefaultRetention::default(), TierLimits::default());
         (defaults.tiering.local_max_bytes, limits.delete_delay) = (Some(0), Duration::ZERO);
@@ -55,7 +55,7 @@ impl Tiered {
 
     /// Each log has `segments` sealed segments of three records, and an active one.
     pub fn filled(logs: usize, segments: usize) -> Tiered {
-        Tiered::filled_with(roomy(config()), logs, segments)
+        Tiered::filled_with(large_journal(config()), logs, segments)
     }
 
     pub fn filled_with(options: Options, logs: usize, segments: usize) -> Tiered {
@@ -77,7 +77,7 @@ impl Tiered {
         Tiered::open(world, self.sim.options(), bucket, self.sim.histories.clone())
     }
 
-    /// Calls `watch` at each turn, and cancels the pass if it returns false.
+    /// Runs a tiering pass, calling `watch` at each turn. Cancels the pass if `watch` returns false.
     pub fn watch_pass(&mut self, mut watch: impl FnMut(&mut Sim) -> bool) -> Option<TierReport> {
         let (policies, now) = (self.state().policies, self.sim.machine.running().disks[0].now());
         let input = PassInput {
@@ -104,12 +104,12 @@ impl Tiered {
 
     /// Runs passes until nothing is left to do, and lets files be removed.
     #[track_caller]
-    pub fn settle(&mut self) {
+    pub fn run_until_idle(&mut self) {
         for _ in 0..3 {
             let report = self.pass();
             assert!(report.error.is_none(), "{report}");
         }
-        self.sim.pass(1);
+        self.sim.advance_secs(1);
     }
 
     pub fn state(&mut self) -> State {
@@ -191,7 +191,7 @@ impl Tiered {
         assert_eq!(self.sim.damage(), "");
     }
 
-    /// The bucket holds the objects that the manifest lists, and no others.
+    /// Checks that the bucket holds the objects that the manifest lists, and no others.
     #[track_caller]
     pub fn assert_exact_objects(&mut self) {
         let state = self.state();

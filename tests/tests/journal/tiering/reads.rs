@@ -1,4 +1,4 @@
-//! Reads across the boundary, and what goes into the bucket.
+//! Reads that span remote and local segments, and what is uploaded to the bucket.
 
 use super::*;
 use strandline::{ReadError, Time};
@@ -20,7 +20,7 @@ fn reads_and_time_lookups_do_not_change() {
         (stored, found, followed)
     };
     let local = observe(&mut store);
-    store.settle();
+    store.run_until_idle();
     assert_eq!((store.locations(), store.sim.world.read_file(SEGMENT)), (vec![Location::Remote; 2], None));
     assert!(observe(&mut store) == local && store.bucket.requests("GET segments") > 0);
     assert!(observe(&mut store.reopen(store.sim.power_cut(), store.bucket.fork())) == local);
@@ -29,7 +29,7 @@ fn reads_and_time_lookups_do_not_change() {
 #[test]
 fn remote_reads_fail_retryably_in_an_outage_and_can_be_cancelled() {
     let mut store = Tiered::filled(1, 2);
-    store.settle();
+    store.run_until_idle();
     store.bucket.fail(("GET", Failure::Hangs));
     for _ in 0..20 {
         let _cancelled = store.sim.logs[0].read(Offset(0), 1);
@@ -45,7 +45,7 @@ fn remote_reads_fail_retryably_in_an_outage_and_can_be_cancelled() {
 #[test]
 fn a_corrupt_object_is_reported_and_a_repaired_one_is_read() {
     let mut store = Tiered::filled(1, 1);
-    store.settle();
+    store.run_until_idle();
     let (key, good) = (store.bucket.keys("segments/").remove(0), store.bucket.lock().objects.clone());
     let mut bytes = good[&key].0.to_vec();
     bytes[4096 + 500] ^= 1;
@@ -74,13 +74,13 @@ fn a_recycled_files_old_records_stay_out_of_the_bucket() {
     (0..90).for_each(|_| store.sim.append(1, 9_000).expect("an append"));
     let old = Vec::from_iter(store.sim.histories[1].sent[1..].iter().map(|serial| [*serial as u8 | 1; 1_000]));
     store.sim.delete(1);
-    store.sim.pass(1);
+    store.sim.advance_secs(1);
     store.fill(0, 3);
     let has_old = |bytes: &[u8]| bytes.chunks(1_000).any(|chunk| old.iter().any(|old| chunk == old));
     assert!(
         paths(&store.sim.world, "t0-").iter().any(|path| has_old(&store.sim.world.read_file(path).expect("a file")))
     );
-    store.settle();
+    store.run_until_idle();
     assert!(!store.bucket.lock().objects.values().any(|(bytes, _)| has_old(bytes)));
 }
 
@@ -90,17 +90,17 @@ fn only_leftovers_with_our_names_are_deleted_and_only_in_capped_batches() {
     store.limits.segments_per_pass = 4;
     let report = store.pass();
     assert_eq!((report.uploaded, report.has_more), (4, true));
-    store.settle();
+    store.run_until_idle();
     let ours = store.bucket.keys("segments/").remove(0);
     let leftover = format!("segments/{}{}", "0".repeat(32), &ours[41..]);
     let short = leftover.strip_suffix("000").expect("the first part").to_owned();
     let foreign = ["notes", "segments/notes", "catalog/notes", &short, &format!("{leftover}.bak")].map(str::to_owned);
     store.bucket.lock().objects.extend(foreign.iter().chain([&leftover]).map(|key| (key.clone(), ([1].into(), 1))));
     (store.limits.leftover_interval, store.limits.leftovers.hold_ms) = (Duration::ZERO, 0);
-    store.settle();
+    store.run_until_idle();
     assert_eq!((store.sweep.status().leftovers, store.bucket.keys(&leftover).len()), (1, 2), "it only reports");
     store.limits.leftovers.review.mode = Mode::Delete;
-    store.settle();
+    store.run_until_idle();
     assert_eq!(store.bucket.keys(&leftover), foreign[4..]);
     store.sim.delete(0);
     assert_eq!([store.pass().deleted, store.pass().deleted], [4, 2]);
@@ -109,10 +109,10 @@ fn only_leftovers_with_our_names_are_deleted_and_only_in_capped_batches() {
 
 #[test]
 fn the_catalog_has_a_topics_key_until_the_topic_is_deleted() {
-    let options = roomy(config()).encryption(Arc::new(strandline::encryption::MasterKey::new([1; 32])));
+    let options = large_journal(config()).encryption(Arc::new(strandline::encryption::MasterKey::new([1; 32])));
     let mut store = Tiered::open(world(), options, SimBucket::new(1, Default::default()), vec![History::default()]);
     store.fill(0, 2);
-    store.settle();
+    store.run_until_idle();
     assert_eq!(store.restore(&store.bucket, RestoreMode::ReadOnly).read_back(0), 0..6);
     let wrapped = store.state().keys.remove(0).wrapped.sealed;
     let holders = |bucket: &SimBucket| {
@@ -126,24 +126,24 @@ fn the_catalog_has_a_topics_key_until_the_topic_is_deleted() {
     assert_eq!(holders(&store.bucket), 1);
     let (log, first) = (store.sim.logs[0].clone(), store.sim.machine.running().queues[0].clone());
     store.sim.wait(log.delete_with_keys(&first)).expect("a deletion");
-    store.settle();
+    store.run_until_idle();
     assert_eq!(holders(&store.bucket), 0);
 }
 
 #[test]
 fn a_read_only_restore_writes_nothing_and_a_take_over_continues_the_log() {
     let mut store = Tiered::filled(1, 2);
-    store.settle();
+    store.run_until_idle();
     let (downloads, objects) = (store.bucket.requests("GET segments"), store.bucket.lock().objects.clone());
     let mut reader = store.restore(&store.bucket, RestoreMode::ReadOnly);
     assert_eq!(store.bucket.requests("GET segments"), downloads);
     assert!(reader.read_back(0) == (0..6) && reader.sim.append(0, 10).is_err());
     reader.sim.delete(0);
-    reader.settle();
+    reader.run_until_idle();
     assert!(store.bucket.lock().objects == objects);
     store.sim.histories[0].sent.truncate(6);
-    let mut heir = store.restore(&store.bucket, RestoreMode::TakeOver);
-    heir.fill(0, 1);
-    heir.settle();
-    assert_eq!(heir.restore(&heir.bucket, RestoreMode::ReadOnly).read_back(0), 0..9);
+    let mut new_owner = store.restore(&store.bucket, RestoreMode::TakeOver);
+    new_owner.fill(0, 1);
+    new_owner.run_until_idle();
+    assert_eq!(new_owner.restore(&new_owner.bucket, RestoreMode::ReadOnly).read_back(0), 0..9);
 }
