@@ -1,7 +1,8 @@
 //! Synchronization primitives that a model checker can replace.
 //!
 //! `--cfg loom` and `--cfg shuttle` build the engine with those checkers' types. The queue then uses a lock, so it
-//! orders more than the real one does. The waker follows the real algorithm step by step, on instrumented atomics.
+//! gives stronger ordering than the real one. The waker follows the real algorithm step by step, on instrumented
+//! atomics.
 
 #[cfg(any(loom, shuttle))]
 pub(crate) use modelled::*;

@@ -1,4 +1,5 @@
-//! The background threads. Each has its own disk, so that its blocking work does not stall a shard.
+//! The background threads, for file removal and segment rewrites. Each has its own I/O backend (a `Disk`), so that its
+//! blocking work does not stall a shard.
 
 use super::serve::{drive_with, panic_text};
 use crate::config::CheckedConfig;
@@ -30,21 +31,24 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// What a thread does.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Job {
+    /// Removes and recycles files.
     Remove,
+    /// Compacts, erases, scrubs and verifies uploads.
     Compute,
-    /// For a process that lacks the memory or the descriptors for two threads.
+    /// Both jobs on one thread, for a process that lacks the memory or the descriptors for two threads.
     Both,
 }
 
+/// Dropping it stops and joins the thread.
 #[derive(Debug)]
-pub(super) struct Removing {
+pub(super) struct BackgroundThread {
     common: Arc<CommonState>,
     backend: Backend,
     thread: Option<JoinHandle<()>>,
 }
 
 #[derive(Clone)]
-pub(super) struct Work {
+pub(super) struct ThreadContext {
     pub(super) config: CheckedConfig,
     pub(super) lock: Arc<RootLock>,
     pub(super) store: StoreId,
@@ -52,9 +56,9 @@ pub(super) struct Work {
     pub(super) common: Arc<CommonState>,
 }
 
-impl Removing {
+impl BackgroundThread {
     /// Starts the thread and waits until its disk is open.
-    pub(super) fn start(work: Work, job: Job) -> Result<Removing, OpenError> {
+    pub(super) fn start(work: ThreadContext, job: Job) -> Result<BackgroundThread, OpenError> {
         let (common, configured) = (work.common.clone(), work.config.backend);
         let (ready_tx, ready_rx) = mpsc::sync_channel(1);
         let name = if job == Job::Compute { "strandline-rewrite" } else { "strandline-remove" };
@@ -63,11 +67,11 @@ impl Removing {
             .spawn(move || run_with_restarts(&work, job, &ready_tx))
             .map_err(|error| OpenError::Thread(error.to_string()))?;
         // Dropping this on an error path joins the thread.
-        let mut removing = Removing { common, backend: configured, thread: Some(thread) };
+        let mut started = BackgroundThread { common, backend: configured, thread: Some(thread) };
         match ready_rx.recv() {
             Ok(Ok(backend)) => {
-                removing.backend = backend;
-                Ok(removing)
+                started.backend = backend;
+                Ok(started)
             }
             Ok(Err(error)) => Err(error),
             Err(_) => Err(OpenError::ShardGone("a background thread exited without reporting an error".to_owned())),
@@ -79,7 +83,7 @@ impl Removing {
     }
 }
 
-impl Drop for Removing {
+impl Drop for BackgroundThread {
     /// Stops after the current step. Remaining files are removed after the next open.
     fn drop(&mut self) {
         self.common.services.close();
@@ -91,15 +95,15 @@ impl Drop for Removing {
 
 type ReadySender = mpsc::SyncSender<Result<Backend, OpenError>>;
 
-fn run_with_restarts(work: &Work, job: Job, ready_tx: &ReadySender) {
-    let mut first = Some(ready_tx);
+fn run_with_restarts(work: &ThreadContext, job: Job, ready_tx: &ReadySender) {
+    let mut ready = Some(ready_tx);
     while !work.common.services.inbox.is_closed() {
-        match catch_unwind(AssertUnwindSafe(|| run(work, job, &mut first))) {
+        match catch_unwind(AssertUnwindSafe(|| run(work, job, &mut ready))) {
             Ok(Ok(Ok(()))) => return,
             Ok(Ok(Err(error))) => {
                 return tracing::warn!(%error, "removal stopped; it resumes when the store is reopened");
             }
-            Ok(Err(error)) => match first.take() {
+            Ok(Err(error)) => match ready.take() {
                 Some(ready_tx) => return drop(ready_tx.send(Err(error))),
                 None => tracing::error!(%error, "a background thread failed; restarting it"),
             },
@@ -112,25 +116,31 @@ fn run_with_restarts(work: &Work, job: Job, ready_tx: &ReadySender) {
     }
 }
 
-/// Runs until the store closes. Signals `first` once the disk is open.
-fn run(work: &Work, job: Job, first: &mut Option<&ReadySender>) -> Result<Result<(), ManifestError>, OpenError> {
-    let Work { config, lock, store, edits, common } = work;
+/// Runs until the store closes. If `ready` holds a sender, takes it and reports there once the disk is open.
+fn run(
+    work: &ThreadContext,
+    job: Job,
+    ready: &mut Option<&ReadySender>,
+) -> Result<Result<(), ManifestError>, OpenError> {
+    let ThreadContext { config, lock, store, edits, common } = work;
     let disk = RealDisk::open_locked(lock.clone(), &options(config));
     let disk = disk.map_err(|error| OpenError::Setup(Arc::new(error)))?;
-    if let Some(ready_tx) = first.take() {
+    if let Some(ready_tx) = ready.take() {
         let _ = ready_tx.send(Ok(disk.backend()));
     }
-    let alarm = {
+    let on_failed_flush = {
         let common = common.clone();
         Box::new(move |error: &DiskError| common.note_failed_flush(error))
     };
-    let exchange = common.services.clone();
+    let services = common.services.clone();
     let work = async {
         let settings = Settings::of(config);
         match job {
-            Job::Both => upkeep(disk.clone(), (*store, edits.clone()), exchange, settings, alarm).await?,
-            Job::Remove => Remover::new(disk.clone(), *store, edits.clone(), exchange, settings, alarm).run().await?,
-            Job::Compute => compute(&disk, *store, edits, &exchange).await,
+            Job::Both => upkeep(disk.clone(), (*store, edits.clone()), services, settings, on_failed_flush).await?,
+            Job::Remove => {
+                Remover::new(disk.clone(), *store, edits.clone(), services, settings, on_failed_flush).run().await?
+            }
+            Job::Compute => compute(&disk, *store, edits, &services).await,
         }
         Ok(())
     };
@@ -161,7 +171,7 @@ mod tests {
     use crate::config::Config;
 
     #[test]
-    fn dl_01_the_ring_of_removal_has_the_kernel_workers_of_its_own_setting() {
+    fn dl_01_removal_workers_sets_the_kernel_workers_of_the_removal_ring() {
         for removal_workers in [1, 2, 8] {
             let config = Config { removal_workers, ..Config::new("store") }.check().expect("valid");
             assert_eq!(options(&config).workers, removal_workers);

@@ -36,7 +36,7 @@ impl Store {
         let store = Store::new(options)?;
         store.reopen_state.id.get_or_init(|| id);
         store.supervise();
-        let logs = logs.iter().map(|log| store.handle(log.clone(), expect(store.queue_of(log), log))).collect();
+        let logs = logs.iter().map(|log| store.handle(log.clone(), expect_log(store.queue_of(log), log))).collect();
         Ok((store, logs))
     }
 
@@ -44,11 +44,11 @@ impl Store {
     pub fn unavailable_log(&self, id: &LogId) -> Log {
         let queue = Queue::new(self.config(), Doorbell::silent());
         queue.suspend();
-        Log::new(id.clone(), expect(&queue, id), self.config(), queue, KeyRule::new(self.key_rules.clone()))
+        Log::new(id.clone(), expect_log(&queue, id), self.config(), queue, KeyRule::new(self.key_rules.clone()))
     }
 
     pub fn id(&self) -> StoreId {
-        *self.reopen_state.id.get().expect("it is known before a store is handed out")
+        *self.reopen_state.id.get().expect("the ID is set before a store is returned")
     }
 
     /// Keeps handles valid when a shard dies. False if the application runs the shards, which cannot be restarted.
@@ -57,7 +57,7 @@ impl Store {
         !self.is_driven
     }
 
-    /// Makes [`Log::unless_offline`] watch for a suspension, which has a cost.
+    /// Declares that the drive may hang. [`Log::unless_offline`] then watches for a suspension, at a cost per call.
     pub fn expect_hangs(&self) {
         self.queues().for_each(|queue| queue.set_may_hang());
     }
@@ -76,7 +76,7 @@ impl Store {
         self.queues().any(|queue| queue.outstanding() != (0, 0))
     }
 
-    /// A failure of the whole store that lasts until it is reopened.
+    /// Describes the failure of the whole store, if there is one that lasts until it is reopened.
     pub fn lasting_failure(&self) -> Option<String> {
         if self.shards.load().iter().any(|shard| shard.thread.is_finished()) {
             return Some("a shard has stopped".to_owned());
@@ -118,7 +118,7 @@ impl Store {
     /// appends.
     pub fn reopen_suspended(&self) -> Result<(), OpenError> {
         self.release();
-        // Before the lock is taken, which would write into an empty mount point.
+        // Check the ID first: taking the lock would write into an empty mount point.
         let found = Store::id_at(&self.config().root)
             .map_err(|error| OpenError::Identity { file: layout::FORMAT_FILE, reason: error.to_string() })?;
         if found != Some(self.id()) {
@@ -144,6 +144,7 @@ impl Store {
         self.holds_passes.store(is_held, SeqCst);
     }
 
+    /// Whether the sweeper must start no pass: passes were suspended, or the whole store is.
     pub fn holds_passes(&self) -> bool {
         self.holds_passes.load(SeqCst) || self.queues().any(|queue| queue.is_suspended())
     }
@@ -157,7 +158,8 @@ async fn unless_suspended<F: Future>(queue: &Queue, work: F) -> Option<F::Output
     }
 }
 
-fn expect(queue: &Queue, log: &LogId) -> OpenedLog {
+/// Registers a log that the next recovery should find, and returns the state for its handle.
+fn expect_log(queue: &Queue, log: &LogId) -> OpenedLog {
     let mut handover = queue.handover();
     let survivor = handover.expect(log);
     OpenedLog { number: survivor.number, shared: survivor.shared.clone() }
@@ -172,7 +174,7 @@ impl Log {
         !self.queue.is_suspended()
     }
 
-    /// Whether something reopens its store after a failure.
+    /// Whether its store is [supervised](Store::supervise), and so is reopened after a failure.
     #[doc(hidden)]
     #[must_use]
     pub fn is_supervised(&self) -> bool {

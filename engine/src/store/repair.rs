@@ -22,7 +22,8 @@ impl Store {
         self.repair_segment_from(segment, None, actor)
     }
 
-    /// Like [`Store::repair_segment`], given the predecessor that the bucket's catalog lists for it.
+    /// Like [`Store::repair_segment`], for a rewritten segment. `published` is the upload from before the rewrite, if
+    /// the bucket's catalog still lists it.
     #[doc(hidden)]
     pub fn repair_segment_from(
         &self,
@@ -36,7 +37,8 @@ impl Store {
         self.audited(actor, || self.repair(segment, published), event)
     }
 
-    /// The objects pending deletion that may hold the records of a rewritten segment that is not uploaded yet.
+    /// For a rewritten segment that is not uploaded yet: the earlier uploads, pending deletion, that may have its
+    /// records.
     fn predecessors(&self, segment: &SegmentId) -> OperationResult<Vec<Objects>> {
         if !self.tiers().is_used() || self.policies().stored().cleanup(&segment.log.topic).compacts() {
             return Ok(Vec::new());

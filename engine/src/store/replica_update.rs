@@ -12,20 +12,22 @@ use std::sync::Arc;
 use strandline_disk::Position;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"SLREPL01");
-const NUMBERS: usize = 11;
+/// The number of `u64` fields in the header, including its checksum.
+const HEADER_WORDS: usize = 11;
 const HAS_EPOCH: u64 = 1;
 const HAS_WATERMARK: u64 = 2;
 const HAS_DIVERGED: u64 = 4;
 const HAS_KEYS: u64 = 8;
 // The fingerprint is in bits of the flags that earlier releases ignore. Without one, its offset count is 0.
+/// The fingerprint has an `outline`: a checksum of what encryption leaves visible.
 const HAS_OUTLINE: u64 = 16;
-/// The first key is the fingerprint's proof.
+/// The first of the keys is the fingerprint's `proof`, which authenticates the checksum of the plaintext.
 const HAS_PROOF: u64 = 32;
 const OUTLINE_SHIFT: u32 = 8;
 const OFFSETS_SHIFT: u32 = 24;
 const CHECKSUM_SHIFT: u32 = 32;
 
-/// Where a replica stands; see [`Log::replica_position`](crate::Log::replica_position).
+/// How far a replica has copied; see [`Log::replica_position`](crate::Log::replica_position).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaPosition {
     /// Its durable end.
@@ -45,10 +47,10 @@ pub struct ReplicaUpdate {
     pub(super) leader_start: Offset,
     pub(super) leader_epoch: u64,
     pub(super) high_watermark: Option<Offset>,
-    /// Of the leader's records below `position`.
+    /// A checksum of the leader's last records below `position`, for the replica to compare with its own.
     pub(super) fingerprint: Option<Fingerprint>,
     pub(super) batches: Vec<StoredBatch>,
-    /// Those of the encrypted batches. They follow the batches, with a checksum, if there are any.
+    /// The topic keys of the encrypted batches. If there are any, they are encoded after the batches, with a checksum.
     pub(super) keys: Vec<WrappedKey>,
 }
 
@@ -74,7 +76,7 @@ impl ReplicaUpdate {
         bytes
     }
 
-    /// Where the replica ends after it, or would have to truncate to.
+    /// The replica's end offset after this update, or the offset that it would have to truncate to.
     #[doc(hidden)]
     #[must_use]
     pub fn end(&self) -> Offset {
@@ -152,8 +154,8 @@ fn decode(buffer: &Arc<ReadBytes>, range: Range<usize>) -> Option<ReplicaUpdate>
     let origin = range.start;
     let bytes = buffer.get(range)?;
     let [magic, flags, position, last_epoch, epoch, end, start, watermark, leader_epoch, count, checksum] =
-        bytes.as_chunks().0.first_chunk::<NUMBERS>()?.map(u64::from_le_bytes);
-    let (mut at, mut next, mut batches) = (8 * NUMBERS, Offset(0), Vec::new());
+        bytes.as_chunks().0.first_chunk::<HEADER_WORDS>()?.map(u64::from_le_bytes);
+    let (mut at, mut next, mut batches) = (8 * HEADER_WORDS, Offset(0), Vec::new());
     if magic != MAGIC || checksum != u64::from(crc32c(bytes.get(..at - 8)?)) {
         return None;
     }

@@ -61,7 +61,7 @@ impl Log {
         self.high_watermark()
     }
 
-    /// The same without waking readers. Returns whether it has moved.
+    /// Like [`Log::advance_high_watermark`], without waking readers. Returns whether the watermark moved.
     #[doc(hidden)]
     pub fn raise_high_watermark(&self, offset: Offset) -> bool {
         self.shared.replica.with(|replica| {
@@ -104,9 +104,9 @@ impl Log {
         is_verified: bool,
     ) -> Result<ReplicaUpdate, ReadError> {
         loop {
-            let (cuts, start) = (self.shared.cuts(), self.earliest());
+            let (truncations, start) = (self.shared.cuts(), self.earliest());
             let update = self.read_update(position, bytes, is_verified).await;
-            if cuts == self.shared.cuts() && (update.is_ok() || start == self.earliest()) {
+            if truncations == self.shared.cuts() && (update.is_ok() || start == self.earliest()) {
                 return update;
             }
         }
@@ -198,7 +198,7 @@ impl Log {
         // The leader's start may be inside its first batch, which is copied whole.
         let from = update.position.end.max(update.leader_start);
         let from = update.batches.first().map_or(from, |first| first.first().min(from));
-        let (copies, log) = (copies(update, from), self.for_stored_records());
+        let (copies, log) = (batches_with_gaps(update, from), self.for_stored_records());
         if let Some((_, copy)) = copies.iter().find(|(_, copy)| log.too_large(copy).is_some()) {
             // The error names the configured limit, which is the one to raise.
             self.too_large(copy).map_or(Ok(()), Err)?;
@@ -212,7 +212,7 @@ impl Log {
             self.truncate_to(from).await?;
             return Ok(());
         }
-        // Records below the leader's start cannot be compared, so they go before anything follows them.
+        // Records below the leader's start cannot be compared, so they are dropped before any append.
         if from != update.position.end || (from <= update.leader_start && from > self.earliest()) {
             self.reset(from).await?;
         }
@@ -255,8 +255,8 @@ impl Log {
     }
 }
 
-/// The batches of an update and the gaps around them, each with its first offset.
-fn copies(update: &ReplicaUpdate, mut next: Offset) -> Vec<(Offset, Batch)> {
+/// The batches of an update, and an empty batch for each gap in their offsets. Each comes with its first offset.
+fn batches_with_gaps(update: &ReplicaUpdate, mut next: Offset) -> Vec<(Offset, Batch)> {
     let mut copies = Vec::new();
     for batch in update.batches.iter().map(Some).chain([None]) {
         let first = batch.map_or(update.end, |batch| batch.first());

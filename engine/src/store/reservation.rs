@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use strandline_disk::Position;
 
-/// The indexes of `logs`, by shard.
+/// Groups the indexes of `logs` by shard. Each group comes with its first log, which gives access to the queue.
 fn by_queue<'a>(logs: impl Iterator<Item = &'a Log>) -> Vec<(&'a Log, Vec<usize>)> {
     let mut groups: Vec<(&Log, Vec<usize>)> = Vec::new();
     for (index, log) in logs.enumerate() {
@@ -25,7 +25,7 @@ fn by_queue<'a>(logs: impl Iterator<Item = &'a Log>) -> Vec<(&'a Log, Vec<usize>
     groups
 }
 
-fn gone(queue: &Queue) -> AppendError {
+fn stopped_error(queue: &Queue) -> AppendError {
     if queue.is_closed() { AppendError::Closed } else { AppendError::ShardGone }
 }
 
@@ -35,14 +35,14 @@ impl Log {
         self.shared.access.reservation()
     }
 
-    /// Sets the reservation without asking the shard. It must not be active.
+    /// Sets [`Reservation::Blocked`] without a request to the shard. The log must have no active reservation.
     pub fn block_for_atomic_write(&self) {
         self.queue.has_reservations.store(true, SeqCst);
         self.shared.access.set_reservation(Reservation::Blocked, ChangeNumber::next());
     }
 
-    /// Changes reservations, with one handoff per shard. For a log that becomes active, the result says whether it would
-    /// take an append. If so, everything before is durable, and its end stays at [`Log::latest`].
+    /// Changes reservations, with one handoff per shard. For a reservation that becomes active, the result says whether
+    /// the log would accept an append. If so, all earlier appends are durable, and its end stays at [`Log::latest`].
     pub async fn reserve(changes: &[(&Log, Reservation)]) -> Vec<Result<(), AppendError>> {
         let mut results = vec![Ok(()); changes.len()];
         let mut waiting = Vec::from_iter(0..changes.len());
@@ -69,10 +69,10 @@ impl Log {
                             log.unless_offline(drained).await;
                             waiting.push(index);
                         }
-                        // The shard has stopped or hangs. Its successor must find the new state.
+                        // The shard has stopped or hangs. The shard that replaces it must find the new reservation.
                         None => {
                             log.shared.access.set_reservation(reservation, change);
-                            results[index] = Err(gone(&log.queue));
+                            results[index] = Err(stopped_error(&log.queue));
                         }
                     }
                 }
@@ -114,7 +114,7 @@ impl Log {
         Arc::as_ptr(&self.shared).addr()
     }
 
-    /// The largest payload that it takes.
+    /// The largest batch payload that the log accepts.
     pub fn batch_bytes_max(&self) -> usize {
         self.limits.bytes_max as usize
     }

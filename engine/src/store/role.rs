@@ -1,4 +1,4 @@
-//! The engine's part of roles: who may append, and noticing a log's changes.
+//! The engine's part of leader and replica roles: whether a log accepts appends, and watching it for changes.
 
 use super::Log;
 use crate::error::AppendError;
@@ -12,7 +12,8 @@ use std::task::Waker;
 
 #[doc(hidden)]
 impl Log {
-    /// The limit of its fence, which may be a [role](crate::StoredRole). Does not block.
+    /// The offset at which the log is fenced, if it is. The value may encode a [role](crate::StoredRole) instead. Does
+    /// not block.
     pub fn fence_limit(&self) -> Option<Offset> {
         self.shared.access.fence()
     }
@@ -62,7 +63,7 @@ pub struct LogWatch {
 }
 
 impl LogWatch {
-    /// Covers the next change. Look at the log afterwards.
+    /// Wakes `waker` at the next change. Check the log after this call, or an earlier change could be missed.
     pub fn register(&mut self, waker: Waker) {
         self.key = Some(self.shared.waiters.register(self.key, Waiter::Task(waker), Default::default()));
     }

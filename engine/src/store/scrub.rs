@@ -13,10 +13,10 @@ use crate::segment::scrub::{ScrubResult, Target};
 use crate::shard::protocol::{Class, Command, Operation, Rot, Scrubbed};
 
 impl Store {
-    /// Rereads a segment at `scrub_bytes_per_second` and reports corruption: of an active one, what its file holds so
-    /// far. Writes nothing and blocks no other operation. If it is uploaded, the next tiering pass checks its objects
-    /// and heals either copy from the other.
-    /// Returns `None` if the segment was deleted or changed meanwhile.
+    /// Rereads a segment at `scrub_bytes_per_second` and reports corruption. An active one is read as
+    /// far as its file is written. Writes nothing and blocks no other operation. If it is uploaded, the next tiering
+    /// pass checks its objects and heals either copy from the other. Returns `None` if the segment was deleted or
+    /// changed meanwhile.
     ///
     /// # Errors
     /// [`OperationError::NoSuchLog`], [`OperationError::NoSuchSegment`], or a disk error.
@@ -37,7 +37,7 @@ impl Store {
         let (answer, pending) = pair();
         self.common().services.scrubs.put([ScrubRequest { target: target.clone(), answer }]);
         let Some(found) = wait_while(pending, keep_going) else { return Ok(None) };
-        // Removed, cut, shrunk or written anew meanwhile: nothing was learnt of what it is now, and nothing is wrong.
+        // If the segment was removed, truncated, shrunk or rewritten meanwhile, the result no longer applies.
         match self.target(segment) {
             Ok(now) if target.is_unchanged_in(&now) => {}
             Ok(_) | Err(OperationError::NoSuchLog { .. } | OperationError::NoSuchSegment { .. }) => return Ok(None),

@@ -3,7 +3,7 @@
 //! The first shard owns the manifest: it loads it, distributes the logs and commits all edits.
 
 use super::driver::{CloseOnDrop, Exit, Running, ShardStarter};
-use super::removing::{Job, Removing, Work};
+use super::removing::{BackgroundThread, Job, ThreadContext};
 use crate::config::{CheckedConfig, DirectIo};
 use crate::error::OpenError;
 use crate::id::{LogId, StoreId};
@@ -20,11 +20,12 @@ use strandline_disk::host::{Backend, DirectMode, DiskCounters, DiskOptions, Root
 use strandline_disk::real::RealDisk;
 use strandline_disk::{Capabilities, Disk, DiskError, Wait};
 
-/// A lone appender polls for this many times the `spin` setting: about one commit on a fast drive.
-const LONE_POLL_SPINS: u32 = 5;
+/// A shard's only appender polls for this many times the `spin` setting: about one commit on a fast drive.
+const SINGLE_APPENDER_POLL_SPINS: u32 = 5;
 
+/// The store's handle on a running shard.
 #[derive(Debug)]
-pub(super) struct Served {
+pub(super) struct ShardHandle {
     pub(super) queue: Arc<Queue>,
     pub(super) disk: Arc<DiskCounters>,
     pub(super) backend: Backend,
@@ -45,8 +46,10 @@ struct Ready {
 
 type ReadySender = mpsc::SyncSender<Result<Ready, OpenError>>;
 
-type Part = Share<RealDisk>;
+/// One shard's share of the store: its logs, and the state that it needs to run them.
+type DiskShare = Share<RealDisk>;
 
+/// The inputs for starting the shards and the background threads.
 #[derive(Clone)]
 pub(super) struct Start {
     pub config: CheckedConfig,
@@ -59,14 +62,14 @@ pub(super) struct Start {
 /// What a store holds from an open to the next release of its directory.
 #[derive(Debug)]
 pub(super) struct Session {
-    pub background: Vec<Removing>,
+    pub background: Vec<BackgroundThread>,
     pub edits: Edits,
     pub lock: Arc<RootLock>,
 }
 
 #[derive(Debug)]
 pub(super) struct Started {
-    pub(super) shards: Vec<Served>,
+    pub(super) shards: Vec<ShardHandle>,
     pub(super) capabilities: Capabilities,
     pub(super) report: OpenReport,
     pub(super) common: Arc<CommonState>,
@@ -86,7 +89,7 @@ pub(super) fn start(start: Start, mut assign: Assign<'_>) -> Result<Started, Ope
         others.push(share_tx);
     }
     waiting.insert(0, spawn(&mut assign, 0, move |ready_tx| open_first_shard(&start, others, ready_tx))?);
-    gather(first, waiting)
+    wait_until_open(first, waiting)
 }
 
 /// A `Share` without the manifest, which can be sent to another thread.
@@ -106,6 +109,7 @@ pub(super) type Assign<'a> = Option<&'a mut dyn FnMut(ShardStarter)>;
 #[derive(Debug)]
 pub(super) struct ShardThread {
     exited: Arc<OnceLock<()>>,
+    /// `None` if the application runs the shard, or once the thread is joined.
     own: std::sync::Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -157,16 +161,16 @@ fn fail(ready_tx: &ReadySender, error: OpenError) -> Option<Running> {
 }
 
 /// Waits for every shard to open. On failure, closes the others and returns the first error.
-fn gather(Start { config, lock, jobs, .. }: Start, waiting: Vec<OpeningShard>) -> Result<Started, OpenError> {
-    let (mut served, mut failed, mut first, mut report) = (Vec::new(), None, None, OpenReport::default());
+fn wait_until_open(Start { config, lock, jobs, .. }: Start, waiting: Vec<OpeningShard>) -> Result<Started, OpenError> {
+    let (mut shards, mut failed, mut first, mut report) = (Vec::new(), None, None, OpenReport::default());
     for (ready_rx, thread) in waiting {
         match ready_rx.recv() {
             Ok(Ok(ready)) => {
                 report.absorb(ready.report);
                 let Ready { queue, disk, backend, capabilities, store, edits, common, .. } = ready;
                 let (config, lock) = (config.clone(), lock.clone());
-                first.get_or_insert((capabilities, Work { config, lock, store, edits, common }));
-                served.push(Served { queue, disk, backend, thread });
+                first.get_or_insert((capabilities, ThreadContext { config, lock, store, edits, common }));
+                shards.push(ShardHandle { queue, disk, backend, thread });
             }
             Ok(Err(error)) => {
                 // The thread exits by itself; joining ensures that its lock is released.
@@ -182,15 +186,15 @@ fn gather(Start { config, lock, jobs, .. }: Start, waiting: Vec<OpeningShard>) -
     }
     let started = match (failed, first) {
         (None, Some((capabilities, work))) => {
-            let threads = jobs.iter().map(|job| Removing::start(work.clone(), *job)).collect::<Result<_, _>>();
+            let threads = jobs.iter().map(|job| BackgroundThread::start(work.clone(), *job)).collect::<Result<_, _>>();
             threads.map(|background| (capabilities, work.common, Session { background, edits: work.edits, lock }))
         }
         (failed, _) => Err(failed.unwrap_or_else(|| OpenError::ShardGone("there is no shard".to_owned()))),
     };
     match started {
-        Ok((capabilities, common, session)) => Ok(Started { shards: served, capabilities, report, common, session }),
+        Ok((capabilities, common, session)) => Ok(Started { shards, capabilities, report, common, session }),
         Err(error) => {
-            stop(&served);
+            stop(&shards);
             Err(error)
         }
     }
@@ -206,9 +210,9 @@ pub(super) fn close_handles(queues: &[Arc<Queue>]) {
 }
 
 /// Stops shards whose queues are closed or suspended. The manifest's owner goes last, since the others submit edits.
-pub(super) fn stop(served: &[Served]) -> Vec<Result<(), crate::error::CloseError>> {
+pub(super) fn stop(shards: &[ShardHandle]) -> Vec<Result<(), crate::error::CloseError>> {
     let mut results = Vec::new();
-    for shard in served.iter().rev() {
+    for shard in shards.iter().rev() {
         let (answer, pending) = crate::pending::pair();
         shard.queue.push(crate::shard::protocol::Command::Close { answer });
         shard.thread.join();
@@ -225,7 +229,7 @@ fn open_first_shard(
 ) -> Option<Running> {
     let disk = open_disk(start, ready_tx)?;
     let config = &start.config;
-    let closes = attach(&start.queues[0], &disk);
+    let close_guard = attach(&start.queues[0], &disk);
     let opened = match drive(&disk, shard::reopen_manifest(&disk, config, &start.reopen_state)) {
         Ok(Ok(opened)) => opened,
         Ok(Err(error)) => return fail(ready_tx, error),
@@ -245,7 +249,7 @@ fn open_first_shard(
     let logs = shares.pop().unwrap_or_default();
     let share = Share { store, life, edits, manifest: Some(manifest), common, logs };
     share.common.give(released);
-    recover(&disk, config, closes, share, report, ready_tx)
+    recover(&disk, config, close_guard, share, report, ready_tx)
 }
 
 fn attach(queue: &Arc<Queue>, disk: &RealDisk) -> CloseOnDrop {
@@ -261,24 +265,24 @@ fn open_other_shard(
     ready_tx: &ReadySender,
 ) -> Option<Running> {
     let disk = open_disk(start, ready_tx)?;
-    let closes = attach(&start.queues[number], &disk);
+    let close_guard = attach(&start.queues[number], &disk);
     let Ok(SendableShare { store, life, edits, common, logs }) = share_rx.recv() else {
         let gone = OpenError::ShardGone("the shard that owns the manifest did not open".to_owned());
         return fail(ready_tx, gone);
     };
-    let share: Part = Share { store, life, edits, manifest: None, common, logs };
-    recover(&disk, &start.config, closes, share, OpenReport::default(), ready_tx)
+    let share: DiskShare = Share { store, life, edits, manifest: None, common, logs };
+    recover(&disk, &start.config, close_guard, share, OpenReport::default(), ready_tx)
 }
 
 fn recover(
     disk: &RealDisk,
     config: &CheckedConfig,
-    closes: CloseOnDrop,
-    share: Part,
+    close_guard: CloseOnDrop,
+    share: DiskShare,
     mut report: OpenReport,
     ready_tx: &ReadySender,
 ) -> Option<Running> {
-    let queue = closes.0.clone();
+    let queue = close_guard.0.clone();
     let (store, edits, common) = (share.store, share.edits.clone(), share.common.clone());
     let (mut shard, part) = match drive(disk, shard::open_logs(disk.clone(), config.clone(), queue.clone(), share)) {
         Ok(Ok(opened)) => opened,
@@ -291,12 +295,12 @@ fn recover(
     queue.time_appends();
     let cores = std::thread::available_parallelism().map_or(1, usize::from) / config.drives();
     if cores > config.shards {
-        shard.poll_lone_appends(config.spin * LONE_POLL_SPINS);
+        shard.poll_lone_appends(config.spin * SINGLE_APPENDER_POLL_SPINS);
     }
     if cores > config.shards + 1 {
         shard.spin(config.spin);
     }
-    let running = Running { shard, _closes: closes, disk: disk.clone() };
+    let running = Running { shard, _closes: close_guard, disk: disk.clone() };
     let (capabilities, backend, disk) = ((*disk.capabilities()).clone(), disk.backend(), disk.counters());
     report.fallback.clone_from(&capabilities.fallback);
     ready_tx
@@ -310,7 +314,7 @@ fn open_disk(start: &Start, ready_tx: &ReadySender) -> Option<RealDisk> {
     disk.map_err(|error| drop(ready_tx.send(Err(OpenError::Setup(Arc::new(error)))))).ok()
 }
 
-/// Polls a future on this thread, turning the disk whenever it waits.
+/// Polls a future on this thread, running the disk's event loop (`turn`) whenever it waits.
 pub(super) fn drive<D: Disk, F: Future>(disk: &D, future: F) -> Result<F::Output, DiskError> {
     drive_with(disk, future, || drop(disk.take_failed_flush()), || None)
 }

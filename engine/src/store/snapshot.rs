@@ -17,9 +17,9 @@ use strandline_disk::Name;
 const NAME_BYTES_MAX: usize = 64;
 
 /// How many logs are sealed and linked at once.
-const AT_ONCE: usize = 16;
+const LOGS_AT_ONCE: usize = 16;
 
-/// A log, with the results of sealing its active segment and of linking its closed segments.
+/// A log, with the results of sealing its active segment and of linking its rolled segments.
 type LinkedLog = (LogId, OperationResult<Sealed>, OperationResult<Linked>);
 
 /// The result of [`Store::snapshot`].
@@ -55,13 +55,13 @@ impl Store {
     }
 
     fn take_snapshot(&self, text: &str) -> Result<Snapshot, SnapshotError> {
-        let name = name_of(text)?;
+        let name = parse_name(text)?;
         self.snapshot_request(|answer| SnapshotRequest::Begin { name: name.clone(), answer })?;
         let path = format!("{}/{text}", layout::SNAPSHOTS_DIRECTORY);
         let (mut snapshot, mut logs) = (Snapshot { path, ..Snapshot::default() }, BTreeMap::new());
         let all: Vec<LogId> = self.inventory()?.into_values().flatten().map(|log| log.id).collect();
-        for some in all.chunks(AT_ONCE) {
-            for (log, sealed, linked) in self.link(some, &name)? {
+        for chunk in all.chunks(LOGS_AT_ONCE) {
+            for (log, sealed, linked) in self.link(chunk, &name)? {
                 match linked {
                     Ok(linked) => {
                         snapshot.count(&linked.record);
@@ -78,7 +78,7 @@ impl Store {
         Ok(snapshot)
     }
 
-    /// Seals each log's active segment and then links its closed segments.
+    /// Seals each log's active segment and then links its rolled segments.
     fn link(&self, logs: &[LogId], name: &Name) -> OperationResult<Vec<LinkedLog>> {
         let seal = |log: &LogId| self.log_request(log, |answer| Operation::Seal { at: None, answer });
         let sealing = logs.iter().map(seal).collect::<OperationResult<Vec<_>>>()?;
@@ -121,7 +121,7 @@ impl Snapshot {
     }
 }
 
-fn name_of(text: &str) -> Result<Name, SnapshotError> {
+fn parse_name(text: &str) -> Result<Name, SnapshotError> {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     let refused = || SnapshotError::Name { name: text.to_owned() };
     let is_plain = text.len() <= NAME_BYTES_MAX && !text.starts_with('.') && text.bytes().all(fits);

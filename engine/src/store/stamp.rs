@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use std::num::NonZeroU64;
 use std::sync::atomic::Ordering;
 
-/// The history of a log as of one moment. It is stored with committed offsets, so its fields are part of the format.
+/// Identifies a log's history (its store, restarts, truncations and leaders) at one point in time. It is stored with
+/// committed offsets, so its fields are part of the format.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Stamp {
@@ -15,7 +16,9 @@ pub struct Stamp {
     store: u64,
     /// The log's incarnation, or 0.
     log: u64,
+    /// The store's incarnation, which grows with each open.
     life: u64,
+    /// The log's own epoch, which grows with each truncation or restore.
     epoch: u64,
     /// Truncations since the store was opened.
     cuts: u64,
@@ -26,13 +29,13 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// Whether both are from one store. In a stamp from a replica, only the leader epoch is meaningful here.
+    /// Whether both are from one store. Of a stamp from another store, only the leader epoch applies to this one.
     #[must_use]
     pub fn has_store_of(&self, other: &Stamp) -> bool {
         self.store == other.store
     }
 
-    /// Stands in for a stamp that was never made: it precedes the log's first restore, if there was one.
+    /// A substitute for a missing stamp, dated before the log's first restore. `None` if the log was never restored.
     #[must_use]
     pub fn before_restore(self) -> Option<Stamp> {
         let epoch = crate::manifest::catalog::RESTORED_EPOCH_STEP - 1;
@@ -64,8 +67,8 @@ impl Log {
         }
     }
 
-    /// The end of the records that this log is known to share with the leader of `stamp`. Two logs agree as far as both
-    /// have one leader epoch.
+    /// The end of the records that this log is known to share with the leader of `stamp`. Two logs agree up to
+    /// the end of the last leader epoch that they have in common.
     fn shared_end(&self, stamp: &Stamp) -> Offset {
         let end = std::iter::once((stamp.leader_epoch, u64::MAX)).chain(stamp.previous).find_map(|(epoch, theirs)| {
             let (found, end) = self.epoch_end(epoch);
@@ -152,7 +155,7 @@ impl Log {
         }
     }
 
-    /// Whether the log was truncated below `offset` since `stamp`, which this handle has made.
+    /// Whether the log was truncated below `offset` since `stamp`, which must come from this handle.
     pub fn is_cut_below(&self, offset: Offset, stamp: &Stamp) -> bool {
         stamp.cuts < self.shared.cuts() && self.shared.lowest_cut_since(stamp.cuts).is_some_and(|cut| cut < offset)
     }

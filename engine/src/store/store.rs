@@ -5,8 +5,8 @@ use super::fit;
 use super::keyed::{KeyRule, KeyRules};
 use super::log::Log;
 use super::memory::MemoryBounds;
-use super::removing::{Job, Removing};
-use super::serve::{self, Served, Session, Start, Started};
+use super::removing::{BackgroundThread, Job};
+use super::serve::{self, Session, ShardHandle, Start, Started};
 use crate::config::{CheckedConfig, Config, LogOptions};
 use crate::error::{CloseError, LogError, OpenError};
 use crate::host::SharedHost;
@@ -37,22 +37,25 @@ pub struct Store {
     config: CheckedConfig,
     pub(super) queues: Arc<[Arc<Queue>]>,
     pub(super) reopen_state: ReopenState,
-    /// Each open replaces these three.
-    pub(super) shards: ArcSwap<Vec<Served>>,
+    /// Each reopen replaces `shards`, `common` and `session`.
+    pub(super) shards: ArcSwap<Vec<ShardHandle>>,
     common: ArcSwap<CommonState>,
     session: Mutex<Option<Session>>,
-    /// What the first open has found.
-    found: OnceLock<(Capabilities, OpenReport)>,
+    /// The capabilities and the recovery report of the first open.
+    first_open: OnceLock<(Capabilities, OpenReport)>,
     /// Warnings that the memory settings and the descriptor budget were lowered.
     warnings: [Option<String>; 2],
     open_files_limit: Option<u64>,
+    /// Whether the application runs the shards; see [`Store::open_driven`].
     pub(super) is_driven: bool,
+    /// Whether the sweeper's passes are suspended.
     pub(super) holds_passes: AtomicBool,
+    /// The ID of the process that opened the store, to detect a fork.
     process: u32,
     pub(super) key_rules: Arc<KeyRules>,
     /// This store's share of the cgroup memory limit.
     memory_limit: Option<u64>,
-    /// For [`Store::unblock`].
+    /// The threads for [`Store::unblock`].
     calls: crate::pending::Pool<32>,
     pub(super) node: super::node::NodeHooks,
 }
@@ -60,7 +63,8 @@ pub struct Store {
 /// Gauges, and counters since the store was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Commits. Each is one log's share of a write: batches or a durability mark.
+    /// Commits. Each is one log's share of a write: batches, or a durable marker (an empty batch that records the
+    /// durable offset).
     pub commits: u64,
     /// Single-file syncs for appends, plus `barriers`.
     pub flushes: u64,
@@ -72,7 +76,7 @@ pub struct Counters {
     pub bytes: u64,
     /// Segments rolled.
     pub rolls: u64,
-    /// Rolls that waited for the next segment to be prepared.
+    /// Rolls that waited for the next segment file to be preallocated.
     pub rolls_waited: u64,
     /// Reads that went to the disk.
     pub reads: u64,
@@ -201,7 +205,7 @@ impl Store {
             shards: ArcSwap::default(),
             common: ArcSwap::from_pointee(common),
             session: Mutex::default(),
-            found: OnceLock::new(),
+            first_open: OnceLock::new(),
             warnings: [less_memory, warning],
             open_files_limit: limit,
             is_driven: false,
@@ -213,14 +217,14 @@ impl Store {
         })
     }
 
-    /// Locks the directory, recovers the store and starts its threads. It takes no appends until [`Store::resume`].
+    /// Locks the directory, recovers the store and starts its threads. It accepts no appends until [`Store::resume`].
     pub(super) fn start(&self, assign: serve::Assign<'_>) -> Result<(), OpenError> {
         let config = self.config.clone();
         let lock =
             RootLock::acquire(&config.root, config.lock_wait).map_err(|error| OpenError::Setup(Arc::new(error)))?;
-        let is_tight = self.memory_limit.is_some_and(|limit| limit < TWO_THREADS_MEMORY_MIN)
+        let has_few_resources = self.memory_limit.is_some_and(|limit| limit < TWO_THREADS_MEMORY_MIN)
             || self.open_files_limit.is_some_and(|limit| limit / (config.drives() as u64) < TWO_THREADS_FILES_MIN);
-        let jobs: &[Job] = if is_tight { &[Job::Both] } else { &[Job::Remove, Job::Compute] };
+        let jobs: &[Job] = if has_few_resources { &[Job::Both] } else { &[Job::Remove, Job::Compute] };
         let start = Start { config, lock, queues: self.queues.clone(), reopen_state: self.reopen_state.clone(), jobs };
         let Started { shards, mut capabilities, mut report, common, session } = serve::start(start, assign)?;
         let [less_memory, fewer_descriptors] = self.warnings.clone();
@@ -228,7 +232,7 @@ impl Store {
         report.warnings.extend(fewer_descriptors);
         report.open_files_limit = self.open_files_limit;
         report.descriptors_max = self.config.descriptors_max;
-        if let Err((_, report)) = self.found.set((capabilities, report)) {
+        if let Err((_, report)) = self.first_open.set((capabilities, report)) {
             report.damaged.iter().for_each(|damage| tracing::error!("{damage}: run `strandline verify`"));
         }
         self.shards.store(Arc::new(shards));
@@ -243,9 +247,9 @@ impl Store {
         self.session.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn found(&self) -> &(Capabilities, OpenReport) {
+    fn first_open(&self) -> &(Capabilities, OpenReport) {
         static NOTHING: LazyLock<(Capabilities, OpenReport)> = LazyLock::new(Default::default);
-        self.found.get().unwrap_or_else(|| &NOTHING)
+        self.first_open.get().unwrap_or_else(|| &NOTHING)
     }
 
     /// Upper bounds on this store's memory use.
@@ -392,7 +396,7 @@ impl Store {
     /// The detected capabilities of the kernel, file system, drive and I/O backend.
     #[must_use]
     pub fn capabilities(&self) -> &Capabilities {
-        &self.found().0
+        &self.first_open().0
     }
 
     /// The configured segment roll age in milliseconds, or `None` if disabled.
@@ -404,7 +408,7 @@ impl Store {
     /// The recovery report from opening the store.
     #[must_use]
     pub fn report(&self) -> &OpenReport {
-        &self.found().1
+        &self.first_open().1
     }
 
     /// The latest disk space pressure. It is sampled about once a second while segments are being created or space is
@@ -431,10 +435,11 @@ impl Store {
         sum.removal = services.removed();
         sum.scrub = services.scrubbed.counters();
         let shards = self.shards.load();
-        let removing = self.session().as_ref().and_then(|session| session.background.first().map(Removing::backend));
+        let removing =
+            self.session().as_ref().and_then(|session| session.background.first().map(BackgroundThread::backend));
         let backends = shards.iter().map(|shard| shard.backend).chain(removing);
         sum.without_ring = backends.filter(|backend| *backend == Backend::Posix).count() as u64;
-        for Served { queue, disk, thread, .. } in shards.iter() {
+        for ShardHandle { queue, disk, thread, .. } in shards.iter() {
             sum.shards_gone += u64::from(thread.is_finished());
             let shard = &queue.counters;
             let get = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
@@ -472,7 +477,7 @@ impl Store {
         common.remote.close();
         let shards = self.shards.load_full();
         Some(move || {
-            // First, so that the manifest records their last steps.
+            // Stop the background threads first, so that the manifest records their last steps.
             drop(background);
             shards.iter().filter(|shard| !shard.queue.is_suspended()).for_each(|shard| shard.queue.close());
             let result = combine_results(serve::stop(&shards));

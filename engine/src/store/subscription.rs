@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-/// A set of [`Follower`]s, of any stores, that waits until some have records. Idle followers add no cost to a wait.
+/// A set of tailing readers ([`Follower`]s), of any stores, that waits until some have records. Idle readers add no
+/// cost to a wait.
 ///
 /// ```
 /// # use strandline::{Config, Offset, RangeNumber, Record, Store, Subscription, Topic};
@@ -78,7 +79,7 @@ impl<K: Clone + Eq + Hash> Subscription<K> {
             self.slots.push(Slot { member: None, waiter, is_candidate: false });
         }
         self.indexes.insert(key.clone(), index);
-        self.mark(index).member = Some((key, follower));
+        self.add_candidate(index).member = Some((key, follower));
         replaced
     }
 
@@ -91,7 +92,7 @@ impl<K: Clone + Eq + Hash> Subscription<K> {
 
     /// A follower, to read or seek.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut Follower> {
-        self.mark(*self.indexes.get(key)?).member.as_mut().map(|(_, follower)| follower)
+        self.add_candidate(*self.indexes.get(key)?).member.as_mut().map(|(_, follower)| follower)
     }
 
     /// Waits for the keys of the followers that have records or an error to read. Cancel-safe.
@@ -112,7 +113,7 @@ impl<K: Clone + Eq + Hash> Subscription<K> {
         let mut changed = self.ready_set.take(context.waker().clone());
         changed.sort_unstable(); // Logs change in no useful order.
         for index in changed {
-            self.mark(index);
+            self.add_candidate(index);
         }
         let mut ready = Vec::new();
         self.candidates.retain(|index| {
@@ -128,7 +129,7 @@ impl<K: Clone + Eq + Hash> Subscription<K> {
         if ready.is_empty() { Poll::Pending } else { Poll::Ready(ready) }
     }
 
-    fn mark(&mut self, index: usize) -> &mut Slot<K> {
+    fn add_candidate(&mut self, index: usize) -> &mut Slot<K> {
         let slot = &mut self.slots[index];
         if !std::mem::replace(&mut slot.is_candidate, true) {
             self.candidates.push(index);

@@ -33,7 +33,7 @@ use std::sync::atomic::Ordering;
 use strandline_disk::Disk;
 use strandline_disk::real::RealDisk;
 
-/// A handle that can outlive the store.
+/// A store's tiering operations. The handle can outlive the store.
 #[derive(Clone, Debug)]
 pub struct Tiers {
     queues: Vec<Arc<Queue>>,
@@ -69,7 +69,7 @@ impl Tiers {
         &self.common.services.scheduler
     }
 
-    /// Changes whenever the state may have.
+    /// A counter that grows whenever the manifest's state may have changed.
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.common.manifest_commits.load(Ordering::Relaxed)
@@ -86,7 +86,8 @@ impl Tiers {
         self.state_of(None)
     }
 
-    /// With a log, only that log, the policies and the claim on the bucket. Copying everything can stall a shard.
+    /// Like [`Tiers::state`]. With `only`, it copies just that log, the policies and the bucket's ownership claim.
+    /// Copying everything can stall a shard.
     pub fn state_of(&self, only: Option<LogId>) -> Pending<OperationResult<(StoreId, State)>> {
         self.queues[0].request(Class::Maintenance, |answer, admitted| Command::State { only, answer, admitted })
     }
@@ -150,7 +151,7 @@ impl Tiers {
         self.run(log, |answer| Operation::Seal { at: None, answer })
     }
 
-    /// The manifest's value can be a minute old.
+    /// The log's current high watermark. The one in the manifest can be a minute old.
     ///
     /// # Errors
     /// The store is overloaded or closed.
@@ -163,7 +164,7 @@ impl Tiers {
     /// # Errors
     /// The store is overloaded or closed.
     pub async fn evictable_end(&self, log: &LogId, wanted: Offset) -> OperationResult<Offset> {
-        // The application may need an append to end its hold.
+        // Ignore the application's hold on eviction while appends are rejected: ending it may need an append.
         let holds_apply = self.common.services.gauge.stage() != crate::Stage::Hard;
         let opened = self.find(log).await?.filter(|_| holds_apply);
         let end = opened.map_or(wanted, |opened| opened.shared.eviction.held_from());
@@ -171,7 +172,7 @@ impl Tiers {
         Ok(end)
     }
 
-    /// Whether a hold has delayed an eviction since the last call.
+    /// Whether the application has delayed an eviction since the last call.
     #[must_use]
     pub fn take_awaits_hold(&self) -> bool {
         self.common.awaits_hold.swap(false, Ordering::Relaxed)
@@ -189,8 +190,8 @@ impl Tiers {
         &self.common.unscrubbed_objects
     }
 
-    /// Rebuilds a damaged file with the help of its copy, or else of the `published` one that it replaces, if that
-    /// loses no record.
+    /// Rebuilds a damaged file from its copy in the bucket, or else from `published`, the upload from before a rewrite,
+    /// if that loses no record.
     pub fn heal(&self, segment: &SegmentId, published: Option<Objects>) -> Pending<OperationResult<Repaired>> {
         let predecessors = Box::new(Predecessors { published, candidates: Vec::new() });
         self.run(&segment.log, |answer| Operation::Repair {
@@ -201,7 +202,8 @@ impl Tiers {
         })
     }
 
-    /// Stores the keys of a `catalog` whose files were lost, but none of a deleted topic. Returns their topics.
+    /// Restores the topic keys whose files were lost from the bucket's `catalog`, except those of deleted topics.
+    /// Returns their topics.
     ///
     /// # Errors
     /// A key cannot be stored, or a topic was deleted meanwhile.

@@ -164,10 +164,11 @@ impl Store {
     pub async fn delete_topic_async(&self, topic: &Topic) -> Result<(), OperationError> {
         let _deleting = self.reopen_state.keyring.topics.delete(topic).await;
         let ranges = self.ranges(topic).await?;
-        // The first marks the topic's keys. The others share manifest commits, and leave capacity for other callers.
+        // Deleting the first log marks the topic's keys for destruction. The other deletions share manifest commits,
+        // and leave capacity for other callers.
         let (first, rest) = ranges.split_at(ranges.len().min(1));
-        for some in std::iter::once(first).chain(rest.chunks((self.config().outstanding_max / 4).clamp(1, 512))) {
-            let deletions = Vec::from_iter(some.iter().map(|range| self.delete_log_async(topic, *range)));
+        for chunk in std::iter::once(first).chain(rest.chunks((self.config().outstanding_max / 4).clamp(1, 512))) {
+            let deletions = Vec::from_iter(chunk.iter().map(|range| self.delete_log_async(topic, *range)));
             futures_util::future::join_all(deletions).await.into_iter().collect::<Result<(), _>>()?;
         }
         self.destroy_keys(topic).await
@@ -203,7 +204,7 @@ impl Store {
     /// # Errors
     /// [`OperationError`].
     pub fn fenced(&self, logs: &[LogId]) -> Result<Vec<bool>, OperationError> {
-        self.each(logs, |log| log.fence.is_some())
+        self.test_each(logs, |log| log.fence.is_some())
     }
 
     /// Returns whether each log has failed and rejects appends (false if it does not exist).
@@ -211,7 +212,7 @@ impl Store {
     /// # Errors
     /// [`OperationError`].
     pub fn failed(&self, logs: &[LogId]) -> Result<Vec<bool>, OperationError> {
-        self.each(logs, |log| log.failed.is_some())
+        self.test_each(logs, |log| log.failed.is_some())
     }
 
     /// The size of a segment's batches according to in-memory metadata, or `None` if it does not exist.
@@ -221,14 +222,14 @@ impl Store {
     pub fn stored_bytes(&self, segment: &SegmentId) -> Result<Option<u64>, OperationError> {
         let logs = self.inventory()?.remove(&segment.log.topic).unwrap_or_default();
         let log = logs.into_iter().find(|log| log.id == segment.log);
-        let of = log.and_then(|log| log.segments.into_iter().find(|of| of.seq == segment.seq));
-        Ok(of.map(|of| of.byte_size))
+        let found = log.and_then(|log| log.segments.into_iter().find(|info| info.seq == segment.seq));
+        Ok(found.map(|info| info.byte_size))
     }
 
-    fn each(&self, logs: &[LogId], is: impl Fn(&LogInfo) -> bool) -> Result<Vec<bool>, OperationError> {
+    fn test_each(&self, logs: &[LogId], test: impl Fn(&LogInfo) -> bool) -> Result<Vec<bool>, OperationError> {
         let inventory = self.inventory()?;
         let find = |id: &LogId| inventory.get(&id.topic)?.iter().find(|log| log.id == *id);
-        Ok(logs.iter().map(|id| find(id).is_some_and(&is)).collect())
+        Ok(logs.iter().map(|id| find(id).is_some_and(&test)).collect())
     }
 
     /// Sets a log's segment roll age (at least 60 s; `None` disables it) until the store closes. Each sweep resets it

@@ -52,17 +52,17 @@ impl Store {
         let staging = root.join(STAGING_DIRECTORY);
         self.discard_import()?;
         DirBuilder::new().mode(0o700).create(&staging)?;
-        let term = own.remote.claim.as_ref().map_or(0, |claim| claim.term);
+        let owner_epoch = own.remote.claim.as_ref().map_or(0, |claim| claim.term);
         let mut entries = Vec::new();
         for (id, record) in moved.records() {
             self.copy_file(source, &id, record, &staging).map_err(|error| format!("segment {id}: {error}"))?;
-            self.copy_objects(source, record, term).map_err(|error| format!("segment {id}: {error}"))?;
-            // An earlier copy had the same objects.
+            self.copy_objects(source, record, owner_epoch).map_err(|error| format!("segment {id}: {error}"))?;
+            // Cancel the pending deletion of an earlier copy, which had the same objects.
             if own.remote.deletions.contains_key(&record.uid) {
                 entries.push(Entry::Remote(RemoteEntry::Deleted(record.uid)));
             }
         }
-        entries.extend(moved.entries().filter_map(|entry| for_import(entry, term)));
+        entries.extend(moved.entries().filter_map(|entry| for_import(entry, owner_epoch)));
         entries.chunks(ENTRIES_PER_COMMIT).try_for_each(|some| self.commit(some.to_vec()))?;
         for directory in fs::read_dir(&staging)?.collect::<Result<Vec<_>, _>>()? {
             fs::rename(directory.path(), root.join(directory.file_name()))?;
@@ -110,40 +110,45 @@ impl Store {
         let file = File::options().read(true).write(true).open(directory.join(name.as_str()))?;
         let mut header = [0; BLOCK];
         let length = file.read_at(&mut header, 0)?;
-        self.claim_header(&mut header);
+        self.set_store_in_header(&mut header);
         file.write_all_at(&header[..length], 0)?;
         // Both are durable before the manifest lists the file.
         file.sync_all()?;
         Ok(File::open(directory)?.sync_all()?)
     }
 
-    fn copy_objects(&self, source: &Store, record: &SegmentRecord, term: u16) -> Outcome {
+    fn copy_objects(&self, source: &Store, record: &SegmentRecord, owner_epoch: u16) -> Outcome {
         let Some(objects) = record.objects().filter(|_| record.tier.location.is_uploaded()) else { return Ok(()) };
         let buckets = source.config().bucket().zip(self.config().bucket());
         let (from, to) = buckets.ok_or("it has objects in a bucket: set remote.url, as with --config")?;
         for part in 0..objects.parts() {
             let mut bytes = block_on(from.get(&objects.key(part), None))?.bytes;
-            bytes.first_chunk_mut().filter(|_| part == 0).into_iter().for_each(|header| self.claim_header(header));
-            let key = crate::format::object::Objects { term, ..objects }.key(part);
+            bytes
+                .first_chunk_mut()
+                .filter(|_| part == 0)
+                .into_iter()
+                .for_each(|header| self.set_store_in_header(header));
+            let key = crate::format::object::Objects { term: owner_epoch, ..objects }.key(part);
             block_on(to.put(&key, bytes.into(), Condition::Always))?;
         }
         Ok(())
     }
 
     /// Makes a segment header name this store. A damaged one stays as it is.
-    fn claim_header(&self, block: &mut [u8; BLOCK]) {
+    fn set_store_in_header(&self, block: &mut [u8; BLOCK]) {
         if let Ok(header) = SegmentHeader::decode(block) {
             *block = SegmentHeader { store: self.id(), ..header }.encode();
         }
     }
 }
 
-/// Leaves out policies and unfinished uploads.
-fn for_import(entry: Entry, term: u16) -> Option<Entry> {
+/// Adapts a manifest entry of the source to this store. Returns `None` for policies and unfinished uploads.
+fn for_import(entry: Entry, owner_epoch: u16) -> Option<Entry> {
     match entry {
         Entry::Edit(Edit::Policy(_)) => None,
         Entry::Remote(RemoteEntry::Moved { segment, uid, tier, .. }) => {
-            let moved = RemoteEntry::Moved { segment, uid, tier: Tier { term, ..tier }, releases_file: false };
+            let moved =
+                RemoteEntry::Moved { segment, uid, tier: Tier { term: owner_epoch, ..tier }, releases_file: false };
             tier.location.is_uploaded().then_some(Entry::Remote(moved))
         }
         other => Some(other),

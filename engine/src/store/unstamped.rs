@@ -32,7 +32,7 @@ impl Log {
     }
 }
 
-/// Kafka writes -1 for no timestamp. Of a foreign batch, only the largest is known.
+/// Kafka writes -1 for no timestamp. Of a batch in an application's own layout, only the largest timestamp is known.
 fn has_unstamped(batch: &StoredBatch) -> bool {
     let is_missing = |timestamp_ms: Option<i64>| timestamp_ms < Some(1);
     is_missing(batch.header().client_time_max_ms)

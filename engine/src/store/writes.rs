@@ -22,7 +22,7 @@ pub struct WriteStatus {
     pub direct_bytes: u64,
     /// Written to segments after the journal.
     pub write_back_bytes: u64,
-    /// Written to spill files.
+    /// Written to spill files, which hold batches that have left the journal and await write-back to their segments.
     pub spill_bytes: u64,
 }
 

@@ -21,7 +21,8 @@ pub enum SegmentItem {
 }
 
 impl View {
-    /// Passes a segment's batches to `each` until it breaks, starting with the one containing `from`. Skips marks.
+    /// Passes a segment's batches to `each` until it breaks, starting with the one containing `from`. Skips durable
+    /// markers, the empty batches that record the durable offset.
     ///
     /// # Errors
     /// [`ViewError`].

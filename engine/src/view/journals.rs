@@ -19,7 +19,7 @@ const SEARCH_BYTES: u64 = 16 << 20;
 pub struct JournalIndex {
     files: Vec<JournalFile>,
     targets: Rc<BTreeMap<Uid, Target>>,
-    /// With the file's index, and the position in it.
+    /// Each segment's journal entries, with the index in `files` and the position in that file.
     entries: BTreeMap<Uid, Vec<(usize, Position, Entry)>>,
     durable_ends: BTreeMap<Uid, Cut>,
 }
@@ -36,7 +36,7 @@ impl JournalIndex {
         if index.targets.is_empty() {
             return Ok(index);
         }
-        // In the order in which a live store moves batches.
+        // Journals first, then the files that a live store moves their batches to.
         for wanted in [Kind::Ring, Kind::Rescue] {
             for (_, name) in file::list(disk).await?.into_iter().filter(|(kind, _)| *kind == wanted) {
                 match file::open(disk, store, &name, OpenFile::ToRead).await {
@@ -74,7 +74,8 @@ impl JournalIndex {
             }
             let reopened = file::open(disk, first.store, name, OpenFile::ToRead).await;
             let now = reopened.ok().flatten().map(|journal| journal.header);
-            // A live store may have overtaken the scan. After a whole lap, all that preceded the scan is written back.
+            // A live store may have overtaken the scan. If it did by a whole lap of the ring, all earlier batches are
+            // written back.
             let ahead = scanner.lsn().saturating_add(1)..first.tail.saturating_add(first.capacity);
             if let Some(now) = now.filter(|now| now.salt == first.salt && ahead.contains(&now.tail)) {
                 journal.header = now;

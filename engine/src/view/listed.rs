@@ -18,7 +18,7 @@ pub struct ListedLog {
     pub id: LogId,
     /// Its first offset.
     pub start: Offset,
-    /// The repair limit, if the log is fenced.
+    /// If the log is fenced, the offset up to which it accepts repairs.
     pub fence: Option<Offset>,
     /// Its segments, oldest first, excluding empty preallocated ones.
     pub segments: Vec<ListedSegment>,
@@ -51,6 +51,7 @@ pub struct ListedSegment {
     pub sealed_at_ms: Option<u64>,
     /// Where its bytes are. A remote segment has no file.
     pub location: Location,
+    /// The owner epoch of the bucket prefix under which it was uploaded.
     pub(super) term: u16,
     pub(super) size: u64,
     pub(super) look_ahead: u64,
@@ -125,11 +126,12 @@ fn listed_log(id: &LogId, log: &LogRecord, file_bytes: FileBytes<'_>) -> ListedL
             }
             Stage::Fenced { end, position, .. } => {
                 segment.state = SegmentState::Damaged;
-                (segment.end, segment.logical_bytes) = (Some(end), Some(payload_bytes(position)));
+                (segment.end, segment.logical_bytes) = (Some(end), Some(logical_bytes_up_to(position)));
             }
             Stage::Prepared | Stage::Live(_) => {
                 if let Some(clean) = log.clean.filter(|clean| clean.seq == *seq) {
-                    (segment.end, segment.logical_bytes) = (Some(clean.end), Some(payload_bytes(clean.end_position)));
+                    (segment.end, segment.logical_bytes) =
+                        (Some(clean.end), Some(logical_bytes_up_to(clean.end_position)));
                 }
             }
         }
@@ -141,6 +143,6 @@ fn listed_log(id: &LogId, log: &LogRecord, file_bytes: FileBytes<'_>) -> ListedL
 }
 
 /// The logical size of a segment whose data ends at `end`.
-fn payload_bytes(end: strandline_disk::Position) -> u64 {
+fn logical_bytes_up_to(end: strandline_disk::Position) -> u64 {
     end.since(crate::format::segment::DATA_START)
 }

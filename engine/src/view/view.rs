@@ -156,7 +156,7 @@ impl View {
         let journals =
             JournalIndex::build(&self.disk, self.store, Rc::new(patch::targets(&state)), &mut damage).await?;
         self.journals.replace(Some(Rc::new(journals)));
-        self.note_rolls(&mut state).await;
+        self.apply_unrecorded_rolls(&mut state).await;
         // A file that is not sealed grows with its data.
         let allocated = |id: &SegmentId, generation| {
             let name = layout::directory_name(id).of(&layout::data_file_name(generation));
@@ -165,8 +165,9 @@ impl View {
         Ok(StoreListing { store: self.store, logs: listed(&state, &allocated), state, damage })
     }
 
-    /// Applies rolls that only the prepared file's header records so far, since the manifest edit follows the roll.
-    async fn note_rolls(&self, state: &mut State) {
+    /// Applies rolls that only the header of the preallocated next segment records so far, since the manifest edit
+    /// follows the roll.
+    async fn apply_unrecorded_rolls(&self, state: &mut State) {
         for (id, log) in state.logs.iter_mut().filter(|(_, log)| log.clean.is_none()) {
             let prepared = log.segments.iter_mut().filter(|(_, record)| record.stage == Stage::Prepared);
             for (seq, record) in prepared {

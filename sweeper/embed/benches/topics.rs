@@ -10,7 +10,7 @@ use strandline_embed::{Policy, Result, Strandline};
 const RUNS: usize = 3;
 const TOPICS: usize = 1_000;
 
-/// Returns the time that counts.
+/// Returns the duration of the measured part.
 type Workload = fn(&Strandline) -> Result<Duration>;
 
 fn names(prefix: &str, count: usize) -> Vec<String> {
@@ -36,8 +36,8 @@ fn measure(drives: usize, workload: Workload) -> Result<Duration> {
     let path = |drive: usize| place.path().join(drive.to_string());
     let builder = Strandline::builder(path(0)).configure(|config| config.logs_max = 20_000);
     let node = (1..drives).fold(builder, |builder, drive| builder.drive(path(drive))).open()?;
-    let took = workload(&node)?;
-    node.close().map(|()| took)
+    let elapsed = workload(&node)?;
+    node.close().map(|()| elapsed)
 }
 
 fn main() -> Result<()> {

@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 struct Queue {
     store: Strandline,
     jobs: Vec<Log>,
-    /// For each job from the group's offset on that was claimed: when its lease ends, or `DONE`.
+    /// For each claimed job at or after the group's offset: when its lease ends, or `DONE`.
     leases: Table,
 }
 
@@ -45,7 +45,7 @@ impl Queue {
         log.append_replicated(batch, TIMEOUT).map(drop)
     }
 
-    fn first_open(&self, log: &Log) -> Result<u64> {
+    fn first_unfinished(&self, log: &Log) -> Result<u64> {
         Ok(self.store.committed(GROUP, log)?.unwrap_or(0).max(log.offsets().start))
     }
 
@@ -54,7 +54,7 @@ impl Queue {
         let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         let until = (now_ms + lease.as_millis() as u64).to_be_bytes();
         for log in &self.jobs {
-            for record in log.records(self.first_open(log)?) {
+            for record in log.records(self.first_unfinished(log)?) {
                 let record = record?;
                 let key = key(log, record.offset());
                 let row = self.leases.get(&key)?;
@@ -69,12 +69,12 @@ impl Queue {
         Ok(None)
     }
 
-    /// Marks a job as done. The group moves past all that are, and their rows go, in the same write.
+    /// Marks a job as done. The same write commits past the leading run of done jobs, and deletes their rows.
     fn acknowledge(&self, Job { log, offset, .. }: &Job) -> Result<()> {
         loop {
             let mut write = AtomicWrite::default();
             write.put(&self.leases, key(log, *offset), DONE);
-            let first = self.first_open(log)?;
+            let first = self.first_unfinished(log)?;
             let mut next = first;
             loop {
                 let row = self.leases.get(key(log, next))?;
@@ -121,7 +121,7 @@ fn main() -> std::result::Result<(), Box<dyn std::error::Error>> {
         Ok(())
     };
     work(&first, 8)?;
-    // This worker is never heard of again, and its lease runs out.
+    // This worker never finishes its job, and its lease expires.
     first.claim(Duration::ZERO)?;
     first.store.close()?;
     assert!(network.join().is_ok_and(|ended| ended.is_err_and(|error| error.is_closed())));

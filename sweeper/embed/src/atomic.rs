@@ -70,7 +70,7 @@ impl AtomicWrite {
         self
     }
 
-    /// Requires that a key has this value before the write. `None` means absent. Changes that await their replicas count.
+    /// Requires that a key has this value before the write. `None` means absent. Changes not yet replicated count too.
     pub fn expect_row(&mut self, table: &Table, key: impl AsRef<[u8]>, value: Option<&[u8]>) -> &mut Self {
         self.expected_rows.push((table.inner.clone(), key.as_ref().to_vec(), value.map(<[u8]>::to_vec)));
         self
@@ -135,7 +135,7 @@ impl Error {
     }
 }
 
-/// The logs of a write, each once.
+/// The distinct logs of a write, and a map from handle ID to index in that list.
 #[derive(Default)]
 struct Logs(Vec<strandline::Log>, BTreeMap<usize, usize>);
 
@@ -185,10 +185,10 @@ async fn plan(
     }
     let expected_ends = expected_ends.iter().map(|(log, end)| (logs.index(log), Offset(*end))).collect();
     let read_keys = expected_rows.iter().map(|(table, key, _)| (logs.index(table.log()), key.clone())).collect();
-    let noted =
+    let replicated_logs =
         Vec::from_iter(committed.iter().map(|(_, (log, _))| log).filter(|log| log.fence_limit().is_some()).cloned());
     let done = move |result| {
-        noted.iter().for_each(strandline::Log::note_commit);
+        replicated_logs.iter().for_each(strandline::Log::note_commit);
         _ = sender.send(result);
     };
     let check = move || check(&expected_rows, &committed).map_err(CheckError::from);

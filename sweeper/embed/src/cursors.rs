@@ -1,5 +1,5 @@
-//! What the readers of a log handle have read. A commit uses it to tell that those records were truncated since, which
-//! the log's bounds do not show once it has grown back.
+//! Tracks how far the readers of a log handle have read. An offset commit uses this to detect that those records were
+//! truncated since, which the log's bounds do not show once it has grown back.
 
 use crate::calls::lock;
 use std::sync::{Arc, Mutex, Weak};
@@ -20,7 +20,7 @@ impl Read {
     }
 }
 
-/// Counts until it is dropped.
+/// One reader's last read, which commits take into account until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Cursor(Arc<Mutex<Read>>);
 
@@ -30,7 +30,7 @@ impl Cursor {
     }
 }
 
-/// The clones of a handle share it.
+/// The cursors of all readers of a log handle. The handle's clones share them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cursors(Arc<Mutex<Vec<Weak<Mutex<Read>>>>>);
 

@@ -20,8 +20,9 @@ impl Strandline {
         Ok(self.services()?.node.add_drive(directory.as_ref(), ACTOR)?.done)
     }
 
-    /// Like [`Strandline::with`], on the drive that has a partition. A missing one can be created on the store that the
-    /// call gets. Fails with a [retryable](Error::is_retryable) error if the drive is offline.
+    /// Like [`Strandline::with`], on the drive that has a partition. If the partition is missing, the
+    /// call can create it on the store that it gets. Fails with a [retryable](Error::is_retryable) error if the drive
+    /// is offline.
     pub fn with_drive_of<T>(&self, topic: &str, partition: u32, call: impl FnOnce(&Store, &Sweeper) -> T) -> Result<T> {
         let services = self.services()?;
         let log = LogId { topic: topic_of(topic)?, range: range_of(partition)? };

@@ -12,7 +12,8 @@ struct Fields {
     timestamp_ms: i64,
     /// Where the record starts in the payload. Its key and value follow its fixed fields.
     start: usize,
-    /// Lengths, or -1 for none. With `Option`s, an entry is moved in pieces, which stalls the loads that follow.
+    /// Lengths, or -1 for none. With `Option`s, an entry would be copied field by field, which stalls the CPU's next
+    /// loads.
     key_bytes: isize,
     value_bytes: isize,
 }

@@ -13,7 +13,7 @@ use strandline::Store;
 use strandline::pending::unblock;
 use strandline_sweeper::schedule::Sweeper;
 
-/// Stopped in this order.
+/// The parts of an open store. They stop in the order of the fields.
 #[derive(Debug)]
 pub(crate) struct Services {
     #[cfg(feature = "ops")]
@@ -69,7 +69,7 @@ struct State {
 impl Drop for State {
     fn drop(&mut self) {
         let open = self.open.get_mut().unwrap_or_else(PoisonError::into_inner);
-        // Stopping them waits for the shards.
+        // Stopping the services waits for the shards, so it must not run on one.
         if let Some((_, services)) = open.take_if(|(_, services)| services.is_on_shard_thread()) {
             std::thread::spawn(|| drop(services));
         }

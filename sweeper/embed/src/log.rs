@@ -46,19 +46,19 @@ impl Log {
 
     /// Like [`Log::append`], with a key, timestamp or headers. A record without a value is a tombstone.
     pub fn append_record(&self, record: &Record<'_>) -> Result<u64> {
-        Ok(self.inner.append_blocking(self.single(record)?)?.first.0)
+        Ok(self.inner.append_blocking(self.batch_of_one(record)?)?.first.0)
     }
 
     /// The non-blocking form of [`Log::append_record`].
     pub async fn append_record_async(&self, record: &Record<'_>) -> Result<u64> {
-        Ok(self.inner.append_when_room(self.single(record)?).await?.first.0)
+        Ok(self.inner.append_when_room(self.batch_of_one(record)?).await?.first.0)
     }
 
     /// Starts an append, for pipelining. If too many are in flight, the error
     /// [`is_overloaded`](crate::Error::is_overloaded).
     #[inline]
     pub fn submit(&self, record: &Record<'_>) -> Result<Appending> {
-        self.start(self.single(record)?)
+        self.start(self.batch_of_one(record)?)
     }
 
     /// Starts an empty batch.
@@ -175,7 +175,7 @@ impl Log {
     }
 
     #[inline]
-    fn single(&self, record: &Record<'_>) -> std::result::Result<strandline::Batch, BatchError> {
+    fn batch_of_one(&self, record: &Record<'_>) -> std::result::Result<strandline::Batch, BatchError> {
         let mut batch = self.inner.batch();
         batch.push(record)?;
         batch.build()

@@ -40,7 +40,7 @@ impl Strandline {
                     Err(overloaded) => waiting.push((index, log, overloaded.batch)),
                 }
             }
-            // Waiting for one is what keeps this from spinning while other callers hold the capacity.
+            // Wait for one append, so that this loop does not spin while other callers fill the queue.
             if !waiting.is_empty() {
                 let (index, log, batch) = waiting.remove(0);
                 results.push((index, log.append_when_room(batch).await.map(offsets).map_err(Into::into)));

@@ -14,7 +14,7 @@ pub(crate) const READ_BYTES: usize = 1 << 20;
 
 enum Source {
     Tail(Follower),
-    /// Each read comes with its follower's count of truncations.
+    /// Each read comes with the log's count of truncations at that time.
     Scan(BoxStream<'static, std::result::Result<(ReadBatches, u64), ReadError>>),
     Ended,
 }
@@ -49,7 +49,7 @@ pub struct Follow {
     entries: Option<Entries>,
     log: strandline::Log,
     last: Read,
-    /// Until it ends.
+    /// Keeps the cursor registered and the store open, until the stream ends.
     open: Option<(Cursor, Option<Strandline>)>,
 }
 

@@ -31,7 +31,7 @@ const DECODED_BYTES_MAX: usize = 16 << 20;
 #[derive(Debug)]
 pub struct Subscription<K> {
     followers: strandline::Subscription<K>,
-    /// Each keeps its store open.
+    /// Each entry also keeps its log's store open.
     cursors: HashMap<K, (Cursor, Option<Strandline>)>,
 }
 

@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 use strandline_embed::{Error, Record, Strandline};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn open(directory: &tempfile::TempDir) -> Strandline {
     let builder = Strandline::builder(directory.path().join("data")).options(|options| options.journal_bytes(1 << 20));
@@ -20,7 +20,7 @@ fn a_suspended_call_gets_an_error_and_does_not_delay_the_close() {
     assert!(opening.as_mut().now_or_never().is_none());
     let closing = store.clone();
     std::thread::spawn(move || done.send(closing.close()));
-    closed.recv_timeout(PATIENCE).expect("the close returns").expect("a clean close");
+    closed.recv_timeout(TIMEOUT).expect("the close returns").expect("a clean close");
     assert!(matches!(opening.now_or_never(), Some(Err(Error::Closed))));
 }
 
@@ -40,7 +40,7 @@ fn the_last_handle_can_be_dropped_or_closed_in_a_callback() {
             }
             done.send(()).expect("sent");
         });
-        finished.recv_timeout(PATIENCE).expect("the callback returns");
+        finished.recv_timeout(TIMEOUT).expect("the callback returns");
         assert_eq!(open(&directory).log("events", 0).expect("a log").offsets(), 0..1);
     }
 }

@@ -24,7 +24,7 @@ fn missing_parent_directories_are_created_unless_the_settings_are_invalid() -> T
 }
 
 #[test]
-fn a_second_open_in_this_process_says_so_by_any_path() -> Test {
+fn a_second_open_in_this_process_is_reported_even_through_a_symlink() -> Test {
     let directory = tempfile::tempdir()?;
     let (root, link) = (directory.path().join("data"), directory.path().join("link"));
     std::os::unix::fs::symlink(directory.path(), &link)?;
@@ -127,7 +127,7 @@ fn calls_that_race_with_a_close_succeed_or_report_it() -> Test {
 }
 
 #[test]
-fn other_topics_are_created_while_one_is_deleted_and_its_successor_waits() -> Test {
+fn a_topic_deletion_delays_only_the_creation_of_the_same_name() -> Test {
     for drives in [1, 2] {
         let directory = tempfile::tempdir()?;
         // With so few requests at once, the logs are deleted one by one.

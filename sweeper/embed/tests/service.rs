@@ -207,7 +207,7 @@ fn a_reload_applies_the_file_in_the_same_order_as_an_open() -> Test {
 }
 
 #[test]
-fn one_test_recognises_a_closed_store_in_every_call() -> Test {
+fn is_closed_is_true_for_the_error_of_every_call_on_a_closed_store() -> Test {
     let directory = tempfile::tempdir()?;
     builder(directory.path()).open()?.log("t", 0)?.append("on disk")?;
     let store = builder(directory.path()).open()?;

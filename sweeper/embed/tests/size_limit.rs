@@ -9,8 +9,8 @@ use strandline_sweeper::pass::{Limits, Sweep};
 const RECORD_BYTES: u64 = 10_000;
 const LIMIT: u64 = 1 << 20;
 
-/// Appends 8 MB, and returns how much is kept once that is within `wanted` or after `patience`.
-fn kept_bytes(store: &Strandline, wanted: u64, patience: Duration) -> u64 {
+/// Appends 8 MB, and returns how much is kept once that is within `wanted` or after `timeout`.
+fn kept_bytes(store: &Strandline, wanted: u64, timeout: Duration) -> u64 {
     let (log, value) = (store.log("t", 0).expect("a log"), [7; RECORD_BYTES as usize]);
     for _ in 0..800 {
         let mut batch = log.engine().batch();
@@ -18,7 +18,7 @@ fn kept_bytes(store: &Strandline, wanted: u64, patience: Duration) -> u64 {
         log.engine().append(batch.build().expect("a batch")).expect("queued").wait().expect("durable");
     }
     let (kept, started) = (|| (log.offsets().end - log.offsets().start) * RECORD_BYTES, Instant::now());
-    while kept() > wanted && started.elapsed() < patience {
+    while kept() > wanted && started.elapsed() < timeout {
         std::thread::sleep(Duration::from_millis(20));
     }
     kept()
@@ -84,7 +84,7 @@ fn half_of_the_limit_stays_wherever_the_log_rolls() {
 }
 
 #[test]
-fn a_batch_that_exceeds_the_prepared_file_gets_a_larger_one() {
+fn a_batch_that_exceeds_the_preallocated_segment_gets_a_larger_one() {
     let directory = tempfile::tempdir().expect("a directory");
     let open = || Strandline::builder(directory.path()).retention_bytes(LIMIT).open().expect("a store");
     let store = open();

@@ -154,7 +154,7 @@ impl BatchHeader {
     }
 }
 
-/// The timestamp of all records of a batch that the broker has stamped.
+/// The timestamp of all records of a `LogAppendTime` batch. `None` for a `CreateTime` batch.
 #[must_use]
 pub fn append_time_ms(batch: &[u8]) -> Option<i64> {
     (i16::from_be_bytes(at(batch, CHECKED_FROM)) & LOG_APPEND_TIME != 0).then(|| i64::from_be_bytes(at(batch, 35)))

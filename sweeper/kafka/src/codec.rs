@@ -74,7 +74,7 @@ mod tests {
     const ALL: [Codec; 5] = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
 
     #[test]
-    fn slow_codecs_work_in_steps_beside_commits() {
+    fn slow_codecs_round_trip_when_they_yield_between_steps() {
         use strandline::cooperate::yielding;
         let bytes = b"sea and shore ".repeat(10_000);
         for codec in [Codec::Gzip, Codec::Zstd] {

@@ -18,16 +18,16 @@ impl BatchLayout for KafkaLayout {
         let (header, records) = super::decompress(payload)
             .filter(|(header, _)| header.codec == packed && !header.transactional && !header.control)?;
         let (front, append_time_ms) = (payload.get(..HEADER_BYTES)?, super::batch::append_time_ms(payload));
-        let (mut left, mut count, mut time_max_ms) = (Vec::new(), 0_i32, None);
+        let (mut kept, mut count, mut time_max_ms) = (Vec::new(), 0_i32, None);
         for (entry, span) in Entries::new(&records, header.records, header.base_time_ms).flatten() {
             let time_ms = append_time_ms.or(Some(entry.time_ms)).filter(|time_ms| *time_ms >= 0);
             if keeps(&StoredRecord::of_a_host(entry.delta, time_ms, entry.key, entry.value)) {
-                left.extend_from_slice(records.get(span)?);
+                kept.extend_from_slice(records.get(span)?);
                 (count, time_max_ms) = (count + 1, time_ms.max(time_max_ms));
             }
         }
         // The base offset and last offset delta are unchanged.
-        let mut batch = [front, &codec::pack(packed, left)?].concat();
+        let mut batch = [front, &codec::pack(packed, kept)?].concat();
         batch.get_mut(57..HEADER_BYTES)?.copy_from_slice(&count.to_be_bytes());
         batch.get_mut(35..43)?.copy_from_slice(&time_max_ms.unwrap_or(-1).to_be_bytes());
         set_length_and_checksum(&mut batch);
@@ -70,6 +70,6 @@ mod tests {
         let mut cut = batch(Codec::None);
         cut.truncate(cut.len() - 3);
         set_length_and_checksum(&mut cut);
-        assert_eq!(KafkaLayout.sift(&cut, Codec::None, &mut |_| panic!("asked")), None);
+        assert_eq!(KafkaLayout.sift(&cut, Codec::None, &mut |_| panic!("the filter was called")), None);
     }
 }

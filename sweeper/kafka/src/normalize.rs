@@ -1,4 +1,4 @@
-//! Converts a producer's batch to the form that is stored, and opens stored batches.
+//! Converts a producer's batch to the form that is stored, and decompresses stored batches.
 
 use super::batch::{CHECKED_FROM, LOG_APPEND_TIME, at, place, set_length_and_checksum};
 use super::{BatchHeader, Entries, HEADER_BYTES, RecordError, Seen, codec, seen};
@@ -16,14 +16,15 @@ pub fn normalize(
     codec: Codec,
     append_time_ms: Option<i64>,
 ) -> Result<(Vec<u8>, Seen), RecordError> {
-    let (records, front) = (seen::records(batch, header)?, batch.get(..HEADER_BYTES).ok_or(RecordError::Records)?);
+    let (records, sent_header) =
+        (seen::records(batch, header)?, batch.get(..HEADER_BYTES).ok_or(RecordError::Records)?);
     let (seen, time_max_ms) = seen::scan(&records, header)?;
     let mut stored = if codec == header.codec {
         batch.to_vec()
     } else {
-        [front, &codec::pack(codec, records.into_owned()).ok_or(RecordError::Records)?].concat()
+        [sent_header, &codec::pack(codec, records.into_owned()).ok_or(RecordError::Records)?].concat()
     };
-    rewrite_header(&mut stored, front, codec, append_time_ms, time_max_ms);
+    rewrite_header(&mut stored, sent_header, codec, append_time_ms, time_max_ms);
     Ok((stored, seen))
 }
 
@@ -37,17 +38,17 @@ pub fn normalize_small(
     mut buffer: Vec<u8>,
     inspect: impl FnOnce(&[u8]),
 ) -> Option<(Vec<u8>, Seen)> {
-    let (front, packed) = batch.split_at_checked(HEADER_BYTES)?;
+    let (sent_header, packed) = batch.split_at_checked(HEADER_BYTES)?;
     let scan = |records: &[u8]| seen::scan(records, header).inspect(|_| inspect(records));
     let (seen, time_max_ms) = crate::scratch::with_unpacked(header.codec, packed, scan)?.ok()?;
     let start = buffer.len();
     buffer.extend_from_slice(batch);
-    rewrite_header(buffer.split_at_mut(start).1, front, header.codec, append_time_ms, time_max_ms);
+    rewrite_header(buffer.split_at_mut(start).1, sent_header, header.codec, append_time_ms, time_max_ms);
     Some((buffer, seen))
 }
 
-/// `front` is the header that was sent.
-fn rewrite_header(stored: &mut [u8], front: &[u8], codec: Codec, append_time_ms: Option<i64>, time_max_ms: i64) {
+/// Sets the header fields that the broker decides. `sent_header` is the header as the producer sent it.
+fn rewrite_header(stored: &mut [u8], sent_header: &[u8], codec: Codec, append_time_ms: Option<i64>, time_max_ms: i64) {
     let codec_bits = match codec {
         Codec::None => 0,
         Codec::Gzip => 1,
@@ -58,7 +59,7 @@ fn rewrite_header(stored: &mut [u8], front: &[u8], codec: Codec, append_time_ms:
     stored[CHECKED_FROM..][..2]
         .copy_from_slice(&(codec_bits | append_time_ms.map_or(0, |_| LOG_APPEND_TIME)).to_be_bytes());
     stored[35..43].copy_from_slice(&append_time_ms.unwrap_or(time_max_ms).to_be_bytes());
-    if !stored.starts_with(front) {
+    if !stored.starts_with(sent_header) {
         set_length_and_checksum(stored);
     }
     place(stored, 0);

@@ -1,4 +1,4 @@
-//! Decompresses ordinary batches into a buffer that each thread reuses. The work follows their real size, whatever
+//! Decompresses ordinary batches into a buffer that each thread reuses. The cost depends on their real size, whatever
 //! block or window size they declare.
 
 use std::cell::Cell;
@@ -7,7 +7,7 @@ use strandline::Codec;
 use twox_hash::XxHash32;
 
 /// Fits the largest batch of a client with default settings.
-const BYTES: usize = 1 << 20;
+const BUFFER_BYTES: usize = 1 << 20;
 
 struct Scratch {
     buffer: Vec<u8>,
@@ -20,7 +20,7 @@ thread_local! {
 
 /// Calls `read` with the decompressed bytes. Returns `None` if they are too large, corrupt or framed in a rare way.
 pub(crate) fn with_unpacked<T>(codec: Codec, packed: &[u8], read: impl FnOnce(&[u8]) -> T) -> Option<T> {
-    let mut scratch = SCRATCH.take().unwrap_or_else(|| Scratch { buffer: vec![0; BYTES], zstd: None });
+    let mut scratch = SCRATCH.take().unwrap_or_else(|| Scratch { buffer: vec![0; BUFFER_BYTES], zstd: None });
     let out = &mut scratch.buffer[..];
     let records = match codec {
         Codec::None => Some(packed),
@@ -111,12 +111,12 @@ mod tests {
     #[test]
     fn every_codec_fits_up_to_the_buffer() {
         for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
-            for bytes in [1, 200_000, BYTES + 1] {
+            for bytes in [1, 200_000, BUFFER_BYTES + 1] {
                 let plain = Vec::from_iter((0..bytes).map(|index| (index / 7) as u8));
                 let packed = crate::codec::pack(codec, plain.clone()).expect("packed");
                 assert_eq!(
                     with_unpacked(codec, &packed, |read| read == plain),
-                    (bytes < BYTES).then_some(true),
+                    (bytes < BUFFER_BYTES).then_some(true),
                     "{codec:?}"
                 );
                 assert_eq!(with_unpacked(codec, &packed[..packed.len() - 1], <[u8]>::len), None, "{codec:?}");

@@ -1,6 +1,6 @@
 "use strict";
 // Draws the parts of the pages from the response to `overview`; pages.js chooses among them.
-// Whatever comes from the store is put in as text and never as markup.
+// Data from the store is always inserted as text, never as markup.
 
 const EVERY_MS = 5000;
 const ROWS = 20, OVERVIEW_ROWS = 5, WARNINGS = 3;
@@ -53,11 +53,11 @@ function time(ms) {
   return `${value < 10 && value % 1 > 0.05 ? value.toFixed(1) : Math.round(value)} ${unit}`;
 }
 
-const latency = (us) => (us < 1000 ? `${us} µs` : time2(us / 1000));
-const time2 = (ms) => (ms < 1000 ? `${ms < 10 ? ms.toFixed(1) : Math.round(ms)} ms` : `${(ms / 1000).toFixed(1)} s`);
+const latency = (us) => (us < 1000 ? `${us} µs` : fineTime(us / 1000));
+const fineTime = (ms) => (ms < 1000 ? `${ms < 10 ? ms.toFixed(1) : Math.round(ms)} ms` : `${(ms / 1000).toFixed(1)} s`);
 const clock = (ms, second) => new Date(ms).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", second });
 const count = (number, what) => `${number.toLocaleString()} ${what}${number === 1 ? "" : "s"}`;
-/// What reports say in milliseconds since 1970, as a time of the day.
+/// Replaces the Unix millisecond timestamps in a report with local dates and times.
 const readable = (text) => text.replace(/(?<=(?:^|\s)(?:at |projection |timestamp |time \())1\d{12}(?=[,;:.)]?(?:\s|$))/g, (ms) => new Date(Number(ms)).toLocaleString([], { dateStyle: "medium", timeStyle: "short" }));
 /// Writes what a browser would hide or collapse as \xHH, as the CLI does.
 const visible = (name) => name.replace(/^ +| +$| {2,}|[^\S ]|[\p{Cc}\p{Cf}]/gu, (hidden) => encodeURIComponent(hidden).toLowerCase().replaceAll("%", "\\x"));
@@ -66,7 +66,7 @@ const named = (name) => visible(name.replaceAll("\\", "\\\\"));
 const ago = (ms) => (ms ? `${time(Math.max(0, store.at_ms - ms))} ago` : "never");
 const ahead = (ms) => (ms <= store.at_ms ? "now" : `in ${time(ms - store.at_ms)}`);
 
-async function ask(path, options = {}) {
+async function request(path, options = {}) {
   const headers = { authorization: `Bearer ${sessionStorage.getItem("strandline") ?? ""}` };
   const answer = await fetch(base + path, { ...options, headers });
   if (answer.ok) return answer;
@@ -74,7 +74,7 @@ async function ask(path, options = {}) {
   throw Object.assign(new Error(message), { status: answer.status });
 }
 
-/// Leaves alone what has not changed, so that nothing moves under a finger.
+/// Whether a part's data differs from when it was last drawn. Skipping redraws keeps the page still while it is in use.
 function changed(id, ...data) {
   const now = JSON.stringify(data);
   if (shown.get(id) === now) return false;
@@ -147,7 +147,7 @@ function throughput() {
   }
 }
 
-function chart() {
+function latencyChart() {
   const svg = $("latency"), beats = store.beats.filter((beat) => beat.commits > 0);
   const width = svg.clientWidth || 800, height = svg.clientHeight || 240, left = 52, right = 40, top = 8, bottom = 22;
   svg.setAttribute("viewBox", `0 0 ${width} ${height}`);
@@ -158,7 +158,7 @@ function chart() {
     return;
   }
   const from = store.beats[0].at_ms, to = store.beats.at(-1).at_ms;
-  // Powers of ten around what there is: a slow hour must not flatten the others.
+  // A logarithmic axis around the data, so that a slow period does not flatten the rest.
   const low = Math.floor(Math.log10(Math.max(1, Math.min(...beats.map((beat) => beat.p50_us)))));
   const high = Math.max(low + 1, Math.ceil(Math.log10(Math.max(...beats.map((beat) => beat.p99_us)))));
   const x = (ms) => left + ((ms - from) / Math.max(1, to - from)) * (width - left - right);
@@ -173,7 +173,7 @@ function chart() {
     let path = "", pen = "M";
     for (const beat of store.beats) {
       if (beat.commits === 0) { pen = "M"; continue; }
-      // One that stands alone between two rests is a dot: a line without length, with round ends.
+      // A sample between two idle ones is drawn as a dot: a line of zero length with round ends.
       path += `${pen}${x(beat.at_ms).toFixed(1)} ${y(beat[what]).toFixed(1)}${pen === "M" ? "h0" : ""}`;
       pen = "L";
     }
@@ -196,7 +196,7 @@ function chart() {
   svg.onpointerleave = () => { at.setAttribute("visibility", "hidden"); read(last); };
 }
 
-function strip(horizon) {
+function expiryBar(horizon) {
   const parts = HORIZON.filter(([name]) => horizon[name] > 0);
   const words = parts.map(([name, when]) => `${when}: ${bytes(horizon[name])}`).join(", ");
   const bar = make("div", { className: "strip", title: words, role: "img", ariaLabel: words || "no data" });
@@ -208,7 +208,7 @@ function strip(horizon) {
   return bar;
 }
 
-function bounds({ max_age_ms: age, max_bytes: size, cleanup }) {
+function retentionText({ max_age_ms: age, max_bytes: size, cleanup }) {
   if (cleanup === "compact") return "latest value per key";
   const parts = [age?.value != null ? time(age.value) : null, size?.value != null ? `${bytes(size.value)} per range` : null];
   const limits = parts.filter(Boolean).join(", or ");
@@ -249,8 +249,8 @@ function topics() {
     make("td", { className: topic.is_undefined ? "bad" : topic.policy ? "" : "dim" }, make("span", {}, topic.is_undefined ? `${named(topic.policy)}: undefined` : named(topic.policy ?? "global values"))),
     numberCell("Partitions", topic.ranges),
     make("td", { className: "number" }, bytes(topic.bytes), remoteOnly(topic) ? make("div", { className: "dim" }, `${bytes(remoteOnly(topic))} remote`) : null),
-    make("td", { data: "Retention" }, make("span", { title: bounds(topic) }, bounds(topic))),
-    make("td", { className: "whole" }, topic.horizon ? strip(topic.horizon) : "no sweeper"),
+    make("td", { data: "Retention" }, make("span", { title: retentionText(topic) }, retentionText(topic))),
+    make("td", { className: "whole" }, topic.horizon ? expiryBar(topic.horizon) : "no sweeper"),
     make("td", { className: "number", data: "Next expiry" }, topic.horizon?.next_ms ? ahead(topic.horizon.next_ms) : "—")]);
 }
 
@@ -286,7 +286,7 @@ function amplificationText({ appended_bytes: appended, journal_bytes, direct_byt
   return appended ? `${(written / appended).toFixed(2)} since the start` : "no appends yet";
 }
 
-function room() {
+function diskSpace() {
   const { room: { free, total, marks, stage }, governor, reclaim, budget, writes } = store;
   const latency = budgetText(budget);
   const amplification = amplificationText(writes);
@@ -316,11 +316,11 @@ function passes() {
   if (!changed("passes", store.passes, Math.floor(store.at_ms / 15000))) return;
   const open = new Set([...$("passes").querySelectorAll("details[open]")].map((details) => details.dataset.name));
   $("passes").replaceChildren(...store.passes.map((pass) => {
-    const said = pass.skipped ?? (pass.report[0] || "no report yet");
+    const summary = pass.skipped ?? (pass.report[0] || "no report yet");
     const under = pass.under_way_since_ms ? `, running for ${time(store.at_ms - pass.under_way_since_ms)}` : "";
     return make("details", { data: pass.worker, open: open.has(pass.worker) },
       make("summary", {}, make("b", { className: pass.is_well ? "" : "bad" }, pass.worker), ` ${ago(pass.last_done_at_ms)}${under}`,
-        make("div", { className: pass.skipped ? "bad" : "dim" }, readable(said))),
+        make("div", { className: pass.skipped ? "bad" : "dim" }, readable(summary))),
       make("pre", {}, readable(pass.report.join("\n")) || "No pass has completed yet."));
   }));
   if (!store.passes.length) $("passes").textContent = "No sweeper is running, so data will not expire.";
@@ -329,7 +329,7 @@ function passes() {
 async function restore(orphan, button) {
   button.disabled = true;
   try {
-    await ask(`orphans/${encodeURIComponent(orphan.uid)}/restore`, { method: "POST" });
+    await request(`orphans/${encodeURIComponent(orphan.uid)}/restore`, { method: "POST" });
     button.replaceWith("restored");
   } catch (error) {
     button.after(make("div", { className: "bad", role: "alert" }, error.message));
@@ -371,19 +371,19 @@ function policies() {
     make("td", {}, mayChange && policy !== global ? make("button", { type: "button", onclick: () => edit(policy) }, "Edit") : "")]);
 }
 
-/// The number that a person meant: `7 d`, `10 GiB`. Only 0 needs no unit: of 7 nobody knows whether days or milliseconds are meant.
-function exact(text, kind) {
+/// Parses input such as `7 d` or `10 GiB`. Only 0 needs no unit, since a bare 7 could be days or milliseconds.
+function parseQuantity(text, kind) {
   if (!(kind in SPELLINGS)) return text.trim();
   const [, number, typed = ""] = text.trim().match(/^(\d+(?:\.\d+)?)\s*([A-Za-z]*)$/) ?? [];
   // As in the CLI, a capital M is refused: it could mean months.
   const unit = typed === "M" ? null : SPELLINGS[kind].find(([, pattern]) => pattern.test(typed))?.[0];
-  const isOne = number === "0" && !typed || unit;
+  const isValid = number === "0" && !typed || unit;
   const result = number * (UNITS[unit] ?? 1);
-  if (!isOne || !Number.isSafeInteger(result)) throw new Error(`${text} is not a valid ${kind === "time" ? "duration: use a value such as 90 min or 7 d" : "size: use a value such as 512 MiB or 10 GiB"}`);
+  if (!isValid || !Number.isSafeInteger(result)) throw new Error(`${text} is not a valid ${kind === "time" ? "duration: use a value such as 90 min or 7 d" : "size: use a value such as 512 MiB or 10 GiB"}`);
   return result;
 }
 
-/// The same number with the largest unit that it is a whole count of.
+/// Formats a number in the largest unit that divides it.
 function spelled(number, kind) {
   const units = kind === "time" ? TIMES : SIZES;
   const unit = units.find((name) => number % UNITS[name] === 0 && number >= UNITS[name]) ?? units.at(-1);
@@ -411,15 +411,15 @@ function edit(policy) {
   $("save").onclick = async (event) => {
     event.preventDefault();
     try {
-      // What this page does not show, the fields of a host, stays as it is.
+      // Keep the fields that this page does not show, such as the application's own.
       const fields = { ...policy.fields };
       for (const { field, kind, state, input } of inputs) {
         if (state.value === "inherits") delete fields[field];
-        else fields[field] = state.value === "off" ? null : exact(input.value, kind);
+        else fields[field] = state.value === "off" ? null : parseQuantity(input.value, kind);
       }
-      await ask(`policies/${encodeURIComponent(policy.name)}`, { method: "PUT", body: JSON.stringify({ fields }) });
+      await request(`policies/${encodeURIComponent(policy.name)}`, { method: "PUT", body: JSON.stringify({ fields }) });
       dialog.close();
-      look();
+      refresh();
     } catch (error) {
       $("refusal").textContent = error.message;
     }
@@ -437,14 +437,14 @@ function warn() {
 }
 
 function health() {
-  const ill = store.passes.filter((pass) => !pass.is_well).map((pass) => pass.worker);
+  const unhealthy = store.passes.filter((pass) => !pass.is_well).map((pass) => pass.worker);
   const failed = store.topics.filter((topic) => topic.failed).length;
   const trouble = [
     store.room.stage === "hard" ? "appends are rejected" : null,
     store.damaged ? "corruption detected: run `strandline verify`" : null,
     store.budget.exceeded_by ? `latency budget exceeded by ${store.budget.exceeded_by}` : null,
     failed ? `${count(failed, "topic")} with failed logs` : null,
-    ill.length ? `unhealthy: ${ill.join(", ")}` : null,
+    unhealthy.length ? `unhealthy: ${unhealthy.join(", ")}` : null,
   ].filter(Boolean);
 
   const { warnings } = store;

@@ -3,14 +3,14 @@
 /// The topic or group of this page, and the page's own response.
 let subject = "", detail = null;
 /// A response to any but the latest request is dropped.
-let latestLook = 0, latestRead = 0, timer = 0;
+let latestRefresh = 0, latestRead = 0, timer = 0;
 
 const PAGES = new Map(Object.entries({
-  overview: { parts: [warn, figures, drives, throughput, chart, topics, () => groupTable("groups", store.groups, store.groups_in_all)] },
+  overview: { parts: [warn, figures, drives, throughput, latencyChart, topics, () => groupTable("groups", store.groups, store.groups_in_all)] },
   topics: { parts: [topics] },
   groups: { parts: [allGroups], path: () => "groups" },
   policies: { parts: [policies] },
-  storage: { parts: [room, passes, orphans] },
+  storage: { parts: [diskSpace, passes, orphans] },
   topic: { parts: [topicPage], path: () => `overview/topic?name=${encodeURIComponent(subject)}` },
   group: { parts: [groupPage], path: () => `overview/group?name=${encodeURIComponent(subject)}` },
 }));
@@ -52,7 +52,7 @@ async function readRecords(partition, from) {
   const number = ++latestRead;
   let parts;
   try {
-    const { records, next } = await (await ask(`records?${new URLSearchParams({ topic: subject, partition, ...(from && { from }) })}`)).json();
+    const { records, next } = await (await request(`records?${new URLSearchParams({ topic: subject, partition, ...(from && { from }) })}`)).json();
     parts = [records.length ? tableOf(["#Offset", "#Time", "Key", "Value", "Headers"], records, recordCells) : `There are no records from offset ${next} on.`,
       make("div", { className: "pager" }, make("button", { type: "button", onclick: () => readRecords(partition, String(next)) }, "Next"))];
   } catch (error) {
@@ -81,15 +81,15 @@ function signIn(message) {
   $("token").focus();
 }
 
-async function look() {
+async function refresh() {
   clearTimeout(timer);
   if (!sessionStorage.getItem("strandline")) return signIn("Enter a token to sign in.");
-  const number = ++latestLook, path = PAGES.get(page).path?.();
+  const number = ++latestRefresh, path = PAGES.get(page).path?.();
   const json = (answer) => answer.json();
   try {
-    const answer = await ask("overview");
-    const [overview, own] = await Promise.all([json(answer), path && ask(path).then(json).catch((error) => error)]);
-    if (number !== latestLook) return;
+    const answer = await request("overview");
+    const [overview, own] = await Promise.all([json(answer), path && request(path).then(json).catch((error) => error)]);
+    if (number !== latestRefresh) return;
     if (!store) requestAnimationFrame(() => performance.mark("shown"));
     mayChange = answer.headers.get("strandline-role") === "administrator";
     store = overview;
@@ -100,12 +100,12 @@ async function look() {
     $("all").hidden = false;
     show();
   } catch (error) {
-    if (number !== latestLook) return;
+    if (number !== latestRefresh) return;
     $("state").className = "bad";
     if (error.status === 401) return signIn("Unknown token.");
     $("state").textContent = store ? `No response since ${clock(store.at_ms)}: ${error.message}` : error.message;
   }
-  timer = setTimeout(look, EVERY_MS);
+  timer = setTimeout(refresh, EVERY_MS);
 }
 
 function navigate() {
@@ -126,13 +126,13 @@ function navigate() {
   document.querySelectorAll("nav a").forEach((tab) => { tab.ariaCurrent = (tab.hash || "#overview").startsWith(`#${page}`) ? "page" : null; });
   show();
   scrollTo(0, 0);
-  look();
+  refresh();
 }
 
 $("entry").onsubmit = (event) => {
   event.preventDefault();
   sessionStorage.setItem("strandline", $("token").value.trim());
-  look();
+  refresh();
 };
 $("browse").onsubmit = (event) => {
   event.preventDefault();
@@ -140,7 +140,7 @@ $("browse").onsubmit = (event) => {
 };
 document.querySelectorAll("[type=search]").forEach((filter) => { filter.oninput = () => { firstRows.clear(); show(); }; });
 $("legend").append(...HORIZON.map(([name, when]) => make("li", {}, make("i", { className: name }), when)));
-document.addEventListener("visibilitychange", () => (document.hidden ? clearTimeout(timer) : look()));
+document.addEventListener("visibilitychange", () => (document.hidden ? clearTimeout(timer) : refresh()));
 addEventListener("resize", show);
 addEventListener("hashchange", navigate);
 navigate();

@@ -201,7 +201,8 @@ fn other_drive(root: &Path) -> Option<Client> {
         .find_map(|(_, path, _)| Client::find(path))
 }
 
-/// Opens the other drives too, and adds none.
+/// Opens the store at `root` and the other drives of its node. Configured directories that are not drives yet are
+/// ignored.
 fn open_node(root: &Path, settings: &Settings) -> Result<Node, NodeError> {
     let options = with_kafka_layout(settings);
     if matches!(Discovery::of(root), Ok(None)) {
@@ -226,7 +227,7 @@ pub(crate) fn with_last_run(cli: &Cli, settings: Settings, root: &Path) -> Setti
     let Some(LastRun { mut retention, segment_max_age_ms, .. }) = LastRun::read(root) else {
         return settings;
     };
-    // A file replaces the recorded limits, which may have come from an older version of it.
+    // A configuration file replaces the recorded limits, which may have come from an older version of that file.
     if cli.config.is_some() {
         (retention.max_age_ms, retention.max_bytes, retention.tiering, retention.rules) = Default::default();
     }

@@ -1,4 +1,4 @@
-//! The replica's side of an exchange with one leader.
+//! The replica's side of a fetch session with one leader.
 
 use super::messages::{self, Added, Applied, GroupOffset, Header, Refusal, Request, Response, Slot, Update};
 use super::roles::unless_offline;
@@ -15,8 +15,8 @@ use strandline::{EncodedUpdates, LogId, Offset, Reservation};
 use strandline_sweeper::node::{Committed, Node};
 
 /// A partition that has failed joins the session again after this long.
-const RETRY: Duration = Duration::from_millis(100);
-/// So many partitions are updated together.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How many partitions are updated concurrently.
 const CONCURRENCY: usize = 512;
 
 impl Strandline {
@@ -24,7 +24,7 @@ impl Strandline {
     /// it. Send it over any transport to [`Strandline::serve_fetch`], and pass the response to [`Strandline::apply_fetch`].
     /// Does not block.
     ///
-    /// Run one exchange at a time with each leader. After a timeout or any error, just start the next: it then names all
+    /// Run one fetch at a time with each leader. After a timeout or any error, just start the next: it then names all
     /// partitions again, whereas it otherwise names only those that have changed.
     pub fn fetch_request(&self, replica: u64, leader: u64) -> Result<Vec<u8>> {
         let replication = self.replication()?;
@@ -52,6 +52,7 @@ impl Strandline {
     }
 }
 
+/// A partition in the session, with the leader epoch in which it is followed.
 #[derive(Clone)]
 struct Member {
     partition: Arc<Partition>,
@@ -96,7 +97,7 @@ impl Fetcher {
         let id = member.partition.log.id().clone();
         self.remove(&id);
         self.failed.insert(id, member);
-        self.retry_at.get_or_insert_with(|| Instant::now() + RETRY);
+        self.retry_at.get_or_insert_with(|| Instant::now() + RETRY_DELAY);
     }
 
     fn request(&mut self, replica: u64, leader: u64) -> Request {
@@ -239,7 +240,7 @@ impl Member {
         if !self.follows(leader) {
             return Ok(Next::Wait);
         }
-        // A part from when it was the leader must not land in the new leader's epoch.
+        // An atomic write from when this log was the leader must not complete in the new leader's epoch.
         if log.reservation() != Reservation::None {
             return Err(Error::DriveOffline(format!("log {id} waits for an unfinished atomic write")));
         }
@@ -261,7 +262,7 @@ impl Member {
             Step::Refusal(Refusal::NotLeader) => {
                 Err(Error::NotLeader(format!("node {leader} does not lead log {id} in epoch {epoch}")))
             }
-            Step::Refusal(Refusal::Recreated) => Err(self.recreated()),
+            Step::Refusal(Refusal::Recreated) => Err(self.diverged_error()),
             Step::Refusal(Refusal::Failed { is_retryable, cause }) => {
                 let why = format!("node {leader} cannot read log {id}: {}", cause.escape_debug());
                 Err(if is_retryable { Error::DriveOffline(why) } else { Error::Invalid(why) })
@@ -272,10 +273,10 @@ impl Member {
     async fn apply_update(&self, node: &Node, update: Update, updates: &EncodedUpdates) -> Result<Next> {
         let log = &self.partition.log;
         let records = updates.decode(update.bytes).map_err(Error::from_replication)?;
-        // Every leader from the in-sync set has these. Without a high watermark, all were acknowledged.
+        // Any leader from the in-sync set has the acknowledged records. Without a high watermark, that is all of them.
         let acknowledged = log.high_watermark().unwrap_or(log.latest());
         if log.truncation_by(&records).is_some_and(|end| end.max(log.earliest()) < acknowledged) {
-            return Err(self.recreated());
+            return Err(self.diverged_error());
         }
         let applied = match update.incarnation {
             None => log.apply_update(&records).await,
@@ -285,13 +286,13 @@ impl Member {
                     .as_mut()
                     .map(|now| *now.incarnation.get_or_insert(incarnation));
                 if known != Some(incarnation) {
-                    return Err(self.recreated());
+                    return Err(self.diverged_error());
                 }
                 log.replicate(&records).await
             }
         };
         applied.map_err(|error| match error {
-            strandline::ReplicationError::Diverged { .. } => self.recreated(),
+            strandline::ReplicationError::Diverged { .. } => self.diverged_error(),
             error => Error::from_replication(error),
         })?;
         let position = log.replica_position();
@@ -309,7 +310,7 @@ impl Member {
         Ok(Next::Report { position: position.into(), has_offsets })
     }
 
-    fn recreated(&self) -> Error {
+    fn diverged_error(&self) -> Error {
         Error::Conflict(format!(
             "the leader's log {} lacks acknowledged records of this replica: one of them was recreated or restored, or the leader was not in sync. Elect another, or delete the topic here and create it again",
             self.partition.log.id()

@@ -1,4 +1,4 @@
-//! The request and the response of an exchange. After the first of a session, both name only what has changed.
+//! The fetch request and its response. After the first of a session, both name only what has changed.
 //!
 //! A message is its encoded updates, which have checksums of their own, then its fields in MessagePack, and then their
 //! length, their CRC32C and a magic number.
@@ -34,6 +34,7 @@ pub(super) struct Request {
     pub applied: Vec<Applied>,
 }
 
+/// A partition that joins the session.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Added {
     pub slot: Slot,
@@ -53,6 +54,7 @@ pub(super) struct Applied {
     pub has_offsets: bool,
 }
 
+/// A [`ReplicaPosition`] on the wire: the end offset and the last epoch.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Position(u64, Option<u64>);
 
@@ -71,12 +73,12 @@ impl From<Position> for ReplicaPosition {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Response {
     pub header: Header,
-    /// If not, the replica has to start another.
+    /// Whether the leader knows the session. If not, the replica has to start another.
     pub has_session: bool,
     pub updates: Vec<Update>,
     /// For the slots in which only the high watermark has changed.
     pub watermarks: Vec<(Slot, Option<u64>)>,
-    /// These have left the session.
+    /// The slots that the leader has removed from the session, with the reason.
     pub refusals: Vec<(Slot, Refusal)>,
 }
 
@@ -85,7 +87,7 @@ pub(super) struct Update {
     pub slot: Slot,
     /// Where its [`strandline::ReplicaUpdate`] is in the message.
     pub bytes: Range<usize>,
-    /// That of the leader's log, until the replica's records were compared with it.
+    /// The incarnation of the leader's log. It is sent until the replica's records have been compared with that log.
     pub incarnation: Option<u64>,
     /// All consumer offsets of the partition, if they have changed.
     pub offsets: Option<Vec<GroupOffset>>,

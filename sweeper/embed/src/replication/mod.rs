@@ -26,9 +26,9 @@ pub(crate) struct Replication {
     /// How long tables, commits and atomic writes wait for replicas.
     timeout: Duration,
     partitions: Mutex<HashMap<LogId, Arc<Partition>>>,
-    /// By replica.
+    /// On a leader: the session of each replica, by node ID.
     sessions: Mutex<HashMap<u64, session::Latest>>,
-    /// By leader.
+    /// On a replica: the fetcher for each leader, by node ID.
     fetchers: Mutex<HashMap<u64, fetcher::Fetcher>>,
     timers: timers::Timers,
 }
@@ -43,7 +43,7 @@ struct Partition {
 
 #[derive(Default)]
 struct PartitionState {
-    /// It may not be durable, if the call failed or was cancelled.
+    /// The role that was last requested. It may not be durable, if the call failed or was cancelled.
     requested: Option<StoredRole>,
     term: Option<Arc<Term>>,
     following: Option<Following>,
@@ -53,7 +53,7 @@ struct PartitionState {
 struct Following {
     leader: u64,
     epoch: u64,
-    /// That of the leader's log, once it has responded.
+    /// The incarnation of the leader's log, once the leader has responded.
     incarnation: Option<u64>,
 }
 
@@ -141,7 +141,7 @@ impl Strandline {
         confirmed.await.unwrap_or_else(|| Err(late().timed_out(replication.timeout)))
     }
 
-    /// On a new leader, waits until all that its predecessor has acknowledged is readable.
+    /// On a new leader, waits until every record that the previous leader acknowledged is readable.
     pub(crate) async fn await_readable(&self, log: &Log) -> Result<()> {
         let Ok(Some(term)) = self.term_of(log) else { return Ok(()) };
         let Some(inherited) = term.unreadable() else { return Ok(()) };

@@ -15,14 +15,16 @@ use strandline::{Offset, OperationError, StoredRole};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Role {
-    /// It takes writes.
+    /// It accepts writes.
     Leader(u64),
-    /// It takes only its leader's records and offsets. A leader is in this role after a restart, until it is confirmed.
+    /// It accepts only its leader's records and offsets. After a restart, a leader has this role until
+    /// [`Log::become_leader`] is called again.
     Replica(u64),
 }
 
 impl Log {
-    /// `None` if it was never given one, or its drive has been missing since the start. Does not block.
+    /// The partition's role. `None` if it was never given one, or its drive has been missing since the start. Does not
+    /// block.
     #[must_use]
     pub fn role(&self) -> Option<Role> {
         let StoredRole { epoch, .. } = StoredRole::from_fence(self.inner.fence_limit()?)?;
@@ -46,7 +48,7 @@ impl Log {
     }
 
     /// Durably makes it a read-only replica of the node `leader` in `epoch`. It then takes part in the
-    /// [exchange](Strandline::fetch_request) with that node, which also removes the records that the leader lacks. Call
+    /// [fetches](Strandline::fetch_request) from that node, which also remove the records that the leader lacks. Call
     /// this again after a restart. An earlier epoch than the log has seen fails with [`Error::NotLeader`].
     pub fn become_replica(&self, epoch: u64, leader: u64) -> Result<()> {
         block_on(self.become_replica_async(epoch, leader))
@@ -57,8 +59,8 @@ impl Log {
         let (replication, partition) = self.prepare_role(epoch)?;
         let log = self.inner.clone();
         // The leader's offsets must replace the commits that are still in flight.
-        let settle = self.store()?.call(|node| async move { Ok(node.settle_commits(&log).await?) });
-        unless_offline(&self.inner, replication.follow(&partition, epoch, leader, settle)).await
+        let commits_in_flight = self.store()?.call(|node| async move { Ok(node.settle_commits(&log).await?) });
+        unless_offline(&self.inner, replication.follow(&partition, epoch, leader, commits_in_flight)).await
     }
 
     /// Like [`Log::append_batch`], but on a leader it also waits until all replicas in sync have the batch durably
@@ -123,7 +125,7 @@ pub(super) async fn unless_offline<T>(log: &strandline::Log, work: impl Future<O
 }
 
 impl Partition {
-    /// Refuses a role that precedes the current one, and otherwise notes it.
+    /// Refuses a role that precedes the current one, and otherwise records it as requested.
     fn request(&self, role: StoredRole) -> Result<()> {
         let log = self.log.id();
         let fence = self.log.fence_limit();
@@ -189,7 +191,7 @@ impl Replication {
         partition: &Arc<Partition>,
         epoch: u64,
         leader: u64,
-        settle_commits: impl Future<Output = Result<()>>,
+        commits_in_flight: impl Future<Output = Result<()>>,
     ) -> Result<()> {
         let _changing = partition.changing.lock().await;
         if let Some(current) = { lock(&partition.state).following }.filter(|current| current.epoch == epoch) {
@@ -205,7 +207,7 @@ impl Replication {
         partition.request(role)?;
         self.resign(partition);
         partition.store_role(role).await?;
-        settle_commits.await?;
+        commits_in_flight.await?;
         lock(&partition.state).following = Some(Following { leader, epoch, incarnation: None });
         lock(&self.fetchers).entry(leader).or_default().add(partition.clone(), epoch);
         Ok(())
@@ -219,7 +221,7 @@ impl Replication {
             (state.term.take(), state.following.take())
         };
         term.inspect(|term| term.end());
-        // A deleted log leaves its session by itself, and its name may be its successor's by now.
+        // A deleted log leaves its session by itself, and a new log may have its name by now.
         if let Some(Following { leader, .. }) = following.filter(|_| partition.log.is_open()) {
             lock(&self.fetchers).entry(leader).or_default().remove(partition.log.id());
         }

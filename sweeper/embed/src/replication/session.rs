@@ -1,4 +1,4 @@
-//! The leader's side of an exchange. It watches the logs of a replica's session, so that idle ones cost a request nothing.
+//! The leader's side of a fetch session. It watches the session's logs, so that idle ones add no cost to a request.
 
 use super::messages::{self, Added, Applied, GroupOffset, Header, Refusal, Request, Response, Slot, Update};
 use super::roles::unless_offline;
@@ -20,7 +20,7 @@ use strandline_sweeper::node::{Drive, Node};
 
 /// A partition's share of a response is at least this large, so that few turns drain a backlog.
 const SHARE_BYTES_MIN: usize = 64 << 10;
-/// The reads from the disk or the bucket that are in flight may add up to so many responses.
+/// The reads from the disk or the bucket that are in flight may add up to this many responses.
 const READ_AHEAD_RESPONSES: usize = 8;
 
 impl Strandline {
@@ -60,7 +60,8 @@ impl Replication {
             response.fields.has_session = true;
             response.bytes.reserve(session.recent_bytes + session.recent_bytes / 4);
             session.receive(self, request, &mut response);
-            // The writers that were just confirmed go first, so that the leader commits while the replica does.
+            // Let the writers that this request has confirmed run first, so that the leader commits while the replica
+            // does.
             yield_now().await;
             self.timers.within(max_wait, poll_fn(|context| session.poll_fill(node, &mut response, context))).await;
             session.recent_bytes = response.bytes.len().max(session.recent_bytes / 4 * 3);
@@ -126,14 +127,15 @@ impl Wake for SlotWaker {
 /// What the leader waits for in a slot.
 #[derive(Clone, Copy, PartialEq)]
 enum Phase {
+    /// A change to the log, since the replica is up to date.
     Change,
+    /// The slot's turn to add to a response.
     Turn,
+    /// A read of the log, which is in flight.
     Read,
-    /// The replica's report on an update, which was no truncation if it `verifies`, and may have had the offsets.
-    Report {
-        verifies: bool,
-        commits: Option<u64>,
-    },
+    /// The replica's report that it has applied an update. `verifies` is false if the update was a truncation.
+    /// `commits` is the log's commit count, if the update included the consumer offsets.
+    Report { verifies: bool, commits: Option<u64> },
 }
 
 struct Member {
@@ -141,7 +143,7 @@ struct Member {
     phase: Phase,
     position: ReplicaPosition,
     is_verified: bool,
-    /// As the replica has them.
+    /// The commit count, start offset and high watermark as the replica knows them.
     commits: Option<u64>,
     start: Offset,
     watermark: Option<Offset>,
@@ -162,12 +164,12 @@ struct Fetched {
 #[derive(Default)]
 pub(super) struct Session {
     replica: u64,
-    /// That of the next request.
+    /// The sequence number of the next request.
     sequence: u64,
     members: HashMap<Slot, Member>,
     changes: Arc<Changes>,
     turns: VecDeque<Slot>,
-    /// They outlast a request, so that a slow drive or bucket holds up no other partition.
+    /// Reads in flight. They outlast a request, so that a slow drive or bucket holds up no other partition.
     reads: FuturesUnordered<BoxFuture<'static, Fetched>>,
     reading_bytes: usize,
     /// A decaying maximum of the responses' sizes.
@@ -247,7 +249,7 @@ impl Session {
         self.collect_reads(response, context);
         let share =
             (response.max_bytes / self.turns.len().max(1)).max(SHARE_BYTES_MIN.min(response.max_bytes / 4)).max(1);
-        // A turn with only the rest of the space would fall to the same partitions again and again.
+        // Start a turn only if a whole share fits. Otherwise the same partitions would get the short turn every time.
         while share <= response.max_bytes.saturating_sub(response.bytes.len())
             && self.reading_bytes / READ_AHEAD_RESPONSES < response.max_bytes
             && let Some(slot) = self.turns.pop_front()
@@ -271,7 +273,7 @@ impl Session {
     fn take_turn(&mut self, node: &Node, slot: Slot, share: usize, response: &mut Outgoing, context: &mut Context<'_>) {
         let Some(member) = self.members.get_mut(&slot) else { return };
         let log = &member.term.log;
-        let has_news = |member: &Member| {
+        let needs_update = |member: &Member| {
             let Progress { end, commits } = member.term.current();
             !member.is_verified
                 || member.position.end != end
@@ -279,15 +281,15 @@ impl Session {
                 || member.start != member.term.log.earliest()
                 || !member.term.knows(self.replica)
         };
-        // Look again after registering, or a change could be missed.
-        if !has_news(member) {
+        // Check again after registering, or a change could be missed.
+        if !needs_update(member) {
             member.watch.register(member.waker.clone());
         }
         if member.term.has_ended() || !log.is_open() {
             self.remove(slot);
             return response.fields.refusals.push((slot, Refusal::NotLeader));
         }
-        if !has_news(member) {
+        if !needs_update(member) {
             member.phase = Phase::Change;
             if std::mem::replace(&mut member.watermark, log.high_watermark()) != member.watermark {
                 response.fields.watermarks.push((slot, member.watermark.map(|offset| offset.0)));
@@ -313,7 +315,7 @@ impl Session {
     fn send(&mut self, Fetched { slot, result, .. }: Fetched, response: &mut Outgoing) {
         let Some(member) = self.members.get_mut(&slot) else { return };
         let refusal = match result {
-            // What was read may be of a later leader.
+            // What was read may be from a later leader's epoch.
             _ if member.term.has_ended() => Refusal::NotLeader,
             Err(error) => Refusal::Failed { is_retryable: error.is_retryable(), cause: error.to_string() },
             Ok((update, offsets)) => {
@@ -355,7 +357,7 @@ async fn read(
             return Ok((update, None));
         };
         let rows = drive.offsets_of(log).await?;
-        // A replica takes an offset only with the records below it.
+        // Send the consumer offsets only once the replica will have the records below them.
         let fits = update.end() >= end || rows.values().all(|row| row.offset <= update.end().0 as i64);
         let rows = rows.into_iter().map(|(group, row)| GroupOffset {
             group,

@@ -28,8 +28,9 @@ struct State {
     has_ended: bool,
     /// The replicas that a write waits for.
     in_sync: BTreeSet<u64>,
-    /// Of the replicas whose records were compared with the leader's.
+    /// The progress of each replica whose records were compared with the leader's.
     progress: BTreeMap<u64, Progress>,
+    /// Each with its number, in ascending order, and the progress that it waits for.
     waiters: Vec<(u64, Progress, Waker)>,
     waiter_count: u64,
 }
@@ -58,7 +59,8 @@ impl Term {
         Progress { end: self.log.latest(), commits: Some(self.log.commit_count()) }
     }
 
-    /// What the replicas need before the records of earlier leaders are all readable, unless they are.
+    /// The progress that the replicas must make before all records of earlier leaders are readable. `None` if those are
+    /// readable already.
     pub(super) fn unreadable(&self) -> Option<Progress> {
         self.log
             .high_watermark()
@@ -103,10 +105,10 @@ impl Term {
         self.advance(state);
     }
 
-    /// Raises the high watermark, and then wakes the waiters that are served.
+    /// Raises the high watermark, and then wakes the waiters whose writes are confirmed, or all if the term has ended.
     fn advance(&self, mut state: MutexGuard<'_, State>) {
         let ends = state.in_sync.iter().map(|replica| state.progress.get(replica).map(|progress| progress.end));
-        // Under the lock, since an ended term must not move it, and a served waiter expects its records to be readable.
+        // Under the lock, since an ended term must not move it, and a woken waiter expects its records to be readable.
         let has_moved = ends.min().flatten().is_some_and(|end| !state.has_ended && self.log.raise_high_watermark(end));
         let mut waiters = std::mem::take(&mut state.waiters);
         let is_served =
@@ -149,7 +151,7 @@ pub(super) struct Confirming<'a> {
 }
 
 impl Confirming<'_> {
-    /// The caller drops it after the lock is released, since that runs the application's code.
+    /// Returns the waker, which the caller drops after the lock is released, since that runs the application's code.
     fn unregister(&mut self, state: &mut State) -> Option<Waker> {
         let own = self.waiter.take()?;
         let index = state.waiters.binary_search_by_key(&own, |(number, ..)| *number).ok()?;

@@ -8,8 +8,8 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-/// The thread looks at least this often, and ends once it finds no deadline.
-const IDLE: Duration = Duration::from_secs(1);
+/// The thread wakes at least this often, and ends once it finds no deadline.
+const SLEEP_MAX: Duration = Duration::from_secs(1);
 
 type Key = (Instant, u64);
 
@@ -17,7 +17,7 @@ type Key = (Instant, u64);
 struct State {
     wakers: BTreeMap<Key, Waker>,
     count: u64,
-    /// When the thread wakes next. `None` if there is none.
+    /// When the thread wakes next. `None` if no thread is running.
     wakes_at: Option<Instant>,
 }
 
@@ -100,7 +100,7 @@ impl Shared {
                 state = lock(&self.state);
                 continue;
             }
-            let next = state.wakers.keys().next().map_or(now + IDLE, |(at, _)| (now + IDLE).min(*at));
+            let next = state.wakers.keys().next().map_or(now + SLEEP_MAX, |(at, _)| (now + SLEEP_MAX).min(*at));
             state.wakes_at = Some(next);
             state = self.changed.wait_timeout(state, next - now).unwrap_or_else(PoisonError::into_inner).0;
         }

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_good_host_gets_no_advice_and_a_lying_disk_does() {
+    fn only_a_disk_that_ignores_flushes_gets_advice_about_them() {
         let mut capabilities = Capabilities::default();
         capabilities.direct.effective = true;
         assert_eq!(for_flushes(&capabilities, &flushes(100)), []);

@@ -1,4 +1,4 @@
-//! Copies a snapshot at a limited rate. A segment that an earlier backup has is shared with it through a hard link.
+//! Copies a snapshot at a limited rate. Segments that are already in an earlier backup are hard-linked instead.
 
 use super::{SegmentFile, remove};
 use crate::restoring::sync;
@@ -22,19 +22,19 @@ pub(crate) struct Source {
 
 impl Source {
     pub fn read(path: PathBuf) -> io::Result<Source> {
-        let Some(entries) = found(fs::read_dir(path.join(KEYS_DIRECTORY)))? else {
+        let Some(entries) = if_exists(fs::read_dir(path.join(KEYS_DIRECTORY)))? else {
             return Ok(Source { path, keys: None });
         };
         let mut keys = BTreeMap::new();
         for entry in entries {
             let entry = entry?;
-            keys.extend(found(fs::read(entry.path()))?.map(|key| (entry.file_name(), key)));
+            keys.extend(if_exists(fs::read(entry.path()))?.map(|key| (entry.file_name(), key)));
         }
         Ok(Source { path, keys: Some(keys) })
     }
 }
 
-fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     result.map(Some).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(None) } else { Err(error) })
 }
 
@@ -73,7 +73,7 @@ impl<'a> Copier<'a> {
         let (mut missing, mut missing_bytes) = (Vec::new(), 0);
         for segment in segments {
             // Verification reports a missing file.
-            let Some(file) = found(SegmentFile::open(&self.source.path, segment))? else { continue };
+            let Some(file) = if_exists(SegmentFile::open(&self.source.path, segment))? else { continue };
             if self.share(segment, &file, earlier)? {
                 self.shared_bytes += file.live_bytes;
             } else {
@@ -100,7 +100,7 @@ impl<'a> Copier<'a> {
     /// Replaces the copy of a segment with one that shares nothing.
     pub fn copy_again(&mut self, segment: &ListedSegment) -> io::Result<()> {
         self.unshared.insert(directory_name(&segment.id).to_string());
-        let size = found(self.copy_segment(segment))?.unwrap_or(0);
+        let size = if_exists(self.copy_segment(segment))?.unwrap_or(0);
         self.shared_bytes = self.shared_bytes.saturating_sub(size);
         Ok(())
     }

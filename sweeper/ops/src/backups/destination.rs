@@ -40,7 +40,7 @@ struct ListedBackup {
     path: PathBuf,
 }
 
-/// The store or node that a backup is of, and whether it is a node.
+/// The ID of the store or node that was backed up, and whether it is a node.
 fn origin(backup: &Path) -> Option<(u128, bool)> {
     match crate::metadata::read(backup) {
         Ok(listing) => Some((listing.store.0, false)),
@@ -109,8 +109,8 @@ impl Destination {
         fs::rename(self.partial(), &path).and_then(|()| sync(&self.path)).map(|()| path)
     }
 
-    /// Deletes what is older than the last `keep` complete backups like `latest`, and returns it. The backups of other
-    /// stores stay, and so do those of a node if `latest` is of one drive.
+    /// Deletes and returns the backups older than the last `keep` complete ones of the same store as `latest`. The
+    /// backups of other stores stay, and so do those of a node if `latest` is of one drive.
     pub fn prune(&self, latest: &Path, keep: usize) -> io::Result<Vec<PathBuf>> {
         let pruned = self.path.join(PRUNED);
         remove(&pruned)?;

@@ -86,6 +86,7 @@ struct Run<'a> {
     /// The free space to leave, if a drive is on the destination's file system.
     reserve: Option<u64>,
     started_ms: u64,
+    /// Shared locks that show each drive's store that a backup is running.
     _announced: Vec<File>,
 }
 
@@ -99,7 +100,7 @@ impl Backup {
         let root = cli.root()?;
         check_store(root)?;
         let run = self.begin(cli, vec![root])?;
-        let taken = run.take(StoreHandle::open(cli), |handle, name| {
+        let taken = run.take_snapshots(StoreHandle::open(cli), |handle, name| {
             handle.request::<SnapshotTaken>(AdminRequest::TakeSnapshot { name })
         });
         let report = run.finish(taken.and_then(|taken| run.copy(cli, &run.source(root)?, "", &taken)))?;
@@ -108,13 +109,15 @@ impl Backup {
         Ok(if report.is_complete { Exit::Well } else { Exit::Found })
     }
 
-    /// Backs up every drive as of one layout, into a directory each. An offline one leaves the backup incomplete.
+    /// Backs up every drive into a directory each, with the same assignment of partitions to drives. An offline drive
+    /// leaves the backup incomplete.
     pub(super) fn run_on_all(&self, cli: &Cli) -> Result<Exit, OpsError> {
         let cli = &at_present_drive(cli);
         let Some(drives) = scope::drives(cli)? else { return self.run(cli) };
         let run = self.begin(cli, drives.iter().filter_map(|drive| drive.require().ok()).collect())?;
-        let taken =
-            run.take(StoreHandle::open_any_drive(cli), |handle, name| handle.perform(Operation::SnapshotNode { name }));
+        let taken = run.take_snapshots(StoreHandle::open_any_drive(cli), |handle, name| {
+            handle.perform(Operation::SnapshotNode { name })
+        });
         let report = run.finish(taken.and_then(|taken| run.copy_all(cli, &drives, taken)))?;
         print(cli, &report)?;
         Ok(if report.is_complete { Exit::Well } else { Exit::Found })
@@ -135,7 +138,7 @@ impl Backup {
         let space = rustix::fs::fstatvfs(&destination.lock).map_err(|error| failed(error.into()))?;
         let shares_space = roots.iter().any(|root| root.metadata().is_ok_and(|root| root.dev() == device));
         let reserve =
-            shares_space.then(|| soft_mark(cli, space.f_blocks.saturating_mul(space.f_frsize))).transpose()?;
+            shares_space.then(|| space_to_leave(cli, space.f_blocks.saturating_mul(space.f_frsize))).transpose()?;
         let _announced = roots.iter().map(|root| backups::announce(root)).collect::<Result<_, _>>().map_err(failed)?;
         let snapshot = format!("{}{id}", backups::SNAPSHOT_PREFIX);
         let run = Run { options: self, roots, destination, snapshot, reserve, started_ms, _announced };
@@ -165,8 +168,8 @@ impl Backup {
     }
 }
 
-/// The soft free-space watermark of a store on a file system of this size.
-fn soft_mark(cli: &Cli, total_bytes: u64) -> Result<u64, OpsError> {
+/// The free space that a store needs on a file system of this size: at least its soft watermark.
+fn space_to_leave(cli: &Cli, total_bytes: u64) -> Result<u64, OpsError> {
     let config = cli.settings()?.options().check().map_err(strandline::OpenError::from)?;
     let marks = strandline::removal::space::pressure::WatermarkConfig::of(&config).marks(total_bytes);
     Ok(marks.soft.max(marks.hard).max(config.segment_bytes.min(total_bytes / 16)))
@@ -181,7 +184,7 @@ impl Run<'_> {
         Source::read(self.path_in(root)).map_err(|error| self.options.failed(error))
     }
 
-    fn take<T>(
+    fn take_snapshots<T>(
         &self,
         handle: Result<StoreHandle, OpsError>,
         take: impl FnOnce(&StoreHandle, String) -> Result<T, OpsError>,

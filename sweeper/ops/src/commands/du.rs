@@ -99,7 +99,7 @@ fn pending_age_ms(root: &Path) -> Option<u64> {
     Some(written.elapsed().ok()?.as_millis() as u64)
 }
 
-/// The released files in each directory.
+/// The files pending removal, by segment directory.
 fn released_files(listing: &StoreListing) -> BTreeMap<String, Vec<String>> {
     let mut files = BTreeMap::<_, Vec<_>>::new();
     for record in listing.state.released.values().filter(|record| !is_name_reused(&listing.state, record)) {

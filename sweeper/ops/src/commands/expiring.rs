@@ -23,7 +23,7 @@ struct Due {
 
 #[derive(Default, Serialize)]
 pub(super) struct Expiring {
-    /// By topic, if retention is not held.
+    /// What is due to expire in each topic, unless retention is on hold.
     expiring: BTreeMap<String, Due>,
     retention_held: bool,
     #[serde(skip)]

@@ -40,7 +40,7 @@ pub(super) fn measure(root: &Path, view: &View, listing: &StoreListing) -> Resul
     Ok(if has_keys(root) { measure_logs(view, &listing.logs, &view.keys()?.keys) } else { Vec::new() })
 }
 
-/// Describes damaged key files, and the keys without a file that `topics` need, or all topics if there are none.
+/// Describes damaged key files, and missing keys that `topics` need. An empty `topics` means all.
 pub(super) fn problems(cli: &Cli, root: &Path, topics: &[String]) -> Result<Vec<String>, ViewError> {
     if !has_keys(root) && !cli.settings().is_ok_and(|settings| settings.key_file().is_some()) {
         return Ok(Vec::new());
@@ -122,7 +122,7 @@ fn add(view: &View, segments: &[ListedSegment], sums: &mut BTreeMap<Class, u64>)
     } else if segments.len() > 1 {
         segments.chunks(segments.len().div_ceil(2)).for_each(|half| add(view, half, sums));
     } else {
-        // Markers count with the last batch.
+        // The remaining bytes are durable markers (empty batches), which count with the last batch.
         let (mut rest, mut latest) = (first.logical_bytes.unwrap_or(0), Class::Unknown);
         for_each_batch(view, first, first.base, |class, size| {
             *sums.entry(class).or_default() += size;

@@ -44,18 +44,18 @@ impl Ls {
         let remote = tiers.as_ref();
         let Some(name) = &self.topic else {
             print(cli, &WithRemote { report: ByTopic(&all, remote), remote })?;
-            return Ok(found(&all.topics));
+            return Ok(exit_code(&all.topics));
         };
         let shown = crate::desk::canonical(name);
         all.topics.retain(|topic| topic.topic == shown);
         let topic = all.topics.first().ok_or_else(|| no_such_topic(name))?;
         print(cli, &WithRemote { report: OneTopic(topic, remote), remote })?;
-        Ok(found(std::slice::from_ref(topic)))
+        Ok(exit_code(std::slice::from_ref(topic)))
     }
 }
 
 /// Exits with `Found` if any log has failed and rejects appends.
-fn found(topics: &[Topic]) -> Exit {
+fn exit_code(topics: &[Topic]) -> Exit {
     let has_failed = topics.iter().flat_map(|topic| &topic.ranges).any(|log| log.failed.is_some());
     if has_failed { Exit::Found } else { Exit::Well }
 }

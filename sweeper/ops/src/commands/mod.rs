@@ -48,7 +48,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt::Display;
 
-/// The subcommands that [`Command`] cannot hold.
+/// The subcommands added since the release of [`Command`], where new variants would break callers.
 #[derive(Subcommand)]
 enum ExtraCommand {
     /// Copy a verified snapshot to another directory, sharing what is unchanged with the previous backup.

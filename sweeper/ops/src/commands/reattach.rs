@@ -39,7 +39,7 @@ pub(super) struct Reattach {
 #[derive(Debug, Default, Serialize)]
 struct ReattachReport {
     applied: bool,
-    /// By name in the root.
+    /// Each entry to move, by the name that it gets in the root.
     moves: BTreeMap<String, PathBuf>,
     /// Names that the root already has, or that several entries claim.
     conflicts: BTreeMap<String, Vec<PathBuf>>,

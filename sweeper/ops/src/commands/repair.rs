@@ -112,7 +112,7 @@ impl Repair {
         Ok(if plan.has_remaining_problems() { Exit::Found } else { Exit::Well })
     }
 
-    /// Finds the damage. Also returns the segments that come from the backup, which it takes with `--apply`.
+    /// Finds the damage. Also returns the damaged segments that the backup has intact, and with `--apply` copies them.
     fn find_damage(&self, cli: &Cli) -> Result<(ScanReport, Vec<String>), OpsError> {
         let root = cli.root()?;
         let _lock = (self.from.is_some() && self.mode.apply).then(|| repair_from::lock(root)).transpose()?;

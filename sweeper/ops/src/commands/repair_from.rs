@@ -60,7 +60,7 @@ impl Copies {
         self.segments.iter().map(|(segment, _)| directory_name(&segment.id).to_string()).collect()
     }
 
-    /// After a crash, each segment has its old file or its new one.
+    /// Replaces the damaged files. After a crash, each segment has its old file or its new one.
     pub fn apply(&self, root: &Path) -> Result<(), OpsError> {
         let failed = |error: io::Error| {
             OpsError::new(Exit::Failed, "disk", format!("cannot take a segment from the backup: {error}"))
@@ -83,7 +83,7 @@ impl Copies {
     }
 }
 
-/// A running store would go on reading the old files.
+/// Locks the store, since a running one would go on reading the old files.
 pub(super) fn lock(root: &Path) -> Result<std::sync::Arc<RootLock>, OpsError> {
     RootLock::acquire(root, Duration::from_secs(1)).map_err(|error| {
         OpsError::new(Exit::Refused, "busy", format!("--apply with --from needs a stopped store: {error}"))

@@ -84,7 +84,7 @@ impl From<TierError> for OpsError {
     }
 }
 
-/// The snapshot of one of several drives continues below the node's URL, whichever drive `--root` is.
+/// Sets `remote.url` to the prefix below the node's URL that the snapshot's drive used, whichever drive `--root` is.
 fn with_own_prefix(settings: Settings, snapshot: &Path) -> Result<Settings, OpsError> {
     let Some(base) = settings.remote_url().map(|url| url.trim_end_matches('/').to_owned()) else { return Ok(settings) };
     let claim = crate::metadata::read(snapshot).ok().and_then(|listing| listing.state.remote.claim);

@@ -18,13 +18,13 @@ use strandline::{Gate, LogId, Store};
 use strandline_sweeper::layout::{DriveRecord, Layout};
 use strandline_sweeper::node::{Discovery, NodeError, SavedLayout, create_empty};
 
-/// Holds another drive's backup while partitions are taken from it.
+/// The temporary directory to which another drive's backup is restored, so that partitions can be copied from it.
 const DONOR_DIRECTORY: &str = "strandline.donor";
 
 /// A backup, a snapshot or the bucket of a whole node.
 pub(super) struct NodeSource {
     layout: SavedLayout,
-    /// The directory or URL of each drive that it has.
+    /// The directory or URL of each drive in the source, by drive number.
     parts: BTreeMap<usize, String>,
 }
 
@@ -44,7 +44,8 @@ fn node_url(url: &str) -> &str {
     url.rsplit_once("/drives/").filter(|(_, id)| is_id(id)).map_or(url, |(node, _)| node)
 }
 
-/// Describes the missing drives if the restored store is one drive of several. Also saves the layout from the bucket.
+/// Describes the missing drives if the restored store is one drive of several. Also saves the drive layout (the
+/// assignment of partitions to drives) from the bucket.
 pub(super) fn other_drives(part: &Part<'_>, cli: &Cli) -> Option<String> {
     let store = Store::id_at(part.to).ok()??.0;
     let remedy = "Restore all with one --to for each, or give this one to `strandline drive add`";
@@ -150,12 +151,12 @@ impl NodeSource {
 
     fn restore_all(self, options: &Restore, cli: &Cli) -> Result<Exit, OpsError> {
         let mut drives = Vec::new();
-        options.to.iter().try_for_each(|to| make_root(to).and_then(|()| mark(to, true)))?;
+        options.to.iter().try_for_each(|to| make_root(to).and_then(|()| set_incomplete(to, true)))?;
         for ((number, source), to) in self.parts.iter().zip(&options.to) {
             // A store is created from a bucket only in an empty directory. The others stay marked meanwhile.
-            mark(to, !source.contains("://"))?;
-            let report = Part { options, source, to }.restore(cli, |_| mark(to, false))?;
-            mark(to, true)?;
+            set_incomplete(to, !source.contains("://"))?;
+            let report = Part { options, source, to }.restore(cli, |_| set_incomplete(to, false))?;
+            set_incomplete(to, true)?;
             if !cli.json {
                 print_text(&format!("== drive {number}: {}\n", escaped(&to.to_string_lossy())))?;
                 report.print(cli)?;
@@ -165,7 +166,7 @@ impl NodeSource {
         let absent = Vec::from_iter(
             self.layout.0.active().map(|(number, _)| number).filter(|number| !self.parts.contains_key(number)),
         );
-        options.to.iter().try_for_each(|to| mark(to, false))?;
+        options.to.iter().try_for_each(|to| set_incomplete(to, false))?;
         self.layout.assemble(&options.to)?;
         match cli.json {
             true => print_json(&serde_json::json!({ "drives": drives, "missing_drives": absent })),
@@ -243,7 +244,7 @@ impl NodeSource {
 }
 
 /// Durably sets or clears the marker that stops a node from starting on an incomplete directory.
-fn mark(directory: &Path, is_incomplete: bool) -> Result<(), OpsError> {
+fn set_incomplete(directory: &Path, is_incomplete: bool) -> Result<(), OpsError> {
     let file = directory.join(SavedLayout::INCOMPLETE_FILE);
     let changed = if is_incomplete { std::fs::write(file, []) } else { remove(&file) };
     Ok(changed.and_then(|()| sync(directory)).map_err(NodeError::from)?)

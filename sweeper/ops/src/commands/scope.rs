@@ -31,7 +31,8 @@ pub(super) fn drives(cli: &Cli) -> Result<Option<Vec<DriveRoot>>, OpsError> {
     Ok(Discovery::of(cli.root()?)?.map(|found| found.drives().map(root).collect()))
 }
 
-/// The layout at `--root`. If there is one, its files do not show the whole node.
+/// The drive layout (the assignment of partitions to drives) at `--root`. If there is one, the files under `--root` are
+/// only a part of the node.
 pub(super) fn layout(cli: &Cli) -> Option<Discovery> {
     Discovery::of(cli.root.as_ref()?).ok()?
 }

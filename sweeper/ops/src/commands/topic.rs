@@ -92,7 +92,8 @@ impl Seal {
     }
 }
 
-/// Closes the store again, so that it is not locked while the user decides.
+/// Describes what deleting the topic would lose. Closes the store again, so that it is not locked while the user
+/// decides.
 fn describe_loss(cli: &Cli, name: &str) -> Result<String, OpsError> {
     let (shown, handle) = (show(&desk::topic(name)?), StoreHandle::open(cli)?);
     let Topics { topics } = handle.request(AdminRequest::Topics {})?;

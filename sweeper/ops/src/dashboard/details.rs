@@ -9,7 +9,7 @@ use serde::Serialize;
 pub(crate) struct TopicPage {
     partitions: Vec<Partition>,
     settings: wire::TopicPolicy,
-    /// With their lag in this topic.
+    /// The topic's consumer groups, with their lag in this topic.
     groups: Vec<Group>,
 }
 

@@ -40,6 +40,7 @@ struct OverviewResponse<'a> {
     at_ms: u64,
     backend: &'a str,
     warnings: Vec<String>,
+    /// Free disk space and its thresholds.
     room: Pressure,
     spare_files: u64,
     spare_bytes: u64,
@@ -49,6 +50,7 @@ struct OverviewResponse<'a> {
     writes: strandline::WriteStatus,
     /// How many times scrubbing has found a corrupt segment since the store was opened.
     damaged: u64,
+    /// Samples of commit latency.
     beats: &'a [Beat],
     throughput: Vec<Throughput>,
     passes: Vec<WorkerStatus>,
@@ -121,7 +123,7 @@ impl Overview {
         let (now_ms, counters, room) = (store.now().wall_ms, store.counters(), store.pressure());
         let policies =
             service.node().policies().map_err(|error| unavailable(strandline::AuditedRefusal::code(&error), &error))?;
-        let waiting = store.held_orphans().map_err(|error| unavailable("overloaded", &error))?;
+        let quarantined = store.held_orphans().map_err(|error| unavailable("overloaded", &error))?;
         let beats = self.pulse.beats();
         let held_back = beats.iter().rev().take(SAMPLES_PER_MINUTE).map(|beat| beat.held_back).sum();
         let capabilities = store.capabilities();
@@ -141,7 +143,7 @@ impl Overview {
             at_ms: now_ms,
             drives: service.node().drives(),
             backend: &capabilities.backend,
-            warnings: service.warnings_of(&logs, waiting.len()),
+            warnings: service.warnings_of(&logs, quarantined.len()),
             room,
             spare_files: counters.spare_files,
             spare_bytes: counters.spare_bytes,
@@ -152,11 +154,11 @@ impl Overview {
             damaged: counters.scrub.damaged,
             beats: &beats,
             passes: passes::of(service),
-            orphans_in_all: waiting.len(),
-            trash_bytes: waiting.iter().filter_map(|orphan| orphan.bytes).sum(),
-            orphans: waiting.into_iter().take(ORPHANS_MAX).map(Orphan::of).collect(),
+            orphans_in_all: quarantined.len(),
+            trash_bytes: quarantined.iter().filter_map(|orphan| orphan.bytes).sum(),
+            orphans: quarantined.into_iter().take(ORPHANS_MAX).map(Orphan::of).collect(),
             topics: topics(service, &logs, &policies, now_ms),
-            policies: defined(&policies),
+            policies: policy_summaries(&policies),
             global: Fields::from(&policies.global),
             remote: service.last_tier_status().map(|status| crate::wire::Tiers::new(status, now_ms)),
         };
@@ -177,7 +179,7 @@ fn topics(
 ) -> Vec<TopicSummary> {
     let mut topics = BTreeMap::<Topic, TopicSummary>::new();
     for (info, explained) in logs {
-        let topic = topic_of(&mut topics, info, policies);
+        let topic = add_log(&mut topics, info, policies);
         if service.sweeper.is_some() {
             topic.explain(info, explained, now_ms);
         }
@@ -185,7 +187,7 @@ fn topics(
     if let Ok(catalog) = service.node().catalog() {
         let offline =
             catalog.topics().flat_map(|(_, entry)| entry.partitions.values()).filter(|log| !log.is_available());
-        offline.for_each(|log| _ = topic_of(&mut topics, &log.offline_info(), policies));
+        offline.for_each(|log| _ = add_log(&mut topics, &log.offline_info(), policies));
     }
     let mut topics: Vec<TopicSummary> = topics.into_values().collect();
     topics.sort_by_key(|topic| std::cmp::Reverse((topic.file_bytes, topic.bytes)));
@@ -193,7 +195,7 @@ fn topics(
 }
 
 /// Adds a log to its topic's summary and returns the summary.
-fn topic_of<'a>(
+fn add_log<'a>(
     topics: &'a mut BTreeMap<Topic, TopicSummary>,
     info: &LogInfo,
     policies: &Policies,
@@ -226,7 +228,7 @@ impl TopicSummary {
     }
 }
 
-fn defined(policies: &Policies) -> Vec<PolicySummary<'_>> {
+fn policy_summaries(policies: &Policies) -> Vec<PolicySummary<'_>> {
     let mut bound = BTreeMap::new();
     policies.bindings.values().for_each(|name| *bound.entry(name.as_str()).or_insert(0) += 1);
     let definitions = policies.definitions.iter();

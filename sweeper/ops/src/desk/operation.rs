@@ -62,7 +62,7 @@ pub(crate) enum Operation {
     RestoreKeys {},
     /// How long the oldest file has been pending removal, in ms.
     PendingRemovalAge {},
-    /// With the locations of the segments of `topic`.
+    /// The state of tiered storage, with the locations of the segments of `topic`.
     Tiers {
         topic: Option<String>,
     },

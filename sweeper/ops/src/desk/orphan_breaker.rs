@@ -1,4 +1,4 @@
-//! The orphan sweep's circuit breaker: what it holds, and the operator's confirmation.
+//! The orphan sweep's circuit breaker: the directories that it has blocked, and the operator's confirmation.
 
 use super::AdminService;
 use crate::error::{Exit, OpsError};

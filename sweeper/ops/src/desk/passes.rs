@@ -71,7 +71,7 @@ impl AdminService {
         })
     }
 
-    /// Covers every drive of the topic, or fails.
+    /// Previews a policy on every drive of the topic. Fails if one is unavailable.
     pub(super) fn preview(&self, text: &str, policy: &str) -> Result<PolicyPreview, OpsError> {
         let entry = self.node().topic(&topic(text)?)?;
         let logs = entry.iter().flat_map(|entry| entry.partitions.values());
@@ -116,7 +116,7 @@ impl AdminService {
         };
         let mut bound = (*self.store.policies().list()?).clone();
         bound.bindings.insert(topic.clone(), name);
-        reword(
+        reword_for_kafka_rules(
             bound.rules(&topic, self.store.policies().default_retention()),
             now.expires.iter_mut().map(|segment| &mut segment.why),
         );
@@ -135,7 +135,7 @@ impl AdminService {
         if dry_run {
             return Ok(Audited { done: pass()?, unaudited: None });
         }
-        // A layout change briefly suspends passes.
+        // A change to the drive layout briefly suspends passes.
         self.store.holds_passes().then(|| self.node().recover());
         if self.store.holds_passes() {
             let message = "the drive is offline, or its policies may be outdated: see `strandline drive list`";
@@ -157,7 +157,7 @@ impl AdminService {
         let policies = self.store.policies().list()?;
         let defaults = self.store.policies().default_retention();
         log.fields.extend(super::policies::rules_field(&policies, &id.topic, defaults));
-        reword(
+        reword_for_kafka_rules(
             policies.rules(&id.topic, defaults),
             log.segments.iter_mut().map(|segment| &mut segment.says).chain(&mut log.compaction),
         );
@@ -183,7 +183,7 @@ impl AdminService {
 }
 
 /// Under Kafka's rules, the age in a reason is that of the segment's newest record.
-fn reword<'a>(rules: RetentionRules, reasons: impl Iterator<Item = &'a mut String>) {
+fn reword_for_kafka_rules<'a>(rules: RetentionRules, reasons: impl Iterator<Item = &'a mut String>) {
     for reason in reasons.filter(|_| rules == RetentionRules::Kafka) {
         *reason = reason
             .replace(": sealed ", ": last timestamped ")

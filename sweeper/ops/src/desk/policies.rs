@@ -69,7 +69,7 @@ impl AdminService {
         self.change(Target::Policy(name), summary, PolicyChange::Delete { name: name.to_owned(), forced: force }, actor)
     }
 
-    /// Unbinds with `None`.
+    /// Binds a topic to `policy`, or unbinds it if that is `None`.
     pub(super) fn bind(&self, text: &str, policy: Option<&str>, force: bool, actor: &str) -> Result<Done, OpsError> {
         let topic = topic(text)?;
         if !force {

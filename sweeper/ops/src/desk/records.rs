@@ -77,7 +77,7 @@ impl AdminService {
 }
 
 impl Page {
-    /// Searches for the last offset that a full page follows, since compaction leaves gaps.
+    /// The last full page. Its first offset needs a search, since compaction leaves gaps in the offsets.
     fn last(log: &strandline::Log) -> Result<Page, OpsError> {
         let (start, end) = (log.earliest().0, log.latest().0);
         let is_full = |from| Page::read(log, from).is_ok_and(|page| page.records.len() == PAGE_RECORDS);

@@ -131,7 +131,7 @@ impl Eviction {
                 self.requested.notify_one();
             }
             if let Ok(slot) = tokio::time::timeout(EVICTION_WAIT, slots.clone().acquire_owned()).await {
-                // Withdraws the request if no connection took it.
+                // Withdraws the eviction request if no connection has received it.
                 std::pin::pin!(self.requested.notified()).enable();
                 return slot;
             }

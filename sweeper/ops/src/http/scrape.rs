@@ -16,9 +16,9 @@ use strandline_sweeper::series::{Publisher, Pulse, bounds, publish_consumer_lag}
 /// How long a response is cached.
 const CACHE_TTL: Duration = Duration::from_secs(1);
 
-/// Shorter than the cache lifetime, so that a series disappears in the first scrape that omits it, as after a topic is
-/// deleted.
-const IDLE: Duration = Duration::from_millis(500);
+/// How long a series survives without an update. It is shorter than the cache lifetime, so that a series disappears in
+/// the first scrape that omits it, as after a topic is deleted.
+const SERIES_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Collects the metrics of one store.
 pub struct Scrape {
@@ -38,8 +38,8 @@ impl Scrape {
     #[must_use]
     pub fn new(pulse: Arc<Pulse>) -> Scrape {
         // Without buckets, histograms would be exported as quantiles, which cannot be aggregated.
-        let builder =
-            PrometheusBuilder::new().idle_timeout(MetricKindMask::GAUGE | MetricKindMask::COUNTER, Some(IDLE));
+        let builder = PrometheusBuilder::new()
+            .idle_timeout(MetricKindMask::GAUGE | MetricKindMask::COUNTER, Some(SERIES_IDLE_TIMEOUT));
         let recorder = builder.set_buckets(&bounds()).expect("there are bounds").build_recorder();
         Scrape { recorder, publisher: Mutex::new(Publisher::new(pulse)), cache: ResponseCache::new(CACHE_TTL) }
     }

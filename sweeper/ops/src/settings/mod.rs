@@ -84,7 +84,7 @@ pub struct Settings {
     retention: DefaultRetention,
     remote: remote::RemoteSettings,
     bucket: Option<Arc<dyn Bucket>>,
-    /// The part of it that belongs to the drive at the root.
+    /// The prefix of `bucket` that belongs to the drive at `config.root`.
     own_bucket: std::sync::OnceLock<Option<Arc<dyn Bucket>>>,
     drives: Vec<PathBuf>,
     key_file: Option<PathBuf>,

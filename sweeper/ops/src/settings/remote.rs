@@ -30,7 +30,7 @@ impl Default for RemoteSettings {
 }
 
 impl RemoteSettings {
-    /// Sends no request.
+    /// Creates the bucket's client, if a URL is set. Sends no request.
     pub(super) fn connect(&self) -> Result<Option<Arc<dyn Bucket>>, OpsError> {
         let bucket = self.url.as_deref().map(|url| self.bucket(url)).transpose();
         bucket.map_err(|message| OpsError::new(Exit::Usage, BAD_REMOTE, message))

@@ -28,14 +28,14 @@ const SIMILARITY_MIN: f64 = 0.7;
 pub(super) const NAME_BYTES_MAX: usize = 100;
 
 /// Normalizes an environment variable, a TOML key or a Kafka property to lower case with dots.
-fn plain(name: &str) -> String {
+fn normalize(name: &str) -> String {
     let name = name.to_lowercase().replace(['_', '-'], ".");
     name.trim_start_matches("strandline.").trim_start_matches("log.").to_owned()
 }
 
 /// The setting that `name` probably means.
 pub(super) fn setting(name: &str) -> Option<&'static str> {
-    match KAFKA.iter().find(|(kafka, ..)| *kafka == plain(name)) {
+    match KAFKA.iter().find(|(kafka, ..)| *kafka == normalize(name)) {
         Some((_, setting, _)) => *setting,
         None => nearest(name, super::KNOBS.iter().map(|knob| knob.name)),
     }
@@ -43,7 +43,7 @@ pub(super) fn setting(name: &str) -> Option<&'static str> {
 
 /// The policy field that `name` probably means.
 pub(crate) fn policy_field(name: &str) -> Option<&'static str> {
-    let kafka = KAFKA.iter().find(|(kafka, ..)| *kafka == plain(name));
+    let kafka = KAFKA.iter().find(|(kafka, ..)| *kafka == normalize(name));
     kafka.map(|(.., field)| *field).or_else(|| nearest(name, KAFKA.iter().map(|(.., field)| *field)))
 }
 
@@ -52,11 +52,11 @@ fn nearest(name: &str, known: impl Iterator<Item = &'static str>) -> Option<&'st
     if name.len() > NAME_BYTES_MAX {
         return None;
     }
-    let name = plain(name);
+    let name = normalize(name);
     let has = |name: &str, words: &[&str]| name.split('.').any(|word| words.contains(&word));
     let (time, size) = (["ms", "age", "time", "seconds", "minutes", "hours", "days"], ["bytes", "size", "mb", "gb"]);
     let similarity = |known: &str| {
-        let known = plain(known);
+        let known = normalize(known);
         if has(&name, &time) && has(&known, &size) || has(&name, &size) && has(&known, &time) {
             return 0.0;
         }

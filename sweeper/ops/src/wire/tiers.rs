@@ -21,6 +21,7 @@ pub(crate) struct Tiers {
     pub total: Usage,
     pub topics: BTreeMap<String, Usage>,
     pub pending_deletions: u64,
+    /// Segments that are in the bucket but not in the manifest.
     pub leftovers: u64,
     pub error: Option<String>,
     /// If a topic was requested, the location of each of its segments that is not only local.
@@ -106,7 +107,7 @@ impl fmt::Display for Tiers {
     }
 }
 
-/// The segments that a snapshot or a restored store has no files for.
+/// The segments that a snapshot or a restored store needs from the bucket, because it has no files for them.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct RequiredSegments {
     pub url: String,

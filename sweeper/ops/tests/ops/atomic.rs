@@ -23,7 +23,7 @@ pub fn batch(log: &Log, value: impl AsRef<[u8]>) -> Batch {
     batch
 }
 
-fn to_each(logs: &[Log], value: &str) -> AtomicWrite {
+fn append_to_each(logs: &[Log], value: &str) -> AtomicWrite {
     let mut write = AtomicWrite::default();
     logs.iter().for_each(|log| _ = write.append(log, batch(log, value)));
     write
@@ -45,7 +45,7 @@ fn a_write_that_is_refused_changes_nothing() {
     let foreign = other.open(&["a"]).log("t", 0).expect("created");
     table.put("k", "old").expect("stored");
     let whole = || {
-        let mut write = to_each(&logs, "new");
+        let mut write = append_to_each(&logs, "new");
         write.put(&table, "k", "new").delete(&table, "absent").commit("g", &logs[2], 1);
         write
     };
@@ -89,7 +89,7 @@ fn conditions_hold_against_other_writers_under_overload() {
         let old = table.get("count").expect("read");
         let new = (old.as_ref().map_or(0, |old| old[0]) + 1).to_le_bytes();
         let end = logs[0].offsets().end;
-        let mut write = to_each(&logs, &end.to_string());
+        let mut write = append_to_each(&logs, &end.to_string());
         write.expect_row(&table, "count", old.as_deref()).put(&table, "count", new).expect_end(&logs[0], end);
         let result = match is_atomic {
             true => node.write(write).map(|_| true),
@@ -123,7 +123,7 @@ fn a_cancelled_write_is_whole_or_absent_and_an_empty_one_waits_for_it() {
     let node = host.open(ALL);
     let logs = node.create_topic("t", 3, &Policy::default()).expect("created");
     for wait_us in (0..40).map(|step| step * step * 20) {
-        let mut write = to_each(&logs, "v");
+        let mut write = append_to_each(&logs, "v");
         write.commit("g", &logs[0], logs[0].offsets().end + 1);
         block_until(node.write_async(write), Some(Instant::now() + Duration::from_micros(wait_us)));
         node.write(AtomicWrite::default()).expect("nothing to write");
@@ -138,11 +138,11 @@ fn a_finished_write_does_not_return_to_a_log_that_was_truncated_trimmed_or_recre
     let host = Host::new();
     let node = host.open(&["a"]);
     let logs = ["truncated", "trimmed", "recreated"].map(|topic| node.log(topic, 0).expect("created"));
-    node.write(to_each(&logs, "v")).expect("written");
+    node.write(append_to_each(&logs, "v")).expect("written");
     let intents = node.existing_log("strandline:atomic", 0).expect("it exists");
-    // It is put back later, as if a crash had preceded its trim.
+    // Capture the write's intent record. It is put back later, as if a crash had preceded its trim.
     let (record, first) = loop {
-        let first = node.write(to_each(&logs, "v")).expect("written")[0].start;
+        let first = node.write(append_to_each(&logs, "v")).expect("written")[0].start;
         if let Ok(read) = intents.engine().read(Offset(intents.offsets().end - 1), 1).wait() {
             break (read.batches[0].to_batch().expect("a batch"), first);
         }
@@ -163,8 +163,8 @@ fn a_finished_write_does_not_return_to_a_log_that_was_truncated_trimmed_or_recre
     assert_eq!(offsets, [0..first, first + 1..first + 1, 0..first]);
 }
 
-/// Leaves two drives as a crash would after `prepared` of them have stored the record of a write, which appends "v" to both
-/// partitions of `t` and moves group `g` from 1 to 2 in `input`.
+/// Leaves two drives as a crash would after `prepared` of them have stored the intent record of a write, which appends
+/// "v" to both partitions of `t` and moves group `g` from 1 to 2 in `input`.
 fn crash_after_preparing(host: &Host, prepared: usize) {
     let intents = strandline::Topic::new("strandline:atomic").expect("a name");
     let node = host.open(&["a", "b"]);
@@ -172,14 +172,14 @@ fn crash_after_preparing(host: &Host, prepared: usize) {
     let input = node.with(|store, _| store.log(&strandline::Topic::new("input").expect("a name"), Default::default()));
     let input = Log::from(input.expect("open").expect("it is on the first drive"));
     (0..3).for_each(|_| _ = input.append("in").expect("stored"));
-    node.write(to_each(&logs, "first").commit("g", &input, 1).clone()).expect("written");
+    node.write(append_to_each(&logs, "first").commit("g", &input, 1).clone()).expect("written");
     node.close().expect("closed");
     let drives = ["a", "b"];
     drives.iter().for_each(|drive| host.copy(drive, &format!("{drive}.before")));
     let records = loop {
         let node = host.open(&drives);
         let logs = node.create_topic("t", 2, &Policy::default()).expect("opened");
-        node.write(to_each(&logs, "v").commit("g", &node.log("input", 0).expect("opened"), 2).clone())
+        node.write(append_to_each(&logs, "v").commit("g", &node.log("input", 0).expect("opened"), 2).clone())
             .expect("written");
         let last = |store: &strandline::Store, _: &_| {
             let log = store.find(&intents, Default::default()).ok()??;
@@ -192,7 +192,7 @@ fn crash_after_preparing(host: &Host, prepared: usize) {
             host.lose(drive);
             host.copy(&format!("{drive}.before"), drive);
         }
-        // Otherwise they were trimmed already.
+        // Retry if the intent records were trimmed already.
         if let Some(records) = records {
             break records;
         }
@@ -318,7 +318,7 @@ fn a_kill_leaves_each_write_whole_or_absent_even_if_a_drive_returns_late() {
 
 /// Writes while `work` runs, and returns what was acknowledged. A writer whose write is in doubt repeats it, which its
 /// condition makes safe.
-fn beside_writers(transfers: &Transfers, work: impl FnOnce(&dyn Fn())) -> Acknowledged {
+fn with_concurrent_writers(transfers: &Transfers, work: impl FnOnce(&dyn Fn())) -> Acknowledged {
     let is_over = AtomicBool::new(false);
     let counts: [AtomicU64; WRITERS] = Default::default();
     std::thread::scope(|scope| {
@@ -351,7 +351,7 @@ fn a_backup_has_each_write_whole_or_not_at_all() {
     let host = Host::new();
     let node = host.open(ALL);
     let mut backup = String::new();
-    beside_writers(&Transfers::open(&node).expect("created"), |progress| {
+    with_concurrent_writers(&Transfers::open(&node).expect("created"), |progress| {
         progress();
         backup = host.back_up("a", &["--all-drives"]);
     });
@@ -368,7 +368,7 @@ fn writes_stay_whole_while_a_drive_hangs_vanishes_or_fills_up() {
     let roots = drives.roots().map(|root| root.display().to_string());
     let node = host.open(&[&roots[0], &roots[1]]);
     let transfers = Transfers::open(&node).expect("created");
-    let acknowledged = beside_writers(&transfers, |progress| {
+    let acknowledged = with_concurrent_writers(&transfers, |progress| {
         for fault in [DriveFault::Hung, DriveFault::Offline, DriveFault::Full] {
             progress();
             let faulty = drives.inject(fault);

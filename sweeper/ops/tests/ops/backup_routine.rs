@@ -47,7 +47,7 @@ fn the_tail_of_a_recycled_file_is_not_copied_or_shared() {
 }
 
 #[test]
-fn backups_share_files_whatever_their_times_and_name_corrupt_predecessors() {
+fn backups_share_files_whatever_their_mtime_and_report_corrupt_earlier_backups() {
     let dir = StoreDir::filled("t", 2);
     let destination = dir.root().with_file_name("backups").display().to_string();
     let first = dir.json(&["backup", &destination])["path"].as_str().expect("a path").to_owned();
@@ -65,7 +65,7 @@ fn backups_share_files_whatever_their_times_and_name_corrupt_predecessors() {
     assert_eq!(
         (&fourth["corrupt"], &fourth["pruned"]),
         (&third["corrupt"], &serde_json::json!([])),
-        "they do not count"
+        "corrupt backups do not count towards --keep"
     );
 }
 
@@ -116,7 +116,7 @@ fn deleting_an_encrypted_topic_does_not_spoil_a_running_backup() {
 }
 
 #[test]
-fn a_month_of_the_shipped_timer_keeps_a_week_and_restores() {
+fn thirty_runs_of_the_packaged_backup_service_keep_seven_restorable_backups() {
     let host = Host::new();
     let node = host.open(ALL);
     let log = fill(&node, "t", 3, &Policy::default()).remove(1);

@@ -16,7 +16,7 @@ fn ls_lists_topics_and_segments_of_stopped_and_open_stores() {
     assert_eq!(states, ["sealed", "sealed", "active"]);
     let store = dir.open();
     fill(&log(&store, "clicks"), 1);
-    assert_eq!(listed(&dir)["end"], 40, "what is durable by now, though the manifest does not know it");
+    assert_eq!(listed(&dir)["end"], 40, "durable records are listed before the manifest records them");
     let output = dir.run(&["ls", "clicks"]);
     assert!(output.out.contains("clicks-r0-s2") && output.out.contains("20..40"), "{}", output.out);
     let output = dir.run(&["ls", "nothing"]);
@@ -81,7 +81,7 @@ fn a_flipped_byte_is_reported_with_its_position_and_changes_the_exit_code() {
     let dumped = dir.run(&["dump", "clicks"]);
     assert_eq!(dumped.code, 1);
     assert!(dumped.out.contains("is damaged from position 4096"), "{}", dumped.out);
-    assert!(dumped.out.contains("\n  29\tk9"), "what lies behind it is printed: {}", dumped.out);
+    assert!(dumped.out.contains("\n  29\tk9"), "the records after the damage are printed: {}", dumped.out);
 }
 
 #[test]

@@ -175,23 +175,23 @@ fn an_offline_command_keeps_preallocated_segments() {
     let dir = StoreDir::new();
     let store = dir.open();
     let log = crate::common::log(&store, "clicks");
-    // Fills the second segment past half, at which point the third is prepared.
+    // Fills the second segment past half, at which point the third is preallocated.
     for _ in 0..38 {
         let mut batch = log.batch();
         batch.push(&strandline::Record { value: Some(&[7; 48 << 10]), ..Default::default() }).expect("space");
         log.append(batch.build().expect("a batch")).expect("space").wait().expect("durable");
     }
     store.close().expect("closed");
-    let ahead = || {
+    let preallocated = || {
         let view = strandline::view::View::open(&dir.root()).expect("a store");
         let logs = view.read().expect("a manifest").state.logs.into_values();
         let segments = logs.flat_map(|log| log.segments.into_values());
         segments.filter(|segment| segment.opening().is_none()).map(|segment| segment.uid).collect::<Vec<_>>()
     };
-    let before = ahead();
+    let before = preallocated();
     assert_eq!(before.len(), 1, "the next segment is there");
     dir.json(&["clock", "confirm"]);
-    assert_eq!(ahead(), before);
+    assert_eq!(preallocated(), before);
 }
 
 #[test]

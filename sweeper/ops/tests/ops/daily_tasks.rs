@@ -89,7 +89,7 @@ fn commands_and_lag_cover_every_partition_of_a_topic() {
 }
 
 #[test]
-fn follow_ends_or_goes_on_with_a_recreated_topic() {
+fn dump_follow_exits_or_continues_when_its_topic_is_recreated() {
     let dir = StoreDir::new();
     let store = Strandline::builder(dir.root()).admin_socket().open().expect("a store");
     let append = |value| (0..2).for_each(|_| _ = store.log("t", 0).and_then(|log| log.append(value)).expect("stored"));

@@ -83,9 +83,9 @@ fn benchmark_a_thousand_topics_are_shown_within_a_second() {
     let _exclusive = crate::server::load_test();
     let Some(mut browser) = Browser::start() else { return };
     let server = TestServer::with(|store| fill(store, 1_000), Schedule::default());
-    let took: Vec<f64> = (0..5).map(|_| load(&mut browser, &server)).collect();
-    println!("a thousand topics after {took:.0?} ms");
-    assert!(took.iter().any(|ms| *ms < 1_000.0));
+    let load_times_ms: Vec<f64> = (0..5).map(|_| load(&mut browser, &server)).collect();
+    println!("a thousand topics after {load_times_ms:.0?} ms");
+    assert!(load_times_ms.iter().any(|ms| *ms < 1_000.0));
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn a_thousand_topics_are_shown_without_browser_errors() {
     assert_eq!(
         browser.evaluate("document.documentElement.scrollWidth <= innerWidth"),
         true,
-        "nothing sticks out on a phone"
+        "the page fits a phone's width"
     );
     browser.screenshot("phone-dark");
     browser.evaluate("document.querySelector('#topics .pager a').click()");
@@ -122,7 +122,7 @@ fn a_thousand_topics_are_shown_without_browser_errors() {
     assert_eq!(
         browser.evaluate("document.querySelectorAll('#topics img').length"),
         0,
-        "a name is text, whatever it says"
+        "markup in a name is shown as text"
     );
     assert_eq!(browser.errors, Vec::<String>::new());
 }
@@ -244,7 +244,7 @@ fn throughput_partitions_and_the_total_lag_of_a_group_are_shown() {
     let address = server
         .also(HttpApi::open_with_pulse(service, access, Duration::from_millis(200)).expect("an HTTP API").router());
     let since = Instant::now();
-    // Stop loading once a sample has seen it.
+    // Generate traffic until a throughput sample includes it.
     let rate = loop {
         server.append(1);
         broker.0.fetch_add(1 << 20, Ordering::Relaxed);

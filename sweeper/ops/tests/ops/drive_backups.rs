@@ -215,7 +215,7 @@ fn overlapping_targets_and_the_remains_of_a_restore_are_refused() {
 }
 
 #[test]
-fn only_the_owner_of_a_bucket_writes_its_layout() {
+fn only_the_owner_of_a_bucket_writes_the_drive_layout_to_it() {
     let host = Host::with_all_features();
     let layout = || std::fs::read(host.path("bucket/strandline.node")).ok();
     let prefixes = || std::fs::read_dir(host.path("bucket/drives")).map_or(0, Iterator::count);
@@ -226,7 +226,7 @@ fn only_the_owner_of_a_bucket_writes_its_layout() {
     node.close().expect("closed");
     let before = layout();
 
-    // A start with nothing mounted.
+    // A start with no drive mounted creates a new node.
     let blank = host.open(&["m", "n"]);
     until(|| prefixes() == 2);
     blank.log("other", 0).expect("created");

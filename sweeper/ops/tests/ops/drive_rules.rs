@@ -1,4 +1,5 @@
-//! Node invariants under drive failures. The sweeper's model test covers the layout's rules with random histories.
+//! Node invariants under drive failures. The sweeper's model test covers the rules of the drive layout (the assignment
+//! of partitions to drives) with random histories.
 
 use crate::common::assert_output;
 use crate::host::{ALL, Host, assert_whole, counts, fill, has_problem, is_online, values};
@@ -87,7 +88,7 @@ fn a_restored_drive_brings_no_deleted_topic_back() {
 }
 
 #[test]
-fn a_returning_drive_takes_no_append_to_a_topic_that_was_deleted_meanwhile() {
+fn a_returning_drive_rejects_appends_to_a_topic_that_was_deleted_meanwhile() {
     let host = Host::new();
     let node = host.open(ALL);
     let old = fill(&node, "t", 3, &Policy::default());
@@ -123,7 +124,7 @@ fn the_objects_of_a_retired_drive_are_deleted_and_its_partitions_keep_theirs() {
 }
 
 #[test]
-fn a_forced_layout_holds_retention_and_compaction() {
+fn retiring_a_drive_without_a_majority_puts_retention_and_compaction_on_hold() {
     let host = Host::new();
     let node = host.open(&ALL[..2]);
     fill(&node, "t", 2, &Policy::default());
@@ -216,7 +217,7 @@ fn concurrent_callers_create_each_partition_once() {
 }
 
 #[test]
-fn the_node_wide_forms_report_each_drive() {
+fn commands_with_all_drives_report_each_drive() {
     let host = Host::new();
     let node = host.open(ALL);
     fill(&node, "t", 3, &Policy { max_bytes: Bound::Off, ..Policy::default() });

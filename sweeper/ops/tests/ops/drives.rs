@@ -27,7 +27,7 @@ fn a_drive_that_is_missing_at_the_start_keeps_its_partitions_and_offsets() {
 }
 
 #[test]
-fn a_drive_applies_what_it_has_missed_before_anything_expires() {
+fn a_returning_drive_applies_missed_topic_changes_before_anything_expires() {
     let host = Host::new();
     let node = host.open(ALL);
     fill(&node, "kept", 3, &Policy::default());
@@ -73,7 +73,7 @@ fn a_running_store_gets_a_second_drive_and_a_cordoned_one_gets_nothing() {
 }
 
 #[test]
-fn a_minority_serves_and_changes_nothing_until_the_lost_drive_is_retired() {
+fn a_minority_of_drives_accepts_appends_but_no_topic_changes_until_the_lost_drive_is_retired() {
     let host = Host::new();
     fill(&host.open(&ALL[..2]), "t", 2, &Policy::default());
     host.unmount("a");
@@ -98,7 +98,7 @@ fn the_last_of_three_drives_can_retire_the_others() {
     assert_eq!(Vec::from_iter(logs.iter().map(|log| log.append("x").expect("appended"))), [0, 0, 2, 0]);
 }
 
-/// KAFKA-16711. The power cuts cover an interrupted move.
+/// KAFKA-16711. The power-cut tests cover an interrupted move.
 #[test]
 fn draining_keeps_offsets_seal_times_keys_and_tiers() {
     let host = Host::with_all_features();

@@ -92,7 +92,7 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// Lists the files under `directory` that contain the secret.
-fn holders(directory: &Path) -> String {
+fn files_with_secret(directory: &Path) -> String {
     let found =
         std::process::Command::new("grep").args(["-rlaF", "attack at dawn", "."]).current_dir(directory).output();
     String::from_utf8(found.expect("grep").stdout).expect("text")
@@ -122,7 +122,7 @@ fn records_appear_in_no_file_and_no_object() {
         fs::write(segment, bytes).expect("a write");
         run(&["--root", store.root.to_str().expect("text"), "repair", "--apply"], &[("STRANDLINE_REMOTE_URL", &url)]);
         assert!(store.root.join("aside").exists());
-        let found = holders(&store.path(""));
+        let found = files_with_secret(&store.path(""));
         assert!(
             ["bucket/", "journal/", "snapshots/", "aside/", "kept-r0"]
                 .iter()
@@ -160,7 +160,7 @@ fn old_plaintext_stays_readable_and_only_records_need_the_key() {
     assert_output(store.dir.run(&["compact", "--once"]), 1, "needs master key");
     assert_eq!(store.run(&store.root, &["compact", "--once"]).code, 0);
     assert_eq!(
-        (offsets(&crate::common::log(&store.open(), "t")), holders(&store.root)),
+        (offsets(&crate::common::log(&store.open(), "t")), files_with_secret(&store.root)),
         (Ok((10..20).chain(30..34).collect()), String::new())
     );
 
@@ -317,7 +317,7 @@ fn a_replica_copies_without_the_key_and_reads_with_it() {
         [&leader, &promoted].map(|store| offsets(&log(store, "t"))),
         [Ok(vec![0, 1, 2, 3]), Ok(vec![0, 1, 2, 3])]
     );
-    assert_eq!(holders(&store.path("")), "");
+    assert_eq!(files_with_secret(&store.path("")), "");
 }
 
 #[test]
@@ -393,7 +393,7 @@ fn a_topic_that_a_producer_recreates_during_its_deletion_has_a_new_key() {
 }
 
 #[test]
-fn hard_linked_snapshots_keep_their_keys_and_are_named() {
+fn hard_linked_copies_of_snapshots_keep_their_keys_and_are_reported() {
     let store = Encrypted::new();
     append(&log(&store.open(), "t"), 0..3, Codec::None);
     store.dir.json(&["snapshot", "take", "monday"]);
@@ -410,7 +410,7 @@ fn hard_linked_snapshots_keep_their_keys_and_are_named() {
 }
 
 #[test]
-fn a_follower_becomes_a_replica_unless_its_records_differ() {
+fn a_log_copied_with_follow_can_become_a_replica_unless_its_records_differ() {
     for keys in [[true, true], [true, false], [false, true]] {
         let stores = keys.map(|has_key| (Encrypted::new(), has_key));
         let engines =

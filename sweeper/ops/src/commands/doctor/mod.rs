@@ -44,7 +44,7 @@ struct DoctorReport {
     /// Absent if the disk is too full to measure.
     flushes: Option<Flushes>,
     advice: Vec<Advice>,
-    /// Those of `GET /warnings`, and problems with the bucket and topic keys.
+    /// The warnings of `GET /warnings`, and problems with the bucket and topic keys.
     warnings: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     remote: Option<crate::wire::Tiers>,
