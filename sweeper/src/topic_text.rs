@@ -26,7 +26,7 @@ pub fn show_bytes(bytes: &[u8]) -> String {
     text
 }
 
-/// Escapes a name for a metric label. A backslash is `\x5c`, because exporters take `\\` for one that is already
+/// Escapes a name for a metric label. A backslash is `\x5c`, because metric exporters treat `\\` as already
 /// escaped, and would merge the series of different names.
 #[must_use]
 pub fn label(name: &[u8]) -> String {

@@ -14,8 +14,9 @@ pub(crate) struct Triggers {
     compaction: Option<Worker<CompactSweep>>,
     /// For each [`Demand`], whether it was raised since the last poll.
     demands: Arc<[AtomicBool; 2]>,
-    /// The store's counters at the last poll.
+    /// The value of [`changes`] at the last poll.
     changes: u64,
+    /// How many seals had left a log over its size limit, at the last poll.
     overruns: u64,
     _listener: Arc<Listener>,
 }
@@ -43,6 +44,7 @@ impl Triggers {
         Triggers { retention, compaction, demands, changes: changes(store), overruns: 0, _listener: listener }
     }
 
+    /// Requests passes for what happened since the last poll. `nudge` starts one at once, and `hint` may delay it.
     pub fn poll(&mut self, store: &Store) {
         let [has_sealed, needs_space] =
             [Demand::Sealed, Demand::Space].map(|demand| self.demands[demand as usize].swap(false, Relaxed));

@@ -1,4 +1,4 @@
-"""The states in which the pages expect their reader's machine."""
+"""Brings the machine into the states that the documentation pages assume."""
 
 import os
 from pathlib import Path
@@ -13,14 +13,14 @@ HEALTHY = "curl -sf http://127.0.0.1:9470/health"
 
 
 def installed(sh: Terminal, page: str) -> None:
-    """Installs the programs as deploy.md says, and turns to `page`."""
+    """Installs the programs as deploy.md says, then makes `page` the current page."""
     sh.page = "deploy"
     sh.block("cargo install")
     sh.page = page
 
 
 def deployed(sh: Terminal, page: str) -> None:
-    """Starts the broker's unit on a small drive as deploy.md says, and turns to `page`. TOKEN is an administrator's."""
+    """Starts the broker's unit on a small drive as deploy.md says, then selects `page`. $TOKEN is an admin token."""
     installed(sh, "deploy")
     sh.run(f"truncate -s 512M drive; sudo mkfs.ext4 -q -b 4096 -m 0 drive; sudo mount --mkdir -o loop drive {DRIVE}")
     token = sh.block("useradd").partition("(shown only once):")[2].split()[0]

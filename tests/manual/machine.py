@@ -117,7 +117,7 @@ class Terminal:
             time.sleep(0.1)
 
     def text(self, words: str, *, inline: bool = False, fill: dict[str, str] | None = None) -> str:
-        """Returns the current page's snippet that contains `words`, with its placeholders filled, and counts it."""
+        """Returns the current page's snippet that contains `words`, with its placeholders filled, and marks it used."""
         snippet = pages.find(self.page, words, inline=inline)
         self.used.add(snippet)
         text = snippet.text.strip()

@@ -43,7 +43,7 @@ pub struct TierReport {
     pub deleted: u64,
     /// Objects deleted that were not in the manifest.
     pub leftovers_deleted: u64,
-    /// A cap deferred work.
+    /// A per-pass limit left work for the next pass.
     pub has_more: bool,
     /// What stopped the pass or one of its segments. Later passes retry.
     pub error: Option<TierError>,
@@ -57,6 +57,7 @@ impl TierReport {
         self.error.get_or_insert(error.into());
     }
 
+    /// Returns the value, or records the error as `fail` does.
     pub(super) fn note<T>(&mut self, result: Result<T, impl Into<TierError>>) -> Option<T> {
         result.map_err(|error| self.fail(error)).ok()
     }
@@ -105,7 +106,7 @@ pub struct TierUsage {
     pub remote_only_bytes: u64,
     /// Waiting for their upload, or for the catalog that lists them.
     pub backlog_bytes: u64,
-    /// When the oldest of those was sealed, in Unix milliseconds.
+    /// When the oldest segment of the backlog was sealed, in Unix milliseconds.
     pub backlog_since_ms: Option<u64>,
 }
 
@@ -124,11 +125,11 @@ impl TierUsage {
     }
 }
 
-/// The state of tiered storage. A pass updates it before it waits for the bucket.
+/// The state of tiered storage. A pass updates it before it waits for the bucket, so it stays current in an outage.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TierStatus {
-    /// The prefix.
+    /// The URL of the store's prefix in the bucket.
     pub url: String,
     /// Whether the store was restored read-only.
     pub is_read_only: bool,
@@ -136,7 +137,7 @@ pub struct TierStatus {
     pub total: TierUsage,
     /// Each topic that has something in the bucket or waiting for it.
     pub topics: BTreeMap<Topic, TierUsage>,
-    /// Removed segments whose objects are still there.
+    /// Removed segments whose objects are still in the bucket.
     pub pending_deletions: u64,
     /// Segments that are in the bucket but not in the manifest, as of the last listing.
     pub leftovers: u64,

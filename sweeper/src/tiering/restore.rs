@@ -10,7 +10,7 @@ use strandline::pending::block_on;
 use strandline::remote::{Bucket, RemoteError, RemoteErrorKind};
 use strandline::{OpenError, Options};
 
-/// A running owner may publish between the read and the write.
+/// How often [`retry`] tries. A running owner may publish a new catalog during an attempt, which then fails.
 const ATTEMPTS: usize = 8;
 
 /// What a restored store may do with the bucket.

@@ -23,7 +23,7 @@ pub fn take_over(store: &Store) -> Result<(), TierError> {
     seize(store, true)
 }
 
-/// Like [`take_over`], but segments that were uploaded after the snapshot become leftovers.
+/// Like [`take_over`], but discards the segments that were uploaded after the snapshot.
 ///
 /// # Errors
 /// The bucket is unavailable or belongs to another store.
@@ -39,16 +39,16 @@ pub fn check_take_over(bucket: &dyn Bucket, store: StoreId, state: &State) -> Re
     block_on(retry(async || replaceable_owner(bucket, store, Some(state)).await)).map(drop)
 }
 
-fn seize(store: &Store, keeps_all: bool) -> Result<(), TierError> {
+fn seize(store: &Store, must_keep_uploads: bool) -> Result<(), TierError> {
     let bucket = &**store.config().bucket().ok_or(TierError::NoBucket)?;
     let (id, state) = store.tiers().state().wait()?;
     let claim = block_on(retry(async || {
-        replaceable_owner(bucket, id, keeps_all.then_some(&state)).await?.seize(bucket).await
+        replaceable_owner(bucket, id, must_keep_uploads.then_some(&state)).await?.seize(bucket).await
     }))?;
     Ok(store.tiers().commit([RemoteEntry::Claim(claim)]).wait()?)
 }
 
-/// Reads the owner object. Fails if `successor` lacks records of its catalog.
+/// Reads the owner object. Fails if the bucket's catalog lists records that the manifest `successor` lacks.
 async fn replaceable_owner(
     bucket: &dyn Bucket,
     store: StoreId,
@@ -97,7 +97,7 @@ fn covers(state: &State, segment: &SegmentId, published: &SegmentRecord) -> bool
     }
 }
 
-/// Makes a store the owner of its configured prefix, which has no owner object, and returns how many segments it will
+/// Makes a store the owner of a newly configured prefix that has no owner yet, and returns how many segments it will
 /// upload there again. The objects of evicted segments must have been copied. No sweeper may be running on it.
 ///
 /// # Errors

@@ -20,15 +20,15 @@ use strandline::{OperationError, Tiers};
 
 /// A part that takes longer than this halves the upload window.
 const SLOW_PART_MS: u64 = 5_000;
-/// A pass starts no segment after this time, so that its other steps get their turn.
+/// A pass starts no further upload after this long, so that its other steps get their turn.
 const PASS_MS: u64 = 10_000;
-/// After this much more time, a pass leaves the rest of a segment to the next one.
+/// This long after `PASS_MS`, a pass also interrupts the current segment, which the next pass resumes.
 const OVERTIME_MS: u64 = 50_000;
 const UNREADABLE_RETRY_MS: u64 = 60_000;
 const WATERMARK_RETRY_MS: u64 = 1_000;
 /// For this long after an upload, its objects are trusted without being read back.
 const FRESH_MS: u64 = 600_000;
-/// Entries in one manifest commit.
+/// The most entries in one manifest commit.
 const ENTRIES_MAX: usize = 1_024;
 
 /// Times are since boot, in ms.
@@ -37,8 +37,9 @@ pub(super) struct Uploader {
     /// The uploads that the manifest lists as in progress.
     uploads: BTreeMap<Uid, Upload>,
     completed_ms: BTreeMap<Uid, u64>,
-    /// Parts in flight besides the first.
+    /// How many parts may be in flight, minus one. It grows with each fast write and shrinks after slow or failed ones.
     window: usize,
+    /// Counts failed requests, to number `Upload::failure`.
     failures: u64,
     pub copies: super::copies::Copies,
 }
@@ -77,6 +78,7 @@ impl Uploader {
         self.uploads.get(uid).is_none_or(|upload| upload.unreadable.is_none() && upload.completed().is_none())
     }
 
+    /// Whether the segment was uploaded within the last `FRESH_MS`.
     pub fn is_fresh(&self, uid: &Uid) -> bool {
         self.completed_ms.contains_key(uid)
     }
@@ -85,7 +87,7 @@ impl Uploader {
         self.uploads.values().find_map(|upload| upload.unreadable.clone()).map(|(error, _)| error)
     }
 
-    /// Forgets the uploads that are recorded, and those of segments that are gone.
+    /// Forgets the uploads that the manifest records as complete, and those of segments that are gone.
     pub fn retain(&mut self, state: &State, boot_ms: u64) {
         let records =
             state.logs.values().flat_map(|log| log.segments.values().filter(|record| log.is_readable(record)));
@@ -119,7 +121,8 @@ impl Uploader {
             let ListedLog { id, record, log, segments } = listed;
             let is_replicated = record.replica.high_watermark.is_some() && log.backlog().next().is_some();
             let watermark = if is_replicated { input.tiers.high_watermark(id).await? } else { None };
-            // Neither sort key decreases within a log, since the catalog cannot list segments after a gap.
+            // The sort keys are running maxima, so that a log's segments are uploaded in order. The catalog cannot list
+            // a segment while an earlier one is missing.
             let mut failure = 0;
             let mut since_ms = 0;
             for index in
@@ -148,6 +151,7 @@ impl Uploader {
         Ok(chosen)
     }
 
+    /// Uploads the chosen segments. `term` is the owner epoch of the bucket prefix.
     pub async fn upload(
         &mut self,
         input: PassInput<'_>,
@@ -156,7 +160,7 @@ impl Uploader {
         catalog: &State,
         report: &mut TierReport,
     ) -> Result<(), OperationError> {
-        input.tiers.commit(wanted.iter().map(|(segment, uid)| started(segment, *uid, term))).await?;
+        input.tiers.commit(wanted.iter().map(|(segment, uid)| uploading_entry(segment, *uid, term))).await?;
         // Reread the state. Only segments that still existed at the commit get their objects deleted on removal.
         let (store, state) = input.tiers.state().await?;
         // Reusing buffers saves a page fault for every 4 KiB.
@@ -222,7 +226,7 @@ impl Uploader {
                     if export.next_key().is_some() {
                         reading = Some(start(export));
                     } else {
-                        upload.read = Some((export.objects, uploaded(&export)));
+                        upload.read = Some((export.objects, uploaded_entry(&export)));
                         reading = in_time.next().map(start);
                     }
                 }
@@ -256,6 +260,8 @@ pub(super) fn is_progressing(scheduler: &strandline::scheduler::Scheduler, now_n
     scheduler.backlog(Work::Upload, |backlog| backlog.has_progressed_within(PASS_MS * 1_000_000, now_ns))
 }
 
+/// Reports a written part to the scheduler. `awaited_bytes` is its size if its topic has a local retention limit, and
+/// so needs uploads to free disk space. Otherwise it is 0.
 fn note_uploaded(input: PassInput<'_>, awaited_bytes: u64) {
     input.tiers.scheduler().backlog(Work::Upload, |backlog| {
         backlog.complete(awaited_bytes, input.boot_ns());
@@ -277,19 +283,22 @@ pub(super) async fn upload_again(
     report.note(restart(input.tiers, segments).await);
 }
 
+/// Marks the segments as uploading again in the manifest.
 pub(super) async fn restart(tiers: &Tiers, segments: &[(SegmentId, &SegmentRecord)]) -> Result<(), OperationError> {
     for some in segments.chunks(ENTRIES_MAX) {
-        tiers.commit(some.iter().map(|(segment, record)| started(segment, record.uid, record.tier.term))).await?;
+        tiers
+            .commit(some.iter().map(|(segment, record)| uploading_entry(segment, record.uid, record.tier.term)))
+            .await?;
     }
     Ok(())
 }
 
-fn started(segment: &SegmentId, uid: Uid, term: u16) -> RemoteEntry {
+fn uploading_entry(segment: &SegmentId, uid: Uid, term: u16) -> RemoteEntry {
     let tier = Tier { location: Location::Uploading, term, ..Tier::default() };
     RemoteEntry::Moved { segment: segment.clone(), uid, tier, releases_file: false }
 }
 
-fn uploaded(export: &Export) -> RemoteEntry {
+fn uploaded_entry(export: &Export) -> RemoteEntry {
     let Objects { uid, term, .. } = export.objects;
     let tier =
         Tier { location: Location::Both, term, client_time_max_ms: export.client_time_max_ms().unwrap_or(i64::MIN) };

@@ -19,11 +19,11 @@ const BACKOFF_MAX_MS: u64 = 30_000;
 
 /// Tells the supervisor when to start a pass before its interval is over.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Trigger(Arc<Mutex<Wait>>);
+pub(crate) struct Trigger(Arc<Mutex<TriggerState>>);
 
 /// Times are since boot, in ms.
 #[derive(Debug, Default)]
-struct Wait {
+struct TriggerState {
     /// The store's change counters at the start of the last pass. `None` while a pass runs.
     seen: Option<(u64, u64)>,
     not_before_ms: u64,
@@ -31,19 +31,20 @@ struct Wait {
     failures: u32,
 }
 
+/// Counts the changes to the store's state, and the rises in disk pressure.
 fn changes(store: &Store) -> (u64, u64) {
     (store.tiers().changes(), store.pressure().risen)
 }
 
 impl Trigger {
-    fn lock(&self) -> MutexGuard<'_, Wait> {
+    fn lock(&self) -> MutexGuard<'_, TriggerState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn is_due(&self, store: &Store) -> bool {
-        let (wait, now_ms) = (self.lock(), store.now().boot_ns / 1_000_000);
-        let is_due = now_ms >= wait.due_ms || !store.tiers().damaged_files().is_empty();
-        wait.seen.is_some_and(|seen| now_ms >= wait.not_before_ms && (seen != changes(store) || is_due))
+        let (state, now_ms) = (self.lock(), store.now().boot_ns / 1_000_000);
+        let is_due = now_ms >= state.due_ms || !store.tiers().damaged_files().is_empty();
+        state.seen.is_some_and(|seen| now_ms >= state.not_before_ms && (seen != changes(store) || is_due))
     }
 }
 
@@ -56,7 +57,8 @@ impl Wake for Unpark {
     }
 }
 
-/// Returns the result unless it was stopped, and how long this thread worked. Each wake-up counts as `progress`.
+/// Polls `future` while `should_continue` is true. Returns its output if it finished, and the time spent polling.
+/// Each wake-up is recorded as progress on `progress`.
 fn block_on<T>(
     future: impl Future<Output = T>,
     progress: Stopping,
@@ -109,7 +111,7 @@ impl TierSweep {
             self.trigger.lock().seen = None;
             block_on(self.run(input), stopping.clone(), || !stopping.is_asked())
         })?;
-        let (report, mut wait) = (report.unwrap_or_default(), self.trigger.lock());
+        let (report, mut state) = (report.unwrap_or_default(), self.trigger.lock());
         match (&report.error, before) {
             (Some(error), None) => {
                 tracing::error!(%error, "tiered storage is failing; segments stay on the local disk")
@@ -124,11 +126,11 @@ impl TierSweep {
         {
             store.scheduler().set_upload_backlog(None, store.now().boot_ns);
         }
-        let failures = if is_stuck { wait.failures.saturating_add(1) } else { 0 };
+        let failures = if is_stuck { state.failures.saturating_add(1) } else { 0 };
         // Copying the state of very many logs stalls a shard, so passes take a tenth of the time at most.
         let pause_ms = if is_stuck { BACKOFF_MAX_MS.min(250 << failures.min(8)) } else { 10 * busy.as_millis() as u64 };
         let due_ms = if report.error.is_some() || report.has_more { 0 } else { report.due_ms.unwrap_or(u64::MAX) };
-        *wait = Wait { seen: Some(seen), not_before_ms: boot_ms() + pause_ms, due_ms, failures };
+        *state = TriggerState { seen: Some(seen), not_before_ms: boot_ms() + pause_ms, due_ms, failures };
         Ok(report)
     }
 }

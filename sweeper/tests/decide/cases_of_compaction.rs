@@ -108,10 +108,10 @@ fn a_damaged_unsealed_segment_is_skipped() {
 
 #[test]
 fn cp_10_any_dirty_data_is_compacted_on_a_full_disk() {
-    let mut hardly = log("t", 5, 4);
-    assert!(judge(&hardly, &Now::trusted(NOW), 0, None).is_err());
-    hardly.needs_room = true;
-    assert_eq!(why(&hardly), "100 of 500 bytes are dirty, a ratio of 0.2, and the disk is too full for appends");
+    let mut barely_dirty = log("t", 5, 4);
+    assert!(judge(&barely_dirty, &Now::trusted(NOW), 0, None).is_err());
+    barely_dirty.needs_room = true;
+    assert_eq!(why(&barely_dirty), "100 of 500 bytes are dirty, a ratio of 0.2, and the disk is too full for appends");
     // A clean log is not compacted again.
     assert!(judge(&KeptLog { needs_room: true, ..log("t", 5, 5) }, &Now::trusted(NOW), 0, None).is_err());
 }
@@ -119,15 +119,15 @@ fn cp_10_any_dirty_data_is_compacted_on_a_full_disk() {
 #[test]
 fn nothing_is_due_by_age_while_the_clock_is_untrusted() {
     let mut guard = ClockGuard::open(Reading { wall_ms: NOW, boot_ms: 0 }, None);
-    let held = guard.observe(Reading { wall_ms: NOW + 400 * DAY, boot_ms: 0 });
+    let untrusted = guard.observe(Reading { wall_ms: NOW + 400 * DAY, boot_ms: 0 });
     let mut old = log("t", 9, 8);
     old.effective.max_compaction_lag_ms = setting(Some(1));
     old.cleaned.tombstones_ms = 1;
     assert!(judge(&old, &Now::trusted(NOW), 0, None).is_ok());
-    assert!(judge(&old, &held, 0, None).is_err());
-    assert!(judge(&log("t", 4, 0), &held, 0, None).is_ok(), "what is dirty enough needs no clock");
+    assert!(judge(&old, &untrusted, 0, None).is_err());
+    assert!(judge(&log("t", 4, 0), &untrusted, 0, None).is_ok(), "the dirty ratio does not depend on the clock");
     old.effective.min_compaction_lag_ms = setting(Some(1));
-    assert_eq!(CleanablePrefix::of(&old, 1, &held).segments.len(), 8, "the age of the ninth is unknown");
+    assert_eq!(CleanablePrefix::of(&old, 1, &untrusted).segments.len(), 8, "the age of the ninth is unknown");
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn adjacent_segments_merge_within_the_size_and_time_limits() {
         (segments, merges)
     };
     assert_eq!(group(&segments, &limits), (3, true));
-    assert_eq!(group(&segments, &GroupLimits { bytes_max: 99, ..limits }), (1, false), "one at least");
+    assert_eq!(group(&segments, &GroupLimits { bytes_max: 99, ..limits }), (1, false), "a group is never empty");
     assert_eq!(group(&segments, &GroupLimits { lasts_at_most_ms: Some(HOUR + 1_000), ..limits }), (2, true));
     // A merged segment spans from its first record to its last seal, so it cannot grow indefinitely.
     let mut merged = segments[1..3].to_vec();

@@ -16,20 +16,20 @@ fn os_01_an_incomplete_segment_list_skips_the_pass() {
 fn os_02_an_orphan_must_be_old_unchanged_and_seen_twice() {
     let id = segment_id("t", 0, 1);
     let sweep = Sweep::default();
-    let mut made = live_directory(&id);
-    made.ctime_ms = NOW - AGE_MIN_MS + 1;
-    assert_eq!(sweep.candidates(std::slice::from_ref(&made), NOW).young, 1, "it may still be being created");
+    let mut created = live_directory(&id);
+    created.ctime_ms = NOW - AGE_MIN_MS + 1;
+    assert_eq!(sweep.candidates(std::slice::from_ref(&created), NOW).young, 1, "it may still be being created");
     let pass = |entry: &Entry, sightings: &Sightings, now_ms| {
         let unexplained = sweep.explained(std::slice::from_ref(entry), now_ms).unexplained;
         review(&unexplained, sightings, &sweep.attempts, &deleting(2, 50))
     };
-    let first = pass(&made, &Sightings::default(), NOW + 1);
+    let first = pass(&created, &Sightings::default(), NOW + 1);
     assert_eq!(first.held[0].to_string(), "t-r0-s1: seen orphaned 1 of 2 required times");
-    let mut other = made.clone();
+    let mut other = created.clone();
     other.ctime_ms += 1;
     let changed = pass(&other, &first.sightings, NOW + 300_000);
     assert_eq!(ready_names(&changed), [""; 0], "it is not the directory that was seen first");
-    let second = pass(&made, &first.sightings, NOW + 300_000);
+    let second = pass(&created, &first.sightings, NOW + 300_000);
     assert_eq!(second.ready[0].to_string(), "t-r0-s1: seen orphaned 2 times, 899999 ms old, data of t-r0-s1");
 }
 
@@ -82,13 +82,13 @@ fn os_06_an_empty_list_beside_a_full_disk_is_refused() {
 /// A store that is still creating its first segment must not report its segment list as lost.
 #[test]
 fn os_06_new_and_young_directories_do_not_indicate_a_lost_list() {
-    let [made, young, old] = [0, 1, 2].map(|seq| segment_id("t", 0, seq));
+    let [created, young, old] = [0, 1, 2].map(|seq| segment_id("t", 0, seq));
     let mut young = live_directory(&young);
     young.ctime_ms = NOW;
-    let sweep = Sweep { known: [made.clone()].into(), ..Sweep::default() };
-    let found = sweep.candidates(&[live_directory(&made), young.clone()], NOW);
+    let sweep = Sweep { known: [created.clone()].into(), ..Sweep::default() };
+    let found = sweep.candidates(&[live_directory(&created), young.clone()], NOW);
     assert_eq!((found.directories, found.unaccounted()), (2, 0));
-    assert_eq!(sweep.candidates(&[live_directory(&made), young, live_directory(&old)], NOW).unaccounted(), 1);
+    assert_eq!(sweep.candidates(&[live_directory(&created), young, live_directory(&old)], NOW).unaccounted(), 1);
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn os_09_a_skipped_pass_reports_its_reason() {
     let now = guard.observe(Reading { wall_ms: NOW + DAY, boot_ms: 0 });
     let (live_uids, authority) = (HashMap::new(), Authority::Host);
     let context = ScanContext { store: STORE, live_uids: &live_uids, authority, age_min_ms: 0, tracked_max: 1 };
-    let hold = candidates(&[], &now, &context, &Attempts::default()).expect_err("no age counts");
+    let hold = candidates(&[], &now, &context, &Attempts::default()).expect_err("the clock is untrusted");
     let skipped = Skipped::from(hold);
     assert!(skipped.to_string().contains("86400000 ms ahead"), "{skipped}");
 }

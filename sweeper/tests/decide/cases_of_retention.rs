@@ -87,7 +87,7 @@ fn rt_11_a_log_that_breaks_every_bound_is_done_in_one_pass() {
     let segments: Vec<Segment> = (0..6).map(|number| sealed(number, NOW - HOUR + u64::from(number))).collect();
     let bounds = bounds(Some(HOUR - 3), Some(250));
     let first = seqs(&expired(&segments, &Now::trusted(NOW), &bounds));
-    assert_eq!(first, [0, 1, 2, 3], "0 to 2 by age, 0 to 3 by size, which counts those as well");
+    assert_eq!(first, [0, 1, 2, 3], "0 to 2 expire by age, and 0 to 3 by size");
     assert_eq!(expired(&segments[4..], &Now::trusted(NOW), &bounds), []);
 }
 
@@ -140,7 +140,7 @@ fn rt_16_age_accumulates_across_restarts() {
 }
 
 #[test]
-fn rt_17_ten_thousand_due_segments_expire_at_the_rate_of_the_caps() {
+fn rt_17_ten_thousand_due_segments_expire_as_fast_as_the_per_pass_limits_allow() {
     let segments_per_log = 100;
     let mut logs: Vec<KeptLog> = (0..100)
         .map(|number| {
@@ -178,7 +178,7 @@ fn rt_20_a_record_lives_no_longer_than_the_formula_that_explain_prints() {
         assert_eq!(explained.segments[0].window.latest_ms, Some(NOW + most));
         assert_eq!(explained.segments[0].window.earliest_ms, Some(NOW + HOUR + 1), "it may fill up at once");
         assert!(explained.to_string().contains(&format!("= {most} ms")), "{explained}");
-        let gone = first_gone_at(&mut log, NOW + phase, NOW + DAY).expect("it goes");
+        let gone = first_gone_at(&mut log, NOW + phase, NOW + DAY).expect("it expires");
         assert!(gone <= NOW + most, "{gone}");
     }
 }
@@ -195,7 +195,7 @@ fn rt_22_a_pin_is_a_typed_reason_with_its_bytes_and_its_bound() {
     log.pins = vec![Pin { holder: "group billing".to_owned(), from: Offset(0), bytes_max: 250 }];
     let plan = plan(std::slice::from_ref(&log), &Now::trusted(NOW), &Caps::default(), Turn::default());
     let gone: Vec<u32> = plan.expire.iter().map(|planned| planned.segment.seq.get()).collect();
-    assert_eq!(gone, [0, 1], "what is over the bound goes, oldest first");
+    assert_eq!(gone, [0, 1], "segments over the pin's limit expire, oldest first");
     assert_eq!(plan.held[0].by, HeldBy::Pin { holder: "group billing".to_owned(), bytes: 200, bytes_max: 250 });
     let explained = explain_segment(&log, seq(2), &Now::trusted(NOW), &Schedule::default()).expect("there").to_string();
     assert!(explained.contains("pinned by group billing, retaining 200 of at most 250 bytes"), "{explained}");

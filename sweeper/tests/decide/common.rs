@@ -68,6 +68,7 @@ pub fn cleaned(effective: Effective, value: Cleanup) -> Effective {
     Effective { cleanup: Setting { value, ..effective.cleanup }, ..effective }
 }
 
+/// Partition 0 of topic `t`, with these segments and this policy.
 pub fn kept(segments: Vec<Segment>, effective: Effective) -> KeptLog {
     KeptLog {
         id: log_id("t", 0),
@@ -84,7 +85,7 @@ pub fn seqs(expiries: &[Expiry]) -> Vec<u32> {
     expiries.iter().map(|expiry| expiry.seq.get()).collect()
 }
 
-/// Caps that nothing reaches.
+/// Per-pass limits that are never reached.
 pub const NO_CAPS: Caps = Caps { segments_per_pass: usize::MAX, segments_per_log: usize::MAX };
 
 pub fn header(segment: &SegmentId) -> Header {
@@ -104,6 +105,7 @@ pub fn live_directory(id: &SegmentId) -> Entry {
 /// Runs the scan and lookup steps of an orphan pass against an authority that lists exactly `known`.
 pub struct Sweep {
     pub known: HashSet<SegmentId>,
+    /// Whether the authority is the application's segment registry, and not the manifest.
     pub is_host: bool,
     pub tracked_max: usize,
     pub live_uids: HashMap<Uid, SegmentId>,
@@ -122,7 +124,7 @@ impl Sweep {
         let authority = if self.is_host { Authority::Host } else { Authority::Own { known: &self.known } };
         let (live_uids, tracked_max) = (&self.live_uids, self.tracked_max);
         let context = ScanContext { store: STORE, live_uids, authority, age_min_ms: AGE_MIN_MS, tracked_max };
-        candidates(entries, &Now::trusted(now_ms), &context, &self.attempts).expect("no clock is held")
+        candidates(entries, &Now::trusted(now_ms), &context, &self.attempts).expect("the clock is trusted")
     }
 
     pub fn explained(&self, entries: &[Entry], now_ms: u64) -> Explained {

@@ -23,7 +23,7 @@ struct Counts {
     merged: u64,
     full_maps: u64,
     damaged: u64,
-    deaths: u64,
+    crashes: u64,
     changed: u64,
 }
 
@@ -66,7 +66,7 @@ impl History {
             12 => self.now_ms += self.random.below_u64(2 * DAY),
             13 => self.damage(),
             14 if self.random.one_in(3) => self.log.expire(),
-            _ => return self.disturbed_pass(),
+            _ => return self.pass_with_faults(),
         }
         Ok(())
     }
@@ -111,7 +111,7 @@ impl History {
         }
     }
 
-    fn disturbed_pass(&mut self) -> Checked {
+    fn pass_with_faults(&mut self) -> Checked {
         if self.random.one_in(3) {
             self.log.steps_left = Some(self.random.below_u64(8));
         }
@@ -134,7 +134,7 @@ impl History {
         match outcome.ended {
             // The process may crash before it saves the checkpoint.
             Ended::Through(cleaned) if !self.random.one_in(5) => self.cleaned = cleaned,
-            Ended::Through(_) | Ended::Stopped => self.counts.deaths += 1,
+            Ended::Through(_) | Ended::Stopped => self.counts.crashes += 1,
             Ended::Changed => self.counts.changed += 1,
             other => {
                 let log = &self.log.segments;
@@ -185,42 +185,42 @@ impl History {
         for map_bytes_max in [0, 10_000] {
             let mut passes = 0;
             while self.cleaned.to < end || self.cleaned.map_from < end || map_bytes_max == 0 && passes == 0 {
-                self.settled_pass(map_bytes_max)?;
+                self.pass_without_faults(map_bytes_max)?;
                 passes += 1;
                 if self.has_opaque && self.cleaned.to == end {
                     break;
                 }
                 if passes > 3 * self.records.len() {
-                    return Err(format!("it never came to an end: {:?} of {end}", self.cleaned));
+                    return Err(format!("compaction does not converge: {:?} of {end}", self.cleaned));
                 }
             }
         }
         for _ in 0..3 {
             self.now_ms += 2 * DAY;
-            self.settled_pass(10_000)?;
+            self.pass_without_faults(10_000)?;
         }
         let (segments, cleaned) = (self.log.segments.clone(), self.cleaned);
-        self.settled_pass(10_000)?;
+        self.pass_without_faults(10_000)?;
         if segments != self.log.segments || cleaned != self.cleaned {
             return Err(format!("a pass changed what was compacted: {cleaned:?}, {:?}", self.cleaned));
         }
         let mut times = BTreeMap::<u8, u64>::new();
         self.log.records().filter_map(|record| record.key).for_each(|key| *times.entry(key).or_default() += 1);
         let has_tombstones = self.log.records().any(|record| record.key.is_some() && record.value.is_none());
-        let waits = self.cleaned.tombstones_ms != 0;
-        if !self.has_opaque && (has_tombstones || waits || times.values().any(|times| *times > 1)) {
+        let has_pending_tombstones = self.cleaned.tombstones_ms != 0;
+        if !self.has_opaque && (has_tombstones || has_pending_tombstones || times.values().any(|times| *times > 1)) {
             return Err(format!("too much is left: {:#?}", self.log.segments));
         }
         Ok(())
     }
 
-    fn settled_pass(&mut self, map_bytes_max: u64) -> Checked {
+    fn pass_without_faults(&mut self, map_bytes_max: u64) -> Checked {
         match self.pass(map_bytes_max, Now::trusted(self.now_ms))?.ended {
             Ended::Through(cleaned) => {
                 self.cleaned = cleaned;
                 Ok(())
             }
-            other => Err(format!("with nothing in the way it ended with {other:?}")),
+            other => Err(format!("a pass without faults ended with {other:?}")),
         }
     }
 }
@@ -234,12 +234,12 @@ fn run(count: u64) {
         all.merged += counts.merged;
         all.full_maps += counts.full_maps;
         all.damaged += counts.damaged;
-        all.deaths += counts.deaths;
+        all.crashes += counts.crashes;
         all.changed += counts.changed;
     }
     eprintln!("seeds {seeds:?}: {all:?}");
     if seeds.end - seeds.start > 100 {
-        let counts = [all.superseded, all.tombstones, all.merged, all.full_maps, all.damaged, all.deaths, all.changed];
+        let counts = [all.superseded, all.tombstones, all.merged, all.full_maps, all.damaged, all.crashes, all.changed];
         assert!(counts.iter().all(|count| *count > 0), "something never happened: {all:?}");
     }
 }

@@ -16,11 +16,11 @@ use strandline_sweeper::decide::*;
 #[derive(Debug, Default)]
 struct Counts {
     expired: u64,
-    held_by_clock: u64,
+    untrusted_clock: u64,
     orphans_removed: u64,
     orphans_kept: u64,
     skipped: u64,
-    braked: u64,
+    breaker_trips: u64,
 }
 
 /// A history and the rules that it is checked against.
@@ -29,6 +29,7 @@ struct History {
     turn: Turn,
     sightings: Sightings,
     attempts: Attempts,
+    /// Whether the application's segment registry, and not the manifest, decides which segments exist.
     is_host: bool,
     tracked_max: usize,
     /// An independent count of the passes in which each directory was unexplained.
@@ -95,8 +96,8 @@ impl History {
         let kept = self.world.kept();
         let caps = Caps { segments_per_pass: 5, segments_per_log: 3 };
         let plan = plan(&kept, &now, &caps, std::mem::take(&mut self.turn));
-        ensure!(plan.expire.len() <= 5, "over the cap of a pass");
-        self.counts.held_by_clock += u64::from(now.held.is_some());
+        ensure!(plan.expire.len() <= 5, "over the per-pass limit");
+        self.counts.untrusted_clock += u64::from(now.held.is_some());
         for planned in &plan.expire {
             let at = kept.iter().position(|log| log.id == planned.segment.log).ok_or("a log that is not there")?;
             self.check_expiry(&kept[at].effective, &self.world.logs[at], planned, &now)?;
@@ -126,7 +127,7 @@ impl History {
         let one = &log.segments[at];
         ensure!(one.segment.state == State::Sealed, "{planned} is {}", one.segment.state);
         let undefined = log.policy.is_some_and(|name| !self.world.policies.contains_key(name));
-        ensure!(!undefined || self.world.backstop.is_some(), "{planned} went under an undefined policy");
+        ensure!(!undefined || self.world.backstop.is_some(), "{planned} expired under an undefined policy");
 
         let sealed = log.segments[at..].iter().filter(|one| one.segment.state == State::Sealed);
         let bytes: u64 = sealed.map(|one| one.segment.byte_size).sum();
@@ -217,17 +218,17 @@ impl History {
         self.count_sightings(explained);
         let limits = ReviewLimits { mass_confirmed: false, tracked_max: self.tracked_max, ..deleting(2, 3) };
         let reviewed = review(&explained.unexplained, &self.sightings, &self.attempts, &limits);
-        ensure!(reviewed.ready.len() <= 3, "over the cap of a pass");
-        self.counts.braked += u64::from(reviewed.brake.is_some());
+        ensure!(reviewed.ready.len() <= 3, "over the per-pass limit");
+        self.counts.breaker_trips += u64::from(reviewed.brake.is_some());
         self.counts.orphans_kept += reviewed.held.len() as u64;
         for ready in &reviewed.ready {
             let name = &ready.candidate.name;
             let readings = candidate_ids(name.as_bytes());
-            ensure!(!readings.is_empty(), "{ready} is no segment's");
+            ensure!(!readings.is_empty(), "{ready} is not a segment directory");
             ensure!(!readings.iter().any(|id| live.contains(id)), "{ready} is live");
             let entry = self.world.disk.get(name).ok_or_else(|| format!("{ready} is not there"))?;
             ensure!(entry.kind == Kind::Directory, "{ready} is no directory");
-            ensure!(entry.evidence != Evidence::NoHeader, "{ready} may hold anything");
+            ensure!(entry.evidence != Evidence::NoHeader, "{ready} has no valid header");
             let seen = self.seen.get(name).map_or(0, |(passes, _)| *passes);
             ensure!(seen >= 2, "{ready} was unexplained in {seen} passes");
             self.remove(name);
@@ -288,15 +289,16 @@ fn run_histories(count: u64) {
         let outcome = outcome.unwrap_or_else(|_| Err("nothing panics".to_owned()));
         let counts = outcome.unwrap_or_else(|broken| panic!("STRANDLINE_SEED={seed}: {broken}"));
         all.expired += counts.expired;
-        all.held_by_clock += counts.held_by_clock;
+        all.untrusted_clock += counts.untrusted_clock;
         all.orphans_removed += counts.orphans_removed;
         all.orphans_kept += counts.orphans_kept;
         all.skipped += counts.skipped;
-        all.braked += counts.braked;
+        all.breaker_trips += counts.breaker_trips;
     }
     eprintln!("seeds {seeds:?} in {:?}: {all:?}", started.elapsed());
     if is_long {
-        let counts = [all.expired, all.held_by_clock, all.orphans_removed, all.orphans_kept, all.skipped, all.braked];
+        let counts =
+            [all.expired, all.untrusted_clock, all.orphans_removed, all.orphans_kept, all.skipped, all.breaker_trips];
         assert!(counts.iter().all(|count| *count > 0), "something never happened: {all:?}");
     }
 }

@@ -1,4 +1,5 @@
-//! An in-memory keyed log that the real cleaner compacts. Segments can be corrupt, and batches can be opaque.
+//! An in-memory keyed log that the real cleaner compacts. Segments can be corrupt, and batches can be opaque:
+//! their records cannot be decoded, so compaction keeps them whole.
 
 use super::common::{log_id, seq};
 use strandline::format::batch::BatchHeader;
@@ -64,6 +65,7 @@ impl KeyedLog {
         }
     }
 
+    /// Injects the faults that are due at this step. Returns false if the process has stopped.
     fn step(&mut self) -> bool {
         if self.expires_in.take_if(|left| *left == 0).is_some() {
             self.expire();
@@ -109,7 +111,7 @@ fn filter_batch(batch: &KeyedBatch, filter: &mut dyn CompactionFilter, sifted: &
     let BatchHeader { first, end, .. } = batch.header;
     let records =
         || Records::new(&payload, first, end, batch.records.len() as u32).map(|record| record.expect("whole"));
-    // Some records may be announced before their batch turns out to be opaque.
+    // The filter may be shown some records through `expect` before their batch turns out to be opaque.
     records().skip(usize::from(batch.is_opaque)).for_each(|record| filter.expect(&record));
     filter.begin(&batch.header, batch.is_opaque);
     if batch.is_opaque {

@@ -64,7 +64,7 @@ proptest! {
     }
 
     #[test]
-    fn a_name_that_the_layout_could_not_have_written_is_never_a_segment_directory(name in any_name()) {
+    fn a_name_that_the_store_could_not_have_written_is_never_a_segment_directory(name in any_name()) {
         let readings = candidate_ids(&name);
         prop_assert!(readings.iter().all(|id| directory_name(id).as_str().as_bytes() == name));
         let is_reserved = RESERVED.iter().any(|reserved| reserved.as_bytes() == name);
@@ -103,7 +103,9 @@ proptest! {
     }
 
     #[test]
-    fn live_directories_never_use_up_the_cap(live in 0..40_u32, orphans in 0..10_u32, tracked_max in 1..5_usize) {
+    fn live_directories_do_not_count_towards_the_tracking_limit(
+        live in 0..40_u32, orphans in 0..10_u32, tracked_max in 1..5_usize,
+    ) {
         let ids: Vec<SegmentId> = (0..live + orphans).map(|number| segment_id("t", 0, number)).collect();
         let entries: Vec<Entry> = ids.iter().map(live_directory).collect();
         let known = ids[..live as usize].iter().cloned().collect();
@@ -221,7 +223,7 @@ proptest! {
     }
 
     #[test]
-    fn a_pass_takes_at_most_its_cap_in_the_order_of_names_and_holds_the_rest(
+    fn a_pass_removes_orphans_in_name_order_up_to_its_limit_and_defers_the_rest(
         entries in any_entries(), removals_per_pass in 0..6_usize, mode in 0..3_usize,
     ) {
         let sweep = Sweep { is_host: true, ..Sweep::default() };
@@ -286,7 +288,7 @@ proptest! {
     }
 
     #[test]
-    fn the_circuit_breaker_trips_over_50_or_over_a_tenth_from_10(ready in 0..60_usize, others in 0..700_usize) {
+    fn the_breaker_trips_above_50_orphans_or_at_10_that_exceed_a_tenth(ready in 0..60_usize, others in 0..700_usize) {
         let entries: Vec<Entry> =
             (0..ready + others).map(|number| live_directory(&segment_id("t", 0, number as u32))).collect();
         let known = (ready..ready + others).map(|number| segment_id("t", 0, number as u32)).collect();
@@ -298,7 +300,7 @@ proptest! {
         let braked = ready > 50 || (ready >= 10 && ready * 10 > ready + others);
         prop_assert_eq!(reviewed.brake.is_some(), braked);
         prop_assert_eq!(reviewed.ready.len(), if braked { 0 } else { ready.min(3) });
-        prop_assert_eq!(reviewed.sightings.len(), ready, "a braked pass counts its sightings");
+        prop_assert_eq!(reviewed.sightings.len(), ready, "sightings count even if the breaker trips");
         let confirmed = review(&unexplained, &Sightings::default(), &sweep.attempts, &deleting(1, 3));
         prop_assert_eq!(confirmed.ready.len(), ready.min(3));
     }

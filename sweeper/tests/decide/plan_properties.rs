@@ -1,5 +1,5 @@
-//! Properties of retention plans. Only a prefix expires, pins respect their limits, caps starve no log, and `explain`
-//! agrees with the plan.
+//! Properties of retention plans. Only a prefix expires, pins respect their limits, per-pass limits starve no log,
+//! and `explain` agrees with the plan.
 
 use super::common::*;
 use proptest::prelude::*;
@@ -94,7 +94,7 @@ proptest! {
     }
 
     #[test]
-    fn no_pass_is_ever_over_a_cap_and_all_that_is_due_is_taken_or_held(
+    fn a_pass_stays_within_its_limits_and_every_due_segment_expires_or_is_deferred(
         due in prop::collection::vec(0..9_usize, 0..9), segments_per_pass in 0..12_usize, segments_per_log in 0..5_usize,
     ) {
         let caps = Caps { segments_per_pass, segments_per_log };
@@ -189,7 +189,7 @@ fn the_blocking_segment_is_named() {
 }
 
 #[test]
-fn a_pass_of_default_caps_takes_128_segments_and_16_of_a_log() {
+fn by_default_a_pass_expires_at_most_128_segments_and_16_per_log() {
     let one = plan(&backlog(&[17]), &Now::trusted(NOW), &Caps::default(), Turn::default());
     assert_eq!((one.expire.len(), one.held.len()), (16, 1));
     assert_eq!(one.held[0].by.to_string(), "over the cap of 16 segments per log per pass");

@@ -26,7 +26,8 @@ fn without(segments: &[Segment], gone: &[u32]) -> Vec<Segment> {
     segments.iter().filter(|segment| !gone.contains(&segment.seq.get())).cloned().collect()
 }
 
-fn held() -> Now {
+/// A time at which the clock is untrusted, because it has jumped.
+fn untrusted() -> Now {
     let mut guard = ClockGuard::open(Reading { wall_ms: NOW, boot_ms: 0 }, None);
     guard.observe(Reading { wall_ms: NOW + DAY, boot_ms: 0 })
 }
@@ -102,14 +103,14 @@ proptest! {
     }
 
     #[test]
-    fn a_bound_of_0_bytes_takes_exactly_the_sealed_segments(segments in any_segments(), now_ms in edge_u64()) {
+    fn a_limit_of_0_bytes_expires_exactly_the_sealed_segments(segments in any_segments(), now_ms in edge_u64()) {
         let sealed = segments.iter().filter(|segment| segment.state == State::Sealed);
         let sealed: Vec<u32> = sealed.map(|segment| segment.seq.get()).collect();
         prop_assert_eq!(seqs(&expired(&segments, &Now::trusted(now_ms), &bounds(None, Some(0)))), sealed);
     }
 
     #[test]
-    fn an_age_of_0_takes_exactly_what_was_sealed_before_now(segments in any_segments(), now_ms in edge_u64()) {
+    fn an_age_of_0_expires_exactly_what_was_sealed_before_now(segments in any_segments(), now_ms in edge_u64()) {
         let before = segments.iter().filter(|segment| segment.state == State::Sealed);
         let before = before.filter(|segment| matches!(segment.sealed_at_ms, Some(ms) if ms != 0 && ms < now_ms));
         let before: Vec<u32> = before.map(|segment| segment.seq.get()).collect();
@@ -118,10 +119,10 @@ proptest! {
 
     #[test]
     fn nothing_expires_or_rolls_by_age_while_the_clock_is_untrusted(segments in any_segments(), bounds in any_bounds()) {
-        let found = expired(&segments, &held(), &bounds);
+        let found = expired(&segments, &untrusted(), &bounds);
         prop_assert!(found.iter().all(|expiry| expiry.reasons.age.is_none()));
         prop_assert_eq!(seqs(&found), by_size(&segments, bounds.max_bytes.value));
-        let due = |segment: &Segment| matches!(rolls_by_age(segment, &held(), &bounds), Roll::Due { .. });
+        let due = |segment: &Segment| matches!(rolls_by_age(segment, &untrusted(), &bounds), Roll::Due { .. });
         prop_assert!(!segments.iter().any(due));
     }
 
@@ -150,7 +151,7 @@ proptest! {
     }
 
     #[test]
-    fn exactly_an_active_segment_with_data_that_has_reached_its_age_rolls(
+    fn a_segment_rolls_exactly_when_it_is_active_has_data_and_is_old_enough(
         segments in any_segments(), bounds in any_bounds(), now_ms in edge_u64(),
     ) {
         for segment in &segments {
@@ -168,10 +169,10 @@ proptest! {
     }
 
     #[test]
-    fn exactly_stamps_over_ten_minutes_ahead_are_reported(stamp_ms in edge_u64(), now_ms in edge_u64()) {
+    fn only_timestamps_over_ten_minutes_ahead_are_reported(stamp_ms in edge_u64(), now_ms in edge_u64()) {
         let is_ahead = i128::from(stamp_ms) - i128::from(now_ms) > 600_000;
         prop_assert_eq!(stamp_ahead(stamp_ms, &Now::trusted(now_ms)).is_some(), is_ahead);
-        prop_assert_eq!(stamp_ahead(stamp_ms, &Now { ms: now_ms, ..held() }), None);
+        prop_assert_eq!(stamp_ahead(stamp_ms, &Now { ms: now_ms, ..untrusted() }), None);
     }
 }
 
@@ -188,11 +189,11 @@ fn a_segment_rolls_at_its_age_and_not_a_millisecond_before() {
     assert_eq!(at(HOUR - 1), Roll::NotBefore { at_ms: NOW + 1 });
     assert_eq!(at(HOUR), Roll::Due { age_ms: HOUR, segment_max_age_ms: HOUR });
     let off = rolls_by_age(&active(0, 1), &Now::trusted(NOW), &rolling(Some(1), None, None));
-    assert_eq!(off, Roll::Off, "off is off, whatever else is due");
+    assert_eq!(off, Roll::Off, "max_age_ms does not roll a segment");
 }
 
 #[test]
-fn a_compacted_topic_rolls_at_its_longest_lag_where_that_comes_first() {
+fn a_compacted_topic_rolls_at_its_maximum_compaction_lag_if_that_is_shorter() {
     let timer = |cleanup, roll: Option<u64>, lag: Option<u64>| {
         let rolling = cleaned(rolling(None, None, roll), cleanup);
         roll_timer_ms(&Effective { max_compaction_lag_ms: Setting { value: lag, origin: Origin::Policy }, ..rolling })
@@ -200,11 +201,11 @@ fn a_compacted_topic_rolls_at_its_longest_lag_where_that_comes_first() {
     for cleanup in [Cleanup::Compact, Cleanup::CompactDelete] {
         assert_eq!(timer(cleanup, Some(DAY), Some(HOUR)), Some(HOUR));
         assert_eq!(timer(cleanup, Some(HOUR), Some(DAY)), Some(HOUR));
-        assert_eq!(timer(cleanup, None, Some(HOUR)), Some(HOUR), "a roll by age that is off is no shorter age");
+        assert_eq!(timer(cleanup, None, Some(HOUR)), Some(HOUR), "the lag applies even if rolling by age is off");
         assert_eq!(timer(cleanup, Some(DAY), None), Some(DAY));
         assert_eq!(timer(cleanup, Some(DAY), Some(1)), Some(SEGMENT_MAX_AGE_FLOOR_MS));
     }
-    assert_eq!(timer(Cleanup::Delete, Some(DAY), Some(HOUR)), Some(DAY), "nothing waits for a compaction");
+    assert_eq!(timer(Cleanup::Delete, Some(DAY), Some(HOUR)), Some(DAY), "the lag does not apply without compaction");
 }
 
 #[test]

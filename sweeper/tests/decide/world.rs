@@ -30,11 +30,12 @@ pub struct World {
     pub disk: BTreeMap<DirectoryName, Entry>,
     pub policies: Policies,
     pub global: Global,
+    /// The age limit for topics whose policy is undefined.
     pub backstop: Option<u64>,
     /// The true time, in Unix ms.
     pub true_ms: u64,
     pub booted_ms: u64,
-    /// The wall clock's error, now and when the guard was anchored.
+    /// The wall clock's error: now, and when the guard last accepted the time at a start or a confirmation.
     pub wrong_ms: i64,
     pub anchor_wrong_ms: i64,
     pub guard: ClockGuard,
@@ -74,6 +75,7 @@ impl World {
             .flat_map(|log| log.segments.iter().map(|one| SegmentId { log: log.id.clone(), seq: one.segment.seq }))
     }
 
+    /// The logs as a retention pass sees them.
     pub fn kept(&self) -> Vec<KeptLog> {
         let kept = |log: &WorldLog| KeptLog {
             id: log.id.clone(),
@@ -151,11 +153,13 @@ impl World {
         }
     }
 
+    /// Advances the true time by a random amount.
     pub fn wait(&mut self) {
         let step = self.random.pick(&[60_000, 600_000, 3_600_000, 3_600_000, 40 * 3_600_000]);
         self.true_ms += self.random.below_u64(step) + 1;
     }
 
+    /// Sets the wall clock's error to a random value, often 0.
     pub fn jump(&mut self) {
         let minute = 60_000;
         self.wrong_ms =
@@ -173,6 +177,7 @@ impl World {
         self.anchor_wrong_ms = self.wrong_ms;
     }
 
+    /// Confirms the current wall time, as an operator would.
     pub fn confirm(&mut self) {
         self.guard.confirm(self.reading());
         self.anchor_wrong_ms = self.wrong_ms;

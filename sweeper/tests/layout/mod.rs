@@ -1,7 +1,7 @@
 //! A seeded model of a node whose drives leave, return, are cloned, are restored from old copies and are retired.
 //!
-//! `node` applies the layout's rules to drives in memory. `operator` acts on it, and checks what it serves against what
-//! it has acknowledged, without those rules.
+//! `node` runs the rules of the drive layout, which assigns partitions to drives, on drives in memory. `operator` acts
+//! on that node, and independently checks what it serves against what it has acknowledged.
 
 mod node;
 mod operator;

@@ -1,4 +1,5 @@
-//! Stores the layout's changes on drives in memory, where writes fail and the process dies at random.
+//! A node that stores its drive layout (the assignment of partitions to drives) on drives in memory. Writes fail and
+//! the process dies at random.
 
 use std::collections::{BTreeMap, BTreeSet};
 use strandline::{LogId, Policies};
@@ -25,6 +26,7 @@ pub struct Log {
 /// A drive's directory. Its index is also its store ID.
 #[derive(Clone, Debug, Default)]
 pub struct Directory {
+    /// This drive's copy of the drive layout.
     pub copy: Option<Layout>,
     pub logs: BTreeMap<LogId, Log>,
 }
@@ -38,6 +40,7 @@ pub struct Node {
     /// Whether to inject write failures and crashes.
     pub injects_faults: bool,
     pub layout: Layout,
+    /// Whether a majority of the drives has confirmed that `layout` is current.
     pub is_confirmed: bool,
     /// The directory of each online drive.
     pub online: BTreeMap<usize, usize>,
@@ -138,14 +141,15 @@ impl Node {
         while self.layout.repair().filter(|_| self.has_majority()).is_some_and(|change| self.commit(change)) {}
         if self.is_running && self.is_confirmed {
             let mut change = self.layout.propose();
-            self.online.clone().into_iter().for_each(|(number, index)| self.follow(number, index, &mut change));
+            self.online.clone().into_iter().for_each(|(number, index)| self.apply_pending(number, index, &mut change));
             if change != self.layout.propose() && self.has_majority() {
                 self.commit(change);
             }
         }
     }
 
-    fn follow(&mut self, number: usize, index: usize, change: &mut Change) {
+    /// Carries out a drive's pending deletions and creations, and adds the results to `change`.
+    fn apply_pending(&mut self, number: usize, index: usize, change: &mut Change) {
         let Node { layout, random, fault, .. } = self;
         let logs = &mut self.directories[index].logs;
         let pending = &layout.drives[number].pending;

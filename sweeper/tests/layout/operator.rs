@@ -72,7 +72,7 @@ impl World {
         items.get(self.node.random.below(items.len().max(1))).cloned()
     }
 
-    fn has_hold(&self) -> bool {
+    fn has_retention_hold(&self) -> bool {
         self.node.layout.policies.definitions.contains_key(RETENTION_HOLD)
     }
 
@@ -105,11 +105,11 @@ impl World {
     fn restart(&mut self) {
         let all = (0..self.node.directories.len()).filter(|index| !self.destroyed.contains(index));
         self.node.mounted = all.filter(|_| !self.node.random.one_in(4)).collect();
-        let knows = |index: &usize| {
+        let is_up_to_date = |index: &usize| {
             let copy = self.node.directories[*index].copy.as_ref();
             !self.rolled_back.contains(index) && copy.is_some_and(|copy| !copy.has_retired(*index as u128))
         };
-        if self.node.mounted.iter().any(knows) {
+        if self.node.mounted.iter().any(is_up_to_date) {
             self.node.start();
         }
     }
@@ -117,7 +117,7 @@ impl World {
     fn append(&mut self, id: &LogId) {
         let Some((index, log)) = self.node.served(id) else { return };
         self.node.directories[index].logs.get_mut(id).expect("it is served").records += 1;
-        // A minority may serve what was deleted or discarded in its absence.
+        // A minority of the drives may serve logs that were deleted or discarded while they were offline.
         match self.known.get_mut(id).filter(|known| known.incarnation == log.incarnation) {
             Some(known) => known.records = log.records + 1,
             None if self.node.is_confirmed => {
@@ -129,6 +129,7 @@ impl World {
         }
     }
 
+    /// Assigns a partition, without any records, to a random online drive.
     fn place_empty(&mut self, change: &mut Change, id: LogId) -> Option<()> {
         let is_ready =
             |number: &usize| !change.drives[*number].is_retired && !change.drives[*number].pending.has_deletions();
@@ -154,9 +155,9 @@ impl World {
         }
     }
 
-    /// Sets the retention. This also ends a retention hold, by which the operator accepts the current layout.
+    /// Sets the retention. This also ends a retention hold, by which the operator accepts the drive layout.
     fn set_retention(&mut self, retention: u64) {
-        if self.has_hold() {
+        if self.has_retention_hold() {
             self.known.clear();
             self.deleted.clear();
         }
@@ -275,6 +276,7 @@ impl World {
         Some(())
     }
 
+    /// Replaces each partition that its online drive cannot serve with an empty one.
     fn recreate(&mut self) {
         let mut change = self.node.layout.propose();
         for number in self.node.online.keys() {
@@ -294,7 +296,7 @@ impl World {
 
     fn check(&self) -> Result<(), String> {
         // A retention hold warns the operator that a forced layout may be outdated.
-        if !self.node.is_running || self.has_hold() {
+        if !self.node.is_running || self.has_retention_hold() {
             return Ok(());
         }
         let is_confirmed = self.node.is_confirmed;

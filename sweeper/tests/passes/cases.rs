@@ -33,7 +33,7 @@ fn rt_09_an_idle_topic_of_one_record_is_emptied() {
     until("no bytes", || info(&store, "idle").segments.is_empty());
     assert_eq!(info(&store, "idle").file_bytes(), 0);
     append(&store, "idle");
-    assert_eq!(log(&store, "idle").bounds().start, Offset(1), "offsets go on");
+    assert_eq!(log(&store, "idle").bounds().start, Offset(1), "offsets are not reused");
 }
 
 #[test]

@@ -94,6 +94,7 @@ pub fn sweep() -> Sweep {
     Sweep::new(ClockGuard::open(clock::read(), None))
 }
 
+/// Binds a topic to the shared policy `small`, and sets that policy's size limit.
 pub fn keep_bytes(store: &Store, name: &str, bytes: u64) {
     let policy = Policy { max_bytes: Bound::Is(bytes), ..Policy::default() };
     store.policies().define("small", &policy, "test").expect("defined");
@@ -111,5 +112,5 @@ pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
 
 /// Waits until the retention worker has completed `passes` passes.
 pub fn wait_for_passes(sweeper: &Sweeper, passes: u64) {
-    until("so many passes", || sweeper.retention().health().passes >= passes);
+    until("the expected number of passes", || sweeper.retention().health().passes >= passes);
 }

@@ -73,6 +73,7 @@ fn records(store: &Store, name: &str, from: u64) -> usize {
     count
 }
 
+/// Gives a topic this cleanup policy, under which any dirty data is compacted.
 pub fn compacted(store: &Store, name: &str, cleanup: Cleanup) {
     let min_cleanable_dirty_ratio = Bound::Is(0);
     set_policy(store, name, Policy { cleanup: Some(cleanup), min_cleanable_dirty_ratio, ..Policy::default() });
@@ -86,6 +87,7 @@ fn pass(sweep: &mut CompactSweep, store: &Store, at: Reading) -> CompactReport {
     sweep.pass(store, at, &CompactLimits::default()).expect("a pass")
 }
 
+/// The report's entry for this topic.
 pub fn of<'a>(report: &'a CompactReport, name: &str) -> &'a LogCompacted {
     report.logs.iter().find(|log| log.log == log_id(name)).unwrap_or_else(|| panic!("{name} is not in {report}"))
 }
@@ -136,7 +138,7 @@ fn a_compacted_topic_keeps_the_newest_value_of_each_key_and_a_second_pass_finds_
     assert_eq!(outcome.tally.bytes_gone, of(&dry, "table").outcome.tally.bytes_gone, "it matches the dry run");
     assert_eq!((records(&store, "table", 0), records(&store, "kept", 0)), (5, 20), "{report}");
     assert_eq!((rows(&store, "table"), log(&store, "table").bounds()), before);
-    assert_eq!(info(&store, "table").segments[0].sealed_at_ms, sealed_at_ms, "that of the newest, by which it expires");
+    assert_eq!(info(&store, "table").segments[0].sealed_at_ms, sealed_at_ms, "it has the newest input's seal time");
     let again = pass(&mut sweep, &store, clock::read());
     assert!(again.logs.is_empty() && again.left.len() == 1, "{again}");
     store.close().expect("a clean close");
@@ -155,7 +157,7 @@ fn a_tombstone_is_removed_a_day_after_its_first_compaction() {
     compacted(&store, "t", Cleanup::Compact);
     let (mut sweep, now) = (sweep(), clock::read());
     pass(&mut sweep, &store, now);
-    assert_eq!((records(&store, "t", 0), rows(&store, "t").len()), (3, 2), "two values and what deletes the third");
+    assert_eq!((records(&store, "t", 0), rows(&store, "t").len()), (3, 2), "two values and a tombstone");
     assert!(pass(&mut sweep, &store, later(now, DAY - MINUTE)).logs.is_empty());
     let report = pass(&mut sweep, &store, later(now, DAY + MINUTE));
     assert_eq!(of(&report, "t").outcome.tally.tombstones, 1, "{report}");
@@ -164,7 +166,7 @@ fn a_tombstone_is_removed_a_day_after_its_first_compaction() {
 }
 
 #[test]
-fn a_log_is_truncated_to_any_offset_also_where_compaction_left_nothing() {
+fn a_log_can_be_truncated_to_an_offset_that_compaction_removed() {
     let root = tempfile::tempdir().expect("a directory");
     let store = open(&root);
     rounds(&store, "t", 4, 5);
@@ -288,7 +290,7 @@ fn cp_13_a_cancelled_pass_stops_early_and_the_next_one_resumes() {
     sweep.heed(stopping.clone());
     let report = std::thread::scope(|scope| {
         let under_way = scope.spawn(|| pass(&mut sweep, &store, clock::read()));
-        until("a pass that got somewhere", || stopping.progress() > 0);
+        until("the pass makes progress", || stopping.progress() > 0);
         assert!(!under_way.is_finished(), "it was over before it was stopped");
         stopping.stop();
         under_way.join().expect("no panic")
@@ -351,7 +353,7 @@ fn a_damaged_segment_is_unchanged_and_keeps_later_tombstones() {
         pass(&mut sweep(), &store, later(now, days * DAY));
         assert_eq!(keys(&rows(&store, "t")), keys(&before));
     }
-    assert_eq!(records(&store, "t", 0), 2, "the tombstone is gone with what it deleted");
+    assert_eq!(records(&store, "t", 0), 2, "the tombstone and the deleted value are gone");
 }
 
 #[test]
@@ -488,7 +490,7 @@ fn cp_03_a_log_with_more_keys_than_the_map_fits_is_compacted_incrementally() {
     while let Some(log) = sweep.pass(&store, clock::read(), &limits).expect("a pass").logs.first() {
         assert!(matches!(log.outcome.ended, Ended::Through(_)), "{log}");
         passes += 1;
-        assert!(passes < 2_000, "it gets nowhere");
+        assert!(passes < 2_000, "compaction does not converge");
     }
     eprintln!("{passes} passes over {keys} keys with a map of {map_bytes} bytes");
     assert!(passes > 5, "{passes} passes");

@@ -19,7 +19,7 @@ fn explain(sweep: &Sweep, store: &Store, name: &str, at: Reading) -> LogExplaine
 }
 
 #[test]
-fn the_next_pass_expires_and_holds_what_explain_predicts() {
+fn the_next_pass_expires_and_retains_what_explain_predicts() {
     let root = tempfile::tempdir().expect("a directory");
     let store = Store::open(config(root.path())).expect("a store");
     let names = ["kept", "size", "age", "pinned", "lost"];
@@ -68,7 +68,7 @@ fn rt_20_expiry_time_and_record_lifetime_match_explain() {
     );
     assert!(explained.to_string().contains(&expected), "{explained}");
     let opened_at_ms = info(&store, "timed").segments[0].opened_at_ms;
-    let latest_ms = explained.segments[0].window.latest_ms.expect("a promise");
+    let latest_ms = explained.segments[0].window.latest_ms.expect("a latest expiry time");
     // The lifetime allows one sweep interval for the roll and one for the expiry.
     assert!(latest_ms <= opened_at_ms + at_most_ms, "{latest_ms} of {}", opened_at_ms + at_most_ms);
     // After the roll, `explain` predicts the expiry to the millisecond.

@@ -26,13 +26,16 @@ use strandline_sweeper::report::Report;
 #[derive(Default)]
 struct RegistryState {
     known: BTreeSet<SegmentId>,
+    /// The response for segments that are not in `known`. The default is `Unknown`.
     standing: Option<Standing>,
     fails: bool,
-    leaves_out: bool,
-    kept: Vec<Answer<HostStandings>>,
+    omits_one: bool,
+    pending_lookups: Vec<Answer<HostStandings>>,
+    /// Whether lookups get no response.
     late: bool,
     /// The segments of each `forget` request.
     forget_requests: Vec<Vec<SegmentId>>,
+    /// The segments that it refuses to deregister, each with its response.
     keeps: BTreeMap<SegmentId, Forgotten>,
     forget_mode: ForgetMode,
     pending_forgets: Vec<Answer<HostForgotten>>,
@@ -70,14 +73,14 @@ impl Host for Registry {
     fn lookup(&self, segments: &[SegmentId], response: Answer<HostStandings>) {
         let mut state = self.state();
         if state.late {
-            return state.kept.push(response);
+            return state.pending_lookups.push(response);
         }
         if state.fails {
             return response.give(Err(LookupFailed { reason: "its metadata is being loaded".to_owned() }));
         }
         let other = state.standing.unwrap_or(Standing::Unknown);
         let standing = |id: &SegmentId| if state.known.contains(id) { Standing::Known } else { other };
-        let skipped = usize::from(state.leaves_out && !segments.is_empty());
+        let skipped = usize::from(state.omits_one && !segments.is_empty());
         response.give(Ok(Some(segments.iter().skip(skipped).map(|id| (id.clone(), standing(id))).collect())));
     }
 
@@ -131,9 +134,10 @@ fn fill(store: &Store, name: &str) {
         append(&log).expect("appended");
         log.seal().wait().expect("sealed");
     }
-    let is_ahead = || store.listed_segments().expect("a response").segments.iter().any(|(of, _)| *of == id(name, 3));
+    let has_next_segment =
+        || store.listed_segments().expect("a response").segments.iter().any(|(of, _)| *of == id(name, 3));
     // Preallocation starts once the active segment is partly filled.
-    while !is_ahead() {
+    while !has_next_segment() {
         append(&log).expect("appended");
     }
 }
@@ -176,7 +180,7 @@ fn an_unregistered_segment_is_quarantined_and_an_active_one_is_fenced_first() {
     assert_eq!(names(&pass(&mut sweep, &store, &limits()).expect("a pass")), [""; 0]);
     let report = pass(&mut sweep, &store, &limits()).expect("a pass");
     assert_eq!(names(&report), ["mine-r0-s0"], "{report}");
-    assert_eq!(log(&store, "mine").bounds().start.0, 1, "reads never meet what is gone");
+    assert_eq!(log(&store, "mine").bounds().start.0, 1, "the log starts after the quarantined segment");
     assert!(!root.path().join("store/mine-r0-s0").exists());
     let held = store.held_orphans().expect("a response");
     assert_eq!(held.iter().map(|held| held.name.as_str()).collect::<Vec<_>>(), ["mine-r0-s0"]);
@@ -224,7 +228,7 @@ fn a_failed_late_or_incomplete_host_response_stops_the_pass() {
     assert!(matches!(&failed, Aborted::Failed(error) if error.reason.contains("being loaded")), "{failed}");
     let late = aborted(|state, on| state.late = on);
     assert!(matches!(&late, Aborted::Failed(error) if error.reason.contains("timed out")), "{late}");
-    let partial = aborted(|state, on| state.leaves_out = on);
+    let partial = aborted(|state, on| state.omits_one = on);
     assert!(matches!(partial, Aborted::Partial { .. }), "{partial}");
     // A skipped pass leaves the sightings unchanged.
     host.state().standing = Some(Standing::Migrating);
@@ -301,7 +305,7 @@ fn expiry_needs_the_registrys_approval_and_spares_migrating_segments() {
     assert_eq!(log(&store, "kept").bounds().start.0, 2, "the registry approved");
     let limits = Limits { dry_run: false, ..limits };
     let faults: [fn(&mut RegistryState, bool); 3] =
-        [|state, on| state.fails = on, |state, on| state.late = on, |state, on| state.leaves_out = on];
+        [|state, on| state.fails = on, |state, on| state.late = on, |state, on| state.omits_one = on];
     for fault in faults {
         fault(&mut host.state(), true);
         assert_eq!(failed(&retained(&limits)), stays(Reply::Other));
@@ -389,7 +393,7 @@ fn merged_segments_are_deregistered_before_the_merge() {
     let report = pass(&mut sweep);
     assert!(report.failed_logs == 1 && report.to_string().contains("migrating"), "{report}");
     assert_eq!((listed(), log(&store, "t").stats().wait().expect("statistics").segments.len()), (vec![0, 1, 2], 3));
-    assert!(pass(&mut sweep).logs.is_empty(), "it is not written anew over and over");
+    assert!(pass(&mut sweep).logs.is_empty(), "the merge is not retried at once");
     host.state().keeps.clear();
     // After a crash that follows the registry's response, a segment is already deregistered.
     host.state().known.remove(&id("t", 1));

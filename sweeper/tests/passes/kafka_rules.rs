@@ -76,7 +76,7 @@ fn a_record_without_a_timestamp_counts_from_its_store_time() {
 }
 
 #[test]
-fn a_lost_segment_counts_from_its_seal_and_hides_no_other() {
+fn a_lost_segment_ages_from_its_seal_time_and_does_not_block_expiry() {
     for lost in 0..3 {
         let root = tempfile::tempdir().expect("a directory");
         let store = open(root.path());

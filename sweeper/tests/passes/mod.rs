@@ -114,10 +114,10 @@ fn an_operator_overrides_the_circuit_breaker_while_the_sweeper_runs() {
     let sweeper = Sweeper::start(store.clone(), schedule).expect("a thread");
     let report = || sweeper.orphans().expect("a worker").health().last_report;
     until("a pass", || report().is_some());
-    let braked = report().expect("a report");
-    assert!(braked.brake.is_some() && braked.given_up.is_empty(), "{braked}");
-    assert_eq!(braked.braked().count(), 60);
-    sweeper.confirm_orphans(braked.braked());
+    let tripped = report().expect("a report");
+    assert!(tripped.brake.is_some() && tripped.given_up.is_empty(), "{tripped}");
+    assert_eq!(tripped.braked().count(), 60);
+    sweeper.confirm_orphans(tripped.braked());
     until("a pass up to the cap", || report().expect("a report").budget_spent);
     assert_eq!(store.held_orphans().expect("a response").len(), 50, "confirmation does not lift the cap");
     schedule.orphans.interval = std::time::Duration::from_millis(10);

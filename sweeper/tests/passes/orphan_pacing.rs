@@ -1,4 +1,5 @@
-//! Orphan sightings and the removal cap count per interval, however many passes run.
+//! Extra passes do not speed up orphan removal. Both the sightings that a directory needs before it is removed and the
+//! limit on removals are counted per interval.
 
 use super::common::*;
 use super::orphans::OrphanFixture;

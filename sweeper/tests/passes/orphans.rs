@@ -106,6 +106,7 @@ impl OrphanFixture {
         entries.map(|name| name.into_string().expect("text")).collect()
     }
 
+    /// Asserts that the live log accepts an append and has lost nothing.
     pub fn still_works(&self) {
         append(&log(self.store(), "kept"), 2);
         let info = log(self.store(), "kept").stats().wait().expect("statistics");
@@ -131,6 +132,7 @@ pub fn copy(from: &Path, to: &Path) {
     }
 }
 
+/// The names of the directories that the pass quarantined.
 pub fn given_up(report: &OrphanReport) -> Vec<String> {
     report.given_up.iter().map(|ready| ready.candidate.name.to_string()).collect()
 }
@@ -280,10 +282,10 @@ fn os_05_a_quarantined_orphan_can_be_restored_and_is_deleted_when_its_hold_expir
     fixture.pass();
     assert_eq!(given_up(&fixture.pass()), [orphan]);
     fixture.later_ms += DAY - 2 * MINUTE;
-    assert_eq!(fixture.pass().let_go.gone, [], "its hold is not over");
+    assert_eq!(fixture.pass().let_go.gone, [], "its quarantine is not over");
     fixture.reopen();
     fixture.sweep = OrphanSweep::new(ClockGuard::open(clock::read(), None));
-    assert_eq!(fixture.trash().len(), 1, "opening ends no hold");
+    assert_eq!(fixture.trash().len(), 1, "opening ends no quarantine");
     fixture.later_ms += 4 * MINUTE;
     assert_eq!(fixture.pass().let_go.gone, [waiting.uid]);
     assert_eq!(fixture.trash(), [""; 0]);
@@ -298,7 +300,7 @@ fn os_06_an_empty_list_beside_directories_stops_the_sweep() {
     fixture.store().delete_log(&topic("kept"), RangeNumber::default()).expect("deleted");
     wait_until(|| !fixture.path("kept-r0-s0").exists() && !fixture.path("kept-r0-s1").exists());
     fixture.later_ms = 0;
-    assert_eq!(fixture.pass().young, 1, "the first segment of a store looks like that while it is made");
+    assert_eq!(fixture.pass().young, 1, "a young directory may be the first segment of a new store");
     fixture.later_ms = 20 * MINUTE;
     for _ in 0..3 {
         let skip = OrphanSkip::Skipped(Skipped::AuthorityEmpty { directories: 1 });
@@ -344,8 +346,8 @@ fn os_07_a_root_whose_data_the_manifest_does_not_know_is_refused_and_nothing_of_
     // The manifest now lists a segment, so the override is no longer needed.
     Store::open(config(root.path())).expect("it knows some of what is there");
     // Copy in another store's identity file.
-    let mark = fs::read(other.root.path().join("store/strandline.id")).expect("read");
-    fs::write(inside.join("strandline.id"), mark).expect("written");
+    let identity = fs::read(other.root.path().join("store/strandline.id")).expect("read");
+    fs::write(inside.join("strandline.id"), identity).expect("written");
     let error = Store::open(config(root.path())).expect_err("another identity");
     assert!(matches!(error, OpenError::Identity { .. }), "{error}");
 }
@@ -454,9 +456,9 @@ fn many_orphans_trip_the_circuit_breaker_until_an_operator_confirms() {
         fs::create_dir(fixture.path(&format!("t-r0-s{number}"))).expect("made");
     }
     fixture.pass();
-    let braked = fixture.pass();
-    assert!(matches!(braked.brake, Some(Brake::Share { ready: 12, .. })), "{braked}");
-    assert_eq!((given_up(&braked).len(), braked.counts()["held_brake"]), (0, 12));
+    let tripped = fixture.pass();
+    assert!(matches!(tripped.brake, Some(Brake::Share { ready: 12, .. })), "{tripped}");
+    assert_eq!((given_up(&tripped).len(), tripped.counts()["held_brake"]), (0, 12));
     fixture.limits.review.mass_confirmed = true;
     fixture.limits.review.removals_per_pass = 5;
     let report = fixture.pass();
@@ -496,24 +498,24 @@ fn confirmed_orphans_are_quarantined_and_new_or_changed_ones_trip_the_breaker_ag
     };
     make(&fixture, 100..112);
     fixture.pass();
-    let braked = fixture.pass();
-    assert_eq!(braked.braked().count(), 12, "{braked}");
-    fixture.sweep.confirmed().add(braked.braked());
+    let tripped = fixture.pass();
+    assert_eq!(tripped.braked().count(), 12, "{tripped}");
+    fixture.sweep.confirmed().add(tripped.braked());
     fixture.change("t-r0-s100");
     make(&fixture, 200..212);
     let report = fixture.pass();
     assert_eq!(given_up(&report).len(), 11, "{report}");
     assert!(!given_up(&report).contains(&"t-r0-s100".to_owned()), "{report}");
     for _ in 0..3 {
-        let braked = fixture.pass();
-        assert!(matches!(braked.brake, Some(Brake::Share { ready: 13, .. })), "{braked}");
-        assert!(given_up(&braked).is_empty(), "{braked}");
+        let tripped = fixture.pass();
+        assert!(matches!(tripped.brake, Some(Brake::Share { ready: 13, .. })), "{tripped}");
+        assert!(given_up(&tripped).is_empty(), "{tripped}");
     }
     assert_eq!(fixture.trash().len(), 11);
 }
 
 #[test]
-fn a_clock_that_jumped_ends_no_hold_and_ages_no_orphan() {
+fn a_clock_that_jumped_skips_the_pass_and_deletes_nothing_from_the_trash() {
     let mut fixture = OrphanFixture::new();
     fixture.orphan("gone");
     fixture.pass();

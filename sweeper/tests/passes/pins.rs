@@ -101,7 +101,7 @@ fn a_pin_taken_after_planning_stops_expiry_but_not_an_explicit_delete() {
 }
 
 #[test]
-fn a_pin_that_races_a_pass_either_fails_or_holds() {
+fn a_pin_that_races_a_pass_either_fails_or_keeps_its_records() {
     let root = tempfile::tempdir().expect("a directory");
     let store = Store::open(config(root.path())).expect("a store");
     add_segments(&store, 1);

@@ -37,7 +37,7 @@ fn next_report(sweeper: &Sweeper) -> Report {
     let before = health.passes + u64::from(health.under_way_since_ms.is_some());
     sweeper.nudge();
     wait_for_passes(sweeper, before + 1);
-    sweeper.retention().health().last_report.expect("it did its work")
+    sweeper.retention().health().last_report.expect("a report")
 }
 
 fn segment(name: &str, seq: u32) -> SegmentId {
@@ -68,7 +68,7 @@ fn short_downtime_keeps_the_clock_trusted_however_old_the_last_segment_is() {
     let clock = store_with_time_ten_days_ahead(root.path());
     clock.set_ahead(10 * DAY as i64 + HOUR as i64);
     let store = open(root.path(), &clock);
-    assert!(store.clock().sure_ms().is_some(), "what was kept is read again");
+    assert!(store.clock().sure_ms().is_some(), "the persisted time is loaded");
     let sweeper = start(&store);
     assert_eq!(next_report(&sweeper).clock_held, None);
 }
@@ -147,7 +147,7 @@ fn the_trusted_time_is_persisted_every_ten_minutes_and_at_shutdown() {
         store.clock().sure_ms()
     };
     assert_eq!(kept(0), Some(here.wall_ms));
-    assert_eq!(kept(10 * MINUTE), Some(here.wall_ms), "no edit for each pass");
+    assert_eq!(kept(10 * MINUTE), Some(here.wall_ms), "the time is not persisted on every pass");
     assert_eq!(kept(10 * MINUTE + 1), Some(here.wall_ms + 10 * MINUTE + 1));
     let store = Arc::new(store);
     let sweeper = start(&store);
@@ -163,7 +163,7 @@ fn aged(max_age_ms: u64) -> Policy {
 }
 
 /// Creates a topic whose first segment was sealed while the clock was a year ahead.
-fn pinned(store: &Store, clock: &HostClock) {
+fn seal_in_the_future(store: &Store, clock: &HostClock) {
     append(store, "t");
     set_policy(store, "t", aged(HOUR));
     clock.set_ahead(365 * DAY as i64);
@@ -177,7 +177,7 @@ fn data_with_a_future_seal_time_expires_after_restamping() {
     let root = tempfile::tempdir().expect("a directory");
     let clock = HostClock::ahead_by(0);
     let store = open(root.path(), &clock);
-    pinned(&store, &clock);
+    seal_in_the_future(&store, &clock);
     let sweeper = start(&store);
     let earliest = |sweeper: &Sweeper| {
         let explained = sweeper.explain_segment(&segment("t", 0)).expect("explained");
@@ -188,12 +188,12 @@ fn data_with_a_future_seal_time_expires_after_restamping() {
     assert!(report.expired.is_empty() && report.clock_held.is_none(), "{report}");
     assert_eq!(report.stamps_ahead.len(), 1, "{report}");
     clock.set_ahead(6 * MINUTE as i64);
-    let held = sweeper.restamp_seal(&segment("t", 0), "ops").expect_err("the clock is held");
+    let held = sweeper.restamp_seal(&segment("t", 0), "ops").expect_err("the clock is untrusted");
     assert!(matches!(held, OperationError::ClockHeld { .. }), "{held}");
     clock.set_ahead(0);
     let restamped = sweeper.restamp_seal(&segment("t", 0), "ops").expect("restamped");
     assert!(restamped.unaudited.is_none() && restamped.sealed_at_ms.abs_diff(store.now().wall_ms) < MINUTE);
-    assert_eq!(earliest(&sweeper), Some(restamped.sealed_at_ms + HOUR + 1), "it is explained by that at once");
+    assert_eq!(earliest(&sweeper), Some(restamped.sealed_at_ms + HOUR + 1), "explain uses the new seal time at once");
     assert_eq!(next_report(&sweeper).stamps_ahead, []);
     store.policies().define("t", aged(0), "test").expect("defined");
     until("it is gone", || segments(&store, "t") == 1);

@@ -34,6 +34,7 @@ pub fn flip(root: &Path, name: &str, seq: u32, byte: impl FnOnce(u64) -> u64) {
     file.sync_all().expect("synced");
 }
 
+/// Requests a scrub round and runs it.
 fn round(store: &Store, sweep: &mut ScrubSweep) -> ScrubReport {
     sweep.asked().ask();
     sweep.pass(store, clock::read(), &ScrubLimits { round: ROUND }).expect("a pass")
@@ -78,7 +79,7 @@ fn a_stopped_round_resumes_after_a_restart_and_the_next_keeps_its_schedule() {
     let later = |ms| Reading { wall_ms: here.wall_ms + ms, boot_ms: here.boot_ms + ms };
     let mut sweep = ScrubSweep::default();
     let first = sweep.pass(&store, here, &limits).expect("a pass");
-    assert_eq!((first.round_begun_ms, first.segments), (None, 0), "a new store has nothing that is old: {first}");
+    assert_eq!((first.round_begun_ms, first.segments), (None, 0), "a new store is not due for a scrub: {first}");
     let hour_ms = ROUND.as_millis() as u64;
     assert_eq!(sweep.pass(&store, later(hour_ms - 1), &limits).expect("a pass").round_begun_ms, None);
     // Stop the pass after it has read some data.

@@ -61,9 +61,9 @@ fn a_stop_takes_effect_between_batches_and_submitted_work_completes() {
     // The remover completes submitted deletions even if the caller stops waiting.
     let polls = Cell::new(0);
     let should_continue = || polls.replace(polls.get() + 1) < 1;
-    let (let_go, ended) = store.remove_held_orphans_while(u64::MAX, |_| true, should_continue);
+    let (purged, ended) = store.remove_held_orphans_while(u64::MAX, |_| true, should_continue);
     ended.expect("a response");
-    assert_eq!(let_go.kept, []);
+    assert_eq!(purged.kept, []);
     wait_until(|| fixture.trash().is_empty());
     wait_until(|| store.held_orphans().expect("a response").is_empty());
     assert_eq!(store.remove_held_orphans_while(u64::MAX, |_| true, || false), (PurgeReport::default(), Ok(())));

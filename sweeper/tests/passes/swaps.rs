@@ -220,13 +220,13 @@ fn swap_orphans(replacement: Replacement, wanted: u64) {
     let _unmount_guard = UnmountGuard(fixture.root.path().to_owned());
     let (stop, swaps) = (AtomicBool::new(false), Swaps::default());
     let swapper = Swapper { replacement, tree: &tree, aside: &aside, stop: &stop };
-    let (mut passes, mut given_up, mut let_go, mut last) = (0_u64, 0, 0, None);
+    let (mut passes, mut quarantined, mut deleted, mut last) = (0_u64, 0, 0, None);
     let counted = || (swaps.in_place.load(Ordering::Relaxed), swaps.in_trash.load(Ordering::Relaxed));
     let (started, timeout) = (Instant::now(), TIMEOUT.max(TIMEOUT_PER_SWAP * wanted as u32));
     let mut progress = started;
     std::thread::scope(|scope| {
         scope.spawn(|| swapper.run(&path, &trash, &swaps));
-        while counted().0 + counted().1 < wanted || given_up < QUARANTINED_MIN {
+        while counted().0 + counted().1 < wanted || quarantined < QUARANTINED_MIN {
             let outcome = fixture.try_pass();
             if let Ok(report) = &outcome {
                 if !report.given_up.is_empty() {
@@ -236,8 +236,8 @@ fn swap_orphans(replacement: Replacement, wanted: u64) {
                     fixture.reopen();
                     progress = Instant::now();
                 }
-                given_up += report.given_up.len();
-                let_go += report.let_go.gone.len();
+                quarantined += report.given_up.len();
+                deleted += report.let_go.gone.len();
             }
             last = Some(outcome);
             passes += 1;
@@ -247,11 +247,11 @@ fn swap_orphans(replacement: Replacement, wanted: u64) {
         }
         stop.store(true, Ordering::Release);
     });
-    let took = started.elapsed();
-    eprintln!("{replacement:?}: {swaps:?}, {passes} passes, {given_up} quarantined, {let_go} deleted, {took:?}");
+    let elapsed = started.elapsed();
+    eprintln!("{replacement:?}: {swaps:?}, {passes} passes, {quarantined} quarantined, {deleted} deleted, {elapsed:?}");
     canary.assert_intact();
     fixture.still_works();
-    assert!(took < timeout, "{given_up} of {QUARANTINED_MIN} were quarantined; last pass: {last:?}");
+    assert!(elapsed < timeout, "{quarantined} of {QUARANTINED_MIN} were quarantined; last pass: {last:?}");
 }
 
 /// Swaps the directories of deleted segments at least `wanted` times, while the store removes or recycles them.
@@ -263,7 +263,7 @@ fn swap_deleted_segments(replacement: Replacement, wanted: u64) {
     let (started, timeout) = (Instant::now(), TIMEOUT.max(TIMEOUT_PER_SWAP * wanted as u32));
     let mut rounds = 0;
     while swaps.load(Ordering::Relaxed) < wanted || gone < QUARANTINED_MIN / 3 {
-        assert!(started.elapsed() < timeout, "{replacement:?}: {swaps:?} swaps in {rounds} rounds, {gone} went");
+        assert!(started.elapsed() < timeout, "{replacement:?}: {swaps:?} swaps in {rounds} rounds, {gone} removed");
         let name = format!("gone{rounds}");
         let log = log(fixture.store(), &name);
         append(&log, 7);
@@ -293,7 +293,7 @@ fn swap_deleted_segments(replacement: Replacement, wanted: u64) {
         canary.assert_intact();
         gone += usize::from(!path.exists());
     }
-    eprintln!("{replacement:?}: {swaps:?} swaps in {rounds} rounds, {gone} went, {:?}", started.elapsed());
+    eprintln!("{replacement:?}: {swaps:?} swaps in {rounds} rounds, {gone} removed, {:?}", started.elapsed());
     fixture.still_works();
 }
 

@@ -68,11 +68,11 @@ fn a_schedule_can_be_replaced_while_the_workers_run() {
     let sweeper = Sweeper::start(store.clone(), dry_run).expect("threads");
     wait_for_passes(&sweeper, 1);
     assert!(segments(&store, "t") > 2, "nothing was deleted");
-    let carried_out = hourly(Limits::default());
-    sweeper.reschedule(carried_out);
-    until("the segments go, an hour before the next pass was due", || segments(&store, "t") == 1);
-    assert_eq!(sweeper.schedule(), carried_out);
+    let real_run = hourly(Limits::default());
+    sweeper.reschedule(real_run);
+    until("the segments expire without waiting for the interval", || segments(&store, "t") == 1);
+    assert_eq!(sweeper.schedule(), real_run);
     let scrub = Some(Every { interval: Duration::from_secs(9), limits: ScrubLimits::default() });
-    sweeper.reschedule(Schedule { scrub, ..carried_out });
-    assert!(sweeper.schedule().scrub.is_none() && sweeper.scrub().is_none(), "no worker is started by it");
+    sweeper.reschedule(Schedule { scrub, ..real_run });
+    assert!(sweeper.schedule().scrub.is_none() && sweeper.scrub().is_none(), "rescheduling starts no worker");
 }

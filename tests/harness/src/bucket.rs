@@ -11,6 +11,7 @@ use strandline_testkit::Random;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
+    /// The request has no effect, and fails as if the service were unavailable.
     Refused,
     /// The request fails with this kind of error.
     Rejected(RemoteErrorKind),
@@ -20,7 +21,7 @@ pub enum Failure {
     Late,
     /// The request takes effect twice, as when a client retries, and returns the second result.
     Repeated,
-    /// The request hangs until the rule is removed.
+    /// The request hangs until [`SimBucket::fail`] is called again.
     Hangs,
 }
 
@@ -37,6 +38,7 @@ pub struct Contents {
     pub fails_one_in: u64,
     /// Exempts segment reads from random failures.
     pub has_reliable_reads: bool,
+    /// Treats conditional writes as unconditional.
     pub ignores_conditions: bool,
     /// Writes and deletions fail if they include a key that contains this.
     pub locked: Option<String>,
@@ -93,6 +95,7 @@ impl SimBucket {
         SimBucket::new(1, self.lock().objects.clone())
     }
 
+    /// Fails all requests that start with a prefix, such as `PUT segments`. `None` ends that.
     pub fn fail(&self, rule: impl Into<Option<(&'static str, Failure)>>) {
         let mut contents = self.lock();
         contents.rule = rule.into();

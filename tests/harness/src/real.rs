@@ -66,14 +66,14 @@ pub fn one(log: &Log, value: &[u8]) -> Batch {
 pub fn batch_of(log: &Log, values: &[&[u8]]) -> Batch {
     let mut builder = log.batch();
     for value in values {
-        builder.push(&Record { key: Some(b"k"), value: Some(value), ..Record::default() }).expect("room in the batch");
+        builder.push(&Record { key: Some(b"k"), value: Some(value), ..Record::default() }).expect("the record fits");
     }
     builder.build().expect("at least one record")
 }
 
 /// Appends one record and waits until it is durable.
 pub fn append(log: &Log, value: &[u8]) -> Receipt {
-    log.append(one(log, value)).expect("room in the queue").wait().expect("an append")
+    log.append(one(log, value)).expect("the queue has space").wait().expect("an append")
 }
 
 /// `length` pseudorandom bytes from `seed`.

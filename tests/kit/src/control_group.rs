@@ -18,7 +18,7 @@ pub enum Limit<'a> {
     Writes(&'a str, u64),
 }
 
-/// A group without processes, with a limit.
+/// A cgroup with one limit, removed on drop. In the child it is `None`, because the parent owns the cgroup.
 pub struct ControlGroup(Option<PathBuf>);
 
 impl ControlGroup {
@@ -108,7 +108,7 @@ impl Limit<'_> {
 
 /// Finds the parent for new cgroups. In v1, this is our own cgroup. In v2, only the root may have both processes and
 /// limited children, so it is the nearest ancestor that enables the controller for its children.
-fn parent_cgroup([first, second]: [&str; 2]) -> Result<(PathBuf, Version), String> {
+fn parent_cgroup([v1_name, v2_name]: [&str; 2]) -> Result<(PathBuf, Version), String> {
     let groups = std::fs::read_to_string("/proc/self/cgroup").map_err(|error| error.to_string())?;
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").map_err(|error| error.to_string())?;
     let own = |wanted: &str| {
@@ -124,19 +124,20 @@ fn parent_cgroup([first, second]: [&str; 2]) -> Result<(PathBuf, Version), Strin
             is_it(system).then(|| PathBuf::from(mount.split(' ').nth(4).unwrap_or("/")))
         })
     };
-    let keeps_first =
-        |system: &str| system.starts_with("cgroup ") && system.rsplit([' ', ',']).any(|option| option == first);
-    if let (Some(mount), Some(group)) = (mounted(&keeps_first), own(first)) {
+    let has_v1_controller =
+        |system: &str| system.starts_with("cgroup ") && system.rsplit([' ', ',']).any(|option| option == v1_name);
+    if let (Some(mount), Some(group)) = (mounted(&has_v1_controller), own(v1_name)) {
         let own = [mount.join(group), mount].into_iter().find(|path| path.join("cgroup.procs").exists());
         return own.map(|own| (own, Version::One)).ok_or_else(|| "our own group is not shown".to_owned());
     }
     let (mount, group) = mounted(&|system| system.starts_with("cgroup2 ")).zip(own("")).ok_or("no such file system")?;
     let own = mount.join(group);
-    let gives = |above: &&Path| {
+    let enables_controller = |above: &&Path| {
         let given = std::fs::read_to_string(above.join("cgroup.subtree_control")).unwrap_or_default();
-        given.split_whitespace().any(|controller| controller == second)
+        given.split_whitespace().any(|controller| controller == v2_name)
     };
     // Our own cgroup matches only if it is the root.
-    let above = own.ancestors().take_while(|above| above.starts_with(&mount)).find(gives).map(Path::to_owned);
-    above.map(|above| (above, Version::Two)).ok_or_else(|| format!("no group above ours limits `{second}` of others"))
+    let above =
+        own.ancestors().take_while(|above| above.starts_with(&mount)).find(enables_controller).map(Path::to_owned);
+    above.map(|above| (above, Version::Two)).ok_or_else(|| format!("no group above ours limits `{v2_name}` of others"))
 }

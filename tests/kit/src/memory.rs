@@ -1,4 +1,4 @@
-//! Allocator support: the largest request of a call, and tuning for simulations.
+//! Allocator support: measuring a call's largest allocation, and tuning for simulations.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -52,7 +52,7 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-/// The largest request, in bytes, that this thread makes during `call`.
+/// The largest allocation, in bytes, that this thread makes during `call`.
 pub fn largest_request(call: impl FnOnce()) -> usize {
     LARGEST.set(0);
     call();

@@ -1,4 +1,4 @@
-//! A MinIO server of the caller's own, on loopback with dummy keys.
+//! A private MinIO server for one test, on loopback with dummy keys.
 
 use crate::process::ChildGuard;
 use rustix::process::Signal;

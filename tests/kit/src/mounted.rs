@@ -10,7 +10,7 @@ use tempfile::TempDir;
 /// The `mkfs` of [`Mounted::new`] for ext4 without a journal.
 pub const EXT4_NO_JOURNAL: [&str; 7] = ["mkfs.ext4", "-q", "-F", "-b", "4096", "-O", "^has_journal"];
 
-/// Asserts that an ext4 directory takes `entries` segment names without growing, which would move entries.
+/// Asserts that an ext4 directory fits `entries` segment names without growing, which would move entries.
 pub fn assert_has_room(directory: &Path, entries: u32) {
     let (before, file) = (directory.metadata().expect("a directory").len(), directory.join("file"));
     std::fs::write(&file, "").expect("a file");

@@ -44,7 +44,7 @@ pub fn check(job: &Job) -> Result<CheckResult, String> {
     Ok(checked)
 }
 
-/// What a store is compared with.
+/// The states that the store's logs may be in.
 struct Expected<'a> {
     allowed_states: &'a [Vec<LogState>],
     again: Option<&'a SecondCut>,
@@ -250,8 +250,8 @@ pub fn misplaced(store: &Store) -> Result<Vec<String>, String> {
         let of = |listed: &Listed| listed.live.contains(name) || listed.others.contains(name);
         of(&before) || of(&after) || strays.iter().any(|stray| stray.contains(name.as_str()))
     };
-    let back = names.iter().filter(|name| !layout::candidate_ids(name).is_empty() && !is_known(name));
-    wrong.extend(back.map(|name| {
+    let unknown = names.iter().filter(|name| !layout::candidate_ids(name).is_empty() && !is_known(name));
+    wrong.extend(unknown.map(|name| {
         let (report, others) = (store.report(), &before.others);
         format!("{name} is no segment, and is left there; made or removed: {others:?}; opening said {report:?}")
     }));

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_one_side_sets_the_other_reads() {
+    fn a_second_handle_reads_the_time_that_the_first_set() {
         let temp_dir = tempfile::tempdir().expect("a directory");
         let path = temp_dir.path().join("clock");
         let (here, there) = (Clock::make(&path).expect("made"), Clock::open(&path).expect("opened"));

@@ -142,7 +142,7 @@ impl Consumer {
     }
 }
 
-/// Checks a store that was cut before event `position`, also after it has taken new records.
+/// Checks a store that was cut before event `position`, and again after appending new records.
 pub fn check(job: &Job, store: &Arc<Store>, position: u64) -> Fallible<()> {
     let node = Node::attach(store.clone(), None);
     node.recover();

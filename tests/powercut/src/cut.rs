@@ -52,13 +52,13 @@ pub struct Cutter<'a> {
     at: usize,
     flushed: Image,
     /// The event index of each unflushed write, and whether it has completed.
-    open: Vec<(usize, bool)>,
+    unflushed: Vec<(usize, bool)>,
 }
 
 impl<'a> Cutter<'a> {
     /// Starts from `base`. Cuts in [`Mode::Strict`] need a separate cutter with `strict` set.
     pub fn new(base: &Image, events: &'a [Event], strict: bool) -> Cutter<'a> {
-        Cutter { events, strict, at: 0, flushed: base.clone(), open: Vec::new() }
+        Cutter { events, strict, at: 0, flushed: base.clone(), unflushed: Vec::new() }
     }
 
     /// The disk after a cut before the event `position`.
@@ -68,7 +68,7 @@ impl<'a> Cutter<'a> {
             self.step();
         }
         let mut left = CutResult { image: self.flushed.clone(), dropped: 0, torn: 0 };
-        for (number, _) in &self.open {
+        for (number, _) in &self.unflushed {
             let Event::Write { offset, bytes } = &self.events[*number] else { continue };
             keep_some(&mut left, mode, (*offset, bytes), random);
         }
@@ -77,9 +77,9 @@ impl<'a> Cutter<'a> {
 
     fn step(&mut self) {
         match &self.events[self.at] {
-            Event::Write { .. } => self.open.push((self.at, false)),
+            Event::Write { .. } => self.unflushed.push((self.at, false)),
             Event::Done(number) => {
-                if let Some(open) = self.open.iter_mut().find(|(of, _)| of == number) {
+                if let Some(open) = self.unflushed.iter_mut().find(|(of, _)| of == number) {
                     open.1 = true;
                 }
             }
@@ -96,9 +96,9 @@ impl<'a> Cutter<'a> {
             let under = |later: &(usize, bool)| later.1 && overlap(&self.events[number], &self.events[later.0]);
             !self.strict || done || open[at + 1..].iter().any(under)
         };
-        let keeps: Vec<bool> = (0..self.open.len()).map(|at| covered(at, &self.open)).collect();
+        let keeps: Vec<bool> = (0..self.unflushed.len()).map(|at| covered(at, &self.unflushed)).collect();
         let mut left = Vec::new();
-        for (open, covered) in self.open.drain(..).zip(keeps) {
+        for (open, covered) in self.unflushed.drain(..).zip(keeps) {
             match &self.events[open.0] {
                 Event::Write { offset, bytes } if covered => {
                     self.flushed.write(*offset, bytes);
@@ -106,7 +106,7 @@ impl<'a> Cutter<'a> {
                 _ => left.push(open),
             }
         }
-        self.open = left;
+        self.unflushed = left;
     }
 }
 
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subset_comes_in_every_combination_and_whole() {
+    fn subset_mode_keeps_every_combination_of_whole_writes() {
         let events = [write(0, b'a', 4096), write(4096, b'b', 4096)];
         let seen: std::collections::BTreeSet<_> = (0..64)
             .map(|seed| {

@@ -9,9 +9,11 @@ use strandline_testkit::Random;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Feature {
+    /// Encryption with a master key.
     Key,
     Bucket,
     BucketFaults,
+    /// A deadline for erasing deleted data, set with `erase_within`.
     Erasure,
     Snapshots,
     Replica,
@@ -29,7 +31,7 @@ impl Shape {
         self.mixes_features && (self.seed.is_multiple_of(4) || Random::salted(self.seed, 20 + feature as u64).one_in(2))
     }
 
-    /// Adds all but the bucket.
+    /// Adds the options for this seed's features, except the bucket.
     pub fn with_features(&self, mut options: Options, is_recovery: bool) -> Options {
         let has_changed = is_recovery && self.has(Feature::ChangedSettings);
         if has_changed {

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_is_in_flight_only_strictly_between() {
+    fn a_cut_interrupts_an_operation_only_strictly_within_its_span() {
         let span = Span { operation: Operation::Trim, begun: 4, answered: 6 };
         assert!(span.can_be_cut() && span.is_cut_at(5));
         assert!(!span.is_cut_at(4) && !span.is_cut_at(6));

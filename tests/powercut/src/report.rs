@@ -171,10 +171,10 @@ impl Report {
     }
 
     /// Counts the operations that a cut at `position` interrupts.
-    pub fn met(&mut self, spans: &[Span], position: u64) {
-        let met: BTreeSet<Operation> =
+    pub fn count_interrupted(&mut self, spans: &[Span], position: u64) {
+        let interrupted: BTreeSet<Operation> =
             spans.iter().filter(|span| span.is_cut_at(position)).map(|span| span.operation).collect();
-        for operation in met {
+        for operation in interrupted {
             self.verbs.entry(operation).or_default().cut += 1;
         }
     }
@@ -238,13 +238,13 @@ mod tests {
     #[test]
     fn a_ci_sized_run_fails_if_an_operation_was_never_interrupted() {
         for operation in OPERATIONS {
-            let met_nowhere = |cuts| {
+            let never_cut = |cuts| {
                 let mut report = of(cuts, 1);
                 report.verbs.insert(operation, Exercised { done: 9, cut: 0 });
                 report
             };
-            assert!(met_nowhere(400).verdict(true).is_err(), "{operation:?}");
-            assert!(met_nowhere(399).verdict(true).is_ok() && met_nowhere(399).to_string().contains("NO CUT MET"));
+            assert!(never_cut(400).verdict(true).is_err(), "{operation:?}");
+            assert!(never_cut(399).verdict(true).is_ok() && never_cut(399).to_string().contains("NO CUT MET"));
         }
     }
 

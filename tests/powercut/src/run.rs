@@ -174,7 +174,7 @@ impl<'a> Run<'a> {
         let (checked, recovery) = self.check(work, planned, &left, None)?;
         let whole = checked.violations.is_empty() && !checked.refused;
         if !checked.refused {
-            self.report.met(&work.worked.spans, planned.position as u64);
+            self.report.count_interrupted(&work.worked.spans, planned.position as u64);
         }
         self.note(work, planned, &left, &checked)?;
         if whole && planned.number.is_multiple_of(SECOND_CUT_ONE_IN) {

@@ -113,7 +113,7 @@ impl Shape {
     /// Adds the defect to `config`, and a journal so small that it wraps many times.
     pub fn options(&self, config: Config) -> Options {
         let mut random = Random::salted(self.seed, 12);
-        // The frames of the smallest journal take 8 KiB, so larger batches bypass it.
+        // The frames of the smallest journal hold at most 8 KiB, so larger batches bypass it.
         Options::new(config)
             .journal_bytes(random.pick(&[64 << 10, 64 << 10, 256 << 10, 1 << 20]))
             .write_back_bytes(random.pick(&[16 << 10, 64 << 10, 256 << 10]))

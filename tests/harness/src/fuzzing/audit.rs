@@ -30,12 +30,12 @@ pub fn check(bytes: &[u8]) {
     for actor in ["first", "second"] {
         let record =
             AuditRecord { actor: actor.to_owned(), event: "fuzzed", outcome: "done", ..AuditRecord::default() };
-        drive(&disk, log.note(&disk, BYTES, record)).expect("the disk takes it");
-        assert_eq!(newest(&world).as_deref(), Some(actor), "what was noted last has the largest number");
+        drive(&disk, log.note(&disk, BYTES, record)).expect("the record is written");
+        assert_eq!(newest(&world).as_deref(), Some(actor), "the latest record has the highest number");
     }
     let mut log = AuditLog::default();
     let record = AuditRecord { actor: "third".to_owned(), ..AuditRecord::default() };
-    drive(&disk, log.note(&disk, BYTES, record)).expect("the disk takes it");
+    drive(&disk, log.note(&disk, BYTES, record)).expect("the record is written");
     assert_eq!(newest(&world).as_deref(), Some("third"), "also after the log was opened again");
 }
 

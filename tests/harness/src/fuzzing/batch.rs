@@ -37,7 +37,7 @@ fn read(bytes: &[u8]) {
 fn unpack(batch: &StoredBatch) {
     let header = batch.header();
     if let Ok(unpacked) = codec::unpack(header.codec, batch.payload(), header.uncompressed_bytes) {
-        assert_eq!(unpacked.len(), header.uncompressed_bytes as usize, "as long as it said");
+        assert_eq!(unpacked.len(), header.uncompressed_bytes as usize, "the length matches the header");
     }
 }
 
@@ -45,7 +45,7 @@ fn unpack(batch: &StoredBatch) {
 fn records(batch: &StoredBatch) {
     let (mut next, mut payload, mut is_whole) = (batch.first(), Vec::new(), !batch.header().is_mark());
     for (read, record) in batch.records().enumerate() {
-        assert!(read <= batch.record_count() as usize, "no more records than the header says, and one refusal");
+        assert!(read <= batch.record_count() as usize, "at most the header's record count, plus one error");
         let Ok(stored) = record else {
             is_whole = false;
             continue;

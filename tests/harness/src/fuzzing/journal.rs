@@ -1,4 +1,4 @@
-//! A journal's header and frames, and their replay into a store with one live and one sealed segment.
+//! Fuzzes a journal's header and frames, and their replay into a store with one live and one sealed segment.
 
 use super::{STORE, UID, choices, cut, sign};
 use crate::harness::machine::small;
@@ -20,7 +20,8 @@ const FILE_BYTES_MAX: u64 = 256 << 10;
 const SEALED: &str = "t0-r0-s0/data.0";
 const LIVE: &str = "t0-r0-s1/data.0";
 
-/// The input is one byte each for the frame and the entry that stay unsigned, a header's fields, and unpadded frames.
+/// The input's first two bytes select a frame and an entry whose checksums are not corrected. A header's fields and
+/// unpadded frames follow.
 pub fn check(bytes: &[u8]) {
     if let Some(header) = JournalHeader::decode(bytes) {
         assert_eq!(JournalHeader::decode(&header.encode()), Some(header));

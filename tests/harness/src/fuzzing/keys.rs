@@ -1,4 +1,4 @@
-//! Master key files, topic key files, the trailers of encrypted payloads, and the keys of a replica update.
+//! Fuzzes master key files, topic key files, the trailers of encrypted payloads, and the keys of a replica update.
 
 use super::cut;
 use strandline::ReplicaUpdate;

@@ -14,9 +14,9 @@ pub fn check(bytes: &[u8]) {
     let (choices, frames) = choices::<4>(cut(bytes));
     let mut region = vec![0; BLOCK];
     region.extend_from_slice(frames);
-    both(&region, choices);
+    check_merge(&region, choices);
     sign_frames(&mut region);
-    both(&region, choices);
+    check_merge(&region, choices);
 }
 
 /// Gives consecutive frames valid numbers and checksums, up to the first one without the frame magic.
@@ -36,14 +36,14 @@ fn place(at: usize) -> FramePlace {
     FramePlace { store: STORE, sequence: SEQUENCE, position: Position(at as u64) }
 }
 
-fn both(region: &[u8], [low, high, flip, missing]: [u8; 4]) {
-    let mut twin = region.to_vec();
+fn check_merge(region: &[u8], [low, high, flip, missing]: [u8; 4]) {
+    let mut damaged = region.to_vec();
     let at = BLOCK + usize::from(u16::from_le_bytes([low, high]));
-    if let Some(byte) = twin.get_mut(at) {
+    if let Some(byte) = damaged.get_mut(at) {
         *byte ^= flip;
     }
-    twin.truncate(twin.len() - usize::from(missing).min(twin.len()));
-    for copies in [[region, region], [region, &twin], [&twin, region], [region, &[]]] {
+    damaged.truncate(damaged.len() - usize::from(missing).min(damaged.len()));
+    for copies in [[region, region], [region, &damaged], [&damaged, region], [region, &[]]] {
         match page::merge(copies, STORE, SEQUENCE) {
             Ok(merged) => snapshot(&merged, region),
             Err(Unreadable::Damaged(position)) => assert!(position.0 <= region.len() as u64, "{position}"),

@@ -10,7 +10,7 @@ use strandline_disk::name::NAME_BYTES_MAX;
 /// The prefix of every segment's Erlang term, up to the length of its topic.
 const TERM: [u8; 6] = [131, 104, 2, 104, 2, 109];
 
-/// Uses the input as a name, as a term, as a term's suffix, and as eight bytes of numbers followed by a topic.
+/// Uses the input as a name, as an Erlang term, as a term's suffix, and as eight bytes of numbers followed by a topic.
 pub fn check(bytes: &[u8]) {
     let bytes = cut(bytes);
     name(bytes);

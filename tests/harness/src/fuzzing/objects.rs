@@ -1,4 +1,4 @@
-//! The names of objects in a bucket, and the pages of its catalog.
+//! Fuzzes the names of objects in a bucket, and the pages of its catalog.
 
 use super::{STORE, cut, frame, sign};
 use strandline::format::manifest::FramePlace;

@@ -24,11 +24,11 @@ pub fn check(bytes: &[u8]) {
 
 fn check_scan(file: &[u8], pieces: [usize; 4]) {
     let (seen, stop) = scanned(file, [usize::MAX; 4]);
-    assert_eq!(scanned(file, pieces), (seen.clone(), stop), "a scan says the same however its bytes come in");
+    assert_eq!(scanned(file, pieces), (seen.clone(), stop), "the chunk size does not affect a scan");
     let end = START.plus(file.len());
     let mut next = START;
     for (position, header) in &seen {
-        assert_eq!(*position, next, "each batch stands where the one before it ends");
+        assert_eq!(*position, next, "batches are contiguous");
         assert!(position.plus(HEADER_BYTES + header.payload_bytes as usize) <= end, "within the file");
         next = position.plus(header.total_length());
     }
@@ -44,7 +44,7 @@ fn check_scan(file: &[u8], pieces: [usize; 4]) {
         free = batch.position.plus(batch.header.total_length());
     }
     let good = found.iter().take(seen.len()).map(|batch| (batch.position, batch.header));
-    assert_eq!(good.collect::<Seen>(), seen, "what the walk saw, the search finds");
+    assert_eq!(good.collect::<Seen>(), seen, "the search finds every batch that the scan found");
     assert!(found.iter().take(seen.len()).all(|batch| batch.payload_ok));
 }
 

@@ -1,4 +1,4 @@
-//! The first and the last block of a data file.
+//! Fuzzes the header and the footer of a segment file.
 
 use super::{cut, sign};
 use strandline::format::index::entries_max;

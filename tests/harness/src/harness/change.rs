@@ -91,7 +91,7 @@ impl LogModel {
         if end >= self.end() {
             return true;
         }
-        // A batch is whole or absent. One that reaches over the start goes whole too, and the log is empty then.
+        // Only whole batches are dropped. If that includes the batch that spans the log's start, the log becomes empty.
         let held = self.held.iter().take_while(|held| held.end() <= end).count();
         self.held.truncate(held);
         self.epoch += 1;
@@ -111,7 +111,7 @@ impl LogModel {
         true
     }
 
-    /// Nothing of the log is left; another one of its name begins at the beginning.
+    /// Deletes the log. A new one with the same name starts at offset 0.
     fn forget(&mut self) {
         self.held.clear();
         self.waiting.clear();

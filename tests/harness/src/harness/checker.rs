@@ -17,7 +17,7 @@ use strandline_disk::{BLOCK, Position};
 /// How far a log's last timestamp may be ahead of the clock before the log returns to clock time, in milliseconds.
 const STAMP_AHEAD_MAX_MS: u64 = 10 * 60 * 1000;
 
-/// Promise 1: acknowledged records are readable.
+/// Guarantee 1: acknowledged records are readable.
 ///
 /// # Errors
 /// If an acknowledged batch is missing.
@@ -25,7 +25,7 @@ pub fn acknowledged_is_readable(log: &LogModel, read: &[StoredBatch]) -> Checked
     is_there(log, read, true, "a record acknowledged as durable is readable after any crash")
 }
 
-/// Promise 2: records that were readable once stay readable.
+/// Guarantee 2: records that were readable once stay readable.
 ///
 /// # Errors
 /// If such a batch is missing.
@@ -49,7 +49,7 @@ fn is_same(found: &StoredBatch, first: Offset, payload: &[u8]) -> bool {
     found.first() == first && found.payload() == payload
 }
 
-/// Promise 3: the required batches are followed only by a gapless prefix of the later ones, each complete.
+/// Guarantee 3: the required batches are followed only by a gapless prefix of the later ones, each complete.
 ///
 /// # Errors
 /// At the first unexpected batch.
@@ -107,7 +107,7 @@ pub fn what_was_written_outlives_the_process(log: &LogModel, read: &[StoredBatch
     })
 }
 
-/// Promises 3 and 6: a receipt continues the offsets of earlier batches, and never follows a failure.
+/// Guarantees 3 and 5: a receipt continues the offsets of earlier batches, and never follows a failure.
 ///
 /// # Errors
 /// If the receipt is wrong.
@@ -151,7 +151,7 @@ pub fn bytes_read_past_the_end_equal_bytes_sent(log: &LogModel, offset: Offset, 
     Ok(())
 }
 
-/// Promise 4: a read returns exactly the model's batches at that offset, and nothing past the durable end.
+/// Guarantee 4: a read returns exactly the model's batches at that offset, and nothing past the durable end.
 ///
 /// # Errors
 /// At the first batch that differs.
@@ -186,7 +186,7 @@ pub fn store_times_never_go_backwards(read: &[StoredBatch]) -> Checked {
     Ok(())
 }
 
-/// Promise 9: every file is accounted for by the manifest, or is in a directory that was reported as a stray.
+/// Every file is accounted for by the manifest, or is in a directory that was reported as a stray.
 ///
 /// # Errors
 /// If a file is unaccounted for, or a segment has no file.
@@ -317,7 +317,7 @@ fn footer_of(bytes: &[u8], size: u64) -> &[u8] {
     bytes.get(size.saturating_sub(BLOCK)..size).unwrap_or_default()
 }
 
-/// The batches and marks of a file, in order, up to the first invalid one.
+/// The batches and durable markers of a file, in order, up to the first invalid one.
 #[must_use]
 pub fn walk(bytes: &[u8], uid: Uid) -> Vec<(Position, BatchHeader)> {
     let mut at = Position(BLOCK as u64);

@@ -34,17 +34,17 @@ impl Machine {
                 if let (Err(AppendError::Failed { .. }), Some(earlier), Some((_, opened))) =
                     (&answer, request.after_failed, running.opened.get(&request.log))
                 {
-                    model.log(request.log).settle_failed_before(earlier + 1, opened.shared.bounds().end);
+                    model.log(request.log).resolve_failed_before(earlier + 1, opened.shared.bounds().end);
                 }
                 // A `Written` response overtakes earlier `Durable` ones, which may then fail in the same turn.
                 let overtook = just_failed.contains(&request.log)
                     && matches!(&answer, Ok(receipt) if receipt.level == Level::Written);
                 let had_failed = model.log(request.log).failed;
                 model.log(request.log).failed &= !overtook;
-                let taken = take_append(model, request, answer, tolerant);
+                let checked = check_append_response(model, request, answer, tolerant);
                 model.log(request.log).failed |= had_failed;
                 just_failed.extend((!had_failed && model.log(request.log).failed).then_some(request.log));
-                outcome = std::mem::replace(&mut outcome, Ok(())).and(taken);
+                outcome = std::mem::replace(&mut outcome, Ok(())).and(checked);
                 false
             }
         });
@@ -67,7 +67,7 @@ impl Machine {
                 false
             }
             Some(Err(error)) => {
-                outcome = std::mem::replace(&mut outcome, Ok(())).and(take_log_error(&error, tolerant));
+                outcome = std::mem::replace(&mut outcome, Ok(())).and(check_log_error(&error, tolerant));
                 false
             }
         });
@@ -106,8 +106,8 @@ impl Machine {
         running.reads.retain_mut(|request| match request.answer.try_take() {
             None => true,
             Some(answer) => {
-                let taken = take_read(model, request, &answer, tolerant);
-                outcome = std::mem::replace(&mut outcome, Ok(())).and(taken);
+                let checked = check_read_response(model, request, &answer, tolerant);
+                outcome = std::mem::replace(&mut outcome, Ok(())).and(checked);
                 false
             }
         });
@@ -115,7 +115,7 @@ impl Machine {
     }
 }
 
-fn take_append(
+fn check_append_response(
     model: &mut Model,
     request: &PendingAppend,
     answer: Result<Receipt, AppendError>,
@@ -152,11 +152,11 @@ fn take_append(
     Ok(())
 }
 
-fn take_log_error(error: &LogError, tolerant: bool) -> Checked {
+fn check_log_error(error: &LogError, tolerant: bool) -> Checked {
     ensure(tolerant, "a log can be made", || error.to_string())
 }
 
-fn take_read(model: &mut Model, request: &PendingRead, answer: &ReadAnswer, tolerant: bool) -> Checked {
+fn check_read_response(model: &mut Model, request: &PendingRead, answer: &ReadAnswer, tolerant: bool) -> Checked {
     let log = model.log(request.log);
     let is_cut = log.changes.iter().any(|request| request.change.removes_data());
     if is_cut || log.version != request.version {

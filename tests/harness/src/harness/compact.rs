@@ -47,9 +47,9 @@ enum Stage {
 
 /// The result of polling a stage.
 enum Next {
-    Waits,
+    Pending,
     Stage(Stage),
-    Over(Result<Option<Swapped>, OperationError>),
+    Done(Result<Option<Swapped>, OperationError>),
 }
 
 impl Machine {
@@ -83,21 +83,21 @@ impl Machine {
         for mut request in std::mem::take(&mut running.compactions) {
             loop {
                 match running.next_stage(&mut request) {
-                    Next::Waits => {
+                    Next::Pending => {
                         running.compactions.push(request);
                         break;
                     }
                     Next::Stage(stage) => request.stage = stage,
-                    Next::Over(Ok(swapped)) => {
+                    Next::Done(Ok(swapped)) => {
                         running.compacted.extend(swapped);
                         break;
                     }
                     // The log was deleted, or the store is closing.
-                    Next::Over(Err(
+                    Next::Done(Err(
                         OperationError::NoSuchLog { .. } | OperationError::Closed | OperationError::ShardGone,
                     )) => break,
-                    Next::Over(Err(_)) if self.tolerant => break,
-                    Next::Over(Err(error)) => {
+                    Next::Done(Err(_)) if self.tolerant => break,
+                    Next::Done(Err(error)) => {
                         outcome = broken("segments become one unless something failed", error.to_string());
                         break;
                     }
@@ -112,8 +112,8 @@ impl Running {
     fn next_stage(&mut self, request: &mut PendingCompaction) -> Next {
         match &mut request.stage {
             Stage::Stats(pending) => match pending.try_take() {
-                None => Next::Waits,
-                Some(Err(error)) => Next::Over(Err(error)),
+                None => Next::Pending,
+                Some(Err(error)) => Next::Done(Err(error)),
                 Some(Ok(info)) => {
                     let sealed = info.segments.iter().filter(|segment| segment.state == SegmentState::Sealed);
                     let seqs: Vec<Seq> = sealed.map(|segment| segment.seq).collect();
@@ -127,9 +127,9 @@ impl Running {
                 }
             },
             Stage::Grouped(pending) => match pending.try_take() {
-                None => Next::Waits,
-                Some(Err(error)) => Next::Over(Err(error)),
-                Some(Ok(None)) => Next::Over(Ok(None)),
+                None => Next::Pending,
+                Some(Err(error)) => Next::Done(Err(error)),
+                Some(Ok(None)) => Next::Done(Ok(None)),
                 Some(Ok(Some(group))) => {
                     let (answer, pending) = pair();
                     let wanted = CompactionTask::Rewrite(group.clone(), request.merge);
@@ -139,23 +139,23 @@ impl Running {
                 }
             },
             Stage::Written(group, pending) => match pending.try_take() {
-                None => Next::Waits,
+                None => Next::Pending,
                 // An input file was removed meanwhile. A retry would find that the segment has changed.
-                Some(Err(error)) if is_file_error(&error) => Next::Over(Ok(None)),
-                Some(Err(error)) => Next::Over(Err(error)),
-                Some(Ok(Compacted::Sifted(_) | Compacted::Stopped)) => Next::Over(Ok(None)),
+                Some(Err(error)) if is_file_error(&error) => Next::Done(Ok(None)),
+                Some(Err(error)) => Next::Done(Err(error)),
+                Some(Ok(Compacted::Sifted(_) | Compacted::Stopped)) => Next::Done(Ok(None)),
                 Some(Ok(Compacted::Written(written))) => {
                     let (answer, pending) = pair();
                     let operation = Operation::Swap { group: group.clone(), written, answer };
                     self.submit(request.log, operation, Stage::Swapped(pending))
                 }
             },
-            Stage::Swapped(pending) => pending.try_take().map_or(Next::Waits, Next::Over),
+            Stage::Swapped(pending) => pending.try_take().map_or(Next::Pending, Next::Done),
         }
     }
 
     fn submit(&mut self, log: usize, operation: Operation, stage: Stage) -> Next {
-        if self.knows(log) && self.try_submit(log, operation) { Next::Stage(stage) } else { Next::Over(Ok(None)) }
+        if self.knows(log) && self.try_submit(log, operation) { Next::Stage(stage) } else { Next::Done(Ok(None)) }
     }
 }
 

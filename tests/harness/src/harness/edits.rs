@@ -12,7 +12,7 @@ use strandline::{LogId, OpenError, layout};
 use strandline_disk::sim::{Driven, SimWorld, drive, drive_steps};
 use strandline_disk::{Disk as _, Name, transfer};
 
-/// The most turns that committing edits may take.
+/// The most event loop iterations ("turns") that committing edits may take.
 const TURNS_MAX: usize = 10_000;
 
 /// Creates an empty store as a release with this field level would.
@@ -59,14 +59,14 @@ pub fn edit(
         Ok::<(), String>(())
     });
     match drive_steps(&disk, work, turns.unwrap_or(TURNS_MAX)) {
-        Driven::Ready(done) => {
-            done.map_err(|seen| Violation { promise: "the manifest takes what follows from it", seen }).map(|()| true)
-        }
+        Driven::Ready(done) => done
+            .map_err(|seen| Violation { promise: "the manifest accepts edits derived from its state", seen })
+            .map(|()| true),
         Driven::Pending(_) => Ok(false),
     }
 }
 
-/// The `Clean` edits for all logs whose live segment ends in a mark.
+/// The `Clean` edits for all logs whose live segment ends in a durable marker.
 #[must_use]
 pub fn clean(disk: &Disk) -> Vec<Edit> {
     disk.state().logs.iter().filter_map(|(id, record)| clean_of(disk, id, record)).collect()

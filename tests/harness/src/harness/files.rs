@@ -20,7 +20,7 @@ pub struct SegmentFile {
     pub record: SegmentRecord,
     /// The path of its file.
     pub path: String,
-    /// Whether it is its log's newest written segment, or a prepared one after that.
+    /// Whether it is its log's newest written segment, or a preallocated one after that.
     pub is_last: bool,
 }
 

@@ -19,12 +19,13 @@ const LOSSES: [Loss; 4] = [Loss::DropAll, Loss::KeepAll, Loss::Random, Loss::Pre
 pub fn crash_at_every_turn(config: CheckedConfig, seeds: u64, count: Rc<Cell<usize>>) -> Observer {
     let (mut turn, mut last, mut repeats) = (0, None, 0);
     Box::new(move |world, model| {
-        let loose = world.loose_changes();
-        let state = Some((world.changes(), loose, model.progress()));
+        let unflushed = world.loose_changes();
+        let state = Some((world.changes(), unflushed, model.progress()));
         repeats = if state == last { repeats + 1 } else { 0 };
         last = state;
-        // Many turns change nothing. Two cover every kind of loss, and one is enough if there is nothing to lose.
-        if repeats > loose.min(1) {
+        // Many turns change nothing. Crash an unchanged state twice, to cover every kind of loss, or just once if
+        // nothing is unflushed.
+        if repeats > unflushed.min(1) {
             return Ok(());
         }
         turn += 1;
@@ -68,8 +69,8 @@ pub fn check_power_failure(world: &SimWorld, model: &Model, config: &CheckedConf
     check(image, &model, config, seed).map_err(|violation| at(violation, &format!("{loss:?}, image seed {seed}")))
 }
 
-fn at(violation: Violation, moment: &str) -> Violation {
-    Violation { seen: format!("{} (after {moment})", violation.seen), ..violation }
+fn at(violation: Violation, crash: &str) -> Violation {
+    Violation { seen: format!("{} (after {crash})", violation.seen), ..violation }
 }
 
 /// Checks that a crash image opens, even after further crashes during recovery, and holds the required data.

@@ -16,8 +16,8 @@ use strandline::{Level, Offset, ReadAnswer, ReadError};
 use strandline_disk::sim::SimWorld;
 use strandline_testkit::Random;
 
-/// Called once per turn with the model and the world's "moment": a snapshot from after the turn's I/O was submitted
-/// and before any of it completed. Used to take crash images.
+/// Called once per event loop iteration ("turn") with the model and a snapshot of the world, taken after the turn's I/O
+/// was submitted and before any of it completed. Used to take crash images.
 pub type Observer = Box<dyn FnMut(&SimWorld, &Model) -> Checked>;
 
 /// A machine with a store.
@@ -34,9 +34,9 @@ pub struct Machine {
     pub tolerant: bool,
     /// Called for every turn.
     pub observer: Option<Observer>,
-    /// Journal and write-back buffer sizes for the next open, unless `config` sets the former. 0 lets it grow.
+    /// Journal and write-back buffer sizes for the next open, unless `config` sizes the journal. Size 0 lets it grow.
     pub journal: (u64, usize),
-    /// For the next open, the backlog count at which a shard spills, and the appends between its route changes.
+    /// For the next open: the values of `Options::spill_from` and `Options::change_route_every`.
     pub routes: (Option<usize>, Option<u64>),
     pub(super) serial: u64,
 }
@@ -114,7 +114,7 @@ impl Machine {
     /// Runs the steps in order.
     ///
     /// # Errors
-    /// The first broken promise.
+    /// The first violation.
     pub fn run(&mut self, steps: &[Step]) -> Checked {
         steps.iter().try_for_each(|step| self.apply(*step))
     }
@@ -122,7 +122,7 @@ impl Machine {
     /// Runs one step.
     ///
     /// # Errors
-    /// The first broken promise.
+    /// The first violation.
     pub fn apply(&mut self, step: Step) -> Checked {
         if std::env::var_os("STRANDLINE_STEPS").is_some() {
             eprintln!("{step:?}");
@@ -194,7 +194,7 @@ impl Machine {
     /// Opens the store and checks that it holds what it must.
     ///
     /// # Errors
-    /// The first broken promise.
+    /// The first violation.
     pub fn open(&mut self) -> Checked {
         self.recover(None)
     }
@@ -210,7 +210,7 @@ impl Machine {
         let (world, model, observer) = (&self.world, &self.model, &mut self.observer);
         world.keep_moments(observer.is_some());
         let seen = || match (observer.as_mut(), world.take_moment()) {
-            (Some(observer), Some(moment)) => observer(&moment, model),
+            (Some(observer), Some(snapshot)) => observer(&snapshot, model),
             _ => Ok(()),
         };
         // An idle simulation jumps from timer to timer, which would soon empty the pool.
@@ -328,7 +328,7 @@ impl Machine {
     /// Runs one event loop iteration of every shard and of the remover, in seeded order, and collects the responses.
     ///
     /// # Errors
-    /// The first broken promise.
+    /// The first violation.
     pub fn turn(&mut self) -> Checked {
         for index in self.running().next_round() {
             self.turn_shard(index)?;
@@ -342,8 +342,8 @@ impl Machine {
         let turned = turned.or_else(|error| broken("a living ring can be turned", error.to_string()))?;
         self.collect()?;
         // This turn's responses were all sent before the snapshot was taken.
-        if let (Some(observer), Some(moment)) = (self.observer.as_mut(), self.world.take_moment()) {
-            observer(&moment, &self.model)?;
+        if let (Some(observer), Some(snapshot)) = (self.observer.as_mut(), self.world.take_moment()) {
+            observer(&snapshot, &self.model)?;
         }
         Ok(turned)
     }
@@ -356,9 +356,9 @@ impl Machine {
     pub fn turn_until_in_flight(&mut self, parts: &[&str]) -> Checked {
         for _ in 0..TURNS_MAX {
             let wanted = |line: &String| parts.iter().all(|part| line.contains(part));
-            let moments = self.turn_with_moments()?;
-            if let Some(moment) = moments.into_iter().find(|moment| moment.pending().iter().any(wanted)) {
-                self.world = moment;
+            let snapshots = self.turn_with_snapshots()?;
+            if let Some(snapshot) = snapshots.into_iter().find(|snapshot| snapshot.pending().iter().any(wanted)) {
+                self.world = snapshot;
                 return Ok(());
             }
         }
@@ -374,22 +374,22 @@ impl Machine {
 
     /// Runs one more turn. Returns the last of its snapshots that has I/O in flight, if there is one.
     fn turn_to_crash_point(&mut self) -> Checked<SimWorld> {
-        let mut moments = self.turn_with_moments()?;
-        let busy = moments.iter().rposition(|moment| !moment.pending().is_empty());
-        Ok(busy.map(|index| moments.swap_remove(index)).or(moments.pop()).unwrap_or_else(|| self.world.snapshot()))
+        let mut snapshots = self.turn_with_snapshots()?;
+        let busy = snapshots.iter().rposition(|snapshot| !snapshot.pending().is_empty());
+        Ok(busy.map(|index| snapshots.swap_remove(index)).or(snapshots.pop()).unwrap_or_else(|| self.world.snapshot()))
     }
 
     /// Runs one more turn of each thread. Returns a snapshot of each, from between I/O submission and completion.
-    fn turn_with_moments(&mut self) -> Checked<Vec<SimWorld>> {
-        let mut moments = Vec::new();
+    fn turn_with_snapshots(&mut self) -> Checked<Vec<SimWorld>> {
+        let mut snapshots = Vec::new();
         for index in self.running().next_round() {
             self.world.keep_moments(true);
             let turned = self.running().turn_shard(index);
             turned.or_else(|error| broken("a living ring can be turned", error.to_string()))?;
             self.collect()?;
-            moments.extend(self.world.take_moment());
+            snapshots.extend(self.world.take_moment());
         }
-        Ok(moments)
+        Ok(snapshots)
     }
 
     /// Turns until every request has a response.
@@ -491,15 +491,15 @@ impl Machine {
     pub fn crash(&mut self, how: impl FnOnce(&SimWorld)) -> Checked {
         how(&self.world);
         let Some(running) = self.running.take() else { return Ok(()) };
-        let Running { shards, queues, appends, reads, opening, durable, verbs, .. } = running;
+        let Running { shards, queues, appends, reads, opening, durable, operations, .. } = running;
         drop(shards);
         queues.iter().for_each(|queue| queue.abandon());
-        let open = [appends.len(), reads.len(), opening.len(), durable.len(), verbs.len()];
+        let open = [appends.len(), reads.len(), opening.len(), durable.len(), operations.len()];
         let gone = appends.into_iter().filter_map(|mut request| request.answer.try_take()).count()
             + reads.into_iter().filter_map(|mut request| request.answer.try_take()).count()
             + opening.into_iter().filter_map(|mut request| request.answer.try_take()).count()
             + durable.into_iter().filter_map(|mut request| request.answer.try_take()).count()
-            + verbs.into_iter().filter_map(|request| request.answer.take_any()).count();
+            + operations.into_iter().filter_map(|request| request.answer.take_any()).count();
         let outstanding: Vec<(usize, usize)> = queues.iter().map(|queue| queue.outstanding()).collect();
         let answered = gone == open.iter().sum::<usize>() && outstanding.iter().all(|left| *left == (0, 0));
         ensure(answered, "every command is answered, also by a shard that dies", || {

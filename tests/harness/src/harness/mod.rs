@@ -1,4 +1,5 @@
-//! The harness: a simulated machine with a store on it, a model of what the store must hold, and a checker of each promise.
+//! The harness: a simulated machine with a store on it, a model of what the store must hold, and a check of each
+//! guarantee.
 
 pub mod change;
 pub mod checker;
@@ -9,11 +10,11 @@ pub mod files;
 pub mod images;
 pub mod machine;
 pub mod model;
+pub mod operations;
 pub mod running;
 pub mod seeds;
 pub mod snapshot;
 pub mod step;
-pub mod verbs;
 pub mod violation;
 pub mod workload;
 

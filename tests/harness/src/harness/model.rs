@@ -90,7 +90,7 @@ pub struct Seen {
 }
 
 impl LogModel {
-    /// The offset after the last batch that is held.
+    /// The offset after the last batch that the log must retain.
     #[must_use]
     pub fn end(&self) -> Offset {
         self.held.last().map_or(self.start, Held::end)
@@ -161,7 +161,7 @@ impl LogModel {
     }
 
     /// Drops failed batches before `serial`, newest first, until the rest end at `end`, where the log resumed.
-    pub fn settle_failed_before(&mut self, serial: u64, end: Offset) {
+    pub fn resolve_failed_before(&mut self, serial: u64, end: Offset) {
         let end_before = |log: &LogModel| {
             let before = log.waiting.iter().take_while(|sent| sent.serial < serial);
             before.fold(log.end(), |end, sent| end.plus(sent.records))
@@ -183,13 +183,14 @@ impl LogModel {
         accepted.and_then(|accepted| self.waiting.remove(accepted)).is_some()
     }
 
-    /// Holds the batches that start below `offset`.
+    /// Marks the batches that start below `offset` as durable.
     pub(super) fn hold_below(&mut self, offset: Offset) {
         while let Some(next) = self.waiting.front().filter(|_| self.end() < offset) {
             self.hold_through(self.end().plus(next.records), 0);
         }
     }
 
+    /// Marks the batches that end at or before `end` as durable, by moving them from `waiting` to `held`.
     fn hold_through(&mut self, end: Offset, store_time_ms: u64) {
         while let Some(sent) = self.waiting.front().filter(|sent| self.end().plus(sent.records) <= end).cloned() {
             self.waiting.pop_front();
@@ -374,7 +375,7 @@ impl Model {
         self.logs.iter().map(of_log).collect()
     }
 
-    /// How many batches are held in all.
+    /// How many batches all logs together must retain.
     #[must_use]
     pub fn held(&self) -> usize {
         self.logs.iter().map(|log| log.held.len()).sum()

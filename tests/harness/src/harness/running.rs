@@ -152,7 +152,7 @@ pub struct Running {
     /// Waits for durability.
     pub durable: Vec<PendingDurable>,
     /// Other outstanding operations, in submission order.
-    pub verbs: Vec<PendingOperation>,
+    pub operations: Vec<PendingOperation>,
     /// Compactions in progress.
     pub compactions: Vec<PendingCompaction>,
     /// The results of completed compactions.
@@ -171,7 +171,7 @@ pub struct Running {
 
 impl std::fmt::Debug for Running {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Running({:?}, {} outstanding, operations {:?})", self.disks, self.outstanding(), self.verbs)
+        write!(f, "Running({:?}, {} outstanding, operations {:?})", self.disks, self.outstanding(), self.operations)
     }
 }
 
@@ -232,9 +232,9 @@ pub fn open(
                     reading = None;
                     let common = opened.common.clone();
                     common.give(opened.released.clone());
-                    remover = Some((removing(&opened, &disks[config.shards], config), common));
+                    remover = Some((remover_task(&opened, &disks[config.shards], config), common));
                     report.absorb(opened.report.clone());
-                    parts = spread(opened, &disks[..config.shards], &queues, config);
+                    parts = open_shards(opened, &disks[..config.shards], &queues, config);
                 }
             }
         }
@@ -249,8 +249,8 @@ pub fn open(
                 }
             }
         }
-        let still = |part: &ShardSlot| matches!(part, ShardSlot::Opens(_));
-        if reading.is_none() && !parts.iter().any(still) {
+        let is_opening = |part: &ShardSlot| matches!(part, ShardSlot::Opens(_));
+        if reading.is_none() && !parts.iter().any(is_opening) {
             let open = |part| match part {
                 ShardSlot::Open(shard) => Some(*shard),
                 ShardSlot::Opens(_) => None,
@@ -278,7 +278,7 @@ pub fn open(
 }
 
 /// Creates the remover task, with its own disk handle.
-fn removing(opened: &Opened<SimDisk>, disk: &SimDisk, config: &CheckedConfig) -> RemoverTask {
+fn remover_task(opened: &Opened<SimDisk>, disk: &SimDisk, config: &CheckedConfig) -> RemoverTask {
     let (common, exchange) = (opened.common.clone(), opened.common.services.clone());
     let alarm = Box::new(move |error: &DiskError| common.note_failed_flush(error));
     let manifest = (opened.store, opened.manifest.edits());
@@ -286,7 +286,12 @@ fn removing(opened: &Opened<SimDisk>, disk: &SimDisk, config: &CheckedConfig) ->
 }
 
 /// Distributes the logs over the shards and starts opening each, as a real store's threads do.
-fn spread(opened: Opened<SimDisk>, disks: &[SimDisk], queues: &[Arc<Queue>], config: &CheckedConfig) -> Vec<ShardSlot> {
+fn open_shards(
+    opened: Opened<SimDisk>,
+    disks: &[SimDisk],
+    queues: &[Arc<Queue>],
+    config: &CheckedConfig,
+) -> Vec<ShardSlot> {
     let Opened { manifest, store, life, logs, common, .. } = opened;
     let edits = manifest.edits();
     let mut shares: Vec<Vec<_>> = (0..disks.len()).map(|_| Vec::new()).collect();
@@ -319,7 +324,7 @@ impl Running {
         order: Random,
     ) -> Running {
         let (opened, appends, reads, opening) = Default::default();
-        let (durable, verbs, receipts) = Default::default();
+        let (durable, operations, receipts) = Default::default();
         let (compactions, compacted) = Default::default();
         let remover = Some(remover);
         Running {
@@ -332,7 +337,7 @@ impl Running {
             reads,
             opening,
             durable,
-            verbs,
+            operations,
             compactions,
             compacted,
             receipts,
@@ -400,7 +405,7 @@ impl Running {
         short && idle && self.removed().waiting == 0
     }
 
-    /// What a tiering pass drives.
+    /// The handle through which a tiering pass accesses the store.
     #[must_use]
     pub fn tiers(&self) -> strandline::Tiers {
         strandline::Tiers::new(self.queues.clone(), self.common.clone())
@@ -458,7 +463,7 @@ impl Running {
     /// The number of outstanding requests.
     #[must_use]
     pub fn outstanding(&self) -> usize {
-        let others = self.durable.len() + self.verbs.len() + self.compactions.len();
+        let others = self.durable.len() + self.operations.len() + self.compactions.len();
         self.appends.len() + self.reads.len() + self.opening.len() + others
     }
 

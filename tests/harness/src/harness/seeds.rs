@@ -30,10 +30,10 @@ fn number(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name} = {text} is no number")))
 }
 
-/// Runs a test for every seed and fails with the seed of the first that breaks a promise.
+/// Runs a test for every seed, and stops at the first violation.
 ///
 /// # Panics
-/// With the seed and the broken promise.
+/// With the seed and the violation.
 pub fn for_each_seed(count: u64, mut run: impl FnMut(u64) -> Checked) {
     for seed in seeds(count) {
         if let Err(violation) = outcome(|| run(seed)) {

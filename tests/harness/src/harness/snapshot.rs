@@ -20,7 +20,7 @@ impl Machine {
     /// Takes a snapshot of these logs. Returns those that it holds only a prefix of.
     ///
     /// # Errors
-    /// The promise that was broken meanwhile.
+    /// The first violation while it waited.
     pub fn snapshot(&mut self, name: &str, logs: &[usize]) -> Checked<Result<Vec<PartialLog>, SnapshotError>> {
         let name = Name::new(name).expect("a plain name");
         let begun = self.snapshot_request(|answer| SnapshotRequest::Begin { name: name.clone(), answer })?;

@@ -130,11 +130,11 @@ pub enum Step {
         /// The log.
         log: usize,
     },
-    /// Runs this many event loop iterations.
+    /// Runs this many event loop iterations ("turns").
     Turn(usize),
-    /// Turns until every request has a response.
+    /// Runs the event loops until every request has a response.
     Answer,
-    /// As `Answer`, then until background work is done: marks are written, and segments are prepared and sealed.
+    /// As `Answer`, then until background work is done: writing durable markers, preallocating and sealing segments.
     Idle,
     /// Moves the wall clock by this many milliseconds.
     Jump(i64),

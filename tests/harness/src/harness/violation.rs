@@ -2,16 +2,16 @@
 
 use std::fmt;
 
-/// A promise that a run broke.
+/// A guarantee that a run violated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The promise, as a sentence.
+    /// The guarantee, as a sentence.
     pub promise: &'static str,
     /// What was seen instead.
     pub seen: String,
 }
 
-/// A value, or the promise that was broken on the way to it.
+/// A value, or the violation that occurred while computing it.
 pub type Checked<T = ()> = Result<T, Violation>;
 
 impl fmt::Display for Violation {
@@ -28,7 +28,7 @@ pub fn broken<T>(promise: &'static str, seen: impl Into<String>) -> Checked<T> {
     Err(Violation { promise, seen: seen.into() })
 }
 
-/// Checks that a promise holds. Calls `seen` only if it does not.
+/// Checks that a guarantee holds. Calls `seen` only if it does not.
 ///
 /// # Errors
 /// The violation.

@@ -30,7 +30,7 @@ pub struct Variation {
 }
 
 impl Variation {
-    /// `config` with this twist's engine defects.
+    /// `config` with this variation's engine defects.
     pub(crate) fn apply(&self, config: Config) -> CheckedConfig {
         Options::new(Config { sabotage: self.sabotage, ..config })
             .defect(self.defect)
@@ -63,7 +63,7 @@ pub fn config_of(random: &mut Random) -> Config {
 /// Runs a history of `steps` steps.
 ///
 /// # Errors
-/// The first broken promise.
+/// The first violation.
 pub fn run(seed: u64, steps: usize, variation: &Variation) -> Checked {
     let (mut machine, mut random) = prepare(seed, variation)?;
     let mut merges = merges_of(seed);
@@ -121,7 +121,7 @@ fn change_shards(machine: &mut Machine, random: &mut Random, variation: &Variati
 /// The machine of a seed, with an open store of one log.
 ///
 /// # Errors
-/// The first broken promise.
+/// The first violation.
 pub fn prepare(seed: u64, variation: &Variation) -> Checked<(Machine, Random)> {
     let mut random = Random::new(seed);
     let mut config = config_of(&mut random);
@@ -153,7 +153,7 @@ pub fn prepare(seed: u64, variation: &Variation) -> Checked<(Machine, Random)> {
 /// Ends a history, and checks that all requests complete, a clean close loses nothing, and sealed segments are valid.
 ///
 /// # Errors
-/// The first broken promise.
+/// The first violation.
 pub fn finish(machine: &mut Machine) -> Checked {
     machine.run(&[Step::Idle, Step::Reopen, Step::Idle])?;
     let disk = Disk::inspect(&machine.world, &machine.config)?;

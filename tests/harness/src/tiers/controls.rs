@@ -23,7 +23,7 @@ pub enum Tier {
     T1,
     /// Scripts with a crash after every turn.
     Scripts,
-    /// Every short sequence, every crash, every subset.
+    /// Every short sequence of operations, with every crash point and every subset of unflushed changes.
     T1b,
     /// Kill -9 on real files.
     T2,
@@ -95,7 +95,7 @@ pub enum By {
     Aid(&'static str),
 }
 
-/// A row of the table.
+/// A negative control: a row of [`table`].
 #[derive(Clone, Debug)]
 pub struct Control {
     /// The defect.
@@ -104,7 +104,7 @@ pub struct Control {
     pub variation: Variation,
     /// The test that must detect it.
     pub by: By,
-    /// The test must report one of these promises as broken.
+    /// The test must report one of these guarantees as violated.
     pub noticed_as: &'static [&'static str],
 }
 
@@ -169,7 +169,7 @@ const UNCUT: &[&str] = &["nothing is cut off below what is proven to be durable"
 const LOST: &[&str] = &[Promise::Kept.text(), Promise::Readable.text()];
 const WRONG_OR_LOST: &[&str] = &[Promise::Right.text(), Promise::Kept.text(), Promise::Readable.text()];
 
-/// The table.
+/// All negative controls.
 #[must_use]
 pub fn table() -> Vec<Control> {
     [engine_and_disk_rows(), journal_rows()].concat()
@@ -261,24 +261,24 @@ pub fn run(control: &Control, kill_child: fn() -> Command) -> Result<String, Str
     let Variation { sabotage, .. } = control.variation;
     let baseline = Variation { sabotage: None, lie: None, defect: None, ..control.variation.clone() };
     match control.by {
-        By::Histories => notice(control, 0..SEEDS, |seed, is_baseline| {
+        By::Histories => detect(control, 0..SEEDS, |seed, is_baseline| {
             let variation = if is_baseline { &baseline } else { &control.variation };
             histories::run(seed, HISTORY, variation).map(drop)
         }),
-        By::Script(script) => notice(control, 1..61, |seed, is_baseline| {
+        By::Script(script) => detect(control, 1..61, |seed, is_baseline| {
             let variation = if is_baseline { &baseline } else { &control.variation };
             scripts::run(seed, &script(), variation)
         }),
         By::Sequence(sequence) => {
             let numbers = (0..exhaustive::cases()).filter(|number| exhaustive::case(*number).sequence == sequence);
-            notice(control, numbers, |number, is_baseline| {
+            detect(control, numbers, |number, is_baseline| {
                 exhaustive::run(number, SEQUENCE, sabotage.filter(|_| !is_baseline)).map(drop)
             })
         }
         By::Kills => {
             let mut kills = Kills::new(1, move || Kills::with_a_defect(kill_child()));
             // Kill timing is not reproducible, so the tier's normal test serves as the baseline.
-            notice(control, 0..100, |_, is_baseline| if is_baseline { Ok(()) } else { kills.cycle().map(drop) })
+            detect(control, 0..100, |_, is_baseline| if is_baseline { Ok(()) } else { kills.cycle().map(drop) })
         }
         By::Fault => {
             let failure_modes = vec![FailureMode { what: FaultEffect::Errno(Errno::IO), times: Times::Once }];
@@ -286,7 +286,7 @@ pub fn run(control: &Control, kill_child: fn() -> Command) -> Result<String, Str
                 [sabotage, None].map(|sabotage| Plan::new(failure_modes.clone(), &[Setup::Dsync], sabotage));
             let (one, other) = (one.map_err(|error| error.to_string())?, other.map_err(|error| error.to_string())?);
             let plan = |is_baseline| if is_baseline { &other } else { &one };
-            notice(control, 0..one.cases(), |case, is_baseline| plan(is_baseline).run(case).map(drop))
+            detect(control, 0..one.cases(), |case, is_baseline| plan(is_baseline).run(case).map(drop))
         }
         By::Damage => {
             let [one, other] = [sabotage, None].map(Stores::new);
@@ -294,7 +294,7 @@ pub fn run(control: &Control, kill_child: fn() -> Command) -> Result<String, Str
             let stores = |is_baseline| if is_baseline { &other } else { &one };
             let cases =
                 (0..one.non_manifest_cases()).step_by(211).filter(|case| one.case(*case).left == Shutdown::KilledBusy);
-            notice(control, cases, |case, is_baseline| stores(is_baseline).run(case).map(drop))
+            detect(control, cases, |case, is_baseline| stores(is_baseline).run(case).map(drop))
         }
         By::PowerCuts { .. } | By::FaultsBelow { .. } => Ok("strandline-powercut controls".to_owned()),
         By::Test(file, name) => Ok(format!("the test {name} of {file}")),
@@ -302,9 +302,9 @@ pub fn run(control: &Control, kill_child: fn() -> Command) -> Result<String, Str
     }
 }
 
-/// Finds the first case that breaks one of the row's promises with the defect, and checks that it passes without.
+/// Finds the first case that violates one of the row's guarantees with the defect, and checks that it passes without.
 /// Other violations do not count, since they do not show that the tier detects this defect.
-fn notice(
+fn detect(
     control: &Control,
     numbers: impl IntoIterator<Item = u64>,
     mut run: impl FnMut(u64, bool) -> Checked,

@@ -27,7 +27,7 @@ const EVERY_LENGTH_UP_TO: u64 = 32 << 10;
 pub enum Shutdown {
     /// Closed cleanly, so the manifest records where each log ends.
     Closed,
-    /// Killed while idle, so each log ends in a mark that proves all earlier data durable.
+    /// Killed while idle, so each log ends in a durable marker that proves all earlier data durable.
     KilledAtRest,
     /// Killed right after its last acknowledgement.
     KilledBusy,
@@ -57,7 +57,7 @@ pub struct Case {
     pub damage: Damage,
 }
 
-/// A batch or mark, with its position.
+/// A batch or durable marker, with its position.
 struct Placed {
     at: Position,
     header: BatchHeader,
@@ -104,7 +104,7 @@ struct Intact {
     world: SimWorld,
     model: Model,
     disk: Disk,
-    /// The batches of each segment's file, marks included.
+    /// The batches of each segment's file, durable markers included.
     placed: BTreeMap<String, Vec<Placed>>,
     framed: Vec<Framed>,
 }
@@ -189,7 +189,7 @@ impl Stores {
     /// Builds the stores.
     ///
     /// # Errors
-    /// If building one breaks a promise.
+    /// If building one violates a guarantee.
     pub fn new(sabotage: Option<Sabotage>) -> Checked<Stores> {
         let intact = SHUTDOWNS.iter().map(|left| intact(*left)).collect::<Checked<Vec<_>>>()?;
         Ok(Stores { sabotage, files: targets(&intact), intact })
@@ -255,7 +255,7 @@ impl Stores {
     /// Runs a case.
     ///
     /// # Errors
-    /// The first broken promise, with the case.
+    /// The first violation, with the case.
     pub fn run(&self, number: u64) -> Checked<Tally> {
         let (intact, case) = self.find(number);
         Attempt { intact, case: &case, config: config(intact.left, self.sabotage) }.run().map_err(|violation| {
@@ -301,7 +301,7 @@ fn intact(left: Shutdown) -> Checked<Intact> {
     Ok(Intact { left, world: machine.world, model: machine.model, disk, placed, framed: Vec::new() })
 }
 
-/// Two logs that share four frames. No batch counts as placed, since replay must repair any damage to the segments.
+/// Two logs that share four frames. `placed` stays empty, since replay must repair any damage to the segments.
 fn journalled(mut machine: Machine) -> Checked<Intact> {
     let round = [append(0, 1), append(1, 1), Step::Answer];
     let write_back = [Step::Operation { log: 0, op: LogOp::Verify }, Step::Answer];

@@ -129,7 +129,7 @@ fn begin(config: Config) -> Checked<Machine> {
 /// Runs a case.
 ///
 /// # Errors
-/// The first broken promise, with the crash that broke it.
+/// The first violation, with the crash that caused it.
 pub fn run(number: u64, coverage: Coverage, sabotage: Option<Sabotage>) -> Checked<Tally> {
     let Case { sequence, preallocate } = case(number);
     let mut machine = begin(config(preallocate, sabotage))?;
@@ -149,13 +149,13 @@ pub fn run(number: u64, coverage: Coverage, sabotage: Option<Sabotage>) -> Check
 /// An observer that crashes copies of the world at every distinct crash point.
 fn crash_in_every_way(config: CheckedConfig, coverage: Coverage, number: u64, tally: Rc<Cell<Tally>>) -> Observer {
     let mut seen = HashSet::new();
-    let mut moments = 0;
+    let mut crash_points = 0;
     Box::new(move |world, model| {
         if !seen.insert(key_of(world, model)) {
             return Ok(());
         }
-        moments += 1;
-        if !(number + moments).is_multiple_of(coverage.one_in) {
+        crash_points += 1;
+        if !(number + crash_points).is_multiple_of(coverage.one_in) {
             return Ok(());
         }
         let crash = |seed, loss: Option<Loss>| {
@@ -166,13 +166,13 @@ fn crash_in_every_way(config: CheckedConfig, coverage: Coverage, number: u64, ta
             Ok(())
         };
         (0..4).try_for_each(|seed| crash(seed, None))?;
-        let loose = world.loose_changes();
-        if loose <= coverage.all_subsets_of {
-            return (0..1_u64 << loose).try_for_each(|subset| crash(subset, Some(Loss::Subset(subset))));
+        let unflushed = world.loose_changes();
+        if unflushed <= coverage.all_subsets_of {
+            return (0..1_u64 << unflushed).try_for_each(|subset| crash(subset, Some(Loss::Subset(subset))));
         }
-        (0..=loose).try_for_each(|kept| crash(1, Some(Loss::First(kept))))?;
-        (0..loose).try_for_each(|only| crash(2, Some(Loss::Only(only))))?;
-        (0..loose).try_for_each(|lost| crash(3, Some(Loss::AllBut(lost))))?;
+        (0..=unflushed).try_for_each(|kept| crash(1, Some(Loss::First(kept))))?;
+        (0..unflushed).try_for_each(|only| crash(2, Some(Loss::Only(only))))?;
+        (0..unflushed).try_for_each(|lost| crash(3, Some(Loss::AllBut(lost))))?;
         (0..coverage.seeded_subsets).try_for_each(|seed| crash(seed, Some(Loss::Random)))
     })
 }

@@ -22,7 +22,7 @@ pub struct FailureMode {
 pub fn failure_modes() -> Vec<FailureMode> {
     let errnos =
         [Errno::IO, Errno::NOSPC, Errno::DQUOT, Errno::FBIG, Errno::ROFS, Errno::AGAIN, Errno::INTR, Errno::CANCELED];
-    let twice = errnos.map(FaultEffect::Errno).into_iter().chain([
+    let repeatable = errnos.map(FaultEffect::Errno).into_iter().chain([
         FaultEffect::Short,
         FaultEffect::Nothing,
         FaultEffect::FailedSyncDropsDirty,
@@ -30,7 +30,7 @@ pub fn failure_modes() -> Vec<FailureMode> {
     ]);
     let each = |what: FaultEffect| [Times::Once, Times::Forever].map(|times| FailureMode { what: what.clone(), times });
     // A permanent delay would never finish.
-    twice.flat_map(each).chain([FailureMode { what: FaultEffect::Delay(200), times: Times::Once }]).collect()
+    repeatable.flat_map(each).chain([FailureMode { what: FaultEffect::Delay(200), times: Times::Once }]).collect()
 }
 
 /// The store's write path.
@@ -63,7 +63,7 @@ const fn append(log: usize, batches: usize, bytes: usize) -> Step {
     Step::Append { log, batches, records: 2, bytes }
 }
 
-/// A script with appends, rolls, seals, a new log, a mark and a reopen.
+/// A script with appends, rolls, seals, a new log, a durable marker and a reopen.
 #[must_use]
 pub fn appends() -> Vec<Step> {
     let read = Step::Read { log: 0, per_mille: 0, bytes: 1 << 16 };
@@ -163,7 +163,7 @@ pub fn replays() -> Vec<Step> {
 /// Opens the store of two logs that every script starts from.
 ///
 /// # Errors
-/// If that breaks a promise.
+/// If that violates a guarantee.
 pub fn begin(seed: u64, setup: Setup, sabotage: Option<Sabotage>) -> Checked<Machine> {
     let mut machine = Machine::new(seed, Config { sabotage, ..setup.config() });
     machine.world.set_direct(matches!(setup, Setup::Chosen | Setup::Dsync));
@@ -192,7 +192,7 @@ impl Plan {
     /// Plans every case for these failure modes and setups.
     ///
     /// # Errors
-    /// If a fault-free run breaks a promise.
+    /// If a fault-free run violates a guarantee.
     pub fn new(failure_modes: Vec<FailureMode>, setups: &[Setup], sabotage: Option<Sabotage>) -> Checked<Plan> {
         let each = setups
             .iter()
@@ -215,7 +215,7 @@ impl Plan {
     /// Runs a case.
     ///
     /// # Errors
-    /// The first broken promise, with the fault.
+    /// The first violation, with the fault.
     ///
     /// # Panics
     /// When there is no such case.

@@ -38,13 +38,13 @@ pub fn variation_of(seed: u64) -> Variation {
 /// Runs the history of a seed.
 ///
 /// # Errors
-/// The first broken promise.
+/// The first violation.
 pub fn run(seed: u64, size: Size, variation: &Variation) -> Checked<History> {
     let (mut machine, mut random) = workload::prepare(seed, variation)?;
     let (mut tally, mut merges) = (Tally::default(), workload::merges_of(seed));
-    let among = size.crashes.saturating_sub(1);
-    let stride = size.operations / among.max(1);
-    let crashes: Vec<usize> = (0..among).map(|crash| crash * stride + random.below(stride)).collect();
+    let inner_crashes = size.crashes.saturating_sub(1);
+    let stride = size.operations / inner_crashes.max(1);
+    let crashes: Vec<usize> = (0..inner_crashes).map(|crash| crash * stride + random.below(stride)).collect();
     for index in 0..size.operations {
         if variation.shards.is_some() && random.chance(1, 60) {
             workload::reopen_with_other_shards(&mut machine, &mut random, variation)?;
@@ -55,7 +55,7 @@ pub fn run(seed: u64, size: Size, variation: &Variation) -> Checked<History> {
         let wanted = crashes.contains(&index);
         let logs = machine.model.logs.len();
         let step = std::iter::repeat_with(|| workload::choose(&mut random, logs)).find(|step| is_crash(step) == wanted);
-        workload::apply(&mut machine, &mut random, variation, step.expect("choices have no end"))?;
+        workload::apply(&mut machine, &mut random, variation, step.expect("the iterator is infinite"))?;
         tally.crashes += u64::from(wanted);
     }
     workload::finish(&mut machine)?;
@@ -70,7 +70,7 @@ fn is_crash(step: &Step) -> bool {
 /// Runs a history twice.
 ///
 /// # Errors
-/// If a promise is broken, or the two runs differ.
+/// On a violation, or the two runs differ.
 pub fn run_twice(seed: u64, size: Size, variation: &Variation) -> Checked<History> {
     let (one, two) = (run(seed, size, variation)?, run(seed, size, variation)?);
     crate::harness::violation::ensure(one == two, "the same seed twice gives the same trace", || {

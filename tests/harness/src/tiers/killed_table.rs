@@ -15,7 +15,7 @@ use strandline_sweeper::decide::ClockGuard;
 const NAME: &str = "table";
 const KEYS: u64 = 16;
 
-/// The promise that this module checks.
+/// The guarantee that this module checks.
 pub const KEPT: &str = "the newest value of each key survives compaction and kills";
 
 /// The child's line for a pass that removed records.

@@ -32,7 +32,7 @@ const FULL_CHECK_EVERY: u64 = 25;
 const CYCLES_MAX: u64 = 300;
 /// One child in this many runs until it has compacted its table. On a slow host, no other would get that far.
 const COMPACTS_EVERY: u64 = 10;
-/// The longest wait for that.
+/// The longest wait for that compaction.
 const COMPACTS_WITHIN: Duration = Duration::from_secs(30);
 
 fn config(root: &Path) -> Config {
@@ -59,7 +59,7 @@ fn value(which: usize, incarnation: u64, number: u64, record: u64) -> Vec<u8> {
     bytes_of(seed, (seed.wrapping_mul(0x9e37_79b9) >> 7) as usize % 700)
 }
 
-/// The promise that acknowledged batches survive a kill.
+/// The guarantee that acknowledged batches survive a kill.
 pub const KEPT: &str = "what was acknowledged before a kill is there";
 const RIGHT: &str = "bytes read equal bytes appended";
 const PREFIX: &str = "what a life left is an unbroken prefix of what it appended";
@@ -131,12 +131,12 @@ impl Victim {
     }
 
     /// Kills it at a random moment after its first acknowledgement, and after its first compaction if that comes
-    /// within `patience`. Sometimes stops it first. Returns its output.
-    fn kill(mut self, random: &mut Random, patience: Duration) -> Vec<String> {
+    /// within `compaction_wait`. Sometimes stops it first. Returns its output.
+    fn kill(mut self, random: &mut Random, compaction_wait: Duration) -> Vec<String> {
         let mut output = self.output.take().expect("taken once");
         let mut lines = Vec::new();
         let (started, mut has_acknowledged, mut has_compacted) = (Instant::now(), false, false);
-        while !has_acknowledged || (!has_compacted && started.elapsed() < patience) {
+        while !has_acknowledged || (!has_compacted && started.elapsed() < compaction_wait) {
             let mut line = String::new();
             if output.read_line(&mut line).expect("a line") == 0 {
                 break;
@@ -145,7 +145,7 @@ impl Victim {
             has_compacted |= line == killed_table::COMPACTED;
             lines.push(line);
         }
-        // Its pipe must not fill up while it is to be busy.
+        // Keep draining its pipe, so that it never blocks on a write.
         let rest = std::thread::spawn(move || {
             let lines = output.lines().map_while(Result::ok).map(|line| line + "\n");
             lines.collect::<Vec<_>>()
@@ -305,7 +305,7 @@ impl Kills {
     /// Starts a child, kills it, and checks the store.
     ///
     /// # Errors
-    /// The first broken promise.
+    /// The first violation.
     ///
     /// # Panics
     /// On an OS error, or if the child's output is malformed.
@@ -316,8 +316,10 @@ impl Kills {
             self.table = KnownTable::default();
         }
         let incarnation = 2 * self.cycle;
-        let patience = if (self.cycle + 1).is_multiple_of(COMPACTS_EVERY) { COMPACTS_WITHIN } else { Duration::ZERO };
-        for line in Victim::start((self.child)(), self.dir.path(), incarnation).kill(&mut self.random, patience) {
+        let compaction_wait =
+            if (self.cycle + 1).is_multiple_of(COMPACTS_EVERY) { COMPACTS_WITHIN } else { Duration::ZERO };
+        for line in Victim::start((self.child)(), self.dir.path(), incarnation).kill(&mut self.random, compaction_wait)
+        {
             if line.starts_with("tab ") && line.ends_with('\n') {
                 self.table.note(&line).expect("two numbers");
                 continue;
@@ -353,7 +355,7 @@ impl Kills {
     /// Checks everything that was ever acknowledged in this directory.
     ///
     /// # Errors
-    /// The first broken promise.
+    /// The first violation.
     ///
     /// # Panics
     /// When the store does not close.
@@ -393,8 +395,8 @@ mod tests {
         };
         assert_eq!(noticed(&|_| {}), None);
         assert_eq!(noticed(&|known| note(known, 1_000, (1_001, 7, 20))), Some(KEPT), "one is missing");
-        assert_eq!(noticed(&|known| note(known, 0, (1, 7, 1))), Some(KEPT), "another one stands there");
-        assert_eq!(noticed(&|known| note(known, 2, (3, 7, 1))), Some(KEPT), "none begins there");
+        assert_eq!(noticed(&|known| note(known, 0, (1, 7, 1))), Some(KEPT), "another batch is at that offset");
+        assert_eq!(noticed(&|known| note(known, 2, (3, 7, 1))), Some(KEPT), "no batch starts at that offset");
         // A batch that no child would write.
         log.append(real::one(&log, b"strange")).expect("queue capacity").wait().expect("an append");
         assert_eq!(noticed(&|_| {}), Some(RIGHT));

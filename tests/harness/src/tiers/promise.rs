@@ -49,10 +49,10 @@ impl fmt::Display for Promise {
     }
 }
 
-/// A promise that was broken.
+/// A violation of a guarantee.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Broken {
-    /// The promise.
+    /// The guarantee.
     pub promise: Promise,
     /// What was seen instead.
     pub seen: String,

@@ -1,4 +1,4 @@
-//! Scripted histories that open a narrow crash window, and crash after every turn. Each here exposes a specific defect.
+//! Scripted histories that open a narrow crash window, and crash after every turn. Each exposes a specific defect.
 
 use crate::harness::images::crash_at_every_turn;
 use crate::harness::machine::{Machine, small};
@@ -30,7 +30,7 @@ pub struct Script {
 /// Runs a script with the defects of `variation`.
 ///
 /// # Errors
-/// The first broken promise.
+/// The first violation.
 pub fn run(seed: u64, script: &Script, variation: &Variation) -> Checked {
     let mut machine = Machine::new(seed, script.config.clone());
     machine.config = variation.apply(script.config.clone());
@@ -112,7 +112,7 @@ pub fn rolls_behind_written_appends() -> Script {
     Script { config: direct(), slow, ..of(&[append(7, 2, 5_500), Step::Idle], &steps) }
 }
 
-/// Truncates the whole log, so that no clearing of bytes outlasts the manifest edit.
+/// Truncates the whole log. There are then no bytes to clear, which could take longer than the slow manifest edit.
 #[must_use]
 pub fn truncation() -> Script {
     let cut = Step::Operation { log: 0, op: LogOp::Truncate(At::Start) };

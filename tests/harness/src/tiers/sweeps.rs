@@ -15,7 +15,7 @@ use strandline_sweeper::orphans::{OrphanLimits, OrphanSkip, OrphanSweep};
 use strandline_sweeper::pass::{Limits, Sweep};
 use tempfile::TempDir;
 
-/// The promise that no live segment is removed.
+/// The guarantee that no live segment is removed.
 pub const KEPT: &str = "no live segment is swept because of damage";
 
 /// A skipped pass removes nothing, so it proves nothing.
@@ -52,7 +52,7 @@ impl Sweeps {
     /// Sweeps before any segment has expired.
     ///
     /// # Errors
-    /// If building the stores breaks a promise.
+    /// If building the stores violates a guarantee.
     pub fn new() -> Checked<Sweeps> {
         Ok(Sweeps { stores: Stores::new(None)?, when: When::NothingIsDue })
     }
@@ -60,7 +60,7 @@ impl Sweeps {
     /// Sweeps after sealed segments have expired. The check must detect their removal.
     ///
     /// # Errors
-    /// If building the stores breaks a promise.
+    /// If building the stores violates a guarantee.
     pub fn too_late() -> Checked<Sweeps> {
         Ok(Sweeps { when: When::TooLate, ..Sweeps::new()? })
     }
@@ -68,7 +68,7 @@ impl Sweeps {
     /// As `too_late`, but restores the expired files, so that the orphan sweep removes them.
     ///
     /// # Errors
-    /// If building the stores breaks a promise.
+    /// If building the stores violates a guarantee.
     pub fn brought_back() -> Checked<Sweeps> {
         Ok(Sweeps { when: When::BroughtBack, ..Sweeps::new()? })
     }
@@ -82,7 +82,7 @@ impl Sweeps {
     /// Runs a case.
     ///
     /// # Errors
-    /// The first broken promise, with the damage.
+    /// The first violation, with the damage.
     ///
     /// # Panics
     /// If a directory or file cannot be created.
@@ -104,14 +104,14 @@ impl Sweeps {
             Err(_) if image.may_be_refused => return Ok(()),
             Err(error) => return broken("a damaged store opens", error.to_string()),
         };
-        let expired = self.retain(&store, image.changed_ms)?;
+        let expired = self.run_retention(&store, image.changed_ms)?;
         if self.when == When::BroughtBack {
             restore_expired(&store, dir.path(), image);
         } else {
             ensure(expired.is_empty(), KEPT, || format!("retention takes {expired:?}"))?;
         }
-        let given_up = sweep_orphans(&store, image)?;
-        let live: Vec<&String> = given_up.iter().filter(|name| image.live.contains(name)).collect();
+        let quarantined = sweep_orphans(&store, image)?;
+        let live: Vec<&String> = quarantined.iter().filter(|name| image.live.contains(name)).collect();
         ensure(live.is_empty(), KEPT, || format!("{live:?} are given up as orphans"))?;
         let listed = store.listed_segments().or_else(|error| broken(KEPT, error.to_string()))?;
         let listed = listed.segments.iter().map(|(segment, _)| layout::directory_name(segment).as_str().to_owned());
@@ -124,7 +124,7 @@ impl Sweeps {
     }
 
     /// Runs retention passes on the store's simulated clock. Returns the expired segments.
-    fn retain(&self, store: &Store, changed_ms: u64) -> Checked<Vec<String>> {
+    fn run_retention(&self, store: &Store, changed_ms: u64) -> Checked<Vec<String>> {
         let policy = Policy { max_age_ms: Bound::Is(AGE_MAX_MS), max_bytes: Bound::Is(1 << 30), ..Policy::default() };
         let policy_error = |error: String| broken("a damaged store takes policies", error);
         store
@@ -153,14 +153,14 @@ impl Sweeps {
     }
 }
 
-/// Runs orphan passes on the host's clock, with every safeguard off. Returns the directories that they released.
+/// Runs orphan passes on the host's clock, with every safeguard off. Returns the quarantined directories.
 fn sweep_orphans(store: &Store, image: &DamagedStore) -> Checked<Vec<String>> {
     let now = clock::read();
     let at = |ms| Reading { wall_ms: now.wall_ms + ms, boot_ms: now.boot_ms + ms };
     let review = ReviewLimits { mode: Mode::Delete, sightings: 1, mass_confirmed: true, ..ReviewLimits::default() };
     let limits = OrphanLimits { review, hold_ms: 0, ..OrphanLimits::default() };
     let mut sweep = OrphanSweep::new(ClockGuard::open(at(0), None));
-    let mut given_up = Vec::new();
+    let mut quarantined = Vec::new();
     for pass in 0..PASSES {
         let report = sweep.pass(store, at((pass as u64 + 1) * DAY_MS), &limits);
         let report = match report {
@@ -169,16 +169,16 @@ fn sweep_orphans(store: &Store, image: &DamagedStore) -> Checked<Vec<String>> {
             Err(OrphanSkip::Skipped(Skipped::AuthorityPartial)) if image.case.path.starts_with("manifest/") => continue,
             Err(skip) => return broken(PASSES_RUN, format!("orphans: {skip}")),
         };
-        given_up.extend(report.given_up.iter().map(|ready| ready.candidate.name.to_string()));
+        quarantined.extend(report.given_up.iter().map(|ready| ready.candidate.name.to_string()));
     }
-    Ok(given_up)
+    Ok(quarantined)
 }
 
 /// Waits until the expired segments are removed, and then restores their files.
 fn restore_expired(store: &Store, root: &Path, image: &DamagedStore) {
-    let leaves = || store.listed_segments().is_ok_and(|listed| listed.leaving.is_empty());
+    let is_removal_done = || store.listed_segments().is_ok_and(|listed| listed.leaving.is_empty());
     let is_gone = |directory: &String| !root.join(directory).exists();
-    crate::real::eventually("what was expired is gone", || leaves() && image.live.iter().any(is_gone));
+    crate::real::eventually("what was expired is gone", || is_removal_done() && image.live.iter().any(is_gone));
     let gone: Vec<&String> = image.live.iter().filter(|directory| is_gone(directory)).collect();
     for (path, bytes) in image.files.iter().filter(|(path, _)| gone.iter().any(|name| path.starts_with(name.as_str())))
     {

@@ -41,7 +41,7 @@ struct Keyed {
 /// Runs the history of a seed.
 ///
 /// # Errors
-/// The first broken promise.
+/// The first violation.
 pub fn run(seed: u64, steps: usize) -> Checked<Tally> {
     let mut random = Random::new(seed);
     let mut config = small();
@@ -120,7 +120,7 @@ impl Keyed {
             map_bytes_max: self.random.pick(&[100, 200, 1 << 20]),
             secret: [7; 16],
         };
-        let outcome = clean(&mut SimGround { keyed: self, basis }, &task, &Stopping::default());
+        let outcome = clean(&mut SimStorage { keyed: self, basis }, &task, &Stopping::default());
         if let Some(broken) = self.broken.take() {
             return Err(broken);
         }
@@ -131,7 +131,7 @@ impl Keyed {
             }
             _ if self.crashes_in == Some(0) => self.crash(),
             Ended::Changed if task.segments.is_empty() => Ok(()),
-            ended => broken("a pass goes through unless something comes between", format!("{ended:?}")),
+            ended => broken("a pass completes unless it is interrupted", format!("{ended:?}")),
         }
     }
 
@@ -178,7 +178,7 @@ impl Keyed {
     ) -> Checked<T> {
         let (answer, pending) = pair();
         ensure(self.machine.running().try_submit(0, operation(answer)), "there is room in the queue", String::new)?;
-        self.wait(pending)?.or_else(|error| broken("a verb succeeds", error.to_string()))
+        self.wait(pending)?.or_else(|error| broken("an operation succeeds", error.to_string()))
     }
 
     fn wait<T>(&mut self, mut pending: Pending<T>) -> Checked<T> {
@@ -193,12 +193,12 @@ impl Keyed {
 }
 
 /// Gives a compaction pass access to the simulated log. Its calls fail once the machine is due to crash.
-struct SimGround<'a> {
+struct SimStorage<'a> {
     keyed: &'a mut Keyed,
     basis: Basis,
 }
 
-impl SimGround<'_> {
+impl SimStorage<'_> {
     /// Turns until the response arrives, or the machine is due to crash.
     fn wait<T>(&mut self, mut pending: Pending<T>) -> Result<T, OperationError> {
         for _ in 0..crate::harness::running::TURNS_MAX {
@@ -241,7 +241,7 @@ impl SimGround<'_> {
     }
 }
 
-impl Ground for SimGround<'_> {
+impl Ground for SimStorage<'_> {
     fn sift(&mut self, segment: Seq, from: Offset, filter: &SharedFilter) -> Result<Option<Sifted>, OperationError> {
         let (seqs, basis) = (vec![segment], self.basis);
         let Some(group) = self.request(|answer| Operation::Group { seqs, basis, answer })? else { return Ok(None) };

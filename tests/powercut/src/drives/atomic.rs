@@ -1,4 +1,4 @@
-//! Power cuts of three drives under atomic writes. After some, the node first runs without one drive.
+//! Power cuts of three drives during atomic writes. After some cuts, the node first runs with one drive missing.
 
 use super::cuts::{recording_drives, sample};
 use super::host::Drive;
@@ -10,10 +10,10 @@ use std::sync::Mutex;
 use strandline_embed::Strandline;
 use strandline_testkit::Random;
 
-/// Of each writer.
+/// The number of writes per writer.
 const WRITES: u64 = 150;
 
-/// Finds the other drives by itself, once they are formatted.
+/// Opens the node. Once the drives are formatted, any one of them is enough to find the others.
 fn open(drives: &[&Drive]) -> Outcome<Strandline> {
     let builder = Strandline::builder(drives[0].root()).options(|options| options.journal_bytes(512 << 10));
     let builder = builder.configure(|config| {
@@ -33,7 +33,7 @@ pub fn run(options: &Options) -> Outcome {
     let write = |writer: usize| {
         (1..=WRITES).try_for_each(|number| transfers.write(writer, number).map(|()| lock(&ledger)[writer] = number))
     };
-    let moments = sample(&drives, &ledger, || {
+    let snapshots = sample(&drives, &ledger, || {
         std::thread::scope(|scope| {
             let writers = Vec::from_iter((0..WRITERS).map(|writer| scope.spawn(move || write(writer))));
             Ok(writers.into_iter().try_for_each(|writer| writer.join().expect("no panic"))?)
@@ -46,32 +46,32 @@ pub fn run(options: &Options) -> Outcome {
     let mut completed = 0;
     let mut blocked = 0;
     for cut in 0..options.cuts {
-        let moment = &moments[cut * moments.len() / options.cuts];
+        let snapshot = &snapshots[cut * snapshots.len() / options.cuts];
         for (number, (drive, cutter)) in drives.iter_mut().zip(&mut cutters).enumerate() {
-            let kept = if options.lying_drive && number == 1 { &moments[moments.len() / 4] } else { moment };
+            let kept = if options.lying_drive && number == 1 { &snapshots[snapshots.len() / 4] } else { snapshot };
             let mode = random.pick(&[Mode::Prefix, Mode::Subset, Mode::Drop]);
-            drive.load(cutter.cut(moment.positions[number].min(kept.positions[number]), mode, &mut random).image)?;
+            drive.load(cutter.cut(snapshot.positions[number].min(kept.positions[number]), mode, &mut random).image)?;
         }
         let mut check = || -> Outcome {
             if random.one_in(3) && !options.lying_drive {
                 blocked += usize::from(run_without(&drives, random.below(3))? > 0);
             }
             let store = open(&Vec::from_iter(&drives))?;
-            let stored = Transfers::open(&store)?.check(&moment.ledger)?;
-            completed += usize::from(stored[..WRITERS - 1] != moment.ledger[..WRITERS - 1]);
+            let stored = Transfers::open(&store)?.check(&snapshot.ledger)?;
+            completed += usize::from(stored[..WRITERS - 1] != snapshot.ledger[..WRITERS - 1]);
             Ok(store.close()?)
         };
-        check().map_err(|error| format!("cut {cut}, with {:?} acknowledged: {error}", moment.ledger))?;
+        check().map_err(|error| format!("cut {cut}, with {:?} acknowledged: {error}", snapshot.ledger))?;
     }
     let cuts = options.cuts;
     println!(
         "{cuts} power cuts of {} moments: {completed} kept a write in flight, and {blocked} blocked logs while a drive was away",
-        moments.len()
+        snapshots.len()
     );
     Ok(())
 }
 
-/// Returns how many logs have refused an append.
+/// Runs the node without drive `away`, and returns how many logs refused an append.
 fn run_without(drives: &[Drive], away: usize) -> Outcome<usize> {
     let aside = drives[away].point().join("away");
     std::fs::rename(drives[away].root(), &aside)?;

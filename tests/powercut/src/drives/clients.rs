@@ -56,7 +56,7 @@ fn value(partition: usize, number: i64) -> String {
     format!("{partition} {number:>2000}")
 }
 
-/// Returns the error code.
+/// Produces record `number`, and returns the response's error code.
 fn produce(client: &mut Client, partition: usize, number: i64) -> Outcome<i16> {
     let record = Record {
         transactional: false,
@@ -101,7 +101,7 @@ fn commit(client: &mut Client, partition: usize, offset: i64) -> Outcome<bool> {
     Ok(client.ask(7, &request)?.topics[0].partitions[0].error_code == 0)
 }
 
-/// `None` after an error code.
+/// The group's committed offset, or `None` if the broker returns an error.
 pub fn committed(client: &mut Client, partition: usize) -> Outcome<Option<i64>> {
     let topic =
         OffsetFetchRequestTopic::default().with_name(name(TOPIC)).with_partition_indexes(vec![partition as i32]);
@@ -162,7 +162,7 @@ fn work(address: SocketAddr, partition: usize, ledger: &Mutex<Ledger>, stops: &A
     Ok(())
 }
 
-/// Runs a client for each partition during `meanwhile`.
+/// Runs a client for each partition until `meanwhile` returns.
 pub fn during(address: SocketAddr, ledger: &Mutex<Ledger>, meanwhile: impl FnOnce() -> Outcome) -> Outcome {
     let stops = &AtomicBool::new(false);
     std::thread::scope(|scope| {

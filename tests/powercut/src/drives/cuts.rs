@@ -12,7 +12,7 @@ use std::time::Duration;
 use strandline_testkit::Random;
 
 /// A snapshot of what was acknowledged, with each disk's event count at that time.
-pub struct Moment<L = Ledger> {
+pub struct Snapshot<L = Ledger> {
     pub ledger: L,
     pub positions: Vec<usize>,
 }
@@ -39,16 +39,17 @@ pub fn run(options: &Options) -> Outcome {
     for cut in 0..options.cuts {
         // Each phase gets the same number of cuts, evenly spread.
         let share = cut * phases.len();
-        let (phase, moments) = &phases[share / options.cuts];
-        let moment = &moments[share % options.cuts * moments.len() / options.cuts];
+        let (phase, snapshots) = &phases[share / options.cuts];
+        let snapshot = &snapshots[share % options.cuts * snapshots.len() / options.cuts];
         for (number, (drive, cutter)) in drives.iter_mut().zip(&mut cutters).enumerate() {
-            let position = moment.positions[number];
+            let position = snapshot.positions[number];
             let kept =
                 if options.lying_drive && number == 1 { position.min(phases[1].1[0].positions[1]) } else { position };
             let mode = random.pick(&[Mode::Prefix, Mode::Subset, Mode::Drop]);
             drive.load(cutter.cut(kept, mode, &mut random).image)?;
         }
-        check(options, &drives, &moment.ledger, phase).map_err(|error| format!("cut {cut}, while {phase}: {error}"))?;
+        check(options, &drives, &snapshot.ledger, phase)
+            .map_err(|error| format!("cut {cut}, while {phase}: {error}"))?;
     }
     println!(
         "{} power cuts of {:?} moments",
@@ -70,7 +71,7 @@ fn check(options: &Options, drives: &[Drive], ledger: &Ledger, phase: &str) -> O
     Ok(())
 }
 
-fn workload(options: &Options, drives: &[Drive]) -> Outcome<Vec<(&'static str, Vec<Moment>)>> {
+fn workload(options: &Options, drives: &[Drive]) -> Outcome<Vec<(&'static str, Vec<Snapshot>)>> {
     let ledger = &Mutex::default();
     let serve = |changes: &[(&str, bool)]| {
         let broker = Broker::start(options, drives)?;
@@ -100,18 +101,20 @@ pub fn sample<L: Clone>(
     drives: &[Drive],
     ledger: &Mutex<L>,
     work: impl FnOnce() -> Outcome + Send,
-) -> Outcome<Vec<Moment<L>>> {
+) -> Outcome<Vec<Snapshot<L>>> {
     std::thread::scope(|scope| {
         let working = scope.spawn(work);
-        let mut moments = Vec::new();
-        while moments.is_empty() || !working.is_finished() {
+        let mut snapshots = Vec::new();
+        while snapshots.is_empty() || !working.is_finished() {
             std::thread::sleep(Duration::from_millis(1));
             let ledger = lock(ledger);
             let disks = Vec::from_iter(drives.iter().map(|drive| lock(&drive.disk)));
-            moments
-                .push(Moment { ledger: ledger.clone(), positions: disks.iter().map(|disk| disk.position()).collect() });
+            snapshots.push(Snapshot {
+                ledger: ledger.clone(),
+                positions: disks.iter().map(|disk| disk.position()).collect(),
+            });
         }
-        moments.dedup_by(|one, other| one.positions == other.positions);
-        working.join().expect("no panic").map(|()| moments)
+        snapshots.dedup_by(|one, other| one.positions == other.positions);
+        working.join().expect("no panic").map(|()| snapshots)
     })
 }

@@ -21,7 +21,7 @@ enum Fault {
 
 pub fn run(options: &Options) -> Outcome {
     let all = [Fault::Errors, Fault::Hung, Fault::Full, Fault::MissingAtStart];
-    // The first drive also has the groups, and breaks ties.
+    // The first drive is special: it stores the consumer groups, and breaks ties between drives.
     for (count, victim, faults) in [(3, 0, &all[..]), (3, 2, &all), (1, 0, &all[..1])] {
         let mut drives = (0..count).map(|_| Drive::new(options.fs)).collect::<Outcome<Vec<_>>>()?;
         let ledger = Mutex::default();
@@ -61,16 +61,16 @@ struct Outage<'a> {
 }
 
 impl Outage<'_> {
-    /// The progress of the failed drive's partitions if `is_hit`, or else of the other partitions.
-    fn progress(&self, is_hit: bool) -> Vec<Progress> {
+    /// The progress of the failed drive's partitions if `on_victim`, or else of the other partitions.
+    fn progress(&self, on_victim: bool) -> Vec<Progress> {
         let all = lock(self.ledger).partitions.into_iter().enumerate();
-        all.filter(|(number, _)| (number % self.drives.len() == self.victim) == is_hit).map(|(_, own)| own).collect()
+        all.filter(|(number, _)| (number % self.drives.len() == self.victim) == on_victim).map(|(_, own)| own).collect()
     }
 
     /// Waits until those partitions' clients have appended, consumed and committed. Returns their mean append latency.
-    fn advance(&self, is_hit: bool, records: i64) -> Outcome<Duration> {
-        let before = self.progress(is_hit);
-        let both = || self.progress(is_hit).into_iter().zip(&before);
+    fn advance(&self, on_victim: bool, records: i64) -> Outcome<Duration> {
+        let before = self.progress(on_victim);
+        let both = || self.progress(on_victim).into_iter().zip(&before);
         wait_for("clients advance", LIMIT, || both().all(|(now, then)| now.committed > then.acknowledged + records))?;
         let appends = both().map(|(now, then)| now.acknowledged - then.acknowledged).sum::<i64>().max(1);
         Ok(both().map(|(now, then)| now.waited - then.waited).sum::<Duration>() / appends as u32)
@@ -83,7 +83,7 @@ impl Outage<'_> {
             if fault != Fault::MissingAtStart {
                 self.advance(true, 8)?;
             }
-            let during = self.inflict(fault, &broker)?;
+            let during = self.inject(fault, &broker)?;
             let took =
                 wait_for("appends work again", LIMIT, || self.progress(true).iter().all(|own| own.last_error == 0))?;
             self.advance(true, 8)?;
@@ -101,7 +101,7 @@ impl Outage<'_> {
     }
 
     /// Starts the fault, observes the broker, and ends it.
-    fn inflict(&mut self, fault: Fault, broker: &Broker) -> Outcome<Duration> {
+    fn inject(&mut self, fault: Fault, broker: &Broker) -> Outcome<Duration> {
         let disk = self.drives[self.victim].disk.clone();
         let point = self.drives[self.victim].point();
         lock(&disk).fails_writes = fault == Fault::Errors;

@@ -1,5 +1,5 @@
-//! A load of atomic writes beside ordinary appends, and the check that each write is whole or absent. The tests that kill a
-//! process share it with the power cuts.
+//! A workload of atomic writes and ordinary appends, and a check that each write is whole or absent. The kill tests and
+//! the power-cut tests share it.
 //!
 //! Write `n` of a writer appends to some logs, sets the writer's row to `n` and commits the offset `n` for it.
 
@@ -9,7 +9,7 @@ use strandline_testkit::Random;
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// The last of them makes ordinary appends.
+/// The number of writers. The last one makes ordinary appends instead of atomic writes.
 pub const WRITERS: usize = 5;
 const LOGS: usize = 6;
 
@@ -26,13 +26,13 @@ fn is_ordinary(writer: usize) -> bool {
     writer == WRITERS - 1
 }
 
-/// The logs of a write. One may come twice.
+/// The logs that a write appends to. A log may be listed twice.
 fn logs_of(writer: usize, number: u64) -> Vec<usize> {
     let mut random = Random::salted(number, writer as u64);
     (0..if is_ordinary(writer) { 1 } else { 1 + random.below(3) }).map(|_| random.below(LOGS)).collect()
 }
 
-/// Some need more than one chunk of the intent log.
+/// A write's record value. Some are large enough to need more than one chunk of the intent log.
 fn value(writer: usize, number: u64) -> String {
     format!("{writer} {number} secret{}", ".".repeat(if number.is_multiple_of(16) { 15_000 } else { 100 }))
 }
@@ -43,7 +43,7 @@ impl Transfers {
         Ok(Transfers { table: store.table("rows")?, logs, store: store.clone() })
     }
 
-    /// Numbers start at 1.
+    /// Performs a writer's write `number`, counting from 1.
     pub fn write(&self, writer: usize, number: u64) -> strandline_embed::Result<()> {
         let value = value(writer, number);
         let mut write = AtomicWrite::default();
@@ -111,8 +111,8 @@ impl Transfers {
     }
 }
 
-/// Appends to the logs that take it while a drive is away. That must not displace a part which is still to come. Returns
-/// how many of the available ones have refused.
+/// Tries to append to each available log while a drive is offline. Such an append must not take the offset of an
+/// unfinished atomic write's batch. Returns how many logs refused.
 pub fn disturb(store: &Strandline) -> usize {
     let logs = (0..LOGS as u32).filter_map(|partition| store.existing_log("transfers", partition).ok());
     logs.filter(|log| log.engine().is_available() && log.append("meanwhile").is_err()).count()

@@ -36,7 +36,7 @@ pub fn load(job: &Job, models: &[Model], (once, drops): (bool, bool), end: End) 
     let unclean = if drops { Shutdown::Lost } else { Shutdown::Killed };
     if session.open() {
         first_part(&mut session);
-        quiet(&mut session, once);
+        check_idle_log(&mut session, once);
         session.close(unclean);
     }
     for _ in 0..2 {
@@ -87,7 +87,7 @@ fn first_part(session: &mut Session<'_>) {
 }
 
 /// Checks that a log that was idle during a one-time fault elsewhere still accepts appends.
-fn quiet(session: &mut Session<'_>, once: bool) {
+fn check_idle_log(session: &mut Session<'_>, once: bool) {
     let over = once && session.times_fired() > 0;
     let before = session.result.refusals.len();
     if session.append(IDLE, 1, Level::Durable) == 0 && over {

@@ -136,7 +136,7 @@ impl Model {
         self.batches.insert(number, state);
         if level == Level::Durable {
             self.exists = Existence::Yes;
-            self.settle(|state| match state {
+            self.update_batches(|state| match state {
                 BatchState::Volatile(before, _) if before < first => BatchState::Durable(before),
                 state => state,
             });
@@ -162,7 +162,7 @@ impl Model {
         if !acknowledged {
             self.cut = Some(self.cut.map_or(end, |cut| cut.min(end)));
         }
-        self.settle(|state| match state {
+        self.update_batches(|state| match state {
             BatchState::Durable(first)
             | BatchState::Volatile(first, _)
             | BatchState::InPageCache(first)
@@ -184,10 +184,10 @@ impl Model {
         self.seen = 0;
         if acknowledged {
             (self.exists, self.start) = (Existence::No, (0, 0));
-            self.settle(|_| BatchState::Absent);
+            self.update_batches(|_| BatchState::Absent);
         } else {
             (self.exists, self.start, self.cut) = (Existence::Maybe, (0, self.start.1), Some(0));
-            self.settle(|state| match state {
+            self.update_batches(|state| match state {
                 BatchState::Durable(first) | BatchState::Volatile(first, _) | BatchState::InPageCache(first) => {
                     BatchState::Maybe(Some(first))
                 }
@@ -199,7 +199,7 @@ impl Model {
     /// Records that the store was shut down.
     pub fn shut_down(&mut self, how: Shutdown) {
         self.cut = None;
-        self.settle(|state| match (state, how) {
+        self.update_batches(|state| match (state, how) {
             (BatchState::Volatile(first, _) | BatchState::InPageCache(first), Shutdown::Closed) => {
                 BatchState::Durable(first)
             }
@@ -211,8 +211,8 @@ impl Model {
         });
     }
 
-    fn settle(&mut self, settled: impl Fn(BatchState) -> BatchState) {
-        self.batches.values_mut().for_each(|state| *state = settled(*state));
+    fn update_batches(&mut self, update: impl Fn(BatchState) -> BatchState) {
+        self.batches.values_mut().for_each(|state| *state = update(*state));
     }
 
     /// Records a read up to `end`. Those records must survive.
@@ -260,7 +260,7 @@ impl Model {
 
     /// Resets the model to `found`, the log's complete contents after an open without faults.
     pub fn reset_to(&mut self, found: Option<&LogContents>) {
-        self.settle(|_| BatchState::Absent);
+        self.update_batches(|_| BatchState::Absent);
         match found {
             None => (self.exists, self.seen, self.start) = (Existence::No, 0, (0, 0)),
             Some(found) => {
@@ -476,7 +476,7 @@ mod tests {
         model.shut_down(Shutdown::Lost);
         let end = model.end_of(7, found.start);
         let other = LogContents { start: 0, end, batches: vec![Held { first: 0, end, number: 7 }] };
-        assert_eq!(model.allows(Some(&other)), Ok(()), "it has the place of what was lost");
+        assert_eq!(model.allows(Some(&other)), Ok(()), "it reuses the offsets of the lost batches");
         model.read_to(end + 1);
         assert!(model.allows(Some(&other)).is_err(), "more was read");
     }

@@ -37,13 +37,13 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// `met` holds each configuration's minimum operation counts. The last eighth of the operations is not targeted,
-    /// because a run may not reach it. Kinds that never occur are skipped.
-    pub fn new(seed: u64, met: &[Counts]) -> Plan {
-        let counts: Vec<Counts> = met.iter().map(|counts| counts.map(|count| count - count.div_ceil(8))).collect();
-        let met = |kind: &Kind| counts.iter().any(|counts| counts[kind.index()] > 0);
+    /// `observed` holds each configuration's minimum operation counts. The last eighth of the operations is not
+    /// targeted, because a run may not reach it. Kinds that never occur are skipped.
+    pub fn new(seed: u64, observed: &[Counts]) -> Plan {
+        let counts: Vec<Counts> = observed.iter().map(|counts| counts.map(|count| count - count.div_ceil(8))).collect();
+        let occurs = |kind: &Kind| counts.iter().any(|counts| counts[kind.index()] > 0);
         let of = |kind: Kind| kind.failure_modes().into_iter().map(move |(failure, times)| (kind, failure, times));
-        let mut failure_modes: Vec<_> = KINDS.into_iter().filter(met).flat_map(of).collect();
+        let mut failure_modes: Vec<_> = KINDS.into_iter().filter(occurs).flat_map(of).collect();
         let mut random = Random::salted(seed, 21);
         for left in (1..failure_modes.len()).rev() {
             failure_modes.swap(left, random.below_u64(left as u64 + 1) as usize);

@@ -480,7 +480,7 @@ impl Filesystem for FaultFs {
         let done = self.change(Kind::SyncDirectory, (ino, None), synced);
         // A sync visits every node, so keeping the removed ones would slow a long run down.
         let FsState { tree, lookups, .. } = &mut *lock(&self.0);
-        tree.forget_nameless(|number| lookups.contains_key(&number));
+        tree.free_unlinked(|number| lookups.contains_key(&number));
         empty(reply, done);
     }
 
@@ -517,7 +517,7 @@ mod tests {
     use std::fs::File;
     use strandline::{Config, Store};
 
-    /// The probe decides, not the name of the file system.
+    /// The store probes for direct I/O support instead of judging by the file system's name.
     #[test]
     fn od_08_a_store_on_fuse_uses_direct_io() {
         let temp_dir = crate::fuse::temp_dir().expect("a directory");

@@ -165,21 +165,21 @@ impl<'a> Session<'a> {
 
     /// Waits for submitted batches, and returns how many were acknowledged.
     pub fn finish(&mut self, which: usize, waiting: Waiting) -> usize {
-        let mut taken = 0;
+        let mut acknowledged = 0;
         for (number, appending) in waiting {
             let result = appending.wait();
-            let open =
+            let may_be_stored =
                 matches!(result, Err(AppendError::Failed { .. } | AppendError::Lost { .. } | AppendError::ShardGone));
             match self.record_call(&format!("append {number} to log {which}"), result) {
                 Some(receipt) => {
-                    taken += 1;
+                    acknowledged += 1;
                     self.model(which).appended(number, receipt.first.0, receipt.level);
                 }
-                None if open => {}
+                None if may_be_stored => {}
                 None => self.model(which).rejected(number),
             }
         }
-        taken
+        acknowledged
     }
 
     /// Appends batches, and returns how many were acknowledged.

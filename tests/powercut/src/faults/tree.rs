@@ -272,11 +272,11 @@ impl Tree {
                 Node::Directory { now, durable, .. } => now.clone_from(durable),
             }
         }
-        self.forget_unnamed();
+        self.prune_after_cut();
     }
 
     /// Frees the nodes that have no name, now or after a power cut, and are not in use.
-    pub fn forget_nameless(&mut self, is_in_use: impl Fn(u64) -> bool) {
+    pub fn free_unlinked(&mut self, is_in_use: impl Fn(u64) -> bool) {
         let (mut found, mut at) = (BTreeSet::from([ROOT]), vec![ROOT]);
         while let Some(number) = at.pop() {
             let Some(Node::Directory { now, durable, .. }) = self.nodes.get(&number) else { continue };
@@ -301,7 +301,8 @@ impl Tree {
         (count, bytes)
     }
 
-    fn forget_unnamed(&mut self) {
+    /// After a power cut, frees the nodes that the root no longer reaches, and corrects each directory's parent.
+    fn prune_after_cut(&mut self) {
         let mut found = vec![ROOT];
         let mut at = 0;
         while let Some(number) = found.get(at).copied() {
@@ -431,11 +432,11 @@ mod tests {
         tree.write(kept, 0, b"seven b", false).expect("written");
         assert_eq!(tree.extent(), (3, 7));
         tree.unlink(inner, name("gone")).expect("removed");
-        tree.forget_nameless(|_| false);
+        tree.free_unlinked(|_| false);
         assert!(tree.node(gone).is_err() && tree.node(kept).is_ok());
         tree.sync_names();
         tree.unlink(inner, name("kept")).expect("removed");
-        tree.forget_nameless(|_| false);
+        tree.free_unlinked(|_| false);
         assert!(tree.node(kept).is_ok() && tree.extent() == (1, 0));
         assert_eq!(after(&tree, Loss::All, 1).find(inner, name("kept")), Ok(kept));
     }

@@ -26,7 +26,7 @@ const ERRORS_KEPT: usize = 5;
 pub enum ErrorWindow {
     /// Never, because no fault is active.
     No,
-    /// Until this moment.
+    /// Until this time.
     Until(Instant),
     /// Until the store is opened again.
     UntilOpened,
@@ -72,6 +72,7 @@ struct TrackedLog {
     read: u64,
     /// The number of scans since the store was opened.
     scans: u64,
+    /// Whether the workload leaves the log alone until the next open, because an operation on it failed.
     halted: bool,
 }
 
@@ -181,7 +182,7 @@ impl Oracle {
     }
 
     /// Records that a fault is about to start, and for how long it excuses errors.
-    pub fn fails(&mut self, error_window: ErrorWindow) {
+    pub fn expect_errors(&mut self, error_window: ErrorWindow) {
         (self.error_window, self.had_fault) = (error_window, true);
     }
 
@@ -191,7 +192,7 @@ impl Oracle {
     }
 
     /// Whether the store is open and every log has been scanned since.
-    pub fn settled(&self) -> bool {
+    pub fn is_ready(&self) -> bool {
         self.open && self.logs.iter().all(|tracked| tracked.scans > 0)
     }
 
@@ -352,7 +353,7 @@ mod tests {
         for how in [Shutdown::Closed, Shutdown::Killed, Shutdown::Lost] {
             let (mut oracle, mut found, now) = of(0, 3);
             oracle.shut_down(how);
-            assert!(!oracle.settled());
+            assert!(!oracle.is_ready());
             found.end = found.batches.pop().map_or(0, |held| held.first);
             oracle.apply(Message::Scanned { log: 0, at_ms: 0, found: Some(found) }, now);
             assert_eq!(oracle.broken.first().map(|broken| broken.promise), Some(Promise::Kept), "{how:?}");
@@ -379,10 +380,10 @@ mod tests {
             oracle.apply(Message::Refused("a seal".to_owned(), "no".to_owned()), at);
             oracle.broken.len()
         };
-        oracle.fails(ErrorWindow::Until(now + Duration::from_secs(1)));
+        oracle.expect_errors(ErrorWindow::Until(now + Duration::from_secs(1)));
         assert_eq!(refuse(&mut oracle, now), 0);
         assert_eq!(refuse(&mut oracle, now + Duration::from_secs(2)), 1);
-        oracle.fails(ErrorWindow::UntilOpened);
+        oracle.expect_errors(ErrorWindow::UntilOpened);
         assert_eq!(refuse(&mut oracle, now), 1);
         oracle.shut_down(Shutdown::Closed);
         assert_eq!(refuse(&mut oracle, now), 2);
@@ -397,7 +398,7 @@ mod tests {
             oracle.apply(Message::Damaged(4, from, "damaged".to_owned()), now);
             oracle.broken.len()
         };
-        oracle.fails(ErrorWindow::UntilOpened);
+        oracle.expect_errors(ErrorWindow::UntilOpened);
         oracle.apply(Message::Removing(4, Removal::Truncate(end)), now);
         assert_eq!(scan(&mut oracle, end), 0);
         assert_eq!(scan(&mut oracle, end - 1), 1);

@@ -69,14 +69,14 @@ fn run_parts(options: &Options) -> Result<RunResult, RunError> {
         On::Fuse => &[Backend::fuse],
         On::Both => &[Backend::disk, Backend::fuse],
     };
-    let (interrupt, takes) = (
+    let (interrupt, duration) = (
         Interrupt::listen_without_exit().map_err(system("installing signal handlers"))?,
         Duration::from_secs_f64(options.minutes.max(0.0) * 60.0),
     );
     let mut result = RunResult { seed, ..RunResult::default() };
     for backend in backends {
-        let takes = takes / backends.len() as u32;
-        let part = Part::new(backend()?, (seed, takes), options, interrupt.clone());
+        let duration = duration / backends.len() as u32;
+        let part = Part::new(backend()?, (seed, duration), options, interrupt.clone());
         result.courses.push(part.run()?);
         if result.courses.iter().any(|part| !part.broken.is_empty()) {
             break;

@@ -20,7 +20,7 @@ use strandline_measure::Interrupt;
 use strandline_testkit::Random;
 use strandline_tests::tiers::promise::{Broken, Promise};
 
-/// A call that takes longer than this is considered hung.
+/// A call that duration longer than this is considered hung.
 const HANG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The timeout for opening and closing, which may first have to wait for a slow call.
@@ -62,21 +62,21 @@ pub struct Part {
 type Continue = Result<bool, RunError>;
 
 impl Part {
-    pub fn new(backend: Backend, (seed, takes): (u64, Duration), options: &Options, interrupt: Interrupt) -> Part {
+    pub fn new(backend: Backend, (seed, duration): (u64, Duration), options: &Options, interrupt: Interrupt) -> Part {
         let since = Instant::now();
         Part {
             process: None,
             processes_started: 0,
             oracle: Arc::new(Mutex::new(Oracle::new(since))),
             result: PartResult { on: backend.name(), ..PartResult::default() },
-            plan: Plan::new(seed, takes, backend.injects_faults()),
+            plan: Plan::new(seed, duration, backend.injects_faults()),
             random: Random::salted(seed, 400),
             shape: Shape { io: Io::Direct, sync: Sync::Auto, defect: None, mixes_features: false, seed },
             leak: options.sabotage,
             calm: options.calm,
             interrupt,
             since,
-            until: since + takes,
+            until: since + duration,
             sampled: since,
             backend,
         }
@@ -117,7 +117,7 @@ impl Part {
         let time = until.saturating_duration_since(Instant::now());
         loop {
             let pause = if self.calm { self.until - self.since } else { self.plan.pause() };
-            if !self.pass(pause.min(until.saturating_duration_since(Instant::now())))? {
+            if !self.sample_for(pause.min(until.saturating_duration_since(Instant::now())))? {
                 return Ok(false);
             }
             if Instant::now() >= until {
@@ -137,7 +137,7 @@ impl Part {
         let job = Job { root, shape: self.shape, process_number: self.processes_started, leak: self.leak, plants };
         self.process = Some(StoreProcess::start(&job, self.backend.temp_dir(), &self.oracle)?);
         self.processes_started += 1;
-        self.wait("opening", OPENS_WITHIN, Oracle::settled)
+        self.wait("opening", OPENS_WITHIN, Oracle::is_ready)
     }
 
     fn send(&mut self, command: Command) {
@@ -175,7 +175,7 @@ impl Part {
     }
 
     fn sample(&mut self, now: Instant) {
-        let Some(process) = self.process.as_ref().filter(|_| self.oracle().settled()) else { return };
+        let Some(process) = self.process.as_ref().filter(|_| self.oracle().is_ready()) else { return };
         let Some(sample) = Sample::of_process(process.pid()) else { return };
         let (files, bytes) = self.backend.extent();
         let since = |then: Instant| now.saturating_duration_since(then).as_secs_f64();
@@ -197,7 +197,7 @@ impl Part {
     }
 
     /// Keeps sampling for `time`.
-    fn pass(&mut self, time: Duration) -> Continue {
+    fn sample_for(&mut self, time: Duration) -> Continue {
         let until = Instant::now() + time;
         while self.tick()? {
             let left = until.saturating_duration_since(Instant::now());
@@ -210,10 +210,10 @@ impl Part {
     }
 
     /// Waits for a condition. Exceeding `limit` is a violation.
-    fn wait(&mut self, what: &str, limit: Duration, has_come: impl Fn(&Oracle) -> bool) -> Continue {
+    fn wait(&mut self, what: &str, limit: Duration, condition: impl Fn(&Oracle) -> bool) -> Continue {
         let until = Instant::now() + limit;
         while self.tick()? {
-            if has_come(&self.oracle()) {
+            if condition(&self.oracle()) {
                 return Ok(true);
             }
             if Instant::now() > until {
@@ -235,7 +235,7 @@ impl Part {
     fn reopen(&mut self) -> Continue {
         let before = self.oracle().openings;
         self.send(Command::Reopen);
-        self.wait("opening again", OPENS_WITHIN, |oracle| oracle.openings > before && oracle.settled())
+        self.wait("opening again", OPENS_WITHIN, |oracle| oracle.openings > before && oracle.is_ready())
     }
 
     fn inject(&mut self, event: Event) -> Continue {
@@ -243,30 +243,30 @@ impl Part {
         match event {
             Event::Stop(time) => {
                 self.process.iter().for_each(|process| process.signal(Signal::STOP));
-                let keep_going = self.pass(time);
+                let keep_going = self.sample_for(time);
                 self.process.iter().for_each(|process| process.signal(Signal::CONT));
                 keep_going
             }
             Event::Reopen => self.reopen(),
             Event::Harmless(fault) => {
                 self.backend.arm(fault);
-                let keep_going = self.pass(HARMLESS_FAULT_TIME);
+                let keep_going = self.sample_for(HARMLESS_FAULT_TIME);
                 self.result.struck += self.backend.disarm();
                 keep_going
             }
             Event::Disruptive(fault, time) => {
-                self.oracle().fails(ErrorWindow::UntilOpened);
+                self.oracle().expect_errors(ErrorWindow::UntilOpened);
                 self.backend.arm(fault);
-                let keep_going = self.pass(time);
+                let keep_going = self.sample_for(time);
                 self.result.struck += self.backend.disarm();
                 Ok(keep_going? && self.reopen()?)
             }
             Event::Full(time) => {
-                self.oracle().fails(ErrorWindow::Until(Instant::now() + time + RECOVERS_WITHIN));
+                self.oracle().expect_errors(ErrorWindow::Until(Instant::now() + time + RECOVERS_WITHIN));
                 self.backend.arm(DISK_FULL);
-                let keep_going = self.pass(time);
+                let keep_going = self.sample_for(time);
                 self.result.struck += self.backend.disarm();
-                Ok(keep_going? && self.pass(RECOVERS_WITHIN)?)
+                Ok(keep_going? && self.sample_for(RECOVERS_WITHIN)?)
             }
         }
     }

@@ -63,15 +63,15 @@ impl fmt::Display for End {
 #[derive(Debug)]
 pub struct Plan {
     random: Random,
-    below: bool,
+    injects_faults: bool,
     first_lifetime: Option<Duration>,
 }
 
 impl Plan {
-    /// Plans a part of this duration. `below` is whether the file system can inject faults.
-    pub fn new(seed: u64, takes: Duration, below: bool) -> Plan {
-        let first_lifetime = Some(takes.mul_f64(FIRST_LIFETIME_SHARE));
-        Plan { random: Random::salted(seed, 300 + u64::from(below)), below, first_lifetime }
+    /// Plans a part of this duration.
+    pub fn new(seed: u64, duration: Duration, injects_faults: bool) -> Plan {
+        let first_lifetime = Some(duration.mul_f64(FIRST_LIFETIME_SHARE));
+        Plan { random: Random::salted(seed, 300 + u64::from(injects_faults)), injects_faults, first_lifetime }
     }
 
     fn between(&mut self, low_ms: u64, high_ms: u64) -> Duration {
@@ -91,11 +91,11 @@ impl Plan {
     /// How the current process ends.
     pub fn end(&mut self) -> End {
         let ends = [End::Kill, End::Close, End::Power(Loss::Some), End::Power(Loss::All)];
-        let ends = if self.below { &ends[..] } else { &ends[..2] };
+        let ends = if self.injects_faults { &ends[..] } else { &ends[..2] };
         self.random.pick(ends)
     }
 
-    /// The next event. It reopens the store only if `reopens` is set, because state that an open store leaks takes a
+    /// The next event. It reopens the store only if `reopens` is set, because state that an open store leaks duration a
     /// long time to show.
     pub fn event(&mut self, reopens: bool) -> Event {
         loop {
@@ -107,7 +107,7 @@ impl Plan {
     }
 
     fn any(&mut self) -> Event {
-        match (self.below, self.random.below_u64(12)) {
+        match (self.injects_faults, self.random.below_u64(12)) {
             (_, 0..=1) => Event::Stop(self.between(300, 1_500)),
             (_, 2) | (false, 3..=4) => Event::Reopen,
             (false, _) => Event::Stop(self.between(50, 300)),
@@ -143,12 +143,12 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    const TAKES: Duration = Duration::from_secs(900);
+    const DURATION: Duration = Duration::from_secs(900);
 
     #[test]
     fn events_are_determined_by_the_seed() {
         let events = |seed: u64| {
-            let mut plan = Plan::new(seed, TAKES, true);
+            let mut plan = Plan::new(seed, DURATION, true);
             (0..50).map(|_| plan.event(true)).collect::<Vec<_>>()
         };
         assert_eq!(events(1), events(1));
@@ -157,21 +157,21 @@ mod tests {
 
     #[test]
     fn every_event_that_the_backend_supports_occurs() {
-        let named = |below: bool| {
-            let mut plan = Plan::new(1, TAKES, below);
+        let named = |injects_faults: bool| {
+            let mut plan = Plan::new(1, DURATION, injects_faults);
             let mut events: BTreeSet<String> = (0..100).map(|_| plan.event(true).to_string()).collect();
             events.extend((0..100).map(|_| plan.end().to_string()));
             events.len()
         };
         assert_eq!((named(true), named(false)), (8, 4));
-        let mut plan = Plan::new(1, TAKES, true);
+        let mut plan = Plan::new(1, DURATION, true);
         let stays_open = |event: Event| !matches!(event, Event::Reopen | Event::Disruptive(..));
         assert!((0..100).all(|_| stays_open(plan.event(false))));
     }
 
     #[test]
     fn one_long_lived_process_is_followed_by_short_lived_ones() {
-        let mut plan = Plan::new(1, TAKES, false);
+        let mut plan = Plan::new(1, DURATION, false);
         assert_eq!(plan.lifetime(), Duration::from_secs(675));
         let lifetimes: Vec<u64> = (0..100).map(|_| plan.lifetime().as_secs()).collect();
         assert!(lifetimes.iter().all(|lifetime| (15..45).contains(lifetime)), "{lifetimes:?}");

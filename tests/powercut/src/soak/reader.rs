@@ -12,10 +12,10 @@ use strandline_tests::tiers::promise::Promise;
 
 const READ_BYTES: usize = 64 << 10;
 
-/// How long a follower waits for data before the next follower is polled.
+/// How long a tailing reader waits for data before the next one is polled.
 const FOLLOW_TIMEOUT: Duration = Duration::from_millis(30);
 
-/// How often a follower reports its position.
+/// How often a tailing reader reports its position.
 const REPORT_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The pause after reading a log, and after an error.
@@ -54,7 +54,7 @@ pub fn follow(shared: &Arc<LoadContext>) {
                         shared.reporter.send(&Message::Read(*which, follower.position().0));
                     }
                 }
-                // The follower fell behind retention.
+                // The reader fell behind retention.
                 Err(ReadError::OutOfRange { earliest, .. }) => follower.seek(earliest),
                 Err(error) => {
                     report_read_error(shared, *which, &error);

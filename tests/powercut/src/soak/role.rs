@@ -38,7 +38,7 @@ pub const ROLES: [Role; 8] = [
     role("metrics", LONG + 3, Retention::Age, 100),
     role("replica", 8, Retention::Manual, 30),
     role("archive", LONG + 5, Retention::Manual, 100),
-    // This log goes idle between bursts, so it is marked, cleaned and reopened.
+    // This log goes idle between bursts, so it gets a durable marker, is recorded as clean, and is reopened.
     role("seldom", 6, Retention::Bytes, 3_000),
     role("guest", LONG + 7, Retention::Transient, 60),
 ];

@@ -170,11 +170,11 @@ pub fn bins(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
 
 /// The factor by which autocorrelation inflates the variance.
 fn variance_inflation(bins: &[(f64, f64)], per_s: f64) -> f64 {
-    let mut left: Vec<f64> = bins.iter().map(|(time, figure)| figure - per_s * time).collect();
-    let middle = median(&left);
-    left.iter_mut().for_each(|left| *left -= middle);
-    let all: f64 = left.iter().map(|left| left * left).sum();
-    let neighbours: f64 = left.windows(2).map(|pair| pair[0] * pair[1]).sum();
+    let mut residuals: Vec<f64> = bins.iter().map(|(time, figure)| figure - per_s * time).collect();
+    let middle = median(&residuals);
+    residuals.iter_mut().for_each(|residual| *residual -= middle);
+    let all: f64 = residuals.iter().map(|residual| residual * residual).sum();
+    let neighbours: f64 = residuals.windows(2).map(|pair| pair[0] * pair[1]).sum();
     let correlation = if all > 0.0 { (neighbours / all).clamp(0.0, CORRELATION_MAX) } else { 0.0 };
     (1.0 + correlation) / (1.0 - correlation)
 }
@@ -218,12 +218,12 @@ fn sample_windows(samples: &[Sample], warm_up_s: f64) -> Vec<(Window, Vec<Sample
     let from = (samples.last().map_or(0.0, |sample| sample.at_s) / 3.0).min(90.0);
     let whole = of(&|sample| sample.age_s >= warm_up_s && sample.at_s >= from);
     let open = of(&|sample| sample.open_s >= warm_up_s && sample.at_s >= from);
-    let lives = whole.chunk_by(|one, other| one.life == other.life);
+    let processes = whole.chunk_by(|one, other| one.life == other.life);
     let openings = open.chunk_by(|one, other| one.opening == other.opening);
     let named = |window: fn(&Sample) -> Window| move |samples: &[Sample]| (window(&samples[0]), samples.to_vec());
-    let lives = lives.map(named(|sample| Window::Process(sample.life)));
+    let processes = processes.map(named(|sample| Window::Process(sample.life)));
     let openings = openings.map(named(|sample| Window::Opening(sample.opening)));
-    [(Window::Whole, whole.clone())].into_iter().chain(lives).chain(openings).collect()
+    [(Window::Whole, whole.clone())].into_iter().chain(processes).chain(openings).collect()
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use strandline_disk::BLOCK;
 
 impl Machine {
     /// Submits an operation.
-    pub(super) fn submit_operation(&mut self, log: usize, ask: LogOp) -> Checked {
+    pub(super) fn submit_operation(&mut self, log: usize, op: LogOp) -> Checked {
         let (running, model) = (self.running.as_mut().expect("the store is open"), &mut self.model);
         if !running.knows(log) || model.log(log).is_being_deleted() {
             return Ok(());
@@ -32,7 +32,7 @@ impl Machine {
             At::Past(past) => end.plus(past),
             At::Start => start,
         };
-        let (operation, answer, changes) = operation_of(ask, offset);
+        let (operation, answer, changes) = operation_of(op, offset);
         self.serial += 1;
         let serial = self.serial;
         if running.try_submit(log, operation) {
@@ -43,7 +43,7 @@ impl Machine {
                 change: *change,
                 failed: false,
             }));
-            running.verbs.push(PendingOperation { log, serial, changes: changes.len(), answer });
+            running.operations.push(PendingOperation { log, serial, changes: changes.len(), answer });
         }
         Ok(())
     }
@@ -51,7 +51,7 @@ impl Machine {
     /// Processes completed operations, in submission order for each log.
     pub(super) fn collect_operations(&mut self) -> Checked {
         let Some(running) = self.running.as_mut() else { return Ok(()) };
-        let mut request = std::mem::take(&mut running.verbs);
+        let mut request = std::mem::take(&mut running.operations);
         let (mut outcome, mut waits) = (Ok(()), Vec::new());
         request.retain_mut(|request| {
             if outcome.is_err() || waits.contains(&request.log) {
@@ -70,7 +70,7 @@ impl Machine {
             }
         });
         if let Some(running) = self.running.as_mut() {
-            running.verbs = request;
+            running.operations = request;
         }
         outcome
     }
@@ -81,11 +81,11 @@ impl Machine {
         match &mut request.answer {
             OperationResponse::Truncate(pending) => {
                 let Some(answer) = pending.try_take() else { return Ok(false) };
-                self.settle_failed((log, serial), &answer, |cut| Some(cut.end.plus(cut.dropped)));
+                self.resolve_failed((log, serial), &answer, |cut| Some(cut.end.plus(cut.dropped)));
                 let before = self.model.log(log).clone();
-                let Some(cut) = self.take_verdict(request, answer)? else { return Ok(true) };
+                let Some(cut) = self.apply_result(request, answer)? else { return Ok(true) };
                 let after = &self.model.logs[log];
-                let dropped = before_end(&before, serial).since(after.end());
+                let dropped = end_before(&before, serial).since(after.end());
                 let right = (cut.end, cut.dropped, cut.epoch.0) == (after.end(), dropped, after.epoch);
                 ensure(right, "a truncation drops whole batches and says so", || {
                     format!("log {}: {cut:?} and not {} ({dropped}, {})", after.id, after.end(), after.epoch)
@@ -94,25 +94,25 @@ impl Machine {
             }
             OperationResponse::Trim(pending) => {
                 let Some(answer) = pending.try_take() else { return Ok(false) };
-                let Some(start) = self.take_verdict(request, answer)? else { return Ok(true) };
+                let Some(start) = self.apply_result(request, answer)? else { return Ok(true) };
                 let wanted = self.model.logs[log].start;
                 ensure(start == wanted, "a trim says where the log starts", || format!("{start} and not {wanted}"))?;
             }
             OperationResponse::Seal(pending) => {
                 let Some(answer) = pending.try_take() else { return Ok(false) };
-                self.settle_failed((log, serial), &answer, |sealed| Some(sealed.end.plus(sealed.dropped)));
+                self.resolve_failed((log, serial), &answer, |sealed| Some(sealed.end.plus(sealed.dropped)));
                 let before = self.model.log(log).clone();
-                let Some(sealed) = self.take_verdict(request, answer)? else { return Ok(true) };
+                let Some(sealed) = self.apply_result(request, answer)? else { return Ok(true) };
                 self.forget_receipt(log, sealed.dropped > 0);
                 // Appends after a plain seal go to the next segment, and may be acknowledged before the seal.
-                let sent_before = before_end(&before, serial);
+                let sent_before = end_before(&before, serial);
                 let end = if request.changes == 0 { sent_before } else { self.model.logs[log].end() };
                 self.check_sealed(&sealed, end, sent_before.since(end))?;
             }
             OperationResponse::Fence(pending) => {
                 let Some(answer) = pending.try_take() else { return Ok(false) };
-                self.settle_failed((log, serial), &answer, |_| None);
-                let Some(until) = self.take_verdict(request, answer)? else { return Ok(true) };
+                self.resolve_failed((log, serial), &answer, |_| None);
+                let Some(until) = self.apply_result(request, answer)? else { return Ok(true) };
                 let wanted = self.model.logs[log].fence;
                 ensure(Some(until) == wanted, "a fence says how far repairs go", || {
                     format!("{until} and not {wanted:?}")
@@ -120,7 +120,7 @@ impl Machine {
             }
             OperationResponse::Delete(pending) => {
                 let Some(answer) = pending.try_take() else { return Ok(false) };
-                let answered = self.take_verdict(request, answer)?;
+                let answered = self.apply_result(request, answer)?;
                 let running = self.running();
                 running.receipts.remove(&log);
                 if answered.is_some() {
@@ -131,33 +131,33 @@ impl Machine {
             | OperationResponse::DeleteSegment(pending)
             | OperationResponse::RebuildIndex(pending) => {
                 let Some(answer) = pending.try_take() else { return Ok(false) };
-                self.settle_failed((log, serial), &answer, |_| None);
-                self.take_verdict(request, answer)?;
+                self.resolve_failed((log, serial), &answer, |_| None);
+                self.apply_result(request, answer)?;
             }
             OperationResponse::Stats(pending) => {
                 let Some(answer) = pending.try_take() else { return Ok(false) };
-                let Some(info) = self.take_verdict(request, answer)? else { return Ok(true) };
+                let Some(info) = self.apply_result(request, answer)? else { return Ok(true) };
                 check_info(&self.model, log, &info, self.tolerant)?;
             }
             OperationResponse::Verify(pending) => {
                 let Some(answer) = pending.try_take() else { return Ok(false) };
-                let Some(verified) = self.take_verdict(request, answer)? else { return Ok(true) };
-                ensure(verified.rot.is_empty(), "what verifies is found to verify", || format!("{:?}", verified.rot))?;
+                let Some(verified) = self.apply_result(request, answer)? else { return Ok(true) };
+                ensure(verified.rot.is_empty(), "verification finds no corruption", || format!("{:?}", verified.rot))?;
             }
         }
         Ok(true)
     }
 
     /// Applies an operation's result to the model. Returns `None` if it was rightly rejected, or hit a fault.
-    fn take_verdict<T>(&mut self, request: &PendingOperation, verdict: OperationResult<T>) -> Checked<Option<T>> {
-        let shown = self.running().opened.get(&request.log).map(|(_, opened)| opened.shared.bounds().end);
+    fn apply_result<T>(&mut self, request: &PendingOperation, result: OperationResult<T>) -> Checked<Option<T>> {
+        let published_end = self.running().opened.get(&request.log).map(|(_, opened)| opened.shared.bounds().end);
         let (tolerant, log) = (self.tolerant, self.model.log(request.log));
         let wanted: Vec<PendingChange> =
             log.changes.iter().copied().filter(|change| change.serial == request.serial).collect();
         let mut after = log.clone();
         after.changes.retain(|change| change.serial != request.serial);
         let can_be_made = wanted.iter().all(|change| after.make(change));
-        match verdict {
+        match result {
             Ok(answer) => {
                 // A failed log also reports statistics, without its failed batches.
                 if wanted.is_empty() && !tolerant {
@@ -175,14 +175,14 @@ impl Machine {
                 }
                 let out_of_range = matches!(error, OperationError::OutOfRange { .. }) && !can_be_made;
                 let gone = matches!(error, OperationError::NoSuchLog { .. }) && log.gone;
-                ensure(tolerant || out_of_range || gone, "a verb fails only when something failed", || {
+                ensure(tolerant || out_of_range || gone, "an operation fails only when something failed", || {
                     format!("log {}: {wanted:?}: {error}", log.id)
                 })?;
                 // Of two changes, the first may have been applied before the second failed.
                 let half =
                     wanted.len() > 1 && matches!(&error, OperationError::Manifest(_) | OperationError::Damaged { .. });
                 // A truncation that fails while it clears the dropped bytes has taken effect.
-                let has_shrunk = shown == Some(after.end())
+                let has_shrunk = published_end == Some(after.end())
                     && after.epoch > log.epoch
                     && !log.waiting.iter().any(|sent| sent.failed);
                 if let Some(cut) = wanted.first()
@@ -212,16 +212,16 @@ impl Machine {
 
     /// Resolves a log's failed batches after a successful operation, which shows that the log has resumed.
     /// The end that it resumed at comes from the response, or else from the log's published bounds.
-    fn settle_failed<T>(
+    fn resolve_failed<T>(
         &mut self,
         (log, serial): (usize, u64),
-        verdict: &OperationResult<T>,
+        result: &OperationResult<T>,
         end: impl FnOnce(&T) -> Option<Offset>,
     ) {
-        let Ok(answer) = verdict else { return };
-        let shown = self.running().opened.get(&log).map(|(_, opened)| opened.shared.bounds().end);
-        if let Some(end) = end(answer).or(shown) {
-            self.model.log(log).settle_failed_before(serial, end);
+        let Ok(answer) = result else { return };
+        let published_end = self.running().opened.get(&log).map(|(_, opened)| opened.shared.bounds().end);
+        if let Some(end) = end(answer).or(published_end) {
+            self.model.log(log).resolve_failed_before(serial, end);
         }
     }
 
@@ -355,10 +355,10 @@ impl Machine {
         ensure(right, "the index of a sealed segment can be built again", || format!("{answer:?}: {info:?}"))
     }
 
-    /// Repairs a closed segment.
+    /// Repairs a segment that is no longer active.
     ///
     /// # Errors
-    /// The promise that was broken meanwhile.
+    /// The first violation while it waited.
     pub fn repair(&mut self, log: usize, seq: Seq) -> Checked<Option<OperationResult<Repaired>>> {
         let ((answer, pending), (done, waiting)) = (pair(), pair());
         let result = Arc::new(Mutex::new(None));
@@ -414,11 +414,11 @@ impl Machine {
                 self.model.log(log).changes.retain(|change| change.serial != serial);
             } else {
                 let request = PendingOperation { log, serial, changes: changes.len(), answer: request };
-                self.take_verdict(&request, answer.clone())?;
+                self.apply_result(&request, answer.clone())?;
             }
             return Ok(Some(answer));
         }
-        broken("every command is answered", "a verb on a segment")
+        broken("every command is answered", "an operation on a segment")
     }
 }
 
@@ -443,7 +443,7 @@ impl OperationResponse {
 }
 
 /// The end of the last batch that was sent before `serial`.
-fn before_end(log: &super::model::LogModel, serial: u64) -> Offset {
+fn end_before(log: &super::model::LogModel, serial: u64) -> Offset {
     let mut log = log.clone();
     log.hold_before(serial);
     let of_before = log.held.iter().rfind(|held| held.sent.serial < serial);
@@ -451,8 +451,8 @@ fn before_end(log: &super::model::LogModel, serial: u64) -> Offset {
 }
 
 /// Builds the shard operation, its pending response, and its changes to the model.
-fn operation_of(ask: LogOp, offset: impl Fn(At) -> Offset) -> (Operation, OperationResponse, Vec<Change>) {
-    match ask {
+fn operation_of(op: LogOp, offset: impl Fn(At) -> Offset) -> (Operation, OperationResponse, Vec<Change>) {
+    match op {
         LogOp::Truncate(at) => {
             let (end, (answer, pending)) = (offset(at), pair());
             (Operation::Truncate { end, answer }, OperationResponse::Truncate(pending), vec![Change::Truncate(end)])
@@ -516,6 +516,6 @@ impl Running {
     /// Whether this log has an outstanding operation.
     #[must_use]
     pub fn has_pending_operation(&self, log: usize) -> bool {
-        self.verbs.iter().any(|request| request.log == log)
+        self.operations.iter().any(|request| request.log == log)
     }
 }
