@@ -45,7 +45,8 @@ pub struct AuditRecord {
     pub time_ms: u64,
     /// The attempted action, such as `policy_defined`, even if rejected.
     pub event: &'static str,
-    /// Clients do this all the time, so it must not displace administrative records.
+    /// Set for actions that clients take all the time. They get their own files, so that they do not displace
+    /// administrative records.
     #[serde(skip)]
     pub is_routine: bool,
     /// The user or component that made the request.
@@ -175,7 +176,7 @@ fn line(seq: u64, dropped: u64, record: &AuditRecord) -> Vec<u8> {
     if whole.len() <= LINE_BYTES_MAX { whole } else { bytes(&record.cut()) }
 }
 
-/// The routine or the other records of a store. Opened on first use.
+/// One of a store's two audit logs: that of routine records, or that of all others. Opened on first use.
 #[derive(Debug, Default)]
 pub struct AuditLog {
     open: Option<OpenLog>,
@@ -239,7 +240,7 @@ impl OpenLog {
             let (audit_file, mut text) = open_file(disk, &directory, name, bytes as usize / FILES.len()).await?;
             let seq = last_seq(&text);
             if seq > log.seq || number == 0 {
-                // Also ends a torn line.
+                // The added line feed also terminates a torn last line.
                 text.extend((1..audit_file.bytes).contains(&text.len()).then_some(FREE));
                 (log.current, log.end, log.seq) = (number, text.len(), seq);
                 log.tail = text.split_off(log.end - log.end % BLOCK);
@@ -307,7 +308,7 @@ async fn open_file<D: Disk>(
 /// A file is scanned piece by piece as it is read, since a shard that did it in one go would stall appends.
 #[derive(Default)]
 struct Content {
-    /// Up to the last byte that is not free. Zeros count as free.
+    /// The contents without the unused space at the end. Zeros count as unused, and become line feeds.
     text: Vec<u8>,
     length: usize,
     has_zeros: bool,
@@ -401,7 +402,7 @@ mod tests {
             let disk = world.open();
             let mut log = AuditLog::default();
             for number in 0..100 {
-                // Lines of about 300 bytes: a file of 16 KiB takes some 54 of them.
+                // Lines of about 300 bytes: a file of 16 KiB fits about 54 of them.
                 let actor = format!("{run}-{number}-{}", "x".repeat(220));
                 note(&disk, &mut log, record(&actor)).expect("written");
             }
@@ -418,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_does_not_stop_a_log_that_was_made() {
+    fn a_full_disk_does_not_stop_an_existing_audit_log() {
         let world = SimWorld::new(2);
         let disk = world.open();
         let mut log = AuditLog::default();
@@ -503,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_never_longer_than_it_may_be() {
+    fn a_line_never_exceeds_the_maximum_length() {
         let long = "\u{1}".repeat(100_000);
         let fields =
             (0..200).fold(Fields::new(), |fields, n| fields.with(format!("{n}"), FieldValue::Text(long.clone())));

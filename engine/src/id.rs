@@ -206,7 +206,7 @@ plain_number! {
 }
 
 impl StoreId {
-    /// The lower 96 bits of `random`, below their checksum.
+    /// An ID whose lower 96 bits come from `random`, and whose upper 32 bits are their checksum.
     pub(crate) fn checksummed(random: u128) -> StoreId {
         let low = random << 32 >> 32;
         StoreId(u128::from(crc32c::crc32c(&low.to_le_bytes())) << 96 | low)
@@ -237,7 +237,8 @@ plain_number! {
 
 /// A truncation point. From `end` on, only batches of `epoch` or later belong to the log.
 ///
-/// Only the latest is kept: truncated data is cleared before the next append, and no cut lies past the log's end.
+/// Only the latest is kept: truncated data is cleared before the next append, and no truncation point lies past the
+/// log's end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cut {
     /// The offset of the first record appended after the truncation. All earlier records were durable.
@@ -247,7 +248,7 @@ pub struct Cut {
 }
 
 impl Cut {
-    /// Whether this truncation dropped the batch or mark written at `first` in `epoch`.
+    /// Whether this truncation dropped the batch (possibly an empty one) written at `first` in `epoch`.
     #[must_use]
     pub fn drops(&self, first: Offset, epoch: Epoch) -> bool {
         first >= self.end && epoch < self.epoch

@@ -229,7 +229,7 @@ mod tests {
     ];
 
     #[test]
-    fn the_vectors_of_the_layout_hold_in_both_directions() {
+    fn known_directory_names_round_trip() {
         for (topic, range, seq, name) in VECTORS {
             let id = id(topic, range, seq);
             assert_eq!(directory_name(&id).as_str(), name);
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn look_alikes_have_no_reading() {
+    fn non_canonical_names_match_no_segment() {
         let spelled = URL_SAFE_NO_PAD.encode(term_of(&id("t", 0, 1)));
         let mut wide = term_of(&id("a/b", 0, 3));
         wide.splice(wide.len() - 2.., [TERM_INTEGER, 0, 0, 0, 3]);
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_whose_topic_could_never_be_created_has_no_reading() {
+    fn a_name_with_an_overlong_topic_matches_no_segment() {
         let name = format!("{}-r0-s1", "x".repeat(232));
         assert!(name.len() < 255);
         assert_eq!(candidate_ids(name), []);

@@ -1,7 +1,7 @@
 //! A log's role in replication.
 //!
-//! It is stored as a fence whose limit lies above all offsets, so the log takes only copies. That a leader may append
-//! too is kept in memory: after a restart, the application has to confirm it.
+//! It is stored as a fence whose limit lies above all offsets, so the log accepts only replicated batches. A leader's
+//! permission to append is kept only in memory, so the application has to confirm it after a restart.
 
 use crate::id::Offset;
 

@@ -178,7 +178,7 @@ impl Bucket for ObjectBucket {
             client.spawn_within(client.settings.timeout.saturating_mul(client.deadline_factor.load(Relaxed)), write);
         let adapt = move |_: &Result<(), RemoteError>| {
             let needed = (2.0 * started.elapsed().div_duration_f64(client.settings.timeout)).ceil() as u32;
-            // It falls slowly, since the last part of a segment is shorter.
+            // The factor drops by at most one per write, since a segment's short last part is not typical.
             let lowest = client.deadline_factor.load(Relaxed) - 1;
             client.deadline_factor.store(needed.max(lowest).clamp(1, DEADLINE_FACTOR_MAX), Relaxed);
         };
@@ -211,7 +211,7 @@ impl Bucket for ObjectBucket {
     fn list(&self, directory: &str) -> BoxStream<'static, Result<ObjectInfo, RemoteError>> {
         let client = self.client.clone();
         let objects = client.target().store.list(Some(&Path::from(directory)));
-        // Each step has its own deadline.
+        // Each page of `LISTED_AT_ONCE` objects has its own deadline.
         let steps = stream::try_unfold(Some(objects), move |objects| {
             client.spawn(async move {
                 let Some(mut objects) = objects else { return Ok(None) };

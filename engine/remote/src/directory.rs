@@ -49,7 +49,7 @@ impl Directory {
             }
             directory.push(name);
         }
-        // Listings skip such names.
+        // `object_store` leaves names that end in `#NUMBER` out of its listings.
         let staging = self.root.join(format!("{key}#{}", UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos()));
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(&staging)?;
         let written = file

@@ -186,7 +186,7 @@ impl Remote {
                 builder = builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates), "true");
             }
         }
-        // Fails only if the application has chosen a provider.
+        // Fails only if the application has already installed a rustls crypto provider.
         #[expect(
             deprecated,
             reason = "ring has no post-quantum key exchange, but the alternative takes minutes to build"

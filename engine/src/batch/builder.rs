@@ -48,7 +48,7 @@ impl BatchBuilder {
         }
     }
 
-    /// As [`BatchBuilder::with_buffer`], for one of the store's buffers, which it may replace.
+    /// As [`BatchBuilder::with_buffer`], for a buffer from the store's pool. The builder may swap it for a larger one.
     #[inline]
     pub(crate) fn pooled(limits: BatchLimits, buffer: Vec<u8>) -> BatchBuilder {
         let capacity = payload_capacity(&buffer);
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_knows_its_largest_client_timestamp_wherever_it_stands() {
+    fn the_largest_client_timestamp_is_found_in_any_record() {
         let mut builder = BatchBuilder::new(LIMITS);
         for timestamp_ms in [Some(-9), Some(4), None] {
             builder.push(&Record { timestamp_ms, ..valued(b"v") }).expect("fits");
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_never_outgrows_what_can_be_read() {
+    fn the_format_limit_caps_a_payload_whatever_the_configured_limit() {
         let limits = BatchLimits { records_max: 2, bytes_max: u32::MAX };
         let mut builder = BatchBuilder::new(limits);
         let value = vec![0; PAYLOAD_BYTES_MAX as usize];

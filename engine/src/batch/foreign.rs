@@ -37,7 +37,7 @@ impl Batch {
         Batch::foreign_from(0, batch, limits)
     }
 
-    /// As [`Batch::foreign`], for a payload that was added to the `start` bytes of
+    /// As [`Batch::foreign`], for a payload that begins at index `start` of a buffer from
     /// [`Log::buffer_for`](crate::Log::buffer_for).
     #[doc(hidden)]
     pub fn foreign_from(start: usize, batch: ForeignBatch, limits: BatchLimits) -> Result<Batch, BatchError> {
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn every_batch_that_is_taken_has_a_header_that_reads_back() {
+    fn every_accepted_batch_has_a_header_that_round_trips() {
         for codec in [Codec::None, Codec::Lz4, Codec::Zstd, Codec::Gzip, Codec::Snappy] {
             let known = if codec == Codec::None { 10 } else { PAYLOAD_BYTES_MAX };
             for uncompressed_bytes in [None, Some(known)] {

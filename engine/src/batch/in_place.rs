@@ -1,4 +1,4 @@
-//! Lays a large payload out so that the drive can take it from its producer's buffer.
+//! Lays a large payload out so that it can be written straight from the producer's buffer, without a copy.
 //!
 //! Direct I/O needs block-aligned memory. So the payload starts one batch header after a block boundary, and the buffer
 //! has space for the padding that follows it. If the buffer moves afterwards, the batch is just copied like any other.
@@ -9,10 +9,11 @@ use strandline_disk::BLOCK;
 
 /// A smaller payload costs less to copy than to pad and to write by itself.
 pub(crate) const IN_PLACE_FROM_BYTES: usize = 128 << 10;
-/// For encryption's trailer, and a mark up to the next block.
+/// Space after the payload for encryption's trailer, and for an empty batch that pads to the next block boundary.
 const TRAILING_BYTES: usize = 2 * BLOCK;
 
-/// Empties `buffer` for a payload of `bytes`. If that is large, the buffer then holds what precedes the payload.
+/// Empties `buffer` for a payload of `bytes`. For a large payload, it then adds alignment padding and space for the
+/// batch header.
 pub(crate) fn prepare_buffer(buffer: &mut Vec<u8>, bytes: usize) {
     buffer.clear();
     if bytes >= IN_PLACE_FROM_BYTES {
@@ -30,7 +31,7 @@ pub(super) fn payload_capacity(buffer: &Vec<u8>) -> usize {
 }
 
 impl Batch {
-    /// Where its header goes in its buffer, if it can be written from there as `length` bytes.
+    /// The buffer index for the batch header, if a write of `length` bytes can be issued straight from the buffer.
     pub(crate) fn header_index(&self, length: usize) -> Option<usize> {
         let index = usize::from(self.payload_start).checked_sub(HEADER_BYTES)?;
         let is_aligned = (self.buffer.as_ptr().addr() + index).is_multiple_of(BLOCK);

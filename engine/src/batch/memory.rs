@@ -51,8 +51,8 @@ impl SharedBytes for ReadBytes {
     }
 }
 
-/// Bytes of a read that are cheap to clone, and keep the buffer around them alive. `bytes::Bytes::from_owner` takes
-/// them.
+/// Bytes of a read that are cheap to clone, and keep the buffer around them alive. They can be passed to
+/// `bytes::Bytes::from_owner`.
 #[derive(Clone)]
 pub struct SharedSlice {
     pub(super) owner: Arc<dyn SharedBytes>,

@@ -77,7 +77,7 @@ pub struct Batch {
     pub(crate) payload_start: u16,
     pub(crate) payload_crc: u32,
     pub(crate) record_count: u32,
-    /// The offsets that it takes: more than its records if it is a copy of a compacted batch.
+    /// How many offsets it covers. This exceeds `record_count` in a copy of a compacted batch.
     pub(crate) span: u32,
     pub(crate) codec: Codec,
     /// The uncompressed payload size, or 0 for a foreign batch that did not declare it.
@@ -89,7 +89,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// A copy of a stored batch or gap.
+    /// A copy of a stored batch, or of an empty batch that covers offsets removed by compaction.
     pub(crate) fn copy(header: &BatchHeader, payload: &[u8]) -> Batch {
         let BatchHeader { payload_crc, records, codec, uncompressed_bytes, flags, client_time_max_ms, host, .. } =
             *header;

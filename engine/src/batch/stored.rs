@@ -63,7 +63,7 @@ impl StoredBatch {
         StoredBatch { position, header, bytes, payload, unpacked }
     }
 
-    /// Replaces an encrypted payload.
+    /// Replaces an encrypted payload with its plaintext.
     pub(crate) fn set_plaintext(&mut self, bytes: Arc<dyn SharedBytes>, payload: Range<usize>, payload_crc: u32) {
         self.header.set_plaintext(payload.len(), payload_crc);
         (self.bytes, self.payload) = (bytes, payload);
@@ -177,7 +177,8 @@ impl StoredBatch {
         self.uncompressed_bytes().filter(|_| self.unpacked.is_some()).map_or(self.payload.len(), |bytes| bytes as usize)
     }
 
-    /// The key that the payload is encrypted with. Only a [`View`](crate::view::View) without it returns such a batch.
+    /// The key that the payload is encrypted with. Only a [`View`](crate::view::View) that lacks the key returns
+    /// batches still encrypted.
     #[must_use]
     pub fn key(&self) -> Option<KeyId> {
         Some(Trailer::split(self.payload()).filter(|_| self.header.is_encrypted())?.1.key)
@@ -213,7 +214,7 @@ impl StoredBatch {
     pub fn records(&self) -> Records<'_> {
         match self.unpacked() {
             Ok(payload) => {
-                // Each record says where the next starts, so their cache misses would not overlap.
+                // A record's position depends on the previous one, so without prefetching the cache misses are serial.
                 let stride = (payload.len() / self.header.records.max(1) as usize).max(64);
                 payload.iter().step_by(stride).take(PREFETCHED_RECORDS).for_each(|start| prefetch(start));
                 Records::new(payload, self.header.first, self.header.end, self.header.records)
@@ -296,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_that_is_not_the_headers_is_never_handed_out() {
+    fn a_payload_that_does_not_match_its_header_is_rejected() {
         let batch = builder(&[b"v"]).build().expect("a record");
         let (header, length) = (batch.header(Offset(0)), batch.payload().len());
         let handed_out =

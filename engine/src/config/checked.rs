@@ -15,7 +15,8 @@ pub const DESCRIPTORS_MIN: usize = 8;
 /// Descriptors each shard reserves for the root directory, the manifest and the audit log.
 pub const DESCRIPTORS_OF_ITS_OWN: usize = 8;
 
-/// A smaller backlog is not worth a write and a sync of its own.
+/// A log's write-back backlog below this size is not worth a write and a sync of its own, so it may be moved to the
+/// shard's spill file instead.
 pub(crate) const SPILL_BELOW_BYTES: usize = 32 << 10;
 const SPILL_FROM_MIN: usize = 256;
 const WRITE_BACK_BYTES_PER_LOG: usize = 18 << 10;
@@ -193,7 +194,7 @@ impl CheckedConfig {
         CheckedConfig(Config { descriptors_max: Some(most), ..self.0.clone() }, self.1.clone())
     }
 
-    /// The journal size, unless it follows the disk.
+    /// The configured journal size, or `None` if the store sizes the journal itself.
     #[must_use]
     pub fn journal_bytes(&self) -> Option<u64> {
         self.1.journal_bytes
@@ -217,7 +218,7 @@ impl CheckedConfig {
         self
     }
 
-    /// How many stores divide the process's resources.
+    /// How many stores, one per drive, share the process's resources.
     pub(crate) fn drives(&self) -> usize {
         self.1.drives.max(1)
     }
@@ -227,7 +228,7 @@ impl CheckedConfig {
         (self.block_cache_bytes() >> 24).clamp(UPLOAD_PARTS_MIN, 128)
     }
 
-    /// The free pages that a shard keeps for reuse.
+    /// The bytes of free write-back pages that a shard keeps for reuse.
     pub(crate) fn page_pool_bytes(&self) -> usize {
         self.write_back_bytes() / 16
     }
@@ -239,12 +240,13 @@ impl CheckedConfig {
         share.checked_ilog2().map_or(0, |bits| self.shards << bits)
     }
 
-    /// 0 unless the user chose a size.
+    /// The block cache size if the user configured one, and otherwise 0.
     pub(crate) fn chosen_block_cache_bytes(&self) -> usize {
         self.1.block_cache_bytes.map_or(0, |_| self.block_cache_bytes())
     }
 
-    /// Sizes the block cache for a process that may use `memory_bytes`. With `is_limit`, a chosen size is capped too.
+    /// Sizes the block cache for a process that may use `memory_bytes`. If that is a hard limit (`is_limit`), a
+    /// configured size is capped too.
     pub(crate) fn with_block_cache_for(self, memory_bytes: u64, is_limit: bool) -> CheckedConfig {
         let (default, most) = ((memory_bytes / 32).min(4 << 30), if is_limit { memory_bytes / 4 } else { u64::MAX });
         let bytes = self.1.block_cache_bytes.map_or(default, |bytes| most.min(bytes as u64));
@@ -293,7 +295,8 @@ impl CheckedConfig {
         self.erase_step().is_none().then_some(life)
     }
 
-    /// Without preallocation, nothing would reserve the space for write-back before the acknowledgement.
+    /// Whether the settings call for a journal. Without preallocation, nothing would reserve the space for write-back
+    /// before the acknowledgement.
     pub(crate) fn wants_journal(&self) -> bool {
         matches!(self.sync, SyncMode::Auto | SyncMode::Barrier) && self.preallocate != Preallocate::Off
     }
@@ -314,7 +317,8 @@ impl CheckedConfig {
         self.1.route_changes
     }
 
-    /// From this many backlogs on, a shard may spill the small ones. With `erase_within` it never does.
+    /// Once this many logs await write-back, a shard may move small backlogs from memory to its spill file. With
+    /// `erase_within` it never does.
     pub(crate) fn spill_from(&self) -> usize {
         let backlogs = (self.write_back_bytes() / SPILL_BELOW_BYTES).max(SPILL_FROM_MIN);
         #[cfg(feature = "simulation")]
@@ -338,8 +342,8 @@ impl CheckedConfig {
     }
 }
 
-/// The smallest segment that holds its header, a batch of this size, a mark, the index and the footer. The space
-/// reserved for the index grows with the segment, hence the loop.
+/// The smallest segment that holds its header, a batch of this size, a durable marker (an empty batch), the index and
+/// the footer. The space reserved for the index grows with the segment, hence the loop.
 fn segment_bytes_for(batch_on_disk: u64) -> u64 {
     let mut bytes = 0;
     loop {

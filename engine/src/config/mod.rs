@@ -97,7 +97,7 @@ pub struct Config {
     /// Segment file size, 64 KiB to 4 GiB, rounded up to a power of two. Default 64 MiB. Space is allocated as
     /// a log's data grows. [`LogOptions`] can override it.
     pub segment_bytes: u64,
-    /// How segments are prepared. Default `Written`.
+    /// How segment files are preallocated. Default `Written`.
     pub preallocate: Preallocate,
     /// Whether to bypass the page cache. Default `Auto`.
     pub direct: DirectIo,
@@ -111,8 +111,9 @@ pub struct Config {
     /// Maximum bytes per commit (one write). Must fit the largest batch. Default 2 MiB.
     pub commit_bytes_max: u32,
     /// Maximum queued and in-flight appends per shard; further ones fail with `Overloaded`. Reads, waits for
-    /// durability, control operations and maintenance each have the same capacity of their own. While logs gather their
-    /// batches, up to three times as many that were acknowledged as accepted do not count. Default 4,096.
+    /// durability, control operations and maintenance each have the same capacity of their own. While logs delay their
+    /// writes to make them larger, up to three times this many appends that were already acknowledged at
+    /// `Level::Accepted` may be queued in addition. Default 4,096.
     pub outstanding_max: usize,
     /// Maximum queued and in-flight payload bytes per shard; more fails with `Overloaded`. Default 64 MiB.
     pub outstanding_bytes_max: usize,
@@ -151,9 +152,9 @@ pub struct Config {
     pub tail_cache_bytes: usize,
     /// Age at which a segment rolls, even without appends. At least 60 s; `None` disables it. Default 7 days.
     pub segment_max_age: Option<Duration>,
-    /// Idle time before a log writes a mark that records its durable end for recovery. Up to ten times longer when
-    /// three quarters of the descriptor budget is in use, and twenty times while logs gather their batches. Default 100
-    /// ms.
+    /// Idle time before a log writes a durable marker: an empty batch that records its durable end for recovery. Up to
+    /// ten times longer when three quarters of the descriptor budget is in use, and twenty times while logs delay their
+    /// writes to make them larger. Default 100 ms.
     pub idle_mark_after: Duration,
     /// Maximum bytes in the spare pool, which recycles deleted segment files to avoid allocation.
     /// Default 1 GiB; 0 disables it.
@@ -174,9 +175,9 @@ pub struct Config {
     pub removal_batch: usize,
     /// Maximum kernel worker threads for removal, 1 to 8. Default 2.
     pub removal_workers: u32,
-    /// The latency budget of all background I/O. Beyond what it needs to keep up, that runs only so fast that at most
-    /// 1 % of appends are late. With the default of 1 ms, that means twice as slow as usual. A smaller budget shrinks
-    /// the allowed delay in proportion, and a larger one adds its excess.
+    /// The latency budget of all background I/O. Beyond the rate that it needs to keep up, background I/O is throttled
+    /// so that at most 1 % of appends are late. With the default of 1 ms, late means twice as slow as usual. A smaller
+    /// budget shrinks the allowed delay in proportion, and a larger one adds its excess.
     pub removal_budget: Duration,
     /// Minimum removal rate, even if commits then exceed `removal_budget`. It rises while removal falls behind
     /// appends. Default 32 MiB/s.

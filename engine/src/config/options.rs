@@ -21,9 +21,10 @@ pub enum WriteRoute {
     Auto,
     /// Through the journal, and later to the segment: the fewest requests, but every byte is written twice.
     Journal,
-    /// Straight to the segment, once a log has gathered 6 KiB. Less than that still goes through the journal.
+    /// Straight to the segment, once a log has 6 KiB queued. Less than that still goes through the journal.
     Direct,
-    /// Through the journal. Among thousands of logs, small backlogs also pass through the spill file.
+    /// Through the journal. With thousands of logs, those with little to write back first move it from memory to a
+    /// shared spill file.
     Spill,
 }
 
@@ -162,7 +163,7 @@ impl Options {
         self
     }
 
-    /// Prescribes how appends reach their segments. By default the store measures its drive, and chooses.
+    /// Fixes how appends reach their segments. By default the store measures its drive, and chooses.
     pub fn write_route(mut self, route: WriteRoute) -> Options {
         self.extras.write_route = route;
         self
@@ -200,7 +201,7 @@ impl Options {
         self
     }
 
-    /// Lets a shard spill from this many backlogs on.
+    /// Lets a shard use its spill file once this many logs await write-back.
     #[cfg(feature = "simulation")]
     #[doc(hidden)]
     pub fn spill_from(mut self, backlogs: Option<usize>) -> Options {

@@ -79,7 +79,7 @@ impl Key {
         Arc::new(Subkey { salt, cipher: LessSafeKey::new(output.into()), counter: AtomicU64::new(0) })
     }
 
-    /// Encrypts the bytes from index `start` on.
+    /// Encrypts the bytes from index `start` on. `covered` is the additional authenticated data.
     fn seal(&self, covered: &[u8], bytes: &mut Vec<u8>, start: usize) {
         loop {
             if let Some(Subkey { salt, cipher, counter }) = self.sealing.load().as_deref()
@@ -97,7 +97,7 @@ impl Key {
         }
     }
 
-    /// Appends the plaintext to `output`. False if it is not authentic. `last` saves deriving the subkey again.
+    /// Appends the plaintext to `output`. False if it is not authentic. `last` caches the subkey between calls.
     pub(super) fn open(
         &self,
         covered: &[u8],
@@ -121,7 +121,7 @@ impl Key {
         expand(&*self.secret, &[b"strandline fingerprint", message])
     }
 
-    /// `salt` must never be used for another key.
+    /// Encrypts the topic key `key` with this master key. `salt` must never be used for another key.
     pub fn wrap(&self, key: &Key, generation: u32, salt: [u8; 16]) -> WrappedKey {
         let counter = WRAP_COUNTER_MIN.saturating_add(generation);
         let mut bytes = Vec::with_capacity(KEY_BYTES + OVERHEAD_BYTES);

@@ -1,4 +1,5 @@
-//! Decrypts the batches of one topic into memory of their own. What was read is shared with caches and other readers.
+//! Decrypts the batches of one topic into separate buffers, since the ciphertext is shared with caches and other
+//! readers.
 
 use super::cipher::{Key, Subkey};
 use super::{KeyError, Keyring};
@@ -9,7 +10,7 @@ use crate::format::key::Trailer;
 use crate::id::Topic;
 use std::sync::Arc;
 
-/// A new buffer costs a page fault for every 4 KiB.
+/// Plaintext buffers are pooled, since a new one costs a page fault for every 4 KiB.
 const POOLED_BUFFERS: usize = 4;
 const POOLED_BYTES_MAX: usize = 2 << 20;
 
@@ -63,7 +64,7 @@ impl Decryptor {
         Ok((header, key))
     }
 
-    /// Replaces the encrypted batches, up to the first that fails, whose index is returned.
+    /// Replaces encrypted batches with their plaintext. Stops at the first failure, and returns its index.
     pub fn open_all(&mut self, batches: &mut [StoredBatch]) -> Result<(), (usize, NotDecrypted)> {
         let encrypted = || batches.iter().enumerate().filter(|(_, batch)| batch.header().is_encrypted());
         let memory = self.keyring.memory.get_or_init(|| ReadMemory::new(POOLED_BUFFERS, POOLED_BYTES_MAX)).clone();

@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// A generated line: the key, a comment with its ID, and a line feed.
 const LINE_BYTES: usize = 64 + 3 + 16 + 1;
-/// So many hexadecimal digits are most of a key.
+/// A run of this many hexadecimal digits would reveal most of a key, so it is redacted.
 const SECRET_DIGITS_MIN: usize = 48;
 
 /// A file with one master key per line, as 64 hexadecimal digits. The first is current. `#` starts a comment.

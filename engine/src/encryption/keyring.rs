@@ -8,14 +8,14 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-const UNREACHED_MAX: usize = 100;
+const HARD_LINKED_MAX: usize = 100;
 
 /// A topic key and its file.
 #[derive(Clone, Debug)]
 pub struct StoredKey {
     pub record: KeyRecord,
     pub file: u128,
-    /// The file is marked: a log of the topic was about to be deleted.
+    /// The file has the `.deleting` suffix: a log of the topic was about to be deleted.
     pub is_marked: bool,
     /// The other copy in the file is damaged or differs.
     pub needs_repair: bool,
@@ -41,7 +41,7 @@ pub struct Keyring {
     /// Held while key files change.
     pub files: futures_util::lock::Mutex<()>,
     pub topics: Arc<super::topic_gate::TopicGate>,
-    /// For plaintext.
+    /// The pool of buffers for decrypted payloads.
     pub(super) memory: std::sync::OnceLock<crate::batch::ReadMemory>,
 }
 
@@ -51,10 +51,10 @@ impl RefUnwindSafe for Keyring {}
 
 #[derive(Debug, Default)]
 struct Keys {
-    /// The current one first.
+    /// The master keys, the current one first.
     masters: Vec<Arc<Key>>,
     topics: BTreeMap<Topic, Vec<StoredKey>>,
-    /// The store has encrypted appends of its own, so it takes none in plaintext.
+    /// Whether the store has generated a topic key itself. It then rejects plaintext appends.
     has_own: bool,
     /// How often a topic's keys were removed.
     destructions: u64,
@@ -116,7 +116,8 @@ impl Keyring {
         Ok(current)
     }
 
-    /// Takes the keys that an open has loaded. One whose file was lost while in use stays, since it is the last copy.
+    /// Switches to the keys loaded by a store open. A key whose file was lost while in use is kept, since memory has
+    /// the last copy.
     pub fn adopt(&self, loaded: &Keyring) {
         let mut keys = self.write();
         let old = std::mem::replace(&mut *keys, std::mem::take(&mut loaded.write()));
@@ -160,7 +161,8 @@ impl Keyring {
         self.insert_if(stored, |_| true);
     }
 
-    /// Inserts a key if `is_current` accepts the count of [destructions](Keyring::destructions), and returns that.
+    /// Inserts a key if `is_current` accepts the count of [destructions](Keyring::destructions). Returns whether it
+    /// did.
     pub fn insert_if(&self, stored: StoredKey, is_current: impl FnOnce(u64) -> bool) -> bool {
         let mut keys = self.write();
         if !is_current(keys.destructions) {
@@ -192,13 +194,15 @@ impl Keyring {
         self.read().destructions
     }
 
+    /// Records a key file whose old contents survive under another hard link.
     pub fn note_unreached(&self, path: String) {
         tracing::warn!(path, "another hard link to this key file keeps its old contents");
         let unreached = &mut self.write().unreached;
-        unreached.truncate(UNREACHED_MAX - 1);
+        unreached.truncate(HARD_LINKED_MAX - 1);
         unreached.insert(0, path);
     }
 
+    /// Returns and clears the paths recorded by [`Keyring::note_unreached`].
     pub fn take_unreached(&self) -> Vec<String> {
         std::mem::take(&mut self.write().unreached)
     }

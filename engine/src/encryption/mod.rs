@@ -57,7 +57,7 @@ impl MasterKey {
         MasterKey(Zeroizing::new(bytes))
     }
 
-    /// Its public name.
+    /// The key's ID, which is not secret.
     #[must_use]
     pub fn id(&self) -> KeyId {
         Key::new(self.0.clone()).id

@@ -20,14 +20,14 @@ pub struct TopicGate {
     finished: Event,
 }
 
-/// The action lasts until this is dropped.
+/// An open or a deletion counts as running until its guard is dropped.
 pub struct TopicGuard {
     gate: Arc<TopicGate>,
     key: (Topic, Action),
 }
 
 impl TopicGate {
-    /// Waits for the topic's deletions.
+    /// Waits for the topic's running deletions, and then registers an open.
     pub async fn open(self: &Arc<Self>, topic: &Topic) -> TopicGuard {
         let mut running = self.wait_for(topic, Action::Delete).await;
         self.start(&mut running, topic, Action::Open)
@@ -73,7 +73,7 @@ impl Drop for TopicGuard {
 }
 
 impl TopicGuard {
-    /// Makes the action last until the response, even if its caller stops waiting.
+    /// Keeps the guard alive until the response is sent, even if the caller stops waiting.
     pub fn until<T: Unanswered + Send + 'static>(self, answer: Answer<T>) -> Answer<T> {
         let (guarded, pending) = pair();
         pending.on_ready(move |response| {

@@ -79,7 +79,7 @@ struct Shape {
     uncompressed_bytes: u32,
 }
 
-/// Marks, native batches and foreign batches.
+/// Markers (empty batches), native batches and foreign batches.
 fn shape() -> impl Strategy<Value = Shape> {
     let mark = prop_oneof![Just(0), 1..=PAD_BYTES_MAX].prop_map(|bytes| Shape {
         payload_bytes: bytes,
@@ -136,7 +136,7 @@ pub(super) fn batch_header() -> impl Strategy<Value = BatchHeader> {
     )
 }
 
-/// One batch of a file under test; a mark when its payload is all zero.
+/// One batch of a file under test; an empty marker batch if its payload is all zero.
 #[derive(Clone, Debug)]
 pub(crate) struct TestBatch {
     pub(super) payload: Vec<u8>,
@@ -171,7 +171,7 @@ pub(crate) fn file_of(batches: &[TestBatch], uid: Uid, start: Position) -> (Vec<
 pub(crate) fn wanted() -> impl Strategy<Value = Vec<TestBatch>> {
     let length = prop_oneof![Just(0), 1..20_usize, 100..300_usize];
     let payload = (length, 0..4_u8).prop_flat_map(|(length, kind)| {
-        // Every fourth is a mark that pads.
+        // One in four is all zero, and so becomes padding.
         prop::collection::vec(if kind == 0 { Just(0).boxed() } else { any::<u8>().boxed() }, length)
     });
     prop::collection::vec(payload.prop_map(|payload| TestBatch { payload }), 0..8)

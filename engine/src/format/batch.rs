@@ -1,5 +1,8 @@
 //! The 128-byte batch header. Its checksum also covers the file's uid and the batch's position.
 //!
+//! A *mark* is a batch without records. It records the durable offset (a durable marker), pads to a block boundary, or
+//! covers offsets that compaction removed.
+//!
 //! Callers check continuity between batches (offsets, times, incarnation and epoch).
 
 use super::checksum::{Checksum, crc32c};
@@ -132,7 +135,7 @@ impl BatchHeader {
         if self.is_encrypted() { super::key::OVERHEAD_BYTES as u32 } else { 0 }
     }
 
-    /// What the tag of an encrypted payload covers besides it: the fields that are known before the append.
+    /// The additional authenticated data of an encrypted payload: the header fields that are known before the append.
     pub(crate) fn authenticated(&self) -> [u8; 26 + HOST_BYTES] {
         let mut bytes = [0; 26 + HOST_BYTES];
         let mut writer = Writer::new(&mut bytes);
@@ -468,8 +471,8 @@ mod tests {
             ("reserved", vec![(86, vec![0, 1])]),
             ("reserved", vec![(127, vec![1])]),
             ("reserved", vec![(124, vec![1])]),
-            // Gzip that is not foreign, no length or one past the limit, and one that is not the payload's without a
-            // codec.
+            // Gzip in a native batch. Then uncompressed lengths that are 0, over the limit, or different from the
+            // length of an uncompressed payload.
             ("codec", vec![(84, vec![3])]),
             ("uncompressed length", vec![unpacked(0)]),
             ("uncompressed length", vec![unpacked(PAYLOAD_BYTES_MAX + 1)]),
@@ -502,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_is_taken_at_its_limit_and_refused_one_past_it() {
+    fn a_payload_is_accepted_at_its_limit_and_rejected_one_past_it() {
         let bytes = example().encode(UID, AT);
         let length = example().payload_bytes;
         assert_eq!(BatchHeader::decode(&bytes, UID, AT, length), Ok(example()));
@@ -511,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_batch_stands_at_a_multiple_of_8() {
+    fn the_next_batch_starts_at_a_multiple_of_8() {
         for (payload_bytes, total, padding) in [(0, 128, 0), (1, 136, 7), (7, 136, 1), (8, 136, 0), (9, 144, 7)] {
             let header = BatchHeader { payload_bytes, ..BatchHeader::default() };
             assert_eq!((header.total_length(), header.padding()), (total, padding), "{payload_bytes} bytes");
@@ -519,7 +522,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_pads_with_zeros_up_to_a_boundary_from_wherever_it_stands() {
+    fn a_mark_pads_with_zeros_to_a_block_boundary_from_any_position() {
         let mark = BatchHeader { first: Offset(7), end: Offset(7), ..BatchHeader::default() };
         for (at, next) in [(4096, 8192), (4104, 8192), (8064, 8192), (8072, 12_288), (8184, 12_288)] {
             let at = Position(at);
@@ -545,14 +548,14 @@ mod tests {
     }
 
     #[test]
-    fn the_checksum_of_zeros_is_that_of_any_number_of_them() {
+    fn the_checksum_of_zeros_is_correct_for_any_length() {
         for bytes in [0, 1, 8, 4095, 4096, 4097, PAD_BYTES_MAX] {
             assert_eq!(zeros_crc(bytes), crc32c(&vec![0; bytes as usize]), "{bytes} zeros");
         }
     }
 
     #[test]
-    fn a_payload_verifies_only_as_it_was() {
+    fn a_changed_payload_fails_verification() {
         let header = BatchHeader { payload_bytes: 3, payload_crc: crc32c(b"abc"), ..BatchHeader::default() };
         assert!(verify_payload(&header, b"abc"));
         assert!(!verify_payload(&header, b"abd"));

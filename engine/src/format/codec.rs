@@ -141,7 +141,7 @@ impl Compressors {
         if !needs_steps(payload.len()) {
             return compressor.compress_to_buffer(payload, scratch).ok();
         }
-        // The last frame is unfinished if it did not fit.
+        // The previous call left its frame unfinished if the output did not fit.
         compressor.context_mut().reset(ResetDirective::SessionOnly).ok()?;
         let mut encoder = zstd::Encoder::with_context(scratch, compressor.context_mut());
         encoder.set_pledged_src_size(Some(payload.len() as u64)).ok()?;
@@ -170,7 +170,8 @@ pub fn unpack(codec: Codec, packed: &[u8], stated: u32) -> Result<Vec<u8>, Decod
     if codec == Codec::None {
         return if packed.len() == length { Ok(packed.to_vec()) } else { Err(refused) };
     }
-    // A block is the smallest step. The stream decoder rejects huge windows, so its errors are not final.
+    // Decompress in steps if there is more than one zstd block. The stream decoder rejects huge windows, so on an error
+    // fall back to the one-shot decoder below.
     if codec == Codec::Zstd
         && stated > BLOCKSIZE_MAX
         && needs_steps(length)
@@ -318,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn the_callers_buffer_stays_the_callers() {
+    fn compression_reuses_the_callers_buffer() {
         for codec in OURS {
             let mut bytes = Vec::with_capacity(10_000);
             bytes.resize(5000, 7);
@@ -357,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn packed_bytes_that_are_cut_short_or_go_on_are_refused_at_every_byte() {
+    fn truncated_or_overlong_compressed_data_is_rejected() {
         let payload = b"again and ".repeat(100);
         for codec in OURS {
             let packed = packed(codec, &payload);
@@ -370,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_compress_is_not_unpacked() {
+    fn foreign_codecs_are_not_unpacked() {
         for codec in [Codec::Gzip, Codec::Snappy] {
             assert_eq!(unpack(codec, b"bytes", 5), refused(codec, 5));
         }

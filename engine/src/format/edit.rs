@@ -175,13 +175,13 @@ pub enum Edit {
         /// The offset up to which repairs are accepted; `None` unfences.
         until: Option<Offset>,
     },
-    /// A log is durable and marked up to exactly this point, so recovery can skip it.
+    /// A log is durable up to exactly this point and has recorded that in its segment, so recovery can skip it.
     Clean {
         /// The active segment.
         segment: SegmentId,
         /// One past the log's last offset.
         end: Offset,
-        /// The position after the last batch or mark.
+        /// The position after the last batch, including empty marker batches.
         end_position: Position,
         /// The last append time in Unix milliseconds, or 0 if none.
         last_store_time_ms: u64,

@@ -523,7 +523,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn an_edit_that_is_cut_short_or_goes_on_is_refused_at_every_byte() {
+    fn a_truncated_or_overlong_edit_is_rejected_at_every_length() {
         for (edit, bytes) in by_the_table().into_iter().chain(policies_by_the_table()) {
             for length in 0..bytes.len() {
                 assert_eq!(decode(&bytes[..length]), Err(EditError::Short), "{edit:?}, {length} bytes");

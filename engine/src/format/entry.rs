@@ -26,7 +26,7 @@ pub enum Entry {
         offset: Option<Offset>,
     },
     Remote(RemoteEntry),
-    /// Only in the catalog of a bucket.
+    /// A wrapped topic key. It appears only in the catalog of a bucket.
     Key(Box<KeyRecord>),
     /// Distinguishes a log from earlier and later logs of the same name.
     Incarnation {

@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn what_compaction_took_from_the_front_is_looked_for_at_the_start_of_the_data() {
+    fn a_lookup_before_the_first_entry_starts_at_the_start_of_the_data() {
         let mut index = Index::new();
         let first = BatchHeader { first: Offset(6), end: Offset(8), store_time_ms: 7, ..BatchHeader::default() };
         index.note(DATA_START.plus(128), &BatchHeader { records: 1, ..first });
@@ -334,7 +334,7 @@ mod tests {
             let reserve = reserve_bytes(size);
             assert!(reserve.is_multiple_of(4096));
             assert_eq!(reserve, (entries_max(size) * 32).next_multiple_of(4096) + 4096, "{blocks} blocks");
-            // The most batches possible: back-to-back marks up to the reserved space.
+            // The most batches possible: back-to-back empty batches up to the reserved space.
             let data_end = size.saturating_sub(reserve);
             let intervals = (4096..data_end).step_by(4096).count() as u64;
             assert!(intervals <= entries_max(size));

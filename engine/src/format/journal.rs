@@ -89,7 +89,8 @@ impl JournalHeader {
     }
 }
 
-/// Batches exactly as they belong in a segment file. Without any, it records that the log is durable up to `end`.
+/// Describes a run of batches, stored exactly as they belong in a segment file. An entry without batches records that
+/// the log is durable up to `end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub uid: Uid,
@@ -112,7 +113,7 @@ impl Entry {
     }
 
     /// Whether `data` is this entry's batches. Their own checksums cover the file and position; the epoch and
-    /// incarnation distinguish them from what an earlier lap left in a torn frame.
+    /// incarnation distinguish them from what an earlier lap of the ring left in a torn frame.
     #[must_use]
     pub fn verifies(&self, mut data: &[u8], life: Life) -> bool {
         let mut at = self.position;

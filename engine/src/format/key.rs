@@ -72,7 +72,8 @@ impl WrappedKey {
         Trailer::split(&self.sealed).map_or(KeyId(0), |(_, trailer)| trailer.key)
     }
 
-    /// How many rotations of the master key lie behind this wrapping. It orders wrappings without any master key.
+    /// How many master key rotations preceded this wrapping. It shows which of two wrappings is newer, without needing
+    /// a master key.
     #[must_use]
     pub fn generation(&self) -> u32 {
         Trailer::split(&self.sealed).map_or(0, |(_, trailer)| trailer.counter.saturating_sub(WRAP_COUNTER_MIN))

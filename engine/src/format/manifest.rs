@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_is_taken_at_its_limit_and_one_past_it_is_another_frame() {
+    fn a_frame_is_accepted_at_its_limit_and_rejected_one_past_it() {
         let edits = vec![large_edit(); 5000];
         let fit = edits_that_fit(&edits);
         assert_eq!(fit, FRAME_BYTES_MAX / large_edit().encoded_bytes());

@@ -9,7 +9,8 @@ use strandline_disk::{BLOCK, Position};
 pub const OWNER_KEY: &str = "owner";
 pub const CATALOG_DIRECTORY: &str = "catalog";
 pub const SEGMENTS_DIRECTORY: &str = "segments";
-/// Each object has this much of the header and the data. The last also has the index and the footer.
+/// Each object (a *part*) has this many bytes of the segment's header and data. The last also has the index and the
+/// footer.
 pub const PART_BYTES: u64 = 8 << 20;
 /// The index has a block for each part, which is an entry per 64 KiB.
 pub const INDEX_ENTRIES_PER_PART: usize = BLOCK / INDEX_ENTRY_BYTES;
@@ -21,7 +22,8 @@ pub const LOGICAL_BYTES_MAX: u64 = 1 << 40;
 pub struct Objects {
     pub uid: Uid,
     pub generation: Generation,
-    /// How often the prefix had been taken over. A former owner's late delete cannot hit a new owner's upload.
+    /// The owner epoch of the bucket prefix: how often it had been taken over. It is part of the key, so a former
+    /// owner's late delete cannot hit a new owner's upload.
     pub term: u16,
     pub logical_bytes: u64,
 }
@@ -79,7 +81,7 @@ fn directory(uid: Uid, generation: Generation, term: u16) -> String {
     format!("{SEGMENTS_DIRECTORY}/{:032x}.{}.{term}", uid.0, generation.0)
 }
 
-/// The uid and term in a key, if it is exactly what [`Objects::key`] returns.
+/// The uid and owner epoch (`term`) in a key, if it is exactly what [`Objects::key`] returns.
 #[must_use]
 pub fn parse_key(key: &str) -> Option<(Uid, u16)> {
     let (name, part) = key.strip_prefix(SEGMENTS_DIRECTORY)?.strip_prefix('/')?.split_once('/')?;

@@ -47,7 +47,7 @@ pub enum PolicyEdit {
     },
 }
 
-/// The fields of tiered storage are stored like the application's.
+/// The most text fields in a stored policy: the application's, plus those of tiered storage.
 const STORED_FIELDS_MAX: usize = HOST_FIELDS_MAX + crate::policy::TIERING_FIELDS.len();
 
 /// The bytes of a bound: its state and its number.
@@ -399,7 +399,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_name_that_no_policy_has_is_refused() {
+    fn an_invalid_policy_name_is_rejected() {
         for bytes in [&[0, 0][..], &[1, 0, 0xff], &[1, 0, b' ']] {
             let found = PolicyEdit::read_fields(19, &mut Reader::new(bytes));
             assert_eq!(found, Err(EditError::Field("policy name")), "{bytes:?}");
@@ -407,7 +407,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_largest_policy_is_no_longer_than_it_may_be() {
+    fn the_largest_policy_edit_has_exactly_the_maximum_size() {
         let field = |number: usize| format!("{number:064}");
         let host =
             (0..STORED_FIELDS_MAX).map(|number| (field(number), Some("v".repeat(HOST_VALUE_BYTES_MAX)))).collect();

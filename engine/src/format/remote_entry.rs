@@ -10,11 +10,12 @@ use crate::remote::Location;
 pub const URL_BYTES_MAX: usize = 2_048;
 const LOCATIONS: [Location; 4] = [Location::Local, Location::Uploading, Location::Both, Location::Remote];
 
-/// A store's relation to its prefix.
+/// A store's claim to ownership of its bucket prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Claim {
     /// For messages only: the owner object decides whether a prefix is the right one.
     pub url: String,
+    /// The owner epoch of the prefix: how often it has been taken over.
     pub term: u16,
     /// The prefix is ours while its owner object has one of these tokens: the last one seen (0 before the first), and
     /// the one that is being written.
@@ -22,12 +23,14 @@ pub struct Claim {
     pub is_read_only: bool,
 }
 
-/// How far a sealed segment has moved to the bucket.
+/// A sealed segment's upload state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tier {
     pub location: Location,
+    /// The owner epoch of the prefix at the time of the upload.
     pub term: u16,
-    /// Known once it is uploaded, so that a lookup by time reads no footers. `i64::MIN` for none.
+    /// The largest client timestamp. Recorded at upload, so that a lookup by time reads no footers. `i64::MIN` for
+    /// none.
     pub client_time_max_ms: i64,
 }
 
@@ -37,7 +40,7 @@ impl Default for Tier {
     }
 }
 
-/// The objects of a segment that no log has any more.
+/// A pending deletion of the objects of a segment that has left its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deletion {
     pub objects: Objects,
@@ -47,14 +50,14 @@ pub struct Deletion {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RemoteEntry {
     Claim(Claim),
-    /// With `releases_file`, the local file of a remote segment is yet to be removed.
+    /// A segment's upload state changed. With `releases_file`, the local file of a remote segment is yet to be removed.
     Moved {
         segment: SegmentId,
         uid: Uid,
         tier: Tier,
         releases_file: bool,
     },
-    /// Only in checkpoints; releasing a segment implies it.
+    /// Objects await deletion. Written only in checkpoints, since releasing a segment implies it.
     Deleting(Deletion),
     Deleted(Uid),
 }

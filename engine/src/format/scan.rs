@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_behind_damage_are_found_and_those_within_others_are_not() {
+    fn batches_after_damage_are_found() {
         let (mut bytes, placed) = file_of(&some_batches(), UID, START);
         let at = |batch: usize| placed[batch].0.since(START) as usize;
         bytes[at(0)] ^= 1;
@@ -436,7 +436,7 @@ mod tests {
         }
 
         #[test]
-        fn the_edges_of_what_is_not_zero_are_found(
+        fn the_first_and_last_nonzero_bytes_are_found(
             before in 0..700_usize,
             middle in prop::collection::vec(any::<u8>(), 0..700),
             after in 0..700_usize,

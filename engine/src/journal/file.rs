@@ -11,15 +11,16 @@ use strandline_disk::{
     transfer,
 };
 
-/// A ring's tail advances in steps of this fraction (1/n) of it.
+/// A journal is a ring. Its tail advances in steps of this fraction (1/n) of it.
 pub const CHECKPOINT_FRACTION: u64 = 8;
 /// The default size is this many write-back buffers, within the limits below.
 const BUFFERS_PER_JOURNAL: u64 = 4;
-/// Until a store gets busy, its journal is this fraction (1/n) of one.
+/// Until a store gets busy, its journal is this fraction (1/n) of a write-back buffer.
 const INITIAL_FRACTION: u64 = 8;
 /// With this much of the ring per log, write-back is efficient.
 const BYTES_PER_BACKLOG: u64 = 512 << 10;
-/// A spill file takes this much per log, up to this many write-back buffers.
+/// A spill file holds batches that await write-back and were moved out of memory. Its size is this much per log, up to
+/// `BUFFERS_PER_SPILL_FILE` write-back buffers.
 const SPILL_BYTES_PER_LOG: u64 = 128 << 10;
 const BUFFERS_PER_SPILL_FILE: u64 = 16;
 /// All journals together take at most this fraction (1/n) of the disk, and of its free space.
@@ -200,7 +201,8 @@ pub async fn successor<D: Disk>(
         return Ok(None);
     }
     let header = header(disk, config, (current.store, current.life), most);
-    // It starts a lap, above any LSN that the current one can reach without another checkpoint.
+    // The new journal starts at the beginning of its ring, above any LSN that the current one can reach without another
+    // checkpoint.
     let tail = (head + current.file_bytes()).next_multiple_of(header.capacity);
     create_ring(disk, Kind::Ring, JournalHeader { tail, ..header }).await.map(Some)
 }
@@ -223,15 +225,16 @@ pub async fn create_spill<D: Disk>(
     create_ring(disk, Kind::Rescue, header(disk, config, owner, bytes)).await
 }
 
-/// The size for a busy shard with this many backlogs. A larger ring would only take longer to write through once, and
-/// to search after a crash.
+/// The journal size for a busy shard on which `backlogs` logs await write-back. A larger ring would only take longer to
+/// write through once, and to search after a crash.
 pub fn busy_bytes(config: &CheckedConfig, backlogs: usize) -> u64 {
     let buffer = config.write_back_bytes() as u64;
     let bytes = (backlogs as u64 * BYTES_PER_BACKLOG).next_power_of_two();
     bytes.clamp(buffer / 2, bytes_max(config, backlogs)).next_multiple_of(BLOCK as u64)
 }
 
-/// Backlogs are half as old as the oldest on average, so a buffer that has grown needs a ring of twice its size.
+/// The largest journal size. The ring reaches back to the oldest backlog, which is twice as old as the average one. So
+/// a write-back buffer that has grown needs a ring of twice its size.
 fn bytes_max(config: &CheckedConfig, backlogs: usize) -> u64 {
     let usual = config.write_back_bytes() as u64 * BUFFERS_PER_JOURNAL;
     if config.grows_journal() && 2 * config.write_back_bytes_for(backlogs) as u64 > usual { 2 * usual } else { usual }

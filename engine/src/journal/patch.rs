@@ -19,8 +19,9 @@ pub struct Target {
     pub epoch: Epoch,
 }
 
-/// Sealing a segment or recording its log as clean follows the write-back. Released and reused files have no entry
-/// here, because uids are never used twice.
+/// The segments that replay may write to: the unsealed ones of logs that are not clean. A segment is sealed, or its log
+/// recorded as clean, only after write-back. Released and reused files have no entry here, because uids are never used
+/// twice.
 pub fn targets(state: &State) -> BTreeMap<Uid, Target> {
     let logs = state.logs.iter().filter(|(_, log)| log.clean.is_none());
     let segments =

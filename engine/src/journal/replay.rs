@@ -14,7 +14,7 @@ use futures_util::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_disk::{Disk, DiskError, Name, OpenFile, OperationKind, Position, transfer};
 
-/// Segments that are written concurrently.
+/// How many segments are written concurrently.
 const CONCURRENCY: usize = 16;
 
 /// What log recovery needs to know after replay.
@@ -35,8 +35,8 @@ pub struct Replayed {
 }
 
 impl Replayed {
-    /// Any target may have batches in an unreadable journal. If its log accepted appends, a later replay would
-    /// overwrite them.
+    /// Fails every target segment, since any may have batches in an unreadable journal. If its log accepted new
+    /// appends, a later replay would overwrite them.
     fn fail_all(&mut self, targets: &BTreeMap<Uid, Target>, error: &DiskError) {
         self.failed.extend(targets.keys().map(|uid| (*uid, error.clone())));
         self.damage.push(format!(
@@ -136,7 +136,8 @@ impl<D: Disk> Pass<'_, D> {
                 }
             }
             if buffered >= self.config.write_back_bytes() {
-                // Each of many logs would otherwise get a small write and a sync for every buffer.
+                // With many logs, defer the writes to the end. Otherwise each log would get a small write and a sync
+                // every time the buffer fills.
                 defers = patches.len() >= self.config.spill_from();
                 let patches = std::mem::take(&mut patches);
                 if !defers {
@@ -175,7 +176,8 @@ impl<D: Disk> Pass<'_, D> {
     ) -> Result<(), DiskError> {
         let (mut segments, source) =
             (Vec::from_iter(pending.into_values()), SegmentSource::new(self.disk, &journal.file));
-        // Logs that are adjacent in one lap of a spill file are adjacent in every lap.
+        // Sort by file position, so that reads merge: logs that are adjacent in one lap of a spill file's ring are
+        // adjacent in every lap.
         segments.sort_by_key(|entries| entries.last().map(|(at, _)| *at));
         let mut entries = segments.into_iter().flatten().peekable();
         while entries.peek().is_some() {
@@ -227,7 +229,7 @@ impl<D: Disk> Pass<'_, D> {
     }
 
     fn fail(&mut self, uid: Uid, error: DiskError) {
-        // Recovery takes a prepared segment for empty, and would only warn.
+        // Recovery assumes that a segment listed only as preallocated is empty, and would only warn.
         if let Target { id, record, .. } = &self.targets[&uid]
             && record.opening().is_none()
         {

@@ -1,5 +1,5 @@
-//! Journals that an open had to keep because some segment could not take its batches. They also hold the records of
-//! other logs, so `erase_within` reduces them to the batches that are still needed.
+//! Journals that an open had to keep because their batches could not be written to some segment. They also hold the
+//! records of other logs, so `erase_within` reduces them to the batches that are still needed.
 
 use super::file::{self, Kind};
 use super::rescue::RescueWriter;
@@ -15,7 +15,7 @@ pub struct Retained(Mutex<Files>);
 
 #[derive(Debug, Default)]
 struct Files {
-    /// The segments that still need them. This only shrinks.
+    /// The segments that still need these journals. This only shrinks.
     needed: BTreeMap<Uid, LogId>,
     /// Each file, and how many segments needed it when it was last reduced.
     names: Vec<(Name, Option<usize>)>,

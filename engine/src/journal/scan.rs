@@ -84,7 +84,7 @@ impl<'a, D: Disk> FrameScanner<'a, D> {
             }
             self.next += length.unwrap_or(BLOCK) as u64;
             if length.is_some() {
-                // The search for proof has replaced the copy.
+                // For a damaged frame, `was_durable` has overwritten `self.frame`, so it is read again.
                 let frame =
                     if is_intact { Frame::decode(&self.frame, header.salt, lsn) } else { self.frame_at(lsn).await? };
                 return Ok(frame.map(|frame| ScannedFrame { position, frame, is_intact }));
@@ -98,6 +98,7 @@ impl<'a, D: Disk> FrameScanner<'a, D> {
         self.next
     }
 
+    /// Whether a later frame records that the frame at `lsn` was durable.
     async fn was_durable(&mut self, lsn: u64) -> Result<bool, DiskError> {
         let JournalHeader { tail, capacity, .. } = self.journal.header;
         let (mut later, end) = (lsn, (tail + capacity).min(lsn + self.search_bytes));
@@ -111,7 +112,7 @@ impl<'a, D: Disk> FrameScanner<'a, D> {
         Ok(self.proven > lsn)
     }
 
-    /// How far from `lsn` no frame starts, looking at one extent.
+    /// How many bytes from `lsn` on contain no start of a frame, searching only what one read has buffered.
     async fn bytes_without_frames(&mut self, lsn: u64) -> Result<usize, DiskError> {
         let header = self.journal.header;
         let (at, left) = (header.position(lsn), (header.capacity - lsn % header.capacity) as usize);

@@ -5,11 +5,11 @@ use crate::role::StoredRole;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-/// Keeps a log's next offsets for an atomic write.
+/// Whether a log's next offsets are reserved for an atomic write.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reservation {
-    /// The log takes appends.
+    /// The log accepts appends.
     None,
     /// The write is running. Other appends and operations wait in the shard.
     Active,
@@ -21,9 +21,9 @@ pub enum Reservation {
 pub struct Access {
     /// The fence's limit plus one; 0 without a fence.
     fence: AtomicU64,
-    /// Whether appends pass the fence of a role.
+    /// Whether the application has confirmed this log as leader. Appends then pass the fence that stores its role.
     pub is_leading: AtomicBool,
-    /// In the lowest two bits, below the number of the change that set it.
+    /// The `Reservation` in the lowest two bits, and above them the `ChangeNumber` that set it.
     reservation: AtomicU64,
     /// Counts the changes to the log's consumer offsets.
     pub commits: AtomicU64,
@@ -47,7 +47,7 @@ impl Access {
         [Reservation::None, Reservation::Active, Reservation::Blocked][self.reservation.load(SeqCst) as usize & 3]
     }
 
-    /// Does nothing if a later change was made, as when a shard that hung gets to its commands.
+    /// Does nothing if a later change was made, for example when a shard that hung runs its old commands late.
     pub fn set_reservation(&self, reservation: Reservation, ChangeNumber(number): ChangeNumber) {
         self.reservation.fetch_max(number << 2 | reservation as u64, SeqCst);
     }

@@ -14,8 +14,8 @@ use std::task::Waker;
 
 const SLOTS: u64 = if cfg!(any(loom, shuttle)) { 2 } else { 64 };
 const ALL_SLOTS: u64 = u64::MAX >> (64 - SLOTS);
-/// The number of wait queues (bells). Threads that share one are woken for each other's commits.
-const BELLS: usize = if cfg!(any(loom, shuttle)) { 1 } else { 64 };
+/// The number of futex wait queues. Threads that share one are woken for each other's commits.
+const WAIT_QUEUES: usize = if cfg!(any(loom, shuttle)) { 1 } else { 64 };
 const LEVELS: [Level; 3] = [Level::Accepted, Level::Written, Level::Durable];
 
 type Outcome = Result<Receipt, AppendError>;
@@ -24,17 +24,18 @@ type Outcome = Result<Receipt, AppendError>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket(u64);
 
-/// How the callers of one shard block.
+/// What the callers of one shard use to block on an acknowledgement.
 pub struct Waiters {
     pub(crate) poller: Poller,
-    /// Callers that wait for the same commit share a bell, and one system call wakes them all.
+    /// Counts commits, and selects the wait queue. Callers that wait for the same commit thus share a queue, and one
+    /// system call wakes them all.
     pub(crate) commits: std::sync::atomic::AtomicUsize,
-    bells: WaitQueues,
+    queues: WaitQueues,
 }
 
 impl Default for Waiters {
     fn default() -> Waiters {
-        Waiters { poller: Poller::default(), commits: 0.into(), bells: WaitQueues::new(BELLS) }
+        Waiters { poller: Poller::default(), commits: 0.into(), queues: WaitQueues::new(WAIT_QUEUES) }
     }
 }
 
@@ -52,10 +53,11 @@ struct SlowPath {
 pub struct Block {
     /// A bit for each slot that holds its result. It changes only under the lock, so no waker is missed.
     published: Published,
-    /// The first offset, the end, the append time, and the loss count with the level. No level stands for an error.
+    /// Each slot's receipt: first offset, end offset, append time, and the loss count packed with the level. An
+    /// out-of-range level means that the append failed.
     slots: [[AtomicU64; 4]; SLOTS as usize],
     slow_path: Mutex<SlowPath>,
-    /// Its shard hangs, so appends without a result count as failed. It is set under the lock.
+    /// Set while the shard hangs, so that appends without a result count as failed. It is set under the lock.
     is_overdue: std::sync::atomic::AtomicBool,
     waiters: Arc<Waiters>,
 }
@@ -139,7 +141,7 @@ impl Slots<Outcome> for Block {
             self.waiters.poller.poll(|| self.is_published(slot));
         }
         self.get(slot).unwrap_or_else(|| {
-            self.waiters.bells.sleep_until(self.waiters.commits.load(Relaxed), |waker| {
+            self.waiters.queues.sleep_until(self.waiters.commits.load(Relaxed), |waker| {
                 self.register(slot, waker);
                 self.get(slot)
             })
@@ -150,10 +152,10 @@ impl Slots<Outcome> for Block {
 /// The callers' side: assigns tickets.
 pub struct Issuer {
     next: u64,
-    /// Recent blocks, oldest first, to be reused. The last one takes the next tickets.
+    /// Recent blocks, oldest first, to be reused. The next tickets are issued from the last one.
     blocks: VecDeque<Arc<Block>>,
     blocks_max: usize,
-    /// Blocks that the ledger has not taken yet.
+    /// Blocks that the shard's [`Ledger`] has not adopted yet.
     pub unseen: Vec<Arc<Block>>,
     waiters: Arc<Waiters>,
 }
@@ -253,7 +255,7 @@ impl Ledger {
         self.claim(ticket);
     }
 
-    /// Acknowledges an append before its write. With `may_free`, its slot of the queue is free at once, up to a limit.
+    /// Acknowledges an append before its write. With `may_free`, its queue slot is freed at once, up to a limit.
     #[inline]
     pub fn accept(&mut self, ticket: Ticket, may_free: bool) {
         self.claim(ticket);

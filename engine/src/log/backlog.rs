@@ -1,5 +1,6 @@
 //! A log's share of the write-back buffer: the bytes that went to the journal and are not yet synced to the active
-//! segment, exactly as they belong there. Its oldest part may be spilled.
+//! segment, exactly as they belong there. Its oldest part may be *spilled*: moved from memory to the shard's spill
+//! file.
 
 use super::page::{Page, PagePool, PageRead, PageWriter};
 use super::spilled::{Extent, Spilled};
@@ -32,19 +33,21 @@ pub struct Cursor {
 #[derive(Default)]
 pub struct Backlog {
     uid: Uid,
-    /// The file's bytes from a block boundary up to the start, without a header's padding. `None` if they are to be read back.
+    /// The segment's bytes from the preceding block boundary up to the backlog's start, without the zero padding of a
+    /// header block. `None` if they must be read back from the segment.
     prefix: Option<Vec<u8>>,
     prefix_bytes: u16,
     spilled: Option<Spilled>,
-    /// Of the part in memory. The first page may begin before this.
+    /// The start of the part in memory. The first page may begin before this.
     start: Cursor,
     pages: VecDeque<Page>,
-    /// Appends to the last page, unless that is closed.
+    /// Appends to the last page, or is `None` if the next entry must start a new page.
     writer: Option<PageWriter>,
     /// Whether the last page is in the tail cache.
-    is_listed: bool,
-    /// The lengths of both parts, and of that in memory.
+    is_in_tail_cache: bool,
+    /// The total length, spilled or not.
     bytes: usize,
+    /// The length of the part in memory.
     resident: usize,
     memory: usize,
     was_used: bool,
@@ -82,7 +85,7 @@ impl Backlog {
         self.spilled.as_ref()
     }
 
-    /// The oldest frame that it needs, or [`NO_LSN`].
+    /// The oldest journal frame that it needs, or [`NO_LSN`].
     pub fn lsn(&self) -> Option<u64> {
         (!self.is_empty()).then_some(self.start.lsn)
     }
@@ -98,7 +101,7 @@ impl Backlog {
         self.spilled().map_or(self.start, Spilled::start)
     }
 
-    /// Precedes the first entry.
+    /// Starts the backlog. Call it before pushing the first entry.
     pub fn begin(&mut self, uid: Uid, start: Cursor, prefix: Vec<u8>) {
         (self.uid, self.start, self.was_used) = (uid, start, true);
         self.set_prefix(prefix);
@@ -119,7 +122,8 @@ impl Backlog {
         self.writer.as_ref().inspect(|writer| writer.prefetch(skipped, bytes));
     }
 
-    /// Adds an entry, also for the readers of `tail`. Returns how much more memory the backlog takes.
+    /// Adds an entry, and lists its page in the `tail` cache if one is given. Returns how much more memory the backlog
+    /// takes.
     #[inline]
     pub fn push(&mut self, start: Cursor, entry: &[u8], pool: &mut PagePool, tail: Option<&TailCache>) -> usize {
         assert_eq!(start.position, self.start.position.plus(self.resident), "a backlog has no gaps");
@@ -133,18 +137,18 @@ impl Backlog {
             let is_mark = entry.len() == HEADER_BYTES;
             let least = if is_mark { 0 } else { self.page_bytes_min.into() };
             let entries = (self.resident / PAGE_FRACTION).clamp(least, PAGE_BYTES_MAX) / entry.len();
-            // Few sizes, so that freed pages are wanted again.
+            // Use few distinct sizes, so that freed pages can be reused.
             let (page, writer) = pool.take(start, entry.len() << entries.max(1).ilog2());
             self.memory += page.memory();
-            self.is_listed = false;
+            self.is_in_tail_cache = false;
             self.pages.back_mut().into_iter().for_each(|last| last.closed_at = pool.clock);
             self.pages.push_back(page);
             writer
         });
         writer.append(entry);
-        if let Some(tail) = tail.filter(|_| !self.is_listed) {
+        if let Some(tail) = tail.filter(|_| !self.is_in_tail_cache) {
             self.pages.back().inspect(|&page| tail.push(page.clone()));
-            self.is_listed = true;
+            self.is_in_tail_cache = true;
         }
         self.memory - before
     }
@@ -153,8 +157,8 @@ impl Backlog {
         self.pages
     }
 
-    /// Its contents before the entry at `until`, or all of them. If it is spilled, its [extents](Image::prepend)
-    /// and perhaps its [prefix](Image::missing_prefix) are still to be added.
+    /// A snapshot for write-back of everything before the entry at `until`, or of all. If the backlog is spilled, its
+    /// [extents](Image::prepend) and perhaps its [prefix](Image::missing_prefix) are still to be added.
     pub fn image(&mut self, until: Option<Cursor>) -> Image {
         let (image, data) = (self.resident_image(until), self.first().position);
         let mut prefix = self.prefix.clone();
@@ -162,7 +166,7 @@ impl Backlog {
         Image { span: Position(data.0 - u64::from(self.prefix_bytes))..image.span.end, data, prefix, ..image }
     }
 
-    /// The same for the batches in memory only.
+    /// Like [`Backlog::image`], for the batches in memory only.
     pub fn resident_image(&mut self, until: Option<Cursor>) -> Image {
         self.writer = None;
         let end = until.map_or(self.start.position.plus(self.resident), |until| until.position);
@@ -192,7 +196,8 @@ impl Backlog {
         None
     }
 
-    /// Frees a resident image that is durable at `at`, in the frame of the spill file with this LSN. It ends at `end`.
+    /// Frees the memory of an image that is now durable in the spill file, at position `at` in frame `lsn`. The image
+    /// ends at offset `end`.
     pub fn spill(
         &mut self,
         image: &Image,
@@ -272,7 +277,7 @@ impl Image {
         self.pages.insert_many(0, extents.map(|(extent, bytes)| Page::new(extent.start, bytes)));
     }
 
-    /// The position and header of each batch and mark of a resident image.
+    /// The position and header of each batch, including empty ones, of an image that is in memory.
     pub fn batches(&self) -> impl Iterator<Item = (Position, BatchHeader)> {
         let data = self.span.clone();
         let all = self

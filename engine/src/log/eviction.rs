@@ -1,4 +1,4 @@
-//! How far a log is evicted, and how far it may be.
+//! Up to which offset a log's local files were evicted in favour of the bucket's copy, and how far eviction may go.
 
 use crate::id::Offset;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -26,12 +26,13 @@ impl Eviction {
         Offset(self.held_from.load(Relaxed))
     }
 
-    /// Starts a hold, or extends it backwards. It ends when the store closes.
+    /// Protects records from `offset` on against eviction, or extends that hold backwards. It lasts until the store
+    /// closes.
     pub fn hold_from(&self, offset: Offset) {
         self.held_from.fetch_min(offset.0, Relaxed);
     }
 
-    /// Shortens the hold, if there is one.
+    /// Allows eviction below `offset` again, if there is a hold.
     pub fn release_below(&self, offset: Offset) {
         self.held_from.fetch_max(offset.0, Relaxed);
     }

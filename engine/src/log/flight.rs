@@ -35,9 +35,9 @@ pub enum AppendPosition {
     At(Offset),
     /// Both `At` and `Behind`, so that the rest of an update cannot follow a part that was rejected.
     AtBehind(Offset, u64),
-    /// Like `Next`, in this leader epoch.
+    /// Like `Next`, but only in this leader epoch.
     Epoch(u64),
-    /// Like `Next`, but only if that is this offset.
+    /// Like `Next`, but only if the log ends at this offset.
     Expected(Offset),
     /// Both `Expected` and `Behind`.
     ExpectedBehind(Offset, u64),
@@ -68,7 +68,7 @@ pub struct Receipt {
     pub store_time_ms: u64,
     /// The durability level reached at acknowledgement.
     pub level: Level,
-    /// The log's loss count when the append was accepted.
+    /// How often the log had dropped accepted batches when this append was accepted.
     pub(crate) losses: u32,
 }
 
@@ -99,14 +99,14 @@ impl Queued {
 
 /// A batch in a write. It holds queue capacity until it reaches its level, or at least is written.
 pub struct Staged {
-    /// Its level is the one requested.
+    /// Its `level` is the one that the caller requested.
     pub receipt: Receipt,
     pub arrival: Arrival,
     pub payload_bytes: u32,
     pub ticket: Option<Ticket>,
 }
 
-/// An in-flight write of batches or a mark.
+/// An in-flight write of batches, or of a durable marker (an empty batch).
 pub struct Flight {
     pub staged: Vec<Staged>,
     /// Where it starts, if it is an entry of a journal frame.

@@ -1,5 +1,5 @@
-//! Among many logs, a woken follower spends most of its time on cache misses. Each one therefore prefetches for a
-//! follower that was woken after it, and that probably runs on the same thread.
+//! With many logs, a woken tailing reader spends most of its time on cache misses. Each one therefore prefetches for a
+//! reader that was woken after it, and that probably runs on the same thread.
 
 use std::ptr::without_provenance;
 use strandline_disk::prefetch::{prefetch_bytes, prefetch_for_write};
@@ -7,7 +7,7 @@ use strandline_disk::prefetch::{prefetch_bytes, prefetch_for_write};
 const TASK_BYTES: usize = 384;
 const LOG_BYTES: usize = 256;
 
-/// The addresses that a follower's next read probably touches. They are never dereferenced, so they may be stale.
+/// The addresses that a tailing reader's next read probably touches. They are never dereferenced, so they may be stale.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Footprint {
     pub task: usize,

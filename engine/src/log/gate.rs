@@ -52,7 +52,7 @@ impl OperationGate {
         self.admits_appends = false;
     }
 
-    /// Lets appends run beside this exclusive operation, which changes only closed segments.
+    /// Lets appends run beside this exclusive operation, which does not change the active segment.
     pub fn admit_appends(&mut self) {
         self.admits_appends = true;
     }
@@ -82,7 +82,7 @@ impl OperationGate {
         self.waiting_truncations += usize::from(truncates);
     }
 
-    /// Stops the next operation from waiting for any batch.
+    /// Lets the next operation run ahead of all queued batches.
     pub fn overtake(&mut self) {
         self.waiting.front_mut().into_iter().for_each(|(after, _)| *after = 0);
     }

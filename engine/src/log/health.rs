@@ -58,7 +58,7 @@ impl Health {
         self.resumable = false;
     }
 
-    /// Allows one attempt to resume per `interval_ns`.
+    /// Returns whether an attempt to resume may start now. It allows one per `interval_ns`.
     pub fn take_attempt(&mut self, now_ns: u64, interval_ns: u64) -> bool {
         let due = now_ns >= self.retry_at_ns;
         if due {

@@ -1,5 +1,8 @@
-//! When a log counts as idle. An idle log gets a mark (an empty batch that records its durable end), then closes its
-//! file, and is recorded as clean in the manifest so that recovery need not scan it.
+//! When a log counts as idle. An idle log writes a durable marker (an empty batch that records its durable end), then
+//! closes its file, and is recorded as clean in the manifest so that recovery need not scan it.
+//!
+//! Each of these conditions includes the one before: *settled* (all staged writes are durable), *drained* (healthy,
+//! with nothing queued), *quiet* (written back, with no operation running) and *idle* (the durable marker is written).
 
 use super::segments::IdleSegment;
 use super::state::Log;
@@ -16,25 +19,26 @@ impl<A> Log<A> {
         !self.appends.has_queued() && self.is_settled() && !self.health.is_failed()
     }
 
-    /// Whether it is drained and no operation is using it.
+    /// Whether it is drained, has nothing left to write back, and no operation is using it.
     pub fn is_quiet(&self) -> bool {
         let busy = self.gate.is_exclusive() || self.gate.has_truncation() || self.segments.is_reopening();
         self.is_drained() && self.backlog.is_empty() && !busy && !self.meta.is_deleted()
     }
 
-    /// Whether it is quiet and marked, so that its files may be closed.
+    /// Whether it is quiet and its durable end is recorded on disk, so that its files may be closed.
     pub fn is_idle(&self) -> bool {
         (self.segments.active().is_some() || self.segments.idle().is_some())
             && self.is_quiet()
             && self.appends.is_marked()
     }
 
+    /// Whether a durable marker should be written now.
     pub fn needs_mark(&self) -> bool {
-        // An exclusive operation may be truncating the place where the mark would go.
+        // An exclusive operation may be truncating the place where the marker would go.
         self.is_drained() && !self.gate.is_exclusive() && self.segments.active().is_some() && !self.appends.is_marked()
     }
 
-    /// Whether its file was closed without a mark, as recovery does when descriptors are scarce.
+    /// Whether its file was closed without a durable marker, as recovery does when descriptors are scarce.
     pub fn needs_reopen_for_mark(&self) -> bool {
         self.segments.idle().is_some()
             && !self.segments.is_reopening()
@@ -42,7 +46,7 @@ impl<A> Log<A> {
             && !self.appends.is_marked()
     }
 
-    /// The active segment, once the manifest knows that it is live.
+    /// The active segment, once it has been written to and the manifest edit that makes it live was submitted.
     pub fn announced_segment(&self) -> Option<&Active> {
         self.segments.active().filter(|active| active.announced && !active.is_new())
     }
@@ -78,7 +82,7 @@ impl<A> Log<A> {
         }
     }
 
-    /// The edit that records the log as clean, if it is drained and marked.
+    /// The edit that records the log as clean, if it is drained, written back and has its durable marker.
     pub fn clean_edit(&self) -> Option<Edit> {
         if !self.is_drained() || !self.backlog.is_empty() || !self.appends.is_marked() {
             return None;

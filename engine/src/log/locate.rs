@@ -9,7 +9,7 @@ use crate::segment::time::Time;
 /// Where a read starts.
 #[derive(Debug)]
 pub enum ReadStart<'a> {
-    /// The index of a closed segment.
+    /// The index of a rolled or idle segment in `SegmentList::closed`.
     Closed(usize),
     Active(&'a Active),
     End,

@@ -1,4 +1,4 @@
-//! The one copy of a log's recent batches, which write-back and readers share.
+//! Pages hold the only in-memory copy of a log's recent batches, which write-back and readers share.
 
 use super::backlog::Cursor;
 use crate::batch::{SharedBytes, StoredBatch};
@@ -32,12 +32,12 @@ impl SharedBytes for PageBytes {
     }
 }
 
-/// Consecutive batches and marks, as they are in the segment.
+/// Consecutive batches, including empty marker batches, as they are in the segment.
 #[derive(Clone)]
 pub struct Page {
     pub start: Cursor,
     pub bytes: Arc<PageBytes>,
-    /// The pool's clock when the next page of its backlog began, or `u64::MAX`.
+    /// The value of [`PagePool::clock`] when the next page of its backlog began, or `u64::MAX` until then.
     pub closed_at: u64,
 }
 
@@ -72,7 +72,7 @@ impl Page {
         Arc::as_ptr(&self.bytes).addr()
     }
 
-    /// The index and header of each batch and mark from index `at` on.
+    /// The index and header of each batch, including empty ones, from index `at` on.
     #[inline]
     pub fn headers(&self, mut at: usize) -> impl Iterator<Item = (usize, BatchHeader)> {
         let bytes = self.bytes.as_slice();
@@ -87,7 +87,7 @@ impl Page {
 /// Collects whole batches from consecutive pages, without copying them.
 pub struct PageRead {
     pub batches: Vec<StoredBatch>,
-    /// What is still wanted.
+    /// The offsets that are still to be read.
     pub offsets: Range<Offset>,
     bytes: usize,
 }
@@ -97,7 +97,7 @@ impl PageRead {
         PageRead { batches: Vec::new(), offsets, bytes }
     }
 
-    /// Returns whether it goes on in the next page.
+    /// Adds the wanted batches of `page`. Returns whether the read continues in the next page.
     #[inline]
     pub fn extend(&mut self, page: &Page) -> bool {
         let PageMeta { header, hints } = &page.bytes.meta;
@@ -154,7 +154,7 @@ impl PageRead {
 /// Free pages by capacity. The allocator would touch several cold chunks for each.
 #[derive(Default)]
 pub struct PagePool {
-    /// The bytes that have entered the tail cache.
+    /// A logical clock for the age of pages: the total bytes that have entered the tail cache.
     pub clock: u64,
     classes: Vec<Vec<Arc<PageBytes>>>,
     bytes: usize,
@@ -163,7 +163,7 @@ pub struct PagePool {
     refused: usize,
 }
 
-/// The class for at least `bytes`, and its capacity.
+/// The size class for at least `bytes`, and its capacity.
 fn class_of(bytes: usize) -> (usize, usize) {
     let shift = bytes.max(HEADER_BYTES).ilog2() - CLASS_BITS;
     let steps = bytes.max(HEADER_BYTES).div_ceil(1 << shift);

@@ -1,4 +1,5 @@
-//! A shard's pool of payload buffers. Both sides move them in bulk, so a batch costs no synchronization of its own.
+//! A shard's pool of payload buffers. Producers and the shard move them in bulk, so a batch costs no synchronization of
+//! its own.
 
 use std::cell::RefCell;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -6,7 +7,7 @@ use strandline_disk::prefetch::prefetch_for_write;
 
 /// Larger buffers are not kept.
 const BUFFER_BYTES_MAX: usize = 2 << 20;
-/// A thread takes `TAKEN_AT_ONCE` buffers at once, and stops early at this size in all.
+/// A thread refills its local cache with up to `TAKEN_AT_ONCE` buffers, and stops once they total this many bytes.
 pub const TAKEN_BYTES: usize = 64 << 10;
 /// Beyond this length, the hardware prefetcher keeps up with a copy.
 pub const PREFETCH_BYTES: usize = 1280;
@@ -52,7 +53,7 @@ impl PayloadPool {
         let take = |taken: &RefCell<Vec<Vec<u8>>>| {
             let mut taken = taken.borrow_mut();
             let buffer = taken.pop().or_else(|| self.refill(&mut taken));
-            // The shard's core has read the next one last.
+            // The next buffer was last touched by the shard's core, so prefetch it.
             taken.last().inspect(|next| prefetch_for_write(next.as_ptr(), next.len().min(PREFETCH_BYTES)));
             buffer
         };

@@ -16,7 +16,7 @@ pub const STAMP_AHEAD_MAX_MS: u64 = 10 * 60 * 1000;
 #[derive(Clone, Default)]
 pub struct Losses {
     count: u32,
-    /// Number and offset, both ascending.
+    /// For each loss: its sequence number and the first offset dropped. Both ascend.
     from: Vec<(u32, Offset)>,
 }
 
@@ -39,9 +39,9 @@ struct Ends {
     staged: Offset,
     written: Offset,
     durable: Offset,
-    /// The durable end as recorded by the newest batch or mark on disk.
+    /// The durable end as recorded by the newest batch or durable marker on disk.
     marked: Offset,
-    /// The end of the newest batch whose caller waits for its write. It is in no order with the others.
+    /// The end of the newest batch whose caller waits for its write. It is not part of the descending order.
     awaited: Offset,
 }
 
@@ -62,7 +62,7 @@ pub struct Pipeline<A> {
     last_store_time_ms: u64,
     last_commit_ns: u64,
     accepted_batches: u64,
-    /// With their headers, since the log was opened.
+    /// The bytes accepted since the log was opened, including batch headers.
     accepted_bytes: u64,
     queued: VecDeque<Queued>,
     queued_bytes: usize,
@@ -136,6 +136,7 @@ impl<A> Pipeline<A> {
         &self.queued
     }
 
+    /// Flags the first queued batch as waiting for disk space.
     pub fn await_space(&mut self) {
         self.queued.front_mut().into_iter().for_each(|first| first.awaits_space = true);
     }
@@ -178,7 +179,7 @@ impl<A> Pipeline<A> {
         !self.waiters.is_empty()
     }
 
-    /// Sets every end but the marked one. Nothing may be queued or in flight.
+    /// Sets every end except the one recorded on disk (`marked`). Nothing may be queued or in flight.
     pub fn reset_to(&mut self, end: Offset) {
         self.ends =
             Ends { accepted: end, staged: end, written: end, durable: end, marked: self.ends.marked, awaited: end };
@@ -211,7 +212,7 @@ impl<A> Pipeline<A> {
         Receipt { first, end: first.plus(u64::from(records)), store_time_ms, level, losses: self.losses.count }
     }
 
-    /// Prefetches the slots that the next batch and write take if none are waiting.
+    /// Prefetches the first slot of each queue, which the next batch and write use if the queues are empty.
     pub(super) fn prefetch(&self) {
         prefetch(self.queued.as_slices().0.as_ptr());
         prefetch(self.flights.as_slices().0.as_ptr());
@@ -242,7 +243,8 @@ impl<A> Pipeline<A> {
         push_sparingly(&mut self.flights, flight);
     }
 
-    /// Notes that the entry which ends at `end` is written but not durable. Takes its batches that need no more.
+    /// Notes that the journal entry which ends at `end` is written but not durable. Removes and returns its batches
+    /// that do not wait for durability.
     pub fn take_written(&mut self, end: Position) -> impl Iterator<Item = Staged> {
         let flight = self
             .flights

@@ -4,16 +4,16 @@ use super::Log;
 use crate::id::Generation;
 use strandline_disk::BLOCK;
 
-/// The closed segments that count as a log's recent data.
+/// How many rolled segments count as a log's recent data.
 const RECENT_SEGMENTS: usize = 3;
-/// What the active and the next segment may each take regardless of data.
+/// The bytes that the active and the next segment may each allocate, however little data the log has.
 pub const BYTES_MIN: u64 = 128 << 10;
 
 /// A shard's logs allocate about this much ahead of their data, and each at least `STEP_BYTES_MIN`.
 const AHEAD_BYTES: u64 = 1 << 30;
 const STEP_BYTES_MIN: u64 = 8 << 20;
 
-/// The logical bytes of a log's recent closed segments. Rewritten ones would understate its traffic.
+/// The logical bytes of a log's recent rolled segments. Rewritten ones would understate its traffic.
 fn recent<A>(log: &Log<A>) -> impl Iterator<Item = u64> {
     let closed = log.segments.closed().iter().rev().filter(|closed| closed.generation == Generation(0));
     closed.take(RECENT_SEGMENTS).map(|closed| closed.logical_bytes)
@@ -36,7 +36,7 @@ pub fn expected_bytes<A>(log: &Log<A>) -> u64 {
 
 /// The first allocation of a log's next file of `size` bytes.
 pub fn for_next_segment<A>(log: &Log<A>, size: u64, logs: usize) -> u64 {
-    // The active segment may still take this much of the headroom.
+    // The active segment may still use this much of the headroom.
     let unused = log.segments.active().map_or(0, |active| active.size - active.staged_end().0.min(active.size));
     let ahead = headroom(log, logs).saturating_sub(unused).min(expected_bytes(log) / 2 * 3);
     let waiting = log.appends.queued_bytes() as u64 / 4 * 5;

@@ -33,7 +33,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// Adds itself to the set. Only the first member to do so gets the task to wake.
+    /// Adds itself to the set. Returns the subscriber's waker, but only to the first member that does so.
     pub fn mark_ready(&self) -> Option<Waker> {
         let mut state = self.set.lock();
         state.indexes.push(self.index);

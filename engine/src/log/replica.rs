@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 #[derive(Debug, Default)]
 #[repr(C)]
 pub struct Replica {
-    /// The high watermark plus one; 0 without one. First, since reads prefetch it.
+    /// The high watermark plus one; 0 without one. It is the first field, since reads prefetch it.
     watermark: AtomicU64,
     epoch: AtomicU64,
     record: Mutex<ReplicaRecord>,

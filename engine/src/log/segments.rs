@@ -1,4 +1,5 @@
-//! The segments of a log that hold records.
+//! The segments of a log that hold records. A *closed* segment has been rolled and accepts no appends, whether or not
+//! its file descriptor is open.
 
 use crate::id::{Seq, Uid};
 use crate::segment::active::Active;
@@ -7,11 +8,11 @@ use crate::segment::unopened::Unopened;
 use std::collections::VecDeque;
 use strandline_disk::{DiskError, Position};
 
-/// An active segment whose file is closed. For reads it is listed as the last closed segment.
+/// An active segment whose file descriptor was closed. For reads it is listed as the last closed segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdleSegment {
     pub seq: Seq,
-    /// The position after its last batch or mark.
+    /// The position after its last batch, including empty marker batches.
     pub end_position: Position,
     /// The store time of its last batch in ms, or 0.
     pub last_store_time_ms: u64,
@@ -24,7 +25,7 @@ pub enum Growth {
     #[default]
     None,
     Running,
-    /// With the boot time in ns.
+    /// The error, and its time in ns since boot.
     Failed(Box<DiskError>, u64),
 }
 
@@ -41,7 +42,7 @@ pub struct SegmentList {
 }
 
 impl SegmentList {
-    /// The segments that take no appends, oldest first.
+    /// The rolled segments, oldest first, followed by the idle one if there is one.
     pub fn closed(&self) -> &VecDeque<Closed> {
         &self.closed
     }

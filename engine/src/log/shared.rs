@@ -19,7 +19,8 @@ pub struct Bounds {
     pub written_end: Offset,
 }
 
-/// Written by the shard and read by any thread. What a commit writes comes first, then what each read needs.
+/// Written by the shard and read by any thread. For cache locality, the fields that a commit writes come first, and
+/// then those that each read needs.
 #[derive(Debug)]
 #[repr(C)]
 pub struct SharedLog {
@@ -32,12 +33,12 @@ pub struct SharedLog {
     open: AtomicBool,
     /// False if recovery could not read the log to its end.
     is_end_known: AtomicBool,
-    /// The first read goes to the shard, which then starts to fill the tail cache.
+    /// Whether the log has been read. The first read goes to the shard, which then starts to fill the tail cache.
     pub was_read: AtomicBool,
     pub tail: TailCache,
     pub replica: super::replica::Replica,
     pub id: LogId,
-    /// Number and offset of each truncation that no later one went below. Both ascend.
+    /// The sequence number and new end offset of each truncation, unless a later one went at least as low. Both ascend.
     cut_offsets: std::sync::Mutex<Vec<(u64, Offset)>>,
     refusals: AtomicU64,
     pub access: super::access::Access,
@@ -85,7 +86,7 @@ impl SharedLog {
         prefetch_for_write(self, std::mem::offset_of!(SharedLog, replica) + size_of::<u64>());
     }
 
-    /// Publishes new bounds. Wake the followers afterwards.
+    /// Publishes new bounds. Wake the tailing readers afterwards.
     #[inline]
     pub fn store_bounds(&self, start: Offset, durable_end: Offset, written_end: Offset) {
         self.start.store(start.0, Ordering::Release);
@@ -145,7 +146,7 @@ impl SharedLog {
         Bounds { start: Offset(self.start.load(Ordering::Acquire)), end, written_end }
     }
 
-    /// Routes reads at the end to the shard, which reports why it is unknown.
+    /// While the log's end is unknown, reads at the end go to the shard, which reports why.
     pub fn set_end_known(&self, is_known: bool) {
         self.is_end_known.store(is_known, Ordering::Relaxed);
     }

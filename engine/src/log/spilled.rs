@@ -1,4 +1,4 @@
-//! The part of a backlog that waits in the shard's spill file instead of in memory.
+//! The part of a log's write-back backlog that was moved from memory to the shard's spill file.
 
 use super::backlog::Cursor;
 use crate::id::Offset;
@@ -8,7 +8,7 @@ use strandline_disk::{File, Position};
 /// Whole batches, contiguous in the spill file and in their segment.
 #[derive(Clone, Copy, Debug)]
 pub struct Extent {
-    /// With the LSN of the spill file's frame.
+    /// Its start in the segment and the log. The LSN is that of the spill file's frame.
     pub start: Cursor,
     pub end: Offset,
     /// Where it is in the spill file.

@@ -62,7 +62,7 @@ impl<A> Log<A> {
         log
     }
 
-    /// Follows the manifest edit.
+    /// Call it once the manifest edit is durable.
     pub fn set_fence(&mut self, until: Option<Offset>) {
         self.meta.set_fence(until);
         self.shared.access.set_fence(until);
@@ -103,11 +103,12 @@ impl<A> Log<A> {
         }
     }
 
-    /// Whether a pin or the high watermark holds an offset below `end`.
+    /// Whether a pin or the high watermark protects an offset below `end` from deletion.
     pub fn is_pinned_below(&self, end: Offset) -> bool {
         self.held_from().is_some_and(|held| held < end)
     }
 
+    /// The lower of the lowest pin and the high watermark.
     pub fn held_from(&self) -> Option<Offset> {
         self.shared.pins.lowest().into_iter().chain(self.shared.replica.high_watermark()).min()
     }
@@ -122,12 +123,12 @@ impl<A> Log<A> {
         grade(self.options.segment_bytes.unwrap_or(config.segment_bytes))
     }
 
-    /// Whether a batch or mark is written and not durable.
+    /// Whether a batch or durable marker is written and not durable.
     pub fn has_unflushed(&self) -> bool {
         self.segments.active().is_some_and(|active| active.unflushed_bytes() > 0)
     }
 
-    /// Whether everything staged is durable.
+    /// Whether everything staged is durable, possibly only in the journal. Batches may still be queued.
     pub fn is_settled(&self) -> bool {
         !self.appends.has_io() && !self.has_unflushed()
     }
@@ -159,7 +160,7 @@ impl<A> Log<A> {
         self.shared.wake_followers();
     }
 
-    /// Like [`Log::publish_bounds`], for a caller that wakes the followers later.
+    /// Like [`Log::publish_bounds`], for a caller that wakes the tailing readers later.
     #[inline]
     pub fn store_bounds(&self) {
         self.shared.store_bounds(self.meta.start(), self.appends.durable_end(), self.appends.written_end());
@@ -218,14 +219,14 @@ impl<A> Log<A> {
         self.appends.set_marked_end(Offset(0));
         self.rewind(cut.end);
         self.shared.lineage.set_epoch(cut.epoch);
-        // After the bounds, which limit a concurrent advance of the high watermark.
+        // This follows the update of the bounds, which limit a concurrent advance of the high watermark.
         self.shared.replica.with(|replica| {
             let latest = replica.latest_epoch();
             replica.truncate(cut.end);
             replica.begin_epoch(latest, cut.end);
             replica.trim(self.meta.start());
         });
-        // A follower at the old high watermark has seen no change so far.
+        // A tailing reader that waits at the old high watermark has seen no change so far.
         self.shared.wake_followers();
     }
 

@@ -1,4 +1,4 @@
-//! The next segment of a log, prepared before it is needed.
+//! The next segment of a log, whose file is preallocated before it is needed.
 
 use crate::host::Refusal;
 use crate::id::Seq;
@@ -25,7 +25,7 @@ pub enum Unprepared {
 /// A log's next segment, open or not.
 pub struct NextSegment {
     state: Successor,
-    /// A prepared file that is closed. `state` is then `None`, or reopening it.
+    /// The preallocated file, if its descriptor was closed (*parked*). `state` is then `None`, or shows the reopening.
     parked: Option<Unopened>,
     seq: Option<Seq>,
 }
@@ -39,6 +39,7 @@ impl NextSegment {
         &self.state
     }
 
+    /// The preallocated file, if its descriptor is closed.
     pub fn parked(&self) -> Option<&Unopened> {
         self.parked.as_ref()
     }
@@ -60,7 +61,7 @@ impl NextSegment {
         self.parked = file;
     }
 
-    /// Installs a prepared file. Returns the parked file that it replaces, if that is a different one.
+    /// Installs a preallocated file. Returns the parked file that it replaces, if that is a different one.
     pub fn set_ready(&mut self, prepared: PreparedFile) -> Option<Unopened> {
         let replaced = self.parked.take().filter(|parked| parked.uid != prepared.uid);
         self.seq = prepared.id.seq.next();
@@ -87,7 +88,8 @@ impl NextSegment {
         self.parked.take()
     }
 
-    /// Closes the file. Returns how many descriptors that frees.
+    /// Closes the preallocated file's descriptor, and keeps the file for later. Returns how many descriptors that
+    /// frees.
     pub fn park(&mut self) -> usize {
         let Successor::Ready(prepared) = &self.state else { return 0 };
         (self.parked, self.state) = (Some(Unopened::from(prepared)), Successor::None);

@@ -13,7 +13,7 @@ pub struct Search {
     pub found_ms: Option<u64>,
 }
 
-/// By the segment's base offset.
+/// The searches of one log, keyed by each segment's base offset.
 #[derive(Debug, Default)]
 pub struct Searches(Mutex<BTreeMap<Offset, Search>>);
 

@@ -12,12 +12,13 @@ use std::task::Waker;
 #[derive(Debug)]
 pub enum Waiter {
     Task(Waker),
-    /// Its task does not check the log, so it is marked ready at once even if the wake-up is deferred.
+    /// A member of a subscription. Its task does not check the log, so it is marked ready at once even if the wake-up
+    /// is deferred.
     Member(Arc<Member>),
 }
 
 impl Waiter {
-    /// For prefetching.
+    /// The address of the waiter's state, for prefetching.
     pub fn address(&self) -> usize {
         match self {
             Waiter::Task(waker) => waker.data().addr(),
@@ -26,7 +27,7 @@ impl Waiter {
     }
 }
 
-/// A waiter's slot, until all are woken.
+/// Identifies a waiter's slot. It is valid until the next wake-up.
 #[derive(Clone, Copy, Debug)]
 pub struct WaiterKey {
     round: u64,
@@ -114,9 +115,9 @@ impl Waiters {
 #[derive(Default)]
 pub struct WakeList {
     wakers: Vec<Waker>,
-    /// Holds them until the lock is released, since their set may own a waker.
+    /// Keeps the members alive until the lock is released, since dropping their set may drop a waker.
     members: Vec<Arc<Member>>,
-    /// Of the last two logs. A prefetch needs about one follower's turn to complete.
+    /// The footprints of the last two logs. A prefetch takes about as long as one woken reader runs.
     recent: [Footprint; 2],
 }
 
@@ -126,7 +127,7 @@ impl WakeList {
     }
 
     pub fn wake(&mut self) {
-        // Each log has the footprint of an earlier one.
+        // Each log was given the footprint of an earlier one in the list, so wake them in reverse order.
         self.wakers.reverse();
         self.recent = Default::default();
         wake_all(&mut self.wakers);

@@ -13,12 +13,13 @@ use strandline_disk::Position;
 /// A page ends at each uid that is a multiple of this, so a change moves no other page's boundaries.
 const UIDS_PER_PAGE: u128 = 1_024;
 
-/// More truncations than the original of a log can have had while it was copied.
+/// A restore raises a log's epoch by this much, which exceeds the truncations that the original can have had while it
+/// was being copied.
 pub const RESTORED_EPOCH_STEP: u64 = 1 << 16;
 
 impl LogRecord {
-    /// The segments that the catalog lists: consecutive uploaded ones, from the log's start unless an evicted one
-    /// follows a local one.
+    /// The segments that the catalog lists: a run of consecutive uploaded ones. It is the run at the log's start,
+    /// unless a later run has an evicted segment.
     #[must_use]
     pub fn cataloged(&self) -> Option<RangeInclusive<Seq>> {
         let (mut found, mut first, mut is_wanted) = (None, None, true);
@@ -44,7 +45,7 @@ impl LogRecord {
         }
     }
 
-    /// Puts `published` segments in place of their rewrites that are not uploaded yet.
+    /// Keeps the catalog's version (`published`) of each segment whose rewrite is not uploaded yet.
     pub fn keep_published(&mut self, published: &LogRecord) {
         let waiting =
             self.segments.iter().filter(|(_, record)| !record.tier.location.is_uploaded() && self.is_readable(record));
@@ -130,7 +131,7 @@ fn place(store: StoreId) -> FramePlace {
 /// Encodes one page at a time. The logs come from [`LogRecord::for_catalog`].
 pub fn pages(store: StoreId, state: &State) -> impl Iterator<Item = Vec<u8>> {
     let logs = state.logs.iter().flat_map(|(id, log)| {
-        let entries = log.snapshot(id).map(Entry::Edit).chain(log.later_entries(id));
+        let entries = log.snapshot(id).map(Entry::Edit).chain(log.entries_beyond_format_1(id));
         Vec::from_iter(entries.chain(log.tier_entries(id, |_| false)))
     });
     let opened = std::iter::once(Entry::Edit(Edit::Opened { life: state.life }));
@@ -151,10 +152,10 @@ pub fn pages(store: StoreId, state: &State) -> impl Iterator<Item = Vec<u8>> {
     })
 }
 
-/// Applies the next page, or after an unreadable one as much of it as possible.
+/// Applies the next page. If an earlier page was unreadable, it applies as many entries as it can.
 ///
 /// # Errors
-/// What is wrong with it.
+/// A description of the first problem in the page.
 pub fn apply_page(store: StoreId, state: &mut State, page: &[u8]) -> Result<(), String> {
     let (entries, _) = format::decode_entries(page, 0, place(store)).map_err(|error| error.to_string())?;
     let errors = Vec::from_iter(entries.iter().filter_map(|entry| state.apply_entry(entry).err()));

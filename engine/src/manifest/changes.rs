@@ -10,7 +10,7 @@ const KEPT_MAX: usize = 4_096;
 #[derive(Debug, Default)]
 pub struct TopicChanges {
     count: AtomicU64,
-    /// The last ones. `None` stands for all topics.
+    /// The latest changes. `None` stands for all topics.
     recent: Mutex<VecDeque<Option<Topic>>>,
 }
 

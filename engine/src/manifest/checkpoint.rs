@@ -1,4 +1,5 @@
-//! Writes a checkpoint into the manifest's unused region, in the background. It takes effect with its header, later.
+//! Writes a checkpoint into the manifest's unused region, in the background. It takes effect only later, when the
+//! region's header is written.
 
 use super::copies::Copies;
 use super::flush_watch::FlushWatch;
@@ -14,7 +15,7 @@ use strandline_disk::{Disk, DiskError, File, Position, transfer};
 
 const PIECE_BYTES: usize = 128 << 10;
 const PACED_PIECE_BYTES: usize = 16 << 10;
-/// With buffered I/O, this bounds the sync that a commit may meet.
+/// With buffered I/O, a sync after this many bytes bounds how long a concurrent commit can be delayed.
 const SYNC_BYTES: u64 = 4 << 20;
 const ATTEMPTS_MAX: usize = 16;
 
@@ -26,7 +27,8 @@ pub(super) struct CheckpointWriter<D> {
 }
 
 impl<D: Disk> CheckpointWriter<D> {
-    /// Doubles both files, so that the new space is the odd region. `None` if they cannot be extended.
+    /// Doubles both files, so that the new space becomes the second region, which odd sequences use. `None` if they
+    /// cannot be extended.
     pub async fn double(&self, watch: &impl FlushWatch, copies: &Copies) -> Result<Option<Copies>, DiskError> {
         let bytes = 2 * copies.region_bytes();
         match repeat_after_failed_flush(watch, async || self.extend(copies, bytes).await).await {
@@ -101,7 +103,7 @@ impl<D: Disk> CheckpointWriter<D> {
             let buffer = transfer::buffer_of(&self.disk, bytes).await;
             transfer::write(&self.disk, file, buffer, at, false).await.1?;
             if is_last || at.0 / SYNC_BYTES != at.plus(bytes.len()).0 / SYNC_BYTES {
-                // The header promises all frames before it.
+                // The region header implies that all these frames are durable.
                 transfer::sync(&self.disk, file).await?;
             }
         }

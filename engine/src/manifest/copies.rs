@@ -104,7 +104,7 @@ impl Copies {
     ///
     /// # Errors
     /// The first write or sync that failed. The old region then stays current.
-    pub async fn turn_page<D: Disk>(
+    pub async fn switch_region<D: Disk>(
         &self,
         disk: &D,
         watch: &impl FlushWatch,
@@ -125,7 +125,7 @@ impl Copies {
     ///
     /// # Errors
     /// The first read, write or sync that failed.
-    pub async fn secure<D: Disk>(&self, disk: &D, sequence: u64) -> Result<(), DiskError> {
+    pub async fn make_durable<D: Disk>(&self, disk: &D, sequence: u64) -> Result<(), DiskError> {
         for (copy, file) in self.files.iter().enumerate() {
             let block = self.read_header(disk, copy, sequence % 2).await?;
             if RegionHeader::decode(&block).is_ok_and(|header| header.sequence == sequence) {

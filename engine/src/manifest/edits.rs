@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn no_edits_at_all_are_durable_at_once_and_wait_for_no_commit() {
+    fn an_empty_group_succeeds_without_a_commit() {
         let inbox = Inbox::new(Doorbell::silent());
         assert_eq!(inbox.edits().submit(Vec::new()).now_or_never(), Some(Ok(())));
         assert!(inbox.is_empty());

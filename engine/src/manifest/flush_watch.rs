@@ -9,7 +9,7 @@ pub trait FlushWatch {
     /// The number of failures so far.
     fn failures(&self) -> u64;
 
-    /// Waits for the flushes now in flight, and returns the last failure since there were `seen`.
+    /// Waits for the flushes now in flight, and returns the last failure if the count has risen above `seen`.
     fn failure_since(&self, seen: u64) -> impl Future<Output = Option<DiskError>>;
 }
 

@@ -1,5 +1,5 @@
 //! The files of topic keys, each with two copies of its record. Snapshots have such files too. Rotating or destroying a
-//! key changes theirs first, so that after a crash the store's own file shows what is left to do.
+//! key changes the snapshots' files first, so that after a crash the store's own file shows what is left to do.
 
 use super::flush_watch::{FlushWatch, write_durably};
 use crate::encryption::{Keyring, StoredKey};
@@ -40,7 +40,7 @@ pub struct KeyFiles<'a, D, W> {
 /// What is in the directory besides keys.
 #[derive(Debug, Default)]
 pub struct Others {
-    /// What an interrupted creation or destruction has left.
+    /// Files left by an interrupted creation or destruction.
     pub remains: Vec<Name>,
     pub damage: Vec<String>,
 }
@@ -98,7 +98,7 @@ impl<'a, D: Disk, W: FlushWatch> KeyFiles<'a, D, W> {
         })
     }
 
-    /// One copy after the other, so that a crash leaves one.
+    /// Writes the two copies one after the other, so that a crash leaves one intact.
     async fn write(&self, file: &File, block: &[u8; BLOCK]) -> Result<(), DiskError> {
         for at in [0, BLOCK as u64] {
             write_durably(self.disk, self.watch, file, transfer::buffer_of(self.disk, block).await, Position(at))
@@ -125,7 +125,7 @@ impl<'a, D: Disk, W: FlushWatch> KeyFiles<'a, D, W> {
         created.map(|()| number)
     }
 
-    /// Atomically and durably gives `target` to a new file.
+    /// Atomically and durably replaces `target` with a new file.
     async fn replace(&self, number: u128, target: &Name, record: &KeyRecord) -> Result<(), DiskError> {
         let failures = self.watch.failures();
         let file = self.open_file(&name(number, NEW), OpenFile::New).await?;
@@ -157,7 +157,8 @@ impl<'a, D: Disk, W: FlushWatch> KeyFiles<'a, D, W> {
         Ok(())
     }
 
-    /// The number of a lost key's file in the snapshots. Its new file needs the same, or their copies would outlive it.
+    /// The file number under which snapshots keep a lost key. The restored file must reuse it, or destroying the key
+    /// would miss the snapshots' copies.
     pub async fn number_in_snapshots(&self, record: &KeyRecord) -> Result<Option<u128>, DiskError> {
         let copies = Keyring::default();
         self.for_each_snapshot(async |_, files| load_from(self.disk, files.directory.clone(), &copies).await.map(drop))
@@ -166,8 +167,8 @@ impl<'a, D: Disk, W: FlushWatch> KeyFiles<'a, D, W> {
         Ok(of_topic.find(|stored| stored.record.wrapped.id == record.wrapped.id).map(|stored| stored.file))
     }
 
-    /// Calls `change` for this key's file in each snapshot, and then for the store's own. It gets no file for one with
-    /// another hard link, which belongs to a backup that must not change.
+    /// Calls `change` for this key's file in each snapshot, and then for the store's own. It gets `None` for a file
+    /// with another hard link, since that link belongs to a backup that must not change.
     async fn for_each_copy(
         &self,
         keyring: &Keyring,
@@ -213,7 +214,7 @@ impl<'a, D: Disk, W: FlushWatch> KeyFiles<'a, D, W> {
         .await
     }
 
-    /// Takes effect with [`KeyFiles::sync`].
+    /// Adds or removes the `.deleting` suffix. The rename is durable after [`KeyFiles::sync`].
     pub async fn set_mark(&self, stored: &mut StoredKey, is_marked: bool) -> Result<(), DiskError> {
         let next = StoredKey { is_marked, ..stored.clone() };
         transfer::rename(self.disk, &self.directory, &name_of(stored), &name_of(&next)).await.map(|()| *stored = next)

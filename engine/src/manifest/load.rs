@@ -12,7 +12,7 @@ use crate::id::StoreId;
 use strandline_disk::files;
 use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, File, Name, OpenFile, Position, transfer};
 
-/// The sequence of the page that a new manifest starts with.
+/// The sequence number of a new manifest's first page (a checkpoint and its later edits).
 const FIRST_SEQUENCE: u64 = 1;
 
 /// The names of the copies.
@@ -41,7 +41,7 @@ pub async fn create<D: Disk>(
     let files = [create_copy(disk, directory, a, bytes).await?, create_copy(disk, directory, b, bytes).await?];
     let copies = Copies::new(files, bytes / 2);
     let mut page = page::Page::snapshot(store, FIRST_SEQUENCE, state);
-    copies.turn_page(disk, &(), store, FIRST_SEQUENCE, &page.take()).await?;
+    copies.switch_region(disk, &(), store, FIRST_SEQUENCE, &page.take()).await?;
     transfer::sync_directory(disk, directory).await
 }
 
@@ -89,14 +89,15 @@ pub async fn load<D: Disk>(disk: &D, directory: &Directory, store: StoreId) -> R
         restore_copy(disk, directory, a, found_a, region_bytes, &mut damage).await?,
         restore_copy(disk, directory, b, found_b, region_bytes, &mut damage).await?,
     ];
-    // After `cp -a` on XFS, edits would fail once the disk is full. The last free space is left to the edits.
+    // After `cp -a` on XFS the blocks are shared, so edits would fail once the disk is full. Unsharing is skipped if it
+    // would use up the last free space.
     for file in files.iter().filter(|file| disk.space().is_ok_and(|space| space.free / 2 > file.length())) {
         if let Err(error) = disk.unshare(file) {
             tracing::warn!(%error, "the manifest may share blocks with a copy; it then needs free space for edits");
         }
     }
     let copies = Copies::new(files, region_bytes);
-    copies.secure(disk, sequence).await?;
+    copies.make_durable(disk, sequence).await?;
     copies.clear_abandoned(disk, store, sequence.saturating_add(1)).await?;
     Ok(Loaded { manifest: Manifest::new(disk.clone(), copies, store, sequence, state), damage })
 }
@@ -174,7 +175,8 @@ async fn restore_copy<D: Disk>(
     Ok(file)
 }
 
-/// The region size, from the newest header. Until a front header is written, the length of the files gives it.
+/// The region size, from the newest header. If the first region has no valid header, it is derived from the file
+/// length.
 async fn region_bytes<D: Disk>(disk: &D, files: &[File; 2], store: StoreId) -> Result<u64, DiskError> {
     let by_length = files.iter().map(File::length).max().unwrap_or_default() / 2;
     let (copies, mut fronts) = (Copies::new(files.clone(), by_length), Vec::new());
@@ -200,7 +202,8 @@ async fn region_bytes<D: Disk>(disk: &D, files: &[File; 2], store: StoreId) -> R
     Ok(newest.region_bytes)
 }
 
-/// The first header of the growth after `before`. A crash may have kept that growth from replacing a front header.
+/// The first header written after the manifest doubled from the size in `before`. After a crash, the header at the
+/// start of the file may still have the old size.
 async fn after_growth<D: Disk>(
     disk: &D,
     files: &[File; 2],

@@ -50,7 +50,7 @@ impl Page {
         page
     }
 
-    /// Adds frames of `edits` until they run out or `bytes` are waiting.
+    /// Adds frames of `edits` until they run out or `bytes` are waiting to be written.
     pub(super) fn fill(&mut self, edits: &mut std::iter::Peekable<impl Iterator<Item = Entry>>, bytes: usize) {
         while self.bytes.len() < bytes
             && let Some(first) = edits.next()
@@ -66,7 +66,8 @@ impl Page {
         }
     }
 
-    /// Takes the waiting bytes and their position. A partly filled last block also stays, to be written again.
+    /// Removes and returns the unwritten bytes, with their position. A partly filled last block also stays, to be
+    /// written again.
     pub(super) fn take(&mut self) -> (Position, Vec<u8>) {
         let (start, next) = (self.start, self.end().block_floor(BLOCK));
         let kept = self.bytes.get(next.since(start) as usize..).unwrap_or_default().to_vec();

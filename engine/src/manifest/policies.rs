@@ -55,7 +55,8 @@ impl State {
         }
     }
 
-    /// Refuses an edit that would start compacting more than `free` evicted bytes.
+    /// Refuses an edit that turns on compaction for more than `free` bytes of segments that are only in the bucket,
+    /// since compaction would download them.
     ///
     /// # Errors
     /// The refusal, as an error of the field `cleanup`.

@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// A caller may hold a snapshot across several edits.
+/// How many old snapshots are kept for reuse. A caller may hold one across several edits.
 const RETIRED_MAX: usize = 3;
-/// A snapshot that is further behind is dropped.
+/// An old snapshot that has missed more edits than this is dropped.
 const BEHIND_MAX: usize = 1_024;
 
 type Index = BTreeMap<PolicyName, BTreeSet<Topic>>;
@@ -111,7 +111,7 @@ impl Key {
 #[derive(Debug)]
 pub(super) struct Publisher {
     pub published: PublishedPolicies,
-    /// Since the last snapshot.
+    /// What was edited since the last published snapshot.
     edited: Vec<Key>,
     /// Earlier snapshots, oldest first, with what was edited since each.
     retired: Vec<(Arc<Policies>, Vec<Key>)>,
@@ -134,7 +134,8 @@ impl Publisher {
         self.published = readers;
     }
 
-    /// Call this before applying `entries` to `policies`. It replaces them with an equal value that is not shared.
+    /// Call this before applying `entries` to `policies`. It replaces `policies` with an equal value that is not
+    /// shared.
     pub fn prepare(&mut self, policies: &mut Arc<Policies>, entries: &[Entry]) {
         let is_published = self.edited.is_empty();
         self.edited.extend(entries.iter().filter_map(|entry| Key::of(entry, policies)));

@@ -1,4 +1,4 @@
-//! What the manifest records of the bucket: the claim on it, each segment's tier, and the objects to delete.
+//! What the manifest records of the bucket: the claim on it, each segment's upload state, and the objects to delete.
 
 use super::state::{LogRecord, ReleasedRecord, SegmentRecord, Stage, State};
 use crate::format::entry::Entry;
@@ -16,7 +16,7 @@ pub struct RemoteState {
 }
 
 impl RemoteState {
-    /// Queues the objects of a segment that leaves its log.
+    /// Queues the objects of a segment that leaves its log for deletion.
     pub(super) fn release(&mut self, record: &SegmentRecord) {
         let deletion = |objects| (record.uid, Deletion { objects, was_evicted: record.is_remote() });
         self.deletions.extend(record.objects().map(deletion));
@@ -127,7 +127,8 @@ impl State {
         claim.into_iter().chain(deletions).map(Entry::Remote).chain(tiers)
     }
 
-    /// An upload's first entry takes the space for all later ones, so a full manifest can still evict and delete.
+    /// Whether the entry needs more checkpoint space. An upload's first entry reserves the space for all later ones, so
+    /// a full manifest can still evict and delete.
     pub(super) fn remote_grows(&self, entry: &RemoteEntry) -> bool {
         match entry {
             RemoteEntry::Claim(claim) => self.remote.claim.as_ref().is_none_or(|old| old.url.len() < claim.url.len()),

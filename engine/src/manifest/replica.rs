@@ -56,8 +56,8 @@ impl ReplicaRecord {
 }
 
 impl LogRecord {
-    /// What a checkpoint has of this log beyond format 1, without its tiers.
-    pub(super) fn later_entries(&self, id: &LogId) -> impl Iterator<Item = Entry> {
+    /// This log's checkpoint entries that were added after format 1, except for its segments' upload states.
+    pub(super) fn entries_beyond_format_1(&self, id: &LogId) -> impl Iterator<Item = Entry> {
         let incarnation = self.incarnation.map(|incarnation| Entry::Incarnation { log: id.clone(), id: incarnation });
         self.replica.entries(id).chain(incarnation)
     }
@@ -92,11 +92,11 @@ impl State {
 
     /// A complete checkpoint.
     pub fn entries(&self) -> impl Iterator<Item = Entry> {
-        self.edits().map(Entry::Edit).chain(self.later_entries())
+        self.edits().map(Entry::Edit).chain(self.entries_beyond_format_1())
     }
 
-    /// The part of a checkpoint that is not of format 1.
-    pub(super) fn later_entries(&self) -> impl Iterator<Item = Entry> {
-        self.logs.iter().flat_map(|(id, log)| log.later_entries(id)).chain(self.remote_entries())
+    /// The checkpoint entries that were added after format 1.
+    pub(super) fn entries_beyond_format_1(&self) -> impl Iterator<Item = Entry> {
+        self.logs.iter().flat_map(|(id, log)| log.entries_beyond_format_1(id)).chain(self.remote_entries())
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! Edits that arrive while a frame is being written go into the next one together. After a failed write, no edit is
 //! acknowledged until the store is reopened.
-#![cfg_attr(not(test), expect(clippy::panic, reason = "what it lays is its own, and no bytes from a disk"))]
+#![cfg_attr(not(test), expect(clippy::panic, reason = "it applies only its own edits, never bytes from a disk"))]
 
 use super::checkpoint::CheckpointWriter;
 use super::copies::{Copies, REGION_BYTES_MAX};
@@ -66,7 +66,7 @@ impl<D> std::fmt::Debug for Manifest<D> {
 struct Checkpoint {
     /// The edits since its state was copied.
     later: Vec<Entry>,
-    /// How many more bytes of edits fit after it.
+    /// How many more bytes of edits fit in the new region after the checkpoint.
     space: usize,
     blocks_edits: Rc<Cell<bool>>,
     written: Option<(Copies, Page)>,
@@ -131,7 +131,7 @@ impl<D: Disk> Manifest<D> {
         self.policies.move_to(readers);
     }
 
-    /// Starts a background checkpoint soon, and reports its end.
+    /// Starts a background checkpoint soon, and reports when it has finished.
     pub fn request_checkpoint(&mut self) -> oneshot::Receiver<EditResult> {
         let (sender, receiver) = oneshot::channel();
         self.checkpoint_waiters.extend((self.is_format_2() && self.inbox.latched().is_none()).then_some(sender));
@@ -211,7 +211,9 @@ impl<D: Disk> Manifest<D> {
         Some(async move {
             ManifestCommit(match step {
                 Step::Append(frames) => Done::Appended(copies.write_frames(&disk, &watch, sequence, &frames).await),
-                Step::Switch(frames) => Done::Switched(copies.turn_page(&disk, &watch, store, sequence, &frames).await),
+                Step::Switch(frames) => {
+                    Done::Switched(copies.switch_region(&disk, &watch, store, sequence, &frames).await)
+                }
                 Step::Checkpoint { writer, state, grows } => Done::Checkpointed(
                     async {
                         let Some(copies) = (if grows { writer.double(&watch, &copies).await? } else { Some(copies) })
@@ -350,7 +352,7 @@ impl<D: Disk> Manifest<D> {
         let has_grown = std::mem::replace(&mut self.copies, copies).region_bytes() < self.copies.region_bytes();
         let step = self.switch_to(page);
         if has_grown {
-            self.checkpoint_at = Position(0); // The front header still has the old size.
+            self.checkpoint_at = Position(0); // The header at the start of the file still has the old size.
         }
         Some(step)
     }
@@ -362,7 +364,7 @@ impl<D: Disk> Manifest<D> {
         }
         let grows = self.checkpoint_at > Position(0) && self.should_grow();
         let room = self.copies.region_bytes() << u32::from(grows);
-        // Half is left for frame headers.
+        // Only half of the remaining space is offered to edits. The rest is left for frame headers.
         let space = room
             .checked_sub(page::bytes_at_most(self.reserved))
             .filter(|_| grows || self.page.end() >= self.checkpoint_at)? as usize

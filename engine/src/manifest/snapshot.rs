@@ -24,7 +24,7 @@ impl State {
             + logs
             + released
             + self.policies_bytes()
-            + self.later_entries().map(|entry| entry.encoded_bytes()).sum::<usize>()
+            + self.entries_beyond_format_1().map(|entry| entry.encoded_bytes()).sum::<usize>()
     }
 
     /// The extra bytes that this edit must reserve, or 0 if an earlier reservation covers it.

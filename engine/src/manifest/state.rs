@@ -25,7 +25,7 @@ pub struct State {
     /// The progress of the latest scrub round.
     pub scrub: Option<ScrubCursor>,
     pub remote: super::remote::RemoteState,
-    /// On their way to or from the catalog of a bucket. The manifest holds none.
+    /// Wrapped topic keys that are being written to or read from a bucket's catalog. The manifest itself stores none.
     pub keys: Vec<crate::format::key::KeyRecord>,
 }
 
@@ -60,7 +60,7 @@ pub struct Clean {
     pub seq: Seq,
     /// One past its last offset.
     pub end: Offset,
-    /// The position after the last batch or mark.
+    /// The position after the last batch, including empty marker batches.
     pub end_position: Position,
     /// The last batch's append time in Unix milliseconds, or 0 if there is none.
     pub last_store_time_ms: u64,
@@ -89,7 +89,7 @@ pub struct SegmentRecord {
 pub enum Stage {
     /// Preallocated. Its header block may already mark it live, because the edit follows the roll.
     Prepared,
-    /// It takes appends, or took the last ones before a roll.
+    /// It is the active segment, or was rolled and is not sealed yet.
     Live(Opening),
     /// It has a footer and never changes.
     Sealed {
@@ -450,7 +450,7 @@ impl ListedFiles {
 }
 
 impl SegmentRecord {
-    /// Its base offset and opening time, unless it is only prepared.
+    /// Its base offset and opening time, unless it is only preallocated.
     #[must_use]
     pub fn opening(&self) -> Option<Opening> {
         match self.stage {
@@ -576,7 +576,7 @@ mod tests {
     }
 
     #[test]
-    fn a_truncation_takes_back_what_was_cleaned_behind_it_and_nothing_before_it() {
+    fn a_truncation_clamps_the_compaction_checkpoint_to_the_new_end() {
         let mut state = state();
         let cleaned = Cleaned { to: Offset(10), map_from: Offset(4), tombstones_ms: 7 };
         state.apply(&Edit::Cleaned { log: segment(0).log, cleaned }).expect("it is there");

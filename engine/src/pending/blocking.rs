@@ -10,7 +10,7 @@ pub(crate) fn is_blocking() -> bool {
     IS_BLOCKING.get()
 }
 
-/// Marks the thread until it is dropped.
+/// Flags the thread as blocking until this guard is dropped.
 pub(super) struct BlockingCall {
     is_nested: bool,
 }

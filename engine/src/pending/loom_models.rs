@@ -65,7 +65,7 @@ fn loom_a_callback_runs_exactly_once() {
 }
 
 #[test]
-fn loom_an_answer_that_is_dropped_is_answered_all_the_same() {
+fn loom_a_dropped_sender_delivers_the_fallback() {
     loom::model(|| {
         let (answer, pending) = pair::<u64>();
         let sender = thread::spawn(move || drop(answer));
@@ -75,7 +75,7 @@ fn loom_an_answer_that_is_dropped_is_answered_all_the_same() {
 }
 
 #[test]
-fn loom_nobody_misses_an_answer_that_nobody_waits_for() {
+fn loom_sending_to_a_dropped_receiver_is_harmless() {
     loom::model(|| {
         let (answer, pending) = pair();
         let sender = thread::spawn(move || answer.give(7_u64));

@@ -13,7 +13,7 @@ pub(crate) struct Poller {
     limit_ns: AtomicU64,
     is_taken: AtomicBool,
     misses: AtomicU32,
-    /// Waits that sleep at once before the next poll.
+    /// How many more waits skip polling and sleep at once.
     skips: AtomicU32,
 }
 

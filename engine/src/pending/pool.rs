@@ -56,7 +56,7 @@ impl<const THREADS: usize, const IDLE_MS: u64> Pool<THREADS, IDLE_MS> {
     }
 }
 
-/// Takes the next call, or counts the thread as ended.
+/// Takes the next call. If none arrives within `idle`, it removes the thread from the count.
 fn next(shared: &PoolShared, idle: Duration) -> Option<Call> {
     let mut state = shared.state.lock().unwrap_or_else(PoisonError::into_inner);
     if !idle.is_zero() {
@@ -74,7 +74,7 @@ mod tests {
     use crate::pending::block_on;
 
     #[test]
-    fn waiting_calls_take_no_thread_and_a_panic_costs_none() {
+    fn the_pool_keeps_its_thread_limit_and_survives_panics() {
         let pool = Pool::<2>::default();
         (0..2).for_each(|_| drop(pool.run(|| panic!("on purpose"))));
         let gate = Arc::new(Mutex::new(()));

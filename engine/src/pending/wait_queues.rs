@@ -22,22 +22,22 @@ pub(crate) struct WaitQueues(Box<[(Arc<WaitQueue>, Waker)]>);
 impl WaitQueues {
     pub(crate) fn new(count: usize) -> WaitQueues {
         let pair = |_| {
-            let bell = Arc::new(WaitQueue(EventCount::new()));
-            (bell.clone(), Waker::from(bell))
+            let queue = Arc::new(WaitQueue(EventCount::new()));
+            (queue.clone(), Waker::from(queue))
         };
         WaitQueues((0..count).map(pair).collect())
     }
 
     /// Sleeps until `poll` returns a value. `poll` must register the waker before it checks.
     pub(crate) fn sleep_until<T>(&self, lane: usize, mut poll: impl FnMut(&Waker) -> Option<T>) -> T {
-        let (bell, waker) = &self.0[lane % self.0.len()];
+        let (queue, waker) = &self.0[lane % self.0.len()];
         loop {
             // Read before the waker is registered, so that a wake-up before the sleep is not lost.
-            let seen = bell.0.count();
+            let seen = queue.0.count();
             if let Some(value) = poll(waker) {
                 return value;
             }
-            bell.0.sleep(seen);
+            queue.0.sleep(seen);
         }
     }
 }

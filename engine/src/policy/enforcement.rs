@@ -18,15 +18,15 @@ pub struct DefaultRetention {
     pub max_age_ms: Option<u64>,
     /// The maximum size of each log.
     pub max_bytes: Option<u64>,
-    /// Rolls each segment at its topic's age limit at the latest, but not within a minute, so that quiet topics expire.
-    /// A roll age that is off stays off.
+    /// Rolls each segment no later than its topic's age limit, so that quiet topics expire, but never at less than a
+    /// minute. It does not apply if rolling by age is disabled.
     pub rolls_at_max_age: bool,
     /// The application rolls segments itself at ages under a minute, as the Kafka broker does: at the age limit, the
     /// compaction lag or the policy field `segment.ms`. Needs `rolls_at_max_age`.
     pub rolls_within_a_minute: bool,
-    /// Keeps logs close to their size limit. Segments roll by half of it, so that retention leaves the other half. A
-    /// seal that leaves a log over its limit triggers a retention pass, and a lowered limit or segment size applies to
-    /// the active segment too.
+    /// Keeps logs close to their size limit. Segments roll at no more than half of the limit, so that retention keeps
+    /// at least the other half. A seal that leaves a log over its limit triggers a retention pass, and a lowered limit
+    /// or segment size applies to the active segment too.
     pub follows_max_bytes: bool,
     /// How topics use the bucket, if the store has one.
     pub tiering: super::Tiering,
@@ -51,6 +51,7 @@ impl DefaultRetention {
 pub(crate) struct Enforcement {
     defaults: Mutex<DefaultRetention>,
     pub is_enforced: AtomicBool,
+    /// How often a seal has left a log over its size limit.
     pub overruns: std::sync::atomic::AtomicU64,
     has_warned: AtomicBool,
     first_check_ns: OnceLock<u64>,
@@ -71,7 +72,7 @@ impl Policies {
         bytes.filter(|_| self.cleanup(topic) != Cleanup::Compact)
     }
 
-    /// The roll age of a log whose timer no pass has set yet: `configured`, unless its policy rolls later or never.
+    /// The roll age of a log before a retention pass has set it: `configured`, unless its policy rolls later or never.
     pub(crate) fn initial_roll_age(&self, topic: &Topic, configured: Duration) -> Option<Duration> {
         let own = match self.bindings.get(topic) {
             Some(name) => self.definitions.get(name)?.segment_max_age_ms,
@@ -90,6 +91,7 @@ impl Enforcement {
         self.defaults.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Whether some policy needs a sweeper, and none is running.
     pub fn is_missing(&self, policies: &Policies) -> bool {
         let removes = |policy: &Policy| {
             matches!(policy.max_age_ms, Bound::Is(_))

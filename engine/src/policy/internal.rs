@@ -11,7 +11,7 @@ pub(crate) fn has_internal_name(topic: &Topic) -> bool {
     TOPICS.iter().any(|name| name.as_bytes() == topic.as_bytes())
 }
 
-/// Starts the name of the policy that marks a topic as deleted. See `Node` in the sweeper.
+/// The name prefix of the policy that marks a topic as deleted. See `Node` in the sweeper.
 #[doc(hidden)]
 pub const DELETION_MARKER: &str = "strandline:deleted:";
 

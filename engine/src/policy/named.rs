@@ -25,7 +25,8 @@ pub const JOURNAL_LEVEL: u32 = 3;
 pub const FORMAT_3_LEVEL: u32 = 4;
 /// The lowest field level of format 4, which has the policy field `retention.rules`.
 pub const FORMAT_4_LEVEL: u32 = 5;
-/// The lowest field level of format 5, in which changes are appended to the drive layout.
+/// The lowest field level of format 5, in which changes are appended to the drive layout (the assignment of partitions
+/// to drives).
 #[doc(hidden)]
 pub const FORMAT_5_LEVEL: u32 = 6;
 /// This release's field level.

@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_share_with_three_decimals_is_none() {
+    fn invalid_ratios_are_rejected() {
         for text in [
             "", ".", ".5", "0.", "0.0001", "1.001", "2", "00", "+0", "-0.5", "0.+5", "0.5 ", "0,5", "1e-1", "0.5.5",
             "0.٥",

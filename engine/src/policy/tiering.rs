@@ -8,7 +8,7 @@ const ENABLED: &str = "remote.enabled";
 const LOCAL_MAX_AGE_MS: &str = "remote.local_max_age_ms";
 const LOCAL_MAX_BYTES: &str = "remote.local_max_bytes";
 
-/// The names of the switch, the local age limit and the local size limit.
+/// The field names of the on/off switch, the local age limit and the local size limit.
 pub const TIERING_FIELDS: [&str; 3] = [ENABLED, LOCAL_MAX_AGE_MS, LOCAL_MAX_BYTES];
 
 /// How a topic uses the store's bucket, if there is one.
@@ -76,7 +76,8 @@ impl Policy {
         self.host.get(field).map_or(Bound::Inherit, |text| parse(text).map_or(Bound::Off, Bound::Is))
     }
 
-    /// Refuses to turn tiered storage on together with compaction, be that its own or `inherited`.
+    /// Refuses to turn tiered storage on together with compaction, whether the policy sets compaction itself or it is
+    /// `inherited`.
     pub(crate) fn check_tiering(&self, inherited: Option<Cleanup>) -> Result<(), FieldError> {
         match self.cleanup.or(inherited).filter(|cleanup| cleanup.compacts() && self.remote() == Some(true)) {
             None => Ok(()),
@@ -146,9 +147,9 @@ impl Policies {
     #[must_use]
     pub fn is_copied(&self, topic: &Topic, defaults: DefaultRetention) -> bool {
         let is_wanted = match topic.as_bytes() {
-            // A copy that is newer than its logs' would make the broker drop retries as duplicates.
+            // A copy that is newer than the copies of the data logs would make the broker drop retries as duplicates.
             b"__producer_state" if self.is_internal(topic) => false,
-            // Any topic that is uploaded may have consumers.
+            // Copied by default, since any uploaded topic may have consumers.
             b"__consumer_offsets" if self.is_internal(topic) => {
                 self.bindings.get(topic).and_then(|name| self.definitions.get(name)?.remote()).unwrap_or(true)
             }

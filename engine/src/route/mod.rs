@@ -25,7 +25,7 @@ pub struct Traffic {
     pub appends: u64,
     pub appended_bytes: u64,
     pub waited_ns: u64,
-    /// The journalled bytes that could have gathered into direct writes.
+    /// The journalled bytes that could have been delayed and combined into direct writes.
     pub gatherable_bytes: u64,
     /// The bytes of batches that went straight to their segments, and the bytes written to spill files.
     pub direct_bytes: u64,
@@ -73,7 +73,7 @@ struct State {
     last_window: Traffic,
 }
 
-/// The policy of one store.
+/// One store's routing policy and the traffic that it is based on.
 #[derive(Debug, Default)]
 pub struct Routing(Mutex<State>);
 

@@ -8,9 +8,10 @@ use strandline_disk::BLOCK;
 const LATENCY_COST: usize = 36 << 10;
 /// Converting unwritten extents delays a write by about this much more, and so does reopening its file.
 const METADATA_COST: usize = 152 << 10;
-/// A backlog raises the threshold by up to this much, which keeps a log near it from changing sides.
+/// A backlog raises the threshold by up to this much, which keeps a log near the threshold from flapping between
+/// routes.
 const HYSTERESIS_BYTES: usize = 64 << 10;
-/// Until a drive is measured, only backlogs that are small for any drive are spilled.
+/// Until a drive is measured, only write-back backlogs that are small for any drive are moved to the spill file.
 pub(super) const UNMEASURED_SPILL_BELOW: usize = LATENCY_COST / 3;
 /// A direct write wastes about a block, so a smaller one saves nothing even if requests are free.
 pub const WRITE_ONCE_FROM: usize = BLOCK + BLOCK / 2;
@@ -21,6 +22,7 @@ pub struct Candidate {
     pub bytes: usize,
     /// Journalled bytes that have to reach the segment first.
     pub backlog: usize,
+    /// Whether the segment's file descriptor is closed, and would have to be reopened.
     pub is_closed: bool,
     /// Whether it would convert unwritten extents.
     pub is_unwritten: bool,
@@ -32,9 +34,9 @@ pub struct Candidate {
 pub struct Plan {
     /// A log with this much queued is written directly.
     pub direct_from: usize,
-    /// Among thousands of backlogs, a smaller one is spilled.
+    /// When thousands of logs await write-back, a backlog below this size is moved from memory to the spill file.
     pub spill_below: usize,
-    /// Whether bandwidth is short, so that logs wait for their turn and gather larger writes meanwhile.
+    /// Whether bandwidth is short, so that each log delays its write and collects more batches for it (*gathering*).
     pub gathers: bool,
 }
 
@@ -66,7 +68,7 @@ impl Plan {
         }
     }
 
-    /// Goes through every change between two kinds of plan.
+    /// The plan for `step` in a cycle that covers every transition between two kinds of plan.
     #[cfg(feature = "simulation")]
     pub fn in_turn(step: u64) -> Plan {
         let once = Plan { direct_from: 0, ..Plan::for_bandwidth(0, 0) };

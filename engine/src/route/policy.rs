@@ -2,8 +2,11 @@
 //!
 //! Latencies say little about a drive's limits: under a token bucket they are either short or very long. So a saturated
 //! drive is measured by what it delivers, in two short trials. The first uses few requests, and the second few bytes.
-//! The bandwidth that the second loses, divided by its requests, is the cost of a request in bytes. Among thousands of
-//! logs the first trial spills and the second does not, which shows whether spilling pays.
+//! The bandwidth that the second loses, divided by its requests, is the cost of a request in bytes. With thousands of
+//! logs, the first trial moves small write-back backlogs to the spill file and the second does not, which shows whether
+//! spilling pays.
+//!
+//! *Gathering* means that each log delays its write to make it larger, and then bypasses the journal.
 
 use super::Traffic;
 use super::plan::{Plan, UNMEASURED_SPILL_BELOW};
@@ -37,7 +40,7 @@ const PAUSE_MAX_NS: u64 = 64 * PAUSE_MIN_NS;
 /// A clear change of the rate shortens the pause by this factor.
 const PAUSE_CUT: u64 = 16;
 
-/// Per second.
+/// A window's traffic, per second.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Rates {
     /// Payload bytes. Those that still have to be written back count half.
@@ -116,11 +119,11 @@ impl Trial {
 
 #[derive(Clone, Copy, Debug)]
 enum Phase {
-    /// The journal comes first. Counts the windows in a row that call for trials.
+    /// Writes prefer the journal. Counts the windows in a row that call for trials.
     Latency(u32),
-    /// With the rate that the journal had before, or 0.
+    /// The first trial, with the rate that the journal had before it, or 0.
     FewRequests(Trial, f64),
-    /// With the result of the first trial.
+    /// The second trial, with the result of the first.
     FewBytes(Trial, Rates),
     /// Logs gather direct writes. Counts the windows in a row in which that did not pay.
     Bandwidth(u32),
@@ -131,7 +134,8 @@ pub(super) struct Policy {
     phase: Phase,
     request_cost: Option<usize>,
     spill_below: usize,
-    /// The payload bytes per second that the drive took without gathering, and with the best plan, in the last trials.
+    /// The payload bytes per second that the drive sustained without gathering, and with the best plan, in the last
+    /// trials.
     journal_rate: f64,
     best_rate: f64,
     /// Whether a break in the load ended gathering, so that the next burst needs no trials.
@@ -218,7 +222,7 @@ fn differ_clearly(one: f64, other: f64) -> bool {
     one.max(other) > CLEAR_FACTOR * one.min(other)
 }
 
-/// The policy after a window of this length.
+/// Returns the policy's next state after a `window` of traffic that lasted `elapsed_ns`.
 pub(super) fn decide(mut policy: Policy, window: &Traffic, elapsed_ns: u64) -> Policy {
     policy.quickest_commit_ns = policy.quickest_commit_ns.min(window.quickest_commit_ns.unwrap_or(u64::MAX));
     policy.since_trials_ns = policy.since_trials_ns.saturating_add(elapsed_ns);
@@ -271,7 +275,7 @@ pub(super) fn decide(mut policy: Policy, window: &Traffic, elapsed_ns: u64) -> P
         }
         Phase::Bandwidth(losses) if losses + 1 < LOSSES_MAX => Phase::Bandwidth(losses + 1),
         Phase::Bandwidth(_) => {
-            // If it has paid before, the drive or the load has changed since.
+            // If gathering has paid before, the drive or the load has changed since.
             if policy.has_gathering_paid() {
                 policy.pause_ns = PAUSE_MIN_NS;
             }

@@ -10,12 +10,12 @@ const WINDOW: f64 = WINDOW_NS as f64 / 1e9;
 const COMMIT_NS: u64 = 100_000;
 const SEEDS: std::ops::Range<u64> = 0..20;
 
-/// Limits per second.
+/// A drive's limits per second.
 #[derive(Clone, Copy)]
 struct Drive {
     bytes: f64,
     requests: f64,
-    /// Whether bytes and requests take turns, as in a device. Token buckets are independent.
+    /// Whether the times for bytes and requests add up, as in a device. Token buckets limit each independently.
     is_additive: bool,
 }
 
@@ -38,7 +38,7 @@ const SHALLOW_QUEUE: Load = Load { batch: KIB, outstanding: 64.0 * KIB, ..BATCHE
 const MANY_LOGS: Load = Load { logs: 5_000.0, batch: KIB, outstanding: 256.0 * KIB, ..BATCHES };
 const LARGE_BATCHES: Load = Load { batch: 48.0 * KIB, ..BATCHES };
 
-/// One window under `plan`.
+/// The modelled traffic of one window under `plan`.
 fn traffic(plan: Plan, drive: Drive, load: Load) -> Traffic {
     let gathered = load.batch + load.outstanding / load.logs;
     let write = if plan.gathers { gathered } else { load.batch };
@@ -83,7 +83,7 @@ struct Run {
 struct Outcome {
     /// The payload, divided by that of the best prescribed route.
     efficiency: f64,
-    /// The share of the time in which logs waited for their turn.
+    /// The share of the time in which logs delayed their writes to make them larger.
     gathering: f64,
 }
 
@@ -199,7 +199,7 @@ fn creating_files_is_not_taken_for_the_drives_limit() {
 }
 
 #[test]
-fn bursts_resume_gathering_and_seldom_repeat_trials_that_they_cut_short() {
+fn bursts_resume_gathering_and_aborted_trials_are_seldom_repeated() {
     let mut run = Run::new(1);
     run.run(3.0, CAPPED, BATCHES);
     run.policy = decide(run.policy, &Traffic::default(), WINDOW_NS);

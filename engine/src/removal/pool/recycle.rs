@@ -60,7 +60,7 @@ pub(crate) async fn mark_spare<D: Disk>(
     Blocks { size, written_to }: Blocks,
 ) -> Result<Spare, DiskError> {
     if written_to < size {
-        // A spare header promises that all blocks are written and synced.
+        // A `spare` header implies that all blocks are written and synced.
         files::write_zeros(disk, file, Position(written_to), &[], Position(size)).await?;
         transfer::sync(disk, file).await?;
     }

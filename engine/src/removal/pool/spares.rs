@@ -43,7 +43,7 @@ impl PoolState {
         self.requested_ns.contains_key(&size) && self.bytes.saturating_add(size) <= bytes_max
     }
 
-    /// Queues the files of unwanted sizes for removal, and takes no more of them.
+    /// Queues the files of unwanted sizes for removal, and stops accepting those sizes.
     fn evict_unwanted(&mut self, now_ns: u64) {
         self.requested_ns.retain(|_, at_ns| now_ns < *at_ns + UNWANTED_NS);
         for (size, files) in self.files.extract_if(.., |size, _| !self.requested_ns.contains_key(size)) {

@@ -30,7 +30,8 @@ impl PendingRemovals {
         }
     }
 
-    /// Stops freeing names at shutdown. A file that is dropped from now on may still exist, until the next open.
+    /// Stops freeing names at shutdown. A file whose `Outgoing` is dropped from now on may remain on disk until the
+    /// next open.
     pub(crate) fn end(&self) {
         self.ended.store(true, Ordering::Release);
     }

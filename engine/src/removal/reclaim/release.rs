@@ -88,7 +88,7 @@ pub fn is_name_reused(state: &State, released: &ReleasedRecord) -> bool {
     listed.is_some_and(|listed| listed.generation == released.generation && !listed.is_remote())
 }
 
-/// The released files that may be removed now: their hold has ended, and no segment uses them.
+/// The released files that may be removed now: their `hold_until_ms` has passed, and no segment uses them.
 #[must_use]
 pub fn due(state: &State, wall_ms: u64) -> Vec<FileRelease> {
     let listed = ListedFiles::of(state);

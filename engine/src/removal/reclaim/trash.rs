@@ -1,4 +1,5 @@
-//! Keeps orphan directories intact in `trash/UID` until their hold ends. Until then they can be restored.
+//! Keeps orphan directories intact in `trash/UID` until their quarantine period (the *hold*) ends. Until then they can
+//! be restored.
 //!
 //! The edit that releases a directory is durable before the move. After a crash between the two, the next open inspects
 //! the directory again and moves it. After a crash between a restore and its edit, it returns the directory to the
@@ -155,7 +156,7 @@ pub async fn move_in<D: Disk>(
 }
 
 /// Like [`move_in`] for several directories, with one sync of the root and one of the trash. Each rename, and the
-/// syncs, wait for `admit` and hold its result.
+/// syncs, wait for `admit` and keep its permit while they run.
 ///
 /// Returns each directory's new ctime in input order: 0 if its old ctime differed from the given one, and `None` if it
 /// is missing.

@@ -42,12 +42,12 @@ impl Gauge {
     /// should then wake the removal thread.
     #[must_use]
     pub(crate) fn note_use(&self, full: bool) -> bool {
-        let is_first_refusal = full && !self.full.swap(true, Ordering::Relaxed);
-        !self.stale.swap(true, Ordering::Relaxed) || is_first_refusal
+        let is_first_shortage = full && !self.full.swap(true, Ordering::Relaxed);
+        !self.stale.swap(true, Ordering::Relaxed) || is_first_shortage
     }
 
     /// Whether something has run out of space since the last sample.
-    pub(crate) fn has_refusal(&self) -> bool {
+    pub(crate) fn ran_out_of_space(&self) -> bool {
         self.full.load(Ordering::Relaxed)
     }
 

@@ -75,7 +75,7 @@ impl Reserve {
 pub(crate) async fn release<D: Disk>(disk: &D) -> Result<bool, DiskError> {
     let Some(file) = open(disk).await?.filter(|file| file.length() > 0) else { return Ok(false) };
     transfer::truncate(disk, &file, 0).await?;
-    // Freed blocks can be used only when the journal has committed that they are free.
+    // Freed blocks can be used only when the file system's journal has committed that they are free.
     transfer::sync(disk, &file).await?;
     Ok(true)
 }

@@ -1,5 +1,5 @@
-//! Reads sealed segments for a compaction filter, and writes what it keeps of a group into one new file. It changes no
-//! log.
+//! Passes sealed segments through a compaction filter, and writes the kept records of a group of them into one new
+//! file. It changes no log.
 
 use super::exchange::StoreServices;
 use super::inbox::Inbox;
@@ -114,13 +114,13 @@ pub(super) struct Compactor<D: Disk> {
     disk: D,
     store: StoreId,
     edits: Edits,
-    exchange: Arc<StoreServices>,
+    services: Arc<StoreServices>,
     layout: Option<SharedLayout>,
 }
 
 impl<D: Disk> Compactor<D> {
-    pub(super) fn new(disk: D, (store, edits): (StoreId, Edits), exchange: Arc<StoreServices>) -> Compactor<D> {
-        Compactor { disk, store, edits, exchange, layout: None }
+    pub(super) fn new(disk: D, (store, edits): (StoreId, Edits), services: Arc<StoreServices>) -> Compactor<D> {
+        Compactor { disk, store, edits, services, layout: None }
     }
 
     /// Serves requests until the store closes.
@@ -211,7 +211,7 @@ impl<D: Disk> Compactor<D> {
         reader.stream.set_io_size(self.io_size(pass));
         reader.stream.pacer = Some(self.pacer(pass));
         output.iter_mut().for_each(|output| output.pacer = reader.stream.pacer.clone());
-        let (mut keys, mut plain) = (Decryptor::new(&self.exchange.keyring, &target.segment.log.topic), Vec::new());
+        let (mut keys, mut plain) = (Decryptor::new(&self.services.keyring, &target.segment.log.topic), Vec::new());
         loop {
             let position = reader.position();
             let batch = reader.next().await.map_err(|error| Interrupted::Failed(error.in_segment(&target.segment)))?;
@@ -266,12 +266,12 @@ impl<D: Disk> Compactor<D> {
     async fn rewrite(&mut self, group: &Group, pass: Pass<'_>) -> Result<Compacted, Interrupted> {
         let Some(first) = group.inputs.first() else { return Err(Interrupted::Stopped) };
         let downloads = pass.erase_below.is_none() && group.inputs.iter().any(|input| input.evicted.is_some());
-        if downloads && self.exchange.gauge.stage() != Stage::Calm {
+        if downloads && self.services.gauge.stage() != Stage::Calm {
             let path = format!("a local copy of evicted segment {}", first.segment);
             return Err(DiskError::new(OperationKind::Allocate, path, Errno::NOSPC).into());
         }
         // Concurrent rewrites of the same segments get separate files. The later swap finds that its inputs changed.
-        let begun = Successor::begin(&self.disk, &self.edits, &self.exchange, &first.clone().closed()).await;
+        let begun = Successor::begin(&self.disk, &self.edits, &self.services, &first.clone().closed()).await;
         let (successor, file, directory) = begun.map_err(Interrupted::Failed)?;
         let file = (&successor, file, directory);
         let (sifted, inputs, footer, size) = self.write_replacement(group, file, pass).await?;
@@ -327,10 +327,10 @@ impl<D: Disk> Compactor<D> {
 
     /// How much to allocate at a time for a file of at most `bytes`, of which little may be needed.
     fn growth_step(&self, bytes: u64) -> u64 {
-        let pressure = self.exchange.gauge.read();
-        // Where space is short, appends could take it before a later step does.
+        let pressure = self.services.gauge.read();
+        // If space is short, allocate everything now, since appends could use it up before a later step.
         let has_space = pressure.stage == Stage::Calm && pressure.free / 4 >= bytes;
-        // A growing file frees and retakes its extent block, which is unsafe without a journal.
+        // A growing file frees and retakes its extent block, which is unsafe on ext4 without a journal.
         if !has_space || self.disk.capabilities().filesystem.is_ext4_without_journal() {
             return bytes;
         }
@@ -349,12 +349,12 @@ impl<D: Disk> Compactor<D> {
             }
             // A part of it may have been allocated.
             transfer::truncate(&self.disk, file, 0).await?;
-            self.exchange.note_use(true);
+            self.services.note_use(true);
             let waited_ns = self.disk.now().boot_ns.saturating_sub(begun_ns);
-            if waited_ns >= SPACE_WAIT_NS || !self.exchange.pending.has_others(uid) {
+            if waited_ns >= SPACE_WAIT_NS || !self.services.pending.has_others(uid) {
                 return Ok(());
             }
-            if stops.load(Ordering::Relaxed) || self.exchange.compactions.is_closed() {
+            if stops.load(Ordering::Relaxed) || self.services.compactions.is_closed() {
                 return Err(Interrupted::Stopped);
             }
             transfer::sleep(&self.disk, Duration::from_nanos(ALLOCATE_RETRY_NS)).await?;
@@ -362,27 +362,27 @@ impl<D: Disk> Compactor<D> {
     }
 
     fn io_size(&self, pass: &Pass<'_>) -> IoSize {
-        if pass.erase_below.is_some() && self.exchange.scheduler.is_erasure_urgent(self.disk.now().boot_ns) {
+        if pass.erase_below.is_some() && self.services.scheduler.is_erasure_urgent(self.disk.now().boot_ns) {
             return IoSize::FAST;
         }
-        let is_paced = self.exchange.scheduler.is_paced(Class::Compaction, self.disk.now().boot_ns);
-        let is_behind = self.exchange.scheduler.backlog(Work::Compaction, |backlog| backlog.deficit() > 0);
+        let is_paced = self.services.scheduler.is_paced(Class::Compaction, self.disk.now().boot_ns);
+        let is_behind = self.services.scheduler.backlog(Work::Compaction, |backlog| backlog.deficit() > 0);
         if is_paced && !is_behind { IoSize::PACED } else { IoSize::FAST }
     }
 
     fn pacer(&self, pass: &Pass<'_>) -> Rc<dyn Pace> {
-        // Erasure has a deadline, so compaction's cap does not apply.
+        // Erasure has a deadline, so compaction's rate limit does not apply.
         let class = if pass.erase_below.is_some() { Class::Removal } else { Class::Compaction };
         let stops = pass.stops.clone();
-        let exchange = self.exchange.clone();
-        let is_stopped = move || stops.load(Ordering::Relaxed) || exchange.compactions.is_closed();
-        Rc::new(JobPacer::new(self.disk.clone(), self.exchange.scheduler.clone(), class, is_stopped))
+        let services = self.services.clone();
+        let is_stopped = move || stops.load(Ordering::Relaxed) || services.compactions.is_closed();
+        Rc::new(JobPacer::new(self.disk.clone(), self.services.scheduler.clone(), class, is_stopped))
     }
 
     /// Notes progress, and returns the size of the next transfers unless the work was cancelled.
     fn proceed(&self, pass: &Pass<'_>) -> Result<IoSize, Interrupted> {
-        self.exchange.scheduler.backlog(Work::Compaction, |backlog| backlog.note_progress(self.disk.now().boot_ns));
-        let is_stopped = pass.stops.load(Ordering::Relaxed) || self.exchange.compactions.is_closed();
+        self.services.scheduler.backlog(Work::Compaction, |backlog| backlog.note_progress(self.disk.now().boot_ns));
+        let is_stopped = pass.stops.load(Ordering::Relaxed) || self.services.compactions.is_closed();
         if is_stopped { Err(Interrupted::Stopped) } else { Ok(self.io_size(pass)) }
     }
 }

@@ -25,6 +25,7 @@ pub struct StoreServices {
     pub compactions: Inbox<CompactRequest>,
     /// Rewrites for `erase_within`, which must not queue behind a compaction.
     pub erasures: Inbox<CompactRequest>,
+    /// Requests to read segment data for uploads.
     pub exports: Inbox<super::exporter::ExportRequest>,
     pub pending: Arc<PendingRemovals>,
     pub spares: Spares,
@@ -34,7 +35,8 @@ pub struct StoreServices {
     pub scheduler: Arc<Scheduler>,
     /// The latest sample of free space.
     pub gauge: Gauge,
-    /// When the idle removal thread must be polled again. A long sleep on its disk could not be cancelled.
+    /// When the idle removal thread must be polled again. It does not use a disk timer for this, since a long one could
+    /// not be cancelled.
     wake_ns: std::sync::Mutex<Option<u64>>,
     pub(crate) progress: Arc<Progress>,
     pub scrubbed: ScrubTotals,

@@ -1,4 +1,4 @@
-//! Reads the parts of uploads, within the latency budget.
+//! Reads sealed segments part by part for upload to the bucket, within the latency budget of background I/O.
 
 use super::exchange::StoreServices;
 use crate::error::OperationError;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use strandline_disk::Disk;
 
-/// A request for an export's next part. The response returns the export too.
+/// A request to read the next part of an upload. The response hands the `Export` back with the bytes.
 pub struct ExportRequest(pub Export, pub Answer<Result<(Export, Bytes), OperationError>>);
 
 impl std::fmt::Debug for ExportRequest {
@@ -22,8 +22,8 @@ impl std::fmt::Debug for ExportRequest {
 }
 
 /// Serves requests until the store closes.
-pub(super) async fn run<D: Disk>(disk: D, exchange: Arc<StoreServices>) {
-    let StoreServices { exports, scheduler, gauge, .. } = &*exchange;
+pub(super) async fn run<D: Disk>(disk: D, services: Arc<StoreServices>) {
+    let StoreServices { exports, scheduler, gauge, .. } = &*services;
     while !exports.is_closed() {
         std::future::poll_fn(|context| exports.poll_ready(context)).await;
         while let Some(ExportRequest(mut export, answer)) = exports.take() {

@@ -1,4 +1,4 @@
-//! Keeps CPU-bound work off the background thread while that has a flush in flight.
+//! Keeps CPU-bound work off the background thread while the thread has a flush in flight.
 //!
 //! On a drive with a volatile cache, a commit counts only once the flushes that overlapped it have been reported. The
 //! thread reports between polls, so a commit would otherwise wait for whatever it computes meanwhile.
@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::task::{Context, Poll, Wake, Waker};
 use strandline_disk::{Disk, cooperate};
 
-/// After holding CPU-bound work for this long, the gate lets no further flushes start.
+/// After delaying CPU-bound work for this long, the gate lets no further flushes start.
 const HOLD_NS_MAX: u64 = 2_000_000;
 
 /// Distinguishes runnable work from idle work.
@@ -29,7 +29,7 @@ impl Wake for Wakeup {
     }
 }
 
-/// The thread polls all of its futures after each turn of the disk, so one that is held needs no waker.
+/// The thread polls all of its futures after each turn of the disk, so one that the gate delays needs no waker.
 pub(super) struct FlushGate<D> {
     disk: D,
     scheduler: Arc<Scheduler>,
@@ -68,7 +68,8 @@ impl<D: Disk> FlushGate<D> {
         .await
     }
 
-    /// Runs `work`, whose overlapping flushes must not starve the rest. Poll it after that.
+    /// Runs `work` that issues flushes, and pauses it if they would starve the CPU-bound work. Poll it after the
+    /// futures from `computing`.
     pub(super) async fn flushing<F: Future>(&self, work: F) -> F::Output {
         let mut work = pin!(work);
         std::future::poll_fn(|context| {

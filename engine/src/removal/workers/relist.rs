@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// Takes the outputs of unfinished rewrites out of `released`. Each is removed once the application has re-registered
 /// its possible inputs. If the application refuses, the file stays, and the next open tries again.
-pub fn relist(host: &SharedHost, exchange: &Arc<StoreServices>, state: &State, released: &mut Vec<FileRelease>) {
+pub fn relist(host: &SharedHost, services: &Arc<StoreServices>, state: &State, released: &mut Vec<FileRelease>) {
     let mut kept = Vec::new();
     released.retain(|release| {
         let inputs = unregistered_segments(state, release);
@@ -25,7 +25,7 @@ pub fn relist(host: &SharedHost, exchange: &Arc<StoreServices>, state: &State, r
         inputs.is_empty()
     });
     for (release, segments) in kept {
-        reregister(host, exchange, release, &segments);
+        reregister(host, services, release, &segments);
     }
 }
 
@@ -45,16 +45,16 @@ fn unregistered_segments(state: &State, release: &FileRelease) -> Vec<SegmentId>
     inputs.map(|(seq, _)| SegmentId { seq: *seq, ..segment.clone() }).collect()
 }
 
-fn reregister(host: &SharedHost, exchange: &Arc<StoreServices>, release: FileRelease, segments: &[SegmentId]) {
+fn reregister(host: &SharedHost, services: &Arc<StoreServices>, release: FileRelease, segments: &[SegmentId]) {
     let (left, release) = (Arc::new(AtomicUsize::new(segments.len())), Arc::new(Mutex::new(Some(release))));
     for segment in segments {
         let (answer, pending) = pair();
         host.0.register(segment, answer);
-        let (left, release, exchange, segment) = (left.clone(), release.clone(), exchange.clone(), segment.clone());
+        let (left, release, services, segment) = (left.clone(), release.clone(), services.clone(), segment.clone());
         pending.on_ready(move |answer| match answer {
             Ok(()) if left.fetch_sub(1, Ordering::AcqRel) == 1 => {
                 let release = release.lock().unwrap_or_else(PoisonError::into_inner).take();
-                exchange.inbox.put(release.map(|release| Outgoing::new(release, &exchange.pending)));
+                services.inbox.put(release.map(|release| Outgoing::new(release, &services.pending)));
             }
             Ok(()) => {}
             Err(error) => {

@@ -78,30 +78,30 @@ impl ScrubTotals {
 }
 
 /// Serves requests until the store closes.
-pub(super) async fn run<D: Disk>(disk: D, exchange: Arc<StoreServices>) {
-    while !exchange.scrubs.is_closed() {
-        std::future::poll_fn(|context| exchange.scrubs.poll_ready(context)).await;
-        while let Some(ScrubRequest { target, answer }) = exchange.scrubs.take() {
-            let Some(result) = scrub(&disk, &exchange, target).await.transpose() else { return };
+pub(super) async fn run<D: Disk>(disk: D, services: Arc<StoreServices>) {
+    while !services.scrubs.is_closed() {
+        std::future::poll_fn(|context| services.scrubs.poll_ready(context)).await;
+        while let Some(ScrubRequest { target, answer }) = services.scrubs.take() {
+            let Some(result) = scrub(&disk, &services, target).await.transpose() else { return };
             answer.give(result.map_err(OperationError::from));
         }
     }
 }
 
 /// `None` if the store closed meanwhile.
-async fn scrub<D: Disk>(disk: &D, exchange: &StoreServices, target: Target) -> Result<Option<ScrubResult>, DiskError> {
-    let (mut left, is_closed) = (target.size, || exchange.scrubs.is_closed());
+async fn scrub<D: Disk>(disk: &D, services: &StoreServices, target: Target) -> Result<Option<ScrubResult>, DiskError> {
+    let (mut left, is_closed) = (target.size, || services.scrubs.is_closed());
     let (mut permit, mut counted) = (None, 0);
     let found = crate::segment::scrub::scrub(disk, target, async |bytes| {
         (permit, left, counted) = (None, left.saturating_sub(bytes), counted + bytes);
-        exchange.scrubbed.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let piece = exchange.scheduler.piece_bytes(Class::Scrub, disk.now().boot_ns);
+        services.scrubbed.bytes.fetch_add(bytes, Ordering::Relaxed);
+        let piece = services.scheduler.piece_bytes(Class::Scrub, disk.now().boot_ns);
         let piece = IoSize::single(piece as usize).bytes_on(disk) as u64;
         // A step reads to the end of a batch, so the last one may have exceeded its piece.
-        permit = Some(exchange.scheduler.admit(disk, Class::Scrub, piece.max(bytes).min(left), is_closed).await);
+        permit = Some(services.scheduler.admit(disk, Class::Scrub, piece.max(bytes).min(left), is_closed).await);
         (!is_closed()).then_some(IoSize::single(piece as usize))
     })
     .await?;
-    exchange.scrubbed.bytes.fetch_add(found.as_ref().map_or(0, |found| found.bytes - counted), Ordering::Relaxed);
+    services.scrubbed.bytes.fetch_add(found.as_ref().map_or(0, |found| found.bytes - counted), Ordering::Relaxed);
     Ok(found)
 }

@@ -12,7 +12,7 @@ pub struct Settings {
     pub batch: usize,
     /// The guaranteed rate while there is enough free space.
     pub rate_min: u64,
-    /// See [`crate::Options::erase_within`].
+    /// A quarter of [`crate::Options::erase_within`], if that is set.
     pub erase_step: Option<std::time::Duration>,
     pub marks: WatermarkConfig,
     pub reserve_bytes: u64,
@@ -22,7 +22,7 @@ impl Settings {
     #[must_use]
     pub fn of(config: &CheckedConfig) -> Settings {
         let governed = config.removal == Removal::Governed;
-        // Each file of a batch takes descriptors beyond those of the shards.
+        // Each file of a batch needs descriptors beyond those of the shards.
         let affordable = config.descriptors_max.map_or(usize::MAX, |descriptors| (descriptors / 32).max(4));
         Settings {
             governed,

@@ -20,13 +20,13 @@ pub struct Successor {
     pub uid: Uid,
     pub generation: Generation,
     outgoing: Option<Outgoing>,
-    exchange: Arc<StoreServices>,
+    services: Arc<StoreServices>,
 }
 
 impl Successor {
     /// False if the store was reopened since, which removes the file.
-    pub(crate) fn belongs_to(&self, exchange: &Arc<StoreServices>) -> bool {
-        Arc::ptr_eq(&self.exchange, exchange)
+    pub(crate) fn belongs_to(&self, services: &Arc<StoreServices>) -> bool {
+        Arc::ptr_eq(&self.services, services)
     }
     /// Creates an empty file for the segment's next generation, and returns it with its directory.
     ///
@@ -35,17 +35,17 @@ impl Successor {
     pub async fn begin<D: Disk>(
         disk: &D,
         edits: &Edits,
-        exchange: &Arc<StoreServices>,
+        services: &Arc<StoreServices>,
         old: &Closed,
     ) -> Result<(Successor, File, Directory), OperationError> {
         if !old.is_in_bucket() {
-            return Successor::create(disk, edits, exchange, old).await;
+            return Successor::create(disk, edits, services, old).await;
         }
         // A segment in the bucket may have no directory, and removing another rewrite's output may delete an empty one.
         let until_ns = disk.now().boot_ns + REMOVAL_WAIT_NS;
-        while disk.now().boot_ns < until_ns && !exchange.inbox.is_closed() {
-            if !exchange.pending.has(&old.id, old.uid) {
-                let created = Successor::create(disk, edits, exchange, old).await;
+        while disk.now().boot_ns < until_ns && !services.inbox.is_closed() {
+            if !services.pending.has(&old.id, old.uid) {
+                let created = Successor::create(disk, edits, services, old).await;
                 if !matches!(&created, Err(OperationError::Disk(error)) if error.is_absent()) {
                     // The directory must be durable before the manifest lists the file, even if it already existed.
                     transfer::sync_directory(disk, &disk.root()).await?;
@@ -61,15 +61,15 @@ impl Successor {
     async fn create<D: Disk>(
         disk: &D,
         edits: &Edits,
-        exchange: &Arc<StoreServices>,
+        services: &Arc<StoreServices>,
         old: &Closed,
     ) -> Result<(Successor, File, Directory), OperationError> {
         let Closed { id: ref segment, uid: uid_now, generation: generation_now, .. } = *old;
-        let outgoing = Outgoing::next(segment, (Uid(disk.random()), generation_now), &exchange.pending);
+        let outgoing = Outgoing::next(segment, (Uid(disk.random()), generation_now), &services.pending);
         let (uid, generation) = (outgoing.release.uid, outgoing.release.record.generation);
         // Recycling moves the whole directory of a file that is alone in it. The reservation above prevents that from
         // now on, and any file that passed the check earlier is pending removal, which is detected here.
-        if exchange.pending.has(segment, uid_now) || exchange.pending.has_replacement(segment, generation_now) {
+        if services.pending.has(segment, uid_now) || services.pending.has_replacement(segment, generation_now) {
             return Err(OperationError::NoSuchSegment { segment: segment.clone() });
         }
         let directory_name = layout::directory_name(segment);
@@ -94,7 +94,7 @@ impl Successor {
         };
         match open.await {
             Ok((file, directory)) => {
-                let successor = Successor { uid, generation, outgoing: Some(outgoing), exchange: exchange.clone() };
+                let successor = Successor { uid, generation, outgoing: Some(outgoing), services: services.clone() };
                 Ok((successor, file, directory))
             }
             Err(error) if error.errno == Errno::EXIST => {
@@ -102,7 +102,7 @@ impl Successor {
                 Err(name_conflict(outgoing, Err(error), &name).into())
             }
             Err(error) => {
-                exchange.inbox.put([outgoing]);
+                services.inbox.put([outgoing]);
                 Err(error.into())
             }
         }
@@ -118,7 +118,7 @@ impl Successor {
 
 impl Drop for Successor {
     fn drop(&mut self) {
-        self.exchange.inbox.put(self.outgoing.take());
+        self.services.inbox.put(self.outgoing.take());
     }
 }
 

@@ -15,35 +15,36 @@ use strandline_disk::Disk;
 /// Runs all background work on one disk until the store closes. The next open completes what is left.
 ///
 /// # Errors
-/// The manifest takes no more edits.
+/// The manifest accepts no more edits.
 pub async fn upkeep<D: Disk>(
     disk: D,
     (store, edits): (StoreId, Edits),
-    exchange: Arc<StoreServices>,
+    services: Arc<StoreServices>,
     settings: Settings,
     alarm: Alarm,
 ) -> Result<(), ManifestError> {
-    let gate = FlushGate::new(disk.clone(), exchange.scheduler.clone());
-    let remover = Remover::new(disk.clone(), store, edits.clone(), exchange.clone(), settings, alarm);
+    let gate = FlushGate::new(disk.clone(), services.scheduler.clone());
+    let remover = Remover::new(disk.clone(), store, edits.clone(), services.clone(), settings, alarm);
     // The remover closes the inboxes of the others when it ends.
-    join(compute_behind(&gate, &disk, store, &edits, &exchange), gate.flushing(remover.run())).await.1
+    join(compute_between_flushes(&gate, &disk, store, &edits, &services), gate.flushing(remover.run())).await.1
 }
 
 /// Compacts, erases, scrubs and verifies uploads, while a [`Remover`] runs on another thread.
-pub(crate) async fn compute<D: Disk>(disk: &D, store: StoreId, edits: &Edits, exchange: &Arc<StoreServices>) {
-    compute_behind(&FlushGate::new(disk.clone(), exchange.scheduler.clone()), disk, store, edits, exchange).await;
+pub(crate) async fn compute<D: Disk>(disk: &D, store: StoreId, edits: &Edits, services: &Arc<StoreServices>) {
+    let gate = FlushGate::new(disk.clone(), services.scheduler.clone());
+    compute_between_flushes(&gate, disk, store, edits, services).await;
 }
 
-async fn compute_behind<D: Disk>(
+async fn compute_between_flushes<D: Disk>(
     gate: &FlushGate<D>,
     disk: &D,
     store: StoreId,
     edits: &Edits,
-    exchange: &Arc<StoreServices>,
+    services: &Arc<StoreServices>,
 ) {
-    let [compactor, eraser] = [&exchange.compactions, &exchange.erasures]
-        .map(|inbox| gate.computing(Compactor::new(disk.clone(), (store, edits.clone()), exchange.clone()).run(inbox)));
-    let scrubber = gate.computing(super::scrubber::run(disk.clone(), exchange.clone()));
-    let exporter = gate.computing(super::exporter::run(disk.clone(), exchange.clone()));
+    let [compactor, eraser] = [&services.compactions, &services.erasures]
+        .map(|inbox| gate.computing(Compactor::new(disk.clone(), (store, edits.clone()), services.clone()).run(inbox)));
+    let scrubber = gate.computing(super::scrubber::run(disk.clone(), services.clone()));
+    let exporter = gate.computing(super::exporter::run(disk.clone(), services.clone()));
     join4(compactor, eraser, scrubber, exporter).await;
 }

@@ -21,7 +21,7 @@ impl<D: Disk> Remover<D> {
     }
 
     async fn commit(&self, batch: Vec<Finished>) -> Result<(), ManifestError> {
-        let spares = &self.exchange.spares;
+        let spares = &self.services.spares;
         if let Err(error) = self.sync_directories(&batch).await {
             for Finished { job, spare } in batch {
                 spare.inspect(|spare| spares.release_slot(spare.size));
@@ -34,14 +34,14 @@ impl<D: Disk> Remover<D> {
             if let ManifestError::Disk(source) | ManifestError::Latched(source) = &error {
                 (self.alarm)(source);
             }
-            self.exchange.close(); // Before any job is dropped, so that their names stay reserved.
+            self.services.close(); // Before any job is dropped, so that their names stay reserved.
             return Err(error);
         }
         let now_ns = self.now_ns();
         for Finished { mut job, spare } in batch {
             if let Some(spare) = spare {
                 spares.put(spare, now_ns);
-                self.exchange.inbox.nudge(); // For its expiry timer.
+                self.services.inbox.nudge(); // For its expiry timer.
             }
             job.tracked.advance(u64::MAX, now_ns);
             drop(job.tracked);

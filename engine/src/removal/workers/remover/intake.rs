@@ -1,4 +1,4 @@
-//! The first stage: routes released files to the others, and runs the pipeline's timers.
+//! The first stage: routes released files to the other stages, and runs the pipeline's timers.
 
 use super::{Job, NAME_BYTES, Remover};
 use crate::layout;
@@ -12,10 +12,10 @@ use std::task::Poll;
 use std::time::Duration;
 use strandline_disk::{Disk, transfer};
 
-/// Files between two checks of the timers.
+/// How many files are routed between two checks of the timers.
 const ROUTED_AT_ONCE: usize = 256;
 
-/// The sleeps in flight, by their end. They cannot be cancelled, so they are reused.
+/// The sleeps in flight, keyed by their deadline. They cannot be cancelled, so they are reused.
 type Sleeps<'a> = BTreeMap<u64, LocalBoxFuture<'a, ()>>;
 
 impl<D: Disk> Remover<D> {
@@ -25,14 +25,14 @@ impl<D: Disk> Remover<D> {
         let mut sleeps = Sleeps::new();
         while !self.is_closed() {
             if let Err(error) = self.monitor.maintain(&mut reserve).await {
-                self.observe(&error);
+                self.escalate(&error);
             }
             if erase_ns.is_some_and(|due_ns| due_ns <= self.now_ns()) {
                 erase_ns = self.settings.erase_step.map(|step| self.now_ns() + step.as_nanos() as u64);
                 self.erase_timer.nudge();
             }
             self.queue_due();
-            for file in self.exchange.inbox.take_up_to(ROUTED_AT_ONCE) {
+            for file in self.services.inbox.take_up_to(ROUTED_AT_ONCE) {
                 self.route(file).await;
             }
             self.wait(&mut sleeps, erase_ns, self.monitor.due_ns()).await;
@@ -48,8 +48,8 @@ impl<D: Disk> Remover<D> {
         for (_, job) in self.to_retry.borrow_mut().extract_if(.., |(due_ns, _)| *due_ns <= now_ns) {
             self.to_unlink.put([job]);
         }
-        self.exchange.spares.expire(now_ns);
-        if self.exchange.spares.count_to_remove() > 0 {
+        self.services.spares.expire(now_ns);
+        if self.services.spares.count_to_remove() > 0 {
             self.to_unlink.nudge();
         }
     }
@@ -59,11 +59,11 @@ impl<D: Disk> Remover<D> {
             None if file.orphan.is_none() => self.measure(&file.release).await,
             known => known,
         };
-        let tracked = self.exchange.progress.track(bytes.unwrap_or(0).max(NAME_BYTES), self.now_ns());
+        let tracked = self.services.progress.track(bytes.unwrap_or(0).max(NAME_BYTES), self.now_ns());
         let is_wanted = file
             .release
             .blocks
-            .is_some_and(|blocks| blocks.are_recyclable() && self.exchange.spares.wants(blocks.size));
+            .is_some_and(|blocks| blocks.are_recyclable() && self.services.spares.wants(blocks.size));
         let stage = if is_wanted { &self.to_recycle } else { &self.to_unlink };
         stage.put([Job { file, tracked, failures: 0 }]);
     }
@@ -85,14 +85,14 @@ impl<D: Disk> Remover<D> {
             sleeps.insert(due_ns, transfer::sleep(&self.disk, pause).map(drop).boxed_local());
         }
         // The thread's own loop keeps the distant timers.
-        let distant_ns = self.exchange.spares.next_expiry_ns().into_iter().chain(erase_ns).min();
-        *self.exchange.wake_ns() = distant_ns;
+        let distant_ns = self.services.spares.next_expiry_ns().into_iter().chain(erase_ns).min();
+        *self.services.wake_ns() = distant_ns;
         std::future::poll_fn(|context| {
             let has_slept = sleeps.extract_if(.., |_, sleep| sleep.poll_unpin(context).is_ready()).count() > 0;
             let is_due = has_slept || distant_ns.is_some_and(|due_ns| due_ns <= self.now_ns());
-            if is_due { Poll::Ready(()) } else { self.exchange.inbox.poll_ready(context) }
+            if is_due { Poll::Ready(()) } else { self.services.inbox.poll_ready(context) }
         })
         .await;
-        *self.exchange.wake_ns() = None;
+        *self.services.wake_ns() = None;
     }
 }

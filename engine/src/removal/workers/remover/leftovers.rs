@@ -16,7 +16,7 @@ impl<D: Disk> Remover<D> {
                 self.erase_timer.nudge(); // Files from before this open are due at once.
             }
             let originals = aside::erase(&self.disk, &seen).await.map(|others| seen = others);
-            let journals = self.exchange.retained.erase(&self.disk, self.store).await;
+            let journals = self.services.retained.erase(&self.disk, self.store).await;
             let tails = match may_have_tails {
                 true => torn::erase_saved(&self.disk, self.store, || self.is_closed()).await,
                 false => Ok(()),
@@ -24,7 +24,7 @@ impl<D: Disk> Remover<D> {
             may_have_tails = tails.is_err();
             for error in [originals, journals, tails].into_iter().filter_map(Result::err) {
                 tracing::warn!(%error, "erase_within: cannot delete a copy that a repair or recovery kept");
-                self.observe(&error);
+                self.escalate(&error);
             }
         }
     }

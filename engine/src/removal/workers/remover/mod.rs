@@ -35,7 +35,8 @@ use strandline_disk::{Disk, DiskError};
 
 /// The least that the scheduler charges for an unlink or a rename.
 pub(crate) const NAME_BYTES: u64 = 64 << 10;
-/// For an orphan beside appends. Nothing waits for its name, so it does not need hundreds of unlinks a second.
+/// The same for an orphan while appends are running. Nothing waits for its name, so it does not need hundreds of
+/// unlinks a second.
 const ORPHAN_NAME_BYTES: u64 = 256 << 10;
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
@@ -76,7 +77,7 @@ pub struct Remover<D: Disk> {
     disk: D,
     store: StoreId,
     edits: Edits,
-    exchange: Arc<StoreServices>,
+    services: Arc<StoreServices>,
     settings: Settings,
     alarm: Alarm,
     monitor: SpaceMonitor<D>,
@@ -84,7 +85,7 @@ pub struct Remover<D: Disk> {
     to_unlink: Inbox<Job>,
     /// Nudged at each step of `erase_within`.
     erase_timer: Inbox<()>,
-    /// With the boot time of the next attempt.
+    /// Failed jobs, each with the boot time of its next attempt.
     to_retry: RefCell<Vec<(u64, Job)>>,
 }
 
@@ -93,16 +94,16 @@ impl<D: Disk> Remover<D> {
         disk: D,
         store: StoreId,
         edits: Edits,
-        exchange: Arc<StoreServices>,
+        services: Arc<StoreServices>,
         settings: Settings,
         alarm: Alarm,
     ) -> Self {
         Remover {
-            monitor: SpaceMonitor::new(disk.clone(), exchange.clone(), settings.marks),
+            monitor: SpaceMonitor::new(disk.clone(), services.clone(), settings.marks),
             disk,
             store,
             edits,
-            exchange,
+            services,
             settings,
             alarm,
             to_recycle: Inbox::default(),
@@ -115,7 +116,7 @@ impl<D: Disk> Remover<D> {
     /// Runs until the store closes. The next open removes what is left.
     ///
     /// # Errors
-    /// The manifest takes no more edits.
+    /// The manifest accepts no more edits.
     pub async fn run(self) -> Result<(), ManifestError> {
         let (to_commit, finished) = mpsc::unbounded();
         join5(
@@ -132,7 +133,7 @@ impl<D: Disk> Remover<D> {
     /// Schedules another attempt, unless a flush failed: then only the next open can tell what happened.
     fn retry(&self, mut job: Job, error: &DiskError) {
         job.tracked.fail();
-        self.observe(error);
+        self.escalate(error);
         if job.file.orphan.is_some() {
             return job.file.end(Removed::Kept(error.to_string())); // The orphan sweep retries it.
         }
@@ -148,11 +149,12 @@ impl<D: Disk> Remover<D> {
         tracing::warn!(%segment, %error, ?backoff, "cannot remove a released file; will retry");
         job.failures = job.failures.saturating_add(1);
         self.to_retry.borrow_mut().push((self.now_ns() + backoff.as_nanos() as u64, job));
-        self.exchange.inbox.nudge();
+        self.services.inbox.nudge();
     }
 
-    /// Passes on an error that concerns more than one file.
-    fn observe(&self, error: &DiskError) {
+    /// Escalates an error that concerns more than one file: raises the alarm for a failed flush, and requests the
+    /// reserve if the disk is full.
+    fn escalate(&self, error: &DiskError) {
         if error.is_failed_flush() {
             (self.alarm)(error);
         } else if error.is_full() {
@@ -163,27 +165,27 @@ impl<D: Disk> Remover<D> {
     /// The bytes that the next piece of work may free.
     fn piece_bytes(&self, class: Class) -> u64 {
         match self.settings.governed {
-            true => self.exchange.scheduler.piece_bytes(class, self.now_ns()),
+            true => self.services.scheduler.piece_bytes(class, self.now_ns()),
             false => u64::MAX,
         }
     }
 
     fn name_bytes(&self, class: Class) -> u64 {
-        let is_paced_orphan = class == Class::Orphans && self.exchange.scheduler.is_paced(class, self.now_ns());
+        let is_paced_orphan = class == Class::Orphans && self.services.scheduler.is_paced(class, self.now_ns());
         if is_paced_orphan { ORPHAN_NAME_BYTES } else { NAME_BYTES }
     }
 
-    /// The files that the next batch may have.
+    /// The most files that the next batch may have.
     fn batch_files(&self, class: Class) -> usize {
         self.settings.batch.min(self.piece_bytes(class).div_ceil(self.name_bytes(class)) as usize)
     }
 
     async fn admit(&self, class: Class, bytes: u64, is_urgent: impl Fn() -> bool) -> Permit<D> {
-        self.exchange.scheduler.admit(&self.disk, class, bytes, || self.is_closed() || is_urgent()).await
+        self.services.scheduler.admit(&self.disk, class, bytes, || self.is_closed() || is_urgent()).await
     }
 
     fn is_closed(&self) -> bool {
-        self.exchange.inbox.is_closed()
+        self.services.inbox.is_closed()
     }
 
     fn now_ns(&self) -> u64 {

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use strandline_disk::{Disk, DiskError};
 
 const INTERVAL_NS: u64 = 1_000_000_000;
-/// While appends may be waiting for space.
+/// The sampling interval while appends may be waiting for space.
 const SHORT_INTERVAL_NS: u64 = 50_000_000;
 
 pub(super) struct SpaceMonitor<D> {
     disk: D,
-    exchange: Arc<StoreServices>,
+    services: Arc<StoreServices>,
     marks: WatermarkConfig,
     maintained_ns: Cell<Option<u64>>,
     needs_reserve: Cell<bool>,
@@ -23,10 +23,10 @@ pub(super) struct SpaceMonitor<D> {
 }
 
 impl<D: Disk> SpaceMonitor<D> {
-    pub fn new(disk: D, exchange: Arc<StoreServices>, marks: WatermarkConfig) -> SpaceMonitor<D> {
+    pub fn new(disk: D, services: Arc<StoreServices>, marks: WatermarkConfig) -> SpaceMonitor<D> {
         SpaceMonitor {
             disk,
-            exchange,
+            services,
             marks,
             maintained_ns: Cell::new(None),
             needs_reserve: Cell::new(false),
@@ -41,31 +41,31 @@ impl<D: Disk> SpaceMonitor<D> {
         if self.marks.is_off() && !self.lacks_reserve.get() {
             return None;
         }
-        let gauge = &self.exchange.gauge;
+        let gauge = &self.services.gauge;
         let is_urgent = match gauge.stage() {
-            Stage::Calm => gauge.has_refusal(),
+            Stage::Calm => gauge.ran_out_of_space(),
             Stage::Soft => false,
-            Stage::Hard => self.exchange.is_freeing_space(Work::Removal, last_ns),
+            Stage::Hard => self.services.is_freeing_space(Work::Removal, last_ns),
         };
         let interval_ns = if is_urgent { SHORT_INTERVAL_NS } else { INTERVAL_NS };
         (gauge.is_stale() || gauge.stage() > Stage::Calm).then_some(last_ns + interval_ns)
     }
 
-    /// Removal itself has run out of space.
+    /// Requests the release of the emergency reserve, because removal itself has run out of space.
     pub fn request_reserve(&self) {
         self.needs_reserve.set(true);
-        self.exchange.note_use(true);
-        self.exchange.inbox.nudge();
+        self.services.note_use(true);
+        self.services.inbox.nudge();
     }
 
-    /// Ends a shortage as soon as enough was freed.
+    /// Samples free space after a removal, so that a shortage ends as soon as enough was freed.
     pub fn note_freed(&self) {
-        if self.exchange.gauge.stage() > Stage::Calm {
-            self.sample(self.exchange.gauge.has_refusal());
-            self.exchange.inbox.nudge();
+        if self.services.gauge.stage() > Stage::Calm {
+            self.sample(self.services.gauge.ran_out_of_space());
+            self.services.inbox.nudge();
         }
         if self.lacks_reserve.get() {
-            self.exchange.note_use(false);
+            self.services.note_use(false);
         }
     }
 
@@ -78,7 +78,7 @@ impl<D: Disk> SpaceMonitor<D> {
         if self.due_ns().is_none_or(|due_ns| due_ns > now_ns) {
             return Ok(());
         }
-        let was_refused = self.exchange.gauge.begin_sample();
+        let was_refused = self.services.gauge.begin_sample();
         if self.maintained_ns.replace(Some(now_ns)).is_none() {
             self.report(reserve.find(&self.disk).await)?;
         }
@@ -90,7 +90,7 @@ impl<D: Disk> SpaceMonitor<D> {
                 tracing::warn!("removal ran out of disk space; released the reserve");
             }
             result = self.report(released.map(drop));
-        } else if reserve.is_missing() && self.exchange.gauge.stage() == Stage::Calm {
+        } else if reserve.is_missing() && self.services.gauge.stage() == Stage::Calm {
             result = self.report(reserve.create(&self.disk).await);
         }
         self.lacks_reserve.set(reserve.is_missing());
@@ -106,14 +106,14 @@ impl<D: Disk> SpaceMonitor<D> {
             Err(error) => return self.warn(&error),
         };
         let marks = self.marks.marks(space.total);
-        let before = self.exchange.gauge.read();
+        let before = self.services.gauge.read();
         let found = before.after(space, marks, was_refused);
         if found.stage != before.stage {
             tracing::warn!(stage = ?found.stage, free = found.free, soft = marks.soft, hard = marks.hard, "disk space pressure changed");
         }
-        self.exchange.spares.set_open(found.stage == Stage::Calm);
-        self.exchange.scheduler.set_free_bytes(space.free);
-        self.exchange.gauge.publish(found);
+        self.services.spares.set_open(found.stage == Stage::Calm);
+        self.services.scheduler.set_free_bytes(space.free);
+        self.services.gauge.publish(found);
     }
 
     fn report(&self, result: Result<(), DiskError>) -> Result<(), DiskError> {

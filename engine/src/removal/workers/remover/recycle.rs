@@ -22,7 +22,7 @@ const UNNEEDED_WAIT_NS_MAX: u64 = 250_000_000;
 
 impl<D: Disk> Remover<D> {
     pub(super) async fn run_recycling(&self, to_commit: ToCommit) {
-        let spares = &self.exchange.spares;
+        let spares = &self.services.spares;
         while self.to_recycle.wait().await {
             let (jobs, cost) = self.next_to_recycle();
             let stocked = spares.count().0.max(STOCKED_FILES);
@@ -47,7 +47,7 @@ impl<D: Disk> Remover<D> {
     /// Recycling frees no space, so hurrying gains nothing until a spare is used, or files that the pool cannot take
     /// queue up behind.
     async fn wait_until_needed(&self, size: u64) {
-        let StoreServices { spares, scheduler, .. } = &*self.exchange;
+        let StoreServices { spares, scheduler, .. } = &*self.services;
         let reused = spares.turnover().1;
         let is_needed = || {
             let backlog = scheduler.backlog(Work::Removal, |backlog| *backlog);
@@ -81,7 +81,7 @@ impl<D: Disk> Remover<D> {
     /// `None` if the pool does not take the file after all.
     async fn recycle(&self, job: &Job, pool: &Directory) -> Result<Option<Spare>, DiskError> {
         let release = &job.file.release;
-        let spares = &self.exchange.spares;
+        let spares = &self.services.spares;
         let Some(blocks) = release.blocks.filter(|blocks| job.file.is_alone() && spares.reserve_slot(blocks.size))
         else {
             return Ok(None);

@@ -14,7 +14,7 @@ use strandline_disk::{Disk, DiskError, transfer};
 /// A shrinking file is synced this often. Discards follow the file system's commits, and would come in bursts.
 const SYNC_EVERY_BYTES: u64 = 16 << 20;
 
-/// Passes unlinked files on. Nothing needs an orphan's name, so a run of orphans shares one commit.
+/// Passes unlinked files to the commit stage. Nothing needs an orphan's name, so a run of orphans shares one commit.
 struct Output {
     to_commit: ToCommit,
     orphans: Vec<Job>,
@@ -42,7 +42,7 @@ impl<D: Disk> Remover<D> {
         while self.to_unlink.wait().await {
             if let Err(error) = self.unlink_spare().await {
                 self.monitor.warn(&error); // The next open finds the file again.
-                self.observe(&error);
+                self.escalate(&error);
             }
             let mut batch = Vec::new();
             let mut batch_cost = 0;
@@ -51,7 +51,7 @@ impl<D: Disk> Remover<D> {
                 class = job.class();
                 let note_freed = |bytes| {
                     job.tracked.advance(bytes, self.now_ns());
-                    self.exchange.progress.note_freed(0, bytes);
+                    self.services.progress.note_freed(0, bytes);
                 };
                 match self.shrink(class, &mut removable, note_freed).await {
                     Ok(()) if self.is_closed() => return,
@@ -133,7 +133,7 @@ impl<D: Disk> Remover<D> {
         let _permit =
             self.admit_freeing(class, batch.iter().map(|(_, removable)| self.cost(class, removable)).sum()).await;
         let unlink = async |removable: &mut Removable| match removable.unlink(&self.disk).await? {
-            // Or the name could come back after the manifest has dropped it.
+            // Without this sync the name could come back after the manifest has dropped it.
             Unlinked::File(directory) => transfer::sync_directory(&self.disk, &directory).await,
             Unlinked::Directory => Ok(()),
         };
@@ -141,7 +141,7 @@ impl<D: Disk> Remover<D> {
         for ((job, removable), result) in batch.into_iter().zip(results) {
             match result {
                 Ok(()) => {
-                    self.exchange.progress.note_freed(removable.files(), removable.bytes);
+                    self.services.progress.note_freed(removable.files(), removable.bytes);
                     output.push(job, self.now_ns());
                 }
                 Err(error) => self.retry(job, &error),
@@ -151,11 +151,11 @@ impl<D: Disk> Remover<D> {
 
     /// Removes one file that the pool no longer wants, so that no more are removed than a shortage needs.
     async fn unlink_spare(&self) -> Result<(), DiskError> {
-        let Some(uid) = self.exchange.spares.take_to_remove() else { return Ok(()) };
+        let Some(uid) = self.services.spares.take_to_remove() else { return Ok(()) };
         self.to_unlink.nudge();
-        let _tracked = self.exchange.progress.track(0, self.now_ns());
+        let _tracked = self.services.progress.track(0, self.now_ns());
         let note_progress =
-            |_| self.exchange.scheduler.backlog(Work::Removal, |backlog| backlog.note_progress(self.now_ns()));
+            |_| self.services.scheduler.backlog(Work::Removal, |backlog| backlog.note_progress(self.now_ns()));
         note_progress(0);
         let pool = recycle::pool(&self.disk).await?;
         let Some(mut removable) = release::examine_spare(&self.disk, self.store, &pool, uid).await? else {
@@ -172,13 +172,13 @@ impl<D: Disk> Remover<D> {
 
     /// Waits for the scheduler: less if the disk is filling up, and not at all if erasure is late.
     async fn admit_freeing(&self, class: Class, bytes: u64) -> Permit<D> {
-        let waited_ns = self.exchange.scheduler.backlog(Work::Removal, |backlog| backlog.busy_ns(self.now_ns()));
+        let waited_ns = self.services.scheduler.backlog(Work::Removal, |backlog| backlog.busy_ns(self.now_ns()));
         let is_late = self.settings.erase_step.is_some_and(|step| u128::from(waited_ns) >= step.as_nanos());
-        let rate_min = pressure::rate_min(self.exchange.gauge.stage(), self.settings.rate_min);
-        self.exchange.scheduler.set_rate_min(class, rate_min.filter(|_| self.settings.governed && !is_late));
+        let rate_min = pressure::rate_min(self.services.gauge.stage(), self.settings.rate_min);
+        self.services.scheduler.set_rate_min(class, rate_min.filter(|_| self.settings.governed && !is_late));
         let permit = self.admit(class, bytes, || false).await;
-        // Quarantining shares that class, and frees nothing.
-        self.exchange.scheduler.set_rate_min(Class::Orphans, self.settings.governed.then_some(self.settings.rate_min));
+        // Restore the normal rate for orphans: quarantining uses that class too, and frees no space.
+        self.services.scheduler.set_rate_min(Class::Orphans, self.settings.governed.then_some(self.settings.rate_min));
         permit
     }
 }
