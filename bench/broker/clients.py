@@ -1,7 +1,7 @@
-"""Clients that others wrote, against a running broker: kafka-python, confluent-kafka and kcat.
+"""Tests a running broker with kafka-python, confluent-kafka and kcat.
 
-Each reads what the others write. `.ci/clients` starts the broker and this; an assertion that fails ends it.
-With the certificate of a broker as the third argument they say who they are, and go over TLS.
+Each reads what the others write. `.ci/clients` starts the broker and runs this script.
+If the third argument is the broker's certificate, the clients use SASL/PLAIN over TLS.
 """
 
 import logging
@@ -30,28 +30,28 @@ PASSWORD = "high tide at noon"
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 
 
-def by_confluent(password=PASSWORD):
-    """How confluent-kafka connects."""
+def confluent_config(password=PASSWORD):
+    """The connection settings for confluent-kafka."""
     if not CERTIFICATE:
         return {"bootstrap.servers": BROKER}
     return {"bootstrap.servers": BROKER, "security.protocol": "SASL_SSL", "ssl.ca.location": CERTIFICATE,
             "sasl.mechanisms": "PLAIN", "sasl.username": "ann", "sasl.password": password}
 
 
-def by_python(password=PASSWORD):
-    """How kafka-python connects."""
+def python_config(password=PASSWORD):
+    """The connection settings for kafka-python."""
     if not CERTIFICATE:
         return {"bootstrap_servers": BROKER}
     return {"bootstrap_servers": BROKER, "security_protocol": "SASL_SSL", "ssl_cafile": CERTIFICATE,
             "sasl_mechanism": "PLAIN", "sasl_plain_username": "ann", "sasl_plain_password": password}
 
 
-def by_kcat(*options, settings=None):
-    """A command of kcat."""
-    return ["kcat", *options, *(f"-X{name}={value}" for name, value in {**by_confluent(), **(settings or {})}.items())]
+def kcat_command(*options, settings=None):
+    """A kcat command line with the connection settings."""
+    return ["kcat", *options, *(f"-X{name}={value}" for name, value in {**confluent_config(), **(settings or {})}.items())]
 
 
-ADMIN = AdminClient(by_confluent())
+ADMIN = AdminClient(confluent_config())
 
 
 def step(text):
@@ -59,7 +59,7 @@ def step(text):
 
 
 def create(config=None, partitions=1):
-    """A topic of a name of its own."""
+    """Creates a topic with a unique name, and returns the name."""
     name = f"t-{uuid.uuid4().hex[:12]}"
     for done in ADMIN.create_topics([NewTopic(name, partitions, 1, config=config or {})]).values():
         done.result(30)
@@ -67,16 +67,16 @@ def create(config=None, partitions=1):
 
 
 def record(number):
-    """Key, value and headers of a record: every 10th has no value, every 10th no key. Not all clients can send one with neither."""
+    """A record's key, value and headers. Some lack a key or a value, but none both, which not all clients can send."""
     key = None if number % 10 == 3 else b"key %d" % number
     value = None if number % 10 == 0 else b"value %d " % number + b"." * (number % 200)
     return key, value, [("number", b"%d" % number), ("empty", b"")]
 
 
-def write_by_confluent(topic, codec, numbers, make=record):
+def write_with_confluent(topic, codec, numbers, make=record):
     lost = []
     producer = Producer({
-        **by_confluent(), "compression.type": codec, "linger.ms": 5, "enable.idempotence": True,
+        **confluent_config(), "compression.type": codec, "linger.ms": 5, "enable.idempotence": True,
         "queue.buffering.max.messages": 1_000_000,
     })
     for number in numbers:
@@ -91,8 +91,8 @@ def write_by_confluent(topic, codec, numbers, make=record):
     assert producer.flush(120) == 0 and not lost, lost[:3]
 
 
-def write_by_python(topic, codec, numbers, make=record):
-    producer = KafkaProducer(**by_python(), compression_type=None if codec == "none" else codec, linger_ms=5)
+def write_with_python(topic, codec, numbers, make=record):
+    producer = KafkaProducer(**python_config(), compression_type=None if codec == "none" else codec, linger_ms=5)
     sent = []
     for number in numbers:
         key, value, headers = make(number)
@@ -104,10 +104,10 @@ def write_by_python(topic, codec, numbers, make=record):
     producer.close()
 
 
-def read_by_confluent(topic, count, offset=0):
-    """Offset, key, value and headers of records from an offset on, until there are as many or nothing comes."""
+def read_with_confluent(topic, count, offset=0):
+    """Reads up to `count` records from `offset` on, as (offset, key, value, headers). Stops at the end of the log."""
     consumer = Consumer({
-        **by_confluent(), "group.id": "alone", "enable.auto.commit": False, "auto.offset.reset": "earliest",
+        **confluent_config(), "group.id": "alone", "enable.auto.commit": False, "auto.offset.reset": "earliest",
         "enable.partition.eof": True,
     })
     consumer.assign([TopicPartition(topic, 0, offset)])
@@ -115,7 +115,7 @@ def read_by_confluent(topic, count, offset=0):
     while len(records) < count and not ended:
         messages = consumer.consume(10_000, 0.2)
         last = time.monotonic() if messages else last
-        assert time.monotonic() < last + 20, f"nothing came of {topic} behind {len(records)} records"
+        assert time.monotonic() < last + 20, f"{topic} delivered nothing after {len(records)} records"
         for message in messages:
             if message.error():
                 assert message.error().name() == "_PARTITION_EOF", message.error()
@@ -126,8 +126,8 @@ def read_by_confluent(topic, count, offset=0):
     return records
 
 
-def read_by_python(topic, count, offset=0, reset="earliest"):
-    consumer = KafkaConsumer(**by_python(), auto_offset_reset=reset, enable_auto_commit=False, check_crcs=True)
+def read_with_python(topic, count, offset=0, reset="earliest"):
+    consumer = KafkaConsumer(**python_config(), auto_offset_reset=reset, enable_auto_commit=False, check_crcs=True)
     partition = Partition(topic, 0)
     consumer.assign([partition])
     consumer.seek(partition, offset)
@@ -139,20 +139,20 @@ def read_by_python(topic, count, offset=0, reset="earliest"):
     return records
 
 
-def read_by_kcat(topic, count, offset=0):
-    """To the end of the log, which has as many. It prints how long key and value are, -1 where there is none."""
-    command = by_kcat("-C", "-t", topic, "-p", "0", "-o", str(offset), "-e", "-q", "-f", r"%o %K %S\x01%k%s%h\x02",
+def read_with_kcat(topic, count, offset=0):
+    """Reads to the end of the log, ignoring `count`. kcat prints key and value lengths, with -1 for null."""
+    command = kcat_command("-C", "-t", topic, "-p", "0", "-o", str(offset), "-e", "-q", "-f", r"%o %K %S\x01%k%s%h\x02",
                       settings={"auto.offset.reset": "earliest"})
-    said = subprocess.run(command, stdout=subprocess.PIPE, timeout=300, check=True).stdout
+    output = subprocess.run(command, stdout=subprocess.PIPE, timeout=300, check=True).stdout
     records, at = [], 0
-    while at < len(said):
-        start = said.index(b"\x01", at) + 1
-        number, key, value = map(int, said[at:start - 1].split())
-        middle = start + max(key, 0)
-        behind = middle + max(value, 0)
-        at = said.index(b"\x02", behind) + 1
-        headers = [tuple(header.split(b"=")) for header in said[behind:at - 1].split(b",") if header]
-        records.append((number, None if key < 0 else said[start:middle], None if value < 0 else said[middle:behind],
+    while at < len(output):
+        start = output.index(b"\x01", at) + 1
+        number, key, value = map(int, output[at:start - 1].split())
+        key_end = start + max(key, 0)
+        value_end = key_end + max(value, 0)
+        at = output.index(b"\x02", value_end) + 1
+        headers = [tuple(header.split(b"=")) for header in output[value_end:at - 1].split(b",") if header]
+        records.append((number, None if key < 0 else output[start:key_end], None if value < 0 else output[key_end:value_end],
                         [(name.decode(), content) for name, content in headers]))
     return records
 
@@ -160,8 +160,8 @@ def read_by_kcat(topic, count, offset=0):
 def round_trips():
     """Everything that is written by one client is read by another: keys, headers, tombstones, in every codec."""
     for codec in CODECS:
-        for write, read, part in [(write_by_confluent, read_by_python, 0.2), (write_by_python, read_by_confluent, 0.1),
-                                  (write_by_python, read_by_kcat, 0.1), (write_by_confluent, read_by_confluent, 0.6)]:
+        for write, read, part in [(write_with_confluent, read_with_python, 0.2), (write_with_python, read_with_confluent, 0.1),
+                                  (write_with_python, read_with_kcat, 0.1), (write_with_confluent, read_with_confluent, 0.6)]:
             topic, count = create(), int(COUNT * part / len(CODECS))
             write(topic, codec, range(count))
             records = read(topic, count)
@@ -169,23 +169,23 @@ def round_trips():
         step(f"{codec}: written and read by each")
 
 
-def wait_for(what, is_so, seconds=30):
+def wait_for(what, condition, seconds=30):
     end = time.monotonic() + seconds
-    while not (found := is_so()):
+    while not (found := condition()):
         assert time.monotonic() < end, f"{what} within {seconds} s"
         time.sleep(0.1)
     return found
 
 
 def earliest(topic):
-    consumer = Consumer({**by_confluent(), "group.id": "alone"})
+    consumer = Consumer({**confluent_config(), "group.id": "alone"})
     low, _ = consumer.get_watermark_offsets(TopicPartition(topic, 0), 10)
     consumer.close()
     return low
 
 
 def kilobyte(keys):
-    """Records of a kilobyte over so many keys."""
+    """Returns a function that makes 1 kB records, cycling through `keys` distinct keys."""
     return lambda number: (b"%d" % (number % keys), b"%d " % number + b"x" * 1_000, [])
 
 
@@ -196,19 +196,19 @@ def set_config(topic, **settings):
 
 
 def retention():
-    """What expires is gone for everybody, and readers behind it begin where they are set to."""
+    """Expired records are gone for every client, and a consumer below the log start follows auto.offset.reset."""
     topic = create({"segment.bytes": str(2 << 20)})
-    write_by_confluent(topic, "none", range(8_000), kilobyte(8_000))
+    write_with_confluent(topic, "none", range(8_000), kilobyte(8_000))
     assert earliest(topic) == 0
     set_config(topic, retention_bytes="0")
     # Two segments hold 4,000 records. All but the newest expire, in one pass or two.
     start = wait_for("old segments expired", lambda: (low := earliest(topic)) > 6_000 and low)
     assert start < 8_000
-    for read in [read_by_confluent, read_by_python, read_by_kcat]:
+    for read in [read_with_confluent, read_with_python, read_with_kcat]:
         records = read(topic, 8_000)
         assert [of[0] for of in records] == list(range(start, 8_000)), "an offset that is gone leads to the earliest one"
     try:
-        read_by_python(topic, 1, reset="none")
+        read_with_python(topic, 1, reset="none")
         raise AssertionError("an offset that is gone was read")
     except OffsetOutOfRangeError:
         pass
@@ -219,11 +219,11 @@ def compaction():
     """A compacted topic is a table: the newest value of each key is there, at its old offset, and most others are not."""
     topic = create({"cleanup.policy": "compact", "segment.bytes": str(2 << 20), "min.cleanable.dirty.ratio": "0.01"})
     make = kilobyte(100)
-    # However many records a batch packs together, they fill segments.
-    write_by_confluent(topic, "lz4", range(20_000), lambda number: (make(number)[0], os.urandom(960), []))
-    write_by_python(topic, "none", range(50), lambda number: (b"%d" % number, None, []))
-    records = wait_for("old values went", lambda: (found := read_by_python(topic, 1 << 30)) and len(found) < 15_000 and found)
-    for found in [records, read_by_confluent(topic, 1 << 30), read_by_kcat(topic, 1 << 30)]:
+    # Random values do not compress, so they fill segments however they are batched.
+    write_with_confluent(topic, "lz4", range(20_000), lambda number: (make(number)[0], os.urandom(960), []))
+    write_with_python(topic, "none", range(50), lambda number: (b"%d" % number, None, []))
+    records = wait_for("old values were compacted", lambda: (found := read_with_python(topic, 1 << 30)) and len(found) < 15_000 and found)
+    for found in [records, read_with_confluent(topic, 1 << 30), read_with_kcat(topic, 1 << 30)]:
         table = {}
         for offset, key, value, _ in found:
             table[key] = (offset, value is None)
@@ -233,7 +233,7 @@ def compaction():
 
 
 def administration():
-    """Settings read back as they were set; topics grow and go."""
+    """Settings read back as they were set; partitions are added and the topic is deleted."""
     topic = create({"retention.ms": "60000"})
     resource = ConfigResource(ResourceType.TOPIC, topic)
 
@@ -255,9 +255,9 @@ def administration():
     step("administration: settings read back, partitions made, a topic deleted")
 
 
-def administration_by_python():
-    """The same by the other client, which asks in other versions; and the offsets of a group and of a log, which only it sets here."""
-    admin, topic, group = KafkaAdminClient(**by_python()), f"t-{uuid.uuid4().hex[:12]}", f"g-{uuid.uuid4().hex[:12]}"
+def administration_with_python():
+    """The same with kafka-python, which uses other API versions. It also sets group offsets and deletes records."""
+    admin, topic, group = KafkaAdminClient(**python_config()), f"t-{uuid.uuid4().hex[:12]}", f"g-{uuid.uuid4().hex[:12]}"
 
     def settings():
         return {name: of["value"] for name, of in admin.describe_configs([Resource(ConfigResourceType.TOPIC, topic)])["topic"][topic].items()}
@@ -269,9 +269,9 @@ def administration_by_python():
     admin.create_partitions({topic: 3})
     (described,) = admin.describe_topics([topic])
     assert len(described["partitions"]) == 3, described
-    write_by_confluent(topic, "none", range(100), lambda number: (b"same", b"%d" % number, []))
-    ends_at = admin.list_partition_offsets({Partition(topic, part): OffsetSpec.LATEST for part in range(3)})
-    (place,) = [place for place, end in ends_at.items() if end.offset == 100]
+    write_with_confluent(topic, "none", range(100), lambda number: (b"same", b"%d" % number, []))
+    end_offsets = admin.list_partition_offsets({Partition(topic, part): OffsetSpec.LATEST for part in range(3)})
+    (place,) = [place for place, end in end_offsets.items() if end.offset == 100]
     admin.delete_records({place: 40})
     assert admin.list_partition_offsets({place: OffsetSpec.EARLIEST})[place].offset == 40
     admin.alter_group_offsets(group, {place: OffsetAndMetadata(70, "here", -1)})
@@ -285,41 +285,41 @@ def administration_by_python():
 
 
 class Member(threading.Thread):
-    """A consumer of a group, by one of the clients. It notes what it reads, and commits that."""
+    """A group member that uses one of the clients. It records what it reads, and commits it."""
 
     def __init__(self, client, group, topic, read):
         super().__init__(daemon=True)
         self.client, self.group, self.topic, self.read = client, group, topic, read
-        self.parts, self.ends, self.failed = set(), False, None
+        self.assigned, self.stopping, self.failed = set(), False, None
         self.start()
 
     def run(self):
         try:
-            {"confluent": self.by_confluent, "python": self.by_python, "kcat": self.by_kcat}[self.client]()
-        except Exception as error:  # whoever waits for it tells it
+            {"confluent": self.consume_with_confluent, "python": self.consume_with_python, "kcat": self.consume_with_kcat}[self.client]()
+        except Exception as error:  # the main thread reports it
             self.failed = error
 
-    def by_confluent(self):
-        consumer = Consumer({**by_confluent(), "group.id": self.group, "enable.auto.commit": False,
+    def consume_with_confluent(self):
+        consumer = Consumer({**confluent_config(), "group.id": self.group, "enable.auto.commit": False,
                              "auto.offset.reset": "earliest", "session.timeout.ms": 6000, "heartbeat.interval.ms": 200})
         consumer.subscribe([self.topic])
-        while not self.ends:
+        while not self.stopping:
             messages = [message for message in consumer.consume(500, 0.1) if not message.error()]
-            self.parts = {part.partition for part in consumer.assignment()}
+            self.assigned = {part.partition for part in consumer.assignment()}
             self.read += [(message.partition(), message.offset()) for message in messages]
             if messages:
                 try:
                     consumer.commit(asynchronous=False)
                 except KafkaException:
-                    pass  # work was shared anew: somebody else reads it again
+                    pass  # the group has rebalanced, and the new owner reads these records again
         consumer.close()
 
-    def by_python(self):
-        consumer = KafkaConsumer(self.topic, **by_python(), group_id=self.group, enable_auto_commit=False,
+    def consume_with_python(self):
+        consumer = KafkaConsumer(self.topic, **python_config(), group_id=self.group, enable_auto_commit=False,
                                  auto_offset_reset="earliest", session_timeout_ms=6000, heartbeat_interval_ms=200)
-        while not self.ends:
+        while not self.stopping:
             batches = consumer.poll(100, max_records=500)
-            self.parts = {part.partition for part in consumer.assignment()}
+            self.assigned = {part.partition for part in consumer.assignment()}
             self.read += [(message.partition, message.offset) for batch in batches.values() for message in batch]
             if batches:
                 try:
@@ -328,30 +328,30 @@ class Member(threading.Thread):
                     pass
         consumer.close()
 
-    def by_kcat(self):
-        """It says on standard error what it was assigned, and commits by itself."""
+    def consume_with_kcat(self):
+        """kcat prints its assignment to standard error, and commits automatically."""
         settings = {"auto.offset.reset": "earliest", "session.timeout.ms": 6000, "heartbeat.interval.ms": 200, "auto.commit.interval.ms": 200}
-        command = by_kcat("-G", self.group, "-u", "-f", r"%p %o\n", settings=settings) + [self.topic]
+        command = kcat_command("-G", self.group, "-u", "-f", r"%p %o\n", settings=settings) + [self.topic]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
-            def hear():
+            def track_assignment():
                 for line in process.stderr:
                     if "assigned:" in line:
-                        self.parts = {int(part) for part in re.findall(r"\[(\d+)\]", line.split("assigned:")[1])}
+                        self.assigned = {int(part) for part in re.findall(r"\[(\d+)\]", line.split("assigned:")[1])}
                     elif "revoked:" in line:
-                        self.parts = set()
+                        self.assigned = set()
 
             def end():
-                while not self.ends:
+                while not self.stopping:
                     time.sleep(0.1)
                 process.send_signal(signal.SIGTERM)
 
-            for work in [hear, end]:
+            for work in [track_assignment, end]:
                 threading.Thread(target=work, daemon=True).start()
             for line in process.stdout:
                 self.read.append(tuple(map(int, line.split())))
 
     def leave(self):
-        self.ends = True
+        self.stopping = True
         self.join(30)
         assert not self.is_alive() and not self.failed, self.failed
 
@@ -362,23 +362,23 @@ def groups():
     count = min(COUNT, 60_000)
 
     def shared(*members):
-        def is_so():
+        def condition():
             for member in members:
                 assert not member.failed, member.failed
-            parts = [part for member in members for part in member.parts]
-            return sorted(parts) == list(range(6)) and all(member.parts for member in members)
-        return is_so
+            parts = [part for member in members for part in member.assigned]
+            return sorted(parts) == list(range(6)) and all(member.assigned for member in members)
+        return condition
 
     first = Member("confluent", group, topic, read)
     wait_for("one member has all", shared(first))
     second = Member("python", group, topic, read)
     wait_for("two members share", shared(first, second))
-    write_by_confluent(topic, "none", range(count), kilobyte(1_000))
+    write_with_confluent(topic, "none", range(count), kilobyte(1_000))
     third = Member("kcat", group, topic, read)
     wait_for("three members share", shared(first, second, third))
     first.leave()
     wait_for("two are left", shared(second, third))
-    write_by_python(topic, "lz4", range(count, 2 * count), kilobyte(1_000))
+    write_with_python(topic, "lz4", range(count, 2 * count), kilobyte(1_000))
     wait_for("every record was read", lambda: len(set(read)) >= 2 * count, 60)
     assert len(set(read)) == 2 * count, f"{len(set(read))} of {2 * count}"
     described = next(iter(ADMIN.describe_consumer_groups([group]).values())).result(30)
@@ -397,27 +397,27 @@ def groups():
 
 
 def refusals():
-    """A wrong password is said to be one, and opens nothing."""
-    heard = logging.Handler()
+    """Both clients report a wrong password as an authentication failure."""
+    handler = logging.Handler()
     reasons = []
-    heard.emit = lambda record: reasons.append(record.getMessage())
-    logging.getLogger("kafka").addHandler(heard)
+    handler.emit = lambda record: reasons.append(record.getMessage())
+    logging.getLogger("kafka").addHandler(handler)
     try:
-        KafkaProducer(**by_python("low tide at six"), bootstrap_timeout_ms=5000)
-        raise AssertionError("a wrong password was taken")
+        KafkaProducer(**python_config("low tide at six"), bootstrap_timeout_ms=5000)
+        raise AssertionError("a wrong password was accepted")
     except KafkaError:
-        # This client tries again until its time is over, and says why only here.
+        # kafka-python retries until its timeout, and gives the reason only in its log.
         assert any("SaslAuthenticationFailed" in reason for reason in reasons), reasons
-    logging.getLogger("kafka").removeHandler(heard)
-    said = []
-    admin = AdminClient({**by_confluent("low tide at six"), "error_cb": said.append})
-    wait_for("the password refused", lambda: (admin.poll(0.1), [error for error in said if error.name() == "_AUTHENTICATION"])[1])
+    logging.getLogger("kafka").removeHandler(handler)
+    errors = []
+    admin = AdminClient({**confluent_config("low tide at six"), "error_cb": errors.append})
+    wait_for("the password refused", lambda: (admin.poll(0.1), [error for error in errors if error.name() == "_AUTHENTICATION"])[1])
     step("a wrong password: refused to both")
 
 
 START = time.monotonic()
 administration()
-administration_by_python()
+administration_with_python()
 if CERTIFICATE:
     refusals()
 else:

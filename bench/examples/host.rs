@@ -32,15 +32,15 @@ fn thread_times() -> Result<BTreeMap<(String, PathBuf), f64>> {
     Ok(std::fs::read_dir("/proc/self/task")?.filter_map(|task| read(task.ok()?.path())).collect())
 }
 
-/// Appends durably and consumes everything. Returns the GiB.
-fn load(followers: &mut [Follower], time: Duration) -> Result<f64> {
+/// Appends durably and consumes everything. Returns the GiB appended.
+fn load(readers: &mut [Follower], time: Duration) -> Result<f64> {
     let started = Instant::now();
     let mut in_flight = VecDeque::new();
     let mut sent = 0;
     while started.elapsed() < time || !in_flight.is_empty() {
         while in_flight.len() < IN_FLIGHT && started.elapsed() < time {
-            let index = if sent % 10 == 0 { sent / 10 } else { (sent - sent / 10) % HOT_LOGS } % followers.len();
-            let log: &Log = followers[index].log();
+            let index = if sent % 10 == 0 { sent / 10 } else { (sent - sent / 10) % HOT_LOGS } % readers.len();
+            let log: &Log = readers[index].log();
             let mut batch = log.batch();
             for _ in 0..BATCH_BYTES >> 10 {
                 batch.push(&Record { value: Some(&[sent as u8; 1 << 10]), ..Record::default() })?;
@@ -50,8 +50,8 @@ fn load(followers: &mut [Follower], time: Duration) -> Result<f64> {
         }
         if let Some((index, appending)) = in_flight.pop_front() {
             let end = appending.wait()?.end;
-            while followers[index].position() < end {
-                followers[index].next_blocking(1 << 20, None)?;
+            while readers[index].position() < end {
+                readers[index].next_blocking(1 << 20, None)?;
             }
         }
     }
@@ -67,12 +67,12 @@ fn measure(drives: &[PathBuf]) -> Result<(f64, Vec<(String, f64)>)> {
     let node = node.start(Default::default(), Default::default())?;
     let policy = NewPolicy::Own(Policy::default().with_max_bytes(2 * segment_bytes).into());
     let logs = node.ensure_topic(&Topic::new("events")?, setting("LOGS", 1_000)? as u32, &policy, "benchmark")?;
-    let mut followers = Vec::from_iter(logs.iter().map(|log| log.follower(Offset(0))));
+    let mut readers = Vec::from_iter(logs.iter().map(|log| log.follower(Offset(0))));
     let time = Duration::from_secs(setting("SECONDS_EACH", 15)?);
-    load(&mut followers, time / 3)?;
+    load(&mut readers, time / 3)?;
     let before = thread_times()?;
     let started = Instant::now();
-    let gib = load(&mut followers, time)?;
+    let gib = load(&mut readers, time)?;
     let rate = gib / started.elapsed().as_secs_f64();
     let used = |(thread, seconds): ((String, PathBuf), f64)| {
         (thread.0.clone(), (seconds - before.get(&thread).unwrap_or(&0.0)) / gib)

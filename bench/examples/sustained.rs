@@ -66,7 +66,7 @@ struct Run<'a> {
     arguments: &'a Arguments,
     interrupt: &'a Interrupt,
     topic: Topic,
-    /// Per log.
+    /// The size limit of each log, in bytes.
     limit: u64,
     end: Instant,
 }

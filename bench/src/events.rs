@@ -13,6 +13,7 @@ pub enum Event {
     Round(Outcome),
     /// What a case has measured so far, within a round.
     Partial(Outcome),
+    /// The host limits that the process has run into.
     Limits(Vec<Limit>),
     /// The final results of all its cases.
     Finished(Vec<Outcome>),
@@ -21,7 +22,8 @@ pub enum Event {
     Failed(String),
 }
 
-/// Sends an event to the supervisor, after the limits met so far. If the supervisor is gone, this process is killed.
+/// Sends an event to the supervisor, preceded by the host limits hit so far.
+/// If the supervisor is gone, this process is killed.
 pub fn send(event: Event) {
     let mut output = std::io::stdout().lock();
     for event in [Event::Limits(limits::met()), event] {

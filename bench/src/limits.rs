@@ -1,4 +1,4 @@
-//! The limits of the host that stores and baselines have met in this process, each with the way to lift it.
+//! The host limits, such as locked memory, that this process has run into, each with its effect and its remedy.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -13,7 +13,7 @@ const RAISE_LOCKED_MEMORY: &str = "Raise the limit to 256 MiB: `memlock` in /etc
 pub const RAISE_OPEN_FILES: &str =
     "`nofile` in /etc/security/limits.conf, LimitNOFILE= in systemd, or `--ulimit nofile=` in Docker";
 
-/// Stores are opened deep inside scenarios, and any of them can meet a limit that all rings of a user share.
+/// Global, because stores are opened deep inside scenarios, and any of them can hit a per-user io_uring limit.
 static MET: Mutex<Vec<Limit>> = Mutex::new(Vec::new());
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ impl fmt::Display for Limit {
     }
 }
 
-/// The limits met so far, in order.
+/// The limits hit so far, in order.
 pub fn met() -> Vec<Limit> {
     MET.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }

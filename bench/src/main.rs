@@ -99,7 +99,7 @@ fn run(options: &Options) -> Result<ExitCode> {
     let load = Load::watch();
     let mut results = supervisor.run(&jobs);
     host.cores_of_others = load.cores_of_others();
-    // First, since the report may need the space.
+    // Remove it before writing the report, which may need the space.
     let removed = workdir::remove(scratch.path());
     results.check(&targets);
     let mut report = Report { limits: limits::met(), ..Report::new(host, host::commit(false), results, &targets) };

@@ -39,7 +39,7 @@ fn sent(records: usize, bytes: usize, codec: Codec) -> Vec<u8> {
 }
 
 /// Validates each record and stores the bytes unchanged, as the broker does.
-fn take_as_sent(sent: &[u8]) -> Batch {
+fn store_as_sent(sent: &[u8]) -> Batch {
     let header = BatchHeader::check(sent).expect("a good batch");
     let seen = look(sent, &header).expect("good records");
     let mut payload = sent.to_vec();
@@ -63,7 +63,7 @@ fn unpacked<'a>(sent: &'a [u8], header: &BatchHeader) -> Cow<'a, [u8]> {
 }
 
 /// Re-encodes each record, and recompresses the batch if it was compressed.
-fn take_reencoded(sent: &[u8]) -> Batch {
+fn store_reencoded(sent: &[u8]) -> Batch {
     let header = BatchHeader::check(sent).expect("a good batch");
     let records = unpacked(sent, &header);
     let mut builder = BatchBuilder::new(LIMITS);
@@ -105,8 +105,8 @@ fn batches(criterion: &mut Criterion) {
                     bencher.iter(|| work(black_box(&sent)))
                 });
             };
-            bench("taken as sent", &|sent| drop(black_box(take_as_sent(sent))));
-            bench("taken anew", &|sent| drop(black_box(take_reencoded(sent))));
+            bench("taken as sent", &|sent| drop(black_box(store_as_sent(sent))));
+            bench("taken anew", &|sent| drop(black_box(store_reencoded(sent))));
             bench("served as sent", &|sent| drop(black_box(serve_as_sent(sent))));
             bench("served anew", &|sent| drop(black_box(serve_reencoded(sent))));
             group.finish();

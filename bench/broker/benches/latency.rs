@@ -55,8 +55,8 @@ fn main() -> ExitCode {
         ("produce p50 beside 300 misbehaving clients", beside(loads::misbehaving_clients(&broker)), 2 * p50 + ms(1)),
         ("waking a consumer", wake_latency(&broker), ms(250)),
     ];
-    for (what, took, limit) in rows {
-        println!("{what}: {took:?}, limit {limit:?}{}", if took > limit { ": MISSED" } else { "" });
+    for (what, measured, limit) in rows {
+        println!("{what}: {measured:?}, limit {limit:?}{}", if measured > limit { ": MISSED" } else { "" });
     }
-    if rows.iter().all(|(_, took, limit)| took <= limit) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if rows.iter().all(|(_, measured, limit)| measured <= limit) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// A client that is held up waits for a timeout of 30 s. This is far from both that and a healthy response.
-const heldUp = 10 * time.Second
+// A client that others block waits for a timeout of 30 s. This threshold is far below that, and far above normal.
+const blockedAfter = 10 * time.Second
 
 // dial opens a plain connection that ends with the session.
 func (s *session) dial() net.Conn {
@@ -52,7 +52,7 @@ func (s *session) besideConsumers(count int, behave func(net.Conn)) {
 	time.Sleep(time.Second)
 	consumer := s.newClient(kgo.ConsumeTopics(s.name))
 	defer consumer.Close()
-	ctx, cancel := context.WithTimeout(s.ctx, heldUp)
+	ctx, cancel := context.WithTimeout(s.ctx, blockedAfter)
 	defer cancel()
 	records := 0
 	for records < 40 && ctx.Err() == nil {
@@ -84,7 +84,7 @@ func stalledProducers(s *session) {
 	}
 	time.Sleep(time.Second)
 	started := time.Now()
-	s.observe("produce beside stalled producers", outcome(s.produce(largeRecord())), time.Since(started) < heldUp)
+	s.observe("produce beside stalled producers", outcome(s.produce(largeRecord())), time.Since(started) < blockedAfter)
 }
 
 func closingClients(s *session) {

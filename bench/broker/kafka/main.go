@@ -72,11 +72,11 @@ func benchmark(ctx context.Context) error {
 	}
 	defer os.RemoveAll(directory)
 	// By default Kafka would free nothing for minutes.
-	prompt := []string{"log.retention.check.interval.ms=2000", "log.segment.delete.delay.ms=1000", "log.initial.task.delay.ms=1000"}
+	fastRetention := []string{"log.retention.check.interval.ms=2000", "log.segment.delete.delay.ms=1000", "log.initial.task.delay.ms=1000"}
 	servers := []*contender{
 		{name: "Strandline", kind: "strandline"},
-		{name: "Kafka", kind: "kafka", settings: prompt},
-		{name: "Kafka, syncing", kind: "kafka", settings: append(prompt, "log.flush.interval.messages=1")},
+		{name: "Kafka", kind: "kafka", settings: fastRetention},
+		{name: "Kafka, syncing", kind: "kafka", settings: append(fastRetention, "log.flush.interval.messages=1")},
 	}
 	for index, server := range servers {
 		running, err := start(server.kind, filepath.Join(directory, fmt.Sprint(index)), server.settings...)

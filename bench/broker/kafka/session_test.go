@@ -20,7 +20,7 @@ type session struct {
 	address       string
 	server        *process
 	kind          string // "kafka" or "strandline".
-	name          string // Of its topic and its group.
+	name          string // The name of both its topic and its group.
 	client        *kgo.Client
 	admin         *kadm.Client
 	kafkaDefaults map[string]string

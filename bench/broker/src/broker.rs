@@ -94,12 +94,12 @@ pub struct Broker {
     /// Memory for requests. Requests, Fetch responses and other responses have separate pools, so that clients that do
     /// not read their responses block no producer, and consumers block no other response.
     pub(crate) memory: Memory,
-    /// For Produce requests above the usual size, so that slow uploads of them hold up no others.
+    /// For Produce requests above the usual size, so that a client that sends one slowly blocks no ordinary request.
     pub(crate) large_memory: Memory,
     pub(crate) fetch_memory: Memory,
     pub(crate) response_memory: Memory,
     pub(crate) session_memory: Memory,
-    /// For one oversized request at a time, so that such requests hold up only each other.
+    /// For one oversized request at a time, so that such requests block only each other.
     pub(crate) oversized_memory: Memory,
     /// For large requests other than Produce, which hold it until their response is ready.
     pub(crate) waiting_memory: Memory,
@@ -179,7 +179,7 @@ impl Broker {
     }
 
     /// Serves a node that was opened with [`configured`] and [`Rolling::Kafka`]. `start` starts its background work,
-    /// once the producer state is restored and nothing that it needs can be evicted.
+    /// once the producer state is restored, so that no batch that the restore needs is evicted.
     ///
     /// # Errors
     /// The topics cannot be opened, or `start` fails.
@@ -279,8 +279,8 @@ impl Broker {
     /// Picks up topic changes that were made through any interface.
     pub(crate) async fn refresh(self: &Arc<Self>) {
         if !self.topics.listing().catalog.is_current(&self.node)
-            && let turn = self.refreshing.clone().lock_owned().await
-            && let Some(Err(error)) = self.run_holding(turn, |broker| broker.topics.refresh(&broker.node)).await
+            && let guard = self.refreshing.clone().lock_owned().await
+            && let Some(Err(error)) = self.run_holding(guard, |broker| broker.topics.refresh(&broker.node)).await
         {
             tracing::debug!(%error, "cannot list the topics");
         }
@@ -288,9 +288,9 @@ impl Broker {
 
     /// Saves the groups that have changed. A failure costs them a rebalance after the next restart.
     pub(crate) async fn save_groups(self: &Arc<Self>) {
-        let mut turn = self.groups.saved.clone().lock_owned().await;
+        let mut guard = self.groups.saved.clone().lock_owned().await;
         if self.groups.has_unsaved() {
-            self.run_blocking(move |broker| broker.groups.save(&broker.node, &mut turn)).await;
+            self.run_blocking(move |broker| broker.groups.save(&broker.node, &mut guard)).await;
         }
     }
 
@@ -325,8 +325,8 @@ impl Broker {
         self: &Arc<Self>,
         work: impl FnOnce(&Broker) -> T + Send + 'static,
     ) -> Option<T> {
-        let turn = self.changing.clone().lock_owned().await;
-        self.run_holding(turn, work).await
+        let guard = self.changing.clone().lock_owned().await;
+        self.run_holding(guard, work).await
     }
 
     /// Like `run_blocking`, for decompression, with limited concurrency.

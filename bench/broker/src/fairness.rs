@@ -10,13 +10,14 @@ const BULK_BYTES: usize = 256 << 10;
 /// The longest that a bulk request waits.
 const WAIT_MAX: Duration = Duration::from_millis(10);
 
-/// The timer's resolution. Reads from memory take less.
+/// A shorter read, such as one from memory, gets no time for sending. This is the timer's resolution.
 const READ_TIME_MIN: Duration = Duration::from_millis(1);
 
 #[derive(Debug, Default)]
 struct State {
+    /// The prioritized reads in progress.
     reads: usize,
-    /// A response gets as long to reach its consumer as it took to read.
+    /// Bulk producers also wait until then, which allows as much time for sending a response as its read took.
     sending_until: Option<Instant>,
 }
 
@@ -37,7 +38,7 @@ impl Fairness {
 
     /// Waits until a request of this size may be stored.
     pub async fn admit(&self, bytes: usize) {
-        let turn = async {
+        let wait = async {
             let until = self.0.subscribe().wait_for(|state| state.reads == 0).await.ok()?.sending_until?;
             if until > Instant::now() {
                 sleep_until(until).await;
@@ -45,17 +46,18 @@ impl Fairness {
             Some(())
         };
         if bytes >= BULK_BYTES {
-            let _ = timeout(WAIT_MAX, turn).await;
+            let _ = timeout(WAIT_MAX, wait).await;
         }
     }
 }
 
 impl Drop for Priority<'_> {
     fn drop(&mut self) {
-        let took = self.started.elapsed().min(WAIT_MAX);
+        let read_time = self.started.elapsed().min(WAIT_MAX);
         self.state.send_modify(|state| {
             state.reads -= 1;
-            state.sending_until = state.sending_until.max((took >= READ_TIME_MIN).then(|| Instant::now() + took));
+            state.sending_until =
+                state.sending_until.max((read_time >= READ_TIME_MIN).then(|| Instant::now() + read_time));
         });
     }
 }

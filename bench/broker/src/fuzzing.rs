@@ -34,7 +34,7 @@ fn check_kafka_request(frame: &Frame) {
         ($($request:ident),* $(,)?) => {
             match frame.key {
                 $(key if key == messages::$request::KEY => check_round_trip::<messages::$request>(frame),)*
-                _ => assert!(frame.api().and_then(shape::versions).is_none(), "{} is taken and not tried", frame.key),
+                _ => assert!(frame.api().and_then(shape::versions).is_none(), "API {} is not fuzzed", frame.key),
             }
         };
     }

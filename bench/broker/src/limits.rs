@@ -89,7 +89,7 @@ impl Default for GroupLimits {
     }
 }
 
-/// Logs that a client has met the limit that `setting` raises, at most every ten seconds for each.
+/// Logs that a client has hit the limit that `setting` controls, at most every ten seconds per setting.
 pub(crate) fn report(setting: &'static str, what: impl std::fmt::Display) {
     static REPORTED: Mutex<BTreeMap<&str, Instant>> = Mutex::new(BTreeMap::new());
     let mut reported = REPORTED.lock().unwrap_or_else(PoisonError::into_inner);

@@ -235,7 +235,7 @@ impl Options {
         Ok(settings.or_retention(retention))
     }
 
-    /// Under a memory limit, the store takes most of it.
+    /// The broker's limits. Under a cgroup memory limit, they leave most of the memory to the store.
     fn limits(&self, settings: &Settings) -> Outcome<Limits> {
         let defaults = Limits::default();
         let available = strandline_disk::host::memory_limit().unwrap_or(u64::MAX);

@@ -16,7 +16,7 @@ const UNIT: usize = 4 << 10;
 const SLOW_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Shrinks a reservation to `bytes`.
-pub(crate) fn keep(held: Reservation, bytes: usize) -> Reservation {
+pub(crate) fn shrink(held: Reservation, bytes: usize) -> Reservation {
     let mut held = held.filter(|_| bytes > SMALL_BYTES)?;
     let more = held.num_permits().saturating_sub(bytes.div_ceil(UNIT));
     drop(held.split(more));
@@ -28,7 +28,7 @@ pub(crate) fn keep(held: Reservation, bytes: usize) -> Reservation {
 pub(crate) struct Memory {
     available: Arc<Semaphore>,
     units: u32,
-    /// The half that slow transfers may keep when the rest has run out.
+    /// The budget for slow transfers, half of the pool. Those within it may continue when the pool is exhausted.
     slow: Arc<Semaphore>,
 }
 
@@ -85,15 +85,15 @@ pub(crate) struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
-    /// Whether it must end, because it is slow, the memory has run out and slow transfers have their half. Call it at
-    /// `next_check`, while waiting for the client.
+    /// Whether the transfer must be aborted: it is slow, the pool is exhausted, and the budget for slow transfers is
+    /// used up. Call it at `next_check`, while waiting for the client.
     pub(crate) fn blocks_others(&mut self, bytes: usize) -> bool {
         self.next_check = Instant::now() + SLOW_INTERVAL;
         if bytes - std::mem::replace(&mut self.bytes, bytes) >= SMALL_BYTES || self.slow_share.is_some() {
             return false;
         }
         self.slow_share = self.memory.slow.clone().try_acquire_many_owned(self.units).ok();
-        // A waiter takes the permits that are left.
+        // A waiting task absorbs all free permits, so none are free while any task waits.
         self.slow_share.is_none() && self.memory.free_bytes() == 0
     }
 }
@@ -108,10 +108,10 @@ mod tests {
         let memory = Memory::new(8 << 20);
         let held = memory.take(8 << 20).now_or_never().expect("free memory");
         assert!(memory.take(1 << 20).now_or_never().is_none(), "nothing is left");
-        let held = keep(held, 1 << 20);
+        let held = shrink(held, 1 << 20);
         assert!(memory.take(7 << 20).now_or_never().is_some());
         assert!(memory.take(8 << 20).now_or_never().is_none(), "a part is held");
-        assert!(keep(held, SMALL_BYTES).is_none());
+        assert!(shrink(held, SMALL_BYTES).is_none());
         assert!(memory.take(8 << 20).now_or_never().is_some());
     }
 }

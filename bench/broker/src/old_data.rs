@@ -73,21 +73,21 @@ impl OldData {
     }
 
     /// The maximum size of a read that may return old data, or `None` if there is no limit now.
-    pub(crate) fn piece(&self) -> Option<usize> {
+    pub(crate) fn piece_limit(&self) -> Option<usize> {
         let produced_us = self.produced_us.load(Ordering::Relaxed);
         let is_producing = produced_us > 0 && self.now_us().saturating_sub(produced_us) <= ACTIVE_US;
         (is_producing && self.bytes_per_second > 0).then_some(PIECE_BYTES)
     }
 
     /// Waits until `bytes` of old data may be sent.
-    pub(crate) async fn pass(&self, bytes: usize) {
-        if bytes == 0 || self.piece().is_none() {
+    pub(crate) async fn throttle(&self, bytes: usize) {
+        if bytes == 0 || self.piece_limit().is_none() {
             return;
         }
         let (now_us, waiting) = (self.now_us(), self.waiting.fetch_add(1, Ordering::Relaxed) + 1);
         let rate = self.bytes_per_second.max(2 * waiting * self.produced(now_us, 0));
-        let took_us = bytes as u64 * 1_000_000 / rate;
-        let after = |next_us: u64| next_us.max(now_us) + took_us;
+        let cost_us = bytes as u64 * 1_000_000 / rate;
+        let after = |next_us: u64| next_us.max(now_us) + cost_us;
         let before = self.next_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next_us| Some(after(next_us)));
         let next_us = before.map_or(now_us, after);
         // The guard decrements the count even if the client disconnects during the wait.
@@ -121,19 +121,19 @@ mod tests {
     async fn consumers_of_old_data_share_a_rate_while_producers_are_active() {
         let mut old = OldData::new(1 << 20);
         let begun = Instant::now();
-        old.pass(1 << 20).await;
-        assert_eq!((old.piece(), begun.elapsed().as_millis() < 500), (None, true), "no producer is active");
+        old.throttle(1 << 20).await;
+        assert_eq!((old.piece_limit(), begun.elapsed().as_millis() < 500), (None, true), "no producer is active");
         let begun = Instant::now();
         old.note_produced(10);
-        assert_eq!(old.piece(), Some(PIECE_BYTES));
-        tokio::join!(old.pass(128 << 10), old.pass(128 << 10));
+        assert_eq!(old.piece_limit(), Some(PIECE_BYTES));
+        tokio::join!(old.throttle(128 << 10), old.throttle(128 << 10));
         assert!(begun.elapsed() >= Duration::from_millis(249), "{:?}", begun.elapsed());
         old.begun -= Duration::from_micros(2 * ACTIVE_US); // Advances its clock.
-        assert_eq!(old.piece(), None);
+        assert_eq!(old.piece_limit(), None);
         let mut produced = Produced::default();
         assert_eq!([(5, 7), (5, 8), (6, 1), (8, 1)].map(|(second, bytes)| produced.note(second, bytes)), [0, 0, 15, 0]);
         let free = OldData::new(0);
         free.note_produced(10);
-        assert_eq!(free.piece(), None, "without a limit");
+        assert_eq!(free.piece_limit(), None, "without a limit");
     }
 }

@@ -5,7 +5,7 @@ use std::io::IoSlice;
 use std::ops::Range;
 use strandline::{Log, Offset, SharedSlice};
 
-/// Consecutive batches in an output, which can be read again.
+/// Consecutive batches at `span` in an output. They can be dropped from memory, and reread from `log` at `from`.
 #[derive(Debug)]
 pub(crate) struct Run {
     pub log: Log,
@@ -16,10 +16,10 @@ pub(crate) struct Run {
 #[derive(Debug, Default)]
 pub(crate) struct Output {
     pub buffer: BytesMut,
-    /// Each with the position in `buffer` at which it is inserted.
+    /// Slices of the store's buffers, each with the position in `buffer` at which it belongs.
     shared: Vec<(usize, SharedSlice)>,
     shared_bytes: usize,
-    /// In order. Only large outputs have them.
+    /// The parts that can be reread, in order. Only large Fetch responses have any.
     pub runs: Vec<Run>,
 }
 

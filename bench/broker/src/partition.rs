@@ -15,7 +15,7 @@ pub(crate) struct Partition {
     /// The same log without the store's batch limit, for a topic whose `max.message.bytes` is higher.
     pub unlimited: Log,
     sequencer: Mutex<Sequencer>,
-    /// Whether the producers of the batches in the log are known.
+    /// Whether the producer state covers the batches that are already in the log.
     pub is_restored: AtomicBool,
 }
 
@@ -23,7 +23,7 @@ pub(crate) struct Partition {
 #[derive(Debug, Default)]
 pub(crate) struct Sequencer {
     pub producers: Producers,
-    /// Their outcomes are recorded here, even if their connection is gone.
+    /// Submitted batches. They are tracked here so that their results are recorded even if their connection is gone.
     in_flight: VecDeque<(BatchId, Appending)>,
 }
 
@@ -31,11 +31,11 @@ impl Sequencer {
     pub fn track(&mut self, batch: BatchId, appending: &Appending) {
         match appending.duplicate() {
             Some(appending) => self.in_flight.push_back((batch, appending)),
-            None => self.producers.end(batch, AppendResult::Refused),
+            None => self.producers.record_result(batch, AppendResult::Refused),
         }
     }
 
-    fn settle(&mut self) {
+    fn collect_results(&mut self) {
         while let Some((batch, appending)) = self.in_flight.front_mut()
             && let Some(result) = appending.try_take()
         {
@@ -44,7 +44,7 @@ impl Sequencer {
                 Err(AppendError::Failed { .. } | AppendError::ShardGone) => AppendResult::Failed,
                 Err(_) => AppendResult::Refused,
             };
-            self.producers.end(*batch, end);
+            self.producers.record_result(*batch, end);
             self.in_flight.pop_front();
         }
     }
@@ -56,27 +56,28 @@ impl Partition {
         Partition { is_restored: is_new.into(), unlimited: log.for_stored_records(), log, sequencer: Mutex::default() }
     }
 
-    /// The producer state, with the outcomes that have arrived.
+    /// Locks the producer state, and applies the append results that have arrived.
     pub fn sequencer(&self) -> MutexGuard<'_, Sequencer> {
         let mut sequencer = self.sequencer.lock().unwrap_or_else(PoisonError::into_inner);
-        sequencer.settle();
+        sequencer.collect_results();
         sequencer
     }
 
     /// Searches the log for batches whose write failed, if there are any. Blocks.
     pub fn resolve_doubts(&self) -> Result<(), ReadError> {
         let Some(from) = self.sequencer().producers.search_start() else { return Ok(()) };
-        let end = scan_idempotent_batches(&self.log, from, |batch, at| self.sequencer().producers.find(batch, at))?;
+        let end =
+            scan_idempotent_batches(&self.log, from, |batch, at| self.sequencer().producers.mark_found(batch, at))?;
         self.sequencer().producers.searched_up_to(end);
         Ok(())
     }
 }
 
-/// Calls `take` for each idempotent batch from `from` on, and returns the offset at which the scan ended.
+/// Calls `visit` for each idempotent batch from `from` on, and returns the offset at which the scan ended.
 pub(crate) fn scan_idempotent_batches(
     log: &Log,
     from: Offset,
-    take: impl Fn(BatchId, Offset),
+    visit: impl Fn(BatchId, Offset),
 ) -> Result<Offset, ReadError> {
     let (mut from, end) = (from.max(log.earliest()), log.latest());
     while from < end {
@@ -93,7 +94,7 @@ pub(crate) fn scan_idempotent_batches(
                 let BatchHeader { producer, epoch, sequence, last, .. } = header;
                 // Count the records that were sent, since compaction may have removed some.
                 let records = last.saturating_add(1);
-                take(BatchId { producer, epoch, sequence, records }, stored.first());
+                visit(BatchId { producer, epoch, sequence, records }, stored.first());
             }
         }
         if read.next <= from {

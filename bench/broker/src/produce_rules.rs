@@ -29,6 +29,7 @@ const CODECS: [(&str, Codec); 5] = [
 pub(crate) struct ProduceRules {
     /// `None` keeps the producer's codec.
     pub codec: Option<Codec>,
+    /// The timestamp to set, for a topic with `LogAppendTime`.
     pub append_time_ms: Option<i64>,
     /// `None` leaves it to the store's limit.
     pub bytes_max: Option<usize>,
@@ -38,7 +39,7 @@ pub(crate) struct ProduceRules {
 }
 
 impl ProduceRules {
-    /// The rules at time 0.
+    /// A topic's rules, with times relative to now. [`ProduceRules::at`] makes them absolute.
     pub fn of(settings: &TopicSettings, config: &Config) -> ProduceRules {
         let field = |name| settings.host_field(name);
         let append_time_ms = field(TIMESTAMP_TYPE).filter(|kind| kind.eq_ignore_ascii_case("LogAppendTime")).map(|_| 0);

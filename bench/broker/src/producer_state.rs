@@ -22,20 +22,20 @@ struct Snapshot {
 }
 
 /// The `partitions` on `drive` whose `is_restored` flag has the given value.
-fn on(drive: &Drive, partitions: &[Arc<Partition>], is_restored: bool) -> Vec<Arc<Partition>> {
+fn partitions_on(drive: &Drive, partitions: &[Arc<Partition>], is_restored: bool) -> Vec<Arc<Partition>> {
     let is_wanted = |of: &&Arc<Partition>| of.is_restored.load(Acquire) == is_restored && drive.store().owns(&of.log);
     partitions.iter().filter(is_wanted).cloned().collect()
 }
 
 /// Restores the partitions that need it. Blocks.
 pub(crate) fn restore(node: &Node, partitions: Vec<Arc<Partition>>) -> Result<(), NodeError> {
-    node.on_each_drive(move |drive| restore_on(drive, &on(drive, &partitions, false))).into_iter().collect()
+    node.on_each_drive(move |drive| restore_on(drive, &partitions_on(drive, &partitions, false))).into_iter().collect()
 }
 
 /// If a read fails in a way that takes the drive offline, the partition is left for a later call.
 fn restore_on(drive: &Drive, partitions: &[Arc<Partition>]) -> Result<(), NodeError> {
     let mut saved = drive.partition_states()?;
-    let mut has_bucket = true;
+    let mut bucket_works = true;
     for partition in partitions {
         let log = &partition.log;
         partition.sequencer().producers = Default::default();
@@ -54,13 +54,13 @@ fn restore_on(drive: &Drive, partitions: &[Arc<Partition>]) -> Result<(), NodeEr
         };
         // Only a full disk or another program evicts idempotent batches that no snapshot covers.
         let local = from.max(log.eviction().evicted_end());
-        if has_producers && has_bucket && from < local {
+        if has_producers && bucket_works && from < local {
             let Err(error) = scan_idempotent_batches(log, from, replay) else {
                 partition.is_restored.store(true, Release);
                 continue;
             };
             tracing::warn!(log = %log.id(), %error, "cannot read evicted batches; their retries may be stored twice");
-            has_bucket = false;
+            bucket_works = false;
         }
         if let Err(error) = scan_idempotent_batches(log, local, replay) {
             if drive.goes_offline()
@@ -96,7 +96,7 @@ pub(crate) async fn due(node: &Node) {
 /// Saves what has changed. Blocks.
 pub(crate) fn save(node: &Node, partitions: Vec<Arc<Partition>>) {
     node.on_each_drive(move |drive| {
-        save_on(drive, &on(drive, &partitions, true));
+        save_on(drive, &partitions_on(drive, &partitions, true));
         Ok(())
     });
 }

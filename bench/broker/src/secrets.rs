@@ -91,14 +91,14 @@ mod tests {
             assert!(refused.contains(&format!("mode {mode:04o}")) && refused.contains("chmod 600"), "{refused}");
         }
         set_permissions(&path, Permissions::from_mode(0o600)).expect("set");
-        assert_eq!(read(&path).expect("mine"), b"s");
+        assert_eq!(read(&path).expect("a private file"), b"s");
         write(&path, vec![0; SECRET_BYTES_MAX as usize + 1]).expect("written");
         assert!(matches!(read(&path), Err(SecretError::TooLong { .. })));
         if rustix::process::geteuid().is_root() {
             write(&path, "s").and_then(|()| set_permissions(&path, Permissions::from_mode(0o440))).expect("set");
             chown(&path, None, Some(2_000)).expect("given to a group");
             assert_eq!(read(&path).expect("a mounted secret"), b"s");
-            chown(&path, Some(65_534), None).expect("given away");
+            chown(&path, Some(65_534), None).expect("given to another user");
             assert!(matches!(read(&path), Err(SecretError::Foreign { owner: 65_534, .. })));
         }
     }

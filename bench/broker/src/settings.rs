@@ -46,7 +46,7 @@ const UNSET: &str = "-2";
 
 const CLEANUP: &str = "cleanup.policy";
 
-/// The store lists the two cleanup policies in the other order.
+/// A spelling that must read back as set, although the store normalizes it to `compact,delete`.
 const DELETE_FIRST: &str = "delete,compact";
 
 /// Each topic config's Kafka name, policy field and type.
@@ -72,7 +72,7 @@ pub(crate) const SETTINGS: [(&str, &str, Kind); 19] = [
     (SEGMENT_MS, "retention.segment_max_age_ms", Kind::Long),
 ];
 
-/// The topic's or the global [`SEGMENT_MS`], unless the native roll age was set to something else since.
+/// The topic's or the global [`SEGMENT_MS`], unless `retention.segment_max_age_ms` has been changed since.
 pub(crate) fn short_segment_ms(stored: &TopicPolicy) -> Option<(u64, Source)> {
     let Setting { value, origin } = strandline_sweeper::short_roll(Some(&stored.fields), &stored.global)?;
     Some((value?, if origin == Origin::Policy { Source::Topic } else { Source::Store }))
@@ -127,7 +127,7 @@ impl fmt::Display for Change {
 /// Validates one of [`HOST_FIELDS`], whichever interface sets it.
 pub(crate) fn check_field(config: &Config, field: &str, value: &str) -> Result<(), String> {
     let range = match field {
-        SEGMENT_BYTES => 14..=4 << 30, // From Kafka's minimum. Opening the log rounds it up.
+        SEGMENT_BYTES => 14..=4 << 30, // 14 is Kafka's minimum. Opening the log rounds the size up.
         SEGMENT_MS if value.parse().is_ok_and(|ms: u64| ms >= SEGMENT_MAX_AGE_MS_MIN) => {
             return Err("for a minute or more, set retention.segment_max_age_ms instead".to_owned());
         }
@@ -142,7 +142,8 @@ pub(crate) fn check_field(config: &Config, field: &str, value: &str) -> Result<(
         .ok_or_else(|| format!("expected a whole number from {} to {}", range.start(), range.end()))
 }
 
-/// Whether it sets a local limit to follow retention. That is stored as no limit, with its spelling beside it.
+/// Whether the change sets a `local.retention.*` limit to -2, which means "same as retention". That is stored as no
+/// limit, and the -2 is kept in `inert_configs` so that it reads back.
 pub(crate) fn is_unset(name: &str, change: &Change) -> bool {
     name.starts_with("local.retention.") && matches!(change, Change::Set(value) if value.trim() == UNSET)
 }

@@ -17,7 +17,7 @@ const BOTTOM: f64 = 24.0;
 /// One line of a chart.
 #[derive(Debug)]
 pub struct Line {
-    /// The CSS class that sets its colour: `store` or `ceiling`.
+    /// The CSS class that sets its colour: `store`, or `ceiling` for a baseline.
     pub class: &'static str,
     /// Its name in the legend.
     pub name: &'static str,
@@ -62,15 +62,15 @@ impl Drawing<'_> {
     #[must_use]
     pub fn inside(&self) -> Markup {
         html! {
-            @for mark in self.up.marks() { (self.upward(&mark)) }
-            @for mark in &self.across { (self.across(mark)) }
+            @for mark in self.up.marks() { (self.y_tick(&mark)) }
+            @for mark in &self.across { (self.x_tick(mark)) }
             @for turn in &self.turns { (vertical("turn", x(*turn))) }
             @for line in &self.lines { (line.draw()) }
             (self.legend())
         }
     }
 
-    fn upward(&self, mark: &Mark) -> Markup {
+    fn y_tick(&self, mark: &Mark) -> Markup {
         let height = y(mark.place);
         html! {
             line.grid x1=(LEFT) x2=(WIDTH - RIGHT) y1=(height) y2=(height) {}
@@ -78,7 +78,7 @@ impl Drawing<'_> {
         }
     }
 
-    fn across(&self, mark: &Mark) -> Markup {
+    fn x_tick(&self, mark: &Mark) -> Markup {
         html! {
             (vertical("grid", x(mark.place)))
             text x=(x(mark.place)) y=(HEIGHT - 8.0) text-anchor="middle" { (mark.text) }
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gap_breaks_the_line_and_a_lone_point_is_seen() {
+    fn a_gap_breaks_the_line_and_an_isolated_point_is_visible() {
         let points = vec![Some((0.0, 0.0)), Some((0.5, 1.0)), None, Some((1.0, 0.0))];
         let line = Line { class: "store", name: "store", points, marked: true };
         assert_eq!(line.path(), "M46 236L296 22M546 236h2");

@@ -58,7 +58,7 @@ impl Scale {
         figures.into_iter().map(|figure| Mark { place: self.place(figure), text: short(figure) }).collect()
     }
 
-    /// 1, 2, 5 and 10 of each power of ten; only the powers where those would be too many.
+    /// 1, 2 and 5 times each power of ten, or only the powers if the range is wide.
     fn decades(&self) -> Vec<f64> {
         let powers = self.low.log10().floor() as i32..=self.high.log10().ceil() as i32;
         let few = self.high / self.low < 300.0;

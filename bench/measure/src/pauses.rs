@@ -42,9 +42,9 @@ impl Pauses {
             std::thread::sleep(STEP);
             let (now, queued_before) = (Instant::now(), queued);
             queued = run_queue_time(&statistics)?;
-            let took = (now - start).saturating_sub(queued.saturating_sub(queued_before));
-            if took > 2 * STEP {
-                self.add(start..start + 3 * took);
+            let slept = (now - start).saturating_sub(queued.saturating_sub(queued_before));
+            if slept > 2 * STEP {
+                self.add(start..start + 3 * slept);
             }
             start = Instant::now();
         }

@@ -35,7 +35,7 @@ impl Series {
     }
 
     /// Records an operation that ended at time `at` of the window.
-    pub fn took(&mut self, at: Duration, latency_ns: u64) {
+    pub fn record(&mut self, at: Duration, latency_ns: u64) {
         let slice = (at.as_nanos() / SLICE.as_nanos()) as usize;
         if slice < SLICES_MAX {
             self.grow_to(slice + 1);
@@ -99,7 +99,7 @@ mod tests {
     fn a_stall_is_a_slice_without_operations() {
         let mut series = Series::new(MAX);
         for millis in [0, 10, 160] {
-            series.took(at(millis), 1_000_000);
+            series.record(at(millis), 1_000_000);
         }
         let slices = series.slices(at(200));
         assert_eq!(slices.iter().map(|slice| slice.per_second.round()).collect::<Vec<_>>(), [40.0, 0.0, 0.0, 20.0]);
@@ -112,7 +112,7 @@ mod tests {
     fn the_last_slice_includes_the_remainder() {
         let mut series = Series::new(MAX);
         for millis in [40, 60, 110] {
-            series.took(at(millis), 1_000);
+            series.record(at(millis), 1_000);
         }
         let slices = series.slices(at(120));
         assert_eq!(slices.len(), 2);
@@ -123,9 +123,9 @@ mod tests {
     #[test]
     fn threads_add_up_slice_by_slice() {
         let (mut one, mut other) = (Series::new(MAX), Series::new(MAX));
-        one.took(at(0), 1_000);
-        other.took(at(0), 1_000);
-        other.took(at(60), 1_000);
+        one.record(at(0), 1_000);
+        other.record(at(0), 1_000);
+        other.record(at(60), 1_000);
         one.absorb(&other);
         assert_eq!(one.slices(at(100)).iter().map(|slice| slice.per_second.round()).collect::<Vec<_>>(), [40.0, 20.0]);
     }

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_median_is_the_one_in_the_middle_of_each_figure() {
+    fn each_field_gets_its_own_median() {
         let figures =
             |rate, p99_us| Stats { records_per_second: rate, p50_us: 1.0, p99_us, max_us: 9.0, cpu_us_per_record: 2.0 };
         let medians = Stats::medians(&[figures(5.0, 30.0), figures(7.0, 10.0), figures(6.0, 90.0)]);

@@ -238,7 +238,7 @@ mod tests {
         assert!(is_durable(&format!("{open}{write}")));
         assert!(!is_durable(write));
         let again = open.replace("|O_SYNC", "");
-        assert!(!is_durable(&format!("{open}{again}{write}")), "its number went to another");
+        assert!(!is_durable(&format!("{open}{again}{write}")), "the descriptor was reused without O_SYNC");
         let vector = "7 pwritev2(9</data/engine/a>, [{iov_base=\"\"..., iov_len=4096}], 1, 8192, RWF_DSYNC) = 4096\n";
         assert!(is_durable(vector));
         assert!(!is_durable(&vector.replace("RWF_DSYNC", "0")));

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 const LATENCY_NS_MAX: u64 = 60_000_000_000;
-/// A pause is known only once it is over, so latencies are held for this long.
+/// A pause is known only once it is over, so each latency waits this long before it is checked for overlap.
 const PAUSE_KNOWN_AFTER: Duration = Duration::from_millis(250);
 
 /// An empty histogram of nanoseconds, up to 60 s, with three significant digits.
@@ -30,7 +30,7 @@ pub struct Window {
     cpu: Duration,
     pauses: Option<Pauses>,
     /// The end times and latencies of operations not yet checked against `pauses`.
-    held: VecDeque<(Instant, Duration)>,
+    unchecked: VecDeque<(Instant, Duration)>,
     /// The latencies of operations that overlapped a pause and are excluded.
     paused: Option<Histogram<u64>>,
     /// Operations that overlapped a pause, whether or not they are excluded.
@@ -68,7 +68,7 @@ impl Window {
             elapsed: Duration::ZERO,
             cpu: Duration::ZERO,
             pauses: None,
-            held: VecDeque::new(),
+            unchecked: VecDeque::new(),
             paused: None,
             paused_count: 0,
             rejected: 0,
@@ -98,7 +98,7 @@ impl Window {
         self.resumed = started;
         let result = work(self);
         let ended = Instant::now();
-        self.release_held(usize::MAX);
+        self.check_against_pauses(usize::MAX);
         if let Some(paused) = self.paused.take_if(|paused| paused.len() > self.latency.len()) {
             self.latency.add(paused).expect("all windows have the same bounds");
         }
@@ -124,25 +124,25 @@ impl Window {
     /// Records the latency of an operation that ended at `end`.
     pub fn took_until(&mut self, end: Instant, latency: Duration) {
         if let Some(series) = &mut self.series {
-            series.took(self.elapsed + end.saturating_duration_since(self.resumed), nanoseconds(latency));
+            series.record(self.elapsed + end.saturating_duration_since(self.resumed), nanoseconds(latency));
         }
         if self.pauses.is_none() {
             return self.latency.saturating_record(nanoseconds(latency));
         }
-        self.held.push_back((end, latency));
-        // Release a few at a time, so that the caller stays on schedule.
-        if self.held.get(16).is_some_and(|(held_end, _)| end > *held_end + PAUSE_KNOWN_AFTER) {
-            self.release_held(16);
+        self.unchecked.push_back((end, latency));
+        // Check a few at a time, so that the caller stays on schedule.
+        if self.unchecked.get(16).is_some_and(|(earlier_end, _)| end > *earlier_end + PAUSE_KNOWN_AFTER) {
+            self.check_against_pauses(16);
         }
     }
 
-    fn release_held(&mut self, count: usize) {
-        let starts = self.held.iter().take(count).map(|(end, latency)| *end - *latency);
+    fn check_against_pauses(&mut self, count: usize) {
+        let starts = self.unchecked.iter().take(count).map(|(end, latency)| *end - *latency);
         let Some(pauses) = starts.min().zip(self.pauses.as_ref()).map(|(first, pauses)| pauses.since(first)) else {
             return;
         };
         for _ in 0..count {
-            let Some((end, latency)) = self.held.pop_front() else { break };
+            let Some((end, latency)) = self.unchecked.pop_front() else { break };
             if pauses.iter().any(|pause| pause.start < end && end - latency < pause.end) {
                 self.paused.get_or_insert_with(latencies).saturating_record(nanoseconds(latency));
                 self.paused_count += 1;

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unwritable_report_is_found_without_changing_any() {
+    fn check_report_detects_unwritable_paths_and_changes_no_file() {
         let directory = tempfile::tempdir().expect("a directory");
         let [old, new] = ["old.json", "new.json"].map(|name| directory.path().join(name));
         write_report(&old, "kept").expect("written");

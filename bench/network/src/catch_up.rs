@@ -58,7 +58,7 @@ fn fill(client: &mut Client, bytes: u64) -> Result<i64> {
     let (batches, request) = (bytes.div_ceil(batch.len() as u64), kafka::produce(&kafka::name(OLD), 0, batch));
     (0..batches).try_for_each(|_| {
         let response = client.ask(kafka::PRODUCE, &request)?;
-        kafka::taken(&response)
+        kafka::check_response(&response)
     })?;
     Ok((batches * BATCHES.records as u64) as i64)
 }

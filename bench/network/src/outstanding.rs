@@ -76,7 +76,7 @@ impl Producer {
             }
             let Some(begun) = sent.pop_front() else { return Ok(()) };
             let response = self.0.receive::<ProduceRequest>(PRODUCE)?;
-            kafka::taken(&response)?;
+            kafka::check_response(&response)?;
             window.took(begun.elapsed());
         }
     }

@@ -69,7 +69,7 @@ pub fn produce(address: SocketAddr, topic: &str, partitions: usize, pace: Pace, 
             (0..pace.records).try_for_each(|number| {
                 let response = responses.receive::<ProduceRequest>(PRODUCE)?;
                 pace.age(number).into_iter().for_each(|age| window.took(age));
-                kafka::taken(&response)
+                kafka::check_response(&response)
             })
         });
         if acked.is_err() {

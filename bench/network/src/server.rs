@@ -153,6 +153,6 @@ mod tests {
         let ports = r#"{"nats": ["nats://127.0.0.1:4222"], "monitoring": ["http://127.0.0.1:8222"]}"#;
         assert_eq!(client_port(ports), Some(([127, 0, 0, 1], 4222).into()));
         assert_eq!(client_port(r#"{"nats": []}"#), None);
-        assert_eq!(client_port("{"), None, "half of it is written");
+        assert_eq!(client_port("{"), None, "the file is only partly written");
     }
 }

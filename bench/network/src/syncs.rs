@@ -24,7 +24,7 @@ pub fn check(kind: Kind, programs: &Programs, scratch: &Path, records: u64) -> R
     Ok(syncs)
 }
 
-/// Runs under strace. Starts the server and a client that marks the start of each record.
+/// Runs under strace. Starts the server and a client that puts a marker in the trace before each record.
 pub fn marked(runtime: &Runtime, kind: Kind, programs: &Programs, directory: &Path, records: u64) -> Result<()> {
     let server = Server::start(kind, programs, directory)?;
     let mut producer = Producer::connect(runtime, &server, &[ALONE])?;

@@ -19,8 +19,8 @@ use strandline_measure::child::send;
 use strandline_measure::strace::mark;
 use strandline_measure::{Interrupt, Producers, Until, Window, describe, median, mib, noise, process};
 
-/// The warm-up before each window lasts 1/n of the window.
-const WARM_PART: u32 = 5;
+/// The warm-up before each window lasts the window's length divided by this.
+const WARM_UP_DIVISOR: u32 = 5;
 
 /// The instructions for a child process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +50,7 @@ impl Part {
 pub enum Work {
     /// A window for each line read.
     Windows { time: Duration, bytes_min: u64, bytes_max: u64 },
-    /// This many appends from one producer, each preceded by a mark for strace.
+    /// This many appends from one producer, each preceded by a marker in the strace output.
     Marked(u64),
 }
 
@@ -84,9 +84,9 @@ fn serve(part: &Part) -> Result<()> {
         Work::Windows { time, bytes_min, bytes_max } => {
             let (value, written_before) = (noise(part.record_bytes), process::disk_written_bytes());
             let (mut payload_bytes, mut rounds_mib) = (0, Vec::new());
-            // With retention, every window finds the engine reusing its files.
-            let turns_over = matches!(part.setting.mode, Mode::Service(_)) && !part.setting.small;
-            let turnover_bytes = if turns_over { 2 * RETAINED_BYTES as u64 } else { 0 };
+            // With retention, warm up with twice the retained size, so that every window runs on recycled files.
+            let recycles = matches!(part.setting.mode, Mode::Service(_)) && !part.setting.small;
+            let turnover_bytes = if recycles { 2 * RETAINED_BYTES as u64 } else { 0 };
             respond(())?;
             for line in std::io::stdin().lock().lines() {
                 let producers: Producers = match part.setting.layout {
@@ -96,7 +96,7 @@ fn serve(part: &Part) -> Result<()> {
                 let until = |time| Until::new(time, bytes_max, &interrupt);
                 let (mut warm_up, mut window) = (Window::without_series(), Window::without_series());
                 let warm_bytes = turnover_bytes.saturating_sub(payload_bytes);
-                produce(&*engine, producers, &value, until(time / WARM_PART).at_least(warm_bytes), &mut warm_up)?;
+                produce(&*engine, producers, &value, until(time / WARM_UP_DIVISOR).at_least(warm_bytes), &mut warm_up)?;
                 produce(&*engine, producers, &value, until(time).at_least(bytes_min), &mut window)?;
                 payload_bytes += warm_up.bytes + window.bytes;
                 rounds_mib.push(mib(window.bytes));

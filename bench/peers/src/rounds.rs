@@ -14,7 +14,7 @@ use strandline_measure::runner::Runner;
 use strandline_measure::{Interrupt, Producers, Stats, workdir};
 
 /// The pause between windows (normal, smoke), so that an engine does not pay for the previous one's pending I/O.
-const SETTLE: [Duration; 2] = [Duration::from_millis(300), Duration::from_millis(10)];
+const PAUSES: [Duration; 2] = [Duration::from_millis(300), Duration::from_millis(10)];
 
 /// Payload limit of a window, since some engines never free space.
 const BYTES_MAX: u64 = 6 << 30;
@@ -71,7 +71,7 @@ pub fn run(
     });
     let mut contestants: Vec<Child> = contestants.collect::<Result<_, _>>()?;
     let turns = turns(workload, kinds);
-    let figures = Runner::new(plan.rounds, SETTLE[usize::from(plan.small)], interrupt).run(turns.len(), |turn| {
+    let figures = Runner::new(plan.rounds, PAUSES[usize::from(plan.small)], interrupt).run(turns.len(), |turn| {
         let (at, producers) = turns[turn];
         eprintln!("{}: measuring {}", workload.name, kinds[at].name());
         send(contestants[at].process().stdin.as_mut().expect("a pipe"), &producers)?;

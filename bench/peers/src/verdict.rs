@@ -106,7 +106,7 @@ pub fn judge_partitions(rows: &[Row], excluded: &[&str]) -> Vec<Verdict> {
     CASES.into_iter().filter_map(|(_, case)| verdicts(case)).flatten().collect()
 }
 
-/// Checks the targets that workloads have on this kind of drive.
+/// Checks each workload's own targets for a disk or, with `is_fast`, for the in-memory drive.
 pub fn judge_appends(rows: &[Row], excluded: &[&str], is_fast: bool) -> Vec<Verdict> {
     let verdicts = |workload: &Workload| {
         let (rate_min, p99_max) = workload.targets[usize::from(is_fast)]?;

@@ -15,7 +15,7 @@ pub struct Workload {
     pub outstanding: Option<usize>,
     pub layout: Layout,
     pub mode: Mode,
-    /// The minimum rate and maximum p99 as ratios to the peer, on a disk and on the fast drive.
+    /// The minimum rate and maximum p99 as ratios to the peer, on a disk and on the in-memory drive of `--fast`.
     pub targets: [Option<(f64, f64)>; 2],
 }
 
@@ -68,7 +68,7 @@ const APPEND_ROWS: [AppendRow; 17] = [
     (10_000, 64, 1_024, Mode::Each, [Some((1.0, 1.25)); 2]),
 ];
 
-/// Workloads that compare Strandline with itself, and their logs.
+/// The names and log counts of the workloads that compare Strandline with itself.
 pub const SCALE: [(&str, usize); 2] = [("scale, 1,000 logs", 1_000), ("scale, 100,000 logs", 100_000)];
 
 /// Which logs an engine appends to.

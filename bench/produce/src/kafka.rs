@@ -84,7 +84,7 @@ pub fn produce(topic: &TopicName, partition: usize, batch: Bytes) -> ProduceRequ
 }
 
 /// Returns an error if any partition in the response has one.
-pub fn taken(response: &ProduceResponse) -> Result<()> {
+pub fn check_response(response: &ProduceResponse) -> Result<()> {
     let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
     match partitions.find(|partition| partition.error_code != 0) {
         Some(partition) => bail!("Produce failed with Kafka error code {}", partition.error_code),

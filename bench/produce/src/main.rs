@@ -71,13 +71,13 @@ fn measure(program: &Path, store: &Path, partitions: usize, bytes: u64, interrup
     let (topic, batch) = (kafka::name(TOPIC), kafka::batch([noise(RECORD_BYTES).into()])?);
     let requests: Vec<_> = (0..partitions).map(|partition| kafka::produce(&topic, partition, batch.clone())).collect();
     for request in &requests {
-        kafka::taken(&sender.ask(PRODUCE, request)?)?;
+        kafka::check_response(&sender.ask(PRODUCE, request)?)?;
     }
     wait_for_writes_of(broker.process().id(), interrupt)?;
 
     let (mut pick, mut window) = (Skew::Uniform.picker(partitions, 0), Window::without_series());
     let submit = || sender.send(PRODUCE, &requests[pick()]).context("cannot send a request");
-    let wait = |()| kafka::taken(&receiver.receive::<ProduceRequest>(PRODUCE)?);
+    let wait = |()| kafka::check_response(&receiver.receive::<ProduceRequest>(PRODUCE)?);
     let load = Until::new(Duration::MAX, bytes, interrupt).appending(RECORD_BYTES);
     window.timed(|window| load.pipelined(IN_FLIGHT, window, submit, wait))?;
     Ok(window.stats())

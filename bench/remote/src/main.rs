@@ -49,7 +49,7 @@ fn mib_per_second(work: impl FnOnce() -> Result<()>) -> Result<f64> {
     work().map(|()| DATA_MIB as f64 / started.elapsed().as_secs_f64())
 }
 
-/// Puts of 8 MiB, 8 at a time, then with `reads` gets of 2 MiB, 16 at a time.
+/// The baseline: MiB/s of a plain S3 client for 8 MiB puts, 8 at a time, and, if `reads`, 2 MiB gets, 16 at a time.
 fn plain(minio: &Minio, runtime: &Runtime, reads: bool) -> Result<(f64, f64)> {
     let builder = AmazonS3Builder::new().with_endpoint(&minio.endpoint).with_allow_http(true).with_bucket_name(BUCKET);
     let client = builder.with_access_key_id(KEY_ID).with_secret_access_key(SECRET).build()?;

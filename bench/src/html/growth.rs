@@ -34,11 +34,11 @@ fn curve(report: &Report, metric: Metric, caption: &str) -> Option<Markup> {
     if figures.len() < 2 {
         return None;
     }
-    let sideways = Scale::logarithmic(figures.iter().map(|(logs, _)| *logs));
+    let x_scale = Scale::logarithmic(figures.iter().map(|(logs, _)| *logs));
     let up = Scale::logarithmic(figures.iter().map(|(_, figure)| *figure));
-    let points = figures.iter().map(|(logs, figure)| Some((sideways.place(*logs), up.place(*figure)))).collect();
+    let points = figures.iter().map(|(logs, figure)| Some((x_scale.place(*logs), up.place(*figure)))).collect();
     let line = Line { class: "store", name: "strandline", points, marked: true };
-    let across = sideways.marks();
+    let across = x_scale.marks();
     Some(Drawing { class: "growth", caption, across, up, turns: Vec::new(), lines: vec![line] }.draw())
 }
 

@@ -1,4 +1,4 @@
-//! The latency percentile chart. Its x axis is in nines, to make the tail visible.
+//! The latency percentile chart. Its x axis counts nines (99.9 % is 3), to make the tail visible.
 
 use crate::trace::{Chart, Point};
 use maud::Markup;
@@ -11,11 +11,11 @@ const NINES_PLOTTED: f64 = 4.5;
 
 /// Draws the latencies of the store and the baseline, or returns `None` if there are none.
 pub fn percentiles(chart: &Chart) -> Option<Markup> {
-    let (store, ceiling) = (plotted(&chart.store.curve), plotted(&chart.ceiling.curve));
+    let (store, baseline) = (plotted(&chart.store.curve), plotted(&chart.ceiling.curve));
     if store.is_empty() {
         return None;
     }
-    let up = Scale::logarithmic(store.iter().chain(&ceiling).map(|point| point.us));
+    let up = Scale::logarithmic(store.iter().chain(&baseline).map(|point| point.us));
     let line = |class, name, curve: &[Point]| Line {
         class,
         name,
@@ -23,8 +23,8 @@ pub fn percentiles(chart: &Chart) -> Option<Markup> {
         marked: true,
     };
     let mut lines = vec![line("store", "strandline", &store)];
-    if !ceiling.is_empty() {
-        lines.push(line("ceiling", "baseline", &ceiling));
+    if !baseline.is_empty() {
+        lines.push(line("ceiling", "baseline", &baseline));
     }
     let marks = [(50.0, "50 %"), (90.0, "90 %"), (99.0, "99 %"), (99.9, "99.9 %"), (99.99, "99.99 %")];
     let mut across: Vec<Mark> = marks.map(|(percent, text)| mark(-(1.0f64 - percent / 100.0).log10(), text)).into();

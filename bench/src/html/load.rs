@@ -7,7 +7,7 @@ use strandline_chart::{Drawing, Line, Scale};
 /// The style of each line.
 const CLASSES: [&str; 4] = ["store", "store b", "store c", "store d"];
 
-/// One latency of each trial.
+/// One line of the chart. `ms` selects the latency to plot from each trial.
 pub struct Series<'a> {
     pub name: &'static str,
     pub points: &'a [Point],

@@ -106,7 +106,7 @@ fn table(rows: &[Row]) -> Markup {
             tbody { @for row in rows { tr {
                 td title=(row.metric.about()) { (row.metric.name()) }
                 td.number { (figure(row.value)) }
-                td.number { @if let Some(ceiling) = row.ceiling { (figure(ceiling)) } }
+                td.number { @if let Some(baseline) = row.ceiling { (figure(baseline)) } }
                 td.number { @if let Some(ratio) = row.ratio { (format!("{ratio:.2}")) } }
                 td.number { @if let Some(raw) = row.raw { (figure(raw)) } }
                 td { @if let Some(target) = row.target { (target.to_string()) } }
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn an_inconclusive_target_is_listed_apart_with_its_whole_p99() {
+    fn an_inconclusive_target_is_listed_separately_with_the_p99_of_all_appends() {
         let page = page(&crate::report::tests::paused_day(3_500.0, 36.0, 0.0));
         for text in ["1 inconclusive", "Inconclusive targets", "all appends: 48,000 us", "<td>inconclusive</td>"] {
             assert!(page.contains(text), "{text}");

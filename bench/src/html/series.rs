@@ -8,11 +8,11 @@ use strandline_measure::series::{SLICE, Slice};
 /// Draws the p99 of each slice. `None` where there are no latencies.
 pub fn p99(chart: &Chart) -> Option<Markup> {
     let figures = |trace: &Trace| all(trace).filter_map(|slice| slice.p99_us).collect::<Vec<_>>();
-    let (store, ceiling) = (figures(&chart.store), figures(&chart.ceiling));
+    let (store, baseline) = (figures(&chart.store), figures(&chart.ceiling));
     if store.is_empty() {
         return None;
     }
-    let up = Scale::logarithmic(store.into_iter().chain(ceiling));
+    let up = Scale::logarithmic(store.into_iter().chain(baseline));
     let caption = format!("p99 latency in microseconds over time, {} ms intervals", SLICE.as_millis());
     Some(time_series(chart, "p99", &caption, up, |slice| slice.p99_us))
 }

@@ -1,4 +1,4 @@
-//! A user's own load test: does this workload hold a p99 target, and up to which rate?
+//! A user's own load test: does this workload meet a p99 target, and up to which rate?
 
 mod report;
 
@@ -87,7 +87,7 @@ fn measure(
     load.peak(depth, time / 6)?;
     wait_for_writes(interrupt)?;
     let peak = load.peak(depth, time / 3)?;
-    let mut holds = |rate: f64| {
+    let mut meets_target = |rate: f64| {
         ensure_fits(&config.root, (rate * time.as_secs_f64()) as u64 * test.record_bytes)?;
         wait_for_writes(interrupt)?;
         let point = Point::new(rate, &load.run(rate, test.consumers.into(), time)?, test.p99, time);
@@ -96,18 +96,18 @@ fn measure(
             variant.at_rate = Some(point);
         }
         if point.holds() {
-            variant.highest_rate = Some(rate); // The search only goes up from a rate that holds.
+            variant.highest_rate = Some(rate); // The search only goes up from a rate that passes.
         }
         variant.points.push(point);
         Ok(point.holds())
     };
-    let given = test.rate.map(|rate| holds(rate.into()).map(|holds| (rate.into(), holds))).transpose()?;
+    let given = test.rate.map(|rate| meets_target(rate.into()).map(|passed| (rate.into(), passed))).transpose()?;
     let lowest = crate::options::load_test::BATCHES_MIN * f64::from(test.batch_records) / time.as_secs_f64();
-    let highest_rate = bisect(given, lowest..peak, holds)?;
+    let highest_rate = bisect(given, lowest..peak, meets_target)?;
     let expired_segments = sweeper.retention().metrics().counts.expired.values().map(|expired| expired.segments).sum();
     drop(sweeper);
     subject.close()?;
-    variant.passed = given.map_or(highest_rate.is_some(), |(_, holds)| holds);
+    variant.passed = given.map_or(highest_rate.is_some(), |(_, passed)| passed);
     variant.expired_segments = test.retention.as_ref().map(|_| expired_segments);
     Ok(())
 }

@@ -45,7 +45,7 @@ impl Report {
         }
     }
 
-    /// If a variant failed: `--rate`, or else the lowest rate that it tried.
+    /// The rate at which a variant failed, if one did: `--rate`, or else the lowest rate that it tried.
     pub fn failed_rate(&self) -> Option<f64> {
         let mut failed = self.variants.iter().filter(|variant| !variant.passed && variant.error.is_none());
         failed.find_map(|variant| Some(variant.at_rate.as_ref().or(variant.points.first())?.rate))

@@ -1,4 +1,4 @@
-//! Gives the admin service the broker's consumer groups.
+//! Lets the admin service manage the broker's topics and consumer groups.
 
 use crate::broker::Broker;
 use strandline_sweeper::node::NewPolicy;

@@ -1,10 +1,10 @@
 //! Admin sessions. The client authenticates with a token, and each request counts against that token's rate limit.
 
-use super::answer::handle;
+use super::requests::handle;
 use super::wire::{BadFrame, Reader, Writer};
 use crate::net::Listener;
-use crate::net::line::Transport;
 use crate::net::socket::CloseReason;
+use crate::net::transport::Transport;
 use bytes::BytesMut;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -199,11 +199,11 @@ pub(super) fn apply_changes<'a>(
         if sets_remote("true") && broker.store().config().bucket().is_none() {
             return Err(refused(attempted(), format!("{name} needs a bucket: start the broker with remote.url")));
         }
-        // A store that older releases can open has no such field, and uploads nothing.
+        // A store that is still in an older format has no field for this, and uploads nothing anyway.
         if sets_remote("false") && policies.stored().levels.fields < strandline::policy::FORMAT_3_LEVEL {
             continue;
         }
-        // If the application defines many policy fields itself, none are left for the inert configs.
+        // If the application defines many policy fields itself, none are left for `inert_configs`.
         let can_store = broker.store().config().host_fields.iter().any(|field| field == inert_configs::FIELDS[3]);
         if !can_store && matches!(&change, Change::Set(value) if inert_configs::accepts(name, value.trim())) {
             continue;

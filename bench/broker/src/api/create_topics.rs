@@ -88,7 +88,7 @@ fn configs(broker: &Broker, topic: &Topic, fields: &Fields) -> Option<Vec<Creata
 fn check(broker: &Broker, requested: &CreatableTopic) -> Result<(Topic, i32), Refused> {
     let topic = checked_name(&requested.name).map_err(|text| (ResponseError::InvalidTopicException, text))?;
     let refused = |error, text: String| Err((error, text));
-    // Clients do this at every start, so it is not audited.
+    // Many clients try to create their topics at every start, so this refusal is not audited.
     if broker.topics.get(&requested.name).is_some() && !internal::is_internal(&requested.name) {
         return refused(ResponseError::TopicAlreadyExists, format!("topic {topic} already exists"));
     }

@@ -39,7 +39,7 @@ fn delete(broker: &Broker, (count, requested): (usize, DeleteTopicState), actor:
             return refused(ResponseError::InvalidRequest, "specify a topic name or a topic ID, not both");
         }
         Some(name) => name.to_string(),
-        // The listing may predate a deletion and a new topic of that name.
+        // Refresh first: the topic may have been deleted and its name reused since the last listing.
         None => match broker.topics.refresh(&broker.node).ok().and_then(|()| broker.topics.name_of(requested.topic_id))
         {
             Some(name) => name,

@@ -17,8 +17,8 @@ pub(super) async fn handle(
 ) -> DescribeLogDirsResponse {
     let inventories = broker.run_blocking(|broker| broker.node.on_each_drive(|drive| Ok(drive.inventory()?))).await;
     let results = broker.node.drives().into_iter().zip(inventories.into_iter().flatten()).map(|(drive, inventory)| {
-        let names_its_drives = broker.node.home().goes_offline();
-        let path = if names_its_drives { drive.path.display().to_string() } else { broker.options.directory.clone() };
+        let uses_drive_paths = broker.node.home().goes_offline();
+        let path = if uses_drive_paths { drive.path.display().to_string() } else { broker.options.directory.clone() };
         let mut result = DescribeLogDirsResult::default().with_log_dir(StrBytes::from_string(path));
         match inventory {
             Ok(inventory) => result.topics = describe_topics(&inventory, &request),

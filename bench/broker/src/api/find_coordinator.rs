@@ -21,7 +21,7 @@ pub(super) async fn handle(
     advertised: &Advertised,
 ) -> FindCoordinatorResponse {
     let (error, text) = match request.key_type {
-        GROUP => open(broker).await.err().unzip(),
+        GROUP => ensure_offsets_topic(broker).await.err().unzip(),
         // A transactional producer sends this request first. Of the errors that clients treat as fatal, this fits best.
         TRANSACTION => (Some(ResponseError::TransactionalIdAuthorizationFailed), Some(NO_TRANSACTIONS.to_owned())),
         other => (Some(ResponseError::InvalidRequest), Some(format!("unsupported key type {other}"))),
@@ -53,7 +53,7 @@ pub(super) async fn handle(
 }
 
 /// Creates the offsets topic if it does not exist yet.
-async fn open(broker: &Arc<Broker>) -> Result<(), (ResponseError, String)> {
+async fn ensure_offsets_topic(broker: &Arc<Broker>) -> Result<(), (ResponseError, String)> {
     if broker.node.has_offsets() && broker.topics.get(OFFSETS_TOPIC).is_some() {
         return Ok(());
     }

@@ -18,7 +18,7 @@ pub(super) async fn handle(broker: &Broker, request: OffsetForLeaderEpochRequest
                     requested.current_leader_epoch,
                 ) {
                     Ok(_) if requested.leader_epoch < 0 => result,
-                    // A higher epoch comes with an offset from another cluster. An error would reset the consumer.
+                    // Offsets mirrored from another cluster can have a higher epoch. An error would reset the consumer.
                     Ok(log) => {
                         super::acknowledged_end(&log).await;
                         let (epoch, end) = log.epoch_end(requested.leader_epoch as u64);

@@ -115,7 +115,8 @@ async fn find(broker: &Arc<Broker>, log: &Log, time_ms: i64) -> Result<(i64, i64
     Ok(record.map_or((-1, -1), |(offset, time_ms)| (offset.0 as i64, time_ms)))
 }
 
-/// Takes a decompression slot only once it has the batches, which may have to come from the bucket.
+/// Finds the first record at or after `time_ms`. It reads before it takes a decompression permit, since the batches
+/// may have to come from the bucket.
 async fn first_at(broker: &Arc<Broker>, log: &Log, time_ms: i64) -> Found {
     let failed = |error| errors::of_read(&error);
     let (mut from, mut bytes) = (log.offset_at(Time::Client(time_ms)).await.map_err(failed)?, 1);

@@ -151,7 +151,7 @@ async fn handle_with_memory(broker: &Arc<Broker>, frame: &Frame, client: &Client
     drop(first);
     let held = broker.response_memory.take(length).await;
     let again = handle(broker, frame, client).await?;
-    Ok(Response { held: memory::keep(held, again.frame.len()), ..again })
+    Ok(Response { held: memory::shrink(held, again.frame.len()), ..again })
 }
 
 /// Whether a request is safe to run twice.
@@ -307,7 +307,7 @@ mod tests {
         let sent = frame.body.clone();
         crate::runtime::LocalRuntime::new().expect("a runtime").block_on(async {
             let waiting = dispatch_produces(&broker, vec![frame]).await;
-            assert!(sent.is_unique(), "something of the frame is held");
+            assert!(sent.is_unique(), "the frame is still referenced");
             drop(waiting);
         });
     }

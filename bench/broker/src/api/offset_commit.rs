@@ -22,7 +22,7 @@ pub(super) async fn handle(broker: &Broker, request: OffsetCommitRequest) -> Off
                     crate::limits::report("--offset-metadata", format_args!("its commit has {} bytes", metadata.len()));
                     Some(ResponseError::OffsetMetadataTooLarge)
                 }
-                // Clients take a storage error here as fatal, and retry after this one.
+                // Clients treat a storage error here as fatal, but retry on COORDINATOR_LOAD_IN_PROGRESS.
                 Some(log) if !log.is_available() && !broker.node.is_committed(&request.group_id, &log, &committed) => {
                     Some(ResponseError::CoordinatorLoadInProgress)
                 }

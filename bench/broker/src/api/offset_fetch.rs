@@ -60,7 +60,7 @@ fn find(broker: &Broker, group: &str, requested: Option<impl Iterator<Item = (To
     };
     for (topic, partitions) in requested {
         let committed = |index| match broker.topics.log(&topic, index) {
-            // Without an offset, the consumer would start over or skip to the end.
+            // The offset's drive is unavailable. Reporting -1 would make the consumer start over or skip to the end.
             Some(log) if !broker.node.has_offsets_of(log.id()) => (index, Err(ResponseError::UnstableOffsetCommit)),
             log => (index, Ok(log.and_then(|log| broker.node.committed(group, log.id())))),
         };

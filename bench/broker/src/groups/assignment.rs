@@ -5,7 +5,7 @@ use bytes::{Buf, BufMut, Bytes};
 use std::collections::BTreeSet;
 use strandline::{LogId, RangeNumber, Topic};
 
-/// The topics that are assigned to any member. An assignment counts as far as it is well formed.
+/// The topics that are assigned to any member. A malformed assignment is read up to its first error.
 pub(super) fn topics(group: &Group) -> BTreeSet<Topic> {
     let members = group.members.values().filter(|_| group.protocol_type == "consumer");
     members.flat_map(|member| parse(&member.assignment).0).map(|(topic, _)| topic).collect()
@@ -21,7 +21,8 @@ pub(super) fn partitions(assignment: &[u8]) -> impl Iterator<Item = LogId> {
     })
 }
 
-/// Takes partitions out of an assignment, and returns them. Only the standard assignors' clients accept that.
+/// Takes partitions out of an assignment, and returns them. Does nothing unless the group uses a standard
+/// assignor, since other clients may not accept a changed assignment.
 pub(super) fn withhold(group: &Group, assignment: &mut Bytes, is_withheld: impl Fn(&LogId) -> bool) -> Vec<LogId> {
     let mut withheld = Vec::new();
     if group.protocol_type != "consumer"

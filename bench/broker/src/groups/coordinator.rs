@@ -102,7 +102,7 @@ impl Groups {
         all.needs_cleanup || !all.unsaved.is_empty()
     }
 
-    /// Blocks.
+    /// Saves the groups that have changed, and deletes the saved state of those that are gone. Blocks.
     pub(crate) fn save(&self, node: &Node, saved: &mut Saved) {
         let mut changes = Vec::new();
         if std::mem::take(&mut locked(&self.all).needs_cleanup) && node.has_offsets() {
@@ -169,7 +169,7 @@ impl Groups {
         let done = work(group, now);
         self.note_change(name, group, unsaved);
         *bytes = *bytes - before + group.bytes();
-        // One that had members stays listed as empty, until it is deleted or the next expiry.
+        // A group that once had members stays listed as empty, until it is deleted or the next expiry scan.
         if group.is_unused() && group.protocol_type.is_empty() {
             groups.remove(name);
         }
@@ -210,7 +210,8 @@ impl Groups {
         self.with(non_empty(name)?, more, |group, now| group.sync(identity, assignments, now))?
     }
 
-    /// Omits the partitions whose offsets are on a missing drive. A consumer reads nothing until it has all offsets.
+    /// Removes from an assignment the partitions whose committed offsets are on a missing drive. A consumer reads
+    /// nothing until it has the offsets of all its partitions.
     pub(crate) fn withhold(&self, node: &Node, name: &str, assignment: &mut Bytes) {
         let _ = self.with(name, 0, |group, _| {
             let withheld = super::assignment::withhold(group, assignment, |log| !node.has_offsets_of(log));

@@ -20,7 +20,7 @@ impl Expiry {
         self.deadlines.insert(group.to_owned(), now + OFFSETS_RETENTION.saturating_sub(ago));
     }
 
-    /// Returns those of `all` groups with offsets that are due, and marks them as expiring.
+    /// Given `all` groups that have offsets, returns those whose retention has run out, and marks them as expiring.
     pub fn take_due(&mut self, all: &[String], now: Instant, is_used: impl Fn(&String) -> bool) -> Vec<String> {
         let deadline = |group| self.deadlines.get(group).copied().filter(|_| !is_used(group));
         self.deadlines =
@@ -36,17 +36,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn offsets_expire_when_their_group_was_unused_for_long_even_before_the_start() {
+    fn offsets_expire_after_the_retention_counting_idle_time_before_startup() {
         let (mut expiry, start) = (Expiry::default(), Instant::now());
-        let all = ["reads", "rests", "rested"].map(str::to_owned);
-        let reads = |group: &String| group == "reads";
-        expiry.note_use("rested", start, OFFSETS_RETENTION / 2);
-        assert!(expiry.take_due(&all, start, reads).is_empty());
-        assert_eq!(expiry.take_due(&all, start + OFFSETS_RETENTION / 2, reads), ["rested"]);
-        assert_eq!(expiry.take_due(&all[..2], start + OFFSETS_RETENTION, reads), ["rests"]);
-        assert!(expiry.expiring.contains("rests"));
+        let all = ["active", "idle", "idle-earlier"].map(str::to_owned);
+        let is_active = |group: &String| group == "active";
+        expiry.note_use("idle-earlier", start, OFFSETS_RETENTION / 2);
+        assert!(expiry.take_due(&all, start, is_active).is_empty());
+        assert_eq!(expiry.take_due(&all, start + OFFSETS_RETENTION / 2, is_active), ["idle-earlier"]);
+        assert_eq!(expiry.take_due(&all[..2], start + OFFSETS_RETENTION, is_active), ["idle"]);
+        assert!(expiry.expiring.contains("idle"));
         let stops = start + OFFSETS_RETENTION * 2;
         assert!(expiry.take_due(&all[..1], stops - Duration::from_secs(1), |_| false).is_empty());
-        assert_eq!(expiry.take_due(&all[..1], stops, |_| false), ["reads"]);
+        assert_eq!(expiry.take_due(&all[..1], stops, |_| false), ["active"]);
     }
 }

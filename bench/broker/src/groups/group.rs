@@ -54,7 +54,7 @@ pub(crate) struct Group {
     /// Member IDs that were issued with `MEMBER_ID_REQUIRED` and not used yet, with their deadlines.
     pending_ids: BTreeMap<String, Instant>,
     pub(super) members_max: Option<usize>,
-    /// It has become stable or empty, or a static member was replaced, since this was last reset.
+    /// Whether the group has changed in a way that must be saved, such as becoming stable or losing a member.
     pub(super) needs_saving: bool,
     /// Partitions that were left out of the assignments. The group rebalances once the offsets of one are available.
     pub(super) withheld: std::collections::BTreeSet<strandline::LogId>,
@@ -190,8 +190,8 @@ impl Group {
         expired.iter().for_each(|id| self.remove(id, now));
         match self.phase {
             Phase::Joining { from, until } => {
-                let all_have = self.members.values().all(Member::has_joined);
-                if now >= until || (all_have && now >= from) {
+                let all_joined = self.members.values().all(Member::has_joined);
+                if now >= until || (all_joined && now >= from) {
                     self.end_joining(now);
                 }
             }
@@ -508,7 +508,7 @@ mod tests {
         assert_eq!(group.heartbeat(("b", None, 1), now), Ok(()));
         let third = join(&mut group, "c", now);
         assert_eq!(group.heartbeat(("b", None, 1), now), Err(ResponseError::RebalanceInProgress));
-        assert_eq!(group.may_commit(("b", None, 1), now), Ok(()), "what was done before counts");
+        assert_eq!(group.may_commit(("b", None, 1), now), Ok(()), "a member may still commit its progress");
         let (first, second) = (join(&mut group, "a", now), join(&mut group, "b", now));
         assert_eq!(
             [first, second, third].map(|receiver| received(receiver).map(|joined| joined.generation)),
@@ -518,7 +518,7 @@ mod tests {
         assert_eq!(group.heartbeat(("b", None, 1), now), Err(ResponseError::IllegalGeneration));
 
         group.sync(("a", None, 2), Vec::new(), now).expect("it leads");
-        group.leave("c", None, now).expect("it was in");
+        group.leave("c", None, now).expect("a member");
         assert_eq!(group.heartbeat(("c", None, 2), now), Err(ResponseError::UnknownMemberId));
         // `b` never rejoins. When its session expires, the group continues without it.
         let first = join(&mut group, "a", now);
@@ -538,7 +538,7 @@ mod tests {
         let static_member = |id: &str| JoinRequest { instance: Some("one".to_owned()), ..request(id, &["range"]) };
         let first =
             group.join(static_member(""), ("x".to_owned(), true), now).expect("a static member need not rejoin");
-        let second = group.join(static_member(""), ("y".to_owned(), true), now).expect("it is the same");
+        let second = group.join(static_member(""), ("y".to_owned(), true), now).expect("the same instance");
         assert_eq!(received(first), Err(ResponseError::FencedInstanceId));
         group.tick(now + SECOND);
         assert_eq!(received(second).map(|joined| joined.members.len()), Ok(1));
@@ -563,16 +563,16 @@ mod tests {
             ..request("", &[])
         };
         for id in ["a", "b"] {
-            let member = group.members.get_mut(id).expect("it is in");
+            let member = group.members.get_mut(id).expect("a member");
             member.request = JoinRequest { id: id.to_owned(), ..static_member(subscribed(1, b"t", b"what it read")) };
             member.request.instance = Some(if id == "a" { "one" } else { "two" }.to_owned());
         }
         let again = static_member(subscribed(1, b"t", b""));
         let joined =
-            received(group.join(again.clone(), ("c".to_owned(), true), now).expect("it goes on")).expect("at once");
+            received(group.join(again.clone(), ("c".to_owned(), true), now).expect("rejoined")).expect("at once");
         assert_eq!((joined.generation, &*joined.leader, joined.members.len()), (1, "a", 0));
-        assert_eq!(group.heartbeat(("b", Some("two"), 1), now), Ok(()), "the other goes on as it did");
-        let synced = received(group.sync(("c", Some("one"), 1), Vec::new(), now).expect("it is in"));
+        assert_eq!(group.heartbeat(("b", Some("two"), 1), now), Ok(()), "the other member is unaffected");
+        let synced = received(group.sync(("c", Some("one"), 1), Vec::new(), now).expect("a member"));
         assert_eq!(synced.map(|synced| synced.assignment), Ok("one half".into()));
         let other_topic = static_member(subscribed(1, b"u", b""));
         assert!(group.join(other_topic, ("d".to_owned(), true), now).is_ok());
@@ -586,7 +586,7 @@ mod tests {
         let mut join =
             |protocols: &[&str], name: &str| group.join(request("", protocols), (name.to_owned(), false), now);
         let first = join(&["range", "sticky"], "a").expect("the first");
-        let second = join(&["robin", "sticky"], "b").expect("it shares one");
+        let second = join(&["robin", "sticky"], "b").expect("a common protocol");
         let refused = join(&["range", "robin"], "c").map(drop);
         assert_eq!(refused, Err((ResponseError::InconsistentGroupProtocol, String::new())));
         group.tick(now + SECOND);

@@ -15,6 +15,7 @@ const PART_BYTES: usize = 128 << 10;
 
 /// A group as it was saved.
 pub(super) struct Loaded {
+    /// The wall-clock time of the save.
     pub at_ms: u64,
     /// `None` if it had no members.
     pub group: Option<Group>,
@@ -29,7 +30,7 @@ fn key(name: &str, part: usize) -> Vec<u8> {
 }
 
 impl Saved {
-    /// Blocks.
+    /// Reads all saved groups. Blocks.
     pub(super) fn load(&mut self, node: &Node) -> Result<BTreeMap<String, Loaded>, NodeError> {
         let mut groups = BTreeMap::<String, BTreeMap<usize, Vec<u8>>>::new();
         for (key, value) in node.state_rows_under(PREFIX.as_bytes())? {
@@ -87,7 +88,8 @@ fn put(out: &mut Vec<u8>, bytes: impl AsRef<[u8]>) {
     out.put_slice(bytes.as_ref());
 }
 
-/// `group` is `None` if it has no members. While it rebalances, its generation is stored inverted.
+/// Encodes a group, which is `None` if it has no members. A bitwise inverted generation means that the group must
+/// rebalance after a restart.
 pub(super) fn encode(group: Option<&Group>, at_ms: u64) -> Vec<u8> {
     let mut out = at_ms.to_be_bytes().to_vec();
     let Some(group) = group else { return out };

@@ -1,5 +1,7 @@
-//! Finds out where a group begins in a partition without a commit. Only the client knows its `auto.offset.reset`, and a
-//! Fetch names no group, so this takes the next connection with the member's client ID that begins to fetch it.
+//! Finds the offset at which a group starts in a partition for which it has no commit, so that its lag is known.
+//!
+//! Only the client knows its `auto.offset.reset`, and a Fetch names no group. So this uses the first fetch of that
+//! partition on a connection with the member's client ID.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,13 +9,13 @@ use std::sync::{Mutex, PoisonError};
 use strandline::{Log, LogId, Offset};
 use strandline_sweeper::node::Node;
 
-/// Members that never fetch leave their entries behind.
+/// The table is cleared at this many client IDs, since members that never fetch leave their entries behind.
 const CLIENTS_MAX: usize = 1_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Starts {
     has_any: AtomicBool,
-    /// The groups that wait, by client ID and partition.
+    /// The groups whose start offset is still unknown, by client ID and partition.
     awaited: Mutex<HashMap<String, HashMap<LogId, BTreeSet<String>>>>,
 }
 

@@ -2,8 +2,8 @@
 //! SaslHandshake, then SaslAuthenticate or, after handshake version 0, a bare token.
 
 use super::connection::{Allowed, BUFFER_BYTES, read_frame};
-use super::line::Transport;
 use super::socket::CloseReason;
+use super::transport::Transport;
 use crate::api::versions;
 use crate::broker::Broker;
 use crate::frame::Frame;
@@ -46,7 +46,7 @@ pub(super) async fn authenticate(
         }
         user
     };
-    let (deadline, mut is_agreed) = (Instant::now() + broker.limits.greeting_max, false);
+    let (deadline, mut has_mechanism) = (Instant::now() + broker.limits.greeting_max, false);
     loop {
         let (frame, _) = read_frame(broker, transport, buffer, Allowed::Unauthenticated(deadline)).await?;
         let mut known = None;
@@ -55,10 +55,10 @@ pub(super) async fn authenticate(
             Some(ApiKey::SaslHandshake) if frame.version <= 1 => {
                 let request: SaslHandshakeRequest = frame.decode().map_err(|_| CloseReason::Unreadable)?;
                 let refusal = (&*request.mechanism != MECHANISM).then_some(ResponseError::UnsupportedSaslMechanism);
-                is_agreed = refusal.is_none();
+                has_mechanism = refusal.is_none();
                 handshake_response(&frame, refusal)
             }
-            Some(ApiKey::SaslAuthenticate) if is_agreed => {
+            Some(ApiKey::SaslAuthenticate) if has_mechanism => {
                 let request: SaslAuthenticateRequest = frame.decode().map_err(|_| CloseReason::Unreadable)?;
                 known = check(&request.auth_bytes).await;
                 authenticate_response(&frame, known.is_some())
@@ -68,8 +68,8 @@ pub(super) async fn authenticate(
         transport.send(response.ok_or(CloseReason::Unreadable)?, deadline + REFUSED_WAIT).await?;
         match (known, frame.api()) {
             (Some(user), _) => return Ok(user),
-            // This form has no error code: a client that is refused sees the connection close.
-            (None, Some(ApiKey::SaslHandshake)) if is_agreed && frame.version == 0 => {
+            // A bare token's response has no error code: a client that is refused sees the connection close.
+            (None, Some(ApiKey::SaslHandshake)) if has_mechanism && frame.version == 0 => {
                 let user = check(&read_token(transport, buffer, deadline).await?).await.ok_or(CloseReason::Refused)?;
                 return transport.send(BytesMut::zeroed(4), deadline).await.map(|()| user);
             }

@@ -2,9 +2,9 @@
 //! reserve shared memory, and pending requests are limited. A stalled client is disconnected.
 
 use super::authentication::authenticate;
-use super::line::Transport;
 use super::sending;
 use super::socket::CloseReason;
+use super::transport::Transport;
 use crate::api::{self, PendingRequest, Response};
 use crate::broker::{Advertised, Broker};
 use crate::frame::Frame;
@@ -31,7 +31,7 @@ const USUAL_BYTES_MAX: usize = 2 << 20;
 /// A larger request is most likely read only to be refused.
 const OVERSIZED_BYTES: usize = 16 << 20;
 
-/// A pending request, with its share of the connection's allowance and its memory reservation.
+/// A pending request, with its share of the connection's `waiting_bytes_max` and its memory reservation.
 type Queued = (PendingRequest, OwnedSemaphorePermit, Reservation);
 
 /// How long shutdown waits for pending responses.
@@ -105,21 +105,21 @@ async fn read(
     let allowance_bytes = broker.limits.waiting_bytes_max;
     let allowance = Arc::new(Semaphore::new(allowance_bytes));
     let mut stopped = std::pin::pin!(stop.wait_for(|stops| *stops));
-    let mut has_earlier = false;
+    let mut produce_must_wait = false;
     loop {
         let (frame, held) = tokio::select! {
             next = read_frame(broker, transport, &mut buffer, Allowed::All) => next?,
             _ = &mut stopped => return Err(CloseReason::Stopped),
         };
-        has_earlier |= api::precedes_produce(&frame);
-        // A Produce runs as soon as it is read, and must not overtake such a request.
-        if api::is_produce(&frame) && std::mem::take(&mut has_earlier) {
+        produce_must_wait |= api::precedes_produce(&frame);
+        // A Produce runs as soon as it is read, so first wait for earlier requests that it must not overtake.
+        if api::is_produce(&frame) && std::mem::take(&mut produce_must_wait) {
             tokio::select! {
                 _completed = allowance.acquire_many(allowance_bytes as u32) => {}
                 _ = &mut stopped => return Err(CloseReason::Stopped),
             }
         }
-        let keeps_memory = waits_with_memory(frame.key, frame.body.len(), &broker.limits);
+        let keeps_memory = needs_waiting_memory(frame.key, frame.body.len(), &broker.limits);
         // Batches are copied out of the frame, so the frame is freed by the end of this statement.
         let accepted = if api::is_produce(&frame) {
             let buffered = std::iter::from_fn(|| buffered_produce(&mut buffer, &broker.limits)).take(queue.capacity());
@@ -129,7 +129,7 @@ async fn read(
             vec![api::dispatch(broker, frame, &client)]
         };
         if held.is_some() {
-            // The rest of the buffer would keep all of its memory.
+            // Copy the unread bytes, or they would keep the large request's allocation alive.
             buffer = BytesMut::from(&buffer[..]);
         }
         let mut held = held.filter(|_| keeps_memory);
@@ -142,8 +142,8 @@ async fn read(
     }
 }
 
-/// Whether a request is too large for its connection's own allowance while it waits for its response.
-fn waits_with_memory(key: i16, bytes: usize, limits: &Limits) -> bool {
+/// Whether a request exceeds `waiting_bytes_max`, and so needs shared memory until its response is ready.
+fn needs_waiting_memory(key: i16, bytes: usize, limits: &Limits) -> bool {
     key != ApiKey::Produce as i16 && bytes > limits.waiting_bytes_max
 }
 
@@ -159,10 +159,10 @@ pub(super) enum Allowed {
 impl Allowed {
     /// The maximum size of the request that starts with `frame`.
     fn longest(self, frame: &[u8], limits: &Limits) -> usize {
-        let is_held = frame.get(4..6).is_some_and(|key| key != (ApiKey::Produce as i16).to_be_bytes());
+        let is_not_produce = frame.get(4..6).is_some_and(|key| key != (ApiKey::Produce as i16).to_be_bytes());
         match self {
             Allowed::Unauthenticated(_) => BUFFER_BYTES,
-            Allowed::All if is_held => limits.request_bytes_max(),
+            Allowed::All if is_not_produce => limits.request_bytes_max(),
             Allowed::All => limits.frame_bytes_max,
         }
     }
@@ -203,7 +203,7 @@ pub(super) async fn read_frame(
             let is_oversized = whole > OVERSIZED_BYTES.max(2 * broker.store().config().batch_bytes_max as usize);
             let key = buffer.get(4..6).map_or(0, |key| i16::from_be_bytes([key[0], key[1]]));
             let memory = match is_oversized {
-                _ if waits_with_memory(key, whole, limits) => &broker.waiting_memory,
+                _ if needs_waiting_memory(key, whole, limits) => &broker.waiting_memory,
                 true => &broker.oversized_memory,
                 false if whole > USUAL_BYTES_MAX => &broker.large_memory,
                 false => &broker.memory,

@@ -2,11 +2,11 @@
 
 mod authentication;
 mod connection;
-pub(crate) mod line;
 mod sending;
 mod server;
 pub(crate) mod socket;
 pub mod tls;
+pub(crate) mod transport;
 
 /// The earlier name of [`Listener`].
 pub use server::Listener as Door;

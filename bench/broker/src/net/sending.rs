@@ -1,8 +1,8 @@
 //! Sends responses so that a slow client delays only itself. When the memory for Fetch responses is scarce, its unsent
 //! records are dropped, and are read again when the socket can take them.
 
-use super::line::Transport;
 use super::socket::{CloseReason, SHARED_WAIT};
+use super::transport::Transport;
 use crate::api::{self, Response};
 use crate::broker::Broker;
 use crate::memory::Transfer;
@@ -43,7 +43,7 @@ pub(super) async fn send(transport: &Transport, broker: &Broker, response: Respo
             None => transport.send(out, sender.deadline).await,
         };
     }
-    let pieces = sender.offer(out, 0).await?.map(|(bytes, sent)| without_records(&bytes, runs, sent));
+    let pieces = sender.send_until_slow(out, 0).await?.map(|(bytes, sent)| without_records(&bytes, runs, sent));
     drop(held);
     for piece in pieces.unwrap_or_default() {
         match piece {
@@ -55,7 +55,7 @@ pub(super) async fn send(transport: &Transport, broker: &Broker, response: Respo
 }
 
 impl Sender<'_> {
-    /// Sends bytes that cannot be read again.
+    /// Sends bytes that cannot be reread from the log. Fails if the client is slow while others wait for its memory.
     async fn send_watched(&self, bytes: &[u8], mut transfer: Transfer<'_>) -> Result<(), CloseReason> {
         // A large send buffer would hide the client's progress for seconds.
         self.transport.limit_unsent(crate::limits::SMALL_BYTES as u32);
@@ -77,7 +77,11 @@ impl Sender<'_> {
     }
 
     /// Writes `out` from `sent` on. If the client is slow while memory is scarce, returns the bytes and the count sent.
-    async fn offer(&mut self, mut out: Output, mut sent: usize) -> Result<Option<(BytesMut, usize)>, CloseReason> {
+    async fn send_until_slow(
+        &mut self,
+        mut out: Output,
+        mut sent: usize,
+    ) -> Result<Option<(BytesMut, usize)>, CloseReason> {
         let started = Instant::now();
         // The position up to which the rate limit allows sending.
         let mut allowed = sent;
@@ -88,7 +92,7 @@ impl Sender<'_> {
             if self.is_paced && sent == allowed {
                 allowed = out.len().min(sent + PIECE_BYTES);
                 let wait_started = Instant::now();
-                self.broker.old_data.pass(allowed - sent).await;
+                self.broker.old_data.throttle(allowed - sent).await;
                 self.deadline += wait_started.elapsed();
             }
             let mut slices = if self.is_paced { vec![IoSlice::new(&out.buffer[..allowed])] } else { out.slices() };
@@ -108,13 +112,14 @@ impl Sender<'_> {
         }
     }
 
+    /// Rereads a dropped run and sends it from `sent` on. Fails if its bytes have changed.
     async fn resend(&mut self, run: &Run, checksum: u32, mut sent: usize) -> Result<(), CloseReason> {
         let broker = self.broker;
         loop {
             self.transport.wait_for_space(self.deadline).await?;
             let read = async {
                 // Take the permit first, or a hung bucket would pin the memory of any number of clients.
-                let _turn = if run.from < run.log.eviction().evicted_end() {
+                let _permit = if run.from < run.log.eviction().evicted_end() {
                     broker.downloads.acquire().await.ok()
                 } else {
                     None
@@ -123,10 +128,12 @@ impl Sender<'_> {
             };
             let (held, read) = timeout_at(self.deadline, read).await.map_err(|_| CloseReason::Stalled)?;
             match read {
-                Ok(bytes) if crc32c::crc32c(&bytes) == checksum => match self.offer(bytes.into(), sent).await? {
-                    Some((_, further)) => sent = further,
-                    None => return Ok(()),
-                },
+                Ok(bytes) if crc32c::crc32c(&bytes) == checksum => {
+                    match self.send_until_slow(bytes.into(), sent).await? {
+                        Some((_, further)) => sent = further,
+                        None => return Ok(()),
+                    }
+                }
                 Err(ReadError::Overloaded { .. }) if Instant::now() < self.deadline => {
                     drop(held);
                     tokio::time::sleep(SLOW_INTERVAL).await;
@@ -137,7 +144,7 @@ impl Sender<'_> {
     }
 }
 
-/// What is left of a response after `sent` bytes.
+/// The rest of a response after `sent` bytes, with each run of records replaced by its position and checksum.
 fn without_records(bytes: &[u8], runs: Vec<Run>, sent: usize) -> Vec<Piece> {
     let mut pieces = Vec::new();
     let mut next = sent;

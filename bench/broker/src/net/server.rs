@@ -1,6 +1,6 @@
 //! Accepts connections and distributes them over the network threads.
 
-use super::line::Transport;
+use super::transport::Transport;
 use super::{connection, socket};
 use crate::broker::{Advertised, Broker};
 use crate::producer_state;
@@ -101,18 +101,18 @@ pub async fn serve_listeners(
     futures_util::future::OptionFuture::from(local).await;
     broker.run_blocking(|_| threads.into_iter().for_each(|thread| drop(thread.join()))).await;
     broker.save_groups().await;
-    broker.run_serialized(save).await;
+    broker.run_serialized(save_producer_state).await;
 }
 
 async fn save_groups(broker: &Arc<Broker>) {
     loop {
-        // A save that has failed is repeated.
+        // The timeout retries a save that has failed.
         let _ = tokio::time::timeout(Duration::from_secs(5), broker.groups.unsaved.notified()).await;
         broker.save_groups().await;
     }
 }
 
-fn save(broker: &Broker) {
+fn save_producer_state(broker: &Broker) {
     producer_state::save(&broker.node, broker.topics.writable());
 }
 
@@ -120,7 +120,7 @@ async fn save_periodically(broker: &Arc<Broker>) {
     loop {
         producer_state::due(&broker.node).await;
         broker.refresh().await;
-        broker.run_serialized(save).await;
+        broker.run_serialized(save_producer_state).await;
     }
 }
 
@@ -170,7 +170,7 @@ impl Worker {
                     tasks.spawn_local(async move {
                         Box::pin(connection::serve(broker, (&transport, peer), Some(advertised), stops)).await;
                         transport.wait_until_closable().await;
-                        // In this order, since the client may reconnect as soon as it sees the close.
+                        // Release the permit first, since the client may reconnect as soon as it sees the close.
                         drop(permit);
                         transport.close_by(Instant::now()).await;
                     });

@@ -8,7 +8,7 @@ use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout_at};
 
-/// A slower client gets a copy, so that it holds none of the store's buffers.
+/// How long a response may be sent from the store's buffers. After that it is copied, which releases them.
 pub(crate) const SHARED_WAIT: Duration = Duration::from_millis(100);
 
 /// Why a connection ends.
@@ -66,7 +66,7 @@ pub(crate) async fn read(stream: &TcpStream, buffer: &mut BytesMut, deadline: In
             Err(error) => return Err(error.into()),
         }
     }
-    // A short read has emptied the socket. This thread polls it, so no event can have come since.
+    // A short read has emptied the socket, so clear its readiness. Only this thread polls it, so no event is lost.
     if buffer.len() < buffer.capacity() {
         let _ = stream.try_io(Interest::READABLE, || Err::<(), _>(ErrorKind::WouldBlock.into()));
     }
@@ -88,7 +88,7 @@ pub(crate) async fn send(stream: &TcpStream, output: impl Into<Output>, deadline
     }
 }
 
-/// Returns how much was written.
+/// Writes until the slices are sent or the deadline passes, and returns the bytes written.
 pub(crate) async fn write_until(
     stream: &TcpStream,
     mut slices: &mut [IoSlice<'_>],

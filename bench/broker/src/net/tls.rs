@@ -47,7 +47,7 @@ pub enum TlsError {
 #[must_use]
 #[expect(
     deprecated,
-    reason = "it agrees on no keys that withstand quantum computers; what does takes minutes to build"
+    reason = "ring has no post-quantum key exchange, but the provider that has one takes minutes to build"
 )]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
@@ -58,18 +58,18 @@ pub fn provider() -> Arc<CryptoProvider> {
 /// # Errors
 /// [`TlsError`].
 pub fn load(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, TlsError> {
-    let unread = |source| TlsError::Certificate { file: certificate.to_owned(), source };
+    let certificate_error = |source| TlsError::Certificate { file: certificate.to_owned(), source };
     let as_text = |bytes: Vec<u8>| decode_text(&bytes).map_or(bytes, String::into_bytes);
-    let pem = as_text(read_small(certificate).map_err(|error| unread(pem::Error::Io(error)))?);
-    let chain: Vec<_> = CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().map_err(unread)?;
+    let pem = as_text(read_small(certificate).map_err(|error| certificate_error(pem::Error::Io(error)))?);
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().map_err(certificate_error)?;
     if chain.is_empty() {
-        return Err(unread(pem::Error::NoItemsFound));
+        return Err(certificate_error(pem::Error::NoItemsFound));
     }
     let secret = PrivateKeyDer::from_pem_slice(&as_text(secrets::read(key)?));
     let secret = secret.map_err(|source| TlsError::Key { file: key.to_owned(), source })?;
     let configured = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, secret));
-    let unfit = |source| TlsError::Pair { certificate: certificate.to_owned(), key: key.to_owned(), source };
-    configured.map(Arc::new).map_err(unfit)
+    let pair_error = |source| TlsError::Pair { certificate: certificate.to_owned(), key: key.to_owned(), source };
+    configured.map(Arc::new).map_err(pair_error)
 }

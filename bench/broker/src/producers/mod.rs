@@ -1,4 +1,7 @@
 //! Tracks a partition's idempotent producers, and decides whether a batch is new, a duplicate or out of order.
+//!
+//! A log's refusal count ([`strandline::Log::refusals`]) rises when it rejects a batch. Each batch is appended with an
+//! earlier count, and the store refuses it if the count has changed. So no batch overtakes a rejected one.
 
 mod refused;
 #[cfg(test)]
@@ -143,7 +146,7 @@ impl ProducerState {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Producers {
     known: HashMap<i64, ProducerState>,
-    /// Counts batches.
+    /// Counts batches, as a logical clock for eviction and for detecting changes.
     last_batch: u64,
     /// The value of `last_batch` at the last snapshot, and the offset that the snapshot covered.
     saved: (u64, Offset),
@@ -191,7 +194,7 @@ pub(crate) struct ProducerIds(AtomicI64);
 
 impl Default for ProducerIds {
     fn default() -> ProducerIds {
-        // Each millisecond is worth a million IDs, so a restart never reuses one.
+        // The start value grows by a million per millisecond, so a restart never reuses one.
         ProducerIds(AtomicI64::new((clock::read().wall_ms as i64 & ((1 << 42) - 1)) << 20))
     }
 }
@@ -218,8 +221,8 @@ impl Producers {
         self.known.get_mut(&batch.producer).filter(|known| known.epoch == batch.epoch)
     }
 
-    /// Notes a batch that was refused elsewhere and will be retried.
-    pub(crate) fn expect(&mut self, batch: BatchId) {
+    /// Notes a batch that was refused before it reached this partition, and will be retried.
+    pub(crate) fn expect_retry(&mut self, batch: BatchId) {
         let is_valid =
             batch.sequence == 0 || self.known.get(&batch.producer).is_none_or(|known| batch.epoch <= known.epoch);
         if is_valid && let Some(known) = self.producer(batch) {
@@ -228,7 +231,7 @@ impl Producers {
     }
 
     /// Checks a batch's sequence number, given the log's end and refusal count. An accepted batch is in flight until
-    /// [`Producers::end`].
+    /// [`Producers::record_result`].
     pub(crate) fn check_sequence(&mut self, (end, refusals): (Offset, u64), batch: BatchId) -> Verdict {
         // A new epoch starts at 0. Checked first, so that an invalid batch does not fence the current epoch.
         if batch.sequence != 0 && self.known.get(&batch.producer).is_some_and(|known| batch.epoch > known.epoch) {
@@ -296,7 +299,7 @@ impl Producers {
     }
 
     /// Records that a batch was found in the log, which overrides the result of its append.
-    pub(crate) fn find(&mut self, batch: BatchId, at: Offset) {
+    pub(crate) fn mark_found(&mut self, batch: BatchId, at: Offset) {
         let state = self.current(batch).and_then(|known| known.state(batch.sequence));
         if let Some(state) = state.filter(|state| state.is_in_flight() || state.is_in_doubt()) {
             *state = BatchState::Stored(at);
@@ -313,7 +316,7 @@ impl Producers {
     }
 
     /// Records the result of an accepted batch's append.
-    pub(crate) fn end(&mut self, batch: BatchId, end: AppendResult) {
+    pub(crate) fn record_result(&mut self, batch: BatchId, end: AppendResult) {
         let Some(known) = self.current(batch) else { return };
         if let Some(state) = known.state(batch.sequence) {
             *state = match (end, *state) {

@@ -1,5 +1,5 @@
-//! Batches that were refused before their partition saw them, as when their topic did not exist yet. A partition takes
-//! any sequence number from a producer that it does not know, so the next batch would overtake the retry.
+//! Batches that were refused before their partition saw them, as when their topic did not exist yet. A partition
+//! accepts any sequence number from an unknown producer, so without this the next batch would overtake the retry.
 
 use super::BatchId;
 use std::collections::BTreeMap;
@@ -35,7 +35,7 @@ impl RefusedBatches {
         self.has_any.store(true, Ordering::Release);
     }
 
-    /// The refused batch that has to come before `batch`, which has reached its partition.
+    /// Called when `batch` reaches its partition. Removes and returns the refused batch that must precede it, if any.
     pub(crate) fn take(&self, partition: impl Hash, batch: BatchId) -> Option<BatchId> {
         if !self.has_any.load(Ordering::Acquire) {
             return None;

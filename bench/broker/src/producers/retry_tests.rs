@@ -24,7 +24,7 @@ struct Model {
     log: Vec<i32>,
     refusals: u64,
     is_failed: bool,
-    /// A failed batch that is in the log once that resumes.
+    /// A failed batch that appears in the log when the log resumes.
     survivor: Option<i32>,
     in_flight: VecDeque<(i32, u64)>,
     acknowledged: i32,
@@ -51,7 +51,7 @@ impl Model {
         let mut verdict =
             self.producers.check_sequence((Offset(self.log.len() as u64), self.refusals), batch(sequence, 1));
         if verdict == Verdict::InDoubt {
-            self.log.iter().zip(0..).for_each(|(stored, at)| self.producers.find(batch(*stored, 1), Offset(at)));
+            self.log.iter().zip(0..).for_each(|(stored, at)| self.producers.mark_found(batch(*stored, 1), Offset(at)));
             verdict = self.producers.after_search(self.refusals, batch(sequence, 1));
         }
         match verdict {
@@ -81,7 +81,7 @@ impl Model {
                 AppendResult::Refused
             }
         };
-        self.producers.end(batch(sequence, 1), end);
+        self.producers.record_result(batch(sequence, 1), end);
     }
 }
 

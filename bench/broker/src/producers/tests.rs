@@ -11,7 +11,7 @@ fn a_batch_that_is_sent_again_is_not_stored_again() {
     let mut producers = Producers::default();
     assert_eq!(producers.check_sequence((Offset(0), 0), batch(0, 10)), Verdict::Append(0));
     assert_eq!(producers.check_sequence((Offset(0), 0), batch(0, 10)), Verdict::InFlight);
-    producers.end(batch(0, 10), AppendResult::Stored(Offset(7)));
+    producers.record_result(batch(0, 10), AppendResult::Stored(Offset(7)));
     assert_eq!(producers.check_sequence((Offset(0), 0), batch(0, 10)), Verdict::Stored(Offset(7)));
     assert_eq!(producers.check_sequence((Offset(0), 0), batch(11, 1)), Verdict::OutOfOrder);
     assert_eq!(producers.check_sequence((Offset(0), 0), batch(10, 1)), Verdict::Append(0));
@@ -21,13 +21,13 @@ fn a_batch_that_is_sent_again_is_not_stored_again() {
 fn a_refused_batch_can_be_retried_and_earlier_ones_stay_tracked() {
     let mut producers = Producers::default();
     assert_eq!(producers.check_sequence((Offset(0), 0), batch(0, 10)), Verdict::Append(0));
-    producers.end(batch(0, 10), AppendResult::Stored(Offset(7)));
+    producers.record_result(batch(0, 10), AppendResult::Stored(Offset(7)));
     for _ in 0..REMEMBERED + 1 {
         assert_eq!(producers.check_sequence((Offset(0), 0), batch(10, 1)), Verdict::Append(0));
-        producers.end(batch(10, 1), AppendResult::Refused);
+        producers.record_result(batch(10, 1), AppendResult::Refused);
     }
     assert_eq!(producers.check_sequence((Offset(0), 0), batch(0, 10)), Verdict::Stored(Offset(7)));
-    assert_eq!(producers.check_sequence((Offset(0), 0), batch(11, 1)), Verdict::TooEarly, "it is no gap");
+    assert_eq!(producers.check_sequence((Offset(0), 0), batch(11, 1)), Verdict::TooEarly, "it follows a refused batch");
     assert_eq!(producers.check_sequence((Offset(0), 0), batch(10, 1)), Verdict::Append(0));
     assert_eq!(producers.check_sequence((Offset(0), 0), batch(12, 1)), Verdict::OutOfOrder);
 }
@@ -39,9 +39,9 @@ fn more_than_five_rejected_batches_can_all_be_retried() {
         producers.check_sequence((Offset(0), 0), batch(sequence, records))
     };
     (0..8).for_each(|sequence| assert_eq!(check(&mut producers, sequence, 1), Verdict::Append(0)));
-    producers.end(batch(0, 1), AppendResult::Refused);
+    producers.record_result(batch(0, 1), AppendResult::Refused);
     assert_eq!(check(&mut producers, 0, 2), Verdict::TooEarly, "it overlaps a batch in flight");
-    (1..8).for_each(|sequence| producers.end(batch(sequence, 1), AppendResult::Refused));
+    (1..8).for_each(|sequence| producers.record_result(batch(sequence, 1), AppendResult::Refused));
     assert_eq!([check(&mut producers, 3, 1), check(&mut producers, 0, 2)], [Verdict::TooEarly, Verdict::Append(0)]);
 }
 
@@ -49,7 +49,7 @@ fn more_than_five_rejected_batches_can_all_be_retried() {
 fn a_refused_first_batch_can_be_retried() {
     let mut producers = Producers::default();
     assert_eq!(producers.check_sequence((Offset(0), 0), batch(5, 1)), Verdict::Append(0));
-    producers.end(batch(5, 1), AppendResult::Refused);
+    producers.record_result(batch(5, 1), AppendResult::Refused);
     assert_eq!(producers.check_sequence((Offset(0), 0), batch(5, 1)), Verdict::Append(0));
 }
 
@@ -63,20 +63,20 @@ fn the_refusal_count_advances_only_when_no_batch_is_in_flight() {
     };
     assert_eq!([check(&mut producers, 7, 0), check(&mut producers, 7, 1)], [Verdict::Append(7), Verdict::Append(7)]);
     assert_eq!(check(&mut producers, 8, 2), Verdict::Append(7), "the first may have been refused");
-    producers.end(batch(0, 1), AppendResult::Refused);
+    producers.record_result(batch(0, 1), AppendResult::Refused);
     assert_eq!(
         [check(&mut producers, 8, 0), check(&mut producers, 8, 0)],
         [Verdict::Append(7), Verdict::InFlight],
         "it is too early"
     );
-    (0..3).for_each(|sequence| producers.end(batch(sequence, 1), AppendResult::Refused));
+    (0..3).for_each(|sequence| producers.record_result(batch(sequence, 1), AppendResult::Refused));
     assert_eq!(
         [check(&mut producers, 8, 1), check(&mut producers, 8, 0), check(&mut producers, 9, 1)],
         [Verdict::TooEarly, Verdict::Append(8), Verdict::Append(8)]
     );
 }
 
-/// The intact part of a failed write is in the log once that resumes, so a blind retry would duplicate it.
+/// The intact part of a failed write appears in the log when the log resumes, so a blind retry would duplicate it.
 #[test]
 fn later_batches_wait_while_the_log_is_searched_for_a_failed_one() {
     let mut producers = Producers::default();
@@ -87,9 +87,9 @@ fn later_batches_wait_while_the_log_is_searched_for_a_failed_one() {
         |producers: &mut Producers, refusals, sequence| producers.after_search(refusals, batch(sequence, 1));
     (0..3).for_each(|sequence| assert_eq!(check(&mut producers, 7, sequence), Verdict::Append(7)));
     for (sequence, end) in [(0, AppendResult::Failed), (1, AppendResult::Failed), (2, AppendResult::Refused)] {
-        producers.end(batch(sequence, 1), end);
+        producers.record_result(batch(sequence, 1), end);
     }
-    let (until, saved) = producers.changed_state(Offset(9)).expect("known");
+    let (until, saved) = producers.changed_state(Offset(9)).expect("changed");
     assert_eq!((until, saved[0].next), (Offset(4), 0), "a restart scans from there too");
     assert_eq!(
         [check(&mut producers, 9, 1), check(&mut producers, 9, 2), check(&mut producers, 9, 3)],
@@ -98,11 +98,11 @@ fn later_batches_wait_while_the_log_is_searched_for_a_failed_one() {
     assert_eq!([check(&mut producers, 9, 0), check(&mut producers, 9, 0)], [Verdict::InDoubt; 2]);
     assert_eq!(producers.search_start(), Some(Offset(4)));
     // The record count may differ, as after compaction.
-    producers.find(BatchId { records: 2, ..batch(0, 1) }, Offset(5));
+    producers.mark_found(BatchId { records: 2, ..batch(0, 1) }, Offset(5));
     producers.searched_up_to(Offset(6));
     assert_eq!([after_search(&mut producers, 9, 0), check(&mut producers, 9, 0)], [Verdict::Stored(Offset(5)); 2]);
     assert_eq!(
-        producers.changed_state(Offset(9)).expect("known").0,
+        producers.changed_state(Offset(9)).expect("changed").0,
         Offset(6),
         "the searched part is not scanned again"
     );
@@ -115,12 +115,12 @@ fn later_batches_wait_while_the_log_is_searched_for_a_failed_one() {
         [Verdict::InFlight, Verdict::InFlight, Verdict::TooEarly]
     );
     // The log had not resumed yet.
-    producers.end(batch(1, 1), AppendResult::Refused);
+    producers.record_result(batch(1, 1), AppendResult::Refused);
     assert_eq!(
         [check(&mut producers, 10, 1), after_search(&mut producers, 10, 1)],
         [Verdict::InDoubt, Verdict::Append(10)]
     );
-    producers.end(batch(1, 1), AppendResult::Stored(Offset(6)));
+    producers.record_result(batch(1, 1), AppendResult::Stored(Offset(6)));
     assert_eq!(producers.search_start(), None);
     assert_eq!(
         [check(&mut producers, 10, 1), check(&mut producers, 10, 2)],
@@ -133,8 +133,8 @@ fn later_batches_wait_while_the_log_is_searched_for_a_failed_one() {
 fn a_batch_found_in_the_log_stays_stored_despite_a_later_failure() {
     let mut producers = Producers::default();
     assert_eq!(producers.check_sequence((Offset(4), 0), batch(0, 1)), Verdict::Append(0));
-    producers.find(batch(0, 1), Offset(5));
-    producers.end(batch(0, 1), AppendResult::Failed);
+    producers.mark_found(batch(0, 1), Offset(5));
+    producers.record_result(batch(0, 1), AppendResult::Failed);
     assert_eq!(producers.check_sequence((Offset(9), 1), batch(0, 1)), Verdict::Stored(Offset(5)));
 }
 
@@ -144,7 +144,7 @@ fn a_result_from_an_old_epoch_does_not_affect_the_new_one() {
     let restarted = BatchId { epoch: 1, ..batch(0, 1) };
     assert_eq!(producers.check_sequence((Offset(0), 0), batch(0, 1)), Verdict::Append(0));
     assert_eq!(producers.check_sequence((Offset(0), 0), restarted), Verdict::Append(0));
-    producers.end(batch(0, 1), AppendResult::Stored(Offset(0)));
+    producers.record_result(batch(0, 1), AppendResult::Stored(Offset(0)));
     assert_eq!(producers.check_sequence((Offset(0), 0), restarted), Verdict::InFlight);
 }
 
@@ -171,10 +171,10 @@ fn a_snapshot_and_a_replay_restore_the_state() {
     for number in 0..7 {
         assert_eq!(before.check_sequence((Offset(number * 2), 0), batch(number as i32 * 2, 2)), Verdict::Append(0));
         if number < 5 {
-            before.end(batch(number as i32 * 2, 2), AppendResult::Stored(Offset(number * 2)));
+            before.record_result(batch(number as i32 * 2, 2), AppendResult::Stored(Offset(number * 2)));
         }
     }
-    let (until, saved) = before.changed_state(Offset(14)).expect("known");
+    let (until, saved) = before.changed_state(Offset(14)).expect("changed");
     assert_eq!(until, Offset(10), "the last two may be stored without a result yet");
     assert_eq!(before.changed_state(Offset(14)), None, "nothing has changed");
     after.load_snapshot(until, saved);
@@ -208,9 +208,9 @@ fn a_snapshot_omits_batches_that_are_not_durable() {
     let mut producers = Producers::default();
     for number in 0..4 {
         assert_eq!(producers.check_sequence((Offset(number), 0), batch(number as i32, 1)), Verdict::Append(0));
-        producers.end(batch(number as i32, 1), AppendResult::Stored(Offset(number)));
+        producers.record_result(batch(number as i32, 1), AppendResult::Stored(Offset(number)));
     }
-    let (until, saved) = producers.changed_state(Offset(2)).expect("known");
+    let (until, saved) = producers.changed_state(Offset(2)).expect("changed");
     assert_eq!((until, saved[0].next, &saved[0].batches[..]), (Offset(2), 2, &[(0, 0), (1, 1)][..]));
 }
 
@@ -220,14 +220,14 @@ fn the_least_recently_active_producer_is_evicted_first() {
     let of = |producer: usize| BatchId { producer: producer as i64, ..batch(0, 1) };
     for producer in 0..=PRODUCERS_MAX {
         assert_eq!(producers.check_sequence((Offset(0), 0), of(producer)), Verdict::Append(0));
-        producers.end(of(producer), AppendResult::Stored(Offset(producer as u64)));
+        producers.record_result(of(producer), AppendResult::Stored(Offset(producer as u64)));
     }
     assert_eq!(producers.check_sequence((Offset(0), 0), of(1)), Verdict::Stored(Offset(1)));
     assert_eq!(producers.check_sequence((Offset(0), 0), of(0)), Verdict::Append(0), "it was evicted");
     // Producer 0 is the least recently active, but has a batch in flight.
     for producer in 1..=2 * PRODUCERS_MAX {
         producers.check_sequence((Offset(0), 0), of(producer));
-        producers.end(of(producer), AppendResult::Stored(Offset(producer as u64)));
+        producers.record_result(of(producer), AppendResult::Stored(Offset(producer as u64)));
     }
     assert_eq!(producers.check_sequence((Offset(0), 0), of(0)), Verdict::InFlight);
 }

@@ -148,7 +148,7 @@ fn invalid_configs_are_rejected_and_change_nothing() {
     assert_eq!(refused, 12, "{audit}");
     let only_checked = create_request("u", 1, &[("min.insync.replicas", "2")]).with_validate_only(true);
     let checked = client.ask(5, &only_checked).expect("a response");
-    assert_eq!(checked.topics[0].error_code, invalid, "what would be refused");
+    assert_eq!(checked.topics[0].error_code, invalid, "validate_only reports the error");
     let again = std::fs::read_to_string(dir.path().join("audit/0.jsonl")).expect("an audit log");
     assert_eq!(again, audit, "validation is not audited");
 }
@@ -172,7 +172,7 @@ fn the_segment_size_follows_policy_changes_from_any_interface() {
         logs[0].segments.last().is_some_and(|segment| segment.file_bytes == 2 << 20)
     };
     while !is_small() {
-        assert!(since.elapsed() < Duration::from_secs(30), "its segments stay as they were");
+        assert!(since.elapsed() < Duration::from_secs(30), "the segment size did not change");
         assert_eq!(produce(client, "t", keyed("k", Some(&[7; 500_000]))).error_code, 0);
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -211,14 +211,14 @@ fn a_topic_is_extended_trimmed_and_deleted_with_its_configs() {
     for _ in 0..5 {
         produce(client, "t", keyed("k", Some(b"v")));
     }
-    let mut cut = |before: i64| {
+    let mut trim = |before: i64| {
         let partition = DeleteRecordsPartition::default().with_offset(before);
         let topic = DeleteRecordsTopic::default().with_name(name("t")).with_partitions(vec![partition]);
         let response = client.ask(2, &DeleteRecordsRequest::default().with_topics(vec![topic])).expect("a response");
         (response.topics[0].partitions[0].error_code, response.topics[0].partitions[0].low_watermark)
     };
     assert_eq!(
-        [cut(2), cut(1), cut(6), cut(-1)],
+        [trim(2), trim(1), trim(6), trim(-1)],
         [(0, 2), (0, 2), (ResponseError::OffsetOutOfRange.code(), -1), (0, 5)]
     );
     assert_eq!(fetch(client, "t", 4).error_code, ResponseError::OffsetOutOfRange.code());
@@ -287,10 +287,10 @@ fn a_compacted_topic_needs_keys_and_keeps_the_newest_of_each() {
     assert_eq!(records.first_chunk(), Some(&6_i64.to_be_bytes()), "at their old offsets");
 }
 
-/// Keeps nothing.
-struct Nothing;
+/// A compaction filter that drops every record.
+struct DropAll;
 
-impl CompactionFilter for Nothing {
+impl CompactionFilter for DropAll {
     fn begin(&mut self, _: &strandline::format::batch::BatchHeader, _: bool) {}
 
     fn keeps(&mut self, _: &StoredRecord<'_>) -> bool {
@@ -300,7 +300,7 @@ impl CompactionFilter for Nothing {
 
 /// Without a batch that advances its offset, a consumer that reads to the end would wait forever.
 #[test]
-fn a_client_comes_to_the_end_of_a_log_that_ends_with_a_gap() {
+fn a_client_reaches_the_end_of_a_log_whose_last_records_were_removed() {
     let dir = tempfile::tempdir().expect("a directory");
     let broker = start(dir.path());
     create(&mut broker.client(), "t", 1, &[("cleanup.policy", "compact")]);
@@ -316,7 +316,7 @@ fn a_client_comes_to_the_end_of_a_log_that_ends_with_a_gap() {
     log.seal().wait().expect("sealed");
     let (compacting, info) = broker.store.compacting(log.id()).expect("a log");
     let seqs: Vec<_> = info.segments.iter().filter(|one| one.sealed_at_ms.is_some()).map(|one| one.seq).collect();
-    let filter: SharedFilter = Arc::new(Mutex::new(Nothing));
+    let filter: SharedFilter = Arc::new(Mutex::new(DropAll));
     let rewritten = compacting.rewrite_while(&seqs, &filter, Merge::Always, || true, |_| true).expect("rewritten");
     assert!(matches!(rewritten, Rewritten::Done { .. }), "{rewritten:?}");
     drop((compacting, log));

@@ -35,7 +35,7 @@ pub struct Running {
 /// How long a client waits for a response before its test fails.
 pub const TIMEOUT: Duration = Duration::from_secs(45);
 
-/// A wait or limit that outlasts [`TIMEOUT`], for checking that something happens without waiting for it.
+/// Longer than [`TIMEOUT`]. Use it for a timeout that must not be what ends a test's wait.
 pub const NEVER: Duration = Duration::from_secs(600);
 
 const SEGMENT_BYTES: u64 = 4 << 20;
@@ -140,7 +140,7 @@ pub fn versions(client: &mut Client) -> impl Fn(ApiKey) -> RangeInclusive<i16> +
             .iter()
             .find(|of| of.api_key == key as i16)
             .map(|of| strandline_broker::shape::versions(key).map_or(of.min_version, |(from, _)| from)..=of.max_version)
-            .expect("taken")
+            .expect("a supported API")
     }
 }
 

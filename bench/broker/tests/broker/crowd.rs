@@ -30,7 +30,7 @@ fn five_thousand_idle_clients_cost_little_memory_and_one_more_is_served() {
     produce_one(&mut broker.client(), 1_000);
     let each = resident().saturating_sub(before) / clients.len();
     println!("{each} bytes for each");
-    assert!(each < 24 << 10, "{each} bytes for each client at rest");
+    assert!(each < 24 << 10, "{each} bytes for each idle client");
 }
 
 #[test]

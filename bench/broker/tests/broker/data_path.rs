@@ -107,7 +107,7 @@ fn a_producer_that_resends_on_several_connections_under_overload_is_stored_once_
     assert_eq!(fetch(client, "t", 0).high_watermark, i64::from(BATCHES));
 }
 
-/// Counts reads of segments, and holds them while the gate is locked.
+/// Counts reads of segments, and blocks them while the gate is locked.
 #[derive(Debug)]
 struct Gated {
     bucket: Arc<dyn Bucket>,
@@ -143,7 +143,7 @@ impl Bucket for Gated {
 }
 
 #[test]
-fn evicted_partitions_are_read_together_and_a_hung_bucket_holds_up_no_local_one() {
+fn evicted_partitions_are_read_together_and_a_hung_bucket_does_not_block_local_ones() {
     let [dir, objects] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     let bucket =
         strandline_remote::Remote::new(format!("file://{}", objects.path().display())).connect().expect("a bucket");
@@ -207,7 +207,7 @@ fn a_large_batch_on_disk_is_not_starved_by_a_busy_partition() {
 }
 
 #[test]
-fn a_fetch_counts_the_compressed_batches_of_an_application_at_the_size_that_it_sends() {
+fn compressed_native_batches_count_against_the_fetch_limit_at_their_uncompressed_size() {
     use strandline::{Codec, RangeNumber, Record, Store, Topic};
     let directory = tempfile::tempdir().expect("a directory");
     let store = Store::open(config(directory.path())).expect("a store");

@@ -82,7 +82,7 @@ fn append_and_read_epoch(dir: &Path, records: usize) -> (i32, i64) {
     (epoch, ends.topics[0].partitions[0].end_offset)
 }
 
-/// KIP-320. The drives are changed as the CLI does, without the broker.
+/// Lets consumers detect truncation (KIP-320). The drives are changed while the broker is stopped, as the CLI does it.
 #[test]
 fn every_loss_of_records_begins_a_leader_epoch() {
     let dir = tempfile::tempdir().expect("a directory");

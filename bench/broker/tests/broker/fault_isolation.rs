@@ -26,7 +26,7 @@ fn start_on(roots: &[PathBuf]) -> (ChildGuard, Address) {
     let (process, mut lines) = spawn(command.args(["--listen=127.0.0.1:0", "--admin-listen=127.0.0.1:0"]));
     let address = Address(lines.next().expect("a line").parse().expect("an address"));
     let client = &mut Client::connect(address.0).expect("connected");
-    assert_eq!([create(client, "t", 2, &[]), create(client, "doomed", 2, &[])], [0, 0]);
+    assert_eq!([create(client, "t", 2, &[]), create(client, "to-delete", 2, &[])], [0, 0]);
     assert_eq!([address.produce(0), address.produce(1), address.commit(0, 1), address.commit(1, 1)], [0; 4]);
     (process, address)
 }
@@ -69,8 +69,8 @@ impl Address {
     }
 }
 
-/// Each returns its error code.
-const OF_A_PARTITION: &[fn(Address, i32) -> i16] = &[
+/// Each sends one kind of request for a partition, and returns the error code.
+const PARTITION_REQUESTS: &[fn(Address, i32) -> i16] = &[
     Address::produce,
     |broker, partition| broker.fetch(partition, 100),
     |broker, partition| broker.commit(partition, 0),
@@ -90,14 +90,14 @@ const OF_A_PARTITION: &[fn(Address, i32) -> i16] = &[
     },
 ];
 
-const OF_THE_NODE: &[fn(Address)] = &[
+const NODE_REQUESTS: &[fn(Address)] = &[
     |broker| drop(broker.ask(3, ApiVersionsRequest::default())),
     |broker| drop(broker.ask(9, MetadataRequest::default().with_topics(None))),
     |broker| drop(broker.ask(0, DescribeClusterRequest::default())),
     |broker| drop(broker.ask(2, DescribeLogDirsRequest::default().with_topics(None))),
     |broker| drop(broker.ask(1, InitProducerIdRequest::default().with_transactional_id(None))),
     |broker| drop(broker.ask(5, create_request("new", 4, &[]))),
-    |broker| drop(broker.ask(3, DeleteTopicsRequest::default().with_topic_names(vec![name("doomed")]))),
+    |broker| drop(broker.ask(3, DeleteTopicsRequest::default().with_topic_names(vec![name("to-delete")]))),
     |broker| {
         let topic = create_partitions_request::CreatePartitionsTopic::default().with_name(name("t")).with_count(4);
         broker.ask(1, CreatePartitionsRequest::default().with_topics(vec![topic.with_assignments(None)]));
@@ -145,14 +145,14 @@ fn every_request_ends(fault: DriveFault) {
     let second = drives.second_partition("t") as i32;
     let faulty = drives.inject(fault);
     std::thread::scope(|scope| {
-        for request in OF_A_PARTITION {
+        for request in PARTITION_REQUESTS {
             scope.spawn(move || {
                 let error = ResponseError::try_from_code(request(broker, second));
                 assert!(error.is_none_or(|error| error.is_retriable()), "{error:?}");
             });
         }
-        OF_THE_NODE.iter().for_each(|request| _ = scope.spawn(move || request(broker)));
-        assert_eq!(Vec::from_iter(OF_A_PARTITION.iter().map(|request| request(broker, 1 - second))), [0; 7]);
+        NODE_REQUESTS.iter().for_each(|request| _ = scope.spawn(move || request(broker)));
+        assert_eq!(Vec::from_iter(PARTITION_REQUESTS.iter().map(|request| request(broker, 1 - second))), [0; 7]);
     });
     drop(faulty);
     until(|| broker.produce(second) == 0);

@@ -101,7 +101,11 @@ fn policies_are_defined_bound_read_back_and_deleted() {
     assert_eq!((get.optional(), get.text(), get.text()), (Ok(None), Ok("clicks".into()), Ok("short".into())));
     assert_eq!((get.u8(), get.u8(), get.fields()), (Ok(1), Ok(1), Ok(fields)));
     assert_eq!((get.u16(), get.text()), (Ok(8), Ok("retention.max_age_ms".into())));
-    assert_eq!(get.0[..10], [&[1][..], &3_600_000_u64.to_be_bytes(), &[1]].concat(), "a number, by the policy");
+    assert_eq!(
+        get.0[..10],
+        [&[1][..], &3_600_000_u64.to_be_bytes(), &[1]].concat(),
+        "a number that comes from the policy"
+    );
 
     let delete = |force: u8| {
         let mut writer = texts(&[Some("short")]);
@@ -113,7 +117,7 @@ fn policies_are_defined_bound_read_back_and_deleted() {
     let response = call(stream, 21, &texts(&[Some("clicks")]));
     let mut get = Reader(&response);
     let _ = (get.optional(), get.text(), get.text());
-    assert_eq!((get.u8(), get.u8()), (Ok(2), Ok(0)), "bound to what nothing defines");
+    assert_eq!((get.u8(), get.u8()), (Ok(2), Ok(0)), "bound to an undefined policy");
     assert_eq!(call(stream, 20, &texts(&[Some("clicks"), None])), [0]);
     assert!(port.store.policies().list().expect("a list").bindings.is_empty());
 }
@@ -148,7 +152,7 @@ fn a_session_goes_over_tls_where_there_is_a_certificate() {
     plain.write_all(&[0, 0, 0, 6, 0, 0, 0, 0, 0, 1]).expect("sent");
     let mut response = Vec::new();
     let _ = plain.read_to_end(&mut response);
-    assert_eq!(response.first(), Some(&21), "an alert of TLS");
+    assert_eq!(response.first(), Some(&21), "a TLS alert");
 }
 
 /// If each byte renewed the timeout, a few slow clients could occupy all sessions.

@@ -125,41 +125,43 @@ fn a_group_is_joined_synced_and_left_in_every_version() {
     let client = &mut coordinated(&broker);
     create(client, "t", 1, &[]);
     let versions = versions(client);
-    let last = |key: ApiKey, version: i16| version.clamp(*versions(key).start(), *versions(key).end());
+    let nearest = |key: ApiKey, version: i16| version.clamp(*versions(key).start(), *versions(key).end());
     for version in versions(ApiKey::JoinGroup) {
         let joined = join(client, version);
         assert_eq!((joined.error_code, joined.members.len()), (0, 1), "{version}");
         assert_eq!((&joined.leader, &*joined.members[0].metadata), (&joined.member_id, &b"topics"[..]));
         let (id, generation) = (joined.member_id.clone(), joined.generation_id);
-        let synced = client.ask(last(ApiKey::SyncGroup, version), &sync_request(&id, generation)).expect("a response");
+        let synced =
+            client.ask(nearest(ApiKey::SyncGroup, version), &sync_request(&id, generation)).expect("a response");
         assert_eq!((synced.error_code, &*synced.assignment), (0, &b"all"[..]), "{version}");
 
         let beat = HeartbeatRequest::default()
             .with_group_id(group("g"))
             .with_generation_id(generation)
             .with_member_id(id.clone());
-        assert_eq!(client.ask(last(ApiKey::Heartbeat, version), &beat).expect("a response").error_code, 0);
-        let commits = last(ApiKey::OffsetCommit, version);
+        assert_eq!(client.ask(nearest(ApiKey::Heartbeat, version), &beat).expect("a response").error_code, 0);
+        let commits = nearest(ApiKey::OffsetCommit, version);
         assert_eq!(commit(client, commits, (&id, generation), i64::from(version)), 0, "{version}");
         assert_eq!(commit(client, commits, (&id, generation - 1), 99), ResponseError::IllegalGeneration.code());
         assert_eq!(commit(client, commits, ("nobody", generation), 99), ResponseError::UnknownMemberId.code());
-        let fetched = committed(client, last(ApiKey::OffsetFetch, version));
+        let fetched = committed(client, nearest(ApiKey::OffsetFetch, version));
         assert_eq!(fetched, (i64::from(version), "a note".to_owned()));
 
         let describe = DescribeGroupsRequest::default().with_groups(vec![group("g")]);
-        let described = client.ask(last(ApiKey::DescribeGroups, version), &describe).expect("a response");
+        let described = client.ask(nearest(ApiKey::DescribeGroups, version), &describe).expect("a response");
         let described = &described.groups[0];
         assert_eq!((&*described.group_state, described.members.len()), ("Stable", 1), "{version}");
         assert_eq!(&*described.members[0].client_id, "strandline");
 
         let leave = LeaveGroupRequest::default().with_group_id(group("g"));
-        let leaves = last(ApiKey::LeaveGroup, version);
+        let leaves = nearest(ApiKey::LeaveGroup, version);
         let leave = match leaves {
             0..3 => leave.with_member_id(id),
             _ => leave.with_members(vec![MemberIdentity::default().with_member_id(id)]),
         };
         assert_eq!(client.ask(leaves, &leave).expect("a response").error_code, 0, "{version}");
-        let listed = client.ask(last(ApiKey::ListGroups, version), &ListGroupsRequest::default()).expect("a response");
+        let listed =
+            client.ask(nearest(ApiKey::ListGroups, version), &ListGroupsRequest::default()).expect("a response");
         assert_eq!(listed.groups.iter().map(|of| &**of.group_id).collect::<Vec<_>>(), ["g"]);
     }
 }
@@ -190,7 +192,7 @@ fn offsets_and_producers_are_known_after_a_restart_and_forgotten_with_their_topi
     let deleted = client.ask(5, &DeleteTopicsRequest::default().with_topic_names(vec![name("t")])).expect("a response");
     assert_eq!(deleted.responses[0].error_code, 0);
     create(client, "t", 1, &[]);
-    assert_eq!(committed(client, 7).0, -1, "another topic of that name");
+    assert_eq!(committed(client, 7).0, -1, "a new topic does not inherit the offset");
     assert_eq!(produce(client, "t", numbered(id, 3, "v")).base_offset, 0);
 }
 
@@ -210,7 +212,7 @@ fn offsets_of_a_topic_deleted_while_the_broker_was_down_are_dropped() {
     let second = start(dir.path());
     let client = &mut coordinated(&second);
     create(client, "t", 1, &[]);
-    assert_eq!(committed(client, 7).0, -1, "another topic of that name");
+    assert_eq!(committed(client, 7).0, -1, "a new topic does not inherit the offset");
 }
 
 #[test]
@@ -271,7 +273,7 @@ fn internal_topics_are_read_only() {
     let change = alter_request(topic, &[("cleanup.policy", "delete")]);
     let changed = client.ask(2, &change).expect("a response").responses[0].error_code;
     assert_eq!(changed, ResponseError::InvalidTopicException.code());
-    assert_eq!(fetch(client, topic, 0).high_watermark, 1, "what groups have committed is there");
+    assert_eq!(fetch(client, topic, 0).high_watermark, 1, "the committed offset is still there");
     assert_eq!(create(client, "__producer_state", 1, &[]), ResponseError::InvalidTopicException.code());
 }
 

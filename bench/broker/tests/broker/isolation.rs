@@ -51,7 +51,7 @@ fn committed(client: &mut Client) -> i64 {
 }
 
 #[test]
-fn commits_count_although_their_client_closes_at_once() {
+fn commits_are_applied_even_if_their_client_disconnects_at_once() {
     let dir = tempfile::tempdir().expect("a directory");
     let broker = start(dir.path());
     let client = &mut coordinated(&broker);
@@ -186,7 +186,7 @@ fn configs_read_back_as_in_kafka() {
     }
 }
 
-/// Its members would keep positions that the restored logs have not reached.
+/// Otherwise the members would keep positions that the restored logs have not reached.
 #[test]
 fn a_restore_makes_every_group_join_again() {
     if crate::operating::ran_in_clean_environment("isolation::a_restore_makes_every_group_join_again") {
@@ -220,7 +220,7 @@ fn a_restore_makes_every_group_join_again() {
 }
 
 #[test]
-fn stalled_senders_hold_up_no_producer() {
+fn clients_that_stall_in_mid_request_block_no_producer() {
     let dir = tempfile::tempdir().expect("a directory");
     let broker = start_with(dir.path(), Limits { memory_bytes_max: 16 << 20, stall_max: NEVER, ..Limits::default() });
     let client = &mut broker.client();
@@ -236,7 +236,7 @@ fn stalled_senders_hold_up_no_producer() {
 }
 
 #[test]
-fn unread_descriptions_hold_up_no_other() {
+fn unread_describe_configs_responses_block_no_other_client() {
     let dir = tempfile::tempdir().expect("a directory");
     let broker = start_with(dir.path(), Limits { memory_bytes_max: 16 << 20, stall_max: NEVER, ..Limits::default() });
     let client = &mut broker.client();
@@ -277,7 +277,7 @@ fn a_produce_does_not_overtake_a_change_of_its_topic() {
 }
 
 #[test]
-fn groups_work_when_topics_have_taken_every_log_that_they_may() {
+fn offsets_can_be_committed_when_topics_have_reached_logs_max() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = strandline::Config { logs_max: 8, ..config(dir.path()) };
     let broker = start_configured(config, Limits::default(), None, None);
@@ -357,11 +357,12 @@ fn groups_that_start_together_are_distinguished_by_their_client_ids() {
     let has_lag =
         |groups: &str, group, lag| groups.contains(&format!(r#""{group}","members":1,"partitions":0,"lag":{lag}"#));
     // Both show no lag until they have their assignment.
-    let mut settled = 0;
-    while settled < 20 {
+    let mut stable_polls = 0;
+    while stable_polls < 20 {
         let groups = broker.get("/groups");
         assert!(started.elapsed() < TIMEOUT, "{groups}");
-        settled = if has_lag(&groups, "latest", 0) && has_lag(&groups, "earliest", 3) { settled + 1 } else { 0 };
+        stable_polls =
+            if has_lag(&groups, "latest", 0) && has_lag(&groups, "earliest", 3) { stable_polls + 1 } else { 0 };
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
 }

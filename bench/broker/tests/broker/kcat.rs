@@ -56,7 +56,7 @@ fn kcat_reads_what_kcat_wrote_in_every_codec() {
 }
 
 #[test]
-fn kcat_tells_an_absent_value_from_an_empty_one() {
+fn kcat_reads_null_keys_and_values_back_as_null() {
     let dir = tempfile::tempdir().expect("a directory");
     let broker = start(dir.path());
     let produced = kcat(broker.address, &["-P", "-t", "t", "-K:", "-Z"], "a:1\na:\n:2\n");

@@ -106,6 +106,7 @@ fn run_audited(surface: Surface, dir: &Path, action: &str, outcome: &str) {
     run_until(surface, dir, action, || count() > before);
 }
 
+/// Whether the topic exists. Panics if it exists only in part, or is absent but has left its policy behind.
 fn is_whole(store: &Strandline) -> bool {
     let Some(partitions) = store.topics().expect("topics").remove("t") else {
         let policies = store.with(|store, _| store.policies().stored()).expect("policies");
@@ -124,7 +125,7 @@ fn lifecycle(surface: Surface) {
     let dir = directory.path();
     open(dir).with(|store, _| store.policies().define("p", policy(), "test")).expect("open").expect("defined");
     let mut interrupted = [false; 2];
-    // A kill can come too late.
+    // A kill can come too late, so repeat until both a creation and a deletion were interrupted.
     let both = (0..20).any(|_| {
         run_until(surface, dir, "create", || on_disk(dir).is_some_and(|(logs, _)| logs > 0));
         interrupted[0] |= on_disk(dir).expect("a store").1;

@@ -1,4 +1,4 @@
-//! What a broker says about itself: its address on each listener, and its cluster ID.
+//! What a broker reports about itself: its address on each listener, and its cluster ID.
 
 use crate::common::{start, text};
 use crate::drives::spawn;

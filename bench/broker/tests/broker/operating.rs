@@ -1,4 +1,4 @@
-//! The broker process: short topic times, HTTP, reloads and restarts.
+//! The broker process: short retention and compaction times, HTTP, reloads and restarts.
 
 use crate::common::*;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
@@ -66,7 +66,7 @@ impl Drop for Process {
     }
 }
 
-/// Gives up before the sweeper's regular pass.
+/// Polls until `is_done`. It times out before the sweeper's regular pass, so only an early pass can satisfy it.
 #[track_caller]
 pub fn until(mut is_done: impl FnMut() -> bool) {
     let started = Instant::now();
@@ -117,7 +117,7 @@ pub fn cli(dir: &Path, words: &[&str]) -> Result<Exit, OpsError> {
     commands::run_matches(&commands::syntax().try_get_matches_from(words).expect("valid syntax"))
 }
 
-/// On a stopped store, [`cli`] takes variables such as `STRANDLINE_SKIP` for settings. If any is set, this runs the
+/// On a stopped store, [`cli`] reads variables such as `STRANDLINE_SKIP` as settings. If any is set, this runs the
 /// test in a process without them and returns true.
 pub fn ran_in_clean_environment(test: &str) -> bool {
     let mut command = Command::new(std::env::current_exe().expect("this program"));

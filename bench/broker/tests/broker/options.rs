@@ -11,7 +11,7 @@ use strandline_testkit::seccomp;
 /// The broker command with these options and its own store. It is killed after a minute.
 fn broker(dir: &Path, options: &[&str]) -> Command {
     let mut command = Command::new("timeout");
-    // The broker would take the test environment's variables for settings.
+    // The broker would read the test environment's variables as settings.
     command.env_clear().args(["60", env!("CARGO_BIN_EXE_strandline-broker")]);
     if !options.contains(&"--admin-listen") {
         command.args(["--admin-listen", "127.0.0.1:0"]);
@@ -60,7 +60,7 @@ fn a_closed_stdout_does_not_stop_the_broker() {
 }
 
 #[test]
-fn ur_02_where_the_host_refuses_a_ring_it_serves_without_one() {
+fn ur_02_the_broker_falls_back_when_io_uring_is_blocked() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut command = broker(dir.path(), &["--listen", "127.0.0.1:0"]);
     // A seccomp filter applies to the thread that installs it and to its children.

@@ -1,5 +1,5 @@
-//! Data writes that run out of space, as with a quota, btrfs or a file size limit. The intact part of such a write is
-//! in the log once that resumes.
+//! Data writes that run out of space, as with a quota, btrfs or a file size limit. The intact part of such a write
+//! appears in the log when the log resumes.
 
 use crate::common::{create, fetch, produce, produce_request};
 use crate::producers::{numbered, producer};

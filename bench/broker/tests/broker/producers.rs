@@ -84,7 +84,7 @@ fn a_producer_continues_on_a_new_connection() {
             if response.error_code != ResponseError::RequestTimedOut.code() {
                 break response;
             }
-            assert!(Instant::now() < deadline, "round {round}: the batch is being stored for ever");
+            assert!(Instant::now() < deadline, "round {round}: the batch is still in flight");
             std::thread::sleep(Duration::from_millis(2));
         };
         assert_eq!((response.error_code, response.base_offset), (0, round));

@@ -438,7 +438,7 @@ fn unsupported_requests_get_an_error_response() {
     client.stream.write_all(&[0, 0, 0, 8, 0, 18, 0, 99, 0, 0, 0, 8]).expect("sent");
     let frame = client.receive_frame().expect("a frame");
     assert_eq!(frame[..6], [&[0, 0, 0, 8][..], &unsupported.to_be_bytes()].concat());
-    assert!(responds(client), "the connection goes on");
+    assert!(responds(client), "the connection stays open");
 }
 
 /// Without a limit in bytes, each connection could hold 128 pending requests of 8 MiB.
@@ -457,7 +457,7 @@ fn reading_pauses_while_a_connection_has_too_many_pending_bytes() {
     waiting.send(11, &request).expect("sent");
     waiting.send(9, &produce_request("behind", -1, batch(&["v"]))).expect("sent");
     std::thread::sleep(Duration::from_millis(300));
-    assert_eq!(fetch(client, "behind", 0).high_watermark, 0, "two long requests are too much");
+    assert_eq!(fetch(client, "behind", 0).high_watermark, 0, "two long requests pause reading");
     produce(client, "empty", batch(&["v"]));
     for _ in 0..2 {
         assert_eq!(waiting.receive::<FetchRequest>(11).expect("a response").error_code, 0);

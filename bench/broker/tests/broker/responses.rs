@@ -84,7 +84,7 @@ fn a_segment_rolls_early_enough_for_both_compaction_lags() {
 }
 
 #[test]
-fn the_only_epoch_ends_with_the_log() {
+fn the_first_leader_epoch_ends_at_the_log_end_offset() {
     let dir = tempfile::tempdir().expect("a directory");
     let broker = start(dir.path());
     let client = &mut broker.client();
@@ -118,7 +118,7 @@ fn a_group_is_empty_after_its_last_member_until_it_is_deleted() {
 }
 
 #[test]
-fn requests_without_an_overall_error_get_a_readable_refusal() {
+fn unsupported_requests_without_a_top_level_error_code_get_an_error_per_item() {
     let dir = tempfile::tempdir().expect("a directory");
     let broker = start(dir.path());
     let client = &mut broker.client();

@@ -90,7 +90,7 @@ fn time_and_request_size_are_limited_before_authentication() {
         start_secured(dir.path(), Limits { greeting_max: NEVER, stall_max: NEVER, ..limits }, Some(USERS), None);
     let mut long = broker.client();
     long.stream.write_all(&[&5_000_u32.to_be_bytes()[..], &[0; 100]].concat()).expect("sent");
-    assert!(is_closed(&mut long.stream), "its length alone is too much");
+    assert!(is_closed(&mut long.stream), "the length prefix alone exceeds the limit");
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn a_client_without_tls_is_disconnected_and_others_are_served() {
 }
 
 #[test]
-fn a_certificate_and_a_key_that_do_not_fit_are_named() {
+fn tls_file_errors_name_the_problem() {
     let (one, other) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
     let (one, other) = (certificate::make(one.path()), certificate::make(other.path()));
     let load = strandline_broker::net::tls::load;

@@ -83,7 +83,7 @@ fn ten_times_the_local_limit_survives_an_outage_and_the_loss_of_the_store() {
 }
 
 #[test]
-fn without_a_bucket_only_turning_it_on_is_refused() {
+fn without_a_bucket_remote_storage_can_be_disabled_but_not_enabled() {
     let dir = tempfile::tempdir().expect("a directory");
     let broker = start(dir.path());
     let codes =

@@ -65,7 +65,7 @@ impl Ours {
             }
             std::thread::sleep(Duration::from_millis(1));
         }
-        // A log gets a large spare only after it has filled a new file.
+        // A log rolls into a full-size spare file only after it has filled a newly created one.
         for _ in 0..self.segment_bytes / VALUE_BYTES {
             start(&self.log, &value, Level::Durable)?.wait().context("cannot append")?;
         }
@@ -74,7 +74,7 @@ impl Ours {
     }
 
     /// Given the log end offset, trims all but the last few segments. Does not wait for the trim.
-    fn grown_to(&self, end: u64, record_bytes: usize) {
+    fn apply_retention(&self, end: u64, record_bytes: usize) {
         if !end.is_multiple_of(CHECK_EVERY) {
             return;
         }
@@ -90,14 +90,14 @@ impl Ours {
 impl Engine for Ours {
     fn append(&self, _producer: usize, value: &[u8]) -> Result<()> {
         let receipt = start(&self.log, value, self.level)?.wait().context("cannot append")?;
-        self.grown_to(receipt.end.0, value.len());
+        self.apply_retention(receipt.end.0, value.len());
         Ok(())
     }
 
     fn outstanding(&self, depth: usize, value: &[u8], until: Until<'_>, window: &mut Window) -> Result<()> {
         let submit = || start(&self.log, value, self.level);
         until.appending(value.len()).pipelined(depth, window, submit, |append| {
-            self.grown_to(append.wait().context("cannot append")?.end.0, value.len());
+            self.apply_retention(append.wait().context("cannot append")?.end.0, value.len());
             Ok(())
         })
     }

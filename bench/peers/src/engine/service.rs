@@ -46,7 +46,7 @@ pub fn open(
         let store = builder.configure(move |config| config.backend = backend).open()?;
         Logs::Strandline { logs: store.create_topic("events", case.logs as u32, &Policy::default())?, _store: store }
     } else {
-        // It purges and recycles files only above this size. With prefilled ones, it starts in that steady state.
+        // raft-engine purges and recycles files only above this size. Prefilling starts it in that steady state.
         let purge_threshold = ReadableSize::gb(if retains { 3 } else { 1_024 });
         let config = Config { purge_threshold, prefill_for_recycle: retains, ..Config::default() };
         let raft = Arc::new(Raft::with_config(directory, config, case.logs, true)?);

@@ -1,4 +1,4 @@
-//! Writes a Fetch response around the store's own buffers.
+//! Encodes a Fetch response. Large payloads are not copied, but sent from the store's own buffers.
 
 use super::read::Part;
 use super::session::{Entry, Session, TopicKey};
@@ -14,17 +14,18 @@ const SHARED_BYTES_MIN: usize = 2 << 10;
 const PATCHED_BYTES: usize = 16;
 /// The first version with varint lengths and tagged fields.
 const FLEXIBLE: i16 = 12;
-/// A run ends with the batch that takes it to the upper bound. Below the lower bound, it is not worth rereading.
+/// The size of a [`Run`]. It ends with the batch that reaches the upper bound. One below the lower bound is not
+/// recorded, since rereading it would save too little memory.
 const RUN_BYTES: std::ops::Range<usize> = 256..256 << 10;
 
 struct Encoder {
     out: Output,
-    marks_runs: bool,
+    tracks_runs: bool,
     version: i16,
 }
 
-pub(super) fn response(frame: &Frame, session: &Session, parts: &[Part], marks_runs: bool) -> Output {
-    let mut encoder = Encoder { out: Output::default(), marks_runs, version: frame.version };
+pub(super) fn response(frame: &Frame, session: &Session, parts: &[Part], tracks_runs: bool) -> Output {
+    let mut encoder = Encoder { out: Output::default(), tracks_runs, version: frame.version };
     let lengths = parts.iter().flat_map(|part| &part.batches).map(|batch| batch.payload().len());
     let copied: usize = lengths.map(|bytes| if bytes < SHARED_BYTES_MIN { bytes } else { PATCHED_BYTES }).sum();
     encoder.out.buffer.reserve(512 + 48 * parts.len() + copied);
@@ -91,7 +92,7 @@ impl Encoder {
             self.out.buffer.put_i32(-1); // Preferred replica.
         }
         if part.batches.is_empty() && part.next > entry.offset {
-            let filler = gap(entry.offset, part.next, self.version);
+            let filler = filler_batch(entry.offset, part.next, self.version);
             self.length(filler.len(), 4);
             self.out.buffer.put_slice(&filler);
         } else {
@@ -105,7 +106,7 @@ impl Encoder {
         let foreign = batches.iter().filter(|batch| batch.is_foreign()).map(|batch| batch.payload().len());
         self.length(foreign.chain(native.iter().map(Vec::len)).sum(), 4);
         let mut native = native.into_iter();
-        let rewound = entry.log.as_ref().ok().filter(|log| log.leader_epoch() > 0);
+        let log_with_epochs = entry.log.as_ref().ok().filter(|log| log.leader_epoch() > 0);
         let mut run = (entry.offset, self.out.len());
         for (index, stored) in batches.iter().enumerate() {
             let start = self.out.buffer.len();
@@ -120,10 +121,10 @@ impl Encoder {
             } else {
                 self.out.buffer.put_slice(payload);
             }
-            patch_header(&mut self.out.buffer[start..], stored, rewound);
+            patch_header(&mut self.out.buffer[start..], stored, log_with_epochs);
             let span = run.1..self.out.len();
             if span.len() >= if index + 1 == batches.len() { RUN_BYTES.start } else { RUN_BYTES.end }
-                && self.marks_runs
+                && self.tracks_runs
                 && let Ok(log) = &entry.log
             {
                 let from = std::mem::replace(&mut run, (stored.end(), span.end)).0;
@@ -163,10 +164,10 @@ pub(crate) async fn read_again(run: &Run) -> Result<BytesMut, ReadError> {
     Ok(out)
 }
 
-/// Moves a client over compacted offsets at the end of a log, which `erase_within` or an earlier release can leave.
-/// Several clients fail on a batch without records, so this is a control batch. Clients of older versions may deliver
-/// its record, but they skip one below their offset.
-fn gap(from: Offset, next: Offset, version: i16) -> Vec<u8> {
+/// A batch that moves a client past removed offsets at the end of a log, which `erase_within` or an earlier release can
+/// leave. Several clients fail on a batch without records, so this is a control batch. With old Fetch versions, clients
+/// may deliver its record, so it is placed below the fetch offset, where they skip it.
+fn filler_batch(from: Offset, next: Offset, version: i16) -> Vec<u8> {
     let base = if version > 10 { next } else { from };
     own::filler(base.0 as i64 - 1, next.since(base).min(i32::MAX as u64) as u32)
 }

@@ -35,14 +35,16 @@ const BY_ID: i16 = 13;
 /// The shortest pause between two reads that find too little.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
+/// How many fetched partitions a connection remembers.
 const KNOWN_MAX: usize = 1_024;
 
 /// The fetch state of one connection. Its session ends with it, and the client then starts another.
 #[derive(Default)]
 pub(super) struct Fetcher {
     session: Cell<Option<Box<Session>>>,
+    /// See [`FetchReader::batch_bytes`].
     batch_bytes: Cell<usize>,
-    /// Whether the last response was cut short and held only recent records.
+    /// Whether the consumer has just fallen behind: its last response was cut short and held only recent records.
     is_lagging: Cell<bool>,
     /// The partitions that this connection has fetched, up to a limit.
     known: RefCell<HashSet<LogId>>,
@@ -76,8 +78,8 @@ impl Fetcher {
         }
         let begun = added.iter().map(|key| &session.entries[*key]);
         let begun = begun.filter_map(|new| Some((new.log.as_ref().ok()?, new.offset)));
-        // A running consumer may have the client ID of a new one.
-        for (log, offset) in begun.filter(|(log, _)| self.is_new(log.id())) {
+        // Only a connection's first fetch counts, since a running consumer may share a new member's client ID.
+        for (log, offset) in begun.filter(|(log, _)| self.is_first_fetch(log.id())) {
             broker.starts.note(&broker.node, &frame.client, log, offset);
         }
 
@@ -105,10 +107,10 @@ impl Fetcher {
         if session.id != 0 {
             self.session.set(Some(session));
         }
-        Ok(Response { held: memory::keep(held, frame.len()), frame, is_old })
+        Ok(Response { held: memory::shrink(held, frame.len()), frame, is_old })
     }
 
-    fn is_new(&self, log: &LogId) -> bool {
+    fn is_first_fetch(&self, log: &LogId) -> bool {
         let mut known = self.known.borrow_mut();
         !known.contains(log) && (known.len() >= KNOWN_MAX || known.insert(log.clone()))
     }
@@ -162,9 +164,9 @@ async fn collect(reader: &FetchReader<'_>, session: &mut Session, request: &Fetc
 /// Reserves memory for the response, then reads. If stalled clients hold all of the memory, it reads a response that
 /// is small enough to need no reservation.
 async fn read_within(reader: &FetchReader<'_>, session: &mut Session, limit: usize) -> (Reservation, Fetched) {
-    let turn = reader.download_turn(session).await;
+    let permit = reader.download_permit(session).await;
     // Without a bucket, let the read run, so that it fails with a specific error.
-    let may_download = turn.is_some() || reader.broker.store().config().bucket().is_none();
+    let may_download = permit.is_some() || reader.broker.store().config().bucket().is_none();
     let memory = &reader.broker.fetch_memory;
     let limit = limit.min((memory.free_bytes() / 4).max(SHARE_BYTES_MIN));
     let granted = timeout(MEMORY_WAIT, memory.take(limit)).await.ok();

@@ -25,6 +25,7 @@ const REMOTE_WAIT_MIN: Duration = Duration::from_millis(50);
 /// The result for one partition.
 #[derive(Default)]
 pub(super) struct Part {
+    /// The partition's index in the session's entries.
     pub key: usize,
     pub error: Option<ResponseError>,
     pub batches: Vec<StoredBatch>,
@@ -50,16 +51,18 @@ pub(super) struct FetchReader<'a> {
     pub deadline: Instant,
     /// The size of the last batch that was not in memory. A read returns at least one, whatever its share.
     pub batch_bytes: &'a Cell<usize>,
+    /// Whether the consumer has just fallen behind, so that bulk producers wait for its reads.
     pub is_lagging: bool,
 }
 
+/// Whether the entry's offset is only in the bucket.
 fn is_evicted(entry: &Entry) -> bool {
     entry.log.as_ref().is_ok_and(|log| (log.earliest()..log.eviction().evicted_end()).contains(&entry.offset))
 }
 
 impl FetchReader<'_> {
     /// Waits for a download permit if the fetch needs one. A hung bucket must not tie up all memory for responses.
-    pub async fn download_turn(&self, session: &mut Session) -> Option<tokio::sync::SemaphorePermit<'_>> {
+    pub async fn download_permit(&self, session: &mut Session) -> Option<tokio::sync::SemaphorePermit<'_>> {
         let is_needed = self.broker.store().config().bucket().is_some()
             && session.ready().iter().any(|key| is_evicted(&session.entries[*key]));
         if is_needed { timeout_at(self.deadline, self.broker.downloads.acquire()).await.ok()?.ok() } else { None }
@@ -115,10 +118,10 @@ impl FetchReader<'_> {
                 }
                 Err(error) => fetched.fail(key, *error),
                 Ok(_) if bytes == 0 && fetched.bytes > 0 && fetched.first != Some(key) => fetched.is_final = true,
-                // Partitions that are behind must not starve, so they keep their share.
+                // Cached partitions leave half of the limit for uncached ones, which would otherwise starve.
                 Ok(log)
                     if fetched.bytes + bytes <= if uncached.is_empty() { limit } else { limit / 2 }
-                        && self.broker.old_data.piece().is_none()
+                        && self.broker.old_data.piece_limit().is_none()
                         && let Some(read) =
                             log.read_cached(entry.offset, ReadOptions { bytes, past_durable: false }) =>
                 {
@@ -215,7 +218,7 @@ async fn read_batches(broker: &Broker, log: &Log, from: Offset, bytes: usize) ->
     if from > log.latest() && from > acknowledged_end(log).await && from <= log.bounds().written_end {
         return (Ok(Default::default()), false);
     }
-    let Some(piece) = broker.old_data.piece() else { return (log.read(from, bytes).await, false) };
+    let Some(piece) = broker.old_data.piece_limit() else { return (log.read(from, bytes).await, false) };
     let read = log.read(from, piece.min(bytes)).await;
     let is_old = matches!(&read, Ok(read) if read.batches.first().is_some_and(old_data::is_old));
     let has_more = matches!(&read, Ok(read) if !read.batches.is_empty() && read.next < log.latest());

@@ -15,8 +15,9 @@ use uuid::Uuid;
 /// The approximate memory of one entry, without its topic's name.
 const ENTRY_BYTES: usize = 640;
 
-/// A session with more entries than this scans idle partitions for a new start offset only at this interval.
-const SCAN: (usize, Duration) = (256, Duration::from_millis(100));
+/// A session with more entries than this checks idle partitions for a new start offset only every [`SCAN_INTERVAL`].
+const SCAN_ALWAYS_MAX: usize = 256;
+const SCAN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A topic as a request names it.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -40,11 +41,11 @@ pub(super) struct Entry {
     pub offset: Offset,
     pub bytes_max: usize,
     leader_epoch: i32,
-    /// The fetch that last returned its records. Those that have waited longest go first.
+    /// The number of the fetch that last returned its records. Entries that have waited longest go first.
     served: u64,
 }
 
-/// Entries are keyed by their index.
+/// The partitions of a fetch session. An entry's key is its index in `entries`.
 #[derive(Default)]
 pub(super) struct Session {
     /// The session ID, or 0 for a fetch without a session.
@@ -58,9 +59,11 @@ pub(super) struct Session {
     vacant: Vec<usize>,
     /// The entries without a log.
     failed: BTreeSet<usize>,
-    followers: Subscription<usize>,
+    /// A tailing reader for each entry that has a log.
+    readers: Subscription<usize>,
     fetches: u64,
     bytes: usize,
+    /// The bytes that were last reserved for the session, and that reservation.
     reserved: (usize, Reservation),
 }
 
@@ -74,7 +77,7 @@ impl Session {
                 continue;
             };
             for key in topic.partitions.iter().filter_map(|partition| keys.remove(partition)) {
-                self.followers.remove(&key);
+                self.readers.remove(&key);
                 self.failed.remove(&key);
                 self.entries[key].log = Err(ResponseError::UnknownTopicOrPartition);
                 self.entries[key].bounds = (-1, -1);
@@ -117,8 +120,8 @@ impl Session {
                 entry.bytes_max = requested.partition_max_bytes.max(0) as usize;
                 let is_same_epoch =
                     std::mem::replace(&mut entry.leader_epoch, requested.current_leader_epoch) == entry.leader_epoch;
-                match self.followers.get_mut(&key).filter(|_| is_same_epoch) {
-                    Some(follower) => follower.seek(entry.offset),
+                match self.readers.get_mut(&key).filter(|_| is_same_epoch) {
+                    Some(reader) => reader.seek(entry.offset),
                     None => _ = self.failed.insert(key),
                 }
             }
@@ -142,20 +145,23 @@ impl Session {
             entry.log =
                 found.and_then(|log| if log.is_open() { Ok(log) } else { Err(ResponseError::UnknownTopicOrPartition) });
             match &entry.log {
-                Ok(log) => self.followers.insert(*key, log.follower(entry.offset)),
-                Err(_) => self.followers.remove(key),
+                Ok(log) => self.readers.insert(*key, log.follower(entry.offset)),
+                Err(_) => self.readers.remove(key),
             };
             entry.log.is_err()
         });
     }
 
-    /// Updates the bounds of `listed` entries and of those that may have moved. Returns those that have.
+    /// Refreshes the start and end offsets of `listed` entries and of others that may have changed. Returns the keys
+    /// of those that did.
     pub fn update_bounds(&mut self, listed: impl Iterator<Item = usize>) -> Vec<usize> {
-        let mut keys = if self.entries.len() <= SCAN.0 || self.scanned.is_none_or(|last| last.elapsed() >= SCAN.1) {
+        let mut keys = if self.entries.len() <= SCAN_ALWAYS_MAX
+            || self.scanned.is_none_or(|last| last.elapsed() >= SCAN_INTERVAL)
+        {
             self.scanned = Some(Instant::now());
             Vec::from_iter(0..self.entries.len())
         } else {
-            Vec::from_iter(listed.chain(self.followers.ready().now_or_never().unwrap_or_default()))
+            Vec::from_iter(listed.chain(self.readers.ready().now_or_never().unwrap_or_default()))
         };
         keys.retain(|key| {
             let entry = &mut self.entries[*key];
@@ -184,25 +190,26 @@ impl Session {
 
     /// Waits until a log has records or an error.
     pub async fn wait(&mut self) {
-        self.followers.ready().await;
+        self.readers.ready().await;
     }
 
     /// The entries that have records or an error now, in the order in which to serve them.
     pub fn ready(&mut self) -> Vec<usize> {
-        let mut keys = self.followers.ready().now_or_never().unwrap_or_default();
+        let mut keys = self.readers.ready().now_or_never().unwrap_or_default();
         keys.extend(&self.failed);
         keys.sort_unstable_by_key(|key| (self.entries[*key].served, *key));
         keys
     }
 
-    /// Waits for records from `offset` on, or else from the entry's own.
+    /// Makes [`Session::wait`] watch for records from `offset` on, or from the entry's fetch offset if it is `None`.
     pub fn watch_from(&mut self, key: usize, offset: Option<Offset>) {
-        if let Some(follower) = self.followers.get_mut(&key) {
-            follower.seek(offset.unwrap_or(self.entries[key].offset));
+        if let Some(reader) = self.readers.get_mut(&key) {
+            reader.seek(offset.unwrap_or(self.entries[key].offset));
         }
     }
 
-    /// After an error the next fetch looks the log up again, since the topic may have been recreated.
+    /// Notes that this fetch served the entry. After an error, the next fetch looks the log up again, since the topic
+    /// may have been recreated.
     pub fn note_served(&mut self, key: usize, has_failed: bool) {
         self.entries[key].served = self.fetches;
         if has_failed {

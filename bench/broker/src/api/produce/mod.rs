@@ -33,7 +33,8 @@ use validate::{Validated, validate};
 /// The approximate memory of one partition's pending response.
 const WAITING_BYTES: usize = 128;
 
-/// After this much, batches are submitted and other connections get a turn. They can be larger than their request.
+/// Once the queued batches cost this many bytes, they are submitted and the task yields to other connections.
+/// Decompression can make that cost exceed the request's size.
 const TURN_BYTES: usize = 1 << 20;
 
 /// The outcomes of one request, by topic and partition.
@@ -93,6 +94,7 @@ pub(crate) async fn dispatch(broker: &Arc<Broker>, frames: Vec<Frame>) -> Vec<Pe
     responses
 }
 
+/// The batches of a connection's buffered requests, which are queued until they are submitted together.
 struct Turn<'a> {
     broker: &'a Arc<Broker>,
     queue: VecDeque<(Target, Batch)>,
@@ -124,7 +126,7 @@ impl Turn<'_> {
             _ => Err((ResponseError::UnknownTopicId, "no topic has this ID".to_owned())),
         };
         let level = level.and_then(|level| internal::refuse(&topic.name).map(|()| level));
-        // A change to another topic must not hold this one up until the next catalog is built.
+        // If the catalog is stale, read this topic's settings directly instead of waiting for a new one.
         let latest = |served: &ServedTopic| {
             ProduceRules::of(&broker.node.stored_settings(&served.entry.settings.policy.topic), broker.store().config())
         };
@@ -189,7 +191,7 @@ impl Turn<'_> {
             may_be_rejected: header.producer >= 0 && is_irregular,
             searched: None,
         };
-        // Each rejection ends a submission, so many of them end the turn.
+        // A batch that may be rejected needs a submission of its own, so yield after 64 of them at most.
         self.cost += if target.may_be_rejected { cost.max(TURN_BYTES / 64) } else { cost };
         self.queue.push_back((target, batch));
     }
@@ -201,17 +203,18 @@ fn batch_id(&BatchHeader { producer, epoch, sequence, records, .. }: &BatchHeade
 
 /// Refuses a partition whose drive is offline. If it was offline at startup, its producer state is restored first.
 fn check_ready(broker: &Arc<Broker>, partition: &Arc<Partition>, is_idempotent: bool) -> Result<(), Refused> {
-    let is_known =
+    let has_producer_state =
         move |partition: &Partition| !is_idempotent || partition.is_restored.load(std::sync::atomic::Ordering::Acquire);
-    if partition.log.is_available() && !is_known(partition) {
+    if partition.log.is_available() && !has_producer_state(partition) {
         let partition = partition.clone();
         let restore = move |broker: &Broker| {
-            (!is_known(&partition)).then(|| crate::producer_state::restore(&broker.node, broker.topics.writable()))
+            (!has_producer_state(&partition))
+                .then(|| crate::producer_state::restore(&broker.node, broker.topics.writable()))
         };
         // The restore continues in the background, so it delays no other partition.
         futures_util::FutureExt::now_or_never(broker.run_serialized(restore));
     }
-    let is_ready = partition.log.is_available() && is_known(partition);
+    let is_ready = partition.log.is_available() && has_producer_state(partition);
     is_ready
         .then_some(())
         .ok_or_else(|| (ResponseError::KafkaStorageError, "the partition's drive is offline".to_owned()))

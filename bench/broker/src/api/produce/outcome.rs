@@ -15,6 +15,7 @@ pub(super) enum Outcome {
     Appending(Arc<Partition>, Appending, i64),
     /// The batch duplicates the one at this offset, and is to be acknowledged at this level.
     Duplicate(Arc<Partition>, Offset, Level),
+    /// The response is ready.
     Known(Box<PartitionProduceResponse>),
 }
 

@@ -13,7 +13,7 @@ use strandline::Topic;
 /// Keeps the response small when every record of a large batch is invalid.
 const RECORD_ERRORS_MAX: usize = 100;
 
-/// Adds them to an `INVALID_RECORD` response. Other responses are left alone.
+/// Adds the record errors to an `INVALID_RECORD` response. Other responses are left alone.
 pub(super) async fn add(broker: &Arc<Broker>, topic: &str, batch: Bytes, response: &mut PartitionProduceResponse) {
     if response.error_code == ResponseError::InvalidRecord.code() {
         let needs_keys =

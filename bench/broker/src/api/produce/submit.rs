@@ -28,7 +28,7 @@ pub(super) struct Target {
     pub is_large: bool,
     /// The store may reject the batch at once, and its producer's next batch must be checked after that.
     pub may_be_rejected: bool,
-    /// The log's count of refusals before it was searched for this batch.
+    /// Set once the log has been searched for this batch, to [`Log::refusals`] from before the search.
     pub searched: Option<u64>,
 }
 
@@ -42,6 +42,7 @@ impl Target {
 enum Wait {
     Nothing,
     Capacity,
+    /// A search of the log for an earlier attempt whose write failed.
     Search,
 }
 
@@ -122,8 +123,10 @@ fn submit(queue: &mut VecDeque<(Target, Batch)>, outcomes: &mut [Outcome]) -> Wa
     for (target, result) in targets.into_iter().zip(results) {
         match (target.batch_id, &result) {
             (Some(batch_id), Ok(appending)) => sequencers[index(&target)].track(batch_id, appending),
-            // The connection may break while it waits.
-            (Some(batch_id), Err(_)) => sequencers[index(&target)].producers.end(batch_id, AppendResult::Refused),
+            // Record the refusal now, since the connection may break while the batch waits for capacity.
+            (Some(batch_id), Err(_)) => {
+                sequencers[index(&target)].producers.record_result(batch_id, AppendResult::Refused)
+            }
             (None, _) => {}
         }
         match result {
@@ -144,12 +147,12 @@ fn check_sequence(producers: &mut crate::producers::Producers, target: &mut Targ
     if let Some(refusals) = target.searched.take() {
         return producers.after_search(refusals, batch);
     }
-    target.predecessor.take().into_iter().for_each(|refused| producers.expect(refused));
+    target.predecessor.take().into_iter().for_each(|refused| producers.expect_retry(refused));
     let log = target.log();
     // Read the count before any search, since a batch that the search misses may still be in the log.
     let refusals = log.refusals();
     let end = log.latest();
-    // A restart reads the batches that saved producer state does not cover, and must not need the bucket for that.
+    // Block eviction of new batches until a producer snapshot covers them, so that a restart need not read the bucket.
     log.eviction().hold_from(end);
     producers.check_sequence((end, refusals), batch)
 }

@@ -15,7 +15,7 @@ const LIST: u16 = 19;
 const BIND: u16 = 20;
 const GET: u16 = 21;
 
-fn bad(error: &impl ToString) -> OpsError {
+fn bad_frame(error: &impl ToString) -> OpsError {
     OpsError::new(Exit::Usage, "bad_frame", error.to_string())
 }
 
@@ -42,7 +42,7 @@ pub fn decode_request(key: u16, body: &[u8]) -> Result<AdminRequest, BadFrame> {
 
 /// Executes a request and returns the body of its response. Blocks.
 pub(super) fn handle(service: &AdminService, key: u16, body: &[u8], actor: &str) -> Result<Writer, OpsError> {
-    let response = service.answer(decode_request(key, body).map_err(|error| bad(&error))?, actor)?;
+    let response = service.answer(decode_request(key, body).map_err(|error| bad_frame(&error))?, actor)?;
     let mut out = Writer::default();
     match key {
         LIST => list(&mut out, response)?,
@@ -53,7 +53,7 @@ pub(super) fn handle(service: &AdminService, key: u16, body: &[u8], actor: &str)
 }
 
 fn list(out: &mut Writer, response: Value) -> Result<(), OpsError> {
-    let mut all: Policies = serde_json::from_value(response).map_err(|error| bad(&error))?;
+    let mut all: Policies = serde_json::from_value(response).map_err(|error| bad_frame(&error))?;
     // Omit policies that are bound to a topic but not defined.
     all.policies.retain(|_, policy| !policy.undefined);
     out.bytes(&(all.policies.len() as u32).to_be_bytes());
@@ -65,7 +65,7 @@ fn list(out: &mut Writer, response: Value) -> Result<(), OpsError> {
 }
 
 fn get(service: &AdminService, out: &mut Writer, response: Value) -> Result<(), OpsError> {
-    let described: TopicPolicy = serde_json::from_value(response).map_err(|error| bad(&error))?;
+    let described: TopicPolicy = serde_json::from_value(response).map_err(|error| bad_frame(&error))?;
     let definitions = &service.node().policies()?.definitions;
     let definition =
         described.policy.as_deref().and_then(|name| definitions.get(name)).filter(|_| !described.undefined);
