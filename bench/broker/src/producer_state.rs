@@ -64,7 +64,7 @@ fn restore_on(drive: &Drive, partitions: &[Arc<Partition>]) -> Result<(), NodeEr
         }
         if let Err(error) = scan_idempotent_batches(log, local, replay) {
             if drive.goes_offline()
-                && matches!(&error, strandline::ReadError::Disk { source, .. } if source.is_of_device())
+                && matches!(&error, strandline::ReadError::Disk { source, .. } if source.is_device_failure())
                 || !log.is_available()
             {
                 continue;

@@ -205,7 +205,7 @@ impl DiskError {
     /// Whether the device or the file system has failed, rather than lacking space, a file or a key.
     #[doc(hidden)]
     #[must_use]
-    pub fn is_of_device(&self) -> bool {
+    pub fn is_device_failure(&self) -> bool {
         !(self.is_without_room() || self.is_absent() || self.is_about_key() || self.errno == Errno::BADMSG)
     }
 

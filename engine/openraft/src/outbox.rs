@@ -172,7 +172,9 @@ impl<N: NodeId> Outbox<N> {
         self.log.is_supervised()
             && match error {
                 AppendError::ShardGone => true,
-                AppendError::Failed { latch, .. } | AppendError::Latched { latch, .. } => latch.source.is_of_device(),
+                AppendError::Failed { latch, .. } | AppendError::Latched { latch, .. } => {
+                    latch.source.is_device_failure()
+                }
                 // A reopen can lose a note that was acknowledged at `Level::Accepted`.
                 AppendError::OutOfSync { expected, end, .. } => end < expected,
                 _ => false,

@@ -195,15 +195,15 @@ impl Keyring {
     }
 
     /// Records a key file whose old contents survive under another hard link.
-    pub fn note_unreached(&self, path: String) {
+    pub fn note_hard_linked(&self, path: String) {
         tracing::warn!(path, "another hard link to this key file keeps its old contents");
         let unreached = &mut self.write().unreached;
         unreached.truncate(HARD_LINKED_MAX - 1);
         unreached.insert(0, path);
     }
 
-    /// Returns and clears the paths recorded by [`Keyring::note_unreached`].
-    pub fn take_unreached(&self) -> Vec<String> {
+    /// Returns and clears the paths recorded by [`Keyring::note_hard_linked`].
+    pub fn take_hard_linked(&self) -> Vec<String> {
         std::mem::take(&mut self.write().unreached)
     }
 

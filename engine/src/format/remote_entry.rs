@@ -25,7 +25,7 @@ pub struct Claim {
 
 /// A sealed segment's upload state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Tier {
+pub struct UploadState {
     pub location: Location,
     /// The owner epoch of the prefix at the time of the upload.
     pub term: u16,
@@ -34,9 +34,9 @@ pub struct Tier {
     pub client_time_max_ms: i64,
 }
 
-impl Default for Tier {
-    fn default() -> Tier {
-        Tier { location: Location::Local, term: 0, client_time_max_ms: i64::MIN }
+impl Default for UploadState {
+    fn default() -> UploadState {
+        UploadState { location: Location::Local, term: 0, client_time_max_ms: i64::MIN }
     }
 }
 
@@ -54,7 +54,7 @@ pub enum RemoteEntry {
     Moved {
         segment: SegmentId,
         uid: Uid,
-        tier: Tier,
+        tier: UploadState,
         releases_file: bool,
     },
     /// Objects await deletion. Written only in checkpoints, since releasing a segment implies it.
@@ -124,7 +124,7 @@ impl RemoteEntry {
             33 => {
                 let (segment, uid, location) = (read_segment(fields)?, read_uid(fields)?, fields.u8().ok_or(short)?);
                 let location = LOCATIONS.get(usize::from(location)).filter(|location| **location != Location::Local);
-                let tier = Tier {
+                let tier = UploadState {
                     location: *location.ok_or(EditError::Field("location"))?,
                     term: fields.u16().ok_or(short)?,
                     client_time_max_ms: read_u64(fields)? as i64,

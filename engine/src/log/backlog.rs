@@ -50,7 +50,7 @@ pub struct Backlog {
     /// The length of the part in memory.
     resident: usize,
     memory: usize,
-    was_used: bool,
+    has_used_journal: bool,
     /// The least size of its pages after a write, so that a small backlog does not allocate for every entry.
     page_bytes_min: u16,
     /// Whether it is queued for write-back because of its size.
@@ -63,8 +63,8 @@ impl Backlog {
     }
 
     /// Whether the log has ever appended through the journal.
-    pub fn was_used(&self) -> bool {
-        self.was_used
+    pub fn has_used_journal(&self) -> bool {
+        self.has_used_journal
     }
 
     /// The length of its batches in the segment.
@@ -103,7 +103,7 @@ impl Backlog {
 
     /// Starts the backlog. Call it before pushing the first entry.
     pub fn begin(&mut self, uid: Uid, start: Cursor, prefix: Vec<u8>) {
-        (self.uid, self.start, self.was_used) = (uid, start, true);
+        (self.uid, self.start, self.has_used_journal) = (uid, start, true);
         self.set_prefix(prefix);
     }
 
@@ -189,7 +189,7 @@ impl Backlog {
         let mut prefix = vec![0; end.since(end.block_floor(BLOCK)) as usize];
         image.copy_to(end.block_floor(BLOCK), &mut prefix);
         if self.is_empty() {
-            *self = Backlog { was_used: true, page_bytes_min: self.page_bytes_min, ..Backlog::default() };
+            *self = Backlog { has_used_journal: true, page_bytes_min: self.page_bytes_min, ..Backlog::default() };
             return Some(prefix);
         }
         self.set_prefix(prefix);

@@ -82,7 +82,7 @@ pub struct Queued {
     /// It arrived while the disk was almost full, or its segment could not be allocated.
     pub awaits_space: bool,
     /// The previous batch's append time.
-    pub after_ms: u64,
+    pub previous_store_time_ms: u64,
     /// A replicated batch, which a fence may allow.
     pub repairs: bool,
     /// `None` once acknowledged at `Level::Accepted`.
@@ -93,7 +93,7 @@ impl Queued {
     /// Whether the batch must start a new segment because append time went backwards.
     #[must_use]
     pub fn rolls(&self) -> bool {
-        self.receipt.store_time_ms < self.after_ms
+        self.receipt.store_time_ms < self.previous_store_time_ms
     }
 }
 

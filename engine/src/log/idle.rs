@@ -47,7 +47,7 @@ impl<A> Log<A> {
     }
 
     /// The active segment, once it has been written to and the manifest edit that makes it live was submitted.
-    pub fn announced_segment(&self) -> Option<&Active> {
+    pub fn active_in_manifest(&self) -> Option<&Active> {
         self.segments.active().filter(|active| active.announced && !active.is_new())
     }
 
@@ -71,7 +71,7 @@ impl<A> Log<A> {
 
     /// Closes the active segment's file. Everything staged must be written back.
     pub fn close_active_file(&mut self) {
-        if self.announced_segment().is_some()
+        if self.active_in_manifest().is_some()
             && let Some(active) = self.segments.take_active()
         {
             let (seq, end_position, last_store_time_ms) =
@@ -87,7 +87,7 @@ impl<A> Log<A> {
         if !self.is_drained() || !self.backlog.is_empty() || !self.appends.is_marked() {
             return None;
         }
-        let active = self.announced_segment().map(|active| (active.id.clone(), active.durable_end()));
+        let active = self.active_in_manifest().map(|active| (active.id.clone(), active.durable_end()));
         let (segment, end_position) =
             active.or(self.segments.idle().map(|idle| (idle.file.id.clone(), idle.end_position)))?;
         Some(Edit::Clean {

@@ -351,7 +351,7 @@ impl<A> Pipeline<A> {
     pub(super) fn unqueue(&mut self, kept: usize) -> VecDeque<Queued> {
         let removed = self.queued.split_off(kept);
         if let Some(first) = removed.front() {
-            (self.ends.accepted, self.last_store_time_ms) = (first.receipt.first, first.after_ms);
+            (self.ends.accepted, self.last_store_time_ms) = (first.receipt.first, first.previous_store_time_ms);
             self.losses.note(first.receipt.first);
         }
         self.accepted_batches -= removed.len() as u64;

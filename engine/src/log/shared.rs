@@ -94,7 +94,7 @@ impl SharedLog {
         self.durable_end.store(durable_end.0, Ordering::Release);
     }
 
-    pub fn wake_followers(&self) {
+    pub fn wake_tailing_readers(&self) {
         let mut list = WakeList::default();
         self.waiters.take(&mut list);
         list.wake();
@@ -135,7 +135,7 @@ impl SharedLog {
     /// Routes all further reads to the shard, which reports that the log is closed or deleted.
     pub fn close(&self) {
         self.open.store(false, Ordering::Release);
-        self.wake_followers();
+        self.wake_tailing_readers();
     }
 
     #[must_use]

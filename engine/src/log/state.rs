@@ -157,7 +157,7 @@ impl<A> Log<A> {
 
     pub fn publish_bounds(&self) {
         self.store_bounds();
-        self.shared.wake_followers();
+        self.shared.wake_tailing_readers();
     }
 
     /// Like [`Log::publish_bounds`], for a caller that wakes the tailing readers later.
@@ -227,7 +227,7 @@ impl<A> Log<A> {
             replica.trim(self.meta.start());
         });
         // A tailing reader that waits at the old high watermark has seen no change so far.
-        self.shared.wake_followers();
+        self.shared.wake_tailing_readers();
     }
 
     /// Clears a transient failure. `end` is where the active segment was found to end.

@@ -4,7 +4,7 @@ use super::segment_map::SegmentMap;
 use super::state::{LogRecord, SegmentRecord, Stage, State};
 use crate::format::entry::Entry;
 use crate::format::manifest::{self as format, Edit, FramePlace};
-use crate::format::remote_entry::{RemoteEntry, Tier};
+use crate::format::remote_entry::{RemoteEntry, UploadState};
 use crate::id::{Seq, StoreId};
 use crate::remote::Location;
 use std::ops::RangeInclusive;
@@ -99,7 +99,15 @@ impl LogRecord {
             self.segments.iter().filter(|(seq, _)| listed.as_ref().is_some_and(|listed| listed.contains(seq)));
         let segments = SegmentMap::from_iter(segments.map(|(seq, record)| {
             let (size, tier) = (record.objects().map_or(0, |objects| objects.size()), record.tier);
-            (*seq, SegmentRecord { size, written: false, tier: Tier { location: Location::Remote, ..tier }, ..*record })
+            (
+                *seq,
+                SegmentRecord {
+                    size,
+                    written: false,
+                    tier: UploadState { location: Location::Remote, ..tier },
+                    ..*record
+                },
+            )
         }));
         let first = segments.values().next().and_then(SegmentRecord::opening);
         let start = first.map_or(self.start, |first| first.base.max(self.start));

@@ -182,7 +182,7 @@ impl<'a, D: Disk, W: FlushWatch> KeyFiles<'a, D, W> {
                     Err(error) if error.is_absent() => {}
                     Err(error) if error.errno == Errno::MLINK => {
                         change(files, &name, None).await?;
-                        keyring.note_unreached(format!("{path}{KEYS_DIRECTORY}/{name}"));
+                        keyring.note_hard_linked(format!("{path}{KEYS_DIRECTORY}/{name}"));
                     }
                     file => change(files, &name, Some(file?)).await?,
                 }

@@ -60,7 +60,7 @@ impl State {
     ///
     /// # Errors
     /// The refusal, as an error of the field `cleanup`.
-    pub fn check_evicted(mut self, edit: &PolicyEdit, free: u64) -> Result<(), FieldError> {
+    pub fn check_download_space(mut self, edit: &PolicyEdit, free: u64) -> Result<(), FieldError> {
         let before = self.policies.clone();
         let _invalid = self.apply_policy(edit);
         let starts = |topic: &Topic| self.policies.cleanup(topic).compacts() && !before.cleanup(topic).compacts();

@@ -4,7 +4,7 @@ use super::state::{LogRecord, ReleasedRecord, SegmentRecord, Stage, State};
 use crate::format::entry::Entry;
 use crate::format::manifest::ReleaseReason;
 use crate::format::object::Objects;
-use crate::format::remote_entry::{Claim, Deletion, RemoteEntry, Tier};
+use crate::format::remote_entry::{Claim, Deletion, RemoteEntry, UploadState};
 use crate::id::{LogId, Offset, SegmentId, Topic, Uid};
 use crate::remote::Location;
 use std::collections::BTreeMap;
@@ -77,7 +77,9 @@ impl SegmentRecord {
     /// Its objects, once an upload has started.
     #[must_use]
     pub fn objects(&self) -> Option<Objects> {
-        let (Stage::Sealed { closing, .. }, Tier { location, term, .. }) = (self.stage, self.tier) else { return None };
+        let (Stage::Sealed { closing, .. }, UploadState { location, term, .. }) = (self.stage, self.tier) else {
+            return None;
+        };
         let objects =
             Objects { uid: self.uid, generation: self.generation, term, logical_bytes: closing.logical_bytes };
         (location != Location::Local).then_some(objects)

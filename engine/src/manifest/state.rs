@@ -2,7 +2,7 @@
 
 use super::segment_map::SegmentMap;
 use crate::format::manifest::{Edit, ReleaseReason, ScrubCursor};
-use crate::format::remote_entry::Tier;
+use crate::format::remote_entry::UploadState;
 use crate::id::{Cleaned, Cut, Epoch, Generation, Life, LogId, Offset, SegmentId, Seq, Uid};
 use crate::policy::Policies;
 use std::collections::BTreeMap;
@@ -81,7 +81,7 @@ pub struct SegmentRecord {
     pub written: bool,
     /// Its lifecycle stage.
     pub stage: Stage,
-    pub tier: Tier,
+    pub tier: UploadState,
 }
 
 /// A segment's lifecycle stage.
@@ -383,7 +383,7 @@ fn prepared(edit: &Edit) -> Option<(&SegmentId, SegmentRecord)> {
         look_ahead: *look_ahead,
         written: *written,
         stage: Stage::Prepared,
-        tier: Tier::default(),
+        tier: UploadState::default(),
     };
     Some((segment, record))
 }
@@ -400,7 +400,7 @@ fn replacement(edit: &Edit) -> Option<(&SegmentId, SegmentRecord)> {
         look_ahead: *look_ahead,
         written: *written,
         stage: ended(Opening { base: *base, opened_at_ms: *opened_at_ms }, edit)?,
-        tier: Tier::default(),
+        tier: UploadState::default(),
     };
     Some((segment, record))
 }

@@ -239,7 +239,7 @@ impl Store {
     /// logged.
     #[must_use]
     pub fn take_linked_key_files(&self) -> Vec<String> {
-        self.reopen_state.keyring.take_unreached()
+        self.reopen_state.keyring.take_hard_linked()
     }
 
     /// Destroys a topic's keys, when its deletion is retried after its logs are gone.

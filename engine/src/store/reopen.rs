@@ -85,7 +85,7 @@ impl Store {
             return Some(error.to_string());
         }
         let (_, flush) = self.common().failures.since(0)?;
-        flush.is_of_device().then(|| flush.to_string())
+        flush.is_device_failure().then(|| flush.to_string())
     }
 
     /// Rejects new requests until the store is reopened. Does not block.
@@ -140,13 +140,13 @@ impl Store {
     }
 
     /// While this is set, the sweeper starts no pass, because the store's policies may be outdated.
-    pub fn hold_passes(&self, is_held: bool) {
-        self.holds_passes.store(is_held, SeqCst);
+    pub fn set_passes_suspended(&self, is_held: bool) {
+        self.passes_suspended.store(is_held, SeqCst);
     }
 
     /// Whether the sweeper must start no pass: passes were suspended, or the whole store is.
-    pub fn holds_passes(&self) -> bool {
-        self.holds_passes.load(SeqCst) || self.queues().any(|queue| queue.is_suspended())
+    pub fn passes_suspended(&self) -> bool {
+        self.passes_suspended.load(SeqCst) || self.queues().any(|queue| queue.is_suspended())
     }
 }
 

@@ -57,7 +57,7 @@ impl Log {
     /// This does no I/O. The value is saved with each retention pass and at close, so a crash may lower it.
     pub fn advance_high_watermark(&self, offset: Offset) -> Option<Offset> {
         self.raise_high_watermark(offset);
-        self.shared.wake_followers();
+        self.shared.wake_tailing_readers();
         self.high_watermark()
     }
 

@@ -50,7 +50,7 @@ impl Log {
     }
 
     pub fn wake_watchers(&self) {
-        self.shared.wake_followers();
+        self.shared.wake_tailing_readers();
     }
 }
 

@@ -65,7 +65,9 @@ impl Store {
                 match linked {
                     Ok(linked) => {
                         snapshot.count(&linked.record);
-                        snapshot.cut_short.extend(linked.lacks(sealed).map(|why| (log.clone(), linked.end, why)));
+                        snapshot
+                            .cut_short
+                            .extend(linked.incomplete_reason(sealed).map(|why| (log.clone(), linked.end, why)));
                         logs.insert(log, linked.record);
                     }
                     Err(OperationError::NoSuchLog { .. }) => {} // It was deleted meanwhile.

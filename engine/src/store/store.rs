@@ -49,7 +49,7 @@ pub struct Store {
     /// Whether the application runs the shards; see [`Store::open_driven`].
     pub(super) is_driven: bool,
     /// Whether the sweeper's passes are suspended.
-    pub(super) holds_passes: AtomicBool,
+    pub(super) passes_suspended: AtomicBool,
     /// The ID of the process that opened the store, to detect a fork.
     process: u32,
     pub(super) key_rules: Arc<KeyRules>,
@@ -209,7 +209,7 @@ impl Store {
             warnings: [less_memory, warning],
             open_files_limit: limit,
             is_driven: false,
-            holds_passes: false.into(),
+            passes_suspended: false.into(),
             process: std::process::id(),
             memory_limit,
             calls: Default::default(),

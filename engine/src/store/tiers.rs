@@ -18,7 +18,7 @@ use crate::log::shared::Bounds;
 use crate::manifest::state::{Stage, State};
 use crate::manifest::{identity, page};
 use crate::pending::{Answer, Pending, pair};
-use crate::removal::workers::exporter::ExportRequest;
+use crate::removal::workers::upload_reader::ExportRequest;
 use crate::segment::export::Export;
 use crate::segment::salvage::Predecessors;
 use crate::shard::CommonState;

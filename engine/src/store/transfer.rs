@@ -5,7 +5,7 @@ use super::node::ENTRIES_PER_COMMIT;
 use super::{Log, Store};
 use crate::format::entry::Entry;
 use crate::format::manifest::Edit;
-use crate::format::remote_entry::{RemoteEntry, Tier};
+use crate::format::remote_entry::{RemoteEntry, UploadState};
 use crate::format::segment::SegmentHeader;
 use crate::id::{LogId, SegmentId};
 use crate::layout::{data_file_name, directory_name};
@@ -147,8 +147,12 @@ fn for_import(entry: Entry, owner_epoch: u16) -> Option<Entry> {
     match entry {
         Entry::Edit(Edit::Policy(_)) => None,
         Entry::Remote(RemoteEntry::Moved { segment, uid, tier, .. }) => {
-            let moved =
-                RemoteEntry::Moved { segment, uid, tier: Tier { term: owner_epoch, ..tier }, releases_file: false };
+            let moved = RemoteEntry::Moved {
+                segment,
+                uid,
+                tier: UploadState { term: owner_epoch, ..tier },
+                releases_file: false,
+            };
             tier.location.is_uploaded().then_some(Entry::Remote(moved))
         }
         other => Some(other),

@@ -159,7 +159,7 @@ impl Error {
     /// that is almost full does not count, since someone has to free space.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
-        let is_device = |error: &strandline::DiskError| error.is_of_device() || error.is_full();
+        let is_device = |error: &strandline::DiskError| error.is_device_failure() || error.is_full();
         match self {
             Error::Read(error) => error.is_retryable() || error.is_device_error(),
             Error::Append(AppendError::Failed { latch, .. } | AppendError::Latched { latch, .. })

@@ -251,7 +251,7 @@ fn read_records(
                 continue;
             }
             // Reading again would not help, and must not keep the drive from opening.
-            Err(ReadError::Disk { source, .. }) if !source.is_of_device() => {
+            Err(ReadError::Disk { source, .. }) if !source.is_device_failure() => {
                 tracing::error!(%source, "the records of atomic writes are lost, so the latest writes may be incomplete");
                 return Ok(());
             }

@@ -367,7 +367,7 @@ impl<P: Pass> WorkerShared<P> {
             self.wait_until_due(again, took, pause);
         }
         let mut pass = self.pass.lock().unwrap_or_else(PoisonError::into_inner);
-        if !self.store.holds_passes() {
+        if !self.store.passes_suspended() {
             pass.finish(&self.store, clock::read_of(&self.store), &self.every().limits);
         }
     }
@@ -376,7 +376,7 @@ impl<P: Pass> WorkerShared<P> {
     /// stopped.
     fn begin(&self, again: bool) -> Option<bool> {
         let mut state = self.state();
-        while self.store.holds_passes() && !state.stop {
+        while self.store.passes_suspended() && !state.stop {
             state.nudged = true;
             state =
                 self.changed.wait_timeout(state, Duration::from_millis(100)).unwrap_or_else(PoisonError::into_inner).0;

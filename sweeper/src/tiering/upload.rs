@@ -10,7 +10,7 @@ use futures_util::{FutureExt, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline::batch::ReadMemory;
 use strandline::format::object::{Objects, PART_BYTES};
-use strandline::format::remote_entry::{RemoteEntry, Tier};
+use strandline::format::remote_entry::{RemoteEntry, UploadState};
 use strandline::id::{SegmentId, Uid};
 use strandline::manifest::state::{SegmentRecord, State};
 use strandline::remote::{Condition, Location};
@@ -294,13 +294,16 @@ pub(super) async fn restart(tiers: &Tiers, segments: &[(SegmentId, &SegmentRecor
 }
 
 fn uploading_entry(segment: &SegmentId, uid: Uid, term: u16) -> RemoteEntry {
-    let tier = Tier { location: Location::Uploading, term, ..Tier::default() };
+    let tier = UploadState { location: Location::Uploading, term, ..UploadState::default() };
     RemoteEntry::Moved { segment: segment.clone(), uid, tier, releases_file: false }
 }
 
 fn uploaded_entry(export: &Export) -> RemoteEntry {
     let Objects { uid, term, .. } = export.objects;
-    let tier =
-        Tier { location: Location::Both, term, client_time_max_ms: export.client_time_max_ms().unwrap_or(i64::MIN) };
+    let tier = UploadState {
+        location: Location::Both,
+        term,
+        client_time_max_ms: export.client_time_max_ms().unwrap_or(i64::MIN),
+    };
     RemoteEntry::Moved { segment: export.segment.clone(), uid, tier, releases_file: false }
 }

@@ -1,8 +1,8 @@
 //! Passes sealed segments through a compaction filter, and writes the kept records of a group of them into one new
 //! file. It changes no log.
 
-use super::exchange::StoreServices;
 use super::inbox::Inbox;
+use super::services::StoreServices;
 use super::successor::Successor;
 use crate::encryption::{Decryptor, NotDecrypted};
 use crate::error::OperationError;

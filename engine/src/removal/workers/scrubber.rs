@@ -1,6 +1,6 @@
 //! Verifies segments on request, a piece at a time. It writes nothing.
 
-use super::exchange::StoreServices;
+use super::services::StoreServices;
 use crate::error::OperationError;
 use crate::pending::Answer;
 use crate::scheduler::Class;

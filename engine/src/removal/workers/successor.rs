@@ -1,7 +1,7 @@
 //! Creates the file into which a segment is rewritten. It has a unique generation, and is durably released before it is
 //! created, so that after any failure it is removed unless the segment has switched to it.
 
-use super::exchange::StoreServices;
+use super::services::StoreServices;
 use crate::error::OperationError;
 use crate::format::manifest::{Edit, ReleaseReason};
 use crate::id::{Generation, Uid};

@@ -1,9 +1,9 @@
 //! The background work of a store: removal, and the CPU-bound rewriting and verifying of segments.
 
 use super::compactor::Compactor;
-use super::exchange::StoreServices;
 use super::flush_gate::FlushGate;
 use super::remover::{Alarm, Remover};
+use super::services::StoreServices;
 use super::settings::Settings;
 use crate::error::ManifestError;
 use crate::id::StoreId;
@@ -45,6 +45,6 @@ async fn compute_between_flushes<D: Disk>(
     let [compactor, eraser] = [&services.compactions, &services.erasures]
         .map(|inbox| gate.computing(Compactor::new(disk.clone(), (store, edits.clone()), services.clone()).run(inbox)));
     let scrubber = gate.computing(super::scrubber::run(disk.clone(), services.clone()));
-    let exporter = gate.computing(super::exporter::run(disk.clone(), services.clone()));
-    join4(compactor, eraser, scrubber, exporter).await;
+    let upload_reader = gate.computing(super::upload_reader::run(disk.clone(), services.clone()));
+    join4(compactor, eraser, scrubber, upload_reader).await;
 }

@@ -200,7 +200,7 @@ impl<D: Disk> PolicyWorker<D> {
         let Ok((_, state)) = state.await else { return Ok(()) };
         let pressure = self.env.common.services.gauge.read();
         let free = self.env.disk.space().map_or(pressure.free, |space| space.free);
-        Ok(state.check_evicted(edit, free.saturating_sub(pressure.marks.soft))?)
+        Ok(state.check_download_space(edit, free.saturating_sub(pressure.marks.soft))?)
     }
 
     async fn submit(&self, edit: PolicyEdit) -> Result<(), PolicyError> {

@@ -10,7 +10,7 @@ use crate::removal::pool::spares::Spares;
 use crate::removal::reclaim::pending::Outgoing;
 use crate::removal::reclaim::release::FileRelease;
 use crate::removal::reclaim::trash::CachedInspection;
-use crate::removal::workers::exchange::StoreServices;
+use crate::removal::workers::services::StoreServices;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

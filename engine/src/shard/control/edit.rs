@@ -46,7 +46,7 @@ impl<D: Disk> Runner<'_, D> {
         });
         let blocks =
             if matches!(change, Change::Cleaned(..)) { Blocks::Operations } else { Blocks::AppendsAndOperations };
-        let base = self.log().announced_segment().map(|active| active.base);
+        let base = self.log().active_in_manifest().map(|active| active.base);
         let trims_closed = matches!(change, Change::Trim(start, _) if Some(start) <= base);
         self.spawn(blocks, async move { Outcome::Edited(change, durable.await.map_err(OperationError::from)) });
         if trims_closed {

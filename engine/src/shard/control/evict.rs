@@ -3,7 +3,7 @@
 use super::runner::{Blocks, Outcome, Reply, Runner};
 use crate::error::OperationError;
 use crate::format::entry::Entry;
-use crate::format::remote_entry::{RemoteEntry, Tier};
+use crate::format::remote_entry::{RemoteEntry, UploadState};
 use crate::id::LogId;
 use crate::remote::Location;
 use crate::segment::closed::Closed;
@@ -34,7 +34,7 @@ impl<D: Disk> Runner<'_, D> {
             log.segments.get(*seq).is_some_and(is_same) && shrinking != Some(*seq)
         });
         let entries = segments.iter().map(|&Uploaded { seq, uid, tier }| {
-            let tier = Tier { location: Location::Remote, ..tier };
+            let tier = UploadState { location: Location::Remote, ..tier };
             Entry::Remote(RemoteEntry::Moved { segment: log.segment_id(seq), uid, tier, releases_file: true })
         });
         let durable = self.core.cx.edits.submit_entries(entries.collect());

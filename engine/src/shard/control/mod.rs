@@ -117,7 +117,7 @@ impl Control {
             }
         }
         let log = &parts.core.logs[number];
-        log.gate.admits_appends() && log.batches_before_operation() > 0 && log.announced_segment().is_some()
+        log.gate.admits_appends() && log.batches_before_operation() > 0 && log.active_in_manifest().is_some()
     }
 
     /// Fails the operation for which an idle log could not be reopened, so that it does not retry forever.

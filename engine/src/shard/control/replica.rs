@@ -81,7 +81,7 @@ impl<D: Disk> Runner<'_, D> {
             Ok(Entry::HighWatermark { offset, .. }) => {
                 log.shared.replica.with(|replica| replica.high_watermark = offset);
                 log.meta.saved_watermark = offset;
-                log.shared.wake_followers();
+                log.shared.wake_tailing_readers();
             }
             Ok(_) => {}
             Err(error) => {

@@ -2,7 +2,7 @@
 
 use super::runner::{Blocks, Outcome, Reply, Runner};
 use crate::error::OperationError;
-use crate::format::remote_entry::Tier;
+use crate::format::remote_entry::UploadState;
 use crate::format::segment::DATA_START;
 use crate::id::{Offset, Seq};
 use crate::layout;
@@ -149,11 +149,12 @@ async fn link_one<D: Disk>(
 ) -> Result<SegmentRecord, DiskError> {
     let Closed { uid, generation, size, look_ahead, .. } = *closed;
     // A restored copy may have different extents.
-    let record = SegmentRecord { uid, generation, size, look_ahead, written: false, stage, tier: Tier::default() };
+    let record =
+        SegmentRecord { uid, generation, size, look_ahead, written: false, stage, tier: UploadState::default() };
     if let Some(evicted) = &closed.evicted {
         let client_time_max_ms = closed.latest.client_ms.flatten().unwrap_or(i64::MIN);
         return Ok(SegmentRecord {
-            tier: Tier { location: Location::Remote, term: evicted.term, client_time_max_ms },
+            tier: UploadState { location: Location::Remote, term: evicted.term, client_time_max_ms },
             ..record
         });
     }

@@ -219,10 +219,9 @@ impl FileCache {
     pub fn take_mark_plan(&mut self, logs: &LogTable) -> Option<MarkPlan> {
         let count = Some(std::mem::take(&mut self.marks_wanted)).filter(|count| *count > 0)?;
         self.marked.retain(|number| !logs[*number].is_settled());
-        let candidates = self
-            .marked
-            .is_empty()
-            .then(|| self.candidates(logs, |log| log.needs_mark() && log.is_quiet() && !log.backlog.was_used()))?;
+        let candidates = self.marked.is_empty().then(|| {
+            self.candidates(logs, |log| log.needs_mark() && log.is_quiet() && !log.backlog.has_used_journal())
+        })?;
         Some(MarkPlan { logs: candidates.into_iter().map(|(_, number)| number).collect(), count })
     }
 
@@ -297,14 +296,16 @@ fn can_evict_prepared(log: &Log<Admitted>) -> bool {
 }
 
 fn can_evict_active(log: &Log<Admitted>) -> bool {
-    let needs_file =
-        !log.backlog.was_used() || log.has_direct_writes() || log.appends.has_queued() || log.gate.is_exclusive();
+    let needs_file = !log.backlog.has_used_journal()
+        || log.has_direct_writes()
+        || log.appends.has_queued()
+        || log.gate.is_exclusive();
     is_unshared(log) && log.active_file().is_some() && (log.is_idle() || !needs_file)
 }
 
 fn is_unshared(log: &Log<Admitted>) -> bool {
     // A read in flight would keep the descriptor open anyway.
-    log.announced_segment().is_some()
+    log.active_in_manifest().is_some()
         && log.active_file().is_none_or(|file| file.holders() == 1)
         && !log.gate.has_waiting()
 }

@@ -55,7 +55,7 @@ pub struct Linked {
 impl Linked {
     /// Why records that predate the snapshot are missing, if any are.
     #[must_use]
-    pub fn lacks(&self, sealed: OperationResult<Sealed>) -> Option<OperationError> {
+    pub fn incomplete_reason(&self, sealed: OperationResult<Sealed>) -> Option<OperationError> {
         self.stopped_by.clone().or_else(|| sealed.err().filter(|_| self.has_more))
     }
 }
@@ -225,7 +225,7 @@ pub enum ReplicaChange {
 pub struct Uploaded {
     pub seq: Seq,
     pub uid: Uid,
-    pub tier: crate::format::remote_entry::Tier,
+    pub tier: crate::format::remote_entry::UploadState,
 }
 
 /// An operation on a log, run in request order. Most mirror a method of [`crate::Log`] or [`crate::Store`].

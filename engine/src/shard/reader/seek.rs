@@ -1,6 +1,6 @@
 //! Finds the first offset at or after a time, skipping segments known to end before it.
 
-use super::fetch::{ReadRange, SegmentVersion, cannot_open, file_key, was_written_back, plan_active, read_closed};
+use super::fetch::{ReadRange, SegmentVersion, cannot_open, file_key, plan_active, read_closed, was_written_back};
 use super::spilled::SpilledRead;
 use super::window::Plan;
 use super::{ReaderCompletion, Retry, ShardReader, remote};

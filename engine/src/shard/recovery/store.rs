@@ -19,8 +19,8 @@ use crate::removal::reclaim::release::FileRelease;
 use crate::removal::reclaim::trash;
 use crate::removal::space::pressure::{Stage, WatermarkConfig};
 use crate::removal::space::reserve;
-use crate::removal::workers::exchange::StoreServices;
-use crate::removal::workers::relist;
+use crate::removal::workers::recover_merges;
+use crate::removal::workers::services::StoreServices;
 use crate::segment::checkpoint::{self, Saved};
 use crate::segment::index;
 use crate::segment::remote::RemoteCache;
@@ -172,7 +172,7 @@ fn removable<D: Disk>(
     // Only a sweep, which checks the clock, deletes quarantined orphans.
     released.retain(|file| !trash::is_held(&file.record));
     if let Some(host) = &config.host {
-        relist::relist(host, &common.services, state, &mut released);
+        recover_merges::recover_merges(host, &common.services, state, &mut released);
     }
     released
 }

@@ -106,8 +106,9 @@ impl Segments {
                 || log.gate.has_waiting()
                 || log.gate.has_background_tasks()
                 || log.health.is_failed();
-            let active =
-                log.announced_segment().map(|active| (Unopened::from(active), active.staged_end(), active.allocated()));
+            let active = log
+                .active_in_manifest()
+                .map(|active| (Unopened::from(active), active.staged_end(), active.allocated()));
             let idle = log.segments.idle().zip(log.segments.idle_entry());
             let idle = idle.map(|(idle, closed)| (idle.file.clone(), idle.end_position, closed.allocated));
             let Some((file, end, allocated)) = active.or(idle).filter(|(file, ..)| !is_busy && !file.prewritten) else {

@@ -96,7 +96,7 @@ impl Segments {
             log.next.set_state(Successor::Failed(cause, core.cx.now().boot_ns));
         }
         // Otherwise the file cache would have to search for it.
-        let is_early = core.cx.descriptors.are_scarce() && log.backlog.was_used() && !log.appends.has_queued();
+        let is_early = core.cx.descriptors.are_scarce() && log.backlog.has_used_journal() && !log.appends.has_queued();
         if is_early || (core.cx.config.idle_close_after.is_some() && log.is_idle()) {
             log.next.park();
         }

@@ -51,7 +51,7 @@ impl Writer {
             }
             _ => Some(ticket),
         };
-        let (after_ms, repairs) = (log.appends.last_store_time_ms(), place.offset().is_some());
+        let (previous_store_time_ms, repairs) = (log.appends.last_store_time_ms(), place.offset().is_some());
         #[cfg(feature = "simulation")]
         {
             self.admitted += 1;
@@ -61,7 +61,16 @@ impl Writer {
         let start_ns = self.throttle.admit(&core.cx, HEADER_BYTES + batch.payload().len(), now.boot_ns);
         // A delay from back-pressure must not be blamed on background I/O.
         let arrival = if start_ns > now.boot_ns { Arrival::new(start_ns, false) } else { self.arrival };
-        log.appends.enqueue(Queued { batch, receipt, arrival, start_ns, awaits_space, after_ms, repairs, ticket });
+        log.appends.enqueue(Queued {
+            batch,
+            receipt,
+            arrival,
+            start_ns,
+            awaits_space,
+            previous_store_time_ms,
+            repairs,
+            ticket,
+        });
         core.logs.schedule(number);
     }
 

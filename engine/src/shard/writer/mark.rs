@@ -60,7 +60,7 @@ impl Writer {
         let log = &core.logs[number];
         log.segments.active().filter(|active| !active.is_new())?;
         let may_be_direct = log.backlog.is_empty() && log.active_file().is_some();
-        let prefers_direct = may_be_direct && (!log.backlog.was_used() || self.router.is_sole(number));
+        let prefers_direct = may_be_direct && (!log.backlog.has_used_journal() || self.router.is_sole(number));
         if !prefers_direct && self.entry_bytes_max() >= HEADER_BYTES {
             return self
                 .reserve_entry(core, HEADER_BYTES)

@@ -59,7 +59,7 @@ impl Log {
         let (replication, partition) = self.prepare_role(epoch)?;
         let log = self.inner.clone();
         // The leader's offsets must replace the commits that are still in flight.
-        let commits_in_flight = self.store()?.call(|node| async move { Ok(node.settle_commits(&log).await?) });
+        let commits_in_flight = self.store()?.call(|node| async move { Ok(node.await_commits(&log).await?) });
         unless_offline(&self.inner, replication.follow(&partition, epoch, leader, commits_in_flight)).await
     }
 

@@ -100,7 +100,9 @@ impl AdminService {
         if self.store.tiers().is_used() && pressure.total > 0 {
             let (_, state) = self.store.tiers().state().wait()?;
             let edit = PolicyEdit::Bound { topic: topic.clone(), name: name.clone() };
-            state.check_evicted(&edit, pressure.free.saturating_sub(pressure.marks.soft)).map_err(PolicyError::from)?;
+            state
+                .check_download_space(&edit, pressure.free.saturating_sub(pressure.marks.soft))
+                .map_err(PolicyError::from)?;
         }
         let limits = self.schedule().compaction.map(|every| every.limits).unwrap_or_default();
         let (clock, _guard) = (SharedClock::of(&self.store), self.lock_preview()?);
@@ -136,8 +138,8 @@ impl AdminService {
             return Ok(Audited { done: pass()?, unaudited: None });
         }
         // A change to the drive layout briefly suspends passes.
-        self.store.holds_passes().then(|| self.node().recover());
-        if self.store.holds_passes() {
+        self.store.passes_suspended().then(|| self.node().recover());
+        if self.store.passes_suspended() {
             let message = "the drive is offline, or its policies may be outdated: see `strandline drive list`";
             return Err(OpsError::new(crate::error::Exit::Failed, "drive_offline", message));
         }

@@ -134,7 +134,7 @@ impl Node {
             self.unblock(move || drives.iter().try_for_each(|drive| drive.call(Drive::require_offsets))).await?;
         }
         for drive in self.controller.drives().iter() {
-            drive.settle_commits().await?;
+            drive.await_commits().await?;
         }
         let all = self.committed_by(group).into_iter().map(|(log, _)| (log, None));
         let (changes, copies): (Vec<_>, Vec<_>) = all.partition(|(log, _)| log.check_leader().is_ok());
@@ -152,8 +152,8 @@ impl Node {
 
     /// Waits for the commits in flight on a partition's drive.
     #[doc(hidden)]
-    pub async fn settle_commits(&self, log: &Log) -> Result<()> {
-        self.controller.drive_of(log.id())?.settle_commits().await
+    pub async fn await_commits(&self, log: &Log) -> Result<()> {
+        self.controller.drive_of(log.id())?.await_commits().await
     }
 
     /// A group's position in a partition. Does not block.

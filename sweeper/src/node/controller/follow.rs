@@ -56,7 +56,7 @@ impl Task {
         let store = &drive.store;
         let opens = drive.opens().0;
         if self.behind.as_ref().is_none_or(|keys| !keys.is_empty()) {
-            store.hold_passes(true);
+            store.set_passes_suspended(true);
         }
         let mut opened = None;
         if self.is_reopened {
@@ -76,7 +76,7 @@ impl Task {
         let tidied = self.is_confirmed.then(|| self.delete_unused_duplicates(drive, &logs, &changed));
         drop(exclusive);
         // Even after an error, since a step may be waiting for the space that passes free.
-        store.hold_passes(!self.is_confirmed);
+        store.set_passes_suspended(!self.is_confirmed);
         let started = self.workers.map(|sweeping| drive.start(sweeping));
         let [has_deleted, has_created, has_policies] =
             [&deleted, &created, &stored].map(|step| matches!(step, Some(Ok(()))));

@@ -309,7 +309,7 @@ impl Session<'_> {
     fn is_due(&self, drive: &Drive) -> bool {
         let has_work = || {
             self.state.drives[&drive.number].behind.as_ref().is_none_or(|keys| !keys.is_empty())
-                || drive.store.holds_passes()
+                || drive.store.passes_suspended()
                 || (self.layout().drives[drive.number].pending != Default::default() && self.has_majority())
         };
         self.followed(drive).is_none_or(|old| old.log_changes != drive.store.log_changes())

@@ -210,7 +210,7 @@ impl Session<'_> {
         let ready = drives.iter().find(|drive| drive.failure().is_none() && self.followed(drive).is_some());
         let drive = ready.ok_or_else(|| drives.first().map_or_else(no_majority, Drive::offline))?;
         // Suspend passes, so that nothing expires under a change that may yet be rolled back.
-        drive.store.hold_passes(true);
+        drive.store.set_passes_suspended(true);
         let result = block_on(drive.change(make)).and_then(|changed| {
             self.collect_policy_edits()?;
             (drive.store.is_available() && self.followed(drive).is_some())
@@ -274,7 +274,7 @@ impl Session<'_> {
             let (_, mut state) = drive.call(|drive| Ok(drive.store.tiers().state().wait()?))?;
             earlier.iter().for_each(|edit| _ = state.apply(&Edit::Policy(edit.clone())));
             let pressure = drive.store.pressure();
-            if let Err(refusal) = state.check_evicted(last, pressure.free.saturating_sub(pressure.marks.soft)) {
+            if let Err(refusal) = state.check_download_space(last, pressure.free.saturating_sub(pressure.marks.soft)) {
                 return Ok(Some((drive, refusal)));
             }
         }

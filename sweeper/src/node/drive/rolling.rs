@@ -113,7 +113,7 @@ impl Drive {
     /// Rolls those of `logs` that are due, and starts a pass if one has work.
     pub(super) fn roll_early(&self, logs: &[LogId]) {
         let limits = self.sweeper().map(|sweeper| sweeper.schedule()).unwrap_or_default().retention.limits;
-        if logs.is_empty() || limits.dry_run || self.store.holds_passes() {
+        if logs.is_empty() || limits.dry_run || self.store.passes_suspended() {
             return;
         }
         let pins = self.sweeper().map(|sweeper| sweeper.pins().clone()).unwrap_or_default();

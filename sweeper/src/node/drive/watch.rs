@@ -132,7 +132,7 @@ impl Drive {
     pub(in crate::node) fn reopen(&self) -> Result<(), OpenError> {
         self.store.suspend();
         // It may have missed changes to the policies.
-        self.store.hold_passes(self.goes_offline());
+        self.store.set_passes_suspended(self.goes_offline());
         self.state.watched.opens.fetch_add(1, SeqCst);
         self.store.reopen_suspended()
     }
@@ -178,7 +178,7 @@ impl Watch {
     fn log_failure(&mut self) -> Option<String> {
         let mut failed = self.drive.store.failed_logs();
         // Logs resume by themselves once there is space, and reopening brings no file back.
-        failed.retain(|(_, error)| error.is_of_device());
+        failed.retain(|(_, error)| error.is_device_failure());
         if failed.len() > std::mem::replace(&mut self.failed_logs, failed.len()) && self.attempt_at.elapsed() > STABLE {
             self.reopenings = 0;
         }

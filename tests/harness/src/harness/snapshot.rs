@@ -35,7 +35,7 @@ impl Machine {
                 self.log_request(*log, |answer| Operation::Link { snapshot: name.clone(), answer })?;
             match linked {
                 Ok(linked) => {
-                    partial_logs.extend(linked.lacks(sealed).map(|why| (*log, linked.end, why)));
+                    partial_logs.extend(linked.incomplete_reason(sealed).map(|why| (*log, linked.end, why)));
                     records.insert(self.model.logs[*log].id.clone(), linked.record);
                 }
                 Err(error) => return Ok(Err(SnapshotError::Verb(error))),

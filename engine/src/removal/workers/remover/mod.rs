@@ -15,9 +15,9 @@ mod monitor;
 mod recycle;
 mod unlink;
 
-use super::exchange::StoreServices;
 use super::inbox::Inbox;
 use super::progress::Tracked;
+use super::services::StoreServices;
 use super::settings::Settings;
 use crate::id::StoreId;
 use crate::manifest::{Edits, ManifestError};

@@ -2,7 +2,7 @@
 
 use crate::removal::space::pressure::{Stage, WatermarkConfig};
 use crate::removal::space::reserve::Reserve;
-use crate::removal::workers::exchange::StoreServices;
+use crate::removal::workers::services::StoreServices;
 use crate::scheduler::backlog::Work;
 use std::cell::Cell;
 use std::sync::Arc;

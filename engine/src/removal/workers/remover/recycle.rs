@@ -4,7 +4,7 @@ use super::{Finished, Job, NAME_BYTES, Remover, ToCommit};
 use crate::removal::pool::recycle;
 use crate::removal::pool::spares::Spare;
 use crate::removal::reclaim::release::{self, Inspection};
-use crate::removal::workers::exchange::StoreServices;
+use crate::removal::workers::services::StoreServices;
 use crate::scheduler::Class;
 use crate::scheduler::backlog::Work;
 use crate::scheduler::need::duration_ns;

@@ -100,7 +100,7 @@ impl Queue {
             self.suspension.is_on.store(false, SeqCst);
         });
         drop(handover);
-        logs.values().for_each(|log| log.shared.wake_followers());
+        logs.values().for_each(|log| log.shared.wake_tailing_readers());
         self.wake_waiters();
     }
 

@@ -275,7 +275,7 @@ impl Journal {
             let Some(number) = self.ends.queue.pop_front() else { break };
             self.ends.is_queued[number.0] = false;
             let (log, end) = (&logs[number], logs[number].appends.durable_end());
-            let active = log.announced_segment().map(|active| active.uid);
+            let active = log.active_in_manifest().map(|active| active.uid);
             if let Some(uid) = active.or_else(|| Some(log.segments.idle()?.file.uid)) {
                 self.open.builder.push(Entry { uid, position: DATA_START, length: 0, epoch: log.meta.epoch(), end });
             }

@@ -244,7 +244,7 @@ impl Drive {
     }
 
     /// Waits for the commits that were submitted so far, cancelled ones included.
-    pub(in crate::node) async fn settle_commits(&self) -> Result<()> {
+    pub(in crate::node) async fn await_commits(&self) -> Result<()> {
         let Some(table) = self.offsets_table().filter(|table| table.log.is_open()) else { return Ok(()) };
         table.log.unless_offline(table.log.flush()).await.ok_or_else(|| self.offline())??;
         table.catch_up().await

@@ -1,6 +1,6 @@
 //! Reads sealed segments part by part for upload to the bucket, within the latency budget of background I/O.
 
-use super::exchange::StoreServices;
+use super::services::StoreServices;
 use crate::error::OperationError;
 use crate::pending::Answer;
 use crate::removal::space::pressure;

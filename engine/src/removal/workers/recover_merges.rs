@@ -3,7 +3,7 @@
 //! Segments are removed from the application's list before they are merged into another. After a crash in between, only
 //! the store lists them, and the next sweep would treat them as orphans.
 
-use super::exchange::StoreServices;
+use super::services::StoreServices;
 use crate::format::manifest::ReleaseReason;
 use crate::host::SharedHost;
 use crate::id::SegmentId;
@@ -17,7 +17,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// Takes the outputs of unfinished rewrites out of `released`. Each is removed once the application has re-registered
 /// its possible inputs. If the application refuses, the file stays, and the next open tries again.
-pub fn relist(host: &SharedHost, services: &Arc<StoreServices>, state: &State, released: &mut Vec<FileRelease>) {
+pub fn recover_merges(
+    host: &SharedHost,
+    services: &Arc<StoreServices>,
+    state: &State,
+    released: &mut Vec<FileRelease>,
+) {
     let mut kept = Vec::new();
     released.retain(|release| {
         let inputs = unregistered_segments(state, release);

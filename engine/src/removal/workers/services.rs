@@ -26,7 +26,7 @@ pub struct StoreServices {
     /// Rewrites for `erase_within`, which must not queue behind a compaction.
     pub erasures: Inbox<CompactRequest>,
     /// Requests to read segment data for uploads.
-    pub exports: Inbox<super::exporter::ExportRequest>,
+    pub exports: Inbox<super::upload_reader::ExportRequest>,
     pub pending: Arc<PendingRemovals>,
     pub spares: Spares,
     pub(crate) keyring: Arc<crate::encryption::Keyring>,
