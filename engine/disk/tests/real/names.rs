@@ -4,13 +4,12 @@ use crate::support::{create_file, descriptors_below, filled, name, open_at, open
 use rustix::io::Errno;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
-use std::path::Path;
-use std::time::Duration;
-use strandline_disk::host::{Backend, DiskOptions, LOCK_NAME, RootLock, RootReader};
+use strandline_disk::host::{Backend, DiskOptions, LOCK_NAME, RootReader};
 use strandline_disk::real::RealDisk;
 use strandline_disk::{Access, BLOCK, Disk, EntryKind, OpenFile, Operation, Position, Wait, transfer};
 use strandline_testkit::child::NOBODY;
-use strandline_testkit::{is_root, skipped};
+use strandline_testkit::is_root;
+use strandline_testkit::mounted::Mounted;
 
 #[test]
 fn links_and_other_kinds_are_not_opened() {
@@ -99,12 +98,10 @@ fn a_file_of_another_user_is_rejected() {
 
 #[test]
 fn another_mount_is_not_entered() {
-    let Ok(lock) = RootLock::acquire(Path::new("/dev"), Duration::ZERO) else {
-        return skipped("this needs a root of ours with a mount in it, which only root has in /dev");
-    };
-    let disk = RealDisk::open_locked(lock, &options()).expect("a disk");
-    let error = run(&disk, transfer::open_directory(&disk, &disk.root(), &name("shm"))).expect_err("refused");
-    fs::remove_file(Path::new("/dev").join(LOCK_NAME)).expect("removed");
+    let Some(mounted) = Mounted::in_memory(1) else { return };
+    let mount_point = mounted.at("");
+    let disk = open_at(mount_point.parent().expect("a parent"), &options());
+    let error = run(&disk, transfer::open_directory(&disk, &disk.root(), &name("mounted"))).expect_err("refused");
     assert_eq!(error.errno, Errno::XDEV);
 }
 
