@@ -2,8 +2,9 @@
 //!
 //! Invariants cited by this crate's unsafe code:
 //! 1. **Owned until completion.** A slot owns its operation's buffer, handles and names until [`Slots::finish`], even
-//! if the    future was dropped. 2. **Never a pointer.** The kernel receives a [`Token`], an index and a generation. A
-//! duplicate completion, or one    from a forked child, has a stale generation and is ignored.
+//!    if the future was dropped.
+//! 2. **Never a pointer.** The kernel receives a [`Token`], an index and a generation. A duplicate completion, or one
+//!    from a forked child, has a stale generation and is ignored.
 
 use crate::disk::{Operation, Outcome, Success};
 use crate::error::{DiskError, OperationKind};
